@@ -159,6 +159,9 @@ pub const CHECKPOINT_PAGES: i64 = 4096;
 /// Bytes the write-ahead file may keep after a checkpoint.
 pub const WAL_BYTES_KEPT: i64 = 64 << 20;
 
+/// Bytes by which the write-ahead file is lengthened ahead of its use, at most: the next commit waits for them too.
+pub const WAL_STEP_MAX: u64 = 4 << 20;
+
 /// Bytes of one record of a [`Log`](crate::log::Log): 32 times the largest value the registry takes.
 pub const RECORD_BYTES_MAX: usize = 16 << 20;
 

@@ -1,6 +1,7 @@
 //! SQLite itself: connections, statements and what its errors mean.
 
 mod read;
+mod wal;
 mod write;
 
 use std::path::Path;

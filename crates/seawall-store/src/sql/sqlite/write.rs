@@ -37,6 +37,10 @@ impl Writing {
         let group = self.begin(group)?;
         let Some(connection) = self.connection.take_if(|_| !group.is_empty()) else { return Ok(()) };
         let begun = self.core.clock.now();
+        if let Err(error) = super::wal::preallocate(&connection) {
+            // If the disk is full or broken, the commit will say so.
+            tracing::debug!(shard = self.core.name, %error, "no room was made in the write-ahead file");
+        }
         let transaction = Transaction { core: &self.core, connection: &connection };
         match transaction.run(group) {
             Ok(()) => {
