@@ -7,6 +7,7 @@ mod write;
 use std::path::Path;
 use std::time::Duration;
 
+use rusqlite::config::DbConfig;
 use rusqlite::types::{ToSqlOutput, ValueRef};
 use rusqlite::{Connection, ErrorCode, OpenFlags, Statement, ToSql, ffi};
 
@@ -29,6 +30,8 @@ pub(crate) fn connect(path: &Path, create: bool) -> rusqlite::Result<Connection>
     // Ours is finer, jittered, and knows the callers' deadlines.
     connection.busy_timeout(Duration::ZERO)?;
     connection.set_prepared_statement_cache_capacity(limits::STATEMENTS_MAX);
+    // Plans do not depend on arguments. Else a statement with `LIMIT $1` is parsed and planned anew each time it is run.
+    connection.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_QPSG, true)?;
     Ok(connection)
 }
 
@@ -197,6 +200,17 @@ mod tests {
     fn placeholders_are_bound_by_number_not_by_appearance() {
         let rows = ask("SELECT $2, $1, $2", &[Value::Int(1), Value::Int(2)]).unwrap();
         assert_eq!(rows, [Row::from(vec![Value::Int(2), Value::Int(1), Value::Int(2)])]);
+    }
+
+    #[test]
+    fn a_statement_with_a_limit_is_planned_once() {
+        let connection = connect(Path::new(":memory:"), true).unwrap();
+        let sql = Sql { name: "test", text: "SELECT name FROM sqlite_schema LIMIT $1" };
+        for limit in [1, 128, 128] {
+            query(&connection, &sql, &[Value::Int(limit)], &mut Room::new()).unwrap();
+        }
+        let statement = connection.prepare_cached(sql.text).unwrap();
+        assert_eq!(statement.get_status(rusqlite::StatementStatus::RePrepare), 0);
     }
 
     #[test]
