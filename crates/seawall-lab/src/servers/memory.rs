@@ -1,8 +1,8 @@
 //! Equal memory for two sides: a control group each, with the same limit.
 //!
 //! What the kernel caches of a side's files counts too, so neither gets a larger cache by leaving it to the kernel.
-//! Version 2 of control groups, where it manages memory and we may make one; in most containers we may not, and whoever
-//! compares says so.
+//! Either version of control groups, whichever manages memory, where we may make one; in most containers we may not, and
+//! whoever compares says so.
 
 use std::ffi::OsString;
 use std::fs;
@@ -27,16 +27,12 @@ impl Group {
     /// Makes one; none where we may not.
     #[must_use]
     pub fn make(name: &str, bytes: u64) -> Option<Group> {
-        let root = Path::new(ROOT);
-        let manages = fs::read_to_string(root.join("cgroup.controllers")).ok()?;
-        if !manages.split_whitespace().any(|controller| controller == "memory") {
-            return None;
-        }
-        let folder = root.join(format!("seawall-lab-{name}-{}", std::process::id()));
+        let (parent, limit) = place(&fs::read_to_string("/proc/self/cgroup").ok()?);
+        let folder = parent.join(format!("seawall-lab-{name}-{}", std::process::id()));
         fs::create_dir(&folder).ok()?;
         // Dropped and so removed again where memory is not handed down to groups.
         let group = Group { folder };
-        let mut limit = fs::OpenOptions::new().write(true).open(group.folder.join("memory.max")).ok()?;
+        let mut limit = fs::OpenOptions::new().write(true).open(group.folder.join(limit)).ok()?;
         limit.write_all(bytes.to_string().as_bytes()).ok()?;
         Some(group)
     }
@@ -57,6 +53,15 @@ impl Drop for Group {
             }
             std::thread::sleep(LOOK_EVERY);
         }
+    }
+}
+
+/// Where a group is made, and the file that holds its limit, by what `/proc/self/cgroup` says. In version 1 that is within
+/// our own group; version 2 hands no memory down from a group that has processes.
+fn place(memberships: &str) -> (PathBuf, &'static str) {
+    match memberships.lines().find_map(|line| line.split_once(":memory:/")) {
+        Some((_, own)) => (Path::new(ROOT).join("memory").join(own), "memory.limit_in_bytes"),
+        None => (ROOT.into(), "memory.max"),
     }
 }
 
@@ -83,6 +88,13 @@ mod tests {
         let (shell, args) = within(Some(Path::new("/g")), command);
         assert_eq!(shell, Path::new("/bin/sh"));
         assert_eq!(args[2..], ["/g/cgroup.procs", "/bin/true", "x"]);
+    }
+
+    #[test]
+    fn a_group_is_made_in_the_version_that_manages_memory() {
+        let first = ("/sys/fs/cgroup/memory/a/b".into(), "memory.limit_in_bytes");
+        assert_eq!(place("5:pids:/\n4:memory:/a/b\n0::/\n"), first);
+        assert_eq!(place("0::/user.slice\n"), ("/sys/fs/cgroup".into(), "memory.max"));
     }
 
     /// Skips itself where no group can be made, as in most containers.
