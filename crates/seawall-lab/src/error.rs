@@ -81,7 +81,6 @@ pub enum LabError {
 impl LabError {
     /// For `map_err` on file operations.
     pub(crate) fn io(what: impl Into<String>) -> impl FnOnce(io::Error) -> LabError {
-        let what = what.into();
-        move |source| LabError::Io { what, source }
+        move |source| LabError::Io { what: what.into(), source }
     }
 }

@@ -4,6 +4,7 @@ use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use seawall_net::resp::number::{parse_int, push_int};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
@@ -80,7 +81,10 @@ pub(super) fn command(out: &mut Vec<u8>, words: &[&[u8]]) {
 }
 
 fn number(out: &mut Vec<u8>, number: usize) {
-    out.extend_from_slice(number.to_string().as_bytes());
+    match number {
+        0..10 => out.push(b'0' + number as u8),
+        _ => push_int(out, number as i64),
+    }
     out.extend_from_slice(b"\r\n");
 }
 
@@ -101,11 +105,21 @@ pub(super) fn whole(bytes: &[u8]) -> Option<usize> {
     (at <= bytes.len()).then_some(at)
 }
 
-/// A line's kind, the number in it, and its length.
+/// A line's kind, how much it says will follow (-1 for nothing), and its length.
+#[inline(always)]
 fn head(bytes: &[u8]) -> Option<(u8, i64, usize)> {
-    let end = bytes.iter().position(|byte| *byte == b'\n')?;
-    let digits = std::str::from_utf8(&bytes[1..end]).unwrap_or_default();
-    Some((bytes[0], digits.trim_end().parse().unwrap_or(-1), end + 1))
+    let digit = |byte: u8| i64::from(byte - b'0');
+    match *bytes {
+        [kind, one @ b'0'..=b'9', b'\r', b'\n', ..] => Some((kind, digit(one), 4)),
+        [kind, ten @ b'0'..=b'9', one @ b'0'..=b'9', b'\r', b'\n', ..] => {
+            Some((kind, 10 * digit(ten) + digit(one), 5))
+        }
+        _ => {
+            let end = memchr::memchr(b'\n', bytes)?;
+            let length = if bytes[0] == b':' { None } else { parse_int(bytes[1..end].trim_ascii_end()) };
+            Some((bytes[0], length.unwrap_or(-1), end + 1))
+        }
+    }
 }
 
 /// Where an HTTP answer with a length ends.

@@ -9,6 +9,7 @@
 //! side.rs         who plays: started, filled, asked
 //! ours.rs, redis.rs, postgres.rs, aside.rs   how each is asked
 //! play.rs         a round
+//! readers.rs      the load of the rows that read
 //! stale.rs        reads that show less than was acknowledged a second before
 //! report.rs       what is printed
 //! ```
@@ -32,6 +33,7 @@ mod op;
 mod ours;
 mod play;
 mod postgres;
+mod readers;
 mod redis;
 mod report;
 mod row;

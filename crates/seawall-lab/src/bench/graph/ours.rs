@@ -2,12 +2,14 @@
 
 use std::net::SocketAddr;
 
+use seawall_net::resp::number::Digits;
 use seawall_policy::Rng;
 
 use super::op::{Data, Edge, Key, Op, stamp};
+use super::readers::Wanted;
 use super::row::Row;
 use super::wire::{Values, Wire, checked, command, whole, wrong};
-use super::world::{Fresh, Loaded, Scale};
+use super::world::{Loaded, Scale};
 use crate::LabError;
 
 const SIDE: &str = "seawall graph";
@@ -108,54 +110,46 @@ impl Ours {
         Ok(shown(answer))
     }
 
-    /// One of a row that asks for one thing, whose answer must look right.
-    pub(super) async fn shot(
-        &mut self,
-        row: Row,
-        scale: Scale,
-        fresh: &Fresh,
-        rng: &mut Rng,
-    ) -> Result<(), LabError> {
-        let Wire { out, .. } = &mut self.wire;
-        let (answers, begin): (usize, &[u8]) = match row {
-            Row::Get => {
-                read(out, &Op::Get(row.object(scale, rng)));
-                (1, b"*6\r\n")
-            }
-            Row::Range | Row::RangeData => {
-                let id = row.list(scale, rng).to_string();
-                let words: [&[u8]; 6] = [b"ASSOC.RANGE", id.as_bytes(), b"entry", b"0", b"10", b"WITHDATA"];
-                let is_whole = row == Row::RangeData;
-                command(out, &words[..if is_whole { 6 } else { 5 }]);
-                (1, if is_whole { b"*10\r\n" } else { b"*20\r\n" })
-            }
-            Row::Pipeline => {
-                (0..Row::DEPTH).for_each(|_| read(out, &Op::Get(row.object(scale, rng))));
-                (Row::DEPTH, b"*6\r\n")
-            }
-            Row::MultiGet => {
-                many(out, (0..Row::DEPTH).map(|_| row.object(scale, rng)));
-                (1, b"*16\r\n*6\r\n")
-            }
-            Row::Add => {
-                write(out, &row.link(scale, fresh, rng));
-                (1, b":")
-            }
-        };
-        self.wire.send().await?;
-        for _ in 0..answers {
-            let answer = self.wire.answer(whole).await?;
-            if !answer.starts_with(begin) {
-                return Err(wrong(SIDE, row.name(), answer, &String::from_utf8_lossy(begin)));
-            }
+    /// One of the row that writes, whose answer must be a number.
+    pub(super) async fn link(&mut self, op: &Op) -> Result<(), LabError> {
+        write(&mut self.wire.out, op);
+        match self.wire.answer(whole).await? {
+            [b':', ..] => Ok(()),
+            answer => Err(wrong(SIDE, Row::Add.name(), answer, "a number")),
         }
-        Ok(())
     }
 
     /// Hits and misses of its memory so far.
     pub(super) async fn hits(&mut self) -> Result<(u64, u64), LabError> {
         super::redis::hits(&mut self.wire, SIDE).await
     }
+}
+
+/// Puts one request of a row that reads together.
+pub(super) fn ask(out: &mut Vec<u8>, row: Row, scale: Scale, rng: &mut Rng) -> Wanted {
+    let (answers, begin): (usize, &[u8]) = match row {
+        Row::Get => {
+            read(out, &Op::Get(row.object(scale, rng)));
+            (1, b"*6\r\n")
+        }
+        Row::Range | Row::RangeData => {
+            let id = Digits::of(row.list(scale, rng));
+            let words: [&[u8]; 6] = [b"ASSOC.RANGE", id.text(), b"entry", b"0", b"10", b"WITHDATA"];
+            let is_whole = row == Row::RangeData;
+            command(out, &words[..if is_whole { 6 } else { 5 }]);
+            (1, if is_whole { b"*10\r\n" } else { b"*20\r\n" })
+        }
+        Row::Pipeline => {
+            (0..Row::DEPTH).for_each(|_| read(out, &Op::Get(row.object(scale, rng))));
+            (Row::DEPTH, b"*6\r\n")
+        }
+        Row::MultiGet => {
+            many(out, (0..Row::DEPTH).map(|_| row.object(scale, rng)));
+            (1, b"*16\r\n*6\r\n")
+        }
+        Row::Add => unreachable!("it does not read"),
+    };
+    Wanted { answers, begin, data_of: None }
 }
 
 /// What everything is when it is put in: stamp 0.
@@ -183,7 +177,7 @@ fn point(out: &mut Vec<u8>, Edge { id1, kind, id2 }: Edge) {
 
 fn read(out: &mut Vec<u8>, op: &Op) {
     match op {
-        Op::Get(id) => command(out, &[b"OBJ.GET", id.to_string().as_bytes()]),
+        Op::Get(id) => command(out, &[b"OBJ.GET", Digits::of(*id).text()]),
         Op::Points { id1, kind, id2s } => {
             let ids: Vec<String> = id2s.iter().map(u64::to_string).collect();
             let id1 = id1.to_string();

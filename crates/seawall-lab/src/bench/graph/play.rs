@@ -8,6 +8,7 @@ use seawall_net::clock::SystemClock;
 use seawall_policy::{Clock, Rng};
 
 use super::op::{Key, Op};
+use super::readers::Readers;
 use super::row::Row;
 use super::side::{Client, Side};
 use super::stale::Ledger;
@@ -18,14 +19,15 @@ use crate::bench::outcome::{Begun, Outcome};
 /// How long a checker waits when nothing is due.
 const IDLE: Duration = Duration::from_millis(5);
 
+/// What the clients of a round have done.
 #[derive(Default)]
-struct Tally {
+pub(super) struct Tally {
     delays: Vec<u32>,
     again: u64,
 }
 
 impl Tally {
-    fn count(&mut self, began: u64, now: u64) {
+    pub(super) fn count(&mut self, began: u64, now: u64) {
         self.delays.push(u32::try_from(now - began).unwrap_or(u32::MAX));
     }
 }
@@ -38,11 +40,11 @@ pub(super) struct Table<'a> {
 }
 
 impl Table<'_> {
-    fn over(&self) -> u64 {
+    pub(super) fn over(&self) -> u64 {
         self.clock.now().0 + self.time.as_nanos() as u64
     }
 
-    fn rng(&self, client: usize) -> Rng {
+    pub(super) fn rng(&self, client: usize) -> Rng {
         Rng::new(self.seed.wrapping_mul(1_000_003).wrapping_add(client as u64))
     }
 }
@@ -55,8 +57,14 @@ pub(super) async fn row(
     world: &World,
     table: &Table<'_>,
 ) -> Result<Outcome, LabError> {
+    if row != Row::Add {
+        let mut readers = Readers::connect(side, table).map_err(LabError::io("connect the readers"))?;
+        let before = Before::look(side, table).await?;
+        let tally = readers.play(side, row, scale, table)?;
+        return before.outcome(side, table, tally).await;
+    }
     let tally = RefCell::new(Tally::default());
-    let times = if side.is_slowed { 2 } else { 1 };
+    let times = side.times();
     let before = Before::look(side, table).await?;
     let over = table.over();
     let clients = side.clients.iter_mut().enumerate().map(|(i, client)| {
@@ -68,7 +76,7 @@ pub(super) async fn row(
                     return Ok::<_, LabError>(());
                 }
                 for _ in 0..times {
-                    client.shot(row, scale, &world.fresh, &mut rng).await?;
+                    client.link(&row.link(scale, &world.fresh, &mut rng)).await?;
                 }
                 tally.borrow_mut().count(began, table.clock.now().0);
             }

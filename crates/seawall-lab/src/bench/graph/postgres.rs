@@ -6,11 +6,8 @@
 
 use std::net::SocketAddr;
 
-use seawall_policy::Rng;
-
 use super::op::{Data, Edge, Key, Kind, Op, stamp};
-use super::row::Row;
-use super::world::{Fresh, Loaded, Scale};
+use super::world::Loaded;
 use crate::LabError;
 use crate::bench::postgres::{Connection, Found, Param};
 
@@ -142,17 +139,6 @@ impl Postgres {
             Key::Edge(Edge { id1, kind, id2 }) => Op::Points { id1, kind, id2s: vec![id2] },
         };
         Ok(self.read(&op).await?.first().and_then(|row| stamp(&row.last)))
-    }
-
-    /// One of the row that writes.
-    pub(super) async fn shot(
-        &mut self,
-        row: Row,
-        scale: Scale,
-        fresh: &Fresh,
-        rng: &mut Rng,
-    ) -> Result<(), LabError> {
-        self.call(&row.link(scale, fresh, rng)).await.map(|_| ())
     }
 
     /// Puts the statements of an operation together. What stands before one `Sync` is one transaction.

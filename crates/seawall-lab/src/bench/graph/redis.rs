@@ -6,6 +6,7 @@ use std::net::SocketAddr;
 use seawall_policy::Rng;
 
 use super::op::{Data, Edge, Key, Kind, Op, stamp};
+use super::readers::Wanted;
 use super::row::Row;
 use super::wire::{Values, Wire, checked, command, whole, wrong};
 use super::world::{Loaded, Scale};
@@ -96,7 +97,7 @@ impl Redis {
         }
         self.wire.send().await?;
         let answer = checked(SIDE, "a range", self.wire.answer(whole).await?)?;
-        let keys: Vec<Vec<u8>> = Values(answer).step_by(2).map(|id2| data_key(id1, kind, id2)).collect();
+        let keys = data_keys(id1, kind, answer);
         if keys.is_empty() {
             return Ok(());
         }
@@ -115,43 +116,40 @@ impl Redis {
         let answer = checked(SIDE, "a read", self.wire.answer(whole).await?)?;
         Ok(Values(answer).next().and_then(stamp))
     }
+}
 
-    /// One of a row that asks for one thing, whose answer must look right.
-    pub(super) async fn shot(&mut self, row: Row, scale: Scale, rng: &mut Rng) -> Result<(), LabError> {
-        let Wire { out, .. } = &mut self.wire;
-        let get = |out: &mut Vec<u8>, rng: &mut Rng| {
-            command(out, &[b"GET", &object_key(row.object(scale, rng))]);
-        };
-        let (answers, begin): (usize, &[u8]) = match row {
-            Row::Get | Row::Add => {
-                get(out, rng);
-                (1, b"$150\r\n")
-            }
-            Row::Range => {
-                let key = list_key(row.list(scale, rng), Kind::Entry);
-                command(out, &[b"ZREVRANGE", &key, b"0", b"9", b"WITHSCORES"]);
-                (1, b"*20\r\n")
-            }
-            Row::RangeData => return self.range(row.list(scale, rng), Kind::Entry, 10, None).await,
-            Row::Pipeline => {
-                (0..Row::DEPTH).for_each(|_| get(out, rng));
-                (Row::DEPTH, b"$150\r\n")
-            }
-            Row::MultiGet => {
-                let keys: Vec<_> = (0..Row::DEPTH).map(|_| object_key(row.object(scale, rng))).collect();
-                get_all(out, &keys);
-                (1, b"*16\r\n$150\r\n")
-            }
-        };
-        self.wire.send().await?;
-        for _ in 0..answers {
-            let answer = self.wire.answer(whole).await?;
-            if !answer.starts_with(begin) {
-                return Err(wrong(SIDE, row.theirs(), answer, &String::from_utf8_lossy(begin)));
-            }
+/// Puts one request of a row that reads together.
+pub(super) fn ask(out: &mut Vec<u8>, row: Row, scale: Scale, rng: &mut Rng) -> Wanted {
+    match row {
+        Row::Get | Row::Pipeline => {
+            let answers = if row == Row::Get { 1 } else { Row::DEPTH };
+            (0..answers).for_each(|_| command(out, &[b"GET", &object_key(row.object(scale, rng))]));
+            Wanted { answers, begin: b"$150\r\n", data_of: None }
         }
-        Ok(())
+        Row::Range | Row::RangeData => {
+            let list = row.list(scale, rng);
+            command(out, &[b"ZREVRANGE", &list_key(list, Kind::Entry), b"0", b"9", b"WITHSCORES"]);
+            Wanted { answers: 1, begin: b"*20\r\n", data_of: (row == Row::RangeData).then_some(list) }
+        }
+        Row::MultiGet => {
+            let keys: Vec<_> = (0..Row::DEPTH).map(|_| object_key(row.object(scale, rng))).collect();
+            get_all(out, &keys);
+            Wanted { answers: 1, begin: b"*16\r\n$150\r\n", data_of: None }
+        }
+        Row::Add => unreachable!("it does not read"),
     }
+}
+
+/// The second request of a range with data, from the answer to the first.
+pub(super) fn ask_for_data(out: &mut Vec<u8>, list: u64, range: &[u8]) -> Wanted {
+    get_all(out, &data_keys(list, Kind::Entry, range));
+    Wanted { answers: 1, begin: b"*10\r\n$24\r\n", data_of: None }
+}
+
+/// Where the data is of the edges that a range has named.
+fn data_keys(id1: u64, kind: Kind, range: &[u8]) -> Vec<Vec<u8>> {
+    let list = format!("d:{id1}:{}:", kind.number());
+    Values(range).step_by(2).map(|id2| [list.as_bytes(), id2].concat()).collect()
 }
 
 /// Hits and misses so far, as `INFO` tells them; ours has them in a section of its own.
@@ -165,12 +163,6 @@ pub(super) async fn hits(wire: &mut Wire, side: &str) -> Result<(u64, u64), LabE
         (Some(hits), Some(misses)) => Ok((hits, misses)),
         _ => Err(wrong(side, "INFO", answer, "keyspace_hits and keyspace_misses")),
     }
-}
-
-fn data_key(id1: u64, kind: Kind, id2: &[u8]) -> Vec<u8> {
-    let mut key = format!("d:{id1}:{}:", kind.number()).into_bytes();
-    key.extend_from_slice(id2);
-    key
 }
 
 pub(super) fn get_all(out: &mut Vec<u8>, keys: &[Vec<u8>]) {

@@ -3,15 +3,12 @@
 use std::net::SocketAddr;
 use std::path::Path;
 
-use seawall_policy::Rng;
-
 use super::aside::Aside;
 use super::op::{Edge, Key, Op, SCHEMA};
 use super::ours::Ours;
 use super::postgres::Postgres;
 use super::redis::Redis;
-use super::row::Row;
-use super::world::{Fresh, Loaded, Scale};
+use super::world::Loaded;
 use crate::LabError;
 use crate::bench::cpu::{self, Cpu};
 use crate::bench::{Options, Plant};
@@ -92,20 +89,11 @@ impl Client {
         }
     }
 
-    /// One of a row that asks for one thing.
-    pub(super) async fn shot(
-        &mut self,
-        row: Row,
-        scale: Scale,
-        fresh: &Fresh,
-        rng: &mut Rng,
-    ) -> Result<(), LabError> {
+    /// One of the row that writes.
+    pub(super) async fn link(&mut self, op: &Op) -> Result<(), LabError> {
         match self {
-            Client::Ours(client) => client.shot(row, scale, fresh, rng).await,
-            Client::Redis(client) => client.shot(row, scale, rng).await,
-            Client::Postgres(client) => client.shot(row, scale, fresh, rng).await,
-            // It plays the mixes only.
-            Client::Aside(_) => Ok(()),
+            Client::Ours(client) => client.link(op).await,
+            other => other.call(op).await.map(drop),
         }
     }
 
@@ -122,12 +110,13 @@ impl Client {
 /// One side, running, with everything in it.
 #[derive(Debug)]
 pub(super) struct Side {
+    pub who: Who,
     pub name: &'static str,
     pub clients: Vec<Client>,
     /// Asks when nobody else does: for hits, and for what a check reads.
     pub checker: Client,
     /// Every request is sent twice, and counted once.
-    pub is_slowed: bool,
+    is_slowed: bool,
     servers: Vec<Server>,
 }
 
@@ -157,7 +146,7 @@ impl Side {
             connected.push(connect(who, &addresses).await?);
         }
         let checker = connect(who, &addresses).await?;
-        Ok(Side { name: who.name(), clients: connected, checker, is_slowed: false, servers })
+        Ok(Side { who, name: who.name(), clients: connected, checker, is_slowed: false, servers })
     }
 
     /// The same with `options`' plants: this is to stand in our place.
@@ -180,6 +169,16 @@ impl Side {
             client.call(&Op::Range { id1, kind, limit: 1, high: None }).await?;
         }
         Ok(())
+    }
+
+    /// Where its clients connect.
+    pub(super) fn address(&self) -> SocketAddr {
+        self.servers[0].address()
+    }
+
+    /// How often an operation of a row is done to count once.
+    pub(super) fn times(&self) -> u64 {
+        if self.is_slowed { 2 } else { 1 }
     }
 
     /// CPU time so far.
