@@ -8,6 +8,7 @@
 //! be shared between caches or sent as it is.
 
 use std::cmp::Ordering;
+use std::ops::Range;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -111,20 +112,27 @@ impl Edges {
     /// The n-th newest, from 0.
     #[must_use]
     pub fn get(&self, n: usize) -> Option<EdgeRef<'_>> {
-        if n >= self.len() {
-            return None;
-        }
-        let at = HEAD + n * ENTRY;
-        let data = &self.0[HEAD + self.len() * ENTRY..];
-        let start = if n == 0 { 0 } else { self.word(at - 4) as usize };
-        let id = u64::from_le_bytes(self.0[at + 4..at + 12].try_into().expect("eight bytes"));
-        let id2 = Id::try_from(id).expect("checked when the run was made");
-        Some(EdgeRef { id2, time: Time(self.word(at)), data: &data[start..self.word(at + 12) as usize] })
+        if n < self.len() { self.part(n..n + 1).next() } else { None }
     }
 
     /// All of them, newest first.
     pub fn iter(&self) -> impl Iterator<Item = EdgeRef<'_>> {
-        (0..self.len()).filter_map(|n| self.get(n))
+        self.part(0..self.len())
+    }
+
+    /// Those in these places, which must be there.
+    #[inline]
+    pub(crate) fn part(&self, places: Range<usize>) -> impl ExactSizeIterator<Item = EdgeRef<'_>> {
+        let (entries, data) = self.0[HEAD..].split_at(self.len() * ENTRY);
+        let mut start = if places.start == 0 { 0 } else { self.word(HEAD + places.start * ENTRY - 4) };
+        entries.as_chunks::<ENTRY>().0[places].iter().map(move |entry| {
+            let entry = u128::from_le_bytes(*entry);
+            let (time, id2, end) = (entry as u32, (entry >> 32) as u64, (entry >> 96) as u32);
+            let id2 = Id::try_from(id2).expect("checked when the run was made");
+            let data = &data[start as usize..end as usize];
+            start = end;
+            EdgeRef { id2, time: Time(time), data }
+        })
     }
 
     /// The first whose time is not above `high`: where a range of times begins.

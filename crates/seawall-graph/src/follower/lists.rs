@@ -239,7 +239,7 @@ impl Part {
 
     /// The edges of the answer, newest first.
     pub fn iter(&self) -> impl ExactSizeIterator<Item = EdgeRef<'_>> {
-        (self.first..self.first + self.len).map(|n| self.edges.get(n).expect("a part is within its run"))
+        self.edges.part(self.first..self.first + self.len)
     }
 }
 

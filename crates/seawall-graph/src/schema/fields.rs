@@ -373,7 +373,11 @@ fn varint(out: &mut Vec<u8>, mut number: u64) {
     out.push(number as u8);
 }
 
+#[inline]
 fn read_varint(bytes: &[u8]) -> Option<(u64, &[u8])> {
+    if let [small @ ..0x80, rest @ ..] = bytes {
+        return Some((u64::from(*small), rest));
+    }
     let mut number = 0_u64;
     for (at, byte) in bytes.iter().take(VARINT_MAX).enumerate() {
         let bits = u64::from(byte & 0x7F);

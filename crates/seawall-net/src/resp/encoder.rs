@@ -68,11 +68,12 @@ impl<'o> Reply<'o> {
     }
 
     /// Answers that were written elsewhere.
+    #[inline]
     pub fn raw(&mut self, bytes: &[u8]) {
         self.out.extend_from_slice(bytes);
     }
 
-    #[inline]
+    #[inline(always)]
     fn head(&mut self, marker: u8, number: u64) {
         // Nearly all lengths have one or two digits, and pieces of a fixed size are written without a call.
         match number {

@@ -16,7 +16,7 @@
 
 use std::cell::Cell;
 use std::future::Future;
-use std::io::{self, ErrorKind, Read, Write};
+use std::io::{self, ErrorKind};
 use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -25,6 +25,8 @@ use std::task::{Context, Poll, Wake, Waker};
 
 use mio::event::Event;
 use mio::{Events, Interest, Token};
+use rustix::io::Errno;
+use rustix::net::{RecvFlags, SendFlags, recv, send};
 use slab::Slab;
 use tokio::sync::oneshot;
 
@@ -149,11 +151,12 @@ pub(super) struct Stream {
 
 impl Stream {
     /// Reads what has arrived; nothing at all is the end.
+    #[inline]
     pub(super) fn read(&self, room: &mut [u8]) -> Poll<io::Result<usize>> {
         if self.unread.get() == Unread::Nothing {
             return Poll::Pending;
         }
-        let read = now(|| (&self.socket).read(room));
+        let read = now(|| recv(&self.socket, &mut *room, RecvFlags::empty()).map(|(bytes, _)| bytes));
         let is_all = match &read {
             Poll::Pending => true,
             // The kernel tells of what comes later, so it need not be asked whether there is more.
@@ -168,23 +171,23 @@ impl Stream {
 
     /// Whether nothing has arrived, also nothing that the lane has not heard of yet.
     pub(super) fn is_silent(&self) -> bool {
-        now(|| self.socket.peek(&mut [0])).is_pending()
+        now(|| recv(&self.socket, &mut [0], RecvFlags::PEEK)).is_pending()
     }
 
     /// Writes as much as there is room for.
+    #[inline]
     pub(super) fn write(&self, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        now(|| (&self.socket).write(bytes))
+        now(|| send(&self.socket, bytes, SendFlags::NOSIGNAL))
     }
 }
 
-/// What a call comes to that does not wait.
-fn now(mut call: impl FnMut() -> io::Result<usize>) -> Poll<io::Result<usize>> {
-    loop {
-        match call() {
-            Err(error) if error.kind() == ErrorKind::Interrupted => {}
-            Err(error) if error.kind() == ErrorKind::WouldBlock => return Poll::Pending,
-            done => return Poll::Ready(done),
-        }
+/// What a call comes to that does not wait. The kernel is called without the C library between: after a system call the
+/// processor guesses every return wrong, so each function on the way costs.
+#[inline]
+fn now<T>(call: impl FnMut() -> rustix::io::Result<T>) -> Poll<io::Result<T>> {
+    match rustix::io::retry_on_intr(call) {
+        Err(Errno::WOULDBLOCK) => Poll::Pending,
+        done => Poll::Ready(done.map_err(io::Error::from)),
     }
 }
 

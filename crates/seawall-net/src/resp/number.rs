@@ -91,7 +91,7 @@ fn count(value: u64) -> usize {
 
 /// Puts the digits of a number into `room`; how many there are. That is known long before what they are, so that
 /// what comes behind them need not wait, and nothing is read back that was just written.
-#[inline]
+#[inline(always)]
 fn put(room: &mut [u8; ROOM], value: u64) -> usize {
     let len = count(value);
     let text = |value: u64| eight(value) | 0x3030_3030_3030_3030;
@@ -146,8 +146,8 @@ pub fn push_int(out: &mut Vec<u8>, value: i64) {
     out.extend_from_slice(Digits::of(value.unsigned_abs()).text());
 }
 
-/// Writes a line of a marker and a number.
-#[inline]
+/// Writes a line of a marker and a number. Apart, so that who mostly writes short ones stays small enough to be inlined.
+#[inline(never)]
 pub(super) fn push_line(out: &mut Vec<u8>, marker: u8, value: u64) {
     let begin = out.len() + 1;
     out.extend_from_slice(&[marker; 1 + ROOM + 2]);

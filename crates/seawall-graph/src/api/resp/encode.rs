@@ -76,7 +76,7 @@ pub(super) fn since(since: &Since, schema: &Schema, reply: &mut Reply<'_>) {
 
 /// Associations: end and time of each in turn; with data, each as end, time and a map of its fields.
 pub(super) fn part(part: &Part, atype: AssocType, with_data: bool, schema: &Schema, reply: &mut Reply<'_>) {
-    let edges = (part.first..part.first + part.len).filter_map(|n| part.edges.get(n));
+    let edges = part.iter();
     if !with_data {
         reply.array(2 * part.len);
         edges.for_each(|edge| {
