@@ -305,7 +305,8 @@ fn what_makes_no_sense_is_refused_by_name_and_changes_nothing() {
     let town = Town::start(dir.path(), &["--set", "feed.follow_rate={rate=\"1/m\",burst=3}"]);
     let [ada, bob] = ["ada", "bob"].map(|handle| town.person(handle));
     let post = town.post(&ada, "the only one");
-    let forged = Person { token: format!("{}x", &bob.token[..bob.token.len() - 1]), ..bob.clone() };
+    let other = if bob.token.ends_with('x') { 'y' } else { 'x' };
+    let forged = Person { token: format!("{}{other}", &bob.token[..bob.token.len() - 1]), ..bob.clone() };
     let (long, text) = ("x".repeat(5_001), "/posts");
     let own = format!("/posts/{post}");
     for (who, method, path, body, status, code) in [
