@@ -79,17 +79,11 @@ impl Worker {
     /// Works on the queue of one database until the system stops.
     pub async fn run(self: Arc<Worker>, shard: u32, tasks: Tasks) {
         let mut changed = self.storage.changed(shard);
-        let mut behind = Behind::default();
         loop {
-            // Not in the middle: what comes then may stand before the place that was reached.
-            if behind == Behind::default() {
-                changed.borrow_and_update();
-            }
+            changed.borrow_and_update();
             // What could not be done is passed over, and comes again when the end is reached.
-            behind = self.round(shard, behind).await;
-            if behind != Behind::default() {
-                continue;
-            }
+            let mut behind = Behind::default();
+            while self.round(shard, &mut behind).await {}
             tokio::select! {
                 _ = changed.changed() => {}
                 () = tokio::time::sleep(PAUSE) => {}
@@ -98,16 +92,18 @@ impl Worker {
         }
     }
 
-    /// Does what waits behind a place, and says how far that was; the beginning once there is nothing more.
-    async fn round(&self, shard: u32, behind: Behind) -> Behind {
-        let jobs = match self.storage.jobs(shard, behind, JOBS).await {
+    /// Does the most urgent of what waits. False once there is nothing more, or the queue fails.
+    async fn round(&self, shard: u32, behind: &mut Behind) -> bool {
+        let jobs = match self.storage.jobs(shard, *behind, JOBS).await {
             Ok(jobs) => jobs,
             Err(trouble) => {
                 tracing::warn!(shard, %trouble, "the queue cannot be read; what waits there waits on");
-                return Behind::default();
+                return false;
             }
         };
-        let Some(last) = jobs.last().map(Queued::place) else { return Behind::default() };
+        if jobs.is_empty() {
+            return false;
+        }
         // With more than this waiting, those who are reading now come first.
         let is_behind = jobs.len() == JOBS;
         let one = |queued: Queued| async move {
@@ -115,19 +111,25 @@ impl Worker {
                 Some(job) => self.one(queued.id, job, queued.priority, is_behind).await,
                 None => Some(Done::All),
             };
-            done.map(|done| (queued.priority, queued.id, done))
+            (queued.priority, queued.id, done)
         };
         let all: Vec<_> = iter(jobs).map(one).buffer_unordered(AT_ONCE).collect().await;
-        let done: Vec<_> = all.into_iter().flatten().collect();
+        let mut done = Vec::with_capacity(all.len());
+        for (priority, id, how) in all {
+            match how {
+                Some(how) => done.push((priority, id, how)),
+                None => behind.pass(priority, id),
+            }
+        }
         if done.is_empty() {
-            return last;
+            return true;
         }
         if let Err(trouble) = self.storage.jobs_done(shard, &done).await {
             tracing::warn!(shard, %trouble, "the queue cannot be written; its jobs are done again");
-            return Behind::default();
+            return false;
         }
         self.metrics.jobs_done.inc_by(done.len() as u64);
-        last
+        true
     }
 
     /// Nothing where it could not be done now.

@@ -12,8 +12,9 @@ const ADD: Sql =
     Sql { name: "add a job", text: "INSERT INTO feed_jobs (hk, priority, id, body) VALUES ($1, $2, $3, $4)" };
 const NEXT: Sql = Sql {
     name: "the next jobs",
-    text: "SELECT priority, id, body FROM feed_jobs WHERE hk = $1 AND (priority, id) > ($2, $3)
-           ORDER BY priority, id LIMIT $4",
+    text: "SELECT priority, id, body FROM feed_jobs WHERE hk = $1 AND priority BETWEEN 0 AND 2
+           AND (priority <> 0 OR id > $2) AND (priority <> 1 OR id > $3) AND (priority <> 2 OR id > $4)
+           ORDER BY priority, id LIMIT $5",
 };
 const DELETE: Sql =
     Sql { name: "delete a job", text: "DELETE FROM feed_jobs WHERE hk = $1 AND priority = $2 AND id = $3" };
@@ -93,14 +94,16 @@ pub struct Queued {
     pub job: Option<Job>,
 }
 
-/// A place in the queue: behind this priority and id.
-pub type Behind = (i64, i64);
+/// What is passed over because it could not be done: up to an id of each priority. With one place for the whole queue, what
+/// is urgent and new would lie before it, and wait for everything behind.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct Behind([i64; 3]);
 
-impl Queued {
-    /// The place behind it.
-    #[must_use]
-    pub fn place(&self) -> Behind {
-        (self.priority as i64, self.id)
+impl Behind {
+    /// Passes over this job, and older ones of its priority.
+    pub fn pass(&mut self, priority: Priority, id: i64) {
+        let passed = &mut self.0[priority as usize];
+        *passed = id.max(*passed);
     }
 }
 
@@ -144,7 +147,8 @@ impl Storage {
     pub async fn jobs(&self, shard: u32, after: Behind, max: usize) -> Result<Vec<Queued>, Trouble> {
         let shard = self.shards.get(shard);
         let max = i64::try_from(max).unwrap_or(i64::MAX);
-        let args = vec![shard.hk_min().into(), after.0.into(), after.1.into(), max.into()];
+        let Behind([login, online, active]) = after;
+        let args = vec![shard.hk_min().into(), login.into(), online.into(), active.into(), max.into()];
         let rows = read_shard(shard, &NEXT, args).await?;
         let queued = rows.iter().map(|row| {
             let job = serde_json::from_str(row.text(2)?);
@@ -203,5 +207,65 @@ impl Job {
             Job::Tell { to, .. } => to.get(),
             Job::Warm { reader, .. } => reader.get(),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+    use std::sync::Arc;
+    use std::time::Duration;
+
+    use seawall_net::clock::SystemClock;
+    use seawall_store::{Files, Options, Plants};
+
+    use super::Priority::{Active, Login, Online};
+    use super::*;
+    use crate::storage::{SCHEMA, SET};
+
+    fn open(data: &Path) -> Storage {
+        let clock = Arc::new(SystemClock::new());
+        let options =
+            Options { data: data.to_owned(), clock: clock.clone(), seed: 1, plants: Plants::default() };
+        Storage { shards: Arc::new(Files::new(options).open(SET, 1, SCHEMA).unwrap()), clock }
+    }
+
+    fn job(n: u64) -> Job {
+        Job::Warm { reader: Id::try_from(n).unwrap(), until_ms: 0 }
+    }
+
+    async fn add(storage: &Storage, jobs: &[(Priority, Job)]) {
+        let deadline = Deadline::after(storage.clock.now(), Duration::from_secs(30));
+        storage.jobs_add(jobs, None, deadline).await.unwrap();
+    }
+
+    async fn waiting(storage: &Storage, behind: Behind) -> Vec<Job> {
+        storage.jobs(0, behind, 10).await.unwrap().into_iter().filter_map(|queued| queued.job).collect()
+    }
+
+    #[tokio::test]
+    async fn jobs_outlast_their_process_and_come_by_priority_and_age() {
+        let data = tempfile::tempdir().unwrap();
+        let storage = open(data.path());
+        add(&storage, &[(Online, job(1)), (Active, job(2)), (Online, job(3)), (Login, job(4))]).await;
+        assert_eq!(waiting(&storage, Behind::default()).await, [4, 1, 3, 2].map(job));
+        let first = storage.jobs(0, Behind::default(), 2).await.unwrap();
+        let done = [(Login, first[0].id, Done::All), (Online, first[1].id, Done::Later(Active))];
+        storage.jobs_done(0, &done).await.unwrap();
+        drop(storage);
+        assert_eq!(waiting(&open(data.path()), Behind::default()).await, [3, 1, 2].map(job));
+    }
+
+    #[tokio::test]
+    async fn what_is_urgent_and_new_comes_before_the_rest_of_a_backlog() {
+        let data = tempfile::tempdir().unwrap();
+        let storage = open(data.path());
+        add(&storage, &[(Online, job(1)), (Active, job(2)), (Active, job(3))]).await;
+        let mut behind = Behind::default();
+        for failed in storage.jobs(0, behind, 2).await.unwrap() {
+            behind.pass(failed.priority, failed.id);
+        }
+        add(&storage, &[(Online, job(4)), (Login, job(5))]).await;
+        assert_eq!(waiting(&storage, behind).await, [5, 4, 3].map(job));
     }
 }
