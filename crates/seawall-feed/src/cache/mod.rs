@@ -137,6 +137,9 @@ impl Member {
         slot.put(begun.build, built.clone(), now);
         let for_ever = Lifetimes { fresh_for: Duration::MAX, stale_max: Duration::MAX };
         let page = slot.look(look, now, for_ever).unwrap_or_default();
+        if let Some(held) = self.slots.peek(&look.reader) {
+            lock(&held.slot).note_shown(&page, look);
+        }
         Page { sampled: built.follows > self.options.lossy_above, ..page }
     }
 

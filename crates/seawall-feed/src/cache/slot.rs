@@ -107,12 +107,12 @@ impl Slot {
             celebrities: built.celebrities.clone(),
             entries,
         };
-        self.note_shown(&page.entries[..page.entries.len().min(look.shown as usize)]);
+        self.note_shown(&page, look);
         Some(page)
     }
 
-    fn note_shown(&mut self, entries: &[Entry]) {
-        for entry in entries {
+    pub(super) fn note_shown(&mut self, page: &Page, look: &Look) {
+        for entry in page.entries.iter().take(look.shown as usize) {
             if !self.shown.contains(&entry.post) {
                 self.shown.push(entry.post);
             }

@@ -173,3 +173,18 @@ fn the_balancer_leads_to_the_feed_by_name() {
     // Who comes that way is no operator, though the balancer is on this machine.
     assert_eq!(get("/api/v1/operator/ladder").status, 403);
 }
+
+#[test]
+fn what_was_shown_goes_below_also_where_the_feed_was_made_for_that_page() {
+    let dir = tempfile::tempdir().unwrap();
+    let town = Town::start(dir.path(), &["--set", "feed.rank_timeout=3s"]);
+    let [ada, bob, eve] = ["ada", "bob", "eve"].map(|handle| town.person(handle));
+    for text in ["one", "two"] {
+        town.post(&ada, text);
+    }
+    town.follow(&bob, &ada);
+    let top = texts(&town.does(&bob, "GET", "/home?limit=1", &Value::Null));
+    // Has it made anew.
+    town.follow(&bob, &eve);
+    assert_eq!(town.home(&bob)[1..], top);
+}
