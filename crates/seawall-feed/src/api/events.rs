@@ -34,7 +34,7 @@ use crate::model::Notice;
 const LAST: HeaderName = HeaderName::from_static("last-event-id");
 /// A sign of life, so that nobody between closes a quiet connection.
 const QUIET_MAX: Duration = Duration::from_secs(15);
-/// Notices told at once, and remembered as told.
+/// Notices read at once, and remembered as told.
 const NOTICES: usize = 50;
 /// So much later than it began a notice may come, in milliseconds.
 const LATE_MAX_MS: i64 = 30_000;
@@ -162,26 +162,27 @@ impl Listener {
     async fn notices(&mut self) -> Vec<Notice> {
         let parts = self.api.service.parts();
         let deadline = Deadline::after(parts.clock.now(), PATIENCE);
-        let found = match self.api.service.notices_since(self.user, self.from, NOTICES, deadline).await {
-            Ok(found) => found,
-            Err(refusal) => {
-                tracing::debug!(user = %self.user, %refusal, "notices have to wait");
-                return Vec::new();
+        let while_ago = (parts.clock.wall().0 - LATE_MAX_MS) << 20;
+        let mut new = Vec::new();
+        // To the end of those that are kept, or to the deadline: nobody wakes a listener for what is there already.
+        loop {
+            let (found, next) =
+                match self.api.service.notices_since(self.user, self.from, NOTICES, deadline).await {
+                    Ok(page) => page,
+                    Err(refusal) => {
+                        tracing::debug!(user = %self.user, %refusal, "notices have to wait");
+                        break;
+                    }
+                };
+            new.extend(found.into_iter().filter(|notice| !self.known.contains(&number(notice))));
+            self.from = next.unwrap_or(self.from.max(while_ago));
+            if next.is_none() {
+                break;
             }
-        };
-        let is_full = found.len() == NOTICES;
-        let last = found.last().map(number);
-        let new: Vec<Notice> =
-            found.into_iter().filter(|notice| !self.known.contains(&number(notice))).collect();
+        }
         self.known.extend(new.iter().map(number));
         let over = self.known.len().saturating_sub(2 * NOTICES);
         self.known.drain(..over);
-        let while_ago = (parts.clock.wall().0 - LATE_MAX_MS) << 20;
-        self.from = match last {
-            // More than fit: on from the last.
-            Some(last) if is_full => last,
-            _ => self.from.max(while_ago),
-        };
         new
     }
 }

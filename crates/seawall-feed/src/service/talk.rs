@@ -124,7 +124,8 @@ impl Service {
         Ok(Timeline { items: self.named(user, found, deadline).await?, next })
     }
 
-    /// What somebody was told since a notice, oldest first.
+    /// What somebody was told since a notice, oldest first; and after which there may be more. That there are fewer than
+    /// `limit` says nothing: those of blocked people are left out.
     ///
     /// # Errors
     /// The store or the graph cannot be asked.
@@ -134,9 +135,10 @@ impl Service {
         after: i64,
         limit: usize,
         deadline: Deadline,
-    ) -> Result<Vec<Notice>, Refusal> {
+    ) -> Result<(Vec<Notice>, Option<i64>), Refusal> {
         let found = self.parts.storage.notices_after(user, after, limit).await?;
-        self.named(user, found, deadline).await
+        let next = found.last().filter(|_| found.len() == limit).map(|last| last.id);
+        Ok((self.named(user, found, deadline).await?, next))
     }
 
     async fn named(

@@ -72,6 +72,15 @@ impl Town {
         self.does(who, "PUT", &format!("/users/{}/follow", other.id), &Value::Null);
     }
 
+    /// Somebody's events, after the one with this id if it is one.
+    fn events(&self, who: &Person, last: &str) -> BufReader<TcpStream> {
+        let mut events = TcpStream::connect(self.site.feed).unwrap();
+        events.set_read_timeout(Some(HANG)).unwrap();
+        let headers = format!("Authorization: Bearer {}\r\nLast-Event-ID: {last}\r\n", who.token);
+        write!(events, "GET /api/v1/events HTTP/1.1\r\nHost: x\r\n{headers}\r\n").unwrap();
+        BufReader::new(events)
+    }
+
     /// What stands in somebody's feed, in its order.
     pub(crate) fn home(&self, who: &Person) -> Vec<String> {
         texts(&self.does(who, "GET", "/home?limit=100", &Value::Null))
@@ -227,11 +236,7 @@ fn people_are_told_once_what_others_do_with_their_posts() {
     let dir = tempfile::tempdir().unwrap();
     let town = Town::start(dir.path(), &[]);
     let [ada, bob] = ["ada", "bob"].map(|handle| town.person(handle));
-    let mut events = BufReader::new(TcpStream::connect(town.site.feed).unwrap());
-    events.get_ref().set_read_timeout(Some(HANG)).unwrap();
-    let ask =
-        format!("GET /api/v1/events HTTP/1.1\r\nHost: x\r\nAuthorization: Bearer {}\r\n\r\n", ada.token);
-    events.get_mut().write_all(ask.as_bytes()).unwrap();
+    let mut events = town.events(&ada, "none");
 
     let post = town.post(&ada, "hello");
     town.follow(&bob, &ada);
@@ -464,4 +469,25 @@ fn a_graph_that_stays_away_stops_writing_and_readers_are_told() {
     assert!(page["notice"].is_string(), "{page}");
     let refused = town.ask(Some(&ada), "POST", "/posts", &json!({"text": "x"}));
     assert_eq!((refused.status, &refused.json()["error"]["code"]), (503, &json!("read_only")));
+}
+
+#[test]
+fn who_comes_back_is_told_what_lies_behind_many_notices_of_somebody_blocked() {
+    let dir = tempfile::tempdir().unwrap();
+    let town = Town::start(dir.path(), &[]);
+    let [ada, bob, eve] = ["ada", "bob", "eve"].map(|handle| town.person(handle));
+    let comments = format!("/posts/{}/comments", town.post(&ada, "hello"));
+    // As many as are read at once.
+    for _ in 0..50 {
+        town.does(&eve, "POST", &comments, &json!({"text": "me again"}));
+    }
+    town.follow(&bob, &ada);
+    eventually("all are kept", || {
+        town.does(&ada, "GET", "/notices?limit=100", &Value::Null)["items"][50].is_object()
+    });
+    town.does(&ada, "PUT", &format!("/users/{}/block", eve.id), &Value::Null);
+    let mut lines = town.events(&ada, "0-0").lines().map(Result::unwrap);
+    // A colon alone is the sign of life of a stream that has nothing to say.
+    let first = lines.find(|line| line == ":" || line.contains("handle")).unwrap();
+    assert!(first.contains("bob"), "{first}");
 }
