@@ -25,8 +25,10 @@ use crate::id::Id;
 use crate::model::{Author, Item, Reaction, Shown};
 use crate::refusal::Refusal;
 
-/// Newer posts read of each person whose posts are not brought to readers.
-const NEWER_MAX: u64 = 5;
+/// Newer posts read of each person whose posts are not brought to readers, and as many shares: what a feed takes of others'.
+const NEWER_MAX: u64 = 100;
+/// Posts shared by such people whose authors are remembered.
+const AUTHORS_MAX: usize = 4_096;
 /// Seconds before the feed was made that are asked for again: a post that was on its way then may be missing there, and
 /// one that is not is not brought twice.
 const OVERLAP: u32 = 5;
@@ -51,7 +53,7 @@ pub struct Celebrities<'a> {
 pub struct Filled {
     /// What can be shown, in the order asked for, each with the place it had there.
     pub items: Vec<(usize, Shown)>,
-    /// Posts of celebrities that are newer than the feed.
+    /// What celebrities posted and shared since the feed was made, newest first.
     pub newer: Vec<Entry>,
     /// Posts that may be there, but cannot be read now.
     pub refused: Vec<Id>,
@@ -65,6 +67,8 @@ pub struct Filler {
     /// By post, and who shared it.
     posts: Cache<(Id, Option<Id>), Known<Option<Shown>>, Size>,
     readers: Cache<Id, Known<Arc<Own>>, Size>,
+    /// Of what celebrities shared; nobody where it is gone. Every first page of their readers asks, and it never changes.
+    authors: Cache<Id, Option<Id>>,
 }
 
 /// Something that was read from the graph. A post that is not there any more is known as well.
@@ -128,6 +132,7 @@ impl Filler {
             news: News::default(),
             posts: Cache::with_weighter(4_096, POSTS_BYTES, Size),
             readers: Cache::with_weighter(4_096, READERS_BYTES, Size),
+            authors: Cache::new(AUTHORS_MAX),
         }
     }
 
@@ -146,13 +151,38 @@ impl Filler {
             return Ok(Filled::default());
         }
         let mut page = self.kept(reader, entries);
-        let newer = self.read(&mut page, celebrities, deadline).await?;
+        let mut newer = self.read(&mut page, celebrities, deadline).await?;
         if !page.is_read() {
             // Some of it has changed since it was kept. Now nothing is left of what was.
             self.read(&mut page, Celebrities::default(), deadline).await?;
         }
+        self.find_authors(&mut newer, deadline).await;
         let refused = std::mem::take(&mut page.refused);
         Ok(Filled { items: page.items(), newer, refused })
+    }
+
+    /// Says whose the shared ones are. Those of which that cannot be had go, and are found again by the next page.
+    async fn find_authors(&self, entries: &mut Vec<Entry>, deadline: Deadline) {
+        let is_unknown = |entry: &&Entry| entry.by.is_some() && self.authors.get(&entry.post).is_none();
+        let unknown: Vec<Entry> = entries.iter().filter(is_unknown).copied().collect();
+        if !unknown.is_empty()
+            && let Ok((found, refused)) = self.one_by_one(&unknown, &[], deadline).await
+        {
+            for (entry, object) in unknown.iter().zip(found) {
+                match object {
+                    Some(Object::Post(post)) => self.authors.insert(entry.post, Some(post.author)),
+                    _ if refused.contains(&entry.post) => {}
+                    _ => self.authors.insert(entry.post, None),
+                }
+            }
+        }
+        entries.retain_mut(|entry| {
+            if entry.by.is_some() {
+                let Some(author) = self.authors.get(&entry.post).flatten() else { return false };
+                entry.author = author;
+            }
+            true
+        });
     }
 
     /// A page as far as it is kept, and nobody has told yet that it has changed.
@@ -202,10 +232,12 @@ impl Filler {
             COUNTED.into_iter().for_each(|list| many(&mut ask, &["ASSOC.MCOUNT", list], &posts));
             many(&mut ask, &["OBJ.MGET"], &[&posts[..], &names].concat());
         }
+        let since = celebrities.since.saturating_sub(OVERLAP);
         for celebrity in celebrities.people {
-            ask.command(6).word("ASSOC.TIMERANGE").number(celebrity.get()).word("authored");
-            let since = celebrities.since.saturating_sub(OVERLAP);
-            ask.number(u64::from(u32::MAX)).number(u64::from(since)).number(NEWER_MAX);
+            for list in ["authored", "shares"] {
+                ask.command(6).word("ASSOC.TIMERANGE").number(celebrity.get()).word(list);
+                ask.number(u64::from(u32::MAX)).number(u64::from(since)).number(NEWER_MAX);
+            }
         }
         // Without what lives on the reader's own shard there is no page, without a part of the rest there is.
         let needed = 1 + reader.map_or(0, |_| OWN.len());
@@ -411,14 +443,17 @@ fn shown(posts: &[Entry], people: &[Id], found: Vec<Option<Object>>) -> Vec<Opti
     posts.iter().zip(texts).map(item).collect()
 }
 
-/// What celebrities posted lately. Of whom it cannot be had, nothing.
+/// What celebrities posted and shared lately, all of it as if they wrote it. Of whom it cannot be had, nothing.
 fn newer(answers: &mut Answers<'_>, people: &[Id]) -> Vec<Entry> {
     let mut newer = Vec::new();
     for celebrity in people {
-        let entry =
-            |edge: &Edge| Entry { post: edge.to, author: *celebrity, by: None, at: edge.at, score: 0.0 };
-        newer.extend(edges(answers).unwrap_or_default().iter().map(entry));
+        for by in [None, Some(*celebrity)] {
+            let entry =
+                |edge: &Edge| Entry { post: edge.to, author: *celebrity, by, at: edge.at, score: 0.0 };
+            newer.extend(edges(answers).unwrap_or_default().iter().map(entry));
+        }
     }
+    newer.sort_by_key(|entry| std::cmp::Reverse(entry.at));
     newer
 }
 

@@ -44,6 +44,13 @@ fn posts_of_celebrities_are_brought_to_nobody_and_found_by_everybody() {
         assert_eq!(texts(&page), ["after"], "on the first page, and on top");
         assert_eq!(town.home(reader), ["after", "before"], "once");
     }
+
+    let shared = town.post(&eve, "from eve");
+    town.does(&ada, "PUT", &format!("/posts/{shared}/share"), &Value::Null);
+    let top = town.does(&bob, "GET", "/home", &Value::Null)["items"][0].take();
+    assert_eq!((&top["author"]["handle"], &top["shared_by"]["handle"]), (&json!("eve"), &json!("ada")));
+    (0..8).for_each(|n| drop(town.post(&ada, &format!("post {n}"))));
+    assert_eq!(town.home(&bob).len(), 3 + 8, "all that came between two looks");
 }
 
 #[test]
