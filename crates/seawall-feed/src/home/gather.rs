@@ -2,7 +2,8 @@
 //! known of each for the ranker.
 //!
 //! Three round trips whatever the number of people: the reader's own lists; the newest of everybody followed; what the
-//! chosen posts have got. From memory all of it takes the graph a few microseconds a list.
+//! chosen posts have got. From memory all of it takes the graph a few microseconds a list. Where some have posted more than
+//! their equal part and the feed has room for it, their lists alone are read further.
 
 use std::collections::HashMap;
 
@@ -18,12 +19,14 @@ use crate::refusal::Refusal;
 
 /// People whose posts are read for one feed. Whoever follows more gets those of a part of them, another part each hour.
 const FOLLOWED_MAX: u64 = 2_000;
-/// Posts read for one feed, shared equally between those who are followed.
+/// Posts read in one round trip, shared equally between those who are followed.
 const HEADS_SUM: usize = 4_000;
 /// Posts read of one person.
 const HEAD_MAX: usize = 500;
 /// The least that is read of one person.
 const HEAD_MIN: usize = 3;
+/// How often lists are read further. Each time it is some eight times as far: from 3 posts to 500.
+const FURTHER_MAX: usize = 3;
 /// People with whom the reader had most recently to do.
 const TALLIES: u64 = 500;
 /// Posts the reader hid lately.
@@ -79,20 +82,20 @@ pub(super) async fn gather(
     deadline: Deadline,
 ) -> Result<Gathered, Refusal> {
     let known = about(graph, reader, now, deadline).await?;
-    let (heads, is_partial) = heads(graph, &known.people, now, extent.candidates, deadline).await?;
+    let (mut heads, is_partial) = heads(graph, &known.people, now, extent.candidates, deadline).await?;
 
     let mut found = Gathered { follows: known.follows, is_partial, ..Gathered::default() };
-    let mut entries: Vec<Entry> = Vec::new();
-    for head in &heads {
-        if head.followers > extent.celebrity && head.person != reader {
-            found.celebrities.push(head.person);
+    let is_celebrity = |head: &&Head| head.followers > extent.celebrity && head.person != reader;
+    found.celebrities = heads.iter().filter(is_celebrity).map(|head| head.person).collect();
+    let mut entries = merged(&heads, extent.candidates);
+    for _ in 0..FURTHER_MAX {
+        let further = read_further(graph, &mut heads, &entries, extent.candidates, deadline).await;
+        found.is_partial |= further.is_err();
+        if further != Ok(true) {
+            break;
         }
-        let own = |edge: &Edge| entry(edge, head.person, None);
-        entries.extend(head.posted.iter().map(own));
-        // Whose they are is found out once it is known which of them matter.
-        entries.extend(head.shared.iter().map(|edge| entry(edge, head.person, Some(head.person))));
+        entries = merged(&heads, extent.candidates);
     }
-    newest(&mut entries, extent.candidates);
     let counted = engagement(graph, &mut entries, deadline).await?;
 
     let by_person: HashMap<Id, &Head> = heads.iter().map(|head| (head.person, head)).collect();
@@ -116,6 +119,18 @@ pub(super) async fn gather(
         })
         .collect();
     Ok(found)
+}
+
+/// The newest of all lists.
+fn merged(heads: &[Head], max: usize) -> Vec<Entry> {
+    let mut entries = Vec::new();
+    for head in heads {
+        entries.extend(head.posted.edges.iter().map(|edge| entry(edge, head.person, None)));
+        // Whose they are is found out once it is known which of them matter.
+        entries.extend(head.shared.edges.iter().map(|edge| entry(edge, head.person, Some(head.person))));
+    }
+    newest(&mut entries, max);
+    entries
 }
 
 fn entry(edge: &Edge, author: Id, by: Option<Id>) -> Entry {
@@ -186,9 +201,23 @@ fn tallies(answers: &mut Answers<'_>) -> Result<HashMap<Id, Tally>, Refusal> {
 struct Head {
     person: Id,
     followers: u32,
-    posted: Vec<Edge>,
-    shared: Vec<Edge>,
+    posted: List,
+    shared: List,
     activity: f32,
+}
+
+/// The beginning of a list, newest first.
+struct List {
+    edges: Vec<Edge>,
+    /// So many were asked for: where all of them came, there may be more.
+    asked: u64,
+}
+
+impl List {
+    /// Whether what was not read of it may be newer than a moment.
+    fn may_go_on(&self, after: u32) -> bool {
+        self.edges.len() as u64 == self.asked && self.edges.last().is_some_and(|last| last.at > after)
+    }
 }
 
 async fn heads(
@@ -215,19 +244,52 @@ async fn heads(
         is_partial = true;
         vec![0; people.len()]
     });
-    let mut list = |answers: &mut Answers<'_>| {
-        edges(answers).unwrap_or_else(|_| {
-            is_partial = true;
-            Vec::new()
-        })
+    let mut list = |asked| {
+        let edges = edges(answers);
+        is_partial |= edges.is_err();
+        List { edges: edges.unwrap_or_default(), asked }
     };
     let head = |(person, followers): (&Id, u32)| {
-        let (posted, shared) = (list(answers), list(answers));
-        let activity = posted.iter().map(|edge| left(now, edge.at, POSTS_HALF)).sum();
+        let (posted, shared) = (list(each), list(each.div_ceil(4)));
+        let activity = posted.edges.iter().map(|edge| left(now, edge.at, POSTS_HALF)).sum();
         Head { person: *person, followers, posted, shared, activity }
     };
     let heads = people.iter().zip(followers).map(head).collect();
     Ok((heads, is_partial))
+}
+
+/// Reads more of the lists whose rest may belong among the `chosen`; whether there were any.
+async fn read_further(
+    graph: &Graph,
+    heads: &mut [Head],
+    chosen: &[Entry],
+    candidates: usize,
+    deadline: Deadline,
+) -> Result<bool, Refusal> {
+    // While there is room, nothing is too old.
+    let oldest = chosen.last().filter(|_| chosen.len() == candidates).map_or(0, |last| last.at);
+    let mut cut: Vec<_> = heads
+        .iter_mut()
+        .flat_map(|head| {
+            [(head.person, "authored", &mut head.posted), (head.person, "shares", &mut head.shared)]
+        })
+        .filter(|(.., list)| list.may_go_on(oldest))
+        .collect();
+    let each = (HEADS_SUM / cut.len().max(1)).min(candidates) as u64;
+    cut.retain(|(.., list)| list.asked < each);
+    if cut.is_empty() {
+        return Ok(false);
+    }
+    let mut ask = Pipeline::new();
+    for (person, name, _) in &cut {
+        range(&mut ask, *person, name, 0, each, false);
+    }
+    let answered = graph.read_much(&ask, deadline).await?;
+    let answers = &mut answered.values();
+    for (.., list) in cut {
+        *list = List { edges: edges(answers)?, asked: each };
+    }
+    Ok(true)
 }
 
 /// Reactions, comments and shares of each; and whose the shared ones are. Those that are gone go.

@@ -103,12 +103,16 @@ fn whoever_logs_in_finds_their_feed_ready() {
 
 #[test]
 fn an_emptied_cache_loses_nothing_and_is_no_trouble() {
+    // Of 50 people the newest 80 posts are read at first.
+    const POSTS: usize = 82;
     let dir = tempfile::tempdir().unwrap();
     let town = Town::start(dir.path(), &[]);
     let [ada, bob] = ["ada", "bob"].map(|handle| town.person(handle));
     town.follow(&bob, &ada);
-    ["one", "two", "three"].iter().for_each(|text| drop(town.post(&ada, text)));
-    eventually("all are there", || town.home(&bob).len() == 3);
+    (2..50).for_each(|n| town.follow(&bob, &town.person(&format!("quiet_{n}"))));
+    assert!(town.home(&bob).is_empty(), "in memory from now on");
+    (0..POSTS).for_each(|n| drop(town.post(&ada, &format!("post {n}"))));
+    eventually("all are there", || town.home(&bob).len() == POSTS);
     let sorted = || {
         let mut home = town.home(&bob);
         home.sort();
