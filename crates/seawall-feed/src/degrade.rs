@@ -8,7 +8,7 @@
 //! | `ranking=chronological` | feeds are in the order of time, and the ranker is not asked |
 //! | `cache-ttl=4x` | feeds in memory last four times as long |
 //! | `writes=off` | nobody can post or react; reading goes on |
-//! | `banner=…` | pages and answers say that something is wrong |
+//! | `banner=…` | pages and answers say that something is wrong; without it, what is given up of ranking |
 //!
 //! Other effects hold all the time and are names in the log: a model that cannot be asked is followed by its last
 //! opinion (`ranking-fallback=cached`), feeds are made a few at a time (`posts=bounded-pull`), and what the graph has in
@@ -34,6 +34,10 @@ const STRETCH: u32 = 4;
 /// What readers are told at `banner=connectivity-issues`.
 const BANNER: &str =
     "We are having connectivity issues. You can go on reading; posting will be back in a moment.";
+/// Or else at `ranking=chronological`.
+const BANNER_BY_TIME: &str = "We are very busy: for a while your feed is not personal.";
+/// Or else at `candidates=half`.
+const BANNER_HALF: &str = "Ranking is in trouble: for a while your feed is shorter and less personal.";
 
 /// What is given up at the moment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -61,13 +65,15 @@ impl Default for Effects {
 impl Effects {
     fn of(core: &Core) -> Effects {
         let is = |feature, mode| core.effect(feature) == Some(mode);
+        let (half, chronological) = (is("candidates", "half"), is("ranking", "chronological"));
+        let of_ranking = chronological.then_some(BANNER_BY_TIME).or(half.then_some(BANNER_HALF));
         Effects {
             level: core.level(),
-            half: is("candidates", "half"),
-            chronological: is("ranking", "chronological"),
+            half,
+            chronological,
             stretch: if is("cache-ttl", "4x") { STRETCH } else { 1 },
             read_only: is("writes", "off"),
-            banner: core.effect("banner").map(|_| BANNER),
+            banner: core.effect("banner").map(|_| BANNER).or(of_ranking),
         }
     }
 }
@@ -233,7 +239,10 @@ mod tests {
         let slow = Signals { ranking: Some(0.15), ..WELL };
         steps(&ladder, 0, 200, WELL);
         steps(&ladder, 200, 212, slow);
-        assert_eq!(ladder.effects(), Effects { level: 1, half: true, ..Effects::default() });
+        assert_eq!(
+            ladder.effects(),
+            Effects { level: 1, half: true, banner: Some(BANNER_HALF), ..Effects::default() }
+        );
         steps(&ladder, 212, 280, WELL);
         assert_eq!(ladder.effects(), Effects::default());
     }
@@ -245,7 +254,13 @@ mod tests {
         steps(&ladder, 0, 119, cold);
         assert_eq!(ladder.effects().level, 0);
         steps(&ladder, 119, 130, cold);
-        let effects = Effects { level: 2, chronological: true, stretch: 4, ..Effects::default() };
+        let effects = Effects {
+            level: 2,
+            chronological: true,
+            stretch: 4,
+            banner: Some(BANNER_BY_TIME),
+            ..Effects::default()
+        };
         assert_eq!(ladder.effects(), effects);
     }
 

@@ -47,6 +47,8 @@ const ROUNDS: usize = 4;
 const AHEAD: Duration = Duration::from_secs(5);
 /// Memory for what was shown last, as if nothing of it was shown to several.
 const LAST_BYTES: u64 = 64 << 20;
+/// Why a feed is empty of which nothing is missing.
+const EMPTY: &str = "There is nothing here yet: follow somebody, or post something.";
 
 /// What a reader asks for.
 #[derive(Debug, Clone, Default)]
@@ -151,10 +153,11 @@ impl Homes {
             }
         };
         home.level = effects.level;
-        home.notice = home.notice.or(effects.banner.map(str::to_owned));
-        if home.items.is_empty() && is_first && home.notice.is_none() {
-            home.notice = Some("There is nothing here yet: follow somebody, or post something.".to_owned());
-        }
+        home.notice = home.notice.or_else(|| match (effects.banner, home.items.is_empty() && is_first) {
+            (Some(banner), true) => Some(format!("{banner} {EMPTY}")),
+            (None, true) => Some(EMPTY.to_owned()),
+            (banner, false) => banner.map(str::to_owned),
+        });
         home
     }
 

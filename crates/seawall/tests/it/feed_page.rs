@@ -315,6 +315,14 @@ fn while_a_part_of_the_graph_takes_no_writes_people_read_on_and_are_told() {
     up.ready(&[site.registry, site.graph, site.feed]);
     let (ada, _) = Plain::new(site.feed, "ada");
     ada.does("/post", &[("text", "hello")]);
+    for (level, words) in [("1", Some("less personal")), ("2", Some("not personal")), ("null", None)] {
+        let pin = format!(r#"{{"level":{level}}}"#);
+        request(site.feed, "PUT", "/api/v1/operator/ladder", "localhost", &[], pin.as_bytes());
+        let page = ada.get("/", &[]).text();
+        let banner = page.lines().find(|line| line.contains("class=\"banner\""));
+        assert_eq!(banner.is_some(), words.is_some(), "{page}");
+        assert!(banner.zip(words).is_none_or(|(banner, words)| banner.contains(words)), "{page}");
+    }
     // One database of four is more than the fifth that a feed goes on with.
     let pinned = request(site.graph, "PUT", "/v1/shards/3/ladder", "localhost", &[], br#"{"level":3}"#);
     assert!((200..300).contains(&pinned.status), "{}", pinned.text());
