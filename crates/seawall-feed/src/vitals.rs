@@ -64,6 +64,16 @@ struct Shards {
 #[derive(Deserialize)]
 struct Shard {
     level: u8,
+    /// The breaker of its reads.
+    reads: String,
+}
+
+impl Shard {
+    /// One that fails altogether is left alone after five calls, and never has the 200 that its level is judged by. The breaker
+    /// of writes does not count: only writes close it, and level 3 lets none through.
+    fn is_degraded(&self) -> bool {
+        self.level > 0 || self.reads != "closed"
+    }
 }
 
 impl Vitals {
@@ -150,7 +160,7 @@ impl Vitals {
         match shards.filter(|shards| !shards.is_empty()) {
             Some(shards) => {
                 self.graph_seen = now;
-                Some(shards.iter().filter(|shard| shard.level > 0).count() as f64 / shards.len() as f64)
+                Some(shards.iter().filter(|shard| shard.is_degraded()).count() as f64 / shards.len() as f64)
             }
             None => (now.since(self.graph_seen) >= LOST_AFTER).then_some(1.0),
         }

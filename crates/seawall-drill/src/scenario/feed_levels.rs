@@ -6,9 +6,11 @@
 //! |---|---|
 //! | 1 ranking degraded | the ranker answers late |
 //! | 2 feed cache degraded | more people read than there is memory for |
-//! | 3 graph degraded | the graph stands still, with every connection open |
+//! | 3 graph degraded | one of the graph's two databases cannot be read |
 //!
-//! Before that the same crowd reads from a cache that is cold. It misses as often as later, and level 2 must not begin:
+//! Emptying the cache would not do for level 2: an operator's purge is excused as a start is, and it is full again in seconds.
+//!
+//! At first the same crowd reads from a cache that is cold. It misses as often as later, and level 2 must not begin:
 //! every start of a feed would be an outage.
 //!
 //! A level that begins twice for one reason, or without one, is counted: readers see their feeds jump.
@@ -20,7 +22,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::{Method, Request, header};
 use http_body_util::Full;
-use seawall_policy::{Clock, Mono};
+use seawall_policy::{Clock, Mono, Rng};
 use serde_json::{Value as Json, json};
 use tokio::task::JoinSet;
 
@@ -64,7 +66,7 @@ pub(super) const SCENARIO: Scenario = Scenario {
         ends(1, "below 60 ms for 30 s"),
         begins(2, "S1: feed cache hit rate < 50 %; of 1,000 looks in 30 s"),
         ends(2, "above 60 %"),
-        begins(3, "S1: TAO errors; the graph is gone for 10 s"),
+        begins(3, "S1: TAO errors; of more than a fifth of its databases"),
         ends(3, "the graph is well for 60 s"),
         Target { name: COLD, unit: "times", at_most: Some(0.0), source: "every start has a cold cache" },
         Target { name: AGAIN, unit: "times", at_most: Some(0.0), source: "one cause, one change each way" },
@@ -189,12 +191,14 @@ impl Run {
         self.changes(2, false, &phases, clock).await;
         self.stop(regulars).await?;
 
-        site.pause_graph()?;
+        let damage = site.damage_shard()?;
+        let mut stranger = JoinSet::new();
+        stranger.spawn(browse(self.feed, Rng::new(stage.seed)));
         if !self.changes(3, true, &phases, clock).await {
-            return site.resume_graph();
+            return Ok(());
         }
         tokio::time::sleep(HOLD).await;
-        site.resume_graph()?;
+        site.mend_shard(damage)?;
         self.changes(3, false, &phases, clock).await;
         Ok(())
     }
@@ -304,6 +308,16 @@ async fn gather(feed: SocketAddr) -> Result<Vec<String>, DrillError> {
         tokens.extend(some?);
     }
     Ok(tokens)
+}
+
+/// Asks for posts that nobody has asked for. All that the readers want is in the graph's memory, and a database that is not
+/// asked does not fail.
+async fn browse(feed: SocketAddr, mut luck: Rng) {
+    let mut client = Client::new(feed, PATIENCE);
+    loop {
+        drop(ask(&mut client, &format!("/api/v1/posts/{}", luck.next_u64() >> 1), None).await);
+        tokio::time::sleep(Duration::from_secs_f64(1.0 / FEW)).await;
+    }
 }
 
 /// People by their tokens, who look at the top of their feeds.

@@ -2,12 +2,14 @@
 //! feed can lose can be taken from it one at a time.
 
 use std::net::{Ipv4Addr, SocketAddr};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use seawall_policy::duration;
 use seawall_policy::ladder::{Policy, Rung};
 
 use super::{DrillError, FEED_SET, Mechanism, Member, READY_WITHIN, Stage, spec};
+use crate::fault::damage::Damage;
 use crate::fault::process::free_ports;
 use crate::fault::proxy::Proxy;
 
@@ -15,6 +17,7 @@ use crate::fault::proxy::Proxy;
 const DWELL_QUICK: Duration = Duration::from_secs(1);
 const GRACE_QUICK: Duration = Duration::from_secs(35);
 const RANK_TIMEOUT_QUICK: &str = "feed.rank_timeout=2s";
+const BREAKER_QUICK: &str = "graph.store_breaker.open.for=1s";
 
 /// The smallest cache there is, with room for some sixty full feeds; and feeds that are ranked again every other second,
 /// so that a ranker that is slow is noticed by few readers.
@@ -24,6 +27,8 @@ const TIGHT: &[&str] = &["feed.cache=1MiB", "feed.fresh_for=2s"];
 pub(in crate::scenario) struct Proxied {
     graph: Member,
     feed: Member,
+    /// The second of the graph's two databases; the first has its lease as well.
+    shard: PathBuf,
     /// Between the feed and its ranker.
     pub(in crate::scenario) ranker: Proxy,
 }
@@ -40,18 +45,21 @@ impl Proxied {
         let config = format!(
             "[discovery]\nregistry = [\"{registry}\"]\n\n[discovery.static]\ngraph = [\"{http}\"]\n\
              graph-resp = [\"{resp}\"]\nfeed-ranker = [\"{}\"]\n\n[graph]\nlisten = \"{http}\"\n\
-             resp_listen = \"{resp}\"\n\n[feed]\nlisten = \"{feed}\"\nranker_listen = \"{own}\"\n{}",
+             resp_listen = \"{resp}\"\nshards = 2\n\n[feed]\nlisten = \"{feed}\"\nranker_listen = \"{own}\"\n{}",
             ranker.address(),
             ladder(stage)
         );
         let quick: &[&str] = if stage.options.quick { &[RANK_TIMEOUT_QUICK] } else { &[] };
         let feed_set = [FEED_SET, TIGHT, quick].concat();
-        let mut graph = Member::start(http, spec(stage, "graph", &["graph"], "graph-data", &config, &[])?)?;
+        let graph_set: &[&str] = if stage.options.quick { &[BREAKER_QUICK] } else { &[] };
+        let mut graph =
+            Member::start(http, spec(stage, "graph", &["graph"], "graph-data", &config, graph_set)?)?;
         graph.ready().await?;
         let mut member =
             Member::start(feed, spec(stage, "feed", &["feed"], "feed-data", &config, &feed_set)?)?;
         member.ready().await?;
-        Ok((Proxied { graph, feed: member, ranker }, feed))
+        let shard = stage.folder.join("graph-data/graph-1.db");
+        Ok((Proxied { graph, feed: member, shard, ranker }, feed))
     }
 
     /// Ends the feed and starts it again, with nothing in memory; returns when it is ready.
@@ -62,14 +70,14 @@ impl Proxied {
         self.feed.ready().await
     }
 
-    /// The graph stands still: every connection stays open, and nothing is answered.
-    pub(in crate::scenario) fn pause_graph(&mut self) -> Result<(), DrillError> {
-        Ok(self.graph.process.pause()?)
+    /// One of the graph's databases cannot be read any more.
+    pub(in crate::scenario) fn damage_shard(&mut self) -> Result<Damage, DrillError> {
+        Damage::to(&self.shard, &mut self.graph.process).map_err(DrillError::setup("damage a database"))
     }
 
-    /// It goes on.
-    pub(in crate::scenario) fn resume_graph(&mut self) -> Result<(), DrillError> {
-        Ok(self.graph.process.resume()?)
+    /// It can again.
+    pub(in crate::scenario) fn mend_shard(&mut self, damage: Damage) -> Result<(), DrillError> {
+        damage.mend(&mut self.graph.process).map_err(DrillError::setup("mend a database"))
     }
 }
 
