@@ -84,6 +84,8 @@ pub struct Page {
     pub built_at: u32,
     /// It should be made anew, by whoever is told so.
     pub is_due: bool,
+    /// See [`Built::is_partial`].
+    pub is_partial: bool,
     /// Posts of some people are left out, because the reader follows so many.
     pub sampled: bool,
     /// See [`Built::celebrities`].
@@ -166,6 +168,7 @@ mod tests {
             model: 3,
             built_at: 4,
             is_due: true,
+            is_partial: false,
             sampled: false,
             celebrities: vec![],
         });

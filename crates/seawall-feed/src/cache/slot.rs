@@ -103,6 +103,7 @@ impl Slot {
             model: built.model,
             built_at: built.at,
             is_due,
+            is_partial,
             sampled: false,
             celebrities: built.celebrities.clone(),
             entries,

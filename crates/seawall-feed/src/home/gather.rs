@@ -52,7 +52,7 @@ pub(super) struct Gathered {
     pub(super) candidates: Vec<Candidate>,
     pub(super) follows: u32,
     pub(super) celebrities: Vec<Id>,
-    /// What somebody posted could not be had.
+    /// What somebody posted, or what posts have got, could not be had.
     pub(super) is_partial: bool,
 }
 
@@ -96,7 +96,8 @@ pub(super) async fn gather(
         }
         entries = merged(&heads, extent.candidates);
     }
-    let counted = engagement(graph, &mut entries, deadline).await?;
+    let (counted, is_partial) = engagement(graph, &mut entries, deadline).await?;
+    found.is_partial |= is_partial;
 
     let by_person: HashMap<Id, &Head> = heads.iter().map(|head| (head.person, head)).collect();
     found.candidates = entries
@@ -292,18 +293,21 @@ async fn read_further(
     Ok(true)
 }
 
-/// Reactions, comments and shares of each; and whose the shared ones are. Those that are gone go.
+/// Reactions, comments and shares of each; and whose the shared ones are. Those that are gone go. Also whether some of that
+/// could not be had: then nothing is counted, or nothing shared is left.
 async fn engagement(
     graph: &Graph,
     entries: &mut Vec<Entry>,
     deadline: Deadline,
-) -> Result<Vec<[u32; 3]>, Refusal> {
+) -> Result<(Vec<[u32; 3]>, bool), Refusal> {
     if entries.is_empty() {
-        return Ok(Vec::new());
+        return Ok((Vec::new(), false));
     }
     let shared: Vec<Id> = entries.iter().filter(|entry| entry.by.is_some()).map(|entry| entry.post).collect();
     let posts: Vec<Id> = entries.iter().map(|entry| entry.post).collect();
     let mut ask = Pipeline::new();
+    // As in `heads`: a call for several posts fails whole where the shard of one does.
+    ask.command(1).word("PING");
     for list in ["liked_by", "has_comment", "shared_by"] {
         many(&mut ask, &["ASSOC.MCOUNT", list], &posts);
     }
@@ -312,10 +316,15 @@ async fn engagement(
     }
     let answered = graph.read_much(&ask, deadline).await?;
     let answers = &mut answered.values();
-    let (likes, comments, shares) = (counts(answers)?, counts(answers)?, counts(answers)?);
+    answers.pass();
+    let all = [counts(answers), counts(answers), counts(answers)];
+    let mut is_partial = all.iter().any(Result::is_err);
+    let [likes, comments, shares] = all.map(|counts| counts.unwrap_or_else(|_| vec![0; posts.len()]));
     let mut authors = HashMap::new();
     if !shared.is_empty() {
-        for (post, object) in shared.iter().zip(objects(answers)?) {
+        let found = objects(answers);
+        is_partial |= found.is_err();
+        for (post, object) in shared.iter().zip(found.unwrap_or_default()) {
             if let Some(Object::Post(found)) = object {
                 authors.insert(*post, found.author);
             }
@@ -332,7 +341,7 @@ async fn engagement(
         counted.push([likes, comments, shares]);
         true
     });
-    Ok(counted)
+    Ok((counted, is_partial))
 }
 
 /// What is left of one after the time between, when half is left after `half` seconds.

@@ -173,7 +173,7 @@ impl Homes {
         let mut items = Vec::with_capacity(ask.limit);
         let mut has_looked_newer = !is_first;
         let mut home = Home::default();
-        let mut more = true;
+        let (mut more, mut is_partial) = (true, false);
         let mut refused: Vec<Id> = Vec::new();
         for round in 0..ROUNDS {
             let wanted = ask.limit - items.len();
@@ -196,6 +196,7 @@ impl Homes {
                 continue;
             }
             refused.extend(some);
+            is_partial |= page.is_partial;
             let taken = filled.len().min(wanted);
             // Those that are gone are passed over for good, up to the last that is shown.
             let passed = match filled.get(taken.wrapping_sub(1)) {
@@ -213,7 +214,7 @@ impl Homes {
         }
         home.next = (more && cursor.shown.len() < cursor::SHOWN_MAX).then(|| cursor.text());
         home.items = items.into();
-        Ok((home, refused.is_empty()))
+        Ok((home, refused.is_empty() && !is_partial))
     }
 
     async fn look(self: &Arc<Homes>, look: &Look, counts: bool, deadline: Deadline) -> Result<Page, Refusal> {

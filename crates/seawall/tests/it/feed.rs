@@ -5,6 +5,8 @@ use std::net::TcpStream;
 use std::path::Path;
 use std::time::Duration;
 
+use seawall_drill::fault::damage::Damage;
+use seawall_policy::placement::spread::{Shards, Spread};
 use serde_json::{Value, json};
 
 use crate::fleet::{Answer, HANG, Site, Up, eventually, request};
@@ -490,4 +492,49 @@ fn who_comes_back_is_told_what_lies_behind_many_notices_of_somebody_blocked() {
     // A colon alone is the sign of life of a stream that has nothing to say.
     let first = lines.find(|line| line == ":" || line.contains("handle")).unwrap();
     assert!(first.contains("bob"), "{first}");
+}
+
+/// Somebody who lives, with their posts, on this one of the graph's two databases.
+fn person_on(town: &Town, shard: u32, handle: &str) -> Person {
+    let is_there = |person: &Person| {
+        let id: seawall_graph::id::Id = person.id.parse().unwrap();
+        Shards::new(Spread::Ranges, 2).shard_of(id.hk()) == shard
+    };
+    (0..64).map(|n| town.person(&format!("{handle}_{n}"))).find(is_there).unwrap()
+}
+
+#[test]
+fn a_database_of_the_graph_that_fails_costs_what_lives_there_and_none_of_it_is_called_gone() {
+    let dir = tempfile::tempdir().unwrap();
+    let two = ["--set", "graph.shards=2", "--set", "graph.store_breaker.open.for=1s"];
+    let mut town = Town::start(dir.path(), &two);
+    let [ada, bob, ann] = ["ada", "bob", "ann"].map(|handle| person_on(&town, 0, handle));
+    let [eve, joe] = ["eve", "joe"].map(|handle| person_on(&town, 1, handle));
+    let [_, known, unknown] =
+        [(&ada, "from ada"), (&eve, "from eve"), (&joe, "from joe")].map(|(author, text)| {
+            town.follow(&bob, author);
+            town.post(author, text)
+        });
+    town.follow(&ann, &joe);
+    town.up.process.terminate().unwrap();
+    town.up.ended();
+
+    // Of the second database the graph has in memory that eve has posted, and not what.
+    let mut town = Town::start(dir.path(), &two);
+    for (id, list) in [(&eve.id, "authored"), (&eve.id, "shares"), (&known, "authored_by")] {
+        let path = format!("/v1/assocs/{id}/{list}");
+        assert_eq!(request(town.site.graph, "GET", &path, "localhost", &[], b"").status, 200);
+    }
+    eventually("the graph is found", || town.home(&ada) == ["from ada"]);
+    let damage = Damage::to(&dir.path().join("data/graph-1.db"), &mut town.up.process).unwrap();
+    assert_eq!(town.home(&bob), ["from ada"]);
+    let empty = town.does(&ann, "GET", "/home", &Value::Null);
+    assert!(texts(&empty).is_empty() && empty["notice"].as_str().unwrap().contains("trouble"), "{empty}");
+    eventually("level 3 holds", || town.does(&bob, "GET", "/home", &Value::Null)["level"] == 3);
+
+    damage.mend(&mut town.up.process).unwrap();
+    eventually("it is read again", || town.home(&bob).contains(&"from eve".to_owned()));
+    eventually("nothing is lost", || {
+        town.ask(None, "GET", &format!("/posts/{unknown}"), &Value::Null).status == 200
+    });
 }
