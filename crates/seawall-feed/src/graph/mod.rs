@@ -56,7 +56,7 @@ const CONNECT: Duration = Duration::from_millis(500);
 /// busy, tens of them.
 const PATIENCE: Duration = Duration::from_secs(1);
 /// When it may be worth another try while nobody answers.
-const RETRY: Duration = Duration::from_secs(1);
+pub(crate) const RETRY: Duration = Duration::from_secs(1);
 
 /// Who is asked, and how it went. Cheap to clone.
 #[derive(Clone)]

@@ -20,7 +20,7 @@ use seawall_policy::{Clock, Mono};
 use super::gather::many;
 use crate::cache::message::Entry;
 use crate::graph::news::{COUNTED, Heard, News, OWN, Stamp, What};
-use crate::graph::{Edge, Graph, Object, Person, Post, Rich, counts, edges, objects, rich};
+use crate::graph::{Edge, Graph, Object, Person, Post, RETRY, Rich, counts, edges, objects, rich};
 use crate::id::Id;
 use crate::model::{Author, Item, Reaction, Shown};
 use crate::refusal::Refusal;
@@ -57,6 +57,19 @@ pub struct Filled {
     pub newer: Vec<Entry>,
     /// Posts that may be there, but cannot be read now.
     pub refused: Vec<Id>,
+}
+
+impl Filled {
+    /// What can be shown, for those to whom a post that is left out is one that is gone.
+    ///
+    /// # Errors
+    /// Some of it cannot be read now.
+    pub fn whole(self) -> Result<Vec<Shown>, Refusal> {
+        if !self.refused.is_empty() {
+            return Err(Refusal::Unavailable { retry: RETRY });
+        }
+        Ok(self.items.into_iter().map(|(_, item)| item).collect())
+    }
 }
 
 /// Fills pages.

@@ -31,7 +31,7 @@ use self::rank::{Ranker, in_order};
 use crate::cache::FeedCache;
 use crate::cache::message::{Audience, Built, Entry, Look, Page, Push};
 use crate::degrade::Ladder;
-use crate::graph::Graph;
+use crate::graph::{Graph, RETRY};
 use crate::id::Id;
 use crate::metrics::{Metrics, Served};
 use crate::model::{Home, Shown, Why};
@@ -350,12 +350,14 @@ impl Homes {
         let extent = Extent { candidates: self.options.len, celebrity: self.options.celebrity };
         let gathered = gather(&self.parts.graph, reader, now, extent, deadline).await?;
         let place = gathered.candidates.iter().position(|one| one.entry.post == post);
-        let Some(place) = place else { return Ok(None) };
+        let Some(place) = place else {
+            return if gathered.is_partial { Err(Refusal::Unavailable { retry: RETRY }) } else { Ok(None) };
+        };
         let found = gathered.candidates[place];
         // Gathered is what could be there. What is hidden, deleted or between the two who block each other is not shown.
         let nobody = Celebrities::default();
         let shown = self.filler.fill(Some(reader), &[found.entry], nobody, deadline).await?;
-        if shown.items.is_empty() {
+        if shown.whole()?.is_empty() {
             return Ok(None);
         }
         let mut words = vec![

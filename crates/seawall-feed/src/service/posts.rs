@@ -103,7 +103,7 @@ impl Service {
     async fn item(&self, entry: Entry, caller: Option<Id>, deadline: Deadline) -> Result<Shown, Refusal> {
         let filled =
             self.parts.homes.filler().fill(caller, &[entry], Celebrities::default(), deadline).await?;
-        filled.items.into_iter().next().map(|(_, item)| item).ok_or(Refusal::NoPost(entry.post))
+        filled.whole()?.pop().ok_or(Refusal::NoPost(entry.post))
     }
 
     /// Changes a post of one's own.
@@ -287,8 +287,8 @@ impl Service {
             .collect();
         let filled =
             self.parts.homes.filler().fill(caller, &entries, Celebrities::default(), deadline).await?;
-        let items = filled.items.into_iter().map(|(_, item)| item).collect();
-        Ok(Timeline { items, next: next.map(After::text) })
+        // The next page begins behind all of these: what is left out now would never come.
+        Ok(Timeline { items: filled.whole()?, next: next.map(After::text) })
     }
 }
 

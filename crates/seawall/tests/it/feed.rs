@@ -530,6 +530,15 @@ fn a_database_of_the_graph_that_fails_costs_what_lives_there_and_none_of_it_is_c
     assert_eq!(town.home(&bob), ["from ada"]);
     let empty = town.does(&ann, "GET", "/home", &Value::Null);
     assert!(texts(&empty).is_empty() && empty["notice"].as_str().unwrap().contains("trouble"), "{empty}");
+    for path in [
+        format!("/posts/{known}"),
+        format!("/posts/{known}/why"),
+        format!("/posts/{unknown}/why"),
+        format!("/users/{}/posts", eve.id),
+    ] {
+        let answer = town.ask(Some(&bob), "GET", &path, &Value::Null);
+        assert_eq!((answer.status, &answer.json()["error"]["code"]), (503, &json!("unavailable")), "{path}");
+    }
     eventually("level 3 holds", || town.does(&bob, "GET", "/home", &Value::Null)["level"] == 3);
 
     damage.mend(&mut town.up.process).unwrap();
