@@ -1,7 +1,7 @@
 //! The feed as its users meet it: real processes, a real graph behind it.
 
 use std::io::{BufRead, BufReader, Write};
-use std::net::TcpStream;
+use std::net::{TcpListener, TcpStream};
 use std::path::Path;
 use std::time::Duration;
 
@@ -391,11 +391,13 @@ fn reading_goes_on_when_the_graph_is_gone_and_everything_when_it_is_back() {
     drop(registry);
 }
 
-/// A graph and a feed that no registry tells of each other, and a ranker where nobody listens.
-fn without_ranker(site: &Site) -> Vec<String> {
+/// A graph and a feed that no registry tells of each other, and a ranker that lets everybody in and never answers.
+fn without_ranker(site: &Site, silent: &TcpListener) -> Vec<String> {
     let known = format!(
-        "discovery.static={{graph=[\"{}\"],graph-resp=[\"{}\"],feed-ranker=[\"127.0.0.1:9\"]}}",
-        site.graph, site.graph_resp
+        "discovery.static={{graph=[\"{}\"],graph-resp=[\"{}\"],feed-ranker=[\"{}\"]}}",
+        site.graph,
+        site.graph_resp,
+        silent.local_addr().unwrap()
     );
     ["feed", "--set", "feed.shed.steps=[{}]", "--set", &known].map(str::to_owned).into()
 }
@@ -405,7 +407,8 @@ fn without_a_ranker_feeds_are_in_the_order_of_time_and_it_is_left_alone() {
     let dir = tempfile::tempdir().unwrap();
     let site = Site::new(dir.path());
     let _graph = site.up(&["graph"]);
-    let args = without_ranker(&site);
+    let silent = TcpListener::bind("127.0.0.1:0").unwrap();
+    let args = without_ranker(&site, &silent);
     let mut up = site.up(&args.iter().map(String::as_str).collect::<Vec<_>>());
     up.ready(&[site.graph, site.feed]);
     let town = Town { site, up };
@@ -421,7 +424,8 @@ fn without_a_ranker_feeds_are_in_the_order_of_time_and_it_is_left_alone() {
     eventually("level 1 holds: its breaker is open", || {
         town.does(&ada, "GET", "/home", &Value::Null)["level"] == json!(1)
     });
-    assert!(town.up.log().contains("the breaker of the ranker changed state"));
+    let is_opened = |line: &str| line.contains("the breaker of the ranker") && line.contains("Timeout");
+    assert!(town.up.log().lines().any(is_opened), "{}", town.up.log());
 }
 
 #[test]

@@ -199,3 +199,54 @@ fn what_was_shown_goes_below_also_where_the_feed_was_made_for_that_page() {
     town.follow(&bob, &eve);
     assert_eq!(town.home(&bob)[1..], top);
 }
+
+#[test]
+fn the_order_follows_what_a_reader_does_and_the_model_in_use() {
+    let dir = tempfile::tempdir().unwrap();
+    let town = Town::start(dir.path(), &[]);
+    let [ada, bob, eve] = ["ada", "bob", "eve"].map(|handle| town.person(handle));
+    let earlier = town.post(&ada, "earlier");
+    let post = town.post(&ada, "ada");
+    let of_eve = town.post(&eve, "eve");
+    town.follow(&bob, &ada);
+    town.follow(&bob, &eve);
+    let comes_first = |who: &str, model: u64| {
+        eventually(&format!("model {model} puts {who} first"), || {
+            town.does(&bob, "DELETE", "/operator/cache", &Value::Null);
+            let page = town.does(&bob, "GET", "/home", &Value::Null);
+            let why = town.does(&bob, "GET", &format!("/posts/{post}/why"), &Value::Null);
+            let is_by_model =
+                [&page, &why].iter().all(|answer| answer["model"].as_u64().unwrap_or(0) == model);
+            let first = texts(&page).into_iter().find(|text| text != "earlier");
+            page["order"] == "ranked" && is_by_model && first.as_deref() == Some(who)
+        });
+    };
+    // Newer or not, eve's has a reaction and ada's has none.
+    town.does(&eve, "PUT", &format!("/posts/{of_eve}/reaction"), &json!({"reaction": "like"}));
+    comes_first("eve", 0);
+    town.does(&bob, "POST", &format!("/posts/{earlier}/comments"), &json!({"text": "well said"}));
+    comes_first("ada", 0);
+
+    let trained = json!({"from": 1, "to": 2, "queries": 3, "gain": {"value": 0.2, "low": 0.1, "high": 0.3}});
+    let contrary = json!({"format": 1, "weights": {"given_week": -1.0}, "trained": trained});
+    town.does(&bob, "POST", "/operator/models", &json!({"model": contrary.to_string()}));
+    comes_first("eve", 1);
+    town.does(&bob, "PUT", "/operator/models/in-use", &json!({"version": 0}));
+    comes_first("ada", 0);
+
+    town.does(&bob, "PUT", &format!("/posts/{earlier}/hide"), &Value::Null);
+    comes_first("eve", 0);
+}
+
+#[test]
+fn at_level_1_half_as_many_posts_are_looked_at() {
+    let dir = tempfile::tempdir().unwrap();
+    let town = Town::start(dir.path(), &["--set", "feed.len=20"]);
+    let ada = town.person("ada");
+    (0..12).for_each(|n| drop(town.post(&ada, &format!("post {n}"))));
+    for (level, posts) in [(1, 10), (0, 12)] {
+        town.does(&ada, "PUT", "/operator/ladder", &json!({"level": level}));
+        town.does(&ada, "DELETE", "/operator/cache", &Value::Null);
+        assert_eq!(town.home(&ada).len(), posts, "level {level}");
+    }
+}

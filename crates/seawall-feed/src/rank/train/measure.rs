@@ -207,11 +207,34 @@ fn place(scores: &[f32], chosen: usize) -> f64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::rank::Evidence;
 
     #[test]
     fn equals_share_the_middle_of_their_places() {
         assert_eq!(place(&[3.0, 1.0, 2.0], 2), 2.0);
         assert_eq!(place(&[5.0, 1.0, 1.0, 1.0], 2), 3.0);
         assert_eq!(place(&[0.0; 9], 0), 5.0, "no opinion is as good as chance");
+    }
+
+    #[test]
+    fn places_1_3_10_and_11_measure_as_worked_out_by_hand() {
+        let model = Model::built_in();
+        let mut referee = Referee::new(&model);
+        let post = |age: u32| Evidence { posted: 100_000 - 3_600 * age, ..Evidence::default() };
+        for (reader, chosen) in (0..PEOPLE_MIN).zip([0, 2, 9, 10].into_iter().cycle()) {
+            referee.judge(&Question {
+                reader,
+                now: 100_000,
+                candidates: (0..12).map(post).collect(),
+                chosen,
+            });
+        }
+        let compared = referee.compare().unwrap();
+        let Measured { mrr, hit1, hit3, ndcg10, .. } = compared.rankers[Ranker::Chronological as usize];
+        // MRR is (1 + 1/3 + 1/10 + 1/11) / 4, and NDCG (1 + 1/2 + 1/log2(11) + 0) / 4.
+        for (found, known) in [(mrr, 0.381_061), (hit1, 0.25), (hit3, 0.5), (ndcg10, 0.447_266)] {
+            assert!((found.value - known).abs() < 1e-6 && found.low < known && known < found.high, "{found}");
+        }
+        assert_eq!(compared.gain.value, 0.0, "the model knows nothing of these but their time");
     }
 }
