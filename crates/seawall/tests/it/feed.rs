@@ -9,6 +9,7 @@ use seawall_drill::fault::damage::Damage;
 use seawall_policy::placement::spread::{Shards, Spread};
 use serde_json::{Value, json};
 
+use crate::feed_reach::metric;
 use crate::fleet::{Answer, HANG, Site, Up, eventually, request};
 
 /// A registry, a graph and a feed.
@@ -160,6 +161,19 @@ fn pages_bring_each_post_once_whatever_comes_meanwhile() {
     seen.retain(|text| !text.starts_with("late"));
     assert_eq!(seen, expected);
     assert!(late <= 7, "{late}");
+
+    // An author's own, many of them of one second.
+    let shared = town.post(&ada, "shared");
+    town.does(&eve, "PUT", &format!("/posts/{shared}/share"), &Value::Null);
+    let of_eve = |query: &str| town.does(&bob, "GET", &format!("/users/eve/posts?{query}"), &Value::Null);
+    let mut page = of_eve("limit=4");
+    let mut seen = texts(&page);
+    for _ in 0..3 {
+        page = of_eve(&format!("limit=4&after={}", page["next"].as_str().unwrap()));
+        seen.extend(texts(&page));
+    }
+    assert_eq!((seen.len(), &page["next"]), (15 + 1, &Value::Null));
+    assert_eq!(seen, texts(&of_eve("limit=100")));
 }
 
 #[test]
@@ -465,7 +479,13 @@ fn a_graph_that_stays_away_stops_writing_and_readers_are_told() {
     let ada = town.person("ada");
     town.post(&ada, "hello");
     assert_eq!(town.home(&ada), ["hello"]);
-    graph.process.kill().unwrap();
+    // Worse than one that is gone: every connection stays open, and readers wait.
+    graph.process.pause().unwrap();
+    std::thread::scope(|scope| {
+        scope.spawn(|| assert_eq!(town.home(&ada), ["hello"]));
+        eventually("who waits is counted", || metric(&town, "request_queue_depth") == 1);
+    });
+    assert_eq!(metric(&town, "request_queue_depth"), 0);
     let mut page = Value::Null;
     eventually("level 3 holds", || {
         page = town.does(&ada, "GET", "/home", &Value::Null);
@@ -550,4 +570,20 @@ fn a_database_of_the_graph_that_fails_costs_what_lives_there_and_none_of_it_is_c
     eventually("nothing is lost", || {
         town.ask(None, "GET", &format!("/posts/{unknown}"), &Value::Null).status == 200
     });
+}
+
+#[test]
+fn another_token_is_good_beside_the_earlier_ones_or_ends_them() {
+    let dir = tempfile::tempdir().unwrap();
+    let town = Town::start(dir.path(), &[]);
+    let [first, bob] = ["ada", "bob"].map(|handle| town.person(handle));
+    let another = |alone: bool| {
+        let made = town.does(&first, "POST", "/users/me/token", &json!({"alone": alone}));
+        Person { token: made["token"].as_str().unwrap().to_owned(), ..first.clone() }
+    };
+    let status = |who: &Person| town.ask(Some(who), "GET", "/home", &Value::Null).status;
+    let second = another(false);
+    assert_eq!([&first, &second].map(status), [200, 200]);
+    let third = another(true);
+    assert_eq!([&first, &second, &third, &bob].map(status), [401, 401, 200, 200]);
 }

@@ -6,7 +6,7 @@ use crate::feed::{Person, Town, texts};
 use crate::fleet::{Site, eventually, request};
 
 /// The value of one of the feed's metrics; 0 where it was never counted.
-fn metric(town: &Town, name: &str) -> u64 {
+pub(crate) fn metric(town: &Town, name: &str) -> u64 {
     let page = request(town.site.feed, "GET", "/metrics", "localhost", &[], b"").text();
     let value =
         page.lines().find_map(|line| line.strip_prefix(&format!("seawall_feed_{name} "))?.parse().ok());
@@ -249,4 +249,18 @@ fn at_level_1_half_as_many_posts_are_looked_at() {
         town.does(&ada, "DELETE", "/operator/cache", &Value::Null);
         assert_eq!(town.home(&ada).len(), posts, "level {level}");
     }
+}
+
+#[test]
+fn nothing_is_brought_to_who_has_not_looked_for_long_and_they_miss_nothing() {
+    let dir = tempfile::tempdir().unwrap();
+    let town = Town::start(dir.path(), &["--set", "feed.active_within=1s"]);
+    let [ada, bob] = ["ada", "bob"].map(|handle| town.person(handle));
+    town.follow(&bob, &ada);
+    assert!(town.home(&bob).is_empty(), "in memory from now on");
+    std::thread::sleep(std::time::Duration::from_millis(1_100));
+    town.post(&ada, "hello");
+    eventually("its way is timed", || metric(&town, "freshness_seconds_count") == 1);
+    assert_eq!(town.home(&bob), ["hello"]);
+    assert_eq!((metric(&town, "deliveries_total"), metric(&town, "homes_total{how=\"made\"}")), (0, 2));
 }
