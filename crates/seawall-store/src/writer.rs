@@ -254,6 +254,20 @@ impl Core {
         wanted
     }
 
+    /// Answers those in the queue whose time is over. The writer does so whenever it is held up, since the group in its
+    /// hand may have far more patience than they. A timer for each write would cost also when nothing is held up.
+    pub(crate) fn expire_queued(&self) {
+        let now = self.clock.now();
+        for job in self.writes.take_if(|job| now >= job.deadline) {
+            self.answer((job.reply, Written::Rejected(self.why_late())));
+        }
+    }
+
+    /// Who has waited for an engine that is not there should not take that for a busy one.
+    pub(crate) fn why_late(&self) -> Why {
+        if self.is_failing.load(Ordering::Acquire) { Why::ReadOnly } else { Why::Busy }
+    }
+
     /// The newest epoch among them. Handles of an older reign may still be about in this process.
     pub(crate) fn reign(group: &[Job]) -> Epoch {
         group.iter().map(|job| job.epoch).max().unwrap_or_default()

@@ -28,6 +28,21 @@ async fn a_batch_that_is_late_is_never_started() {
 }
 
 #[tokio::test]
+async fn a_batch_in_the_queue_does_not_wait_as_long_as_the_one_before_it() {
+    let e = Engine::new(1);
+    let held = Held::new(&e);
+    let (patient, ()) = tokio::join!(e.write(insert(1)), async {
+        while e.files.metrics().lock_waits.get() == 0 {
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+        assert_eq!(e.shard().write(insert(2), e.clock.now() + Duration::from_millis(20)).await, BUSY);
+        held.release();
+    });
+    at(&patient);
+    assert_eq!(e.items().await, [1]);
+}
+
+#[tokio::test]
 async fn a_withdrawn_batch_is_not_started() {
     let e = Engine::new(1);
     let held = Held::new(&e);

@@ -122,7 +122,13 @@ async fn a_commit_told_not_to_wait_for_its_standby_is_unknown_until_the_standby_
     pair.cancel_commits().await;
     assert!(told.recv().unwrap().is_ok());
 
-    let (written, ()) = tokio::join!(e.write(once(2)), pair.cancel_commits());
+    let (written, ()) = tokio::join!(e.write(once(2)), async {
+        pair.until("SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'SyncRep'").await;
+        // Who queues behind it waits as long as he wants to, not as long as that commit does.
+        let queued = write_within(&e, once(3), Duration::from_millis(50)).await;
+        assert_eq!(queued, Written::Rejected(Why::Busy));
+        pair.cancel_commits().await;
+    });
     assert_eq!(written, Written::Unknown);
     // It stands on this server now, and whoever asks again is still not told that it is safe.
     assert_eq!(write_within(&e, once(2), Duration::from_secs(2)).await, Written::Unknown);

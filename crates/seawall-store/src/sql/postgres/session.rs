@@ -91,6 +91,8 @@ struct Wire {
     name: String,
     /// A warning came since this was last set back.
     is_warned: bool,
+    /// Done every [`LOOK_EVERY`] of a wait.
+    meanwhile: Box<dyn Fn() + Send>,
     /// The last: what is above must not outlive it.
     runtime: Runtime,
 }
@@ -109,7 +111,8 @@ impl Session {
             .map_err(|error| server.no_runtime(error))?;
         let (client, connection) = runtime.block_on(server.connect())?;
         let (clock, name) = (clock.clone(), name.to_owned());
-        let mut wire = Wire { connection: Some(connection), clock, name, is_warned: false, runtime };
+        let (connection, meanwhile) = (Some(connection), Box::new(|| ()));
+        let mut wire = Wire { connection, clock, name, is_warned: false, meanwhile, runtime };
         let millis = limits::STATEMENT_TIME_MAX.as_millis().to_string();
         let path = format!("\"{schema}\"");
         let until = wire.clock.now() + limits::CONNECT_TIME_MAX;
@@ -117,6 +120,12 @@ impl Session {
         let set = wire.drive(pin!(client.query_typed(SETTINGS, &settings)), until);
         set.map_err(|Late| server.silent())?.map_err(|error| server.judge(error))?;
         Ok(Session { client, wire, statements: HashMap::new() })
+    }
+
+    /// Has something done again and again while the server lets it wait.
+    pub(super) fn meanwhile(mut self, work: impl Fn() + Send + 'static) -> Session {
+        self.wire.meanwhile = Box::new(work);
+        self
     }
 
     /// Several statements in one go, for definitions and settings. Waits as long as the server lets them run.
@@ -214,7 +223,7 @@ pub(super) enum Committed {
 impl Wire {
     /// Moves bytes until `work` is done, or the time is over.
     fn drive<T>(&mut self, mut work: Pin<&mut impl Future<Output = T>>, until: Mono) -> Result<T, Late> {
-        let Wire { connection, clock, name, is_warned, runtime } = self;
+        let Wire { connection, clock, name, is_warned, meanwhile, runtime } = self;
         runtime.block_on(async {
             loop {
                 let look = tokio::time::sleep(LOOK_EVERY.min(until.since(clock.now())));
@@ -229,7 +238,7 @@ impl Wire {
                 match step.await {
                     Some(done) => return Ok(done),
                     None if clock.now() >= until => return Err(Late),
-                    None => {}
+                    None => meanwhile(),
                 }
             }
         })

@@ -8,7 +8,6 @@
 
 use std::collections::HashSet;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use seawall_policy::{Mono, Rng, Wall};
@@ -71,16 +70,17 @@ impl Writing {
         work: impl Fn(&mut Session, &Core, &[Job], Mono) -> Result<Done, Stop>,
     ) {
         loop {
-            // Who has waited for a server that is not there should not take that for a busy one.
-            let why = if self.core.is_failing.load(Ordering::Acquire) { Why::ReadOnly } else { Why::Busy };
-            group = self.core.still_wanted(group, &why);
+            group = self.core.still_wanted(group, &self.core.why_late());
             if group.is_empty() {
                 return;
             }
             let session = match &mut self.session {
                 Some(session) => session,
                 none => match self.place.connect(&self.core) {
-                    Ok(session) => none.insert(session),
+                    Ok(session) => {
+                        let core = self.core.clone();
+                        none.insert(session.meanwhile(move || core.expire_queued()))
+                    }
                     Err(error) => {
                         self.core.failed(&chain(&error));
                         self.wait();
@@ -120,6 +120,7 @@ impl Writing {
 
     /// Waits before another try, each time longer, with jitter so that not all come back at once.
     fn wait(&mut self) {
+        self.core.expire_queued();
         let most = self.pause.as_micros() as u64;
         std::thread::sleep(Duration::from_micros(most / 2 + self.rng.below(most / 2 + 1)));
         self.pause = (self.pause * 2).min(limits::CONNECT_PAUSE_MAX);

@@ -114,6 +114,7 @@ impl Writing {
                 },
                 Err(error) if is_busy(&error) => {
                     self.core.metrics.lock_waits.inc();
+                    self.core.expire_queued();
                     std::thread::sleep(lock_pause(&mut self.rng));
                 }
                 Err(error) => return Ok(self.refuse(group, &error)),
