@@ -383,6 +383,24 @@ fn a_schema_that_is_not_as_we_left_it_is_refused_and_left_alone() {
     );
 }
 
+#[tokio::test]
+async fn a_migration_runs_once_and_keeps_the_rows_while_the_older_build_goes_on() {
+    const NEXT: &[Migration] = &[
+        TABLES[0],
+        Migration { version: 2, sql: "ALTER TABLE item ADD COLUMN size BIGINT; UPDATE item SET size = 7" },
+    ];
+    let server = Cluster::start_new(&["fsync=off"]).await.unwrap();
+    let e = Engine::on(Some(server.url()), 1);
+    at(&e.write(insert(1)).await);
+    for id in [2, 3] {
+        let files = files_on(Some(&server.url()), e.data(), &e.clock, Plants::default());
+        at(&files.open("test", 1, NEXT).unwrap().get(0).write(insert(id), e.later()).await);
+    }
+    at(&e.write(insert(4)).await);
+    assert_eq!(e.items().await, [1, 2, 3, 4]);
+    assert_eq!(Client::new(&server.url()).number("SELECT sum(size)::int8 FROM test_0.item"), Some(7));
+}
+
 #[test]
 fn several_processes_that_start_together_make_the_tables_once() {
     let server = quick();
