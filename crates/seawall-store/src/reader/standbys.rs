@@ -165,7 +165,10 @@ impl StandbyReader {
             return;
         }
         if self.ready != Some(standbys.timeline.load(Ordering::Acquire)) {
-            self.leave(standbys);
+            // Questions come as long as another thread is ready. Leaving at each would put off connecting for ever.
+            if self.ready.is_some() {
+                self.leave(standbys);
+            }
             return self.pass_on(ask);
         }
         let begun = self.core.clock.now();

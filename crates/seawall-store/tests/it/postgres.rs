@@ -73,14 +73,14 @@ async fn write_within(e: &Engine, batch: Batch, patience: Duration) -> Written {
 }
 
 /// A primary whose commits wait for a standby.
-struct Pair {
-    primary: Cluster,
-    standby: Cluster,
+pub(crate) struct Pair {
+    pub(crate) primary: Cluster,
+    pub(crate) standby: Cluster,
     admin: Client,
 }
 
 impl Pair {
-    async fn start() -> Pair {
+    pub(crate) async fn start() -> Pair {
         let primary = Cluster::start_new(&[]).await.unwrap();
         let standby = primary.start_standby("s1", &[]).await.unwrap();
         let admin = Client::new(&primary.url());

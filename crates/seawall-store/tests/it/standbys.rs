@@ -3,11 +3,12 @@
 use std::cell::Cell;
 use std::time::Duration;
 
+use rustix::process::{Pid, Signal, kill_process};
 use seawall_lab::servers::postgres::Cluster;
 use seawall_policy::Clock;
-use seawall_store::{Freshness, Position, ReadError, Why, Written};
+use seawall_store::{Freshness, Position, ReadError, Sql, Why, Written, limits};
 
-use crate::postgres::{once, together};
+use crate::postgres::{Pair, once, together};
 use crate::support::{COUNTED, Client, Engine, ITEMS, all, at, counted, insert};
 
 /// A primary, a standby that no commit waits for, and a shard on both with one item.
@@ -74,16 +75,77 @@ async fn no_read_is_older_than_it_may_be_and_what_may_be_is_read_from_a_standby(
     }
     Client::new(&standby.url()).run("SELECT pg_wal_replay_resume()").unwrap();
     assert!(e.files.metrics().standby_reads.get() >= before + 2);
+    assert!(lags_up_to(&e, "+Inf") >= lags_up_to(&e, "0.1") + 2, "both answers were 0.3 s behind at least");
+}
+
+/// How often a standby was found to be no more than so many seconds behind.
+fn lags_up_to(e: &Engine, seconds: &str) -> u64 {
+    let (mut registry, mut page) = (Default::default(), String::new());
+    e.files.metrics().register(&mut registry);
+    prometheus_client::encoding::text::encode(&mut page, &registry).unwrap();
+    let name = format!("seawall_store_standby_lag_seconds_bucket{{le=\"{seconds}\"}} ");
+    page.lines().find_map(|line| line.strip_prefix(&name)).unwrap().parse().unwrap()
+}
+
+#[tokio::test]
+async fn the_nearest_standby_is_asked_wherever_the_url_names_it() {
+    const WHO: Sql = Sql { name: "who answers", text: "SELECT current_setting('cluster_name')" };
+    let primary = Cluster::start_new(&["fsync=off"]).await.unwrap();
+    // A second until it lets anybody in, which is still in time.
+    let far = primary.start_standby("s1", &["fsync=off", "pre_auth_delay=1"]).await.unwrap();
+    let near = primary.start_standby("s2", &["fsync=off", "cluster_name=near"]).await.unwrap();
+    let e = Engine::on(Some(together(&[&primary, &far, &near])), 1);
+    until("the near one answers", async || {
+        e.shard().read(Freshness::Any, &WHO, vec![]).await.unwrap().rows[0].text(0) == Ok("near")
+    })
+    .await;
+}
+
+/// Our connections that have read: one that is only being tried does not count.
+const OURS: &str = "FROM pg_stat_activity WHERE application_name = 'seawall' AND query = 'COMMIT'";
+
+/// Asks and asks until each reader has a connection to the standby, other than that of the process `but`.
+async fn until_all_are_connected(e: &Engine, standby: &Client, but: i64) {
+    let count = format!("SELECT count(*) {OURS} AND pid <> {but}");
+    until("all are connected", async || {
+        all((0..4).map(|_| read(e, Freshness::Any))).await;
+        standby.number(&count) == Some(limits::READERS_STANDBY as i64)
+    })
+    .await;
 }
 
 #[tokio::test]
 async fn a_primary_that_is_gone_leaves_what_may_be_older() {
-    let (mut primary, _standby, e) = pair().await;
+    let (mut primary, standby, e) = pair().await;
+    // A reader that is not connected yet passes its questions on to the primary.
+    until_all_are_connected(&e, &Client::new(&standby.url()), 0).await;
     let known = e.shard().read(Freshness::Primary, &ITEMS, vec![]).await.unwrap().at;
     primary.crash().await.unwrap();
     assert_eq!(read(&e, Freshness::Any).await, Ok(1));
     assert_eq!(read(&e, Freshness::AtLeast(known)).await, Ok(1));
     assert!(read(&e, Freshness::Primary).await.is_err());
+}
+
+#[tokio::test]
+async fn a_lost_connection_to_a_standby_is_made_anew_while_questions_keep_coming() {
+    let (_primary, standby, e) = pair().await;
+    let admin = Client::new(&standby.url());
+    until_all_are_connected(&e, &admin, 0).await;
+    let lost = admin.number(&format!("SELECT min(pid)::int8 {OURS}")).unwrap();
+    // One that is merely closed is replaced on the spot. One that is silent is left alone for a while.
+    let pid = Pid::from_raw(lost as i32).unwrap();
+    kill_process(pid, Signal::STOP).unwrap();
+    let _thawed = Thawed(pid);
+    until_all_are_connected(&e, &admin, lost).await;
+}
+
+/// Lets a process go on when the test ends, or its server would not.
+struct Thawed(Pid);
+
+impl Drop for Thawed {
+    fn drop(&mut self) {
+        let _ = kill_process(self.0, Signal::CONT);
+    }
 }
 
 #[tokio::test]
@@ -123,6 +185,11 @@ struct Load {
 }
 
 impl Load {
+    fn on(e: Engine) -> Load {
+        let (acknowledged, newest, reads, is_over) = Default::default();
+        Load { e, acknowledged, newest, reads, is_over }
+    }
+
     /// Counts up with one key after the other, each until it is known to be done.
     async fn write(&self, lane: u64) {
         for key in (lane..).step_by(LANES as usize) {
@@ -160,8 +227,11 @@ impl Load {
     }
 
     async fn count(&self, freshness: Freshness) -> Option<i64> {
-        let found = self.e.shard().read(freshness, &COUNTED, vec!["c".into()]).await.ok()?;
-        Some(found.rows.first().map_or(0, |row| row.int(0).unwrap()))
+        let begun = self.e.clock.now();
+        let found = self.e.shard().read(freshness, &COUNTED, vec!["c".into()]).await;
+        let took = self.e.clock.now().since(begun);
+        assert!(took < limits::READ_TIME_MAX + SLACK, "{took:?}: {found:?}");
+        Some(found.ok()?.rows.first().map_or(0, |row| row.int(0).unwrap()))
     }
 
     /// Until every lane has gone on.
@@ -183,13 +253,7 @@ async fn three_servers_fail_in_turns_and_nothing_is_lost_or_doubled_or_older_tha
     admin.run("SELECT pg_reload_conf()").unwrap();
     let e = Engine::on(Some(together(&[&primary, &near, &far])), 1);
     let _changed = e.shard().changed();
-    let load = Load {
-        e,
-        acknowledged: Cell::new(0),
-        newest: Cell::default(),
-        reads: Cell::new(0),
-        is_over: Cell::new(false),
-    };
+    let load = Load::on(e);
     let a_while = || tokio::time::sleep(Duration::from_millis(500));
     let harm = async {
         load.goes_on().await;
@@ -199,6 +263,10 @@ async fn three_servers_fail_in_turns_and_nothing_is_lost_or_doubled_or_older_tha
         primary.freeze(true).unwrap();
         a_while().await;
         primary.freeze(false).unwrap();
+        load.goes_on().await;
+        near.freeze(true).unwrap();
+        a_while().await;
+        near.freeze(false).unwrap();
         load.goes_on().await;
         near.crash().await.unwrap();
         a_while().await;
@@ -216,4 +284,24 @@ async fn three_servers_fail_in_turns_and_nothing_is_lost_or_doubled_or_older_tha
     tokio::join!(all((0..LANES).map(|lane| load.write(lane))), load.read(), harm);
     assert_eq!(counted(load.e.shard(), "c").await, load.acknowledged.get());
     assert!(load.reads.get() > 20, "{} reads", load.reads.get());
+}
+
+#[tokio::test]
+async fn a_primary_that_stays_frozen_is_replaced_for_writers_readers_and_followers() {
+    let Pair { mut primary, standby, .. } = Pair::start().await;
+    let load = Load::on(Engine::on(Some(together(&[&primary, &standby])), 1));
+    // Another process, which hears of commits only by looking. Passing the frozen host takes longer than a look may.
+    let other = load.e.elsewhere();
+    let changed = other.get(0).changed();
+    let harm = async {
+        load.goes_on().await;
+        primary.freeze(true).unwrap();
+        Client::new(&standby.url()).run("SELECT pg_promote()").unwrap();
+        load.goes_on().await;
+        load.is_over.set(true);
+    };
+    tokio::join!(all((0..LANES).map(|lane| load.write(lane))), load.read(), harm);
+    until("the follower has heard", async || *changed.borrow() >= load.newest.get()).await;
+    assert_eq!(counted(other.get(0), "c").await, load.acknowledged.get());
+    primary.freeze(false).unwrap();
 }

@@ -102,6 +102,10 @@ impl Reading {
                     none.insert(self.place.connect(&self.core).map_err(|e| ReadError::Engine(chain(&e)))?)
                 }
             };
+            // Behind a host that is silent, connecting takes longer than some ever wait: it is kept for the next question.
+            if is_new && self.core.clock.now() >= deadline {
+                return Err(ReadError::Deadline);
+            }
             let Ok(mut ran) = session.run(&calls, deadline) else {
                 self.session = None;
                 return Err(ReadError::Deadline);
