@@ -5,6 +5,7 @@ use std::path::PathBuf;
 
 use crate::limits;
 use crate::sql::postgres::ServerError;
+use crate::sql::sqlite;
 
 /// Why a set could not be opened. Each says in one line what was found and what to do.
 #[derive(Debug, thiserror::Error)]
@@ -208,7 +209,7 @@ pub enum OpenError {
         why: String,
     },
     /// Anything else the engine said.
-    #[error("cannot open {}", path.display())]
+    #[error("cannot open {}; {}", path.display(), sqlite::advice(source))]
     Engine {
         /// The file.
         path: PathBuf,

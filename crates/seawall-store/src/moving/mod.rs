@@ -130,7 +130,7 @@ pub enum MoveError {
     #[error(transparent)]
     Server(#[from] ServerError),
     /// The file did not.
-    #[error("the file failed")]
+    #[error("the file failed; {}", crate::sql::sqlite::advice(.0))]
     File(#[from] rusqlite::Error),
     /// A value no portable table has.
     #[error("{} has a value that cannot be read: {what}", path.display())]

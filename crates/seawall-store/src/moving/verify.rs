@@ -6,7 +6,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use rusqlite::Connection;
+use rusqlite::{Connection, ErrorCode};
 use seawall_policy::Clock;
 use seawall_policy::placement::hash;
 use seawall_policy::placement::spread::Shards;
@@ -17,9 +17,9 @@ use super::table::{Table, bytes};
 use super::{MoveError, forward, spread};
 use crate::files::Migration;
 use crate::limits;
-use crate::sql::dialect;
 use crate::sql::postgres::{self, Place, Visit};
 use crate::sql::schema::{Said, TABLES};
+use crate::sql::{dialect, sqlite};
 use crate::value::{Row, Rows, Value};
 
 /// What one table holds.
@@ -64,7 +64,15 @@ pub fn verify(
                 let path = |index: i64| folder.join(format!("{}.db", shard(index)));
                 let mut there = 0;
                 for index in (0..limits::SHARDS_MAX.into()).filter(|index| path(*index).exists()) {
-                    there = there.max(file(&mut all, &shard(index), &path(index))?);
+                    match file(&mut all, &shard(index), &path(index)) {
+                        // That is a finding, and the other files are still to be looked at.
+                        Err(MoveError::File(error))
+                            if error.sqlite_error_code() == Some(ErrorCode::DatabaseCorrupt) =>
+                        {
+                            all.wrong.push(format!("{}: {}", shard(index), sqlite::advised(&error)));
+                        }
+                        shards => there = there.max(shards?),
+                    }
                 }
                 // A database may have only some of them, a folder has all.
                 let missing = (0..there).filter(|index| !path(*index).exists());
@@ -84,7 +92,8 @@ pub fn verify(
             }
         }
     }
-    if all.tables.is_empty() { Err(MoveError::Nothing { path: place.into() }) } else { Ok(all) }
+    let is_nothing = all.tables.is_empty() && all.wrong.is_empty();
+    if is_nothing { Err(MoveError::Nothing { path: place.into() }) } else { Ok(all) }
 }
 
 /// Gives how many shards the set has, as this one says.

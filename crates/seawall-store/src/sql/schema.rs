@@ -170,10 +170,13 @@ pub(crate) fn bring_up(
                 connection
                     .execute_batch(&dialect::sqlite(migration.sql))
                     .and_then(|()| set_meta(connection, "schema", &migration.version.to_string()))
-                    .map_err(|source| OpenError::Migration {
-                        place: place.clone(),
-                        version: migration.version,
-                        source: source.into(),
+                    .map_err(|source| {
+                        // A full disk is not the migration's fault.
+                        if super::sqlite::is_read_only(&source) {
+                            return Trouble::Engine(source);
+                        }
+                        let (place, version) = (place.clone(), migration.version);
+                        OpenError::Migration { place, version, source: source.into() }.into()
                     })?;
             }
             Ok(())

@@ -9,6 +9,7 @@ mod bounds;
 mod cache;
 mod conformance;
 mod databases;
+mod disks;
 mod files;
 mod grouping;
 mod log;

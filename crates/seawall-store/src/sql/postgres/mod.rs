@@ -86,6 +86,21 @@ impl From<tokio_postgres::Error> for Failure {
     }
 }
 
+/// What to do about a server's disk, where that is what is wrong.
+fn advice(error: &tokio_postgres::Error) -> Option<&'static str> {
+    match *error.code()? {
+        SqlState::DISK_FULL => Some("make room on the server's disk"),
+        SqlState::DATA_CORRUPTED => Some("promote a standby, or restore the database from a backup"),
+        SqlState::INDEX_CORRUPTED => Some("make the index anew with REINDEX"),
+        _ => None,
+    }
+}
+
+/// What the server said, and what to do about it.
+fn advised(error: &tokio_postgres::Error) -> String {
+    advice(error).map_or_else(|| chain(error), |advice| format!("{}; {advice}", chain(error)))
+}
+
 /// An error with all it came from, which its own text does not repeat.
 fn chain(error: &dyn std::error::Error) -> String {
     let causes = std::iter::successors(error.source(), |cause| cause.source());

@@ -7,7 +7,7 @@ use tokio_postgres::error::SqlState;
 
 use super::session::{Answer, Call, Session, call, plain};
 use super::transaction::number;
-use super::{Failure, Place, chain};
+use super::{Failure, Place, advised, chain};
 use crate::changes::{self, ChangesError};
 use crate::limits;
 use crate::reader::ReadError;
@@ -129,7 +129,7 @@ impl Reading {
                     _ => {
                         self.session = None;
                         if is_new {
-                            let error = chain(&error);
+                            let error = advised(&error);
                             tracing::error!(
                                 shard = self.core.name,
                                 error,

@@ -192,7 +192,7 @@ impl Server {
             (Some(&SqlState::TOO_MANY_CONNECTIONS), _) => {
                 (Kind::Refused, "it has no connection left; raise its max_connections")
             }
-            (Some(_), _) => (Kind::Refused, "see what it says"),
+            (Some(_), _) => (Kind::Refused, super::advice(&source).unwrap_or("see what it says")),
             // The driver's own finding, when it asked for a server that takes writes.
             (None, Some(io::ErrorKind::PermissionDenied)) => {
                 (Kind::Refused, "it is read-only; name the primary in store.url too, or promote this one")

@@ -3,7 +3,7 @@
 use tokio_postgres::error::SqlState;
 
 use super::session::{Answer, Late, Ran};
-use super::{Failure, chain};
+use super::{Failure, advised};
 use crate::types::{Position, Sql, Written};
 use crate::value::Rows;
 
@@ -31,8 +31,10 @@ impl From<Late> for Stop {
 impl From<Failure> for Stop {
     fn from(failure: Failure) -> Stop {
         match failure {
-            Failure::Engine(error) if error.code() == Some(&SqlState::DISK_FULL) => Stop::Full(chain(&error)),
-            Failure::Engine(error) => Stop::Broken(chain(&error)),
+            Failure::Engine(error) if error.code() == Some(&SqlState::DISK_FULL) => {
+                Stop::Full(advised(&error))
+            }
+            Failure::Engine(error) => Stop::Broken(advised(&error)),
             // Our own statements on our own tables.
             other => Stop::Broken(format!("the store's own tables are not as it left them: {other:?}")),
         }

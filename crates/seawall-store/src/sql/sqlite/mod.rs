@@ -81,6 +81,24 @@ pub(crate) fn is_read_only(error: &rusqlite::Error) -> bool {
     matches!(error.sqlite_error_code(), Some(ErrorCode::DiskFull | ErrorCode::ReadOnly))
 }
 
+/// What to do about an error of the engine's own.
+pub(crate) fn advice(error: &rusqlite::Error) -> &'static str {
+    match error.sqlite_error_code() {
+        Some(ErrorCode::DiskFull) => "make room on the disk",
+        Some(ErrorCode::DatabaseCorrupt | ErrorCode::NotADatabase) => "restore the file from a backup",
+        Some(ErrorCode::ReadOnly | ErrorCode::CannotOpen | ErrorCode::PermissionDenied) => {
+            "check that the file is there, who owns it, and that its disk is mounted for writing"
+        }
+        Some(ErrorCode::SystemIoFailure) => "check whether the disk is full or failing",
+        _ => "check the file with `seawall store verify`",
+    }
+}
+
+/// What SQLite said, and what to do about it.
+pub(crate) fn advised(error: &rusqlite::Error) -> String {
+    format!("{error}; {}", advice(error))
+}
+
 /// Runs a statement; gives its rows and how many rows it touched.
 pub(crate) fn run(
     connection: &Connection,

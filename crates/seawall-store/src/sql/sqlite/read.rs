@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use rusqlite::{Connection, ErrorCode};
 use seawall_policy::{Mono, Rng};
 
-use super::{Failure, configure_reader, connect, is_busy, query};
+use super::{Failure, advised, configure_reader, connect, is_busy, query};
 use crate::changes::{self, ChangesError};
 use crate::limits;
 use crate::moving::forward;
@@ -107,8 +107,11 @@ impl Reading {
                 ReadError::Deadline
             }
             Failure::Engine(error) => {
-                tracing::error!(shard = self.core.name, %error, "a read failed; the next one tries again");
-                ReadError::Engine(error.to_string())
+                // A damaged page would be read from memory again, also when the file is mended.
+                drop(self.connection.execute_batch("PRAGMA shrink_memory"));
+                let error = advised(&error);
+                tracing::error!(shard = self.core.name, error, "a read failed; the next one tries again");
+                ReadError::Engine(error)
             }
         }
     }

@@ -6,12 +6,13 @@ use std::sync::Arc;
 use rusqlite::Connection;
 use seawall_policy::{Rng, Wall};
 
-use super::{configure, connect, is_busy, is_read_only};
+use super::{advised, configure, connect, is_busy, is_read_only};
 use crate::housekeeping;
 use crate::moving::forward;
 use crate::shard::Core;
 use crate::sql::fence;
 use crate::sql::group::{self, Broken};
+use crate::sql::schema::Trouble;
 use crate::types::{Epoch, Position, Why, Written};
 use crate::writer::{Answer, Job, Moved, PLANTED_PAUSE, lock_pause};
 
@@ -47,7 +48,7 @@ impl Writing {
             }
             Err(Broken(error)) => {
                 // Dropping the connection rolls back whatever SQLite had not; the next group opens another.
-                self.core.failed(&error);
+                self.core.failed(&advised(&error));
             }
         }
         Ok(())
@@ -64,7 +65,7 @@ impl Writing {
             Ok(Ok(at)) => Written::Committed { at, rows: vec![Vec::new()], again: false },
             Ok(Err(current)) => Written::Rejected(Why::Fenced { current }),
             Err(error) => {
-                self.core.failed(&error);
+                self.core.failed(&advised(&error));
                 self.core.answer((job.reply, Written::Unknown));
                 return Ok(());
             }
@@ -107,6 +108,7 @@ impl Writing {
                     Some(connection) if !connection.is_autocommit() => match forward::of(connection) {
                         Ok(None) => return Ok(group),
                         Ok(Some(to)) => return Err(Moved { to, jobs: group }),
+                        Err(Trouble::Engine(error)) => return Ok(self.refuse(group, &advised(&error))),
                         Err(error) => return Ok(self.refuse(group, &error)),
                     },
                     // Just reopened: begin on it.
@@ -117,7 +119,7 @@ impl Writing {
                     self.core.expire_queued();
                     std::thread::sleep(lock_pause(&mut self.rng));
                 }
-                Err(error) => return Ok(self.refuse(group, &error)),
+                Err(error) => return Ok(self.refuse(group, &advised(&error))),
             }
         }
     }
