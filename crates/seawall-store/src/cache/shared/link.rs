@@ -11,7 +11,10 @@ use redis::aio::MultiplexedConnection;
 use redis::cluster::ClusterClientBuilder;
 use redis::cluster_async::ClusterConnection;
 use redis::sentinel::{SentinelClientBuilder, SentinelServerType};
-use redis::{Client, Cmd, ConnectionAddr, ErrorKind, FromRedisValue, RedisConnectionInfo, RedisError};
+use redis::{
+    AsyncConnectionConfig, Client, Cmd, ConnectionAddr, ErrorKind, FromRedisValue, RedisConnectionInfo,
+    RedisError,
+};
 use seawall_net::tasks::Tasks;
 use tokio::sync::Notify;
 use tokio::time::timeout;
@@ -114,9 +117,13 @@ impl Link {
         if let Some(password) = &self.password {
             settings = settings.set_password(password);
         }
+        // Each call has its own time. The client would end it after 500 ms, whatever was configured.
+        let untimed = AsyncConnectionConfig::new().set_response_timeout(None);
         let mut connection = match &self.place {
             Place::Single(host) => Connection::One(
-                Client::open(connection(host, &settings)?)?.get_multiplexed_async_connection().await?,
+                Client::open(connection(host, &settings)?)?
+                    .get_multiplexed_async_connection_with_config(&untimed)
+                    .await?,
             ),
             Place::Sentinel { sentinels, name } => {
                 let sentinels = sentinels.iter().map(|(host, port)| ConnectionAddr::Tcp(host.clone(), *port));
@@ -124,7 +131,7 @@ impl Link {
                 if let Some(password) = &self.password {
                     client = client.set_client_to_redis_password(password);
                 }
-                Connection::One(client.build()?.get_async_connection().await?)
+                Connection::One(client.build()?.get_async_connection_with_config(&untimed).await?)
             }
             Place::Cluster(hosts) => {
                 let nodes =

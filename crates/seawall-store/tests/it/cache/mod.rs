@@ -55,6 +55,8 @@ impl World {
 
     /// A process that has just started. `redis`: where it is, if there is one.
     async fn process(&self, redis: &str) -> Process {
+        let redis =
+            Redis { url: redis.to_owned(), timeout: PATIENCE, breaker: patient(), ..Redis::default() };
         Process::start(self, redis).await
     }
 }
@@ -90,7 +92,8 @@ struct Process {
 }
 
 impl Process {
-    async fn start(world: &World, redis: &str) -> Process {
+    async fn start(world: &World, redis: Redis) -> Process {
+        let has_redis = !redis.url.is_empty();
         let host = Host {
             clock: world.clock.clone(),
             listeners: Listeners::new(Exposure::default()),
@@ -107,7 +110,7 @@ impl Process {
             entries_max: 1000,
             ttl: Duration::from_secs(300),
             absent_ttl: Duration::from_secs(10),
-            redis: Redis { url: redis.to_owned(), timeout: PATIENCE, breaker: patient(), ..Redis::default() },
+            redis,
             name: "test".to_owned(),
         };
         let cache = Cache::open(settings, &set, &host).unwrap();
@@ -115,7 +118,7 @@ impl Process {
         let from = shard.read(Freshness::Primary, &GET, vec![0.into(), "".into()]).await.unwrap().at;
         cache.follow(shard, from, |_| {});
         let process = Process { set, cache, source: Arc::default(), host, _files: files };
-        if !redis.is_empty() {
+        if has_redis {
             process.until_shared().await;
         }
         process

@@ -4,9 +4,10 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use seawall_lab::servers::redis::nodes::{Cluster, MASTER, Node, Watched};
-use seawall_store::cache::Tier;
+use seawall_store::cache::{Redis, Tier};
 
-use super::{Trouble, World, eventually, text};
+use super::{Process, Trouble, World, eventually, text};
+use crate::support::all;
 
 fn some(value: &str, tier: Tier) -> (Option<String>, Tier) {
     (Some(value.to_owned()), tier)
@@ -180,4 +181,66 @@ async fn sentinels_and_a_cluster_lead_to_the_same() {
         a.put("k7", "new").await;
         eventually("the change", async || b.get("k7").await.0.as_deref() == Some("new")).await;
     }
+}
+
+/// The defaults, but no call fails because the machine is busy.
+fn unhurried(redis: &Node) -> Redis {
+    Redis { url: url(redis), timeout: Duration::from_secs(30), ..Redis::default() }
+}
+
+fn calls(p: &Process, outcome: &str) -> u64 {
+    p.metric(&format!("seawall_test_cache_redis_calls_total{{outcome=\"{outcome}\"}}"))
+}
+
+#[tokio::test]
+async fn entries_last_up_to_a_day_and_do_not_end_together_and_an_absence_ten_seconds() {
+    let (world, redis) = (World::new(), Node::start().await.unwrap());
+    let p = Process::start(&world, unhurried(&redis)).await;
+    let left = async |name: &str| {
+        eventually("the entry", async || p.beyond(name).await.1 == Tier::Redis).await;
+        let key = redis.cli(&["keys", &format!("*:entry:{name}")]).await.unwrap();
+        Duration::from_millis(redis.cli(&["pttl", key.trim()]).await.unwrap().trim().parse().unwrap())
+    };
+    assert!(left("none").await <= Duration::from_secs(10));
+    let mut minutes = Vec::new();
+    for name in (0..10).map(|i| format!("k{i}")) {
+        p.put(&name, 1).await;
+        minutes.push(left(&name).await.as_secs() / 60);
+    }
+    minutes.sort_unstable();
+    assert!(minutes[0] >= 21 * 60 && minutes[9] <= 24 * 60, "{minutes:?}");
+    assert!(minutes[9] - minutes[0] > 10, "{minutes:?}");
+}
+
+#[tokio::test]
+async fn after_five_failures_redis_is_left_alone_for_a_minute() {
+    let (world, redis) = (World::new(), Node::start().await.unwrap());
+    let p = Process::start(&world, unhurried(&redis)).await;
+    // Errors that leave the connection as it is: without one, calls would be passed over whatever the breaker says.
+    redis.cli(&["acl", "setuser", "default", "-eval"]).await.unwrap();
+    for i in 0..20 {
+        assert_eq!(p.beyond(&format!("k{i}")).await, (None, Tier::Source));
+    }
+    // An answer may have been on its way into Redis beside the fifth.
+    assert!((5..=6).contains(&calls(&p, "failed")), "{}", calls(&p, "failed"));
+    redis.cli(&["acl", "setuser", "default", "+eval"]).await.unwrap();
+    let answered = calls(&p, "answered");
+    assert_eq!((p.beyond("shared?").await.1, calls(&p, "answered")), (Tier::Source, answered));
+    world.clock.skip(Duration::from_secs(90));
+    p.until_shared().await;
+}
+
+#[tokio::test]
+async fn only_so_many_wait_for_redis_and_the_others_ask_the_source() {
+    let (world, mut redis) = (World::new(), Node::start().await.unwrap());
+    let p = Process::start(&world, Redis { in_flight_max: 3, ..unhurried(&redis) }).await;
+    redis.process().pause().unwrap();
+    let names: Vec<_> = (0..10).map(|i| format!("k{i}")).collect();
+    tokio::join!(all(names.iter().map(|name| p.beyond(name))), async {
+        eventually("all but three have gone on", async || p.asked() >= 7).await;
+        // Those wait as long as was configured, which is longer than the Redis client would by itself.
+        tokio::time::sleep(Duration::from_millis(600)).await;
+        redis.process().resume().unwrap();
+    });
+    assert_eq!((p.asked(), calls(&p, "failed")), (10, 0));
 }
