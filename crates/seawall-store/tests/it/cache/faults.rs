@@ -140,6 +140,29 @@ async fn a_master_of_the_cluster_dies_and_its_replica_takes_over() {
 }
 
 #[tokio::test]
+async fn the_master_and_the_first_sentinel_stay_halted_and_the_others_promote_the_replica() {
+    let mut watched = Watched::start().await.unwrap();
+    under_load(&World::new(), &sentinels(&watched), async || {
+        let port = watched.servers[1].address().port().to_string();
+        watched.servers[0].process().pause().unwrap();
+        watched.sentinels[0].process().pause().unwrap();
+        watched.sentinels[1].says(&["sentinel", "get-master-addr-by-name", "main"], &port).await.unwrap();
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn the_first_master_of_the_cluster_stays_halted_and_its_replica_takes_over() {
+    let mut six = Cluster::start().await.unwrap();
+    under_load(&World::new(), &cluster(&six), async || {
+        six.nodes[0].process().pause().unwrap();
+        six.nodes[1].says(&["cluster", "nodes"], "master,fail ").await.unwrap();
+        six.nodes[1].says(&["cluster", "info"], "cluster_state:ok").await.unwrap();
+    })
+    .await;
+}
+
+#[tokio::test]
 async fn a_pair_joins_the_cluster_and_slots_move_to_it() {
     let six = Cluster::start().await.unwrap();
     let pair = [Cluster::node().await.unwrap(), Cluster::node().await.unwrap()];
