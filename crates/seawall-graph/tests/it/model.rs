@@ -19,23 +19,29 @@ use seawall_graph::service::{Parts, Service};
 use seawall_graph::ticket::Ticket;
 use seawall_net::host::Host;
 use seawall_policy::deadline::Deadline;
-use seawall_store::Files;
+use seawall_store::{Files, Options, Server};
 
 use crate::follower::Follows;
 use crate::making::{PATIENCE, config, eventually, files, host};
 
 /// What keeps the rows. Another engine is one more of these.
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum Engine {
+pub(crate) enum Engine<'a> {
     Sqlite,
+    /// An empty database, by its URL.
+    Postgres(&'a str),
 }
 
-impl Engine {
-    pub(crate) const ALL: [Engine; 1] = [Engine::Sqlite];
-
+impl Engine<'_> {
     fn files(self, data: &Path, host: &Host) -> Files {
         match self {
             Engine::Sqlite => files(data, host),
+            Engine::Postgres(url) => {
+                let (data, clock) = (data.to_owned(), host.clock.clone());
+                let options = Options { data, clock, seed: 7, plants: Default::default() };
+                let servers = vec![Server::parse(url, None).unwrap()];
+                Files::on_servers(options, servers, Box::new(|_, _, _| Err("no registry".to_owned())))
+            }
         }
     }
 }
@@ -55,7 +61,7 @@ impl Graph {
         Config { leader_cache: 1 << 20, follower_cache: 1 << 20, ..config(shards) }
     }
 
-    pub(crate) async fn start(engine: Engine, data: &Path, shards: u32) -> Graph {
+    pub(crate) async fn start(engine: Engine<'_>, data: &Path, shards: u32) -> Graph {
         let host = host();
         let config = Graph::config(shards);
         let upstream = seawall_graph::lead(&config, &host, engine.files(data, &host)).await.unwrap();

@@ -9,6 +9,7 @@ use seawall_graph::call::{AssocType, Data, Done, Home, Key, Refusal, Time, Versi
 use seawall_graph::id::{Id, LogicalShard};
 use seawall_graph::message::{Change, Changeset, ObjectState};
 use seawall_graph::storage::News;
+use seawall_lab::servers::postgres::Cluster;
 use seawall_policy::Rng;
 use seawall_store::Position;
 
@@ -42,15 +43,21 @@ struct One<'a> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_crowd_is_told_nothing_older_than_what_each_wrote() {
-    for engine in Engine::ALL {
-        for seed in seeds(4) {
-            println!("{engine:?}, SEAWALL_MODEL_SEED={seed}");
-            run(engine, seed).await;
-        }
+    for seed in seeds(4) {
+        println!("SEAWALL_MODEL_SEED={seed}");
+        run(Engine::Sqlite, seed).await;
     }
 }
 
-async fn run(engine: Engine, seed: u64) {
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_crowd_on_postgresql_is_told_nothing_older_than_what_each_wrote() {
+    for seed in seeds(1) {
+        let server = Cluster::start_new(&["fsync=off"]).await.unwrap();
+        run(Engine::Postgres(&server.url()), seed).await;
+    }
+}
+
+async fn run(engine: Engine<'_>, seed: u64) {
     let shards = 4;
     let data = tempfile::tempdir().unwrap();
     let graph = Graph::start(engine, data.path(), shards).await;

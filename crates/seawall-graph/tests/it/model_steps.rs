@@ -8,6 +8,7 @@ use seawall_graph::id::{Id, LogicalShard};
 use seawall_graph::schema::encode_text;
 use seawall_graph::service::{Place, Service};
 use seawall_graph::ticket::Ticket;
+use seawall_lab::servers::postgres::Cluster;
 use seawall_policy::Rng;
 
 use crate::making::{USER, eventually, user};
@@ -41,17 +42,24 @@ struct World {
 
 #[tokio::test]
 async fn every_answer_is_one_the_model_allows() {
-    for engine in Engine::ALL {
-        for shards in [1, 4] {
-            for seed in seeds(3) {
-                println!("{engine:?}, {shards} databases, SEAWALL_MODEL_SEED={seed}");
-                run(engine, shards, seed).await;
-            }
+    for shards in [1, 4] {
+        for seed in seeds(3) {
+            println!("{shards} databases, SEAWALL_MODEL_SEED={seed}");
+            run(Engine::Sqlite, shards, seed).await;
         }
     }
 }
 
-async fn run(engine: Engine, shards: u32, seed: u64) {
+#[tokio::test]
+async fn every_answer_from_postgresql_is_one_the_model_allows() {
+    for seed in seeds(1) {
+        let server = Cluster::start_new(&["fsync=off"]).await.unwrap();
+        // With two, half of all associations have both sides in one.
+        run(Engine::Postgres(&server.url()), 2, seed).await;
+    }
+}
+
+async fn run(engine: Engine<'_>, shards: u32, seed: u64) {
     let data = tempfile::tempdir().unwrap();
     let graph = Graph::start(engine, data.path(), shards).await;
     let mut rng = Rng::new(seed);
@@ -90,7 +98,7 @@ impl World {
         self.id()
     }
 
-    async fn step(mut self, engine: Engine, data: &Path, shards: u32) -> World {
+    async fn step(mut self, engine: Engine<'_>, data: &Path, shards: u32) -> World {
         let (client, at) = (self.below(CLIENTS), self.below(2));
         match self.below(100) {
             0..12 => self.add_object(client, at).await,
