@@ -4,12 +4,14 @@
 use std::path::Path;
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use seawall_graph::Config;
 use seawall_graph::call::{Data, Done, Home, Key, Refusal, Time, Version, Write};
 use seawall_graph::id::Id;
 use seawall_graph::leader::Filled;
 use seawall_graph::message::{Fill, Points};
 use seawall_policy::breaker::{self, Open};
+use seawall_policy::deadline::Deadline;
 use seawall_store::{Epoch, Scope, Sql, Written};
 use tempfile::tempdir;
 
@@ -129,6 +131,27 @@ async fn a_shard_that_takes_no_writes_is_read_as_ever_and_the_others_are_written
         says(&l) == "ready"
     })
     .await;
+    l.stop().await;
+}
+
+#[tokio::test]
+async fn a_shard_is_asked_only_so_much_at_a_time_and_the_others_have_their_own_places() {
+    let data = tempdir().unwrap();
+    let l = Leads::with(&Config { store_reads_max: 1, ..config(2) }, data.path()).await;
+    let read = |shard, n| l.try_fill(Key::Object(l.id(shard, n)), true);
+    // A read whose answer nobody fetches keeps its place, as one does that the store takes long for.
+    let slow = loop {
+        let mut begun = Box::pin(read(0, 1));
+        if begun.as_mut().now_or_never().is_none() {
+            break begun;
+        }
+    };
+    let second = Fill { key: Key::Object(l.id(0, 2)), edges: 0, at_least: Version(0), critical: false };
+    let soon = Deadline::after(l.host.clock.now(), Duration::from_millis(200));
+    assert_eq!(l.upstream.fill(second, soon).await.err(), Some(Refusal::Late));
+    read(1, 1).await.unwrap();
+    slow.await.unwrap();
+    read(0, 2).await.unwrap();
     l.stop().await;
 }
 

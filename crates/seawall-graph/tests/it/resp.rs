@@ -265,6 +265,11 @@ async fn what_is_wrong_is_said_and_nothing_is_written() {
         ("OBJ.UPDATE 7 UNSET 2 name", syntax),
         ("OBJ.UPDATE 8 FIELDS name x", "NOTFOUND there is no object 8"),
         ("OBJ.DELETE 7 KEY", syntax),
+        // The last logical shard is ours like all others, and there is none beyond it.
+        ("OBJ.UPDATE 9223372036854775807 FIELDS name x", "NOTFOUND there is no object 9223372036854775807"),
+        ("OBJ.ADD user ID 9223372036854775808 FIELDS name x", number),
+        ("OBJ.ADD user NEAR 9223372036854775808 FIELDS name x", number),
+        ("ASSOC.ADD 7 likes 9223372036854775808", number),
         ("ASSOC.MCOUNT likes", "ERR wrong number of arguments for 'assoc.mcount' command"),
         ("ASSOC.MCOUNT loves 7", "ERR unknown association type 'loves'"),
         ("ASSOC.MCOUNT likes CRITICAL", number),
