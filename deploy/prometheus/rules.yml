@@ -20,14 +20,15 @@ groups:
         expr: rate(process_cpu_seconds_total[5m]) / on (job, instance) process_cpu_cores
       - record: instance:seawall_memory:ratio
         expr: process_resident_memory_bytes / on (job, instance) process_memory_max_bytes
-      # What the database did not have to answer: memory and Redis together.
+      # What the database did not have to answer: memory and Redis together. What the graph's follower misses is asked of
+      # its leader, and counted there as a hit or a miss.
       - record: instance:seawall_cache_hits:ratio
         expr: |
           sum by (job, instance) (rate(seawall_links_redirects_total{tier=~"app|redis"}[10m]))
           / sum by (job, instance) (rate(seawall_links_redirects_total{tier!=""}[10m]))
           or sum by (job, instance) (rate({__name__=~"seawall_(graph|feed)_cache_hits_total"}[10m]))
           / (sum by (job, instance) (rate({__name__=~"seawall_(graph|feed)_cache_hits_total"}[10m]))
-          + sum by (job, instance) (rate({__name__=~"seawall_(graph|feed)_cache_misses_total"}[10m])))
+          + sum by (job, instance) (rate({__name__=~"seawall_(graph|feed)_cache_misses_total", cache!="follower"}[10m])))
       - record: instance:seawall_store_standby_lag_seconds:p95
         expr: |
           histogram_quantile(0.95, sum by (job, instance, le) (rate(seawall_store_standby_lag_seconds_bucket[5m])))

@@ -82,8 +82,11 @@ tests:
       - {series: 'seawall_links_redirects_total{instance="a", tier="redis"}', values: '0+55x40'}
       - {series: 'seawall_links_redirects_total{instance="a", tier="source"}', values: '0+5x40'}
       - {series: 'seawall_links_redirects_total{instance="a", tier=""}', values: '0+500x40'}
-      - {series: 'seawall_graph_cache_hits_total{instance="b"}', values: '0+60x40'}
-      - {series: 'seawall_graph_cache_misses_total{instance="b"}', values: '0+40x40'}
+      # Of 100 look-ups 40 reach the database.
+      - {series: 'seawall_graph_cache_hits_total{instance="b", cache="follower"}', values: '0+50x40'}
+      - {series: 'seawall_graph_cache_misses_total{instance="b", cache="follower"}', values: '0+50x40'}
+      - {series: 'seawall_graph_cache_hits_total{instance="b", cache="leader"}', values: '0+10x40'}
+      - {series: 'seawall_graph_cache_misses_total{instance="b", cache="leader"}', values: '0+40x40'}
       - {series: 'seawall_feed_cache_hits_total{instance="c"}', values: '0+40x40'}
       - {series: 'seawall_feed_cache_misses_total{instance="c"}', values: '0+60x40'}
     promql_expr_test:
