@@ -11,11 +11,22 @@ groups:
           histogram_quantile(0.95, sum by (job, instance, le) (
             rate({__name__=~"seawall_.+_http_request_seconds_bucket"}[5m])
           ))
+      # Only commands that wait are timed. The others took microseconds, and belong into every bucket.
+      - record: instance:seawall_resp_command_seconds:p95
+        expr: |
+          histogram_quantile(0.95, sum by (job, instance, le) (
+            rate(seawall_graph_resp_wait_seconds_bucket[5m]) + on (job, instance) group_left ()
+            clamp_min(rate(seawall_graph_resp_commands_total[5m]) - rate(seawall_graph_resp_wait_seconds_count[5m]), 0)
+          ))
       # Fewer than one request in ten seconds say nothing: there, one failure would be a third of all.
       - record: instance:seawall_http_errors:ratio
         expr: |
           sum by (job, instance) (rate({__name__=~"seawall_.+_http_requests_total", class="5xx"}[5m]))
           / (sum by (job, instance) (rate({__name__=~"seawall_.+_http_requests_total"}[5m])) > 0.1)
+      - record: instance:seawall_resp_errors:ratio
+        expr: |
+          sum by (job, instance) (rate(seawall_graph_resp_failures_total[5m]))
+          / (sum by (job, instance) (rate(seawall_graph_resp_commands_total[5m])) > 0.1)
       - record: instance:seawall_cpu:ratio
         expr: rate(process_cpu_seconds_total[5m]) / on (job, instance) process_cpu_cores
       - record: instance:seawall_memory:ratio
@@ -37,7 +48,7 @@ groups:
         expr: rate(seawall_store_read_seconds_sum[5m]) / seawall_store_readers
 
       - alert: SeawallLatency
-        expr: instance:seawall_http_request_seconds:p95 > 0.2
+        expr: instance:seawall_http_request_seconds:p95 > 0.2 or instance:seawall_resp_command_seconds:p95 > 0.2
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -45,7 +56,7 @@ groups:
           action: Run more instances of this system
 
       - alert: SeawallLatency
-        expr: instance:seawall_http_request_seconds:p95 > 0.5
+        expr: instance:seawall_http_request_seconds:p95 > 0.5 or instance:seawall_resp_command_seconds:p95 > 0.5
         for: 2m
         labels: {severity: critical}
         annotations:
@@ -53,7 +64,7 @@ groups:
           action: Run more instances of this system
 
       - alert: SeawallErrors
-        expr: instance:seawall_http_errors:ratio > 0.01
+        expr: instance:seawall_http_errors:ratio > 0.01 or instance:seawall_resp_errors:ratio > 0.01
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -61,7 +72,7 @@ groups:
           action: "Look now: `/-/ready` says which part is down, the log why"
 
       - alert: SeawallErrors
-        expr: instance:seawall_http_errors:ratio > 0.05
+        expr: instance:seawall_http_errors:ratio > 0.05 or instance:seawall_resp_errors:ratio > 0.05
         for: 2m
         labels: {severity: critical}
         annotations:

@@ -128,3 +128,38 @@ tests:
           - {labels: '{alertname="SeawallDatabaseConnections", instance="b", severity="warning"}', value: 1}
           - {labels: '{alertname="SeawallDatabaseConnections", instance="c", severity="warning"}', value: 1}
           - {labels: '{alertname="SeawallDatabaseConnections", instance="c", severity="critical"}', value: 1}
+
+  - interval: 1m
+    input_series:
+      # Over RESP. At a, all commands that wait are slow, but they are one in a hundred.
+      - {series: 'seawall_graph_resp_commands_total{instance="a"}', values: '0+1000x40'}
+      - {series: 'seawall_graph_resp_failures_total{instance="a"}', values: '0+5x40'}
+      - {series: 'seawall_graph_resp_wait_seconds_count{instance="a"}', values: '0+10x40'}
+      - {series: 'seawall_graph_resp_wait_seconds_bucket{instance="a", le="0.2"}', values: '0+0x40'}
+      - {series: 'seawall_graph_resp_wait_seconds_bucket{instance="a", le="0.5"}', values: '0+0x40'}
+      - {series: 'seawall_graph_resp_wait_seconds_bucket{instance="a", le="1.0"}', values: '0+10x40'}
+      - {series: 'seawall_graph_resp_wait_seconds_bucket{instance="a", le="+Inf"}', values: '0+10x40'}
+      - {series: 'seawall_graph_resp_commands_total{instance="b"}', values: '0+1000x40'}
+      - {series: 'seawall_graph_resp_failures_total{instance="b"}', values: '0+30x40'}
+      - {series: 'seawall_graph_resp_wait_seconds_count{instance="b"}', values: '0+100x40'}
+      - {series: 'seawall_graph_resp_wait_seconds_bucket{instance="b", le="0.2"}', values: '0+0x40'}
+      - {series: 'seawall_graph_resp_wait_seconds_bucket{instance="b", le="0.5"}', values: '0+100x40'}
+      - {series: 'seawall_graph_resp_wait_seconds_bucket{instance="b", le="1.0"}', values: '0+100x40'}
+      - {series: 'seawall_graph_resp_wait_seconds_bucket{instance="b", le="+Inf"}', values: '0+100x40'}
+      - {series: 'seawall_graph_resp_commands_total{instance="c"}', values: '0+1000x40'}
+      - {series: 'seawall_graph_resp_failures_total{instance="c"}', values: '0+100x40'}
+      - {series: 'seawall_graph_resp_wait_seconds_count{instance="c"}', values: '0+500x40'}
+      - {series: 'seawall_graph_resp_wait_seconds_bucket{instance="c", le="0.2"}', values: '0+0x40'}
+      - {series: 'seawall_graph_resp_wait_seconds_bucket{instance="c", le="0.5"}', values: '0+0x40'}
+      - {series: 'seawall_graph_resp_wait_seconds_bucket{instance="c", le="1.0"}', values: '0+500x40'}
+      - {series: 'seawall_graph_resp_wait_seconds_bucket{instance="c", le="+Inf"}', values: '0+500x40'}
+    promql_expr_test:
+      - expr: count by (alertname, instance, severity) (ALERTS{alertstate="firing"})
+        eval_time: 30m
+        exp_samples:
+          - {labels: '{alertname="SeawallLatency", instance="b", severity="warning"}', value: 1}
+          - {labels: '{alertname="SeawallLatency", instance="c", severity="warning"}', value: 1}
+          - {labels: '{alertname="SeawallLatency", instance="c", severity="critical"}', value: 1}
+          - {labels: '{alertname="SeawallErrors", instance="b", severity="warning"}', value: 1}
+          - {labels: '{alertname="SeawallErrors", instance="c", severity="warning"}', value: 1}
+          - {labels: '{alertname="SeawallErrors", instance="c", severity="critical"}', value: 1}

@@ -59,6 +59,8 @@ const WAITS_MAX: u64 = 16;
 const BUSY_WRITE_WAIT: Duration = Duration::from_millis(100);
 /// Bytes for commands that arrive in part, kept for the next one.
 const UNREAD_KEPT: usize = 4096;
+/// How errors begin that are not the client's fault: what 503 and 504 are to HTTP.
+const FAILURES: [&[u8]; 4] = [b"-TRYAGAIN ", b"-LOADING ", b"-LATE ", b"-UNKNOWN "];
 
 thread_local! {
     static BUFFERS: RefCell<Buffers> = RefCell::new(Buffers { input: vec![0; READ], output: Vec::new() });
@@ -323,6 +325,7 @@ impl<C: Commands> Connection<C> {
                 Decision::Reject if spec.order == Order::Write => BUSY_WRITE_WAIT,
                 Decision::Reject => {
                     drop(port.admission.refuse(Refusal::Shed, now));
+                    port.counts.failures.inc();
                     refused(&mut reply);
                     continue;
                 }
@@ -521,7 +524,7 @@ async fn admitted<C: Commands>(
     }
     let now = port.clock.now();
     // Whether it is shed was decided when it was read.
-    match port.admission.admit(&Ask::new(Priority::P0), now) {
+    let answer = match port.admission.admit(&Ask::new(Priority::P0), now) {
         Ok(_place) => answering.await,
         Err(refusal) => {
             drop(port.admission.refuse(refusal, now));
@@ -529,7 +532,12 @@ async fn admitted<C: Commands>(
             refused(&mut Reply::new(&mut answer, Protocol::Two));
             answer
         }
+    };
+    port.counts.wait_seconds.observe((delay + port.clock.now().since(now)).as_secs_f64());
+    if FAILURES.iter().any(|word| answer.starts_with(word)) {
+        port.counts.failures.inc();
     }
+    answer
 }
 
 /// The error for one who is left out: Redis's word for what is worth trying again.

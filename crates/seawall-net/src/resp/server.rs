@@ -27,7 +27,7 @@ use crate::host::{Drained, End, Fault, Host};
 use crate::listeners::{Bound, Writes};
 use crate::load::{self, Waits};
 use crate::tasks::Tasks;
-use crate::telemetry::{Counter, Gauge};
+use crate::telemetry::{Counter, Gauge, Histogram};
 
 /// What a system answers over RESP, besides what every port does.
 pub trait Commands: Send + Sync + 'static {
@@ -162,6 +162,8 @@ pub(super) struct Port<C> {
 /// What is counted of a port.
 pub(super) struct Counts {
     pub(super) commands: Counter,
+    pub(super) failures: Counter,
+    pub(super) wait_seconds: Histogram,
     connections: Counter,
     open: Gauge<i64, std::sync::atomic::AtomicI64>,
     cut: [Counter; Cut::ALL.len()],
@@ -195,6 +197,8 @@ impl Counts {
         let cut = metrics.counters::<Why>("resp_cut", "RESP connections ended by us, by reason");
         Counts {
             commands: metrics.counter("resp_commands", "Commands read from RESP connections"),
+            failures: metrics.counter("resp_failures", "Commands that were shed, or waited in vain"),
+            wait_seconds: metrics.seconds("resp_wait_seconds", "Time of commands that memory did not answer"),
             connections: metrics.counter("resp_connections", "RESP connections accepted"),
             open: metrics.metric("resp_open", "RESP connections open", Gauge::default),
             cut: Cut::ALL.map(|reason| cut.get_or_create(&Why { reason }).clone()),

@@ -305,6 +305,9 @@ async fn who_finds_no_place_is_told_to_try_again() {
     second.hears("-TRYAGAIN there is too much to do; retry in 1000 ms\r\n$1\r\nc\r\n").await;
     port.gate.add_permits(1);
     first.hears("$1\r\na\r\n").await;
+    // What memory answered is not timed.
+    until(&port, "seawall_test_resp_wait_seconds_count 2").await;
+    until(&port, "seawall_test_resp_failures_total 1").await;
 }
 
 #[tokio::test]
