@@ -121,6 +121,7 @@ fn an_emptied_cache_loses_nothing_and_is_no_trouble() {
     let before = sorted();
     assert_eq!(town.ask(Some(&ada), "DELETE", "/operator/cache", &Value::Null).status, 204);
     eventually("nothing is in memory", || metric(&town, "cache_feeds") == 0);
+    assert_eq!(town.home(&bob).len(), POSTS);
     assert_eq!(sorted(), before);
     assert_eq!(town.does(&bob, "GET", "/home", &Value::Null)["level"], 0);
 }
