@@ -2,7 +2,8 @@
 //! known of each for the ranker.
 //!
 //! Three round trips whatever the number of people: the reader's own lists; the newest of everybody followed; what the
-//! chosen posts have got. From memory all of it takes the graph a few microseconds a list.
+//! chosen posts have got. From memory all of it takes the graph a few microseconds a list. Where some have posted more than
+//! their equal part and the feed has room for it, their lists alone are read further.
 
 use std::collections::HashMap;
 
@@ -18,12 +19,14 @@ use crate::refusal::Refusal;
 
 /// People whose posts are read for one feed. Whoever follows more gets those of a part of them, another part each hour.
 const FOLLOWED_MAX: u64 = 2_000;
-/// Posts read for one feed, shared equally between those who are followed.
+/// Posts read in one round trip, shared equally between those who are followed.
 const HEADS_SUM: usize = 4_000;
 /// Posts read of one person.
 const HEAD_MAX: usize = 500;
 /// The least that is read of one person.
 const HEAD_MIN: usize = 3;
+/// How often lists are read further. Each time it is some eight times as far: from 3 posts to 500.
+const FURTHER_MAX: usize = 3;
 /// People with whom the reader had most recently to do.
 const TALLIES: u64 = 500;
 /// Posts the reader hid lately.
@@ -49,7 +52,7 @@ pub(super) struct Gathered {
     pub(super) candidates: Vec<Candidate>,
     pub(super) follows: u32,
     pub(super) celebrities: Vec<Id>,
-    /// What somebody posted could not be had.
+    /// What somebody posted, or what posts have got, could not be had.
     pub(super) is_partial: bool,
 }
 
@@ -79,21 +82,22 @@ pub(super) async fn gather(
     deadline: Deadline,
 ) -> Result<Gathered, Refusal> {
     let known = about(graph, reader, now, deadline).await?;
-    let (heads, is_partial) = heads(graph, &known.people, now, extent.candidates, deadline).await?;
+    let (mut heads, is_partial) = heads(graph, &known.people, now, extent.candidates, deadline).await?;
 
     let mut found = Gathered { follows: known.follows, is_partial, ..Gathered::default() };
-    let mut entries: Vec<Entry> = Vec::new();
-    for head in &heads {
-        if head.followers > extent.celebrity && head.person != reader {
-            found.celebrities.push(head.person);
+    let is_celebrity = |head: &&Head| head.followers > extent.celebrity && head.person != reader;
+    found.celebrities = heads.iter().filter(is_celebrity).map(|head| head.person).collect();
+    let mut entries = merged(&heads, extent.candidates);
+    for _ in 0..FURTHER_MAX {
+        let further = read_further(graph, &mut heads, &entries, extent.candidates, deadline).await;
+        found.is_partial |= further.is_err();
+        if further != Ok(true) {
+            break;
         }
-        let own = |edge: &Edge| entry(edge, head.person, None);
-        entries.extend(head.posted.iter().map(own));
-        // Whose they are is found out once it is known which of them matter.
-        entries.extend(head.shared.iter().map(|edge| entry(edge, head.person, Some(head.person))));
+        entries = merged(&heads, extent.candidates);
     }
-    newest(&mut entries, extent.candidates);
-    let counted = engagement(graph, &mut entries, deadline).await?;
+    let (counted, is_partial) = engagement(graph, &mut entries, deadline).await?;
+    found.is_partial |= is_partial;
 
     let by_person: HashMap<Id, &Head> = heads.iter().map(|head| (head.person, head)).collect();
     found.candidates = entries
@@ -116,6 +120,18 @@ pub(super) async fn gather(
         })
         .collect();
     Ok(found)
+}
+
+/// The newest of all lists.
+fn merged(heads: &[Head], max: usize) -> Vec<Entry> {
+    let mut entries = Vec::new();
+    for head in heads {
+        entries.extend(head.posted.edges.iter().map(|edge| entry(edge, head.person, None)));
+        // Whose they are is found out once it is known which of them matter.
+        entries.extend(head.shared.edges.iter().map(|edge| entry(edge, head.person, Some(head.person))));
+    }
+    newest(&mut entries, max);
+    entries
 }
 
 fn entry(edge: &Edge, author: Id, by: Option<Id>) -> Entry {
@@ -186,9 +202,23 @@ fn tallies(answers: &mut Answers<'_>) -> Result<HashMap<Id, Tally>, Refusal> {
 struct Head {
     person: Id,
     followers: u32,
-    posted: Vec<Edge>,
-    shared: Vec<Edge>,
+    posted: List,
+    shared: List,
     activity: f32,
+}
+
+/// The beginning of a list, newest first.
+struct List {
+    edges: Vec<Edge>,
+    /// So many were asked for: where all of them came, there may be more.
+    asked: u64,
+}
+
+impl List {
+    /// Whether what was not read of it may be newer than a moment.
+    fn may_go_on(&self, after: u32) -> bool {
+        self.edges.len() as u64 == self.asked && self.edges.last().is_some_and(|last| last.at > after)
+    }
 }
 
 async fn heads(
@@ -215,33 +245,69 @@ async fn heads(
         is_partial = true;
         vec![0; people.len()]
     });
-    let mut list = |answers: &mut Answers<'_>| {
-        edges(answers).unwrap_or_else(|_| {
-            is_partial = true;
-            Vec::new()
-        })
+    let mut list = |asked| {
+        let edges = edges(answers);
+        is_partial |= edges.is_err();
+        List { edges: edges.unwrap_or_default(), asked }
     };
     let head = |(person, followers): (&Id, u32)| {
-        let (posted, shared) = (list(answers), list(answers));
-        let activity = posted.iter().map(|edge| left(now, edge.at, POSTS_HALF)).sum();
+        let (posted, shared) = (list(each), list(each.div_ceil(4)));
+        let activity = posted.edges.iter().map(|edge| left(now, edge.at, POSTS_HALF)).sum();
         Head { person: *person, followers, posted, shared, activity }
     };
     let heads = people.iter().zip(followers).map(head).collect();
     Ok((heads, is_partial))
 }
 
-/// Reactions, comments and shares of each; and whose the shared ones are. Those that are gone go.
+/// Reads more of the lists whose rest may belong among the `chosen`; whether there were any.
+async fn read_further(
+    graph: &Graph,
+    heads: &mut [Head],
+    chosen: &[Entry],
+    candidates: usize,
+    deadline: Deadline,
+) -> Result<bool, Refusal> {
+    // While there is room, nothing is too old.
+    let oldest = chosen.last().filter(|_| chosen.len() == candidates).map_or(0, |last| last.at);
+    let mut cut: Vec<_> = heads
+        .iter_mut()
+        .flat_map(|head| {
+            [(head.person, "authored", &mut head.posted), (head.person, "shares", &mut head.shared)]
+        })
+        .filter(|(.., list)| list.may_go_on(oldest))
+        .collect();
+    let each = (HEADS_SUM / cut.len().max(1)).min(candidates) as u64;
+    cut.retain(|(.., list)| list.asked < each);
+    if cut.is_empty() {
+        return Ok(false);
+    }
+    let mut ask = Pipeline::new();
+    for (person, name, _) in &cut {
+        range(&mut ask, *person, name, 0, each, false);
+    }
+    let answered = graph.read_much(&ask, deadline).await?;
+    let answers = &mut answered.values();
+    for (.., list) in cut {
+        *list = List { edges: edges(answers)?, asked: each };
+    }
+    Ok(true)
+}
+
+/// Reactions, comments and shares of each; and whose the shared ones are. Those that are gone go. Also whether some of that
+/// could not be had: then nothing is counted, or nothing shared is left.
 async fn engagement(
     graph: &Graph,
     entries: &mut Vec<Entry>,
     deadline: Deadline,
-) -> Result<Vec<[u32; 3]>, Refusal> {
+) -> Result<(Vec<[u32; 3]>, bool), Refusal> {
     if entries.is_empty() {
-        return Ok(Vec::new());
+        return Ok((Vec::new(), false));
     }
     let shared: Vec<Id> = entries.iter().filter(|entry| entry.by.is_some()).map(|entry| entry.post).collect();
     let posts: Vec<Id> = entries.iter().map(|entry| entry.post).collect();
     let mut ask = Pipeline::new();
+    // As in `heads`: a call for several posts fails whole where the shard of one does.
+    ask.command(1).word("PING");
     for list in ["liked_by", "has_comment", "shared_by"] {
         many(&mut ask, &["ASSOC.MCOUNT", list], &posts);
     }
@@ -250,10 +316,15 @@ async fn engagement(
     }
     let answered = graph.read_much(&ask, deadline).await?;
     let answers = &mut answered.values();
-    let (likes, comments, shares) = (counts(answers)?, counts(answers)?, counts(answers)?);
+    answers.pass();
+    let all = [counts(answers), counts(answers), counts(answers)];
+    let mut is_partial = all.iter().any(Result::is_err);
+    let [likes, comments, shares] = all.map(|counts| counts.unwrap_or_else(|_| vec![0; posts.len()]));
     let mut authors = HashMap::new();
     if !shared.is_empty() {
-        for (post, object) in shared.iter().zip(objects(answers)?) {
+        let found = objects(answers);
+        is_partial |= found.is_err();
+        for (post, object) in shared.iter().zip(found.unwrap_or_default()) {
             if let Some(Object::Post(found)) = object {
                 authors.insert(*post, found.author);
             }
@@ -270,7 +341,7 @@ async fn engagement(
         counted.push([likes, comments, shares]);
         true
     });
-    Ok(counted)
+    Ok((counted, is_partial))
 }
 
 /// What is left of one after the time between, when half is left after `half` seconds.

@@ -31,7 +31,7 @@ use self::rank::{Ranker, in_order};
 use crate::cache::FeedCache;
 use crate::cache::message::{Audience, Built, Entry, Look, Page, Push};
 use crate::degrade::Ladder;
-use crate::graph::Graph;
+use crate::graph::{Graph, RETRY};
 use crate::id::Id;
 use crate::metrics::{Metrics, Served};
 use crate::model::{Home, Shown, Why};
@@ -47,6 +47,8 @@ const ROUNDS: usize = 4;
 const AHEAD: Duration = Duration::from_secs(5);
 /// Memory for what was shown last, as if nothing of it was shown to several.
 const LAST_BYTES: u64 = 64 << 20;
+/// Why a feed is empty of which nothing is missing.
+const EMPTY: &str = "There is nothing here yet: follow somebody, or post something.";
 
 /// What a reader asks for.
 #[derive(Debug, Clone, Default)]
@@ -151,10 +153,11 @@ impl Homes {
             }
         };
         home.level = effects.level;
-        home.notice = home.notice.or(effects.banner.map(str::to_owned));
-        if home.items.is_empty() && is_first && home.notice.is_none() {
-            home.notice = Some("There is nothing here yet: follow somebody, or post something.".to_owned());
-        }
+        home.notice = home.notice.or_else(|| match (effects.banner, home.items.is_empty() && is_first) {
+            (Some(banner), true) => Some(format!("{banner} {EMPTY}")),
+            (None, true) => Some(EMPTY.to_owned()),
+            (banner, false) => banner.map(str::to_owned),
+        });
         home
     }
 
@@ -170,7 +173,7 @@ impl Homes {
         let mut items = Vec::with_capacity(ask.limit);
         let mut has_looked_newer = !is_first;
         let mut home = Home::default();
-        let mut more = true;
+        let (mut more, mut is_partial) = (true, false);
         let mut refused: Vec<Id> = Vec::new();
         for round in 0..ROUNDS {
             let wanted = ask.limit - items.len();
@@ -193,6 +196,7 @@ impl Homes {
                 continue;
             }
             refused.extend(some);
+            is_partial |= page.is_partial;
             let taken = filled.len().min(wanted);
             // Those that are gone are passed over for good, up to the last that is shown.
             let passed = match filled.get(taken.wrapping_sub(1)) {
@@ -210,7 +214,7 @@ impl Homes {
         }
         home.next = (more && cursor.shown.len() < cursor::SHOWN_MAX).then(|| cursor.text());
         home.items = items.into();
-        Ok((home, refused.is_empty()))
+        Ok((home, refused.is_empty() && !is_partial))
     }
 
     async fn look(self: &Arc<Homes>, look: &Look, counts: bool, deadline: Deadline) -> Result<Page, Refusal> {
@@ -346,12 +350,14 @@ impl Homes {
         let extent = Extent { candidates: self.options.len, celebrity: self.options.celebrity };
         let gathered = gather(&self.parts.graph, reader, now, extent, deadline).await?;
         let place = gathered.candidates.iter().position(|one| one.entry.post == post);
-        let Some(place) = place else { return Ok(None) };
+        let Some(place) = place else {
+            return if gathered.is_partial { Err(Refusal::Unavailable { retry: RETRY }) } else { Ok(None) };
+        };
         let found = gathered.candidates[place];
         // Gathered is what could be there. What is hidden, deleted or between the two who block each other is not shown.
         let nobody = Celebrities::default();
         let shown = self.filler.fill(Some(reader), &[found.entry], nobody, deadline).await?;
-        if shown.items.is_empty() {
+        if shown.whole()?.is_empty() {
             return Ok(None);
         }
         let mut words = vec![

@@ -73,14 +73,14 @@ async fn write_within(e: &Engine, batch: Batch, patience: Duration) -> Written {
 }
 
 /// A primary whose commits wait for a standby.
-struct Pair {
-    primary: Cluster,
-    standby: Cluster,
+pub(crate) struct Pair {
+    pub(crate) primary: Cluster,
+    pub(crate) standby: Cluster,
     admin: Client,
 }
 
 impl Pair {
-    async fn start() -> Pair {
+    pub(crate) async fn start() -> Pair {
         let primary = Cluster::start_new(&[]).await.unwrap();
         let standby = primary.start_standby("s1", &[]).await.unwrap();
         let admin = Client::new(&primary.url());
@@ -122,7 +122,13 @@ async fn a_commit_told_not_to_wait_for_its_standby_is_unknown_until_the_standby_
     pair.cancel_commits().await;
     assert!(told.recv().unwrap().is_ok());
 
-    let (written, ()) = tokio::join!(e.write(once(2)), pair.cancel_commits());
+    let (written, ()) = tokio::join!(e.write(once(2)), async {
+        pair.until("SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'SyncRep'").await;
+        // Who queues behind it waits as long as he wants to, not as long as that commit does.
+        let queued = write_within(&e, once(3), Duration::from_millis(50)).await;
+        assert_eq!(queued, Written::Rejected(Why::Busy));
+        pair.cancel_commits().await;
+    });
     assert_eq!(written, Written::Unknown);
     // It stands on this server now, and whoever asks again is still not told that it is safe.
     assert_eq!(write_within(&e, once(2), Duration::from_secs(2)).await, Written::Unknown);
@@ -375,6 +381,24 @@ fn a_schema_that_is_not_as_we_left_it_is_refused_and_left_alone() {
         refusal(&server.url(), None),
         format!("{place} has format 2, this build knows up to 1; {advice}")
     );
+}
+
+#[tokio::test]
+async fn a_migration_runs_once_and_keeps_the_rows_while_the_older_build_goes_on() {
+    const NEXT: &[Migration] = &[
+        TABLES[0],
+        Migration { version: 2, sql: "ALTER TABLE item ADD COLUMN size BIGINT; UPDATE item SET size = 7" },
+    ];
+    let server = Cluster::start_new(&["fsync=off"]).await.unwrap();
+    let e = Engine::on(Some(server.url()), 1);
+    at(&e.write(insert(1)).await);
+    for id in [2, 3] {
+        let files = files_on(Some(&server.url()), e.data(), &e.clock, Plants::default());
+        at(&files.open("test", 1, NEXT).unwrap().get(0).write(insert(id), e.later()).await);
+    }
+    at(&e.write(insert(4)).await);
+    assert_eq!(e.items().await, [1, 2, 3, 4]);
+    assert_eq!(Client::new(&server.url()).number("SELECT sum(size)::int8 FROM test_0.item"), Some(7));
 }
 
 #[test]

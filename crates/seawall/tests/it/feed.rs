@@ -1,12 +1,15 @@
 //! The feed as its users meet it: real processes, a real graph behind it.
 
 use std::io::{BufRead, BufReader, Write};
-use std::net::TcpStream;
+use std::net::{TcpListener, TcpStream};
 use std::path::Path;
 use std::time::Duration;
 
+use seawall_drill::fault::damage::Damage;
+use seawall_policy::placement::spread::{Shards, Spread};
 use serde_json::{Value, json};
 
+use crate::feed_reach::metric;
 use crate::fleet::{Answer, HANG, Site, Up, eventually, request};
 
 /// A registry, a graph and a feed.
@@ -70,6 +73,15 @@ impl Town {
 
     pub(crate) fn follow(&self, who: &Person, other: &Person) {
         self.does(who, "PUT", &format!("/users/{}/follow", other.id), &Value::Null);
+    }
+
+    /// Somebody's events, after the one with this id if it is one.
+    fn events(&self, who: &Person, last: &str) -> BufReader<TcpStream> {
+        let mut events = TcpStream::connect(self.site.feed).unwrap();
+        events.set_read_timeout(Some(HANG)).unwrap();
+        let headers = format!("Authorization: Bearer {}\r\nLast-Event-ID: {last}\r\n", who.token);
+        write!(events, "GET /api/v1/events HTTP/1.1\r\nHost: x\r\n{headers}\r\n").unwrap();
+        BufReader::new(events)
     }
 
     /// What stands in somebody's feed, in its order.
@@ -149,6 +161,19 @@ fn pages_bring_each_post_once_whatever_comes_meanwhile() {
     seen.retain(|text| !text.starts_with("late"));
     assert_eq!(seen, expected);
     assert!(late <= 7, "{late}");
+
+    // An author's own, many of them of one second.
+    let shared = town.post(&ada, "shared");
+    town.does(&eve, "PUT", &format!("/posts/{shared}/share"), &Value::Null);
+    let of_eve = |query: &str| town.does(&bob, "GET", &format!("/users/eve/posts?{query}"), &Value::Null);
+    let mut page = of_eve("limit=4");
+    let mut seen = texts(&page);
+    for _ in 0..3 {
+        page = of_eve(&format!("limit=4&after={}", page["next"].as_str().unwrap()));
+        seen.extend(texts(&page));
+    }
+    assert_eq!((seen.len(), &page["next"]), (15 + 1, &Value::Null));
+    assert_eq!(seen, texts(&of_eve("limit=100")));
 }
 
 #[test]
@@ -227,11 +252,7 @@ fn people_are_told_once_what_others_do_with_their_posts() {
     let dir = tempfile::tempdir().unwrap();
     let town = Town::start(dir.path(), &[]);
     let [ada, bob] = ["ada", "bob"].map(|handle| town.person(handle));
-    let mut events = BufReader::new(TcpStream::connect(town.site.feed).unwrap());
-    events.get_ref().set_read_timeout(Some(HANG)).unwrap();
-    let ask =
-        format!("GET /api/v1/events HTTP/1.1\r\nHost: x\r\nAuthorization: Bearer {}\r\n\r\n", ada.token);
-    events.get_mut().write_all(ask.as_bytes()).unwrap();
+    let mut events = town.events(&ada, "none");
 
     let post = town.post(&ada, "hello");
     town.follow(&bob, &ada);
@@ -305,7 +326,8 @@ fn what_makes_no_sense_is_refused_by_name_and_changes_nothing() {
     let town = Town::start(dir.path(), &["--set", "feed.follow_rate={rate=\"1/m\",burst=3}"]);
     let [ada, bob] = ["ada", "bob"].map(|handle| town.person(handle));
     let post = town.post(&ada, "the only one");
-    let forged = Person { token: format!("{}x", &bob.token[..bob.token.len() - 1]), ..bob.clone() };
+    let other = if bob.token.ends_with('x') { 'y' } else { 'x' };
+    let forged = Person { token: format!("{}{other}", &bob.token[..bob.token.len() - 1]), ..bob.clone() };
     let (long, text) = ("x".repeat(5_001), "/posts");
     let own = format!("/posts/{post}");
     for (who, method, path, body, status, code) in [
@@ -383,11 +405,13 @@ fn reading_goes_on_when_the_graph_is_gone_and_everything_when_it_is_back() {
     drop(registry);
 }
 
-/// A graph and a feed that no registry tells of each other, and a ranker where nobody listens.
-fn without_ranker(site: &Site) -> Vec<String> {
+/// A graph and a feed that no registry tells of each other, and a ranker that lets everybody in and never answers.
+fn without_ranker(site: &Site, silent: &TcpListener) -> Vec<String> {
     let known = format!(
-        "discovery.static={{graph=[\"{}\"],graph-resp=[\"{}\"],feed-ranker=[\"127.0.0.1:9\"]}}",
-        site.graph, site.graph_resp
+        "discovery.static={{graph=[\"{}\"],graph-resp=[\"{}\"],feed-ranker=[\"{}\"]}}",
+        site.graph,
+        site.graph_resp,
+        silent.local_addr().unwrap()
     );
     ["feed", "--set", "feed.shed.steps=[{}]", "--set", &known].map(str::to_owned).into()
 }
@@ -397,7 +421,8 @@ fn without_a_ranker_feeds_are_in_the_order_of_time_and_it_is_left_alone() {
     let dir = tempfile::tempdir().unwrap();
     let site = Site::new(dir.path());
     let _graph = site.up(&["graph"]);
-    let args = without_ranker(&site);
+    let silent = TcpListener::bind("127.0.0.1:0").unwrap();
+    let args = without_ranker(&site, &silent);
     let mut up = site.up(&args.iter().map(String::as_str).collect::<Vec<_>>());
     up.ready(&[site.graph, site.feed]);
     let town = Town { site, up };
@@ -413,7 +438,8 @@ fn without_a_ranker_feeds_are_in_the_order_of_time_and_it_is_left_alone() {
     eventually("level 1 holds: its breaker is open", || {
         town.does(&ada, "GET", "/home", &Value::Null)["level"] == json!(1)
     });
-    assert!(town.up.log().contains("the breaker of the ranker changed state"));
+    let is_opened = |line: &str| line.contains("the breaker of the ranker") && line.contains("Timeout");
+    assert!(town.up.log().lines().any(is_opened), "{}", town.up.log());
 }
 
 #[test]
@@ -453,7 +479,13 @@ fn a_graph_that_stays_away_stops_writing_and_readers_are_told() {
     let ada = town.person("ada");
     town.post(&ada, "hello");
     assert_eq!(town.home(&ada), ["hello"]);
-    graph.process.kill().unwrap();
+    // Worse than one that is gone: every connection stays open, and readers wait.
+    graph.process.pause().unwrap();
+    std::thread::scope(|scope| {
+        scope.spawn(|| assert_eq!(town.home(&ada), ["hello"]));
+        eventually("who waits is counted", || metric(&town, "request_queue_depth") == 1);
+    });
+    assert_eq!(metric(&town, "request_queue_depth"), 0);
     let mut page = Value::Null;
     eventually("level 3 holds", || {
         page = town.does(&ada, "GET", "/home", &Value::Null);
@@ -463,4 +495,95 @@ fn a_graph_that_stays_away_stops_writing_and_readers_are_told() {
     assert!(page["notice"].is_string(), "{page}");
     let refused = town.ask(Some(&ada), "POST", "/posts", &json!({"text": "x"}));
     assert_eq!((refused.status, &refused.json()["error"]["code"]), (503, &json!("read_only")));
+}
+
+#[test]
+fn who_comes_back_is_told_what_lies_behind_many_notices_of_somebody_blocked() {
+    let dir = tempfile::tempdir().unwrap();
+    let town = Town::start(dir.path(), &[]);
+    let [ada, bob, eve] = ["ada", "bob", "eve"].map(|handle| town.person(handle));
+    let comments = format!("/posts/{}/comments", town.post(&ada, "hello"));
+    // As many as are read at once.
+    for _ in 0..50 {
+        town.does(&eve, "POST", &comments, &json!({"text": "me again"}));
+    }
+    town.follow(&bob, &ada);
+    eventually("all are kept", || {
+        town.does(&ada, "GET", "/notices?limit=100", &Value::Null)["items"][50].is_object()
+    });
+    town.does(&ada, "PUT", &format!("/users/{}/block", eve.id), &Value::Null);
+    let mut lines = town.events(&ada, "0-0").lines().map(Result::unwrap);
+    // A colon alone is the sign of life of a stream that has nothing to say.
+    let first = lines.find(|line| line == ":" || line.contains("handle")).unwrap();
+    assert!(first.contains("bob"), "{first}");
+}
+
+/// Somebody who lives, with their posts, on this one of the graph's two databases.
+fn person_on(town: &Town, shard: u32, handle: &str) -> Person {
+    let is_there = |person: &Person| {
+        let id: seawall_graph::id::Id = person.id.parse().unwrap();
+        Shards::new(Spread::Ranges, 2).shard_of(id.hk()) == shard
+    };
+    (0..64).map(|n| town.person(&format!("{handle}_{n}"))).find(is_there).unwrap()
+}
+
+#[test]
+fn a_database_of_the_graph_that_fails_costs_what_lives_there_and_none_of_it_is_called_gone() {
+    let dir = tempfile::tempdir().unwrap();
+    let two = ["--set", "graph.shards=2", "--set", "graph.store_breaker.open.for=1s"];
+    let mut town = Town::start(dir.path(), &two);
+    let [ada, bob, ann] = ["ada", "bob", "ann"].map(|handle| person_on(&town, 0, handle));
+    let [eve, joe] = ["eve", "joe"].map(|handle| person_on(&town, 1, handle));
+    let [_, known, unknown] =
+        [(&ada, "from ada"), (&eve, "from eve"), (&joe, "from joe")].map(|(author, text)| {
+            town.follow(&bob, author);
+            town.post(author, text)
+        });
+    town.follow(&ann, &joe);
+    town.up.process.terminate().unwrap();
+    town.up.ended();
+
+    // Of the second database the graph has in memory that eve has posted, and not what.
+    let mut town = Town::start(dir.path(), &two);
+    for (id, list) in [(&eve.id, "authored"), (&eve.id, "shares"), (&known, "authored_by")] {
+        let path = format!("/v1/assocs/{id}/{list}");
+        assert_eq!(request(town.site.graph, "GET", &path, "localhost", &[], b"").status, 200);
+    }
+    eventually("the graph is found", || town.home(&ada) == ["from ada"]);
+    let damage = Damage::to(&dir.path().join("data/graph-1.db"), &mut town.up.process).unwrap();
+    assert_eq!(town.home(&bob), ["from ada"]);
+    let empty = town.does(&ann, "GET", "/home", &Value::Null);
+    assert!(texts(&empty).is_empty() && empty["notice"].as_str().unwrap().contains("trouble"), "{empty}");
+    for path in [
+        format!("/posts/{known}"),
+        format!("/posts/{known}/why"),
+        format!("/posts/{unknown}/why"),
+        format!("/users/{}/posts", eve.id),
+    ] {
+        let answer = town.ask(Some(&bob), "GET", &path, &Value::Null);
+        assert_eq!((answer.status, &answer.json()["error"]["code"]), (503, &json!("unavailable")), "{path}");
+    }
+    eventually("level 3 holds", || town.does(&bob, "GET", "/home", &Value::Null)["level"] == 3);
+
+    damage.mend(&mut town.up.process).unwrap();
+    eventually("it is read again", || town.home(&bob).contains(&"from eve".to_owned()));
+    eventually("nothing is lost", || {
+        town.ask(None, "GET", &format!("/posts/{unknown}"), &Value::Null).status == 200
+    });
+}
+
+#[test]
+fn another_token_is_good_beside_the_earlier_ones_or_ends_them() {
+    let dir = tempfile::tempdir().unwrap();
+    let town = Town::start(dir.path(), &[]);
+    let [first, bob] = ["ada", "bob"].map(|handle| town.person(handle));
+    let another = |alone: bool| {
+        let made = town.does(&first, "POST", "/users/me/token", &json!({"alone": alone}));
+        Person { token: made["token"].as_str().unwrap().to_owned(), ..first.clone() }
+    };
+    let status = |who: &Person| town.ask(Some(who), "GET", "/home", &Value::Null).status;
+    let second = another(false);
+    assert_eq!([&first, &second].map(status), [200, 200]);
+    let third = another(true);
+    assert_eq!([&first, &second, &third, &bob].map(status), [401, 401, 200, 200]);
 }

@@ -6,7 +6,7 @@ use crate::feed::{Person, Town, texts};
 use crate::fleet::{Site, eventually, request};
 
 /// The value of one of the feed's metrics; 0 where it was never counted.
-fn metric(town: &Town, name: &str) -> u64 {
+pub(crate) fn metric(town: &Town, name: &str) -> u64 {
     let page = request(town.site.feed, "GET", "/metrics", "localhost", &[], b"").text();
     let value =
         page.lines().find_map(|line| line.strip_prefix(&format!("seawall_feed_{name} "))?.parse().ok());
@@ -44,6 +44,13 @@ fn posts_of_celebrities_are_brought_to_nobody_and_found_by_everybody() {
         assert_eq!(texts(&page), ["after"], "on the first page, and on top");
         assert_eq!(town.home(reader), ["after", "before"], "once");
     }
+
+    let shared = town.post(&eve, "from eve");
+    town.does(&ada, "PUT", &format!("/posts/{shared}/share"), &Value::Null);
+    let top = town.does(&bob, "GET", "/home", &Value::Null)["items"][0].take();
+    assert_eq!((&top["author"]["handle"], &top["shared_by"]["handle"]), (&json!("eve"), &json!("ada")));
+    (0..8).for_each(|n| drop(town.post(&ada, &format!("post {n}"))));
+    assert_eq!(town.home(&bob).len(), 3 + 8, "all that came between two looks");
 }
 
 #[test]
@@ -96,12 +103,16 @@ fn whoever_logs_in_finds_their_feed_ready() {
 
 #[test]
 fn an_emptied_cache_loses_nothing_and_is_no_trouble() {
+    // Of 50 people the newest 80 posts are read at first.
+    const POSTS: usize = 82;
     let dir = tempfile::tempdir().unwrap();
     let town = Town::start(dir.path(), &[]);
     let [ada, bob] = ["ada", "bob"].map(|handle| town.person(handle));
     town.follow(&bob, &ada);
-    ["one", "two", "three"].iter().for_each(|text| drop(town.post(&ada, text)));
-    eventually("all are there", || town.home(&bob).len() == 3);
+    (2..50).for_each(|n| town.follow(&bob, &town.person(&format!("quiet_{n}"))));
+    assert!(town.home(&bob).is_empty(), "in memory from now on");
+    (0..POSTS).for_each(|n| drop(town.post(&ada, &format!("post {n}"))));
+    eventually("all are there", || town.home(&bob).len() == POSTS);
     let sorted = || {
         let mut home = town.home(&bob);
         home.sort();
@@ -110,6 +121,7 @@ fn an_emptied_cache_loses_nothing_and_is_no_trouble() {
     let before = sorted();
     assert_eq!(town.ask(Some(&ada), "DELETE", "/operator/cache", &Value::Null).status, 204);
     eventually("nothing is in memory", || metric(&town, "cache_feeds") == 0);
+    assert_eq!(town.home(&bob).len(), POSTS);
     assert_eq!(sorted(), before);
     assert_eq!(town.does(&bob, "GET", "/home", &Value::Null)["level"], 0);
 }
@@ -172,4 +184,84 @@ fn the_balancer_leads_to_the_feed_by_name() {
     assert!(get("/login").text().contains("id=\"signup\""));
     // Who comes that way is no operator, though the balancer is on this machine.
     assert_eq!(get("/api/v1/operator/ladder").status, 403);
+}
+
+#[test]
+fn what_was_shown_goes_below_also_where_the_feed_was_made_for_that_page() {
+    let dir = tempfile::tempdir().unwrap();
+    let town = Town::start(dir.path(), &["--set", "feed.rank_timeout=3s"]);
+    let [ada, bob, eve] = ["ada", "bob", "eve"].map(|handle| town.person(handle));
+    for text in ["one", "two"] {
+        town.post(&ada, text);
+    }
+    town.follow(&bob, &ada);
+    let top = texts(&town.does(&bob, "GET", "/home?limit=1", &Value::Null));
+    // Has it made anew.
+    town.follow(&bob, &eve);
+    assert_eq!(town.home(&bob)[1..], top);
+}
+
+#[test]
+fn the_order_follows_what_a_reader_does_and_the_model_in_use() {
+    let dir = tempfile::tempdir().unwrap();
+    let town = Town::start(dir.path(), &[]);
+    let [ada, bob, eve] = ["ada", "bob", "eve"].map(|handle| town.person(handle));
+    let earlier = town.post(&ada, "earlier");
+    let post = town.post(&ada, "ada");
+    let of_eve = town.post(&eve, "eve");
+    town.follow(&bob, &ada);
+    town.follow(&bob, &eve);
+    let comes_first = |who: &str, model: u64| {
+        eventually(&format!("model {model} puts {who} first"), || {
+            town.does(&bob, "DELETE", "/operator/cache", &Value::Null);
+            let page = town.does(&bob, "GET", "/home", &Value::Null);
+            let why = town.does(&bob, "GET", &format!("/posts/{post}/why"), &Value::Null);
+            let is_by_model =
+                [&page, &why].iter().all(|answer| answer["model"].as_u64().unwrap_or(0) == model);
+            let first = texts(&page).into_iter().find(|text| text != "earlier");
+            page["order"] == "ranked" && is_by_model && first.as_deref() == Some(who)
+        });
+    };
+    // Newer or not, eve's has a reaction and ada's has none.
+    town.does(&eve, "PUT", &format!("/posts/{of_eve}/reaction"), &json!({"reaction": "like"}));
+    comes_first("eve", 0);
+    town.does(&bob, "POST", &format!("/posts/{earlier}/comments"), &json!({"text": "well said"}));
+    comes_first("ada", 0);
+
+    let trained = json!({"from": 1, "to": 2, "queries": 3, "gain": {"value": 0.2, "low": 0.1, "high": 0.3}});
+    let contrary = json!({"format": 1, "weights": {"given_week": -1.0}, "trained": trained});
+    town.does(&bob, "POST", "/operator/models", &json!({"model": contrary.to_string()}));
+    comes_first("eve", 1);
+    town.does(&bob, "PUT", "/operator/models/in-use", &json!({"version": 0}));
+    comes_first("ada", 0);
+
+    town.does(&bob, "PUT", &format!("/posts/{earlier}/hide"), &Value::Null);
+    comes_first("eve", 0);
+}
+
+#[test]
+fn at_level_1_half_as_many_posts_are_looked_at() {
+    let dir = tempfile::tempdir().unwrap();
+    let town = Town::start(dir.path(), &["--set", "feed.len=20"]);
+    let ada = town.person("ada");
+    (0..12).for_each(|n| drop(town.post(&ada, &format!("post {n}"))));
+    for (level, posts) in [(1, 10), (0, 12)] {
+        town.does(&ada, "PUT", "/operator/ladder", &json!({"level": level}));
+        town.does(&ada, "DELETE", "/operator/cache", &Value::Null);
+        assert_eq!(town.home(&ada).len(), posts, "level {level}");
+    }
+}
+
+#[test]
+fn nothing_is_brought_to_who_has_not_looked_for_long_and_they_miss_nothing() {
+    let dir = tempfile::tempdir().unwrap();
+    let town = Town::start(dir.path(), &["--set", "feed.active_within=1s"]);
+    let [ada, bob] = ["ada", "bob"].map(|handle| town.person(handle));
+    town.follow(&bob, &ada);
+    assert!(town.home(&bob).is_empty(), "in memory from now on");
+    std::thread::sleep(std::time::Duration::from_millis(1_100));
+    town.post(&ada, "hello");
+    eventually("its way is timed", || metric(&town, "freshness_seconds_count") == 1);
+    assert_eq!(town.home(&bob), ["hello"]);
+    assert_eq!((metric(&town, "deliveries_total"), metric(&town, "homes_total{how=\"made\"}")), (0, 2));
 }

@@ -7,7 +7,7 @@ use tokio_postgres::error::SqlState;
 
 use super::session::{Answer, Call, Session, call, plain};
 use super::transaction::number;
-use super::{Failure, Place, chain};
+use super::{Failure, Place, advised, chain};
 use crate::changes::{self, ChangesError};
 use crate::limits;
 use crate::reader::ReadError;
@@ -102,6 +102,10 @@ impl Reading {
                     none.insert(self.place.connect(&self.core).map_err(|e| ReadError::Engine(chain(&e)))?)
                 }
             };
+            // Behind a host that is silent, connecting takes longer than some ever wait: it is kept for the next question.
+            if is_new && self.core.clock.now() >= deadline {
+                return Err(ReadError::Deadline);
+            }
             let Ok(mut ran) = session.run(&calls, deadline) else {
                 self.session = None;
                 return Err(ReadError::Deadline);
@@ -125,7 +129,7 @@ impl Reading {
                     _ => {
                         self.session = None;
                         if is_new {
-                            let error = chain(&error);
+                            let error = advised(&error);
                             tracing::error!(
                                 shard = self.core.name,
                                 error,
