@@ -34,6 +34,8 @@ pub use writers::write;
 
 /// A folder in memory, where syncs cost nothing.
 const MEMORY: &str = "/dev/shm";
+/// Turns of disk and memory within a round. A shared machine's speed changes by a quarter from one turn to the next.
+const TURNS: u32 = 4;
 /// Rows that move in a run for figures.
 const ROWS: u64 = 1_000_000;
 
@@ -135,12 +137,15 @@ fn file(
 ) -> Result<Row, LabError> {
     let (mut ratios, mut rates) = (Vec::new(), [0.0, 0.0]);
     for _ in 0..options.rounds {
-        let disk = writers::rate(&folder(None)?, size.time, options)?;
-        let memory = writers::rate(&folder(Some(Path::new(MEMORY)))?, size.time, &without_plants(options))?;
+        let (mut disk, mut memory) = (0.0, 0.0);
+        for _ in 0..TURNS {
+            disk += writers::rate(&folder(None)?, size.time, options)?;
+            memory += writers::rate(&folder(Some(Path::new(MEMORY)))?, size.time, &without_plants(options))?;
+        }
         ratios.push(disk / memory);
         rates = [rates[0] + disk, rates[1] + memory];
     }
-    let [disk, memory] = rates.map(|sum| sum / f64::from(options.rounds));
+    let [disk, memory] = rates.map(|sum| sum / f64::from(options.rounds * TURNS));
     let sync = writers::sync_time(&folder(None)?)?.as_secs_f64();
     say(format!(
         "  a file: {disk:.0} rows/s on disk, {memory:.0} in memory, where syncs cost nothing; one takes {:.1} ms here, so \
