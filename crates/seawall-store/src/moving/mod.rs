@@ -463,11 +463,13 @@ impl Way<'_> {
             loop {
                 self.catch_up(limits::MOVE_BACKLOG_MAX)?;
                 let (count, end) = self.step(|way| {
-                    let source = &way.source;
-                    let page = || source.page(table, after.as_ref(), last.as_ref());
-                    let (page, noted) = source.snapshot(|| Ok((page()?, source.noted(table)?)))?;
-                    let of = &source.tables[table];
-                    let end = page.rows.last().filter(|_| !page.is_last).map(|row| of.key_of(row));
+                    let (source, of) = (&way.source, &way.source.tables[table]);
+                    let (page, end, noted) = source.snapshot(|| {
+                        let page = source.page(table, after.as_ref(), last.as_ref())?;
+                        let end = page.rows.last().filter(|_| !page.is_last).map(|row| of.key_of(row));
+                        let noted = source.noted(table, after.as_ref(), end.as_ref().or(last.as_ref()))?;
+                        Ok((page, end, noted))
+                    })?;
                     let noted: HashSet<Vec<u8>> = noted.iter().map(bytes).collect();
                     let rows = way.arrival.fit(table, &page.rows);
                     let there = way.arrival.part(table, after.as_ref(), end.as_ref().or(last.as_ref()))?;
@@ -487,7 +489,8 @@ impl Way<'_> {
 
     /// Takes over changes until no more than `most` are left; gives how many. Writers who are faster wait for the next steps.
     fn catch_up(&mut self, most: u64) -> Result<u64, MoveError> {
-        let (mut before, mut held) = (u64::MAX, 0);
+        let is_far_behind = self.source.backlog()? > limits::MOVE_BACKLOG_MAX;
+        let (mut before, mut held) = (u64::MAX, if is_far_behind { limits::CATCH_UP_STEPS_HELD } else { 0 });
         for _ in 0..limits::CATCH_UP_STEPS_MAX {
             let is_held = held > 0;
             if is_held {
@@ -509,11 +512,12 @@ impl Way<'_> {
         Err(MoveError::Behind { shard: self.shard.name.clone() })
     }
 
-    /// Takes over the first changes of each table.
+    /// Takes over the first changes of each table. Fewer than a page has rows: a table that grew by a page for each one that
+    /// is copied would be many times its size at the end.
     fn take_some(&mut self) -> Result<(), MoveError> {
         let Way { shard, source, arrival, reach } = self;
         arrival.wait_until(shard.job.clock.now() + limits::MOVE_STEP_TIME_MAX);
-        let changed = source.snapshot(|| changes(source, reach, limits::MOVE_ROWS_MAX))?;
+        let changed = source.snapshot(|| changes(source, reach, limits::SWITCH_CHANGES_MAX as usize))?;
         shard.take_over(arrival, &changed)?;
         if !changed.is_empty() && !source.transaction(|source| source.forget(&changed))? {
             return Err(MoveError::Behind { shard: shard.name.clone() });
@@ -521,7 +525,7 @@ impl Way<'_> {
         Ok(())
     }
 
-    /// The same with fewer changes, while writers wait.
+    /// The same while writers wait.
     fn take_some_held(&mut self) -> Result<(), MoveError> {
         let (shard, reach) = (self.shard, self.reach.clone());
         self.step_held(|source, arrival| {
@@ -585,13 +589,16 @@ impl Way<'_> {
         Ok(Some(pause))
     }
 
-    /// Works, and rests as long: whoever uses the shard meanwhile has half of the time to himself.
+    /// Works, and rests as long: whoever uses the shard meanwhile has half of the time to himself. Not while changes
+    /// pile up: each rest would be more to move.
     fn step<T>(&mut self, work: impl FnOnce(&mut Self) -> Result<T, MoveError>) -> Result<T, MoveError> {
         let clock = self.shard.job.clock.clone();
         let begun = clock.now();
         self.arrival.wait_until(begun + limits::MOVE_STEP_TIME_MAX);
         let done = work(self)?;
-        thread::sleep(clock.now().since(begun));
+        if self.source.backlog()? <= limits::SWITCH_CHANGES_MAX {
+            thread::sleep(clock.now().since(begun));
+        }
         Ok(done)
     }
 

@@ -199,11 +199,18 @@ impl Source {
         Ok(Some(Changed { last, is_all, keys: all(&noted)?.rows, rows: all(&there)?.rows }))
     }
 
-    /// The keys of all rows of a table that were changed and not taken over yet.
-    pub(crate) fn noted(&self, table: usize) -> Result<Rows, MoveError> {
+    /// The keys behind one, up to another, of rows that were changed and not taken over yet; each as often as it was.
+    pub(crate) fn noted(
+        &self,
+        table: usize,
+        after: Option<&Row>,
+        up_to: Option<&Row>,
+    ) -> Result<Rows, MoveError> {
         let table = &self.tables[table];
-        let text = format!("SELECT DISTINCT {} FROM \"{}\"", table.keys(""), notes(table));
-        Ok(self.rows(&text, &[], usize::MAX, usize::MAX)?.rows)
+        let bounds = table.bounds(after.is_some(), up_to.is_some());
+        let text = format!("SELECT {} FROM \"{}\" {bounds}", table.keys(""), notes(table));
+        let args: Vec<Value> = [after, up_to].into_iter().flatten().flat_map(Row::values).cloned().collect();
+        Ok(self.rows(&text, &args, usize::MAX, usize::MAX)?.rows)
     }
 
     /// What SQLite finds wrong with the file.

@@ -85,14 +85,18 @@ impl Table {
 
     /// Rows in the order of their key: those behind one key, up to another, or all. The keys are the arguments.
     pub(crate) fn part(&self, is_after: bool, is_up_to: bool) -> String {
-        let (columns, keys) = (self.columns(""), self.keys(""));
+        let (columns, keys, bounds) = (self.columns(""), self.keys(""), self.bounds(is_after, is_up_to));
+        format!("SELECT {columns} FROM \"{}\" {bounds} ORDER BY {keys}", self.name)
+    }
+
+    /// The WHERE of such a part.
+    pub(crate) fn bounds(&self, is_after: bool, is_up_to: bool) -> String {
+        let keys = self.keys("");
         let after = is_after.then(|| format!("({keys}) > ({})", self.places(1)));
         let second = if is_after { self.key.len() + 1 } else { 1 };
         let up_to = is_up_to.then(|| format!("({keys}) <= ({})", self.places(second)));
         let bounds: Vec<String> = after.into_iter().chain(up_to).collect();
-        let bounds =
-            if bounds.is_empty() { String::new() } else { format!("WHERE {}", bounds.join(" AND ")) };
-        format!("SELECT {columns} FROM \"{}\" {bounds} ORDER BY {keys}", self.name)
+        if bounds.is_empty() { String::new() } else { format!("WHERE {}", bounds.join(" AND ")) }
     }
 
     /// The greatest key.
