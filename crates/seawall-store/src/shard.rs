@@ -75,6 +75,12 @@ impl Core {
     }
 }
 
+/// The answer to a read. Readers keep to its time themselves, but not while they wait for a silent host to let them in.
+async fn in_time<T>(answer: oneshot::Receiver<T>) -> Result<T, ReadError> {
+    let answer = tokio::time::timeout(limits::READ_TIME_MAX, answer).await;
+    answer.map_err(|_| ReadError::Deadline)?.map_err(|_| ReadError::Lost)
+}
+
 /// An open shard with its threads. Ends them when the last handle goes.
 pub(crate) struct Opened {
     pub(crate) core: Arc<Core>,
@@ -192,7 +198,7 @@ impl Shard {
         });
         let (reply, answer) = oneshot::channel();
         self.ask(Ask::rows(freshness, sql, args, self.read_deadline(), reply))?;
-        answer.await.unwrap_or(Err(ReadError::Lost))
+        in_time(answer).await?
     }
 
     /// What was told after `from`, in the order of commits, at most `max` events (and at most
@@ -200,7 +206,7 @@ impl Shard {
     pub async fn changes(&self, from: Position, max: usize) -> Result<Vec<(Position, Event)>, ChangesError> {
         let (reply, answer) = oneshot::channel();
         self.ask(Ask::changes(from, max, self.read_deadline(), reply))?;
-        answer.await.unwrap_or(Err(ReadError::Lost.into()))
+        in_time(answer).await?
     }
 
     /// Wakes when something was committed, by this process at once, by another one within

@@ -305,3 +305,21 @@ async fn a_primary_that_stays_frozen_is_replaced_for_writers_readers_and_followe
     assert_eq!(counted(other.get(0), "c").await, load.acknowledged.get());
     primary.freeze(false).unwrap();
 }
+
+#[tokio::test]
+async fn calls_end_by_their_deadlines_while_silent_hosts_are_tried() {
+    let mut server = Cluster::start_new(&["fsync=off"]).await.unwrap();
+    // Trying all of them takes a minute.
+    let e = Engine::on(Some(together(&[&server; 30])), 1);
+    server.freeze(true).unwrap();
+    let begun = e.clock.now();
+    let write = async |id| e.shard().write(insert(id), e.clock.now() + Duration::from_millis(100)).await;
+    // The first is in the writer's hand, the second in the queue.
+    let (written, found) =
+        tokio::join!(async { [write(1).await, write(2).await] }, read(&e, Freshness::Primary));
+    let took = e.clock.now().since(begun);
+    server.freeze(false).unwrap();
+    assert!(written.iter().all(|written| matches!(written, Written::Rejected(_))), "{written:?}");
+    assert_eq!(found, Err(ReadError::Deadline));
+    assert!(took < 10 * limits::READ_TIME_MAX, "{took:?}");
+}

@@ -27,7 +27,7 @@ use crate::types::Sql;
 use crate::value::{Rows, Value};
 
 /// How often the clock is looked at while the server is waited for.
-const LOOK_EVERY: Duration = Duration::from_millis(20);
+pub(super) const LOOK_EVERY: Duration = Duration::from_millis(20);
 
 /// What holds for a connection's life. The second and third let a server go on when we do not: no lock of ours
 /// outlives them. `client_connection_check_interval` is younger than some servers, so it is set where it exists.

@@ -8,11 +8,12 @@
 
 use std::collections::HashSet;
 use std::sync::Arc;
+use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::time::Duration;
 
 use seawall_policy::{Mono, Rng, Wall};
 
-use super::session::{Committed, Session};
+use super::session::{Committed, LOOK_EVERY, Session};
 use super::transaction::{Done, Stop};
 use super::{Place, chain, group, upkeep};
 use crate::housekeeping::Due;
@@ -76,14 +77,15 @@ impl Writing {
             }
             let session = match &mut self.session {
                 Some(session) => session,
-                none => match self.place.connect(&self.core) {
+                none => match attended(&self.core, &mut group, || self.place.connect(&self.core)) {
                     Ok(session) => {
                         let core = self.core.clone();
-                        none.insert(session.meanwhile(move || core.expire_queued()))
+                        *none = Some(session.meanwhile(move || core.expire_queued()));
+                        continue;
                     }
                     Err(error) => {
                         self.core.failed(&chain(&error));
-                        self.wait();
+                        self.wait(&mut group);
                         continue;
                     }
                 },
@@ -104,7 +106,7 @@ impl Writing {
                         error,
                         "a transaction broke off and is done again"
                     );
-                    self.wait();
+                    self.wait(&mut group);
                 }
                 Err(Stop::Full(error)) => {
                     self.core.failed(&error);
@@ -119,10 +121,10 @@ impl Writing {
     }
 
     /// Waits before another try, each time longer, with jitter so that not all come back at once.
-    fn wait(&mut self) {
-        self.core.expire_queued();
+    fn wait(&mut self, group: &mut Vec<Job>) {
         let most = self.pause.as_micros() as u64;
-        std::thread::sleep(Duration::from_micros(most / 2 + self.rng.below(most / 2 + 1)));
+        let pause = Duration::from_micros(most / 2 + self.rng.below(most / 2 + 1));
+        attended(&self.core, group, || std::thread::sleep(pause));
         self.pause = (self.pause * 2).min(limits::CONNECT_PAUSE_MAX);
     }
 
@@ -199,4 +201,20 @@ fn in_doubt(written: Written) -> Written {
         }
         other => other,
     }
+}
+
+/// Does what may take seconds on another thread, and meanwhile answers those whose time is over, in the group and in the queue.
+fn attended<T: Send>(core: &Core, group: &mut Vec<Job>, slow: impl FnOnce() -> T + Send) -> T {
+    std::thread::scope(|scope| {
+        let (under_way, ended) = channel::<()>();
+        let doing = scope.spawn(move || {
+            let _under_way = under_way;
+            slow()
+        });
+        while ended.recv_timeout(LOOK_EVERY) == Err(RecvTimeoutError::Timeout) {
+            *group = core.still_wanted(std::mem::take(group), &core.why_late());
+            core.expire_queued();
+        }
+        doing.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+    })
 }
