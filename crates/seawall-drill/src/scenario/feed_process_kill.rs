@@ -16,6 +16,7 @@ use http::{Method, Request, header};
 use http_body_util::Full;
 use seawall_policy::{Clock, Mono, Rng};
 use serde_json::{Value as Json, json};
+use tokio::sync::Notify;
 use tokio::task::JoinSet;
 
 use super::fleet::{Of, Town};
@@ -185,6 +186,8 @@ struct Shared {
     answered: [AtomicU64; AUTHORS],
     /// Ids of acknowledged posts, by author.
     posts: Mutex<[Vec<String>; AUTHORS]>,
+    /// Told of each of them.
+    acknowledged: Notify,
 }
 
 async fn post(
@@ -202,6 +205,7 @@ async fn post(
             let made = who.does(Method::POST, "/posts", Some(&format!("post-{n}")), &text).await;
             if let Some(id) = made["id"].as_str() {
                 shared.posts.lock().unwrap_or_else(PoisonError::into_inner)[number].push(id.to_owned());
+                shared.acknowledged.notify_waiters();
             }
             n += 1;
         } else {
@@ -261,10 +265,15 @@ async fn once(stage: Stage) -> Result<Repeat, DrillError> {
     let mut events = Vec::new();
     let mut worst = Some(Duration::ZERO);
     all_answered(&shared, began, clock.as_ref()).await;
-    for _ in 0..most {
+    for kill in 0..most {
         let (least, up_to) = MOMENT_MS;
         tokio::time::sleep(Duration::from_millis(least + rng.below(up_to - least))).await;
         let which = [Of::Feed, Of::Graph, Of::Both][rng.below(3) as usize];
+        // Right behind an acknowledgement is when most can be lost, and chance seldom hits that. Every other kill waits for
+        // one; all do where a loss is to be shown. Authors who have posted all they may are not waited for long.
+        if kill % 2 == 1 || stage.options.plant.is_some() {
+            let _ = tokio::time::timeout(PATIENCE, shared.acknowledged.notified()).await;
+        }
         let at = clock.now();
         town.kill(which).await?;
         let answered = all_answered(&shared, at, clock.as_ref()).await;
