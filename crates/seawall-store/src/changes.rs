@@ -101,7 +101,11 @@ impl Watcher {
         let core = self.core.clone();
         watch(&core, || {
             if let Some(there) = &mut self.there {
-                return postgres::look(&core, there);
+                let looked = postgres::look(&core, there);
+                if looked.is_err() && there.leads_back() {
+                    self.there = None;
+                }
+                return looked;
             }
             let looked = self.look().map_err(|error| error.to_string());
             if looked.is_err()

@@ -168,6 +168,20 @@ pub enum OpenError {
         /// What is in the way.
         why: String,
     },
+    /// A move was rolled back.
+    #[error("{place} has moved back to {to}; start there without store.url")]
+    MovedBack {
+        /// The schema and its server.
+        place: String,
+        /// The data folder.
+        to: String,
+    },
+    /// A copy of a file, from before its shard came back.
+    #[error("the shard of {} has moved back into another copy of that file; use the data folder that the rollback was given", path.display())]
+    OtherFile {
+        /// The copy.
+        path: PathBuf,
+    },
     /// Tables of the same name, made for somebody else.
     #[error(
         "{place} is not the shard that was in {database}, but of another set with the same name; does store.url name the right database?"

@@ -188,12 +188,14 @@ impl Inner {
     }
 
     fn epoch(&self, home: &Home) -> Result<Epoch, OpenError> {
+        let Options { clock, seed, .. } = &self.options;
         match home {
-            Home::File(path) => match self.patiently(path, || whereabouts(path))? {
+            Home::File(path) => match patiently(path, *seed, || whereabouts(path))? {
                 Ok(epoch) => Ok(epoch),
-                Err(place) => postgres::epoch(&place, &self.options.clock),
+                Err(place) if forward::settle(path, &place, clock)? => postgres::epoch(&place, clock),
+                Err(_) => patiently(path, *seed, || Ok(fence::shard_epoch(&sqlite::connect(path, false)?)?)),
             },
-            Home::Schema(place) => postgres::epoch(place, &self.options.clock),
+            Home::Schema(place) => postgres::epoch(place, clock),
         }
     }
 
@@ -211,13 +213,7 @@ impl Inner {
                 let prepared = (0..shards).map(|index| {
                     let path = data.join(format!("{set}-{index}.db"));
                     let identity = Identity { set, index, shards, spread };
-                    let moved = self.patiently(&path, || prepare(&path, &identity, schema))?;
-                    let Some((place, id)) = moved else {
-                        return Ok(Home::File(path));
-                    };
-                    tracing::warn!(set, index, %place, "the shard has moved there; let store.url name its database");
-                    postgres::bring_up_moved(&place, &self.options.clock, &identity, id, schema)?;
-                    Ok(Home::Schema(place))
+                    self.bring_up(&path, &identity, schema).map(|()| Home::File(path))
                 });
                 prepared.collect::<Result<_, OpenError>>()?
             }
@@ -236,23 +232,23 @@ impl Inner {
         Ok(opened)
     }
 
-    /// Tries again while another process holds the lock.
-    fn patiently<T>(&self, path: &Path, work: impl Fn() -> Result<T, Trouble>) -> Result<T, OpenError> {
-        let mut rng = Rng::new(self.options.seed);
-        for _ in 0..limits::OPEN_TRIES_MAX {
-            match work() {
-                Ok(done) => return Ok(done),
-                Err(Trouble::Verdict(verdict)) => return Err(verdict),
-                Err(Trouble::Engine(error)) if sqlite::is_busy(&error) => thread::sleep(lock_pause(&mut rng)),
-                Err(Trouble::Engine(error)) => return Err(judge(path, error)),
-            }
+    /// Brings the shard of a file up to date, there or where it has moved to.
+    fn bring_up(&self, path: &Path, identity: &Identity, schema: &[Migration]) -> Result<(), OpenError> {
+        let Options { clock, seed, .. } = &self.options;
+        let here = || patiently(path, *seed, || prepare(path, identity, schema));
+        let Some((place, id)) = here()? else { return Ok(()) };
+        if !forward::settle(path, &place, clock)? {
+            return here().map(drop);
         }
-        Err(OpenError::Locked { path: path.to_owned() })
+        let Identity { set, index, .. } = identity;
+        tracing::warn!(set, index, %place, "the shard has moved there; complete the move, and let store.url name its database");
+        postgres::bring_up_moved(&place, clock, identity, id, schema)
     }
 
     fn start(&self, set: &str, index: u32, home: &Home) -> Result<Opened, OpenError> {
         let core = Arc::new(Core {
             place: home.to_string(),
+            file: if let Home::File(path) = home { Some(path.clone()) } else { None },
             name: format!("{set}-{index}"),
             clock: self.options.clock.clone(),
             seed: self.options.seed ^ u64::from(index) << 32,
@@ -283,12 +279,13 @@ impl Inner {
 
     /// What the threads of a file do: the watcher first, the writer last.
     fn on_file(&self, core: &Arc<Core>, path: &Path) -> Result<Vec<(String, Body)>, OpenError> {
-        let retried = |open: &dyn Fn() -> rusqlite::Result<Body>| self.patiently(path, || Ok(open()?));
+        let retried =
+            |open: &dyn Fn() -> rusqlite::Result<Body>| patiently(path, self.options.seed, || Ok(open()?));
         let watch = retried(&|| Watcher::open(core, path).map(|w| Box::new(|| w.run()) as _))?;
         let mut bodies = vec![("watch".to_owned(), watch)];
         for i in 0..limits::READERS {
             let body = retried(&|| {
-                let engine = sqlite::Reading::open(core, path, i).map(reader::Engine::Sqlite)?;
+                let engine = reader::Engine::Sqlite(sqlite::Reading::open(core, path, i)?, None);
                 let reader = Reader::new(core, engine);
                 Ok(Box::new(|| reader.run()))
             })?;
@@ -329,7 +326,7 @@ fn on_schema(core: &Arc<Core>, place: &Place, standbys: Option<Place>) -> Vec<(S
 }
 
 /// Where a shard's tables are.
-enum Home {
+pub(crate) enum Home {
     File(PathBuf),
     Schema(Place),
 }
@@ -379,7 +376,25 @@ fn prepare(path: &Path, identity: &Identity, schema: &[Migration]) -> Result<Opt
     schema::bring_up(&connection, path, identity, schema)
 }
 
-pub(crate) fn judge(path: &Path, source: rusqlite::Error) -> OpenError {
+/// Tries again while another process holds the lock.
+pub(crate) fn patiently<T>(
+    path: &Path,
+    seed: u64,
+    work: impl Fn() -> Result<T, Trouble>,
+) -> Result<T, OpenError> {
+    let mut rng = Rng::new(seed);
+    for _ in 0..limits::OPEN_TRIES_MAX {
+        match work() {
+            Ok(done) => return Ok(done),
+            Err(Trouble::Verdict(verdict)) => return Err(verdict),
+            Err(Trouble::Engine(error)) if sqlite::is_busy(&error) => thread::sleep(lock_pause(&mut rng)),
+            Err(Trouble::Engine(error)) => return Err(judge(path, error)),
+        }
+    }
+    Err(OpenError::Locked { path: path.to_owned() })
+}
+
+fn judge(path: &Path, source: rusqlite::Error) -> OpenError {
     let path = path.to_owned();
     match source.sqlite_error_code() {
         Some(ErrorCode::NotADatabase) => OpenError::NotADatabase { path },

@@ -210,5 +210,11 @@ pub const CATCH_UP_STEPS_HELD: u64 = 20;
 /// How long writers may be made to wait for a switch; then they go on where they were, and the move ends.
 pub const SWITCH_TIME_MAX: Duration = Duration::from_secs(2);
 
+/// The wait between two looks at what has changed on a server, while little has: so far a file is behind during a soak.
+pub const SOAK_PAUSE: Duration = Duration::from_millis(100);
+
+/// Places that a read is asked in. During a switch: the file, the server before the last step, and both again.
+pub const READ_PLACES_MAX: u32 = 4;
+
 /// Tries for a switch.
 pub const SWITCH_TRIES_MAX: u32 = 100;

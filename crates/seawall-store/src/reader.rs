@@ -115,28 +115,38 @@ impl Ask {
 
 /// Who reads.
 pub(crate) enum Engine {
-    Sqlite(sqlite::Reading),
+    /// A file, and the server that its shard has moved to.
+    Sqlite(sqlite::Reading, Option<Box<postgres::Reading>>),
     Postgres(Box<postgres::Reading>),
 }
 
 impl Engine {
     /// Asks, and where a shard has moved away, asks again there: it has left no tables behind.
     fn ask<T, E>(&mut self, question: impl Fn(&mut Engine) -> Result<T, E>) -> Result<T, E> {
-        let answer = question(self);
-        if answer.is_err()
-            && let Engine::Sqlite(reading) = self
-            && let Some(there) = reading.follow()
-        {
-            *self = Engine::Postgres(Box::new(there));
-            return question(self);
+        for _ in 1..limits::READ_PLACES_MAX {
+            let answer = question(self);
+            if answer.is_ok() || !self.follow() {
+                return answer;
+            }
         }
-        answer
+        question(self)
+    }
+
+    /// After a failure: whether there is another place to ask.
+    fn follow(&mut self) -> bool {
+        let Engine::Sqlite(file, there) = self else { return false };
+        if there.is_some() {
+            return there.take_if(|there| there.leads_back()).is_some();
+        }
+        *there = file.follow().map(Box::new);
+        // It may have come back in this very moment.
+        std::mem::take(&mut file.was_away) || there.is_some()
     }
 
     fn rows(&mut self, deadline: Mono, sql: &'static Sql, args: &[Value]) -> Result<Fresh<Rows>, ReadError> {
         self.ask(|engine| match engine {
-            Engine::Sqlite(reading) => reading.rows(deadline, sql, args),
-            Engine::Postgres(reading) => reading.rows(deadline, sql, args),
+            Engine::Sqlite(reading, None) => reading.rows(deadline, sql, args),
+            Engine::Postgres(reading) | Engine::Sqlite(_, Some(reading)) => reading.rows(deadline, sql, args),
         })
     }
 
@@ -147,24 +157,26 @@ impl Engine {
         max: usize,
     ) -> Result<Vec<(Position, Event)>, ChangesError> {
         self.ask(|engine| match engine {
-            Engine::Sqlite(reading) => reading.changes(deadline, from, max),
-            Engine::Postgres(reading) => reading.changes(deadline, from, max),
+            Engine::Sqlite(reading, None) => reading.changes(deadline, from, max),
+            Engine::Postgres(reading) | Engine::Sqlite(_, Some(reading)) => {
+                reading.changes(deadline, from, max)
+            }
         })
     }
 
     /// The newest committed position.
     fn newest(&mut self, deadline: Mono) -> Result<Position, ReadError> {
         self.ask(|engine| match engine {
-            Engine::Sqlite(reading) => reading.newest(deadline),
-            Engine::Postgres(reading) => reading.newest(deadline),
+            Engine::Sqlite(reading, None) => reading.newest(deadline),
+            Engine::Postgres(reading) | Engine::Sqlite(_, Some(reading)) => reading.newest(deadline),
         })
     }
 
     /// How long asks for a position that is not committed yet are left before it is looked for again.
     fn behind_pause(&self) -> Duration {
         match self {
-            Engine::Sqlite(_) => limits::BEHIND_PAUSE,
-            Engine::Postgres(_) => limits::BEHIND_PAUSE_REMOTE,
+            Engine::Sqlite(_, None) => limits::BEHIND_PAUSE,
+            Engine::Postgres(_) | Engine::Sqlite(_, Some(_)) => limits::BEHIND_PAUSE_REMOTE,
         }
     }
 }

@@ -4,6 +4,7 @@
 //! write is made in that epoch's name, so a handle that outlived a fence stays fenced, whatever else in
 //! this process was opened since.
 
+use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::JoinHandle;
@@ -26,6 +27,8 @@ use crate::writer::{Job, Work};
 pub(crate) struct Core {
     /// Where the tables are, as errors name it: a file, or a schema and its server.
     pub(crate) place: String,
+    /// The file it was opened by, which knows where the shard is when it has moved.
+    pub(crate) file: Option<PathBuf>,
     /// For logs: `links-0`.
     pub(crate) name: String,
     pub(crate) clock: Arc<dyn Clock>,

@@ -24,6 +24,7 @@ use std::time::Duration;
 use seawall_policy::{Mono, Rng, Wall};
 use tokio::sync::oneshot;
 
+use crate::files::Home;
 use crate::limits;
 use crate::queue::Taken;
 use crate::shard::Core;
@@ -92,7 +93,7 @@ pub(crate) type Answer = (oneshot::Sender<Written>, Written);
 
 /// The shard is elsewhere now, and this is still to be written there.
 pub(crate) struct Moved {
-    pub(crate) to: postgres::Place,
+    pub(crate) to: Home,
     pub(crate) jobs: Vec<Job>,
 }
 
@@ -105,34 +106,36 @@ pub(crate) enum Engine {
 impl Engine {
     /// One transaction for all of them, and an answer to each.
     fn commit(&mut self, core: &Arc<Core>, group: Vec<Job>) {
-        match self {
-            Engine::Sqlite(writing) => {
-                if let Err(moved) = writing.commit(group) {
-                    self.follow(core, &moved.to).commit(moved.jobs);
-                }
-            }
+        self.wherever(core, group, |engine, group| match engine {
+            Engine::Sqlite(writing) => writing.commit(group),
             Engine::Postgres(writing) => writing.commit(group),
-        }
+        });
     }
 
     fn fence(&mut self, core: &Arc<Core>, to: Epoch, job: Job) {
-        match self {
-            Engine::Sqlite(writing) => {
-                if let Err(moved) = writing.fence(to, job) {
-                    let writing = self.follow(core, &moved.to);
-                    moved.jobs.into_iter().for_each(|job| writing.fence(to, job));
-                }
-            }
-            Engine::Postgres(writing) => writing.fence(to, job),
-        }
+        self.wherever(core, vec![job], |engine, jobs| {
+            jobs.into_iter().try_for_each(|job| match engine {
+                Engine::Sqlite(writing) => writing.fence(to, job),
+                Engine::Postgres(writing) => writing.fence(to, job),
+            })
+        });
     }
 
-    /// From now on the shard is written where it has gone.
-    fn follow(&mut self, core: &Arc<Core>, to: &postgres::Place) -> &mut postgres::Writing {
-        tracing::warn!(shard = core.name, %to, "the shard has moved, and is written there from now on");
-        *self = Engine::Postgres(Box::new(postgres::Writing::new(core, to)));
-        let Engine::Postgres(writing) = self else { unreachable!("it was just made") };
-        writing
+    /// Writes, and goes after a shard that has moved. The jobs' deadlines bound that.
+    fn wherever(
+        &mut self,
+        core: &Arc<Core>,
+        mut jobs: Vec<Job>,
+        write: impl Fn(&mut Engine, Vec<Job>) -> Result<(), Moved>,
+    ) {
+        while let Err(Moved { to, jobs: left }) = write(self, jobs) {
+            tracing::warn!(shard = core.name, %to, "the shard has moved, and writes go after it");
+            *self = match &to {
+                Home::File(path) => Engine::Sqlite(sqlite::Writing::new(core, path)),
+                Home::Schema(place) => Engine::Postgres(Box::new(postgres::Writing::new(core, place))),
+            };
+            jobs = left;
+        }
     }
 
     /// Deletes some old rows; gives their number.

@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use rusqlite::Connection;
 
 use crate::sql::codec;
-use crate::value::Row;
+use crate::value::{Row, Value};
 
 /// One table of a shard.
 #[derive(Debug, Clone)]
@@ -111,6 +111,15 @@ pub(crate) fn bytes(row: &Row) -> Vec<u8> {
     let mut bytes = Vec::new();
     codec::encode_row(&mut bytes, row);
     bytes
+}
+
+/// A row as every engine has it: SQLite has no booleans.
+pub(crate) fn plain(row: &Row) -> Row {
+    let value = |value: &Value| match value {
+        Value::Bool(is) => Value::Int(i64::from(*is)),
+        other => other.clone(),
+    };
+    Row::from(row.values().iter().map(value).collect::<Vec<_>>())
 }
 
 fn list<T>(of: &[T], text: impl Fn(&T) -> String) -> String {

@@ -10,17 +10,17 @@ use rusqlite::{Connection, ErrorCode};
 use seawall_policy::Clock;
 use seawall_policy::placement::hash;
 use seawall_policy::placement::spread::Shards;
-use tokio_postgres::types::Type;
 
-use super::source::{LEFT, Source};
-use super::table::{Table, bytes};
+use super::file::File;
+use super::source::Source;
+use super::table::{Table, bytes, plain};
 use super::{MoveError, forward, spread};
 use crate::files::Migration;
 use crate::limits;
 use crate::sql::postgres::{self, Place, Visit};
 use crate::sql::schema::{Said, TABLES};
-use crate::sql::{dialect, sqlite};
-use crate::value::{Row, Rows, Value};
+use crate::sql::{dialect, own, sqlite};
+use crate::value::{Row, Rows};
 
 /// What one table holds.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -98,7 +98,7 @@ pub fn verify(
 
 /// Gives how many shards the set has, as this one says.
 fn file(all: &mut Verified, shard: &str, path: &Path) -> Result<i64, MoveError> {
-    let source = Source::open(path, 0)?;
+    let source = File::open(path, 0)?;
     all.wrong.extend(source.damage()?.into_iter().map(|line| format!("{shard}: {line}")));
     let said = source.said()?;
     source.snapshot(|| {
@@ -117,17 +117,10 @@ fn schema(
     let tables = made_by(migrations)?;
     let mut visit = Visit::new(place, clock)?;
     visit.define("BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY")?;
-    let said = visit.ask("SELECT name, value FROM sw_meta", &[])?;
-    let pair = |row: &Row| Some((row.text(0).ok()?.to_owned(), row.text(1).ok()?.to_owned()));
-    let said = Said(said.iter().filter_map(pair).collect());
+    let said = Said::of(&visit.ask(own::SAID.text, &[])?);
     all.add(shard, &said, &tables, |table, after| {
-        let text = format!("{} LIMIT {}", tables[table].part(after.is_some(), false), limits::MOVE_ROWS_MAX);
-        let args: Vec<(&Value, Type)> = after
-            .iter()
-            .flat_map(|key| key.values())
-            .map(|value| (value, postgres::type_of(value)))
-            .collect();
-        Ok(visit.ask(&text, &args)?)
+        let (text, args) = (tables[table].part(after.is_some(), false), after.map_or(&[][..], Row::values));
+        Ok(visit.page(&text, args, limits::MOVE_ROWS_MAX, limits::MOVE_BYTES_MAX)?.rows)
     })
 }
 
@@ -153,7 +146,7 @@ impl Verified {
         let (placed, index) = (Shards::new(spread(said), count), said.number("shard"));
         for (number, table) in tables.iter().enumerate() {
             // A shard that has moved has left its tables under other names.
-            let name = table.name.strip_prefix(LEFT).unwrap_or(&table.name).to_owned();
+            let name = forward::in_use(table).to_owned();
             let mut sum = Sum { shard: shard.to_owned(), table: name, rows: 0, sum: 0 };
             let hk = table.columns.iter().position(|column| column == "hk");
             let mut strays = 0_u64;
@@ -176,13 +169,4 @@ impl Verified {
         }
         Ok(())
     }
-}
-
-/// A row as every engine has it: SQLite has no booleans.
-fn plain(row: &Row) -> Row {
-    let value = |value: &Value| match value {
-        Value::Bool(is) => Value::Int(i64::from(*is)),
-        other => other.clone(),
-    };
-    Row::from(row.values().iter().map(value).collect::<Vec<_>>())
 }

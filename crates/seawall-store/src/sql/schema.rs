@@ -15,6 +15,7 @@ use super::{dialect, own};
 use crate::error::OpenError;
 use crate::files::Migration;
 use crate::moving::forward;
+use crate::value::Row;
 
 /// "SEAW" in ASCII.
 const APPLICATION_ID: i32 = 0x5345_4157;
@@ -85,6 +86,12 @@ impl Identity {
 pub(crate) struct Said(pub(crate) HashMap<String, String>);
 
 impl Said {
+    /// From rows of names and values.
+    pub(crate) fn of(rows: &[Row]) -> Said {
+        let pair = |row: &Row| Some((row.text(0).ok()?.to_owned(), row.text(1).ok()?.to_owned()));
+        Said(rows.iter().filter_map(pair).collect())
+    }
+
     /// -1 for what is not there or no number, so that it equals nothing we ask for.
     pub(crate) fn number(&self, name: &str) -> i64 {
         self.0.get(name).and_then(|text| text.parse().ok()).unwrap_or(-1)
@@ -213,7 +220,10 @@ pub(crate) fn set_meta(connection: &Connection, name: &str, value: &str) -> rusq
     connection.execute(own::SAY.text, params![name, value]).map(drop)
 }
 
-fn transaction<T>(connection: &Connection, work: impl FnOnce() -> Result<T, Trouble>) -> Result<T, Trouble> {
+pub(crate) fn transaction<T>(
+    connection: &Connection,
+    work: impl FnOnce() -> Result<T, Trouble>,
+) -> Result<T, Trouble> {
     connection.execute_batch("BEGIN IMMEDIATE")?;
     let done = work().and_then(|done| {
         connection.execute_batch("COMMIT")?;

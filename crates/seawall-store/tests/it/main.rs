@@ -14,6 +14,7 @@ mod files;
 mod grouping;
 mod log;
 mod moving;
+mod moving_back;
 mod postgres;
 mod processes;
 mod standbys;

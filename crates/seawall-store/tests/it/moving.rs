@@ -15,7 +15,7 @@ use crate::support::{
 };
 
 /// Ends writers, also when the test fails: they would go on for ever, and it would hang.
-struct Over<'a>(&'a AtomicBool);
+pub(crate) struct Over<'a>(pub(crate) &'a AtomicBool);
 
 impl Drop for Over<'_> {
     fn drop(&mut self) {
@@ -24,7 +24,7 @@ impl Drop for Over<'_> {
 }
 
 /// A move of everything an engine has.
-fn job(e: &Engine, to: &str) -> Move {
+pub(crate) fn job(e: &Engine, to: &str) -> Move {
     Move {
         from: e.data().to_owned(),
         to: to.to_owned(),
@@ -36,7 +36,7 @@ fn job(e: &Engine, to: &str) -> Move {
     }
 }
 
-fn go(job: &Move) -> Result<u64, MoveError> {
+pub(crate) fn go(job: &Move) -> Result<u64, MoveError> {
     job.run(|_| ControlFlow::Continue(())).map(|moved| moved.iter().map(|moved| moved.rows).sum())
 }
 
@@ -297,6 +297,7 @@ fn a_shard_that_another_has_moved_meanwhile_stays_there() {
             go(&of(&["second"])).unwrap();
             // As if it had been killed before its last step.
             there.run("ALTER TABLE second_0.sw_meta RENAME TO sw_arriving").unwrap();
+            there.run("ALTER TABLE second_0.sw_shard RENAME TO moved_sw_shard").unwrap();
         }
         ControlFlow::Continue(())
     });

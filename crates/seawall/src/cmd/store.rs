@@ -8,12 +8,13 @@ use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::Arc;
+use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use seawall_net::clock::SystemClock;
 use seawall_net::host::chain;
-use seawall_policy::Clock;
+use seawall_policy::{Clock, duration};
 use seawall_store::Migration;
 use seawall_store::moving::{Move, MoveError, MovePlants, Moved, Phase, Progress, Sum, Verified, verify};
 use serde_json::{Value, json};
@@ -27,8 +28,8 @@ pub(crate) enum Verb {
     /// Take the data of links, chat, graph and feed from a data folder to PostgreSQL, while they run
     ///
     /// Copies, compares both sides, and switches one shard after another; writes wait for a moment each time. Running
-    /// processes follow by themselves. Broken off, the same command goes on where it was. Afterwards let `store.url` name
-    /// the database.
+    /// processes follow by themselves. Broken off, the same command goes on where it was. Until `--complete`, `--rollback`
+    /// brings everything back. After it, let `store.url` name the database.
     #[command(
         after_help = "  seawall store move --from sqlite://./seawall-data --to postgres://seawall@127.0.0.1/seawall"
     )]
@@ -51,11 +52,23 @@ pub(crate) struct MoveArgs {
     /// The password for it; running systems read the same file
     #[arg(long, value_name = "FILE")]
     password_file: Option<PathBuf>,
-    /// Take back what has not been switched yet, and delete its copy
-    #[arg(long)]
+    /// Copy and compare, but do not switch; the same command without it does the rest
+    #[arg(long, group = "step")]
+    no_switch: bool,
+    /// After the switch, keep the files up to date for so long, so that a rollback has little to copy
+    #[arg(long, group = "step", value_name = "TIME", value_parser = duration::parse)]
+    soak: Option<Duration>,
+    /// Delete the database's copy of what has not been switched yet, or was rolled back
+    #[arg(long, group = "step")]
     cancel: bool,
-    /// The end as JSON
-    #[arg(long)]
+    /// Bring what was switched back into the files, with all that was written since
+    #[arg(long, group = "step")]
+    rollback: bool,
+    /// Give up the way back: delete the rows in the files, and stop noting changes in the database
+    #[arg(long, group = "step")]
+    complete: bool,
+    /// What became of each shard, as JSON
+    #[arg(long, conflicts_with_all = ["cancel", "complete"])]
     json: bool,
 }
 
@@ -109,27 +122,51 @@ fn take(args: MoveArgs, clock: Arc<dyn Clock>) -> Result<ExitCode, Failure> {
         seed: seed().map_err(Failure::Failed)?,
         plants: MovePlants::default(),
     };
-    if args.cancel {
-        job.cancel().map_err(|error| failed(&error))?;
-        line("taken back: what had not been switched yet stays where it is")?;
-        return Ok(ExitCode::SUCCESS);
-    }
     let bar = bar();
-    let moved = job.run(|progress| {
+    let tell = |progress: &Progress<'_>| {
         show(&bar, progress);
         ControlFlow::Continue(())
-    });
+    };
+    let (shards, became, next) = if args.cancel {
+        (job.cancel().map(|()| Vec::new()), "cancelled", "Taken back: what is in the files stays there.")
+    } else if args.complete {
+        (
+            job.complete().map(|()| Vec::new()),
+            "completed",
+            "The move is complete. Let store.url name the database.",
+        )
+    } else if args.rollback {
+        (
+            job.roll_back(tell),
+            "returned",
+            "Running systems use the files again. --cancel deletes the database's copy.",
+        )
+    } else if args.no_switch {
+        (job.prepare(tell), "ready", "Nothing was switched. Go on without --no-switch, or --cancel.")
+    } else {
+        let next = "Running systems use the database. Next: --complete and store.url, or --rollback.";
+        (job.run(tell), "moved", next)
+    };
     bar.finish_and_clear();
-    let moved = moved.map_err(|error| failed(&error))?;
+    let shards = shards.map_err(|error| failed(&error))?;
     if args.json {
         let shard = |moved: &Moved| json!({ "shard": moved.shard, "rows": moved.rows, "pause_ms": moved.pause.as_secs_f64() * 1e3 });
-        line(&json_line(&json!({ "moved": moved.iter().map(shard).collect::<Vec<Value>>() })))?;
-        return Ok(ExitCode::SUCCESS);
+        line(&json_line(&json!({ became: shards.iter().map(shard).collect::<Vec<Value>>() })))?;
+    } else {
+        for Moved { shard, rows, pause } in &shards {
+            line(&format!(
+                "{shard} {became}: {rows} rows, writes waited {:.0} ms",
+                pause.as_secs_f64() * 1e3
+            ))?;
+        }
+        line(next)?;
     }
-    for Moved { shard, rows, pause } in &moved {
-        line(&format!("{shard} moved: {rows} rows, writes waited {:.0} ms", pause.as_secs_f64() * 1e3))?;
+    if let Some(time) = args.soak {
+        bar.reset();
+        let soaked = job.soak(time, tell);
+        bar.finish_and_clear();
+        soaked.map_err(|error| failed(&error))?;
     }
-    line(&format!("Running systems use {} from now on. Let store.url name it soon.", job.to))?;
     Ok(ExitCode::SUCCESS)
 }
 
@@ -147,6 +184,7 @@ fn show(bar: &ProgressBar, progress: &Progress<'_>) {
         Phase::Copying => "copied",
         Phase::Comparing => "compared",
         Phase::Switching => "left to switch",
+        Phase::Streaming => "not in the file yet",
     };
     bar.set_prefix(progress.shard.to_owned());
     bar.set_message(what);

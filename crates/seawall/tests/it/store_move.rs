@@ -1,4 +1,4 @@
-//! `seawall store`: what the systems keep goes to a server while they run, whoever is killed meanwhile.
+//! `seawall store`: what the systems keep goes to a server and back while they run, whoever is killed meanwhile.
 
 use std::process::{Child, Command, Output, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -68,16 +68,25 @@ fn data_moves_while_it_is_used_and_kill_9_of_anybody_loses_nothing() {
             })
         });
         let over = Over(&is_over);
-        for wait_ms in [60, 150, 400] {
-            let mut moving = start_move(&from, &server.url(), &[]);
-            std::thread::sleep(Duration::from_millis(wait_ms));
-            // It may have been faster.
-            let _ = moving.kill();
-            moving.wait().unwrap();
+        let steps: [(&[&str], &str); 4] = [
+            (&["--no-switch", "--json"], "ready"),
+            (&["--soak", "300ms", "--json"], "moved"),
+            (&["--rollback", "--json"], "returned"),
+            (&["--json"], "moved"),
+        ];
+        for (step, became) in steps {
+            for wait_ms in [60, 150, 400] {
+                let mut moving = start_move(&from, &server.url(), step);
+                std::thread::sleep(Duration::from_millis(wait_ms));
+                // It may have been faster.
+                let _ = moving.kill();
+                moving.wait().unwrap();
+            }
+            let done = start_move(&from, &server.url(), step).wait_with_output().unwrap();
+            let done: Value = serde_json::from_str(&told(&done)).unwrap();
+            assert_eq!(done[became].as_array().unwrap().len(), 2, "{done}");
         }
-        let done = start_move(&from, &server.url(), &["--json"]).wait_with_output().unwrap();
-        let done: Value = serde_json::from_str(&told(&done)).unwrap();
-        assert_eq!(done["moved"].as_array().unwrap().len(), 2, "{done}");
+        told(&start_move(&from, &server.url(), &["--complete"]).wait_with_output().unwrap());
         // Once with the process that followed, once with one that finds the new address when it starts.
         std::thread::sleep(Duration::from_millis(300));
         up.process.kill().unwrap();
@@ -128,6 +137,18 @@ fn two_places_are_read_and_compared() {
     assert_eq!(other.status.code(), Some(1));
     let other = String::from_utf8_lossy(&other.stdout).into_owned();
     assert!(other.contains("links-0 links is not the same in both places"), "{other}");
+
+    let step = |step: &[&str]| start_move(&from, &to, step).wait_with_output().unwrap();
+    let refused = |with: &str| String::from_utf8_lossy(&step(&[with]).stderr).into_owned();
+    told(&step(&["--soak", "1ms"]));
+    told(&seawall(&["store", "verify", &from, &to]));
+    assert!(told(&step(&["--rollback"])).starts_with("links-0 returned: "));
+    told(&step(&["--no-switch"]));
+    assert!(refused("--complete").contains("links-0 is in its file; move it first"));
+    told(&step(&[]));
+    assert_eq!(step(&["--rollback", "--complete"]).status.code(), Some(2));
+    told(&step(&["--complete"]));
+    assert!(refused("--rollback").contains("was completed"));
 }
 
 #[test]

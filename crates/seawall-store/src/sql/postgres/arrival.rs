@@ -10,14 +10,17 @@ use seawall_policy::{Clock, Mono};
 use tokio_postgres::types::Type;
 
 use super::Place;
-use super::schema::{Opening, bring_up, connect, transaction};
+use super::departure::{UNNOTED, note_changes};
+use super::schema::{Opening, bring_up, connect, impatient, take_turn, transaction, transaction_until};
 use super::server::ServerError;
-use super::session::plain;
 use super::visit::Visit;
 use crate::error::OpenError;
 use crate::files::Migration;
-use crate::moving::source::Changed;
+use crate::limits;
+use crate::moving::source::{Changed, Head};
 use crate::moving::table::Table;
+use crate::moving::way::Target;
+use crate::moving::{MoveError, forward};
 use crate::shard_map::ShardMap;
 use crate::sql::schema::Identity;
 use crate::types::Sql;
@@ -25,14 +28,10 @@ use crate::value::{Row, Rows, Value};
 
 /// What `sw_meta` is called until all is there.
 pub(super) const ARRIVING: &str = "sw_arriving";
+const ARRIVED: Sql = Sql { name: "what a copy says of itself", text: "SELECT name, value FROM sw_arriving" };
 
-/// A shard's own row.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Head {
-    pub(crate) epoch: i64,
-    pub(crate) seq: i64,
-    pub(crate) trimmed: i64,
-}
+const PUT_INTO_USE: &str =
+    "ALTER TABLE IF EXISTS moved_sw_shard RENAME TO sw_shard; ALTER TABLE sw_arriving RENAME TO sw_meta";
 
 pub(crate) struct Arrival {
     visit: Visit,
@@ -52,7 +51,7 @@ impl Arrival {
         transaction(&mut visit.session, place, |opening| {
             let found = opening.tables()?.unwrap_or_default();
             if found.iter().any(|table| table == ARRIVING) {
-                let is_ours = is_copy_of(opening, id)?;
+                let is_ours = opening.said_in(&ARRIVED)?.number("id") == id;
                 return if is_ours { Ok(()) } else { Err(OpenError::Arriving { place: place.to_string() }) };
             }
             if !found.is_empty() {
@@ -62,8 +61,12 @@ impl Arrival {
             migrations.iter().try_for_each(|migration| opening.migrate(migration))?;
             // A migration may have put rows there, and the source has them too.
             tables.iter().try_for_each(|table| opening.define(&format!("TRUNCATE \"{}\"", table.name)))?;
+            // For the way back. Now, because at the switch writers would wait for it.
+            opening.define(&note_changes(&place.schema, tables))?;
+            opening.define("ALTER TABLE sw_shard RENAME TO moved_sw_shard")?;
             opening.define(&format!("ALTER TABLE sw_meta RENAME TO {ARRIVING}"))
         })?;
+        visit.define(UNNOTED)?;
         let mut arrival = Arrival { visit, tables: Vec::new() };
         for table in tables {
             let types = arrival.types(table)?;
@@ -78,51 +81,7 @@ impl Arrival {
         Ok(arrival)
     }
 
-    /// Bounds all that follows.
-    pub(crate) fn wait_until(&mut self, until: Mono) {
-        self.visit.until = until;
-    }
-
-    /// Rows from a file as they are kept here.
-    pub(crate) fn fit<'r>(&self, table: usize, rows: &'r [Row]) -> Cow<'r, [Row]> {
-        fit(&self.tables[table].1, rows)
-    }
-
-    /// The greatest key that is here. Rows come in the order of their keys, so it tells how far an earlier try got.
-    pub(crate) fn last(&mut self, table: usize) -> Result<Option<Row>, ServerError> {
-        let text = self.tables[table].0.last();
-        Ok(self.visit.ask(&text, &[])?.pop())
-    }
-
-    /// Adds the next rows of a table.
-    pub(crate) fn add(&mut self, table: usize, rows: &[Row]) -> Result<(), ServerError> {
-        let (table, types) = &self.tables[table];
-        let into = format!("\"{}\" ({})", table.name, table.columns(""));
-        self.visit.copy(&into, types, &fit(types, rows))
-    }
-
-    /// Takes over rows that were changed, all in one transaction, and with them the shard's own row if it is given. What
-    /// was written is read again; the answer is the first row that is not as it was sent.
-    pub(crate) fn take_over(
-        &mut self,
-        all: &[(usize, Changed)],
-        head: Option<Head>,
-    ) -> Result<Result<(), String>, ServerError> {
-        self.visit.define("BEGIN")?;
-        let done = self.write(all, head);
-        match &done {
-            Ok(Ok(())) => self.visit.commit()?,
-            // The first error is the one to tell.
-            _ => drop(self.visit.define("ROLLBACK")),
-        }
-        done
-    }
-
-    fn write(
-        &mut self,
-        all: &[(usize, Changed)],
-        head: Option<Head>,
-    ) -> Result<Result<(), String>, ServerError> {
+    fn write(&mut self, all: &[(usize, Changed)], head: Option<Head>) -> Result<Option<String>, MoveError> {
         for (at, Changed { keys, rows, .. }) in all.iter().filter(|(_, changed)| !changed.keys.is_empty()) {
             let (table, types) = self.tables[*at].clone();
             let (name, log) = (&table.name, changed(&table));
@@ -139,23 +98,64 @@ impl Arrival {
             );
             let there = self.visit.ask(&there, &[])?;
             if let Some(differing) = table.differing(&fit(&types, rows), &there, |_| false) {
-                return Ok(Err(differing));
+                return Ok(Some(differing));
             }
         }
-        if let Some(Head { epoch, seq, trimmed }) = head {
-            self.visit
-                .define(&format!("UPDATE sw_shard SET epoch = {epoch}, seq = {seq}, trimmed = {trimmed}"))?;
+        if let Some(head) = head {
+            self.visit.define(&head.write(ARRIVING))?;
         }
-        Ok(Ok(()))
+        Ok(None)
     }
 
-    /// The rows behind one key up to another.
-    pub(crate) fn part(
+    fn types(&mut self, table: &Table) -> Result<Vec<Type>, ServerError> {
+        let text = format!("SELECT {} FROM \"{}\"", table.columns(""), table.name);
+        let made = self.visit.run(async |client| client.prepare(&text).await)?;
+        Ok(made.columns().iter().map(|column| column.type_().clone()).collect())
+    }
+}
+
+impl Target for Arrival {
+    fn wait_until(&mut self, until: Mono) {
+        self.visit.until = until;
+    }
+
+    fn fit<'r>(&self, table: usize, rows: &'r [Row]) -> Cow<'r, [Row]> {
+        fit(&self.tables[table].1, rows)
+    }
+
+    fn last(&mut self, table: usize) -> Result<Option<Row>, MoveError> {
+        let text = self.tables[table].0.last();
+        Ok(self.visit.ask(&text, &[])?.pop())
+    }
+
+    fn add(&mut self, table: usize, rows: &[Row]) -> Result<(), MoveError> {
+        let (table, types) = &self.tables[table];
+        let into = format!("\"{}\" ({})", table.name, table.columns(""));
+        Ok(self.visit.copy(&into, types, &fit(types, rows))?)
+    }
+
+    fn take_over(
         &mut self,
-        table: usize,
-        after: Option<&Row>,
-        up_to: Option<&Row>,
-    ) -> Result<Rows, ServerError> {
+        all: &[(usize, Changed)],
+        head: Option<Head>,
+    ) -> Result<Option<String>, MoveError> {
+        self.visit.define("BEGIN")?;
+        let done = self.write(all, head);
+        match &done {
+            Ok(None) if head.is_some() => {
+                self.visit.commit()?;
+                // All but its commit, while the source can still stay: a backup may be in the way for hours.
+                let turn = take_turn(&self.visit.place);
+                self.visit.define(&format!("BEGIN; {}; {turn}; {PUT_INTO_USE}", impatient()))?;
+            }
+            Ok(None) => self.visit.commit()?,
+            // The first error is the one to tell.
+            _ => drop(self.visit.define("ROLLBACK")),
+        }
+        done
+    }
+
+    fn part(&mut self, table: usize, after: Option<&Row>, up_to: Option<&Row>) -> Result<Rows, MoveError> {
         let (table, types) = &self.tables[table];
         let text = table.part(after.is_some(), up_to.is_some());
         let key_types: Vec<Type> = table.key.iter().map(|at| types[*at].clone()).collect();
@@ -164,19 +164,16 @@ impl Arrival {
             .flatten()
             .flat_map(|key| key.values().iter().zip(key_types.iter().cloned()))
             .collect();
-        self.visit.ask(&text, &args)
+        Ok(self.visit.ask(&text, &args)?)
     }
 
-    /// Has the planner know the tables before anybody depends on it.
-    pub(crate) fn analyze(&mut self) -> Result<(), ServerError> {
+    fn analyze(&mut self) -> Result<(), MoveError> {
         let names: Vec<String> = self.tables.iter().map(|(table, _)| format!("\"{}\"", table.name)).collect();
-        self.visit.define(&format!("ANALYZE {}", names.join(", ")))
+        Ok(self.visit.define(&format!("ANALYZE {}", names.join(", ")))?)
     }
 
-    fn types(&mut self, table: &Table) -> Result<Vec<Type>, ServerError> {
-        let text = format!("SELECT {} FROM \"{}\"", table.columns(""), table.name);
-        let made = self.visit.run(async |client| client.prepare(&text).await)?;
-        Ok(made.columns().iter().map(|column| column.type_().clone()).collect())
+    fn finish(&mut self, _: i64) -> Result<(), MoveError> {
+        Ok(self.visit.commit()?)
     }
 }
 
@@ -192,20 +189,12 @@ fn fit<'r>(types: &[Type], rows: &'r [Row]) -> Cow<'r, [Row]> {
     rows.iter().map(|row| Row::from(row.values().iter().zip(types).map(value).collect::<Vec<_>>())).collect()
 }
 
-/// Whether what is arriving comes from the set with this id.
-fn is_copy_of(opening: &mut Opening<'_>, id: i64) -> Result<bool, OpenError> {
-    const ID: Sql = Sql { name: "whose copy it is", text: "SELECT value FROM sw_arriving WHERE name = 'id'" };
-    let known = opening.ask(plain(&ID))?;
-    Ok(known.first().and_then(|row| row.text(0).ok()) == Some(&id.to_string()))
-}
-
 /// The keys that a transaction changes.
 fn changed(table: &Table) -> String {
     format!("sw_changed_{}", table.name)
 }
 
-/// Opens a shard of the set `id` that a file says has moved here. Whoever comes first gives it its right name: the move may
-/// have ended in between.
+/// Opens a shard of the set `id` that a file says has moved here.
 pub(crate) fn bring_up_moved(
     place: &Place,
     clock: &Arc<dyn Clock>,
@@ -213,32 +202,59 @@ pub(crate) fn bring_up_moved(
     id: i64,
     migrations: &[Migration],
 ) -> Result<(), OpenError> {
-    finish(place, clock)?;
     let mut map = ShardMap::made(id, (0..identity.shards).map(|_| place.server.to_string()));
     bring_up(place, clock, identity, &mut map, migrations)
 }
 
-/// Gives a shard that has arrived its right name. Nothing is made where nothing is.
-pub(crate) fn finish(place: &Place, clock: &Arc<dyn Clock>) -> Result<(), OpenError> {
-    transaction(&mut connect(place, clock)?, place, |opening| {
-        let found = opening.tables()?.unwrap_or_default();
-        let has = |name: &str| found.iter().any(|table| table == name);
-        if has(ARRIVING) {
-            return opening.define(&format!("ALTER TABLE {ARRIVING} RENAME TO sw_meta"));
-        }
-        if !has("sw_meta") {
-            let (shard, database) = (place.schema.clone(), place.server.to_string());
-            return Err(OpenError::Missing { shard, database });
-        }
-        Ok(())
-    })
+/// Looks for the shard of the set `id` that a file has sent here by this switch, and puts it into use if nobody has yet. Where
+/// it has moved back since, gives the number of that switch.
+pub(crate) fn settle(
+    place: &Place,
+    clock: &Arc<dyn Clock>,
+    id: i64,
+    switch: i64,
+) -> Result<Option<i64>, OpenError> {
+    let until = clock.now() + limits::OPEN_TIME_MAX;
+    transaction_until(&mut connect(place, clock)?, place, until, |opening| finish(opening, id, switch))
 }
 
-/// Deletes a copy that the set `id` had begun here; nothing else.
+/// Nothing is made where nothing is.
+fn finish(opening: &mut Opening<'_>, id: i64, switch: i64) -> Result<Option<i64>, OpenError> {
+    let (place, found) = (opening.place, opening.tables()?.unwrap_or_default());
+    let has = |name: &str| found.iter().any(|table| table == name);
+    let missing = || OpenError::Missing { shard: place.schema.clone(), database: place.server.to_string() };
+    if !has(ARRIVING) && !has("sw_meta") {
+        return Err(missing());
+    }
+    let said = if has(ARRIVING) { opening.said_in(&ARRIVED)? } else { opening.said()? };
+    if said.number("id") != id {
+        return Err(OpenError::OtherSet { place: place.to_string(), database: place.server.to_string() });
+    }
+    if has(ARRIVING) {
+        if said.number(forward::SWITCH) != switch {
+            return Err(OpenError::Arriving { place: place.to_string() });
+        }
+        return opening.define(PUT_INTO_USE).map(|()| None);
+    }
+    match said.0.get(forward::URL) {
+        // Said again, so that our commit waits for the standby: one that took over without knowing would be a second truth.
+        Some(to) => opening.say(forward::URL, to).map(|()| Some(said.number(forward::SWITCH))),
+        None if has("sw_shard") => Ok(None),
+        None => Err(missing()),
+    }
+}
+
+/// Deletes a copy that the set `id` had begun here, or has moved back from; nothing else.
 pub(crate) fn withdraw(place: &Place, clock: &Arc<dyn Clock>, id: i64) -> Result<(), OpenError> {
     transaction(&mut connect(place, clock)?, place, |opening| {
         let found = opening.tables()?.unwrap_or_default();
-        if found.iter().any(|table| table == ARRIVING) && is_copy_of(opening, id)? {
+        let has = |name: &str| found.iter().any(|table| table == name);
+        let said = match (has(ARRIVING), has("moved_sw_shard")) {
+            (true, _) => opening.said_in(&ARRIVED)?,
+            (false, true) => opening.said()?,
+            (false, false) => return Ok(()),
+        };
+        if said.number("id") == id {
             opening.define(&format!("DROP SCHEMA \"{}\" CASCADE", place.schema))?;
         }
         Ok(())

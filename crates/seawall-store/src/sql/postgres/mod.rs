@@ -4,6 +4,7 @@
 //! connection with a limit on every wait, `write` and `group` take batches through a transaction, `read` answers questions.
 
 mod arrival;
+mod departure;
 mod group;
 mod read;
 mod schema;
@@ -17,18 +18,20 @@ mod write;
 
 use std::sync::atomic::Ordering;
 
+use seawall_policy::placement::hash::hk;
 use tokio_postgres::error::SqlState;
 
 use crate::limits;
 use crate::shard::Core;
 use crate::types::Sql;
-pub(crate) use arrival::{Arrival, Head, bring_up_moved, finish, withdraw};
+use crate::value::Value;
+pub(crate) use arrival::{Arrival, bring_up_moved, settle, withdraw};
+pub(crate) use departure::Departure;
 pub(crate) use read::{Reading, look, watch};
 pub(crate) use schema::{bring_up, epoch, shards};
 pub use server::{Server, ServerError, UrlError};
-use session::{Late, Session, plain};
+use session::{Late, Session, call, plain};
 use transaction::number;
-pub(crate) use values::type_of;
 pub(crate) use visit::Visit;
 pub(crate) use write::Writing;
 
@@ -42,16 +45,28 @@ pub(crate) struct Place {
 impl Place {
     fn connect(&self, core: &Core) -> Result<Session, ServerError> {
         let mut session = Session::open(&self.server, &self.schema, &core.name, &core.clock)?;
+        let until = core.clock.now() + limits::CONNECT_TIME_MAX;
+        if core.file.is_none() && !self.server.is_standby() {
+            session
+                .run(&[call(&SHARE, vec![self.named_lock()])], until)
+                .map_err(|Late| self.server.silent())?;
+        }
         if let Some(standbys) = core.standbys.as_ref().filter(|_| !self.server.is_standby()) {
             // Whoever has become the primary begins a history of its own.
-            let until = core.clock.now() + limits::CONNECT_TIME_MAX;
             let told = session.run(&[plain(&TIMELINE)], until).map_err(|Late| self.server.silent())?;
             let timeline = told.answers.first().and_then(|answer| number(&answer.rows)).unwrap_or(0);
             standbys.timeline.store(timeline, Ordering::Release);
         }
         Ok(session)
     }
+
+    /// An advisory lock, shared by all who have not come here through a file: a rollback would leave them without a shard.
+    fn named_lock(&self) -> Value {
+        hk(format!("named {}", self.schema).as_bytes()).into()
+    }
 }
+
+const SHARE: Sql = Sql { name: "share a lock", text: "SELECT pg_advisory_lock_shared($1)::text" };
 
 /// The primary's history: the first eight digits in the names of its log files.
 const TIMELINE: Sql = Sql {
@@ -78,7 +93,7 @@ impl From<tokio_postgres::Error> for Failure {
         // A migration has changed what a prepared statement returns; a new connection prepares it anew.
         let is_outdated = said.routine() == Some("RevalidateCachedQuery");
         match said.code().code().get(..2) {
-            Some(class) if WRONG.contains(&class) && !is_outdated => {
+            Some(class) if WRONG.contains(&class) && !is_outdated && !is_out_of_use(&error) => {
                 Failure::Invalid(said.message().to_owned())
             }
             _ => Failure::Engine(error),
@@ -86,12 +101,20 @@ impl From<tokio_postgres::Error> for Failure {
     }
 }
 
-/// What to do about a server's disk, where that is what is wrong.
+/// Whether the shard has moved away from here, or is not all here yet.
+fn is_out_of_use(error: &tokio_postgres::Error) -> bool {
+    error
+        .as_db_error()
+        .is_some_and(|said| *said.code() == SqlState::UNDEFINED_TABLE && said.message().contains("sw_shard"))
+}
+
+/// What to do about it, where we know.
 fn advice(error: &tokio_postgres::Error) -> Option<&'static str> {
     match *error.code()? {
         SqlState::DISK_FULL => Some("make room on the server's disk"),
         SqlState::DATA_CORRUPTED => Some("promote a standby, or restore the database from a backup"),
         SqlState::INDEX_CORRUPTED => Some("make the index anew with REINDEX"),
+        _ if is_out_of_use(error) => Some("if its move was rolled back, start without store.url"),
         _ => None,
     }
 }

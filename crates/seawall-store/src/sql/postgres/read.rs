@@ -7,9 +7,10 @@ use tokio_postgres::error::SqlState;
 
 use super::session::{Answer, Call, Session, call, plain};
 use super::transaction::number;
-use super::{Failure, Place, advised, chain};
+use super::{Failure, Place, advised, chain, is_out_of_use};
 use crate::changes::{self, ChangesError};
 use crate::limits;
+use crate::moving::forward;
 use crate::reader::ReadError;
 use crate::shard::Core;
 use crate::sql::own;
@@ -25,17 +26,24 @@ pub(crate) struct Reading {
     core: Arc<Core>,
     place: Place,
     session: Option<Session>,
+    /// The last question found no shard here.
+    is_out_of_use: bool,
 }
 
 impl Reading {
     /// Connects when the first question comes.
     pub(crate) fn new(core: &Arc<Core>, place: &Place) -> Reading {
-        Reading { core: core.clone(), place: place.clone(), session: None }
+        Reading { core: core.clone(), place: place.clone(), session: None, is_out_of_use: false }
     }
 
     /// Whoever asks next connects anew.
     pub(crate) fn disconnect(&mut self) {
         self.session = None;
+    }
+
+    /// After a failure: whether the file that we came through knows better where the shard is.
+    pub(crate) fn leads_back(&mut self) -> bool {
+        forward::leads_back(&self.core, &self.place, std::mem::take(&mut self.is_out_of_use))
     }
 
     /// Which history a standby follows: every promotion begins one.
@@ -102,6 +110,11 @@ impl Reading {
                     none.insert(self.place.connect(&self.core).map_err(|e| ReadError::Engine(chain(&e)))?)
                 }
             };
+            // This may be a standby that took over without having heard of a rollback.
+            if is_new && forward::leads_back(&self.core, &self.place, false) {
+                self.session = None;
+                return Err(ReadError::Engine("the shard has moved".to_owned()));
+            }
             // Behind a host that is silent, connecting takes longer than some ever wait: it is kept for the next question.
             if is_new && self.core.clock.now() >= deadline {
                 return Err(ReadError::Deadline);
@@ -126,6 +139,10 @@ impl Reading {
                         return Err(ReadError::Invalid(format!("statement {name}: a read must not write")));
                     }
                     Some(&SqlState::QUERY_CANCELED) => return Err(ReadError::Deadline),
+                    _ if is_out_of_use(&error) => {
+                        self.is_out_of_use = true;
+                        return Err(ReadError::Engine(advised(&error)));
+                    }
                     _ => {
                         self.session = None;
                         if is_new {

@@ -8,19 +8,20 @@ use std::sync::Arc;
 use seawall_policy::{Clock, Mono, placement::hash::hk};
 
 use super::arrival::ARRIVING;
+use super::departure::{FORGET_CHANGES, NOTED};
 use super::server::{Kind, Server, ServerError};
 use super::session::{Call, Late, Session, call, plain};
 use super::{Failure, Place};
 use crate::error::OpenError;
 use crate::files::Migration;
 use crate::limits;
+use crate::moving::forward;
 use crate::shard_map::ShardMap;
 use crate::sql::schema::{FORMAT, Identity, Said, TABLES, newer};
 use crate::sql::{dialect, own};
 use crate::types::{Epoch, Sql};
 use crate::value::{Row, Rows};
 
-const LOCK: Sql = Sql { name: "take turns", text: "SELECT pg_advisory_xact_lock($1)::text" };
 /// Whether the schema is there, and what is in it.
 const SCHEMA: Sql = Sql {
     name: "find a schema",
@@ -40,8 +41,8 @@ pub(crate) fn shards(server: &Server, clock: &Arc<dyn Clock>, set: &str) -> Resu
     let prefix = format!("{set}_");
     let place = Place { server: server.clone(), schema: "public".to_owned() };
     let mut session = connect(&place, clock)?;
-    let found =
-        Opening { session: &mut session, place: &place }.ask(call(&SHARDS, vec![prefix.as_str().into()]))?;
+    let found = Opening { session: &mut session, place: &place, until: Mono(u64::MAX) }
+        .ask(call(&SHARDS, vec![prefix.as_str().into()]))?;
     let index = |row: &Row| row.text(0).ok()?.strip_prefix(&prefix)?.parse().ok();
     Ok(found.iter().filter_map(index).collect())
 }
@@ -63,11 +64,18 @@ pub(crate) fn bring_up(
         opening.create(identity, map.id())?;
         let said = opening.said()?;
         said.check(&place.to_string(), identity, migrations)?;
-        map.meet(place, identity.index, said.number("id"), opening.epoch()?)
+        map.meet(place, identity.index, said.number("id"), opening.epoch()?)?;
+        if migrations.last().is_some_and(|last| said.number("schema") < i64::from(last.version)) {
+            // A move's triggers know the tables as they were. Not with the migration: all others would wait for its end.
+            opening.define(&format!("{}; {FORGET_CHANGES}", impatient()))?;
+        }
+        Ok(())
     })?;
     for migration in migrations {
         transaction(&mut session, place, |opening| {
             if opening.said()?.number("schema") < i64::from(migration.version) {
+                // A rollback may have made them anew since.
+                opening.define(FORGET_CHANGES)?;
                 opening.migrate(migration)?;
             }
             Ok(())
@@ -78,7 +86,7 @@ pub(crate) fn bring_up(
 
 /// The shard's epoch as it stands now.
 pub(crate) fn epoch(place: &Place, clock: &Arc<dyn Clock>) -> Result<Epoch, OpenError> {
-    Opening { session: &mut connect(place, clock)?, place }.epoch()
+    Opening { session: &mut connect(place, clock)?, place, until: Mono(u64::MAX) }.epoch()
 }
 
 /// A server that is starting is waited for.
@@ -94,25 +102,49 @@ pub(super) fn connect(place: &Place, clock: &Arc<dyn Clock>) -> Result<Session, 
     }
 }
 
+/// A statement that waits until nobody else makes or changes this schema, and keeps it so to the end of the transaction.
+pub(super) fn take_turn(place: &Place) -> String {
+    format!("SELECT pg_advisory_xact_lock({})", hk(place.schema.as_bytes()))
+}
+
+/// A statement for a transaction that asks for locks behind which others queue.
+pub(super) fn impatient() -> String {
+    format!("SET LOCAL lock_timeout = {}", limits::SWITCH_TIME_MAX.as_millis())
+}
+
 /// A transaction whose turn it is: nobody else makes or changes this schema meanwhile.
 pub(super) fn transaction(
     session: &mut Session,
     place: &Place,
     work: impl FnOnce(&mut Opening<'_>) -> Result<(), OpenError>,
 ) -> Result<(), OpenError> {
-    let mut opening = Opening { session, place };
-    opening.define("BEGIN")?;
-    opening.ask(call(&LOCK, vec![hk(place.schema.as_bytes()).into()]))?;
+    transaction_until(session, place, Mono(u64::MAX), work)
+}
+
+/// The same for whom others wait.
+pub(super) fn transaction_until<T>(
+    session: &mut Session,
+    place: &Place,
+    until: Mono,
+    work: impl FnOnce(&mut Opening<'_>) -> Result<T, OpenError>,
+) -> Result<T, OpenError> {
+    let mut opening = Opening { session, place, until };
+    opening.define("BEGIN ISOLATION LEVEL READ COMMITTED")?;
+    opening.define(&take_turn(place))?;
     let done = work(&mut opening);
-    // The first error is the one to tell.
-    let ended = opening.define(if done.is_ok() { "COMMIT" } else { "ROLLBACK" });
-    done.and(ended)
+    match &done {
+        Ok(_) => session.commit_by(until, &place.server)?,
+        // The first error is the one to tell.
+        Err(_) => drop(opening.define("ROLLBACK")),
+    }
+    done
 }
 
 /// A connection while a shard is opened.
 pub(super) struct Opening<'a> {
     session: &'a mut Session,
-    place: &'a Place,
+    pub(super) place: &'a Place,
+    until: Mono,
 }
 
 impl Opening<'_> {
@@ -127,7 +159,17 @@ impl Opening<'_> {
         let found = self.tables()?;
         let has = |name: &str| found.iter().flatten().any(|table| table == name);
         if has("sw_meta") {
-            return newer(&self.place.to_string(), "format", self.said()?.number("format"), FORMAT);
+            let (place, mut said) = (self.place.to_string(), self.said()?);
+            if let Some(to) = said.0.remove(forward::URL) {
+                return Err(OpenError::MovedBack { place, to });
+            }
+            if has(NOTED) {
+                tracing::warn!(
+                    place,
+                    "changes are noted for a rollback; `seawall store move --complete` ends that"
+                );
+            }
+            return newer(&place, "format", said.number("format"), FORMAT);
         }
         if has(ARRIVING) {
             return Err(OpenError::Arriving { place: self.place.to_string() });
@@ -154,10 +196,12 @@ impl Opening<'_> {
         self.say("schema", &migration.version.to_string())
     }
 
-    fn said(&mut self) -> Result<Said, OpenError> {
-        let found = self.ask(plain(&own::SAID))?;
-        let pair = |row: &Row| Some((row.text(0).ok()?.to_owned(), row.text(1).ok()?.to_owned()));
-        Ok(Said(found.iter().filter_map(pair).collect()))
+    pub(super) fn said(&mut self) -> Result<Said, OpenError> {
+        self.said_in(&own::SAID)
+    }
+
+    pub(super) fn said_in(&mut self, sql: &'static Sql) -> Result<Said, OpenError> {
+        Ok(Said::of(&self.ask(plain(sql))?))
     }
 
     fn epoch(&mut self) -> Result<Epoch, OpenError> {
@@ -165,17 +209,19 @@ impl Opening<'_> {
         Ok(Epoch(found.first().and_then(|row| row.int(0).ok()).unwrap_or(0) as u64))
     }
 
-    fn say(&mut self, name: &str, value: &str) -> Result<(), OpenError> {
+    pub(super) fn say(&mut self, name: &str, value: &str) -> Result<(), OpenError> {
         self.ask(call(&own::SAY, vec![name.into(), value.into()])).map(drop)
     }
 
     pub(super) fn define(&mut self, text: &str) -> Result<(), OpenError> {
-        self.session.define(text).map_err(|error| self.place.server.judge(error).into())
+        let server = &self.place.server;
+        let done = self.session.with(async |client| client.batch_execute(text).await, self.until);
+        Ok(done.map_err(|Late| server.silent())?.map_err(|error| server.judge(error))?)
     }
 
     pub(super) fn ask(&mut self, call: Call<'_>) -> Result<Rows, OpenError> {
         let server = &self.place.server;
-        let mut ran = self.session.run(&[call], Mono(u64::MAX)).map_err(|Late| server.silent())?;
+        let mut ran = self.session.run(&[call], self.until).map_err(|Late| server.silent())?;
         match (ran.answers.pop(), ran.failed) {
             (_, Some(Failure::Engine(error))) => Err(server.judge(error).into()),
             (Some(answer), None) => Ok(answer.rows),

@@ -210,6 +210,16 @@ impl Session {
         }
         Committed::Unsure(None)
     }
+
+    /// The same with one limit; an error says that it may not last.
+    pub(super) fn commit_by(&mut self, until: Mono, server: &Server) -> Result<(), ServerError> {
+        let mut until = Some(until);
+        match self.commit(|_| until.take()) {
+            Committed::Surely => Ok(()),
+            Committed::Unsure(Some(error)) => Err(server.judge(error)),
+            Committed::Unsure(None) => Err(server.silent()),
+        }
+    }
 }
 
 /// What became of a COMMIT.

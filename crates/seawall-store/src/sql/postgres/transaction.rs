@@ -3,7 +3,7 @@
 use tokio_postgres::error::SqlState;
 
 use super::session::{Answer, Late, Ran};
-use super::{Failure, advised};
+use super::{Failure, advised, is_out_of_use};
 use crate::types::{Position, Sql, Written};
 use crate::value::Rows;
 
@@ -18,6 +18,8 @@ pub(super) enum Stop {
     Late,
     /// It takes no more: its disk is full.
     Full(String),
+    /// The shard has moved away, or is not all here yet.
+    OutOfUse(String),
     /// The connection broke, or the server could not go on.
     Broken(String),
 }
@@ -34,6 +36,7 @@ impl From<Failure> for Stop {
             Failure::Engine(error) if error.code() == Some(&SqlState::DISK_FULL) => {
                 Stop::Full(advised(&error))
             }
+            Failure::Engine(error) if is_out_of_use(&error) => Stop::OutOfUse(advised(&error)),
             Failure::Engine(error) => Stop::Broken(advised(&error)),
             // Our own statements on our own tables.
             other => Stop::Broken(format!("the store's own tables are not as it left them: {other:?}")),

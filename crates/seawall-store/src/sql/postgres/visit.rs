@@ -4,6 +4,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::thread;
 
+use futures_util::TryStreamExt;
 use seawall_policy::placement::hash::hk;
 use seawall_policy::{Clock, Mono};
 use tokio_postgres::binary_copy::BinaryCopyInWriter;
@@ -12,9 +13,10 @@ use tokio_postgres::{Client, Error};
 
 use super::schema::connect;
 use super::server::ServerError;
-use super::session::{Committed, Late, Session};
+use super::session::{Late, Session};
 use super::{Place, values};
 use crate::limits;
+use crate::moving::source::Page;
 use crate::value::{Row, Rows, Value};
 
 pub(crate) struct Visit {
@@ -22,12 +24,18 @@ pub(crate) struct Visit {
     pub(super) place: Place,
     /// When the server is no longer waited for.
     pub(crate) until: Mono,
+    /// Rows that are likely to fit into a page: the server sends all that were asked for, also those that are thrown away.
+    fitting: usize,
 }
 
 impl Visit {
     pub(crate) fn new(place: &Place, clock: &Arc<dyn Clock>) -> Result<Visit, ServerError> {
-        let mut visit =
-            Visit { session: connect(place, clock)?, place: place.clone(), until: Mono(u64::MAX) };
+        let mut visit = Visit {
+            session: connect(place, clock)?,
+            place: place.clone(),
+            until: Mono(u64::MAX),
+            fitting: usize::MAX,
+        };
         // Some of it takes as long as it takes; what must not, is bounded by `until`.
         visit.define("SET statement_timeout = 0")?;
         Ok(visit)
@@ -47,6 +55,13 @@ impl Visit {
         Ok(false)
     }
 
+    /// Whether a process is connected whose configuration names this database; see [`Place::named_lock`].
+    pub(crate) fn is_named(&mut self) -> Result<bool, ServerError> {
+        let free =
+            self.ask("SELECT pg_try_advisory_xact_lock($1)", &[(&self.place.named_lock(), Type::INT8)])?;
+        Ok(free.first().is_none_or(|row| row.bool(0) != Ok(true)))
+    }
+
     /// Several statements in one go.
     pub(crate) fn define(&mut self, text: &str) -> Result<(), ServerError> {
         self.run(async |client| client.batch_execute(text).await)
@@ -57,6 +72,40 @@ impl Visit {
         let args: Vec<(&(dyn ToSql + Sync), Type)> =
             args.iter().map(|(value, of)| (*value as &(dyn ToSql + Sync), of.clone())).collect();
         let found = self.run(async |client| client.query_typed(text, &args).await)?;
+        self.rows(&found)
+    }
+
+    /// The first rows that a question gives: at most so many, and no more once they have `room` bytes.
+    pub(crate) fn page(
+        &mut self,
+        text: &str,
+        args: &[Value],
+        most: usize,
+        mut room: usize,
+    ) -> Result<Page, ServerError> {
+        let is_bounded = room < usize::MAX;
+        let most = if is_bounded { most.min(self.fitting) } else { most };
+        let text = match i64::try_from(most) {
+            Ok(most) => format!("SELECT * FROM ({text}) AS q LIMIT {most}"),
+            Err(_) => text.to_owned(),
+        };
+        let (found, is_last) = self.run(async |client| {
+            let args = args.iter().map(|value| (value, values::type_of(value)));
+            let (mut found, mut rows) = (pin!(client.query_typed_raw(&text, args).await?), Vec::new());
+            while rows.len() < most && room > 0 {
+                let Some(row) = found.try_next().await? else { return Ok((rows, true)) };
+                room = room.saturating_sub(row.raw_size_bytes());
+                rows.push(row);
+            }
+            Ok((rows, false))
+        })?;
+        if is_bounded {
+            self.fitting = if room == 0 { found.len() } else { most.saturating_mul(2) };
+        }
+        Ok(Page { rows: self.rows(&found)?, is_last })
+    }
+
+    fn rows(&self, found: &[tokio_postgres::Row]) -> Result<Rows, ServerError> {
         let rows = found.iter().map(values::row).collect::<Result<Rows, _>>();
         rows.map_err(|failure| self.place.server.strange(format!("{failure:?}")))
     }
@@ -75,12 +124,7 @@ impl Visit {
 
     /// Ends a transaction; an error says that it may not last.
     pub(super) fn commit(&mut self) -> Result<(), ServerError> {
-        let mut until = Some(self.until);
-        match self.session.commit(|_| until.take()) {
-            Committed::Surely => Ok(()),
-            Committed::Unsure(Some(error)) => Err(self.place.server.judge(error)),
-            Committed::Unsure(None) => Err(self.place.server.silent()),
-        }
+        self.session.commit_by(self.until, &self.place.server)
     }
 
     pub(super) fn run<T>(

@@ -16,11 +16,13 @@ use seawall_policy::{Mono, Rng, Wall};
 use super::session::{Committed, LOOK_EVERY, Session};
 use super::transaction::{Done, Stop};
 use super::{Place, chain, group, upkeep};
+use crate::files::Home;
 use crate::housekeeping::Due;
 use crate::limits;
+use crate::moving::forward;
 use crate::shard::Core;
 use crate::types::{Epoch, Position, Why, Written};
-use crate::writer::{Job, PLANTED_PAUSE};
+use crate::writer::{Job, Moved, PLANTED_PAUSE};
 
 const SILENT: &str = "the server does not answer";
 
@@ -47,20 +49,24 @@ impl Writing {
     }
 
     /// Of two batches with one key the second hears what became of the first, so it comes in the next transaction.
-    pub(crate) fn commit(&mut self, mut group: Vec<Job>) {
+    pub(crate) fn commit(&mut self, mut group: Vec<Job>) -> Result<(), Moved> {
         while !group.is_empty() {
             let mut seen = HashSet::new();
             let is_twin =
                 |job: &Job| job.batch().key.as_ref().is_some_and(|idem| !seen.insert((idem.hk, idem.key)));
             let twin = group.iter().position(is_twin).unwrap_or(group.len());
             let rest = group.split_off(twin);
-            self.transact(group, group::apply);
+            if let Err(mut moved) = self.transact(group, group::apply) {
+                moved.jobs.extend(rest);
+                return Err(moved);
+            }
             group = rest;
         }
+        Ok(())
     }
 
-    pub(crate) fn fence(&mut self, to: Epoch, job: Job) {
-        self.transact(vec![job], |session, _, _, until| upkeep::raise(session, to, until));
+    pub(crate) fn fence(&mut self, to: Epoch, job: Job) -> Result<(), Moved> {
+        self.transact(vec![job], |session, _, _, until| upkeep::raise(session, to, until))
     }
 
     /// Takes jobs through a transaction and answers them. As long as COMMIT was not sent, whatever goes wrong is tried
@@ -69,11 +75,11 @@ impl Writing {
         &mut self,
         mut group: Vec<Job>,
         work: impl Fn(&mut Session, &Core, &[Job], Mono) -> Result<Done, Stop>,
-    ) {
+    ) -> Result<(), Moved> {
         loop {
             group = self.core.still_wanted(group, &self.core.why_late());
             if group.is_empty() {
-                return;
+                return Ok(());
             }
             let session = match &mut self.session {
                 Some(session) => session,
@@ -81,9 +87,12 @@ impl Writing {
                     Ok(session) => {
                         let core = self.core.clone();
                         *none = Some(session.meanwhile(move || core.expire_queued()));
+                        // This may be a standby that took over without having heard of a rollback.
+                        self.stay(&mut group, false)?;
                         continue;
                     }
                     Err(error) => {
+                        self.stay(&mut group, false)?;
                         self.core.failed(&chain(&error));
                         self.wait(&mut group);
                         continue;
@@ -93,13 +102,23 @@ impl Writing {
             let now = self.core.clock.now();
             let soonest = group.iter().map(|job| job.deadline).min().unwrap_or(now);
             match work(session, &self.core, &group, soonest.max(now + limits::GROUP_TIME_MIN)) {
-                Ok((answers, Some(last))) => return self.finish(group, answers, last, now),
+                Ok((answers, Some(last))) => {
+                    self.finish(group, answers, last, now);
+                    return Ok(());
+                }
                 Ok((answers, None)) => {
-                    return group.into_iter().zip(answers).for_each(|(job, written)| {
-                        self.core.answer((job.reply, written));
-                    });
+                    group
+                        .into_iter()
+                        .zip(answers)
+                        .for_each(|(job, written)| self.core.answer((job.reply, written)));
+                    return Ok(());
                 }
                 Err(Stop::Late) => self.core.failed(&SILENT),
+                Err(Stop::OutOfUse(error)) => {
+                    self.stay(&mut group, true)?;
+                    self.core.failed(&error);
+                    self.wait(&mut group);
+                }
                 Err(Stop::Broken(error)) => {
                     tracing::warn!(
                         shard = self.core.name,
@@ -117,6 +136,17 @@ impl Writing {
             }
             // Takes back what was begun.
             self.session = None;
+        }
+    }
+
+    /// Takes the group away, if the file that we came through knows better where the shard is.
+    fn stay(&self, group: &mut Vec<Job>, is_out_of_use: bool) -> Result<(), Moved> {
+        let (core, place) = (&self.core, &self.place);
+        match &core.file {
+            Some(path) if attended(core, group, || forward::leads_back(core, place, is_out_of_use)) => {
+                Err(Moved { to: Home::File(path.clone()), jobs: std::mem::take(group) })
+            }
+            _ => Ok(()),
         }
     }
 
@@ -182,6 +212,8 @@ impl Writing {
         upkeep::tidy(session, epoch, &Due::at(wall), until).unwrap_or_else(|stop| {
             match stop {
                 Stop::Late => self.core.failed(&SILENT),
+                // The next write goes after it.
+                Stop::OutOfUse(_) => {}
                 Stop::Broken(error) | Stop::Full(error) => {
                     tracing::warn!(shard = self.core.name, error, "old rows stay for now");
                 }

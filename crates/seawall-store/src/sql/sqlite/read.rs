@@ -25,6 +25,8 @@ pub(crate) struct Reading {
     /// When the running read must stop, for the look at the clock from inside SQLite.
     stop_at: Arc<AtomicU64>,
     rng: Rng,
+    /// A question found no shard here.
+    pub(crate) was_away: bool,
 }
 
 impl Reading {
@@ -36,7 +38,7 @@ impl Reading {
         let is_over = move || clock.now().0 >= limit.load(Ordering::Relaxed);
         connection.progress_handler(limits::READ_STEPS, Some(is_over))?;
         let rng = Rng::new(core.seed ^ (index as u64 + 1));
-        Ok(Reading { core: core.clone(), connection, stop_at, rng })
+        Ok(Reading { core: core.clone(), connection, stop_at, rng, was_away: false })
     }
 
     pub(crate) fn rows(
@@ -98,10 +100,13 @@ impl Reading {
         }
     }
 
-    fn explain(&self, failure: Failure) -> ReadError {
+    fn explain(&mut self, failure: Failure) -> ReadError {
         match failure {
             Failure::TooMany => ReadError::TooMany,
-            Failure::Invalid(what) => ReadError::Invalid(what),
+            Failure::Invalid(what) => {
+                self.was_away = what.contains("no such table: sw_shard");
+                ReadError::Invalid(what)
+            }
             Failure::Conflict => ReadError::Invalid("a read met a uniqueness rule".to_owned()),
             Failure::Engine(error) if error.sqlite_error_code() == Some(ErrorCode::OperationInterrupted) => {
                 ReadError::Deadline

@@ -7,6 +7,7 @@ use rusqlite::Connection;
 use seawall_policy::{Rng, Wall};
 
 use super::{advised, configure, connect, is_busy, is_read_only};
+use crate::files::Home;
 use crate::housekeeping;
 use crate::moving::forward;
 use crate::shard::Core;
@@ -26,8 +27,12 @@ pub(crate) struct Writing {
 
 impl Writing {
     pub(crate) fn open(core: &Arc<Core>, path: &Path) -> rusqlite::Result<Writing> {
-        let connection = Some(open(path)?);
-        Ok(Writing { core: core.clone(), path: path.to_owned(), connection, rng: Rng::new(core.seed) })
+        Ok(Writing { connection: Some(open(path)?), ..Writing::new(core, path) })
+    }
+
+    /// Opens the file when there is something to write.
+    pub(crate) fn new(core: &Arc<Core>, path: &Path) -> Writing {
+        Writing { core: core.clone(), path: path.to_owned(), connection: None, rng: Rng::new(core.seed) }
     }
 
     pub(crate) fn disconnect(&mut self) {
@@ -111,7 +116,7 @@ impl Writing {
                 Ok(()) => match &self.connection {
                     Some(connection) if !connection.is_autocommit() => match forward::of(connection) {
                         Ok(None) => return Ok(group),
-                        Ok(Some(to)) => return Err(Moved { to, jobs: group }),
+                        Ok(Some(to)) => return Err(Moved { to: Home::Schema(to), jobs: group }),
                         Err(Trouble::Engine(error)) => return Ok(self.refuse(group, &advised(&error))),
                         Err(error) => return Ok(self.refuse(group, &error)),
                     },
@@ -119,6 +124,10 @@ impl Writing {
                     _ => {}
                 },
                 Err(error) if is_busy(&error) => {
+                    // A move may work for long on a file that its shard has left.
+                    if let Some(Ok(Some(to))) = self.connection.as_ref().map(forward::of) {
+                        return Err(Moved { to: Home::Schema(to), jobs: group });
+                    }
                     self.core.metrics.lock_waits.inc();
                     self.core.expire_queued();
                     std::thread::sleep(lock_pause(&mut self.rng));
