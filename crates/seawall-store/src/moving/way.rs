@@ -300,7 +300,7 @@ impl<'s, S: Source, T: Target> Way<'s, S, T> {
         Ok(done)
     }
 
-    /// Works while writers wait. Then they have half as long to themselves: however fast they are, less is left each time.
+    /// Works while writers wait. Then they have an eighth as long to themselves: in half, they can add as much as was moved.
     fn step_held<R>(
         &mut self,
         work: impl FnOnce(&S, &mut T) -> Result<R, MoveError>,
@@ -312,7 +312,7 @@ impl<'s, S: Source, T: Target> Way<'s, S, T> {
             target.wait_until(now + limits::SWITCH_TIME_MAX);
             work(source, target)
         })?;
-        thread::sleep(begun.map_or(Duration::ZERO, |begun| clock.now().since(begun)) / 2);
+        thread::sleep(begun.map_or(Duration::ZERO, |begun| clock.now().since(begun)) / 8);
         Ok(done)
     }
 
