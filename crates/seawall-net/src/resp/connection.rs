@@ -35,10 +35,10 @@ use tokio::time::{Instant, Sleep};
 use super::command::Order;
 use super::decoder::Decoder;
 use super::encoder::{Protocol, Reply};
-use super::lanes::Stream;
 use super::server::{Commands, Cut, Next, Port};
 use super::session::{Card, Session};
 use super::standard::{After, Here, Standard, unknown, wrong_number};
+use super::stream::Stream;
 use super::together::Together;
 
 /// Bytes read at a time. A read that does not fill it tells that there is nothing more, which spares another.
@@ -196,7 +196,7 @@ impl<C: Commands> Connection<C> {
                     self.send(output)?;
                 }
                 if self.is_ending {
-                    if self.unsent.is_empty() {
+                    if self.is_done() {
                         return Poll::Ready(Ok(Turn::Closed));
                     }
                     return self.pend(cx, has_worked);
@@ -410,7 +410,7 @@ impl<C: Commands> Connection<C> {
         if self.unsent.is_empty() {
             while at < output.len() {
                 match self.stream.write(&output[at..]) {
-                    Poll::Ready(written) => at += some(written)?,
+                    Poll::Ready(written) => at += written?,
                     Poll::Pending => break,
                 }
             }
@@ -422,7 +422,7 @@ impl<C: Commands> Connection<C> {
         while self.sent < self.unsent.len() {
             match self.stream.write(&self.unsent[self.sent..]) {
                 Poll::Ready(written) => {
-                    let written = some(written)?;
+                    let written = written?;
                     self.sent += written;
                     self.port.unsent.fetch_sub(written, Ordering::Relaxed);
                 }
@@ -460,7 +460,9 @@ impl<C: Commands> Connection<C> {
 
     /// Whether it can be closed and nobody misses an answer. What has just arrived is about to be heard of.
     fn is_done(&self) -> bool {
-        self.unsent.is_empty() && (self.is_ending || self.stream.is_silent())
+        self.unsent.is_empty()
+            && self.stream.flush().is_ready()
+            && (self.is_ending || self.stream.is_silent())
     }
 
     /// Nothing can be done now. Looks at what else could end the connection, but not where bytes woke us: on the way of
@@ -502,14 +504,6 @@ impl<C: Commands> Connection<C> {
 impl<C: Commands> Drop for Connection<C> {
     fn drop(&mut self) {
         self.port.unsent.fetch_sub(self.unsent.len() - self.sent, Ordering::Relaxed);
-    }
-}
-
-/// Something was written, or nothing ever will be.
-fn some(written: io::Result<usize>) -> io::Result<usize> {
-    match written {
-        Ok(0) => Err(io::ErrorKind::WriteZero.into()),
-        written => written,
     }
 }
 

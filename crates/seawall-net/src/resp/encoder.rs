@@ -2,7 +2,7 @@
 
 use std::io::Write;
 
-use super::number::{Digits, push_line};
+use super::number::{Digits, push_int, push_line};
 
 /// Which form of the protocol a connection speaks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -108,11 +108,11 @@ impl<'o> Reply<'o> {
     }
 
     /// A whole number.
-    #[inline]
+    #[inline(always)]
     pub fn int(&mut self, value: i64) {
         if value < 0 {
-            self.out.extend_from_slice(b":-");
-            self.out.extend_from_slice(Digits::of(value.unsigned_abs()).text());
+            self.out.push(b':');
+            push_int(self.out, value);
             self.out.extend_from_slice(b"\r\n");
         } else {
             self.head(b':', value.unsigned_abs());
@@ -120,7 +120,7 @@ impl<'o> Reply<'o> {
     }
 
     /// Text or bytes.
-    #[inline]
+    #[inline(always)]
     pub fn bulk(&mut self, bytes: &[u8]) {
         // Room for all of it at once.
         self.out.reserve(bytes.len() + 32);

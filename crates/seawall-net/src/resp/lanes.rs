@@ -10,26 +10,29 @@
 //! Everything else is the runtime's as ever: a command that waits (for a timer, a database, another task) is woken by
 //! it, and its waker tells the lane.
 //!
+//! ## Rounds
+//!
+//! Connections that are ready together are all read, then all served, then all written. Each of the three runs through
+//! much code, which stays in the processor's caches this way, and clients are woken once for many answers. Nobody waits
+//! for a round to fill.
+//!
 //! ## What is absent
 //!
 //! No moving from a busy lane to an idle one. New connections go to the lane that has the fewest.
 
-use std::cell::Cell;
 use std::future::Future;
 use std::io::{self, ErrorKind};
 use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
-use std::task::{Context, Poll, Wake, Waker};
+use std::task::{Context, Wake, Waker};
 
-use mio::event::Event;
 use mio::{Events, Interest, Token};
-use rustix::io::Errno;
-use rustix::net::{RecvFlags, SendFlags, recv, send};
 use slab::Slab;
 use tokio::sync::oneshot;
 
+use super::stream::{Pool, ROUND_MAX, Socket, Stream};
 use crate::host::{End, Fault};
 use crate::tasks::Tasks;
 
@@ -78,7 +81,8 @@ impl Lanes {
             lanes.0.push(lane.clone());
             let watching = tasks.clone();
             tasks.vital("resp-lane", async move {
-                let ended = watching.blocking(move || Thread { poll, lane, all: Slab::new() }.run());
+                let ended = watching
+                    .blocking(move || Thread { poll, lane, all: Slab::new(), pool: Pool::default() }.run());
                 let fault = match ended.await {
                     Ok(Ok(())) => return,
                     Ok(Err(error)) => Fault::because("cannot hear of RESP connections", error),
@@ -133,64 +137,6 @@ impl Lane {
     }
 }
 
-/// What the kernel is known to have for a connection.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Unread {
-    Nothing,
-    Some,
-    /// And nothing will come behind it.
-    Last,
-}
-
-/// A connection's socket. Never waits: whoever serves the connection is polled again when there is more to read, or
-/// room to write.
-pub(super) struct Stream {
-    socket: mio::net::TcpStream,
-    unread: Rc<Cell<Unread>>,
-}
-
-impl Stream {
-    /// Reads what has arrived; nothing at all is the end.
-    #[inline]
-    pub(super) fn read(&self, room: &mut [u8]) -> Poll<io::Result<usize>> {
-        if self.unread.get() == Unread::Nothing {
-            return Poll::Pending;
-        }
-        let read = now(|| recv(&self.socket, &mut *room, RecvFlags::empty()).map(|(bytes, _)| bytes));
-        let is_all = match &read {
-            Poll::Pending => true,
-            // The kernel tells of what comes later, so it need not be asked whether there is more.
-            Poll::Ready(Ok(bytes)) => *bytes < room.len() && self.unread.get() == Unread::Some,
-            Poll::Ready(Err(_)) => false,
-        };
-        if is_all {
-            self.unread.set(Unread::Nothing);
-        }
-        read
-    }
-
-    /// Whether nothing has arrived, also nothing that the lane has not heard of yet.
-    pub(super) fn is_silent(&self) -> bool {
-        now(|| recv(&self.socket, &mut [0], RecvFlags::PEEK)).is_pending()
-    }
-
-    /// Writes as much as there is room for.
-    #[inline]
-    pub(super) fn write(&self, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        now(|| send(&self.socket, bytes, SendFlags::NOSIGNAL))
-    }
-}
-
-/// What a call comes to that does not wait. The kernel is called without the C library between: after a system call the
-/// processor guesses every return wrong, so each function on the way costs.
-#[inline]
-fn now<T>(call: impl FnMut() -> rustix::io::Result<T>) -> Poll<io::Result<T>> {
-    match rustix::io::retry_on_intr(call) {
-        Err(Errno::WOULDBLOCK) => Poll::Pending,
-        done => Poll::Ready(done.map_err(io::Error::from)),
-    }
-}
-
 /// Tells a lane to poll one of its connections.
 struct Caller {
     lane: Arc<Lane>,
@@ -214,7 +160,7 @@ impl Wake for Caller {
 /// A connection and how it is told of what happens.
 struct Served {
     serving: Serving,
-    unread: Rc<Cell<Unread>>,
+    socket: Rc<Socket>,
     caller: Arc<Caller>,
     waker: Waker,
 }
@@ -225,38 +171,31 @@ struct Thread {
     lane: Arc<Lane>,
     /// By the number under which the kernel and wakers know each.
     all: Slab<Served>,
+    pool: Pool,
 }
 
 impl Thread {
     fn run(mut self) -> io::Result<()> {
-        let mut events = Events::with_capacity(EVENTS);
+        let (mut events, mut ready) = (Events::with_capacity(EVENTS), Vec::with_capacity(EVENTS));
         loop {
             match self.poll.poll(&mut events, None) {
                 Err(error) if error.kind() == ErrorKind::Interrupted => continue,
                 done => done?,
             }
+            let mut has_mail = false;
             for event in &events {
-                if event.token() != MAIL {
-                    self.hear(event);
-                } else if !self.read_mail() {
-                    return Ok(());
+                has_mail |= event.token() == MAIL;
+                if let Some(served) = self.all.get(event.token().0) {
+                    served.socket.hear(event);
+                    ready.push(event.token().0);
                 }
             }
-        }
-    }
-
-    /// The kernel has something for a connection. For one that has ended in this moment it may be another's number by
-    /// now: who is polled for nothing finds nothing.
-    fn hear(&mut self, event: &Event) {
-        let id = event.token().0;
-        if let Some(served) = self.all.get(id) {
-            if event.is_read_closed() || event.is_error() {
-                served.unread.set(Unread::Last);
-            } else if event.is_readable() {
-                served.unread.set(Unread::Some);
+            self.serve(&ready);
+            ready.clear();
+            if has_mail && !self.read_mail() {
+                return Ok(());
             }
         }
-        self.go_on(id);
     }
 
     /// False when all is over.
@@ -265,14 +204,14 @@ impl Thread {
         if mail.is_over {
             return false;
         }
-        for id in mail.woken {
-            if let Some(served) = self.all.get(id) {
+        for id in &mail.woken {
+            if let Some(served) = self.all.get(*id) {
                 // What happens from now on is worth another call. Swapped, not stored: a store could still be on its way
                 // while the connection looks, and whoever comes between would think that it was called already.
                 served.caller.has_called.swap(false, Ordering::AcqRel);
             }
-            self.go_on(id);
         }
+        self.serve(&mail.woken);
         mail.arrived.into_iter().for_each(|(stream, begin)| self.take_in(stream, begin));
         for seen in mail.waiting {
             // Whoever stopped waiting need not know.
@@ -291,15 +230,30 @@ impl Thread {
             self.lane.open.fetch_sub(1, Ordering::Relaxed);
             return;
         }
-        // What has arrived already is an event too.
-        let unread = Rc::new(Cell::new(Unread::Nothing));
+        let socket = Rc::new(Socket::new(socket));
         let caller = Arc::new(Caller { lane: self.lane.clone(), id, has_called: AtomicBool::new(false) });
-        let serving = begin(Stream { socket, unread: unread.clone() });
-        place.insert(Served { serving, unread, waker: caller.clone().into(), caller });
-        self.go_on(id);
+        let serving = begin(Stream(socket.clone()));
+        place.insert(Served { serving, socket, waker: caller.clone().into(), caller });
+        self.serve(&[id]);
     }
 
-    /// Lets a connection do what it can.
+    /// Lets these connections do what they can, in rounds. The number of one that has ended may be another's by now: who
+    /// is polled for nothing finds nothing.
+    fn serve(&mut self, ready: &[usize]) {
+        for round in ready.chunks(ROUND_MAX) {
+            // One alone gains nothing by it.
+            if round.len() > 1 {
+                for served in round.iter().filter_map(|id| self.all.get(*id)) {
+                    served.socket.begin_round(&mut self.pool);
+                }
+            }
+            round.iter().for_each(|id| self.go_on(*id));
+            for served in round.iter().filter_map(|id| self.all.get(*id)) {
+                served.socket.end_round(&mut self.pool);
+            }
+        }
+    }
+
     fn go_on(&mut self, id: usize) {
         let Some(served) = self.all.get_mut(id) else { return };
         if served.serving.as_mut().poll(&mut Context::from_waker(&served.waker)).is_ready() {
@@ -312,6 +266,7 @@ impl Thread {
 #[cfg(test)]
 mod tests {
     use std::future::poll_fn;
+    use std::task::Poll;
     use std::thread::{self, ThreadId};
     use std::time::Duration;
 
@@ -356,6 +311,30 @@ mod tests {
         let mut told = Vec::new();
         client.read_to_end(&mut told).await.unwrap();
         assert_eq!(told, b"abcdefghijk");
+    }
+
+    #[tokio::test]
+    async fn connections_that_are_ready_together_each_get_their_own_answers() {
+        let lanes = Lanes::start(1, &Tasks::new(Handle::current())).unwrap();
+        let mut clients = Vec::new();
+        for _ in 0..2 * ROUND_MAX + 1 {
+            let (client, stream) = pair().await;
+            lanes.serve(stream, echo);
+            clients.push(client);
+        }
+        // The lane stands still until all have written.
+        let (tell, told) = std::sync::mpsc::channel::<()>();
+        lanes.serve(pair().await.1, |_| async move { told.recv().unwrap() });
+        for (n, client) in clients.iter_mut().enumerate() {
+            client.write_u64(n as u64).await.unwrap();
+            if n % 3 == 0 {
+                client.shutdown().await.unwrap();
+            }
+        }
+        tell.send(()).unwrap();
+        for (n, client) in clients.iter_mut().enumerate() {
+            assert_eq!(client.read_u64().await.unwrap(), n as u64);
+        }
     }
 
     #[tokio::test]

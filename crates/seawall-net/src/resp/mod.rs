@@ -41,6 +41,7 @@ pub mod number;
 pub mod server;
 mod session;
 mod standard;
+mod stream;
 mod together;
 
 pub use answer::{Answers, Malformed, Value};
