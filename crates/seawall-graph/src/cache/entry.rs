@@ -26,6 +26,8 @@ pub(super) const SLOT: u64 = 72;
 pub(super) const LOST: u64 = 16;
 /// Up to so many bytes lie together with their reference count.
 const TOGETHER_MAX: usize = 256;
+/// Bytes that a processor fetches from memory at a time.
+const CACHE_LINE: usize = 64;
 /// Versions and counts above this do not fit beside the age. A million changes a second take nine years to get there.
 const NUMBER_MAX: u64 = 1 << 48;
 
@@ -187,6 +189,13 @@ impl Entry {
     #[inline]
     pub(super) fn size(&self) -> usize {
         self.bytes.len()
+    }
+
+    /// Reads from the first lines of memory that its data lies in; the processor fetches those behind them unasked.
+    #[inline]
+    pub(super) fn touch(&self) -> u8 {
+        let Some(last) = self.bytes.len().checked_sub(1) else { return 0 };
+        (0..4).fold(0, |all, line| all ^ self.bytes[last.min(line * CACHE_LINE)])
     }
 
     /// As a list.

@@ -9,8 +9,6 @@
 //! Whoever asks may be dropped at any moment: its client left. Then one of those who wait takes over the asking
 //! ([`Asking`], [`Waiting`]); nobody waits for nobody.
 
-use std::sync::PoisonError;
-
 use tokio::sync::oneshot;
 
 use super::entry::Sought;
@@ -86,13 +84,13 @@ impl Cache {
 
     /// One decision: what memory has, or who asks.
     fn step(&self, sought: &Sought, key: Key, need: Need, now: Mono, is_counted: bool) -> Step {
-        let mut segment = self.segment(sought).lock().unwrap_or_else(PoisonError::into_inner);
+        let mut segment = self.write(sought);
         let segment = &mut *segment;
         let mut floor = Version::default();
         if let Some((entry, is_fresh)) = segment.find(sought, need.at_least, seconds(now)) {
             if is_fresh && entry.holds(need.edges) {
                 let state = entry.state(key);
-                segment.hits += u64::from(is_counted);
+                segment.count(is_counted);
                 return Step::Known(state);
             }
             // What memory still trusts has been told to others: nobody is told anything older.
@@ -117,7 +115,7 @@ impl Cache {
 
     /// The next of those who wait asks; without any, nobody needs to.
     fn hand_over(&self, sought: &Sought) {
-        let mut segment = self.segment(sought).lock().unwrap_or_else(PoisonError::into_inner);
+        let mut segment = self.write(sought);
         let Some(flight) = segment.flights.get_mut(&sought.packed) else { return };
         while let Some(next) = flight.waiting.pop() {
             if next.send(Turn::Ask).is_ok() {
@@ -162,7 +160,7 @@ impl Asking<'_> {
     }
 
     fn begin(&self) -> Need {
-        let mut segment = self.cache.segment(&self.sought).lock().unwrap_or_else(PoisonError::into_inner);
+        let mut segment = self.cache.write(&self.sought);
         let flight = segment.flights.entry(self.sought.packed).or_default();
         flight.is_spoilt = false;
         Need { edges: flight.need.edges, at_least: flight.need.at_least.max(flight.floor) }
@@ -170,7 +168,7 @@ impl Asking<'_> {
 
     /// Takes the answer in and tells everybody; false if it is out of date already.
     fn land(&mut self, need: Need, filled: &Filled, now: Mono) -> bool {
-        let mut segment = self.cache.segment(&self.sought).lock().unwrap_or_else(PoisonError::into_inner);
+        let mut segment = self.cache.write(&self.sought);
         let Some(flight) = segment.flights.get(&self.sought.packed) else { return true };
         if !filled.is_stale && (flight.is_spoilt || filled.state.version() < flight.floor) {
             return false;
@@ -185,7 +183,7 @@ impl Asking<'_> {
     }
 
     fn fail(&mut self, need: Need, refusal: &Refusal) {
-        let mut segment = self.cache.segment(&self.sought).lock().unwrap_or_else(PoisonError::into_inner);
+        let mut segment = self.cache.write(&self.sought);
         let waiting = segment.flights.remove(&self.sought.packed).map(|flight| flight.waiting);
         drop(segment);
         self.tell(waiting, need, &Err(refusal.clone()));

@@ -9,7 +9,7 @@
 //!
 //! The budget holds for all that is taken of the system: data, tables, slots whether something is in them or not, and
 //! what the allocator loses between pieces (`entry` and `segment` say how it is counted). Memory is split into segments,
-//! each behind a lock that is held for one decision.
+//! each behind a lock that is held for one decision and that readers share.
 
 mod entry;
 mod flight;
@@ -17,7 +17,8 @@ mod segment;
 #[cfg(test)]
 mod tests;
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::hint::black_box;
+use std::sync::{PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use std::time::Duration;
 
 use seawall_policy::Mono;
@@ -37,6 +38,9 @@ const SEGMENT_MIN: u64 = 2 << 20;
 /// Bytes of an object that is shown under the lock: a copy of so many takes a tenth of a microsecond. Longer ones are
 /// shared, and the lock is free meanwhile.
 const SHOWN_MAX: usize = 4096;
+
+/// Objects that [`Cache::prefetch`] takes at a time: a core waits for about so many lines of memory at once.
+pub const PREFETCH_MAX: usize = 16;
 
 /// What memory knows.
 #[derive(Debug, Clone, PartialEq)]
@@ -92,7 +96,7 @@ pub struct Usage {
 /// Memory with a budget.
 pub struct Cache {
     /// A power of two of them.
-    segments: Box<[Mutex<Segment>]>,
+    segments: Box<[RwLock<Segment>]>,
 }
 
 impl Cache {
@@ -103,7 +107,7 @@ impl Cache {
         // Down to a power of two.
         let count = 1_u64 << count.ilog2();
         let ttl = u32::try_from(ttl.as_secs()).unwrap_or(u32::MAX);
-        let segments = (0..count).map(|_| Mutex::new(Segment::new((budget / count).max(1), ttl))).collect();
+        let segments = (0..count).map(|_| RwLock::new(Segment::new((budget / count).max(1), ttl))).collect();
         Cache { segments }
     }
 
@@ -111,13 +115,13 @@ impl Cache {
     #[must_use]
     pub fn object(&self, id: Id, at_least: Version, now: Mono) -> Found<ObjectState> {
         let sought = Sought::from(Key::Object(id));
-        let mut segment = self.lock(&sought);
+        let segment = self.read(&sought);
         let (found, is_hit) = match segment.find(&sought, at_least, seconds(now)) {
             Some((entry, true)) => (Found::Fresh(entry.object()), true),
             Some((entry, false)) => (Found::Stale(entry.object()), false),
             None => (Found::Absent, false),
         };
-        segment.hits += u64::from(is_hit);
+        segment.count(is_hit);
         found
     }
 
@@ -132,31 +136,49 @@ impl Cache {
         read: impl FnOnce(Version, Option<(ObjectType, &[u8])>) -> T,
     ) -> Option<T> {
         let sought = Sought::from(Key::Object(id));
-        let mut segment = self.lock(&sought);
+        let segment = self.read(&sought);
         let (entry, true) = segment.find(&sought, at_least, seconds(now))? else { return None };
         if entry.size() <= SHOWN_MAX {
             let told = read(entry.version(), entry.fields());
-            segment.hits += 1;
+            segment.count(true);
             return Some(told);
         }
         let entry = entry.clone();
-        segment.hits += 1;
+        segment.count(true);
         drop(segment);
         Some(read(entry.version(), entry.fields()))
+    }
+
+    /// Brings the first [`PREFETCH_MAX`] of these objects into the processor's cache, for who reads them next. Changes
+    /// and counts nothing.
+    ///
+    /// Table, slot and data of an object lie apart, and a lock keeps the processor from going on to the next one while it
+    /// waits for them. So each step is done for all objects before the next, and the waits overlap.
+    pub fn prefetch(&self, ids: &[Id]) {
+        let locked: [_; PREFETCH_MAX] = std::array::from_fn(|n| {
+            let sought = Sought::from(Key::Object(*ids.get(n)?));
+            // Who holds a lock never waits for another.
+            Some((self.segment(&sought).try_read().ok()?, sought))
+        });
+        let mut found = [None; PREFETCH_MAX];
+        for (found, (segment, sought)) in found.iter_mut().zip(locked.iter().flatten()) {
+            *found = segment.peek(sought);
+        }
+        black_box(found.into_iter().flatten().fold(0, |all, entry| all ^ entry.touch()));
     }
 
     /// The head of a list, if it holds the `edges` newest (or all there are). Counts as [`Cache::object`] does.
     #[must_use]
     pub fn head(&self, id1: Id, atype: AssocType, edges: u32, at_least: Version, now: Mono) -> Found<Head> {
         let sought = Sought::from(Key::List(id1, atype));
-        let mut segment = self.lock(&sought);
+        let segment = self.read(&sought);
         let (found, is_hit) = match segment.find(&sought, at_least, seconds(now)) {
             Some((entry, _)) if !entry.holds(edges) => (Found::Absent, false),
             Some((entry, true)) => (Found::Fresh(entry.head()), true),
             Some((entry, false)) => (Found::Stale(entry.head()), false),
             None => (Found::Absent, false),
         };
-        segment.hits += u64::from(is_hit);
+        segment.count(is_hit);
         found
     }
 
@@ -164,13 +186,13 @@ impl Cache {
     #[must_use]
     pub fn count(&self, id1: Id, atype: AssocType, at_least: Version, now: Mono) -> Found<u64> {
         let sought = Sought::from(Key::List(id1, atype));
-        let mut segment = self.lock(&sought);
+        let segment = self.read(&sought);
         let (found, is_hit) = match segment.find(&sought, at_least, seconds(now)) {
             Some((entry, true)) => (Found::Fresh(entry.count()), true),
             Some((entry, false)) => (Found::Stale(entry.count()), false),
             None => (Found::Absent, false),
         };
-        segment.hits += u64::from(is_hit);
+        segment.count(is_hit);
         found
     }
 
@@ -178,20 +200,20 @@ impl Cache {
     #[must_use]
     pub fn version(&self, key: Key) -> Option<Version> {
         let sought = Sought::from(key);
-        self.lock(&sought).peek(&sought).map(Entry::version)
+        self.read(&sought).peek(&sought).map(Entry::version)
     }
 
     /// What a source said just now (a critical read): replaces what is here, if that is older. Does not bring a key in,
     /// since a change may have passed by since the source was asked.
     pub fn put(&self, key: Key, state: &State, now: Mono) {
         let sought = Sought::from(key);
-        self.lock(&sought).renew(&sought, state, seconds(now));
+        self.write(&sought).renew(&sought, state, seconds(now));
     }
 
     /// A change happened. Also spoils an answer under way to who asked for the key, unless it is at least as young.
     pub fn apply(&self, change: &Change) -> Applied {
         let sought = Sought::from(change.key());
-        self.lock(&sought).apply(&sought, change)
+        self.write(&sought).apply(&sought, change)
     }
 
     /// Forgets what `which` says, and has all answers under way for such keys asked for again. Says how many were
@@ -212,19 +234,23 @@ impl Cache {
         })
     }
 
-    fn all(&self) -> impl Iterator<Item = MutexGuard<'_, Segment>> {
-        self.segments.iter().map(|segment| segment.lock().unwrap_or_else(PoisonError::into_inner))
+    fn all(&self) -> impl Iterator<Item = RwLockWriteGuard<'_, Segment>> {
+        self.segments.iter().map(|segment| segment.write().unwrap_or_else(PoisonError::into_inner))
     }
 
     #[inline]
-    fn segment(&self, sought: &Sought) -> &Mutex<Segment> {
+    fn segment(&self, sought: &Sought) -> &RwLock<Segment> {
         // Bits that the tables inside use neither for the place nor for the tag.
         &self.segments[(sought.hash >> 40) as usize & (self.segments.len() - 1)]
     }
 
     #[inline]
-    fn lock(&self, sought: &Sought) -> MutexGuard<'_, Segment> {
-        self.segment(sought).lock().unwrap_or_else(PoisonError::into_inner)
+    fn read(&self, sought: &Sought) -> RwLockReadGuard<'_, Segment> {
+        self.segment(sought).read().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn write(&self, sought: &Sought) -> RwLockWriteGuard<'_, Segment> {
+        self.segment(sought).write().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -1,6 +1,7 @@
 //! One part of memory behind one lock: look at a version, then replace, and nobody comes between.
 
 use std::collections::HashMap;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use quick_cache::OptionsBuilder;
 use quick_cache::unsync::{Cache as Items, DefaultLifecycle};
@@ -41,7 +42,7 @@ pub(super) struct Segment {
     budget: u64,
     /// Seconds that an entry is trusted.
     ttl: u32,
-    pub(super) hits: u64,
+    hits: AtomicU64,
     pub(super) misses: u64,
     evicted: u64,
 }
@@ -54,7 +55,7 @@ impl Segment {
             flights: HashMap::default(),
             budget,
             ttl,
-            hits: 0,
+            hits: AtomicU64::new(0),
             misses: 0,
             evicted: 0,
         }
@@ -67,7 +68,14 @@ impl Segment {
         Some((entry, entry.version() >= at_least && !self.is_old(entry, seconds)))
     }
 
+    /// Counts a hit, if it was one.
+    #[inline]
+    pub(super) fn count(&self, is_hit: bool) {
+        self.hits.fetch_add(u64::from(is_hit), Ordering::Relaxed);
+    }
+
     /// What is here, without it counting as used.
+    #[inline]
     pub(super) fn peek(&self, key: &Sought) -> Option<&Entry> {
         self.items.peek(key)
     }
@@ -152,7 +160,7 @@ impl Segment {
         Usage {
             items: self.items.len() as u64,
             bytes,
-            hits: self.hits,
+            hits: self.hits.load(Ordering::Relaxed),
             misses: self.misses,
             evicted: self.evicted,
         }

@@ -210,6 +210,22 @@ fn what_is_shown_where_it_lies_is_what_a_copy_says() {
 }
 
 #[test]
+fn prefetching_counts_nothing_and_waits_for_nobody() {
+    let cache = Cache::new(1 << 20, TTL);
+    for bytes in [0, 1, 64, 65, 5000] {
+        bring_in(&cache, Key::Object(id(bytes + 1)), &object(1, bytes as usize));
+    }
+    // Of every size, one twice, some unknown, and too many.
+    let ids: Vec<Id> = [1, 2, 2, 65, 66, 5001].into_iter().chain(100..200).map(id).collect();
+    let before = cache.usage();
+    cache.prefetch(&ids);
+    let held = cache.write(&Key::Object(id(1)).into());
+    cache.prefetch(&ids);
+    drop(held);
+    assert_eq!(cache.usage(), before);
+}
+
+#[test]
 fn all_who_want_the_same_ask_once_and_who_leaves_hands_over() {
     let cache = Cache::new(1 << 20, TTL);
     let key = Key::Object(id(1));

@@ -24,7 +24,7 @@ use seawall_policy::{Clock, Mono};
 use seawall_store::Position;
 use tokio::time::timeout;
 
-use crate::cache::{Cache, Found, Need, Usage};
+use crate::cache::{Cache, Found, Need, PREFETCH_MAX, Usage};
 use crate::call::{AssocType, Command, Key, ObjectType, Refusal, Version};
 use crate::config::Config;
 use crate::edges::Edges;
@@ -134,6 +134,11 @@ impl Follower {
     ) -> Option<T> {
         let demand = self.demand_now(Key::Object(id), view)?;
         self.cache.show(id, demand.at_least, self.clock.coarse(), read)
+    }
+
+    /// The same ids, for who reads their objects from memory in turn: see [`Cache::prefetch`].
+    pub fn prefetched(&self, ids: &[Id]) -> impl Iterator<Item = Id> {
+        ids.chunks(PREFETCH_MAX).inspect(|next| self.cache.prefetch(next)).flatten().copied()
     }
 
     /// An object, or that there is none.

@@ -154,11 +154,16 @@ fn version(words: &mut Words<'_>, schema: &Schema) -> Result<What, Wrong> {
 
 /// An array with what `each` writes for every id, or nothing at all where one is not in memory or all together are too
 /// much: then who waits for them says so.
-fn all_now(ids: &[Id], reply: &mut Reply<'_>, each: impl Fn(Id, &mut Reply<'_>) -> Option<()>) -> Option<()> {
+fn all_now(
+    len: usize,
+    mut ids: impl Iterator<Item = Id>,
+    reply: &mut Reply<'_>,
+    each: impl Fn(Id, &mut Reply<'_>) -> Option<()>,
+) -> Option<()> {
     let begin = reply.len();
-    reply.array(ids.len());
-    let all = ids.iter().try_for_each(|id| {
-        each(*id, reply)?;
+    reply.array(len);
+    let all = ids.try_for_each(|id| {
+        each(id, reply)?;
         (reply.len() - begin <= MANY_BYTES_MAX).then_some(())
     });
     if all.is_none() {
@@ -190,13 +195,13 @@ impl Graph {
         let found = match &read.what {
             What::Object(id) => follower
                 .show_now(*id, &view, |version, object| encode::fields(version, object, schema, reply)),
-            What::Objects(ids) => all_now(ids, reply, |id, reply| {
+            What::Objects(ids) => all_now(ids.len(), follower.prefetched(ids), reply, |id, reply| {
                 follower.show_now(id, &view, |version, object| encode::fields(version, object, schema, reply))
             }),
             What::Count { id1, atype } => {
                 follower.count_now(*id1, *atype, &view).map(|count| encode::count(count, reply))
             }
-            What::Counts { id1s, atype } => all_now(id1s, reply, |id1, reply| {
+            What::Counts { id1s, atype } => all_now(id1s.len(), id1s.iter().copied(), reply, |id1, reply| {
                 follower.count_now(id1, *atype, &view).map(|count| encode::count(count, reply))
             }),
             What::Range { id1, atype, pos, limit, with_data } => follower
