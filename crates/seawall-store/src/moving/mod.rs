@@ -29,6 +29,7 @@ pub(crate) mod forward;
 mod shard;
 pub(crate) mod source;
 pub(crate) mod table;
+mod throttle;
 mod verify;
 pub(crate) mod way;
 

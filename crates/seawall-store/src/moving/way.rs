@@ -11,6 +11,7 @@ use seawall_policy::Mono;
 use super::shard::Shard;
 use super::source::{Changed, Head, Reach, Source};
 use super::table::bytes;
+use super::throttle::Throttle;
 use super::{MoveError, Moved, Phase, Progress, Tell, forward};
 use crate::limits;
 use crate::value::{Row, Rows};
@@ -58,6 +59,7 @@ pub(super) struct Way<'s, S, T> {
     schema: i64,
     /// How far each table was copied.
     reach: Vec<Reach>,
+    throttle: Throttle,
 }
 
 impl<'s, S: Source, T: Target> Way<'s, S, T> {
@@ -73,7 +75,7 @@ impl<'s, S: Source, T: Target> Way<'s, S, T> {
         let reach = reach.collect::<Result<_, MoveError>>()?;
         // Notes that come back are worked off again.
         source.sync_commits(false)?;
-        Ok(Way { shard, source, target, schema, reach })
+        Ok(Way { shard, source, target, schema, reach, throttle: Throttle::default() })
     }
 
     /// Copies and compares; where there is an address to leave behind, switches too.
@@ -120,13 +122,13 @@ impl<'s, S: Source, T: Target> Way<'s, S, T> {
                 let copy = |source: &S, target: &mut T| {
                     let page = source.page(table, last.as_ref(), None)?;
                     target.add(table, &page.rows)?;
-                    Ok(page)
+                    Ok((page.rows.len() as u64, page))
                 };
-                let page = match is_chased {
+                let (count, page) = match is_chased {
                     true => self.step_held(copy)?,
                     false => self.step(|way| copy(&way.source, &mut way.target))?,
                 };
-                rows += page.rows.len() as u64;
+                rows += count;
                 // What is added behind the last page is noted; who went after it would never end.
                 let end = page.rows.last().filter(|_| !page.is_last);
                 last = end.map(|row| self.source.tables()[table].key_of(row));
@@ -223,10 +225,11 @@ impl<'s, S: Source, T: Target> Way<'s, S, T> {
             let changed = changes(source, &reach, limits::SWITCH_CHANGES_MAX as usize)?;
             shard.take_over(target, &changed)?;
             match source.forget(&changed)? {
-                true => Ok(()),
+                true => Ok((limits::SWITCH_CHANGES_MAX, ())),
                 false => Err(MoveError::Behind { shard: shard.name.clone() }),
             }
-        })
+        })?;
+        Ok(())
     }
 
     fn switch(&mut self, address: &[(&str, String)], tell: &mut Tell<'_>) -> Result<Duration, MoveError> {
@@ -246,7 +249,7 @@ impl<'s, S: Source, T: Target> Way<'s, S, T> {
     /// Takes over the last changes while writers wait, and leaves the source. `None`: there were too many, and writers go on
     /// where they were.
     fn hand_over(&mut self, address: &[(&str, String)]) -> Result<Option<Duration>, MoveError> {
-        let Way { shard, source, target, schema, reach } = self;
+        let Way { shard, source, target, schema, reach, .. } = self;
         let job = shard.job;
         source.sync_commits(true)?;
         let switched = source.transaction(|source| {
@@ -300,19 +303,22 @@ impl<'s, S: Source, T: Target> Way<'s, S, T> {
         Ok(done)
     }
 
-    /// Works while writers wait. Then they have an eighth as long to themselves: in half, they can add as much as was moved.
+    /// Works while writers wait. Then they have some time to themselves, by how many rows the work says it moved.
     fn step_held<R>(
         &mut self,
-        work: impl FnOnce(&S, &mut T) -> Result<R, MoveError>,
-    ) -> Result<R, MoveError> {
-        let Way { shard, source, target, .. } = self;
+        work: impl FnOnce(&S, &mut T) -> Result<(u64, R), MoveError>,
+    ) -> Result<(u64, R), MoveError> {
+        let Way { shard, source, target, throttle, .. } = self;
         let (clock, mut begun) = (&shard.job.clock, None);
         let done = source.transaction(|source| {
             let now = *begun.insert(clock.now());
             target.wait_until(now + limits::SWITCH_TIME_MAX);
-            work(source, target)
+            throttle.hold(source.backlog()?);
+            let (moved, done) = work(source, target)?;
+            throttle.release(moved, source.backlog()?);
+            Ok((moved, done))
         })?;
-        thread::sleep(begun.map_or(Duration::ZERO, |begun| clock.now().since(begun)) / 8);
+        thread::sleep(throttle.rest(begun.map_or(Duration::ZERO, |begun| clock.now().since(begun))));
         Ok(done)
     }
 
