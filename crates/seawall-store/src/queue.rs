@@ -10,6 +10,7 @@ use std::time::Duration;
 pub(crate) struct Queue<T> {
     state: Mutex<State<T>>,
     filled: Condvar,
+    ended: Condvar,
     len_max: usize,
     bytes_max: usize,
 }
@@ -35,7 +36,7 @@ pub(crate) enum Taken<T> {
 impl<T> Queue<T> {
     pub(crate) fn new(len_max: usize, bytes_max: usize) -> Queue<T> {
         let state = State { items: VecDeque::new(), bytes: 0, wanted: (0, 0), closed: false };
-        Queue { state: Mutex::new(state), filled: Condvar::new(), len_max, bytes_max }
+        Queue { state: Mutex::new(state), filled: Condvar::new(), ended: Condvar::new(), len_max, bytes_max }
     }
 
     /// # Errors
@@ -113,6 +114,13 @@ impl<T> Queue<T> {
     pub(crate) fn close(&self) {
         self.lock().closed = true;
         self.filled.notify_all();
+        self.ended.notify_all();
+    }
+
+    /// Waits as long as `patience` and leaves all items to other threads; whether it was closed by then.
+    pub(crate) fn closes_within(&self, patience: Duration) -> bool {
+        let waited = self.ended.wait_timeout_while(self.lock(), patience, |s| !s.closed);
+        waited.unwrap_or_else(PoisonError::into_inner).0.closed
     }
 
     /// No code panics while it holds this lock, and a half-done push would lose an item at worst.

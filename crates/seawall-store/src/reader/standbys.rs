@@ -123,6 +123,13 @@ impl StandbyReader {
             if core.clock.now() >= self.connect_at {
                 self.connect(standbys);
             }
+            // Without a standby, only what nobody else would take: the primary may be gone.
+            if self.ready.is_none() && standbys.ready.load(Ordering::Acquire) > 0 {
+                if standbys.reads.closes_within(self.connect_at.since(core.clock.now())) {
+                    return;
+                }
+                continue;
+            }
             let patience = if self.ready.is_some() { IDLE } else { limits::STANDBY_PAUSE };
             let asks = match standbys.reads.take(1, usize::MAX, patience) {
                 Taken::Items(asks) => asks,
@@ -139,13 +146,17 @@ impl StandbyReader {
     /// With no question in hand: it may take seconds.
     fn connect(&mut self, standbys: &Standbys) {
         self.leave(standbys);
+        if standbys.ready.load(Ordering::Acquire) == 0 {
+            standbys.reads.take_if(|_| true).into_iter().for_each(|ask| self.pass_on(ask));
+        }
         let timeline = self.reading.standbys_timeline(self.core.clock.now() + limits::CONNECT_TIME_MAX);
         let now = self.core.clock.now();
         match timeline {
             Ok(timeline) if timeline == standbys.timeline.load(Ordering::Acquire) => {
                 self.ready = Some(timeline);
-                self.connect_at = now + limits::STANDBY_KEPT_MAX;
-                standbys.ready.fetch_add(1, Ordering::AcqRel);
+                let others = standbys.ready.fetch_add(1, Ordering::AcqRel) as u32;
+                // Those who connected together do not leave together.
+                self.connect_at = now + (limits::STANDBY_KEPT_MAX - limits::STANDBY_PAUSE * others);
             }
             _ => self.connect_at = now + limits::STANDBY_PAUSE,
         }
@@ -165,11 +176,12 @@ impl StandbyReader {
             return;
         }
         if self.ready != Some(standbys.timeline.load(Ordering::Acquire)) {
-            // Questions come as long as another thread is ready. Leaving at each would put off connecting for ever.
+            // Leaving at each question would put off connecting.
             if self.ready.is_some() {
                 self.leave(standbys);
             }
-            return self.pass_on(ask);
+            // Another thread may have become ready while this one waited.
+            return standbys.ask(ask).unwrap_or_else(|ask| self.pass_on(ask));
         }
         let begun = self.core.clock.now();
         let What::Rows { freshness, sql, args, .. } = &ask.what else { return self.pass_on(ask) };

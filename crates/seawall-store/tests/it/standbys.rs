@@ -116,9 +116,7 @@ async fn until_all_are_connected(e: &Engine, standby: &Client, but: i64) {
 
 #[tokio::test]
 async fn a_primary_that_is_gone_leaves_what_may_be_older() {
-    let (mut primary, standby, e) = pair().await;
-    // A reader that is not connected yet passes its questions on to the primary.
-    until_all_are_connected(&e, &Client::new(&standby.url()), 0).await;
+    let (mut primary, _standby, e) = pair().await;
     let known = e.shard().read(Freshness::Primary, &ITEMS, vec![]).await.unwrap().at;
     primary.crash().await.unwrap();
     assert_eq!(read(&e, Freshness::Any).await, Ok(1));
@@ -137,6 +135,22 @@ async fn a_lost_connection_to_a_standby_is_made_anew_while_questions_keep_coming
     kill_process(pid, Signal::STOP).unwrap();
     let _thawed = Thawed(pid);
     until_all_are_connected(&e, &admin, lost).await;
+}
+
+#[tokio::test]
+async fn a_reader_without_a_standby_leaves_questions_to_one_that_has_one() {
+    let (mut primary, standby, e) = pair().await;
+    let admin = Client::new(&standby.url());
+    until_all_are_connected(&e, &admin, 0).await;
+    let lost = admin.number(&format!("SELECT min(pid)::int8 {OURS}")).unwrap();
+    primary.crash().await.unwrap();
+    let pid = Pid::from_raw(lost as i32).unwrap();
+    kill_process(pid, Signal::STOP).unwrap();
+    let _thawed = Thawed(pid);
+    until("a reader has given up its connection", async || read(&e, Freshness::Any).await.is_err()).await;
+    for _ in 0..20 {
+        assert_eq!(read(&e, Freshness::Any).await, Ok(1));
+    }
 }
 
 /// Lets a process go on when the test ends, or its server would not.
