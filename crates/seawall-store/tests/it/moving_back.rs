@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use seawall_lab::servers::postgres::Cluster;
 use seawall_policy::Clock;
+use seawall_policy::placement::hash::hk;
 use seawall_store::moving::{Move, MoveError, MovePlants, Phase, Progress, Sum, verify};
 use seawall_store::{Epoch, Migration, OpenError, Plants, Position, Scope, ShardSet, Written, limits};
 
@@ -384,6 +385,21 @@ fn a_rollback_that_has_lost_its_connection_keeps_others_from_the_file() {
         .run(before_the_switch(|| assert!(matches!(m.job.cancel(), Err(MoveError::Another { .. })))))
         .unwrap();
     assert_eq!(m.items(), [1, 2]);
+}
+
+#[test]
+fn who_starts_through_a_file_waits_for_anothers_long_migration() {
+    let m = Moved::new();
+    m.there.run(&format!("BEGIN; SELECT pg_advisory_xact_lock({})", hk(b"test_0"))).unwrap();
+    let files = files_on(None, m.e.data(), &m.e.clock, Plants::default());
+    std::thread::scope(|scope| {
+        let opening = scope.spawn(|| files.open("test", 1, TABLES));
+        std::thread::sleep(limits::STATEMENT_TIME_MAX + Duration::from_secs(1));
+        let has_waited = !opening.is_finished();
+        m.there.run("COMMIT").unwrap();
+        opening.join().unwrap().unwrap();
+        assert!(has_waited);
+    });
 }
 
 #[test]

@@ -215,7 +215,20 @@ pub(crate) fn settle(
     switch: i64,
 ) -> Result<Option<i64>, OpenError> {
     let until = clock.now() + limits::OPEN_TIME_MAX;
-    transaction_until(&mut connect(place, clock)?, place, until, |opening| finish(opening, id, switch))
+    let mut session = connect(place, clock)?;
+    // Then nothing is left to do, and no turn is waited for: another process may be changing a large table.
+    if is_in_use(&mut Opening::outside(&mut session, place, until), id)? {
+        return Ok(None);
+    }
+    transaction_until(&mut session, place, until, |opening| finish(opening, id, switch))
+}
+
+fn is_in_use(opening: &mut Opening<'_>, id: i64) -> Result<bool, OpenError> {
+    if !opening.tables()?.unwrap_or_default().iter().any(|table| table == "sw_shard") {
+        return Ok(false);
+    }
+    let said = opening.said()?;
+    Ok(said.number("id") == id && !said.0.contains_key(forward::URL))
 }
 
 /// Nothing is made where nothing is.

@@ -41,7 +41,7 @@ pub(crate) fn shards(server: &Server, clock: &Arc<dyn Clock>, set: &str) -> Resu
     let prefix = format!("{set}_");
     let place = Place { server: server.clone(), schema: "public".to_owned() };
     let mut session = connect(&place, clock)?;
-    let found = Opening { session: &mut session, place: &place, until: Mono(u64::MAX) }
+    let found = Opening::outside(&mut session, &place, Mono(u64::MAX))
         .ask(call(&SHARDS, vec![prefix.as_str().into()]))?;
     let index = |row: &Row| row.text(0).ok()?.strip_prefix(&prefix)?.parse().ok();
     Ok(found.iter().filter_map(index).collect())
@@ -86,7 +86,7 @@ pub(crate) fn bring_up(
 
 /// The shard's epoch as it stands now.
 pub(crate) fn epoch(place: &Place, clock: &Arc<dyn Clock>) -> Result<Epoch, OpenError> {
-    Opening { session: &mut connect(place, clock)?, place, until: Mono(u64::MAX) }.epoch()
+    Opening::outside(&mut connect(place, clock)?, place, Mono(u64::MAX)).epoch()
 }
 
 /// A server that is starting is waited for.
@@ -147,7 +147,12 @@ pub(super) struct Opening<'a> {
     until: Mono,
 }
 
-impl Opening<'_> {
+impl<'a> Opening<'a> {
+    /// For questions outside of a transaction.
+    pub(super) fn outside(session: &'a mut Session, place: &'a Place, until: Mono) -> Opening<'a> {
+        Opening { session, place, until }
+    }
+
     /// What is in the schema, if there is one.
     pub(super) fn tables(&mut self) -> Result<Option<Vec<String>>, OpenError> {
         let found = self.ask(call(&SCHEMA, vec![self.place.schema.as_str().into()]))?;
