@@ -3,9 +3,10 @@
 use std::cell::Cell;
 use std::time::Duration;
 
+use rustix::process::{Pid, Signal, kill_process};
 use seawall_lab::servers::postgres::Cluster;
 use seawall_policy::Clock;
-use seawall_store::{Batch, Files, Migration, OpenError, Options, Plants, Server, Why, Written};
+use seawall_store::{Batch, Files, Migration, OpenError, Options, Plants, Server, Why, Written, limits};
 use tokio::runtime::Runtime;
 
 use crate::support::{
@@ -343,6 +344,22 @@ fn a_server_that_cannot_be_used_says_what_to_do() {
     }
     // The primary is found behind its standby.
     drop(Engine::on(Some(together(&[&standby, &server])), 1));
+}
+
+#[test]
+fn a_server_that_restarts_is_waited_for_and_then_said_to() {
+    const POSTMASTER: &str = "SELECT split_part(pg_read_file('postmaster.pid'), chr(10), 1)::int8";
+    let (mut server, clock) = (quick(), TestClock::new());
+    // Asked to stop so, it lets nobody in and waits for this client.
+    let staying = Client::new(&server.url());
+    kill_process(Pid::from_raw(staying.number(POSTMASTER).unwrap() as i32).unwrap(), Signal::TERM).unwrap();
+    let begun = clock.now();
+    let said = refusal(&server.url(), None);
+    assert!(said.contains("it is starting or stopping; try again in a moment"), "{said}");
+    assert!(clock.now().since(begun) >= limits::OPEN_TIME_MAX);
+    runtime().block_on(server.crash()).unwrap();
+    runtime().block_on(server.start()).unwrap();
+    drop(Engine::on(Some(server.url()), 1));
 }
 
 #[test]
