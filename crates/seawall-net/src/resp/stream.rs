@@ -15,8 +15,9 @@ use rustix::net::{RecvFlags, SendFlags, recv, send};
 /// Bytes that are read ahead, and as many that are held back: the size of Redis's buffers. Beyond, a copy costs more than
 /// a round saves.
 const BUFFER: usize = 16 * 1024;
-/// Connections of one round: the first one's answer waits until the last one is served.
-pub(super) const ROUND_MAX: usize = 32;
+/// Connections of one round: the first one's answer waits until the last one is served. As many as Linux takes packets
+/// from a network card at a time.
+pub(super) const ROUND_MAX: usize = 64;
 
 /// What the kernel is known to have for a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
