@@ -458,7 +458,8 @@ impl<C: Commands> Connection<C> {
         Ok(())
     }
 
-    /// Whether it can be closed and nobody misses an answer. What has just arrived is about to be heard of.
+    /// Whether it can be closed and nobody misses an answer; sends what a round holds back to find out. What has just
+    /// arrived is about to be heard of.
     fn is_done(&self) -> bool {
         self.unsent.is_empty()
             && self.stream.flush().is_ready()

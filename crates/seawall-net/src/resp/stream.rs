@@ -12,8 +12,8 @@ use rustix::buffer::spare_capacity;
 use rustix::io::Errno;
 use rustix::net::{RecvFlags, SendFlags, recv, send};
 
-/// Bytes that are read ahead, and as many that are held back: the size of Redis's buffers. Beyond, a copy costs more than
-/// a round saves.
+/// Bytes that are read ahead, and as many that are held back: the size of Redis's buffers. What is longer goes to and from
+/// the kernel directly.
 const BUFFER: usize = 16 * 1024;
 /// Connections of one round: the first one's answer waits until the last one is served. As many as Linux takes packets
 /// from a network card at a time.

@@ -1,6 +1,6 @@
 //! How much time writers get between the steps of a move that they would outrun.
 //!
-//! No fixed share does: the same writers add ten times as much in it when their batches are large, or the target is slow.
+//! No fixed share does: the same writers add more in it when their batches are large, or the target is slow.
 
 use std::time::Duration;
 

@@ -146,6 +146,7 @@ impl StandbyReader {
     /// With no question in hand: it may take seconds.
     fn connect(&mut self, standbys: &Standbys) {
         self.leave(standbys);
+        // Nobody would take these while we connect.
         if standbys.ready.load(Ordering::Acquire) == 0 {
             standbys.reads.take_if(|_| true).into_iter().for_each(|ask| self.pass_on(ask));
         }
