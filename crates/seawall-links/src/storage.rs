@@ -140,7 +140,7 @@ pub enum Trouble {
     ReadOnly,
     /// Perhaps done; only writing again with the same key will tell.
     Unknown,
-    /// The caller's deadline passed first. A write was not begun.
+    /// The caller's deadline passed first. A write that was begun may be done all the same.
     Late,
     /// The engine failed, or we asked for something impossible; for the log.
     Broken(String),
@@ -423,6 +423,7 @@ impl Storage {
         self.metrics.store_write_seconds.observe(now.since(begun).as_secs_f64());
         match written {
             Written::Committed { at, rows, again } => Ok((at, rows, again)),
+            Written::Unknown if deadline.is_past(now) => Err(Trouble::Late),
             Written::Unknown => Err(Trouble::Unknown),
             Written::Rejected(why) => Err(match why {
                 Why::Conflict { .. } => Trouble::Conflict,
@@ -465,12 +466,12 @@ fn stored(row: &Row) -> Result<Stored, Trouble> {
 fn write_outcome(written: &Written, deadline: Deadline, now: Mono) -> Outcome {
     match written {
         Written::Committed { .. } => Outcome::Success,
+        // A caller with no time to spare must not open the breaker for everyone.
+        Written::Unknown | Written::Rejected(Why::Busy) if deadline.is_past(now) => Outcome::Abandoned,
         Written::Unknown => Outcome::Failed,
         Written::Rejected(why) => match why {
             Why::Conflict { .. } | Why::KeyReused | Why::TooLarge | Why::Invalid(_) => Outcome::Success,
             Why::ReadOnly | Why::Fenced { .. } => Outcome::Failed,
-            // A caller with no time to spare must not open the breaker for everyone.
-            Why::Busy if deadline.is_past(now) => Outcome::Abandoned,
             Why::Busy => Outcome::Overloaded,
         },
     }
@@ -489,5 +490,17 @@ fn trouble_of(error: ReadError) -> Trouble {
     match error {
         ReadError::Busy => Trouble::Busy,
         other => Trouble::Broken(other.to_string()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_commit_that_outlasts_its_callers_patience_is_no_failure_of_the_store() {
+        let deadline = Deadline { at: Mono(10) };
+        assert_eq!(write_outcome(&Written::Unknown, deadline, Mono(9)), Outcome::Failed);
+        assert_eq!(write_outcome(&Written::Unknown, deadline, Mono(11)), Outcome::Abandoned);
     }
 }

@@ -15,7 +15,7 @@
 //! ## What is absent
 //!
 //! No tokio runtime that anybody shares: threads are the standard library's (one that speaks to a server drives its own
-//! connection), and answers travel through channels that work on any runtime, so a system may end and start again while
+//! connection), and answers travel through channels that work on any runtime with timers, so a system may end and start again while
 //! its files stay open. Only the [`cache`] runs on the system's own, and ends with it. No clock and no
 //! randomness but the ones in [`Options`] and the host. No retry of a caller's write: an `Unknown` is settled by the
 //! caller writing again with the same key.
@@ -34,6 +34,7 @@ mod reader;
 mod shard;
 mod shard_map;
 mod sql;
+mod turn;
 mod types;
 mod value;
 mod writer;

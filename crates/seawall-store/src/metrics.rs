@@ -16,7 +16,7 @@ pub struct Metrics {
     pub repeats: Counter,
     /// Batches rejected, for whatever reason.
     pub rejected: Counter,
-    /// Batches whose fate is unknown because the disk failed in the middle of a commit.
+    /// Batches whose fate is unknown to their callers: their commit failed, or had not ended by their deadline.
     pub unknown: Counter,
     /// Times a lock was held by another process and had to be asked for again.
     pub lock_waits: Counter,

@@ -8,10 +8,12 @@ use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::JoinHandle;
+use std::time::Duration;
 
 use seawall_policy::placement::spread::Shards;
 use seawall_policy::{Clock, Mono};
 use tokio::sync::{oneshot, watch};
+use tokio::time::timeout;
 
 use crate::changes::ChangesError;
 use crate::limits;
@@ -19,6 +21,7 @@ use crate::metrics::Metrics;
 use crate::queue::Queue;
 use crate::reader::{Ask, ReadError, Standbys};
 use crate::sql::{fence, own};
+use crate::turn::Turn;
 use crate::types::{Batch, Epoch, Event, Expect, Fresh, Freshness, Op, Position, Scope, Sql, Why, Written};
 use crate::value::{Rows, Value};
 use crate::writer::{Job, Work};
@@ -80,7 +83,7 @@ impl Core {
 
 /// The answer to a read. Readers keep to its time themselves, but not while they wait for a silent host to let them in.
 async fn in_time<T>(answer: oneshot::Receiver<T>) -> Result<T, ReadError> {
-    let answer = tokio::time::timeout(limits::READ_TIME_MAX, answer).await;
+    let answer = timeout(limits::READ_TIME_MAX, answer).await;
     answer.map_err(|_| ReadError::Deadline)?.map_err(|_| ReadError::Lost)
 }
 
@@ -141,16 +144,20 @@ impl std::fmt::Debug for Shard {
 impl Shard {
     /// Does the batch or does nothing of it; the answer comes after the disk has it.
     ///
-    /// A batch that was not started before `deadline` is rejected as busy. Once started it is not abandoned in a
-    /// file, so the answer may come later than the deadline. A server that does not answer in time is given up:
-    /// before COMMIT was sent the batch is rejected, after that its fate is unknown. Dropping the future withdraws a
-    /// batch that has not been started.
+    /// The call ends by `deadline`, whatever disk or server do. A batch that is in no transaction then is rejected; the fate of
+    /// one that is stays unknown. Dropping the future withdraws a batch that has not been begun.
     pub async fn write(&self, batch: Batch, deadline: Mono) -> Written {
+        self.write_with_grace(batch, deadline, Duration::ZERO).await
+    }
+
+    /// The same, but a batch that is in a transaction at its deadline is waited for up to `grace` longer. For callers whom
+    /// doubt costs more than time: an owner has to read anew what it keeps in memory.
+    pub async fn write_with_grace(&self, batch: Batch, deadline: Mono, grace: Duration) -> Written {
         if let Some(why) = self.refuse(&batch) {
             self.core().metrics.rejected.inc();
             return Written::Rejected(why);
         }
-        self.submit(Work::Batch { batch, moves: true }, deadline).await
+        self.submit(Work::Batch { batch, moves: true }, deadline, grace).await
     }
 
     fn refuse(&self, batch: &Batch) -> Option<Why> {
@@ -167,16 +174,39 @@ impl Shard {
         batch.is_too_large().then_some(Why::TooLarge)
     }
 
-    async fn submit(&self, work: Work, deadline: Mono) -> Written {
+    async fn submit(&self, work: Work, deadline: Mono, grace: Duration) -> Written {
+        let (core, turn, bytes) = (self.core(), Turn::new(), work.size());
         let (reply, answer) = oneshot::channel();
-        let bytes = work.size();
-        let job = Job { work, epoch: self.epoch, deadline, reply };
-        if self.core().writes.push(job, bytes).is_err() {
-            self.core().metrics.rejected.inc();
-            return Written::Rejected(Why::Busy);
+        let job = Job { work, epoch: self.epoch, deadline, turn: turn.clone(), reply };
+        let written = match core.writes.push(job, bytes) {
+            Ok(()) => self.fate(answer, &turn, [deadline.since(core.clock.now()), grace]).await,
+            Err(_) => Written::Rejected(Why::Busy),
+        };
+        match &written {
+            Written::Committed { .. } => {}
+            Written::Rejected(_) => _ = core.metrics.rejected.inc(),
+            Written::Unknown => _ = core.metrics.unknown.inc(),
         }
-        // The writer answers everything it takes; it drops a job only if it panicked in the middle.
-        answer.await.unwrap_or(Written::Unknown)
+        written
+    }
+
+    /// The writer's answer; after each wait without one, the job is withdrawn if it can be.
+    async fn fate(
+        &self,
+        mut answer: oneshot::Receiver<Written>,
+        turn: &Turn,
+        waits: [Duration; 2],
+    ) -> Written {
+        for wait in waits {
+            if let Ok(answer) = timeout(wait, &mut answer).await {
+                // The writer answers everything it takes; it drops a job only if it panicked in the middle.
+                return answer.unwrap_or(Written::Unknown);
+            }
+            if turn.withdraw() {
+                return Written::Rejected(self.core().why_late());
+            }
+        }
+        Written::Unknown
     }
 
     /// Runs one reading statement. Bounded by [`limits::READ_TIME_MAX`] and [`limits::ROWS_MAX`].
@@ -229,7 +259,7 @@ impl Shard {
     pub async fn fence(&self, scope: Scope, to: Epoch) -> Written {
         let deadline = self.control_deadline();
         let scope = match scope {
-            Scope::Shard => return self.submit(Work::FenceShard(to), deadline).await,
+            Scope::Shard => return self.submit(Work::FenceShard(to), deadline, Duration::ZERO).await,
             Scope::Owner(scope) => scope,
         };
         let written = self.own(fence::fence_owner(&scope, to)).await;
@@ -306,7 +336,7 @@ impl Shard {
     /// A statement on our own tables: takes no position, because followers have nothing to follow.
     async fn own(&self, op: Op) -> Written {
         let batch = Batch { hk: self.hk_min(), key: None, owned: None, ops: vec![op], tell: Vec::new() };
-        self.submit(Work::Batch { batch, moves: false }, self.control_deadline()).await
+        self.submit(Work::Batch { batch, moves: false }, self.control_deadline(), Duration::ZERO).await
     }
 
     fn ask(&self, ask: Ask) -> Result<(), ReadError> {

@@ -173,7 +173,7 @@ pub enum Written {
     /// [`Written::Unknown`], except for [`Why::KeyReused`] and, of a batch that works only once,
     /// [`Why::Conflict`]: those two have seen what is on disk.
     Rejected(Why),
-    /// Perhaps done: the disk failed in the middle of a commit, a server did not answer it in time, or no standby
+    /// Perhaps done: the disk failed in the middle of a commit, the transaction had not ended in time, or no standby
     /// has it yet. Settled by writing again with the same key.
     Unknown,
 }

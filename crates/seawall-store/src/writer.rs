@@ -14,7 +14,8 @@
 //! ## What may be answered when
 //!
 //! Before the transaction has begun: busy. Everything else after COMMIT, rejections too, because a
-//! conflict may be with a batch of the same group, which is true only if that one is on disk.
+//! conflict may be with a batch of the same group, which is true only if that one is on disk. A caller whose deadline
+//! comes first does not wait for that: see [`Turn`].
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
@@ -29,6 +30,7 @@ use crate::limits;
 use crate::queue::Taken;
 use crate::shard::Core;
 use crate::sql::{postgres, sqlite};
+use crate::turn::Turn;
 use crate::types::{Batch, Epoch, Why, Written};
 
 /// How long the planted fault sits between answering and committing: time enough to be killed in.
@@ -40,6 +42,7 @@ pub(crate) struct Job {
     /// The epoch it is written in the name of.
     pub(crate) epoch: Epoch,
     pub(crate) deadline: Mono,
+    pub(crate) turn: Turn,
     pub(crate) reply: oneshot::Sender<Written>,
 }
 
@@ -257,15 +260,6 @@ impl Core {
         wanted
     }
 
-    /// Answers those in the queue whose time is over. The writer does so whenever it is held up, since the group in its
-    /// hand may have far more patience than they. A timer for each write would cost also when nothing is held up.
-    pub(crate) fn expire_queued(&self) {
-        let now = self.clock.now();
-        for job in self.writes.take_if(|job| now >= job.deadline) {
-            self.answer((job.reply, Written::Rejected(self.why_late())));
-        }
-    }
-
     /// Who has waited for an engine that is not there should not take that for a busy one.
     pub(crate) fn why_late(&self) -> Why {
         if self.is_failing.load(Ordering::Acquire) { Why::ReadOnly } else { Why::Busy }
@@ -291,13 +285,10 @@ impl Core {
         if self.behind.load(Ordering::Relaxed) == usize::MAX {
             self.behind.store(self.writes.len(), Ordering::Relaxed);
         }
-        let metrics = &self.metrics;
-        match &written {
-            Written::Committed { again: false, .. } => metrics.batches.inc(),
-            Written::Committed { again: true, .. } => metrics.repeats.inc(),
-            Written::Rejected(_) => metrics.rejected.inc(),
-            Written::Unknown => metrics.unknown.inc(),
-        };
+        // Refusals and doubts are counted by the caller, who may have come to another answer by now.
+        if let Written::Committed { again, .. } = &written {
+            if *again { &self.metrics.repeats } else { &self.metrics.batches }.inc();
+        }
         // Whoever stopped waiting needs no answer.
         let _ = reply.send(written);
     }

@@ -118,9 +118,7 @@ impl Storage {
     /// Does a batch or nothing of it, on the shard of its hash key. Batches of one caller are done in the order in
     /// which their futures were first polled.
     pub async fn write(&self, batch: Batch, deadline: Deadline) -> Written {
-        let patience = deadline.at.since(self.clock.now()) + COMMIT_PATIENCE;
-        let writing = self.shards.of(batch.hk).write(batch, deadline.at);
-        timeout(patience, writing).await.unwrap_or(Written::Unknown)
+        self.shards.of(batch.hk).write_with_grace(batch, deadline.at, COMMIT_PATIENCE).await
     }
 
     /// Takes `scope` over on every shard: whoever spoke for it before is fenced there. One epoch for each shard.

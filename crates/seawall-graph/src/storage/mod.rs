@@ -310,7 +310,8 @@ impl Storage {
         if deadline.is_past(self.clock.now()) {
             return Err(Stop::Trouble(Trouble::Late));
         }
-        let writing = shard.write(batch, deadline.at);
+        // A caller with no time to spare must not make the shard look as if it failed.
+        let writing = shard.write_with_grace(batch, deadline.at, WRITE_PATIENCE);
         // Giving up waiting does not undo it: that is exactly what unknown means.
         match Committed::of(timeout(WRITE_PATIENCE, writing).await.unwrap_or(Written::Unknown)) {
             Err(Stop::Trouble(Trouble::Busy)) if deadline.is_past(self.clock.now()) => {

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use seawall_policy::{Clock, Mono};
-use seawall_store::{Freshness, Position, ReadError, Sql, Value, Why, Written, limits};
+use seawall_store::{Batch, Freshness, Position, ReadError, Sql, Value, Why, Written, limits};
 
 use crate::support::{Engine, HK, Held, INSERT, ITEMS, all, at, batch, count, insert, op, telling};
 
@@ -40,6 +40,69 @@ async fn a_batch_in_the_queue_does_not_wait_as_long_as_the_one_before_it() {
     });
     at(&patient);
     assert_eq!(e.items().await, [1]);
+}
+
+/// Keeps the writer in its transaction for a good part of a second, as a disk that hangs would.
+fn slow(id: i64) -> Batch {
+    const COUNT_FAR: Sql = Sql {
+        name: "count far",
+        text: "WITH RECURSIVE n (i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 5000000) SELECT count(*) FROM n",
+    };
+    let mut slow = insert(id);
+    slow.ops.push(op(&COUNT_FAR, vec![]));
+    slow
+}
+
+/// Writes a slow batch with little time, again and again on a machine too busy to begin it.
+async fn begun(e: &Engine, id: i64, grace: Duration) -> Written {
+    loop {
+        match e.shard().write_with_grace(slow(id), e.clock.now() + Duration::from_millis(20), grace).await {
+            BUSY => {}
+            written => return written,
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_writer_that_is_held_up_keeps_nobody_beyond_their_deadline() {
+    let e = Engine::new(1);
+    assert_eq!(begun(&e, 1, Duration::ZERO).await, Written::Unknown);
+    assert_eq!(e.shard().write(insert(2), e.clock.now() + Duration::from_millis(20)).await, BUSY);
+    assert_eq!(e.files.metrics().commits.get(), 0, "both were answered while the writer was still at it");
+    at(&e.write(insert(3)).await);
+    assert_eq!(e.items().await, [1, 3]);
+    assert_eq!(e.files.metrics().unknown.get(), 1);
+}
+
+#[tokio::test]
+async fn grace_is_for_a_batch_that_was_begun() {
+    let (e, grace) = (Engine::new(1), Duration::from_secs(60));
+    at(&begun(&e, 1, grace).await);
+    let _held = Held::new(&e);
+    assert_eq!(
+        e.shard().write_with_grace(insert(2), e.clock.now() + Duration::from_millis(20), grace).await,
+        BUSY
+    );
+}
+
+#[tokio::test]
+async fn what_was_rejected_at_its_deadline_is_never_done() {
+    let e = Engine::new(1);
+    // Deadlines all around the time that a commit takes.
+    let lane = async |lane: i64| {
+        let mut fates = Vec::new();
+        for id in (lane..2000).step_by(8) {
+            let deadline = e.clock.now() + Duration::from_micros(id as u64 * 7 % 3000);
+            fates.push((id, e.shard().write(insert(id), deadline).await));
+        }
+        fates
+    };
+    let fates = all((0..8).map(lane)).await;
+    at(&e.write(insert(-1)).await);
+    let items = e.items().await;
+    for (id, fate) in fates.into_iter().flatten().filter(|(_, fate)| *fate != Written::Unknown) {
+        assert_eq!(items.contains(&id), fate != BUSY, "{id}: {fate:?}");
+    }
 }
 
 #[tokio::test]

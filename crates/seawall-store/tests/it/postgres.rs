@@ -8,9 +8,11 @@ use seawall_lab::servers::postgres::Cluster;
 use seawall_policy::Clock;
 use seawall_store::{Batch, Files, Migration, OpenError, Options, Plants, Server, Why, Written, limits};
 use tokio::runtime::Runtime;
+use tokio::time::timeout;
 
 use crate::support::{
-    Client, Engine, TABLES, TestClock, all, at, batch, count, counted, each, files_on, insert, keyed, nobody,
+    Client, Engine, Held, TABLES, TestClock, all, at, batch, count, counted, each, files_on, insert, keyed,
+    nobody,
 };
 use crate::{conformance, grouping, stories};
 
@@ -268,13 +270,58 @@ async fn a_frozen_server_is_given_up_at_the_deadline_and_used_again_when_it_goes
     at(&e.write(once(1)).await);
     server.freeze(true).unwrap();
     let begun = e.clock.now();
-    let written = write_within(&e, once(2), Duration::from_secs(1)).await;
+    // The writer gives up at the deadline too, and knows that it sent no COMMIT.
+    let written =
+        e.shard().write_with_grace(once(2), begun + Duration::from_secs(1), Duration::from_secs(60)).await;
     assert_eq!(written, Written::Rejected(Why::ReadOnly));
     let took = e.clock.now().since(begun);
     assert!(took < Duration::from_secs(4), "{took:?}");
     server.freeze(false).unwrap();
     at(&e.write(once(3)).await);
     assert_eq!(counted(e.shard(), "c").await, 2);
+}
+
+#[tokio::test]
+async fn a_deadline_shorter_than_a_groups_time_is_kept_and_the_key_settles_it() {
+    let mut server = Cluster::start_new(&["fsync=off"]).await.unwrap();
+    let e = Engine::on(Some(server.url()), 1);
+    at(&e.write(once(1)).await);
+    server.freeze(true).unwrap();
+    let begun = e.clock.now();
+    let written = write_within(&e, once(2), Duration::from_millis(50)).await;
+    let took = e.clock.now().since(begun);
+    server.freeze(false).unwrap();
+    assert!(took < limits::GROUP_TIME_MIN, "{took:?}");
+    assert!(matches!(written, Written::Unknown | Written::Rejected(Why::Busy)), "{written:?}");
+    settled(&e, 2).await;
+    assert_eq!(counted(e.shard(), "c").await, 2);
+}
+
+#[tokio::test]
+async fn a_batch_does_not_wait_as_long_as_its_twin_before_it() {
+    let server = Cluster::start_new(&["fsync=off"]).await.unwrap();
+    let e = Engine::on(Some(server.url()), 1);
+    let (other, held) = (Client::new(&server.url()), Held::new(&e));
+    other.run("BEGIN; LOCK TABLE test_0.counter").unwrap();
+    let soon = || tokio::time::sleep(Duration::from_millis(50));
+    // Both gather behind an empty batch, and are one group. Then the first waits for the table.
+    let patient = async {
+        soon().await;
+        e.write(once(1)).await
+    };
+    let hurried = async {
+        soon().await;
+        let twin = timeout(limits::STATEMENT_TIME_MAX, write_within(&e, once(1), Duration::from_millis(300)));
+        let (written, ()) = tokio::join!(twin, async {
+            soon().await;
+            held.release();
+        });
+        other.run("ROLLBACK").unwrap();
+        written
+    };
+    let (_, patient, hurried) = tokio::join!(biased; e.write(batch(vec![])), patient, hurried);
+    assert_eq!(hurried, Ok(Written::Rejected(Why::Busy)));
+    at(&patient);
 }
 
 /// What somebody reads who starts with this URL.

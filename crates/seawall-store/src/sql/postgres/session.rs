@@ -27,7 +27,7 @@ use crate::types::Sql;
 use crate::value::{Rows, Value};
 
 /// How often the clock is looked at while the server is waited for.
-pub(super) const LOOK_EVERY: Duration = Duration::from_millis(20);
+const LOOK_EVERY: Duration = Duration::from_millis(20);
 
 /// What holds for a connection's life. The second and third let a server go on when we do not: no lock of ours
 /// outlives them. `client_connection_check_interval` is younger than some servers, so it is set where it exists.
@@ -91,8 +91,6 @@ struct Wire {
     name: String,
     /// A warning came since this was last set back.
     is_warned: bool,
-    /// Done every [`LOOK_EVERY`] of a wait.
-    meanwhile: Box<dyn Fn() + Send>,
     /// The last: what is above must not outlive it.
     runtime: Runtime,
 }
@@ -111,8 +109,7 @@ impl Session {
             .map_err(|error| server.no_runtime(error))?;
         let (client, connection) = runtime.block_on(server.connect())?;
         let (clock, name) = (clock.clone(), name.to_owned());
-        let (connection, meanwhile) = (Some(connection), Box::new(|| ()));
-        let mut wire = Wire { connection, clock, name, is_warned: false, meanwhile, runtime };
+        let mut wire = Wire { connection: Some(connection), clock, name, is_warned: false, runtime };
         let millis = limits::STATEMENT_TIME_MAX.as_millis().to_string();
         let path = format!("\"{schema}\"");
         let until = wire.clock.now() + limits::CONNECT_TIME_MAX;
@@ -120,12 +117,6 @@ impl Session {
         let set = wire.drive(pin!(client.query_typed(SETTINGS, &settings)), until);
         set.map_err(|Late| server.silent())?.map_err(|error| server.judge(error))?;
         Ok(Session { client, wire, statements: HashMap::new() })
-    }
-
-    /// Has something done again and again while the server lets it wait.
-    pub(super) fn meanwhile(mut self, work: impl Fn() + Send + 'static) -> Session {
-        self.wire.meanwhile = Box::new(work);
-        self
     }
 
     /// Several statements in one go, for definitions and settings. Waits as long as the server lets them run.
@@ -194,27 +185,20 @@ impl Session {
         self.wire.drive(pin!(pipeline(asked)), until)
     }
 
-    /// Ends the transaction. `late` is asked whenever time is up, first for the first limit, and gives the next one;
-    /// with none left nobody waits any more. A COMMIT is never cancelled: a server that is told to stop waiting for
-    /// its standby answers as if all were well.
-    pub(super) fn commit(&mut self, mut late: impl FnMut(Mono) -> Option<Mono>) -> Committed {
+    /// Ends the transaction, and waits for that no longer than `until`. A COMMIT is never cancelled: a server that is told to
+    /// stop waiting for its standby answers as if all were well.
+    pub(super) fn commit(&mut self, until: Mono) -> Committed {
         self.wire.is_warned = false;
-        let mut work = pin!(self.client.batch_execute("COMMIT"));
-        while let Some(until) = late(self.wire.clock.now()) {
-            match self.wire.drive(work.as_mut(), until) {
-                Ok(Ok(())) if self.wire.is_warned => return Committed::Unsure(None),
-                Ok(Ok(())) => return Committed::Surely,
-                Ok(Err(error)) => return Committed::Unsure(Some(error)),
-                Err(Late) => {}
-            }
+        match self.wire.drive(pin!(self.client.batch_execute("COMMIT")), until) {
+            Ok(Ok(())) if !self.wire.is_warned => Committed::Surely,
+            Ok(Ok(())) | Err(Late) => Committed::Unsure(None),
+            Ok(Err(error)) => Committed::Unsure(Some(error)),
         }
-        Committed::Unsure(None)
     }
 
-    /// The same with one limit; an error says that it may not last.
+    /// The same; an error says that it may not last.
     pub(super) fn commit_by(&mut self, until: Mono, server: &Server) -> Result<(), ServerError> {
-        let mut until = Some(until);
-        match self.commit(|_| until.take()) {
+        match self.commit(until) {
             Committed::Surely => Ok(()),
             Committed::Unsure(Some(error)) => Err(server.judge(error)),
             Committed::Unsure(None) => Err(server.silent()),
@@ -233,7 +217,7 @@ pub(super) enum Committed {
 impl Wire {
     /// Moves bytes until `work` is done, or the time is over.
     fn drive<T>(&mut self, mut work: Pin<&mut impl Future<Output = T>>, until: Mono) -> Result<T, Late> {
-        let Wire { connection, clock, name, is_warned, meanwhile, runtime } = self;
+        let Wire { connection, clock, name, is_warned, runtime } = self;
         runtime.block_on(async {
             loop {
                 let look = tokio::time::sleep(LOOK_EVERY.min(until.since(clock.now())));
@@ -248,7 +232,7 @@ impl Wire {
                 match step.await {
                     Some(done) => return Ok(done),
                     None if clock.now() >= until => return Err(Late),
-                    None => meanwhile(),
+                    None => {}
                 }
             }
         })

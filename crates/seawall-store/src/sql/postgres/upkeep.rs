@@ -47,8 +47,7 @@ pub(super) fn tidy(session: &mut Session, epoch: Epoch, due: &Due, until: Mono) 
         call(&own::DELETE_KEYS, vec![due.keys.into(), Value::Int(most as i64)]),
     ];
     let gone = session.run(&calls, until)?.all()?;
-    let mut limit = Some(until);
-    match session.commit(|_| limit.take()) {
+    match session.commit(until) {
         Committed::Surely => Ok((gone[1].touched + gone[2].touched) as usize),
         Committed::Unsure(_) => Err(Stop::Late),
     }

@@ -8,12 +8,11 @@
 
 use std::collections::HashSet;
 use std::sync::Arc;
-use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::time::Duration;
 
 use seawall_policy::{Mono, Rng, Wall};
 
-use super::session::{Committed, LOOK_EVERY, Session};
+use super::session::{Committed, Session};
 use super::transaction::{Done, Stop};
 use super::{Place, chain, group, upkeep};
 use crate::files::Home;
@@ -83,10 +82,9 @@ impl Writing {
             }
             let session = match &mut self.session {
                 Some(session) => session,
-                none => match attended(&self.core, &mut group, || self.place.connect(&self.core)) {
+                none => match self.place.connect(&self.core) {
                     Ok(session) => {
-                        let core = self.core.clone();
-                        *none = Some(session.meanwhile(move || core.expire_queued()));
+                        *none = Some(session);
                         // This may be a standby that took over without having heard of a rollback.
                         self.stay(&mut group, false)?;
                         continue;
@@ -94,14 +92,19 @@ impl Writing {
                     Err(error) => {
                         self.stay(&mut group, false)?;
                         self.core.failed(&chain(&error));
-                        self.wait(&mut group);
+                        self.wait();
                         continue;
                     }
                 },
             };
+            group.retain(|job| job.turn.begin());
+            let Some(soonest) = group.iter().map(|job| job.deadline).min() else { return Ok(()) };
             let now = self.core.clock.now();
-            let soonest = group.iter().map(|job| job.deadline).min().unwrap_or(now);
-            match work(session, &self.core, &group, soonest.max(now + limits::GROUP_TIME_MIN)) {
+            let done = work(session, &self.core, &group, soonest.max(now + limits::GROUP_TIME_MIN));
+            if done.is_err() {
+                group.iter().for_each(|job| job.turn.put_back());
+            }
+            match done {
                 Ok((answers, Some(last))) => {
                     self.finish(group, answers, last, now);
                     return Ok(());
@@ -117,7 +120,7 @@ impl Writing {
                 Err(Stop::OutOfUse(error)) => {
                     self.stay(&mut group, true)?;
                     self.core.failed(&error);
-                    self.wait(&mut group);
+                    self.wait();
                 }
                 Err(Stop::Broken(error)) => {
                     tracing::warn!(
@@ -125,7 +128,7 @@ impl Writing {
                         error,
                         "a transaction broke off and is done again"
                     );
-                    self.wait(&mut group);
+                    self.wait();
                 }
                 Err(Stop::Full(error)) => {
                     self.core.failed(&error);
@@ -143,7 +146,7 @@ impl Writing {
     fn stay(&self, group: &mut Vec<Job>, is_out_of_use: bool) -> Result<(), Moved> {
         let (core, place) = (&self.core, &self.place);
         match &core.file {
-            Some(path) if attended(core, group, || forward::leads_back(core, place, is_out_of_use)) => {
+            Some(path) if forward::leads_back(core, place, is_out_of_use) => {
                 Err(Moved { to: Home::File(path.clone()), jobs: std::mem::take(group) })
             }
             _ => Ok(()),
@@ -151,40 +154,34 @@ impl Writing {
     }
 
     /// Waits before another try, each time longer, with jitter so that not all come back at once.
-    fn wait(&mut self, group: &mut Vec<Job>) {
+    fn wait(&mut self) {
         let most = self.pause.as_micros() as u64;
         let pause = Duration::from_micros(most / 2 + self.rng.below(most / 2 + 1));
-        attended(&self.core, group, || std::thread::sleep(pause));
+        std::thread::sleep(pause);
         self.pause = (self.pause * 2).min(limits::CONNECT_PAUSE_MAX);
     }
 
-    /// Commits, and only then answers. Whoever has no time left meanwhile hears that nobody knows.
+    /// Commits, and only then answers. Waits for that as long as the most patient of them does.
     fn finish(&mut self, group: Vec<Job>, answers: Vec<Written>, last: Position, begun: Mono) {
         let Some(session) = &mut self.session else { return };
         let core = &self.core;
         let has_changes = answers.iter().any(|w| matches!(w, Written::Committed { again: false, .. }));
         // Only what clients send: a process that cannot trust its own leases would not even start.
         let planted = core.ack_before_commit && group.iter().all(Job::has_key);
-        let least = core.clock.now() + limits::GROUP_TIME_MIN;
-        let mut waiting: Vec<_> =
-            group.into_iter().zip(answers).map(|(job, w)| (job.deadline.max(least), job.reply, w)).collect();
+        let until =
+            group.iter().map(|job| job.deadline).fold(core.clock.now() + limits::GROUP_TIME_MIN, Mono::max);
+        let mut waiting: Vec<_> = group.into_iter().map(|job| job.reply).zip(answers).collect();
         if planted {
-            waiting.drain(..).for_each(|(_, reply, written)| core.answer((reply, written)));
+            waiting.drain(..).for_each(|answer| core.answer(answer));
             std::thread::sleep(PLANTED_PAUSE);
         }
-        let mut alone = planted.then_some(least);
-        let committed = session.commit(|now| {
-            for (_, reply, written) in waiting.extract_if(.., |(until, ..)| *until <= now) {
-                core.answer((reply, in_doubt(written)));
-            }
-            waiting.iter().map(|(until, ..)| *until).min().or_else(|| alone.take())
-        });
+        let committed = session.commit(until);
         let is_sure = matches!(committed, Committed::Surely);
         if is_sure {
             // Before the answers: whoever has one finds that followers know.
             core.moved_to(last);
         }
-        for (_, reply, written) in waiting {
+        for (reply, written) in waiting {
             core.answer((reply, if is_sure { written } else { in_doubt(written) }));
         }
         if let Committed::Unsure(error) = committed {
@@ -233,20 +230,4 @@ fn in_doubt(written: Written) -> Written {
         }
         other => other,
     }
-}
-
-/// Does what may take seconds on another thread, and meanwhile answers those whose time is over, in the group and in the queue.
-fn attended<T: Send>(core: &Core, group: &mut Vec<Job>, slow: impl FnOnce() -> T + Send) -> T {
-    std::thread::scope(|scope| {
-        let (under_way, ended) = channel::<()>();
-        let doing = scope.spawn(move || {
-            let _under_way = under_way;
-            slow()
-        });
-        while ended.recv_timeout(LOOK_EVERY) == Err(RecvTimeoutError::Timeout) {
-            *group = core.still_wanted(std::mem::take(group), &core.why_late());
-            core.expire_queued();
-        }
-        doing.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
-    })
 }

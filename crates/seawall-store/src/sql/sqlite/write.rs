@@ -66,6 +66,10 @@ impl Writing {
     pub(crate) fn fence(&mut self, to: Epoch, job: Job) -> Result<(), Moved> {
         let Some(job) = self.begin(vec![job])?.pop() else { return Ok(()) };
         let Some(connection) = self.connection.take() else { return Ok(()) };
+        if !job.turn.begin() {
+            // Dropping the connection ends the transaction.
+            return Ok(());
+        }
         let done = fence::fence_shard(&connection, to).and_then(|raised| {
             connection.execute_batch("COMMIT")?;
             Ok(raised)
@@ -129,7 +133,6 @@ impl Writing {
                         return Err(Moved { to: Home::Schema(to), jobs: group });
                     }
                     self.core.metrics.lock_waits.inc();
-                    self.core.expire_queued();
                     std::thread::sleep(lock_pause(&mut self.rng));
                 }
                 Err(error) => return Ok(self.refuse(group, &advised(&error))),
@@ -193,7 +196,7 @@ impl Transaction<'_> {
         }
         let before = *next;
         *next = Position(before.0 + job.work.positions());
-        if self.core.clock.now() >= job.deadline {
+        if self.core.clock.now() >= job.deadline || !job.turn.begin() {
             return Ok(Written::Rejected(Why::Busy));
         }
         group::apply(self.connection, job.batch(), before, *next, self.core.clock.wall())
