@@ -85,6 +85,11 @@ impl ShardMap {
         self.shards.iter().all(|shard| shard.epoch > Epoch(0))
     }
 
+    /// Whether all shards are in one database, or are to be.
+    pub(crate) fn is_together(&self) -> bool {
+        self.shards.windows(2).all(|pair| pair[0].database == pair[1].database)
+    }
+
     /// What a shard that is made now says of itself.
     pub(crate) fn id(&self) -> i64 {
         self.id
@@ -181,8 +186,8 @@ impl Servers {
         let found = &self.found(options, set)?;
         let holders = |index: u32| (0..found.len()).filter(move |at| found[*at].contains(&index));
         let named = |at: usize| self.all[at].to_string();
-        // With one database there is no choice, and where each shard is in one there is no doubt.
-        if found.len() == 1 || (0..shards).all(|index| holders(index).count() == 1) {
+        // Where each shard is in one database there is no doubt.
+        if (0..shards).all(|index| holders(index).count() == 1) || self.is_only_home(options, set, found)? {
             return Ok(ShardMap::new(id, (0..shards).map(|index| named(holders(index).next().unwrap_or(0)))));
         }
         // Processes that start together may name the databases in different orders: whoever is first to tell decides.
@@ -191,9 +196,20 @@ impl Servers {
         let plan = is_new.then(|| ShardMap::new(id, (0..shards).map(|index| named(spread(index)))));
         match (self.maps)(set, plan.as_ref(), limits::REGISTRY_TIME_MAX) {
             Ok(Some(map)) => Ok(map),
-            Ok(None) => Err(OpenError::Scattered { set: set.to_owned() }),
-            Err(why) => Err(OpenError::NoRegistry { set: set.to_owned(), why }),
+            Err(why) if is_new => Err(OpenError::NoRegistry { set: set.to_owned(), why }),
+            Ok(None) | Err(_) => Err(OpenError::Scattered { set: set.to_owned() }),
         }
+    }
+
+    /// Whether there is one database, and all shards that it lacks are yet to be made. It may have some because another process
+    /// is making them, or was killed at it; or because the others are in a database that we were not told of.
+    fn is_only_home(&self, options: &Options, set: &str, found: &[Vec<u32>]) -> Result<bool, OpenError> {
+        let ([server], [has]) = (&self.all[..], found) else { return Ok(false) };
+        let Some(index) = has.first() else { return Ok(true) };
+        postgres::is_together(
+            &Place { server: server.clone(), schema: format!("{set}_{index}") },
+            &options.clock,
+        )
     }
 
     /// The database a shard is in, or is to be made in. Where none has the address that is known, one that has such a

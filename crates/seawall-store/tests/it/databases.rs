@@ -103,6 +103,27 @@ fn a_shard_that_is_elsewhere_is_not_begun_anew() {
 }
 
 #[test]
+fn who_knows_one_of_two_databases_and_no_map_makes_no_empty_twins() {
+    let server = quick();
+    let [a, b, _] = &databases(&server);
+    fill(&open(&[a, b], Memory::default().maps(), 2).unwrap());
+    for one in [a, b] {
+        let told = refused(open(&[one], nobody(), 2));
+        assert!(told.starts_with("shards of test are missing"), "{told}");
+        assert_eq!(shards_in(one), 1);
+    }
+}
+
+#[test]
+fn a_first_start_on_one_database_that_broke_off_goes_on_without_a_map() {
+    let server = quick();
+    drop(open(&[&server.url()], nobody(), 2).unwrap());
+    // As if it had been killed between the two.
+    Client::new(&server.url()).run("DROP SCHEMA test_1 CASCADE").unwrap();
+    fill(&open(&[&server.url()], nobody(), 2).unwrap());
+}
+
+#[test]
 fn several_databases_need_somebody_who_remembers() {
     let server = quick();
     let [a, b, _] = &databases(&server);

@@ -57,7 +57,8 @@ impl Arrival {
             if !found.is_empty() {
                 return Err(OpenError::Occupied { place: place.to_string() });
             }
-            opening.create(identity, id)?;
+            // All shards of a folder move to one database.
+            opening.create(identity, id, true)?;
             migrations.iter().try_for_each(|migration| opening.migrate(migration))?;
             // A migration may have put rows there, and the source has them too.
             tables.iter().try_for_each(|table| opening.define(&format!("TRUNCATE \"{}\"", table.name)))?;

@@ -28,7 +28,7 @@ use crate::value::Value;
 pub(crate) use arrival::{Arrival, bring_up_moved, settle, withdraw};
 pub(crate) use departure::Departure;
 pub(crate) use read::{Reading, look, watch};
-pub(crate) use schema::{bring_up, epoch, shards};
+pub(crate) use schema::{bring_up, epoch, is_together, shards};
 pub use server::{Server, ServerError, UrlError};
 use session::{Late, Session, call, plain};
 use transaction::number;

@@ -36,6 +36,9 @@ const SHARDS: Sql = Sql {
            WHERE c.relname = 'sw_meta' AND starts_with(n.nspname::text, $1)",
 };
 
+/// What a shard says of itself if all of its set were to be made in its database.
+const TOGETHER: &str = "together";
+
 /// Which shards of a set a database has.
 pub(crate) fn shards(server: &Server, clock: &Arc<dyn Clock>, set: &str) -> Result<Vec<u32>, OpenError> {
     let prefix = format!("{set}_");
@@ -45,6 +48,12 @@ pub(crate) fn shards(server: &Server, clock: &Arc<dyn Clock>, set: &str) -> Resu
         .ask(call(&SHARDS, vec![prefix.as_str().into()]))?;
     let index = |row: &Row| row.text(0).ok()?.strip_prefix(&prefix)?.parse().ok();
     Ok(found.iter().filter_map(index).collect())
+}
+
+/// Whether all shards of its set were to be made beside this one.
+pub(crate) fn is_together(place: &Place, clock: &Arc<dyn Clock>) -> Result<bool, OpenError> {
+    let said = Opening::outside(&mut connect(place, clock)?, place, Mono(u64::MAX)).said()?;
+    Ok(said.number(TOGETHER) == 1)
 }
 
 /// Makes our tables in a new schema, checks an old one, and applies the migrations it lacks. The map decides whether it
@@ -61,7 +70,7 @@ pub(crate) fn bring_up(
     let patient = session.define("SET statement_timeout = 0");
     patient.map_err(|error| place.server.judge(error))?;
     transaction(&mut session, place, |opening| {
-        opening.create(identity, map.id())?;
+        opening.create(identity, map.id(), map.is_together())?;
         let said = opening.said()?;
         said.check(&place.to_string(), identity, migrations)?;
         map.meet(place, identity.index, said.number("id"), opening.epoch()?)?;
@@ -160,7 +169,12 @@ impl<'a> Opening<'a> {
         Ok((!found.is_empty()).then_some(names))
     }
 
-    pub(super) fn create(&mut self, identity: &Identity, id: i64) -> Result<(), OpenError> {
+    pub(super) fn create(
+        &mut self,
+        identity: &Identity,
+        id: i64,
+        is_together: bool,
+    ) -> Result<(), OpenError> {
         let found = self.tables()?;
         let has = |name: &str| found.iter().flatten().any(|table| table == name);
         if has("sw_meta") {
@@ -185,7 +199,11 @@ impl<'a> Opening<'a> {
             Some(_) => return Err(OpenError::NotOurs { place: self.place.to_string() }),
         }
         self.define(&dialect::postgres(TABLES))?;
-        let also = [("format", FORMAT.to_string()), ("id", id.to_string())];
+        let also = [
+            ("format", FORMAT.to_string()),
+            ("id", id.to_string()),
+            (TOGETHER, u8::from(is_together).to_string()),
+        ];
         for (name, value) in identity.said().into_iter().chain(also) {
             self.say(name, &value)?;
         }
