@@ -254,9 +254,10 @@ impl Service {
         name: Name,
         is_told: bool,
     ) -> impl Future<Output = Result<(Option<Bytes>, Position), Trouble>> + Send + use<> {
-        let heard = is_told.then(|| self.cache.heard(shard));
-        let storage = self.storage.clone();
+        let (cache, storage) = (self.cache.clone(), self.storage.clone());
         async move {
+            // Not earlier: whoever joins this question counts on all that was heard when it took off.
+            let heard = is_told.then(|| cache.heard(shard));
             let (found, at) = storage.find(&name, heard).await?;
             Ok((Known::from(found).into(), at))
         }

@@ -276,7 +276,7 @@ impl<E: Clone + From<GivenUp> + Send + Sync + 'static> Cache<E> {
     async fn last(&self, shard: u32, key: &str) -> Option<Answer> {
         // Told in any case: other processes may be waiting for what we were to find out.
         let shared = match &self.shared {
-            Some(shared) => shared.give_up(shard, key).await,
+            Some(shared) => shared.give_up(shard, key, self.near.floor(shard)).await,
             None => None,
         };
         let app = self.near.last(key).map(|value| (value, Tier::App));

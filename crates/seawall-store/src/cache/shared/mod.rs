@@ -70,10 +70,10 @@ if entry then return {floor, entry, 0} end
 local first = redis.call('SET', KEYS[3], '', 'NX', 'PX', ARGV[1])
 return {floor, false, first and 1 or 0}";
 
-/// KEYS: floor, entry, mark. Gives the entry.
+/// KEYS: floor, entry, mark. Gives the floor and the entry.
 const GIVE_UP: &str = "
 redis.call('DEL', KEYS[3])
-return redis.call('GET', KEYS[2])";
+return redis.call('MGET', KEYS[1], KEYS[2])";
 
 /// KEYS: floor, entry, mark. ARGV: the position it was read at, the entry, its time in ms.
 const FILL: &str = "
@@ -180,25 +180,19 @@ impl Shared {
         }
     }
 
-    /// The source had no answer: nobody waits for it any longer. Says what the tier has of the key, however long ago it was
-    /// true.
-    pub(super) async fn give_up(&self, shard: u32, key: &str) -> Option<Bytes> {
-        let entry: Option<Vec<u8>> =
+    /// The source had no answer: nobody waits for it any longer. Says what the tier has of the key, if that is true up to `floor`:
+    /// what it had before may be what this process knows to be deleted.
+    pub(super) async fn give_up(&self, shard: u32, key: &str, floor: Position) -> Option<Bytes> {
+        let (heard, entry): (Option<String>, Option<Vec<u8>>) =
             self.call(&script(GIVE_UP, &self.keys(shard, key), |command| command)).await.ok()?;
-        parse_entry(entry?)?.1
+        believed(heard, entry?, floor)?.0
     }
 
     async fn look(&self, shard: u32, key: &str, floor: Position) -> Result<Look, Away> {
         let command = script(LOOK, &self.keys(shard, key), |c| c.arg(ASKING_MAX.as_millis() as u64));
         let (heard, entry, first): (Option<String>, Option<Vec<u8>>, u8) = self.call(&command).await?;
         let Some(entry) = entry else { return Ok(if first == 1 { Look::Ask } else { Look::Wait }) };
-        let known = heard.as_deref().and_then(parse_floor).zip(parse_entry(entry));
-        let counts = known.and_then(|((base, heard), (at, value))| {
-            // True when it was read, and until the last change that the tier has heard of.
-            let true_at = at.max(heard);
-            (at >= base && true_at >= floor).then_some(Look::Found(value, true_at))
-        });
-        Ok(counts.unwrap_or(Look::Ask))
+        Ok(believed(heard, entry, floor).map_or(Look::Ask, |(value, at)| Look::Found(value, at)))
     }
 
     /// Enters what the source said at position `at`, unless it changed since. `ttl`: if not as long as usual.
@@ -312,6 +306,14 @@ fn script(text: &str, keys: &[String], args: impl FnOnce(&mut Cmd) -> &mut Cmd) 
     command.arg(text).arg(keys.len()).arg(keys);
     args(&mut command);
     command
+}
+
+/// What an entry says and up to where that is true, if it is up to `floor` at least. `heard` is the floor in Redis.
+fn believed(heard: Option<String>, entry: Vec<u8>, floor: Position) -> Option<(Option<Bytes>, Position)> {
+    let ((base, heard), (at, value)) = (parse_floor(&heard?)?, parse_entry(entry)?);
+    // True when it was read, and until the last change that the tier has heard of.
+    let true_at = at.max(heard);
+    (at >= base && true_at >= floor).then_some((value, true_at))
 }
 
 /// `BASE HEARD`.

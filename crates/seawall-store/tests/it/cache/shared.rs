@@ -4,10 +4,11 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use seawall_lab::servers::redis::nodes::{Cluster, MASTER, Node, Watched};
+use seawall_store::Sql;
 use seawall_store::cache::{Redis, Tier};
 
 use super::{Process, Trouble, World, eventually, text};
-use crate::support::all;
+use crate::support::{all, at, batch, op};
 
 fn some(value: &str, tier: Tier) -> (Option<String>, Tier) {
     (Some(value.to_owned()), tier)
@@ -118,6 +119,29 @@ async fn when_the_source_fails_redis_still_knows() {
         (Some("1"), Tier::Redis, true)
     );
     assert_eq!(b.ask("new").await, Err(Trouble::Source));
+}
+
+#[tokio::test]
+async fn what_redis_kept_through_changes_that_are_gone_counts_no_more_even_when_the_source_fails() {
+    const TRIM: Sql = Sql {
+        name: "trim what nobody has heard",
+        text: "UPDATE sw_shard SET seq = seq + 5, trimmed = seq + 5",
+    };
+    let (world, redis) = (World::new(), Node::start().await.unwrap());
+    let a = world.process(&url(&redis)).await;
+    a.put("a", "old").await;
+    eventually("the entry", async || a.beyond("a").await == some("old", Tier::Redis)).await;
+    let changed = a.write("a", "new", vec![]).await;
+    at(&a.shard().write(batch(vec![op(&TRIM, vec![])]), a.host.clock.now() + Duration::from_secs(60)).await);
+    eventually("both tiers know of the gap", async || {
+        a.cache.heard(0).0 >= changed.0 + 5 && heard(&redis).await >= changed.0 + 5
+    })
+    .await;
+    assert!(redis.cli(&["keys", "*entry:a"]).await.unwrap().contains("entry:a"));
+    a.source.fails.store(true, Ordering::SeqCst);
+    assert_eq!(a.ask("a").await, Err(Trouble::Source));
+    a.source.fails.store(false, Ordering::SeqCst);
+    assert_eq!(a.get("a").await, some("new", Tier::Source));
 }
 
 #[tokio::test]
