@@ -43,9 +43,9 @@ groups:
       - record: instance:seawall_store_standby_lag_seconds:p95
         expr: |
           histogram_quantile(0.95, sum by (job, instance, le) (rate(seawall_store_standby_lag_seconds_bucket[5m])))
-      # Of the time that all reading connections have, what they were busy.
-      - record: instance:seawall_store_readers_busy:ratio
-        expr: rate(seawall_store_read_seconds_sum[5m]) / seawall_store_readers
+      # Of the time that a shard's reading connections have, what they were busy.
+      - record: shard:seawall_store_readers_busy:ratio
+        expr: rate(seawall_store_readers_busy_seconds_total[5m]) / seawall_store_readers
 
       - alert: SeawallLatency
         expr: instance:seawall_http_request_seconds:p95 > 0.2 or instance:seawall_resp_command_seconds:p95 > 0.2
@@ -144,17 +144,17 @@ groups:
           action: Look at the network between the database servers, and at the standby's disk
 
       - alert: SeawallDatabaseConnections
-        expr: instance:seawall_store_readers_busy:ratio > 0.8
+        expr: shard:seawall_store_readers_busy:ratio > 0.8
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }}: The connections that read are busy for {{ $value | humanizePercentage }} of the time"
+          summary: "{{ $labels.instance }}: The connections that read {{ $labels.shard }} are busy for {{ $value | humanizePercentage }} of the time"
           action: "Find the slow statements first: more connections may only move the queue into the database"
 
       - alert: SeawallDatabaseConnections
-        expr: instance:seawall_store_readers_busy:ratio > 0.95
+        expr: shard:seawall_store_readers_busy:ratio > 0.95
         for: 2m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }}: The connections that read are busy for {{ $value | humanizePercentage }} of the time"
+          summary: "{{ $labels.instance }}: The connections that read {{ $labels.shard }} are busy for {{ $value | humanizePercentage }} of the time"
           action: "Find the slow statements first: more connections may only move the queue into the database"

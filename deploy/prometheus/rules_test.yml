@@ -111,13 +111,15 @@ tests:
       - {series: 'seawall_store_standby_lag_seconds_bucket{instance="c", le="5.0"}', values: '0x40'}
       - {series: 'seawall_store_standby_lag_seconds_bucket{instance="c", le="10.0"}', values: '0+60x40'}
       - {series: 'seawall_store_standby_lag_seconds_bucket{instance="c", le="+Inf"}', values: '0+60x40'}
-      # Seconds in which four connections were busy: of 240 a minute.
-      - {series: 'seawall_store_read_seconds_sum{instance="a"}', values: '0+100x40'}
-      - {series: 'seawall_store_read_seconds_sum{instance="b"}', values: '0+200x40'}
-      - {series: 'seawall_store_read_seconds_sum{instance="c"}', values: '0+235x40'}
-      - {series: 'seawall_store_readers{instance="a"}', values: '4x40'}
-      - {series: 'seawall_store_readers{instance="b"}', values: '4x40'}
-      - {series: 'seawall_store_readers{instance="c"}', values: '4x40'}
+      # Seconds in which four connections were busy: of 240 a minute. An idle shard does not hide a busy one.
+      - {series: 'seawall_store_readers_busy_seconds_total{instance="a", shard="links-0"}', values: '0+100x40'}
+      - {series: 'seawall_store_readers{instance="a", shard="links-0"}', values: '4x40'}
+      - {series: 'seawall_store_readers_busy_seconds_total{instance="b", shard="links-0"}', values: '0+200x40'}
+      - {series: 'seawall_store_readers{instance="b", shard="links-0"}', values: '4x40'}
+      - {series: 'seawall_store_readers_busy_seconds_total{instance="c", shard="links-0"}', values: '0+235x40'}
+      - {series: 'seawall_store_readers{instance="c", shard="links-0"}', values: '4x40'}
+      - {series: 'seawall_store_readers_busy_seconds_total{instance="c", shard="links-1"}', values: '0x40'}
+      - {series: 'seawall_store_readers{instance="c", shard="links-1"}', values: '4x40'}
     promql_expr_test:
       - expr: count by (alertname, instance, severity) (ALERTS{alertstate="firing"})
         eval_time: 30m

@@ -1,9 +1,15 @@
 //! What the store counts, for all files of the process together.
 
+use std::sync::atomic::AtomicU64;
+
 use prometheus_client::metrics::counter::Counter;
+use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::registry::Registry;
+
+/// The label of what is counted for each shard: `shard="links-0"`.
+type ByShard<M> = Family<[(&'static str, String); 1], M>;
 
 /// Handles to everything the store counts. Clones share their values.
 #[derive(Debug, Clone)]
@@ -27,8 +33,10 @@ pub struct Metrics {
     /// Reads that failed.
     pub read_failures: Counter,
     /// Threads that read, a connection each.
-    pub readers: Gauge,
-    /// Seconds one of them was busy with a read. Its sum, divided by time and readers, is how much of them is used.
+    pub(crate) readers: ByShard<Gauge>,
+    /// Seconds they were busy. By shard, because idle ones cannot help out one that has no connection left.
+    pub(crate) readers_busy_seconds: ByShard<Counter<f64, AtomicU64>>,
+    /// Seconds a reader was busy with a read.
     pub read_seconds: Histogram,
     /// Seconds a standby was behind when it was read from.
     pub standby_lag_seconds: Histogram,
@@ -55,7 +63,8 @@ impl Metrics {
             reads: Counter::default(),
             standby_reads: Counter::default(),
             read_failures: Counter::default(),
-            readers: Gauge::default(),
+            readers: Family::default(),
+            readers_busy_seconds: Family::default(),
             read_seconds: Histogram::new(SECONDS),
             standby_lag_seconds: Histogram::new([0.01, 0.1, 0.5, 1.0, 2.0, 5.0, 10.0, 60.0]),
             expired_rows: Counter::default(),
@@ -85,6 +94,11 @@ impl Metrics {
             "seawall_store_readers",
             "Threads that read, a connection each",
             self.readers.clone(),
+        );
+        registry.register(
+            "seawall_store_readers_busy_seconds",
+            "Time they were busy",
+            self.readers_busy_seconds.clone(),
         );
         let histograms = [
             ("group_batches", "Batches per group", &self.group_batches),

@@ -7,8 +7,11 @@ mod standbys;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
+use prometheus_client::metrics::counter::Counter;
+use prometheus_client::metrics::gauge::Gauge;
 use seawall_policy::Mono;
 use tokio::sync::oneshot;
 
@@ -189,17 +192,23 @@ pub(crate) struct Reader {
     behind: Vec<(Position, Ask)>,
     /// When to look again whether it is.
     look_at: Mono,
+    /// Metrics of its shard.
+    readers: Gauge,
+    busy_seconds: Counter<f64, AtomicU64>,
 }
 
 impl Reader {
     pub(crate) fn new(core: &Arc<Core>, engine: Engine) -> Reader {
-        Reader { core: core.clone(), engine, behind: Vec::new(), look_at: Mono(0) }
+        let shard = [("shard", core.name.clone())];
+        let readers = core.metrics.readers.get_or_create_owned(&shard);
+        let busy_seconds = core.metrics.readers_busy_seconds.get_or_create_owned(&shard);
+        Reader { core: core.clone(), engine, behind: Vec::new(), look_at: Mono(0), readers, busy_seconds }
     }
 
     pub(crate) fn run(mut self) {
-        self.core.metrics.readers.inc();
+        self.readers.inc();
         self.serve();
-        self.core.metrics.readers.dec();
+        self.readers.dec();
     }
 
     fn serve(&mut self) {
@@ -263,7 +272,9 @@ impl Reader {
             }
         };
         let metrics = &self.core.metrics;
-        metrics.read_seconds.observe(self.core.clock.now().since(begun).as_secs_f64());
+        let seconds = self.core.clock.now().since(begun).as_secs_f64();
+        metrics.read_seconds.observe(seconds);
+        self.busy_seconds.inc_by(seconds);
         if is_ok {
             metrics.reads.inc()
         } else {

@@ -197,6 +197,18 @@ async fn a_read_that_takes_too_long_is_stopped() {
 }
 
 #[tokio::test]
+async fn how_busy_readers_are_is_counted_for_each_shard() {
+    let e = Engine::new(2);
+    let busy =
+        |shard| e.metric(&format!("seawall_store_readers_busy_seconds_total{{shard=\"test-{shard}\"}}"));
+    // A read is counted after its answer, and before its reader takes the next.
+    for _ in 0..=limits::READERS {
+        e.items().await;
+    }
+    assert!(busy(0) > 0.0 && busy(1) == 0.0);
+}
+
+#[tokio::test]
 async fn too_many_reads_say_busy() {
     let e = Engine::new(1);
     let turn = async {

@@ -80,11 +80,7 @@ async fn no_read_is_older_than_it_may_be_and_what_may_be_is_read_from_a_standby(
 
 /// How often a standby was found to be no more than so many seconds behind.
 fn lags_up_to(e: &Engine, seconds: &str) -> u64 {
-    let (mut registry, mut page) = (Default::default(), String::new());
-    e.files.metrics().register(&mut registry);
-    prometheus_client::encoding::text::encode(&mut page, &registry).unwrap();
-    let name = format!("seawall_store_standby_lag_seconds_bucket{{le=\"{seconds}\"}} ");
-    page.lines().find_map(|line| line.strip_prefix(&name)).unwrap().parse().unwrap()
+    e.metric(&format!("seawall_store_standby_lag_seconds_bucket{{le=\"{seconds}\"}}")) as u64
 }
 
 #[tokio::test]

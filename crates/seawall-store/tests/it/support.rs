@@ -121,6 +121,14 @@ impl Engine {
         self.set.get(0)
     }
 
+    /// The value of a line of the metrics page.
+    pub(crate) fn metric(&self, name: &str) -> f64 {
+        let (mut registry, mut page) = (Default::default(), String::new());
+        self.files.metrics().register(&mut registry);
+        prometheus_client::encoding::text::encode(&mut page, &registry).unwrap();
+        page.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')).unwrap().parse().unwrap()
+    }
+
     /// Far enough that only a hang reaches it.
     pub(crate) fn later(&self) -> Mono {
         self.clock.now() + Duration::from_secs(60)

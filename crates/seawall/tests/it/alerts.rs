@@ -18,6 +18,16 @@ fn each_alert_of_the_links_document_fires_where_it_should_and_nowhere_else() {
     }
 }
 
+#[test]
+fn every_alert_says_what_to_do() {
+    let rules = std::fs::read_to_string(RULES).unwrap();
+    let alerts: Vec<&str> = rules.split("- alert: ").skip(1).collect();
+    assert_eq!(alerts.len(), 2 * 7, "each row of the document warns, and is critical");
+    for alert in alerts {
+        assert!(alert.contains("summary: ") && alert.contains("action: "), "{alert}");
+    }
+}
+
 fn text(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
 }
