@@ -24,7 +24,8 @@ use crate::load::{self, Second};
 
 const FLUSHED: &str = "redirect p99 at most 2x calm, after the flush";
 const LOST: &str = "redirect p99 at most 2x calm, after the loss";
-const READS: &str = "reads of the store at a time, after the loss";
+const READS_FLUSHED: &str = "reads of the store at a time, after the flush";
+const READS_LOST: &str = "reads of the store at a time, after the loss";
 const UNANSWERED: &str = "redirects not answered";
 const P99_CALM: &str = "redirect p99, calm";
 const P99_LOST: &str = "redirect p99, without Redis";
@@ -42,16 +43,20 @@ pub(super) const SCENARIO: Scenario = Scenario {
         },
         Target { name: LOST, unit: "s", at_most: Some(30.0), source: "the same" },
         Target {
-            name: READS,
+            name: READS_FLUSHED,
             unit: "reads",
             at_most: Some(STORE_PLACES as f64),
             source: "links.store_in_flight_max: the places of the bulkhead",
         },
+        Target { name: READS_LOST, unit: "reads", at_most: Some(STORE_PLACES as f64), source: "the same" },
         Target { name: UNANSWERED, unit: "%", at_most: Some(0.1), source: "S2: availability 99.9 %" },
         Target { name: P99_CALM, unit: "ms", at_most: None, source: "to compare with" },
         Target { name: P99_LOST, unit: "ms", at_most: None, source: "to compare with" },
     ],
-    controls: &[NegativeControl { control: Control::Without(Mechanism::Bulkhead), breaks: &[LOST, READS] }],
+    controls: &[NegativeControl {
+        control: Control::Without(Mechanism::Bulkhead),
+        breaks: &[LOST, READS_LOST],
+    }],
     repeats: REPEATS,
     repeat,
 };
@@ -101,30 +106,34 @@ async fn once(stage: Stage) -> Result<Repeat, DrillError> {
     tokio::time::sleep(seconds(phases.warm_up + phases.calm)).await;
     let flushed = stage.clock.now();
     cached.flush_redis().await?;
-    tokio::time::sleep(seconds(phases.flushed)).await;
+    let reads_flushed = reads(&stage, &cached, seconds(phases.flushed)).await;
     let lost = stage.clock.now();
     cached.kill_redis()?;
     // The first second, in which the loss is noticed, is the breaker's.
     tokio::time::sleep(seconds(1)).await;
-    let (began, before) = (stage.clock.now(), cached.seconds_read().await);
-    tokio::time::sleep(seconds(phases.lost - 1)).await;
-    let (ended, after) = (stage.clock.now(), cached.seconds_read().await);
+    let reads_lost = reads(&stage, &cached, seconds(phases.lost - 1)).await;
     stopper.stop();
     let load = finished(&mut load).await?;
+    Ok(measured(stage.seed, &phases, (flushed, lost), (reads_flushed, reads_lost), load))
+}
 
+/// Lets so much time pass, and says how many reads of the store were under way on average.
+async fn reads(stage: &Stage, cached: &Cached, time: Duration) -> Value {
+    let (began, before) = (stage.clock.now(), cached.seconds_read().await);
+    tokio::time::sleep(time).await;
+    let (ended, after) = (stage.clock.now(), cached.seconds_read().await);
     // So many seconds of reading in a second: so many at a time (Little's law).
-    let reads = match (before, after) {
+    match (before, after) {
         (Some(before), Some(after)) => Value::Measured((after - before) / ended.since(began).as_secs_f64()),
         _ => Value::NotMeasured("links does not show its metrics".to_owned()),
-    };
-    Ok(measured(stage.seed, &phases, (flushed, lost), reads, load))
+    }
 }
 
 fn measured(
     seed: u64,
     phases: &Phases,
     (flushed, lost): (Mono, Mono),
-    reads: Value,
+    (reads_flushed, reads_lost): (Value, Value),
     load: load::Report,
 ) -> Repeat {
     let mut repeat = Repeat::new(seed);
@@ -133,7 +142,8 @@ fn measured(
     let calm = median_p99(&load.seconds, phases.warm_up as f64, flush);
     repeat.value(FLUSHED, again(&load.seconds, flush, loss, calm));
     repeat.value(LOST, again(&load.seconds, loss, f64::INFINITY, calm));
-    repeat.value(READS, reads);
+    repeat.value(READS_FLUSHED, reads_flushed);
+    repeat.value(READS_LOST, reads_lost);
     repeat.value(
         UNANSWERED,
         Value::Measured((load.planned - load.ok) as f64 / load.planned.max(1) as f64 * 100.0),
@@ -158,13 +168,16 @@ fn median_p99(seconds: &[Second], from: f64, to: f64) -> f64 {
     p99.get(p99.len() / 2).copied().unwrap_or(f64::NAN)
 }
 
-/// How long after `fault` p99 was good again, for a window at least and before `end`.
+/// How long after `fault` p99 was good again: for a window, and from then on in a typical second until `end`.
 fn again(seconds: &[Second], fault: f64, end: f64, calm: f64) -> Value {
     let after: Vec<&Second> = between(seconds, fault, end).collect();
     if calm.is_nan() || after.len() < WINDOW {
         return Value::NotMeasured("the load was too short".to_owned());
     }
-    let is_good = |window: &[&Second]| window.iter().all(|s| s.p99_ms <= SLOWER_MAX * calm);
+    let is_good = |window: &[&Second]| {
+        let lasting = median_p99(seconds, window[0].at_s as f64, end);
+        window.iter().map(|s| s.p99_ms).chain([lasting]).all(|p99| p99 <= SLOWER_MAX * calm)
+    };
     match after.windows(WINDOW).find(|window| is_good(window)) {
         Some(window) => Value::Measured(window[0].at_s as f64 - fault),
         None => Value::Never,
@@ -197,6 +210,12 @@ mod tests {
         assert_eq!(again(&seconds, 3.5, 9.0, calm), Value::Never);
         assert!(matches!(again(&seconds, 9.5, 11.0, calm), Value::NotMeasured(_)));
         assert!(matches!(again(&seconds, 3.5, 11.0, f64::NAN), Value::NotMeasured(_)));
+    }
+
+    #[test]
+    fn a_good_window_before_a_relapse_does_not_count() {
+        let seconds = load(&[20.0, 20.0, 20.0, 90.0, 200.0, 400.0, 800.0]);
+        assert_eq!(again(&seconds, 0.0, 7.0, 20.0), Value::Never);
     }
 
     #[test]
