@@ -17,6 +17,9 @@ const SHARDS_MAX: u32 = 1024;
 const BLOCK_SIZE_MAX: u32 = 1_000_000;
 /// Longest URL that may be configured; browsers and proxies begin to cut at 8 KiB of head.
 const URL_LEN_MAX: usize = 8192;
+/// Longest that a CDN may be told to keep a redirect (S2, multi-level caching). No deletion reaches it, so this is how long a
+/// link that was taken down can go on working.
+const CDN_TTL_MAX: Duration = Duration::from_secs(3600);
 /// Largest body that may be configured.
 const BODY_BYTES_MAX: usize = 1 << 20;
 
@@ -42,6 +45,10 @@ pub struct Config {
     /// changes arrive within milliseconds.
     #[serde(with = "duration")]
     pub cache_ttl: Duration,
+    /// How long a CDN in front of us may answer a redirect by itself, in whole seconds (S2's CDN tier: an hour). By default not
+    /// at all: it hears of no deletion, and we of none of its visits.
+    #[serde(with = "duration")]
+    pub cdn_ttl: Duration,
     /// What all processes share behind their memories; none by default.
     pub redis: Redis,
     /// Longest URL accepted, in bytes.
@@ -78,6 +85,7 @@ impl Default for Config {
             block_size: 10_000,
             cache_entries: 100_000,
             cache_ttl: Duration::from_secs(300),
+            cdn_ttl: Duration::ZERO,
             redis: Redis::default(),
             url_len_max: 2048,
             body_max: 64 * 1024,
@@ -132,6 +140,11 @@ impl Config {
             "use 1 or more; 0 would send every redirect to the store",
         );
         unless(!self.cache_ttl.is_zero(), "cache_ttl", "use more than 0, such as \"5m\"");
+        unless(
+            self.cdn_ttl <= CDN_TTL_MAX && self.cdn_ttl.subsec_nanos() == 0,
+            "cdn_ttl",
+            "use whole seconds up to \"1h\", or \"0s\" without a CDN; a deleted link goes on working for so long",
+        );
         unless(
             (64..=URL_LEN_MAX).contains(&self.url_len_max),
             "url_len_max",
@@ -201,6 +214,14 @@ mod tests {
         let said = wrong.check();
         assert_eq!(said.len(), 11, "{said:#?}");
         assert!(said.contains(&"links.in_flight_max: use 1 or more; 0 sheds every request".to_owned()));
+    }
+
+    #[test]
+    fn a_cdn_keeps_a_redirect_for_whole_seconds_up_to_an_hour() {
+        for (millis, is_right) in [(1000, true), (3_600_000, true), (3_601_000, false), (500, false)] {
+            let config = Config { cdn_ttl: Duration::from_millis(millis), ..Config::default() };
+            assert_eq!(config.check().is_empty(), is_right, "{millis}");
+        }
     }
 
     #[test]

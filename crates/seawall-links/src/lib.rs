@@ -81,9 +81,10 @@ pub async fn start(config: Config, deps: Deps<Config>) -> Result<Running, Fault>
     let addr = bound.addr;
     let admission = Admission::shedding(config.in_flight_max, config.shed.clone(), &host.metrics);
     load::watch(&admission, &host);
+    let redirects = Arc::new(Redirects::new(service.clone(), config.cdn_ttl, planted));
     let server = Server {
-        exchange: Arc::new(Redirects::new(service.clone(), planted)),
-        general: stack::router(&service, api, &config, &host),
+        exchange: redirects.clone(),
+        general: stack::router(redirects, api, &config, &host),
         admission,
         limits: Limits { deadline: config.deadline, ..Limits::default() },
         ops: Some(Ops::new(NAME, state.clone(), &host)),

@@ -2,10 +2,12 @@
 //! same answer.
 //!
 //! 302 and not 301: a permanent redirect is kept by browsers for ever, so a deleted link would go on working
-//! for whoever clicked it before, and no click after the first would be seen here.
+//! for whoever clicked it before, and no click after the first would be seen here. A CDN may be allowed to keep
+//! it for a while (`links.cdn_ttl`); browsers never are.
 
 use std::convert::Infallible;
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::extract::{Path, State};
 use axum::response::{IntoResponse, Response};
@@ -25,23 +27,32 @@ use crate::service::Service;
 use crate::stack;
 
 /// Nobody keeps a redirect: its deletion must be seen at once.
-const KEEP_NOTHING: &str = "private, max-age=0, no-store";
+const KEEP_NOTHING: HeaderValue = HeaderValue::from_static("private, max-age=0, no-store");
 /// As long as we ourselves believe it.
-const KEEP_BRIEFLY: &str = "max-age=10";
+const KEEP_BRIEFLY: HeaderValue = HeaderValue::from_static("max-age=10");
 const ROBOTS: HeaderName = HeaderName::from_static("x-robots-tag");
 
 /// Decides about every request on the port: redirects it can answer, everything else goes to the router.
 pub struct Redirects {
     service: Arc<Service>,
+    /// The `Cache-Control` of a redirect that is known to be true.
+    keep: HeaderValue,
     /// Where to panic when asked to; only when that fault was planted.
     planted: Option<Tasks>,
 }
 
 impl Redirects {
-    /// `planted`: panic in a vital task of these when asked for the code `panic-now`.
+    /// `cdn_ttl`: how long shared caches may keep a redirect. `planted`: panic in a vital task of these when asked for the code
+    /// `panic-now`.
     #[must_use]
-    pub fn new(service: Arc<Service>, planted: Option<Tasks>) -> Redirects {
-        Redirects { service, planted }
+    pub fn new(service: Arc<Service>, cdn_ttl: Duration, planted: Option<Tasks>) -> Redirects {
+        let keep = match cdn_ttl.as_secs() {
+            0 => KEEP_NOTHING,
+            seconds => {
+                HeaderValue::try_from(format!("public, max-age=0, s-maxage={seconds}")).expect("it is ASCII")
+            }
+        };
+        Redirects { service, keep, planted }
     }
 }
 
@@ -67,7 +78,7 @@ impl Exchange for Redirects {
             tasks.vital("planted", async { panic!("planted") });
         }
         let Some(known) = self.service.recall(code, now) else { return Next::General };
-        answer(&known, out);
+        answer(&known, self.keep.clone(), out);
         if is_visit {
             self.service.visited(code, &known);
         }
@@ -85,10 +96,11 @@ impl Exchange for Redirects {
 
 /// What the fast path could not answer.
 pub(crate) async fn from_store(
-    State(service): State<Arc<Service>>,
+    State(redirects): State<Arc<Redirects>>,
     Path(code): Path<String>,
     method: Method,
 ) -> Response {
+    let service = &redirects.service;
     let count = |answered| {
         if method == Method::GET {
             service.metrics.redirect(answered);
@@ -98,7 +110,9 @@ pub(crate) async fn from_store(
         Ok((known, how)) => {
             count(how);
             let mut out = Out::default();
-            answer(&known, &mut out);
+            // What was known last may have been deleted since.
+            let keep = if how.outcome == Redirect::Stale { KEEP_NOTHING } else { redirects.keep.clone() };
+            answer(&known, keep, &mut out);
             out.into()
         }
         Err(error) => {
@@ -108,8 +122,8 @@ pub(crate) async fn from_store(
     }
 }
 
-/// The one answer there is to what is known.
-fn answer(known: &Known, out: &mut Out) {
+/// The one answer there is to what is known. `keep` is for a redirect.
+fn answer(known: &Known, keep: HeaderValue, out: &mut Out) {
     out.header(ROBOTS, HeaderValue::from_static("noindex"));
     match known {
         // What is stored was parsed, so it is ASCII without spaces or controls.
@@ -117,7 +131,7 @@ fn answer(known: &Known, out: &mut Out) {
             Ok(location) => {
                 out.status = StatusCode::FOUND;
                 out.header(LOCATION, location);
-                out.header(CACHE_CONTROL, HeaderValue::from_static(KEEP_NOTHING));
+                out.header(CACHE_CONTROL, keep);
             }
             Err(_) => refuse(&api::problems::damaged(), KEEP_NOTHING, out),
         },
@@ -126,9 +140,9 @@ fn answer(known: &Known, out: &mut Out) {
     }
 }
 
-fn refuse(problem: &Problem, keep: &'static str, out: &mut Out) {
+fn refuse(problem: &Problem, keep: HeaderValue, out: &mut Out) {
     out.status = problem.status;
     out.header(CONTENT_TYPE, HeaderValue::from_static("application/json"));
-    out.header(CACHE_CONTROL, HeaderValue::from_static(keep));
+    out.header(CACHE_CONTROL, keep);
     out.body = problem.body().into();
 }

@@ -3,7 +3,7 @@
 //! 1. The port: limits on connections and headers, our own pages (`/-/ready` stays readable when everything
 //!    else is shed), tokens for writes where the port is exposed, and admission: a shed request should
 //!    cost nearly nothing. What is shed first is said by [`priority`].
-//! 2. [`Redirects`](crate::redirect::Redirects): what memory can answer is answered here.
+//! 2. [`Redirects`]: what memory can answer is answered here.
 //! 3. The router below, for all that may wait.
 //! 4. Innermost, next to the store it protects: places and a breaker per shard and direction ([`crate::guard`]).
 
@@ -19,8 +19,7 @@ use seawall_policy::priority::Priority;
 
 use crate::api::{self, Api, problems};
 use crate::config::Config;
-use crate::redirect;
-use crate::service::Service;
+use crate::redirect::{self, Redirects};
 
 /// How much a request matters. A redirect has a person waiting who cannot do without; whoever makes a link can try
 /// again; a list is for looking at.
@@ -33,7 +32,7 @@ pub(crate) fn priority(method: &Method, path: &str) -> Priority {
 }
 
 /// The router with its layers.
-pub(crate) fn router(service: &Arc<Service>, api: Api, config: &Config, host: &Host) -> Router {
+pub(crate) fn router(redirects: Arc<Redirects>, api: Api, config: &Config, host: &Host) -> Router {
     // Before the body is read: whoever makes too many links should cost us nothing more.
     let create = post(api::create).layer(RateLimitLayer::new("creates", &config.create_rate, host));
     let management = Router::new()
@@ -41,7 +40,7 @@ pub(crate) fn router(service: &Arc<Service>, api: Api, config: &Config, host: &H
         .route("/api/v1/links/{code}", get(api::show).delete(api::delete))
         .route("/api/v1/hot-links", get(api::hot))
         .with_state(Arc::new(api));
-    let redirects = Router::new().route("/{code}", get(redirect::from_store)).with_state(service.clone());
+    let redirects = Router::new().route("/{code}", get(redirect::from_store)).with_state(redirects);
     management
         .merge(redirects)
         .fallback(async || problems::no_page())

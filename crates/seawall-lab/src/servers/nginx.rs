@@ -39,7 +39,12 @@ pub enum Role<'a> {
         /// The upstream.
         to: SocketAddr,
     },
-    /// The same for WebSockets, which stay open.
+    /// A shared cache before one upstream, as a CDN is: keeps what `Cache-Control` lets it, and says `X-Cache: HIT` of that.
+    Cdn {
+        /// The upstream.
+        to: SocketAddr,
+    },
+    /// A proxy for WebSockets, which stay open.
     Tunnel {
         /// The upstream.
         to: SocketAddr,
@@ -75,6 +80,12 @@ fn configuration(role: Role<'_>, address: SocketAddr, folder: &Path) -> String {
             ),
             // HTTP/1.1 and no Connection header are what nginx needs to keep connections at all.
             "proxy_pass http://backend; proxy_http_version 1.1; proxy_set_header Connection \"\";".to_owned(),
+        ),
+        Role::Cdn { to } => (
+            format!("proxy_cache_path {folder}/cache keys_zone=cdn:1m;"),
+            format!(
+                "proxy_pass http://{to}; proxy_cache cdn; add_header X-Cache $upstream_cache_status always;"
+            ),
         ),
         Role::Tunnel { to } => (
             format!(

@@ -64,7 +64,7 @@ async fn what_memory_knows_is_answered_and_the_rest_is_the_routers() {
     let data = tempdir().unwrap();
     let service = service(&data).await;
     assert!(service.resolve("never").await.is_ok());
-    let redirects = Redirects::new(service.clone(), None);
+    let redirects = Redirects::new(service.clone(), Duration::ZERO, None);
     let now = service.clock.now();
     for (method, path, status) in [
         (Method::GET, "/abc", Some(302)),
@@ -94,7 +94,7 @@ async fn what_memory_knows_is_answered_and_the_rest_is_the_routers() {
 async fn an_entry_is_answered_from_for_five_minutes() {
     let data = tempdir().unwrap();
     let service = service(&data).await;
-    let redirects = Redirects::new(service.clone(), None);
+    let redirects = Redirects::new(service.clone(), Duration::ZERO, None);
     let now = service.clock.now();
     assert!(decide(&redirects, &Method::GET, "/abc", now + Duration::from_secs(290)).is_some());
     assert!(decide(&redirects, &Method::GET, "/abc", now + Duration::from_secs(301)).is_none());
@@ -104,7 +104,7 @@ async fn an_entry_is_answered_from_for_five_minutes() {
 async fn without_news_the_store_is_asked_first() {
     let data = tempdir().unwrap();
     let service = service(&data).await;
-    let redirects = Redirects::new(service.clone(), None);
+    let redirects = Redirects::new(service.clone(), Duration::ZERO, None);
     let now = service.clock.now();
     service.ladder.lose(Loss::News, 0);
     assert!(decide(&redirects, &Method::GET, "/abc", now).is_none());

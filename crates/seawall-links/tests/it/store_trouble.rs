@@ -6,13 +6,13 @@ use std::time::Duration;
 use seawall_links::known::Known;
 use seawall_links::metrics::{Answered, Redirect};
 use seawall_links::name::Name;
-use seawall_links::storage;
+use seawall_links::{Config, storage};
 use seawall_store::cache::Tier;
 use seawall_store::{Batch, Epoch, Expect, Op, Position, Scope, Shard, Sql, Written};
 use tempfile::tempdir;
 
 use crate::bytes::{ask, code_for, get, shorten};
-use crate::making::{config, files, host, start};
+use crate::making::{config, files, host, start, start_with};
 
 const BODY: &str = r#"{"url":"https://example.org/"}"#;
 
@@ -151,6 +151,20 @@ async fn a_store_that_cannot_be_read_leaves_what_is_in_memory_however_old() {
     let stale = Answered { outcome: Redirect::Stale, tier: Some(Tier::App) };
     assert_eq!(service.resolve("abc").await, Ok((link, stale)));
     assert!(service.resolve("xyz").await.is_err());
+}
+
+#[tokio::test]
+async fn a_cdn_may_keep_a_redirect_but_none_that_is_only_what_was_known_last() {
+    const NO_LINKS: Sql = Sql { name: "lose the links", text: "DROP TABLE links" };
+    let data = tempdir().unwrap();
+    let (cdn_ttl, cache_ttl) = (Duration::from_secs(3600), Duration::from_nanos(1));
+    let p = start_with(Config { cdn_ttl, cache_ttl, ..config() }, data.path()).await;
+    let path = format!("/{}", code_for(p.addr, "https://example.org/").await);
+    assert_eq!(get(p.addr, &path).await.header("cache-control"), Some("public, max-age=0, s-maxage=3600"));
+    sabotage(&shard(data.path()), &NO_LINKS).await;
+    let stale = get(p.addr, &path).await;
+    assert_eq!((stale.status, stale.header("cache-control")), (302, Some("private, max-age=0, no-store")));
+    p.stop().await;
 }
 
 #[tokio::test]

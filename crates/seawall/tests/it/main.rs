@@ -26,6 +26,7 @@ mod graph_cli;
 mod graph_clients;
 mod graph_crash;
 mod lifecycle;
+mod links_tiers;
 mod load;
 mod on_postgres;
 mod overload;
