@@ -467,7 +467,9 @@ fn write_outcome(written: &Written, deadline: Deadline, now: Mono) -> Outcome {
     match written {
         Written::Committed { .. } => Outcome::Success,
         // A caller with no time to spare must not open the breaker for everyone.
-        Written::Unknown | Written::Rejected(Why::Busy) if deadline.is_past(now) => Outcome::Abandoned,
+        Written::Unknown | Written::Rejected(Why::Busy | Why::ReadOnly) if deadline.is_past(now) => {
+            Outcome::Abandoned
+        }
         Written::Unknown => Outcome::Failed,
         Written::Rejected(why) => match why {
             Why::Conflict { .. } | Why::KeyReused | Why::TooLarge | Why::Invalid(_) => Outcome::Success,
@@ -498,9 +500,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_commit_that_outlasts_its_callers_patience_is_no_failure_of_the_store() {
+    fn a_write_that_outlasts_its_callers_patience_is_no_failure_of_the_store() {
         let deadline = Deadline { at: Mono(10) };
-        assert_eq!(write_outcome(&Written::Unknown, deadline, Mono(9)), Outcome::Failed);
-        assert_eq!(write_outcome(&Written::Unknown, deadline, Mono(11)), Outcome::Abandoned);
+        for written in [Written::Unknown, Written::Rejected(Why::ReadOnly)] {
+            assert_eq!(write_outcome(&written, deadline, Mono(9)), Outcome::Failed);
+            assert_eq!(write_outcome(&written, deadline, Mono(11)), Outcome::Abandoned);
+        }
     }
 }

@@ -140,7 +140,12 @@ impl Storage {
         let shard = self.shards.of(batch.hk);
         let mut last = shard.write(batch.clone(), deadline.at).await;
         if matches!(last, Written::Unknown) {
-            last = shard.write(batch, self.soon().at).await;
+            last = match shard.write(batch, self.soon().at).await {
+                // These have seen what the first try did. All others leave its fate as unknown as it was.
+                known @ (Written::Committed { .. }
+                | Written::Rejected(Why::Conflict { .. } | Why::KeyReused)) => known,
+                _ => Written::Unknown,
+            };
         }
         match last {
             Written::Committed { rows, again, .. } => Ok((rows, again)),

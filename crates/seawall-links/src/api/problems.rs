@@ -95,7 +95,7 @@ fn store_problem(trouble: Trouble) -> Problem {
         Trouble::Late => Problem::new(
             StatusCode::GATEWAY_TIMEOUT,
             "deadline_exceeded",
-            "the call took longer than its deadline; nothing was done",
+            "the call took longer than its deadline; a write may have been done: send it again with its Idempotency-Key",
         ),
         Trouble::Conflict | Trouble::KeyReused => internal("the store answered what nobody asked"),
         Trouble::Broken(why) => internal(&why),

@@ -86,26 +86,6 @@ async fn grace_is_for_a_batch_that_was_begun() {
 }
 
 #[tokio::test]
-async fn what_was_rejected_at_its_deadline_is_never_done() {
-    let e = Engine::new(1);
-    // Deadlines all around the time that a commit takes.
-    let lane = async |lane: i64| {
-        let mut fates = Vec::new();
-        for id in (lane..2000).step_by(8) {
-            let deadline = e.clock.now() + Duration::from_micros(id as u64 * 7 % 3000);
-            fates.push((id, e.shard().write(insert(id), deadline).await));
-        }
-        fates
-    };
-    let fates = all((0..8).map(lane)).await;
-    at(&e.write(insert(-1)).await);
-    let items = e.items().await;
-    for (id, fate) in fates.into_iter().flatten().filter(|(_, fate)| *fate != Written::Unknown) {
-        assert_eq!(items.contains(&id), fate != BUSY, "{id}: {fate:?}");
-    }
-}
-
-#[tokio::test]
 async fn a_withdrawn_batch_is_not_started() {
     let e = Engine::new(1);
     let held = Held::new(&e);

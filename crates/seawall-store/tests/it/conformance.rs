@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use seawall_policy::Clock;
 use seawall_store::{
     ChangesError, ClaimError, Epoch, Expect, Freshness, Owned, Position, ReadError, Scope, Shard, Sql, Value,
     Why, Written, limits,
@@ -349,6 +350,25 @@ async fn a_key_is_forgotten_after_a_day(e: &Engine) {
     panic!("the key was not forgotten");
 }
 
+async fn what_was_rejected_at_its_deadline_is_never_done(e: &Engine) {
+    at(&e.write(insert(-2)).await);
+    // Deadlines all around the time that a commit takes.
+    let lane = async |lane: i64| {
+        let mut fates = Vec::new();
+        for id in (lane..2000).step_by(8) {
+            let deadline = e.clock.now() + Duration::from_micros(id as u64 * 7 % 3000);
+            fates.push((id, e.shard().write(insert(id), deadline).await));
+        }
+        fates
+    };
+    let fates = all((0..8).map(lane)).await;
+    at(&e.write(insert(-1)).await);
+    let items = e.items().await;
+    for (id, fate) in fates.into_iter().flatten().filter(|(_, fate)| *fate != Written::Unknown) {
+        assert_eq!(items.contains(&id), matches!(fate, Written::Committed { .. }), "{id}: {fate:?}");
+    }
+}
+
 /// All of them. Each gets a fresh shard.
 pub(crate) const CASES: &[(&str, Case<Engine>)] = &[
     ("an_old_shard_epoch_is_fenced_and_a_new_handle_is_not", |e| {
@@ -389,6 +409,9 @@ pub(crate) const CASES: &[(&str, Case<Engine>)] = &[
         Box::pin(events_wait_for_a_registered_cursor_but_not_for_ever(e))
     }),
     ("events_every_cursor_has_passed_go_soon", |e| Box::pin(events_every_cursor_has_passed_go_soon(e))),
+    ("what_was_rejected_at_its_deadline_is_never_done", |e| {
+        Box::pin(what_was_rejected_at_its_deadline_is_never_done(e))
+    }),
     ("a_key_is_forgotten_after_a_day", |e| Box::pin(a_key_is_forgotten_after_a_day(e))),
 ];
 

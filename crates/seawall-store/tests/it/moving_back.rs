@@ -15,7 +15,7 @@ use seawall_store::{Epoch, Migration, OpenError, Plants, Position, Scope, ShardS
 use crate::moving::{Over, go, job};
 use crate::postgres::{database, quick, runtime};
 use crate::support::{
-    Client, Engine, HK, TABLES, at, batch, count, counted, files_on, insert, items, keyed, telling,
+    Client, Engine, HK, TABLES, at, batch, count, counted, files_on, insert, items, keyed, telling, tried,
 };
 
 /// A shard with item 1 from its file and item 2 from the server it has moved to.
@@ -218,7 +218,7 @@ fn a_file_is_not_used_before_the_standby_knows_that_the_shard_has_left() {
         m.there.run("SELECT pg_reload_conf(), pg_sleep(1)").unwrap();
     };
     wait_for("away");
-    let refused = runtime().block_on(m.e.shard().write(insert(3), m.e.clock.now() + Duration::from_secs(1)));
+    let refused = runtime().block_on(tried(m.e.shard(), insert(3), m.e.clock.now() + Duration::from_secs(1)));
     assert!(matches!(refused, Written::Rejected(_)), "{refused:?}");
     assert_eq!(m.in_file(ITEMS), None);
     wait_for("");
@@ -289,7 +289,8 @@ fn who_names_the_database_keeps_a_shard_there_and_is_refused_once_it_has_left() 
         std::thread::sleep(Duration::from_millis(10));
     }
     m.job.roll_back(go_on).unwrap();
-    let late = runtime().block_on(idle.get(0).write(insert(3), m.e.clock.now() + Duration::from_millis(300)));
+    let late =
+        runtime().block_on(tried(idle.get(0), insert(3), m.e.clock.now() + Duration::from_millis(300)));
     assert!(matches!(late, Written::Rejected(_)), "{late:?}");
     assert!(named().unwrap_err().to_string().contains("start there without store.url"));
     m.job.cancel().unwrap();

@@ -12,7 +12,7 @@ use tokio::time::timeout;
 
 use crate::support::{
     Client, Engine, Held, TABLES, TestClock, all, at, batch, count, counted, each, files_on, insert, keyed,
-    nobody,
+    nobody, tried,
 };
 use crate::{conformance, grouping, stories};
 
@@ -271,8 +271,7 @@ async fn a_frozen_server_is_given_up_at_the_deadline_and_used_again_when_it_goes
     server.freeze(true).unwrap();
     let begun = e.clock.now();
     // The writer gives up at the deadline too, and knows that it sent no COMMIT.
-    let written =
-        e.shard().write_with_grace(once(2), begun + Duration::from_secs(1), Duration::from_secs(60)).await;
+    let written = tried(e.shard(), once(2), begun + Duration::from_secs(1)).await;
     assert_eq!(written, Written::Rejected(Why::ReadOnly));
     let took = e.clock.now().since(begun);
     assert!(took < Duration::from_secs(4), "{took:?}");

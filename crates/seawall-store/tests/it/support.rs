@@ -180,6 +180,11 @@ pub(crate) async fn items(shard: &Shard) -> Vec<i64> {
     found.rows.iter().map(|row| row.int(0).unwrap()).collect()
 }
 
+/// What the writer says of a batch, also if it is in the middle of a try at the deadline.
+pub(crate) async fn tried(shard: &Shard, batch: Batch, deadline: Mono) -> Written {
+    shard.write_with_grace(batch, deadline, Duration::from_secs(60)).await
+}
+
 pub(crate) async fn counted(shard: &Shard, name: &str) -> i64 {
     let found = shard.read(Freshness::Primary, &COUNTED, vec![name.into()]).await.unwrap();
     found.rows.first().map_or(0, |row| row.int(0).unwrap())
