@@ -1,10 +1,11 @@
 //! Several registries that are one.
 
-use std::net::{SocketAddr, TcpListener};
+use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
+use seawall_drill::fault::process::free_ports;
 use seawall_net::clock::SystemClock;
 use seawall_policy::{Clock, Mono, Wall};
 use seawall_registry::Config;
@@ -13,12 +14,6 @@ use serde_json::json;
 use tempfile::TempDir;
 
 use crate::harness::{HANG, Registry, registry, registry_in, registry_in_time};
-
-/// Ports nobody has, for nodes that must name each other before they start.
-fn free_ports(count: usize) -> Vec<SocketAddr> {
-    let held: Vec<_> = (0..count).map(|_| TcpListener::bind("127.0.0.1:0").unwrap()).collect();
-    held.iter().map(|listener| listener.local_addr().unwrap()).collect()
-}
 
 pub(crate) struct Site {
     pub(crate) folders: Vec<TempDir>,
@@ -31,7 +26,9 @@ impl Site {
         let folders: Vec<_> = (0..nodes).map(|_| tempfile::tempdir().unwrap()).collect();
         let key = folders[0].path().join("key");
         std::fs::write(&key, "what all nodes of this cluster know").unwrap();
-        Site { folders, ports: free_ports(nodes), key }
+        // Nodes must name each other before they start.
+        let ports = free_ports(nodes).unwrap().into_iter().map(|port| (Ipv4Addr::LOCALHOST, port).into());
+        Site { folders, ports: ports.collect(), key }
     }
 
     /// A node that knows the first three; the others only follow.
