@@ -112,7 +112,7 @@ fn play(
         say(match plant {
             Plant::Itself => "  planted: nothing; this bench has no second copy of anything",
             Plant::SlowServer => {
-                "  planted: every row of ours counts as half a row, and writers wait for a whole move"
+                "  planted: eight rows of ours count as one, and writers wait for a whole move"
             }
             Plant::SlowBreaker => "  planted: nothing; this is not the bench of breakers",
         }

@@ -144,9 +144,9 @@ pub(super) fn rate(folder: &tempfile::TempDir, time: Duration, options: &Options
     Ok(counted(work.rows, options) / work.seconds)
 }
 
-/// Rows as they count.
+/// Rows as they count. The plant must outweigh the widest margin: rows per sync are nearly four times their bar.
 pub(super) fn counted(rows: u64, options: &Options) -> f64 {
-    rows as f64 / if options.plants(Plant::SlowServer) { 2.0 } else { 1.0 }
+    rows as f64 / if options.plants(Plant::SlowServer) { 8.0 } else { 1.0 }
 }
 
 /// How long the disk takes to be sure of what is written again in one place, as a group of rows is: the median of some.
