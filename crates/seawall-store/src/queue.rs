@@ -98,16 +98,11 @@ impl<T> Queue<T> {
         }
     }
 
-    /// Takes some items out, wherever they stand; the others keep their order.
-    pub(crate) fn take_if(&self, is_taken: impl Fn(&T) -> bool) -> Vec<T> {
+    /// Takes all that is there, without waiting.
+    pub(crate) fn take_all(&self) -> Vec<T> {
         let mut state = self.lock();
-        if !state.items.iter().any(|(_, item)| is_taken(item)) {
-            return Vec::new();
-        }
-        let (taken, kept): (VecDeque<_>, _) = state.items.drain(..).partition(|(_, item)| is_taken(item));
-        state.items = kept;
-        state.bytes -= taken.iter().map(|(bytes, _)| bytes).sum::<usize>();
-        taken.into_iter().map(|(_, item)| item).collect()
+        state.bytes = 0;
+        state.items.drain(..).map(|(_, item)| item).collect()
     }
 
     /// Nothing more comes in; what is there is still taken.
@@ -171,12 +166,12 @@ mod tests {
     }
 
     #[test]
-    fn what_is_taken_from_the_middle_makes_room() {
+    fn taking_all_makes_room() {
         let q = Queue::new(3, 9);
         ['a', 'b', 'c'].into_iter().for_each(|item| q.push(item, 3).unwrap());
-        assert_eq!(q.take_if(|item| *item == 'b'), ['b']);
-        assert!(q.push('d', 3).is_ok());
-        assert_eq!(items(q.take(9, 99, NOW)), ['a', 'c', 'd']);
+        assert_eq!(q.take_all(), ['a', 'b', 'c']);
+        assert!(q.push('d', 9).is_ok());
+        assert_eq!(items(q.take(9, 99, NOW)), ['d']);
     }
 
     #[test]

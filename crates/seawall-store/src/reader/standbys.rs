@@ -148,7 +148,7 @@ impl StandbyReader {
         self.leave(standbys);
         // Nobody would take these while we connect.
         if standbys.ready.load(Ordering::Acquire) == 0 {
-            standbys.reads.take_if(|_| true).into_iter().for_each(|ask| self.pass_on(ask));
+            standbys.reads.take_all().into_iter().for_each(|ask| self.pass_on(ask));
         }
         let timeline = self.reading.standbys_timeline(self.core.clock.now() + limits::CONNECT_TIME_MAX);
         let now = self.core.clock.now();
