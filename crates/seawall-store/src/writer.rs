@@ -53,6 +53,11 @@ impl Job {
         batch
     }
 
+    /// Takes it into a transaction. False if its caller has withdrawn it, or has left while the lock was waited for.
+    pub(crate) fn begin(&self) -> bool {
+        !self.reply.is_closed() && self.turn.begin()
+    }
+
     /// Whether it came from a client that will send it again when in doubt.
     pub(crate) fn has_key(&self) -> bool {
         matches!(&self.work, Work::Batch { batch, .. } if batch.key.is_some())

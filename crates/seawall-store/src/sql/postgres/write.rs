@@ -97,7 +97,7 @@ impl Writing {
                     }
                 },
             };
-            group.retain(|job| job.turn.begin());
+            group.retain(Job::begin);
             let Some(soonest) = group.iter().map(|job| job.deadline).min() else { return Ok(()) };
             let now = self.core.clock.now();
             let done = work(session, &self.core, &group, soonest.max(now + limits::GROUP_TIME_MIN));

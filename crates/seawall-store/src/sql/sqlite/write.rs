@@ -66,7 +66,7 @@ impl Writing {
     pub(crate) fn fence(&mut self, to: Epoch, job: Job) -> Result<(), Moved> {
         let Some(job) = self.begin(vec![job])?.pop() else { return Ok(()) };
         let Some(connection) = self.connection.take() else { return Ok(()) };
-        if !job.turn.begin() {
+        if !job.begin() {
             // Dropping the connection ends the transaction.
             return Ok(());
         }
@@ -196,7 +196,7 @@ impl Transaction<'_> {
         }
         let before = *next;
         *next = Position(before.0 + job.work.positions());
-        if self.core.clock.now() >= job.deadline || !job.turn.begin() {
+        if self.core.clock.now() >= job.deadline || !job.begin() {
             return Ok(Written::Rejected(Why::Busy));
         }
         group::apply(self.connection, job.batch(), before, *next, self.core.clock.wall())
