@@ -32,7 +32,7 @@ use axum::Router;
 use seawall_cluster::{Deps, Discovery};
 use seawall_net::admission::Admission;
 use seawall_net::exchange::AllGeneral;
-use seawall_net::host::{Drained, End, Endpoint, Fault, Running, State};
+use seawall_net::host::{Drained, End, Endpoint, Fault, Running, Starting, State};
 use seawall_net::listeners::Purpose;
 use seawall_net::load;
 use seawall_net::ops::Ops;
@@ -55,7 +55,11 @@ const ADMIN_IN_FLIGHT_MAX: usize = 64;
 ///
 /// # Errors
 /// When a port cannot be bound, or the access log not written.
-pub async fn start(config: Config, deps: Deps<Config>) -> Result<Running, Fault> {
+pub fn start(config: Config, deps: Deps<Config>) -> Starting {
+    Box::pin(start_system(config, deps))
+}
+
+async fn start_system(config: Config, deps: Deps<Config>) -> Result<Running, Fault> {
     let host = deps.host;
     let data = host.listeners.tcp("balancer.listen", config.listen, Purpose::Proxy)?;
     let admin = host.listeners.tcp("balancer.admin.listen", config.admin.listen, Purpose::Api)?;

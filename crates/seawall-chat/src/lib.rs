@@ -41,7 +41,7 @@ use std::sync::Arc;
 
 use seawall_cluster::{Deps, Discovery, Registration};
 use seawall_net::admission::Admission;
-use seawall_net::host::{End, Endpoint, Fault, Running};
+use seawall_net::host::{End, Endpoint, Fault, Running, Starting};
 use seawall_net::listeners::Purpose;
 use seawall_net::load;
 use seawall_net::ops::Ops;
@@ -61,7 +61,11 @@ pub const NAME: &str = "chat";
 ///
 /// # Errors
 /// The address cannot be bound, or the store or the journal cannot be opened; the fault says what to do.
-pub async fn start(config: Config, deps: Deps<Config>) -> Result<Running, Fault> {
+pub fn start(config: Config, deps: Deps<Config>) -> Starting {
+    Box::pin(start_system(config, deps))
+}
+
+async fn start_system(config: Config, deps: Deps<Config>) -> Result<Running, Fault> {
     let host = deps.host;
     // Every write carries a chat token anyway; the operator's calls look at the exposure's tokens themselves.
     let bound = host.listeners.tcp("chat.listen", config.listen, Purpose::Proxy)?;

@@ -49,7 +49,7 @@ use std::time::Duration;
 
 use seawall_cluster::{Deps, Discovery, Registration};
 use seawall_net::admission::Admission;
-use seawall_net::host::{Drained, End, Endpoint, Fault, Host, Running, State};
+use seawall_net::host::{Drained, End, Endpoint, Fault, Host, Running, Starting, State};
 use seawall_net::listeners::Purpose;
 use seawall_net::load;
 use seawall_net::ops::Ops;
@@ -83,7 +83,11 @@ const SHOW: Duration = Duration::from_secs(1);
 ///
 /// # Errors
 /// An address cannot be bound, or the store cannot be opened; the fault says what to do.
-pub async fn start(config: Config, deps: Deps<Config>) -> Result<Running, Fault> {
+pub fn start(config: Config, deps: Deps<Config>) -> Starting {
+    Box::pin(start_system(config, deps))
+}
+
+async fn start_system(config: Config, deps: Deps<Config>) -> Result<Running, Fault> {
     let host = deps.host;
     // Every write carries a user's token anyway; operators' calls look at the exposure's tokens themselves.
     let bound = host.listeners.tcp("feed.listen", config.listen, Purpose::Proxy)?;

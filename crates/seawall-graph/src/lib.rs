@@ -46,7 +46,7 @@ use std::time::Duration;
 
 use seawall_cluster::{Deps, Discovery, Registration};
 use seawall_net::admission::Admission;
-use seawall_net::host::{Drained, End, Endpoint, Fault, Host, Running, State};
+use seawall_net::host::{Drained, End, Endpoint, Fault, Host, Running, Starting, State};
 use seawall_net::listeners::Purpose;
 use seawall_net::load;
 use seawall_net::tasks::Tasks;
@@ -81,7 +81,11 @@ struct Parts {
 ///
 /// # Errors
 /// An address cannot be bound, the store cannot be opened, or the schema cannot be used; the fault says what to do.
-pub async fn start(config: Config, deps: Deps<Config>) -> Result<Running, Fault> {
+pub fn start(config: Config, deps: Deps<Config>) -> Starting {
+    Box::pin(start_system(config, deps))
+}
+
+async fn start_system(config: Config, deps: Deps<Config>) -> Result<Running, Fault> {
     let host = deps.host;
     let http = host.listeners.tcp("graph.listen", config.listen, Purpose::Api)?;
     let resp = host.listeners.tcp("graph.resp_listen", config.resp_listen, Purpose::Api)?;

@@ -36,7 +36,7 @@ use std::sync::Arc;
 
 use seawall_cluster::{Deps, Discovery, Registration};
 use seawall_net::admission::Admission;
-use seawall_net::host::{End, Endpoint, Fault, Host, Running};
+use seawall_net::host::{End, Endpoint, Fault, Host, Running, Starting};
 use seawall_net::listeners::Purpose;
 use seawall_net::load;
 use seawall_net::ops::Ops;
@@ -66,7 +66,11 @@ pub const NAME: &str = "links";
 ///
 /// # Errors
 /// The address cannot be bound, or the store cannot be opened; the fault says what to do.
-pub async fn start(config: Config, deps: Deps<Config>) -> Result<Running, Fault> {
+pub fn start(config: Config, deps: Deps<Config>) -> Starting {
+    Box::pin(start_system(config, deps))
+}
+
+async fn start_system(config: Config, deps: Deps<Config>) -> Result<Running, Fault> {
     let host = deps.host;
     let bound = host.listeners.tcp("links.listen", config.listen, Purpose::Api)?;
     let service = open(&config, &host, deps.files).await?;

@@ -6,6 +6,7 @@
 
 use std::fmt;
 use std::net::SocketAddr;
+use std::pin::Pin;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -36,6 +37,12 @@ pub struct Host {
     /// Faults planted for tests and drills; none in normal service.
     pub plants: Plants,
 }
+
+/// What a system's `start` returns.
+///
+/// It is boxed to keep the build parallel. The body of an `async fn` is compiled in the crate that polls it, together
+/// with everything it awaits or spawns, so all systems would otherwise be compiled in the binary's crate, on one core.
+pub type Starting<E = Fault> = Pin<Box<dyn Future<Output = Result<Running, E>> + Send>>;
 
 /// A system that accepts connections.
 pub struct Running {

@@ -29,6 +29,9 @@ use crate::host::{End, Fault};
 /// Ends that may wait to be read; the first one decides, so a handful is plenty.
 const ENDS_MAX: usize = 8;
 
+/// A task with its type erased, so that tokio's task machinery is compiled once instead of once per task.
+type BoxedTask = Pin<Box<dyn Future<Output = ()> + Send>>;
+
 /// Spawns a system's tasks, tells them when to stop, and hears how they end. Cheap to clone.
 #[derive(Clone)]
 pub struct Tasks(Arc<Shared>);
@@ -65,9 +68,13 @@ impl Tasks {
 
     /// Runs a task the system cannot live without: its panic ends the system.
     pub fn vital(&self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
+        self.spawn_vital(name, Box::pin(task));
+    }
+
+    fn spawn_vital(&self, name: &'static str, task: BoxedTask) {
         let tasks = self.clone();
         self.spawn(async move {
-            if let Err(message) = Contained::new(task).await {
+            if let Err(message) = Contained(task).await {
                 tracing::error!(task = name, message, "a vital task panicked; the system ends");
                 tasks.finish(End::Panicked { task: name, message });
             }
@@ -76,7 +83,11 @@ impl Tasks {
 
     /// Runs a task that serves one peer: its panic closes that connection and is counted.
     pub fn connection(&self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
-        self.spawn(self.contained(name, task));
+        self.spawn_connection(name, Box::pin(task));
+    }
+
+    fn spawn_connection(&self, name: &'static str, task: BoxedTask) {
+        self.spawn(Open::new(&self.0).run(name, Contained(task)));
     }
 
     /// The same for a task that the caller polls itself.
@@ -85,14 +96,7 @@ impl Tasks {
         name: &'static str,
         task: F,
     ) -> impl Future<Output = ()> + use<F> {
-        let open = Open::new(&self.0);
-        async move {
-            let ended = Contained::new(task).await;
-            if let Err(message) = ended {
-                open.0.connection_panics.fetch_add(1, Ordering::Relaxed);
-                tracing::error!(task = name, message, "a connection task panicked; only it is closed");
-            }
-        }
+        Open::new(&self.0).run(name, Contained(Box::pin(task)))
     }
 
     /// Runs a step that blocks its thread (file system, name look-up) away from the event loop.
@@ -186,6 +190,17 @@ impl Open {
         shared.connections.fetch_add(1, Ordering::Relaxed);
         Open(shared.clone())
     }
+
+    async fn run<F: Future<Output = ()> + ?Sized>(self, name: &'static str, task: Contained<F>) {
+        if let Err(message) = task.await {
+            self.report_panic(name, &message);
+        }
+    }
+
+    fn report_panic(&self, name: &'static str, message: &str) {
+        self.0.connection_panics.fetch_add(1, Ordering::Relaxed);
+        tracing::error!(task = name, message, "a connection task panicked; only it is closed");
+    }
 }
 
 impl Drop for Open {
@@ -195,15 +210,9 @@ impl Drop for Open {
 }
 
 /// A future whose panic becomes a value.
-struct Contained<F>(Pin<Box<F>>);
+struct Contained<F: ?Sized>(Pin<Box<F>>);
 
-impl<F> Contained<F> {
-    fn new(task: F) -> Contained<F> {
-        Contained(Box::pin(task))
-    }
-}
-
-impl<F: Future<Output = ()>> Future for Contained<F> {
+impl<F: Future<Output = ()> + ?Sized> Future for Contained<F> {
     type Output = Result<(), String>;
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
         match catch_unwind(AssertUnwindSafe(|| self.0.as_mut().poll(cx))) {

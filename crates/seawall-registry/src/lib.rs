@@ -36,7 +36,7 @@ use std::path::Path;
 
 use seawall_cluster::Deps;
 use seawall_consensus::{Part, Secret, Timing};
-use seawall_net::host::{End, Endpoint, Host, Running, State};
+use seawall_net::host::{End, Endpoint, Host, Running, Starting, State};
 use seawall_net::listeners::{BindError, Bound, Purpose};
 use seawall_policy::Rng;
 
@@ -71,7 +71,11 @@ pub enum StartError {
 ///
 /// # Errors
 /// See [`StartError`].
-pub async fn start(config: Config, deps: Deps<Config>) -> Result<Running, StartError> {
+pub fn start(config: Config, deps: Deps<Config>) -> Starting<StartError> {
+    Box::pin(start_system(config, deps))
+}
+
+async fn start_system(config: Config, deps: Deps<Config>) -> Result<Running, StartError> {
     let Deps { host, files, .. } = deps;
     // The port first: whoever finds it taken must not take the data from its holder either.
     let bound = host.listeners.tcp("registry.listen", config.listen, Purpose::Api)?;

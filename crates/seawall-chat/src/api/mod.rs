@@ -164,19 +164,19 @@ pub(crate) struct Table {
 
 impl Table {
     fn get<F: Run>(&mut self, path: &'static str, bucket: Bucket, run: F) {
-        self.on("GET", path, axum::routing::get(Entry { bucket, run }));
+        self.on("GET", path, axum::routing::get(Entry { bucket, run: Arc::new(run) }));
     }
     fn post<F: Run>(&mut self, path: &'static str, bucket: Bucket, run: F) {
-        self.on("POST", path, axum::routing::post(Entry { bucket, run }));
+        self.on("POST", path, axum::routing::post(Entry { bucket, run: Arc::new(run) }));
     }
     fn put<F: Run>(&mut self, path: &'static str, bucket: Bucket, run: F) {
-        self.on("PUT", path, axum::routing::put(Entry { bucket, run }));
+        self.on("PUT", path, axum::routing::put(Entry { bucket, run: Arc::new(run) }));
     }
     fn patch<F: Run>(&mut self, path: &'static str, bucket: Bucket, run: F) {
-        self.on("PATCH", path, axum::routing::patch(Entry { bucket, run }));
+        self.on("PATCH", path, axum::routing::patch(Entry { bucket, run: Arc::new(run) }));
     }
     fn delete<F: Run>(&mut self, path: &'static str, bucket: Bucket, run: F) {
-        self.on("DELETE", path, axum::routing::delete(Entry { bucket, run }));
+        self.on("DELETE", path, axum::routing::delete(Entry { bucket, run: Arc::new(run) }));
     }
     fn on(
         &mut self,
@@ -193,13 +193,13 @@ type Answer = Result<Reply, Refusal>;
 type Boxed<T> = std::pin::Pin<Box<dyn Future<Output = T> + Send>>;
 
 /// A handler: an `async fn(Call) -> Answer`.
-trait Run: Clone + Send + Sync + 'static {
+trait Run: Send + Sync + 'static {
     fn run(&self, call: Call) -> Boxed<Answer>;
 }
 
 impl<F, Fut> Run for F
 where
-    F: Fn(Call) -> Fut + Clone + Send + Sync + 'static,
+    F: Fn(Call) -> Fut + Send + Sync + 'static,
     Fut: Future<Output = Answer> + Send + 'static,
 {
     fn run(&self, call: Call) -> Boxed<Answer> {
@@ -207,23 +207,23 @@ where
     }
 }
 
-/// A handler in its column.
+/// A handler behind authentication and rate limits. It is not generic, so they are compiled once for all routes.
 #[derive(Clone)]
-struct Entry<F> {
+struct Entry {
     bucket: Bucket,
-    run: F,
+    run: Arc<dyn Run>,
 }
 
-impl<F: Run> Handler<(), Arc<Api>> for Entry<F> {
+impl Handler<(), Arc<Api>> for Entry {
     type Future = Boxed<Response>;
     fn call(self, request: Request, api: Arc<Api>) -> Boxed<Response> {
-        Box::pin(async move { api.answer(self.bucket, request, &self.run).await })
+        Box::pin(async move { api.answer(self.bucket, request, &*self.run).await })
     }
 }
 
 impl Api {
     /// What every call passes, outermost first.
-    async fn answer(self: Arc<Api>, bucket: Bucket, request: Request, run: &impl Run) -> Response {
+    async fn answer(self: Arc<Api>, bucket: Bucket, request: Request, run: &dyn Run) -> Response {
         let now = self.clock.now();
         let (told, mut response) = match self.clone().pass(bucket, request, run, now).await {
             Ok((told, Ok(reply))) => (Some(told), reply.into()),
@@ -245,7 +245,7 @@ impl Api {
         self: Arc<Api>,
         bucket: Bucket,
         request: Request,
-        run: &impl Run,
+        run: &dyn Run,
         now: Mono,
     ) -> Result<(Told, Answer), Stopped> {
         let (mut head, body) = request.into_parts();
