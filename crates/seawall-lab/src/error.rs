@@ -1,29 +1,18 @@
 //! What can go wrong before there is a figure. A missed bar is no error; it is a result.
 
 use std::io;
-use std::path::PathBuf;
 use std::process::ExitStatus;
 
 use seawall_drill::fault::process::ProcessError;
+use seawall_testkit::ServerError;
 
-/// Why a server did not start, or a bench has nothing to report.
+/// Why a bench has nothing to report.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum LabError {
-    /// A program of somebody else is not installed.
-    #[error("{program} is not installed; on Debian: apt-get install {package}")]
-    NotInstalled {
-        /// The program.
-        program: &'static str,
-        /// Debian's package that holds it.
-        package: &'static str,
-    },
-    /// Our own binary is not where it should be.
-    #[error("there is no seawall binary at {path}; build it first: cargo build")]
-    NotBuilt {
-        /// Where we looked.
-        path: PathBuf,
-    },
+    /// A server did not start.
+    #[error(transparent)]
+    Server(#[from] ServerError),
     /// A child process did not start, get ready or end as it should.
     #[error(transparent)]
     Process(#[from] ProcessError),

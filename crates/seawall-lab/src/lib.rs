@@ -1,14 +1,6 @@
-//! Real servers for tests and benches: our own binary as a user starts it, and the programs of
-//! others it is measured against.
-//!
-//! Only tests and benches depend on this crate; nothing of it is shipped. Two parts:
-//!
-//! * [`servers`] starts a program on a free port with a generated configuration in a folder of its
-//!   own, waits until it answers, and kills it when the handle is dropped. Only our own children,
-//!   by their process id: a developer's other nginx is none of our business.
-//! * [`mod@bench`] runs one of our systems and an opponent in turns under the same load and compares the
-//!   CPU time both needed; one bench measures functions instead, by the time a call takes. `bars.toml`
-//!   says which ratio is good enough, and why.
+//! Benchmarks. Each runs one of our systems and a baseline in turns under the same load and compares the CPU time
+//! both needed; one measures function calls instead. `bars.toml` holds the target ratios and their reasons. The
+//! servers come from `seawall-testkit`. Nothing here is shipped.
 //!
 //! # Why CPU time, and not requests a second
 //!
@@ -21,6 +13,5 @@
 
 pub mod bench;
 mod error;
-pub mod servers;
 
 pub use error::LabError;

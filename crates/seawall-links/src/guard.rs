@@ -90,31 +90,18 @@ impl Guard {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::atomic::{AtomicU64, Ordering};
 
-    use seawall_policy::{Mono, Wall};
+    use seawall_testkit::clock::ManualClock;
 
     use super::*;
 
-    /// A clock turned by hand, in seconds.
-    struct Hand(AtomicU64);
-
-    impl Clock for Hand {
-        fn now(&self) -> Mono {
-            Mono(self.0.load(Ordering::Relaxed) * 1_000_000_000)
-        }
-        fn wall(&self) -> Wall {
-            Wall(0)
-        }
-    }
-
-    fn guard() -> (Guard, Arc<Hand>, Ladder) {
-        let hand = Arc::new(Hand(AtomicU64::new(1)));
-        let clock: Arc<dyn Clock> = hand.clone();
+    fn guard() -> (Guard, Arc<ManualClock>, Ladder) {
+        let manual = ManualClock::new();
+        let clock: Arc<dyn Clock> = manual.clone();
         let ladder = Ladder::new(1);
         ladder.started();
         let config = Config { store_in_flight_max: 10, ..Config::default() };
-        (Guard::new(&config, &clock, &ladder, Loss::Reads, 0), hand, ladder)
+        (Guard::new(&config, &clock, &ladder, Loss::Reads, 0), manual, ladder)
     }
 
     async fn fail(guard: &Guard) -> Result<(), Refused> {
@@ -123,24 +110,24 @@ mod tests {
 
     #[tokio::test]
     async fn the_fifth_failure_in_a_row_opens_for_a_minute_and_degrades() {
-        let (guard, hand, ladder) = guard();
+        let (guard, manual, ladder) = guard();
         for _ in 0..5 {
             fail(&guard).await.unwrap();
         }
         assert_eq!(fail(&guard).await, Err(Refused::Open(Duration::from_secs(60))));
         assert!(ladder.state().borrow().to_string().contains("from memory only"));
-        hand.0.store(61, Ordering::Relaxed);
+        manual.advance(Duration::from_secs(60));
         guard.call(Priority::P0, async {}, |()| Outcome::Success).await.unwrap();
         assert_eq!(ladder.state().borrow().to_string(), "ready");
     }
 
     #[tokio::test]
     async fn an_abandoned_probe_gives_its_place_back() {
-        let (guard, hand, _) = guard();
+        let (guard, manual, _) = guard();
         for _ in 0..5 {
             fail(&guard).await.unwrap();
         }
-        hand.0.store(61, Ordering::Relaxed);
+        manual.advance(Duration::from_secs(60));
         {
             let probe = guard.call(Priority::P0, std::future::pending::<()>(), |()| Outcome::Success);
             assert!(tokio::time::timeout(Duration::from_millis(1), probe).await.is_err());

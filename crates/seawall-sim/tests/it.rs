@@ -1,4 +1,6 @@
-//! A hundred seeds, and a mistake of each class that real systems have made.
+//! The first seeds, and a planted bug of each class that real systems have had. `all_seeds.rs` runs the other seeds.
+
+mod seeds;
 
 use seawall_sim::{Fault, Options, run};
 
@@ -6,15 +8,8 @@ use seawall_sim::{Fault, Options, run};
 const SEEDS_MAX: u64 = 60;
 
 #[test]
-fn a_hundred_clusters_in_trouble_keep_their_word() {
-    for seed in 0..100 {
-        let report = run(Options::new(seed));
-        assert!(report.wrong.is_none(), "{report}");
-        assert!(
-            report.faults > 3 && report.answered > 100,
-            "too little happened to prove anything: {report}"
-        );
-    }
+fn simulated_clusters_stay_correct_under_faults() {
+    (0..seeds::IN_EVERY_RUN).for_each(seeds::check);
 }
 
 #[test]

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use clap::{Args, Parser, Subcommand};
+use clap::{Args, CommandFactory, Parser, Subcommand};
 
 use crate::cmd;
 use crate::exit::Failure;
@@ -59,6 +59,18 @@ enum Noun {
         after_help = "  seawall load --rate 500 --for 30s --host links.localhost http://127.0.0.1:8080/abc1234"
     )]
     Load(cmd::load::LoadArgs),
+    /// Print the completion script for a shell
+    #[command(after_help = "  seawall completions bash > ~/.local/share/bash-completion/completions/seawall")]
+    Completions {
+        /// The shell to complete in
+        shell: clap_complete::Shell,
+    },
+    /// Write the man pages, one for each command, into a directory
+    #[command(after_help = "  seawall man ~/.local/share/man/man1")]
+    Man {
+        /// Created if it does not exist
+        dir: PathBuf,
+    },
 }
 
 #[derive(Args)]
@@ -171,6 +183,11 @@ impl Cli {
             Noun::Store(verb) => cmd::store::run(verb),
             Noun::Drill(verb) => cmd::drill::run(verb),
             Noun::Load(args) => cmd::load::run(args),
+            Noun::Completions { shell } => cmd::generate::completions(Cli::command(), shell),
+            Noun::Man { dir } => cmd::generate::man_pages(Cli::command(), &dir),
         }
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -17,7 +17,8 @@ use tracing_subscriber::EnvFilter;
 use crate::exit::Failure;
 
 /// The file that ships, and documents every key.
-pub(crate) const SHIPPED: &str = include_str!("../../../seawall.toml");
+// A symbolic link to the file in the repository's root: `cargo package` includes only files inside the crate.
+pub(crate) const SHIPPED: &str = include_str!("config/shipped.toml");
 /// Read when it is there and `--config` names no other.
 const DEFAULT_FILE: &str = "seawall.toml";
 

@@ -1,14 +1,13 @@
 //! Ours against an opponent, measured by `seawall-lab`; here only: build both, and let its exit
-//! code through. They are built with the whole workspace, whose features are those of every other build: alone, the
-//! lab would have half of it compiled once more.
+//! code through.
 //!
-//! A number counts when it comes from the profile that is shipped (`dist`). `--smoke` runs the
+//! A number counts when it comes from the profile that users build (`release`). `--smoke` runs the
 //! same code on the dev profile for a moment, to see that benches still work, and judges nothing.
 
 use crate::run::{self, Failure};
 use crate::servers::{Install, Stage};
 
-const DIST: &[&str] = &["--profile", "dist"];
+const RELEASE: &[&str] = &["--release"];
 
 pub(crate) fn run(args: &[String]) -> Result<(), Failure> {
     let (profile, folder, what, quick) = match args {
@@ -16,9 +15,9 @@ pub(crate) fn run(args: &[String]) -> Result<(), Failure> {
         [name, smoke] if !name.starts_with('-') && smoke == "--smoke" => {
             (&[][..], "debug", name.as_str(), Some(smoke))
         }
-        [name] if !name.starts_with('-') => (DIST, "dist", name.as_str(), None),
+        [name] if !name.starts_with('-') => (RELEASE, "release", name.as_str(), None),
         [name, quick] if !name.starts_with('-') && quick == "--quick" => {
-            (DIST, "dist", name.as_str(), Some(quick))
+            (RELEASE, "release", name.as_str(), Some(quick))
         }
         _ => {
             return Err(Failure::usage(
@@ -27,11 +26,18 @@ pub(crate) fn run(args: &[String]) -> Result<(), Failure> {
         }
     };
     let servers = Install::start();
-    run::must(run::cargo(["build", "--workspace", "--bins"]).args(profile))?;
+    // Selecting the whole workspace gives the features of the other builds, whose dependencies are then reused.
+    run::must(run::cargo(["build", "--workspace", "--bin", "bench"]).args(profile))?;
+    if profile == RELEASE {
+        run::build_release()?;
+    } else {
+        run::must(&mut run::cargo(["build", "--workspace", "--bin", "seawall"]))?;
+    }
     servers.finish(Stage::Bench)?;
 
-    let mut bench = run::command(format!("target/{folder}/bench"));
-    bench.args([what, "--seawall", &format!("target/{folder}/seawall")]).args(quick);
+    let built = run::target_dir().join(folder);
+    let mut bench = run::command(built.join("bench"));
+    bench.args([what, "--seawall"]).arg(built.join("seawall")).args(quick);
     let status = run::status(&mut bench)?;
     match status.code() {
         Some(0) => Ok(()),

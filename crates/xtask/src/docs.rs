@@ -10,18 +10,11 @@ pub(crate) fn run(args: &[String]) -> Result<(), Failure> {
     if let Some(arg) = args.first() {
         return Err(Failure::usage(format!("docs takes no argument, not `{arg}`")));
     }
-    let problems = dead_links(&Tree::read()?);
-    for problem in &problems {
-        println!("{problem}");
-    }
-    run::must(run::cargo(["doc", "--workspace", "--no-deps"]).env("RUSTDOCFLAGS", "-D warnings"))?;
-    match problems.len() {
-        0 => Ok(()),
-        n => Err(Failure::new(format!("{n} links lead nowhere"))),
-    }
+    run::must(run::cargo(["doc", "--workspace", "--no-deps"]).env("RUSTDOCFLAGS", "-D warnings"))
 }
 
-fn dead_links(tree: &Tree) -> Vec<Problem> {
+/// A rule of `tidy`.
+pub(crate) fn dead_links(tree: &Tree) -> Vec<Problem> {
     let mut problems = Vec::new();
     for (path, text) in tree.named(".md") {
         for (number, line) in prose(text) {

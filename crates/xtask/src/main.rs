@@ -2,7 +2,7 @@
 //! numbers in the documents are made. `cargo xtask help` lists them.
 //!
 //! It depends on nothing but serde, so that a bare machine is compiling the product, not this, a
-//! few seconds after `git clone`. Start reading at [`ci`]: it is the list of everything else.
+//! few seconds after `git clone`. Start reading at [`ci`] and [`verify`], the two tiers of checks.
 
 #![expect(clippy::print_stdout, clippy::print_stderr, reason = "a command-line tool speaks by printing")]
 
@@ -12,15 +12,21 @@ use run::Failure;
 
 mod bench;
 mod ci;
+mod dist;
 mod docs;
+mod files;
 mod fuzz;
+mod install;
+mod lint;
 mod mutate;
 mod proof;
 mod run;
 mod servers;
 mod soak;
+mod stages;
 mod test;
 mod tidy;
+mod verify;
 
 struct Command {
     name: &'static str,
@@ -33,25 +39,43 @@ const COMMANDS: &[Command] = &[
     Command {
         name: "ci",
         usage: "",
-        what: "everything the server runs, with seconds per stage",
+        what: "what every change must pass: format, tidy, clippy, lint, test",
         run: ci::run,
     },
     Command {
         name: "test",
-        usage: "[FILTER]",
-        what: "all tests; with a filter, the tests whose name contains it",
+        usage: "[-p CRATE] [FILTER]",
+        what: "all tests, or those of one crate, or those whose name contains FILTER",
         run: test::run,
+    },
+    Command {
+        name: "verify",
+        usage: "[rustdoc|loom|simulator|fuzz|linters|bench|drills|install]",
+        what: "the long tier: all of its checks, or one",
+        run: verify::run,
+    },
+    Command {
+        name: "dist",
+        usage: "",
+        what: "a tarball and a Debian package of the release build, in target/packages",
+        run: dist::run,
+    },
+    Command {
+        name: "lint",
+        usage: "",
+        what: "ESLint and tsc for JavaScript, Ruff and mypy for Python",
+        run: lint::run,
     },
     Command {
         name: "tidy",
         usage: "",
-        what: "the rules of the house: layers, bans, licences",
+        what: "repository rules: crate layers, banned calls, licences, links in the docs",
         run: tidy::run,
     },
     Command {
         name: "docs",
         usage: "",
-        what: "API documentation without a warning, links that lead somewhere",
+        what: "the API documentation; a rustdoc warning is an error",
         run: docs::run,
     },
     Command {

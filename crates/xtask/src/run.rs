@@ -1,9 +1,9 @@
 //! Running other programs: one place that decides how a child is started, stopped and judged.
 
 use std::ffi::OsStr;
-use std::io::IsTerminal;
+use std::io::{self, IsTerminal};
 use std::os::unix::process::CommandExt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
@@ -23,6 +23,11 @@ impl Failure {
     pub(crate) fn usage(message: impl Into<String>) -> Failure {
         Failure { code: 2, message: message.into() }
     }
+
+    /// For `map_err`: "cannot `verb` `path`: error".
+    pub(crate) fn io(verb: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Failure {
+        move |error| Failure::new(format!("cannot {verb} {}: {error}", path.display()))
+    }
 }
 
 /// How a watched child ended.
@@ -40,6 +45,18 @@ pub(crate) fn top() -> Result<PathBuf, Failure> {
         .find(|dir| dir.join("Cargo.lock").is_file())
         .map(PathBuf::from)
         .ok_or_else(|| Failure::new(format!("{} is not inside the repository", here.display())))
+}
+
+/// Where Cargo puts what it builds, as an absolute path.
+pub(crate) fn target_dir() -> PathBuf {
+    let dir = std::env::var_os("CARGO_TARGET_DIR").map_or_else(|| "target".into(), PathBuf::from);
+    std::path::absolute(&dir).unwrap_or(dir)
+}
+
+/// Builds `seawall` exactly as a user does, and returns the binary's path.
+pub(crate) fn build_release() -> Result<PathBuf, Failure> {
+    must(&mut cargo(["build", "--release", "--locked"]))?;
+    Ok(target_dir().join("release/seawall"))
 }
 
 /// The time, for measuring how long something took.

@@ -180,6 +180,15 @@ fn is_there(program: &str) -> bool {
         .any(|dir| dir.join(program).is_file())
 }
 
+/// Installs `package` unless `program` is there, for a tool that only one command needs.
+pub(crate) fn require(program: &str, package: &str) -> Result<(), Failure> {
+    if is_there(program) {
+        return Ok(());
+    }
+    install(&[package])
+        .map_err(|why| Failure::new(format!("{program} is missing ({why}): apt-get install {package}")))
+}
+
 fn install(packages: &[&str]) -> Result<(), String> {
     if std::fs::metadata("/proc/self").map(|me| me.uid()).ok() != Some(0) {
         return Err("only root may install packages".to_owned());

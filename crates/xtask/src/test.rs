@@ -1,4 +1,4 @@
-//! All tests, with nothing installed by hand before: what the README tells a newcomer to run.
+//! The README's test command: installs what the tests need and runs them. The long tier is [`crate::verify`].
 //!
 //! A test that cannot run here appends one line `SKIPPED <test name>: <reason>` to the file named
 //! by the environment variable `SEAWALL_SKIPS` and returns. A skip that `tests/allowed-skips.toml`
@@ -6,9 +6,11 @@
 //! that has it.
 
 use std::path::Path;
+use std::process::Command;
 
 use serde::Deserialize;
 
+use crate::files;
 use crate::run::{self, Failure};
 use crate::servers::{Install, Stage};
 
@@ -16,7 +18,7 @@ use crate::servers::{Install, Stage};
 pub(crate) const README_LINE: &str = "cargo xtask test";
 
 const ALLOWED: &str = "tests/allowed-skips.toml";
-const SKIPS: &str = "target/skips";
+const SKIPS: &str = "skips";
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
@@ -32,45 +34,57 @@ struct Skip {
     reason: String,
 }
 
+/// Which tests to run.
+#[derive(Debug, Default, PartialEq, Eq)]
+struct Selection<'a> {
+    package: Option<&'a str>,
+    /// Part of a test's name.
+    filter: Option<&'a str>,
+}
+
+impl<'a> Selection<'a> {
+    fn parse(args: &'a [String]) -> Result<Selection<'a>, Failure> {
+        let (package, rest) = match args {
+            [flag, package, rest @ ..] if flag == "-p" || flag == "--package" => {
+                (Some(package.as_str()), rest)
+            }
+            _ => (None, args),
+        };
+        match rest {
+            [] => Ok(Selection { package, filter: None }),
+            [filter] if !filter.starts_with('-') => Ok(Selection { package, filter: Some(filter) }),
+            _ => Err(Failure::usage("usage: cargo xtask test [-p CRATE] [PART_OF_A_TEST_NAME]")),
+        }
+    }
+
+    fn packages(&self) -> Vec<&'a str> {
+        self.package.map_or_else(|| vec!["--workspace"], |package| vec!["--package", package])
+    }
+}
+
 pub(crate) fn run(args: &[String]) -> Result<(), Failure> {
-    let filter = match args {
-        [] => None,
-        [filter] if !filter.starts_with('-') => Some(filter.as_str()),
-        _ => return Err(Failure::usage("test takes at most one argument, part of a test's name")),
-    };
+    let selection = Selection::parse(args)?;
     let servers = Install::start();
-    run::must(&mut run::cargo(["build", "--workspace", "--bins"]))?;
+    run::must(run::cargo(["test", "--no-run", "--tests"]).args(selection.packages()))?;
     servers.finish(Stage::Test)?;
 
-    let skips = std::path::absolute(SKIPS).map_err(|e| Failure::new(format!("no path for {SKIPS}: {e}")))?;
-    remove_old(&skips)?;
-    let mut all = run::cargo(runner());
-    run::must(all.args(filter).env("SEAWALL_SKIPS", &skips))?;
-    if filter.is_none() {
+    let skips = run::target_dir().join(SKIPS);
+    files::write(&skips, "")?;
+    run::must(runner().args(selection.packages()).args(selection.filter).env("SEAWALL_SKIPS", &skips))?;
+    if selection == Selection::default() {
         run::must(&mut run::cargo(["test", "--quiet", "--workspace", "--doc"]))?;
-        loom()?;
     }
     judge_skips(&read_or_empty(&skips)?, &read_or_empty(Path::new(ALLOWED))?)
 }
 
-/// nextest where it is installed: same tests, a process each, a shorter wait.
-fn runner() -> &'static [&'static str] {
+/// nextest where it is installed: it runs each test in its own process, and all crates' tests at once.
+fn runner() -> Command {
     let probe = run::cargo(["nextest", "--version"]).output();
     if probe.is_ok_and(|output| output.status.success()) {
-        &["nextest", "run", "--workspace"]
+        run::cargo(["nextest", "run"])
     } else {
-        &["test", "--workspace", "--tests"]
+        run::cargo(["test", "--tests"])
     }
-}
-
-/// The atomic shells of the policies under every interleaving. Loom replaces the atomics by a
-/// flag to the compiler, hence a target directory of its own.
-fn loom() -> Result<(), Failure> {
-    run::must(
-        run::cargo(["test", "-p", "seawall-policy", "--test", "loom"])
-            .env("RUSTFLAGS", "--cfg loom")
-            .env("CARGO_TARGET_DIR", "target/loom"),
-    )
 }
 
 fn judge_skips(skipped: &str, allowed: &str) -> Result<(), Failure> {
@@ -97,15 +111,6 @@ fn parse(line: &str) -> Option<Skip> {
     Some(Skip { test: test.to_owned(), reason: reason.to_owned() })
 }
 
-fn remove_old(path: &Path) -> Result<(), Failure> {
-    match std::fs::remove_file(path) {
-        Err(e) if e.kind() != std::io::ErrorKind::NotFound => {
-            Err(Failure::new(format!("cannot remove {}: {e}", path.display())))
-        }
-        _ => Ok(()),
-    }
-}
-
 fn read_or_empty(path: &Path) -> Result<String, Failure> {
     match std::fs::read_to_string(path) {
         Err(e) if e.kind() == std::io::ErrorKind::NotFound => Ok(String::new()),
@@ -124,6 +129,22 @@ mod tests {
     fn a_skip_that_is_not_listed_fails_and_is_named() {
         let failure = judge_skips("SKIPPED it::net::cut: needs root\n", LISTED).unwrap_err();
         assert!(failure.message.contains("it::net::cut: needs root"), "{}", failure.message);
+    }
+
+    #[test]
+    fn a_crate_and_a_filter_may_each_be_given() {
+        let words = |line: &str| line.split_whitespace().map(str::to_owned).collect::<Vec<_>>();
+        for (line, package, filter) in [
+            ("", None, None),
+            ("crash", None, Some("crash")),
+            ("-p seawall-chat", Some("seawall-chat"), None),
+            ("--package seawall-chat rest", Some("seawall-chat"), Some("rest")),
+        ] {
+            assert_eq!(Selection::parse(&words(line)), Ok(Selection { package, filter }), "{line}");
+        }
+        for line in ["-p", "--all", "one two"] {
+            assert_eq!(Selection::parse(&words(line)).unwrap_err().code, 2, "{line}");
+        }
     }
 
     #[test]

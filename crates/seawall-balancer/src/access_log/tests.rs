@@ -4,29 +4,14 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use http::{HeaderMap, Method};
-use seawall_net::clock::SystemClock;
-use seawall_net::host::{Life, Plants};
-use seawall_net::listeners::{Exposure, Listeners};
-use seawall_net::tasks::Tasks;
-use seawall_net::telemetry::Scope;
 use seawall_policy::Mono;
 use serde_json::Value;
-use tokio::runtime::Handle;
 
 use super::*;
 use crate::config;
 
 fn host() -> Host {
-    Host {
-        clock: Arc::new(SystemClock::new()),
-        listeners: Listeners::new(Exposure::default()),
-        metrics: Scope::new("balancer"),
-        tasks: Tasks::new(Handle::current()),
-        workers: 1,
-        seed: 7,
-        life: Life::default(),
-        plants: Plants::default(),
-    }
+    Host { seed: 7, ..seawall_testkit::host("balancer") }
 }
 
 fn config(path: PathBuf) -> Arc<Config> {

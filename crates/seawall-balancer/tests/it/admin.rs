@@ -1,9 +1,9 @@
 //! The port that explains, and the port that does not.
 
 use seawall_balancer::api::{Explained, Routes};
+use seawall_testkit::http::blocking::Connection;
 
 use crate::backend::{Backend, Does};
-use crate::client::Client;
 use crate::rig::{Rig, route, wait};
 
 fn explain(rig: &Rig, query: &str) -> Explained {
@@ -19,10 +19,10 @@ fn the_data_port_has_no_pages_of_its_own() {
     for path in ["/-/healthy", "/-/ready", "/metrics", "/backends"] {
         assert_eq!(rig.get(path).text(), backend.addr.port().to_string(), "{path} is the backend's");
         let strange = rig.client().call("GET", path, "Host: other.test\r\n", b"").unwrap();
-        assert_eq!((strange.status, strange.code().as_str()), (404, "no_route"), "{path}");
+        assert_eq!((strange.status, strange.error_code().as_str()), (404, "no_route"), "{path}");
     }
     let trace = rig.client().call("TRACE", "/", "", b"").unwrap();
-    assert_eq!((trace.status, trace.code().as_str()), (405, "method_not_allowed"));
+    assert_eq!((trace.status, trace.error_code().as_str()), (405, "method_not_allowed"));
 }
 
 #[test]
@@ -42,8 +42,12 @@ fn the_admin_port_shows_backends_routes_and_nothing_else() {
     for (path, status) in [("/", 404), ("/nothing", 404), ("/-/healthy", 200), ("/metrics", 200)] {
         assert_eq!(rig.ask(path).status, status, "{path}");
     }
-    let answer = Client::to(rig.admin).call("DELETE", "/backends", "", b"").unwrap();
-    assert_eq!((answer.status, answer.code().as_str()), (405, "method_not_allowed"));
+    let answer = Connection::open(rig.admin)
+        .unwrap()
+        .with_host("one.test")
+        .call("DELETE", "/backends", "", b"")
+        .unwrap();
+    assert_eq!((answer.status, answer.error_code().as_str()), (405, "method_not_allowed"));
 }
 
 #[test]
@@ -69,6 +73,6 @@ fn a_decision_is_explained_in_words() {
     assert!(strange.route.is_none() && strange.decision.contains("404 no_route"), "{}", strange.decision);
     for bad in ["", "hots=one.test", "host=one.test&path=x", "host=one.test&method=a%20b"] {
         let answer = rig.ask(&format!("/explain?{bad}"));
-        assert_eq!((answer.status, answer.code().as_str()), (400, "bad_query"), "{bad}");
+        assert_eq!((answer.status, answer.error_code().as_str()), (400, "bad_query"), "{bad}");
     }
 }

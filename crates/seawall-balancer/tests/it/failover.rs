@@ -72,7 +72,7 @@ fn a_post_without_a_key_that_reached_a_backend_is_not_repeated() {
             let answer = rig.client().call("POST", "/", "", body).unwrap();
             assert_eq!(answer.status, status, "{does:?}");
             match code {
-                Some(code) => assert_eq!(answer.code(), code),
+                Some(code) => assert_eq!(answer.error_code(), code),
                 None => assert_eq!(answer.text(), "theirs", "its own words are better than ours"),
             }
         }
@@ -88,7 +88,7 @@ fn a_post_without_a_key_is_not_repeated_when_a_connection_breaks_on_its_second_u
         assert_eq!(rig.get("/").status, 200);
         backend.does(Does::Close);
         let answer = rig.client().call("POST", "/", "", body).unwrap();
-        assert_eq!((answer.status, answer.code().as_str()), (502, "bad_gateway"));
+        assert_eq!((answer.status, answer.error_code().as_str()), (502, "bad_gateway"));
         assert_eq!(backend.requests(), 2, "the GET, and the POST once, with {} bytes", body.len());
     }
 }
@@ -100,7 +100,7 @@ fn a_request_that_was_never_connected_goes_elsewhere_whatever_it_is() {
     first.kill();
     for _ in 0..20 {
         let answer = rig.client().call("POST", "/", "", b"body").unwrap();
-        assert_eq!((answer.status, answer.text()), (200, second.addr.port().to_string()));
+        assert_eq!((answer.status, answer.text()), (200, second.addr.port().to_string().as_str()));
     }
     assert_eq!(second.requests(), 20);
     assert!(rig.shown(&first).why_not.is_some());
@@ -117,7 +117,11 @@ fn what_one_backend_cannot_another_can() {
         let mut client = rig.client();
         for n in 0.. {
             let answer = client.get("/").unwrap();
-            assert_eq!((answer.status, answer.text()), (200, good.addr.port().to_string()), "{does:?}");
+            assert_eq!(
+                (answer.status, answer.text()),
+                (200, good.addr.port().to_string().as_str()),
+                "{does:?}"
+            );
             if bad.requests() >= 2 {
                 break;
             }
@@ -147,7 +151,7 @@ fn when_all_fail_the_retries_stay_within_their_budget() {
                 let mut client = rig.client();
                 for _ in 0..250 {
                     let answer = client.get("/").unwrap();
-                    assert_eq!((answer.status, answer.text().as_str()), (502, "theirs"));
+                    assert_eq!((answer.status, answer.text()), (502, "theirs"));
                 }
             });
         }
@@ -169,6 +173,6 @@ fn with_nobody_left_the_client_is_told() {
     assert_eq!(rig.get("/").status, 200);
     backend.kill();
     let answer = rig.get("/");
-    assert_eq!((answer.status, answer.code().as_str()), (502, "bad_gateway"));
+    assert_eq!((answer.status, answer.error_code().as_str()), (502, "bad_gateway"));
     assert_eq!(answer.header("content-type"), Some("application/json"));
 }

@@ -6,9 +6,9 @@ use std::time::Duration;
 use seawall_net::host::End;
 
 use seawall_policy::priority::Priority;
+use seawall_testkit::http::blocking::Connection;
 
 use crate::backend::{Backend, Does};
-use crate::client::Client;
 use crate::rig::{Rig, wait};
 
 #[test]
@@ -20,7 +20,7 @@ fn a_request_and_its_answer_pass_without_what_concerns_one_connection() {
     let headers = "Connection: keep-alive, X-Secret\r\nX-Secret: 1\r\nTE: trailers\r\nX-Forwarded-For: 10.0.0.1\r\n\
                    Upgrade: h2c\r\nProxy-Connection: keep-alive\r\nX-Seen: yes\r\n";
     let answer = rig.client().call("PUT", "/a%2Fb?q=1", headers, b"hello").unwrap();
-    assert_eq!((answer.status, answer.text().as_str()), (201, "ok"));
+    assert_eq!((answer.status, answer.text()), (201, "ok"));
     assert_eq!((answer.header("x-kept"), answer.header("server")), (Some("yes"), Some("theirs")));
     for gone in ["x-hop", "keep-alive", "connection"] {
         assert_eq!(answer.header(gone), None, "{}", answer.head);
@@ -91,13 +91,13 @@ fn large_bodies_pass_both_ways() {
     assert_eq!((answer.status, answer.body.len()), (200, 3_000_000));
     assert!(backend.last().body == body);
     // And in chunks.
-    let stream = client.0.get_mut();
+    let stream = client.stream.get_mut();
     stream.write_all(b"POST / HTTP/1.1\r\nHost: one.test\r\nTransfer-Encoding: chunked\r\n\r\n").unwrap();
     for _ in 0..100 {
         stream.write_all(format!("2710\r\n{}\r\n", "c".repeat(10_000)).as_bytes()).unwrap();
     }
     stream.write_all(b"0\r\n\r\n").unwrap();
-    assert_eq!(client.receive(false).unwrap().body.len(), 3_000_000);
+    assert_eq!(client.receive().unwrap().body.len(), 3_000_000);
     assert_eq!(backend.last().body.len(), 1_000_000);
 }
 
@@ -128,10 +128,10 @@ fn sixty_four_clients_at_once_are_served_and_nothing_stays_behind() {
 fn a_client_that_leaves_in_the_middle_of_an_answer_gives_its_place_back() {
     let backend = Backend::start(Does::Trickle);
     let rig = Rig::with(&[&backend]);
-    let mut clients: Vec<Client> = (0..8).map(|_| rig.client()).collect();
+    let mut clients: Vec<Connection> = (0..8).map(|_| rig.client()).collect();
     for client in &mut clients {
         client.send("GET", "/", "", b"").unwrap();
-        client.0.read_exact(&mut [0; 64]).unwrap();
+        client.stream.read_exact(&mut [0; 64]).unwrap();
     }
     assert_eq!(rig.in_flight(), 8);
     drop(clients);
@@ -175,7 +175,7 @@ fn a_stop_lets_what_was_begun_finish() {
     client.send("GET", "/", "", b"").unwrap();
     wait("the backend has it", || backend.requests() == 1);
     rig.stop(Duration::from_secs(5));
-    assert_eq!(client.receive(false).unwrap().status, 200);
+    assert_eq!(client.receive().unwrap().status, 200);
     let End::Stopped(drained) = rig.ended() else { panic!("another end") };
     assert_eq!(drained.left, 0);
 }

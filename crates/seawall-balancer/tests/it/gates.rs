@@ -6,12 +6,12 @@ use std::time::Duration;
 use seawall_balancer::config::Route;
 use seawall_policy::priority::Priority;
 use seawall_policy::{inflight, rate};
+use seawall_testkit::http::Response;
 
 use crate::backend::{Backend, Does};
-use crate::client::Answer;
 use crate::rig::{Rig, route, wait};
 
-fn to(rig: &Rig, host: &str) -> io::Result<Answer> {
+fn to(rig: &Rig, host: &str) -> io::Result<Response> {
     rig.client().call("GET", "/", &format!("Host: {host}\r\n"), b"")
 }
 
@@ -30,7 +30,7 @@ fn a_service_that_hangs_fills_its_own_fifty_places_and_takes_none_of_its_neighbo
         wait("all fifty are inside", || rig.in_flight() == 50);
         let refused = to(&rig, "slow.test").unwrap();
         assert_eq!((refused.status, refused.header("retry-after")), (503, Some("1")));
-        assert!(refused.code() == "route_full");
+        assert!(refused.error_code() == "route_full");
         for _ in 0..20 {
             assert_eq!(rig.get("/").status, 200, "the neighbour is served");
         }
@@ -50,7 +50,7 @@ fn each_client_has_an_allowance_of_its_own_that_a_reload_does_not_renew() {
     }
     let refused = from("203.0.113.9");
     assert_eq!(refused.status, 429);
-    assert!(refused.code() == "rate_limited");
+    assert!(refused.error_code() == "rate_limited");
     let seconds: u32 = refused.header("retry-after").unwrap().parse().unwrap();
     assert!((3_000..=3_600).contains(&seconds), "{seconds}");
     assert_eq!(from("203.0.113.10").status, 200);
@@ -92,7 +92,7 @@ fn at_ninety_per_cent_of_the_ports_places_a_route_that_matters_less_is_shed_firs
         wait("nine are inside", || rig.in_flight() == 9);
         let search = to(&rig, "search.test").unwrap();
         assert_eq!(search.status, 503);
-        assert!(search.code() == "shed");
+        assert!(search.error_code() == "shed");
         assert_eq!(rig.get("/").status, 200);
         rig.stop(Duration::from_millis(100));
     });

@@ -153,7 +153,7 @@ fn who_waits_at_the_socket_during_a_start_is_not_refused() {
     let discovery = discovery::Config { registry: vec![addr], ..discovery::Config::default() };
     let rig = Rig::start(Config::default(), discovery);
     let first = rig.client().call("GET", "/", "Host: links.localhost\r\n", b"").unwrap();
-    assert_eq!((first.status, first.text()), (200, port.to_string()));
+    assert_eq!((first.status, first.text()), (200, port.to_string().as_str()));
 }
 
 #[test]
@@ -165,7 +165,7 @@ fn a_service_nobody_knows_is_answered_503_and_asked_for_later() {
     };
     let rig = Rig::start(Config::default(), discovery);
     let answer = rig.client().call("GET", "/x", "Host: links.localhost\r\n", b"").unwrap();
-    assert_eq!((answer.status, answer.code().as_str()), (503, "no_backends"));
+    assert_eq!((answer.status, answer.error_code().as_str()), (503, "no_backends"));
     assert_eq!(answer.header("retry-after"), Some("1"));
     wait("it is shown", || rig.ask("/-/ready").text().contains("pool links has no backends"));
     assert_eq!((rig.pools()[0].mode.as_str(), rig.pools()[0].freshness.as_str()), ("empty", "unknown"));

@@ -5,7 +5,6 @@
 mod access_log;
 mod admin;
 mod backend;
-mod client;
 mod failover;
 mod forward;
 mod gates;

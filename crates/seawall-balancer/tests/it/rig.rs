@@ -9,16 +9,14 @@ use seawall_balancer::api::{Backend as Shown, Backends, Pool};
 use seawall_balancer::config::{Admin, Route};
 use seawall_cluster::{Deps, Settings, discovery};
 use seawall_net::clock::SystemClock;
-use seawall_net::host::{End, Host, Life, Plants, Running};
-use seawall_net::listeners::{Exposure, Listeners};
-use seawall_net::tasks::Tasks;
-use seawall_net::telemetry::Scope;
+use seawall_net::host::{End, Host, Running};
 use seawall_store::{Files, Options};
+use seawall_testkit::http::Response;
+use seawall_testkit::http::blocking::Connection;
 use tokio::runtime::Runtime;
 use tokio::sync::watch;
 
 use crate::backend::Backend;
-use crate::client::{Answer, Client};
 
 /// Longest wait for something that should come at once.
 const PATIENCE: Duration = Duration::from_secs(10);
@@ -70,13 +68,9 @@ impl Rig {
         let clock = Arc::new(SystemClock::new());
         let host = Host {
             clock: clock.clone(),
-            listeners: Listeners::new(Exposure::default()),
-            metrics: Scope::new("balancer"),
-            tasks: Tasks::new(runtime.handle().clone()),
             workers: 2,
             seed: 7,
-            life: Life::default(),
-            plants: Plants::default(),
+            ..seawall_testkit::host_on("balancer", runtime.handle())
         };
         let (changes, config_read) = watch::channel(Arc::new(config.clone()));
         let files = Files::new(Options {
@@ -92,17 +86,17 @@ impl Rig {
         Rig { data, admin, config, changes, running, runtime, _dir: dir }
     }
 
-    pub(crate) fn client(&self) -> Client {
-        Client::to(self.data)
+    pub(crate) fn client(&self) -> Connection {
+        Connection::open(self.data).unwrap().with_host("one.test")
     }
 
     /// One request on a connection of its own.
-    pub(crate) fn get(&self, path: &str) -> Answer {
+    pub(crate) fn get(&self, path: &str) -> Response {
         self.client().get(path).unwrap()
     }
 
-    pub(crate) fn ask(&self, path: &str) -> Answer {
-        Client::to(self.admin).get(path).unwrap()
+    pub(crate) fn ask(&self, path: &str) -> Response {
+        Connection::open(self.admin).unwrap().with_host("one.test").get(path).unwrap()
     }
 
     pub(crate) fn pools(&self) -> Vec<Pool> {
@@ -119,7 +113,7 @@ impl Rig {
     }
 
     pub(crate) fn metrics(&self) -> String {
-        self.ask("/metrics").text()
+        self.ask("/metrics").into_text()
     }
 
     pub(crate) fn until(&self, what: &str, is_so: impl Fn(&[Pool]) -> bool) {

@@ -2,19 +2,16 @@
 //! clock can be turned.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
 
 use futures_util::StreamExt;
 use seawall_net::admission::Admission;
-use seawall_net::clock::SystemClock;
-use seawall_net::host::{Host, Life, Plants};
-use seawall_net::listeners::{Exposure, Listeners};
-use seawall_net::tasks::Tasks;
+use seawall_net::host::Host;
 use seawall_net::telemetry::Scope;
+use seawall_policy::Clock;
 use seawall_policy::deadline::Deadline;
-use seawall_policy::{Clock, Mono, Wall};
 use seawall_store::{Batch, Files, Options, Position};
+use seawall_testkit::clock::TestClock;
+use seawall_testkit::wait::HANG;
 use serde_json::Value;
 use tempfile::TempDir;
 use tokio::net::{TcpListener, TcpStream};
@@ -41,35 +38,10 @@ use crate::owner::limits::Limits;
 use crate::owner::{self, Client};
 use crate::storage::{SessionRecord, Storage, hk_user, make_token, ops, token_hash};
 
-/// Far beyond anything a test waits for.
-const HANG: Duration = Duration::from_secs(60);
-
-/// Runs like a clock and can be turned forward.
-pub(super) struct Hand {
-    clock: SystemClock,
-    skipped: AtomicU64,
-}
-
-impl Hand {
-    pub(super) fn skip(&self, time: Duration) {
-        self.skipped.fetch_add(time.as_nanos() as u64, Ordering::SeqCst);
-    }
-}
-
-impl Clock for Hand {
-    fn now(&self) -> Mono {
-        Mono(self.clock.now().0 + self.skipped.load(Ordering::SeqCst))
-    }
-
-    fn wall(&self) -> Wall {
-        self.clock.wall()
-    }
-}
-
 /// One data folder, and who gateways on it share.
 pub(super) struct Scene {
     pub(super) host: Host,
-    pub(super) clock: Arc<Hand>,
+    pub(super) clock: Arc<TestClock>,
     pub(super) storage: Arc<Storage>,
     owner: Client,
     data: TempDir,
@@ -84,17 +56,8 @@ pub(super) struct Person {
 impl Scene {
     pub(super) async fn new() -> Scene {
         let data = tempfile::tempdir().unwrap();
-        let clock = Arc::new(Hand { clock: SystemClock::new(), skipped: AtomicU64::new(0) });
-        let host = Host {
-            clock: clock.clone(),
-            listeners: Listeners::new(Exposure::default()),
-            metrics: Scope::new("chat"),
-            tasks: Tasks::new(tokio::runtime::Handle::current()),
-            workers: 1,
-            seed: 7,
-            life: Life::default(),
-            plants: Plants::new(&[]).unwrap(),
-        };
+        let clock = TestClock::new();
+        let host = Host { clock: clock.clone(), seed: 7, ..seawall_testkit::host("chat") };
         let (folder, plants) = (data.path().to_owned(), Default::default());
         let files = Files::new(Options { data: folder, clock: clock.clone(), seed: 7, plants });
         let storage = Storage::open(files, 1, &host).await.unwrap();

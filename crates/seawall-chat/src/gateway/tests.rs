@@ -7,21 +7,18 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use seawall_net::admission::Admission;
-use seawall_net::clock::SystemClock;
 use seawall_net::exchange::{Exchange, Finish, Head, Next, Out, Step, Upgraded, Upstream};
-use seawall_net::host::{Host, Life, Plants};
-use seawall_net::listeners::{Exposure, Listeners, Purpose};
+use seawall_net::host::Host;
+use seawall_net::listeners::Purpose;
 use seawall_net::server::{Limits, Server};
-use seawall_net::tasks::Tasks;
-use seawall_net::telemetry::Scope;
 use seawall_net::ws;
 use seawall_policy::deadline::Deadline;
 use seawall_policy::{Mono, Wall};
 use seawall_store::{Batch, Files, Op, Options, Position};
+use seawall_testkit::wait::HANG;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 use tokio::net::{TcpSocket, TcpStream};
-use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 use tokio_tungstenite::WebSocketStream;
@@ -48,8 +45,6 @@ use crate::owner::{self, News};
 use crate::permissions::Permissions;
 use crate::storage::{Storage, hk_guild, hk_user, make_token, ops, token_hash};
 
-/// Far beyond anything a test waits for; only a hang reaches it.
-const HANG: Duration = Duration::from_secs(60);
 const ANN: Id = Id(3);
 
 /// Keeps every connection that wants to be a WebSocket.
@@ -94,16 +89,7 @@ impl Scene {
     /// Ann is in these guilds, each with channels of that many kilobytes.
     async fn new(config: Config, guilds: &[(Id, &[usize])]) -> Scene {
         let data = tempfile::tempdir().unwrap();
-        let host = Host {
-            clock: Arc::new(SystemClock::new()),
-            listeners: Listeners::new(Exposure::default()),
-            metrics: Scope::new("chat"),
-            tasks: Tasks::new(Handle::current()),
-            workers: 1,
-            seed: 1,
-            life: Life::default(),
-            plants: Plants::default(),
-        };
+        let host = seawall_testkit::host("chat");
         let clock = host.clock.clone();
         let files =
             Files::new(Options { data: data.path().to_owned(), clock, seed: 7, plants: Default::default() });

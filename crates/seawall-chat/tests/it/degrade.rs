@@ -59,7 +59,7 @@ async fn each_tier_gives_up_search_and_history_step_by_step_and_sending_never() 
     for (level, searched, most) in [(1, later, 30), (2, busy, 30), (3, busy, 25), (4, busy, 25)] {
         let told = chat.admin("PUT", "/ladder", json!({ "level": level })).await.ok();
         assert_eq!((&told["level"], &told["pinned"]), (&json!(level), &json!(level)), "{told}");
-        crate::search::eventually(async || {
+        crate::search::eventually("the level has changed", async || {
             let answer = chat.get(&search, me).await;
             (answer.status, answer.json()["code"].as_u64()) == searched
         })
@@ -71,17 +71,18 @@ async fn each_tier_gives_up_search_and_history_step_by_step_and_sending_never() 
         let newest = chat.get(&format!("{history}?limit=1"), me).await.ok();
         assert_eq!(newest[0]["id"], said.as_str(), "what was just said is there to be read");
         let ready = chat.raw("GET", "/-/ready", "", b"").await;
-        assert!(ready.status == 200 && ready.body.contains("degraded: tier 1, high load"), "{ready:?}");
+        assert!(ready.status == 200 && ready.text().contains("degraded: tier 1, high load"), "{ready:?}");
         let level_said = format!("seawall_chat_ladder_level {level}\n");
-        assert!(chat.raw("GET", "/metrics", "", b"").await.body.contains(&level_said));
+        assert!(chat.raw("GET", "/metrics", "", b"").await.text().contains(&level_said));
     }
     let told = chat.admin("PUT", "/ladder", json!({ "level": null })).await.ok();
     assert_eq!((&told["level"], &told["pinned"]), (&json!(0), &Value::Null));
     assert_eq!(chat.admin("GET", "/ladder", Value::Null).await.ok(), told);
     let page = chat.get(&format!("{history}?limit=40"), me).await.ok();
     assert_eq!(page.as_array().unwrap().len(), 34);
-    crate::search::eventually(async || chat.get(&search, me).await.status == 200).await;
-    assert!(chat.raw("GET", "/-/ready", "", b"").await.body.contains(r#""state":"ready""#));
+    crate::search::eventually("the level has changed", async || chat.get(&search, me).await.status == 200)
+        .await;
+    assert!(chat.raw("GET", "/-/ready", "", b"").await.text().contains(r#""state":"ready""#));
     for wrong in [json!({}), json!({ "level": 5 }), json!({ "level": -1 }), json!({ "level": "x" })] {
         assert_eq!(chat.admin("PUT", "/ladder", wrong.clone()).await.code(), (400, Some(50035)), "{wrong}");
     }

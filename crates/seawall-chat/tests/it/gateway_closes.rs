@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
+use seawall_testkit::http::request;
 use serde_json::{Value, json};
 use tempfile::tempdir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
 use tokio_tungstenite::tungstenite::Message;
 
 use crate::gateway_making::{ALL, Client, HANG, Person, Process, call, config, guild, join, ok, person, say};
@@ -169,11 +169,8 @@ async fn heartbeats_come_before_identify_and_other_requests_beside_the_gateway()
         assert_eq!(client.next().await["op"], 11, "{query}");
         client.identify(&ann, 0).await;
     }
-    let mut plain = TcpStream::connect(p.addr).await.unwrap();
-    plain.write_all(b"GET /-/ready HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n").await.unwrap();
-    let mut answer = String::new();
-    plain.read_to_string(&mut answer).await.unwrap();
-    assert!(answer.starts_with("HTTP/1.1 200") && answer.contains("\"ready\":true"), "{answer}");
+    let ready = request(p.addr, "GET", "/-/ready", "", b"").await;
+    assert!(ready.status == 200 && ready.text().contains("\"ready\":true"), "{ready:?}");
     let (status, gateway) = call(p.addr, "GET", "v10/gateway", "", Value::Null).await;
     assert_eq!((status, &gateway["url"]), (200, &json!(format!("ws://{}", p.addr))));
 }

@@ -12,17 +12,15 @@ use seawall_chat::Config;
 use seawall_chat::api::Rates;
 use seawall_cluster::{Deps, Settings};
 use seawall_net::clock::SystemClock;
-use seawall_net::host::{Host, Life, Plants, Running};
-use seawall_net::listeners::{Exposure, Listeners};
-use seawall_net::tasks::Tasks;
-use seawall_net::telemetry::Scope;
+use seawall_net::host::{Host, Plants, Running};
 use seawall_policy::Clock;
 use seawall_policy::rate::{Per, Policy, Rate};
 use seawall_policy::shed::Step;
 use seawall_policy::{ladder, shed};
 use seawall_store::{Files, Options};
+use seawall_testkit::http::request;
+pub(crate) use seawall_testkit::wait::HANG;
 use serde_json::{Value, json};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpSocket, TcpStream};
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::{oneshot, watch};
@@ -31,9 +29,6 @@ use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::Message;
 use tokio_tungstenite::tungstenite::protocol::frame::CloseFrame;
 use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
-
-/// Far beyond anything a test waits for; only a hang reaches it.
-pub(crate) const HANG: Duration = Duration::from_secs(60);
 
 /// All intents but those for content, and with them.
 pub(crate) const ALL: u64 = (1 << 17) - 1;
@@ -81,13 +76,10 @@ impl Process {
         let plants: Vec<String> = plants.iter().map(|p| (*p).to_owned()).collect();
         let host = Host {
             clock: clock.clone(),
-            listeners: Listeners::new(Exposure::default()),
-            metrics: Scope::new("chat"),
-            tasks: Tasks::new(runtime.handle().clone()),
             workers: 2,
             seed: fresh(),
-            life: Life::default(),
             plants: Plants::new(&plants).unwrap(),
+            ..seawall_testkit::host_on("chat", runtime.handle())
         };
         let files =
             Files::new(Options { data: data.to_owned(), clock, seed: fresh(), plants: Default::default() });
@@ -150,21 +142,9 @@ pub(crate) async fn call(
 ) -> (u16, Value) {
     let body = if body.is_null() { String::new() } else { body.to_string() };
     let auth = if token.is_empty() { String::new() } else { format!("Authorization: Bot {token}\r\n") };
-    let request = format!(
-        "{method} /api/{path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n{auth}Content-Type: application/json\r\nContent-Length: {}\r\n\r\n{body}",
-        body.len()
-    );
-    let answer = async {
-        let mut stream = TcpStream::connect(addr).await.unwrap();
-        stream.write_all(request.as_bytes()).await.unwrap();
-        let mut answer = Vec::new();
-        stream.read_to_end(&mut answer).await.unwrap();
-        String::from_utf8(answer).unwrap()
-    };
-    let answer = timeout(HANG, answer).await.unwrap();
-    let (head, body) = answer.split_once("\r\n\r\n").unwrap();
-    let status = head.split(' ').nth(1).unwrap().parse().unwrap();
-    (status, serde_json::from_str(body).unwrap_or(Value::Null))
+    let headers = format!("{auth}Content-Type: application/json\r\n");
+    let response = request(addr, method, &format!("/api/{path}"), &headers, body.as_bytes()).await;
+    (response.status, response.json())
 }
 
 /// Calls REST; it works.

@@ -12,47 +12,22 @@ use seawall_chat::owner::limits::Limits;
 use seawall_chat::owner::{self, Client, News, Subscription};
 use seawall_chat::refusal::Refusal;
 use seawall_chat::storage::{SCHEMA, SET, Storage};
-use seawall_net::clock::SystemClock;
-use seawall_net::host::{Host, Life, Plants};
-use seawall_net::listeners::{Exposure, Listeners};
-use seawall_net::tasks::Tasks;
-use seawall_net::telemetry::Scope;
-use seawall_policy::{Clock, Mono, Wall};
+use seawall_net::host::{Host, Plants};
+use seawall_policy::Clock;
 use seawall_store::{Files, Options, Position};
+use seawall_testkit::clock::TestClock;
 use serde_json::Value;
 use tokio::runtime::{Builder, Runtime};
 
 /// Waits no test should ever need to the end.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(20);
 
-/// A clock whose wall can be turned forward.
-pub(crate) struct Hand {
-    clock: SystemClock,
-    skipped_ms: AtomicU64,
-}
-
-impl Hand {
-    pub(crate) fn skip(&self, time: Duration) {
-        self.skipped_ms.fetch_add(time.as_millis() as u64, Ordering::SeqCst);
-    }
-}
-
-impl Clock for Hand {
-    fn now(&self) -> Mono {
-        self.clock.now()
-    }
-
-    fn wall(&self) -> Wall {
-        Wall(self.clock.wall().0 + self.skipped_ms.load(Ordering::SeqCst) as i64)
-    }
-}
-
 /// One process: files, runtime and sockets of its own. Dropping it is a kill.
 pub(crate) struct Process {
     pub(crate) client: Client,
     pub(crate) storage: Arc<Storage>,
     pub(crate) host: Host,
-    pub(crate) clock: Arc<Hand>,
+    pub(crate) clock: Arc<TestClock>,
     runtime: Option<Runtime>,
 }
 
@@ -81,17 +56,13 @@ impl Process {
         more: impl FnOnce(&Client, &Arc<Storage>, &Host) -> axum::Router + Send + 'static,
     ) -> Process {
         let runtime = Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
-        let hand = Arc::new(Hand { clock: SystemClock::new(), skipped_ms: AtomicU64::new(0) });
-        let clock: Arc<dyn Clock> = hand.clone();
+        let test_clock = TestClock::new();
+        let clock: Arc<dyn Clock> = test_clock.clone();
         let host = Host {
             clock: clock.clone(),
-            listeners: Listeners::new(Exposure::default()),
-            metrics: Scope::new("chat"),
-            tasks: Tasks::new(runtime.handle().clone()),
             workers: 2,
-            seed: 1,
-            life: Life::default(),
             plants: Plants::new(&["panic".to_owned()]).unwrap(),
+            ..seawall_testkit::host_on("chat", runtime.handle())
         };
         let options = Options { data: data.to_owned(), clock, seed: fresh(), plants: Default::default() };
         let files = Files::new(options);
@@ -109,7 +80,7 @@ impl Process {
             drop(tell.send((client, storage)));
         });
         let (client, storage) = told.await.unwrap();
-        Process { client, storage, host, clock: hand, runtime: Some(runtime) }
+        Process { client, storage, host, clock: test_clock, runtime: Some(runtime) }
     }
 
     /// As the operator.

@@ -13,6 +13,7 @@ use seawall_cluster::lease::TTL;
 use seawall_policy::Wall;
 use seawall_policy::deadline::Deadline;
 use seawall_store::{Batch, Epoch, Expect, Op, Owned, Sql, Why, Written};
+use seawall_testkit::http::request;
 use serde_json::json;
 use tempfile::tempdir;
 use tokio::task::JoinSet;
@@ -127,7 +128,7 @@ async fn after_ten_minutes_a_nonce_means_another_message() {
         let again = p.client.submit(once(ada, channel, "1")).await.unwrap();
         assert_eq!((first.again, again.again, id(&body(&first))), (false, true, id(&body(&again))));
         said.push(id(&body(&first)));
-        p.clock.skip(Duration::from_secs(601));
+        p.clock.advance_wall(Duration::from_secs(601));
     }
     assert_eq!(history(&p, guild, channel).await, said);
     // Too soon for another message, and the one that was sent is the answer.
@@ -438,36 +439,19 @@ async fn a_listener_that_lags_loses_ephemeral_news_only() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_owners_pages_want_its_key() {
-    use tokio::io::{AsyncReadExt, AsyncWriteExt};
     let data = tempdir().unwrap();
     let p = Process::start(data.path()).await;
     let lease = p.storage.lease().await.unwrap().unwrap();
-    for (head, status) in [
-        ("GET /-/owner/news?gateway=x&from=0 HTTP/1.1\r\n", "401"),
-        ("GET /-/owner/news?gateway=x&from=0 HTTP/1.1\r\nAuthorization: Bearer 00\r\n", "401"),
-        ("POST /-/owner/submit HTTP/1.1\r\nContent-Length: 2\r\n", "401"),
-        (
-            &format!(
-                "POST /-/owner/submit HTTP/1.1\r\nAuthorization: Bearer {}\r\nContent-Length: 2\r\n",
-                lease.key
-            ),
-            "400",
-        ),
-        (
-            &format!(
-                "GET /-/owner/news?gateway=x&from=a HTTP/1.1\r\nAuthorization: Bearer {}\r\n",
-                lease.key
-            ),
-            "400",
-        ),
+    let authorized = format!("Authorization: Bearer {}\r\n", lease.key);
+    for (method, path, headers, body, status) in [
+        ("GET", "/-/owner/news?gateway=x&from=0", "", "", 401),
+        ("GET", "/-/owner/news?gateway=x&from=0", "Authorization: Bearer 00\r\n", "", 401),
+        ("POST", "/-/owner/submit", "", "{}", 401),
+        ("POST", "/-/owner/submit", &authorized, "{}", 400),
+        ("GET", "/-/owner/news?gateway=x&from=a", &authorized, "", 400),
     ] {
-        let mut socket = tokio::net::TcpStream::connect(&lease.address).await.unwrap();
-        let body = if head.contains("Content-Length") { "{}" } else { "" };
-        let request = format!("{head}Host: x\r\nConnection: close\r\n\r\n{body}");
-        socket.write_all(request.as_bytes()).await.unwrap();
-        let mut answer = String::new();
-        socket.read_to_string(&mut answer).await.unwrap();
-        assert!(answer.starts_with(&format!("HTTP/1.1 {status}")), "{head}: {answer}");
+        let response = request(lease.address.parse().unwrap(), method, path, headers, body.as_bytes()).await;
+        assert_eq!(response.status, status, "{method} {path} {headers}: {response:?}");
     }
 }
 
@@ -562,7 +546,7 @@ async fn who_comes_too_late_for_the_news_is_told_so() {
     let ada = p.user("ada").await;
     let (_, channel) = p.guild(ada, "engines").await;
     p.say(ada, channel, "long ago").await.unwrap();
-    p.clock.skip(Duration::from_secs(600));
+    p.clock.advance_wall(Duration::from_secs(600));
     // Until the store has cleared them away.
     let mut missed = None;
     for _ in 0..100 {

@@ -293,8 +293,8 @@ async fn everyone_gets_what_is_theirs_and_nothing_else() {
             }
             let is_refused = status >= 400;
             let leaks = [&scene.guild, &scene.channel, &scene.messages[0], &scene.role];
-            if is_refused && leaks.iter().any(|id| answer.body.contains(*id)) {
-                wrong.push(format!("{} {} by {who}: {}", row.method, row.path, answer.body));
+            if is_refused && leaks.iter().any(|id| answer.text().contains(*id)) {
+                wrong.push(format!("{} {} by {who}: {}", row.method, row.path, answer.text()));
             }
         }
     }
@@ -322,10 +322,13 @@ async fn what_may_not_be_seen_answers_like_what_is_not_there() {
             let body = scene.body(row);
             let there = chat.call(row.method, &scene.path(row), &person.token, body.clone()).await;
             let not_there = chat.call(row.method, &unknown, &person.token, body).await;
-            if (there.status, &there.body) != (not_there.status, &not_there.body) {
+            if (there.status, there.text()) != (not_there.status, not_there.text()) {
                 wrong.push(format!(
                     "{} {} by {who}: {} for what is there, {} for what is not",
-                    row.method, row.path, there.body, not_there.body
+                    row.method,
+                    row.path,
+                    there.text(),
+                    not_there.text()
                 ));
             }
         }

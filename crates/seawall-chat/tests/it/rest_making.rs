@@ -1,6 +1,7 @@
-//! A chat that answers REST on a socket, HTTP spoken byte by byte, and a small world of people to ask about.
+//! A chat that answers REST on a socket, and a small world of people to ask about.
 
 use std::net::SocketAddr;
+use std::ops::Deref;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,23 +10,15 @@ use seawall_chat::Config;
 use seawall_chat::api::Rates;
 use seawall_cluster::Deps;
 use seawall_cluster::discovery::{self, Settings};
-use seawall_net::clock::SystemClock;
-use seawall_net::host::{Host, Life, Plants};
+use seawall_net::host::Host;
 use seawall_net::listeners::{Exposure, Listeners};
-use seawall_net::tasks::Tasks;
-use seawall_net::telemetry::Scope;
 use seawall_policy::ladder;
 use seawall_policy::rate::{Per, Policy, Rate};
 use seawall_store::{Files, Options};
+use seawall_testkit::http::{self, Response};
 use serde_json::{Value, json};
 use tempfile::TempDir;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
-use tokio::runtime::Handle;
 use tokio::sync::watch;
-
-/// Far beyond anything a healthy server needs.
-const HANG: Duration = Duration::from_secs(30);
 
 /// The operator's token, where it has one.
 pub(crate) const OPERATOR: &str = "s3cret";
@@ -64,16 +57,7 @@ pub(crate) fn host() -> Host {
 }
 
 fn host_with(exposure: Exposure) -> Host {
-    Host {
-        clock: Arc::new(SystemClock::new()),
-        listeners: Listeners::new(exposure),
-        metrics: Scope::new("chat"),
-        tasks: Tasks::new(Handle::current()),
-        workers: 1,
-        seed: 1,
-        life: Life::default(),
-        plants: Plants::default(),
-    }
+    Host { listeners: Listeners::new(exposure), ..seawall_testkit::host("chat") }
 }
 
 pub(crate) fn files(data: &Path, host: &Host) -> Files {
@@ -121,25 +105,22 @@ impl Chat {
     }
 }
 
-/// An answer.
+/// A response, with Discord's conventions for bodies and errors.
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) struct Answer {
-    pub(crate) status: u16,
-    head: String,
-    pub(crate) body: String,
+pub(crate) struct Answer(Response);
+
+impl Deref for Answer {
+    type Target = Response;
+
+    fn deref(&self) -> &Response {
+        &self.0
+    }
 }
 
 impl Answer {
-    pub(crate) fn header(&self, name: &str) -> Option<&str> {
-        self.head.lines().find_map(|line| {
-            let (key, value) = line.split_once(':')?;
-            key.eq_ignore_ascii_case(name).then(|| value.trim())
-        })
-    }
-
     pub(crate) fn json(&self) -> Value {
         assert_eq!(self.header("content-type"), Some("application/json"), "{self:?}");
-        serde_json::from_str(&self.body).unwrap_or_else(|e| panic!("{e}: {self:?}"))
+        self.0.json()
     }
 
     /// The status and Discord's code; no code where nothing went wrong.
@@ -155,36 +136,10 @@ impl Answer {
     }
 }
 
-/// Sends bytes and reads the answer until the server closes.
-pub(crate) async fn send(addr: SocketAddr, request: &[u8]) -> Answer {
-    let talk = async {
-        let mut stream = TcpStream::connect(addr).await.unwrap();
-        let (mut from, mut to) = stream.split();
-        let writing = async {
-            // The server may answer before it has read everything.
-            drop(to.write_all(request).await);
-        };
-        let mut bytes = Vec::new();
-        let reading = async { drop(from.read_to_end(&mut bytes).await) };
-        tokio::join!(writing, reading);
-        bytes
-    };
-    let bytes = tokio::time::timeout(HANG, talk).await.expect("the server hangs");
-    let text = String::from_utf8_lossy(&bytes).into_owned();
-    let (head, body) = text.split_once("\r\n\r\n").unwrap_or_else(|| panic!("no answer: {text:?}"));
-    let status = head.split(' ').nth(1).and_then(|s| s.parse().ok()).unwrap_or(0);
-    Answer { status, head: head.to_owned(), body: body.to_owned() }
-}
-
 impl Chat {
     /// One request with these header lines, on a connection of its own.
     pub(crate) async fn raw(&self, method: &str, path: &str, headers: &str, body: &[u8]) -> Answer {
-        let length =
-            if body.is_empty() { String::new() } else { format!("Content-Length: {}\r\n", body.len()) };
-        let head = format!(
-            "{method} {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n{headers}{length}\r\n"
-        );
-        send(self.addr, &[head.as_bytes(), body].concat()).await
+        Answer(http::request(self.addr, method, path, headers, body).await)
     }
 
     /// One call below `/api/v10`; a body of null is none.

@@ -11,10 +11,11 @@ use seawall_chat::owner::limits::Limits;
 use seawall_chat::refusal::Refusal;
 use seawall_chat::search::limits::{LIMIT_MAX, OFFSET_MAX, PAGE_MAX};
 use seawall_chat::search::{AuthorType, Has, Hits, Mode, Query, Search, Sort, remote};
+pub(crate) use seawall_testkit::wait::eventually;
 use serde_json::json;
 use tempfile::tempdir;
 
-use crate::owner::{PATIENCE, Process, body, id};
+use crate::owner::{Process, body, id};
 
 /// A process and its search.
 pub(crate) struct Searching {
@@ -43,7 +44,7 @@ impl Searching {
 
     /// Once the index is there and has everything that was said until now.
     pub(crate) async fn settled(&self, messages: u64) {
-        eventually(async || self.search.messages() == Some(messages)).await;
+        eventually("the index has caught up", async || self.search.messages() == Some(messages)).await;
     }
 
     pub(crate) async fn find(&self, query: Query) -> Hits {
@@ -76,16 +77,6 @@ impl Searching {
 /// What befalls the index's folder.
 type Damage = fn(&Path);
 
-/// Waits until something is so.
-pub(crate) async fn eventually(is_so: impl AsyncFn() -> bool) {
-    let looking = async {
-        while !is_so().await {
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-    };
-    tokio::time::timeout(PATIENCE, looking).await.expect("it never became so");
-}
-
 pub(crate) fn all(guild: Id, channels: &[Id]) -> Query {
     Query { guild, channels: channels.to_vec(), limit: LIMIT_MAX, ..Query::default() }
 }
@@ -117,12 +108,14 @@ async fn what_is_said_is_found_and_what_is_gone_is_not() {
     assert_eq!(s.found(Query { sort: Sort::Oldest, ..all(guild, &both) }).await, [first, second, third]);
 
     s.edit(ada, general, first, "it weaves patterns").await;
-    eventually(async || s.found(words(guild, &both, "engine")).await == [second]).await;
+    eventually("the index has caught up", async || s.found(words(guild, &both, "engine")).await == [second])
+        .await;
     assert_eq!(s.found(words(guild, &both, "patterns")).await, [first], "edited, not doubled");
     s.delete(ada, other, second).await;
-    eventually(async || s.found(words(guild, &both, "engine")).await.is_empty()).await;
+    eventually("the index has caught up", async || s.found(words(guild, &both, "engine")).await.is_empty())
+        .await;
     s.p.operate(Command::DeleteChannel { channel: other }).await.unwrap();
-    eventually(async || s.found(all(guild, &both)).await == [first]).await;
+    eventually("the index has caught up", async || s.found(all(guild, &both)).await == [first]).await;
     s.p.act(ada, Command::DeleteGuild { guild }).await.unwrap();
     s.settled(0).await;
 }
@@ -147,7 +140,10 @@ async fn every_condition_narrows() {
     let c = id(&body(&c));
     s.p.act(ada, Command::Pin { channel, message: b, pinned: true }).await.unwrap();
     let pinned = Query { pinned: Some(true), ..all(guild, &[channel]) };
-    eventually(async || s.search.messages().is_some() && s.found(pinned.clone()).await == [b]).await;
+    eventually("the index has caught up", async || {
+        s.search.messages().is_some() && s.found(pinned.clone()).await == [b]
+    })
+    .await;
     let is = async |query: Query, wanted: &[Id]| {
         let found = s.found(Query { guild, channels: vec![channel], limit: 25, ..query.clone() }).await;
         assert_eq!(found, wanted, "{query:?}");
@@ -302,7 +298,7 @@ async fn an_index_that_cannot_be_used_is_made_again() {
     ];
     for (what, damage) in damages {
         // The process before lets go of its files.
-        eventually(async || {
+        eventually("the index has caught up", async || {
             std::fs::File::open(data.path().join("chat/search/lock")).unwrap().try_lock().is_ok()
         })
         .await;

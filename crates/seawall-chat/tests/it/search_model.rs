@@ -158,9 +158,15 @@ async fn run(s: &Searching, ada: Id, steps: Vec<Step>, asked: Vec<Asked>) {
     // The last thing that happens: once it is found, so is everything before it.
     let marker = s.p.say(ada, general, "marker").await.unwrap();
     let marked = Query { content: "marker".to_owned(), ..all(guild, &[general]) };
-    eventually(async || s.search.find(marked.clone()).await.is_ok_and(|hits| hits.total == 1)).await;
+    eventually("the index has caught up", async || {
+        s.search.find(marked.clone()).await.is_ok_and(|hits| hits.total == 1)
+    })
+    .await;
     s.p.act(ada, Command::DeleteMessage { channel: general, message: marker }).await.unwrap();
-    eventually(async || s.search.find(marked.clone()).await.is_ok_and(|hits| hits.total == 0)).await;
+    eventually("the index has caught up", async || {
+        s.search.find(marked.clone()).await.is_ok_and(|hits| hits.total == 0)
+    })
+    .await;
 
     let whole = Asked {
         channels: vec![0, 1, 2],

@@ -35,7 +35,7 @@ async fn settled(chat: &Chat, world: &World, messages: usize) {
         "documents_indexed": 0,
         "retry_after": 2,
     });
-    eventually(async || {
+    eventually("the index has caught up", async || {
         let answer = search(chat, world, &world.owner.token, "").await;
         if answer.status == 202 {
             assert_eq!(answer.json(), words);

@@ -2,7 +2,6 @@
 
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use seawall_chat::event::{Audience, Event, Kind};
@@ -14,43 +13,17 @@ use seawall_chat::storage::{
     ChangesTrouble, Committed, Home, Lease, SCHEMA, SET, Storage, Told, Trouble, event, hk_guild, hk_user,
     idem, nonce_key, ops,
 };
-use seawall_net::clock::SystemClock;
-use seawall_net::host::{Host, Life, Plants};
-use seawall_net::listeners::{Exposure, Listeners};
-use seawall_net::tasks::Tasks;
-use seawall_net::telemetry::Scope;
+use seawall_net::host::Host;
 use seawall_policy::deadline::Deadline;
 use seawall_policy::{Clock, Mono, Wall};
 use seawall_store::{Batch, Files, Op, Options, Owned, Position, Written};
+use seawall_testkit::clock::TestClock;
 use tempfile::TempDir;
-
-/// Runs like a clock and can be turned forward.
-pub(crate) struct Hand {
-    clock: SystemClock,
-    skipped_ms: AtomicU64,
-}
-
-impl Hand {
-    pub(crate) fn skip(&self, time: Duration) {
-        self.skipped_ms.fetch_add(time.as_millis() as u64, Ordering::SeqCst);
-    }
-}
-
-impl Clock for Hand {
-    fn now(&self) -> Mono {
-        self.clock.now()
-    }
-
-    /// Only the wall clock is turned: deadlines stay what they are.
-    fn wall(&self) -> Wall {
-        Wall(self.clock.wall().0 + self.skipped_ms.load(Ordering::SeqCst) as i64)
-    }
-}
 
 /// A store in a folder of its own.
 pub(crate) struct Disk {
     pub(crate) storage: Arc<Storage>,
-    pub(crate) clock: Arc<Hand>,
+    pub(crate) clock: Arc<TestClock>,
     shards: u32,
     data: TempDir,
 }
@@ -58,7 +31,7 @@ pub(crate) struct Disk {
 impl Disk {
     pub(crate) fn new(shards: u32) -> Disk {
         let data = tempfile::tempdir().unwrap();
-        let clock = Arc::new(Hand { clock: SystemClock::new(), skipped_ms: AtomicU64::new(0) });
+        let clock = TestClock::new();
         let storage = open(data.path(), shards, &clock);
         Disk { storage, clock, shards, data }
     }
@@ -92,7 +65,7 @@ impl Disk {
     }
 }
 
-fn open(data: &Path, shards: u32, clock: &Arc<Hand>) -> Arc<Storage> {
+fn open(data: &Path, shards: u32, clock: &Arc<TestClock>) -> Arc<Storage> {
     let clock: Arc<dyn Clock> = clock.clone();
     let options =
         Options { data: data.to_owned(), clock: clock.clone(), seed: 7, plants: Default::default() };
@@ -280,16 +253,7 @@ async fn whoever_follows_is_woken_by_another_process() {
 }
 
 fn host() -> Host {
-    Host {
-        clock: Arc::new(SystemClock::new()),
-        listeners: Listeners::new(Exposure::default()),
-        metrics: Scope::new("chat"),
-        tasks: Tasks::new(tokio::runtime::Handle::current()),
-        workers: 1,
-        seed: 1,
-        life: Life::default(),
-        plants: Plants::default(),
-    }
+    seawall_testkit::host("chat")
 }
 
 #[tokio::test]
@@ -420,7 +384,7 @@ async fn a_position_before_the_first_kept_event_is_too_old() {
     let batch = Batch { hk: hk_guild(Id(1)), key: None, owned: None, ops: Vec::new(), tell };
     let at = Committed::of(disk.storage.write(batch, disk.deadline()).await).unwrap().at;
     // The store looks for old rows while nobody writes, once a second.
-    disk.clock.skip(Duration::from_secs(8 * 24 * 3600));
+    disk.clock.advance_wall(Duration::from_secs(8 * 24 * 3600));
     for _ in 0..200 {
         if let Err(trouble) = disk.storage.changes(0, Position(0), 10).await {
             assert_eq!(trouble, ChangesTrouble::TooOld { oldest: at });

@@ -207,7 +207,7 @@ async fn an_invite_is_good_until_its_uses_or_its_time_are_over() {
     let good = codes(storage.invites(Id(G)).await.unwrap());
     assert_eq!(good, [("ever".to_owned(), 1), ("hour".to_owned(), 1)]);
 
-    disk.clock.skip(Duration::from_secs(3601));
+    disk.clock.advance_wall(Duration::from_secs(3601));
     assert_eq!(spend("hour").await, Err(Trouble::Conflict { op: 0 }));
     assert_eq!(codes(storage.invites(Id(G)).await.unwrap()), [("ever".to_owned(), 1)]);
     let cleared = disk.write(hk, vec![ops::invites_clear(Id(G), disk.clock.wall())]).await;

@@ -68,7 +68,7 @@ async fn records_nobody_has_seen_for_long_are_swept_in_steps() {
         storage.session_put(&record(&format!("dead {i}"), "dead", 0)).await.unwrap();
     }
     storage.session_put(&record("alive", "b", 0)).await.unwrap();
-    disk.clock.skip(Duration::from_secs(7200));
+    disk.clock.advance_wall(Duration::from_secs(7200));
     storage.sessions_seen("b").await.unwrap();
     storage.session_put(&record("new", "c", 0)).await.unwrap();
 

@@ -9,15 +9,11 @@ use std::time::Duration;
 
 use seawall_cluster::discovery::Config;
 use seawall_cluster::{Discovery, Freshness, Registration, Settings};
-use seawall_net::clock::SystemClock;
-use seawall_net::host::{Host, Life, Plants};
-use seawall_net::listeners::{Exposure, Listeners};
+use seawall_net::host::Host;
 use seawall_net::tasks::Tasks;
-use seawall_net::telemetry::Scope;
+use seawall_testkit::wait::HANG;
 use tokio::runtime::Handle;
 use tokio::time::{sleep, timeout};
-
-const HANG: Duration = Duration::from_secs(30);
 
 /// Answers every question with nobody and index 7, and holds those that wait for a change from there.
 struct Registry {
@@ -75,21 +71,12 @@ fn serve(mut stream: TcpStream, asked: &Mutex<Vec<String>>) {
 }
 
 fn nobody() -> SocketAddr {
-    TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap()
+    seawall_testkit::free_address().unwrap()
 }
 
 fn client(registry: Vec<SocketAddr>, cache_dir: &std::path::Path) -> (Discovery, Tasks) {
     let tasks = Tasks::new(Handle::current());
-    let host = Host {
-        clock: Arc::new(SystemClock::new()),
-        listeners: Listeners::new(Exposure::default()),
-        metrics: Scope::new("test"),
-        tasks: tasks.clone(),
-        workers: 1,
-        seed: 7,
-        life: Life::default(),
-        plants: Plants::default(),
-    };
+    let host = Host { tasks: tasks.clone(), seed: 7, ..seawall_testkit::host("test") };
     let config = Config { registry, ..Config::default() };
     let settings = Settings { config, token: None, cache_dir: cache_dir.to_owned() };
     (Discovery::start(settings, &host), tasks)

@@ -3,13 +3,17 @@
 //! Signals go only to our own children, and only before they are reaped, so a process id can never mean somebody
 //! else by then. A child left running is killed and reaped when its handle is dropped.
 
+use std::collections::VecDeque;
 use std::ffi::OsString;
 use std::fs::{self, OpenOptions};
 use std::io::{self, Read, Seek, SeekFrom};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::os::linux::net::SocketAddrExt;
+use std::os::unix::net::{self as unix, UnixDatagram};
 use std::path::PathBuf;
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -264,6 +268,10 @@ impl Drop for Process {
 /// Tries before giving up on a free port.
 const PORT_TRIES_MAX: usize = 1_000;
 
+/// Port reservations that one process keeps; the oldest is released first. Each costs a file descriptor, and the
+/// usual limit is 1,024.
+const RESERVATIONS_MAX: usize = 256;
+
 /// A port of 127.0.0.1 that nobody listens on now. See [`free_ports`].
 ///
 /// # Errors
@@ -285,8 +293,7 @@ pub fn free_ports(n: usize) -> io::Result<Vec<u16>> {
         .ok()
         .and_then(|range| range.split_whitespace().next()?.parse::<u16>().ok())
         .unwrap_or(32_768);
-    // Two drills at once, also in one process, look at different places: a port that was found and is not yet
-    // bound by its child looks free. Which port a child gets changes nothing in a run, so no seed is needed.
+    // Which port a child gets changes nothing in a run, so the drill's seed is not used.
     static CALLS: AtomicU64 = AtomicU64::new(0);
     let call = CALLS.fetch_add(1, Ordering::Relaxed);
     let mut rng = Rng::new((u64::from(std::process::id()) << 32) | call);
@@ -300,6 +307,10 @@ pub fn free_ports(n: usize) -> io::Result<Vec<u16>> {
             Some(room @ 1_000..) => 10_000 + rng.below(room) as u16,
             _ => 0,
         };
+        // Reserve before the test bind, which could otherwise collide with the start of the port's owner.
+        if wish != 0 && !reserve(wish) {
+            continue;
+        }
         if let Ok(listener) = TcpListener::bind((Ipv4Addr::LOCALHOST, wish)) {
             held.push((listener.local_addr()?.port(), listener));
         }
@@ -309,5 +320,26 @@ pub fn free_ports(n: usize) -> io::Result<Vec<u16>> {
         Err(io::ErrorKind::AddrInUse.into())
     } else {
         Ok(held.into_iter().map(|(port, _)| port).collect())
+    }
+}
+
+/// Claims `port` against every other caller of [`free_ports`], in this process or another. False if it is claimed.
+///
+/// A port looks free until its child binds it, and again while that child is down. The claim is an abstract Unix
+/// socket named after the port: it needs no file, and the kernel releases it however the process ends.
+fn reserve(port: u16) -> bool {
+    static RESERVATIONS: Mutex<VecDeque<UnixDatagram>> = Mutex::new(VecDeque::new());
+    let name = unix::SocketAddr::from_abstract_name(format!("seawall-port-{port}"));
+    match name.and_then(|name| UnixDatagram::bind_addr(&name)) {
+        Ok(socket) => {
+            let mut reservations = RESERVATIONS.lock().unwrap_or_else(PoisonError::into_inner);
+            if reservations.len() == RESERVATIONS_MAX {
+                reservations.pop_front();
+            }
+            reservations.push_back(socket);
+            true
+        }
+        // Where Unix sockets are forbidden, the port is used without a reservation.
+        Err(error) => error.kind() != io::ErrorKind::AddrInUse,
     }
 }

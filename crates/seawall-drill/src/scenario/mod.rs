@@ -401,16 +401,7 @@ mod tests {
 
     #[test]
     fn a_binary_that_is_not_there_is_an_error_and_no_verdict() {
-        struct Still;
-        impl Clock for Still {
-            fn now(&self) -> seawall_policy::Mono {
-                seawall_policy::Mono(0)
-            }
-            fn wall(&self) -> seawall_policy::Wall {
-                seawall_policy::Wall(0)
-            }
-        }
-        let error = list()[0].run(&options(), Arc::new(Still)).unwrap_err();
+        let error = list()[0].run(&options(), seawall_testkit::clock::ManualClock::new()).unwrap_err();
         assert!(error.to_string().contains("/nowhere/seawall"), "{error}");
         assert_eq!(error.exit_code(), 1);
     }

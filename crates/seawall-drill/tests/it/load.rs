@@ -136,7 +136,7 @@ async fn a_stopper_ends_a_load_before_its_schedule() {
 
 #[tokio::test]
 async fn a_refused_connection_and_a_broken_one_are_told_apart() {
-    let gone = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap();
+    let gone = seawall_testkit::free_address().unwrap();
     let refused = Client::new(gone, SECOND).send(get(), SECOND).await;
     assert!(matches!(refused, Err(CallError::Connect { .. })), "{refused:?}");
 

@@ -99,3 +99,13 @@ fn free_ports_differ_and_can_be_bound() {
         std::net::TcpListener::bind(("127.0.0.1", port)).unwrap();
     }
 }
+
+#[test]
+fn a_port_that_is_not_yet_bound_is_not_given_out_again() {
+    // Without reservations, two rounds of 125 from about 23,000 ports collide half of the time.
+    for _ in 0..20 {
+        let first: HashSet<u16> = free_ports(125).unwrap().into_iter().collect();
+        let second = free_ports(125).unwrap();
+        assert_eq!(second.iter().find(|port| first.contains(port)), None);
+    }
+}

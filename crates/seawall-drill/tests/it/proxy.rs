@@ -224,7 +224,7 @@ async fn what_waits_in_the_proxy_is_bounded() {
 
 #[tokio::test]
 async fn a_server_that_is_not_there_resets_the_client() {
-    let gone = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap();
+    let gone = seawall_testkit::free_address().unwrap();
     let proxy = Proxy::start(gone, 1, clock()).await.unwrap();
     let mut client = TcpStream::connect(proxy.address()).await.unwrap();
     let read = timeout(ms(5_000), client.read(&mut [0; 8])).await.unwrap();

@@ -3,27 +3,14 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use seawall_policy::{Clock, Mono, Wall};
+use seawall_policy::Clock;
+use seawall_testkit::clock::TestClock;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
-use tokio::time::Instant;
-
-/// The machine's clock, counted from the start of the test.
-pub(crate) struct RealClock(Instant);
-
-impl Clock for RealClock {
-    fn now(&self) -> Mono {
-        Mono(self.0.elapsed().as_nanos() as u64)
-    }
-
-    fn wall(&self) -> Wall {
-        Wall(0)
-    }
-}
 
 pub(crate) fn clock() -> Arc<dyn Clock> {
-    Arc::new(RealClock(Instant::now()))
+    TestClock::new()
 }
 
 /// Status line (further header lines may follow it) and body.

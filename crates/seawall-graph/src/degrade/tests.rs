@@ -1,40 +1,25 @@
-use std::sync::atomic::{AtomicU64, Ordering};
-
 use seawall_net::telemetry::Scope;
-use seawall_policy::Wall;
+use seawall_testkit::clock::ManualClock;
 
 use super::*;
 
-/// A clock turned by hand, in milliseconds.
-#[derive(Default)]
-struct Hand(AtomicU64);
-
-impl Clock for Hand {
-    fn now(&self) -> Mono {
-        Mono((1_000 + self.0.load(Ordering::Relaxed)) * 1_000_000)
-    }
-    fn wall(&self) -> Wall {
-        Wall(0)
-    }
-}
-
 struct Rig {
     ladders: Ladders,
-    hand: Arc<Hand>,
+    manual: Arc<ManualClock>,
 }
 
 impl Rig {
     fn new() -> Rig {
-        let hand = Arc::new(Hand::default());
-        let clock: Arc<dyn Clock> = hand.clone();
+        let manual = ManualClock::new();
+        let clock: Arc<dyn Clock> = manual.clone();
         let config = Config { shards: 3, ..Config::default() };
         let ladders = Ladders::new(&config, &clock, &Metrics::new(&Scope::new("graph")));
         ladders.set_stage(Stage::Leading);
-        Rig { ladders, hand }
+        Rig { ladders, manual }
     }
 
     fn now(&self) -> Mono {
-        self.hand.now()
+        self.manual.now()
     }
 
     fn calls(&self, shard: u32, way: Way, outcome: Outcome, times: usize) {
@@ -47,7 +32,7 @@ impl Rig {
 
     /// A second with so many good reads of the second shard, and then a look at it.
     fn second(&self, reads: usize) {
-        self.hand.0.fetch_add(1000, Ordering::Relaxed);
+        self.manual.advance(Duration::from_secs(1));
         self.calls(1, Way::Read, Outcome::Success, reads);
         self.ladders.step(self.now());
     }
@@ -127,7 +112,7 @@ fn while_a_shard_cannot_be_read_it_is_not_written_either() {
     );
     assert_eq!(rig.ladders.may_write(2, rig.now()), Err(Refusal::ReadOnly { shard: 2, retry_ms }));
     // Its time is over: a few may test it, and the leader does so by itself.
-    rig.hand.0.store(31_000, Ordering::Relaxed);
+    rig.manual.advance(Mono(32_000_000_000).since(rig.now()));
     assert_eq!(rig.ladders.probes(2), 3);
     rig.calls(2, Way::Read, Outcome::Success, 2);
     assert_eq!((rig.says().as_str(), rig.ladders.probes(2)), ("ready", 0));

@@ -2,7 +2,6 @@
 
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use seawall_graph::Config;
@@ -17,8 +16,9 @@ use seawall_graph::metrics::Metrics;
 use seawall_graph::ticket::Ticket;
 use seawall_net::host::Host;
 use seawall_policy::deadline::Deadline;
-use seawall_policy::{Clock, Mono, Rng, Wall};
+use seawall_policy::{Clock, Rng, Wall};
 use seawall_store::Sql;
+use seawall_testkit::clock::TestClock;
 
 use crate::making::{
     BLOCKS, FOLLOWED_BY, FOLLOWS, FRIEND, Leads, PATIENCE, USER, config, database, eventually, host, metric,
@@ -379,22 +379,6 @@ async fn a_hit_allocates_nothing() {
     assert_eq!((found, info.count_total), (4, 0));
 }
 
-/// The host's clock, and some time more.
-struct Ahead {
-    clock: Arc<dyn Clock>,
-    by_ms: AtomicU64,
-}
-
-impl Clock for Ahead {
-    fn now(&self) -> Mono {
-        self.clock.now() + Duration::from_millis(self.by_ms.load(Ordering::Relaxed))
-    }
-
-    fn wall(&self) -> Wall {
-        self.clock.wall()
-    }
-}
-
 #[tokio::test]
 async fn while_a_shard_cannot_be_asked_memory_answers_and_says_so() {
     const LOST: Sql =
@@ -404,7 +388,7 @@ async fn while_a_shard_cannot_be_asked_memory_answers_and_says_so() {
     let data = tempfile::tempdir().unwrap();
     let small = Config { leader_cache: 1 << 20, ..config(1) };
     let leads = Leads::with(&small, data.path()).await;
-    let ahead = Arc::new(Ahead { clock: leads.host.clock.clone(), by_ms: AtomicU64::new(0) });
+    let ahead = TestClock::new();
     let follows = Follows::deaf(&leads.upstream, false, Host { clock: ahead.clone(), ..host() });
     let a = follows.add_user("Ada").await;
     assert_eq!(follows.name(a, None).await.0, Version(1));
@@ -426,7 +410,7 @@ async fn while_a_shard_cannot_be_asked_memory_answers_and_says_so() {
     assert_eq!(leads.upstream.cached_version(Key::Object(a)), None);
     let store = database(data.path(), 1, 0);
     sabotage(&store, &LOST).await;
-    ahead.by_ms.store(61_000, Ordering::Relaxed);
+    ahead.advance_monotonic(Duration::from_secs(61));
     let critical = View { critical: true, ..follows.view(None) };
     assert!(matches!(follows.follower.object(a, &critical).await, Err(Refusal::Unavailable { .. })));
     let unknown = leads.id(0, 77);

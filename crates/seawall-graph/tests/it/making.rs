@@ -16,17 +16,16 @@ use seawall_graph::leader::{Filled, Upstream};
 use seawall_graph::message::{Changeset, Fill, Head, ObjectState, State};
 use seawall_graph::schema::{Schema, encode_text};
 use seawall_graph::storage;
-use seawall_net::clock::SystemClock;
-use seawall_net::host::{End, Fault, Host, Life, Plants, Running};
-use seawall_net::listeners::{Exposure, Listeners};
+use seawall_net::host::{End, Fault, Host, Running};
 use seawall_net::tasks::Tasks;
-use seawall_net::telemetry::Scope;
 use seawall_policy::deadline::Deadline;
 use seawall_store::{Batch, Expect, Files, Op, Options, Shard, Sql, Written};
+use seawall_testkit::http::request;
+pub(crate) use seawall_testkit::wait::eventually;
 use serde_json::Value;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
-use tokio::runtime::{Builder, Handle, Runtime};
+use tokio::runtime::{Builder, Runtime};
 use tokio::sync::{oneshot, watch};
 
 pub(crate) const USER: ObjectType = ObjectType(1);
@@ -45,16 +44,7 @@ pub(crate) fn config(shards: u32) -> Config {
 }
 
 pub(crate) fn host() -> Host {
-    Host {
-        clock: Arc::new(SystemClock::new()),
-        listeners: Listeners::new(Exposure::default()),
-        metrics: Scope::new("graph"),
-        tasks: Tasks::new(Handle::current()),
-        workers: 1,
-        seed: 1,
-        life: Life::default(),
-        plants: Plants::default(),
-    }
+    seawall_testkit::host("graph")
 }
 
 /// The files of one process. Two values on one directory are two processes, as far as SQLite can tell.
@@ -79,17 +69,6 @@ pub(crate) async fn sabotage(shard: &Shard, sql: &'static Sql) {
     let batch = Batch { hk: shard.hk_min(), key: None, owned: None, ops: vec![op], tell: Vec::new() };
     let done = shard.write(batch, host().clock.now() + PATIENCE).await;
     assert!(matches!(done, Written::Committed { .. }), "{done:?}");
-}
-
-/// Waits for what must happen by itself.
-pub(crate) async fn eventually(what: &str, mut is_so: impl AsyncFnMut() -> bool) {
-    for _ in 0..3000 {
-        if is_so().await {
-            return;
-        }
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
-    panic!("{what}: never");
 }
 
 /// The value of a metric line.
@@ -289,20 +268,21 @@ impl Process {
 
     /// One HTTP request: status and body.
     pub(crate) async fn ask(&self, method: &str, path: &str, body: &str) -> (u16, Value) {
-        let head = format!("{method} {path} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n");
-        let request =
-            format!("{head}Content-Type: application/json\r\nContent-Length: {}\r\n\r\n{body}", body.len());
-        let text = exchange(self.http, request.as_bytes(), |_| false).await;
-        let (head, body) = text.split_once("\r\n\r\n").unwrap_or_else(|| panic!("no answer: {text:?}"));
-        let status = head.split(' ').nth(1).and_then(|s| s.parse().ok()).unwrap_or(0);
-        (status, serde_json::from_str(body).unwrap_or(Value::Null))
+        let headers = "Content-Type: application/json\r\n";
+        let response = request(self.http, method, path, headers, body.as_bytes()).await;
+        (response.status, serde_json::from_slice(&response.body).unwrap_or(Value::Null))
     }
 
     /// One RESP command whose answer is one line, written as a person would.
     pub(crate) async fn redis(&self, line: &str) -> String {
-        let text =
-            exchange(self.resp, format!("{line}\r\n").as_bytes(), |so_far| so_far.ends_with(b"\r\n")).await;
-        text.trim_end().to_owned()
+        let mut stream = TcpStream::connect(self.resp).await.unwrap();
+        stream.write_all(format!("{line}\r\n").as_bytes()).await.unwrap();
+        let mut reply = Vec::new();
+        let reading = async {
+            while !reply.ends_with(b"\r\n") && stream.read_buf(&mut reply).await.unwrap_or(0) > 0 {}
+        };
+        tokio::time::timeout(PATIENCE, reading).await.expect("the server hangs");
+        String::from_utf8(reply).unwrap().trim_end().to_owned()
     }
 }
 
@@ -310,23 +290,6 @@ impl Drop for Process {
     fn drop(&mut self) {
         self.end();
     }
-}
-
-/// Sends bytes, and reads until the other side closes or `is_all` says that it is enough.
-async fn exchange(addr: SocketAddr, request: &[u8], is_all: impl Fn(&[u8]) -> bool) -> String {
-    let talk = async {
-        let mut stream = TcpStream::connect(addr).await.unwrap();
-        stream.write_all(request).await.unwrap();
-        let (mut bytes, mut chunk) = (Vec::new(), [0; 8192]);
-        while !is_all(&bytes) {
-            match stream.read(&mut chunk).await {
-                Ok(0) | Err(_) => break,
-                Ok(n) => bytes.extend_from_slice(&chunk[..n]),
-            }
-        }
-        String::from_utf8(bytes).unwrap()
-    };
-    tokio::time::timeout(PATIENCE, talk).await.expect("the server hangs")
 }
 
 /// Nobody listens there.

@@ -9,9 +9,9 @@ use seawall_graph::call::{AssocType, Data, Done, Home, Key, Refusal, Time, Versi
 use seawall_graph::id::{Id, LogicalShard};
 use seawall_graph::message::{Change, Changeset, ObjectState};
 use seawall_graph::storage::News;
-use seawall_lab::servers::postgres::Cluster;
 use seawall_policy::Rng;
 use seawall_store::Position;
+use seawall_testkit::servers::postgres::Cluster;
 
 use crate::making::{BLOCKS, FRIEND, USER, eventually, user};
 use crate::model::{Client, Engine, Graph, List, Model, seeds};

@@ -8,8 +8,8 @@ use seawall_graph::id::{Id, LogicalShard};
 use seawall_graph::schema::encode_text;
 use seawall_graph::service::{Place, Service};
 use seawall_graph::ticket::Ticket;
-use seawall_lab::servers::postgres::Cluster;
 use seawall_policy::Rng;
+use seawall_testkit::servers::postgres::Cluster;
 
 use crate::making::{USER, eventually, user};
 use crate::model::{Client, Engine, Graph, List, Model, seeds};

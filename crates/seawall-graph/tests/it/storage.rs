@@ -1,7 +1,6 @@
 //! The rows: objects, associations, lists, keys, news, and the rows of who leads.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use seawall_graph::call::{AssocType, Data, Done, Idempotency, ObjectType, Time, Version};
@@ -9,33 +8,17 @@ use seawall_graph::id::{Id, LogicalShard};
 use seawall_graph::limits::{EDGE_DATA_MAX, OBJECT_DATA_MAX, RANGE_MAX};
 use seawall_graph::message::{Change, Changeset, Head, ObjectState, Points, Range};
 use seawall_graph::storage::{Failed, Lease, News, Planned, SCHEMA, SET, Storage, Trouble, birthplace};
-use seawall_net::clock::SystemClock;
 use seawall_policy::deadline::Deadline;
 use seawall_policy::{Clock, Mono, Wall};
 use seawall_store::{Epoch, Files, Options, Plants, Position};
+use seawall_testkit::clock::TestClock;
 use tempfile::TempDir;
-
-/// Runs like a clock; its wall can be turned forward.
-struct Hand {
-    clock: SystemClock,
-    skipped_ms: AtomicU64,
-}
-
-impl Clock for Hand {
-    fn now(&self) -> Mono {
-        self.clock.now()
-    }
-
-    fn wall(&self) -> Wall {
-        Wall(self.clock.wall().0 + self.skipped_ms.load(Ordering::SeqCst) as i64)
-    }
-}
 
 /// A store in a folder of its own, and who leads it.
 pub(crate) struct Disk {
     pub(crate) storage: Storage,
     pub(crate) epochs: Vec<Epoch>,
-    clock: Arc<Hand>,
+    clock: Arc<TestClock>,
     shards: u32,
     data: TempDir,
 }
@@ -63,7 +46,7 @@ pub(crate) fn inverse(atype: AssocType) -> Option<AssocType> {
 impl Disk {
     pub(crate) async fn new(shards: u32) -> Disk {
         let data = tempfile::tempdir().unwrap();
-        let clock = Arc::new(Hand { clock: SystemClock::new(), skipped_ms: AtomicU64::new(0) });
+        let clock = TestClock::new();
         let storage = open(&data, shards, &clock);
         let epochs = storage.claim().await.unwrap();
         Disk { storage, epochs, clock, shards, data }
@@ -118,7 +101,7 @@ impl Disk {
     }
 }
 
-fn open(data: &TempDir, shards: u32, clock: &Arc<Hand>) -> Storage {
+fn open(data: &TempDir, shards: u32, clock: &Arc<TestClock>) -> Storage {
     let clock: Arc<dyn Clock> = clock.clone();
     let options =
         Options { data: data.path().to_owned(), clock: clock.clone(), seed: 1, plants: Plants::default() };
@@ -579,7 +562,7 @@ async fn whoever_was_away_too_long_is_told_that_it_missed_something() {
     assert_eq!(disk.storage.cursor(0, "follower-x").await.unwrap(), Some(Position(1)));
     assert_eq!(disk.storage.cursor(0, "follower-y").await.unwrap(), None);
     // Eight days: longer than anything is kept for a follower. The store looks once a second.
-    disk.clock.skipped_ms.fetch_add(8 * 24 * 3600 * 1000, Ordering::SeqCst);
+    disk.clock.advance_wall(Duration::from_secs(8 * 24 * 3600));
     for time in 2..1000 {
         disk.write(add(a, LIKES, b, time)).await;
         if let News::Missed { now } = disk.storage.news(0, Position(1), 10).await.unwrap() {

@@ -5,9 +5,9 @@ use super::contest::{Contest, Sample, Side};
 use super::wrk::Wrk;
 use super::{Options, Plant};
 use crate::LabError;
-use crate::servers::nginx::{self, ORIGIN_BODY, Role};
-use crate::servers::program::Cores;
-use crate::servers::seawall::{Route, Seawall, Setup, System};
+use seawall_testkit::servers::nginx::{self, ORIGIN_BODY, Role};
+use seawall_testkit::servers::program::Cores;
+use seawall_testkit::servers::seawall::{Route, Seawall, Setup, System};
 
 /// The `Host` of every request, and of the one route.
 const HOST: &str = "bench.test";

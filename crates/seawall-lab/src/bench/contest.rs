@@ -14,8 +14,8 @@ use super::cpu::{self, Cpu};
 use super::judge::Cost;
 use super::wrk::{Summary, Wrk};
 use crate::LabError;
-use crate::servers::program::Cores;
-use crate::servers::{Server, nginx};
+use seawall_testkit::servers::program::Cores;
+use seawall_testkit::servers::{Server, nginx};
 
 /// Within this time a side must begin to answer rightly: a balancer, for one, learns of its
 /// backends after it is ready itself.

@@ -9,9 +9,9 @@ use super::contest::{Contest, Sample, Side};
 use super::wrk::Wrk;
 use super::{Options, Plant};
 use crate::LabError;
-use crate::servers::nginx::{self, Role};
-use crate::servers::program::Cores;
-use crate::servers::seawall::{Seawall, Setup, System};
+use seawall_testkit::servers::nginx::{self, Role};
+use seawall_testkit::servers::program::Cores;
+use seawall_testkit::servers::seawall::{Seawall, Setup, System};
 
 /// Links of a full run: far more than fit any processor cache, few enough to create in seconds.
 const LINKS: usize = 20_000;

@@ -44,7 +44,7 @@ use bars::Bars;
 use judge::Verdict;
 
 use crate::LabError;
-use crate::servers::program::{Cores, tie_this_thread};
+use seawall_testkit::servers::program::{Cores, tie_this_thread};
 
 /// A bench.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]

@@ -7,7 +7,7 @@ use std::net::SocketAddr;
 
 use super::wire::Wire;
 use crate::LabError;
-use crate::servers::postgres::USER;
+use seawall_testkit::servers::postgres::USER;
 
 const SIDE: &str = "PostgreSQL";
 /// Bytes of rows sent at a time while everything is put in.

@@ -6,7 +6,7 @@ use super::judge::{CPU_MIN, Judgement, ROUNDS_MIN, SPREAD_MAX, Verdict, Why, med
 use super::wrk::CONNECTIONS;
 use super::{Options, Plant};
 use crate::LabError;
-use crate::servers::program::Cores;
+use seawall_testkit::servers::program::Cores;
 
 /// Says what is about to run: it takes a while.
 pub(super) fn head(contest: &Contest, options: &Options, cores: Cores, say: &mut dyn FnMut(&str)) {

@@ -15,7 +15,7 @@ use seawall_drill::fault::process::{Process, Spec};
 use tempfile::TempDir;
 
 use crate::LabError;
-use crate::servers::program::{WRK, pinned};
+use seawall_testkit::servers::program::{WRK, pinned};
 
 /// Connections kept open, each with one request at a time.
 pub const CONNECTIONS: u32 = 64;

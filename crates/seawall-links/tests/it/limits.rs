@@ -3,12 +3,13 @@
 use seawall_links::Config;
 use seawall_policy::rate;
 use seawall_policy::shed::{self, Shares, Step};
+use seawall_testkit::http::Response;
 use tempfile::tempdir;
 
-use crate::bytes::{Answer, ask, code_for, get};
+use crate::bytes::{ask, code_for, get};
 use crate::making::{Process, config, start, start_with};
 
-async fn create_from(p: &Process, client: &str) -> Answer {
+async fn create_from(p: &Process, client: &str) -> Response {
     let headers = format!("X-Forwarded-For: {client}\r\n");
     ask(p.addr, "POST", "/api/v1/links", &headers, r#"{"url":"https://example.org/"}"#).await
 }
@@ -22,7 +23,7 @@ async fn a_client_makes_forty_links_at_once_and_is_then_told_to_slow_down() {
         assert_eq!(create_from(&p, "203.0.113.9").await.status, 201, "after {made}");
     }
     let refused = create_from(&p, "203.0.113.9").await;
-    assert_eq!((refused.status, refused.code().as_str()), (429, "rate_limited"));
+    assert_eq!((refused.status, refused.error_code().as_str()), (429, "rate_limited"));
     let number = |name| refused.header(name).unwrap().parse::<u32>().unwrap();
     assert!((1..=180).contains(&number("retry-after")), "{refused:?}");
     assert_eq!((number("ratelimit-limit"), number("ratelimit-remaining")), (40, 0));
@@ -44,7 +45,7 @@ async fn redirects_go_on_while_lists_are_shed() {
     let code = code_for(p.addr, "https://example.org/").await;
     assert_eq!(get(p.addr, &format!("/{code}")).await.status, 302);
     let list = get(p.addr, "/api/v1/links").await;
-    assert_eq!((list.status, list.code().as_str()), (503, "shed"));
+    assert_eq!((list.status, list.error_code().as_str()), (503, "shed"));
     assert_eq!(list.header("retry-after"), Some("1"));
     assert_eq!(p.metric(r#"seawall_links_requests_refused_total{reason="shed"}"#), 1);
     let unimportant = ask(p.addr, "GET", &format!("/{code}"), "x-seawall-priority: p4\r\n", "").await;

@@ -33,12 +33,12 @@ async fn a_link_is_made_shown_followed_listed_and_deleted() {
     assert_eq!(followed.header("location"), Some("https://example.org/a?b"));
     assert_eq!(followed.header("cache-control"), Some("private, max-age=0, no-store"));
     assert_eq!(followed.header("x-robots-tag"), Some("noindex"));
-    assert_eq!(followed.body, "");
+    assert_eq!(followed.text(), "");
 
     assert_eq!(ask(p.addr, "DELETE", &path, "", "").await.status, 204);
     assert_eq!(ask(p.addr, "DELETE", &path, "", "").await.status, 204, "again is fine");
     let gone = get(p.addr, &format!("/{code}")).await;
-    assert_eq!((gone.status, gone.code().as_str()), (410, "link_deleted"));
+    assert_eq!((gone.status, gone.error_code().as_str()), (410, "link_deleted"));
     assert_eq!(get(p.addr, &path).await.status, 410);
     assert!(all_codes(p.addr, 10).await.is_empty());
     p.stop().await;
@@ -50,17 +50,17 @@ async fn what_never_was_is_404_and_may_be_kept_for_ten_seconds() {
     let p = start(data.path()).await;
     for path in ["/nothere", "/nothere", "/no%74here"] {
         let answer = get(p.addr, path).await;
-        assert_eq!((answer.status, answer.code().as_str()), (404, "link_not_found"), "{path}");
+        assert_eq!((answer.status, answer.error_code().as_str()), (404, "link_not_found"), "{path}");
         assert_eq!(answer.header("cache-control"), Some("max-age=10"));
     }
     for path in ["/", "/a/b", "/api", "/api/v2/links", "/x", "/favicon.ico", "/robots.txt", "/nöt"] {
         assert_eq!(get(p.addr, path).await.status, 404, "{path}");
     }
-    assert_eq!(get(p.addr, "/api/v1/links/nothere").await.code(), "link_not_found");
+    assert_eq!(get(p.addr, "/api/v1/links/nothere").await.error_code(), "link_not_found");
     assert_eq!(ask(p.addr, "DELETE", "/api/v1/links/nothere", "", "").await.status, 404);
     for (method, path) in [("POST", "/nothere"), ("PUT", "/api/v1/links"), ("PATCH", "/api/v1/links/abc")] {
         let answer = ask(p.addr, method, path, "", "").await;
-        assert_eq!((answer.status, answer.code().as_str()), (405, "method_not_allowed"));
+        assert_eq!((answer.status, answer.error_code().as_str()), (405, "method_not_allowed"));
     }
     p.stop().await;
 }
@@ -73,7 +73,7 @@ async fn head_is_get_without_body_and_without_a_visit() {
     let head = ask(p.addr, "HEAD", &format!("/{code}"), "", "").await;
     assert_eq!((head.status, head.header("location")), (302, Some("https://example.org/")));
     let none = ask(p.addr, "HEAD", "/nothere", "", "").await;
-    assert_eq!((none.status, none.body.as_str()), (404, ""));
+    assert_eq!((none.status, none.text()), (404, ""));
     let hits = r#"seawall_links_redirects_total{outcome="found",tier="app"}"#;
     assert_eq!(p.metric(hits), 0);
     get(p.addr, &format!("/{code}")).await;
@@ -92,7 +92,7 @@ async fn an_alias_is_taken_once_and_never_given_out_again() {
     assert_eq!(get(p.addr, "/launch-1").await.status, 302);
     assert_eq!(get(p.addr, "/Launch-1").await.status, 404, "case matters");
     let again = shorten(p.addr, body).await;
-    assert_eq!((again.status, again.code().as_str()), (409, "alias_taken"));
+    assert_eq!((again.status, again.error_code().as_str()), (409, "alias_taken"));
     ask(p.addr, "DELETE", "/api/v1/links/launch-1", "", "").await;
     assert_eq!(shorten(p.addr, body).await.status, 409);
     p.stop().await;
@@ -116,7 +116,7 @@ async fn a_key_makes_one_link_however_often_it_is_sent() {
                 assert_eq!(again.json(), first.json());
             }
             let other = post(b.addr, &body.replace("example.org", "example.com")).await;
-            assert_eq!((other.status, other.code().as_str()), (422, "idempotency_key_reused"));
+            assert_eq!((other.status, other.error_code().as_str()), (422, "idempotency_key_reused"));
         }
         assert_eq!(all_codes(a.addr, 2).await.len(), 4);
         assert_eq!(a.metric(r#"seawall_links_creates_total{outcome="replayed"}"#), 4);
@@ -140,7 +140,7 @@ async fn the_list_shows_every_link_once_across_shards_whatever_the_page() {
     }
     for odd in ["limit=0", "limit=1001", "limit=x", "limit=-1", "after=a%20b", "after=", "page=2"] {
         let answer = get(p.addr, &format!("/api/v1/links?{odd}")).await;
-        assert_eq!((answer.status, answer.code().as_str()), (400, "bad_query"), "{odd}");
+        assert_eq!((answer.status, answer.error_code().as_str()), (400, "bad_query"), "{odd}");
     }
     p.stop().await;
 }

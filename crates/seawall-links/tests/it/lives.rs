@@ -7,21 +7,11 @@ use seawall_links::Config;
 use seawall_links::service::Ask;
 use seawall_net::host::{End, Plants};
 use seawall_policy::deadline::Deadline;
+use seawall_testkit::wait::eventually;
 use tempfile::tempdir;
 
 use crate::bytes::{ask, code_for, get};
 use crate::making::{config, files, host, start, start_with, try_start};
-
-/// Waits for what others did to be noticed; ten times what it should take, and more on a slow machine.
-async fn eventually(what: &str, mut is_so: impl AsyncFnMut() -> bool) {
-    for _ in 0..500 {
-        if is_so().await {
-            return;
-        }
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
-    panic!("{what}: never");
-}
 
 #[tokio::test]
 async fn links_outlive_a_restart_and_codes_do_not_repeat() {

@@ -8,14 +8,9 @@ use std::time::Duration;
 use seawall_cluster::Deps;
 use seawall_cluster::discovery::{self, Settings};
 use seawall_links::Config;
-use seawall_net::clock::SystemClock;
-use seawall_net::host::{End, Fault, Host, Life, Plants, Running};
-use seawall_net::listeners::{Exposure, Listeners};
-use seawall_net::tasks::Tasks;
-use seawall_net::telemetry::Scope;
+use seawall_net::host::{End, Fault, Host, Running};
 use seawall_policy::Clock;
 use seawall_store::{Files, Options};
-use tokio::runtime::Handle;
 use tokio::sync::watch;
 
 /// A running system.
@@ -45,16 +40,7 @@ pub(crate) fn config() -> Config {
 }
 
 pub(crate) fn host() -> Host {
-    Host {
-        clock: Arc::new(SystemClock::new()),
-        listeners: Listeners::new(Exposure::default()),
-        metrics: Scope::new("links"),
-        tasks: Tasks::new(Handle::current()),
-        workers: 1,
-        seed: 1,
-        life: Life::default(),
-        plants: Plants::default(),
-    }
+    seawall_testkit::host("links")
 }
 
 /// The files of one process. Two values on one directory are two processes, as far as SQLite can tell.

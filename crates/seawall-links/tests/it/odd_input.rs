@@ -1,12 +1,14 @@
 //! Odd input: an error with a stable code, and nothing stored.
 
+use seawall_testkit::http::Response;
+use seawall_testkit::http::send;
 use tempfile::tempdir;
 
-use crate::bytes::{Answer, all_codes, ask, send, shorten};
+use crate::bytes::{all_codes, ask, shorten};
 use crate::making::{Process, start};
 
-async fn refused(p: &Process, answer: Answer, status: u16, code: &str) {
-    assert_eq!((answer.status, answer.code().as_str()), (status, code), "{answer:?}");
+async fn refused(p: &Process, answer: Response, status: u16, code: &str) {
+    assert_eq!((answer.status, answer.error_code().as_str()), (status, code), "{answer:?}");
     assert!(all_codes(p.addr, 10).await.is_empty(), "something was stored");
 }
 
@@ -39,7 +41,7 @@ async fn every_odd_body_url_and_alias_has_its_code() {
         refused(&p, shorten(p.addr, body).await, 400, code).await;
     }
     let unknown = shorten(p.addr, r#"{"url":"https://example.org/","alais":"x"}"#).await;
-    assert!(unknown.body.contains("`alais`"), "{unknown:?}");
+    assert!(unknown.text().contains("`alais`"), "{unknown:?}");
     for key in ["", "ü", &"k".repeat(256), "a\r\nIdempotency-Key: b"] {
         let body = r#"{"url":"https://example.org/"}"#;
         let answer = ask(p.addr, "POST", "/api/v1/links", &format!("Idempotency-Key: {key}\r\n"), body).await;

@@ -52,11 +52,11 @@ async fn a_store_that_refuses_writes_is_left_alone_and_redirects_go_on() {
     assert!(matches!(shard(data.path()).fence(Scope::Shard, Epoch(9)).await, Written::Committed { .. }));
     for _ in 0..5 {
         let refused = shorten(p.addr, BODY).await;
-        assert_eq!((refused.status, refused.code().as_str()), (503, "store_read_only"));
+        assert_eq!((refused.status, refused.error_code().as_str()), (503, "store_read_only"));
         assert!(refused.header("retry-after").is_some());
     }
     let refused = shorten(p.addr, BODY).await;
-    assert_eq!((refused.status, refused.code().as_str()), (503, "store_unavailable"));
+    assert_eq!((refused.status, refused.error_code().as_str()), (503, "store_unavailable"));
     let seconds: u32 = refused.header("retry-after").unwrap().parse().unwrap();
     assert!((1..=60).contains(&seconds), "{seconds}");
     eventually_says(&p, "takes no writes").await;
@@ -79,10 +79,10 @@ async fn a_write_whose_fate_stays_unknown_is_said_to_be_unknown() {
     // Two tries each; the second of the third meets an open breaker, and the first stays unknown.
     for _ in 0..3 {
         let unknown = ask(p.addr, "POST", "/api/v1/links", "Idempotency-Key: k\r\n", BODY).await;
-        assert_eq!((unknown.status, unknown.code().as_str()), (503, "outcome_unknown"));
+        assert_eq!((unknown.status, unknown.error_code().as_str()), (503, "outcome_unknown"));
         assert_eq!(unknown.header("retry-after"), Some("1"));
     }
-    assert_eq!(shorten(p.addr, BODY).await.code(), "store_unavailable");
+    assert_eq!(shorten(p.addr, BODY).await.error_code(), "store_unavailable");
     p.stop().await;
 }
 
@@ -109,7 +109,7 @@ async fn callers_without_time_do_not_open_the_breaker() {
     let p = start(data.path()).await;
     for _ in 0..8 {
         let late = ask(p.addr, "POST", "/api/v1/links", "x-seawall-deadline-ms: 0\r\n", BODY).await;
-        assert_eq!((late.status, late.code().as_str()), (504, "deadline_exceeded"));
+        assert_eq!((late.status, late.error_code().as_str()), (504, "deadline_exceeded"));
     }
     assert_eq!(shorten(p.addr, BODY).await.status, 201);
     p.stop().await;

@@ -102,7 +102,7 @@ async fn a_fresh_connection_that_breaks_is_the_callers_to_judge() {
 
 #[tokio::test]
 async fn a_refused_connection_reached_nobody() {
-    let addr = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap();
+    let addr = seawall_testkit::free_address().unwrap();
     let error = client().call(addr, request(), HANG, 100).await.unwrap_err();
     assert_eq!((error.outcome, error.reached), (Outcome::Unreachable, false));
 }

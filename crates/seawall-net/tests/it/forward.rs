@@ -16,7 +16,7 @@ use seawall_net::problem::Problem;
 use seawall_net::server::{Limits, Server};
 use seawall_policy::Mono;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use crate::client::{OK, backend, head};
@@ -119,7 +119,7 @@ async fn answering_after(pause: Duration) -> SocketAddr {
 }
 
 async fn nobody() -> SocketAddr {
-    TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap()
+    seawall_testkit::free_address().unwrap()
 }
 
 #[tokio::test]

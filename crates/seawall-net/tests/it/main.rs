@@ -20,35 +20,19 @@ use axum::routing::{get, post};
 use bytes::Bytes;
 use http::StatusCode;
 use seawall_net::admission::Admission;
-use seawall_net::clock::SystemClock;
 use seawall_net::exchange::{Exchange, Finish, Head, Next, Out, Step, Upstream};
-use seawall_net::host::{Drained, End, Host, Life, Plants, State};
-use seawall_net::listeners::{Exposure, Listeners, Purpose};
+use seawall_net::host::{Drained, End, Host, State};
+use seawall_net::listeners::Purpose;
 use seawall_net::ops::Ops;
 use seawall_net::server::{Limits, Server};
-use seawall_net::tasks::Tasks;
-use seawall_net::telemetry::Scope;
 use seawall_policy::Mono;
 use seawall_policy::priority::Priority;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
+use seawall_testkit::http::{encode, exchange};
+pub(crate) use seawall_testkit::wait::HANG;
 use tokio::sync::watch;
-use tokio::time::timeout;
-
-/// Far beyond anything a test waits for; only a hang reaches it.
-pub(crate) const HANG: Duration = Duration::from_secs(20);
 
 pub(crate) fn host() -> Host {
-    Host {
-        clock: Arc::new(SystemClock::new()),
-        listeners: Listeners::new(Exposure::default()),
-        metrics: Scope::new("test"),
-        tasks: Tasks::new(tokio::runtime::Handle::current()),
-        workers: 1,
-        seed: 1,
-        life: Life::default(),
-        plants: Plants::default(),
-    }
+    seawall_testkit::host("test")
 }
 
 /// `/fast` from the exchange, everything else from the router. `/echo` matters little (P3), all else much (P0).
@@ -122,16 +106,10 @@ impl Port {
 
     /// Sends bytes, closes the sending half, and returns all that comes back.
     pub(crate) async fn say(&self, bytes: &[u8]) -> String {
-        let mut peer = TcpStream::connect(self.addr).await.unwrap();
-        // The server may refuse and close before it has read everything.
-        drop(peer.write_all(bytes).await);
-        drop(peer.shutdown().await);
-        let mut all = Vec::new();
-        drop(timeout(HANG, peer.read_to_end(&mut all)).await.expect("the server hangs"));
-        String::from_utf8_lossy(&all).into_owned()
+        String::from_utf8_lossy(&exchange(self.addr, bytes, true).await).into_owned()
     }
 
     pub(crate) async fn get(&self, path: &str) -> String {
-        self.say(format!("GET {path} HTTP/1.1\r\nHost: test\r\n\r\n").as_bytes()).await
+        self.say(&encode("GET", path, "Host: test\r\n", b"")).await
     }
 }

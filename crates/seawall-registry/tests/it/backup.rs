@@ -7,25 +7,16 @@ use std::time::Duration;
 use seawall_net::host::chain;
 use seawall_registry::config::{Backup, Cluster};
 use seawall_registry::{Config, recovery};
+use seawall_testkit::wait::eventually;
 
 use crate::cluster::{Site, are, three, until};
-use crate::harness::{HANG, Registry, registry, registry_in, registry_with};
+use crate::harness::{ConsulResponse, Registry, registry, registry_in, registry_with};
 
 async fn backup(registry: &Registry) -> Vec<u8> {
     let answer = registry.get("/v1/snapshot").await;
     assert_eq!((answer.status, answer.header("Content-Type")), (200, Some("application/octet-stream")));
     assert!(answer.index() > 1);
     answer.body
-}
-
-/// Waits for a condition that no request can wait for.
-async fn eventually(what: &str, holds: impl Fn() -> bool) {
-    let waiting = async {
-        while !holds() {
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-    };
-    tokio::time::timeout(HANG, waiting).await.unwrap_or_else(|_| panic!("waited until {what}"));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -197,7 +188,7 @@ async fn backups_are_written_by_the_clock_and_old_ones_removed() {
     let settings = Backup { folder: folder.clone(), every: second, keep: 2 * second };
     let r = registry_with(Config { backup: settings, ..Config::default() }).await;
     r.done("/v1/kv/a", "1").await;
-    eventually("several are written", || r.counted("backups_total") > 4).await;
+    eventually("several are written", async || r.counted("backups_total") > 4).await;
     let files = backups(&folder);
     assert!((1..=4).contains(&files.len()) && (files.len() as u64) < r.counted("backups_total"), "{files:?}");
     assert_eq!(recovery::verify(&fs::read(files.last().unwrap()).unwrap()).unwrap().keys, 1);
@@ -210,7 +201,7 @@ async fn a_backup_that_cannot_be_written_is_counted() {
     fs::write(&file, "").unwrap();
     let settings = Backup { folder: file, every: Duration::from_secs(1), ..Backup::default() };
     let r = registry_with(Config { backup: settings, ..Config::default() }).await;
-    eventually("it is counted", || r.counted("backups_failed_total") > 0).await;
+    eventually("it is counted", async || r.counted("backups_failed_total") > 0).await;
     r.done("/v1/kv/a", "1").await;
 }
 

@@ -5,13 +5,17 @@ use std::time::Duration;
 use seawall_registry::Config;
 use tokio::time::timeout;
 
-use crate::harness::{HANG, Registry, registry, registry_with};
+use crate::harness::{ConsulResponse, HANG, Registry, registry, registry_with};
 
 /// Long enough to be sure that nobody was woken, short enough to wait for.
 const QUIET: Duration = Duration::from_millis(300);
 
 /// Runs a query that must still wait after a while, then a change, then expects the answer.
-async fn woken_by(r: &Registry, query: &str, change: impl Future<Output = ()>) -> crate::harness::Answer {
+async fn woken_by(
+    r: &Registry,
+    query: &str,
+    change: impl Future<Output = ()>,
+) -> seawall_testkit::http::Response {
     let mut waiting = std::pin::pin!(r.get(query));
     assert!(timeout(QUIET, &mut waiting).await.is_err(), "{query} did not wait");
     change.await;

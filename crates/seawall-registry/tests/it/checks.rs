@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::harness::{Registry, registry};
+use crate::harness::{ConsulResponse, Registry, registry};
 
 async fn status(r: &Registry) -> (String, String) {
     let checks = r.get("/v1/health/checks/web").await.json();

@@ -2,14 +2,14 @@
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
 use seawall_drill::fault::process::free_ports;
 use seawall_net::clock::SystemClock;
-use seawall_policy::{Clock, Mono, Wall};
+use seawall_policy::Clock;
 use seawall_registry::Config;
 use seawall_registry::config::Cluster;
+use seawall_testkit::clock::TestClock;
 use serde_json::json;
 use tempfile::TempDir;
 
@@ -141,30 +141,17 @@ async fn a_node_that_is_back_is_ready_once_it_can_stand_in_for_another() {
     until(&back, "/-/ready", |state| state["state"] == "ready").await;
 }
 
-/// A clock whose time of day somebody sets, by so many milliseconds.
-struct Settable(SystemClock, AtomicI64);
-
-impl Clock for Settable {
-    fn now(&self) -> Mono {
-        self.0.now()
-    }
-
-    fn wall(&self) -> Wall {
-        Wall(self.0.wall().0 + self.1.load(Ordering::Relaxed))
-    }
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn whoever_sets_the_clocks_ends_no_lease_and_no_leader() {
-    let (site, clock) = (Site::new(3), Arc::new(Settable(SystemClock::new(), AtomicI64::new(0))));
+    let (site, clock) = (Site::new(3), TestClock::new());
     let nodes = three_in_time(&site, clock.clone()).await;
     nodes[0].web("w1", "10s").await;
     let session = nodes[0].put("/v1/session/create", r#"{"TTL":"10s"}"#).await.json()["ID"].clone();
     let session = session.as_str().unwrap();
     nodes[0].done(&format!("/v1/kv/lock?acquire={session}"), "").await;
     let leader = nodes[0].get("/v1/status/leader").await.json();
-    for by_days in [1, -2] {
-        clock.1.fetch_add(by_days * 24 * 3_600_000, Ordering::Relaxed);
+    for (jump, days) in [(TestClock::advance_wall as fn(&_, _), 1), (TestClock::rewind_wall, 2)] {
+        jump(&clock, Duration::from_secs(days * 86_400));
         // Longer than an election takes, and all that is due would be noticed.
         tokio::time::sleep(Duration::from_secs(1)).await;
         nodes[1].done("/v1/kv/a", "x").await;

@@ -9,9 +9,10 @@ use seawall_registry::Config;
 use seawall_registry::config::Cluster;
 use seawall_registry::machine::Machine;
 use seawall_store::{Batch, Expect, Files, Migration, Op, Options, Sql, Value, Written, hk};
+use seawall_testkit::http;
 use tokio::time::timeout;
 
-use crate::harness::{HANG, Registry, registry_in};
+use crate::harness::{ConsulResponse, HANG, Registry, registry_in};
 
 async fn again(dir: &tempfile::TempDir) -> Registry {
     registry_in(dir.path(), Config::default()).await.unwrap()
@@ -106,12 +107,8 @@ async fn keep_writing(addr: std::net::SocketAddr, n: u64, times: u64) {
     let mut answer = [0; 1024];
     for i in 0..times {
         let body = i.to_string();
-        let request = format!(
-            "PUT /v1/kv/k/{n}/{} HTTP/1.1\r\nHost: r\r\nContent-Length: {}\r\n\r\n{body}",
-            i % 10,
-            body.len()
-        );
-        stream.write_all(request.as_bytes()).await.unwrap();
+        let request = http::encode("PUT", &format!("/v1/kv/k/{n}/{}", i % 10), "", body.as_bytes());
+        stream.write_all(&request).await.unwrap();
         let mut read = 0;
         while !answer[..read].ends_with(b"\r\n\r\ntrue") {
             let n = stream.read(&mut answer[read..]).await.unwrap();

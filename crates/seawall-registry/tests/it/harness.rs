@@ -1,4 +1,4 @@
-//! A registry on a free port and in a folder of its own, and the plainest HTTP client there is.
+//! A registry on a free port and in a folder of its own.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -6,23 +6,16 @@ use std::time::Duration;
 
 use seawall_cluster::{Deps, Settings};
 use seawall_net::clock::SystemClock;
-use seawall_net::host::{End, Host, Life, Plants, Running};
-use seawall_net::listeners::{Exposure, Listeners};
-use seawall_net::tasks::Tasks;
+use seawall_net::host::{End, Host, Running};
 use seawall_net::telemetry::Scope;
 use seawall_policy::Clock;
 use seawall_registry::config::Cluster;
 use seawall_registry::{Config, StartError, start};
 use seawall_store::{Files, Options};
-use serde_json::Value;
+use seawall_testkit::http::{self, Response};
+pub(crate) use seawall_testkit::wait::HANG;
 use tempfile::TempDir;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
-use tokio::runtime::Handle;
 use tokio::sync::watch;
-
-/// Ten times what anything here should take.
-pub(crate) const HANG: Duration = Duration::from_secs(20);
 
 pub(crate) struct Registry {
     pub(crate) addr: std::net::SocketAddr,
@@ -32,29 +25,15 @@ pub(crate) struct Registry {
     _dir: Option<TempDir>,
 }
 
-#[derive(Debug)]
-pub(crate) struct Answer {
-    pub(crate) status: u16,
-    head: String,
-    pub(crate) body: Vec<u8>,
+/// Consul's headers.
+pub(crate) trait ConsulResponse {
+    /// `X-Consul-Index`.
+    fn index(&self) -> u64;
 }
 
-impl Answer {
-    pub(crate) fn header(&self, name: &str) -> Option<&str> {
-        let wanted = |line: &&str| line.split(':').next().is_some_and(|n| n.eq_ignore_ascii_case(name));
-        self.head.lines().find(wanted).and_then(|line| line.split_once(": ")).map(|(_, value)| value)
-    }
-
-    pub(crate) fn index(&self) -> u64 {
+impl ConsulResponse for Response {
+    fn index(&self) -> u64 {
         self.header("X-Consul-Index").expect("an index header").parse().unwrap()
-    }
-
-    pub(crate) fn text(&self) -> &str {
-        std::str::from_utf8(&self.body).unwrap()
-    }
-
-    pub(crate) fn json(&self) -> Value {
-        serde_json::from_slice(&self.body).unwrap_or_else(|e| panic!("{e}: {}", self.text()))
     }
 }
 
@@ -86,17 +65,7 @@ pub(crate) async fn registry_in_time(
     let listen = if config.cluster.address.is_empty() { anywhere } else { config.cluster.listen };
     let cluster = Cluster { listen, ..config.cluster };
     let config = Config { listen: anywhere, cluster, ..config };
-    let tasks = Tasks::new(Handle::current());
-    let host = Host {
-        clock,
-        listeners: Listeners::new(Exposure::default()),
-        metrics: Scope::new("registry"),
-        tasks,
-        workers: 2,
-        seed: 7,
-        life: Life::default(),
-        plants: Plants::default(),
-    };
+    let host = Host { clock, workers: 2, seed: 7, ..seawall_testkit::host("registry") };
     let (data, clock) = (dir.to_owned(), Arc::new(SystemClock::new()));
     let options = Options { data, clock, seed: 7, plants: Default::default() };
     let metrics = host.metrics.clone();
@@ -109,34 +78,19 @@ pub(crate) async fn registry_in_time(
 
 impl Registry {
     /// Sends bytes and reads until the registry closes.
-    pub(crate) async fn send(&self, bytes: &[u8]) -> Answer {
-        let exchange = async {
-            let mut stream = TcpStream::connect(self.addr).await.unwrap();
-            stream.write_all(bytes).await.unwrap();
-            let mut read = Vec::new();
-            stream.read_to_end(&mut read).await.unwrap();
-            read
-        };
-        let read = tokio::time::timeout(HANG, exchange).await.expect("an answer");
-        let end = read.windows(4).position(|w| w == b"\r\n\r\n").expect("a whole head");
-        let head = String::from_utf8(read[..end].to_vec()).unwrap();
-        let status = head.split(' ').nth(1).unwrap().parse().unwrap();
-        Answer { status, head, body: read[end + 4..].to_vec() }
+    pub(crate) async fn send(&self, bytes: &[u8]) -> Response {
+        http::send(self.addr, bytes, false).await
     }
 
-    pub(crate) async fn call(&self, method: &str, path: &str, body: &[u8]) -> Answer {
-        let head = format!(
-            "{method} {path} HTTP/1.1\r\nHost: registry\r\nConnection: close\r\nContent-Length: {}\r\n\r\n",
-            body.len()
-        );
-        self.send(&[head.as_bytes(), body].concat()).await
+    pub(crate) async fn call(&self, method: &str, path: &str, body: &[u8]) -> Response {
+        http::request(self.addr, method, path, "", body).await
     }
 
-    pub(crate) async fn get(&self, path: &str) -> Answer {
+    pub(crate) async fn get(&self, path: &str) -> Response {
         self.call("GET", path, b"").await
     }
 
-    pub(crate) async fn put(&self, path: &str, body: &str) -> Answer {
+    pub(crate) async fn put(&self, path: &str, body: &str) -> Response {
         self.call("PUT", path, body.as_bytes()).await
     }
 

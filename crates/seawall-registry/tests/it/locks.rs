@@ -1,14 +1,14 @@
 //! Sessions and locks: Consul's documents, who gets a lock, and what ends a session.
 
-use std::sync::Arc;
 use std::time::Duration;
 
-use seawall_net::clock::SystemClock;
-use seawall_policy::{Clock, Mono, Wall};
 use seawall_registry::Config;
+use seawall_testkit::clock::TestClock;
 use tokio::time::timeout;
 
-use crate::harness::{HANG, Registry, registry, registry_in, registry_in_time, registry_with};
+use crate::harness::{
+    ConsulResponse, HANG, Registry, registry, registry_in, registry_in_time, registry_with,
+};
 
 async fn session(r: &Registry, body: &str) -> String {
     let answer = r.put("/v1/session/create", body).await;
@@ -101,24 +101,11 @@ async fn a_check_that_is_not_reported_ends_the_session_it_guards() {
     assert_eq!((refused.status, refused.text()), (500, "Check 'service:web' is in critical state"));
 }
 
-/// A clock that runs four times as fast. With more, an ordinary delay would look like a pause of the process, which
-/// gives every session a new life.
-struct Hurried(SystemClock);
-
-impl Clock for Hurried {
-    fn now(&self) -> Mono {
-        Mono(self.0.now().0 * 4)
-    }
-
-    fn wall(&self) -> Wall {
-        self.0.wall()
-    }
-}
-
 #[tokio::test]
 async fn a_session_nobody_renews_ends_and_its_keys_go_with_it() {
     let dir = tempfile::tempdir().unwrap();
-    let clock = Arc::new(Hurried(SystemClock::new()));
+    // Any faster, and an ordinary delay would look like a process pause, which renews every session.
+    let clock = TestClock::with_speed(4);
     let r = registry_in_time(dir.path(), Config::default(), clock).await.unwrap();
     let id = session(&r, r#"{"TTL":"10s","Behavior":"delete"}"#).await;
     assert!(said(&r, &format!("/v1/kv/leader?acquire={id}"), "me").await);

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use seawall_registry::Config;
 use seawall_registry::config::Cluster;
+use seawall_testkit::wait::eventually;
 
 use crate::cluster::{Site, three, until};
 use crate::harness::{HANG, Registry, registry_in};
@@ -29,9 +30,12 @@ async fn replica(site: &Site, number: usize) -> Registry {
 async fn all_have(replicas: &[Registry], key: &str) {
     for replica in replicas {
         until(replica, &format!("/v1/kv/{key}?stale"), |entries| entries.is_array()).await;
-        let answer = replica.get(&format!("/v1/kv/{key}?stale")).await;
-        let contact: u64 = answer.header("X-Consul-LastContact").unwrap().parse().unwrap();
-        assert!(contact < CONTACT_MS_MAX, "{contact} ms");
+        // A replica that is still catching up reports an old contact, and on a busy machine that takes seconds.
+        eventually("the replica reports a recent contact", async || {
+            let answer = replica.get(&format!("/v1/kv/{key}?stale")).await;
+            answer.header("X-Consul-LastContact").unwrap().parse::<u64>().unwrap() < CONTACT_MS_MAX
+        })
+        .await;
     }
 }
 

@@ -1,6 +1,6 @@
 //! Whole documents, compared with Consul's: names, order, empty values.
 
-use crate::harness::{Registry, registry};
+use crate::harness::{ConsulResponse, Registry, registry};
 
 const REGISTER: &str = r#"{
   "Name": "web", "ID": "web-1", "Tags": ["v1", "eu"], "Address": "10.1.2.3", "Port": 8080,

@@ -2,10 +2,11 @@
 
 use serde_json::{Value, json};
 
-use crate::harness::{Answer, Registry, registry, registry_with};
+use crate::harness::{Registry, registry, registry_with};
 use seawall_registry::Config;
+use seawall_testkit::http::Response;
 
-async fn transact(r: &Registry, operations: &Value) -> Answer {
+async fn transact(r: &Registry, operations: &Value) -> Response {
     r.put("/v1/txn", &operations.to_string()).await
 }
 

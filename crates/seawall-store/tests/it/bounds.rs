@@ -167,7 +167,7 @@ async fn a_read_that_takes_too_long_is_stopped() {
     let e = Engine::new(1);
     let turn = async {
         tokio::time::sleep(Duration::from_millis(30)).await;
-        e.clock.skip(limits::READ_TIME_MAX);
+        e.clock.advance(limits::READ_TIME_MAX);
     };
     let both = all((0..limits::READERS).map(|_| e.shard().read(Freshness::Any, &ENDLESS, vec![])));
     let (stopped, ()) = tokio::join!(both, turn);
@@ -193,7 +193,7 @@ async fn too_many_reads_say_busy() {
     let e = Engine::new(1);
     let turn = async {
         tokio::time::sleep(Duration::from_millis(30)).await;
-        e.clock.skip(limits::READ_TIME_MAX);
+        e.clock.advance(limits::READ_TIME_MAX);
     };
     let asked = limits::READ_QUEUE_MAX + limits::READERS + 10;
     let (done, ()) =
@@ -215,7 +215,7 @@ async fn reads_do_not_wait_behind_those_whose_position_never_comes() {
             e.items().await;
         }
         let took = e.clock.now().since(begun);
-        e.clock.skip(limits::READ_TIME_MAX);
+        e.clock.advance(limits::READ_TIME_MAX);
         took
     };
     let (waited, took) = tokio::join!(waiting, others);
@@ -244,7 +244,7 @@ async fn old_rows_go_quickly_although_nobody_writes() {
     for id in 0..BATCHES {
         at(&e.write(telling(insert(id), &topics)).await);
     }
-    e.clock.skip(limits::LOG_KEPT_MIN + Duration::from_secs(1));
+    e.clock.advance(limits::LOG_KEPT_MIN + Duration::from_secs(1));
     let expired = || e.files.metrics().expired_rows.get();
     // One step a second would take fifteen.
     let begun = e.clock.now();

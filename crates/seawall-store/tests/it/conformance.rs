@@ -223,7 +223,7 @@ async fn a_read_waits_for_a_position_that_is_being_committed(e: &Engine) {
     let (found, done) = tokio::join!(e.shard().read(Freshness::AtLeast(next), &ITEMS, vec![]), write);
     assert_eq!((found.unwrap().rows.len(), at(&done)), (2, next));
     let never = Freshness::AtLeast(Position(next.0 + 1));
-    let turn = async { e.clock.skip(Duration::from_secs(6)) };
+    let turn = async { e.clock.advance(Duration::from_secs(6)) };
     let (found, ()) = tokio::join!(e.shard().read(never, &ITEMS, vec![]), turn);
     assert_eq!(found, Err(ReadError::Deadline));
 }
@@ -307,11 +307,11 @@ async fn until(e: &Engine, from: Position, is_there: impl Fn(&Result<usize, Chan
 async fn events_wait_for_a_registered_cursor_but_not_for_ever(e: &Engine) {
     let first = at(&e.write(telling(insert(1), &["one"])).await);
     at(&e.shard().cursor_save("follower", Position(0)).await);
-    e.clock.skip(Duration::from_secs(6 * 24 * 3600));
+    e.clock.advance(Duration::from_secs(6 * 24 * 3600));
     let second = at(&e.write(telling(insert(2), &["two"])).await);
     tokio::time::sleep(Duration::from_millis(100)).await;
     assert_eq!(e.events(Position(0)).await.len(), 2, "six days are within seven");
-    e.clock.skip(Duration::from_secs(25 * 3600));
+    e.clock.advance(Duration::from_secs(25 * 3600));
     at(&e.write(insert(3)).await);
     until(e, Position(0), |found| *found == Err(ChangesError::TooOld { oldest: first })).await;
     assert_eq!(e.events(first).await, [(second, "two".to_owned())]);
@@ -324,12 +324,12 @@ async fn events_every_cursor_has_passed_go_soon(e: &Engine) {
     let second = at(&e.write(telling(insert(2), &["two"])).await);
     at(&e.shard().cursor_save("fast", second).await);
     at(&e.shard().cursor_save("slow", first).await);
-    e.clock.skip(Duration::from_secs(120));
+    e.clock.advance(Duration::from_secs(120));
     at(&e.write(insert(3)).await);
     until(e, Position(0), |found| *found == Err(ChangesError::TooOld { oldest: first })).await;
     assert_eq!(e.events(first).await.len(), 1, "the slow one has not seen it");
     at(&e.shard().cursor_save("slow", second).await);
-    e.clock.skip(Duration::from_secs(2));
+    e.clock.advance(Duration::from_secs(2));
     at(&e.write(insert(4)).await);
     until(e, first, |found| *found == Err(ChangesError::TooOld { oldest: second })).await;
 }
@@ -337,9 +337,9 @@ async fn events_every_cursor_has_passed_go_soon(e: &Engine) {
 async fn a_key_is_forgotten_after_a_day(e: &Engine) {
     let count_once = || keyed(batch(vec![count()]), 1, 10);
     at(&e.write(count_once()).await);
-    e.clock.skip(Duration::from_secs(23 * 3600));
+    e.clock.advance(Duration::from_secs(23 * 3600));
     assert!(matches!(e.write(count_once()).await, Written::Committed { again: true, .. }));
-    e.clock.skip(Duration::from_secs(2 * 3600));
+    e.clock.advance(Duration::from_secs(2 * 3600));
     for _ in 0..500 {
         if matches!(e.write(count_once()).await, Written::Committed { again: false, .. }) {
             assert_eq!(items(e.shard()).await.len(), 0);

@@ -5,11 +5,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use seawall_lab::servers::postgres::Cluster;
 use seawall_policy::Clock;
 use seawall_store::{
     Epoch, Files, Maps, OpenError, Options, Plants, Scope, Server, ShardMap, ShardSet, Written,
 };
+use seawall_testkit::servers::postgres::Cluster;
 
 use crate::postgres::{database, quick, runtime, together};
 use crate::support::{Client, INSERT, TABLES, TestClock, batch, items, nobody, op};

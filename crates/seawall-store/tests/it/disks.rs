@@ -6,10 +6,10 @@ use std::os::unix::fs::FileExt;
 use std::sync::{Arc, OnceLock};
 
 use rusqlite::Connection;
-use seawall_lab::servers::postgres::Cluster;
 use seawall_policy::Clock;
 use seawall_store::moving::verify;
 use seawall_store::{Freshness, Migration, Plants, Sql, Why, Written, limits};
+use seawall_testkit::servers::postgres::Cluster;
 
 use crate::support::{Client, Engine, HK, INSERT, ITEMS, TABLES, at, batch, files, insert, items, op};
 

@@ -4,10 +4,10 @@ use std::ops::ControlFlow;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use seawall_lab::servers::postgres::Cluster;
 use seawall_policy::Clock;
 use seawall_store::moving::{Move, MoveError, MovePlants, Phase, verify};
 use seawall_store::{Epoch, Freshness, Migration, OpenError, Plants, Position, Shard, Sql, Written};
+use seawall_testkit::servers::postgres::Cluster;
 
 use crate::postgres::{database, quick, runtime};
 use crate::support::{

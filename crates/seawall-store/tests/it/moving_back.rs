@@ -6,11 +6,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use seawall_lab::servers::postgres::Cluster;
 use seawall_policy::Clock;
 use seawall_policy::placement::hash::hk;
 use seawall_store::moving::{Move, MoveError, MovePlants, Phase, Progress, Sum, verify};
 use seawall_store::{Epoch, Migration, OpenError, Plants, Position, Scope, ShardSet, Written, limits};
+use seawall_testkit::servers::postgres::Cluster;
 
 use crate::moving::{Over, go, job};
 use crate::postgres::{database, quick, runtime};

@@ -4,9 +4,9 @@ use std::cell::Cell;
 use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
-use seawall_lab::servers::postgres::Cluster;
 use seawall_policy::Clock;
 use seawall_store::{Batch, Files, Migration, OpenError, Options, Plants, Server, Why, Written, limits};
+use seawall_testkit::servers::postgres::Cluster;
 use tokio::runtime::Runtime;
 use tokio::time::timeout;
 

@@ -4,9 +4,10 @@ use std::cell::Cell;
 use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
-use seawall_lab::servers::postgres::Cluster;
 use seawall_policy::Clock;
 use seawall_store::{Freshness, Position, ReadError, Sql, Why, Written, limits};
+use seawall_testkit::servers::postgres::Cluster;
+use seawall_testkit::wait::eventually;
 
 use crate::postgres::{Pair, once, together};
 use crate::support::{COUNTED, Client, Engine, ITEMS, all, at, counted, insert};
@@ -18,27 +19,17 @@ async fn pair() -> (Cluster, Cluster, Engine) {
     let e = Engine::on(Some(together(&[&primary, &standby])), 1);
     at(&e.write(insert(1)).await);
     let follower = Client::new(&standby.url());
-    until("the standby has the item", async || {
+    eventually("the standby has the item", async || {
         follower.number("SELECT count(*) FROM pg_class WHERE relname = 'item'") == Some(1)
             && follower.number("SELECT count(*) FROM test_0.item") == Some(1)
     })
     .await;
-    until("the standby is asked", async || {
+    eventually("the standby is asked", async || {
         let before = e.files.metrics().standby_reads.get();
         read(&e, Freshness::Any).await == Ok(1) && e.files.metrics().standby_reads.get() > before
     })
     .await;
     (primary, standby, e)
-}
-
-async fn until(what: &str, holds: impl AsyncFn() -> bool) {
-    for _ in 0..1000 {
-        if holds().await {
-            return;
-        }
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
-    panic!("not within 10 s: {what}");
 }
 
 async fn read(e: &Engine, freshness: Freshness) -> Result<usize, ReadError> {
@@ -50,7 +41,7 @@ async fn no_read_is_older_than_it_may_be_and_what_may_be_is_read_from_a_standby(
     let (_primary, standby, e) = pair().await;
     // Whoever looks at the primary knows how far the standby is behind.
     let _changed = e.shard().changed();
-    until("it is known how far it is behind", async || {
+    eventually("it is known how far it is behind", async || {
         let before = e.files.metrics().standby_reads.get();
         read(&e, Freshness::Within(Duration::from_secs(3600))).await == Ok(1)
             && e.files.metrics().standby_reads.get() > before
@@ -63,7 +54,7 @@ async fn no_read_is_older_than_it_may_be_and_what_may_be_is_read_from_a_standby(
     let before = e.files.metrics().standby_reads.get();
     // On a busy machine it may be late, and is left alone for a moment.
     for freshness in [Freshness::Any, Freshness::Within(Duration::from_secs(3600))] {
-        until("the standby answers", async || read(&e, freshness).await == Ok(1)).await;
+        eventually("the standby answers", async || read(&e, freshness).await == Ok(1)).await;
     }
     for freshness in [
         Freshness::Within(Duration::from_millis(200)),
@@ -91,7 +82,7 @@ async fn the_nearest_standby_is_asked_wherever_the_url_names_it() {
     let far = primary.start_standby("s1", &["fsync=off", "pre_auth_delay=1"]).await.unwrap();
     let near = primary.start_standby("s2", &["fsync=off", "cluster_name=near"]).await.unwrap();
     let e = Engine::on(Some(together(&[&primary, &far, &near])), 1);
-    until("the near one answers", async || {
+    eventually("the near one answers", async || {
         e.shard().read(Freshness::Any, &WHO, vec![]).await.unwrap().rows[0].text(0) == Ok("near")
     })
     .await;
@@ -103,7 +94,7 @@ const OURS: &str = "FROM pg_stat_activity WHERE application_name = 'seawall' AND
 /// Asks and asks until each reader has a connection to the standby, other than that of the process `but`.
 async fn until_all_are_connected(e: &Engine, standby: &Client, but: i64) {
     let count = format!("SELECT count(*) {OURS} AND pid <> {but}");
-    until("all are connected", async || {
+    eventually("all are connected", async || {
         all((0..4).map(|_| read(e, Freshness::Any))).await;
         standby.number(&count) == Some(limits::READERS_STANDBY as i64)
     })
@@ -143,7 +134,8 @@ async fn a_reader_without_a_standby_leaves_questions_to_one_that_has_one() {
     let pid = Pid::from_raw(lost as i32).unwrap();
     kill_process(pid, Signal::STOP).unwrap();
     let _thawed = Thawed(pid);
-    until("a reader has given up its connection", async || read(&e, Freshness::Any).await.is_err()).await;
+    eventually("a reader has given up its connection", async || read(&e, Freshness::Any).await.is_err())
+        .await;
     for _ in 0..20 {
         assert_eq!(read(&e, Freshness::Any).await, Ok(1));
     }
@@ -173,7 +165,7 @@ async fn a_frozen_standby_costs_nobody_more_than_a_moment() {
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     standby.freeze(false).unwrap();
-    until("the standby is asked again", async || {
+    eventually("the standby is asked again", async || {
         let before = e.files.metrics().standby_reads.get();
         read(&e, Freshness::Any).await == Ok(1) && e.files.metrics().standby_reads.get() > before
     })
@@ -311,7 +303,7 @@ async fn a_primary_that_stays_frozen_is_replaced_for_writers_readers_and_followe
         load.is_over.set(true);
     };
     tokio::join!(all((0..LANES).map(|lane| load.write(lane))), load.read(), harm);
-    until("the follower has heard", async || *changed.borrow() >= load.newest.get()).await;
+    eventually("the follower has heard", async || *changed.borrow() >= load.newest.get()).await;
     assert_eq!(counted(other.get(0), "c").await, load.acknowledged.get());
     primary.freeze(false).unwrap();
 }

@@ -5,46 +5,16 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::Poll;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use seawall_policy::{Clock, Mono, Wall};
+use seawall_policy::{Clock, Mono};
 use seawall_store::{
     Batch, Event, Expect, Files, Freshness, Idem, Maps, Migration, Op, Options, Plants, Position, Row, Rows,
     Server, Shard, ShardSet, Sql, Value, Written,
 };
+pub(crate) use seawall_testkit::clock::TestClock;
 use tempfile::TempDir;
-
-/// 2027-01-15: any day will do.
-const START: i64 = 1_800_000_000_000;
-
-/// Runs like a clock and can be turned forward.
-pub(crate) struct TestClock {
-    start: Instant,
-    skipped: AtomicU64,
-}
-
-impl TestClock {
-    #[expect(clippy::disallowed_methods, reason = "this is the tests' implementation of Clock")]
-    pub(crate) fn new() -> Arc<TestClock> {
-        Arc::new(TestClock { start: Instant::now(), skipped: AtomicU64::new(0) })
-    }
-
-    pub(crate) fn skip(&self, time: Duration) {
-        self.skipped.fetch_add(time.as_nanos() as u64, Ordering::SeqCst);
-    }
-}
-
-impl Clock for TestClock {
-    fn now(&self) -> Mono {
-        Mono(self.start.elapsed().as_nanos() as u64 + self.skipped.load(Ordering::SeqCst))
-    }
-
-    fn wall(&self) -> Wall {
-        Wall(START + (self.now().0 / 1_000_000) as i64)
-    }
-}
 
 /// The tables of the tests.
 pub(crate) const TABLES: &[Migration] = &[Migration {

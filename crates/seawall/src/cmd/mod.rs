@@ -5,6 +5,7 @@ pub(crate) mod chat;
 pub(crate) mod config;
 pub(crate) mod drill;
 pub(crate) mod feed;
+pub(crate) mod generate;
 pub(crate) mod graph;
 mod http;
 pub(crate) mod links;

@@ -74,7 +74,7 @@ fn every_metric_in_the_rules_is_on_a_page() {
         assert!(metrics.len() >= 9, "{metrics:?}");
         for metric in metrics {
             eventually(&format!("{metric} is on the page of {system}"), || {
-                let page = request(at, "GET", "/metrics", "localhost", &[], b"").text();
+                let page = request(at, "GET", "/metrics", "localhost", &[], b"").into_text();
                 page.contains(&format!("# TYPE {metric} "))
             });
         }

@@ -1,7 +1,9 @@
 use std::fs;
 use std::net::TcpListener;
 
-use crate::fleet::{Site, raw, request, seawall};
+use seawall_testkit::http::blocking::send;
+
+use crate::fleet::{Site, request, seawall};
 
 #[test]
 fn bad_requests_get_a_clear_answer_and_store_nothing() {
@@ -44,13 +46,13 @@ fn bad_requests_get_a_clear_answer_and_store_nothing() {
         headers.push_str(&format!("X-{i}: y\r\n"));
     }
     for addr in [site.links, site.balancer, site.registry] {
-        let answer = raw(addr, format!("{headers}\r\n").as_bytes(), true);
+        let answer = send(addr, format!("{headers}\r\n").as_bytes(), true);
         assert_eq!((answer.status, answer.json()["error"]["code"].as_str()), (431, Some("head_too_large")));
     }
     let half =
         format!("POST {api} HTTP/1.1\r\nHost: links.localhost\r\nContent-Length: 40\r\n\r\n{{\"url\":");
     for addr in [site.links, site.balancer] {
-        let answer = raw(addr, half.as_bytes(), true);
+        let answer = send(addr, half.as_bytes(), true);
         assert_eq!(
             (answer.status, answer.json()["error"]["code"].as_str()),
             (400, Some("incomplete_body")),

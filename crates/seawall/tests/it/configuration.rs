@@ -69,7 +69,7 @@ fn a_reload_applies_new_routes_and_refuses_a_bad_file_whole() {
     fs::write(&file, route("one.test")).unwrap();
     let mut up = site.up(&["balancer", "--config", file.to_str().unwrap()]);
     up.ready(&[site.admin]);
-    let routes = || request(site.admin, "GET", "/routes", "x", &[], b"").text();
+    let routes = || request(site.admin, "GET", "/routes", "x", &[], b"").into_text();
     assert!(routes().contains("one.test"));
 
     fs::write(&file, route("two.test")).unwrap();

@@ -1,43 +1,19 @@
-//! kill -9 at seeded random moments, and the bug that must not stay unseen.
+//! kill -9 of links at seeded random moments, and the exit codes of `seawall drill`.
 
 use std::sync::Arc;
 
-use seawall_drill::scenario::{Options, Report, Verdict, kill_moments};
+use seawall_drill::scenario::{Verdict, kill_moments};
 use seawall_net::clock::SystemClock;
 
-use crate::fleet::{binary, seawall};
+use crate::fleet::{quick_drill, seawall};
 
 /// Kills in every run; `xtask soak links-kills` makes more.
 const KILLS: u32 = 8;
 
-fn run(plant: Option<&str>) -> Report {
-    let options = Options {
-        binary: binary(),
-        seed: 20_260_101,
-        quick: true,
-        without: Vec::new(),
-        plant: plant.map(str::to_owned),
-        kills: None,
-        keep: None,
-    };
-    kill_moments::run(&options, KILLS, Arc::new(SystemClock::new())).unwrap()
-}
-
 #[test]
 fn after_eight_kills_every_acknowledged_link_resolves_and_no_code_is_used_twice() {
-    let report = run(None);
+    let report = kill_moments::run(&quick_drill(20_260_101), KILLS, Arc::new(SystemClock::new())).unwrap();
     assert_eq!(report.verdict, Verdict::Pass, "{}", report.table());
-}
-
-#[test]
-fn acknowledging_before_commit_is_found() {
-    let report = run(Some("ack-before-commit"));
-    assert_eq!(
-        report.verdict,
-        Verdict::Fail,
-        "the checker does not see the planted bug:\n{}",
-        report.table()
-    );
 }
 
 #[test]

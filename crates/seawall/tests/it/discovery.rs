@@ -3,32 +3,17 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::Path;
-use std::sync::Arc;
 use std::time::Duration;
 
 use seawall_cluster::discovery::{Config, WhenUnreachable};
 use seawall_cluster::{Discovery, Freshness, Registration, Settings, Snapshot};
-use seawall_net::clock::SystemClock;
-use seawall_net::host::{Host, Life, Plants};
-use seawall_net::listeners::{Exposure, Listeners};
-use seawall_net::tasks::Tasks;
-use seawall_net::telemetry::Scope;
-use tokio::runtime::Handle;
+use seawall_net::host::Host;
 use tokio::time::timeout;
 
 use crate::fleet::{HANG, Site};
 
 fn host() -> Host {
-    Host {
-        clock: Arc::new(SystemClock::new()),
-        listeners: Listeners::new(Exposure::default()),
-        metrics: Scope::new("test"),
-        tasks: Tasks::new(Handle::current()),
-        workers: 1,
-        seed: 7,
-        life: Life::default(),
-        plants: Plants::default(),
-    }
+    Host { seed: 7, ..seawall_testkit::host("test") }
 }
 
 fn settings(registry: SocketAddr, cache_dir: &Path, change: impl FnOnce(&mut Config)) -> Settings {

@@ -1,16 +1,18 @@
 //! The feed as its users meet it: real processes, a real graph behind it.
 
-use std::io::{BufRead, BufReader, Write};
+use std::io::{BufRead, BufReader};
 use std::net::{TcpListener, TcpStream};
 use std::path::Path;
 use std::time::Duration;
 
 use seawall_drill::fault::damage::Damage;
 use seawall_policy::placement::spread::{Shards, Spread};
+use seawall_testkit::http::Response;
+use seawall_testkit::http::blocking::Connection;
 use serde_json::{Value, json};
 
 use crate::feed_reach::metric;
-use crate::fleet::{Answer, HANG, Site, Up, eventually, request};
+use crate::fleet::{Site, Up, eventually, request};
 
 /// A registry, a graph and a feed.
 pub(crate) struct Town {
@@ -34,7 +36,7 @@ impl Town {
         Town { site, up }
     }
 
-    pub(crate) fn ask(&self, who: Option<&Person>, method: &str, path: &str, body: &Value) -> Answer {
+    pub(crate) fn ask(&self, who: Option<&Person>, method: &str, path: &str, body: &Value) -> Response {
         self.ask_with(who, method, path, body, &[])
     }
 
@@ -45,7 +47,7 @@ impl Town {
         path: &str,
         body: &Value,
         more: &[&str],
-    ) -> Answer {
+    ) -> Response {
         let token = who.map(|who| format!("Authorization: Bearer {}", who.token));
         let headers: Vec<&str> = token.iter().map(String::as_str).chain(more.iter().copied()).collect();
         let body = if body.is_null() { String::new() } else { body.to_string() };
@@ -77,11 +79,10 @@ impl Town {
 
     /// Somebody's events, after the one with this id if it is one.
     fn events(&self, who: &Person, last: &str) -> BufReader<TcpStream> {
-        let mut events = TcpStream::connect(self.site.feed).unwrap();
-        events.set_read_timeout(Some(HANG)).unwrap();
+        let mut events = Connection::open(self.site.feed).unwrap();
         let headers = format!("Authorization: Bearer {}\r\nLast-Event-ID: {last}\r\n", who.token);
-        write!(events, "GET /api/v1/events HTTP/1.1\r\nHost: x\r\n{headers}\r\n").unwrap();
-        BufReader::new(events)
+        events.send("GET", "/api/v1/events", &headers, b"").unwrap();
+        events.stream
     }
 
     /// What stands in somebody's feed, in its order.

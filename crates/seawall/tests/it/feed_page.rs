@@ -4,9 +4,10 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;
 
+use seawall_testkit::http::Response;
 use serde_json::json;
 
-use crate::fleet::{Answer, Site, Up, eventually, request};
+use crate::fleet::{Site, Up, eventually, request};
 use crate::webdriver::{Driver, ENTER, Window};
 
 /// What the posts of a page say, in its order.
@@ -27,7 +28,7 @@ struct Plain {
 
 impl Plain {
     /// Signs up; the page they see then.
-    fn new(feed: SocketAddr, handle: &str) -> (Plain, Answer) {
+    fn new(feed: SocketAddr, handle: &str) -> (Plain, Response) {
         let mut plain = Plain { feed, cookie: String::new() };
         let page = plain.send("/signup", &[("handle", handle), ("name", handle)], &[]);
         assert_eq!(page.status, 201, "{}", page.text());
@@ -37,13 +38,13 @@ impl Plain {
         (plain, page)
     }
 
-    fn get(&self, path: &str, more: &[&str]) -> Answer {
+    fn get(&self, path: &str, more: &[&str]) -> Response {
         let headers = [&[&*self.cookie][..], more].concat();
         let headers: Vec<&str> = headers.into_iter().filter(|header| !header.is_empty()).collect();
         request(self.feed, "GET", path, "feed.example", &headers, b"")
     }
 
-    fn send(&self, path: &str, fields: &[(&str, &str)], more: &[&str]) -> Answer {
+    fn send(&self, path: &str, fields: &[(&str, &str)], more: &[&str]) -> Response {
         let body = url::form_urlencoded::Serializer::new(String::new()).extend_pairs(fields).finish();
         let kind = "Content-Type: application/x-www-form-urlencoded";
         let headers = [&[kind, &*self.cookie][..], more].concat();
@@ -60,7 +61,7 @@ impl Plain {
 
     /// The post that a page shows first.
     fn first_post(&self, path: &str) -> String {
-        let page = self.get(path, &[]).text();
+        let page = self.get(path, &[]).into_text();
         let id = page.split("class=\"post\" id=\"p").nth(1).and_then(|rest| rest.split('"').next());
         id.unwrap_or_else(|| panic!("no post: {page}")).to_owned()
     }
@@ -238,7 +239,7 @@ fn everything_works_without_javascript() {
     ] {
         assert_eq!(bob.does(&format!("/post/{post}/{deed}"), fields), leads_to, "{deed}");
     }
-    let page = bob.get(&format!("/post/{post}"), &[]).text();
+    let page = bob.get(&format!("/post/{post}"), &[]).into_text();
     assert!(page.contains(">hm<") && page.contains("name=\"comment\""), "{page}");
     assert!(bob.get(&format!("/post/{post}/why"), &[]).text().contains("You follow its author."));
     assert!(bob.get("/@ada/followers", &[]).text().contains("@bob"));
@@ -318,7 +319,7 @@ fn while_a_part_of_the_graph_takes_no_writes_people_read_on_and_are_told() {
     for (level, words) in [("1", Some("less personal")), ("2", Some("not personal")), ("null", None)] {
         let pin = format!(r#"{{"level":{level}}}"#);
         request(site.feed, "PUT", "/api/v1/operator/ladder", "localhost", &[], pin.as_bytes());
-        let page = ada.get("/", &[]).text();
+        let page = ada.get("/", &[]).into_text();
         let banner = page.lines().find(|line| line.contains("class=\"banner\""));
         assert_eq!(banner.is_some(), words.is_some(), "{page}");
         assert!(banner.zip(words).is_none_or(|(banner, words)| banner.contains(words)), "{page}");

@@ -7,7 +7,7 @@ use crate::fleet::{Site, eventually, request};
 
 /// The value of one of the feed's metrics; 0 where it was never counted.
 pub(crate) fn metric(town: &Town, name: &str) -> u64 {
-    let page = request(town.site.feed, "GET", "/metrics", "localhost", &[], b"").text();
+    let page = request(town.site.feed, "GET", "/metrics", "localhost", &[], b"").into_text();
     let value =
         page.lines().find_map(|line| line.strip_prefix(&format!("seawall_feed_{name} "))?.parse().ok());
     value.unwrap_or(0)

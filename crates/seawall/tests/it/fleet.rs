@@ -1,19 +1,23 @@
 //! Starting the binary in a temporary folder, and talking to it with nothing but sockets and curl.
 
 use std::ffi::OsString;
-use std::io::{Read, Write};
-use std::net::{SocketAddr, TcpStream};
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
-use std::time::{Duration, Instant};
 
-use seawall_drill::fault::process::{Process, Spec, free_ports};
-
-/// Far beyond anything a test waits for; only a hang reaches it.
-pub(crate) const HANG: Duration = Duration::from_secs(30);
+use seawall_drill::fault::process::{Process, Spec};
+use seawall_drill::scenario::Options;
+use seawall_testkit::free_ports;
+use seawall_testkit::http::{Response, blocking};
+pub(crate) use seawall_testkit::wait::{HANG, eventually_blocking as eventually};
 
 pub(crate) fn binary() -> PathBuf {
     PathBuf::from(env!("CARGO_BIN_EXE_seawall"))
+}
+
+/// Options for a short drill of the binary with all protections on. The negative controls are in `drill_matrix.rs`.
+pub(crate) fn quick_drill(seed: u64) -> Options {
+    Options { binary: binary(), seed, quick: true, without: Vec::new(), plant: None, kills: None, keep: None }
 }
 
 /// Chat that leaves nothing out, however busy the machine is that runs the tests.
@@ -170,41 +174,7 @@ impl Up {
     }
 }
 
-/// Polls until `what` holds.
-pub(crate) fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
-    let begun = Instant::now();
-    while !holds() {
-        assert!(begun.elapsed() < HANG, "waited {HANG:?} until {what}");
-        std::thread::sleep(Duration::from_millis(20));
-    }
-}
-
-/// An answer, read to its end.
-#[derive(Debug, Default)]
-pub(crate) struct Answer {
-    pub(crate) status: u16,
-    head: String,
-    pub(crate) body: Vec<u8>,
-}
-
-impl Answer {
-    pub(crate) fn header(&self, name: &str) -> Option<&str> {
-        self.head.lines().find_map(|line| {
-            let (n, value) = line.split_once(':')?;
-            n.eq_ignore_ascii_case(name).then_some(value.trim())
-        })
-    }
-
-    pub(crate) fn text(&self) -> String {
-        String::from_utf8_lossy(&self.body).into_owned()
-    }
-
-    pub(crate) fn json(&self) -> serde_json::Value {
-        serde_json::from_slice(&self.body).unwrap_or_default()
-    }
-}
-
-/// One request on a connection of its own; status 0 when there was no answer.
+/// One request on a connection of its own; status 0 when there was no response.
 pub(crate) fn request(
     addr: SocketAddr,
     method: &str,
@@ -212,33 +182,7 @@ pub(crate) fn request(
     host: &str,
     headers: &[&str],
     body: &[u8],
-) -> Answer {
-    let mut head = format!("{method} {path} HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n");
-    for header in headers {
-        head.push_str(&format!("{header}\r\n"));
-    }
-    if !body.is_empty() || method == "POST" || method == "PUT" {
-        head.push_str(&format!("Content-Length: {}\r\n", body.len()));
-    }
-    head.push_str("\r\n");
-    let mut bytes = head.into_bytes();
-    bytes.extend_from_slice(body);
-    raw(addr, &bytes, false)
-}
-
-/// Sends bytes and reads what comes back until the other side closes.
-pub(crate) fn raw(addr: SocketAddr, bytes: &[u8], close_sending_half: bool) -> Answer {
-    let Ok(mut peer) = TcpStream::connect_timeout(&addr, HANG) else { return Answer::default() };
-    peer.set_read_timeout(Some(HANG)).unwrap();
-    // A server that refuses early may close before it has read everything.
-    drop(peer.write_all(bytes));
-    if close_sending_half {
-        drop(peer.shutdown(std::net::Shutdown::Write));
-    }
-    let mut all = Vec::new();
-    drop(peer.read_to_end(&mut all));
-    let Some(end) = all.windows(4).position(|w| w == b"\r\n\r\n") else { return Answer::default() };
-    let head = String::from_utf8_lossy(&all[..end]).into_owned();
-    let status = head.get(9..12).and_then(|s| s.parse().ok()).unwrap_or(0);
-    Answer { status, head, body: all[end + 4..].to_vec() }
+) -> Response {
+    let headers: String = headers.iter().map(|header| format!("{header}\r\n")).collect();
+    blocking::request(addr, method, path, &format!("Host: {host}\r\n{headers}"), body)
 }

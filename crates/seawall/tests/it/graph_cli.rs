@@ -56,7 +56,7 @@ impl Graph {
 
     /// All metrics together whose lines begin so.
     fn metric(&self, begin: &str) -> u64 {
-        let page = request(self.addr, "GET", "/metrics", "x", &[], b"").text();
+        let page = request(self.addr, "GET", "/metrics", "x", &[], b"").into_text();
         let values =
             page.lines().filter(|line| line.starts_with(begin)).filter_map(|line| line.rsplit_once(' '));
         values.filter_map(|(_, value)| value.parse::<u64>().ok()).sum()

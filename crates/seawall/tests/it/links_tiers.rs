@@ -3,10 +3,11 @@
 use std::net::SocketAddr;
 
 use seawall_drill::block_on;
-use seawall_lab::servers::nginx::{self, Role};
-use seawall_lab::servers::redis::nodes::Node;
+use seawall_testkit::http::Response;
+use seawall_testkit::servers::nginx::{self, Role};
+use seawall_testkit::servers::redis::nodes::Node;
 
-use crate::fleet::{Answer, Site, Up, eventually, request};
+use crate::fleet::{Site, Up, eventually, request};
 
 fn links(site: &Site, settings: &[&str]) -> Up {
     let args: Vec<&str> = settings.iter().flat_map(|setting| ["--set", setting]).collect();
@@ -15,7 +16,7 @@ fn links(site: &Site, settings: &[&str]) -> Up {
     up
 }
 
-fn ask(at: SocketAddr, method: &str, path: &str) -> Answer {
+fn ask(at: SocketAddr, method: &str, path: &str) -> Response {
     request(at, method, path, "localhost", &[], b"")
 }
 
@@ -25,7 +26,7 @@ fn shorten(site: &Site, alias: &str) {
 }
 
 fn metric(site: &Site, name: &str) -> u64 {
-    let page = ask(site.links, "GET", "/metrics").text();
+    let page = ask(site.links, "GET", "/metrics").into_text();
     page.lines().find_map(|line| line.strip_prefix(name)?.trim().parse().ok()).unwrap_or(0)
 }
 

@@ -3,9 +3,9 @@
 
 use std::path::Path;
 
-use seawall_lab::servers::postgres::Cluster;
 use seawall_policy::placement::ranges::Ranges;
 use seawall_store::hk;
+use seawall_testkit::servers::postgres::Cluster;
 use serde_json::{Value, json};
 
 use crate::chat_server::Chat;

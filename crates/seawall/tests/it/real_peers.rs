@@ -4,8 +4,8 @@ use std::fs;
 use std::net::SocketAddr;
 use std::process::Command;
 
-use seawall_lab::servers::Server;
-use seawall_lab::servers::nginx::{self, ORIGIN_BODY, Role};
+use seawall_testkit::servers::Server;
+use seawall_testkit::servers::nginx::{self, ORIGIN_BODY, Role};
 
 use crate::fleet::{Site, eventually, request};
 

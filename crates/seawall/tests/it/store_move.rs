@@ -4,7 +4,7 @@ use std::process::{Child, Command, Output, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use seawall_lab::servers::postgres::Cluster;
+use seawall_testkit::servers::postgres::Cluster;
 use serde_json::{Value, json};
 
 use crate::fleet::{Site, binary, eventually, request, seawall};

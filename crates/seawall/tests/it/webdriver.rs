@@ -1,10 +1,10 @@
 //! A browser moved by WebDriver, in as few words as our pages need.
 
-use std::io::{BufRead, BufReader, Read, Write};
-use std::net::{SocketAddr, TcpStream};
+use std::net::SocketAddr;
 use std::path::Path;
 
 use seawall_drill::fault::process::{Process, Spec, free_ports};
+use seawall_testkit::http::blocking::Connection;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
@@ -62,29 +62,8 @@ impl Driver {
     /// chromedriver keeps its connections open whatever it is asked, so the end of an answer is counted.
     fn exchange(&self, method: &str, path: &str, body: &Value) -> std::io::Result<Value> {
         let body = if body.is_null() { String::new() } else { body.to_string() };
-        let mut peer = TcpStream::connect(self.addr)?;
-        peer.set_read_timeout(Some(HANG))?;
-        let host = self.addr;
-        let kind = "Content-Type: application/json";
-        let head =
-            format!("{method} {path} HTTP/1.1\r\nHost: {host}\r\n{kind}\r\nContent-Length: {}", body.len());
-        peer.write_all(format!("{head}\r\n\r\n{body}").as_bytes())?;
-        let mut reader = BufReader::new(peer);
-        let mut length = 0;
-        loop {
-            let mut line = String::new();
-            reader.read_line(&mut line)?;
-            match line.trim().split_once(':') {
-                Some((name, value)) if name.eq_ignore_ascii_case("content-length") => {
-                    length = value.trim().parse().unwrap();
-                }
-                None if line.trim().is_empty() => break,
-                _ => {}
-            }
-        }
-        let mut answer = vec![0; length];
-        reader.read_exact(&mut answer)?;
-        Ok(serde_json::from_slice(&answer).unwrap_or_default())
+        let headers = "Content-Type: application/json\r\n";
+        Ok(Connection::open(self.addr)?.call(method, path, headers, body.as_bytes())?.json())
     }
 }
 

@@ -5,7 +5,7 @@ use super::source::{code, is_test_file, shipped};
 use super::tree::{Problem, Tree, crate_of};
 
 /// Tools that run beside the product: they measure real time and start real processes.
-const TOOLS: &[&str] = &["xtask", "seawall-lab"];
+const TOOLS: &[&str] = &["xtask", "seawall-lab", "seawall-testkit"];
 
 /// Tasks are spawned through `Tasks`: a panic must end the system or close its connection, and a
 /// bare spawn swallows it.

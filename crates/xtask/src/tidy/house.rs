@@ -10,7 +10,7 @@ use crate::test;
 const SYSTEM_FILES: &[&str] = &["lib", "config", "api", "stack", "service", "metrics", "targets"];
 
 /// A system, and whether it keeps data of its own: then only `storage` knows the bytes.
-const SYSTEMS: &[(&str, bool)] = &[
+pub(super) const SYSTEMS: &[(&str, bool)] = &[
     ("seawall-registry", true),
     ("seawall-balancer", false),
     ("seawall-chat", true),

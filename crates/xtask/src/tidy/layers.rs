@@ -11,11 +11,18 @@ use super::tree::{Problem, Tree, crate_of};
 enum Layer {
     /// Part of the product; depends on lower numbers only.
     Product(u8),
-    /// For tests and benches: sees everything, seen by `dev-dependencies` only.
+    /// A dev-dependency of any crate. It depends on no system, or every crate's tests would compile that system.
+    TestSupport,
+    /// Benchmarks and the simulator: may depend on everything, and nothing depends on them.
     Dev,
     /// Builds the rest, so depends on none of it.
     Build,
 }
+
+const TESTKIT: &str = "seawall-testkit";
+
+/// The lowest layer that holds systems.
+const SYSTEMS: u8 = 3;
 
 const LAYERS: &[(&str, Layer)] = &[
     ("seawall", Layer::Product(4)),
@@ -32,6 +39,7 @@ const LAYERS: &[(&str, Layer)] = &[
     ("seawall-store", Layer::Product(1)),
     ("seawall-net", Layer::Product(1)),
     ("seawall-policy", Layer::Product(0)),
+    (TESTKIT, Layer::TestSupport),
     ("seawall-lab", Layer::Dev),
     ("seawall-sim", Layer::Dev),
     ("xtask", Layer::Build),
@@ -100,8 +108,11 @@ fn allowed(krate: &str, layer: Layer, dependency: &Dependency, below: Layer) -> 
         (Layer::Build, _) => Err("what builds the tree must not need the tree"),
         (_, Layer::Build) => Err("it only builds the tree"),
         (Layer::Dev, _) => Ok(()),
-        (Layer::Product(_), Layer::Dev) if dependency.dev => Ok(()),
-        (Layer::Product(_), Layer::Dev) => Err("it is for tests and benches; use dev-dependencies"),
+        (_, Layer::Dev) => Err("it depends on systems; tests use seawall-testkit"),
+        (_, Layer::TestSupport) if dependency.dev => Ok(()),
+        (_, Layer::TestSupport) => Err("it is for tests; use dev-dependencies"),
+        (Layer::TestSupport, Layer::Product(lower)) if lower < SYSTEMS => Ok(()),
+        (Layer::TestSupport, Layer::Product(_)) => Err("every crate's tests would compile that system"),
         (Layer::Product(upper), Layer::Product(lower)) => {
             let sideways = SIDEWAYS.contains(&(krate, dependency.name.as_str()));
             if lower < upper || sideways { Ok(()) } else { Err("a crate depends only downwards") }
@@ -131,9 +142,11 @@ pub(crate) fn owned_dependencies(tree: &Tree) -> Vec<Problem> {
 pub(crate) fn one_feature_list(tree: &Tree) -> Vec<Problem> {
     let mut problems = Vec::new();
     for (krate, manifest) in tree.manifests() {
-        for Dependency { name, value, .. } in dependencies(manifest) {
+        for Dependency { name, value, dev } in dependencies(manifest) {
             let from_root = value.get("workspace").and_then(Value::as_bool) == Some(true);
-            if !from_root || value.get("features").is_some() {
+            // The root's entry for the test kit has no version, and a normal dependency needs one to be packaged.
+            let is_exempt = name == TESTKIT && !dev;
+            if !(from_root || is_exempt) || value.get("features").is_some() {
                 let what = format!("{name}: version and features belong in [workspace.dependencies]");
                 problems.push(Problem::of(&format!("crates/{krate}/Cargo.toml"), what));
             }
@@ -151,7 +164,7 @@ pub(crate) fn inherited(tree: &Tree) -> Vec<Problem> {
         let from_root =
             |value: Option<&Value>| value.and_then(|v| v.get("workspace")) == Some(&Value::Boolean(true));
         let mut missing = Vec::new();
-        for key in ["version", "edition", "rust-version", "license", "publish"] {
+        for key in ["version", "edition", "rust-version", "license"] {
             if !from_root(package.and_then(|package| package.get(key))) {
                 missing.push(format!("{key}.workspace = true"));
             }
@@ -238,7 +251,7 @@ fn parse(manifest: &str) -> Table {
 mod tests {
     use super::*;
 
-    const GOOD: &str = "[package]\nname = \"seawall-links\"\nversion.workspace = true\nedition.workspace = true\nrust-version.workspace = true\nlicense.workspace = true\npublish.workspace = true\n[dependencies]\nseawall-store.workspace = true\n[dev-dependencies]\nseawall-lab.workspace = true\n[lints]\nworkspace = true\n";
+    const GOOD: &str = "[package]\nname = \"seawall-links\"\nversion.workspace = true\nedition.workspace = true\nrust-version.workspace = true\nlicense.workspace = true\n[dependencies]\nseawall-store.workspace = true\n[dev-dependencies]\nseawall-testkit.workspace = true\n[lints]\nworkspace = true\n";
 
     /// The problems of all rules here, in one crate with these dependencies.
     fn found(krate: &str, dependencies: &str) -> Vec<String> {
@@ -284,6 +297,20 @@ mod tests {
     fn the_lab_is_for_tests_only_and_xtask_depends_on_nothing_of_ours() {
         assert_eq!(found("seawall-links", "[dependencies]\nseawall-lab.workspace = true\n").len(), 1);
         assert_eq!(found("xtask", "[dependencies]\nseawall-policy.workspace = true\n").len(), 1);
+    }
+
+    #[test]
+    fn tests_use_the_test_kit_which_depends_on_no_system() {
+        for (krate, table, dependency, problems) in [
+            ("seawall-store", "dev-dependencies", TESTKIT, 0),
+            ("seawall-store", "dependencies", TESTKIT, 1),
+            ("seawall-store", "dev-dependencies", "seawall-lab", 1),
+            (TESTKIT, "dependencies", "seawall-drill", 0),
+            (TESTKIT, "dependencies", "seawall-chat", 1),
+        ] {
+            let manifest = format!("[{table}]\n{dependency}.workspace = true\n");
+            assert_eq!(found(krate, &manifest).len(), problems, "{krate}: {manifest}");
+        }
     }
 
     #[test]

@@ -9,6 +9,7 @@ use metadata::Metadata;
 use tree::{Problem, Tree};
 
 mod bans;
+mod features;
 mod house;
 mod layers;
 mod map;
@@ -39,6 +40,7 @@ const RULES: &[Rule] = &[
     house::ci_script,
     house::readme_test_command,
     map::rows,
+    crate::docs::dead_links,
 ];
 
 /// Rules about what we depend on, as Cargo resolves it.
@@ -52,11 +54,12 @@ pub(crate) fn run(args: &[String]) -> Result<(), Failure> {
     let metadata = Metadata::read()?;
     let mut problems: Vec<Problem> = RULES.iter().flat_map(|rule| rule(&tree)).collect();
     problems.extend(GRAPH_RULES.iter().flat_map(|rule| rule(&metadata)));
+    problems.extend(features::unified()?);
     problems.sort();
     for problem in &problems {
         println!("{problem}");
     }
-    let rules = RULES.len() + GRAPH_RULES.len();
+    let rules = RULES.len() + GRAPH_RULES.len() + 1;
     println!("tidy: {rules} rules, {} files, {} problems", tree.len(), problems.len());
     if problems.is_empty() { Ok(()) } else { Err(Failure::new("the house is not tidy")) }
 }

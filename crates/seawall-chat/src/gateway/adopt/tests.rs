@@ -1,24 +1,11 @@
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
-use seawall_policy::Wall;
+use seawall_testkit::clock::ManualClock;
 use tokio::sync::oneshot;
 
 use super::*;
 use crate::gateway::ring::Batch;
 use crate::gateway::scene::{Scene, connected, identified, resumed};
-
-/// Goes on whenever it is looked at.
-struct Steps(AtomicU64);
-
-impl Clock for Steps {
-    fn now(&self) -> Mono {
-        Mono(self.0.fetch_add(1, Ordering::Relaxed))
-    }
-
-    fn wall(&self) -> Wall {
-        Wall(0)
-    }
-}
 
 fn read(head: u64, is_live: bool) -> (Option<Arc<Load>>, bool) {
     let load = Load { marks: HashMap::new(), batch: Batch::new(head, [].into()), positions: [].into() };
@@ -27,27 +14,27 @@ fn read(head: u64, is_live: bool) -> (Option<Arc<Load>>, bool) {
 
 #[tokio::test]
 async fn a_journal_that_is_still_written_is_read_after_whoever_needs_it_has_come() {
-    let (strangers, clock) = (Strangers::default(), Steps(AtomicU64::new(0)));
+    let (strangers, clock) = (Strangers::default(), ManualClock::ticking(Duration::from_nanos(1)));
     let (go, gate) = oneshot::channel::<()>();
     let slow = async {
         gate.await.unwrap();
         read(1, true)
     };
     let (first, second, third, ()) = tokio::join!(
-        strangers.load("a", &clock, slow),
+        strangers.load("a", &*clock, slow),
         // These come while it is being read.
-        strangers.load("a", &clock, async { read(2, true) }),
-        strangers.load("a", &clock, async { read(3, true) }),
+        strangers.load("a", &*clock, async { read(2, true) }),
+        strangers.load("a", &*clock, async { read(3, true) }),
         async { go.send(()).unwrap() },
     );
     let heads = [first, second, third].map(|load| load.unwrap().batch.head());
     assert_eq!(heads, [1, 2, 2], "together, but of no earlier reading");
     // Its gateway has died; once that is known it is read no more.
     for _ in 0..2 {
-        let load = strangers.load("a", &clock, async { read(4, false) }).await;
+        let load = strangers.load("a", &*clock, async { read(4, false) }).await;
         assert_eq!(load.unwrap().batch.head(), 4);
     }
-    let load = strangers.load("a", &clock, async { panic!("it cannot have changed") }).await;
+    let load = strangers.load("a", &*clock, async { panic!("it cannot have changed") }).await;
     assert_eq!(load.unwrap().batch.head(), 4);
 }
 

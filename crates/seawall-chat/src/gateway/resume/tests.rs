@@ -65,7 +65,7 @@ async fn a_client_that_never_says_what_it_has_does_not_keep_the_journal() {
     tell(&mute);
     tell(&says);
     hub.flush().await;
-    scene.clock.skip(hub.marks_kept());
+    scene.clock.advance_monotonic(hub.marks_kept());
     {
         let State { acks, fold, .. } = &mut *says.lock();
         acks.acked(fold.s, fold, scene.clock.now());

@@ -1,5 +1,6 @@
 use bytes::Bytes;
 use seawall_policy::Clock;
+use seawall_testkit::wait::HANG;
 use serde_json::value::RawValue;
 
 use super::*;
@@ -7,8 +8,6 @@ use crate::gateway::journal::{RECORD_MAX, Reader, folder};
 use crate::gateway::overlong::BATCH_BYTES;
 use crate::gateway::scene::{Scene, connected, identified, reached};
 
-/// Far beyond anything a test waits for.
-const HANG: Duration = Duration::from_secs(60);
 const BYTES: usize = 1 << 20;
 
 /// Something a user is told, of a mebibyte.
@@ -65,7 +64,7 @@ async fn a_segment_says_nothing_of_news_that_are_not_in_the_journal_yet() {
     let before = hub.order().reached.clone();
     let next = before[0].0 + 1;
     let (whats, left) = hub.translate(&mut vec![told(ann.id, next)].into_iter());
-    scene.clock.skip(Duration::from_secs(60));
+    scene.clock.advance_monotonic(Duration::from_secs(60));
     hub.roll(scene.clock.now());
     let load = || Reader::open(&folder(&hub.journals, &hub.gateway), &hub.boot).unwrap().load(BYTES).unwrap();
     assert_eq!(load().positions, before);

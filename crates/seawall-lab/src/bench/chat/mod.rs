@@ -42,10 +42,10 @@ use super::Options;
 use super::bars::ChatBars;
 use super::judge::Verdict;
 use crate::LabError;
-use crate::servers::program::{Cores, tie_this_thread};
 use crowd::Crowd;
 use play::{Outcome, WINDOW};
 use publisher::CONTENT;
+use seawall_testkit::servers::program::{Cores, tie_this_thread};
 use side::{Side, Who};
 
 /// Listeners.

@@ -7,7 +7,7 @@ use super::{Figures, LISTENERS, RATES};
 use crate::bench::bars::{Bar, ChatBars, ToCome};
 use crate::bench::judge::{self, Judgement, Pair, Verdict, Why, median};
 use crate::bench::{Options, Plant};
-use crate::servers::program::Cores;
+use seawall_testkit::servers::program::Cores;
 
 /// Says what is about to run: it takes a while.
 pub(super) fn head(options: &Options, listeners: usize, cores: Cores, say: &mut dyn FnMut(&str)) {

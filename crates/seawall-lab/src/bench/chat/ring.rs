@@ -22,7 +22,7 @@ use seawall_chat::id::Id;
 use super::publisher::failed;
 use crate::LabError;
 use crate::bench::cpu;
-use crate::servers::program::tie_this_thread;
+use seawall_testkit::servers::program::tie_this_thread;
 
 /// As in the service.
 const ENTRIES_MAX: usize = 65_536;

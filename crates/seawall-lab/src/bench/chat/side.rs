@@ -18,9 +18,9 @@ use super::walk::Walker;
 use crate::LabError;
 use crate::bench::cpu::{self, Cpu};
 use crate::bench::{Options, Plant};
-use crate::servers::program::Cores;
-use crate::servers::seawall::{Seawall, Setup, System};
-use crate::servers::{Server, nats, nchan, nginx};
+use seawall_testkit::servers::program::Cores;
+use seawall_testkit::servers::seawall::{Seawall, Setup, System};
+use seawall_testkit::servers::{Server, nats, nchan, nginx};
 
 /// Bots whose sessions listen, in turns. A token with many sessions is what a bot of many shards looks like.
 const BOTS: usize = 8;

@@ -38,9 +38,9 @@ use super::postgres::Connection;
 use super::wire::Wire;
 use super::{Options, Plant, on_the_loads_core};
 use crate::LabError;
-use crate::servers::program::Cores;
-use crate::servers::{Server, postgres as database};
 use ours::{Feed, Order};
+use seawall_testkit::servers::program::Cores;
+use seawall_testkit::servers::{Server, postgres as database};
 use world::{Scale, World};
 
 /// Posts of a page.

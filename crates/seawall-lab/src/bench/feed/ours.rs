@@ -16,9 +16,9 @@ use super::world::{TEXT, World};
 use crate::LabError;
 use crate::bench::Options;
 use crate::bench::wire::{Wire, checked, command, response, whole, wrong};
-use crate::servers::Server;
-use crate::servers::program::Cores;
-use crate::servers::seawall::{Seawall, Setup, System};
+use seawall_testkit::servers::Server;
+use seawall_testkit::servers::program::Cores;
+use seawall_testkit::servers::seawall::{Seawall, Setup, System};
 
 const SIDE: &str = "seawall feed";
 /// What a bench wants otherwise: few authors post much, and a busy core is no reason to leave the ranker alone.

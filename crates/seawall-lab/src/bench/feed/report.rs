@@ -7,7 +7,7 @@ use crate::bench::bars::{Bar, FeedBars};
 use crate::bench::judge::{self, Judgement, Pair, Verdict};
 use crate::bench::outcome::{Outcome, columns, line, middle, word};
 use crate::bench::{Options, Plant};
-use crate::servers::program::Cores;
+use seawall_testkit::servers::program::Cores;
 
 /// Says what is about to run: it takes a while.
 pub(super) fn head(world: &World, options: &Options, size: Size, cores: Cores, say: &mut dyn FnMut(String)) {

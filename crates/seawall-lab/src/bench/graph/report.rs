@@ -9,8 +9,8 @@ use crate::bench::bars::{Bar, GraphBars};
 use crate::bench::judge::{self, Judgement, Pair, SPREAD_MAX, Verdict, median};
 use crate::bench::outcome::{Outcome, columns, line, word};
 use crate::bench::{Options, Plant};
-use crate::servers::memory::Group;
-use crate::servers::program::Cores;
+use seawall_testkit::servers::memory::Group;
+use seawall_testkit::servers::program::Cores;
 
 /// A cache that answers more than this has everything, and is compared with nothing.
 const HIT_RATE_MAX: f64 = 0.999;

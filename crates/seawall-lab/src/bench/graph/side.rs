@@ -12,10 +12,10 @@ use super::world::Loaded;
 use crate::LabError;
 use crate::bench::cpu::{self, Cpu};
 use crate::bench::{Options, Plant};
-use crate::servers::program::Cores;
-use crate::servers::seawall::{Seawall, Setup, System};
-use crate::servers::{Server, postgres, redis};
 use futures_util::future::try_join_all;
+use seawall_testkit::servers::program::Cores;
+use seawall_testkit::servers::seawall::{Seawall, Setup, System};
+use seawall_testkit::servers::{Server, postgres, redis};
 
 /// Objects of one question when all are read.
 const READ_TOGETHER: usize = 100;

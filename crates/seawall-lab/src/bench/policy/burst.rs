@@ -18,7 +18,7 @@ use seawall_policy::{Clock, Mono};
 use super::line::Line;
 use super::stream::{Place, Stream, Walk};
 use crate::LabError;
-use crate::servers::program::{Cores, tie_this_thread};
+use seawall_testkit::servers::program::{Cores, tie_this_thread};
 
 /// How long a burst should take with one thread, and with two: long against the clock's own 20 ns,
 /// short against the milliseconds a scheduler gives to a neighbour.

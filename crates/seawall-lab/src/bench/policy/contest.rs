@@ -8,7 +8,7 @@ use crate::LabError;
 use crate::bench::bars::{Bar, Measure, PolicyBars};
 use crate::bench::judge::{self, Judgement, SPREAD_MAX, Verdict, Why};
 use crate::bench::{Options, Plant};
-use crate::servers::program::Cores;
+use seawall_testkit::servers::program::Cores;
 
 /// A subject, by its place in [`Contest::subjects`].
 pub(super) type Id = usize;

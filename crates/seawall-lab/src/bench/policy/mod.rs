@@ -44,7 +44,7 @@ use super::Options;
 use super::bars::PolicyBars;
 use super::judge::Verdict;
 use crate::LabError;
-use crate::servers::program::Cores;
+use seawall_testkit::servers::program::Cores;
 
 /// How long a round of a smoke run lasts, with one thread and with two.
 const A_MOMENT: Duration = Duration::from_millis(100);

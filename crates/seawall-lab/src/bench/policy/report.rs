@@ -6,7 +6,7 @@ use super::burst::Round;
 use super::contest::{About, Check, Contest, Floor, Id, Threads, figure};
 use crate::bench::judge::{Judgement, Verdict, Why, median};
 use crate::bench::{Options, Plant};
-use crate::servers::program::Cores;
+use seawall_testkit::servers::program::Cores;
 
 /// Says what is about to run: it takes a while.
 pub(super) fn head(options: &Options, time: Duration, cores: Cores, say: &mut dyn FnMut(&str)) {

@@ -29,9 +29,9 @@ use super::judge::Verdict;
 use super::outcome::{Begun, Outcome};
 use super::{Options, Plant, on_the_loads_core};
 use crate::LabError;
-use crate::servers::program::Cores;
-use crate::servers::seawall::{Seawall, Setup, System};
-use crate::servers::{Server, etcd as opponent};
+use seawall_testkit::servers::program::Cores;
+use seawall_testkit::servers::seawall::{Seawall, Setup, System};
+use seawall_testkit::servers::{Server, etcd as opponent};
 
 /// Nodes of either side.
 const NODES: usize = 3;

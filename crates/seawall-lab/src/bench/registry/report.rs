@@ -5,7 +5,7 @@ use crate::bench::bars::{Bar, RegistryBars};
 use crate::bench::judge::{self, Judgement, Pair, Verdict};
 use crate::bench::outcome::{Outcome, columns, line, middle, word};
 use crate::bench::{Options, Plant};
-use crate::servers::program::Cores;
+use seawall_testkit::servers::program::Cores;
 
 /// Says what is about to run: it takes a while.
 pub(super) fn head(options: &Options, size: Size, cores: Cores, say: &mut dyn FnMut(String)) {

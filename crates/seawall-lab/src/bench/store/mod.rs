@@ -27,7 +27,7 @@ use super::judge::{Judgement, Verdict, judge_ratios};
 use super::outcome::word;
 use super::{Options, Plant};
 use crate::LabError;
-use crate::servers::program::Cores;
+use seawall_testkit::servers::program::Cores;
 
 use writers::WRITERS;
 pub use writers::write;

@@ -15,7 +15,7 @@ use super::writers::write_while;
 use super::{Options, Plant, Row, SET, Size, TABLES, counted, folder, odd, open};
 use crate::LabError;
 use crate::bench::bars::Bar;
-use crate::servers::postgres::{self, USER};
+use seawall_testkit::servers::postgres::{self, USER};
 
 /// Rows put in with one write.
 const AT_ONCE: u64 = 1000;

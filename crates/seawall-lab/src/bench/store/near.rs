@@ -6,10 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use seawall_net::clock::SystemClock;
-use seawall_net::host::{Host, Life, Plants};
-use seawall_net::listeners::{Exposure, Listeners};
-use seawall_net::tasks::Tasks;
-use seawall_net::telemetry::Scope;
+use seawall_net::host::Host;
 use seawall_policy::{Clock, Mono, Rng};
 use seawall_store::Position;
 use seawall_store::cache::{Cache, GivenUp, Redis, Settings};
@@ -26,16 +23,7 @@ pub(super) fn run(size: Size, say: &mut dyn FnMut(String)) -> Result<(), LabErro
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(LabError::io("start a runtime"))?;
     let clock = Arc::new(SystemClock::new());
-    let host = Host {
-        clock: clock.clone(),
-        listeners: Listeners::new(Exposure::default()),
-        metrics: Scope::new("bench"),
-        tasks: Tasks::new(runtime.handle().clone()),
-        workers: 1,
-        seed: 1,
-        life: Life::default(),
-        plants: Plants::default(),
-    };
+    let host = Host { clock: clock.clone(), ..seawall_testkit::host_on("bench", runtime.handle()) };
     let folder = folder(None)?;
     let (_files, set) = open(folder.path(), None)?;
     let settings = Settings {

@@ -10,9 +10,9 @@ use crate::LabError;
 use crate::bench::bars::Bar;
 use crate::bench::cpu;
 use crate::bench::judge::{Cost, Pair, judge};
-use crate::servers::Server;
-use crate::servers::postgres::{self, USER};
-use crate::servers::program::{Cores, Program, pinned, postgres_folders};
+use seawall_testkit::servers::Server;
+use seawall_testkit::servers::postgres::{self, USER};
+use seawall_testkit::servers::program::{Cores, Program, pinned, postgres_folders};
 
 const PGBENCH: Program = Program { name: "pgbench", package: "postgresql" };
 /// The same row, anywhere in the same table.

@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Options, Plant, odd, open};
 use crate::LabError;
-use crate::servers::program::{Program, pinned};
+use seawall_testkit::servers::program::{Program, pinned};
 
 /// Each has one row under way.
 pub(super) const WRITERS: u64 = 64;

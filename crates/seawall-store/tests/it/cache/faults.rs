@@ -4,9 +4,9 @@
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use seawall_lab::servers::redis::nodes::{Cluster, Node, Watched};
 use seawall_policy::Rng;
 use seawall_store::cache::Tier;
+use seawall_testkit::servers::redis::nodes::{Cluster, Node, Watched};
 
 use super::shared::{cluster, sentinels, url};
 use super::{Process, World, eventually};

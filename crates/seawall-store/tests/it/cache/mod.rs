@@ -10,17 +10,14 @@ use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use seawall_net::host::{Host, Life, Plants};
-use seawall_net::listeners::{Exposure, Listeners};
-use seawall_net::tasks::Tasks;
-use seawall_net::telemetry::Scope;
+use seawall_net::host::Host;
 use seawall_policy::breaker;
 use seawall_store::cache::{Answer, Cache, GivenUp, Redis, Settings, Tier};
 use seawall_store::{
     Batch, Event, Expect, Files, Freshness, Migration, Op, Position, Shard, ShardSet, Sql, hk,
 };
+use seawall_testkit::wait::eventually;
 use tempfile::TempDir;
-use tokio::runtime::Handle;
 
 use crate::support::{TestClock, at, files_on};
 
@@ -94,16 +91,7 @@ struct Process {
 impl Process {
     async fn start(world: &World, redis: Redis) -> Process {
         let has_redis = !redis.url.is_empty();
-        let host = Host {
-            clock: world.clock.clone(),
-            listeners: Listeners::new(Exposure::default()),
-            metrics: Scope::new("test"),
-            tasks: Tasks::new(Handle::current()),
-            workers: 1,
-            seed: 1,
-            life: Life::default(),
-            plants: Plants::default(),
-        };
+        let host = Host { clock: world.clock.clone(), ..seawall_testkit::host("test") };
         let files = files_on(world.url.as_deref(), world.data.path(), &world.clock, Default::default());
         let set = files.open("cache", 1, FACTS).unwrap();
         let settings = Settings {
@@ -225,15 +213,4 @@ fn patient() -> breaker::Policy {
 
 fn text(value: Bytes) -> String {
     String::from_utf8(value.to_vec()).unwrap()
-}
-
-/// Waits for what takes milliseconds; a hang guard far above that.
-async fn eventually(what: &str, mut is_so: impl AsyncFnMut() -> bool) {
-    for _ in 0..2000 {
-        if is_so().await {
-            return;
-        }
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
-    panic!("{what}: never");
 }

@@ -1,8 +1,8 @@
 //! The same tiers in front of PostgreSQL: its changes are followed too, and its absence is survived.
 
-use seawall_lab::servers::postgres::Cluster;
-use seawall_lab::servers::redis::nodes::Node;
 use seawall_store::cache::Tier;
+use seawall_testkit::servers::postgres::Cluster;
+use seawall_testkit::servers::redis::nodes::Node;
 
 use super::faults::{empty, under_load};
 use super::shared::url;

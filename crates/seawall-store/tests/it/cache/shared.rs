@@ -3,9 +3,9 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use seawall_lab::servers::redis::nodes::{Cluster, MASTER, Node, Watched};
 use seawall_store::Sql;
 use seawall_store::cache::{Redis, Tier};
+use seawall_testkit::servers::redis::nodes::{Cluster, MASTER, Node, Watched};
 
 use super::{Process, Trouble, World, eventually, text};
 use crate::support::{all, at, batch, op};
@@ -250,7 +250,7 @@ async fn after_five_failures_redis_is_left_alone_for_a_minute() {
     redis.cli(&["acl", "setuser", "default", "+eval"]).await.unwrap();
     let answered = calls(&p, "answered");
     assert_eq!((p.beyond("shared?").await.1, calls(&p, "answered")), (Tier::Source, answered));
-    world.clock.skip(Duration::from_secs(90));
+    world.clock.advance(Duration::from_secs(90));
     p.until_shared().await;
 }
 

@@ -70,7 +70,7 @@ async fn an_ageing_entry_is_answered_with_and_renewed_by_one() {
     let p = world.process("").await;
     p.put("a", 1).await;
     p.get("a").await;
-    world.clock.skip(Duration::from_secs(280));
+    world.clock.advance(Duration::from_secs(280));
     let key: Arc<str> = "a".into();
     let age = || p.cache.get("a", world.clock.now()).map(|(value, age)| (text(value.unwrap()), age));
     assert_eq!(age(), Some(("1".to_owned(), Age::Ageing)));
@@ -95,7 +95,7 @@ async fn when_the_source_fails_what_was_known_last_is_the_answer() {
     p.put("a", 1).await;
     p.get("a").await;
     p.get("none").await;
-    world.clock.skip(Duration::from_secs(3600));
+    world.clock.advance(Duration::from_secs(3600));
     p.source.fails.store(true, Ordering::SeqCst);
     let stale = p.ask("a").await.unwrap();
     assert_eq!((stale.value.map(text).as_deref(), stale.tier, stale.is_stale), (Some("1"), Tier::App, true));

@@ -1,0 +1,63 @@
+//! Errors from starting a server.
+
+use std::io;
+use std::path::PathBuf;
+use std::process::ExitStatus;
+
+use seawall_drill::fault::process::ProcessError;
+
+/// Why a server did not start.
+#[derive(Debug, thiserror::Error)]
+pub enum ServerError {
+    /// A third-party program is not installed.
+    #[error("{program} is not installed; on Debian: apt-get install {package}")]
+    NotInstalled {
+        /// The program's file name.
+        program: &'static str,
+        /// The Debian package that contains it.
+        package: &'static str,
+    },
+    /// The `seawall` binary is missing.
+    #[error("there is no seawall binary at {path}; build it first: cargo build")]
+    NotBuilt {
+        /// The path that was tried.
+        path: PathBuf,
+    },
+    /// A child process did not start, become ready or exit in time.
+    #[error(transparent)]
+    Process(#[from] ProcessError),
+    /// A child process exited with an error.
+    #[error("{name} failed ({status}):\n{output}")]
+    Failed {
+        /// The process's name.
+        name: String,
+        /// Its exit status.
+        status: ExitStatus,
+        /// Its standard error.
+        output: String,
+    },
+    /// A file or socket operation failed.
+    #[error("cannot {what}")]
+    Io {
+        /// The operation.
+        what: String,
+        /// The operating system's error.
+        #[source]
+        source: io::Error,
+    },
+    /// A program's output or a system file could not be parsed.
+    #[error("cannot read {what}: {found:?}")]
+    Unreadable {
+        /// What was expected.
+        what: &'static str,
+        /// The text that was found.
+        found: String,
+    },
+}
+
+impl ServerError {
+    /// For `map_err` on I/O operations.
+    pub(crate) fn io(what: impl Into<String>) -> impl FnOnce(io::Error) -> ServerError {
+        move |source| ServerError::Io { what: what.into(), source }
+    }
+}

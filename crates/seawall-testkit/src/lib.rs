@@ -1,0 +1,21 @@
+//! Test support shared by all crates. It depends on no system, so testing one crate never compiles another system.
+//!
+//! * [`servers`]: PostgreSQL, Redis, nginx, etcd, NATS and the `seawall` binary, each on free ports in a temporary
+//!   directory. Dropping the handle stops that child process and nothing else.
+//! * [`free_address`], [`free_ports`]: ports that no concurrent test is given.
+//! * [`clock`]: clocks that a test advances.
+//! * [`http`]: a byte-level HTTP/1.1 client, which can also send malformed requests.
+//! * [`host`], [`host_on`]: the environment that a system starts in.
+//! * [`wait`]: polling with a timeout.
+
+pub mod clock;
+mod error;
+mod fixtures;
+pub mod http;
+pub mod servers;
+pub mod wait;
+
+pub use error::ServerError;
+pub use fixtures::{host, host_on};
+pub use seawall_drill::fault::process::free_ports;
+pub use servers::free_address;

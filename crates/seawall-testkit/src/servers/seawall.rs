@@ -1,0 +1,339 @@
+//! Our own binary, started as a user would start it: `seawall up SYSTEM… --config FILE --data DIR`.
+//!
+//! What this crate takes for granted about the binary (commands, keys, ports that answer
+//! `/-/ready`) stands in this file and nowhere else.
+
+use std::collections::BTreeMap;
+use std::fmt::Write;
+use std::fs;
+use std::io::ErrorKind;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::try_join_all;
+use http::Request;
+use http_body_util::Full;
+use seawall_drill::Client;
+use seawall_drill::fault::process::{Process, Spec, free_ports};
+
+use super::memory::within;
+use super::program::pinned;
+use super::{LOOK_EVERY, READY_WITHIN, Server, folder, write};
+use crate::ServerError;
+
+/// Hang guard for `seawall links import`: twenty thousand take seconds.
+const IMPORT_WITHIN: Duration = Duration::from_secs(300);
+
+/// A system of the binary.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum System {
+    /// The service registry.
+    Registry,
+    /// The load balancer.
+    Balancer,
+    /// The link shortener.
+    Links,
+    /// Chat.
+    Chat,
+    /// The graph; clients reach it by RESP.
+    Graph,
+    /// The feed, which needs a registry and a graph.
+    Feed,
+}
+
+impl System {
+    fn name(self) -> &'static str {
+        match self {
+            System::Registry => "registry",
+            System::Balancer => "balancer",
+            System::Links => "links",
+            System::Chat => "chat",
+            System::Graph => "graph",
+            System::Feed => "feed",
+        }
+    }
+}
+
+/// A host the balancer answers for.
+#[derive(Debug, Clone)]
+pub struct Route {
+    /// The `Host` of requests.
+    pub host: String,
+    /// Who answers them.
+    pub backends: Vec<SocketAddr>,
+}
+
+/// What to start.
+#[derive(Debug, Clone, Default)]
+pub struct Setup {
+    /// The built binary.
+    pub binary: PathBuf,
+    /// Systems to run in one process, at least one; clients are sent to the first.
+    pub systems: Vec<System>,
+    /// The balancer's routes.
+    pub routes: Vec<Route>,
+    /// What else is configured, as `--set KEY=VALUE`.
+    pub settings: Vec<(&'static str, &'static str)>,
+    /// The graph's schema, where it is not the built-in one.
+    pub schema: Option<&'static str>,
+    /// Where the registry's nodes reach each other, this one first; empty: it decides alone.
+    pub peers: Vec<SocketAddr>,
+    /// What its memory is limited to.
+    pub group: Option<PathBuf>,
+    /// The core to tie it to.
+    pub core: Option<u32>,
+}
+
+/// A running seawall. Dropping it kills the process and removes its data.
+#[derive(Debug)]
+pub struct Seawall {
+    server: Server,
+    addresses: BTreeMap<System, SocketAddr>,
+    binary: PathBuf,
+}
+
+impl Seawall {
+    /// Starts it on free ports with an empty data folder; returns when every system is ready.
+    ///
+    /// # Errors
+    /// When the binary is missing, or does not get ready; then with its own words.
+    ///
+    /// # Panics
+    /// When no system is named.
+    pub async fn start(setup: &Setup) -> Result<Seawall, ServerError> {
+        let first = *setup.systems.first().expect("a caller names what it wants started");
+        let binary = fs::canonicalize(&setup.binary)
+            .map_err(|_| ServerError::NotBuilt { path: setup.binary.clone() })?;
+        let folder = folder()?;
+        let ports = Ports::find()?;
+        let file = folder.path().join("seawall.toml");
+        let mut text = ports.configuration(&setup.routes, &setup.peers);
+        if let Some(schema) = setup.schema {
+            let path = folder.path().join("schema.toml");
+            write(&path, schema)?;
+            text = text.replace("[graph]", &format!("[graph]\nschema = \"{}\"", path.display()));
+        }
+        write(&file, &text)?;
+
+        let mut args = vec!["up".into()];
+        args.extend(setup.systems.iter().map(|system| system.name().into()));
+        args.extend(["--config".into(), file.into()]);
+        args.extend(["--data".into(), folder.path().join("data").into()]);
+        for (key, value) in &setup.settings {
+            args.extend(["--set".into(), format!("{key}={value}").into()]);
+        }
+        let ready: Vec<_> = setup.systems.iter().map(|system| ports.ready(*system)).collect();
+        let command = within(setup.group.as_deref(), pinned(&binary, args, setup.core));
+        let server = Server::start("seawall", command, folder, ports.clients(first), &ready).await?;
+        let addresses = setup.systems.iter().map(|system| (*system, ports.clients(*system))).collect();
+        Ok(Seawall { server, addresses, binary })
+    }
+
+    /// Starts `nodes` of them whose registries are one; returns when each knows all.
+    ///
+    /// # Errors
+    /// As for [`Seawall::start`].
+    pub async fn cluster(setup: &Setup, nodes: usize) -> Result<Vec<Seawall>, ServerError> {
+        let ports = free_ports(nodes).map_err(ServerError::io("find free ports"))?;
+        let peers: Vec<_> =
+            ports.into_iter().map(|port| SocketAddr::from((Ipv4Addr::LOCALHOST, port))).collect();
+        // Together: none is ready before it has found the others.
+        let starting = (0..nodes).map(|me| {
+            let mut setup = Setup { peers: peers.clone(), ..setup.clone() };
+            setup.peers.swap(0, me);
+            async move {
+                let seawall = Seawall::start(&setup).await?;
+                seawall.knows(nodes).await?;
+                Ok::<_, ServerError>(seawall)
+            }
+        });
+        try_join_all(starting).await
+    }
+
+    /// Returns once its registry has so many peers, itself included.
+    async fn knows(&self, peers: usize) -> Result<(), ServerError> {
+        let address = self.server.address();
+        let asking = async {
+            loop {
+                let request = Request::get("/v1/status/peers").header("host", "localhost");
+                if let Ok(request) = request.body(Full::<Bytes>::default())
+                    && let Ok(answer) = Client::new(address, READY_WITHIN).send(request, READY_WITHIN).await
+                    && let Ok(found) = serde_json::from_slice::<Vec<String>>(answer.body())
+                    && found.len() == peers
+                {
+                    return;
+                }
+                tokio::time::sleep(LOOK_EVERY).await;
+            }
+        };
+        let waited = tokio::time::timeout(READY_WITHIN, asking).await;
+        let what = || format!("wait until the registry at {address} has {peers} peers");
+        waited.map_err(|_| ServerError::Io { what: what(), source: ErrorKind::TimedOut.into() })
+    }
+
+    /// Where clients reach `system`; none when it was not started.
+    #[must_use]
+    pub fn address(&self, system: System) -> Option<SocketAddr> {
+        self.addresses.get(&system).copied()
+    }
+
+    /// The process, for whoever no longer cares that it is ours.
+    #[must_use]
+    pub fn into_server(self) -> Server {
+        self.server
+    }
+
+    /// Shortens `urls` with the binary's own `links import`; returns (code, URL) of each.
+    ///
+    /// # Errors
+    /// When one of them is rejected, or links was not started.
+    pub async fn import(&self, urls: &[String]) -> Result<Vec<(String, String)>, ServerError> {
+        let to = self.address(System::Links).ok_or(ServerError::Unreadable {
+            what: "the address of links, which was not started",
+            found: String::new(),
+        })?;
+        let folder = folder()?;
+        let (file, map) = (folder.path().join("urls"), folder.path().join("map"));
+        write(&file, &urls.join("\n"))?;
+        let mut args = vec!["links".into(), "--server".into(), to.to_string().into()];
+        args.extend(["import".into(), file.into(), "--map".into(), map.clone().into()]);
+        let spec = Spec {
+            name: "import".to_owned(),
+            binary: self.binary.clone(),
+            args,
+            env: Vec::new(),
+            folder: folder.path().to_owned(),
+        };
+        let status = Process::start(&spec)?.ended(IMPORT_WITHIN).await?;
+        if !status.success() {
+            let output = read(&folder.path().join("import.stderr"))?;
+            return Err(ServerError::Failed { name: "seawall links import".to_owned(), status, output });
+        }
+        parse_map(&read(&map)?)
+    }
+}
+
+fn read(path: &Path) -> Result<String, ServerError> {
+    fs::read_to_string(path).map_err(ServerError::io(format!("read {}", path.display())))
+}
+
+fn parse_map(text: &str) -> Result<Vec<(String, String)>, ServerError> {
+    let pair = |line: &str| line.split_once('\t').map(|(code, url)| (code.to_owned(), url.to_owned()));
+    text.lines()
+        .map(|line| {
+            pair(line).ok_or_else(|| ServerError::Unreadable {
+                what: "a line `code<TAB>url` of the import's map",
+                found: line.to_owned(),
+            })
+        })
+        .collect()
+}
+
+/// One free address for everything the binary may listen on.
+#[derive(Debug)]
+struct Ports {
+    registry: SocketAddr,
+    balancer: SocketAddr,
+    admin: SocketAddr,
+    links: SocketAddr,
+    chat: SocketAddr,
+    graph: SocketAddr,
+    resp: SocketAddr,
+    feed: SocketAddr,
+    ranker: SocketAddr,
+}
+
+impl Ports {
+    fn find() -> Result<Ports, ServerError> {
+        let ports = free_ports(9).map_err(ServerError::io("find free ports"))?;
+        let address = |i: usize| SocketAddr::from((Ipv4Addr::LOCALHOST, ports[i]));
+        Ok(Ports {
+            registry: address(0),
+            balancer: address(1),
+            admin: address(2),
+            links: address(3),
+            chat: address(4),
+            graph: address(5),
+            resp: address(6),
+            feed: address(7),
+            ranker: address(8),
+        })
+    }
+
+    fn clients(&self, system: System) -> SocketAddr {
+        match system {
+            System::Registry => self.registry,
+            System::Balancer => self.balancer,
+            System::Links => self.links,
+            System::Chat => self.chat,
+            System::Graph => self.resp,
+            System::Feed => self.feed,
+        }
+    }
+
+    /// Who answers `/-/ready`: the balancer's own port carries other people's paths, the graph's speaks RESP.
+    fn ready(&self, system: System) -> SocketAddr {
+        match system {
+            System::Balancer => self.admin,
+            System::Graph => self.graph,
+            _ => self.clients(system),
+        }
+    }
+
+    /// Every address is given, also of systems not started: nothing here may ever meet a Seawall
+    /// that a developer runs on the usual ports.
+    fn configuration(&self, routes: &[Route], peers: &[SocketAddr]) -> String {
+        let Ports { registry, balancer, admin, links, chat, graph, resp, feed, ranker } = self;
+        let mut peers = peers.iter().map(|peer| format!("\"{peer}\""));
+        let listen = peers.next().unwrap_or_else(|| "\"127.0.0.1:0\"".to_owned());
+        let join = peers.collect::<Vec<_>>().join(", ");
+        let mut text = format!(
+            "[discovery]\nregistry = [\"{registry}\"]\n\n[registry]\nlisten = \"{registry}\"\ncluster = {{ listen = {listen}, join = [{join}] }}\n\n\
+             [links]\nlisten = \"{links}\"\n\n[chat]\nlisten = \"{chat}\"\n\n\
+             [graph]\nlisten = \"{graph}\"\nresp_listen = \"{resp}\"\n\n\
+             [feed]\nlisten = \"{feed}\"\nranker_listen = \"{ranker}\"\n\n[balancer]\nlisten = \"{balancer}\"\n\n\
+             [balancer.admin]\nlisten = \"{admin}\"\n"
+        );
+        for Route { host, backends } in routes {
+            let backends: Vec<_> = backends.iter().map(|backend| format!("\"{backend}\"")).collect();
+            // Writing to a String does not fail.
+            let _ = write!(
+                text,
+                "\n[[balancer.route]]\nhost = \"{host}\"\nbackends = [{}]\n",
+                backends.join(", ")
+            );
+        }
+        text
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_configuration_is_toml_with_every_address() {
+        let ports = Ports::find().unwrap();
+        let backends = vec!["127.0.0.1:1".parse().unwrap(), "127.0.0.1:2".parse().unwrap()];
+        let route = Route { host: "bench.test".to_owned(), backends: backends.clone() };
+        let text = ports.configuration(&[route], &backends);
+        let table: toml::Table = text.parse().unwrap();
+        assert_eq!(table["links"]["listen"].as_str(), Some(ports.links.to_string().as_str()));
+        assert_eq!(table["balancer"]["admin"]["listen"].as_str(), Some(ports.admin.to_string().as_str()));
+        let cluster = &table["registry"]["cluster"];
+        assert_eq!(cluster["listen"].as_str(), Some("127.0.0.1:1"));
+        assert_eq!(cluster["join"][0].as_str(), Some("127.0.0.1:2"));
+        let route = &table["balancer"]["route"][0];
+        assert_eq!(route["host"].as_str(), Some("bench.test"));
+        assert_eq!(route["backends"][1].as_str(), Some("127.0.0.1:2"));
+    }
+
+    #[test]
+    fn the_map_of_an_import_is_read_and_anything_else_refused() {
+        let links = parse_map("aB7x3K\thttps://example.org/a\nq\thttps://example.org/b\n").unwrap();
+        assert_eq!(links[1], ("q".to_owned(), "https://example.org/b".to_owned()));
+        assert!(parse_map("no tab here\n").is_err());
+    }
+}

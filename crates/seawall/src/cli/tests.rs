@@ -1,0 +1,81 @@
+//! The command line of the release still parses. `tests/compat/README.md` describes the list that this reads.
+
+use clap::{Arg, Command, CommandFactory};
+
+use super::Cli;
+
+const RELEASED: &str = include_str!("../../tests/compat/36d4178/cli.txt");
+
+/// Everything a script can rely on, one fact per line, under the name and each alias of a command or flag.
+fn facts(command: &Command, path: &str) -> Vec<String> {
+    let mut lines = vec![path.to_owned()];
+    for arg in command.get_arguments().filter(|arg| !matches!(arg.get_id().as_str(), "help" | "version")) {
+        for name in spellings(arg) {
+            let takes_value = arg.get_action().takes_values();
+            lines.push(format!(
+                "{path}: {name}{}",
+                if takes_value && !arg.is_positional() { " VALUE" } else { "" }
+            ));
+            if matches!(arg.get_action(), clap::ArgAction::Append) {
+                lines.push(format!("{path}: {name} repeats"));
+            }
+            if arg.is_required_set() {
+                lines.push(format!("{path}: {name} is required"));
+            }
+            for value in arg.get_possible_values().iter().filter(|_| takes_value) {
+                lines.extend(
+                    value.get_name_and_aliases().map(|value| format!("{path}: {name} accepts {value}")),
+                );
+            }
+        }
+    }
+    for sub in command.get_subcommands().filter(|sub| sub.get_name() != "help") {
+        for name in std::iter::once(sub.get_name()).chain(sub.get_all_aliases()) {
+            lines.extend(facts(sub, &format!("{path} {name}")));
+        }
+    }
+    lines
+}
+
+fn spellings(arg: &Arg) -> Vec<String> {
+    let longs = arg.get_long().into_iter().chain(arg.get_all_aliases().unwrap_or_default());
+    let shorts = arg.get_short().into_iter().chain(arg.get_all_short_aliases().unwrap_or_default());
+    let position = arg.get_index().map(|index| format!("argument {index}"));
+    longs
+        .map(|long| format!("--{long}"))
+        .chain(shorts.map(|short| format!("-{short}")))
+        .chain(position)
+        .collect()
+}
+
+/// What a released script would trip over: a fact that is gone, or a new requirement of a released command.
+fn breaks(mut cli: Command) -> Vec<String> {
+    cli.build();
+    let (current, released) = (facts(&cli, "seawall"), RELEASED.lines().collect::<Vec<_>>());
+    let is_requirement = |line: &str| line.ends_with(" is required");
+    let gone =
+        released.iter().filter(|line| !is_requirement(line) && !current.iter().any(|now| now == *line));
+    let is_released_command =
+        |line: &str| line.split(':').next().is_some_and(|path| released.contains(&path));
+    let demanded = current.iter().filter(|line| {
+        is_requirement(line) && is_released_command(line) && !released.contains(&line.as_str())
+    });
+    gone.map(|line| format!("gone: {line}")).chain(demanded.map(|line| format!("new: {line}"))).collect()
+}
+
+#[test]
+fn every_released_command_and_flag_is_still_accepted() {
+    assert_eq!(breaks(Cli::command()), [""; 0]);
+}
+
+#[test]
+fn a_renamed_flag_is_a_break_unless_it_keeps_an_alias() {
+    let with_data =
+        |change: fn(Arg) -> Arg| breaks(Cli::command().mut_subcommand("up", |up| up.mut_arg("data", change)));
+    assert_eq!(with_data(|arg| arg.long("data-dir")), ["gone: seawall up: --data VALUE"]);
+    assert_eq!(with_data(|arg| arg.long("data-dir").alias("data")), [""; 0]);
+    assert_eq!(
+        with_data(|arg| arg.default_value(None).required(true)),
+        ["new: seawall up: --data is required"]
+    );
+}

@@ -1,0 +1,48 @@
+//! Shell completions and man pages.
+
+use std::process::Command;
+
+use crate::fleet::seawall;
+
+#[test]
+fn bash_completes_commands_and_flags() {
+    let dir = tempfile::tempdir().unwrap();
+    let script = dir.path().join("seawall.bash");
+    std::fs::write(&script, seawall(&["completions", "bash"]).stdout).unwrap();
+    for (line, expected) in [("seawall links sho", "shorten"), ("seawall up --da", "--data")] {
+        let complete = r#"source "$0"; COMP_WORDS=("$@"); COMP_CWORD=$(($# - 1))
+            _seawall seawall "${COMP_WORDS[-1]}" "${COMP_WORDS[-2]}"; echo "${COMPREPLY[*]}""#;
+        let output =
+            Command::new("bash").args(["-c", complete]).arg(&script).args(line.split(' ')).output().unwrap();
+        assert_eq!(String::from_utf8_lossy(&output.stdout).trim(), expected, "{output:?}");
+    }
+}
+
+#[test]
+fn other_shells_get_a_script_and_an_unknown_shell_is_a_usage_error() {
+    for (shell, marker) in [("zsh", "#compdef seawall"), ("fish", "complete -c seawall")] {
+        let output = seawall(&["completions", shell]);
+        assert!(
+            output.status.success() && String::from_utf8_lossy(&output.stdout).contains(marker),
+            "{shell}"
+        );
+    }
+    assert_eq!(seawall(&["completions", "csh"]).status.code(), Some(2));
+}
+
+#[test]
+fn each_command_has_a_man_page() {
+    let dir = tempfile::tempdir().unwrap();
+    let man1 = dir.path().join("man/man1");
+    assert!(seawall(&["man", man1.to_str().unwrap()]).status.success());
+    for (page, text) in
+        [("seawall.1", "Exit codes"), ("seawall-up.1", r"\-\-data"), ("seawall-links-shorten.1", "URL")]
+    {
+        let roff = std::fs::read_to_string(man1.join(page)).unwrap();
+        assert!(roff.contains(".SH SYNOPSIS") && roff.contains(text), "{page}: {roff}");
+    }
+
+    let refused = seawall(&["man", man1.join("seawall.1").to_str().unwrap()]);
+    assert_eq!(refused.status.code(), Some(1));
+    assert!(String::from_utf8_lossy(&refused.stderr).contains("cannot write man pages"), "{refused:?}");
+}

@@ -1,0 +1,102 @@
+//! Checks each way of installing Seawall: the tarball, the Debian package, `cargo install --git` and `cargo package`.
+//!
+//! Everything is unpacked below the target directory; nothing is installed on the machine. Each binary then runs
+//! `seawall up` in an empty directory on the default ports, which must be free.
+
+use std::fs::File;
+use std::path::Path;
+use std::time::Duration;
+
+use crate::run::{self, Failure};
+use crate::{dist, files};
+
+/// How long `seawall up` may take to become ready. It takes a second or two.
+const READY_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// What both packages must hold below their prefix.
+const EXPECTED: &[&str] = &[
+    "lib/systemd/system/seawall.service",
+    "share/man/man1/seawall.1.gz",
+    "share/man/man1/seawall-links-shorten.1.gz",
+    "share/bash-completion/completions/seawall",
+    "share/fish/vendor_completions.d/seawall.fish",
+    "share/doc/seawall/LICENSE-MIT",
+];
+
+pub(crate) fn verify() -> Result<(), Failure> {
+    let scratch = run::target_dir().join("install-check");
+    files::empty_dir(&scratch)?;
+    let packages = dist::build()?;
+
+    let local = scratch.join("tarball");
+    files::empty_dir(&local)?;
+    let mut tar = run::command("tar");
+    tar.args(["--extract", "--strip-components=1", "--file"]).arg(&packages.tarball);
+    run::must(tar.arg("--directory").arg(&local))?;
+    check_package(&local, &scratch)?;
+
+    let root = scratch.join("deb");
+    run::must(run::command("dpkg-deb").arg("--extract").args([&packages.deb, &root]))?;
+    check_package(&root.join("usr"), &scratch)?;
+    let mut check = run::command(root.join("usr/bin/seawall"));
+    run::must(check.args(["config", "check", "--config"]).arg(root.join("etc/seawall/seawall.toml")))?;
+
+    // Installs the last commit, not the working tree. The dev profile saves a second release build.
+    let (cargo_root, url) = (scratch.join("cargo"), format!("file://{}", run::top()?.display()));
+    let mut install = run::cargo(["install", "--locked", "--debug", "--git", &url, "seawall", "--root"]);
+    run::must(install.arg(&cargo_root).arg("--target-dir").arg(run::target_dir().join("install-git")))?;
+    check_up(&cargo_root.join("bin/seawall"), &scratch)?;
+
+    // Builds every crate from its archive alone, which finds a file that the archive lacks.
+    run::must(&mut run::cargo(["package", "--workspace", "--locked", "--allow-dirty"]))
+}
+
+fn check_package(prefix: &Path, scratch: &Path) -> Result<(), Failure> {
+    for file in EXPECTED {
+        if files::read(&prefix.join(file))?.is_empty() {
+            return Err(Failure::new(format!("{file} in {} is empty", prefix.display())));
+        }
+    }
+    let binary = prefix.join("bin/seawall");
+    if run::read(run::command("readelf").args(["--sections", "--wide"]).arg(&binary))?.contains(".symtab") {
+        return Err(Failure::new(format!("{} is not stripped", binary.display())));
+    }
+    check_up(&binary, scratch)
+}
+
+/// Runs `seawall up` in an empty directory until every system is ready, and shortens a link.
+fn check_up(binary: &Path, scratch: &Path) -> Result<(), Failure> {
+    let (dir, log) = (scratch.join("empty"), scratch.join("up.log"));
+    files::empty_dir(&dir)?;
+    let seawall = |args: &[&str]| {
+        let mut command = run::command(binary);
+        command.args(args).current_dir(&dir);
+        command
+    };
+    let is_ready = || seawall(&["status"]).output().is_ok_and(|output| output.status.success());
+    if is_ready() {
+        return Err(Failure::new("another seawall is using the default ports; stop it first"));
+    }
+    let output = File::create(&log).map_err(Failure::io("create", &log))?;
+    let errors = output.try_clone().map_err(Failure::io("open", &log))?;
+    let mut server =
+        seawall(&["up"]).stdout(output).stderr(errors).spawn().map_err(Failure::io("run", binary))?;
+
+    let deadline = run::now() + READY_TIMEOUT;
+    let result = loop {
+        if !matches!(server.try_wait(), Ok(None)) || run::now() > deadline {
+            break Err(Failure::new(format!(
+                "{} did not become ready; see {}",
+                binary.display(),
+                log.display()
+            )));
+        }
+        if is_ready() {
+            break run::must(&mut seawall(&["links", "shorten", "https://example.org/"]));
+        }
+        std::thread::sleep(Duration::from_millis(100));
+    };
+    // Both fail only if the server has exited already.
+    drop((server.kill(), server.wait()));
+    result.inspect(|()| println!("{}: runs in an empty directory", binary.display()))
+}

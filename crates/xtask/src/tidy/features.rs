@@ -1,0 +1,60 @@
+//! Testing one system must compile its dependencies with the same features as testing the workspace.
+//!
+//! Cargo unifies features only among the selected packages. One differing feature low in the graph makes
+//! `cargo test -p CRATE` compile minutes of code a second time.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+
+use super::house::SYSTEMS;
+use super::tree::Problem;
+use crate::run::{self, Failure};
+
+pub(super) fn unified() -> Result<Vec<Problem>, Failure> {
+    let workspace = resolved(&["--workspace"])?;
+    let mut problems = BTreeSet::new();
+    for (system, _) in SYSTEMS.iter().filter(|(system, _)| Path::new("crates").join(system).exists()) {
+        problems.extend(differences(&resolved(&["--package", system])?, &workspace));
+    }
+    Ok(problems.into_iter().collect())
+}
+
+/// A line `NAME VERSION|FEATURES` for each dependency of the selection and its tests.
+fn resolved(selection: &[&str]) -> Result<String, Failure> {
+    let options = ["tree", "--locked", "--prefix=none", "--edges=normal,build,dev", "--format={p}|{f}"];
+    Ok(run::read(run::cargo(options).args(selection))?.replace(" (*)", ""))
+}
+
+fn differences(one: &str, workspace: &str) -> Vec<Problem> {
+    let workspace: BTreeSet<&str> = workspace.lines().collect();
+    let differing =
+        one.lines().filter(|line| !workspace.contains(line)).filter_map(|line| line.split_once('|'));
+    differing
+        .map(|(package, _)| {
+            let wanted = workspace.iter().filter_map(|line| line.strip_prefix(package)?.strip_prefix('|'));
+            let wanted = wanted.collect::<Vec<_>>().join(" or ");
+            Problem::of(
+                "crates/seawall-testkit/Cargo.toml",
+                format!("depend on {package} with the features {wanted}"),
+            )
+        })
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_dependency_with_fewer_features_than_in_the_workspace_is_found() {
+        let workspace = "a v1.0.0|io,std\nb v2.0.0|\nc v1.0.0|std\n";
+        assert_eq!(differences("a v1.0.0|io,std\nb v2.0.0|\n", workspace), []);
+        let found = differences("a v1.0.0|std\nb v2.0.0|\n", workspace);
+        assert_eq!(found.len(), 1);
+        assert!(
+            found[0].to_string().ends_with("depend on a v1.0.0 with the features io,std"),
+            "{}",
+            found[0]
+        );
+    }
+}
