@@ -26,7 +26,7 @@ enum Noun {
     /// Start servers: everything, or the systems named
     ///
     /// Runs until SIGTERM or SIGINT, then leaves the registry, finishes what was begun and exits 0.
-    /// SIGHUP reads the configuration again.
+    /// SIGHUP reads the configuration again and applies the balancer's routes and policies; all other keys need a restart.
     #[command(after_help = "  seawall up\n  seawall up links --set links.listen=127.0.0.1:7011")]
     Up(UpArgs),
     /// Show how each system is

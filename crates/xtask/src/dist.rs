@@ -19,7 +19,9 @@ const COPIED: &[(&str, &str)] = &[
 /// Files and directories of the repository that go into `share/doc/seawall`.
 const DOCUMENTS: &[&str] = &[
     "README.md",
+    "ARCHITECTURE.md",
     "CHANGELOG.md",
+    "CONTRIBUTING.md",
     "LICENSE-APACHE",
     "LICENSE-MIT",
     "seawall.toml",

@@ -35,9 +35,13 @@ fn each_command_has_a_man_page() {
     let dir = tempfile::tempdir().unwrap();
     let man1 = dir.path().join("man/man1");
     assert!(seawall(&["man", man1.to_str().unwrap()]).status.success());
-    for (page, text) in
-        [("seawall.1", "Exit codes"), ("seawall-up.1", r"\-\-data"), ("seawall-links-shorten.1", "URL")]
-    {
+    for (page, text) in [
+        ("seawall.1", ".SH NOTES\nExit codes"),
+        ("seawall.1", "/etc/seawall/seawall.toml"),
+        ("seawall-up.1", "seawall (1)"),
+        ("seawall-up.1", r"\-\-data"),
+        ("seawall-links-shorten.1", "URL"),
+    ] {
         let roff = std::fs::read_to_string(man1.join(page)).unwrap();
         assert!(roff.contains(".SH SYNOPSIS") && roff.contains(text), "{page}: {roff}");
     }
