@@ -32,10 +32,18 @@ fn fields(data: &Data) -> Vec<String> {
     texts
 }
 
+/// A new leader scans each shard once for interrupted writes. A test that counts reads of the store waits for that.
+async fn idle_leader(shards: u32, data: &std::path::Path) -> Leads {
+    let leader = Leads::new(shards, data).await;
+    let reads = || leader.metric(r#"seawall_graph_fills_total{outcome="answered"}"#);
+    eventually("the first repair scan has ended", async || reads() >= u64::from(shards)).await;
+    leader
+}
+
 #[tokio::test]
 async fn what_is_written_is_in_memory_before_it_is_answered() {
     let data = tempdir().unwrap();
-    let l = Leads::new(2, data.path()).await;
+    let l = idle_leader(2, data.path()).await;
     let (ann, ben) = (l.add_user("ann", Home::Anywhere).await, l.add_user("ben", Home::Anywhere).await);
     // Not there before somebody asks for it, and kept up to date from then on.
     assert_eq!(l.upstream.cached_version(Key::Object(ann)), None);
@@ -294,7 +302,7 @@ async fn types_the_schema_does_not_have_are_refused() {
 #[tokio::test]
 async fn a_critical_read_and_a_version_that_memory_does_not_have_ask_the_store() {
     let data = tempdir().unwrap();
-    let l = Leads::new(1, data.path()).await;
+    let l = idle_leader(1, data.path()).await;
     let ann = l.add_user("ann", Home::Anywhere).await;
     l.object(ann).await;
     let asked = || l.metric(r#"seawall_graph_fills_total{outcome="answered"}"#);

@@ -7,6 +7,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use seawall_policy::Clock;
 use seawall_store::{Batch, Files, Migration, OpenError, Options, Plants, Server, Why, Written, limits};
 use seawall_testkit::servers::postgres::Cluster;
+use seawall_testkit::wait::eventually;
 use tokio::runtime::Runtime;
 use tokio::time::timeout;
 
@@ -268,14 +269,24 @@ async fn a_frozen_server_is_given_up_at_the_deadline_and_used_again_when_it_goes
     let mut server = Cluster::start_new(&["fsync=off"]).await.unwrap();
     let e = Engine::on(Some(server.url()), 1);
     at(&e.write(once(1)).await);
-    server.freeze(true).unwrap();
-    let begun = e.clock.now();
-    // The writer gives up at the deadline too, and knows that it sent no COMMIT.
-    let written = tried(e.shard(), once(2), begun + Duration::from_secs(1)).await;
-    assert_eq!(written, Written::Rejected(Why::ReadOnly));
-    let took = e.clock.now().since(begun);
-    assert!(took < Duration::from_secs(4), "{took:?}");
-    server.freeze(false).unwrap();
+    // `Busy` means that the writer never took the batch, as when the freeze catches it in its periodic upkeep. That
+    // says nothing about a transaction under way, so the round is repeated.
+    eventually("the writer takes a batch while the server is frozen", async || {
+        server.freeze(true).unwrap();
+        let begun = e.clock.now();
+        let written = tried(e.shard(), once(2), begun + Duration::from_secs(1)).await;
+        let took = e.clock.now().since(begun);
+        server.freeze(false).unwrap();
+        assert!(took < Duration::from_secs(4), "{took:?}");
+        if written == Written::Rejected(Why::Busy) {
+            at(&e.write(batch(Vec::new())).await);
+            return false;
+        }
+        // The writer gives up at the deadline too, and knows that it sent no COMMIT.
+        assert_eq!(written, Written::Rejected(Why::ReadOnly));
+        true
+    })
+    .await;
     at(&e.write(once(3)).await);
     assert_eq!(counted(e.shard(), "c").await, 2);
 }

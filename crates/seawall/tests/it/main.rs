@@ -18,7 +18,6 @@ mod discovery;
 mod feed;
 mod feed_cli;
 mod feed_crash;
-mod feed_levels;
 mod feed_page;
 mod feed_reach;
 mod feed_train;
