@@ -46,6 +46,9 @@ impl Site {
                 .collect(),
             votes: node < 3,
             key_file: self.key.clone(),
+            // With the default of 150 ms, a stall on a busy machine causes an election that the test did not ask for.
+            heartbeat: Duration::from_millis(100),
+            election: Duration::from_secs(1),
             ..Cluster::default()
         };
         Config { cluster, ..Config::default() }

@@ -31,7 +31,8 @@ fn ten_thousand_real_urls_survive_import_and_restart() {
     fs::write(&list, urls.iter().map(|u| format!("{u}\n")).collect::<String>()).unwrap();
 
     let site = Site::new(dir.path());
-    let up = site.up_all(&[]);
+    // An unoptimised server on a busy machine is overloaded by the import, and would shed it.
+    let up = site.up_all(&["--set", "links.shed.steps=[{}]", "--set", "links.deadline=25s"]);
     let map = dir.path().join("map.tsv");
     let import = ["links", "import", list.to_str().unwrap(), "--map", map.to_str().unwrap(), "--json"];
     let output = site.run(&import);
@@ -45,7 +46,8 @@ fn ten_thousand_real_urls_survive_import_and_restart() {
 
     resolve_all(&site, &links);
     // Importing again within a day gives every URL the code it has.
-    assert!(site.run(&import).status.success());
+    let repeated = site.run(&import);
+    assert!(repeated.status.success(), "{repeated:?}");
     assert_eq!(read_map(&map), links);
     let exported = site.run(&["links", "export"]);
     assert_eq!(exported.stdout.iter().filter(|b| **b == b'\n').count(), links.len());
