@@ -48,7 +48,7 @@ const LANGUAGES: &[Language] = &[
         samples: [
             "export const title = document.title;\n",
             "const unused = 1;\nexport {};\n",
-            "/** @type {number} */\nexport const title = document.title;\n",
+            "/** @type {number} */\nexport const count = \"one\";\n",
         ],
     },
     Language {
