@@ -8,7 +8,8 @@
 //! ## Exposure
 //!
 //! An address other machines can reach is refused unless the operator wrote `exposure.insecure = true`
-//! (there is no encryption on these ports yet), and an API there wants a token for every write.
+//! (there is no encryption on these ports yet), and an API there wants a token for every write. An API on a
+//! loopback address needs one from callers that a proxy brings to it: see [`auth`].
 
 use std::collections::HashMap;
 use std::io::{self, Read, Write};
@@ -17,6 +18,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use tokio::net::TcpListener;
+
+use crate::auth;
 
 /// How long we ask whoever holds a taken port who they are.
 const NEIGHBOUR_TIMEOUT: Duration = Duration::from_millis(200);
@@ -56,7 +59,7 @@ impl Writes {
     pub fn allows(&self, authorization: Option<&[u8]>) -> bool {
         let Writes::Token(tokens) = self else { return true };
         let Some(shown) = authorization else { return false };
-        let shown = shown.strip_prefix(b"Bearer ").unwrap_or(shown);
+        let (_, shown) = auth::parse(shown);
         tokens.iter().any(|t| same(t.as_bytes(), shown))
     }
 }
@@ -129,8 +132,11 @@ pub struct Listeners(Arc<Inner>);
 
 struct Inner {
     exposure: Exposure,
-    bound: Mutex<HashMap<(&'static str, SocketAddr), StdListener>>,
+    bound: Mutex<HashMap<Setting, (StdListener, Purpose)>>,
 }
+
+/// A configuration key and its value.
+type Setting = (&'static str, SocketAddr);
 
 impl Listeners {
     /// No sockets yet, and the rule for those to come.
@@ -154,19 +160,26 @@ impl Listeners {
         let refused = |source| BindError::Refused { key, addr, source };
         let mut bound = self.0.bound.lock().unwrap_or_else(PoisonError::into_inner);
         let std = match bound.get(&(key, addr)) {
-            Some(known) => known.try_clone().map_err(refused)?,
+            Some((known, _)) => known.try_clone().map_err(refused)?,
             None => {
                 let fresh = bind(addr).map_err(|source| match source.kind() {
                     io::ErrorKind::AddrInUse => BindError::Taken { key, addr, holder: holder(addr) },
                     _ => refused(source),
                 })?;
                 let lent = fresh.try_clone().map_err(refused)?;
-                bound.insert((key, addr), fresh);
+                bound.insert((key, addr), (fresh, purpose));
                 lent
             }
         };
         let addr = std.local_addr().map_err(refused)?;
         Ok(Bound { listener: TcpListener::from_std(std).map_err(refused)?, addr, writes })
+    }
+
+    /// Whether `addr` was bound with [`Purpose::Api`].
+    pub(crate) fn is_api(&self, addr: SocketAddr) -> bool {
+        let bound = self.0.bound.lock().unwrap_or_else(PoisonError::into_inner);
+        let is_at = |socket: &StdListener| socket.local_addr().is_ok_and(|local| local == addr);
+        bound.values().any(|(socket, purpose)| *purpose == Purpose::Api && is_at(socket))
     }
 
     fn writes(&self, key: &'static str, addr: SocketAddr, purpose: Purpose) -> Result<Writes, BindError> {

@@ -5,23 +5,17 @@
 //! that does say so is refused, and so is one made by a browser, which would make it for any page it shows; some
 //! pages come from a name that was made to mean this machine, and that name is what they ask for.
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::sync::Arc;
 
-use http::header::{AUTHORIZATION, FORWARDED, HOST, ORIGIN, VIA};
-use http::uri::Authority;
+use http::header::{AUTHORIZATION, HOST, ORIGIN};
 use http::{HeaderMap, HeaderName, HeaderValue};
 
+use crate::auth::{Caller, is_local_host};
 use crate::listeners::Writes;
 
-/// Whoever sets one of these did not call from here itself.
-const PASSED_ON: [HeaderName; 5] = [
-    HeaderName::from_static("x-forwarded-for"),
-    FORWARDED,
-    VIA,
-    ORIGIN,
-    HeaderName::from_static("sec-fetch-site"),
-];
+/// Browsers send one of these.
+const BROWSER: [HeaderName; 2] = [ORIGIN, HeaderName::from_static("sec-fetch-site")];
 
 /// Whether a request is an operator's. `tokens` are those of the exposure, also on a port that is not exposed.
 #[must_use]
@@ -31,18 +25,9 @@ pub fn is_operator(peer: Option<SocketAddr>, headers: &HeaderMap, tokens: &Arc<[
         return Writes::Token(tokens.clone()).allows(shown);
     }
     let is_here = peer.is_some_and(|peer| peer.ip().to_canonical().is_loopback());
-    let is_passed_on = PASSED_ON.iter().any(|name| headers.contains_key(name));
-    is_here && !is_passed_on && headers.get(HOST).is_some_and(names_this_machine)
-}
-
-/// Whether `Host` has an address that only this machine has, or its one fixed name.
-fn names_this_machine(host: &HeaderValue) -> bool {
-    let Some(authority) = host.to_str().ok().and_then(|host| host.parse::<Authority>().ok()) else {
-        return false;
-    };
-    let name = authority.host().trim_start_matches('[').trim_end_matches(']');
-    name.eq_ignore_ascii_case("localhost")
-        || name.parse::<IpAddr>().is_ok_and(|ip| ip.to_canonical().is_loopback())
+    let is_direct =
+        Caller::of(headers) == Caller::Local && !BROWSER.iter().any(|name| headers.contains_key(name));
+    is_here && is_direct && headers.get(HOST).and_then(|host| host.to_str().ok()).is_some_and(is_local_host)
 }
 
 #[cfg(test)]
@@ -77,7 +62,7 @@ mod tests {
         }
         assert!(!may("192.0.2.1:9", &[("host", "127.0.0.1:7020")], &[]));
         assert!(!may("192.0.2.1:9", &[("host", "127.0.0.1"), ("authorization", "Bearer ")], &[]));
-        for passed_on in ["x-forwarded-for", "forwarded", "via", "origin", "sec-fetch-site"] {
+        for passed_on in ["x-forwarded-for", "x-real-ip", "forwarded", "via", "origin", "sec-fetch-site"] {
             let headers = [("host", "127.0.0.1:7020"), (passed_on, "127.0.0.1")];
             assert!(!may("127.0.0.1:9", &headers, &[]), "{passed_on}");
         }

@@ -9,17 +9,30 @@ mod cli;
 mod cmd;
 mod config;
 mod exit;
+mod private;
 mod up;
 
 use std::process::ExitCode;
 
 use clap::Parser;
+use seawall_net::auth::redact;
 
 fn main() -> ExitCode {
-    match cli::Cli::parse().run() {
+    let cli = match cli::Cli::try_parse() {
+        Ok(cli) => cli,
+        Err(error) => {
+            let (text, redacted) = (error.to_string(), redact(&error.to_string()));
+            if !error.use_stderr() || redacted == text {
+                error.exit();
+            }
+            eprint!("{redacted}");
+            return exit::Failure::Usage(redacted).code();
+        }
+    };
+    match cli.run() {
         Ok(code) => code,
         Err(failure) => {
-            eprintln!("seawall: {failure}");
+            eprintln!("seawall: {}", redact(&failure.to_string()));
             failure.code()
         }
     }

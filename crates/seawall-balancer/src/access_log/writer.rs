@@ -90,7 +90,12 @@ impl Named {
         if std::fs::metadata(path).is_ok_and(|there| there.file_type().is_fifo()) {
             return Err(io::Error::other("it is a named pipe; use a file, or - for standard output"));
         }
+        let is_new = !path.exists();
         let mut file = OpenOptions::new().read(true).append(true).create(true).mode(MODE).open(path)?;
+        if is_new {
+            // The server's umask hides data from the group, but log collectors read this file through it.
+            drop(file.set_permissions(std::os::unix::fs::PermissionsExt::from_mode(MODE)));
+        }
         let there = file.metadata()?;
         let torn = there.is_file() && there.len() > 0 && {
             let mut last = [0];

@@ -5,8 +5,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use http::HeaderMap;
-use http::header::AUTHORIZATION;
 use quick_cache::sync::Cache;
+use seawall_net::auth::credentials;
 use seawall_policy::placement::hash;
 use seawall_policy::{Clock, Mono};
 
@@ -79,23 +79,16 @@ impl Tokens {
 
 /// The token, without the word that says what kind it is.
 fn shown(headers: &HeaderMap) -> Option<&str> {
-    let mut values = headers.get_all(AUTHORIZATION).iter();
-    let value = values.next()?.to_str().ok()?;
-    let token = ["Bot ", "Bearer "]
-        .into_iter()
-        .find_map(|kind| {
-            let (word, rest) = value.split_at_checked(kind.len())?;
-            word.eq_ignore_ascii_case(kind).then_some(rest.trim_start())
-        })
-        .unwrap_or(value);
+    let (_, token) = credentials(headers)?;
     let is_plain = (1..=TOKEN_LEN_MAX).contains(&token.len())
         && token.bytes().all(|b| b.is_ascii_alphanumeric() || matches!(b, b'.' | b'-' | b'_'));
-    (is_plain && values.next().is_none()).then_some(token)
+    is_plain.then_some(token)
 }
 
 #[cfg(test)]
 mod tests {
     use http::HeaderValue;
+    use http::header::AUTHORIZATION;
 
     use super::*;
 

@@ -213,8 +213,8 @@ pub fn routes(client: &Client) -> Router {
 
 /// Whether the caller shows the key of this reign. Compared by hash, so that the time it takes tells nothing.
 pub(super) fn has_key(headers: &HeaderMap, key: &str) -> bool {
-    let shown = headers.get(AUTHORIZATION).and_then(|v| v.as_bytes().strip_prefix(b"Bearer "));
-    shown.is_some_and(|shown| Sha256::digest(shown) == Sha256::digest(key.as_bytes()))
+    seawall_net::auth::bearer(headers)
+        .is_some_and(|shown| Sha256::digest(shown) == Sha256::digest(key.as_bytes()))
 }
 
 fn plain(status: StatusCode) -> Response<Body> {

@@ -51,7 +51,7 @@ pub(super) enum Trouble {
     Slow,
     #[error("it speaks something else: {0}")]
     Strange(&'static str),
-    #[error("it has another shared key, or none; see registry.peer_key_file")]
+    #[error("it has another shared key, or none; see registry.cluster.key_file")]
     Secret,
     #[error("it speaks version {theirs} of the protocol and this build {ours}")]
     Protocol { ours: u32, theirs: u32 },

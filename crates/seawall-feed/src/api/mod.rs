@@ -177,9 +177,11 @@ impl<'a> Call<'a> {
 
     /// Who calls; nobody where no token was shown. A bad one is an error: whoever has one wants to be known.
     pub(crate) async fn caller(&self) -> Result<Option<Id>, Problem> {
-        let Some(shown) = self.parts.headers.get(AUTHORIZATION) else { return Ok(None) };
-        let token = shown.to_str().ok().and_then(|shown| shown.strip_prefix("Bearer "));
-        let user = self.service().user_of(token.ok_or_else(|| problem(Refusal::Nobody))?.trim()).await;
+        if !self.parts.headers.contains_key(AUTHORIZATION) {
+            return Ok(None);
+        }
+        let token = seawall_net::auth::bearer(&self.parts.headers);
+        let user = self.service().user_of(token.ok_or_else(|| problem(Refusal::Nobody))?).await;
         user.map(Some).map_err(problem)
     }
 

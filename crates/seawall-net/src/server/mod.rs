@@ -6,6 +6,7 @@
 mod body;
 mod connected;
 mod forward;
+mod guard;
 mod head;
 mod served;
 mod upgrade;
@@ -22,8 +23,8 @@ use axum::body::Body;
 use axum::extract::ConnectInfo;
 use axum::response::IntoResponse;
 use bytes::Bytes;
-use http::header::{AUTHORIZATION, SERVER};
-use http::{HeaderName, HeaderValue, Method, Request, Response, StatusCode};
+use http::header::SERVER;
+use http::{HeaderValue, Request, Response, StatusCode};
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
@@ -39,12 +40,13 @@ use crate::admission::{Admission, Admitted, Place};
 use crate::client::Client;
 use crate::exchange::{Exchange, Next, Out};
 use crate::host::{Drained, Host};
-use crate::listeners::{Bound, Writes};
+use crate::listeners::Bound;
 use crate::ops::Ops;
 use crate::problem::Problem;
 use crate::tasks::Tasks;
 pub use connected::Connected;
 use connected::Connections;
+use guard::WriteGuard;
 use served::{Served, Untimed};
 use upgrade::Handover;
 use words::Worded;
@@ -106,7 +108,7 @@ struct Port<E> {
     server: Server<E>,
     clock: Arc<dyn Clock>,
     client: Client,
-    writes: Writes,
+    writes: WriteGuard,
     tasks: Tasks,
     connections: Arc<Connections>,
     served: Served,
@@ -123,7 +125,7 @@ impl<E: Exchange> Server<E> {
             server: self,
             clock: host.clock.clone(),
             client: Client::new(host.clock.clone(), host.tasks.clone()),
-            writes: bound.writes,
+            writes: WriteGuard::new(&bound, &host.listeners),
             tasks: host.tasks.clone(),
             draining: watch::Sender::new(false),
         });
@@ -257,7 +259,7 @@ impl<E: Exchange> Port<E> {
             return Ok(page);
         }
         // Before admission: a stranger must not take places from those who may.
-        self.check_token(&request)?;
+        self.writes.check(request.method(), request.headers())?;
         let deadline = head::deadline(&request, now, self.server.limits.deadline)?;
         let asked = head::priority(request.headers())?;
         let priority = {
@@ -322,23 +324,5 @@ impl<E: Exchange> Port<E> {
             }
             told => told.map_err(|refusal| admission.refuse(refusal, now)),
         }
-    }
-
-    fn check_token(&self, request: &Request<Incoming>) -> Result<(), Problem> {
-        const CONSUL_TOKEN: HeaderName = HeaderName::from_static("x-consul-token");
-        if matches!(*request.method(), Method::GET | Method::HEAD | Method::OPTIONS) {
-            return Ok(());
-        }
-        let headers = request.headers();
-        // Either: `Authorization` may be for a proxy on the way.
-        let may = |name| self.writes.allows(headers.get(name).map(HeaderValue::as_bytes));
-        if may(AUTHORIZATION) || may(CONSUL_TOKEN) {
-            return Ok(());
-        }
-        Err(Problem::new(
-            StatusCode::UNAUTHORIZED,
-            "token_required",
-            "writes through this address want `Authorization: Bearer TOKEN`, or the token in `X-Consul-Token`",
-        ))
     }
 }

@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use seawall_net::auth::redact;
 use seawall_policy::Rng;
 
 use super::back::{COMPLETED, Left};
@@ -31,7 +32,7 @@ impl Move {
     /// The shards of the folder, as its files have them.
     pub(super) fn shards(&self) -> Result<Vec<Shard<'_>>, MoveError> {
         let server = forward::server(&self.to, self.password_file.as_deref());
-        let server = server.map_err(|why| MoveError::Place { to: self.to.clone(), why })?;
+        let server = server.map_err(|why| MoveError::Place { to: redact(&self.to), why })?;
         let mut shards = Vec::new();
         for (set, migrations) in &self.sets {
             let path = |index: u32| self.from.join(format!("{set}-{index}.db"));

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use rusqlite::{Connection, ErrorCode};
+use seawall_net::auth::redact;
 use seawall_policy::Clock;
 use seawall_policy::placement::hash;
 use seawall_policy::placement::spread::Shards;
@@ -81,7 +82,7 @@ pub fn verify(
         }
         None => {
             let server = forward::server(place, password_file);
-            let server = server.map_err(|why| MoveError::Place { to: place.to_owned(), why })?;
+            let server = server.map_err(|why| MoveError::Place { to: redact(place), why })?;
             for (set, migrations) in sets {
                 let mut shards = postgres::shards(&server, clock, set)?;
                 shards.sort_unstable();

@@ -12,6 +12,7 @@ use seawall_store::Files;
 
 use super::System;
 use crate::config::{self, Config};
+use crate::private;
 
 /// Changes when an older build could misread the folder as a whole; each file has a version of its own.
 const FORMAT: u32 = 1;
@@ -22,7 +23,11 @@ pub(super) fn prepare(data: &Path) -> Result<(), String> {
     let unusable = |e: std::io::Error| {
         format!("the data folder {} cannot be used ({e}); choose another with --data DIR", data.display())
     };
+    private::new_files();
     fs::create_dir_all(data).map_err(unusable)?;
+    if let Err(error) = private::data_directory(data) {
+        tracing::warn!(directory = %data.display(), %error, "cannot make the data directory private to its owner");
+    }
     let file = data.join(FORMAT_FILE);
     match fs::read_to_string(&file) {
         Ok(text) => match text.trim().parse::<u32>() {

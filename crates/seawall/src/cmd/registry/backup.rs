@@ -17,6 +17,7 @@ use serde_json::{Value, json};
 use super::call::{Registry, print, read, refused};
 use crate::cmd::terminal::plain;
 use crate::exit::Failure;
+use crate::private;
 
 /// Patience for a whole state.
 const PATIENCE: Duration = Duration::from_secs(600);
@@ -60,6 +61,7 @@ pub(super) async fn save(registry: &Registry, file: &Path, stale: bool) -> Resul
     let failed = |e: std::io::Error| Failure::Failed(format!("cannot write {}: {e}", file.display()));
     // Whoever finds the file may take it for the whole.
     let half = PathBuf::from(format!("{}.part", file.display()));
+    private::new_files();
     let mut out = File::create(&half).map_err(failed)?;
     out.write_all(backup)
         .and_then(|()| out.sync_all())
@@ -100,6 +102,7 @@ pub(super) async fn restore(registry: &Registry, file: &Path) -> Result<ExitCode
 /// Restores into a data folder.
 pub(super) fn begin(file: &Path, data: &Path, config: &Config, json: bool) -> Result<ExitCode, Failure> {
     let (bytes, _) = good(file)?;
+    private::new_files();
     let content =
         recovery::restore(data, &bytes, config).map_err(|broken| bad("the data folder", &broken))?;
     let text = || format!("a new cluster with {}; {}", counted(&content), next_steps(data));
@@ -108,6 +111,7 @@ pub(super) fn begin(file: &Path, data: &Path, config: &Config, json: bool) -> Re
 }
 
 pub(super) fn recover(data: &Path, config: &Config, json: bool) -> Result<ExitCode, Failure> {
+    private::new_files();
     let content = recovery::go_on_alone(data, config).map_err(|broken| bad("the data folder", &broken))?;
     print(json, &value(&content)?, || {
         format!(

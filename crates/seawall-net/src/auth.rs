@@ -1,0 +1,181 @@
+//! Who is calling: the credentials of a request, and whether its caller is on this machine.
+//!
+//! A loopback socket says nothing about the caller, because a proxy on this machine connects from loopback too. So
+//! the headers that proxies and browsers add decide. A proxy that adds none cannot be told from a local program.
+
+use std::net::IpAddr;
+
+use http::header::{AUTHORIZATION, FORWARDED, ORIGIN, VIA};
+use http::uri::Authority;
+use http::{HeaderMap, HeaderName, HeaderValue};
+
+/// Headers in which a proxy lists the addresses of its clients.
+const CLIENT_ADDRESSES: [HeaderName; 2] =
+    [HeaderName::from_static("x-forwarded-for"), HeaderName::from_static("x-real-ip")];
+/// Headers that show a proxy without an address that we read.
+const OTHER_PROXY_HEADERS: [HeaderName; 2] = [FORWARDED, VIA];
+
+/// The word before a token.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Scheme {
+    /// `Bearer TOKEN` (RFC 6750).
+    Bearer,
+    /// `Bot TOKEN`, as Discord's libraries send it.
+    Bot,
+    /// No known scheme: the whole value is the token.
+    Bare,
+}
+
+/// Splits an `Authorization` value into scheme and token. Schemes are case-insensitive (RFC 9110, 11.1).
+#[must_use]
+pub fn parse(value: &[u8]) -> (Scheme, &[u8]) {
+    let split = |(scheme, word): (Scheme, &[u8])| {
+        let (start, token) = value.split_at_checked(word.len())?;
+        start.eq_ignore_ascii_case(word).then(|| (scheme, token.trim_ascii()))
+    };
+    let schemes = [(Scheme::Bearer, &b"Bearer "[..]), (Scheme::Bot, b"Bot ")];
+    schemes.into_iter().find_map(split).unwrap_or((Scheme::Bare, value))
+}
+
+/// The scheme and token of a request. `None` unless it has exactly one `Authorization` header, in UTF-8.
+#[must_use]
+pub fn credentials(headers: &HeaderMap) -> Option<(Scheme, &str)> {
+    let mut values = headers.get_all(AUTHORIZATION).iter();
+    let (scheme, token) = parse(values.next()?.as_bytes());
+    values.next().is_none().then_some((scheme, std::str::from_utf8(token).ok()?))
+}
+
+/// The token of `Authorization: Bearer TOKEN`.
+#[must_use]
+pub fn bearer(headers: &HeaderMap) -> Option<&str> {
+    credentials(headers).and_then(|(scheme, token)| (scheme == Scheme::Bearer).then_some(token))
+}
+
+/// Who sent a request that arrived on a loopback socket.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Caller {
+    /// A program on this machine, directly.
+    Local,
+    /// A program on this machine, through a proxy that says so.
+    LocalThroughProxy,
+    /// Another machine, a web page of another machine, or a proxy that does not name its client.
+    Remote,
+}
+
+impl Caller {
+    pub(crate) fn of(headers: &HeaderMap) -> Caller {
+        let mut addresses = CLIENT_ADDRESSES.into_iter().flat_map(|name| headers.get_all(name)).peekable();
+        let is_proxied = addresses.peek().is_some();
+        // Every address counts: a client can put any before its own, but cannot remove its own.
+        let is_local = addresses.all(lists_only_loopback)
+            && !OTHER_PROXY_HEADERS.iter().any(|name| headers.contains_key(name))
+            && headers.get_all(ORIGIN).iter().all(is_local_origin);
+        match (is_local, is_proxied) {
+            (true, false) => Caller::Local,
+            (true, true) => Caller::LocalThroughProxy,
+            (false, _) => Caller::Remote,
+        }
+    }
+}
+
+fn is_loopback(address: &str) -> bool {
+    address.parse::<IpAddr>().is_ok_and(|ip| ip.to_canonical().is_loopback())
+}
+
+fn lists_only_loopback(list: &HeaderValue) -> bool {
+    list.to_str().is_ok_and(|list| list.split(',').map(str::trim).all(is_loopback))
+}
+
+fn is_local_origin(origin: &HeaderValue) -> bool {
+    let authority = origin.to_str().ok().and_then(|origin| origin.split_once("://"));
+    authority.is_some_and(|(_, authority)| is_local_host(authority))
+}
+
+/// Whether `host[:port]` is a loopback address or a name that RFC 6761 reserves for one.
+pub(crate) fn is_local_host(authority: &str) -> bool {
+    let Ok(authority) = authority.parse::<Authority>() else { return false };
+    let host = authority.host().trim_matches(['[', ']']).to_ascii_lowercase();
+    host == "localhost" || host.ends_with(".localhost") || is_loopback(&host)
+}
+
+/// Replaces passwords in a message with `***`: those of `scheme://user:password@host` and of `password=…`.
+#[must_use]
+pub fn redact(text: &str) -> String {
+    const KEY: &str = "password=";
+    let word = |word: &str| {
+        let mut word = word.to_owned();
+        if let Some(start) = word.to_ascii_lowercase().find(KEY).map(|at| at + KEY.len()) {
+            word.replace_range(start..word.trim_end().len(), "***");
+        }
+        // The last `@`, because people paste passwords without escaping them.
+        if let (Some(user), Some(host)) = (word.find("://").map(|at| at + 3), word.rfind('@'))
+            && let Some(colon) = word.get(user..host).and_then(|credentials| credentials.find(':'))
+        {
+            word.replace_range(user + colon + 1..host, "***");
+        }
+        word
+    };
+    text.split_inclusive(char::is_whitespace).map(word).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn headers(pairs: &[(&'static str, &'static str)]) -> HeaderMap {
+        pairs
+            .iter()
+            .map(|(name, value)| (HeaderName::from_static(name), HeaderValue::from_static(value)))
+            .collect()
+    }
+
+    #[test]
+    fn schemes_are_read_in_any_case_and_spacing() {
+        for (value, scheme, token) in [
+            ("Bearer a.b", Scheme::Bearer, "a.b"),
+            ("bEARER   a.b ", Scheme::Bearer, "a.b"),
+            ("bot a.b", Scheme::Bot, "a.b"),
+            ("Bearera.b", Scheme::Bare, "Bearera.b"),
+            ("Basic YTpi", Scheme::Bare, "Basic YTpi"),
+        ] {
+            let headers = headers(&[("authorization", value)]);
+            assert_eq!(credentials(&headers), Some((scheme, token)), "{value}");
+            assert_eq!(bearer(&headers), (scheme == Scheme::Bearer).then_some(token), "{value}");
+        }
+        assert_eq!(credentials(&headers(&[("authorization", "a"), ("authorization", "b")])), None);
+    }
+
+    #[test]
+    fn a_caller_is_local_only_if_every_header_agrees() {
+        for (pairs, caller) in [
+            (&[][..], Caller::Local),
+            (&[("origin", "http://app.localhost:3000")], Caller::Local),
+            (&[("x-forwarded-for", "127.0.0.1, ::1")], Caller::LocalThroughProxy),
+            (&[("x-forwarded-for", "127.0.0.1, 192.0.2.1")], Caller::Remote),
+            (&[("x-forwarded-for", "192.0.2.1"), ("x-forwarded-for", "127.0.0.1")], Caller::Remote),
+            (&[("x-forwarded-for", "")], Caller::Remote),
+            (&[("x-real-ip", "192.0.2.1"), ("x-forwarded-for", "127.0.0.1")], Caller::Remote),
+            (&[("forwarded", "for=192.0.2.1")], Caller::Remote),
+            (&[("via", "1.1 proxy")], Caller::Remote),
+            (&[("origin", "https://localhost.example")], Caller::Remote),
+            (&[("origin", "null")], Caller::Remote),
+        ] {
+            assert_eq!(Caller::of(&headers(pairs)), caller, "{pairs:?}");
+        }
+    }
+
+    #[test]
+    fn passwords_are_redacted_and_the_rest_is_kept() {
+        for (text, redacted) in [
+            ("use postgres://u:p@ss:/w@db:5432/d now", "use postgres://u:***@db:5432/d now"),
+            ("redis://:secret@a", "redis://:***@a"),
+            ("postgres://u@db/d?Password=a@b:c&x=1\nnext", "postgres://u@db/d?Password=***\nnext"),
+            ("host=db password=secret user=u", "host=db password=*** user=u"),
+            ("postgres://USER@HOST:PORT/DATABASE", "postgres://USER@HOST:PORT/DATABASE"),
+            ("a@b://c", "a@b://c"),
+        ] {
+            assert_eq!(redact(text), redacted);
+        }
+    }
+}

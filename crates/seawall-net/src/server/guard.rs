@@ -1,0 +1,58 @@
+//! Who may write through an HTTP port.
+
+use http::header::AUTHORIZATION;
+use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode};
+
+use crate::auth::Caller;
+use crate::listeners::{Bound, Listeners, Writes};
+use crate::problem::Problem;
+
+const CONSUL_TOKEN: HeaderName = HeaderName::from_static("x-consul-token");
+
+pub(super) enum WriteGuard {
+    /// The service behind the port authorises its own callers.
+    None,
+    /// An API that other machines can reach: every write needs a token.
+    Exposed(Writes),
+    /// An API on a loopback address: direct local callers need no token.
+    Loopback(Writes),
+    /// The same without a token file: only callers on this machine may write, through a proxy or not.
+    LoopbackWithoutTokens,
+}
+
+impl WriteGuard {
+    pub(super) fn new(bound: &Bound, listeners: &Listeners) -> WriteGuard {
+        let tokens = &listeners.exposure().tokens;
+        match &bound.writes {
+            Writes::Token(_) => WriteGuard::Exposed(bound.writes.clone()),
+            Writes::Open if !listeners.is_api(bound.addr) => WriteGuard::None,
+            Writes::Open if tokens.is_empty() => WriteGuard::LoopbackWithoutTokens,
+            Writes::Open => WriteGuard::Loopback(Writes::Token(tokens.clone())),
+        }
+    }
+
+    pub(super) fn check(&self, method: &Method, headers: &HeaderMap) -> Result<(), Problem> {
+        if matches!(*method, Method::GET | Method::HEAD | Method::OPTIONS) {
+            return Ok(());
+        }
+        // Either header: `Authorization` may be meant for a proxy on the way.
+        let has_token = |writes: &Writes| {
+            [AUTHORIZATION, CONSUL_TOKEN]
+                .iter()
+                .any(|name| writes.allows(headers.get(name).map(HeaderValue::as_bytes)))
+        };
+        let message = match self {
+            WriteGuard::None => return Ok(()),
+            WriteGuard::Exposed(writes) | WriteGuard::Loopback(writes) if has_token(writes) => return Ok(()),
+            WriteGuard::Loopback(_) if Caller::of(headers) == Caller::Local => return Ok(()),
+            WriteGuard::LoopbackWithoutTokens if Caller::of(headers) != Caller::Remote => return Ok(()),
+            WriteGuard::LoopbackWithoutTokens => {
+                "writes from other machines need a token, and this server has none: set exposure.token_file"
+            }
+            WriteGuard::Exposed(_) | WriteGuard::Loopback(_) => {
+                "this write needs `Authorization: Bearer TOKEN`, or the token in `X-Consul-Token`"
+            }
+        };
+        Err(Problem::new(StatusCode::UNAUTHORIZED, "token_required", message))
+    }
+}
