@@ -15,7 +15,7 @@ use std::time::Duration;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use http::{Method, Request, Response, StatusCode};
+use http::{Method, Response, StatusCode};
 use seawall_net::client::Client;
 use seawall_net::host::chain;
 use seawall_net::tasks::Tasks;
@@ -222,13 +222,7 @@ impl Registry {
         path: &str,
         body: Bytes,
     ) -> Result<Response<Bytes>, String> {
-        let mut request = Request::builder()
-            .method(method)
-            .uri(format!("/v1/kv/{path}"))
-            .header(http::header::HOST, addr.to_string());
-        if let Some(token) = &self.settings.token {
-            request = request.header(http::header::AUTHORIZATION, format!("Bearer {token}"));
-        }
+        let request = self.settings.request(method, addr, &format!("/v1/kv/{path}"));
         let request = request.body(body).map_err(|error| error.to_string())?;
         client.call(addr, request, PATIENCE, BODY_MAX).await.map_err(|error| chain(&error))
     }

@@ -206,6 +206,23 @@ impl Discovery {
 }
 
 impl Settings {
+    /// Starts a request to a registry. Every request carries the token, because a registry may require one for reads.
+    pub(crate) fn request(
+        &self,
+        method: http::Method,
+        registry: SocketAddr,
+        path: &str,
+    ) -> http::request::Builder {
+        let request = http::Request::builder()
+            .method(method)
+            .uri(path)
+            .header(http::header::HOST, registry.to_string());
+        match &self.token {
+            Some(token) => request.header(http::header::AUTHORIZATION, format!("Bearer {token}")),
+            None => request,
+        }
+    }
+
     /// What is handed out while no registry answers.
     fn without_registry(&self, service: &str, known: Option<&Kept>, now: Wall) -> Snapshot {
         let Some(kept) = known else { return self.fallback(service) };
@@ -246,6 +263,24 @@ mod tests {
     use super::*;
 
     const HOUR_MS: i64 = 3_600_000;
+
+    #[tokio::test]
+    async fn a_watch_sends_the_token() {
+        use tokio::io::{AsyncBufReadExt, BufReader};
+
+        let registry = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let config = Config { registry: vec![registry.local_addr().unwrap()], ..Config::default() };
+        let cache = tempfile::tempdir().unwrap();
+        let settings = Settings { config, token: Some("s3cret".into()), cache_dir: cache.path().to_owned() };
+        let host = seawall_testkit::host("test");
+        let _instances = Discovery::start(settings, &host).watch("web");
+        let mut lines = BufReader::new(registry.accept().await.unwrap().0).lines();
+        let mut head = Vec::new();
+        while let Some(line) = lines.next_line().await.unwrap().filter(|line| !line.is_empty()) {
+            head.push(line);
+        }
+        assert!(head.contains(&"authorization: Bearer s3cret".to_owned()), "{head:?}");
+    }
 
     #[test]
     fn a_list_that_grew_too_old_is_dropped_by_fail_closed_alone() {

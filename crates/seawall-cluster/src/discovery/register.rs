@@ -7,7 +7,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use bytes::Bytes;
-use http::{Method, Request, StatusCode};
+use http::{Method, StatusCode};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use seawall_net::host::chain;
 use seawall_policy::Rng;
@@ -135,14 +135,9 @@ impl Discovery {
         let (place, chosen) = chosen.ok_or("no registry is configured")?;
         *turn = place;
         let registry = chosen.addr();
-        let mut request = Request::builder()
-            .method(Method::PUT)
-            .uri(path)
-            .header(http::header::HOST, registry.to_string())
+        let request = settings
+            .request(Method::PUT, registry, path)
             .header(http::header::CONTENT_TYPE, "application/json");
-        if let Some(token) = &settings.token {
-            request = request.header(http::header::AUTHORIZATION, format!("Bearer {token}"));
-        }
         let request = request.body(body).map_err(|e| e.to_string())?;
         let answer = self.0.client.call(registry, request, PATIENCE, BODY_MAX).await;
         self.judge(chosen, answer.as_ref().is_ok_and(|answer| !answer.status().is_server_error()));

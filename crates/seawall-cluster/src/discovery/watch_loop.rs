@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use bytes::Bytes;
-use http::{Request, StatusCode};
+use http::{Method, StatusCode};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use seawall_policy::{Mono, Outcome, Rng, retry};
 use tokio::sync::watch;
@@ -173,8 +173,10 @@ impl Discovery {
     async fn ask(&self, registry: SocketAddr, service: &str, index: u64) -> Result<Answer, String> {
         let name = utf8_percent_encode(service, NON_ALPHANUMERIC);
         let path = format!("/v1/health/service/{name}?passing&index={index}&wait={}s", WAIT.as_secs());
-        let request = Request::get(path)
-            .header(http::header::HOST, registry.to_string())
+        let request = self
+            .0
+            .settings
+            .request(Method::GET, registry, &path)
             .body(Bytes::new())
             .map_err(|e| e.to_string())?;
         let answer = self
