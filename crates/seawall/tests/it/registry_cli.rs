@@ -105,13 +105,22 @@ fn a_command_runs_while_its_lock_is_held_and_no_longer() {
     );
     assert_eq!(fs::read_to_string(&log).unwrap(), "one\ntwo 4\n");
 
-    // A lock that is taken away takes the command with it.
-    let lost = lock("exec sleep 600").spawn().unwrap();
+    // A lock that is taken away takes the command with it, and the processes that it started.
+    let pids = dir.path().join("pids");
+    let start = format!("sleep 600 >/dev/null 2>&1 & echo $! >> {}", pids.display());
+    let lost = lock(&format!("({start}); {start}; wait")).spawn().unwrap();
+    eventually("an orphan and a child run", || {
+        fs::read_to_string(&pids).is_ok_and(|pids| pids.lines().count() == 2)
+    });
     eventually("the lock is held again", || r.entry("job")["Session"].is_string());
     let session = r.entry("job")["Session"].as_str().unwrap().to_owned();
     request(r.site.registry, "PUT", &format!("/v1/session/destroy/{session}"), "x", &[], b"");
     let told = said(&lost.wait_with_output().unwrap());
     assert!(told.0 == Some(1) && told.1.contains("lost") && told.1.contains("was ended"), "{told:?}");
+    for pid in fs::read_to_string(&pids).unwrap().lines() {
+        let command = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
+        assert!(command.is_empty(), "process {pid} still runs");
+    }
 }
 
 #[test]

@@ -11,13 +11,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use clap::Args;
 use http::{Method, StatusCode};
-use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
-use tokio::process::{Child, Command};
+use tokio::process::Command;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{sleep, timeout};
 
 use super::call::{Registry, part, read};
+use super::job::Job;
 use crate::exit::Failure;
 
 /// Time to live of the session.
@@ -26,8 +26,6 @@ const TTL: Duration = Duration::from_secs(15);
 const PAUSE: Duration = Duration::from_millis(500);
 /// How long one question waits for a change of the key.
 const WATCH: Duration = Duration::from_secs(10);
-/// How long a command may take to end before it is killed.
-const END_PATIENCE: Duration = Duration::from_secs(5);
 
 #[derive(Args)]
 pub(super) struct LockArgs {
@@ -68,15 +66,15 @@ impl Lock<'_> {
     async fn hold(&self, index: u64, args: &LockArgs) -> Result<ExitCode, Failure> {
         let (program, arguments) =
             args.command.split_first().ok_or_else(|| Failure::Usage("no command".into()))?;
-        let mut terminated = signal(SignalKind::terminate()).map_err(|e| Failure::Internal(e.to_string()))?;
+        let listen = |kind| signal(kind).map_err(|e| Failure::Internal(e.to_string()));
+        let mut terminated = listen(SignalKind::terminate())?;
         // A terminal interrupts the command itself; we stay to give the lock back.
-        let mut interrupted =
-            signal(SignalKind::interrupt()).map_err(|e| Failure::Internal(e.to_string()))?;
+        let mut interrupted = listen(SignalKind::interrupt())?;
         let mut command = Command::new(program);
-        command.args(arguments).env("SEAWALL_LOCK_INDEX", index.to_string()).kill_on_drop(true);
+        command.args(arguments).env("SEAWALL_LOCK_INDEX", index.to_string());
         let cannot =
             |e: std::io::Error| Failure::Failed(format!("cannot run {}: {e}", program.to_string_lossy()));
-        let mut child = command.spawn().map_err(cannot)?;
+        let mut job = Job::spawn(&mut command, &self.session).map_err(cannot)?;
         let lost = async {
             tokio::select! {
                 why = self.renew() => why,
@@ -86,12 +84,12 @@ impl Lock<'_> {
         tokio::pin!(lost);
         loop {
             tokio::select! {
-                ended = child.wait() => return ended.map(code).map_err(cannot),
+                ended = job.wait() => return ended.map(code).map_err(cannot),
                 why = &mut lost => {
-                    end(&mut child).await;
+                    job.end().await;
                     return Err(Failure::Failed(format!("{why}; the command was ended")));
                 }
-                _ = terminated.recv() => return Ok(end(&mut child).await.map_or(ExitCode::FAILURE, code)),
+                _ = terminated.recv() => return Ok(job.end().await.map_or(ExitCode::FAILURE, code)),
                 _ = interrupted.recv() => {}
             }
         }
@@ -157,19 +155,6 @@ impl Lock<'_> {
             }
         }
     }
-}
-
-/// Asks a command to end, and kills it if it does not.
-async fn end(child: &mut Child) -> Option<ExitStatus> {
-    if let Some(pid) = child.id().and_then(|id| Pid::from_raw(id.cast_signed())) {
-        // It may have ended by itself.
-        let _ended = kill_process(pid, Signal::TERM);
-    }
-    if let Ok(ended) = timeout(END_PATIENCE, child.wait()).await {
-        return ended.ok();
-    }
-    drop(child.kill().await);
-    None
 }
 
 /// As a shell gives it on: 128 and the signal, where one ended the command.

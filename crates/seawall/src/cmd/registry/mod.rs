@@ -5,6 +5,7 @@
 
 mod backup;
 mod call;
+mod job;
 mod kv;
 mod lock;
 mod members;

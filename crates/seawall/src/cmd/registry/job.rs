@@ -1,0 +1,96 @@
+//! The command that runs under a lock, with the processes it starts.
+//!
+//! The command stays in our process group, so that it can read from the terminal and a signal to the group reaches
+//! it. Its processes are found by ancestry and, if their parent has exited, by a variable in their environment.
+
+use std::io;
+use std::process::ExitStatus;
+use std::time::Duration;
+
+use rustix::process::{Pid, Signal, kill_process};
+use tokio::process::{Child, Command};
+use tokio::time::{sleep, timeout};
+
+const SESSION_VARIABLE: &str = "SEAWALL_LOCK_SESSION";
+/// Time between SIGTERM and SIGKILL.
+const GRACE: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// A running command.
+pub(super) struct Job {
+    child: Child,
+    pid: i32,
+    /// `NAME=VALUE` as it stands in the environment of the job's processes.
+    marker: String,
+}
+
+impl Job {
+    /// Starts the command with `SEAWALL_LOCK_SESSION` set to `session`.
+    pub(super) fn spawn(command: &mut Command, session: &str) -> io::Result<Job> {
+        let child = command.env(SESSION_VARIABLE, session).kill_on_drop(true).spawn()?;
+        let pid = child.id().ok_or_else(|| io::Error::other("it has no process id"))?.cast_signed();
+        Ok(Job { child, pid, marker: format!("{SESSION_VARIABLE}={session}") })
+    }
+
+    pub(super) async fn wait(&mut self) -> io::Result<ExitStatus> {
+        self.child.wait().await
+    }
+
+    /// Sends SIGTERM to all of the job's processes, and SIGKILL to those that outlast the grace period.
+    pub(super) async fn end(&mut self) -> Option<ExitStatus> {
+        let mut running = self.processes(&[self.pid]);
+        send(&running, Signal::TERM);
+        let all_ended = async {
+            while !running.is_empty() {
+                sleep(POLL_INTERVAL).await;
+                running = self.processes(&running);
+            }
+        };
+        if timeout(GRACE, all_ended).await.is_err() {
+            send(&self.processes(&running), Signal::KILL);
+        }
+        drop(self.child.start_kill());
+        self.child.wait().await.ok()
+    }
+
+    /// The live processes among `known` and those with the job's marker, with their descendants.
+    fn processes(&self, known: &[i32]) -> Vec<i32> {
+        let all = live_processes();
+        let is_root = |process: &&Process| known.contains(&process.pid) || self.has_marker(process.pid);
+        let mut found: Vec<i32> = all.iter().filter(is_root).map(|process| process.pid).collect();
+        while let Some(child) = all.iter().find(|p| found.contains(&p.parent) && !found.contains(&p.pid)) {
+            found.push(child.pid);
+        }
+        found
+    }
+
+    fn has_marker(&self, pid: i32) -> bool {
+        let environment = std::fs::read(format!("/proc/{pid}/environ")).unwrap_or_default();
+        environment.split(|byte| *byte == 0).any(|variable| variable == self.marker.as_bytes())
+    }
+}
+
+struct Process {
+    pid: i32,
+    parent: i32,
+}
+
+fn live_processes() -> Vec<Process> {
+    let read = |entry: std::fs::DirEntry| {
+        let pid = entry.file_name().to_str()?.parse().ok()?;
+        let stat = std::fs::read(entry.path().join("stat")).ok()?;
+        let stat = String::from_utf8_lossy(&stat);
+        // "PID (NAME) STATE PARENT …", where the name may hold any character.
+        let mut fields = stat.rsplit_once(") ")?.1.split(' ');
+        fields.next().filter(|state| *state != "Z")?;
+        Some(Process { pid, parent: fields.next()?.parse().ok()? })
+    };
+    std::fs::read_dir("/proc").into_iter().flatten().flatten().filter_map(read).collect()
+}
+
+fn send(pids: &[i32], signal: Signal) {
+    for pid in pids.iter().copied().filter_map(Pid::from_raw) {
+        // It may have ended by itself.
+        let _ended = kill_process(pid, signal);
+    }
+}
