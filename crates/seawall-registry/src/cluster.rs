@@ -5,31 +5,44 @@
 //! deadlines are in one place, at the leader: ten thousand heartbeats a second that change nothing are no business of a
 //! log. So a heartbeat is an *errand*, run at the leader and answered here.
 
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, PoisonError};
+use std::time::Duration;
 
 use bytes::Bytes;
 use seawall_consensus::Undone;
 use seawall_consensus::entry::{Member, NodeId};
 use seawall_consensus::message::Refused as NotTaken;
 use seawall_consensus::node::{Asked, Status as Cluster};
+use seawall_consensus::wire::ENTRY_MAX;
 use seawall_net::host::State as Readiness;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, oneshot, watch};
 
-use crate::machine::Status;
+use crate::machine::{Command, Reply, Status};
+use crate::servers::{self, Server};
 use crate::service::{Denied, Registry};
 use crate::storage::Refused;
 
 /// The longest time Consul's client can count, as nanoseconds in 63 bits; to it, a longer one has not begun.
 const CONTACT_MS_MAX: u64 = i64::MAX as u64 / 1_000_000;
 
+/// How long a read that need not wait for an election tries to reach the leader.
+const BRIEFLY: Duration = Duration::from_secs(2);
+
+/// The leader's response to an errand; only [`Errand::Lock`] has a reply.
+type ErrandResult = Result<Option<Reply>, Denied>;
+
 /// What only the keeper of the deadlines can do.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(crate) enum Errand {
     /// A check's owner reports.
     Report {
-        /// The node it belongs to.
+        /// `registry.node_name` of the server that received it.
         node: String,
+        /// That server's Raft id.
+        #[serde(default)]
+        server: String,
         /// The check.
         id: String,
         /// How it turned out.
@@ -44,6 +57,10 @@ pub(crate) enum Errand {
         /// The session.
         id: String,
     },
+    /// A server is alive.
+    Heartbeat(Server),
+    /// A command that takes locks.
+    Lock(Box<Command>),
 }
 
 impl Registry {
@@ -66,7 +83,23 @@ impl Registry {
         if !self.knows_all() {
             self.log.node.catch_up().await.map_err(Refused::from)?;
         }
+        self.has_caught_up.store(true, Ordering::Release);
         Ok(())
+    }
+
+    /// The same, without waiting long for an election.
+    ///
+    /// # Errors
+    /// [`Denied::Refused`] when no leader says so within two seconds.
+    pub async fn catch_up_briefly(&self) -> Result<(), Denied> {
+        tokio::time::timeout(BRIEFLY, self.catch_up()).await.unwrap_or(Err(Refused::NoLeader.into()))
+    }
+
+    /// Whether this server may answer stale reads. After a start it has only its last snapshot, which may be empty, until
+    /// a leader tells it how much of its log is committed.
+    #[must_use]
+    pub fn has_state(&self) -> bool {
+        self.has_caught_up.load(Ordering::Acquire)
     }
 
     /// Whether this node knows all that was ever answered, without asking: who decides alone has applied it first.
@@ -78,13 +111,16 @@ impl Registry {
 
     /// Runs an errand at the leader.
     pub(crate) async fn send(&self, errand: Errand) -> Result<(), Denied> {
-        if self.takes_charge() {
-            return self.run(errand).await;
-        }
-        let strange = || Denied::Refused(Refused::Unsettled);
-        let body = serde_json::to_vec(&errand).map_err(|_| strange())?;
-        let answer = self.log.node.call(body.into()).await.map_err(Refused::from)?;
-        serde_json::from_slice::<Result<(), Denied>>(&answer).map_err(|_| strange())?
+        let result =
+            if self.takes_charge() { self.run(errand).await } else { self.call_leader(&errand).await? };
+        result.map(drop)
+    }
+
+    /// Sends an errand to the leader. The outer error means that no response came.
+    pub(crate) async fn call_leader(&self, errand: &Errand) -> Result<ErrandResult, Refused> {
+        let body = serde_json::to_vec(errand).map_err(|_| Refused::Unsettled)?;
+        let response = self.log.node.call(body.into()).await?;
+        serde_json::from_slice(&response).map_err(|_| Refused::Unsettled)
     }
 
     /// Whether this node leads, and so keeps the deadlines. Who begins to gives each a full time first: what it kept
@@ -100,12 +136,17 @@ impl Registry {
         true
     }
 
-    async fn run(&self, errand: Errand) -> Result<(), Denied> {
+    async fn run(&self, errand: Errand) -> ErrandResult {
         match errand {
-            Errand::Report { node, id, status, output } => self.take_report(&node, &id, status, output).await,
-            Errand::HandOver(to) => self.step_down(to.as_deref()).await,
-            Errand::RenewSession { id } => self.take_renewal(&id),
+            Errand::Report { node, server, id, status, output } => {
+                self.take_report((&server, &node), &id, status, output).await?;
+            }
+            Errand::HandOver(to) => self.step_down(to.as_deref()).await?,
+            Errand::RenewSession { id } => self.take_renewal(&id)?,
+            Errand::Heartbeat(server) => self.take_heartbeat(&server).await?,
+            Errand::Lock(command) => return self.take_locks_for_peer(&command).await.map(Some),
         }
+        Ok(None)
     }
 
     /// Runs the errands of other nodes until this one leaves; its log stops with it.
@@ -129,7 +170,9 @@ impl Registry {
                     // A newer node's: it will see that this one cannot.
                     Err(_) => Err(Denied::Refused(Refused::Unsettled)),
                 };
-                asked.answer(Bytes::from(serde_json::to_vec(&done).unwrap_or_default()));
+                // An empty response tells the caller that the outcome is unknown.
+                let response = serde_json::to_vec(&done).ok().filter(|response| response.len() <= ENTRY_MAX);
+                asked.answer(Bytes::from(response.unwrap_or_default()));
             });
         }
     }
@@ -143,13 +186,15 @@ impl Registry {
         votes: bool,
     ) {
         let mut status = self.log.node.status.clone();
-        let (mut has_caught_up, mut is_listed) = (is_alone, is_alone);
+        let mut has_caught_up = is_alone;
         // Also one whose vote is taken away afterwards: it will not ask for another.
         let mut has_its_part = !votes;
         loop {
             let now = status.borrow_and_update().clone();
             has_its_part |= now.leader.is_some() && now.is_voter();
             if now.leader.is_some() && !has_caught_up && has_its_part {
+                // Listed before it is ready. A failure is made up for by the next heartbeat.
+                drop(self.announce().await);
                 has_caught_up = self.catch_up().await.is_ok();
             }
             let next = match now.leader {
@@ -163,12 +208,9 @@ impl Registry {
             ready.send_if_modified(|state| {
                 std::mem::replace(state, next.clone()).is_ready() != next.is_ready()
             });
-            if now.leader.is_some() && !is_listed {
-                is_listed = self.announce().await.is_ok();
-            }
             tokio::select! {
                 changed = status.changed() => if changed.is_err() { return },
-                () = self.retry(has_caught_up && is_listed) => {}
+                () = self.retry(has_caught_up) => {}
                 _ = self.tasks.stopping() => break,
             }
         }
@@ -185,7 +227,7 @@ impl Registry {
         if is_done {
             std::future::pending::<()>().await;
         }
-        self.tasks.sleep(std::time::Duration::from_secs(1)).await;
+        self.tasks.sleep(Duration::from_secs(1)).await;
     }
 
     /// Takes a node's vote away: by its id, name or address.
@@ -240,12 +282,21 @@ impl Registry {
 
     /// A voter by its id, name or address.
     fn member(&self, which: &str) -> Result<NodeId, Denied> {
-        let members = &self.log.node.status.borrow().members;
+        let (members, machine) = (self.cluster().members, self.state.machine());
         let is_meant = |member: &&Member| {
-            member.id.to_string() == which || member.name == which || member.address == which
+            let id = member.id.to_string();
+            id == which
+                || servers::node_of(&machine, &id) == Some(which)
+                || member.name == which
+                || member.address == which
         };
         let found = members.0.iter().find(is_meant).map(|member| member.id);
         found.ok_or_else(|| Denied::NoMember(which.to_owned()))
+    }
+
+    /// The servers in the catalog.
+    pub(crate) fn listings(&self) -> Vec<servers::Listing> {
+        servers::listings(&self.state.machine())
     }
 
     /// Whether anybody leads, as far as this node knows.

@@ -8,9 +8,10 @@ use seawall_consensus::Timing;
 use seawall_policy::{duration, size};
 use serde::{Deserialize, Serialize};
 
-use crate::api::bodies::NAME_MAX;
 use crate::targets;
 
+/// Bytes of a node's or datacenter's name.
+const NAME_MAX: usize = 255;
 /// Consul's own bound.
 const KV_VALUE_MAX: u64 = 512 << 10;
 
@@ -22,7 +23,7 @@ pub struct Config {
     pub listen: SocketAddr,
     /// The address clients are told for services that name none.
     pub advertise: IpAddr,
-    /// The node that services registered with the agent API belong to.
+    /// This server's node in the catalog. If several servers have the same, it is a node that they share.
     pub node_name: String,
     /// The datacenter clients see; `?dc=` with any other is refused.
     pub datacenter: String,

@@ -12,7 +12,7 @@
 //!
 //! ## What is absent
 //!
-//! Per-agent state (any registry node answers for every service), heartbeats on disk, and anything that
+//! Per-agent state (every server has the whole catalog), heartbeats on disk, and anything that
 //! depends on who orders the commands: that is `seawall-consensus`'s business.
 
 pub mod api;
@@ -25,6 +25,7 @@ pub mod machine;
 pub mod metrics;
 pub mod read;
 pub mod recovery;
+pub mod servers;
 pub mod service;
 pub mod stack;
 pub mod state;
@@ -33,6 +34,7 @@ pub mod targets;
 pub mod watch;
 
 use std::path::Path;
+use std::time::Duration;
 
 use seawall_cluster::Deps;
 use seawall_consensus::{Part, Secret, Timing};
@@ -44,10 +46,13 @@ use api::parse::Rules;
 pub use config::Config;
 use machine::Machine;
 use metrics::Metrics;
-use service::{Bounds, Denied, Identity, Registry};
+use service::{Bounds, Denied, Registry};
 
 /// Bytes a secret must have.
 const KEY_BYTES_MIN: usize = 16;
+
+/// A leader that is silent for this long, and for two rounds of election, is lost and not being replaced.
+const LEADER_TIMEOUT_MIN: Duration = Duration::from_secs(2);
 
 /// Why the registry did not start.
 #[derive(Debug, thiserror::Error)]
@@ -84,14 +89,26 @@ async fn start_system(config: Config, deps: Deps<Config>) -> Result<Running, Sta
     let hub = watch::Hub::new(config.watchers_max, host.plants.has("forget-watchers"));
     let state = state::State::new(Machine::new(), hub, host.clock.clone());
     let part = peers(&config, &host).await?;
+    let (member_name, peer_address) = (part.0.name.clone(), part.0.address.clone());
     let (log, asked) = storage::open(&state, &files, part, &host, &metrics).await?;
-    let me = identity(&config, addr.port());
+    let me = servers::Server {
+        id: log.node.status.borrow().me.to_string(),
+        node_name: config.node_name.clone(),
+        member_name,
+        peer_address,
+        address: config.advertise.to_string(),
+        port: addr.port(),
+        datacenter: config.datacenter.clone(),
+        version: env!("CARGO_PKG_VERSION").to_owned(),
+    };
     let bounds = Bounds { instances_max: config.instances_max, kv_bytes_max: config.kv_total_max };
     let registry = Registry::new((state, log), me, bounds, &host, metrics);
     let (ready, readiness) = tokio::sync::watch::channel(State::Starting("reading the log"));
     let (leave, left) = tokio::sync::oneshot::channel::<()>();
     host.tasks.vital("registry errands", registry.clone().run_errands(asked, left));
-    host.tasks.vital("registry clock", registry.clone().keep_time());
+    let leader_timeout = LEADER_TIMEOUT_MIN.max(config.cluster.election * 4);
+    host.tasks.vital("registry clock", registry.clone().keep_time(leader_timeout));
+    host.tasks.vital("registry heartbeats", registry.clone().keep_listed());
     if !config.backup.folder.as_os_str().is_empty() {
         host.tasks.vital("registry backups", registry.clone().keep_backups(config.backup.clone()));
     }
@@ -151,19 +168,6 @@ async fn secret(path: &Path, host: &Host) -> Result<Secret, String> {
             Err(format!("{shown} has fewer than {KEY_BYTES_MIN} bytes; a short secret can be guessed"))
         }
         _ => Ok(Secret::new(&text)),
-    }
-}
-
-/// Who this registry is. All nodes of a cluster are one agent to their clients, and name it alike without asking each
-/// other: its id follows from its name.
-fn identity(config: &Config, port: u16) -> Identity {
-    let name = format!("{}/{}", config.datacenter, config.node_name);
-    Identity {
-        node: config.node_name.clone(),
-        id: uuid(&mut Rng::new(xxhash_rust::xxh3::xxh3_64(name.as_bytes()))),
-        datacenter: config.datacenter.clone(),
-        address: config.advertise.to_string(),
-        port,
     }
 }
 

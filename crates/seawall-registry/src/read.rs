@@ -30,6 +30,8 @@ pub enum Read {
     NodeChecks(String),
     /// Checks anywhere, all or in one status.
     ChecksIn(Option<Status>, NodeMeta),
+    /// Checks in the state `unknown`, which Consul's API names and no check has.
+    NoChecks,
     /// One key.
     Key(String),
     /// All keys with a prefix, with values.
@@ -95,7 +97,7 @@ impl Read {
             Read::CatalogService(i) | Read::HealthService(i) => Topic::Service(i.name.clone()),
             Read::ServiceChecks(name, _) => Topic::Service(name.clone()),
             Read::CatalogNode(name) | Read::NodeChecks(name) => Topic::Node(name.clone()),
-            Read::ChecksIn(..) => Topic::Checks,
+            Read::ChecksIn(..) | Read::NoChecks => Topic::Checks,
             Read::Key(key) => Topic::Key(key.clone()),
             Read::Tree(prefix) | Read::Keys(prefix, _) => Topic::Prefix(prefix.clone()),
             Read::Sessions => Topic::Sessions,
@@ -115,15 +117,22 @@ pub fn look(m: &Machine, read: &Read) -> View {
         }
         Read::Services(meta) => View::Names(names_on(m, meta)),
         Read::CatalogService(instances) => View::CatalogService(select(m, instances)),
-        Read::CatalogNode(name) => {
-            View::CatalogNode(m.node(name).map(|node| (node.clone(), m.services_on(name).cloned().collect())))
-        }
+        Read::CatalogNode(name) => View::CatalogNode(
+            m.node_ignoring_case(name)
+                .map(|node| (node.clone(), m.services_on(&node.name).cloned().collect())),
+        ),
         Read::HealthService(instances) => View::HealthService(select(m, instances)),
         Read::ServiceChecks(name, meta) => {
             let instances = m.instances_of(name).filter(|i| says(&i.node, meta));
-            View::Checks(instances.flat_map(|i| i.checks).filter(|c| !c.service_id.is_empty()).collect())
+            let mut checks: Vec<_> =
+                instances.flat_map(|i| i.checks).filter(|c| !c.service_id.is_empty()).collect();
+            checks.sort_unstable_by(|a, b| (&a.node, &a.id).cmp(&(&b.node, &b.id)));
+            View::Checks(checks)
         }
-        Read::NodeChecks(name) => View::Checks(m.checks_on(name).cloned().collect()),
+        Read::NodeChecks(name) => {
+            let node = m.node_ignoring_case(name).map_or(name, |node| &node.name);
+            View::Checks(m.checks_on(node).cloned().collect())
+        }
         Read::ChecksIn(status, meta) => {
             let fits = |check: &&Shared<Check>| {
                 status.is_none_or(|status| check.status == status)
@@ -131,13 +140,14 @@ pub fn look(m: &Machine, read: &Read) -> View {
             };
             View::Checks(m.checks().filter(fits).cloned().collect())
         }
+        Read::NoChecks => View::Checks(Vec::new()),
         Read::Key(key) => View::Entries(m.key(key).map(|entry| (key.clone(), entry)).into_iter().collect()),
         Read::Tree(prefix) => {
             View::Entries(m.keys(prefix).map(|(key, entry)| (key.clone(), entry.clone())).collect())
         }
         Read::Keys(prefix, separator) => View::Keys(prefix.clone(), key_names(m, prefix, separator)),
         Read::Sessions => View::Sessions(m.sessions().cloned().collect()),
-        Read::SessionsOn(node) => View::Sessions(m.sessions_on(node).cloned().collect()),
+        Read::SessionsOn(node) => View::Sessions(m.sessions_ignoring_case(node).cloned().collect()),
         Read::Session(id) => View::Sessions(m.session(id).cloned().into_iter().collect()),
     }
 }

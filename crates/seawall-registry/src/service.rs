@@ -1,9 +1,6 @@
 //! The registry's operations, without HTTP and without SQL.
-//!
-//! Consul's agents each keep the services registered with them, and a client that registers with one and
-//! heartbeats to another is told "unknown check". Here there is no agent: what is registered "with the agent"
-//! belongs to the registry's own node and every registry node answers for it.
 
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -12,19 +9,18 @@ use seawall_net::tasks::Tasks;
 use seawall_policy::inflight::Full;
 use seawall_policy::{Clock, Mono, Rng, Wall};
 use serde::{Deserialize, Serialize};
+use tokio::sync::watch;
 
-use crate::cluster::Errand;
-use crate::leases::{Beat, REAP_EVERY, TICK};
-use crate::machine::catalog::InstanceView;
-use crate::machine::{
-    Check, CheckSpec, Command, Machine, NodeSpec, Registration, Reply, Service, ServiceSpec, Shared, Status,
-    Topic, Weights,
-};
+use crate::leases::{REAP_EVERY, TICK};
+use crate::machine::{Command, Machine, Registration, Reply, ServiceSpec, Status, Topic};
 use crate::metrics::Metrics;
 use crate::read::{Read, View, look};
+use crate::servers::{Liveness, Server};
 use crate::state::State;
 use crate::storage::{Log, Refused};
 
+mod agent;
+mod lock_delay;
 mod locks;
 
 pub use locks::Transacted;
@@ -40,24 +36,6 @@ const CHECKS_PER_INSTANCE: usize = 4;
 /// Bytes of memory a key takes besides itself and its value: without counting them, millions of empty values would
 /// pass for nothing.
 const KEY_COST: u64 = 128;
-/// Consul's words for a maintenance mode that came without any.
-const MAINTENANCE_REASON: &str =
-    "Maintenance mode is enabled for this service, but no reason was provided. This is a default message.";
-
-/// Who this registry is.
-#[derive(Debug, Clone)]
-pub struct Identity {
-    /// Node name.
-    pub node: String,
-    /// Node UUID.
-    pub id: String,
-    /// Datacenter name.
-    pub datacenter: String,
-    /// The address told to clients of services that name none.
-    pub address: String,
-    /// The HTTP port.
-    pub port: u16,
-}
 
 /// How much may be registered; one more is refused in words.
 #[derive(Debug, Clone, Copy)]
@@ -111,8 +89,16 @@ pub struct Registry {
     /// The last term in which this node kept the deadlines.
     pub(crate) led: Mutex<u64>,
     pub(crate) rng: Mutex<Rng>,
+    pub(crate) liveness: tokio::sync::Mutex<Liveness>,
+    lock_stripes: Box<lock_delay::Stripes>,
+    /// An injected fault, for the drill's negative control.
+    ignores_lock_delay: bool,
+    /// Whether this server has caught up with a leader since it started.
+    pub(crate) has_caught_up: AtomicBool,
+    /// True while no leader has been heard from for longer than an election should take.
+    leader_lost: watch::Sender<bool>,
     /// Who this registry is.
-    pub me: Identity,
+    pub me: Server,
     /// What it counts.
     pub metrics: Metrics,
 }
@@ -122,96 +108,31 @@ impl Registry {
     #[must_use]
     pub fn new(
         (state, log): (Arc<State>, Log),
-        me: Identity,
+        me: Server,
         bounds: Bounds,
         host: &Host,
         metrics: Metrics,
     ) -> Arc<Registry> {
         let (clock, tasks) = (host.clock.clone(), host.tasks.clone());
         // Sessions are named from it: neither an earlier start nor another node may draw the same ids.
-        let seed = host.seed ^ clock.wall().0 as u64 ^ xxhash_rust::xxh3::xxh3_64(me.node.as_bytes());
+        let seed = host.seed ^ clock.wall().0 as u64 ^ xxhash_rust::xxh3::xxh3_64(me.id.as_bytes());
         let rng = Mutex::new(Rng::new(seed));
-        let led = Mutex::default();
-        Arc::new(Registry { state, log, bounds, clock, tasks, led, rng, me, metrics })
-    }
-
-    /// Lists the registry itself, as Consul lists its servers.
-    ///
-    /// # Errors
-    /// When the log does not take it.
-    pub async fn announce(&self) -> Result<(), Denied> {
-        let me = &self.me;
-        let addresses =
-            ["lan", "lan_ipv4", "wan", "wan_ipv4"].map(|name| (name.to_owned(), me.address.clone()));
-        let node = NodeSpec {
-            name: me.node.clone(),
-            id: me.id.clone(),
-            address: me.address.clone(),
-            datacenter: me.datacenter.clone(),
-            tagged: addresses.into(),
-            meta: [("seawall-version".to_owned(), env!("CARGO_PKG_VERSION").to_owned())].into(),
-        };
-        let service = ServiceSpec {
-            id: OWN_SERVICE.into(),
-            name: OWN_SERVICE.into(),
-            tags: Vec::new(),
-            address: String::new(),
-            port: me.port,
-            socket_path: String::new(),
-            meta: Default::default(),
-            tagged: Default::default(),
-            weights: Weights { passing: 1, warning: 1 },
-            enable_tag_override: false,
-            kind: String::new(),
-        };
-        let alive = CheckSpec {
-            id: OWN_CHECK.into(),
-            name: "Serf Health Status".into(),
-            status: Status::Passing,
-            notes: String::new(),
-            output: "Agent alive and reachable".into(),
-            service_id: String::new(),
-            kind: String::new(),
-            ttl_ms: None,
-            deregister_after_ms: None,
-            definition: serde_json::json!({}),
-            keep: false,
-        };
-        let registration = Registration {
-            node,
-            skip_node_update: false,
-            service: Some(service),
-            checks: vec![alive],
-            replace_checks: false,
-        };
-        self.propose(Command::Register(Box::new(registration))).await.map(drop)
-    }
-
-    /// Registers a service with the registry's own node.
-    ///
-    /// # Errors
-    /// See [`Denied`].
-    pub async fn register_service(
-        &self,
-        service: ServiceSpec,
-        checks: Vec<CheckSpec>,
-        replace_checks: bool,
-    ) -> Result<(), Denied> {
-        if service.id == OWN_SERVICE {
-            return Err(Denied::Own);
-        }
-        self.register(self.here(Some(service), checks, replace_checks)).await
-    }
-
-    /// Registers a check with the registry's own node.
-    ///
-    /// # Errors
-    /// See [`Denied`].
-    pub async fn register_check(&self, check: CheckSpec) -> Result<(), Denied> {
-        if check.id == OWN_CHECK {
-            return Err(Denied::Own);
-        }
-        self.register(self.here(None, vec![check], false)).await
+        Arc::new(Registry {
+            state,
+            log,
+            bounds,
+            clock,
+            tasks,
+            led: Mutex::default(),
+            rng,
+            liveness: tokio::sync::Mutex::default(),
+            lock_stripes: Box::new(std::array::from_fn(|_| tokio::sync::Mutex::default())),
+            ignores_lock_delay: host.plants.has("no-lock-delay"),
+            has_caught_up: AtomicBool::new(host.plants.has("empty-stale-reads")),
+            leader_lost: watch::Sender::new(false),
+            me,
+            metrics,
+        })
     }
 
     /// Registers anything on any node.
@@ -219,7 +140,8 @@ impl Registry {
     /// # Errors
     /// See [`Denied`].
     pub async fn register(&self, mut registration: Registration) -> Result<(), Denied> {
-        if registration.node.name == self.me.node {
+        registration.node.name = self.stored_spelling(registration.node.name);
+        if self.is_registry_node(&self.state.machine(), &registration.node.name) {
             // The node itself describes only what is there.
             registration.skip_node_update = true;
             let names_own = registration.service.as_ref().is_some_and(|service| service.id == OWN_SERVICE);
@@ -234,130 +156,33 @@ impl Registry {
         }
     }
 
-    /// Deregisters a service of the registry's own node.
-    ///
-    /// # Errors
-    /// See [`Denied`].
-    pub async fn deregister_service(&self, id: &str) -> Result<(), Denied> {
-        if id == OWN_SERVICE {
-            return Err(Denied::NoService(id.to_owned()));
-        }
-        let command = Command::DeregisterService { node: self.me.node.clone(), id: id.to_owned() };
-        match self.propose(command).await? {
-            Reply::Done => Ok(()),
-            _ => Err(Denied::NoService(id.to_owned())),
-        }
-    }
-
-    /// Deregisters a check of the registry's own node.
-    ///
-    /// # Errors
-    /// See [`Denied`].
-    pub async fn deregister_check(&self, id: &str) -> Result<(), Denied> {
-        if id == OWN_CHECK {
-            return Err(Denied::NoCheck(id.to_owned()));
-        }
-        let command = Command::DeregisterCheck { node: self.me.node.clone(), id: id.to_owned() };
-        match self.propose(command).await? {
-            Reply::Done => Ok(()),
-            _ => Err(Denied::NoCheck(id.to_owned())),
-        }
-    }
-
     /// Deregisters a node, a service or a check anywhere; what is not there is gone already.
     ///
     /// # Errors
     /// See [`Denied`].
-    pub async fn deregister(&self, command: Command) -> Result<(), Denied> {
-        let me = self.me.node.as_str();
-        let is_own = match &command {
-            Command::DeregisterNode { node } => node == me,
-            Command::DeregisterService { node, id } => node == me && id == OWN_SERVICE,
-            Command::DeregisterCheck { node, id } => node == me && id == OWN_CHECK,
-            _ => false,
+    pub async fn deregister(&self, mut command: Command) -> Result<(), Denied> {
+        let (node, is_reserved) = match &mut command {
+            Command::DeregisterNode { node } => (node, true),
+            Command::DeregisterService { node, id } => (node, id == OWN_SERVICE),
+            Command::DeregisterCheck { node, id } => (node, id == OWN_CHECK),
+            _ => return Err(Denied::Invalid("not a deregistration".to_owned())),
         };
-        if is_own {
+        *node = self.stored_spelling(std::mem::take(node));
+        if is_reserved && self.is_registry_node(&self.state.machine(), node) {
             return Err(Denied::Own);
         }
         self.propose(command).await.map(drop)
     }
 
-    /// Switches a service's maintenance mode, which is a critical check of its own.
-    ///
-    /// # Errors
-    /// See [`Denied`].
-    pub async fn maintain(&self, service: &str, enable: bool, reason: &str) -> Result<(), Denied> {
-        self.catch_up().await?;
-        if service == OWN_SERVICE || self.agent_service(service).is_none() {
-            return Err(Denied::NoService(service.to_owned()));
-        }
-        let id = format!("_service_maintenance:{service}");
-        if !enable {
-            return match self.deregister_check(&id).await {
-                Err(Denied::NoCheck(_)) => Ok(()),
-                other => other,
-            };
-        }
-        let check = CheckSpec {
-            id,
-            name: "Service Maintenance Mode".into(),
-            status: Status::Critical,
-            notes: if reason.is_empty() { MAINTENANCE_REASON.into() } else { reason.into() },
-            output: String::new(),
-            service_id: service.to_owned(),
-            kind: "maintenance".into(),
-            ttl_ms: None,
-            deregister_after_ms: None,
-            definition: serde_json::json!({}),
-            keep: false,
-        };
-        self.register_check(check).await
+    /// A node's name as the catalog has it, if it has the node in another case.
+    fn stored_spelling(&self, node: String) -> String {
+        self.state.machine().node_ignoring_case(&node).map_or(node, |stored| stored.name.clone())
     }
 
-    /// Takes the report of a check's owner: a heartbeat.
-    ///
-    /// # Errors
-    /// See [`Denied`].
-    pub async fn report(&self, id: &str, status: Status, output: String) -> Result<(), Denied> {
-        self.send(Errand::Report { node: self.me.node.clone(), id: id.to_owned(), status, output }).await
-    }
-
-    /// The same, at the leader.
-    pub(crate) async fn take_report(
-        &self,
-        node: &str,
-        id: &str,
-        status: Status,
-        output: String,
-    ) -> Result<(), Denied> {
-        let pending = {
-            // Held across the decision and its place in the log, so that an expiry decided at the same
-            // moment is ordered either before this report or not at all.
-            let mut leases = self.state.leases();
-            let machine = self.state.machine();
-            let Some(check) = machine.check(node, id).filter(|_| id != OWN_CHECK) else {
-                return Err(Denied::NoCheck(id.to_owned()));
-            };
-            if check.ttl_ms.is_none() {
-                return Err(Denied::NotTtl(id.to_owned()));
-            }
-            match leases.beat(check, status, &output, self.clock.now()) {
-                Beat::Renewed => {
-                    self.metrics.heartbeats.inc();
-                    return Ok(());
-                }
-                Beat::Report => self.log.submit(&Command::Report {
-                    node: node.to_owned(),
-                    id: id.to_owned(),
-                    status,
-                    output,
-                })?,
-            }
-        };
-        match pending.done().await? {
-            Reply::NoCheck => Err(Denied::NoCheck(id.to_owned())),
-            _ => Ok(()),
-        }
+    /// Whether the node stands for this server, or for another one that is alive.
+    fn is_registry_node(&self, machine: &Machine, node: &str) -> bool {
+        let is_alive = || machine.check(node, OWN_CHECK).is_some_and(|check| check.status == Status::Passing);
+        node == self.me.node_name || (machine.service(node, OWN_SERVICE).is_some() && is_alive())
     }
 
     /// Writes a key. False when the `cas` index did not match.
@@ -391,28 +216,6 @@ impl Registry {
         self.propose(Command::DeleteTree { prefix }).await.map(drop)
     }
 
-    /// The services registered with the registry's own node, itself left out.
-    #[must_use]
-    pub fn agent_services(&self) -> Vec<Shared<Service>> {
-        let machine = self.state.machine();
-        machine.services_on(&self.me.node).filter(|s| s.id != OWN_SERVICE).cloned().collect()
-    }
-
-    /// One of them, with what judges it.
-    #[must_use]
-    pub fn agent_service(&self, id: &str) -> Option<InstanceView> {
-        let mut instance = self.state.machine().instance(&self.me.node, id)?;
-        instance.checks.retain(|check| check.id != OWN_CHECK);
-        (id != OWN_SERVICE).then_some(instance)
-    }
-
-    /// The checks registered with the registry's own node, its own left out.
-    #[must_use]
-    pub fn agent_checks(&self) -> Vec<Shared<Check>> {
-        let machine = self.state.machine();
-        machine.checks_on(&self.me.node).filter(|c| c.id != OWN_CHECK).cloned().collect()
-    }
-
     /// The index of what `topic` names, and the highest there is.
     #[must_use]
     pub fn index_of(&self, topic: &Topic) -> (u64, u64) {
@@ -433,7 +236,8 @@ impl Registry {
         (machine.index_of(&read.topic()), look(&machine, read))
     }
 
-    /// Waits while `still` holds, until `patience` is over or the registry stops.
+    /// Waits while `still` holds, until `patience` is over or the registry stops. With `needs_leader` the wait also ends
+    /// when the leader stays lost.
     ///
     /// # Errors
     /// [`Full`] when too many wait already.
@@ -441,6 +245,7 @@ impl Registry {
         &self,
         topic: &Topic,
         patience: Duration,
+        needs_leader: bool,
         still: impl Fn() -> bool,
     ) -> Result<(), Full> {
         let refused = |_: &Full| {
@@ -448,13 +253,21 @@ impl Registry {
         };
         let mut watcher = self.state.hub.listen(topic).inspect_err(refused)?;
         let mut time = std::pin::pin!(self.tasks.sleep(patience));
+        let mut leader_lost = self.leader_lost.subscribe();
         while still() {
             tokio::select! {
+                () = async { drop(leader_lost.wait_for(|is_lost| *is_lost).await) }, if needs_leader => break,
                 () = watcher.woken() => {}
                 _ = &mut time => break,
             }
         }
         Ok(())
+    }
+
+    /// Whether this server has no leader, or has not heard from it for too long.
+    #[must_use]
+    pub fn has_lost_leader(&self) -> bool {
+        !self.has_leader() || *self.leader_lost.borrow()
     }
 
     /// The time now.
@@ -482,8 +295,9 @@ impl Registry {
         wait + (wait / JITTER).mul_f64(rng.unit())
     }
 
-    /// Turns checks critical whose time ran out, and reaps what stayed critical. Runs until a stop.
-    pub async fn keep_time(self: Arc<Self>) {
+    /// Turns checks critical whose time ran out, and reaps what stayed critical. Ends blocking reads once
+    /// the leader has been silent for `leader_timeout`. Runs until a stop.
+    pub async fn keep_time(self: Arc<Self>, leader_timeout: Duration) {
         let (mut reap_at, mut snapshots) = (self.clock.now() + REAP_EVERY, 0);
         while self.tasks.sleep(TICK).await {
             // Who does not lead hears no heartbeats, and has nothing to say about who is silent.
@@ -491,6 +305,8 @@ impl Registry {
             if is_leader {
                 self.expire();
             }
+            let is_lost = !is_leader && self.log.node.last_contact().is_none_or(|ago| ago > leader_timeout);
+            self.leader_lost.send_if_modified(|was_lost| std::mem::replace(was_lost, is_lost) != is_lost);
             self.metrics.watchers.set(self.state.hub.waiting() as i64);
             self.metrics.followers.set(self.log.node.followers() as i64);
             let taken = self.log.node.snapshots();
@@ -548,23 +364,6 @@ impl Registry {
                 }
             }
         });
-    }
-
-    fn here(
-        &self,
-        service: Option<ServiceSpec>,
-        checks: Vec<CheckSpec>,
-        replace_checks: bool,
-    ) -> Registration {
-        let node = NodeSpec {
-            name: self.me.node.clone(),
-            id: self.me.id.clone(),
-            address: self.me.address.clone(),
-            datacenter: self.me.datacenter.clone(),
-            tagged: Default::default(),
-            meta: Default::default(),
-        };
-        Registration { node, skip_node_update: true, service, checks, replace_checks }
     }
 
     /// Refuses values there is no room for. One that is no longer than what is there always fits.

@@ -29,6 +29,8 @@ impl State {
     pub fn apply(&self, commands: &[(u64, Command)]) -> Vec<Reply> {
         let mut all = Effects::default();
         let mut replies = Vec::with_capacity(commands.len());
+        // Taken first, so that a lock never appears free before its lock delay has begun.
+        let mut leases = self.leases();
         let last = {
             let mut machine = self.machine.write().unwrap_or_else(PoisonError::into_inner);
             for (index, command) in commands {
@@ -39,15 +41,15 @@ impl State {
             machine.index()
         };
         if all.everything {
+            drop(leases);
             self.renew_leases();
             self.hub.wake_all(last);
             return replies;
         }
         if all.concern_time() {
-            let now = self.clock.now();
-            let mut leases = self.leases();
-            leases.follow(&self.machine(), &all, now);
+            leases.follow(&self.machine(), &all, self.clock.now());
         }
+        drop(leases);
         self.hub.wake(&all.touched, last);
         replies
     }

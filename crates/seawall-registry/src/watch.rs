@@ -56,14 +56,15 @@ impl Hub {
     /// [`Full`] when as many wait already as may.
     pub fn listen(self: &Arc<Hub>, topic: &Topic) -> Result<Watcher, Full> {
         let place = self.places.admit()?;
+        let topic = fold_case(topic.clone());
         let mut topics = self.topics();
-        let channel = match topic {
+        let channel = match &topic {
             Topic::Prefix(prefix) => topics.prefixes.entry(prefix.clone()).or_default(),
             other => topics.exact.entry(other.clone()).or_default(),
         };
         channel.listeners += 1;
         let woken = channel.sender.subscribe();
-        Ok(Watcher { hub: self.clone(), topic: topic.clone(), woken, _place: place })
+        Ok(Watcher { hub: self.clone(), topic, woken, _place: place })
     }
 
     /// Wakes whoever waits for something that the command at `index` touched.
@@ -73,7 +74,7 @@ impl Hub {
         }
         let topics = self.topics();
         for touch in touched {
-            if let Some(waiting) = topics.exact.get(&topic_of(touch)) {
+            if let Some(waiting) = topics.exact.get(&fold_case(topic_of(touch))) {
                 waiting.sender.send_replace(index);
             }
             if let Touch::Key(key) = touch
@@ -143,6 +144,13 @@ impl Drop for Watcher {
             }
         }
     }
+}
+
+fn fold_case(mut topic: Topic) -> Topic {
+    if let Topic::Node(name) | Topic::Service(name) | Topic::SessionsOn(name) = &mut topic {
+        name.make_ascii_lowercase();
+    }
+    topic
 }
 
 fn topic_of(touch: &Touch) -> Topic {

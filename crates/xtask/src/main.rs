@@ -50,7 +50,7 @@ const COMMANDS: &[Command] = &[
     },
     Command {
         name: "verify",
-        usage: "[rustdoc|loom|simulator|fuzz|linters|bench|drills|install]",
+        usage: "[rustdoc|loom|simulator|fuzz|linters|consul|bench|drills|install]",
         what: "the long tier: all of its checks, or one",
         run: verify::run,
     },

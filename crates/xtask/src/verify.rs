@@ -10,6 +10,9 @@ use crate::{bench, docs, fuzz, install, lint};
 /// Several times what all checks take on two cores from nothing.
 const TIME_LIMIT: Duration = Duration::from_secs(3 * 60 * 60);
 
+/// The version that the recorded responses come from.
+const CONSUL_PACKAGE: &str = "consul=1.7.3";
+
 struct Check {
     stage: Stage,
     run: fn() -> Result<(), Failure>,
@@ -27,6 +30,7 @@ const CHECKS: &[Check] = &[
     check!("simulator", simulator),
     check!("fuzz", || fuzz::run(&["--replay".to_owned()])),
     check!("linters", lint::negative_control),
+    check!("consul", consul),
     check!("bench", || bench::run(&["--smoke".to_owned()])),
     check!("drills", drills),
     check!("install", install::verify),
@@ -63,6 +67,23 @@ fn loom() -> Result<(), Failure> {
 /// The Raft simulator's seeds beyond those that `cargo xtask test` runs.
 fn simulator() -> Result<(), Failure> {
     run::must(&mut run::cargo(["test", "--workspace", "--test", "all_seeds"]))
+}
+
+/// The registry's differential test, with a running Consul beside the recording of its responses.
+fn consul() -> Result<(), Failure> {
+    let prefix = run::target_dir().join("consul");
+    let binary = std::env::var_os("SEAWALL_CONSUL").map_or_else(|| prefix.join("bin/consul"), Into::into);
+    if !binary.exists() {
+        let arguments =
+            ["create", "--yes", "--quiet", "--channel", "conda-forge", CONSUL_PACKAGE, "--prefix"];
+        run::must(run::command("micromamba").args(arguments).arg(prefix)).map_err(|failure| {
+            let advice =
+                format!("install micromamba, or set SEAWALL_CONSUL to the binary of {CONSUL_PACKAGE}");
+            Failure::new(format!("{}; {advice}", failure.message))
+        })?;
+    }
+    let test = ["xtask", "test", "-p", "seawall-registry", "consul::"];
+    run::must(run::cargo(test).env("SEAWALL_CONSUL", binary))
 }
 
 /// Every drill and every negative control. They judge time, so they run against the release build.

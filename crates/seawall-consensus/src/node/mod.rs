@@ -71,6 +71,8 @@ pub struct Status {
     pub term: u64,
     /// Who votes.
     pub members: Arc<Members>,
+    /// The other voters to which this node has no connection.
+    pub unreachable: Vec<NodeId>,
 }
 
 impl Status {

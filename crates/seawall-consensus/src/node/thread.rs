@@ -75,6 +75,7 @@ impl<M: Machine> Thread<M> {
             leads: false,
             term: core.term(),
             members: Arc::new(core.members().clone()),
+            unreachable: Vec::new(),
         });
         Thread {
             replica,
@@ -293,13 +294,20 @@ impl<M: Machine> Thread<M> {
         self.wires.gauges.applied.store(self.replica.applied().index, Ordering::Release);
         self.wires.say.send_if_modified(|hello| std::mem::replace(&mut hello.cluster, cluster) != cluster);
         let (leader, leads, term) = (core.leader(), self.replica.leads(), core.term());
+        let voters = core.members().0.iter().map(|member| member.id);
+        let unreachable: Vec<NodeId> =
+            voters.filter(|id| *id != core.me() && !self.queues.is_open(*id)).collect();
         let mut has_new_members = false;
         self.status.send_if_modified(|status| {
             has_new_members = status.members.as_ref() != core.members();
             let known = (status.cluster, status.leader, status.leads, status.term);
-            if !has_new_members && known == (cluster, leader, leads, term) {
+            if !has_new_members
+                && known == (cluster, leader, leads, term)
+                && status.unreachable == unreachable
+            {
                 return false;
             }
+            status.unreachable = unreachable;
             if has_new_members {
                 core.members().0.iter().for_each(|member| self.wires.peers.call(&member.address));
                 status.members = Arc::new(core.members().clone());

@@ -11,13 +11,15 @@ use super::parse::Rules;
 use super::refusal::Refusal;
 use crate::machine::{Address, CheckSpec, NodeSpec, Registration, ServiceSpec, Status, Weights};
 
-/// Bytes of a name or id: a DNS name is at most this long, and one that is longer could not be looked up.
-pub const NAME_MAX: usize = 255;
+/// Bytes of a name, id or address. Consul has no limit, and generated ids and check names pass 255.
+pub const NAME_MAX: usize = 2048;
 /// Bytes of a check's output; more is cut (Consul's limit).
 pub const OUTPUT_MAX: usize = 4096;
 /// Checks of one service, or guards of one session.
-pub(super) const CHECKS_MAX: usize = 64;
-/// Tags of one service, pairs of one `Meta` (Consul's limit for `Meta`).
+pub(super) const CHECKS_MAX: usize = 256;
+/// Bytes of all tags of one service, with one more for each. Every check of the service repeats them.
+const TAGS_BYTES_MAX: usize = 64 * 1024;
+/// Pairs of one `Meta` (Consul's limit).
 const PAIRS_MAX: usize = 64;
 /// Bytes of a key and of a value in a `Meta` (Consul's limits).
 const META_MAX: (usize, usize) = (128, 512);
@@ -31,6 +33,24 @@ const DEREGISTER_AFTER_MIN: Duration = Duration::from_secs(60);
 const ACTIVE: [&str; 8] = ["http", "tcp", "udp", "grpc", "h2ping", "aliasnode", "aliasservice", "osservice"];
 /// Fields of check kinds that run programs.
 const SCRIPTS: [&str; 5] = ["args", "scriptargs", "script", "shell", "dockercontainerid"];
+
+/// Fields that only change how an active check is run. Consul takes them on a TTL check too.
+const ACTIVE_OPTIONS: [&str; 14] = [
+    "timeout",
+    "header",
+    "method",
+    "body",
+    "disableredirects",
+    "tlsservername",
+    "tlsskipverify",
+    "tcpusetls",
+    "grpcusetls",
+    "h2pingusetls",
+    "successbeforepassing",
+    "failuresbeforewarning",
+    "failuresbeforecritical",
+    "outputmaxsize",
+];
 
 /// Refuses a name that is too long to be one.
 ///
@@ -73,6 +93,7 @@ pub fn service_register(body: &[u8]) -> Result<(ServiceSpec, Vec<CheckSpec>)> {
     let mut bodies = Vec::new();
     bodies.extend(fields.object("check")?.filter(|check| !check.is_empty()));
     bodies.extend(fields.objects("checks")?);
+    fields.finish(&[])?;
     if bodies.len() > CHECKS_MAX {
         return Err(Refusal::bad(format!("{} checks; at most {CHECKS_MAX} are taken", bodies.len())));
     }
@@ -120,10 +141,11 @@ pub fn check_register(body: &[u8]) -> Result<CheckSpec> {
 /// 400 with what is wrong.
 pub fn check_update(body: &[u8]) -> Result<(Status, String)> {
     let mut fields = Fields::parse(body)?;
-    let word = fields.text("status")?;
+    let (word, output) = (fields.text("status")?, fields.text("output")?);
+    fields.finish(&[])?;
     let status =
-        Status::parse(&word).ok_or_else(|| Refusal::bad(format!("Invalid check status: {word:?}")))?;
-    Ok((status, cut_output(fields.text("output")?)))
+        Status::parse(&word).ok_or_else(|| Refusal::bad(format!("Invalid check status: '{word}'")))?;
+    Ok((status, cut_output(output)))
 }
 
 /// The body of `/v1/catalog/register`.
@@ -143,7 +165,7 @@ pub fn catalog_register(body: &[u8], rules: &Rules) -> Result<Registration> {
     let service = match fields.object("service")? {
         None => None,
         Some(mut body) => {
-            let service = service(&mut body, "service")?;
+            let service = catalog_service(&mut body)?;
             if service.name.is_empty() {
                 return Err(Refusal::bad(
                     "Must provide service name (Service.Service) when Service is given",
@@ -155,6 +177,7 @@ pub fn catalog_register(body: &[u8], rules: &Rules) -> Result<Registration> {
     let mut checks = Vec::new();
     let mut bodies = fields.objects("checks")?;
     bodies.extend(fields.object("check")?.filter(|check| !check.is_empty()));
+    fields.finish(&[])?;
     if bodies.len() > CHECKS_MAX {
         return Err(Refusal::bad(format!("{} checks; at most {CHECKS_MAX} are taken", bodies.len())));
     }
@@ -179,7 +202,10 @@ pub fn catalog_deregister(body: &[u8], rules: &Rules) -> Result<(String, String,
     if node.is_empty() {
         return Err(Refusal::bad("Must provide node"));
     }
-    Ok((node, fields.text("serviceid")?, fields.text("checkid")?))
+    let (service, check) = (fields.text("serviceid")?, fields.text("checkid")?);
+    // A misspelt `ServiceID` would deregister the whole node.
+    fields.finish(&["address"])?;
+    Ok((node, service, check))
 }
 
 /// A node; `meta_name` is the field that holds its own data (`NodeMeta` beside a service, `Meta` alone).
@@ -205,25 +231,53 @@ pub(super) fn service(fields: &mut Fields, name: &str) -> Result<ServiceSpec> {
             named("The name of a tagged address", key)?,
             Address { address: named("A tagged address", at.text("address")?)?, port: port(&mut at)? },
         );
+        at.finish(&[])?;
     }
     let tags = fields.texts("tags")?;
-    if tags.len() > PAIRS_MAX {
-        return Err(Refusal::bad(format!("{} tags; at most {PAIRS_MAX} are taken", tags.len())));
+    if tags.iter().map(|tag| tag.len() + 1).sum::<usize>() > TAGS_BYTES_MAX {
+        return Err(Refusal::bad(format!("Tags take at most {TAGS_BYTES_MAX} bytes together")));
     }
-    let tags = tags.into_iter().map(|tag| named("A tag", tag)).collect::<Result<_>>()?;
+    let address = named("Address", fields.text("address")?)?;
+    if address.trim_matches(['[', ']']).parse::<IpAddr>().is_ok_and(|ip| ip.is_unspecified()) {
+        return Err(Refusal::bad("Invalid service address"));
+    }
+    refuse_service_mesh(fields)?;
     Ok(ServiceSpec {
         id: if id.is_empty() { name.clone() } else { id },
         name,
         tags,
-        address: named("Address", fields.text("address")?)?,
+        address,
         port: port(fields)?,
         socket_path: named("SocketPath", fields.text("socketpath")?)?,
         meta: meta(fields, "meta")?,
         tagged: few("TaggedAddresses", tagged)?,
         weights: weights(fields.object("weights")?)?,
         enable_tag_override: fields.flag("enabletagoverride")?,
-        kind: named("Kind", fields.text("kind")?)?,
+        kind: String::new(),
     })
+}
+
+/// A service of the catalog, which may be one that a client has read and sends back.
+pub(super) fn catalog_service(fields: &mut Fields) -> Result<ServiceSpec> {
+    let service = service(fields, "service")?;
+    fields.finish(&["contenthash", "datacenter"])?;
+    Ok(service)
+}
+
+fn refuse_service_mesh(fields: &mut Fields) -> Result<()> {
+    let (connect, proxy) = (fields.object("connect")?.unwrap_or_default(), fields.object("proxy")?);
+    let uses = [
+        ("Kind", !matches!(fields.text("kind")?.as_str(), "" | "typical")),
+        // An empty `SidecarService` asks for a sidecar with default settings.
+        ("Connect", !connect.is_empty() || connect.has("sidecarservice")),
+        ("Proxy", proxy.is_some_and(|proxy| !proxy.is_empty())),
+    ];
+    match uses.into_iter().find(|(_, is_used)| *is_used) {
+        Some((name, _)) => {
+            Err(Refusal::bad(format!("{name:?} is not supported: this registry has no service mesh")))
+        }
+        None => Ok(()),
+    }
 }
 
 fn few<V>(what: &str, map: BTreeMap<String, V>) -> Result<BTreeMap<String, V>> {
@@ -252,7 +306,8 @@ fn port(fields: &mut Fields) -> Result<u16> {
 fn weights(fields: Option<Fields>) -> Result<Weights> {
     let Some(mut fields) = fields else { return Ok(Weights { passing: 1, warning: 1 }) };
     let (passing, warning) = (fields.number("passing", WEIGHT_MAX)?, fields.number("warning", WEIGHT_MAX)?);
-    match (passing.unwrap_or(1), warning.unwrap_or(1)) {
+    fields.finish(&[])?;
+    match (passing.unwrap_or(1), warning.unwrap_or(u64::from(passing.is_none()))) {
         // Consul's own client writes both as 0 when its user said nothing.
         (0, 0) => Ok(Weights { passing: 1, warning: 1 }),
         (0, _) => Err(Refusal::bad("Invalid Weights: Passing must be greater than 0")),
@@ -288,12 +343,15 @@ fn agent_check(fields: &mut Fields) -> Result<CheckSpec> {
     if ttl.is_zero() {
         return Err(Refusal::bad("Invalid check: TTL must be > 0 for TTL checks"));
     }
+    if fields.duration("interval")?.is_some_and(|interval| !interval.is_zero()) {
+        return Err(Refusal::bad("Invalid check: Interval and TTL cannot both be specified"));
+    }
     let after = fields.duration("deregistercriticalserviceafter")?.filter(|after| !after.is_zero());
-    Ok(CheckSpec {
+    let check = CheckSpec {
         id: named("CheckID", fields.text_of("checkid", "id")?)?,
         name: named("Check name", fields.text("name")?)?,
         status: status(fields)?,
-        notes: cut_output(fields.text("notes")?),
+        notes: fields.text("notes")?,
         output: cut_output(fields.text("output")?),
         service_id: named("ServiceID", fields.text("serviceid")?)?,
         kind: "ttl".to_owned(),
@@ -301,7 +359,9 @@ fn agent_check(fields: &mut Fields) -> Result<CheckSpec> {
         deregister_after_ms: after.map(|after| millis(after.max(DEREGISTER_AFTER_MIN))),
         definition: json!({}),
         keep: true,
-    })
+    };
+    fields.finish(&ACTIVE_OPTIONS)?;
+    Ok(check)
 }
 
 /// A check that somebody else carries out.
@@ -315,11 +375,11 @@ pub(super) fn catalog_check(fields: &mut Fields) -> Result<CheckSpec> {
     if definition.to_string().len() > DEFINITION_MAX {
         return Err(Refusal::bad(format!("Definition takes at most {DEFINITION_MAX} bytes")));
     }
-    Ok(CheckSpec {
+    let check = CheckSpec {
         id: if id.is_empty() { name.clone() } else { id },
         name,
         status: status(fields)?,
-        notes: cut_output(fields.text("notes")?),
+        notes: fields.text("notes")?,
         output: cut_output(fields.text("output")?),
         service_id: named("ServiceID", fields.text("serviceid")?)?,
         kind: named("Type", fields.text("type")?)?,
@@ -327,7 +387,9 @@ pub(super) fn catalog_check(fields: &mut Fields) -> Result<CheckSpec> {
         deregister_after_ms: None,
         definition,
         keep: false,
-    })
+    };
+    fields.finish(&["servicename", "servicetags", "interval", "timeout", "exposedport"])?;
+    Ok(check)
 }
 
 fn status(fields: &mut Fields) -> Result<Status> {

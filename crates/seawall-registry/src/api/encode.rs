@@ -17,7 +17,7 @@ use super::session;
 use crate::machine::catalog::InstanceView;
 use crate::machine::{Address, Check, Entry, Node, Service, Shared, Status};
 use crate::read::{View, worst};
-use crate::service::Identity;
+use crate::servers::{Server, node_id};
 
 /// The Consul version clients are told: those that look want one whose API they know.
 pub(super) const VERSION: &str = "1.15.4";
@@ -74,7 +74,7 @@ pub fn raw(view: &View) -> Option<Bytes> {
 
 /// `/v1/agent/services`.
 #[must_use]
-pub fn agent_services(services: &[Shared<Service>], me: &Identity, pretty: bool) -> Bytes {
+pub fn agent_services(services: &[Shared<Service>], me: &Server, pretty: bool) -> Bytes {
     let all: BTreeMap<&str, _> =
         services.iter().map(|s| (s.id.as_str(), agent_service(s, me, None))).collect();
     json(&all, pretty)
@@ -82,7 +82,7 @@ pub fn agent_services(services: &[Shared<Service>], me: &Identity, pretty: bool)
 
 /// `/v1/agent/service/:id`, with the hash that says whether it has changed.
 #[must_use]
-pub fn agent_service_hashed(service: &Service, me: &Identity, pretty: bool) -> (String, Bytes) {
+pub fn agent_service_hashed(service: &Service, me: &Server, pretty: bool) -> (String, Bytes) {
     let plain = json(&agent_service(service, me, None), false);
     let hash = format!("{:016x}", xxhash_rust::xxh3::xxh3_64(&plain));
     let body = json(&agent_service(service, me, Some(&hash)), pretty);
@@ -98,7 +98,7 @@ pub fn agent_checks(checks: &[Shared<Check>], pretty: bool) -> Bytes {
 
 /// Status, word and body of one instance's health.
 #[must_use]
-pub fn agent_health(instance: &InstanceView, me: &Identity) -> (StatusCode, &'static str, serde_json::Value) {
+pub fn agent_health(instance: &InstanceView, me: &Server) -> (StatusCode, &'static str, serde_json::Value) {
     let in_maintenance = instance.checks.iter().any(|c| c.id.starts_with("_service_maintenance:"));
     let (status, word) = match worst(&instance.checks) {
         _ if in_maintenance => (StatusCode::SERVICE_UNAVAILABLE, "maintenance"),
@@ -116,13 +116,13 @@ pub fn agent_health(instance: &InstanceView, me: &Identity) -> (StatusCode, &'st
 
 /// `/v1/agent/self`.
 #[must_use]
-pub fn agent_self(me: &Identity, member: Option<serde_json::Value>) -> serde_json::Value {
+pub fn agent_self(me: &Server, node: &str, member: serde_json::Value) -> serde_json::Value {
     serde_json::json!({
         "Config": {
             "Datacenter": me.datacenter,
             "PrimaryDatacenter": me.datacenter,
-            "NodeName": me.node,
-            "NodeID": me.id,
+            "NodeName": node,
+            "NodeID": node_id(&me.datacenter, node),
             "Server": true,
             "Revision": "seawall",
             "Version": VERSION,
@@ -347,7 +347,7 @@ struct AgentServiceJson<'a> {
     datacenter: &'a str,
 }
 
-fn agent_service<'a>(s: &'a Service, me: &'a Identity, hash: Option<&'a str>) -> AgentServiceJson<'a> {
+fn agent_service<'a>(s: &'a Service, me: &'a Server, hash: Option<&'a str>) -> AgentServiceJson<'a> {
     AgentServiceJson {
         kind: &s.kind,
         id: &s.id,

@@ -2,7 +2,7 @@
 //!
 //! One stock client sends `{"Name":…,"TaggedAddresses":…}`, the next `{"name":…,"tagged_addresses":…}`. Names are
 //! compared in lower case without underscores; the *keys* of maps (`Meta`) belong to the client and stay as
-//! they are. `null` is the same as absent. Unknown fields are ignored, wrong types are not.
+//! they are. `null` is the same as absent. [`Fields::finish`] refuses unknown fields.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -31,7 +31,7 @@ impl Fields {
     /// 400 for anything else.
     pub fn parse(body: &[u8]) -> Result<Fields> {
         if body.is_empty() {
-            return Err(failed("the body is empty"));
+            return Err(failed("EOF"));
         }
         match serde_json::from_slice(body).map_err(failed)? {
             Value::Object(map) => Ok(Fields::of(map)),
@@ -74,14 +74,23 @@ impl Fields {
     /// Whether anything is left that says something.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        let empty = |value: &Value| match value {
-            Value::String(s) => s.is_empty(),
-            Value::Array(a) => a.is_empty(),
-            Value::Object(o) => o.is_empty(),
-            Value::Bool(b) => !b,
-            _ => false,
+        self.0.values().all(|(_, value)| is_zero(value))
+    }
+
+    /// Refuses a field that was not read, unless it is empty (Go clients send every field) or among `without_effect`.
+    ///
+    /// # Errors
+    /// 400 naming the field.
+    pub fn finish(&self, without_effect: &[&str]) -> Result<()> {
+        let is_accepted = |name: &str, value: &Value| match name {
+            "token" | "writerequest" | "createindex" | "modifyindex" => true,
+            "namespace" | "partition" if value == "default" => true,
+            _ => is_zero(value) || without_effect.contains(&name),
         };
-        self.0.values().all(|(_, value)| empty(value))
+        match self.0.iter().find(|(name, (_, value))| !is_accepted(name, value)) {
+            Some((_, (spelled, _))) => Err(failed(format!("json: unknown field {spelled:?}"))),
+            None => Ok(()),
+        }
     }
 
     /// Whether a field is there and not empty.
@@ -236,6 +245,18 @@ impl Fields {
     /// Another type.
     pub fn raw_object(&mut self, name: &str) -> Result<Option<Value>> {
         self.take(name, "an object", |value| if value.is_object() { Ok(value) } else { Err(value) })
+    }
+}
+
+/// Whether this is what Go writes for a field that was not set.
+fn is_zero(value: &Value) -> bool {
+    match value {
+        Value::Null => true,
+        Value::Bool(flag) => !flag,
+        Value::Number(number) => number.as_u64() == Some(0),
+        Value::String(text) => text.is_empty(),
+        Value::Array(list) => list.is_empty(),
+        Value::Object(object) => object.values().all(is_zero),
     }
 }
 

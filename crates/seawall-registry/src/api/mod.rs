@@ -39,13 +39,14 @@ use refusal::Refusal;
 use crate::machine::Topic;
 use crate::machine::transaction::Operation;
 use crate::read::Read;
-use crate::service::Registry;
+use crate::service::{Denied, Registry};
 
 const INDEX: HeaderName = HeaderName::from_static("x-consul-index");
 const LAST_CONTACT: HeaderName = HeaderName::from_static("x-consul-lastcontact");
 const KNOWN_LEADER: HeaderName = HeaderName::from_static("x-consul-knownleader");
 const CONSISTENCY: HeaderName = HeaderName::from_static("x-consul-effective-consistency");
 const CONTENT_HASH: HeaderName = HeaderName::from_static("x-consul-contenthash");
+const REASON: HeaderName = HeaderName::from_static("x-consul-reason");
 const NOSNIFF: HeaderName = HeaderName::from_static("x-content-type-options");
 const CSP: HeaderName = HeaderName::from_static("content-security-policy");
 const JSON: &str = "application/json";
@@ -78,7 +79,7 @@ impl Exchange for Api {
         }
         match parse("GET", head.path, query, Vec::new(), &self.rules) {
             Ok(Request { call: Call::Read { read, watch: None, consistency, raw }, pretty })
-                if consistency == "stale" || self.registry.knows_all() =>
+                if (consistency == "stale" && self.registry.has_state()) || self.registry.knows_all() =>
             {
                 *out = self.read(&read, consistency, raw, pretty);
                 Next::Replied
@@ -100,6 +101,16 @@ async fn answer(State(api): State<Arc<Api>>, request: axum::extract::Request) ->
     let (parts, body) = request.into_parts();
     let method = parts.method.as_str();
     let (path, query) = (parts.uri.path(), parts.uri.query().unwrap_or_default());
+    if parts.method == Method::OPTIONS {
+        // No endpoint takes it, so routing always refuses, and a 405 lists the methods.
+        let mut response =
+            route::route(method, path).err().map(|refusal| refuse(&refusal)).unwrap_or_default();
+        if let Some(allow) = response.headers.remove(ALLOW) {
+            response = Out::default();
+            response.headers.insert(ALLOW, allow);
+        }
+        return response.into();
+    }
     let (_place, patience) = match path == route::SNAPSHOT {
         true => match api.backups.admit() {
             Ok(place) => (Some(place), BACKUP_PATIENCE),
@@ -174,7 +185,7 @@ impl Api {
                 return self.transact(operations, consistency, pretty).await;
             }
             Call::RaftConfiguration => {
-                let configuration = cluster::configuration(&registry.cluster(), registry.index());
+                let configuration = cluster::configuration(registry);
                 return Ok(json(encode::json(&configuration, pretty)));
             }
             Call::RemoveMember(which) => {
@@ -187,9 +198,7 @@ impl Api {
             }
             Call::Join(address) => registry.join(&address)?,
             Call::Snapshot { consistency } => {
-                if consistency != "stale" {
-                    registry.catch_up().await?;
-                }
+                self.prepare_read(consistency).await?;
                 // Before the state: whoever waits beyond this index misses nothing that came after.
                 let index = registry.index();
                 let backup = typed("application/octet-stream", registry.snapshot().await?);
@@ -205,11 +214,11 @@ impl Api {
                 return Ok(json(encode::agent_checks(&registry.agent_checks(), pretty)));
             }
             Call::AgentSelf => {
-                let member = cluster::member(&registry.cluster(), me);
-                return Ok(json(encode::json(&encode::agent_self(me, member), pretty)));
+                let agent = encode::agent_self(me, &registry.own_node(), cluster::member(registry));
+                return Ok(json(encode::json(&agent, pretty)));
             }
             Call::AgentMembers => {
-                return Ok(json(encode::json(&cluster::members(&registry.cluster(), me), pretty)));
+                return Ok(json(encode::json(&cluster::members(registry), pretty)));
             }
             Call::Datacenters => return Ok(json(encode::json(&[&me.datacenter], pretty))),
             Call::Leader => return Ok(json(encode::json(&cluster::leader(&registry.cluster()), pretty))),
@@ -227,22 +236,28 @@ impl Api {
                 return Ok(self.health_by_id(&id, as_text, pretty));
             }
             Call::Read { read, watch, consistency, raw } => {
-                // Also where the client takes old answers, if it knows of newer ones than this node does: to be told
-                // less than one knew is worse than to wait a little.
-                let knows_more = watch.is_some_and(|(index, _)| index > registry.index());
-                if consistency != "stale" || knows_more {
-                    let caught_up = registry.catch_up().await;
-                    if consistency != "stale" {
-                        caught_up?;
-                    }
-                }
+                self.prepare_read(consistency).await?;
                 if let Some((index, wait)) = watch {
-                    self.wait(&read.topic(), index, wait, place).await?;
+                    let is_stale = consistency == "stale";
+                    // The client has seen a later state than this server has: a short wait beats going back in time.
+                    if is_stale && index > registry.index() {
+                        drop(registry.catch_up().await);
+                    }
+                    self.wait(&read.topic(), index, wait, !is_stale, place).await?;
                 }
                 return Ok(self.read(&read, consistency, raw, pretty));
             }
         }
         Ok(Out::default())
+    }
+
+    /// Returns once this server's state is as current as the client asked.
+    async fn prepare_read(&self, consistency: &str) -> Result<(), Denied> {
+        match consistency {
+            "stale" if self.registry.has_state() => Ok(()),
+            "stale" => self.registry.catch_up_briefly().await,
+            _ => self.registry.catch_up().await,
+        }
     }
 
     async fn transact(
@@ -251,21 +266,21 @@ impl Api {
         consistency: &'static str,
         pretty: bool,
     ) -> Result<Out, Refusal> {
-        if consistency != "stale" {
-            self.registry.catch_up().await?;
-        }
+        self.prepare_read(consistency).await?;
         // Before the transaction: whoever waits beyond this index misses nothing that came after.
         let index = self.registry.index();
         let (status, body) = transaction::result(&self.registry.transact(operations).await?, pretty);
         Ok(self.read_headers(Out { status, ..json(body) }, index, consistency))
     }
 
-    /// Waits until the topic is beyond `index`, or for `wait` and a little more.
+    /// Waits until the topic is beyond `index`, or for `wait` and a little more. With `needs_leader` it fails
+    /// when the leader stays lost, because a server that is cut off cannot know that nothing has changed.
     async fn wait(
         &self,
         topic: &Topic,
         index: u64,
         wait: Duration,
+        needs_leader: bool,
         place: Option<&Admitted>,
     ) -> Result<(), Refusal> {
         let registry = &self.registry;
@@ -285,7 +300,11 @@ impl Api {
             let text = "Too many clients are waiting for changes; try again, or ask another registry node";
             Refusal::new(StatusCode::SERVICE_UNAVAILABLE, text)
         };
-        registry.wait_while(topic, registry.jittered(wait), still).await.map_err(full)
+        registry.wait_while(topic, registry.jittered(wait), needs_leader, still).await.map_err(full)?;
+        if needs_leader && registry.has_lost_leader() {
+            registry.catch_up_briefly().await?;
+        }
+        Ok(())
     }
 
     fn read(&self, read: &Read, consistency: &'static str, raw: bool, pretty: bool) -> Out {
@@ -335,7 +354,9 @@ impl Api {
             }
             let topic = Topic::Service(service.name.clone());
             match index {
-                Some(index) if name.as_ref() == Some(&topic) => self.wait(&topic, index, left, place).await?,
+                Some(index) if name.as_ref() == Some(&topic) => {
+                    self.wait(&topic, index, left, true, place).await?
+                }
                 _ => name = Some(topic),
             }
         };
@@ -385,7 +406,12 @@ fn severity(status: StatusCode) -> u8 {
 }
 
 fn health(status: StatusCode, word: String, as_text: bool, body: Bytes) -> Out {
-    Out { status, ..if as_text { typed(TEXT, word.into()) } else { json(body) } }
+    let reason = HeaderValue::from_str(&word);
+    let mut response = Out { status, ..if as_text { typed(TEXT, word.into()) } else { json(body) } };
+    if let Ok(reason) = reason {
+        response.headers.insert(REASON, reason);
+    }
+    response
 }
 
 fn typed(kind: &'static str, body: Bytes) -> Out {
@@ -412,8 +438,8 @@ fn raw_value(value: Option<Bytes>) -> Out {
 
 fn refuse(refusal: &Refusal) -> Out {
     let mut response = Out { status: refusal.status, ..typed(TEXT, refusal.text.clone().into()) };
-    if let Some(allow) = refusal.allow {
-        response.headers.insert(ALLOW, HeaderValue::from_static(allow));
+    if let Some(allow) = refusal.allow.and_then(|methods| format!("OPTIONS,{methods}").try_into().ok()) {
+        response.headers.insert(ALLOW, allow);
     }
     response
 }

@@ -164,8 +164,14 @@ pub fn parse(
 ) -> Result<Request, Refusal> {
     let (endpoint, rest) = route(method, path)?;
     let query = Query::parse(query)?;
-    if let Some(dc) = query.text("dc") {
-        rules.datacenter(dc)?;
+    // An agent answers for itself, whatever datacenter its client is configured for.
+    if !path.starts_with("/v1/agent/") && endpoint != Endpoint::Datacenters {
+        rules.datacenter(query.text("dc").unwrap_or_default())?;
+    }
+    for name in ["ns", "partition", "peer", "sameness-group"] {
+        if query.text(name).is_some_and(|value| value != "default") {
+            return Err(Refusal::bad(format!("Invalid query parameter: {name:?} is not supported")));
+        }
     }
     if query.text("filter").is_some() {
         return Err(Refusal::bad("?filter is not supported yet; leave it out and filter the answer"));
@@ -182,7 +188,7 @@ pub fn parse(
             _ => read(endpoint, rest, &query)?,
         },
     };
-    Ok(Request { call, pretty: query.flag("pretty")? })
+    Ok(Request { call, pretty: query.flag("pretty") })
 }
 
 /// The answer to a body of more than `max` bytes.
@@ -204,7 +210,7 @@ fn write(
     Ok(match endpoint {
         Endpoint::AgentRegister => {
             let (service, checks) = bodies::service_register(body)?;
-            Call::RegisterService { service, checks, replace: query.flag("replace-existing-checks")? }
+            Call::RegisterService { service, checks, replace: query.flag("replace-existing-checks") }
         }
         Endpoint::AgentDeregister => Call::DeregisterService(rest),
         Endpoint::AgentMaintenance => {
@@ -267,6 +273,9 @@ fn read(endpoint: Endpoint, rest: String, query: &Query) -> Result<Call, Refusal
         Endpoint::Peers => return Ok(Call::Peers),
         Endpoint::RaftConfiguration => return Ok(Call::RaftConfiguration),
         Endpoint::RaftPeer => {
+            if query.text("id").is_some() && query.text("address").is_some() {
+                return Err(Refusal::bad("Bad request: Must specify only one of ?id or ?address"));
+            }
             let which = query.text("id").or_else(|| query.text("address"));
             let which = which
                 .ok_or_else(|| Refusal::bad("Must specify either ?id with the server's ID or ?address"))?;
@@ -287,7 +296,7 @@ fn read(endpoint: Endpoint, rest: String, query: &Query) -> Result<Call, Refusal
         Endpoint::CatalogService => Read::CatalogService(instances(named("service name", rest)?, false)),
         Endpoint::CatalogNode => Read::CatalogNode(named("node name", rest)?),
         Endpoint::HealthService => {
-            let passing = query.flag("passing")?;
+            let passing = query.passing()?;
             Read::HealthService(instances(named("service name", rest)?, passing))
         }
         Endpoint::HealthChecks => Read::ServiceChecks(named("service name", rest)?, query.node_meta()),
@@ -295,6 +304,7 @@ fn read(endpoint: Endpoint, rest: String, query: &Query) -> Result<Call, Refusal
         Endpoint::SessionInfo => Read::Session(named("session", rest)?),
         Endpoint::SessionNode => Read::SessionsOn(named("node name", rest)?),
         Endpoint::SessionList => Read::Sessions,
+        Endpoint::HealthState if rest == "unknown" => Read::NoChecks,
         _ => Read::ChecksIn(check_state(&named("check state", rest)?)?, query.node_meta()),
     };
     watched(read, query, false)
@@ -328,7 +338,7 @@ fn kv(method: &str, key: String, query: &Query, value: Vec<u8>, rules: &Rules) -
             key.len()
         )));
     }
-    let recurse = query.flag("recurse")?;
+    let recurse = query.flag("recurse");
     // There and empty is no "unconditionally": a script whose index came out empty must not overwrite.
     let invalid_cas = || Refusal::bad("Invalid cas");
     let cas = query.get("cas").map(|text| text.parse::<u64>().map_err(|_| invalid_cas())).transpose()?;
@@ -339,8 +349,10 @@ fn kv(method: &str, key: String, query: &Query, value: Vec<u8>, rules: &Rules) -
         || Refusal::bad("Conflicting flags: only one of cas, acquire, release and recurse is taken");
     match method {
         "GET" => {
-            let read = if query.flag("keys")? {
-                Read::Keys(key, query.text("separator").unwrap_or_default().to_owned())
+            let read = if query.flag("keys") {
+                // Consul reads the misspelt name too, and older clients send it.
+                let separator = query.text("separator").or_else(|| query.text("seperator"));
+                Read::Keys(key, separator.unwrap_or_default().to_owned())
             } else if recurse {
                 Read::Tree(key)
             } else if key.is_empty() {
@@ -348,7 +360,7 @@ fn kv(method: &str, key: String, query: &Query, value: Vec<u8>, rules: &Rules) -
             } else {
                 Read::Key(key)
             };
-            let raw = query.flag("raw")? && matches!(read, Read::Key(_));
+            let raw = query.flag("raw") && matches!(read, Read::Key(_));
             watched(read, query, raw)
         }
         "PUT" => {
@@ -384,11 +396,19 @@ fn watched(read: Read, query: &Query, raw: bool) -> Result<Call, Refusal> {
 }
 
 fn consistency(query: &Query) -> Result<&'static str, Refusal> {
-    let (stale, consistent) = (query.flag("stale")?, query.flag("consistent")?);
+    let (stale, consistent) = (query.flag("stale"), query.flag("consistent"));
     if stale && consistent {
         return Err(Refusal::bad("Cannot specify ?stale with ?consistent, conflicting semantics."));
     }
-    Ok(match (stale, consistent) {
+    if consistent && query.flag("cached") {
+        return Err(Refusal::bad("Cannot specify ?cached with ?consistent, conflicting semantics."));
+    }
+    let max_stale = query.text("max_stale");
+    if let Some(text) = max_stale.filter(|text| seawall_policy::duration::parse(text).is_err()) {
+        return Err(Refusal::bad(format!("Invalid max_stale value {text:?}")));
+    }
+    // A read through the leader meets every bound on staleness.
+    Ok(match (stale && max_stale.is_none(), consistent) {
         (true, _) => "stale",
         (_, true) => "consistent",
         _ => "leader",

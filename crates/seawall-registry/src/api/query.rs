@@ -55,17 +55,20 @@ impl Query {
         of_name.map(|(_, value)| value.clone()).collect()
     }
 
-    /// A switch: there means on, unless it says otherwise.
+    /// A switch: on if it is there with any value but false.
+    #[must_use]
+    pub fn flag(&self, name: &str) -> bool {
+        self.get(name).is_some_and(|value| boolean(value) != Some(false))
+    }
+
+    /// The switch `passing`, whose value Consul checks.
     ///
     /// # Errors
     /// A value that is no boolean.
-    pub fn flag(&self, name: &str) -> Result<bool, Refusal> {
-        match self.get(name) {
-            None => Ok(false),
-            Some("") => Ok(true),
-            Some(value) => {
-                boolean(value).ok_or_else(|| Refusal::bad(format!("Invalid value for ?{name}: {value:?}")))
-            }
+    pub fn passing(&self) -> Result<bool, Refusal> {
+        match self.text("passing") {
+            Some(value) if boolean(value).is_none() => Err(Refusal::bad("Invalid value for ?passing")),
+            _ => Ok(self.flag("passing")),
         }
     }
 
@@ -151,12 +154,12 @@ mod tests {
     #[test]
     fn a_switch_is_on_when_it_is_there() {
         for (text, on) in [("passing", true), ("passing=1", true), ("passing=true", true), ("a=b", false)] {
-            assert_eq!(query(text).flag("passing"), Ok(on), "{text}");
+            assert_eq!(query(text).passing(), Ok(on), "{text}");
         }
         for off in ["passing=false", "passing=0"] {
-            assert_eq!(query(off).flag("passing"), Ok(false));
+            assert_eq!(query(off).passing(), Ok(false));
         }
-        assert_eq!(query("passing=maybe").flag("passing").unwrap_err().status.as_u16(), 400);
+        assert_eq!(query("passing=maybe").passing().unwrap_err().status.as_u16(), 400);
     }
 
     #[test]

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use http::StatusCode;
 use serde::Serialize;
 
-use super::bodies::{catalog_check, named, node, service};
+use super::bodies::{catalog_check, catalog_service, named, node};
 use super::encode::{self, CheckJson, EntryJson, NodeJson, ServiceJson, json};
 use super::fields::{Fields, Result};
 use super::parse::{KEY_MAX, Rules};
@@ -37,6 +37,8 @@ fn operation(mut fields: Fields, rules: &Rules) -> Result<Operation> {
         let mut about = body.object("node")?.unwrap_or_default();
         let cas = modified(&mut about)?;
         let spec = node(&mut about, "meta", rules)?;
+        about.finish(&[])?;
+        body.finish(&[])?;
         if spec.name.is_empty() {
             return Err(Refusal::bad("Must provide node"));
         }
@@ -49,7 +51,8 @@ fn operation(mut fields: Fields, rules: &Rules) -> Result<Operation> {
         let (verb, node) = (body.text("verb")?, named("Node", body.text("node")?)?);
         let mut about = body.object("service")?.unwrap_or_default();
         let cas = modified(&mut about)?;
-        let spec = service(&mut about, "service")?;
+        let spec = catalog_service(&mut about)?;
+        body.finish(&[])?;
         if node.is_empty() || spec.id.is_empty() {
             return Err(Refusal::bad("Must provide node and service ID"));
         }
@@ -66,6 +69,7 @@ fn operation(mut fields: Fields, rules: &Rules) -> Result<Operation> {
             return Err(Refusal::bad("Must provide node"));
         }
         let spec = catalog_check(&mut about)?;
+        body.finish(&[])?;
         return on_record(&verb, "Check", Record::Check { node, spec }, cas);
     }
     Err(Refusal::bad("A transaction's operation is one of KV, Node, Service and Check"))
@@ -112,6 +116,7 @@ fn key_operation(mut body: Fields, rules: &Rules) -> Result<Operation> {
     }
     let modified = body.number("index", u64::MAX)?.unwrap_or(0);
     let session = body.text("session")?;
+    body.finish(&["lockindex"])?;
     if session.is_empty() && matches!(verb.as_str(), "lock" | "unlock") {
         return Err(Refusal::bad("Missing session"));
     }

@@ -14,8 +14,7 @@
 //!
 //! ## Lock delay
 //!
-//! Whoever proposes to take a lock asks here whether it still rests. The answer needs no agreement (see
-//! [`machine::session`](crate::machine::session)); after a restart locks do not rest, the restart was pause enough.
+//! Every server notes when a lock is lost, so that a new leader knows of it; the leader decides who may take one.
 //! A lock whose holder is about to be ended already counts as resting, or a rival who asks every millisecond would
 //! have his command ordered right behind the end and never wait at all.
 

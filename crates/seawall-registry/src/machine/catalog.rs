@@ -63,6 +63,18 @@ impl Machine {
         self.nodes.get(name).map(|placed| &placed.node)
     }
 
+    /// The node with this name, or else one whose name differs only in case.
+    #[must_use]
+    pub fn node_ignoring_case(&self, name: &str) -> Option<&Shared<Node>> {
+        self.node(name).or_else(|| self.nodes.ignoring_case(name).next().map(|placed| &placed.node))
+    }
+
+    /// The nodes with an instance whose id and name are both `service`.
+    pub fn nodes_with(&self, service: &str) -> impl Iterator<Item = &str> {
+        let members = self.names.get(service).into_iter().flat_map(|named| named.members.iter());
+        members.filter(move |(_, id)| id == service).map(|(node, _)| node.as_str())
+    }
+
     /// The services of a node, by id.
     pub fn services_on(&self, node: &str) -> impl Iterator<Item = &Shared<Service>> {
         self.nodes.get(node).into_iter().flat_map(|placed| placed.services.values().map(|i| &i.service))
@@ -95,9 +107,9 @@ impl Machine {
         self.names.iter().map(|(name, named)| (name, named.tags.keys()))
     }
 
-    /// The instances of a service, by node and id.
+    /// The instances of a service, whatever the case of its name; by spelling, node and id.
     pub fn instances_of(&self, name: &str) -> impl Iterator<Item = InstanceView> {
-        let members = self.names.get(name).into_iter().flat_map(|named| named.members.iter());
+        let members = self.names.ignoring_case(name).flat_map(|named| named.members.iter());
         members.filter_map(|(node, id)| self.instance(node, id))
     }
 

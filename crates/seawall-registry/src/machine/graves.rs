@@ -54,6 +54,11 @@ impl Graves {
         self.by_name.get(name).copied().unwrap_or(0).max(self.floor)
     }
 
+    /// The index for all spellings of a name; `living` has the indexes of those that exist.
+    pub(super) fn index_ignoring_case(&self, name: &str, living: impl Iterator<Item = u64>) -> u64 {
+        self.by_name.ignoring_case(name).copied().fold(living.max().unwrap_or(self.floor), u64::max)
+    }
+
     /// The same for all names with a prefix.
     pub(super) fn index_under(&self, prefix: &str) -> u64 {
         self.by_name.under(prefix).map(|(_, index)| *index).max().unwrap_or(0).max(self.floor)

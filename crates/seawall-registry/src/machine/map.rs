@@ -63,11 +63,38 @@ impl<V: Clone> Map<V> {
         self.iter().map(|(_, value)| value)
     }
 
+    /// The values of all names that equal `name` but for ASCII case. It seeks from one possible spelling to the next,
+    /// which takes a few lookups and needs no second index.
+    pub(super) fn ignoring_case(&self, name: &str) -> impl Iterator<Item = &V> {
+        let mut from = Some(name.to_ascii_uppercase());
+        std::iter::from_fn(move || {
+            loop {
+                let start = from.take()?;
+                let (key, _) = self.0.range::<str, _>((Bound::Included(&*start), Bound::Unbounded)).next()?;
+                from = next_spelling(name, key);
+                if key.eq_ignore_ascii_case(name) {
+                    return self.get(key);
+                }
+            }
+        })
+    }
+
     /// All whose names begin with `prefix`.
     pub(super) fn under<'a>(&'a self, prefix: &'a str) -> impl Iterator<Item = (&'a String, &'a V)> {
         let from = self.0.range::<str, _>((Bound::Included(prefix), Bound::Unbounded));
         from.take_while(move |(name, _)| name.starts_with(prefix))
     }
+}
+
+/// The first spelling of `name` that sorts after `key`.
+fn next_spelling(name: &str, key: &str) -> Option<String> {
+    let (name, key) = (name.as_bytes(), key.as_bytes());
+    let common = name.iter().zip(key).take_while(|(a, b)| a.eq_ignore_ascii_case(b)).count();
+    (0..=common).rev().find_map(|at| {
+        let cases = [name.get(at)?.to_ascii_uppercase(), name[at].to_ascii_lowercase()];
+        let greater = cases.into_iter().find(|byte| Some(byte) > key.get(at))?;
+        String::from_utf8([&key[..at], &[greater], &name[at + 1..].to_ascii_uppercase()].concat()).ok()
+    })
 }
 
 impl<K: Ord + Clone> Default for Set<K> {
@@ -96,5 +123,27 @@ impl<K: Ord + Clone> Set<K> {
 
     pub(super) fn iter(&self) -> impl Iterator<Item = &K> {
         self.0.into_iter()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn a_lookup_ignoring_case_finds_what_a_scan_finds(
+            names in prop::collection::btree_set("[aAbB_é0]{0,3}", 0..60),
+            wanted in "[aAbB_é0]{0,3}",
+        ) {
+            let mut map = Map::default();
+            for name in &names {
+                map.insert(name.clone(), name.clone());
+            }
+            let scanned: Vec<_> = names.iter().filter(|name| name.eq_ignore_ascii_case(&wanted)).collect();
+            prop_assert_eq!(map.ignoring_case(&wanted).collect::<Vec<_>>(), scanned);
+        }
     }
 }

@@ -79,7 +79,7 @@ pub struct Machine {
     checks_count: usize,
 }
 
-/// Something a client can ask for and wait on.
+/// Something a client can ask for and wait on. Names of nodes and services match in any ASCII case.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum Topic {
     /// The list of nodes.
@@ -246,14 +246,14 @@ impl Machine {
     pub fn index_of(&self, topic: &Topic) -> u64 {
         let changed = match topic {
             Topic::Nodes => self.nodes_index,
-            Topic::Node(name) => {
-                self.nodes.get(name).map_or_else(|| self.nodes_gone.index(name), |placed| placed.index)
-            }
+            Topic::Node(name) => self
+                .nodes_gone
+                .index_ignoring_case(name, self.nodes.ignoring_case(name).map(|placed| placed.index)),
             Topic::Services => self.services_index,
             Topic::Instances => self.instances_index,
-            Topic::Service(name) => {
-                self.names.get(name).map_or_else(|| self.names_gone.index(name), |named| named.index)
-            }
+            Topic::Service(name) => self
+                .names_gone
+                .index_ignoring_case(name, self.names.ignoring_case(name).map(|named| named.index)),
             Topic::Checks => self.checks_index,
             Topic::Key(key) => self.kv.index(key),
             Topic::Prefix(prefix) => self.kv.index_under(prefix),

@@ -8,8 +8,8 @@
 //!
 //! There is none here. That a session's time ran out is decided in [`leases`](crate::leases) and arrives as
 //! [`Command::DestroySession`](super::Command::DestroySession). A lock that was lost rests for the session's *lock
-//! delay*, so that a holder who does not know yet may notice; that, too, is decided beside the machine, by whoever
-//! proposes to take the lock. With the time in the commands instead, two proposers with different clocks would
+//! delay*, so that a holder who does not know yet may notice; that, too, is decided beside the machine, by the
+//! leader. With the time in the commands instead, two leaders with different clocks would
 //! disagree about the past, and a clock set back would keep a lock from everyone. As it is, clocks decide how
 //! polite we are and nothing else: a key names at most one session, whatever they say.
 
@@ -59,7 +59,7 @@ impl Sessions {
     }
 
     pub(super) fn index_on(&self, node: &str) -> u64 {
-        self.by_node.get(node).map_or_else(|| self.nodes_gone.index(node), |there| there.index)
+        self.nodes_gone.index_ignoring_case(node, self.by_node.ignoring_case(node).map(|there| there.index))
     }
 
     pub(super) fn index_of(&self, id: &str) -> u64 {
@@ -113,6 +113,12 @@ impl Machine {
     /// The sessions on a node, by id.
     pub fn sessions_on(&self, node: &str) -> impl Iterator<Item = &Shared<Session>> {
         let ids = self.sessions.by_node.get(node).into_iter().flat_map(|there| there.ids.iter());
+        ids.filter_map(|id| self.sessions.by_id.get(id))
+    }
+
+    /// The sessions on the nodes with this name in any case.
+    pub fn sessions_ignoring_case(&self, node: &str) -> impl Iterator<Item = &Shared<Session>> {
+        let ids = self.sessions.by_node.ignoring_case(node).flat_map(|there| there.ids.iter());
         ids.filter_map(|id| self.sessions.by_id.get(id))
     }
 

@@ -4,6 +4,7 @@ use std::sync::PoisonError;
 
 use crate::cluster::Errand;
 
+use super::lock_delay::acquisitions;
 use super::{Denied, More, OWN_CHECK, OWN_SERVICE, Registry, full};
 use crate::machine::transaction::{Ask, Change, Failure, Operation, Outcome, Record};
 use crate::machine::{Command, Reply, Session, SessionSpec, Shared};
@@ -13,7 +14,7 @@ use crate::uuid;
 pub type Transacted = Result<Vec<Outcome>, Vec<Failure>>;
 
 impl Registry {
-    /// Begins a session, on the registry's own node unless it names one; its id.
+    /// Begins a session, on the node it names, that of its checks, or `registry.node_name`; its id.
     ///
     /// # Errors
     /// See [`Denied`]; [`Denied::Invalid`] when its node or a check is missing, or a check is critical.
@@ -24,9 +25,13 @@ impl Registry {
         }
         let id = uuid(&mut self.rng.lock().unwrap_or_else(PoisonError::into_inner));
         spec.id.clone_from(&id);
-        if spec.node.is_empty() {
-            spec.node.clone_from(&self.me.node);
+        let guard = spec.checks().find(|check| *check != OWN_CHECK);
+        spec.node = match guard {
+            _ if !spec.node.is_empty() => Some(self.stored_spelling(spec.node.clone())),
+            Some(check) => self.locate(&|scope, machine| scope.check(machine, check)).await?,
+            None => None,
         }
+        .unwrap_or_else(|| self.me.node_name.clone());
         match self.propose(Command::CreateSession(Box::new(spec))).await? {
             Reply::Invalid(why) => Err(Denied::Invalid(why)),
             _ => Ok(id),
@@ -78,18 +83,7 @@ impl Registry {
         session: String,
     ) -> Result<bool, Denied> {
         self.check_kv_room([(key.as_str(), value.len())])?;
-        if self.is_taken(&key, &session) {
-            // A command behind the end of the holder's session, which only the leader sees coming, would not wait for the
-            // lock to rest.
-            self.catch_up().await?;
-            if self.is_taken(&key, &session) {
-                return Ok(false);
-            }
-        }
-        if self.is_resting(&key, &session) {
-            return Ok(false);
-        }
-        self.lock(Command::Acquire { key, value, flags, session }).await
+        locked(self.lock_at_leader(Command::Acquire { key, value, flags, session }).await?)
     }
 
     /// Writes a key and gives its lock back. False when the session does not hold it.
@@ -104,14 +98,7 @@ impl Registry {
         session: String,
     ) -> Result<bool, Denied> {
         self.check_kv_room([(key.as_str(), value.len())])?;
-        self.lock(Command::Release { key, value, flags, session }).await
-    }
-
-    async fn lock(&self, command: Command) -> Result<bool, Denied> {
-        match self.propose(command).await? {
-            Reply::Invalid(why) => Err(Denied::Invalid(why)),
-            reply => Ok(reply == Reply::Done),
-        }
+        locked(self.propose(Command::Release { key, value, flags, session }).await?)
     }
 
     /// Carries out several operations, all or none. One that changes nothing does not go through the log.
@@ -127,12 +114,12 @@ impl Registry {
             return Ok(self.state.machine().ask(asks));
         }
         self.check_changes(&operations)?;
-        let resting: Vec<Failure> =
-            (0..).zip(&operations).filter_map(|(at, o)| self.resting(at, o)).collect();
-        if !resting.is_empty() {
-            return Ok(Err(resting));
-        }
-        match self.propose(Command::Transaction(operations)).await? {
+        let command = Command::Transaction(operations);
+        let reply = match acquisitions(&command).is_empty() {
+            true => self.propose(command).await?,
+            false => self.lock_at_leader(command).await?,
+        };
+        match reply {
             Reply::Transaction(result) => Ok(result),
             other => unreachable!("a transaction is answered as one, not with {other:?}"),
         }
@@ -152,7 +139,6 @@ impl Registry {
             }
             _ => None,
         }))?;
-        let me = &self.me.node;
         let (machine, mut more) = (self.state.machine(), More::default());
         for change in changes() {
             let (record, is_set) = match change {
@@ -161,14 +147,26 @@ impl Registry {
                 _ => continue,
             };
             let (is_own, count, is_there) = match record {
-                Record::Node(spec) => (spec.name == *me, &mut more.nodes, machine.node(&spec.name).is_some()),
+                Record::Node(spec) => (
+                    self.is_registry_node(&machine, &spec.name),
+                    &mut more.nodes,
+                    machine.node(&spec.name).is_some(),
+                ),
                 Record::Service { node, spec } => {
                     let is_there = machine.service(node, &spec.id).is_some();
-                    (node == me && spec.id == OWN_SERVICE, &mut more.instances, is_there)
+                    (
+                        self.is_registry_node(&machine, node) && spec.id == OWN_SERVICE,
+                        &mut more.instances,
+                        is_there,
+                    )
                 }
                 Record::Check { node, spec } => {
                     let is_there = machine.check(node, &spec.id).is_some();
-                    (node == me && spec.id == OWN_CHECK, &mut more.checks, is_there)
+                    (
+                        self.is_registry_node(&machine, node) && spec.id == OWN_CHECK,
+                        &mut more.checks,
+                        is_there,
+                    )
                 }
             };
             if is_own {
@@ -178,22 +176,11 @@ impl Registry {
         }
         self.check_more(&machine, &more)
     }
+}
 
-    fn resting(&self, at: u32, operation: &Operation) -> Option<Failure> {
-        let Operation::Change(Change::Lock { key, session, take: true, .. }) = operation else { return None };
-        let what = || format!("failed to lock key {key:?} due to lock delay");
-        self.is_resting(key, session).then(|| Failure { operation: at, what: what() })
-    }
-
-    /// Whether another session has the lock that this one, if there is such a one, asks for.
-    fn is_taken(&self, key: &str, session: &str) -> bool {
-        let machine = self.state.machine();
-        let holder = machine.key(key).and_then(|entry| entry.session.clone());
-        machine.session(session).is_some() && holder.is_some_and(|holder| holder != session)
-    }
-
-    fn is_resting(&self, key: &str, session: &str) -> bool {
-        let leases = self.state.leases();
-        leases.sessions.is_resting(&self.state.machine(), key, session, self.clock.now())
+fn locked(reply: Reply) -> Result<bool, Denied> {
+    match reply {
+        Reply::Invalid(why) => Err(Denied::Invalid(why)),
+        reply => Ok(reply == Reply::Done),
     }
 }

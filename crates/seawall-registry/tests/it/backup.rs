@@ -30,7 +30,7 @@ async fn a_backup_comes_back_on_all_nodes_and_wakes_whoever_waits() {
     nodes[0].done(&format!("/v1/kv/lock?acquire={session}"), "").await;
     let backup = backup(&nodes[1]).await;
     let content = recovery::verify(&backup).unwrap();
-    assert_eq!((content.keys, content.instances, content.sessions, content.voters.len()), (2, 2, 1, 3));
+    assert_eq!((content.keys, content.instances, content.sessions, content.voters.len()), (2, 4, 1, 3));
 
     nodes[0].done("/v1/kv/a", "after").await;
     nodes[0].done("/v1/kv/b", "new").await;

@@ -29,7 +29,7 @@ async fn wrong_parameters_are_named() {
         ("GET", "/v1/health/service/", 400, "Missing service name"),
         ("GET", "/v1/catalog/node/", 400, "Missing node name"),
         ("GET", "/v1/health/state/sick", 400, "Invalid check state: \"sick\""),
-        ("GET", "/v1/health/service/web?passing=perhaps", 400, "Invalid value for ?passing: \"perhaps\""),
+        ("GET", "/v1/health/service/web?passing=perhaps", 400, "Invalid value for ?passing"),
         ("GET", "/v1/kv/", 400, "Missing key name"),
         ("PUT", "/v1/kv/", 400, "Missing key name"),
         ("DELETE", "/v1/kv/", 400, "Missing key name"),
@@ -68,13 +68,13 @@ async fn wrong_parameters_are_named() {
 #[tokio::test]
 async fn wrong_bodies_are_named() {
     let r = registry().await;
-    let long = format!(r#"{{"Name":"{}"}}"#, "x".repeat(256));
+    let long = format!(r#"{{"Name":"{}"}}"#, "x".repeat(2049));
     let deep = "[".repeat(100_000);
-    let many = format!(r#"{{"Name":"a","Tags":[{}"t"]}}"#, r#""t","#.repeat(64));
+    let many = format!(r#"{{"Name":"a","Tags":[{}"t"]}}"#, r#""t","#.repeat(32_768));
     let meta = format!(r#"{{"Name":"a","Meta":{{"k":"{}"}}}}"#, "x".repeat(513));
     let service = "/v1/agent/service/register";
     for (path, body, says) in [
-        (service, "", "the body is empty"),
+        (service, "", "Request decode failed: EOF"),
         (service, "{", "Request decode failed: EOF"),
         (service, "[]", "expected an object, got a list"),
         (service, "{}", "Missing service name"),
@@ -101,9 +101,9 @@ async fn wrong_bodies_are_named() {
         (service, r#"{"Name":"a","Check":{"script_args":["sh"]}}"#, "would run a program"),
         (service, r#"{"Name":"a","Check":{"TTL":"1s","Status":"fine"}}"#, "Status for checks must"),
         (service, r#"{"Name":"x","ID":"consul"}"#, "describes the registry itself"),
-        (service, &long, "Service name is 256 bytes long; at most 255 are taken"),
+        (service, &long, "Service name is 2049 bytes long; at most 2048 are taken"),
         (service, &deep, "Request decode failed: recursion limit exceeded"),
-        (service, &many, "65 tags; at most 64 are taken"),
+        (service, &many, "Tags take at most 65536 bytes together"),
         (service, &meta, "meta takes keys of at most 128 bytes and values of at most 512"),
         ("/v1/agent/check/register", r#"{"TTL":"1s"}"#, "Missing check name"),
         ("/v1/agent/check/register", r#"{"Name":"a"}"#, "TTL must be > 0 for TTL checks"),

@@ -88,6 +88,7 @@ async fn three_in_time(site: &Site, clock: Arc<dyn Clock>) -> Vec<Registry> {
     }
     for node in &nodes {
         until(node, "/v1/status/peers", are(3)).await;
+        until(node, "/v1/catalog/service/consul", are(3)).await;
     }
     nodes
 }

@@ -1,0 +1,273 @@
+//! The operations under `/v1/agent`: services and checks of the server that receives the request.
+//!
+//! Where servers share `registry.node_name` (see [`servers`]), a service that names its `Address` is on the shared
+//! node and outlives any server. One without means "this machine" and is on the server's own node.
+
+use std::collections::BTreeMap;
+
+use super::{Denied, OWN_CHECK, OWN_SERVICE, Registry};
+use crate::cluster::Errand;
+use crate::leases::Beat;
+use crate::machine::catalog::InstanceView;
+use crate::machine::{
+    Check, CheckSpec, Command, Machine, Registration, Reply, Service, ServiceSpec, Shared, Status,
+};
+use crate::servers;
+
+/// Consul's words for a maintenance mode that came without any.
+const MAINTENANCE_REASON: &str =
+    "Maintenance mode is enabled for this service, but no reason was provided. This is a default message.";
+
+/// The nodes that one server's agent API covers. Both are the same unless the name is shared.
+#[derive(Clone, Copy)]
+pub(crate) struct Scope<'a> {
+    pub(crate) own: &'a str,
+    pub(crate) shared: &'a str,
+}
+
+impl Scope<'_> {
+    /// The node that has the service.
+    fn service(self, machine: &Machine, id: &str) -> Option<String> {
+        let is_unique = |node: &str| machine.service(node, id).map(|service| service.id != service.name);
+        self.find(machine, &is_unique).filter(|_| id != OWN_SERVICE)
+    }
+
+    /// The node that has the check.
+    pub(super) fn check(self, machine: &Machine, id: &str) -> Option<String> {
+        let is_unique = |node: &str| {
+            machine
+                .check(node, id)
+                .map(|check| check.service_id.is_empty() || check.service_id != check.service_name)
+        };
+        self.find(machine, &is_unique).filter(|_| id != OWN_CHECK)
+    }
+
+    /// Clients may call any server that shares the name, so the other servers' nodes are searched too. But a service
+    /// whose id is just its name runs under that id on many machines, and one machine must not change another's.
+    fn find(self, machine: &Machine, is_unique: &dyn Fn(&str) -> Option<bool>) -> Option<String> {
+        if let Some(node) = [self.own, self.shared].into_iter().find(|node| is_unique(node).is_some()) {
+            return Some(node.to_owned());
+        }
+        let peers =
+            servers::listings(machine).into_iter().filter(|peer| peer.server.node_name == self.shared);
+        peers.map(|peer| peer.node).find(|node| is_unique(node) == Some(true))
+    }
+}
+
+impl Registry {
+    fn scope<'a>(&'a self, machine: &'a Machine) -> Scope<'a> {
+        let shared = self.me.node_name.as_str();
+        Scope { own: servers::node_of(machine, &self.me.id).unwrap_or(shared), shared }
+    }
+
+    /// The name of this server's node.
+    #[must_use]
+    pub fn own_node(&self) -> String {
+        self.scope(&self.state.machine()).own.to_owned()
+    }
+
+    /// The same, after making sure that the server is listed. A leader of release 0.1.0 lists none.
+    async fn listed_node(&self) -> Result<String, Denied> {
+        if servers::node_of(&self.state.machine(), &self.me.id).is_none() {
+            self.catch_up().await?;
+            if self.announce().await.is_ok() {
+                self.catch_up().await?;
+            }
+        }
+        Ok(self.own_node())
+    }
+
+    /// Finds a node in this server's state. "Nowhere" is only believed after catching up with the leader.
+    pub(super) async fn locate(
+        &self,
+        find: &(dyn Fn(Scope<'_>, &Machine) -> Option<String> + Sync),
+    ) -> Result<Option<String>, Denied> {
+        let look = |is_current: bool| {
+            let machine = self.state.machine();
+            let scope = self.scope(&machine);
+            find(scope, &machine).filter(|node| is_current || node == scope.own)
+        };
+        if let Some(node) = look(false) {
+            return Ok(Some(node));
+        }
+        self.catch_up().await?;
+        Ok(look(true))
+    }
+
+    fn registration(&self, node: &str, service: Option<ServiceSpec>, checks: Vec<CheckSpec>) -> Registration {
+        Registration {
+            node: self.me.node(node),
+            skip_node_update: true,
+            service,
+            checks,
+            replace_checks: false,
+        }
+    }
+
+    /// Registers a service.
+    ///
+    /// # Errors
+    /// See [`Denied`].
+    pub async fn register_service(
+        &self,
+        service: ServiceSpec,
+        checks: Vec<CheckSpec>,
+        replace_checks: bool,
+    ) -> Result<(), Denied> {
+        let (id, own, shared) = (service.id.clone(), self.listed_node().await?, self.me.node_name.clone());
+        let (node, other) = if service.address.is_empty() { (own, shared) } else { (shared, own) };
+        self.register(Registration { replace_checks, ..self.registration(&node, Some(service), checks) })
+            .await?;
+        if node != other && self.state.machine().service(&other, &id).is_some() {
+            // It has gained or lost its address.
+            self.propose(Command::DeregisterService { node: other, id }).await?;
+        }
+        Ok(())
+    }
+
+    /// Registers a check: with its service, or on this server's node.
+    ///
+    /// # Errors
+    /// See [`Denied`].
+    pub async fn register_check(&self, check: CheckSpec) -> Result<(), Denied> {
+        let (service, shared) = (&check.service_id, &self.me.node_name);
+        let node = if !service.is_empty() {
+            let node = self.locate(&|scope, machine| scope.service(machine, service)).await?;
+            node.ok_or_else(|| Denied::Orphan(service.clone()))?
+        } else if self.state.machine().check(shared, &check.id).is_some() {
+            shared.clone()
+        } else {
+            self.listed_node().await?
+        };
+        self.register(self.registration(&node, None, vec![check])).await
+    }
+
+    /// Deregisters a service.
+    ///
+    /// # Errors
+    /// See [`Denied`].
+    pub async fn deregister_service(&self, id: &str) -> Result<(), Denied> {
+        let unknown = || Denied::NoService(id.to_owned());
+        let node = self.locate(&|scope, machine| scope.service(machine, id)).await?.ok_or_else(unknown)?;
+        match self.propose(Command::DeregisterService { node, id: id.to_owned() }).await? {
+            Reply::Done => Ok(()),
+            _ => Err(unknown()),
+        }
+    }
+
+    /// Deregisters a check.
+    ///
+    /// # Errors
+    /// See [`Denied`].
+    pub async fn deregister_check(&self, id: &str) -> Result<(), Denied> {
+        let unknown = || Denied::NoCheck(id.to_owned());
+        let node = self.locate(&|scope, machine| scope.check(machine, id)).await?.ok_or_else(unknown)?;
+        match self.propose(Command::DeregisterCheck { node, id: id.to_owned() }).await? {
+            Reply::Done => Ok(()),
+            _ => Err(unknown()),
+        }
+    }
+
+    /// Switches a service's maintenance mode, which is a critical check of its own. The first reason stays.
+    ///
+    /// # Errors
+    /// See [`Denied`].
+    pub async fn maintain(&self, service: &str, enable: bool, reason: &str) -> Result<(), Denied> {
+        self.catch_up().await?;
+        let instance = self.agent_service(service).ok_or_else(|| Denied::NoService(service.to_owned()))?;
+        let (node, id) = (instance.node.name.clone(), format!("_service_maintenance:{service}"));
+        if enable == instance.checks.iter().any(|check| check.id == id) {
+            return Ok(());
+        }
+        if !enable {
+            return self.propose(Command::DeregisterCheck { node, id }).await.map(drop);
+        }
+        let check = CheckSpec {
+            id,
+            name: "Service Maintenance Mode".into(),
+            status: Status::Critical,
+            notes: if reason.is_empty() { MAINTENANCE_REASON.into() } else { reason.into() },
+            output: String::new(),
+            service_id: service.to_owned(),
+            kind: "maintenance".into(),
+            ttl_ms: None,
+            deregister_after_ms: None,
+            definition: serde_json::json!({}),
+            keep: false,
+        };
+        self.register(self.registration(&node, None, vec![check])).await
+    }
+
+    /// Takes the report of a check's owner: a heartbeat.
+    ///
+    /// # Errors
+    /// See [`Denied`].
+    pub async fn report(&self, id: &str, status: Status, output: String) -> Result<(), Denied> {
+        let (node, server) = (self.me.node_name.clone(), self.me.id.clone());
+        self.send(Errand::Report { node, server, id: id.to_owned(), status, output }).await
+    }
+
+    /// The same, at the leader. `server` is the Raft id of the server that received it, `shared` its node name.
+    pub(crate) async fn take_report(
+        &self,
+        (server, shared): (&str, &str),
+        id: &str,
+        status: Status,
+        output: String,
+    ) -> Result<(), Denied> {
+        let unknown = || Denied::NoCheck(id.to_owned());
+        let pending = {
+            // Held across the decision and its place in the log, so that an expiry decided at the same
+            // moment is ordered either before this report or not at all.
+            let mut leases = self.state.leases();
+            let machine = self.state.machine();
+            let scope = Scope { own: servers::node_of(&machine, server).unwrap_or(shared), shared };
+            let node = scope.check(&machine, id).ok_or_else(unknown)?;
+            let check = machine.check(&node, id).ok_or_else(unknown)?;
+            if check.ttl_ms.is_none() {
+                return Err(Denied::NotTtl(id.to_owned()));
+            }
+            match leases.beat(check, status, &output, self.clock.now()) {
+                Beat::Renewed => {
+                    self.metrics.heartbeats.inc();
+                    return Ok(());
+                }
+                Beat::Report => {
+                    self.log.submit(&Command::Report { node, id: id.to_owned(), status, output })?
+                }
+            }
+        };
+        match pending.done().await? {
+            Reply::NoCheck => Err(unknown()),
+            _ => Ok(()),
+        }
+    }
+
+    /// The services on this server's node and the shared one, by id, without the registry itself.
+    #[must_use]
+    pub fn agent_services(&self) -> Vec<Shared<Service>> {
+        let machine = self.state.machine();
+        let Scope { own, shared } = self.scope(&machine);
+        let all = machine.services_on(shared).chain(machine.services_on(own));
+        let by_id: BTreeMap<_, _> = all.filter(|s| s.id != OWN_SERVICE).map(|s| (&s.id, s)).collect();
+        by_id.into_values().cloned().collect()
+    }
+
+    /// One service with its checks.
+    #[must_use]
+    pub fn agent_service(&self, id: &str) -> Option<InstanceView> {
+        let machine = self.state.machine();
+        let mut instance = machine.instance(&self.scope(&machine).service(&machine, id)?, id)?;
+        instance.checks.retain(|check| check.id != OWN_CHECK);
+        Some(instance)
+    }
+
+    /// The checks on the shared node and then those on this server's, without the registry's own.
+    #[must_use]
+    pub fn agent_checks(&self) -> Vec<Shared<Check>> {
+        let machine = self.state.machine();
+        let Scope { own, shared } = self.scope(&machine);
+        let on_own = machine.checks_on(own).filter(|_| own != shared);
+        machine.checks_on(shared).chain(on_own).filter(|check| check.id != OWN_CHECK).cloned().collect()
+    }
+}
