@@ -9,6 +9,7 @@
 //! write. Only a refused connection and a refusal in words (4xx) mean that nothing was done.
 
 mod caller;
+mod probes;
 mod watcher;
 mod wire;
 mod writer;
@@ -25,6 +26,7 @@ use tokio::task::{JoinError, JoinSet};
 use crate::check::linearizable::key::Key;
 use crate::check::linearizable::{Call, History, Outcome};
 use caller::Caller;
+pub(crate) use probes::{Probes, Tally};
 pub use watcher::Watched;
 use watcher::Watcher;
 pub(crate) use writer::{Writer, Written};

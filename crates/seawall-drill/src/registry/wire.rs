@@ -38,7 +38,7 @@ struct Created {
     id: String,
 }
 
-fn request(method: Method, path: String, body: String) -> Request<Full<Bytes>> {
+pub(super) fn request(method: Method, path: String, body: String) -> Request<Full<Bytes>> {
     let mut request = Request::new(Full::new(Bytes::from(body)));
     *request.method_mut() = method;
     request.headers_mut().insert(header::HOST, header::HeaderValue::from_static("registry"));

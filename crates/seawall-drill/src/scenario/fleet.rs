@@ -20,6 +20,7 @@ use std::time::Duration;
 use seawall_policy::{Clock, Mono};
 use serde_json::Value as Json;
 
+use super::links_process_kill::ACK_BEFORE_COMMIT;
 use super::{DrillError, Mechanism, Stage};
 use crate::client::Client;
 use crate::fault::process::{LOOK_EVERY, Process, Spec, free_ports};
@@ -464,8 +465,11 @@ fn spec(
     for pair in set {
         args.extend(["--set".into(), pair.into()]);
     }
-    let has_plants = systems.iter().any(|system| matches!(*system, "links" | "graph" | "feed"));
-    if let Some(plant) = stage.options.plant.as_deref().filter(|_| has_plants) {
+    // The registry knows this fault too, but in a drill of another system it must work.
+    let uses_store = systems.iter().any(|system| matches!(*system, "links" | "graph" | "feed"));
+    if let Some(plant) =
+        stage.options.plant.as_deref().filter(|plant| uses_store || *plant != ACK_BEFORE_COMMIT)
+    {
         args.extend(["--plant".into(), plant.into()]);
     }
     Ok(Spec {

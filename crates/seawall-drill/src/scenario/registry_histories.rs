@@ -7,6 +7,8 @@
 //!
 //! In the end all nodes are killed at once and every key is read again, so that what is found comes from the disk.
 //!
+//! Beside them, probes read with `?stale` across the restarts and try to take locks during their lock delay.
+//!
 //! A run proves something only if clients were busy while something was broken. With fewer than [`CLIENTS_MIN`] calls
 //! in flight, or a fault that no call overlaps, it counts as not measured.
 
@@ -18,11 +20,13 @@ use super::fleet::{Extras, Fault, Registries};
 use super::links_process_kill::{LOST, UNKNOWN};
 use super::{Control, DrillError, Event, Mechanism, NegativeControl, Repeat, Scenario, Stage, Target, Value};
 use crate::check::linearizable::{Checked, Violation};
-use crate::registry::{Load, Plan, Recording};
+use crate::registry::{Load, Plan, Probes, Recording, Tally};
 
 const CONTRADICTED: &str = "keys contradicted";
 const WENT_BACK: &str = "watched index gone back";
 const UNHEARD: &str = "watchers left behind";
+const EMPTY: &str = "stale reads empty";
+const EARLY: &str = "locks granted during delay";
 const FAULTS: &str = "faults";
 const CALLS: &str = "calls";
 const STRUCK: &str = "calls during faults";
@@ -33,7 +37,11 @@ pub(super) const SCENARIO: Scenario = Scenario {
     title: "kill -9, SIGSTOP and cut lines of a registry of three while clients disagree about its keys",
     row: "S4 (registry), consistency: strong mode is linearizable",
     targets: TARGETS,
-    controls: &[NegativeControl { control: Control::Without(Mechanism::Fsync), breaks: &[CONTRADICTED] }],
+    controls: &[
+        NegativeControl { control: Control::Without(Mechanism::Fsync), breaks: &[CONTRADICTED] },
+        NegativeControl { control: Control::Plant("empty-stale-reads"), breaks: &[EMPTY] },
+        NegativeControl { control: Control::Plant("no-lock-delay"), breaks: &[EARLY] },
+    ],
     repeats: 1,
     repeat: |stage| Box::pin(once(stage, &NODES_AND_LINES)),
 };
@@ -63,6 +71,18 @@ const TARGETS: &[Target] = &[
     },
     Target { name: WENT_BACK, unit: "times", at_most: Some(0.0), source: "Consul: only after a restore" },
     Target { name: UNHEARD, unit: "watchers", at_most: Some(0.0), source: "S4 watch: every change is told" },
+    Target {
+        name: EMPTY,
+        unit: "reads",
+        at_most: Some(0.0),
+        source: "a node that does not know returns an error",
+    },
+    Target {
+        name: EARLY,
+        unit: "locks",
+        at_most: Some(0.0),
+        source: "Consul: a lost lock waits for LockDelay",
+    },
     Target { name: FAULTS, unit: "faults", at_most: None, source: "made" },
     Target { name: CALLS, unit: "calls", at_most: None, source: "each of them is in the history" },
     Target { name: STRUCK, unit: "calls", at_most: None, source: "of the fault that fewest overlap" },
@@ -96,6 +116,8 @@ const PATIENCE: Duration = Duration::from_millis(800);
 const CLIENTS: usize = 12;
 /// Below this many calls at once, hardly anything could have gone wrong.
 const CLIENTS_MIN: usize = 8;
+/// Completed probes below which finding no violation means little.
+const PROBES_MIN: u64 = 10;
 const WATCHERS: usize = 4;
 /// So few that each is disputed, and so many that each history stays short.
 const KEYS: usize = 40;
@@ -120,6 +142,7 @@ async fn once(stage: Stage, troubles: &Troubles) -> Result<Repeat, DrillError> {
         patience: PATIENCE,
         seed: stage.seed,
     };
+    let probes = Probes::start(nodes.addresses(), stage.seed, plan.patience, stage.clock.clone()).await;
     let mut load = Load::start(plan, stage.clock.clone());
     let struck = strike_repeatedly(&stage, &mut nodes, troubles).await?;
     let windows: Vec<(Mono, Mono)> = struck.iter().map(|struck| (struck.from, struck.to)).collect();
@@ -130,7 +153,18 @@ async fn once(stage: Stage, troubles: &Troubles) -> Result<Repeat, DrillError> {
     nodes.heal(Fault::Outage, 0).await?;
     recording.history.merge(load.read_back().await.history);
     let restarted = recording.history.check();
-    Ok(measured(stage.seed, load.began(), &struck, &recording, &running, &restarted))
+    let mut repeat = measured(stage.seed, load.began(), &struck, &recording, &running, &restarted);
+    for (name, tally) in [EMPTY, EARLY].into_iter().zip(probes.stop().await?) {
+        repeat.value(name, probed(tally));
+    }
+    Ok(repeat)
+}
+
+fn probed(tally: Tally) -> Value {
+    if tally.violations == 0 && tally.checks < PROBES_MIN {
+        return Value::NotMeasured(format!("only {} probes completed", tally.checks));
+    }
+    Value::Measured(tally.violations as f64)
 }
 
 async fn strike_repeatedly(
