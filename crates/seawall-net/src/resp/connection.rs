@@ -40,6 +40,7 @@ use super::session::{Card, Session};
 use super::standard::{After, Here, Standard, unknown, wrong_number};
 use super::stream::Stream;
 use super::together::Together;
+use super::transaction::NOT_QUEUED;
 
 /// Bytes read at a time. A read that does not fill it tells that there is nothing more, which spares another.
 const READ: usize = 64 * 1024;
@@ -136,7 +137,7 @@ impl<C: Commands> Connection<C> {
         Connection {
             idle: Box::pin(tokio::time::sleep(port.limits.idle_max)),
             draining: Some(Box::pin(port.draining())),
-            session: Session { card, protocol: Protocol::default(), is_known },
+            session: Session { card, protocol: Protocol::default(), is_known, in_multi: false },
             port,
             stream,
             decoder,
@@ -308,6 +309,10 @@ impl<C: Commands> Connection<C> {
             commands += 1;
             if !spec.takes(command.len()) {
                 wrong_number(spec.name, &mut reply);
+                continue;
+            }
+            if session.in_multi && !verb.is_err_and(Standard::runs_in_multi) {
+                reply.error(NOT_QUEUED);
                 continue;
             }
             if spec.order == Order::Write && !session.is_known {

@@ -26,7 +26,7 @@
 //!
 //! ## What is absent
 //!
-//! No transactions, no subscriptions, no blocking commands, one database.
+//! No subscriptions, no blocking commands, one database. No transactions: nothing between `MULTI` and `EXEC` is run.
 
 mod answer;
 pub mod client;
@@ -43,6 +43,7 @@ mod session;
 mod standard;
 mod stream;
 mod together;
+mod transaction;
 
 pub use answer::{Answers, Malformed, Value};
 pub use command::{Argument, Kind, NAME_MAX, Order, Spec, folded, is_word};

@@ -74,6 +74,8 @@ pub trait Commands: Send + Sync + 'static {
         memory: &'a mut Self::Memory,
         protocol: Protocol,
     ) -> impl Future<Output = Vec<u8>> + Send + 'a;
+    /// Receives the name from `CLIENT SETINFO LIB-NAME`, and again after `RESET` (empty if none was set).
+    fn set_library(&self, _name: &str, _memory: &mut Self::Memory) {}
     /// What `DBSIZE` says.
     fn size(&self) -> u64;
     /// Sections of `INFO`: a name, and lines of `name:value` that end as RESP's do.

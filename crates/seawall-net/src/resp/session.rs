@@ -21,6 +21,8 @@ pub struct Session {
     pub protocol: Protocol,
     /// It has shown a token, or none is asked for.
     pub(super) is_known: bool,
+    /// Between `MULTI` and `EXEC` or `DISCARD`, where commands are rejected.
+    pub(super) in_multi: bool,
 }
 
 /// What `CLIENT LIST` shows of a connection.

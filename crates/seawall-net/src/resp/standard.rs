@@ -11,6 +11,7 @@ use super::encoder::{Protocol, Reply};
 use super::number::parse_int;
 use super::server::{Commands, Port};
 use super::session::{Session, plain};
+use super::transaction::Transaction;
 
 /// Which of them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -28,6 +29,9 @@ pub(super) enum Standard {
     Config,
     Time,
     DbSize,
+    Multi,
+    Exec,
+    Discard,
     /// What browsers send when a page makes them talk to us.
     Browser,
 }
@@ -226,6 +230,9 @@ impl Standard {
             b"config" => Standard::Config,
             b"time" => Standard::Time,
             b"dbsize" => Standard::DbSize,
+            b"multi" => Standard::Multi,
+            b"exec" => Standard::Exec,
+            b"discard" => Standard::Discard,
             b"host:" | b"post" => Standard::Browser,
             _ => return None,
         })
@@ -236,8 +243,17 @@ impl Standard {
         match self {
             // No command, so it is not in the table.
             Standard::Browser => &BROWSER,
+            Standard::Multi => Transaction::Multi.spec(),
+            Standard::Exec => Transaction::Exec.spec(),
+            Standard::Discard => Transaction::Discard.spec(),
             standard => &SPECS[standard as usize],
         }
+    }
+
+    /// Whether it takes effect between `MULTI` and `EXEC`.
+    pub(super) fn runs_in_multi(self) -> bool {
+        use Standard::{Browser, Discard, Exec, Multi, Quit, Reset};
+        matches!(self, Multi | Exec | Discard | Quit | Reset | Browser)
     }
 }
 
@@ -267,6 +283,9 @@ impl<C: Commands> Here<'_, C> {
             }
             Standard::Reset => {
                 *self.memory = C::Memory::default();
+                // The library behind the connection stays the same.
+                self.port.commands.set_library(&self.session.card.about().library, self.memory);
+                self.session.in_multi = false;
                 self.session.is_known = self.port.is_open();
                 self.session.card.change(|about| about.name.clear());
                 self.speak(Protocol::Two, reply);
@@ -283,6 +302,9 @@ impl<C: Commands> Here<'_, C> {
             Standard::Config => config(command, reply),
             Standard::Time => self.time(reply),
             Standard::DbSize => reply.int(i64::try_from(self.port.commands.size()).unwrap_or(i64::MAX)),
+            Standard::Multi => Transaction::Multi.run(&mut self.session.in_multi, reply),
+            Standard::Exec => Transaction::Exec.run(&mut self.session.in_multi, reply),
+            Standard::Discard => Transaction::Discard.run(&mut self.session.in_multi, reply),
             Standard::Browser => {
                 tracing::warn!("a browser was made to talk to the RESP port; its connection is closed");
                 return After::Cut;
@@ -420,6 +442,9 @@ impl<C: Commands> Here<'_, C> {
                     return reply
                         .error(format!("ERR {what} cannot contain spaces, newlines or special characters."));
                 };
+                if is_name {
+                    self.port.commands.set_library(&value, self.memory);
+                }
                 self.session.card.change(|about| {
                     *(if is_name { &mut about.library } else { &mut about.library_version }) = value;
                 });
