@@ -1,11 +1,12 @@
 //! A run of a list's edges in one piece of memory, newest first.
 //!
 //! ```text
-//! count: u32 | count × (time: u32, id2: u64, end of data: u32) | data of all, one after the other
+//! count: u32 | count × (time: 52 bits, id2: 63 bits, length of data: 13 bits) | data of all, one after the other
 //! ```
 //!
-//! Little-endian. Sixteen bytes an edge besides its data, no pointer, the n-th one found without a walk, and a run can
-//! be shared between caches or sent as it is.
+//! Little-endian. Sixteen bytes an edge besides its data, no pointer, and a run can be shared between caches or sent as
+//! it is. An entry has no room for the offset of its data, so a range adds up the lengths before it, unless the run has
+//! no data at all.
 
 use std::cmp::Ordering;
 use std::ops::Range;
@@ -15,11 +16,19 @@ use serde::{Deserialize, Serialize};
 
 use crate::call::{Data, Edge, Time};
 use crate::id::Id;
+use crate::limits::EDGE_DATA_MAX;
 
 /// Bytes before the first entry.
 const HEAD: usize = 4;
 /// Bytes of an entry without its data.
 const ENTRY: usize = 16;
+/// Bits of an entry's id2, above the length.
+const ID_BITS: u32 = 63;
+/// Bits of an entry's length of data.
+const LEN_BITS: u32 = 13;
+/// The longest data of one edge that an entry can describe.
+const LEN_MAX: usize = (1 << LEN_BITS) - 1;
+const _: () = assert!(EDGE_DATA_MAX <= LEN_MAX);
 /// Bytes of data one run may hold; what does not fit is left out of the end.
 pub const DATA_MAX: usize = 64 << 20;
 
@@ -70,13 +79,11 @@ impl Edges {
     pub fn of<'a>(edges: impl IntoIterator<Item = EdgeRef<'a>>) -> Edges {
         let (mut entries, mut data) = (Vec::new(), Vec::new());
         for edge in edges {
-            if data.len() + edge.data.len() > DATA_MAX {
+            if data.len() + edge.data.len() > DATA_MAX || edge.data.len() > LEN_MAX {
                 break;
             }
             data.extend_from_slice(edge.data);
-            entries.extend_from_slice(&edge.time.0.to_le_bytes());
-            entries.extend_from_slice(&edge.id2.get().to_le_bytes());
-            entries.extend_from_slice(&(data.len() as u32).to_le_bytes());
+            entries.extend_from_slice(&pack(edge));
         }
         let mut bytes = Vec::with_capacity(HEAD + entries.len() + data.len());
         bytes.extend_from_slice(&((entries.len() / ENTRY) as u32).to_le_bytes());
@@ -123,31 +130,22 @@ impl Edges {
     /// Those in these places, which must be there.
     #[inline]
     pub(crate) fn part(&self, places: Range<usize>) -> impl ExactSizeIterator<Item = EdgeRef<'_>> {
-        let (entries, data) = self.0[HEAD..].split_at(self.len() * ENTRY);
-        let mut start = if places.start == 0 { 0 } else { self.word(HEAD + places.start * ENTRY - 4) };
-        entries.as_chunks::<ENTRY>().0[places].iter().map(move |entry| {
-            let entry = u128::from_le_bytes(*entry);
-            let (time, id2, end) = (entry as u32, (entry >> 32) as u64, (entry >> 96) as u32);
+        let data = &self.0[HEAD + self.len() * ENTRY..];
+        let before = if data.is_empty() { &[] } else { &self.entries()[..places.start] };
+        let mut start: usize = before.iter().map(|entry| unpack(entry).2).sum();
+        self.entries()[places].iter().map(move |entry| {
+            let (time, id2, len) = unpack(entry);
             let id2 = Id::try_from(id2).expect("checked when the run was made");
-            let data = &data[start as usize..end as usize];
-            start = end;
-            EdgeRef { id2, time: Time(time), data }
+            let data = &data[start..start + len];
+            start += len;
+            EdgeRef { id2, time: Time::from_micros(time), data }
         })
     }
 
     /// The first whose time is not above `high`: where a range of times begins.
     #[must_use]
     pub fn first_until(&self, high: Time) -> usize {
-        let (mut low, mut end) = (0, self.len());
-        while low < end {
-            let middle = low.midpoint(end);
-            if self.word(HEAD + middle * ENTRY) > high.0 {
-                low = middle + 1;
-            } else {
-                end = middle;
-            }
-        }
-        low
+        self.entries().partition_point(|entry| unpack(entry).0 > high.as_micros())
     }
 
     /// The edge to `id2`, by a walk.
@@ -182,6 +180,11 @@ impl Edges {
         if self.len() <= max { self.clone() } else { Edges::of(self.iter().take(max)) }
     }
 
+    #[inline]
+    fn entries(&self) -> &[[u8; ENTRY]] {
+        &self.0[HEAD..].as_chunks().0[..self.len()]
+    }
+
     fn word(&self, at: usize) -> u32 {
         u32::from_le_bytes(self.0[at..at + 4].try_into().expect("four bytes"))
     }
@@ -193,18 +196,28 @@ impl Edges {
         let Some(data) = count.checked_mul(ENTRY).and_then(|n| self.0.len().checked_sub(HEAD + n)) else {
             return false;
         };
-        let (mut start, mut before) = (0, None);
-        for at in (0..count).map(|n| HEAD + n * ENTRY) {
-            let end = self.word(at + 12) as usize;
-            let id = u64::from_le_bytes(self.0[at + 4..at + 12].try_into().expect("eight bytes"));
-            let place = (self.word(at), id);
-            if end < start || end > data || Id::try_from(id).is_err() || before.is_some_and(|b| b <= place) {
+        let (mut total, mut before) = (0, None);
+        for (time, id, len) in self.entries().iter().map(unpack) {
+            if Id::try_from(id).is_err() || before.is_some_and(|before| before <= (time, id)) {
                 return false;
             }
-            (start, before) = (end, Some(place));
+            (total, before) = (total + len, Some((time, id)));
         }
-        start == data
+        total == data
     }
+}
+
+fn pack(edge: EdgeRef<'_>) -> [u8; ENTRY] {
+    let key = u128::from(edge.time.as_micros()) << ID_BITS | u128::from(edge.id2.get());
+    (key << LEN_BITS | edge.data.len() as u128).to_le_bytes()
+}
+
+/// An entry's time, id2 and length of data.
+#[inline]
+fn unpack(entry: &[u8; ENTRY]) -> (u64, u64, usize) {
+    let entry = u128::from_le_bytes(*entry);
+    let key = entry >> LEN_BITS;
+    ((key >> ID_BITS) as u64, key as u64 & ((1 << ID_BITS) - 1), entry as usize & LEN_MAX)
 }
 
 impl TryFrom<Bytes> for Edges {
@@ -240,7 +253,7 @@ mod tests {
     }
 
     fn edge((time, id2, data): &(u32, u64, Vec<u8>)) -> EdgeRef<'_> {
-        EdgeRef { time: Time(*time), id2: Id::try_from(*id2).unwrap(), data }
+        EdgeRef { time: Time::from_seconds(*time), id2: Id::try_from(*id2).unwrap(), data }
     }
 
     /// The same list, kept the slow way.
@@ -254,16 +267,25 @@ mod tests {
         list
     }
 
+    #[test]
+    fn the_largest_values_fit_an_entry() {
+        let id2 = Id::try_from(i64::MAX).unwrap();
+        let largest = EdgeRef { time: Time::MAX, id2, data: &[7; EDGE_DATA_MAX] };
+        let next = EdgeRef { time: Time::MIN, id2: Id::try_from(1_u64).unwrap(), data: b"x" };
+        let run = Edges::of([largest, next]);
+        assert_eq!((run.get(0), run.get(1)), (Some(largest), Some(next)));
+    }
+
     proptest! {
         #[test]
         fn adding_and_taking_away_is_what_a_sorted_list_does(done in edges(), gone in 1..30_u64, high in 0..22_u32) {
             let run = done.iter().fold(Edges::default(), |run, one| run.with(edge(one)));
             let wanted = model(&done);
-            let all = |run: &Edges| run.iter().map(|e| (e.time.0, e.id2.get(), e.data.to_vec())).collect::<Vec<_>>();
+            let all = |run: &Edges| run.iter().map(|e| (e.time.seconds(), e.id2.get(), e.data.to_vec())).collect::<Vec<_>>();
             prop_assert_eq!(all(&run), wanted.clone());
             prop_assert_eq!(&Edges::of(wanted.iter().map(edge)), &run);
             let first = wanted.iter().position(|e| e.0 <= high).unwrap_or(wanted.len());
-            prop_assert_eq!(run.first_until(Time(high)), first);
+            prop_assert_eq!(run.first_until(Time::from_seconds(high)), first);
             let without = run.without(Id::try_from(gone).unwrap());
             prop_assert_eq!(all(&without), wanted.iter().filter(|e| e.1 != gone).cloned().collect::<Vec<_>>());
             prop_assert_eq!(all(&run.cut(3)), wanted.iter().take(3).cloned().collect::<Vec<_>>());

@@ -37,6 +37,7 @@ mod stack;
 pub mod storage;
 pub mod targets;
 pub mod ticket;
+mod time;
 
 use std::io::Read;
 use std::net::SocketAddr;

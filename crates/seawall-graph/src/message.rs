@@ -193,7 +193,7 @@ mod tests {
     #[test]
     fn messages_survive_being_sent() {
         let id = Id::try_from(77_u64).unwrap();
-        let edges = Edges::of([EdgeRef { id2: id, time: Time(5), data: b"x" }]);
+        let edges = Edges::of([EdgeRef { id2: id, time: Time::from_seconds(5), data: b"x" }]);
         let head = Head { version: Version(3), count: 9, edges };
         assert!(!head.is_whole());
         let state = State::List(head);
@@ -206,7 +206,7 @@ mod tests {
             version: Version(4),
             count: 10,
             id2: id,
-            now: Some((Time(1), data)),
+            now: Some((Time::from_seconds(1), data)),
         };
         let changed = Changed { shard: 1, at: Position(9), change };
         let set = Changeset { done: Done::AssocAdded(true), changes: vec![changed], again: false };

@@ -4,9 +4,13 @@ use std::sync::Arc;
 
 use seawall_policy::Clock;
 use seawall_policy::deadline::Deadline;
+use tokio::sync::RwLock;
+use tokio::time::timeout;
 use xxhash_rust::xxh3::{Xxh3, xxh3_64, xxh3_128};
 
-use crate::call::{AssocType, Command, Data, Home, Idempotency, Key, ObjectType, Refusal, Version, Write};
+use crate::call::{
+    AssocType, Command, Data, Home, Idempotency, Key, ObjectType, Refusal, Time, Version, Write,
+};
 use crate::follower::Follower;
 use crate::leader::Upstream;
 use crate::limits::{KEY_LEN_MAX, OBJECT_DATA_MAX};
@@ -14,6 +18,7 @@ use crate::message::Changeset;
 use crate::metrics::Metrics;
 use crate::schema::{self, AssocKind, ObjectKind, Schema};
 use crate::ticket::Ticket;
+use crate::time::TimeSource;
 
 /// Whom to ask for a version.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -39,19 +44,24 @@ pub struct Parts {
 }
 
 /// The operations of the graph.
-pub struct Service(Parts);
+pub struct Service {
+    parts: Parts,
+    times: TimeSource,
+    /// Writes share it and a schema change takes it alone, so no type gets its first row while it is judged unused.
+    schema_gate: RwLock<()>,
+}
 
 impl Service {
     /// Over these parts.
     #[must_use]
     pub fn new(parts: Parts) -> Arc<Service> {
-        Arc::new(Service(parts))
+        Arc::new(Service { parts, times: TimeSource::default(), schema_gate: RwLock::new(()) })
     }
 
     /// The schema that holds.
     #[must_use]
     pub fn schema(&self) -> Arc<Schema> {
-        self.0.upstream.schema()
+        self.parts.upstream.schema()
     }
 
     /// Replaces the schema unless something would be lost.
@@ -59,31 +69,40 @@ impl Service {
     /// # Errors
     /// [`Refusal::Invalid`] with everything that would be lost; else as [`Service::write`].
     pub async fn schema_put(&self, new: Schema, deadline: Deadline) -> Result<(), Refusal> {
-        self.0.upstream.schema_put(new, deadline).await
+        let _alone = timeout(deadline.remaining(self.clock().now()), self.schema_gate.write())
+            .await
+            .map_err(|_| Refusal::Late)?;
+        self.parts.upstream.schema_put(new, deadline).await
+    }
+
+    /// The time for an association whose client gave none.
+    #[must_use]
+    pub fn next_time(&self) -> Time {
+        self.times.next(&*self.parts.clock)
     }
 
     /// Where reads enter.
     #[must_use]
     pub fn follower(&self) -> &Follower {
-        &self.0.follower
+        &self.parts.follower
     }
 
     /// The leader, for what is no read or write of a client: versions, news, exports.
     #[must_use]
     pub fn upstream(&self) -> &Upstream {
-        &self.0.upstream
+        &self.parts.upstream
     }
 
     /// What time it is.
     #[must_use]
     pub fn clock(&self) -> &Arc<dyn Clock> {
-        &self.0.clock
+        &self.parts.clock
     }
 
     /// What is counted.
     #[must_use]
     pub fn metrics(&self) -> &Metrics {
-        &self.0.metrics
+        &self.parts.metrics
     }
 
     /// Checks the write against schema and limits, does it and notes it in the ticket.
@@ -98,9 +117,31 @@ impl Service {
         ticket: &mut Ticket,
         deadline: Deadline,
     ) -> Result<Changeset, Refusal> {
-        check(&self.schema(), &write).map_err(Refusal::Invalid)?;
-        let set = self.0.follower.write(Command { write, key }, deadline).await?;
-        ticket.note(&set, self.0.clock.wall());
+        self.write_encoded(&self.schema(), write, key, ticket, deadline).await
+    }
+
+    /// [`Service::write`] for a write whose numbers and fields come from `encoded_with`. An unused number can get
+    /// another meaning, so the write is refused if that schema has been replaced by an incompatible one.
+    ///
+    /// # Errors
+    /// As [`Service::write`].
+    pub async fn write_encoded(
+        &self,
+        encoded_with: &Arc<Schema>,
+        write: Write,
+        key: Option<Idempotency>,
+        ticket: &mut Ticket,
+        deadline: Deadline,
+    ) -> Result<Changeset, Refusal> {
+        let _shared = self.schema_gate.read().await;
+        let schema = self.schema();
+        if !Arc::ptr_eq(&schema, encoded_with) && !schema.losses(encoded_with).is_empty() {
+            let message = "the schema changed while this write was waiting; nothing was written";
+            return Err(Refusal::Invalid(message.to_owned()));
+        }
+        check(&schema, &write).map_err(Refusal::Invalid)?;
+        let set = self.parts.follower.write(Command { write, key }, deadline).await?;
+        ticket.note(&set, self.parts.clock.wall());
         Ok(set)
     }
 
@@ -128,9 +169,9 @@ impl Service {
         deadline: Deadline,
     ) -> Result<Option<Version>, Refusal> {
         match place {
-            Place::Follower => Ok(self.0.follower.cached_version(key)),
-            Place::Leader => Ok(self.0.upstream.cached_version(key)),
-            Place::Source => self.0.upstream.source_version(key, deadline).await.map(Some),
+            Place::Follower => Ok(self.parts.follower.cached_version(key)),
+            Place::Leader => Ok(self.parts.upstream.cached_version(key)),
+            Place::Source => self.parts.upstream.source_version(key, deadline).await.map(Some),
         }
     }
 }
@@ -204,7 +245,6 @@ fn fingerprint(write: &Write) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::call::Time;
     use crate::id::Id;
 
     fn id(number: u64) -> Id {
@@ -213,7 +253,13 @@ mod tests {
 
     fn likes(id1: u64, time: u32, data: &[u8]) -> Write {
         let data = Data::from(data.to_vec());
-        Write::AssocAdd { id1: id(id1), atype: AssocType(5), id2: id(9), time: Time(time), data }
+        Write::AssocAdd {
+            id1: id(id1),
+            atype: AssocType(5),
+            id2: id(9),
+            time: Time::from_seconds(time),
+            data,
+        }
     }
 
     #[test]
@@ -246,8 +292,13 @@ mod tests {
         assert_eq!(says(&unknown), "the schema has no association type 999");
         let friend = schema.assoc("friend").unwrap();
         let large = Data::from(vec![0; friend.data_max as usize + 1]);
-        let large =
-            Write::AssocAdd { id1: id(1), atype: friend.atype, id2: id(2), time: Time(1), data: large };
+        let large = Write::AssocAdd {
+            id1: id(1),
+            atype: friend.atype,
+            id2: id(2),
+            time: Time::from_seconds(1),
+            data: large,
+        };
         assert!(says(&large).contains("bytes"), "{}", says(&large));
         let same = Write::AssocChangeType { id1: id(1), from: friend.atype, id2: id(2), to: friend.atype };
         assert_eq!(says(&same), "the association is of the type `friend` already");

@@ -50,6 +50,13 @@ const SERVERS: &[Server] = &[
         needed_by: &[Stage::Test],
     },
     Server {
+        program: "node",
+        package: "nodejs",
+        why: "runs the JavaScript Redis clients that the graph is tested with",
+        needed_by: &[Stage::Test],
+    },
+    Server { program: "npm", package: "npm", why: "installs those clients", needed_by: &[Stage::Test] },
+    Server {
         program: "wrk",
         package: "wrk",
         why: "a load generator that knows nothing of us",

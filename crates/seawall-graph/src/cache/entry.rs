@@ -311,7 +311,7 @@ mod tests {
 
     #[test]
     fn states_survive_being_kept() {
-        let edges = Edges::of([EdgeRef { id2: id(9), time: Time(5), data: b"abc" }]);
+        let edges = Edges::of([EdgeRef { id2: id(9), time: Time::from_seconds(5), data: b"abc" }]);
         for state in [
             State::Object(ObjectState::default()),
             State::Object(ObjectState { version: Version(7), object: None }),
@@ -351,8 +351,11 @@ mod tests {
             object: Some((ObjectType(1), vec![0; 101].into())),
         });
         assert!(Entry::of(&object, 0, 100).is_none());
-        let edges =
-            Edges::of((1..=100).rev().map(|n| EdgeRef { id2: id(n), time: Time(n as u32), data: b"" }));
+        let edges = Edges::of((1..=100).rev().map(|n| EdgeRef {
+            id2: id(n),
+            time: Time::from_seconds(n as u32),
+            data: b"",
+        }));
         let list = State::List(Head { version: Version(1), count: 100, edges: edges.clone() });
         let kept = Entry::of(&list, 0, 1000).unwrap().head();
         assert_eq!((kept.count, kept.edges.clone()), (100, edges.cut(50)));

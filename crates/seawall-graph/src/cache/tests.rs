@@ -30,12 +30,13 @@ fn object(version: u64, bytes: usize) -> State {
 
 /// Edges (time, id2), newest first.
 fn head(version: u64, count: u64, edges: &[(u32, u64)]) -> Head {
-    let edges = edges.iter().map(|(time, id2)| EdgeRef { id2: id(*id2), time: Time(*time), data: b"" });
+    let edges =
+        edges.iter().map(|(time, id2)| EdgeRef { id2: id(*id2), time: Time::from_seconds(*time), data: b"" });
     Head { version: Version(version), count, edges: Edges::of(edges) }
 }
 
 fn edge(version: u64, count: u64, id2: u64, time: Option<u32>) -> Change {
-    let now = time.map(|time| (Time(time), Data::default()));
+    let now = time.map(|time| (Time::from_seconds(time), Data::default()));
     Change::Edge { id1: id(1), atype: LIST, version: Version(version), count, id2: id(id2), now }
 }
 
@@ -428,7 +429,11 @@ fn a_long_list_does_not_push_out_everything() {
     for n in 0..1000 {
         bring_in(&cache, Key::Object(spread(n)), &object(1, 150));
     }
-    let edges = (1..=6000).rev().map(|n| EdgeRef { id2: id(n + 10), time: Time(n as u32), data: &[7; 24] });
+    let edges = (1..=6000).rev().map(|n| EdgeRef {
+        id2: id(n + 10),
+        time: Time::from_seconds(n as u32),
+        data: &[7; 24],
+    });
     let key = Key::List(id(1), LIST);
     let whole = State::List(Head { version: Version(7), count: 6000, edges: Edges::of(edges) });
     let mut fetch: Pin<Box<dyn Future<Output = _>>> =
@@ -521,8 +526,11 @@ impl Source {
             Key::List(..) => {
                 let Some((version, list)) = self.lists.get(&key) else { return State::List(Head::default()) };
                 let newest = list.iter().rev().take(edges as usize);
-                let newest =
-                    newest.map(|(time, id2)| EdgeRef { id2: id(*id2), time: Time(*time), data: b"x" });
+                let newest = newest.map(|(time, id2)| EdgeRef {
+                    id2: id(*id2),
+                    time: Time::from_seconds(*time),
+                    data: b"x",
+                });
                 State::List(Head { version: *version, count: list.len() as u64, edges: Edges::of(newest) })
             }
         }
@@ -544,7 +552,7 @@ impl Source {
                 if let Some(time) = time {
                     list.insert((time, id2));
                 }
-                let now = time.map(|time| (Time(time), Data::from(b"x".to_vec())));
+                let now = time.map(|time| (Time::from_seconds(time), Data::from(b"x".to_vec())));
                 let (version, count) = (*version, list.len() as u64);
                 self.log.push(if id2 == 7 {
                     Change::List { id1, atype, version }

@@ -87,7 +87,7 @@ impl Follower {
             let why = format!("a list is read by place up to {PLACE_MAX}; from there on, read it by time");
             return Err(Refusal::Invalid(why));
         }
-        self.range_of_source(Range { id1, atype, high: Time(u32::MAX), low: Time(0), skip: pos, limit }, view)
+        self.range_of_source(Range { id1, atype, high: Time::MAX, low: Time::MIN, skip: pos, limit }, view)
             .await
     }
 
@@ -203,7 +203,8 @@ impl Part {
     fn between(head: &Head, high: Time, low: Time, limit: u32) -> Option<Part> {
         let first = head.edges.first_until(high);
         // The first below `low`: times are whole numbers.
-        let end = low.0.checked_sub(1).map_or(head.edges.len(), |below| head.edges.first_until(Time(below)));
+        let below = low.as_micros().checked_sub(1).map(Time::from_micros);
+        let end = below.map_or(head.edges.len(), |below| head.edges.first_until(below));
         let all = end.saturating_sub(first);
         let len = all.min(limit as usize);
         let is_answer = all >= limit as usize || end < head.edges.len() || head.is_whole();
@@ -282,19 +283,19 @@ mod tests {
             let mut seen = std::collections::BTreeSet::new();
             let list = list.into_iter().rev().filter(|edge| seen.insert(edge.1)).collect::<Vec<_>>();
             let id = |number: u64| Id::try_from(number).unwrap();
-            let all = Edges::of(list.iter().map(|(time, id2)| EdgeRef { id2: id(*id2), time: Time(*time), data: b"" }));
+            let all = Edges::of(list.iter().map(|(time, id2)| EdgeRef { id2: id(*id2), time: Time::from_seconds(*time), data: b"" }));
             let head = Head { version: Version(1), count: all.len() as u64, edges: all.cut(cut) };
-            let pairs = |part: &Part| part.iter().map(|e| (e.time.0, e.id2.get())).collect::<Vec<_>>();
+            let pairs = |part: &Part| part.iter().map(|e| (e.time.seconds(), e.id2.get())).collect::<Vec<_>>();
             let within = |edge: &&(u32, u64)| (low..=high).contains(&edge.0);
 
             let truth = list.iter().filter(within).take(limit as usize).copied().collect::<Vec<_>>();
-            match Part::between(&head, Time(high), Time(low), limit) {
+            match Part::between(&head, Time::from_seconds(high), Time::from_seconds(low), limit) {
                 Some(part) => prop_assert_eq!(pairs(&part), truth),
                 None => prop_assert!(!head.is_whole()),
             }
             let truth = list.iter().filter(within).filter(|e| wanted.contains(&e.1)).copied().collect::<Vec<_>>();
             let wanted = wanted.into_iter().map(id).collect::<Vec<_>>();
-            match Part::picked(&head, &wanted, Time(high), Time(low)) {
+            match Part::picked(&head, &wanted, Time::from_seconds(high), Time::from_seconds(low)) {
                 Some(part) => prop_assert_eq!(pairs(&part), truth),
                 None => prop_assert!(!head.is_whole()),
             }

@@ -51,7 +51,7 @@ use crate::edges::Edges;
 use crate::id::Id;
 use crate::message::{Changeset, Fill, Points, Range, State};
 use crate::metrics::Metrics;
-use crate::schema::Schema;
+use crate::schema::{Schema, TypesInUse};
 use crate::storage::{News, Storage, Trouble};
 
 /// When a read that failed may be worth another try.
@@ -151,7 +151,7 @@ impl Leader {
         let shards = storage.shards();
         Leader {
             cache: Cache::new(config.leader_cache, config.leader_ttl),
-            schema: ArcSwap::from_pointee(Known::unsaved(schema)),
+            schema: ArcSwap::from_pointee(Known::unsaved(schema, !config.schema.as_os_str().is_empty())),
             schema_changes: tokio::sync::Mutex::new(()),
             term: ArcSwapOption::empty(),
             leads: AtomicBool::new(false),
@@ -401,6 +401,22 @@ impl Upstream {
     #[must_use]
     pub fn schema(&self) -> Arc<Schema> {
         self.0.schema.load().schema.clone()
+    }
+
+    /// What stored data would be lost or misread under `new`; empty if it can be applied.
+    ///
+    /// # Errors
+    /// [`Refusal::Standby`].
+    pub async fn schema_losses(&self, new: &Schema) -> Result<Vec<String>, Refusal> {
+        self.0.schema_losses(new).await
+    }
+
+    /// The types that have stored data.
+    ///
+    /// # Errors
+    /// [`Refusal::Late`] if the scan times out; [`Refusal::Busy`], [`Refusal::Standby`], [`Refusal::Broken`].
+    pub async fn types_in_use(&self, deadline: Deadline) -> Result<TypesInUse, Refusal> {
+        self.0.types_in_use(deadline).await
     }
 
     /// Replaces the schema, unless something would be lost.

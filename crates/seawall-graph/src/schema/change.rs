@@ -7,6 +7,8 @@
 //!
 //! A type or field is given up by *retiring* its number: what is stored of it is not shown any more, and the number is
 //! never given out again. That is said in the schema and kept there for ever, because only the schema remembers.
+//!
+//! These rules protect stored data, so callers first restrict the old schema to the types that have some.
 
 use super::{Field, Inverse, Schema};
 

@@ -36,12 +36,14 @@ pub mod change;
 pub mod fields;
 pub mod parse;
 mod text;
+mod usage;
 
 use crate::call::{AssocType, ObjectType};
 
 pub use self::fields::{
     FieldValue, check_complete, check_size, decode, encode_json, encode_text, merge, unset, value, walk,
 };
+pub use self::usage::TypesInUse;
 
 /// The schema where none is configured.
 const SOCIAL: &str = include_str!("social.toml");
@@ -202,6 +204,16 @@ impl Schema {
     #[must_use]
     pub fn losses(&self, old: &Schema) -> Vec<String> {
         change::losses(old, self)
+    }
+
+    /// [`Schema::losses`] for a graph that stores only these types: all others may be dropped or redefined.
+    #[must_use]
+    pub fn losses_of_stored(&self, old: &Schema, in_use: &TypesInUse) -> Vec<String> {
+        // An empty file is a mistake, not a request to have no types.
+        if self.objects.is_empty() && self.assocs.is_empty() {
+            return self.losses(old);
+        }
+        self.losses(&in_use.restrict(old))
     }
 
     /// The object type of this name.

@@ -19,7 +19,7 @@ use seawall_store::{Epoch, Op, Row, Sql, Value};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
 
 use super::plan::{Slot, Work};
-use super::rows::{atype, data, id, one, opt_atype, time};
+use super::rows::{atype, data, id, one, opt_atype, time, time_columns};
 use super::trouble::{Committed, Stop};
 use super::{Failed, Intent, Pair, Planned, Storage, Trouble, batch, write};
 use crate::call::{Data, Done, Idempotency, Time};
@@ -36,8 +36,8 @@ const LOW_STEP: u8 = 3;
 pub(super) const INTENT_ADD: Sql = Sql {
     name: "write down an intent",
     text: "INSERT INTO graph_intents (hk, low, high, number, fingerprint, at, what, id1, atype, id2, inverse,
-               to_atype, to_inverse, time, data)
-           VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13, $14, $15)",
+               to_atype, to_inverse, time, micros, data)
+           VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13, $14, $15, $16)",
 };
 pub(super) const INTENT_END: Sql = Sql {
     name: "end an intent",
@@ -45,12 +45,14 @@ pub(super) const INTENT_END: Sql = Sql {
 };
 pub(super) const INTENT: Sql = Sql {
     name: "the intent of a pair",
-    text: "SELECT low, high, number, fingerprint, at, what, id1, atype, id2, inverse, to_atype, to_inverse, time, data
+    text: "SELECT low, high, number, fingerprint, at, what, id1, atype, id2, inverse, to_atype, to_inverse,
+               time * 1000000 + micros, data
            FROM graph_intents WHERE hk = $1 AND low = $2 AND high = $3",
 };
 pub(super) const INTENTS: Sql = Sql {
     name: "intents left behind",
-    text: "SELECT low, high, number, fingerprint, at, what, id1, atype, id2, inverse, to_atype, to_inverse, time, data
+    text: "SELECT low, high, number, fingerprint, at, what, id1, atype, id2, inverse, to_atype, to_inverse,
+               time * 1000000 + micros, data
            FROM graph_intents WHERE hk >= $1 AND at < $2 ORDER BY hk, low, high LIMIT $3",
 };
 
@@ -293,6 +295,7 @@ fn write_intent(intent: &Intent) -> Vec<Value> {
             unreachable!("an object lives on one database")
         }
     };
+    let [seconds, micros] = time_columns(time);
     vec![
         low.hk().into(),
         low.into(),
@@ -307,7 +310,8 @@ fn write_intent(intent: &Intent) -> Vec<Value> {
         inverse.into(),
         to.into(),
         to_inverse.into(),
-        time.into(),
+        seconds,
+        micros,
         data.into(),
     ]
 }

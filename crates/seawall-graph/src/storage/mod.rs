@@ -15,6 +15,7 @@ mod tables;
 #[cfg(test)]
 mod tests;
 mod trouble;
+mod usage;
 mod write;
 
 use std::sync::Arc;

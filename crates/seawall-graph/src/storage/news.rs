@@ -6,7 +6,8 @@
 //!
 //! ```text
 //! object:  key id            body 0                        numbers version …
-//! put:     key id1 atype id2 body 1 time: u32 data…        numbers version count step
+//! put:     key id1 atype id2 body 3 micros: u64 data…      numbers version count step
+//! old put: key id1 atype id2 body 1 seconds: u32 data…     numbers version count step
 //! cut:     key id1 atype id2 body 2                        numbers version count step
 //! ```
 //!
@@ -24,8 +25,10 @@ use crate::message::Change;
 const TOPIC: &str = "graph";
 
 const OBJECT: u8 = 0;
-const PUT: u8 = 1;
+/// Only read: events of earlier versions stay in the change stream after an upgrade.
+const PUT_SECONDS: u8 = 1;
 const CUT: u8 = 2;
+const PUT: u8 = 3;
 
 /// Bytes of the numbers a list's statement returns.
 const LIST_NUMBERS: usize = 24;
@@ -37,9 +40,9 @@ pub(super) fn object(id: Id, op: usize) -> Event {
 
 /// An association is there, and this is what it is.
 pub(super) fn put(slot: Slot, time: Time, data: &Data, op: usize) -> Event {
-    let mut body = Vec::with_capacity(5 + data.bytes().len() + LIST_NUMBERS);
+    let mut body = Vec::with_capacity(9 + data.bytes().len() + LIST_NUMBERS);
     body.push(PUT);
-    body.extend_from_slice(&time.0.to_le_bytes());
+    body.extend_from_slice(&time.as_micros().to_le_bytes());
     body.extend_from_slice(data.bytes());
     told(key(slot), body, op)
 }
@@ -76,16 +79,14 @@ pub(super) fn read(event: Event) -> Option<Change> {
     let (id1, atype, id2) = (id(id1)?, AssocType(u16::from_be_bytes(atype.try_into().ok()?)), id(id2)?);
     let (said, numbers) = rest.split_at_checked(rest.len().checked_sub(LIST_NUMBERS)?)?;
     let (version, count) = (Version(number(numbers, 0)?), number(numbers, 1)?);
-    let now = match *what {
-        PUT => {
-            let (time, _) = said.split_first_chunk::<4>()?;
-            let time = Time(u32::from_le_bytes(*time));
-            let end = event.body.len() - LIST_NUMBERS;
-            Some((time, Data::from(Bytes::from(event.body).slice(5..end))))
-        }
+    let put = match *what {
+        PUT => Some((Time::from_micros(u64::from_le_bytes(*said.first_chunk()?)), 9)),
+        PUT_SECONDS => Some((Time::from_seconds(u32::from_le_bytes(*said.first_chunk()?)), 5)),
         CUT if said.is_empty() => None,
         _ => return None,
     };
+    let end = event.body.len() - LIST_NUMBERS;
+    let now = put.map(|(time, start)| (time, Data::from(Bytes::from(event.body).slice(start..end))));
     Some(Change::Edge { id1, atype, version, count, id2, now })
 }
 
@@ -126,8 +127,11 @@ mod tests {
             id2: slot.id2,
             now,
         };
-        let told = with(put(slot, Time(9), &data, 0), &[5, 2, 1]);
-        assert_eq!(read(told), Some(change(Some((Time(9), data)))));
+        let time = Time::from_micros(9_000_001);
+        let event = with(put(slot, time, &data, 0), &[5, 2, 1]);
+        assert_eq!(read(event), Some(change(Some((time, data.clone())))));
+        let released = with(told(key(slot), b"\x01\x09\0\0\0fields".to_vec(), 0), &[5, 2, 1]);
+        assert_eq!(read(released), Some(change(Some((Time::from_seconds(9), data)))));
         assert_eq!(read(with(cut(slot, 0), &[5, 2, -1])), Some(change(None)));
         let object = with(object(id_of(7), 0), &[3, 7]);
         let wanted = Change::Object { id: id_of(7), version: Version(3), now: None };

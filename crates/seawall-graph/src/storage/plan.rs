@@ -6,7 +6,7 @@
 
 use seawall_store::{Event, Op, Row, Sql, Value};
 
-use super::rows::{any, one, small};
+use super::rows::{any, one, small, time_columns};
 use super::trouble::Committed;
 use super::{Planned, Trouble, news};
 use crate::call::{AssocType, Data, Done, Time, Version};
@@ -25,8 +25,10 @@ pub(super) const LIST_PUT: Sql = Sql {
 };
 pub(super) const EDGE_PUT: Sql = Sql {
     name: "put an association",
-    text: "INSERT INTO graph_assocs (hk, id1, atype, id2, time, data) VALUES ($1, $2, $3, $4, $5, $6)
-           ON CONFLICT (hk, id1, atype, id2) DO UPDATE SET time = excluded.time, data = excluded.data",
+    text: "INSERT INTO graph_assocs (hk, id1, atype, id2, time, micros, data)
+           VALUES ($1, $2, $3, $4, $5, $6, $7)
+           ON CONFLICT (hk, id1, atype, id2) DO UPDATE SET
+               time = excluded.time, micros = excluded.micros, data = excluded.data",
 };
 /// Touches nothing where the list never was.
 pub(super) const LIST_CUT: Sql = Sql {
@@ -44,8 +46,9 @@ pub(super) const EDGE_CUT: Sql = Sql {
 /// Guards a batch that was made from what a read had found.
 pub(super) const EDGE_IS: Sql = Sql {
     name: "is an association still so",
-    text: "SELECT id2 FROM graph_assocs
-           WHERE hk = $1 AND id1 = $2 AND atype = $3 AND id2 = $4 AND time = $5 AND data = $6",
+    text:
+        "SELECT id2 FROM graph_assocs
+           WHERE hk = $1 AND id1 = $2 AND atype = $3 AND id2 = $4 AND time = $5 AND micros = $6 AND data = $7",
 };
 
 /// The place of an edge in a list.
@@ -59,7 +62,7 @@ pub(super) struct Slot {
 impl Slot {
     pub(super) fn args(self) -> Vec<Value> {
         // Room for time and data, which most statements add.
-        let mut args = Vec::with_capacity(6);
+        let mut args = Vec::with_capacity(7);
         args.extend([self.id1.hk().into(), self.id1.into(), self.atype.into(), self.id2.into()]);
         args
     }
@@ -67,7 +70,8 @@ impl Slot {
     /// Its guard: the edge is still what a read found.
     pub(super) fn is(self, (time, data): &(Time, Data)) -> Op {
         let mut args = self.args();
-        args.extend([(*time).into(), data.into()]);
+        args.extend(time_columns(*time));
+        args.push(data.into());
         one(&EDGE_IS, args)
     }
 }
@@ -98,7 +102,7 @@ impl Work {
                 (both(id1, atype, id2, inverse), Vec::new(), (*time, data.clone()))
             }
             Planned::AssocDelete { id1, atype, id2, inverse } => {
-                (Vec::new(), both(id1, atype, id2, inverse), (Time(0), Data::default()))
+                (Vec::new(), both(id1, atype, id2, inverse), (Time::from_seconds(0), Data::default()))
             }
             Planned::AssocChangeType { id1, from, id2, to, inverse_from, inverse_to } => {
                 (both(id1, to, id2, inverse_to), both(id1, from, id2, inverse_from), found.clone())
@@ -117,7 +121,8 @@ impl Work {
         for slot in self.puts.iter().copied().filter(|s| is_here(*s)) {
             let op = draft.list(&LIST_PUT, slot, Some((self.time, self.data.clone())));
             let mut args = slot.args();
-            args.extend([self.time.into(), (&self.data).into()]);
+            args.extend(time_columns(self.time));
+            args.push((&self.data).into());
             draft.ops.push(one(&EDGE_PUT, args));
             draft.tell.push(news::put(slot, self.time, &self.data, op));
         }
@@ -217,7 +222,14 @@ mod tests {
 
     fn add(id1: u64, atype: AssocType, id2: u64, inverse: Option<AssocType>) -> Planned {
         let (id1, id2) = (id(id1), id(id2));
-        Planned::AssocAdd { id1, atype, id2, time: Time(9), data: Data::from(b"x".to_vec()), inverse }
+        Planned::AssocAdd {
+            id1,
+            atype,
+            id2,
+            time: Time::from_seconds(9),
+            data: Data::from(b"x".to_vec()),
+            inverse,
+        }
     }
 
     fn retype(ends: [u64; 2], types: [AssocType; 2], inverses: [Option<AssocType>; 2]) -> Planned {
@@ -226,7 +238,7 @@ mod tests {
     }
 
     fn work(planned: &Planned) -> Work {
-        Work::of(planned, &(Time(5), Data::default())).unwrap()
+        Work::of(planned, &(Time::from_seconds(5), Data::default())).unwrap()
     }
 
     fn slots(all: &[Slot]) -> Vec<(u64, u16, u64)> {
@@ -261,7 +273,7 @@ mod tests {
     fn what_is_told_asks_for_the_numbers_of_its_own_list() {
         let planned = retype([7, 8], [A, C], [Some(B), Some(D)]);
         let work = work(&planned);
-        let guard = work.puts[0].is(&(Time(5), Data::default()));
+        let guard = work.puts[0].is(&(Time::from_seconds(5), Data::default()));
         let draft = work.draft(vec![guard], |_| true);
         assert_eq!((draft.ops.len(), draft.tell.len(), draft.lists.len()), (9, 4, 4));
         for (event, (slot, op, _)) in draft.tell.iter().zip(&draft.lists) {

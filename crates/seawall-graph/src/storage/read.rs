@@ -4,7 +4,7 @@ use seawall_store::{ChangesError, Position, ReadError, Row, Rows, Sql, Value};
 use tokio::time::timeout;
 
 use super::plan::Slot;
-use super::rows::{atype, data, id, otype, small, time, version};
+use super::rows::{atype, data, id, otype, small, time, time_columns, version};
 use super::{News, READ_PATIENCE, Storage, Trouble, news};
 use crate::call::{AssocType, Data, Edge, Object, Time};
 use crate::edges::{EdgeRef, Edges};
@@ -19,28 +19,30 @@ pub(super) const OBJECT: Sql = Sql {
 /// A list without edges is one row without an edge.
 pub(super) const HEAD: Sql = Sql {
     name: "the head of a list",
-    text: "SELECT l.version, l.count, e.id2, e.time, e.data
+    text: "SELECT l.version, l.count, e.id2, e.time * 1000000 + e.micros, e.data
            FROM graph_lists AS l LEFT JOIN graph_assocs AS e
                ON e.hk = l.hk AND e.id1 = l.id1 AND e.atype = l.atype
            WHERE l.hk = $1 AND l.id1 = $2 AND l.atype = $3
-           ORDER BY e.time DESC, e.id2 DESC LIMIT $4",
+           ORDER BY e.time DESC, e.micros DESC, e.id2 DESC LIMIT $4",
 };
 pub(super) const RANGE: Sql = Sql {
     name: "a range of a list",
-    text: "SELECT id2, time, data FROM graph_assocs
-           WHERE hk = $1 AND id1 = $2 AND atype = $3 AND time <= $4 AND time >= $5
-           ORDER BY time DESC, id2 DESC LIMIT $6 OFFSET $7",
+    text: "SELECT id2, time * 1000000 + micros, data FROM graph_assocs
+           WHERE hk = $1 AND id1 = $2 AND atype = $3 AND (time, micros) <= ($4, $5) AND (time, micros) >= ($6, $7)
+           ORDER BY time DESC, micros DESC, id2 DESC LIMIT $8 OFFSET $9",
 };
 pub(super) const POINTS: Sql = Sql {
     name: "some associations",
-    text: "SELECT id2, time, data FROM graph_assocs WHERE hk = $1 AND id1 = $2 AND atype = $3
+    text: "SELECT id2, time * 1000000 + micros, data FROM graph_assocs
+           WHERE hk = $1 AND id1 = $2 AND atype = $3
            AND id2 IN ($4, $5, $6, $7, $8, $9, $10, $11, $12, $13, $14, $15, $16, $17, $18, $19)",
 };
 /// Ends that one statement asks for. TAOBench and LinkBench ask for 1 to 3 at a time, seldom for more than 10.
 const POINTS_AT_ONCE: usize = 16;
 pub(super) const EDGE: Sql = Sql {
     name: "an association",
-    text: "SELECT time, data FROM graph_assocs WHERE hk = $1 AND id1 = $2 AND atype = $3 AND id2 = $4",
+    text: "SELECT time * 1000000 + micros, data FROM graph_assocs
+           WHERE hk = $1 AND id1 = $2 AND atype = $3 AND id2 = $4",
 };
 pub(super) const PAGE_OBJECTS: Sql = Sql {
     name: "a page of objects",
@@ -49,7 +51,7 @@ pub(super) const PAGE_OBJECTS: Sql = Sql {
 };
 pub(super) const PAGE_ASSOCS: Sql = Sql {
     name: "a page of associations",
-    text: "SELECT id1, atype, id2, time, data FROM graph_assocs
+    text: "SELECT id1, atype, id2, time * 1000000 + micros, data FROM graph_assocs
            WHERE (hk, id1, atype, id2) > ($1, $2, $3, $4) ORDER BY hk, id1, atype, id2 LIMIT $5",
 };
 /// The cheapest read: it finds nothing, and every answer carries its position.
@@ -89,7 +91,8 @@ impl Storage {
     /// See [`Trouble`].
     pub async fn range(&self, range: &Range) -> Result<Edges, Trouble> {
         let Range { id1, atype, high, low, skip, limit } = *range;
-        let mut args = vec![id1.hk().into(), id1.into(), atype.into(), high.into(), low.into()];
+        let mut args = vec![id1.hk().into(), id1.into(), atype.into()];
+        args.extend([high, low].into_iter().flat_map(time_columns));
         args.extend([i64::from(limit.min(RANGE_MAX)).into(), i64::from(skip).into()]);
         let found = self.read(self.of(id1), &RANGE, args).await?;
         run(&found.rows, 0)

@@ -24,12 +24,6 @@ impl From<AssocType> for Value {
     }
 }
 
-impl From<Time> for Value {
-    fn from(time: Time) -> Value {
-        Value::Int(time.0.into())
-    }
-}
-
 impl From<&Data> for Value {
     fn from(data: &Data) -> Value {
         Value::Blob(data.bytes().to_vec())
@@ -69,8 +63,14 @@ pub(super) fn opt_atype(row: &Row, column: usize) -> Result<Option<AssocType>, T
     if row.is_null(column) { Ok(None) } else { atype(row, column).map(Some) }
 }
 
+/// Reads a column selected as `time * 1000000 + micros`.
 pub(super) fn time(row: &Row, column: usize) -> Result<Time, Trouble> {
-    small(row, column).map(Time)
+    small(row, column).map(Time::from_micros)
+}
+
+/// The values of the columns `time` and `micros`.
+pub(super) fn time_columns(time: Time) -> [Value; 2] {
+    [time.seconds(), time.subsec_micros()].map(|part| Value::Int(part.into()))
 }
 
 pub(super) fn data(row: &Row, column: usize) -> Result<Data, Trouble> {

@@ -86,4 +86,12 @@ pub const SCHEMA: &[Migration] = &[Migration {
             renewed_at BIGINT NOT NULL,
             PRIMARY KEY (hk)
         );",
+}, Migration {
+    version: 2,
+    sql: "
+        -- Microseconds within the second of the time column; 0 where the client chose the time.
+        ALTER TABLE graph_assocs ADD COLUMN micros BIGINT NOT NULL DEFAULT 0;
+        ALTER TABLE graph_intents ADD COLUMN micros BIGINT NOT NULL DEFAULT 0;
+        DROP INDEX graph_assocs_time;
+        CREATE INDEX graph_assocs_time ON graph_assocs (hk, id1, atype, time, micros, id2);",
 }];

@@ -59,7 +59,7 @@ impl Disk {
             Planned::AssocChangeType { id1, from, id2, .. } => {
                 self.storage.edge(plan::Slot { id1, atype: from, id2 }).await.unwrap().unwrap()
             }
-            _ => (Time(0), Data::default()),
+            _ => (Time::from_seconds(0), Data::default()),
         };
         let intent = self.storage.intent(pair, planned, found, key);
         self.storage.intend(&self.epochs, &intent, self.later()).await.unwrap();
@@ -83,7 +83,7 @@ impl Disk {
         let (out, back) = (self.head(id1, atype).await, self.head(id2, inverse).await);
         let (out, back) = (out.edges.find(id2), back.edges.find(id1));
         assert_eq!(out.map(|e| (e.time, e.data)), back.map(|e| (e.time, e.data)), "both sides are the same");
-        out.map(|edge| edge.time.0)
+        out.map(|edge| edge.time.seconds())
     }
 
     async fn intents(&self) -> usize {
@@ -101,13 +101,13 @@ fn key(n: u8) -> Option<Idempotency> {
 
 fn add(id1: Id, id2: Id, time: u32) -> Planned {
     let data = Data::from(time.to_le_bytes().to_vec());
-    Planned::AssocAdd { id1, atype: A, id2, time: Time(time), data, inverse: Some(B) }
+    Planned::AssocAdd { id1, atype: A, id2, time: Time::from_seconds(time), data, inverse: Some(B) }
 }
 
 /// The same edge, written from its other end.
 fn add_back(id1: Id, id2: Id, time: u32) -> Planned {
     let data = Data::from(time.to_le_bytes().to_vec());
-    Planned::AssocAdd { id1, atype: B, id2, time: Time(time), data, inverse: Some(A) }
+    Planned::AssocAdd { id1, atype: B, id2, time: Time::from_seconds(time), data, inverse: Some(A) }
 }
 
 fn delete(id1: Id, id2: Id) -> Planned {
@@ -295,25 +295,32 @@ async fn every_statement_uses_its_index() {
     type Steps<'a> = Vec<(&'a str, &'a str)>;
     let cases: Vec<(&'static Sql, usize, Steps<'_>)> = vec![
         (&read::OBJECT, 2, vec![(&objects, "(hk=? AND id=?)")]),
-        (&read::RANGE, 7, vec![("SEARCH graph_assocs USING INDEX graph_assocs_time", "time>? AND time<?")]),
+        (
+            &read::RANGE,
+            9,
+            vec![(
+                "SEARCH graph_assocs USING INDEX graph_assocs_time",
+                "(time,micros)>(?,?) AND (time,micros)<(?,?)",
+            )],
+        ),
         (&read::POINTS, 19, vec![(&assocs, "id2=?")]),
         (&read::EDGE, 4, vec![(&assocs, "id2=?")]),
         (&read::PAGE_OBJECTS, 3, vec![(&objects, "(hk,id)>(?,?)")]),
         (&read::PAGE_ASSOCS, 5, vec![(&assocs, "(hk,id1,atype,id2)>(?,?,?,?)")]),
         (&read::NOTHING, 1, vec![("SEARCH graph_leader USING INTEGER PRIMARY KEY", "")]),
         (&plan::LIST_PUT, 4, vec![("SCALAR SUBQUERY", ""), (&counted, "id2=?")]),
-        (&plan::EDGE_PUT, 6, vec![]),
+        (&plan::EDGE_PUT, 7, vec![]),
         (
             &plan::LIST_CUT,
             4,
             vec![("MATERIALIZE gone", ""), (&counted, "id2=?"), (&lists, "atype=?"), ("SCAN gone", "")],
         ),
         (&plan::EDGE_CUT, 4, vec![(&assocs, "id2=?")]),
-        (&plan::EDGE_IS, 6, vec![("SEARCH graph_assocs USING INDEX graph_assocs_time", "time=? AND id2=?")]),
+        (&plan::EDGE_IS, 7, vec![("SEARCH graph_assocs USING INDEX graph_assocs_time", "id2=?")]),
         (&write::OBJECT_ADD, 4, vec![]),
         (&write::OBJECT_REPLACE, 5, vec![(&objects, "(hk=? AND id=?)")]),
         (&write::OBJECT_DELETE, 2, vec![(&objects, "(hk=? AND id=?)")]),
-        (&across::INTENT_ADD, 15, vec![]),
+        (&across::INTENT_ADD, 16, vec![]),
         (&across::INTENT_END, 4, vec![(&intents, "high=?")]),
         (&across::INTENT, 3, vec![(&intents, "high=?")]),
         (&across::INTENTS, 3, vec![(&intents, "hk>?")]),

@@ -51,7 +51,7 @@ impl Storage {
             }
             return self.change_type(epochs, planned, slot, key, deadline).await;
         }
-        let none = (Time(0), Data::default());
+        let none = (Time::from_seconds(0), Data::default());
         match (Work::of(planned, &none), self.pair(planned)) {
             (None, _) => self.write_object(epochs, planned, key, deadline).await,
             (Some(_), Some(pair)) => self.across(epochs, pair, planned, none, key, deadline).await,
@@ -115,7 +115,7 @@ impl Storage {
             return Ok(nothing(committed.again));
         }
         // What the edge was is not known any more, and not needed: only versions are told of what was done before.
-        let unknown = (Time(0), Data::default());
+        let unknown = (Time::from_seconds(0), Data::default());
         if let Some(pair) = pair {
             let intent = self.intent(pair, planned, unknown, Some(key));
             return self.repeated(epochs, &intent).await;

@@ -92,7 +92,7 @@ fn renamed(id: Id, name: &str) -> Write {
 }
 
 fn link(id1: Id, atype: AssocType, id2: Id, time: u32) -> Write {
-    Write::AssocAdd { id1, atype, id2, time: Time(time), data: Data::default() }
+    Write::AssocAdd { id1, atype, id2, time: Time::from_seconds(time), data: Data::default() }
 }
 
 fn ends(part: &Part) -> Vec<u64> {
@@ -260,12 +260,18 @@ async fn every_part_of_a_long_list_is_what_the_list_says() {
         let (high, low) = (below(210, &mut rng), below(210, &mut rng));
         let within = |e: &&(u32, u64)| (low..=high).contains(&e.0);
         let wanted = list.iter().filter(within).take(limit as usize).map(|e| e.1).collect::<Vec<_>>();
-        let part = follower.time_range(a, BLOCKS, Time(high), Time(low), limit, &view).await.unwrap();
+        let part = follower
+            .time_range(a, BLOCKS, Time::from_seconds(high), Time::from_seconds(low), limit, &view)
+            .await
+            .unwrap();
         assert_eq!(ends(&part.value), wanted, "{limit} from {low} to {high}");
 
         let some =
             (0..1 + below(12, &mut rng)).map(|_| leads.id(0, 90 + rng.next_u64() % 420)).collect::<Vec<_>>();
-        let points = follower.points(a, BLOCKS, &some, Time(high.max(low)), Time(low), &view).await.unwrap();
+        let points = follower
+            .points(a, BLOCKS, &some, Time::from_seconds(high.max(low)), Time::from_seconds(low), &view)
+            .await
+            .unwrap();
         let within = |e: &&(u32, u64)| (low..=high.max(low)).contains(&e.0);
         let picked = |e: &&(u32, u64)| some.iter().any(|id| id.get() == e.1);
         let wanted = list.iter().filter(within).filter(picked).map(|e| e.1).collect::<Vec<_>>();
@@ -466,7 +472,11 @@ async fn dropped_invalidations_leave_versions_that_an_audit_can_see() {
 #[test]
 fn a_part_knows_its_edges() {
     let id = |n: u64| Id::try_from(n).unwrap();
-    let edges = Edges::of((1..=5).rev().map(|n| EdgeRef { id2: id(n), time: Time(n as u32), data: b"" }));
+    let edges = Edges::of((1..=5).rev().map(|n| EdgeRef {
+        id2: id(n),
+        time: Time::from_seconds(n as u32),
+        data: b"",
+    }));
     let part = Part { edges, first: 1, len: 3 };
     assert_eq!(ends(&part), [4, 3, 2]);
 }

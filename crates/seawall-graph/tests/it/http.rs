@@ -332,3 +332,51 @@ async fn what_memory_answers_for_a_database_that_is_not_asked_is_marked() {
     assert_eq!(told[..reads.len()], told[reads.len()..2 * reads.len()], "memory has it all");
     p.stop().await;
 }
+
+#[tokio::test]
+async fn int_fields_are_strings_on_request() {
+    let data = tempdir().unwrap();
+    let p = Process::start(config(1), data.path()).await;
+    let fields = json!({"author": "9007199254740993"});
+    add(&p, json!({"type": "post", "id": "5", "fields": fields})).await;
+    assert_eq!(p.ask("PUT", "/v1/assocs/4/hides/5", &json!({"fields": fields}).to_string()).await.0, 201);
+    for (method, path, body, count) in [
+        ("GET", "/v1/objects/5?", "", 1),
+        ("POST", "/v1/objects/get?", r#"{"ids":["5"]}"#, 1),
+        ("GET", "/v1/assocs/4/hides?data=true&", "", 1),
+        ("GET", "/v1/assocs/4/hides/5?", "", 1),
+        ("GET", "/v1/export?", "", 2),
+    ] {
+        for (query, field) in
+            [("", r#""author":9007199254740993"#), ("ids=string", r#""author":"9007199254740993""#)]
+        {
+            let text = call(p.http, method, &format!("{path}{query}"), &[], body).await.text;
+            assert_eq!(text.matches(field).count(), count, "{path}{query}: {text}");
+        }
+    }
+    assert_eq!(
+        call(p.http, "GET", "/v1/objects/5?ids=text", &[], "").await.code(),
+        (400, "bad_query".to_owned())
+    );
+    p.stop().await;
+}
+
+#[tokio::test]
+async fn export_and_import_keep_the_order_within_a_second() {
+    let (one, two) = (tempdir().unwrap(), tempdir().unwrap());
+    let (from, to) =
+        (Process::start(config(1), one.path()).await, Process::start(config(1), two.path()).await);
+    for end in [9, 7, 8, 5, 6] {
+        assert_eq!(from.ask("PUT", &format!("/v1/assocs/1/follows/{end}"), "").await.0, 201);
+    }
+    let export = call(from.http, "GET", "/v1/export", &[], "").await.text;
+    assert_eq!(to.ask("POST", "/v1/import", &export).await.1["associations"], 5);
+    let (_, list) = to.ask("GET", "/v1/assocs/1/follows?high=4294967295", "").await;
+    let ends: Vec<&Value> =
+        list["associations"].as_array().unwrap().iter().map(|edge| &edge["id2"]).collect();
+    assert_eq!(ends, ["6", "5", "8", "7", "9"]);
+    let line = r#"{"association":{"id1":"1","type":"follows","id2":"2","time":1,"micros":1000000}}"#;
+    assert_eq!(to.ask("POST", "/v1/import", line).await.1["rejected"], 1);
+    from.stop().await;
+    to.stop().await;
+}

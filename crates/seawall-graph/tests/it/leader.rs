@@ -71,14 +71,20 @@ async fn a_changeset_says_what_happened_to_which_key() {
     let data = tempdir().unwrap();
     let l = Leads::new(1, data.path()).await;
     let (a, b) = (l.id(0, 1), l.id(0, 2));
-    let write = Write::AssocAdd { id1: a, atype: FOLLOWS, id2: b, time: Time(7), data: Data::default() };
+    let write = Write::AssocAdd {
+        id1: a,
+        atype: FOLLOWS,
+        id2: b,
+        time: Time::from_seconds(7),
+        data: Data::default(),
+    };
     let changed = l.try_write(write, None).await.unwrap();
     assert_eq!((changed.done, changed.again), (Done::AssocAdded(true), false));
     let told: Vec<_> = changed.changes.iter().map(|c| (c.change.key(), c.change.version())).collect();
     assert_eq!(told, [(Key::List(a, FOLLOWS), Version(1)), (Key::List(b, FOLLOWED_BY), Version(1))]);
     for change in changed.changes {
         assert!(
-            matches!(change.change, Change::Edge { count: 1, now: Some((Time(7), _)), .. }),
+            matches!(change.change, Change::Edge { count: 1, now: Some((time, _)), .. } if time.seconds() == 7),
             "{change:?}"
         );
     }
@@ -226,12 +232,12 @@ async fn both_sides_agree_however_a_pair_on_two_databases_is_written_from_both_e
         let (a, b) = pairs[n as usize % pairs.len()];
         let data = Data::default();
         let write = match n % 6 {
-            0 => Write::AssocAdd { id1: a, atype: FOLLOWS, id2: b, time: Time(n), data },
-            1 => Write::AssocAdd { id1: b, atype: FOLLOWED_BY, id2: a, time: Time(n), data },
+            0 => Write::AssocAdd { id1: a, atype: FOLLOWS, id2: b, time: Time::from_seconds(n), data },
+            1 => Write::AssocAdd { id1: b, atype: FOLLOWED_BY, id2: a, time: Time::from_seconds(n), data },
             2 => Write::AssocDelete { id1: a, atype: FOLLOWS, id2: b },
-            3 => Write::AssocAdd { id1: b, atype: FRIEND, id2: a, time: Time(n), data },
+            3 => Write::AssocAdd { id1: b, atype: FRIEND, id2: a, time: Time::from_seconds(n), data },
             4 => Write::AssocChangeType { id1: a, from: FRIEND, id2: b, to: FOLLOWS },
-            _ => Write::AssocAdd { id1: a, atype: FRIEND, id2: b, time: Time(n), data },
+            _ => Write::AssocAdd { id1: a, atype: FRIEND, id2: b, time: Time::from_seconds(n), data },
         };
         let (upstream, deadline) = (l.upstream.clone(), l.deadline());
         writers.spawn(async move {
@@ -416,6 +422,8 @@ async fn a_schema_that_loses_nothing_is_kept_and_one_that_does_is_refused() {
     let text = l.upstream.schema().text();
     let more = Schema::parse(&format!("{text}\n[object.song]\nnumber = 900\n")).unwrap();
     l.upstream.schema_put(more.clone(), l.deadline()).await.unwrap();
+    let otype = more.object("song").unwrap().otype;
+    l.write(Write::ObjectAdd { otype, data: Data::default(), home: Home::Anywhere }).await;
     let refused = l.upstream.schema_put(Schema::built_in(), l.deadline()).await.unwrap_err();
     assert!(matches!(&refused, Refusal::Invalid(why) if why.contains("song")), "{refused:?}");
     assert_eq!(*l.upstream.schema(), more);

@@ -166,7 +166,13 @@ async fn interrupt(l: &Leads, data: &Path) -> (Id, Id, Write) {
     let (a, b) = (one.min(other), one.max(other));
     let second = database(data, 2, l.upstream.shard_of(b));
     sabotage(&second, &NO_KEYS).await;
-    let write = Write::AssocAdd { id1: a, atype: FOLLOWS, id2: b, time: Time(5), data: Data::default() };
+    let write = Write::AssocAdd {
+        id1: a,
+        atype: FOLLOWS,
+        id2: b,
+        time: Time::from_seconds(5),
+        data: Data::default(),
+    };
     assert_eq!(l.try_write(write.clone(), Some(key(9))).await, Err(Refusal::Unknown));
     assert!(l.ends(a, FOLLOWS).await.is_empty());
     sabotage(&second, &KEYS).await;

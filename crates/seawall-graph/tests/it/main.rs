@@ -12,5 +12,6 @@ mod model;
 mod model_crowd;
 mod model_steps;
 mod resp;
+mod schema_change;
 mod storage;
 mod storage_model;

@@ -150,7 +150,8 @@ impl Leads {
         id2: Id,
         time: u32,
     ) -> Result<bool, Refusal> {
-        let write = Write::AssocAdd { id1, atype, id2, time: Time(time), data: Data::default() };
+        let write =
+            Write::AssocAdd { id1, atype, id2, time: Time::from_seconds(time), data: Data::default() };
         match self.try_write(write, None).await?.done {
             Done::AssocAdded(is_new) => Ok(is_new),
             other => panic!("{other:?}"),

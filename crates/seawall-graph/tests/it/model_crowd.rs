@@ -107,7 +107,7 @@ impl One<'_> {
             0 => Write::ObjectAdd { otype: USER, data: self.fields(), home: Home::Exactly(id1) },
             1 | 2 => Write::ObjectUpdate { id: id1, set: self.fields(), unset: vec![], if_version: None },
             3 | 4 => {
-                let time = Time(self.below(20) as u32);
+                let time = Time::from_seconds(self.below(20) as u32);
                 Write::AssocAdd { id1, atype, id2, time, data: Data::default() }
             }
             5 => Write::AssocDelete { id1, atype, id2 },

@@ -68,7 +68,7 @@ async fn run(engine: Engine<'_>, shards: u32, seed: u64) {
     let mut world = World { graph, model: Model::new(), clients, ids, rng, keys_used: 0 };
     for n in 0..HUB_LEN {
         let id2 = Id::new(LogicalShard(n as u16), 1000 + n);
-        let time = Time(world.below(50) as u32);
+        let time = Time::from_seconds(world.below(50) as u32);
         let write = Write::AssocAdd { id1: world.ids[0], atype: TYPES[3], id2, time, data: Data::default() };
         world.edges(0, 0, write, false).await;
     }
@@ -217,7 +217,7 @@ impl World {
         let atype = if id1 == self.ids[0] && self.below(2) == 0 { TYPES[3] } else { TYPES[n] };
         let write = match self.below(6) {
             0..3 => {
-                let time = Time(self.below(60) as u32);
+                let time = Time::from_seconds(self.below(60) as u32);
                 Write::AssocAdd { id1, atype, id2, time, data: self.edge_fields(atype) }
             }
             3..5 => Write::AssocDelete { id1, atype, id2 },
@@ -277,7 +277,8 @@ impl World {
         let n = self.below(TYPES.len());
         let atype = if id1 == self.ids[0] { TYPES[3] } else { TYPES[n] };
         let (pos, limit) = (self.below(20) as u32, self.below(160) as u32);
-        let (high, low) = (Time(self.below(60) as u32), Time(self.below(60) as u32));
+        let (high, low) =
+            (Time::from_seconds(self.below(60) as u32), Time::from_seconds(self.below(60) as u32));
         let some = (0..1 + self.below(6)).map(|_| self.end()).collect::<Vec<_>>();
         let (what, critical, has_ticket) = (self.below(4), self.below(8) == 0, self.below(4) != 0);
         let client = &self.clients[client];

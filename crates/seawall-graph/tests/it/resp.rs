@@ -372,3 +372,108 @@ async fn an_answer_that_would_be_too_long_is_an_error() {
     }
     process.stop().await;
 }
+
+#[tokio::test]
+async fn javascript_libraries_and_clients_that_opt_in_get_ids_as_strings() {
+    let data = tempfile::tempdir().unwrap();
+    let (process, mut c) = started(data.path()).await;
+    let place = c.ask("GRAPH.CHANGES").await;
+    let life = place.trim_start_matches("[:").split(',').next().unwrap().to_owned();
+    c.says("OBJ.ADD post ID 5 KEY k FIELDS author 7", ":5").await;
+    c.says("ASSOC.ADD 4 hides 5 TIME 9 FIELDS author 7", ":1").await;
+    for (setup, mark) in [
+        (&["CLIENT SETINFO LIB-NAME ioredis(bullmq_v5)"][..], ""),
+        (&["CLIENT SETINFO LIB-NAME node-redis", "RESET"], ""),
+        (&["GRAPH.IDS string", "CLIENT SETINFO LIB-NAME redis-py"], ""),
+        (&["CLIENT SETINFO LIB-NAME redis-py"], ":"),
+        (&["GRAPH.IDS INTEGER", "CLIENT SETINFO LIB-NAME ioredis"], ":"),
+        (&["GRAPH.IDS STRING", "RESET"], ":"),
+    ] {
+        let mut c = Client::to(&process).await;
+        for line in setup.iter().chain(&["HELLO 3"]) {
+            assert!(!c.ask(line).await.starts_with("ERR"), "{line}");
+        }
+        c.says("GRAPH.IDS", if mark.is_empty() { "string" } else { "integer" }).await;
+        // `@` stands for the integer marker, which strings lack. CRITICAL takes the path of a cache miss.
+        for (line, reply) in [
+            ("OBJ.ADD post ID 5 KEY k FIELDS author 7", "@5"),
+            ("OBJ.GET 5", "{type, post, version, :1, author, @7}"),
+            ("OBJ.GET 5 CRITICAL", "{type, post, version, :1, author, @7}"),
+            ("OBJ.MGET 5", "[{type, post, version, :1, author, @7}]"),
+            ("ASSOC.RANGE 4 hides 0 1", "[@5, :9]"),
+            ("ASSOC.RANGE 4 hides 0 1 WITHDATA CRITICAL", "[[@5, :9, {author, @7}]]"),
+            ("ASSOC.TIMERANGE 4 hides 9 9 1", "[@5, :9]"),
+            ("ASSOC.GET 4 hides 5", "[[@5, :9, {author, @7}]]"),
+            ("ASSOC.COUNT 4 hides", ":1"),
+        ] {
+            c.says(line, &reply.replace('@', mark)).await;
+        }
+        let changes = c.ask("GRAPH.CHANGES").await;
+        let number =
+            changes.strip_prefix(&format!("[{mark}{life}, :")).expect(&changes).replace(", null]", "");
+        c.ask("ASSOC.ADD 4 mutes 6").await;
+        let changes = c.ask(&format!("GRAPH.CHANGES {life} {number}")).await;
+        assert!(changes.contains(&format!("{mark}4, mutes")), "{changes}");
+        assert_eq!(changes.contains(":4, mutes"), mark == ":", "{changes}");
+    }
+    c.says("GRAPH.IDS float", "ERR syntax error").await;
+    process.stop().await;
+}
+
+#[tokio::test]
+async fn nothing_between_multi_and_its_end_is_run() {
+    let data = tempfile::tempdir().unwrap();
+    let (process, mut c) = started(data.path()).await;
+    for (end, reply) in [("EXEC", "EXECABORT "), ("DISCARD", "OK"), ("RESET", "RESET")] {
+        // The first read waits for the store, so the block is parsed while a reply is outstanding.
+        let block = "ASSOC.COUNT 1 likes CRITICAL\r\nMULTI\r\nASSOC.ADD 1 likes 2\r\nMULTI\r\nNOSUCH\r\nOBJ.ADD post ID 3";
+        c.send(&format!("{block}\r\n{end}")).await;
+        let refused = "ERR transactions are not supported";
+        for start in [":0", "OK", refused, "ERR MULTI calls can not", "ERR unknown command", refused, reply] {
+            let answer = c.answer().await;
+            assert!(answer.starts_with(start), "{end}: {answer}");
+        }
+        c.says("ASSOC.COUNT 1 likes CRITICAL", ":0").await;
+        c.says("OBJ.GET 3 CRITICAL", "null").await;
+    }
+    c.says("EXEC", "ERR EXEC without MULTI").await;
+    c.says("DISCARD", "ERR DISCARD without MULTI").await;
+    c.says("ASSOC.ADD 1 likes 2", ":1").await;
+    process.stop().await;
+}
+
+#[tokio::test]
+async fn associations_added_within_a_second_keep_their_order() {
+    let data = tempfile::tempdir().unwrap();
+    let (process, mut c) = started(data.path()).await;
+    // More than a cached head holds, with ids that fall, on both databases.
+    let ends: Vec<u64> = (1..=150).rev().map(|n| n << 47).collect();
+    c.send(&ends.iter().map(|end| format!("ASSOC.ADD {end} follows 1")).collect::<Vec<_>>().join("\r\n"))
+        .await;
+    for _ in &ends {
+        assert_eq!(c.answer().await, ":1");
+    }
+    let newest_first: Vec<u64> = ends.into_iter().rev().collect();
+    let numbers = |reply: String| -> Vec<u64> {
+        reply.trim_matches(['[', ']']).split(", ").map(|number| number[1..].parse().unwrap()).collect()
+    };
+    let ids = |reply: String| numbers(reply).into_iter().step_by(2).collect::<Vec<_>>();
+    assert_eq!(ids(c.ask("ASSOC.RANGE 1 followed_by 0 150").await), newest_first);
+
+    process.stop().await;
+    let (process, mut c) = started(data.path()).await;
+    assert_eq!(ids(c.ask("ASSOC.TIMERANGE 1 followed_by 4294967295 0 150").await), newest_first);
+    let micros = numbers(c.ask("ASSOC.RANGE 1 followed_by 0 150 MICROS").await);
+    for nth in [1, 140] {
+        let (high, low) = (micros[2 * nth + 1], micros[2 * nth + 5]);
+        let part = c.ask(&format!("ASSOC.TIMERANGE 1 followed_by {high} {low} 150 MICROS CRITICAL")).await;
+        assert_eq!(ids(part), newest_first[nth..nth + 3]);
+        // A bound in seconds includes all of its second.
+        let (second, end) = (high / 1_000_000, newest_first[nth]);
+        let within = c.ask(&format!("ASSOC.TIMERANGE 1 followed_by {second} {second} 150")).await;
+        assert!(ids(within).contains(&end));
+        let edge = format!("[[:{end}, :{second}, []]]");
+        c.says(&format!("ASSOC.GET 1 followed_by {end} HIGH {second} LOW {second}"), &edge).await;
+    }
+    process.stop().await;
+}

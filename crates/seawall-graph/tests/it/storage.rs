@@ -90,7 +90,7 @@ impl Disk {
     /// Version, count, and (id2, time) of all edges.
     async fn list(&self, id1: Id, atype: AssocType) -> (u64, u64, Vec<(Id, u32)>) {
         let head = self.head(id1, atype).await;
-        (head.version.0, head.count, head.edges.iter().map(|e| (e.id2, e.time.0)).collect())
+        (head.version.0, head.count, head.edges.iter().map(|e| (e.id2, e.time.seconds())).collect())
     }
 
     pub(crate) async fn news(&self, shard: u32) -> Vec<(Position, Change)> {
@@ -127,7 +127,7 @@ fn replace(id: Id, text: &str, if_version: Option<u64>) -> Planned {
 
 pub(crate) fn add(id1: Id, atype: AssocType, id2: Id, time: u32) -> Planned {
     let data = Data::from(time.to_le_bytes().to_vec());
-    Planned::AssocAdd { id1, atype, id2, time: Time(time), data, inverse: inverse(atype) }
+    Planned::AssocAdd { id1, atype, id2, time: Time::from_seconds(time), data, inverse: inverse(atype) }
 }
 
 pub(crate) fn delete(id1: Id, atype: AssocType, id2: Id) -> Planned {
@@ -388,12 +388,13 @@ async fn lists_are_newest_first_and_read_in_parts() {
     let (head, at) = disk.storage.head(a, READ, 7).await.unwrap();
     assert_eq!((head.version, head.count, head.edges.len()), (Version(40), 40, 7));
     assert_eq!(at, disk.storage.position(0).await.unwrap());
-    let times =
-        |edges: &seawall_graph::edges::Edges| edges.iter().map(|e| (e.time.0, e.id2)).collect::<Vec<_>>();
+    let times = |edges: &seawall_graph::edges::Edges| {
+        edges.iter().map(|e| (e.time.seconds(), e.id2)).collect::<Vec<_>>()
+    };
     assert_eq!(times(&head.edges), wanted[..7]);
     assert_eq!(disk.storage.head(a, READ, 0).await.unwrap().0.count, 40, "a count needs no edges");
     let range = async |high, low, skip, limit| {
-        let (high, low) = (Time(high), Time(low));
+        let (high, low) = (Time::from_seconds(high), Time::from_seconds(low));
         times(&disk.storage.range(&Range { id1: a, atype: READ, high, low, skip, limit }).await.unwrap())
     };
     assert_eq!(range(u32::MAX, 0, 0, u32::MAX).await, wanted);
@@ -425,7 +426,7 @@ async fn the_longest_head_with_the_largest_data_fits_one_answer() {
         id1: a,
         atype: READ,
         id2: Id::new(a.shard(), n + 1),
-        time: Time(1),
+        time: Time::from_seconds(1),
         data: data.clone(),
         inverse: None,
     });

@@ -214,6 +214,49 @@ fn a_schema_is_shown_checked_and_put_in_place_unless_it_would_lose_something() {
 }
 
 #[test]
+fn an_own_schema_replaces_the_built_in_one_on_an_empty_graph() {
+    let dir = tempfile::tempdir().unwrap();
+    let graph = Graph::start(dir.path(), &[]);
+    let file = dir.path().join("books.toml");
+    let path = file.to_str().unwrap();
+    let books = "[object.book]\nnumber = 1\nfields.title = { number = 1, type = \"text\", max = 200 }\n";
+    std::fs::write(&file, books).unwrap();
+
+    // Only the type that has an object stands in the way, and only until that is deleted.
+    let ada = graph.user("Ada");
+    for verb in ["check", "apply"] {
+        let (code, problems) = said(&graph.run(&["schema", verb, path]));
+        assert!(
+            code == Some(1) && problems.lines().count() == 1 && problems.contains("`user`"),
+            "{problems}"
+        );
+    }
+    graph.told(&["obj", "delete", &ada]);
+    assert_eq!(graph.told(&["schema", "check", path]), "good");
+    assert_eq!(graph.told(&["schema", "apply", path]), "applied");
+    let book = graph.told(&["obj", "add", "book", "title=Emma"]);
+    assert_eq!(graph.json(&["obj", "get", &book])[0]["type"], "book");
+}
+
+#[test]
+fn ids_in_fields_are_printed_as_strings_on_request() {
+    let dir = tempfile::tempdir().unwrap();
+    let graph = Graph::start(dir.path(), &[]);
+    let author = "9007199254740993";
+    let field = format!("author={author}");
+    graph.told(&["obj", "add", "post", "--id", "5", &field]);
+    graph.told(&["assoc", "add", "4", "hides", "5", &field]);
+    for read in
+        ["obj get 5", "assoc get 4 hides 5", "assoc range 4 hides --data", "assoc time-range 4 hides --data"]
+    {
+        let mut args: Vec<&str> = read.split(' ').collect();
+        assert_eq!(graph.json(&args)[0]["fields"]["author"], 9_007_199_254_740_993_u64, "{read}");
+        args.push("--string-ids");
+        assert_eq!(graph.json(&args)[0]["fields"]["author"], author, "{read}");
+    }
+}
+
+#[test]
 fn a_graph_is_carried_elsewhere_and_twice_is_once() {
     let (one, two) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let (from, to) = (Graph::start(one.path(), &[]), Graph::start(two.path(), &[]));

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::process::{Command, Stdio};
 
 use crate::fleet::{Site, Up};
-use crate::python;
+use crate::{node, python};
 
 /// As published.
 const PACKAGE: &str = "redis==8.1.0";
@@ -81,6 +81,20 @@ fn redis_py_finds_everything_a_redis_client_expects() {
     let _up = started(&site);
     let said = python::run("redis_py.py", PACKAGE, &[&site.graph_resp.port().to_string()]);
     assert_eq!(said, "all is as a Redis client expects");
+}
+
+#[test]
+fn javascript_clients_get_exact_ids_and_write_nothing_in_a_transaction() {
+    let dir = tempfile::tempdir().unwrap();
+    let site = Site::new(dir.path());
+    let _up = started(&site);
+    let port = site.graph_resp.port().to_string();
+    // ioredis 5 speaks RESP2, and ioredis 6 RESP3.
+    for (name, version) in
+        [("ioredis", "5.11.1"), ("ioredis", "6.2.0"), ("redis", "6.4.0"), ("iovalkey", "0.4.0")]
+    {
+        assert_eq!(node::run("redis_js.cjs", &format!("{name}@{version}"), &[name, &port]), "ids are exact");
+    }
 }
 
 #[test]

@@ -30,6 +30,7 @@ mod graph_crash;
 mod lifecycle;
 mod links_tiers;
 mod load;
+mod node;
 mod on_postgres;
 mod panic;
 mod policy;

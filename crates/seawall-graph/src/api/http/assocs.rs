@@ -14,9 +14,9 @@ use super::objects::odd;
 use super::problems::{bad_query, invalid, problem};
 use super::wire::{Assoc, Assocs, Count, Counts, Deleted, GetCounts, Put, PutAssoc, Retype, Retyped, WireId};
 use super::{
-    Api, Consistency, Writing, answered, assoc_type, encoded, ids, many, named, parts, query, reading,
-    seconds, shown,
+    Api, Consistency, Writing, answered, assoc_type, encoded, ids, many, named, parts, query, reading, shown,
 };
+use crate::api::ids::IdFormat;
 use crate::call::{Done, Time, Write};
 use crate::follower::{Answer, Part};
 use crate::limits::POINTS_MAX;
@@ -28,6 +28,8 @@ const LIMIT_DEFAULT: u32 = 50;
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct HowRange {
+    #[serde(default)]
+    ids: IdFormat,
     pos: Option<u32>,
     limit: Option<u32>,
     high: Option<u32>,
@@ -39,6 +41,8 @@ struct HowRange {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct HowPoints {
+    #[serde(default)]
+    ids: IdFormat,
     high: Option<u32>,
     low: Option<u32>,
     consistency: Option<Consistency>,
@@ -77,7 +81,7 @@ pub(super) async fn range(
         }
         pos => follower.range(id1, kind.atype, pos.unwrap_or(0), limit, &view).await,
     };
-    Ok(list(answer.map_err(problem)?, kind, how.data.unwrap_or(false)))
+    Ok(list(answer.map_err(problem)?, kind, how.data.unwrap_or(false), how.ids))
 }
 
 pub(super) async fn points(
@@ -95,7 +99,7 @@ pub(super) async fn points(
     }
     let (high, low) = times(how.high, how.low)?;
     let answer = api.service.follower().points(id1, kind.atype, &id2s, high, low, &reading.view()).await;
-    Ok(list(answer.map_err(problem)?, kind, true))
+    Ok(list(answer.map_err(problem)?, kind, true, how.ids))
 }
 
 fn times(high: Option<u32>, low: Option<u32>) -> Result<(Time, Time), Problem> {
@@ -103,16 +107,15 @@ fn times(high: Option<u32>, low: Option<u32>) -> Result<(Time, Time), Problem> {
     if high < low {
         return Err(bad_query(format!("high: {high} is below low, {low}")));
     }
-    Ok((Time(high), Time(low)))
+    Ok((Time::from_seconds(high).end_of_second(), Time::from_seconds(low)))
 }
 
-fn list(answer: Answer<Part>, kind: &AssocKind, data: bool) -> Response {
+fn list(answer: Answer<Part>, kind: &AssocKind, data: bool, format: IdFormat) -> Response {
     answered(answer, |part| {
-        let edges = (part.first..part.first + part.len).filter_map(|n| part.edges.get(n));
-        let associations = edges.map(|edge| Assoc {
+        let associations = part.iter().map(|edge| Assoc {
             id2: WireId(edge.id2),
-            time: edge.time.0,
-            fields: data.then(|| shown(&kind.fields, edge.data)),
+            time: edge.time.seconds(),
+            fields: data.then(|| shown(&kind.fields, edge.data, format)),
         });
         Json(Assocs { associations: associations.collect() }).into_response()
     })
@@ -153,13 +156,13 @@ pub(super) async fn add(
     let bytes = body::read(&parts.headers, body, api.body_max).await?;
     // All of it has a default, so nothing need be said.
     let wanted: PutAssoc = if bytes.is_empty() { PutAssoc::default() } else { body::parse(&bytes)? };
-    let schema = api.service.schema();
+    let schema = writing.schema.clone();
     let kind = assoc_type(&schema, &atype)?;
     let data = encoded(&kind.fields, &wanted.fields)?;
     let at = |time| Write::AssocAdd { id1, atype: kind.atype, id2, time, data: data.clone() };
     // A try again comes at another time and is the same request all the same.
-    let key = writing.idempotency(&at(Time(wanted.time.unwrap_or(0))))?;
-    let write = at(wanted.time.map_or_else(|| seconds(&api.service), Time));
+    let key = writing.idempotency(&at(Time::from_seconds(wanted.time.unwrap_or(0))))?;
+    let write = at(wanted.time.map_or_else(|| api.service.next_time(), Time::from_seconds));
     let (done, written) = writing.write_as(&api, write, key).await?;
     let Done::AssocAdded(added) = done.done else { return Err(odd()) };
     let status = if added { StatusCode::CREATED } else { StatusCode::OK };
@@ -189,7 +192,7 @@ pub(super) async fn retype(
     let writing = Writing::of(&parts, &api)?;
     let bytes = body::read(&parts.headers, body, api.body_max).await?;
     let wanted: Retype = body::parse(&bytes)?;
-    let schema = api.service.schema();
+    let schema = writing.schema.clone();
     let (from, to) = (assoc_type(&schema, &atype)?.atype, assoc_type(&schema, &wanted.to)?.atype);
     let (done, written) = writing.write(&api, Write::AssocChangeType { id1, from, id2, to }).await?;
     let Done::AssocChanged(changed) = done.done else { return Err(odd()) };

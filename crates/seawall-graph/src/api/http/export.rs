@@ -22,6 +22,7 @@ use serde::Deserialize;
 use super::problems::{bad_query, problem};
 use super::wire::{AssocLine, End, Line, ObjectLine, WireId};
 use super::{Api, parts, query, shown};
+use crate::api::ids::IdFormat;
 use crate::call::{AssocType, Edge, Object, Refusal};
 use crate::id::Id;
 use crate::schema::{AssocKind, Inverse, Schema};
@@ -38,6 +39,8 @@ const ANSWER_MAX: u64 = 8 << 20;
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct HowExport {
+    #[serde(default)]
+    ids: IdFormat,
     after: Option<String>,
     limit: Option<u64>,
 }
@@ -57,7 +60,8 @@ pub(super) async fn export(State(api): State<Arc<Api>>, request: Request) -> Res
             at.ok_or_else(|| bad_query("after: use the `next` of an earlier answer"))?
         }
     };
-    let mut export = Export { at: Some(at), told: End::default(), bytes: 0, limit: how.limit, api };
+    let mut export =
+        Export { at: Some(at), told: End::default(), bytes: 0, limit: how.limit, ids: how.ids, api };
     // The first piece is read before anything is promised: a refusal should have its own status.
     let first = export.piece().await.map_err(problem)?;
     let rest = stream::unfold(Some((first, export)), async |state| {
@@ -83,6 +87,7 @@ struct Export {
     at: Option<Cursor>,
     told: End,
     bytes: u64,
+    ids: IdFormat,
     limit: Option<u64>,
 }
 
@@ -115,7 +120,7 @@ impl Export {
             Place::Objects(after) => {
                 for object in upstream.page_objects(at.shard, after, rows).await? {
                     last = Some(Place::Objects(Some(object.id)));
-                    self.told.objects += u64::from(object_line(&schema, &object, out));
+                    self.told.objects += u64::from(object_line(&schema, &object, self.ids, out));
                     if out.len() >= PIECE_MAX {
                         break;
                     }
@@ -124,7 +129,8 @@ impl Export {
             Place::Assocs(after) => {
                 for (id1, atype, edge) in upstream.page_assocs(at.shard, after, rows).await? {
                     last = Some(Place::Assocs(Some((id1, atype, edge.id2))));
-                    self.told.associations += u64::from(assoc_line(&schema, id1, atype, &edge, out));
+                    self.told.associations +=
+                        u64::from(assoc_line(&schema, id1, atype, &edge, self.ids, out));
                     if out.len() >= PIECE_MAX {
                         break;
                     }
@@ -149,14 +155,21 @@ fn line(out: &mut Vec<u8>, line: &Line) {
 }
 
 /// Whether there was anything to tell: what is of a retired type is not shown.
-fn object_line(schema: &Schema, object: &Object, out: &mut Vec<u8>) -> bool {
+fn object_line(schema: &Schema, object: &Object, ids: IdFormat, out: &mut Vec<u8>) -> bool {
     let Some(kind) = schema.object_kind(object.otype) else { return false };
-    let fields = shown(&kind.fields, object.data.bytes());
+    let fields = shown(&kind.fields, object.data.bytes(), ids);
     line(out, &Line::Object(ObjectLine { id: WireId(object.id), otype: kind.name.to_string(), fields }));
     true
 }
 
-fn assoc_line(schema: &Schema, id1: Id, atype: AssocType, edge: &Edge, out: &mut Vec<u8>) -> bool {
+fn assoc_line(
+    schema: &Schema,
+    id1: Id,
+    atype: AssocType,
+    edge: &Edge,
+    ids: IdFormat,
+    out: &mut Vec<u8>,
+) -> bool {
     let Some(kind) = schema.assoc_kind(atype).filter(|kind| is_told(kind, id1, edge.id2)) else {
         return false;
     };
@@ -164,8 +177,9 @@ fn assoc_line(schema: &Schema, id1: Id, atype: AssocType, edge: &Edge, out: &mut
         id1: WireId(id1),
         atype: kind.name.to_string(),
         id2: WireId(edge.id2),
-        time: edge.time.0,
-        fields: shown(&kind.fields, edge.data.bytes()),
+        time: edge.time.seconds(),
+        micros: Some(edge.time.subsec_micros()).filter(|micros| *micros > 0),
+        fields: shown(&kind.fields, edge.data.bytes(), ids),
     };
     line(out, &Line::Association(told));
     true

@@ -22,12 +22,13 @@ use seawall_net::body;
 use seawall_net::problem::Problem;
 use seawall_policy::deadline::Deadline;
 
-use super::problems::{bad_request, may_come_back, problem};
+use super::problems::{bad_request, invalid, may_come_back, problem};
 use super::wire::{AssocLine, Imported, Line, LineProblem, ObjectLine, WireId};
 use super::{Api, assoc_type, deadline, encoded, object_type};
 use crate::call::{Done, Home, Refusal, Time, Write};
 use crate::follower::View;
 use crate::id::Id;
+use crate::schema::Schema;
 use crate::ticket::Ticket;
 
 /// Lines under way at a time: enough to fill a group of commits.
@@ -119,15 +120,16 @@ fn reject(told: &mut Imported, line: u64, wrong: Problem, again: bool) {
 }
 
 async fn one(api: &Api, line: Line, until: Deadline) -> Result<Became, Rejected> {
+    let schema = api.service.schema();
     let (write, id) = match line {
-        Line::Object(line) => (object(api, &line).map_err(wrong)?, Some(line.id.0)),
-        Line::Association(line) => (assoc(api, &line).map_err(wrong)?, None),
+        Line::Object(line) => (object(&schema, &line).map_err(wrong)?, Some(line.id.0)),
+        Line::Association(line) => (assoc(&schema, &line).map_err(wrong)?, None),
         // The caller passes over these.
         Line::Next(_) | Line::End(_) => return Ok(Became::Present),
     };
     // Nobody reads with it.
     let mut ticket = Ticket::default();
-    match (api.service.write(write, None, &mut ticket, until).await, id) {
+    match (api.service.write_encoded(&schema, write, None, &mut ticket, until).await, id) {
         (Err(Refusal::Used(_)), Some(id)) => present(api, id, until).await,
         (Err(refusal), _) => Err(refused(refusal)),
         (Ok(set), _) => Ok(match set.done {
@@ -157,19 +159,19 @@ async fn present(api: &Api, id: Id, until: Deadline) -> Result<Became, Rejected>
     }
 }
 
-fn object(api: &Api, line: &ObjectLine) -> Result<Write, Problem> {
-    let schema = api.service.schema();
-    let kind = object_type(&schema, &line.otype)?;
+fn object(schema: &Schema, line: &ObjectLine) -> Result<Write, Problem> {
+    let kind = object_type(schema, &line.otype)?;
     let data = encoded(&kind.fields, &line.fields)?;
     Ok(Write::ObjectAdd { otype: kind.otype, data, home: Home::Exactly(line.id.0) })
 }
 
-fn assoc(api: &Api, line: &AssocLine) -> Result<Write, Problem> {
-    let schema = api.service.schema();
-    let kind = assoc_type(&schema, &line.atype)?;
+fn assoc(schema: &Schema, line: &AssocLine) -> Result<Write, Problem> {
+    let kind = assoc_type(schema, &line.atype)?;
     let data = encoded(&kind.fields, &line.fields)?;
     let (id1, id2) = (line.id1.0, line.id2.0);
-    Ok(Write::AssocAdd { id1, atype: kind.atype, id2, time: Time(line.time), data })
+    let time = Time::from_parts(line.time, line.micros.unwrap_or(0));
+    let time = time.ok_or_else(|| invalid("micros: use 0 to 999999"))?;
+    Ok(Write::AssocAdd { id1, atype: kind.atype, id2, time, data })
 }
 
 /// The lines of a body as they arrive, blank ones left out.

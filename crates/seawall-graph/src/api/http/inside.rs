@@ -62,13 +62,18 @@ pub(super) async fn schema_put(State(api): State<Arc<Api>>, request: Request) ->
     let text = str::from_utf8(&bytes).map_err(|_| bad_request("bad_schema", "a schema is text in UTF-8"))?;
     let wrong = |problems: Vec<String>| bad_request("bad_schema", problems.join("\n"));
     let new = Schema::parse(text).map_err(wrong)?;
-    // Asked again by who puts it in place, when nobody else can be faster.
-    let losses = new.losses(&api.service.schema());
+    // Checked here while writes go on, so that a refused schema delays none, and again with writes paused.
+    let losses = api.service.upstream().schema_losses(&new).await.map_err(problem)?;
     if !losses.is_empty() {
         return Err(wrong(losses));
     }
     api.service.schema_put(new, deadline(&parts, &api)).await.map_err(problem)?;
     Ok(StatusCode::NO_CONTENT)
+}
+
+pub(super) async fn schema_usage(State(api): State<Arc<Api>>, request: Request) -> Result<Response, Problem> {
+    let in_use = api.service.upstream().types_in_use(deadline(&parts(request), &api)).await;
+    Ok(Json(in_use.map_err(problem)?).into_response())
 }
 
 pub(super) async fn object_version(

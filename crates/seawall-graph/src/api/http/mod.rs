@@ -39,13 +39,14 @@ use serde::de::DeserializeOwned;
 
 use self::problems::{bad_query, bad_request, invalid, problem};
 use self::wire::{Fields, WireId};
-use crate::call::{Data, Idempotency, Time, Write};
+use super::ids::IdFormat;
+use crate::call::{Data, Idempotency, Write};
 use crate::config::Config;
 use crate::follower::{Answer, View};
 use crate::id::Id;
 use crate::limits::MANY_MAX;
 use crate::message::Changeset;
-use crate::schema::{AssocKind, Field, ObjectKind, Schema, decode};
+use crate::schema::{AssocKind, Field, FieldValue, ObjectKind, Schema, decode};
 use crate::service::Service;
 use crate::ticket::Ticket;
 
@@ -72,7 +73,7 @@ pub(crate) struct Api {
 pub fn priority(method: &Method, path: &str) -> Priority {
     let is_read = matches!(*method, Method::GET | Method::HEAD);
     match path {
-        "/v1/export" | "/v1/import" | "/v1/changes" => Priority::P3,
+        "/v1/export" | "/v1/import" | "/v1/changes" | "/v1/schema/usage" => Priority::P3,
         "/v1/objects/get" | "/v1/assocs/counts" => Priority::P0,
         _ if path.starts_with("/v1/versions/") => Priority::P3,
         _ if is_read => Priority::P0,
@@ -137,6 +138,7 @@ fn routes() -> Routes {
         .with("post", "/v1/assocs/{id1}/{type}/{id2}/retype", assocs::retype)
         .with("get", "/v1/schema", inside::schema)
         .with("put", "/v1/schema", inside::schema_put)
+        .with("get", "/v1/schema/usage", inside::schema_usage)
         .with("get", "/v1/versions/objects/{id}", inside::object_version)
         .with("get", "/v1/versions/lists/{id1}/{type}", inside::list_version)
         .with("get", "/v1/changes", inside::changes)
@@ -166,6 +168,8 @@ struct Writing {
     /// What the client wrote before; what it writes now is noted here.
     ticket: Ticket,
     deadline: Deadline,
+    /// The schema when the request began; the write is refused if an incompatible one replaces it.
+    schema: Arc<Schema>,
 }
 
 impl Writing {
@@ -174,6 +178,7 @@ impl Writing {
             key: idempotency_key(&parts.headers)?,
             ticket: ticket(&parts.headers)?.unwrap_or_default(),
             deadline: deadline(parts, api),
+            schema: api.service.schema(),
         })
     }
 
@@ -194,7 +199,8 @@ impl Writing {
         write: Write,
         key: Option<Idempotency>,
     ) -> Result<(Changeset, Written), Problem> {
-        let done = api.service.write(write, key, &mut self.ticket, self.deadline).await.map_err(problem)?;
+        let writing = api.service.write_encoded(&self.schema, write, key, &mut self.ticket, self.deadline);
+        let done = writing.await.map_err(problem)?;
         let written = Written { ticket: self.ticket.text(), again: done.again };
         Ok((done, written))
     }
@@ -306,13 +312,12 @@ fn encoded(fields: &[Field], given: &Fields) -> Result<Data, Problem> {
     crate::schema::encode_json(fields, given).map_err(invalid)
 }
 
-fn shown(fields: &[Field], data: &[u8]) -> Fields {
-    decode(fields, data).map(|(field, value)| (field.name.to_string(), value.to_json())).collect()
-}
-
-/// Seconds since 1970, for associations whose time was left out.
-fn seconds(service: &Service) -> Time {
-    Time(u32::try_from(service.clock().wall().0 / 1000).unwrap_or(u32::MAX))
+fn shown(fields: &[Field], data: &[u8], ids: IdFormat) -> Fields {
+    let json = |value: FieldValue<'_>| match value {
+        FieldValue::Int(number) if ids == IdFormat::String => number.to_string().into(),
+        value => value.to_json(),
+    };
+    decode(fields, data).map(|(field, value)| (field.name.to_string(), json(value))).collect()
 }
 
 /// The ids of a body, if they are not too many for one call.

@@ -15,6 +15,7 @@ use super::wire::{Deleted, GetObjects, Made, NewObject, Object, Objects, UpdateO
 use super::{
     Api, Consistency, Reading, Writing, answered, encoded, named, object_type, parts, query, reading, shown,
 };
+use crate::api::ids::IdFormat;
 use crate::call::{Done, Home, Refusal, Version, Write};
 use crate::id::Id;
 use crate::message::{Change, Changeset, ObjectState};
@@ -23,6 +24,8 @@ use crate::schema::{ObjectKind, Schema, unset};
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct HowRead {
+    #[serde(default)]
+    ids: IdFormat,
     consistency: Option<Consistency>,
 }
 
@@ -31,7 +34,7 @@ pub(super) async fn add(State(api): State<Arc<Api>>, request: Request) -> Result
     let writing = Writing::of(&parts, &api)?;
     let bytes = body::read(&parts.headers, body, api.body_max).await?;
     let wanted: NewObject = body::parse(&bytes)?;
-    let schema = api.service.schema();
+    let schema = writing.schema.clone();
     let kind = object_type(&schema, &wanted.otype)?;
     let home = match (wanted.near, wanted.id) {
         (None, None) => Home::Anywhere,
@@ -55,7 +58,7 @@ pub(super) async fn show(
     let how: HowRead = query(&mut parts, &api).await?;
     let reading = reading(&parts, &api, how.consistency.as_ref())?;
     let answer = api.service.follower().object(id, &reading.view()).await.map_err(problem)?;
-    let object = object(&api.service.schema(), id, &answer.value);
+    let object = object(&api.service.schema(), id, &answer.value, how.ids);
     let object = object.ok_or_else(|| problem(Refusal::NoObject(id)))?;
     Ok(answered(answer, |_| Json(object).into_response()))
 }
@@ -70,7 +73,8 @@ pub(super) async fn many(State(api): State<Arc<Api>>, request: Request) -> Resul
     let answer = api.service.follower().objects(&ids, &reading.view()).await.map_err(problem)?;
     let schema = api.service.schema();
     Ok(answered(answer, |states| {
-        let objects = ids.iter().zip(&states).map(|(id, state)| object(&schema, *id, state)).collect();
+        let objects =
+            ids.iter().zip(&states).map(|(id, state)| object(&schema, *id, state, how.ids)).collect();
         Json(Objects { objects }).into_response()
     }))
 }
@@ -85,7 +89,7 @@ pub(super) async fn update(
     let writing = Writing::of(&parts, &api)?;
     let bytes = body::read(&parts.headers, body, api.body_max).await?;
     let wanted: UpdateObject = body::parse(&bytes)?;
-    let schema = api.service.schema();
+    let schema = writing.schema.clone();
     let kind = kind_of(&api, &schema, id, &writing).await?;
     let set = encoded(&kind.fields, &wanted.set)?;
     let names = wanted.unset.iter().map(String::as_bytes);
@@ -127,14 +131,14 @@ pub(super) async fn delete(
 }
 
 /// As clients see it; nothing where there is none, or its type was retired.
-fn object(schema: &Schema, id: Id, state: &ObjectState) -> Option<Object> {
+fn object(schema: &Schema, id: Id, state: &ObjectState, ids: IdFormat) -> Option<Object> {
     let (otype, data) = state.object.as_ref()?;
     let kind = schema.object_kind(*otype)?;
     Some(Object {
         id: WireId(id),
         otype: kind.name.to_string(),
         version: state.version.0,
-        fields: shown(&kind.fields, data.bytes()),
+        fields: shown(&kind.fields, data.bytes(), ids),
     })
 }
 

@@ -286,6 +286,9 @@ pub struct AssocLine {
     pub id2: WireId,
     /// What both lists are sorted by.
     pub time: u32,
+    /// Microseconds within that second, where the server assigned the time. They keep the order of a list.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub micros: Option<u32>,
     /// Its fields.
     #[serde(default, skip_serializing_if = "Map::is_empty")]
     pub fields: Fields,

@@ -1,14 +1,14 @@
 //! Writes: one after the other, each noted in the connection's ticket.
 
+use std::sync::Arc;
+
 use seawall_net::resp::{Command, Reply};
-use seawall_policy::Wall;
 use seawall_policy::deadline::Deadline;
 
-use super::Graph;
-use super::encode;
 use super::errors::{SYNTAX, refuse};
 use super::parse::{Words, Wrong, shown};
 use super::table::Verb;
+use super::{Client, Graph, encode};
 use crate::call::{Done, Home, ObjectType, Refusal, Time, Version, Write};
 use crate::follower::View;
 use crate::id::Id;
@@ -38,7 +38,7 @@ impl Change {
         verb: Verb,
         command: &Command<'_>,
         schema: &Schema,
-        wall: Wall,
+        service: &Service,
     ) -> Result<Change, Wrong> {
         let mut words = Words::of(command);
         match verb {
@@ -48,7 +48,7 @@ impl Change {
                 let id = words.id()?;
                 known(Write::ObjectDelete { id }, &mut words)
             }
-            Verb::AssocAdd => assoc_add(&mut words, schema, wall),
+            Verb::AssocAdd => assoc_add(&mut words, schema, service),
             Verb::AssocDelete => {
                 let (id1, kind, id2) = (words.id()?, words.assoc(schema)?, words.id()?);
                 known(Write::AssocDelete { id1, atype: kind.atype, id2 }, &mut words)
@@ -119,20 +119,20 @@ fn object_update(words: &mut Words<'_>) -> Result<Change, Wrong> {
     Ok(Change { what: What::Update { id, set, unset: gone, if_version }, key })
 }
 
-fn assoc_add(words: &mut Words<'_>, schema: &Schema, wall: Wall) -> Result<Change, Wrong> {
+fn assoc_add(words: &mut Words<'_>, schema: &Schema, service: &Service) -> Result<Change, Wrong> {
     let (id1, kind, id2) = (words.id()?, words.assoc(schema)?, words.id()?);
     let (mut time, mut key, mut pairs) = (None, None, Vec::new());
     while words.left() > 0 {
         match () {
-            () if words.skip("time") => time = Some(words.time()?),
+            () if words.skip("time") => time = Some(Time::from_seconds(words.small()?)),
             () if words.skip("key") => key = Some(words.word()?.to_vec()),
             () if words.skip("fields") => pairs = words.pairs()?,
             () => return Err(SYNTAX.to_owned()),
         }
     }
     let data = encode_text(&kind.fields, &pairs).map_err(|e| format!("ERR {e}"))?;
-    // Seconds, until 2106. A repeat with the same key comes later: that is why the key's fingerprint leaves the time out.
-    let time = time.unwrap_or(Time(u32::try_from(wall.0 / 1000).unwrap_or_default()));
+    // A repeat with the same key comes later: that is why the key's fingerprint leaves the time out.
+    let time = time.unwrap_or_else(|| service.next_time());
     let write = Write::AssocAdd { id1, atype: kind.atype, id2, time, data };
     Ok(Change { what: What::Known(write), key })
 }
@@ -142,12 +142,13 @@ impl Graph {
     pub(super) async fn change(
         &self,
         change: Change,
-        ticket: &mut Ticket,
+        schema: &Arc<Schema>,
+        client: &mut Client,
         deadline: Deadline,
         reply: &mut Reply<'_>,
     ) {
-        match self.try_change(change, ticket, deadline).await {
-            Ok(Done::ObjectAdded(id)) => reply.int(id.to_sql()),
+        match self.try_change(change, schema, &mut client.ticket, deadline).await {
+            Ok(Done::ObjectAdded(id)) => encode::id(id.to_sql(), client.ids(), reply),
             Ok(Done::ObjectUpdated(version)) => encode::count(version.0, reply),
             Ok(
                 Done::ObjectDeleted(is_so)
@@ -162,6 +163,7 @@ impl Graph {
     async fn try_change(
         &self,
         change: Change,
+        schema: &Arc<Schema>,
         ticket: &mut Ticket,
         deadline: Deadline,
     ) -> Result<Done, Refusal> {
@@ -173,7 +175,7 @@ impl Graph {
             }
         };
         let key = key.map(|key| Service::idempotency(&key, &write)).transpose()?;
-        Ok(self.service.write(write, key, ticket, deadline).await?.done)
+        Ok(self.service.write_encoded(schema, write, key, ticket, deadline).await?.done)
     }
 
     /// An update with its fields read as the object's type says.

@@ -2,10 +2,36 @@
 
 use seawall_net::resp::{Protocol, Reply};
 
-use crate::call::{AssocType, Key, ObjectType, Version};
+use super::parse::TimeUnit;
+use crate::api::ids::IdFormat;
+use crate::call::{AssocType, Key, ObjectType, Time, Version};
 use crate::follower::{Part, Since};
 use crate::message::ObjectState;
 use crate::schema::{Field, FieldType, FieldValue, Schema, value, walk};
+
+/// What a reply depends on besides its data and the protocol version.
+#[derive(Clone, Copy)]
+pub(super) struct Format<'s> {
+    pub(super) schema: &'s Schema,
+    pub(super) ids: IdFormat,
+}
+
+/// An id, or another number that needs all 63 bits.
+#[inline]
+pub(super) fn id(id: i64, format: IdFormat, reply: &mut Reply<'_>) {
+    match format {
+        IdFormat::Integer => reply.int(id),
+        IdFormat::String => reply.bulk_int(id),
+    }
+}
+
+#[inline]
+fn time(time: Time, unit: TimeUnit, reply: &mut Reply<'_>) {
+    match unit {
+        TimeUnit::Seconds => reply.int(i64::from(time.seconds())),
+        TimeUnit::Micros => count(time.as_micros(), reply),
+    }
+}
 
 /// A number that is never negative.
 pub(super) fn count(count: u64, reply: &mut Reply<'_>) {
@@ -13,16 +39,16 @@ pub(super) fn count(count: u64, reply: &mut Reply<'_>) {
 }
 
 /// An object as a map.
-pub(super) fn object(state: &ObjectState, schema: &Schema, reply: &mut Reply<'_>) {
+pub(super) fn object(state: &ObjectState, format: Format<'_>, reply: &mut Reply<'_>) {
     let object = state.object.as_ref().map(|(otype, data)| (*otype, &data.bytes()[..]));
-    fields(state.version, object, schema, reply);
+    fields(state.version, object, format, reply);
 }
 
 /// An object as a map: its type, its version, then its fields by name; nothing where there is none.
 pub(super) fn fields(
     version: Version,
     object: Option<(ObjectType, &[u8])>,
-    schema: &Schema,
+    Format { schema, ids }: Format<'_>,
     reply: &mut Reply<'_>,
 ) {
     let Some((otype, data)) = object else { return reply.null() };
@@ -38,7 +64,7 @@ pub(super) fn fields(
     }
     reply.raw(b"$7\r\nversion\r\n");
     int(i64::try_from(version.0).unwrap_or(i64::MAX), reply);
-    known(fields, data).for_each(|(field, raw)| pair(field, raw, reply));
+    known(fields, data).for_each(|(field, raw)| pair(field, raw, ids, reply));
 }
 
 /// The fields there are that the schema knows, each with its encoded value.
@@ -56,14 +82,14 @@ fn known<'a>(fields: &'a [Field], data: &'a [u8]) -> impl Iterator<Item = (&'a F
 
 /// What has changed: the place to ask from next time, then what changed, each as an id and the name of its list, which
 /// is nothing for the object itself.
-pub(super) fn since(since: &Since, schema: &Schema, reply: &mut Reply<'_>) {
+pub(super) fn since(since: &Since, Format { schema, ids }: Format<'_>, reply: &mut Reply<'_>) {
     reply.array(3);
-    count(since.at.life, reply);
+    id(since.at.life.cast_signed(), ids, reply);
     count(since.at.number, reply);
     let Some(keys) = &since.keys else { return reply.null() };
     reply.array(2 * keys.len());
     for key in keys {
-        reply.int(key.id().to_sql());
+        id(key.id().to_sql(), ids, reply);
         match key {
             Key::Object(_) => reply.null(),
             Key::List(_, atype) => match schema.assoc_kind(*atype) {
@@ -75,13 +101,20 @@ pub(super) fn since(since: &Since, schema: &Schema, reply: &mut Reply<'_>) {
 }
 
 /// Associations: end and time of each in turn; with data, each as end, time and a map of its fields.
-pub(super) fn part(part: &Part, atype: AssocType, with_data: bool, schema: &Schema, reply: &mut Reply<'_>) {
+pub(super) fn part(
+    part: &Part,
+    atype: AssocType,
+    with_data: bool,
+    unit: TimeUnit,
+    Format { schema, ids }: Format<'_>,
+    reply: &mut Reply<'_>,
+) {
     let edges = part.iter();
     if !with_data {
         reply.array(2 * part.len);
         edges.for_each(|edge| {
-            reply.int(edge.id2.to_sql());
-            reply.int(i64::from(edge.time.0));
+            id(edge.id2.to_sql(), ids, reply);
+            time(edge.time, unit, reply);
         });
         return;
     }
@@ -89,21 +122,22 @@ pub(super) fn part(part: &Part, atype: AssocType, with_data: bool, schema: &Sche
     reply.array(part.len);
     edges.for_each(|edge| {
         reply.array(3);
-        reply.int(edge.id2.to_sql());
-        reply.int(i64::from(edge.time.0));
+        id(edge.id2.to_sql(), ids, reply);
+        time(edge.time, unit, reply);
         reply.map(known(fields, edge.data).count());
-        known(fields, edge.data).for_each(|(field, raw)| pair(field, raw, reply));
+        known(fields, edge.data).for_each(|(field, raw)| pair(field, raw, ids, reply));
     });
 }
 
 #[inline]
-fn pair(field: &Field, raw: &[u8], reply: &mut Reply<'_>) {
+fn pair(field: &Field, raw: &[u8], ids: IdFormat, reply: &mut Reply<'_>) {
     reply.bulk(field.name.as_bytes());
     // Bytes are bytes here: that text is UTF-8 was checked when it was written.
     if matches!(field.holds, FieldType::Text | FieldType::Bytes) {
         return reply.bulk(raw);
     }
     match value(field.holds, raw) {
+        Some(FieldValue::Int(number)) if ids == IdFormat::String => reply.bulk_int(number),
         Some(FieldValue::Int(number)) => int(number, reply),
         Some(FieldValue::Real(number)) => reply.double(number),
         Some(FieldValue::Bool(is)) if reply.protocol() == Protocol::Three => reply.boolean(is),

@@ -25,13 +25,15 @@ use seawall_net::resp::{Command, Commands, Limits, Next, Protocol, Reply, Server
 use seawall_policy::Mono;
 use seawall_policy::deadline::Deadline;
 
+use super::ids::IdFormat;
 use crate::config::Config;
 use crate::schema::Schema;
 use crate::service::Service;
 use crate::ticket::Ticket;
 
 use self::change::Change;
-use self::errors::refuse;
+use self::encode::Format;
+use self::errors::{SYNTAX, refuse};
 use self::parse::Words;
 use self::read::Read;
 pub use self::table::{SPECS, Verb};
@@ -54,6 +56,36 @@ pub fn server(service: Arc<Service>, admission: Arc<Admission>, config: &Config)
     Server { commands: Graph { service }, admission, limits }
 }
 
+/// The graph's state for one connection.
+#[derive(Default)]
+pub struct Client {
+    /// What the connection wrote, so that it reads its own writes.
+    ticket: Ticket,
+    /// Derived from the library's name.
+    library_ids: IdFormat,
+    /// Set by `GRAPH.IDS`. It wins, because some libraries announce themselves after their first commands.
+    chosen_ids: Option<IdFormat>,
+}
+
+impl Client {
+    #[inline]
+    fn ids(&self) -> IdFormat {
+        self.chosen_ids.unwrap_or(self.library_ids)
+    }
+
+    /// `GRAPH.IDS [STRING | INTEGER]`.
+    fn choose_ids(&mut self, command: &Command<'_>, reply: &mut Reply<'_>) {
+        let mut words = Words::of(command);
+        self.chosen_ids = Some(match words.left() {
+            0 => return reply.simple(if self.ids() == IdFormat::String { "string" } else { "integer" }),
+            1 if words.skip("string") => IdFormat::String,
+            1 if words.skip("integer") => IdFormat::Integer,
+            _ => return reply.error(SYNTAX),
+        });
+        reply.ok();
+    }
+}
+
 /// What is the same for all commands that arrived together.
 pub struct Moment {
     schema: Arc<Schema>,
@@ -64,13 +96,13 @@ pub struct Moment {
 pub enum Later {
     /// Asks.
     Read(Read, Deadline),
-    /// Changes something.
-    Change(Change, Deadline),
+    /// Changes something. The schema is the one it was parsed with.
+    Change(Change, Arc<Schema>, Deadline),
 }
 
 impl Commands for Graph {
     type Verb = Verb;
-    type Memory = Ticket;
+    type Memory = Client;
     type Moment = Moment;
     type Later = Later;
 
@@ -101,17 +133,22 @@ impl Commands for Graph {
         verb: Verb,
         command: &Command<'_>,
         moment: &Moment,
-        ticket: &mut Ticket,
+        client: &mut Client,
         reply: &mut Reply<'_>,
     ) -> Next<Later> {
         let Moment { schema, deadline } = moment;
+        let format = Format { schema, ids: client.ids() };
         let asked = match verb {
             Verb::Ticket => {
-                self.ticket(command, ticket, reply);
+                self.ticket(command, &mut client.ticket, reply);
+                return Next::Answered;
+            }
+            Verb::GraphIds => {
+                client.choose_ids(command, reply);
                 return Next::Answered;
             }
             Verb::GraphChanges => {
-                self.changes(command, schema, reply);
+                self.changes(command, format, reply);
                 return Next::Answered;
             }
             Verb::GraphSchema => {
@@ -122,8 +159,8 @@ impl Commands for Graph {
             Verb::ObjGet if command.len() == 2 => Read::object(command),
             _ if verb.is_read() => Read::parse(verb, command, schema),
             _ => {
-                return match Change::parse(verb, command, schema, self.service.clock().wall()) {
-                    Ok(change) => Next::Later(Later::Change(change, *deadline)),
+                return match Change::parse(verb, command, schema, &self.service) {
+                    Ok(change) => Next::Later(Later::Change(change, schema.clone(), *deadline)),
                     Err(words) => {
                         reply.error(words);
                         Next::Answered
@@ -138,31 +175,37 @@ impl Commands for Graph {
                 return Next::Answered;
             }
         };
-        if self.answer_now(&read, schema, ticket, *deadline, reply) {
+        if self.answer_now(&read, format, &client.ticket, *deadline, reply) {
             Next::Answered
         } else {
             Next::Later(Later::Read(read, *deadline))
         }
     }
 
-    async fn wait<'a>(&'a self, later: Later, ticket: &'a Ticket, protocol: Protocol) -> Vec<u8> {
+    async fn wait<'a>(&'a self, later: Later, client: &'a Client, protocol: Protocol) -> Vec<u8> {
         let mut answer = Vec::new();
         let mut reply = Reply::new(&mut answer, protocol);
         match later {
-            Later::Read(read, deadline) => self.read(&read, ticket, deadline, &mut reply).await,
+            Later::Read(read, deadline) => self.read(&read, client, deadline, &mut reply).await,
             Later::Change(..) => reply.error("ERR a change has to wait for what is before it"),
         }
         answer
     }
 
-    async fn wait_alone<'a>(&'a self, later: Later, ticket: &'a mut Ticket, protocol: Protocol) -> Vec<u8> {
+    async fn wait_alone<'a>(&'a self, later: Later, client: &'a mut Client, protocol: Protocol) -> Vec<u8> {
         let mut answer = Vec::new();
         let mut reply = Reply::new(&mut answer, protocol);
         match later {
-            Later::Read(read, deadline) => self.read(&read, ticket, deadline, &mut reply).await,
-            Later::Change(change, deadline) => self.change(change, ticket, deadline, &mut reply).await,
+            Later::Read(read, deadline) => self.read(&read, client, deadline, &mut reply).await,
+            Later::Change(change, schema, deadline) => {
+                self.change(change, &schema, client, deadline, &mut reply).await;
+            }
         }
         answer
+    }
+
+    fn set_library(&self, name: &str, client: &mut Client) {
+        client.library_ids = IdFormat::for_library(name);
     }
 
     fn size(&self) -> u64 {
@@ -182,14 +225,14 @@ impl Commands for Graph {
 
 impl Graph {
     /// `GRAPH.CHANGES`: where the follower stands, and what it was told since the client last asked.
-    fn changes(&self, command: &Command<'_>, schema: &Schema, reply: &mut Reply<'_>) {
+    fn changes(&self, command: &Command<'_>, format: Format<'_>, reply: &mut Reply<'_>) {
         let mut words = Words::of(command);
         let from = match words.left() {
             0 => Ok(None),
             _ => words.place().and_then(|place| words.end().map(|()| Some(place))),
         };
         match from.map(|from| self.service.follower().changed_since(from)) {
-            Ok(Ok(since)) => encode::since(&since, schema, reply),
+            Ok(Ok(since)) => encode::since(&since, format, reply),
             Ok(Err(refusal)) => refuse(&refusal, reply),
             Err(words) => reply.error(words),
         }

@@ -14,6 +14,32 @@ pub(super) type Wrong = String;
 /// Names with values.
 pub(super) type Pairs<'c> = Vec<(&'c [u8], &'c [u8])>;
 
+/// The unit of the times in a read and its reply.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub(super) enum TimeUnit {
+    #[default]
+    Seconds,
+    /// With the option `MICROS`.
+    Micros,
+}
+
+impl TimeUnit {
+    /// The earliest time that an inclusive lower bound admits.
+    pub(super) fn low(self, bound: u64) -> Result<Time, Wrong> {
+        match self {
+            TimeUnit::Seconds => {
+                u32::try_from(bound).map(Time::from_seconds).map_err(|_| NOT_A_NUMBER.to_owned())
+            }
+            TimeUnit::Micros => Ok(Time::from_micros(bound)),
+        }
+    }
+
+    /// The latest time that an inclusive upper bound admits.
+    pub(super) fn high(self, bound: u64) -> Result<Time, Wrong> {
+        self.low(bound).map(|time| if self == TimeUnit::Seconds { time.end_of_second() } else { time })
+    }
+}
+
 /// The words of a command that are left.
 #[derive(Clone)]
 pub(super) struct Words<'c> {
@@ -96,9 +122,9 @@ impl<'c> Words<'c> {
         Ok(ids)
     }
 
-    /// A time of 32 bits.
-    pub(super) fn time(&mut self) -> Result<Time, Wrong> {
-        self.small().map(Time)
+    /// A bound of a range of times, in a unit that a later option may choose.
+    pub(super) fn bound(&mut self) -> Result<u64, Wrong> {
+        self.number(0, Time::MAX.as_micros().cast_signed()).map(i64::unsigned_abs)
     }
 
     /// An association type by its name.

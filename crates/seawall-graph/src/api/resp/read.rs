@@ -3,10 +3,11 @@
 use seawall_net::resp::{Command, Reply};
 use seawall_policy::deadline::Deadline;
 
+use super::encode::Format;
 use super::errors::{SYNTAX, refuse};
-use super::parse::{Words, Wrong, shown};
+use super::parse::{TimeUnit, Words, Wrong, shown};
 use super::table::Verb;
-use super::{Graph, encode};
+use super::{Client, Graph, encode};
 use crate::call::{AssocType, Key, Refusal, Time};
 use crate::follower::View;
 use crate::id::Id;
@@ -21,6 +22,29 @@ pub struct Read {
     pub(super) what: What,
     /// The source itself has to be asked.
     pub(super) is_critical: bool,
+    unit: TimeUnit,
+}
+
+/// The options that end a read, in any order.
+#[derive(Default)]
+struct Options {
+    is_critical: bool,
+    with_data: bool,
+    unit: TimeUnit,
+}
+
+impl Options {
+    fn of_range(words: &mut Words<'_>) -> Options {
+        let mut options = Options::default();
+        loop {
+            match () {
+                () if words.skip("withdata") => options.with_data = true,
+                () if words.skip("critical") => options.is_critical = true,
+                () if words.skip("micros") => options.unit = TimeUnit::Micros,
+                () => return options,
+            }
+        }
+    }
 }
 
 /// What is asked for.
@@ -57,12 +81,13 @@ impl Read {
     #[inline]
     pub(super) fn object(command: &Command<'_>) -> Result<Read, Wrong> {
         let id = Words::of(command).id()?;
-        Ok(Read { what: What::Object(id), is_critical: false })
+        Ok(Read { what: What::Object(id), is_critical: false, unit: TimeUnit::Seconds })
     }
 
     /// Any of those for which [`Verb::is_read`] holds.
     pub(super) fn parse(verb: Verb, command: &Command<'_>, schema: &Schema) -> Result<Read, Wrong> {
         let mut words = Words::of(command);
+        let mut options = Options::default();
         let what = match verb {
             Verb::ObjGet => What::Object(words.id()?),
             Verb::ObjMGet => {
@@ -86,23 +111,25 @@ impl Read {
             Verb::AssocRange => {
                 let (id1, kind, pos) = (words.id()?, words.assoc(schema)?, words.small()?);
                 let limit = limit(&mut words, kind)?;
-                What::Range { id1, atype: kind.atype, pos, limit, with_data: words.skip("withdata") }
+                options = Options::of_range(&mut words);
+                What::Range { id1, atype: kind.atype, pos, limit, with_data: options.with_data }
             }
             Verb::AssocTimeRange => {
                 let (id1, kind) = (words.id()?, words.assoc(schema)?);
-                let (high, low) = (words.time()?, words.time()?);
+                let (high, low) = (words.bound()?, words.bound()?);
                 let limit = limit(&mut words, kind)?;
-                let with_data = words.skip("withdata");
-                What::TimeRange { id1, atype: kind.atype, high, low, limit, with_data }
+                options = Options::of_range(&mut words);
+                let (high, low) = (options.unit.high(high)?, options.unit.low(low)?);
+                What::TimeRange { id1, atype: kind.atype, high, low, limit, with_data: options.with_data }
             }
             Verb::AssocGet => return Read::points(words, schema),
             Verb::GraphVersion => version(&mut words, schema)?,
             _ => return Err(SYNTAX.to_owned()),
         };
         // A multi-get ends with its ids.
-        let is_critical = words.skip("critical");
+        let is_critical = options.is_critical || words.skip("critical");
         words.end()?;
-        Ok(Read { what, is_critical })
+        Ok(Read { what, is_critical, unit: options.unit })
     }
 
     fn points(mut words: Words<'_>, schema: &Schema) -> Result<Read, Wrong> {
@@ -115,16 +142,18 @@ impl Read {
         } else {
             Ends::One([first])
         };
-        let (mut high, mut low, mut is_critical) = (Time(u32::MAX), Time(0), false);
+        let (mut high, mut low, mut is_critical, mut unit) = (None, 0, false, TimeUnit::Seconds);
         while words.left() > 0 {
             match () {
-                () if words.skip("high") => high = words.time()?,
-                () if words.skip("low") => low = words.time()?,
+                () if words.skip("high") => high = Some(words.bound()?),
+                () if words.skip("low") => low = words.bound()?,
                 () if words.skip("critical") => is_critical = true,
+                () if words.skip("micros") => unit = TimeUnit::Micros,
                 () => return Err(SYNTAX.to_owned()),
             }
         }
-        Ok(Read { what: What::Points { id1, atype: kind.atype, id2s, high, low }, is_critical })
+        let (high, low) = (high.map_or(Ok(Time::MAX), |high| unit.high(high))?, unit.low(low)?);
+        Ok(Read { what: What::Points { id1, atype: kind.atype, id2s, high, low }, is_critical, unit })
     }
 }
 
@@ -182,7 +211,7 @@ impl Graph {
     pub(super) fn answer_now(
         &self,
         read: &Read,
-        schema: &Schema,
+        format: Format<'_>,
         ticket: &Ticket,
         deadline: Deadline,
         reply: &mut Reply<'_>,
@@ -194,9 +223,9 @@ impl Graph {
         let view = Graph::view(read, ticket, deadline);
         let found = match &read.what {
             What::Object(id) => follower
-                .show_now(*id, &view, |version, object| encode::fields(version, object, schema, reply)),
+                .show_now(*id, &view, |version, object| encode::fields(version, object, format, reply)),
             What::Objects(ids) => all_now(ids.len(), follower.prefetched(ids), reply, |id, reply| {
-                follower.show_now(id, &view, |version, object| encode::fields(version, object, schema, reply))
+                follower.show_now(id, &view, |version, object| encode::fields(version, object, format, reply))
             }),
             What::Count { id1, atype } => {
                 follower.count_now(*id1, *atype, &view).map(|count| encode::count(count, reply))
@@ -206,21 +235,21 @@ impl Graph {
             }),
             What::Range { id1, atype, pos, limit, with_data } => follower
                 .range_now(*id1, *atype, *pos, *limit, &view)
-                .map(|part| encode::part(&part, *atype, *with_data, schema, reply)),
+                .map(|part| encode::part(&part, *atype, *with_data, read.unit, format, reply)),
             What::TimeRange { id1, atype, high, low, limit, with_data } => follower
                 .time_range_now(*id1, *atype, *high, *low, *limit, &view)
-                .map(|part| encode::part(&part, *atype, *with_data, schema, reply)),
+                .map(|part| encode::part(&part, *atype, *with_data, read.unit, format, reply)),
             What::Points { id1, atype, id2s, high, low } => follower
                 .points_now(*id1, *atype, id2s.all(), *high, *low, &view)
-                .map(|part| encode::part(&part, *atype, true, schema, reply)),
+                .map(|part| encode::part(&part, *atype, true, read.unit, format, reply)),
             What::Version(..) => None,
         };
         found.is_some()
     }
 
     /// Answers, however long it takes.
-    pub(super) async fn read(&self, read: &Read, ticket: &Ticket, deadline: Deadline, reply: &mut Reply<'_>) {
-        if let Err(refusal) = self.try_read(read, ticket, deadline, reply).await {
+    pub(super) async fn read(&self, read: &Read, client: &Client, deadline: Deadline, reply: &mut Reply<'_>) {
+        if let Err(refusal) = self.try_read(read, client, deadline, reply).await {
             refuse(&refusal, reply);
         }
     }
@@ -228,24 +257,25 @@ impl Graph {
     async fn try_read(
         &self,
         read: &Read,
-        ticket: &Ticket,
+        client: &Client,
         deadline: Deadline,
         reply: &mut Reply<'_>,
     ) -> Result<(), Refusal> {
         let follower = self.service.follower();
-        let view = Graph::view(read, ticket, deadline);
+        let view = Graph::view(read, &client.ticket, deadline);
+        let ids = client.ids();
         // The schema is asked for behind the data, which may be younger than the one the command was read with.
         let schema = || self.service.schema();
         match &read.what {
             What::Object(id) => {
                 let state = follower.object(*id, &view).await?.value;
-                encode::object(&state, &schema(), reply);
+                encode::object(&state, Format { schema: &schema(), ids }, reply);
             }
-            What::Objects(ids) => {
-                let states = follower.objects(ids, &view).await?.value;
+            What::Objects(wanted) => {
+                let states = follower.objects(wanted, &view).await?.value;
                 let schema = schema();
                 reply.array(states.len());
-                states.iter().for_each(|state| encode::object(state, &schema, reply));
+                states.iter().for_each(|state| encode::object(state, Format { schema: &schema, ids }, reply));
             }
             What::Count { id1, atype } => {
                 encode::count(follower.count(*id1, *atype, &view).await?.value, reply);
@@ -257,15 +287,15 @@ impl Graph {
             }
             What::Range { id1, atype, pos, limit, with_data } => {
                 let part = follower.range(*id1, *atype, *pos, *limit, &view).await?.value;
-                encode::part(&part, *atype, *with_data, &schema(), reply);
+                encode::part(&part, *atype, *with_data, read.unit, Format { schema: &schema(), ids }, reply);
             }
             What::TimeRange { id1, atype, high, low, limit, with_data } => {
                 let part = follower.time_range(*id1, *atype, *high, *low, *limit, &view).await?.value;
-                encode::part(&part, *atype, *with_data, &schema(), reply);
+                encode::part(&part, *atype, *with_data, read.unit, Format { schema: &schema(), ids }, reply);
             }
             What::Points { id1, atype, id2s, high, low } => {
                 let part = follower.points(*id1, *atype, id2s.all(), *high, *low, &view).await?.value;
-                encode::part(&part, *atype, true, &schema(), reply);
+                encode::part(&part, *atype, true, read.unit, Format { schema: &schema(), ids }, reply);
             }
             What::Version(place, key) => match self.service.version(*place, *key, deadline).await? {
                 Some(version) => encode::count(version.0, reply),

@@ -40,6 +40,8 @@ pub enum Verb {
     GraphVersion,
     /// `GRAPH.SCHEMA`
     GraphSchema,
+    /// `GRAPH.IDS`
+    GraphIds,
 }
 
 impl Verb {
@@ -66,6 +68,7 @@ impl Verb {
             b"graph.changes" => Verb::GraphChanges,
             b"graph.version" => Verb::GraphVersion,
             b"graph.schema" => Verb::GraphSchema,
+            b"graph.ids" => Verb::GraphIds,
             _ => return None,
         })
     }
@@ -97,7 +100,8 @@ impl Verb {
             | Verb::AssocChangeType
             | Verb::Ticket
             | Verb::GraphChanges
-            | Verb::GraphSchema => false,
+            | Verb::GraphSchema
+            | Verb::GraphIds => false,
         }
     }
 }
@@ -121,6 +125,7 @@ const LIMIT: Argument = Argument::new("limit", Kind::Integer);
 const KEY: Argument = Argument::option("idempotency-key", "KEY", Kind::Text);
 const CRITICAL: Argument = Argument::flag("critical", "CRITICAL");
 const WITH_DATA: Argument = Argument::flag("withdata", "WITHDATA");
+const MICROS: Argument = Argument::flag("micros", "MICROS");
 const PAIR: &[Argument] = &[Argument::new("name", Kind::Text), Argument::new("value", Kind::Text)];
 const FIELDS: Argument = Argument {
     token: Some("FIELDS"),
@@ -207,7 +212,7 @@ pub const SPECS: &[Spec] = &[
         summary: "Associations of a list, newest first, from a position on",
         complexity: "O(N) where N is the limit",
         arity: -5,
-        arguments: &[ID1, TYPE, Argument::new("pos", Kind::Integer), LIMIT, WITH_DATA, CRITICAL],
+        arguments: &[ID1, TYPE, Argument::new("pos", Kind::Integer), LIMIT, WITH_DATA, CRITICAL, MICROS],
         ..READ
     },
     Spec {
@@ -223,6 +228,7 @@ pub const SPECS: &[Spec] = &[
             LIMIT,
             WITH_DATA,
             CRITICAL,
+            MICROS,
         ],
         ..READ
     },
@@ -238,6 +244,7 @@ pub const SPECS: &[Spec] = &[
             Argument::option("high", "HIGH", Kind::Integer),
             Argument::option("low", "LOW", Kind::Integer),
             CRITICAL,
+            MICROS,
         ],
         ..READ
     },
@@ -314,6 +321,23 @@ pub const SPECS: &[Spec] = &[
         ..READ
     },
     Spec { name: "graph.schema", summary: "The schema as TOML", keys: None, ..READ },
+    Spec {
+        name: "graph.ids",
+        summary: "Shows or sets whether this connection receives ids as integers or as strings",
+        arity: -1,
+        group: "graph",
+        flags: &["fast"],
+        arguments: &[Argument {
+            is_optional: true,
+            parts: &[
+                Argument { token: Some("STRING"), ..Argument::new("string", Kind::Token) },
+                Argument { token: Some("INTEGER"), ..Argument::new("integer", Kind::Token) },
+            ],
+            ..Argument::new("format", Kind::OneOf)
+        }],
+        order: Order::Alone,
+        ..Spec::NONE
+    },
 ];
 
 #[cfg(test)]

@@ -7,7 +7,7 @@ use http::Method;
 use seawall_graph::api::http::wire::{Assocs, Count, Deleted, Put, PutAssoc, Retype, Retyped};
 use seawall_graph::id::Id;
 
-use super::call::{fields, part, schema, shown};
+use super::call::{IdArgs, fields, part, schema, shown};
 use super::{field, id};
 use crate::cmd::http::Peer;
 use crate::exit::Failure;
@@ -53,6 +53,8 @@ pub(super) enum Verb {
         id2s: Vec<Id>,
         #[command(flatten)]
         times: TimeArgs,
+        #[command(flatten)]
+        format: IdArgs,
     },
     /// How long a list is
     Count {
@@ -122,6 +124,8 @@ pub(super) struct RangeArgs {
     /// From the store itself
     #[arg(long)]
     critical: bool,
+    #[command(flatten)]
+    format: IdArgs,
 }
 
 impl ListArgs {
@@ -174,31 +178,31 @@ pub(super) async fn run(graph: &Peer, verb: Verb) -> Result<ExitCode, Failure> {
             let done: Retyped = graph.call(Method::POST, &path, None, Some(&Retype { to })).await?;
             graph.print(&done, || (if done.changed { "changed" } else { "there was none" }).to_owned())?;
         }
-        Verb::Get { list, id2s, times } => {
+        Verb::Get { list, id2s, times, format } => {
             let id2s = id2s.iter().map(Id::to_string).collect::<Vec<_>>().join(",");
             let query = times.query();
             let query = query.strip_prefix('&').map(|query| format!("?{query}")).unwrap_or_default();
-            show(graph, &format!("{}/{id2s}{query}", list.path())).await?;
+            show(graph, &format!("{}/{id2s}{query}", list.path()), &format).await?;
         }
         Verb::Count { list } => {
             let count: Count = graph.get(&format!("{}/count", list.path())).await?;
             graph.print(&count, || count.count.to_string())?;
         }
         Verb::Range { list, pos, how } => {
-            show(graph, &format!("{}?pos={pos}&{}", list.path(), how.query())).await?;
+            show(graph, &format!("{}?pos={pos}&{}", list.path(), how.query()), &how.format).await?;
         }
         Verb::TimeRange { list, mut times, how } => {
             // One of them says that it is by time.
             times.low = times.low.or(Some(0));
-            show(graph, &format!("{}?{}{}", list.path(), how.query(), times.query())).await?;
+            show(graph, &format!("{}?{}{}", list.path(), how.query(), times.query()), &how.format).await?;
         }
     }
     Ok(ExitCode::SUCCESS)
 }
 
 /// One a line: `id2  time  fields`.
-async fn show(graph: &Peer, path: &str) -> Result<(), Failure> {
-    let found: Assocs = graph.get(path).await?;
+async fn show(graph: &Peer, path: &str, format: &IdArgs) -> Result<(), Failure> {
+    let found: Assocs = graph.get(&format.apply(path)).await?;
     for assoc in &found.associations {
         let text = || {
             let fields = assoc.fields.as_ref().map(shown).unwrap_or_default();

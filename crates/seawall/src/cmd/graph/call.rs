@@ -1,5 +1,6 @@
 //! What all commands of the graph share: its schema, and fields from text and back.
 
+use clap::Args;
 use http::{Method, StatusCode};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use seawall_graph::api::http::wire::Fields;
@@ -8,6 +9,24 @@ use seawall_graph::schema::{Field, FieldType, Schema, decode, encode_text};
 use crate::cmd::http::{Peer, refused};
 use crate::cmd::terminal::plain;
 use crate::exit::Failure;
+
+#[derive(Args)]
+pub(super) struct IdArgs {
+    /// Print int fields as JSON strings, so that jq and JavaScript do not round the ids in them
+    #[arg(long)]
+    string_ids: bool,
+}
+
+impl IdArgs {
+    /// `path` with the query parameter for this choice.
+    pub(super) fn apply(&self, path: &str) -> String {
+        match (self.string_ids, path.contains('?')) {
+            (false, _) => path.to_owned(),
+            (true, false) => format!("{path}?ids=string"),
+            (true, true) => format!("{path}&ids=string"),
+        }
+    }
+}
 
 /// The schema the server uses.
 pub(super) async fn schema(graph: &Peer) -> Result<Schema, Failure> {

@@ -9,7 +9,7 @@ use seawall_graph::api::http::wire::{
 };
 use seawall_graph::id::Id;
 
-use super::call::{fields, schema, shown};
+use super::call::{IdArgs, fields, schema, shown};
 use super::{field, id};
 use crate::cmd::http::Peer;
 use crate::exit::Failure;
@@ -44,6 +44,8 @@ pub(super) enum Verb {
         /// From the store itself
         #[arg(long)]
         critical: bool,
+        #[command(flatten)]
+        format: IdArgs,
     },
     /// Change some fields of one; prints its version
     #[command(
@@ -86,7 +88,7 @@ pub(super) async fn run(graph: &Peer, verb: Verb) -> Result<ExitCode, Failure> {
             let made: Made = graph.call(Method::POST, "/v1/objects", key.as_deref(), Some(&new)).await?;
             graph.print(&made, || made.id.0.to_string())?;
         }
-        Verb::Get { ids, critical } => return get(graph, &ids, critical).await,
+        Verb::Get { ids, critical, format } => return get(graph, &ids, critical, &format).await,
         Verb::Update { id, fields: given, unset, if_version, key } => {
             let schema = schema(graph).await?;
             let object: Object = graph.get(&format!("/v1/objects/{id}")).await?;
@@ -106,10 +108,10 @@ pub(super) async fn run(graph: &Peer, verb: Verb) -> Result<ExitCode, Failure> {
 }
 
 /// One by one, in the order asked for; exits 1 when one is not there.
-async fn get(graph: &Peer, ids: &[Id], critical: bool) -> Result<ExitCode, Failure> {
+async fn get(graph: &Peer, ids: &[Id], critical: bool, format: &IdArgs) -> Result<ExitCode, Failure> {
     let ask = GetObjects { ids: ids.iter().copied().map(WireId).collect() };
     let consistency = if critical { "?consistency=critical" } else { "" };
-    let path = format!("/v1/objects/get{consistency}");
+    let path = format.apply(&format!("/v1/objects/get{consistency}"));
     let found: Objects = graph.call(Method::POST, &path, None, Some(&ask)).await?;
     let mut all_there = true;
     for (id, object) in ids.iter().zip(&found.objects) {

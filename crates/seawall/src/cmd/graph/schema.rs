@@ -6,7 +6,7 @@ use std::process::ExitCode;
 
 use clap::Subcommand;
 use http::Method;
-use seawall_graph::schema::Schema;
+use seawall_graph::schema::{Schema, TypesInUse};
 use serde_json::json;
 
 use super::call::{schema, schema_text};
@@ -45,7 +45,7 @@ pub(super) async fn run(graph: &Peer, verb: Verb) -> Result<ExitCode, Failure> {
             let problems = match Schema::parse(&text(&file)?) {
                 Err(problems) => problems,
                 Ok(_) if alone => Vec::new(),
-                Ok(new) => new.losses(&schema(graph).await?),
+                Ok(new) => losses(graph, &new).await?,
             };
             report(graph, &problems, "good")
         }
@@ -69,6 +69,21 @@ pub(super) async fn run(graph: &Peer, verb: Verb) -> Result<ExitCode, Failure> {
             report(graph, &[], "applied")
         }
     }
+}
+
+/// Judges as the server does: only types with stored data count, or all of them if it cannot say which those are.
+async fn losses(graph: &Peer, new: &Schema) -> Result<Vec<String>, Failure> {
+    let old = schema(graph).await?;
+    let mut losses = new.losses(&old);
+    if !losses.is_empty() {
+        match graph.get::<TypesInUse>("/v1/schema/usage").await {
+            Ok(in_use) => losses = new.losses_of_stored(&old, &in_use),
+            Err(_) => {
+                losses.push("every type counts as used, because the server did not say which are".to_owned())
+            }
+        }
+    }
+    Ok(losses)
 }
 
 fn text(file: &Path) -> Result<String, Failure> {
