@@ -40,6 +40,7 @@ pub mod service;
 mod stack;
 pub mod storage;
 pub mod targets;
+pub mod time;
 mod vitals;
 
 use std::io::Read;

@@ -1,9 +1,12 @@
 //! What is said to the feed cache, and what it says. All of it serialises: in one process it is handed over as it is,
 //! between machines it will be sent to the member of the ring that a reader belongs to.
 
+use std::cmp::Reverse;
+
 use serde::{Deserialize, Serialize};
 
 use crate::id::Id;
+use crate::time::Timestamp;
 
 /// A post in somebody's feed.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
@@ -14,10 +17,18 @@ pub struct Entry {
     pub author: Id,
     /// Who shared it; nobody where it is here for its author.
     pub by: Option<Id>,
-    /// When it was posted or shared, in seconds since 1970.
-    pub at: u32,
+    /// When it was posted or shared.
+    pub at: Timestamp,
     /// What the ranker thought of it; higher is better, and only within one feed.
     pub score: f32,
+}
+
+impl Entry {
+    /// Sorts newest first. The id decides only between equal times, which imported and older data can have.
+    #[must_use]
+    pub fn newest_first(&self) -> Reverse<(Timestamp, Id)> {
+        Reverse((self.at, self.post))
+    }
 }
 
 /// By what a feed is in order.
@@ -155,7 +166,8 @@ mod tests {
     #[test]
     fn messages_survive_being_sent() {
         let id = |n: u64| Id::try_from(n).unwrap();
-        let entry = Entry { post: id(1), author: id(2), by: Some(id(3)), at: 4, score: 0.5 };
+        let entry =
+            Entry { post: id(1), author: id(2), by: Some(id(3)), at: Timestamp::new(4, 5), score: 0.5 };
         survives(&Look { reader: id(1), max: 25, shown: 20, not: vec![7], until: 9, by_time: true });
         survives(&Built { entries: vec![entry], celebrities: vec![id(5)], ..Built::default() });
         survives(&Begun { build: 1, before: vec![entry], shown: vec![id(1)] });
@@ -175,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn an_entry_takes_32_bytes() {
-        assert_eq!(size_of::<Entry>(), 32);
+    fn an_entry_takes_40_bytes() {
+        assert_eq!(size_of::<Entry>(), 40);
     }
 }

@@ -20,7 +20,7 @@ use seawall_policy::placement::ring::Ring;
 use seawall_policy::{Clock, Mono};
 use tokio::sync::watch;
 
-use self::message::{Audience, Begun, Built, Look, Page, Push, Pushed};
+use self::message::{Audience, Begun, Built, Entry, Look, Page, Push, Pushed};
 use self::slot::Slot;
 pub use self::slot::{Lifetimes, RESHARE_WITHIN};
 use crate::id::Id;
@@ -225,6 +225,13 @@ impl Member {
     pub fn drop_author(&self, reader: Id, author: Id) {
         if let Some(held) = self.slots.peek(&reader) {
             lock(&held.slot).drop_author(author);
+        }
+    }
+
+    /// Replaces an invalid share in a reader's feed by another source of the same post, or removes it.
+    pub fn replace(&self, reader: Id, share: &Entry, by: Option<Entry>) {
+        if let Some(held) = self.slots.peek(&reader) {
+            lock(&held.slot).replace(share, by);
         }
     }
 

@@ -43,11 +43,12 @@ pub struct Lifetimes {
 pub(super) struct Slot {
     built: Option<Built>,
     built_at: Mono,
+    /// Oldest first, in whatever order the workers delivered them.
     fresh: Vec<Entry>,
     /// Newest last.
     shown: Vec<Id>,
-    /// The running build, since when, and how many of `fresh` were there when it began.
-    building: Option<(u64, Mono, usize)>,
+    /// The running build, since when, and which posts of `fresh` were there when it began.
+    building: Option<(u64, Mono, Vec<Id>)>,
     /// When somebody last looked.
     read_at: Mono,
 }
@@ -77,17 +78,17 @@ impl Slot {
         let fresh_for = if is_partial { lives.fresh_for.min(PARTIAL_FOR) } else { lives.fresh_for };
         let built = self.built.as_ref().filter(|_| age < lives.stale_max)?;
         let is_due = (age >= fresh_for || self.fresh.len() >= FRESH_DUE)
-            && self.building.is_none_or(|(_, since, _)| now.since(since) >= BUILD_MAX);
+            && self.building.as_ref().is_none_or(|(_, since, _)| now.since(*since) >= BUILD_MAX);
 
         let is_wanted = |entry: &&Entry| {
             (look.not.is_empty() || look.not.binary_search(&mark(entry.post)).is_err())
-                && entry.at <= look.until
+                && entry.at.seconds() <= look.until
         };
         let all = self.fresh.iter().rev().chain(&built.entries).filter(is_wanted);
         let max = look.max as usize;
         let (entries, more) = if look.by_time {
             let mut all: Vec<Entry> = all.copied().collect();
-            all.sort_by_key(|entry| std::cmp::Reverse((entry.at, entry.post)));
+            all.sort_by_key(Entry::newest_first);
             let more = all.len() > max;
             all.truncate(max);
             (all, more)
@@ -123,7 +124,7 @@ impl Slot {
     }
 
     pub(super) fn begin(&mut self, build: u64, now: Mono) -> Begun {
-        self.building = Some((build, now, self.fresh.len()));
+        self.building = Some((build, now, self.fresh.iter().map(|entry| entry.post).collect()));
         self.read_at = now;
         let before = self.built.as_ref().map_or_else(Vec::new, |built| built.entries.clone());
         Begun { build, before, shown: self.shown.clone() }
@@ -134,7 +135,7 @@ impl Slot {
         let Some((_, _, known)) = self.building.take_if(|(running, _, _)| *running == build) else {
             return false;
         };
-        self.fresh.drain(..known.min(self.fresh.len()));
+        self.fresh.retain(|fresh| !known.contains(&fresh.post));
         self.fresh.retain(|fresh| built.entries.iter().all(|entry| entry.post != fresh.post));
         self.fresh.shrink_to_fit();
         (self.built, self.built_at) = (Some(built), now);
@@ -147,7 +148,7 @@ impl Slot {
             return false;
         }
         if let Some(built) = &mut self.built {
-            // Whatever its time says: a feed is made while posts go on arriving, and time is kept in seconds.
+            // Whatever its time says: a feed is made while posts go on arriving.
             match built.entries.iter().position(|old| old.post == entry.post) {
                 Some(place) if entry.by.is_none() || place < RESHARE_WITHIN => return false,
                 // Shared long after it was posted: it comes up again.
@@ -157,12 +158,32 @@ impl Slot {
         }
         if self.fresh.len() >= FRESH_MAX {
             self.fresh.remove(0);
-            if let Some((_, _, known)) = &mut self.building {
-                *known = known.saturating_sub(1);
+        }
+        self.insert_fresh(entry);
+        true
+    }
+
+    fn insert_fresh(&mut self, entry: Entry) {
+        self.fresh.insert(self.fresh.partition_point(|fresh| fresh.at <= entry.at), entry);
+    }
+
+    /// Replaces a share that is no longer valid by another source of the same post, or removes it.
+    pub(super) fn replace(&mut self, share: &Entry, by: Option<Entry>) {
+        let is_share = |entry: &Entry| entry.post == share.post && entry.by == share.by;
+        if let Some(place) = self.fresh.iter().position(is_share) {
+            self.fresh.remove(place);
+            if let Some(entry) = by {
+                self.insert_fresh(entry);
             }
         }
-        self.fresh.push(entry);
-        true
+        if let Some(built) = &mut self.built
+            && let Some(place) = built.entries.iter().position(is_share)
+        {
+            match by {
+                Some(entry) => built.entries[place] = Entry { score: built.entries[place].score, ..entry },
+                None => drop(built.entries.remove(place)),
+            }
+        }
     }
 
     /// Whom the reader follows has changed: nothing that is here, or being made, is right any more.
@@ -171,9 +192,9 @@ impl Slot {
         self.fresh = Vec::new();
     }
 
-    /// Takes out everything that is here for an author.
+    /// Takes out an author's posts. Their shares stay until a page finds them invalid and looks for another source.
     pub(super) fn drop_author(&mut self, author: Id) {
-        let is_other = |entry: &Entry| entry.author != author && entry.by != Some(author);
+        let is_other = |entry: &Entry| entry.author != author;
         // A build that runs may have read what held before.
         self.building = None;
         self.fresh.retain(is_other);
@@ -185,13 +206,14 @@ impl Slot {
 
     /// Posts brought since a moment, in seconds since 1970.
     pub(super) fn newer(&self, than: u32) -> u32 {
-        self.fresh.iter().filter(|entry| entry.at > than).count() as u32
+        self.fresh.iter().filter(|entry| entry.at.seconds() > than).count() as u32
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::time::Timestamp;
 
     const LIVES: Lifetimes =
         Lifetimes { fresh_for: Duration::from_secs(300), stale_max: Duration::from_secs(26 * 3600) };
@@ -205,7 +227,7 @@ mod tests {
     }
 
     fn entry(post: u64, time: u32) -> Entry {
-        Entry { post: id(post), author: id(1), by: None, at: time, score: 0.0 }
+        Entry { post: id(post), author: id(1), by: None, at: Timestamp::new(time, 0), score: 0.0 }
     }
 
     fn shared(post: u64, time: u32) -> Entry {
@@ -278,6 +300,17 @@ mod tests {
         assert!(!slot.put(1, Built::default(), at(6)), "an older build");
         assert!(slot.put(2, Built { entries, at: 103, ..Built::default() }, at(6)));
         assert_eq!(posts(&mut slot, &all(), at(6)), [4, 3, 2, 1]);
+    }
+
+    #[test]
+    fn posts_delivered_out_of_order_are_shown_newest_first() {
+        let mut slot = slot([], at(0));
+        for (post, micros) in [(7, 2), (9, 1), (5, 4), (8, 3)] {
+            slot.push(Entry { at: Timestamp::new(101, micros), ..entry(post, 0) });
+        }
+        for by_time in [false, true] {
+            assert_eq!(posts(&mut slot, &Look { by_time, ..all() }, at(1)), [5, 8, 7, 9]);
+        }
     }
 
     #[test]

@@ -8,8 +8,7 @@
 //! ```
 //!
 //! It hears of work only by the queue, so nothing that was acknowledged is forgotten when a process ends. A job is done
-//! at least once: a post that a feed has is not brought again, a notice has the id of its job, and counting somebody twice
-//! after a crash is of no weight.
+//! at least once: a post that a feed has is not brought again, and a notice has the id of its job.
 //!
 //! ## Who gets a post
 //!
@@ -29,13 +28,14 @@ use seawall_policy::deadline::Deadline;
 
 use crate::cache::FeedCache;
 use crate::cache::message::{Audience, Entry, Push, Pushed};
-use crate::graph::{Edge, Graph, Key, edges, number, tallies};
+use crate::graph::{Edge, Graph, Key, edges, number, query, tallies};
 use crate::home::Homes;
 use crate::id::Id;
 use crate::metrics::Metrics;
 use crate::rank::Tally;
 use crate::refusal::Refusal;
 use crate::storage::{Behind, Deed, Done, Job, Notice, Priority, Queued, Storage};
+use crate::time::Timestamp;
 
 /// Jobs taken from the queue at a time.
 const JOBS: usize = 256;
@@ -137,8 +137,8 @@ impl Worker {
         let deadline = Deadline::after(self.clock.now(), PATIENCE);
         let done = match *job {
             Job::Spread { .. } if self.drops => Ok(Done::All),
-            Job::Spread { post, author, by, at, at_ms } => {
-                let entry = Entry { post, author, by, at, score: 0.0 };
+            Job::Spread { post, author, by, at, micros, at_ms } => {
+                let entry = Entry { post, author, by, at: Timestamp::new(at, micros), score: 0.0 };
                 let to = match (priority, is_behind) {
                     (Priority::Online, true) => Audience::Online,
                     _ => Audience::All,
@@ -183,8 +183,7 @@ impl Worker {
         loop {
             let mut ask = Pipeline::new();
             ask.command(3).word("ASSOC.COUNT").number(whose.get()).word("followed_by");
-            ask.command(5).word("ASSOC.RANGE").number(whose.get()).word("followed_by");
-            ask.number(pos).number(FOLLOWERS);
+            query::range(&mut ask, whose, "followed_by", pos, FOLLOWERS);
             let answered = self.graph.read_much(&ask, deadline).await?;
             let answers = &mut answered.values();
             let count = number(answers)?;
@@ -217,8 +216,12 @@ impl Worker {
             Deed::Commented { .. } | Deed::Shared { .. } => 2.0,
             Deed::Followed => 0.5,
         };
-        self.storage.notice_add(to, &notice).await?;
+        let is_new = self.storage.notice_add(to, &notice).await?;
         self.cache.of(to).wake(to);
+        if !is_new {
+            // Undoing and redoing an action must not raise its weight in the ranking either.
+            return Ok(Done::All);
+        }
         // A statistic: whoever is told must not wait for it.
         if let Err(refusal) = self.count(job, notice.from, to, notice.at, weight, deadline).await {
             tracing::debug!(%refusal, "somebody's interest is not counted");

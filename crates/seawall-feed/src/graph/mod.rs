@@ -14,6 +14,7 @@
 //! only under an idempotency key.
 
 pub mod news;
+pub mod query;
 mod read;
 mod write;
 
@@ -37,7 +38,9 @@ use tokio::time::timeout;
 
 use crate::refusal::Refusal;
 
-pub use read::{Comment, Edge, Object, Person, Post, Rich, counts, edges, number, objects, rich, tallies};
+pub use read::{
+    Comment, Edge, Object, Person, Post, Rich, counts, edge_time, edges, number, objects, rich, tallies,
+};
 pub use write::Key;
 
 use read::array;

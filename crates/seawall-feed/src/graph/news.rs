@@ -21,13 +21,15 @@ const CHANGES_MAX: usize = 32_768;
 pub const COUNTED: [&str; 3] = ["liked_by", "has_comment", "shared_by"];
 /// What a reader has to do with a page, as their lists: people they do not see, posts they hid, and reactions.
 pub const OWN: [&str; 3] = ["apart", "hides", "likes"];
+/// The list that says whether a share in a feed still exists.
+pub const SHARES: &str = "shares";
 
 /// Which part of the graph something is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum What {
     /// An object.
     Object,
-    /// One of [`COUNTED`] or [`OWN`]. Changes of others are of no interest.
+    /// One of [`COUNTED`], [`OWN`] or [`SHARES`]. Changes of others are of no interest.
     List(&'static str),
 }
 
@@ -131,7 +133,7 @@ fn told(answers: &mut Answers<'_>) -> Result<Told, Refusal> {
         let id = Id::try_from(number(answers)?).ok();
         let what = match next(answers)? {
             Value::Null => Some(What::Object),
-            list => (COUNTED.iter().chain(&OWN))
+            list => (COUNTED.iter().chain(&OWN).chain(&[SHARES]))
                 .find(|known| Some(**known) == list.text())
                 .map(|known| What::List(known)),
         };

@@ -6,6 +6,7 @@ use super::{next, odd};
 use crate::id::Id;
 use crate::rank::Tally;
 use crate::refusal::Refusal;
+use crate::time::Timestamp;
 
 /// A user.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -58,8 +59,8 @@ pub enum Object {
 pub struct Edge {
     /// To whom or what.
     pub to: Id,
-    /// Seconds since 1970.
-    pub at: u32,
+    /// When it was added.
+    pub at: Timestamp,
 }
 
 /// One association with its fields.
@@ -117,15 +118,30 @@ fn object(answers: &mut Answers<'_>) -> Result<Option<Object>, Refusal> {
     }))
 }
 
-/// The answer to `ASSOC.RANGE` and `ASSOC.TIMERANGE` without data: newest first.
+/// The answer to [`range`](super::query::range) and [`time_range`](super::query::time_range): newest first.
 ///
 /// # Errors
 /// The graph's own.
 pub fn edges(answers: &mut Answers<'_>) -> Result<Vec<Edge>, Refusal> {
-    (0..array(answers)? / 2).map(|_| edge(answers)).collect()
+    (0..array(answers)? / 2).map(|_| edge(answers, 1)).collect()
 }
 
-/// The answer to `ASSOC.GET` and to ranges with data: newest first. `read` is given each field's name and value, to
+/// The answer to [`edge`](super::query::edge): when the association was added, if it exists.
+///
+/// # Errors
+/// The graph's own.
+pub fn edge_time(answers: &mut Answers<'_>) -> Result<Option<Timestamp>, Refusal> {
+    if array(answers)? == 0 {
+        return Ok(None);
+    }
+    array(answers)?;
+    let found = edge(answers, 1)?;
+    // Its fields.
+    answers.pass();
+    Ok(Some(found.at))
+}
+
+/// The answer to `ASSOC.GET` and to ranges with data, without `MICROS`: newest first. `read` is given each field's name and value, to
 /// put it where it belongs.
 ///
 /// # Errors
@@ -139,7 +155,7 @@ pub fn rich<T: Default>(
         if array(answers)? != 3 {
             return Err(odd());
         }
-        let edge = edge(answers)?;
+        let edge = edge(answers, 1_000_000)?;
         let mut fields = T::default();
         for _ in 0..array(answers)? / 2 {
             let Value::Text(name) = next(answers)? else { return Err(odd()) };
@@ -150,9 +166,10 @@ pub fn rich<T: Default>(
     (0..items).map(one).collect()
 }
 
-fn edge(answers: &mut Answers<'_>) -> Result<Edge, Refusal> {
+fn edge(answers: &mut Answers<'_>, micros_per_unit: u64) -> Result<Edge, Refusal> {
     let (to, at) = (number(answers)?, number(answers)?);
-    Ok(Edge { to: Id::try_from(to).map_err(|_| odd())?, at: u32::try_from(at).map_err(|_| odd())? })
+    let at = u64::try_from(at).ok().and_then(|at| Timestamp::from_micros(at.checked_mul(micros_per_unit)?));
+    Ok(Edge { to: Id::try_from(to).map_err(|_| odd())?, at: at.ok_or_else(odd)? })
 }
 
 /// The answer to `ASSOC.MCOUNT`: in the order asked for.
@@ -187,7 +204,7 @@ pub fn tallies(answers: &mut Answers<'_>) -> Result<Vec<(Id, Tally)>, Refusal> {
         }
     };
     let all = rich(answers, read)?.into_iter();
-    Ok(all.map(|one| (one.edge.to, Tally { last: one.edge.at, ..one.fields })).collect())
+    Ok(all.map(|one| (one.edge.to, Tally { last: one.edge.at.seconds(), ..one.fields })).collect())
 }
 
 pub(super) fn array(answers: &mut Answers<'_>) -> Result<usize, Refusal> {
@@ -222,7 +239,8 @@ mod tests {
     fn lists_come_with_and_without_fields() {
         let bytes = b"*4\r\n:5\r\n:100\r\n:6\r\n:90\r\n*1\r\n*3\r\n:5\r\n:100\r\n*2\r\n$3\r\nday\r\n$3\r\n1.5\r\n*2\r\n:3\r\n:0\r\n";
         let mut answers = Answers::new(bytes);
-        let two = [Edge { to: id(5), at: 100 }, Edge { to: id(6), at: 90 }];
+        let two =
+            [Edge { to: id(5), at: Timestamp::new(0, 100) }, Edge { to: id(6), at: Timestamp::new(0, 90) }];
         assert_eq!(edges(&mut answers).unwrap(), two);
         let tally = Tally { last: 100, day: 1.5, ..Tally::default() };
         assert_eq!(tallies(&mut answers).unwrap(), [(id(5), tally)]);

@@ -1,6 +1,6 @@
 //! From places in a feed to what is shown: one pipeline for a whole page, and another where something has just changed.
 //!
-//! A feed says which posts, never what they are. What was edited, deleted, hidden or blocked since is found out here,
+//! A feed says which posts, never what they are. What was edited, deleted, unshared, hidden or blocked since is found out here,
 //! from the graph's memory, so that nothing of it has to be taken out of a million feeds.
 //!
 //! Posts are kept as everybody sees them, their JSON included, and for each reader what they have to do with their page.
@@ -19,11 +19,14 @@ use seawall_policy::{Clock, Mono};
 
 use super::gather::many;
 use crate::cache::message::Entry;
-use crate::graph::news::{COUNTED, Heard, News, OWN, Stamp, What};
-use crate::graph::{Edge, Graph, Object, Person, Post, RETRY, Rich, counts, edges, objects, rich};
+use crate::graph::news::{COUNTED, Heard, News, OWN, SHARES, Stamp, What};
+use crate::graph::{
+    Edge, Graph, Object, Person, Post, RETRY, Rich, counts, edge_time, edges, objects, query, rich,
+};
 use crate::id::Id;
 use crate::model::{Author, Item, Reaction, Shown};
 use crate::refusal::Refusal;
+use crate::time::Timestamp;
 
 /// Newer posts read of each person whose posts are not brought to readers, and as many shares: what a feed takes of others'.
 const NEWER_MAX: u64 = 100;
@@ -57,6 +60,8 @@ pub struct Filled {
     pub newer: Vec<Entry>,
     /// Posts that may be there, but cannot be read now.
     pub refused: Vec<Id>,
+    /// Shares that were withdrawn, or whose sharer and the reader block each other. They are not among the items.
+    pub invalid_shares: Vec<Entry>,
 }
 
 impl Filled {
@@ -89,7 +94,7 @@ pub struct Filler {
 struct Known<T> {
     value: T,
     /// The time its entry had: somebody may have shared the post again. 0 for readers.
-    at: u32,
+    at: Timestamp,
     read: Stamp,
     until: Mono,
 }
@@ -117,6 +122,7 @@ struct Page<'a> {
     own: Part<Arc<Own>>,
     posts: Vec<Part<Option<Shown>>>,
     refused: Vec<Id>,
+    withdrawn: Vec<Entry>,
 }
 
 #[derive(Clone)]
@@ -171,7 +177,8 @@ impl Filler {
         }
         self.find_authors(&mut newer, deadline).await;
         let refused = std::mem::take(&mut page.refused);
-        Ok(Filled { items: page.items(), newer, refused })
+        let invalid_shares = page.invalid_shares();
+        Ok(Filled { items: page.items(), newer, refused, invalid_shares })
     }
 
     /// Says whose the shared ones are. Those of which that cannot be had go, and are found again by the next page.
@@ -215,7 +222,14 @@ impl Filler {
             let known = known.filter(|known| now < known.until && known.at == entry.at);
             Part::of(known.filter(|known| heard.is_same(known.read, of_post(entry))))
         };
-        Page { reader, entries, own, posts: entries.iter().map(post).collect(), refused: Vec::new() }
+        Page {
+            reader,
+            entries,
+            own,
+            posts: entries.iter().map(post).collect(),
+            refused: Vec::new(),
+            withdrawn: Vec::new(),
+        }
     }
 
     /// Reads what is missing, and drops what has changed since it was kept. Gives newer posts of celebrities.
@@ -245,11 +259,15 @@ impl Filler {
             COUNTED.into_iter().for_each(|list| many(&mut ask, &["ASSOC.MCOUNT", list], &posts));
             many(&mut ask, &["OBJ.MGET"], &[&posts[..], &names].concat());
         }
-        let since = celebrities.since.saturating_sub(OVERLAP);
+        for entry in &wanted {
+            if let Some(sharer) = entry.by {
+                query::edge(&mut ask, sharer, SHARES, entry.post);
+            }
+        }
+        let since = Timestamp::new(celebrities.since.saturating_sub(OVERLAP), 0);
         for celebrity in celebrities.people {
             for list in ["authored", "shares"] {
-                ask.command(6).word("ASSOC.TIMERANGE").number(celebrity.get()).word(list);
-                ask.number(u64::from(u32::MAX)).number(u64::from(since)).number(NEWER_MAX);
+                query::time_range(&mut ask, *celebrity, list, Timestamp::MAX, since, NEWER_MAX);
             }
         }
         // Without what lives on the reader's own shard there is no page, without a part of the rest there is.
@@ -269,6 +287,8 @@ impl Filler {
         } else {
             (COUNTED.map(|_| counts(answers).ok()), objects(answers))
         };
+        let is_withdrawn = |entry: &Entry| entry.by.map_or(Ok(false), |_| Ok(edge_time(answers)?.is_none()));
+        let withdrawn: Vec<Result<bool, Refusal>> = wanted.iter().map(is_withdrawn).collect();
         let newer = newer(answers, celebrities.people);
         // What could be had only in part is shown, and not kept.
         let is_all = counts.iter().all(Option::is_some) && found.is_ok();
@@ -289,11 +309,20 @@ impl Filler {
 
         if let Some((reader, own)) = reader.zip(own) {
             if let Some(read) = read {
-                self.readers.insert(reader, Known { value: own.clone(), at: 0, read, until });
+                self.readers
+                    .insert(reader, Known { value: own.clone(), at: Timestamp::default(), read, until });
             }
             page.own = Part::Read(own);
         }
         for ((nth, place), shown) in missing.into_iter().enumerate().zip(shown(&wanted, &names, found)) {
+            if withdrawn[nth] != Ok(false) {
+                match withdrawn[nth] {
+                    Ok(_) => page.withdrawn.push(wanted[nth]),
+                    Err(_) => page.refused.push(wanted[nth].post),
+                }
+                page.posts[place] = Part::Read(None);
+                continue;
+            }
             // A count that cannot be had is no reason to show nothing.
             let count =
                 |of: usize| counts[of].as_ref().and_then(|all| all.get(nth)).copied().unwrap_or_default();
@@ -367,6 +396,18 @@ impl Page<'_> {
         }
     }
 
+    fn invalid_shares(&mut self) -> Vec<Entry> {
+        let mut invalid = std::mem::take(&mut self.withdrawn);
+        if let Part::Read(own) = &self.own
+            && !own.apart.is_empty()
+        {
+            let is_blocked = |entry: &&Entry| entry.by.is_some_and(|sharer| own.apart.contains(&sharer));
+            invalid.retain(|entry| !is_blocked(&entry));
+            invalid.extend(self.entries.iter().filter(is_blocked));
+        }
+        invalid
+    }
+
     /// What is shown of it.
     fn items(self) -> Vec<(usize, Shown)> {
         let Part::Read(own) = self.own else { return Vec::new() };
@@ -393,7 +434,8 @@ impl Page<'_> {
 fn of_post(entry: &Entry) -> impl Iterator<Item = (Id, What)> + use<> {
     let objects = [Some(entry.post), Some(entry.author), entry.by].into_iter().flatten();
     let post = entry.post;
-    objects.map(|id| (id, What::Object)).chain(COUNTED.map(|list| (post, What::List(list))))
+    let shares = entry.by.map(|sharer| (sharer, What::List(SHARES)));
+    objects.map(|id| (id, What::Object)).chain(COUNTED.map(|list| (post, What::List(list)))).chain(shares)
 }
 
 /// What a reader has to do with any page.
@@ -444,7 +486,7 @@ fn shown(posts: &[Entry], people: &[Id], found: Vec<Option<Object>>) -> Vec<Opti
             author: author(whose)?,
             text,
             url,
-            at: entry.at,
+            at: entry.at.seconds(),
             edited,
             shared_by,
             reactions: 0,
@@ -466,7 +508,7 @@ fn newer(answers: &mut Answers<'_>, people: &[Id]) -> Vec<Entry> {
             newer.extend(edges(answers).unwrap_or_default().iter().map(entry));
         }
     }
-    newer.sort_by_key(|entry| std::cmp::Reverse(entry.at));
+    newer.sort_by_key(Entry::newest_first);
     newer
 }
 

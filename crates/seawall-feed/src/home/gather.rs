@@ -12,13 +12,15 @@ use seawall_net::resp::{Answers, Value};
 use seawall_policy::deadline::Deadline;
 
 use crate::cache::message::Entry;
+use crate::graph::query::range;
 use crate::graph::{Edge, Graph, Object, Rich, counts, edges, number, objects, rich};
 use crate::id::Id;
 use crate::rank::{Evidence, Tally};
 use crate::refusal::Refusal;
+use crate::time::Timestamp;
 
 /// People whose posts are read for one feed. Whoever follows more gets those of a part of them, another part each hour.
-const FOLLOWED_MAX: u64 = 2_000;
+pub(super) const FOLLOWED_MAX: u64 = 2_000;
 /// Posts read in one round trip, shared equally between those who are followed.
 const HEADS_SUM: usize = 4_000;
 /// Posts read of one person.
@@ -108,7 +110,7 @@ pub(super) async fn gather(
             let evidence = Evidence {
                 given: known.given.get(&entry.author).copied().unwrap_or_default(),
                 received: known.received.get(&entry.author).copied().unwrap_or_default(),
-                posted: entry.at,
+                posted: entry.at.seconds(),
                 author_posts: head.map_or(0.0, |head| head.activity),
                 author_followers: head.map_or(0, |head| head.followers),
                 likes,
@@ -142,17 +144,18 @@ fn entry(edge: &Edge, author: Id, by: Option<Id>) -> Entry {
 fn newest(entries: &mut Vec<Entry>, max: usize) {
     entries.sort_unstable_by_key(|entry| (entry.post, entry.by.is_some(), std::cmp::Reverse(entry.at)));
     entries.dedup_by_key(|entry| entry.post);
-    entries.sort_unstable_by_key(|entry| std::cmp::Reverse((entry.at, entry.post)));
+    entries.sort_unstable_by_key(Entry::newest_first);
     entries.truncate(max);
 }
 
 async fn about(graph: &Graph, reader: Id, now: u32, deadline: Deadline) -> Result<Reader, Refusal> {
     let mut ask = Pipeline::new();
     ask.command(3).word("ASSOC.COUNT").number(reader.get()).word("follows");
-    range(&mut ask, reader, "follows", 0, FOLLOWED_MAX, false);
-    range(&mut ask, reader, "interacted", 0, TALLIES, true);
-    range(&mut ask, reader, "interacted_by", 0, TALLIES, true);
-    range(&mut ask, reader, "hides", 0, HIDDEN, true);
+    range(&mut ask, reader, "follows", 0, FOLLOWED_MAX);
+    for (list, limit) in [("interacted", TALLIES), ("interacted_by", TALLIES), ("hides", HIDDEN)] {
+        ask.command(6).word("ASSOC.RANGE").number(reader.get()).word(list);
+        ask.number(0).number(limit).word("WITHDATA");
+    }
     let answered = graph.read_much(&ask, deadline).await?;
     let answers = &mut answered.values();
 
@@ -189,7 +192,7 @@ async fn some_of(
     let parts = follows.div_ceil(FOLLOWED_MAX);
     let from = (u64::from(now / 3600) + reader.get()) % parts * FOLLOWED_MAX;
     let mut ask = Pipeline::new();
-    range(&mut ask, reader, "follows", from.min(follows - FOLLOWED_MAX), FOLLOWED_MAX, false);
+    range(&mut ask, reader, "follows", from.min(follows - FOLLOWED_MAX), FOLLOWED_MAX);
     let answered = graph.read_much(&ask, deadline).await?;
     Ok(edges(&mut answered.values())?.iter().map(|edge| edge.to).collect())
 }
@@ -216,7 +219,7 @@ struct List {
 
 impl List {
     /// Whether what was not read of it may be newer than a moment.
-    fn may_go_on(&self, after: u32) -> bool {
+    fn may_go_on(&self, after: Timestamp) -> bool {
         self.edges.len() as u64 == self.asked && self.edges.last().is_some_and(|last| last.at > after)
     }
 }
@@ -234,8 +237,8 @@ async fn heads(
     ask.command(1).word("PING");
     many(&mut ask, &["ASSOC.MCOUNT", "followed_by"], people);
     for person in people {
-        range(&mut ask, *person, "authored", 0, each, false);
-        range(&mut ask, *person, "shares", 0, each.div_ceil(4), false);
+        range(&mut ask, *person, "authored", 0, each);
+        range(&mut ask, *person, "shares", 0, each.div_ceil(4));
     }
     let answered = graph.read_much(&ask, deadline).await?;
     let answers = &mut answered.values();
@@ -268,7 +271,8 @@ async fn read_further(
     deadline: Deadline,
 ) -> Result<bool, Refusal> {
     // While there is room, nothing is too old.
-    let oldest = chosen.last().filter(|_| chosen.len() == candidates).map_or(0, |last| last.at);
+    let oldest =
+        chosen.last().filter(|_| chosen.len() == candidates).map_or(Timestamp::default(), |last| last.at);
     let mut cut: Vec<_> = heads
         .iter_mut()
         .flat_map(|head| {
@@ -283,7 +287,7 @@ async fn read_further(
     }
     let mut ask = Pipeline::new();
     for (person, name, _) in &cut {
-        range(&mut ask, *person, name, 0, each, false);
+        range(&mut ask, *person, name, 0, each);
     }
     let answered = graph.read_much(&ask, deadline).await?;
     let answers = &mut answered.values();
@@ -345,16 +349,8 @@ async fn engagement(
 }
 
 /// What is left of one after the time between, when half is left after `half` seconds.
-fn left(now: u32, at: u32, half: f32) -> f32 {
-    (-(now.saturating_sub(at) as f32) / half).exp2()
-}
-
-fn range(ask: &mut Pipeline, from: Id, list: &str, pos: u64, limit: u64, with_data: bool) {
-    ask.command(5 + usize::from(with_data)).word("ASSOC.RANGE").number(from.get()).word(list);
-    ask.number(pos).number(limit);
-    if with_data {
-        ask.word("WITHDATA");
-    }
+fn left(now: u32, at: Timestamp, half: f32) -> f32 {
+    (-(now.saturating_sub(at.seconds()) as f32) / half).exp2()
 }
 
 /// A command that takes any number of ids behind its first words.
@@ -376,7 +372,7 @@ mod tests {
 
     #[test]
     fn the_newest_are_taken_each_once_and_rather_for_its_author() {
-        let edge = |to: u64, at: u32| Edge { to: id(to), at };
+        let edge = |to: u64, at: u32| Edge { to: id(to), at: Timestamp::new(at, 0) };
         let (ann, bob) = (id(1), id(2));
         let mut entries = vec![
             entry(&edge(10, 100), ann, None),
@@ -386,13 +382,13 @@ mod tests {
             entry(&edge(12, 90), ann, None),
         ];
         newest(&mut entries, 2);
-        let taken: Vec<_> = entries.iter().map(|entry| (entry.post, entry.by, entry.at)).collect();
+        let taken: Vec<_> = entries.iter().map(|entry| (entry.post, entry.by, entry.at.seconds())).collect();
         assert_eq!(taken, [(id(11), Some(ann), 130), (id(10), None, 100)]);
     }
 
     #[test]
     fn half_is_left_after_its_time() {
-        assert!((left(1_000_000, 1_000_000 - 604_800, POSTS_HALF) - 0.5).abs() < 1e-6);
-        assert_eq!(left(5, 9, POSTS_HALF), 1.0, "a clock that is ahead");
+        assert!((left(1_000_000, Timestamp::new(1_000_000 - 604_800, 0), POSTS_HALF) - 0.5).abs() < 1e-6);
+        assert_eq!(left(5, Timestamp::new(9, 0), POSTS_HALF), 1.0, "a clock that is ahead");
     }
 }

@@ -12,6 +12,7 @@ pub mod cursor;
 pub mod fill;
 mod gather;
 pub mod rank;
+mod shares;
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -188,10 +189,19 @@ impl Homes {
             let page = self.look(&look, round == 0, deadline).await?;
             let celebrities = if has_looked_newer { &[][..] } else { &page.celebrities };
             let celebrities = Celebrities { people: celebrities, since: page.built_at };
-            let Filled { items: filled, newer, refused: some } =
+            let Filled { items: filled, newer, refused: some, invalid_shares } =
                 self.filler.fill(Some(reader), &page.entries, celebrities, deadline).await?;
             (home.order, home.model, home.sampled) = (page.order, page.model, page.sampled);
-            if !std::mem::replace(&mut has_looked_newer, true) && self.bring(reader, newer) {
+            // Before newer posts are brought: an invalid share would keep a valid one of the same post out.
+            let has_fallbacks = match self.replace_shares(reader, &invalid_shares, deadline).await {
+                Ok(has_fallbacks) => has_fallbacks && round + 1 < ROUNDS,
+                Err(_) => {
+                    refused.extend(invalid_shares.iter().map(|share| share.post));
+                    false
+                }
+            };
+            let has_newer = !std::mem::replace(&mut has_looked_newer, true) && self.bring(reader, newer);
+            if has_newer || has_fallbacks {
                 // They belong on this page: looked up again with them.
                 continue;
             }
@@ -233,6 +243,24 @@ impl Homes {
             self.parts.metrics.served(Served::Made);
         }
         Ok(member.page_of(&built, look))
+    }
+
+    /// Takes invalid shares out of the reader's feed. True if any post stays there under another source.
+    async fn replace_shares(
+        &self,
+        reader: Id,
+        invalid: &[Entry],
+        deadline: Deadline,
+    ) -> Result<bool, Refusal> {
+        if invalid.is_empty() {
+            return Ok(false);
+        }
+        let fallbacks = shares::fallbacks(&self.parts.graph, reader, invalid, deadline).await?;
+        let member = self.parts.cache.of(reader);
+        for (share, fallback) in invalid.iter().zip(&fallbacks) {
+            member.replace(reader, share, *fallback);
+        }
+        Ok(fallbacks.iter().any(Option::is_some))
     }
 
     /// Puts newer posts of celebrities into the reader's feed; whether any of them was new there.

@@ -194,13 +194,15 @@ fn scores_before(candidates: &[Candidate], before: &[Entry]) -> Vec<f32> {
 mod tests {
     use super::*;
     use crate::rank::Evidence;
+    use crate::time::Timestamp;
 
     fn id(n: u64) -> Id {
         Id::try_from(n).unwrap()
     }
 
     fn candidate(post: u64, author: u64, at: u32) -> Candidate {
-        let entry = Entry { post: id(post), author: id(author), by: None, at, score: 0.0 };
+        let entry =
+            Entry { post: id(post), author: id(author), by: None, at: Timestamp::new(at, 0), score: 0.0 };
         Candidate { entry, evidence: Evidence::default(), hidden: 0.0 }
     }
 

@@ -21,12 +21,13 @@ use seawall_policy::{Clock, Mono, Rng, Wall};
 
 use crate::cache::FeedCache;
 use crate::degrade::Ladder;
-use crate::graph::{Edge, Graph, Key, Object, edges, objects};
+use crate::graph::{Edge, Graph, Key, Object, edges, objects, query};
 use crate::home::{Ask, Homes};
 use crate::id::Id;
 use crate::model::{Author, Home, Why};
 use crate::refusal::Refusal;
 use crate::storage::{Job, Priority, Storage, token_user};
+use crate::time::Timestamp;
 
 pub use people::{HANDLE_LEN, NAME_MAX, SignedUp, check_handle};
 pub use posts::{NewPost, TEXT_MAX, URL_MAX};
@@ -220,8 +221,7 @@ impl Service {
         let wanted = limit + after.passed + 1;
         let mut ask = Pipeline::new();
         for kind in kinds {
-            ask.command(6).word("ASSOC.TIMERANGE").number(from.get()).word(kind);
-            ask.number(u64::from(after.at)).number(0).number(wanted as u64);
+            query::time_range(&mut ask, from, kind, after.at, Timestamp::default(), wanted as u64);
         }
         let answered = self.parts.graph.read(&ask, deadline).await?;
         let answers = &mut answered.values();
@@ -229,16 +229,20 @@ impl Service {
         for kind in 0..kinds.len() {
             all.extend(edges(answers)?.into_iter().map(|edge| (kind, edge)));
         }
-        // Stable: within a second in the graph's order.
+        // Stable: equal times stay in the graph's order.
         all.sort_by_key(|(_, edge)| std::cmp::Reverse(edge.at));
-        let mut rest = all.into_iter().skip(after.passed);
-        let part: Vec<(usize, Edge)> = rest.by_ref().take(limit).collect();
-        let next = part.last().filter(|_| rest.next().is_some()).map(|(_, last)| {
-            let same = part.iter().filter(|(_, edge)| edge.at == last.at).count();
-            let before = if last.at == after.at { after.passed } else { 0 };
-            After { at: last.at, passed: same + before }
+        let has_more = all.len() >= wanted;
+        let is_tied = has_more && wanted > 1 && all[wanted - 2].1.at == all[wanted - 1].1.at;
+        all.truncate(wanted - 1);
+        let next = all.last().filter(|_| has_more).map(|(_, last)| {
+            let passed = all.iter().filter(|(_, edge)| edge.at == last.at).count();
+            match last.at.as_micros().checked_sub(1).and_then(Timestamp::from_micros) {
+                // Nothing has to be counted off, so the cursor holds even if the last item is deleted.
+                Some(earlier) if !is_tied => After { at: earlier, passed: 0 },
+                _ => After { at: last.at, passed },
+            }
         });
-        Ok((part, next))
+        Ok((all.split_off(after.passed.min(all.len())), next))
     }
 }
 
@@ -252,21 +256,21 @@ fn begun<T>(rest: Result<T, Refusal>) -> Result<T, Refusal> {
     })
 }
 
-/// Where a page of a list in the order of time begins: behind so many of one second.
+/// Where a page of a list in the order of time begins: at this time or earlier, after skipping so many.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct After {
-    at: u32,
+    at: Timestamp,
     passed: usize,
 }
 
 impl After {
     /// The first page.
-    pub const FIRST: After = After { at: u32::MAX, passed: 0 };
+    pub const FIRST: After = After { at: Timestamp::MAX, passed: 0 };
 
     /// As clients carry it.
     #[must_use]
     pub fn text(self) -> String {
-        format!("{}-{}", self.at, self.passed)
+        format!("{}.{:06}-{}", self.at.seconds(), self.at.subsec_micros(), self.passed)
     }
 
     /// Reads what [`After::text`] wrote.
@@ -277,7 +281,15 @@ impl After {
         let parse = || {
             let (at, passed) = text.split_once('-')?;
             let passed = passed.parse().ok().filter(|passed| *passed <= 1_000)?;
-            Some(After { at: at.parse().ok()?, passed })
+            let at = match at.split_once('.') {
+                Some((seconds, micros)) => Timestamp::new(
+                    seconds.parse().ok()?,
+                    micros.parse().ok().filter(|micros| *micros < 1_000_000)?,
+                ),
+                // Earlier versions counted from the end of a whole second.
+                None => Timestamp::end_of_second(at.parse().ok()?),
+            };
+            Some(After { at, passed })
         };
         parse().ok_or_else(|| {
             Refusal::Invalid("after: send `next` as it came with the page before, or leave it out".to_owned())
@@ -295,9 +307,10 @@ mod tests {
 
     #[test]
     fn a_place_in_a_list_is_read_as_it_was_written() {
-        let after = After { at: 1_766_000_000, passed: 3 };
+        let after = After { at: Timestamp::new(1_766_000_000, 42), passed: 3 };
         assert_eq!(After::parse(&after.text()), Ok(after));
-        for odd in ["", "1", "-", "1-x", "x-1", "1-1001", "99999999999-1"] {
+        assert_eq!(After::parse("7-2"), Ok(After { at: Timestamp::end_of_second(7), passed: 2 }));
+        for odd in ["", "1", "-", "1-x", "x-1", "1-1001", "1.1000000-0", "1.-0", "99999999999-1"] {
             assert!(After::parse(odd).is_err(), "{odd}");
         }
     }

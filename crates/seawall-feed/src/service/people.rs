@@ -249,9 +249,9 @@ impl Service {
         }
         // Who wants it stands there before what follows from it: whoever lifts their own block looks here.
         graph.link(user, "blocks", other, &[], self.key(None, "", None), deadline).await?;
-        graph.link(user, "apart", other, &[], self.key(None, "", None), deadline).await?;
-        graph.unlink(user, "follows", other, deadline).await?;
-        graph.unlink(other, "follows", user, deadline).await?;
+        begun(graph.link(user, "apart", other, &[], self.key(None, "", None), deadline).await)?;
+        begun(graph.unlink(user, "follows", other, deadline).await)?;
+        begun(graph.unlink(other, "follows", user, deadline).await)?;
         self.parts.homes.drop_author(user, other);
         self.parts.homes.drop_author(other, user);
         Ok(())
@@ -263,8 +263,19 @@ impl Service {
     /// It cannot be written.
     pub async fn unblock(&self, user: Id, other: Id, deadline: Deadline) -> Result<(), Refusal> {
         self.may_write(user)?;
+        let was_blocking = self.parts.graph.unlink(user, "blocks", other, deadline).await?;
+        let reunited = begun(self.reunite(user, other, deadline).await);
+        if was_blocking {
+            // Both cached feeds lack the other's posts, and may hold shares from before the block.
+            self.parts.homes.forget(user);
+            self.parts.homes.forget(other);
+        }
+        reunited
+    }
+
+    /// Lets the two see each other again, unless `other` blocks `user`.
+    async fn reunite(&self, user: Id, other: Id, deadline: Deadline) -> Result<(), Refusal> {
         let graph = &self.parts.graph;
-        graph.unlink(user, "blocks", other, deadline).await?;
         if !self.blocks(other, user, deadline).await? {
             graph.unlink(user, "apart", other, deadline).await?;
             // The other may have blocked in between, and found the two apart still.

@@ -6,12 +6,13 @@ use seawall_policy::deadline::Deadline;
 use super::people::check_text;
 use super::{After, Service, begun};
 use crate::cache::message::{Audience, Entry, Push};
-use crate::graph::{Object, Post, edges};
+use crate::graph::{Object, Post, edge_time, edges, query};
 use crate::home::fill::Celebrities;
 use crate::id::Id;
 use crate::model::{Reaction, Shown, Timeline};
 use crate::refusal::Refusal;
 use crate::storage::{Deed, Job, Priority};
+use crate::time::Timestamp;
 
 /// Characters of a post.
 pub const TEXT_MAX: usize = 5_000;
@@ -62,12 +63,11 @@ impl Service {
         let post = graph.add("post", Some(author), &fields, key, deadline).await?;
         // From here on it is there for everybody who looks; its time is that of the first try.
         begun(graph.link(author, "authored", post, &[], key, deadline).await)?;
-        let at = begun(self.posted(author, post, deadline).await)?;
-        let at_ms = self.parts.clock.wall().0;
-        let spread = Job::Spread { post, author, by: None, at, at_ms };
-        let queued = self.parts.storage.jobs_add(&[(Priority::Online, spread)], Some(key), deadline).await;
-        begun(queued.map_err(Refusal::from))?;
+        let at =
+            begun(self.added_at(author, "authored", post, deadline).await)?.ok_or(Refusal::NoPost(post))?;
         let entry = Entry { post, author, by: None, at, score: 0.0 };
+        let queued = self.parts.storage.jobs_add(&[self.spread(entry)], Some(key), deadline).await;
+        begun(queued.map_err(Refusal::from))?;
         self.bring_home(author, entry);
         begun(self.item(entry, Some(author), deadline).await)
     }
@@ -78,13 +78,23 @@ impl Service {
         let _ = self.parts.cache.push(push);
     }
 
-    /// When a post was posted, by the list of its author.
-    async fn posted(&self, author: Id, post: Id, deadline: Deadline) -> Result<u32, Refusal> {
+    /// The job that delivers an entry to followers.
+    fn spread(&self, Entry { post, author, by, at, .. }: Entry) -> (Priority, Job) {
+        let (at, micros, at_ms) = (at.seconds(), at.subsec_micros(), self.parts.clock.wall().0);
+        (Priority::Online, Job::Spread { post, author, by, at, micros, at_ms })
+    }
+
+    /// When a post was added to one of a user's lists; `None` if it is not there.
+    async fn added_at(
+        &self,
+        user: Id,
+        list: &str,
+        post: Id,
+        deadline: Deadline,
+    ) -> Result<Option<Timestamp>, Refusal> {
         let mut ask = Pipeline::new();
-        ask.command(4).word("ASSOC.GET").number(author.get()).word("authored").number(post.get());
-        let answered = self.parts.graph.read(&ask, deadline).await?;
-        let found = crate::graph::tallies(&mut answered.values())?.pop();
-        Ok(found.ok_or(Refusal::NoPost(post))?.1.last)
+        query::edge(&mut ask, user, list, post);
+        edge_time(&mut self.parts.graph.read(&ask, deadline).await?.values())
     }
 
     /// A post as `caller` sees it.
@@ -93,7 +103,7 @@ impl Service {
     /// [`Refusal::NoPost`], also where one of the two blocks the other.
     pub async fn show(&self, post: Id, caller: Option<Id>, deadline: Deadline) -> Result<Shown, Refusal> {
         let mut ask = Pipeline::new();
-        ask.command(5).word("ASSOC.RANGE").number(post.get()).word("authored_by").number(0).number(1);
+        query::range(&mut ask, post, "authored_by", 0, 1);
         let answered = self.parts.graph.read(&ask, deadline).await?;
         let by = edges(&mut answered.values())?.pop().ok_or(Refusal::NoPost(post))?;
         let entry = Entry { post, author: by.to, by: None, at: by.at, score: 0.0 };
@@ -125,7 +135,7 @@ impl Service {
         if !self.parts.graph.update(post, &fields, deadline).await? {
             return Err(Refusal::NoPost(post));
         }
-        self.show(post, Some(user), deadline).await
+        begun(self.show(post, Some(user), deadline).await)
     }
 
     /// Deletes a post of one's own. It is gone from every feed at once, because feeds only say which posts.
@@ -140,7 +150,7 @@ impl Service {
             Err(Refusal::NoPost(_)) => {}
             Err(refusal) => return Err(refusal),
         }
-        self.parts.graph.unlink(user, "authored", post, deadline).await?;
+        begun(self.parts.graph.unlink(user, "authored", post, deadline).await)?;
         self.parts.homes.drop_post(user, post);
         Ok(())
     }
@@ -213,25 +223,30 @@ impl Service {
         let author = self.reach(user, post, deadline).await?;
         let key = self.key(Some(user), "share", key);
         if self.parts.graph.link(user, "shares", post, &[], key, deadline).await? {
-            let (at, at_ms) = (self.now(), self.parts.clock.wall().0);
-            let mut jobs = vec![(Priority::Online, Job::Spread { post, author, by: Some(user), at, at_ms })];
+            // A retry with the same key can arrive after the share was withdrawn.
+            let Some(at) = begun(self.added_at(user, "shares", post, deadline).await)? else { return Ok(()) };
+            let entry = Entry { post, author, by: Some(user), at, score: 0.0 };
+            let mut jobs = vec![self.spread(entry)];
             if author != user {
-                let tell = Job::Tell { from: user, to: author, what: Deed::Shared { post }, at };
+                let tell =
+                    Job::Tell { from: user, to: author, what: Deed::Shared { post }, at: at.seconds() };
                 jobs.push((Priority::Online, tell));
             }
             begun(self.parts.storage.jobs_add(&jobs, Some(key), deadline).await.map_err(Refusal::from))?;
-            self.bring_home(user, Entry { post, author, by: Some(user), at, score: 0.0 });
+            self.bring_home(user, entry);
         }
         Ok(())
     }
 
-    /// Takes a share back: it is not made again, but feeds that have it keep it until they are made anew.
+    /// Takes a share back. It is gone from every feed at once, because each page checks its shares.
     ///
     /// # Errors
     /// It cannot be written.
     pub async fn unshare(&self, user: Id, post: Id, deadline: Deadline) -> Result<(), Refusal> {
         self.may_write(user)?;
-        self.parts.graph.unlink(user, "shares", post, deadline).await.map(|_| ())
+        self.parts.graph.unlink(user, "shares", post, deadline).await?;
+        self.parts.homes.drop_post(user, post);
+        Ok(())
     }
 
     /// Does not show a post to this user any more, and fewer of its author's.

@@ -1,14 +1,16 @@
 //! Comments, and what one is told.
 
+use std::collections::HashSet;
+
 use seawall_policy::deadline::Deadline;
 
 use super::people::check_text;
-use super::{After, Service, begun};
+use super::{After, PAGE_MAX, Service, begun};
 use crate::graph::Object;
 use crate::id::Id;
 use crate::model::{Author, Comment, Notice, Timeline};
 use crate::refusal::Refusal;
-use crate::storage::{self, Deed};
+use crate::storage::{self, Deed, NOTICES_KEPT};
 
 /// Characters of a comment.
 const COMMENT_MAX: usize = 2_000;
@@ -65,7 +67,7 @@ impl Service {
             None => {}
             Some(_) => return Err(Refusal::NotYours),
         }
-        self.parts.graph.unlink(comment, "commented_on", post, deadline).await.map(|_| ())
+        begun(self.parts.graph.unlink(comment, "commented_on", post, deadline).await).map(|_| ())
     }
 
     /// Comments on a post, newest first.
@@ -103,7 +105,7 @@ impl Service {
         };
         let shown = comments.into_iter().zip(authors).filter_map(|((edge, comment), author)| {
             let author = author.filter(|author| !apart.contains(&author.id));
-            Some(Comment { id: edge.to, author: author?, text: comment.text, at: edge.at })
+            Some(Comment { id: edge.to, author: author?, text: comment.text, at: edge.at.seconds() })
         });
         Ok(Timeline { items: shown.collect(), next: next.map(After::text) })
     }
@@ -119,13 +121,24 @@ impl Service {
         limit: usize,
         deadline: Deadline,
     ) -> Result<Timeline<Notice>, Refusal> {
-        let found = self.parts.storage.notices_before(user, before, limit).await?;
-        let next = found.last().filter(|_| found.len() == limit).map(|last| last.id.to_string());
-        Ok(Timeline { items: self.named(user, found, deadline).await?, next })
+        let (mut items, mut next, mut batch) = (Vec::new(), Some(before), limit);
+        // Some are left out, so it reads on until the page is full, over at most all that are kept.
+        for _ in 0..=NOTICES_KEPT as usize / PAGE_MAX {
+            let Some(before) = next.filter(|_| items.len() < limit) else { break };
+            let found = self.parts.storage.notices_before(user, before, batch).await?;
+            next = found.last().filter(|_| found.len() == batch).map(|last| last.id);
+            items.extend(self.named(user, found, deadline).await?);
+            batch = PAGE_MAX;
+        }
+        let is_cut = items.len() > limit;
+        items.truncate(limit);
+        let next =
+            if is_cut { items.last().map(|last| last.id.clone()) } else { next.map(|id| id.to_string()) };
+        Ok(Timeline { items, next })
     }
 
     /// What somebody was told since a notice, oldest first; and after which there may be more. That there are fewer than
-    /// `limit` says nothing: those of blocked people are left out.
+    /// `limit` says nothing: those of blocked people and of deleted posts and comments are left out.
     ///
     /// # Errors
     /// The store or the graph cannot be asked.
@@ -141,12 +154,21 @@ impl Service {
         Ok((self.named(user, found, deadline).await?, next))
     }
 
+    /// Adds the names of users, and leaves out notices from blocked users or about deleted posts and comments.
     async fn named(
         &self,
         user: Id,
-        found: Vec<storage::Notice>,
+        mut found: Vec<storage::Notice>,
         deadline: Deadline,
     ) -> Result<Vec<Notice>, Refusal> {
+        let targets: Vec<Id> = found.iter().flat_map(|notice| notice.what.targets()).collect();
+        let objects = self.objects(&targets, deadline).await?;
+        let deleted: HashSet<Id> = targets
+            .into_iter()
+            .zip(objects)
+            .filter_map(|(id, object)| object.is_none().then_some(id))
+            .collect();
+        found.retain(|notice| !notice.what.targets().any(|id| deleted.contains(&id)));
         let people: Vec<Id> = found.iter().map(|notice| notice.from).collect();
         let authors = self.authors(&people, deadline).await?;
         let apart = self.apart(user, &people, deadline).await?;

@@ -8,8 +8,8 @@ use crate::id::Id;
 
 const ADD: Sql = Sql {
     name: "add a notice",
-    text: "INSERT INTO feed_notices (hk, user_id, id, body) VALUES ($1, $2, $3, $4)
-           ON CONFLICT (hk, user_id, id) DO NOTHING",
+    text: "INSERT INTO feed_notices (hk, user_id, id, body, dedup_key) VALUES ($1, $2, $3, $4, $5)
+           ON CONFLICT DO NOTHING RETURNING id",
 };
 /// Ids begin with the time, so that the newest are those with the highest.
 const TRIM: Sql = Sql {
@@ -71,21 +71,48 @@ pub struct Notice {
     pub what: Deed,
 }
 
+impl Deed {
+    /// The post and the comment that a notice of it links to.
+    pub fn targets(self) -> impl Iterator<Item = Id> {
+        let targets = match self {
+            Deed::Followed => [None, None],
+            Deed::Reacted { post } | Deed::Shared { post } => [Some(post), None],
+            Deed::Commented { post, comment } => [Some(post), Some(comment)],
+        };
+        targets.into_iter().flatten()
+    }
+}
+
+impl Notice {
+    /// Identifies the action, however often it is undone and redone. Stored, so its form must not change.
+    fn dedup_key(&self) -> String {
+        let from = self.from;
+        match self.what {
+            Deed::Followed => format!("f:{from}"),
+            Deed::Reacted { post } => format!("r:{from}:{post}"),
+            Deed::Shared { post } => format!("s:{from}:{post}"),
+            Deed::Commented { comment, .. } => format!("c:{comment}"),
+        }
+    }
+}
+
 impl Storage {
-    /// Keeps a notice. Done twice, there is one.
+    /// Keeps a notice. False if the user already has one for the same action.
     ///
     /// # Errors
     /// See [`Trouble`].
-    pub async fn notice_add(&self, to: Id, notice: &Notice) -> Result<(), Trouble> {
+    pub async fn notice_add(&self, to: Id, notice: &Notice) -> Result<bool, Trouble> {
         let (hk, user) = (hk(&to.get().to_be_bytes()), to.to_sql());
         // Our own types serialise.
         let body = serde_json::to_string(notice).unwrap_or_default();
-        let mut ops = vec![any(&ADD, vec![hk.into(), user.into(), notice.id.into(), body.into()])];
+        let row = vec![hk.into(), user.into(), notice.id.into(), body.into(), notice.dedup_key().into()];
+        let mut ops = vec![any(&ADD, row)];
         // Not each time: it reads a whole list.
         if (notice.id >> 20) % 64 == 0 {
             ops.push(any(&TRIM, vec![hk.into(), user.into(), i64::from(NOTICES_KEPT).into()]));
         }
-        self.write(batch(hk, None, ops), self.soon()).await.map(|_| ())
+        let (rows, _) = self.write(batch(hk, None, ops), self.soon()).await?;
+        Ok(rows.first().is_some_and(|added| !added.is_empty()))
     }
 
     /// Notices before an id, newest first.

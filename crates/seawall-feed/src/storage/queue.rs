@@ -60,7 +60,10 @@ pub enum Job {
         by: Option<Id>,
         /// When, in seconds since 1970.
         at: u32,
-        /// The same in milliseconds, for how long it took.
+        /// Microseconds within that second; 0 in jobs queued by an earlier version.
+        #[serde(default)]
+        micros: u32,
+        /// When it was queued, in milliseconds since 1970, for how long it took.
         at_ms: i64,
     },
     /// Somebody did something towards somebody: it is counted for ranking, and told.

@@ -62,4 +62,10 @@ pub const SCHEMA: &[Migration] = &[Migration {
             renewed_at BIGINT NOT NULL,
             PRIMARY KEY (hk)
         );",
+}, Migration {
+    version: 2,
+    sql: "
+        -- Equal for repeats of one action, such as a like that is undone and redone. NULL in rows of version 1.
+        ALTER TABLE feed_notices ADD COLUMN dedup_key TEXT;
+        CREATE UNIQUE INDEX feed_notices_dedup ON feed_notices (hk, user_id, dedup_key);",
 }];

@@ -17,6 +17,7 @@ mod crash;
 mod discord_clients;
 mod discovery;
 mod feed;
+mod feed_changes;
 mod feed_cli;
 mod feed_crash;
 mod feed_page;

@@ -1,0 +1,52 @@
+//! Finds another source for a post whose share is no longer valid.
+//!
+//! A feed holds each post once, under one source: its author or one sharer. When that share is withdrawn, or the reader
+//! and the sharer block each other, the post still belongs in the feed if the reader follows another source.
+
+use std::collections::HashSet;
+
+use seawall_net::resp::client::Pipeline;
+use seawall_policy::deadline::Deadline;
+
+use super::gather::FOLLOWED_MAX;
+use crate::cache::message::Entry;
+use crate::graph::query::range;
+use crate::graph::{Edge, Graph, edges};
+use crate::id::Id;
+use crate::refusal::Refusal;
+
+/// The newest sharers of a post that are considered. An older one is found when the feed is next built.
+const SHARERS_MAX: u64 = 1_000;
+
+/// For each share, the entry that takes its place: the author's if the reader follows the author, else the newest
+/// share by a followed user, as when a feed is built.
+pub(super) async fn fallbacks(
+    graph: &Graph,
+    reader: Id,
+    shares: &[Entry],
+    deadline: Deadline,
+) -> Result<Vec<Option<Entry>>, Refusal> {
+    let mut ask = Pipeline::new();
+    range(&mut ask, reader, "follows", 0, FOLLOWED_MAX);
+    for share in shares {
+        range(&mut ask, share.post, "authored_by", 0, 1);
+        range(&mut ask, share.post, "shared_by", 0, SHARERS_MAX);
+    }
+    let answered = graph.read_much(&ask, deadline).await?;
+    let answers = &mut answered.values();
+    let sources: HashSet<Id> = edges(answers)?.iter().map(|edge| edge.to).chain([reader]).collect();
+    let fallback = |share: &Entry| {
+        let (authors, sharers) = (edges(answers)?, edges(answers)?);
+        let authored = authors.iter().find(|edge| sources.contains(&edge.to));
+        let is_other_source = |edge: &&Edge| Some(edge.to) != share.by && sources.contains(&edge.to);
+        Ok(match authored {
+            Some(edge) => Some(Entry { by: None, at: edge.at, ..*share }),
+            None => sharers.iter().find(is_other_source).map(|edge| Entry {
+                by: Some(edge.to),
+                at: edge.at,
+                ..*share
+            }),
+        })
+    };
+    shares.iter().map(fallback).collect()
+}
