@@ -75,6 +75,18 @@ fn graph_and_feed_run_on_two_databases() {
     eventually("the post is brought to bob's feed", || town.home(&bob) == ["hello"]);
     let notices = || town.does(&ada, "GET", "/notices", &Value::Null)["items"].as_array().unwrap().len();
     eventually("ada is told who follows her", || notices() == 1);
+
+    // Beyond the cached head of a list, a range of times is read from the database.
+    let graph = |method, path: &str, body: &str| {
+        request(town.site.graph, method, path, "localhost", &[], body.as_bytes()).json()
+    };
+    let edge =
+        |n| json!({"association": {"id1": 1, "type": "mutes", "id2": 200 - n, "time": n / 3, "micros": n}});
+    let lines: String = (0..150).map(|n| format!("{}\n", edge(n))).collect();
+    assert_eq!(graph("POST", "/v1/import", &lines)["associations"], 150);
+    let oldest = graph("GET", "/v1/assocs/1/mutes?high=0&consistency=critical", "");
+    assert_eq!([0, 1, 2].map(|n| &oldest["associations"][n]["id2"]), ["198", "199", "200"]);
+    assert_eq!(graph("GET", "/v1/schema/usage", "")["objects"], json!([1, 2]));
     assert_eq!(databases(folder.path()), [""; 0]);
 }
 
