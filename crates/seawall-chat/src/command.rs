@@ -121,6 +121,13 @@ pub enum Command {
         /// What shall change.
         change: ChannelFields,
     },
+    /// Reorders channels and moves one to another category.
+    ArrangeChannels {
+        /// The guild.
+        guild: Id,
+        /// One entry per channel.
+        moves: Vec<ChannelMove>,
+    },
     /// Deletes a channel, or closes a direct message for the actor. Answers it.
     DeleteChannel {
         /// Which.
@@ -157,6 +164,13 @@ pub enum Command {
         /// What shall change.
         change: RoleFields,
     },
+    /// Reorders roles.
+    ArrangeRoles {
+        /// The guild.
+        guild: Id,
+        /// Roles and their new positions.
+        positions: Vec<(Id, i64)>,
+    },
     /// Deletes a role.
     DeleteRole {
         /// Where.
@@ -182,6 +196,9 @@ pub enum Command {
         nick: Patch<String>,
         /// New roles, all of them.
         roles: Option<Vec<Id>>,
+        /// The end of its timeout, as [`iso`](crate::model::iso) writes it.
+        #[serde(default)]
+        timeout: Patch<String>,
     },
     /// Gives or takes one role.
     SetMemberRole {
@@ -209,6 +226,8 @@ pub enum Command {
         user: Id,
         /// Also deletes what it said in so many seconds, up to a week.
         delete_message_seconds: u32,
+        /// The reason, shown in the list of bans.
+        reason: Option<String>,
     },
     /// Takes a ban back.
     Unban {
@@ -261,6 +280,8 @@ pub enum Command {
         components: Option<Vec<Value>>,
         /// New flags.
         flags: Option<u64>,
+        /// Discord's `allowed_mentions` for the new text; absent, every mention counts.
+        allowed_mentions: Option<Value>,
     },
     /// Deletes a message.
     DeleteMessage {
@@ -344,6 +365,19 @@ pub struct ChannelFields {
     pub rate_limit_per_user: Option<u32>,
     /// All its exceptions.
     pub permission_overwrites: Option<Vec<Overwrite>>,
+}
+
+/// One entry of [`Command::ArrangeChannels`].
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct ChannelMove {
+    /// The channel.
+    pub id: Id,
+    /// Its new position.
+    pub position: Option<i64>,
+    /// Its new category.
+    pub parent_id: Patch<Id>,
+    /// Whether it takes the overwrites of its category.
+    pub lock_permissions: bool,
 }
 
 /// A role as it is to be. On creation absent fields have Discord's defaults.

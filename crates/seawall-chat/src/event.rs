@@ -16,7 +16,8 @@ pub struct Event {
     /// Whoever caused it; hears its own words also without the MESSAGE_CONTENT intent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub author: Option<Id>,
-    /// Users a message mentions; they hear its content too.
+    /// Users that need no privileged intent for it: those a message mentions receive its content, and the subject of a
+    /// member update receives the event.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub mentions: Vec<Id>,
     /// The payload, as every listener gets it.

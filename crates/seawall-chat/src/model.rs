@@ -4,7 +4,7 @@
 //! deserialisers of some client libraries want every field there, also those that never hold anything here.
 
 use seawall_policy::Wall;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::Value;
 
 use crate::id::Id;
@@ -15,6 +15,17 @@ use crate::permissions::Permissions;
 pub fn iso(wall: Wall) -> String {
     let text = wall.to_string();
     format!("{}000+00:00", text.trim_end_matches('Z'))
+}
+
+/// Parses an ISO 8601 timestamp; one without an offset is in UTC. Years before 1 are refused, because Python's
+/// `datetime` cannot hold them.
+#[must_use]
+pub fn parse_timestamp(text: &str) -> Option<Wall> {
+    /// 0001-01-01T00:00:00Z.
+    const EARLIEST_MS: i64 = -62_135_596_800_000;
+    let in_utc = || jiff::tz::Offset::UTC.to_timestamp(text.parse().ok()?).ok();
+    let time = text.parse::<jiff::Timestamp>().ok().or_else(in_utc)?;
+    Some(Wall(time.as_millisecond())).filter(|time| time.0 >= EARLIEST_MS)
 }
 
 /// A user as others see it.
@@ -152,6 +163,12 @@ pub struct Channel {
     /// Who is in a direct message.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub recipients: Vec<User>,
+    /// Bits per second; [`Channel::BITRATE`] in a voice channel, absent elsewhere.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub bitrate: Option<u32>,
+    /// 0 (no limit) in a voice channel, absent elsewhere.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub user_limit: Option<u32>,
 }
 
 impl Channel {
@@ -163,6 +180,30 @@ impl Channel {
     pub const VOICE: u8 = 2;
     /// A group of channels.
     pub const CATEGORY: u8 = 4;
+    /// The bitrate that every voice channel reports: Discord's default.
+    pub const BITRATE: u32 = 64_000;
+
+    /// A channel with the defaults of its type.
+    #[must_use]
+    pub fn new(id: Id, kind: u8, guild_id: Option<Id>) -> Channel {
+        let is_voice = kind == Channel::VOICE;
+        Channel {
+            id,
+            kind,
+            guild_id,
+            name: None,
+            topic: None,
+            position: 0,
+            parent_id: None,
+            nsfw: false,
+            rate_limit_per_user: 0,
+            permission_overwrites: Vec::new(),
+            last_message_id: None,
+            recipients: Vec::new(),
+            bitrate: is_voice.then_some(Channel::BITRATE),
+            user_limit: is_voice.then_some(0),
+        }
+    }
 }
 
 /// A user in a guild.
@@ -187,6 +228,39 @@ pub struct Member {
     /// Member flags.
     #[serde(default)]
     pub flags: u64,
+    /// Always false: there is no membership screening.
+    #[serde(default)]
+    pub pending: bool,
+    /// The end of its timeout, as [`iso`] writes it; possibly in the past.
+    #[serde(default)]
+    pub communication_disabled_until: Option<String>,
+}
+
+impl Member {
+    /// A member without nick, roles or timeout.
+    #[must_use]
+    pub fn new(user: User, joined_at: String) -> Member {
+        Member {
+            user,
+            nick: None,
+            roles: Vec::new(),
+            joined_at,
+            deaf: false,
+            mute: false,
+            flags: 0,
+            pending: false,
+            communication_disabled_until: None,
+        }
+    }
+}
+
+/// A ban.
+#[derive(Debug, Clone, PartialEq, Serialize)]
+pub struct Ban {
+    /// The reason that the moderator gave.
+    pub reason: Option<String>,
+    /// The banned user.
+    pub user: User,
 }
 
 /// An emoji in a reaction. Only Unicode ones: guilds have none of their own.
@@ -271,6 +345,7 @@ pub struct Reference {
 
 /// A message.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(remote = "Self")]
 pub struct Message {
     /// Its id.
     pub id: Id,
@@ -300,10 +375,10 @@ pub struct Message {
     /// Files; none are kept.
     #[serde(default)]
     pub attachments: Vec<Value>,
-    /// Embeds, as they were sent.
+    /// Embeds. Stored but not serialised while [`Message::SUPPRESS_EMBEDS`] is set.
     #[serde(default)]
     pub embeds: Vec<Value>,
-    /// Buttons and the like, as they were sent.
+    /// Buttons and other components.
     #[serde(default)]
     pub components: Vec<Value>,
     /// Reactions; left out where there are none, as Discord does.
@@ -336,6 +411,36 @@ impl Message {
     pub const PINNED: u8 = 6;
     /// An answer to another.
     pub const REPLY: u8 = 19;
+
+    /// Flag: the embeds are not shown.
+    pub const SUPPRESS_EMBEDS: u64 = 1 << 2;
+    /// Flag: clients do not notify.
+    pub const SUPPRESS_NOTIFICATIONS: u64 = 1 << 12;
+    /// Flag: a voice message, which needs a file.
+    pub const VOICE: u64 = 1 << 13;
+    /// Flag: the message consists of components only.
+    pub const COMPONENTS_V2: u64 = 1 << 15;
+
+    /// The embeds that readers get.
+    #[must_use]
+    pub fn visible_embeds(&self) -> &[Value] {
+        if self.flags & Message::SUPPRESS_EMBEDS == 0 { &self.embeds } else { &[] }
+    }
+}
+
+// `remote = "Self"` makes the derived code inherent functions, which these call.
+impl Serialize for Message {
+    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+        let is_suppressed = self.visible_embeds().len() < self.embeds.len();
+        let suppressed = is_suppressed.then(|| Message { embeds: Vec::new(), ..self.clone() });
+        Message::serialize(suppressed.as_ref().unwrap_or(self), to)
+    }
+}
+
+impl<'de> Deserialize<'de> for Message {
+    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Message, D::Error> {
+        Message::deserialize(from)
+    }
 }
 
 /// A way into a guild.
@@ -396,6 +501,18 @@ mod tests {
             assert!(!Emoji::is_one(bad), "{bad}");
         }
         assert!(!Emoji::is_one(&"👍".repeat(20)));
+    }
+
+    #[test]
+    fn timestamps_are_read_as_they_were_written() {
+        for ms in [-62_135_596_800_000, -1, 0, 951_782_400_000, 1_709_251_199_999, 1_795_201_387_250] {
+            assert_eq!(parse_timestamp(&iso(Wall(ms))), Some(Wall(ms)));
+        }
+        for invalid in
+            ["", "2024", "XXXX-01-01T00:00:00.000000+00:00", "２０２４", "0001-01-01T00:00:00+01:00"]
+        {
+            assert_eq!(parse_timestamp(invalid), None, "{invalid}");
+        }
     }
 
     #[test]

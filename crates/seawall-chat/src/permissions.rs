@@ -28,6 +28,8 @@ impl Permissions {
     pub const MANAGE_GUILD: Permissions = Permissions(1 << 5);
     /// React with an emoji that is not there yet.
     pub const ADD_REACTIONS: Permissions = Permissions(1 << 6);
+    /// Receive ban events and list invites.
+    pub const VIEW_AUDIT_LOG: Permissions = Permissions(1 << 7);
     /// See a channel and read what comes.
     pub const VIEW_CHANNEL: Permissions = Permissions(1 << 10);
     /// Send messages.
@@ -48,6 +50,14 @@ impl Permissions {
     pub const MANAGE_NICKS: Permissions = Permissions(1 << 27);
     /// Make, change and give roles below one's own.
     pub const MANAGE_ROLES: Permissions = Permissions(1 << 28);
+    /// Time members out.
+    pub const MODERATE_MEMBERS: Permissions = Permissions(1 << 40);
+    /// Pin and unpin messages.
+    pub const PIN_MESSAGES: Permissions = Permissions(1 << 51);
+    /// Send messages regardless of slow mode.
+    pub const BYPASS_SLOWMODE: Permissions = Permissions(1 << 52);
+    /// The most that a timed-out member keeps.
+    pub const TIMED_OUT: Permissions = Permissions(Permissions::VIEW_CHANNEL.0 | Permissions::READ_HISTORY.0);
     /// What `@everyone` of a new guild may: view, send, read, react and the like (Discord's default).
     pub const EVERYONE: Permissions = Permissions(1_071_698_660_929);
 
@@ -55,6 +65,12 @@ impl Permissions {
     #[must_use]
     pub fn has(self, other: Permissions) -> bool {
         self.0 & other.0 == other.0
+    }
+
+    /// Whether any of `other` is in it.
+    #[must_use]
+    pub fn has_any(self, other: Permissions) -> bool {
+        self.0 & other.0 != 0
     }
 
     /// With `other` added.

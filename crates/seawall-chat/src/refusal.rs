@@ -66,6 +66,9 @@ pub enum Refusal {
     /// Banned from this guild.
     #[error("The user is banned from this guild.")]
     Banned,
+    /// One request moves several channels to other categories.
+    #[error("Only one channel can have a parent_id modified at a time")]
+    SeveralParents,
     /// May not see it.
     #[error("Missing Access")]
     MissingAccess,
@@ -156,6 +159,7 @@ impl Refusal {
             | Refusal::TooManyPins
             | Refusal::TooManyReactions
             | Refusal::TooMany { .. }
+            | Refusal::SeveralParents
             | Refusal::EmptyMessage
             | Refusal::WrongChannelType
             | Refusal::BulkDelete(_)
@@ -187,9 +191,17 @@ impl Refusal {
             Refusal::SlowMode { .. } => 20016,
             Refusal::TooManyPins => 30003,
             Refusal::TooManyReactions => 30010,
-            Refusal::TooMany { .. } => 30001,
+            Refusal::TooMany { what, .. } => match what.as_str() {
+                "guild roles" => 30005,
+                "guild channels" => 30013,
+                "invites" => 30016,
+                "guild members" => 30019,
+                "permission overwrites" => 30060,
+                _ => 30001,
+            },
             Refusal::TooLarge => 40005,
             Refusal::Banned => 40007,
+            Refusal::SeveralParents => 40009,
             Refusal::MissingAccess => 50001,
             Refusal::NotAuthor => 50005,
             Refusal::EmptyMessage => 50006,

@@ -97,6 +97,7 @@ pub(crate) fn router(service: &Service, config: &Config, listens: SocketAddr, ho
         search: service.search.clone(),
         ladder: service.ladder.clone(),
         sessions: Some(sessions),
+        hub: Some(service.hub.clone()),
         gateway_url: config.gateway_url(listens),
         identify_max: config.identify_max,
         body_max: config.body_max,

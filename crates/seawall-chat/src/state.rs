@@ -6,12 +6,14 @@
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
+use seawall_policy::Wall;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
 use crate::event::{Event, Kind};
 use crate::id::Id;
-use crate::model::{Channel, Guild, Member, Role, User};
+use crate::model::{Channel, Guild, Member, Role, User, iso};
+use crate::owner::limits::Limits;
 use crate::permissions::{self, Permissions};
 
 /// One guild.
@@ -111,9 +113,32 @@ impl GuildState {
         Ok(())
     }
 
-    /// What a member may in the guild as a whole; nothing for who is none.
+    /// A member's permissions in the guild at `now`; none for a user that is not a member.
     #[must_use]
-    pub fn permissions(&self, user: Id) -> Permissions {
+    pub fn permissions(&self, user: Id, now: Wall) -> Permissions {
+        self.after_timeout(user, now, self.granted(user))
+    }
+
+    /// A member's permissions in a channel at `now`; none if there is no such member or channel.
+    #[must_use]
+    pub fn permissions_in(&self, user: Id, channel: Id, now: Wall) -> Permissions {
+        self.after_timeout(user, now, self.granted_in(user, channel))
+    }
+
+    /// Whether a timeout restricts a member at `now`. The owner and administrators are exempt.
+    #[must_use]
+    pub fn is_timed_out(&self, user: Id, now: Wall) -> bool {
+        let until = self.members.get(&user).and_then(|member| member.communication_disabled_until.as_ref());
+        // `iso` writes UTC at a fixed width, so the texts sort as the times do.
+        until.is_some_and(|until| *until > iso(now)) && !self.granted(user).has(Permissions::ADMINISTRATOR)
+    }
+
+    fn after_timeout(&self, user: Id, now: Wall, granted: Permissions) -> Permissions {
+        if self.is_timed_out(user, now) { Permissions(granted.0 & Permissions::TIMED_OUT.0) } else { granted }
+    }
+
+    /// What a member's roles grant.
+    fn granted(&self, user: Id) -> Permissions {
         let Some(member) = self.members.get(&user) else { return Permissions::NONE };
         if self.guild.owner_id == user {
             return Permissions::ALL;
@@ -123,20 +148,19 @@ impl GuildState {
         if all.has(Permissions::ADMINISTRATOR) { Permissions::ALL } else { all }
     }
 
-    /// What a member may in a channel; nothing where there is no such member or channel.
-    #[must_use]
-    pub fn permissions_in(&self, user: Id, channel: Id) -> Permissions {
+    /// What a member's roles and a channel's overwrites grant.
+    fn granted_in(&self, user: Id, channel: Id) -> Permissions {
         let (Some(member), Some(channel)) = (self.members.get(&user), self.channels.get(&channel)) else {
             return Permissions::NONE;
         };
-        let base = self.permissions(user);
+        let base = self.granted(user);
         permissions::in_channel(base, &channel.permission_overwrites, self.guild.id, &member.roles, user)
     }
 
     /// Whether a member may see a channel.
     #[must_use]
     pub fn sees(&self, user: Id, channel: Id) -> bool {
-        self.permissions_in(user, channel).has(Permissions::VIEW_CHANNEL)
+        self.granted_in(user, channel).has(Permissions::VIEW_CHANNEL)
     }
 
     /// The channels a member may not see, in order; usually none. With them and the guild a session knows which
@@ -217,6 +241,10 @@ impl GuildState {
             "nsfw_level": 0,
             "premium_progress_bar_enabled": false,
             "stickers": [],
+            "safety_alerts_channel_id": null,
+            "incidents_data": null,
+            "max_presences": null,
+            "max_members": Limits::default().members_max,
         })
     }
 }

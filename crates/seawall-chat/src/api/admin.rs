@@ -35,9 +35,9 @@ use serde_json::{Value, json};
 use tokio::sync::{mpsc, oneshot};
 
 use super::call::{Reply, Unread};
-use super::form::{Form, Text};
 use super::{Answer, Api, Boxed, body, errors, guilds, users};
 use crate::command::{Command, Done, Patch};
+use crate::form::{Form, Text};
 use crate::id::Id;
 use crate::refusal::Refusal;
 
@@ -225,15 +225,15 @@ impl Call {
 
 fn id(text: &str, name: &str) -> Result<Id, Refusal> {
     let wrong =
-        |_| Refusal::field(name, "NUMBER_TYPE_COERCE", super::form::not_an_id(&super::form::brief(text)));
+        |_| Refusal::field(name, "NUMBER_TYPE_COERCE", crate::form::not_an_id(&crate::form::brief(text)));
     text.parse().map_err(wrong)
 }
 
 async fn create_user(mut call: Call) -> Answer {
     let mut form = call.form().await?;
-    let username = form.text("username", users::USERNAME, Text::Line);
+    let username = users::username(&mut form, None);
     form.require("username", username.as_ref());
-    let global_name = form.text("global_name", users::GLOBAL_NAME, Text::Line);
+    let global_name = form.text("global_name", users::GLOBAL_NAME, Text::Name);
     let bot = form.bool("bot").unwrap_or(false);
     form.finish()?;
     let command = Command::CreateUser { username: username.unwrap_or_default(), global_name, bot };
@@ -259,7 +259,7 @@ async fn reset_token(call: Call) -> Answer {
 
 async fn create_guild(mut call: Call) -> Answer {
     let mut form = call.form().await?;
-    let (name, owner) = (form.text("name", guilds::NAME, Text::Line), form.id("owner_id"));
+    let (name, owner) = (form.text("name", guilds::NAME, Text::TrimmedLine), form.id("owner_id"));
     form.require("name", name.as_ref());
     form.require("owner_id", owner.as_ref());
     form.finish()?;

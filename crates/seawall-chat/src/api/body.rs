@@ -51,8 +51,8 @@ fn is_deeper(value: &Value, levels: usize) -> bool {
     }
 }
 
-/// What libraries send when there may be files: JSON in the part `payload_json`. Plain parts `content` and `nonce` are
-/// taken as well. Files are not kept, so they are refused rather than lost.
+/// What libraries send when there may be files: JSON in the part `payload_json`. Without it, each part is one
+/// field. Files are not kept, so they are refused rather than lost.
 fn multipart(kind: &str, bytes: &[u8]) -> Result<Value, Refusal> {
     let malformed =
         || Refusal::field("", "CONTENT_TYPE_INVALID", "The multipart body does not match its boundary");
@@ -79,7 +79,11 @@ fn multipart(kind: &str, bytes: &[u8]) -> Result<Value, Refusal> {
                 let text = std::str::from_utf8(content).map_err(|_| malformed())?;
                 plain.insert(name, Value::String(text.to_owned()));
             }
-            _ => {}
+            // Left as text if it is not JSON, so that validation names the field.
+            _ => {
+                let text = || String::from_utf8_lossy(content).into();
+                plain.insert(name, parse(content).unwrap_or_else(|_| text()));
+            }
         }
     }
     Ok(payload.unwrap_or(Value::Object(plain)))
@@ -175,7 +179,10 @@ mod tests {
     fn a_multipart_body_carries_json_and_no_files() {
         let payload = ("name=\"payload_json\"", r#"{"content":"--hi\r\n--xy"}"#);
         assert_eq!(form(&[payload]), Ok(json!({ "content": "--hi\r\n--xy" })));
-        assert_eq!(form(&[("name=content", "hi"), ("name=tts", "true")]), Ok(json!({ "content": "hi" })));
+        assert_eq!(
+            form(&[("name=content", "hi"), ("name=tts", "true")]),
+            Ok(json!({ "content": "hi", "tts": true }))
+        );
         assert_eq!(form(&[]), Ok(json!({})));
         for file in ["name=\"files[0]\"; filename=\"a.png\"", "name=\"files[0]\"", "name=x; filename=a"] {
             let Err(Refusal::Form(wrong)) = form(&[payload, (file, "bytes")]) else { panic!("{file}") };

@@ -9,15 +9,17 @@ use axum::extract::{FromRequestParts, Query, RawPathParams};
 use axum::response::Response;
 use http::request::Parts;
 use http::{HeaderMap, StatusCode};
+use percent_encoding::percent_decode;
+use seawall_policy::Wall;
 use seawall_policy::deadline::Deadline;
 use serde::Serialize;
 use serde_json::Value;
 use serde_json::value::RawValue;
 
 use super::auth::Caller;
-use super::form::{self, Form};
 use super::{Api, body, errors};
 use crate::command::{Ask, Command, Done};
+use crate::form::{self, Form};
 use crate::id::Id;
 use crate::model::{Channel, User};
 use crate::permissions::Permissions;
@@ -29,6 +31,9 @@ use crate::storage::Home;
 const PATIENCE: Duration = Duration::from_secs(10);
 /// Parameters of a query that are looked at. A search may name 500 channels and 200 users.
 const QUERY_MAX: usize = 1024;
+
+/// Characters of the reason for a moderation action.
+const REASON_MAX: usize = 512;
 
 /// What a call is answered with.
 #[derive(Debug)]
@@ -196,6 +201,48 @@ impl Call {
         text.parse().map(Some).map_err(|_| wrong())
     }
 
+    /// A boolean in the query; false if absent.
+    pub(super) fn query_flag(&self, name: &str) -> Result<bool, Refusal> {
+        match self.query(name) {
+            Some("true" | "True" | "1") => Ok(true),
+            Some("false" | "False" | "0") | None => Ok(false),
+            Some(_) => Err(Refusal::field(name, "BOOLEAN_TYPE_CONVERT", "Must be either true or false.")),
+        }
+    }
+
+    /// Refuses documented query parameters that are not implemented.
+    pub(super) fn unsupported(&self, names: &[&str]) -> Result<(), Refusal> {
+        match names.iter().find(|name| self.query(name).is_some()) {
+            Some(name) => {
+                Err(Refusal::field(name, form::UNSUPPORTED, "This server does not support this parameter."))
+            }
+            None => Ok(()),
+        }
+    }
+
+    /// The reason for a moderation action: the URL-encoded header `X-Audit-Log-Reason`, or the query parameter `reason`
+    /// that older libraries send.
+    pub(super) fn reason(&self) -> Result<Option<String>, Refusal> {
+        let reason = match self.headers.get("x-audit-log-reason") {
+            Some(header) => percent_decode(header.as_bytes()).decode_utf8().map_err(|_| {
+                Refusal::field(
+                    "reason",
+                    "STRING_TYPE_CONVERT",
+                    "X-Audit-Log-Reason must be URL-encoded UTF-8.",
+                )
+            })?,
+            None => self.query("reason").unwrap_or_default().into(),
+        };
+        let mut form = Form::new(serde_json::json!({ "reason": reason }))?;
+        let reason = form.text("reason", 0..=REASON_MAX, form::Text::Lines);
+        form.finish().map(|()| reason.filter(|reason| !reason.is_empty()))
+    }
+
+    /// The wall clock.
+    pub(super) fn now(&self) -> Wall {
+        self.api.clock.wall()
+    }
+
     /// `limit` in the query.
     pub(super) fn limit(&self, range: RangeInclusive<i64>, default: usize) -> Result<usize, Refusal> {
         let Some(text) = self.query("limit") else { return Ok(default) };
@@ -234,7 +281,7 @@ impl Call {
     /// A guild the caller may do something in.
     pub(super) async fn guild_where(&self, may: Permissions) -> Result<Guild, Refusal> {
         let guild = self.guild().await?;
-        let has = guild.look(|g| g.permissions(self.me.id)).has(may);
+        let has = guild.look(|g| g.permissions(self.me.id, self.now())).has(may);
         if has { Ok(guild) } else { Err(Refusal::MissingPermissions) }
     }
 
@@ -257,8 +304,9 @@ impl Call {
                     other => other?,
                 };
                 let me = self.me.id;
-                let found =
-                    guild.look(|g| g.channels.get(&id).cloned().map(|c| (c, g.permissions_in(me, id))));
+                let found = guild.look(|g| {
+                    g.channels.get(&id).cloned().map(|c| (c, g.permissions_in(me, id, self.now())))
+                });
                 let (channel, may) = found.ok_or(Refusal::UnknownChannel)?;
                 if !may.has(Permissions::VIEW_CHANNEL) {
                     return Err(Refusal::MissingAccess);

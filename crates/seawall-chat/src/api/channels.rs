@@ -3,10 +3,10 @@
 use serde_json::{Value, json};
 
 use super::call::{Call, Place, Reply};
-use super::form::{Form, Text};
 use super::rate::Bucket;
 use super::{Answer, Table};
-use crate::command::{ChannelFields, Command, Done};
+use crate::command::{ChannelFields, ChannelMove, Command, Done};
+use crate::form::{Form, Text};
 use crate::id::Id;
 use crate::model::{Channel, Overwrite};
 use crate::refusal::Refusal;
@@ -96,17 +96,24 @@ async fn delete(call: Call) -> Answer {
     if channel.kind == Channel::DM { shown_direct(&call, done) } else { Ok(Reply::Raw(done.body)) }
 }
 
-/// Several channels' ranks, one after the other: what an error stops has been done up to there.
 async fn arrange(mut call: Call) -> Answer {
-    for (channel, position) in positions(call.json().await?)? {
-        let change = ChannelFields { position: Some(position), ..ChannelFields::default() };
-        call.submit(Command::UpdateChannel { channel, change }).await?;
-    }
+    let guild = call.id("guild_id")?;
+    let mut moves = Vec::new();
+    positions(call.json().await?, &mut |form, id, position| {
+        form.unsupported(&["flags"]);
+        let parent_id = form.patch("parent_id", |f| f.id("parent_id"));
+        let lock_permissions = form.bool("lock_permissions").unwrap_or(false);
+        moves.push(ChannelMove { id, position, parent_id, lock_permissions });
+    })?;
+    call.submit(Command::ArrangeChannels { guild, moves }).await?;
     Ok(Reply::Empty)
 }
 
-/// `[{"id", "position"}]`, as channels and roles are arranged with; entries without a position change nothing.
-pub(super) fn positions(body: Value) -> Result<Vec<(Id, i64)>, Refusal> {
+/// Parses `[{"id", "position"}]`, the body that reorders channels or roles, and calls `each` for every entry.
+pub(super) fn positions(
+    body: Value,
+    each: &mut dyn FnMut(&mut Form, Id, Option<i64>),
+) -> Result<(), Refusal> {
     /// As many as a guild may have of either.
     const ENTRIES_MAX: usize = 500;
     let Value::Array(entries) = body else {
@@ -115,17 +122,17 @@ pub(super) fn positions(body: Value) -> Result<Vec<(Id, i64)>, Refusal> {
     let mut form = Form::default();
     if entries.len() > ENTRIES_MAX {
         form.wrong("", "BASE_TYPE_MAX_LENGTH", format!("Must be {ENTRIES_MAX} or fewer in length."));
-        return form.finish().map(|()| Vec::new());
+        return form.finish();
     }
-    let mut positions = Vec::new();
     for (i, entry) in entries.into_iter().enumerate() {
         let Some(mut inner) = form.within(&i.to_string(), entry) else { continue };
         let (id, position) = (inner.id("id"), inner.int("position", 0..=POSITION_MAX));
-        inner.require("id", id.as_ref());
+        if let Some(id) = inner.required("id", id) {
+            each(&mut inner, id, position);
+        }
         form.absorb(inner);
-        positions.extend(id.zip(position));
     }
-    form.finish().map(|()| positions)
+    form.finish()
 }
 
 async fn typing(call: Call) -> Answer {
@@ -150,6 +157,20 @@ async fn delete_overwrite(call: Call) -> Answer {
 }
 
 fn fields(form: &mut Form) -> ChannelFields {
+    // Settings of voice, threads and forums.
+    form.unsupported(&[
+        "user_limit",
+        "rtc_region",
+        "flags",
+        "available_tags",
+        "default_reaction_emoji",
+        "default_sort_order",
+        "default_forum_layout",
+        "default_thread_rate_limit_per_user",
+    ]);
+    form.fixed("bitrate", &Channel::BITRATE.into());
+    form.fixed("video_quality_mode", &1.into());
+    form.fixed("default_auto_archive_duration", &1440.into());
     ChannelFields {
         name: form.text("name", NAME, Text::Line),
         kind: kind(form),
@@ -163,13 +184,8 @@ fn fields(form: &mut Form) -> ChannelFields {
 }
 
 fn kind(form: &mut Form) -> Option<u8> {
-    let kinds = [Channel::TEXT, Channel::VOICE, Channel::CATEGORY];
-    let kind = u8::try_from(form.int("type", i64::MIN..=i64::MAX)?).unwrap_or(u8::MAX);
-    if kinds.contains(&kind) {
-        return Some(kind);
-    }
-    form.wrong("type", "BASE_TYPE_CHOICES", "Value must be one of {0, 2, 4}.");
-    None
+    let kinds = [Channel::TEXT, Channel::VOICE, Channel::CATEGORY].map(i64::from);
+    u8::try_from(form.choice("type", &kinds)?).ok()
 }
 
 fn overwrites(form: &mut Form) -> Option<Vec<Overwrite>> {

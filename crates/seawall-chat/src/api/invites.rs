@@ -7,7 +7,7 @@ use super::call::{Call, Reply};
 use super::rate::Bucket;
 use super::{Answer, Table, channels, errors};
 use crate::command::Command;
-use crate::model::{Invite, iso};
+use crate::model::{Invite, iso, parse_timestamp};
 use crate::owner::decide::invites::invite_json;
 use crate::permissions::Permissions;
 use crate::refusal::Refusal;
@@ -32,9 +32,14 @@ pub(super) fn add(table: &mut Table) {
 }
 
 async fn of_guild(call: Call) -> Answer {
-    let guild = call.guild_where(Permissions::MANAGE_GUILD).await?;
+    let guild = call.guild().await?;
+    let permissions = guild.look(|g| g.permissions(call.me.id, call.now()));
+    if !permissions.has_any(Permissions::MANAGE_GUILD.with(Permissions::VIEW_AUDIT_LOG)) {
+        return Err(Refusal::MissingPermissions);
+    }
+    let write = if permissions.has(Permissions::MANAGE_GUILD) { full } else { partial };
     let invites = call.api.storage.invites(guild.id).await.map_err(errors::trouble)?;
-    Ok(Reply::Json(guild.look(|g| invites.iter().map(|i| full(i, g)).collect())))
+    Ok(Reply::Json(guild.look(|g| invites.iter().map(|i| write(i, g)).collect())))
 }
 
 async fn of_channel(call: Call) -> Answer {
@@ -59,6 +64,7 @@ async fn create(mut call: Call) -> Answer {
         max_uses: form.count("max_uses", USES_MAX).unwrap_or(0),
         unique: form.bool("unique").unwrap_or(false),
     };
+    form.unsupported(&["temporary", "target_type", "target_user_id", "target_application_id", "role_ids"]);
     form.finish()?;
     let done = call.submit(command).await?;
     shown(&call, &channels::read(&done)?, full).await
@@ -66,6 +72,7 @@ async fn create(mut call: Call) -> Answer {
 
 /// Anyone who holds the code may see where it leads.
 async fn show(call: Call) -> Answer {
+    call.unsupported(&["guild_scheduled_event_id"])?;
     let invite = call.api.storage.invite(code(&call)?).await.map_err(errors::trouble)?;
     let invite = invite.ok_or(Refusal::UnknownInvite)?;
     shown(&call, &invite, partial).await
@@ -93,7 +100,11 @@ fn code(call: &Call) -> Result<&str, Refusal> {
 async fn shown(call: &Call, invite: &Invite, write: fn(&Invite, &GuildState) -> Value) -> Answer {
     let state = call.api.replica.guild(invite.guild_id).await.map_err(errors::trouble)?;
     let state = state.ok_or(Refusal::UnknownInvite)?;
-    let document = write(invite, &state.read().unwrap_or_else(std::sync::PoisonError::into_inner));
+    let state = state.read().unwrap_or_else(std::sync::PoisonError::into_inner);
+    let mut document = write(invite, &state);
+    if call.query_flag("with_counts") == Ok(true) {
+        call.api.add_counts(&mut document, &state);
+    }
     Ok(Reply::Json(document))
 }
 
@@ -119,36 +130,6 @@ fn expires_at(invite: &Invite) -> Option<String> {
     if invite.max_age == 0 {
         return None;
     }
-    let made = moment(&invite.created_at)?;
+    let made = parse_timestamp(&invite.created_at)?;
     Some(iso(Wall(made.0.saturating_add(i64::from(invite.max_age) * 1000))))
-}
-
-/// Reads what [`iso`] wrote: `2024-01-01T00:00:00.000000+00:00`.
-fn moment(text: &str) -> Option<Wall> {
-    let number = |range: std::ops::Range<usize>| text.get(range)?.parse::<i64>().ok();
-    let (year, month, day) = (number(0..4)?, number(5..7)?, number(8..10)?);
-    let (hours, minutes, seconds, ms) = (number(11..13)?, number(14..16)?, number(17..19)?, number(20..23)?);
-    // Howard Hinnant, "chrono-compatible low-level date algorithms": years begin in March.
-    let year = if month <= 2 { year - 1 } else { year };
-    let era = year.div_euclid(400);
-    let year_of_era = year.rem_euclid(400);
-    let day_of_year = (153 * ((month + 9) % 12) + 2) / 5 + day - 1;
-    let day_of_era = year_of_era * 365 + year_of_era / 4 - year_of_era / 100 + day_of_year;
-    let days = era * 146_097 + day_of_era - 719_468;
-    Some(Wall((((days * 24 + hours) * 60 + minutes) * 60 + seconds) * 1000 + ms))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn moments_are_read_as_they_were_written() {
-        for ms in [0, 951_782_400_000, 1_709_251_199_999, 1_709_251_200_000, 1_795_201_387_250] {
-            assert_eq!(moment(&iso(Wall(ms))), Some(Wall(ms)));
-        }
-        for odd in ["", "2024", "2024-01-01", "XXXX-01-01T00:00:00.000000+00:00", "２０２４"] {
-            assert_eq!(moment(odd), None, "{odd}");
-        }
-    }
 }

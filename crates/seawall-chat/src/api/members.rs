@@ -1,12 +1,13 @@
 //! Who is in a guild.
 
+use seawall_policy::Wall;
+
 use super::call::{Call, Reply};
-use super::form::{Form, Text};
 use super::rate::Bucket;
 use super::{Answer, Table};
 use crate::command::{Command, Patch};
-use crate::id::Id;
-use crate::model::Member;
+use crate::form::{Form, Text};
+use crate::model::{Member, iso};
 use crate::refusal::Refusal;
 use crate::state::GuildState;
 
@@ -16,6 +17,8 @@ const LIMIT_MAX: i64 = 1000;
 const NICK_MAX: usize = 32;
 /// Roles of one member.
 const ROLES_MAX: usize = 250;
+/// The longest timeout.
+const TIMEOUT_DAYS_MAX: i64 = 28;
 
 pub(super) fn add(table: &mut Table) {
     table.get("/guilds/{guild_id}/members", Bucket::Reads, list);
@@ -84,27 +87,37 @@ async fn change(mut call: Call) -> Answer {
     let mut form = call.form().await?;
     let roles = form.ids("roles", ROLES_MAX);
     let nick = nick(&mut form);
+    let timeout = timeout(&mut form, call.now());
+    form.unsupported(&["mute", "deaf", "channel_id", "flags"]);
     form.finish()?;
-    update(call, guild, user, nick, roles).await
+    Ok(Reply::Raw(call.submit(Command::UpdateMember { guild, user, nick, roles, timeout }).await?.body))
 }
 
 async fn change_me(mut call: Call) -> Answer {
     let guild = call.id("guild_id")?;
     let mut form = call.form().await?;
     let nick = nick(&mut form);
+    form.unsupported(&["avatar", "banner", "bio"]);
     form.finish()?;
-    let user = call.me.id;
-    update(call, guild, user, nick, None).await
+    let command = Command::UpdateMember { guild, user: call.me.id, nick, roles: None, timeout: Patch::Keep };
+    Ok(Reply::Raw(call.submit(command).await?.body))
 }
 
-/// Muting, deafening and moving are of voice channels, and so without meaning here.
-async fn update(call: Call, guild: Id, user: Id, nick: Patch<String>, roles: Option<Vec<Id>>) -> Answer {
-    Ok(Reply::Raw(call.submit(Command::UpdateMember { guild, user, nick, roles }).await?.body))
+fn timeout(form: &mut Form, now: Wall) -> Patch<String> {
+    const KEY: &str = "communication_disabled_until";
+    form.patch(KEY, |form| {
+        let until = form.timestamp(KEY)?;
+        if until.0 - now.0 > TIMEOUT_DAYS_MAX * 86_400_000 {
+            let message = format!("A timeout can end at most {TIMEOUT_DAYS_MAX} days in the future.");
+            form.wrong(KEY, "INVALID_COMMUNICATION_DISABLED_TIMESTAMP", message);
+        }
+        Some(iso(until))
+    })
 }
 
 /// An empty nick is none.
 fn nick(form: &mut Form) -> Patch<String> {
-    match form.patch("nick", |f| f.text("nick", 0..=NICK_MAX, Text::Line)) {
+    match form.patch("nick", |f| f.text("nick", 0..=NICK_MAX, Text::Name)) {
         Patch::Set(nick) if nick.is_empty() => Patch::Clear,
         other => other,
     }

@@ -1,18 +1,20 @@
 //! Messages: history, sending, changing, deleting, pins.
 
+use seawall_policy::Wall;
 use serde::ser::Error;
 use serde::{Serialize, Serializer};
 use serde_json::{Value, json};
 
 use super::call::{Call, Reply};
-use super::form::{Form, Text, id_of, not_an_id, shown};
 use super::rate::Bucket;
-use super::{Answer, Table, embeds, errors};
+use super::{Answer, Table, errors, mentions};
 use crate::command::{Command, MessageFields};
 use crate::degrade::HISTORY_MAX;
+use crate::form::{Form, Text, UNSUPPORTED, brief, id_of, not_a_timestamp, not_an_id, shown};
 use crate::id::Id;
-use crate::model::Message;
+use crate::model::{Message, iso, parse_timestamp};
 use crate::refusal::{BulkDelete, Refusal};
+use crate::rich;
 use crate::storage::{self, Page};
 
 /// Characters of a message.
@@ -25,8 +27,10 @@ const LIMIT_MAX: i64 = 100;
 const LIMIT_DEFAULT: usize = 50;
 /// Messages that may be deleted together.
 const BULK: std::ops::RangeInclusive<usize> = 2..=100;
-/// Flags a sender may set: no embeds shown, no notification, new components.
-const FLAGS: u64 = 1 << 2 | 1 << 12 | 1 << 15;
+/// Flags a sender may set.
+const FLAGS: u64 = Message::SUPPRESS_EMBEDS | Message::SUPPRESS_NOTIFICATIONS | Message::COMPONENTS_V2;
+/// Pins on a page.
+const PINS_MAX: usize = 50;
 
 pub(super) fn add(table: &mut Table) {
     table.get("/channels/{channel_id}/messages", Bucket::Reads, list);
@@ -54,10 +58,15 @@ async fn list(call: Call) -> Answer {
     let (around, before, after) =
         (call.query_id("around")?, call.query_id("before")?, call.query_id("after")?);
     let page = match (around, before, after) {
-        (Some(id), ..) => Page::Around(id),
-        (None, Some(id), _) => Page::Before(id),
+        (Some(id), None, None) => Page::Around(id),
+        (None, Some(id), None) => Page::Before(id),
         (None, None, Some(id)) => Page::After(id),
         (None, None, None) => Page::Newest,
+        _ => {
+            let second = if after.is_some() { "after" } else { "before" };
+            let text = "Only one of around, before and after may be given.";
+            return Err(Refusal::field(second, "PARAMETERS_MUTUALLY_EXCLUSIVE", text));
+        }
     };
     let place = call.place().await?;
     if !place.has_history() {
@@ -122,14 +131,15 @@ fn fields(form: &mut Form, channel: Id) -> MessageFields {
     let mut message = MessageFields {
         content: form.text("content", 0..=CONTENT_MAX, Text::Lines).unwrap_or_default(),
         nonce: nonce(form),
-        embeds: embeds::embeds(form).unwrap_or_default(),
-        components: embeds::components(form).unwrap_or_default(),
+        embeds: rich::embeds(form).unwrap_or_default(),
+        components: rich::components(form).unwrap_or_default(),
         flags: flags(form).unwrap_or(0),
-        allowed_mentions: embeds::allowed_mentions(form),
+        allowed_mentions: mentions::allowed(form),
         ..MessageFields::default()
     };
     reference(form, channel, &mut message);
     files(form);
+    form.unsupported(&["tts", "poll", "sticker_ids", "shared_client_theme"]);
     message
 }
 
@@ -150,6 +160,9 @@ fn nonce(form: &mut Form) -> Option<Value> {
 
 fn flags(form: &mut Form) -> Option<u64> {
     let flags = form.int("flags", 0..=i64::MAX)?;
+    if flags.cast_unsigned() & Message::VOICE != 0 {
+        form.wrong("flags", UNSUPPORTED, "This server does not support voice messages.");
+    }
     // What only the server sets is left out, without a word: libraries send back what they were given.
     Some(flags.cast_unsigned() & FLAGS)
 }
@@ -162,9 +175,7 @@ fn reference(form: &mut Form, channel: Id, message: &mut MessageFields) {
     inner.require("message_id", id.as_ref());
     message.reply_to = id;
     message.fail_if_not_exists = inner.bool("fail_if_not_exists").unwrap_or(true);
-    if inner.int("type", i64::MIN..=i64::MAX).is_some_and(|kind| kind != 0) {
-        inner.wrong("type", "BASE_TYPE_CHOICES", "Value must be one of {0}.");
-    }
+    inner.choice("type", &[0]);
     if inner.id("channel_id").is_some_and(|other| other != channel) {
         let text = "Cannot reply to a message in a different channel";
         inner.wrong("channel_id", "REPLIES_CANNOT_REFERENCE_OTHER_CHANNEL", text);
@@ -185,9 +196,11 @@ async fn change(mut call: Call) -> Answer {
     let mut form = call.form().await?;
     // Here null takes away.
     let content = form.patch("content", |f| f.text("content", 0..=CONTENT_MAX, Text::Lines));
-    let embeds = form.patch("embeds", embeds::embeds);
-    let components = form.patch("components", embeds::components);
+    let embeds = form.patch("embeds", rich::embeds);
+    let components = form.patch("components", rich::components);
     let flags = flags(&mut form);
+    let allowed_mentions = mentions::allowed(&mut form);
+    files(&mut form);
     form.finish()?;
     let command = Command::UpdateMessage {
         channel,
@@ -196,6 +209,7 @@ async fn change(mut call: Call) -> Answer {
         embeds: or_nothing(embeds),
         components: or_nothing(components),
         flags,
+        allowed_mentions,
     };
     Ok(Reply::Raw(call.submit(command).await?.body))
 }
@@ -224,6 +238,13 @@ async fn delete_many(mut call: Call) -> Answer {
     if !BULK.contains(&messages.len()) {
         return Err(Refusal::BulkDelete(BulkDelete::Count));
     }
+    if messages.iter().enumerate().any(|(i, id)| messages[..i].contains(id)) {
+        return Err(Refusal::field(
+            "messages",
+            "SET_TYPE_ALREADY_CONTAINS_VALUE",
+            "A message is listed twice.",
+        ));
+    }
     call.submit(Command::DeleteMessages { channel, messages }).await?;
     Ok(Reply::Empty)
 }
@@ -244,7 +265,7 @@ fn ids(form: &mut Form, key: &str) -> Option<Vec<Id>> {
     list.iter().map(id_of).collect()
 }
 
-async fn pinned(call: &Call) -> Result<Vec<Message>, Refusal> {
+async fn pinned(call: &Call) -> Result<Vec<(Wall, Message)>, Refusal> {
     let channel = call.id("channel_id")?;
     let place = call.place().await?;
     if !place.has_history() {
@@ -254,14 +275,24 @@ async fn pinned(call: &Call) -> Result<Vec<Message>, Refusal> {
 }
 
 async fn old_pins(call: Call) -> Answer {
-    Reply::of(&pinned(&call).await?.iter().map(Shown).collect::<Vec<_>>())
+    Reply::of(&pinned(&call).await?.iter().map(|(_, message)| Shown(message)).collect::<Vec<_>>())
 }
 
-/// All of them on one page: there are 50 at most.
 async fn pins(call: Call) -> Answer {
-    let pinned = pinned(&call).await?;
-    let items = pinned.iter().map(|m| json!({ "pinned_at": m.timestamp, "message": Shown(m) }));
-    Ok(Reply::Json(json!({ "items": items.collect::<Vec<_>>(), "has_more": false })))
+    let limit = call.limit(1..=PINS_MAX as i64, PINS_MAX)?;
+    let before = call.query("before").map(|text| {
+        // The `+` of an offset arrives as a space if the client did not escape it.
+        let time = parse_timestamp(text).or_else(|| parse_timestamp(&text.replace(' ', "+")));
+        time.ok_or_else(|| Refusal::field("before", "DATE_TIME_TYPE_PARSE", not_a_timestamp(&brief(text))))
+    });
+    let before = before.transpose()?;
+    let mut pins = pinned(&call).await?;
+    pins.retain(|(at, _)| before.is_none_or(|before| *at < before));
+    let items = pins
+        .iter()
+        .take(limit)
+        .map(|(at, message)| json!({ "pinned_at": iso(*at), "message": Shown(message) }));
+    Ok(Reply::Json(json!({ "items": items.collect::<Vec<_>>(), "has_more": pins.len() > limit })))
 }
 
 async fn pin(call: Call) -> Answer {

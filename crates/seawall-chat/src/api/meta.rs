@@ -59,6 +59,7 @@ async fn gateway_bot(call: Call) -> Answer {
 
 /// An application is its bot user: they share an id.
 async fn application(call: Call) -> Answer {
+    let guilds = call.api.storage.guilds_of(call.me.id).await.map_err(errors::trouble)?;
     Ok(Reply::Json(json!({
         "id": call.me.id,
         "name": call.me.username,
@@ -72,6 +73,9 @@ async fn application(call: Call) -> Answer {
         "team": null,
         "flags": PRIVILEGED,
         "bot": call.me,
+        "rpc_origins": [],
+        "approximate_guild_count": guilds.len(),
+        "approximate_user_install_count": 0,
     })))
 }
 

@@ -19,12 +19,11 @@ mod auth;
 mod body;
 mod call;
 mod channels;
-mod embeds;
 mod errors;
-mod form;
 mod guilds;
 mod invites;
 mod members;
+mod mentions;
 mod messages;
 mod meta;
 mod rate;
@@ -54,10 +53,11 @@ use self::auth::Tokens;
 use self::call::{Call, Reply};
 use self::rate::{Bucket, Limited, Limits, Told};
 use crate::degrade::Ladder;
-use crate::gateway::Replica;
+use crate::gateway::{Hub, Replica};
 use crate::owner::Client;
 use crate::refusal::Refusal;
 use crate::search::Search;
+use crate::state::GuildState;
 use crate::storage::Storage;
 
 /// What the calls work with.
@@ -74,6 +74,8 @@ pub struct Parts {
     pub ladder: Ladder,
     /// The gateway's sessions, for the operator; none where no gateway runs.
     pub sessions: Option<admin::Sessions>,
+    /// The gateway, for counts of online members; none where no gateway runs.
+    pub hub: Option<Arc<Hub>>,
     /// Where clients find the gateway: `ws://host:port`, without a slash at the end.
     pub gateway_url: String,
     /// Sessions that may be opened within five seconds, as clients are told.
@@ -94,6 +96,7 @@ pub(crate) struct Api {
     search: Search,
     ladder: Ladder,
     sessions: Option<admin::Sessions>,
+    hub: Option<Arc<Hub>>,
     gateway_url: String,
     identify_max: u32,
     body_max: usize,
@@ -114,6 +117,7 @@ pub fn router(parts: Parts, host: &Host) -> Router {
         search: parts.search,
         ladder: parts.ladder,
         sessions: parts.sessions,
+        hub: parts.hub,
         gateway_url: parts.gateway_url,
         identify_max: parts.identify_max,
         body_max: parts.body_max,
@@ -265,6 +269,13 @@ impl Api {
         let left = deadline.remaining(self.clock.now());
         let answer = tokio::time::timeout(left, run.run(call)).await;
         Ok((told, answer.unwrap_or(Err(Refusal::Unknown))))
+    }
+
+    /// Adds the fields that the parameter `with_counts` asks for.
+    fn add_counts(&self, document: &mut serde_json::Value, guild: &GuildState) {
+        document["approximate_member_count"] = guild.members.len().into();
+        document["approximate_presence_count"] =
+            self.hub.as_ref().map_or(0, |hub| hub.online_count(guild)).into();
     }
 
     /// Counts a call of somebody unknown.

@@ -29,7 +29,15 @@ async fn list(call: Call) -> Answer {
     let emoji = emoji(&call)?;
     let limit = u32::try_from(call.limit(1..=LIMIT_MAX, LIMIT_DEFAULT)?).unwrap_or(u32::MAX);
     let after = call.query_id("after")?;
+    let is_burst = match call.query("type") {
+        None | Some("0") => false,
+        Some("1") => true,
+        Some(_) => return Err(Refusal::field("type", "BASE_TYPE_CHOICES", "Value must be one of {0, 1}.")),
+    };
     let message = messages::find(&call).await?;
+    if is_burst {
+        return Ok(Reply::Json(serde_json::Value::Array(Vec::new())));
+    }
     let (channel, home) = (message.channel_id, call.place().await?.home());
     let reading = call.api.storage.reactors(home, channel, message.id, &emoji, after, limit);
     Reply::of(&reading.await.map_err(errors::trouble)?)

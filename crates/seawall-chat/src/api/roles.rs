@@ -3,17 +3,16 @@
 use serde_json::Value;
 
 use super::call::{Call, Guild, Reply};
-use super::form::{Form, Text};
 use super::rate::Bucket;
 use super::{Answer, Table, channels};
 use crate::command::{Command, RoleFields};
+use crate::form::{Form, Text};
 use crate::refusal::Refusal;
+use crate::rich::COLOR_MAX;
 use crate::state::role_json;
 
 /// Characters of a role's name.
 const NAME: std::ops::RangeInclusive<usize> = 1..=100;
-/// White.
-const COLOR_MAX: u32 = 0xFF_FFFF;
 
 pub(super) fn add(table: &mut Table) {
     table.get("/guilds/{guild_id}/roles", Bucket::Reads, list);
@@ -62,22 +61,25 @@ async fn delete(call: Call) -> Answer {
     Ok(Reply::Empty)
 }
 
-/// Several roles' ranks, one after the other: what an error stops has been done up to there. Answers all roles.
+/// Responds with all roles.
 async fn arrange(mut call: Call) -> Answer {
     let guild = call.id("guild_id")?;
-    for (role, position) in channels::positions(call.json().await?)? {
-        let change = RoleFields { position: Some(position), ..RoleFields::default() };
-        call.submit(Command::UpdateRole { guild, role, change }).await?;
-    }
+    let mut positions = Vec::new();
+    channels::positions(call.json().await?, &mut |_, id, position| {
+        positions.extend(position.map(|p| (id, p)))
+    })?;
+    call.submit(Command::ArrangeRoles { guild, positions }).await?;
     // Looked up again, so that it has what was just done.
     Ok(all(&call.guild().await?))
 }
 
 fn fields(form: &mut Form) -> RoleFields {
-    let color = form.count("color", COLOR_MAX);
+    form.unsupported(&["icon", "unicode_emoji"]);
+    let (color, primary) = (form.count("color", COLOR_MAX), primary_color(form));
     RoleFields {
         name: form.text("name", NAME, Text::Line),
-        color: color.or_else(|| primary_color(form)),
+        // A library may send both fields, one of them at its default of 0.
+        color: color.filter(|color| *color != 0).or(primary).or(color),
         hoist: form.bool("hoist"),
         permissions: form.permissions("permissions"),
         mentionable: form.bool("mentionable"),
@@ -85,11 +87,12 @@ fn fields(form: &mut Form) -> RoleFields {
     }
 }
 
-/// The newer way to say it: up to three colours, of which the first is shown here.
+/// The field `colors`, which replaces `color`. Gradients are not supported.
 fn primary_color(form: &mut Form) -> Option<u32> {
     let colors = form.value("colors")?;
     let mut colors = form.within("colors", colors)?;
     let primary = colors.count("primary_color", COLOR_MAX);
+    colors.unsupported(&["secondary_color", "tertiary_color"]);
     form.absorb(colors);
     primary
 }

@@ -6,9 +6,9 @@
 use serde_json::json;
 
 use super::call::{Call, Guild, Reply};
-use super::form::{brief, not_an_id, within};
 use super::rate::Bucket;
 use super::{Answer, Table, errors};
+use crate::form::{brief, not_an_id, within};
 use crate::id::Id;
 use crate::permissions::Permissions;
 use crate::refusal::Refusal;
@@ -18,6 +18,18 @@ use crate::storage::Home;
 
 /// What a caller needs in a channel whose messages it finds.
 const READ: Permissions = Permissions(Permissions::VIEW_CHANNEL.0 | Permissions::READ_HISTORY.0);
+/// Documented filters that the index does not have.
+const UNSUPPORTED: &[&str] = &[
+    "mentions_role_id",
+    "mention_everyone",
+    "replied_to_user_id",
+    "replied_to_message_id",
+    "embed_type",
+    "embed_provider",
+    "link_hostname",
+    "attachment_filename",
+    "attachment_extension",
+];
 
 pub(super) fn add(table: &mut Table) {
     table.get("/guilds/{guild_id}/messages/search", Bucket::Reads, search);
@@ -25,10 +37,16 @@ pub(super) fn add(table: &mut Table) {
 
 async fn search(call: Call) -> Answer {
     call.api.search.admit()?;
+    call.unsupported(UNSUPPORTED)?;
+    // The index has no word positions, so only the default is accepted.
+    if call.query("slop") != Some("2") {
+        call.unsupported(&["slop"])?;
+    }
+    let include_nsfw = call.query_flag("include_nsfw")?;
     let mut query = wanted(&call)?;
     let guild = call.guild().await?;
     query.guild = guild.id;
-    query.channels = readable(&guild, call.me.id, &query.channels);
+    query.channels = readable(&call, &guild, &query.channels, include_nsfw);
     let hits = call.api.search.find(query).await?;
     let mut messages = Vec::with_capacity(hits.page.len());
     for hit in hits.page {
@@ -47,11 +65,12 @@ async fn search(call: Call) -> Answer {
 
 /// Those of the named channels that somebody may read; of all, where none is named. Whether the others exist is not
 /// told.
-fn readable(guild: &Guild, who: Id, named: &[Id]) -> Vec<Id> {
+fn readable(call: &Call, guild: &Guild, named: &[Id], include_nsfw: bool) -> Vec<Id> {
     guild.look(|state| {
-        let may = |id: &Id| state.permissions_in(who, *id).has(READ);
+        let may = |id: &Id| state.permissions_in(call.me.id, *id, call.now()).has(READ);
         let is_named = |id: &Id| named.is_empty() || named.contains(id);
-        state.channels.keys().copied().filter(|id| is_named(id) && may(id)).collect()
+        let channels = state.channels.values().filter(|channel| include_nsfw || !channel.nsfw);
+        channels.map(|channel| channel.id).filter(|id| is_named(id) && may(id)).collect()
     })
 }
 
@@ -148,14 +167,12 @@ impl Parameters<'_> {
     }
 
     fn bool(&mut self, key: &str) -> Option<bool> {
-        match self.call.query(key)? {
-            "true" | "True" | "1" => Some(true),
-            "false" | "False" | "0" => Some(false),
-            _ => {
-                self.wrong(key, "BOOLEAN_TYPE_CONVERT", "Must be either true or false.");
-                None
-            }
+        self.call.query(key)?;
+        let flag = self.call.query_flag(key);
+        if let Err(Refusal::Form(wrong)) = &flag {
+            self.wrong.extend_from_slice(wrong);
         }
+        flag.ok()
     }
 
     fn number(&mut self, key: &str, min: usize, max: usize) -> Option<usize> {

@@ -3,17 +3,17 @@
 use serde_json::{Value, json};
 
 use super::call::{Call, Reply};
-use super::form::Text;
 use super::rate::Bucket;
 use super::{Answer, Table, channels, errors};
 use crate::command::Command;
+use crate::form::{Form, Text};
 use crate::refusal::Refusal;
 use crate::state::self_json;
 
 /// Guilds on a page, and unless asked for fewer.
 const GUILDS_MAX: usize = 200;
 /// Characters of a user's name.
-pub(super) const USERNAME: std::ops::RangeInclusive<usize> = 2..=32;
+const USERNAME: std::ops::RangeInclusive<usize> = 2..=32;
 /// Characters of a shown name.
 pub(super) const GLOBAL_NAME: std::ops::RangeInclusive<usize> = 1..=32;
 
@@ -36,12 +36,35 @@ async fn me(call: Call) -> Answer {
 
 async fn change_me(mut call: Call) -> Answer {
     let mut form = call.form().await?;
-    let username = form.text("username", USERNAME, Text::Line);
-    let global_name = form.patch("global_name", |f| f.text("global_name", GLOBAL_NAME, Text::Line));
+    let username = username(&mut form, Some(&call.me.username));
+    let global_name = form.patch("global_name", |f| f.text("global_name", GLOBAL_NAME, Text::Name));
+    form.unsupported(&["avatar", "banner"]);
     form.finish()?;
     call.submit(Command::UpdateUser { username, global_name }).await?;
     call.api.tokens.forget_all();
     me(call).await
+}
+
+/// The field `username`, under Discord's rules. `current` is the caller's name, which stays valid whatever it is. The
+/// operator has none, and may use the word "discord".
+pub(super) fn username(form: &mut Form, current: Option<&str>) -> Option<String> {
+    let name = form.text("username", USERNAME, Text::Name)?;
+    if current == Some(name.as_str()) {
+        return Some(name);
+    }
+    let lower = name.to_lowercase();
+    let mut forbidden = ["@", "#", ":", "```"].into_iter().chain(current.map(|_| "discord"));
+    // Zero-width spaces and direction overrides, which let one name pass for another.
+    let is_invisible =
+        |c| matches!(c, '\u{200B}' | '\u{202A}'..='\u{202E}' | '\u{2060}'..='\u{2069}' | '\u{FEFF}');
+    if let Some(part) = forbidden.find(|part| lower.contains(part)) {
+        form.wrong("username", "USERNAME_INVALID_CONTAINS", format!("Username cannot contain \"{part}\"."));
+    } else if name.contains(is_invisible) {
+        form.wrong("username", "USERNAME_INVALID_CONTAINS", "Username cannot contain invisible characters.");
+    } else if lower == "everyone" || lower == "here" {
+        form.wrong("username", "USERNAME_INVALID", format!("Username cannot be \"{lower}\"."));
+    }
+    Some(name)
 }
 
 async fn show(call: Call) -> Answer {
@@ -54,7 +77,7 @@ async fn guilds(call: Call) -> Answer {
     let max = GUILDS_MAX as i64;
     let limit = call.limit(1..=max, GUILDS_MAX)?;
     let (before, after) = (call.query_id("before")?, call.query_id("after")?);
-    let with_counts = matches!(call.query("with_counts"), Some("true" | "True" | "1"));
+    let with_counts = call.query_flag("with_counts")?;
     let mut ids = call.api.storage.guilds_of(call.me.id).await.map_err(errors::trouble)?;
     ids.retain(|id| before.is_none_or(|b| *id < b) && after.is_none_or(|a| *id > a));
     ids.sort_unstable();
@@ -79,12 +102,11 @@ async fn guilds(call: Call) -> Answer {
                 "icon": g.guild.icon,
                 "banner": null,
                 "owner": g.guild.owner_id == call.me.id,
-                "permissions": g.permissions(call.me.id),
+                "permissions": g.permissions(call.me.id, call.now()),
                 "features": [],
             });
             if with_counts {
-                entry["approximate_member_count"] = json!(g.members.len());
-                entry["approximate_presence_count"] = json!(0);
+                call.api.add_counts(&mut entry, g);
             }
             entry
         }));
@@ -114,6 +136,8 @@ async fn directs(call: Call) -> Answer {
 
 async fn open_direct(mut call: Call) -> Answer {
     let mut form = call.form().await?;
+    // The fields of a group DM.
+    form.unsupported(&["access_tokens", "nicks"]);
     let recipient = form.id("recipient_id");
     form.require("recipient_id", recipient.as_ref());
     form.finish()?;

@@ -290,7 +290,11 @@ impl Hub {
             }
             match event {
                 Ok(Event::Text(text)) => said.push_back(Said::Text(text.to_owned())),
-                Ok(Event::Binary(_)) => said.push_back(Said::Over(self.refuse(link, Close::Decode))),
+                // hikari sends its JSON in binary frames.
+                Ok(Event::Binary(bytes)) => said.push_back(match std::str::from_utf8(bytes) {
+                    Ok(text) => Said::Text(text.to_owned()),
+                    Err(_) => Said::Over(self.refuse(link, Close::Decode)),
+                }),
                 Ok(Event::Ping(payload)) => link.pong(payload),
                 Ok(Event::Pong(_)) => {}
                 Ok(Event::Close { code, .. }) => {
@@ -330,7 +334,7 @@ impl Hub {
                     session.lock().is_shown_late = true;
                 }
             }
-            Op::Members(wish) => self.members(session, &wish),
+            Op::Members(wish) => self.members(session, *wish),
             Op::Ignored => {}
             Op::Identify(_) | Op::Resume(_) => return Err(Close::AlreadyAuthenticated),
         }

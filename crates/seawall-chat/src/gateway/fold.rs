@@ -133,7 +133,10 @@ impl Fold {
         }
         match to {
             To::Guild(guild) => {
-                (self.wants_in_guild(*t) && self.part.has(*guild) && self.view.has(*guild)).then_some(())?;
+                // A user's own member update needs no intent.
+                let is_wanted =
+                    self.wants_in_guild(*t) || *t == Kind::MemberUpdate && mentions.contains(&self.user);
+                (is_wanted && self.part.has(*guild) && self.view.has(*guild)).then_some(())?;
             }
             To::Channel { guild, channel } => {
                 let is_seen = self.part.has(*guild) && self.view.sees(*guild, *channel);

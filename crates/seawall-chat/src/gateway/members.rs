@@ -35,11 +35,12 @@ enum Verdict {
 
 impl Hub {
     /// Answers REQUEST_GUILD_MEMBERS. Nothing is said of a guild the session does not see, nor of all members to a
-    /// session that has not the intent for them.
-    pub(super) fn members(&self, session: &Arc<Session>, wish: &Members) {
-        let verdict = judge(&mut session.lock(), wish, self.clock.now());
+    /// session that has not the intent for them. Presences need their intent too.
+    pub(super) fn members(&self, session: &Arc<Session>, mut wish: Members) {
+        wish.presences &= session.lock().fold.intents & intents::GUILD_PRESENCES != 0;
+        let verdict = judge(&mut session.lock(), &wish, self.clock.now());
         match verdict {
-            Verdict::Answer => self.tell_members(session, wish),
+            Verdict::Answer => self.tell_members(session, &wish),
             Verdict::Wait(time) => {
                 let mut meta = json!({ "guild_id": wish.guild });
                 if let Some(nonce) = &wish.nonce {

@@ -14,6 +14,7 @@
 
 pub mod acks;
 mod adopt;
+mod audience;
 mod compress;
 mod conn;
 pub mod entry;

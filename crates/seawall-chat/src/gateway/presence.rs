@@ -16,6 +16,7 @@ use crate::event::{Kind, Presence};
 use crate::id::Id;
 use crate::model::Member;
 use crate::owner::limits::GATEWAY_GONE;
+use crate::state::GuildState;
 
 /// How long one report may take. One that fails is made again.
 const REPORT_PATIENCE: Duration = Duration::from_secs(5);
@@ -133,6 +134,12 @@ fn told_in(guild: Id, presence: &Presence) -> What {
 }
 
 impl Hub {
+    /// The number of a guild's members that are not offline.
+    pub(crate) fn online_count(&self, guild: &GuildState) -> usize {
+        let shown = self.presences.shown();
+        guild.members.keys().filter(|user| shown.contains_key(user)).count()
+    }
+
     /// One PRESENCE_UPDATE for each guild of this process that the user is in.
     pub(super) fn expand(&self, order: &Order, presence: &Presence, whats: &mut Vec<What>) {
         for guild in order.seen.keys() {

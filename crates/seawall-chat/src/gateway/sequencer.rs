@@ -12,13 +12,14 @@ use bytes::Bytes;
 use seawall_store::Position;
 use serde_json::json;
 
+use super::audience;
 use super::entry::{To, What};
 use super::hub::{Hub, Order, Refused, to_session};
 use super::journal::Trouble;
 use super::overlong::Room;
 use super::ready;
 use super::replica;
-use super::views::{self, Changes, Seen};
+use super::views::{self, Seen};
 use crate::event::{Audience, Event, Kind, intents};
 use crate::id::Id;
 use crate::owner::{News, Subscription};
@@ -200,7 +201,7 @@ impl Hub {
         &self,
         order: &mut Order,
         origin: (u32, Position),
-        event: Event,
+        mut event: Event,
         whats: &mut Vec<What>,
     ) -> Vec<(Id, Id)> {
         let mut left = Vec::new();
@@ -211,17 +212,18 @@ impl Hub {
             return left;
         };
         let Some(state) = self.replica.apply(guild, origin.1, &event) else { return left };
-        let Changes { before, after } = match order.seen.get_mut(&guild) {
-            Some(seen) => {
-                let state = state.read().unwrap_or_else(std::sync::PoisonError::into_inner);
-                views::changes(&event, &state, guild, seen)
-            }
-            None => Changes::default(),
-        };
-        whats.extend(before);
+        let mut after = Vec::new();
+        if let Some(seen) = order.seen.get_mut(&guild) {
+            let state = state.read().unwrap_or_else(std::sync::PoisonError::into_inner);
+            let changes = views::changes(&event, &state, guild, seen);
+            whats.extend(changes.before);
+            whats.extend(audience::announce(&state, changes.revealed));
+            after = changes.after;
+            audience::restrict(&mut event, &state, seen, self.clock.wall());
+        }
         let (t, joined) = (event.t, views::member_of(&event));
         // A loss of the guild is in `seen` already, and whoever loses it is still to hear why.
-        if order.is_heard(guild) || !after.is_empty() {
+        if is_heard(order, &event) || !after.is_empty() {
             whats.push(dispatch(event, Some(origin)));
         }
         for view in &after {

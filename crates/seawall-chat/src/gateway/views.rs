@@ -4,7 +4,7 @@
 //! shows it. A channel that is made is hidden first, from those who may not know of it, and one that is deleted is
 //! forgotten last.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use serde::Deserialize;
@@ -22,6 +22,8 @@ pub(super) type Seen = HashMap<Id, Arc<[Id]>>;
 pub(super) struct Changes {
     pub(super) before: Vec<What>,
     pub(super) after: Vec<What>,
+    /// For each channel, the users that have gained access to it.
+    pub(super) revealed: BTreeMap<Id, Vec<Id>>,
 }
 
 /// Whether what somebody sees may depend on an event of this kind.
@@ -59,6 +61,14 @@ pub(super) fn changes(event: &Event, state: &GuildState, guild: Id, seen: &mut S
         let now = is_member.then(|| state.hidden_from(*user));
         if now.as_ref() == Some(hidden) {
             return true;
+        }
+        // Both lists are sorted.
+        let is_revealed = |channel: &&Id| {
+            now.as_ref().is_some_and(|now| now.binary_search(channel).is_err())
+                && state.channels.contains_key(channel)
+        };
+        for channel in hidden.iter().filter(is_revealed) {
+            changes.revealed.entry(*channel).or_default().push(*user);
         }
         let is_first = match &now {
             Some(now) => goes_before(event, hidden, now),
@@ -108,8 +118,6 @@ fn goes_before(event: &Event, old: &[Id], new: &[Id]) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeMap;
-
     use serde_json::json;
     use serde_json::value::to_raw_value;
 
@@ -173,10 +181,13 @@ mod tests {
         let (mut state, mut seen) = (state(), Seen::from([(ME, [].into()), (OWNER, [].into())]));
         let hide = of_room(Kind::ChannelUpdate, &channel(true));
         let lost = after(&mut state, &mut seen, &hide);
-        assert_eq!(lost, Changes { before: vec![], after: vec![hidden(&[ROOM])] });
+        assert_eq!(lost, Changes { after: vec![hidden(&[ROOM])], ..Changes::default() });
         let show = of_room(Kind::ChannelUpdate, &channel(false));
         let gained = after(&mut state, &mut seen, &show);
-        assert_eq!(gained, Changes { before: vec![hidden(&[])], after: vec![] });
+        assert_eq!(
+            gained,
+            Changes { before: vec![hidden(&[])], after: vec![], revealed: [(ROOM, vec![ME])].into() }
+        );
     }
 
     #[test]
@@ -184,9 +195,9 @@ mod tests {
         let (mut state, mut seen) = (state(), Seen::from([(ME, [].into())]));
         state.channels.clear();
         let made = after(&mut state, &mut seen, &of_room(Kind::ChannelCreate, &channel(true)));
-        assert_eq!(made, Changes { before: vec![hidden(&[ROOM])], after: vec![] });
+        assert_eq!(made, Changes { before: vec![hidden(&[ROOM])], ..Changes::default() });
         let gone = after(&mut state, &mut seen, &of_room(Kind::ChannelDelete, &channel(true)));
-        assert_eq!(gone, Changes { before: vec![], after: vec![hidden(&[])] });
+        assert_eq!(gone, Changes { after: vec![hidden(&[])], ..Changes::default() });
     }
 
     #[test]

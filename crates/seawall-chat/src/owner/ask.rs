@@ -5,12 +5,14 @@ use seawall_policy::Wall;
 use super::actors::Wish;
 use super::decide::guilds::Change;
 use super::decide::messages::Room;
-use super::decide::{Plan, Row, channels, guilds, invites, members, messages, reactions, roles, users};
+use super::decide::{
+    Caller, Plan, Row, categories, channels, guilds, invites, members, messages, reactions, roles, users,
+};
 use super::limits::WRITE_PATIENCE;
 use super::room::{RoomActor, Subject};
 use crate::command::{Ask, Command};
 use crate::id::Id;
-use crate::model::{Channel, Message, User};
+use crate::model::{Ban, Channel, Message, User};
 use crate::permissions::Permissions;
 use crate::refusal::Refusal;
 use crate::state::GuildState;
@@ -31,6 +33,10 @@ impl RoomActor {
                 Subject::Direct(channel) => self.in_direct(channel, ask).await,
             },
         }
+    }
+
+    fn caller(&self, user: Option<Id>) -> Caller {
+        Caller { user, now: self.reign.clock.wall() }
     }
 
     fn profile(&self, user: &User) -> Result<Plan, Refusal> {
@@ -72,6 +78,12 @@ impl RoomActor {
             Command::DeleteOverwrite { channel, target } => {
                 self.decide(actor, |cx| channels::delete_overwrite(state, cx, channel, target))
             }
+            Command::ArrangeChannels { moves, .. } => {
+                self.decide(actor, |cx| categories::arrange(state, cx, &moves))
+            }
+            Command::ArrangeRoles { positions, .. } => {
+                self.decide(actor, |cx| roles::arrange(state, cx, positions))
+            }
             Command::CreateRole { role, .. } => self.decide(actor, |cx| roles::create(state, cx, role)),
             Command::UpdateRole { role, change, .. } => {
                 self.decide(actor, |cx| roles::update(state, cx, role, change))
@@ -94,40 +106,41 @@ impl RoomActor {
         let actor = ask.actor;
         match ask.command.clone() {
             Command::AddMember { user, .. } => {
-                let (user, guilds) = self.joiner(user).await?;
-                self.decide(actor, |cx| members::add(state, cx, user, guilds))
+                let joiner = self.joiner(user).await?;
+                self.decide(actor, |cx| members::add(state, cx, joiner))
             }
-            Command::UpdateMember { user, nick, roles, .. } => {
-                self.decide(actor, |cx| members::update(state, cx, user, nick, roles))
+            Command::UpdateMember { user, nick, roles, timeout, .. } => {
+                self.decide(actor, |cx| members::update(state, cx, user, nick, roles, timeout))
             }
             Command::SetMemberRole { user, role, has, .. } => {
                 self.decide(actor, |cx| members::set_role(state, cx, user, role, has))
             }
             Command::RemoveMember { user, .. } => self.decide(actor, |cx| members::remove(state, cx, user)),
-            Command::Ban { user, delete_message_seconds, .. } => {
+            Command::Ban { user, delete_message_seconds, reason, .. } => {
                 // Asked first: who may not ban learns nothing of who exists.
-                super::decide::need_in_guild(state, actor, Permissions::BAN_MEMBERS)?;
+                super::decide::need_in_guild(state, self.caller(actor), Permissions::BAN_MEMBERS)?;
                 let found = self.reign.storage.user(user).await?.ok_or(Refusal::UnknownUser)?;
                 let said = self.said_lately(state, user, delete_message_seconds).await?;
-                self.decide(actor, |cx| members::ban(state, cx, found, &said))
+                self.decide(actor, |cx| members::ban(state, cx, Ban { reason, user: found }, &said))
             }
             Command::Unban { user, .. } => {
-                super::decide::need_in_guild(state, actor, Permissions::BAN_MEMBERS)?;
+                super::decide::need_in_guild(state, self.caller(actor), Permissions::BAN_MEMBERS)?;
                 let bans = self.reign.storage.bans(state.guild.id).await?;
-                let banned = bans.into_iter().find(|u| u.id == user);
+                let banned = bans.into_iter().map(|ban| ban.user).find(|u| u.id == user);
                 self.decide(actor, |cx| members::unban(state, cx, banned))
             }
             _ => Err(Refusal::Internal),
         }
     }
 
-    /// A user who may join, and how many guilds it is in.
-    async fn joiner(&self, user: Id) -> Result<(User, usize), Refusal> {
+    /// Reads what is needed to decide whether a user may join.
+    async fn joiner(&self, user: Id) -> Result<members::Joiner, Refusal> {
         let found = self.reign.storage.user(user).await?.ok_or(Refusal::UnknownUser)?;
         let guilds = self.reign.storage.guilds_of(user).await?;
         // A hint of this very guild is left over from an earlier try.
         let others = guilds.iter().filter(|guild| **guild != self.target.about).count();
-        Ok((found, others))
+        let timeout = self.reign.storage.timeout(self.target.about, user).await?;
+        Ok(members::Joiner { user: found, guilds: others, timeout })
     }
 
     async fn said_lately(
@@ -176,9 +189,9 @@ impl RoomActor {
             }
             Command::UseInvite { code } => {
                 let found = store.invite(&code).await?;
-                let (user, guilds) = self.joiner(actor.ok_or(Refusal::Unauthorized)?).await?;
-                let is_banned = store.is_banned(state.guild.id, user.id).await?;
-                self.decide(actor, |cx| invites::accept(state, cx, found.as_ref(), user, guilds, is_banned))
+                let joiner = self.joiner(actor.ok_or(Refusal::Unauthorized)?).await?;
+                let is_banned = store.is_banned(state.guild.id, joiner.user.id).await?;
+                self.decide(actor, |cx| invites::accept(state, cx, found.as_ref(), joiner, is_banned))
             }
             _ => Err(Refusal::Internal),
         }
@@ -191,7 +204,7 @@ impl RoomActor {
             | Command::SetOverwrite { .. }
             | Command::DeleteOverwrite { .. }
             | Command::CreateInvite { .. } => {
-                Room::Direct(channel).rights(ask.actor)?;
+                Room::Direct(channel).rights(self.caller(ask.actor))?;
                 Err(Refusal::WrongChannelType)
             }
             _ => self.about_message(ask).await,
@@ -201,7 +214,7 @@ impl RoomActor {
     /// A closed direct message is only not shown; the next message opens it again.
     async fn close(&self, channel: &Channel, actor: Option<Id>) -> Result<Plan, Refusal> {
         let user = actor.ok_or(Refusal::Unauthorized)?;
-        Room::Direct(channel).rights(actor)?;
+        Room::Direct(channel).rights(self.caller(actor))?;
         let deadline = self.reign.clock.now() + WRITE_PATIENCE;
         for other in channel.recipients.iter().filter(|r| r.id != user) {
             let close = ops::direct_close(user, other.id);
@@ -214,8 +227,16 @@ impl RoomActor {
     async fn about_message(&self, ask: &Ask) -> Result<Plan, Refusal> {
         let actor = ask.actor;
         match ask.command.clone() {
-            Command::UpdateMessage { channel, message, content, embeds, components, flags } => {
-                let change = messages::Change { content, embeds, components, flags };
+            Command::UpdateMessage {
+                channel,
+                message,
+                content,
+                embeds,
+                components,
+                flags,
+                allowed_mentions,
+            } => {
+                let change = messages::Change { content, embeds, components, flags, allowed_mentions };
                 let found = self.message(channel, message, actor).await?;
                 let room = self.room(channel)?;
                 self.decide(actor, |cx| messages::update(room, cx, found, change))
@@ -227,9 +248,9 @@ impl RoomActor {
             }
             Command::DeleteMessages { channel, messages: ids } => {
                 let room = self.room(channel)?;
-                room.rights(actor)?;
+                room.rights(self.caller(actor))?;
                 if room.guild().is_some() {
-                    room.need(actor, Permissions::MANAGE_MESSAGES)?;
+                    room.need(self.caller(actor), Permissions::MANAGE_MESSAGES)?;
                 }
                 messages::check_many(room, self.reign.clock.wall(), &ids)?;
                 let found = self.reign.storage.authors(self.target.home, channel, &ids).await?;
@@ -242,7 +263,7 @@ impl RoomActor {
                 let reader = actor.unwrap_or_default();
                 let pins = self.reign.storage.pins(self.target.home, channel, reader).await?;
                 let room = self.room(channel)?;
-                self.decide(actor, |cx| messages::pin(room, cx, found, pinned, pins.len()))
+                self.decide(actor, |cx| messages::pin(room, cx, found, pinned, &pins))
             }
             Command::AddReaction { channel, message, emoji } => {
                 let found = self.message(channel, message, actor).await?;

@@ -307,6 +307,8 @@ impl Reign {
             Command::UpdateGuild { guild, .. }
             | Command::DeleteGuild { guild }
             | Command::CreateChannel { guild, .. }
+            | Command::ArrangeChannels { guild, .. }
+            | Command::ArrangeRoles { guild, .. }
             | Command::CreateRole { guild, .. }
             | Command::UpdateRole { guild, .. }
             | Command::DeleteRole { guild, .. }

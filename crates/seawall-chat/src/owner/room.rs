@@ -329,6 +329,8 @@ fn unknown(wish: &Wish) -> Refusal {
             Command::UpdateGuild { .. }
             | Command::DeleteGuild { .. }
             | Command::CreateChannel { .. }
+            | Command::ArrangeChannels { .. }
+            | Command::ArrangeRoles { .. }
             | Command::CreateRole { .. }
             | Command::UpdateRole { .. }
             | Command::DeleteRole { .. }

@@ -90,9 +90,9 @@ fn has(message: &Message) -> Vec<Has> {
         let of = |file: &Value| file["content_type"].as_str().is_some_and(|t| t.starts_with(kind));
         message.attachments.iter().any(of)
     };
-    let embeds = |part: &str| message.embeds.iter().any(|embed| embed[part].is_object());
+    let embeds = |part: &str| message.visible_embeds().iter().any(|embed| embed[part].is_object());
     mark(message.content.contains("http://") || message.content.contains("https://"), Has::Link);
-    mark(!message.embeds.is_empty(), Has::Embed);
+    mark(!message.visible_embeds().is_empty(), Has::Embed);
     mark(!message.attachments.is_empty(), Has::File);
     mark(is_file("image/") || embeds("image") || embeds("thumbnail"), Has::Image);
     mark(is_file("video/") || embeds("video"), Has::Video);

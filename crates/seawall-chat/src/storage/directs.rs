@@ -85,17 +85,8 @@ impl Storage {
 
 fn direct(row: &Row) -> Result<Channel, Trouble> {
     Ok(Channel {
-        id: id(row, 0)?,
-        kind: Channel::DM,
-        guild_id: None,
-        name: None,
-        topic: None,
-        position: 0,
-        parent_id: None,
-        nsfw: false,
-        rate_limit_per_user: 0,
-        permission_overwrites: Vec::new(),
         last_message_id: opt_id(row, 2)?,
         recipients: json::<Vec<User>>(row, 1)?,
+        ..Channel::new(id(row, 0)?, Channel::DM, None)
     })
 }

@@ -7,7 +7,7 @@ use seawall_store::{Position, ReadError, Row, Sql};
 use super::rows::{id, json, opt_id, opt_text, small};
 use super::{Storage, Trouble, hk_guild, read_shard, rows};
 use crate::id::Id;
-use crate::model::{Channel, Guild, Member, Overwrite, Role, User};
+use crate::model::{Ban, Channel, Guild, Member, Overwrite, Role};
 use crate::permissions::Permissions;
 use crate::state::GuildState;
 
@@ -35,8 +35,13 @@ const CHANNELS: Sql = Sql {
 };
 const MEMBERS: Sql = Sql {
     name: "the members of a guild",
-    text: "SELECT profile, nick, roles, joined_at, flags FROM chat_members
-           WHERE hk = $1 AND guild_id = $2 AND user_id > $3 ORDER BY user_id LIMIT $4",
+    text: "SELECT m.profile, m.nick, m.roles, m.joined_at, m.flags, t.ends_at FROM chat_members AS m
+           LEFT JOIN chat_timeouts AS t ON t.hk = m.hk AND t.guild_id = m.guild_id AND t.user_id = m.user_id
+           WHERE m.hk = $1 AND m.guild_id = $2 AND m.user_id > $3 ORDER BY m.user_id LIMIT $4",
+};
+const TIMEOUT: Sql = Sql {
+    name: "a user's timeout",
+    text: "SELECT ends_at FROM chat_timeouts WHERE hk = $1 AND guild_id = $2 AND user_id = $3",
 };
 const CHANNEL_IDS: Sql = Sql {
     name: "the ids of a guild's channels",
@@ -48,7 +53,7 @@ const GUILD_IDS: Sql = Sql {
 };
 const BANS: Sql = Sql {
     name: "the bans of a guild",
-    text: "SELECT profile FROM chat_bans WHERE hk = $1 AND guild_id = $2 AND user_id > $3
+    text: "SELECT profile, reason FROM chat_bans WHERE hk = $1 AND guild_id = $2 AND user_id > $3
            ORDER BY user_id LIMIT $4",
 };
 const BAN: Sql = Sql {
@@ -111,8 +116,18 @@ impl Storage {
     ///
     /// # Errors
     /// See [`Trouble`].
-    pub async fn bans(&self, guild: Id) -> Result<Vec<User>, Trouble> {
-        self.pages(&BANS, hk_guild(guild), guild, |row| json::<User>(row, 0), |user| user.id).await
+    pub async fn bans(&self, guild: Id) -> Result<Vec<Ban>, Trouble> {
+        let ban = |row: &Row| Ok(Ban { user: json(row, 0)?, reason: opt_text(row, 1)? });
+        self.pages(&BANS, hk_guild(guild), guild, ban, |ban| ban.user.id).await
+    }
+
+    /// The end of a user's timeout in a guild, whether or not the user is a member.
+    ///
+    /// # Errors
+    /// See [`Trouble`].
+    pub async fn timeout(&self, guild: Id, user: Id) -> Result<Option<String>, Trouble> {
+        let found = self.read(&TIMEOUT, hk_guild(guild), vec![guild.into(), user.into()]).await?;
+        found.rows.first().map_or(Ok(None), |row| opt_text(row, 0))
     }
 
     /// Whether somebody is banned.
@@ -190,9 +205,6 @@ fn role(row: &Row) -> Result<Role, Trouble> {
 
 fn channel(row: &Row, guild: Id) -> Result<Channel, Trouble> {
     Ok(Channel {
-        id: id(row, 0)?,
-        kind: small(row, 1)?,
-        guild_id: Some(guild),
         name: opt_text(row, 2)?,
         topic: opt_text(row, 3)?,
         position: row.int(4)?,
@@ -201,18 +213,16 @@ fn channel(row: &Row, guild: Id) -> Result<Channel, Trouble> {
         rate_limit_per_user: small(row, 7)?,
         permission_overwrites: json(row, 8)?,
         last_message_id: opt_id(row, 9)?,
-        recipients: Vec::new(),
+        ..Channel::new(id(row, 0)?, small(row, 1)?, Some(guild))
     })
 }
 
 fn member(row: &Row) -> Result<Member, Trouble> {
     Ok(Member {
-        user: json(row, 0)?,
         nick: opt_text(row, 1)?,
         roles: json(row, 2)?,
-        joined_at: row.text(3)?.to_owned(),
-        deaf: false,
-        mute: false,
         flags: row.int(4)?.cast_unsigned(),
+        communication_disabled_until: opt_text(row, 5)?,
+        ..Member::new(json(row, 0)?, row.text(3)?.to_owned())
     })
 }

@@ -2,12 +2,14 @@
 
 use std::collections::HashMap;
 
+use seawall_policy::Wall;
 use seawall_store::{ReadError, Row, Rows, Sql};
 
 use super::rows::{id, json, list, opt_id, opt_text};
 use super::{Home, Storage, Trouble};
 use crate::id::Id;
 use crate::model::{CountDetails, Emoji, Message, Reaction, Reference, User, iso};
+use crate::rich;
 
 /// Messages a page may have, whatever is asked for.
 pub const PAGE_MAX: u32 = 100;
@@ -17,6 +19,8 @@ const PINS_MAX: i64 = 50;
 /// Columns of one message in `chat_said`, which has them twice, after `hk` and `channel_id`.
 const COLUMNS: usize = 13;
 const FIRST: usize = 2;
+/// The last of them.
+const PINNED_AT: usize = 12;
 
 const BEFORE: Sql = Sql {
     name: "messages before",
@@ -157,15 +161,17 @@ impl Storage {
         }
     }
 
-    /// The pinned messages of a channel, the latest pinned first.
+    /// The pinned messages of a channel with the time of pinning, the latest first.
     ///
     /// # Errors
     /// See [`Trouble`].
-    pub async fn pins(&self, home: Home, channel: Id, reader: Id) -> Result<Vec<Message>, Trouble> {
+    pub async fn pins(&self, home: Home, channel: Id, reader: Id) -> Result<Vec<(Wall, Message)>, Trouble> {
         let found = self.read(&PINS, home.hk(channel), vec![channel.into(), PINS_MAX.into()]).await?;
-        let mut pins = found.rows.iter().map(|row| said(row, home)).collect::<Result<Vec<_>, _>>()?;
-        for pin in &mut pins {
-            pin.reactions = self.reactions_of(home, channel, pin.id, reader).await?;
+        let mut pins = Vec::with_capacity(found.rows.len());
+        for row in &found.rows {
+            let mut message = said(row, home)?;
+            message.reactions = self.reactions_of(home, channel, message.id, reader).await?;
+            pins.push((Wall(row.int(FIRST + PINNED_AT)?), message));
         }
         Ok(pins)
     }
@@ -322,10 +328,10 @@ fn message(row: &Row, first: usize, home: Home) -> Result<Message, Trouble> {
         mentions: list(row, at(8))?,
         mention_roles: list(row, at(9))?,
         attachments: Vec::new(),
-        embeds: list(row, at(10))?,
-        components: list(row, at(11))?,
+        embeds: rich::stored_embeds(list(row, at(10))?),
+        components: rich::stored_components(list(row, at(11))?),
         reactions: Vec::new(),
-        pinned: !row.is_null(at(12)),
+        pinned: !row.is_null(at(PINNED_AT)),
         kind: super::rows::small(row, at(4))?,
         flags: row.int(at(5))?.cast_unsigned(),
         nonce: None,

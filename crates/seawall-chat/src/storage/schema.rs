@@ -14,9 +14,10 @@ use seawall_store::Migration;
 pub const SET: &str = "chat";
 
 /// The steps.
-pub const SCHEMA: &[Migration] = &[Migration {
-    version: 1,
-    sql: "
+pub const SCHEMA: &[Migration] = &[
+    Migration {
+        version: 1,
+        sql: "
         CREATE TABLE chat_users (
             hk BIGINT NOT NULL,
             id BIGINT NOT NULL,
@@ -219,4 +220,18 @@ pub const SCHEMA: &[Migration] = &[Migration {
             renewed_at BIGINT NOT NULL,
             PRIMARY KEY (hk)
         );",
-}];
+    },
+    Migration {
+        version: 2,
+        sql: "
+        ALTER TABLE chat_bans ADD reason TEXT;
+        -- Apart from chat_members, so that a timeout outlasts leaving the guild.
+        CREATE TABLE chat_timeouts (
+            hk BIGINT NOT NULL,
+            guild_id BIGINT NOT NULL,
+            user_id BIGINT NOT NULL,
+            ends_at TEXT NOT NULL,
+            PRIMARY KEY (hk, guild_id, user_id)
+        );",
+    },
+];

@@ -68,7 +68,7 @@ async fn a_hidden_channel_is_heard_by_nobody_it_is_hidden_from() {
     say(p.addr, &place, &ann, "shown").await;
     let heard = client.until("MESSAGE_CREATE").await;
     let names: Vec<_> = heard.iter().map(|(t, _)| t.as_str()).filter(|t| *t != "PRESENCE_UPDATE").collect();
-    assert_eq!(names, ["CHANNEL_UPDATE", "CHANNEL_UPDATE", "MESSAGE_CREATE"]);
+    assert_eq!(names, ["CHANNEL_UPDATE", "CHANNEL_CREATE", "CHANNEL_UPDATE", "MESSAGE_CREATE"]);
     assert_eq!(heard.last().unwrap().1["content"], "shown");
     // A session that begins while it is hidden begins so.
     ok(p.addr, "PUT", &path, &ann.token, json!({"type": 0, "deny": "1024", "allow": "0"})).await;
@@ -136,7 +136,7 @@ async fn members_come_in_chunks_to_whoever_asked() {
     let (ann, ben) = (person(p.addr, "ann").await, person(p.addr, "ben").await);
     let place = guild(p.addr, &ann).await;
     let elsewhere = guild(p.addr, &ben).await;
-    let mut client = Client::with(p.addr, &ann, ALL & !(1 << 8)).await;
+    let mut client = Client::with(p.addr, &ann, ALL).await;
     join(p.addr, &place, &ben).await;
     client.dispatch("GUILD_MEMBER_ADD").await;
     client.say(8, json!({"guild_id": elsewhere.guild, "query": "", "limit": 0, "nonce": "no"})).await;

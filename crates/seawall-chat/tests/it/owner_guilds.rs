@@ -123,6 +123,7 @@ async fn messages_are_changed_pinned_reacted_to_and_deleted() {
         embeds: None,
         components: None,
         flags,
+        allowed_mentions: None,
     };
     let edited = body(&p.act(bob, edit(None, Some("two"))).await.unwrap());
     assert_eq!((&edited["content"], edited["edited_timestamp"].is_string()), (&json!("two"), true));
@@ -210,7 +211,7 @@ async fn people_join_by_invite_and_leave_and_are_banned() {
     // It was good for one.
     assert_eq!(p.act(eve, accept(&first)).await.unwrap_err(), Refusal::UnknownInvite);
     let said = p.say(bob, channel, "hello").await.unwrap();
-    p.act(ada, Command::Ban { guild, user: bob, delete_message_seconds: 600 }).await.unwrap();
+    p.act(ada, Command::Ban { guild, user: bob, delete_message_seconds: 600, reason: None }).await.unwrap();
     assert_eq!(id(&event(&mut news, "GUILD_BAN_ADD").await.1["user"]), bob);
     assert_eq!(id(&event(&mut news, "GUILD_MEMBER_REMOVE").await.1["user"]), bob);
     assert_eq!(event(&mut news, "MESSAGE_DELETE_BULK").await.1["ids"], json!([said]));
@@ -276,7 +277,13 @@ async fn roles_and_overwrites_stay_within_what_one_has_oneself() {
     // A role that is gone is gone from members and channels.
     p.act(ada, Command::SetMemberRole { guild, user: bob, role: mine, has: true }).await.unwrap();
     p.act(bob, Command::DeleteRole { guild, role: mine }).await.unwrap();
-    let member = Command::UpdateMember { guild, user: bob, nick: Patch::Set("b".to_owned()), roles: None };
+    let member = Command::UpdateMember {
+        guild,
+        user: bob,
+        nick: Patch::Set("b".to_owned()),
+        roles: None,
+        timeout: Patch::Keep,
+    };
     assert_eq!(body(&p.act(bob, member).await.unwrap())["roles"], json!([steward]));
     assert_eq!(
         p.act(ada, Command::DeleteRole { guild, role: mine }).await.unwrap_err(),
@@ -413,14 +420,14 @@ async fn what_may_be_counted_is_bounded() {
     let code = body(&p.act(ada, invite(true)).await.unwrap())["code"].as_str().unwrap().to_owned();
     p.guild(ada, "second").await;
     let one_more = ChannelFields { name: Some("third".to_owned()), ..ChannelFields::default() };
-    for (actor, command) in [
-        (ada, Command::CreateChannel { guild, channel: one_more }),
-        (ada, Command::CreateRole { guild, role: RoleFields::default() }),
-        (ada, invite(true)),
-        (ada, Command::CreateGuild { name: "third".to_owned(), owner: None }),
-        (eve, Command::UseInvite { code }),
+    for (actor, command, expected) in [
+        (ada, Command::CreateChannel { guild, channel: one_more }, 30013),
+        (ada, Command::CreateRole { guild, role: RoleFields::default() }, 30005),
+        (ada, invite(true), 30016),
+        (ada, Command::CreateGuild { name: "third".to_owned(), owner: None }, 30001),
+        (eve, Command::UseInvite { code }, 30019),
     ] {
         let refused = p.act(actor, command.clone()).await.unwrap_err();
-        assert_eq!(refused.code(), 30001, "{command:?}: {refused}");
+        assert_eq!(refused.code(), expected, "{command:?}: {refused}");
     }
 }

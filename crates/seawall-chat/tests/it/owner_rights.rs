@@ -74,7 +74,7 @@ async fn scene(p: &Process, people: &People) -> Scene {
     let said = [p.say(victim, channel, "one").await.unwrap(), p.say(victim, channel, "two").await.unwrap()];
     let react = Command::AddReaction { channel, message: said[0], emoji: "👍".to_owned() };
     p.act(victim, react).await.unwrap();
-    let ban = Command::Ban { guild, user: people.id("banned"), delete_message_seconds: 0 };
+    let ban = Command::Ban { guild, user: people.id("banned"), delete_message_seconds: 0, reason: None };
     p.operate(ban).await.unwrap();
     let invite = Command::CreateInvite { channel, max_age: 0, max_uses: 0, unique: true };
     let invite = body(&p.act(owner, invite).await.unwrap())["code"].as_str().unwrap().to_owned();
@@ -202,6 +202,7 @@ fn table() -> Vec<(&'static str, Make, [u32; 6])> {
                 user: a,
                 nick: Patch::Set("n".to_owned()),
                 roles: None,
+                timeout: Patch::Keep,
             },
             [0, 0, 0, 0, 10004, 10004],
         ),
@@ -212,6 +213,7 @@ fn table() -> Vec<(&'static str, Make, [u32; 6])> {
                 user: s.victim,
                 nick: Patch::Set("n".to_owned()),
                 roles: None,
+                timeout: Patch::Keep,
             },
             MANAGE,
         ),
@@ -222,6 +224,7 @@ fn table() -> Vec<(&'static str, Make, [u32; 6])> {
                 user: s.victim,
                 nick: Patch::Keep,
                 roles: Some(vec![s.role]),
+                timeout: Patch::Keep,
             },
             MANAGE,
         ),
@@ -237,7 +240,16 @@ fn table() -> Vec<(&'static str, Make, [u32; 6])> {
         ),
         ("kick", |s, _| Command::RemoveMember { guild: s.guild, user: s.victim }, MANAGE),
         ("leave", |s, a| Command::RemoveMember { guild: s.guild, user: a }, [50013, 0, 0, 0, 10004, 10004]),
-        ("ban", |s, _| Command::Ban { guild: s.guild, user: s.victim, delete_message_seconds: 3600 }, MANAGE),
+        (
+            "ban",
+            |s, _| Command::Ban {
+                guild: s.guild,
+                user: s.victim,
+                delete_message_seconds: 3600,
+                reason: None,
+            },
+            MANAGE,
+        ),
         ("unban", |s, _| Command::Unban { guild: s.guild, user: s.banned }, MANAGE),
         (
             "create invite",
@@ -273,6 +285,7 @@ fn table() -> Vec<(&'static str, Make, [u32; 6])> {
                 embeds: None,
                 components: None,
                 flags: None,
+                allowed_mentions: None,
             },
             [50005, 50005, 50005, 50005, 10003, 10003],
         ),

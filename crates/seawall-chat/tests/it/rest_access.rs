@@ -134,7 +134,7 @@ const CALLS: &[Row] = &[
     seen("POST", "/channels/{channel_id}/typing", Sent::Nothing, DONE),
     inside("GET", "/guilds/{guild_id}/channels", Sent::Nothing, OK),
     manage("POST", "/guilds/{guild_id}/channels", Sent::Name, CREATED),
-    row("PATCH", "/guilds/{guild_id}/channels", Sent::Order, [NO_CHANNEL, NO_ACCESS, NO_RIGHT, DONE]),
+    manage("PATCH", "/guilds/{guild_id}/channels", Sent::Order, DONE),
     manage("GET", "/guilds/{guild_id}/invites", Sent::Nothing, OK),
     manage_there("GET", "/channels/{channel_id}/invites", Sent::Nothing, OK),
     seen("POST", "/channels/{channel_id}/invites", Sent::Nothing, OK),

@@ -10,7 +10,7 @@ async fn post(chat: &Chat, world: &World, kind: &str, body: &[u8]) -> Answer {
 }
 
 /// The paths that are wrong, each with its code.
-fn wrong(answer: &Answer) -> Vec<(String, String)> {
+pub(crate) fn wrong(answer: &Answer) -> Vec<(String, String)> {
     let document = answer.json();
     assert_eq!((answer.status, &document["code"]), (400, &json!(50035)), "{answer:?}");
     assert_eq!(document["message"], "Invalid Form Body");

@@ -175,7 +175,9 @@ async fn limits_of_a_channel_and_of_a_message() {
 async fn slow_mode_says_how_long_it_takes() {
     let chat = chat().await;
     let world = world(&chat).await;
-    let (c, member) = (&world.general, &world.member.token);
+    let human = chat.human("human").await;
+    world.join(&chat, &human).await;
+    let (c, member) = (&world.general, &human.token);
     let slow = json!({ "rate_limit_per_user": 120 });
     chat.call("PATCH", &format!("/channels/{c}"), &world.owner.token, slow).await.ok();
     chat.say(c, member, "one").await;

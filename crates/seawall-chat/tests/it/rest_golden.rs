@@ -23,6 +23,7 @@ fn own(name: &str) -> Value {
 fn member(name: &str) -> Value {
     json!({
         "user": user(name), "nick": null, "roles": [], "joined_at": "<time>", "deaf": false, "mute": false, "flags": 0,
+        "pending": false, "communication_disabled_until": null,
     })
 }
 
@@ -58,6 +59,7 @@ fn guild(world: &World, name: &str) -> Value {
         "system_channel_flags": 0, "rules_channel_id": null, "vanity_url_code": null, "description": null,
         "banner": null, "premium_tier": 0, "premium_subscription_count": 0, "preferred_locale": "en-US",
         "public_updates_channel_id": null, "nsfw_level": 0, "premium_progress_bar_enabled": false, "stickers": [],
+        "safety_alerts_channel_id": null, "incidents_data": null, "max_presences": null, "max_members": 100_000,
     })
 }
 
@@ -85,7 +87,7 @@ async fn oneself_and_the_application() {
     let application = json!({
         "id": world.owner.id, "name": "owner", "icon": null, "description": "", "summary": "", "bot_public": false,
         "bot_require_code_grant": false, "verify_key": "", "owner": user("owner"), "team": null, "flags": 282_624,
-        "bot": user("owner"),
+        "bot": user("owner"), "rpc_origins": [], "approximate_guild_count": 1, "approximate_user_install_count": 0,
     });
     for path in ["/applications/@me", "/oauth2/applications/@me"] {
         golden(&get(&chat, path, me).await, &application);

@@ -162,7 +162,16 @@ impl Chat {
 
     /// A new user: its id and token.
     pub(crate) async fn user(&self, name: &str) -> Person {
-        let made = self.admin("POST", "/users", json!({ "username": name, "bot": true })).await.ok();
+        self.account(name, true).await
+    }
+
+    /// A new user that is not a bot.
+    pub(crate) async fn human(&self, name: &str) -> Person {
+        self.account(name, false).await
+    }
+
+    async fn account(&self, name: &str, bot: bool) -> Person {
+        let made = self.admin("POST", "/users", json!({ "username": name, "bot": bot })).await.ok();
         Person {
             id: made["user"]["id"].as_str().unwrap().to_owned(),
             token: made["token"].as_str().unwrap().to_owned(),
@@ -215,6 +224,29 @@ pub(crate) async fn world(chat: &Chat) -> World {
     let body = json!({ "recipient_id": person["user"]["id"] });
     let made = chat.call("POST", "/users/@me/channels", &member.token, body).await.ok();
     World { owner, member, outsider, guild, general, hidden, direct: text(&made["id"]) }
+}
+
+impl World {
+    /// Creates a role with these permission bits and gives it to `holder`; returns its id.
+    pub(crate) async fn grant(&self, chat: &Chat, holder: &Person, permissions: u64) -> String {
+        let (guild, owner) = (&self.guild, &self.owner.token);
+        let role = json!({ "permissions": permissions.to_string() });
+        let role = text(&chat.call("POST", &format!("/guilds/{guild}/roles"), owner, role).await.ok()["id"]);
+        let path = format!("/guilds/{guild}/members/{}/roles/{role}", holder.id);
+        chat.call("PUT", &path, owner, Value::Null).await.ok();
+        role
+    }
+
+    /// Creates a channel as the guild's owner; returns its id.
+    pub(crate) async fn channel(&self, chat: &Chat, body: Value) -> String {
+        let path = format!("/guilds/{}/channels", self.guild);
+        text(&chat.call("POST", &path, &self.owner.token, body).await.ok()["id"])
+    }
+
+    /// Adds a user to the guild.
+    pub(crate) async fn join(&self, chat: &Chat, user: &Person) {
+        chat.admin("PUT", &format!("/guilds/{}/members/{}", self.guild, user.id), Value::Null).await.ok();
+    }
 }
 
 /// A string in a document.

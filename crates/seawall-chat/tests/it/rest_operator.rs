@@ -57,6 +57,7 @@ async fn without_gateway() -> (Chat, mpsc::Receiver<Question>) {
         search,
         ladder: Ladder::new(Default::default(), host.clock.now(), &host.metrics),
         sessions: Some(sessions),
+        hub: None,
         gateway_url: String::new(),
         identify_max: 1,
         body_max: 1 << 16,

@@ -65,6 +65,7 @@ impl Searching {
             embeds: None,
             components: None,
             flags: None,
+            allowed_mentions: None,
         };
         self.p.act(who, command).await.unwrap();
     }

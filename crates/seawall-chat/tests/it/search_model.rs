@@ -119,6 +119,7 @@ async fn run(s: &Searching, ada: Id, steps: Vec<Step>, asked: Vec<Asked>) {
                     embeds: None,
                     components: None,
                     flags: None,
+                    allowed_mentions: None,
                 };
                 s.p.act(ada, command).await.unwrap();
             }

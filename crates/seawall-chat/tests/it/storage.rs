@@ -105,24 +105,14 @@ pub(crate) fn role(id: u64, name: &str) -> Role {
 
 pub(crate) fn channel(id: u64, guild: u64) -> Channel {
     Channel {
-        id: Id(id),
-        kind: Channel::TEXT,
-        guild_id: Some(Id(guild)),
         name: Some(format!("channel-{id}")),
-        topic: None,
         position: 1,
-        parent_id: None,
-        nsfw: false,
-        rate_limit_per_user: 0,
-        permission_overwrites: Vec::new(),
-        last_message_id: None,
-        recipients: Vec::new(),
+        ..Channel::new(Id(id), Channel::TEXT, Some(Id(guild)))
     }
 }
 
 pub(crate) fn member(user: User) -> Member {
-    let joined_at = iso(Wall(1_800_000_000_000));
-    Member { user, nick: None, roles: Vec::new(), joined_at, deaf: false, mute: false, flags: 0 }
+    Member::new(user, iso(Wall(1_800_000_000_000)))
 }
 
 pub(crate) fn message(id: u64, channel: u64, author: &User, content: &str) -> Message {

@@ -1,7 +1,7 @@
 //! Guilds as a whole.
 
 use seawall_chat::id::Id;
-use seawall_chat::model::{Channel, Invite, Member, Overwrite, iso};
+use seawall_chat::model::{Ban, Channel, Invite, Member, Overwrite, iso};
 use seawall_chat::permissions::Permissions;
 use seawall_chat::storage::{Home, Page, Trouble, hk_guild, hk_invite, ops};
 use seawall_policy::{Clock, Wall};
@@ -92,12 +92,13 @@ async fn members_come_leave_are_banned_and_keep_up_with_their_profiles() {
     assert_eq!(state.members[&Id(4)].user, renamed);
     assert_eq!(state.members.len(), 2);
 
-    disk.write(hk, vec![ops::member_delete(Id(G), Id(4)), ops::ban_put(Id(G), &renamed)]).await;
+    let ban = Ban { reason: Some("spam".to_owned()), user: renamed };
+    disk.write(hk, vec![ops::member_delete(Id(G), Id(4)), ops::ban_put(Id(G), &ban)]).await;
     assert_eq!(
         disk.try_write(hk, vec![ops::member_delete(Id(G), Id(4))]).await,
         Err(Trouble::Conflict { op: 0 })
     );
-    assert_eq!(storage.bans(Id(G)).await.unwrap(), [renamed]);
+    assert_eq!(storage.bans(Id(G)).await.unwrap(), [ban]);
     assert!(storage.is_banned(Id(G), Id(4)).await.unwrap());
     assert!(!storage.is_banned(Id(G), Id(3)).await.unwrap());
     disk.write(hk, vec![ops::ban_delete(Id(G), Id(4))]).await;
@@ -151,7 +152,7 @@ async fn a_deleted_guild_leaves_nothing_that_can_be_reached_and_is_swept() {
         disk.write(hk, put).await;
     }
     disk.write(hk, vec![ops::message_insert(home, &message(5000, 12, &ann, "other channel"))]).await;
-    disk.write(hk, vec![ops::ban_put(Id(G), &ann)]).await;
+    disk.write(hk, vec![ops::ban_put(Id(G), &Ban { reason: None, user: ann.clone() })]).await;
     disk.write(hk, ops::guild_delete(Id(G))).await;
     assert!(storage.guild(Id(G)).await.unwrap().is_none());
     assert!(storage.bans(Id(G)).await.unwrap().is_empty());

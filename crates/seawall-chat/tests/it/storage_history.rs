@@ -85,7 +85,8 @@ async fn a_message_reads_back_as_it_was_said_but_for_its_nonce() {
     let mut whole = message(4_194_304 * 1000, 11, &user(3, "ann"), "héllo '; -- \u{1} 👍");
     (whole.mention_everyone, whole.flags) = (true, u64::MAX);
     (whole.mentions, whole.mention_roles) = (vec![user(4, "bob")], vec![Id(30)]);
-    (whole.embeds, whole.components) = (vec![json!({"title": "t", "n": 1.5})], vec![json!({"type": 1})]);
+    whole.embeds = vec![json!({"type": "rich", "title": "t"})];
+    whole.components = vec![json!({"type": 10, "id": 1, "content": "c"})];
     whole.edited_timestamp = Some(iso(Wall(5)));
     let sent = Message { nonce: Some(json!("n")), ..whole.clone() };
     disk.write(hk(), vec![ops::message_insert(HOME, &sent)]).await;
@@ -237,7 +238,8 @@ async fn pins_are_shown_the_latest_first() {
     }
     disk.write(hk(), vec![ops::reaction_add(HOME, C, Id(9), "👍", ANN, Wall(1))]).await;
     disk.write(hk(), pin(5, None)).await;
-    let pins = disk.storage.pins(HOME, C, ANN).await.unwrap();
+    let (times, pins): (Vec<_>, Vec<_>) = disk.storage.pins(HOME, C, ANN).await.unwrap().into_iter().unzip();
+    assert!(times[0] > times[1], "{times:?}");
     assert_eq!(ids(&pins), [50, 9]);
     assert!(pins.iter().all(|m| m.pinned));
     assert_eq!((pins[0].reactions.len(), pins[1].reactions.len()), (0, 1));
@@ -260,14 +262,13 @@ async fn a_page_of_the_largest_messages_is_whole() {
     let disk = Disk::new(1);
     let large = "x".repeat(200 << 10);
     for id in 1..=100 {
-        let mut said = message(id, 11, &user(3, "ann"), "x");
-        said.embeds = vec![json!({ "description": large })];
+        let said = message(id, 11, &user(3, "ann"), &large);
         disk.write(hk(), vec![ops::message_insert(HOME, &said)]).await;
     }
     for page in [Page::Newest, Page::After(Id(0)), Page::Before(Id(101))] {
         let found = disk.storage.messages(HOME, C, page, 100, ANN).await.unwrap();
         assert_eq!(ids(&found), (1..=100).rev().collect::<Vec<_>>(), "{page:?}");
-        assert!(found.iter().all(|m| m.embeds[0]["description"] == large.as_str()));
+        assert!(found.iter().all(|m| m.content == large));
     }
     let around = disk.storage.messages(HOME, C, Page::Around(Id(50)), 100, ANN).await.unwrap();
     assert_eq!(ids(&around), (1..=99).rev().collect::<Vec<_>>());

@@ -1,21 +1,24 @@
 //! Channels of guilds and their exceptions.
 
+use serde::Serialize;
+
 use super::guilds::patch;
-use super::{Context, Hint, Plan, Row, event, need_in_channel, need_in_guild, too_many};
-use crate::command::{ChannelFields, Patch};
+use super::{Context, Hint, Plan, Row, categories, event, need_in_channel, need_in_guild, too_many};
+use crate::command::ChannelFields;
 use crate::event::{Audience, Event, Kind};
+use crate::form::UNSUPPORTED;
 use crate::id::Id;
 use crate::model::{Channel, Invite, Overwrite};
 use crate::permissions::Permissions;
 use crate::refusal::Refusal;
 use crate::state::GuildState;
 
-/// A new channel.
+/// A new channel. In a category and without overwrites of its own, it is synced to the category.
 ///
 /// # Errors
 /// Not allowed, too many, or fields that do not fit.
-pub fn create(state: &GuildState, cx: &mut Context<'_>, fields: ChannelFields) -> Result<Plan, Refusal> {
-    let rights = need_in_guild(state, cx.actor, Permissions::MANAGE_CHANNELS)?;
+pub fn create(state: &GuildState, cx: &mut Context<'_>, mut fields: ChannelFields) -> Result<Plan, Refusal> {
+    let rights = need_in_guild(state, cx.caller(), Permissions::MANAGE_CHANNELS)?;
     if state.channels.len() >= cx.limits.channels_max {
         return Err(too_many("guild channels", cx.limits.channels_max));
     }
@@ -28,21 +31,21 @@ pub fn create(state: &GuildState, cx: &mut Context<'_>, fields: ChannelFields) -
     }
     let guild = state.guild.id;
     let last = state.channels.values().map(|c| c.position).max();
-    let mut channel = Channel {
-        id: (cx.ids)(),
-        kind,
-        guild_id: Some(guild),
-        name: None,
-        topic: None,
-        position: last.map_or(0, |p| p.saturating_add(1)),
-        parent_id: None,
-        nsfw: false,
-        rate_limit_per_user: 0,
-        permission_overwrites: Vec::new(),
-        last_message_id: None,
-        recipients: Vec::new(),
-    };
+    let position = last.map_or(0, |p| p.saturating_add(1));
+    let mut channel = Channel { position, ..Channel::new((cx.ids)(), kind, Some(guild)) };
+    // Libraries send an empty list when their caller gives no overwrites.
+    let overwrites = fields.permission_overwrites.take().filter(|list| !list.is_empty());
     set(&mut channel, state, cx, rights, fields)?;
+    match overwrites {
+        None => categories::sync(state, &mut channel),
+        Some(overwrites) => {
+            // Discord's rule: only administrators may set MANAGE_ROLES in a new channel.
+            let is_admin = rights.has(Permissions::ADMINISTRATOR);
+            let settable = if is_admin { rights } else { rights.without(Permissions::MANAGE_ROLES) };
+            check_overwrites(state, cx, settable, &[], &overwrites)?;
+            channel.permission_overwrites = overwrites;
+        }
+    }
     let told = told(state, cx, Kind::ChannelCreate, &channel);
     let id = channel.id;
     let mut plan = Plan::new(vec![Row::Channel(guild, channel.clone())], vec![told], &channel);
@@ -60,7 +63,10 @@ pub fn update(
     id: Id,
     fields: ChannelFields,
 ) -> Result<Plan, Refusal> {
-    let (found, rights) = need_in_channel(state, cx.actor, id, Permissions::MANAGE_CHANNELS)?;
+    let (found, rights) = need_in_channel(state, cx.caller(), id, Permissions::MANAGE_CHANNELS)?;
+    if fields.kind.is_some_and(|kind| kind != found.kind) {
+        return Err(Refusal::field("type", UNSUPPORTED, "The type of a channel cannot be changed."));
+    }
     let mut channel = found.clone();
     set(&mut channel, state, cx, rights, fields)?;
     Ok(changed(state, cx, found, channel))
@@ -71,7 +77,7 @@ pub fn update(
 /// # Errors
 /// Not seen or not allowed.
 pub fn delete(state: &GuildState, cx: &mut Context<'_>, id: Id, invites: &[Invite]) -> Result<Plan, Refusal> {
-    let (channel, _) = need_in_channel(state, cx.actor, id, Permissions::MANAGE_CHANNELS)?;
+    let (channel, _) = need_in_channel(state, cx.caller(), id, Permissions::MANAGE_CHANNELS)?;
     let guild = state.guild.id;
     let mut rows = vec![Row::ChannelGone(guild, id)];
     let mut events = vec![told(state, cx, Kind::ChannelDelete, channel)];
@@ -108,7 +114,7 @@ pub fn set_overwrite(
     id: Id,
     overwrite: Overwrite,
 ) -> Result<Plan, Refusal> {
-    let (found, rights) = need_in_channel(state, cx.actor, id, Permissions::MANAGE_ROLES)?;
+    let (found, rights) = need_in_channel(state, cx.caller(), id, Permissions::MANAGE_ROLES)?;
     let mut next = found.permission_overwrites.clone();
     next.retain(|o| o.id != overwrite.id);
     next.push(overwrite);
@@ -127,7 +133,7 @@ pub fn delete_overwrite(
     id: Id,
     target: Id,
 ) -> Result<Plan, Refusal> {
-    let (found, rights) = need_in_channel(state, cx.actor, id, Permissions::MANAGE_ROLES)?;
+    let (found, rights) = need_in_channel(state, cx.caller(), id, Permissions::MANAGE_ROLES)?;
     let mut next = found.permission_overwrites.clone();
     next.retain(|o| o.id != target);
     check_overwrites(state, cx, rights, &found.permission_overwrites, &next)?;
@@ -140,12 +146,26 @@ pub(super) fn silent(plan: Plan) -> Plan {
     Plan { reply: super::raw(&()), ..plan }
 }
 
+/// Stores a changed channel; for a category, also its synced channels.
 fn changed(state: &GuildState, cx: &Context<'_>, before: &Channel, channel: Channel) -> Plan {
-    if *before == channel {
-        return Plan::nothing(&channel);
+    let mut all = vec![channel.clone()];
+    if before.permission_overwrites != channel.permission_overwrites {
+        all.extend(categories::synced_children(state, before, &channel.permission_overwrites));
     }
-    let told = told(state, cx, Kind::ChannelUpdate, &channel);
-    Plan::new(vec![Row::Channel(state.guild.id, channel.clone())], vec![told], &channel)
+    updated(state, cx, all, &channel)
+}
+
+/// A row and an event for each of the channels that differs from its current state.
+pub(super) fn updated(
+    state: &GuildState,
+    cx: &Context<'_>,
+    mut channels: Vec<Channel>,
+    reply: &impl Serialize,
+) -> Plan {
+    channels.retain(|channel| state.channels.get(&channel.id) != Some(channel));
+    let events = channels.iter().map(|channel| told(state, cx, Kind::ChannelUpdate, channel)).collect();
+    let rows = channels.into_iter().map(|channel| Row::Channel(state.guild.id, channel)).collect();
+    Plan::new(rows, events, reply)
 }
 
 fn told(state: &GuildState, cx: &Context<'_>, t: Kind, channel: &Channel) -> Event {
@@ -163,14 +183,8 @@ fn set(
         channel.name = Some(name);
     }
     patch(&mut channel.topic, fields.topic);
-    if let Patch::Set(parent) = fields.parent_id {
-        let is_category = state.channels.get(&parent).is_some_and(|c| c.kind == Channel::CATEGORY);
-        if !is_category || channel.kind == Channel::CATEGORY {
-            let what = "Category does not exist, or this channel cannot be in one";
-            return Err(Refusal::field("parent_id", "CHANNEL_PARENT_INVALID", what));
-        }
-    }
-    patch(&mut channel.parent_id, fields.parent_id);
+    let parent = categories::parent_after(channel, &fields.parent_id);
+    categories::set_parent(state, channel, parent)?;
     channel.position = fields.position.unwrap_or(channel.position);
     channel.nsfw = fields.nsfw.unwrap_or(channel.nsfw);
     channel.rate_limit_per_user = fields.rate_limit_per_user.unwrap_or(channel.rate_limit_per_user);

@@ -17,20 +17,8 @@ use crate::state::GuildState;
 #[must_use]
 pub fn create(cx: &mut Context<'_>, name: String, owner: User) -> Plan {
     let id = (cx.ids)();
-    let channel = Channel {
-        id: (cx.ids)(),
-        kind: Channel::TEXT,
-        guild_id: Some(id),
-        name: Some("general".to_owned()),
-        topic: None,
-        position: 0,
-        parent_id: None,
-        nsfw: false,
-        rate_limit_per_user: 0,
-        permission_overwrites: Vec::new(),
-        last_message_id: None,
-        recipients: Vec::new(),
-    };
+    let channel =
+        Channel { name: Some("general".to_owned()), ..Channel::new((cx.ids)(), Channel::TEXT, Some(id)) };
     let everyone = Role {
         id,
         name: "@everyone".to_owned(),
@@ -40,7 +28,7 @@ pub fn create(cx: &mut Context<'_>, name: String, owner: User) -> Plan {
         permissions: Permissions::EVERYONE,
         mentionable: false,
     };
-    let member = joining(owner, cx);
+    let member = Member::new(owner, iso(cx.now));
     let owner = member.user.id;
     let guild = Guild {
         id,
@@ -68,12 +56,6 @@ pub fn create(cx: &mut Context<'_>, name: String, owner: User) -> Plan {
     plan
 }
 
-/// Somebody who becomes a member now.
-#[must_use]
-pub fn joining(user: User, cx: &Context<'_>) -> Member {
-    Member { user, nick: None, roles: Vec::new(), joined_at: iso(cx.now), deaf: false, mute: false, flags: 0 }
-}
-
 /// What is wished for a guild.
 #[derive(Debug, Default)]
 pub struct Change {
@@ -92,7 +74,7 @@ pub struct Change {
 /// # Errors
 /// Not allowed, or the channel or the new owner is not there.
 pub fn update(state: &GuildState, cx: &mut Context<'_>, change: Change) -> Result<Plan, Refusal> {
-    need_in_guild(state, cx.actor, Permissions::MANAGE_GUILD)?;
+    need_in_guild(state, cx.caller(), Permissions::MANAGE_GUILD)?;
     let mut next = state.clone_settings();
     if let Some(owner) = change.owner_id.filter(|owner| *owner != state.guild.owner_id) {
         if cx.actor.is_some_and(|actor| actor != state.guild.owner_id) {
@@ -137,7 +119,7 @@ pub(super) fn patch<T>(field: &mut Option<T>, patch: Patch<T>) {
 /// # Errors
 /// Not its owner.
 pub fn delete(state: &GuildState, cx: &mut Context<'_>) -> Result<Plan, Refusal> {
-    guild_rights(state, cx.actor)?;
+    guild_rights(state, cx.caller())?;
     let id = state.guild.id;
     if cx.actor.is_some_and(|actor| actor != state.guild.owner_id) {
         return Err(Refusal::MissingPermissions);

@@ -37,7 +37,7 @@ pub fn create(
     existing: &[Invite],
     code: String,
 ) -> Result<Plan, Refusal> {
-    let (channel, _) = need_in_channel(state, cx.actor, wish.channel, Permissions::CREATE_INVITE)?;
+    let (channel, _) = need_in_channel(state, cx.caller(), wish.channel, Permissions::CREATE_INVITE)?;
     if channel.kind == Channel::CATEGORY {
         return Err(Refusal::WrongChannelType);
     }
@@ -87,9 +87,9 @@ pub fn delete(state: &GuildState, cx: &mut Context<'_>, found: Option<&Invite>) 
         if !state.members.contains_key(&actor) {
             return Err(Refusal::UnknownInvite);
         }
-        let here = state.permissions_in(actor, invite.channel_id);
-        let is_allowed =
-            here.has(Permissions::MANAGE_CHANNELS) || state.permissions(actor).has(Permissions::MANAGE_GUILD);
+        let here = state.permissions_in(actor, invite.channel_id, cx.now);
+        let is_allowed = here.has(Permissions::MANAGE_CHANNELS)
+            || state.permissions(actor, cx.now).has(Permissions::MANAGE_GUILD);
         if !is_allowed {
             return Err(Refusal::MissingPermissions);
         }
@@ -111,8 +111,7 @@ pub fn accept(
     state: &GuildState,
     cx: &mut Context<'_>,
     found: Option<&Invite>,
-    user: User,
-    guilds: usize,
+    joiner: members::Joiner,
     is_banned: bool,
 ) -> Result<Plan, Refusal> {
     let invite = found.ok_or(Refusal::UnknownInvite)?;
@@ -122,10 +121,10 @@ pub fn accept(
     if is_banned {
         return Err(Refusal::Banned);
     }
-    if state.members.contains_key(&user.id) {
+    if state.members.contains_key(&joiner.user.id) {
         return Ok(Plan::nothing(&invite_json(state, invite)));
     }
-    let mut plan = members::join(state, cx, user, guilds)?;
+    let mut plan = members::join(state, cx, joiner)?;
     let invite = Invite { uses: invite.uses.saturating_add(1), ..invite.clone() };
     plan.reply = super::raw(&invite_json(state, &invite));
     plan.rows.push(Row::InviteUsed(state.guild.id, invite.code));

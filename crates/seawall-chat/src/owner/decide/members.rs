@@ -2,13 +2,15 @@
 
 use serde_json::{Value, json};
 
-use super::guilds::{joining, patch};
+use super::guilds::patch;
 use super::roles::check_below;
-use super::{Context, Hint, Plan, Row, event, extended, guild_rights, need_in_guild, ranks_above, too_many};
+use super::{
+    Context, Hint, Plan, Row, event, extended, guild_rights, need_in_guild, ranks_above, timeouts, too_many,
+};
 use crate::command::Patch;
 use crate::event::{Audience, Event, Kind};
 use crate::id::Id;
-use crate::model::{Member, User};
+use crate::model::{Ban, Member, User, iso};
 use crate::permissions::Permissions;
 use crate::refusal::Refusal;
 use crate::state::GuildState;
@@ -16,7 +18,7 @@ use crate::state::GuildState;
 /// A member as its events show it.
 #[must_use]
 pub fn member_json(guild: Id, member: &Member) -> Value {
-    extended(member, json!({ "guild_id": guild }))
+    extended(member, json!({ "guild_id": guild, "avatar": null, "banner": null }))
 }
 
 /// A member as messages and reactions carry it: whoever reads them knows the user already.
@@ -25,32 +27,40 @@ pub fn without_user(member: &Member) -> Value {
     let mut shown = extended(member, json!({}));
     if let Value::Object(fields) = &mut shown {
         fields.remove("user");
+        fields.remove("pending");
     }
     shown
+}
+
+/// A user that is about to join a guild.
+#[derive(Debug)]
+pub struct Joiner {
+    /// The user.
+    pub user: User,
+    /// The number of other guilds it is in.
+    pub guilds: usize,
+    /// The end of a timeout from an earlier membership.
+    pub timeout: Option<String>,
 }
 
 /// Adds a user without asking it: the operator's right. Who is in already stays as it is.
 ///
 /// # Errors
 /// Not the operator, or too many.
-pub fn add(state: &GuildState, cx: &mut Context<'_>, user: User, guilds: usize) -> Result<Plan, Refusal> {
-    guild_rights(state, cx.actor)?;
+pub fn add(state: &GuildState, cx: &mut Context<'_>, joiner: Joiner) -> Result<Plan, Refusal> {
+    guild_rights(state, cx.caller())?;
     if cx.actor.is_some() {
         return Err(Refusal::MissingPermissions);
     }
-    join(state, cx, user, guilds)
+    join(state, cx, joiner)
 }
 
-/// A user becomes a member. `guilds` is how many it is in.
+/// A user becomes a member.
 ///
 /// # Errors
 /// Too many members, or too many guilds.
-pub(super) fn join(
-    state: &GuildState,
-    cx: &mut Context<'_>,
-    user: User,
-    guilds: usize,
-) -> Result<Plan, Refusal> {
+pub(super) fn join(state: &GuildState, cx: &mut Context<'_>, joiner: Joiner) -> Result<Plan, Refusal> {
+    let Joiner { user, guilds, timeout } = joiner;
     let guild = state.guild.id;
     if let Some(member) = state.members.get(&user.id) {
         return Ok(Plan::nothing(member));
@@ -61,7 +71,7 @@ pub(super) fn join(
     if state.members.len() >= cx.limits.members_max {
         return Err(too_many("guild members", cx.limits.members_max));
     }
-    let member = joining(user, cx);
+    let member = Member { communication_disabled_until: timeout, ..Member::new(user, iso(cx.now)) };
     let id = member.user.id;
     let told = event(Kind::MemberAdd, Audience::Guild(guild), Some(id), &member_json(guild, &member));
     let mut plan = Plan::new(vec![Row::Member(guild, member.clone())], vec![told], &member);
@@ -69,7 +79,7 @@ pub(super) fn join(
     Ok(plan)
 }
 
-/// Changes a member's nick or its roles.
+/// Changes a member's nick, roles or timeout.
 ///
 /// # Errors
 /// Not allowed, not below the one who asks, or no such member or role.
@@ -79,8 +89,9 @@ pub fn update(
     user: Id,
     nick: Patch<String>,
     roles: Option<Vec<Id>>,
+    timeout: Patch<String>,
 ) -> Result<Plan, Refusal> {
-    let rights = guild_rights(state, cx.actor)?;
+    let rights = guild_rights(state, cx.caller())?;
     let found = state.members.get(&user).ok_or(Refusal::UnknownMember)?;
     let mut member = found.clone();
     if nick != Patch::Keep {
@@ -94,6 +105,8 @@ pub fn update(
         member.nick = member.nick.filter(|nick| !nick.is_empty());
     }
     if let Some(mut roles) = roles {
+        // discord.js includes @everyone in the list.
+        roles.retain(|role| *role != state.guild.id);
         roles.sort_unstable();
         roles.dedup();
         let touched = roles.iter().filter(|r| !found.roles.contains(r));
@@ -103,6 +116,7 @@ pub fn update(
         }
         member.roles = roles;
     }
+    timeouts::set(state, cx, &mut member, timeout)?;
     Ok(changed(state, cx, found, member))
 }
 
@@ -117,7 +131,7 @@ pub fn set_role(
     role: Id,
     has: bool,
 ) -> Result<Plan, Refusal> {
-    let rights = guild_rights(state, cx.actor)?;
+    let rights = guild_rights(state, cx.caller())?;
     check_gift(state, cx.actor, rights, role)?;
     let found = state.members.get(&user).ok_or(Refusal::UnknownMember)?;
     let mut member = found.clone();
@@ -146,11 +160,16 @@ fn changed(state: &GuildState, cx: &Context<'_>, before: &Member, member: Member
         return Plan::nothing(&member);
     }
     let told = updated(state.guild.id, cx.actor, &member);
-    Plan::new(vec![Row::Member(state.guild.id, member.clone())], vec![told], &member)
+    let mut rows = vec![Row::Member(state.guild.id, member.clone())];
+    if before.communication_disabled_until != member.communication_disabled_until {
+        rows.push(Row::Timeout(state.guild.id, member.user.id, member.communication_disabled_until.clone()));
+    }
+    Plan::new(rows, vec![told], &member)
 }
 
 fn updated(guild: Id, author: Option<Id>, member: &Member) -> Event {
-    event(Kind::MemberUpdate, Audience::Guild(guild), author, &member_json(guild, member))
+    let event = event(Kind::MemberUpdate, Audience::Guild(guild), author, &member_json(guild, member));
+    Event { mentions: vec![member.user.id], ..event }
 }
 
 /// A member's user has another profile.
@@ -170,7 +189,7 @@ pub fn profile(state: &GuildState, cx: &mut Context<'_>, user: User) -> Result<P
 pub fn remove(state: &GuildState, cx: &mut Context<'_>, user: Id) -> Result<Plan, Refusal> {
     let is_self = cx.actor == Some(user);
     let needed = if is_self { Permissions::NONE } else { Permissions::KICK_MEMBERS };
-    need_in_guild(state, cx.actor, needed)?;
+    need_in_guild(state, cx.caller(), needed)?;
     let found = state.members.get(&user).ok_or(Refusal::UnknownMember)?;
     if state.guild.owner_id == user || !is_self && !ranks_above(state, cx.actor, user) {
         return Err(Refusal::MissingPermissions);
@@ -190,14 +209,14 @@ fn gone(state: &GuildState, cx: &Context<'_>, member: &Member) -> Event {
 ///
 /// # Errors
 /// Not allowed, or not below the one who asks.
-pub fn ban(state: &GuildState, cx: &mut Context<'_>, user: User, said: &[(Id, Id)]) -> Result<Plan, Refusal> {
-    need_in_guild(state, cx.actor, Permissions::BAN_MEMBERS)?;
-    let (guild, id) = (state.guild.id, user.id);
+pub fn ban(state: &GuildState, cx: &mut Context<'_>, ban: Ban, said: &[(Id, Id)]) -> Result<Plan, Refusal> {
+    need_in_guild(state, cx.caller(), Permissions::BAN_MEMBERS)?;
+    let (guild, id) = (state.guild.id, ban.user.id);
     if state.guild.owner_id == id || cx.actor == Some(id) || !ranks_above(state, cx.actor, id) {
         return Err(Refusal::MissingPermissions);
     }
-    let d = json!({ "guild_id": guild, "user": user });
-    let mut rows = vec![Row::Ban(guild, user)];
+    let d = json!({ "guild_id": guild, "user": ban.user });
+    let mut rows = vec![Row::Ban(guild, ban)];
     let mut events = vec![event(Kind::BanAdd, Audience::Guild(guild), cx.actor, &d)];
     let mut stale = Vec::new();
     if let Some(member) = state.members.get(&id) {
@@ -220,7 +239,7 @@ pub fn ban(state: &GuildState, cx: &mut Context<'_>, user: User, said: &[(Id, Id
 /// # Errors
 /// Not allowed, or not banned.
 pub fn unban(state: &GuildState, cx: &mut Context<'_>, banned: Option<User>) -> Result<Plan, Refusal> {
-    need_in_guild(state, cx.actor, Permissions::BAN_MEMBERS)?;
+    need_in_guild(state, cx.caller(), Permissions::BAN_MEMBERS)?;
     let user = banned.ok_or(Refusal::UnknownBan)?;
     let guild = state.guild.id;
     let d = json!({ "guild_id": guild, "user": user });

@@ -6,7 +6,7 @@ use seawall_policy::Wall;
 
 use super::members::without_user;
 use super::mentions::{Allowed, named};
-use super::{Context, Plan, Row, channel_rights, event, extended, raw};
+use super::{Caller, Context, Plan, Row, channel_rights, event, extended, raw, timeouts};
 use crate::command::MessageFields;
 use crate::event::{Audience, Event, Kind};
 use crate::id::Id;
@@ -14,6 +14,7 @@ use crate::model::{Channel, Message, Reference, User, iso};
 use crate::owner::limits::BULK_DELETE_AGE_MAX;
 use crate::permissions::Permissions;
 use crate::refusal::{BulkDelete, Refusal};
+use crate::rich;
 use crate::state::GuildState;
 
 /// Where something is said.
@@ -30,11 +31,11 @@ impl<'a> Room<'a> {
     ///
     /// # Errors
     /// Not there, or not to be seen by the one who asks.
-    pub fn rights(self, actor: Option<Id>) -> Result<(&'a Channel, Permissions), Refusal> {
+    pub fn rights(self, caller: Caller) -> Result<(&'a Channel, Permissions), Refusal> {
         match self {
-            Room::Guild(state, channel) => channel_rights(state, actor, channel),
+            Room::Guild(state, channel) => channel_rights(state, caller, channel),
             Room::Direct(channel) => {
-                let is_in = actor.is_none_or(|user| channel.recipients.iter().any(|r| r.id == user));
+                let is_in = caller.user.is_none_or(|user| channel.recipients.iter().any(|r| r.id == user));
                 let rights = Permissions::EVERYONE.without(Permissions::MANAGE_MESSAGES);
                 if is_in { Ok((channel, rights)) } else { Err(Refusal::UnknownChannel) }
             }
@@ -45,9 +46,17 @@ impl<'a> Room<'a> {
     ///
     /// # Errors
     /// As there, or not allowed.
-    pub fn need(self, actor: Option<Id>, needed: Permissions) -> Result<(&'a Channel, Permissions), Refusal> {
-        let (channel, rights) = self.rights(actor)?;
+    pub fn need(self, caller: Caller, needed: Permissions) -> Result<(&'a Channel, Permissions), Refusal> {
+        let (channel, rights) = self.rights(caller)?;
         if rights.has(needed) { Ok((channel, rights)) } else { Err(Refusal::MissingPermissions) }
+    }
+
+    /// Refuses a caller that is timed out in the room's guild.
+    pub(super) fn forbid_timed_out(self, cx: &Context<'_>) -> Result<(), Refusal> {
+        match self {
+            Room::Guild(state, _) => timeouts::forbid(state, cx),
+            Room::Direct(_) => Ok(()),
+        }
     }
 
     /// The channel's id.
@@ -122,7 +131,7 @@ pub fn create(
     wait: Option<f64>,
 ) -> Result<Plan, Refusal> {
     let author = cx.user()?;
-    let (channel, rights) = room.need(cx.actor, Permissions::SEND_MESSAGES)?;
+    let (channel, rights) = room.need(cx.caller(), Permissions::SEND_MESSAGES)?;
     if ![Channel::TEXT, Channel::DM].contains(&channel.kind) {
         return Err(Refusal::WrongChannelType);
     }
@@ -135,8 +144,10 @@ pub fn create(
     if fields.reply_to.is_some() && !rights.has(Permissions::READ_HISTORY) {
         return Err(Refusal::MissingPermissions);
     }
-    let is_patient = rights.has(Permissions::MANAGE_MESSAGES) || rights.has(Permissions::MANAGE_CHANNELS);
-    if let Some(retry_after) = wait.filter(|_| !is_patient) {
+    let bypass =
+        Permissions::BYPASS_SLOWMODE.with(Permissions::MANAGE_MESSAGES).with(Permissions::MANAGE_CHANNELS);
+    let user = room.person(author).cloned().ok_or(Refusal::UnknownChannel)?;
+    if let Some(retry_after) = wait.filter(|_| !user.bot && !rights.has_any(bypass)) {
         return Err(Refusal::SlowMode { retry_after });
     }
     let referenced = match answered {
@@ -148,7 +159,6 @@ pub fn create(
         }
         Answered::Gone => None,
     };
-    let user = room.person(author).cloned().ok_or(Refusal::UnknownChannel)?;
     let mut message = Message {
         id: (cx.ids)(),
         channel_id: channel.id,
@@ -171,14 +181,10 @@ pub fn create(
         message_reference: None,
         referenced_message: None,
     };
-    let allowed = Allowed::of(fields.allowed_mentions.as_ref());
-    call(room, rights, &allowed, &mut message);
+    rich::check_layout(&message)?;
     if let Some(mut referenced) = referenced {
         // One step back, not the whole conversation.
         referenced.referenced_message = None;
-        if allowed.replied() && !message.mentions.iter().any(|u| u.id == referenced.author.id) {
-            message.mentions.push(referenced.author.clone());
-        }
         message.kind = Message::REPLY;
         message.message_reference = Some(Reference {
             kind: 0,
@@ -188,6 +194,7 @@ pub fn create(
         });
         message.referenced_message = Some(referenced);
     }
+    call(room, rights, &Allowed::of(fields.allowed_mentions.as_ref()), &mut message);
     let told = said(room, Kind::MessageCreate, &message);
     let reply = raw(&message);
     Ok(Plan { reply, ..Plan::new(vec![Row::Message(Box::new(message))], vec![told], &()) })
@@ -195,11 +202,18 @@ pub fn create(
 
 /// Fills in whom a message calls.
 fn call(room: Room<'_>, rights: Permissions, allowed: &Allowed, message: &mut Message) {
-    let names = named(&message.content);
+    let mut text = message.content.clone();
+    rich::texts(&message.components, &mut text);
+    let names = named(&text);
     let may_call_all = rights.has(Permissions::MENTION_EVERYONE);
     message.mention_everyone = names.everyone && may_call_all && allowed.everyone();
     let users = names.users.iter().filter(|id| allowed.user(**id));
     message.mentions = users.filter_map(|id| room.person(*id)).cloned().collect();
+    if let Some(referenced) = message.referenced_message.as_ref().filter(|_| allowed.replied())
+        && !message.mentions.iter().any(|user| user.id == referenced.author.id)
+    {
+        message.mentions.push(referenced.author.clone());
+    }
     message.mention_roles = match room {
         Room::Guild(state, _) => {
             let is_called = |id: &&Id| {
@@ -235,6 +249,8 @@ pub struct Change {
     pub components: Option<Vec<Value>>,
     /// New flags.
     pub flags: Option<u64>,
+    /// Which mentions of the new text count.
+    pub allowed_mentions: Option<Value>,
 }
 
 /// Changes a message: one's own; of others' the flags only.
@@ -247,7 +263,8 @@ pub fn update(
     found: Option<Message>,
     change: Change,
 ) -> Result<Plan, Refusal> {
-    let (_, rights) = room.rights(cx.actor)?;
+    let (_, rights) = room.rights(cx.caller())?;
+    room.forbid_timed_out(cx)?;
     let before = found.ok_or(Refusal::UnknownMessage)?;
     let is_own = cx.actor.is_none_or(|actor| actor == before.author.id);
     let is_only_flags = change.content.is_none() && change.embeds.is_none() && change.components.is_none();
@@ -262,18 +279,25 @@ pub fn update(
         return Err(Refusal::MissingPermissions);
     }
     let mut message = before.clone();
+    if let Some(flags) = change.flags {
+        // SUPPRESS_EMBEDS can be set and cleared, COMPONENTS_V2 only set. Discord ignores changes to the others.
+        let settable = Message::SUPPRESS_EMBEDS | if is_own { Message::COMPONENTS_V2 } else { 0 };
+        message.flags = before.flags & !Message::SUPPRESS_EMBEDS | flags & settable;
+    }
+    let is_v2 = message.flags & Message::COMPONENTS_V2 != 0;
+    let has_new_text = if is_v2 { change.components.is_some() } else { change.content.is_some() };
     message.content = change.content.unwrap_or(message.content);
     message.embeds = change.embeds.unwrap_or(message.embeds);
     message.components = change.components.unwrap_or(message.components);
-    message.flags = change.flags.unwrap_or(message.flags);
     if message.content.is_empty() && message.embeds.is_empty() && message.components.is_empty() {
         return Err(Refusal::EmptyMessage);
     }
+    rich::check_layout(&message)?;
+    if has_new_text {
+        call(room, rights, &Allowed::of(change.allowed_mentions.as_ref()), &mut message);
+    }
     if message == before {
         return Ok(Plan::nothing(&message));
-    }
-    if message.content != before.content {
-        call(room, rights, &Allowed::of(None), &mut message);
     }
     if !is_only_flags {
         message.edited_timestamp = Some(iso(cx.now));
@@ -300,7 +324,7 @@ fn neutral(mut message: Message) -> Message {
 /// # Errors
 /// Not seen, not allowed, or not there.
 pub fn delete(room: Room<'_>, cx: &mut Context<'_>, found: Option<&Message>) -> Result<Plan, Refusal> {
-    let (channel, rights) = room.rights(cx.actor)?;
+    let (channel, rights) = room.rights(cx.caller())?;
     let message = found.ok_or(Refusal::UnknownMessage)?;
     let is_own = cx.actor.is_none_or(|actor| actor == message.author.id);
     if !is_own && !rights.has(Permissions::MANAGE_MESSAGES) {
@@ -336,7 +360,7 @@ pub fn check_many(room: Room<'_>, now: Wall, messages: &[Id]) -> Result<(), Refu
 /// # Errors
 /// Not seen or not allowed.
 pub fn delete_many(room: Room<'_>, cx: &mut Context<'_>, mut there: Vec<Id>) -> Result<Plan, Refusal> {
-    let (channel, _) = room.need(cx.actor, Permissions::MANAGE_MESSAGES)?;
+    let (channel, _) = room.need(cx.caller(), Permissions::MANAGE_MESSAGES)?;
     let guild = room.guild().ok_or(Refusal::WrongChannelType)?;
     there.sort_unstable();
     there.dedup();
@@ -354,7 +378,7 @@ pub(super) fn bulk_gone(guild: Id, channel: Id, author: Option<Id>, ids: &[Id]) 
     event(Kind::MessageDeleteBulk, Audience::Channel { guild, channel }, author, &d)
 }
 
-/// Pins a message or takes the pin out. `pins` is how many the channel has.
+/// Pins a message or takes the pin out. `pins` are the channel's pins, the latest first.
 ///
 /// # Errors
 /// Not seen, not allowed, not there, or too many.
@@ -363,22 +387,24 @@ pub fn pin(
     cx: &mut Context<'_>,
     found: Option<Message>,
     is_pinned: bool,
-    pins: usize,
+    pins: &[(Wall, Message)],
 ) -> Result<Plan, Refusal> {
-    let needed = match room {
-        Room::Guild(..) => Permissions::MANAGE_MESSAGES,
-        Room::Direct(_) => Permissions::NONE,
-    };
-    let (channel, _) = room.need(cx.actor, needed)?;
+    let (channel, rights) = room.rights(cx.caller())?;
+    // MANAGE_MESSAGES counts too: stored roles were set up when it was the permission for pins.
+    if room.guild().is_some() && !rights.has_any(Permissions::PIN_MESSAGES.with(Permissions::MANAGE_MESSAGES))
+    {
+        return Err(Refusal::MissingPermissions);
+    }
     let mut message = found.ok_or(Refusal::UnknownMessage)?;
     if message.pinned == is_pinned {
         return Ok(Plan::nothing(&()));
     }
-    if is_pinned && pins >= cx.limits.pins_max {
+    if is_pinned && pins.len() >= cx.limits.pins_max {
         return Err(Refusal::TooManyPins);
     }
     message.pinned = is_pinned;
-    let last = is_pinned.then(|| iso(cx.now));
+    let remaining = pins.iter().find(|(_, pin)| pin.id != message.id).map(|(at, _)| *at);
+    let last = if is_pinned { Some(cx.now) } else { remaining }.map(iso);
     let d = room.placed(json!({ "channel_id": channel.id, "last_pin_timestamp": last }), None);
     let rows = vec![Row::Pin(channel.id, message.id, is_pinned.then_some(cx.now))];
     let events = vec![
@@ -394,7 +420,7 @@ pub fn pin(
 /// Not seen, or not allowed to write.
 pub fn typing(room: Room<'_>, cx: &mut Context<'_>) -> Result<Plan, Refusal> {
     let user = cx.user()?;
-    let (channel, _) = room.need(cx.actor, Permissions::SEND_MESSAGES)?;
+    let (channel, _) = room.need(cx.caller(), Permissions::SEND_MESSAGES)?;
     let seconds = cx.now.0.div_euclid(1000);
     let d = json!({ "channel_id": channel.id, "user_id": user, "timestamp": seconds });
     let member = match room {

@@ -8,6 +8,7 @@
 //!
 //! No read, no write, no clock. Ids and random codes are drawn by the caller.
 
+pub mod categories;
 pub mod channels;
 pub mod guilds;
 pub mod invites;
@@ -16,6 +17,7 @@ pub mod mentions;
 pub mod messages;
 pub mod reactions;
 pub mod roles;
+mod timeouts;
 pub mod users;
 
 use serde::Serialize;
@@ -26,7 +28,7 @@ use seawall_policy::Wall;
 
 use crate::event::{Audience, Event, Kind};
 use crate::id::Id;
-use crate::model::{Channel, Guild, Invite, Member, Message, Role, User};
+use crate::model::{Ban, Channel, Guild, Invite, Member, Message, Role, User};
 use crate::owner::limits::Limits;
 use crate::permissions::Permissions;
 use crate::refusal::Refusal;
@@ -53,8 +55,10 @@ pub enum Row {
     Member(Id, Member),
     /// A member goes.
     MemberGone(Id, Id),
+    /// A timeout is set or removed: guild, user, its end.
+    Timeout(Id, Id, Option<String>),
     /// A ban.
-    Ban(Id, User),
+    Ban(Id, Ban),
     /// A ban goes.
     BanGone(Id, Id),
     /// A new invite.
@@ -131,7 +135,22 @@ pub struct Context<'a> {
     pub ids: &'a mut dyn FnMut() -> Id,
 }
 
+/// The subject of a permission check. The time matters because timeouts expire.
+#[derive(Debug, Clone, Copy)]
+pub struct Caller {
+    /// The user; `None` is the operator.
+    pub user: Option<Id>,
+    /// The time of the check.
+    pub now: Wall,
+}
+
 impl Context<'_> {
+    /// The caller, for permission checks.
+    #[must_use]
+    pub fn caller(&self) -> Caller {
+        Caller { user: self.actor, now: self.now }
+    }
+
     /// Who asks, where only a user can.
     ///
     /// # Errors
@@ -145,12 +164,12 @@ impl Context<'_> {
 ///
 /// # Errors
 /// It is no member: to it there is no such guild.
-pub fn guild_rights(state: &GuildState, actor: Option<Id>) -> Result<Permissions, Refusal> {
-    let Some(user) = actor else { return Ok(Permissions::ALL) };
+pub fn guild_rights(state: &GuildState, caller: Caller) -> Result<Permissions, Refusal> {
+    let Some(user) = caller.user else { return Ok(Permissions::ALL) };
     if !state.members.contains_key(&user) {
         return Err(Refusal::UnknownGuild);
     }
-    Ok(state.permissions(user))
+    Ok(state.permissions(user, caller.now))
 }
 
 /// As [`guild_rights`], and some of them are needed.
@@ -159,10 +178,10 @@ pub fn guild_rights(state: &GuildState, actor: Option<Id>) -> Result<Permissions
 /// Not a member, or not allowed.
 pub fn need_in_guild(
     state: &GuildState,
-    actor: Option<Id>,
+    caller: Caller,
     needed: Permissions,
 ) -> Result<Permissions, Refusal> {
-    let rights = guild_rights(state, actor)?;
+    let rights = guild_rights(state, caller)?;
     if rights.has(needed) { Ok(rights) } else { Err(Refusal::MissingPermissions) }
 }
 
@@ -172,15 +191,15 @@ pub fn need_in_guild(
 /// There is none, or the one who asks is not in its guild, or it cannot see it.
 pub fn channel_rights(
     state: &GuildState,
-    actor: Option<Id>,
+    caller: Caller,
     channel: Id,
 ) -> Result<(&Channel, Permissions), Refusal> {
     let found = state.channels.get(&channel).ok_or(Refusal::UnknownChannel)?;
-    let Some(user) = actor else { return Ok((found, Permissions::ALL)) };
+    let Some(user) = caller.user else { return Ok((found, Permissions::ALL)) };
     if !state.members.contains_key(&user) {
         return Err(Refusal::UnknownChannel);
     }
-    let rights = state.permissions_in(user, channel);
+    let rights = state.permissions_in(user, channel, caller.now);
     if rights.has(Permissions::VIEW_CHANNEL) { Ok((found, rights)) } else { Err(Refusal::MissingAccess) }
 }
 
@@ -190,11 +209,11 @@ pub fn channel_rights(
 /// As there, or not allowed.
 pub fn need_in_channel(
     state: &GuildState,
-    actor: Option<Id>,
+    caller: Caller,
     channel: Id,
     needed: Permissions,
 ) -> Result<(&Channel, Permissions), Refusal> {
-    let (found, rights) = channel_rights(state, actor, channel)?;
+    let (found, rights) = channel_rights(state, caller, channel)?;
     if rights.has(needed) { Ok((found, rights)) } else { Err(Refusal::MissingPermissions) }
 }
 

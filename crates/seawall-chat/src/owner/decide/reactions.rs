@@ -29,7 +29,8 @@ pub fn add(
     emoji: String,
 ) -> Result<Plan, Refusal> {
     let user = cx.user()?;
-    let (channel, rights) = room.need(cx.actor, Permissions::READ_HISTORY)?;
+    let (channel, rights) = room.need(cx.caller(), Permissions::READ_HISTORY)?;
+    room.forbid_timed_out(cx)?;
     let message = found.ok_or(Refusal::UnknownMessage)?;
     if !Emoji::is_one(&emoji) {
         return Err(Refusal::UnknownEmoji);
@@ -67,7 +68,7 @@ pub fn remove(
     emoji: Option<String>,
     user: Option<Id>,
 ) -> Result<Plan, Refusal> {
-    let (channel, rights) = room.need(cx.actor, Permissions::READ_HISTORY)?;
+    let (channel, rights) = room.need(cx.caller(), Permissions::READ_HISTORY)?;
     let is_own = cx.actor.is_none() || emoji.is_some() && user.is_some() && user == cx.actor;
     if !is_own && !rights.has(Permissions::MANAGE_MESSAGES) {
         return Err(Refusal::MissingPermissions);

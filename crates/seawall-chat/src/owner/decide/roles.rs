@@ -1,12 +1,14 @@
 //! Roles: made, changed and given only by who ranks above them, with no more than it may itself.
 
 use std::cmp::Reverse;
+use std::collections::BTreeMap;
 
 use serde_json::json;
 
 use super::{Context, Plan, Row, event, need_in_guild, too_many};
 use crate::command::RoleFields;
 use crate::event::{Audience, Kind};
+use crate::form::UNSUPPORTED;
 use crate::id::Id;
 use crate::model::Role;
 use crate::permissions::Permissions;
@@ -18,7 +20,7 @@ use crate::state::{GuildState, role_json, role_rank};
 /// # Errors
 /// Not allowed, too many, or more than the one who asks may.
 pub fn create(state: &GuildState, cx: &mut Context<'_>, fields: RoleFields) -> Result<Plan, Refusal> {
-    let rights = need_in_guild(state, cx.actor, Permissions::MANAGE_ROLES)?;
+    let rights = need_in_guild(state, cx.caller(), Permissions::MANAGE_ROLES)?;
     if state.roles.len() >= cx.limits.roles_max {
         return Err(too_many("guild roles", cx.limits.roles_max));
     }
@@ -45,26 +47,17 @@ pub fn create(state: &GuildState, cx: &mut Context<'_>, fields: RoleFields) -> R
     Ok(Plan::new(vec![Row::Role(guild, role)], vec![told], &shown))
 }
 
-/// Changes a role. Of `@everyone` only what it allows.
+/// Changes a role. `@everyone` keeps its name and position.
 ///
 /// # Errors
 /// Not allowed, not below the one who asks, or no such role.
 pub fn update(state: &GuildState, cx: &mut Context<'_>, id: Id, fields: RoleFields) -> Result<Plan, Refusal> {
-    let rights = need_in_guild(state, cx.actor, Permissions::MANAGE_ROLES)?;
+    let rights = need_in_guild(state, cx.caller(), Permissions::MANAGE_ROLES)?;
     let found = state.roles.get(&id).ok_or(Refusal::UnknownRole)?;
     let guild = state.guild.id;
-    if id != guild {
-        check_below(state, cx.actor, found)?;
-    }
     let mut role = found.clone();
-    if id == guild {
-        role.permissions = fields.permissions.unwrap_or(role.permissions);
-    } else {
-        set(&mut role, fields);
-        if role.position != found.position {
-            check_position(state, cx, &role)?;
-        }
-    }
+    set(&mut role, fields);
+    check_change(state, cx, found, &role)?;
     if !rights.has(Permissions(role.permissions.0 ^ found.permissions.0)) {
         return Err(Refusal::MissingPermissions);
     }
@@ -77,12 +70,48 @@ pub fn update(state: &GuildState, cx: &mut Context<'_>, id: Id, fields: RoleFiel
     Ok(Plan::new(vec![Row::Role(guild, role)], vec![told], &shown))
 }
 
+/// Reorders roles in one commit. An entry that changes nothing may name any role: libraries send the whole list.
+///
+/// # Errors
+/// A missing permission, an unknown role, or a role that is not below the caller's highest, before or after.
+pub fn arrange(state: &GuildState, cx: &mut Context<'_>, positions: Vec<(Id, i64)>) -> Result<Plan, Refusal> {
+    need_in_guild(state, cx.caller(), Permissions::MANAGE_ROLES)?;
+    let guild = state.guild.id;
+    let mut plan = Plan::nothing(&());
+    for (id, position) in BTreeMap::from_iter(positions) {
+        let found = state.roles.get(&id).ok_or(Refusal::UnknownRole)?;
+        if position == found.position {
+            continue;
+        }
+        let role = Role { position, ..found.clone() };
+        check_change(state, cx, found, &role)?;
+        let d = json!({ "guild_id": guild, "role": role_json(&role) });
+        plan.events.push(event(Kind::RoleUpdate, Audience::Guild(guild), cx.actor, &d));
+        plan.rows.push(Row::Role(guild, role));
+    }
+    Ok(plan)
+}
+
+/// The rules of the role hierarchy for a change from `before` to `after`.
+fn check_change(state: &GuildState, cx: &Context<'_>, before: &Role, after: &Role) -> Result<(), Refusal> {
+    let is_moved = after.position != before.position;
+    if before.id != state.guild.id {
+        check_below(state, cx.actor, before)?;
+        return if is_moved { check_position(state, cx, after) } else { Ok(()) };
+    }
+    if is_moved || after.name != before.name {
+        let field = if is_moved { "position" } else { "name" };
+        return Err(Refusal::field(field, UNSUPPORTED, "This cannot be changed for @everyone."));
+    }
+    Ok(())
+}
+
 /// Deletes a role. Members and channels that name it forget it when they hear of it.
 ///
 /// # Errors
 /// Not allowed, not below the one who asks, `@everyone`, or no such role.
 pub fn delete(state: &GuildState, cx: &mut Context<'_>, id: Id) -> Result<Plan, Refusal> {
-    need_in_guild(state, cx.actor, Permissions::MANAGE_ROLES)?;
+    need_in_guild(state, cx.caller(), Permissions::MANAGE_ROLES)?;
     let found = state.roles.get(&id).ok_or(Refusal::UnknownRole)?;
     let guild = state.guild.id;
     if id == guild {

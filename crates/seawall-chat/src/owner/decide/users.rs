@@ -66,20 +66,7 @@ pub fn check_pair(actor: &User, other: &User) -> Result<(), Refusal> {
 /// A new direct message of two.
 #[must_use]
 pub fn direct(id: Id, a: User, b: User) -> Channel {
-    Channel {
-        id,
-        kind: Channel::DM,
-        guild_id: None,
-        name: None,
-        topic: None,
-        position: 0,
-        parent_id: None,
-        nsfw: false,
-        rate_limit_per_user: 0,
-        permission_overwrites: Vec::new(),
-        last_message_id: None,
-        recipients: vec![a, b],
-    }
+    Channel { recipients: vec![a, b], ..Channel::new(id, Channel::DM, None) }
 }
 
 /// A direct message as one of the two sees it: without itself.
@@ -90,10 +77,11 @@ pub fn seen_by(channel: &Channel, user: Id) -> Channel {
     seen
 }
 
-/// The events of a new direct message, one for each of the two.
+/// The events of a new direct message, one for each recipient that is not a bot. Discord sends bots CHANNEL_CREATE
+/// for guild channels only, and libraries rely on that.
 #[must_use]
 pub fn opened(channel: &Channel) -> Vec<Event> {
     let of =
         |user: Id| event(Kind::ChannelCreate, Audience::Users(vec![user]), None, &seen_by(channel, user));
-    channel.recipients.iter().map(|r| of(r.id)).collect()
+    channel.recipients.iter().filter(|r| !r.bot).map(|r| of(r.id)).collect()
 }

@@ -3,7 +3,7 @@
 use seawall_store::{Op, Sql, Value};
 
 use crate::id::Id;
-use crate::model::{Channel, Guild, Member, Role, User};
+use crate::model::{Ban, Channel, Guild, Member, Role};
 use crate::storage::hk_guild;
 use crate::storage::rows::{any, one, to_json};
 
@@ -29,6 +29,8 @@ const DELETE_BANS: Sql =
     Sql { name: "delete all bans", text: "DELETE FROM chat_bans WHERE hk = $1 AND guild_id = $2" };
 const DELETE_INVITES: Sql =
     Sql { name: "delete all invites", text: "DELETE FROM chat_invites WHERE hk = $1 AND guild_id = $2" };
+const DELETE_TIMEOUTS: Sql =
+    Sql { name: "delete all timeouts", text: "DELETE FROM chat_timeouts WHERE hk = $1 AND guild_id = $2" };
 const ROLE_PUT: Sql = Sql {
     name: "put a role",
     text: "INSERT INTO chat_roles
@@ -66,8 +68,17 @@ const MEMBER_DELETE: Sql = Sql {
 };
 const BAN_PUT: Sql = Sql {
     name: "put a ban",
-    text: "INSERT INTO chat_bans (hk, guild_id, user_id, profile) VALUES ($1, $2, $3, $4)
-           ON CONFLICT (hk, guild_id, user_id) DO UPDATE SET profile = $4",
+    text: "INSERT INTO chat_bans (hk, guild_id, user_id, profile, reason) VALUES ($1, $2, $3, $4, $5)
+           ON CONFLICT (hk, guild_id, user_id) DO UPDATE SET profile = $4, reason = $5",
+};
+const TIMEOUT_PUT: Sql = Sql {
+    name: "put a timeout",
+    text: "INSERT INTO chat_timeouts (hk, guild_id, user_id, ends_at) VALUES ($1, $2, $3, $4)
+           ON CONFLICT (hk, guild_id, user_id) DO UPDATE SET ends_at = $4",
+};
+const TIMEOUT_DELETE: Sql = Sql {
+    name: "delete a timeout",
+    text: "DELETE FROM chat_timeouts WHERE hk = $1 AND guild_id = $2 AND user_id = $3",
 };
 const BAN_DELETE: Sql = Sql {
     name: "delete a ban",
@@ -103,7 +114,8 @@ fn settings(guild: &Guild) -> Vec<Value> {
 #[must_use]
 pub fn guild_delete(guild: Id) -> Vec<Op> {
     let of = || vec![hk_guild(guild).into(), guild.into()];
-    let all = [&DELETE_ROLES, &DELETE_CHANNELS, &DELETE_MEMBERS, &DELETE_BANS, &DELETE_INVITES];
+    let all =
+        [&DELETE_ROLES, &DELETE_CHANNELS, &DELETE_MEMBERS, &DELETE_BANS, &DELETE_INVITES, &DELETE_TIMEOUTS];
     std::iter::once(one(&DELETE, of())).chain(all.map(|sql| any(sql, of()))).collect()
 }
 
@@ -172,11 +184,20 @@ pub fn member_delete(guild: Id, user: Id) -> Op {
     one(&MEMBER_DELETE, within(guild, user))
 }
 
+/// Sets the end of a user's timeout, or removes the timeout.
+#[must_use]
+pub fn timeout_set(guild: Id, user: Id, until: Option<&str>) -> Op {
+    let mut args = within(guild, user);
+    let Some(until) = until else { return any(&TIMEOUT_DELETE, args) };
+    args.push(until.into());
+    one(&TIMEOUT_PUT, args)
+}
+
 /// A ban, with a copy of the profile.
 #[must_use]
-pub fn ban_put(guild: Id, user: &User) -> Op {
-    let mut args = within(guild, user.id);
-    args.push(to_json(user));
+pub fn ban_put(guild: Id, ban: &Ban) -> Op {
+    let mut args = within(guild, ban.user.id);
+    args.extend([to_json(&ban.user), ban.reason.clone().into()]);
     one(&BAN_PUT, args)
 }
 

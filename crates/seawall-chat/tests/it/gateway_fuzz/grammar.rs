@@ -150,7 +150,7 @@ impl Sent {
     pub(super) fn fault(&self, payload: &[u8]) -> Option<&'static [u16]> {
         let is_text = std::str::from_utf8(payload).is_ok();
         match () {
-            () if self.is_binary => Some(&[4002]),
+            () if self.is_binary && !is_text => Some(&[4002]),
             () if payload.len() > PAYLOAD_MAX && !is_text => Some(&[1007, 4002]),
             () if payload.len() > PAYLOAD_MAX => Some(&[4002]),
             () if !is_text => Some(&[1007]),

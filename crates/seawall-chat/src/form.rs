@@ -1,32 +1,43 @@
 //! Taking fields out of a body, one by one, and saying everything that is wrong with them at once.
 //!
 //! Lenient where clients differ: unknown fields are left alone, null is absent (except where null means "take it
-//! away"), numbers may be whole floats or strings of digits.
+//! away"), numbers may be whole floats or strings of digits. A field that Discord documents and this server does not
+//! implement is named in [`Form::unsupported`] or [`Form::fixed`], which accept only the values that ask for nothing.
 
 use std::ops::RangeInclusive;
 
+use seawall_policy::Wall;
 use serde_json::{Map, Value};
 
 use crate::command::Patch;
 use crate::id::Id;
+use crate::model::parse_timestamp;
 use crate::permissions::Permissions;
 use crate::refusal::Refusal;
 
 /// Characters of a client's own value that are shown back to it.
 const SHOWN_MAX: usize = 64;
+/// The error code of a documented field or parameter that is not implemented.
+pub(crate) const UNSUPPORTED: &str = "FIELD_NOT_SUPPORTED";
 
 /// What a text may hold besides its length.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Text {
+pub(crate) enum Text {
     /// One line that people are shown: no control characters.
     Line,
     /// Several lines. Only NUL is refused: one of the databases cannot keep it.
     Lines,
+    /// [`Text::Line`], without leading and trailing whitespace.
+    TrimmedLine,
+    /// [`Text::Lines`], without leading and trailing whitespace.
+    TrimmedLines,
+    /// A user's name: [`Text::TrimmedLine`], with each run of whitespace reduced to one space.
+    Name,
 }
 
 /// An object of which fields are taken.
 #[derive(Debug, Default)]
-pub(super) struct Form {
+pub(crate) struct Form {
     fields: Map<String, Value>,
     path: String,
     wrong: Vec<(String, String, String)>,
@@ -34,7 +45,7 @@ pub(super) struct Form {
 
 impl Form {
     /// The whole body.
-    pub(super) fn new(body: Value) -> Result<Form, Refusal> {
+    pub(crate) fn new(body: Value) -> Result<Form, Refusal> {
         match body {
             Value::Object(fields) => Ok(Form { fields, ..Form::default() }),
             _ => {
@@ -44,7 +55,7 @@ impl Form {
     }
 
     /// An object inside, at `path`.
-    pub(super) fn within(&mut self, path: &str, value: Value) -> Option<Form> {
+    pub(crate) fn within(&mut self, path: &str, value: Value) -> Option<Form> {
         let path = self.at(path);
         if let Value::Object(fields) = value {
             return Some(Form { fields, path, wrong: Vec::new() });
@@ -53,33 +64,108 @@ impl Form {
         None
     }
 
-    /// What was wrong inside is wrong here; answers what was not taken.
-    pub(super) fn absorb(&mut self, inner: Form) -> Map<String, Value> {
+    /// What was wrong inside is wrong here.
+    pub(crate) fn absorb(&mut self, inner: Form) {
         self.wrong.extend(inner.wrong);
-        inner.fields
+    }
+
+    /// Parses the object in a field.
+    pub(crate) fn object(
+        &mut self,
+        key: &str,
+        parse: &mut dyn FnMut(&mut Form) -> Option<Value>,
+    ) -> Option<Value> {
+        let value = self.value(key)?;
+        let mut inner = self.within(key, value)?;
+        let parsed = parse(&mut inner);
+        self.absorb(inner);
+        parsed
+    }
+
+    /// Parses each object of a list and returns the valid ones. A list that may not be empty is required.
+    pub(crate) fn objects(
+        &mut self,
+        key: &str,
+        length: RangeInclusive<usize>,
+        parse: &mut dyn FnMut(&mut Form) -> Option<Value>,
+    ) -> Option<Vec<Value>> {
+        let (min, max) = length.into_inner();
+        if min > 0 {
+            self.require_key(key);
+        }
+        let list = self.list(key, max)?;
+        if list.len() < min {
+            self.wrong(key, "BASE_TYPE_BAD_LENGTH", format!("Must be between {min} and {max} in length."));
+        }
+        let mut parsed = Vec::with_capacity(list.len());
+        for (i, value) in list.into_iter().enumerate() {
+            let path = self.at(&format!("{key}.{i}"));
+            let Value::Object(fields) = value else {
+                self.push(path, "MODEL_TYPE_CONVERT", "Only dictionaries may be used in a ModelType");
+                continue;
+            };
+            let mut inner = Form { fields, path, wrong: Vec::new() };
+            parsed.extend(parse(&mut inner));
+            self.absorb(inner);
+        }
+        Some(parsed)
+    }
+
+    /// Refuses fields that are not implemented, unless they are null, false, zero or empty.
+    pub(crate) fn unsupported(&mut self, keys: &[&str]) {
+        for key in keys {
+            if self.value(key).is_some_and(|value| !is_blank(&value)) {
+                self.wrong(key, UNSUPPORTED, "This server does not support this field.");
+            }
+        }
+    }
+
+    /// Refuses every value but null and `only` for a setting that cannot be changed.
+    pub(crate) fn fixed(&mut self, key: &str, only: &Value) {
+        if self.value(key).is_some_and(|value| shown(&value) != shown(only)) {
+            self.wrong(key, UNSUPPORTED, format!("This server supports only the value {only}."));
+        }
+    }
+
+    /// Whether every remaining field is null, false, zero or empty.
+    pub(crate) fn is_blank(&self) -> bool {
+        self.fields.values().all(is_blank)
     }
 
     /// Everything that was wrong, if anything was.
-    pub(super) fn finish(self) -> Result<(), Refusal> {
+    pub(crate) fn finish(self) -> Result<(), Refusal> {
         if self.wrong.is_empty() { Ok(()) } else { Err(Refusal::Form(self.wrong)) }
     }
 
     /// Notes that a field is wrong.
-    pub(super) fn wrong(&mut self, key: &str, code: &str, message: impl Into<String>) {
+    pub(crate) fn wrong(&mut self, key: &str, code: &str, message: impl Into<String>) {
         let path = self.at(key);
         self.push(path, code, message);
     }
 
     /// Notes the absence of a field that must be there.
-    pub(super) fn require<T>(&mut self, key: &str, taken: Option<&T>) {
+    pub(crate) fn require<T>(&mut self, key: &str, taken: Option<&T>) {
         let is_wrong_already = self.wrong.iter().any(|(path, ..)| *path == self.at(key));
         if taken.is_none() && !is_wrong_already {
             self.wrong(key, "BASE_TYPE_REQUIRED", "This field is required");
         }
     }
 
+    /// [`Form::require`], passing the value on.
+    pub(crate) fn required<T>(&mut self, key: &str, taken: Option<T>) -> Option<T> {
+        self.require(key, taken.as_ref());
+        taken
+    }
+
+    /// [`Form::require`] for a field that has not been taken yet.
+    pub(crate) fn require_key(&mut self, key: &str) {
+        if self.fields.get(key).is_none_or(Value::is_null) {
+            self.require(key, None::<&Value>);
+        }
+    }
+
     /// A field as it is; null is absent.
-    pub(super) fn value(&mut self, key: &str) -> Option<Value> {
+    pub(crate) fn value(&mut self, key: &str) -> Option<Value> {
         self.fields.remove(key).filter(|v| !v.is_null())
     }
 
@@ -89,7 +175,7 @@ impl Form {
     }
 
     /// A field that null takes away.
-    pub(super) fn patch<T>(&mut self, key: &str, take: impl FnOnce(&mut Form) -> Option<T>) -> Patch<T> {
+    pub(crate) fn patch<T>(&mut self, key: &str, take: impl FnOnce(&mut Form) -> Option<T>) -> Patch<T> {
         if self.is_null(key) {
             return Patch::Clear;
         }
@@ -97,7 +183,7 @@ impl Form {
     }
 
     /// A text of so many characters.
-    pub(super) fn text(&mut self, key: &str, length: RangeInclusive<usize>, kind: Text) -> Option<String> {
+    pub(crate) fn text(&mut self, key: &str, length: RangeInclusive<usize>, kind: Text) -> Option<String> {
         match self.value(key)? {
             Value::String(text) => self.checked(key, text, length, kind),
             other => {
@@ -115,9 +201,17 @@ impl Form {
         length: RangeInclusive<usize>,
         kind: Text,
     ) -> Option<String> {
+        let is_one_line = !matches!(kind, Text::Lines | Text::TrimmedLines);
+        let text = match kind {
+            Text::Line | Text::Lines => text,
+            Text::TrimmedLine | Text::TrimmedLines | Text::Name => text.trim().to_owned(),
+        };
+        let has_control = text.chars().any(|c| c == '\0' || (is_one_line && c.is_control()));
+        let text =
+            if kind == Text::Name { text.split_whitespace().collect::<Vec<_>>().join(" ") } else { text };
         let count = text.chars().count();
         let (min, max) = length.into_inner();
-        if text.chars().any(|c| c == '\0' || (kind == Text::Line && c.is_control())) {
+        if has_control {
             self.wrong(key, "STRING_TYPE_CONTROL", "Control characters may not be used here");
         } else if min > 1 && !(min..=max).contains(&count) {
             self.wrong(key, "BASE_TYPE_BAD_LENGTH", format!("Must be between {min} and {max} in length."));
@@ -132,7 +226,7 @@ impl Form {
     }
 
     /// A whole number in a range.
-    pub(super) fn int(&mut self, key: &str, range: RangeInclusive<i64>) -> Option<i64> {
+    pub(crate) fn int(&mut self, key: &str, range: RangeInclusive<i64>) -> Option<i64> {
         let value = self.value(key)?;
         let Some(number) = whole(&value) else {
             self.wrong(key, "NUMBER_TYPE_COERCE", format!("Value \"{}\" is not int.", shown(&value)));
@@ -148,12 +242,33 @@ impl Form {
     }
 
     /// [`Form::int`] from 0 up, for fields of fewer bits.
-    pub(super) fn count(&mut self, key: &str, max: u32) -> Option<u32> {
+    pub(crate) fn count(&mut self, key: &str, max: u32) -> Option<u32> {
         self.int(key, 0..=i64::from(max)).and_then(|n| u32::try_from(n).ok())
     }
 
+    /// One of a few numbers.
+    pub(crate) fn choice(&mut self, key: &str, choices: &[i64]) -> Option<i64> {
+        let number = self.int(key, i64::MIN..=i64::MAX)?;
+        if choices.contains(&number) {
+            return Some(number);
+        }
+        let choices: Vec<_> = choices.iter().map(i64::to_string).collect();
+        self.wrong(key, "BASE_TYPE_CHOICES", format!("Value must be one of {{{}}}.", choices.join(", ")));
+        None
+    }
+
+    /// An ISO 8601 timestamp.
+    pub(crate) fn timestamp(&mut self, key: &str) -> Option<Wall> {
+        let value = self.value(key)?;
+        let time = value.as_str().and_then(parse_timestamp);
+        if time.is_none() {
+            self.wrong(key, "DATE_TIME_TYPE_PARSE", not_a_timestamp(&shown(&value)));
+        }
+        time
+    }
+
     /// True or false.
-    pub(super) fn bool(&mut self, key: &str) -> Option<bool> {
+    pub(crate) fn bool(&mut self, key: &str) -> Option<bool> {
         match self.value(key)? {
             Value::Bool(b) => Some(b),
             _ => {
@@ -164,7 +279,7 @@ impl Form {
     }
 
     /// An id.
-    pub(super) fn id(&mut self, key: &str) -> Option<Id> {
+    pub(crate) fn id(&mut self, key: &str) -> Option<Id> {
         let value = self.value(key)?;
         let id = id_of(&value);
         if id.is_none() {
@@ -174,7 +289,7 @@ impl Form {
     }
 
     /// A list of ids, at most so many.
-    pub(super) fn ids(&mut self, key: &str, max: usize) -> Option<Vec<Id>> {
+    pub(crate) fn ids(&mut self, key: &str, max: usize) -> Option<Vec<Id>> {
         let list = self.list(key, max)?;
         let mut ids = Vec::with_capacity(list.len());
         for (i, value) in list.iter().enumerate() {
@@ -189,7 +304,7 @@ impl Form {
     }
 
     /// A list of anything, at most so many.
-    pub(super) fn list(&mut self, key: &str, max: usize) -> Option<Vec<Value>> {
+    pub(crate) fn list(&mut self, key: &str, max: usize) -> Option<Vec<Value>> {
         match self.value(key)? {
             Value::Array(list) if list.len() <= max => Some(list),
             Value::Array(_) => {
@@ -204,7 +319,7 @@ impl Form {
     }
 
     /// Permission bits.
-    pub(super) fn permissions(&mut self, key: &str) -> Option<Permissions> {
+    pub(crate) fn permissions(&mut self, key: &str) -> Option<Permissions> {
         let value = self.value(key)?;
         let bits = id_of(&value).map(|id| Permissions(id.0));
         if bits.is_none() {
@@ -227,8 +342,24 @@ impl Form {
     }
 }
 
+fn is_blank(value: &Value) -> bool {
+    match value {
+        Value::Null => true,
+        Value::Bool(is) => !is,
+        Value::Number(number) => number.as_f64() == Some(0.0),
+        Value::String(text) => text.is_empty(),
+        Value::Array(list) => list.is_empty(),
+        Value::Object(fields) => fields.is_empty(),
+    }
+}
+
+/// The error message for an invalid timestamp.
+pub(crate) fn not_a_timestamp(shown: &str) -> String {
+    format!("Could not parse \"{shown}\". Should be ISO8601.")
+}
+
 /// An id as clients write it.
-pub(super) fn id_of(value: &Value) -> Option<Id> {
+pub(crate) fn id_of(value: &Value) -> Option<Id> {
     match value {
         Value::String(text) => text.parse().ok(),
         Value::Number(number) => number.as_u64().filter(|n| i64::try_from(*n).is_ok()).map(Id),
@@ -237,12 +368,12 @@ pub(super) fn id_of(value: &Value) -> Option<Id> {
 }
 
 /// What is said of something that is no id.
-pub(super) fn not_an_id(shown: &str) -> String {
+pub(crate) fn not_an_id(shown: &str) -> String {
     format!("Value \"{shown}\" is not snowflake.")
 }
 
 /// A whole number as clients write it: `5`, `5.0`, `"5"`.
-pub(super) fn whole(value: &Value) -> Option<i64> {
+pub(crate) fn whole(value: &Value) -> Option<i64> {
     match value {
         Value::Number(number) => number.as_i64().or_else(|| {
             // Beyond 2^53 a float no longer says which whole number was meant.
@@ -255,7 +386,7 @@ pub(super) fn whole(value: &Value) -> Option<i64> {
 }
 
 /// What is wrong with a number outside its range.
-pub(super) fn within(number: i64, range: &RangeInclusive<i64>) -> Result<(), (&'static str, String)> {
+pub(crate) fn within(number: i64, range: &RangeInclusive<i64>) -> Result<(), (&'static str, String)> {
     let (min, max) = (range.start(), range.end());
     if number < *min {
         Err(("NUMBER_TYPE_MIN", format!("int value should be greater than or equal to {min}.")))
@@ -267,7 +398,7 @@ pub(super) fn within(number: i64, range: &RangeInclusive<i64>) -> Result<(), (&'
 }
 
 /// A client's value, shown back to it in short.
-pub(super) fn shown(value: &Value) -> String {
+pub(crate) fn shown(value: &Value) -> String {
     let text = match value {
         Value::String(text) => text.clone(),
         other => other.to_string(),
@@ -276,7 +407,7 @@ pub(super) fn shown(value: &Value) -> String {
 }
 
 /// The beginning of a text.
-pub(super) fn brief(text: &str) -> String {
+pub(crate) fn brief(text: &str) -> String {
     text.chars().take(SHOWN_MAX).collect()
 }
 
@@ -367,7 +498,7 @@ mod tests {
         let mut form = Form::new(json!({})).unwrap();
         let mut inner = form.within("embeds.0", json!({ "title": 5, "left": 1 })).unwrap();
         inner.text("title", 0..=9, Text::Lines);
-        assert_eq!(form.absorb(inner).len(), 1);
+        form.absorb(inner);
         assert!(form.within("embeds.1", json!([])).is_none());
         let paths = wrong(form);
         assert_eq!(paths[0].0, "embeds.0.title");

@@ -1,0 +1,38 @@
+//! Member timeouts. [`GuildState::permissions`] enforces them.
+//!
+//! A timeout is stored apart from the member, so leaving the guild and joining again does not end it.
+
+use super::{Context, need_in_guild, ranks_above};
+use crate::command::Patch;
+use crate::id::Id;
+use crate::model::Member;
+use crate::permissions::Permissions;
+use crate::refusal::Refusal;
+use crate::state::GuildState;
+
+/// Sets or removes a member's timeout.
+pub(super) fn set(
+    state: &GuildState,
+    cx: &Context<'_>,
+    member: &mut Member,
+    until: Patch<String>,
+) -> Result<(), Refusal> {
+    let until = match until {
+        Patch::Set(until) => Some(until),
+        Patch::Clear if member.communication_disabled_until.is_some() => None,
+        Patch::Clear | Patch::Keep => return Ok(()),
+    };
+    need_in_guild(state, cx.caller(), Permissions::MODERATE_MEMBERS)?;
+    let is_exempt = state.permissions(member.user.id, cx.now).has(Permissions::ADMINISTRATOR);
+    if is_exempt && until.is_some() || !ranks_above(state, cx.actor, member.user.id) {
+        return Err(Refusal::MissingPermissions);
+    }
+    member.communication_disabled_until = until;
+    Ok(())
+}
+
+/// Refuses a timed-out member an action that needs no permission of its own: an edit, or joining a reaction.
+pub(super) fn forbid(state: &GuildState, cx: &Context<'_>) -> Result<(), Refusal> {
+    let is_timed_out = |user: Id| state.is_timed_out(user, cx.now);
+    if cx.actor.is_some_and(is_timed_out) { Err(Refusal::MissingPermissions) } else { Ok(()) }
+}
