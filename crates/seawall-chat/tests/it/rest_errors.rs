@@ -35,7 +35,8 @@ async fn the_same_calls_under_every_version() {
 async fn without_a_valid_token_there_is_nothing() {
     let chat = chat().await;
     let world = world(&chat).await;
-    let forged = format!("{}x", &world.member.token[..world.member.token.len() - 1]);
+    let last = if world.member.token.ends_with('x') { 'y' } else { 'x' };
+    let forged = format!("{}{last}", &world.member.token[..world.member.token.len() - 1]);
     let other = world.outsider.token.split('.').next_back().unwrap();
     let mixed = format!("{}.{other}", world.member.token.rsplit_once('.').unwrap().0);
     for token in ["", "nonsense", "a.b.c", &forged, &mixed, &"x".repeat(5000)] {
