@@ -24,6 +24,8 @@ pub(super) fn add(table: &mut Table) {
     table.get("/applications/{application_id}/commands", Bucket::Reads, commands);
     table.get("/applications/{application_id}/guilds/{guild_id}/commands", Bucket::Reads, guild_commands);
     table.get("/voice/regions", Bucket::Reads, nothing);
+    // py-cord reads this before it reports that it is ready.
+    table.get("/soundboard-default-sounds", Bucket::Reads, nothing);
     table.get("/guilds/{guild_id}/emojis", Bucket::Reads, nothing_in_guild);
     table.get("/guilds/{guild_id}/stickers", Bucket::Reads, nothing_in_guild);
     table.get("/guilds/{guild_id}/threads/active", Bucket::Reads, threads);

@@ -129,14 +129,28 @@ pub fn router(parts: Parts, host: &Host) -> Router {
         keys: Keys::new(),
     });
     let calls = table().router;
-    Router::new()
+    let routes = Router::new()
         .nest("/api/v10", calls.clone())
         .nest("/api/v9", calls.clone())
         .nest("/api", calls)
         .nest("/api/admin", admin::table(&api))
         .fallback(async || errors::response(&Refusal::NotFound))
         .method_not_allowed_fallback(async || errors::response(&Refusal::WrongMethod))
-        .with_state(api)
+        .with_state(api);
+    // A layer runs after its own router has matched, so the rewrite needs an outer one.
+    Router::new().fallback_service(routes).layer(axum::middleware::map_request(unescape_me))
+}
+
+/// Rewrites the path segment `%40me`, as discord.js sends it, to `@me`. Axum matches paths without decoding them.
+async fn unescape_me(mut request: Request) -> Request {
+    let path = request.uri().path();
+    if path.contains("/%40me") {
+        let query = request.uri().query().unwrap_or_default();
+        if let Ok(uri) = format!("{}?{query}", path.replace("/%40me", "/@me")).parse() {
+            *request.uri_mut() = uri;
+        }
+    }
+    request
 }
 
 /// Every call but the operator's, as method and path below the version.

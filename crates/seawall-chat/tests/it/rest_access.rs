@@ -90,6 +90,7 @@ const CALLS: &[Row] = &[
         [NO_GUILD, NO_ACCESS, NO_ACCESS, OK],
     ),
     open("GET", "/voice/regions", Sent::Nothing, OK),
+    open("GET", "/soundboard-default-sounds", Sent::Nothing, OK),
     inside("GET", "/guilds/{guild_id}/emojis", Sent::Nothing, OK),
     inside("GET", "/guilds/{guild_id}/stickers", Sent::Nothing, OK),
     inside("GET", "/guilds/{guild_id}/threads/active", Sent::Nothing, OK),

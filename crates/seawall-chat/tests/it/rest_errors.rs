@@ -32,6 +32,19 @@ async fn the_same_calls_under_every_version() {
 }
 
 #[tokio::test]
+async fn at_me_may_be_percent_encoded() {
+    let chat = chat().await;
+    let world = world(&chat).await;
+    let me = &world.member.token;
+    let path = format!("/guilds/{}/members/%40me", world.guild);
+    assert_eq!(chat.call("PATCH", &path, me, json!({ "nick": "n" })).await.ok()["nick"], "n");
+    assert_eq!(
+        chat.get("/users/%40me/guilds?with_counts=true", me).await.ok()[0]["approximate_member_count"],
+        2
+    );
+}
+
+#[tokio::test]
 async fn without_a_valid_token_there_is_nothing() {
     let chat = chat().await;
     let world = world(&chat).await;

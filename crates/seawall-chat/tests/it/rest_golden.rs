@@ -100,6 +100,7 @@ async fn oneself_and_the_application() {
     let (g, id) = (&world.guild, &world.owner.id);
     for path in [
         "/voice/regions".to_owned(),
+        "/soundboard-default-sounds".to_owned(),
         format!("/applications/{id}/commands"),
         format!("/applications/{id}/guilds/{g}/commands"),
         format!("/guilds/{g}/emojis"),
