@@ -120,6 +120,19 @@ impl Allocator {
         Err(DrawError::Exhausted)
     }
 
+    /// Drops the current block and all waiting codes, so that the next draw leases a new block.
+    pub fn discard(&self) {
+        let mut drawn = self.drawn();
+        drawn.block = None;
+        drawn.waiting.iter_mut().for_each(VecDeque::clear);
+    }
+
+    /// The permutation that turns ids into codes.
+    #[must_use]
+    pub fn codes(&self) -> &Codes {
+        &self.codes
+    }
+
     /// Takes back a code that was certainly not used.
     pub fn give_back(&self, name: Name) {
         let shard = (self.shard_of)(&name);

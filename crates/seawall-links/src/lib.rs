@@ -20,6 +20,7 @@ pub mod codes;
 mod config;
 pub mod degrade;
 pub mod guard;
+mod import;
 pub mod known;
 pub mod metrics;
 pub mod name;

@@ -8,7 +8,7 @@ use std::borrow::Borrow;
 use std::fmt;
 use std::sync::Arc;
 
-/// Fewest characters of an alias: one and two are kept for paths of our own.
+/// Fewest characters of a new alias. An imported code may be shorter: it is already in print.
 pub const LEN_MIN: usize = 3;
 /// Most characters of an alias.
 pub const LEN_MAX: usize = 64;
@@ -69,6 +69,9 @@ pub enum BadAlias {
     /// Too short, too long, or other characters.
     #[error("an alias has {LEN_MIN} to {LEN_MAX} characters of A-Z, a-z, 0-9, - and _")]
     Shape,
+    /// The same for an imported code.
+    #[error("a code has 1 to {LEN_MAX} characters of A-Z, a-z, 0-9, - and _")]
+    ImportedShape,
     /// One of [`RESERVED`].
     #[error("this alias is reserved; choose another")]
     Reserved,
@@ -89,7 +92,18 @@ impl Name {
         if is_reserved(text) {
             return Err(BadAlias::Reserved);
         }
-        Name::parse(text).ok_or(BadAlias::Shape)
+        Name::parse(text).filter(|_| text.len() >= LEN_MIN).ok_or(BadAlias::Shape)
+    }
+
+    /// The code that an imported link had before.
+    ///
+    /// # Errors
+    /// See [`BadAlias`].
+    pub fn imported(text: &str) -> Result<Name, BadAlias> {
+        if is_reserved(text) {
+            return Err(BadAlias::Reserved);
+        }
+        Name::parse(text).ok_or(BadAlias::ImportedShape)
     }
 
     /// As text.
@@ -120,7 +134,7 @@ impl fmt::Display for Name {
 /// Whether any link could have this name.
 #[must_use]
 pub fn is_possible(text: &str) -> bool {
-    (LEN_MIN..=LEN_MAX).contains(&text.len())
+    (1..=LEN_MAX).contains(&text.len())
         && text.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-' || b == b'_')
 }
 

@@ -10,7 +10,7 @@ use seawall_store::cache::{Cache, Tier};
 use seawall_store::{Idem, Position};
 use siphasher::{sip, sip128};
 
-use crate::allocator::{Allocator, DrawError};
+use crate::allocator::{Allocator, Block, DrawError};
 use crate::degrade::Ladder;
 use crate::known::Known;
 use crate::metrics::{Answered, Create, Metrics, Redirect};
@@ -18,9 +18,9 @@ use crate::name::{self, BadAlias, Name};
 use crate::safety::{Refused, Rules};
 use crate::storage::{Inserted, Storage, Stored, Trouble};
 
-/// Codes tried for one create. A generated code is taken only if someone chose it as an alias, so two would
-/// do; more than a few means that something is wrong.
-const CODES_TRIED_MAX: usize = 8;
+/// Codes tried for one create. From the second conflict on, each try skips four times as many ids as the one before,
+/// so these pass a run of a billion taken codes even with blocks of one.
+const CODES_TRIED_MAX: u32 = 18;
 
 /// Of the visits that memory answers, one in so many is noted for the list of hot links.
 const NOTED: u64 = 64;
@@ -148,8 +148,8 @@ impl Service {
     ) -> Result<Made, Error> {
         let idem = key.map(|key| self.idem(self.storage.shards().hk(key.as_bytes()), key, None, &url));
         let wanted = idem.as_ref().map(|idem| self.storage.shards().index_of(idem.hk));
-        let mut link = self.link(self.draw(wanted, deadline).await?, url);
-        for _ in 0..CODES_TRIED_MAX {
+        let mut link = self.link(self.draw(wanted, 0, deadline).await?, url);
+        for conflicts in 0..CODES_TRIED_MAX {
             match self.storage.insert(&link, idem.clone(), false, deadline).await {
                 Ok(inserted) => {
                     // The earlier request may be our own first try, of which we only heard nothing.
@@ -158,16 +158,29 @@ impl Service {
                     }
                     return Ok(self.made(inserted));
                 }
-                // Somebody chose it as an alias.
-                Err(Trouble::Conflict) => link.name = self.draw(wanted, deadline).await?,
+                // An alias or an imported code happens to be the same.
+                Err(Trouble::Conflict) if conflicts == 0 => {
+                    link.name = self.draw(wanted, 0, deadline).await?
+                }
+                // Two in a row are no accident: the store was restored from a backup, and a newer export of it was
+                // imported. The counter is then behind a long run of taken codes.
+                Err(Trouble::Conflict) => {
+                    self.allocator.discard();
+                    let skip = self.block_size.saturating_mul(4_u32.saturating_pow(conflicts - 1));
+                    link.name = self.draw(wanted, skip, deadline).await?;
+                }
                 Err(trouble) => return Err(refused(trouble)),
             }
         }
         Err(Error::Exhausted)
     }
 
-    async fn draw(&self, wanted: Option<u32>, deadline: Deadline) -> Result<Name, Error> {
-        let lease = |shard| self.storage.lease(shard, self.block_size, deadline);
+    /// The next code. A block that has to be leased for it begins `skip` ids further on.
+    async fn draw(&self, wanted: Option<u32>, skip: u32, deadline: Deadline) -> Result<Name, Error> {
+        let lease = |shard| async move {
+            let block = self.storage.lease(shard, self.block_size.saturating_add(skip), deadline).await?;
+            Ok(Block { next: block.end - u64::from(self.block_size), ..block })
+        };
         self.allocator.draw(wanted, lease).await.map_err(|e| match e {
             DrawError::Exhausted => Error::Exhausted,
             // Nothing of the link was written, whatever became of the lease.
@@ -305,7 +318,7 @@ impl Service {
         }
     }
 
-    fn shard_of(&self, name: &Name) -> u32 {
+    pub(crate) fn shard_of(&self, name: &Name) -> u32 {
         self.storage.shards().index_of(self.storage.hk(name))
     }
 }

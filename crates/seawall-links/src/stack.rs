@@ -34,10 +34,12 @@ pub(crate) fn priority(method: &Method, path: &str) -> Priority {
 /// The router with its layers.
 pub(crate) fn router(redirects: Arc<Redirects>, api: Api, config: &Config, host: &Host) -> Router {
     // Before the body is read: whoever makes too many links should cost us nothing more.
-    let create = post(api::create).layer(RateLimitLayer::new("creates", &config.create_rate, host));
+    let rate_limit = RateLimitLayer::new("creates", &config.create_rate, host);
+    let create = post(api::create).layer(rate_limit.clone());
     let management = Router::new()
         .route("/api/v1/links", get(api::list).merge(create))
         .route("/api/v1/links/{code}", get(api::show).delete(api::delete))
+        .route("/api/v1/import", post(api::import::import).layer(rate_limit))
         .route("/api/v1/hot-links", get(api::hot))
         .with_state(Arc::new(api));
     let redirects = Router::new().route("/{code}", get(redirect::from_store)).with_state(redirects);

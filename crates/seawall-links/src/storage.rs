@@ -63,6 +63,11 @@ const INSERT: Sql = Sql {
     text: "INSERT INTO links (hk, code, url, created_at) VALUES ($1, $2, $3, $4)
            RETURNING code, url, created_at, deleted_at",
 };
+const INSERT_IF_ABSENT: Sql = Sql {
+    name: "insert a link unless its code is taken",
+    text: "INSERT INTO links (hk, code, url, created_at) VALUES ($1, $2, $3, $4)
+           ON CONFLICT (hk, code) DO NOTHING RETURNING code",
+};
 const FIND: Sql = Sql {
     name: "find a link",
     text: "SELECT code, url, created_at, deleted_at FROM links WHERE hk = $1 AND code = $2",
@@ -282,6 +287,34 @@ impl Storage {
         }
     }
 
+    /// Inserts links of one shard in one transaction, leaving taken codes as they are. Returns the position and, for
+    /// each link, the row that already had its code, if any. Repeating it is harmless.
+    ///
+    /// # Errors
+    /// See [`Trouble`].
+    pub async fn insert_absent(
+        &self,
+        shard: u32,
+        links: &[&Stored],
+        deadline: Deadline,
+    ) -> Result<(Position, Vec<Option<Stored>>), Trouble> {
+        let shard = self.shards.get(shard);
+        let mut all = Batch { hk: shard.hk_min(), key: None, owned: None, ops: Vec::new(), tell: Vec::new() };
+        for link in links {
+            let (hk, code) = (self.hk(&link.name), link.name.as_str());
+            let args = vec![hk.into(), code.into(), link.url.as_str().into(), link.created_at.0.into()];
+            all.ops.push(Op { sql: &INSERT_IF_ABSENT, args, expect: Expect::Any });
+            all.ops.push(Op { sql: &FIND, args: vec![hk.into(), code.into()], expect: Expect::Any });
+            all.tell.push(changed(&link.name));
+        }
+        let (at, rows, _) = self.write_settled(shard, &all, deadline).await.0?;
+        let earlier = rows.chunks_exact(2).map(|pair| match pair[0].is_empty() {
+            true => stored(first(&pair[1..])?).map(Some),
+            false => Ok(None),
+        });
+        Ok((at, earlier.collect::<Result<_, _>>()?))
+    }
+
     /// A link and the position it was read at. With `heard` a standby may say it that has everything up to there; that
     /// there is no such link is said by the primary alone, because a new one may not have arrived yet.
     ///
@@ -441,8 +474,11 @@ impl Storage {
 type Committed = (Position, Vec<Rows>, bool);
 
 fn batch(hk: i64, key: Option<Idem>, op: Op, news: Option<&Name>) -> Batch {
-    let event = |name: &Name| Event::new(CHANGED, name.as_str().as_bytes(), Vec::new());
-    Batch { hk, key, owned: None, ops: vec![op], tell: news.map(event).into_iter().collect() }
+    Batch { hk, key, owned: None, ops: vec![op], tell: news.map(changed).into_iter().collect() }
+}
+
+fn changed(name: &Name) -> Event {
+    Event::new(CHANGED, name.as_str().as_bytes(), Vec::new())
 }
 
 fn first(rows: &[Rows]) -> Result<&Row, Trouble> {

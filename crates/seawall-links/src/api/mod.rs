@@ -6,10 +6,12 @@
 //! | `GET /api/v1/links?limit=&after=` | 200 [`ListPage`] |
 //! | `GET /api/v1/links/{code}` | 200 [`Link`] |
 //! | `DELETE /api/v1/links/{code}` | 204, also when it was deleted before |
+//! | `POST /api/v1/import` [`import::ImportRequest`] | 200 [`import::ImportResponse`] |
 //! | `GET /api/v1/hot-links` | 200 [`HotLinks`] |
 //!
 //! Errors are in [`problems`].
 
+pub mod import;
 pub mod problems;
 
 use std::sync::Arc;

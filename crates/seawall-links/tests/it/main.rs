@@ -4,6 +4,7 @@
 
 mod bytes;
 mod exchange;
+mod import;
 mod limits;
 mod links;
 mod lives;

@@ -1,0 +1,114 @@
+//! `POST /api/v1/import`: links that keep their codes and dates, a batch at a time.
+
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+
+use axum::extract::{Request, State};
+use axum::{Extension, Json};
+use seawall_net::body;
+use seawall_net::problem::Problem;
+use seawall_policy::deadline::Deadline;
+use serde::{Deserialize, Serialize};
+
+use super::{Api, problem, problems};
+
+/// Most links of one request. With the longest URLs they still fit one transaction of the store.
+pub const LINKS_MAX: usize = 100;
+/// Largest request body, in bytes.
+pub const BODY_MAX: usize = 1 << 20;
+/// Accepted creation times: the years 1970 to 9999.
+pub const CREATED_AT_MS: RangeInclusive<i64> = 0..=253_402_300_799_999;
+
+/// The request body.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct ImportRequest {
+    /// At most [`LINKS_MAX`].
+    pub links: Vec<ImportLink>,
+    /// Check each link against the rules and the stored links, but write nothing.
+    #[serde(default)]
+    pub dry_run: bool,
+}
+
+/// A link to import.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct ImportLink {
+    /// Where it leads.
+    pub url: String,
+    /// Its code; derived from the URL when left out.
+    pub code: Option<String>,
+    /// When it was created, in milliseconds since 1970; now when left out.
+    pub created_at_ms: Option<i64>,
+}
+
+/// The response body.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ImportResponse {
+    /// One per link, in the order of the request.
+    pub results: Vec<ImportResult>,
+}
+
+/// What happened to one link.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ImportResult {
+    /// The outcome.
+    pub status: ImportStatus,
+    /// The link's code, unless it was rejected.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub code: Option<String>,
+    /// Why it was rejected.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub error: Option<ImportError>,
+}
+
+/// The outcome for one link.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum ImportStatus {
+    /// It is new.
+    Created,
+    /// Its code already led to its URL; the stored link is unchanged.
+    Existing,
+    /// It was not stored.
+    Rejected,
+}
+
+/// Why a link was rejected.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ImportError {
+    /// One of the codes in [`problems`].
+    pub code: String,
+    /// For people.
+    pub message: String,
+}
+
+pub(crate) async fn import(
+    State(api): State<Arc<Api>>,
+    Extension(deadline): Extension<Deadline>,
+    request: Request,
+) -> Result<Json<ImportResponse>, Problem> {
+    let (head, body) = request.into_parts();
+    let bytes = body::read(&head.headers, body, BODY_MAX).await?;
+    let ImportRequest { links, dry_run } = body::parse(&bytes)?;
+    if links.len() > LINKS_MAX {
+        let message = format!("links: send at most {LINKS_MAX} in one request, not {}", links.len());
+        return Err(problems::bad_request("bad_body", message));
+    }
+    if let Some(ms) =
+        links.iter().filter_map(|link| link.created_at_ms).find(|ms| !CREATED_AT_MS.contains(ms))
+    {
+        let message = format!("created_at_ms: {ms} is not in the years 1970 to 9999");
+        return Err(problems::bad_request("bad_body", message));
+    }
+    let imported = crate::import::import(&api.service, &links, dry_run, deadline).await;
+    let results = imported.map_err(|error| problem(error.into()))?.into_iter().map(|result| match result {
+        Ok((name, status)) => ImportResult { status, code: Some(name.to_string()), error: None },
+        Err(error) => {
+            let Problem { code, message, .. } = problem(error);
+            let error = Some(ImportError { code: code.to_owned(), message });
+            ImportResult { status: ImportStatus::Rejected, code: None, error }
+        }
+    });
+    Ok(Json(ImportResponse { results: results.collect() }))
+}

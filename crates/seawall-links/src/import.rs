@@ -1,0 +1,128 @@
+//! Imports a batch of links with the codes and dates that they had elsewhere.
+//!
+//! An import needs no idempotency key. A link with a code is identified by it. A link without one gets a code derived
+//! from a keyed hash of its URL, so importing the URL again finds the same row, however much later.
+
+use std::collections::BTreeMap;
+
+use seawall_policy::Wall;
+use seawall_policy::deadline::Deadline;
+use siphasher::sip::SipHasher24;
+
+use crate::api::import::{ImportLink, ImportStatus};
+use crate::codes;
+use crate::metrics::Create;
+use crate::name::Name;
+use crate::service::{Error, Service};
+use crate::storage::{Stored, Trouble};
+
+/// Derived codes tried for one URL. With a billion links stored, one in 3,500 is taken.
+const PROBES_MAX: u8 = 8;
+
+/// The code of a link and whether it is new, or why the link was rejected.
+pub(crate) type Imported = Result<(Name, ImportStatus), Error>;
+
+/// A valid link that has no row yet.
+struct Pending {
+    /// Its index in the request.
+    index: usize,
+    link: Stored,
+    /// Which derived code it has; `None` when the client chose the code.
+    probe: Option<u8>,
+}
+
+/// One result per link, in order. After an error some links may be stored; repeating the call is harmless.
+pub(crate) async fn import(
+    service: &Service,
+    links: &[ImportLink],
+    dry_run: bool,
+    deadline: Deadline,
+) -> Result<Vec<Imported>, Trouble> {
+    let mut results = BTreeMap::new();
+    let mut pending = Vec::new();
+    for (index, link) in links.iter().enumerate() {
+        match validate(service, index, link) {
+            Ok(valid) => pending.push(valid),
+            Err(error) => drop(results.insert(index, Err(error))),
+        }
+    }
+    while let Some(first) = pending.first() {
+        let shard = service.shard_of(&first.link.name);
+        let batch: Vec<_> = pending.extract_if(.., |one| service.shard_of(&one.link.name) == shard).collect();
+        let earlier = match dry_run {
+            true => look_up(service, &batch).await?,
+            false => insert(service, shard, &batch, deadline).await?,
+        };
+        for (Pending { index, link, probe }, earlier) in batch.into_iter().zip(earlier) {
+            let result = match (earlier, probe) {
+                (None, _) => Ok((link.name, ImportStatus::Created)),
+                (Some(row), _) if row.url == link.url => match row.deleted_at {
+                    Some(_) => Err(Error::Deleted),
+                    None => Ok((link.name, ImportStatus::Existing)),
+                },
+                (Some(_), None) => Err(Error::AliasTaken),
+                (Some(_), Some(probe)) => match derive_code(service, &link.url, probe + 1) {
+                    Ok((name, probe)) => {
+                        pending.push(Pending { index, link: Stored { name, ..link }, probe: Some(probe) });
+                        continue;
+                    }
+                    Err(error) => Err(error),
+                },
+            };
+            results.insert(index, result);
+        }
+    }
+    for result in results.values().filter(|_| !dry_run) {
+        service.metrics.create(match result {
+            Ok((_, ImportStatus::Created)) => Create::Created,
+            Ok(_) => Create::Replayed,
+            Err(_) => Create::Refused,
+        });
+    }
+    Ok(results.into_values().collect())
+}
+
+fn validate(service: &Service, index: usize, link: &ImportLink) -> Result<Pending, Error> {
+    let url = service.rules.check(&link.url).map_err(Error::Url)?;
+    let (name, probe) = match &link.code {
+        Some(code) => (Name::imported(code).map_err(Error::Alias)?, None),
+        None => derive_code(service, &url, 0).map(|(name, probe)| (name, Some(probe)))?,
+    };
+    let created_at = link.created_at_ms.map_or_else(|| service.clock.wall(), Wall);
+    Ok(Pending { index, link: Stored { name, url, created_at, deleted_at: None }, probe })
+}
+
+/// The first usable code for a URL from probe number `from` on, and its probe number.
+fn derive_code(service: &Service, url: &str, from: u8) -> Result<(Name, u8), Error> {
+    let hasher = SipHasher24::new_with_key(&service.secret);
+    let code = |probe| {
+        let id = hasher.hash(format!("import {probe} {url}").as_bytes()) % codes::SPACE;
+        Some((service.allocator.codes().code(id)?, probe))
+    };
+    (from..PROBES_MAX).find_map(code).ok_or(Error::Exhausted)
+}
+
+/// Stores the links; returns for each the row that already had its code.
+async fn insert(
+    service: &Service,
+    shard: u32,
+    batch: &[Pending],
+    deadline: Deadline,
+) -> Result<Vec<Option<Stored>>, Trouble> {
+    let links: Vec<&Stored> = batch.iter().map(|one| &one.link).collect();
+    let (at, earlier) = service.storage.insert_absent(shard, &links, deadline).await?;
+    for link in links {
+        // The cache may hold "no such link" for it.
+        service.cache.forget(shard, link.name.as_str(), at);
+    }
+    Ok(earlier)
+}
+
+/// What [`insert`] would return, without writing.
+async fn look_up(service: &Service, batch: &[Pending]) -> Result<Vec<Option<Stored>>, Trouble> {
+    let mut earlier = Vec::new();
+    for one in batch {
+        earlier.push(service.storage.find(&one.link.name, None).await?.0);
+    }
+    Ok(earlier)
+}

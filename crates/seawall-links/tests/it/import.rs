@@ -1,0 +1,114 @@
+//! `POST /api/v1/import`.
+
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+
+use seawall_links::codes::Codes;
+use seawall_links::{Config, open};
+use serde_json::{Value, json};
+use tempfile::tempdir;
+
+use crate::bytes::{all_codes, ask, code_for, get};
+use crate::making::{config, files, host, start, start_with};
+
+/// For each link its status, or the error code if it was rejected; and its code.
+async fn import(addr: SocketAddr, body: &Value) -> (Vec<String>, Vec<String>) {
+    let response = ask(addr, "POST", "/api/v1/import", "", &body.to_string()).await;
+    assert_eq!(response.status, 200, "{}", response.text());
+    let summarise = |result: &Value| {
+        let status = result["error"]["code"].as_str().or(result["status"].as_str()).unwrap();
+        (status.to_owned(), result["code"].as_str().unwrap_or_default().to_owned())
+    };
+    response.json()["results"].as_array().unwrap().iter().map(summarise).unzip()
+}
+
+#[tokio::test]
+async fn an_import_keeps_codes_and_dates_and_can_be_repeated() {
+    let data = tempdir().unwrap();
+    let p = start_with(Config { shards: 3, ..config() }, data.path()).await;
+    let links = json!([
+        {"url": "https://example.org/z", "code": "z", "created_at_ms": 1_557_126_489_000_i64},
+        {"url": "https://example.org/no-code"},
+        {"url": "http://127.0.0.1/", "code": "private"},
+        {"url": "https://example.org/", "code": "api"},
+        {"url": "https://example.org/", "code": "a/b"},
+        {"url": "https://example.org/shop", "code": "shop"},
+    ]);
+    let first = ["created", "created", "private_target", "bad_alias", "bad_alias", "created"];
+    assert_eq!(get(p.addr, "/z").await.status, 404, "now cached as unknown");
+
+    let (statuses, planned) = import(p.addr, &json!({"links": links, "dry_run": true})).await;
+    assert_eq!(statuses, first);
+    assert!(all_codes(p.addr, 10).await.is_empty(), "a dry run writes nothing");
+
+    let (statuses, codes) = import(p.addr, &json!({"links": links})).await;
+    assert_eq!(statuses, first);
+    assert_eq!(codes, planned);
+    assert_eq!(get(p.addr, "/z").await.header("location"), Some("https://example.org/z"));
+    assert_eq!(get(p.addr, "/api/v1/links/z").await.json()["created_at"], "2019-05-06T07:08:09.000Z");
+
+    assert_eq!(ask(p.addr, "DELETE", "/api/v1/links/shop", "", "").await.status, 204);
+    let (statuses, again) = import(p.addr, &json!({"links": links})).await;
+    assert_eq!(
+        statuses,
+        ["existing", "existing", "private_target", "bad_alias", "bad_alias", "link_deleted"]
+    );
+    assert_eq!(again[..2], codes[..2]);
+    let other = json!({"links": [{"url": "https://example.org/other", "code": "z"}]});
+    assert_eq!(import(p.addr, &other).await.0, ["alias_taken"]);
+    assert_eq!(all_codes(p.addr, 1).await.len(), 2);
+    p.stop().await;
+}
+
+#[tokio::test]
+async fn a_url_whose_derived_code_is_taken_gets_the_next_one_every_time() {
+    let data = tempdir().unwrap();
+    let p = start(data.path()).await;
+    let links = json!([{"url": "https://example.org/"}]);
+    let (_, planned) = import(p.addr, &json!({"links": links, "dry_run": true})).await;
+    import(p.addr, &json!({"links": [{"url": "https://example.org/other", "code": planned[0]}]})).await;
+    let (statuses, codes) = import(p.addr, &json!({"links": links})).await;
+    assert_eq!(statuses, ["created"]);
+    assert_ne!(codes, planned);
+    assert_eq!(import(p.addr, &json!({"links": links})).await, (vec!["existing".to_owned()], codes));
+    p.stop().await;
+}
+
+/// The state after restoring a backup and importing a newer export: the same secret, and an older counter.
+#[tokio::test]
+async fn generated_codes_skip_a_run_of_imported_ones() {
+    let (data, host) = (tempdir().unwrap(), host());
+    let config = Config { shards: 2, block_size: 10, ..config() };
+    let secret = open(&config, &host, files(data.path(), &host.clock, 1)).await.unwrap().secret;
+    let p = start_with(config, data.path()).await;
+    let codes = Codes::new(&secret);
+    let mut taken: BTreeSet<String> = (0..500).map(|id| codes.code(id).unwrap().to_string()).collect();
+    let links: Vec<_> =
+        taken.iter().map(|code| json!({"url": "https://example.org/old", "code": code})).collect();
+    for batch in links.chunks(100) {
+        assert_eq!(import(p.addr, &json!({"links": batch})).await.0, ["created"; 100]);
+    }
+    for _ in 0..30 {
+        assert!(taken.insert(code_for(p.addr, "https://example.org/new").await));
+    }
+    assert_eq!(all_codes(p.addr, 1000).await.len(), 530);
+    p.stop().await;
+}
+
+#[tokio::test]
+async fn a_request_past_a_limit_stores_nothing() {
+    let data = tempdir().unwrap();
+    let p = start(data.path()).await;
+    let link = json!({"url": "https://example.org/"});
+    for (links, cause) in [
+        (json!(vec![&link; 101]), "at most 100"),
+        (json!([link, {"url": "https://example.org/", "created_at_ms": -1}]), "created_at_ms"),
+        (json!([link, {"url": "https://example.org/", "title": "x"}]), "title"),
+    ] {
+        let response = ask(p.addr, "POST", "/api/v1/import", "", &json!({"links": links}).to_string()).await;
+        assert_eq!((response.status, response.error_code().as_str()), (400, "bad_body"));
+        assert!(response.text().contains(cause), "{}", response.text());
+    }
+    assert!(all_codes(p.addr, 10).await.is_empty());
+    p.stop().await;
+}
