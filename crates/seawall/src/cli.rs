@@ -150,6 +150,9 @@ struct LinksArgs {
     /// The links API to talk to; the configured address when left out
     #[arg(long, value_name = "ADDR", global = true)]
     server: Option<SocketAddr>,
+    /// A file with one of the server's exposure tokens
+    #[arg(long, value_name = "FILE", global = true)]
+    token_file: Option<PathBuf>,
     #[command(flatten)]
     source: ConfigSource,
     #[command(subcommand)]
@@ -176,7 +179,9 @@ impl Cli {
             }
             Noun::Policy(verb) => cmd::policy::run(verb),
             Noun::Registry(args) => cmd::registry::run(args),
-            Noun::Links(args) => cmd::links::run(args.server, &args.source, args.verb),
+            Noun::Links(args) => {
+                cmd::links::run(args.server, args.token_file.as_deref(), &args.source, args.verb)
+            }
             Noun::Chat(args) => cmd::chat::run(args),
             Noun::Graph(args) => cmd::graph::run(args),
             Noun::Feed(args) => cmd::feed::run(args),

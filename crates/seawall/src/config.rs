@@ -224,7 +224,8 @@ pub(crate) fn tokens(file: &Path) -> Result<Vec<String>, String> {
     if file.as_os_str().is_empty() {
         return Ok(Vec::new());
     }
-    let text = std::fs::read_to_string(file).map_err(|e| format!("cannot read {}: {e}", file.display()))?;
+    let text =
+        crate::input::read_to_string(file).map_err(|e| format!("cannot read {}: {e}", file.display()))?;
     let tokens: Vec<String> =
         text.lines().map(str::trim).filter(|l| !l.is_empty()).map(str::to_owned).collect();
     if tokens.is_empty() { Err(format!("{} holds no token", file.display())) } else { Ok(tokens) }
@@ -236,7 +237,7 @@ fn read(file: Option<&Path>) -> Result<Option<(PathBuf, String)>, Failure> {
         None if Path::new(DEFAULT_FILE).exists() => Path::new(DEFAULT_FILE),
         None => return Ok(None),
     };
-    match std::fs::read_to_string(path) {
+    match crate::input::read_to_string(path) {
         Ok(text) => Ok(Some((path.to_owned(), text))),
         Err(e) => Err(Failure::Config(vec![format!("cannot read {}: {e}", path.display())])),
     }

@@ -1,7 +1,7 @@
 //! One binary that keeps online services up.
 //!
 //! `seawall up` starts servers (read [`up`]); every other noun is a client that speaks HTTP to them
-//! (read [`cmd`]). [`config`] is the one file all of them read.
+//! (read [`cmd`]). [`config`] is the one file all of them read; [`input`] reads the files that users pass to them.
 
 #![expect(clippy::print_stdout, clippy::print_stderr, reason = "a command line speaks to a person")]
 
@@ -10,6 +10,7 @@ mod cmd;
 mod config;
 mod exit;
 mod private;
+mod input;
 mod up;
 
 use std::process::ExitCode;

@@ -1,6 +1,5 @@
 //! A client for commands: a runtime, a connection pool, and answers as values or one clear line.
 
-use std::fs;
 use std::future::Future;
 use std::net::SocketAddr;
 use std::path::Path;
@@ -187,7 +186,8 @@ pub(super) fn bearer(token: &str, from: &str) -> Result<HeaderValue, Failure> {
 /// The token in the first line of a file that is not empty.
 pub(super) fn bearer_in(file: &Path) -> Result<HeaderValue, Failure> {
     let name = file.display().to_string();
-    let text = fs::read_to_string(file).map_err(|e| Failure::Failed(format!("cannot read {name}: {e}")))?;
+    let text = crate::input::read_to_string(file)
+        .map_err(|e| Failure::Failed(format!("cannot read {name}: {e}")))?;
     bearer(text.lines().find(|line| !line.trim().is_empty()).unwrap_or_default(), &name)
 }
 

@@ -59,7 +59,7 @@ pub(crate) struct LoadArgs {
 pub(crate) fn run(args: LoadArgs) -> Result<ExitCode, Failure> {
     let schedule = match &args.trace {
         Some(file) => {
-            let text = std::fs::read_to_string(file)
+            let text = crate::input::read_to_string(file)
                 .map_err(|e| Failure::Failed(format!("cannot read {}: {e}", file.display())))?;
             Schedule::parse(&text, args.seed)
         }

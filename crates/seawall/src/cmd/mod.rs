@@ -12,6 +12,7 @@ pub(crate) mod links;
 pub(crate) mod load;
 pub(crate) mod policy;
 pub(crate) mod registry;
+mod resend;
 pub(crate) mod status;
 pub(crate) mod store;
 mod terminal;

@@ -48,7 +48,7 @@ pub(crate) const SECTIONS: [&str; 2] = ["policy", "ladder"];
 /// # Errors
 /// Everything wrong with it, each with its line.
 pub(crate) fn read(path: &Path) -> Result<Loaded, Failure> {
-    let text = std::fs::read_to_string(path)
+    let text = crate::input::read_to_string(path)
         .map_err(|e| Failure::Config(vec![format!("cannot read {}: {e}", path.display())]))?;
     file::parse(&text, &path.display().to_string()).map_err(|problems| Failure::Config(lines(&problems)))
 }

@@ -28,6 +28,7 @@ mod generated_files;
 mod graph_cli;
 mod graph_clients;
 mod graph_crash;
+mod imports;
 mod lifecycle;
 mod links_tiers;
 mod load;

@@ -33,7 +33,7 @@ use self::measure::Referee;
 use super::model::{Model, Trained};
 
 pub use measure::{Comparison, Estimate, Measured, Ranker};
-pub use record::{INTERACTIONS_MAX, Interaction, RecordError, read};
+pub use record::{INTERACTIONS_MAX, Interaction};
 
 /// Most interactions that are learnt from in each of the first two parts, the newest: their lists take 250 MB at worst,
 /// and weights this few do not get better with more.
@@ -95,7 +95,7 @@ pub struct TooFew {
     pub people: u64,
 }
 
-/// Learns from a record in the order of time, as [`read`] gives it.
+/// Learns from a record in the order of time.
 ///
 /// `is_final` looks at the last part of the record too.
 ///

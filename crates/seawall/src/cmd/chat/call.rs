@@ -1,6 +1,5 @@
 //! One call to the chat server: who speaks, patience with rate limits, and refusals as one clear line.
 
-use std::fs;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -64,7 +63,7 @@ impl Chat {
     pub(super) fn token(&self) -> Result<String, Failure> {
         let (token, from) = match &self.token_file {
             Some(file) => {
-                let text = fs::read_to_string(file)
+                let text = crate::input::read_to_string(file)
                     .map_err(|e| Failure::Failed(format!("cannot read {}: {e}", file.display())))?;
                 (text, file.display().to_string())
             }

@@ -4,6 +4,7 @@
 //! needs none on the server's own machine unless the server has exposure tokens.
 
 mod call;
+mod interactions;
 mod load;
 mod operator;
 mod train;

@@ -1,6 +1,5 @@
 //! What only who runs the server may: levels and models.
 
-use std::fs;
 use std::path::PathBuf;
 
 use clap::Subcommand;
@@ -58,7 +57,7 @@ pub(super) async fn model(feed: &Feed, verb: ModelVerb) -> Result<(), Failure> {
             models.iter().try_for_each(|model| feed.peer.print(model, || row(model)))
         }
         ModelVerb::Add { file } => {
-            let read = fs::read_to_string(&file);
+            let read = crate::input::read_to_string(&file);
             let model = read.map_err(|e| Failure::Failed(format!("cannot read {}: {e}", file.display())))?;
             let new = NewModel { model };
             let added: UseModel =

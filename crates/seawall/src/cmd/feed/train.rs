@@ -1,20 +1,20 @@
 //! `seawall feed train`: a model from a record of who turned to whom. Asks no server.
 
-use std::fs::File;
-use std::io::BufReader;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::Args;
-use seawall_feed::rank::train::{read, train};
-use seawall_net::host::chain;
+use seawall_feed::rank::train::train;
 
+use super::interactions::{self, FormatArgs};
 use crate::cmd::terminal::line;
 use crate::exit::{Failure, TARGET_MISSED};
+use crate::input::Source;
+use crate::input::source::EncodingArg;
 
 #[derive(Args)]
 pub(crate) struct TrainArgs {
-    /// The record: lines of SOURCE TARGET TIME, numbers with blanks between, as SNAP's temporal networks have them
+    /// A table or JSON with source, target and time; without a header, in that order. - is standard input
     #[arg(long, value_name = "FILE")]
     interactions: PathBuf,
     /// Print how each way to rank does, with 95 % intervals
@@ -26,14 +26,20 @@ pub(crate) struct TrainArgs {
     /// Where the model goes; it is not written where it ranks no better than the order of time
     #[arg(long, value_name = "FILE")]
     out: Option<PathBuf>,
+    #[command(flatten)]
+    format: FormatArgs,
+    #[command(flatten)]
+    encoding: EncodingArg,
 }
 
 pub(super) fn run(args: &TrainArgs, json: bool) -> Result<ExitCode, Failure> {
     let failed = |what: String| Failure::Failed(what);
-    let name = args.interactions.display();
-    let file = File::open(&args.interactions).map_err(|e| failed(format!("cannot open {name}: {e}")))?;
-    let record = read(BufReader::new(file)).map_err(|e| failed(format!("{name}: {}", chain(&e))))?;
-    let training = train(&record, args.is_final).map_err(|e| failed(format!("{name}: {}", chain(&e))))?;
+    let source = Source::open(&args.interactions, &args.encoding)?;
+    let record = interactions::read(&source, &args.format).map_err(|error| source.failure(&error))?;
+    source.progress().finish_and_clear();
+    source.print_notes();
+    let training = train(&record, args.is_final)
+        .map_err(|e| failed(format!("{}: {} interactions read: {e}", source.name(), record.len())))?;
     if json {
         // Numbers and names always serialise.
         line(&serde_json::to_string(&training.report).unwrap_or_default())?;

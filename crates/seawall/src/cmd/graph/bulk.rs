@@ -1,22 +1,24 @@
 //! `seawall graph import|export`: whole graphs, a piece at a time.
 
 use std::fs::{self, File};
-use std::io::{BufRead, BufReader, BufWriter, ErrorKind, IsTerminal, Read, Write};
+use std::io::{BufWriter, ErrorKind, Write};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
-use std::time::Duration;
 
 use bytes::Bytes;
+use clap::Args;
 use http::{Method, StatusCode};
-use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
+use indicatif::ProgressBar;
 use seawall_graph::api::http::wire::{End, Imported, Line};
-use seawall_policy::retry::{self, Backoff, Next};
-use seawall_policy::{Outcome, Rng};
 
 use super::call::part;
 use crate::cmd::http::{Peer, read, refused};
+use crate::cmd::resend::Resend;
 use crate::cmd::terminal::plain;
 use crate::exit::Failure;
+use crate::input::json::{self, Framing, JsonValues};
+use crate::input::source::EncodingArg;
+use crate::input::{Error, Source};
 
 /// Lines asked for at a time.
 const EXPORT_PAGE: u32 = 10_000;
@@ -25,7 +27,7 @@ const IMPORT_LINES: usize = 2000;
 /// Bytes sent at a time, where lines are long; one line may be longer.
 const IMPORT_BYTES: usize = 1 << 20;
 /// Longest line of an import file; the server may take less.
-const LINE_MAX: u64 = 64 << 20;
+const LINE_MAX: usize = 64 << 20;
 /// Rejected lines shown in full; all are counted.
 const SHOWN_MAX: u64 = 20;
 
@@ -103,27 +105,31 @@ fn end_line(told: End) -> Result<Vec<u8>, Failure> {
     Ok(line)
 }
 
-pub(super) async fn import(graph: &Peer, file: &Path) -> Result<ExitCode, Failure> {
-    let failed = |e: std::io::Error| Failure::Failed(format!("cannot read {}: {e}", file.display()));
-    let is_stdin = file == Path::new("-");
-    let (source, size): (Box<dyn Read>, u64) = if is_stdin {
-        (Box::new(std::io::stdin()), 0)
-    } else {
-        let source = File::open(file).map_err(failed)?;
-        let size = source.metadata().map_err(failed)?.len();
-        (Box::new(source), size)
-    };
-    let bar = progress(size);
-    // Of the waits before lines are sent again.
-    let mut rng = Rng::new(u64::from(std::process::id()));
-    let mut source = Pieces { source: BufReader::new(source), line: 0 };
+#[derive(Args)]
+pub(super) struct ImportArgs {
+    /// One JSON object a line, or an array of them; `-` reads standard input
+    file: PathBuf,
+    /// Import an export even though lines of it are missing
+    #[arg(long)]
+    allow_incomplete: bool,
+    #[command(flatten)]
+    encoding: EncodingArg,
+}
+
+pub(super) async fn import(graph: &Peer, args: &ImportArgs) -> Result<ExitCode, Failure> {
+    let source = Source::open(&args.file, &args.encoding)?;
+    let unreadable = |error| Failure::Failed(format!("{}\nnothing was imported", source.failure(&error)));
+    let framing = json::detect(&source, LINE_MAX, &is_key).map_err(unreadable)?.unwrap_or(Framing::Lines);
+    let values = || JsonValues::new(&source, framing, LINE_MAX, &is_key);
+    values().and_then(|values| check(&source, values, args.allow_incomplete)).map_err(unreadable)?;
+    source.print_notes();
+
+    let mut values = values().map_err(unreadable)?;
     let mut told = Imported::default();
-    while let Some(piece) = source.next().map_err(failed)? {
-        let size: usize = piece.iter().map(|(_, line)| line.len()).sum();
-        send(graph, piece, &mut told, &bar, &mut rng).await?;
-        bar.inc(size as u64);
+    while let Some(piece) = next_piece(&mut values).map_err(|error| source.failure(&error))? {
+        send(graph, piece, &mut told, source.progress()).await?;
     }
-    bar.finish_and_clear();
+    source.progress().finish_and_clear();
     let Imported { objects, present, associations, overwritten, rejected, .. } = told;
     graph.print(&told, || {
         format!(
@@ -134,49 +140,84 @@ pub(super) async fn import(graph: &Peer, file: &Path) -> Result<ExitCode, Failur
     Ok(if rejected == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-/// Lines with their numbers.
-type Piece = Vec<(u64, Vec<u8>)>;
+/// Whether a key is one of those that make a line of an export.
+fn is_key(key: &str) -> bool {
+    matches!(key, "object" | "association" | "next" | "end")
+}
 
-/// Sends lines until each is done or refused for good.
-async fn send(
-    graph: &Peer,
-    piece: Piece,
-    told: &mut Imported,
-    bar: &ProgressBar,
-    rng: &mut Rng,
-) -> Result<(), Failure> {
-    let (policy, mut left, mut attempt, mut waited) = (again_policy(), piece, 1, Duration::ZERO);
-    while !left.is_empty() {
-        let body: Vec<u8> = left.iter().flat_map(|(_, line)| line.iter().copied()).collect();
-        let body = Some(("application/x-ndjson", Bytes::from(body)));
-        let answer = graph.send(Method::POST, "/v1/import", None, body).await?;
-        // Doing a line twice is harmless.
-        let next = policy.next(attempt, Outcome::Overloaded, true, waited, Duration::MAX, rng);
-        let after = match next {
-            Next::Again { after, .. } | Next::Elsewhere { after, .. } => Some(after),
-            Next::Stop(_) => None,
-        };
-        let is_shed = answer.status() == StatusCode::SERVICE_UNAVAILABLE && after.is_some();
-        if !is_shed {
-            left = note(&left, read(&answer)?, told, after.is_some(), bar);
+/// Reads the whole file, and compares what it holds with what its `end` lines say. More is fine: lines may have been
+/// added by hand. Malformed lines are left for the server to report.
+fn check(source: &Source, mut values: JsonValues<'_>, allow_incomplete: bool) -> Result<(), Error> {
+    let incomplete = |line: u64, cause: String| {
+        let message = format!("the export is incomplete: {cause}");
+        if !allow_incomplete {
+            return Err(Error::fatal(line, format!("{message}; export again, or pass --allow-incomplete")));
         }
-        let Some(after) = after.filter(|_| !left.is_empty()) else { break };
-        tokio::time::sleep(after).await;
-        (attempt, waited) = (attempt + 1, waited + after);
+        source.note(&format!("line {line}: {message}"));
+        Ok(())
+    };
+    let (mut found, mut announced) = (End::default(), End::default());
+    let (mut last_end, mut open_page, mut has_ended) = (0, None, true);
+    while let Some((line, text)) = values.next()? {
+        has_ended = false;
+        // The first key says what a line is.
+        match text.split('"').nth(1) {
+            Some("object") => found.objects += 1,
+            Some("association") => found.associations += 1,
+            _ => match serde_json::from_str(&text) {
+                Ok(Line::End(end)) => {
+                    announced.objects = announced.objects.saturating_add(end.objects);
+                    announced.associations = announced.associations.saturating_add(end.associations);
+                    (last_end, open_page, has_ended) = (line, None, true);
+                }
+                Ok(Line::Next(_)) => open_page = Some(line),
+                _ => {}
+            },
+        }
+    }
+    if found.objects < announced.objects || found.associations < announced.associations {
+        let counts = |end: End| format!("{} objects and {} associations", end.objects, end.associations);
+        incomplete(last_end, format!("it had {}, but the file holds {}", counts(announced), counts(found)))?;
+    } else if let Some(line) = open_page {
+        incomplete(line, "it continues on another page".to_owned())?;
+    } else if !has_ended {
+        source.note("the last line is not an `end` line; if this file is an export, it is incomplete");
     }
     Ok(())
 }
 
-/// 200 ms doubling to 3 s, for as long as a lease may take to pass from a dead leader to the next, several times over.
-fn again_policy() -> retry::Policy {
-    let backoff =
-        Backoff { base: Duration::from_millis(200), max: Duration::from_secs(3), ..Backoff::default() };
-    retry::Policy {
-        attempts: retry::ATTEMPTS_MAX,
-        backoff,
-        within: Duration::from_secs(60),
-        ..Default::default()
+/// Lines with their numbers.
+type Piece = Vec<(u64, String)>;
+
+fn next_piece(values: &mut JsonValues<'_>) -> Result<Option<Piece>, Error> {
+    let (mut piece, mut bytes) = (Vec::new(), 0);
+    while piece.len() < IMPORT_LINES
+        && bytes < IMPORT_BYTES
+        && let Some((line, text)) = values.next()?
+    {
+        bytes += text.len();
+        piece.push((line, text));
     }
+    Ok((!piece.is_empty()).then_some(piece))
+}
+
+/// Sends lines until each is done or refused for good.
+async fn send(graph: &Peer, mut left: Piece, told: &mut Imported, bar: &ProgressBar) -> Result<(), Failure> {
+    let mut resend = Resend::new(left.first().map_or(0, |(line, _)| *line));
+    while !left.is_empty() {
+        let body: String = left.iter().flat_map(|(_, line)| [line, "\n"]).collect();
+        let body = Some(("application/x-ndjson", Bytes::from(body)));
+        let answer = graph.send(Method::POST, "/v1/import", None, body).await?;
+        // Doing a line twice is harmless.
+        let delay = resend.next_delay();
+        let is_shed = answer.status() == StatusCode::SERVICE_UNAVAILABLE && delay.is_some();
+        if !is_shed {
+            left = note(&left, read(&answer)?, told, delay.is_some(), bar);
+        }
+        let Some(delay) = delay.filter(|_| !left.is_empty()) else { break };
+        tokio::time::sleep(delay).await;
+    }
+    Ok(())
 }
 
 /// What became of lines; those that are worth sending again.
@@ -205,55 +246,6 @@ fn note(left: &Piece, done: Imported, told: &mut Imported, may_again: bool, bar:
     again
 }
 
-/// A file as pieces of whole lines.
-struct Pieces<R> {
-    source: R,
-    line: u64,
-}
-
-impl<R: BufRead> Pieces<R> {
-    fn next(&mut self) -> std::io::Result<Option<Piece>> {
-        let (mut piece, mut bytes) = (Vec::new(), 0);
-        while piece.len() < IMPORT_LINES && bytes < IMPORT_BYTES {
-            let mut line = Vec::new();
-            if (&mut self.source).take(LINE_MAX).read_until(b'\n', &mut line)? == 0 {
-                break;
-            }
-            self.line += 1;
-            let is_whole = line.last() == Some(&b'\n');
-            if !is_whole {
-                if line.len() as u64 == LINE_MAX {
-                    let why = format!("line {} is longer than {LINE_MAX} bytes", self.line);
-                    return Err(std::io::Error::new(ErrorKind::InvalidData, why));
-                }
-                line.push(b'\n');
-            }
-            bytes += line.len();
-            // The server numbers what it is sent.
-            if !line.trim_ascii().is_empty() {
-                piece.push((self.line, line));
-            }
-        }
-        Ok(if bytes == 0 { None } else { Some(piece) })
-    }
-}
-
-/// A bar on a terminal, nothing elsewhere.
-fn progress(size: u64) -> ProgressBar {
-    if !std::io::stderr().is_terminal() {
-        return ProgressBar::with_draw_target(None, ProgressDrawTarget::hidden());
-    }
-    let (size, template) = match size {
-        0 => (None, "{bytes} {bytes_per_sec}"),
-        size => (Some(size), "{bar:40} {bytes}/{total_bytes} {bytes_per_sec} {eta}"),
-    };
-    let bar = ProgressBar::with_draw_target(size, ProgressDrawTarget::stderr());
-    match ProgressStyle::with_template(template) {
-        Ok(style) => bar.with_style(style),
-        Err(_) => bar,
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -261,14 +253,13 @@ mod tests {
     #[test]
     fn a_file_is_cut_into_pieces_of_whole_lines_with_their_numbers() {
         let text = "a\n\nb\n".repeat(IMPORT_LINES);
-        let mut pieces = Pieces { source: text.as_bytes(), line: 0 };
-        let first = pieces.next().unwrap().unwrap();
-        assert_eq!((first.len(), &first[1]), (IMPORT_LINES, &(3, b"b\n".to_vec())));
-        let second = pieces.next().unwrap().unwrap();
+        let mut values =
+            JsonValues::new(&Source::of(text.as_bytes()), Framing::Lines, LINE_MAX, &is_key).unwrap();
+        let first = next_piece(&mut values).unwrap().unwrap();
+        assert_eq!((first.len(), &first[1]), (IMPORT_LINES, &(3, "b".to_owned())));
+        let second = next_piece(&mut values).unwrap().unwrap();
         assert_eq!((second.len(), second[0].0), (IMPORT_LINES, 3001));
-        assert!(pieces.next().unwrap().is_none());
-        let mut odd = Pieces { source: &b"\n\nx"[..], line: 0 };
-        assert_eq!(odd.next().unwrap(), Some(vec![(3, b"x\n".to_vec())]));
+        assert!(next_piece(&mut values).unwrap().is_none());
     }
 
     #[test]

@@ -63,10 +63,7 @@ enum Verb {
     #[command(
         after_help = "  seawall graph import graph.ndjson\n  zcat graph.ndjson.gz | seawall graph import -"
     )]
-    Import {
-        /// One JSON object a line; `-` reads standard input
-        file: PathBuf,
-    },
+    Import(bulk::ImportArgs),
     /// Write the whole graph, one JSON object a line
     ///
     /// Into a file, it appears there only when it is complete. The last line says how much there was.
@@ -99,7 +96,7 @@ pub(crate) fn run(args: GraphArgs) -> Result<ExitCode, Failure> {
             Verb::Obj(verb) => obj::run(&graph, verb).await,
             Verb::Assoc(verb) => assoc::run(&graph, verb).await,
             Verb::Schema(verb) => schema::run(&graph, verb).await,
-            Verb::Import { file } => bulk::import(&graph, &file).await,
+            Verb::Import(args) => bulk::import(&graph, &args).await,
             Verb::Export { file } => bulk::export(&graph, file.as_deref()).await,
             Verb::Audit(args) => audit::run(&graph, args).await,
         }

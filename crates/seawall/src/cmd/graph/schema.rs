@@ -1,6 +1,5 @@
 //! `seawall graph schema`.
 
-use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
@@ -87,7 +86,8 @@ async fn losses(graph: &Peer, new: &Schema) -> Result<Vec<String>, Failure> {
 }
 
 fn text(file: &Path) -> Result<String, Failure> {
-    fs::read_to_string(file).map_err(|e| Failure::Failed(format!("cannot read {}: {e}", file.display())))
+    crate::input::read_to_string(file)
+        .map_err(|e| Failure::Failed(format!("cannot read {}: {e}", file.display())))
 }
 
 /// One problem a line; `good` where there is none.

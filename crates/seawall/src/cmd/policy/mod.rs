@@ -3,6 +3,7 @@
 mod explain;
 mod placement;
 mod replay;
+mod trace;
 
 use std::io::{ErrorKind, Write};
 use std::path::PathBuf;
@@ -36,7 +37,7 @@ pub(crate) enum Verb {
     },
     /// Say what a policy would have done with traffic that has been
     ///
-    /// The trace is JSON lines or CSV with a header: when each call began (time), what came of it (outcome,
+    /// The trace is JSON or a table with a header: when each call began (time), what came of it (outcome,
     /// or an HTTP status) and how long it took (latency_ms). The balancer's access log is one. It changes
     /// nothing; what is refused or repeated in a replay changes nothing that follows in the trace.
     #[command(

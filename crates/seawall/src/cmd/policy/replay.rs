@@ -1,22 +1,23 @@
 //! `seawall policy replay`: a trace through one policy, line by line.
 
-use std::fs::File;
-use std::io::{self, BufRead, BufReader, ErrorKind, IsTerminal, Read};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use clap::Args;
-use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use seawall_policy::file::{Entry, Set};
-use seawall_policy::replay::trace::{Bad, LINE_MAX, Reader};
+use seawall_policy::replay::trace::Reader;
 use seawall_policy::replay::{CHANGES_MAX, Record, Replay, Report};
 use seawall_policy::retry::BudgetPolicy;
 use seawall_policy::{breaker, inflight, ladder, rate, retry, shed};
 use serde_json::json;
 
 use super::print;
+use super::trace::Trace;
 use crate::config;
 use crate::exit::Failure;
+use crate::input::source::EncodingArg;
+use crate::input::values::ValueArgs;
+use crate::input::{Error, ErrorKind, Source};
 
 /// Bad lines shown in full; all are counted.
 const SHOWN_MAX: usize = 20;
@@ -57,15 +58,21 @@ pub(crate) struct ReplayArgs {
     /// As JSON
     #[arg(long)]
     json: bool,
+    #[command(flatten)]
+    values: ValueArgs,
+    #[command(flatten)]
+    encoding: EncodingArg,
 }
 
 pub(crate) fn run(args: &ReplayArgs) -> Result<ExitCode, Failure> {
     let set = policies(args.policies.as_deref())?;
     let (entry, others) = resolve(&set, &args.name)?;
     let mut replay = begin(&set, &entry, args)?;
-    let mut reader = args.by.as_deref().map_or_else(Reader::new, Reader::by);
+    let source = Source::open(&args.trace, &args.encoding)?;
     let mut step = |record: Record| replay.step(&record).map_err(|e| Failure::Failed(e.to_string()));
-    let bad = read(&args.trace, &mut reader, &mut step)?;
+    let (mut reader, bad) = read(&source, args, &mut step)?;
+    source.progress().finish_and_clear();
+    source.print_notes();
     bad.tell();
     if bad.count > 0 && !args.skip_bad {
         return Err(Failure::Failed(format!(
@@ -79,7 +86,7 @@ pub(crate) fn run(args: &ReplayArgs) -> Result<ExitCode, Failure> {
         step(record)?;
     }
     if calls == 0 {
-        return Err(Failure::Failed(format!("{} holds no call", name(&args.trace))));
+        return Err(Failure::Failed(format!("{} holds no call", source.name())));
     }
     let text = match args.json {
         true => json(&entry, &replay.finish(), &reader, bad.count),
@@ -152,12 +159,12 @@ fn begin(set: &Set, entry: &Entry, args: &ReplayArgs) -> Result<Replay, Failure>
 /// What could not be read.
 struct BadLines {
     file: String,
-    shown: Vec<(u64, Bad)>,
+    shown: Vec<(u64, String)>,
     count: u64,
 }
 
 impl BadLines {
-    fn add(&mut self, line: u64, bad: Bad) {
+    fn add(&mut self, line: u64, bad: String) {
         self.count += 1;
         if self.shown.len() < SHOWN_MAX {
             self.shown.push((line, bad));
@@ -177,53 +184,33 @@ impl BadLines {
 
 /// Hands over each record but those that still wait when the trace ends.
 fn read(
-    trace: &Path,
-    reader: &mut Reader,
+    source: &Source,
+    args: &ReplayArgs,
     step: &mut impl FnMut(Record) -> Result<(), Failure>,
-) -> Result<BadLines, Failure> {
-    let file = name(trace);
-    let failed = |e: io::Error| Failure::Failed(format!("cannot read {file}: {e}"));
-    let (mut input, size) = open(trace).map_err(failed)?;
-    let bar = progress(size);
-    let mut bad = BadLines { file: file.clone(), shown: Vec::new(), count: 0 };
-    let (mut line, mut number) = (Vec::new(), 0);
-    while next_line(&mut input, &mut line).map_err(failed)? {
-        number += 1;
-        bar.inc(line.len() as u64);
-        match reader.line(&line) {
-            Ok(Some(record)) => step(record)?,
-            Ok(None) => {}
-            Err(why) if why.is_header => return Err(Failure::Failed(format!("{file}:{number}: {why}"))),
-            Err(why) => bad.add(number, why),
+) -> Result<(Reader, BadLines), Failure> {
+    let failed = |error: Error| match error.line {
+        Some(line) => Failure::Failed(format!("{}:{line}: {}", source.name(), error.message)),
+        None => source.failure(&error),
+    };
+    let (mut trace, mut reader) = Trace::open(source, args.by.as_deref(), &args.values).map_err(failed)?;
+    let mut bad = BadLines { file: source.name().to_owned(), shown: Vec::new(), count: 0 };
+    loop {
+        match trace.next() {
+            Ok(None) => break,
+            Ok(Some((line, row))) => match reader.line(row.as_bytes()) {
+                Ok(record) => record.map_or(Ok(()), &mut *step)?,
+                Err(why) => bad.add(line, why.to_string()),
+            },
+            Err(error) if error.kind == ErrorKind::Fatal => return Err(failed(error)),
+            Err(Error { line, kind, message }) => {
+                bad.add(line.unwrap_or_default(), message);
+                if kind == ErrorKind::TooLong && !args.skip_bad {
+                    break;
+                }
+            }
         }
     }
-    bar.finish_and_clear();
-    Ok(bad)
-}
-
-type Input = Box<dyn BufRead>;
-
-/// The trace, and how long it is where that is known.
-fn open(trace: &Path) -> io::Result<(Input, Option<u64>)> {
-    if trace.as_os_str() == "-" {
-        return Ok((Box::new(io::stdin().lock()), None));
-    }
-    let file = File::open(trace)?;
-    let there = file.metadata()?;
-    if there.is_dir() {
-        return Err(ErrorKind::IsADirectory.into());
-    }
-    Ok((Box::new(BufReader::new(file)), there.is_file().then_some(there.len())))
-}
-
-/// The next line, of which no more is kept than is needed to see that it is too long. False at the end.
-fn next_line(input: &mut dyn BufRead, line: &mut Vec<u8>) -> io::Result<bool> {
-    line.clear();
-    input.take(LINE_MAX as u64 + 1).read_until(b'\n', line)?;
-    if line.len() > LINE_MAX && line.last() != Some(&b'\n') {
-        input.skip_until(b'\n')?;
-    }
-    Ok(!line.is_empty())
+    Ok((reader, bad))
 }
 
 fn json(entry: &Entry, report: &Report, reader: &Reader, bad: u64) -> String {
@@ -260,24 +247,6 @@ fn text(
     text + &report.text(reader.start(), if verbose { CHANGES_MAX } else { CHANGES_SHOWN })
 }
 
-fn name(trace: &Path) -> String {
-    if trace.as_os_str() == "-" { "standard input".to_owned() } else { trace.display().to_string() }
-}
-
 fn lines(count: u64) -> String {
     format!("{count} line{}", if count == 1 { "" } else { "s" })
-}
-
-/// A bar on a terminal, nothing elsewhere.
-fn progress(size: Option<u64>) -> ProgressBar {
-    let target = match io::stderr().is_terminal() {
-        true => ProgressDrawTarget::stderr(),
-        false => ProgressDrawTarget::hidden(),
-    };
-    let bar = ProgressBar::with_draw_target(size, target);
-    let template = if size.is_some() { "{bar:40} {bytes}/{total_bytes} {eta}" } else { "{bytes} read" };
-    match ProgressStyle::with_template(template) {
-        Ok(style) => bar.with_style(style),
-        Err(_) => bar,
-    }
 }

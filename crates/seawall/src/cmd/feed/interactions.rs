@@ -1,0 +1,214 @@
+//! Reads the file that `seawall feed train` learns from.
+
+use clap::{Args, ValueEnum};
+use seawall_feed::rank::train::{INTERACTIONS_MAX, Interaction};
+
+use crate::input::layout::{Layout, Preamble, Schema};
+use crate::input::values::{ValueArgs, Values, is_numeric};
+use crate::input::{Error, Header, PerHeader, Record, Source, quote};
+
+/// Normalized names.
+const SOURCE: &[&str] =
+    &["source", "src", "from", "sender", "sourceid", "srcid", "fromid", "senderid", "fromuser"];
+const TARGET: &[&str] = &[
+    "target",
+    "tgt",
+    "dst",
+    "to",
+    "destination",
+    "recipient",
+    "receiver",
+    "targetid",
+    "dstid",
+    "toid",
+    "recipientid",
+    "receiverid",
+    "touser",
+];
+const TIME: &[&str] =
+    &["time", "timestamp", "ts", "at", "date", "datetime", "unixts", "unixtime", "createdat"];
+/// The columns of a file without a header, as in SNAP's temporal networks.
+const DEFAULT_COLUMNS: [&str; 3] = ["source", "target", "time"];
+const NAME_THEM: &str =
+    "add a header such as source,target,time, or name the columns in order with --columns";
+
+const SCHEMA: Schema<'static> = Schema { is_column: &is_column, is_value: is_numeric, allows_spaces: true };
+
+fn is_column(key: &str) -> bool {
+    [SOURCE, TARGET, TIME].iter().any(|names| names.contains(&key))
+}
+
+/// How to read the file.
+#[derive(Args)]
+pub(super) struct FormatArgs {
+    /// What each column holds, in order, for a table without a usable header: source,target,-,time
+    #[arg(long, value_name = "LIST", value_delimiter = ',', allow_hyphen_values = true)]
+    columns: Vec<Role>,
+    #[command(flatten)]
+    values: ValueArgs,
+}
+
+#[derive(Clone, Copy, ValueEnum)]
+enum Role {
+    Source,
+    Target,
+    Time,
+    #[value(name = "-")]
+    Skip,
+}
+
+/// The interactions in order of time. Those of a user with themselves are left out.
+pub(super) fn read(source: &Source, args: &FormatArgs) -> Result<Vec<Interaction>, Error> {
+    let layout = layout(source, args)?;
+    let typed = |header: &Header| Ok(columns(header)?.to_vec());
+    let values = Values::survey(source, &layout, layout.records(source, &SCHEMA)?, &args.values, &typed)?;
+    source.begin_last_pass();
+    let (mut records, mut found) = (layout.records(source, &SCHEMA)?, PerHeader::new());
+    let mut interactions = Vec::new();
+    while let Some(record) = records.next()? {
+        let interaction = interaction(&record, *found.get(&record.header, columns)?, &values)?;
+        if interactions.len() == INTERACTIONS_MAX {
+            let message = format!("more than {INTERACTIONS_MAX} interactions; leave out the oldest");
+            return Err(Error::fatal(record.line, message));
+        }
+        if interaction.from != interaction.to {
+            interactions.push(interaction);
+        }
+    }
+    // Stable: what happened in the same second stays in the order of the file.
+    interactions.sort_by_key(|interaction| interaction.at);
+    Ok(interactions)
+}
+
+fn layout(source: &Source, args: &FormatArgs) -> Result<Layout, Error> {
+    if !args.columns.is_empty() {
+        let name = |role: &Role| DEFAULT_COLUMNS.get(*role as usize).copied().unwrap_or_default().to_owned();
+        return Layout::named(source, &SCHEMA, &args.columns.iter().map(name).collect::<Vec<_>>());
+    }
+    let mut preamble = match Layout::detect(source, &SCHEMA)? {
+        Layout::Headerless(preamble) => preamble,
+        Layout::Table(table) => match columns(&table.header) {
+            Ok(_) => return Ok(Layout::Table(table)),
+            Err(_) if table.header.line == 1 && table.separator.is_ascii_whitespace() => {
+                Preamble::rows(source, &SCHEMA)?
+            }
+            Err(error) => return Err(error),
+        },
+        other => return Ok(other),
+    };
+    // In SNAP's format, which separates by white space, the first line may be any words.
+    let heading = preamble
+        .lines
+        .first()
+        .filter(|(_, text)| text.trim_start().starts_with(char::is_alphabetic))
+        .cloned();
+    let first_line = preamble.first_line();
+    if let Some((line, text)) = &heading {
+        source.note(&format!(
+            "line {line}: skipped {}; the columns are read as source, target, time",
+            quote(text)
+        ));
+        preamble.lines.remove(0);
+    }
+    match preamble.table(source, &SCHEMA, &DEFAULT_COLUMNS.map(str::to_owned)) {
+        Some(table) if heading.is_none() || table.separator.is_ascii_whitespace() => Ok(Layout::Table(table)),
+        None if preamble.lines.is_empty() => Ok(Layout::Empty),
+        _ => Err(Error::fatal(
+            first_line,
+            format!("expected the three columns source, target and time; {NAME_THEM}"),
+        )),
+    }
+}
+
+fn columns(header: &Header) -> Result<[usize; 3], Error> {
+    let one = |names: &[&str]| {
+        let found = header.one(
+            names,
+            &format!("the {}", names[0]),
+            "rename one, or name all in order with --columns",
+        )?;
+        found
+            .ok_or_else(|| Error::fatal(header.line, format!("no column is named {}; {NAME_THEM}", names[0])))
+    };
+    Ok([one(SOURCE)?, one(TARGET)?, one(TIME)?])
+}
+
+fn interaction(record: &Record, columns: [usize; 3], values: &Values) -> Result<Interaction, Error> {
+    let line = record.line;
+    let [from, to, time] = columns.map(|column| record.get(Some(column)).unwrap_or_default());
+    let id = |cell: &str| {
+        let wrong =
+            || Error::record(line, format!("{} is not a user id; use whole numbers from 0 up", quote(cell)));
+        values.whole(line, cell)?.ok_or_else(wrong)
+    };
+    let seconds = match values.integer(line, time)? {
+        // A fraction is dropped from Unix time only: in a small number it is a spreadsheet's time of day.
+        Some((seconds, has_fraction))
+            if seconds <= u32::MAX.into() && (!has_fraction || seconds > 100_000) =>
+        {
+            Some(seconds as i64)
+        }
+        _ => values.instant(line, time)?.map(|at| at.as_second()),
+    };
+    let at = seconds.and_then(|seconds| u32::try_from(seconds).ok()).ok_or_else(|| {
+        Error::record(line, format!("{} is not a time; use seconds since 1970, or a date", quote(time)))
+    });
+    Ok(Interaction { from: id(from)?, to: id(to)?, at: at? })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn interactions(text: &str, columns: &[Role]) -> Result<Vec<(u64, u64, u32)>, String> {
+        let args = FormatArgs { columns: columns.to_vec(), values: ValueArgs::default() };
+        let read = read(&Source::of(text.as_bytes()), &args).map_err(|error| error.to_string())?;
+        Ok(read.iter().map(|one| (one.from, one.to, one.at)).collect())
+    }
+
+    #[test]
+    fn snap_files_are_read_in_order_of_time() {
+        for heading in
+            ["src dst time", "a b c", "user item time", "Messages of 2004", "source target unix time", "#"]
+        {
+            let text = format!("{heading}\n# a comment\n1 2 30\n\n3\t1  20\r\n4 4 25\n2 1 30");
+            assert_eq!(interactions(&text, &[]), Ok(vec![(3, 1, 20), (1, 2, 30), (2, 1, 30)]), "{heading}");
+        }
+    }
+
+    #[test]
+    fn tables_and_json_give_the_same_interactions() {
+        let expected = Ok(vec![(1, 2000, 1_700_000_000)]);
+        for text in [
+            "source,target,time\n1,2000,1700000000\n",
+            "\u{feff}1,2000,1700000000\r\n",
+            "Messages;;\n;;\nTime;Target ID;Source ID\n14.11.2023 22:13:20;2000;1\n",
+            "target source weight time\n2000 1 5 1700000000\n",
+            "from\tto\ttimestamp\n1.0\t2 000\t1700000000123\n",
+            "source,target,time\n1,\"2,000\",\"1,700,000,000.5\"\n",
+            r#"{"source":1,"target":"2000","time":"2023-11-14T23:13:20+01:00"}"#,
+        ] {
+            assert_eq!(interactions(text, &[]), expected, "{text}");
+        }
+        let columns = [Role::Source, Role::Target, Role::Skip, Role::Time];
+        assert_eq!(interactions("1,2000,-3,1700000000.25\n", &columns), expected);
+    }
+
+    #[test]
+    fn what_cannot_be_read_names_its_line_and_cause() {
+        for (text, cause) in [
+            ("1 2 3\n1 2\n", "line 2: \"\" is not a time"),
+            ("1 2 3\n1 2 3 4\n", "line 2: 4 fields"),
+            ("1 2 3\n1 2 -3\n", "line 2: \"-3\" is not a time"),
+            ("1 2 3\na b 3\n", "line 2: \"a\" is not a user id"),
+            ("1,2,3\n1.23457E+17,2,3\n", "line 2: \"1.23457E+17\" has lost digits"),
+            ("1,2,5,1700000000\n", "line 1: expected the three columns"),
+            ("user,item,rating\n1,2,5\n", "line 1: expected the three columns"),
+            ("source,target,time,date\n1,2,3,4\n", "line 1: both \"time\" and \"date\""),
+            (&"9".repeat(1 << 20), "line 1: longer than 65536 bytes"),
+        ] {
+            let error = interactions(text, &[]).unwrap_err();
+            assert!(error.starts_with(cause), "{error}");
+        }
+    }
+}

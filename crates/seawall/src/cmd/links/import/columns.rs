@@ -1,0 +1,233 @@
+//! Which column holds what, by the names that link shorteners give them. All names here are normalized.
+
+use clap::{Args, ValueEnum};
+
+use crate::input::{Error, Header, normalize, quote};
+
+const URL: &[&str] = &[
+    "url",
+    "uri",
+    "href",
+    "longurl",
+    "longlink",
+    "fullurl",
+    "destination",
+    "destinationurl",
+    "destinationlink",
+    "target",
+    "targeturl",
+    "original",
+    "originalurl",
+    "originallink",
+    "redirecturl",
+    "redirectto",
+];
+/// The short link in Bitly's and Kutt's exports, but the destination in a hand-made list.
+const LINK: &str = "link";
+const CODE: &[&str] = &[
+    "code",
+    "shortcode",
+    "customcode",
+    "alias",
+    "customalias",
+    "slug",
+    "customslug",
+    "keyword",
+    "slashtag",
+    "backhalf",
+    "custombackhalf",
+    "shortid",
+];
+/// Names that mean the code only next to a certain name for the URL: Kutt, YOURLS's export plugin, Short.io, Dub.
+const CODE_BESIDE: [(&str, &str); 4] =
+    [("address", "target"), ("source", "target"), ("path", "originalurl"), ("key", "url")];
+const SHORT_LINK: &[&str] = &["shorturl", "shortlink", "short", "shortenedurl", "bitlink", "tinyurl"];
+/// Further short links to the same destination.
+const CUSTOM_LINKS: &[&str] = &["customlink", "customlinks", "custombitlink", "custombitlinks", "customurl"];
+const CREATED: &[&str] = &[
+    "createdat",
+    "created",
+    "createdon",
+    "createddate",
+    "createdtime",
+    "createdutc",
+    "createdatutc",
+    "datecreated",
+    "datecreatedutc",
+    "creationdate",
+    "creationtime",
+    "dateadded",
+];
+/// Used when no name says "created".
+const DATE: &[&str] = &["timestamp", "date", "datetime"];
+
+/// Options that say which column is which.
+#[derive(Args)]
+pub(super) struct ColumnArgs {
+    /// The column or key that holds the destination
+    #[arg(long, value_name = "NAME")]
+    url_column: Option<String>,
+    /// The column or key that holds the code or the short link; - generates codes
+    #[arg(long, value_name = "NAME")]
+    code_column: Option<String>,
+    /// The column or key that holds the creation date; - uses the time of the import
+    #[arg(long, value_name = "NAME")]
+    date_column: Option<String>,
+    /// What each column holds, in order, for a table without a usable header: url,code,-
+    #[arg(long, value_name = "LIST", value_delimiter = ',', allow_hyphen_values = true)]
+    #[arg(conflicts_with_all = ["url_column", "code_column", "date_column"])]
+    columns: Vec<Role>,
+}
+
+#[derive(Clone, Copy, ValueEnum)]
+enum Role {
+    Url,
+    Code,
+    Date,
+    #[value(name = "-")]
+    Skip,
+}
+
+impl ColumnArgs {
+    /// The header that `--columns` stands for; empty without that option.
+    pub(super) fn positional(&self) -> Vec<String> {
+        let name = |role: &Role| match role {
+            Role::Url => "url",
+            Role::Code => "code",
+            Role::Date => "date",
+            Role::Skip => "",
+        };
+        self.columns.iter().map(|role| name(role).to_owned()).collect()
+    }
+
+    /// Whether an option refers to a column by its name.
+    pub(super) fn names_a_column(&self) -> bool {
+        [&self.url_column, &self.code_column, &self.date_column].into_iter().flatten().any(|name| name != "-")
+    }
+
+    /// Whether a column with this normalized name is read.
+    pub(super) fn is_column(&self, key: &str) -> bool {
+        let mut chosen = [&self.url_column, &self.code_column, &self.date_column].into_iter().flatten();
+        key == LINK
+            || [URL, CODE, SHORT_LINK, CUSTOM_LINKS, CREATED, DATE].iter().any(|names| names.contains(&key))
+            || !key.is_empty() && chosen.any(|name| normalize(name) == key)
+    }
+}
+
+/// The columns of one header.
+pub(super) struct Columns {
+    pub(super) url: Option<usize>,
+    /// The first of these that is filled gives the code.
+    pub(super) code: [Option<usize>; 2],
+    pub(super) custom_links: Vec<usize>,
+    pub(super) date: Option<usize>,
+    pub(super) restrictions: Vec<(usize, Restriction)>,
+}
+
+impl Columns {
+    pub(super) fn find(header: &Header, args: &ColumnArgs) -> Result<Columns, Error> {
+        let link = header.one(&[LINK], "the link", "rename one")?;
+        let url = match &args.url_column {
+            Some(name) => chosen(header, name)?,
+            None => header.one(URL, "the destination", "choose with --url-column NAME")?.or(link),
+        };
+        let (code, custom_links) = match &args.code_column {
+            Some(name) => ([chosen(header, name)?, None], Vec::new()),
+            None => (code(header, url, link, args.url_column.is_some())?, header.all(CUSTOM_LINKS)),
+        };
+        let date = |names| header.one(names, "the creation date", "choose with --date-column NAME");
+        let date = match &args.date_column {
+            Some(name) => chosen(header, name)?,
+            None => date(CREATED)?.map_or_else(|| date(DATE), |created| Ok(Some(created)))?,
+        };
+        let restrictions = header.keys.iter().enumerate();
+        let restrictions = restrictions.filter_map(|(index, key)| Some((index, Restriction::named(key)?)));
+        Ok(Columns { url, code, custom_links, date, restrictions: restrictions.collect() })
+    }
+
+    /// Whether a column's values are stored.
+    pub(super) fn imports(&self, column: usize) -> bool {
+        [self.url, self.code[0], self.code[1], self.date].contains(&Some(column))
+            || self.custom_links.contains(&column)
+    }
+}
+
+/// The code column and the short link column.
+fn code(
+    header: &Header,
+    url: Option<usize>,
+    link: Option<usize>,
+    is_url_chosen: bool,
+) -> Result<[Option<usize>; 2], Error> {
+    let one = |names: &[&str]| header.one(names, "the code", "choose with --code-column NAME");
+    let url_key = url.map_or("", |url| header.keys[url].as_str());
+    let beside: Vec<&str> =
+        CODE_BESIDE.iter().filter(|(_, url)| *url == url_key).map(|(code, _)| *code).collect();
+    let code = one(CODE)?.map_or_else(|| one(&beside), |code| Ok(Some(code)))?;
+    let short = one(SHORT_LINK)?;
+    let link = link.filter(|link| Some(*link) != url);
+    if link.is_some() && url_key == "url" && code.is_none() && short.is_none() && !is_url_chosen {
+        let fix = "choose with --url-column NAME; beside `url`, `link` is then read as the short link";
+        header.one(&["url", LINK], "the destination", fix)?;
+    }
+    Ok([code, short.or(link)].map(|column| column.filter(|column| Some(*column) != url)))
+}
+
+/// The column that an option names; none for `-`.
+fn chosen(header: &Header, name: &str) -> Result<Option<usize>, Error> {
+    if name == "-" {
+        return Ok(None);
+    }
+    let mut exact = (0..header.names.len()).filter(|index| header.names[*index] == name);
+    if let (Some(index), None) = (exact.next(), exact.next()) {
+        return Ok(Some(index));
+    }
+    let found = header.one(&[&normalize(name)], "meant", "rename one, or name all columns with --columns")?;
+    let missing =
+        || format!("no column is named {}; the names are {}", quote(name), quote(&header.names.join(", ")));
+    found.map(Some).ok_or_else(|| Error::fatal(header.line, missing()))
+}
+
+/// A column that can keep a link from being public, which Seawall cannot reproduce.
+#[derive(Clone, Copy)]
+pub(super) enum Restriction {
+    Password,
+    Expiry,
+    Disabled,
+    Enabled,
+    Status,
+}
+
+impl Restriction {
+    fn named(key: &str) -> Option<Restriction> {
+        Some(match key {
+            "password" | "haspassword" | "passwordprotected" => Restriction::Password,
+            "expiresat" | "expireat" | "expirein" | "expires" | "expiry" | "expirydate" | "expiration"
+            | "expirationdate" | "validuntil" => Restriction::Expiry,
+            "banned" | "disabled" | "isdisabled" | "deleted" | "isdeleted" | "deletedat" => {
+                Restriction::Disabled
+            }
+            "active" | "isactive" | "enabled" => Restriction::Enabled,
+            "status" => Restriction::Status,
+            _ => return None,
+        })
+    }
+
+    /// What a filled cell says about its link, if that restricts it.
+    pub(super) fn describe(self, cell: &str) -> Option<&'static str> {
+        let is_any = |words: &[&str]| words.iter().any(|word| cell.eq_ignore_ascii_case(word));
+        let is_false = is_any(&["false", "no", "0", "f", "n", "never", "none"]);
+        match self {
+            Restriction::Password if !is_false => Some("has a password"),
+            Restriction::Expiry if !is_false => Some("has an expiry date"),
+            Restriction::Disabled if !is_false => Some("is disabled"),
+            Restriction::Enabled if is_false => Some("is disabled"),
+            Restriction::Status
+                if is_any(&["deleted", "disabled", "inactive", "blocked", "banned", "expired"]) =>
+            {
+                Some("is disabled")
+            }
+            _ => None,
+        }
+    }
+}

@@ -1,0 +1,214 @@
+//! `seawall links import`: checks the whole file, then sends it in batches.
+//!
+//! A problem with the file's structure (columns, dates, a code used twice) stops the import before anything is
+//! created. A link that is refused (a private address, a taken code) is reported and does not affect the others.
+
+mod columns;
+mod duplicates;
+mod file;
+mod list;
+
+use std::fs::{self, File};
+use std::io::{BufWriter, Write};
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+
+use bytes::Bytes;
+use clap::Args;
+use futures_util::StreamExt;
+use futures_util::stream::FuturesOrdered;
+use http::Method;
+use indicatif::ProgressBar;
+use seawall_links::api::import::{ImportRequest, ImportResponse, ImportResult, ImportStatus, LINKS_MAX};
+
+use self::columns::ColumnArgs;
+use self::file::{Entry, LinkFile};
+use super::send_repeatable;
+use crate::cmd::http::{Peer, read};
+use crate::cmd::terminal::{self, plain};
+use crate::exit::Failure;
+use crate::input::source::{EncodingArg, progress_bar};
+use crate::input::values::ValueArgs;
+use crate::input::{LINE_MAX, Source, quote};
+
+/// Batches in flight: the server commits them together, and the client reads ahead meanwhile.
+const IN_FLIGHT_MAX: usize = 4;
+/// Rejected links shown in full; all are counted.
+const SHOWN_MAX: u64 = 20;
+
+#[derive(Args)]
+pub(crate) struct ImportArgs {
+    /// A list of URLs, a table with a header, or JSON; - is standard input
+    file: PathBuf,
+    /// Check the file and report what would be imported; create nothing
+    #[arg(long)]
+    dry_run: bool,
+    /// Write `code<TAB>url` of each link here
+    #[arg(long, value_name = "FILE")]
+    map: Option<PathBuf>,
+    /// The summary as JSON
+    #[arg(long)]
+    json: bool,
+    /// Also import links that are disabled, expire or have a password; they become public and permanent
+    #[arg(long)]
+    ignore_restrictions: bool,
+    #[command(flatten)]
+    columns: ColumnArgs,
+    #[command(flatten)]
+    values: ValueArgs,
+    #[command(flatten)]
+    encoding: EncodingArg,
+}
+
+pub(super) async fn run(links: &Peer, args: &ImportArgs) -> Result<ExitCode, Failure> {
+    let source = Source::open(&args.file, &args.encoding)?;
+    let unreadable = |error| Failure::Failed(format!("{}\nnothing was imported", source.failure(&error)));
+    let file = LinkFile::open(&source, args).map_err(unreadable)?;
+    let total = file.check().map_err(unreadable)?;
+    source.progress().finish_and_clear();
+    source.print_notes();
+
+    let mut report = Report {
+        progress: progress_bar(Some(total), "{bar:40} {pos}/{len} {per_sec} {eta}"),
+        map: args.map.as_deref().map(|map| create_map(map, &args.file)).transpose()?,
+        imported: 0,
+        existing: 0,
+        rejected: 0,
+    };
+    if let Err(failure) = send_all(links, &file, args.dry_run, &mut report).await {
+        let done = report.imported + report.rejected;
+        return Err(Failure::Failed(format!(
+            "{failure}\nstopped after {done} of {total} links; it is safe to run the command again"
+        )));
+    }
+    report.finish(args)
+}
+
+async fn send_all(
+    links: &Peer,
+    file: &LinkFile<'_>,
+    dry_run: bool,
+    report: &mut Report,
+) -> Result<(), Failure> {
+    let unreadable = |error| file.source.failure(&error);
+    let mut entries = file.entries().map_err(unreadable)?;
+    let mut in_flight = FuturesOrdered::new();
+    loop {
+        let (mut batch, mut bytes) = (Vec::new(), 0);
+        // Twice LINE_MAX at most, which fits the server's limit even if JSON escapes every byte.
+        while batch.len() < LINKS_MAX
+            && bytes < LINE_MAX
+            && let Some(entry) = entries.next().map_err(unreadable)?
+        {
+            bytes += entry.link.url.len() + entry.link.code.as_ref().map_or(0, String::len);
+            batch.push(entry);
+        }
+        if !batch.is_empty() {
+            in_flight.push_back(send(links, batch, dry_run));
+            if in_flight.len() < IN_FLIGHT_MAX {
+                continue;
+            }
+        }
+        let Some(sent) = in_flight.next().await else { return Ok(()) };
+        let (batch, results) = sent?;
+        report.add(&batch, results)?;
+    }
+}
+
+/// Sends the entries that the client has not refused itself. Returns the batch and their results.
+async fn send(
+    links: &Peer,
+    batch: Vec<Entry>,
+    dry_run: bool,
+) -> Result<(Vec<Entry>, Vec<ImportResult>), Failure> {
+    let accepted = batch.iter().filter(|entry| entry.refusal.is_none());
+    let request = ImportRequest { links: accepted.map(|entry| entry.link.clone()).collect(), dry_run };
+    let body = Bytes::from(serde_json::to_vec(&request).map_err(|e| Failure::Internal(e.to_string()))?);
+    let seed = batch.first().map_or(0, |entry| entry.line);
+    let response = send_repeatable(links, Method::POST, "/api/v1/import", Some(body), seed).await?;
+    Ok((batch, read::<ImportResponse>(&response)?.results))
+}
+
+fn create_map(map: &Path, input: &Path) -> Result<BufWriter<File>, Failure> {
+    let identity =
+        |path| fs::metadata(path).ok().filter(|file| file.is_file()).map(|file| (file.dev(), file.ino()));
+    if identity(map).is_some_and(|map| Some(map) == identity(input)) {
+        return Err(Failure::Usage("--map would overwrite the file that is being imported".to_owned()));
+    }
+    let file =
+        File::create(map).map_err(|e| Failure::Failed(format!("cannot write {}: {e}", map.display())))?;
+    Ok(BufWriter::new(file))
+}
+
+/// The outcomes so far.
+struct Report {
+    progress: ProgressBar,
+    map: Option<BufWriter<File>>,
+    /// Links that are now stored, including `existing`.
+    imported: u64,
+    /// Links that were stored before.
+    existing: u64,
+    rejected: u64,
+}
+
+impl Report {
+    fn add(&mut self, batch: &[Entry], results: Vec<ImportResult>) -> Result<(), Failure> {
+        let mut results = results.into_iter();
+        for entry in batch {
+            if let Some(refusal) = &entry.refusal {
+                self.reject(entry, refusal);
+                continue;
+            }
+            let result =
+                results.next().ok_or_else(|| Failure::Failed("the response omits a link".to_owned()))?;
+            let Some(code) = result.code else {
+                let error = result.error.map(|error| format!("{} ({})", error.message, error.code));
+                self.reject(entry, &error.unwrap_or_default());
+                continue;
+            };
+            self.imported += 1;
+            self.existing += u64::from(result.status == ImportStatus::Existing);
+            if let Some(map) = &mut self.map {
+                writeln!(map, "{code}\t{}", entry.link.url).map_err(map_failure)?;
+            }
+        }
+        self.progress.inc(batch.len() as u64);
+        Ok(())
+    }
+
+    fn reject(&mut self, entry: &Entry, reason: &str) {
+        self.rejected += 1;
+        if self.rejected <= SHOWN_MAX {
+            let code =
+                entry.link.code.as_deref().map(|code| format!(" as {}", quote(code))).unwrap_or_default();
+            let (line, url) = (entry.line, plain(&entry.link.url));
+            self.progress.suspend(|| eprintln!("line {line}: {url}{code}: {}", plain(reason)));
+        }
+    }
+
+    fn finish(mut self, args: &ImportArgs) -> Result<ExitCode, Failure> {
+        self.progress.finish_and_clear();
+        self.map.as_mut().map_or(Ok(()), Write::flush).map_err(map_failure)?;
+        let Report { imported, existing, rejected, .. } = self;
+        if rejected > SHOWN_MAX {
+            eprintln!("and {} more rejected", rejected - SHOWN_MAX);
+        }
+        if existing > 0 && !args.json {
+            eprintln!("note: {existing} of the links existed already and are unchanged");
+        }
+        terminal::line(&match (args.json, args.dry_run) {
+            (true, dry_run) => {
+                serde_json::json!({"imported": imported, "rejected": rejected, "existing": existing, "dry_run": dry_run})
+                    .to_string()
+            }
+            (false, true) => format!("dry run: would import {imported}, reject {rejected}"),
+            (false, false) => format!("imported {imported}, rejected {rejected}"),
+        })?;
+        Ok(if rejected == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    }
+}
+
+fn map_failure(error: std::io::Error) -> Failure {
+    Failure::Failed(format!("cannot write the map: {error}"))
+}

@@ -1,0 +1,237 @@
+//! Finds out from the first lines whether a file is JSON or a table, and where the table's header is.
+
+use std::rc::Rc;
+
+use super::json::{self, JsonRecords, JsonValues};
+use super::lines::Lines;
+use super::table::{Splitter, Table};
+use super::{Error, ErrorKind, Header, LINE_MAX, Record, Source, normalize, quote};
+
+/// Lines with content that are searched for the header.
+const PREAMBLE_MAX: usize = 50;
+/// The same including blank lines and comments, once there has been any content.
+const PREAMBLE_LINES_MAX: u64 = 10_000;
+/// Field separators, in order of preference. A space stands for any run of white space.
+const SEPARATORS: [u8; 5] = [b'\t', b';', b',', b'|', b' '];
+
+/// What a command knows about its files.
+pub(crate) struct Schema<'a> {
+    /// Whether the command reads a column with this normalized name.
+    pub(crate) is_column: &'a dyn Fn(&str) -> bool,
+    /// Whether a cell is a value that no header has, such as a URL or a number.
+    pub(crate) is_value: fn(&str) -> bool,
+    /// Whether fields may be separated by spaces.
+    pub(crate) allows_spaces: bool,
+}
+
+/// How a file is laid out.
+pub(crate) enum Layout {
+    Json(json::Framing),
+    Table(TableLayout),
+    /// No line names a known column.
+    Headerless(Preamble),
+    /// Nothing but blank lines and comments.
+    Empty,
+}
+
+/// Where a table's rows are and how they are split.
+#[derive(Clone)]
+pub(crate) struct TableLayout {
+    pub(crate) header: Rc<Header>,
+    pub(crate) separator: u8,
+    /// The first line that may be a row.
+    pub(super) first_line: u64,
+    pub(super) allows_spaces: bool,
+    /// Whether a full row that begins with `#` is data instead of a comment.
+    pub(crate) keeps_hash_rows: bool,
+}
+
+impl TableLayout {
+    /// A file in which every line is one value.
+    pub(crate) fn single_column(name: &str) -> TableLayout {
+        let header = Rc::new(Header::new(1, vec![name.to_owned()]));
+        TableLayout { header, separator: b'\t', first_line: 1, allows_spaces: false, keeps_hash_rows: false }
+    }
+}
+
+/// The first lines of a file that have content.
+pub(crate) struct Preamble {
+    /// Each with its number.
+    pub(crate) lines: Vec<(u64, String)>,
+    separators: Vec<u8>,
+}
+
+impl Layout {
+    pub(crate) fn detect(source: &Source, schema: &Schema<'_>) -> Result<Layout, Error> {
+        if let Some(framing) = json::detect(source, LINE_MAX, schema.is_column)? {
+            return Ok(Layout::Json(framing));
+        }
+        let preamble = Preamble::read(source, schema)?;
+        let mut splitters: Vec<_> = preamble.separators.iter().map(|s| Splitter::new(*s)).collect();
+        // Title rows come before the header, and may name a column by chance: the line that names most wins.
+        let mut best: Option<((usize, usize), u8, Header)> = None;
+        let mut row_width = None;
+        for (number, text) in &preamble.lines {
+            let splits: Vec<_> = splitters.iter_mut().map(|s| (s.separator, s.split_line(text))).collect();
+            let values = |cells: &[String]| cells.iter().filter(|cell| (schema.is_value)(cell)).count();
+            // A title may hold a value too. A row has nothing else, or follows a header.
+            let is_row = |(separator, cells): &(u8, Vec<String>)| match (&best, values(cells)) {
+                (_, 0) => false,
+                (Some((_, chosen, _)), _) if chosen == separator => true,
+                (_, values) => values == cells.len(),
+            };
+            if splits.iter().any(is_row) {
+                row_width = splits.iter().map(|(_, cells)| cells.len()).max();
+                break;
+            }
+            for (separator, cells) in splits.into_iter().filter(|(_, cells)| values(cells) == 0) {
+                let known = cells.iter().filter(|cell| (schema.is_column)(&normalize(cell))).count();
+                // On a tie, more fields win: `url,` is two columns. Spaces are the last resort.
+                let score = (known, if separator == b' ' { 0 } else { cells.len() });
+                if known > 0 && best.as_ref().is_none_or(|(best, ..)| score > *best) {
+                    best = Some((score, separator, Header::new(*number, cells)));
+                }
+            }
+        }
+        // Names may contain spaces themselves: "source target unix time" does not describe four columns.
+        let best = best.filter(|(_, separator, header)| {
+            *separator != b' ' || row_width.is_none_or(|width| width == header.names.len())
+        });
+        let Some((_, separator, header)) = best else {
+            let preamble = Preamble::rows(source, schema)?;
+            return Ok(if preamble.lines.is_empty() { Layout::Empty } else { Layout::Headerless(preamble) });
+        };
+        if let Some((first, _)) = preamble.lines.first().filter(|(first, _)| *first < header.line) {
+            source
+                .note(&format!("the header is on line {}; skipped the text from line {first}", header.line));
+        }
+        Ok(Layout::Table(TableLayout {
+            first_line: header.line + 1,
+            header: Rc::new(header),
+            separator,
+            allows_spaces: schema.allows_spaces,
+            keeps_hash_rows: false,
+        }))
+    }
+
+    /// The layout of a file whose columns the user has named by position. Every line is a row, except a first line
+    /// without any value, which is taken for a header.
+    pub(crate) fn named(source: &Source, schema: &Schema<'_>, names: &[String]) -> Result<Layout, Error> {
+        let preamble = Preamble::rows(source, &Schema { allows_spaces: true, ..*schema })?;
+        let Some((number, text)) = preamble.lines.first() else { return Ok(Layout::Empty) };
+        let table = preamble.table(source, schema, names).ok_or_else(|| {
+            let message =
+                format!("{} does not have the {} fields that --columns names", quote(text), names.len());
+            Error::fatal(*number, message)
+        })?;
+        Ok(Layout::Table(table))
+    }
+
+    /// Starts a pass over the records. A headerless file has none until its columns are named.
+    pub(crate) fn records<'a>(&self, source: &Source, schema: &Schema<'a>) -> Result<Records<'a>, Error> {
+        Ok(Records(match self {
+            Layout::Json(framing) => {
+                Reader::Json(JsonRecords::new(JsonValues::new(source, *framing, LINE_MAX, schema.is_column)?))
+            }
+            Layout::Table(layout) => Reader::Table(Box::new(Table::new(source, layout.clone())?)),
+            Layout::Headerless(_) | Layout::Empty => Reader::None,
+        }))
+    }
+}
+
+impl Preamble {
+    fn read(source: &Source, schema: &Schema<'_>) -> Result<Preamble, Error> {
+        let mut separators = SEPARATORS.to_vec();
+        separators.retain(|separator| *separator != b' ' || schema.allows_spaces);
+        let (mut input, mut lines) = (Lines::new(source, LINE_MAX)?, Vec::new());
+        while lines.len() < PREAMBLE_MAX {
+            let line = match input.next() {
+                Ok(Some(line)) if line.number > PREAMBLE_LINES_MAX && !lines.is_empty() => break,
+                Ok(Some(line)) => line,
+                // The pass over the rows reports it.
+                Err(error) if error.kind != ErrorKind::Fatal && !lines.is_empty() => break,
+                Err(error) => return Err(error),
+                Ok(None) => break,
+            };
+            let text = match line.text() {
+                Ok(text) => text,
+                Err(_) if line.is_filler() || !lines.is_empty() => continue,
+                Err(error) => return Err(error),
+            };
+            match text.trim_matches('"').as_bytes() {
+                // Excel's way to state the separator.
+                [b's', b'e', b'p', b'=', separator] if lines.is_empty() => separators = vec![*separator],
+                // A column of row numbers is often named `#`.
+                [b'#', b',' | b';' | b'\t', ..] => lines.push((line.number, text.to_owned())),
+                bytes if line.is_filler() || bytes.iter().all(|byte| SEPARATORS.contains(byte)) => {}
+                _ => lines.push((line.number, text.to_owned())),
+            }
+        }
+        Ok(Preamble { lines, separators })
+    }
+
+    /// The first lines of a file that is known to have no header.
+    pub(crate) fn rows(source: &Source, schema: &Schema<'_>) -> Result<Preamble, Error> {
+        let mut preamble = Preamble::read(source, schema)?;
+        preamble.lines.retain(|(_, text)| !text.starts_with('#'));
+        Ok(preamble)
+    }
+
+    pub(crate) fn first_line(&self) -> u64 {
+        self.lines.first().map_or(1, |(number, _)| *number)
+    }
+
+    /// The file as a table with these columns, if its first row has as many fields.
+    pub(crate) fn table(
+        &self,
+        source: &Source,
+        schema: &Schema<'_>,
+        names: &[String],
+    ) -> Option<TableLayout> {
+        let mut splitters: Vec<_> = self.separators.iter().map(|s| Splitter::new(*s)).collect();
+        let mut has_value = |text: &str| {
+            splitters.iter_mut().any(|s| s.split_line(text).iter().any(|cell| (schema.is_value)(cell)))
+        };
+        let (first_line, row) = match &self.lines[..] {
+            [(number, title), row, ..] if !has_value(title) => {
+                source.note(&format!("line {number}: skipped {} as a header", quote(title)));
+                row
+            }
+            lines => lines.first()?,
+        };
+        let fits = |splitter: &mut Splitter| {
+            let cells = splitter.split_line(row);
+            let is_padded = cells.len() > names.len() && cells[names.len()..].iter().all(String::is_empty);
+            (cells.len() == names.len() || is_padded).then_some((splitter.separator, cells.len()))
+        };
+        let (separator, width) = splitters.iter_mut().find_map(fits)?;
+        let mut names = names.to_vec();
+        names.resize(width, String::new());
+        Some(TableLayout {
+            header: Rc::new(Header::new(*first_line, names)),
+            separator,
+            first_line: *first_line,
+            allows_spaces: schema.allows_spaces,
+            keeps_hash_rows: false,
+        })
+    }
+}
+
+/// One pass over the records of a file.
+pub(crate) struct Records<'a>(Reader<'a>);
+
+enum Reader<'a> {
+    Json(JsonRecords<'a>),
+    Table(Box<Table>),
+    None,
+}
+
+impl Records<'_> {
+    pub(crate) fn next(&mut self) -> Result<Option<Record>, Error> {
+        match &mut self.0 {
+            Reader::Json(json) => json.next(),
+            Reader::Table(table) => table.next(),
+            Reader::None => Ok(None),
+        }
+    }
+}

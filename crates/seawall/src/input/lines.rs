@@ -1,0 +1,107 @@
+//! Numbered lines of bounded length, ended by LF, CRLF or CR.
+
+use std::io::BufRead;
+
+use super::decode::UNDECODABLE;
+use super::{Error, Source};
+
+/// One pass over the lines of a source.
+pub(crate) struct Lines {
+    input: Box<dyn BufRead>,
+    max: usize,
+    /// Line ends passed so far.
+    ends: u64,
+    /// The last byte was a CR, so an LF that follows belongs to it.
+    after_cr: bool,
+    /// The current line was too long, and the rest of it has to be skipped.
+    is_skipping: bool,
+    buffer: Vec<u8>,
+}
+
+/// A line without its end.
+pub(crate) struct Line<'a> {
+    /// Counted from 1.
+    pub(crate) number: u64,
+    /// False for a last line that has no line end.
+    pub(super) is_terminated: bool,
+    bytes: &'a [u8],
+}
+
+impl<'a> Line<'a> {
+    /// Its text. A byte order mark is dropped here too: files get concatenated.
+    pub(crate) fn text(&self) -> Result<&'a str, Error> {
+        Ok(utf8(self.bytes, self.number)?.trim_start_matches('\u{feff}'))
+    }
+
+    /// Whether it is blank, a comment or a Markdown code fence. A comment need not be decodable.
+    pub(crate) fn is_filler(&self) -> bool {
+        let bytes = self.bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(self.bytes).trim_ascii();
+        match bytes {
+            [] | [b'#', ..] | [b'`', b'`', b'`', ..] | [b'/', b'/'] | [b'/', b'/', b' ', ..] => true,
+            [first, ..] => !first.is_ascii() && self.text().is_ok_and(|text| text.trim().is_empty()),
+        }
+    }
+}
+
+pub(super) fn utf8(bytes: &[u8], line: u64) -> Result<&str, Error> {
+    str::from_utf8(bytes)
+        .map_err(|_| Error::record(line, format!("{UNDECODABLE}; save the file as UTF-8 or pass --encoding")))
+}
+
+impl Lines {
+    /// Lines of more than `max` bytes are errors.
+    pub(crate) fn new(source: &Source, max: usize) -> Result<Lines, Error> {
+        Ok(Lines {
+            input: source.text()?,
+            max,
+            ends: 0,
+            after_cr: false,
+            is_skipping: false,
+            buffer: Vec::new(),
+        })
+    }
+
+    /// The next line. One that is too long is reported as soon as the limit is passed.
+    pub(crate) fn next(&mut self) -> Result<Option<Line<'_>>, Error> {
+        self.buffer.clear();
+        loop {
+            let number = self.ends + 1;
+            let chunk = self.input.fill_buf()?;
+            if chunk.is_empty() {
+                let last = Line { number, is_terminated: false, bytes: &self.buffer };
+                return Ok((!self.buffer.is_empty()).then_some(last));
+            }
+            if std::mem::take(&mut self.after_cr) && chunk[0] == b'\n' {
+                self.input.consume(1);
+                continue;
+            }
+            let end = memchr::memchr2(b'\n', b'\r', chunk);
+            let length = end.unwrap_or(chunk.len());
+            if !self.is_skipping {
+                if self.buffer.len() + length > self.max {
+                    self.is_skipping = true;
+                    return Err(Error::too_long(number, self.max));
+                }
+                self.buffer.extend_from_slice(&chunk[..length]);
+            }
+            self.after_cr = chunk.get(length) == Some(&b'\r');
+            self.input.consume(length + usize::from(end.is_some()));
+            if end.is_some() {
+                self.ends += 1;
+                if !std::mem::take(&mut self.is_skipping) {
+                    return Ok(Some(Line { number, is_terminated: true, bytes: &self.buffer }));
+                }
+            }
+        }
+    }
+
+    /// The number and trimmed text of the next line that is not filler.
+    pub(crate) fn next_text(&mut self) -> Result<Option<(u64, String)>, Error> {
+        while let Some(line) = self.next()? {
+            if !line.is_filler() {
+                return Ok(Some((line.number, line.text()?.trim().to_owned())));
+            }
+        }
+        Ok(None)
+    }
+}

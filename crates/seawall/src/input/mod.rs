@@ -1,0 +1,172 @@
+//! The reader for files that people save: from editors, spreadsheets and other programs' exports.
+//!
+//! | module | from | to |
+//! |---|---|---|
+//! | [`source`] | a path or standard input | bytes that can be read more than once |
+//! | [`decode`] | bytes in any supported encoding | UTF-8 |
+//! | [`lines`] | UTF-8 | numbered lines of bounded length |
+//! | [`layout`] | the first lines | JSON or a table; the separator and the header |
+//! | [`table`], [`json`] | lines | [`Record`]s |
+//! | [`values`], [`dates`], [`numbers`] | cells | instants and numbers |
+//!
+//! Everything streams. Where a file can be read in two ways the reader does not choose: it returns an [`Error`] that
+//! names the line, the cause and the option that settles it. Commands that write therefore read their input twice,
+//! once to check it and once to act.
+
+mod dates;
+mod decode;
+pub(crate) mod json;
+pub(crate) mod layout;
+pub(crate) mod lines;
+mod numbers;
+pub(crate) mod source;
+mod table;
+#[cfg(test)]
+mod tests;
+pub(crate) mod values;
+
+use std::rc::Rc;
+use std::{fmt, io};
+
+pub(crate) use self::source::{Source, read_to_string};
+
+/// Longest line or record, in bytes, unless a command sets another limit.
+pub(crate) const LINE_MAX: usize = 64 * 1024;
+/// Characters of a value that a message quotes.
+const QUOTED_MAX: usize = 80;
+
+/// Why input cannot be read.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Error {
+    /// Counted from 1; `None` when the whole file is concerned.
+    pub(crate) line: Option<u64>,
+    pub(crate) kind: ErrorKind,
+    /// The cause and the fix.
+    pub(crate) message: String,
+}
+
+/// Whether reading can continue after an [`Error`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum ErrorKind {
+    /// It cannot.
+    Fatal,
+    /// One record is malformed; the next can be read.
+    Record,
+    /// A line is past the limit. Continuing reads the rest of it, which may never end.
+    TooLong,
+}
+
+impl Error {
+    pub(crate) fn fatal(line: u64, message: impl Into<String>) -> Error {
+        Error { line: Some(line), kind: ErrorKind::Fatal, message: message.into() }
+    }
+
+    pub(crate) fn record(line: u64, message: impl Into<String>) -> Error {
+        Error { line: Some(line), kind: ErrorKind::Record, message: message.into() }
+    }
+
+    fn too_long(line: u64, max: usize) -> Error {
+        Error { line: Some(line), kind: ErrorKind::TooLong, message: format!("longer than {max} bytes") }
+    }
+}
+
+impl From<io::Error> for Error {
+    fn from(error: io::Error) -> Error {
+        Error { line: None, kind: ErrorKind::Fatal, message: error.to_string() }
+    }
+}
+
+impl fmt::Display for Error {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.line {
+            Some(line) => write!(f, "line {line}: {}", self.message),
+            None => f.write_str(&self.message),
+        }
+    }
+}
+
+/// Column names, or the keys of a JSON object.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct Header {
+    /// Where they stand.
+    pub(crate) line: u64,
+    /// As written.
+    pub(crate) names: Vec<String>,
+    /// The same after [`normalize`].
+    pub(crate) keys: Vec<String>,
+}
+
+impl Header {
+    pub(crate) fn new(line: u64, names: Vec<String>) -> Header {
+        Header { line, keys: names.iter().map(|name| normalize(name)).collect(), names }
+    }
+
+    /// The columns that have one of these normalized names.
+    pub(crate) fn all(&self, keys: &[&str]) -> Vec<usize> {
+        (0..self.keys.len()).filter(|index| keys.contains(&self.keys[*index].as_str())).collect()
+    }
+
+    /// The column that has one of these normalized names. Two are an error that ends with `fix`.
+    pub(crate) fn one(&self, keys: &[&str], what: &str, fix: &str) -> Result<Option<usize>, Error> {
+        match self.all(keys)[..] {
+            [] => Ok(None),
+            [index] => Ok(Some(index)),
+            [first, second, ..] => {
+                let (first, second) = (quote(&self.names[first]), quote(&self.names[second]));
+                Err(Error::fatal(self.line, format!("both {first} and {second} could be {what}; {fix}")))
+            }
+        }
+    }
+}
+
+/// A row of a table or a JSON object.
+#[derive(Debug)]
+pub(crate) struct Record {
+    /// Where it begins.
+    pub(crate) line: u64,
+    /// Shared by consecutive records that have the same names.
+    pub(crate) header: Rc<Header>,
+    /// One per name, trimmed. JSON's `null` is empty; arrays and objects stay JSON.
+    pub(crate) cells: Vec<String>,
+}
+
+impl Record {
+    /// The cell of a column, unless the column is absent or the cell empty.
+    pub(crate) fn get(&self, column: Option<usize>) -> Option<&str> {
+        self.cells.get(column?).map(String::as_str).filter(|cell| !cell.is_empty())
+    }
+}
+
+/// What a command derives from a header, kept until a record has another one.
+pub(crate) struct PerHeader<T>(Option<(Rc<Header>, T)>);
+
+impl<T> PerHeader<T> {
+    pub(crate) fn new() -> PerHeader<T> {
+        PerHeader(None)
+    }
+
+    pub(crate) fn get(
+        &mut self,
+        header: &Rc<Header>,
+        derive: impl FnOnce(&Header) -> Result<T, Error>,
+    ) -> Result<&T, Error> {
+        let entry = match self.0.take().filter(|(known, _)| Rc::ptr_eq(known, header)) {
+            Some(entry) => entry,
+            None => (header.clone(), derive(header)?),
+        };
+        Ok(&self.0.insert(entry).1)
+    }
+}
+
+/// A name without case, spaces and punctuation: `Long URL`, `long_url` and `longUrl` are all `longurl`.
+pub(crate) fn normalize(name: &str) -> String {
+    name.chars().filter(|c| c.is_alphanumeric()).flat_map(char::to_lowercase).collect()
+}
+
+/// A value for a message: quoted, shortened, and with control characters escaped.
+pub(crate) fn quote(value: &str) -> String {
+    match value.char_indices().nth(QUOTED_MAX) {
+        Some((end, _)) => format!("{:?}...", &value[..end]),
+        None => format!("{value:?}"),
+    }
+}
