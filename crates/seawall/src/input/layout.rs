@@ -161,8 +161,7 @@ impl Preamble {
             match text.trim_matches('"').as_bytes() {
                 // Excel's way to state the separator.
                 [b's', b'e', b'p', b'=', separator] if lines.is_empty() => separators = vec![*separator],
-                // A column of row numbers is often named `#`.
-                [b'#', b',' | b';' | b'\t', ..] => lines.push((line.number, text.to_owned())),
+                bytes if is_number_sign_column(bytes) => lines.push((line.number, text.to_owned())),
                 bytes if line.is_filler() || bytes.iter().all(|byte| SEPARATORS.contains(byte)) => {}
                 _ => lines.push((line.number, text.to_owned())),
             }
@@ -173,7 +172,7 @@ impl Preamble {
     /// The first lines of a file that is known to have no header.
     pub(crate) fn rows(source: &Source, schema: &Schema<'_>) -> Result<Preamble, Error> {
         let mut preamble = Preamble::read(source, schema)?;
-        preamble.lines.retain(|(_, text)| !text.starts_with('#'));
+        preamble.lines.retain(|(_, text)| !is_number_sign_column(text.as_bytes()));
         Ok(preamble)
     }
 
@@ -215,6 +214,11 @@ impl Preamble {
             keeps_hash_rows: false,
         })
     }
+}
+
+/// Whether a line may be a header whose first column, of row numbers, is named `#`. Otherwise it is a comment.
+fn is_number_sign_column(line: &[u8]) -> bool {
+    matches!(line, [b'#', b',' | b';' | b'\t', ..])
 }
 
 /// One pass over the records of a file.

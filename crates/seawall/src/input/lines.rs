@@ -5,6 +5,9 @@ use std::io::BufRead;
 use super::decode::UNDECODABLE;
 use super::{Error, Source};
 
+/// What a spreadsheet writes into a cell whose formula failed. A row that begins with one is not a comment.
+const CELL_ERRORS: [&str; 7] = ["#N/A", "#REF!", "#VALUE!", "#DIV/0!", "#NAME?", "#NUM!", "#NULL!"];
+
 /// One pass over the lines of a source.
 pub(crate) struct Lines {
     input: Box<dyn BufRead>,
@@ -37,7 +40,8 @@ impl<'a> Line<'a> {
     pub(crate) fn is_filler(&self) -> bool {
         let bytes = self.bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(self.bytes).trim_ascii();
         match bytes {
-            [] | [b'#', ..] | [b'`', b'`', b'`', ..] | [b'/', b'/'] | [b'/', b'/', b' ', ..] => true,
+            [b'#', ..] => !CELL_ERRORS.iter().any(|error| bytes.starts_with(error.as_bytes())),
+            [] | [b'`', b'`', b'`', ..] | [b'/', b'/'] | [b'/', b'/', b' ', ..] => true,
             [first, ..] => !first.is_ascii() && self.text().is_ok_and(|text| text.trim().is_empty()),
         }
     }

@@ -216,6 +216,14 @@ impl Values {
         })
     }
 
+    /// Warns if times that are read as seconds all look like a spreadsheet's dates of the years 2000 to 2050.
+    pub(crate) fn note_if_day_numbers(&self, seconds: &[f64]) {
+        if seconds.iter().all(|seconds| (36_526.0..54_789.0).contains(seconds)) {
+            self.source
+                .note("times are read as seconds; if they are spreadsheet day numbers, save them as dates");
+        }
+    }
+
     /// Unix time in milli-, micro- or nanoseconds, told apart by its size.
     pub(crate) fn fine_unix_time(&self, number: u64) -> Option<Timestamp> {
         let units = [(1_000, "milliseconds"), (1_000_000, "microseconds"), (1_000_000_000, "nanoseconds")];

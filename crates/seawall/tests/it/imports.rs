@@ -4,6 +4,7 @@ use std::fs;
 use std::io::Write;
 use std::process::{Command, Output, Stdio};
 
+use seawall_testkit::servers::postgres::Cluster;
 use serde_json::Value;
 use tempfile::TempDir;
 
@@ -19,9 +20,13 @@ struct System {
 
 impl System {
     fn start(name: &'static str) -> System {
+        System::start_with(name, &[])
+    }
+
+    fn start_with(name: &'static str, args: &[&str]) -> System {
         let dir = tempfile::tempdir().unwrap();
         let site = Site::new(dir.path());
-        let mut up = site.up(&[name, "--set", &format!("{name}.shed.steps=[{{}}]")]);
+        let mut up = site.up(&[&[name, "--set", &format!("{name}.shed.steps=[{{}}]")], args].concat());
         up.ready(&[if name == "links" { site.links } else { site.graph }]);
         System { name, site, _up: up, dir }
     }
@@ -166,7 +171,10 @@ fn exports_of_other_shorteners_keep_their_codes_and_dates() {
 
 #[test]
 fn export_then_import_into_an_empty_system_gives_the_same_links() {
-    let (from, to) = (System::start("links"), System::start("links"));
+    // From SQLite to PostgreSQL, so that both engines import.
+    let postgres = seawall_drill::block_on(Cluster::start_new(&[])).unwrap().unwrap();
+    let from = System::start("links");
+    let to = System::start_with("links", &["--set", &format!("store.url={}", postgres.url())]);
     assert_eq!(stdout(&to.import(from.export(), &[])), "imported 0, rejected 0\n");
     stdout(&from.site.run(&["links", "shorten", "https://a.org/?q=a,b;\"c\""]));
     stdout(&from.site.run(&["links", "shorten", "https://a.org/", "--alias", "NULL"]));
@@ -206,6 +214,8 @@ fn a_list_of_urls_is_read_whole_in_any_encoding() {
         stdout(&links.import(list, &[]));
         assert!(list.lines().all(|url| links.urls().contains(&url.to_owned())), "{list}");
     }
+    let rare_comma = links.import("https://a.org/1\nhttps://a.org/2,x\nhttps://a.org/3\n", &[]);
+    assert_says(&rare_comma, 0, &["line 2", "is read as one URL"]);
 }
 
 #[test]
@@ -317,6 +327,7 @@ fn a_saved_trace_replays_like_a_clean_one() {
         1,
         &[":2: ", "--date-order"],
     );
+    assert_says(&replay(b"time,outcome,latency_ms\n45352.39,success,1\n"), 0, &["spreadsheet day numbers"]);
     assert_says(&replay(b"time;outcome;latency_ms\n1;success;1,234\n"), 1, &[":2: ", "--decimal"]);
 }
 

@@ -77,6 +77,9 @@ pub(super) fn read(source: &Source, args: &FormatArgs) -> Result<Vec<Interaction
     }
     // Stable: what happened in the same second stays in the order of the file.
     interactions.sort_by_key(|interaction| interaction.at);
+    if let (Some(first), Some(last)) = (interactions.first(), interactions.last()) {
+        values.note_if_day_numbers(&[first.at.into(), last.at.into()]);
+    }
     Ok(interactions)
 }
 
@@ -202,6 +205,7 @@ mod tests {
             ("1 2 3\n1 2 -3\n", "line 2: \"-3\" is not a time"),
             ("1 2 3\na b 3\n", "line 2: \"a\" is not a user id"),
             ("1,2,3\n1.23457E+17,2,3\n", "line 2: \"1.23457E+17\" has lost digits"),
+            ("source,target,time\n#N/A,2,3\n", "line 2: \"#N/A\" is not a user id"),
             ("1,2,5,1700000000\n", "line 1: expected the three columns"),
             ("user,item,rating\n1,2,5\n", "line 1: expected the three columns"),
             ("source,target,time,date\n1,2,3,4\n", "line 1: both \"time\" and \"date\""),

@@ -118,7 +118,7 @@ pub(super) struct ImportArgs {
 
 pub(super) async fn import(graph: &Peer, args: &ImportArgs) -> Result<ExitCode, Failure> {
     let source = Source::open(&args.file, &args.encoding)?;
-    let unreadable = |error| Failure::Failed(format!("{}\nnothing was imported", source.failure(&error)));
+    let unreadable = |error| Failure::Failed(format!("nothing was imported: {}", source.failure(&error)));
     let framing = json::detect(&source, LINE_MAX, &is_key).map_err(unreadable)?.unwrap_or(Framing::Lines);
     let values = || JsonValues::new(&source, framing, LINE_MAX, &is_key);
     values().and_then(|values| check(&source, values, args.allow_incomplete)).map_err(unreadable)?;

@@ -109,6 +109,7 @@ fn no_column(line: u64, names: &str) -> Error {
 pub(super) struct Trace<'a> {
     by: Option<&'a str>,
     is_json: bool,
+    is_first: bool,
     records: Records<'static>,
     columns: PerHeader<Columns>,
     values: Values,
@@ -144,7 +145,7 @@ impl<'a> Trace<'a> {
         by.inspect(|by| push_field(&mut header, by));
         reader.line(header.as_bytes()).map_err(|bad| Error::fatal(1, bad.to_string()))?;
         let is_json = matches!(layout, Layout::Json(_));
-        Ok((Trace { by, is_json, records, columns: PerHeader::new(), values }, reader))
+        Ok((Trace { by, is_json, is_first: true, records, columns: PerHeader::new(), values }, reader))
     }
 
     /// The line number of the next record, and the record as strict CSV. A value that is not understood is passed on
@@ -160,6 +161,11 @@ impl<'a> Trace<'a> {
             }
             None => Ok(String::new()),
         };
+        if std::mem::take(&mut self.is_first)
+            && let Some(number) = values.number(line, first(&columns.time).unwrap_or_default())?
+        {
+            values.note_if_day_numbers(&[number.parse().unwrap_or_default()]);
+        }
         let mut row = String::new();
         push_field(
             &mut row,

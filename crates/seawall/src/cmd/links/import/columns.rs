@@ -37,6 +37,7 @@ const CODE: &[&str] = &[
     "backhalf",
     "custombackhalf",
     "shortid",
+    "shortkey",
 ];
 /// Names that mean the code only next to a certain name for the URL: Kutt, YOURLS's export plugin, Short.io, Dub.
 const CODE_BESIDE: [(&str, &str); 4] =

@@ -45,14 +45,14 @@ pub(super) fn check(source: &Source) -> Result<(), Error> {
             source.note(&format!("line {line}: a space within a line is kept as part of the URL"));
         }
     }
-    match first_suspect {
-        // One line alone is evidence only if the separator is not in the query.
-        Some((_, text)) if urls == 1 && !before_query(&text).contains(SEPARATORS) && !text.contains(' ') => {
-            Ok(())
-        }
-        Some((line, text)) if suspects * 2 > urls => Err(table(line, &text)),
-        _ => Ok(()),
+    let Some((line, text)) = first_suspect else { return Ok(()) };
+    // One line alone is evidence only if the separator is not in the query.
+    let is_evidence = urls > 1 || before_query(&text).contains(SEPARATORS) || text.contains(' ');
+    if is_evidence && suspects * 2 > urls {
+        return Err(table(line, &text));
     }
+    source.note(&format!("line {line}: {} is read as one URL; --columns splits lines", quote(&text)));
+    Ok(())
 }
 
 /// Signs that no single URL has: a tab, a quoted field next to another, or a field before the URL.

@@ -63,7 +63,7 @@ pub(crate) struct ImportArgs {
 
 pub(super) async fn run(links: &Peer, args: &ImportArgs) -> Result<ExitCode, Failure> {
     let source = Source::open(&args.file, &args.encoding)?;
-    let unreadable = |error| Failure::Failed(format!("{}\nnothing was imported", source.failure(&error)));
+    let unreadable = |error| Failure::Failed(format!("nothing was imported: {}", source.failure(&error)));
     let file = LinkFile::open(&source, args).map_err(unreadable)?;
     let total = file.check().map_err(unreadable)?;
     source.progress().finish_and_clear();
