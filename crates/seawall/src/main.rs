@@ -9,8 +9,8 @@ mod cli;
 mod cmd;
 mod config;
 mod exit;
-mod private;
 mod input;
+mod private;
 mod up;
 
 use std::process::ExitCode;
