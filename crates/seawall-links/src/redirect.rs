@@ -63,6 +63,11 @@ impl Exchange for Redirects {
         stack::priority(head.method, head.path)
     }
 
+    /// A public shortener: `links.create_rate` limits each client.
+    fn is_public_without_tokens(&self, method: &Method, path: &str) -> bool {
+        method == Method::POST && path == "/api/v1/links"
+    }
+
     fn on_head(&self, head: &Head<'_>, now: Mono, out: &mut Out) -> Next<Infallible> {
         // HEAD is answered as GET, and is no visit.
         let is_visit = match *head.method {

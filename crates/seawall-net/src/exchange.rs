@@ -31,6 +31,11 @@ pub trait Exchange: Send + Sync + 'static {
         Priority::P0
     }
 
+    /// Whether other machines may make this write through a proxy when the server has no tokens at all.
+    fn is_public_without_tokens(&self, _method: &http::Method, _path: &str) -> bool {
+        false
+    }
+
     /// How somebody is told that there is no room for them at the moment: as JSON, unless a system knows better.
     fn refused(&self, _head: &Head<'_>, problem: Problem) -> Response {
         problem.into_response()

@@ -1,9 +1,11 @@
 //! Who may write through an HTTP port.
 
 use http::header::AUTHORIZATION;
-use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode};
+use http::{HeaderName, HeaderValue, Method, Request, StatusCode, Uri};
+use hyper::body::Incoming;
 
 use crate::auth::Caller;
+use crate::exchange::Exchange;
 use crate::listeners::{Bound, Listeners, Writes};
 use crate::problem::Problem;
 
@@ -31,7 +33,8 @@ impl WriteGuard {
         }
     }
 
-    pub(super) fn check(&self, method: &Method, headers: &HeaderMap) -> Result<(), Problem> {
+    pub(super) fn check(&self, request: &Request<Incoming>, exchange: &impl Exchange) -> Result<(), Problem> {
+        let (method, headers) = (request.method(), request.headers());
         if matches!(*method, Method::GET | Method::HEAD | Method::OPTIONS) {
             return Ok(());
         }
@@ -40,12 +43,18 @@ impl WriteGuard {
             [AUTHORIZATION, CONSUL_TOKEN]
                 .iter()
                 .any(|name| writes.allows(headers.get(name).map(HeaderValue::as_bytes)))
+                || writes.allows(query_token(request.uri()).as_deref())
         };
         let message = match self {
             WriteGuard::None => return Ok(()),
             WriteGuard::Exposed(writes) | WriteGuard::Loopback(writes) if has_token(writes) => return Ok(()),
             WriteGuard::Loopback(_) if Caller::of(headers) == Caller::Local => return Ok(()),
             WriteGuard::LoopbackWithoutTokens if Caller::of(headers) != Caller::Remote => return Ok(()),
+            WriteGuard::LoopbackWithoutTokens
+                if exchange.is_public_without_tokens(method, request.uri().path()) =>
+            {
+                return Ok(());
+            }
             WriteGuard::LoopbackWithoutTokens => {
                 "writes from other machines need a token, and this server has none: set exposure.token_file"
             }
@@ -55,4 +64,10 @@ impl WriteGuard {
         };
         Err(Problem::new(StatusCode::UNAUTHORIZED, "token_required", message))
     }
+}
+
+/// The `?token=` parameter, where older Consul clients put it.
+fn query_token(uri: &Uri) -> Option<Vec<u8>> {
+    let token = uri.query()?.split('&').find_map(|parameter| parameter.strip_prefix("token="))?;
+    Some(percent_encoding::percent_decode_str(token).collect())
 }

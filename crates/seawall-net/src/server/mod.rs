@@ -259,7 +259,7 @@ impl<E: Exchange> Port<E> {
             return Ok(page);
         }
         // Before admission: a stranger must not take places from those who may.
-        self.writes.check(request.method(), request.headers())?;
+        self.writes.check(&request, &*self.server.exchange)?;
         let deadline = head::deadline(&request, now, self.server.limits.deadline)?;
         let asked = head::priority(request.headers())?;
         let priority = {

@@ -53,6 +53,8 @@ async fn writes_through_an_exposed_address_want_a_token() {
         ("PUT / HTTP/1.1\r\nHost: a\r\n\r\n", "401"),
         ("PUT / HTTP/1.1\r\nHost: a\r\nAuthorization: Bearer wrong\r\n\r\n", "401"),
         ("PUT / HTTP/1.1\r\nHost: a\r\nAuthorization: Bearer s3cret\r\n\r\n", "200"),
+        ("PUT /?a=b&token=s3cr%65t HTTP/1.1\r\nHost: a\r\n\r\n", "200"),
+        ("PUT /?token=wrong HTTP/1.1\r\nHost: a\r\n\r\n", "401"),
         ("PUT / HTTP/1.1\r\nHost: a\r\nX-Consul-Token: s3cret\r\n\r\n", "200"),
         ("PUT / HTTP/1.1\r\nHost: a\r\nAuthorization: Basic YTpi\r\nX-Consul-Token: s3cret\r\n\r\n", "200"),
     ] {

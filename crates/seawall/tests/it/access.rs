@@ -46,7 +46,7 @@ fn writes_through_a_proxy_need_the_token_on_every_port() {
 }
 
 #[test]
-fn without_tokens_only_this_machine_may_write_through_a_proxy() {
+fn without_tokens_other_machines_may_only_create_links() {
     let dir = tempfile::tempdir().unwrap();
     let site = Site::new(dir.path());
     let mut up = site.up(&["registry", "balancer", "links"]);
@@ -59,6 +59,10 @@ fn without_tokens_only_this_machine_may_write_through_a_proxy() {
         assert!(refused.status == 401 && refused.text().contains("exposure.token_file"), "{header}");
     }
     assert!(site.follow(&code).is_some());
+    let post = |path| {
+        request(site.balancer, "POST", path, "links.localhost", &[JSON, "X-Forwarded-For: 192.0.2.1"], LINK)
+    };
+    assert_eq!((post("/api/v1/links").status, post("/api/v1/import").status), (201, 401));
 }
 
 /// `path` and everything below it.
@@ -181,7 +185,7 @@ fn string_literals(source: &str) -> Vec<&str> {
 fn looks_like_a_key(word: &str, config: &serde_json::Value) -> bool {
     const NOT_KEYS: &str =
         "md rs db toml json jsonl ndjson csv tsv txt js css log new html localhost example stdout stderr";
-    const RESP_COMMANDS: [&str; 2] = ["graph.changes", "graph.version"];
+    const RESP_COMMANDS: [&str; 3] = ["graph.changes", "graph.ids", "graph.version"];
     let Some((section, _)) = word.split_once('.') else { return false };
     config[section].is_object()
         && !RESP_COMMANDS.contains(&word)
