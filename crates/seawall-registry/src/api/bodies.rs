@@ -307,7 +307,7 @@ fn weights(fields: Option<Fields>) -> Result<Weights> {
     let Some(mut fields) = fields else { return Ok(Weights { passing: 1, warning: 1 }) };
     let (passing, warning) = (fields.number("passing", WEIGHT_MAX)?, fields.number("warning", WEIGHT_MAX)?);
     fields.finish(&[])?;
-    match (passing.unwrap_or(1), warning.unwrap_or(u64::from(passing.is_none()))) {
+    match (passing.unwrap_or(1), warning.unwrap_or(u64::from(passing.unwrap_or(0) == 0))) {
         // Consul's own client writes both as 0 when its user said nothing.
         (0, 0) => Ok(Weights { passing: 1, warning: 1 }),
         (0, _) => Err(Refusal::bad("Invalid Weights: Passing must be greater than 0")),

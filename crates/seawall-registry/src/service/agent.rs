@@ -1,7 +1,8 @@
 //! The operations under `/v1/agent`: services and checks of the server that receives the request.
 //!
 //! Where servers share `registry.node_name` (see [`servers`]), a service that names its `Address` is on the shared
-//! node and outlives any server. One without means "this machine" and is on the server's own node.
+//! node and outlives any server. One without means "this machine" and is on the server's own node. A node check
+//! judges both kinds, so it is on both nodes.
 
 use std::collections::BTreeMap;
 
@@ -10,9 +11,10 @@ use crate::cluster::Errand;
 use crate::leases::Beat;
 use crate::machine::catalog::InstanceView;
 use crate::machine::{
-    Check, CheckSpec, Command, Machine, Registration, Reply, Service, ServiceSpec, Shared, Status,
+    Check, CheckSpec, Command, Machine, Registration, Reply, Service, ServiceSpec, SessionSpec, Shared,
+    Status,
 };
-use crate::servers;
+use crate::servers::{self, Listing};
 
 /// Consul's words for a maintenance mode that came without any.
 const MAINTENANCE_REASON: &str =
@@ -20,9 +22,9 @@ const MAINTENANCE_REASON: &str =
 
 /// The nodes that one server's agent API covers. Both are the same unless the name is shared.
 #[derive(Clone, Copy)]
-pub(crate) struct Scope<'a> {
-    pub(crate) own: &'a str,
-    pub(crate) shared: &'a str,
+struct Scope<'a> {
+    own: &'a str,
+    shared: &'a str,
 }
 
 impl Scope<'_> {
@@ -33,7 +35,7 @@ impl Scope<'_> {
     }
 
     /// The node that has the check.
-    pub(super) fn check(self, machine: &Machine, id: &str) -> Option<String> {
+    fn check(self, machine: &Machine, id: &str) -> Option<String> {
         let is_unique = |node: &str| {
             machine
                 .check(node, id)
@@ -42,16 +44,33 @@ impl Scope<'_> {
         self.find(machine, &is_unique).filter(|_| id != OWN_CHECK)
     }
 
-    /// Clients may call any server that shares the name, so the other servers' nodes are searched too. But a service
-    /// whose id is just its name runs under that id on many machines, and one machine must not change another's.
+    /// The nodes that have the check: both, for a node check.
+    fn check_nodes(self, machine: &Machine, id: &str) -> Vec<String> {
+        let Some(node) = self.check(machine, id) else { return Vec::new() };
+        let is_node_check =
+            |node: &str| machine.check(node, id).is_some_and(|check| check.service_id.is_empty());
+        let has_copy = node != self.shared && is_node_check(&node) && is_node_check(self.shared);
+        [node].into_iter().chain(has_copy.then(|| self.shared.to_owned())).collect()
+    }
+
+    /// Servers on one machine also answer for each other's services, unless the id is just the service's name. Servers on
+    /// other machines never do, because the same id there is another instance.
     fn find(self, machine: &Machine, is_unique: &dyn Fn(&str) -> Option<bool>) -> Option<String> {
         if let Some(node) = [self.own, self.shared].into_iter().find(|node| is_unique(node).is_some()) {
             return Some(node.to_owned());
         }
-        let peers =
-            servers::listings(machine).into_iter().filter(|peer| peer.server.node_name == self.shared);
-        peers.map(|peer| peer.node).find(|node| is_unique(node) == Some(true))
+        let address = &machine.node(self.own)?.address;
+        let is_neighbour =
+            |peer: &Listing| peer.server.node_name == self.shared && peer.server.address == *address;
+        let neighbours = servers::listings(machine).into_iter().filter(is_neighbour);
+        neighbours.map(|peer| peer.node).find(|node| is_unique(node) == Some(true))
     }
+}
+
+fn guards_a_session(machine: &Machine, node: &str, service: &str) -> bool {
+    let is_its = |check: &String| machine.check(node, check).is_some_and(|check| check.service_id == service);
+    machine.service(node, service).is_some()
+        && machine.sessions_on(node).any(|session| session.spec.checks().any(is_its))
 }
 
 impl Registry {
@@ -78,7 +97,7 @@ impl Registry {
     }
 
     /// Finds a node in this server's state. "Nowhere" is only believed after catching up with the leader.
-    pub(super) async fn locate(
+    async fn locate(
         &self,
         find: &(dyn Fn(Scope<'_>, &Machine) -> Option<String> + Sync),
     ) -> Result<Option<String>, Denied> {
@@ -115,7 +134,11 @@ impl Registry {
         replace_checks: bool,
     ) -> Result<(), Denied> {
         let (id, own, shared) = (service.id.clone(), self.listed_node().await?, self.me.node_name.clone());
-        let (node, other) = if service.address.is_empty() { (own, shared) } else { (shared, own) };
+        let (mut node, mut other) = if service.address.is_empty() { (own, shared) } else { (shared, own) };
+        if node != other && guards_a_session(&self.state.machine(), &other, &id) {
+            // Moving it would end the session and free its locks.
+            std::mem::swap(&mut node, &mut other);
+        }
         self.register(Registration { replace_checks, ..self.registration(&node, Some(service), checks) })
             .await?;
         if node != other && self.state.machine().service(&other, &id).is_some() {
@@ -125,19 +148,21 @@ impl Registry {
         Ok(())
     }
 
-    /// Registers a check: with its service, or on this server's node.
+    /// Registers a check: with its service, or as a node check.
     ///
     /// # Errors
     /// See [`Denied`].
     pub async fn register_check(&self, check: CheckSpec) -> Result<(), Denied> {
         let (service, shared) = (&check.service_id, &self.me.node_name);
-        let node = if !service.is_empty() {
+        let node = if service.is_empty() {
+            let own = self.listed_node().await?;
+            if own != *shared {
+                self.register(self.registration(shared, None, vec![check.clone()])).await?;
+            }
+            own
+        } else {
             let node = self.locate(&|scope, machine| scope.service(machine, service)).await?;
             node.ok_or_else(|| Denied::Orphan(service.clone()))?
-        } else if self.state.machine().check(shared, &check.id).is_some() {
-            shared.clone()
-        } else {
-            self.listed_node().await?
         };
         self.register(self.registration(&node, None, vec![check])).await
     }
@@ -160,12 +185,35 @@ impl Registry {
     /// # Errors
     /// See [`Denied`].
     pub async fn deregister_check(&self, id: &str) -> Result<(), Denied> {
-        let unknown = || Denied::NoCheck(id.to_owned());
-        let node = self.locate(&|scope, machine| scope.check(machine, id)).await?.ok_or_else(unknown)?;
-        match self.propose(Command::DeregisterCheck { node, id: id.to_owned() }).await? {
-            Reply::Done => Ok(()),
-            _ => Err(unknown()),
+        self.catch_up().await?;
+        let nodes = {
+            let machine = self.state.machine();
+            self.scope(&machine).check_nodes(&machine, id)
+        };
+        let mut result = Err(Denied::NoCheck(id.to_owned()));
+        for node in nodes {
+            if self.propose(Command::DeregisterCheck { node, id: id.to_owned() }).await? == Reply::Done {
+                result = Ok(());
+            }
         }
+        result
+    }
+
+    /// The node for a session: the first that has all its checks, of the one it names, the shared one and this server's.
+    pub(super) async fn session_node(&self, spec: &SessionSpec) -> Result<String, Denied> {
+        let shared = &self.me.node_name;
+        let named =
+            if spec.node.is_empty() { shared.clone() } else { self.stored_spelling(spec.node.clone()) };
+        let Some(guard) = spec.checks().find(|check| *check != OWN_CHECK) else { return Ok(named) };
+        self.catch_up().await?;
+        let machine = self.state.machine();
+        let scope = self.scope(&machine);
+        if named != *shared && named != scope.own {
+            return Ok(named);
+        }
+        let candidates = [Some(named.clone()), Some(shared.clone()), scope.check(&machine, guard)];
+        let has_all = |node: &String| spec.checks().all(|check| machine.check(node, check).is_some());
+        Ok(candidates.into_iter().flatten().find(has_all).unwrap_or(named))
     }
 
     /// Switches a service's maintenance mode, which is a critical check of its own. The first reason stays.
@@ -216,31 +264,35 @@ impl Registry {
         output: String,
     ) -> Result<(), Denied> {
         let unknown = || Denied::NoCheck(id.to_owned());
-        let pending = {
+        let mut pending = Vec::new();
+        {
             // Held across the decision and its place in the log, so that an expiry decided at the same
             // moment is ordered either before this report or not at all.
             let mut leases = self.state.leases();
             let machine = self.state.machine();
             let scope = Scope { own: servers::node_of(&machine, server).unwrap_or(shared), shared };
-            let node = scope.check(&machine, id).ok_or_else(unknown)?;
-            let check = machine.check(&node, id).ok_or_else(unknown)?;
-            if check.ttl_ms.is_none() {
-                return Err(Denied::NotTtl(id.to_owned()));
+            let nodes = scope.check_nodes(&machine, id);
+            if nodes.is_empty() {
+                return Err(unknown());
             }
-            match leases.beat(check, status, &output, self.clock.now()) {
-                Beat::Renewed => {
-                    self.metrics.heartbeats.inc();
-                    return Ok(());
+            for node in nodes {
+                let check = machine.check(&node, id).ok_or_else(unknown)?;
+                if check.ttl_ms.is_none() {
+                    return Err(Denied::NotTtl(id.to_owned()));
                 }
-                Beat::Report => {
-                    self.log.submit(&Command::Report { node, id: id.to_owned(), status, output })?
+                if leases.beat(check, status, &output, self.clock.now()) == Beat::Report {
+                    let (id, output) = (id.to_owned(), output.clone());
+                    pending.push(self.log.submit(&Command::Report { node, id, status, output })?);
                 }
             }
-        };
-        match pending.done().await? {
-            Reply::NoCheck => Err(unknown()),
-            _ => Ok(()),
         }
+        self.metrics.heartbeats.inc_by(u64::from(pending.is_empty()));
+        for report in pending {
+            if report.done().await? == Reply::NoCheck {
+                return Err(unknown());
+            }
+        }
+        Ok(())
     }
 
     /// The services on this server's node and the shared one, by id, without the registry itself.

@@ -14,7 +14,7 @@ use crate::uuid;
 pub type Transacted = Result<Vec<Outcome>, Vec<Failure>>;
 
 impl Registry {
-    /// Begins a session, on the node it names, that of its checks, or `registry.node_name`; its id.
+    /// Begins a session; its id.
     ///
     /// # Errors
     /// See [`Denied`]; [`Denied::Invalid`] when its node or a check is missing, or a check is critical.
@@ -25,13 +25,7 @@ impl Registry {
         }
         let id = uuid(&mut self.rng.lock().unwrap_or_else(PoisonError::into_inner));
         spec.id.clone_from(&id);
-        let guard = spec.checks().find(|check| *check != OWN_CHECK);
-        spec.node = match guard {
-            _ if !spec.node.is_empty() => Some(self.stored_spelling(spec.node.clone())),
-            Some(check) => self.locate(&|scope, machine| scope.check(machine, check)).await?,
-            None => None,
-        }
-        .unwrap_or_else(|| self.me.node_name.clone());
+        spec.node = self.session_node(&spec).await?;
         match self.propose(Command::CreateSession(Box::new(spec))).await? {
             Reply::Invalid(why) => Err(Denied::Invalid(why)),
             _ => Ok(id),

@@ -61,8 +61,8 @@ async fn wrong_parameters_are_named() {
         assert_eq!(answer.header("Content-Type"), Some("text/plain; charset=utf-8"), "{path}");
     }
     let wrong = r.call("POST", "/v1/kv/a", b"").await;
-    assert_eq!((wrong.status, wrong.header("Allow")), (405, Some("GET,PUT,DELETE")));
-    assert_eq!(r.get("/v1/catalog/nodes?dc=dc1&token=any&near=_agent&ns=x").await.status, 200);
+    assert_eq!((wrong.status, wrong.header("Allow")), (405, Some("OPTIONS,GET,PUT,DELETE")));
+    assert_eq!(r.get("/v1/catalog/nodes?dc=dc1&token=any&near=_agent&ns=default").await.status, 200);
 }
 
 #[tokio::test]
@@ -107,7 +107,7 @@ async fn wrong_bodies_are_named() {
         (service, &meta, "meta takes keys of at most 128 bytes and values of at most 512"),
         ("/v1/agent/check/register", r#"{"TTL":"1s"}"#, "Missing check name"),
         ("/v1/agent/check/register", r#"{"Name":"a"}"#, "TTL must be > 0 for TTL checks"),
-        ("/v1/agent/check/update/x", r#"{"Status":"ok"}"#, "Invalid check status: \"ok\""),
+        ("/v1/agent/check/update/x", r#"{"Status":"ok"}"#, "Invalid check status: 'ok'"),
         ("/v1/catalog/register", r#"{"Address":"1.2.3.4"}"#, "Must provide node"),
         ("/v1/catalog/register", r#"{"Node":"a"}"#, "Must provide address"),
         (

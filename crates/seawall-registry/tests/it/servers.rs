@@ -39,10 +39,13 @@ async fn a_service_without_an_address_stays_with_its_server() {
         assert_eq!(server.get("/v1/agent/self").await.json()["Config"]["NodeName"], format!("n{at}"));
     }
     for server in &servers[..2] {
-        server.done("/v1/agent/service/register", r#"{"Name":"web"}"#).await;
+        server
+            .done("/v1/agent/service/register", r#"{"ID":"web-80","Name":"web","Check":{"TTL":"10m"}}"#)
+            .await;
     }
+    assert_eq!(servers[2].put("/v1/agent/check/pass/service:web-80", "").await.status, 404);
     assert_eq!(
-        servers[2].put("/v1/agent/service/deregister/web", "").await.status,
+        servers[2].put("/v1/agent/service/deregister/web-80", "").await.status,
         404,
         "it is another machine's"
     );
@@ -86,6 +89,39 @@ async fn a_stopped_server_fails_with_its_own_services_and_no_others() {
     let _back = site.start(2).await;
     until(server, "/v1/health/service/local?passing", are(1)).await;
     until(server, "/v1/agent/members", |members| failed(members) == json!([])).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn node_checks_and_sessions_span_the_own_and_the_shared_node() {
+    let site = Site::new(3);
+    let servers = three(&site).await;
+    let server = &servers[0];
+    let service = |name: &str, address: &str| {
+        json!({"Name": name, "Address": address, "Check": {"TTL": "10m", "Status": "passing"}}).to_string()
+    };
+    server.done("/v1/agent/service/register", &service("local", "")).await;
+    server.done("/v1/agent/service/register", &service("remote", "10.1.0.1")).await;
+    server.done("/v1/agent/check/register", r#"{"Name":"disk","TTL":"10m","Status":"passing"}"#).await;
+    for name in ["local", "remote"] {
+        let guarded = json!({"Node": "n0", "Checks": ["serfHealth", "disk", format!("service:{name}")]});
+        let session = session(server, &guarded.to_string()).await;
+        server.done(&format!("/v1/kv/{name}?acquire={session}"), "").await;
+    }
+    server.done("/v1/agent/service/register", &service("remote", "")).await;
+    assert!(
+        server.get("/v1/kv/remote").await.json()[0]["Session"].is_string(),
+        "registering again keeps the lock"
+    );
+
+    for (verb, passing) in [("fail", 0), ("deregister", 1)] {
+        server.done(&format!("/v1/agent/check/{verb}/disk"), "").await;
+        for name in ["local", "remote"] {
+            assert!(
+                are(passing)(&server.get(&format!("/v1/health/service/{name}?passing")).await.json()),
+                "{verb} {name}"
+            );
+        }
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

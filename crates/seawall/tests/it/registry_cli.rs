@@ -105,6 +105,11 @@ fn a_command_runs_while_its_lock_is_held_and_no_longer() {
     );
     assert_eq!(fs::read_to_string(&log).unwrap(), "one\ntwo 4\n");
 
+    // The command does not outlive a hangup: `lock` handles the signal instead of dying from it.
+    let hung_up =
+        r.command(&["lock", "other", "--", "sh", "-c", "kill -HUP $PPID; exec sleep 20"]).output().unwrap();
+    assert!(hung_up.status.code().is_some(), "{hung_up:?}");
+
     // A lock that is taken away takes the command with it, and the processes that it started.
     let pids = dir.path().join("pids");
     let start = format!("sleep 600 >/dev/null 2>&1 & echo $! >> {}", pids.display());

@@ -70,6 +70,14 @@ impl Job {
     }
 }
 
+/// Whether this process was started with SIGHUP ignored, as by `nohup`.
+pub(super) fn ignores_hangup() -> bool {
+    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let ignored =
+        status.lines().find_map(|line| u64::from_str_radix(line.strip_prefix("SigIgn:")?.trim(), 16).ok());
+    ignored.is_some_and(|signals| signals & 1 != 0)
+}
+
 struct Process {
     pid: i32,
     parent: i32,

@@ -17,7 +17,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{sleep, timeout};
 
 use super::call::{Registry, part, read};
-use super::job::Job;
+use super::job::{Job, ignores_hangup};
 use crate::exit::Failure;
 
 /// Time to live of the session.
@@ -68,6 +68,8 @@ impl Lock<'_> {
             args.command.split_first().ok_or_else(|| Failure::Usage("no command".into()))?;
         let listen = |kind| signal(kind).map_err(|e| Failure::Internal(e.to_string()));
         let mut terminated = listen(SignalKind::terminate())?;
+        let mut hung_up =
+            listen(if ignores_hangup() { SignalKind::terminate() } else { SignalKind::hangup() })?;
         // A terminal interrupts the command itself; we stay to give the lock back.
         let mut interrupted = listen(SignalKind::interrupt())?;
         let mut command = Command::new(program);
@@ -90,6 +92,7 @@ impl Lock<'_> {
                     return Err(Failure::Failed(format!("{why}; the command was ended")));
                 }
                 _ = terminated.recv() => return Ok(job.end().await.map_or(ExitCode::FAILURE, code)),
+                _ = hung_up.recv() => return Ok(job.end().await.map_or(ExitCode::FAILURE, code)),
                 _ = interrupted.recv() => {}
             }
         }

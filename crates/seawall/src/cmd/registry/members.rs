@@ -16,13 +16,29 @@ pub(super) async fn list(registry: &Registry) -> Result<ExitCode, Failure> {
         return Ok(ExitCode::SUCCESS);
     }
     let text = |member: &Value, name: &str| plain(member[name].as_str().unwrap_or_default());
+    let statuses = registry.get("/v1/agent/members").await?;
+    let has_failed = |member: &Value| {
+        let mut statuses = statuses.as_array().into_iter().flatten();
+        statuses.any(|status| status["Tags"]["id"] == member["ID"] && status["Status"] != 1)
+    };
+    let failed = members.iter().filter(|member| has_failed(member)).count();
     for member in &members {
-        let leads = if member["Leader"] == true { "  leads" } else { "" };
+        let leads = match member["Leader"] == true {
+            _ if has_failed(member) => "  failed",
+            true => "  leads",
+            false => "",
+        };
         let (name, address, id) = (text(member, "Node"), text(member, "Address"), text(member, "ID"));
         line(&format!("{name:<24} {address:<24} {id}{leads}"))?;
     }
     line(&match members.len() {
         0 => "there is no cluster yet".to_owned(),
+        voters if failed > 0 => {
+            format!(
+                "{voters} vote, {failed} failed; {} more may fail",
+                ((voters - 1) / 2).saturating_sub(failed)
+            )
+        }
         voters => format!("{voters} vote; {} may fail", (voters - 1) / 2),
     })?;
     Ok(ExitCode::SUCCESS)
