@@ -86,6 +86,11 @@ async fn change(mut call: Call) -> Answer {
     let channel = call.id("channel_id")?;
     let mut form = call.form().await?;
     let change = fields(&mut form);
+    // Only the guild's route syncs. Accepting it here would leave a channel public that the caller thinks is private.
+    // discord.js sends it here together with the category's overwrites, which has the intended effect.
+    if change.permission_overwrites.is_none() && !matches!(change.parent_id, crate::command::Patch::Clear) {
+        form.unsupported(&["lock_permissions"]);
+    }
     form.finish()?;
     Ok(Reply::Raw(call.submit(Command::UpdateChannel { channel, change }).await?.body))
 }

@@ -66,7 +66,12 @@ async fn unimplemented_fields_are_refused_and_their_defaults_accepted() {
         ),
         ("POST", format!("/guilds/{g}/channels"), json!({ "name": "voice", "type": 2 }), channel.clone()),
         ("PATCH", format!("/channels/{c}"), json!({}), channel),
-        ("PATCH", format!("/channels/{c}"), json!({}), json!({ "type": [2, 0] })),
+        (
+            "PATCH",
+            format!("/channels/{c}"),
+            json!({}),
+            json!({ "type": [2, 0], "lock_permissions": [true, false] }),
+        ),
         (
             "PATCH",
             format!("/guilds/{g}/members/{}", world.member.id),
@@ -162,4 +167,13 @@ async fn unimplemented_and_contradictory_parameters_are_refused() {
         assert_eq!(answer.status, 400, "{method} {path}");
         assert_eq!(wrong(&answer)[0].0, key, "{method} {path}");
     }
+}
+
+#[tokio::test]
+async fn lock_permissions_is_accepted_on_a_channel_together_with_overwrites() {
+    let chat = chat().await;
+    let world = world(&chat).await;
+    let body = json!({ "lock_permissions": true, "permission_overwrites": [] });
+    let path = format!("/channels/{}", world.general);
+    assert_eq!(chat.call("PATCH", &path, &world.owner.token, body).await.status, 200);
 }
