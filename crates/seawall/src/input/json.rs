@@ -285,6 +285,9 @@ impl Document<'_> {
         })?;
         if key == "\"total\"" {
             self.total = value.trim().parse().unwrap_or(0);
+        } else if key == "\"pagination\"" {
+            let pages: serde_json::Value = serde_json::from_str(&value).unwrap_or_default();
+            self.total = pages["total"].as_u64().or(pages["totalItems"].as_u64()).unwrap_or(0);
         }
         Ok(value)
     }

@@ -194,22 +194,32 @@ fn chosen(header: &Header, name: &str) -> Result<Option<usize>, Error> {
 pub(super) enum Restriction {
     Password,
     Expiry,
+    Visits,
     Disabled,
     Enabled,
     Status,
+    /// A JSON object with such fields, as Shlink's `meta`.
+    Nested,
 }
 
 impl Restriction {
+    /// Matches parts of names, because every shortener has its own and a miss would publish a link.
     fn named(key: &str) -> Option<Restriction> {
+        let has = |parts: &[&str]| parts.iter().any(|part| key.contains(part));
         Some(match key {
-            "password" | "haspassword" | "passwordprotected" => Restriction::Password,
-            "expiresat" | "expireat" | "expirein" | "expires" | "expiry" | "expirydate" | "expiration"
-            | "expirationdate" | "validuntil" => Restriction::Expiry,
-            "banned" | "disabled" | "isdisabled" | "deleted" | "isdeleted" | "deletedat" => {
-                Restriction::Disabled
+            "meta" => Restriction::Nested,
+            "active" | "isactive" | "enabled" | "isenabled" => Restriction::Enabled,
+            "status" | "state" => Restriction::Status,
+            // Where an expired link leads, not whether it expires.
+            _ if has(&["url", "redirect"]) => return None,
+            _ if has(&["password"]) => Restriction::Password,
+            _ if key == "ttl" || has(&["expir", "validuntil", "validsince", "validfrom"]) => {
+                Restriction::Expiry
             }
-            "active" | "isactive" | "enabled" => Restriction::Enabled,
-            "status" => Restriction::Status,
+            _ if has(&["maxvisits", "maxclicks", "clickslimit", "clicklimit", "visitlimit"]) => {
+                Restriction::Visits
+            }
+            _ if has(&["banned", "disabled", "deleted", "paused"]) => Restriction::Disabled,
             _ => return None,
         })
     }
@@ -217,18 +227,62 @@ impl Restriction {
     /// What a filled cell says about its link, if that restricts it.
     pub(super) fn describe(self, cell: &str) -> Option<&'static str> {
         let is_any = |words: &[&str]| words.iter().any(|word| cell.eq_ignore_ascii_case(word));
-        let is_false = is_any(&["false", "no", "0", "f", "n", "never", "none"]);
+        // Spreadsheets translate their booleans.
+        let is_false = is_any(&[
+            "false", "no", "0", "f", "n", "off", "never", "none", "falsch", "faux", "falso", "onwaar",
+            "nein", "non",
+        ]);
+        let stopped = [
+            "deleted",
+            "disabled",
+            "inactive",
+            "blocked",
+            "banned",
+            "expired",
+            "paused",
+            "suspended",
+            "draft",
+        ];
         match self {
             Restriction::Password if !is_false => Some("has a password"),
-            Restriction::Expiry if !is_false => Some("has an expiry date"),
+            Restriction::Expiry if !is_false => Some("has a start or expiry date"),
+            Restriction::Visits if !is_false => Some("has a limit on visits"),
             Restriction::Disabled if !is_false => Some("is disabled"),
             Restriction::Enabled if is_false => Some("is disabled"),
-            Restriction::Status
-                if is_any(&["deleted", "disabled", "inactive", "blocked", "banned", "expired"]) =>
-            {
-                Some("is disabled")
+            Restriction::Status if is_any(&stopped) => Some("is disabled"),
+            Restriction::Nested => {
+                let object: serde_json::Value = serde_json::from_str(cell).ok()?;
+                let mut filled =
+                    object.as_object()?.iter().filter(|(_, value)| !value.is_null() && *value != "");
+                filled.find_map(|(key, value)| {
+                    Restriction::named(&normalize(key))?.describe(value.to_string().trim_matches('"'))
+                })
             }
             _ => None,
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn restrictions_are_recognised_under_each_shorteners_names() {
+        let is_restricted = |name: &str, cell| {
+            Restriction::named(&normalize(name)).and_then(|kind| kind.describe(cell)).is_some()
+        };
+        for (name, restricted, public) in [
+            ("meta", r#"{"validUntil":"2023-01-01T00:00:00Z"}"#, r#"{"validUntil":null,"maxVisits":null}"#),
+            ("meta", r#"{"maxVisits":1}"#, "text"),
+            ("disabledAt", "2024-01-01", "false"),
+            ("Expires On", "2020-01-01", "Never"),
+            ("clicksLimit", "5", "0"),
+            ("Status", "Paused", "Active"),
+            ("Active", "FALSCH", "WAHR"),
+        ] {
+            assert!(is_restricted(name, restricted) && !is_restricted(name, public), "{name}");
+        }
+        assert!(!is_restricted("expiredUrl", "https://example.org/"));
     }
 }
