@@ -20,7 +20,10 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesOrdered;
 use http::Method;
 use indicatif::ProgressBar;
-use seawall_links::api::import::{ImportRequest, ImportResponse, ImportResult, ImportStatus, LINKS_MAX};
+use seawall_links::api::import::{
+    ImportLink, ImportRequest, ImportResponse, ImportResult, ImportStatus, LINKS_MAX,
+};
+use seawall_policy::placement::hash;
 
 use self::columns::ColumnArgs;
 use self::file::{Entry, LinkFile};
@@ -32,8 +35,11 @@ use crate::input::source::{EncodingArg, progress_bar};
 use crate::input::values::ValueArgs;
 use crate::input::{LINE_MAX, Source, quote};
 
-/// Batches in flight: the server commits them together, and the client reads ahead meanwhile.
+/// Batches in flight: the server commits them together.
 const IN_FLIGHT_MAX: usize = 4;
+/// Links that are read and sorted at a time, and their bytes; these bound the memory of an import.
+const WINDOW_LINKS_MAX: usize = 100_000;
+const WINDOW_BYTES_MAX: usize = 16 << 20;
 /// Rejected links shown in full; all are counted.
 const SHOWN_MAX: u64 = 20;
 
@@ -77,7 +83,7 @@ pub(super) async fn run(links: &Peer, args: &ImportArgs) -> Result<ExitCode, Fai
         rejected: 0,
     };
     if let Err(failure) = send_all(links, &file, args.dry_run, &mut report).await {
-        let done = report.imported + report.rejected;
+        let done = report.progress.position();
         return Err(Failure::Failed(format!(
             "{failure}\nstopped after {done} of {total} links; it is safe to run the command again"
         )));
@@ -93,41 +99,77 @@ async fn send_all(
 ) -> Result<(), Failure> {
     let unreadable = |error| file.source.failure(&error);
     let mut entries = file.entries().map_err(unreadable)?;
-    let mut in_flight = FuturesOrdered::new();
+    loop {
+        let (mut window, mut bytes) = (Vec::new(), 0);
+        while window.len() < WINDOW_LINKS_MAX
+            && bytes < WINDOW_BYTES_MAX
+            && let Some(entry) = entries.next().map_err(unreadable)?
+        {
+            bytes += size(&entry.link);
+            window.push(entry);
+        }
+        if window.is_empty() {
+            return Ok(());
+        }
+        let results = send_window(links, &window, dry_run, &report.progress).await?;
+        report.add(&window, results)?;
+    }
+}
+
+fn size(link: &ImportLink) -> usize {
+    link.url.len() + link.code.as_ref().map_or(0, String::len)
+}
+
+/// Sends the entries that the client has not refused itself, and returns their results in the order of the file.
+///
+/// They go in the order of the server's index, so that one commit writes few pages. In the file's order every link
+/// costs a page once the index is large.
+async fn send_window(
+    links: &Peer,
+    window: &[Entry],
+    dry_run: bool,
+    progress: &ProgressBar,
+) -> Result<Vec<ImportResult>, Failure> {
+    let mut accepted: Vec<_> =
+        window.iter().enumerate().filter(|(_, entry)| entry.refusal.is_none()).collect();
+    progress.inc((window.len() - accepted.len()) as u64);
+    accepted.sort_by_cached_key(|(_, entry)| entry.link.code.as_ref().map(|code| hash::hk(code.as_bytes())));
+    let (mut unsent, mut in_flight) = (accepted.iter(), FuturesOrdered::new());
+    let mut results = Vec::with_capacity(accepted.len());
     loop {
         let (mut batch, mut bytes) = (Vec::new(), 0);
         // Twice LINE_MAX at most, which fits the server's limit even if JSON escapes every byte.
         while batch.len() < LINKS_MAX
             && bytes < LINE_MAX
-            && let Some(entry) = entries.next().map_err(unreadable)?
+            && let Some((_, entry)) = unsent.next()
         {
-            bytes += entry.link.url.len() + entry.link.code.as_ref().map_or(0, String::len);
-            batch.push(entry);
+            bytes += size(&entry.link);
+            batch.push(entry.link.clone());
         }
         if !batch.is_empty() {
-            in_flight.push_back(send(links, batch, dry_run));
+            in_flight.push_back(send(links, ImportRequest { links: batch, dry_run }, unsent.len() as u64));
             if in_flight.len() < IN_FLIGHT_MAX {
                 continue;
             }
         }
-        let Some(sent) = in_flight.next().await else { return Ok(()) };
-        let (batch, results) = sent?;
-        report.add(&batch, results)?;
+        let Some(sent) = in_flight.next().await.transpose()? else { break };
+        progress.inc(sent.len() as u64);
+        results.extend(sent);
     }
+    let mut results: Vec<_> = accepted.iter().map(|(position, _)| position).zip(results).collect();
+    results.sort_by_cached_key(|(position, _)| **position);
+    Ok(results.into_iter().map(|(_, result)| result).collect())
 }
 
-/// Sends the entries that the client has not refused itself. Returns the batch and their results.
-async fn send(
-    links: &Peer,
-    batch: Vec<Entry>,
-    dry_run: bool,
-) -> Result<(Vec<Entry>, Vec<ImportResult>), Failure> {
-    let accepted = batch.iter().filter(|entry| entry.refusal.is_none());
-    let request = ImportRequest { links: accepted.map(|entry| entry.link.clone()).collect(), dry_run };
+/// Sends one batch; one result per link. `seed` spreads the retries of concurrent batches.
+async fn send(links: &Peer, request: ImportRequest, seed: u64) -> Result<Vec<ImportResult>, Failure> {
     let body = Bytes::from(serde_json::to_vec(&request).map_err(|e| Failure::Internal(e.to_string()))?);
-    let seed = batch.first().map_or(0, |entry| entry.line);
     let response = send_repeatable(links, Method::POST, "/api/v1/import", Some(body), seed).await?;
-    Ok((batch, read::<ImportResponse>(&response)?.results))
+    let results = read::<ImportResponse>(&response)?.results;
+    if results.len() != request.links.len() {
+        return Err(Failure::Failed("the response does not have one result per link".to_owned()));
+    }
+    Ok(results)
 }
 
 fn create_map(map: &Path, input: &Path) -> Result<BufWriter<File>, Failure> {
@@ -153,15 +195,14 @@ struct Report {
 }
 
 impl Report {
-    fn add(&mut self, batch: &[Entry], results: Vec<ImportResult>) -> Result<(), Failure> {
+    fn add(&mut self, window: &[Entry], results: Vec<ImportResult>) -> Result<(), Failure> {
         let mut results = results.into_iter();
-        for entry in batch {
+        for entry in window {
             if let Some(refusal) = &entry.refusal {
                 self.reject(entry, refusal);
                 continue;
             }
-            let result =
-                results.next().ok_or_else(|| Failure::Failed("the response omits a link".to_owned()))?;
+            let Some(result) = results.next() else { break };
             let Some(code) = result.code else {
                 let error = result.error.map(|error| format!("{} ({})", error.message, error.code));
                 self.reject(entry, &error.unwrap_or_default());
@@ -173,7 +214,6 @@ impl Report {
                 writeln!(map, "{code}\t{}", entry.link.url).map_err(map_failure)?;
             }
         }
-        self.progress.inc(batch.len() as u64);
         Ok(())
     }
 
