@@ -215,7 +215,8 @@ async fn who_waits_for_an_answer_is_not_silent() {
 
 #[tokio::test]
 async fn a_long_pipeline_does_not_hold_up_the_others() {
-    const MANY: usize = 4000;
+    // A connection yields after 1,024 commands, and gets another turn whenever the client waits for its socket.
+    const MANY: usize = 8000;
     let port = Port::start(Limits::default()).await;
     port.gate.add_permits(MANY);
     let (mut first, mut second, mut third) =
@@ -223,7 +224,7 @@ async fn a_long_pipeline_does_not_hold_up_the_others() {
     assert!(first.is_heard().await && second.is_heard().await);
     // All of it is there when the server comes to it. Each command waits, and has what it waits for at once.
     third.send(command(&["shelf.stall"])).await;
-    first.send(command(&["shelf.slow", "a"]).repeat(MANY)).await;
+    first.send("shelf.slow a\r\n".repeat(MANY)).await;
     second.send("INFO stats\r\n").await;
     let before = loop {
         if let Some(count) = second.line().await.strip_prefix("total_commands_processed:") {
