@@ -24,7 +24,6 @@ pub mod pick;
 mod service;
 mod stack;
 pub mod table;
-pub mod targets;
 
 use std::sync::Arc;
 

@@ -36,7 +36,6 @@ mod service;
 mod stack;
 pub mod state;
 pub mod storage;
-pub mod targets;
 
 use std::net::SocketAddr;
 use std::sync::Arc;

@@ -5,6 +5,7 @@
 //! speaks for something, [`shards`] which database has what. [`Deps`] is what a system's `start` is given.
 
 pub mod discovery;
+pub mod election;
 pub mod lease;
 pub mod pool;
 pub mod shards;

@@ -1,103 +1,60 @@
-//! Which process serves: one for each data folder, by a row that it renews ([`seawall_cluster::lease`]). Feeds are in its
-//! memory and the queue is its to work on; a second process stands by and takes over.
+//! The feed's side of the leader election. One process per store serves: it caches the feeds and works on the fan-out
+//! queue. Other processes stand by.
 //!
-//! Nothing has to be fenced: every job may be done twice, and whoever begins to serve, again too, begins without feeds and
-//! makes them from the graph.
+//! No fencing is needed: every job is idempotent, and a process that starts serving begins with an empty cache and
+//! rebuilds feeds from the graph.
 
-use std::sync::Arc;
-
-use seawall_cluster::lease::{Core, LOOK, RENEW, Row, Step};
+use seawall_cluster::election::{self, Lease};
 use seawall_net::host::State;
 use seawall_net::tasks::Tasks;
-use seawall_policy::{Clock, Wall};
 use tokio::sync::watch;
 
-use crate::storage::{Lease, Storage};
+use crate::storage::{Storage, Trouble};
 
-/// Holds the lease while it can, and says whether it does.
-pub(crate) struct Holder {
-    storage: Storage,
-    clock: Arc<dyn Clock>,
-    core: Core,
-    ours: Lease,
-    serves: watch::Sender<bool>,
-}
-
-/// What `/-/ready` says while another process serves.
+/// What `/-/ready` reports while another process serves.
 pub(crate) const STANDBY: State = State::Starting("standing by: another process serves this feed");
 
-impl Holder {
-    /// For a process of this name that listens at this address.
-    pub(crate) fn new(storage: &Storage, clock: Arc<dyn Clock>, name: String, address: String) -> Holder {
-        Holder {
-            storage: storage.clone(),
-            clock,
-            core: Core::new(name.clone(), address.clone()),
-            ours: Lease { holder: name, address, renewed_at: Wall(0) },
-            serves: watch::Sender::new(false),
-        }
+pub(crate) struct Candidate {
+    pub(crate) storage: Storage,
+    pub(crate) tasks: Tasks,
+    /// Whether this process holds the lease.
+    pub(crate) serves: watch::Sender<bool>,
+    /// Set once the last response of a shutdown has been sent.
+    pub(crate) is_drained: watch::Receiver<bool>,
+}
+
+impl election::Candidate for Candidate {
+    type Term = ();
+    type Error = Trouble;
+
+    async fn read(&self) -> Result<Option<Lease>, Trouble> {
+        self.storage.lease().await
     }
 
-    /// Whether this process serves.
-    pub(crate) fn serves(&self) -> watch::Receiver<bool> {
-        self.serves.subscribe()
+    async fn swap(&self, new: &Lease, seen: Option<&Lease>) -> Result<bool, Trouble> {
+        self.storage.lease_take(new, seen).await
     }
 
-    /// Until the system stops; then it is given back once `drained` says that nothing more is answered.
-    pub(crate) async fn run(mut self, tasks: Tasks, drained: watch::Receiver<bool>) {
-        let mut drained = drained;
-        loop {
-            self.look().await;
-            let pause = if *self.serves.borrow() { RENEW } else { LOOK };
-            let is_over = async { drop(drained.wait_for(|drained| *drained).await) };
-            tokio::select! {
-                () = tokio::time::sleep(pause) => {}
-                () = is_over => break,
-            }
-            // Whoever stands by and is asked to stop has nothing to wait for.
-            if tasks.is_stopping() && !*self.serves.borrow() {
-                return;
-            }
-        }
-        if self.serves.send_replace(false)
-            && let Err(trouble) = self.storage.lease_release(&self.ours.holder).await
-        {
-            tracing::warn!(%trouble, "the lease stays until it ends by itself");
-        }
+    async fn delete(&self, holder: &str) -> Result<(), Trouble> {
+        self.storage.lease_release(holder).await
     }
 
-    /// Looks who has the lease, and takes or renews it if that is right.
-    pub(crate) async fn look(&mut self) {
-        let row = match self.storage.lease().await {
-            Ok(row) => row,
-            // Nobody else can take it either while the store does not answer.
-            Err(trouble) => return tracing::debug!(%trouble, "cannot read who serves the feed"),
-        };
-        let judged = row.as_ref().map(|row| Row {
-            holder: &row.holder,
-            address: &row.address,
-            renewed_at: row.renewed_at,
-        });
-        let serves = match self.core.look(judged, self.clock.now(), self.clock.wall()) {
-            Step::Follow => false,
-            Step::Take | Step::Ours => {
-                // Always another time than before, or a follower could not tell.
-                self.ours.renewed_at = Wall(self.clock.wall().0.max(self.ours.renewed_at.0 + 1));
-                match self.storage.lease_take(&self.ours, row.as_ref()).await {
-                    Ok(is_ours) => is_ours,
-                    Err(trouble) => {
-                        tracing::warn!(%trouble, "cannot renew the lease of the feed; serving goes on");
-                        return;
-                    }
-                }
-            }
-        };
-        if self.serves.send_replace(serves) != serves {
-            if serves {
-                tracing::info!("this process serves the feed");
-            } else {
-                tracing::info!("another process serves the feed; standing by");
-            }
+    async fn begin(&self) -> Option<()> {
+        tracing::info!("this process serves the feed");
+        self.serves.send_replace(true);
+        Some(())
+    }
+
+    fn end(&self, (): (), _: bool) {
+        self.serves.send_replace(false);
+    }
+
+    /// The leader keeps the lease until it has drained; a standby has nothing to wait for.
+    async fn resign(&self, term: Option<&()>) {
+        if term.is_some() {
+            drop(self.is_drained.clone().wait_for(|is_drained| *is_drained).await);
+        } else {
+            self.tasks.stopping().await;
         }
     }
 }

@@ -39,15 +39,14 @@ pub mod refusal;
 pub mod service;
 mod stack;
 pub mod storage;
-pub mod targets;
 pub mod time;
 mod vitals;
 
-use std::io::Read;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use seawall_cluster::election::{Election, Lease};
 use seawall_cluster::{Deps, Discovery, Registration};
 use seawall_net::admission::Admission;
 use seawall_net::host::{Drained, End, Endpoint, Fault, Host, Running, Starting, State};
@@ -64,7 +63,7 @@ use crate::fanout::Worker;
 use crate::graph::Graph;
 use crate::home::rank::Ranker;
 use crate::home::{Homes, rank as ranking};
-use crate::lead::{Holder, STANDBY};
+use crate::lead::{Candidate, STANDBY};
 use crate::metrics::Metrics;
 use crate::rank::Model;
 use crate::rank::server::Versioned;
@@ -143,21 +142,19 @@ async fn start_system(config: Config, deps: Deps<Config>) -> Result<Running, Fau
             clock: clock.clone(),
             follow_rate: config.follow_rate.clone(),
             write_rate: config.write_rate.clone(),
-            random: Box::new(|bytes| std::fs::File::open("/dev/urandom")?.read_exact(bytes)),
         },
         host.seed,
     );
 
-    let mut name = [0; 16];
-    (service.parts().random)(&mut name).map_err(|e| Fault::because("cannot read /dev/urandom", e))?;
-    let name = format!("{:032x}", u128::from_be_bytes(name));
-    let mut holder = Holder::new(&storage, clock.clone(), name, addr.to_string());
-    holder.look().await;
-    let serves = holder.serves();
+    let (serves_sender, serves) = watch::channel(false);
+    let (drained, is_drained) = watch::channel(false);
+    let candidate =
+        Candidate { storage: storage.clone(), tasks: host.tasks.clone(), serves: serves_sender, is_drained };
+    let mut election = Election::new(NAME, candidate, Lease::new(addr.to_string())?, &host);
+    election.poll().await;
     let has_graph = graph.is_known();
     let state = show_state(serves.clone(), graph.is_known(), ladder.clone(), &host);
-    let (drained, is_drained) = watch::channel(false);
-    host.tasks.vital("feed-lease", holder.run(host.tasks.clone(), is_drained));
+    host.tasks.vital("feed-lease", async move { election.run().await });
 
     let worker = Arc::new(Worker {
         storage: storage.clone(),

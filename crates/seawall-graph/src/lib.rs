@@ -35,11 +35,9 @@ pub mod schema;
 pub mod service;
 mod stack;
 pub mod storage;
-pub mod targets;
 pub mod ticket;
 mod time;
 
-use std::io::Read;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
@@ -55,7 +53,7 @@ use seawall_store::{Files, ShardSet};
 
 use crate::degrade::Ladders;
 use crate::follower::Follower;
-use crate::leader::{Holder, Leader, Upstream};
+use crate::leader::{Leader, Upstream};
 use crate::metrics::{Memory, Metrics};
 use crate::schema::Schema;
 use crate::service::Service;
@@ -128,7 +126,7 @@ async fn start_system(config: Config, deps: Deps<Config>) -> Result<Running, Fau
 /// # Errors
 /// The store cannot be opened, or the schema cannot be used; the fault says what to do.
 pub async fn open(config: &Config, host: &Host, files: Files) -> Result<Arc<Service>, Fault> {
-    Ok(build(config, host, files, nowhere(host).await?).await?.service)
+    Ok(build(config, host, files, nowhere()?).await?.service)
 }
 
 /// A leader alone, without a follower: what followers elsewhere call.
@@ -138,7 +136,7 @@ pub async fn open(config: &Config, host: &Host, files: Files) -> Result<Arc<Serv
 pub async fn lead(config: &Config, host: &Host, files: Files) -> Result<Upstream, Fault> {
     let metrics = Metrics::new(&host.metrics);
     let ladders = Ladders::new(config, &host.clock, &metrics);
-    let address = nowhere(host).await?;
+    let address = nowhere()?;
     Ok(lead_at(config, host, files, address, &ladders, &metrics).await?.upstream())
 }
 
@@ -176,9 +174,7 @@ async fn lead_at(
     let schema = leader::choose_schema(&storage, file?).await;
     let schema = schema.map_err(|e| Fault::because("cannot use the schema of the graph", e))?;
     let leader = Arc::new(Leader::new(config, storage, schema, ladders.clone(), host, metrics.clone()));
-    let mut holder = Holder::new(&leader, random_name(host).await?, address, &host.tasks);
-    holder.look().await;
-    host.tasks.vital("graph-lease", holder.run());
+    leader::start_election(&leader, address, host).await?;
     leader.start(host);
     host.tasks.vital("graph-ladder", ladders.clone().run(host.tasks.clone()));
     Ok(leader)
@@ -197,19 +193,8 @@ fn schema_file(path: &Path) -> Result<Option<Schema>, Fault> {
 }
 
 /// Where nobody listens: no other process can be there.
-async fn nowhere(host: &Host) -> Result<String, Fault> {
-    Ok(format!("nowhere: {}", random_name(host).await?))
-}
-
-/// A name for this start of this process that no other has.
-async fn random_name(host: &Host) -> Result<String, Fault> {
-    let draw = || {
-        let mut bytes = [0; 16];
-        std::fs::File::open("/dev/urandom")?.read_exact(&mut bytes)?;
-        Ok(format!("{:032x}", u128::from_be_bytes(bytes)))
-    };
-    let drawn = host.tasks.blocking(draw).await.unwrap_or_else(|panic| Err(std::io::Error::other(panic)));
-    drawn.map_err(|e| Fault::because("cannot read /dev/urandom", e))
+fn nowhere() -> Result<String, Fault> {
+    Ok(format!("nowhere: {}", seawall_net::random::hex_id()?))
 }
 
 /// Shows how both memories do, and how far the follower is behind.

@@ -29,9 +29,7 @@ pub mod safety;
 pub mod service;
 mod stack;
 pub mod storage;
-pub mod targets;
 
-use std::io::Read;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
@@ -113,13 +111,11 @@ async fn start_system(config: Config, deps: Deps<Config>) -> Result<Running, Fau
 /// The store cannot be opened, read or written; the fault says what to do.
 pub async fn open(config: &Config, host: &Host, files: Files) -> Result<Arc<Service>, Fault> {
     let (shards, spread) = (config.shards, config.spread);
-    let opening = host.tasks.blocking(move || {
-        let set = files.open_spread(storage::SET, spread, shards, storage::SCHEMA);
-        (set, random_secret())
-    });
-    let (set, fresh) = opening.await.map_err(|e| Fault::because("cannot open the links", e))?;
+    let opening =
+        host.tasks.blocking(move || files.open_spread(storage::SET, spread, shards, storage::SCHEMA));
+    let set = opening.await.map_err(|e| Fault::because("cannot open the links", e))?;
     let set: ShardSet = set.map_err(|e| Fault::because("cannot open the links", e))?;
-    let fresh = fresh.map_err(|e| Fault::because("cannot read /dev/urandom", e))?;
+    let fresh = seawall_net::random::bytes()?;
 
     let ladder = Ladder::new(shards);
     let metrics = Metrics::new(&host.metrics);
@@ -171,13 +167,6 @@ fn unreadable(trouble: &Trouble) -> Fault {
     Fault::new(format!(
         "the links cannot be read or written ({trouble:?}); is the disk full or the file locked?"
     ))
-}
-
-/// Sixteen bytes from the operating system.
-fn random_secret() -> std::io::Result<[u8; 16]> {
-    let mut secret = [0; 16];
-    std::fs::File::open("/dev/urandom")?.read_exact(&mut secret)?;
-    Ok(secret)
 }
 
 fn registration(config: &Config, addr: SocketAddr) -> Registration {

@@ -18,6 +18,7 @@ pub mod operator;
 pub mod ops;
 pub mod problem;
 pub mod process;
+pub mod random;
 pub mod resp;
 pub mod routes;
 pub mod server;

@@ -8,6 +8,9 @@ use std::fmt;
 use std::ops::{Add, Sub};
 use std::time::Duration;
 
+use jiff::SignedDuration;
+use jiff::civil::DateTime;
+
 /// A moment on this process's monotonic clock, in nanoseconds since an arbitrary start.
 ///
 /// Means nothing in another process and nothing after a restart: never store it or send it.
@@ -41,30 +44,15 @@ impl Sub<Mono> for Mono {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Wall(pub i64);
 
-const DAY_MS: i64 = 24 * 3600 * 1000;
+/// 1970-01-01T00:00:00. Civil arithmetic reaches the end of the year 9999, which `jiff::Timestamp` does not.
+pub(crate) const UNIX_EPOCH: DateTime = DateTime::constant(1970, 1, 1, 0, 0, 0, 0);
 
 /// RFC 3339 in UTC, with milliseconds: `2026-11-20T14:03:07.250Z`.
 impl fmt::Display for Wall {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (year, month, day) = civil(self.0.div_euclid(DAY_MS));
-        let ms = self.0.rem_euclid(DAY_MS);
-        let (hours, minutes, seconds) = (ms / 3_600_000, ms / 60_000 % 60, ms / 1000 % 60);
-        write!(f, "{year:04}-{month:02}-{day:02}T{hours:02}:{minutes:02}:{seconds:02}.{:03}Z", ms % 1000)
+        // Saturates at the years -9999 and 9999.
+        write!(f, "{:.3}Z", UNIX_EPOCH.saturating_add(SignedDuration::from_millis(self.0)))
     }
-}
-
-/// The date so many days after 1970-01-01, in the Gregorian calendar (Howard Hinnant, "chrono-compatible
-/// low-level date algorithms"): years begin in March, so that the leap day is the last.
-fn civil(days: i64) -> (i64, i64, i64) {
-    let days = days + 719_468;
-    let era = days.div_euclid(146_097);
-    let day_of_era = days.rem_euclid(146_097);
-    let year_of_era = (day_of_era - day_of_era / 1460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
-    let day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
-    let month = (5 * day_of_year + 2) / 153;
-    let day = day_of_year - (153 * month + 2) / 5 + 1;
-    let month = if month < 10 { month + 3 } else { month - 9 };
-    (year_of_era + era * 400 + i64::from(month <= 2), month, day)
 }
 
 /// Where the two kinds of time come from. Implemented by the operating system's clocks in `seawall-net`
@@ -103,6 +91,7 @@ mod tests {
             (1_709_251_199_999, "2024-02-29T23:59:59.999Z"),
             (1_709_251_200_000, "2024-03-01T00:00:00.000Z"),
             (1_795_201_387_250, "2026-11-20T19:03:07.250Z"),
+            (i64::MAX, "9999-12-31T23:59:59.999Z"),
             (-1, "1969-12-31T23:59:59.999Z"),
         ] {
             assert_eq!(Wall(ms).to_string(), text);

@@ -8,8 +8,6 @@ use seawall_consensus::Timing;
 use seawall_policy::{duration, size};
 use serde::{Deserialize, Serialize};
 
-use crate::targets;
-
 /// Bytes of a node's or datacenter's name.
 const NAME_MAX: usize = 255;
 /// Consul's own bound.
@@ -118,7 +116,7 @@ impl Default for Config {
             node_name: "registry-1".into(),
             datacenter: "dc1".into(),
             in_flight_max: 1024,
-            watchers_max: targets::WATCHERS_PER_NODE,
+            watchers_max: 10_000,
             instances_max: 100_000,
             kv_value_max: KV_VALUE_MAX,
             kv_total_max: 256 << 20,

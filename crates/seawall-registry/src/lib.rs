@@ -30,7 +30,6 @@ pub mod service;
 pub mod stack;
 pub mod state;
 pub mod storage;
-pub mod targets;
 pub mod watch;
 
 use std::path::Path;

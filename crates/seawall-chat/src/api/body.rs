@@ -1,6 +1,6 @@
 //! Reading a request body: bounded, complete, JSON or a form that carries JSON, or the error that says which not.
 
-use axum::body::Body;
+use axum::body::{Body, Bytes};
 use http::HeaderMap;
 use http::header::CONTENT_TYPE;
 use seawall_net::body::{BodyError, whole};
@@ -26,7 +26,7 @@ pub(super) async fn read(headers: &HeaderMap, body: Body, max: usize) -> Result<
     match essence.as_str() {
         _ if bytes.is_empty() => Ok(Value::Object(Map::new())),
         "" | "application/json" => parse(&bytes),
-        "multipart/form-data" => multipart(kind, &bytes),
+        "multipart/form-data" => multipart(kind, bytes.freeze()).await,
         _ => Err(Refusal::field(
             "",
             "CONTENT_TYPE_INVALID",
@@ -53,22 +53,18 @@ fn is_deeper(value: &Value, levels: usize) -> bool {
 
 /// What libraries send when there may be files: JSON in the part `payload_json`. Without it, each part is one
 /// field. Files are not kept, so they are refused rather than lost.
-fn multipart(kind: &str, bytes: &[u8]) -> Result<Value, Refusal> {
+async fn multipart(kind: &str, bytes: Bytes) -> Result<Value, Refusal> {
     let malformed =
         || Refusal::field("", "CONTENT_TYPE_INVALID", "The multipart body does not match its boundary");
-    let boundary =
-        parameter(kind, "boundary").filter(|b| (1..=70).contains(&b.len())).ok_or_else(malformed)?;
-    let parts = parts(bytes, &boundary).ok_or_else(malformed)?;
+    let boundary = multer::parse_boundary(kind).ok().filter(|b| (1..=70).contains(&b.len()));
+    let stream = futures_util::stream::iter([Ok::<_, std::convert::Infallible>(bytes)]);
+    let mut form = multer::Multipart::new(stream, boundary.ok_or_else(malformed)?);
     let mut payload = None;
     let mut plain = Map::new();
-    for (head, content) in parts {
-        let disposition = head.lines().find_map(|line| {
-            let (name, value) = line.split_once(':')?;
-            name.trim().eq_ignore_ascii_case("content-disposition").then_some(value)
-        });
-        let name = disposition.and_then(|d| parameter(d, "name")).ok_or_else(malformed)?;
-        let is_file =
-            disposition.and_then(|d| parameter(d, "filename")).is_some() || name.starts_with("file");
+    while let Some(field) = form.next_field().await.map_err(|_| malformed())? {
+        let name = field.name().filter(|_| field.index() < PARTS_MAX).ok_or_else(malformed)?.to_owned();
+        let is_file = field.file_name().is_some() || name.starts_with("file");
+        let content = &field.bytes().await.map_err(|_| malformed())?;
         match name.as_str() {
             _ if is_file => {
                 let message = "Files are not kept here; send the message without them";
@@ -89,54 +85,9 @@ fn multipart(kind: &str, bytes: &[u8]) -> Result<Value, Refusal> {
     Ok(payload.unwrap_or(Value::Object(plain)))
 }
 
-/// The parts of a multipart body, head and content; `None` if it is none or has too many.
-fn parts<'a>(bytes: &'a [u8], boundary: &str) -> Option<Vec<(&'a str, &'a [u8])>> {
-    let delimiter = format!("\r\n--{boundary}");
-    let first = &delimiter.as_bytes()[2..];
-    let mut rest = match bytes.strip_prefix(first) {
-        Some(rest) => rest,
-        // A preamble may come first.
-        None => &bytes[find(bytes, delimiter.as_bytes())? + delimiter.len()..],
-    };
-    let mut parts = Vec::new();
-    while !rest.starts_with(b"--") {
-        rest = rest.strip_prefix(b"\r\n")?;
-        let end = find(rest, delimiter.as_bytes())?;
-        let part = &rest[..end];
-        // A part without headers begins with the empty line.
-        let split = find(part, b"\r\n\r\n")?;
-        parts.push((std::str::from_utf8(&part[..split]).ok()?, &part[split + 4..]));
-        if parts.len() > PARTS_MAX {
-            return None;
-        }
-        rest = &rest[end + delimiter.len()..];
-    }
-    Some(parts)
-}
-
-fn find(haystack: &[u8], needle: &[u8]) -> Option<usize> {
-    let (first, _) = needle.split_first()?;
-    let mut from = 0;
-    loop {
-        from += haystack.get(from..)?.iter().position(|b| b == first)?;
-        if haystack[from..].starts_with(needle) {
-            return Some(from);
-        }
-        from += 1;
-    }
-}
-
-/// `name=value` or `name="value"` after a semicolon.
-fn parameter(header: &str, name: &str) -> Option<String> {
-    header.split(';').skip(1).find_map(|parameter| {
-        let (key, value) = parameter.split_once('=')?;
-        let value = value.trim().trim_matches('"');
-        key.trim().eq_ignore_ascii_case(name).then(|| value.to_owned())
-    })
-}
-
 #[cfg(test)]
 mod tests {
+    use futures_util::FutureExt;
     use serde_json::json;
 
     use super::*;
@@ -172,7 +123,7 @@ mod tests {
             body += &format!("--xyz\r\nContent-Disposition: form-data; {disposition}\r\n\r\n{content}\r\n");
         }
         body += "--xyz--\r\n";
-        multipart("multipart/form-data; boundary=\"xyz\"", body.as_bytes())
+        multipart("multipart/form-data; boundary=\"xyz\"", body.into()).now_or_never().unwrap()
     }
 
     #[test]
@@ -200,7 +151,7 @@ mod tests {
             ),
             ("multipart/form-data; boundary=xyz", "--abc\r\n\r\n--abc--"),
         ] {
-            assert!(multipart(kind, body.as_bytes()).is_err(), "{kind} {body:?}");
+            assert!(multipart(kind, body.into()).now_or_never().unwrap().is_err(), "{kind} {body:?}");
         }
     }
 

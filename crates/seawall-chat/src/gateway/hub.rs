@@ -134,7 +134,7 @@ impl Hub {
     pub fn new(parts: Parts, host: &Host) -> Result<Arc<Hub>, Fault> {
         let Parts { config, url, data, storage, owner, reached, metrics, calm } = parts;
         let journals = data.join(crate::NAME);
-        let gateway = format!("{:08x}", u32::from_be_bytes(random()?));
+        let gateway = format!("{:08x}", u32::from_be_bytes(seawall_net::random::bytes()?));
         let boot = journal::boot_id().map_err(|e| Fault::because("cannot tell this boot from others", e))?;
         let options = journal::Options {
             root: journals.clone(),
@@ -564,12 +564,4 @@ fn take_out(all: &mut HashMap<Id, Vec<Arc<Session>>>, id: Id, session: &Arc<Sess
 pub(super) fn to_session(session: SessionId, t: Kind, d: impl Into<Bytes>) -> What {
     let to = To::Session(session);
     What::Dispatch { origin: None, to, t, author: None, mentions: Box::default(), d: d.into() }
-}
-
-/// Random bytes from the operating system.
-pub(super) fn random<const N: usize>() -> Result<[u8; N], Fault> {
-    use std::io::Read;
-    let mut bytes = [0; N];
-    let read = std::fs::File::open("/dev/urandom").and_then(|mut file| file.read_exact(&mut bytes));
-    read.map(|()| bytes).map_err(|e| Fault::because("cannot read /dev/urandom", e))
 }

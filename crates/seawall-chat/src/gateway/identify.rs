@@ -14,7 +14,7 @@ use seawall_net::host::chain;
 
 use super::entry::{Mark, SessionId, What};
 use super::fold::{Fold, Part};
-use super::hub::{Hub, random};
+use super::hub::Hub;
 use super::link::{Link, Phase};
 use super::payload::{Close, Identify};
 use super::ready;
@@ -127,7 +127,7 @@ impl Hub {
         token_hash: [u8; 32],
         guilds: &[Held],
     ) -> Result<Arc<Session>, Close> {
-        let id = SessionId(random().map_err(|fault| {
+        let id = SessionId(seawall_net::random::bytes().map_err(|fault| {
             tracing::error!(error = %chain(&fault), "no session can be opened");
             Close::Again("The service is not available; try again.")
         })?);

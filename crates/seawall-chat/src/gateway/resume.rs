@@ -26,7 +26,9 @@ use super::session::Session;
 use crate::event::Kind;
 use crate::metrics::Resume;
 use crate::storage::{self, SessionRecord};
-use crate::targets::RESUME_EVENTS_MAX;
+
+/// Most events replayed on one resume. A session that is further behind must identify again.
+const RESUME_EVENTS_MAX: u64 = 5000;
 
 /// Bytes of payloads a replay gathers for one session: 5,000 of the longest messages, and less than the journal takes
 /// at once.

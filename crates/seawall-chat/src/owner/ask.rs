@@ -179,7 +179,7 @@ impl RoomActor {
                     None => state.members.get(&state.guild.owner_id).map(|m| m.user.clone()),
                 };
                 let inviter = inviter.ok_or(Refusal::UnknownChannel)?;
-                let random = self.reign.random::<8>().await?;
+                let random = self.reign.random::<8>()?;
                 let code = random.iter().map(|b| char::from(CODE[usize::from(*b) % CODE.len()])).collect();
                 self.decide(actor, |cx| invites::create(state, cx, wish, inviter, &existing, code))
             }

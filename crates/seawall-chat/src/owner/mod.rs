@@ -33,11 +33,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use http::{HeaderMap, StatusCode};
-use seawall_cluster::lease::Core;
+use seawall_cluster::election::Election;
 use seawall_net::client::Client as Http;
 use seawall_net::host::{Fault, Host};
 use seawall_policy::retry::{self, Backoff};
-use seawall_policy::{Mono, Outcome, Rng, Wall};
+use seawall_policy::{Mono, Outcome, Rng};
 use seawall_store::Position;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -45,11 +45,11 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::timeout;
 
 use self::actors::{Answer, Stop};
-use self::lease::{Holder, Role, reachable};
+use self::lease::{Candidate, Role, reachable};
 use self::limits::{DISAGREED_MAX, LOST_MAX, Limits, NEWS_MAX, PATIENCE_MAX, RETRY_PAUSE};
 use self::news::Feed;
 pub(crate) use self::news::any as any_changed;
-use self::reign::{Metrics, random};
+use self::reign::Metrics;
 use crate::command::{Ask, Done};
 use crate::event::{Event, Presence};
 use crate::refusal::Refusal;
@@ -151,31 +151,25 @@ pub async fn start(
     host: &Host,
     own_address: SocketAddr,
 ) -> Result<Client, Fault> {
-    let drawn = random::<32>(&host.tasks).await;
-    let drawn = drawn.map_err(|e| Fault::because("cannot read /dev/urandom", e))?;
-    let hex = |bytes: &[u8]| bytes.iter().map(|b| format!("{b:02x}")).collect::<String>();
-    let (name, key) = drawn.split_at(16);
-    let ours = Lease {
-        holder: hex(name),
-        address: reachable(own_address).to_string(),
-        key: hex(key),
-        renewed_at: Wall(0),
-    };
+    let key = seawall_net::random::hex_id()?;
+    let ours = Lease { key: key.clone(), ..Lease::new(reachable(own_address).to_string())? };
     let (role, follow) = watch::channel(Role::Nobody);
     let (release, released) = watch::channel(false);
-    let mut holder = Holder {
+    let candidate = Candidate {
         storage,
         host: host.clone(),
         limits,
         metrics: Metrics::new(&host.metrics),
-        core: Core::new(ours.holder.clone(), ours.address.clone()),
-        ours,
+        key,
         role,
         release: released,
-        is_leaving: false,
     };
-    holder.look().await;
-    host.tasks.vital("chat-lease", holder.run());
+    let mut election = Election::new(crate::NAME, candidate, ours, host);
+    election.poll().await;
+    host.tasks.vital("chat-lease", async move {
+        election.run().await;
+        election.watch().await;
+    });
     let http = Http::new(host.clock.clone(), host.tasks.clone());
     Ok(Client(Arc::new(Shared { host: host.clone(), http, role: follow, release })))
 }

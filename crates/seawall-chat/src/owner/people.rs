@@ -80,7 +80,7 @@ impl Desk<'_> {
         self.need_name(&username, id).await?;
         let user = users::create(id, username, global_name, bot);
         let hk = hk_user(id);
-        let token = storage::make_token(id, &self.reign.random::<33>().await?);
+        let token = storage::make_token(id, &self.reign.random::<33>()?);
         let now = self.reign.clock.wall();
         let token_put = ops::token_put(id, storage::token_hash(&token), now);
         let mut batch = writes::plain(hk, vec![ops::user_insert(&user, now), token_put]);
@@ -137,7 +137,7 @@ impl Desk<'_> {
     }
 
     async fn fresh_token(&self, user: Id) -> Result<(String, (u32, seawall_store::Position)), Stop> {
-        let token = storage::make_token(user, &self.reign.random::<33>().await?);
+        let token = storage::make_token(user, &self.reign.random::<33>()?);
         let (hk, token_hash) = (hk_user(user), storage::token_hash(&token));
         let put = ops::token_put(user, token_hash, self.reign.clock.wall());
         let mut batch = writes::plain(hk, vec![ops::tokens_revoke(user), put]);

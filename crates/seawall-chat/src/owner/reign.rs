@@ -1,6 +1,5 @@
 //! One term of ownership: everything that exists because this process decides, and goes when it no longer does.
 
-use std::io::Read;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -183,8 +182,8 @@ impl Reign {
     }
 
     /// Random bytes from the operating system.
-    pub(super) async fn random<const N: usize>(&self) -> Result<[u8; N], Refusal> {
-        random(&self.tasks).await.map_err(|error| {
+    pub(super) fn random<const N: usize>(&self) -> Result<[u8; N], Refusal> {
+        seawall_net::random::bytes().map_err(|error| {
             tracing::error!(%error, "cannot draw random bytes");
             Refusal::Internal
         })
@@ -357,16 +356,6 @@ pub(super) fn stop_of(why: Why) -> Stop {
 /// Done, and there is nothing to say.
 pub(super) fn nothing() -> Done {
     Done { body: serde_json::value::RawValue::NULL.to_owned(), at: None, again: false }
-}
-
-/// Random bytes from the operating system.
-pub(super) async fn random<const N: usize>(tasks: &Tasks) -> std::io::Result<[u8; N]> {
-    let draw = || {
-        let mut bytes = [0; N];
-        std::fs::File::open("/dev/urandom")?.read_exact(&mut bytes)?;
-        Ok(bytes)
-    };
-    tasks.blocking(draw).await.unwrap_or_else(|panic| Err(std::io::Error::other(panic)))
 }
 
 /// What is left of a caller's patience.

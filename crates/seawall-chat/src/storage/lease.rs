@@ -1,5 +1,6 @@
 //! Which process decides: one row on the first shard, changed only by who has seen what stands there.
 
+use seawall_cluster::election::Lease;
 use seawall_policy::Wall;
 use seawall_store::{Op, Sql};
 
@@ -22,20 +23,6 @@ const TAKE: Sql = Sql {
 };
 const RELEASE: Sql =
     Sql { name: "release the lease", text: "DELETE FROM chat_owner WHERE hk = $1 AND holder = $2" };
-
-/// Who decides, and how to reach it.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Lease {
-    /// A process, by a name of its own for each start.
-    pub holder: String,
-    /// Where it takes commands.
-    pub address: String,
-    /// What a caller shows it.
-    pub key: String,
-    /// When it last said that it is there, by its own clock. A follower measures by its own how long that stays
-    /// the same.
-    pub renewed_at: Wall,
-}
 
 impl Storage {
     /// The lease as it stands.

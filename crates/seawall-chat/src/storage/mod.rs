@@ -38,12 +38,12 @@ pub(crate) use changes::renewed;
 pub use changes::{Moved, Renewed, TOPIC, Told, event, parse_event};
 pub use directs::DIRECTS_MAX;
 pub use invites::INVITES_MAX;
-pub use lease::Lease;
 pub use messages::{PAGE_MAX, Page};
 pub use place::{
     Home, folded, hk_channel, hk_direct, hk_guild, hk_invite, hk_name, hk_session, hk_user, idem, nonce_key,
 };
 pub use schema::{SCHEMA, SET};
+pub use seawall_cluster::election::Lease;
 pub use sessions::SessionRecord;
 pub use trouble::{ChangesTrouble, Committed, Trouble};
 pub use users::{make_token, token_hash, token_user};

@@ -69,7 +69,7 @@ pub(super) async fn door(State(api): State<Arc<Api>>, request: Request) -> Resul
     if visit.viewer.is_some() {
         return Ok(go("/"));
     }
-    let once = secret(&visit)?;
+    let once = secret()?;
     let door = Door { once, handle: "", name: "", no_login: None, no_sign_up: None };
     Ok(html(StatusCode::OK, &door))
 }
@@ -83,7 +83,7 @@ pub(super) async fn log_in(State(api): State<Arc<Api>>, request: Request) -> Res
         Err(Refusal::Nobody) => {
             let no_login =
                 Some("This token is not valid. Tokens are shown once, when you sign up.".to_owned());
-            let once = secret(&form.visit)?;
+            let once = secret()?;
             let door = Door { once, handle: "", name: "", no_login, no_sign_up: None };
             return Ok(html(StatusCode::UNAUTHORIZED, &door));
         }
@@ -110,11 +110,8 @@ pub(super) async fn sign_up(State(api): State<Arc<Api>>, request: Request) -> Re
             let problem = problem(refusal);
             let no_sign_up = Some(sentence(&problem.message));
             // Where it may have been done, it is to be the same one.
-            let once = if problem.status.is_server_error() {
-                form.field("once").into_owned()
-            } else {
-                secret(&form.visit)?
-            };
+            let once =
+                if problem.status.is_server_error() { form.field("once").into_owned() } else { secret()? };
             let door = Door { once, handle: &handle, name, no_login: None, no_sign_up };
             Ok(html(problem.status, &door))
         }

@@ -197,7 +197,7 @@ impl<'a> Form<'a> {
         let fields: Vec<(String, String)> = form_urlencoded::parse(&body).into_owned().collect();
         let once = match fields.iter().find(|(name, _)| name == "once") {
             Some((_, once)) if !once.is_empty() => once.clone(),
-            _ => secret(&visit)?,
+            _ => secret()?,
         };
         Ok(Form { visit, fields, once })
     }
@@ -256,11 +256,8 @@ impl<'a> Form<'a> {
 }
 
 /// What nobody can guess, for a form.
-pub(super) fn secret(visit: &Visit<'_>) -> Result<String, Refusal> {
-    let mut bytes = [0; 16];
-    let random = &visit.call.service().parts().random;
-    random(&mut bytes).map_err(|error| Refusal::Broken(format!("no randomness: {error}")))?;
-    Ok(format!("{:032x}", u128::from_be_bytes(bytes)))
+pub(super) fn secret() -> Result<String, Refusal> {
+    seawall_net::random::hex_id().map_err(|error| Refusal::Broken(error.to_string()))
 }
 
 /// Whether a browser says that a form stands on somebody else's page.

@@ -63,12 +63,7 @@ pub struct Parts {
     pub follow_rate: rate::Policy,
     /// How much one may write in a while.
     pub write_rate: rate::Policy,
-    /// Secrets, never drawn from a seed.
-    pub random: Random,
 }
-
-/// Bytes that nobody can guess.
-pub type Random = Box<dyn Fn(&mut [u8]) -> std::io::Result<()> + Send + Sync>;
 
 /// All operations.
 pub struct Service {

@@ -109,8 +109,7 @@ impl Service {
     /// # Errors
     /// It cannot be written.
     pub async fn new_token(&self, user: Id, alone: bool, deadline: Deadline) -> Result<String, Refusal> {
-        let mut secret = [0; 24];
-        (self.parts.random)(&mut secret).map_err(|e| Refusal::Broken(format!("no randomness: {e}")))?;
+        let secret = seawall_net::random::bytes::<24>().map_err(|e| Refusal::Broken(e.to_string()))?;
         let token = make_token(user, &secret);
         self.parts.storage.token_add(user, &token, alone, deadline).await?;
         if alone {

@@ -1,5 +1,6 @@
 //! Which process serves: one row on the first database, changed only by who has seen what stands there.
 
+use seawall_cluster::election::Lease;
 use seawall_policy::Wall;
 use seawall_store::Sql;
 
@@ -20,17 +21,6 @@ const TAKE: Sql = Sql {
 const RELEASE: Sql =
     Sql { name: "release the lease", text: "DELETE FROM feed_lease WHERE hk = $1 AND holder = $2" };
 
-/// Who serves.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Lease {
-    /// A process, by a name of its own for each start.
-    pub holder: String,
-    /// Where it listens.
-    pub address: String,
-    /// When it last said that it is there, by its own clock.
-    pub renewed_at: Wall,
-}
-
 impl Storage {
     /// The lease as it stands.
     ///
@@ -41,7 +31,7 @@ impl Storage {
         let rows = read_shard(first, &FIND, vec![first.hk_min().into()]).await?;
         let Some(row) = rows.first() else { return Ok(None) };
         let (holder, address) = (row.text(0)?.to_owned(), row.text(1)?.to_owned());
-        Ok(Some(Lease { holder, address, renewed_at: Wall(row.int(2)?) }))
+        Ok(Some(Lease { holder, address, key: String::new(), renewed_at: Wall(row.int(2)?) }))
     }
 
     /// Takes or renews the lease if what stands there is still `seen`. False: somebody else was first.

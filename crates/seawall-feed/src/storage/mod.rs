@@ -24,7 +24,6 @@ use tokio::time::timeout;
 use crate::refusal::Refusal;
 
 pub use accounts::{Account, Claimed, make_token, token_user};
-pub use lease::Lease;
 pub use models::{MODELS_MAX, Stored};
 pub use notices::{Deed, NOTICES_KEPT, Notice};
 pub use queue::{Behind, Done, Job, Priority, Queued};

@@ -37,7 +37,7 @@ use seawall_store::{Epoch, Position};
 use tokio::sync::{Semaphore, watch};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-pub use self::holder::Holder;
+pub(crate) use self::holder::start_election;
 use self::locks::Locks;
 use self::places::Places;
 use self::schema::Known;

@@ -31,7 +31,7 @@ use seawall_store::{
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-pub use reign::Lease;
+pub use seawall_cluster::election::Lease;
 pub use tables::{OWNER_SCOPE, SCHEMA, SET};
 pub use trouble::{Failed, Trouble};
 

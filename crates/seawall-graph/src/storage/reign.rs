@@ -1,6 +1,7 @@
 //! Who leads, and by which schema: one row each on the first database, changed only by who has seen what stands
 //! there; and how far followers have got.
 
+use seawall_cluster::election::Lease;
 use seawall_policy::Wall;
 use seawall_policy::deadline::Deadline;
 use seawall_store::{Batch, Epoch, Op, Position, Sql, Value, Written};
@@ -35,18 +36,6 @@ pub(super) const TEXT_NEXT: Sql = Sql {
     name: "the next schema",
     text: "UPDATE graph_schema SET number = number + 1, text = $2 WHERE hk = $1 AND number = $3",
 };
-
-/// Who leads, and where it listens.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Lease {
-    /// A process, by a name of its own for each start.
-    pub holder: String,
-    /// Its socket: who starts on the same one knows that the old holder is gone.
-    pub address: String,
-    /// When it last said that it is there, by its own clock. Others measure by their own how long that stays the
-    /// same.
-    pub renewed_at: Wall,
-}
 
 impl Storage {
     /// The schema's text and its number; `None`: none was ever put.
@@ -102,7 +91,7 @@ impl Storage {
         let found = self.read(first, &LEASE, vec![first.hk_min().into()]).await?;
         let Some(row) = found.rows.first() else { return Ok(None) };
         let (holder, address) = (row.text(0)?.to_owned(), row.text(1)?.to_owned());
-        Ok(Some(Lease { holder, address, renewed_at: Wall(row.int(2)?) }))
+        Ok(Some(Lease { holder, address, key: String::new(), renewed_at: Wall(row.int(2)?) }))
     }
 
     /// Takes or renews the lease: `new` stands there from now on, if what stands there is still `seen`. False:

@@ -384,7 +384,12 @@ async fn whoever_loses_the_lease_stands_by_until_it_is_to_be_had_again() {
     eventually("the theft", async || {
         let seen = thief.lease().await.unwrap();
         let renewed_at = l.host.clock.wall();
-        let lease = Lease { holder: "thief".to_owned(), address: "elsewhere".to_owned(), renewed_at };
+        let lease = Lease {
+            holder: "thief".to_owned(),
+            address: "elsewhere".to_owned(),
+            key: String::new(),
+            renewed_at,
+        };
         thief.lease_take(&lease, seen.as_ref()).await.unwrap()
     })
     .await;

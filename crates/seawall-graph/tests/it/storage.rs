@@ -535,7 +535,8 @@ async fn news_go_on_past_what_is_no_news() {
     };
     // A delete in a list that never was is told of, and says nothing; the lease is not even told of.
     disk.write(delete(a, READ, b)).await;
-    let lease = Lease { holder: "x".to_owned(), address: String::new(), renewed_at: Wall(1) };
+    let lease =
+        Lease { holder: "x".to_owned(), address: String::new(), key: String::new(), renewed_at: Wall(1) };
     assert!(disk.storage.lease_take(&lease, None).await.unwrap());
     let now = disk.storage.position(0).await.unwrap();
     assert_eq!(news(Position(0), 10).await, (0, now));
@@ -597,6 +598,7 @@ async fn the_lease_is_taken_only_from_who_was_seen_to_have_it() {
     let lease = |holder: &str, ms| Lease {
         holder: holder.to_owned(),
         address: "127.0.0.1:6380".to_owned(),
+        key: String::new(),
         renewed_at: Wall(ms),
     };
     let (ann, later, bob) = (lease("ann", 1), lease("ann", 2), lease("bob", 3));

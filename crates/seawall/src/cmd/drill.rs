@@ -1,7 +1,5 @@
 //! `seawall drill list|run|matrix`.
 
-use std::fs::File;
-use std::io::Read;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -134,10 +132,7 @@ fn options(how: &How) -> Result<Options, Failure> {
 
 /// A seed of few digits, easy to type again.
 fn draw() -> Result<u64, Failure> {
-    let mut bytes = [0; 4];
-    File::open("/dev/urandom")
-        .and_then(|mut f| f.read_exact(&mut bytes))
-        .map_err(|e| Failure::Failed(format!("cannot read /dev/urandom: {e}")))?;
+    let bytes = seawall_net::random::bytes().map_err(|e| Failure::Failed(e.to_string()))?;
     Ok(u64::from(u32::from_ne_bytes(bytes)))
 }
 

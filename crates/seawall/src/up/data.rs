@@ -1,7 +1,7 @@
 //! The data folder: made, checked and opened before anything else, so that a bad one costs one clear line.
 
 use std::fs;
-use std::io::{ErrorKind, Read, Write};
+use std::io::{ErrorKind, Write};
 use std::path::Path;
 use std::sync::Arc;
 
@@ -52,11 +52,7 @@ pub(super) fn prepare(data: &Path) -> Result<(), String> {
 
 /// A seed that differs between runs.
 pub(crate) fn seed() -> Result<u64, String> {
-    let mut bytes = [0; 8];
-    fs::File::open("/dev/urandom")
-        .and_then(|mut f| f.read_exact(&mut bytes))
-        .map_err(|e| format!("cannot read /dev/urandom: {e}"))?;
-    Ok(u64::from_ne_bytes(bytes))
+    seawall_net::random::bytes().map(u64::from_ne_bytes).map_err(|e| e.to_string())
 }
 
 /// Where data is kept; nothing is opened yet.

@@ -2,8 +2,12 @@
 
 use std::time::Duration;
 
+use jiff::SignedDuration;
+use jiff::fmt::temporal::Pieces;
+
 use super::fields::Scalar;
 use crate::duration;
+use crate::time::UNIX_EPOCH;
 
 /// Seconds above which a number cannot be a time of day in seconds (the year 5138), and is one in
 /// milliseconds, microseconds or nanoseconds.
@@ -13,8 +17,6 @@ const SECONDS_MAX: f64 = 1e11;
 const UNIX_SECONDS_MIN: f64 = 1e8;
 /// Longest latency that is believed. What is longer was mostly written in another unit.
 const TOOK_MAX: Duration = Duration::from_secs(24 * 3600);
-/// Digits of a second that are looked at: microseconds.
-const FRACTION_DIGITS: usize = 6;
 
 /// When a call began, in microseconds: finer than two machines' clocks agree, and what a floating-point
 /// number of seconds still holds today.
@@ -74,67 +76,10 @@ pub(super) fn took(written: &Scalar<'_>, unit_ns: Option<f64>) -> Result<Duratio
 
 /// `2026-11-20T14:03:07.250Z` in microseconds since 1970. A space may stand for the T, an offset for the Z.
 fn rfc3339(text: &str) -> Option<i64> {
-    let (date, rest) = text.split_once(['T', 't', ' '])?;
-    let date: Vec<&str> = date.split('-').collect();
-    let [year, month, day] = date[..] else { return None };
-    let (year, month, day) = (digits(year, 4)?, digits(month, 2)?, digits(day, 2)?);
-    let zone_at = rest.find(['Z', 'z', '+', '-'])?;
-    let (time, zone) = rest.split_at(zone_at);
-    let (time, fraction) = time.split_once('.').unwrap_or((time, "0"));
-    let time: Vec<&str> = time.split(':').collect();
-    let [hour, minute, second] = time[..] else { return None };
-    let (hour, minute, second) = (digits(hour, 2)?, digits(minute, 2)?, digits(second, 2)?);
-    // 60 is a leap second, written and not counted.
-    let fits = (1..=12).contains(&month) && hour < 24 && minute < 60 && second <= 60;
-    if !fits || !(1..=days_of(year, month)).contains(&day) {
-        return None;
-    }
-    let seconds = days(year, month, day) * 86_400 + hour * 3600 + minute * 60 + second - offset(zone)?;
-    Some(seconds * 1_000_000 + micros(fraction)?)
-}
-
-/// Seconds ahead of UTC.
-fn offset(zone: &str) -> Option<i64> {
-    let (sign, rest) = match zone.as_bytes() {
-        [b'Z' | b'z'] => return Some(0),
-        [b'+', ..] => (1, &zone[1..]),
-        [b'-', ..] => (-1, &zone[1..]),
-        _ => return None,
-    };
-    let (hours, minutes) = rest.split_once(':').unwrap_or((rest.get(..2)?, rest.get(2..)?));
-    let (hours, minutes) = (digits(hours, 2)?, digits(minutes, 2)?);
-    (hours < 24 && minutes < 60).then_some(sign * (hours * 3600 + minutes * 60))
-}
-
-/// The first six digits after the point, as microseconds.
-fn micros(fraction: &str) -> Option<i64> {
-    if fraction.is_empty() || !fraction.bytes().all(|b| b.is_ascii_digit()) {
-        return None;
-    }
-    let kept = &fraction[..fraction.len().min(FRACTION_DIGITS)];
-    let missing = (FRACTION_DIGITS - kept.len()) as u32;
-    Some(kept.parse::<i64>().ok()? * 10_i64.pow(missing))
-}
-
-fn digits(text: &str, count: usize) -> Option<i64> {
-    (text.len() == count && text.bytes().all(|b| b.is_ascii_digit())).then(|| text.parse().ok()).flatten()
-}
-
-/// Days that a month has.
-fn days_of(year: i64, month: i64) -> i64 {
-    let (next_year, next) = if month == 12 { (year + 1, 1) } else { (year, month + 1) };
-    days(next_year, next, 1) - days(year, month, 1)
-}
-
-/// Days since 1970-01-01 in the Gregorian calendar (Howard Hinnant, "chrono-compatible low-level date
-/// algorithms"): years begin in March, so that the leap day is the last.
-fn days(year: i64, month: i64, day: i64) -> i64 {
-    let year = if month <= 2 { year - 1 } else { year };
-    let era = year.div_euclid(400);
-    let year_of_era = year.rem_euclid(400);
-    let day_of_year = (153 * ((month + 9) % 12) + 2) / 5 + day - 1;
-    let day_of_era = year_of_era * 365 + year_of_era / 4 - year_of_era / 100 + day_of_year;
-    era * 146_097 + day_of_era - 719_468
+    let pieces = Pieces::parse(text).ok()?;
+    let local = pieces.date().to_datetime(pieces.time()?).duration_since(UNIX_EPOCH);
+    let offset = SignedDuration::from_secs(pieces.to_numeric_offset()?.seconds().into());
+    i64::try_from((local - offset).as_micros()).ok()
 }
 
 #[cfg(test)]
