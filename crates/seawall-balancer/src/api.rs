@@ -1,10 +1,10 @@
-//! The admin port's answers, and how they are asked for.
+//! Admin API: routes and response types.
 //!
-//! | request | answer |
+//! | request | response |
 //! |---|---|
-//! | `GET /backends` | every pool with its backends as they are now |
-//! | `GET /routes` | every route, in the order they are looked through within a host |
-//! | `GET /explain?host=H&path=P&method=M` | where such a request would go, and why |
+//! | `GET /backends` | every pool and the current state of its backends |
+//! | `GET /routes` | every route, in matching order within each host |
+//! | `GET /explain?host=H&path=P&method=M` | where such a request would be routed, and why |
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -22,58 +22,58 @@ use crate::service::Service;
 /// `GET /backends`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Backends {
-    /// In the order of the configuration.
+    /// Pools in configuration order.
     pub pools: Vec<Pool>,
 }
 
-/// Backends that can stand in for each other.
+/// A set of interchangeable backends.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Pool {
-    /// The service's name, or the addresses.
+    /// The service name, or the static addresses.
     pub name: String,
-    /// Who lists its backends: `registry` or `config`.
+    /// Origin of the backend list: `registry` or `config`.
     pub source: String,
-    /// How far to trust the list: `fresh`, `cached`, `static`, `expired` or
-    /// `unknown`.
+    /// Freshness of the backend list: `fresh`, `cached`, `static`, `expired` or `unknown`.
     pub freshness: String,
-    /// The routes that lead here.
+    /// The routes that use this pool.
     pub routes: Vec<String>,
-    /// `normal`; `panic`: too few are healthy, so health is ignored; `unchecked`: no check has ended yet;
-    /// `empty`.
+    /// `normal`, `panic` (too few backends are healthy, so health is ignored), `unchecked` (no health check
+    /// has completed yet) or `empty`.
     pub mode: String,
-    /// Its backends.
+    /// The pool's backends.
     pub backends: Vec<Backend>,
 }
 
-/// One backend. Its numbers count from its first appearance in this process, over all pools it is in.
+/// One backend. Counters start when this process first sees it and cover all pools it belongs to.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Backend {
-    /// Where it listens.
+    /// The backend's listen address.
     pub address: SocketAddr,
-    /// Whether a new request may be sent there.
-    pub asked: bool,
-    /// If not, the reason in words.
+    /// Whether it may receive new requests.
+    #[serde(rename = "asked")]
+    pub eligible: bool,
+    /// Why it is not eligible, in human-readable form.
     pub why_not: Option<String>,
-    /// What the checks say: `up`, `down` or `unchecked`.
+    /// Health check state: `up`, `down` or `unchecked`.
     pub health: String,
-    /// What the last check saw, unless it passed.
+    /// The error of the last health check, if it failed.
     pub last_fault: Option<String>,
     /// `closed`, `open` or `half-open`.
     pub breaker: String,
-    /// After a refused connection: when it is asked again, in milliseconds since 1970.
+    /// End of the ejection that follows a refused connection, in Unix milliseconds.
     pub ejected_until_ms: Option<i64>,
-    /// Tries under way.
+    /// Attempts in flight.
     pub in_flight: usize,
-    /// Tries begun.
+    /// Attempts started.
     pub requests: u64,
-    /// Tries that counted against it.
+    /// Failed attempts.
     pub failures: u64,
 }
 
 /// `GET /routes`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Routes {
-    /// Exact hosts, then wildcards, then the route for every host; the longest path prefix first.
+    /// Exact hosts, then wildcards, then the catch-all; within a host, longest path prefix first.
     pub routes: Vec<Route>,
 }
 
@@ -82,7 +82,7 @@ pub struct Routes {
 pub struct Route {
     /// As configured, in lower case.
     pub host: String,
-    /// Empty: all paths.
+    /// Empty matches all paths.
     pub path_prefix: String,
     /// The pool's name.
     pub pool: String,
@@ -90,47 +90,47 @@ pub struct Route {
 
 /// `GET /explain`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Explained {
-    /// In one sentence.
+pub struct Explanation {
+    /// The routing decision in one sentence.
     pub decision: String,
-    /// The route taken, if there is one.
+    /// The matching route, if any.
     pub route: Option<Route>,
-    /// Backends one of which would be asked first.
+    /// Backends eligible for the first attempt.
     pub candidates: Vec<String>,
     /// The pool's other backends.
-    pub others: Vec<Candidate>,
+    pub others: Vec<ExcludedBackend>,
 }
 
-/// A backend that would not be asked first.
+/// A backend that is not eligible for the first attempt.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Candidate {
-    /// Where it listens.
+pub struct ExcludedBackend {
+    /// The backend's listen address.
     pub address: String,
-    /// In words.
+    /// Why it is not eligible, in human-readable form.
     pub why_not: String,
 }
 
-impl Explained {
-    pub(crate) fn refused(decision: String) -> Explained {
-        Explained { decision, route: None, candidates: Vec::new(), others: Vec::new() }
+impl Explanation {
+    pub(crate) fn rejected(decision: String) -> Explanation {
+        Explanation { decision, route: None, candidates: Vec::new(), others: Vec::new() }
     }
 }
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Asked {
+struct ExplainQuery {
     host: String,
-    #[serde(default = "root")]
+    #[serde(default = "default_path")]
     path: String,
-    #[serde(default = "get_method")]
+    #[serde(default = "default_method")]
     method: String,
 }
 
-fn root() -> String {
+fn default_path() -> String {
     "/".to_owned()
 }
 
-fn get_method() -> String {
+fn default_method() -> String {
     Method::GET.to_string()
 }
 
@@ -143,7 +143,8 @@ pub(crate) fn router(service: Arc<Service>) -> Router {
         .route("/explain", get(explain))
         .method_not_allowed_fallback(wrong_method)
         .fallback(|| async {
-            let message = "there are /backends, /routes, /explain, /metrics, /-/healthy and /-/ready";
+            let message =
+                "no such endpoint; use /backends, /routes, /explain, /metrics, /-/healthy or /-/ready";
             Problem::new(StatusCode::NOT_FOUND, "not_found", message)
         })
         .with_state(service)
@@ -159,15 +160,17 @@ async fn routes(State(service): State<Arc<Service>>) -> Json<Routes> {
 
 async fn explain(
     State(service): State<Arc<Service>>,
-    asked: Result<Query<Asked>, QueryRejection>,
-) -> Result<Json<Explained>, Problem> {
-    let advice = "ask as /explain?host=links.localhost&path=/&method=GET";
-    let bad = |why: String| Problem::new(StatusCode::BAD_REQUEST, "bad_query", format!("{why}; {advice}"));
-    let Query(asked) = asked.map_err(|e| bad(e.body_text()))?;
-    let method = asked.method.to_ascii_uppercase();
-    let method = method.parse::<Method>().map_err(|_| bad(format!("{:?} is no method", asked.method)))?;
-    if !asked.path.starts_with('/') {
-        return Err(bad("the path begins with /".to_owned()));
+    query: Result<Query<ExplainQuery>, QueryRejection>,
+) -> Result<Json<Explanation>, Problem> {
+    let usage = "example: /explain?host=links.localhost&path=/&method=GET";
+    let bad_query =
+        |reason: String| Problem::new(StatusCode::BAD_REQUEST, "bad_query", format!("{reason}; {usage}"));
+    let Query(query) = query.map_err(|e| bad_query(e.body_text()))?;
+    let method = query.method.to_ascii_uppercase();
+    let method =
+        method.parse::<Method>().map_err(|_| bad_query(format!("invalid method {:?}", query.method)))?;
+    if !query.path.starts_with('/') {
+        return Err(bad_query("path must start with /".to_owned()));
     }
-    Ok(Json(service.explain(&asked.host, &asked.path, &method)))
+    Ok(Json(service.explain(&query.host, &query.path, &method)))
 }

@@ -1,19 +1,19 @@
-//! One backend and everything known of it: who is being served there, how it answers, whether it is up.
+//! Per-backend state: in-flight count, health, ejection and circuit breaker.
 //!
-//! A backend is its address. Its state is shared by every pool it is in and outlives every change of the
-//! routes: a new table points to the same value, so a reload forgets neither a breaker nor a request in
-//! flight.
+//! A backend is identified by its address. Its state is shared by all pools that contain it and survives
+//! route changes: a new table points to the same value, so a reload loses neither breaker state nor in-flight
+//! counts.
 //!
-//! ## Three opinions, and who holds them
+//! ## Three failure signals
 //!
-//! | opinion | from | says |
+//! | signal | source | meaning |
 //! |---|---|---|
-//! | [`Health`] | probes, once a second | it is up and ready |
-//! | ejection | a refused connection | nobody listens there at this moment |
-//! | breaker | the answers to requests | it answers, and badly |
+//! | [`Health`] | health checks, once a second | the backend is up and ready |
+//! | ejection | a refused connection | the port is closed right now |
+//! | breaker | request outcomes | the backend responds, but with errors |
 //!
-//! An ejection is an opinion of one second, twice as long each time the next connection is refused as well,
-//! and is lifted by the first check that passes. It bridges the seconds until the probes have noticed.
+//! An ejection lasts 1 s, doubles each time the next connection is refused too, and ends at the first passing
+//! health check. It covers the seconds that health checks need to detect the failure.
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU8, AtomicU64, AtomicUsize, Ordering};
@@ -22,19 +22,19 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use seawall_policy::breaker::{self, Breaker, Permit, Transition};
-use seawall_policy::probe::{self, Changed, Seen};
+use seawall_policy::probe::{self, CheckResult, HealthChange};
 use seawall_policy::{Mono, Outcome};
 
-/// How long a refused connection keeps a backend out, the first time.
-pub const EJECTED_FOR: Duration = Duration::from_secs(1);
-/// It is doubled up to this: as long as a breaker stays open the first time (balancer document).
-pub const EJECTED_FOR_MAX: Duration = Duration::from_secs(30);
+/// Duration of the first ejection after a refused connection.
+pub const EJECTION_BASE: Duration = Duration::from_secs(1);
+/// Cap on the doubling; equal to the breaker's initial open period.
+pub const EJECTION_MAX: Duration = Duration::from_secs(30);
 
-/// What the probes believe.
+/// A backend's state according to its health checks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Health {
-    /// No check has ended yet.
+    /// No check has completed yet.
     Unchecked = 0,
     /// Up.
     Up = 1,
@@ -43,7 +43,7 @@ pub enum Health {
 }
 
 impl Health {
-    /// As shown on the admin port and in logs.
+    /// The name used in the admin API and in logs.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
@@ -54,41 +54,41 @@ impl Health {
     }
 }
 
-/// A backend; see the module.
+/// One backend's state; see the module documentation.
 pub struct Backend {
     addr: SocketAddr,
     in_flight: AtomicUsize,
     requests: AtomicU64,
     failures: AtomicU64,
     health: AtomicU8,
-    /// Clock nanoseconds; in the past when not ejected.
+    /// Monotonic nanoseconds; in the past when not ejected.
     ejected_until: AtomicU64,
     breaker: ArcSwap<Breaker>,
-    slow: Mutex<Slow>,
+    cold: Mutex<ColdState>,
 }
 
-/// What only changes when something happens.
+/// State that changes only on health checks and ejections, so it can sit behind a mutex.
 #[derive(Default)]
-struct Slow {
-    /// There from the first check on.
+struct ColdState {
+    /// `None` until the first check completes.
     checks: Option<probe::Core>,
-    /// What the last check saw, if it failed.
-    last_fault: Option<String>,
+    /// The error of the last check, if it failed.
+    last_error: Option<String>,
     /// Ejections since a request last succeeded or a check passed.
     ejections: u32,
 }
 
-/// What the end of a try changed; each is worth a line in the log.
+/// State changes caused by a finished attempt; the caller logs each.
 #[derive(Debug, Default, PartialEq)]
-pub struct Ended {
-    /// The breaker's change of state.
+pub struct StateChanges {
+    /// The breaker's transition, if any.
     pub breaker: Option<Transition>,
-    /// For how long the backend was ejected.
+    /// The duration of a new ejection, if any.
     pub ejected: Option<Duration>,
 }
 
 impl Backend {
-    /// A backend nothing is known of.
+    /// Creates an unchecked backend with a closed breaker.
     #[must_use]
     pub fn new(addr: SocketAddr, policy: &Arc<breaker::Policy>) -> Backend {
         Backend {
@@ -99,35 +99,35 @@ impl Backend {
             health: AtomicU8::new(Health::Unchecked as u8),
             ejected_until: AtomicU64::new(0),
             breaker: ArcSwap::from_pointee(Breaker::new(policy.clone())),
-            slow: Mutex::default(),
+            cold: Mutex::default(),
         }
     }
 
-    /// Where it listens.
+    /// The backend's listen address.
     #[must_use]
     pub fn addr(&self) -> SocketAddr {
         self.addr
     }
 
-    /// Tries begun and not ended.
+    /// Attempts in flight.
     #[must_use]
     pub fn in_flight(&self) -> usize {
         self.in_flight.load(Ordering::Relaxed)
     }
 
-    /// Tries begun.
+    /// Attempts started.
     #[must_use]
     pub fn requests(&self) -> u64 {
         self.requests.load(Ordering::Relaxed)
     }
 
-    /// Tries that counted against it.
+    /// Failed attempts.
     #[must_use]
     pub fn failures(&self) -> u64 {
         self.failures.load(Ordering::Relaxed)
     }
 
-    /// What the probes believe.
+    /// The current health check state.
     #[must_use]
     pub fn health(&self) -> Health {
         match self.health.load(Ordering::Relaxed) {
@@ -137,120 +137,127 @@ impl Backend {
         }
     }
 
-    /// What the last check saw, unless it passed.
+    /// The error of the last check, if it failed.
     #[must_use]
-    pub fn last_fault(&self) -> Option<String> {
-        self.slow().last_fault.clone()
+    pub fn last_error(&self) -> Option<String> {
+        self.cold().last_error.clone()
     }
 
-    /// Until when it is ejected, if it is.
+    /// The end of the current ejection, if any.
     #[must_use]
     pub fn ejected_until(&self, now: Mono) -> Option<Mono> {
         let until = Mono(self.ejected_until.load(Ordering::Relaxed));
         (now < until).then_some(until)
     }
 
-    /// What a request would meet at the breaker.
+    /// The breaker's state at `now`.
     #[must_use]
     pub fn breaker_state(&self, now: Mono) -> breaker::State {
         self.breaker.load().state(now)
     }
 
-    /// Leave to make one try, if the breaker gives it.
+    /// Acquires a breaker permit for one attempt.
     pub(crate) fn admit(&self, now: Mono) -> Option<(Arc<Breaker>, Permit)> {
         let breaker = self.breaker.load_full();
         let permit = breaker.admit(now).ok()?;
         Some((breaker, permit))
     }
 
-    /// A changed policy starts a breaker anew; the same one changes nothing.
+    /// Replaces the breaker, resetting its state, only if the policy changed.
     pub(crate) fn set_breaker(&self, policy: &Arc<breaker::Policy>) {
         if self.breaker.load().policy() != &**policy {
             self.breaker.store(Arc::new(Breaker::new(policy.clone())));
         }
     }
 
-    /// Takes in one check. The first one decides alone: a newcomer that answers is let in at once.
-    pub(crate) fn checked(
+    /// Records a check result. The first result sets the state on its own, so a healthy new backend gets
+    /// traffic at once.
+    pub(crate) fn record_check(
         &self,
         policy: &probe::Policy,
-        seen: Result<(), (Seen, String)>,
-    ) -> Option<Changed> {
-        let (seen, fault) = match seen {
-            Ok(()) => (Seen::Pass, None),
-            Err((seen, fault)) => (seen, Some(fault)),
+        result: Result<(), (CheckResult, String)>,
+    ) -> Option<HealthChange> {
+        let (observation, error) = match result {
+            Ok(()) => (CheckResult::Pass, None),
+            Err((observation, error)) => (observation, Some(error)),
         };
-        let mut slow = self.slow();
-        match seen {
-            Seen::Pass => {
-                slow.ejections = 0;
+        let mut cold = self.cold();
+        match observation {
+            CheckResult::Pass => {
+                cold.ejections = 0;
                 self.ejected_until.store(0, Ordering::Relaxed);
-                slow.last_fault = None;
+                cold.last_error = None;
             }
-            Seen::Fail => slow.last_fault = fault,
-            // The checker's own trouble is no fault of the backend.
-            Seen::Unknown => return None,
+            CheckResult::Fail => cold.last_error = error,
+            // A local failure of the checker says nothing about the backend.
+            CheckResult::Unknown => return None,
         }
-        let changed = match &mut slow.checks {
-            Some(core) => core.step(seen),
+        let changed = match &mut cold.checks {
+            Some(core) => core.step(observation),
             none => {
-                let up = seen == Seen::Pass;
+                let up = observation == CheckResult::Pass;
                 *none = Some(probe::Core::new(policy, up));
-                Some(if up { Changed::Up } else { Changed::Down })
+                Some(if up { HealthChange::Up } else { HealthChange::Down })
             }
         }?;
-        let health = if changed == Changed::Up { Health::Up } else { Health::Down };
+        let health = if changed == HealthChange::Up { Health::Up } else { Health::Down };
         self.health.store(health as u8, Ordering::Relaxed);
         Some(changed)
     }
 
-    /// A changed policy judges by its own counts from now on and keeps what is believed.
+    /// Applies new thresholds while keeping the current up/down state.
     pub(crate) fn set_probe(&self, policy: &probe::Policy) {
-        if let Some(core) = &mut self.slow().checks {
+        if let Some(core) = &mut self.cold().checks {
             *core = probe::Core::new(policy, core.is_up());
         }
     }
 
-    /// Begins a try. Without a permit it is not reported to the breaker: all of them were open.
-    pub(crate) fn begin(self: &Arc<Self>, permit: Option<(Arc<Breaker>, Permit)>, now: Mono) -> Try {
+    /// Starts an attempt. `permit` is `None` when the breaker is bypassed; the outcome is then not reported
+    /// to it.
+    pub(crate) fn begin(
+        self: &Arc<Self>,
+        permit: Option<(Arc<Breaker>, Permit)>,
+        now: Mono,
+    ) -> InFlightAttempt {
         self.in_flight.fetch_add(1, Ordering::Relaxed);
         self.requests.fetch_add(1, Ordering::Relaxed);
-        Try { backend: self.clone(), permit, started: now }
+        InFlightAttempt { backend: self.clone(), permit, started: now }
     }
 
-    fn succeeded(&self) {
-        // Read first: the line is shared by all who use this backend, and it is nearly always zero.
+    fn record_success(&self) {
+        // Load before storing: the cache line is shared by all requests to this backend, and the value is
+        // nearly always zero.
         if self.ejected_until.load(Ordering::Relaxed) != 0 {
-            self.slow().ejections = 0;
+            self.cold().ejections = 0;
             self.ejected_until.store(0, Ordering::Relaxed);
         }
     }
 
-    /// Many connections may be refused in the same instant; that is one ejection.
+    /// Ejects the backend. Connections refused at the same time count as one ejection.
     fn eject(&self, now: Mono) -> Option<Duration> {
-        let mut slow = self.slow();
+        let mut cold = self.cold();
         if self.ejected_until(now).is_some() {
             return None;
         }
-        let time = EJECTED_FOR.saturating_mul(1 << slow.ejections.min(16)).min(EJECTED_FOR_MAX);
-        slow.ejections = slow.ejections.saturating_add(1);
-        self.ejected_until.store((now + time).0, Ordering::Relaxed);
-        Some(time)
+        let duration = EJECTION_BASE.saturating_mul(1 << cold.ejections.min(16)).min(EJECTION_MAX);
+        cold.ejections = cold.ejections.saturating_add(1);
+        self.ejected_until.store((now + duration).0, Ordering::Relaxed);
+        Some(duration)
     }
 
-    fn slow(&self) -> MutexGuard<'_, Slow> {
-        self.slow.lock().unwrap_or_else(PoisonError::into_inner)
+    fn cold(&self) -> MutexGuard<'_, ColdState> {
+        self.cold.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// A try on its way. Gives its place in the in-flight count, and a breaker's probe, back when dropped.
-pub(crate) struct Try {
+/// An attempt in flight. Dropping it decrements the in-flight count and releases a half-open probe slot.
+pub(crate) struct InFlightAttempt {
     backend: Arc<Backend>,
     permit: Option<(Arc<Breaker>, Permit)>,
     started: Mono,
 }
 
-impl Try {
+impl InFlightAttempt {
     pub(crate) fn addr(&self) -> SocketAddr {
         self.backend.addr
     }
@@ -259,26 +266,26 @@ impl Try {
         self.started
     }
 
-    /// Says what became of it. `refused`: no connection could be made at all.
-    pub(crate) fn end(mut self, outcome: Outcome, refused: bool, now: Mono) -> Ended {
-        let mut ended = Ended::default();
+    /// Records the outcome. `refused` means that no connection could be established.
+    pub(crate) fn end(mut self, outcome: Outcome, refused: bool, now: Mono) -> StateChanges {
+        let mut changes = StateChanges::default();
         if outcome.is_failure() {
             self.backend.failures.fetch_add(1, Ordering::Relaxed);
         }
         if outcome == Outcome::Success {
-            self.backend.succeeded();
+            self.backend.record_success();
         }
         if refused {
-            ended.ejected = self.backend.eject(now);
+            changes.ejected = self.backend.eject(now);
         }
         if let Some((breaker, permit)) = self.permit.take() {
-            ended.breaker = breaker.report(permit, outcome, now);
+            changes.breaker = breaker.report(permit, outcome, now);
         }
-        ended
+        changes
     }
 }
 
-impl Drop for Try {
+impl Drop for InFlightAttempt {
     fn drop(&mut self) {
         self.backend.in_flight.fetch_sub(1, Ordering::Relaxed);
         if let Some((breaker, permit)) = self.permit.take() {
@@ -294,59 +301,62 @@ mod tests {
     const SECOND: u64 = 1_000_000_000;
 
     fn backend() -> Arc<Backend> {
-        let policy = Arc::new(breaker::Policy::s3_balancer());
+        let policy = Arc::new(breaker::Policy::failure_ratio());
         Arc::new(Backend::new(SocketAddr::from(([127, 0, 0, 1], 1)), &policy))
     }
 
-    fn fail() -> Result<(), (Seen, String)> {
-        Err((Seen::Fail, "refused".to_owned()))
+    fn fail() -> Result<(), (CheckResult, String)> {
+        Err((CheckResult::Fail, "refused".to_owned()))
     }
 
     #[test]
-    fn the_first_check_decides_alone_and_later_ones_need_company() {
+    fn first_check_sets_health_and_later_checks_need_thresholds() {
         let (fast, b) = (probe::Policy::fast(), backend());
-        assert_eq!(b.checked(&fast, Err((Seen::Unknown, String::new()))), None);
+        assert_eq!(b.record_check(&fast, Err((CheckResult::Unknown, String::new()))), None);
         assert_eq!(b.health(), Health::Unchecked);
-        assert_eq!(b.checked(&fast, Ok(())), Some(Changed::Up));
-        assert_eq!([b.checked(&fast, fail()), b.checked(&fast, fail())], [None, None]);
-        assert_eq!(b.checked(&fast, fail()), Some(Changed::Down));
-        assert_eq!(b.last_fault().as_deref(), Some("refused"));
-        assert_eq!([b.checked(&fast, Ok(())), b.checked(&fast, Ok(()))], [None, Some(Changed::Up)]);
+        assert_eq!(b.record_check(&fast, Ok(())), Some(HealthChange::Up));
+        assert_eq!([b.record_check(&fast, fail()), b.record_check(&fast, fail())], [None, None]);
+        assert_eq!(b.record_check(&fast, fail()), Some(HealthChange::Down));
+        assert_eq!(b.last_error().as_deref(), Some("refused"));
+        assert_eq!(
+            [b.record_check(&fast, Ok(())), b.record_check(&fast, Ok(()))],
+            [None, Some(HealthChange::Up)]
+        );
     }
 
     #[test]
-    fn a_checker_that_is_down_keeps_the_state() {
+    fn inconclusive_checks_keep_health_state() {
         let (fast, b) = (probe::Policy::fast(), backend());
-        b.checked(&fast, Ok(()));
+        b.record_check(&fast, Ok(()));
         for _ in 0..100 {
-            b.checked(&fast, Err((Seen::Unknown, "no route from here".to_owned())));
+            b.record_check(&fast, Err((CheckResult::Unknown, "no route from here".to_owned())));
         }
-        assert_eq!((b.health(), b.last_fault()), (Health::Up, None));
+        assert_eq!((b.health(), b.last_error()), (Health::Up, None));
     }
 
     #[test]
-    fn refused_connections_eject_for_one_second_doubling_to_thirty() {
+    fn ejection_doubles_from_one_to_thirty_seconds() {
         let b = backend();
         let mut now = Mono(SECOND);
-        let mut times = Vec::new();
+        let mut durations = Vec::new();
         for _ in 0..7 {
-            let time = b.begin(None, now).end(Outcome::Unreachable, true, now).ejected.unwrap();
+            let duration = b.begin(None, now).end(Outcome::Unreachable, true, now).ejected.unwrap();
             assert!(b.ejected_until(now).is_some());
-            // Sixty-three others that were refused in the same instant.
+            // Other connections refused at the same time do not extend the ejection.
             assert_eq!(b.begin(None, now).end(Outcome::Unreachable, true, now).ejected, None);
-            times.push(time.as_secs());
-            now = now + time;
+            durations.push(duration.as_secs());
+            now = now + duration;
             assert_eq!(b.ejected_until(now), None);
         }
-        assert_eq!(times, [1, 2, 4, 8, 16, 30, 30]);
+        assert_eq!(durations, [1, 2, 4, 8, 16, 30, 30]);
         b.begin(None, now).end(Outcome::Success, false, now);
-        assert_eq!(b.begin(None, now).end(Outcome::Unreachable, true, now).ejected, Some(EJECTED_FOR));
-        assert_eq!(b.checked(&probe::Policy::fast(), Ok(())), Some(Changed::Up));
-        assert_eq!(b.ejected_until(now), None, "a check that passes lifts it");
+        assert_eq!(b.begin(None, now).end(Outcome::Unreachable, true, now).ejected, Some(EJECTION_BASE));
+        assert_eq!(b.record_check(&probe::Policy::fast(), Ok(())), Some(HealthChange::Up));
+        assert_eq!(b.ejected_until(now), None, "a passing check ends the ejection");
     }
 
     #[test]
-    fn half_of_twenty_failures_open_it_for_thirty_seconds_and_three_of_five_probes_close_it() {
+    fn breaker_opens_on_failure_ratio_and_closes_after_probes() {
         let b = backend();
         let mut now = Mono(SECOND);
         let attempt = |now| b.admit(now).map(|permit| b.begin(Some(permit), now));
@@ -357,8 +367,8 @@ mod tests {
         assert_eq!(b.breaker_state(now).as_str(), "open");
         assert!(attempt(now).is_none());
         now = now + Duration::from_secs(30);
-        let probes: Vec<Try> = (0..5).map(|_| attempt(now).unwrap()).collect();
-        assert!(attempt(now).is_none(), "five places, all taken");
+        let probes: Vec<InFlightAttempt> = (0..5).map(|_| attempt(now).unwrap()).collect();
+        assert!(attempt(now).is_none(), "all five probe slots are in use");
         drop(probes);
         assert_eq!(b.in_flight(), 0);
         for _ in 0..3 {
@@ -368,15 +378,15 @@ mod tests {
     }
 
     #[test]
-    fn the_same_policy_keeps_the_breaker_and_another_one_starts_it_anew() {
+    fn breaker_resets_only_when_policy_changes() {
         let b = backend();
         let now = Mono(SECOND);
         for _ in 0..20 {
             b.begin(b.admit(now), now).end(Outcome::Failed, false, now);
         }
-        b.set_breaker(&Arc::new(breaker::Policy::s3_balancer()));
+        b.set_breaker(&Arc::new(breaker::Policy::failure_ratio()));
         assert_eq!(b.breaker_state(now).as_str(), "open");
-        b.set_breaker(&Arc::new(breaker::Policy::s4_registry()));
+        b.set_breaker(&Arc::new(breaker::Policy::ratio_or_consecutive()));
         assert_eq!(b.breaker_state(now).as_str(), "closed");
     }
 }

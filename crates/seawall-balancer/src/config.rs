@@ -1,7 +1,7 @@
 //! The `[balancer]` section of the configuration file.
 //!
-//! Routes, pools, time-outs, retry, probes, breakers and the access log change while the balancer runs; `listen`,
-//! `admin.listen`, `in_flight_max` and `deadline` belong to the sockets and hold from one start to the next.
+//! Routes, pools, timeouts, retries, health checks, breakers and the access log can be reloaded at run time.
+//! `listen`, `admin.listen`, `in_flight_max` and `deadline` belong to the listeners and need a restart.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -17,58 +17,59 @@ use serde_json::Value;
 
 use crate::table::HostPattern;
 
-/// Routes of one balancer; all of them are looked at when a table is built, few of them for a request.
+/// Maximum number of routes. Building a table visits all of them; a request visits only a few.
 const ROUTES_MAX: usize = 10_000;
-/// Backends of one static route. Larger pools belong into a registry.
+/// Maximum backends in a static route. Larger pools belong in the registry.
 const BACKENDS_MAX: usize = 1_000;
-/// Tries the engine makes for one request, whatever it is told.
-const TRIES_MAX: u32 = 8;
-/// Longest service name; as long as a DNS label may be, since the registry answers DNS as well.
+/// The HTTP engine's hard limit on attempts per request.
+const ATTEMPTS_MAX: u32 = 8;
+/// Maximum service name length: that of a DNS label, since the registry also serves DNS.
 const SERVICE_LEN_MAX: usize = 63;
 
-/// The `[balancer]` section. Every default is the balancer document's number, or says why it is not.
+/// The `[balancer]` section.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Config {
-    /// Where traffic arrives.
+    /// Listen address for proxied traffic.
     pub listen: SocketAddr,
-    /// Requests in flight before new ones are shed. Twice a system's own limit, since one waits here for as
-    /// long as it does there.
+    /// Requests in flight before new ones are shed. Twice a backend system's own limit, since a request stays
+    /// in flight here for as long as it does there.
     pub in_flight_max: usize,
-    /// Who is refused first when there is too much to do: those whose route, or who themselves, say they matter
-    /// less.
+    /// Load shedding: requests whose route or client declares a lower priority are rejected first.
     pub shed: shed::Policy,
-    /// How long any request may take, all tries included, unless its client asks for less.
+    /// Time limit for a request, including all attempts. A client may set a shorter one.
     #[serde(with = "duration")]
     pub deadline: Duration,
-    /// Time to connect to a backend. Within one machine room a second connection attempt of the kernel's,
-    /// after 1 s, means that the first was lost.
+    /// Timeout for connecting to a backend. The kernel retransmits a SYN after 1 s; within a data centre that
+    /// means the first was lost.
     #[serde(with = "duration")]
     pub connect_timeout: Duration,
-    /// Time until the head of a backend's answer, connecting included: three of them fit into the deadline.
+    /// Per-attempt timeout until the response head arrives, including connecting. Three fit in the default
+    /// deadline.
     #[serde(with = "duration")]
     pub try_timeout: Duration,
-    /// When fewer than this share of a pool is usable, health is ignored and every backend is asked; 0 never
-    /// does (0.5 as in Envoy: below it the survivors would be overrun).
+    /// If less than this fraction of a pool is usable, health is ignored and all backends get traffic; 0
+    /// disables this. The default is 0.5, as in Envoy: below that the remaining backends would be overloaded.
     pub panic_threshold: f64,
-    /// The port that explains.
+    /// The admin API's listener.
     pub admin: Admin,
-    /// Where a line is left for each request.
+    /// Access log settings.
     pub access_log: AccessLog,
-    /// When a request is sent to another backend: after an answer of 502, 503 or 504, or one that broke off.
+    /// Retries on another backend after a 502, 503 or 504, or a broken connection.
     pub retry: retry::Policy,
-    /// The same when no connection was made.
+    /// Retries after a failure to connect.
     pub retry_connect: retry::Policy,
-    /// The same when no answer came in time.
+    /// Retries after a response timeout.
     pub retry_timeout: retry::Policy,
-    /// What all requests to one pool may spend on that together.
+    /// Retry budget shared by all requests to one pool.
     pub retry_budget: retry::BudgetPolicy,
-    /// How backends are checked.
+    /// Active health checks.
     pub probe: Probe,
-    /// When a backend that answers badly is left alone (S3: 50 % of at least 20 in 10 s, 30 s, 3 of 5).
-    #[serde(deserialize_with = "over_s3")]
+    /// Per-backend circuit breaker. By default it opens for 30 s when 50 % of at least 20 requests in 10 s
+    /// fail, and closes when 3 of 5 probes succeed.
+    #[serde(deserialize_with = "deserialize_breaker")]
     pub breaker: breaker::Policy,
-    /// Who is sent where.
+    /// The routing rules.
     pub route: Vec<Route>,
 }
 
@@ -76,7 +77,7 @@ pub struct Config {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Admin {
-    /// Where `/backends`, `/routes`, `/explain`, `/metrics` and the health pages are served.
+    /// Listen address for `/backends`, `/routes`, `/explain`, `/metrics` and the health endpoints.
     pub listen: SocketAddr,
 }
 
@@ -84,8 +85,8 @@ pub struct Admin {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct AccessLog {
-    /// A file to append to, or `-` for standard output; empty writes none. Off by default: it says who asked for
-    /// what, and that is the operator's to decide.
+    /// A file to append to, or `-` for standard output; empty disables the log. Off by default because it
+    /// records client addresses and paths, which is the operator's decision.
     pub path: PathBuf,
 }
 
@@ -101,29 +102,29 @@ impl AccessLog {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Probe {
-    /// What is checked.
+    /// The kind of health check.
     pub kind: ProbeKind,
-    /// Asked for by `http` checks; 200 to 399 passes.
+    /// Path requested by `http` checks; status 200 to 399 passes.
     pub path: String,
-    /// From the start of one check to the start of the next, give or take a tenth.
+    /// Time between the starts of two checks, with ±10 % jitter.
     #[serde(with = "duration")]
     pub interval: Duration,
-    /// How long one check may take.
+    /// Timeout of one check.
     #[serde(with = "duration")]
     pub timeout: Duration,
-    /// Passed checks in a row that bring a backend up.
+    /// Consecutive passes that mark a backend up.
     pub rise: u32,
-    /// Failed checks in a row that take it down.
+    /// Consecutive failures that mark a backend down.
     pub fall: u32,
 }
 
-/// What a check does.
+/// The kind of health check.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum ProbeKind {
-    /// `GET path`, answered by 200 to 399.
+    /// `GET path` must return 200 to 399.
     Http,
-    /// A connection is accepted.
+    /// The backend must accept a connection.
     Tcp,
 }
 
@@ -131,46 +132,47 @@ pub enum ProbeKind {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Route {
-    /// `links.localhost`, `*.example.org` (every name below it) or `*` (everything else).
+    /// `links.localhost`, `*.example.org` (all subdomains) or `*` (any other host).
     pub host: String,
-    /// Only paths that begin so, by whole segments: `/api` is `/api` and `/api/x`, not `/apix`.
+    /// Path prefix, matched by whole segments: `/api` matches `/api` and `/api/x`, not `/apix`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub path_prefix: Option<String>,
     /// A service in the registry.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub service: Option<String>,
-    /// Or fixed addresses.
+    /// Static addresses, instead of `service`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub backends: Vec<SocketAddr>,
-    /// How much its requests matter, `p0` (never shed by load) to `p4`. A client can make its own matter less.
-    #[serde(default = "most", skip_serializing_if = "is_most")]
+    /// Priority of the route's requests, from `p0` (never shed by load) to `p4`. A client can lower its own
+    /// priority.
+    #[serde(default = "highest_priority", skip_serializing_if = "is_highest_priority")]
     pub priority: Priority,
-    /// How many requests and connections at once (S3: 100 and 500 for service A, 50 and 200 for B and C).
+    /// Limits on concurrent requests and connections, for example 100 and 500.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub bulkhead: Option<inflight::Policy>,
-    /// How many requests from each client; with `keys_max` 0, from all of them together.
+    /// Per-client rate limit; with `keys_max` 0, one limit for all clients together.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rate: Option<rate::Policy>,
 }
 
-fn most() -> Priority {
+fn highest_priority() -> Priority {
     Priority::P0
 }
 
-#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde asks this way")]
-fn is_most(priority: &Priority) -> bool {
+#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes the value by reference")]
+fn is_highest_priority(priority: &Priority) -> bool {
     *priority == Priority::P0
 }
 
 impl Route {
-    /// A service of this machine, under a name that browsers know to be this machine.
+    /// Routes `NAME.localhost`, which browsers resolve to loopback, to the service `NAME`.
     fn to_service(name: &str) -> Route {
         Route { host: format!("{name}.localhost"), service: Some(name.to_owned()), ..Route::default() }
     }
 }
 
 impl Default for Route {
-    /// Any host, and nobody there: to be filled in.
+    /// A catch-all route without backends, for the caller to fill in.
     fn default() -> Route {
         Route {
             host: "*".to_owned(),
@@ -189,7 +191,7 @@ impl Default for Config {
         Config {
             listen: SocketAddr::from(([127, 0, 0, 1], 8080)),
             in_flight_max: 2048,
-            shed: shed::Policy::s0_chat(),
+            shed: shed::Policy::priority_default(),
             deadline: Duration::from_secs(10),
             connect_timeout: Duration::from_secs(1),
             try_timeout: Duration::from_secs(3),
@@ -198,13 +200,13 @@ impl Default for Config {
             access_log: AccessLog::default(),
             retry: retry::Policy {
                 on: vec![Class::Failed, Class::Unreachable, Class::Overloaded],
-                ..retry::Policy::s3_request()
+                ..retry::Policy::server_error()
             },
-            retry_connect: retry::Policy::s3_connect(),
-            retry_timeout: retry::Policy::s3_timeout(),
+            retry_connect: retry::Policy::connect_failure(),
+            retry_timeout: retry::Policy::timeout_once(),
             retry_budget: retry::BudgetPolicy::default(),
             probe: Probe::default(),
-            breaker: breaker::Policy::s3_balancer(),
+            breaker: breaker::Policy::failure_ratio(),
             route: ["links", "feed"].map(Route::to_service).into(),
         }
     }
@@ -217,25 +219,26 @@ impl Default for Admin {
 }
 
 impl Default for Probe {
-    /// The fast profile: see [`crate::targets`] for what it gains and costs.
+    /// The fast profile: detects a dead backend within 4 s (1 s × 3 + 1 s timeout) instead of the slow
+    /// profile's 17 s, at five times the check traffic.
     fn default() -> Probe {
-        Probe::with(probe::Policy::fast())
+        Probe::from_policy(probe::Policy::fast())
     }
 }
 
 impl Probe {
-    /// The balancer document's profile: 5 s × 3, timeout 2 s.
+    /// The slow profile: 5 s interval, 3 failures, 2 s timeout.
     #[must_use]
-    pub fn s3() -> Probe {
-        Probe::with(probe::Policy::default())
+    pub fn slow() -> Probe {
+        Probe::from_policy(probe::Policy::default())
     }
 
-    fn with(policy: probe::Policy) -> Probe {
+    fn from_policy(policy: probe::Policy) -> Probe {
         let probe::Policy { interval, timeout, rise, fall } = policy;
         Probe { kind: ProbeKind::Http, path: "/-/ready".to_owned(), interval, timeout, rise, fall }
     }
 
-    /// The numbers.
+    /// The timing and thresholds as a policy.
     #[must_use]
     pub fn policy(&self) -> probe::Policy {
         let Probe { interval, timeout, rise, fall, .. } = *self;
@@ -244,47 +247,47 @@ impl Probe {
 }
 
 impl Config {
-    /// Everything wrong with the section, each with advice; empty when nothing is.
+    /// Validates the section and returns every error, each with a suggested fix.
     #[must_use]
     pub fn check(&self) -> Vec<String> {
-        let mut wrong = Vec::new();
-        let mut unless = |ok: bool, advice: &str| {
+        let mut errors = Vec::new();
+        let mut require = |ok: bool, message: &str| {
             if !ok {
-                wrong.push(format!("balancer.{advice}"));
+                errors.push(format!("balancer.{message}"));
             }
         };
         let (listen, admin) = (self.listen, self.admin.listen);
-        unless(
+        require(
             listen != admin || listen.port() == 0,
-            "admin.listen: use another address than balancer.listen; traffic and explanations do not mix",
+            "admin.listen: use a different address from balancer.listen; the admin API needs its own port",
         );
-        unless(self.in_flight_max >= 1, "in_flight_max: use 1 or more; 0 sheds every request");
-        unless(self.deadline >= Duration::from_millis(10), "deadline: use 10ms or more, such as \"10s\"");
-        unless(
+        require(self.in_flight_max >= 1, "in_flight_max: use 1 or more; 0 sheds every request");
+        require(self.deadline >= Duration::from_millis(10), "deadline: use 10ms or more, such as \"10s\"");
+        require(
             !self.connect_timeout.is_zero(),
-            "connect_timeout: use 1s or so; with 0 no connection is made",
+            "connect_timeout: use a positive duration, such as \"1s\"; with 0 every connection fails",
         );
-        unless(
+        require(
             self.try_timeout >= self.connect_timeout,
             "try_timeout: use at least balancer.connect_timeout; it includes connecting",
         );
-        unless(
+        require(
             self.try_timeout <= self.deadline,
-            "try_timeout: use at most balancer.deadline, and less to leave time for another try",
+            "try_timeout: use at most balancer.deadline, or less to leave time for a retry",
         );
-        unless(
+        require(
             (0.0..=1.0).contains(&self.panic_threshold),
             "panic_threshold: use 0 (never) to 1, such as 0.5",
         );
         let retries =
             [&self.retry, &self.retry_connect, &self.retry_timeout].map(|policy| policy.attempts.max(1) - 1);
-        unless(
-            retries.iter().sum::<u32>() < TRIES_MAX,
-            "retry.attempts: use so few that all retries together, with retry_connect and retry_timeout, are at most 7",
+        require(
+            retries.iter().sum::<u32>() < ATTEMPTS_MAX,
+            "retry.attempts: use at most 7 retries in total across retry, retry_connect and retry_timeout",
         );
-        unless(
+        require(
             self.probe.path.starts_with('/') && self.probe.path.bytes().all(|b| b.is_ascii_graphic()),
-            "probe.path: begin with / and use no spaces, such as \"/-/ready\"",
+            "probe.path: start with / and use no spaces, such as \"/-/ready\"",
         );
         let sections = [
             ("retry", self.retry.check()),
@@ -296,89 +299,97 @@ impl Config {
             ("shed", self.shed.check()),
         ];
         for (section, problems) in sections {
-            wrong.extend(problems.into_iter().map(|advice| format!("balancer.{section}.{advice}")));
+            errors.extend(problems.into_iter().map(|message| format!("balancer.{section}.{message}")));
         }
-        self.check_routes(&mut wrong);
-        wrong
+        self.check_routes(&mut errors);
+        errors
     }
 
-    fn check_routes(&self, wrong: &mut Vec<String>) {
+    fn check_routes(&self, errors: &mut Vec<String>) {
         if self.route.len() > ROUTES_MAX {
-            wrong.push(format!("balancer.route: use at most {ROUTES_MAX}; there are {}", self.route.len()));
+            errors.push(format!("balancer.route: use at most {ROUTES_MAX}; there are {}", self.route.len()));
             return;
         }
         let mut seen = BTreeSet::new();
         for (i, route) in self.route.iter().enumerate() {
-            let mut say = |advice: &str| wrong.push(format!("balancer.route[{i}].{advice}"));
+            let mut report = |message: &str| errors.push(format!("balancer.route[{i}].{message}"));
             match HostPattern::parse(&route.host) {
                 Some(host) => {
                     if !seen.insert((host, route.path_prefix.as_deref().unwrap_or(""))) {
-                        say("host: the same host and path_prefix is routed above; only one can be meant");
+                        report(
+                            "host: an earlier route has the same host and path_prefix; remove one of them",
+                        );
                     }
                 }
-                None => say(&format!(
-                    "host: {:?} is no host; write it like \"links.localhost\", \"*.example.org\" or \"*\", without port",
+                None => report(&format!(
+                    "host: invalid host {:?}; use a form like \"links.localhost\", \"*.example.org\" \
+                         or \"*\", without a port",
                     route.host
                 )),
             }
             if route.path_prefix.as_ref().is_some_and(|p| !p.starts_with('/') || p.contains(['?', '#', ' ']))
             {
-                say("path_prefix: begin with / and leave out the query, or leave the key out for all paths");
+                report("path_prefix: start with / and omit the query, or omit the key to match all paths");
             }
             let bulkhead = route.bulkhead.as_ref().map(inflight::Policy::check).unwrap_or_default();
-            bulkhead.iter().for_each(|advice| say(&format!("bulkhead.{advice}")));
+            bulkhead.iter().for_each(|message| report(&format!("bulkhead.{message}")));
             let rate = route.rate.as_ref().map(rate::Policy::check).unwrap_or_default();
-            rate.iter().for_each(|advice| say(&format!("rate.{advice}")));
+            rate.iter().for_each(|message| report(&format!("rate.{message}")));
             match (&route.service, route.backends.as_slice()) {
-                (Some(_), [_, ..]) => say("service: name a service or backends, not both"),
-                (None, []) => say("service: name a service (service = \"links\") or backends"),
-                (Some(service), []) if !is_service(service) => say(
-                    "service: use letters, digits, '-', '_' and '.', at most 63; so the registry knows it",
+                (Some(_), [_, ..]) => report("service: set either service or backends, not both"),
+                (None, []) => report("service: set either service (service = \"links\") or backends"),
+                (Some(service), []) if !is_service_name(service) => report(
+                    "service: use at most 63 letters, digits, '-', '_' or '.', as the registry requires",
                 ),
                 (Some(_), []) => {}
-                (None, backends) => check_backends(backends, &mut say),
+                (None, backends) => check_backends(backends, &mut report),
             }
         }
     }
 }
 
-fn check_backends(backends: &[SocketAddr], say: &mut impl FnMut(&str)) {
+fn check_backends(backends: &[SocketAddr], report: &mut impl FnMut(&str)) {
     if backends.len() > BACKENDS_MAX {
-        say("backends: use at most 1000; put more into the registry and name the service");
+        report("backends: use at most 1000; register larger pools in the registry and set service");
     }
-    if let Some(odd) = backends.iter().find(|b| b.port() == 0 || b.ip().is_unspecified()) {
-        say(&format!("backends: {odd} cannot be connected to; name an address and a port"));
+    if let Some(invalid) = backends.iter().find(|b| b.port() == 0 || b.ip().is_unspecified()) {
+        report(&format!("backends: cannot connect to {invalid}; use a specific address and a non-zero port"));
     }
     let distinct: BTreeSet<_> = backends.iter().collect();
     if distinct.len() < backends.len() {
-        say("backends: an address stands there twice; once is enough");
+        report("backends: an address is listed twice; remove the duplicate");
     }
 }
 
-fn is_service(name: &str) -> bool {
+fn is_service_name(name: &str) -> bool {
     (1..=SERVICE_LEN_MAX).contains(&name.len())
         && name.bytes().all(|b| b.is_ascii_alphanumeric() || b"-_.".contains(&b))
 }
 
-/// The policy's own defaults are another system's. What is written lies over this system's instead.
-fn over_s3<'de, D: Deserializer<'de>>(written: D) -> Result<breaker::Policy, D::Error> {
-    over(breaker::Policy::s3_balancer(), Value::deserialize(written)?).map_err(D::Error::custom)
+/// Merges the configured keys over the balancer's default breaker, which differs from the policy's own
+/// default.
+fn deserialize_breaker<'de, D: Deserializer<'de>>(deserializer: D) -> Result<breaker::Policy, D::Error> {
+    merge_over_default(breaker::Policy::failure_ratio(), Value::deserialize(deserializer)?)
+        .map_err(D::Error::custom)
 }
 
-fn over<T: Serialize + DeserializeOwned>(default: T, written: Value) -> Result<T, serde_json::Error> {
+fn merge_over_default<T: Serialize + DeserializeOwned>(
+    default: T,
+    overrides: Value,
+) -> Result<T, serde_json::Error> {
     let mut merged = serde_json::to_value(default)?;
-    lay_over(&mut merged, written);
+    merge_json(&mut merged, overrides);
     serde_json::from_value(merged)
 }
 
-fn lay_over(below: &mut Value, above: Value) {
-    match (below, above) {
-        (Value::Object(below), Value::Object(above)) => {
-            for (key, value) in above {
-                lay_over(below.entry(key).or_insert(Value::Null), value);
+fn merge_json(base: &mut Value, overrides: Value) {
+    match (base, overrides) {
+        (Value::Object(base), Value::Object(overrides)) => {
+            for (key, value) in overrides {
+                merge_json(base.entry(key).or_insert(Value::Null), value);
             }
         }
-        (below, above) => *below = above,
+        (base, overrides) => *base = overrides,
     }
 }
 
@@ -387,7 +398,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_default_is_right_and_survives_being_written_down() {
+    fn default_config_is_valid_and_round_trips() {
         let default = Config::default();
         assert_eq!(default.check(), [] as [&str; 0]);
         let text = toml::to_string(&default).unwrap();
@@ -395,24 +406,24 @@ mod tests {
     }
 
     #[test]
-    fn a_breaker_written_in_part_keeps_the_documents_other_numbers() {
+    fn partial_breaker_section_keeps_balancer_defaults() {
         let config: Config = toml::from_str("[breaker]\nopen = { for = '5s' }\nhalf_open.admit = 7").unwrap();
-        let s3 = breaker::Policy::s3_balancer();
+        let preset = breaker::Policy::failure_ratio();
         assert_eq!((config.breaker.open.for_, config.breaker.half_open.admit), (Duration::from_secs(5), 7));
-        assert_eq!((&config.breaker.trip, config.breaker.half_open.close_after), (&s3.trip, 3));
+        assert_eq!((&config.breaker.trip, config.breaker.half_open.close_after), (&preset.trip, 3));
         let error = toml::from_str::<Config>("[breaker]\nopn = {}").unwrap_err().to_string();
         assert!(error.contains("opn"), "{error}");
     }
 
     #[test]
-    fn both_probe_profiles_can_be_used() {
-        for probe in [Probe::default(), Probe::s3()] {
+    fn both_probe_profiles_are_valid() {
+        for probe in [Probe::default(), Probe::slow()] {
             assert_eq!(Config { probe, ..Config::default() }.check(), [] as [&str; 0]);
         }
     }
 
     #[test]
-    fn everything_wrong_is_said_at_once_with_advice() {
+    fn check_reports_all_errors_at_once() {
         let text = r#"
             listen = "127.0.0.1:1"
             in_flight_max = 0
@@ -441,10 +452,10 @@ mod tests {
             host = "*"
             backends = ["127.0.0.1:0", "127.0.0.1:0"]
         "#;
-        let wrong = toml::from_str::<Config>(text).unwrap().check();
-        let about: Vec<&str> = wrong.iter().map(|w| w.split_once(": ").unwrap().0).collect();
+        let errors = toml::from_str::<Config>(text).unwrap().check();
+        let keys: Vec<&str> = errors.iter().map(|w| w.split_once(": ").unwrap().0).collect();
         assert_eq!(
-            about,
+            keys,
             [
                 "balancer.admin.listen",
                 "balancer.in_flight_max",
@@ -466,12 +477,12 @@ mod tests {
                 "balancer.route[4].backends",
                 "balancer.route[4].backends",
             ],
-            "{wrong:#?}"
+            "{errors:#?}"
         );
     }
 
     #[test]
-    fn an_unknown_key_is_refused_by_name() {
+    fn unknown_key_is_rejected_by_name() {
         for text in ["listn = '127.0.0.1:1'", "[probe]\nlistn = 1", "[[route]]\nhost = '*'\nlistn = 1"] {
             let error = toml::from_str::<Config>(text).unwrap_err().to_string();
             assert!(error.contains("listn"), "{error}");

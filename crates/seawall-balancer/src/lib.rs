@@ -1,36 +1,36 @@
-//! The L7 balancer: one address in front of many, which notices at once when one of them fails.
+//! L7 load balancer: an HTTP reverse proxy with health checks, retries and fast failover.
 //!
-//! Start reading at [`exchange`]: the life of a request, decided without touching a socket. It looks up a
-//! [`table`], draws from a pool by [`pick`], and learns about each [`backend`]. `health` checks them all
-//! the while, [`access_log`] writes down how each request ended, [`start`] puts the pieces together, and
-//! `service` explains on a port of its own.
+//! Start reading at [`exchange`], which makes every decision about a request without doing I/O. It finds the
+//! route in the [`table`], selects a backend with [`pick`], and records the outcome on that [`backend`].
+//! `health` runs the active health checks, [`access_log`] logs each finished request, [`start`] wires the
+//! parts together, and `service` backs the admin API, which has its own port.
 //!
-//! ## What is absent
+//! ## Invariants
 //!
-//! The data port has no pages of its own: what stands behind it may be called `/-/ready` as well. No
-//! request waits here for anything but a backend: nothing is looked up, locked for long, or queued. A
-//! change of routes touches no connection.
+//! The data port serves no endpoints of its own, because a backend may use paths such as `/-/ready` too. A
+//! request waits only for a backend: there are no remote lookups, long-held locks or queues. Changing the
+//! routes does not affect open connections.
 
 pub mod access_log;
+pub mod admission;
 pub mod api;
 pub mod backend;
 pub mod config;
 pub mod exchange;
-mod feed;
-pub mod gate;
 mod health;
 pub mod metrics;
 pub mod pick;
 mod service;
 mod stack;
 pub mod table;
+mod updater;
 
 use std::sync::Arc;
 
 use axum::Router;
 use seawall_cluster::{Deps, Discovery};
 use seawall_net::admission::Admission;
-use seawall_net::exchange::AllGeneral;
+use seawall_net::exchange::RouterOnly;
 use seawall_net::host::{Drained, End, Endpoint, Fault, Running, Starting, State};
 use seawall_net::listeners::Purpose;
 use seawall_net::load;
@@ -42,18 +42,18 @@ pub use config::Config;
 
 use crate::access_log::AccessLog;
 use crate::exchange::Balancer;
-use crate::feed::Feed;
-use crate::health::Health;
+use crate::health::HealthChecker;
 use crate::metrics::Metrics;
 use crate::service::Service;
+use crate::updater::TableUpdater;
 
-/// Questions answered at once on the admin port: a few people and a few programs ask.
+/// Concurrency limit of the admin port, which serves only a few operators and tools.
 const ADMIN_IN_FLIGHT_MAX: usize = 64;
 
-/// Starts the balancer; returns when both ports accept.
+/// Starts the balancer and returns once both ports accept connections.
 ///
 /// # Errors
-/// When a port cannot be bound, or the access log not written.
+/// Fails if a port cannot be bound or the access log cannot be opened.
 pub fn start(config: Config, deps: Deps<Config>) -> Starting {
     Box::pin(start_system(config, deps))
 }
@@ -63,21 +63,21 @@ async fn start_system(config: Config, deps: Deps<Config>) -> Result<Running, Fau
     let data = host.listeners.tcp("balancer.listen", config.listen, Purpose::Proxy)?;
     let admin = host.listeners.tcp("balancer.admin.listen", config.admin.listen, Purpose::Api)?;
     let endpoints = endpoints(&config, data.addr, admin.addr);
-    // As nginx does: a client that closes its sending half is gone, and no backend works for who has left.
+    // As in nginx, a client that half-closes counts as disconnected, so no backend keeps working for it.
     let limits = Limits { deadline: config.deadline, half_close: false, ..Limits::default() };
     let (in_flight_max, shed) = (config.in_flight_max, config.shed.clone());
 
     let metrics = Metrics::new(&host.metrics);
     let log = AccessLog::start(&config, &host, &metrics).await?;
-    let rebuilt = Arc::new(Notify::new());
+    let table_changed = Arc::new(Notify::new());
     let discovery = Discovery::start(deps.discovery, &host);
-    let mut feed = Feed::new(discovery, deps.config, Arc::new(config), &host);
-    let balancer = Balancer::new(feed.first_table().await, metrics.clone(), host.seed);
-    let balancer = Arc::new(balancer.logging_to(log.clone()));
-    let (state, state_read) = watch::channel(State::Ready);
-    let health = Health::new(balancer.clone(), &host, metrics, rebuilt.clone(), state);
-    host.tasks.vital("balancer-table", feed.run(balancer.clone(), rebuilt));
-    host.tasks.vital("balancer-health", health.run());
+    let mut updater = TableUpdater::new(discovery, deps.config, Arc::new(config), &host);
+    let balancer = Balancer::new(updater.initial_table().await, metrics.clone(), host.seed);
+    let balancer = Arc::new(balancer.with_access_log(log.clone()));
+    let (state, state_rx) = watch::channel(State::Ready);
+    let health = HealthChecker::new(balancer.clone(), &host, metrics, table_changed.clone(), state);
+    host.tasks.critical("balancer-table", updater.run(balancer.clone(), table_changed));
+    host.tasks.critical("balancer-health", health.run());
 
     let admission = Admission::shedding(in_flight_max, shed, &host.metrics);
     load::watch(&admission, &host);
@@ -85,16 +85,16 @@ async fn start_system(config: Config, deps: Deps<Config>) -> Result<Running, Fau
     let data_server =
         Server { exchange: balancer, general: Router::new(), admission, limits: limits.clone(), ops: None };
     let admin_server = Server {
-        exchange: Arc::new(AllGeneral),
+        exchange: Arc::new(RouterOnly),
         general: stack::admin(service, host.clock.clone()),
         admission: Admission::new(ADMIN_IN_FLIGHT_MAX, &host.metrics),
         limits,
-        ops: Some(Ops::new("balancer", state_read.clone(), &host)),
+        ops: Some(Ops::new("balancer", state_rx.clone(), &host)),
     };
     let tasks = host.tasks.clone();
-    let running = Running::new(endpoints, state_read, &tasks);
-    host.tasks.clone().vital("balancer-http", async move {
-        // Both drain at once; the system has ended when the slower one has.
+    let running = Running::new(endpoints, state_rx, &tasks);
+    host.tasks.clone().critical("balancer-http", async move {
+        // Drain both ports concurrently; shutdown completes when the slower one finishes.
         let (data, admin) = tokio::join!(data_server.serve(data, &host), admin_server.serve(admin, &host));
         log.close().await;
         tasks.finish(End::Stopped(Drained { left: data.left + admin.left }));

@@ -1,52 +1,52 @@
-//! Everything this system counts. Labels come from the closed sets below, never from a route or a client.
+//! The balancer's metrics. Label values come from the enums below, never from a route or a client.
 
 use prometheus_client::encoding::{EncodeLabelSet, EncodeLabelValue};
 use seawall_net::telemetry::{Counter, Family, Gauge, Histogram, Scope};
 use seawall_policy::Outcome;
 
-/// What the client got.
+/// How a request ended for the client.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, EncodeLabelValue)]
-pub enum Answer {
-    /// A backend's answer below 500.
+pub enum RequestOutcome {
+    /// A backend response below 500.
     Passed,
-    /// A backend's own 5xx.
+    /// A backend's 5xx response.
     Failed,
-    /// A backend's answer that broke off.
+    /// A backend response that was cut off.
     Broken,
     /// 404: no route.
     NoRoute,
     /// 405: TRACE.
     Refused,
-    /// 429: its client asks this route too often.
+    /// 429: the client exceeded the route's rate limit.
     RateLimited,
-    /// 503: all places of the route are taken.
+    /// 503: the route's bulkhead is full.
     RouteFull,
-    /// 503: nobody to ask.
+    /// 503: no eligible backend.
     NoBackends,
-    /// 502: no backend could be reached, or it broke off.
+    /// 502: no backend was reachable, or the connection broke.
     BadGateway,
-    /// 504: no backend answered in time.
+    /// 504: no backend responded in time.
     UpstreamTimeout,
-    /// Nothing: the client left.
+    /// No response: the client disconnected.
     Abandoned,
 }
 
-/// Why a request was sent a second time.
+/// Why a request was retried.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, EncodeLabelValue)]
-pub enum Again {
-    /// No connection.
+pub enum RetryReason {
+    /// Connecting failed.
     Connect,
-    /// The connection broke before an answer.
+    /// The connection broke before a response.
     Broken,
-    /// No answer in time.
+    /// The response timed out.
     Timeout,
     /// 502, 503 or 504.
     Status,
 }
 
-/// How a try failed; the failures of [`Outcome`].
+/// How an attempt failed: the failure variants of [`Outcome`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, EncodeLabelValue)]
-enum Failure {
+enum FailureKind {
     Failed,
     Timeout,
     Unreachable,
@@ -54,93 +54,93 @@ enum Failure {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct AnswerLabels {
-    outcome: Answer,
+struct RequestLabels {
+    outcome: RequestOutcome,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct AgainLabels {
-    reason: Again,
+struct RetryLabels {
+    reason: RetryReason,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct FailureLabels {
-    outcome: Failure,
+    outcome: FailureKind,
 }
 
-/// Handles, made once per start.
+/// Metric handles, created once per start.
 #[derive(Clone)]
 pub struct Metrics {
     passed: Counter,
-    requests: Family<AnswerLabels, Counter>,
-    retries: Family<AgainLabels, Counter>,
+    requests: Family<RequestLabels, Counter>,
+    retries: Family<RetryLabels, Counter>,
     failures: Family<FailureLabels, Counter>,
-    /// Retries that would have been made had the pool been able to afford them.
+    /// Retries skipped because the pool's retry budget was exhausted.
     pub budget_exhausted: Counter,
-    /// Backends left alone after a refused connection.
+    /// Ejections after a refused connection.
     pub ejections: Counter,
     /// Breakers that opened.
     pub breaker_trips: Counter,
-    /// Pools whose health is being ignored.
+    /// Pools in panic mode, where health is ignored.
     pub pools_in_panic: Gauge,
-    /// Time from a try's begin to the head of its answer.
+    /// Time from the start of an attempt to its response head.
     pub upstream_seconds: Histogram,
-    /// Requests whose line was not written.
+    /// Access log lines that were dropped.
     pub access_log_dropped: Counter,
 }
 
 impl Metrics {
-    /// The metrics of this system.
+    /// Registers the metrics in `scope`.
     #[must_use]
     pub fn new(scope: &Scope) -> Metrics {
-        let requests: Family<AnswerLabels, Counter> =
-            scope.counters("requests", "Requests, by what the client got");
-        let passed = requests.get_or_create(&AnswerLabels { outcome: Answer::Passed }).clone();
+        let requests: Family<RequestLabels, Counter> =
+            scope.counters("requests", "Requests, by outcome for the client");
+        let passed = requests.get_or_create(&RequestLabels { outcome: RequestOutcome::Passed }).clone();
         Metrics {
             passed,
             requests,
-            retries: scope
-                .counters("retries", "Requests sent to a backend once more, by what went wrong before"),
-            failures: scope.counters("backend_failures", "Tries that counted against a backend"),
+            retries: scope.counters("retries", "Retries, by the failure that caused them"),
+            failures: scope.counters("backend_failures", "Failed attempts at a backend, by outcome"),
             budget_exhausted: scope.counter(
                 "retry_budget_exhausted",
-                "Retries not made because their pool had spent its budget",
+                "Retries skipped because the pool's retry budget was exhausted",
             ),
-            ejections: scope
-                .counter("ejections", "Backends left alone for a while after a refused connection"),
-            breaker_trips: scope.counter("breaker_trips", "Backends whose breaker opened"),
+            ejections: scope.counter("ejections", "Temporary backend ejections after a refused connection"),
+            breaker_trips: scope.counter("breaker_trips", "Times a backend's circuit breaker opened"),
             pools_in_panic: scope
                 .gauge("pools_in_panic", "Pools with too few healthy backends, where health is ignored"),
-            upstream_seconds: scope
-                .seconds("upstream_seconds", "Time a backend took until the head of its answer"),
+            upstream_seconds: scope.seconds(
+                "upstream_seconds",
+                "Time from the start of an attempt to the backend's response head",
+            ),
             access_log_dropped: scope.counter(
                 "access_log_dropped",
-                "Lines missing from the access log: its disk was too slow, or could not be written",
+                "Access log lines dropped because the disk was too slow or a write failed",
             ),
         }
     }
 
-    /// Counts a request. The common case costs one atomic addition and no look-up.
-    pub fn request(&self, outcome: Answer) {
+    /// Counts a request. The common case is one atomic add without a label lookup.
+    pub fn record_request(&self, outcome: RequestOutcome) {
         match outcome {
-            Answer::Passed => self.passed.inc(),
-            _ => self.requests.get_or_create(&AnswerLabels { outcome }).inc(),
+            RequestOutcome::Passed => self.passed.inc(),
+            _ => self.requests.get_or_create(&RequestLabels { outcome }).inc(),
         };
     }
 
     /// Counts a retry.
-    pub fn retry(&self, reason: Again) {
-        self.retries.get_or_create(&AgainLabels { reason }).inc();
+    pub fn record_retry(&self, reason: RetryReason) {
+        self.retries.get_or_create(&RetryLabels { reason }).inc();
     }
 
-    /// Counts a try, if it failed.
-    pub fn tried(&self, outcome: Outcome) {
+    /// Counts an attempt if it failed.
+    pub fn record_attempt(&self, outcome: Outcome) {
         let outcome = match outcome {
             Outcome::Success | Outcome::Abandoned => return,
-            Outcome::Failed => Failure::Failed,
-            Outcome::Timeout => Failure::Timeout,
-            Outcome::Unreachable => Failure::Unreachable,
-            Outcome::Overloaded => Failure::Overloaded,
+            Outcome::Failed => FailureKind::Failed,
+            Outcome::Timeout => FailureKind::Timeout,
+            Outcome::Unreachable => FailureKind::Unreachable,
+            Outcome::Overloaded => FailureKind::Overloaded,
         };
         self.failures.get_or_create(&FailureLabels { outcome }).inc();
     }

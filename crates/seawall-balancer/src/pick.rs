@@ -1,26 +1,27 @@
-//! Which backend of a pool gets the next try. Pure: looks at what is known and decides.
+//! Backend selection: chooses the backend for the next attempt, without I/O.
 //!
-//! ## The order of the questions
+//! ## Steps
 //!
-//! 1. Is the pool's health to be believed? ([`Standing`])
-//! 2. Who may be asked? Up, not ejected, not tried before in this request, admitted by its breaker.
-//! 3. Of those, two at random; the one with fewer requests in flight.
+//! 1. Decide whether the pool's health checks can be trusted ([`PoolHealth`]).
+//! 2. Keep the eligible backends: up, not ejected, not yet tried by this request, and admitted by their
+//!    breaker.
+//! 3. Power of two choices: draw two at random and take the one with fewer requests in flight.
 //!
-//! ## When health is ignored
+//! ## Panic mode
 //!
-//! When fewer than `panic_threshold` of the backends whose health is known are usable, it is more likely
-//! that the checks are wrong than that everything broke at once, and the few survivors could not carry the
-//! load anyway: every backend is asked (fail-open, as the balancer document wants for "all backends down").
-//! This is a state with a name, [`Mode::Panic`], seen in the log, in a metric and on the admin port.
+//! If less than `panic_threshold` of the backends with known health are usable, faulty checks are more likely
+//! than a mass failure, and the remaining backends could not carry the load anyway. The pool then fails open
+//! and all backends are eligible. This state, [`Mode::Panic`], shows in the log, in a metric and in the admin
+//! API.
 //!
-//! An ejection is honoured even then, as long as somebody is left: it rests on a connection refused within
-//! the last seconds. Sending there again would cost the client a retry and bring the request to the same
-//! survivors. When all are ejected, so is none.
+//! Ejections apply even in panic mode, because they come from a connection refused within the last seconds:
+//! sending there again would only cost a retry and end at the same remaining backends. If all backends are
+//! ejected, ejections are ignored.
 //!
-//! ## When nothing is known
+//! ## Unchecked backends
 //!
-//! A newcomer gets no traffic before its first check has passed, unless nobody's health is known: a balancer
-//! that was just started must not refuse everyone for the length of a check.
+//! A new backend gets no traffic until its first check passes, unless no backend's health is known: a
+//! balancer that has just started must not reject all requests for the duration of a check.
 
 use std::sync::Arc;
 
@@ -30,21 +31,21 @@ use seawall_policy::{Mono, Outcome, Rng};
 
 use crate::backend::{Backend, Health};
 
-/// How far the health of a pool's backends is believed.
+/// How a pool uses its backends' health.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Mode {
-    /// Nobody to ask.
+    /// The pool has no backends.
     Empty,
-    /// No check has ended yet; everyone is asked.
+    /// No check has completed yet; all backends are eligible.
     Unchecked,
-    /// Those that are up are asked.
+    /// Backends that are up are eligible.
     Normal,
-    /// Too few are up to believe it; everyone is asked.
+    /// Too few backends are up to trust the checks; all are eligible.
     Panic,
 }
 
 impl Mode {
-    /// As shown on the admin port and in logs.
+    /// The name used in the admin API and in logs.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
@@ -56,10 +57,10 @@ impl Mode {
     }
 }
 
-/// A pool's health at one moment.
+/// A snapshot of a pool's health.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Standing {
-    /// What follows from the numbers.
+pub struct PoolHealth {
+    /// The mode derived from the counts.
     pub mode: Mode,
     /// Backends that are up and not ejected.
     pub up: usize,
@@ -68,10 +69,10 @@ pub struct Standing {
     all_ejected: bool,
 }
 
-impl Standing {
-    /// Counts.
+impl PoolHealth {
+    /// Counts the members by state and derives the mode.
     #[must_use]
-    pub fn of(members: &[Arc<Backend>], panic_threshold: f64, now: Mono) -> Standing {
+    pub fn of(members: &[Arc<Backend>], panic_threshold: f64, now: Mono) -> PoolHealth {
         let (mut up, mut unchecked, mut ejected) = (0, 0, 0);
         for backend in members {
             match (backend.ejected_until(now), backend.health()) {
@@ -89,119 +90,120 @@ impl Standing {
             _ if (up as f64) < panic_threshold * known as f64 => Mode::Panic,
             _ => Mode::Normal,
         };
-        Standing { mode, up, total, all_ejected: ejected == total }
+        PoolHealth { mode, up, total, all_ejected: ejected == total }
     }
 
-    /// Why a backend is not asked, as far as its health goes.
+    /// Why health or ejection excludes `backend`, if it does. Ignores the breaker.
     #[must_use]
-    pub fn bars(&self, backend: &Backend, now: Mono) -> Option<Barred> {
-        let ejected = backend.ejected_until(now).map(|until| Barred::Ejected { until });
+    pub fn exclusion(&self, backend: &Backend, now: Mono) -> Option<Exclusion> {
+        let ejected = backend.ejected_until(now).map(|until| Exclusion::Ejected { until });
         match self.mode {
             Mode::Panic | Mode::Unchecked | Mode::Empty => ejected.filter(|_| !self.all_ejected),
             Mode::Normal => match backend.health() {
                 _ if ejected.is_some() => ejected,
                 Health::Up => None,
                 Health::Unchecked if self.up == 0 => None,
-                Health::Unchecked => Some(Barred::Unchecked),
-                Health::Down => Some(Barred::Down),
+                Health::Unchecked => Some(Exclusion::Unchecked),
+                Health::Down => Some(Exclusion::Down),
             },
         }
     }
 }
 
-/// Why a backend is not asked.
+/// Why a backend is not eligible.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Barred {
-    /// Its checks fail.
+pub enum Exclusion {
+    /// Its health checks fail.
     Down,
-    /// Its first check has not passed yet, and others' have.
+    /// It has not passed its first check, and other backends have.
     Unchecked,
-    /// It refused a connection a moment ago.
+    /// It recently refused a connection.
     Ejected {
-        /// When it will be asked again.
+        /// When the ejection ends.
         until: Mono,
     },
 }
 
-/// Which try this is.
+/// The kind of attempt that a backend is picked for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Ask {
-    /// The first. When every breaker is open, one that is open is asked all the same (registry document).
+pub(crate) enum AttemptKind {
+    /// The first attempt. If every breaker is open, a backend is picked regardless (fail open).
     First,
-    /// A further one: only backends not tried before, only with their breaker's leave.
-    Again,
-    /// Everyone willing was tried and none could be connected to: anybody, preferably one not tried before.
+    /// A retry: only untried backends that their breaker admits.
+    Retry,
+    /// Connecting failed for every eligible backend: pick any, preferably an untried one.
     LastResort,
 }
 
-/// A backend drawn, with its breaker's leave unless there was none to be had.
+/// The selected backend and its breaker permit, or `None` if the breaker was bypassed.
 pub(crate) struct Choice {
     pub(crate) index: usize,
     pub(crate) permit: Option<(Arc<Breaker>, Permit)>,
 }
 
 impl Choice {
-    /// It is not asked after all: a breaker being tested gets its place back.
-    pub(crate) fn give_back(self, now: Mono) {
+    /// Discards the choice, releasing a half-open breaker's probe slot.
+    pub(crate) fn release(self, now: Mono) {
         if let Some((breaker, permit)) = self.permit {
             breaker.report(permit, Outcome::Abandoned, now);
         }
     }
 }
 
-/// Draws a backend; `tried` are the indices of those this request was sent to before.
+/// Selects a backend. `tried` holds the indices that this request was already sent to.
 pub(crate) fn pick(
     members: &[Arc<Backend>],
-    standing: &Standing,
+    health: &PoolHealth,
     tried: &[usize],
-    ask: Ask,
+    kind: AttemptKind,
     rng: &mut Rng,
     now: Mono,
 ) -> Option<Choice> {
-    let eligible = |i: &usize| standing.bars(&members[*i], now).is_none();
+    let eligible = |i: &usize| health.exclusion(&members[*i], now).is_none();
     let untried = |i: &usize| !tried.contains(i);
-    let mut willing: Vec<usize> = (0..members.len()).filter(untried).filter(eligible).collect();
+    let mut candidates: Vec<usize> = (0..members.len()).filter(untried).filter(eligible).collect();
     let load = |i: usize| members[i].in_flight();
-    if ask != Ask::LastResort {
-        let mut left = willing.clone();
-        while let Some(at) = p2c::choose(rng, left.len(), |i| load(left[i])) {
-            // Asked of the one drawn only: a breaker being tested gives a place away with its leave.
-            match members[left[at]].admit(now) {
-                Some(permit) => return Some(Choice { index: left[at], permit: Some(permit) }),
-                None => left.swap_remove(at),
+    if kind != AttemptKind::LastResort {
+        let mut remaining = candidates.clone();
+        while let Some(position) = p2c::choose(rng, remaining.len(), |i| load(remaining[i])) {
+            // Call `admit` only on the drawn backend: it takes a probe slot from a half-open breaker.
+            match members[remaining[position]].admit(now) {
+                Some(permit) => return Some(Choice { index: remaining[position], permit: Some(permit) }),
+                None => remaining.swap_remove(position),
             };
         }
-        if ask == Ask::Again {
+        if kind == AttemptKind::Retry {
             return None;
         }
-    } else if willing.is_empty() {
-        willing = (0..members.len()).filter(untried).collect();
-        if willing.is_empty() {
-            willing = (0..members.len()).collect();
+    } else if candidates.is_empty() {
+        candidates = (0..members.len()).filter(untried).collect();
+        if candidates.is_empty() {
+            candidates = (0..members.len()).collect();
         }
     }
-    let at = p2c::choose(rng, willing.len(), |i| load(willing[i]))?;
-    Some(Choice { index: willing[at], permit: None })
+    let position = p2c::choose(rng, candidates.len(), |i| load(candidates[i]))?;
+    Some(Choice { index: candidates[position], permit: None })
 }
 
-/// Why a backend is not among the candidates of a first try, in words; `None` when it is.
-pub(crate) fn why_not(backend: &Backend, standing: &Standing, now: Mono) -> Option<String> {
-    let in_seconds = |until: Mono| until.since(now).as_secs_f64();
-    match standing.bars(backend, now) {
-        Some(Barred::Down) => {
-            let fault = backend.last_fault().map_or_else(|| "recovering".to_owned(), |f| f.to_string());
-            return Some(format!("down: {fault}"));
+/// Describes why a backend is not eligible for a first attempt; `None` if it is.
+pub(crate) fn exclusion_reason(backend: &Backend, health: &PoolHealth, now: Mono) -> Option<String> {
+    let seconds_until = |until: Mono| until.since(now).as_secs_f64();
+    match health.exclusion(backend, now) {
+        Some(Exclusion::Down) => {
+            let error = backend.last_error().map_or_else(|| "recovering".to_owned(), |f| f.to_string());
+            return Some(format!("down: {error}"));
         }
-        Some(Barred::Unchecked) => return Some("its first check has not passed yet".to_owned()),
-        Some(Barred::Ejected { until }) => {
-            return Some(format!("ejected for {:.1} s more: it refused a connection", in_seconds(until)));
+        Some(Exclusion::Unchecked) => return Some("its first check has not passed yet".to_owned()),
+        Some(Exclusion::Ejected { until }) => {
+            return Some(format!("ejected for {:.1} s more: it refused a connection", seconds_until(until)));
         }
         None => {}
     }
     match backend.breaker_state(now) {
-        State::Open { until } => {
-            Some(format!("its breaker is open for {:.1} s more: too many requests failed", in_seconds(until)))
-        }
+        State::Open { until } => Some(format!(
+            "its breaker is open for {:.1} s more: too many requests failed",
+            seconds_until(until)
+        )),
         State::Closed | State::HalfOpen => None,
     }
 }
@@ -209,7 +211,7 @@ pub(crate) fn why_not(backend: &Backend, standing: &Standing, now: Mono) -> Opti
 #[cfg(test)]
 mod tests {
     use seawall_policy::breaker;
-    use seawall_policy::probe::{self, Seen};
+    use seawall_policy::probe::{self, CheckResult};
 
     use super::*;
 
@@ -218,13 +220,13 @@ mod tests {
     /// `u` up, `d` down, `?` unchecked, `e` up and ejected, `o` up with an open breaker, `E` unchecked and
     /// ejected.
     fn pool(states: &str) -> Vec<Arc<Backend>> {
-        let policy = Arc::new(breaker::Policy::s3_balancer());
-        let one = |(i, state): (usize, char)| {
+        let policy = Arc::new(breaker::Policy::failure_ratio());
+        let build_backend = |(i, state): (usize, char)| {
             let b = Arc::new(Backend::new(([127, 0, 0, 1], 1 + i as u16).into(), &policy));
             match state {
                 '?' | 'E' => None,
-                'd' => b.checked(&probe::Policy::fast(), Err((Seen::Fail, "refused".into()))),
-                _ => b.checked(&probe::Policy::fast(), Ok(())),
+                'd' => b.record_check(&probe::Policy::fast(), Err((CheckResult::Fail, "refused".into()))),
+                _ => b.record_check(&probe::Policy::fast(), Ok(())),
             };
             if matches!(state, 'e' | 'E') {
                 b.begin(None, NOW).end(Outcome::Unreachable, true, NOW);
@@ -236,14 +238,14 @@ mod tests {
             }
             b
         };
-        states.chars().enumerate().map(one).collect()
+        states.chars().enumerate().map(build_backend).collect()
     }
 
-    /// Everyone who is drawn in a thousand draws, as indices.
-    fn drawn(members: &[Arc<Backend>], tried: &[usize], ask: Ask) -> Vec<usize> {
-        let standing = Standing::of(members, 0.5, NOW);
+    /// The distinct indices selected in 1,000 draws.
+    fn picked_indices(members: &[Arc<Backend>], tried: &[usize], kind: AttemptKind) -> Vec<usize> {
+        let health = PoolHealth::of(members, 0.5, NOW);
         let mut all: Vec<usize> = (0..1000)
-            .filter_map(|seed| pick(members, &standing, tried, ask, &mut Rng::new(seed), NOW))
+            .filter_map(|seed| pick(members, &health, tried, kind, &mut Rng::new(seed), NOW))
             .map(|choice| choice.index)
             .collect();
         all.sort_unstable();
@@ -252,92 +254,97 @@ mod tests {
     }
 
     #[test]
-    fn who_is_asked_first() {
-        for (states, mode, asked) in [
+    fn first_attempt_eligibility_by_pool_state() {
+        for (states, mode, expected) in [
             ("", Mode::Empty, &[][..]),
             ("???", Mode::Unchecked, &[0, 1, 2]),
             ("uuu", Mode::Normal, &[0, 1, 2]),
             ("uud", Mode::Normal, &[0, 1]),
-            // A newcomer waits for its first check, and is not counted among those whose health is known.
+            // A new backend waits for its first check and does not count towards the panic threshold.
             ("u?", Mode::Normal, &[0]),
             ("ud", Mode::Normal, &[0]),
             // Fewer than half: health is ignored.
             ("udd", Mode::Panic, &[0, 1, 2]),
             ("d", Mode::Panic, &[0]),
             ("ddd?", Mode::Panic, &[0, 1, 2, 3]),
-            // Ejections are honoured while somebody is left.
+            // Ejections apply unless all backends are ejected.
             ("ue", Mode::Normal, &[0]),
             ("uee", Mode::Panic, &[0]),
             ("dee", Mode::Panic, &[0]),
             ("ee", Mode::Panic, &[0, 1]),
             ("E?", Mode::Panic, &[1]),
-            // An open breaker is left alone, unless all are open.
+            // A backend with an open breaker is skipped, unless all are open.
             ("uo", Mode::Normal, &[0]),
             ("oo", Mode::Normal, &[0, 1]),
             ("ood", Mode::Normal, &[0, 1]),
         ] {
             let members = pool(states);
-            assert_eq!(Standing::of(&members, 0.5, NOW).mode, mode, "{states}");
-            assert_eq!(drawn(&members, &[], Ask::First), asked, "{states}");
+            assert_eq!(PoolHealth::of(&members, 0.5, NOW).mode, mode, "{states}");
+            assert_eq!(picked_indices(&members, &[], AttemptKind::First), expected, "{states}");
         }
     }
 
     #[test]
-    fn who_is_asked_again() {
-        for (states, tried, again, last) in [
+    fn retry_and_last_resort_eligibility() {
+        for (states, tried, expected_retry, expected_last_resort) in [
             ("uu", &[0][..], &[1][..], &[1][..]),
             ("uuu", &[0, 1], &[2], &[2]),
-            // The other one is down, or its breaker is open: only when nothing else can be connected to.
+            // A backend that is down or has an open breaker is used only as a last resort.
             ("ud", &[0], &[], &[1]),
             ("uo", &[0], &[], &[1]),
             ("uu", &[0, 1], &[], &[0, 1]),
             ("u", &[0], &[], &[0]),
         ] {
             let members = pool(states);
-            assert_eq!(drawn(&members, tried, Ask::Again), again, "{states} after {tried:?}");
             assert_eq!(
-                drawn(&members, tried, Ask::LastResort),
-                last,
+                picked_indices(&members, tried, AttemptKind::Retry),
+                expected_retry,
+                "{states} after {tried:?}"
+            );
+            assert_eq!(
+                picked_indices(&members, tried, AttemptKind::LastResort),
+                expected_last_resort,
                 "{states} after {tried:?}, last resort"
             );
         }
     }
 
     #[test]
-    fn of_two_the_one_with_fewer_requests_in_flight_is_taken() {
+    fn picks_backend_with_fewer_requests_in_flight() {
         let members = pool("uu");
         let _busy = members[0].begin(None, NOW);
-        assert_eq!(drawn(&members, &[], Ask::First), [1]);
+        assert_eq!(picked_indices(&members, &[], AttemptKind::First), [1]);
     }
 
     #[test]
-    fn a_threshold_of_zero_never_ignores_health() {
+    fn zero_threshold_disables_panic_mode() {
         let members = pool("dd");
-        let standing = Standing::of(&members, 0.0, NOW);
-        assert_eq!(standing.mode, Mode::Normal);
-        assert!(pick(&members, &standing, &[], Ask::First, &mut Rng::new(1), NOW).is_none());
+        let health = PoolHealth::of(&members, 0.0, NOW);
+        assert_eq!(health.mode, Mode::Normal);
+        assert!(pick(&members, &health, &[], AttemptKind::First, &mut Rng::new(1), NOW).is_none());
     }
 
     #[test]
-    fn a_draw_that_comes_to_nothing_gives_its_probe_back() {
+    fn abandoned_attempt_releases_its_probe_slot() {
         let members = pool("o");
         let later = NOW + std::time::Duration::from_secs(30);
-        let standing = Standing::of(&members, 0.5, later);
+        let health = PoolHealth::of(&members, 0.5, later);
         for _ in 0..20 {
-            let choice = pick(&members, &standing, &[], Ask::First, &mut Rng::new(1), later).unwrap();
-            assert!(choice.permit.is_some(), "five places, each given back");
+            let choice = pick(&members, &health, &[], AttemptKind::First, &mut Rng::new(1), later).unwrap();
+            assert!(choice.permit.is_some(), "each of the five probe slots is released");
             drop(members[choice.index].begin(choice.permit, later));
         }
     }
 
     #[test]
-    fn the_reasons_are_said_in_words() {
+    fn exclusion_reasons_are_human_readable() {
         let members = pool("ude?ouu");
-        let standing = Standing::of(&members, 0.1, NOW);
-        let said: Vec<Option<String>> = members.iter().map(|b| why_not(b, &standing, NOW)).collect();
-        let said: Vec<&str> = said.iter().map(|s| s.as_deref().unwrap_or("-")).collect();
+        let health = PoolHealth::of(&members, 0.1, NOW);
+        let reasons: Vec<Option<String>> =
+            members.iter().map(|b| exclusion_reason(b, &health, NOW)).collect();
+        let reasons: Vec<&str> = reasons.iter().map(|s| s.as_deref().unwrap_or("-")).collect();
         assert_eq!(
-            said[..5],
+            reasons[..5],
             [
                 "-",
                 "down: refused",

@@ -1,5 +1,5 @@
-//! What happens to every call on the admin port, outermost first. (Requests on the data port pass none of
-//! this: they are decided in `exchange` and never wait.)
+//! Middleware stack of the admin port, outermost first. Data port requests bypass it: `exchange` handles them
+//! without waiting.
 
 use std::sync::Arc;
 
@@ -10,9 +10,10 @@ use seawall_policy::Clock;
 use crate::api;
 use crate::service::Service;
 
-/// The admin port's router. Before it come, in the engine: limits, health pages, tokens and admission.
+/// The admin router. The HTTP engine applies limits, health endpoints, authentication and admission control
+/// before it.
 pub(crate) fn admin(service: Arc<Service>, clock: Arc<dyn Clock>) -> Router {
     api::router(service)
-        // The caller's own patience: a page about a thousand backends is of no use to somebody who has left.
+        // Honour the caller's deadline: a listing of 1,000 backends is useless once the caller has given up.
         .layer(DeadlineLayer::new(clock))
 }

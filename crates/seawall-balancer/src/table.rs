@@ -1,17 +1,17 @@
-//! Who is sent where: an immutable table, built from the configuration and the registry's answers, and
-//! replaced as a whole. A request works with the table it began with.
+//! The routing table: built from the configuration and service discovery, immutable, and replaced atomically.
+//! A request keeps the table it started with.
 //!
-//! ## What wins
+//! ## Precedence
 //!
-//! An exact host over a wildcard, a longer wildcard over a shorter one, any of them over `*`. Within the
-//! routes of that host the longest path prefix. There is no way back from a host to a less specific one:
-//! whoever owns `api.example.org` decides alone what is found there.
+//! An exact host beats a wildcard, a longer wildcard beats a shorter one, and `*` comes last. Among that
+//! host's routes the longest path prefix wins. There is no fallback to a less specific host: the routes for
+//! `api.example.org` alone decide what is served there.
 //!
-//! ## What survives
+//! ## State across rebuilds
 //!
-//! [`Known`] outlives the tables. It keeps each backend's state by its address, each pool's budget by its
-//! source, and the last list of each service: an empty list replaces it only when the registry itself just
-//! said so, or when `fail-closed` dropped a list that grew too old.
+//! [`TableBuilder`] outlives the tables. It keeps backend state by address, retry budgets by pool source, and
+//! each service's last instance list. An empty list replaces that list only if it is fresh from the registry,
+//! or if `fail-closed` dropped an expired one.
 
 use std::collections::HashMap;
 use std::net::{IpAddr, SocketAddr};
@@ -22,39 +22,39 @@ use seawall_cluster::{Freshness, Snapshot};
 use seawall_policy::retry::Budget;
 use seawall_policy::{Mono, breaker};
 
+use crate::admission::RouteAdmission;
 use crate::backend::Backend;
 use crate::config::{Config, Route};
-use crate::gate::Gate;
-use crate::pick::Standing;
+use crate::pick::PoolHealth;
 
-/// The state of a backend that left is kept for so long: time enough to be restarted under the same address.
-const REMEMBERED_FOR: Duration = Duration::from_secs(60);
+/// How long a removed backend's state is kept: long enough for a restart at the same address.
+const BACKEND_RETENTION: Duration = Duration::from_secs(60);
 /// Longest host name (RFC 1035).
 const HOST_LEN_MAX: usize = 253;
 
-/// Which hosts a route is for. Lower case, no port.
+/// The hosts that a route matches. Lower case, without a port.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum HostPattern {
-    /// This name or address.
+    /// Exactly this name or address.
     Exact(String),
-    /// Every name that ends so; begins with a dot.
-    Below(String),
+    /// Every name with this suffix, which starts with a dot.
+    Suffix(String),
     /// Every host.
     Any,
 }
 
 impl HostPattern {
-    /// Reads `links.localhost`, `*.example.org` or `*`; `None` for anything else.
+    /// Parses `links.localhost`, `*.example.org` or `*`; `None` for anything else.
     #[must_use]
     pub fn parse(text: &str) -> Option<HostPattern> {
         let lower = text.to_ascii_lowercase();
         match lower.strip_prefix('*') {
             Some("") => Some(HostPattern::Any),
-            Some(rest) => is_name(rest.strip_prefix('.')?).then(|| HostPattern::Below(rest.to_owned())),
+            Some(rest) => is_host_name(rest.strip_prefix('.')?).then(|| HostPattern::Suffix(rest.to_owned())),
             None => {
                 let bare = lower.trim_start_matches('[').trim_end_matches(']');
                 let is_address = bare.parse::<IpAddr>().is_ok();
-                (is_address || is_name(&lower)).then(|| HostPattern::Exact(bare.to_owned()))
+                (is_address || is_host_name(&lower)).then(|| HostPattern::Exact(bare.to_owned()))
             }
         }
     }
@@ -64,13 +64,13 @@ impl std::fmt::Display for HostPattern {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             HostPattern::Exact(host) => f.write_str(host),
-            HostPattern::Below(suffix) => write!(f, "*{suffix}"),
+            HostPattern::Suffix(suffix) => write!(f, "*{suffix}"),
             HostPattern::Any => f.write_str("*"),
         }
     }
 }
 
-fn is_name(name: &str) -> bool {
+fn is_host_name(name: &str) -> bool {
     let is_label = |l: &str| {
         (1..=63).contains(&l.len()) && l.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-' || b == b'_')
     };
@@ -107,48 +107,48 @@ impl std::fmt::Display for Source {
     }
 }
 
-/// Backends that can stand in for each other.
+/// A set of interchangeable backends.
 pub struct Pool {
-    /// Where they come from.
+    /// Origin of the backend list.
     pub source: Source,
-    /// How far to trust the list.
+    /// Freshness of the backend list.
     pub freshness: Freshness,
-    /// All of them, in a fixed order.
+    /// The backends, in a stable order.
     pub members: Vec<Arc<Backend>>,
-    /// What requests to this pool may spend on retries together.
+    /// Retry budget shared by all requests to this pool.
     pub budget: Arc<Budget>,
 }
 
-/// A route as it is looked up.
-pub struct Routed {
-    /// For which hosts.
+/// A route, resolved to its admission control and pool.
+pub struct RouteEntry {
+    /// The hosts it matches.
     pub host: HostPattern,
-    /// For which paths; all when empty.
+    /// The path prefix it matches; empty matches all paths.
     pub path_prefix: String,
-    /// Past whom.
-    pub gate: Arc<Gate>,
-    /// To whom.
+    /// The route's priority and limits.
+    pub admission: Arc<RouteAdmission>,
+    /// The pool it forwards to.
     pub pool: Arc<Pool>,
 }
 
-/// The table; see the module.
+/// The routing table; see the module documentation.
 pub struct Table {
     /// The configuration it was built from.
     pub config: Arc<Config>,
-    /// Every route, by host and the longest path prefix first.
-    pub routes: Vec<Routed>,
-    /// Every pool once.
+    /// All routes, sorted by host, then longest path prefix first.
+    pub routes: Vec<RouteEntry>,
+    /// All distinct pools.
     pub pools: Vec<Arc<Pool>>,
     exact: HashMap<String, std::ops::Range<usize>>,
-    /// Longest first.
-    below: Vec<(String, std::ops::Range<usize>)>,
+    /// Longest suffix first.
+    suffixes: Vec<(String, std::ops::Range<usize>)>,
     any: std::ops::Range<usize>,
 }
 
 impl Table {
-    /// The route of a request, if there is one.
+    /// Finds the route for a request.
     #[must_use]
-    pub fn route(&self, host: &str, path: &str) -> Option<&Routed> {
+    pub fn route(&self, host: &str, path: &str) -> Option<&RouteEntry> {
         let lower;
         let host = host.strip_suffix('.').unwrap_or(host);
         let host = match host.strip_prefix('[').and_then(|h| h.strip_suffix(']')) {
@@ -164,151 +164,165 @@ impl Table {
         let range = match self.exact.get(host) {
             Some(range) => range,
             None => {
-                let below = self.below.iter().find(|(suffix, _)| host.ends_with(suffix.as_str()));
-                below.map_or(&self.any, |(_, range)| range)
+                let wildcard = self.suffixes.iter().find(|(suffix, _)| host.ends_with(suffix.as_str()));
+                wildcard.map_or(&self.any, |(_, range)| range)
             }
         };
-        self.routes[range.clone()].iter().find(|r| begins(path, &r.path_prefix))
+        self.routes[range.clone()].iter().find(|r| has_path_prefix(path, &r.path_prefix))
     }
 
-    /// Each pool with its health at this moment.
-    pub fn standings(&self, now: Mono) -> impl Iterator<Item = (&Arc<Pool>, Standing)> {
+    /// Each pool with its health at `now`.
+    pub fn pool_health(&self, now: Mono) -> impl Iterator<Item = (&Arc<Pool>, PoolHealth)> {
         let threshold = self.config.panic_threshold;
-        self.pools.iter().map(move |p| (p, Standing::of(&p.members, threshold, now)))
+        self.pools.iter().map(move |p| (p, PoolHealth::of(&p.members, threshold, now)))
     }
 }
 
-/// Whether `path` begins with the whole segments of `prefix`.
-fn begins(path: &str, prefix: &str) -> bool {
+/// Whether `path` starts with `prefix`, comparing whole segments.
+fn has_path_prefix(path: &str, prefix: &str) -> bool {
     match path.strip_prefix(prefix) {
         Some(rest) => rest.is_empty() || prefix.is_empty() || prefix.ends_with('/') || rest.starts_with('/'),
         None => false,
     }
 }
 
-/// What outlives a table.
-pub struct Known {
-    backends: HashMap<SocketAddr, Remembered>,
+/// Builds tables and holds the state that survives a rebuild.
+pub struct TableBuilder {
+    backends: HashMap<SocketAddr, BackendEntry>,
     budgets: HashMap<Source, Arc<Budget>>,
     /// By host and path prefix.
-    gates: HashMap<(HostPattern, String), Arc<Gate>>,
+    admissions: HashMap<(HostPattern, String), Arc<RouteAdmission>>,
     seed: u64,
-    services: HashMap<String, Listed>,
-    last: Option<Arc<Config>>,
+    services: HashMap<String, InstanceList>,
+    last_config: Option<Arc<Config>>,
 }
 
-struct Remembered {
+struct BackendEntry {
     backend: Arc<Backend>,
-    /// Whether the newest table has it.
+    /// Whether the newest table contains it.
     is_listed: bool,
-    /// The last moment at which a table had it.
-    seen: Mono,
+    /// When it was last in a table.
+    last_listed: Mono,
 }
 
-struct Listed {
+struct InstanceList {
     addrs: Vec<SocketAddr>,
     freshness: Freshness,
 }
 
-impl Known {
-    /// Nothing known.
+impl TableBuilder {
+    /// Creates a builder with no state.
     #[must_use]
-    pub fn new() -> Known {
-        Known {
+    pub fn new() -> TableBuilder {
+        TableBuilder {
             backends: HashMap::new(),
             budgets: HashMap::new(),
-            gates: HashMap::new(),
+            admissions: HashMap::new(),
             seed: 0,
             services: HashMap::new(),
-            last: None,
+            last_config: None,
         }
     }
 
-    /// With a seed that clients do not know, lest they choose addresses that share a rate limit.
+    /// Sets the hash seed. It must be secret, or clients could choose addresses that share a rate limit
+    /// bucket.
     #[must_use]
-    pub fn seeded(self, seed: u64) -> Known {
-        Known { seed, ..self }
+    pub fn with_seed(self, seed: u64) -> TableBuilder {
+        TableBuilder { seed, ..self }
     }
 
-    /// Takes in what discovery says about a service. A list it cannot vouch for never empties a pool.
-    pub fn told(&mut self, service: &str, snapshot: &Snapshot) {
+    /// Records a discovery snapshot. An empty list that is not authoritative never empties a pool.
+    pub fn update_service(&mut self, service: &str, snapshot: &Snapshot) {
         let mut addrs: Vec<SocketAddr> = snapshot.instances.iter().map(|i| i.addr).collect();
         addrs.sort_unstable();
         addrs.dedup();
         let freshness = snapshot.freshness;
         match self.services.get_mut(service) {
-            Some(kept) if addrs.is_empty() && !kept.addrs.is_empty() && !may_empty(freshness) => {
-                kept.freshness = freshness;
+            Some(existing)
+                if addrs.is_empty() && !existing.addrs.is_empty() && !is_authoritative(freshness) =>
+            {
+                existing.freshness = freshness;
             }
             _ => {
-                self.services.insert(service.to_owned(), Listed { addrs, freshness });
+                self.services.insert(service.to_owned(), InstanceList { addrs, freshness });
             }
         }
     }
 
-    /// Builds the table for `config` and all that is known.
-    pub fn table(&mut self, config: &Arc<Config>, now: Mono) -> Table {
-        if self.last.as_ref().is_some_and(|last| last.probe != config.probe) {
+    /// Builds the table for `config` and the recorded instance lists.
+    pub fn build(&mut self, config: &Arc<Config>, now: Mono) -> Table {
+        if self.last_config.as_ref().is_some_and(|last_config| last_config.probe != config.probe) {
             let policy = config.probe.policy();
             self.backends.values().for_each(|r| r.backend.set_probe(&policy));
         }
-        // Whoever the table had until now was seen until now, however old that table is.
-        for remembered in self.backends.values_mut().filter(|r| r.is_listed) {
-            (remembered.is_listed, remembered.seen) = (false, now);
+        // Backends in the previous table were in use until now, however old that table is.
+        for entry in self.backends.values_mut().filter(|r| r.is_listed) {
+            (entry.is_listed, entry.last_listed) = (false, now);
         }
-        if self.last.as_ref().is_some_and(|last| last.retry_budget != config.retry_budget) {
+        if self
+            .last_config
+            .as_ref()
+            .is_some_and(|last_config| last_config.retry_budget != config.retry_budget)
+        {
             self.budgets.clear();
         }
         let breaker = Arc::new(config.breaker.clone());
         let mut pools: HashMap<Source, Arc<Pool>> = HashMap::new();
         let mut order = Vec::new();
         let mut routes = Vec::new();
-        let mut gates = HashMap::new();
+        let mut admissions = HashMap::new();
         for route in &config.route {
-            // `check` refused the others before they came here.
+            // `Config::check` has already rejected invalid hosts.
             let Some(host) = HostPattern::parse(&route.host) else { continue };
             let source = Source::of(route);
             let pool = match pools.get(&source) {
                 Some(pool) => pool.clone(),
                 None => {
-                    let pool = Arc::new(self.pool(source.clone(), config, &breaker, now));
+                    let pool = Arc::new(self.build_pool(source.clone(), config, &breaker, now));
                     order.push(pool.clone());
                     pools.insert(source, pool.clone());
                     pool
                 }
             };
             let path_prefix = route.path_prefix.clone().unwrap_or_default();
-            let at = (host.clone(), path_prefix.clone());
-            let gate = match self.gates.get(&at).filter(|gate| gate.is_for(route)) {
-                Some(gate) => gate.clone(),
-                None => Arc::new(Gate::new(route, self.seed)),
-            };
-            gates.insert(at, gate.clone());
-            routes.push(Routed { host, path_prefix, gate, pool });
+            let key = (host.clone(), path_prefix.clone());
+            let admission =
+                match self.admissions.get(&key).filter(|admission| admission.matches_config(route)) {
+                    Some(admission) => admission.clone(),
+                    None => Arc::new(RouteAdmission::new(route, self.seed)),
+                };
+            admissions.insert(key, admission.clone());
+            routes.push(RouteEntry { host, path_prefix, admission, pool });
         }
-        self.gates = gates;
-        self.forget(&pools, now);
-        self.last = Some(config.clone());
+        self.admissions = admissions;
+        self.prune(&pools, now);
+        self.last_config = Some(config.clone());
         index(config.clone(), routes, order)
     }
 
-    fn pool(&mut self, source: Source, config: &Config, breaker: &Arc<breaker::Policy>, now: Mono) -> Pool {
+    fn build_pool(
+        &mut self,
+        source: Source,
+        config: &Config,
+        breaker: &Arc<breaker::Policy>,
+        now: Mono,
+    ) -> Pool {
         let (addrs, freshness) = match &source {
             Source::Static(addrs) => (addrs.clone(), Freshness::Static),
             Source::Service(name) => match self.services.get(name) {
-                Some(listed) => (listed.addrs.clone(), listed.freshness),
+                Some(list) => (list.addrs.clone(), list.freshness),
                 None => (Vec::new(), Freshness::Unknown),
             },
         };
         let mut member = |addr: SocketAddr| {
-            let remembered = self.backends.entry(addr).or_insert_with(|| Remembered {
+            let entry = self.backends.entry(addr).or_insert_with(|| BackendEntry {
                 backend: Arc::new(Backend::new(addr, breaker)),
                 is_listed: true,
-                seen: now,
+                last_listed: now,
             });
-            remembered.is_listed = true;
-            remembered.backend.set_breaker(breaker);
-            remembered.backend.clone()
+            entry.is_listed = true;
+            entry.backend.set_breaker(breaker);
+            entry.backend.clone()
         };
         let members = addrs.into_iter().map(&mut member).collect();
         let budget = self.budgets.entry(source.clone());
@@ -316,44 +330,45 @@ impl Known {
         Pool { source, freshness, members, budget }
     }
 
-    fn forget(&mut self, pools: &HashMap<Source, Arc<Pool>>, now: Mono) {
-        self.backends
-            .retain(|_, r| r.is_listed || now.since(r.seen) < REMEMBERED_FOR || r.backend.in_flight() > 0);
+    fn prune(&mut self, pools: &HashMap<Source, Arc<Pool>>, now: Mono) {
+        self.backends.retain(|_, r| {
+            r.is_listed || now.since(r.last_listed) < BACKEND_RETENTION || r.backend.in_flight() > 0
+        });
         self.budgets.retain(|source, _| pools.contains_key(source));
         self.services.retain(|name, _| pools.contains_key(&Source::Service(name.clone())));
     }
 }
 
-/// Whether a list of nobody is meant so: the registry just said it, or the operator asked for it.
-fn may_empty(freshness: Freshness) -> bool {
+/// Whether an empty list is authoritative: fresh from the registry, or expired under `fail-closed`.
+fn is_authoritative(freshness: Freshness) -> bool {
     match freshness {
         Freshness::Fresh | Freshness::Expired => true,
         Freshness::Cached { .. } | Freshness::Static | Freshness::Unknown => false,
     }
 }
 
-impl Default for Known {
-    fn default() -> Known {
-        Known::new()
+impl Default for TableBuilder {
+    fn default() -> TableBuilder {
+        TableBuilder::new()
     }
 }
 
-fn index(config: Arc<Config>, mut routes: Vec<Routed>, pools: Vec<Arc<Pool>>) -> Table {
-    let by_length = |r: &Routed| std::cmp::Reverse(r.path_prefix.len());
+fn index(config: Arc<Config>, mut routes: Vec<RouteEntry>, pools: Vec<Arc<Pool>>) -> Table {
+    let by_length = |r: &RouteEntry| std::cmp::Reverse(r.path_prefix.len());
     routes.sort_by(|a, b| a.host.cmp(&b.host).then_with(|| by_length(a).cmp(&by_length(b))));
-    let (mut exact, mut below, mut any) = (HashMap::new(), Vec::new(), 0..0);
+    let (mut exact, mut suffixes, mut any) = (HashMap::new(), Vec::new(), 0..0);
     let mut start = 0;
-    for same in routes.chunk_by(|a, b| a.host == b.host) {
-        let range = start..start + same.len();
+    for group in routes.chunk_by(|a, b| a.host == b.host) {
+        let range = start..start + group.len();
         start = range.end;
-        match &same[0].host {
+        match &group[0].host {
             HostPattern::Exact(host) => drop(exact.insert(host.clone(), range)),
-            HostPattern::Below(suffix) => below.push((suffix.clone(), range)),
+            HostPattern::Suffix(suffix) => suffixes.push((suffix.clone(), range)),
             HostPattern::Any => any = range,
         }
     }
-    below.sort_by_key(|(suffix, _)| std::cmp::Reverse(suffix.len()));
-    Table { config, routes, pools, exact, below, any }
+    suffixes.sort_by_key(|(suffix, _)| std::cmp::Reverse(suffix.len()));
+    Table { config, routes, pools, exact, suffixes, any }
 }
 
 #[cfg(test)]
@@ -371,7 +386,7 @@ mod tests {
         ([127, 0, 0, 1], port).into()
     }
 
-    fn to(host: &str, path_prefix: Option<&str>, port: u16) -> Route {
+    fn route_to(host: &str, path_prefix: Option<&str>, port: u16) -> Route {
         let path_prefix = path_prefix.map(str::to_owned);
         Route { host: host.to_owned(), path_prefix, backends: vec![addr(port)], ..Route::default() }
     }
@@ -402,17 +417,17 @@ mod tests {
     }
 
     #[test]
-    fn the_most_specific_route_wins() {
-        let table = Known::new().table(
+    fn most_specific_route_wins() {
+        let table = TableBuilder::new().build(
             &config(vec![
-                to("*", None, 1),
-                to("*.example.org", None, 2),
-                to("*.eu.example.org", None, 3),
-                to("api.example.org", Some("/v1"), 4),
-                to("api.example.org", Some("/v1/users"), 5),
-                to("api.example.org", Some("/static/"), 6),
-                to("::1", None, 7),
-                to("127.0.0.1", Some("/"), 8),
+                route_to("*", None, 1),
+                route_to("*.example.org", None, 2),
+                route_to("*.eu.example.org", None, 3),
+                route_to("api.example.org", Some("/v1"), 4),
+                route_to("api.example.org", Some("/v1/users"), 5),
+                route_to("api.example.org", Some("/static/"), 6),
+                route_to("::1", None, 7),
+                route_to("127.0.0.1", Some("/"), 8),
             ]),
             NOW,
         );
@@ -423,7 +438,7 @@ mod tests {
             // Whole segments.
             ("api.example.org", "/v1/usersonly", Some(4)),
             ("api.example.org", "/static/x", Some(6)),
-            // An exact host decides alone, also that there is nothing.
+            // An exact host never falls back to a wildcard, even if no path matches.
             ("api.example.org", "/static", None),
             ("api.example.org", "/v10", None),
             ("API.Example.ORG", "/v1", Some(4)),
@@ -431,7 +446,7 @@ mod tests {
             ("www.example.org", "/", Some(2)),
             ("a.b.example.org", "/", Some(2)),
             ("www.eu.example.org", "/", Some(3)),
-            // A wildcard is for names below it.
+            // A wildcard matches subdomains only.
             ("eu.example.org", "/", Some(2)),
             ("example.org", "/", Some(1)),
             ("badexample.org", "/", Some(1)),
@@ -446,14 +461,14 @@ mod tests {
     }
 
     #[test]
-    fn without_a_route_for_every_host_a_strange_one_finds_none() {
-        let table = Known::new().table(&links(), NOW);
+    fn unknown_host_has_no_route_without_catch_all() {
+        let table = TableBuilder::new().build(&links(), NOW);
         assert!(table.route("links.localhost", "/x").is_some());
         assert!(table.route("localhost", "/x").is_none());
     }
 
     #[test]
-    fn a_host_is_a_name_an_address_or_a_star() {
+    fn host_pattern_accepts_names_addresses_and_wildcards() {
         for good in
             ["links.localhost", "LINKS", "*.a-b.example.org", "*", "[::1]", "::1", "10.0.0.1", "a_b.test"]
         {
@@ -467,42 +482,43 @@ mod tests {
     }
 
     #[test]
-    fn a_backends_state_survives_a_new_table() {
-        let mut known = Known::new();
-        let first = known.table(&config(vec![to("a.test", None, 1)]), NOW);
-        let held = first.pools[0].members[0].begin(None, NOW);
-        let second = known.table(&config(vec![to("b.test", None, 1), to("c.test", None, 2)]), NOW);
+    fn backend_state_survives_table_rebuild() {
+        let mut builder = TableBuilder::new();
+        let first = builder.build(&config(vec![route_to("a.test", None, 1)]), NOW);
+        let attempt = first.pools[0].members[0].begin(None, NOW);
+        let second =
+            builder.build(&config(vec![route_to("b.test", None, 1), route_to("c.test", None, 2)]), NOW);
         let backend = &second.route("b.test", "/").unwrap().pool.members[0];
         assert_eq!((backend.in_flight(), backend.requests()), (1, 1));
-        held.end(Outcome::Failed, false, NOW);
+        attempt.end(Outcome::Failed, false, NOW);
         assert_eq!((backend.in_flight(), backend.failures()), (0, 1));
     }
 
     #[test]
-    fn a_backend_that_left_is_remembered_for_a_minute() {
+    fn removed_backend_is_retained_for_one_minute() {
         let requests_after = |gone_for: u64| {
-            let mut known = Known::new();
-            known.told("links", &snapshot(&[1], Freshness::Fresh));
-            drop(known.table(&links(), NOW).pools[0].members[0].begin(None, NOW));
-            // It leaves after an hour in which nothing changed.
-            let left = NOW + Duration::from_secs(3600);
-            known.told("links", &snapshot(&[], Freshness::Fresh));
-            assert!(ports(&known.table(&links(), left)).is_empty());
-            let back = left + Duration::from_secs(gone_for);
-            assert!(ports(&known.table(&links(), back)).is_empty());
-            known.told("links", &snapshot(&[1], Freshness::Fresh));
-            known.table(&links(), back).pools[0].members[0].requests()
+            let mut builder = TableBuilder::new();
+            builder.update_service("links", &snapshot(&[1], Freshness::Fresh));
+            drop(builder.build(&links(), NOW).pools[0].members[0].begin(None, NOW));
+            // The backend is removed after an hour without changes.
+            let removed_at = NOW + Duration::from_secs(3600);
+            builder.update_service("links", &snapshot(&[], Freshness::Fresh));
+            assert!(ports(&builder.build(&links(), removed_at)).is_empty());
+            let returned_at = removed_at + Duration::from_secs(gone_for);
+            assert!(ports(&builder.build(&links(), returned_at)).is_empty());
+            builder.update_service("links", &snapshot(&[1], Freshness::Fresh));
+            builder.build(&links(), returned_at).pools[0].members[0].requests()
         };
         assert_eq!(requests_after(59), 1);
         assert_eq!(requests_after(60), 0);
     }
 
     #[test]
-    fn only_the_registry_or_fail_closed_can_empty_a_pool() {
-        let mut known = Known::new();
-        assert_eq!(known.table(&links(), NOW).pools[0].freshness, Freshness::Unknown);
+    fn only_authoritative_lists_empty_a_pool() {
+        let mut builder = TableBuilder::new();
+        assert_eq!(builder.build(&links(), NOW).pools[0].freshness, Freshness::Unknown);
         let cached = Freshness::Cached { since: Wall(0) };
-        for (told, freshness, expected) in [
+        for (discovered, freshness, expected) in [
             (&[2, 1][..], Freshness::Static, &[1, 2][..]),
             (&[3], cached, &[3]),
             (&[], Freshness::Unknown, &[3]),
@@ -513,18 +529,18 @@ mod tests {
             (&[5], cached, &[5]),
             (&[], Freshness::Expired, &[]),
         ] {
-            known.told("links", &snapshot(told, freshness));
-            let table = known.table(&links(), NOW);
+            builder.update_service("links", &snapshot(discovered, freshness));
+            let table = builder.build(&links(), NOW);
             assert_eq!((ports(&table).as_slice(), table.pools[0].freshness), (expected, freshness));
         }
     }
 
     #[test]
-    fn routes_to_the_same_backends_share_a_pool_and_its_budget() {
-        let mut known = Known::new();
-        let two = config(vec![to("a.test", None, 1), to("b.test", None, 1)]);
-        let table = known.table(&two, NOW);
+    fn routes_with_same_backends_share_pool_and_budget() {
+        let mut builder = TableBuilder::new();
+        let two = config(vec![route_to("a.test", None, 1), route_to("b.test", None, 1)]);
+        let table = builder.build(&two, NOW);
         assert_eq!(table.pools.len(), 1);
-        assert!(Arc::ptr_eq(&table.pools[0].budget, &known.table(&two, NOW).pools[0].budget));
+        assert!(Arc::ptr_eq(&table.pools[0].budget, &builder.build(&two, NOW).pools[0].budget));
     }
 }

@@ -3,63 +3,64 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use seawall_policy::{duration, ladder, shed};
+use seawall_policy::{degradation, duration, shed};
 use serde::{Deserialize, Serialize};
 
 use crate::api::Rates;
 
-/// Most shards of one installation: as many files are held open by every process.
+/// Maximum number of shards; every process keeps one file open per shard.
 const SHARDS_MAX: u32 = 1024;
 /// Largest body that may be configured.
 const BODY_BYTES_MAX: usize = 64 << 20;
-/// Longest time a session may wait for its client: what is kept of the journal for it grows with it.
+/// Maximum `session_ttl`; journal retention grows with it.
 const SESSION_TTL_MAX: Duration = Duration::from_secs(24 * 3600);
 
-/// The `[chat]` section. Every default is the chat document's number, or what Discord's documentation says, because
-/// client libraries count on it.
+/// The `[chat]` section. Defaults match Discord's documentation where it gives a number, because client
+/// libraries rely on it.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Config {
-    /// Where REST and gateway are served.
+    /// Listen address of the REST API and the gateway.
     pub listen: SocketAddr,
-    /// Where clients are told to open their gateway, such as `wss://chat.example.org`; empty: the address in
-    /// `listen`. With several processes this is the balancer's, so that a session outlives its gateway.
+    /// Gateway URL advertised to clients, such as `wss://chat.example.org`; empty means the address in
+    /// `listen`. With several processes, use the balancer's, so that a session outlives its gateway.
     pub gateway_url: String,
-    /// Files the guilds are spread over; fixed when they are created.
+    /// Number of database files that guilds are spread over; fixed when the files are created.
     pub shards: u32,
-    /// How often clients show that they are there; half as much again is waited before they are cut.
+    /// Client heartbeat interval. A client is disconnected after 1.5 intervals without a heartbeat.
     #[serde(with = "duration")]
     pub heartbeat_interval: Duration,
-    /// How long a session waits for its client to come back. The chat document says 5 minutes, and gives a region's
-    /// failover the same 5: twice that, or the failover ends in everybody logging in at once.
+    /// How long a disconnected session can be resumed. The default is twice the 5 minutes allowed for a
+    /// regional failover; otherwise a failover would end with all clients identifying at once.
     #[serde(with = "duration")]
     pub session_ttl: Duration,
-    /// Sessions a user may open within 5 seconds; told to clients as `max_concurrency`.
+    /// Sessions a user may open within 5 seconds; advertised as `max_concurrency`.
     pub identify_max: u32,
-    /// Whether sessions may ask for members, presences and message content, which Discord grants on request only.
+    /// Whether sessions may use the privileged intents: members, presences and message content.
     pub privileged_intents: bool,
-    /// Connections at a time; a newcomer beyond waits to be accepted.
+    /// Maximum concurrent connections; further ones wait to be accepted.
     pub connections_max: usize,
     /// Dispatches held in memory for sessions that are behind.
     pub ring_entries: usize,
-    /// The same in bytes; what falls out is still in the journal.
+    /// The same limit in bytes. Evicted dispatches remain in the journal.
     pub ring_bytes: usize,
-    /// Guilds held in memory that no session here is in; those of sessions are always.
+    /// Cached guilds without a local session. Guilds with a local session are always cached.
     pub guilds_idle_max: usize,
-    /// How often a token may call.
+    /// Rate limits per token.
     pub rates: Rates,
     /// Requests in flight before new ones are shed.
     pub in_flight_max: usize,
-    /// Who is refused first when there is too much to do.
+    /// Load shedding policy: which requests are rejected first under overload.
     pub shed: shed::Policy,
-    /// Which features go first when load lasts, and when they come back.
-    pub ladder: ladder::Policy,
+    /// Degradation policy: which features are reduced under sustained load, and when they return.
+    #[serde(rename = "ladder")]
+    pub degradation: degradation::Policy,
     /// Largest request body accepted, in bytes.
     pub body_max: usize,
-    /// How long any request may take, unless its client asks for less.
+    /// Deadline of every request, unless the client sets a shorter one.
     #[serde(with = "duration")]
     pub deadline: Duration,
-    /// Without a heartbeat for so long, the registry counts this process as gone.
+    /// The registry considers this process down after this long without a heartbeat.
     #[serde(with = "duration")]
     pub heartbeat_ttl: Duration,
 }
@@ -80,8 +81,8 @@ impl Default for Config {
             guilds_idle_max: 1000,
             rates: Rates::default(),
             in_flight_max: 1024,
-            shed: shed::Policy::s0_chat(),
-            ladder: ladder::Policy::s0_chat(),
+            shed: shed::Policy::priority_default(),
+            degradation: degradation::Policy::chat_load(),
             body_max: 1 << 20,
             deadline: Duration::from_secs(10),
             heartbeat_ttl: Duration::from_secs(10),
@@ -90,75 +91,77 @@ impl Default for Config {
 }
 
 impl Config {
-    /// Everything that is wrong, each with advice; empty when nothing is.
+    /// Returns every invalid setting with its fix; empty if the section is valid.
     #[must_use]
     pub fn check(&self) -> Vec<String> {
-        let mut wrong = Vec::new();
-        let mut unless = |ok: bool, key: &str, advice: &str| {
+        let mut errors = Vec::new();
+        let mut require = |ok: bool, key: &str, advice: &str| {
             if !ok {
-                wrong.push(format!("chat.{key}: {advice}"));
+                errors.push(format!("chat.{key}: {advice}"));
             }
         };
-        unless(
+        require(
             !self.listen.ip().is_unspecified(),
             "listen",
-            "name the address that others reach this process by; it is what the registry and clients are told",
+            "use the address at which other hosts reach this process; it is advertised to the registry \
+                 and to clients",
         );
-        unless(
+        require(
             is_gateway_url(&self.gateway_url),
             "gateway_url",
-            "write ws:// or wss:// and a host without a slash at the end, or nothing for the address in listen",
+            "use ws:// or wss:// and a host without a trailing slash, or leave it empty to use the \
+                 address in listen",
         );
-        unless(
+        require(
             (1..=SHARDS_MAX).contains(&self.shards),
             "shards",
-            "use 1 to 1024; each is a file, and one takes thousands of messages a second",
+            "use 1 to 1024; each shard is a file and handles thousands of messages a second",
         );
-        unless(
+        require(
             (Duration::from_secs(1)..=Duration::from_secs(600)).contains(&self.heartbeat_interval),
             "heartbeat_interval",
             "use 1s to 10m, such as Discord's \"41s250ms\"",
         );
-        unless(
+        require(
             (Duration::from_secs(1)..=SESSION_TTL_MAX).contains(&self.session_ttl),
             "session_ttl",
             "use 1s to 24h, such as \"10m\"",
         );
-        unless(self.identify_max >= 1, "identify_max", "use 1 or more; with 0 nobody can log in");
-        unless(self.connections_max >= 1, "connections_max", "use 1 or more; with 0 nobody can connect");
-        unless(
+        require(self.identify_max >= 1, "identify_max", "use 1 or more; 0 rejects every login");
+        require(self.connections_max >= 1, "connections_max", "use 1 or more; 0 accepts no connections");
+        require(
             self.ring_entries >= 1024,
             "ring_entries",
-            "use 1024 or more; who falls behind by so many is cut off and resumes from disk",
+            "use 1024 or more; a session that falls this far behind is disconnected and resumes from disk",
         );
-        unless(
+        require(
             self.ring_bytes >= 1 << 20,
             "ring_bytes",
-            "use 1048576 or more; one list of members alone can take that much",
+            "use 1048576 or more; a single member list can be that large",
         );
-        unless(self.in_flight_max >= 1, "in_flight_max", "use 1 or more; 0 sheds every request");
-        unless(
+        require(self.in_flight_max >= 1, "in_flight_max", "use 1 or more; 0 sheds every request");
+        require(
             (16 * 1024..=BODY_BYTES_MAX).contains(&self.body_max),
             "body_max",
             "use 16384 to 67108864; a message with embeds takes up to 16384 bytes",
         );
-        unless(self.deadline >= Duration::from_millis(10), "deadline", "use 10ms or more, such as \"10s\"");
-        unless(
+        require(self.deadline >= Duration::from_millis(10), "deadline", "use 10ms or more, such as \"10s\"");
+        require(
             self.heartbeat_ttl >= Duration::from_secs(1),
             "heartbeat_ttl",
             "use 1s or more; shorter ones make a busy machine look dead",
         );
-        wrong.extend(self.rates.check().into_iter().map(|advice| format!("chat.rates.{advice}")));
-        wrong.extend(self.shed.check().into_iter().map(|advice| format!("chat.shed.{advice}")));
-        wrong.extend(self.ladder.check().into_iter().map(|advice| format!("chat.ladder.{advice}")));
-        wrong
+        errors.extend(self.rates.check().into_iter().map(|advice| format!("chat.rates.{advice}")));
+        errors.extend(self.shed.check().into_iter().map(|advice| format!("chat.shed.{advice}")));
+        errors.extend(self.degradation.check().into_iter().map(|advice| format!("chat.ladder.{advice}")));
+        errors
     }
 
-    /// Where clients are told to connect, once it is known where this process listens. Without a slash at the end:
-    /// some libraries append their own.
+    /// The gateway URL to advertise, given the bound address. It has no trailing slash, because some
+    /// libraries append their own.
     #[must_use]
-    pub fn gateway_url(&self, listens: SocketAddr) -> String {
-        if self.gateway_url.is_empty() { format!("ws://{listens}") } else { self.gateway_url.clone() }
+    pub fn gateway_url(&self, listen_addr: SocketAddr) -> String {
+        if self.gateway_url.is_empty() { format!("ws://{listen_addr}") } else { self.gateway_url.clone() }
     }
 }
 
@@ -177,13 +180,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_default_is_right() {
+    fn default_config_is_valid() {
         assert_eq!(Config::default().check(), [] as [&str; 0]);
     }
 
     #[test]
-    fn everything_wrong_is_said_at_once_with_advice() {
-        let wrong = Config {
+    fn check_reports_every_error_with_advice() {
+        let config = Config {
             listen: SocketAddr::from(([0, 0, 0, 0], 1)),
             gateway_url: "ws://chat.example.org/".to_owned(),
             shards: 0,
@@ -199,20 +202,20 @@ mod tests {
             heartbeat_ttl: Duration::ZERO,
             ..Config::default()
         };
-        let said = wrong.check();
-        assert_eq!(said.len(), 13, "{said:#?}");
-        assert!(said.contains(&"chat.in_flight_max: use 1 or more; 0 sheds every request".to_owned()));
+        let errors = config.check();
+        assert_eq!(errors.len(), 13, "{errors:#?}");
+        assert!(errors.contains(&"chat.in_flight_max: use 1 or more; 0 sheds every request".to_owned()));
     }
 
     #[test]
-    fn clients_are_sent_to_the_named_gateway_or_to_where_this_process_listens() {
-        let at = SocketAddr::from(([127, 0, 0, 1], 9));
-        assert_eq!(Config::default().gateway_url(at), "ws://127.0.0.1:9");
+    fn gateway_url_defaults_to_listen_address() {
+        let addr = SocketAddr::from(([127, 0, 0, 1], 9));
+        assert_eq!(Config::default().gateway_url(addr), "ws://127.0.0.1:9");
         let named = Config { gateway_url: "wss://chat.example.org/g/3".to_owned(), ..Config::default() };
         assert_eq!(named.check(), [] as [&str; 0]);
-        assert_eq!(named.gateway_url(at), "wss://chat.example.org/g/3");
-        for odd in ["chat.example.org", "http://a", "ws://", "ws://a?b", "ws://a b"] {
-            assert!(!is_gateway_url(odd), "{odd}");
+        assert_eq!(named.gateway_url(addr), "wss://chat.example.org/g/3");
+        for invalid in ["chat.example.org", "http://a", "ws://", "ws://a?b", "ws://a b"] {
+            assert!(!is_gateway_url(invalid), "{invalid}");
         }
     }
 }

@@ -1,21 +1,21 @@
-//! What chat gives up when there is too much to do, and how it says so.
+//! Graceful degradation: which chat features are reduced under load, and how that is reported.
 //!
-//! Which tier holds is for the policy's ladder to say; here its effects become what the rest of the system asks for.
-//! The names are those of the chat document's tiers:
+//! The degradation policy decides which levels are active. This module turns their effects into [`Effects`],
+//! which the rest of the system reads:
 //!
 //! | effect | what changes |
 //! |---|---|
-//! | `search=slow` | searches are told to come back, as while the index is built |
-//! | `search=off` | searches are refused |
-//! | `typing=delayed` | TYPING_START is dispatched a quarter of a second late |
-//! | `reactions=delayed` | nobody is woken for a reaction: it is heard with what comes next, or a second later |
-//! | `presence=off` | no PRESENCE_UPDATE; who changed meanwhile is told as it is afterwards |
+//! | `search=slow` | searches get a retry-later response, as while the index is built |
+//! | `search=off` | searches are rejected |
+//! | `typing=delayed` | TYPING_START is dispatched 250 ms late |
+//! | `reactions=delayed` | reactions wake no session: they go out with the next dispatch, or after 1 s |
+//! | `presence=off` | no PRESENCE_UPDATE; changed users' current presence is sent afterwards |
 //! | `history=limited` | a page of history has at most [`HISTORY_MAX`] messages |
-//! | `real-time=off` | nothing is dispatched: it is put in order and kept, and follows afterwards |
+//! | `real-time=off` | nothing is dispatched: events are sequenced and kept, and sent afterwards |
 //!
-//! Other effects are names in the log: messages are queued by being on disk, and there is no push. Sending is kept in
-//! every tier. The shedder acts beside it, at once and by the load of the moment (`gateway::inbox`); where both speak
-//! of the same thing, the stricter holds.
+//! Other effects are only logged: messages are already queued on disk, and there are no push notifications.
+//! Sending works at every level. The load shedder (`gateway::inbox`) acts independently, on the current load;
+//! where both cover a feature, the stricter one applies.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -24,62 +24,62 @@ use seawall_net::admission::Admission;
 use seawall_net::host::{Host, State};
 use seawall_net::telemetry::{Gauge, Scope};
 use seawall_policy::Mono;
-use seawall_policy::ladder::condition::{Signal, Value};
-use seawall_policy::ladder::{Core, Policy, UnknownRung};
+use seawall_policy::degradation::condition::{Signal, Value};
+use seawall_policy::degradation::{Core, Policy, UnknownLevel};
 use serde::Serialize;
 use tokio::sync::watch;
 
 use crate::owner::Client;
 use crate::search::{Mode, Search};
 
-/// How often the ladder is stepped.
-const STEP: Duration = Duration::from_secs(1);
-/// Messages on a page of history while it is limited: half of what is given unasked.
+/// How often the degradation policy is evaluated.
+const STEP_INTERVAL: Duration = Duration::from_secs(1);
+/// Messages per page while history is limited: half the default page size.
 pub const HISTORY_MAX: usize = 25;
-/// What `/-/ready` says while nobody owns the guilds.
-const NO_OWNER: &str = "nobody decides about guilds: nothing is written, and nothing new is heard";
+/// The `/-/ready` message while no process owns the guilds.
+const NO_OWNER: &str = "no process owns the guilds: writes fail and no new events are delivered";
 
-/// What is given up at the moment.
+/// The currently degraded features.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Effects {
-    /// What is left of search.
+    /// The search mode.
     pub search: Mode,
-    /// Typing is told late.
+    /// Typing events are delayed.
     pub typing_delayed: bool,
-    /// Reactions wake nobody for a while.
+    /// Reactions do not wake sessions immediately.
     pub reactions_delayed: bool,
-    /// Presences are not told.
+    /// Presence updates are not sent.
     pub presence_off: bool,
     /// Pages of history are short.
     pub history_limited: bool,
     /// Nothing is dispatched.
-    pub silent: bool,
+    pub dispatch_off: bool,
 }
 
 impl Effects {
-    fn of(core: &Core) -> Effects {
-        let is = |feature, mode| core.effect(feature) == Some(mode);
+    fn from_policy(core: &Core) -> Effects {
+        let has_effect = |feature, mode| core.effect(feature) == Some(mode);
         Effects {
             search: match core.effect("search") {
                 Some("off") => Mode::Off,
                 Some("slow") => Mode::Slow,
                 _ => Mode::Normal,
             },
-            typing_delayed: is("typing", "delayed"),
-            reactions_delayed: is("reactions", "delayed"),
-            presence_off: is("presence", "off"),
-            history_limited: is("history", "limited"),
-            silent: is("real-time", "off"),
+            typing_delayed: has_effect("typing", "delayed"),
+            reactions_delayed: has_effect("reactions", "delayed"),
+            presence_off: has_effect("presence", "off"),
+            history_limited: has_effect("history", "limited"),
+            dispatch_off: has_effect("real-time", "off"),
         }
     }
 }
 
-/// What the ladder looks at.
+/// Inputs to the degradation policy.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Signals {
-    /// How busy the process is, as the shedder sees it; none where nobody measures.
+    /// Process load as the shedder sees it; `None` if it is not measured.
     pub load: Option<f64>,
-    /// Whether there is an owner whose news can be followed.
+    /// Whether an owner exists whose event feed can be followed.
     pub has_owner: bool,
 }
 
@@ -93,156 +93,162 @@ impl Signals {
     }
 }
 
-/// Where the ladder stands, for the operator.
+/// The degradation status, for the operator.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub struct Report {
-    /// The highest tier that holds; 0 is normal operation.
+pub struct DegradationReport {
+    /// The highest active level; 0 is normal operation.
     pub level: u8,
-    /// The level it is pinned at, if it is.
+    /// The pinned level, if any.
     pub pinned: Option<u8>,
-    /// Every tier, lowest first.
-    pub rungs: Vec<Rung>,
+    /// Every level, lowest first.
+    #[serde(rename = "rungs")]
+    pub levels: Vec<LevelStatus>,
 }
 
-/// One tier, for the operator.
+/// The status of one degradation level.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub struct Rung {
-    /// Its level.
+pub struct LevelStatus {
+    /// Level number.
     pub level: u8,
-    /// Its name.
+    /// Level name.
     pub name: String,
-    /// Whether it holds.
+    /// Whether the level is active.
     pub active: bool,
-    /// Why, with the numbers of that moment.
-    pub why: String,
+    /// The reason, with the signal values at the time.
+    #[serde(rename = "why")]
+    pub reason: String,
 }
 
-/// The system's ladder. Cheap to clone.
+/// The system's degradation controller. Cheap to clone.
 #[derive(Clone)]
-pub struct Ladder(Arc<Inner>);
+pub struct Degradation(Arc<Inner>);
 
 struct Inner {
-    core: Mutex<Stepped>,
+    evaluator: Mutex<Evaluator>,
     effects: watch::Sender<Effects>,
     state: watch::Sender<State>,
     level: Gauge,
 }
 
-struct Stepped {
+struct Evaluator {
     core: Core,
-    /// What was seen last; a pin is judged by it.
-    seen: Signals,
+    /// The latest signals; reused when a level is pinned.
+    signals: Signals,
     is_started: bool,
 }
 
-impl Ladder {
-    /// Nothing given up, and starting.
+impl Degradation {
+    /// Creates a controller in the starting state, with nothing degraded.
     #[must_use]
-    pub fn new(policy: Policy, now: Mono, metrics: &Scope) -> Ladder {
+    pub fn new(policy: Policy, now: Mono, metrics: &Scope) -> Degradation {
         let core = Core::new(policy, now);
-        let seen = Signals { load: None, has_owner: true };
-        Ladder(Arc::new(Inner {
-            core: Mutex::new(Stepped { core, seen, is_started: false }),
+        let signals = Signals { load: None, has_owner: true };
+        Degradation(Arc::new(Inner {
+            evaluator: Mutex::new(Evaluator { core, signals, is_started: false }),
             effects: watch::Sender::default(),
             state: watch::Sender::new(State::Starting("opening the store")),
-            level: metrics.gauge("ladder_level", "The highest tier of degradation that holds; 0 is none"),
+            level: metrics.gauge("ladder_level", "Highest active degradation level; 0 is normal operation"),
         }))
     }
 
-    /// What `/-/ready` reads.
+    /// The state that `/-/ready` reports.
     #[must_use]
     pub fn state(&self) -> watch::Receiver<State> {
         self.0.state.subscribe()
     }
 
-    /// What is given up at the moment.
+    /// The currently degraded features.
     #[must_use]
     pub fn effects(&self) -> Effects {
         *self.0.effects.borrow()
     }
 
-    /// Tells of every change of it.
+    /// Subscribes to changes of the effects.
     #[must_use]
-    pub fn follow(&self) -> watch::Receiver<Effects> {
+    pub fn subscribe(&self) -> watch::Receiver<Effects> {
         self.0.effects.subscribe()
     }
 
-    /// Looks at the signals once. Takes effect before it returns.
-    pub fn step(&self, now: Mono, seen: Signals) {
-        let mut stepped = self.lock();
-        stepped.seen = seen;
-        self.apply(&mut stepped, now);
+    /// Evaluates the signals once. Takes effect before it returns.
+    pub fn step(&self, now: Mono, signals: Signals) {
+        let mut evaluator = self.lock();
+        evaluator.signals = signals;
+        self.apply(&mut evaluator, now);
     }
 
-    /// Pins the ladder at a level, 0 for normal operation, or gives it back to its conditions. Takes effect before it
-    /// returns, and lasts until the process ends.
+    /// Pins a level (0 for normal operation), or with `None` returns to automatic control. Takes effect
+    /// before it returns, and lasts until the process exits.
     ///
     /// # Errors
-    /// There is no such level; the error lists those there are.
-    pub fn pin(&self, level: Option<u8>, now: Mono) -> Result<(), UnknownRung> {
-        let mut stepped = self.lock();
-        stepped.core.pin_level(level)?;
-        self.apply(&mut stepped, now);
+    /// The level does not exist; the error lists the valid ones.
+    pub fn pin(&self, level: Option<u8>, now: Mono) -> Result<(), UnknownLevel> {
+        let mut evaluator = self.lock();
+        evaluator.core.pin_level(level)?;
+        self.apply(&mut evaluator, now);
         Ok(())
     }
 
-    /// Where it stands.
+    /// The current status.
     #[must_use]
-    pub fn report(&self) -> Report {
-        let stepped = self.lock();
-        let rungs = stepped.core.standings().map(|rung| Rung {
-            level: rung.level,
-            name: rung.name.to_owned(),
-            active: rung.active,
-            why: rung.why.to_owned(),
+    pub fn report(&self) -> DegradationReport {
+        let evaluator = self.lock();
+        let levels = evaluator.core.statuses().map(|level| LevelStatus {
+            level: level.level,
+            name: level.name.to_owned(),
+            active: level.active,
+            reason: level.why.to_owned(),
         });
-        Report { level: stepped.core.level(), pinned: stepped.core.pinned_level(), rungs: rungs.collect() }
+        DegradationReport {
+            level: evaluator.core.level(),
+            pinned: evaluator.core.pinned_level(),
+            levels: levels.collect(),
+        }
     }
 
-    /// Start-up is over: from now on the ladder is stepped until the system stops, and search follows it.
+    /// Ends start-up: evaluates the policy periodically until shutdown, and applies the search mode.
     pub(crate) fn start(&self, admission: &Arc<Admission>, owner: &Client, search: &Search, host: &Host) {
         self.lock().is_started = true;
-        let (ladder, admission, owner) = (self.clone(), admission.clone(), owner.clone());
+        let (degradation, admission, owner) = (self.clone(), admission.clone(), owner.clone());
         let (clock, tasks) = (host.clock.clone(), host.tasks.clone());
-        host.tasks.vital("chat-ladder", async move {
+        host.tasks.critical("chat-ladder", async move {
             loop {
-                let seen = Signals { load: admission.load(), has_owner: owner.has_owner() };
-                ladder.step(clock.now(), seen);
-                if !tasks.sleep(STEP).await {
+                let signals = Signals { load: admission.load(), has_owner: owner.has_owner() };
+                degradation.step(clock.now(), signals);
+                if !tasks.sleep(STEP_INTERVAL).await {
                     return;
                 }
             }
         });
-        let (mut follow, search, tasks) = (self.follow(), search.clone(), host.tasks.clone());
-        host.tasks.vital("chat-ladder-search", async move {
+        let (mut effects, search, tasks) = (self.subscribe(), search.clone(), host.tasks.clone());
+        host.tasks.critical("chat-ladder-search", async move {
             loop {
-                search.set_mode(follow.borrow_and_update().search);
+                search.set_mode(effects.borrow_and_update().search);
                 tokio::select! {
-                    _ = follow.changed() => {}
+                    _ = effects.changed() => {}
                     _ = tasks.stopping() => return,
                 }
             }
         });
     }
 
-    fn lock(&self) -> MutexGuard<'_, Stepped> {
-        self.0.core.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> MutexGuard<'_, Evaluator> {
+        self.0.evaluator.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn apply(&self, stepped: &mut Stepped, now: Mono) {
-        let seen = stepped.seen;
-        for change in stepped.core.step(now, |signal| seen.get(signal)) {
+    fn apply(&self, evaluator: &mut Evaluator, now: Mono) {
+        let signals = evaluator.signals;
+        for change in evaluator.core.step(now, |signal| signals.get(signal)) {
             if change.entered {
                 tracing::warn!("degradation: {change}");
             } else {
                 tracing::info!("degradation: {change}");
             }
         }
-        self.0.level.set(i64::from(stepped.core.level()));
-        let effects = Effects::of(&stepped.core);
+        self.0.level.set(i64::from(evaluator.core.level()));
+        let effects = Effects::from_policy(&evaluator.core);
         self.0.effects.send_if_modified(|old| std::mem::replace(old, effects) != effects);
-        if stepped.is_started {
-            let state = state(&stepped.core, seen.has_owner);
+        if evaluator.is_started {
+            let state = state(&evaluator.core, signals.has_owner);
             self.0.state.send_if_modified(|old| {
                 let is_new = *old != state;
                 if is_new {
@@ -254,14 +260,14 @@ impl Ladder {
     }
 }
 
-/// The tiers that hold and what is given up in them, and the loss of the owner.
+/// Readiness state: lists the active levels with their effects, and a missing owner.
 fn state(core: &Core, has_owner: bool) -> State {
-    let tier = |rung: &seawall_policy::ladder::Rung| {
-        format!("tier {}, {}: {}", rung.level, rung.name, rung.effects.join(", "))
+    let describe = |level: &seawall_policy::degradation::Level| {
+        format!("level {}, {}: {}", level.level, level.name, level.effects.join(", "))
     };
-    let lost = (!has_owner).then(|| NO_OWNER.to_owned());
-    let words: Vec<String> = lost.into_iter().chain(core.active().map(tier)).collect();
-    if words.is_empty() { State::Ready } else { State::Degraded(words.join("; ").into()) }
+    let no_owner = (!has_owner).then(|| NO_OWNER.to_owned());
+    let reasons: Vec<String> = no_owner.into_iter().chain(core.active().map(describe)).collect();
+    if reasons.is_empty() { State::Ready } else { State::Degraded(reasons.join("; ").into()) }
 }
 
 #[cfg(test)]

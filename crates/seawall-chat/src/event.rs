@@ -1,48 +1,48 @@
-//! What happened, as the owner tells it to the gateways: one record per event, never one per listener.
+//! Events that the owner publishes to the gateways: one record per event, never one per recipient.
 
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
 use crate::id::Id;
 
-/// A dispatch before it has a sequence number. Durable ones are written into the change stream in the same
-/// commit as what they tell of; the others (typing) exist in memory only.
+/// A dispatch before it has a sequence number. Durable events are written to the change stream in the same
+/// commit as the change they describe; ephemeral ones (typing) exist only in memory.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Event {
-    /// Which one.
-    pub t: Kind,
-    /// Who may hear of it.
+    /// Event type.
+    pub t: EventKind,
+    /// The users that may receive it.
     pub to: Audience,
-    /// Whoever caused it; hears its own words also without the MESSAGE_CONTENT intent.
+    /// The user that caused it. Authors receive their own content even without the MESSAGE_CONTENT intent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub author: Option<Id>,
     /// Users that need no privileged intent for it: those a message mentions receive its content, and the subject of a
     /// member update receives the event.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub mentions: Vec<Id>,
-    /// The payload, as every listener gets it.
+    /// The payload, identical for all recipients.
     pub d: Box<RawValue>,
 }
 
-/// Who may hear of an event, intents apart.
+/// The users that may receive an event, before filtering by intents.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Audience {
     /// Every member of a guild.
     Guild(Id),
-    /// The members who may see a channel.
+    /// The members that can view a channel.
     Channel {
         /// The guild.
         guild: Id,
         /// The channel.
         channel: Id,
     },
-    /// These users, wherever they are: direct messages, one's own profile.
+    /// Specific users, regardless of guild: for DMs and profile updates.
     Users(Vec<Id>),
 }
 
 impl Audience {
-    /// The guild it is about, if it is about one.
+    /// The guild, if the audience is within one.
     #[must_use]
     pub fn guild(&self) -> Option<Id> {
         match self {
@@ -52,16 +52,16 @@ impl Audience {
     }
 }
 
-/// A dispatch's name.
+/// A dispatch event's type.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub enum Kind {
-    /// A guild, with all a client needs of it.
+pub enum EventKind {
+    /// A guild's full state.
     #[serde(rename = "GUILD_CREATE")]
     GuildCreate,
     /// A guild's settings changed.
     #[serde(rename = "GUILD_UPDATE")]
     GuildUpdate,
-    /// A guild is gone, for this listener or for all.
+    /// A guild was deleted, or the recipient left it.
     #[serde(rename = "GUILD_DELETE")]
     GuildDelete,
     /// A new channel.
@@ -70,10 +70,10 @@ pub enum Kind {
     /// A channel changed.
     #[serde(rename = "CHANNEL_UPDATE")]
     ChannelUpdate,
-    /// A channel is gone.
+    /// A channel was deleted.
     #[serde(rename = "CHANNEL_DELETE")]
     ChannelDelete,
-    /// Something was pinned or unpinned.
+    /// A message was pinned or unpinned.
     #[serde(rename = "CHANNEL_PINS_UPDATE")]
     ChannelPinsUpdate,
     /// A new role.
@@ -82,70 +82,70 @@ pub enum Kind {
     /// A role changed.
     #[serde(rename = "GUILD_ROLE_UPDATE")]
     RoleUpdate,
-    /// A role is gone.
+    /// A role was deleted.
     #[serde(rename = "GUILD_ROLE_DELETE")]
     RoleDelete,
-    /// Somebody joined.
+    /// A member joined.
     #[serde(rename = "GUILD_MEMBER_ADD")]
     MemberAdd,
     /// A member changed.
     #[serde(rename = "GUILD_MEMBER_UPDATE")]
     MemberUpdate,
-    /// Somebody left or was removed.
+    /// A member left or was removed.
     #[serde(rename = "GUILD_MEMBER_REMOVE")]
     MemberRemove,
-    /// Members, as asked for.
+    /// The response to Request Guild Members.
     #[serde(rename = "GUILD_MEMBERS_CHUNK")]
     MembersChunk,
-    /// Somebody may not come back.
+    /// A user was banned.
     #[serde(rename = "GUILD_BAN_ADD")]
     BanAdd,
-    /// Somebody may.
+    /// A user was unbanned.
     #[serde(rename = "GUILD_BAN_REMOVE")]
     BanRemove,
     /// A new invite.
     #[serde(rename = "INVITE_CREATE")]
     InviteCreate,
-    /// An invite is gone.
+    /// An invite was deleted.
     #[serde(rename = "INVITE_DELETE")]
     InviteDelete,
-    /// Somebody came, went, or does something else.
+    /// A user's status or activities changed.
     #[serde(rename = "PRESENCE_UPDATE")]
     PresenceUpdate,
-    /// Something was said.
+    /// A new message.
     #[serde(rename = "MESSAGE_CREATE")]
     MessageCreate,
     /// A message changed.
     #[serde(rename = "MESSAGE_UPDATE")]
     MessageUpdate,
-    /// A message is gone.
+    /// A message was deleted.
     #[serde(rename = "MESSAGE_DELETE")]
     MessageDelete,
-    /// Messages are gone.
+    /// Several messages were deleted.
     #[serde(rename = "MESSAGE_DELETE_BULK")]
     MessageDeleteBulk,
-    /// A reaction.
+    /// A reaction was added.
     #[serde(rename = "MESSAGE_REACTION_ADD")]
     ReactionAdd,
-    /// A reaction is gone.
+    /// A reaction was removed.
     #[serde(rename = "MESSAGE_REACTION_REMOVE")]
     ReactionRemove,
-    /// All reactions of a message are gone.
+    /// All reactions of a message were removed.
     #[serde(rename = "MESSAGE_REACTION_REMOVE_ALL")]
     ReactionRemoveAll,
-    /// All reactions with one emoji are gone.
+    /// All reactions with one emoji were removed.
     #[serde(rename = "MESSAGE_REACTION_REMOVE_EMOJI")]
     ReactionRemoveEmoji,
-    /// Somebody began to write.
+    /// A user started typing.
     #[serde(rename = "TYPING_START")]
     TypingStart,
-    /// One's own profile changed.
+    /// The recipient's own profile changed.
     #[serde(rename = "USER_UPDATE")]
     UserUpdate,
-    /// An answer is refused for now. Made by gateways, for one session each.
+    /// A gateway request was rate limited. Generated by a gateway for one session.
     #[serde(rename = "RATE_LIMITED")]
     RateLimited,
-    /// A session goes on: everything it had missed was sent. Made by gateways, for one session each.
+    /// A resumed session has received all missed events. Generated by a gateway for one session.
     #[serde(rename = "RESUMED")]
     Resumed,
 }
@@ -154,7 +154,7 @@ pub enum Kind {
 pub mod intents {
     /// Guilds, channels, roles.
     pub const GUILDS: u64 = 1;
-    /// Who joins, leaves and changes.
+    /// Members joining, leaving and changing.
     pub const GUILD_MEMBERS: u64 = 1 << 1;
     /// Bans.
     pub const GUILD_MODERATION: u64 = 1 << 2;
@@ -166,108 +166,110 @@ pub mod intents {
     pub const GUILD_MESSAGES: u64 = 1 << 9;
     /// Reactions in guilds.
     pub const GUILD_MESSAGE_REACTIONS: u64 = 1 << 10;
-    /// Who is writing, in guilds.
+    /// Typing in guilds.
     pub const GUILD_MESSAGE_TYPING: u64 = 1 << 11;
     /// Direct messages.
     pub const DIRECT_MESSAGES: u64 = 1 << 12;
     /// Reactions in direct messages.
     pub const DIRECT_MESSAGE_REACTIONS: u64 = 1 << 13;
-    /// Who is writing, in direct messages.
+    /// Typing in direct messages.
     pub const DIRECT_MESSAGE_TYPING: u64 = 1 << 14;
-    /// What messages say, also where the session is not concerned.
+    /// Content of messages that neither mention the user nor come from it.
     pub const MESSAGE_CONTENT: u64 = 1 << 15;
-    /// Every bit that means something; others are refused with 4013.
+    /// Every defined bit; others are rejected with close code 4013.
     pub const KNOWN: u64 = ((1 << 17) - 1) | (0b11 << 20) | (0b11 << 24);
 }
 
-impl Kind {
-    /// Whether it is about reactions.
+impl EventKind {
+    /// Whether this is a reaction event.
     #[must_use]
     pub fn is_reaction(self) -> bool {
-        use Kind::{ReactionAdd, ReactionRemove, ReactionRemoveAll, ReactionRemoveEmoji};
+        use EventKind::{ReactionAdd, ReactionRemove, ReactionRemoveAll, ReactionRemoveEmoji};
         matches!(self, ReactionAdd | ReactionRemove | ReactionRemoveAll | ReactionRemoveEmoji)
     }
 
-    /// As it stands in `t`.
+    /// The name sent in a dispatch's `t` field.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
-            Kind::GuildCreate => "GUILD_CREATE",
-            Kind::GuildUpdate => "GUILD_UPDATE",
-            Kind::GuildDelete => "GUILD_DELETE",
-            Kind::ChannelCreate => "CHANNEL_CREATE",
-            Kind::ChannelUpdate => "CHANNEL_UPDATE",
-            Kind::ChannelDelete => "CHANNEL_DELETE",
-            Kind::ChannelPinsUpdate => "CHANNEL_PINS_UPDATE",
-            Kind::RoleCreate => "GUILD_ROLE_CREATE",
-            Kind::RoleUpdate => "GUILD_ROLE_UPDATE",
-            Kind::RoleDelete => "GUILD_ROLE_DELETE",
-            Kind::MemberAdd => "GUILD_MEMBER_ADD",
-            Kind::MemberUpdate => "GUILD_MEMBER_UPDATE",
-            Kind::MemberRemove => "GUILD_MEMBER_REMOVE",
-            Kind::MembersChunk => "GUILD_MEMBERS_CHUNK",
-            Kind::BanAdd => "GUILD_BAN_ADD",
-            Kind::BanRemove => "GUILD_BAN_REMOVE",
-            Kind::InviteCreate => "INVITE_CREATE",
-            Kind::InviteDelete => "INVITE_DELETE",
-            Kind::PresenceUpdate => "PRESENCE_UPDATE",
-            Kind::MessageCreate => "MESSAGE_CREATE",
-            Kind::MessageUpdate => "MESSAGE_UPDATE",
-            Kind::MessageDelete => "MESSAGE_DELETE",
-            Kind::MessageDeleteBulk => "MESSAGE_DELETE_BULK",
-            Kind::ReactionAdd => "MESSAGE_REACTION_ADD",
-            Kind::ReactionRemove => "MESSAGE_REACTION_REMOVE",
-            Kind::ReactionRemoveAll => "MESSAGE_REACTION_REMOVE_ALL",
-            Kind::ReactionRemoveEmoji => "MESSAGE_REACTION_REMOVE_EMOJI",
-            Kind::TypingStart => "TYPING_START",
-            Kind::UserUpdate => "USER_UPDATE",
-            Kind::RateLimited => "RATE_LIMITED",
-            Kind::Resumed => "RESUMED",
+            EventKind::GuildCreate => "GUILD_CREATE",
+            EventKind::GuildUpdate => "GUILD_UPDATE",
+            EventKind::GuildDelete => "GUILD_DELETE",
+            EventKind::ChannelCreate => "CHANNEL_CREATE",
+            EventKind::ChannelUpdate => "CHANNEL_UPDATE",
+            EventKind::ChannelDelete => "CHANNEL_DELETE",
+            EventKind::ChannelPinsUpdate => "CHANNEL_PINS_UPDATE",
+            EventKind::RoleCreate => "GUILD_ROLE_CREATE",
+            EventKind::RoleUpdate => "GUILD_ROLE_UPDATE",
+            EventKind::RoleDelete => "GUILD_ROLE_DELETE",
+            EventKind::MemberAdd => "GUILD_MEMBER_ADD",
+            EventKind::MemberUpdate => "GUILD_MEMBER_UPDATE",
+            EventKind::MemberRemove => "GUILD_MEMBER_REMOVE",
+            EventKind::MembersChunk => "GUILD_MEMBERS_CHUNK",
+            EventKind::BanAdd => "GUILD_BAN_ADD",
+            EventKind::BanRemove => "GUILD_BAN_REMOVE",
+            EventKind::InviteCreate => "INVITE_CREATE",
+            EventKind::InviteDelete => "INVITE_DELETE",
+            EventKind::PresenceUpdate => "PRESENCE_UPDATE",
+            EventKind::MessageCreate => "MESSAGE_CREATE",
+            EventKind::MessageUpdate => "MESSAGE_UPDATE",
+            EventKind::MessageDelete => "MESSAGE_DELETE",
+            EventKind::MessageDeleteBulk => "MESSAGE_DELETE_BULK",
+            EventKind::ReactionAdd => "MESSAGE_REACTION_ADD",
+            EventKind::ReactionRemove => "MESSAGE_REACTION_REMOVE",
+            EventKind::ReactionRemoveAll => "MESSAGE_REACTION_REMOVE_ALL",
+            EventKind::ReactionRemoveEmoji => "MESSAGE_REACTION_REMOVE_EMOJI",
+            EventKind::TypingStart => "TYPING_START",
+            EventKind::UserUpdate => "USER_UPDATE",
+            EventKind::RateLimited => "RATE_LIMITED",
+            EventKind::Resumed => "RESUMED",
         }
     }
 
-    /// The intents of which a session needs one to hear of it: in a guild, and in a direct message. `None`: nobody
-    /// needs any.
+    /// The intents that subscribe a session to this event: in a guild, and in a DM. `None` if no intent is
+    /// required.
     #[must_use]
     pub fn intents(self) -> Option<(u64, u64)> {
         use intents::*;
         Some(match self {
-            Kind::GuildCreate
-            | Kind::GuildUpdate
-            | Kind::GuildDelete
-            | Kind::RoleCreate
-            | Kind::RoleUpdate
-            | Kind::RoleDelete
-            | Kind::ChannelCreate
-            | Kind::ChannelUpdate
-            | Kind::ChannelDelete => (GUILDS, 0),
-            Kind::ChannelPinsUpdate => (GUILDS, DIRECT_MESSAGES),
-            Kind::MemberAdd | Kind::MemberUpdate | Kind::MemberRemove => (GUILD_MEMBERS, 0),
-            Kind::BanAdd | Kind::BanRemove => (GUILD_MODERATION, 0),
-            Kind::InviteCreate | Kind::InviteDelete => (GUILD_INVITES, 0),
-            Kind::PresenceUpdate => (GUILD_PRESENCES, 0),
-            Kind::MessageCreate | Kind::MessageUpdate | Kind::MessageDelete => {
+            EventKind::GuildCreate
+            | EventKind::GuildUpdate
+            | EventKind::GuildDelete
+            | EventKind::RoleCreate
+            | EventKind::RoleUpdate
+            | EventKind::RoleDelete
+            | EventKind::ChannelCreate
+            | EventKind::ChannelUpdate
+            | EventKind::ChannelDelete => (GUILDS, 0),
+            EventKind::ChannelPinsUpdate => (GUILDS, DIRECT_MESSAGES),
+            EventKind::MemberAdd | EventKind::MemberUpdate | EventKind::MemberRemove => (GUILD_MEMBERS, 0),
+            EventKind::BanAdd | EventKind::BanRemove => (GUILD_MODERATION, 0),
+            EventKind::InviteCreate | EventKind::InviteDelete => (GUILD_INVITES, 0),
+            EventKind::PresenceUpdate => (GUILD_PRESENCES, 0),
+            EventKind::MessageCreate | EventKind::MessageUpdate | EventKind::MessageDelete => {
                 (GUILD_MESSAGES, DIRECT_MESSAGES)
             }
-            Kind::MessageDeleteBulk => (GUILD_MESSAGES, 0),
-            Kind::ReactionAdd
-            | Kind::ReactionRemove
-            | Kind::ReactionRemoveAll
-            | Kind::ReactionRemoveEmoji => (GUILD_MESSAGE_REACTIONS, DIRECT_MESSAGE_REACTIONS),
-            Kind::TypingStart => (GUILD_MESSAGE_TYPING, DIRECT_MESSAGE_TYPING),
-            Kind::MembersChunk | Kind::UserUpdate | Kind::RateLimited | Kind::Resumed => return None,
+            EventKind::MessageDeleteBulk => (GUILD_MESSAGES, 0),
+            EventKind::ReactionAdd
+            | EventKind::ReactionRemove
+            | EventKind::ReactionRemoveAll
+            | EventKind::ReactionRemoveEmoji => (GUILD_MESSAGE_REACTIONS, DIRECT_MESSAGE_REACTIONS),
+            EventKind::TypingStart => (GUILD_MESSAGE_TYPING, DIRECT_MESSAGE_TYPING),
+            EventKind::MembersChunk | EventKind::UserUpdate | EventKind::RateLimited | EventKind::Resumed => {
+                return None;
+            }
         })
     }
 }
 
-/// What one user shows of itself, put together from all its sessions by the owner.
+/// A user's presence, merged from all its sessions by the owner.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Presence {
-    /// Who.
+    /// User id.
     pub user: Id,
-    /// `online`, `idle`, `dnd` or `offline`; an invisible user is `offline` to everyone.
+    /// `online`, `idle`, `dnd` or `offline`; an invisible user appears `offline`.
     pub status: String,
-    /// What it does, as its client sent it.
+    /// Activities, as the client sent them.
     #[serde(default)]
     pub activities: Vec<Box<RawValue>>,
 }

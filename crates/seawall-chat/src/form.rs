@@ -1,8 +1,9 @@
-//! Taking fields out of a body, one by one, and saying everything that is wrong with them at once.
+//! Request body validation: extracts fields one by one and reports all field errors together.
 //!
-//! Lenient where clients differ: unknown fields are left alone, null is absent (except where null means "take it
-//! away"), numbers may be whole floats or strings of digits. A field that Discord documents and this server does not
-//! implement is named in [`Form::unsupported`] or [`Form::fixed`], which accept only the values that ask for nothing.
+//! Lenient where clients differ: unknown fields are ignored, null means absent (except where it clears a
+//! field), and numbers may be whole floats or strings of digits. A field that Discord documents and this
+//! server does not implement is listed in [`Form::unsupported`] or [`Form::fixed`], which accept only values
+//! that have no effect.
 
 use std::ops::RangeInclusive;
 
@@ -10,63 +11,63 @@ use seawall_policy::Wall;
 use serde_json::{Map, Value};
 
 use crate::command::Patch;
+use crate::error::ApiError;
 use crate::id::Id;
 use crate::model::parse_timestamp;
 use crate::permissions::Permissions;
-use crate::refusal::Refusal;
 
-/// Characters of a client's own value that are shown back to it.
-const SHOWN_MAX: usize = 64;
+/// Maximum characters of a client's value that an error message echoes.
+const ECHO_CHARS_MAX: usize = 64;
 /// The error code of a documented field or parameter that is not implemented.
 pub(crate) const UNSUPPORTED: &str = "FIELD_NOT_SUPPORTED";
 
-/// What a text may hold besides its length.
+/// Which characters a string field may contain, and how it is normalized.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Text {
-    /// One line that people are shown: no control characters.
+pub(crate) enum TextKind {
+    /// One line of display text: no control characters.
     Line,
-    /// Several lines. Only NUL is refused: one of the databases cannot keep it.
+    /// Several lines. Only NUL is rejected, because one of the databases cannot store it.
     Lines,
-    /// [`Text::Line`], without leading and trailing whitespace.
+    /// [`TextKind::Line`], without leading and trailing whitespace.
     TrimmedLine,
-    /// [`Text::Lines`], without leading and trailing whitespace.
+    /// [`TextKind::Lines`], without leading and trailing whitespace.
     TrimmedLines,
-    /// A user's name: [`Text::TrimmedLine`], with each run of whitespace reduced to one space.
+    /// A user's name: [`TextKind::TrimmedLine`], with each run of whitespace reduced to one space.
     Name,
 }
 
-/// An object of which fields are taken.
+/// A JSON object under validation. Reading a field removes it.
 #[derive(Debug, Default)]
 pub(crate) struct Form {
     fields: Map<String, Value>,
     path: String,
-    wrong: Vec<(String, String, String)>,
+    errors: Vec<(String, String, String)>,
 }
 
 impl Form {
-    /// The whole body.
-    pub(crate) fn new(body: Value) -> Result<Form, Refusal> {
+    /// Wraps a whole request body.
+    pub(crate) fn new(body: Value) -> Result<Form, ApiError> {
         match body {
             Value::Object(fields) => Ok(Form { fields, ..Form::default() }),
             _ => {
-                Err(Refusal::field("", "MODEL_TYPE_CONVERT", "Only dictionaries may be used in a ModelType"))
+                Err(ApiError::field("", "MODEL_TYPE_CONVERT", "Only dictionaries may be used in a ModelType"))
             }
         }
     }
 
-    /// An object inside, at `path`.
-    pub(crate) fn within(&mut self, path: &str, value: Value) -> Option<Form> {
-        let path = self.at(path);
+    /// Wraps a nested object at `path`.
+    pub(crate) fn nested(&mut self, path: &str, value: Value) -> Option<Form> {
+        let path = self.field_path(path);
         if let Value::Object(fields) = value {
-            return Some(Form { fields, path, wrong: Vec::new() });
+            return Some(Form { fields, path, errors: Vec::new() });
         }
         self.push(path, "DICT_TYPE_CONVERT", "Only dictionaries may be used in a DictType");
         None
     }
 
-    /// What was wrong inside is wrong here.
-    pub(crate) fn absorb(&mut self, inner: Form) {
-        self.wrong.extend(inner.wrong);
+    /// Adds the errors of a nested form.
+    pub(crate) fn merge_errors(&mut self, inner: Form) {
+        self.errors.extend(inner.errors);
     }
 
     /// Parses the object in a field.
@@ -76,9 +77,9 @@ impl Form {
         parse: &mut dyn FnMut(&mut Form) -> Option<Value>,
     ) -> Option<Value> {
         let value = self.value(key)?;
-        let mut inner = self.within(key, value)?;
+        let mut inner = self.nested(key, value)?;
         let parsed = parse(&mut inner);
-        self.absorb(inner);
+        self.merge_errors(inner);
         parsed
     }
 
@@ -95,35 +96,39 @@ impl Form {
         }
         let list = self.list(key, max)?;
         if list.len() < min {
-            self.wrong(key, "BASE_TYPE_BAD_LENGTH", format!("Must be between {min} and {max} in length."));
+            self.add_error(
+                key,
+                "BASE_TYPE_BAD_LENGTH",
+                format!("Must be between {min} and {max} in length."),
+            );
         }
         let mut parsed = Vec::with_capacity(list.len());
         for (i, value) in list.into_iter().enumerate() {
-            let path = self.at(&format!("{key}.{i}"));
+            let path = self.field_path(&format!("{key}.{i}"));
             let Value::Object(fields) = value else {
                 self.push(path, "MODEL_TYPE_CONVERT", "Only dictionaries may be used in a ModelType");
                 continue;
             };
-            let mut inner = Form { fields, path, wrong: Vec::new() };
+            let mut inner = Form { fields, path, errors: Vec::new() };
             parsed.extend(parse(&mut inner));
-            self.absorb(inner);
+            self.merge_errors(inner);
         }
         Some(parsed)
     }
 
-    /// Refuses fields that are not implemented, unless they are null, false, zero or empty.
+    /// Rejects unimplemented fields, unless they are null, false, zero or empty.
     pub(crate) fn unsupported(&mut self, keys: &[&str]) {
         for key in keys {
             if self.value(key).is_some_and(|value| !is_blank(&value)) {
-                self.wrong(key, UNSUPPORTED, "This server does not support this field.");
+                self.add_error(key, UNSUPPORTED, "This server does not support this field.");
             }
         }
     }
 
-    /// Refuses every value but null and `only` for a setting that cannot be changed.
+    /// Rejects every value but null and `only` for a setting that cannot be changed.
     pub(crate) fn fixed(&mut self, key: &str, only: &Value) {
-        if self.value(key).is_some_and(|value| shown(&value) != shown(only)) {
-            self.wrong(key, UNSUPPORTED, format!("This server supports only the value {only}."));
+        if self.value(key).is_some_and(|value| echo(&value) != echo(only)) {
+            self.add_error(key, UNSUPPORTED, format!("This server supports only the value {only}."));
         }
     }
 
@@ -132,29 +137,29 @@ impl Form {
         self.fields.values().all(is_blank)
     }
 
-    /// Everything that was wrong, if anything was.
-    pub(crate) fn finish(self) -> Result<(), Refusal> {
-        if self.wrong.is_empty() { Ok(()) } else { Err(Refusal::Form(self.wrong)) }
+    /// Returns all recorded field errors, if any.
+    pub(crate) fn finish(self) -> Result<(), ApiError> {
+        if self.errors.is_empty() { Ok(()) } else { Err(ApiError::Form(self.errors)) }
     }
 
-    /// Notes that a field is wrong.
-    pub(crate) fn wrong(&mut self, key: &str, code: &str, message: impl Into<String>) {
-        let path = self.at(key);
+    /// Records a field error.
+    pub(crate) fn add_error(&mut self, key: &str, code: &str, message: impl Into<String>) {
+        let path = self.field_path(key);
         self.push(path, code, message);
     }
 
-    /// Notes the absence of a field that must be there.
-    pub(crate) fn require<T>(&mut self, key: &str, taken: Option<&T>) {
-        let is_wrong_already = self.wrong.iter().any(|(path, ..)| *path == self.at(key));
-        if taken.is_none() && !is_wrong_already {
-            self.wrong(key, "BASE_TYPE_REQUIRED", "This field is required");
+    /// Records an error if a required field is absent.
+    pub(crate) fn require<T>(&mut self, key: &str, value: Option<&T>) {
+        let has_error = self.errors.iter().any(|(path, ..)| *path == self.field_path(key));
+        if value.is_none() && !has_error {
+            self.add_error(key, "BASE_TYPE_REQUIRED", "This field is required");
         }
     }
 
     /// [`Form::require`], passing the value on.
-    pub(crate) fn required<T>(&mut self, key: &str, taken: Option<T>) -> Option<T> {
-        self.require(key, taken.as_ref());
-        taken
+    pub(crate) fn required<T>(&mut self, key: &str, value: Option<T>) -> Option<T> {
+        self.require(key, value.as_ref());
+        value
     }
 
     /// [`Form::require`] for a field that has not been taken yet.
@@ -164,96 +169,105 @@ impl Form {
         }
     }
 
-    /// A field as it is; null is absent.
+    /// Takes a field's raw value; null counts as absent.
     pub(crate) fn value(&mut self, key: &str) -> Option<Value> {
         self.fields.remove(key).filter(|v| !v.is_null())
     }
 
-    /// Whether the field is there and null.
+    /// Whether the field is present and null.
     fn is_null(&self, key: &str) -> bool {
         self.fields.get(key).is_some_and(Value::is_null)
     }
 
-    /// A field that null takes away.
-    pub(crate) fn patch<T>(&mut self, key: &str, take: impl FnOnce(&mut Form) -> Option<T>) -> Patch<T> {
+    /// Takes a nullable field; null clears it.
+    pub(crate) fn patch<T>(&mut self, key: &str, parse: impl FnOnce(&mut Form) -> Option<T>) -> Patch<T> {
         if self.is_null(key) {
             return Patch::Clear;
         }
-        take(self).map_or(Patch::Keep, Patch::Set)
+        parse(self).map_or(Patch::Keep, Patch::Set)
     }
 
-    /// A text of so many characters.
-    pub(crate) fn text(&mut self, key: &str, length: RangeInclusive<usize>, kind: Text) -> Option<String> {
+    /// Takes a string whose length in characters is within `length`.
+    pub(crate) fn text(
+        &mut self,
+        key: &str,
+        length: RangeInclusive<usize>,
+        kind: TextKind,
+    ) -> Option<String> {
         match self.value(key)? {
-            Value::String(text) => self.checked(key, text, length, kind),
+            Value::String(text) => self.check_text(key, text, length, kind),
             other => {
-                let message = format!("Could not interpret \"{}\" as string.", shown(&other));
-                self.wrong(key, "STRING_TYPE_CONVERT", message);
+                let message = format!("Could not interpret \"{}\" as string.", echo(&other));
+                self.add_error(key, "STRING_TYPE_CONVERT", message);
                 None
             }
         }
     }
 
-    fn checked(
+    fn check_text(
         &mut self,
         key: &str,
         text: String,
         length: RangeInclusive<usize>,
-        kind: Text,
+        kind: TextKind,
     ) -> Option<String> {
-        let is_one_line = !matches!(kind, Text::Lines | Text::TrimmedLines);
+        let is_one_line = !matches!(kind, TextKind::Lines | TextKind::TrimmedLines);
         let text = match kind {
-            Text::Line | Text::Lines => text,
-            Text::TrimmedLine | Text::TrimmedLines | Text::Name => text.trim().to_owned(),
+            TextKind::Line | TextKind::Lines => text,
+            TextKind::TrimmedLine | TextKind::TrimmedLines | TextKind::Name => text.trim().to_owned(),
         };
         let has_control = text.chars().any(|c| c == '\0' || (is_one_line && c.is_control()));
         let text =
-            if kind == Text::Name { text.split_whitespace().collect::<Vec<_>>().join(" ") } else { text };
+            if kind == TextKind::Name { text.split_whitespace().collect::<Vec<_>>().join(" ") } else { text };
         let count = text.chars().count();
         let (min, max) = length.into_inner();
         if has_control {
-            self.wrong(key, "STRING_TYPE_CONTROL", "Control characters may not be used here");
+            self.add_error(key, "STRING_TYPE_CONTROL", "Control characters may not be used here");
         } else if min > 1 && !(min..=max).contains(&count) {
-            self.wrong(key, "BASE_TYPE_BAD_LENGTH", format!("Must be between {min} and {max} in length."));
+            self.add_error(
+                key,
+                "BASE_TYPE_BAD_LENGTH",
+                format!("Must be between {min} and {max} in length."),
+            );
         } else if count < min {
-            self.wrong(key, "BASE_TYPE_REQUIRED", "This field is required");
+            self.add_error(key, "BASE_TYPE_REQUIRED", "This field is required");
         } else if count > max {
-            self.wrong(key, "BASE_TYPE_MAX_LENGTH", format!("Must be {max} or fewer in length."));
+            self.add_error(key, "BASE_TYPE_MAX_LENGTH", format!("Must be {max} or fewer in length."));
         } else {
             return Some(text);
         }
         None
     }
 
-    /// A whole number in a range.
+    /// Takes an integer within `range`.
     pub(crate) fn int(&mut self, key: &str, range: RangeInclusive<i64>) -> Option<i64> {
         let value = self.value(key)?;
-        let Some(number) = whole(&value) else {
-            self.wrong(key, "NUMBER_TYPE_COERCE", format!("Value \"{}\" is not int.", shown(&value)));
+        let Some(number) = parse_int(&value) else {
+            self.add_error(key, "NUMBER_TYPE_COERCE", format!("Value \"{}\" is not int.", echo(&value)));
             return None;
         };
-        match within(number, &range) {
+        match check_range(number, &range) {
             Ok(()) => Some(number),
             Err((code, message)) => {
-                self.wrong(key, code, message);
+                self.add_error(key, code, message);
                 None
             }
         }
     }
 
-    /// [`Form::int`] from 0 up, for fields of fewer bits.
+    /// [`Form::int`] for a `u32` from 0 to `max`.
     pub(crate) fn count(&mut self, key: &str, max: u32) -> Option<u32> {
         self.int(key, 0..=i64::from(max)).and_then(|n| u32::try_from(n).ok())
     }
 
-    /// One of a few numbers.
+    /// Takes an integer that is one of `choices`.
     pub(crate) fn choice(&mut self, key: &str, choices: &[i64]) -> Option<i64> {
         let number = self.int(key, i64::MIN..=i64::MAX)?;
         if choices.contains(&number) {
             return Some(number);
         }
         let choices: Vec<_> = choices.iter().map(i64::to_string).collect();
-        self.wrong(key, "BASE_TYPE_CHOICES", format!("Value must be one of {{{}}}.", choices.join(", ")));
+        self.add_error(key, "BASE_TYPE_CHOICES", format!("Value must be one of {{{}}}.", choices.join(", ")));
         None
     }
 
@@ -262,57 +276,59 @@ impl Form {
         let value = self.value(key)?;
         let time = value.as_str().and_then(parse_timestamp);
         if time.is_none() {
-            self.wrong(key, "DATE_TIME_TYPE_PARSE", not_a_timestamp(&shown(&value)));
+            self.add_error(key, "DATE_TIME_TYPE_PARSE", invalid_timestamp_message(&echo(&value)));
         }
         time
     }
 
-    /// True or false.
     pub(crate) fn bool(&mut self, key: &str) -> Option<bool> {
         match self.value(key)? {
             Value::Bool(b) => Some(b),
             _ => {
-                self.wrong(key, "BOOLEAN_TYPE_CONVERT", "Must be either true or false.");
+                self.add_error(key, "BOOLEAN_TYPE_CONVERT", "Must be either true or false.");
                 None
             }
         }
     }
 
-    /// An id.
     pub(crate) fn id(&mut self, key: &str) -> Option<Id> {
         let value = self.value(key)?;
-        let id = id_of(&value);
+        let id = parse_id(&value);
         if id.is_none() {
-            self.wrong(key, "NUMBER_TYPE_COERCE", not_an_id(&shown(&value)));
+            self.add_error(key, "NUMBER_TYPE_COERCE", invalid_id_message(&echo(&value)));
         }
         id
     }
 
-    /// A list of ids, at most so many.
+    /// Takes a list of at most `max` ids.
     pub(crate) fn ids(&mut self, key: &str, max: usize) -> Option<Vec<Id>> {
         let list = self.list(key, max)?;
         let mut ids = Vec::with_capacity(list.len());
         for (i, value) in list.iter().enumerate() {
-            match id_of(value) {
+            match parse_id(value) {
                 Some(id) => ids.push(id),
                 None => {
-                    self.wrong(&format!("{key}.{i}"), "NUMBER_TYPE_COERCE", not_an_id(&shown(value)));
+                    self.add_error(
+                        &format!("{key}.{i}"),
+                        "NUMBER_TYPE_COERCE",
+                        invalid_id_message(&echo(value)),
+                    );
                 }
             }
         }
         (ids.len() == list.len()).then_some(ids)
     }
 
-    /// A list of anything, at most so many.
+    /// Takes a list of at most `max` values.
     pub(crate) fn list(&mut self, key: &str, max: usize) -> Option<Vec<Value>> {
         match self.value(key)? {
             Value::Array(list) if list.len() <= max => Some(list),
             Value::Array(_) => {
-                self.wrong(key, "BASE_TYPE_MAX_LENGTH", format!("Must be {max} or fewer in length."));
+                self.add_error(key, "BASE_TYPE_MAX_LENGTH", format!("Must be {max} or fewer in length."));
                 None
             }
             _ => {
-                self.wrong(key, "LIST_TYPE_CONVERT", "Only iterables may be used in a ListType");
+                self.add_error(key, "LIST_TYPE_CONVERT", "Only iterables may be used in a ListType");
                 None
             }
         }
@@ -321,15 +337,15 @@ impl Form {
     /// Permission bits.
     pub(crate) fn permissions(&mut self, key: &str) -> Option<Permissions> {
         let value = self.value(key)?;
-        let bits = id_of(&value).map(|id| Permissions(id.0));
+        let bits = parse_id(&value).map(|id| Permissions(id.0));
         if bits.is_none() {
-            let message = format!("Value \"{}\" is not a valid permission set.", shown(&value));
-            self.wrong(key, "PERMISSIONS_TYPE_CONVERT", message);
+            let message = format!("Value \"{}\" is not a valid permission set.", echo(&value));
+            self.add_error(key, "PERMISSIONS_TYPE_CONVERT", message);
         }
         bits
     }
 
-    fn at(&self, key: &str) -> String {
+    fn field_path(&self, key: &str) -> String {
         match (self.path.is_empty(), key.is_empty()) {
             (true, _) => key.to_owned(),
             (false, true) => self.path.clone(),
@@ -338,14 +354,14 @@ impl Form {
     }
 
     fn push(&mut self, path: String, code: &str, message: impl Into<String>) {
-        self.wrong.push((path, code.to_owned(), message.into()));
+        self.errors.push((path, code.to_owned(), message.into()));
     }
 }
 
 fn is_blank(value: &Value) -> bool {
     match value {
         Value::Null => true,
-        Value::Bool(is) => !is,
+        Value::Bool(flag) => !flag,
         Value::Number(number) => number.as_f64() == Some(0.0),
         Value::String(text) => text.is_empty(),
         Value::Array(list) => list.is_empty(),
@@ -354,12 +370,12 @@ fn is_blank(value: &Value) -> bool {
 }
 
 /// The error message for an invalid timestamp.
-pub(crate) fn not_a_timestamp(shown: &str) -> String {
-    format!("Could not parse \"{shown}\". Should be ISO8601.")
+pub(crate) fn invalid_timestamp_message(value: &str) -> String {
+    format!("Could not parse \"{value}\". Should be ISO8601.")
 }
 
-/// An id as clients write it.
-pub(crate) fn id_of(value: &Value) -> Option<Id> {
+/// Parses an id from a string or a number.
+pub(crate) fn parse_id(value: &Value) -> Option<Id> {
     match value {
         Value::String(text) => text.parse().ok(),
         Value::Number(number) => number.as_u64().filter(|n| i64::try_from(*n).is_ok()).map(Id),
@@ -367,16 +383,16 @@ pub(crate) fn id_of(value: &Value) -> Option<Id> {
     }
 }
 
-/// What is said of something that is no id.
-pub(crate) fn not_an_id(shown: &str) -> String {
-    format!("Value \"{shown}\" is not snowflake.")
+/// The error message for an invalid id.
+pub(crate) fn invalid_id_message(value: &str) -> String {
+    format!("Value \"{value}\" is not snowflake.")
 }
 
-/// A whole number as clients write it: `5`, `5.0`, `"5"`.
-pub(crate) fn whole(value: &Value) -> Option<i64> {
+/// Parses an integer in any form that clients send: `5`, `5.0`, `"5"`.
+pub(crate) fn parse_int(value: &Value) -> Option<i64> {
     match value {
         Value::Number(number) => number.as_i64().or_else(|| {
-            // Beyond 2^53 a float no longer says which whole number was meant.
+            // Above 2^53 a float no longer identifies one integer.
             let float = number.as_f64().filter(|f| f.fract() == 0.0 && f.abs() <= 9_007_199_254_740_992.0)?;
             Some(float as i64)
         }),
@@ -385,8 +401,8 @@ pub(crate) fn whole(value: &Value) -> Option<i64> {
     }
 }
 
-/// What is wrong with a number outside its range.
-pub(crate) fn within(number: i64, range: &RangeInclusive<i64>) -> Result<(), (&'static str, String)> {
+/// Returns the error code and message if `number` is out of range.
+pub(crate) fn check_range(number: i64, range: &RangeInclusive<i64>) -> Result<(), (&'static str, String)> {
     let (min, max) = (range.start(), range.end());
     if number < *min {
         Err(("NUMBER_TYPE_MIN", format!("int value should be greater than or equal to {min}.")))
@@ -397,18 +413,17 @@ pub(crate) fn within(number: i64, range: &RangeInclusive<i64>) -> Result<(), (&'
     }
 }
 
-/// A client's value, shown back to it in short.
-pub(crate) fn shown(value: &Value) -> String {
+/// A client's value, truncated for an error message.
+pub(crate) fn echo(value: &Value) -> String {
     let text = match value {
         Value::String(text) => text.clone(),
         other => other.to_string(),
     };
-    brief(&text)
+    truncate(&text)
 }
 
-/// The beginning of a text.
-pub(crate) fn brief(text: &str) -> String {
-    text.chars().take(SHOWN_MAX).collect()
+pub(crate) fn truncate(text: &str) -> String {
+    text.chars().take(ECHO_CHARS_MAX).collect()
 }
 
 #[cfg(test)]
@@ -417,23 +432,23 @@ mod tests {
 
     use super::*;
 
-    fn wrong(form: Form) -> Vec<(String, String)> {
+    fn error_codes(form: Form) -> Vec<(String, String)> {
         match form.finish() {
-            Err(Refusal::Form(wrong)) => wrong.into_iter().map(|(path, code, _)| (path, code)).collect(),
+            Err(ApiError::Form(errors)) => errors.into_iter().map(|(path, code, _)| (path, code)).collect(),
             other => panic!("{other:?}"),
         }
     }
 
     #[test]
-    fn everything_wrong_is_said_at_once() {
+    fn all_field_errors_are_reported_together() {
         let mut form = Form::new(json!({
             "name": "x", "topic": 5, "line": "a\u{7}b", "limit": 101, "low": 0, "huge": 1e30, "flag": "yes",
             "owner": "12a", "ids": ["1", "b"], "many": [1, 2, 3], "bits": "-1", "long": "abc",
         }))
         .unwrap();
-        assert_eq!(form.text("name", 2..=100, Text::Line), None);
-        assert_eq!(form.text("topic", 0..=10, Text::Lines), None);
-        assert_eq!(form.text("line", 1..=10, Text::Line), None);
+        assert_eq!(form.text("name", 2..=100, TextKind::Line), None);
+        assert_eq!(form.text("topic", 0..=10, TextKind::Lines), None);
+        assert_eq!(form.text("line", 1..=10, TextKind::Line), None);
         assert_eq!(form.int("limit", 1..=100), None);
         assert_eq!(form.int("low", 1..=100), None);
         assert_eq!(form.int("huge", 1..=100), None);
@@ -442,12 +457,12 @@ mod tests {
         assert_eq!(form.ids("ids", 5), None);
         assert_eq!(form.list("many", 2), None);
         assert_eq!(form.permissions("bits"), None);
-        assert_eq!(form.text("long", 0..=2, Text::Lines), None);
-        let absent = form.text("absent", 1..=2, Text::Line);
+        assert_eq!(form.text("long", 0..=2, TextKind::Lines), None);
+        let absent = form.text("absent", 1..=2, TextKind::Line);
         form.require("absent", absent.as_ref());
         let twice: Option<&String> = None;
         form.require("name", twice);
-        let codes = wrong(form);
+        let codes = error_codes(form);
         let expected = [
             ("name", "BASE_TYPE_BAD_LENGTH"),
             ("topic", "STRING_TYPE_CONVERT"),
@@ -467,17 +482,17 @@ mod tests {
     }
 
     #[test]
-    fn null_is_absent_or_takes_away() {
+    fn null_is_absent_or_clears_a_field() {
         let mut form = Form::new(json!({ "a": null, "b": null, "c": "x" })).unwrap();
         assert_eq!(form.int("a", 0..=1), None);
-        assert_eq!(form.patch("b", |f| f.text("b", 1..=9, Text::Line)), Patch::Clear);
-        assert_eq!(form.patch("c", |f| f.text("c", 1..=9, Text::Line)), Patch::Set("x".to_owned()));
-        assert_eq!(form.patch("d", |f| f.text("d", 1..=9, Text::Line)), Patch::Keep);
+        assert_eq!(form.patch("b", |f| f.text("b", 1..=9, TextKind::Line)), Patch::Clear);
+        assert_eq!(form.patch("c", |f| f.text("c", 1..=9, TextKind::Line)), Patch::Set("x".to_owned()));
+        assert_eq!(form.patch("d", |f| f.text("d", 1..=9, TextKind::Line)), Patch::Keep);
         assert_eq!(form.finish(), Ok(()));
     }
 
     #[test]
-    fn numbers_come_in_several_shapes() {
+    fn integers_parse_from_floats_and_strings() {
         for (value, number) in [
             (json!(5), Some(5)),
             (json!(5.0), Some(5)),
@@ -489,18 +504,18 @@ mod tests {
             (json!(true), None),
             (json!([5]), None),
         ] {
-            assert_eq!(whole(&value), number, "{value}");
+            assert_eq!(parse_int(&value), number, "{value}");
         }
     }
 
     #[test]
-    fn what_is_wrong_inside_is_told_with_its_path() {
+    fn nested_errors_include_their_path() {
         let mut form = Form::new(json!({})).unwrap();
-        let mut inner = form.within("embeds.0", json!({ "title": 5, "left": 1 })).unwrap();
-        inner.text("title", 0..=9, Text::Lines);
-        form.absorb(inner);
-        assert!(form.within("embeds.1", json!([])).is_none());
-        let paths = wrong(form);
+        let mut inner = form.nested("embeds.0", json!({ "title": 5, "left": 1 })).unwrap();
+        inner.text("title", 0..=9, TextKind::Lines);
+        form.merge_errors(inner);
+        assert!(form.nested("embeds.1", json!([])).is_none());
+        let paths = error_codes(form);
         assert_eq!(paths[0].0, "embeds.0.title");
         assert_eq!(paths[1], ("embeds.1".to_owned(), "DICT_TYPE_CONVERT".to_owned()));
         assert!(Form::new(json!([])).is_err());

@@ -1,11 +1,11 @@
-//! Snowflakes: ids that carry their time, so that sorting by id sorts by age.
+//! Snowflake ids: they contain their creation time, so sorting by id sorts by age.
 //!
 //! ```text
 //! 63                      22 21          12 11         0
 //! [ milliseconds since 2015 | owner's epoch | increment ]
 //! ```
-//! Discord puts a worker (5 bits) and a process (5 bits) where we put the owner's epoch: two owners that
-//! follow each other never give one id twice, whatever their clocks say.
+//! The owner's epoch replaces Discord's worker (5 bits) and process (5 bits) ids, so successive owners never
+//! generate the same id, regardless of their clocks.
 
 use std::fmt;
 use std::str::FromStr;
@@ -15,70 +15,71 @@ use seawall_store::Epoch;
 use serde::de::{self, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-/// 2015-01-01T00:00:00Z in milliseconds since 1970, where Discord's ids begin.
+/// Discord's epoch, 2015-01-01T00:00:00Z, in Unix milliseconds.
 pub const EPOCH_MS: u64 = 1_420_070_400_000;
 
 /// Bits of the increment within a millisecond.
 const INCREMENT_BITS: u32 = 12;
-/// Bits that tell owners apart.
+/// Bits of the owner's epoch.
 const OWNER_BITS: u32 = 10;
 /// Bits below the time.
 const TIME_SHIFT: u32 = INCREMENT_BITS + OWNER_BITS;
 
-/// The id of anything: a user, a guild, a message. A decimal string in JSON, because JavaScript's numbers end at
-/// 53 bits; a number is accepted too.
+/// The id of a user, guild, message or other object. A decimal string in JSON, because JavaScript integers
+/// have only 53 bits; a number is accepted too.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Default)]
 pub struct Id(pub u64);
 
 impl Id {
-    /// When it was given.
+    /// The creation time.
     #[must_use]
     pub fn time(self) -> Wall {
         Wall(((self.0 >> TIME_SHIFT) + EPOCH_MS).cast_signed())
     }
 
-    /// The smallest id of this moment; for paging by time.
+    /// The smallest id at the given time; for paging by time.
     #[must_use]
     pub fn at(wall: Wall) -> Id {
         let ms = u64::try_from(wall.0).unwrap_or(0);
         Id(ms.saturating_sub(EPOCH_MS) << TIME_SHIFT)
     }
 
-    /// As a column holds it. Ids keep below the sign bit until the year 2084.
+    /// The value for a SQL column. Ids stay below the sign bit until the year 2084.
     #[must_use]
     pub fn to_sql(self) -> i64 {
         i64::try_from(self.0).unwrap_or(i64::MAX)
     }
 }
 
-/// Gives ids for one owner: always rising, also when the clock steps back.
+/// Generates ids for one owner. They increase monotonically, even when the clock steps back.
 #[derive(Debug)]
-pub struct Mint {
+pub struct IdGenerator {
     owner: u64,
     last: u64,
 }
 
-impl Mint {
-    /// Ids of the owner that claimed this epoch.
+impl IdGenerator {
+    /// A generator for the owner that claimed `epoch`.
     #[must_use]
-    pub fn new(epoch: Epoch) -> Mint {
-        Mint { owner: (epoch.0 % (1 << OWNER_BITS)) << INCREMENT_BITS, last: 0 }
+    pub fn new(epoch: Epoch) -> IdGenerator {
+        IdGenerator { owner: (epoch.0 % (1 << OWNER_BITS)) << INCREMENT_BITS, last: 0 }
     }
 
-    /// Gives none below `id` from now on: what an earlier owner with a faster clock has given stays older.
-    pub fn after(&mut self, id: Id) {
+    /// Makes all further ids greater than `id`, which an earlier owner with a faster clock may have
+    /// generated.
+    pub fn advance_past(&mut self, id: Id) {
         self.last = self.last.max(id.0);
     }
 
     /// The next id. After 4,096 in one millisecond it borrows from the next.
     pub fn next(&mut self, wall: Wall) -> Id {
-        let fresh = Id::at(wall).0 | self.owner;
-        let next = if fresh > self.last { fresh } else { self.follow() };
+        let from_clock = Id::at(wall).0 | self.owner;
+        let next = if from_clock > self.last { from_clock } else { self.successor() };
         self.last = next;
         Id(next)
     }
 
-    fn follow(&self) -> u64 {
+    fn successor(&self) -> u64 {
         let next = self.last + 1;
         let is_ours = next >> INCREMENT_BITS == self.last >> INCREMENT_BITS
             && next & (((1 << OWNER_BITS) - 1) << INCREMENT_BITS) == self.owner;
@@ -95,15 +96,15 @@ impl fmt::Display for Id {
 /// Not a decimal number below 2^63.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("not a snowflake")]
-pub struct NotAnId;
+pub struct ParseIdError;
 
 impl FromStr for Id {
-    type Err = NotAnId;
-    fn from_str(text: &str) -> Result<Id, NotAnId> {
+    type Err = ParseIdError;
+    fn from_str(text: &str) -> Result<Id, ParseIdError> {
         // `parse` would also take a plus sign.
         let digits = !text.is_empty() && text.bytes().all(|b| b.is_ascii_digit());
         let id = if digits { text.parse::<i64>().ok() } else { None };
-        id.map(|id| Id(id.unsigned_abs())).ok_or(NotAnId)
+        id.map(|id| Id(id.unsigned_abs())).ok_or(ParseIdError)
     }
 }
 
@@ -115,8 +116,8 @@ impl Serialize for Id {
 
 impl<'de> Deserialize<'de> for Id {
     fn deserialize<D: Deserializer<'de>>(d: D) -> Result<Id, D::Error> {
-        struct Either;
-        impl Visitor<'_> for Either {
+        struct IdVisitor;
+        impl Visitor<'_> for IdVisitor {
             type Value = Id;
             fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
                 f.write_str("a snowflake")
@@ -125,13 +126,13 @@ impl<'de> Deserialize<'de> for Id {
                 text.parse().map_err(E::custom)
             }
             fn visit_u64<E: de::Error>(self, number: u64) -> Result<Id, E> {
-                i64::try_from(number).map(|_| Id(number)).map_err(|_| E::custom(NotAnId))
+                i64::try_from(number).map(|_| Id(number)).map_err(|_| E::custom(ParseIdError))
             }
             fn visit_i64<E: de::Error>(self, number: i64) -> Result<Id, E> {
-                u64::try_from(number).map(Id).map_err(|_| E::custom(NotAnId))
+                u64::try_from(number).map(Id).map_err(|_| E::custom(ParseIdError))
             }
         }
-        d.deserialize_any(Either)
+        d.deserialize_any(IdVisitor)
     }
 }
 
@@ -144,16 +145,16 @@ mod tests {
     }
 
     #[test]
-    fn an_id_carries_its_time() {
-        assert_eq!(Mint::new(Epoch(3)).next(wall(41_944_705_796)).time(), wall(41_944_705_796));
+    fn id_contains_its_creation_time() {
+        assert_eq!(IdGenerator::new(Epoch(3)).next(wall(41_944_705_796)).time(), wall(41_944_705_796));
     }
 
     #[test]
-    fn ids_rise_when_the_clock_steps_back_and_when_a_millisecond_is_full() {
-        let mut mint = Mint::new(Epoch(1023));
-        let mut last = mint.next(wall(5000));
+    fn ids_increase_despite_clock_steps_and_increment_overflow() {
+        let mut generator = IdGenerator::new(Epoch(1023));
+        let mut last = generator.next(wall(5000));
         for ms in std::iter::repeat_n(5000, 10_000).chain([1, 4999, 5001, 9000]) {
-            let next = mint.next(wall(ms));
+            let next = generator.next(wall(ms));
             assert!(next > last, "{next} after {last}");
             assert_eq!(next.0 >> INCREMENT_BITS & 1023, 1023);
             last = next;
@@ -161,19 +162,19 @@ mod tests {
     }
 
     #[test]
-    fn owners_that_follow_each_other_share_no_id() {
-        let mut first = Mint::new(Epoch(1));
-        let mut second = Mint::new(Epoch(2));
-        let given = (0..5000).map(|_| first.next(wall(7))).collect::<Vec<_>>();
-        second.after(given[4999]);
+    fn successive_owners_generate_distinct_ids() {
+        let mut first = IdGenerator::new(Epoch(1));
+        let mut second = IdGenerator::new(Epoch(2));
+        let ids = (0..5000).map(|_| first.next(wall(7))).collect::<Vec<_>>();
+        second.advance_past(ids[4999]);
         for _ in 0..5000 {
             let id = second.next(wall(7));
-            assert!(id > given[4999]);
+            assert!(id > ids[4999]);
         }
     }
 
     #[test]
-    fn json_writes_a_string_and_reads_both() {
+    fn serializes_as_string_and_parses_string_or_number() {
         assert_eq!(serde_json::to_string(&Id(10)).unwrap(), "\"10\"");
         assert_eq!(serde_json::from_str::<Id>("\"10\"").unwrap(), Id(10));
         assert_eq!(serde_json::from_str::<Id>("10").unwrap(), Id(10));

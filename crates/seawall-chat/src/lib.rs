@@ -1,25 +1,28 @@
-//! Chat: guilds, channels and messages behind Discord's gateway and REST, with sessions that survive a crash.
+//! Chat service: guilds, channels and messages behind Discord's gateway and REST API, with sessions that
+//! survive a crash.
 //!
 //! ```text
 //!  REST (api) ─────────── submit ──────────►  owner: one actor per guild ──► storage (commit) ──► change stream
 //!                                               │ ephemeral (typing, presence)                        │
-//!  gateway: session, view ◄── ring ◄── journal ◄┴────────────── subscribe (news in order) ◄───────────┘
+//!  gateway: session, view ◄── ring ◄── journal ◄┴────────────── subscribe (ordered feed) ◄────────────┘
 //! ```
 //!
 //! ## Where to start reading
 //!
-//! The life of a message: [`api`] reads the call, [`owner`] decides, [`storage`] keeps it; only then it is answered,
-//! and only from the change stream does the [`gateway`] hear of it, write it to its journal and to its sessions.
+//! Follow a message: [`api`] parses the request, [`owner`] validates it and [`storage`] commits it before the
+//! response is sent. The [`gateway`] learns of it only from the change stream, and writes it to its journal
+//! and its sessions.
 //!
 //! ## What is absent
 //!
-//! No voice, no files, no push. A process without the owner's lease serves everything all the same: it asks whoever
-//! has it.
+//! No voice, attachments or push notifications. A process without the owner's lease still serves every
+//! request: it forwards commands to the lease holder.
 
 pub mod api;
 pub mod command;
 mod config;
 pub mod degrade;
+pub mod error;
 pub mod event;
 mod form;
 pub mod gateway;
@@ -29,7 +32,6 @@ pub mod model;
 pub mod owner;
 pub mod page;
 pub mod permissions;
-pub mod refusal;
 mod rich;
 pub mod search;
 mod service;
@@ -48,38 +50,38 @@ use seawall_net::load;
 use seawall_net::ops::Ops;
 use seawall_net::server::{Limits, Server};
 
-use crate::degrade::Ladder;
-use crate::gateway::Calm;
+use crate::degrade::Degradation;
+use crate::gateway::ShedContext;
 use crate::service::Service;
-use crate::stack::Door;
+use crate::stack::UpgradeHandler;
 
 pub use config::Config;
 
-/// The name under which the registry and the configuration know this system.
+/// This system's name in the registry and the configuration.
 pub const NAME: &str = "chat";
 
-/// Starts the system; returns when its socket accepts.
+/// Starts the system and returns once its socket accepts connections.
 ///
 /// # Errors
-/// The address cannot be bound, or the store or the journal cannot be opened; the fault says what to do.
+/// The address cannot be bound, or the store or the journal cannot be opened.
 pub fn start(config: Config, deps: Deps<Config>) -> Starting {
     Box::pin(start_system(config, deps))
 }
 
 async fn start_system(config: Config, deps: Deps<Config>) -> Result<Running, Fault> {
     let host = deps.host;
-    // Every write carries a chat token anyway; the operator's calls look at the exposure's tokens themselves.
+    // Every write needs a chat token; the admin routes check the `[exposure]` tokens themselves.
     let bound = host.listeners.tcp("chat.listen", config.listen, Purpose::Proxy)?;
     let addr = bound.addr;
     let admission = Admission::shedding(config.in_flight_max, config.shed.clone(), &host.metrics);
-    let ladder = Ladder::new(config.ladder.clone(), host.clock.now(), &host.metrics);
-    let states = ladder.state();
-    let calm = Calm { admission: admission.clone(), ladder: ladder.clone() };
-    let service = Service::open(&config, &host, deps.files, addr, calm).await?;
+    let degradation = Degradation::new(config.degradation.clone(), host.clock.now(), &host.metrics);
+    let states = degradation.state();
+    let shedding = ShedContext { admission: admission.clone(), degradation: degradation.clone() };
+    let service = Service::open(&config, &host, deps.files, addr, shedding).await?;
 
     load::watch(&admission, &host);
     let server = Server {
-        exchange: Arc::new(Door::new(service.hub.clone(), &host)),
+        exchange: Arc::new(UpgradeHandler::new(service.hub.clone(), &host)),
         general: stack::router(&service, &config, addr, &host),
         admission: admission.clone(),
         limits: Limits {
@@ -89,15 +91,16 @@ async fn start_system(config: Config, deps: Deps<Config>) -> Result<Running, Fau
         },
         ops: Some(Ops::new(NAME, states.clone(), &host)),
     };
-    ladder.start(&admission, &service.owner, &service.search, &host);
+    degradation.start(&admission, &service.owner, &service.search, &host);
     let serving = host.clone();
-    host.tasks.vital("chat-http", async move {
+    host.tasks.critical("chat-http", async move {
         let drained = server.serve(bound, &serving).await;
         service.owner.release().await;
         serving.tasks.finish(End::Stopped(drained));
     });
 
-    // Last: nobody should be sent here before the socket accepts, and nothing above needs the registry.
+    // Register last: clients must not be routed here before the socket accepts, and nothing above needs the
+    // registry.
     Discovery::start(deps.discovery, &host).register(registration(&config, addr));
     Ok(Running::new(vec![endpoint(addr)], states, &host.tasks))
 }

@@ -1,42 +1,42 @@
-//! Everything this system counts. Labels come from the closed sets below.
+//! Gateway metrics. Label values come from the closed sets below.
 
 use prometheus_client::encoding::EncodeLabelSet;
 use seawall_net::telemetry::{Counter, Family, Gauge, Scope};
 
-use crate::event::Kind;
+use crate::event::EventKind;
 
-/// What became of a wish to resume.
+/// The outcome of a resume request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Resume {
-    /// Served from what this process has in memory.
+pub enum ResumeOutcome {
+    /// Replayed from this process's memory.
     Memory,
-    /// Served with the help of this process's own journal.
+    /// Replayed from this process's own journal.
     Journal,
-    /// Taken over from another process, or from an earlier one.
+    /// Taken over from another process, or from an earlier incarnation.
     Adopted,
-    /// No such session, or not with this token.
+    /// No such session, or the token does not match.
     Unknown,
-    /// The session exists and cannot be continued without a doubt.
-    Doubt,
+    /// The session exists, but an exact replay cannot be guaranteed.
+    Uncertain,
     /// Too far behind.
-    TooFar,
+    TooFarBehind,
 }
 
-impl Resume {
+impl ResumeOutcome {
     fn name(self) -> &'static str {
         match self {
-            Resume::Memory => "memory",
-            Resume::Journal => "journal",
-            Resume::Adopted => "adopted",
-            Resume::Unknown => "unknown",
-            Resume::Doubt => "doubt",
-            Resume::TooFar => "too_far",
+            ResumeOutcome::Memory => "memory",
+            ResumeOutcome::Journal => "journal",
+            ResumeOutcome::Adopted => "adopted",
+            ResumeOutcome::Unknown => "unknown",
+            ResumeOutcome::Uncertain => "doubt",
+            ResumeOutcome::TooFarBehind => "too_far",
         }
     }
 }
 
-/// Close codes that are told apart; any other counts as `other`.
-const CODES: &[(u16, &str)] = &[
+/// Close codes with their own label; any other counts as `other`.
+const CLOSE_CODES: &[(u16, &str)] = &[
     (1000, "1000"),
     (1001, "1001"),
     (1002, "1002"),
@@ -57,30 +57,30 @@ const CODES: &[(u16, &str)] = &[
 ];
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct Outcome {
+struct OutcomeLabel {
     outcome: &'static str,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct Name {
+struct EventLabel {
     event: &'static str,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct Code {
+struct CodeLabel {
     code: &'static str,
 }
 
-/// Handles, made once per start.
+/// Metric handles, created once per start.
 #[derive(Clone)]
 pub struct Metrics {
-    /// Sessions this process keeps, connected or waited for.
+    /// Sessions held by this process, connected or awaiting resume.
     pub sessions: Gauge,
     /// Gateway connections.
     pub connections: Gauge,
     /// Guilds held in memory.
     pub guilds: Gauge,
-    /// Entries put in order.
+    /// Entries sequenced.
     pub entries: Counter,
     /// Dispatches written to sessions.
     pub dispatches: Counter,
@@ -88,47 +88,50 @@ pub struct Metrics {
     pub identifies: Counter,
     /// Bytes written to the journal.
     pub journal_bytes: Counter,
-    /// Sessions cut because they fell behind what is kept in memory.
-    pub fallen: Counter,
-    /// Events left out because there was too much to do.
-    shed: Family<Name, Counter>,
-    resumes: Family<Outcome, Counter>,
-    closes: Family<Code, Counter>,
+    /// Slow consumers disconnected because they fell behind the in-memory buffer.
+    pub slow_consumers: Counter,
+    /// Events shed under load.
+    shed: Family<EventLabel, Counter>,
+    resumes: Family<OutcomeLabel, Counter>,
+    closes: Family<CodeLabel, Counter>,
 }
 
 impl Metrics {
-    /// The metrics of this system.
+    /// Registers the metrics.
     #[must_use]
     pub fn new(scope: &Scope) -> Metrics {
         Metrics {
-            sessions: scope.gauge("sessions", "Sessions kept here, connected or waited for"),
+            sessions: scope.gauge("sessions", "Sessions held by this process, connected or awaiting resume"),
             connections: scope.gauge("connections", "Gateway connections"),
             guilds: scope.gauge("guilds", "Guilds held in memory"),
-            entries: scope.counter("entries", "Dispatches and changes of view put in order"),
+            entries: scope.counter("entries", "Dispatches and view changes sequenced"),
             dispatches: scope.counter("dispatches", "Dispatches written to sessions"),
             identifies: scope.counter("identifies", "Sessions opened"),
             journal_bytes: scope.counter("journal_bytes", "Bytes written to the journal"),
-            fallen: scope.counter("fallen", "Sessions cut because they fell behind what is kept in memory"),
-            shed: scope.counters("events_shed", "Events left out because there was too much to do"),
-            resumes: scope.counters("resumes", "Wishes to resume, by what became of them"),
+            slow_consumers: scope.counter(
+                "fallen",
+                "Slow consumers disconnected because they fell behind the in-memory buffer",
+            ),
+            shed: scope.counters("events_shed", "Events shed under load"),
+            resumes: scope.counters("resumes", "Resume requests, by outcome"),
             closes: scope.counters("closes", "Connections closed by either end, by code"),
         }
     }
 
-    /// Counts an event that was left out.
-    pub fn shed(&self, event: Kind) {
-        self.shed.get_or_create(&Name { event: event.name() }).inc();
+    /// Counts a shed event.
+    pub fn shed(&self, event: EventKind) {
+        self.shed.get_or_create(&EventLabel { event: event.name() }).inc();
     }
 
-    /// Counts a wish to resume.
-    pub fn resume(&self, outcome: Resume) {
-        self.resumes.get_or_create(&Outcome { outcome: outcome.name() }).inc();
+    /// Counts a resume request.
+    pub fn resume(&self, outcome: ResumeOutcome) {
+        self.resumes.get_or_create(&OutcomeLabel { outcome: outcome.name() }).inc();
     }
 
-    /// Counts the end of a connection; 0 is one without a code.
+    /// Counts a closed connection; 0 means no close code.
     pub fn close(&self, code: u16) {
-        let known = CODES.iter().find(|(known, _)| *known == code);
+        let known = CLOSE_CODES.iter().find(|(known, _)| *known == code);
         let code = known.map_or(if code == 0 { "none" } else { "other" }, |(_, name)| name);
-        self.closes.get_or_create(&Code { code }).inc();
+        self.closes.get_or_create(&CodeLabel { code }).inc();
     }
 }

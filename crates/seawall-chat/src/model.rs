@@ -1,7 +1,8 @@
-//! What clients see: users, guilds, channels, messages, exactly as Discord's v10 JSON spells them.
+//! API objects (users, guilds, channels, messages), matching Discord's v10 JSON exactly.
 //!
-//! Reading is lenient (unknown fields are ignored, absent ones have defaults), writing is complete: the strict
-//! deserialisers of some client libraries want every field there, also those that never hold anything here.
+//! Deserialization is lenient: unknown fields are ignored and absent ones have defaults. Serialization is
+//! complete, because the strict deserializers of some client libraries require every field, even those that
+//! are always empty here.
 
 use seawall_policy::Wall;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -10,15 +11,15 @@ use serde_json::Value;
 use crate::id::Id;
 use crate::permissions::Permissions;
 
-/// A moment as Discord writes it: `2024-01-01T00:00:00.000000+00:00`.
+/// Formats a timestamp as Discord does: `2024-01-01T00:00:00.000000+00:00`.
 #[must_use]
 pub fn iso(wall: Wall) -> String {
     let text = wall.to_string();
     format!("{}000+00:00", text.trim_end_matches('Z'))
 }
 
-/// Parses an ISO 8601 timestamp; one without an offset is in UTC. Years before 1 are refused, because Python's
-/// `datetime` cannot hold them.
+/// Parses an ISO 8601 timestamp; one without an offset is in UTC. Years before 1 are rejected, because
+/// Python's `datetime` cannot hold them.
 #[must_use]
 pub fn parse_timestamp(text: &str) -> Option<Wall> {
     /// 0001-01-01T00:00:00Z.
@@ -28,23 +29,23 @@ pub fn parse_timestamp(text: &str) -> Option<Wall> {
     Some(Wall(time.as_millisecond())).filter(|time| time.0 >= EARLIEST_MS)
 }
 
-/// A user as others see it.
+/// A user's public profile.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct User {
-    /// Its id.
+    /// User id.
     pub id: Id,
-    /// Its name; unique.
+    /// Unique username.
     pub username: String,
     /// Always "0": names are unique without it.
     #[serde(default = "zero")]
     pub discriminator: String,
-    /// The name shown, where it differs.
+    /// Display name, if set.
     #[serde(default)]
     pub global_name: Option<String>,
-    /// Hash of its picture; never set here.
+    /// Avatar hash; never set.
     #[serde(default)]
     pub avatar: Option<String>,
-    /// Whether a program speaks for it.
+    /// Whether the user is a bot.
     #[serde(default)]
     pub bot: bool,
     /// Public flags.
@@ -59,22 +60,22 @@ fn zero() -> String {
     "0".to_owned()
 }
 
-/// A guild's settings, without what lives in it.
+/// A guild's settings, without its roles, channels and members.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Guild {
-    /// Its id; also the id of its `@everyone` role.
+    /// Guild id; also the id of its `@everyone` role.
     pub id: Id,
-    /// Its name, 2 to 100 characters.
+    /// Name, 2 to 100 characters.
     pub name: String,
-    /// Hash of its picture; never set here.
+    /// Icon hash; never set.
     #[serde(default)]
     pub icon: Option<String>,
-    /// Who may do anything in it.
+    /// The guild owner, which has all permissions.
     pub owner_id: Id,
-    /// What it is about.
+    /// Description.
     #[serde(default)]
     pub description: Option<String>,
-    /// Where news of members goes.
+    /// The channel for system messages about members.
     #[serde(default)]
     pub system_channel_id: Option<Id>,
 }
@@ -82,53 +83,53 @@ pub struct Guild {
 /// A role.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Role {
-    /// Its id.
+    /// Role id.
     pub id: Id,
-    /// Its name, 1 to 100 characters.
+    /// Name, 1 to 100 characters.
     pub name: String,
     /// RGB.
     #[serde(default)]
     pub color: u32,
-    /// Shown apart in lists.
+    /// Whether its members are listed separately.
     #[serde(default)]
     pub hoist: bool,
-    /// Its rank; `@everyone` is 0. Ties are broken by id, the older is higher.
+    /// Position in the role hierarchy; `@everyone` is 0. In a tie, the older id ranks higher.
     #[serde(default)]
     pub position: i64,
-    /// What its members may.
+    /// Permissions that the role grants.
     pub permissions: Permissions,
     /// Whether anyone may mention it.
     #[serde(default)]
     pub mentionable: bool,
 }
 
-/// One exception a channel makes.
+/// A channel's permission overwrite.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Overwrite {
-    /// A role or a member.
+    /// Role or member id.
     pub id: Id,
     /// [`Overwrite::ROLE`] or [`Overwrite::MEMBER`].
     #[serde(rename = "type")]
     pub kind: u8,
-    /// Given here.
+    /// Permissions allowed in the channel.
     #[serde(default)]
     pub allow: Permissions,
-    /// Taken here.
+    /// Permissions denied in the channel.
     #[serde(default)]
     pub deny: Permissions,
 }
 
 impl Overwrite {
-    /// Of a role.
+    /// Applies to a role.
     pub const ROLE: u8 = 0;
-    /// Of one member.
+    /// Applies to one member.
     pub const MEMBER: u8 = 1;
 }
 
-/// A channel: of a guild, or between people.
+/// A guild channel or a DM.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Channel {
-    /// Its id.
+    /// Channel id.
     pub id: Id,
     /// [`Channel::TEXT`] and so on.
     #[serde(rename = "type")]
@@ -136,31 +137,31 @@ pub struct Channel {
     /// The guild it belongs to; none for direct messages.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub guild_id: Option<Id>,
-    /// Its name, 1 to 100 characters; none for direct messages.
+    /// Name, 1 to 100 characters; none for direct messages.
     #[serde(default)]
     pub name: Option<String>,
-    /// What it is about, up to 1,024 characters.
+    /// Topic, up to 1,024 characters.
     #[serde(default)]
     pub topic: Option<String>,
-    /// Its rank among the others.
+    /// Sort position.
     #[serde(default)]
     pub position: i64,
-    /// The category it is in.
+    /// Parent category.
     #[serde(default)]
     pub parent_id: Option<Id>,
-    /// For adults.
+    /// Whether the channel is age-restricted.
     #[serde(default)]
     pub nsfw: bool,
-    /// Seconds between two messages of one member, 0 to 21,600.
+    /// Slow mode: seconds between two messages of one member, 0 to 21,600.
     #[serde(default)]
     pub rate_limit_per_user: u32,
-    /// Its exceptions.
+    /// Permission overwrites.
     #[serde(default)]
     pub permission_overwrites: Vec<Overwrite>,
     /// The newest message; possibly deleted since.
     #[serde(default)]
     pub last_message_id: Option<Id>,
-    /// Who is in a direct message.
+    /// The users in a DM.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub recipients: Vec<User>,
     /// Bits per second; [`Channel::BITRATE`] in a voice channel, absent elsewhere.
@@ -172,13 +173,13 @@ pub struct Channel {
 }
 
 impl Channel {
-    /// Text in a guild.
+    /// A guild text channel.
     pub const TEXT: u8 = 0;
-    /// A direct message of two.
+    /// A DM between two users.
     pub const DM: u8 = 1;
-    /// Voice; may be made and shown, nobody can talk in it.
+    /// A voice channel. It can be created and listed, but carries no audio.
     pub const VOICE: u8 = 2;
-    /// A group of channels.
+    /// A category of channels.
     pub const CATEGORY: u8 = 4;
     /// The bitrate that every voice channel reports: Discord's default.
     pub const BITRATE: u32 = 64_000;
@@ -209,15 +210,15 @@ impl Channel {
 /// A user in a guild.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Member {
-    /// Who.
+    /// The user.
     pub user: User,
-    /// The name shown in this guild.
+    /// Nickname in this guild.
     #[serde(default)]
     pub nick: Option<String>,
     /// Its roles, without `@everyone`.
     #[serde(default)]
     pub roles: Vec<Id>,
-    /// Since when, as [`iso`] writes it.
+    /// Join time, in [`iso`] format.
     pub joined_at: String,
     /// Never set: there is no voice.
     #[serde(default)]
@@ -231,7 +232,7 @@ pub struct Member {
     /// Always false: there is no membership screening.
     #[serde(default)]
     pub pending: bool,
-    /// The end of its timeout, as [`iso`] writes it; possibly in the past.
+    /// End of the member's timeout, in [`iso`] format; possibly in the past.
     #[serde(default)]
     pub communication_disabled_until: Option<String>,
 }
@@ -263,7 +264,7 @@ pub struct Ban {
     pub user: User,
 }
 
-/// An emoji in a reaction. Only Unicode ones: guilds have none of their own.
+/// A reaction's emoji. Unicode only: there are no custom emoji.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Emoji {
     /// Always none.
@@ -273,46 +274,47 @@ pub struct Emoji {
     pub name: String,
 }
 
-/// The longest emoji: a family of four with skin tones has 41 bytes.
+/// Maximum emoji length; a family of four with skin tones takes 41 bytes.
 const EMOJI_BYTES_MAX: usize = 64;
 
 impl Emoji {
-    /// Whether a text can be one emoji: characters from the blocks emoji come from, and what joins and changes them. Not
-    /// a list of all there are, which grows every year: what is let through wrongly is shown as a box.
+    /// Whether `text` could be a single emoji: characters from the emoji blocks, plus joiners and modifiers.
+    /// This avoids a full list, which grows every year; a false positive merely renders as a box.
     #[must_use]
-    pub fn is_one(text: &str) -> bool {
-        // What makes a digit, `#` or `*` a keycap.
-        let is_key = text.ends_with('\u{20E3}');
-        let picture = |c: char| {
+    pub fn is_valid(text: &str) -> bool {
+        // U+20E3 turns a digit, `#` or `*` into a keycap.
+        let is_keycap = text.ends_with('\u{20E3}');
+        let is_pictograph = |c: char| {
             matches!(c,
                 '\u{A9}' | '\u{AE}' | '\u{203C}' | '\u{2049}' | '\u{2122}' | '\u{2139}' | '\u{3030}' | '\u{303D}'
                 | '\u{3297}' | '\u{3299}' | '\u{2190}'..='\u{2BFF}' | '\u{1F000}'..='\u{1FAFF}')
-                || (is_key && (c.is_ascii_digit() || matches!(c, '#' | '*')))
+                || (is_keycap && (c.is_ascii_digit() || matches!(c, '#' | '*')))
         };
         // Tags spell the flags of England, Scotland and Wales.
-        let joins = |c: char| matches!(c, '\u{200D}' | '\u{FE0F}' | '\u{20E3}' | '\u{E0020}'..='\u{E007F}');
+        let is_joiner =
+            |c: char| matches!(c, '\u{200D}' | '\u{FE0F}' | '\u{20E3}' | '\u{E0020}'..='\u{E007F}');
         text.len() <= EMOJI_BYTES_MAX
-            && text.chars().next().is_some_and(picture)
-            && text.chars().all(|c| picture(c) || joins(c))
+            && text.chars().next().is_some_and(is_pictograph)
+            && text.chars().all(|c| is_pictograph(c) || is_joiner(c))
     }
 }
 
-/// Reactions with one emoji, as one reader sees them.
+/// The reactions with one emoji, from one user's point of view.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Reaction {
-    /// How many.
+    /// Number of reactions.
     pub count: u64,
-    /// Whether the reader is one of them.
+    /// Whether the current user reacted.
     pub me: bool,
-    /// With what.
+    /// The emoji.
     pub emoji: Emoji,
-    /// Never.
+    /// Always false: there are no super reactions.
     #[serde(default)]
     pub me_burst: bool,
     /// The count by kind.
     #[serde(default)]
     pub count_details: CountDetails,
-    /// Never any.
+    /// Always empty.
     #[serde(default)]
     pub burst_colors: Vec<String>,
 }
@@ -320,16 +322,16 @@ pub struct Reaction {
 /// Reactions by kind.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct CountDetails {
-    /// Paid ones: none.
+    /// Super reactions; always 0.
     pub burst: u64,
-    /// The others.
+    /// Normal reactions.
     pub normal: u64,
 }
 
-/// What a message answers.
+/// A reference to the message being replied to.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Reference {
-    /// The kind: 0, an answer.
+pub struct MessageReference {
+    /// Reference type; always 0, a reply.
     #[serde(rename = "type", default)]
     pub kind: u8,
     /// The message.
@@ -347,32 +349,32 @@ pub struct Reference {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(remote = "Self")]
 pub struct Message {
-    /// Its id.
+    /// Message id.
     pub id: Id,
-    /// Where it was said.
+    /// Channel id.
     pub channel_id: Id,
-    /// By whom.
+    /// The author.
     pub author: User,
-    /// What, up to 2,000 characters.
+    /// Text, up to 2,000 characters.
     pub content: String,
-    /// When, as [`iso`] writes it.
+    /// Creation time, in [`iso`] format.
     pub timestamp: String,
-    /// When it was last changed.
+    /// Time of the last edit.
     #[serde(default)]
     pub edited_timestamp: Option<String>,
-    /// Never read aloud.
+    /// Always false: there is no text-to-speech.
     #[serde(default)]
     pub tts: bool,
-    /// Whether it calls everyone.
+    /// Whether it mentions everyone.
     #[serde(default)]
     pub mention_everyone: bool,
-    /// Whom it calls.
+    /// Mentioned users.
     #[serde(default)]
     pub mentions: Vec<User>,
-    /// Which roles it calls.
+    /// Mentioned roles.
     #[serde(default)]
     pub mention_roles: Vec<Id>,
-    /// Files; none are kept.
+    /// Always empty: attachments are not supported.
     #[serde(default)]
     pub attachments: Vec<Value>,
     /// Embeds. Stored but not serialised while [`Message::SUPPRESS_EMBEDS`] is set.
@@ -387,29 +389,29 @@ pub struct Message {
     /// Whether it is pinned.
     #[serde(default)]
     pub pinned: bool,
-    /// [`Message::PLAIN`] or [`Message::REPLY`].
+    /// [`Message::DEFAULT`] or [`Message::REPLY`].
     #[serde(rename = "type", default)]
     pub kind: u8,
     /// Message flags, as they were sent.
     #[serde(default)]
     pub flags: u64,
-    /// The sender's own mark, given back to it.
+    /// The client's nonce, echoed back.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub nonce: Option<Value>,
-    /// What it answers.
+    /// Reference to the message being replied to.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub message_reference: Option<Reference>,
-    /// The message it answers, in full; null when that was deleted.
+    pub message_reference: Option<MessageReference>,
+    /// The full message being replied to; null if it was deleted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub referenced_message: Option<Box<Message>>,
 }
 
 impl Message {
-    /// An ordinary one.
-    pub const PLAIN: u8 = 0;
+    /// An ordinary message.
+    pub const DEFAULT: u8 = 0;
     /// "… pinned a message".
     pub const PINNED: u8 = 6;
-    /// An answer to another.
+    /// A reply.
     pub const REPLY: u8 = 19;
 
     /// Flag: the embeds are not shown.
@@ -421,7 +423,7 @@ impl Message {
     /// Flag: the message consists of components only.
     pub const COMPONENTS_V2: u64 = 1 << 15;
 
-    /// The embeds that readers get.
+    /// The embeds that clients receive.
     #[must_use]
     pub fn visible_embeds(&self) -> &[Value] {
         if self.flags & Message::SUPPRESS_EMBEDS == 0 { &self.embeds } else { &[] }
@@ -430,39 +432,39 @@ impl Message {
 
 // `remote = "Self"` makes the derived code inherent functions, which these call.
 impl Serialize for Message {
-    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let is_suppressed = self.visible_embeds().len() < self.embeds.len();
         let suppressed = is_suppressed.then(|| Message { embeds: Vec::new(), ..self.clone() });
-        Message::serialize(suppressed.as_ref().unwrap_or(self), to)
+        Message::serialize(suppressed.as_ref().unwrap_or(self), serializer)
     }
 }
 
 impl<'de> Deserialize<'de> for Message {
-    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Message, D::Error> {
-        Message::deserialize(from)
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Message, D::Error> {
+        Message::deserialize(deserializer)
     }
 }
 
-/// A way into a guild.
+/// An invite to a guild.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Invite {
-    /// What is shared.
+    /// Invite code.
     pub code: String,
-    /// Where it leads.
+    /// Guild id.
     pub guild_id: Id,
-    /// Which channel is shown first.
+    /// The channel that opens first.
     pub channel_id: Id,
-    /// Who made it.
+    /// The user that created the invite.
     pub inviter: User,
-    /// When, as [`iso`] writes it.
+    /// Creation time, in [`iso`] format.
     pub created_at: String,
-    /// Seconds it is good for; 0 for ever.
+    /// Lifetime in seconds; 0 never expires.
     pub max_age: u32,
-    /// How often it may be used; 0 without limit.
+    /// Maximum uses; 0 is unlimited.
     pub max_uses: u32,
-    /// How often it was.
+    /// Uses so far.
     pub uses: u32,
-    /// Whether members who leave lose their place.
+    /// Whether the invite grants only temporary membership.
     #[serde(default)]
     pub temporary: bool,
 }
@@ -472,7 +474,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn emoji_are_told_from_words() {
+    fn emoji_validation_rejects_plain_text() {
         for good in [
             "👍",
             "👍🏽",
@@ -492,19 +494,19 @@ mod tests {
             "🅰️",
             "㊙️",
         ] {
-            assert!(Emoji::is_one(good), "{good}");
+            assert!(Emoji::is_valid(good), "{good}");
         }
         for bad in [
             "", "a", "1", "name:123", "👍a", "👍 ", " ", "\n", "\0", "\u{7}", "é", "ä", "日", "€", "—",
             "\u{FE0F}", "\u{200D}",
         ] {
-            assert!(!Emoji::is_one(bad), "{bad}");
+            assert!(!Emoji::is_valid(bad), "{bad}");
         }
-        assert!(!Emoji::is_one(&"👍".repeat(20)));
+        assert!(!Emoji::is_valid(&"👍".repeat(20)));
     }
 
     #[test]
-    fn timestamps_are_read_as_they_were_written() {
+    fn timestamps_round_trip() {
         for ms in [-62_135_596_800_000, -1, 0, 951_782_400_000, 1_709_251_199_999, 1_795_201_387_250] {
             assert_eq!(parse_timestamp(&iso(Wall(ms))), Some(Wall(ms)));
         }
@@ -516,7 +518,7 @@ mod tests {
     }
 
     #[test]
-    fn moments_are_written_with_microseconds_and_an_offset() {
+    fn timestamps_format_with_microseconds_and_offset() {
         assert_eq!(iso(Wall(1_704_067_200_000)), "2024-01-01T00:00:00.000000+00:00");
     }
 }

@@ -1,4 +1,4 @@
-//! Who may do what: Discord's permission bits and how roles and a channel's overwrites add up.
+//! Discord's permission bits, and how roles and channel overwrites combine.
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
@@ -14,41 +14,41 @@ impl Permissions {
     pub const NONE: Permissions = Permissions(0);
     /// Every bit, known or not.
     pub const ALL: Permissions = Permissions(u64::MAX >> 1);
-    /// Make invites.
+    /// Create invites.
     pub const CREATE_INVITE: Permissions = Permissions(1);
-    /// Remove members.
+    /// Kick members.
     pub const KICK_MEMBERS: Permissions = Permissions(1 << 1);
-    /// Remove members for good.
+    /// Ban members.
     pub const BAN_MEMBERS: Permissions = Permissions(1 << 2);
-    /// Everything, overwrites included.
+    /// Grants all permissions and bypasses overwrites.
     pub const ADMINISTRATOR: Permissions = Permissions(1 << 3);
-    /// Make, change and delete channels.
+    /// Create, edit and delete channels.
     pub const MANAGE_CHANNELS: Permissions = Permissions(1 << 4);
     /// Change the guild.
     pub const MANAGE_GUILD: Permissions = Permissions(1 << 5);
-    /// React with an emoji that is not there yet.
+    /// Add a reaction with an emoji that the message does not have yet.
     pub const ADD_REACTIONS: Permissions = Permissions(1 << 6);
     /// Receive ban events and list invites.
     pub const VIEW_AUDIT_LOG: Permissions = Permissions(1 << 7);
-    /// See a channel and read what comes.
+    /// View a channel and receive its new messages.
     pub const VIEW_CHANNEL: Permissions = Permissions(1 << 10);
     /// Send messages.
     pub const SEND_MESSAGES: Permissions = Permissions(1 << 11);
     /// Delete and pin other people's messages.
     pub const MANAGE_MESSAGES: Permissions = Permissions(1 << 13);
-    /// Embeds.
+    /// Send embeds.
     pub const EMBED_LINKS: Permissions = Permissions(1 << 14);
-    /// Files.
+    /// Attach files.
     pub const ATTACH_FILES: Permissions = Permissions(1 << 15);
-    /// Read what was said before.
+    /// Read message history.
     pub const READ_HISTORY: Permissions = Permissions(1 << 16);
     /// Mention everyone.
     pub const MENTION_EVERYONE: Permissions = Permissions(1 << 17);
-    /// Change one's own nick.
+    /// Change one's own nickname.
     pub const CHANGE_NICK: Permissions = Permissions(1 << 26);
-    /// Change other members' nicks.
+    /// Change other members' nicknames.
     pub const MANAGE_NICKS: Permissions = Permissions(1 << 27);
-    /// Make, change and give roles below one's own.
+    /// Create, edit and assign roles below one's own.
     pub const MANAGE_ROLES: Permissions = Permissions(1 << 28);
     /// Time members out.
     pub const MODERATE_MEMBERS: Permissions = Permissions(1 << 40);
@@ -58,16 +58,16 @@ impl Permissions {
     pub const BYPASS_SLOWMODE: Permissions = Permissions(1 << 52);
     /// The most that a timed-out member keeps.
     pub const TIMED_OUT: Permissions = Permissions(Permissions::VIEW_CHANNEL.0 | Permissions::READ_HISTORY.0);
-    /// What `@everyone` of a new guild may: view, send, read, react and the like (Discord's default).
+    /// Discord's default for `@everyone` in a new guild: view, send, read, react and similar.
     pub const EVERYONE: Permissions = Permissions(1_071_698_660_929);
 
-    /// Whether all of `other` are in it.
+    /// Whether every bit of `other` is set.
     #[must_use]
     pub fn has(self, other: Permissions) -> bool {
         self.0 & other.0 == other.0
     }
 
-    /// Whether any of `other` is in it.
+    /// Whether any bit of `other` is set.
     #[must_use]
     pub fn has_any(self, other: Permissions) -> bool {
         self.0 & other.0 != 0
@@ -86,8 +86,8 @@ impl Permissions {
     }
 }
 
-/// What `member` may in a channel with these overwrites, given what its roles allow in the guild: first
-/// `@everyone`'s overwrite, then all its roles' together, then its own.
+/// Computes a member's permissions in a channel from its guild-level `base`. Applies the `@everyone`
+/// overwrite, then the member's role overwrites together, then the member's own.
 #[must_use]
 pub fn in_channel(
     base: Permissions,
@@ -100,9 +100,9 @@ pub fn in_channel(
         return Permissions::ALL;
     }
     let apply = |p: Permissions, allow: Permissions, deny: Permissions| p.without(deny).with(allow);
-    let mut all = base;
+    let mut effective = base;
     if let Some(o) = overwrites.iter().find(|o| o.kind == Overwrite::ROLE && o.id == guild) {
-        all = apply(all, o.allow, o.deny);
+        effective = apply(effective, o.allow, o.deny);
     }
     let (mut allow, mut deny) = (Permissions::NONE, Permissions::NONE);
     for o in overwrites.iter().filter(|o| o.kind == Overwrite::ROLE && o.id != guild && roles.contains(&o.id))
@@ -110,12 +110,12 @@ pub fn in_channel(
         allow = allow.with(o.allow);
         deny = deny.with(o.deny);
     }
-    all = apply(all, allow, deny);
+    effective = apply(effective, allow, deny);
     if let Some(o) = overwrites.iter().find(|o| o.kind == Overwrite::MEMBER && o.id == member) {
-        all = apply(all, o.allow, o.deny);
+        effective = apply(effective, o.allow, o.deny);
     }
-    // Who cannot see a channel can do nothing in it.
-    if all.has(Permissions::VIEW_CHANNEL) { all } else { Permissions::NONE }
+    // Without VIEW_CHANNEL a member has no permissions in the channel.
+    if effective.has(Permissions::VIEW_CHANNEL) { effective } else { Permissions::NONE }
 }
 
 impl Serialize for Permissions {
@@ -143,27 +143,27 @@ mod tests {
     }
 
     #[test]
-    fn a_members_overwrite_beats_its_roles_and_a_roles_beats_everyones() {
+    fn overwrite_precedence_is_member_then_role_then_everyone() {
         let view = Permissions::VIEW_CHANNEL;
         let everyone = overwrite(1, Overwrite::ROLE, Permissions::NONE, view);
         let role = overwrite(5, Overwrite::ROLE, view, Permissions::NONE);
         let me = overwrite(9, Overwrite::MEMBER, Permissions::NONE, view);
-        let sees =
+        let can_view =
             |o: &[Overwrite], roles: &[Id]| in_channel(Permissions::EVERYONE, o, GUILD, roles, ME).has(view);
-        assert!(!sees(&[everyone], &[]));
-        assert!(sees(&[everyone, role], &[Id(5)]));
-        assert!(!sees(&[everyone, role], &[Id(6)]));
-        assert!(!sees(&[everyone, role, me], &[Id(5)]));
+        assert!(!can_view(&[everyone], &[]));
+        assert!(can_view(&[everyone, role], &[Id(5)]));
+        assert!(!can_view(&[everyone, role], &[Id(6)]));
+        assert!(!can_view(&[everyone, role, me], &[Id(5)]));
     }
 
     #[test]
-    fn administrators_are_above_overwrites() {
+    fn administrators_bypass_overwrites() {
         let deny = overwrite(9, Overwrite::MEMBER, Permissions::NONE, Permissions::ALL);
         assert_eq!(in_channel(Permissions::ADMINISTRATOR, &[deny], GUILD, &[], ME), Permissions::ALL);
     }
 
     #[test]
-    fn who_cannot_see_can_do_nothing() {
+    fn denying_view_channel_removes_all_permissions() {
         let deny = overwrite(1, Overwrite::ROLE, Permissions::NONE, Permissions::VIEW_CHANNEL);
         assert_eq!(in_channel(Permissions::EVERYONE, &[deny], GUILD, &[], ME), Permissions::NONE);
     }

@@ -1,4 +1,4 @@
-//! The parts of a chat process, put together: storage, the owner's client, the gateway.
+//! Wires up the components of a chat process: storage, the owner client, search and the gateway.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -7,58 +7,60 @@ use seawall_net::host::{Fault, Host};
 use seawall_store::{Files, Position};
 
 use crate::config::Config;
-use crate::degrade::Ladder;
-use crate::gateway::{self, Calm, Hub, Parts, Replica};
+use crate::degrade::Degradation;
+use crate::gateway::{self, Hub, HubParts, Replica, ShedContext};
 use crate::metrics::Metrics;
 use crate::owner::limits::Limits;
 use crate::owner::{self, Client};
 use crate::search::Search;
 use crate::storage::Storage;
 
-/// What every call may use.
+/// The components shared by all requests.
 pub(crate) struct Service {
     pub(crate) storage: Arc<Storage>,
     pub(crate) owner: Client,
     pub(crate) hub: Arc<Hub>,
     pub(crate) replica: Arc<Replica>,
     pub(crate) search: Search,
-    pub(crate) ladder: Ladder,
+    pub(crate) degradation: Degradation,
 }
 
 impl Service {
-    /// Opens the store, finds who decides, and starts the gateway from where each shard stands.
+    /// Opens the store, finds the owner, and starts the gateway at each shard's current position.
     ///
     /// # Errors
-    /// One of these cannot be opened; the fault says what to do.
+    /// A component cannot be opened.
     pub(crate) async fn open(
         config: &Config,
         host: &Host,
         files: Files,
-        listens: SocketAddr,
-        calm: Calm,
+        listen_addr: SocketAddr,
+        shedding: ShedContext,
     ) -> Result<Service, Fault> {
-        let data = files.folder().to_owned();
+        let data_dir = files.data_dir().to_owned();
         let storage = Storage::open(files, config.shards, host).await?;
-        let owner = owner::start(storage.clone(), Limits::default(), host, listens).await?;
-        let mut reached: Vec<Position> = Vec::new();
+        let owner = owner::start(storage.clone(), Limits::default(), host, listen_addr).await?;
+        let mut positions: Vec<Position> = Vec::new();
         for shard in 0..storage.shards() {
-            let at = storage.position(shard).await;
-            reached.push(at.map_err(|e| Fault::because("the chat cannot be read; is its file locked?", e))?);
+            let position = storage.position(shard).await;
+            positions.push(position.map_err(|e| {
+                Fault::because("cannot read the chat database; check whether its file is locked", e)
+            })?);
         }
-        let ladder = calm.ladder.clone();
-        let search = Search::start(storage.clone(), owner.clone(), &data, host);
-        let parts = Parts {
+        let degradation = shedding.degradation.clone();
+        let search = Search::start(storage.clone(), owner.clone(), &data_dir, host);
+        let parts = HubParts {
             config: config.clone(),
-            url: config.gateway_url(listens),
-            data,
+            url: config.gateway_url(listen_addr),
+            data_dir,
             storage: storage.clone(),
             owner: owner.clone(),
-            reached: reached.clone().into(),
+            positions: positions.clone().into(),
             metrics: Metrics::new(&host.metrics),
-            calm,
+            shed_context: shedding,
         };
         let hub = Hub::new(parts, host)?;
-        gateway::start(&hub, &reached, host);
-        Ok(Service { storage, owner, replica: hub.replica.clone(), search, ladder, hub })
+        gateway::start(&hub, &positions, host);
+        Ok(Service { storage, owner, replica: hub.replica.clone(), search, degradation, hub })
     }
 }

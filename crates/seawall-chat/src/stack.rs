@@ -1,9 +1,9 @@
-//! What happens to every request on the port, outermost first.
+//! The request stack of the chat port, outermost layer first.
 //!
-//! 1. The port: limits on connections and heads, our own pages (`/-/ready` stays readable when everything else is
-//!    shed), and admission: a shed request should cost nearly nothing. What is shed first is said by `priority`.
-//! 2. [`Door`]: who asks for a WebSocket leaves HTTP here and belongs to the gateway.
-//! 3. The router below: the owner's pages for other processes, and REST, which limits each token.
+//! 1. The server: limits on connections and request heads, the ops endpoints (`/-/ready` is never shed), and
+//!    admission control, so that a shed request costs almost nothing. `priority` sets the shedding order.
+//! 2. [`UpgradeHandler`]: hands WebSocket upgrades to the gateway.
+//! 3. The router: the owner's routes for other processes, and the REST API, which rate-limits each token.
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use axum::Router;
 use http::Method;
-use seawall_net::exchange::{Exchange, Finish, Head, Next, Out, Step, Upstream};
+use seawall_net::exchange::{Exchange, Finish, Head, InlineResponse, Next, Step, Upstream};
 use seawall_net::host::Host;
 use seawall_net::tasks::Tasks;
 use seawall_net::ws;
@@ -20,17 +20,17 @@ use seawall_policy::priority::Priority;
 
 use crate::api::{self, admin};
 use crate::config::Config;
-use crate::gateway::{Hub, Params};
+use crate::gateway::{ConnectParams, Hub};
 use crate::owner::remote;
 use crate::page;
 use crate::search;
 use crate::service::Service;
 
-/// How much a request matters (S0's classes): messages and coming back first, looking things up last.
+/// A request's shedding priority: messages and reconnects are highest, search is lowest.
 pub(crate) fn priority(method: &Method, path: &str) -> Priority {
     match *method {
         _ if path.ends_with("/search") => Priority::P3,
-        // The gateway, and what one process asks another.
+        // The gateway and inter-process requests.
         _ if !path.starts_with("/api/") => Priority::P0,
         _ if path.ends_with("/typing") => Priority::P2,
         Method::GET | Method::HEAD => Priority::P1,
@@ -38,39 +38,39 @@ pub(crate) fn priority(method: &Method, path: &str) -> Priority {
     }
 }
 
-/// Lets those who want the gateway through to it.
-pub(crate) struct Door {
+/// Upgrades WebSocket requests and hands them to the gateway.
+pub(crate) struct UpgradeHandler {
     hub: Arc<Hub>,
     tasks: Tasks,
 }
 
-impl Door {
-    pub(crate) fn new(hub: Arc<Hub>, host: &Host) -> Door {
-        Door { hub, tasks: host.tasks.clone() }
+impl UpgradeHandler {
+    pub(crate) fn new(hub: Arc<Hub>, host: &Host) -> UpgradeHandler {
+        UpgradeHandler { hub, tasks: host.tasks.clone() }
     }
 }
 
-/// Whether the gateway is at this path. Libraries append a slash of their own to what they are told, and `/g/…` is a
-/// hint for balancers.
+/// Whether `path` is a gateway path. Libraries append their own slash to the advertised URL, and `/g/…` is a
+/// routing hint for balancers.
 fn is_gateway(path: &str) -> bool {
     matches!(path, "/" | "//") || path.starts_with("/g/")
 }
 
-impl Exchange for Door {
+impl Exchange for UpgradeHandler {
     type Held = Infallible;
 
     fn priority(&self, head: &Head<'_>) -> Priority {
         priority(head.method, head.path)
     }
 
-    fn on_head(&self, head: &Head<'_>, _: Mono, out: &mut Out) -> Next<Infallible> {
+    fn on_head(&self, head: &Head<'_>, _: Mono, out: &mut InlineResponse) -> Next<Infallible> {
         if !is_gateway(head.path) || !ws::is_upgrade(head) {
             return Next::General;
         }
         if let Err(problem) = ws::accept(head, out) {
             return Next::Refuse(problem);
         }
-        let params = Params::of(head.query);
+        let params = ConnectParams::parse(head.query);
         let (hub, tasks) = (self.hub.clone(), self.tasks.clone());
         Next::Upgrade(Box::new(move |upgraded| {
             tasks.connection("chat-gateway", hub.serve(upgraded, params));
@@ -87,40 +87,43 @@ impl Exchange for Door {
 }
 
 /// The router with its layers.
-pub(crate) fn router(service: &Service, config: &Config, listens: SocketAddr, host: &Host) -> Router {
-    let (sessions, asked) = admin::Sessions::new();
-    host.tasks.vital("chat-operator", answer(service.hub.clone(), asked));
-    let parts = api::Parts {
+pub(crate) fn router(service: &Service, config: &Config, listen_addr: SocketAddr, host: &Host) -> Router {
+    let (sessions, requests) = admin::SessionsHandle::new();
+    host.tasks.critical("chat-operator", serve_admin_requests(service.hub.clone(), requests));
+    let parts = api::ApiParts {
         storage: service.storage.clone(),
         owner: service.owner.clone(),
         replica: service.replica.clone(),
         search: service.search.clone(),
-        ladder: service.ladder.clone(),
+        degradation: service.degradation.clone(),
         sessions: Some(sessions),
         hub: Some(service.hub.clone()),
-        gateway_url: config.gateway_url(listens),
+        gateway_url: config.gateway_url(listen_addr),
         identify_max: config.identify_max,
         body_max: config.body_max,
         rates: config.rates.clone(),
-        tokens: host.listeners.exposure().tokens.clone(),
+        operator_tokens: host.listeners.exposure().tokens.clone(),
     };
-    // What one process asks another has patience of its own; a call of the API ends at its deadline by itself, with an
-    // answer that client libraries understand.
+    // No timeout layer: inter-process requests have their own timeouts, and the REST API enforces its
+    // deadline with a response that client libraries understand.
     remote::routes(&service.owner)
         .merge(search::remote::routes(&service.search))
         .merge(page::router())
         .fallback_service(api::router(parts, host))
 }
 
-/// Answers the operator about sessions.
-async fn answer(hub: Arc<Hub>, mut asked: tokio::sync::mpsc::Receiver<admin::Question>) {
-    while let Some(question) = asked.recv().await {
-        match question {
-            // Whoever asked may have left.
-            admin::Question::List(answer) => drop(answer.send(hub.sessions())),
-            admin::Question::Kick { session, how, answer } => {
-                let kicked = hub.kick(&session, how).await;
-                answer.send(kicked).unwrap_or_default();
+/// Serves the operator's requests to list and kick sessions.
+async fn serve_admin_requests(
+    hub: Arc<Hub>,
+    mut requests: tokio::sync::mpsc::Receiver<admin::SessionRequest>,
+) {
+    while let Some(request) = requests.recv().await {
+        match request {
+            // The caller may have disconnected.
+            admin::SessionRequest::List(reply) => drop(reply.send(hub.sessions())),
+            admin::SessionRequest::Kick { session, mode, reply } => {
+                let kicked = hub.kick(&session, mode).await;
+                reply.send(kicked).unwrap_or_default();
             }
         }
     }
@@ -131,7 +134,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn messages_matter_most_and_search_least() {
+    fn messages_have_highest_priority_and_search_lowest() {
         for (method, path, priority) in [
             (Method::GET, "/", Priority::P0),
             (Method::POST, "/-/owner/submit", Priority::P0),
@@ -145,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn the_gateway_is_where_libraries_look_for_it() {
+    fn gateway_paths_match_what_libraries_request() {
         for path in ["/", "//", "/g/3", "/g/"] {
             assert!(is_gateway(path), "{path}");
         }

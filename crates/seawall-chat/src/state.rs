@@ -1,7 +1,7 @@
-//! A guild as a whole, as owner and gateways keep it in memory: a fold of its events.
+//! The in-memory state of a guild, built by applying its events. Both the owner and the gateways hold it.
 //!
-//! The owner decides by it and makes the events; each gateway follows with the same [`GuildState::apply`]. Applying
-//! is setting and removing, never adding up, so an event that the state already contains does no harm.
+//! The owner validates commands against it and emits events; each gateway applies them with the same
+//! [`GuildState::apply`]. Applying only sets or removes, never increments, so it is idempotent.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -10,7 +10,7 @@ use seawall_policy::Wall;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use crate::event::{Event, Kind};
+use crate::event::{Event, EventKind};
 use crate::id::Id;
 use crate::model::{Channel, Guild, Member, Role, User, iso};
 use crate::owner::limits::Limits;
@@ -29,55 +29,55 @@ pub struct GuildState {
     pub members: HashMap<Id, Member>,
 }
 
-/// An event's payload does not have the fields its kind has.
+/// An event's payload lacks the fields of its type.
 #[derive(Debug, thiserror::Error)]
-#[error("a {kind} event without its fields")]
-pub struct Malformed {
-    /// Its name.
+#[error("malformed {kind} event payload")]
+pub struct MalformedEvent {
+    /// The event type.
     pub kind: &'static str,
-    /// What is missing.
+    /// The parse error.
     #[source]
     pub source: serde_json::Error,
 }
 
 #[derive(Deserialize)]
-struct OfRole {
+struct RolePayload {
     role: Role,
 }
 #[derive(Deserialize)]
-struct RoleGone {
+struct RoleDeletePayload {
     role_id: Id,
 }
 #[derive(Deserialize)]
-struct Gone {
+struct IdPayload {
     id: Id,
 }
 #[derive(Deserialize)]
-struct MemberGone {
-    user: Gone,
+struct MemberRemovePayload {
+    user: IdPayload,
 }
 #[derive(Deserialize)]
-struct Said {
+struct MessageCreatePayload {
     id: Id,
     channel_id: Id,
 }
 
 impl GuildState {
-    /// Follows one event of this guild.
+    /// Applies one event of this guild.
     ///
     /// # Errors
-    /// The payload is not what its kind has; nothing is changed.
-    pub fn apply(&mut self, event: &Event) -> Result<(), Malformed> {
+    /// The payload does not match the event type; the state is unchanged.
+    pub fn apply(&mut self, event: &Event) -> Result<(), MalformedEvent> {
         let raw = event.d.get();
-        let bad = |source| Malformed { kind: event.t.name(), source };
+        let malformed = |source| MalformedEvent { kind: event.t.name(), source };
         match event.t {
-            Kind::GuildUpdate => self.guild = serde_json::from_str(raw).map_err(bad)?,
-            Kind::RoleCreate | Kind::RoleUpdate => {
-                let OfRole { role } = serde_json::from_str(raw).map_err(bad)?;
+            EventKind::GuildUpdate => self.guild = serde_json::from_str(raw).map_err(malformed)?,
+            EventKind::RoleCreate | EventKind::RoleUpdate => {
+                let RolePayload { role } = serde_json::from_str(raw).map_err(malformed)?;
                 self.roles.insert(role.id, role);
             }
-            Kind::RoleDelete => {
-                let RoleGone { role_id } = serde_json::from_str(raw).map_err(bad)?;
+            EventKind::RoleDelete => {
+                let RoleDeletePayload { role_id } = serde_json::from_str(raw).map_err(malformed)?;
                 self.roles.remove(&role_id);
                 for member in self.members.values_mut() {
                     member.roles.retain(|r| *r != role_id);
@@ -86,26 +86,26 @@ impl GuildState {
                     channel.permission_overwrites.retain(|o| o.id != role_id);
                 }
             }
-            Kind::ChannelCreate | Kind::ChannelUpdate => {
-                let channel: Channel = serde_json::from_str(raw).map_err(bad)?;
+            EventKind::ChannelCreate | EventKind::ChannelUpdate => {
+                let channel: Channel = serde_json::from_str(raw).map_err(malformed)?;
                 self.channels.insert(channel.id, channel);
             }
-            Kind::ChannelDelete => {
-                let Gone { id } = serde_json::from_str(raw).map_err(bad)?;
+            EventKind::ChannelDelete => {
+                let IdPayload { id } = serde_json::from_str(raw).map_err(malformed)?;
                 self.channels.remove(&id);
             }
-            Kind::MemberAdd | Kind::MemberUpdate => {
-                let member: Member = serde_json::from_str(raw).map_err(bad)?;
+            EventKind::MemberAdd | EventKind::MemberUpdate => {
+                let member: Member = serde_json::from_str(raw).map_err(malformed)?;
                 self.members.insert(member.user.id, member);
             }
-            Kind::MemberRemove => {
-                let MemberGone { user } = serde_json::from_str(raw).map_err(bad)?;
+            EventKind::MemberRemove => {
+                let MemberRemovePayload { user } = serde_json::from_str(raw).map_err(malformed)?;
                 self.members.remove(&user.id);
             }
-            Kind::MessageCreate => {
-                let said: Said = serde_json::from_str(raw).map_err(bad)?;
-                if let Some(channel) = self.channels.get_mut(&said.channel_id) {
-                    channel.last_message_id = channel.last_message_id.max(Some(said.id));
+            EventKind::MessageCreate => {
+                let message: MessageCreatePayload = serde_json::from_str(raw).map_err(malformed)?;
+                if let Some(channel) = self.channels.get_mut(&message.channel_id) {
+                    channel.last_message_id = channel.last_message_id.max(Some(message.id));
                 }
             }
             _ => {}
@@ -116,24 +116,24 @@ impl GuildState {
     /// A member's permissions in the guild at `now`; none for a user that is not a member.
     #[must_use]
     pub fn permissions(&self, user: Id, now: Wall) -> Permissions {
-        self.after_timeout(user, now, self.granted(user))
+        self.apply_timeout(user, now, self.granted(user))
     }
 
     /// A member's permissions in a channel at `now`; none if there is no such member or channel.
     #[must_use]
     pub fn permissions_in(&self, user: Id, channel: Id, now: Wall) -> Permissions {
-        self.after_timeout(user, now, self.granted_in(user, channel))
+        self.apply_timeout(user, now, self.granted_in(user, channel))
     }
 
     /// Whether a timeout restricts a member at `now`. The owner and administrators are exempt.
     #[must_use]
     pub fn is_timed_out(&self, user: Id, now: Wall) -> bool {
         let until = self.members.get(&user).and_then(|member| member.communication_disabled_until.as_ref());
-        // `iso` writes UTC at a fixed width, so the texts sort as the times do.
+        // `iso` writes fixed-width UTC, so string order is time order.
         until.is_some_and(|until| *until > iso(now)) && !self.granted(user).has(Permissions::ADMINISTRATOR)
     }
 
-    fn after_timeout(&self, user: Id, now: Wall, granted: Permissions) -> Permissions {
+    fn apply_timeout(&self, user: Id, now: Wall, granted: Permissions) -> Permissions {
         if self.is_timed_out(user, now) { Permissions(granted.0 & Permissions::TIMED_OUT.0) } else { granted }
     }
 
@@ -143,8 +143,12 @@ impl GuildState {
         if self.guild.owner_id == user {
             return Permissions::ALL;
         }
-        let of = |id: &Id| self.roles.get(id).map_or(Permissions::NONE, |r| r.permissions);
-        let all = member.roles.iter().map(of).fold(of(&self.guild.id), Permissions::with);
+        let role_permissions = |id: &Id| self.roles.get(id).map_or(Permissions::NONE, |r| r.permissions);
+        let all = member
+            .roles
+            .iter()
+            .map(role_permissions)
+            .fold(role_permissions(&self.guild.id), Permissions::with);
         if all.has(Permissions::ADMINISTRATOR) { Permissions::ALL } else { all }
     }
 
@@ -157,21 +161,21 @@ impl GuildState {
         permissions::in_channel(base, &channel.permission_overwrites, self.guild.id, &member.roles, user)
     }
 
-    /// Whether a member may see a channel.
+    /// Whether a member can view a channel.
     #[must_use]
-    pub fn sees(&self, user: Id, channel: Id) -> bool {
+    pub fn can_view(&self, user: Id, channel: Id) -> bool {
         self.granted_in(user, channel).has(Permissions::VIEW_CHANNEL)
     }
 
-    /// The channels a member may not see, in order; usually none. With them and the guild a session knows which
-    /// events are its own.
+    /// The channels that a member cannot view, sorted; usually none. A session filters the guild's events by
+    /// this list.
     #[must_use]
-    pub fn hidden_from(&self, user: Id) -> Arc<[Id]> {
-        self.channels.keys().copied().filter(|c| !self.sees(user, *c)).collect()
+    pub fn hidden_channels(&self, user: Id) -> Arc<[Id]> {
+        self.channels.keys().copied().filter(|c| !self.can_view(user, *c)).collect()
     }
 
-    /// The rank of a member's highest role (position, then the older id above the younger); the owner's is above
-    /// all. Who manages others must rank above them.
+    /// The rank of a member's highest role: by position, then older id first. The guild owner outranks all. A
+    /// member can manage only lower-ranked members.
     #[must_use]
     pub fn rank(&self, user: Id) -> (i64, std::cmp::Reverse<Id>) {
         if self.guild.owner_id == user {
@@ -182,13 +186,14 @@ impl GuildState {
         ranks.max().unwrap_or((0, std::cmp::Reverse(self.guild.id)))
     }
 
-    /// The payload of GUILD_CREATE for one member: everything that strict deserialisers want, with these members and
-    /// presences (all of them in small guilds, otherwise whoever the session is to know).
+    /// The GUILD_CREATE payload for one member, with every field that strict deserializers require. `members`
+    /// and `presences` are complete in small guilds; in large ones they are the subset that the session
+    /// should know.
     #[must_use]
     pub fn guild_create(&self, user: Id, members: &[&Member], presences: &[Value], is_large: bool) -> Value {
         let joined = self.members.get(&user).map(|m| m.joined_at.clone());
         let mut d = self.guild_json();
-        let more = json!({
+        let extra = json!({
             "joined_at": joined,
             "large": is_large,
             "unavailable": false,
@@ -202,13 +207,14 @@ impl GuildState {
             "guild_scheduled_events": [],
             "soundboard_sounds": [],
         });
-        if let (Value::Object(d), Value::Object(more)) = (&mut d, more) {
-            d.extend(more);
+        if let (Value::Object(d), Value::Object(extra)) = (&mut d, extra) {
+            d.extend(extra);
         }
         d
     }
 
-    /// The guild as REST and GUILD_UPDATE show it: settings and roles, with every field strict readers want.
+    /// The guild object of REST and GUILD_UPDATE: settings and roles, with every field that strict
+    /// deserializers require.
     #[must_use]
     pub fn guild_json(&self) -> Value {
         json!({
@@ -255,7 +261,7 @@ pub fn role_rank(role: &Role) -> (i64, std::cmp::Reverse<Id>) {
     (role.position, std::cmp::Reverse(role.id))
 }
 
-/// A role with every field strict readers want.
+/// The role object, with every field that strict deserializers require.
 #[must_use]
 pub fn role_json(role: &Role) -> Value {
     json!({
@@ -274,9 +280,9 @@ pub fn role_json(role: &Role) -> Value {
     })
 }
 
-/// One's own profile, as READY and `GET /users/@me` show it.
+/// The current user object of READY and `GET /users/@me`.
 #[must_use]
-pub fn self_json(user: &User) -> Value {
+pub fn current_user_json(user: &User) -> Value {
     json!({
         "id": user.id,
         "username": user.username,

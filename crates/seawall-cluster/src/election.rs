@@ -11,7 +11,7 @@ use seawall_net::host::{Fault, Host};
 use seawall_net::tasks::Tasks;
 use seawall_policy::{Clock, Wall};
 
-use crate::lease::{Core, LOOK, RENEW, Row, Step};
+use crate::lease::{Core, POLL_INTERVAL, RENEW, Row, Step};
 
 /// How long before the end of the shutdown grace period a leader that is still draining releases its lease.
 const RELEASE_MARGIN: Duration = Duration::from_millis(500);
@@ -64,7 +64,7 @@ pub trait Candidate: Send + Sync {
     fn delete(&self, holder: &str) -> impl Future<Output = Result<(), Self::Error>> + Send;
 
     /// Fences the previous leader and starts a term. After `None`, the next poll tries again.
-    fn begin(&self) -> impl Future<Output = Option<Self::Term>> + Send;
+    fn begin_term(&self) -> impl Future<Output = Option<Self::Term>> + Send;
 
     /// Completes when the system finds out by itself, for example from a fenced write, that `term` is over.
     fn fenced(&self, _term: &Self::Term) -> impl Future<Output = ()> + Send {
@@ -72,7 +72,7 @@ pub trait Candidate: Send + Sync {
     }
 
     /// Stops acting as the leader. `is_lost` is false if the lease is about to be released voluntarily.
-    fn end(&self, term: Self::Term, is_lost: bool);
+    fn end_term(&self, term: Self::Term, is_lost: bool);
 
     /// Reports on every poll that another process leads, or that none does and this one has resigned.
     fn follow(&self, _leader: Option<Lease>) {}
@@ -138,7 +138,7 @@ impl<C: Candidate> Election<C> {
                 () = self.candidate.resign(self.term.as_ref()) => return self.release().await,
                 () = &mut grace_ends => return self.release().await,
                 () = tokio::time::sleep(RENEW), if is_leader => self.renew().await,
-                () = tokio::time::sleep(LOOK), if !is_leader => self.poll().await,
+                () = tokio::time::sleep(POLL_INTERVAL), if !is_leader => self.poll().await,
             }
         }
     }
@@ -147,7 +147,7 @@ impl<C: Candidate> Election<C> {
     pub async fn watch(&mut self) {
         loop {
             self.poll().await;
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -159,7 +159,7 @@ impl<C: Candidate> Election<C> {
             Ok(row) => row,
             Err(error) => return tracing::debug!(system, ?error, "cannot read the lease"),
         };
-        match (self.core.look(row.as_ref().map(Lease::row), self.clock.now(), self.clock.wall()), row) {
+        match (self.core.observe(row.as_ref().map(Lease::row), self.clock.now(), self.clock.wall()), row) {
             (Step::Follow, Some(row)) => {
                 if self.followed.replace(row.holder.clone()).as_ref() != Some(&row.holder) {
                     tracing::info!(system, leader = row.address, "another process holds the lease");
@@ -184,7 +184,7 @@ impl<C: Candidate> Election<C> {
     }
 
     async fn begin(&mut self) {
-        self.term = self.candidate.begin().await;
+        self.term = self.candidate.begin_term().await;
         self.followed = None;
     }
 
@@ -217,7 +217,7 @@ impl<C: Candidate> Election<C> {
     fn lose(&mut self) {
         if let Some(term) = self.term.take() {
             tracing::warn!(system = self.system, "lease lost to another process");
-            self.candidate.end(term, true);
+            self.candidate.end_term(term, true);
         }
     }
 
@@ -225,7 +225,7 @@ impl<C: Candidate> Election<C> {
         self.has_resigned = true;
         let Some(term) = self.term.take() else { return };
         // End the term first: no write of ours may follow one of the next leader.
-        self.candidate.end(term, false);
+        self.candidate.end_term(term, false);
         match self.candidate.delete(&self.ours.holder).await {
             Ok(()) => tracing::info!(system = self.system, "lease released"),
             Err(error) => {

@@ -1,71 +1,71 @@
-//! Which of several processes speaks for something, by a row in the store that it renews.
+//! Leader election through a lease row in the store, which the holder renews.
 //!
-//! The row only says who *should* write; the epochs claimed with it decide whose writes land. So the lease may be
-//! judged with little care: whoever takes it too early fences the one before, and loses nothing that was
-//! acknowledged.
+//! The row only says which process *should* write; the epochs claimed with it decide whose writes commit.
+//! Expiry therefore need not be exact: a process that takes the lease too early fences the previous holder,
+//! and no acknowledged write is lost.
 //!
 //! ```text
-//!            nobody's, or silent for its time: take it, claim the epochs
-//!   looking ───────────────────────────────────────────────────────────► holding ── renews
+//!            free or expired: take the lease, claim the epochs
+//!   polling ───────────────────────────────────────────────────────────► holding ── renews
 //!      ▲                                                                    │
-//!      └────── somebody else took it, a write was fenced, or we stop ───────┘
+//!      └────── lease taken by another process, write fenced, or shutdown ───┘
 //! ```
 //!
-//! [`Core`] judges; reading, taking and renewing the row is its owner's, who knows the table.
+//! [`Core`] only decides. The caller owns the table, and reads, takes and renews the row.
 
 use std::time::Duration;
 
 use seawall_policy::{Mono, Wall};
 
-/// How long a lease lasts that nobody renews (design document: 3 s).
+/// How long a lease lasts without renewal.
 pub const TTL: Duration = Duration::from_secs(3);
-/// How often it is renewed.
+/// How often the holder renews the lease.
 pub const RENEW: Duration = Duration::from_secs(1);
-/// How often somebody without it looks who has it.
-pub const LOOK: Duration = Duration::from_millis(250);
+/// How often a process without the lease polls the row.
+pub const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-/// What stands in the row, as far as it is judged.
+/// The columns of the lease row that the decision uses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Row<'a> {
-    /// A process, by a name of its own for each start.
+    /// The holding process, by a name unique to each incarnation.
     pub holder: &'a str,
-    /// Where it listens.
+    /// The holder's listen address.
     pub address: &'a str,
-    /// When it last said that it is there, by its own clock.
+    /// Time of the last renewal, by the holder's clock.
     pub renewed_at: Wall,
 }
 
-/// What to do about the row.
+/// What the caller should do next.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Step {
-    /// It is free, or its holder is silent: take it.
+    /// The lease is free or expired: take it.
     Take,
-    /// It is ours: claim the epochs.
+    /// This process holds the lease: claim the epochs.
     Ours,
-    /// It is another's.
+    /// Another process holds the lease.
     Follow,
 }
 
-/// Judges the row. Knows no clock.
+/// The lease state machine. Never reads a clock.
 #[derive(Debug)]
 pub struct Core {
     me: String,
     address: String,
-    /// The last holder and renewal that were seen, and since when they are the same.
+    /// The last observed holder and renewal time, and when they were first observed.
     seen: Option<(String, Wall, Mono)>,
-    has_looked: bool,
+    has_observed: bool,
 }
 
 impl Core {
-    /// For a process of this name that listens at this address.
+    /// Creates the state machine for the process named `me`, listening on `address`.
     #[must_use]
     pub fn new(me: String, address: String) -> Core {
-        Core { me, address, seen: None, has_looked: false }
+        Core { me, address, seen: None, has_observed: false }
     }
 
-    /// What is to be done about what stands there now. Silence is measured by our own clock; a row that is old by
-    /// the wall clock when it is first seen is not waited for.
-    pub fn look(&mut self, row: Option<Row<'_>>, now: Mono, wall: Wall) -> Step {
+    /// Decides what to do about the current row. Time since the last renewal is measured on the local
+    /// monotonic clock; a row that has already expired by the wall clock is taken without waiting.
+    pub fn observe(&mut self, row: Option<Row<'_>>, now: Mono, wall: Wall) -> Step {
         let Some(row) = row else {
             self.seen = None;
             return Step::Take;
@@ -73,7 +73,7 @@ impl Core {
         if row.holder == self.me {
             return Step::Ours;
         }
-        let is_first = !std::mem::replace(&mut self.has_looked, true);
+        let is_first = !std::mem::replace(&mut self.has_observed, true);
         let since = match &self.seen {
             Some((holder, at, since)) if holder == row.holder && *at == row.renewed_at => *since,
             _ => {
@@ -82,12 +82,25 @@ impl Core {
             }
         };
         if is_first && row.address == self.address {
-            // We have bound its socket: it is gone. Asked once only, lest two that think so take turns for ever.
+            // We have bound the holder's address, so the holder is gone. Checked only once, or two processes
+            // with the same address could take the lease from each other forever.
             return Step::Take;
         }
         let ttl_ms = i64::try_from(TTL.as_millis()).unwrap_or(i64::MAX);
-        let is_old = wall.0.saturating_sub(row.renewed_at.0) > ttl_ms;
-        if is_old || now.since(since) >= TTL { Step::Take } else { Step::Follow }
+        let is_expired = wall.0.saturating_sub(row.renewed_at.0) > ttl_ms;
+        if is_expired || now.since(since) >= TTL { Step::Take } else { Step::Follow }
+    }
+}
+
+#[doc(hidden)]
+#[deprecated = "use `POLL_INTERVAL`"]
+pub const LOOK: Duration = POLL_INTERVAL;
+
+#[doc(hidden)]
+impl Core {
+    #[deprecated = "use `observe`"]
+    pub fn look(&mut self, row: Option<Row<'_>>, now: Mono, wall: Wall) -> Step {
+        self.observe(row, now, wall)
     }
 }
 
@@ -108,43 +121,43 @@ mod tests {
     }
 
     #[test]
-    fn a_free_lease_is_taken_and_ones_own_is_known() {
+    fn takes_free_lease_and_recognizes_its_own() {
         let mut core = core();
-        assert_eq!(core.look(None, at(0), Wall(0)), Step::Take);
-        assert_eq!(core.look(Some(row("me", 0)), at(0), Wall(99_000)), Step::Ours);
+        assert_eq!(core.observe(None, at(0), Wall(0)), Step::Take);
+        assert_eq!(core.observe(Some(row("me", 0)), at(0), Wall(99_000)), Step::Ours);
     }
 
     #[test]
-    fn a_holder_that_renews_is_followed() {
+    fn follows_holder_that_keeps_renewing() {
         let mut core = core();
         for second in 0..100 {
             let wall = second * 1000;
-            let step = core.look(Some(row("other", wall)), at(wall as u64), Wall(wall + 500));
+            let step = core.observe(Some(row("other", wall)), at(wall as u64), Wall(wall + 500));
             assert_eq!(step, Step::Follow);
         }
     }
 
     #[test]
-    fn a_holder_that_is_silent_for_three_seconds_is_followed_no_longer() {
+    fn takes_lease_after_three_seconds_without_renewal() {
         let mut core = core();
-        // Its clock is an hour ahead: only its silence tells.
-        let silent = row("other", 3_600_000);
-        assert_eq!(core.look(Some(silent), at(0), Wall(0)), Step::Follow);
-        assert_eq!(core.look(Some(silent), at(2999), Wall(2999)), Step::Follow);
-        assert_eq!(core.look(Some(silent), at(3000), Wall(3000)), Step::Take);
+        // The holder's clock is an hour ahead, so only the missing renewals reveal the expiry.
+        let unrenewed = row("other", 3_600_000);
+        assert_eq!(core.observe(Some(unrenewed), at(0), Wall(0)), Step::Follow);
+        assert_eq!(core.observe(Some(unrenewed), at(2999), Wall(2999)), Step::Follow);
+        assert_eq!(core.observe(Some(unrenewed), at(3000), Wall(3000)), Step::Take);
     }
 
     #[test]
-    fn a_lease_that_ended_long_ago_is_not_waited_for() {
+    fn takes_expired_lease_without_waiting() {
         let mut core = core();
-        assert_eq!(core.look(Some(row("other", 0)), at(0), Wall(3001)), Step::Take);
+        assert_eq!(core.observe(Some(row("other", 0)), at(0), Wall(3001)), Step::Take);
     }
 
     #[test]
-    fn who_had_our_socket_before_is_gone_but_that_is_believed_only_once() {
+    fn takes_over_from_same_address_only_once() {
         let mut core = core();
-        let before = Row { address: "127.0.0.1:2", ..row("other", 0) };
-        assert_eq!(core.look(Some(before), at(0), Wall(100)), Step::Take);
-        assert_eq!(core.look(Some(before), at(0), Wall(100)), Step::Follow);
+        let previous = Row { address: "127.0.0.1:2", ..row("other", 0) };
+        assert_eq!(core.observe(Some(previous), at(0), Wall(100)), Step::Take);
+        assert_eq!(core.observe(Some(previous), at(0), Wall(100)), Step::Follow);
     }
 }

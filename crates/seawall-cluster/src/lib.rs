@@ -1,8 +1,8 @@
-//! What every system, and any program beside them, uses to find the others: who offers a service, and what to
-//! assume when nobody can say.
+//! Service discovery and coordination for Seawall's systems and for programs that run beside them.
 //!
-//! Start reading at [`discovery`]; [`pool`] is for calling what it found. [`lease`] says which of several processes
-//! speaks for something, [`shards`] which database has what. [`Deps`] is what a system's `start` is given.
+//! Start at [`discovery`], which lists a service's instances and defines the fallback when the registry is
+//! unreachable. [`pool`] picks an instance to call, [`lease`] elects one owner among several processes, and
+//! [`shards`] records which database holds each shard. [`Deps`] is the argument of a system's `start`.
 
 pub mod discovery;
 pub mod election;
@@ -17,14 +17,14 @@ use tokio::sync::watch;
 
 pub use discovery::{Discovery, Freshness, Instance, Registration, Settings, Snapshot};
 
-/// Everything one start of a system is given besides its configuration.
+/// The dependencies of one incarnation of a system.
 pub struct Deps<C> {
     /// Clock, sockets, metrics, tasks.
     pub host: Host,
-    /// Where bytes are kept; owned by the process.
+    /// The store, owned by the process.
     pub files: seawall_store::Files,
-    /// How to find the others.
+    /// Service discovery settings.
     pub discovery: Settings,
-    /// Changes of this system's configuration while it runs; already checked.
+    /// The system's configuration and its live updates, already validated.
     pub config: watch::Receiver<Arc<C>>,
 }

@@ -1,17 +1,16 @@
-//! Calling one of several instances: discovery says where, breakers say whether.
+//! Client-side load balancing over the instances of a service, with a circuit breaker per instance.
 //!
-//! The registry document's rule (S4, Client Circuit Breaker Integration): take the instances, leave out those whose
-//! breaker is open, choose among the rest, call, and tell the breaker how it went. Two things are added.
+//! The pool skips instances whose breaker is open, picks among the rest, and reports the call's outcome to
+//! the breaker.
 //!
-//! **Who left out is never tested never comes back.** As the document has it, an open breaker takes its instance out
-//! of the list for good. Here a breaker whose time is over is asked like any other, and gives one probe.
+//! **Skipped instances are probed.** Once a breaker's open period ends it admits one probe; otherwise its
+//! instance could never return.
 //!
-//! **With every breaker open, any instance is tried.** The document answers with an error. But when all of them
-//! fail at once, it is mostly the caller's own network that failed, and an error is certain where a try is not.
-//! Such a try is marked ([`Chosen::is_last_resort`]): it is worth one call and no retry.
+//! **If every breaker is open, an instance is tried anyway.** When all instances fail at once, the cause is
+//! usually the caller's own network, and an attempt may still succeed. Such an attempt is flagged
+//! ([`Selection::is_last_resort`]) and should not be retried.
 //!
-//! Among those that may be called, the less busy of two drawn at random is taken
-//! ([`p2c`]).
+//! Among eligible instances the pool picks the less loaded of two random ones ([`p2c`]).
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -35,10 +34,10 @@ struct Member {
     in_flight: AtomicUsize,
 }
 
-/// Leave to make one call to one instance. Dropped without a report, the call counts as given up.
+/// Permission for one call to one instance. If dropped without a report, the call counts as abandoned.
 #[derive(Debug)]
-#[must_use = "call it, and report what came of that"]
-pub struct Chosen {
+#[must_use = "make the call and pass its outcome to `report`"]
+pub struct Selection {
     member: Arc<Member>,
     permit: Option<Permit>,
     since: Mono,
@@ -46,17 +45,18 @@ pub struct Chosen {
 }
 
 impl Pool {
-    /// Nobody yet. All breakers share the policy; [`Policy::s4_registry`] is meant for this.
+    /// Creates an empty pool. All breakers share `policy`; [`Policy::ratio_or_consecutive`] is designed for
+    /// this use.
     #[must_use]
     pub fn new(policy: impl Into<Arc<Policy>>) -> Pool {
         Pool { policy: policy.into(), members: RwLock::new(Arc::new([])) }
     }
 
-    /// These are the instances from now on. Who was there before keeps its breaker and its calls.
+    /// Replaces the instance list. Instances that remain keep their breaker and in-flight count.
     pub fn set(&self, addrs: impl IntoIterator<Item = SocketAddr>) {
-        let before = self.members();
-        let member = |addr| match before.iter().find(|m| m.addr == addr) {
-            Some(known) => known.clone(),
+        let previous = self.members();
+        let member = |addr| match previous.iter().find(|m| m.addr == addr) {
+            Some(existing) => existing.clone(),
             None => {
                 let breaker = Breaker::new(self.policy.clone());
                 Arc::new(Member { addr, breaker, in_flight: AtomicUsize::new(0) })
@@ -66,31 +66,32 @@ impl Pool {
         *self.members.write().unwrap_or_else(PoisonError::into_inner) = members;
     }
 
-    /// The instance to call at `now`: never one of `tried`. `None` when there is no other.
+    /// Picks an instance that is not in `tried`, or returns `None` if there is none.
     #[must_use]
-    pub fn choose(&self, tried: &[SocketAddr], rng: &mut Rng, now: Mono) -> Option<Chosen> {
+    pub fn choose(&self, tried: &[SocketAddr], rng: &mut Rng, now: Mono) -> Option<Selection> {
         let members = self.members();
-        let mut left: Vec<&Arc<Member>> = members.iter().filter(|m| !tried.contains(&m.addr)).collect();
-        let any = p2c::choose(rng, left.len(), |i| left[i].busy()).map(|i| left[i].clone())?;
-        while let Some(i) = p2c::choose(rng, left.len(), |i| left[i].busy()) {
-            let member = left.swap_remove(i);
+        let mut candidates: Vec<&Arc<Member>> = members.iter().filter(|m| !tried.contains(&m.addr)).collect();
+        let last_resort =
+            p2c::choose(rng, candidates.len(), |i| candidates[i].load()).map(|i| candidates[i].clone())?;
+        while let Some(i) = p2c::choose(rng, candidates.len(), |i| candidates[i].load()) {
+            let member = candidates.swap_remove(i);
             if let Ok(permit) = member.breaker.admit(now) {
                 return Some(member.begin(Some(permit), now));
             }
         }
-        Some(any.begin(None, now))
+        Some(last_resort.begin(None, now))
     }
 
-    /// The first instance at or after the `turn`-th that may be called at `now`; the `turn`-th itself when none may.
-    /// For callers that stay with one for as long as it answers: its place is told too, the turn to go on with. `None`
-    /// when there is nobody.
+    /// Picks the first instance at or after index `start` whose breaker admits a call, or the one at `start`
+    /// if none does. For callers that stick to one instance while it responds: pass the returned index as the
+    /// next `start`. Returns `None` if the pool is empty.
     #[must_use]
-    pub fn in_turn(&self, turn: usize, now: Mono) -> Option<(usize, Chosen)> {
+    pub fn choose_from(&self, start: usize, now: Mono) -> Option<(usize, Selection)> {
         let members = self.members();
-        let from = turn.checked_rem(members.len())?;
-        for place in (from..members.len()).chain(0..from) {
-            if let Ok(permit) = members[place].breaker.admit(now) {
-                return Some((place, members[place].begin(Some(permit), now)));
+        let from = start.checked_rem(members.len())?;
+        for index in (from..members.len()).chain(0..from) {
+            if let Ok(permit) = members[index].breaker.admit(now) {
+                return Some((index, members[index].begin(Some(permit), now)));
             }
         }
         Some((from, members[from].begin(None, now)))
@@ -102,30 +103,30 @@ impl Pool {
 }
 
 impl Member {
-    fn busy(&self) -> usize {
+    fn load(&self) -> usize {
         self.in_flight.load(Ordering::Relaxed)
     }
 
-    fn begin(self: &Arc<Member>, permit: Option<Permit>, now: Mono) -> Chosen {
+    fn begin(self: &Arc<Member>, permit: Option<Permit>, now: Mono) -> Selection {
         self.in_flight.fetch_add(1, Ordering::Relaxed);
-        Chosen { member: self.clone(), is_last_resort: permit.is_none(), permit, since: now }
+        Selection { member: self.clone(), is_last_resort: permit.is_none(), permit, since: now }
     }
 }
 
-impl Chosen {
-    /// Where to call.
+impl Selection {
+    /// The address to call.
     #[must_use]
     pub fn addr(&self) -> SocketAddr {
         self.member.addr
     }
 
-    /// Its breaker is open, and so are all others: worth one call, and no retry.
+    /// Whether every breaker is open. If so, make one call and do not retry.
     #[must_use]
     pub fn is_last_resort(&self) -> bool {
         self.is_last_resort
     }
 
-    /// Tells what became of the call. Returns the change of the breaker's state, for the log.
+    /// Reports the call's outcome. Returns the breaker's state transition, if any, for logging.
     pub fn report(mut self, outcome: Outcome, now: Mono) -> Option<Transition> {
         self.end(outcome, now)
     }
@@ -135,10 +136,22 @@ impl Chosen {
     }
 }
 
-impl Drop for Chosen {
+impl Drop for Selection {
     fn drop(&mut self) {
         self.end(Outcome::Abandoned, self.since);
         self.member.in_flight.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+#[doc(hidden)]
+#[deprecated = "use `Selection`"]
+pub type Chosen = Selection;
+
+#[doc(hidden)]
+impl Pool {
+    #[deprecated = "use `choose_from`"]
+    pub fn in_turn(&self, start: usize, now: Mono) -> Option<(usize, Selection)> {
+        self.choose_from(start, now)
     }
 }
 
@@ -157,20 +170,20 @@ mod tests {
     }
 
     fn pool(ports: std::ops::RangeInclusive<u16>) -> Pool {
-        let pool = Pool::new(Policy::s4_registry());
+        let pool = Pool::new(Policy::ratio_or_consecutive());
         pool.set(ports.map(addr));
         pool
     }
 
-    /// Calls the instance at `port`, which fails, until its breaker opens.
-    fn open(pool: &Pool, port: u16, now: Mono) {
+    /// Reports failures for the instance at `port` until its breaker opens.
+    fn trip_breaker(pool: &Pool, port: u16, now: Mono) {
         let member = pool.members().iter().find(|m| m.addr == addr(port)).unwrap().clone();
         while let Ok(permit) = member.breaker.admit(now) {
             member.begin(Some(permit), now).report(Outcome::Failed, now);
         }
     }
 
-    fn chosen(pool: &Pool, now: Mono, calls: u32) -> BTreeMap<u16, u32> {
+    fn count_choices(pool: &Pool, now: Mono, calls: u32) -> BTreeMap<u16, u32> {
         let (mut rng, mut count) = (Rng::new(1), BTreeMap::new());
         for _ in 0..calls {
             let choice = pool.choose(&[], &mut rng, now).unwrap();
@@ -181,33 +194,33 @@ mod tests {
     }
 
     #[test]
-    fn an_instance_whose_breaker_is_open_is_left_out_and_the_others_share_its_calls() {
+    fn skips_instance_with_open_breaker() {
         let pool = pool(1..=3);
-        open(&pool, 2, at(1));
-        let count = chosen(&pool, at(2), 1_000);
+        trip_breaker(&pool, 2, at(1));
+        let count = count_choices(&pool, at(2), 1_000);
         assert_eq!(count.keys().copied().collect::<Vec<_>>(), [1, 3]);
         assert!(count.values().all(|n| *n > 400), "{count:?}");
     }
 
     #[test]
-    fn it_is_tested_when_its_time_is_over_and_one_success_brings_it_back() {
+    fn successful_probe_restores_instance_after_open_period() {
         let pool = pool(1..=3);
-        open(&pool, 2, at(1));
-        assert_eq!(chosen(&pool, at(30), 1_000).len(), 2);
-        assert_eq!(chosen(&pool, at(31), 1_000).len(), 3);
+        trip_breaker(&pool, 2, at(1));
+        assert_eq!(count_choices(&pool, at(30), 1_000).len(), 2);
+        assert_eq!(count_choices(&pool, at(31), 1_000).len(), 3);
     }
 
     #[test]
-    fn with_every_breaker_open_any_is_tried_and_says_so() {
+    fn picks_last_resort_when_all_breakers_are_open() {
         let pool = pool(1..=2);
-        (1..=2).for_each(|port| open(&pool, port, at(1)));
+        (1..=2).for_each(|port| trip_breaker(&pool, port, at(1)));
         let choice = pool.choose(&[], &mut Rng::new(1), at(2)).unwrap();
         assert!(choice.is_last_resort());
         assert!(choice.report(Outcome::Failed, at(2)).is_none());
     }
 
     #[test]
-    fn an_instance_is_tried_once_for_each_call() {
+    fn never_picks_an_already_tried_instance() {
         let pool = pool(1..=2);
         let mut rng = Rng::new(1);
         let first = pool.choose(&[], &mut rng, at(1)).unwrap().addr();
@@ -217,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn the_less_busy_is_taken() {
+    fn picks_less_loaded_instance() {
         let pool = pool(1..=2);
         let mut rng = Rng::new(1);
         let busy = pool.choose(&[], &mut rng, at(1)).unwrap();
@@ -225,40 +238,40 @@ mod tests {
     }
 
     #[test]
-    fn a_call_given_up_counts_for_nothing_and_leaves_nothing_taken() {
+    fn abandoned_call_releases_probe_and_in_flight_count() {
         let pool = pool(1..=1);
-        open(&pool, 1, at(1));
+        trip_breaker(&pool, 1, at(1));
         for _ in 0..5 {
             assert!(!pool.choose(&[], &mut Rng::new(1), at(31)).unwrap().is_last_resort());
         }
-        assert_eq!(pool.members()[0].busy(), 0);
+        assert_eq!(pool.members()[0].load(), 0);
     }
 
     #[test]
-    fn who_stays_keeps_its_breaker_when_the_list_changes() {
+    fn remaining_instances_keep_breakers_when_list_changes() {
         let pool = pool(1..=3);
-        open(&pool, 2, at(1));
+        trip_breaker(&pool, 2, at(1));
         pool.set([addr(2), addr(4)]);
-        assert_eq!(chosen(&pool, at(2), 100).into_keys().collect::<Vec<_>>(), [4]);
+        assert_eq!(count_choices(&pool, at(2), 100).into_keys().collect::<Vec<_>>(), [4]);
         pool.set([]);
         assert!(pool.choose(&[], &mut Rng::new(1), at(2)).is_none());
-        assert!(pool.in_turn(5, at(2)).is_none());
+        assert!(pool.choose_from(5, at(2)).is_none());
     }
 
     #[test]
-    fn in_turn_the_next_one_that_may_be_called_follows_and_the_first_when_none_may() {
+    fn choose_from_skips_open_breakers_unless_all_are_open() {
         let pool = pool(1..=3);
-        let port = |turn, now| pool.in_turn(turn, now).unwrap().1.addr().port();
-        assert_eq!([0, 1, 2, 3].map(|turn| port(turn, at(1))), [1, 2, 3, 1]);
-        open(&pool, 2, at(1));
-        assert_eq!([0, 1, 2, 4].map(|turn| port(turn, at(2))), [1, 3, 3, 3]);
+        let port = |start, now| pool.choose_from(start, now).unwrap().1.addr().port();
+        assert_eq!([0, 1, 2, 3].map(|start| port(start, at(1))), [1, 2, 3, 1]);
+        trip_breaker(&pool, 2, at(1));
+        assert_eq!([0, 1, 2, 4].map(|start| port(start, at(2))), [1, 3, 3, 3]);
         assert_eq!(
-            [1, 5].map(|turn| pool.in_turn(turn, at(2)).unwrap().0),
+            [1, 5].map(|start| pool.choose_from(start, at(2)).unwrap().0),
             [2, 2],
-            "the place of the one chosen"
+            "index of the selected instance"
         );
-        [1, 3].into_iter().for_each(|other| open(&pool, other, at(2)));
-        assert_eq!([0, 1, 2].map(|turn| port(turn, at(2))), [1, 2, 3]);
-        assert!(pool.in_turn(0, at(2)).unwrap().1.is_last_resort());
+        [1, 3].into_iter().for_each(|other| trip_breaker(&pool, other, at(2)));
+        assert_eq!([0, 1, 2].map(|start| port(start, at(2))), [1, 2, 3]);
+        assert!(pool.choose_from(0, at(2)).unwrap().1.is_last_resort());
     }
 }

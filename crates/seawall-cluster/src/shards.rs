@@ -1,8 +1,8 @@
-//! Where the store's shards are, kept where every process finds it: for each set a key in the registry, and a file for
-//! starts without one.
+//! Stores shard maps in the registry, one key per shard set, with a local cache file for starting without a
+//! registry.
 //!
-//! The registry's word counts; the file only stands in for it. What is written there is added by compare-and-set to what
-//! others wrote meanwhile.
+//! The registry is authoritative; the file is only a fallback. Updates are merged with those of other
+//! processes by compare-and-set.
 
 use std::fs;
 use std::io::ErrorKind;
@@ -20,65 +20,68 @@ use seawall_net::client::Client;
 use seawall_net::host::chain;
 use seawall_net::tasks::Tasks;
 use seawall_policy::{Clock, Rng};
-use seawall_store::{Maps, ShardMap};
+use seawall_store::{ShardMap, ShardMapStore};
 use serde::Deserialize;
 
-use crate::discovery::{Settings, back_off, replace};
+use crate::discovery::{Settings, back_off, write_json_atomically};
 
-/// How the keys begin; the set's name follows.
+/// Prefix of the registry keys; the set's name follows.
 pub const PREFIX: &str = "seawall/shards/";
 
-/// How long one call to the registry may take.
-const PATIENCE: Duration = Duration::from_secs(2);
-/// Largest answer read: a map of 1,024 shards has some 100 KiB.
+/// Timeout of one registry request.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
+/// Largest response body read. A map of 1,024 shards is about 100 KiB.
 const BODY_MAX: usize = 1024 * 1024;
-/// How often others may be faster. Each time the map holds more of what we know.
-const RACES_MAX: usize = 16;
+/// Compare-and-set attempts per update. Each lost race brings the stored map closer to ours.
+const CAS_ATTEMPTS_MAX: usize = 16;
 
-/// How long a registry that was away when the system started is still told; then the next start does.
-const TOLD_LATER_WITHIN: Duration = Duration::from_secs(300);
+/// How long to keep publishing to a registry that was unreachable at start-up. After that, the next start
+/// publishes.
+const BACKGROUND_PUBLISH_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// The maps of this installation, for the store. Each call blocks.
+/// Returns the registry-backed shard map store for this installation. Calls to it block.
 #[must_use]
-pub fn maps(settings: Settings, clock: Arc<dyn Clock>, seed: u64) -> Box<Maps> {
+pub fn maps(settings: Settings, clock: Arc<dyn Clock>, seed: u64) -> Box<ShardMapStore> {
     let registry = Arc::new(Registry { settings, clock, seed });
-    Box::new(move |set, news, patience| registry.agree(set, news, patience))
+    Box::new(move |set, update, timeout| registry.sync(set, update, timeout))
 }
 
-/// What is known after the news.
-fn joined(known: Option<ShardMap>, news: Option<&ShardMap>) -> Option<ShardMap> {
-    match (known, news) {
-        (Some(mut known), Some(news)) => {
-            known.join(news);
-            Some(known)
+/// Merges `update` into the current map.
+fn merge(current: Option<ShardMap>, update: Option<&ShardMap>) -> Option<ShardMap> {
+    match (current, update) {
+        (Some(mut current), Some(update)) => {
+            current.merge(update);
+            Some(current)
         }
-        (known, news) => known.or_else(|| news.cloned()),
+        (current, update) => current.or_else(|| update.cloned()),
     }
 }
 
-/// The file, if it is there and can be read.
-fn read(file: &Path) -> Option<ShardMap> {
+/// Reads the cache file, if it exists and is valid.
+fn read_cache(file: &Path) -> Option<ShardMap> {
     let text = match fs::read(file) {
         Ok(text) => text,
         Err(error) if error.kind() == ErrorKind::NotFound => return None,
         Err(error) => {
-            tracing::warn!(path = %file.display(), %error, "kept places of shards ignored: unreadable");
+            tracing::warn!(path = %file.display(), %error, "ignoring unreadable shard map cache");
             return None;
         }
     };
     let map = serde_json::from_slice(&text);
-    map.inspect_err(|error| tracing::warn!(path = %file.display(), %error, "kept places of shards ignored"))
-        .ok()
+    map.inspect_err(
+        |error| tracing::warn!(path = %file.display(), %error, "ignoring invalid shard map cache"),
+    )
+    .ok()
 }
 
-/// Any of the registries that are configured.
+/// A client for any of the configured registries.
 struct Registry {
     settings: Settings,
     clock: Arc<dyn Clock>,
     seed: u64,
 }
 
-/// An entry as Consul's API shows it.
+/// A key-value entry in Consul's API format.
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
 struct Entry {
@@ -88,59 +91,59 @@ struct Entry {
 }
 
 impl Registry {
-    fn agree(
+    fn sync(
         self: &Arc<Registry>,
         set: &str,
-        news: Option<&ShardMap>,
-        patience: Duration,
+        update: Option<&ShardMap>,
+        timeout: Duration,
     ) -> Result<Option<ShardMap>, String> {
         let file = self.settings.cache_dir.join(format!("shards-{set}.json"));
-        let kept = read(&file);
-        let map = match self.tell(set, kept.as_ref(), news, patience) {
+        let cached = read_cache(&file);
+        let map = match self.publish(set, cached.as_ref(), update, timeout) {
             Ok(map) => map,
-            // A plan that nobody else knows is none.
-            Err(why) => {
-                let map = joined(kept.clone(), news).filter(ShardMap::is_made).ok_or(why)?;
-                if news.is_some() {
-                    self.tell_later(set, &map);
+            // A placement plan is valid only once the registry has accepted it.
+            Err(reason) => {
+                let map = merge(cached.clone(), update).filter(ShardMap::is_created).ok_or(reason)?;
+                if update.is_some() {
+                    self.publish_in_background(set, &map);
                 }
                 Some(map)
             }
         };
-        if map != kept
+        if map != cached
             && let Some(map) = &map
-            && let Err(error) = replace(&self.settings.cache_dir, &file, map)
+            && let Err(error) = write_json_atomically(&self.settings.cache_dir, &file, map)
         {
-            tracing::warn!(set, %error, "cannot keep where the shards are for a start without registry");
+            tracing::warn!(set, %error, "cannot cache the shard map for starting without a registry");
         }
         Ok(map)
     }
 
-    /// Adds the news to what the registry knows, or to what was kept where it knows nothing. Asks each registry at least
-    /// once, and all of them again while there is patience.
-    fn tell(
+    /// Merges `update` into the registry's map, or into `cached` if the registry has none. Tries every
+    /// registry at least once, and repeats until `timeout`.
+    fn publish(
         &self,
         set: &str,
-        kept: Option<&ShardMap>,
-        news: Option<&ShardMap>,
-        patience: Duration,
+        cached: Option<&ShardMap>,
+        update: Option<&ShardMap>,
+        timeout: Duration,
     ) -> Result<Option<ShardMap>, String> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let runtime = runtime.map_err(|error| format!("cannot start a runtime: {error}"))?;
         let client = Client::new(self.clock.clone(), Tasks::new(runtime.handle().clone()));
         runtime.block_on(async {
-            let (until, mut rng) = (self.clock.now() + patience, Rng::new(self.seed));
+            let (deadline, mut rng) = (self.clock.now() + timeout, Rng::new(self.seed));
             let mut failures = 0;
             loop {
-                let mut why = "none is configured".to_owned();
+                let mut reason = "no registry is configured".to_owned();
                 for addr in &self.settings.config.registry {
-                    match self.exchange(&client, *addr, set, kept, news).await {
+                    match self.merge_with_cas(&client, *addr, set, cached, update).await {
                         Ok(map) => return Ok(map),
-                        Err(error) => why = format!("{addr}: {error}"),
+                        Err(error) => reason = format!("{addr}: {error}"),
                     }
                 }
-                if self.clock.now() >= until {
-                    return Err(why);
+                if self.clock.now() >= deadline {
+                    return Err(reason);
                 }
                 failures += 1;
                 tokio::time::sleep(back_off(failures, &mut rng)).await;
@@ -148,52 +151,52 @@ impl Registry {
         })
     }
 
-    /// For a registry that starts together with us.
-    fn tell_later(self: &Arc<Registry>, set: &str, map: &ShardMap) {
+    /// Publishes from a background thread, for a registry that starts at the same time as this process.
+    fn publish_in_background(self: &Arc<Registry>, set: &str, map: &ShardMap) {
         let (registry, name, map) = (self.clone(), set.to_owned(), map.clone());
-        let telling = move || match registry.tell(&name, None, Some(&map), TOLD_LATER_WITHIN) {
-            Ok(Some(told)) if !told.is_of(&map) => tracing::error!(
+        let task = move || match registry.publish(&name, None, Some(&map), BACKGROUND_PUBLISH_TIMEOUT) {
+            Ok(Some(stored)) if !stored.is_same_set(&map) => tracing::error!(
                 set = name,
-                "the registry knows another installation's shards by this name, and the next start will be refused: \
-                     what is written now is in a database that nobody else uses"
+                "the registry has another installation's shard map under this name: the next start \
+                     will fail, and current writes go to a database that no other process uses"
             ),
             Ok(_) => {}
-            Err(why) => tracing::warn!(
+            Err(reason) => tracing::warn!(
                 set = name,
-                why,
-                "no registry knows where the shards are; the next start tells it"
+                reason,
+                "cannot publish the shard map to any registry; the next start will retry"
             ),
         };
-        if let Err(error) = thread::Builder::new().name("shards".to_owned()).spawn(telling) {
-            tracing::warn!(set, %error, "cannot tell the registry where the shards are; the next start does");
+        if let Err(error) = thread::Builder::new().name("shards".to_owned()).spawn(task) {
+            tracing::warn!(set, %error, "cannot publish the shard map; the next start will retry");
         }
     }
 
-    async fn exchange(
+    async fn merge_with_cas(
         &self,
         client: &Client,
         addr: SocketAddr,
         set: &str,
-        kept: Option<&ShardMap>,
-        news: Option<&ShardMap>,
+        cached: Option<&ShardMap>,
+        update: Option<&ShardMap>,
     ) -> Result<Option<ShardMap>, String> {
-        for _ in 0..RACES_MAX {
-            let (recorded, index) = self.get(client, addr, set).await?;
-            let map = joined(recorded.clone().or_else(|| kept.cloned()), news);
-            let Some(text) = map.as_ref().filter(|_| map != recorded) else { return Ok(map) };
+        for _ in 0..CAS_ATTEMPTS_MAX {
+            let (stored, index) = self.get(client, addr, set).await?;
+            let map = merge(stored.clone().or_else(|| cached.cloned()), update);
+            let Some(text) = map.as_ref().filter(|_| map != stored) else { return Ok(map) };
             let text = serde_json::to_vec(text).map_err(|error| error.to_string())?;
             let path = format!("{PREFIX}{set}?cas={index}");
-            let written = self.call(client, addr, Method::PUT, &path, text.into()).await?;
-            match written.status() {
-                StatusCode::OK if written.body().starts_with(b"true") => return Ok(map),
+            let response = self.call(client, addr, Method::PUT, &path, text.into()).await?;
+            match response.status() {
+                StatusCode::OK if response.body().starts_with(b"true") => return Ok(map),
                 StatusCode::OK => {}
-                status => return Err(format!("it answered {status}")),
+                status => return Err(format!("registry returned {status}")),
             }
         }
-        Err("others write the same key all the time".to_owned())
+        Err("too many concurrent updates to the key".to_owned())
     }
 
-    /// What is recorded, and the index that a change must name.
+    /// Returns the stored map and the index to use for compare-and-set.
     async fn get(
         &self,
         client: &Client,
@@ -201,16 +204,16 @@ impl Registry {
         set: &str,
     ) -> Result<(Option<ShardMap>, u64), String> {
         let path = format!("{PREFIX}{set}?consistent");
-        let answer = self.call(client, addr, Method::GET, &path, Bytes::new()).await?;
-        match answer.status() {
+        let response = self.call(client, addr, Method::GET, &path, Bytes::new()).await?;
+        match response.status() {
             StatusCode::NOT_FOUND => Ok((None, 0)),
             StatusCode::OK => {
-                let map = map_in(answer.body());
+                let map = parse_entry(response.body());
                 let (map, index) =
-                    map.map_err(|why| format!("its key {PREFIX}{set} is no shard map: {why}"))?;
+                    map.map_err(|reason| format!("key {PREFIX}{set} is not a shard map: {reason}"))?;
                 Ok((Some(map), index))
             }
-            status => Err(format!("it answered {status}")),
+            status => Err(format!("registry returned {status}")),
         }
     }
 
@@ -224,12 +227,12 @@ impl Registry {
     ) -> Result<Response<Bytes>, String> {
         let request = self.settings.request(method, addr, &format!("/v1/kv/{path}"));
         let request = request.body(body).map_err(|error| error.to_string())?;
-        client.call(addr, request, PATIENCE, BODY_MAX).await.map_err(|error| chain(&error))
+        client.call(addr, request, REQUEST_TIMEOUT, BODY_MAX).await.map_err(|error| chain(&error))
     }
 }
 
-/// Reads an answer of `/v1/kv/KEY`: the map, and the key's index.
-fn map_in(body: &[u8]) -> Result<(ShardMap, u64), Box<dyn std::error::Error>> {
+/// Parses a `/v1/kv/KEY` response into the map and the key's modify index.
+fn parse_entry(body: &[u8]) -> Result<(ShardMap, u64), Box<dyn std::error::Error>> {
     let [entry] = serde_json::from_slice::<[Entry; 1]>(body)?;
     let map = serde_json::from_slice(&STANDARD.decode(entry.value.unwrap_or_default())?)?;
     Ok((map, entry.modify_index))

@@ -1,12 +1,12 @@
-//! What the log is made of, and who has a say in it.
+//! Log entries, log ids and cluster membership.
 
 use std::fmt;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
 
-/// A node of the cluster, for as long as its data folder lives: whoever loses the folder is somebody else,
-/// because what it once voted is gone with it.
+/// Identifies a node for the lifetime of its data directory. A node that loses the directory also loses its
+/// record of votes, so it must return with a new id.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct NodeId(pub u64);
 
@@ -16,34 +16,34 @@ impl fmt::Display for NodeId {
     }
 }
 
-/// A place in the log: the same index and term mean the same entry, and the same entries before it.
+/// The term and index of a log entry. Logs with the same id are identical up to that entry (Log Matching).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
-pub struct Point {
-    /// Compared first: of two logs the one with the later term knows more.
+pub struct LogId {
+    /// Compared first: the log with the later last term is more up to date.
     pub term: u64,
-    /// Counted from 1; 0 is before everything.
+    /// Starts at 1; 0 is the position before the first entry.
     pub index: u64,
 }
 
-/// One voter.
+/// A voting member of the cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Member {
-    /// Which data folder.
+    /// The node's id.
     pub id: NodeId,
-    /// What people call it.
+    /// Human-readable name.
     pub name: String,
-    /// `host:port` where it listens to its peers.
+    /// `host:port` of its peer listener.
     pub address: String,
 }
 
-/// All voters, in the order of their ids.
+/// The voters, sorted by id.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Members(pub Vec<Member>);
 
 impl Members {
-    /// Whether `id` may vote.
+    /// Whether `id` is a voter.
     #[must_use]
-    pub fn has(&self, id: NodeId) -> bool {
+    pub fn contains(&self, id: NodeId) -> bool {
         self.get(id).is_some()
     }
 
@@ -53,105 +53,107 @@ impl Members {
         self.0.iter().find(|member| member.id == id)
     }
 
-    /// How many make a majority: floor(n / 2) + 1 (S4, cluster sizing).
+    /// The size of a majority: floor(n / 2) + 1.
     #[must_use]
     pub fn quorum(&self) -> usize {
         self.0.len() / 2 + 1
     }
 
-    /// How many may fail while the rest goes on (S4, cluster sizing).
+    /// How many voters can fail without losing quorum.
     #[must_use]
     pub fn failures_tolerated(&self) -> usize {
         self.0.len().saturating_sub(1) / 2
     }
 
-    /// These voters and one more; a known id is described anew.
+    /// Returns a copy with `member` added, or updated if its id is present.
     #[must_use]
     pub fn with(&self, member: Member) -> Members {
-        let mut all = self.without(member.id);
-        let at = all.0.partition_point(|other| other.id < member.id);
-        all.0.insert(at, member);
-        all
+        let mut members = self.without(member.id);
+        let position = members.0.partition_point(|other| other.id < member.id);
+        members.0.insert(position, member);
+        members
     }
 
-    /// These voters but one.
+    /// Returns a copy without `id`.
     #[must_use]
     pub fn without(&self, id: NodeId) -> Members {
         Members(self.0.iter().filter(|member| member.id != id).cloned().collect())
     }
 }
 
-/// What an entry is for.
+/// The type of a log entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
-pub enum Kind {
-    /// A new leader's first entry: only an entry of its own term tells it what is committed.
-    Blank = 0,
-    /// The voters from here on, as JSON.
-    Members = 1,
-    /// A command to the machine.
+pub enum EntryKind {
+    /// A new leader's first entry. It learns the commit index only by committing an entry of its own term.
+    Noop = 0,
+    /// A membership change: the new voters, as JSON.
+    Membership = 1,
+    /// A command for the state machine.
     Command = 2,
 }
 
-/// Bytes before an entry's content: the term, and the kind.
-pub const ENTRY_HEAD: usize = 9;
+/// Size of the entry header: the term (8 bytes) and the kind (1).
+pub const ENTRY_HEADER_BYTES: usize = 9;
 
-/// One entry, encoded once: the same bytes lie in the log and travel to every peer.
+/// A log entry, encoded once: the same bytes are stored in the log and sent to every peer.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Entry(Bytes);
 
-/// Bytes that are no entry.
+/// The bytes are not a valid log entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("not an entry: {0}")]
-pub struct NotAnEntry(pub &'static str);
+#[error("invalid log entry: {0}")]
+pub struct InvalidEntry(pub &'static str);
 
 impl Entry {
-    /// A command of `term`.
+    /// Creates a command entry.
     #[must_use]
     pub fn command(term: u64, command: &[u8]) -> Entry {
-        Entry::new(term, Kind::Command, command)
+        Entry::new(term, EntryKind::Command, command)
     }
 
-    /// The first entry of a leader.
+    /// Creates the no-op entry that starts a leader's term.
     #[must_use]
-    pub fn blank(term: u64) -> Entry {
-        Entry::new(term, Kind::Blank, &[])
+    pub fn noop(term: u64) -> Entry {
+        Entry::new(term, EntryKind::Noop, &[])
     }
 
-    /// A change of the voters.
+    /// Creates a membership change entry.
     #[must_use]
     pub fn members(term: u64, members: &Members) -> Entry {
-        // Names and numbers always are JSON.
-        Entry::new(term, Kind::Members, &serde_json::to_vec(members).unwrap_or_default())
+        // Serializing strings and numbers cannot fail.
+        Entry::new(term, EntryKind::Membership, &serde_json::to_vec(members).unwrap_or_default())
     }
 
-    fn new(term: u64, kind: Kind, content: &[u8]) -> Entry {
-        let mut record = BytesMut::with_capacity(ENTRY_HEAD + content.len());
+    fn new(term: u64, kind: EntryKind, payload: &[u8]) -> Entry {
+        let mut record = BytesMut::with_capacity(ENTRY_HEADER_BYTES + payload.len());
         record.put_u64_le(term);
         record.put_u8(kind as u8);
-        record.put_slice(content);
+        record.put_slice(payload);
         Entry(record.freeze())
     }
 
-    /// Reads what [`Entry::record`] gave, from a disk or a peer.
+    /// Validates the output of [`Entry::as_bytes`], read from disk or from a peer.
     ///
     /// # Errors
-    /// When it is nothing of the kind.
-    pub fn read(record: Bytes) -> Result<Entry, NotAnEntry> {
-        match record.get(ENTRY_HEAD - 1) {
-            None => return Err(NotAnEntry("too short")),
-            Some(0) if record.len() > ENTRY_HEAD => return Err(NotAnEntry("a blank with content")),
+    /// When the record is malformed.
+    pub fn decode(record: Bytes) -> Result<Entry, InvalidEntry> {
+        match record.get(ENTRY_HEADER_BYTES - 1) {
+            None => return Err(InvalidEntry("too short")),
+            Some(0) if record.len() > ENTRY_HEADER_BYTES => {
+                return Err(InvalidEntry("no-op entry with a payload"));
+            }
             Some(0..=2) => {}
-            Some(_) => return Err(NotAnEntry("of no known kind")),
+            Some(_) => return Err(InvalidEntry("unknown entry kind")),
         }
         let entry = Entry(record);
-        if entry.kind() == Kind::Members && entry.as_members().is_none() {
-            return Err(NotAnEntry("voters that cannot be read"));
+        if entry.kind() == EntryKind::Membership && entry.as_members().is_none() {
+            return Err(InvalidEntry("malformed membership"));
         }
         Ok(entry)
     }
 
-    /// The term it was written in.
+    /// The term in which the entry was created.
     #[must_use]
     pub fn term(&self) -> u64 {
         let mut term = [0; 8];
@@ -159,31 +161,33 @@ impl Entry {
         u64::from_le_bytes(term)
     }
 
-    /// What it is for.
+    /// The entry's type.
     #[must_use]
-    pub fn kind(&self) -> Kind {
-        match self.0[ENTRY_HEAD - 1] {
-            0 => Kind::Blank,
-            1 => Kind::Members,
-            _ => Kind::Command,
+    pub fn kind(&self) -> EntryKind {
+        match self.0[ENTRY_HEADER_BYTES - 1] {
+            0 => EntryKind::Noop,
+            1 => EntryKind::Membership,
+            _ => EntryKind::Command,
         }
     }
 
-    /// The voters, if it changes them.
+    /// The new voters, if this is a membership change.
     #[must_use]
     pub fn as_members(&self) -> Option<Members> {
-        (self.kind() == Kind::Members).then(|| serde_json::from_slice(&self.0[ENTRY_HEAD..]).ok()).flatten()
+        (self.kind() == EntryKind::Membership)
+            .then(|| serde_json::from_slice(&self.0[ENTRY_HEADER_BYTES..]).ok())
+            .flatten()
     }
 
-    /// The command, if it is one.
+    /// The payload, if this is a command.
     #[must_use]
     pub fn as_command(&self) -> Option<Bytes> {
-        (self.kind() == Kind::Command).then(|| self.0.slice(ENTRY_HEAD..))
+        (self.kind() == EntryKind::Command).then(|| self.0.slice(ENTRY_HEADER_BYTES..))
     }
 
-    /// All of it, as it is stored and sent.
+    /// The encoded entry, as stored and sent.
     #[must_use]
-    pub fn record(&self) -> &Bytes {
+    pub fn as_bytes(&self) -> &Bytes {
         &self.0
     }
 }
@@ -203,30 +207,30 @@ mod tests {
         Members(ids.iter().map(member).collect())
     }
 
-    /// S4's table of cluster sizes, with the even ones that gain nothing.
+    /// Quorum and fault tolerance for 1 to 7 voters.
     #[test]
-    fn four_voters_survive_no_more_failures_than_three() {
+    fn even_cluster_sizes_add_no_fault_tolerance() {
         let sizes = (1..=7u64).map(|n| members(&(1..=n).collect::<Vec<_>>()));
         let table: Vec<_> = sizes.map(|m| (m.quorum(), m.failures_tolerated())).collect();
         assert_eq!(table, [(1, 0), (2, 0), (2, 1), (3, 1), (3, 2), (4, 2), (4, 3)]);
     }
 
     #[test]
-    fn an_entry_comes_back_from_its_record() {
+    fn entries_round_trip_through_their_encoding() {
         let entry = Entry::command(7, b"set");
-        let back = Entry::read(entry.record().clone()).unwrap();
-        assert_eq!((back.term(), back.as_command().unwrap()), (7, Bytes::from_static(b"set")));
+        let decoded = Entry::decode(entry.as_bytes().clone()).unwrap();
+        assert_eq!((decoded.term(), decoded.as_command().unwrap()), (7, Bytes::from_static(b"set")));
         let voters = members(&[1, 2]);
         assert_eq!(
-            Entry::read(Entry::members(8, &voters).record().clone()).unwrap().as_members(),
+            Entry::decode(Entry::members(8, &voters).as_bytes().clone()).unwrap().as_members(),
             Some(voters)
         );
     }
 
     #[test]
-    fn what_is_no_entry_is_refused() {
+    fn malformed_entries_are_rejected() {
         for record in [&b""[..], b"12345678", b"12345678\x07", b"12345678\x01{", b"12345678\x00x"] {
-            assert!(Entry::read(Bytes::copy_from_slice(record)).is_err(), "{record:?}");
+            assert!(Entry::decode(Bytes::copy_from_slice(record)).is_err(), "{record:?}");
         }
     }
 }

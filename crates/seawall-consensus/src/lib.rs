@@ -1,35 +1,43 @@
-//! Agreement: one log, in one order, on a majority of disks.
+//! Raft consensus: replicates a log of commands to a majority of nodes and applies it to a [`StateMachine`].
 //!
-//! A machine that is fed the same commands in the same order is the same machine everywhere. This crate gives a few
-//! nodes that order and keeps it through crashes, cuts and slow disks; what the commands mean is the application's
-//! business (a [`Machine`]).
+//! Names follow the Raft paper ("In Search of an Understandable Consensus Algorithm") and Ongaro's
+//! dissertation ("Consensus: Bridging Theory and Practice"), so the code can be checked against them.
 //!
-//! ## Where to start reading
+//! ## Extensions to basic Raft
 //!
-//! [`core`] decides, knowing neither disk nor network. [`Replica`] carries its decisions out on a disk, in one turn after
-//! another, and is what simulation runs. [`node`] gives it a thread, a folder and [`peers`]. [`entry`] and [`message`] are
-//! the words they use.
+//! - Elections: pre-vote, leader stickiness, CheckQuorum and leadership transfer (TimeoutNow).
+//! - Replication: batching, pipelining, and sending in parallel with the leader's own fsync.
+//! - Linearizable reads with ReadIndex; concurrent reads share one heartbeat round.
+//! - Single-server membership changes, and learners that replicate from any node.
+//! - Log compaction, with InstallSnapshot in chunks.
 //!
-//! ## What is absent
+//! ## Code map
 //!
-//! Reads that trust a clock: a leader asks a majority before it answers, and asks once for all who wait. Anything that
-//! happens twice: a command whose fate is unknown is reported as that, and never tried again here.
+//! [`core`] is the algorithm, without I/O. [`Replica`] adds storage and the state machine, and is what the
+//! simulator runs. [`node`] adds a thread, a data directory and [`peers`] connections. [`entry`] and
+//! [`message`] hold the shared types.
+//!
+//! ## Not included
+//!
+//! Lease reads, which depend on clocks. Retries of a command whose outcome is unknown: the caller gets
+//! [`RequestError::OutcomeUnknown`], so no command is applied twice.
 
+pub mod bootstrap;
 pub mod core;
 pub mod entry;
-pub mod formation;
+mod failpoint;
 pub mod message;
 pub mod node;
 pub mod peers;
-mod plant;
 pub mod recovery;
 mod replica;
 pub mod wire;
 
 pub use core::Timing;
-pub use node::{Asked, Node, Part, Status, Undone};
+pub use failpoint::Failpoint;
+pub use node::{IncomingCall, Node, NodeConfig, RequestError, Status};
 pub use peers::Secret;
-pub use plant::Plant;
 pub use replica::{
-    Broken, Call, Caller, Image, Machine, Outcome, Replica, SNAPSHOT_BYTES_MAX, Settings, Taken, Transport,
+    Call, Caller, Outcome, Replica, ReplicaError, SNAPSHOT_BYTES_MAX, SavedSnapshot, Settings,
+    SnapshotWriter, StateMachine, Transport,
 };

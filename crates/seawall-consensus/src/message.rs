@@ -1,214 +1,216 @@
-//! What nodes say to each other.
+//! Raft RPCs, and the client requests that followers forward to the leader.
 
 use bytes::Bytes;
 
-use crate::entry::{Entry, Member, NodeId, Point};
+use crate::entry::{Entry, LogId, Member, NodeId};
 
-/// One message, from one node to another. Any of them may be lost, come late, twice, or in another order.
+/// A message between two nodes. Messages may be lost, delayed or reordered, and all but [`Message::Request`]
+/// may be duplicated.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Message {
-    /// Entries, or none: then it says that the leader is there.
-    Append(Append),
-    /// The answer to it.
-    Appended(Appended),
-    /// A vote is wanted.
-    Ask(Ask),
-    /// A vote is given, or not.
-    Answer(Answer),
-    /// Become a candidate at once: the leader of `term` leaves and you have all it has.
-    HandOver {
-        /// The leaving leader's.
+    /// Replicates entries; a heartbeat if it has none.
+    AppendEntries(AppendEntries),
+    /// The response to AppendEntries.
+    AppendEntriesResponse(AppendEntriesResponse),
+    /// Requests a vote or a pre-vote.
+    RequestVote(RequestVote),
+    /// The response to RequestVote.
+    RequestVoteResponse(RequestVoteResponse),
+    /// Leadership transfer: the receiver's log is up to date and it should start an election now.
+    TimeoutNow {
+        /// The term of the outgoing leader.
         term: u64,
     },
-    /// A part of a snapshot, for a node that needs entries nobody has any more.
-    Part(Part),
-    /// The answer to it: so much of that snapshot is there.
-    Held {
+    /// One chunk of a snapshot, for a node that needs entries that were compacted.
+    InstallSnapshot(InstallSnapshot),
+    /// Acknowledges snapshot chunks.
+    InstallSnapshotResponse {
         /// The last entry the snapshot covers.
-        last: Point,
-        /// Bytes there.
-        bytes: u64,
+        last_included: LogId,
+        /// How many bytes of it the receiver has.
+        received: u64,
     },
-    /// Send me what is committed after `have`: a node without a vote asks one that has the log.
+    /// Sent by a learner to any node that has the log, to receive its committed entries.
     Follow {
-        /// Its last entry.
-        have: Point,
+        /// The learner's last entry.
+        last_log: LogId,
     },
-    /// Something only the leader can do, asked by another node.
+    /// A request forwarded to the leader.
     Request {
-        /// Names the answer.
-        ticket: u64,
-        /// What.
-        what: Request,
+        /// Matches the response to this request.
+        request_id: u64,
+        /// The operation.
+        request: Request,
     },
-    /// The answer to it.
+    /// The leader's response to a forwarded request.
     Response {
-        /// The request's.
-        ticket: u64,
-        /// How it went.
-        what: Response,
+        /// The id of the request.
+        request_id: u64,
+        /// The result.
+        response: Response,
     },
 }
 
-/// Entries after `prev`.
+/// The AppendEntries RPC.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Append {
+pub struct AppendEntries {
     /// The sender's term.
     pub term: u64,
-    /// The entry before the first of these.
-    pub prev: Point,
-    /// In order.
+    /// The entry immediately before `entries`.
+    pub prev_log: LogId,
+    /// In log order.
     pub entries: Vec<Entry>,
-    /// All entries up to here are on a majority of disks.
-    pub commit: u64,
-    /// Returned with the answer: proves that the sender still led when it was asked (see `reads`).
-    pub round: u64,
-    /// From a node that passes on what is committed, to one without a vote.
-    pub passed_on: Option<PassedOn>,
+    /// The sender's commit index.
+    pub leader_commit: u64,
+    /// The ReadIndex round. The response echoes it, which confirms leadership for the reads in that round.
+    pub read_round: u64,
+    /// Set when the sender relays committed entries to a learner.
+    pub relay: Option<RelayInfo>,
 }
 
-/// What somebody who is not told by the leader itself should know of it.
+/// Leader information for a learner, which may have no direct contact with the leader.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct PassedOn {
-    /// Who leads, if the sender knows.
+pub struct RelayInfo {
+    /// The leader, if the sender knows one.
     pub leader: Option<NodeId>,
-    /// Milliseconds since the sender heard of it.
-    pub ago_ms: u32,
+    /// Milliseconds since the sender's last contact with the leader.
+    pub last_contact_ms: u32,
 }
 
-/// What became of an [`Append`].
+/// The response to [`AppendEntries`].
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Appended {
-    /// The answering node's term.
+pub struct AppendEntriesResponse {
+    /// The responder's term.
     pub term: u64,
-    /// Of the message this answers.
-    pub round: u64,
-    /// How far the logs agree.
-    pub outcome: Agreement,
+    /// The ReadIndex round of the request.
+    pub read_round: u64,
+    /// The result of the consistency check.
+    pub result: AppendResult,
 }
 
-/// How far a follower's log agrees with its leader's.
+/// Whether a follower's log matches the leader's.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Agreement {
-    /// Up to this index, and that is on the follower's disk.
-    UpTo(u64),
-    /// The entry before those sent is not there.
-    Apart {
-        /// Its index.
-        asked: u64,
+pub enum AppendResult {
+    /// The logs match up to this index, which is durable on the follower.
+    Matched(u64),
+    /// The follower lacks the request's `prev_log` entry.
+    Conflict {
+        /// The index of `prev_log`.
+        rejected_index: u64,
         /// The latest entry that may be in both logs.
-        common: Point,
+        hint: LogId,
     },
 }
 
-/// Why a vote is wanted.
+/// The kind of vote that a candidate requests.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Purpose {
-    /// Would you? Changes nothing anywhere, so that a node that was cut off cannot depose a healthy leader.
-    Probe,
-    /// Do you?
+pub enum VoteKind {
+    /// Changes no term, so a node rejoining after a partition cannot depose a healthy leader.
+    PreVote,
+    /// A binding vote.
     Vote,
-    /// Do you? The leader itself asked for it, so that it counts although the leader was heard of just now.
-    Succession,
+    /// A binding vote after TimeoutNow. It overrides leader stickiness.
+    Transfer,
 }
 
-/// A vote is wanted for `term`.
+/// The RequestVote RPC, also used for pre-votes.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Ask {
-    /// For which term.
+pub struct RequestVote {
+    /// The term that the candidate wants to lead.
     pub term: u64,
-    /// The candidate's last entry: who knows less must not lead.
-    pub last: Point,
-    /// Why.
-    pub purpose: Purpose,
+    /// The candidate's last entry. Voters reject a log that is less up to date than their own.
+    pub last_log: LogId,
+    /// Pre-vote, vote or transfer vote.
+    pub kind: VoteKind,
 }
 
-/// The answer to an [`Ask`].
+/// The response to [`RequestVote`].
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Answer {
-    /// The answering node's term.
+pub struct RequestVoteResponse {
+    /// The responder's term.
     pub term: u64,
-    /// The term that was asked for.
-    pub asked: u64,
-    /// The purpose that was asked for.
-    pub purpose: Purpose,
-    /// Yes or no.
+    /// The term in the request.
+    pub requested_term: u64,
+    /// The kind in the request.
+    pub kind: VoteKind,
+    /// Whether the vote was granted.
     pub granted: bool,
 }
 
-/// A part of a snapshot. The next one is sent when this one is held: one at a time is enough for parts of a
-/// mebibyte, and a slow receiver cannot be flooded.
+/// The InstallSnapshot RPC: one chunk. The next chunk is sent after this one is acknowledged, which is fast
+/// enough with 1 MiB chunks and cannot flood a slow receiver.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Part {
-    /// The sender's term.
+pub struct InstallSnapshot {
+    /// The sender's term. Unlike in the paper, the receiver ignores it: a snapshot holds only committed
+    /// state.
     pub term: u64,
     /// The last entry the snapshot covers.
-    pub last: Point,
-    /// Where these bytes begin.
+    pub last_included: LogId,
+    /// The position of this chunk in the snapshot.
     pub offset: u64,
-    /// All bytes of the snapshot.
+    /// The size of the whole snapshot in bytes.
     pub total: u64,
-    /// These.
-    pub bytes: Bytes,
+    /// The chunk.
+    pub data: Bytes,
 }
 
-/// What a node asks its leader for.
+/// An operation that only the leader can perform.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Request {
-    /// Put this command into the log.
+    /// Append this command to the log.
     Propose(Bytes),
-    /// How far must my log be, so that a read then misses nothing that was answered before?
+    /// Return the index that a node must apply before it can serve a linearizable read.
     ReadIndex,
-    /// Something the leader's machine decides without the log.
+    /// An application request that the leader handles without the log.
     Call(Bytes),
-    /// Let this node vote.
-    Join(Member),
-    /// Let that node vote no more.
-    Leave(NodeId),
-    /// The same, of a node in whose place the asking one has come, if nothing is heard of it any more.
-    Replace(NodeId),
+    /// Add this node as a voter.
+    AddVoter(Member),
+    /// Remove this voter.
+    RemoveVoter(NodeId),
+    /// Remove this voter if it is unresponsive. The sender has taken over its address.
+    ReplaceVoter(NodeId),
 }
 
-/// What a leader answers.
+/// The leader's response to a [`Request`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Response {
-    /// The command stands at this place, committed or not.
-    Placed(Point),
-    /// Read when this entry is applied.
-    ReadAt(u64),
-    /// The machine's answer.
-    Called(Bytes),
-    /// The change of voters stands at this place.
-    Changed(Point),
-    /// Not done, and nothing remains of it.
-    Refused(Refused),
+    /// The command was appended with this id. It may not be committed yet.
+    Proposed(LogId),
+    /// The read may proceed once this index is applied.
+    ReadIndex(u64),
+    /// The application's reply to a call.
+    CallReply(Bytes),
+    /// The membership change was appended with this id.
+    MembershipProposed(LogId),
+    /// The request had no effect.
+    Rejected(Rejection),
 }
 
-/// Why a request was not done. Nothing remains of it, so that it may be made again.
+/// Why a request was rejected. It had no effect, so it is safe to retry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum Refused {
-    /// There is no leader, or it is another node.
+pub enum Rejection {
+    /// There is no leader, or the receiver is not the leader.
     #[error("no leader")]
     NoLeader,
-    /// More wait than may.
-    #[error("too many proposals wait")]
+    /// The limit on pending requests is reached.
+    #[error("too many pending proposals")]
     Busy,
-    /// One change of voters at a time.
-    #[error("another change of the members is going on")]
-    Changing,
-    /// The leader must hand over first.
-    #[error("the leader cannot leave before it has handed over")]
-    Leading,
-    /// No such node has a vote.
+    /// Only one membership change may be in progress at a time.
+    #[error("another membership change is in progress")]
+    ChangeInProgress,
+    /// The request would remove the current leader.
+    #[error("cannot remove the leader; transfer leadership first")]
+    IsLeader,
+    /// The node is not a voter.
     #[error("no such member")]
-    Unknown,
-    /// Longer than an entry may be.
-    #[error("too large")]
+    UnknownMember,
+    /// The command exceeds the maximum entry size.
+    #[error("command exceeds the maximum entry size")]
     TooLarge,
-    /// The node to be replaced is there.
-    #[error("the node at this address is alive")]
-    Alive,
-    /// Without this node, and those that are silent, nothing could be decided any more.
-    #[error("too many of the others are silent to go on without this node")]
-    Needed,
+    /// The node to be replaced is still responding.
+    #[error("cannot replace the node at this address: it is still responding")]
+    StillAlive,
+    /// The remaining voters that respond would not form a quorum.
+    #[error("cannot remove this node: too many of the others are silent to form a quorum without it")]
+    WouldLoseQuorum,
 }

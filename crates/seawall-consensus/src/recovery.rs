@@ -1,108 +1,117 @@
-//! Beginning again from what is left, when the cluster itself cannot.
+//! Disaster recovery: starts a new cluster from one surviving node or from a backup.
 //!
-//! Both ways end in a cluster of one node with a *new identity*. The old members may come back to life; were they let in,
-//! two histories would claim the same places in one log. As strangers they are refused, and join as new nodes.
+//! Both produce a single-node cluster with a *new cluster id*. Old members that come back are rejected and
+//! must join as new nodes; otherwise two histories would claim the same log indexes.
 //!
-//! Both also go on far beyond the last entry that is left. Clients remember the index they were last told, and the old
-//! cluster may have told them more than what is left knows of: an index that fell would let them wait for ever.
+//! Both also skip far past the last surviving index. Clients remember the last index they saw, which may be
+//! later than the surviving data. If the index went backwards, their blocking queries would never return.
 
 use std::path::Path;
 
 use seawall_store::log::disk::Disk;
 
-use crate::entry::{Kind, Member, Members, Point};
-use crate::replica::{Broken, Head, Machine, RECEIVED, Storage, TAKEN, split};
+use crate::entry::{EntryKind, LogId, Member, Members};
+use crate::replica::{
+    RECEIVED_FILE, ReplicaError, SNAPSHOT_FILE, SnapshotHeader, StateMachine, Storage, parse_snapshot,
+};
 
-/// How far beyond the last known entry a new beginning lies: an hour of 250 writes a second.
-pub const INDEX_STEP: u64 = 1_000_000;
-/// Entries read at once.
-const READ: usize = 4096;
-/// Bytes of them.
-const READ_BYTES: usize = 8 * 1024 * 1024;
+/// How far the index jumps on recovery: about an hour of writes at 250 per second.
+pub const RECOVERY_INDEX_GAP: u64 = 1_000_000;
+/// Maximum entries per read during replay.
+const REPLAY_ENTRIES_MAX: usize = 4096;
+/// Maximum bytes per read during replay.
+const REPLAY_BYTES_MAX: usize = 8 * 1024 * 1024;
 
-/// What there was to begin with.
+/// Describes the data that a recovery starts from.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Left {
-    /// The last entry.
-    pub last: Point,
-    /// Who voted then.
+pub struct RecoveryPoint {
+    /// Its last entry.
+    pub last: LogId,
+    /// The voters as of that entry.
     pub members: Members,
 }
 
-/// Whether the node in `folder` has no state yet: it never was in a cluster, whatever files there may be.
+/// Whether `dir` has no snapshot, which means that its node has never been in a cluster.
 #[must_use]
-pub fn is_empty(folder: &Path) -> bool {
-    ![TAKEN, RECEIVED].iter().any(|name| folder.join(name).exists())
+pub fn is_empty(dir: &Path) -> bool {
+    ![SNAPSHOT_FILE, RECEIVED_FILE].iter().any(|name| dir.join(name).exists())
 }
 
-/// Makes the node on `disk` a cluster of its own that knows all its log says, and returns who voted before and the machine
-/// as it is now. Entries that no majority had may be among them: that is the price of going on without one.
+/// Turns the node on `disk` into a single-node cluster. Returns the previous membership and the state machine
+/// after replaying the whole log, which may include entries that were never committed.
 ///
 /// # Errors
-/// See [`Broken`]; an empty disk is one.
-pub fn go_on_alone<M: Machine, D: Disk>(
+/// [`ReplicaError::NoState`] if the disk is empty; otherwise see [`ReplicaError`].
+pub fn force_new_cluster<M: StateMachine, D: Disk>(
     disk: D,
     mut machine: M,
     cluster: u64,
     (name, address): (&str, &str),
-) -> Result<(Left, M), Broken> {
-    let (mut storage, found) = Storage::open(disk, u64::MAX, cluster)?;
-    let state = storage.state()?.ok_or(Broken::Empty)?;
-    machine.restore(&state).map_err(|what| Broken::Unreadable { index: found.snapshot.index, what })?;
-    let (mut at, last) = (found.snapshot.index, found.terms.last());
-    while at < last.index {
-        let entries = storage.read(at + 1, READ, READ_BYTES)?;
-        let commands = (at + 1..).zip(&entries).filter(|(_, entry)| entry.kind() == Kind::Command);
+) -> Result<(RecoveryPoint, M), ReplicaError> {
+    let (mut storage, recovered) = Storage::open(disk, u64::MAX, cluster)?;
+    let state = storage.state()?.ok_or(ReplicaError::NoState)?;
+    machine
+        .restore(&state)
+        .map_err(|reason| ReplicaError::StateMachine { index: recovered.snapshot.index, reason })?;
+    let (mut applied, last) = (recovered.snapshot.index, recovered.terms.last());
+    while applied < last.index {
+        let entries = storage.read(applied + 1, REPLAY_ENTRIES_MAX, REPLAY_BYTES_MAX)?;
+        let commands = (applied + 1..).zip(&entries).filter(|(_, entry)| entry.kind() == EntryKind::Command);
         let commands: Vec<_> =
             commands.filter_map(|(index, entry)| Some((index, entry.as_command()?))).collect();
-        machine.apply(&commands).map_err(|what| Broken::Unreadable { index: at + 1, what })?;
-        at += entries.len() as u64;
+        machine
+            .apply(&commands)
+            .map_err(|reason| ReplicaError::StateMachine { index: applied + 1, reason })?;
+        applied += entries.len() as u64;
     }
-    let members = found.members.last().map(|(_, members)| members.clone()).unwrap_or_default();
-    begin(&mut storage, &mut machine, cluster, last, (name, address))?;
-    Ok((Left { last, members }, machine))
+    let members = recovered.members.last().map(|(_, members)| members.clone()).unwrap_or_default();
+    start_new_cluster(&mut storage, &mut machine, cluster, last, (name, address))?;
+    Ok((RecoveryPoint { last, members }, machine))
 }
 
-/// Makes the empty `disk` a cluster of one node that knows what a snapshot says.
+/// Creates a single-node cluster on the empty `disk` from a snapshot.
 ///
 /// # Errors
-/// See [`Broken`]; a disk that is not empty is one.
-pub fn restore<M: Machine, D: Disk>(
+/// [`ReplicaError::NotEmpty`] if the disk already has a cluster; otherwise see [`ReplicaError`].
+pub fn restore<M: StateMachine, D: Disk>(
     disk: D,
     mut machine: M,
     snapshot: &[u8],
     cluster: u64,
     (name, address): (&str, &str),
-) -> Result<Left, Broken> {
-    let (Head { last, members, .. }, state) = split("backup", snapshot)?;
+) -> Result<RecoveryPoint, ReplicaError> {
+    let (SnapshotHeader { last, members, .. }, state) = parse_snapshot("backup", snapshot)?;
     let (mut storage, _) = Storage::open(disk, u64::MAX, cluster)?;
     if storage.cluster().is_some() {
-        return Err(Broken::Taken);
+        return Err(ReplicaError::NotEmpty);
     }
-    machine.restore(state).map_err(|what| Broken::Unreadable { index: last.index, what })?;
-    begin(&mut storage, &mut machine, cluster, last, (name, address))?;
-    Ok(Left { last, members })
+    machine.restore(state).map_err(|reason| ReplicaError::StateMachine { index: last.index, reason })?;
+    start_new_cluster(&mut storage, &mut machine, cluster, last, (name, address))?;
+    Ok(RecoveryPoint { last, members })
 }
 
-/// Reads a snapshot to see that it is one, and whole; also the state in it, as the machine wrote it.
+/// Checks a snapshot by restoring it into `machine`. Also returns the serialized state that it contains.
 ///
 /// # Errors
-/// See [`Broken`].
-pub fn verify<'a, M: Machine>(snapshot: &'a [u8], machine: &mut M) -> Result<(Left, &'a [u8]), Broken> {
-    let (Head { last, members, .. }, state) = split("backup", snapshot)?;
-    machine.restore(state).map_err(|what| Broken::Unreadable { index: last.index, what })?;
-    Ok((Left { last, members }, state))
+/// See [`ReplicaError`].
+pub fn verify<'a, M: StateMachine>(
+    snapshot: &'a [u8],
+    machine: &mut M,
+) -> Result<(RecoveryPoint, &'a [u8]), ReplicaError> {
+    let (SnapshotHeader { last, members, .. }, state) = parse_snapshot("backup", snapshot)?;
+    machine.restore(state).map_err(|reason| ReplicaError::StateMachine { index: last.index, reason })?;
+    Ok((RecoveryPoint { last, members }, state))
 }
 
-fn begin<M: Machine, D: Disk>(
+fn start_new_cluster<M: StateMachine, D: Disk>(
     storage: &mut Storage<D>,
     machine: &mut M,
     cluster: u64,
-    last: Point,
+    last: LogId,
     (name, address): (&str, &str),
-) -> Result<(), Broken> {
-    let first = Point { term: last.term, index: last.index + INDEX_STEP };
+) -> Result<(), ReplicaError> {
+    let first = LogId { term: last.term, index: last.index + RECOVERY_INDEX_GAP };
     machine.skip_to(first.index);
     let me = Member { id: storage.me(), name: name.to_owned(), address: address.to_owned() };
-    storage.found(cluster, first, &Members(vec![me]), machine.image())
+    storage.bootstrap(cluster, first, &Members(vec![me]), machine.snapshot())
 }

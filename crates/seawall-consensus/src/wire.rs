@@ -1,200 +1,208 @@
-//! Messages as bytes: little-endian numbers, and a length before whatever has one.
+//! Binary encoding of messages: little-endian integers and length-prefixed byte strings.
 //!
-//! Written by hand because entries must pass through untouched: they arrive as slices of the frame they came in,
-//! and go into the log and on to the next node without being copied or understood.
+//! It is hand-written so that entries are never parsed or copied on the way: they are slices of the received
+//! frame, and go to the log and to other nodes as they are.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
-use crate::entry::{Entry, Member, NodeId, Point};
+use crate::entry::{Entry, LogId, Member, NodeId};
 use crate::message::{
-    Agreement, Answer, Append, Appended, Ask, Message, Part, PassedOn, Purpose, Refused, Request, Response,
+    AppendEntries, AppendEntriesResponse, AppendResult, InstallSnapshot, Message, Rejection, RelayInfo,
+    Request, RequestVote, RequestVoteResponse, Response, VoteKind,
 };
 
-/// Bytes one message may have. Entries are sent in lots of [`APPEND_BYTES_MAX`], snapshots in parts of
-/// [`PART_BYTES`]; one entry more may be as large as an entry can be.
+/// Maximum size of a message: a batch of [`APPEND_BYTES_MAX`] plus one entry of maximum size. Snapshot chunks
+/// ([`SNAPSHOT_CHUNK_BYTES`]) are smaller.
 pub const FRAME_MAX: usize = ENTRY_MAX + APPEND_BYTES_MAX + 1024;
-/// Bytes one entry may have; a transaction of 128 values of 512 KiB would not be one, and is refused in words.
+/// Maximum size of an entry. A larger command, such as a transaction of 128 values of 512 KiB, is rejected.
 pub const ENTRY_MAX: usize = 8 * 1024 * 1024;
-/// Bytes of entries after which a message is full.
+/// An AppendEntries batch is full after this many bytes of entries.
 pub const APPEND_BYTES_MAX: usize = 1024 * 1024;
-/// Entries one message may have.
+/// Maximum entries per message.
 pub const APPEND_ENTRIES_MAX: usize = 4096;
-/// Bytes of a part of a snapshot.
-pub const PART_BYTES: usize = 1024 * 1024;
-/// Bytes of a name or an address.
+/// Size of a snapshot chunk.
+pub const SNAPSHOT_CHUNK_BYTES: usize = 1024 * 1024;
+/// Maximum bytes of a name or an address.
 const TEXT_MAX: usize = 255;
 
-/// Bytes that are no message.
+/// The bytes are not a valid message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("not a message: {0}")]
-pub struct NotAMessage(pub &'static str);
+#[error("invalid message: {0}")]
+pub struct DecodeError(pub &'static str);
 
-type Read<T> = Result<T, NotAMessage>;
+type DecodeResult<T> = Result<T, DecodeError>;
 
-/// About as many bytes as the message takes.
+/// Estimates the encoded size of a message.
 #[must_use]
-pub fn size(message: &Message) -> usize {
-    const NUMBERS: usize = 96;
-    NUMBERS
+pub fn encoded_size_hint(message: &Message) -> usize {
+    const FIXED_FIELDS_BYTES: usize = 96;
+    FIXED_FIELDS_BYTES
         + match message {
-            Message::Append(append) => append.entries.iter().map(|entry| 4 + entry.record().len()).sum(),
-            Message::Part(part) => part.bytes.len(),
-            Message::Request { what: Request::Propose(bytes) | Request::Call(bytes), .. }
-            | Message::Response { what: Response::Called(bytes), .. } => bytes.len(),
+            Message::AppendEntries(append) => {
+                append.entries.iter().map(|entry| 4 + entry.as_bytes().len()).sum()
+            }
+            Message::InstallSnapshot(chunk) => chunk.data.len(),
+            Message::Request { request: Request::Propose(bytes) | Request::Call(bytes), .. }
+            | Message::Response { response: Response::CallReply(bytes), .. } => bytes.len(),
             _ => 0,
         }
 }
 
-/// Appends the message, without a frame around it.
+/// Appends the encoded message to `out`, without a length prefix.
 pub fn encode(message: &Message, out: &mut BytesMut) {
     match message {
-        Message::Append(append) => {
+        Message::AppendEntries(append) => {
             out.put_u8(0);
             put_append(append, out);
         }
-        Message::Appended(Appended { term, round, outcome }) => {
+        Message::AppendEntriesResponse(AppendEntriesResponse { term, read_round, result }) => {
             out.put_u8(1);
-            put_all(out, &[*term, *round]);
-            match outcome {
-                Agreement::UpTo(index) => {
+            put_u64s(out, &[*term, *read_round]);
+            match result {
+                AppendResult::Matched(index) => {
                     out.put_u8(0);
-                    put_all(out, &[*index]);
+                    put_u64s(out, &[*index]);
                 }
-                Agreement::Apart { asked, common } => {
+                AppendResult::Conflict { rejected_index, hint } => {
                     out.put_u8(1);
-                    put_all(out, &[*asked, common.term, common.index]);
+                    put_u64s(out, &[*rejected_index, hint.term, hint.index]);
                 }
             }
         }
-        Message::Ask(Ask { term, last, purpose }) => {
+        Message::RequestVote(RequestVote { term, last_log, kind }) => {
             out.put_u8(2);
-            put_all(out, &[*term, last.term, last.index]);
-            out.put_u8(*purpose as u8);
+            put_u64s(out, &[*term, last_log.term, last_log.index]);
+            out.put_u8(*kind as u8);
         }
-        Message::Answer(Answer { term, asked, purpose, granted }) => {
+        Message::RequestVoteResponse(RequestVoteResponse { term, requested_term, kind, granted }) => {
             out.put_u8(3);
-            put_all(out, &[*term, *asked]);
-            out.put_u8(*purpose as u8);
+            put_u64s(out, &[*term, *requested_term]);
+            out.put_u8(*kind as u8);
             out.put_u8(u8::from(*granted));
         }
-        Message::HandOver { term } => {
+        Message::TimeoutNow { term } => {
             out.put_u8(4);
-            put_all(out, &[*term]);
+            put_u64s(out, &[*term]);
         }
-        Message::Part(Part { term, last, offset, total, bytes }) => {
+        Message::InstallSnapshot(InstallSnapshot { term, last_included, offset, total, data }) => {
             out.put_u8(5);
-            put_all(out, &[*term, last.term, last.index, *offset, *total]);
-            put_bytes(out, bytes);
+            put_u64s(out, &[*term, last_included.term, last_included.index, *offset, *total]);
+            put_bytes(out, data);
         }
-        Message::Held { last, bytes } => {
+        Message::InstallSnapshotResponse { last_included, received } => {
             out.put_u8(6);
-            put_all(out, &[last.term, last.index, *bytes]);
+            put_u64s(out, &[last_included.term, last_included.index, *received]);
         }
-        Message::Follow { have } => {
+        Message::Follow { last_log } => {
             out.put_u8(7);
-            put_all(out, &[have.term, have.index]);
+            put_u64s(out, &[last_log.term, last_log.index]);
         }
-        Message::Request { ticket, what } => {
+        Message::Request { request_id, request } => {
             out.put_u8(8);
-            put_all(out, &[*ticket]);
-            put_request(what, out);
+            put_u64s(out, &[*request_id]);
+            put_request(request, out);
         }
-        Message::Response { ticket, what } => {
+        Message::Response { request_id, response } => {
             out.put_u8(9);
-            put_all(out, &[*ticket]);
-            put_response(what, out);
+            put_u64s(out, &[*request_id]);
+            put_response(response, out);
         }
     }
 }
 
-/// Reads what [`encode`] wrote.
+/// Decodes the output of [`encode`].
 ///
 /// # Errors
-/// When it did not write this.
-pub fn decode(mut frame: Bytes) -> Read<Message> {
-    let from = &mut frame;
-    let message = match byte(from)? {
-        0 => Message::Append(get_append(from)?),
+/// When the frame is malformed, truncated or has trailing bytes.
+pub fn decode(mut frame: Bytes) -> DecodeResult<Message> {
+    let buf = &mut frame;
+    let message = match get_u8(buf)? {
+        0 => Message::AppendEntries(get_append(buf)?),
         1 => {
-            let (term, round) = (number(from)?, number(from)?);
-            let outcome = match byte(from)? {
-                0 => Agreement::UpTo(number(from)?),
-                1 => Agreement::Apart { asked: number(from)?, common: point(from)? },
-                _ => return Err(NotAMessage("no such agreement")),
+            let (term, read_round) = (get_u64(buf)?, get_u64(buf)?);
+            let result = match get_u8(buf)? {
+                0 => AppendResult::Matched(get_u64(buf)?),
+                1 => AppendResult::Conflict { rejected_index: get_u64(buf)?, hint: get_log_id(buf)? },
+                _ => return Err(DecodeError("unknown append result")),
             };
-            Message::Appended(Appended { term, round, outcome })
+            Message::AppendEntriesResponse(AppendEntriesResponse { term, read_round, result })
         }
-        2 => Message::Ask(Ask { term: number(from)?, last: point(from)?, purpose: purpose(from)? }),
-        3 => Message::Answer(Answer {
-            term: number(from)?,
-            asked: number(from)?,
-            purpose: purpose(from)?,
-            granted: flag(from)?,
+        2 => Message::RequestVote(RequestVote {
+            term: get_u64(buf)?,
+            last_log: get_log_id(buf)?,
+            kind: get_vote_kind(buf)?,
         }),
-        4 => Message::HandOver { term: number(from)? },
-        5 => Message::Part(Part {
-            term: number(from)?,
-            last: point(from)?,
-            offset: number(from)?,
-            total: number(from)?,
-            bytes: bytes(from, PART_BYTES)?,
+        3 => Message::RequestVoteResponse(RequestVoteResponse {
+            term: get_u64(buf)?,
+            requested_term: get_u64(buf)?,
+            kind: get_vote_kind(buf)?,
+            granted: get_bool(buf)?,
         }),
-        6 => Message::Held { last: point(from)?, bytes: number(from)? },
-        7 => Message::Follow { have: point(from)? },
-        8 => Message::Request { ticket: number(from)?, what: get_request(from)? },
-        9 => Message::Response { ticket: number(from)?, what: get_response(from)? },
-        _ => return Err(NotAMessage("of no known kind")),
+        4 => Message::TimeoutNow { term: get_u64(buf)? },
+        5 => Message::InstallSnapshot(InstallSnapshot {
+            term: get_u64(buf)?,
+            last_included: get_log_id(buf)?,
+            offset: get_u64(buf)?,
+            total: get_u64(buf)?,
+            data: get_bytes(buf, SNAPSHOT_CHUNK_BYTES)?,
+        }),
+        6 => Message::InstallSnapshotResponse { last_included: get_log_id(buf)?, received: get_u64(buf)? },
+        7 => Message::Follow { last_log: get_log_id(buf)? },
+        8 => Message::Request { request_id: get_u64(buf)?, request: get_request(buf)? },
+        9 => Message::Response { request_id: get_u64(buf)?, response: get_response(buf)? },
+        _ => return Err(DecodeError("unknown message type")),
     };
-    if from.is_empty() { Ok(message) } else { Err(NotAMessage("followed by more")) }
+    if buf.is_empty() { Ok(message) } else { Err(DecodeError("trailing bytes")) }
 }
 
-fn put_append(append: &Append, out: &mut BytesMut) {
-    let Append { term, prev, entries, commit, round, passed_on } = append;
-    put_all(out, &[*term, prev.term, prev.index, *commit, *round]);
-    match passed_on {
+fn put_append(append: &AppendEntries, out: &mut BytesMut) {
+    let AppendEntries { term, prev_log, entries, leader_commit, read_round, relay } = append;
+    put_u64s(out, &[*term, prev_log.term, prev_log.index, *leader_commit, *read_round]);
+    match relay {
         None => out.put_u8(0),
-        Some(PassedOn { leader, ago_ms }) => {
+        Some(RelayInfo { leader, last_contact_ms }) => {
             out.put_u8(1 + u8::from(leader.is_some()));
-            out.put_u32_le(*ago_ms);
+            out.put_u32_le(*last_contact_ms);
             out.put_u64_le(leader.map_or(0, |id| id.0));
         }
     }
     out.put_u32_le(entries.len() as u32);
     for entry in entries {
-        put_bytes(out, entry.record());
+        put_bytes(out, entry.as_bytes());
     }
 }
 
-fn get_append(from: &mut Bytes) -> Read<Append> {
-    let (term, prev, commit, round) = (number(from)?, point(from)?, number(from)?, number(from)?);
-    let passed_on = match byte(from)? {
+fn get_append(buf: &mut Bytes) -> DecodeResult<AppendEntries> {
+    let (term, prev_log, leader_commit, read_round) =
+        (get_u64(buf)?, get_log_id(buf)?, get_u64(buf)?, get_u64(buf)?);
+    let relay = match get_u8(buf)? {
         0 => None,
-        known @ (1 | 2) => {
-            let (ago_ms, leader) = (small(from)?, number(from)?);
-            Some(PassedOn { ago_ms, leader: (known == 2).then_some(NodeId(leader)) })
+        flag @ (1 | 2) => {
+            let (last_contact_ms, leader) = (get_u32(buf)?, get_u64(buf)?);
+            Some(RelayInfo { last_contact_ms, leader: (flag == 2).then_some(NodeId(leader)) })
         }
-        _ => return Err(NotAMessage("neither told nor passed on")),
+        _ => return Err(DecodeError("invalid relay flag")),
     };
-    let count = small(from)? as usize;
+    let count = get_u32(buf)? as usize;
     if count > APPEND_ENTRIES_MAX {
-        return Err(NotAMessage("too many entries"));
+        return Err(DecodeError("too many entries"));
     }
     let mut entries = Vec::with_capacity(count);
-    let mut before = prev.term;
+    let mut prev_term = prev_log.term;
     for _ in 0..count {
-        let entry = Entry::read(bytes(from, ENTRY_MAX)?).map_err(|wrong| NotAMessage(wrong.0))?;
-        // Whoever takes these must be able to rely on it; an honest leader never breaks it.
-        if entry.term() < before || entry.term() > term.max(before) && passed_on.is_none() {
-            return Err(NotAMessage("terms out of order"));
+        let entry = Entry::decode(get_bytes(buf, ENTRY_MAX)?).map_err(|error| DecodeError(error.0))?;
+        // The core relies on terms being in order. A correct leader never violates this.
+        if entry.term() < prev_term || entry.term() > term.max(prev_term) && relay.is_none() {
+            return Err(DecodeError("terms out of order"));
         }
-        before = entry.term();
+        prev_term = entry.term();
         entries.push(entry);
     }
-    Ok(Append { term, prev, entries, commit, round, passed_on })
+    Ok(AppendEntries { term, prev_log, entries, leader_commit, read_round, relay })
 }
 
-fn put_request(what: &Request, out: &mut BytesMut) {
-    match what {
+fn put_request(request: &Request, out: &mut BytesMut) {
+    match request {
         Request::Propose(command) => {
             out.put_u8(0);
             put_bytes(out, command);
@@ -204,87 +212,91 @@ fn put_request(what: &Request, out: &mut BytesMut) {
             out.put_u8(2);
             put_bytes(out, body);
         }
-        Request::Join(Member { id, name, address }) => {
+        Request::AddVoter(Member { id, name, address }) => {
             out.put_u8(3);
-            put_all(out, &[id.0]);
+            put_u64s(out, &[id.0]);
             put_bytes(out, name.as_bytes());
             put_bytes(out, address.as_bytes());
         }
-        Request::Leave(id) => {
+        Request::RemoveVoter(id) => {
             out.put_u8(4);
-            put_all(out, &[id.0]);
+            put_u64s(out, &[id.0]);
         }
-        Request::Replace(id) => {
+        Request::ReplaceVoter(id) => {
             out.put_u8(5);
-            put_all(out, &[id.0]);
+            put_u64s(out, &[id.0]);
         }
     }
 }
 
-fn get_request(from: &mut Bytes) -> Read<Request> {
-    Ok(match byte(from)? {
-        0 => Request::Propose(bytes(from, ENTRY_MAX)?),
+fn get_request(buf: &mut Bytes) -> DecodeResult<Request> {
+    Ok(match get_u8(buf)? {
+        0 => Request::Propose(get_bytes(buf, ENTRY_MAX)?),
         1 => Request::ReadIndex,
-        2 => Request::Call(bytes(from, ENTRY_MAX)?),
-        3 => Request::Join(Member { id: NodeId(number(from)?), name: text(from)?, address: text(from)? }),
-        4 => Request::Leave(NodeId(number(from)?)),
-        5 => Request::Replace(NodeId(number(from)?)),
-        _ => return Err(NotAMessage("no such request")),
+        2 => Request::Call(get_bytes(buf, ENTRY_MAX)?),
+        3 => Request::AddVoter(Member {
+            id: NodeId(get_u64(buf)?),
+            name: get_string(buf)?,
+            address: get_string(buf)?,
+        }),
+        4 => Request::RemoveVoter(NodeId(get_u64(buf)?)),
+        5 => Request::ReplaceVoter(NodeId(get_u64(buf)?)),
+        _ => return Err(DecodeError("unknown request type")),
     })
 }
 
-fn put_response(what: &Response, out: &mut BytesMut) {
-    match what {
-        Response::Placed(at) => {
+fn put_response(response: &Response, out: &mut BytesMut) {
+    match response {
+        Response::Proposed(log_id) => {
             out.put_u8(0);
-            put_all(out, &[at.term, at.index]);
+            put_u64s(out, &[log_id.term, log_id.index]);
         }
-        Response::ReadAt(index) => {
+        Response::ReadIndex(index) => {
             out.put_u8(1);
-            put_all(out, &[*index]);
+            put_u64s(out, &[*index]);
         }
-        Response::Called(body) => {
+        Response::CallReply(body) => {
             out.put_u8(2);
             put_bytes(out, body);
         }
-        Response::Changed(at) => {
+        Response::MembershipProposed(log_id) => {
             out.put_u8(3);
-            put_all(out, &[at.term, at.index]);
+            put_u64s(out, &[log_id.term, log_id.index]);
         }
-        Response::Refused(why) => {
+        Response::Rejected(rejection) => {
             out.put_u8(4);
-            out.put_u8(REFUSALS.iter().position(|known| known == why).unwrap_or(0) as u8);
+            out.put_u8(REJECTIONS.iter().position(|candidate| candidate == rejection).unwrap_or(0) as u8);
         }
     }
 }
 
-fn get_response(from: &mut Bytes) -> Read<Response> {
-    Ok(match byte(from)? {
-        0 => Response::Placed(point(from)?),
-        1 => Response::ReadAt(number(from)?),
-        2 => Response::Called(bytes(from, ENTRY_MAX)?),
-        3 => Response::Changed(point(from)?),
+fn get_response(buf: &mut Bytes) -> DecodeResult<Response> {
+    Ok(match get_u8(buf)? {
+        0 => Response::Proposed(get_log_id(buf)?),
+        1 => Response::ReadIndex(get_u64(buf)?),
+        2 => Response::CallReply(get_bytes(buf, ENTRY_MAX)?),
+        3 => Response::MembershipProposed(get_log_id(buf)?),
         4 => {
-            let why = REFUSALS.get(byte(from)? as usize);
-            Response::Refused(*why.ok_or(NotAMessage("no such refusal"))?)
+            let rejection = REJECTIONS.get(get_u8(buf)? as usize);
+            Response::Rejected(*rejection.ok_or(DecodeError("unknown rejection code"))?)
         }
-        _ => return Err(NotAMessage("no such response")),
+        _ => return Err(DecodeError("unknown response type")),
     })
 }
 
-/// Refusals by their number on the wire: new ones go to the end.
-const REFUSALS: [Refused; 8] = [
-    Refused::NoLeader,
-    Refused::Busy,
-    Refused::Changing,
-    Refused::Leading,
-    Refused::Unknown,
-    Refused::TooLarge,
-    Refused::Alive,
-    Refused::Needed,
+/// Rejections, indexed by wire code. Add new ones at the end.
+const REJECTIONS: [Rejection; 8] = [
+    Rejection::NoLeader,
+    Rejection::Busy,
+    Rejection::ChangeInProgress,
+    Rejection::IsLeader,
+    Rejection::UnknownMember,
+    Rejection::TooLarge,
+    Rejection::StillAlive,
+    Rejection::WouldLoseQuorum,
 ];
 
-fn put_all(out: &mut BytesMut, numbers: &[u64]) {
+fn put_u64s(out: &mut BytesMut, numbers: &[u64]) {
     numbers.iter().for_each(|number| out.put_u64_le(*number));
 }
 
@@ -293,50 +305,50 @@ fn put_bytes(out: &mut BytesMut, bytes: &[u8]) {
     out.put_slice(bytes);
 }
 
-fn byte(from: &mut Bytes) -> Read<u8> {
-    from.try_get_u8().map_err(|_| NotAMessage("cut off"))
+fn get_u8(buf: &mut Bytes) -> DecodeResult<u8> {
+    buf.try_get_u8().map_err(|_| DecodeError("truncated"))
 }
 
-fn small(from: &mut Bytes) -> Read<u32> {
-    from.try_get_u32_le().map_err(|_| NotAMessage("cut off"))
+fn get_u32(buf: &mut Bytes) -> DecodeResult<u32> {
+    buf.try_get_u32_le().map_err(|_| DecodeError("truncated"))
 }
 
-fn number(from: &mut Bytes) -> Read<u64> {
-    from.try_get_u64_le().map_err(|_| NotAMessage("cut off"))
+fn get_u64(buf: &mut Bytes) -> DecodeResult<u64> {
+    buf.try_get_u64_le().map_err(|_| DecodeError("truncated"))
 }
 
-fn point(from: &mut Bytes) -> Read<Point> {
-    Ok(Point { term: number(from)?, index: number(from)? })
+fn get_log_id(buf: &mut Bytes) -> DecodeResult<LogId> {
+    Ok(LogId { term: get_u64(buf)?, index: get_u64(buf)? })
 }
 
-fn flag(from: &mut Bytes) -> Read<bool> {
-    match byte(from)? {
+fn get_bool(buf: &mut Bytes) -> DecodeResult<bool> {
+    match get_u8(buf)? {
         0 => Ok(false),
         1 => Ok(true),
-        _ => Err(NotAMessage("neither yes nor no")),
+        _ => Err(DecodeError("invalid boolean")),
     }
 }
 
-fn purpose(from: &mut Bytes) -> Read<Purpose> {
-    match byte(from)? {
-        0 => Ok(Purpose::Probe),
-        1 => Ok(Purpose::Vote),
-        2 => Ok(Purpose::Succession),
-        _ => Err(NotAMessage("no such purpose")),
+fn get_vote_kind(buf: &mut Bytes) -> DecodeResult<VoteKind> {
+    match get_u8(buf)? {
+        0 => Ok(VoteKind::PreVote),
+        1 => Ok(VoteKind::Vote),
+        2 => Ok(VoteKind::Transfer),
+        _ => Err(DecodeError("unknown vote kind")),
     }
 }
 
-fn bytes(from: &mut Bytes, max: usize) -> Read<Bytes> {
-    let length = small(from)? as usize;
+fn get_bytes(buf: &mut Bytes, max: usize) -> DecodeResult<Bytes> {
+    let length = get_u32(buf)? as usize;
     match length {
-        _ if length > max => Err(NotAMessage("longer than it may be")),
-        _ if length > from.len() => Err(NotAMessage("cut off")),
-        _ => Ok(from.split_to(length)),
+        _ if length > max => Err(DecodeError("field exceeds its maximum length")),
+        _ if length > buf.len() => Err(DecodeError("truncated")),
+        _ => Ok(buf.split_to(length)),
     }
 }
 
-fn text(from: &mut Bytes) -> Read<String> {
-    String::from_utf8(bytes(from, TEXT_MAX)?.to_vec()).map_err(|_| NotAMessage("text that is none"))
+fn get_string(buf: &mut Bytes) -> DecodeResult<String> {
+    String::from_utf8(get_bytes(buf, TEXT_MAX)?.to_vec()).map_err(|_| DecodeError("invalid UTF-8"))
 }
 
 #[cfg(test)]
@@ -345,73 +357,95 @@ mod tests {
 
     use super::*;
 
-    fn points() -> impl Strategy<Value = Point> {
-        (any::<u64>(), any::<u64>()).prop_map(|(term, index)| Point { term, index })
+    fn log_ids() -> impl Strategy<Value = LogId> {
+        (any::<u64>(), any::<u64>()).prop_map(|(term, index)| LogId { term, index })
     }
 
     fn blobs() -> impl Strategy<Value = Bytes> {
         prop::collection::vec(any::<u8>(), 0..50).prop_map(Bytes::from)
     }
 
-    fn purposes() -> impl Strategy<Value = Purpose> {
-        prop_oneof![Just(Purpose::Probe), Just(Purpose::Vote), Just(Purpose::Succession)]
+    fn vote_kinds() -> impl Strategy<Value = VoteKind> {
+        prop_oneof![Just(VoteKind::PreVote), Just(VoteKind::Vote), Just(VoteKind::Transfer)]
     }
 
     fn appends() -> impl Strategy<Value = Message> {
-        let told = prop::option::of((prop::option::of(any::<u64>().prop_map(NodeId)), any::<u32>()));
+        let relays = prop::option::of((prop::option::of(any::<u64>().prop_map(NodeId)), any::<u32>()));
         let commands = prop::collection::vec(blobs(), 0..5);
-        (any::<u64>(), any::<u64>(), commands, any::<u64>(), told).prop_map(
-            |(term, index, commands, commit, told)| {
+        (any::<u64>(), any::<u64>(), commands, any::<u64>(), relays).prop_map(
+            |(term, index, commands, leader_commit, relay)| {
                 let entries = commands.iter().map(|command| Entry::command(term, command)).collect();
-                let passed_on = told.map(|(leader, ago_ms)| PassedOn { leader, ago_ms });
-                let prev = Point { term: term / 2, index };
-                Message::Append(Append { term, prev, entries, commit, round: commit, passed_on })
+                let relay = relay.map(|(leader, last_contact_ms)| RelayInfo { leader, last_contact_ms });
+                let prev_log = LogId { term: term / 2, index };
+                Message::AppendEntries(AppendEntries {
+                    term,
+                    prev_log,
+                    entries,
+                    leader_commit,
+                    read_round: leader_commit,
+                    relay,
+                })
             },
         )
     }
 
     fn messages() -> impl Strategy<Value = Message> {
         let member = (any::<u64>(), "[a-z.]{0,20}", "[0-9:]{0,20}")
-            .prop_map(|(id, name, address)| Request::Join(Member { id: NodeId(id), name, address }));
+            .prop_map(|(id, name, address)| Request::AddVoter(Member { id: NodeId(id), name, address }));
         let requests = prop_oneof![
             blobs().prop_map(Request::Propose),
             Just(Request::ReadIndex),
             blobs().prop_map(Request::Call),
             member,
-            any::<u64>().prop_map(|id| Request::Leave(NodeId(id))),
-            any::<u64>().prop_map(|id| Request::Replace(NodeId(id))),
+            any::<u64>().prop_map(|id| Request::RemoveVoter(NodeId(id))),
+            any::<u64>().prop_map(|id| Request::ReplaceVoter(NodeId(id))),
         ];
         let responses = prop_oneof![
-            points().prop_map(Response::Placed),
-            any::<u64>().prop_map(Response::ReadAt),
-            blobs().prop_map(Response::Called),
-            points().prop_map(Response::Changed),
-            (0..REFUSALS.len()).prop_map(|at| Response::Refused(REFUSALS[at])),
+            log_ids().prop_map(Response::Proposed),
+            any::<u64>().prop_map(Response::ReadIndex),
+            blobs().prop_map(Response::CallReply),
+            log_ids().prop_map(Response::MembershipProposed),
+            (0..REJECTIONS.len()).prop_map(|code| Response::Rejected(REJECTIONS[code])),
         ];
-        let outcomes = prop_oneof![
-            any::<u64>().prop_map(Agreement::UpTo),
-            (any::<u64>(), points()).prop_map(|(asked, common)| Agreement::Apart { asked, common }),
+        let results = prop_oneof![
+            any::<u64>().prop_map(AppendResult::Matched),
+            (any::<u64>(), log_ids())
+                .prop_map(|(rejected_index, hint)| AppendResult::Conflict { rejected_index, hint }),
         ];
         prop_oneof![
             appends(),
-            (any::<u64>(), any::<u64>(), outcomes)
-                .prop_map(|(term, round, outcome)| Message::Appended(Appended { term, round, outcome })),
-            (any::<u64>(), points(), purposes()).prop_map(|(term, last, purpose)| Message::Ask(Ask {
-                term,
-                last,
-                purpose
-            })),
-            (any::<u64>(), any::<u64>(), purposes(), any::<bool>()).prop_map(
-                |(term, asked, purpose, granted)| Message::Answer(Answer { term, asked, purpose, granted })
+            (any::<u64>(), any::<u64>(), results).prop_map(|(term, read_round, result)| {
+                Message::AppendEntriesResponse(AppendEntriesResponse { term, read_round, result })
+            }),
+            (any::<u64>(), log_ids(), vote_kinds()).prop_map(|(term, last_log, kind)| Message::RequestVote(
+                RequestVote { term, last_log, kind }
+            )),
+            (any::<u64>(), any::<u64>(), vote_kinds(), any::<bool>()).prop_map(
+                |(term, requested_term, kind, granted)| Message::RequestVoteResponse(RequestVoteResponse {
+                    term,
+                    requested_term,
+                    kind,
+                    granted
+                })
             ),
-            any::<u64>().prop_map(|term| Message::HandOver { term }),
-            (any::<u64>(), points(), any::<u64>(), any::<u64>(), blobs()).prop_map(
-                |(term, last, offset, total, bytes)| Message::Part(Part { term, last, offset, total, bytes })
+            any::<u64>().prop_map(|term| Message::TimeoutNow { term }),
+            (any::<u64>(), log_ids(), any::<u64>(), any::<u64>(), blobs()).prop_map(
+                |(term, last_included, offset, total, data)| Message::InstallSnapshot(InstallSnapshot {
+                    term,
+                    last_included,
+                    offset,
+                    total,
+                    data
+                })
             ),
-            (points(), any::<u64>()).prop_map(|(last, bytes)| Message::Held { last, bytes }),
-            points().prop_map(|have| Message::Follow { have }),
-            (any::<u64>(), requests).prop_map(|(ticket, what)| Message::Request { ticket, what }),
-            (any::<u64>(), responses).prop_map(|(ticket, what)| Message::Response { ticket, what }),
+            (log_ids(), any::<u64>()).prop_map(|(last_included, received)| {
+                Message::InstallSnapshotResponse { last_included, received }
+            }),
+            log_ids().prop_map(|last_log| Message::Follow { last_log }),
+            (any::<u64>(), requests)
+                .prop_map(|(request_id, request)| Message::Request { request_id, request }),
+            (any::<u64>(), responses)
+                .prop_map(|(request_id, response)| Message::Response { request_id, response }),
         ]
     }
 
@@ -423,22 +457,22 @@ mod tests {
 
     proptest! {
         #[test]
-        fn every_message_comes_back(message in messages()) {
+        fn messages_round_trip(message in messages()) {
             prop_assert_eq!(decode(encoded(&message)), Ok(message));
         }
 
         #[test]
-        fn a_message_that_is_cut_off_or_goes_on_is_none(message in messages(), more in any::<u8>()) {
-            let whole = encoded(&message);
-            for length in 0..whole.len() {
-                prop_assert!(decode(whole.slice(..length)).is_err(), "{length} of {}", whole.len());
+        fn truncated_or_extended_messages_are_rejected(message in messages(), extra in any::<u8>()) {
+            let frame = encoded(&message);
+            for length in 0..frame.len() {
+                prop_assert!(decode(frame.slice(..length)).is_err(), "{length} of {}", frame.len());
             }
-            let longer: Bytes = [&whole[..], &[more]].concat().into();
+            let longer: Bytes = [&frame[..], &[extra]].concat().into();
             prop_assert!(decode(longer).is_err());
         }
 
         #[test]
-        fn any_bytes_are_a_message_or_refused(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
+        fn arbitrary_bytes_round_trip_or_are_rejected(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
             if let Ok(message) = decode(bytes.clone().into()) {
                 prop_assert_eq!(&encoded(&message)[..], &bytes[..]);
             }

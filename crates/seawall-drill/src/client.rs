@@ -1,8 +1,8 @@
-//! An ordinary keep-alive HTTP/1.1 client: one connection, one request at a time, a deadline on each.
+//! A keep-alive HTTP/1.1 client: one connection, one request at a time, with a timeout per request.
 //!
-//! It retries nothing that may have been sent. A drill counts what its client sees, and a client that quietly
-//! tries again would hide exactly the errors the drill is looking for. The one exception is no retry at all: a
-//! kept connection that turns out closed *before* the request was handed to it is replaced, as every client does.
+//! It never retries a request that may have been sent, because that would hide the errors that a drill
+//! counts. It only replaces an idle connection that is found closed *before* the request is sent, as every
+//! client does.
 
 use std::io;
 use std::net::SocketAddr;
@@ -17,116 +17,116 @@ use hyper_util::rt::TokioIo;
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 
-/// Bytes of one answer the client keeps; a longer one is an error of the callee. Our own answers are far smaller.
-pub const ANSWER_BYTES_MAX: usize = 1 << 20;
+/// Largest response body accepted; a longer one is an error. Seawall's responses are far smaller.
+pub const RESPONSE_BYTES_MAX: usize = 1 << 20;
 
-/// Why there was no answer.
+/// Why a request got no response.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum CallError {
-    /// No connection could be made in time, or it was refused.
-    #[error("cannot connect to {to}")]
+    /// The connection was refused or timed out.
+    #[error("cannot connect to {addr}")]
     Connect {
-        /// Whom we called.
-        to: SocketAddr,
-        /// What the operating system said.
+        /// The server's address.
+        addr: SocketAddr,
+        /// The underlying I/O error.
         #[source]
         source: io::Error,
     },
-    /// The deadline passed before the whole answer was there. Whether the request took effect is unknown.
-    #[error("no answer in time")]
+    /// The complete response did not arrive in time. The outcome of the request is unknown.
+    #[error("request timed out")]
     Timeout,
-    /// The connection broke, or what came was not HTTP. Whether the request took effect is unknown.
-    #[error("the connection broke before the answer was complete")]
+    /// The connection broke or the response was not valid HTTP. The outcome of the request is unknown.
+    #[error("the connection broke before the response was complete")]
     Broken(#[source] Box<dyn std::error::Error + Send + Sync>),
 }
 
-/// One connection to one address, opened when first needed and again after it broke.
+/// A connection to one address, opened lazily and reopened after an error.
 #[derive(Debug)]
 pub struct Client {
-    to: SocketAddr,
+    addr: SocketAddr,
     connect_timeout: Duration,
-    open: Option<Open>,
+    connection: Option<Connection>,
 }
 
 #[derive(Debug)]
-struct Open {
+struct Connection {
     sender: SendRequest<Full<Bytes>>,
-    /// Moves the bytes; ends with the connection, or when this is dropped.
+    /// Drives the connection; aborted on drop.
     _driver: JoinSet<()>,
 }
 
 impl Client {
-    /// A client of `to` that waits `connect_timeout` for a connection. Connects on the first request.
+    /// Creates a client for `addr`. It connects on the first request.
     #[must_use]
-    pub fn new(to: SocketAddr, connect_timeout: Duration) -> Client {
-        Client { to, connect_timeout, open: None }
+    pub fn new(addr: SocketAddr, connect_timeout: Duration) -> Client {
+        Client { addr, connect_timeout, connection: None }
     }
 
-    /// Whom this client calls.
+    /// The server's address.
     #[must_use]
-    pub fn to(&self) -> SocketAddr {
-        self.to
+    pub fn addr(&self) -> SocketAddr {
+        self.addr
     }
 
-    /// Sends one request and reads the whole answer within `deadline`, connecting included.
+    /// Sends one request and reads the whole response within `timeout`, including the time to connect.
     ///
     /// # Errors
-    /// See [`CallError`]. After any error the connection is closed, because an answer may still be on its way.
+    /// See [`CallError`]. Any error closes the connection, because a late response may still arrive on it.
     pub async fn send(
         &mut self,
         request: Request<Full<Bytes>>,
-        deadline: Duration,
+        timeout: Duration,
     ) -> Result<Response<Bytes>, CallError> {
-        let answer =
-            tokio::time::timeout(deadline, self.exchange(request)).await.unwrap_or(Err(CallError::Timeout));
-        if answer.is_err() {
-            self.open = None;
+        let result =
+            tokio::time::timeout(timeout, self.exchange(request)).await.unwrap_or(Err(CallError::Timeout));
+        if result.is_err() {
+            self.connection = None;
         }
-        answer
+        result
     }
 
     async fn exchange(&mut self, request: Request<Full<Bytes>>) -> Result<Response<Bytes>, CallError> {
         let mut request = request;
-        if let Some(open) = &mut self.open
-            && open.sender.ready().await.is_ok()
+        if let Some(connection) = &mut self.connection
+            && connection.sender.ready().await.is_ok()
         {
-            match open.sender.try_send_request(request).await {
-                Ok(response) => return whole(response).await,
+            match connection.sender.try_send_request(request).await {
+                Ok(response) => return read_response(response).await,
                 Err(mut error) => match error.take_message() {
                     Some(unsent) => request = unsent,
                     None => return Err(CallError::Broken(Box::new(error.into_error()))),
                 },
             }
         }
-        let open = self.open.insert(connect(self.to, self.connect_timeout).await?);
-        match open.sender.try_send_request(request).await {
-            Ok(response) => whole(response).await,
+        let connection = self.connection.insert(connect(self.addr, self.connect_timeout).await?);
+        match connection.sender.try_send_request(request).await {
+            Ok(response) => read_response(response).await,
             Err(error) => Err(CallError::Broken(Box::new(error.into_error()))),
         }
     }
 }
 
-async fn connect(to: SocketAddr, within: Duration) -> Result<Open, CallError> {
-    let refused = |source| CallError::Connect { to, source };
-    let stream = tokio::time::timeout(within, TcpStream::connect(to))
+async fn connect(addr: SocketAddr, timeout: Duration) -> Result<Connection, CallError> {
+    let connect_error = |source| CallError::Connect { addr, source };
+    let stream = tokio::time::timeout(timeout, TcpStream::connect(addr))
         .await
         .unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
-        .map_err(refused)?;
-    // A request is one small write; waiting to fill a segment would be measured as the callee's latency.
-    stream.set_nodelay(true).map_err(refused)?;
+        .map_err(connect_error)?;
+    // A request is one small write; Nagle's delay would be measured as server latency.
+    stream.set_nodelay(true).map_err(connect_error)?;
     let (sender, connection) =
         http1::handshake(TokioIo::new(stream)).await.map_err(|error| CallError::Broken(Box::new(error)))?;
     let mut driver = JoinSet::new();
     driver.spawn(async move {
-        // Its errors reach the caller through the sender.
+        // Connection errors reach the caller through the sender.
         let _ = connection.await;
     });
-    Ok(Open { sender, _driver: driver })
+    Ok(Connection { sender, _driver: driver })
 }
 
-async fn whole(response: Response<Incoming>) -> Result<Response<Bytes>, CallError> {
+async fn read_response(response: Response<Incoming>) -> Result<Response<Bytes>, CallError> {
     let (head, body) = response.into_parts();
-    let body = Limited::new(body, ANSWER_BYTES_MAX).collect().await.map_err(CallError::Broken)?.to_bytes();
+    let body = Limited::new(body, RESPONSE_BYTES_MAX).collect().await.map_err(CallError::Broken)?.to_bytes();
     Ok(Response::from_parts(head, body))
 }

@@ -1,18 +1,18 @@
-//! Load, faults, a ledger and scenarios: proves a promise from outside, as a client would see it.
+//! Black-box failure drills: load generators, fault injection, consistency checkers and scenarios.
 //!
-//! Nothing here knows how a system works. It imports none of them, shares no code with them (its HTTP client is
-//! its own), starts them as child processes of the built binary, speaks HTTP to them and sends them signals. What
-//! a drill reports is therefore what a user of the system would have noticed.
+//! This crate imports none of the systems under test and shares no code with them, not even an HTTP client.
+//! It starts the built binary as child processes, sends them HTTP requests and signals, and so reports only
+//! what a real client would observe.
 //!
-//! Start reading at [`scenario`], which puts the other parts together:
+//! Start at [`scenario`], which combines the other modules:
 //!
-//! * [`load`] sends what a schedule says, when it says so, however slow the answers are;
-//! * [`check`] remembers every write and asks afterwards what became of it;
-//! * [`fault`] breaks connections and processes;
-//! * [`scenario`] runs a documented failure and compares what was measured with what the document promises.
+//! * [`load`] generates open-loop load: requests follow a schedule however slow the responses are;
+//! * [`check`] records every write and verifies it afterwards;
+//! * [`fault`] injects network and process faults;
+//! * [`scenario`] runs one failure and compares the measurements with their targets.
 //!
-//! Every scenario names negative controls: the same run with one mechanism switched off or one bug planted. A drill
-//! that stays green then proves nothing, and `drill matrix` says so.
+//! Every scenario has negative controls: the same run with one mechanism disabled or one bug injected. A
+//! drill that still passes then proves nothing, and `drill matrix` reports that.
 
 pub mod chat;
 pub mod check;
@@ -26,18 +26,18 @@ mod table;
 
 pub use client::{CallError, Client};
 
-/// Threads of the drill's own runtime: one to keep the schedule, one to wait for answers. More would take cores
-/// from the system under test, which usually runs on the same machine.
+/// Runtime worker threads: one for the schedule, one for responses. More would take cores from the system
+/// under test, which usually runs on the same machine.
 const WORKERS: usize = 2;
 
-/// Runs a drill to its end on a runtime of its own.
+/// Runs a drill to completion on a dedicated runtime.
 ///
 /// # Errors
-/// When the operating system grants no threads or no event queue.
+/// If the runtime's threads or event queue cannot be created.
 ///
 /// # Panics
-/// When called from inside an async runtime.
-pub fn block_on<F: Future>(work: F) -> std::io::Result<F::Output> {
+/// If called from inside an async runtime.
+pub fn block_on<F: Future>(future: F) -> std::io::Result<F::Output> {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(WORKERS).enable_all().build()?;
-    Ok(runtime.block_on(work))
+    Ok(runtime.block_on(future))
 }

@@ -1,6 +1,6 @@
-//! Columns that line up, for reports read on a terminal.
+//! Formats aligned tables for terminal reports.
 
-/// One row per entry, each column as wide as its widest cell; two spaces between columns and none at a line's end.
+/// Pads each column to its widest cell, with two spaces between columns and no trailing whitespace.
 pub(crate) fn aligned(rows: &[Vec<String>]) -> String {
     let columns = rows.iter().map(Vec::len).max().unwrap_or(0);
     let widths: Vec<usize> = (0..columns)
@@ -17,7 +17,7 @@ pub(crate) fn aligned(rows: &[Vec<String>]) -> String {
     text
 }
 
-/// A number as a person would write it: whole when it is whole, otherwise three decimals at most.
+/// Formats a number with at most three decimals and no trailing zeros.
 pub(crate) fn number(value: f64) -> String {
     if value.fract() == 0.0 {
         return format!("{value:.0}");
@@ -36,13 +36,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn columns_line_up_and_lines_end_clean() {
+    fn aligns_columns_without_trailing_whitespace() {
         let text = aligned(&[row(["measure", "unit", ""]), row(["lost", "writes", "x"])]);
         assert_eq!(text, "  measure  unit\n  lost     writes  x\n");
     }
 
     #[test]
-    fn numbers_carry_no_needless_digits() {
+    fn formats_numbers_without_trailing_zeros() {
         assert_eq!([number(30.0), number(0.25), number(1.0 / 3.0)], ["30", "0.25", "0.333"]);
     }
 }

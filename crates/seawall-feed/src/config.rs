@@ -4,72 +4,72 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use seawall_policy::rate::{self, Per, Rate};
-use seawall_policy::{breaker, duration, ladder, shed, size};
+use seawall_policy::{breaker, degradation, duration, shed, size};
 use serde::{Deserialize, Serialize};
 
-/// Most databases of one installation: as many files are held open by every process.
+/// Maximum shard count. Every process keeps one file open per shard.
 const SHARDS_MAX: u32 = 1024;
-/// Smallest cache that may be configured: some hundred feeds.
+/// Minimum cache size: a few hundred feeds.
 const CACHE_MIN: u64 = 1 << 20;
-/// Users whose limits are remembered: 16 bytes each, all taken at the start.
+/// Keys tracked per rate limiter: 16 bytes each, allocated at start-up.
 const KEYS_MAX: u32 = 16_384;
 
-/// The `[feed]` section. Every default is the design document's number, or says why it is not.
+/// The `[feed]` section.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Config {
-    /// Where the API and the pages are.
+    /// Listen address of the API and the web pages.
     pub listen: SocketAddr,
-    /// Where the ranker is.
+    /// Listen address of the ranker.
     pub ranker_listen: SocketAddr,
-    /// Databases that users are spread over; fixed when they are created.
+    /// Number of database shards. Fixed when they are created.
     pub shards: u32,
-    /// Memory for feeds. One of four people's posts takes about 2 KiB, a full one 16 KiB.
+    /// Memory for cached feeds. A feed with four authors takes about 2 KiB, a full one 16 KiB.
     #[serde(with = "size")]
     pub cache: u64,
-    /// How long a feed is shown as it is (S1, layer 3).
+    /// How long a cached feed is served before it is rebuilt.
     #[serde(with = "duration")]
     pub fresh_for: Duration,
-    /// How long it is still shown while it is made anew. A day and what a day's habits vary by: with the document's
-    /// five minutes a feed made at night is gone in the morning.
+    /// How long a stale feed may be served while it is rebuilt. The default is a day plus slack, so that a
+    /// feed survives until the reader's next daily visit.
     #[serde(with = "duration")]
     pub stale_max: Duration,
-    /// Whoever has not looked for so long has no feed in memory.
+    /// Readers inactive for this long have no cached feed.
     #[serde(with = "duration")]
     pub active_within: Duration,
-    /// Posts in a feed.
+    /// Maximum posts per feed.
     pub len: usize,
-    /// Posts of authors with more followers are not brought to anybody: their readers look for them.
+    /// Posts by authors with more followers than this are not fanned out; readers fetch them at read time.
     pub celebrity_followers: u32,
-    /// Whoever follows more people gets a part of their posts.
+    /// Readers following more users than this receive a sample of their posts.
     pub lossy_follows: u32,
-    /// Feeds made from the graph at a time.
+    /// Maximum concurrent feed builds from the graph.
     pub pulls_max: usize,
-    /// How long the ranker may take. Above the 100 ms at which level 1 begins, or that would never be seen; the
-    /// document says 50 ms.
+    /// Timeout of a ranker call. Keep it above the 100 ms threshold of level 1, or that latency is never
+    /// observed.
     #[serde(with = "duration")]
     pub rank_timeout: Duration,
-    /// When a ranker that fails is left alone (S1: 5 in 10 s, 30 s).
+    /// Circuit breaker for the ranker. By default, 5 failures in 10 s open it for 30 s.
     pub rank_breaker: breaker::Policy,
-    /// When ranking, the cache or writing are given up (S1, levels 1 to 3).
-    pub ladder: ladder::Policy,
+    /// Degradation policy: when to reduce ranking, extend cache TTLs or disable writes (levels 1 to 3).
+    pub ladder: degradation::Policy,
     /// Requests in flight before new ones are shed.
     pub in_flight_max: usize,
-    /// Who is refused first when there is too much to do.
+    /// Which requests are shed first under overload.
     pub shed: shed::Policy,
-    /// How many people may sign up from one address.
+    /// Sign-up rate limit per client address.
     pub sign_up_rate: rate::Policy,
-    /// How many people somebody may follow or block.
+    /// Rate limit on follows and blocks per user.
     pub follow_rate: rate::Policy,
-    /// How much somebody may write: posts, comments, reactions.
+    /// Rate limit on writes (posts, comments, reactions) per user.
     pub write_rate: rate::Policy,
-    /// Largest request body.
+    /// Maximum request body size.
     #[serde(with = "size")]
     pub body_max: u64,
-    /// How long any request may take, unless its client asks for less.
+    /// Request deadline, unless the client sends a shorter one.
     #[serde(with = "duration")]
     pub deadline: Duration,
-    /// Without a heartbeat for so long, the registry counts this process as gone.
+    /// The registry considers this process dead after this long without a heartbeat.
     #[serde(with = "duration")]
     pub heartbeat_ttl: Duration,
 }
@@ -91,11 +91,11 @@ impl Default for Config {
             lossy_follows: 2_000,
             pulls_max: 64,
             rank_timeout: Duration::from_millis(150),
-            rank_breaker: breaker::Policy::s1_feed(),
-            ladder: ladder::Policy::s1_feed(),
+            rank_breaker: breaker::Policy::failure_count_slow_close(),
+            ladder: degradation::Policy::feed_dependencies(),
             in_flight_max: 1024,
-            shed: shed::Policy::s0_chat(),
-            // A class or an office behind one address, all at once.
+            shed: shed::Policy::priority_default(),
+            // The burst lets a class or an office behind one address sign up at once.
             sign_up_rate: limit(10, 50),
             follow_rate: limit(60, 400),
             write_rate: limit(300, 300),
@@ -107,47 +107,46 @@ impl Default for Config {
 }
 
 impl Config {
-    /// Everything that is wrong, each with advice; empty when nothing is.
+    /// Returns every configuration error, each with a fix. Empty if the configuration is valid.
     #[must_use]
     pub fn check(&self) -> Vec<String> {
-        let mut wrong = Vec::new();
-        let mut unless = |ok: bool, key: &str, advice: &str| {
+        let mut errors = Vec::new();
+        let mut require = |ok: bool, key: &str, advice: &str| {
             if !ok {
-                wrong.push(format!("feed.{key}: {advice}"));
+                errors.push(format!("feed.{key}: {advice}"));
             }
         };
         for (key, addr) in [("listen", self.listen), ("ranker_listen", self.ranker_listen)] {
-            let advice =
-                "name the address that others reach this process by; it is what the registry tells them";
-            unless(!addr.ip().is_unspecified(), key, advice);
+            let advice = "use an address that clients can reach; the registry advertises it";
+            require(!addr.ip().is_unspecified(), key, advice);
         }
-        unless(
+        require(
             self.listen != self.ranker_listen || self.listen.port() == 0,
             "ranker_listen",
-            "use another address than feed.listen; the ranker has a port of its own",
+            "use a different address from feed.listen; the ranker needs its own port",
         );
-        unless((1..=SHARDS_MAX).contains(&self.shards), "shards", "use 1 to 1024; each is a file");
-        unless(self.cache >= CACHE_MIN, "cache", "use 1MiB or more");
-        unless(!self.fresh_for.is_zero(), "fresh_for", "use more than 0, such as \"5m\"");
-        unless(
+        require((1..=SHARDS_MAX).contains(&self.shards), "shards", "use 1 to 1024; each is a file");
+        require(self.cache >= CACHE_MIN, "cache", "use 1MiB or more");
+        require(!self.fresh_for.is_zero(), "fresh_for", "use more than 0, such as \"5m\"");
+        require(
             self.stale_max >= self.fresh_for,
             "stale_max",
-            "use at least feed.fresh_for; a feed is shown for so long while it is made anew",
+            "use at least feed.fresh_for; a stale feed is served for this long while it is rebuilt",
         );
-        unless(!self.active_within.is_zero(), "active_within", "use more than 0, such as \"168h\"");
-        unless((20..=500).contains(&self.len), "len", "use 20 to 500; pages are turned over at most 500");
-        unless(self.celebrity_followers >= 1, "celebrity_followers", "use 1 or more, such as 10000");
-        unless(self.lossy_follows >= 1, "lossy_follows", "use 1 or more, such as 2000");
-        unless(self.pulls_max >= 1, "pulls_max", "use 1 or more; 0 never makes a feed");
-        unless(!self.rank_timeout.is_zero(), "rank_timeout", "use more than 0, such as \"150ms\"");
-        unless(self.in_flight_max >= 1, "in_flight_max", "use 1 or more; 0 sheds every request");
-        unless(
+        require(!self.active_within.is_zero(), "active_within", "use more than 0, such as \"168h\"");
+        require((20..=500).contains(&self.len), "len", "use 20 to 500; pagination covers at most 500 posts");
+        require(self.celebrity_followers >= 1, "celebrity_followers", "use 1 or more, such as 10000");
+        require(self.lossy_follows >= 1, "lossy_follows", "use 1 or more, such as 2000");
+        require(self.pulls_max >= 1, "pulls_max", "use 1 or more; 0 never builds a feed");
+        require(!self.rank_timeout.is_zero(), "rank_timeout", "use more than 0, such as \"150ms\"");
+        require(self.in_flight_max >= 1, "in_flight_max", "use 1 or more; 0 sheds every request");
+        require(
             (4 << 10..=16 << 20).contains(&self.body_max),
             "body_max",
             "use 4KiB to 16MiB; the longest post takes 20 KiB",
         );
-        unless(self.deadline >= Duration::from_millis(10), "deadline", "use 10ms or more, such as \"5s\"");
-        unless(
+        require(self.deadline >= Duration::from_millis(10), "deadline", "use 10ms or more, such as \"5s\"");
+        require(
             self.heartbeat_ttl >= Duration::from_secs(1),
             "heartbeat_ttl",
             "use 1s or more; shorter ones make a busy machine look dead",
@@ -161,9 +160,9 @@ impl Config {
             ("write_rate", self.write_rate.check()),
         ];
         for (key, problems) in policies {
-            wrong.extend(problems.into_iter().map(|advice| format!("feed.{key}.{advice}")));
+            errors.extend(problems.into_iter().map(|advice| format!("feed.{key}.{advice}")));
         }
-        wrong
+        errors
     }
 }
 
@@ -172,16 +171,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_default_is_right() {
+    fn default_config_is_valid() {
         assert_eq!(Config::default().check(), [] as [&str; 0]);
     }
 
     #[test]
-    fn everything_wrong_is_said_at_once_with_advice() {
-        let everywhere = SocketAddr::from(([0, 0, 0, 0], 7040));
-        let wrong = Config {
-            listen: everywhere,
-            ranker_listen: everywhere,
+    fn check_reports_all_errors_at_once() {
+        let unspecified = SocketAddr::from(([0, 0, 0, 0], 7040));
+        let invalid = Config {
+            listen: unspecified,
+            ranker_listen: unspecified,
             shards: 0,
             cache: 0,
             fresh_for: Duration::ZERO,
@@ -197,7 +196,7 @@ mod tests {
             heartbeat_ttl: Duration::ZERO,
             ..Config::default()
         };
-        assert_eq!(wrong.check().len(), 16, "{:#?}", wrong.check());
+        assert_eq!(invalid.check().len(), 16, "{:#?}", invalid.check());
         let short = Config { stale_max: Duration::from_secs(1), ..Config::default() };
         assert_eq!(short.check().len(), 1);
     }

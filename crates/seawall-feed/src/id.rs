@@ -1,4 +1,4 @@
-//! Names of people, posts and comments: the graph's ids, which say where each lives.
+//! Ids of users, posts and comments. These are graph object ids, which encode the object's shard.
 
 use std::fmt;
 use std::num::NonZeroU64;
@@ -7,24 +7,24 @@ use std::str::FromStr;
 use serde::de::{self, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-/// An object of the graph. In JSON it is a string, because ids go beyond 2^53; a number is read as well.
+/// A graph object id. Serialised as a JSON string because ids exceed 2^53; numbers are also accepted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Id(NonZeroU64);
 
-/// What is no id.
+/// The value is not a valid id.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("an id is a whole number from 1 to 9223372036854775807")]
-pub struct NoId;
+pub struct InvalidId;
 
 impl Id {
-    /// As a number.
+    /// Returns the id as an integer.
     #[inline]
     #[must_use]
     pub fn get(self) -> u64 {
         self.0.get()
     }
 
-    /// As a column holds it.
+    /// Returns the id as an SQL column value.
     #[must_use]
     pub fn to_sql(self) -> i64 {
         self.get().cast_signed()
@@ -32,29 +32,29 @@ impl Id {
 }
 
 impl TryFrom<u64> for Id {
-    type Error = NoId;
+    type Error = InvalidId;
 
     #[inline]
-    fn try_from(number: u64) -> Result<Id, NoId> {
-        NonZeroU64::new(number).filter(|_| i64::try_from(number).is_ok()).map(Id).ok_or(NoId)
+    fn try_from(number: u64) -> Result<Id, InvalidId> {
+        NonZeroU64::new(number).filter(|_| i64::try_from(number).is_ok()).map(Id).ok_or(InvalidId)
     }
 }
 
 impl TryFrom<i64> for Id {
-    type Error = NoId;
+    type Error = InvalidId;
 
     #[inline]
-    fn try_from(number: i64) -> Result<Id, NoId> {
-        u64::try_from(number).map_err(|_| NoId)?.try_into()
+    fn try_from(number: i64) -> Result<Id, InvalidId> {
+        u64::try_from(number).map_err(|_| InvalidId)?.try_into()
     }
 }
 
 impl FromStr for Id {
-    type Err = NoId;
+    type Err = InvalidId;
 
-    fn from_str(text: &str) -> Result<Id, NoId> {
-        let is_plain = text.bytes().all(|byte| byte.is_ascii_digit());
-        text.parse::<u64>().ok().filter(|_| is_plain).ok_or(NoId)?.try_into()
+    fn from_str(text: &str) -> Result<Id, InvalidId> {
+        let is_digits = text.bytes().all(|byte| byte.is_ascii_digit());
+        text.parse::<u64>().ok().filter(|_| is_digits).ok_or(InvalidId)?.try_into()
     }
 }
 
@@ -65,15 +65,15 @@ impl fmt::Display for Id {
 }
 
 impl Serialize for Id {
-    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
-        to.collect_str(self)
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_str(self)
     }
 }
 
 impl<'de> Deserialize<'de> for Id {
-    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Id, D::Error> {
-        struct Either;
-        impl Visitor<'_> for Either {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Id, D::Error> {
+        struct IdVisitor;
+        impl Visitor<'_> for IdVisitor {
             type Value = Id;
 
             fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -92,7 +92,7 @@ impl<'de> Deserialize<'de> for Id {
                 number.try_into().map_err(E::custom)
             }
         }
-        from.deserialize_any(Either)
+        deserializer.deserialize_any(IdVisitor)
     }
 }
 
@@ -101,14 +101,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_id_is_a_string_or_a_number_and_never_0_or_beyond_63_bits() {
+    fn ids_parse_from_strings_or_numbers_within_range() {
         let id: Id = "8246337208320000001".parse().unwrap();
         assert_eq!(serde_json::to_string(&id).unwrap(), r#""8246337208320000001""#);
         for text in [r#""8246337208320000001""#, "8246337208320000001"] {
             assert_eq!(serde_json::from_str::<Id>(text).unwrap(), id);
         }
-        for odd in ["", "0", "-1", "+1", " 1", "1.0", "9223372036854775808", "x"] {
-            assert_eq!(odd.parse::<Id>(), Err(NoId), "{odd:?}");
+        for invalid in ["", "0", "-1", "+1", " 1", "1.0", "9223372036854775808", "x"] {
+            assert_eq!(invalid.parse::<Id>(), Err(InvalidId), "{invalid:?}");
         }
         assert!(serde_json::from_str::<Id>("0").is_err() && serde_json::from_str::<Id>("-5").is_err());
     }

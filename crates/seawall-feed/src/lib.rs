@@ -1,46 +1,46 @@
-//! The feed: post, follow, and a ranked home feed that degrades by design.
+//! Social feed service: posts, follows, and a ranked home feed that degrades gracefully.
 //!
 //! ```text
-//!  API, pages ─► service ─┬─ RESP ─► graph: people, posts, who follows whom
-//!                         ├─ commit ─► queue ─► worker ─► feed cache, notices
-//!                         └─► home feed: cache ─► (gather ─► ranker) ─► fill
+//!  API, pages ─► service ─┬─ RESP ─► graph: users, posts, follows
+//!                         ├─ commit ─► queue ─► worker ─► feed cache, notifications
+//!                         └─► home feed: cache ─► (candidates ─► ranker) ─► hydrate
 //! ```
 //!
 //! ## Where to start reading
 //!
-//! The life of a post: [`api`] reads it, [`service`] writes it to the graph and into the queue ([`storage`]), the worker
-//! ([`fanout`]) brings it to the feeds in the [`cache`]. The life of a home feed: [`home`] looks it up, has it made and
-//! ranked ([`rank`]) where there is none, and fills it with what its posts are now.
+//! Write path: [`api`] parses a post, [`service`] writes it to the graph and the job queue ([`storage`]), and
+//! the worker ([`fanout`]) delivers it to the feeds in the [`cache`]. Read path: [`home`] looks up a feed,
+//! builds and ranks it ([`rank`]) on a miss, and hydrates its entries with the current content of each post.
 //!
 //! ## Roles
 //!
-//! API, worker, ranker and feed cache are roles of one process yet, and speak as if they were not: the ranker is called
-//! over its socket, the worker hears only of what is in the queue, the cache is asked by messages that serialise, by the
-//! ring that says whose reader is where. The graph is called like any other server.
+//! The API, worker, ranker and feed cache run in one process but communicate as if they did not. The ranker
+//! is called over its socket, the worker gets work only from the queue, and the cache takes serialisable
+//! messages, routed by a hash ring of readers. The graph is called like any other server.
 //!
 //! ## What is absent
 //!
-//! No media, no groups, no advertisements. No feed that cannot be lost: everything is in the graph.
+//! There are no media, groups or advertisements. No feed is durable: each can be rebuilt from the graph.
 
 pub mod api;
 pub mod cache;
 mod config;
-pub mod degrade;
+pub mod degradation;
+mod election;
+pub mod error;
 pub mod fanout;
 pub mod graph;
+mod health;
 pub mod home;
 pub mod id;
-mod lead;
 pub mod metrics;
 pub mod model;
 mod page;
 pub mod rank;
-pub mod refusal;
 pub mod service;
 mod stack;
 pub mod storage;
 pub mod time;
-mod vitals;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -57,39 +57,40 @@ use seawall_net::server::{Limits, Server};
 use tokio::sync::watch;
 
 use crate::api::Api;
-use crate::cache::{FeedCache, Lifetimes};
-use crate::degrade::Ladder;
+use crate::cache::{FeedCache, Ttls};
+use crate::degradation::Degradation;
+use crate::election::{Candidate, STANDBY};
 use crate::fanout::Worker;
 use crate::graph::Graph;
-use crate::home::rank::Ranker;
-use crate::home::{Homes, rank as ranking};
-use crate::lead::{Candidate, STANDBY};
+use crate::health::HealthMonitor;
+use crate::home::rank::RankerClient;
+use crate::home::{HomeFeeds, rank as ranking};
 use crate::metrics::Metrics;
 use crate::rank::Model;
-use crate::rank::server::Versioned;
+use crate::rank::server::VersionedModel;
 use crate::service::Service;
 use crate::storage::Storage;
-use crate::vitals::Vitals;
 
 pub use config::Config;
 
-/// The name under which the registry and the configuration know this system.
+/// The name of this system in the registry and the configuration.
 pub const NAME: &str = "feed";
 
-/// How often `/-/ready` looks at the ladder.
-const SHOW: Duration = Duration::from_secs(1);
+/// How often the readiness state and the active ranking model are refreshed.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Starts the system; returns when its sockets accept.
+/// Starts the system and returns once its sockets accept connections.
 ///
 /// # Errors
-/// An address cannot be bound, or the store cannot be opened; the fault says what to do.
+/// An address cannot be bound or the store cannot be opened. The fault includes the fix.
 pub fn start(config: Config, deps: Deps<Config>) -> Starting {
     Box::pin(start_system(config, deps))
 }
 
 async fn start_system(config: Config, deps: Deps<Config>) -> Result<Running, Fault> {
     let host = deps.host;
-    // Every write carries a user's token anyway; operators' calls look at the exposure's tokens themselves.
+    // Writes are authenticated by user tokens, and the operator endpoints check the `[exposure]` tokens
+    // themselves.
     let bound = host.listeners.tcp("feed.listen", config.listen, Purpose::Proxy)?;
     let ranker_bound = host.listeners.tcp("feed.ranker_listen", config.ranker_listen, Purpose::Proxy)?;
     let (addr, ranker_addr) = (bound.addr, ranker_bound.addr);
@@ -97,9 +98,9 @@ async fn start_system(config: Config, deps: Deps<Config>) -> Result<Running, Fau
     let discovery = Discovery::start(deps.discovery, &host);
     let metrics = Metrics::new(&host.metrics);
 
-    let models = follow_models(&storage, &host).await;
+    let models = watch_models(&storage, &host).await;
     let ranker_server = Server {
-        exchange: Arc::new(stack::Door),
+        exchange: Arc::new(stack::PortHandler),
         general: rank::server::router(models),
         admission: Admission::shedding(config.in_flight_max, config.shed.clone(), &host.metrics),
         limits: Limits { deadline: config.rank_timeout, ..Limits::default() },
@@ -107,11 +108,11 @@ async fn start_system(config: Config, deps: Deps<Config>) -> Result<Running, Fau
     };
 
     let clock = host.clock.clone();
-    let ladder = Ladder::new(config.ladder.clone(), clock.now());
+    let degradation = Degradation::new(config.ladder.clone(), clock.now());
     let cache = FeedCache::new(
         cache::Options {
             budget: config.cache,
-            lives: Lifetimes { fresh_for: config.fresh_for, stale_max: config.stale_max },
+            ttls: Ttls { fresh_for: config.fresh_for, stale_max: config.stale_max },
             active_within: config.active_within,
             lossy_above: config.lossy_follows,
         },
@@ -119,26 +120,30 @@ async fn start_system(config: Config, deps: Deps<Config>) -> Result<Running, Fau
     );
     let graph = Graph::new(&discovery, &host);
     let breaker = config.rank_breaker.clone();
-    let ranker = Arc::new(Ranker::new(ranker_addr, breaker, config.rank_timeout, &discovery, &host));
-    let homes = Homes::new(
-        home::Parts {
+    let ranker = Arc::new(RankerClient::new(ranker_addr, breaker, config.rank_timeout, &discovery, &host));
+    let home_feeds = HomeFeeds::new(
+        home::HomeDeps {
             graph: graph.clone(),
             cache: cache.clone(),
             ranker: ranker.clone(),
-            ladder: ladder.clone(),
+            degradation: degradation.clone(),
             clock: clock.clone(),
             tasks: host.tasks.clone(),
             metrics: metrics.clone(),
         },
-        home::Options { len: config.len, celebrity: config.celebrity_followers, pulls_max: config.pulls_max },
+        home::Options {
+            len: config.len,
+            celebrity_threshold: config.celebrity_followers,
+            builds_max: config.pulls_max,
+        },
     );
     let service = Service::new(
-        service::Parts {
+        service::ServiceDeps {
             storage: storage.clone(),
             graph: graph.clone(),
             cache: cache.clone(),
-            homes: homes.clone(),
-            ladder: ladder.clone(),
+            home_feeds: home_feeds.clone(),
+            degradation: degradation.clone(),
             clock: clock.clone(),
             follow_rate: config.follow_rate.clone(),
             write_rate: config.write_rate.clone(),
@@ -146,61 +151,73 @@ async fn start_system(config: Config, deps: Deps<Config>) -> Result<Running, Fau
         host.seed,
     );
 
-    let (serves_sender, serves) = watch::channel(false);
+    let (leader_sender, is_leader) = watch::channel(false);
     let (drained, is_drained) = watch::channel(false);
-    let candidate =
-        Candidate { storage: storage.clone(), tasks: host.tasks.clone(), serves: serves_sender, is_drained };
+    let candidate = Candidate {
+        storage: storage.clone(),
+        tasks: host.tasks.clone(),
+        is_leader: leader_sender,
+        is_drained,
+    };
     let mut election = Election::new(NAME, candidate, Lease::new(addr.to_string())?, &host);
     election.poll().await;
-    let has_graph = graph.is_known();
-    let state = show_state(serves.clone(), graph.is_known(), ladder.clone(), &host);
-    host.tasks.vital("feed-lease", async move { election.run().await });
+    let has_graph = graph.has_instances();
+    let state = publish_state(is_leader.clone(), graph.has_instances(), degradation.clone(), &host);
+    host.tasks.critical("feed-lease", async move { election.run().await });
 
     let worker = Arc::new(Worker {
         storage: storage.clone(),
         graph,
         cache: cache.clone(),
-        homes,
+        home_feeds,
         metrics: metrics.clone(),
         clock,
-        celebrity: config.celebrity_followers,
-        drops: host.plants.has("drop-fanout"),
+        celebrity_threshold: config.celebrity_followers,
+        drop_fanout: host.plants.has("drop-fanout"),
     });
     for shard in 0..config.shards {
-        host.tasks.vital("feed-worker", work(worker.clone(), shard, serves.clone(), host.clone()));
+        host.tasks
+            .critical("feed-worker", run_worker(worker.clone(), shard, is_leader.clone(), host.clone()));
     }
-    let vitals = Vitals::new((ladder, ranker, cache, storage), metrics.clone(), has_graph, &discovery, &host);
-    host.tasks.vital("feed-vitals", vitals.run(host.tasks.clone()));
+    let monitor = HealthMonitor::new(
+        (degradation, ranker, cache, storage),
+        metrics.clone(),
+        has_graph,
+        &discovery,
+        &host,
+    );
+    host.tasks.critical("feed-vitals", monitor.run(host.tasks.clone()));
 
     let admission = Admission::shedding(config.in_flight_max, config.shed.clone(), &host.metrics);
     load::watch(&admission, &host);
     let api = Arc::new(Api {
         service,
         state: state.clone(),
-        operators: host.listeners.exposure().tokens.clone(),
+        operator_tokens: host.listeners.exposure().tokens.clone(),
         body_max: usize::try_from(config.body_max).unwrap_or(usize::MAX),
         tasks: host.tasks.clone(),
     });
     let server = Server {
-        exchange: Arc::new(stack::Door),
+        exchange: Arc::new(stack::PortHandler),
         general: stack::router(&api, &config, metrics.request_queue_depth.clone(), &host),
         admission,
         limits: Limits { deadline: config.deadline, ..Limits::default() },
         ops: Some(Ops::new(NAME, state.clone(), &host)),
     };
     let serving = host.clone();
-    host.tasks.vital("feed-serve", async move {
-        let (on_api, on_ranker) =
+    host.tasks.critical("feed-serve", async move {
+        let (api_drain, ranker_drain) =
             tokio::join!(server.serve(bound, &serving), ranker_server.serve(ranker_bound, &serving));
-        // After the last answer, so that the next process need not wait.
+        // Release the lease after the last response, so the next process need not wait for it to expire.
         drained.send_replace(true);
         drained.closed().await;
-        serving.tasks.finish(End::Stopped(Drained { left: on_api.left + on_ranker.left }));
+        serving.tasks.finish(End::Stopped(Drained { left: api_drain.left + ranker_drain.left }));
     });
 
-    // Last: nobody should be sent here before it serves, and nothing above needs the registry.
+    // Register last: clients must not be routed here before we are ready, and nothing above needs the
+    // registry.
     let (mut first_ready, tasks) = (state.clone(), host.tasks.clone());
-    host.tasks.vital("feed-register", async move {
+    host.tasks.critical("feed-register", async move {
         tokio::select! {
             _ = first_ready.wait_for(State::is_ready) => {
                 discovery.register(registration(NAME, addr, &config));
@@ -212,42 +229,42 @@ async fn start_system(config: Config, deps: Deps<Config>) -> Result<Running, Fau
     Ok(Running::new(vec![endpoint(addr)], state, &host.tasks))
 }
 
-/// Works on a queue while this process serves.
-async fn work(worker: Arc<Worker>, shard: u32, mut serves: watch::Receiver<bool>, host: Host) {
+/// Runs the worker on one shard's queue whenever this process holds the lease.
+async fn run_worker(worker: Arc<Worker>, shard: u32, mut is_leader: watch::Receiver<bool>, host: Host) {
     loop {
         tokio::select! {
-            serving = serves.wait_for(|serves| *serves) => if serving.is_err() { return },
+            serving = is_leader.wait_for(|is_leader| *is_leader) => if serving.is_err() { return },
             _ = host.tasks.stopping() => return,
         }
-        // Another process may have worked on the queue since: what it brought to its own feeds is missing in ours.
-        worker.cache.members().for_each(cache::Member::clear);
-        let mut lost = serves.clone();
+        // Another process may have consumed jobs meanwhile, and our cached feeds lack the posts it delivered.
+        worker.cache.nodes().for_each(cache::CacheNode::clear);
+        let mut leadership = is_leader.clone();
         tokio::select! {
             () = worker.clone().run(shard, host.tasks.clone()) => return,
-            _ = lost.wait_for(|serves| !*serves) => {}
+            _ = leadership.wait_for(|is_leader| !*is_leader) => {}
         }
     }
 }
 
-/// The model in use, for as long as the system runs.
-async fn follow_models(storage: &Storage, host: &Host) -> watch::Receiver<Arc<Versioned>> {
-    let first = load_model(storage).await.unwrap_or_else(built_in);
-    let (send, models) = watch::channel(first);
+/// Watches the active ranking model until the system stops.
+async fn watch_models(storage: &Storage, host: &Host) -> watch::Receiver<Arc<VersionedModel>> {
+    let initial = load_model(storage).await.unwrap_or_else(built_in);
+    let (sender, models) = watch::channel(initial);
     let (storage, tasks) = (storage.clone(), host.tasks.clone());
     let mut changed = storage.changed(0);
-    host.tasks.vital("feed-models", async move {
+    host.tasks.critical("feed-models", async move {
         loop {
-            // A busy store changes all the time, a model hardly ever.
-            if !tasks.sleep(SHOW).await {
+            // Poll at an interval: a busy store changes constantly, the model rarely.
+            if !tasks.sleep(REFRESH_INTERVAL).await {
                 return;
             }
             if changed.has_changed().unwrap_or(true) {
                 changed.borrow_and_update();
-                if let Some(now) = load_model(&storage).await {
-                    send.send_if_modified(|old| {
-                        let is_new = **old != *now;
+                if let Some(latest) = load_model(&storage).await {
+                    sender.send_if_modified(|old| {
+                        let is_new = **old != *latest;
                         if is_new {
-                            *old = now;
+                            *old = latest;
                         }
                         is_new
                     });
@@ -258,55 +275,55 @@ async fn follow_models(storage: &Storage, host: &Host) -> watch::Receiver<Arc<Ve
     models
 }
 
-fn built_in() -> Arc<Versioned> {
-    Arc::new(Versioned { version: 0, model: Model::built_in() })
+fn built_in() -> Arc<VersionedModel> {
+    Arc::new(VersionedModel { version: 0, model: Model::built_in() })
 }
 
-/// Nothing while the store cannot say which model is in use.
-async fn load_model(storage: &Storage) -> Option<Arc<Versioned>> {
+/// Loads the active model, or returns `None` if the store cannot be read.
+async fn load_model(storage: &Storage) -> Option<Arc<VersionedModel>> {
     let stored = match storage.models().await {
         Ok(stored) => stored,
-        Err(trouble) => {
-            tracing::warn!(%trouble, "models cannot be read; ranking goes on as before");
+        Err(error) => {
+            tracing::warn!(%error, "cannot read ranking models; keeping the current model");
             return None;
         }
     };
-    let Some(used) = stored.into_iter().find(|model| model.in_use) else { return Some(built_in()) };
-    match Model::parse(used.text.as_bytes()) {
-        Ok(model) => Some(Arc::new(Versioned { version: used.version, model })),
+    let Some(active) = stored.into_iter().find(|model| model.in_use) else { return Some(built_in()) };
+    match Model::parse(active.text.as_bytes()) {
+        Ok(model) => Some(Arc::new(VersionedModel { version: active.version, model })),
         Err(error) => {
-            tracing::error!(version = used.version, %error, "the model in use cannot be read; the built-in one ranks");
+            tracing::error!(version = active.version, %error, "cannot parse the active model; using the built-in model");
             Some(built_in())
         }
     }
 }
 
-/// What `/-/ready` reads: standing by, or as the ladder says. Until a graph is found for the first time there is nothing
-/// to serve; once it was there, its loss is a level of degradation.
-fn show_state(
-    mut serves: watch::Receiver<bool>,
+/// Publishes the state for `/-/ready`: standby, or the degradation state. The process is not ready until it
+/// first discovers a graph; losing the graph later is a degradation level.
+fn publish_state(
+    mut is_leader: watch::Receiver<bool>,
     mut graph: watch::Receiver<bool>,
-    ladder: Ladder,
+    degradation: Degradation,
     host: &Host,
 ) -> watch::Receiver<State> {
     let mut has_graph = *graph.borrow_and_update();
-    let now = move |serves: bool, has_graph: bool| match (serves, has_graph) {
+    let current_state = move |is_leader: bool, has_graph: bool| match (is_leader, has_graph) {
         (false, _) => STANDBY,
-        (true, false) => State::Starting("looking for the graph"),
-        (true, true) => ladder.state(),
+        (true, false) => State::Starting("discovering the graph"),
+        (true, true) => degradation.state(),
     };
-    let (send, state) = watch::channel(now(*serves.borrow_and_update(), has_graph));
+    let (sender, state) = watch::channel(current_state(*is_leader.borrow_and_update(), has_graph));
     let tasks = host.tasks.clone();
-    host.tasks.vital("feed-state", async move {
+    host.tasks.critical("feed-state", async move {
         loop {
             tokio::select! {
-                _ = serves.changed() => {}
+                _ = is_leader.changed() => {}
                 _ = graph.changed() => {}
-                is_over = tasks.sleep(SHOW) => if !is_over { return },
+                is_running = tasks.sleep(REFRESH_INTERVAL) => if !is_running { return },
             }
             has_graph |= *graph.borrow_and_update();
-            let state = now(*serves.borrow_and_update(), has_graph);
-            send.send_if_modified(|old| {
+            let state = current_state(*is_leader.borrow_and_update(), has_graph);
+            sender.send_if_modified(|old| {
                 let is_new = *old != state;
                 if is_new {
                     *old = state;

@@ -1,101 +1,102 @@
-//! Everything this system counts. Labels come from the closed sets below.
+//! Prometheus metrics of the feed. All labels come from the closed sets below.
 
 use std::time::Duration;
 
 use prometheus_client::encoding::EncodeLabelSet;
 use seawall_net::telemetry::{Counter, Family, Gauge, Histogram, Scope};
 
-use crate::cache::Usage;
+use crate::cache::CacheStats;
 
-/// How a home feed was served.
+/// Where a home feed response came from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Served {
-    /// It was ready.
-    Ready,
-    /// It was made while its reader waited.
-    Made,
-    /// The graph could not be asked: what was shown last.
+pub enum FeedSource {
+    /// The feed was cached.
+    Cached,
+    /// The feed was built during the request.
+    Built,
+    /// The graph was unavailable, so the last served page was returned.
     Stale,
-    /// Nor was there anything shown before.
-    Nothing,
+    /// The graph was unavailable and there was no earlier page.
+    Unavailable,
 }
 
-impl Served {
+impl FeedSource {
     fn name(self) -> &'static str {
         match self {
-            Served::Ready => "ready",
-            Served::Made => "made",
-            Served::Stale => "stale",
-            Served::Nothing => "nothing",
+            FeedSource::Cached => "ready",
+            FeedSource::Built => "made",
+            FeedSource::Stale => "stale",
+            FeedSource::Unavailable => "nothing",
         }
     }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct How {
+struct SourceLabel {
     how: &'static str,
 }
 
-/// Handles, made once per start.
+/// Metric handles, created once per start.
 #[derive(Clone)]
 pub struct Metrics {
-    homes: Family<How, Counter>,
+    home_requests: Family<SourceLabel, Counter>,
     hits: Counter,
     misses: Counter,
     feeds: Gauge,
     feed_bytes: Gauge,
-    /// Seconds from a post to the last feed it was brought to (S1, Cache Invalidation: below 5 s).
+    /// Seconds from posting until delivery to the last feed. The target is under 5 s.
     pub freshness_seconds: Histogram,
-    /// Posts brought to feeds.
+    /// Posts delivered to feeds.
     pub deliveries: Counter,
-    /// Jobs that wait in the queue.
+    /// Jobs waiting in the queue.
     pub jobs_waiting: Gauge,
-    /// Jobs done.
+    /// Jobs completed.
     pub jobs_done: Counter,
-    /// Requests that are being worked on (S1, auto-scaling by `feed_request_queue_depth`).
+    /// Requests in flight. Intended as an autoscaling signal.
     pub request_queue_depth: Gauge,
-    /// The highest level of degradation that holds.
+    /// The highest active degradation level.
     pub level: Gauge,
 }
 
 impl Metrics {
-    /// The metrics of this system.
+    /// Registers the metrics.
     #[must_use]
     pub fn new(scope: &Scope) -> Metrics {
         Metrics {
-            homes: scope.counters("homes", "Home feeds, by how they were served"),
-            hits: scope.counter("cache_hits", "Looks at the feed cache that found a feed"),
-            misses: scope.counter("cache_misses", "Looks at the feed cache that found none"),
+            home_requests: scope.counters("homes", "Home feed requests, by how they were served"),
+            hits: scope.counter("cache_hits", "Feed cache hits"),
+            misses: scope.counter("cache_misses", "Feed cache misses"),
             feeds: scope.gauge("cache_feeds", "Feeds in memory"),
-            feed_bytes: scope.gauge("cache_bytes", "Bytes of memory they take"),
+            feed_bytes: scope.gauge("cache_bytes", "Memory used by cached feeds, in bytes"),
             freshness_seconds: scope
-                .seconds("freshness_seconds", "Time from a post to the feeds it was brought to"),
-            deliveries: scope.counter("deliveries", "Posts brought to feeds"),
-            jobs_waiting: scope.gauge("jobs_waiting", "Jobs that wait in the queue"),
-            jobs_done: scope.counter("jobs_done", "Jobs done"),
-            request_queue_depth: scope
-                .gauge("request_queue_depth", "Requests that are being worked on or wait for it"),
-            level: scope.gauge("ladder_level", "The highest level of degradation that holds; 0 is none"),
+                .seconds("freshness_seconds", "Time from posting until delivery to followers' feeds"),
+            deliveries: scope.counter("deliveries", "Posts delivered to feeds"),
+            jobs_waiting: scope.gauge("jobs_waiting", "Jobs waiting in the queue"),
+            jobs_done: scope.counter("jobs_done", "Jobs completed"),
+            request_queue_depth: scope.gauge("request_queue_depth", "Requests in flight or queued"),
+            level: scope.gauge("ladder_level", "Highest active degradation level; 0 is normal operation"),
         }
     }
 
-    /// Counts a home feed.
-    pub fn served(&self, how: Served) {
-        self.homes.get_or_create(&How { how: how.name() }).inc();
+    /// Counts a home feed request.
+    pub fn record_home_request(&self, source: FeedSource) {
+        self.home_requests.get_or_create(&SourceLabel { how: source.name() }).inc();
     }
 
-    /// Counts a post's way to the feeds it was brought to.
-    pub fn spread(&self, took: Duration, feeds: u32) {
-        self.freshness_seconds.observe(took.as_secs_f64());
+    /// Records the latency and reach of one fan-out.
+    pub fn record_fanout(&self, latency: Duration, feeds: u32) {
+        self.freshness_seconds.observe(latency.as_secs_f64());
         self.deliveries.inc_by(u64::from(feeds));
     }
 
-    /// Shows how the cache is used. Its counters go on from what was shown before.
-    pub fn usage(&self, usage: Usage) {
-        for (counter, now) in [(&self.hits, usage.hits), (&self.misses, usage.misses)] {
-            counter.inc_by(now.saturating_sub(counter.get()));
+    /// Publishes cache statistics, advancing the counters to the cache's totals.
+    pub fn record_cache_stats(&self, record_cache_stats: CacheStats) {
+        for (counter, total) in
+            [(&self.hits, record_cache_stats.hits), (&self.misses, record_cache_stats.misses)]
+        {
+            counter.inc_by(total.saturating_sub(counter.get()));
         }
-        self.feeds.set(i64::try_from(usage.feeds).unwrap_or(i64::MAX));
-        self.feed_bytes.set(i64::try_from(usage.bytes).unwrap_or(i64::MAX));
+        self.feeds.set(i64::try_from(record_cache_stats.feeds).unwrap_or(i64::MAX));
+        self.feed_bytes.set(i64::try_from(record_cache_stats.bytes).unwrap_or(i64::MAX));
     }
 }

@@ -1,5 +1,4 @@
-//! What people see of each other, as JSON carries it. The API answers with these, pages are made of them, and the
-//! command line reads them.
+//! JSON types of the API. The web pages and the command line use them too.
 
 use std::ops::Deref;
 use std::sync::Arc;
@@ -10,38 +9,39 @@ use serde_json::value::RawValue;
 use crate::cache::message::Order;
 use crate::id::Id;
 
-/// Somebody, beside what they said.
+/// A user's id and names, as shown next to a post or comment.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Author {
-    /// Who.
+    /// User id.
     pub id: Id,
-    /// Unique; `/@handle` is their page.
+    /// Unique handle. The user's page is `/@handle`.
     pub handle: String,
-    /// As shown.
+    /// Display name.
     pub name: String,
 }
 
-/// Somebody's profile.
+/// A user profile.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct User {
-    /// Who.
+    /// Id and names.
     #[serde(flatten)]
     pub author: Author,
-    /// In their own words.
+    /// The user's bio.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub about: Option<String>,
-    /// How many follow them.
+    /// Number of followers.
     pub followers: u32,
-    /// How many they follow.
+    /// Number of followed users.
     pub follows: u32,
-    /// How many posts there are.
+    /// Number of posts.
     pub posts: u32,
-    /// What the caller has to do with them; left out for strangers and for oneself.
+    /// The caller's relation to this user. Omitted for unauthenticated callers and for the caller's own
+    /// profile.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub you: Option<Relation>,
 }
 
-/// What two people have to do with each other, from the caller's side.
+/// The caller's relation to another user.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Relation {
     /// The caller follows them.
@@ -52,74 +52,74 @@ pub struct Relation {
     pub block: bool,
 }
 
-/// A post as somebody sees it.
+/// A post as one viewer sees it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Item {
-    /// The post.
+    /// Post id.
     pub id: Id,
-    /// Whose.
+    /// The post's author.
     pub author: Author,
-    /// What it says.
+    /// The post's text.
     pub text: String,
-    /// A page it shows.
+    /// Attached link.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub url: Option<String>,
-    /// When it was posted, or shared where somebody shared it; seconds since 1970.
+    /// When it was posted, or shared if `shared_by` is set, in Unix seconds.
     pub at: u32,
-    /// When it was last changed.
+    /// When it was last edited, in Unix seconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub edited: Option<u32>,
-    /// Who shared it, where it is here for that.
+    /// The sharer, if the item appears because of a share.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub shared_by: Option<Author>,
-    /// Reactions.
+    /// Number of reactions.
     pub reactions: u32,
-    /// Comments.
+    /// Number of comments.
     pub comments: u32,
-    /// How often it was shared.
+    /// Number of shares.
     pub shares: u32,
     /// The caller's own reaction.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub your_reaction: Option<Reaction>,
 }
 
-/// An item that many readers share, with its JSON where it was written before.
+/// A reference-counted [`Item`], optionally with its pre-serialised JSON.
 #[derive(Debug, Clone)]
-pub struct Shown(Arc<(Item, Option<Box<RawValue>>)>);
+pub struct CachedItem(Arc<(Item, Option<Box<RawValue>>)>);
 
-impl Shown {
-    /// Written once for all who are shown it.
+impl CachedItem {
+    /// Serialises the item once for all readers.
     #[must_use]
-    pub fn written(item: Item) -> Shown {
-        // It always can be written; if not, whoever writes the page says so.
+    pub fn with_json(item: Item) -> CachedItem {
+        // Serialisation cannot fail. If it did, serialising the page would report the error.
         let json = serde_json::value::to_raw_value(&item).ok();
-        Shown(Arc::new((item, json)))
+        CachedItem(Arc::new((item, json)))
     }
 
-    /// Whether they are one and the same, which is quicker to tell than whether they are equal.
+    /// Compares by pointer, which is faster than comparing by value.
     #[must_use]
-    pub fn is(&self, other: &Shown) -> bool {
+    pub fn ptr_eq(&self, other: &CachedItem) -> bool {
         Arc::ptr_eq(&self.0, &other.0)
     }
 
-    /// Bytes it takes.
+    /// Returns the memory used, in bytes.
     #[must_use]
     pub fn size(&self) -> usize {
         let (item, json) = &*self.0;
-        let names = |who: &Author| who.name.len() + who.handle.len();
+        let names = |author: &Author| author.name.len() + author.handle.len();
         let names = names(&item.author) + item.shared_by.as_ref().map_or(0, names);
         let texts = item.text.len() + item.url.as_ref().map_or(0, String::len) + names;
         size_of_val(&*self.0) + texts + json.as_ref().map_or(0, |json| json.get().len())
     }
 }
 
-impl From<Item> for Shown {
-    fn from(item: Item) -> Shown {
-        Shown(Arc::new((item, None)))
+impl From<Item> for CachedItem {
+    fn from(item: Item) -> CachedItem {
+        CachedItem(Arc::new((item, None)))
     }
 }
 
-impl Deref for Shown {
+impl Deref for CachedItem {
     type Target = Item;
 
     fn deref(&self) -> &Item {
@@ -127,50 +127,50 @@ impl Deref for Shown {
     }
 }
 
-impl PartialEq for Shown {
-    fn eq(&self, other: &Shown) -> bool {
+impl PartialEq for CachedItem {
+    fn eq(&self, other: &CachedItem) -> bool {
         **self == **other
     }
 }
 
-impl Eq for Shown {}
+impl Eq for CachedItem {}
 
-impl Serialize for Shown {
-    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+impl Serialize for CachedItem {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         match &self.0.1 {
-            Some(json) => json.serialize(to),
-            None => self.0.0.serialize(to),
+            Some(json) => json.serialize(serializer),
+            None => self.0.0.serialize(serializer),
         }
     }
 }
 
-impl<'de> Deserialize<'de> for Shown {
-    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Shown, D::Error> {
-        Item::deserialize(from).map(Shown::from)
+impl<'de> Deserialize<'de> for CachedItem {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<CachedItem, D::Error> {
+        Item::deserialize(deserializer).map(CachedItem::from)
     }
 }
 
-/// What one can feel about a post in a click.
+/// A reaction to a post.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Reaction {
-    /// Good.
+    /// Thumbs up.
     #[default]
     Like,
-    /// Very good.
+    /// Heart.
     Love,
-    /// Funny.
+    /// Laughing face.
     Laugh,
-    /// Surprising.
+    /// Surprised face.
     Wow,
-    /// Sad.
+    /// Sad face.
     Sad,
-    /// Not good at all.
+    /// Angry face.
     Angry,
 }
 
 impl Reaction {
-    /// All of them, with the sign that stands for each.
+    /// Every reaction with its name and emoji.
     pub const ALL: [(Reaction, &'static str, &'static str); 6] = [
         (Reaction::Like, "like", "👍"),
         (Reaction::Love, "love", "❤️"),
@@ -180,114 +180,118 @@ impl Reaction {
         (Reaction::Angry, "angry", "😠"),
     ];
 
-    /// As in JSON and in the graph.
+    /// Returns the name used in JSON and in the graph.
     #[must_use]
     pub fn name(self) -> &'static str {
         Reaction::ALL[self as usize].1
     }
 
-    /// Of this name.
+    /// Looks up a reaction by name.
     #[must_use]
-    pub fn named(name: &str) -> Option<Reaction> {
-        Reaction::ALL.iter().find(|(_, known, _)| *known == name).map(|(reaction, ..)| *reaction)
+    pub fn from_name(name: &str) -> Option<Reaction> {
+        Reaction::ALL.iter().find(|(_, candidate, _)| *candidate == name).map(|(reaction, ..)| *reaction)
     }
 }
 
-/// A page of somebody's home feed.
+/// One page of a home feed.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub struct Home {
-    /// Best first. Shared with what is kept for the case that the graph cannot be asked.
-    #[serde(with = "shared")]
-    pub items: Arc<[Shown]>,
-    /// To be sent as `after` for the next page; left out on the last.
+pub struct FeedPage {
+    /// Best first. The allocation is shared with the fallback page kept for graph outages.
+    #[serde(with = "arc_slice")]
+    pub items: Arc<[CachedItem]>,
+    /// Cursor to send as `after` for the next page. Omitted on the last page.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next: Option<String>,
-    /// By what they are in order.
+    /// How the items are ordered.
     pub order: Order,
-    /// The version of the model that ranked them; 0 is the built-in one.
+    /// Version of the ranking model; 0 is the built-in one.
     pub model: u64,
-    /// The level of degradation, 0 for none.
+    /// Degradation level; 0 is normal operation.
     pub level: u8,
-    /// These are what was shown last, because the graph could not be asked.
+    /// The graph was unavailable, so this repeats the last page served.
     #[serde(default, skip_serializing_if = "is_false")]
     pub stale: bool,
-    /// Posts of some people are left out, because the caller follows so many.
+    /// Some posts are omitted because the caller follows too many users.
     #[serde(default, skip_serializing_if = "is_false")]
     pub sampled: bool,
-    /// For people: what is not as it should be, or why there is nothing.
+    /// Banner text that explains a degradation or an empty feed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub notice: Option<String>,
 }
 
-/// A page of something else that has an order in time.
+/// One page of a chronological list.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Timeline<T> {
     /// Newest first.
     pub items: Vec<T>,
-    /// To be sent as `after` for the next page; left out on the last.
+    /// Cursor to send as `after` for the next page. Omitted on the last page.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next: Option<String>,
 }
 
-/// A comment as shown.
+/// A comment on a post.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Comment {
-    /// The comment.
+    /// Comment id.
     pub id: Id,
-    /// Whose.
+    /// The comment's author.
     pub author: Author,
-    /// What it says.
+    /// The comment's text.
     pub text: String,
-    /// Seconds since 1970.
+    /// Creation time, in Unix seconds.
     pub at: u32,
 }
 
-/// Something the caller is told.
+/// A notification for the caller.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Notice {
-    /// Rises with time.
+pub struct Notification {
+    /// Notification id. Increases with time.
     pub id: String,
-    /// Who did it.
+    /// The user that performed the action.
     pub from: Author,
-    /// Seconds since 1970.
+    /// Time of the action, in Unix seconds.
     pub at: u32,
-    /// What.
+    /// The action.
     #[serde(flatten)]
-    pub what: crate::storage::Deed,
+    pub kind: crate::storage::NotificationKind,
 }
 
-/// Why a post is in the caller's feed, and where.
+/// Explains why a post is in the caller's feed and how it was ranked.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Why {
-    /// For people.
+pub struct Explanation {
+    /// Human-readable reasons.
     pub words: Vec<String>,
-    /// By how much each reason puts it above the average of the feed, in the ranker's points; left out when no model
-    /// ranked it.
+    /// Each reason's score contribution relative to the feed's average. Omitted if no model ranked the post.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub points: Vec<(crate::rank::Reason, f32)>,
-    /// The version of the model.
+    /// Version of the ranking model.
     pub model: u64,
 }
 
-/// A shared list as JSON: a list.
-mod shared {
+/// Serialises an `Arc<[CachedItem]>` as a JSON array.
+mod arc_slice {
     use std::sync::Arc;
 
     use serde::{Deserialize, Deserializer, Serializer};
 
-    use super::Shown;
+    use super::CachedItem;
 
-    pub(super) fn serialize<S: Serializer>(items: &Arc<[Shown]>, to: S) -> Result<S::Ok, S::Error> {
-        to.collect_seq(items.iter())
+    pub(super) fn serialize<S: Serializer>(
+        items: &Arc<[CachedItem]>,
+        serializer: S,
+    ) -> Result<S::Ok, S::Error> {
+        serializer.collect_seq(items.iter())
     }
 
-    pub(super) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Arc<[Shown]>, D::Error> {
-        Vec::deserialize(from).map(Arc::from)
+    pub(super) fn deserialize<'de, D: Deserializer<'de>>(
+        deserializer: D,
+    ) -> Result<Arc<[CachedItem]>, D::Error> {
+        Vec::deserialize(deserializer).map(Arc::from)
     }
 }
 
-fn is_false(is: &bool) -> bool {
-    !is
+fn is_false(value: &bool) -> bool {
+    !value
 }
 
 #[cfg(test)]
@@ -295,7 +299,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_item_reads_the_same_however_it_was_written() {
+    fn preserialised_item_matches_plain_json() {
         let author = Author { id: 5_u64.try_into().unwrap(), handle: "ada".into(), name: "A \"L\"".into() };
         let item = Item {
             id: 7_u64.try_into().unwrap(),
@@ -310,19 +314,19 @@ mod tests {
             shares: 0,
             your_reaction: Some(Reaction::Wow),
         };
-        let home = |items: [Shown; 1]| Home { items: items.into(), ..Home::default() };
-        let (written, plain) = (home([Shown::written(item.clone())]), home([item.into()]));
-        let json = serde_json::to_string(&written).unwrap();
+        let home = |items: [CachedItem; 1]| FeedPage { items: items.into(), ..FeedPage::default() };
+        let (preserialised, plain) = (home([CachedItem::with_json(item.clone())]), home([item.into()]));
+        let json = serde_json::to_string(&preserialised).unwrap();
         assert_eq!(json, serde_json::to_string(&plain).unwrap());
-        assert_eq!(serde_json::from_str::<Home>(&json).unwrap(), plain);
+        assert_eq!(serde_json::from_str::<FeedPage>(&json).unwrap(), plain);
     }
 
     #[test]
-    fn reactions_are_known_by_their_names() {
+    fn reaction_names_round_trip() {
         for (reaction, name, _) in Reaction::ALL {
-            assert_eq!((Reaction::named(name), reaction.name()), (Some(reaction), name));
+            assert_eq!((Reaction::from_name(name), reaction.name()), (Some(reaction), name));
             assert_eq!(serde_json::to_string(&reaction).unwrap(), format!("{name:?}"));
         }
-        assert_eq!(Reaction::named("meh"), None);
+        assert_eq!(Reaction::from_name("meh"), None);
     }
 }

@@ -1,11 +1,12 @@
-//! What happens to every request, outermost first.
+//! The request stack, outermost layer first.
 //!
-//! 1. The port: limits on connections and heads, our own pages (`/-/ready` stays readable when everything else is shed),
-//!    and admission: a shed request should cost nearly nothing. What is shed first is said by `api::priority`.
-//! 2. A count of what is being worked on, for whoever scales by it; and the words: who asked for a page gets a refusal as
-//!    one, whoever below refused.
-//! 3. The deadline: nobody works for a caller who has left. Writes that were begun go on all the same.
-//! 4. The API and the pages; both call the same service. Signing up has a limit for each address.
+//! 1. The server: connection and header limits, the operational endpoints (`/-/ready` responds even when
+//!    everything else is shed), and admission control, so a shed request costs almost nothing.
+//!    `api::priority` decides what is shed first.
+//! 2. The in-flight gauge, for autoscaling. This layer also renders errors from all inner layers as HTML for
+//!    browsers.
+//! 3. The deadline: work stops once the caller has given up. Writes already started still complete.
+//! 4. The API and the web pages, which call the same service. Sign-ups are rate limited per address.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -14,7 +15,7 @@ use axum::Router;
 use axum::extract::{Request, State};
 use axum::middleware::{Next, from_fn_with_state};
 use axum::response::Response;
-use seawall_net::exchange::{Exchange, Finish, Head, Next as Then, Out, Step, Upstream};
+use seawall_net::exchange::{Exchange, Finish, Head, InlineResponse, Next as Then, Step, Upstream};
 use seawall_net::host::Host;
 use seawall_net::layer::deadline::DeadlineLayer;
 use seawall_net::layer::rate::RateLimitLayer;
@@ -27,10 +28,10 @@ use crate::api::{self, Api};
 use crate::config::Config;
 use crate::page;
 
-/// Leaves every request to the router, and says how much it matters.
-pub(crate) struct Door;
+/// Assigns each request a priority and passes it to the router.
+pub(crate) struct PortHandler;
 
-impl Exchange for Door {
+impl Exchange for PortHandler {
     type Held = Infallible;
 
     fn priority(&self, head: &Head<'_>) -> Priority {
@@ -38,10 +39,10 @@ impl Exchange for Door {
     }
 
     fn refused(&self, head: &Head<'_>, problem: Problem) -> Response {
-        page::told(page::is_wanted(head.headers, head.path), problem)
+        page::error_response(page::is_page_request(head.headers, head.path), problem)
     }
 
-    fn on_head(&self, _: &Head<'_>, _: Mono, _: &mut Out) -> Then<Infallible> {
+    fn on_head(&self, _: &Head<'_>, _: Mono, _: &mut InlineResponse) -> Then<Infallible> {
         Then::General
     }
 
@@ -54,34 +55,33 @@ impl Exchange for Door {
     }
 }
 
-/// Everything on the port besides our own pages.
+/// Builds the router for everything except the operational endpoints.
 pub(crate) fn router(api: &Arc<Api>, config: &Config, depth: Gauge, host: &Host) -> Router {
-    // One table for both: whoever signs people up by program does it by form as well.
+    // The API and the form share one limiter, or a script could use both to double its limit.
     let sign_ups = RateLimitLayer::new("sign_ups", &config.sign_up_rate, host);
     api::router(sign_ups.clone())
         .merge(page::router(sign_ups))
-        .fallback(api::no_page)
-        .method_not_allowed_fallback(api::wrong_method)
+        .fallback(api::not_found)
+        .method_not_allowed_fallback(api::method_not_allowed)
         .with_state(api.clone())
         .layer(DeadlineLayer::new(host.clock.clone()))
-        .layer(from_fn_with_state(depth, counted))
+        .layer(from_fn_with_state(depth, track_request))
 }
 
-/// Counts a request for as long as somebody waits for its answer, and tells people otherwise than programs what was
-/// refused.
-async fn counted(State(depth): State<Gauge>, request: Request, next: Next) -> Response {
-    struct Here(Gauge);
-    impl Drop for Here {
+/// Counts the request as in flight until it completes or is dropped, and renders errors as HTML for browsers.
+async fn track_request(State(depth): State<Gauge>, request: Request, next: Next) -> Response {
+    struct InFlightGuard(Gauge);
+    impl Drop for InFlightGuard {
         fn drop(&mut self) {
             self.0.dec();
         }
     }
     depth.inc();
-    let _here = Here(depth);
-    let is_page = page::is_wanted(request.headers(), request.uri().path());
+    let _guard = InFlightGuard(depth);
+    let is_page = page::is_page_request(request.headers(), request.uri().path());
     let mut response = next.run(request).await;
     match response.extensions_mut().remove::<Problem>() {
-        Some(problem) if is_page => page::told(true, problem),
+        Some(problem) if is_page => page::error_response(true, problem),
         _ => response,
     }
 }
@@ -99,7 +99,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn who_waited_too_long_for_a_page_is_told_on_one() {
+    async fn deadline_error_is_html_only_for_page_requests() {
         let clock = Arc::new(SystemClock::new());
         let deadline = Deadline::after(clock.now(), std::time::Duration::ZERO);
         let never = get(async || std::future::pending::<()>().await);
@@ -107,16 +107,16 @@ mod tests {
             .route("/", never.clone())
             .route("/api/v1/home", never)
             .layer(DeadlineLayer::new(clock))
-            .layer(from_fn_with_state(Gauge::default(), counted));
-        for (path, accept, kind) in [
+            .layer(from_fn_with_state(Gauge::default(), track_request));
+        for (path, accept, content_type) in [
             ("/", "text/html,application/xhtml+xml", "text/html; charset=utf-8"),
             ("/", "*/*", "application/json"),
             ("/api/v1/home", "text/html", "application/json"),
         ] {
             let request = Request::get(path).header(ACCEPT, accept).extension(deadline);
-            let answer = router.clone().oneshot(request.body(Body::empty()).unwrap()).await.unwrap();
-            assert_eq!(answer.status().as_u16(), 504, "{path}");
-            assert_eq!(answer.headers()[CONTENT_TYPE], kind, "{path} for {accept}");
+            let response = router.clone().oneshot(request.body(Body::empty()).unwrap()).await.unwrap();
+            assert_eq!(response.status().as_u16(), 504, "{path}");
+            assert_eq!(response.headers()[CONTENT_TYPE], content_type, "{path} for {accept}");
         }
     }
 }

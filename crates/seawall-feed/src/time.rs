@@ -1,10 +1,10 @@
-//! The time of a post, comment, share or follow, as the graph assigned it.
+//! Timestamps that the graph assigns to posts, comments, shares and follows.
 
 use serde::{Deserialize, Serialize};
 
 const MICROS_PER_SECOND: u64 = 1_000_000;
 
-/// Microseconds since 1970. The API shows seconds; the fraction orders what was created within one.
+/// Microseconds since the Unix epoch. The API shows seconds; the fraction orders items within a second.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Timestamp(u64);

@@ -1,4 +1,4 @@
-//! What can be asked of a graph, after names have become numbers and before anything is looked up.
+//! The graph's data model, write operations and errors, with schema names already resolved to numbers.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -7,231 +7,237 @@ use xxhash_rust::xxh3::xxh3_64;
 use crate::id::Id;
 pub use crate::time::Time;
 
-/// The number of an object type in the schema. Never used for another.
+/// The schema's number for an object type (TAO's `otype`). Never reused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct ObjectType(pub u16);
 
-/// The number of an association type in the schema. Never used for another.
+/// The schema's number for an association type (TAO's `atype`). Never reused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct AssocType(pub u16);
 
-/// How often an object or a list was changed. Rises by one with each change; 0 never was anything.
+/// The version of an object or association list. Each change adds one; 0 means it never existed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Version(pub u64);
 
-/// Fields, encoded as the schema says ([`crate::schema`]).
+/// Field values in the encoding of [`crate::schema`].
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Data(Bytes);
 
-/// An object.
+/// A typed node of the graph.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Object {
-    /// Its name.
+    /// The object's id.
     pub id: Id,
-    /// What kind of thing it is.
+    /// The object's type.
     pub otype: ObjectType,
-    /// How often it was changed.
+    /// The number of changes so far.
     pub version: Version,
-    /// What is known of it.
+    /// The encoded fields.
     pub data: Data,
 }
 
-/// An association, seen from its list.
+/// An association as an element of its list, which implies `id1` and the type.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Edge {
-    /// The other end.
+    /// The destination id.
     pub id2: Id,
-    /// What the list is sorted by.
+    /// The list's sort key.
     pub time: Time,
-    /// What is known of it.
+    /// The encoded fields.
     pub data: Data,
 }
 
-/// What is cached, versioned and told about: an object, or all associations of one type from one id.
+/// The unit of caching, versioning and invalidation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Key {
     /// An object.
     Object(Id),
-    /// A list.
+    /// An association list: all associations of one type from one id.
     List(Id, AssocType),
 }
 
-/// Where a new object is to live.
+/// How the id, and so the shard, of a new object is chosen.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Home {
-    /// Wherever chance says.
+pub enum Placement {
+    /// In a random shard.
     Anywhere,
-    /// In the shard of this id, so that what belongs together is read together.
+    /// In the same logical shard as this id, so related data is read together.
     Near(Id),
-    /// With this id, as it had elsewhere. Refused if the id was ever used here.
+    /// With exactly this id, as in an import. Rejected if the id was ever used in this graph.
     Exactly(Id),
 }
 
-/// A change asked for.
+/// A write operation.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Write {
-    /// A new object.
+    /// Creates an object.
     ObjectAdd {
-        /// Its type.
+        /// The object's type.
         otype: ObjectType,
-        /// Its fields.
+        /// The encoded fields.
         data: Data,
-        /// Where.
-        home: Home,
+        /// How to choose the id.
+        #[serde(rename = "home")]
+        placement: Placement,
     },
-    /// Some fields of an object.
+    /// Updates some fields of an object.
     ObjectUpdate {
-        /// Which.
+        /// The object's id.
         id: Id,
-        /// Fields that get a value.
+        /// Fields to set.
         set: Data,
-        /// Numbers of fields that lose theirs.
+        /// Numbers of the fields to remove.
         unset: Vec<u8>,
-        /// Only if it has this version.
+        /// Update only if the object has this version.
         if_version: Option<Version>,
     },
-    /// An object is gone. Its associations stay (as in TAO): whoever follows one finds nobody.
+    /// Deletes an object. As in TAO, its associations remain and dangle.
     ObjectDelete {
-        /// Which.
+        /// The object's id.
         id: Id,
     },
-    /// An association is there, with this time and these fields, whatever was there before; and its inverse, where the
-    /// schema names one.
+    /// Adds or overwrites an association, and its inverse if the schema defines one.
     AssocAdd {
-        /// One end.
+        /// The source id.
         id1: Id,
-        /// Its type.
+        /// The association type.
         atype: AssocType,
-        /// The other end.
+        /// The destination id.
         id2: Id,
-        /// What both lists are sorted by.
+        /// The sort key in both lists.
         time: Time,
-        /// Its fields, on both sides.
+        /// The encoded fields, stored in both directions.
         data: Data,
     },
-    /// An association and its inverse are gone.
+    /// Deletes an association and its inverse.
     AssocDelete {
-        /// One end.
+        /// The source id.
         id1: Id,
-        /// Its type.
+        /// The association type.
         atype: AssocType,
-        /// The other end.
+        /// The destination id.
         id2: Id,
     },
-    /// An association becomes one of another type, and its inverse that type's. An association of the new type that was
-    /// there is overwritten.
+    /// Changes the type of an association and of its inverse. Overwrites an existing association of the new
+    /// type.
     AssocChangeType {
-        /// One end.
+        /// The source id.
         id1: Id,
-        /// Its type until now.
+        /// The current type.
         from: AssocType,
-        /// The other end.
+        /// The destination id.
         id2: Id,
-        /// Its type from now on.
+        /// The new type.
         to: AssocType,
     },
 }
 
-/// What came of a change.
+/// The result of a [`Write`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Done {
-    /// An object was made.
+pub enum WriteResult {
+    /// The new object's id.
     ObjectAdded(Id),
-    /// An object has this version now.
+    /// The object's new version.
     ObjectUpdated(Version),
-    /// Whether there was such an object.
+    /// Whether the object existed.
     ObjectDeleted(bool),
-    /// Whether the association is new, and not an old one overwritten.
+    /// `true` if the association is new, `false` if it overwrote one.
     AssocAdded(bool),
-    /// Whether there was such an association.
+    /// Whether the association existed.
     AssocDeleted(bool),
-    /// Whether there was such an association.
+    /// Whether the association existed.
     AssocChanged(bool),
 }
 
-/// Makes repeating a write harmless for 24 h: the same key is answered with the first answer.
+/// Makes a write safe to retry for 24 h: a request with the same key gets the original result.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Idempotency {
-    /// A hash of what the client sent as its key.
+    /// Hash of the client's idempotency key.
     pub key: [u8; 16],
-    /// A hash of what it asked for.
+    /// Hash of the write, to detect reuse of the key for a different request.
     pub fingerprint: u64,
 }
 
-/// A change, as it goes from follower to leader.
+/// A write as the follower sends it to the leader.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Command {
-    /// What to do.
+pub struct WriteRequest {
+    /// The operation.
     pub write: Write,
-    /// The client's key, if it gave one.
+    /// The client's idempotency key, if any.
     pub key: Option<Idempotency>,
 }
 
-/// Why something was not done, or not answered.
+/// Why a request failed. Shared by the RESP and HTTP APIs.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
-pub enum Refusal {
-    /// What was asked for makes no sense; the words say what and where.
+pub enum GraphError {
+    /// The request is invalid; the message says why.
     #[error("{0}")]
     Invalid(String),
-    /// There is no such object.
+    /// The object does not exist.
     #[error("there is no object {0}")]
     NoObject(Id),
-    /// The object has another type than fields or caller assume.
-    #[error("object {0} is of another type")]
-    OtherType(Id),
-    /// The object was changed meanwhile.
+    /// The object's type differs from the one that the fields or the caller assume.
+    #[error("object {0} has a different type")]
+    #[serde(rename = "OtherType")]
+    WrongType(Id),
+    /// The object's version differs from the expected one.
     #[error("object {id} has version {}", current.0)]
-    Changed {
-        /// Which.
+    #[serde(rename = "Changed")]
+    VersionConflict {
+        /// The object's id.
         id: Id,
-        /// The version it has.
+        /// The object's current version.
         current: Version,
     },
-    /// The id was used before, here.
+    /// The id has already been used in this graph.
     #[error("the id {0} was used before")]
-    Used(Id),
-    /// The idempotency key belongs to another request.
-    #[error("the idempotency key was used before, for another request")]
+    #[serde(rename = "Used")]
+    IdUsed(Id),
+    /// The idempotency key was used for a different request.
+    #[error("the idempotency key was already used for a different request")]
     KeyReused,
-    /// The shard takes no writes at the moment: level 3 of degradation, a full disk.
-    #[error("shard {shard} takes no writes at the moment; reads go on")]
+    /// The shard is rejecting writes, for example at degradation level 3 or with a full disk.
+    #[error("shard {shard} is temporarily read-only")]
     ReadOnly {
-        /// Which database.
+        /// The affected shard.
         shard: u32,
-        /// When it may be worth another try, in milliseconds.
+        /// Suggested delay before a retry, in milliseconds.
         retry_ms: u64,
     },
-    /// Neither memory nor the shard can answer.
-    #[error("shard {shard} does not answer at the moment")]
+    /// Neither the cache nor the shard can serve the read.
+    #[error("shard {shard} is temporarily unavailable")]
     Unavailable {
-        /// Which database.
+        /// The affected shard.
         shard: u32,
-        /// When it may be worth another try, in milliseconds.
+        /// Suggested delay before a retry, in milliseconds.
         retry_ms: u64,
     },
-    /// Too much to do.
-    #[error("too much to do; try again shortly")]
+    /// The server is overloaded.
+    #[error("the server is overloaded")]
     Busy,
-    /// The caller's deadline passed first; a write was not begun.
-    #[error("the deadline passed before it could be done")]
-    Late,
-    /// Perhaps done. Asking again with the same idempotency key tells.
-    #[error("it is not known whether this was done; ask again with the same idempotency key")]
-    Unknown,
-    /// Another process leads this graph; this one waits for its turn.
-    #[error("another process leads this graph; this one takes over when that one ends")]
+    /// The caller's deadline passed. If the request was a write, it was not started.
+    #[error("deadline exceeded before the request completed")]
+    #[serde(rename = "Late")]
+    DeadlineExceeded,
+    /// The write may have been committed. Retrying with the same idempotency key resolves it.
+    #[error("the outcome of the write is unknown; retry with the same idempotency key")]
+    #[serde(rename = "Unknown")]
+    OutcomeUnknown,
+    /// Another process is the leader; this one is on standby.
+    #[error("this process is on standby; it takes over when the current leader stops")]
     Standby,
-    /// The engine failed, or we asked for something impossible.
+    /// The storage engine failed, or an internal invariant was violated.
     #[error("the store failed: {0}")]
-    Broken(String),
+    #[serde(rename = "Broken")]
+    Internal(String),
 }
 
 impl Key {
-    /// Whose it is.
+    /// The object's id, or the list's `id1`.
     #[must_use]
     pub fn id(self) -> Id {
         match self {
@@ -239,7 +245,7 @@ impl Key {
         }
     }
 
-    /// The same in every process and version: tickets carry it.
+    /// A hash that is stable across processes and releases, because tickets contain it.
     #[must_use]
     pub fn hash(self) -> u64 {
         let mut bytes = [0; 10];
@@ -255,7 +261,7 @@ impl Key {
 }
 
 impl Version {
-    /// The one after it.
+    /// The following version.
     #[must_use]
     pub fn next(self) -> Version {
         Version(self.0 + 1)
@@ -282,24 +288,24 @@ impl From<Bytes> for Data {
     }
 }
 
-impl Refusal {
-    /// What programs tell it by; the same over RESP and HTTP.
+impl GraphError {
+    /// The machine-readable error code, the same for RESP and HTTP.
     #[must_use]
     pub fn code(&self) -> &'static str {
         match self {
-            Refusal::Invalid(_) => "invalid",
-            Refusal::NoObject(_) => "no_object",
-            Refusal::OtherType(_) => "other_type",
-            Refusal::Changed { .. } => "changed",
-            Refusal::Used(_) => "id_used",
-            Refusal::KeyReused => "idempotency_key_reused",
-            Refusal::ReadOnly { .. } => "read_only",
-            Refusal::Unavailable { .. } => "unavailable",
-            Refusal::Busy => "overloaded",
-            Refusal::Late => "deadline_exceeded",
-            Refusal::Unknown => "unknown_outcome",
-            Refusal::Standby => "standby",
-            Refusal::Broken(_) => "store_failed",
+            GraphError::Invalid(_) => "invalid",
+            GraphError::NoObject(_) => "no_object",
+            GraphError::WrongType(_) => "other_type",
+            GraphError::VersionConflict { .. } => "changed",
+            GraphError::IdUsed(_) => "id_used",
+            GraphError::KeyReused => "idempotency_key_reused",
+            GraphError::ReadOnly { .. } => "read_only",
+            GraphError::Unavailable { .. } => "unavailable",
+            GraphError::Busy => "overloaded",
+            GraphError::DeadlineExceeded => "deadline_exceeded",
+            GraphError::OutcomeUnknown => "unknown_outcome",
+            GraphError::Standby => "standby",
+            GraphError::Internal(_) => "store_failed",
         }
     }
 }

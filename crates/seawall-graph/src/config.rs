@@ -4,64 +4,66 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use seawall_policy::{breaker, duration, ladder, shed, size};
+use seawall_policy::{breaker, degradation, duration, shed, size};
 use serde::{Deserialize, Serialize};
 
-/// Most databases of one installation: as many files are held open by every process.
+/// Maximum number of shards. Every process keeps one file open per shard.
 const SHARDS_MAX: u32 = 1024;
-/// Smallest cache that may be configured: room for one longest list head and something beside it.
+/// Minimum cache size: fits the longest cached list head with room to spare.
 const CACHE_MIN: u64 = 1 << 20;
-/// Largest body or RESP request that may be configured.
+/// Upper bound of `body_max`.
 const BODY_BYTES_MAX: u64 = 64 << 20;
-/// Smallest one: a request with the longest text a schema may allow does not fit below.
+/// Lower bound of `body_max`: a request with the longest text that a schema may allow needs this much.
 const BODY_BYTES_MIN: u64 = 4 << 10;
 
-/// The `[graph]` section. Every default is the design document's number, or says why it is not.
+/// The `[graph]` section.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Config {
-    /// Where HTTP/JSON is served.
+    /// Address of the HTTP/JSON API.
     pub listen: SocketAddr,
-    /// Where RESP is served: any Redis client can call it.
+    /// Address of the RESP API, for Redis clients.
     pub resp_listen: SocketAddr,
-    /// A file with the schema. Empty: the one in the store, or the built-in one where there is none yet.
+    /// Path of a schema file. If empty, the stored schema is used, or the built-in one for a new store.
     pub schema: PathBuf,
-    /// Databases the 65,536 logical shards are spread over; fixed when they are created.
+    /// Number of databases that hold the 65,536 logical shards. Fixed at creation.
     pub shards: u32,
-    /// Memory of the follower's cache.
+    /// Size of the follower's cache.
     #[serde(with = "size")]
     pub follower_cache: u64,
-    /// Memory of the leader's cache. A quarter of the follower's: in one process it sees only what that one misses.
+    /// Size of the leader's cache. A quarter of the follower's by default: in one process it sees only the
+    /// follower's misses.
     #[serde(with = "size")]
     pub leader_cache: u64,
-    /// How long the follower trusts its memory without news (S1, layer 4). A backstop: changes arrive within
-    /// milliseconds.
+    /// TTL of the follower's cache entries. Only a backstop: invalidations arrive within milliseconds.
     #[serde(with = "duration")]
     pub follower_ttl: Duration,
-    /// How long the leader trusts its memory (S1, layer 5). A backstop.
+    /// TTL of the leader's cache entries. Also only a backstop.
     #[serde(with = "duration")]
     pub leader_ttl: Duration,
-    /// Reads of each database at a time; who comes later waits. With its caches lost a graph asks for everything at
-    /// once, and a database that is asked too much at once answers nobody in time.
+    /// Maximum concurrent reads per shard; further reads queue. Without it, a cold cache would overload the
+    /// database until every read timed out.
     pub store_reads_max: usize,
-    /// HTTP requests in flight before new ones are shed.
+    /// Maximum HTTP requests in flight before new ones are shed.
     pub in_flight_max: usize,
-    /// RESP connections at a time; one more is told so and closed.
+    /// Maximum RESP connections. Further connections get an error and are closed.
     pub connections_max: usize,
-    /// Largest HTTP body and longest RESP request.
+    /// Maximum size of an HTTP body or RESP request.
     #[serde(with = "size")]
     pub body_max: u64,
-    /// How long any request may take, unless its client asks for less.
+    /// Request deadline. A client can ask for a shorter one.
     #[serde(with = "duration")]
     pub deadline: Duration,
-    /// Without a heartbeat for so long, the registry counts this process as gone.
+    /// The registry considers this process dead after this long without a heartbeat.
     #[serde(with = "duration")]
     pub heartbeat_ttl: Duration,
-    /// When a database that fails is left alone, reads and writes each for themselves (S1: 5 in 10 s, 30 s).
+    /// Circuit breaker policy; each shard has one breaker for reads and one for writes. Default: 5 failures
+    /// in 10 s open it for 30 s.
     pub store_breaker: breaker::Policy,
-    /// When a database's writes are refused and its reads may be stale (S1, level 3, of each database by itself).
-    pub ladder: ladder::Policy,
-    /// Who is refused first when there is too much to do: imports and exports before single calls.
+    /// Per-shard degradation policy. At level 3, writes are rejected and reads may be stale.
+    #[serde(rename = "ladder")]
+    pub degradation: degradation::Policy,
+    /// Load-shedding policy. Imports and exports are shed before single requests.
     pub shed: shed::Policy,
 }
 
@@ -82,72 +84,76 @@ impl Default for Config {
             body_max: 1 << 20,
             deadline: Duration::from_secs(5),
             heartbeat_ttl: Duration::from_secs(10),
-            store_breaker: breaker::Policy::s1_feed(),
-            ladder: ladder::Policy::s1_shard(),
-            shed: shed::Policy::s0_chat(),
+            store_breaker: breaker::Policy::failure_count_slow_close(),
+            degradation: degradation::Policy::shard_errors(),
+            shed: shed::Policy::priority_default(),
         }
     }
 }
 
 impl Config {
-    /// Everything that is wrong, each with advice; empty when nothing is.
+    /// Validates the section. Returns one message per problem, each with a fix.
     #[must_use]
     pub fn check(&self) -> Vec<String> {
-        let mut wrong = Vec::new();
-        let mut unless = |ok: bool, key: &str, advice: &str| {
+        let mut errors = Vec::new();
+        let mut require = |ok: bool, key: &str, fix: &str| {
             if !ok {
-                wrong.push(format!("graph.{key}: {advice}"));
+                errors.push(format!("graph.{key}: {fix}"));
             }
         };
-        unless(
+        require(
             !self.listen.ip().is_unspecified(),
             "listen",
-            "name the address that others reach this process by; it is what the registry tells them",
+            "use a specific address that clients can reach; the registry advertises it",
         );
-        unless(
+        require(
             !self.resp_listen.ip().is_unspecified(),
             "resp_listen",
-            "name the address that others reach this process by; it is what the registry tells them",
+            "use a specific address that clients can reach; the registry advertises it",
         );
-        unless(
+        require(
             self.listen != self.resp_listen || self.listen.port() == 0,
             "resp_listen",
-            "use another address than graph.listen; RESP and HTTP each have a port of their own",
+            "use a different address from graph.listen; RESP and HTTP need separate ports",
         );
-        unless(
+        require(
             (1..=SHARDS_MAX).contains(&self.shards),
             "shards",
-            "use 1 to 1024; each is a file, and one serves thousands of writes a second",
+            "use 1 to 1024; each shard is a file, and one handles thousands of writes per second",
         );
         for (key, budget) in [("follower_cache", self.follower_cache), ("leader_cache", self.leader_cache)] {
-            unless(budget >= CACHE_MIN, key, "use 1MiB or more; below that no long list is ever kept");
+            require(budget >= CACHE_MIN, key, "use 1MiB or more; a smaller cache cannot hold a long list");
         }
         for (key, ttl) in [("follower_ttl", self.follower_ttl), ("leader_ttl", self.leader_ttl)] {
-            unless(!ttl.is_zero(), key, "use more than 0, such as \"60s\"");
+            require(!ttl.is_zero(), key, "use more than 0, such as \"60s\"");
         }
-        unless(self.store_reads_max >= 1, "store_reads_max", "use 1 or more; 0 never asks the store");
-        unless(self.in_flight_max >= 1, "in_flight_max", "use 1 or more; 0 sheds every request");
-        unless(self.connections_max >= 1, "connections_max", "use 1 or more; 0 lets nobody in");
-        unless(
+        require(
+            self.store_reads_max >= 1,
+            "store_reads_max",
+            "use 1 or more; 0 blocks every read from the store",
+        );
+        require(self.in_flight_max >= 1, "in_flight_max", "use 1 or more; 0 sheds every request");
+        require(self.connections_max >= 1, "connections_max", "use 1 or more; 0 rejects every connection");
+        require(
             (BODY_BYTES_MIN..=BODY_BYTES_MAX).contains(&self.body_max),
             "body_max",
-            "use 4KiB to 64MiB; each connection may hold one of this size in memory",
+            "use 4KiB to 64MiB; each connection may buffer this much",
         );
-        unless(self.deadline >= Duration::from_millis(10), "deadline", "use 10ms or more, such as \"5s\"");
-        unless(
+        require(self.deadline >= Duration::from_millis(10), "deadline", "use 10ms or more, such as \"5s\"");
+        require(
             self.heartbeat_ttl >= Duration::from_secs(1),
             "heartbeat_ttl",
             "use 1s or more; shorter ones make a busy machine look dead",
         );
         let policies = [
             ("store_breaker", self.store_breaker.check()),
-            ("ladder", self.ladder.check()),
+            ("ladder", self.degradation.check()),
             ("shed", self.shed.check()),
         ];
         for (key, problems) in policies {
-            wrong.extend(problems.into_iter().map(|advice| format!("graph.{key}.{advice}")));
+            errors.extend(problems.into_iter().map(|fix| format!("graph.{key}.{fix}")));
         }
-        wrong
+        errors
     }
 }
 
@@ -156,16 +162,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_default_is_right() {
+    fn default_config_is_valid() {
         assert_eq!(Config::default().check(), [] as [&str; 0]);
     }
 
     #[test]
-    fn everything_wrong_is_said_at_once_with_advice() {
-        let one = SocketAddr::from(([0, 0, 0, 0], 7030));
-        let wrong = Config {
-            listen: one,
-            resp_listen: one,
+    fn check_reports_every_problem_with_a_fix() {
+        let addr = SocketAddr::from(([0, 0, 0, 0], 7030));
+        let config = Config {
+            listen: addr,
+            resp_listen: addr,
             shards: 0,
             follower_cache: 0,
             leader_cache: 0,
@@ -179,13 +185,13 @@ mod tests {
             heartbeat_ttl: Duration::ZERO,
             ..Config::default()
         };
-        let said = wrong.check();
-        assert_eq!(said.len(), 14, "{said:#?}");
-        assert!(said.contains(&"graph.in_flight_max: use 1 or more; 0 sheds every request".to_owned()));
+        let errors = config.check();
+        assert_eq!(errors.len(), 14, "{errors:#?}");
+        assert!(errors.contains(&"graph.in_flight_max: use 1 or more; 0 sheds every request".to_owned()));
     }
 
     #[test]
-    fn an_unknown_key_is_refused_by_name() {
+    fn unknown_key_is_rejected_by_name() {
         let error = serde_json::from_str::<Config>(r#"{"folower_cache": "1MiB"}"#).unwrap_err().to_string();
         assert!(error.contains("folower_cache"), "{error}");
     }

@@ -1,25 +1,25 @@
-//! What is given up when a database fails, and how it is said. Each database by itself: one bad shard of many must not
-//! stop the others.
+//! Per-shard degradation and circuit breaking, and the readiness state derived from them. Shards are tracked
+//! separately so that one failing shard does not stop the others.
 //!
-//! | what happens | reads | writes | `/-/ready` |
+//! | condition | reads | writes | `/-/ready` |
 //! |---|---|---|---|
-//! | nothing | from memory, else from the store | done | ready |
-//! | level 3 (S1: more than 1 % of its calls fail) | from memory, however old; else from the store | `read_only` | degraded |
-//! | its reads' breaker is open | from memory, however old; else `unavailable` | `read_only` | degraded |
-//! | its writes' breaker is open | as ever | `read_only` | degraded |
-//! | its news cannot be read | as ever, until memory's time is over | done | degraded |
+//! | healthy | cache, else store | accepted | ready |
+//! | level 3 (over 1 % of calls fail) | cache even if expired, else store | `read_only` | degraded |
+//! | read breaker open | cache even if expired, else `unavailable` | `read_only` | degraded |
+//! | write breaker open | normal | `read_only` | degraded |
+//! | change stream unreadable | normal, until the cache TTL expires | accepted | degraded |
 //!
-//! Reads and writes have a breaker each: a full disk refuses writes and still answers reads. The ladder sees both: its
-//! signal is the share of calls that failed, of at least 200 in 10 s.
+//! Reads and writes have separate breakers because a full disk rejects writes but still serves reads. The
+//! degradation policy sees both: its signal is the error ratio over 10 s, given at least 200 calls.
 //!
-//! ## Coming back
+//! ## Recovery
 //!
-//! A ladder that knows nothing stays where it is, and while writes are refused a quiet database sees too few calls to
-//! know anything. So at level 3 the leader asks it by itself, often enough to know ([`Ladders::probes`]).
+//! Without a signal the level does not change, and a quiet shard that rejects writes sees too few calls to
+//! produce one. At level 3 the leader therefore probes the shard itself ([`Degradation::probes_needed`]).
 //!
-//! ## What does not count
+//! ## Overload is not degradation
 //!
-//! Being busy is no loss: places and queues are bounded, and whoever finds them full is told so at once.
+//! Permits and queues are bounded, and a request that finds them full is rejected immediately.
 
 use std::future::Future;
 use std::ops::Range;
@@ -30,377 +30,380 @@ use std::time::Duration;
 use seawall_net::host::State;
 use seawall_net::tasks::Tasks;
 use seawall_policy::breaker::{self, Breaker, Permit, Transition};
-use seawall_policy::ladder::condition::{Signal, Value};
-use seawall_policy::ladder::{Core, UnknownRung};
+use seawall_policy::degradation::condition::{Signal, Value};
+use seawall_policy::degradation::{Core, UnknownLevel};
 use seawall_policy::signal::Share;
 use seawall_policy::{Clock, Mono, Outcome};
 use serde::Serialize;
 use tokio::sync::watch;
 
-use crate::call::Refusal;
+use crate::call::GraphError;
 use crate::config::Config;
 use crate::metrics::Metrics;
 
-/// How often the ladders are stepped.
-pub const STEP: Duration = Duration::from_secs(1);
-/// Calls in one step that are enough to judge a database by, should nobody else call it: 200 in 10 s, and some to spare.
-const CALLS_ENOUGH: u64 = 25;
-/// When a write that a level refuses may be worth another try. The level itself lasts a minute and more; whoever comes
-/// back every ten seconds loses little and asks little.
+/// How often the degradation policies are evaluated.
+pub const STEP_INTERVAL: Duration = Duration::from_secs(1);
+/// Probes per step that give a signal without other traffic: 200 calls in 10 s, plus a margin.
+const PROBES_PER_STEP: u64 = 25;
+/// Retry delay for a write rejected by a degradation level. A level lasts at least a minute, so retrying
+/// every 10 s adds little delay and little load.
 const LEVEL_RETRY: Duration = Duration::from_secs(10);
-/// When a write may be worth another try while the breaker's probes are out.
+/// Retry delay while the breaker's half-open probes are in flight.
 const PROBE_RETRY: Duration = Duration::from_secs(1);
 
-/// `reads=stale` of the ladder's rung.
-const STALE: u8 = 1;
-/// `writes=off`.
+/// Flag for the level's effect `reads=stale`.
+const STALE_READS: u8 = 1;
+/// Flag for the effect `writes=off`.
 const NO_WRITES: u8 = 2;
 
-/// What a call does.
+/// Selects a shard's read breaker or write breaker.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Way {
-    /// It reads.
+pub enum CallKind {
+    /// A read.
     Read,
-    /// It writes.
+    /// A write.
     Write,
 }
 
-/// Where one database stands, for the operator.
+/// One shard's status, for the operator.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub struct Report {
-    /// Its number, from 0.
+pub struct ShardStatus {
+    /// The shard number, from 0.
     pub shard: u32,
-    /// Its level of degradation; 0 is none.
+    /// The degradation level; 0 is normal operation.
     pub level: u8,
-    /// The level it is pinned at, if it is.
+    /// The pinned level, if any.
     pub pinned: Option<u8>,
-    /// Why, with the numbers of the moment it changed.
-    pub why: String,
-    /// The breaker of its reads: `closed`, `open` or `half-open`.
+    /// The reason for the level, with the signal values at the time it changed.
+    #[serde(rename = "why")]
+    pub reason: String,
+    /// State of the read breaker: `closed`, `open` or `half-open`.
     pub reads: &'static str,
-    /// The breaker of its writes.
+    /// State of the write breaker.
     pub writes: &'static str,
-    /// Whether its news can be read.
-    pub has_news: bool,
-    /// Its newest position that is known here.
+    /// Whether the change stream can be read.
+    #[serde(rename = "has_news")]
+    pub change_stream_ok: bool,
+    /// The latest change-stream position known to this process.
     pub position: u64,
-    /// Changes the leader's memory has not heard of yet.
+    /// Changes not yet applied to the leader's cache.
     pub lag: u64,
 }
 
-/// Who leads, for `/-/ready`.
+/// This process's role, for `/-/ready`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Stage {
-    /// The store is being opened, or it is being found out who leads.
+pub enum Role {
+    /// Opening the store or checking the lease.
     Starting,
-    /// Another process leads.
+    /// Another process is the leader.
     Standby,
-    /// This one does.
+    /// This process is the leader.
     Leading,
 }
 
-/// The ladders and breakers of all databases. Cheap to clone.
+/// The degradation state and circuit breakers of all shards. Cheap to clone.
 #[derive(Clone)]
-pub struct Ladders(Arc<Inner>);
+pub struct Degradation(Arc<Inner>);
 
 struct Inner {
-    shards: Box<[Shard]>,
-    stage: Mutex<Stage>,
+    shards: Box<[ShardHealth]>,
+    role: Mutex<Role>,
     state: watch::Sender<State>,
     clock: Arc<dyn Clock>,
     metrics: Metrics,
 }
 
-/// One database's.
-struct Shard {
+struct ShardHealth {
     reads: Breaker,
     writes: Breaker,
     calls: AtomicU64,
     failed: AtomicU64,
-    /// [`STALE`] and [`NO_WRITES`], for the path of each request.
+    /// [`STALE_READS`] and [`NO_WRITES`], readable without a lock on the request path.
     effects: AtomicU8,
-    judged: Mutex<Judged>,
+    policy_state: Mutex<PolicyState>,
 }
 
-struct Judged {
-    ladder: Core,
+struct PolicyState {
+    core: Core,
     errors: Share,
-    /// Calls and failures the share was told of.
-    told: (u64, u64),
-    has_news: bool,
+    /// Totals of (calls, failures) already added to `errors`.
+    recorded: (u64, u64),
+    change_stream_ok: bool,
 }
 
-/// Leave to make one call to a database. Given up when dropped: the caller left for reasons of its own.
-#[must_use = "tell what became of the call"]
-pub struct Pass<'a> {
-    ladders: &'a Ladders,
+/// Permission for one call to a shard. Dropping it unreported counts as abandoned: the caller was cancelled.
+#[must_use = "report the outcome of the call"]
+pub struct CallPermit<'a> {
+    degradation: &'a Degradation,
     shard: u32,
-    way: Way,
+    kind: CallKind,
     permit: Option<Permit>,
 }
 
-impl Pass<'_> {
-    /// Tells what became of the call.
+impl CallPermit<'_> {
+    /// Reports the call's outcome.
     pub fn report(mut self, outcome: Outcome) {
-        self.end(outcome);
+        self.finish(outcome);
     }
 
-    fn end(&mut self, outcome: Outcome) {
+    fn finish(&mut self, outcome: Outcome) {
         if let Some(permit) = self.permit.take() {
-            self.ladders.told(self.shard, self.way, permit, outcome);
+            self.degradation.record(self.shard, self.kind, permit, outcome);
         }
     }
 }
 
-impl Drop for Pass<'_> {
+impl Drop for CallPermit<'_> {
     fn drop(&mut self) {
-        self.end(Outcome::Abandoned);
+        self.finish(Outcome::Abandoned);
     }
 }
 
-impl Shard {
-    fn breaker(&self, way: Way) -> &Breaker {
-        match way {
-            Way::Read => &self.reads,
-            Way::Write => &self.writes,
+impl ShardHealth {
+    fn breaker(&self, kind: CallKind) -> &Breaker {
+        match kind {
+            CallKind::Read => &self.reads,
+            CallKind::Write => &self.writes,
         }
     }
 
-    fn judged(&self) -> MutexGuard<'_, Judged> {
-        self.judged.lock().unwrap_or_else(PoisonError::into_inner)
+    fn policy_state(&self) -> MutexGuard<'_, PolicyState> {
+        self.policy_state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Ladders {
-    /// Nothing given up, and starting.
+impl Degradation {
+    /// Starts with every shard healthy and the role [`Role::Starting`].
     #[must_use]
-    pub fn new(config: &Config, clock: &Arc<dyn Clock>, metrics: &Metrics) -> Ladders {
+    pub fn new(config: &Config, clock: &Arc<dyn Clock>, metrics: &Metrics) -> Degradation {
         let policy: Arc<breaker::Policy> = config.store_breaker.clone().into();
         let now = clock.now();
-        let shard = |_| Shard {
+        let shard = |_| ShardHealth {
             reads: Breaker::new(policy.clone()),
             writes: Breaker::new(policy.clone()),
             calls: AtomicU64::new(0),
             failed: AtomicU64::new(0),
             effects: AtomicU8::new(0),
-            judged: Mutex::new(Judged {
-                ladder: Core::new(config.ladder.clone(), now),
-                errors: Share::s1_graph(),
-                told: (0, 0),
-                has_news: true,
+            policy_state: Mutex::new(PolicyState {
+                core: Core::new(config.degradation.clone(), now),
+                errors: Share::graph_errors(),
+                recorded: (0, 0),
+                change_stream_ok: true,
             }),
         };
-        Ladders(Arc::new(Inner {
+        Degradation(Arc::new(Inner {
             shards: (0..config.shards).map(shard).collect(),
-            stage: Mutex::new(Stage::Starting),
+            role: Mutex::new(Role::Starting),
             state: watch::Sender::new(State::Starting(STARTING)),
             clock: clock.clone(),
             metrics: metrics.clone(),
         }))
     }
 
-    /// What `/-/ready` reads.
+    /// The state that `/-/ready` reports.
     #[must_use]
     pub fn state(&self) -> watch::Receiver<State> {
         self.0.state.subscribe()
     }
 
-    /// Who leads has changed.
-    pub fn set_stage(&self, stage: Stage) {
-        *self.0.stage.lock().unwrap_or_else(PoisonError::into_inner) = stage;
-        self.0.metrics.leads.set(i64::from(stage == Stage::Leading));
+    /// Records a change of role.
+    pub fn set_role(&self, role: Role) {
+        *self.0.role.lock().unwrap_or_else(PoisonError::into_inner) = role;
+        self.0.metrics.is_leader.set(i64::from(role == Role::Leading));
         self.publish();
     }
 
-    /// Whether the news of a database can be read; said again, it changes nothing.
-    pub fn news(&self, shard: u32, arrive: bool) {
-        let before = std::mem::replace(&mut self.shard(shard).judged().has_news, arrive);
-        if before != arrive {
-            if arrive {
-                tracing::info!(shard, "the changes of the shard are followed again");
+    /// Records whether a shard's change stream can be read. Idempotent.
+    pub fn set_change_stream_ok(&self, shard: u32, is_ok: bool) {
+        let before = std::mem::replace(&mut self.shard(shard).policy_state().change_stream_ok, is_ok);
+        if before != is_ok {
+            if is_ok {
+                tracing::info!(shard, "change stream recovered");
             } else {
                 tracing::warn!(
                     shard,
-                    "the changes of the shard cannot be followed, memory is trusted for its time"
+                    "cannot read the change stream; cache entries are served until their TTL expires"
                 );
             }
             self.publish();
         }
     }
 
-    /// Whether memory may answer however old it is, without asking the store first.
+    /// Whether reads may be served from expired cache entries without trying the store first.
     #[must_use]
-    pub fn prefers_memory(&self, shard: u32) -> bool {
-        self.shard(shard).effects.load(Ordering::Relaxed) & STALE != 0
+    pub fn serves_stale(&self, shard: u32) -> bool {
+        self.shard(shard).effects.load(Ordering::Relaxed) & STALE_READS != 0
     }
 
-    /// Leave to write, besides the breaker's: no level is against it, and what must be read for it can be.
+    /// Checks what a write needs besides the write breaker: the level allows writes, and the read breaker is
+    /// not open.
     ///
     /// # Errors
-    /// [`Refusal::ReadOnly`].
-    pub fn may_write(&self, shard: u32, now: Mono) -> Result<(), Refusal> {
-        let this = self.shard(shard);
-        let after = if this.effects.load(Ordering::Relaxed) & NO_WRITES != 0 {
+    /// [`GraphError::ReadOnly`].
+    pub fn check_writable(&self, shard: u32, now: Mono) -> Result<(), GraphError> {
+        let health = self.shard(shard);
+        let retry_after = if health.effects.load(Ordering::Relaxed) & NO_WRITES != 0 {
             LEVEL_RETRY
         } else {
-            match this.reads.state(now) {
+            match health.reads.state(now) {
                 breaker::State::Open { until } => until.since(now),
                 breaker::State::Closed | breaker::State::HalfOpen => return Ok(()),
             }
         };
-        Err(Refusal::ReadOnly { shard, retry_ms: ms(after) })
+        Err(GraphError::ReadOnly { shard, retry_ms: ceil_millis(retry_after) })
     }
 
-    /// Asks the breaker for leave to make a call.
+    /// Asks the shard's breaker for a permit.
     ///
     /// # Errors
-    /// [`Refusal::Unavailable`] of a read, [`Refusal::ReadOnly`] of a write: it is being left alone.
-    pub fn admit(&self, shard: u32, way: Way, now: Mono) -> Result<Pass<'_>, Refusal> {
-        match self.shard(shard).breaker(way).admit(now) {
-            Ok(permit) => Ok(Pass { ladders: self, shard, way, permit: Some(permit) }),
+    /// If the breaker rejects the call: [`GraphError::Unavailable`] for a read, [`GraphError::ReadOnly`] for
+    /// a write.
+    pub fn admit(&self, shard: u32, kind: CallKind, now: Mono) -> Result<CallPermit<'_>, GraphError> {
+        match self.shard(shard).breaker(kind).admit(now) {
+            Ok(permit) => Ok(CallPermit { degradation: self, shard, kind, permit: Some(permit) }),
             Err(retry_at) => {
                 let wait = retry_at.0.since(now);
-                let retry_ms = ms(if wait.is_zero() { PROBE_RETRY } else { wait });
-                Err(match way {
-                    Way::Read => Refusal::Unavailable { shard, retry_ms },
-                    Way::Write => Refusal::ReadOnly { shard, retry_ms },
+                let retry_ms = ceil_millis(if wait.is_zero() { PROBE_RETRY } else { wait });
+                Err(match kind {
+                    CallKind::Read => GraphError::Unavailable { shard, retry_ms },
+                    CallKind::Write => GraphError::ReadOnly { shard, retry_ms },
                 })
             }
         }
     }
 
-    /// Makes a call if it may be made, and tells how it went as `judge` says.
+    /// Runs `call` if the breaker admits it, and reports the outcome that `classify` returns.
     ///
     /// # Errors
-    /// As [`Ladders::admit`].
+    /// As [`Degradation::admit`].
     pub async fn call<T>(
         &self,
         shard: u32,
-        way: Way,
+        kind: CallKind,
         call: impl Future<Output = T>,
-        judge: impl FnOnce(&T) -> Outcome,
-    ) -> Result<T, Refusal> {
-        let pass = self.admit(shard, way, self.0.clock.now())?;
-        let answer = call.await;
-        pass.report(judge(&answer));
-        Ok(answer)
+        classify: impl FnOnce(&T) -> Outcome,
+    ) -> Result<T, GraphError> {
+        let permit = self.admit(shard, kind, self.0.clock.now())?;
+        let result = call.await;
+        permit.report(classify(&result));
+        Ok(result)
     }
 
-    fn told(&self, shard: u32, way: Way, permit: Permit, outcome: Outcome) {
-        let this = self.shard(shard);
+    fn record(&self, shard: u32, kind: CallKind, permit: Permit, outcome: Outcome) {
+        let health = self.shard(shard);
         if outcome != Outcome::Abandoned {
-            this.calls.fetch_add(1, Ordering::Relaxed);
+            health.calls.fetch_add(1, Ordering::Relaxed);
         }
         if outcome.is_failure() && outcome != Outcome::Overloaded {
-            this.failed.fetch_add(1, Ordering::Relaxed);
+            health.failed.fetch_add(1, Ordering::Relaxed);
         }
-        if let Some(change) = this.breaker(way).report(permit, outcome, self.0.clock.now()) {
-            self.log(shard, way, outcome, change);
+        if let Some(change) = health.breaker(kind).report(permit, outcome, self.0.clock.now()) {
+            self.log(shard, kind, outcome, change);
             self.publish();
         }
     }
 
-    fn log(&self, shard: u32, way: Way, outcome: Outcome, change: Transition) {
+    fn log(&self, shard: u32, kind: CallKind, outcome: Outcome, change: Transition) {
         let (from, to) = (change.from, change.to);
-        tracing::warn!(shard, ?way, ?outcome, ?from, ?to, "breaker changed state");
+        tracing::warn!(shard, ?kind, ?outcome, ?from, ?to, "breaker changed state");
     }
 
-    /// Steps until the system stops.
+    /// Evaluates the policies periodically until shutdown.
     pub async fn run(self, tasks: Tasks) {
-        while tasks.sleep(STEP).await {
+        while tasks.sleep(STEP_INTERVAL).await {
             self.step(self.0.clock.now());
         }
     }
 
-    /// Looks at what happened since the last time, and decides. To be called every [`STEP`].
+    /// Adds the calls since the last step and evaluates each shard's policy. Call it every [`STEP_INTERVAL`].
     pub fn step(&self, now: Mono) {
-        for (number, shard) in self.numbers().zip(&self.0.shards) {
-            let mut judged = shard.judged();
-            let told = (shard.calls.load(Ordering::Relaxed), shard.failed.load(Ordering::Relaxed));
-            let before = std::mem::replace(&mut judged.told, told);
-            judged.errors.add(now, told.1 - before.1, told.0 - before.0);
-            self.apply(number, shard, &mut judged, now);
+        for (number, shard) in self.shard_numbers().zip(&self.0.shards) {
+            let mut policy_state = shard.policy_state();
+            let totals = (shard.calls.load(Ordering::Relaxed), shard.failed.load(Ordering::Relaxed));
+            let before = std::mem::replace(&mut policy_state.recorded, totals);
+            policy_state.errors.add(now, totals.1 - before.1, totals.0 - before.0);
+            self.apply(number, shard, &mut policy_state, now);
         }
         self.publish();
     }
 
-    fn apply(&self, number: u32, shard: &Shard, judged: &mut Judged, now: Mono) {
-        let Judged { ladder, errors, .. } = judged;
-        for change in ladder.step(now, |signal| reading(signal, errors, now)) {
+    fn apply(&self, number: u32, shard: &ShardHealth, policy_state: &mut PolicyState, now: Mono) {
+        let PolicyState { core, errors, .. } = policy_state;
+        for change in core.step(now, |signal| read_signal(signal, errors, now)) {
             if change.entered {
                 tracing::warn!(shard = number, "degradation: {change}");
             } else {
                 tracing::info!(shard = number, "degradation: {change}");
             }
         }
-        let stale = if ladder.effect("reads") == Some("stale") { STALE } else { 0 };
-        let no_writes = if ladder.effect("writes") == Some("off") { NO_WRITES } else { 0 };
+        let stale = if core.effect("reads") == Some("stale") { STALE_READS } else { 0 };
+        let no_writes = if core.effect("writes") == Some("off") { NO_WRITES } else { 0 };
         shard.effects.store(stale | no_writes, Ordering::Relaxed);
-        self.0.metrics.level(number, ladder.level());
+        self.0.metrics.set_level(number, core.level());
     }
 
-    /// How many calls the leader should make to a database by itself, so that its ladder can judge it.
+    /// How many probe calls the leader should make to a shard in this step.
     #[must_use]
-    pub fn probes(&self, shard: u32) -> u64 {
-        let this = self.shard(shard);
-        if this.effects.load(Ordering::Relaxed) != 0 {
-            return CALLS_ENOUGH;
+    pub fn probes_needed(&self, shard: u32) -> u64 {
+        let health = self.shard(shard);
+        if health.effects.load(Ordering::Relaxed) != 0 {
+            return PROBES_PER_STEP;
         }
-        // A breaker that may be tested need not wait for somebody to want something.
-        let is_due = this.reads.state(self.0.clock.now()) == breaker::State::HalfOpen;
-        if is_due { u64::from(this.reads.policy().half_open.admit) } else { 0 }
+        // Probe a half-open breaker instead of waiting for client traffic.
+        let is_due = health.reads.state(self.0.clock.now()) == breaker::State::HalfOpen;
+        if is_due { u64::from(health.reads.policy().half_open.admit) } else { 0 }
     }
 
-    /// Pins the ladder of a database at a level, 0 for normal operation, or gives it back to its conditions. Takes
-    /// effect before it returns, and lasts until the process ends.
+    /// Pins a shard's degradation level (0 is normal operation), or unpins it with `None`. Takes effect
+    /// before it returns and lasts until the process exits.
     ///
     /// # Errors
-    /// There is no such level; the error lists those there are.
-    pub fn pin(&self, shard: u32, level: Option<u8>, now: Mono) -> Result<(), UnknownRung> {
-        let this = self.shard(shard);
-        let mut judged = this.judged();
-        judged.ladder.pin_level(level)?;
-        self.apply(shard, this, &mut judged, now);
-        drop(judged);
+    /// The level does not exist; the error lists the valid ones.
+    pub fn pin(&self, shard: u32, level: Option<u8>, now: Mono) -> Result<(), UnknownLevel> {
+        let health = self.shard(shard);
+        let mut policy_state = health.policy_state();
+        policy_state.core.pin_level(level)?;
+        self.apply(shard, health, &mut policy_state, now);
+        drop(policy_state);
         self.publish();
         Ok(())
     }
 
-    /// Where a database stands; position and lag are for the leader to fill in.
+    /// A shard's status. The leader fills in `position` and `lag`.
     #[must_use]
-    pub fn report(&self, shard: u32) -> Report {
-        let this = self.shard(shard);
+    pub fn status(&self, shard: u32) -> ShardStatus {
+        let health = self.shard(shard);
         let now = self.0.clock.now();
-        let judged = this.judged();
-        let top = judged.ladder.standings().filter(|rung| rung.active).last();
-        let why = top.or_else(|| judged.ladder.standings().next()).map(|rung| rung.why.to_owned());
-        Report {
+        let policy_state = health.policy_state();
+        let top = policy_state.core.statuses().filter(|level| level.active).last();
+        let reason = top.or_else(|| policy_state.core.statuses().next()).map(|level| level.why.to_owned());
+        ShardStatus {
             shard,
-            level: judged.ladder.level(),
-            pinned: judged.ladder.pinned_level(),
-            why: why.unwrap_or_default(),
-            reads: this.reads.state(now).as_str(),
-            writes: this.writes.state(now).as_str(),
-            has_news: judged.has_news,
+            level: policy_state.core.level(),
+            pinned: policy_state.core.pinned_level(),
+            reason: reason.unwrap_or_default(),
+            reads: health.reads.state(now).as_str(),
+            writes: health.writes.state(now).as_str(),
+            change_stream_ok: policy_state.change_stream_ok,
             position: 0,
             lag: 0,
         }
     }
 
-    fn shard(&self, shard: u32) -> &Shard {
+    fn shard(&self, shard: u32) -> &ShardHealth {
         &self.0.shards[shard as usize]
     }
 
-    fn numbers(&self) -> Range<u32> {
+    fn shard_numbers(&self) -> Range<u32> {
         0..u32::try_from(self.0.shards.len()).unwrap_or(u32::MAX)
     }
 
     fn publish(&self) {
-        let stage = *self.0.stage.lock().unwrap_or_else(PoisonError::into_inner);
-        let state = match stage {
-            Stage::Starting => State::Starting(STARTING),
-            Stage::Standby => State::Starting("standing by: another process leads this graph"),
-            Stage::Leading => self.losses(),
+        let role = *self.0.role.lock().unwrap_or_else(PoisonError::into_inner);
+        let state = match role {
+            Role::Starting => State::Starting(STARTING),
+            Role::Standby => State::Starting("standing by: another process is the leader"),
+            Role::Leading => self.readiness(),
         };
         self.0.state.send_if_modified(|old| {
             let is_new = *old != state;
@@ -411,46 +414,46 @@ impl Ladders {
         });
     }
 
-    fn losses(&self) -> State {
-        let mut lost: [(&str, Vec<String>); 3] = [
-            ("answers are from memory and may be old", Vec::new()),
+    fn readiness(&self) -> State {
+        let mut conditions: [(&str, Vec<String>); 3] = [
+            ("cached reads may be stale", Vec::new()),
             ("no writes", Vec::new()),
-            ("changes cannot be followed", Vec::new()),
+            ("change stream unavailable", Vec::new()),
         ];
         let now = self.0.clock.now();
-        for (number, shard) in self.numbers().zip(&self.0.shards) {
+        for (number, shard) in self.shard_numbers().zip(&self.0.shards) {
             let effects = shard.effects.load(Ordering::Relaxed);
             let reads_fail = shard.reads.state(now) != breaker::State::Closed;
             let writes_fail = shard.writes.state(now) != breaker::State::Closed;
-            let is_lost = [
-                effects & STALE != 0 || reads_fail,
+            let applies = [
+                effects & STALE_READS != 0 || reads_fail,
                 effects & NO_WRITES != 0 || reads_fail || writes_fail,
-                !shard.judged().has_news,
+                !shard.policy_state().change_stream_ok,
             ];
-            for ((_, shards), _) in lost.iter_mut().zip(is_lost).filter(|(_, is_lost)| *is_lost) {
+            for ((_, shards), _) in conditions.iter_mut().zip(applies).filter(|(_, applies)| *applies) {
                 shards.push(number.to_string());
             }
         }
-        let words: Vec<String> = lost
+        let messages: Vec<String> = conditions
             .iter()
             .filter(|(_, shards)| !shards.is_empty())
-            .map(|(what, shards)| format!("{what} (shard {})", shards.join(", ")))
+            .map(|(description, shards)| format!("{description} (shard {})", shards.join(", ")))
             .collect();
-        if words.is_empty() { State::Ready } else { State::Degraded(words.join("; ").into()) }
+        if messages.is_empty() { State::Ready } else { State::Degraded(messages.join("; ").into()) }
     }
 }
 
 const STARTING: &str = "opening the store";
 
-fn reading(signal: &Signal, errors: &Share, now: Mono) -> Option<Value> {
+fn read_signal(signal: &Signal, errors: &Share, now: Mono) -> Option<Value> {
     match (signal.what.as_str(), signal.of.as_deref()) {
         ("errors", Some("shard")) => errors.at(now).map(Value::Number),
         _ => None,
     }
 }
 
-/// Rounded up: who comes back too early is refused again.
-fn ms(time: Duration) -> u64 {
+/// Rounds up, because a client that retries too early is rejected again.
+fn ceil_millis(time: Duration) -> u64 {
     u64::try_from(time.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX)
 }
 

@@ -1,12 +1,12 @@
-//! A run of a list's edges in one piece of memory, newest first.
+//! Packed encoding of consecutive edges of an association list, newest first.
 //!
 //! ```text
-//! count: u32 | count × (time: 52 bits, id2: 63 bits, length of data: 13 bits) | data of all, one after the other
+//! count: u32 | count × (time: 52 bits, id2: 63 bits, data length: 13 bits) | concatenated data
 //! ```
 //!
-//! Little-endian. Sixteen bytes an edge besides its data, no pointer, and a run can be shared between caches or sent as
-//! it is. An entry has no room for the offset of its data, so a range adds up the lengths before it, unless the run has
-//! no data at all.
+//! Little-endian. An edge takes 16 bytes plus its data and there are no pointers, so the buffer can be shared
+//! between caches or sent as it is. An entry has no room for a data offset, so a range read sums the
+//! preceding lengths, unless there is no data at all.
 
 use std::cmp::Ordering;
 use std::ops::Range;
@@ -19,64 +19,64 @@ use crate::id::Id;
 use crate::limits::EDGE_DATA_MAX;
 
 /// Bytes before the first entry.
-const HEAD: usize = 4;
+const HEADER_LEN: usize = 4;
 /// Bytes of an entry without its data.
-const ENTRY: usize = 16;
-/// Bits of an entry's id2, above the length.
+const ENTRY_LEN: usize = 16;
+/// Bits of an entry's `id2`, which sits above the length.
 const ID_BITS: u32 = 63;
-/// Bits of an entry's length of data.
+/// Bits of an entry's data length.
 const LEN_BITS: u32 = 13;
-/// The longest data of one edge that an entry can describe.
+/// The longest data that an entry can describe.
 const LEN_MAX: usize = (1 << LEN_BITS) - 1;
 const _: () = assert!(EDGE_DATA_MAX <= LEN_MAX);
-/// Bytes of data one run may hold; what does not fit is left out of the end.
+/// Maximum total data bytes. Edges that do not fit are dropped from the end.
 pub const DATA_MAX: usize = 64 << 20;
 
-/// Edges of one list, newest first; among equal times the greater id comes first. No end appears twice.
+/// Edges of one list, ordered by descending time and then descending `id2`. Each `id2` appears at most once.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "Bytes", into = "Bytes")]
 pub struct Edges(Bytes);
 
-/// One of them, borrowed.
+/// A borrowed edge.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct EdgeRef<'a> {
-    /// The other end.
+    /// The destination id.
     pub id2: Id,
-    /// What the list is sorted by.
+    /// The list's sort key.
     pub time: Time,
-    /// Its encoded fields.
+    /// The encoded fields.
     pub data: &'a [u8],
 }
 
-/// Bytes that are no run of edges.
+/// The bytes are not a valid [`Edges`] encoding.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("these bytes are no run of edges")]
+#[error("malformed edge list encoding")]
 pub struct Malformed;
 
 impl EdgeRef<'_> {
-    /// As a value of its own.
+    /// Copies it into an owned [`Edge`].
     #[must_use]
     pub fn to_edge(self) -> Edge {
         Edge { id2: self.id2, time: self.time, data: Data::from(self.data.to_vec()) }
     }
 
-    /// Where it stands in a list: before what is `Greater`.
+    /// Compares list positions: `Greater` if this edge comes after (`time`, `id2`).
     #[must_use]
-    pub fn order(&self, time: Time, id2: Id) -> Ordering {
+    pub fn cmp_position(&self, time: Time, id2: Id) -> Ordering {
         (time, id2).cmp(&(self.time, self.id2))
     }
 }
 
 impl Default for Edges {
     fn default() -> Edges {
-        Edges(Bytes::from_static(&[0; HEAD]))
+        Edges(Bytes::from_static(&[0; HEADER_LEN]))
     }
 }
 
 impl Edges {
-    /// Edges that are in order already, as a statement with ORDER BY gives them. Beyond [`DATA_MAX`] bytes of data the
-    /// rest is left out.
-    pub fn of<'a>(edges: impl IntoIterator<Item = EdgeRef<'a>>) -> Edges {
+    /// Packs edges that are already in list order, as `ORDER BY` returns them. Truncates at [`DATA_MAX`]
+    /// bytes of data.
+    pub fn from_sorted<'a>(edges: impl IntoIterator<Item = EdgeRef<'a>>) -> Edges {
         let (mut entries, mut data) = (Vec::new(), Vec::new());
         for edge in edges {
             if data.len() + edge.data.len() > DATA_MAX || edge.data.len() > LEN_MAX {
@@ -85,136 +85,138 @@ impl Edges {
             data.extend_from_slice(edge.data);
             entries.extend_from_slice(&pack(edge));
         }
-        let mut bytes = Vec::with_capacity(HEAD + entries.len() + data.len());
-        bytes.extend_from_slice(&((entries.len() / ENTRY) as u32).to_le_bytes());
+        let mut bytes = Vec::with_capacity(HEADER_LEN + entries.len() + data.len());
+        bytes.extend_from_slice(&((entries.len() / ENTRY_LEN) as u32).to_le_bytes());
         bytes.extend_from_slice(&entries);
         bytes.extend_from_slice(&data);
         Edges(bytes.into())
     }
 
-    /// Bytes that were a run when memory took them in: no walk over them on each hit.
-    pub(crate) fn from_memory(bytes: Bytes) -> Edges {
-        debug_assert!(Edges(bytes.clone()).is_sound(), "memory gives back what it got");
+    /// Wraps bytes that were valid when they were cached, to avoid validating them on every hit.
+    pub(crate) fn from_cached(bytes: Bytes) -> Edges {
+        debug_assert!(Edges(bytes.clone()).is_valid(), "cached edges must be valid");
         Edges(bytes)
     }
 
-    /// How many.
+    /// The number of edges.
     #[must_use]
     pub fn len(&self) -> usize {
-        self.word(0) as usize
+        self.u32_at(0) as usize
     }
 
-    /// Whether there is none.
+    /// Whether there are no edges.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// Bytes they take.
+    /// The encoded size in bytes.
     #[must_use]
     pub fn size(&self) -> usize {
         self.0.len()
     }
 
-    /// The n-th newest, from 0.
+    /// The n-th newest edge, counting from 0.
     #[must_use]
     pub fn get(&self, n: usize) -> Option<EdgeRef<'_>> {
-        if n < self.len() { self.part(n..n + 1).next() } else { None }
+        if n < self.len() { self.slice(n..n + 1).next() } else { None }
     }
 
-    /// All of them, newest first.
+    /// Iterates newest first.
     pub fn iter(&self) -> impl Iterator<Item = EdgeRef<'_>> {
-        self.part(0..self.len())
+        self.slice(0..self.len())
     }
 
-    /// Those in these places, which must be there.
+    /// The edges at `indices`, which must be in bounds.
     #[inline]
-    pub(crate) fn part(&self, places: Range<usize>) -> impl ExactSizeIterator<Item = EdgeRef<'_>> {
-        let data = &self.0[HEAD + self.len() * ENTRY..];
-        let before = if data.is_empty() { &[] } else { &self.entries()[..places.start] };
+    pub(crate) fn slice(&self, indices: Range<usize>) -> impl ExactSizeIterator<Item = EdgeRef<'_>> {
+        let data = &self.0[HEADER_LEN + self.len() * ENTRY_LEN..];
+        let before = if data.is_empty() { &[] } else { &self.entries()[..indices.start] };
         let mut start: usize = before.iter().map(|entry| unpack(entry).2).sum();
-        self.entries()[places].iter().map(move |entry| {
+        self.entries()[indices].iter().map(move |entry| {
             let (time, id2, len) = unpack(entry);
-            let id2 = Id::try_from(id2).expect("checked when the run was made");
+            let id2 = Id::try_from(id2).expect("validated on construction");
             let data = &data[start..start + len];
             start += len;
             EdgeRef { id2, time: Time::from_micros(time), data }
         })
     }
 
-    /// The first whose time is not above `high`: where a range of times begins.
+    /// Index of the first edge whose time is at most `high`: the start of a time range.
     #[must_use]
-    pub fn first_until(&self, high: Time) -> usize {
+    pub fn first_at_or_before(&self, high: Time) -> usize {
         self.entries().partition_point(|entry| unpack(entry).0 > high.as_micros())
     }
 
-    /// The edge to `id2`, by a walk.
+    /// Finds the edge to `id2` by linear scan.
     #[must_use]
     pub fn find(&self, id2: Id) -> Option<EdgeRef<'_>> {
         self.iter().find(|edge| edge.id2 == id2)
     }
 
-    /// The same with `edge` in its place, instead of an older one to the same end.
+    /// A copy with `edge` inserted in order, replacing any edge to the same `id2`.
     #[must_use]
     pub fn with(&self, edge: EdgeRef<'_>) -> Edges {
         let mut rest = self.iter().filter(|old| old.id2 != edge.id2).peekable();
         let mut new = Some(edge);
-        Edges::of(std::iter::from_fn(|| {
-            let is_due = rest.peek().is_none_or(|old| old.order(edge.time, edge.id2) == Ordering::Greater);
-            if is_due && let Some(edge) = new.take() {
+        Edges::from_sorted(std::iter::from_fn(|| {
+            let is_next =
+                rest.peek().is_none_or(|old| old.cmp_position(edge.time, edge.id2) == Ordering::Greater);
+            if is_next && let Some(edge) = new.take() {
                 return Some(edge);
             }
             rest.next()
         }))
     }
 
-    /// The same without the edge to `id2`.
+    /// A copy without the edge to `id2`.
     #[must_use]
     pub fn without(&self, id2: Id) -> Edges {
-        Edges::of(self.iter().filter(|edge| edge.id2 != id2))
+        Edges::from_sorted(self.iter().filter(|edge| edge.id2 != id2))
     }
 
-    /// The same, at most the `max` newest.
+    /// The `max` newest edges.
     #[must_use]
-    pub fn cut(&self, max: usize) -> Edges {
-        if self.len() <= max { self.clone() } else { Edges::of(self.iter().take(max)) }
+    pub fn truncated(&self, max: usize) -> Edges {
+        if self.len() <= max { self.clone() } else { Edges::from_sorted(self.iter().take(max)) }
     }
 
     #[inline]
-    fn entries(&self) -> &[[u8; ENTRY]] {
-        &self.0[HEAD..].as_chunks().0[..self.len()]
+    fn entries(&self) -> &[[u8; ENTRY_LEN]] {
+        &self.0[HEADER_LEN..].as_chunks().0[..self.len()]
     }
 
-    fn word(&self, at: usize) -> u32 {
-        u32::from_le_bytes(self.0[at..at + 4].try_into().expect("four bytes"))
+    fn u32_at(&self, offset: usize) -> u32 {
+        u32::from_le_bytes(self.0[offset..offset + 4].try_into().expect("four bytes"))
     }
 
-    /// Whether every place in it can be looked at.
-    fn is_sound(&self) -> bool {
-        let Some(head) = self.0.first_chunk::<HEAD>() else { return false };
-        let count = u32::from_le_bytes(*head) as usize;
-        let Some(data) = count.checked_mul(ENTRY).and_then(|n| self.0.len().checked_sub(HEAD + n)) else {
+    /// Whether the lengths, ids and order are valid, so that every index can be read.
+    fn is_valid(&self) -> bool {
+        let Some(header) = self.0.first_chunk::<HEADER_LEN>() else { return false };
+        let count = u32::from_le_bytes(*header) as usize;
+        let Some(data) = count.checked_mul(ENTRY_LEN).and_then(|n| self.0.len().checked_sub(HEADER_LEN + n))
+        else {
             return false;
         };
-        let (mut total, mut before) = (0, None);
+        let (mut total, mut previous) = (0, None);
         for (time, id, len) in self.entries().iter().map(unpack) {
-            if Id::try_from(id).is_err() || before.is_some_and(|before| before <= (time, id)) {
+            if Id::try_from(id).is_err() || previous.is_some_and(|previous| previous <= (time, id)) {
                 return false;
             }
-            (total, before) = (total + len, Some((time, id)));
+            (total, previous) = (total + len, Some((time, id)));
         }
         total == data
     }
 }
 
-fn pack(edge: EdgeRef<'_>) -> [u8; ENTRY] {
+fn pack(edge: EdgeRef<'_>) -> [u8; ENTRY_LEN] {
     let key = u128::from(edge.time.as_micros()) << ID_BITS | u128::from(edge.id2.get());
     (key << LEN_BITS | edge.data.len() as u128).to_le_bytes()
 }
 
-/// An entry's time, id2 and length of data.
+/// Returns (time, `id2`, data length).
 #[inline]
-fn unpack(entry: &[u8; ENTRY]) -> (u64, u64, usize) {
+fn unpack(entry: &[u8; ENTRY_LEN]) -> (u64, u64, usize) {
     let entry = u128::from_le_bytes(*entry);
     let key = entry >> LEN_BITS;
     ((key >> ID_BITS) as u64, key as u64 & ((1 << ID_BITS) - 1), entry as usize & LEN_MAX)
@@ -225,7 +227,7 @@ impl TryFrom<Bytes> for Edges {
 
     fn try_from(bytes: Bytes) -> Result<Edges, Malformed> {
         let edges = Edges(bytes);
-        if edges.is_sound() { Ok(edges) } else { Err(Malformed) }
+        if edges.is_valid() { Ok(edges) } else { Err(Malformed) }
     }
 }
 
@@ -256,46 +258,46 @@ mod tests {
         EdgeRef { time: Time::from_seconds(*time), id2: Id::try_from(*id2).unwrap(), data }
     }
 
-    /// The same list, kept the slow way.
-    fn model(done: &[(u32, u64, Vec<u8>)]) -> Vec<(u32, u64, Vec<u8>)> {
+    /// Naive reference implementation.
+    fn model(inserts: &[(u32, u64, Vec<u8>)]) -> Vec<(u32, u64, Vec<u8>)> {
         let mut list: Vec<(u32, u64, Vec<u8>)> = Vec::new();
-        for one in done {
-            list.retain(|old| old.1 != one.1);
-            list.push(one.clone());
+        for insert in inserts {
+            list.retain(|old| old.1 != insert.1);
+            list.push(insert.clone());
         }
         list.sort_by_key(|edge| std::cmp::Reverse((edge.0, edge.1)));
         list
     }
 
     #[test]
-    fn the_largest_values_fit_an_entry() {
+    fn largest_values_fit_in_an_entry() {
         let id2 = Id::try_from(i64::MAX).unwrap();
         let largest = EdgeRef { time: Time::MAX, id2, data: &[7; EDGE_DATA_MAX] };
         let next = EdgeRef { time: Time::MIN, id2: Id::try_from(1_u64).unwrap(), data: b"x" };
-        let run = Edges::of([largest, next]);
-        assert_eq!((run.get(0), run.get(1)), (Some(largest), Some(next)));
+        let packed = Edges::from_sorted([largest, next]);
+        assert_eq!((packed.get(0), packed.get(1)), (Some(largest), Some(next)));
     }
 
     proptest! {
         #[test]
-        fn adding_and_taking_away_is_what_a_sorted_list_does(done in edges(), gone in 1..30_u64, high in 0..22_u32) {
-            let run = done.iter().fold(Edges::default(), |run, one| run.with(edge(one)));
-            let wanted = model(&done);
-            let all = |run: &Edges| run.iter().map(|e| (e.time.seconds(), e.id2.get(), e.data.to_vec())).collect::<Vec<_>>();
-            prop_assert_eq!(all(&run), wanted.clone());
-            prop_assert_eq!(&Edges::of(wanted.iter().map(edge)), &run);
-            let first = wanted.iter().position(|e| e.0 <= high).unwrap_or(wanted.len());
-            prop_assert_eq!(run.first_until(Time::from_seconds(high)), first);
-            let without = run.without(Id::try_from(gone).unwrap());
-            prop_assert_eq!(all(&without), wanted.iter().filter(|e| e.1 != gone).cloned().collect::<Vec<_>>());
-            prop_assert_eq!(all(&run.cut(3)), wanted.iter().take(3).cloned().collect::<Vec<_>>());
-            prop_assert_eq!(Edges::try_from(Bytes::from(run.clone())), Ok(run));
+        fn insert_and_remove_match_a_sorted_list(inserts in edges(), removed in 1..30_u64, high in 0..22_u32) {
+            let packed = inserts.iter().fold(Edges::default(), |packed, insert| packed.with(edge(insert)));
+            let expected = model(&inserts);
+            let all = |packed: &Edges| packed.iter().map(|e| (e.time.seconds(), e.id2.get(), e.data.to_vec())).collect::<Vec<_>>();
+            prop_assert_eq!(all(&packed), expected.clone());
+            prop_assert_eq!(&Edges::from_sorted(expected.iter().map(edge)), &packed);
+            let first = expected.iter().position(|e| e.0 <= high).unwrap_or(expected.len());
+            prop_assert_eq!(packed.first_at_or_before(Time::from_seconds(high)), first);
+            let without = packed.without(Id::try_from(removed).unwrap());
+            prop_assert_eq!(all(&without), expected.iter().filter(|e| e.1 != removed).cloned().collect::<Vec<_>>());
+            prop_assert_eq!(all(&packed.truncated(3)), expected.iter().take(3).cloned().collect::<Vec<_>>());
+            prop_assert_eq!(Edges::try_from(Bytes::from(packed.clone())), Ok(packed));
         }
 
         #[test]
-        fn foreign_bytes_are_refused_or_can_be_walked(bytes in proptest::collection::vec(any::<u8>(), 0..80)) {
-            if let Ok(run) = Edges::try_from(Bytes::from(bytes)) {
-                prop_assert_eq!(run.iter().count(), run.len());
+        fn arbitrary_bytes_are_rejected_or_iterable(bytes in proptest::collection::vec(any::<u8>(), 0..80)) {
+            if let Ok(packed) = Edges::try_from(Bytes::from(bytes)) {
+                prop_assert_eq!(packed.iter().count(), packed.len());
             }
         }
     }

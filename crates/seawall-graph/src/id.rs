@@ -1,13 +1,13 @@
-//! Ids: 63 bits that say for life where an object lives.
+//! Object ids: 63 bits that embed the object's logical shard.
 //!
 //! ```text
 //! 0 | logical shard, 16 bits | number, 47 bits
 //! ```
 //!
-//! An association lives where its first end lives, so every list is on one shard and a request finds it without asking
-//! anybody. There are always 2^16 logical shards; how many databases hold them may change, and moving one moves all of
-//! it. The number is drawn at random: 2^47 of them in each shard make a repeat rare, the primary key makes it
-//! harmless, and nobody has to keep a counter that a move could set back.
+//! An association is stored in the shard of its `id1`, so every list is on one shard and routing needs no
+//! lookup. There are always 2^16 logical shards. The number of databases that hold them may change, and a
+//! logical shard moves as a whole. The number is random: 2^47 values per shard make a collision rare, the
+//! primary key makes it harmless, and there is no counter that a move could reset.
 
 use std::fmt;
 use std::str::FromStr;
@@ -19,62 +19,62 @@ use serde::{Deserialize, Serialize};
 /// Bits of the number.
 const NUMBER_BITS: u32 = 47;
 
-/// One of the 2^16 places an object can be born at.
+/// One of the 2^16 logical shards. An object stays in the one it was created in.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct LogicalShard(pub u16);
 
 impl LogicalShard {
-    /// The hash key of all its rows: they lie together, and databases hold ranges of it.
+    /// The shard-key hash of all its rows. It keeps them adjacent, and each database holds a range of hashes.
     #[must_use]
     pub fn hk(self) -> i64 {
         hk(&self.0.to_be_bytes())
     }
 }
 
-/// An object's name, never used for another. Always above 0, so that it fits a signed column.
+/// An object id, never reused. Between 1 and `i64::MAX`, so it fits a signed column.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "u64", into = "u64")]
 pub struct Id(u64);
 
-/// A number that is no id.
+/// The value is not a valid id.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("an id is a whole number from 1 to 9223372036854775807")]
-pub struct NoId;
+pub struct InvalidId;
 
 impl Id {
-    /// The id of this number in this shard; the number is cut to 47 bits, and 0 becomes 1.
+    /// Builds an id. `number` is truncated to 47 bits, and 0 becomes 1.
     #[must_use]
     pub fn new(shard: LogicalShard, number: u64) -> Id {
         let number = (number & ((1 << NUMBER_BITS) - 1)).max(1);
         Id(u64::from(shard.0) << NUMBER_BITS | number)
     }
 
-    /// A fresh one.
+    /// A random id in `shard`.
     #[must_use]
-    pub fn draw(shard: LogicalShard, rng: &mut Rng) -> Id {
+    pub fn random(shard: LogicalShard, rng: &mut Rng) -> Id {
         Id::new(shard, rng.next_u64())
     }
 
-    /// Where it lives.
+    /// The logical shard that stores it.
     #[must_use]
     pub fn shard(self) -> LogicalShard {
         LogicalShard((self.0 >> NUMBER_BITS) as u16)
     }
 
-    /// The hash key of its rows.
+    /// The shard-key hash of its rows.
     #[must_use]
     pub fn hk(self) -> i64 {
         self.shard().hk()
     }
 
-    /// As a number.
+    /// The id as an integer.
     #[must_use]
     pub fn get(self) -> u64 {
         self.0
     }
 
-    /// As a column holds it.
+    /// The id as an SQL column value.
     #[must_use]
     pub fn to_sql(self) -> i64 {
         self.0.cast_signed()
@@ -82,18 +82,18 @@ impl Id {
 }
 
 impl TryFrom<u64> for Id {
-    type Error = NoId;
+    type Error = InvalidId;
 
-    fn try_from(number: u64) -> Result<Id, NoId> {
-        if (1..=i64::MAX as u64).contains(&number) { Ok(Id(number)) } else { Err(NoId) }
+    fn try_from(number: u64) -> Result<Id, InvalidId> {
+        if (1..=i64::MAX as u64).contains(&number) { Ok(Id(number)) } else { Err(InvalidId) }
     }
 }
 
 impl TryFrom<i64> for Id {
-    type Error = NoId;
+    type Error = InvalidId;
 
-    fn try_from(number: i64) -> Result<Id, NoId> {
-        u64::try_from(number).map_err(|_| NoId)?.try_into()
+    fn try_from(number: i64) -> Result<Id, InvalidId> {
+        u64::try_from(number).map_err(|_| InvalidId)?.try_into()
     }
 }
 
@@ -110,12 +110,12 @@ impl fmt::Display for Id {
 }
 
 impl FromStr for Id {
-    type Err = NoId;
+    type Err = InvalidId;
 
-    fn from_str(text: &str) -> Result<Id, NoId> {
-        // `u64` would take a plus sign, and one id should be written in one way.
-        let is_plain = text.bytes().all(|b| b.is_ascii_digit()) && !text.starts_with('0');
-        text.parse::<u64>().ok().filter(|_| is_plain).ok_or(NoId)?.try_into()
+    fn from_str(text: &str) -> Result<Id, InvalidId> {
+        // `u64` accepts a plus sign and leading zeros, but an id has only one spelling.
+        let is_canonical = text.bytes().all(|b| b.is_ascii_digit()) && !text.starts_with('0');
+        text.parse::<u64>().ok().filter(|_| is_canonical).ok_or(InvalidId)?.try_into()
     }
 }
 
@@ -124,7 +124,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_id_carries_its_shard_for_life() {
+    fn id_embeds_its_logical_shard() {
         for shard in [0, 1, 0x7FFF, u16::MAX] {
             let id = Id::new(LogicalShard(shard), 12345);
             assert_eq!(id.shard(), LogicalShard(shard));
@@ -136,11 +136,11 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_id_is_refused() {
-        for odd in ["", "0", "-1", "+1", "01", "1.0", "9223372036854775808", "abc", " 1"] {
-            assert_eq!(odd.parse::<Id>(), Err(NoId), "{odd:?}");
+    fn invalid_ids_are_rejected() {
+        for invalid in ["", "0", "-1", "+1", "01", "1.0", "9223372036854775808", "abc", " 1"] {
+            assert_eq!(invalid.parse::<Id>(), Err(InvalidId), "{invalid:?}");
         }
-        assert_eq!(Id::try_from(-1_i64), Err(NoId));
+        assert_eq!(Id::try_from(-1_i64), Err(InvalidId));
         assert!(serde_json::from_str::<Id>("0").is_err());
     }
 }

@@ -1,23 +1,26 @@
-//! The graph: objects and associations behind a write-through cache, TAO's API, spoken to by any Redis client.
+//! A TAO-style graph store: objects and associations behind a write-through cache, served over RESP (any
+//! Redis client) and HTTP.
 //!
 //! ```text
-//!  RESP ─┐                                        ┌─ fill, range, write ─►  leader: memory ──► storage (commit)
-//!        ├─ api ──► service ──► follower: memory ─┤                                                 │
-//!  HTTP ─┘                                        └─◄──────────── news, in the order of commits ────┘
+//!  RESP ─┐                                        ┌─ fill, range, write ─►  leader: cache ──► storage (commit)
+//!        ├─ api ──► service ──► follower: cache ──┤                                                │
+//!  HTTP ─┘                                        └─◄──────── change stream, in commit order ──────┘
 //! ```
 //!
 //! ## Where to start reading
 //!
-//! The life of a read: [`api`] parses, [`service`] knows the schema, and the [`follower`] answers from its memory
-//! ([`cache`]). What it does not have it asks the [`leader`], which asks [`storage`]. The life of a write goes the same
-//! way down: one batch with both directions of an association, both counts and both pieces of news ([`storage`]), and
-//! what came of it ([`message`]) is applied to both memories before it is answered.
+//! A read: [`api`] parses it, [`service`] holds the schema, and the [`follower`] serves it from its
+//! [`cache`]. A miss goes to the [`leader`], and a miss there goes to [`storage`]. A write takes the same
+//! path. [`storage`] commits one batch with the association, its inverse, both counts and both change events.
+//! The resulting changeset ([`message`]) is applied to both caches before the client gets a response.
+//!
+//! "Shard" means one database. Each holds a range of the 65,536 logical shards that ids encode ([`id`]).
 //!
 //! ## What is absent
 //!
-//! No lock between processes: one leads ([`leader`]), and the store refuses whoever only believes that it does. No
-//! invalidation that can be lost: followers read the store's change stream and remember how far. No query language:
-//! what cannot be answered from one list is two calls.
+//! No lock between processes: one process is the [`leader`], and the store fences writes from a deposed one.
+//! No invalidation that can be lost: followers read the store's change stream and track their position in it.
+//! No query language: a query that spans two association lists takes two calls.
 
 pub mod api;
 pub mod cache;
@@ -51,35 +54,35 @@ use seawall_net::load;
 use seawall_net::tasks::Tasks;
 use seawall_store::{Files, ShardSet};
 
-use crate::degrade::Ladders;
+use crate::degrade::Degradation;
 use crate::follower::Follower;
 use crate::leader::{Leader, Upstream};
-use crate::metrics::{Memory, Metrics};
+use crate::metrics::{CacheTier, Metrics};
 use crate::schema::Schema;
 use crate::service::Service;
 use crate::storage::Storage;
 
 pub use config::Config;
 
-/// The name under which the registry and the configuration know this system.
+/// The system's name in the service registry and in the configuration.
 pub const NAME: &str = "graph";
-/// The name under which the registry knows its RESP port: whoever looks for `graph` wants HTTP.
+/// The RESP port's name in the service registry. `graph` itself resolves to the HTTP port.
 pub const RESP_NAME: &str = "graph-resp";
 
-/// How often the use of memory is shown.
-const SHOW: Duration = Duration::from_secs(1);
+/// How often the cache and lag metrics are updated.
+const METRICS_INTERVAL: Duration = Duration::from_secs(1);
 
-/// What a start is made of, below its sockets.
-struct Parts {
+/// The running system without its listeners.
+struct Components {
     service: Arc<Service>,
     leader: Arc<Leader>,
-    ladders: Ladders,
+    degradation: Degradation,
 }
 
-/// Starts the system; returns when its sockets accept.
+/// Starts the system and returns once its listeners accept connections.
 ///
 /// # Errors
-/// An address cannot be bound, the store cannot be opened, or the schema cannot be used; the fault says what to do.
+/// An address cannot be bound, the store cannot be opened, or the schema is unusable.
 pub fn start(config: Config, deps: Deps<Config>) -> Starting {
     Box::pin(start_system(config, deps))
 }
@@ -89,27 +92,29 @@ async fn start_system(config: Config, deps: Deps<Config>) -> Result<Running, Fau
     let http = host.listeners.tcp("graph.listen", config.listen, Purpose::Api)?;
     let resp = host.listeners.tcp("graph.resp_listen", config.resp_listen, Purpose::Api)?;
     let (http_addr, resp_addr) = (http.addr, resp.addr);
-    let Parts { service, leader, ladders, .. } =
+    let Components { service, leader, degradation, .. } =
         build(&config, &host, deps.files, http_addr.to_string()).await?;
-    let state = ladders.state();
+    let state = degradation.state();
 
     let admission = Admission::shedding(config.in_flight_max, config.shed.clone(), &host.metrics);
     load::watch(&admission, &host);
     let http_server = stack::http(&service, &config, &admission, state.clone(), &host);
     let resp_server = api::resp::server(service, admission, &config);
-    let serving = host.clone();
-    host.tasks.vital("graph-serve", async move {
-        let (on_http, on_resp) =
-            tokio::join!(http_server.serve(http, &serving), resp_server.serve(resp, &serving));
-        // After the last write is answered, so that the next leader need not wait.
+    let server_host = host.clone();
+    host.tasks.critical("graph-serve", async move {
+        let (http_drained, resp_drained) =
+            tokio::join!(http_server.serve(http, &server_host), resp_server.serve(resp, &server_host));
+        // Release the lease after the last write has completed, so the next leader need not wait for it to
+        // expire.
         leader.release().await;
-        serving.tasks.finish(End::Stopped(Drained { left: on_http.left + on_resp.left }));
+        server_host.tasks.finish(End::Stopped(Drained { left: http_drained.left + resp_drained.left }));
     });
 
-    // Last: nobody should be sent here before it leads, and nothing above needs the registry.
+    // Register last: clients should not be routed here before this process leads, and nothing above needs the
+    // registry.
     let discovery = Discovery::start(deps.discovery, &host);
     let (mut first_ready, tasks) = (state.clone(), host.tasks.clone());
-    host.tasks.vital("graph-register", async move {
+    host.tasks.critical("graph-register", async move {
         tokio::select! {
             _ = first_ready.wait_for(State::is_ready) => {
                 discovery.register(registration(NAME, http_addr, &config));
@@ -121,67 +126,70 @@ async fn start_system(config: Config, deps: Deps<Config>) -> Result<Running, Fau
     Ok(Running::new(endpoints(http_addr, resp_addr), state, &host.tasks))
 }
 
-/// The system without its sockets, as `start` serves it. It leads when this returns, unless another process does.
+/// Builds the system without listeners. On return this process is the leader, unless another one holds the
+/// lease.
 ///
 /// # Errors
-/// The store cannot be opened, or the schema cannot be used; the fault says what to do.
+/// The store cannot be opened, or the schema is unusable.
 pub async fn open(config: &Config, host: &Host, files: Files) -> Result<Arc<Service>, Fault> {
-    Ok(build(config, host, files, nowhere()?).await?.service)
+    Ok(build(config, host, files, placeholder_address()?).await?.service)
 }
 
-/// A leader alone, without a follower: what followers elsewhere call.
+/// Starts only a leader, for followers that are built separately.
 ///
 /// # Errors
 /// As [`open`].
-pub async fn lead(config: &Config, host: &Host, files: Files) -> Result<Upstream, Fault> {
+pub async fn start_leader(config: &Config, host: &Host, files: Files) -> Result<Upstream, Fault> {
     let metrics = Metrics::new(&host.metrics);
-    let ladders = Ladders::new(config, &host.clock, &metrics);
-    let address = nowhere()?;
-    Ok(lead_at(config, host, files, address, &ladders, &metrics).await?.upstream())
+    let degradation = Degradation::new(config, &host.clock, &metrics);
+    let address = placeholder_address()?;
+    Ok(open_leader(config, host, files, address, &degradation, &metrics).await?.upstream())
 }
 
-async fn build(config: &Config, host: &Host, files: Files, address: String) -> Result<Parts, Fault> {
+async fn build(config: &Config, host: &Host, files: Files, address: String) -> Result<Components, Fault> {
     let metrics = Metrics::new(&host.metrics);
-    let ladders = Ladders::new(config, &host.clock, &metrics);
-    let leader = lead_at(config, host, files, address, &ladders, &metrics).await?;
+    let degradation = Degradation::new(config, &host.clock, &metrics);
+    let leader = open_leader(config, host, files, address, &degradation, &metrics).await?;
     let upstream = leader.upstream();
-    let drops = host.plants.has("drop-invalidation");
-    let follower = Follower::new(config, upstream.clone(), host.clock.clone(), metrics.clone(), drops);
+    let drop_invalidations = host.plants.has("drop-invalidation");
+    let follower =
+        Follower::new(config, upstream.clone(), host.clock.clone(), metrics.clone(), drop_invalidations);
     for shard in 0..config.shards {
-        host.tasks.vital("graph-follow", follower.clone().follow(shard, host.tasks.clone()));
+        host.tasks.critical("graph-follow", follower.clone().follow(shard, host.tasks.clone()));
     }
-    let shown = show(leader.clone(), follower.clone(), metrics.clone(), host.tasks.clone());
-    host.tasks.vital("graph-metrics", shown);
-    let parts = service::Parts { follower, upstream, clock: host.clock.clone(), metrics };
-    Ok(Parts { service: Service::new(parts), leader, ladders })
+    let metrics_task = report_metrics(leader.clone(), follower.clone(), metrics.clone(), host.tasks.clone());
+    host.tasks.critical("graph-metrics", metrics_task);
+    let parts = service::ServiceDeps { follower, upstream, clock: host.clock.clone(), metrics };
+    Ok(Components { service: Service::new(parts), leader, degradation })
 }
 
-/// Opens the store and the schema, and leads if nobody does.
-async fn lead_at(
+/// Opens the store, chooses the schema, and acquires the lease if it is free.
+async fn open_leader(
     config: &Config,
     host: &Host,
     files: Files,
     address: String,
-    ladders: &Ladders,
+    degradation: &Degradation,
     metrics: &Metrics,
 ) -> Result<Arc<Leader>, Fault> {
     let (shards, path) = (config.shards, config.schema.clone());
-    let opening =
-        host.tasks.blocking(move || (files.open(storage::SET, shards, storage::SCHEMA), schema_file(&path)));
+    let opening = host
+        .tasks
+        .blocking(move || (files.open(storage::SET, shards, storage::SCHEMA), read_schema_file(&path)));
     let (set, file) = opening.await.map_err(|e| Fault::because("cannot open the graph", e))?;
     let set: ShardSet = set.map_err(|e| Fault::because("cannot open the graph", e))?;
     let storage = Storage::new(set, host.clock.clone());
     let schema = leader::choose_schema(&storage, file?).await;
     let schema = schema.map_err(|e| Fault::because("cannot use the schema of the graph", e))?;
-    let leader = Arc::new(Leader::new(config, storage, schema, ladders.clone(), host, metrics.clone()));
+    let leader = Arc::new(Leader::new(config, storage, schema, degradation.clone(), host, metrics.clone()));
     leader::start_election(&leader, address, host).await?;
     leader.start(host);
-    host.tasks.vital("graph-ladder", ladders.clone().run(host.tasks.clone()));
+    host.tasks.critical("graph-ladder", degradation.clone().run(host.tasks.clone()));
     Ok(leader)
 }
 
-/// The schema file, if one is configured.
-fn schema_file(path: &Path) -> Result<Option<Schema>, Fault> {
+/// Reads the schema file, if one is configured.
+fn read_schema_file(path: &Path) -> Result<Option<Schema>, Fault> {
     if path.as_os_str().is_empty() {
         return Ok(None);
     }
@@ -189,26 +197,26 @@ fn schema_file(path: &Path) -> Result<Option<Schema>, Fault> {
     let text = std::fs::read_to_string(path)
         .map_err(|e| Fault::because(format!("cannot read graph.schema = {name:?}"), e))?;
     let parsed = Schema::parse(&text);
-    parsed.map(Some).map_err(|wrong| Fault::new(format!("graph.schema = {name:?}: {}", wrong.join("; "))))
+    parsed.map(Some).map_err(|errors| Fault::new(format!("graph.schema = {name:?}: {}", errors.join("; "))))
 }
 
-/// Where nobody listens: no other process can be there.
-fn nowhere() -> Result<String, Fault> {
+/// A unique stand-in address for an instance without listeners.
+fn placeholder_address() -> Result<String, Fault> {
     Ok(format!("nowhere: {}", seawall_net::random::hex_id()?))
 }
 
-/// Shows how both memories do, and how far the follower is behind.
-async fn show(leader: Arc<Leader>, follower: Arc<Follower>, metrics: Metrics, tasks: Tasks) {
+/// Periodically exports the usage of both caches and the follower's lag.
+async fn report_metrics(leader: Arc<Leader>, follower: Arc<Follower>, metrics: Metrics, tasks: Tasks) {
     let upstream = leader.upstream();
     loop {
-        metrics.usage(Memory::Follower, follower.usage());
-        metrics.usage(Memory::Leader, leader.usage());
+        metrics.set_usage(CacheTier::Follower, follower.usage());
+        metrics.set_usage(CacheTier::Leader, leader.usage());
         for shard in 0..upstream.shards() {
-            let position = upstream.changed(shard).borrow().0;
-            let behind = position.saturating_sub(follower.applied(shard).0);
-            metrics.lag(shard, behind, follower.lag(shard));
+            let position = upstream.watch_position(shard).borrow().0;
+            let lag = position.saturating_sub(follower.applied(shard).0);
+            metrics.set_lag(shard, lag, follower.lag(shard));
         }
-        if !tasks.sleep(SHOW).await {
+        if !tasks.sleep(METRICS_INTERVAL).await {
             return;
         }
     }
@@ -226,9 +234,9 @@ fn registration(service: &str, addr: SocketAddr, config: &Config) -> Registratio
 }
 
 fn endpoints(http: SocketAddr, resp: SocketAddr) -> Vec<Endpoint> {
-    let by_redis = format!("redis-cli -h {} -p {} OBJ.ADD user FIELDS name ann", resp.ip(), resp.port());
+    let redis_example = format!("redis-cli -h {} -p {} OBJ.ADD user FIELDS name ann", resp.ip(), resp.port());
     vec![
         Endpoint { what: "graph, HTTP", addr: http, try_it: format!("curl http://{http}/v1/schema") },
-        Endpoint { what: "graph, RESP", addr: resp, try_it: by_redis },
+        Endpoint { what: "graph, RESP", addr: resp, try_it: redis_example },
     ]
 }

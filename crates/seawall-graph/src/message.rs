@@ -1,146 +1,150 @@
-//! What a follower and its leader say to each other. Everything here serialises: in one process the messages are handed
-//! over as they are and share their bytes, between machines they will be sent.
+//! Messages between a follower and its leader. All are serializable, so the two can later run on different
+//! machines. Within one process they are passed directly and share their buffers.
 //!
-//! A follower asks for what it does not have ([`Fill`], [`Range`], [`Points`]), passes writes on
-//! ([`Command`](crate::call::Command)) and gets the [`Changeset`] they led to. What others changed it hears from the
-//! change stream of each database ([`Changed`]).
+//! A follower sends cache misses ([`FillRequest`], [`RangeQuery`], [`PointQuery`]) and writes
+//! ([`WriteRequest`](crate::call::WriteRequest)), and gets a [`Changeset`] for each write. It learns of other
+//! writers' changes from each shard's change stream ([`ChangeRecord`]).
 
 use seawall_store::Position;
 use serde::{Deserialize, Serialize};
 
-use crate::call::{AssocType, Data, Done, Key, ObjectType, Time, Version};
+use crate::call::{AssocType, Data, Key, ObjectType, Time, Version, WriteResult};
 use crate::edges::Edges;
 use crate::id::Id;
 
-/// What an object is, or that it is not.
+/// An object's state, including its absence.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct ObjectState {
-    /// 0 where there never was one.
+    /// 0 if the object never existed.
     pub version: Version,
-    /// Nothing where there never was one, or is none any more.
+    /// `None` if the object never existed or was deleted.
     pub object: Option<(ObjectType, Data)>,
 }
 
-/// The newest part of a list.
+/// The head of an association list: its newest edges, with the total count.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub struct Head {
-    /// 0 where nothing was ever added.
+pub struct ListHead {
+    /// 0 if the list was never written.
     pub version: Version,
-    /// Associations in the whole list.
+    /// The number of associations in the whole list.
     pub count: u64,
-    /// The newest of them.
+    /// The newest associations.
     pub edges: Edges,
 }
 
-impl Head {
-    /// Whether there is nothing in the list besides what is here.
+impl ListHead {
+    /// Whether `edges` holds the whole list.
     #[must_use]
-    pub fn is_whole(&self) -> bool {
+    pub fn is_complete(&self) -> bool {
         self.edges.len() as u64 >= self.count
     }
 }
 
-/// What a key stands for.
+/// The value of a [`Key`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum State {
-    /// Of [`Key::Object`].
+pub enum KeyState {
+    /// For [`Key::Object`].
     Object(ObjectState),
-    /// Of [`Key::List`].
-    List(Head),
+    /// For [`Key::List`].
+    List(ListHead),
 }
 
-impl State {
-    /// Its version.
+impl KeyState {
+    /// The version of the object or list.
     #[must_use]
     pub fn version(&self) -> Version {
         match self {
-            State::Object(object) => object.version,
-            State::List(head) => head.version,
+            KeyState::Object(object) => object.version,
+            KeyState::List(head) => head.version,
         }
     }
 }
 
-/// Asks for a key's state.
+/// Requests a key's state after a cache miss.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Fill {
-    /// Of what.
+pub struct FillRequest {
+    /// The key to read.
     pub key: Key,
-    /// Of a list, how many of the newest edges at least, if there are so many.
+    /// For a list, the minimum number of newest edges to return, if it has that many.
     pub edges: u32,
-    /// Older than this is of no use to the asker.
-    pub at_least: Version,
-    /// The source itself must be asked: a critical read.
+    /// The oldest acceptable version.
+    #[serde(rename = "at_least")]
+    pub min_version: Version,
+    /// A critical read: bypass the caches and read the store.
     pub critical: bool,
 }
 
-/// Asks the source for a part of a list beyond any head: never kept.
+/// Reads a range beyond the cached head of a list from the store. The result is not cached.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Range {
-    /// Whose list.
+pub struct RangeQuery {
+    /// The source id.
     pub id1: Id,
-    /// Which.
+    /// The association type.
     pub atype: AssocType,
-    /// Nothing newer than this.
+    /// Inclusive upper time bound.
     pub high: Time,
-    /// Nothing older than this.
+    /// Inclusive lower time bound.
     pub low: Time,
-    /// How many of these to leave out first.
+    /// The number of matching edges to skip.
     pub skip: u32,
-    /// At most so many. Bounded by the type's cap.
+    /// Maximum edges to return, bounded by the type's limit.
     pub limit: u32,
 }
 
-/// Asks the source for single associations of a long list: never kept.
+/// Reads individual associations of a long list from the store. The result is not cached.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Points {
-    /// Whose list.
+pub struct PointQuery {
+    /// The source id.
     pub id1: Id,
-    /// Which.
+    /// The association type.
     pub atype: AssocType,
-    /// To whom. At most [`crate::limits::POINTS_MAX`].
+    /// The destination ids, at most [`crate::limits::POINT_QUERY_MAX`].
     pub id2s: Vec<Id>,
 }
 
-/// One thing that happened, in the order of commits of its database.
+/// A change event. Events of one shard are ordered by commit.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Change {
-    /// An object was made, changed or deleted.
+    /// An object was created, updated or deleted.
     Object {
-        /// Which.
+        /// The object's id.
         id: Id,
-        /// The version it has since.
+        /// The new version.
         version: Version,
-        /// What it is now. News do not say (an object is invalidated); the answer to its writer does.
-        now: Option<ObjectState>,
+        /// The new state. Set in the writer's changeset; `None` in the change stream, which only invalidates
+        /// objects.
+        #[serde(rename = "now")]
+        new: Option<ObjectState>,
     },
-    /// One association of a list was added, overwritten or deleted.
+    /// One association was added, overwritten or deleted.
     Edge {
-        /// Whose list.
+        /// The source id.
         id1: Id,
-        /// Which.
+        /// The association type.
         atype: AssocType,
-        /// The version the list has since.
+        /// The list's new version.
         version: Version,
-        /// How long it is since.
+        /// The list's new length.
         count: u64,
-        /// To whom.
+        /// The destination id.
         id2: Id,
-        /// What it is now; nothing if it is gone.
-        now: Option<(Time, Data)>,
+        /// The new time and fields; `None` if it was deleted.
+        #[serde(rename = "now")]
+        new: Option<(Time, Data)>,
     },
-    /// Something else happened to a list: what is older is of no use.
+    /// Any other change to a list. Invalidates older versions.
     List {
-        /// Whose list.
+        /// The source id.
         id1: Id,
-        /// Which.
+        /// The association type.
         atype: AssocType,
-        /// The version it has since.
+        /// The list's new version.
         version: Version,
     },
 }
 
 impl Change {
-    /// To what.
+    /// The key that changed.
     #[must_use]
     pub fn key(&self) -> Key {
         match self {
@@ -149,7 +153,7 @@ impl Change {
         }
     }
 
-    /// The version it led to.
+    /// The key's version after the change.
     #[must_use]
     pub fn version(&self) -> Version {
         match self {
@@ -160,27 +164,30 @@ impl Change {
     }
 }
 
-/// A change and where it stands.
+/// A change with its position in a shard's change stream.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Changed {
-    /// In which database.
+pub struct ChangeRecord {
+    /// The shard that committed it.
     pub shard: u32,
-    /// At which place of its order.
-    pub at: Position,
-    /// What happened.
+    /// The position in that shard's stream.
+    #[serde(rename = "at")]
+    pub position: Position,
+    /// The change event.
     pub change: Change,
 }
 
-/// What a write led to: the follower it came through applies this before it answers, so that its client reads what it
-/// wrote.
+/// The effects of a write. The forwarding follower applies them before it responds, so its clients read their
+/// own writes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Changeset {
-    /// What to answer.
-    pub done: Done,
-    /// What happened to which key. Empty where nothing did.
-    pub changes: Vec<Changed>,
-    /// An earlier request with the same idempotency key had done it.
-    pub again: bool,
+    /// The result for the client.
+    #[serde(rename = "done")]
+    pub result: WriteResult,
+    /// The changes; empty if the write changed nothing.
+    pub changes: Vec<ChangeRecord>,
+    /// Whether this is the stored result of an earlier request with the same idempotency key.
+    #[serde(rename = "again")]
+    pub replayed: bool,
 }
 
 #[cfg(test)]
@@ -191,14 +198,14 @@ mod tests {
     use crate::edges::EdgeRef;
 
     #[test]
-    fn messages_survive_being_sent() {
+    fn messages_round_trip_through_serde() {
         let id = Id::try_from(77_u64).unwrap();
-        let edges = Edges::of([EdgeRef { id2: id, time: Time::from_seconds(5), data: b"x" }]);
-        let head = Head { version: Version(3), count: 9, edges };
-        assert!(!head.is_whole());
-        let state = State::List(head);
-        let sent = serde_json::to_vec(&state).unwrap();
-        assert_eq!(serde_json::from_slice::<State>(&sent).unwrap(), state);
+        let edges = Edges::from_sorted([EdgeRef { id2: id, time: Time::from_seconds(5), data: b"x" }]);
+        let head = ListHead { version: Version(3), count: 9, edges };
+        assert!(!head.is_complete());
+        let state = KeyState::List(head);
+        let json = serde_json::to_vec(&state).unwrap();
+        assert_eq!(serde_json::from_slice::<KeyState>(&json).unwrap(), state);
         let data = Data::from(Bytes::from_static(b"abc"));
         let change = Change::Edge {
             id1: id,
@@ -206,11 +213,12 @@ mod tests {
             version: Version(4),
             count: 10,
             id2: id,
-            now: Some((Time::from_seconds(1), data)),
+            new: Some((Time::from_seconds(1), data)),
         };
-        let changed = Changed { shard: 1, at: Position(9), change };
-        let set = Changeset { done: Done::AssocAdded(true), changes: vec![changed], again: false };
-        let sent = serde_json::to_vec(&set).unwrap();
-        assert_eq!(serde_json::from_slice::<Changeset>(&sent).unwrap(), set);
+        let record = ChangeRecord { shard: 1, position: Position(9), change };
+        let changeset =
+            Changeset { result: WriteResult::AssocAdded(true), changes: vec![record], replayed: false };
+        let json = serde_json::to_vec(&changeset).unwrap();
+        assert_eq!(serde_json::from_slice::<Changeset>(&json).unwrap(), changeset);
     }
 }

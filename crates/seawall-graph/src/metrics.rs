@@ -1,4 +1,4 @@
-//! Everything this system counts. Labels come from the closed sets below, and from the numbers of databases.
+//! The graph's metrics. Label values come from the enums below and from shard numbers.
 
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
@@ -7,205 +7,206 @@ use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::gauge;
 use seawall_net::telemetry::{Counter, Family, Gauge, Histogram, Scope};
 
-use crate::cache::Usage;
-use crate::call::Refusal;
+use crate::cache::CacheUsage;
+use crate::call::GraphError;
 use crate::message::Changeset;
 
-/// Which memory.
+/// Value of the `cache` label.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Memory {
-    /// Where every call enters.
+pub enum CacheTier {
+    /// The follower's cache, which every read tries first.
     Follower,
-    /// What the follower asks.
+    /// The leader's cache, which sees the follower's misses.
     Leader,
 }
 
-/// What became of a question to the store.
+/// Outcome of a read from the store.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Fills {
-    /// It was answered.
-    Answered,
-    /// It failed, or took too long.
+pub enum FillOutcome {
+    /// It succeeded.
+    Succeeded,
+    /// It failed or timed out.
     Failed,
-    /// It was not asked: its breaker is open, or too many wait.
-    Refused,
+    /// It was not sent: the breaker is open, or the queue is full.
+    Rejected,
 }
 
-/// What became of a write.
+/// Outcome of a write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Writes {
-    /// Done.
-    Done,
-    /// Done before, by a request with the same idempotency key.
-    Again,
-    /// Not done for a reason of the caller's: no such object, another version.
-    Refused,
-    /// Not done: the shard takes no writes or is busy, or another process leads.
+pub enum WriteOutcome {
+    /// Committed.
+    Committed,
+    /// Already committed by a request with the same idempotency key.
+    Replayed,
+    /// Rejected as a client error, such as a missing object or a version conflict.
+    Rejected,
+    /// Rejected because the shard is read-only or overloaded, or this process is on standby.
     Unavailable,
-    /// Perhaps done.
+    /// It may have been committed.
     Unknown,
 }
 
-impl Memory {
+impl CacheTier {
     fn name(self) -> &'static str {
         match self {
-            Memory::Follower => "follower",
-            Memory::Leader => "leader",
+            CacheTier::Follower => "follower",
+            CacheTier::Leader => "leader",
         }
     }
 }
 
-impl Fills {
+impl FillOutcome {
     fn name(self) -> &'static str {
         match self {
-            Fills::Answered => "answered",
-            Fills::Failed => "failed",
-            Fills::Refused => "refused",
+            FillOutcome::Succeeded => "answered",
+            FillOutcome::Failed => "failed",
+            FillOutcome::Rejected => "refused",
         }
     }
 }
 
-impl Writes {
+impl WriteOutcome {
     fn name(self) -> &'static str {
         match self {
-            Writes::Done => "done",
-            Writes::Again => "again",
-            Writes::Refused => "refused",
-            Writes::Unavailable => "unavailable",
-            Writes::Unknown => "unknown",
+            WriteOutcome::Committed => "done",
+            WriteOutcome::Replayed => "again",
+            WriteOutcome::Rejected => "refused",
+            WriteOutcome::Unavailable => "unavailable",
+            WriteOutcome::Unknown => "unknown",
         }
     }
 
-    /// How an answer counts.
+    /// Classifies a write's result.
     #[must_use]
-    pub fn of(answer: &Result<Changeset, Refusal>) -> Writes {
-        match answer {
-            Ok(set) if set.again => Writes::Again,
-            Ok(_) => Writes::Done,
-            Err(Refusal::Unknown) => Writes::Unknown,
+    pub fn from_result(result: &Result<Changeset, GraphError>) -> WriteOutcome {
+        match result {
+            Ok(changeset) if changeset.replayed => WriteOutcome::Replayed,
+            Ok(_) => WriteOutcome::Committed,
+            Err(GraphError::OutcomeUnknown) => WriteOutcome::Unknown,
             Err(
-                Refusal::Invalid(_)
-                | Refusal::NoObject(_)
-                | Refusal::OtherType(_)
-                | Refusal::Changed { .. }
-                | Refusal::Used(_)
-                | Refusal::KeyReused,
-            ) => Writes::Refused,
-            Err(_) => Writes::Unavailable,
+                GraphError::Invalid(_)
+                | GraphError::NoObject(_)
+                | GraphError::WrongType(_)
+                | GraphError::VersionConflict { .. }
+                | GraphError::IdUsed(_)
+                | GraphError::KeyReused,
+            ) => WriteOutcome::Rejected,
+            Err(_) => WriteOutcome::Unavailable,
         }
     }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct Outcome {
+struct OutcomeLabel {
     outcome: &'static str,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct Cache {
+struct CacheLabel {
     cache: &'static str,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct Shard {
+struct ShardLabel {
     shard: u32,
 }
 
-/// A gauge of seconds.
-type Seconds = gauge::Gauge<f64, AtomicU64>;
+/// A gauge in seconds.
+type SecondsGauge = gauge::Gauge<f64, AtomicU64>;
 
-/// Handles, made once per start.
+/// Metric handles, created once per incarnation.
 #[derive(Clone)]
 pub struct Metrics {
-    fills: Family<Outcome, Counter>,
-    writes: Family<Outcome, Counter>,
-    hits: Family<Cache, Counter>,
-    misses: Family<Cache, Counter>,
-    evicted: Family<Cache, Counter>,
-    items: Family<Cache, Gauge>,
-    bytes: Family<Cache, Gauge>,
-    ladder_level: Family<Shard, Gauge>,
-    follower_lag: Family<Shard, Gauge>,
-    follower_lag_seconds: Family<Shard, Seconds>,
-    /// Answers that may be old because a shard could not be asked.
-    pub stale_answers: Counter,
-    /// Writes between two databases that were interrupted and completed by the repair scan.
-    pub links_repaired: Counter,
-    /// Whether this process leads: 1 or 0.
-    pub leads: Gauge,
-    /// Times this process began to lead.
-    pub reigns: Counter,
-    /// Seconds a read from the store took.
+    fills: Family<OutcomeLabel, Counter>,
+    writes: Family<OutcomeLabel, Counter>,
+    hits: Family<CacheLabel, Counter>,
+    misses: Family<CacheLabel, Counter>,
+    evicted: Family<CacheLabel, Counter>,
+    items: Family<CacheLabel, Gauge>,
+    bytes: Family<CacheLabel, Gauge>,
+    degradation_level: Family<ShardLabel, Gauge>,
+    follower_lag: Family<ShardLabel, Gauge>,
+    follower_lag_seconds: Family<ShardLabel, SecondsGauge>,
+    /// Responses that may be stale because a shard was unavailable.
+    pub stale_responses: Counter,
+    /// Interrupted cross-shard writes that the repair scan completed.
+    pub writes_repaired: Counter,
+    /// 1 if this process is the leader, else 0.
+    pub is_leader: Gauge,
+    /// Leadership terms that this process has started.
+    pub terms: Counter,
+    /// Store read latency.
     pub store_read_seconds: Histogram,
-    /// Seconds a write to the store took.
+    /// Store write latency.
     pub store_write_seconds: Histogram,
 }
 
 impl Metrics {
-    /// The metrics of this system.
+    /// Registers the metrics in `scope`.
     #[must_use]
     pub fn new(scope: &Scope) -> Metrics {
         Metrics {
-            fills: scope.counters("fills", "Questions of the leader to the store, by what became of them"),
-            writes: scope.counters("writes", "Writes, by what became of them"),
-            hits: scope.counters("cache_hits", "Look-ups that memory answered"),
-            misses: scope.counters("cache_misses", "Look-ups that memory could not answer"),
-            evicted: scope.counters("cache_evicted", "Entries that had to make room"),
-            items: scope.gauges("cache_items", "Objects and lists in memory"),
-            bytes: scope.gauges("cache_bytes", "Bytes of memory they take, with everything around them"),
-            ladder_level: scope.gauges("ladder_level", "Level of degradation of a database; 0 is none"),
+            fills: scope.counters("fills", "Reads from the store by the leader, by outcome"),
+            writes: scope.counters("writes", "Writes, by outcome"),
+            hits: scope.counters("cache_hits", "Cache lookups that hit"),
+            misses: scope.counters("cache_misses", "Cache lookups that missed"),
+            evicted: scope.counters("cache_evicted", "Cache entries evicted"),
+            items: scope.gauges("cache_items", "Objects and association lists in the cache"),
+            bytes: scope.gauges("cache_bytes", "Bytes used by the cache, including overhead"),
+            degradation_level: scope
+                .gauges("ladder_level", "Degradation level of a shard; 0 is normal operation"),
             follower_lag: scope
-                .gauges("follower_lag", "Changes of a database the follower has not heard of yet"),
+                .gauges("follower_lag", "Changes of a shard that the follower has not applied yet"),
             follower_lag_seconds: scope.metric(
                 "follower_lag_seconds",
-                "How long ago the follower last knew all changes of a database; 0 while it does",
+                "Time since the follower was last caught up with a shard; 0 while it is",
                 Family::default,
             ),
-            stale_answers: scope
-                .counter("stale_answers", "Answers that may be old because a shard could not be asked"),
-            links_repaired: scope.counter(
-                "links_repaired",
-                "Writes between two databases that were interrupted and completed by the repair scan",
-            ),
-            leads: scope.gauge("leads", "Whether this process leads: 1 or 0"),
-            reigns: scope.counter("reigns", "Times this process began to lead"),
-            store_read_seconds: scope.seconds("store_read_seconds", "Time a read from the store took"),
-            store_write_seconds: scope.seconds("store_write_seconds", "Time a write to the store took"),
+            stale_responses: scope
+                .counter("stale_answers", "Responses that may be stale because a shard was unavailable"),
+            writes_repaired: scope
+                .counter("links_repaired", "Interrupted cross-shard writes completed by the repair scan"),
+            is_leader: scope.gauge("leads", "1 if this process is the leader, else 0"),
+            terms: scope.counter("reigns", "Leadership terms started by this process"),
+            store_read_seconds: scope.seconds("store_read_seconds", "Latency of reads from the store"),
+            store_write_seconds: scope.seconds("store_write_seconds", "Latency of writes to the store"),
         }
     }
 
-    /// Counts a question to the store.
-    pub fn fill(&self, outcome: Fills) {
-        self.fills.get_or_create(&Outcome { outcome: outcome.name() }).inc();
+    /// Counts a read from the store.
+    pub fn count_fill(&self, outcome: FillOutcome) {
+        self.fills.get_or_create(&OutcomeLabel { outcome: outcome.name() }).inc();
     }
 
     /// Counts a write.
-    pub fn write(&self, outcome: Writes) {
-        self.writes.get_or_create(&Outcome { outcome: outcome.name() }).inc();
+    pub fn count_write(&self, outcome: WriteOutcome) {
+        self.writes.get_or_create(&OutcomeLabel { outcome: outcome.name() }).inc();
     }
 
-    /// Shows how a memory is used. Its counters go on from what was shown before.
-    pub fn usage(&self, memory: Memory, usage: Usage) {
-        let cache = Cache { cache: memory.name() };
+    /// Exports a cache's usage. Counters advance to the totals in `usage` and never decrease.
+    pub fn set_usage(&self, tier: CacheTier, usage: CacheUsage) {
+        let cache = CacheLabel { cache: tier.name() };
         let counters =
             [(&self.hits, usage.hits), (&self.misses, usage.misses), (&self.evicted, usage.evicted)];
-        for (family, now) in counters {
+        for (family, total) in counters {
             let counter = family.get_or_create(&cache);
-            counter.inc_by(now.saturating_sub(counter.get()));
+            counter.inc_by(total.saturating_sub(counter.get()));
         }
         self.items.get_or_create(&cache).set(i64::try_from(usage.items).unwrap_or(i64::MAX));
         self.bytes.get_or_create(&cache).set(i64::try_from(usage.bytes).unwrap_or(i64::MAX));
     }
 
-    /// Shows the level of a database.
-    pub fn level(&self, shard: u32, level: u8) {
-        self.ladder_level.get_or_create(&Shard { shard }).set(i64::from(level));
+    /// Exports a shard's degradation level.
+    pub fn set_level(&self, shard: u32, level: u8) {
+        self.degradation_level.get_or_create(&ShardLabel { shard }).set(i64::from(level));
     }
 
-    /// Shows how far behind the follower is.
-    pub fn lag(&self, shard: u32, changes: u64, time: Duration) {
-        self.follower_lag.get_or_create(&Shard { shard }).set(i64::try_from(changes).unwrap_or(i64::MAX));
-        self.follower_lag_seconds.get_or_create(&Shard { shard }).set(time.as_secs_f64());
+    /// Exports the follower's lag on a shard.
+    pub fn set_lag(&self, shard: u32, changes: u64, time: Duration) {
+        self.follower_lag
+            .get_or_create(&ShardLabel { shard })
+            .set(i64::try_from(changes).unwrap_or(i64::MAX));
+        self.follower_lag_seconds.get_or_create(&ShardLabel { shard }).set(time.as_secs_f64());
     }
 }
 
@@ -214,12 +215,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn counters_of_a_memory_only_rise() {
+    fn cache_counters_track_the_totals() {
         let scope = Scope::new("graph");
         let metrics = Metrics::new(&scope);
-        let usage = |hits| Usage { items: 3, bytes: 300, hits, misses: 1, evicted: 0 };
-        metrics.usage(Memory::Follower, usage(5));
-        metrics.usage(Memory::Follower, usage(9));
+        let usage = |hits| CacheUsage { items: 3, bytes: 300, hits, misses: 1, evicted: 0 };
+        metrics.set_usage(CacheTier::Follower, usage(5));
+        metrics.set_usage(CacheTier::Follower, usage(9));
         let text = scope.encode();
         assert!(text.contains(r#"seawall_graph_cache_hits_total{cache="follower"} 9"#), "{text}");
         assert!(text.contains(r#"seawall_graph_cache_items{cache="follower"} 3"#), "{text}");

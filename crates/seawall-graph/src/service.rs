@@ -1,4 +1,5 @@
-//! The operations, as the APIs call them: checked against schema and limits, tickets kept.
+//! The operations behind both APIs: validates writes against the schema and limits, and records them in
+//! tickets.
 
 use std::sync::Arc;
 
@@ -9,7 +10,7 @@ use tokio::time::timeout;
 use xxhash_rust::xxh3::{Xxh3, xxh3_64, xxh3_128};
 
 use crate::call::{
-    AssocType, Command, Data, Home, Idempotency, Key, ObjectType, Refusal, Time, Version, Write,
+    AssocType, Data, GraphError, Idempotency, Key, ObjectType, Placement, Time, Version, Write, WriteRequest,
 };
 use crate::follower::Follower;
 use crate::leader::Upstream;
@@ -20,108 +21,110 @@ use crate::schema::{self, AssocKind, ObjectKind, Schema};
 use crate::ticket::Ticket;
 use crate::time::TimeSource;
 
-/// Whom to ask for a version.
+/// The tier whose version of a key is queried.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Place {
-    /// The follower's memory.
+pub enum Tier {
+    /// The follower's cache.
     Follower,
-    /// The leader's memory.
+    /// The leader's cache.
     Leader,
-    /// The store.
+    /// The store, which is the source of truth.
     Source,
 }
 
-/// What a service is made of.
-pub struct Parts {
-    /// Where calls enter.
+/// The dependencies of a [`Service`].
+pub struct ServiceDeps {
+    /// The entry point for reads and writes.
     pub follower: Arc<Follower>,
-    /// How it and we reach the leader.
+    /// The handle to the leader.
     pub upstream: Upstream,
-    /// What time it is.
+    /// The clock.
     pub clock: Arc<dyn Clock>,
-    /// What is counted.
+    /// The metric handles.
     pub metrics: Metrics,
 }
 
 /// The operations of the graph.
 pub struct Service {
-    parts: Parts,
+    deps: ServiceDeps,
     times: TimeSource,
-    /// Writes share it and a schema change takes it alone, so no type gets its first row while it is judged unused.
-    schema_gate: RwLock<()>,
+    /// Writes hold it shared and a schema change exclusively, so a type cannot get its first row while it is
+    /// deemed unused.
+    schema_lock: RwLock<()>,
 }
 
 impl Service {
-    /// Over these parts.
+    /// Creates the service.
     #[must_use]
-    pub fn new(parts: Parts) -> Arc<Service> {
-        Arc::new(Service { parts, times: TimeSource::default(), schema_gate: RwLock::new(()) })
+    pub fn new(deps: ServiceDeps) -> Arc<Service> {
+        Arc::new(Service { deps, times: TimeSource::default(), schema_lock: RwLock::new(()) })
     }
 
-    /// The schema that holds.
+    /// The current schema.
     #[must_use]
     pub fn schema(&self) -> Arc<Schema> {
-        self.parts.upstream.schema()
+        self.deps.upstream.schema()
     }
 
-    /// Replaces the schema unless something would be lost.
+    /// Replaces the schema, unless stored data would be lost.
     ///
     /// # Errors
-    /// [`Refusal::Invalid`] with everything that would be lost; else as [`Service::write`].
-    pub async fn schema_put(&self, new: Schema, deadline: Deadline) -> Result<(), Refusal> {
-        let _alone = timeout(deadline.remaining(self.clock().now()), self.schema_gate.write())
+    /// [`GraphError::Invalid`] listing every loss; otherwise as [`Service::write`].
+    pub async fn put_schema(&self, new: Schema, deadline: Deadline) -> Result<(), GraphError> {
+        let _exclusive = timeout(deadline.remaining(self.clock().now()), self.schema_lock.write())
             .await
-            .map_err(|_| Refusal::Late)?;
-        self.parts.upstream.schema_put(new, deadline).await
+            .map_err(|_| GraphError::DeadlineExceeded)?;
+        self.deps.upstream.put_schema(new, deadline).await
     }
 
-    /// The time for an association whose client gave none.
+    /// The next server-assigned association time.
     #[must_use]
     pub fn next_time(&self) -> Time {
-        self.times.next(&*self.parts.clock)
+        self.times.next(&*self.deps.clock)
     }
 
-    /// Where reads enter.
+    /// The entry point for reads.
     #[must_use]
     pub fn follower(&self) -> &Follower {
-        &self.parts.follower
+        &self.deps.follower
     }
 
-    /// The leader, for what is no read or write of a client: versions, news, exports.
+    /// The leader, for operations other than client reads and writes: versions, change streams and exports.
     #[must_use]
     pub fn upstream(&self) -> &Upstream {
-        &self.parts.upstream
+        &self.deps.upstream
     }
 
-    /// What time it is.
+    /// The clock.
     #[must_use]
     pub fn clock(&self) -> &Arc<dyn Clock> {
-        &self.parts.clock
+        &self.deps.clock
     }
 
-    /// What is counted.
+    /// The metric handles.
     #[must_use]
     pub fn metrics(&self) -> &Metrics {
-        &self.parts.metrics
+        &self.deps.metrics
     }
 
-    /// Checks the write against schema and limits, does it and notes it in the ticket.
+    /// Validates the write against the schema and limits, executes it and records it in `ticket`.
     ///
     /// # Errors
-    /// [`Refusal::Invalid`] for what makes no sense, before anything is done; after [`Refusal::Unknown`] only asking
-    /// again with the same idempotency key tells; else any [`Refusal`].
+    /// Any [`GraphError`]. [`GraphError::Invalid`] means that nothing was written. After
+    /// [`GraphError::OutcomeUnknown`], retry with the same idempotency key.
     pub async fn write(
         &self,
         write: Write,
         key: Option<Idempotency>,
         ticket: &mut Ticket,
         deadline: Deadline,
-    ) -> Result<Changeset, Refusal> {
+    ) -> Result<Changeset, GraphError> {
         self.write_encoded(&self.schema(), write, key, ticket, deadline).await
     }
 
-    /// [`Service::write`] for a write whose numbers and fields come from `encoded_with`. An unused number can get
-    /// another meaning, so the write is refused if that schema has been replaced by an incompatible one.
+    /// [`Service::write`] for a write whose type numbers and fields were encoded with `encoded_with`. A
+    /// schema change can reassign an unused number, so the write is rejected if an incompatible schema has
+    /// replaced that one.
     ///
     /// # Errors
     /// As [`Service::write`].
@@ -132,72 +135,72 @@ impl Service {
         key: Option<Idempotency>,
         ticket: &mut Ticket,
         deadline: Deadline,
-    ) -> Result<Changeset, Refusal> {
-        let _shared = self.schema_gate.read().await;
+    ) -> Result<Changeset, GraphError> {
+        let _shared = self.schema_lock.read().await;
         let schema = self.schema();
         if !Arc::ptr_eq(&schema, encoded_with) && !schema.losses(encoded_with).is_empty() {
             let message = "the schema changed while this write was waiting; nothing was written";
-            return Err(Refusal::Invalid(message.to_owned()));
+            return Err(GraphError::Invalid(message.to_owned()));
         }
-        check(&schema, &write).map_err(Refusal::Invalid)?;
-        let set = self.parts.follower.write(Command { write, key }, deadline).await?;
-        ticket.note(&set, self.parts.clock.wall());
-        Ok(set)
+        validate(&schema, &write).map_err(GraphError::Invalid)?;
+        let changeset = self.deps.follower.write(WriteRequest { write, key }, deadline).await?;
+        ticket.record(&changeset, self.deps.clock.wall());
+        Ok(changeset)
     }
 
-    /// A client's idempotency key (1 to [`KEY_LEN_MAX`] bytes) for this write. The time of an association does not
-    /// count: who leaves it out gets another one with each try.
+    /// Hashes a client's idempotency key (1 to [`KEY_LEN_MAX`] bytes) and its write. An association's time is
+    /// not hashed, because a server-assigned time differs on each attempt.
     ///
     /// # Errors
-    /// [`Refusal::Invalid`] for an empty or too long key.
-    pub fn idempotency(key: &[u8], write: &Write) -> Result<Idempotency, Refusal> {
+    /// [`GraphError::Invalid`] if the key is empty or too long.
+    pub fn idempotency(key: &[u8], write: &Write) -> Result<Idempotency, GraphError> {
         if key.is_empty() || key.len() > KEY_LEN_MAX {
-            let words = format!("an idempotency key has 1 to {KEY_LEN_MAX} bytes, not {}", key.len());
-            return Err(Refusal::Invalid(words));
+            let message = format!("an idempotency key must have 1 to {KEY_LEN_MAX} bytes, not {}", key.len());
+            return Err(GraphError::Invalid(message));
         }
         Ok(Idempotency { key: xxh3_128(key).to_be_bytes(), fingerprint: fingerprint(write) })
     }
 
-    /// The version of a key at one place. `None`: nothing is known there (a memory that does not hold the key).
+    /// A key's version in one tier; `None` if that cache does not hold the key.
     ///
     /// # Errors
-    /// The source cannot be asked.
+    /// The store cannot be read.
     pub async fn version(
         &self,
-        place: Place,
+        tier: Tier,
         key: Key,
         deadline: Deadline,
-    ) -> Result<Option<Version>, Refusal> {
-        match place {
-            Place::Follower => Ok(self.parts.follower.cached_version(key)),
-            Place::Leader => Ok(self.parts.upstream.cached_version(key)),
-            Place::Source => self.parts.upstream.source_version(key, deadline).await.map(Some),
+    ) -> Result<Option<Version>, GraphError> {
+        match tier {
+            Tier::Follower => Ok(self.deps.follower.cached_version(key)),
+            Tier::Leader => Ok(self.deps.upstream.cached_version(key)),
+            Tier::Source => self.deps.upstream.source_version(key, deadline).await.map(Some),
         }
     }
 }
 
-/// What can be told without asking the store. Updates are checked by who merges them.
-fn check(schema: &Schema, write: &Write) -> Result<(), String> {
+/// The checks that need no store access. The leader validates an update after merging it.
+fn validate(schema: &Schema, write: &Write) -> Result<(), String> {
     match write {
         Write::ObjectAdd { otype, data, .. } => {
             let kind = object_kind(schema, *otype)?;
-            schema::check_complete(&kind.fields, data)?;
+            schema::check_required(&kind.fields, data)?;
             schema::check_size(kind.data_max, data)
         }
         Write::ObjectUpdate { set, .. } => schema::check_size(OBJECT_DATA_MAX as u32, set),
         Write::ObjectDelete { .. } => Ok(()),
         Write::AssocAdd { atype, data, .. } => {
             let kind = assoc_kind(schema, *atype)?;
-            schema::check_complete(&kind.fields, data)?;
+            schema::check_required(&kind.fields, data)?;
             schema::check_size(kind.data_max, data)
         }
         Write::AssocDelete { atype, .. } => assoc_kind(schema, *atype).map(|_| ()),
         Write::AssocChangeType { from, to, .. } => {
             let (from, to) = (assoc_kind(schema, *from)?, assoc_kind(schema, *to)?);
             if from.atype == to.atype {
-                return Err(format!("the association is of the type `{}` already", from.name));
+                return Err(format!("the association already has type `{}`", from.name));
             }
-            from.can_become(to)
+            from.check_convertible(to)
         }
     }
 }
@@ -210,17 +213,18 @@ fn assoc_kind(schema: &Schema, atype: AssocType) -> Result<&AssocKind, String> {
     schema.assoc_kind(atype).ok_or_else(|| format!("the schema has no association type {}", atype.0))
 }
 
-/// The same for the same write, in every process and version: it is kept with the answer for 24 h.
+/// Hashes a write. Must be stable across processes and releases, because it is stored with the result for 24
+/// h.
 fn fingerprint(write: &Write) -> u64 {
     let data = |data: &Data| xxh3_64(data.bytes());
-    let (what, numbers) = match write {
-        Write::ObjectAdd { otype, data: fields, home } => {
-            let (how, id) = match home {
-                Home::Anywhere => (0, 0),
-                Home::Near(id) => (1, id.get()),
-                Home::Exactly(id) => (2, id.get()),
+    let (tag, numbers) = match write {
+        Write::ObjectAdd { otype, data: fields, placement } => {
+            let (placement_tag, id) = match placement {
+                Placement::Anywhere => (0, 0),
+                Placement::Near(id) => (1, id.get()),
+                Placement::Exactly(id) => (2, id.get()),
             };
-            (0, [u64::from(otype.0), data(fields), how, id])
+            (0, [u64::from(otype.0), data(fields), placement_tag, id])
         }
         Write::ObjectUpdate { id, set, unset, if_version } => {
             let version = if_version.map_or(u64::MAX, |version| version.0);
@@ -235,7 +239,7 @@ fn fingerprint(write: &Write) -> u64 {
             (5, [id1.get(), u64::from(from.0), id2.get(), u64::from(to.0)])
         }
     };
-    let mut hash = Xxh3::with_seed(what);
+    let mut hash = Xxh3::with_seed(tag);
     for number in numbers {
         hash.update(&number.to_le_bytes());
     }
@@ -263,33 +267,33 @@ mod tests {
     }
 
     #[test]
-    fn a_repeat_is_known_by_key_and_by_what_it_asks_for() {
-        let of = |key: &[u8], write: &Write| Service::idempotency(key, write).unwrap();
-        let first = of(b"k1", &likes(1, 10, b"x"));
-        assert_eq!(of(b"k1", &likes(1, 11, b"x")), first, "the time may be the server's");
-        assert_eq!(of(b"k1", &likes(1, 10, b"y")).key, first.key);
-        assert_ne!(of(b"k1", &likes(1, 10, b"y")).fingerprint, first.fingerprint);
-        assert_ne!(of(b"k1", &likes(2, 10, b"x")).fingerprint, first.fingerprint);
-        assert_ne!(of(b"k2", &likes(1, 10, b"x")).key, first.key);
-        // Kept for a day, across versions of this program.
+    fn retry_is_identified_by_key_and_fingerprint() {
+        let idempotency = |key: &[u8], write: &Write| Service::idempotency(key, write).unwrap();
+        let first = idempotency(b"k1", &likes(1, 10, b"x"));
+        assert_eq!(idempotency(b"k1", &likes(1, 11, b"x")), first, "the time may be server-assigned");
+        assert_eq!(idempotency(b"k1", &likes(1, 10, b"y")).key, first.key);
+        assert_ne!(idempotency(b"k1", &likes(1, 10, b"y")).fingerprint, first.fingerprint);
+        assert_ne!(idempotency(b"k1", &likes(2, 10, b"x")).fingerprint, first.fingerprint);
+        assert_ne!(idempotency(b"k2", &likes(1, 10, b"x")).key, first.key);
+        // The fingerprint is stored for a day, so it must not change between releases.
         assert_eq!(first.fingerprint, PINNED);
         assert!(Service::idempotency(b"", &likes(1, 10, b"x")).is_err());
         assert!(Service::idempotency(&[7; KEY_LEN_MAX + 1], &likes(1, 10, b"x")).is_err());
     }
 
-    /// Of `likes(1, _, b"x")`.
+    /// The fingerprint of `likes(1, _, b"x")`.
     const PINNED: u64 = 6_320_647_725_432_680_521;
 
     #[test]
-    fn what_makes_no_sense_is_refused_with_words() {
+    fn invalid_writes_are_rejected_with_a_message() {
         let schema = Schema::built_in();
-        let says = |write: &Write| check(&schema, write).unwrap_err();
-        let nothing = Data::default();
+        let error = |write: &Write| validate(&schema, write).unwrap_err();
+        let empty = Data::default();
         let unknown =
-            Write::ObjectAdd { otype: ObjectType(999), data: nothing.clone(), home: Home::Anywhere };
-        assert_eq!(says(&unknown), "the schema has no object type 999");
+            Write::ObjectAdd { otype: ObjectType(999), data: empty.clone(), placement: Placement::Anywhere };
+        assert_eq!(error(&unknown), "the schema has no object type 999");
         let unknown = Write::AssocDelete { id1: id(1), atype: AssocType(999), id2: id(2) };
-        assert_eq!(says(&unknown), "the schema has no association type 999");
+        assert_eq!(error(&unknown), "the schema has no association type 999");
         let friend = schema.assoc("friend").unwrap();
         let large = Data::from(vec![0; friend.data_max as usize + 1]);
         let large = Write::AssocAdd {
@@ -299,11 +303,11 @@ mod tests {
             time: Time::from_seconds(1),
             data: large,
         };
-        assert!(says(&large).contains("bytes"), "{}", says(&large));
+        assert!(error(&large).contains("bytes"), "{}", error(&large));
         let same = Write::AssocChangeType { id1: id(1), from: friend.atype, id2: id(2), to: friend.atype };
-        assert_eq!(says(&same), "the association is of the type `friend` already");
+        assert_eq!(error(&same), "the association already has type `friend`");
         let large = Data::from(vec![0; OBJECT_DATA_MAX + 1]);
         let large = Write::ObjectUpdate { id: id(1), set: large, unset: vec![], if_version: None };
-        assert!(says(&large).contains("bytes"));
+        assert!(error(&large).contains("bytes"));
     }
 }

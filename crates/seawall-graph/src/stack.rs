@@ -1,18 +1,19 @@
-//! What happens to every call, outermost first.
+//! The request stack, outermost layer first.
 //!
-//! 1. The ports, HTTP and RESP side by side: limits on connections, heads and requests, HTTP's own pages (`/-/ready`
-//!    stays readable when everything else is shed), tokens for writes where a port is exposed.
-//! 2. One admission for both: two ways in must not be two houses with twice the places. What is shed first is said by
-//!    [`priority`](crate::api::http::priority). RESP asks it only for what cannot be answered from memory on the spot.
-//! 3. The API (parse, encode), the service (names, limits, tickets), the follower's memory. No layer cuts a call off at
-//!    its deadline: the leader keeps it, and says of a write whether it was begun.
-//! 4. Innermost, next to the store: places, a ladder and two breakers for each database ([`crate::degrade`]).
+//! 1. The HTTP and RESP listeners: limits on connections, request heads and requests, HTTP's operational
+//!    endpoints (`/-/ready` is never shed), and tokens for writes on an exposed port.
+//! 2. Admission control, shared so that two protocols do not double the capacity.
+//!    [`priority`](crate::api::http::priority) decides what is shed first. RESP skips it for cache hits.
+//! 3. The API (parsing, encoding), the service (names, limits, tickets) and the follower's cache. No layer
+//!    cancels a request at its deadline: the leader enforces it, and reports whether a write was started.
+//! 4. Next to the store, per shard: read permits, a degradation policy and two circuit breakers
+//!    ([`crate::degrade`]).
 
 use std::convert::Infallible;
 use std::sync::Arc;
 
 use seawall_net::admission::Admission;
-use seawall_net::exchange::{Exchange, Finish, Head, Next, Out, Step, Upstream};
+use seawall_net::exchange::{Exchange, Finish, Head, InlineResponse, Next, Step, Upstream};
 use seawall_net::host::{Host, State};
 use seawall_net::ops::Ops;
 use seawall_net::server::{Limits, Server};
@@ -25,17 +26,17 @@ use crate::api;
 use crate::config::Config;
 use crate::service::Service;
 
-/// Leaves every request to the router, and says how much it matters.
-pub(crate) struct Door;
+/// Assigns each request a priority and passes it to the router.
+pub(crate) struct PortHandler;
 
-impl Exchange for Door {
+impl Exchange for PortHandler {
     type Held = Infallible;
 
     fn priority(&self, head: &Head<'_>) -> Priority {
         api::http::priority(head.method, head.path)
     }
 
-    fn on_head(&self, _: &Head<'_>, _: Mono, _: &mut Out) -> Next<Infallible> {
+    fn on_head(&self, _: &Head<'_>, _: Mono, _: &mut InlineResponse) -> Next<Infallible> {
         Next::General
     }
 
@@ -48,16 +49,16 @@ impl Exchange for Door {
     }
 }
 
-/// The HTTP port.
+/// Builds the HTTP server.
 pub(crate) fn http(
     service: &Arc<Service>,
     config: &Config,
     admission: &Arc<Admission>,
     state: watch::Receiver<State>,
     host: &Host,
-) -> Server<Door> {
+) -> Server<PortHandler> {
     Server {
-        exchange: Arc::new(Door),
+        exchange: Arc::new(PortHandler),
         general: api::http::router(service.clone(), config),
         admission: admission.clone(),
         limits: Limits { deadline: config.deadline, ..Limits::default() },

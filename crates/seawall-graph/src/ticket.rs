@@ -1,20 +1,21 @@
-//! Tickets: what a client wrote lately, so that whoever answers it next knows what it must already know.
+//! Tickets for read-your-writes: a record of a client's recent writes, which later reads must reflect.
 //!
-//! A ticket names keys and versions, not one position for all (FlightTracker, OSDI 2020): a cache that lags a little
-//! misses only the few keys this client wrote, and answers all others from memory. Beyond [`TICKET_KEYS_MAX`] keys the
-//! oldest are given up, and instead of each the position of its database must have been heard of; beyond
-//! `SHARDS_MAX` databases, for as long as it lives, the source is asked.
+//! A ticket lists keys and versions instead of one global position (FlightTracker, OSDI 2020), so a lagging
+//! cache misses only on the few keys that this client wrote. Beyond [`TICKET_KEYS_MAX`] keys the oldest are
+//! evicted, and the cache must instead have reached the ticket's position in the key's shard. If the ticket
+//! also overflows `SHARDS_MAX` shards, reads go to the store until it expires.
 //!
-//! ## On the wire
+//! ## Wire format
 //!
 //! ```text
-//! 1 | now: u32 | gave up: u8 | keys: u8 | databases: u8
-//!   | keys × (hash: u64, version: u48, age: u8) | databases × (number: u16, position: u48, age: u8)
+//! 1 | now: u32 | eviction age: u8 | keys: u8 | shards: u8
+//!   | keys × (hash: u64, version: u48, age: u8) | shards × (number: u16, position: u48, age: u8)
 //! ```
 //!
-//! Little-endian, as base64url without padding: 1,484 characters at most, so it fits a header. Ages are seconds before
-//! `now`; an age of 255 in `gave up` says that nothing was given up. It is not signed: whoever forges one asks for
-//! versions that are not there yet, and gets what the source has, as a critical read would.
+//! Little-endian, as base64url without padding: at most 1,484 characters, so it fits a header. Ages are
+//! seconds before `now`; an eviction age of 255 means that no key was evicted. Tickets are not signed: a
+//! forged one can only demand versions that do not exist yet, and gets the store's state, as a critical read
+//! would.
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -22,38 +23,39 @@ use seawall_policy::Wall;
 use seawall_store::Position;
 
 use crate::call::{Key, Version};
-use crate::limits::{TICKET_KEYS_MAX, TICKET_LIFE};
+use crate::limits::{TICKET_KEYS_MAX, TICKET_TTL};
 use crate::message::Changeset;
 
-/// Databases in one ticket whose positions are known.
+/// Maximum shard positions in a ticket.
 const SHARDS_MAX: usize = 16;
-/// Says that these bytes are a ticket as this build reads it.
-const FORM: u8 = 1;
+/// First byte of the wire format.
+const FORMAT_VERSION: u8 = 1;
 /// Bytes before the first key.
-const HEAD: usize = 8;
-/// Bytes of a key.
-const KEY: usize = 15;
-/// Bytes of a database.
-const SHARD: usize = 9;
-/// "Never", where an age is written down.
+const HEADER_LEN: usize = 8;
+/// Bytes of a key entry.
+const KEY_ENTRY_LEN: usize = 15;
+/// Bytes of a shard entry.
+const SHARD_ENTRY_LEN: usize = 9;
+/// The age that means "never".
 const NEVER: u8 = u8::MAX;
-/// Longest ticket, as text.
-pub const TEXT_MAX: usize = (HEAD + TICKET_KEYS_MAX * KEY + SHARDS_MAX * SHARD).div_ceil(3) * 4;
+/// Maximum length of a ticket's text.
+pub const TEXT_MAX: usize =
+    (HEADER_LEN + TICKET_KEYS_MAX * KEY_ENTRY_LEN + SHARDS_MAX * SHARD_ENTRY_LEN).div_ceil(3) * 4;
 
-/// Some keys with the versions a client has seen to be written, and positions below which nothing may be missing.
+/// The key versions and shard positions that a client's reads must reflect.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Ticket {
-    keys: Vec<Known>,
-    /// The newest position of each database that something was written to.
-    shards: Vec<Reached>,
-    /// When a key was last given up: until that is forgotten, positions count.
-    gave_up: Option<u32>,
-    /// When a database was last given up: until then nothing in memory counts.
-    gave_up_shard: bool,
+    keys: Vec<KeyEntry>,
+    /// The position of the latest write to each shard.
+    shards: Vec<ShardEntry>,
+    /// Write time of the newest evicted key. Shard positions apply until it expires.
+    evicted_at: Option<u32>,
+    /// Whether a shard position was evicted. If so, reads bypass the caches while positions apply.
+    shard_evicted: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Known {
+struct KeyEntry {
     hash: u64,
     version: u64,
     /// Seconds since 1970.
@@ -61,174 +63,182 @@ struct Known {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Reached {
+struct ShardEntry {
     shard: u16,
     position: u64,
     at: u32,
 }
 
-/// Why a text is no ticket.
+/// The text is not a valid ticket.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("this is not a ticket")]
-pub struct NoTicket;
+#[error("invalid ticket")]
+pub struct InvalidTicket;
 
 impl Ticket {
-    /// What a write led to.
-    pub fn note(&mut self, set: &Changeset, wall: Wall) {
+    /// Records the changes of a write.
+    pub fn record(&mut self, changeset: &Changeset, wall: Wall) {
         let now = seconds(wall);
-        self.sweep(now);
-        for changed in &set.changes {
-            let key = changed.change.key();
-            self.add(Known { hash: key.hash(), version: changed.change.version().0, at: now });
-            match u16::try_from(changed.shard) {
-                Ok(shard) => self.reach(Reached { shard, position: changed.at.0, at: now }),
-                Err(_) => self.gave_up_shard = true,
+        self.remove_expired(now);
+        for record in &changeset.changes {
+            let key = record.change.key();
+            self.add_key(KeyEntry { hash: key.hash(), version: record.change.version().0, at: now });
+            match u16::try_from(record.shard) {
+                Ok(shard) => self.add_shard(ShardEntry { shard, position: record.position.0, at: now }),
+                Err(_) => self.shard_evicted = true,
             }
         }
-        self.fold();
+        self.evict_excess();
     }
 
-    /// The younger of both for each key.
+    /// Merges `other` into this ticket, keeping the newer entry for each key.
     pub fn merge(&mut self, other: &Ticket, wall: Wall) {
         let now = seconds(wall);
-        self.sweep(now);
+        self.remove_expired(now);
         let mut other = other.clone();
-        other.sweep(now);
-        other.keys.iter().for_each(|known| self.add(*known));
-        other.shards.iter().for_each(|reached| self.reach(*reached));
-        self.gave_up = self.gave_up.max(other.gave_up);
-        self.gave_up_shard |= other.gave_up_shard;
-        self.fold();
+        other.remove_expired(now);
+        other.keys.iter().for_each(|entry| self.add_key(*entry));
+        other.shards.iter().for_each(|entry| self.add_shard(*entry));
+        self.evicted_at = self.evicted_at.max(other.evicted_at);
+        self.shard_evicted |= other.shard_evicted;
+        self.evict_excess();
     }
 
-    /// Whether it may ask anything of a key. Needs no clock: most reads are of what their client did not write.
+    /// Whether the ticket may constrain reads of `key`. Needs no clock, because most reads are of keys that
+    /// the client did not write.
     #[must_use]
-    pub fn concerns(&self, key: Key) -> bool {
-        let is_named = |hash| self.keys.iter().any(|known| known.hash == hash);
-        self.gave_up.is_some() || (!self.keys.is_empty() && is_named(key.hash()))
+    pub fn may_constrain(&self, key: Key) -> bool {
+        let contains = |hash| self.keys.iter().any(|entry| entry.hash == hash);
+        self.evicted_at.is_some() || (!self.keys.is_empty() && contains(key.hash()))
     }
 
-    /// The version of a key that must be known; 0 where any will do.
+    /// The minimum version that a read of `key` must see; 0 if any will do.
     #[must_use]
     pub fn version(&self, key: Key, wall: Wall) -> Version {
         if self.keys.is_empty() {
             return Version(0);
         }
         let (hash, now) = (key.hash(), seconds(wall));
-        let known = self.keys.iter().find(|known| known.hash == hash && is_alive(known.at, now));
-        known.map_or(Version(0), |known| Version(known.version))
+        let entry = self.keys.iter().find(|entry| entry.hash == hash && is_live(entry.at, now));
+        entry.map_or(Version(0), |entry| Version(entry.version))
     }
 
-    /// The position of a database that must be known; [`Position`]'s greatest where only the source will do.
+    /// The position in `shard` that a cache must have reached; the maximum [`Position`] if the store must be
+    /// read.
     #[must_use]
     pub fn position(&self, shard: u32, wall: Wall) -> Position {
         let now = seconds(wall);
-        if !self.gave_up.is_some_and(|at| is_alive(at, now)) {
+        if !self.evicted_at.is_some_and(|at| is_live(at, now)) {
             return Position(0);
         }
-        if self.gave_up_shard {
+        if self.shard_evicted {
             return Position(u64::MAX);
         }
-        let reached = self.shards.iter().find(|one| u32::from(one.shard) == shard && is_alive(one.at, now));
-        Position(reached.map_or(0, |one| one.position))
+        let entry =
+            self.shards.iter().find(|entry| u32::from(entry.shard) == shard && is_live(entry.at, now));
+        Position(entry.map_or(0, |entry| entry.position))
     }
 
-    /// As clients carry it: base64url, at most [`TEXT_MAX`] characters.
+    /// Encodes the ticket as base64url, at most [`TEXT_MAX`] characters.
     #[must_use]
     pub fn text(&self) -> String {
-        let times = self.keys.iter().map(|one| one.at).chain(self.shards.iter().map(|one| one.at));
-        let now = times.chain(self.gave_up).max().unwrap_or(0);
-        // Who is older than an age can say was forgotten long before.
+        let times = self.keys.iter().map(|entry| entry.at).chain(self.shards.iter().map(|entry| entry.at));
+        let now = times.chain(self.evicted_at).max().unwrap_or(0);
+        // An entry too old for a one-byte age expired long ago.
         let age = |at: u32| u8::try_from(now - at).ok().filter(|age| *age != NEVER);
-        let gave_up = self.gave_up.and_then(age).unwrap_or(NEVER);
-        let keys = self.keys.iter().filter_map(|one| Some((one, age(one.at)?)));
-        let shards = self.shards.iter().filter_map(|one| Some((one, age(one.at)?)));
+        let eviction_age = self.evicted_at.and_then(age).unwrap_or(NEVER);
+        let keys = self.keys.iter().filter_map(|entry| Some((entry, age(entry.at)?)));
+        let shards = self.shards.iter().filter_map(|entry| Some((entry, age(entry.at)?)));
         let (mut body, mut counts) = (Vec::new(), [0_u8; 2]);
-        for (known, age) in keys {
-            body.extend_from_slice(&known.hash.to_le_bytes());
-            body.extend_from_slice(&known.version.min(U48_MAX).to_le_bytes()[..6]);
+        for (entry, age) in keys {
+            body.extend_from_slice(&entry.hash.to_le_bytes());
+            body.extend_from_slice(&entry.version.min(U48_MAX).to_le_bytes()[..6]);
             body.push(age);
             counts[0] += 1;
         }
-        for (reached, age) in shards {
-            body.extend_from_slice(&reached.shard.to_le_bytes());
-            body.extend_from_slice(&reached.position.min(U48_MAX).to_le_bytes()[..6]);
+        for (entry, age) in shards {
+            body.extend_from_slice(&entry.shard.to_le_bytes());
+            body.extend_from_slice(&entry.position.min(U48_MAX).to_le_bytes()[..6]);
             body.push(age);
             counts[1] += 1;
         }
-        let mut bytes = Vec::with_capacity(HEAD + body.len());
-        bytes.push(FORM);
+        let mut bytes = Vec::with_capacity(HEADER_LEN + body.len());
+        bytes.push(FORMAT_VERSION);
         bytes.extend_from_slice(&now.to_le_bytes());
-        bytes.push(gave_up);
+        bytes.push(eviction_age);
         bytes.push(counts[0]);
-        bytes.push(counts[1] | if self.gave_up_shard { GAVE_UP_SHARD } else { 0 });
+        bytes.push(counts[1] | if self.shard_evicted { SHARD_EVICTED } else { 0 });
         bytes.extend_from_slice(&body);
         URL_SAFE_NO_PAD.encode(bytes)
     }
 
-    /// Reads it.
+    /// Decodes a ticket.
     ///
     /// # Errors
-    /// It is too long, no base64url, or not of the form above. A ticket that somebody changed may still be one.
-    pub fn parse(text: &str) -> Result<Ticket, NoTicket> {
+    /// The text is too long, not base64url, or not in the wire format. A modified ticket may still be valid.
+    pub fn parse(text: &str) -> Result<Ticket, InvalidTicket> {
         if text.len() > TEXT_MAX {
-            return Err(NoTicket);
+            return Err(InvalidTicket);
         }
-        let bytes = URL_SAFE_NO_PAD.decode(text).map_err(|_| NoTicket)?;
-        Ticket::read(&bytes).ok_or(NoTicket)
+        let bytes = URL_SAFE_NO_PAD.decode(text).map_err(|_| InvalidTicket)?;
+        Ticket::decode(&bytes).ok_or(InvalidTicket)
     }
 
-    /// Whether nothing is asked for.
+    /// Whether the ticket constrains no read.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.keys.is_empty() && self.gave_up.is_none()
+        self.keys.is_empty() && self.evicted_at.is_none()
     }
 
-    fn read(bytes: &[u8]) -> Option<Ticket> {
-        let (head, body) = bytes.split_first_chunk::<HEAD>()?;
-        let [form, n0, n1, n2, n3, gave_up, keys, shards] = *head;
-        let (gave_up_shard, shards) = (shards & GAVE_UP_SHARD != 0, usize::from(shards & !GAVE_UP_SHARD));
+    fn decode(bytes: &[u8]) -> Option<Ticket> {
+        let (header, body) = bytes.split_first_chunk::<HEADER_LEN>()?;
+        let [format, n0, n1, n2, n3, eviction_age, keys, shards] = *header;
+        let (shard_evicted, shards) = (shards & SHARD_EVICTED != 0, usize::from(shards & !SHARD_EVICTED));
         let (now, keys) = (u32::from_le_bytes([n0, n1, n2, n3]), usize::from(keys));
-        let is_sound = form == FORM && keys <= TICKET_KEYS_MAX && shards <= SHARDS_MAX;
-        if !is_sound || body.len() != keys * KEY + shards * SHARD {
+        let is_valid = format == FORMAT_VERSION && keys <= TICKET_KEYS_MAX && shards <= SHARDS_MAX;
+        if !is_valid || body.len() != keys * KEY_ENTRY_LEN + shards * SHARD_ENTRY_LEN {
             return None;
         }
-        let (known, reached) = body.split_at(keys * KEY);
-        let before = |age: u8| now.checked_sub(u32::from(age));
-        let keys = known.chunks_exact(KEY).map(|one| {
-            Some(Known { hash: number(&one[..8]), version: number(&one[8..14]), at: before(one[14])? })
+        let (key_bytes, shard_bytes) = body.split_at(keys * KEY_ENTRY_LEN);
+        let time_of = |age: u8| now.checked_sub(u32::from(age));
+        let keys = key_bytes.chunks_exact(KEY_ENTRY_LEN).map(|entry| {
+            Some(KeyEntry {
+                hash: read_le(&entry[..8]),
+                version: read_le(&entry[8..14]),
+                at: time_of(entry[14])?,
+            })
         });
-        let shards = reached.chunks_exact(SHARD).map(|one| {
-            Some(Reached {
-                shard: number(&one[..2]) as u16,
-                position: number(&one[2..8]),
-                at: before(one[8])?,
+        let shards = shard_bytes.chunks_exact(SHARD_ENTRY_LEN).map(|entry| {
+            Some(ShardEntry {
+                shard: read_le(&entry[..2]) as u16,
+                position: read_le(&entry[2..8]),
+                at: time_of(entry[8])?,
             })
         });
         Some(Ticket {
             keys: keys.collect::<Option<_>>()?,
             shards: shards.collect::<Option<_>>()?,
-            gave_up: if gave_up == NEVER { None } else { Some(before(gave_up)?) },
-            gave_up_shard,
+            evicted_at: if eviction_age == NEVER { None } else { Some(time_of(eviction_age)?) },
+            shard_evicted,
         })
     }
 
-    fn add(&mut self, new: Known) {
-        match self.keys.iter_mut().find(|known| known.hash == new.hash) {
-            Some(known) => {
-                // As long as the younger of both lives.
-                *known = Known { version: known.version.max(new.version), at: known.at.max(new.at), ..new };
+    fn add_key(&mut self, new: KeyEntry) {
+        match self.keys.iter_mut().find(|entry| entry.hash == new.hash) {
+            Some(entry) => {
+                // The entry expires with the newer of the two.
+                *entry =
+                    KeyEntry { version: entry.version.max(new.version), at: entry.at.max(new.at), ..new };
             }
             None => self.keys.push(new),
         }
     }
 
-    fn reach(&mut self, new: Reached) {
-        match self.shards.iter_mut().find(|reached| reached.shard == new.shard) {
-            Some(reached) => {
-                *reached = Reached {
-                    position: reached.position.max(new.position),
-                    at: reached.at.max(new.at),
+    fn add_shard(&mut self, new: ShardEntry) {
+        match self.shards.iter_mut().find(|entry| entry.shard == new.shard) {
+            Some(entry) => {
+                *entry = ShardEntry {
+                    position: entry.position.max(new.position),
+                    at: entry.at.max(new.at),
                     ..new
                 };
             }
@@ -236,35 +246,35 @@ impl Ticket {
         }
     }
 
-    /// Gives up what is too much, the oldest first.
-    fn fold(&mut self) {
+    /// Evicts the oldest entries beyond the limits.
+    fn evict_excess(&mut self) {
         if self.keys.len() > TICKET_KEYS_MAX {
-            self.keys.sort_by_key(|known| std::cmp::Reverse(known.at));
-            let given_up = self.keys.drain(TICKET_KEYS_MAX..).map(|known| known.at).max();
-            self.gave_up = self.gave_up.max(given_up);
+            self.keys.sort_by_key(|entry| std::cmp::Reverse(entry.at));
+            let newest_evicted = self.keys.drain(TICKET_KEYS_MAX..).map(|entry| entry.at).max();
+            self.evicted_at = self.evicted_at.max(newest_evicted);
         }
         if self.shards.len() > SHARDS_MAX {
-            self.shards.sort_by_key(|reached| std::cmp::Reverse(reached.at));
+            self.shards.sort_by_key(|entry| std::cmp::Reverse(entry.at));
             self.shards.truncate(SHARDS_MAX);
-            self.gave_up_shard = true;
+            self.shard_evicted = true;
         }
     }
 
-    /// Forgets what everybody has heard of by now.
-    fn sweep(&mut self, now: u32) {
-        self.keys.retain(|known| is_alive(known.at, now));
-        self.shards.retain(|reached| is_alive(reached.at, now));
-        self.gave_up = self.gave_up.filter(|at| is_alive(*at, now));
-        self.gave_up_shard &= !self.shards.is_empty();
+    /// Removes expired entries, which every follower has applied by now.
+    fn remove_expired(&mut self, now: u32) {
+        self.keys.retain(|entry| is_live(entry.at, now));
+        self.shards.retain(|entry| is_live(entry.at, now));
+        self.evicted_at = self.evicted_at.filter(|at| is_live(*at, now));
+        self.shard_evicted &= !self.shards.is_empty();
     }
 }
 
-/// The greatest number of six bytes.
+/// The largest 48-bit value.
 const U48_MAX: u64 = (1 << 48) - 1;
-/// Stands beside the number of databases.
-const GAVE_UP_SHARD: u8 = 0x80;
+/// Flag in the shard count byte.
+const SHARD_EVICTED: u8 = 0x80;
 
-fn number(bytes: &[u8]) -> u64 {
+fn read_le(bytes: &[u8]) -> u64 {
     bytes.iter().rev().fold(0, |number, byte| number << 8 | u64::from(*byte))
 }
 
@@ -272,9 +282,9 @@ fn seconds(wall: Wall) -> u32 {
     u32::try_from(wall.0.max(0) / 1000).unwrap_or(u32::MAX)
 }
 
-/// Clocks differ, and may be set back: a ticket from the future lives no longer than it would from now.
-fn is_alive(at: u32, now: u32) -> bool {
-    at.abs_diff(now) < TICKET_LIFE.as_secs() as u32
+/// Clocks differ and can be set back, so a time more than the TTL in the future also counts as expired.
+fn is_live(at: u32, now: u32) -> bool {
+    at.abs_diff(now) < TICKET_TTL.as_secs() as u32
 }
 
 #[cfg(test)]
@@ -282,9 +292,9 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::call::{AssocType, Done};
+    use crate::call::{AssocType, WriteResult};
     use crate::id::Id;
-    use crate::message::{Change, Changed};
+    use crate::message::{Change, ChangeRecord};
 
     const NOW: Wall = Wall(1_795_000_000_000);
 
@@ -292,101 +302,101 @@ mod tests {
         Key::Object(Id::try_from(number).unwrap())
     }
 
-    fn wrote(number: u64, version: u64, shard: u32, at: u64) -> Changeset {
-        let change = Change::Object { id: key(number).id(), version: Version(version), now: None };
-        let changes = vec![Changed { shard, at: Position(at), change }];
-        Changeset { done: Done::ObjectUpdated(Version(version)), changes, again: false }
+    fn changeset(number: u64, version: u64, shard: u32, at: u64) -> Changeset {
+        let change = Change::Object { id: key(number).id(), version: Version(version), new: None };
+        let changes = vec![ChangeRecord { shard, position: Position(at), change }];
+        Changeset { result: WriteResult::ObjectUpdated(Version(version)), changes, replayed: false }
     }
 
     fn later(seconds: i64) -> Wall {
         Wall(NOW.0 + seconds * 1000)
     }
 
-    fn sent(ticket: &Ticket) -> Ticket {
+    fn round_trip(ticket: &Ticket) -> Ticket {
         let text = ticket.text();
         assert!(text.len() <= 1500, "{} characters", text.len());
-        let read = Ticket::parse(&text).unwrap();
-        assert_eq!(&read, ticket);
-        read
+        let parsed = Ticket::parse(&text).unwrap();
+        assert_eq!(&parsed, ticket);
+        parsed
     }
 
     #[test]
-    fn a_write_is_known_for_a_minute() {
+    fn write_is_tracked_for_one_minute() {
         let mut ticket = Ticket::default();
-        assert!(sent(&ticket).is_empty());
-        ticket.note(&wrote(7, 3, 0, 100), NOW);
-        ticket.note(&wrote(7, 2, 0, 90), NOW);
-        let ticket = sent(&ticket);
+        assert!(round_trip(&ticket).is_empty());
+        ticket.record(&changeset(7, 3, 0, 100), NOW);
+        ticket.record(&changeset(7, 2, 0, 90), NOW);
+        let ticket = round_trip(&ticket);
         assert!(!ticket.is_empty());
         assert_eq!(ticket.version(key(7), NOW), Version(3));
         assert_eq!(ticket.version(key(7), later(59)), Version(3));
         assert_eq!(ticket.version(key(7), later(60)), Version(0));
         assert_eq!(ticket.version(key(8), NOW), Version(0));
-        assert!(ticket.concerns(key(7)) && !ticket.concerns(key(8)));
+        assert!(ticket.may_constrain(key(7)) && !ticket.may_constrain(key(8)));
         assert_eq!(ticket.version(Key::List(key(7).id(), AssocType(0)), NOW), Version(0));
-        assert_eq!(ticket.position(0, NOW), Position(0), "the key says it better");
+        assert_eq!(ticket.position(0, NOW), Position(0), "no key was evicted");
     }
 
     #[test]
-    fn beyond_64_keys_positions_stand_for_the_oldest() {
+    fn positions_replace_oldest_keys_beyond_64() {
         let mut ticket = Ticket::default();
         for n in 1..=70 {
-            ticket.note(&wrote(n, 5, (n % 3) as u32, 1000 + n), later(n as i64 / 10));
+            ticket.record(&changeset(n, 5, (n % 3) as u32, 1000 + n), later(n as i64 / 10));
         }
-        let ticket = sent(&ticket);
+        let ticket = round_trip(&ticket);
         let now = later(7);
         assert_eq!((1..=70).filter(|n| ticket.version(key(*n), now) == Version(5)).count(), TICKET_KEYS_MAX);
         assert_eq!(ticket.version(key(70), now), Version(5));
         assert_eq!(ticket.position(1, now), Position(1070));
-        assert!(ticket.concerns(key(999)), "it may be one of those given up");
+        assert!(ticket.may_constrain(key(999)), "it may be an evicted key");
         assert_eq!(ticket.position(2, now), Position(1068));
         assert_eq!(ticket.position(5, now), Position(0), "nothing was written there");
-        // The oldest was given up; what was given up is a minute old later.
+        // The evicted keys expire a minute after they were written.
         assert_eq!(ticket.position(1, later(60)), Position(0));
     }
 
     #[test]
-    fn beyond_16_databases_the_source_is_asked() {
+    fn beyond_16_shards_reads_go_to_the_store() {
         let mut ticket = Ticket::default();
         for n in 1..=200 {
-            ticket.note(&wrote(n, 5, (n % 40) as u32, 1000 + n), NOW);
+            ticket.record(&changeset(n, 5, (n % 40) as u32, 1000 + n), NOW);
         }
-        let ticket = sent(&ticket);
+        let ticket = round_trip(&ticket);
         assert_eq!(ticket.position(39, NOW), Position(u64::MAX));
         assert_eq!(ticket.position(39, later(60)), Position(0));
     }
 
     #[test]
-    fn the_younger_of_two_counts() {
-        let (mut one, mut other) = (Ticket::default(), Ticket::default());
-        one.note(&wrote(1, 3, 0, 100), NOW);
-        one.note(&wrote(2, 9, 0, 101), NOW);
-        other.note(&wrote(1, 4, 0, 102), later(10));
-        other.note(&wrote(3, 1, 1, 7), later(10));
-        one.merge(&other, later(20));
-        let versions = [1, 2, 3].map(|n| one.version(key(n), later(20)).0);
+    fn merge_keeps_the_newer_entry() {
+        let (mut ticket, mut other) = (Ticket::default(), Ticket::default());
+        ticket.record(&changeset(1, 3, 0, 100), NOW);
+        ticket.record(&changeset(2, 9, 0, 101), NOW);
+        other.record(&changeset(1, 4, 0, 102), later(10));
+        other.record(&changeset(3, 1, 1, 7), later(10));
+        ticket.merge(&other, later(20));
+        let versions = [1, 2, 3].map(|n| ticket.version(key(n), later(20)).0);
         assert_eq!(versions, [4, 9, 1]);
-        one.merge(&Ticket::default(), later(65));
-        let versions = [1, 2, 3].map(|n| one.version(key(n), later(65)).0);
+        ticket.merge(&Ticket::default(), later(65));
+        let versions = [1, 2, 3].map(|n| ticket.version(key(n), later(65)).0);
         assert_eq!(versions, [4, 0, 1]);
     }
 
     #[test]
-    fn the_longest_one_fits_a_header() {
+    fn longest_ticket_fits_in_a_header() {
         const { assert!(TEXT_MAX <= 1500) };
         let mut ticket = Ticket::default();
         for n in 1..=300 {
-            ticket.note(&wrote(n, U48_MAX - n, (n % 30) as u32, U48_MAX), NOW);
+            ticket.record(&changeset(n, U48_MAX - n, (n % 30) as u32, U48_MAX), NOW);
         }
-        sent(&ticket);
+        round_trip(&ticket);
     }
 
     #[test]
-    fn what_is_no_ticket_is_refused() {
+    fn invalid_tickets_are_rejected() {
         let mut ticket = Ticket::default();
-        ticket.note(&wrote(7, 3, 0, 100), NOW);
+        ticket.record(&changeset(7, 3, 0, 100), NOW);
         let text = ticket.text();
-        for odd in [
+        for invalid in [
             "",
             "x",
             "AA",
@@ -396,50 +406,50 @@ mod tests {
             &format!("{text}AAAA"),
             &format!("{text}="),
         ] {
-            assert_eq!(Ticket::parse(odd), Err(NoTicket), "{odd:?}");
+            assert_eq!(Ticket::parse(invalid), Err(InvalidTicket), "{invalid:?}");
         }
-        assert_eq!(Ticket::parse(&"A".repeat(100_000)), Err(NoTicket));
+        assert_eq!(Ticket::parse(&"A".repeat(100_000)), Err(InvalidTicket));
     }
 
     proptest! {
-        /// Whatever a client sends is refused, or is a ticket that can be used like any other.
+        /// Any client input is either rejected or a usable ticket.
         #[test]
-        fn fuzz_foreign_bytes_are_refused_or_harmless(
+        fn fuzz_arbitrary_bytes_are_rejected_or_harmless(
             bytes in proptest::collection::vec(any::<u8>(), 0..200),
             is_ticket in any::<bool>(),
             wall in any::<i64>(),
         ) {
             let mut bytes = bytes;
-            if is_ticket && bytes.len() >= HEAD {
-                // Of the right length and form, so that the rest is read.
-                let keys = (bytes.len() - HEAD) / KEY;
-                bytes.truncate(HEAD + keys * KEY);
-                (bytes[0], bytes[6], bytes[7]) = (FORM, keys as u8, bytes[7] & GAVE_UP_SHARD);
+            if is_ticket && bytes.len() >= HEADER_LEN {
+                // Fix the length and format byte so that the body is parsed.
+                let keys = (bytes.len() - HEADER_LEN) / KEY_ENTRY_LEN;
+                bytes.truncate(HEADER_LEN + keys * KEY_ENTRY_LEN);
+                (bytes[0], bytes[6], bytes[7]) = (FORMAT_VERSION, keys as u8, bytes[7] & SHARD_EVICTED);
             }
             let text = URL_SAFE_NO_PAD.encode(&bytes);
             if let Ok(ticket) = Ticket::parse(&text) {
                 _ = (ticket.version(key(7), Wall(wall)), ticket.position(0, Wall(wall)), ticket.is_empty());
-                let mut mine = Ticket::default();
-                mine.note(&wrote(7, 3, 0, 100), NOW);
-                mine.merge(&ticket, NOW);
-                prop_assert!(mine.version(key(7), NOW) >= Version(3), "nobody's ticket makes another's weaker");
-                prop_assert!(mine.keys.len() <= TICKET_KEYS_MAX && mine.text().len() <= TEXT_MAX);
-                prop_assert!(Ticket::parse(&mine.text()).is_ok());
+                let mut merged = Ticket::default();
+                merged.record(&changeset(7, 3, 0, 100), NOW);
+                merged.merge(&ticket, NOW);
+                prop_assert!(merged.version(key(7), NOW) >= Version(3), "merging never weakens a ticket");
+                prop_assert!(merged.keys.len() <= TICKET_KEYS_MAX && merged.text().len() <= TEXT_MAX);
+                prop_assert!(Ticket::parse(&merged.text()).is_ok());
             }
         }
 
-        /// A character changed under way: refused, or still a ticket of the same size.
+        /// A ticket with one changed character is rejected or stays about the same size.
         #[test]
-        fn fuzz_a_tampered_ticket_is_refused_or_harmless(at in 0..200_usize, to in any::<char>(), writes in 0..20_u64) {
+        fn fuzz_tampered_ticket_is_rejected_or_harmless(at in 0..200_usize, to in any::<char>(), writes in 0..20_u64) {
             let mut ticket = Ticket::default();
             for n in 1..=writes {
-                ticket.note(&wrote(n, n, 0, n), NOW);
+                ticket.record(&changeset(n, n, 0, n), NOW);
             }
             let mut text = ticket.text().chars().collect::<Vec<_>>();
             let len = text.len();
             text[at % len] = to;
-            if let Ok(read) = Ticket::parse(&text.into_iter().collect::<String>()) {
-                prop_assert!(read.keys.len() as u64 <= writes + 1);
+            if let Ok(parsed) = Ticket::parse(&text.into_iter().collect::<String>()) {
+                prop_assert!(parsed.keys.len() as u64 <= writes + 1);
             }
         }
     }

@@ -1,7 +1,8 @@
-//! The time of an association, by which its lists are sorted.
+//! Association times, the sort key of association lists.
 //!
-//! Clients see 32 bits of seconds, as in TAO, and may choose them. A time that the server assigns also has
-//! microseconds, so associations added within one second keep their order; ids are random and cannot break the tie.
+//! Clients see 32 bits of seconds, as in TAO, and may choose them. A server-assigned time also has
+//! microseconds, so associations added within one second keep their order; ids are random and cannot break
+//! the tie.
 
 use std::sync::{Mutex, PoisonError};
 
@@ -34,7 +35,7 @@ impl Time {
         Time(micros.min(Time::MAX.0))
     }
 
-    /// From seconds and the microseconds within that second; `None` if those are a second or more.
+    /// From seconds and the microseconds within that second; `None` if `micros` is a second or more.
     #[must_use]
     pub fn from_parts(seconds: u32, micros: u32) -> Option<Time> {
         let micros = u64::from(micros);
@@ -68,7 +69,8 @@ impl Time {
     }
 }
 
-/// Assigns times that rise strictly within a second, although the wall clock has only milliseconds.
+/// Assigns times that strictly increase within a second, although the wall clock has only millisecond
+/// resolution.
 #[derive(Debug, Default)]
 pub(crate) struct TimeSource(Mutex<Time>);
 
@@ -91,7 +93,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn assigned_times_rise_within_a_second_and_follow_the_clock_across_seconds() {
+    fn assigned_times_increase_and_follow_the_clock() {
         for (last, wall_ms, expected) in [
             (7_000_000, 7_250, 7_250_000),
             (7_250_000, 7_250, 7_250_001),

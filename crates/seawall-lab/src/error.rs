@@ -1,4 +1,4 @@
-//! What can go wrong before there is a figure. A missed bar is no error; it is a result.
+//! Errors that keep a benchmark from producing results. A missed target is a result, not an error.
 
 use std::io;
 use std::process::ExitStatus;
@@ -6,70 +6,70 @@ use std::process::ExitStatus;
 use seawall_drill::fault::process::ProcessError;
 use seawall_testkit::ServerError;
 
-/// Why a bench has nothing to report.
+/// Why a benchmark produced no results.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum LabError {
     /// A server did not start.
     #[error(transparent)]
     Server(#[from] ServerError),
-    /// A child process did not start, get ready or end as it should.
+    /// A child process failed to start, become ready or exit.
     #[error(transparent)]
     Process(#[from] ProcessError),
-    /// A child process ended with an error.
+    /// A child process exited with an error.
     #[error("{name} failed ({status}):\n{output}")]
-    Failed {
-        /// Which.
+    ProcessFailed {
+        /// The process name.
         name: String,
-        /// How it ended.
+        /// Its exit status.
         status: ExitStatus,
-        /// What it said.
+        /// Its output.
         output: String,
     },
-    /// A file could not be written or read.
-    #[error("cannot {what}")]
+    /// An I/O operation failed.
+    #[error("cannot {operation}")]
     Io {
-        /// What we were about to do.
-        what: String,
-        /// What the operating system said.
+        /// The operation, as a verb phrase.
+        operation: String,
+        /// The operating system's error.
         #[source]
         source: io::Error,
     },
-    /// A program printed, or the kernel showed, something we do not understand.
-    #[error("cannot read {what}: {found:?}")]
-    Unreadable {
-        /// What it should have been.
-        what: &'static str,
-        /// What it is.
-        found: String,
+    /// Output from a program or the kernel could not be parsed.
+    #[error("cannot parse {subject}: {actual:?}")]
+    Parse {
+        /// What was being parsed.
+        subject: &'static str,
+        /// The actual content.
+        actual: String,
     },
-    /// A side answers, but not what was asked for: its speed would mean nothing.
-    #[error("{side} answers {path} wrongly: {found}, not {wanted}")]
-    WrongAnswer {
-        /// Which side.
+    /// A side returned an incorrect response, so its speed is meaningless.
+    #[error("wrong response from {side} to {request}: got {actual}, expected {expected}")]
+    WrongResponse {
+        /// The side's name.
         side: String,
-        /// What was asked for.
-        path: String,
-        /// What came.
-        found: String,
-        /// What should have come.
-        wanted: String,
+        /// The request path or command.
+        request: String,
+        /// The actual response.
+        actual: String,
+        /// The expected response.
+        expected: String,
     },
-    /// Requests failed during a round: the figures of the round would flatter whoever failed them.
+    /// Requests failed during a round. Counting the round would favour the side that failed them.
     #[error("{errors} requests to {side} failed in one round: {detail}")]
-    Load {
-        /// Which side.
+    RequestsFailed {
+        /// The side's name.
         side: String,
-        /// How many.
+        /// The number of failed requests.
         errors: u64,
-        /// Of which kinds.
+        /// The failures by kind.
         detail: String,
     },
 }
 
 impl LabError {
-    /// For `map_err` on file operations.
-    pub(crate) fn io(what: impl Into<String>) -> impl FnOnce(io::Error) -> LabError {
-        move |source| LabError::Io { what: what.into(), source }
+    /// Returns a `map_err` adapter for an I/O operation.
+    pub(crate) fn io(operation: impl Into<String>) -> impl FnOnce(io::Error) -> LabError {
+        move |source| LabError::Io { operation: operation.into(), source }
     }
 }

@@ -1,16 +1,16 @@
-//! Hands out codes, each once, from blocks of ids leased from the store.
+//! Allocates unique codes from blocks of ids leased from the store.
 //!
 //! ## Blocks
 //!
-//! A block is a run of a shard's counter that only this process may use. The counter is raised, durably,
-//! before the first id is used: a crash skips what was left of the block and can never repeat it. An id is
-//! `counter * shards + shard`, so counters of different shards never meet.
+//! A block is a range of a shard's counter reserved for this process. The counter is advanced durably before
+//! the first id is used, so a crash skips the rest of the block and never repeats an id. An id is `counter *
+//! shards + shard`, so ids of different shards never collide.
 //!
-//! ## Codes for a certain shard
+//! ## Codes for a given shard
 //!
-//! Codes are shuffled, so one's place among the shards is a matter of luck. A create with an Idempotency-Key
-//! must land on the shard of its key, where a retry will look for it. For those we draw until a code fits; what
-//! was drawn for others on the way waits in a short queue per shard and is handed out first.
+//! Codes are permuted, so a code's shard is effectively random. A create with an Idempotency-Key must be
+//! stored on the key's shard, where a retry looks for it. For such a create the allocator generates codes
+//! until one maps to that shard; the others go to a short spare queue per shard and are used first.
 
 use std::collections::VecDeque;
 use std::future::Future;
@@ -19,32 +19,32 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use crate::codes::{self, Codes};
 use crate::name::Name;
 
-/// Codes waiting per shard. What is drawn beyond that is dropped: ids are skipped, never repeated.
-const WAITING_MAX: usize = 64;
-/// Draws for one code, per shard there is. A draw fits with probability 1/shards, so all of them miss
-/// once in e^32 calls.
+/// Maximum spare codes per shard. Further codes are dropped, which skips ids but never repeats them.
+const SPARES_MAX: usize = 64;
+/// Codes generated per allocation, per shard. Each matches with probability 1/shards, so all miss once in
+/// e^32 calls.
 const DRAWS_PER_SHARD_MAX: u32 = 32;
-/// Blocks leased for one code. One or two suffice; the configuration keeps a block no smaller than the number
-/// of shards, so that as many draws as above fit into these.
+/// Maximum leases per allocation. One or two normally suffice. The configuration keeps a block at least as
+/// large as the shard count, so this covers the draws above.
 const LEASES_MAX: u32 = 64;
 
-/// A run of one shard's counter.
+/// A leased range of one shard's counter.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Block {
-    /// Whose counter.
+    /// The shard that owns the counter.
     pub shard: u32,
-    /// The first number.
+    /// The next unused counter value.
     pub next: u64,
-    /// The number after the last.
+    /// The end of the range, exclusive.
     pub end: u64,
 }
 
-/// Why there is no code.
+/// Why no code could be allocated.
 #[derive(Debug, PartialEq, Eq)]
-pub enum DrawError<E> {
+pub enum AllocateError<E> {
     /// No block could be leased.
     Lease(E),
-    /// All codes there are have been used, or luck failed beyond all bounds.
+    /// The code space is used up, or the draw and lease limits were reached (practically impossible).
     Exhausted,
 }
 
@@ -53,78 +53,78 @@ pub struct Allocator {
     codes: Codes,
     shards: u32,
     shard_of: Box<dyn Fn(&Name) -> u32 + Send + Sync>,
-    drawn: Mutex<Drawn>,
-    /// One lease at a time: a hundred creates that find the block empty need one new block, not a hundred.
-    /// A lock of the runtime's, because a lease waits for the disk.
-    leasing: tokio::sync::Mutex<()>,
+    state: Mutex<AllocatorState>,
+    /// Serializes leases, so that 100 creates that find the block empty lease one block, not 100. An async
+    /// mutex, because a lease waits for the disk.
+    lease_lock: tokio::sync::Mutex<()>,
 }
 
-struct Drawn {
+struct AllocatorState {
     block: Option<Block>,
-    waiting: Box<[VecDeque<Name>]>,
-    /// Where the next block, and the next waiting code nobody asked a shard for, come from.
-    turn: u32,
+    spares: Box<[VecDeque<Name>]>,
+    /// Round-robin cursor: the shard for the next lease and spare code when the caller names no shard.
+    cursor: u32,
 }
 
 impl Allocator {
-    /// Nothing leased yet. `shard_of` says where a code's row lives.
+    /// Creates an allocator with no block. `shard_of` maps a code to the shard that stores it.
     #[must_use]
     pub fn new(
         codes: Codes,
         shards: u32,
         shard_of: impl Fn(&Name) -> u32 + Send + Sync + 'static,
     ) -> Allocator {
-        let waiting = (0..shards).map(|_| VecDeque::new()).collect();
+        let spares = (0..shards).map(|_| VecDeque::new()).collect();
         Allocator {
             codes,
             shards,
             shard_of: Box::new(shard_of),
-            drawn: Mutex::new(Drawn { block: None, waiting, turn: 0 }),
-            leasing: tokio::sync::Mutex::new(()),
+            state: Mutex::new(AllocatorState { block: None, spares, cursor: 0 }),
+            lease_lock: tokio::sync::Mutex::new(()),
         }
     }
 
-    /// A code nobody else has or will have, on the `wanted` shard or on any. `lease` is asked for a block of the
-    /// given shard when there is none: the wanted one where there is a wish, so that a shard that is down holds
-    /// up only its own.
+    /// Allocates a unique code on `target_shard`, or on any shard. Calls `lease` when a block is needed, for
+    /// the target shard if there is one, so that an unavailable shard blocks only its own creates.
     ///
     /// # Errors
-    /// See [`DrawError`].
-    pub async fn draw<E, F>(
+    /// See [`AllocateError`].
+    pub async fn allocate<E, F>(
         &self,
-        wanted: Option<u32>,
+        target_shard: Option<u32>,
         lease: impl Fn(u32) -> F,
-    ) -> Result<Name, DrawError<E>>
+    ) -> Result<Name, AllocateError<E>>
     where
         F: Future<Output = Result<Block, E>>,
     {
         for _ in 0..LEASES_MAX {
-            if let Some(name) = self.take(wanted) {
+            if let Some(name) = self.take(target_shard) {
                 return Ok(name);
             }
-            let _one_at_a_time = self.leasing.lock().await;
-            // Whoever held the lock before may have leased for us too.
-            if let Some(name) = self.take(wanted) {
+            let _lease_guard = self.lease_lock.lock().await;
+            // The previous lock holder may have leased a block already.
+            if let Some(name) = self.take(target_shard) {
                 return Ok(name);
             }
-            let shard = wanted.unwrap_or_else(|| self.next_turn());
-            let block = lease(shard).await.map_err(DrawError::Lease)?;
+            let shard = target_shard.unwrap_or_else(|| self.next_shard());
+            let block = lease(shard).await.map_err(AllocateError::Lease)?;
             if block.end.checked_mul(u64::from(self.shards)).is_none_or(|end| end > codes::SPACE) {
-                return Err(DrawError::Exhausted);
+                return Err(AllocateError::Exhausted);
             }
-            // Taken in the same step, so that nobody uses up a small block before its leaser had one of it.
-            if let Some(name) = self.take_after(wanted, |drawn| drawn.block = Some(block)) {
+            // Install the block and take a code atomically, so that other tasks cannot use up a small block
+            // first.
+            if let Some(name) = self.take_after(target_shard, |state| state.block = Some(block)) {
                 return Ok(name);
             }
         }
-        Err(DrawError::Exhausted)
+        Err(AllocateError::Exhausted)
     }
 
-    /// Drops the current block and all waiting codes, so that the next draw leases a new block.
+    /// Drops the current block and all spare codes, so that the next allocation leases a new block.
     pub fn discard(&self) {
-        let mut drawn = self.drawn();
-        drawn.block = None;
-        drawn.waiting.iter_mut().for_each(VecDeque::clear);
+        let mut state = self.state();
+        state.block = None;
+        state.spares.iter_mut().for_each(VecDeque::clear);
     }
 
     /// The permutation that turns ids into codes.
@@ -133,47 +133,51 @@ impl Allocator {
         &self.codes
     }
 
-    /// Takes back a code that was certainly not used.
-    pub fn give_back(&self, name: Name) {
+    /// Returns a code that is known to be unused to the spare queue.
+    pub fn release(&self, name: Name) {
         let shard = (self.shard_of)(&name);
-        self.drawn().wait(shard, name);
+        self.state().push_spare(shard, name);
     }
 
-    fn take(&self, wanted: Option<u32>) -> Option<Name> {
-        self.take_after(wanted, |_| {})
+    fn take(&self, target_shard: Option<u32>) -> Option<Name> {
+        self.take_after(target_shard, |_| {})
     }
 
-    fn take_after(&self, wanted: Option<u32>, change: impl FnOnce(&mut Drawn)) -> Option<Name> {
-        let mut drawn = self.drawn();
-        change(&mut drawn);
-        let first = wanted.unwrap_or(drawn.turn % self.shards);
-        if let Some(name) = drawn.waiting[first as usize].pop_front() {
+    fn take_after(
+        &self,
+        target_shard: Option<u32>,
+        update: impl FnOnce(&mut AllocatorState),
+    ) -> Option<Name> {
+        let mut state = self.state();
+        update(&mut state);
+        let spare_shard = target_shard.unwrap_or(state.cursor % self.shards);
+        if let Some(name) = state.spares[spare_shard as usize].pop_front() {
             return Some(name);
         }
         for _ in 0..self.shards.saturating_mul(DRAWS_PER_SHARD_MAX) {
             // An id without a code (a reserved word) is skipped.
-            let Some(name) = self.codes.code(drawn.next_id(self.shards)?) else { continue };
+            let Some(name) = self.codes.code(state.next_id(self.shards)?) else { continue };
             let shard = (self.shard_of)(&name);
-            if wanted.is_none_or(|wanted| wanted == shard) {
+            if target_shard.is_none_or(|target_shard| target_shard == shard) {
                 return Some(name);
             }
-            drawn.wait(shard, name);
+            state.push_spare(shard, name);
         }
         None
     }
 
-    fn next_turn(&self) -> u32 {
-        let mut drawn = self.drawn();
-        drawn.turn = (drawn.turn + 1) % self.shards;
-        drawn.turn
+    fn next_shard(&self) -> u32 {
+        let mut state = self.state();
+        state.cursor = (state.cursor + 1) % self.shards;
+        state.cursor
     }
 
-    fn drawn(&self) -> MutexGuard<'_, Drawn> {
-        self.drawn.lock().unwrap_or_else(PoisonError::into_inner)
+    fn state(&self) -> MutexGuard<'_, AllocatorState> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Drawn {
+impl AllocatorState {
     fn next_id(&mut self, shards: u32) -> Option<u64> {
         let block = self.block.as_mut().filter(|b| b.next < b.end)?;
         let counter = block.next;
@@ -181,10 +185,10 @@ impl Drawn {
         Some(counter * u64::from(shards) + u64::from(block.shard))
     }
 
-    fn wait(&mut self, shard: u32, name: Name) {
-        let waiting = &mut self.waiting[shard as usize];
-        if waiting.len() < WAITING_MAX {
-            waiting.push_back(name);
+    fn push_spare(&mut self, shard: u32, name: Name) {
+        let spares = &mut self.spares[shard as usize];
+        if spares.len() < SPARES_MAX {
+            spares.push_back(name);
         }
     }
 }
@@ -199,7 +203,7 @@ mod tests {
 
     use super::*;
 
-    /// The counters of a store, shared by the allocators of several processes.
+    /// A fake store's counters, shared by the allocators of several processes.
     #[derive(Clone)]
     struct Counters(Arc<Mutex<Vec<u64>>>, u64);
 
@@ -220,24 +224,24 @@ mod tests {
         move |name| ((u128::from(hk(name.as_str().as_bytes()) as u64) * u128::from(shards)) >> 64) as u32
     }
 
-    fn process(shards: u32) -> Allocator {
+    fn new_allocator(shards: u32) -> Allocator {
         Allocator::new(Codes::new(&[7; 16]), shards, shard_of(shards))
     }
 
     #[tokio::test]
-    async fn processes_that_come_and_crash_never_repeat_a_code() {
+    async fn codes_stay_unique_across_processes_and_crashes() {
         for (shards, block) in [(1, 10), (3, 10), (8, 100)] {
             let counters = Counters::new(shards, block);
             let mut seen = HashSet::new();
-            for life in 0..20 {
-                let two = [process(shards), process(shards)];
+            for incarnation in 0..20 {
+                let allocators = [new_allocator(shards), new_allocator(shards)];
                 for i in 0..50 {
-                    // Sometimes a wish, sometimes none; each life ends in the middle of its blocks.
-                    let wanted = (i % 3 == 0).then_some((i + life) % shards);
-                    for allocator in &two {
-                        let name = allocator.draw(wanted, |s| counters.lease(s)).await.unwrap();
-                        assert!(wanted.is_none_or(|w| shard_of(shards)(&name) == w));
-                        assert!(seen.insert(name.clone()), "{name} twice");
+                    // With and without a target shard; each incarnation ends partway through its blocks.
+                    let target_shard = (i % 3 == 0).then_some((i + incarnation) % shards);
+                    for allocator in &allocators {
+                        let name = allocator.allocate(target_shard, |s| counters.lease(s)).await.unwrap();
+                        assert!(target_shard.is_none_or(|w| shard_of(shards)(&name) == w));
+                        assert!(seen.insert(name.clone()), "{name} was allocated twice");
                     }
                 }
             }
@@ -245,12 +249,12 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn codes_drawn_for_other_shards_are_handed_out_later() {
+    async fn spare_codes_for_other_shards_are_used_later() {
         let counters = Counters::new(2, 100);
-        let allocator = process(2);
+        let allocator = new_allocator(2);
         let mut names = HashSet::new();
         for i in 0..90 {
-            names.insert(allocator.draw(Some(i % 2), |s| counters.lease(s)).await.unwrap());
+            names.insert(allocator.allocate(Some(i % 2), |s| counters.lease(s)).await.unwrap());
         }
         assert_eq!(names.len(), 90);
         let leased = counters.0.lock().unwrap().iter().sum::<u64>();
@@ -258,35 +262,35 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn waiting_codes_are_bounded() {
+    async fn spare_queue_is_bounded() {
         let counters = Counters::new(2, 10_000);
-        let allocator = process(2);
+        let allocator = new_allocator(2);
         for _ in 0..2_000 {
-            allocator.draw(Some(0), |s| counters.lease(s)).await.unwrap();
+            allocator.allocate(Some(0), |s| counters.lease(s)).await.unwrap();
         }
-        assert_eq!(allocator.drawn().waiting[1].len(), WAITING_MAX);
+        assert_eq!(allocator.state().spares[1].len(), SPARES_MAX);
     }
 
     #[tokio::test]
-    async fn an_unused_code_is_handed_out_again() {
+    async fn released_code_is_allocated_again() {
         let counters = Counters::new(1, 10);
-        let allocator = process(1);
-        let name = allocator.draw(None, |s| counters.lease(s)).await.unwrap();
-        allocator.give_back(name.clone());
-        assert_eq!(allocator.draw(Some(0), |s| counters.lease(s)).await, Ok(name));
+        let allocator = new_allocator(1);
+        let name = allocator.allocate(None, |s| counters.lease(s)).await.unwrap();
+        allocator.release(name.clone());
+        assert_eq!(allocator.allocate(Some(0), |s| counters.lease(s)).await, Ok(name));
     }
 
     #[tokio::test]
-    async fn a_store_that_cannot_lease_is_said_so() {
+    async fn lease_failure_is_returned() {
         let failing = |_| async { Err::<Block, _>("disk") };
-        assert_eq!(process(1).draw(None, failing).await, Err(DrawError::Lease("disk")));
+        assert_eq!(new_allocator(1).allocate(None, failing).await, Err(AllocateError::Lease("disk")));
     }
 
     #[tokio::test]
-    async fn the_end_of_all_codes_is_an_error_not_a_repetition() {
+    async fn exhausted_code_space_is_an_error() {
         let beyond = |shard| async move {
             Ok::<_, Infallible>(Block { shard, next: codes::SPACE - 1, end: codes::SPACE + 1 })
         };
-        assert_eq!(process(1).draw(None, beyond).await, Err(DrawError::Exhausted));
+        assert_eq!(new_allocator(1).allocate(None, beyond).await, Err(AllocateError::Exhausted));
     }
 }

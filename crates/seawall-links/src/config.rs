@@ -11,45 +11,44 @@ use url::Url;
 
 use crate::safety;
 
-/// Most shards of one installation: as many files are held open by every process.
+/// Maximum shard count; every process keeps one file open per shard.
 const SHARDS_MAX: u32 = 1024;
-/// Largest block that may be configured: a thousand crashes then waste less than one code in three thousand.
+/// Maximum `block_size`: even 1,000 crashes then waste less than one code in 3,000.
 const BLOCK_SIZE_MAX: u32 = 1_000_000;
-/// Longest URL that may be configured; browsers and proxies begin to cut at 8 KiB of head.
+/// Maximum `url_len_max`; browsers and proxies start to limit headers at 8 KiB.
 const URL_LEN_MAX: usize = 8192;
-/// Longest that a CDN may be told to keep a redirect (S2, multi-level caching). No deletion reaches it, so this is how long a
-/// link that was taken down can go on working.
+/// Maximum `cdn_ttl`. Deletes do not reach a CDN, so this is how long a deleted link can keep working.
 const CDN_TTL_MAX: Duration = Duration::from_secs(3600);
-/// Largest body that may be configured.
+/// Maximum `body_max`.
 const BODY_BYTES_MAX: usize = 1 << 20;
 
-/// The `[links]` section. Every default is the design document's number, or says why it is not.
+/// The `[links]` section.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Config {
-    /// Where API and redirects are served.
+    /// Listen address for the API and redirects.
     pub listen: SocketAddr,
-    /// What short links begin with: the address people reach this service by.
+    /// Base URL of short links: the service's public address.
     pub public_url: String,
-    /// Domains that lead here, besides the one in `public_url`; links to them are refused.
+    /// Other domains that point to this service, besides that of `public_url`. Links to them are rejected.
     pub domains: Vec<String>,
-    /// Files the links are spread over; fixed when they are created.
+    /// Number of shards; fixed once the store is created.
     pub shards: u32,
-    /// How codes are spread over them; fixed as well.
+    /// How codes are assigned to shards; also fixed.
     pub spread: Spread,
-    /// Ids leased at a time: a crash skips at most so many, and one lease a second serves 10,000 creates.
+    /// Ids per lease. A crash skips at most this many; by default one lease per second serves 10,000
+    /// creates/s.
     pub block_size: u32,
-    /// Links kept in memory; at 150 bytes a link 100,000 are about 25 MB.
+    /// Capacity of the in-process cache. At 150 bytes per link, 100,000 entries take about 25 MB.
     pub cache_entries: usize,
-    /// How long a link is served from memory without asking the store (S2's application tier). A backstop:
-    /// changes arrive within milliseconds.
+    /// TTL of the in-process cache. Only a backstop: invalidations arrive within milliseconds.
     #[serde(with = "duration")]
     pub cache_ttl: Duration,
-    /// How long a CDN in front of us may answer a redirect by itself, in whole seconds (S2's CDN tier: an hour). By default not
-    /// at all: it hears of no deletion, and we of none of its visits.
+    /// How long a CDN may cache a redirect, in whole seconds up to an hour. Zero by default, because a CDN
+    /// sees no deletes and hides visits from this service.
     #[serde(with = "duration")]
     pub cdn_ttl: Duration,
-    /// What all processes share behind their memories; none by default.
+    /// Optional Redis cache shared by all processes, behind their in-process caches.
     pub redis: Redis,
     /// Longest URL accepted, in bytes.
     pub url_len_max: usize,
@@ -57,20 +56,20 @@ pub struct Config {
     pub body_max: usize,
     /// Requests in flight before new ones are shed.
     pub in_flight_max: usize,
-    /// Calls of each kind to each shard of the store at a time. A quarter of `in_flight_max`: the rest of the
-    /// places stays for what memory answers.
+    /// Concurrent reads, and concurrent writes, per shard. By default a quarter of `in_flight_max`, which
+    /// leaves the other permits for cache hits.
     pub store_in_flight_max: usize,
-    /// How long any request may take, unless its client asks for less.
+    /// Time limit for a request. A client may set a shorter one.
     #[serde(with = "duration")]
     pub deadline: Duration,
-    /// Without a heartbeat for so long, the registry counts this process as gone.
+    /// The registry considers this process dead after this long without a heartbeat.
     #[serde(with = "duration")]
     pub heartbeat_ttl: Duration,
-    /// When a shard of the store that fails is left alone (S2: 5 in a row, 60 s).
+    /// Circuit breaker for each shard. By default 5 consecutive failures open it for 60 s.
     pub store_breaker: breaker::Policy,
-    /// Who is refused first when there is too much to do: lists before creates before redirects.
+    /// Load shedding: lists are rejected first, then creates, then redirects.
     pub shed: shed::Policy,
-    /// Links each client may make (S2: rate limits against abuse). This machine's own calls are not limited.
+    /// Per-client rate limit on creates, against abuse. Requests from this machine are exempt.
     pub create_rate: rate::Policy,
 }
 
@@ -93,76 +92,81 @@ impl Default for Config {
             store_in_flight_max: 256,
             deadline: Duration::from_secs(5),
             heartbeat_ttl: Duration::from_secs(10),
-            store_breaker: breaker::Policy::s2_links(),
-            shed: shed::Policy::s0_chat(),
+            store_breaker: breaker::Policy::consecutive_failures(),
+            shed: shed::Policy::priority_default(),
             create_rate: rate::Policy::create_link(),
         }
     }
 }
 
 impl Config {
-    /// Everything that is wrong, each with advice; empty when nothing is.
+    /// Validates the section and returns every error, each with a suggested fix.
     #[must_use]
     pub fn check(&self) -> Vec<String> {
-        let mut wrong = Vec::new();
-        let mut unless = |ok: bool, key: &str, advice: &str| {
+        let mut errors = Vec::new();
+        let mut require = |ok: bool, key: &str, message: &str| {
             if !ok {
-                wrong.push(format!("links.{key}: {advice}"));
+                errors.push(format!("links.{key}: {message}"));
             }
         };
-        unless(
+        require(
             self.public_host().is_some(),
             "public_url",
-            "write a full address without path or query, such as \"http://links.localhost:8080\"",
+            "use a full URL without path or query, such as \"http://links.localhost:8080\"",
         );
-        unless(
+        require(
             !self.listen.ip().is_unspecified(),
             "listen",
-            "name the address that others reach this process by; it is what the registry tells them",
+            "use an address that others can reach; it is advertised through the registry",
         );
         for domain in &self.domains {
-            let advice = format!("{domain:?} is not a host name; write it like \"links.example.org\"");
-            unless(safety::canonical(domain).is_some(), "domains", &advice);
+            let message = format!("{domain:?} is not a host name; write it like \"links.example.org\"");
+            require(safety::canonical(domain).is_some(), "domains", &message);
         }
-        unless(
+        require(
             (1..=SHARDS_MAX).contains(&self.shards),
             "shards",
             "use 1 to 1024; each is a file, and one serves thousands of creates a second",
         );
-        unless(
+        require(
             (self.shards.max(1)..=BLOCK_SIZE_MAX).contains(&self.block_size),
             "block_size",
-            "use at least links.shards and at most 1000000; a crash skips up to so many codes",
+            "use at least links.shards and at most 1000000; a crash skips up to this many codes",
         );
-        unless(
+        require(
             self.cache_entries >= 1,
             "cache_entries",
             "use 1 or more; 0 would send every redirect to the store",
         );
-        unless(!self.cache_ttl.is_zero(), "cache_ttl", "use more than 0, such as \"5m\"");
-        unless(
+        require(!self.cache_ttl.is_zero(), "cache_ttl", "use more than 0, such as \"5m\"");
+        require(
             self.cdn_ttl <= CDN_TTL_MAX && self.cdn_ttl.subsec_nanos() == 0,
             "cdn_ttl",
-            "use whole seconds up to \"1h\", or \"0s\" without a CDN; a deleted link goes on working for so long",
+            "use whole seconds up to \"1h\", or \"0s\" without a CDN; a deleted link keeps working for \
+                 this long",
         );
-        unless(
+        require(
             (64..=URL_LEN_MAX).contains(&self.url_len_max),
             "url_len_max",
-            "use 64 to 8192; browsers and proxies cut longer ones",
+            "use 64 to 8192; browsers and proxies truncate longer URLs",
         );
-        unless(
+        require(
             (self.url_len_max.saturating_mul(2)..=BODY_BYTES_MAX).contains(&self.body_max),
             "body_max",
             "use at least twice url_len_max, so that every accepted URL fits, and at most 1048576",
         );
-        unless(self.in_flight_max >= 1, "in_flight_max", "use 1 or more; 0 sheds every request");
-        unless(self.deadline >= Duration::from_millis(10), "deadline", "use 10ms or more, such as \"5s\"");
-        unless(
+        require(self.in_flight_max >= 1, "in_flight_max", "use 1 or more; 0 sheds every request");
+        require(self.deadline >= Duration::from_millis(10), "deadline", "use 10ms or more, such as \"5s\"");
+        require(
             self.heartbeat_ttl >= Duration::from_secs(1),
             "heartbeat_ttl",
             "use 1s or more; shorter ones make a busy machine look dead",
         );
-        unless(self.store_in_flight_max >= 1, "store_in_flight_max", "use 1 or more; 0 never asks the store");
+        require(
+            self.store_in_flight_max >= 1,
+            "store_in_flight_max",
+            "use 1 or more; 0 rejects every store call",
+        );
         let policies = [
             ("store_breaker", self.store_breaker.check()),
             ("redis", self.redis.check()),
@@ -170,19 +174,19 @@ impl Config {
             ("create_rate", self.create_rate.check()),
         ];
         for (key, problems) in policies {
-            wrong.extend(problems.into_iter().map(|advice| format!("links.{key}.{advice}")));
+            errors.extend(problems.into_iter().map(|message| format!("links.{key}.{message}")));
         }
-        wrong
+        errors
     }
 
-    /// The host in `public_url`; `None` when that is not an address to put a code behind.
+    /// The host of `public_url`; `None` unless that is a plain http or https origin.
     pub(crate) fn public_host(&self) -> Option<String> {
         let url = Url::parse(&self.public_url).ok()?;
-        let is_plain = matches!(url.scheme(), "http" | "https")
+        let is_origin = matches!(url.scheme(), "http" | "https")
             && url.path() == "/"
             && url.query().is_none()
             && url.fragment().is_none();
-        is_plain.then(|| url.host_str().map(str::to_owned)).flatten()
+        is_origin.then(|| url.host_str().map(str::to_owned)).flatten()
     }
 }
 
@@ -191,13 +195,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_default_is_right() {
+    fn default_config_is_valid() {
         assert_eq!(Config::default().check(), [] as [&str; 0]);
     }
 
     #[test]
-    fn everything_wrong_is_said_at_once_with_advice() {
-        let wrong = Config {
+    fn check_reports_all_errors_at_once() {
+        let invalid = Config {
             public_url: "links.localhost".to_owned(),
             domains: vec!["a b".to_owned()],
             shards: 0,
@@ -211,30 +215,30 @@ mod tests {
             heartbeat_ttl: Duration::ZERO,
             ..Config::default()
         };
-        let said = wrong.check();
-        assert_eq!(said.len(), 11, "{said:#?}");
-        assert!(said.contains(&"links.in_flight_max: use 1 or more; 0 sheds every request".to_owned()));
+        let errors = invalid.check();
+        assert_eq!(errors.len(), 11, "{errors:#?}");
+        assert!(errors.contains(&"links.in_flight_max: use 1 or more; 0 sheds every request".to_owned()));
     }
 
     #[test]
-    fn a_cdn_keeps_a_redirect_for_whole_seconds_up_to_an_hour() {
-        for (millis, is_right) in [(1000, true), (3_600_000, true), (3_601_000, false), (500, false)] {
+    fn cdn_ttl_must_be_whole_seconds_up_to_an_hour() {
+        for (millis, is_valid) in [(1000, true), (3_600_000, true), (3_601_000, false), (500, false)] {
             let config = Config { cdn_ttl: Duration::from_millis(millis), ..Config::default() };
-            assert_eq!(config.check().is_empty(), is_right, "{millis}");
+            assert_eq!(config.check().is_empty(), is_valid, "{millis}");
         }
     }
 
     #[test]
-    fn a_public_url_is_an_origin() {
+    fn public_url_must_be_an_origin() {
         let host = |url: &str| Config { public_url: url.to_owned(), ..Config::default() }.public_host();
         assert_eq!(host("https://s.example/").as_deref(), Some("s.example"));
-        for odd in ["https://s.example/x", "https://s.example/?a", "ftp://s.example", "s.example", ""] {
-            assert_eq!(host(odd), None, "{odd}");
+        for invalid in ["https://s.example/x", "https://s.example/?a", "ftp://s.example", "s.example", ""] {
+            assert_eq!(host(invalid), None, "{invalid}");
         }
     }
 
     #[test]
-    fn an_unknown_key_is_refused_by_name() {
+    fn unknown_key_is_rejected_by_name() {
         let error = serde_json::from_str::<Config>(r#"{"cache_entires": 5}"#).unwrap_err().to_string();
         assert!(error.contains("cache_entires"), "{error}");
     }

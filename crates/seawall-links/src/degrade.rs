@@ -1,17 +1,18 @@
-//! What this system still does when it has lost something, and how it says so.
+//! Graceful degradation: tracks which capabilities each shard has lost and reports them on `/-/ready`.
 //!
 //! | lost | redirects | create, delete, list | `/-/ready` |
 //! |---|---|---|---|
-//! | nothing | from memory, else from the store | served | ready |
-//! | the news of a shard | the store first, memory if that fails | served | degraded |
-//! | writes to a shard | as before | 503 with Retry-After for that shard | degraded |
-//! | reads of a shard | from memory, however old; else 503 | 503 with Retry-After for that shard | degraded |
+//! | nothing | from the cache, else the store | served | ready |
+//! | a shard's change stream | from the store, else the cache | served | degraded |
+//! | writes to a shard | unaffected | 503 with Retry-After for that shard | degraded |
+//! | reads of a shard | from the cache, however stale; else 503 | 503 with Retry-After for that shard | degraded |
 //!
-//! Without news a deletion made by another process would go unnoticed here until an entry expires, so memory
-//! is not trusted while the store can be asked. When it cannot, an answer that may be old is better for the one
-//! who follows a link than none.
+//! Without the change stream, a delete by another process would go unnoticed until the entry expires, so the
+//! cache is bypassed while the store is readable. If it is not, a possibly stale redirect is better than an
+//! error.
 //!
-//! It never turns "not ready": a process that answers from memory is worth keeping in the balancer.
+//! The state never becomes "not ready": a process that serves from its cache is worth keeping in the
+//! balancer.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -20,107 +21,108 @@ use std::sync::{Arc, Mutex, PoisonError};
 use seawall_net::host::State;
 use tokio::sync::watch;
 
-/// Something that can be lost, per shard.
+/// A capability that a shard can lose.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Loss {
-    /// The change stream cannot be followed.
-    News,
-    /// The store takes no writes.
+pub enum Capability {
+    /// Cache invalidations from the change stream.
+    ChangeStream,
+    /// Writes to the store.
     Writes,
-    /// The store answers no reads.
+    /// Reads from the store.
     Reads,
 }
 
-impl Loss {
-    fn meaning(self) -> &'static str {
+impl Capability {
+    fn impact(self) -> &'static str {
         match self {
-            Loss::News => "changes cannot be followed, redirects ask the store first",
-            Loss::Writes => "the store takes no writes, nothing is created or deleted",
-            Loss::Reads => "the store answers no reads, redirects are answered from memory only",
+            Capability::ChangeStream => "change stream unavailable, redirects read the store first",
+            Capability::Writes => "the store rejects writes, creates and deletes fail",
+            Capability::Reads => "store reads fail, redirects are served from the cache only",
         }
     }
 }
 
-/// What is lost at the moment. Cheap to clone.
+/// The set of currently lost capabilities. Cheap to clone.
 #[derive(Clone)]
-pub struct Ladder(Arc<Inner>);
+pub struct Degradation(Arc<Inner>);
 
 struct Inner {
     state: watch::Sender<State>,
-    lost: Mutex<BTreeSet<(Loss, u32)>>,
-    /// Per shard, for the path of each request: whether its news arrive.
-    has_news: Box<[AtomicBool]>,
+    lost: Mutex<BTreeSet<(Capability, u32)>>,
+    /// Whether each shard's change stream is connected. Atomic because every request reads it.
+    stream_connected: Box<[AtomicBool]>,
 }
 
-impl Ladder {
-    /// Nothing lost, and starting.
+impl Degradation {
+    /// Creates the tracker in the `Starting` state, with nothing lost.
     #[must_use]
-    pub fn new(shards: u32) -> Ladder {
-        Ladder(Arc::new(Inner {
+    pub fn new(shards: u32) -> Degradation {
+        Degradation(Arc::new(Inner {
             state: watch::Sender::new(State::Starting("opening the store")),
             lost: Mutex::default(),
-            has_news: (0..shards).map(|_| AtomicBool::new(true)).collect(),
+            stream_connected: (0..shards).map(|_| AtomicBool::new(true)).collect(),
         }))
     }
 
-    /// What `/-/ready` reads.
+    /// The state that `/-/ready` reports.
     #[must_use]
     pub fn state(&self) -> watch::Receiver<State> {
         self.0.state.subscribe()
     }
 
-    /// Start-up is over.
-    pub fn started(&self) {
-        self.change(|_| true);
+    /// Marks start-up as complete.
+    pub fn mark_started(&self) {
+        self.update(|_| true);
     }
 
-    /// Something was lost; said again, it changes nothing.
-    pub fn lose(&self, loss: Loss, shard: u32) {
-        self.news(loss, shard, false);
-        if self.change(|lost| lost.insert((loss, shard))) {
-            tracing::warn!(shard, meanwhile = loss.meaning(), "degraded");
+    /// Marks a capability as lost. Idempotent.
+    pub fn mark_lost(&self, capability: Capability, shard: u32) {
+        self.set_stream_connected(capability, shard, false);
+        if self.update(|lost| lost.insert((capability, shard))) {
+            tracing::warn!(shard, meanwhile = capability.impact(), "degraded");
         }
     }
 
-    /// It is back.
-    pub fn regain(&self, loss: Loss, shard: u32) {
-        self.news(loss, shard, true);
-        if self.change(|lost| lost.remove(&(loss, shard))) {
-            tracing::info!(shard, ?loss, "no longer degraded");
+    /// Marks a capability as restored.
+    pub fn mark_restored(&self, capability: Capability, shard: u32) {
+        self.set_stream_connected(capability, shard, true);
+        if self.update(|lost| lost.remove(&(capability, shard))) {
+            tracing::info!(shard, ?capability, "no longer degraded");
         }
     }
 
-    /// Whether memory may answer for the shard without asking the store.
+    /// Whether the shard's cache entries may be served without reading the store.
     #[must_use]
-    pub fn trusts_memory(&self, shard: u32) -> bool {
-        self.0.has_news[shard as usize].load(Ordering::Acquire)
+    pub fn trusts_cache(&self, shard: u32) -> bool {
+        self.0.stream_connected[shard as usize].load(Ordering::Acquire)
     }
 
-    fn news(&self, loss: Loss, shard: u32, arrive: bool) {
-        if loss == Loss::News {
-            self.0.has_news[shard as usize].store(arrive, Ordering::Release);
+    fn set_stream_connected(&self, capability: Capability, shard: u32, connected: bool) {
+        if capability == Capability::ChangeStream {
+            self.0.stream_connected[shard as usize].store(connected, Ordering::Release);
         }
     }
 
-    fn change(&self, how: impl FnOnce(&mut BTreeSet<(Loss, u32)>) -> bool) -> bool {
+    fn update(&self, apply: impl FnOnce(&mut BTreeSet<(Capability, u32)>) -> bool) -> bool {
         let mut lost = self.0.lost.lock().unwrap_or_else(PoisonError::into_inner);
-        let changed = how(&mut lost);
+        let changed = apply(&mut lost);
         if changed {
-            self.0.state.send_replace(state(&lost));
+            self.0.state.send_replace(readiness(&lost));
         }
         changed
     }
 }
 
-fn state(lost: &BTreeSet<(Loss, u32)>) -> State {
-    let mut words = Vec::new();
-    for loss in [Loss::News, Loss::Writes, Loss::Reads] {
-        let shards: Vec<_> = lost.iter().filter(|(l, _)| *l == loss).map(|(_, s)| s.to_string()).collect();
+fn readiness(lost: &BTreeSet<(Capability, u32)>) -> State {
+    let mut reasons = Vec::new();
+    for capability in [Capability::ChangeStream, Capability::Writes, Capability::Reads] {
+        let shards: Vec<_> =
+            lost.iter().filter(|(l, _)| *l == capability).map(|(_, s)| s.to_string()).collect();
         if !shards.is_empty() {
-            words.push(format!("{} (shard {})", loss.meaning(), shards.join(", ")));
+            reasons.push(format!("{} (shard {})", capability.impact(), shards.join(", ")));
         }
     }
-    if words.is_empty() { State::Ready } else { State::Degraded(words.join("; ").into()) }
+    if reasons.is_empty() { State::Ready } else { State::Degraded(reasons.join("; ").into()) }
 }
 
 #[cfg(test)]
@@ -128,32 +130,32 @@ mod tests {
     use super::*;
 
     #[test]
-    fn losses_are_named_with_their_shards_until_they_are_over() {
-        let ladder = Ladder::new(3);
-        assert_eq!(*ladder.state().borrow(), State::Starting("opening the store"));
-        ladder.started();
-        ladder.lose(Loss::News, 0);
-        ladder.lose(Loss::News, 2);
-        ladder.lose(Loss::Writes, 2);
-        let said = ladder.state().borrow().to_string();
+    fn state_lists_lost_capabilities_until_restored() {
+        let degradation = Degradation::new(3);
+        assert_eq!(*degradation.state().borrow(), State::Starting("opening the store"));
+        degradation.mark_started();
+        degradation.mark_lost(Capability::ChangeStream, 0);
+        degradation.mark_lost(Capability::ChangeStream, 2);
+        degradation.mark_lost(Capability::Writes, 2);
+        let state = degradation.state().borrow().to_string();
         assert_eq!(
-            said,
-            "degraded: changes cannot be followed, redirects ask the store first (shard 0, 2); \
-             the store takes no writes, nothing is created or deleted (shard 2)"
+            state,
+            "degraded: change stream unavailable, redirects read the store first (shard 0, 2); the \
+                 store rejects writes, creates and deletes fail (shard 2)"
         );
-        assert!(ladder.state().borrow().is_ready());
-        assert_eq!([0, 1, 2].map(|s| ladder.trusts_memory(s)), [false, true, false]);
-        ladder.regain(Loss::News, 0);
-        ladder.regain(Loss::News, 2);
-        ladder.regain(Loss::Writes, 2);
-        assert_eq!(*ladder.state().borrow(), State::Ready);
+        assert!(degradation.state().borrow().is_ready());
+        assert_eq!([0, 1, 2].map(|s| degradation.trusts_cache(s)), [false, true, false]);
+        degradation.mark_restored(Capability::ChangeStream, 0);
+        degradation.mark_restored(Capability::ChangeStream, 2);
+        degradation.mark_restored(Capability::Writes, 2);
+        assert_eq!(*degradation.state().borrow(), State::Ready);
     }
 
     #[test]
-    fn without_writes_memory_is_still_trusted() {
-        let ladder = Ladder::new(1);
-        ladder.lose(Loss::Writes, 0);
-        ladder.lose(Loss::Reads, 0);
-        assert!(ladder.trusts_memory(0));
+    fn cache_stays_trusted_without_reads_or_writes() {
+        let degradation = Degradation::new(1);
+        degradation.mark_lost(Capability::Writes, 0);
+        degradation.mark_lost(Capability::Reads, 0);
+        assert!(degradation.trusts_cache(0));
     }
 }

@@ -1,19 +1,18 @@
-//! What stands in front of a shard's reads or writes: so many at once, and a breaker.
+//! Admission control for a shard's reads or writes: a concurrency limit (bulkhead) and a circuit breaker.
 //!
-//! One for each direction: a full disk refuses writes and still answers reads, and a redirect must not be
-//! refused because creates fail. Five failures in a row open it for a minute (S2).
+//! Reads and writes have separate guards: a full disk rejects writes but still serves reads, and redirects
+//! must not fail because creates do. By default five consecutive failures open the breaker for a minute.
 //!
-//! The places are what the links document leaves out. With its cache lost, all requests fall through to the
-//! database, three times as many as it has seen before, and slow each other down until none is answered in time.
-//! Behind a bulkhead the store does as much as it can, and whoever finds no place is refused at once. Lists go before
-//! redirects here as they do at the door: the store's places are fewer, and would be full of them long before the
-//! door's are.
+//! The bulkhead covers the loss of the cache. All requests then reach the database, three times its usual
+//! load, and slow each other down until all time out. Behind a bulkhead the store works at capacity and the
+//! excess is rejected at once. Lists are shed before redirects here as well as at the port, because the store
+//! has fewer permits and lists would fill them long before the port's.
 
 use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
-use seawall_policy::admission::{Ask, Chain, Parts, Places, Refusal};
+use seawall_policy::admission::{AdmissionRequest, Chain, ConcurrencyLimit, Parts, Rejection};
 use seawall_policy::breaker::{Breaker, State, Transition};
 use seawall_policy::inflight::Limit;
 use seawall_policy::priority::Priority;
@@ -21,69 +20,77 @@ use seawall_policy::shed::Shedder;
 use seawall_policy::{Clock, Outcome};
 
 use crate::config::Config;
-use crate::degrade::{Ladder, Loss};
+use crate::degrade::{Capability, Degradation};
 
-/// The call was not made.
+/// Why a store call was not admitted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Refused {
-    /// The store is being left alone; ask again after this time.
-    Open(Duration),
-    /// As many calls as may be are being made.
+pub enum GuardRejection {
+    /// The breaker is open; retry after this duration.
+    BreakerOpen(Duration),
+    /// The concurrency limit is reached, or the call was shed.
     Full,
 }
 
-/// Calls of one kind to one shard.
+/// Guards either the reads or the writes of one shard.
 pub struct Guard {
     chain: Chain,
     clock: Arc<dyn Clock>,
-    ladder: Ladder,
-    loss: Loss,
+    degradation: Degradation,
+    capability: Capability,
     shard: u32,
 }
 
 impl Guard {
-    /// Closed, and empty. `loss` is what an open one means.
+    /// Creates an idle guard with a closed breaker. `capability` is marked as lost while the breaker is not
+    /// closed.
     #[must_use]
-    pub fn new(config: &Config, clock: &Arc<dyn Clock>, ladder: &Ladder, loss: Loss, shard: u32) -> Guard {
+    pub fn new(
+        config: &Config,
+        clock: &Arc<dyn Clock>,
+        degradation: &Degradation,
+        capability: Capability,
+        shard: u32,
+    ) -> Guard {
         let chain = Chain::new(Parts {
             shed: Some(Shedder::new(config.shed.clone())),
-            places: Places::Fixed(Limit::new(config.store_in_flight_max)),
+            places: ConcurrencyLimit::Fixed(Limit::new(config.store_in_flight_max)),
             breaker: Some(Breaker::new(config.store_breaker.clone())),
             ..Parts::default()
         });
-        Guard { chain, clock: clock.clone(), ladder: ladder.clone(), loss, shard }
+        Guard { chain, clock: clock.clone(), degradation: degradation.clone(), capability, shard }
     }
 
-    /// Makes the call if it may be made, and tells the breaker how it went: as `judge` says, or abandoned
-    /// when the caller drops it half-way.
+    /// Runs `call` if it is admitted and reports the outcome to the breaker: the result of `classify`, or
+    /// abandoned if the future is dropped.
     ///
     /// # Errors
-    /// [`Refused`] when it may not be made.
+    /// [`GuardRejection`] if the call is not admitted.
     pub async fn call<T>(
         &self,
         priority: Priority,
         call: impl Future<Output = T>,
-        judge: impl FnOnce(&T) -> Outcome,
-    ) -> Result<T, Refused> {
+        classify: impl FnOnce(&T) -> Outcome,
+    ) -> Result<T, GuardRejection> {
         let now = self.clock.now();
-        let pass = self.chain.admit(&Ask::new(priority), now).map_err(|refusal| match refusal {
-            Refusal::Open(retry_at) => Refused::Open(retry_at.since(now)),
-            _ => Refused::Full,
-        })?;
-        let answer = call.await;
-        let outcome = judge(&answer);
-        if let Some(change) = pass.report(outcome, self.clock.now()) {
-            self.tell(outcome, change);
+        let permit =
+            self.chain.admit(&AdmissionRequest::new(priority), now).map_err(|rejection| match rejection {
+                Rejection::Open(retry_at) => GuardRejection::BreakerOpen(retry_at.since(now)),
+                _ => GuardRejection::Full,
+            })?;
+        let result = call.await;
+        let outcome = classify(&result);
+        if let Some(transition) = permit.report(outcome, self.clock.now()) {
+            self.on_transition(outcome, transition);
         }
-        Ok(answer)
+        Ok(result)
     }
 
-    fn tell(&self, outcome: Outcome, change: Transition) {
-        let (from, to) = (change.from, change.to);
-        tracing::warn!(shard = self.shard, loss = ?self.loss, ?outcome, ?from, ?to, "breaker changed state");
+    fn on_transition(&self, outcome: Outcome, transition: Transition) {
+        let (from, to) = (transition.from, transition.to);
+        tracing::warn!(shard = self.shard, loss = ?self.capability, ?outcome, ?from, ?to, "breaker changed state");
         match to {
-            State::Closed => self.ladder.regain(self.loss, self.shard),
-            State::Open { .. } | State::HalfOpen => self.ladder.lose(self.loss, self.shard),
+            State::Closed => self.degradation.mark_restored(self.capability, self.shard),
+            State::Open { .. } | State::HalfOpen => self.degradation.mark_lost(self.capability, self.shard),
         }
     }
 }
@@ -95,39 +102,39 @@ mod tests {
 
     use super::*;
 
-    fn guard() -> (Guard, Arc<ManualClock>, Ladder) {
-        let manual = ManualClock::new();
-        let clock: Arc<dyn Clock> = manual.clone();
-        let ladder = Ladder::new(1);
-        ladder.started();
+    fn guard() -> (Guard, Arc<ManualClock>, Degradation) {
+        let manual_clock = ManualClock::new();
+        let clock: Arc<dyn Clock> = manual_clock.clone();
+        let degradation = Degradation::new(1);
+        degradation.mark_started();
         let config = Config { store_in_flight_max: 10, ..Config::default() };
-        (Guard::new(&config, &clock, &ladder, Loss::Reads, 0), manual, ladder)
+        (Guard::new(&config, &clock, &degradation, Capability::Reads, 0), manual_clock, degradation)
     }
 
-    async fn fail(guard: &Guard) -> Result<(), Refused> {
+    async fn fail(guard: &Guard) -> Result<(), GuardRejection> {
         guard.call(Priority::P0, async {}, |()| Outcome::Failed).await
     }
 
     #[tokio::test]
-    async fn the_fifth_failure_in_a_row_opens_for_a_minute_and_degrades() {
-        let (guard, manual, ladder) = guard();
+    async fn five_consecutive_failures_open_breaker_and_degrade() {
+        let (guard, manual_clock, degradation) = guard();
         for _ in 0..5 {
             fail(&guard).await.unwrap();
         }
-        assert_eq!(fail(&guard).await, Err(Refused::Open(Duration::from_secs(60))));
-        assert!(ladder.state().borrow().to_string().contains("from memory only"));
-        manual.advance(Duration::from_secs(60));
+        assert_eq!(fail(&guard).await, Err(GuardRejection::BreakerOpen(Duration::from_secs(60))));
+        assert!(degradation.state().borrow().to_string().contains("from the cache only"));
+        manual_clock.advance(Duration::from_secs(60));
         guard.call(Priority::P0, async {}, |()| Outcome::Success).await.unwrap();
-        assert_eq!(ladder.state().borrow().to_string(), "ready");
+        assert_eq!(degradation.state().borrow().to_string(), "ready");
     }
 
     #[tokio::test]
-    async fn an_abandoned_probe_gives_its_place_back() {
-        let (guard, manual, _) = guard();
+    async fn abandoned_probe_releases_its_slot() {
+        let (guard, manual_clock, _) = guard();
         for _ in 0..5 {
             fail(&guard).await.unwrap();
         }
-        manual.advance(Duration::from_secs(60));
+        manual_clock.advance(Duration::from_secs(60));
         {
             let probe = guard.call(Priority::P0, std::future::pending::<()>(), |()| Outcome::Success);
             assert!(tokio::time::timeout(Duration::from_millis(1), probe).await.is_err());
@@ -136,21 +143,22 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_eleventh_of_ten_is_refused_at_once_and_a_list_already_at_the_ninth() {
-        let (guard, _, ladder) = guard();
-        let wait = || Box::pin(guard.call(Priority::P0, std::future::pending::<()>(), |()| Outcome::Success));
+    async fn full_bulkhead_rejects_and_sheds_lists_first() {
+        let (guard, _, degradation) = guard();
+        let pending_call =
+            || Box::pin(guard.call(Priority::P0, std::future::pending::<()>(), |()| Outcome::Success));
         let list = || guard.call(Priority::P3, async {}, |()| Outcome::Success);
-        let mut waiting = Vec::new();
+        let mut in_flight = Vec::new();
         for taken in 0..10 {
-            let listed = if taken < 9 { Ok(()) } else { Err(Refused::Full) };
-            assert_eq!(list().await, listed, "{taken} of ten are taken");
-            let mut one = wait();
-            assert!(tokio::time::timeout(Duration::from_millis(1), &mut one).await.is_err());
-            waiting.push(one);
+            let expected = if taken < 9 { Ok(()) } else { Err(GuardRejection::Full) };
+            assert_eq!(list().await, expected, "{taken} of 10 permits in use");
+            let mut call = pending_call();
+            assert!(tokio::time::timeout(Duration::from_millis(1), &mut call).await.is_err());
+            in_flight.push(call);
         }
-        assert_eq!(fail(&guard).await, Err(Refused::Full));
-        waiting.pop();
+        assert_eq!(fail(&guard).await, Err(GuardRejection::Full));
+        in_flight.pop();
         assert_eq!(fail(&guard).await, Ok(()));
-        assert_eq!(ladder.state().borrow().to_string(), "ready", "being busy is no loss");
+        assert_eq!(degradation.state().borrow().to_string(), "ready", "saturation is not degradation");
     }
 }

@@ -1,7 +1,7 @@
-//! Imports a batch of links with the codes and dates that they had elsewhere.
+//! Imports a batch of links, keeping their original codes and creation times.
 //!
-//! An import needs no idempotency key. A link with a code is identified by it. A link without one gets a code derived
-//! from a keyed hash of its URL, so importing the URL again finds the same row, however much later.
+//! An import needs no idempotency key. A link with a code is identified by it. A link without one gets a code
+//! derived from a keyed hash of its URL, so importing the URL again finds the same row, however much later.
 
 use std::collections::BTreeMap;
 
@@ -11,23 +11,23 @@ use siphasher::sip::SipHasher24;
 
 use crate::api::import::{ImportLink, ImportStatus};
 use crate::codes;
-use crate::metrics::Create;
+use crate::metrics::CreateOutcome;
 use crate::name::Name;
-use crate::service::{Error, Service};
-use crate::storage::{Stored, Trouble};
+use crate::service::{LinkError, Service};
+use crate::storage::{StorageError, StoredLink};
 
 /// Derived codes tried for one URL. With a billion links stored, one in 3,500 is taken.
 const PROBES_MAX: u8 = 8;
 
 /// The code of a link and whether it is new, or why the link was rejected.
-pub(crate) type Imported = Result<(Name, ImportStatus), Error>;
+pub(crate) type ImportOutcome = Result<(Name, ImportStatus), LinkError>;
 
 /// A valid link that has no row yet.
 struct Pending {
     /// Its index in the request.
     index: usize,
-    link: Stored,
-    /// Which derived code it has; `None` when the client chose the code.
+    link: StoredLink,
+    /// The probe number of its derived code; `None` if the client chose the code.
     probe: Option<u8>,
 }
 
@@ -37,7 +37,7 @@ pub(crate) async fn import(
     links: &[ImportLink],
     dry_run: bool,
     deadline: Deadline,
-) -> Result<Vec<Imported>, Trouble> {
+) -> Result<Vec<ImportOutcome>, StorageError> {
     let mut results = BTreeMap::new();
     let mut pending = Vec::new();
     for (index, link) in links.iter().enumerate() {
@@ -48,22 +48,27 @@ pub(crate) async fn import(
     }
     while let Some(first) = pending.first() {
         let shard = service.shard_of(&first.link.name);
-        let batch: Vec<_> = pending.extract_if(.., |one| service.shard_of(&one.link.name) == shard).collect();
-        let earlier = match dry_run {
+        let batch: Vec<_> =
+            pending.extract_if(.., |entry| service.shard_of(&entry.link.name) == shard).collect();
+        let existing = match dry_run {
             true => look_up(service, &batch).await?,
             false => insert(service, shard, &batch, deadline).await?,
         };
-        for (Pending { index, link, probe }, earlier) in batch.into_iter().zip(earlier) {
-            let result = match (earlier, probe) {
+        for (Pending { index, link, probe }, existing) in batch.into_iter().zip(existing) {
+            let result = match (existing, probe) {
                 (None, _) => Ok((link.name, ImportStatus::Created)),
                 (Some(row), _) if row.url == link.url => match row.deleted_at {
-                    Some(_) => Err(Error::Deleted),
+                    Some(_) => Err(LinkError::Deleted),
                     None => Ok((link.name, ImportStatus::Existing)),
                 },
-                (Some(_), None) => Err(Error::AliasTaken),
+                (Some(_), None) => Err(LinkError::AliasTaken),
                 (Some(_), Some(probe)) => match derive_code(service, &link.url, probe + 1) {
                     Ok((name, probe)) => {
-                        pending.push(Pending { index, link: Stored { name, ..link }, probe: Some(probe) });
+                        pending.push(Pending {
+                            index,
+                            link: StoredLink { name, ..link },
+                            probe: Some(probe),
+                        });
                         continue;
                     }
                     Err(error) => Err(error),
@@ -73,33 +78,33 @@ pub(crate) async fn import(
         }
     }
     for result in results.values().filter(|_| !dry_run) {
-        service.metrics.create(match result {
-            Ok((_, ImportStatus::Created)) => Create::Created,
-            Ok(_) => Create::Replayed,
-            Err(_) => Create::Refused,
+        service.metrics.record_create(match result {
+            Ok((_, ImportStatus::Created)) => CreateOutcome::Created,
+            Ok(_) => CreateOutcome::Replayed,
+            Err(_) => CreateOutcome::Refused,
         });
     }
     Ok(results.into_values().collect())
 }
 
-fn validate(service: &Service, index: usize, link: &ImportLink) -> Result<Pending, Error> {
-    let url = service.rules.check(&link.url).map_err(Error::Url)?;
+fn validate(service: &Service, index: usize, link: &ImportLink) -> Result<Pending, LinkError> {
+    let url = service.rules.check(&link.url).map_err(LinkError::Url)?;
     let (name, probe) = match &link.code {
-        Some(code) => (Name::imported(code).map_err(Error::Alias)?, None),
+        Some(code) => (Name::imported(code).map_err(LinkError::Alias)?, None),
         None => derive_code(service, &url, 0).map(|(name, probe)| (name, Some(probe)))?,
     };
     let created_at = link.created_at_ms.map_or_else(|| service.clock.wall(), Wall);
-    Ok(Pending { index, link: Stored { name, url, created_at, deleted_at: None }, probe })
+    Ok(Pending { index, link: StoredLink { name, url, created_at, deleted_at: None }, probe })
 }
 
 /// The first usable code for a URL from probe number `from` on, and its probe number.
-fn derive_code(service: &Service, url: &str, from: u8) -> Result<(Name, u8), Error> {
+fn derive_code(service: &Service, url: &str, from: u8) -> Result<(Name, u8), LinkError> {
     let hasher = SipHasher24::new_with_key(&service.secret);
     let code = |probe| {
         let id = hasher.hash(format!("import {probe} {url}").as_bytes()) % codes::SPACE;
         Some((service.allocator.codes().code(id)?, probe))
     };
-    (from..PROBES_MAX).find_map(code).ok_or(Error::Exhausted)
+    (from..PROBES_MAX).find_map(code).ok_or(LinkError::Exhausted)
 }
 
 /// Stores the links; returns for each the row that already had its code.
@@ -108,21 +113,21 @@ async fn insert(
     shard: u32,
     batch: &[Pending],
     deadline: Deadline,
-) -> Result<Vec<Option<Stored>>, Trouble> {
-    let links: Vec<&Stored> = batch.iter().map(|one| &one.link).collect();
-    let (at, earlier) = service.storage.insert_absent(shard, &links, deadline).await?;
+) -> Result<Vec<Option<StoredLink>>, StorageError> {
+    let links: Vec<&StoredLink> = batch.iter().map(|entry| &entry.link).collect();
+    let (position, existing) = service.storage.insert_absent(shard, &links, deadline).await?;
     for link in links {
         // The cache may hold "no such link" for it.
-        service.cache.forget(shard, link.name.as_str(), at);
+        service.cache.invalidate(shard, link.name.as_str(), position);
     }
-    Ok(earlier)
+    Ok(existing)
 }
 
 /// What [`insert`] would return, without writing.
-async fn look_up(service: &Service, batch: &[Pending]) -> Result<Vec<Option<Stored>>, Trouble> {
-    let mut earlier = Vec::new();
-    for one in batch {
-        earlier.push(service.storage.find(&one.link.name, None).await?.0);
+async fn look_up(service: &Service, batch: &[Pending]) -> Result<Vec<Option<StoredLink>>, StorageError> {
+    let mut existing = Vec::new();
+    for entry in batch {
+        existing.push(service.storage.find(&entry.link.name, None).await?.0);
     }
-    Ok(earlier)
+    Ok(existing)
 }

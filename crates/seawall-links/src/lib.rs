@@ -1,18 +1,21 @@
-//! The link shortener: short codes that never repeat, redirects from memory, links that survive a kill.
+//! Link shortener: unique short codes, redirects served from an in-process cache, and links that survive a
+//! crash.
 //!
 //! ## Where to start reading
 //!
-//! The life of a redirect: [`redirect`] asks memory and answers on the spot, or through [`service`], the other tiers of
-//! [`seawall_store::cache`] and [`storage`] when it does not know. The life of a create: [`api`] parses, [`service`] checks the URL
-//! ([`safety`]), takes a code ([`allocator`], [`codes`]) and writes one row ([`storage`]).
+//! A redirect: [`redirect`] responds directly on a cache hit; on a miss it goes through [`service`] to the
+//! other tiers of [`seawall_store::cache`] and then [`storage`]. A create: [`api`] parses the request, and
+//! [`service`] validates the URL ([`safety`]), allocates a code ([`allocator`], [`codes`]) and writes one row
+//! ([`storage`]).
 //!
-//! Several processes share one set of files. They agree on codes through leased blocks, and on what was deleted
-//! through the change stream, which the cache follows. What happens when one of these is lost is in [`degrade`].
+//! Several processes can share one store. Leased id blocks keep their codes distinct, and the change stream
+//! invalidates their caches after a delete. [`degrade`] describes what happens when the stream or the store
+//! fails.
 //!
-//! ## What is absent
+//! ## Invariants
 //!
-//! No name look-up of a target, no count of clicks, no lock between processes. The registry is told where we
-//! are and never asked: links work the same without it.
+//! There are no DNS lookups of targets, no per-link click counts and no locks between processes. The service
+//! registers with the registry but never queries it, so it works the same without one.
 
 pub mod allocator;
 pub mod api;
@@ -21,10 +24,10 @@ mod config;
 pub mod degrade;
 pub mod guard;
 mod import;
-pub mod known;
 pub mod metrics;
 pub mod name;
 pub mod redirect;
+pub mod resolution;
 pub mod safety;
 pub mod service;
 mod stack;
@@ -48,23 +51,23 @@ use siphasher::sip;
 use crate::allocator::Allocator;
 use crate::api::Api;
 use crate::codes::Codes;
-use crate::degrade::{Ladder, Loss};
-use crate::known::UNKNOWN_TTL;
+use crate::degrade::{Capability, Degradation};
 use crate::metrics::Metrics;
 use crate::redirect::Redirects;
-use crate::safety::Rules;
+use crate::resolution::NOT_FOUND_TTL;
+use crate::safety::UrlRules;
 use crate::service::Service;
-use crate::storage::{Storage, Trouble};
+use crate::storage::{Storage, StorageError};
 
 pub use config::Config;
 
-/// The name under which the registry and the configuration know this system.
+/// This system's name in the registry and the configuration.
 pub const NAME: &str = "links";
 
-/// Starts the system; returns when its socket accepts.
+/// Starts the system and returns once its socket accepts connections.
 ///
 /// # Errors
-/// The address cannot be bound, or the store cannot be opened; the fault says what to do.
+/// Fails if the address cannot be bound or the store cannot be opened; the error suggests a fix.
 pub fn start(config: Config, deps: Deps<Config>) -> Starting {
     Box::pin(start_system(config, deps))
 }
@@ -73,9 +76,9 @@ async fn start_system(config: Config, deps: Deps<Config>) -> Result<Running, Fau
     let host = deps.host;
     let bound = host.listeners.tcp("links.listen", config.listen, Purpose::Api)?;
     let service = open(&config, &host, deps.files).await?;
-    let state = service.ladder.state();
+    let state = service.degradation.state();
 
-    let planted = host.plants.has("panic").then(|| host.tasks.clone());
+    let panic_tasks = host.plants.has("panic").then(|| host.tasks.clone());
     let api = Api {
         service: service.clone(),
         public_url: config.public_url.trim_end_matches('/').to_owned(),
@@ -84,7 +87,7 @@ async fn start_system(config: Config, deps: Deps<Config>) -> Result<Running, Fau
     let addr = bound.addr;
     let admission = Admission::shedding(config.in_flight_max, config.shed.clone(), &host.metrics);
     load::watch(&admission, &host);
-    let redirects = Arc::new(Redirects::new(service.clone(), config.cdn_ttl, planted));
+    let redirects = Arc::new(Redirects::new(service.clone(), config.cdn_ttl, panic_tasks));
     let server = Server {
         exchange: redirects.clone(),
         general: stack::router(redirects, api, &config, &host),
@@ -92,58 +95,59 @@ async fn start_system(config: Config, deps: Deps<Config>) -> Result<Running, Fau
         limits: Limits { deadline: config.deadline, ..Limits::default() },
         ops: Some(Ops::new(NAME, state.clone(), &host)),
     };
-    let serving = host.clone();
-    host.tasks.vital("links-http", async move {
-        let drained = server.serve(bound, &serving).await;
-        serving.tasks.finish(End::Stopped(drained));
+    let server_host = host.clone();
+    host.tasks.critical("links-http", async move {
+        let drained = server.serve(bound, &server_host).await;
+        server_host.tasks.finish(End::Stopped(drained));
     });
-    service.ladder.started();
+    service.degradation.mark_started();
 
-    // Last: nobody should be sent here before the socket accepts, and nothing above needs the registry.
+    // Register last: clients must not be sent here before the socket accepts, and nothing above needs the
+    // registry.
     Discovery::start(deps.discovery, &host).register(registration(&config, addr));
     Ok(Running::new(vec![endpoint(addr)], state, &host.tasks))
 }
 
-/// The system without its socket: opens the store, agrees on the secret, and follows the shards from where they
-/// stand. What `start` serves.
+/// Builds the service that `start` serves, without a socket: opens the store, loads or creates the secret,
+/// and follows each shard's change stream from its current position.
 ///
 /// # Errors
-/// The store cannot be opened, read or written; the fault says what to do.
+/// Fails if the store cannot be opened, read or written; the error suggests a fix.
 pub async fn open(config: &Config, host: &Host, files: Files) -> Result<Arc<Service>, Fault> {
     let (shards, spread) = (config.shards, config.spread);
     let opening =
         host.tasks.blocking(move || files.open_spread(storage::SET, spread, shards, storage::SCHEMA));
     let set = opening.await.map_err(|e| Fault::because("cannot open the links", e))?;
-    let set: ShardSet = set.map_err(|e| Fault::because("cannot open the links", e))?;
-    let fresh = seawall_net::random::bytes()?;
+    let set: ShardSet = set.map_err(|e| Fault::because("cannot open the link store", e))?;
+    let new_secret = seawall_net::random::bytes()?;
 
-    let ladder = Ladder::new(shards);
+    let degradation = Degradation::new(shards);
     let metrics = Metrics::new(&host.metrics);
-    let storage = Arc::new(Storage::new(set, config, &host.clock, &ladder, &metrics, &host.plants));
+    let storage = Arc::new(Storage::new(set, config, &host.clock, &degradation, &metrics, &host.plants));
     let deadline = Deadline::after(host.clock.now(), config.deadline);
-    let secret = storage.secret(fresh, deadline).await.map_err(|t| unreadable(&t))?;
+    let secret = storage.secret(new_secret, deadline).await.map_err(|e| storage_fault(&e))?;
 
-    let cache = Cache::open(tiers(config, &secret), storage.shards(), host);
-    let cache = cache.map_err(|e| Fault::because("cannot open the cache of links", e))?;
+    let cache = Cache::open(cache_settings(config, &secret), storage.shards(), host);
+    let cache = cache.map_err(|e| Fault::because("cannot open the link cache", e))?;
     for shard in storage.shards().iter() {
-        let from = storage.position(shard.index()).await.map_err(|t| unreadable(&t))?;
-        let (ladder, index) = (ladder.clone(), shard.index());
-        cache.follow(shard, from, move |arrive| match arrive {
-            true => ladder.regain(Loss::News, index),
-            false => ladder.lose(Loss::News, index),
+        let from = storage.position(shard.index()).await.map_err(|e| storage_fault(&e))?;
+        let (degradation, index) = (degradation.clone(), shard.index());
+        cache.follow(shard, from, move |connected| match connected {
+            true => degradation.mark_restored(Capability::ChangeStream, index),
+            false => degradation.mark_lost(Capability::ChangeStream, index),
         });
     }
 
-    let placed = storage.shards().clone();
-    let own = config.domains.iter().cloned().chain(config.public_host()).collect::<Vec<_>>();
+    let shard_set = storage.shards().clone();
+    let own_domains = config.domains.iter().cloned().chain(config.public_host()).collect::<Vec<_>>();
     Ok(Arc::new(Service {
         allocator: Allocator::new(Codes::new(&secret), shards, move |name| {
-            placed.index_of(placed.hk(name.as_str().as_bytes()))
+            shard_set.index_of(shard_set.hk(name.as_str().as_bytes()))
         }),
-        rules: Rules::new(own.iter().map(String::as_str), config.url_len_max),
+        rules: UrlRules::new(own_domains.iter().map(String::as_str), config.url_len_max),
         storage,
         cache,
-        ladder,
+        degradation,
         metrics,
         clock: host.clock.clone(),
         block_size: config.block_size,
@@ -151,21 +155,22 @@ pub async fn open(config: &Config, host: &Host, files: Files) -> Result<Arc<Serv
     }))
 }
 
-/// The tiers in front of the store. Two installations that share a Redis have different secrets, and so different names.
-fn tiers(config: &Config, secret: &[u8; 16]) -> Settings {
-    let whose = sip::SipHasher24::new_with_key(secret).hash(b"redis");
+/// Cache settings. The Redis namespace derives from the secret, so installations that share a Redis do not
+/// collide.
+fn cache_settings(config: &Config, secret: &[u8; 16]) -> Settings {
+    let installation_id = sip::SipHasher24::new_with_key(secret).hash(b"redis");
     Settings {
         entries_max: config.cache_entries,
         ttl: config.cache_ttl,
-        absent_ttl: UNKNOWN_TTL,
+        absent_ttl: NOT_FOUND_TTL,
         redis: config.redis.clone(),
-        name: format!("{NAME}-{whose:016x}"),
+        name: format!("{NAME}-{installation_id:016x}"),
     }
 }
 
-fn unreadable(trouble: &Trouble) -> Fault {
+fn storage_fault(error: &StorageError) -> Fault {
     Fault::new(format!(
-        "the links cannot be read or written ({trouble:?}); is the disk full or the file locked?"
+        "cannot read or write the link store ({error:?}); check for a full disk or a locked file"
     ))
 }
 

@@ -1,4 +1,4 @@
-//! Everything this system counts. Labels come from the closed sets below.
+//! The link service's metrics. Label values come from the enums below.
 
 use std::fmt;
 
@@ -6,12 +6,12 @@ use prometheus_client::encoding::{EncodeLabelSet, EncodeLabelValue, LabelValueEn
 use seawall_net::telemetry::{Counter, Family, Histogram, Scope};
 use seawall_store::cache::Tier;
 
-/// How a redirect was answered.
+/// The outcome of a redirect request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub enum Redirect {
+pub enum RedirectOutcome {
     /// 302.
     Found,
-    /// 302 to where it led last, because the store could not be asked.
+    /// 302 from a stale cache entry, because the store was unavailable.
     Stale,
     /// 404.
     NotFound,
@@ -21,100 +21,100 @@ pub enum Redirect {
     Unavailable,
 }
 
-/// How a create was answered.
+/// The outcome of a create request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub enum Create {
+pub enum CreateOutcome {
     /// A new link.
     Created,
-    /// The link an earlier request with the same key had made.
+    /// An idempotent replay of an earlier request with the same key.
     Replayed,
-    /// A URL, alias or key that is not accepted, or an alias that is taken.
+    /// An invalid URL, alias or key, or an alias that is taken.
     Refused,
-    /// The store could not.
+    /// The store failed, or no code was left.
     Unavailable,
 }
 
-impl EncodeLabelValue for Redirect {
+impl EncodeLabelValue for RedirectOutcome {
     fn encode(&self, encoder: &mut LabelValueEncoder) -> fmt::Result {
         let label = match self {
-            Redirect::Found => "found",
-            Redirect::Stale => "stale",
-            Redirect::NotFound => "not_found",
-            Redirect::Gone => "gone",
-            Redirect::Unavailable => "unavailable",
+            RedirectOutcome::Found => "found",
+            RedirectOutcome::Stale => "stale",
+            RedirectOutcome::NotFound => "not_found",
+            RedirectOutcome::Gone => "gone",
+            RedirectOutcome::Unavailable => "unavailable",
         };
         label.encode(encoder)
     }
 }
 
-impl EncodeLabelValue for Create {
+impl EncodeLabelValue for CreateOutcome {
     fn encode(&self, encoder: &mut LabelValueEncoder) -> fmt::Result {
         let label = match self {
-            Create::Created => "created",
-            Create::Replayed => "replayed",
-            Create::Refused => "refused",
-            Create::Unavailable => "unavailable",
+            CreateOutcome::Created => "created",
+            CreateOutcome::Replayed => "replayed",
+            CreateOutcome::Refused => "refused",
+            CreateOutcome::Unavailable => "unavailable",
         };
         label.encode(encoder)
     }
 }
 
-/// How a redirect was answered, and by whom.
+/// Labels of the `redirects` counter.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, EncodeLabelSet)]
-pub struct Answered {
-    /// How.
-    pub outcome: Redirect,
-    /// Who knew. Nobody was asked about a name that no link can have, and nobody knew when none could be asked.
+pub struct RedirectLabels {
+    /// The outcome.
+    pub outcome: RedirectOutcome,
+    /// The tier that served the result; `None` for an invalid name, or if no tier was available.
     pub tier: Option<Tier>,
 }
 
-/// By far the most common.
-const HIT: Answered = Answered { outcome: Redirect::Found, tier: Some(Tier::App) };
+/// The most common case by far.
+const HIT: RedirectLabels = RedirectLabels { outcome: RedirectOutcome::Found, tier: Some(Tier::App) };
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct CreateLabels {
-    outcome: Create,
+    outcome: CreateOutcome,
 }
 
-/// Handles, made once per start.
+/// Metric handles, created once per start.
 #[derive(Clone)]
 pub struct Metrics {
     hit: Counter,
-    redirects: Family<Answered, Counter>,
+    redirects: Family<RedirectLabels, Counter>,
     creates: Family<CreateLabels, Counter>,
     /// Blocks of ids leased.
     pub block_leases: Counter,
-    /// Seconds a read from the store took.
+    /// Store read latency, in seconds.
     pub store_read_seconds: Histogram,
-    /// Seconds a write to the store took.
+    /// Store write latency, in seconds.
     pub store_write_seconds: Histogram,
 }
 
 impl Metrics {
-    /// The metrics of this system.
+    /// Registers the metrics in `scope`.
     #[must_use]
     pub fn new(scope: &Scope) -> Metrics {
-        let redirects: Family<Answered, Counter> = scope
-            .counters("redirects", "GET requests for a short link, by how and from where they were answered");
+        let redirects: Family<RedirectLabels, Counter> =
+            scope.counters("redirects", "GET requests for a short link, by outcome and serving tier");
         let hit = redirects.get_or_create(&HIT).clone();
         Metrics {
             hit,
             redirects,
-            creates: scope.counters("creates", "Requests to shorten, by how they were answered"),
+            creates: scope.counters("creates", "Requests to create a link, by outcome"),
             block_leases: scope.counter("block_leases", "Blocks of ids leased from the store"),
-            store_read_seconds: scope.seconds("store_read_seconds", "Time a read from the store took"),
-            store_write_seconds: scope.seconds("store_write_seconds", "Time a write to the store took"),
+            store_read_seconds: scope.seconds("store_read_seconds", "Latency of store reads"),
+            store_write_seconds: scope.seconds("store_write_seconds", "Latency of store writes"),
         }
     }
 
-    /// Counts a redirect, and says how many were answered alike before it. A hit in memory costs one atomic addition
-    /// and no look-up.
-    pub fn redirect(&self, answered: Answered) -> u64 {
-        if answered == HIT { self.hit.inc() } else { self.redirects.get_or_create(&answered).inc() }
+    /// Counts a redirect and returns the previous count for these labels. An in-process cache hit is one
+    /// atomic add without a label lookup.
+    pub fn record_redirect(&self, labels: RedirectLabels) -> u64 {
+        if labels == HIT { self.hit.inc() } else { self.redirects.get_or_create(&labels).inc() }
     }
 
     /// Counts a create.
-    pub fn create(&self, outcome: Create) {
+    pub fn record_create(&self, outcome: CreateOutcome) {
         self.creates.get_or_create(&CreateLabels { outcome }).inc();
     }
 }

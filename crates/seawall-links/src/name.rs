@@ -1,20 +1,20 @@
-//! What may stand after the slash of a short link: a generated code, or an alias a person chose.
+//! Link names: the path segment of a short link, either a generated code or a user-chosen alias.
 //!
-//! Both live in one name space and are stored case-sensitive, so `/Launch` and `/launch` are two links. Only
-//! characters that need no escaping anywhere in a URL are allowed; whatever else is asked for cannot exist and
-//! is answered without a look at the store.
+//! Both share one case-sensitive namespace, so `/Launch` and `/launch` are different links. Only characters
+//! that never need escaping in a URL are allowed; any other name cannot exist and gets a 404 without a store
+//! read.
 
 use std::borrow::Borrow;
 use std::fmt;
 use std::sync::Arc;
 
-/// Fewest characters of a new alias. An imported code may be shorter: it is already in print.
+/// Minimum length of a new alias. An imported code may be shorter, since it is already published.
 pub const LEN_MIN: usize = 3;
-/// Most characters of an alias.
+/// Maximum length of a name.
 pub const LEN_MAX: usize = 64;
 
-/// Names that are paths of ours already, may become so, or are asked for by browsers and crawlers.
-/// Compared without regard to case: an alias `Admin` would mislead people just as well.
+/// Names that this service uses or may use as paths, or that browsers and crawlers request. Compared
+/// case-insensitively, since `Admin` would be just as misleading.
 pub const RESERVED: &[&str] = &[
     "abuse",
     "about",
@@ -55,64 +55,64 @@ pub const RESERVED: &[&str] = &[
     "www",
 ];
 
-/// Files browsers and crawlers ask for. The full stop keeps them from being aliases; listed so that they are
-/// answered without a look at the store and stay refused should the alphabet ever grow.
+/// Files that browsers and crawlers request. The dot already makes them invalid aliases; listing them keeps
+/// them reserved, and free of store reads, even if the alphabet grows.
 pub const RESERVED_FILES: &[&str] = &["favicon.ico", "robots.txt", "sitemap.xml", "security.txt"];
 
-/// A name that could be a link's. Cheap to clone.
+/// A syntactically valid link name. Cheap to clone.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Name(Arc<str>);
 
-/// Why an alias was not accepted.
+/// Why an alias was rejected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum BadAlias {
-    /// Too short, too long, or other characters.
+pub enum AliasError {
+    /// Too short, too long, or has invalid characters.
     #[error("an alias has {LEN_MIN} to {LEN_MAX} characters of A-Z, a-z, 0-9, - and _")]
-    Shape,
+    Invalid,
     /// The same for an imported code.
     #[error("a code has 1 to {LEN_MAX} characters of A-Z, a-z, 0-9, - and _")]
-    ImportedShape,
+    InvalidImported,
     /// One of [`RESERVED`].
     #[error("this alias is reserved; choose another")]
     Reserved,
 }
 
 impl Name {
-    /// The name, if any link could have it.
+    /// Parses a name; `None` if it is not syntactically valid.
     #[must_use]
     pub fn parse(text: &str) -> Option<Name> {
-        is_possible(text).then(|| Name(text.into()))
+        is_valid(text).then(|| Name(text.into()))
     }
 
-    /// The name a person asks for.
+    /// Validates a user-chosen alias.
     ///
     /// # Errors
-    /// See [`BadAlias`].
-    pub fn alias(text: &str) -> Result<Name, BadAlias> {
+    /// See [`AliasError`].
+    pub fn alias(text: &str) -> Result<Name, AliasError> {
         if is_reserved(text) {
-            return Err(BadAlias::Reserved);
+            return Err(AliasError::Reserved);
         }
-        Name::parse(text).filter(|_| text.len() >= LEN_MIN).ok_or(BadAlias::Shape)
+        Name::parse(text).filter(|_| text.len() >= LEN_MIN).ok_or(AliasError::Invalid)
     }
 
-    /// The code that an imported link had before.
+    /// Validates the code of an imported link.
     ///
     /// # Errors
-    /// See [`BadAlias`].
-    pub fn imported(text: &str) -> Result<Name, BadAlias> {
+    /// See [`AliasError`].
+    pub fn imported(text: &str) -> Result<Name, AliasError> {
         if is_reserved(text) {
-            return Err(BadAlias::Reserved);
+            return Err(AliasError::Reserved);
         }
-        Name::parse(text).ok_or(BadAlias::ImportedShape)
+        Name::parse(text).ok_or(AliasError::InvalidImported)
     }
 
-    /// As text.
+    /// The name as a string.
     #[must_use]
     pub fn as_str(&self) -> &str {
         &self.0
     }
 
-    /// The same, shared.
+    /// The name as a shared cache key.
     #[must_use]
     pub fn key(&self) -> &Arc<str> {
         &self.0
@@ -131,14 +131,14 @@ impl fmt::Display for Name {
     }
 }
 
-/// Whether any link could have this name.
+/// Whether `text` is a syntactically valid name.
 #[must_use]
-pub fn is_possible(text: &str) -> bool {
+pub fn is_valid(text: &str) -> bool {
     (1..=LEN_MAX).contains(&text.len())
         && text.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-' || b == b'_')
 }
 
-/// Whether the name is kept for ourselves.
+/// Whether the name is reserved.
 #[must_use]
 pub fn is_reserved(text: &str) -> bool {
     RESERVED.iter().chain(RESERVED_FILES).any(|r| r.eq_ignore_ascii_case(text))
@@ -149,29 +149,29 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_alias_is_three_to_sixty_four_plain_characters() {
+    fn alias_needs_three_to_sixty_four_url_safe_characters() {
         let longest = "x".repeat(64);
         for good in ["abc", "Launch-2026", "a_b", "---", &longest] {
             assert_eq!(Name::alias(good).unwrap().as_str(), good);
         }
         let too_long = "x".repeat(65);
-        for odd in
+        for invalid in
             ["", "ab", &too_long, "a b", "a/b", "ab%63", "a.b", "straße", "abc\n", "日本語", "a+b", "\0\0\0"]
         {
-            assert_eq!(Name::alias(odd), Err(BadAlias::Shape), "{odd:?}");
+            assert_eq!(Name::alias(invalid), Err(AliasError::Invalid), "{invalid:?}");
         }
     }
 
     #[test]
-    fn our_own_paths_are_no_aliases_in_any_case() {
-        for own in ["api", "API", "Admin", "metrics", "favicon.ico", "robots.txt"] {
-            assert_eq!(Name::alias(own), Err(BadAlias::Reserved), "{own}");
+    fn reserved_aliases_are_rejected_case_insensitively() {
+        for reserved in ["api", "API", "Admin", "metrics", "favicon.ico", "robots.txt"] {
+            assert_eq!(Name::alias(reserved), Err(AliasError::Reserved), "{reserved}");
         }
         assert!(Name::alias("apis").is_ok());
     }
 
     #[test]
-    fn names_that_differ_in_case_are_different_names() {
+    fn names_are_case_sensitive() {
         assert_ne!(Name::alias("Launch").unwrap(), Name::alias("launch").unwrap());
     }
 }

@@ -1,9 +1,9 @@
-//! `GET /{code}`: answered on the spot from memory, or by the router after a look at the store. Both write the
-//! same answer.
+//! `GET /{code}`: a fast path serves in-process cache hits, and the router handles misses. Both build the
+//! same response.
 //!
-//! 302 and not 301: a permanent redirect is kept by browsers for ever, so a deleted link would go on working
-//! for whoever clicked it before, and no click after the first would be seen here. A CDN may be allowed to keep
-//! it for a while (`links.cdn_ttl`); browsers never are.
+//! The status is 302, not 301: browsers cache a permanent redirect forever, so a deleted link would keep
+//! working for earlier visitors, and repeat visits would never reach this service. A CDN may be allowed to
+//! cache a redirect (`links.cdn_ttl`); browsers never are.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -13,46 +13,45 @@ use axum::extract::{Path, State};
 use axum::response::{IntoResponse, Response};
 use http::header::{CACHE_CONTROL, CONTENT_TYPE, HeaderName, LOCATION};
 use http::{HeaderValue, Method, StatusCode};
-use seawall_net::exchange::{Exchange, Finish, Head, Next, Out, Step, Upstream};
+use seawall_net::exchange::{Exchange, Finish, Head, InlineResponse, Next, Step, Upstream};
 use seawall_net::problem::Problem;
 use seawall_net::tasks::Tasks;
 use seawall_policy::Mono;
 use seawall_policy::priority::Priority;
 
 use crate::api;
-use crate::known::Known;
-use crate::metrics::{Answered, Redirect};
+use crate::metrics::{RedirectLabels, RedirectOutcome};
 use crate::name;
+use crate::resolution::Resolution;
 use crate::service::Service;
 use crate::stack;
 
-/// Nobody keeps a redirect: its deletion must be seen at once.
-const KEEP_NOTHING: HeaderValue = HeaderValue::from_static("private, max-age=0, no-store");
-/// As long as we ourselves believe it.
-const KEEP_BRIEFLY: HeaderValue = HeaderValue::from_static("max-age=10");
+/// Forbids caching, so that a delete takes effect at once.
+const NO_STORE: HeaderValue = HeaderValue::from_static("private, max-age=0, no-store");
+/// Matches the TTL of negative cache entries.
+const NOT_FOUND_MAX_AGE: HeaderValue = HeaderValue::from_static("max-age=10");
 const ROBOTS: HeaderName = HeaderName::from_static("x-robots-tag");
 
-/// Decides about every request on the port: redirects it can answer, everything else goes to the router.
+/// The fast path: sees every request on the port, serves cached redirects and passes the rest to the router.
 pub struct Redirects {
     service: Arc<Service>,
-    /// The `Cache-Control` of a redirect that is known to be true.
-    keep: HeaderValue,
-    /// Where to panic when asked to; only when that fault was planted.
-    planted: Option<Tasks>,
+    /// `Cache-Control` for a redirect that is not stale.
+    cache_control: HeaderValue,
+    /// The task set to panic in; `Some` only if the `panic` failpoint is enabled.
+    panic_tasks: Option<Tasks>,
 }
 
 impl Redirects {
-    /// `cdn_ttl`: how long shared caches may keep a redirect. `planted`: panic in a vital task of these when asked for the code
-    /// `panic-now`.
+    /// `cdn_ttl` is how long shared caches may keep a redirect. With `panic_tasks`, a request for the code
+    /// `panic-now` panics a critical task in that set.
     #[must_use]
-    pub fn new(service: Arc<Service>, cdn_ttl: Duration, planted: Option<Tasks>) -> Redirects {
-        let keep = match cdn_ttl.as_secs() {
-            0 => KEEP_NOTHING,
-            seconds => {
-                HeaderValue::try_from(format!("public, max-age=0, s-maxage={seconds}")).expect("it is ASCII")
-            }
+    pub fn new(service: Arc<Service>, cdn_ttl: Duration, panic_tasks: Option<Tasks>) -> Redirects {
+        let cache_control = match cdn_ttl.as_secs() {
+            0 => NO_STORE,
+            seconds => HeaderValue::try_from(format!("public, max-age=0, s-maxage={seconds}"))
+                .expect("the value is ASCII"),
         };
-        Redirects { service, keep, planted }
+        Redirects { service, cache_control, panic_tasks }
     }
 }
 
@@ -63,29 +62,29 @@ impl Exchange for Redirects {
         stack::priority(head.method, head.path)
     }
 
-    /// A public shortener: `links.create_rate` limits each client.
+    /// Anonymous creates are allowed; `links.create_rate` limits each client.
     fn is_public_without_tokens(&self, method: &Method, path: &str) -> bool {
         method == Method::POST && path == "/api/v1/links"
     }
 
-    fn on_head(&self, head: &Head<'_>, now: Mono, out: &mut Out) -> Next<Infallible> {
-        // HEAD is answered as GET, and is no visit.
+    fn on_head(&self, head: &Head<'_>, now: Mono, out: &mut InlineResponse) -> Next<Infallible> {
+        // HEAD is handled like GET but not counted as a visit.
         let is_visit = match *head.method {
             Method::GET => true,
             Method::HEAD => false,
             _ => return Next::General,
         };
-        // Escapes and longer paths are the router's to read.
-        let Some(code) = head.path.strip_prefix('/').filter(|c| name::is_possible(c)) else {
+        // Percent-escapes and longer paths are left to the router.
+        let Some(code) = head.path.strip_prefix('/').filter(|c| name::is_valid(c)) else {
             return Next::General;
         };
-        if let Some(tasks) = self.planted.as_ref().filter(|_| code == "panic-now") {
-            tasks.vital("planted", async { panic!("planted") });
+        if let Some(tasks) = self.panic_tasks.as_ref().filter(|_| code == "panic-now") {
+            tasks.critical("planted", async { panic!("planted") });
         }
-        let Some(known) = self.service.recall(code, now) else { return Next::General };
-        answer(&known, self.keep.clone(), out);
+        let Some(resolution) = self.service.resolve_cached(code, now) else { return Next::General };
+        write_response(&resolution, self.cache_control.clone(), out);
         if is_visit {
-            self.service.visited(code, &known);
+            self.service.record_visit(code, &resolution);
         }
         Next::Replied
     }
@@ -99,55 +98,59 @@ impl Exchange for Redirects {
     }
 }
 
-/// What the fast path could not answer.
-pub(crate) async fn from_store(
+/// Handles a redirect that missed the fast path.
+pub(crate) async fn slow_path(
     State(redirects): State<Arc<Redirects>>,
     Path(code): Path<String>,
     method: Method,
 ) -> Response {
     let service = &redirects.service;
-    let count = |answered| {
+    let count = |labels| {
         if method == Method::GET {
-            service.metrics.redirect(answered);
+            service.metrics.record_redirect(labels);
         }
     };
     match service.resolve(&code).await {
-        Ok((known, how)) => {
-            count(how);
-            let mut out = Out::default();
-            // What was known last may have been deleted since.
-            let keep = if how.outcome == Redirect::Stale { KEEP_NOTHING } else { redirects.keep.clone() };
-            answer(&known, keep, &mut out);
+        Ok((resolution, labels)) => {
+            count(labels);
+            let mut out = InlineResponse::default();
+            // A stale link may have been deleted since, so it must not be cached.
+            let cache_control = if labels.outcome == RedirectOutcome::Stale {
+                NO_STORE
+            } else {
+                redirects.cache_control.clone()
+            };
+            write_response(&resolution, cache_control, &mut out);
             out.into()
         }
         Err(error) => {
-            count(Answered { outcome: Redirect::Unavailable, tier: None });
+            count(RedirectLabels { outcome: RedirectOutcome::Unavailable, tier: None });
             api::problem(error).into_response()
         }
     }
 }
 
-/// The one answer there is to what is known. `keep` is for a redirect.
-fn answer(known: &Known, keep: HeaderValue, out: &mut Out) {
+/// Writes the response for a lookup result. `cache_control` applies only to a redirect.
+fn write_response(resolution: &Resolution, cache_control: HeaderValue, out: &mut InlineResponse) {
     out.header(ROBOTS, HeaderValue::from_static("noindex"));
-    match known {
-        // What is stored was parsed, so it is ASCII without spaces or controls.
-        Known::Link(url) => match HeaderValue::from_maybe_shared(url.clone()) {
+    match resolution {
+        // Stored URLs are normalized, so they are ASCII without spaces or control characters.
+        Resolution::Link(url) => match HeaderValue::from_maybe_shared(url.clone()) {
             Ok(location) => {
                 out.status = StatusCode::FOUND;
                 out.header(LOCATION, location);
-                out.header(CACHE_CONTROL, keep);
+                out.header(CACHE_CONTROL, cache_control);
             }
-            Err(_) => refuse(&api::problems::damaged(), KEEP_NOTHING, out),
+            Err(_) => write_problem(&api::problems::invalid_stored_url(), NO_STORE, out),
         },
-        Known::Deleted => refuse(&api::problems::deleted(), KEEP_NOTHING, out),
-        Known::Unknown => refuse(&api::problems::unknown(), KEEP_BRIEFLY, out),
+        Resolution::Deleted => write_problem(&api::problems::link_deleted(), NO_STORE, out),
+        Resolution::NotFound => write_problem(&api::problems::link_not_found(), NOT_FOUND_MAX_AGE, out),
     }
 }
 
-fn refuse(problem: &Problem, keep: HeaderValue, out: &mut Out) {
+fn write_problem(problem: &Problem, cache_control: HeaderValue, out: &mut InlineResponse) {
     out.status = problem.status;
     out.header(CONTENT_TYPE, HeaderValue::from_static("application/json"));
-    out.header(CACHE_CONTROL, keep);
+    out.header(CACHE_CONTROL, cache_control);
     out.body = problem.body().into();
 }

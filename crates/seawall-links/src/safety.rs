@@ -1,27 +1,27 @@
-//! Which URLs may be shortened.
+//! URL validation: decides which URLs may be shortened.
 //!
-//! A short link hides where it goes, so it must not go where its reader's machine can and the public cannot:
-//! a router's page, a metadata service, something on localhost. Nor to ourselves, where two links can chase
-//! each other for ever.
+//! A short link hides its target, so it must not point to hosts that only the visitor's machine can reach: a
+//! router's admin page, a metadata service, localhost. Nor may it point to this service, where links could
+//! form a redirect loop.
 //!
-//! ## What is looked at
+//! ## What is checked
 //!
-//! The host as a browser would read it. There are many ways to write 127.0.0.1 (`2130706433`, `0x7f.1`,
-//! `017700000001`, `１２７.0.0.1`, `%31%32%37.0.0.1`, `[::ffff:7f00:1]`); the WHATWG parser of the `url` crate turns
-//! all of them into an address, and the address is judged. What is kept is the parsed form, not the text that
-//! came in: a client that reads odd texts otherwise than we do still goes where we looked.
+//! The host, as a browser would parse it. 127.0.0.1 has many spellings (`2130706433`, `0x7f.1`,
+//! `017700000001`, `１２７.0.0.1`, `%31%32%37.0.0.1`, `[::ffff:7f00:1]`); the `url` crate's WHATWG parser turns
+//! each into an address, which is then checked. The normalized URL is stored instead of the input, so a
+//! client with a different parser still goes to the host that was checked.
 //!
-//! ## What is not
+//! ## What is not checked
 //!
-//! No name is looked up. A name may resolve to a private address today or tomorrow, and asking would let
-//! anyone make us send queries; who follows the link decides that with their own resolver.
+//! Names are not resolved. A name can start resolving to a private address at any time, and lookups would let
+//! any client make this service send DNS queries. The visitor's own resolver decides.
 
 use std::collections::HashSet;
 use std::net::{Ipv4Addr, Ipv6Addr};
 
 use url::{Host, Url};
 
-/// Names that mean this machine in RFC 6761 or in the hosts file of common systems.
+/// Names for the local machine, from RFC 6761 and common hosts files.
 const LOCAL_NAMES: &[&str] = &[
     "localhost",
     "localhost.localdomain",
@@ -33,8 +33,8 @@ const LOCAL_NAMES: &[&str] = &[
     "ip6-loopback",
 ];
 
-/// Networks that are not the public internet's (RFC 6890 and its registry), as (address, prefix length).
-/// Documentation networks are left out: nobody's machine is there, and examples use them.
+/// Non-public networks (RFC 6890 and its registry), as (address, prefix length). Documentation networks are
+/// allowed: they have no hosts, and examples use them.
 const PRIVATE_V4: &[([u8; 4], u32)] = &[
     ([0, 0, 0, 0], 8),      // this network, with the unspecified address
     ([10, 0, 0, 0], 8),     // private
@@ -49,15 +49,15 @@ const PRIVATE_V4: &[([u8; 4], u32)] = &[
     ([240, 0, 0, 0], 4),    // reserved, with broadcast
 ];
 
-/// Why a URL is not shortened. The texts are shown to clients.
+/// Why a URL was rejected. The messages are shown to clients.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum Refused {
-    /// Longer than allowed, as sent or once every odd character is escaped.
+pub enum UrlError {
+    /// Too long, as sent or after percent-encoding.
     #[error("the URL has {len} bytes; at most {max} are accepted")]
     TooLong {
-        /// Its bytes.
+        /// The URL's length in bytes.
         len: usize,
-        /// What is allowed.
+        /// The limit.
         max: usize,
     },
     /// Not an absolute URL.
@@ -67,72 +67,74 @@ pub enum Refused {
     #[error("only http and https can be shortened, not this scheme")]
     Scheme,
     /// `user:password@`.
-    #[error("a URL with a user name or password would publish it; remove the part before the @")]
+    #[error(
+        "the URL contains a user name or password, which the link would publish; remove the part before the @"
+    )]
     Credentials,
-    /// A host only this machine or its network can reach.
+    /// A host reachable only from one machine or private network.
     #[error("the host is private to a machine or network; only public hosts can be shortened")]
     PrivateTarget,
-    /// One of our own domains.
-    #[error("the URL is on this service's own domain; a link to a link could go round in circles")]
+    /// One of this service's own domains.
+    #[error("the URL is on this service's own domain, which could cause a redirect loop")]
     OwnDomain,
 }
 
-/// The rules of one installation.
+/// The URL rules of one installation.
 #[derive(Debug, Clone)]
-pub struct Rules {
-    own: HashSet<String>,
+pub struct UrlRules {
+    own_domains: HashSet<String>,
     len_max: usize,
 }
 
-impl Rules {
-    /// Refuses `domains` and URLs of more than `len_max` bytes.
+impl UrlRules {
+    /// Creates rules that reject `domains` and URLs longer than `len_max` bytes.
     #[must_use]
-    pub fn new<'a>(domains: impl IntoIterator<Item = &'a str>, len_max: usize) -> Rules {
-        Rules { own: domains.into_iter().filter_map(canonical).collect(), len_max }
+    pub fn new<'a>(domains: impl IntoIterator<Item = &'a str>, len_max: usize) -> UrlRules {
+        UrlRules { own_domains: domains.into_iter().filter_map(canonical).collect(), len_max }
     }
 
-    /// The URL in its parsed form: ASCII, absolute, safe in a header.
+    /// Validates a URL and returns it normalized: ASCII, absolute and safe in a header.
     ///
     /// # Errors
-    /// See [`Refused`].
-    pub fn check(&self, text: &str) -> Result<String, Refused> {
+    /// See [`UrlError`].
+    pub fn check(&self, text: &str) -> Result<String, UrlError> {
         self.check_len(text)?;
-        let url = Url::parse(text).map_err(Refused::Malformed)?;
+        let url = Url::parse(text).map_err(UrlError::Malformed)?;
         if !matches!(url.scheme(), "http" | "https") {
-            return Err(Refused::Scheme);
+            return Err(UrlError::Scheme);
         }
         if !url.username().is_empty() || url.password().is_some() {
-            return Err(Refused::Credentials);
+            return Err(UrlError::Credentials);
         }
-        // The parser promises a host for these two schemes.
-        let host = url.host().ok_or(Refused::Malformed(url::ParseError::EmptyHost))?;
-        if self.own.contains(without_dots(&host.to_string())) {
-            return Err(Refused::OwnDomain);
+        // The parser guarantees a host for these two schemes.
+        let host = url.host().ok_or(UrlError::Malformed(url::ParseError::EmptyHost))?;
+        if self.own_domains.contains(trim_trailing_dots(&host.to_string())) {
+            return Err(UrlError::OwnDomain);
         }
         if is_private(&host) {
-            return Err(Refused::PrivateTarget);
+            return Err(UrlError::PrivateTarget);
         }
         self.check_len(url.as_str())?;
         Ok(url.into())
     }
 
-    fn check_len(&self, text: &str) -> Result<(), Refused> {
+    fn check_len(&self, text: &str) -> Result<(), UrlError> {
         if text.len() > self.len_max {
-            return Err(Refused::TooLong { len: text.len(), max: self.len_max });
+            return Err(UrlError::TooLong { len: text.len(), max: self.len_max });
         }
         Ok(())
     }
 }
 
-/// A domain as the parser writes it, so that it can be compared. `None` for what is no host.
+/// Normalizes a domain for comparison; `None` if it is not a valid host.
 #[must_use]
 pub fn canonical(domain: &str) -> Option<String> {
     let host = Host::parse(domain).ok()?.to_string();
-    Some(without_dots(&host).to_owned())
+    Some(trim_trailing_dots(&host).to_owned())
 }
 
-/// `example.org.` is `example.org`, asked for without a search list.
-fn without_dots(host: &str) -> &str {
+/// `example.org.` is the fully qualified form of `example.org`.
+fn trim_trailing_dots(host: &str) -> &str {
     host.trim_end_matches('.')
 }
 
@@ -141,7 +143,7 @@ fn is_private(host: &Host<&str>) -> bool {
         Host::Ipv4(v4) => is_private_v4(*v4),
         Host::Ipv6(v6) => is_private_v6(*v6),
         Host::Domain(domain) => {
-            let name = without_dots(domain);
+            let name = trim_trailing_dots(domain);
             // The parser reads `127.0.0.1.` as an address, `127.0.0.1..` as a name; some resolvers do not.
             if name.len() + 1 < domain.len()
                 && let Ok(host @ (Host::Ipv4(_) | Host::Ipv6(_))) = Host::parse(name)
@@ -162,7 +164,7 @@ fn is_private_v4(address: Ipv4Addr) -> bool {
     PRIVATE_V4.iter().any(|(net, len)| (bits ^ u32::from_be_bytes(*net)) >> (32 - len) == 0)
 }
 
-/// Its own private ranges, and every way to carry an IPv4 address inside one.
+/// Covers the private IPv6 ranges and every way to embed an IPv4 address.
 fn is_private_v6(address: Ipv6Addr) -> bool {
     let s = address.segments();
     let v4_at = |i: usize| {
@@ -171,7 +173,7 @@ fn is_private_v6(address: Ipv6Addr) -> bool {
         is_private_v4(Ipv4Addr::new(a, b, c, d))
     };
     match s {
-        // ::/96: unspecified, loopback, and the old IPv4-compatible form, which nobody may use any more.
+        // ::/96: unspecified, loopback, and the deprecated IPv4-compatible form.
         [0, 0, 0, 0, 0, 0, ..] => true,
         // ::ffff:0:0/96 mapped, and ::ffff:0:0:0/96 translated (SIIT).
         [0, 0, 0, 0, 0, 0xffff, ..] | [0, 0, 0, 0, 0xffff, 0, ..] => v4_at(6),
@@ -181,9 +183,9 @@ fn is_private_v6(address: Ipv6Addr) -> bool {
         [0x64, 0xff9b, 1, ..] | [0x100, 0, 0, 0, ..] => true,
         // 2002::/16, 6to4.
         [0x2002, ..] => v4_at(1),
-        // 2001::/32, Teredo: a server and a disguised client, neither of them a web site.
+        // 2001::/32, Teredo: a server and an obfuscated client address, neither of them a web site.
         [0x2001, 0, ..] => true,
-        // 2001:2::/48, benchmarks between own devices, as 198.18.0.0/15.
+        // 2001:2::/48, benchmarking, like 198.18.0.0/15.
         [0x2001, 2, 0, ..] => true,
         // fc00::/7 private; fe80::/10 link-local and fec0::/10 site-local; ff00::/8 multicast.
         [first, ..] if first & 0xfe00 == 0xfc00 || first & 0xff80 == 0xfe80 || first >= 0xff00 => true,
@@ -199,20 +201,20 @@ mod tests {
 
     use super::*;
 
-    fn rules() -> Rules {
-        Rules::new(["links.localhost", "Short.Example"], 2048)
+    fn rules() -> UrlRules {
+        UrlRules::new(["links.localhost", "Short.Example"], 2048)
     }
 
-    fn refused(url: &str) -> Refused {
+    fn rejection(url: &str) -> UrlError {
         match rules().check(url) {
-            Err(why) => why,
-            Ok(kept) => panic!("{url:?} was accepted as {kept:?}"),
+            Err(error) => error,
+            Ok(normalized) => panic!("{url:?} was accepted as {normalized:?}"),
         }
     }
 
     #[test]
-    fn public_hosts_are_kept_in_their_parsed_form() {
-        for (url, kept) in [
+    fn public_urls_are_accepted_and_normalized() {
+        for (url, normalized) in [
             ("https://example.org/a?b=c#d", "https://example.org/a?b=c#d"),
             ("HTTP://EXAMPLE.org", "http://example.org/"),
             ("http://example.org:80/x", "http://example.org/x"),
@@ -234,12 +236,12 @@ mod tests {
             ("http://localhost.example.org/", "http://localhost.example.org/"),
             ("http://links.localhost.example.org/", "http://links.localhost.example.org/"),
         ] {
-            assert_eq!(rules().check(url).as_deref(), Ok(kept), "{url}");
+            assert_eq!(rules().check(url).as_deref(), Ok(normalized), "{url}");
         }
     }
 
     #[test]
-    fn loopback_is_refused_in_every_notation() {
+    fn loopback_is_rejected_in_every_notation() {
         for host in [
             "127.0.0.1",
             "127.255.255.254",
@@ -288,13 +290,13 @@ mod tests {
             "ip6-localhost",
         ] {
             for url in [format!("http://{host}/"), format!("https://{host}:8443/x?y")] {
-                assert_eq!(refused(&url), Refused::PrivateTarget, "{url}");
+                assert_eq!(rejection(&url), UrlError::PrivateTarget, "{url}");
             }
         }
     }
 
     #[test]
-    fn every_private_network_is_refused_at_both_its_ends() {
+    fn private_networks_are_rejected_at_both_ends() {
         for (first, last) in [
             ("0.0.0.0", "0.255.255.255"),
             ("10.0.0.0", "10.255.255.255"),
@@ -316,22 +318,22 @@ mod tests {
             ("[2002:a00:1::]", "[2002:c0a8:101::1]"),
         ] {
             for host in [first, last] {
-                assert_eq!(refused(&format!("http://{host}/")), Refused::PrivateTarget, "{host}");
+                assert_eq!(rejection(&format!("http://{host}/")), UrlError::PrivateTarget, "{host}");
             }
         }
     }
 
     #[test]
-    fn our_own_domains_are_refused_however_they_are_written() {
+    fn own_domains_are_rejected_in_every_spelling() {
         for host in
             ["links.localhost", "LINKS.localhost.", "short.example:8080", "short%2eexample", "ｓhort.example"]
         {
-            assert_eq!(refused(&format!("http://{host}/x")), Refused::OwnDomain, "{host}");
+            assert_eq!(rejection(&format!("http://{host}/x")), UrlError::OwnDomain, "{host}");
         }
     }
 
     #[test]
-    fn only_the_web_is_shortened() {
+    fn non_http_and_malformed_urls_are_rejected() {
         for url in [
             "ftp://example.org/",
             "javascript:alert(1)",
@@ -339,7 +341,7 @@ mod tests {
             "file:///etc/passwd",
             "mailto:a@b.c",
         ] {
-            assert_eq!(refused(url), Refused::Scheme, "{url}");
+            assert_eq!(rejection(url), UrlError::Scheme, "{url}");
         }
         for url in [
             "",
@@ -352,31 +354,31 @@ mod tests {
             "http://a b/",
             "http://1.2.3.4.5/",
         ] {
-            assert!(matches!(refused(url), Refused::Malformed(_)), "{url:?}");
+            assert!(matches!(rejection(url), UrlError::Malformed(_)), "{url:?}");
         }
     }
 
     #[test]
-    fn names_and_passwords_are_refused() {
+    fn urls_with_credentials_are_rejected() {
         for url in ["http://user@example.org/", "http://user:pw@example.org/", "http://:pw@example.org/"] {
-            assert_eq!(refused(url), Refused::Credentials, "{url}");
+            assert_eq!(rejection(url), UrlError::Credentials, "{url}");
         }
     }
 
     #[test]
-    fn the_length_counts_before_and_after_escaping() {
-        let rules = Rules::new([], 60);
+    fn length_is_checked_before_and_after_escaping() {
+        let rules = UrlRules::new([], 60);
         assert!(rules.check(&format!("https://example.org/{}", "a".repeat(40))).is_ok());
         assert_eq!(
             rules.check(&format!("https://example.org/{}", "a".repeat(41))),
-            Err(Refused::TooLong { len: 61, max: 60 })
+            Err(UrlError::TooLong { len: 61, max: 60 })
         );
-        // Twenty characters of two bytes become sixty of escapes each.
+        // Each of the 20 two-byte characters becomes 6 bytes of percent-escapes.
         let escaped = rules.check(&format!("https://example.org/{}", "ß".repeat(20)));
-        assert_eq!(escaped, Err(Refused::TooLong { len: 20 + 20 * 6, max: 60 }));
+        assert_eq!(escaped, Err(UrlError::TooLong { len: 20 + 20 * 6, max: 60 }));
     }
 
-    /// All the ways the parser has to write one IPv4 address.
+    /// Every notation of an IPv4 address that the parser accepts.
     fn notations(v4: Ipv4Addr) -> Vec<String> {
         let [a, b, c, d] = v4.octets();
         let n = v4.to_bits();
@@ -408,13 +410,13 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_notation_never_changes_the_verdict(bits: u32) {
+        fn notation_never_changes_the_result(bits: u32) {
             let v4 = Ipv4Addr::from_bits(bits);
             let private = is_private_v4(v4);
             for host in notations(v4) {
-                // Sixteen forms of one address; the second with two dots is a name when it is public.
-                let verdict = rules().check(&format!("http://{host}/"));
-                prop_assert_eq!(verdict == Err(Refused::PrivateTarget), private, "{}", host);
+                // Sixteen notations of one address; with two trailing dots a public one parses as a name.
+                let result = rules().check(&format!("http://{host}/"));
+                prop_assert_eq!(result == Err(UrlError::PrivateTarget), private, "{}", host);
             }
         }
 
@@ -423,23 +425,23 @@ mod tests {
             let (net, len) = PRIVATE_V4[net];
             let v4 = Ipv4Addr::from_bits(u32::from_be_bytes(net) | (rest & (u32::MAX >> len)));
             for host in notations(v4) {
-                prop_assert_eq!(rules().check(&format!("http://{host}/")), Err(Refused::PrivateTarget), "{}", host);
+                prop_assert_eq!(rules().check(&format!("http://{host}/")), Err(UrlError::PrivateTarget), "{}", host);
             }
         }
 
         #[test]
-        fn fuzz_what_is_accepted_is_accepted_again_and_is_header_safe(text in ".{0,80}|https?:[/\\\\]{0,3}[^ ]{0,60}") {
-            if let Ok(kept) = rules().check(&text) {
-                prop_assert!(kept.bytes().all(|b| (0x21..0x7f).contains(&b)), "{:?}", kept);
-                prop_assert_eq!(rules().check(&kept), Ok(kept.clone()));
+        fn fuzz_normalized_url_is_stable_and_header_safe(text in ".{0,80}|https?:[/\\\\]{0,3}[^ ]{0,60}") {
+            if let Ok(normalized) = rules().check(&text) {
+                prop_assert!(normalized.bytes().all(|b| (0x21..0x7f).contains(&b)), "{:?}", normalized);
+                prop_assert_eq!(rules().check(&normalized), Ok(normalized.clone()));
             }
         }
 
         #[test]
-        fn fuzz_no_host_text_reaches_a_private_address(host in "[0-9a-fxX.%:\\[\\]０-９。]{1,40}") {
-            if let Ok(kept) = rules().check(&format!("http://{host}/")) {
-                let kept = Url::parse(&kept).unwrap();
-                prop_assert!(!is_private(&kept.host().unwrap()));
+        fn fuzz_accepted_host_is_never_private(host in "[0-9a-fxX.%:\\[\\]０-９。]{1,40}") {
+            if let Ok(normalized) = rules().check(&format!("http://{host}/")) {
+                let normalized = Url::parse(&normalized).unwrap();
+                prop_assert!(!is_private(&normalized.host().unwrap()));
             }
         }
     }

@@ -1,4 +1,4 @@
-//! The operations: shorten, resolve, show, list, delete. No HTTP and no SQL.
+//! Link operations (shorten, resolve, get, list, delete), independent of HTTP and SQL.
 
 use std::sync::Arc;
 
@@ -7,314 +7,339 @@ use seawall_policy::cache::Age;
 use seawall_policy::deadline::Deadline;
 use seawall_policy::{Clock, Mono};
 use seawall_store::cache::{Cache, Tier};
-use seawall_store::{Idem, Position};
+use seawall_store::{IdempotencyKey, Position};
 use siphasher::{sip, sip128};
 
-use crate::allocator::{Allocator, Block, DrawError};
-use crate::degrade::Ladder;
-use crate::known::Known;
-use crate::metrics::{Answered, Create, Metrics, Redirect};
-use crate::name::{self, BadAlias, Name};
-use crate::safety::{Refused, Rules};
-use crate::storage::{Inserted, Storage, Stored, Trouble};
+use crate::allocator::{AllocateError, Allocator, Block};
+use crate::degrade::Degradation;
+use crate::metrics::{CreateOutcome, Metrics, RedirectLabels, RedirectOutcome};
+use crate::name::{self, AliasError, Name};
+use crate::resolution::Resolution;
+use crate::safety::{UrlError, UrlRules};
+use crate::storage::{Inserted, Storage, StorageError, StoredLink};
 
-/// Codes tried for one create. From the second conflict on, each try skips four times as many ids as the one before,
-/// so these pass a run of a billion taken codes even with blocks of one.
-const CODES_TRIED_MAX: u32 = 18;
+/// Maximum codes tried per create. From the second conflict on, each attempt skips four times as many ids as
+/// the last, which passes a billion taken codes even with a block size of 1.
+const CODE_ATTEMPTS_MAX: u32 = 18;
 
-/// Of the visits that memory answers, one in so many is noted for the list of hot links.
-const NOTED: u64 = 64;
+/// One in this many in-process cache hits is sampled for the hot links list.
+const HOT_SAMPLE_INTERVAL: u64 = 64;
 
-/// What to shorten.
+/// A request to shorten a URL.
 #[derive(Debug, Clone, Copy)]
-pub struct Ask<'a> {
-    /// As the client sent it.
+pub struct ShortenRequest<'a> {
+    /// The URL as the client sent it.
     pub url: &'a str,
-    /// The name it should have.
+    /// The requested name, instead of a generated code.
     pub alias: Option<&'a str>,
-    /// The client's idempotency key. Its scope is the key together with the alias: the same key with another
-    /// alias is another request, because it must live on the shard of that alias.
+    /// The client's idempotency key, scoped by the alias: the same key with another alias is a different
+    /// request, because the key is stored on the alias's shard.
     pub key: Option<&'a str>,
 }
 
-/// Why an operation was not done.
+/// Why a link operation failed.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Error {
-    /// The URL is not accepted.
-    Url(Refused),
-    /// The alias is not accepted.
-    Alias(BadAlias),
-    /// The alias is in use, or was.
+pub enum LinkError {
+    /// The URL is invalid or not allowed.
+    Url(UrlError),
+    /// The alias is invalid or reserved.
+    Alias(AliasError),
+    /// The alias is in use or belonged to a deleted link.
     AliasTaken,
     /// The idempotency key was used for another URL.
     KeyReused,
-    /// There never was such a link.
+    /// No link ever had this name.
     NotFound,
     /// The link was deleted.
     Deleted,
     /// All codes are used up.
     Exhausted,
-    /// The store could not.
-    Store(Trouble),
+    /// The store failed.
+    Store(StorageError),
 }
 
-impl From<Trouble> for Error {
-    fn from(trouble: Trouble) -> Error {
-        Error::Store(trouble)
+impl From<StorageError> for LinkError {
+    fn from(error: StorageError) -> LinkError {
+        LinkError::Store(error)
     }
 }
 
-/// A link made now or before.
+/// The result of a create.
 #[derive(Debug)]
-pub struct Made {
+pub struct Shortened {
     /// The link.
-    pub link: Stored,
-    /// Whether an earlier request with the same key had made it.
-    pub again: bool,
+    pub link: StoredLink,
+    /// Whether this replays an earlier request with the same key.
+    pub replayed: bool,
 }
 
-/// The operations on one set of shards.
+/// Link operations on one shard set.
 pub struct Service {
-    /// The rows.
+    /// The database layer.
     pub storage: Arc<Storage>,
-    /// What is known by heart.
-    pub cache: Arc<Cache<Trouble>>,
-    /// Codes.
+    /// The cache tiers in front of the store.
+    pub cache: Arc<Cache<StorageError>>,
+    /// The code allocator.
     pub allocator: Allocator,
-    /// Which URLs are accepted.
-    pub rules: Rules,
-    /// What is lost.
-    pub ladder: Ladder,
-    /// What is counted.
+    /// URL validation rules.
+    pub rules: UrlRules,
+    /// The current degradation state.
+    pub degradation: Degradation,
+    /// Metric handles.
     pub metrics: Metrics,
-    /// Time.
+    /// The time source.
     pub clock: Arc<dyn Clock>,
-    /// Ids leased at a time.
+    /// Ids per lease.
     pub block_size: u32,
-    /// Under which idempotency keys are hashed, so that nobody can make two meet.
+    /// Key for hashing idempotency keys, so that clients cannot craft collisions.
     pub secret: [u8; 16],
 }
 
 impl Service {
-    /// Makes a link, or finds the one an earlier request with the same key made.
+    /// Creates a link, or returns the one that an earlier request with the same key created.
     ///
     /// # Errors
-    /// See [`Error`]. After a store's [`Trouble::Unknown`] only asking again with the same key will tell.
-    pub async fn shorten(&self, ask: Ask<'_>, deadline: Deadline) -> Result<Made, Error> {
-        let made = self.try_shorten(ask, deadline).await;
-        self.metrics.create(match &made {
-            Ok(made) if made.again => Create::Replayed,
-            Ok(_) => Create::Created,
-            Err(Error::Store(_) | Error::Exhausted) => Create::Unavailable,
-            Err(_) => Create::Refused,
+    /// See [`LinkError`]. After [`StorageError::OutcomeUnknown`], only a retry with the same key reveals the
+    /// outcome.
+    pub async fn shorten(
+        &self,
+        request: ShortenRequest<'_>,
+        deadline: Deadline,
+    ) -> Result<Shortened, LinkError> {
+        let result = self.try_shorten(request, deadline).await;
+        self.metrics.record_create(match &result {
+            Ok(shortened) if shortened.replayed => CreateOutcome::Replayed,
+            Ok(_) => CreateOutcome::Created,
+            Err(LinkError::Store(_) | LinkError::Exhausted) => CreateOutcome::Unavailable,
+            Err(_) => CreateOutcome::Refused,
         });
-        made
+        result
     }
 
-    async fn try_shorten(&self, ask: Ask<'_>, deadline: Deadline) -> Result<Made, Error> {
-        let url = self.rules.check(ask.url).map_err(Error::Url)?;
-        match ask.alias {
-            Some(alias) => self.shorten_as(alias, url, ask.key, deadline).await,
-            None => self.shorten_somehow(url, ask.key, deadline).await,
+    async fn try_shorten(
+        &self,
+        request: ShortenRequest<'_>,
+        deadline: Deadline,
+    ) -> Result<Shortened, LinkError> {
+        let url = self.rules.check(request.url).map_err(LinkError::Url)?;
+        match request.alias {
+            Some(alias) => self.shorten_with_alias(alias, url, request.key, deadline).await,
+            None => self.shorten_with_generated_code(url, request.key, deadline).await,
         }
     }
 
-    async fn shorten_as(
+    async fn shorten_with_alias(
         &self,
         alias: &str,
         url: String,
         key: Option<&str>,
         deadline: Deadline,
-    ) -> Result<Made, Error> {
-        let name = Name::alias(alias).map_err(Error::Alias)?;
-        let idem = key.map(|key| self.idem(self.storage.hk(&name), key, Some(&name), &url));
-        let link = self.link(name, url);
+    ) -> Result<Shortened, LinkError> {
+        let name = Name::alias(alias).map_err(LinkError::Alias)?;
+        let idem = key.map(|key| self.idempotency_key(self.storage.hk(&name), key, Some(&name), &url));
+        let link = self.new_link(name, url);
         match self.storage.insert(&link, idem, true, deadline).await {
             Ok(inserted) => {
-                // Somebody may just be asking for it, and hear that there is none.
-                self.cache.forget(self.shard_of(&link.name), link.name.as_str(), inserted.at);
-                Ok(self.made(inserted))
+                // A concurrent lookup may be about to cache "not found" for this alias.
+                self.cache.invalidate(self.shard_of(&link.name), link.name.as_str(), inserted.position);
+                Ok(self.cache_inserted(inserted))
             }
-            Err(Trouble::Conflict) => Err(Error::AliasTaken),
-            Err(trouble) => Err(refused(trouble)),
+            Err(StorageError::Conflict) => Err(LinkError::AliasTaken),
+            Err(error) => Err(create_error(error)),
         }
     }
 
-    async fn shorten_somehow(
+    async fn shorten_with_generated_code(
         &self,
         url: String,
         key: Option<&str>,
         deadline: Deadline,
-    ) -> Result<Made, Error> {
-        let idem = key.map(|key| self.idem(self.storage.shards().hk(key.as_bytes()), key, None, &url));
-        let wanted = idem.as_ref().map(|idem| self.storage.shards().index_of(idem.hk));
-        let mut link = self.link(self.draw(wanted, 0, deadline).await?, url);
-        for conflicts in 0..CODES_TRIED_MAX {
+    ) -> Result<Shortened, LinkError> {
+        let idem =
+            key.map(|key| self.idempotency_key(self.storage.shards().hk(key.as_bytes()), key, None, &url));
+        let target_shard = idem.as_ref().map(|idem| self.storage.shards().index_of(idem.hk));
+        let mut link = self.new_link(self.allocate_code(target_shard, 0, deadline).await?, url);
+        for conflicts in 0..CODE_ATTEMPTS_MAX {
             match self.storage.insert(&link, idem.clone(), false, deadline).await {
                 Ok(inserted) => {
-                    // The earlier request may be our own first try, of which we only heard nothing.
+                    // A replay returns another code, so ours is unused. The codes match if it replays our own
+                    // first attempt, whose result was lost.
                     if inserted.link.name != link.name {
-                        self.allocator.give_back(link.name);
+                        self.allocator.release(link.name);
                     }
-                    return Ok(self.made(inserted));
+                    return Ok(self.cache_inserted(inserted));
                 }
-                // An alias or an imported code happens to be the same.
-                Err(Trouble::Conflict) if conflicts == 0 => {
-                    link.name = self.draw(wanted, 0, deadline).await?
+                // A chance collision with an alias or an imported code.
+                Err(StorageError::Conflict) if conflicts == 0 => {
+                    link.name = self.allocate_code(target_shard, 0, deadline).await?
                 }
-                // Two in a row are no accident: the store was restored from a backup, and a newer export of it was
-                // imported. The counter is then behind a long run of taken codes.
-                Err(Trouble::Conflict) => {
+                // Two conflicts in a row are no accident: the store was restored from a backup and a newer
+                // export was imported, so the counter is behind a long run of taken codes.
+                Err(StorageError::Conflict) => {
                     self.allocator.discard();
                     let skip = self.block_size.saturating_mul(4_u32.saturating_pow(conflicts - 1));
-                    link.name = self.draw(wanted, skip, deadline).await?;
+                    link.name = self.allocate_code(target_shard, skip, deadline).await?;
                 }
-                Err(trouble) => return Err(refused(trouble)),
+                Err(error) => return Err(create_error(error)),
             }
         }
-        Err(Error::Exhausted)
+        Err(LinkError::Exhausted)
     }
 
-    /// The next code. A block that has to be leased for it begins `skip` ids further on.
-    async fn draw(&self, wanted: Option<u32>, skip: u32, deadline: Deadline) -> Result<Name, Error> {
+    /// Allocates a code. If that needs a new block, the block starts `skip` ids further on.
+    async fn allocate_code(
+        &self,
+        target_shard: Option<u32>,
+        skip: u32,
+        deadline: Deadline,
+    ) -> Result<Name, LinkError> {
         let lease = |shard| async move {
             let block = self.storage.lease(shard, self.block_size.saturating_add(skip), deadline).await?;
             Ok(Block { next: block.end - u64::from(self.block_size), ..block })
         };
-        self.allocator.draw(wanted, lease).await.map_err(|e| match e {
-            DrawError::Exhausted => Error::Exhausted,
-            // Nothing of the link was written, whatever became of the lease.
-            DrawError::Lease(Trouble::Unknown) => Error::Store(Trouble::Busy),
-            DrawError::Lease(trouble) => Error::Store(trouble),
+        self.allocator.allocate(target_shard, lease).await.map_err(|e| match e {
+            AllocateError::Exhausted => LinkError::Exhausted,
+            // The lease's outcome is unknown, but the link was certainly not written.
+            AllocateError::Lease(StorageError::OutcomeUnknown) => LinkError::Store(StorageError::Busy),
+            AllocateError::Lease(error) => LinkError::Store(error),
         })
     }
 
-    fn link(&self, name: Name, url: String) -> Stored {
-        Stored { name, url, created_at: self.clock.wall(), deleted_at: None }
+    fn new_link(&self, name: Name, url: String) -> StoredLink {
+        StoredLink { name, url, created_at: self.clock.wall(), deleted_at: None }
     }
 
-    fn made(&self, inserted: Inserted) -> Made {
+    fn cache_inserted(&self, inserted: Inserted) -> Shortened {
         let link = inserted.link;
         let shard = self.shard_of(&link.name);
-        self.cache.remember(shard, link.name.key(), Some(Bytes::from(link.url.clone())), inserted.at);
-        Made { link, again: inserted.again }
+        self.cache.insert(shard, link.name.key(), Some(Bytes::from(link.url.clone())), inserted.position);
+        Shortened { link, replayed: inserted.replayed }
     }
 
-    /// The client's key as the store wants it: 16 bytes that only equal keys share, and a fingerprint of what
-    /// was asked for.
-    fn idem(&self, hk: i64, key: &str, alias: Option<&Name>, url: &str) -> Idem {
-        // A key has no NUL, so key and alias cannot run into each other.
+    /// Converts the client's key to the store's form: a 16-byte keyed hash and a fingerprint of the request.
+    fn idempotency_key(&self, hk: i64, key: &str, alias: Option<&Name>, url: &str) -> IdempotencyKey {
+        // A key contains no NUL, so the separator is unambiguous.
         let scope = format!("{key}\0{}", alias.map_or("", Name::as_str));
         let key = sip128::SipHasher24::new_with_key(&self.secret).hash(scope.as_bytes()).as_bytes();
         let fingerprint = sip::SipHasher24::new_with_key(&self.secret).hash(url.as_bytes());
-        Idem { hk, key, fingerprint }
+        IdempotencyKey { hk, key, fingerprint }
     }
 
-    /// What is known of a name without waiting, if that may be trusted.
+    /// Looks up a name in the in-process cache without blocking; `None` on a miss or if the cache is not
+    /// trusted.
     #[must_use]
-    pub fn recall(&self, name: &str, now: Mono) -> Option<Known> {
+    pub fn resolve_cached(&self, name: &str, now: Mono) -> Option<Resolution> {
         let (value, age) = self.cache.get(name, now)?;
         let shards = self.storage.shards();
         let shard = shards.index_of(shards.hk(name.as_bytes()));
-        if !self.ladder.trusts_memory(shard) {
+        if !self.degradation.trusts_cache(shard) {
             return None;
         }
         if age == Age::Ageing {
-            self.renew(shard, name);
+            self.refresh(shard, name);
         }
         Some(value.into())
     }
 
-    /// Counts a visit that memory answered.
-    pub(crate) fn visited(&self, name: &str, known: &Known) {
-        let before = self.metrics.redirect(answered(known, Redirect::Found, Tier::App));
-        if matches!(known, Known::Link(_)) && before.is_multiple_of(NOTED) {
-            self.cache.note(name);
+    /// Counts a visit served from the in-process cache.
+    pub(crate) fn record_visit(&self, name: &str, resolution: &Resolution) {
+        let previous_count =
+            self.metrics.record_redirect(redirect_labels(resolution, RedirectOutcome::Found, Tier::App));
+        if matches!(resolution, Resolution::Link(_)) && previous_count.is_multiple_of(HOT_SAMPLE_INTERVAL) {
+            self.cache.record_access(name);
         }
     }
 
     #[cold]
-    fn renew(&self, shard: u32, text: &str) {
+    fn refresh(&self, shard: u32, text: &str) {
         if let Some(name) = Name::parse(text) {
-            self.cache.renew(shard, name.key(), || self.ask(shard, name.clone(), true));
+            self.cache.renew(shard, name.key(), || self.load(shard, name.clone(), true));
         }
     }
 
-    /// What is known of a name, and how that was found out. Asks what all processes share, then the store, and falls
-    /// back on what was known last, however old, when that fails.
+    /// Resolves a name through the shared cache and then the store, falling back to a stale entry of any age
+    /// if that fails. Also returns the metric labels.
     ///
     /// # Errors
-    /// [`Error::Store`] when nobody knows.
-    pub async fn resolve(&self, text: &str) -> Result<(Known, Answered), Error> {
+    /// [`LinkError::Store`] if the store fails and nothing is cached.
+    pub async fn resolve(&self, text: &str) -> Result<(Resolution, RedirectLabels), LinkError> {
         let Some(name) = Name::parse(text).filter(|n| !name::is_reserved(n.as_str())) else {
-            return Ok((Known::Unknown, Answered { outcome: Redirect::NotFound, tier: None }));
+            return Ok((
+                Resolution::NotFound,
+                RedirectLabels { outcome: RedirectOutcome::NotFound, tier: None },
+            ));
         };
         let shard = self.shard_of(&name);
-        let is_told = self.ladder.trusts_memory(shard);
-        let source = self.ask(shard, name.clone(), is_told);
-        let answer = self.cache.fetch(shard, name.key(), is_told, source).await?;
-        let known = Known::from(answer.value);
-        let found = if answer.is_stale { Redirect::Stale } else { Redirect::Found };
-        let answered = answered(&known, found, answer.tier);
-        Ok((known, answered))
+        let cache_trusted = self.degradation.trusts_cache(shard);
+        let source = self.load(shard, name.clone(), cache_trusted);
+        let fetched = self.cache.fetch(shard, name.key(), cache_trusted, source).await?;
+        let resolution = Resolution::from(fetched.value);
+        let found = if fetched.is_stale { RedirectOutcome::Stale } else { RedirectOutcome::Found };
+        let labels = redirect_labels(&resolution, found, fetched.tier);
+        Ok((resolution, labels))
     }
 
-    /// Asks the store, in the words of the cache. A standby will do if it has all that we were told of; whoever was told
-    /// nothing cannot know.
-    fn ask(
+    /// The cache's loader: reads a link from the store. A standby may serve the read if it has caught up with
+    /// the change stream; without the stream that position is unknown, so the primary is used.
+    fn load(
         &self,
         shard: u32,
         name: Name,
-        is_told: bool,
-    ) -> impl Future<Output = Result<(Option<Bytes>, Position), Trouble>> + Send + use<> {
+        cache_trusted: bool,
+    ) -> impl Future<Output = Result<(Option<Bytes>, Position), StorageError>> + Send + use<> {
         let (cache, storage) = (self.cache.clone(), self.storage.clone());
         async move {
-            // Not earlier: whoever joins this question counts on all that was heard when it took off.
-            let heard = is_told.then(|| cache.heard(shard));
-            let (found, at) = storage.find(&name, heard).await?;
-            Ok((Known::from(found).into(), at))
+            // Read the position only when the load starts: callers that join it rely on every invalidation
+            // received up to then.
+            let min_position = cache_trusted.then(|| cache.invalidated_up_to(shard));
+            let (found, position) = storage.find(&name, min_position).await?;
+            Ok((Resolution::from(found).into(), position))
         }
     }
 
-    /// A link, as it is in the store.
+    /// Reads a link from the store, bypassing the cache.
     ///
     /// # Errors
-    /// See [`Error`].
-    pub async fn show(&self, text: &str) -> Result<Stored, Error> {
-        let name = Name::parse(text).ok_or(Error::NotFound)?;
+    /// See [`LinkError`].
+    pub async fn get(&self, text: &str) -> Result<StoredLink, LinkError> {
+        let name = Name::parse(text).ok_or(LinkError::NotFound)?;
         match self.storage.find(&name, None).await?.0 {
-            None => Err(Error::NotFound),
-            Some(Stored { deleted_at: Some(_), .. }) => Err(Error::Deleted),
+            None => Err(LinkError::NotFound),
+            Some(StoredLink { deleted_at: Some(_), .. }) => Err(LinkError::Deleted),
             Some(link) => Ok(link),
         }
     }
 
-    /// At most `limit` links after `after`, and whether there are more.
+    /// Returns at most `limit` links after `after`, and whether there are more.
     ///
     /// # Errors
-    /// See [`Error`].
-    pub async fn list(&self, after: Option<&Name>, limit: usize) -> Result<(Vec<Stored>, bool), Error> {
+    /// See [`LinkError`].
+    pub async fn list(
+        &self,
+        after: Option<&Name>,
+        limit: usize,
+    ) -> Result<(Vec<StoredLink>, bool), LinkError> {
         let mut links = self.storage.page(after, limit + 1).await?;
         let has_more = links.len() > limit;
         links.truncate(limit);
         Ok((links, has_more))
     }
 
-    /// Deletes a link; deleting it again is fine.
+    /// Deletes a link. Idempotent.
     ///
     /// # Errors
-    /// See [`Error`].
-    pub async fn delete(&self, text: &str, deadline: Deadline) -> Result<(), Error> {
-        let name = Name::parse(text).ok_or(Error::NotFound)?;
+    /// See [`LinkError`].
+    pub async fn delete(&self, text: &str, deadline: Deadline) -> Result<(), LinkError> {
+        let name = Name::parse(text).ok_or(LinkError::NotFound)?;
         match self.storage.delete(&name, self.clock.wall(), deadline).await {
-            Ok(at) => {
+            Ok(position) => {
                 let shard = self.shard_of(&name);
-                self.cache.forget(shard, name.as_str(), at);
-                self.cache.remember(shard, name.key(), Known::Deleted.into(), at);
+                self.cache.invalidate(shard, name.as_str(), position);
+                self.cache.insert(shard, name.key(), Resolution::Deleted.into(), position);
                 Ok(())
             }
-            Err(Trouble::Conflict) => Err(Error::NotFound),
-            Err(trouble) => Err(trouble.into()),
+            Err(StorageError::Conflict) => Err(LinkError::NotFound),
+            Err(error) => Err(error.into()),
         }
     }
 
@@ -323,19 +348,19 @@ impl Service {
     }
 }
 
-/// How an answer counts that leads somewhere as `found`.
-fn answered(known: &Known, found: Redirect, tier: Tier) -> Answered {
-    let outcome = match known {
-        Known::Link(_) => found,
-        Known::Deleted => Redirect::Gone,
-        Known::Unknown => Redirect::NotFound,
+/// Metric labels for a lookup result; `found` is the outcome to use for a live link.
+fn redirect_labels(resolution: &Resolution, found: RedirectOutcome, tier: Tier) -> RedirectLabels {
+    let outcome = match resolution {
+        Resolution::Link(_) => found,
+        Resolution::Deleted => RedirectOutcome::Gone,
+        Resolution::NotFound => RedirectOutcome::NotFound,
     };
-    Answered { outcome, tier: Some(tier) }
+    RedirectLabels { outcome, tier: Some(tier) }
 }
 
-fn refused(trouble: Trouble) -> Error {
-    match trouble {
-        Trouble::KeyReused => Error::KeyReused,
-        other => Error::Store(other),
+fn create_error(error: StorageError) -> LinkError {
+    match error {
+        StorageError::KeyReused => LinkError::KeyReused,
+        other => LinkError::Store(other),
     }
 }

@@ -1,11 +1,11 @@
-//! What happens to every request on the port, outermost first.
+//! The request stack, outermost first.
 //!
-//! 1. The port: limits on connections and headers, our own pages (`/-/ready` stays readable when everything
-//!    else is shed), tokens for writes where the port is exposed, and admission: a shed request should
-//!    cost nearly nothing. What is shed first is said by [`priority`].
-//! 2. [`Redirects`]: what memory can answer is answered here.
-//! 3. The router below, for all that may wait.
-//! 4. Innermost, next to the store it protects: places and a breaker per shard and direction ([`crate::guard`]).
+//! 1. The server: connection and header limits, operational endpoints (`/-/ready` stays available while
+//!    everything else is shed), token checks for writes if the port is exposed, and admission control, which
+//!    runs early so that a shed request costs almost nothing. [`priority`] sets the shedding order.
+//! 2. [`Redirects`]: the fast path for in-process cache hits.
+//! 3. The router below, for everything that may wait.
+//! 4. Next to the store: a bulkhead and a breaker for each shard's reads and writes ([`crate::guard`]).
 
 use std::sync::Arc;
 
@@ -21,8 +21,8 @@ use crate::api::{self, Api, problems};
 use crate::config::Config;
 use crate::redirect::{self, Redirects};
 
-/// How much a request matters. A redirect has a person waiting who cannot do without; whoever makes a link can try
-/// again; a list is for looking at.
+/// A request's shedding priority. A redirect has a user waiting with no alternative, a create can be retried,
+/// and a list is only informational.
 pub(crate) fn priority(method: &Method, path: &str) -> Priority {
     match (path.strip_prefix("/api/"), method) {
         (None, _) => Priority::P0,
@@ -33,21 +33,21 @@ pub(crate) fn priority(method: &Method, path: &str) -> Priority {
 
 /// The router with its layers.
 pub(crate) fn router(redirects: Arc<Redirects>, api: Api, config: &Config, host: &Host) -> Router {
-    // Before the body is read: whoever makes too many links should cost us nothing more.
+    // Runs before the body is read, so a rate-limited client costs nothing more.
     let rate_limit = RateLimitLayer::new("creates", &config.create_rate, host);
     let create = post(api::create).layer(rate_limit.clone());
     let management = Router::new()
         .route("/api/v1/links", get(api::list).merge(create))
         .route("/api/v1/links/{code}", get(api::show).delete(api::delete))
         .route("/api/v1/import", post(api::import::import).layer(rate_limit))
-        .route("/api/v1/hot-links", get(api::hot))
+        .route("/api/v1/hot-links", get(api::hot_links))
         .with_state(Arc::new(api));
-    let redirects = Router::new().route("/{code}", get(redirect::from_store)).with_state(redirects);
+    let redirects = Router::new().route("/{code}", get(redirect::slow_path)).with_state(redirects);
     management
         .merge(redirects)
-        .fallback(async || problems::no_page())
-        .method_not_allowed_fallback(async || problems::wrong_method())
-        // The client's own patience; nothing below works for a caller who has left.
+        .fallback(async || problems::unknown_endpoint())
+        .method_not_allowed_fallback(async || problems::method_not_allowed())
+        // Honour the client's deadline, so no work continues after it has given up.
         .layer(DeadlineLayer::new(host.clock.clone()))
 }
 
@@ -56,7 +56,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn redirects_matter_most_and_lists_least() {
+    fn redirects_have_highest_priority_and_lists_lowest() {
         for (method, path, priority) in [
             (Method::GET, "/aB7x3K", Priority::P0),
             (Method::HEAD, "/aB7x3K", Priority::P0),

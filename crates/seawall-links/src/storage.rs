@@ -1,38 +1,37 @@
-//! Links as rows. The only file that knows tables, statements and events.
+//! Database access for links; the only module that knows the tables, statements and change events.
 //!
-//! A link is one row at the hash of its code. Deleting sets a time and keeps the row: a code that was once
-//! printed somewhere must never lead anywhere else.
+//! A link is one row, placed by the shard-key hash (`hk`) of its code. A delete sets a timestamp and keeps
+//! the row as a tombstone, because a published code must never point anywhere else.
 //!
-//! What others must hear of goes into the change stream: every deletion, and every new alias, because someone
-//! may have asked for it before and been told that it does not exist. A generated code nobody can have asked
-//! for, so a plain create writes no event.
+//! Every delete and every new alias writes a change event; an alias may have been cached as "not found"
+//! before it existed. A generated code cannot have been requested before, so a plain create writes no event.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use seawall_net::host::Plants;
+use seawall_net::host::Failpoints;
 use seawall_policy::deadline::Deadline;
 use seawall_policy::priority::Priority;
 use seawall_policy::{Clock, Mono, Outcome, Wall};
-use seawall_store::cache::GivenUp;
+use seawall_store::cache::LoadAborted;
 use seawall_store::{
-    Batch, Event, Expect, Fresh, Freshness, Idem, Migration, Mismatch, Op, Position, ReadError, Row, Rows,
-    Shard, ShardSet, Sql, Value, Why, Written,
+    Batch, Event, Expect, Freshness, IdempotencyKey, Migration, Mismatch, Op, Position, ReadError,
+    ReadResponse, RejectReason, Row, Rows, Shard, ShardSet, Sql, Value, WriteOutcome,
 };
 use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 
 use crate::allocator::Block;
 use crate::config::Config;
-use crate::degrade::{Ladder, Loss};
-use crate::guard::{Guard, Refused};
+use crate::degrade::{Capability, Degradation};
+use crate::guard::{Guard, GuardRejection};
 use crate::metrics::Metrics;
 use crate::name::Name;
 
-/// The name of the set: files are `links-0.db` and so on.
+/// The shard set's name: its files are `links-0.db` and so on.
 pub const SET: &str = "links";
 
-/// The tables.
+/// Schema migrations.
 pub const SCHEMA: &[Migration] = &[Migration {
     version: 1,
     sql: "
@@ -77,7 +76,7 @@ const PAGE: Sql = Sql {
     text: "SELECT code, url, created_at, deleted_at FROM links
            WHERE (hk, code) > ($1, $2) AND deleted_at IS NULL ORDER BY hk, code LIMIT $3",
 };
-/// Deleting twice keeps the first time, so that a repeated request is harmless.
+/// A repeated delete keeps the first timestamp, so it is idempotent.
 const DELETE: Sql = Sql {
     name: "delete a link",
     text: "UPDATE links SET deleted_at = COALESCE(deleted_at, $3) WHERE hk = $1 AND code = $2 RETURNING code",
@@ -87,33 +86,33 @@ const LEASE: Sql = Sql {
     text: "INSERT INTO links_block (hk, next) VALUES ($1, $2)
            ON CONFLICT (hk) DO UPDATE SET next = links_block.next + $2 RETURNING next",
 };
-const OFFER_SECRET: Sql = Sql {
+const INSERT_SECRET: Sql = Sql {
     name: "offer a secret",
     text: "INSERT INTO links_secret (hk, secret) VALUES ($1, $2) ON CONFLICT (hk) DO NOTHING",
 };
 const SECRET: Sql = Sql { name: "the secret", text: "SELECT secret FROM links_secret WHERE hk = $1" };
 
-/// The topic of our events; their key is the code.
-const CHANGED: &str = "link";
+/// Topic of the change events; the event key is the code.
+const CHANGE_TOPIC: &str = "link";
 
-/// How long a read may take before the store counts as failing. A point read takes microseconds; beyond a second
-/// an old answer from memory serves better.
-const READ_PATIENCE: Duration = Duration::from_secs(1);
-/// How long a write may take. Leaves time, of the five seconds a request has, to settle what became of it.
-const WRITE_PATIENCE: Duration = Duration::from_secs(2);
+/// A slower read counts as a store failure. A point read takes microseconds; after a second a stale cache
+/// entry serves the client better.
+const READ_TIMEOUT: Duration = Duration::from_secs(1);
+/// Leaves time within the request's 5 s deadline to resolve an unknown outcome.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// What the planted fault `slow-store` makes of the store: a database across a network.
+/// The `slow-store` failpoint's concurrency and latency, which simulate a remote database.
 const SLOW_READS: usize = 4;
 const SLOW_READ: Duration = Duration::from_millis(20);
 
-/// A link as it is kept.
+/// A link's row.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Stored {
+pub struct StoredLink {
     /// Its code or alias.
     pub name: Name,
-    /// Where it leads.
+    /// The target URL.
     pub url: String,
-    /// When it was made.
+    /// When it was created.
     pub created_at: Wall,
     /// When it was deleted, if it was.
     pub deleted_at: Option<Wall>,
@@ -122,63 +121,63 @@ pub struct Stored {
 /// A committed create.
 #[derive(Debug)]
 pub struct Inserted {
-    /// The link: the one asked for, or the one an earlier request with the same key made.
-    pub link: Stored,
-    /// Its place in the order of commits.
-    pub at: Position,
-    /// Whether it was made before.
-    pub again: bool,
+    /// The new link, or the one that an earlier request with the same key created.
+    pub link: StoredLink,
+    /// The commit position.
+    pub position: Position,
+    /// Whether this replays an earlier request.
+    pub replayed: bool,
 }
 
-/// Why the store did not do it.
+/// Why a store operation failed.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Trouble {
+pub enum StorageError {
     /// The name is taken, or there is no such row.
     Conflict,
     /// The idempotency key belongs to another request.
     KeyReused,
     /// The breaker is open for this long.
-    Open(Duration),
-    /// Too much to do.
+    BreakerOpen(Duration),
+    /// The store is overloaded.
     Busy,
-    /// It takes no writes: disk full, or fenced.
+    /// The store rejects writes: the disk is full, or it is fenced.
     ReadOnly,
-    /// Perhaps done; only writing again with the same key will tell.
-    Unknown,
-    /// The caller's deadline passed first. A write that was begun may be done all the same.
-    Late,
-    /// The engine failed, or we asked for something impossible; for the log.
-    Broken(String),
+    /// The write may have committed; only a retry with the same key reveals it.
+    OutcomeUnknown,
+    /// The caller's deadline passed. A write that had started may still commit.
+    DeadlineExceeded,
+    /// An engine failure or an invalid statement; the text is for the log.
+    Internal(String),
 }
 
-impl From<Refused> for Trouble {
-    fn from(refused: Refused) -> Trouble {
-        match refused {
-            Refused::Open(left) => Trouble::Open(left),
-            Refused::Full => Trouble::Busy,
+impl From<GuardRejection> for StorageError {
+    fn from(rejection: GuardRejection) -> StorageError {
+        match rejection {
+            GuardRejection::BreakerOpen(remaining) => StorageError::BreakerOpen(remaining),
+            GuardRejection::Full => StorageError::Busy,
         }
     }
 }
 
-impl From<GivenUp> for Trouble {
-    fn from(given_up: GivenUp) -> Trouble {
-        Trouble::Broken(given_up.to_string())
+impl From<LoadAborted> for StorageError {
+    fn from(error: LoadAborted) -> StorageError {
+        StorageError::Internal(error.to_string())
     }
 }
 
-impl From<Mismatch> for Trouble {
-    fn from(mismatch: Mismatch) -> Trouble {
-        Trouble::Broken(mismatch.to_string())
+impl From<Mismatch> for StorageError {
+    fn from(mismatch: Mismatch) -> StorageError {
+        StorageError::Internal(mismatch.to_string())
     }
 }
 
-/// The shards, each behind its guards.
+/// The shards, each behind a read guard and a write guard.
 pub struct Storage {
     shards: ShardSet,
     guards: Box<[Guards]>,
     clock: Arc<dyn Clock>,
     metrics: Metrics,
-    /// A planted fault: so many reads at a time, each in [`SLOW_READ`].
+    /// The `slow-store` failpoint: limits concurrent reads and delays each by [`SLOW_READ`].
     slow: Option<Semaphore>,
 }
 
@@ -188,20 +187,22 @@ struct Guards {
 }
 
 impl Storage {
-    /// Puts guards in front of the shards.
+    /// Wraps each shard in its guards.
     #[must_use]
     pub fn new(
         shards: ShardSet,
         config: &Config,
         clock: &Arc<dyn Clock>,
-        ladder: &Ladder,
+        degradation: &Degradation,
         metrics: &Metrics,
-        plants: &Plants,
+        failpoints: &Failpoints,
     ) -> Storage {
-        let guard = |loss, shard: &Shard| Guard::new(config, clock, ladder, loss, shard.index());
-        let guards =
-            shards.iter().map(|s| Guards { reads: guard(Loss::Reads, s), writes: guard(Loss::Writes, s) });
-        let slow = plants.has("slow-store").then(|| Semaphore::new(SLOW_READS));
+        let guard =
+            |capability, shard: &Shard| Guard::new(config, clock, degradation, capability, shard.index());
+        let guards = shards
+            .iter()
+            .map(|s| Guards { reads: guard(Capability::Reads, s), writes: guard(Capability::Writes, s) });
+        let slow = failpoints.has("slow-store").then(|| Semaphore::new(SLOW_READS));
         Storage { guards: guards.collect(), shards, clock: clock.clone(), metrics: metrics.clone(), slow }
     }
 
@@ -211,79 +212,88 @@ impl Storage {
         &self.shards
     }
 
-    /// Where a link lives: the hash key its row begins with.
+    /// The shard-key hash of a name, which is the first column of its row's key.
     #[must_use]
     pub fn hk(&self, name: &Name) -> i64 {
         self.shards.hk(name.as_str().as_bytes())
     }
 
-    /// The key all codes are made with; `fresh` becomes it if there is none yet. Several processes that start
-    /// together agree, because all of them read what stands there in the end. Where it stands nothing is
-    /// written: a process that starts on a full disk can still redirect.
+    /// Loads the secret that keys the code permutation, storing `candidate` if there is none. Processes that
+    /// start together agree, because each reads back the stored value. If a secret exists nothing is written,
+    /// so a process that starts on a full disk can still redirect.
     ///
     /// # Errors
-    /// See [`Trouble`].
-    pub async fn secret(&self, fresh: [u8; 16], deadline: Deadline) -> Result<[u8; 16], Trouble> {
+    /// See [`StorageError`].
+    pub async fn secret(&self, candidate: [u8; 16], deadline: Deadline) -> Result<[u8; 16], StorageError> {
         let shard = self.shards.get(0);
         if let Some(secret) = self.find_secret(shard).await? {
             return Ok(secret);
         }
-        let offer =
-            Op { sql: &OFFER_SECRET, args: vec![shard.hk_min().into(), fresh.into()], expect: Expect::Any };
-        self.write(shard, &batch(shard.hk_min(), None, offer, None), deadline).await?;
-        self.find_secret(shard).await?.ok_or_else(|| Trouble::Broken("the secret is gone".to_owned()))
+        let insert = Op {
+            sql: &INSERT_SECRET,
+            args: vec![shard.hk_min().into(), candidate.into()],
+            expect: Expect::Any,
+        };
+        self.write(shard, &batch(shard.hk_min(), None, insert, None), deadline).await?;
+        self.find_secret(shard)
+            .await?
+            .ok_or_else(|| StorageError::Internal("the secret is missing after it was written".to_owned()))
     }
 
-    async fn find_secret(&self, shard: &Shard) -> Result<Option<[u8; 16]>, Trouble> {
+    async fn find_secret(&self, shard: &Shard) -> Result<Option<[u8; 16]>, StorageError> {
         let found = self.read(Priority::P0, shard, &SECRET, vec![shard.hk_min().into()]).await?;
         let Some(row) = found.rows.first() else { return Ok(None) };
         let secret = row.blob(0)?;
-        let wrong = |_| Trouble::Broken(format!("the secret has {} bytes, not 16", secret.len()));
-        secret.try_into().map(Some).map_err(wrong)
+        let bad_length = |_| StorageError::Internal(format!("the secret has {} bytes, not 16", secret.len()));
+        secret.try_into().map(Some).map_err(bad_length)
     }
 
-    /// A block of `size` ids of a shard's counter, durable before it is returned.
+    /// Leases `size` ids from a shard's counter. The lease is durable before this returns.
     ///
     /// # Errors
-    /// See [`Trouble`].
-    pub async fn lease(&self, shard: u32, size: u32, deadline: Deadline) -> Result<Block, Trouble> {
+    /// See [`StorageError`].
+    pub async fn lease(&self, shard: u32, size: u32, deadline: Deadline) -> Result<Block, StorageError> {
         let owner = self.shards.get(shard);
         let args = vec![owner.hk_min().into(), i64::from(size).into()];
         let lease = batch(owner.hk_min(), None, Op { sql: &LEASE, args, expect: Expect::Rows(1) }, None);
-        // Repeating it skips a block, which harms nobody.
+        // Repeating a lease only skips a block, which is harmless.
         let (_, rows, _) = self.write(owner, &lease, deadline).await?;
-        let end = first(&rows)?.int(0)? as u64;
+        let end = first_row(&rows)?.int(0)? as u64;
         self.metrics.block_leases.inc();
         tracing::debug!(shard, size, end, "block of ids leased");
         Ok(Block { shard, next: end - u64::from(size), end })
     }
 
-    /// Makes a link. `is_news` when someone may have asked for the name before.
+    /// Inserts a link. Set `publish_event` if the name may have been cached as "not found".
     ///
     /// # Errors
-    /// [`Trouble::Conflict`] when the name is taken; see [`Trouble`].
+    /// [`StorageError::Conflict`] if the name is taken; see [`StorageError`].
     pub async fn insert(
         &self,
-        link: &Stored,
-        key: Option<Idem>,
-        is_news: bool,
+        link: &StoredLink,
+        key: Option<IdempotencyKey>,
+        publish_event: bool,
         deadline: Deadline,
-    ) -> Result<Inserted, Trouble> {
+    ) -> Result<Inserted, StorageError> {
         let hk = self.hk(&link.name);
         let args =
             vec![hk.into(), link.name.as_str().into(), link.url.as_str().into(), link.created_at.0.into()];
         let has_key = key.is_some();
         let insert = Op { sql: &INSERT, args, expect: Expect::Rows(1) };
-        let insert = batch(hk, key, insert, is_news.then_some(&link.name));
-        let (written, repeated) = self.write_settled(self.shards.of(hk), &insert, deadline).await;
+        let insert = batch(hk, key, insert, publish_event.then_some(&link.name));
+        let (written, retried) = self.write_with_retry(self.shards.of(hk), &insert, deadline).await;
         match written {
-            Ok((at, rows, again)) => Ok(Inserted { link: stored(first(&rows)?)?, at, again }),
-            // Without a key to tell by, the row itself does: the first of the two tries made it.
-            Err(Trouble::Conflict) if repeated && !has_key => match self.find(&link.name, None).await? {
-                (Some(found), at) if found == *link => Ok(Inserted { link: found, at, again: false }),
-                _ => Err(Trouble::Conflict),
+            Ok((position, rows, replayed)) => {
+                Ok(Inserted { link: parse_link(first_row(&rows)?)?, position, replayed })
+            }
+            // Without an idempotency key, compare the row: if it is identical, the first attempt inserted it.
+            Err(StorageError::Conflict) if retried && !has_key => match self.find(&link.name, None).await? {
+                (Some(found), position) if found == *link => {
+                    Ok(Inserted { link: found, position, replayed: false })
+                }
+                _ => Err(StorageError::Conflict),
             },
-            Err(trouble) => Err(trouble),
+            Err(error) => Err(error),
         }
     }
 
@@ -291,13 +301,13 @@ impl Storage {
     /// each link, the row that already had its code, if any. Repeating it is harmless.
     ///
     /// # Errors
-    /// See [`Trouble`].
+    /// See [`StorageError`].
     pub async fn insert_absent(
         &self,
         shard: u32,
-        links: &[&Stored],
+        links: &[&StoredLink],
         deadline: Deadline,
-    ) -> Result<(Position, Vec<Option<Stored>>), Trouble> {
+    ) -> Result<(Position, Vec<Option<StoredLink>>), StorageError> {
         let shard = self.shards.get(shard);
         let mut all = Batch { hk: shard.hk_min(), key: None, owned: None, ops: Vec::new(), tell: Vec::new() };
         for link in links {
@@ -305,71 +315,73 @@ impl Storage {
             let args = vec![hk.into(), code.into(), link.url.as_str().into(), link.created_at.0.into()];
             all.ops.push(Op { sql: &INSERT_IF_ABSENT, args, expect: Expect::Any });
             all.ops.push(Op { sql: &FIND, args: vec![hk.into(), code.into()], expect: Expect::Any });
-            all.tell.push(changed(&link.name));
+            all.tell.push(change_event(&link.name));
         }
-        let (at, rows, _) = self.write_settled(shard, &all, deadline).await.0?;
-        let earlier = rows.chunks_exact(2).map(|pair| match pair[0].is_empty() {
-            true => stored(first(&pair[1..])?).map(Some),
+        let (position, rows, _) = self.write_with_retry(shard, &all, deadline).await.0?;
+        let existing = rows.chunks_exact(2).map(|pair| match pair[0].is_empty() {
+            true => parse_link(first_row(&pair[1..])?).map(Some),
             false => Ok(None),
         });
-        Ok((at, earlier.collect::<Result<_, _>>()?))
+        Ok((position, existing.collect::<Result<_, _>>()?))
     }
 
-    /// A link and the position it was read at. With `heard` a standby may say it that has everything up to there; that
-    /// there is no such link is said by the primary alone, because a new one may not have arrived yet.
+    /// Reads a link and the position of the read. With `min_position`, a standby that has reached that
+    /// position may serve it. Only the primary can report "not found", because a new link may not have
+    /// replicated yet.
     ///
     /// # Errors
-    /// See [`Trouble`].
+    /// See [`StorageError`].
     pub async fn find(
         &self,
         name: &Name,
-        heard: Option<Position>,
-    ) -> Result<(Option<Stored>, Position), Trouble> {
+        min_position: Option<Position>,
+    ) -> Result<(Option<StoredLink>, Position), StorageError> {
         let hk = self.hk(name);
         let shard = self.shards.of(hk);
-        let ask = |freshness| {
+        let query = |freshness| {
             let args = vec![hk.into(), name.as_str().into()];
-            self.read_as(freshness, Priority::P0, shard, &FIND, args)
+            self.read_with(freshness, Priority::P0, shard, &FIND, args)
         };
-        if let Some(heard) = heard.filter(|_| shard.has_standbys()) {
-            // Not `AtLeast`, which would wait: after a failover that lost something the position may not come for long.
-            let found = ask(Freshness::Any).await?;
-            if let Some(row) = found.rows.first().filter(|_| found.at >= heard) {
-                return Ok((Some(stored(row)?), found.at));
+        if let Some(min_position) = min_position.filter(|_| shard.has_standbys()) {
+            // Not `AtLeast`, which would wait: after a failover that lost writes, the position may not be
+            // reached for a long time.
+            let found = query(Freshness::Any).await?;
+            if let Some(row) = found.rows.first().filter(|_| found.at >= min_position) {
+                return Ok((Some(parse_link(row)?), found.at));
             }
         }
-        let found = ask(Freshness::Primary).await?;
-        Ok((found.rows.first().map(stored).transpose()?, found.at))
+        let found = query(Freshness::Primary).await?;
+        Ok((found.rows.first().map(parse_link).transpose()?, found.at))
     }
 
-    /// Deletes a link, or leaves it deleted. Returns the position.
+    /// Deletes a link, idempotently, and returns the commit position.
     ///
     /// # Errors
-    /// [`Trouble::Conflict`] when there never was such a link; see [`Trouble`].
-    pub async fn delete(&self, name: &Name, now: Wall, deadline: Deadline) -> Result<Position, Trouble> {
+    /// [`StorageError::Conflict`] if the link never existed; see [`StorageError`].
+    pub async fn delete(&self, name: &Name, now: Wall, deadline: Deadline) -> Result<Position, StorageError> {
         let hk = self.hk(name);
         let args = vec![hk.into(), name.as_str().into(), now.0.into()];
         let delete = batch(hk, None, Op { sql: &DELETE, args, expect: Expect::Rows(1) }, Some(name));
-        let (written, _) = self.write_settled(self.shards.of(hk), &delete, deadline).await;
-        written.map(|(at, ..)| at)
+        let (written, _) = self.write_with_retry(self.shards.of(hk), &delete, deadline).await;
+        written.map(|(position, ..)| position)
     }
 
-    /// At most `max` links after `after`: the shards one after the other, each in the order of its hash keys. The
-    /// order says nothing to people, but no link is shown twice or skipped while others come and go.
+    /// Returns at most `max` links after `after`, ordered by shard and then by shard-key hash. The order is
+    /// arbitrary but stable, so concurrent changes never repeat or skip a link.
     ///
     /// # Errors
-    /// See [`Trouble`].
-    pub async fn page(&self, after: Option<&Name>, max: usize) -> Result<Vec<Stored>, Trouble> {
-        let begin = (i64::MIN, "");
+    /// See [`StorageError`].
+    pub async fn page(&self, after: Option<&Name>, max: usize) -> Result<Vec<StoredLink>, StorageError> {
+        let start = (i64::MIN, "");
         let after = after.map(|name| (self.hk(name), name.as_str()));
         let first = after.map_or(0, |(hk, _)| self.shards.index_of(hk));
         let mut links = Vec::new();
         for index in first..self.shards.len() {
-            let (hk, code) = after.filter(|_| index == first).unwrap_or(begin);
+            let (hk, code) = after.filter(|_| index == first).unwrap_or(start);
             let args = vec![hk.into(), code.into(), Value::Int((max - links.len()) as i64)];
             let found = self.read(Priority::P3, self.shards.get(index), &PAGE, args).await?;
             for row in &found.rows {
-                links.push(stored(row)?);
+                links.push(parse_link(row)?);
             }
             if links.len() >= max {
                 break;
@@ -378,11 +390,11 @@ impl Storage {
         Ok(links)
     }
 
-    /// The newest position of a shard, which any read carries.
+    /// A shard's latest position, taken from a dummy read.
     ///
     /// # Errors
-    /// See [`Trouble`].
-    pub async fn position(&self, shard: u32) -> Result<Position, Trouble> {
+    /// See [`StorageError`].
+    pub async fn position(&self, shard: u32) -> Result<Position, StorageError> {
         let shard = self.shards.get(shard);
         Ok(self.read(Priority::P0, shard, &FIND, vec![shard.hk_min().into(), "".into()]).await?.at)
     }
@@ -393,104 +405,113 @@ impl Storage {
         shard: &Shard,
         sql: &'static Sql,
         args: Vec<Value>,
-    ) -> Result<Fresh<Rows>, Trouble> {
-        self.read_as(Freshness::Primary, priority, shard, sql, args).await
+    ) -> Result<ReadResponse<Rows>, StorageError> {
+        self.read_with(Freshness::Primary, priority, shard, sql, args).await
     }
 
-    async fn read_as(
+    async fn read_with(
         &self,
         freshness: Freshness,
         priority: Priority,
         shard: &Shard,
         sql: &'static Sql,
         args: Vec<Value>,
-    ) -> Result<Fresh<Rows>, Trouble> {
-        let begun = self.clock.now();
+    ) -> Result<ReadResponse<Rows>, StorageError> {
+        let started = self.clock.now();
         let guard = &self.guards[shard.index() as usize].reads;
-        let read = timeout(READ_PATIENCE, async {
+        let read = timeout(READ_TIMEOUT, async {
             if let Some(slow) = &self.slow {
-                let _place = slow.acquire().await;
+                let _permit = slow.acquire().await;
                 sleep(SLOW_READ).await;
             }
             shard.read(freshness, sql, args).await
         });
         let read =
             guard.call(priority, read, |read| read.as_ref().map_or(Outcome::Timeout, read_outcome)).await?;
-        self.metrics.store_read_seconds.observe(self.clock.now().since(begun).as_secs_f64());
-        read.map_err(|_| Trouble::Busy)?.map_err(trouble_of)
+        self.metrics.store_read_seconds.observe(self.clock.now().since(started).as_secs_f64());
+        read.map_err(|_| StorageError::Busy)?.map_err(read_error)
     }
 
-    /// Writes, and if the fate of that is unknown writes the same once more to learn it, time permitting. The
-    /// batch must be one that may be repeated. Also says whether it was.
-    async fn write_settled(
+    /// Writes `batch`, and retries once if the outcome is unknown and the deadline allows. The batch must be
+    /// safe to repeat. Also returns whether it was retried.
+    async fn write_with_retry(
         &self,
         shard: &Shard,
         batch: &Batch,
         deadline: Deadline,
-    ) -> (Result<Committed, Trouble>, bool) {
-        let once = self.write(shard, batch, deadline).await;
-        if once != Err(Trouble::Unknown) || deadline.is_past(self.clock.now()) {
-            return (once, false);
+    ) -> (Result<Committed, StorageError>, bool) {
+        let first_attempt = self.write(shard, batch, deadline).await;
+        if first_attempt != Err(StorageError::OutcomeUnknown) || deadline.is_past(self.clock.now()) {
+            return (first_attempt, false);
         }
-        let again = match self.write(shard, batch, deadline).await {
-            // These two see what the first try did. All others leave its fate as unknown as it was.
-            known @ (Ok(_) | Err(Trouble::Conflict | Trouble::KeyReused)) => known,
-            Err(_) => Err(Trouble::Unknown),
+        let second = match self.write(shard, batch, deadline).await {
+            // These results reflect the first attempt. Any other error leaves its outcome unknown.
+            conclusive @ (Ok(_) | Err(StorageError::Conflict | StorageError::KeyReused)) => conclusive,
+            Err(_) => Err(StorageError::OutcomeUnknown),
         };
-        (again, true)
+        (second, true)
     }
 
-    async fn write(&self, shard: &Shard, batch: &Batch, deadline: Deadline) -> Result<Committed, Trouble> {
-        let begun = self.clock.now();
-        if deadline.is_past(begun) {
-            return Err(Trouble::Late);
+    async fn write(
+        &self,
+        shard: &Shard,
+        batch: &Batch,
+        deadline: Deadline,
+    ) -> Result<Committed, StorageError> {
+        let started = self.clock.now();
+        if deadline.is_past(started) {
+            return Err(StorageError::DeadlineExceeded);
         }
         let guard = &self.guards[shard.index() as usize].writes;
-        let judge = |written: &Written| write_outcome(written, deadline, self.clock.now());
+        let classify = |written: &WriteOutcome| write_outcome(written, deadline, self.clock.now());
         let write = async {
-            // Giving up waiting does not undo it: that is exactly what unknown means.
-            timeout(WRITE_PATIENCE, shard.write(batch.clone(), deadline.at)).await.unwrap_or(Written::Unknown)
+            // A timeout does not cancel the write, so the outcome is unknown.
+            timeout(WRITE_TIMEOUT, shard.write(batch.clone(), deadline.at))
+                .await
+                .unwrap_or(WriteOutcome::Unknown)
         };
-        let written = guard.call(Priority::P0, write, judge).await?;
+        let written = guard.call(Priority::P0, write, classify).await?;
         let now = self.clock.now();
-        self.metrics.store_write_seconds.observe(now.since(begun).as_secs_f64());
+        self.metrics.store_write_seconds.observe(now.since(started).as_secs_f64());
         match written {
-            Written::Committed { at, rows, again } => Ok((at, rows, again)),
-            Written::Unknown if deadline.is_past(now) => Err(Trouble::Late),
-            Written::Unknown => Err(Trouble::Unknown),
-            Written::Rejected(why) => Err(match why {
-                Why::Conflict { .. } => Trouble::Conflict,
-                Why::KeyReused => Trouble::KeyReused,
-                Why::Busy if deadline.is_past(now) => Trouble::Late,
-                Why::Busy => Trouble::Busy,
-                Why::ReadOnly | Why::Fenced { .. } => Trouble::ReadOnly,
-                Why::TooLarge | Why::Invalid(_) => Trouble::Broken(why.to_string()),
+            WriteOutcome::Committed { at: position, rows, again: replayed } => Ok((position, rows, replayed)),
+            WriteOutcome::Unknown if deadline.is_past(now) => Err(StorageError::DeadlineExceeded),
+            WriteOutcome::Unknown => Err(StorageError::OutcomeUnknown),
+            WriteOutcome::Rejected(reason) => Err(match reason {
+                RejectReason::Conflict { .. } => StorageError::Conflict,
+                RejectReason::KeyReused => StorageError::KeyReused,
+                RejectReason::Busy if deadline.is_past(now) => StorageError::DeadlineExceeded,
+                RejectReason::Busy => StorageError::Busy,
+                RejectReason::ReadOnly | RejectReason::Fenced { .. } => StorageError::ReadOnly,
+                RejectReason::TooLarge | RejectReason::Invalid(_) => {
+                    StorageError::Internal(reason.to_string())
+                }
             }),
         }
     }
 }
 
-/// Position, the rows of each statement, and whether it had been done before.
+/// The position, each statement's rows, and whether the write was a replay.
 type Committed = (Position, Vec<Rows>, bool);
 
-fn batch(hk: i64, key: Option<Idem>, op: Op, news: Option<&Name>) -> Batch {
-    Batch { hk, key, owned: None, ops: vec![op], tell: news.map(changed).into_iter().collect() }
+fn batch(hk: i64, key: Option<IdempotencyKey>, op: Op, changed_name: Option<&Name>) -> Batch {
+    Batch { hk, key, owned: None, ops: vec![op], tell: changed_name.map(change_event).into_iter().collect() }
 }
 
-fn changed(name: &Name) -> Event {
-    Event::new(CHANGED, name.as_str().as_bytes(), Vec::new())
+fn change_event(name: &Name) -> Event {
+    Event::new(CHANGE_TOPIC, name.as_str().as_bytes(), Vec::new())
 }
 
-fn first(rows: &[Rows]) -> Result<&Row, Trouble> {
+fn first_row(rows: &[Rows]) -> Result<&Row, StorageError> {
     rows.first()
         .and_then(|r| r.first())
-        .ok_or_else(|| Trouble::Broken("the statement returned no row".to_owned()))
+        .ok_or_else(|| StorageError::Internal("the statement returned no row".to_owned()))
 }
 
-fn stored(row: &Row) -> Result<Stored, Trouble> {
-    let name =
-        Name::parse(row.text(0)?).ok_or_else(|| Trouble::Broken("a stored code is malformed".to_owned()))?;
-    Ok(Stored {
+fn parse_link(row: &Row) -> Result<StoredLink, StorageError> {
+    let name = Name::parse(row.text(0)?)
+        .ok_or_else(|| StorageError::Internal("a stored code is malformed".to_owned()))?;
+    Ok(StoredLink {
         name,
         url: row.text(1)?.to_owned(),
         created_at: Wall(row.int(2)?),
@@ -498,24 +519,29 @@ fn stored(row: &Row) -> Result<Stored, Trouble> {
     })
 }
 
-/// What a write says of the store. A conflict is an answer; so is a wrong statement, which is our own fault.
-fn write_outcome(written: &Written, deadline: Deadline, now: Mono) -> Outcome {
+/// Classifies a write for the breaker. A conflict or an invalid statement is not a failure of the store.
+fn write_outcome(written: &WriteOutcome, deadline: Deadline, now: Mono) -> Outcome {
     match written {
-        Written::Committed { .. } => Outcome::Success,
-        // A caller with no time to spare must not open the breaker for everyone.
-        Written::Unknown | Written::Rejected(Why::Busy | Why::ReadOnly) if deadline.is_past(now) => {
+        WriteOutcome::Committed { .. } => Outcome::Success,
+        // A caller with a short deadline must not open the breaker for all callers.
+        WriteOutcome::Unknown | WriteOutcome::Rejected(RejectReason::Busy | RejectReason::ReadOnly)
+            if deadline.is_past(now) =>
+        {
             Outcome::Abandoned
         }
-        Written::Unknown => Outcome::Failed,
-        Written::Rejected(why) => match why {
-            Why::Conflict { .. } | Why::KeyReused | Why::TooLarge | Why::Invalid(_) => Outcome::Success,
-            Why::ReadOnly | Why::Fenced { .. } => Outcome::Failed,
-            Why::Busy => Outcome::Overloaded,
+        WriteOutcome::Unknown => Outcome::Failed,
+        WriteOutcome::Rejected(reason) => match reason {
+            RejectReason::Conflict { .. }
+            | RejectReason::KeyReused
+            | RejectReason::TooLarge
+            | RejectReason::Invalid(_) => Outcome::Success,
+            RejectReason::ReadOnly | RejectReason::Fenced { .. } => Outcome::Failed,
+            RejectReason::Busy => Outcome::Overloaded,
         },
     }
 }
 
-fn read_outcome(read: &Result<Fresh<Rows>, ReadError>) -> Outcome {
+fn read_outcome(read: &Result<ReadResponse<Rows>, ReadError>) -> Outcome {
     match read {
         Ok(_) | Err(ReadError::TooMany | ReadError::Invalid(_)) => Outcome::Success,
         Err(ReadError::Busy) => Outcome::Overloaded,
@@ -524,10 +550,10 @@ fn read_outcome(read: &Result<Fresh<Rows>, ReadError>) -> Outcome {
     }
 }
 
-fn trouble_of(error: ReadError) -> Trouble {
+fn read_error(error: ReadError) -> StorageError {
     match error {
-        ReadError::Busy => Trouble::Busy,
-        other => Trouble::Broken(other.to_string()),
+        ReadError::Busy => StorageError::Busy,
+        other => StorageError::Internal(other.to_string()),
     }
 }
 
@@ -536,9 +562,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_write_that_outlasts_its_callers_patience_is_no_failure_of_the_store() {
+    fn write_past_caller_deadline_is_not_a_store_failure() {
         let deadline = Deadline { at: Mono(10) };
-        for written in [Written::Unknown, Written::Rejected(Why::ReadOnly)] {
+        for written in [WriteOutcome::Unknown, WriteOutcome::Rejected(RejectReason::ReadOnly)] {
             assert_eq!(write_outcome(&written, deadline, Mono(9)), Outcome::Failed);
             assert_eq!(write_outcome(&written, deadline, Mono(11)), Outcome::Abandoned);
         }

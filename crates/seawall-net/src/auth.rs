@@ -1,7 +1,8 @@
-//! Who is calling: the credentials of a request, and whether its caller is on this machine.
+//! Parses request credentials and detects whether the caller is on this machine.
 //!
-//! A loopback socket says nothing about the caller, because a proxy on this machine connects from loopback too. So
-//! the headers that proxies and browsers add decide. A proxy that adds none cannot be told from a local program.
+//! A loopback socket does not prove that the caller is local, because a local proxy also connects from
+//! loopback. The headers that proxies and browsers add decide instead. A proxy that adds none is
+//! indistinguishable from a local program.
 
 use std::net::IpAddr;
 
@@ -9,13 +10,13 @@ use http::header::{AUTHORIZATION, FORWARDED, ORIGIN, VIA};
 use http::uri::Authority;
 use http::{HeaderMap, HeaderName, HeaderValue};
 
-/// Headers in which a proxy lists the addresses of its clients.
+/// Headers in which a proxy lists client addresses.
 const CLIENT_ADDRESSES: [HeaderName; 2] =
     [HeaderName::from_static("x-forwarded-for"), HeaderName::from_static("x-real-ip")];
-/// Headers that show a proxy without an address that we read.
+/// Headers that reveal a proxy, but whose addresses are not parsed.
 const OTHER_PROXY_HEADERS: [HeaderName; 2] = [FORWARDED, VIA];
 
-/// The word before a token.
+/// The authentication scheme of an `Authorization` header.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Scheme {
@@ -30,9 +31,9 @@ pub enum Scheme {
 /// Splits an `Authorization` value into scheme and token. Schemes are case-insensitive (RFC 9110, 11.1).
 #[must_use]
 pub fn parse(value: &[u8]) -> (Scheme, &[u8]) {
-    let split = |(scheme, word): (Scheme, &[u8])| {
-        let (start, token) = value.split_at_checked(word.len())?;
-        start.eq_ignore_ascii_case(word).then(|| (scheme, token.trim_ascii()))
+    let split = |(scheme, prefix): (Scheme, &[u8])| {
+        let (start, token) = value.split_at_checked(prefix.len())?;
+        start.eq_ignore_ascii_case(prefix).then(|| (scheme, token.trim_ascii()))
     };
     let schemes = [(Scheme::Bearer, &b"Bearer "[..]), (Scheme::Bot, b"Bot ")];
     schemes.into_iter().find_map(split).unwrap_or((Scheme::Bare, value))
@@ -52,22 +53,21 @@ pub fn bearer(headers: &HeaderMap) -> Option<&str> {
     credentials(headers).and_then(|(scheme, token)| (scheme == Scheme::Bearer).then_some(token))
 }
 
-/// Who sent a request that arrived on a loopback socket.
+/// The origin of a request that arrived on a loopback socket.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Caller {
-    /// A program on this machine, directly.
     Local,
-    /// A program on this machine, through a proxy that says so.
+    /// A local program, behind a proxy that forwards its address.
     LocalThroughProxy,
-    /// Another machine, a web page of another machine, or a proxy that does not name its client.
+    /// Another machine, a web page served by another machine, or a proxy that does not identify its client.
     Remote,
 }
 
 impl Caller {
-    pub(crate) fn of(headers: &HeaderMap) -> Caller {
+    pub(crate) fn from_headers(headers: &HeaderMap) -> Caller {
         let mut addresses = CLIENT_ADDRESSES.into_iter().flat_map(|name| headers.get_all(name)).peekable();
         let is_proxied = addresses.peek().is_some();
-        // Every address counts: a client can put any before its own, but cannot remove its own.
+        // Check every address: a client can prepend fake ones, but cannot remove its own.
         let is_local = addresses.all(lists_only_loopback)
             && !OTHER_PROXY_HEADERS.iter().any(|name| headers.contains_key(name))
             && headers.get_all(ORIGIN).iter().all(is_local_origin);
@@ -103,12 +103,12 @@ pub(crate) fn is_local_host(authority: &str) -> bool {
 #[must_use]
 pub fn redact(text: &str) -> String {
     const KEY: &str = "password=";
-    let word = |word: &str| {
-        let mut word = word.to_owned();
+    let redact_word = |redact_word: &str| {
+        let mut word = redact_word.to_owned();
         if let Some(start) = word.to_ascii_lowercase().find(KEY).map(|at| at + KEY.len()) {
             word.replace_range(start..word.trim_end().len(), "***");
         }
-        // The last `@`, because people paste passwords without escaping them.
+        // Use the last `@`, because passwords are often pasted unescaped.
         if let (Some(user), Some(host)) = (word.find("://").map(|at| at + 3), word.rfind('@'))
             && let Some(colon) = word.get(user..host).and_then(|credentials| credentials.find(':'))
         {
@@ -116,7 +116,7 @@ pub fn redact(text: &str) -> String {
         }
         word
     };
-    text.split_inclusive(char::is_whitespace).map(word).collect()
+    text.split_inclusive(char::is_whitespace).map(redact_word).collect()
 }
 
 #[cfg(test)]
@@ -131,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn schemes_are_read_in_any_case_and_spacing() {
+    fn schemes_parse_in_any_case_and_spacing() {
         for (value, scheme, token) in [
             ("Bearer a.b", Scheme::Bearer, "a.b"),
             ("bEARER   a.b ", Scheme::Bearer, "a.b"),
@@ -147,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn a_caller_is_local_only_if_every_header_agrees() {
+    fn caller_is_local_only_if_all_headers_agree() {
         for (pairs, caller) in [
             (&[][..], Caller::Local),
             (&[("origin", "http://app.localhost:3000")], Caller::Local),
@@ -161,12 +161,12 @@ mod tests {
             (&[("origin", "https://localhost.example")], Caller::Remote),
             (&[("origin", "null")], Caller::Remote),
         ] {
-            assert_eq!(Caller::of(&headers(pairs)), caller, "{pairs:?}");
+            assert_eq!(Caller::from_headers(&headers(pairs)), caller, "{pairs:?}");
         }
     }
 
     #[test]
-    fn passwords_are_redacted_and_the_rest_is_kept() {
+    fn redact_replaces_only_passwords() {
         for (text, redacted) in [
             ("use postgres://u:p@ss:/w@db:5432/d now", "use postgres://u:***@db:5432/d now"),
             ("redis://:secret@a", "redis://:***@a"),

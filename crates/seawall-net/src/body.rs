@@ -1,4 +1,4 @@
-//! Reading a request body: whole, at most so many bytes, and as JSON; or an error that says which of these it is not.
+//! Reads request bodies with a size limit and parses them as JSON.
 
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -11,37 +11,38 @@ use serde::de::{DeserializeOwned, IgnoredAny};
 
 use crate::problem::Problem;
 
-/// What is read and thrown away of a body that is too large. A connection closed over unread bytes is reset, and
-/// the reset can overtake the answer; beyond this much, that is the client's loss.
+/// Maximum bytes of an oversized body to read and discard. Closing a connection with unread bytes resets it,
+/// and the reset can overtake the response. Beyond this limit the client may miss the response.
 const DISCARDED_MAX: usize = 8 << 20;
 
-/// Why there is no body to work with.
+/// Why a request body could not be read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum BodyError {
-    /// It has more bytes than are taken here.
+    /// The body exceeds the size limit.
     #[error("the body is too large")]
     TooLarge,
-    /// The connection failed or the framing was wrong before its end.
-    #[error("the body broke off before its end")]
+    /// The connection failed, or the framing was invalid, before the end of the body.
+    #[error("the body is incomplete")]
     Broken,
 }
 
-/// All of the body, if it is at most `max` bytes.
+/// Reads the whole body, up to `max` bytes.
 ///
 /// # Errors
-/// It is larger, or it broke off.
-pub async fn whole(headers: &HeaderMap, mut body: Body, max: usize) -> Result<BytesMut, BodyError> {
-    let announced = body.size_hint().lower();
-    // Who asks first sends nothing when told no; a client with far too much would be cut off in the middle anyway.
-    let is_told_at_once = headers.contains_key(EXPECT) || announced > DISCARDED_MAX as u64;
-    if announced > max as u64 && is_told_at_once {
+/// The body is larger than `max`, or incomplete.
+pub async fn read_limited(headers: &HeaderMap, mut body: Body, max: usize) -> Result<BytesMut, BodyError> {
+    let declared_len = body.size_hint().lower();
+    // A client that sent `Expect` sends no body once rejected. A body above the discard limit would be cut
+    // off anyway.
+    let reject_early = headers.contains_key(EXPECT) || declared_len > DISCARDED_MAX as u64;
+    if declared_len > max as u64 && reject_early {
         return Err(BodyError::TooLarge);
     }
     let mut bytes = BytesMut::new();
     let mut discarded = 0;
     while let Some(frame) = poll_fn(|cx| Pin::new(&mut body).poll_frame(cx)).await {
         let frame = frame.map_err(|error| {
-            tracing::debug!(%error, "a request body broke off");
+            tracing::debug!(%error, "failed to read a request body");
             BodyError::Broken
         })?;
         let Ok(data) = frame.into_data() else { continue };
@@ -58,12 +59,12 @@ pub async fn whole(headers: &HeaderMap, mut body: Body, max: usize) -> Result<By
     if discarded > 0 { Err(BodyError::TooLarge) } else { Ok(bytes) }
 }
 
-/// The same, with what clients of our own APIs are told.
+/// Like [`read_limited`], but fails with an API error response.
 ///
 /// # Errors
 /// 413 `body_too_large` or 400 `incomplete_body`.
 pub async fn read(headers: &HeaderMap, body: Body, max: usize) -> Result<BytesMut, Problem> {
-    whole(headers, body, max).await.map_err(|error| match error {
+    read_limited(headers, body, max).await.map_err(|error| match error {
         BodyError::TooLarge => {
             let message = format!("the body has more than {max} bytes");
             Problem::new(StatusCode::PAYLOAD_TOO_LARGE, "body_too_large", message)
@@ -72,23 +73,29 @@ pub async fn read(headers: &HeaderMap, body: Body, max: usize) -> Result<BytesMu
     })
 }
 
-/// A body as the JSON that is expected here.
+/// Deserializes a JSON body.
 ///
 /// # Errors
-/// 400 `bad_json` where it is none, 400 `bad_body` where it says something else.
+/// 400 `bad_json` if it is not valid JSON, 400 `bad_body` if it does not match `T`.
 pub fn parse<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Problem> {
     let not_json = |e: serde_json::Error| bad_request("bad_json", format!("not JSON: {e}"));
     serde_json::from_slice(bytes).map_err(|e| match serde_json::from_slice::<IgnoredAny>(bytes) {
-        // serde's message names the field and where it stands.
+        // serde's message names the field and its position.
         Ok(_) if e.is_data() => bad_request("bad_body", e.to_string()),
         Ok(_) => not_json(e),
-        // It may break off after a field that is wrong; what is no JSON at all is said first.
+        // A syntax error takes precedence over an invalid field that comes before it.
         Err(e) => not_json(e),
     })
 }
 
 fn bad_request(code: &'static str, message: String) -> Problem {
     Problem::new(StatusCode::BAD_REQUEST, code, message)
+}
+
+#[doc(hidden)]
+#[deprecated = "use `read_limited`"]
+pub async fn whole(headers: &HeaderMap, body: Body, max: usize) -> Result<BytesMut, BodyError> {
+    read_limited(headers, body, max).await
 }
 
 #[cfg(test)]
@@ -99,38 +106,38 @@ mod tests {
 
     use super::*;
 
-    async fn sized(n: usize) -> Result<usize, BodyError> {
-        whole(&HeaderMap::new(), Body::from(vec![b'x'; n]), 100).await.map(|b| b.len())
+    async fn read_len(n: usize) -> Result<usize, BodyError> {
+        read_limited(&HeaderMap::new(), Body::from(vec![b'x'; n]), 100).await.map(|b| b.len())
     }
 
     #[tokio::test]
-    async fn a_body_may_be_as_large_as_allowed_and_no_larger() {
-        assert_eq!(sized(0).await, Ok(0));
-        assert_eq!(sized(100).await, Ok(100));
+    async fn body_is_accepted_up_to_the_limit() {
+        assert_eq!(read_len(0).await, Ok(0));
+        assert_eq!(read_len(100).await, Ok(100));
         for large in [101, DISCARDED_MAX, DISCARDED_MAX + 1] {
-            assert_eq!(sized(large).await, Err(BodyError::TooLarge), "{large}");
+            assert_eq!(read_len(large).await, Err(BodyError::TooLarge), "{large}");
         }
     }
 
     #[tokio::test]
-    async fn who_asks_before_sending_is_told_before_sending() {
-        let asks = HeaderMap::from_iter([(EXPECT, http::HeaderValue::from_static("100-continue"))]);
-        assert_eq!(whole(&asks, Body::new(Unread), 100).await, Err(BodyError::TooLarge));
+    async fn expect_continue_is_rejected_before_reading() {
+        let headers = HeaderMap::from_iter([(EXPECT, http::HeaderValue::from_static("100-continue"))]);
+        assert_eq!(read_limited(&headers, Body::new(UnreadableBody), 100).await, Err(BodyError::TooLarge));
     }
 
     #[tokio::test]
-    async fn clients_are_told_how_much_is_too_much() {
-        let told = |n: usize| async move {
+    async fn oversized_body_returns_body_too_large() {
+        let read_body = |n: usize| async move {
             read(&HeaderMap::new(), Body::from(vec![b'x'; n]), 100).await.map(|b| b.len()).map_err(|p| p.code)
         };
-        assert_eq!(told(100).await, Ok(100));
-        assert_eq!(told(101).await, Err("body_too_large"));
-        assert_eq!(told(10 << 20).await, Err("body_too_large"));
+        assert_eq!(read_body(100).await, Ok(100));
+        assert_eq!(read_body(101).await, Err("body_too_large"));
+        assert_eq!(read_body(10 << 20).await, Err("body_too_large"));
     }
 
     #[derive(Debug, serde::Deserialize)]
     #[serde(deny_unknown_fields)]
-    #[expect(dead_code, reason = "read and thrown away")]
+    #[expect(dead_code, reason = "only deserialized")]
     struct Link {
         url: String,
         alias: Option<String>,
@@ -142,8 +149,8 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_json_is_told_from_what_is_not_expected() {
-        for odd in [
+    fn parse_distinguishes_bad_json_from_bad_body() {
+        for invalid in [
             &b""[..],
             b"{",
             b"url=http://x/",
@@ -152,9 +159,9 @@ mod tests {
             b"{\"x\":1, y}",
             &[b'['; 100_000],
         ] {
-            assert_eq!(error(odd).0, "bad_json", "{:?}", &odd[..odd.len().min(20)]);
+            assert_eq!(error(invalid).0, "bad_json", "{:?}", &invalid[..invalid.len().min(20)]);
         }
-        for (odd, named) in [
+        for (invalid, expected) in [
             (r#"{"url":"http://x/","alais":"x"}"#, "`alais`"),
             (r#"{"alias":"x"}"#, "`url`"),
             (r#"{"url":"http://x/","url":"http://y/"}"#, "`url`"),
@@ -162,15 +169,15 @@ mod tests {
             ("[5]", "string"),
             ("null", "null"),
         ] {
-            let (code, message) = error(odd.as_bytes());
-            assert!(code == "bad_body" && message.contains(named), "{odd}: {code} {message}");
+            let (code, message) = error(invalid.as_bytes());
+            assert!(code == "bad_body" && message.contains(expected), "{invalid}: {code} {message}");
         }
     }
 
-    /// A body that announces 101 bytes and must not be read.
-    struct Unread;
+    /// A body that declares 101 bytes and panics if it is read.
+    struct UnreadableBody;
 
-    impl HttpBody for Unread {
+    impl HttpBody for UnreadableBody {
         type Data = bytes::Bytes;
         type Error = axum::Error;
 
@@ -178,7 +185,7 @@ mod tests {
             self: Pin<&mut Self>,
             _: &mut Context<'_>,
         ) -> Poll<Option<Result<Frame<Self::Data>, Self::Error>>> {
-            panic!("read although it was refused");
+            panic!("a rejected body was read");
         }
 
         fn size_hint(&self) -> http_body::SizeHint {

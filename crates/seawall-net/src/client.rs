@@ -1,17 +1,17 @@
-//! An HTTP/1.1 client with a pool of connections per address.
+//! HTTP/1.1 client with a connection pool per address.
 //!
-//! ## When a connection is used again
+//! ## Connection reuse
 //!
-//! Only after the answer's body was read to its end: a connection with unread bytes, or one whose exchange
-//! was given up, is closed. An idle one is kept for less time than our servers keep theirs, because a request
-//! sent into a closing connection is lost.
+//! A connection is reused only after its response body was read to the end. One with unread bytes or a
+//! cancelled request is closed. The idle timeout is shorter than that of our servers, because a request sent
+//! on a closing connection is lost.
 //!
-//! ## The one silent retry
+//! ## Transparent retry
 //!
-//! A pooled connection may have been closed by the other side a moment ago. If it had been used before, not a
-//! byte of an answer came, and the request may be sent again (none of it was written, or it is kept and may
-//! happen twice: RFC 9110 §9.2.2), one fresh connection is tried without telling anyone. Every other failure is
-//! the caller's to judge.
+//! The peer may have just closed a pooled connection. The client retries once on a new connection if the
+//! connection was reused, no response byte arrived, and the request is safe to resend: either none of it was
+//! written, or it is buffered and idempotent (RFC 9110 §9.2.2). All other failures are returned to the
+//! caller.
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
@@ -34,20 +34,20 @@ use tokio::time::timeout;
 
 use crate::tasks::Tasks;
 
-/// Makes a repeated request harmless (draft-ietf-httpapi-idempotency-key-header).
+/// Makes a request safe to repeat (draft-ietf-httpapi-idempotency-key-header).
 const IDEMPOTENCY_KEY: http::HeaderName = http::HeaderName::from_static("idempotency-key");
 /// Idle connections kept per address; more are closed.
 const IDLE_PER_ADDR_MAX: usize = 256;
-/// Addresses with idle connections; beyond this, none are kept for new ones.
+/// Maximum addresses in the pool. Connections to further addresses are not pooled.
 const ADDRS_MAX: usize = 16_384;
 /// Below the 30 s after which our own servers close an idle connection.
 const IDLE_MAX: Duration = Duration::from_secs(15);
-/// Longest wait for a connection, however long an answer may take.
+/// Upper bound on the connect timeout, regardless of the request timeout.
 const CONNECT_MAX: Duration = Duration::from_secs(5);
-/// A connection whose last exchange is over becomes ready at once, or not at all.
+/// Wait for a pooled connection to become ready. After its last response it is ready immediately or never.
 const READY_MAX: Duration = Duration::from_millis(50);
 
-/// A pooled HTTP/1.1 client. Cheap to clone; one per start of a system.
+/// A pooled HTTP/1.1 client. Cheap to clone; create one per incarnation of a system.
 #[derive(Clone)]
 pub struct Client(Arc<Inner>);
 
@@ -60,7 +60,7 @@ struct Inner {
 #[derive(Default)]
 struct Pool {
     by_addr: HashMap<SocketAddr, Vec<Idle>>,
-    swept: Mono,
+    last_sweep: Mono,
 }
 
 struct Idle {
@@ -68,36 +68,37 @@ struct Idle {
     since: Mono,
 }
 
-/// A try that brought no answer.
+/// An attempt that produced no response.
 #[derive(Debug, thiserror::Error)]
-#[error("{what}")]
+#[error("{message}")]
 pub struct ClientError {
-    /// What to count it as.
+    /// The outcome to report to policies.
     pub outcome: Outcome,
-    /// False when the other side cannot have seen any of the request.
+    /// False if the server cannot have received any of the request.
     pub reached: bool,
-    what: &'static str,
+    message: &'static str,
     #[source]
     source: Option<hyper::Error>,
 }
 
 impl ClientError {
-    fn new(outcome: Outcome, reached: bool, what: &'static str) -> ClientError {
-        ClientError { outcome, reached, what, source: None }
+    fn new(outcome: Outcome, reached: bool, message: &'static str) -> ClientError {
+        ClientError { outcome, reached, message, source: None }
     }
 }
 
-/// A request body that can be sent again, or one that is gone once a try has begun to send it.
+/// A request body: either buffered and replayable, or streamed and consumed by the first attempt that sends
+/// it.
 #[derive(Debug)]
 pub enum Payload {
-    /// All of it, in memory.
+    /// Buffered in memory.
     Kept(Bytes),
-    /// Read from somewhere as it is sent; `None` once that has begun.
+    /// Streamed from its source; `None` once sending has started.
     Stream(Option<Body>),
 }
 
 impl Payload {
-    /// Whether another try could send it whole.
+    /// Whether another attempt could send the whole body.
     #[must_use]
     pub fn is_replayable(&self) -> bool {
         !matches!(self, Payload::Stream(None))
@@ -118,54 +119,54 @@ impl Client {
         Client(Arc::new(Inner { clock, tasks, idle: Mutex::default() }))
     }
 
-    /// Sends a request and reads the whole answer.
+    /// Sends a request and reads the whole response.
     ///
     /// # Errors
-    /// No answer within `patience`, or one longer than `body_max` bytes.
+    /// No complete response within `total_timeout`, or a body longer than `body_max` bytes.
     pub async fn call(
         &self,
         addr: SocketAddr,
         request: Request<Bytes>,
-        patience: Duration,
+        total_timeout: Duration,
         body_max: usize,
     ) -> Result<Response<Bytes>, ClientError> {
-        let whole = async {
+        let response_future = async {
             let (head, body) = request.into_parts();
-            let connect = patience.min(CONNECT_MAX);
-            let answer = self.send(addr, head, &mut Payload::Kept(body), connect, patience).await?;
-            let (head, body) = answer.into_parts();
+            let connect_timeout = total_timeout.min(CONNECT_MAX);
+            let response =
+                self.send(addr, head, &mut Payload::Kept(body), connect_timeout, total_timeout).await?;
+            let (head, body) = response.into_parts();
             match Limited::new(body, body_max).collect().await {
                 Ok(body) => Ok(Response::from_parts(head, body.to_bytes())),
-                Err(_) => Err(ClientError::new(
-                    Outcome::Failed,
-                    true,
-                    "the answer broke off or is longer than allowed",
-                )),
+                Err(_) => {
+                    Err(ClientError::new(Outcome::Failed, true, "the response is incomplete or too large"))
+                }
             }
         };
-        match timeout(patience, whole).await {
-            Ok(answer) => answer,
-            Err(_) => Err(ClientError::new(Outcome::Timeout, true, "no answer in time")),
+        match timeout(total_timeout, response_future).await {
+            Ok(result) => result,
+            Err(_) => Err(ClientError::new(Outcome::Timeout, true, "timed out waiting for the response")),
         }
     }
 
-    /// Sends a request and returns when the head of the answer is here. A `payload` that was not touched, because
-    /// no connection could be made, is still there for another try.
+    /// Sends a request and returns once the response head arrives. If connecting fails, `payload` is left
+    /// intact for another attempt.
     ///
     /// # Errors
-    /// When no connection could be made within `connect`, or no head came within `respond` (both from now).
+    /// No connection within `connect_timeout`, or no response head within `response_timeout`. Both are
+    /// measured from the call.
     pub async fn send(
         &self,
         addr: SocketAddr,
         head: http::request::Parts,
         payload: &mut Payload,
-        connect: Duration,
-        respond: Duration,
-    ) -> Result<Response<Reply>, ClientError> {
-        let whole = self.send_untimed(addr, head, payload, connect);
-        match timeout(respond, whole).await {
-            Ok(answer) => answer,
-            Err(_) => Err(ClientError::new(Outcome::Timeout, true, "no answer in time")),
+        connect_timeout: Duration,
+        response_timeout: Duration,
+    ) -> Result<Response<ResponseBody>, ClientError> {
+        let response_future = self.send_untimed(addr, head, payload, connect_timeout);
+        match timeout(response_timeout, response_future).await {
+            Ok(result) => result,
+            Err(_) => Err(ClientError::new(Outcome::Timeout, true, "timed out waiting for the response")),
         }
     }
 
@@ -174,28 +175,30 @@ impl Client {
         addr: SocketAddr,
         head: http::request::Parts,
         payload: &mut Payload,
-        connect: Duration,
-    ) -> Result<Response<Reply>, ClientError> {
+        connect_timeout: Duration,
+    ) -> Result<Response<ResponseBody>, ClientError> {
         let (sender, reused) = match self.checkout(addr).await {
             Some(pooled) => (pooled, true),
-            None => (self.connect(addr, connect).await?, false),
+            None => (self.connect(addr, connect_timeout).await?, false),
         };
-        let again = (reused && may_happen_twice(&head)).then(|| head.clone());
+        let retry_head = (reused && is_idempotent(&head)).then(|| head.clone());
         let first = self.exchange(addr, sender, Request::from_parts(head, payload.take())).await;
-        let lost = match first {
-            Ok(answer) => return Ok(answer),
-            Err(lost) => lost,
+        let failure = match first {
+            Ok(response) => return Ok(response),
+            Err(failure) => failure,
         };
-        let request = match (lost.request, again) {
-            // Not a byte of it was written.
+        let request = match (failure.request, retry_head) {
+            // None of the request was written.
             (Some(request), _) if reused => request,
-            (None, Some(head)) if lost.error.outcome == Outcome::Unreachable && payload.is_replayable() => {
+            (None, Some(head))
+                if failure.error.outcome == Outcome::Unreachable && payload.is_replayable() =>
+            {
                 Request::from_parts(head, payload.take())
             }
-            _ => return Err(lost.error),
+            _ => return Err(failure.error),
         };
-        let fresh = self.connect(addr, connect).await?;
-        self.exchange(addr, fresh, request).await.map_err(|lost| lost.error)
+        let fresh = self.connect(addr, connect_timeout).await?;
+        self.exchange(addr, fresh, request).await.map_err(|failure| failure.error)
     }
 
     async fn exchange(
@@ -203,42 +206,46 @@ impl Client {
         addr: SocketAddr,
         mut sender: SendRequest<Body>,
         request: Request<Body>,
-    ) -> Result<Response<Reply>, Lost> {
+    ) -> Result<Response<ResponseBody>, FailedAttempt> {
         match sender.try_send_request(request).await {
-            Ok(answer) => {
-                let back = GiveBack { pool: self.clone(), addr, sender: Some(sender) };
-                Ok(answer.map(|body| Reply { body, has_ended: false, back }))
+            Ok(response) => {
+                let pool_return = PoolReturn { pool: self.clone(), addr, sender: Some(sender) };
+                Ok(response.map(|body| ResponseBody { body, has_ended: false, pool_return }))
             }
             Err(mut e) => {
                 let request = e.take_message();
                 let source = e.into_error();
-                // A broken answer (bad framing, cut head) came from a live peer; silence did not.
+                // A malformed response (bad framing, truncated head) still proves that the peer is alive.
                 let outcome = if source.is_parse() { Outcome::Failed } else { Outcome::Unreachable };
                 let error = ClientError {
                     outcome,
                     reached: request.is_none(),
-                    what: "the connection broke before an answer",
+                    message: "the connection failed before a response arrived",
                     source: Some(source),
                 };
-                Err(Lost { error, request })
+                Err(FailedAttempt { error, request })
             }
         }
     }
 
-    async fn connect(&self, addr: SocketAddr, patience: Duration) -> Result<SendRequest<Body>, ClientError> {
-        let unreachable = |what| ClientError::new(Outcome::Unreachable, false, what);
-        let stream = match timeout(patience, TcpStream::connect(addr)).await {
+    async fn connect(
+        &self,
+        addr: SocketAddr,
+        connect_timeout: Duration,
+    ) -> Result<SendRequest<Body>, ClientError> {
+        let unreachable = |message| ClientError::new(Outcome::Unreachable, false, message);
+        let stream = match timeout(connect_timeout, TcpStream::connect(addr)).await {
             Ok(Ok(stream)) => stream,
             Ok(Err(_)) => return Err(unreachable("the connection was refused")),
-            Err(_) => return Err(ClientError::new(Outcome::Timeout, false, "no connection in time")),
+            Err(_) => return Err(ClientError::new(Outcome::Timeout, false, "timed out connecting")),
         };
-        // A request is one write; waiting to merge it with another only delays it.
+        // A request is one write, so Nagle's algorithm would only delay it.
         drop(stream.set_nodelay(true));
         let (sender, connection) = http1::handshake(TokioIo::new(stream))
             .await
-            .map_err(|_| unreachable("the connection broke at once"))?;
+            .map_err(|_| unreachable("the connection failed during the handshake"))?;
         self.0.tasks.connection("http-client", async move {
-            // How it ended is told to whoever waits for an answer on it.
+            // A connection error also reaches the caller that is waiting for a response.
             drop(connection.await);
         });
         Ok(sender)
@@ -257,7 +264,7 @@ impl Client {
                 }
             }
         };
-        // One patience for all that are tried: connecting anew is never far.
+        // One timeout covers all candidates, since opening a new connection is cheap.
         timeout(READY_MAX, find).await.ok().flatten()
     }
 
@@ -271,7 +278,7 @@ impl Client {
         if pool.by_addr.len() >= ADDRS_MAX && !pool.by_addr.contains_key(&addr) {
             return;
         }
-        // The newest is used first, so the oldest are the ones that time out.
+        // LIFO: the newest connection is reused first, so the oldest ones expire.
         let idle = pool.by_addr.entry(addr).or_default();
         if idle.len() < IDLE_PER_ADDR_MAX {
             idle.push(Idle { sender, since: now });
@@ -280,12 +287,12 @@ impl Client {
 }
 
 impl Pool {
-    /// Drops what has been idle for too long, for addresses nobody asks for any more as well.
+    /// Drops expired idle connections, including those to addresses no longer in use.
     fn sweep(&mut self, now: Mono) {
-        if now - self.swept < IDLE_MAX {
+        if now - self.last_sweep < IDLE_MAX {
             return;
         }
-        self.swept = now;
+        self.last_sweep = now;
         self.by_addr.retain(|_, idle| {
             idle.retain(|i| now - i.since < IDLE_MAX && !i.sender.is_closed());
             !idle.is_empty()
@@ -293,32 +300,31 @@ impl Pool {
     }
 }
 
-/// Whether a request may reach the other side twice: by its method, or because a key makes the second harmless.
-fn may_happen_twice(head: &http::request::Parts) -> bool {
+fn is_idempotent(head: &http::request::Parts) -> bool {
     head.method.is_idempotent() || head.headers.get(IDEMPOTENCY_KEY).is_some_and(|key| !key.is_empty())
 }
 
-/// A failed try, with the request if none of it was written.
-struct Lost {
+/// A failed attempt, with the request if none of it was written.
+struct FailedAttempt {
     error: ClientError,
     request: Option<Request<Body>>,
 }
 
-/// The body of an answer; gives its connection back to the pool when it was read to the end.
-pub struct Reply {
+/// A response body. Returns its connection to the pool on drop if it was read to the end.
+pub struct ResponseBody {
     body: Incoming,
-    /// The end was seen. Of a chunked body nothing else tells.
+    /// End of stream was seen. A chunked body gives no other indication.
     has_ended: bool,
-    back: GiveBack,
+    pool_return: PoolReturn,
 }
 
-struct GiveBack {
+struct PoolReturn {
     pool: Client,
     addr: SocketAddr,
     sender: Option<SendRequest<Body>>,
 }
 
-impl http_body::Body for Reply {
+impl http_body::Body for ResponseBody {
     type Data = Bytes;
     type Error = hyper::Error;
 
@@ -340,13 +346,17 @@ impl http_body::Body for Reply {
     }
 }
 
-impl Drop for Reply {
+impl Drop for ResponseBody {
     fn drop(&mut self) {
-        // Read to the end is the only state in which the next bytes belong to the next answer.
+        // Only after a fully read body do the next bytes belong to the next response.
         if http_body::Body::is_end_stream(self)
-            && let Some(sender) = self.back.sender.take()
+            && let Some(sender) = self.pool_return.sender.take()
         {
-            self.back.pool.checkin(self.back.addr, sender);
+            self.pool_return.pool.checkin(self.pool_return.addr, sender);
         }
     }
 }
+
+#[doc(hidden)]
+#[deprecated = "use `ResponseBody`"]
+pub type Reply = ResponseBody;

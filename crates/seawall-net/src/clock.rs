@@ -1,12 +1,12 @@
-//! The operating system's clocks: the only place that asks what time it is.
+//! The operating system's clocks. No other module reads the time directly.
 //!
-//! | | reads | costs | steps |
+//! | | source | cost | resolution |
 //! |---|---|---|---|
 //! | [`Clock::now`] | `CLOCK_MONOTONIC` | 21 ns | 1 ns |
-//! | [`Clock::coarse`] | `CLOCK_MONOTONIC_COARSE`: what the kernel noted at its last tick | 2 ns | a tick, 1 to 10 ms |
+//! | [`Clock::coarse`] | `CLOCK_MONOTONIC_COARSE`: the time at the kernel's last tick | 2 ns | a tick, 1 to 10 ms |
 //!
-//! Both are one clock with one beginning, so their moments may be compared: the coarse one is late by less than
-//! a tick or two and never early. [`Clock::coarse`] says what it is good for.
+//! Both share one origin, so their readings are comparable: the coarse one lags by less than a tick or two
+//! and is never ahead. See [`Clock::coarse`] for when to use it.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -15,10 +15,10 @@ use seawall_policy::{Clock, Mono, Wall};
 
 const SECOND_NS: u64 = 1_000_000_000;
 
-/// Monotonic time since this value was made, and the system's wall clock.
+/// Monotonic time since this clock was created, and the system's wall clock.
 #[derive(Debug, Clone)]
 pub struct SystemClock {
-    /// What the kernel's clock showed a second before this one's beginning, in nanoseconds.
+    /// The kernel's monotonic time one second before this clock was created, in nanoseconds.
     zero: u64,
 }
 
@@ -26,7 +26,7 @@ impl SystemClock {
     /// Starts counting at one second, so that `Mono(0)` is always in the past, also for the coarse reading.
     #[must_use]
     pub fn new() -> SystemClock {
-        // Wraps in the first second after the machine has started; so does what is subtracted from.
+        // Wraps in the first second after boot; the subtraction in `since_zero` wraps back.
         SystemClock { zero: nanos(clock_gettime(ClockId::Monotonic)).wrapping_sub(SECOND_NS) }
     }
 
@@ -38,7 +38,7 @@ impl SystemClock {
 
 #[inline]
 fn nanos(time: Timespec) -> u64 {
-    // Neither is negative: both count from the machine's start.
+    // Neither field is negative: the clock counts from boot.
     time.tv_sec.cast_unsigned() * SECOND_NS + time.tv_nsec.cast_unsigned()
 }
 
@@ -59,7 +59,7 @@ impl Clock for SystemClock {
         self.since_zero(clock_gettime(ClockId::MonotonicCoarse))
     }
 
-    #[expect(clippy::disallowed_methods, reason = "this is the clock everything else is handed")]
+    #[expect(clippy::disallowed_methods, reason = "this is the clock that all other code uses")]
     fn wall(&self) -> Wall {
         let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         Wall(i64::try_from(since.as_millis()).unwrap_or(i64::MAX))
@@ -72,26 +72,26 @@ mod tests {
 
     use super::*;
 
-    /// Of the slowest kernels, 100 ticks a second, and as much again for the one who is interrupted between.
+    /// One tick of the slowest kernels (100 Hz).
     const TICK_MAX: Duration = Duration::from_millis(10);
 
     #[test]
-    fn the_coarse_reading_is_never_early_and_late_by_a_tick_at_most() {
+    fn coarse_clock_lags_by_at_most_one_tick() {
         let clock = SystemClock::new();
-        let mut latest = Duration::ZERO;
-        // The best of several: whoever is interrupted between two readings finds the first one late.
+        let mut max_lag = Duration::ZERO;
+        // Allow a few outliers: preemption between two readings exaggerates the lag.
         let mut within = 0;
         for _ in 0..100_000 {
             let (before, coarse, after) = (clock.now(), clock.coarse(), clock.now());
             assert!(coarse <= after, "{coarse:?} {after:?}");
-            latest = latest.max(before.since(coarse));
+            max_lag = max_lag.max(before.since(coarse));
             within += usize::from(before.since(coarse) <= TICK_MAX);
         }
-        assert!(within >= 99_000, "{within} of 100000; {latest:?} late");
+        assert!(within >= 99_000, "{within} of 100000; maximum lag {max_lag:?}");
     }
 
     #[test]
-    fn neither_reading_runs_backwards_and_both_go_on() {
+    fn both_clocks_are_monotonic_and_advance() {
         let clock = SystemClock::new();
         let (first, first_coarse) = (clock.now(), clock.coarse());
         let (mut now, mut coarse) = (first, first_coarse);
@@ -104,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn it_begins_at_one_second_and_zero_is_past_for_both_readings() {
+    fn both_clocks_start_at_one_second() {
         let clock = SystemClock::new();
         let (coarse, now) = (clock.coarse(), clock.now());
         assert!(now >= Mono(SECOND_NS) && now < Mono(10 * SECOND_NS), "{now:?}");

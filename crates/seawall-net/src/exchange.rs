@@ -1,8 +1,9 @@
-//! The seam between moving bytes and deciding: what a system says about a request, without touching a socket.
+//! The [`Exchange`] trait: how a system handles HTTP requests without touching a socket.
 //!
-//! The engine reads a head and asks; the system answers at once, from memory. A system is therefore a table
-//! of pure decisions that tests call directly, and the engine underneath can be replaced without rewriting
-//! one of them. Nothing here may wait: whoever needs to answers [`Next::General`].
+//! The server reads a request head and calls the system, which decides immediately from in-memory state. A
+//! system is therefore a set of pure decisions that tests call directly, and the HTTP engine can be replaced
+//! without changing them. These callbacks must not block: a request that needs to wait returns
+//! [`Next::General`].
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -19,14 +20,14 @@ use tokio::net::TcpStream;
 use crate::problem::Problem;
 use crate::server::Connected;
 
-/// What a system decides about the requests on one port.
+/// A system's request-handling callbacks for one port.
 pub trait Exchange: Send + Sync + 'static {
-    /// What must be remembered while a request is being forwarded: permits, backends already tried, the
-    /// start. Handed back to [`Exchange::on_end`] exactly once, also when the client leaves half-way.
+    /// Per-request state while forwarding: permits, backends already tried, the start time. Passed to
+    /// [`Exchange::on_end`] exactly once, even if the client disconnects.
     type Held: Send + 'static;
 
-    /// How much a request matters, asked before it is let in: a table look-up at most. A caller can lower it with
-    /// `x-seawall-priority`. Who tells no classes apart leaves them all at `P0`, which load never sheds.
+    /// The request's priority. Called before admission, so it should cost a table lookup at most. A client
+    /// can lower it with `x-seawall-priority`. The default is `P0`, which is never shed.
     fn priority(&self, _head: &Head<'_>) -> Priority {
         Priority::P0
     }
@@ -36,68 +37,68 @@ pub trait Exchange: Send + Sync + 'static {
         false
     }
 
-    /// How somebody is told that there is no room for them at the moment: as JSON, unless a system knows better.
+    /// Builds the response for a request that admission control rejected. JSON by default.
     fn refused(&self, _head: &Head<'_>, problem: Problem) -> Response {
         problem.into_response()
     }
 
-    /// A request's head has arrived, and the request may in.
-    fn on_head(&self, head: &Head<'_>, now: Mono, out: &mut Out) -> Next<Self::Held>;
+    /// Called when a request head has arrived and the request was admitted.
+    fn on_head(&self, head: &Head<'_>, now: Mono, out: &mut InlineResponse) -> Next<Self::Held>;
 
-    /// A backend answered or failed.
+    /// Called when a backend responds or fails.
     fn on_upstream(&self, held: &mut Self::Held, event: Upstream<'_>, now: Mono) -> Step;
 
-    /// The exchange is over.
-    fn on_end(&self, held: Self::Held, how: Finish, now: Mono);
+    /// Called when a forwarded request ends.
+    fn on_end(&self, held: Self::Held, finish: Finish, now: Mono);
 }
 
-/// A request as far as it is known when the decision is taken.
+/// A request head, with the connection's metadata.
 #[derive(Debug, Clone, Copy)]
 pub struct Head<'a> {
     /// The method.
     pub method: &'a Method,
     /// The path, as sent; begins with `/`, or is `*`.
     pub path: &'a str,
-    /// After the `?`, if there was one.
+    /// The query string after the `?`, if any.
     pub query: Option<&'a str>,
-    /// The host asked for: without port, as sent. Empty when the client named none (HTTP/1.0).
+    /// The requested host as sent, without the port. Empty if the client sent none (HTTP/1.0).
     pub host: &'a str,
     /// All headers.
     pub headers: &'a HeaderMap,
-    /// Who is connected.
+    /// The peer's address.
     pub peer: SocketAddr,
-    /// Which try of its client's this is, as `x-seawall-attempt` says.
+    /// The client's attempt number, from `x-seawall-attempt`.
     pub attempt: Attempt,
-    /// When the client stops caring: its own `x-seawall-deadline-ms`, or the port's limit.
+    /// The request's deadline: from `x-seawall-deadline-ms`, or the port's limit.
     pub deadline: Mono,
 }
 
-/// An answer made on the spot.
+/// A response built directly in [`Exchange::on_head`].
 #[derive(Debug)]
-pub struct Out {
-    /// Starts as 200.
+pub struct InlineResponse {
+    /// Defaults to 200.
     pub status: StatusCode,
-    /// Starts empty.
+    /// Empty by default.
     pub headers: HeaderMap,
-    /// Starts empty.
+    /// Empty by default.
     pub body: Bytes,
 }
 
-impl Default for Out {
-    fn default() -> Out {
-        Out { status: StatusCode::OK, headers: HeaderMap::new(), body: Bytes::new() }
+impl Default for InlineResponse {
+    fn default() -> InlineResponse {
+        InlineResponse { status: StatusCode::OK, headers: HeaderMap::new(), body: Bytes::new() }
     }
 }
 
-impl Out {
+impl InlineResponse {
     /// Sets a header.
     pub fn header(&mut self, name: HeaderName, value: HeaderValue) {
         self.headers.insert(name, value);
     }
 }
 
-impl From<Out> for Response {
-    fn from(out: Out) -> Response {
+impl From<InlineResponse> for Response {
+    fn from(out: InlineResponse) -> Response {
         let mut response = Response::new(out.body.into());
         *response.status_mut() = out.status;
         *response.headers_mut() = out.headers;
@@ -105,20 +106,20 @@ impl From<Out> for Response {
     }
 }
 
-/// What happens to a request next.
+/// What the server does next with a request.
 pub enum Next<Held> {
-    /// [`Out`] holds the whole answer.
+    /// Send the complete response in [`InlineResponse`].
     Replied,
-    /// Send it to a backend.
+    /// Forward the request to a backend.
     Forward(Target, Held),
-    /// Hand it to the system's router, which may wait.
+    /// Pass the request to the system's async router.
     General,
-    /// Answer with this error.
+    /// Respond with this error.
     Refuse(Problem),
-    /// Answer 101 with the headers in [`Out`], then speak another protocol: the closure is given the connection, and
-    /// the engine has no more to do with it. Dropped uncalled when the client leaves before the 101 is sent.
+    /// Respond 101 with the headers in [`InlineResponse`], then pass the connection to the closure. The
+    /// closure is dropped without being called if the client disconnects before the 101 is sent.
     ///
-    /// Wants a request over HTTP/1.1 that asks for an upgrade and has no body; any other is answered 400.
+    /// Requires an HTTP/1.1 upgrade request without a body; any other request gets 400.
     Upgrade(Box<dyn FnOnce(Upgraded) + Send>),
 }
 
@@ -134,87 +135,88 @@ impl<Held: fmt::Debug> fmt::Debug for Next<Held> {
     }
 }
 
-/// A connection that has left HTTP. Nothing of the engine is behind it: its task has ended, its buffers are freed.
+/// A connection after a protocol upgrade. The HTTP task has ended and its buffers are freed.
 ///
-/// Who holds it sees to its end: at a stop ([`crate::tasks::Tasks::stopping`]), and when the peer falls silent. Of
-/// the engine's limits one stays, as it is the kernel's: a peer that takes nothing of what was sent is cut off.
+/// The new owner must close it on shutdown ([`crate::tasks::Tasks::stopping`]) and when the peer goes idle.
+/// Only one server limit still applies, because the kernel enforces it: a peer that accepts no data is
+/// disconnected.
 #[derive(Debug)]
 pub struct Upgraded {
-    /// The socket itself.
+    /// The socket.
     pub stream: TcpStream,
-    /// What the peer sent behind the head of its request. Belongs in front of what is read from the socket.
+    /// Bytes received after the request head. Process them before reading from the socket.
     pub unread: Bytes,
-    /// Who is connected.
+    /// The peer's address.
     pub peer: SocketAddr,
-    /// Counts the connection; to be kept for as long as there is one.
+    /// Keeps the connection counted. Hold it for as long as the connection is open.
     pub connected: Connected,
 }
 
-/// A backend and the patience for one try.
+/// A backend and the timeouts for one attempt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Target {
-    /// Where it listens.
+    /// The backend's address.
     pub addr: SocketAddr,
-    /// Time to connect.
+    /// Connect timeout.
     pub connect: Duration,
-    /// Time until the head of its answer, connecting included.
+    /// Timeout for the response head, including the time to connect.
     pub respond: Duration,
-    /// Keep the request body, if it is small, so that the try can be repeated elsewhere.
+    /// Buffer the request body, if it is small, so that the request can be retried on another backend.
     pub keep_body: bool,
 }
 
-/// What became of a try.
+/// The result of one attempt.
 #[derive(Debug, Clone, Copy)]
 pub enum Upstream<'a> {
-    /// The head of an answer is here; nothing of it has been sent to the client.
+    /// The response head arrived. Nothing has been sent to the client yet.
     Head {
-        /// Its status.
+        /// The response status.
         status: StatusCode,
-        /// Its headers.
+        /// The response headers.
         headers: &'a HeaderMap,
         /// Whether the request can still be sent again, byte for byte.
         replayable: bool,
     },
-    /// No answer. Nothing has been sent to the client.
+    /// No response. Nothing has been sent to the client yet.
     Failed {
-        /// What to count it as.
+        /// The outcome to report to policies.
         outcome: Outcome,
-        /// False when the backend cannot have seen any of the request.
+        /// False if the backend cannot have received any of the request.
         reached: bool,
         /// Whether the request can still be sent again, byte for byte.
         replayable: bool,
     },
 }
 
-/// What to do about it.
+/// What the server does after an attempt.
 #[derive(Debug)]
 pub enum Step {
-    /// Pass the answer on. Only for [`Upstream::Head`].
+    /// Relay the response to the client. Only valid for [`Upstream::Head`].
     Go,
-    /// Try again there, after a pause.
+    /// Retry on this target after the delay.
     Retry(Target, Duration),
-    /// Answer the client with this error.
+    /// Give up and respond with this error.
     Give(Problem),
 }
 
-/// How a forwarded exchange ended.
+/// How a forwarded request ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Finish {
-    /// The client has the whole answer; its status.
+    /// The client received the whole response, with this status.
     Done(StatusCode),
-    /// The backend broke off in the middle of the answer's body.
+    /// The backend failed in the middle of the response body.
     Broken,
-    /// The client left, or the engine is shutting down.
+    /// The client disconnected, or the server is shutting down.
     Abandoned,
 }
 
 /// A system without a fast path: every request goes to the router.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct AllGeneral;
+pub struct RouterOnly;
 
-impl Exchange for AllGeneral {
+impl Exchange for RouterOnly {
     type Held = std::convert::Infallible;
-    fn on_head(&self, _: &Head<'_>, _: Mono, _: &mut Out) -> Next<Self::Held> {
+    fn on_head(&self, _: &Head<'_>, _: Mono, _: &mut InlineResponse) -> Next<Self::Held> {
         Next::General
     }
     fn on_upstream(&self, held: &mut Self::Held, _: Upstream<'_>, _: Mono) -> Step {
@@ -224,3 +226,11 @@ impl Exchange for AllGeneral {
         match held {}
     }
 }
+
+#[doc(hidden)]
+#[deprecated = "use `InlineResponse`"]
+pub type Out = InlineResponse;
+
+#[doc(hidden)]
+#[deprecated = "use `RouterOnly`"]
+pub use self::RouterOnly as AllGeneral;

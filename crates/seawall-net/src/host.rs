@@ -1,8 +1,8 @@
-//! What a system is given to run with, and what it shows of itself while it runs.
+//! The resources a system runs with, and its lifecycle.
 //!
-//! A system is started with a [`Host`], answers with a [`Running`], and ends with an [`End`]. What outlives
-//! a restart (bound sockets, metrics, the record of earlier lives) is owned by the process and only lent
-//! here; everything with a runtime type in it belongs to the system's own runtime and goes with it.
+//! A system starts with a [`Host`], returns a [`Running`], and finishes with an [`End`]. State that outlives
+//! a restart (bound sockets, metrics, the restart history) is owned by the process. Anything that contains a
+//! runtime type belongs to the system's own runtime and is dropped with it.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -17,7 +17,7 @@ use crate::listeners::{BindError, Listeners};
 use crate::tasks::Tasks;
 use crate::telemetry::Scope;
 
-/// What the process lends to one start of one system.
+/// The resources that the process provides to one incarnation of a system.
 #[derive(Clone)]
 pub struct Host {
     /// The only source of time.
@@ -26,16 +26,16 @@ pub struct Host {
     pub listeners: Listeners,
     /// This system's metrics.
     pub metrics: Scope,
-    /// Where every task is spawned.
+    /// Spawns all of the system's tasks.
     pub tasks: Tasks,
-    /// Threads of the system's runtime, and as many for its RESP port.
+    /// Number of threads for the system's runtime. Its RESP port gets the same number.
     pub workers: usize,
-    /// From which the system seeds its own generators.
+    /// Seed for the system's random number generators.
     pub seed: u64,
-    /// How earlier starts of this system ended.
-    pub life: Life,
-    /// Faults planted for tests and drills; none in normal service.
-    pub plants: Plants,
+    /// The system's restart history.
+    pub life: RestartHistory,
+    /// Failpoints enabled for tests and drills; empty in production.
+    pub plants: Failpoints,
 }
 
 /// What a system's `start` returns.
@@ -46,52 +46,52 @@ pub type Starting<E = Fault> = Pin<Box<dyn Future<Output = Result<Running, E>> +
 
 /// A system that accepts connections.
 pub struct Running {
-    /// What it serves, for the ready table.
+    /// The addresses it serves, for the table printed at start-up.
     pub endpoints: Vec<Endpoint>,
-    /// What `/-/ready` answers.
+    /// The state reported by `/-/ready`.
     pub state: watch::Receiver<State>,
     tasks: Tasks,
 }
 
 impl Running {
-    /// To be returned by `start` once the sockets accept.
+    /// Creates the value that `start` returns once the sockets accept connections.
     #[must_use]
     pub fn new(endpoints: Vec<Endpoint>, state: watch::Receiver<State>, tasks: &Tasks) -> Running {
         Running { endpoints, state, tasks: tasks.clone() }
     }
 
-    /// Asks the system to leave the registry, stop accepting, and drain within `grace`. Returns at once.
+    /// Signals the system to deregister, stop accepting, and drain within `grace`. Returns immediately.
     pub fn stop(&self, grace: Duration) {
         self.tasks.stop(grace);
     }
 
-    /// Waits for the end. To be called once.
+    /// Waits for the system to end. Call only once.
     pub async fn ended(&self) -> End {
         self.tasks.ended().await
     }
 }
 
-/// An address a system serves, with a command to try.
+/// An address that a system serves, with an example command.
 #[derive(Debug, Clone)]
 pub struct Endpoint {
-    /// What is served there, in a word or two.
+    /// A label of one or two words.
     pub what: &'static str,
-    /// Where.
+    /// The listening address.
     pub addr: SocketAddr,
-    /// A shell command that shows it working.
+    /// An example shell command that uses the endpoint.
     pub try_it: String,
 }
 
-/// How a running system is.
+/// The readiness of a running system.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum State {
-    /// Not yet; the words say what it waits for.
+    /// Not ready yet; the text says what it is waiting for.
     Starting(&'static str),
-    /// Serving as promised.
+    /// Serving normally.
     Ready,
-    /// Serving, with the named loss.
+    /// Serving, with the described loss of function.
     Degraded(Arc<str>),
-    /// Leaving; so many connections are still open.
+    /// Shutting down.
     Draining {
         /// Connections still open.
         left: usize,
@@ -109,70 +109,70 @@ impl State {
 impl fmt::Display for State {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            State::Starting(what) => write!(f, "starting: {what}"),
+            State::Starting(waiting_for) => write!(f, "starting: {waiting_for}"),
             State::Ready => f.write_str("ready"),
-            State::Degraded(why) => write!(f, "degraded: {why}"),
+            State::Degraded(reason) => write!(f, "degraded: {reason}"),
             State::Draining { left } => write!(f, "draining: {left} connections left"),
         }
     }
 }
 
-/// How a system's run ended.
+/// How an incarnation of a system ended.
 #[derive(Debug)]
 pub enum End {
-    /// It was asked to stop, and did.
+    /// It stopped on request.
     Stopped(Drained),
-    /// It cannot go on and says why.
+    /// It hit an unrecoverable error.
     Failed(Fault),
-    /// One of its vital tasks panicked.
+    /// A critical task panicked.
     Panicked {
-        /// Which task.
+        /// The task's name.
         task: &'static str,
-        /// What the panic said.
+        /// The panic message.
         message: String,
     },
 }
 
-/// What was left when the grace period was over.
+/// The result of draining, at the end of the grace period.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Drained {
-    /// Connections cut because they had not finished.
+    /// Connections that had not finished and were closed.
     pub left: usize,
 }
 
-/// Why a system cannot go on. Printed as one chain.
+/// An error that stops a system or prevents it from starting. Print it with [`chain`].
 #[derive(Debug)]
 pub struct Fault {
-    what: String,
+    message: String,
     is_final: bool,
     source: Option<Box<dyn std::error::Error + Send + Sync>>,
 }
 
 impl Fault {
-    /// A fault with no deeper cause.
+    /// A fault without a source error.
     #[must_use]
-    pub fn new(what: impl Into<String>) -> Fault {
-        Fault { what: what.into(), is_final: false, source: None }
+    pub fn new(message: impl Into<String>) -> Fault {
+        Fault { message: message.into(), is_final: false, source: None }
     }
 
     /// A fault caused by `source`.
     #[must_use]
     pub fn because(
-        what: impl Into<String>,
+        message: impl Into<String>,
         source: impl Into<Box<dyn std::error::Error + Send + Sync>>,
     ) -> Fault {
-        Fault { what: what.into(), is_final: false, source: Some(source.into()) }
+        Fault { message: message.into(), is_final: false, source: Some(source.into()) }
     }
 
-    /// The same, not to be answered with another start: another process has taken over, and starting again
-    /// would take it back, for ever in turns.
+    /// Marks the fault as final, so that the system is not restarted. Use it when another process has taken
+    /// over: a restart would take ownership back, and the two would alternate forever.
     #[must_use]
     pub fn and_final(mut self) -> Fault {
         self.is_final = true;
         self
     }
 
-    /// Whether the system must not be started again.
+    /// Whether the system must not be restarted.
     #[must_use]
     pub fn is_final(&self) -> bool {
         self.is_final
@@ -181,7 +181,7 @@ impl Fault {
 
 impl fmt::Display for Fault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.what)
+        f.write_str(&self.message)
     }
 }
 
@@ -197,7 +197,7 @@ impl From<BindError> for Fault {
     }
 }
 
-/// An error and everything that caused it, on one line.
+/// Formats an error and all its sources on one line.
 #[must_use]
 pub fn chain(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
@@ -210,78 +210,91 @@ pub fn chain(error: &dyn std::error::Error) -> String {
     text
 }
 
-/// The record of a system's restarts in this process. Cheap to clone; shared with the supervisor.
+/// A system's restart history in this process. Cheap to clone; shared with the supervisor.
 #[derive(Debug, Clone, Default)]
-pub struct Life(Arc<Mutex<Record>>);
+pub struct RestartHistory(Arc<Mutex<Record>>);
 
-/// What is remembered of earlier starts.
+/// A snapshot of a system's restart history.
 #[derive(Debug, Clone, Default, serde::Serialize, serde::Deserialize, PartialEq, Eq)]
 pub struct Record {
-    /// Starts after the first.
+    /// Number of restarts.
     pub restarts: u64,
-    /// Why the last run ended.
+    /// Why the last incarnation ended.
     pub last_end: Option<String>,
 }
 
-impl Life {
-    /// Notes that a run ended and another will be tried.
-    pub fn note(&self, why: String) {
+impl RestartHistory {
+    /// Records that an incarnation ended and the system will be restarted.
+    pub fn record_restart(&self, reason: String) {
         let mut record = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         record.restarts += 1;
-        record.last_end = Some(why);
+        record.last_end = Some(reason);
     }
 
-    /// What is known so far.
+    /// The history so far.
     #[must_use]
     pub fn record(&self) -> Record {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 }
 
-/// Faults planted on purpose, so that tests, drills and checkers can be seen to fail.
+/// Failpoints: deliberately injected faults, which prove that tests, drills and checkers can fail.
 ///
-/// Set by a hidden option of `seawall up`, announced in the log, and never by configuration.
+/// Enabled only by a hidden option of `seawall up`, never by configuration, and announced in the log.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Plants {
+pub struct Failpoints {
     names: Arc<[String]>,
 }
 
-impl Plants {
-    /// Every fault there is to plant, with what it breaks.
+impl Failpoints {
+    /// The name and effect of every failpoint.
     pub const KNOWN: &'static [(&'static str, &'static str)] = &[
-        ("ack-before-commit", "the store answers before COMMIT: a kill loses acknowledged writes"),
-        (
-            "drop-fanout",
-            "the feed brings new posts to nobody: followers see them when their feed is made anew",
-        ),
-        (
-            "drop-invalidation",
-            "the graph's follower never hears of changes of one key in four: reads go stale",
-        ),
+        ("ack-before-commit", "the store acknowledges before COMMIT: a kill loses acknowledged writes"),
+        ("drop-fanout", "the feed skips fan-out: followers see new posts only when their feed is rebuilt"),
+        ("drop-invalidation", "the graph's follower drops invalidations for one key in four: reads go stale"),
         ("empty-stale-reads", "a restarted registry server serves stale reads before it has its state"),
-        ("forget-watchers", "the registry wakes nobody for one change in eight: watchers sleep through it"),
+        ("forget-watchers", "the registry skips waking watchers for one change in eight: they miss it"),
         ("no-journal", "the chat gateway keeps no journal: sessions cannot resume after a kill"),
         ("no-lock-delay", "the registry grants a lost lock at once"),
-        ("no-repair", "the graph completes no write that a kill left between two databases: sides disagree"),
-        ("panic", "the links system panics in a vital task when asked for the code `panic-now`"),
-        ("slow-store", "the links store answers four reads at a time, each in 20 ms"),
+        (
+            "no-repair",
+            "the graph does not repair writes interrupted between two databases: the two sides disagree",
+        ),
+        ("panic", "the links system panics in a critical task on a request for the code `panic-now`"),
+        ("slow-store", "the links store serves four reads at a time, each in 20 ms"),
     ];
 
-    /// The named plants.
+    /// Enables the named failpoints.
     ///
     /// # Errors
-    /// A name that is not in [`Plants::KNOWN`].
-    pub fn new(names: &[String]) -> Result<Plants, String> {
-        match names.iter().find(|n| !Plants::KNOWN.iter().any(|(k, _)| k == n)) {
-            Some(unknown) => Err(format!("there is no fault named `{unknown}` to plant")),
-            None => Ok(Plants { names: names.into() }),
+    /// A name is not in [`Failpoints::KNOWN`].
+    pub fn new(names: &[String]) -> Result<Failpoints, String> {
+        match names.iter().find(|n| !Failpoints::KNOWN.iter().any(|(k, _)| k == n)) {
+            Some(unknown) => Err(format!("unknown failpoint `{unknown}`")),
+            None => Ok(Failpoints { names: names.into() }),
         }
     }
 
-    /// Whether `name` was planted.
+    /// Whether the failpoint `name` is enabled.
     #[must_use]
     pub fn has(&self, name: &str) -> bool {
-        debug_assert!(Plants::KNOWN.iter().any(|(k, _)| *k == name), "{name} is not a known plant");
+        debug_assert!(Failpoints::KNOWN.iter().any(|(k, _)| *k == name), "{name} is not a known failpoint");
         self.names.iter().any(|n| n == name)
+    }
+}
+
+#[doc(hidden)]
+#[deprecated = "use `RestartHistory`"]
+pub type Life = RestartHistory;
+
+#[doc(hidden)]
+#[deprecated = "use `Failpoints`"]
+pub type Plants = Failpoints;
+
+#[doc(hidden)]
+impl RestartHistory {
+    #[deprecated = "use `record_restart`"]
+    pub fn note(&self, reason: String) {
+        self.record_restart(reason)
     }
 }

@@ -1,7 +1,8 @@
-//! Moving bytes: sockets, tasks, HTTP, telemetry. Decides nothing that `seawall-policy` could.
+//! Networking and runtime support: sockets, tasks, HTTP, WebSocket, RESP and telemetry. Policy decisions
+//! belong in `seawall-policy`.
 //!
-//! Start reading at [`exchange`], the seam between bytes and decisions, then [`server`], which pumps it.
-//! [`host`] is what a system is given to run with.
+//! Start with [`exchange`], the interface between I/O and request handling, then [`server`], which drives it.
+//! [`host`] holds the resources that a system runs with.
 
 pub mod admission;
 pub mod auth;

@@ -1,15 +1,16 @@
-//! Sockets: bound once per process, lent to each start of a system, and never exposed by accident.
+//! Listening sockets: bound once per process, reused across restarts, and never exposed by accident.
 //!
 //! ## Why the process owns them
 //!
-//! A system that panics is started again a second later. If its socket closed with it, every connection in
-//! that second would be refused and another process could take the port. Kept here, the kernel queues them.
+//! A system that panics is restarted a second later. If its socket closed with it, connections in that second
+//! would be refused and another process could take the port. With the socket kept open, the kernel queues
+//! them.
 //!
-//! ## Exposure
+//! ## Non-loopback addresses
 //!
-//! An address other machines can reach is refused unless the operator wrote `exposure.insecure = true`
-//! (there is no encryption on these ports yet), and an API there wants a token for every write. An API on a
-//! loopback address needs one from callers that a proxy brings to it: see [`auth`].
+//! Binding an address that other machines can reach requires `exposure.insecure = true`, because these ports
+//! are not encrypted. An API on such an address requires a token for every write. An API on a loopback
+//! address requires one from remote callers behind a proxy: see [`auth`].
 
 use std::collections::HashMap;
 use std::io::{self, Read, Write};
@@ -21,10 +22,9 @@ use tokio::net::TcpListener;
 
 use crate::auth;
 
-/// How long we ask whoever holds a taken port who they are.
-const NEIGHBOUR_TIMEOUT: Duration = Duration::from_millis(200);
+const PROBE_TIMEOUT: Duration = Duration::from_millis(200);
 
-/// What may be reached from other machines, and with what secret.
+/// Bind and authentication settings for ports that other machines can reach.
 #[derive(Debug, Clone, Default)]
 pub struct Exposure {
     /// Listen on non-loopback addresses without encryption.
@@ -33,94 +33,94 @@ pub struct Exposure {
     pub tokens: Arc<[String]>,
 }
 
-/// What kind of port is bound; decides whether writes want a token when it is exposed.
+/// The kind of port, which decides whether writes require a token when it is exposed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Purpose {
-    /// An API of ours: writes through an exposed one want a token.
+    /// A Seawall API: writes require a token when it is exposed.
     Api,
-    /// Other people's traffic passing through: their own services decide.
+    /// Proxied traffic: the backends do their own authentication.
     Proxy,
-    /// Encrypted, and closed to whoever lacks a secret: may be reached from anywhere.
+    /// Encrypted and authenticated by a secret: may bind any address.
     Sealed,
 }
 
-/// Who may write through a port.
+/// Write authorization for a port.
 #[derive(Debug, Clone)]
-pub enum Writes {
-    /// Anyone who can reach it.
+pub enum WriteAccess {
+    /// Any client that can reach the port may write.
     Open,
-    /// Who shows one of these tokens.
+    /// Writes require one of these tokens.
     Token(Arc<[String]>),
 }
 
-impl Writes {
+impl WriteAccess {
     /// Whether a request with this `Authorization` (or `X-Consul-Token`) value may write.
     #[must_use]
     pub fn allows(&self, authorization: Option<&[u8]>) -> bool {
-        let Writes::Token(tokens) = self else { return true };
-        let Some(shown) = authorization else { return false };
-        let (_, shown) = auth::parse(shown);
-        tokens.iter().any(|t| same(t.as_bytes(), shown))
+        let WriteAccess::Token(tokens) = self else { return true };
+        let Some(token) = authorization else { return false };
+        let (_, token) = auth::parse(token);
+        tokens.iter().any(|t| constant_time_eq(t.as_bytes(), token))
     }
 }
 
 /// Compares in a time that depends only on the lengths.
-fn same(a: &[u8], b: &[u8]) -> bool {
+fn constant_time_eq(a: &[u8], b: &[u8]) -> bool {
     a.len() == b.len() && a.iter().zip(b).fold(0, |d, (x, y)| d | (x ^ y)) == 0
 }
 
-/// A socket that accepts.
+/// A bound, listening socket.
 pub struct Bound {
     /// The socket, registered with the calling runtime.
     pub listener: TcpListener,
-    /// Its address, with the port the kernel chose when 0 was asked for.
+    /// The local address, with the kernel-assigned port if port 0 was requested.
     pub addr: SocketAddr,
-    /// Who may write through it.
-    pub writes: Writes,
+    /// Write authorization for this port.
+    pub writes: WriteAccess,
 }
 
-/// Why a socket could not be bound: one line that says what to do.
+/// Why a socket could not be bound. Each message is one line.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum BindError {
-    /// Another process listens there.
+    /// Another process is listening on the address.
     #[error("{key}: {addr} is taken by {holder}; stop it, or choose another address with --set {key}=ADDR")]
     Taken {
         /// The configuration key.
         key: &'static str,
-        /// The address asked for.
+        /// The requested address.
         addr: SocketAddr,
-        /// Who holds it, as far as can be told.
+        /// A best-effort description of that process.
         holder: &'static str,
     },
-    /// Other machines could reach it and nobody said that they may.
+    /// The address is reachable from other machines, but `exposure.insecure` is not set.
     #[error(
         "{key}: {addr} can be reached by other machines and is not encrypted; use a loopback address, or set exposure.insecure = true"
     )]
     Exposed {
         /// The configuration key.
         key: &'static str,
-        /// The address asked for.
+        /// The requested address.
         addr: SocketAddr,
     },
-    /// It would be exposed and has no tokens to check writes against.
+    /// The address is reachable from other machines, but no tokens are configured.
     #[error(
         "{key}: {addr} can be reached by other machines and would accept writes from anyone; set exposure.token_file"
     )]
     NoTokens {
         /// The configuration key.
         key: &'static str,
-        /// The address asked for.
+        /// The requested address.
         addr: SocketAddr,
     },
-    /// The system refused.
+    /// The operating system returned an error.
     #[error("{key}: cannot listen on {addr}")]
     Refused {
         /// The configuration key.
         key: &'static str,
-        /// The address asked for.
+        /// The requested address.
         addr: SocketAddr,
-        /// Its reason.
+        /// The underlying error.
         #[source]
         source: io::Error,
     },
@@ -139,40 +139,40 @@ struct Inner {
 type Setting = (&'static str, SocketAddr);
 
 impl Listeners {
-    /// No sockets yet, and the rule for those to come.
+    /// Creates an empty set of listeners with these settings.
     #[must_use]
     pub fn new(exposure: Exposure) -> Listeners {
         Listeners(Arc::new(Inner { exposure, bound: Mutex::default() }))
     }
 
-    /// The rule for what other machines can reach.
+    /// The bind and authentication settings.
     #[must_use]
     pub fn exposure(&self) -> &Exposure {
         &self.0.exposure
     }
 
-    /// The socket for configuration key `key`: bound now, or the one an earlier start of the system used.
+    /// Binds the socket for the configuration key `key`, or reuses the one from an earlier incarnation.
     ///
     /// # Errors
     /// See [`BindError`].
     pub fn tcp(&self, key: &'static str, addr: SocketAddr, purpose: Purpose) -> Result<Bound, BindError> {
-        let writes = self.writes(key, addr, purpose)?;
-        let refused = |source| BindError::Refused { key, addr, source };
+        let writes = self.write_access(key, addr, purpose)?;
+        let io_error = |source| BindError::Refused { key, addr, source };
         let mut bound = self.0.bound.lock().unwrap_or_else(PoisonError::into_inner);
         let std = match bound.get(&(key, addr)) {
-            Some((known, _)) => known.try_clone().map_err(refused)?,
+            Some((existing, _)) => existing.try_clone().map_err(io_error)?,
             None => {
                 let fresh = bind(addr).map_err(|source| match source.kind() {
-                    io::ErrorKind::AddrInUse => BindError::Taken { key, addr, holder: holder(addr) },
-                    _ => refused(source),
+                    io::ErrorKind::AddrInUse => BindError::Taken { key, addr, holder: describe_holder(addr) },
+                    _ => io_error(source),
                 })?;
-                let lent = fresh.try_clone().map_err(refused)?;
+                let handle = fresh.try_clone().map_err(io_error)?;
                 bound.insert((key, addr), (fresh, purpose));
-                lent
+                handle
             }
         };
-        let addr = std.local_addr().map_err(refused)?;
-        Ok(Bound { listener: TcpListener::from_std(std).map_err(refused)?, addr, writes })
+        let addr = std.local_addr().map_err(io_error)?;
+        Ok(Bound { listener: TcpListener::from_std(std).map_err(io_error)?, addr, writes })
     }
 
     /// Whether `addr` was bound with [`Purpose::Api`].
@@ -182,23 +182,28 @@ impl Listeners {
         bound.values().any(|(socket, purpose)| *purpose == Purpose::Api && is_at(socket))
     }
 
-    fn writes(&self, key: &'static str, addr: SocketAddr, purpose: Purpose) -> Result<Writes, BindError> {
+    fn write_access(
+        &self,
+        key: &'static str,
+        addr: SocketAddr,
+        purpose: Purpose,
+    ) -> Result<WriteAccess, BindError> {
         let exposure = &self.0.exposure;
         if addr.ip().is_loopback() || purpose == Purpose::Sealed {
-            return Ok(Writes::Open);
+            return Ok(WriteAccess::Open);
         }
         if !exposure.insecure {
             return Err(BindError::Exposed { key, addr });
         }
         match purpose {
-            Purpose::Proxy | Purpose::Sealed => Ok(Writes::Open),
+            Purpose::Proxy | Purpose::Sealed => Ok(WriteAccess::Open),
             Purpose::Api if exposure.tokens.is_empty() => Err(BindError::NoTokens { key, addr }),
-            Purpose::Api => Ok(Writes::Token(exposure.tokens.clone())),
+            Purpose::Api => Ok(WriteAccess::Token(exposure.tokens.clone())),
         }
     }
 }
 
-/// Connections the kernel may hold for us while a system restarts.
+/// Connections that the kernel queues, for example while a system restarts.
 const BACKLOG: i32 = 1024;
 
 /// Binds without SO_REUSEPORT: a second process would otherwise silently take half the traffic.
@@ -212,18 +217,22 @@ fn bind(addr: SocketAddr) -> io::Result<StdListener> {
     Ok(socket.into())
 }
 
-/// Says whether the port's holder is one of us, which is the most common surprise.
-fn holder(addr: SocketAddr) -> &'static str {
-    let ask = || -> io::Result<bool> {
-        let mut peer = TcpStream::connect_timeout(&addr, NEIGHBOUR_TIMEOUT)?;
-        peer.set_read_timeout(Some(NEIGHBOUR_TIMEOUT))?;
+/// Probes whether the port is held by another Seawall process, the most common cause of a conflict.
+fn describe_holder(addr: SocketAddr) -> &'static str {
+    let probe = || -> io::Result<bool> {
+        let mut peer = TcpStream::connect_timeout(&addr, PROBE_TIMEOUT)?;
+        peer.set_read_timeout(Some(PROBE_TIMEOUT))?;
         peer.write_all(b"GET /-/healthy HTTP/1.0\r\n\r\n")?;
         let mut head = [0; 512];
         let n = peer.read(&mut head)?;
         Ok(String::from_utf8_lossy(&head[..n]).to_ascii_lowercase().contains("server: seawall"))
     };
-    if ask().unwrap_or(false) { "another seawall" } else { "another process" }
+    if probe().unwrap_or(false) { "another seawall" } else { "another process" }
 }
+
+#[doc(hidden)]
+#[deprecated = "use `WriteAccess`"]
+pub use self::WriteAccess as Writes;
 
 #[cfg(test)]
 mod tests {
@@ -234,16 +243,16 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_restart_gets_the_same_socket_back() {
-        let all = Listeners::new(Exposure::default());
-        let first = all.tcp("links.listen", local(0), Purpose::Api).unwrap();
+    async fn restart_reuses_the_same_socket() {
+        let listeners = Listeners::new(Exposure::default());
+        let first = listeners.tcp("links.listen", local(0), Purpose::Api).unwrap();
         let port = first.addr;
         drop(first);
-        assert_eq!(all.tcp("links.listen", local(0), Purpose::Api).unwrap().addr, port);
+        assert_eq!(listeners.tcp("links.listen", local(0), Purpose::Api).unwrap().addr, port);
     }
 
     #[tokio::test]
-    async fn a_taken_port_says_what_to_do() {
+    async fn port_in_use_error_suggests_a_fix() {
         let holder = StdListener::bind(local(0)).unwrap();
         let addr = holder.local_addr().unwrap();
         let e = Listeners::new(Exposure::default()).tcp("links.listen", addr, Purpose::Api).err().unwrap();
@@ -256,15 +265,15 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_exposed_address_needs_consent_and_a_token() {
+    async fn exposed_address_requires_insecure_flag_and_token() {
         let anywhere = SocketAddr::from(([0, 0, 0, 0], 0));
         let bind = |exposure, purpose| Listeners::new(exposure).tcp("links.listen", anywhere, purpose);
-        let consent = Exposure { insecure: true, tokens: Arc::default() };
+        let insecure = Exposure { insecure: true, tokens: Arc::default() };
         assert!(matches!(bind(Exposure::default(), Purpose::Api), Err(BindError::Exposed { .. })));
-        assert!(matches!(bind(consent.clone(), Purpose::Api), Err(BindError::NoTokens { .. })));
-        assert!(matches!(bind(consent.clone(), Purpose::Proxy).unwrap().writes, Writes::Open));
+        assert!(matches!(bind(insecure.clone(), Purpose::Api), Err(BindError::NoTokens { .. })));
+        assert!(matches!(bind(insecure.clone(), Purpose::Proxy).unwrap().writes, WriteAccess::Open));
         assert!(bind(Exposure::default(), Purpose::Sealed).is_ok());
-        let tokens = Exposure { tokens: ["s3cret".to_owned()].into(), ..consent };
+        let tokens = Exposure { tokens: ["s3cret".to_owned()].into(), ..insecure };
         let writes = bind(tokens, Purpose::Api).unwrap().writes;
         assert!(writes.allows(Some(b"Bearer s3cret")) && writes.allows(Some(b"s3cret")));
         assert!(!writes.allows(Some(b"Bearer s3cre")) && !writes.allows(None));

@@ -1,14 +1,13 @@
-//! How busy this process is, measured a few times a second for those who shed by it.
+//! Samples process load several times a second, for load shedding.
 //!
-//! Two things are measured besides the requests in flight, which each request knows.
+//! Admission control counts in-flight requests itself. This module measures two more signals.
 //!
-//! **Queue wait**: how late a timer of the system's own runtime fires. A task that is ready waits behind all others
-//! that are, and the timer's task waits as they do. One late firing means nothing (the kernel ran someone else for a
-//! moment), a queue that never empties does: so it is the *least* lateness within a second that counts, as in CoDel,
-//! which tells a standing queue from a burst the same way. RESP connections have queues of their own, whose wait is
-//! looked at in the same way by their port ([`Admission::observe_beside`]).
+//! **Queue wait**: how late a timer fires on the system's runtime. The timer's task waits in the run queue
+//! like any other ready task. One late firing may be just preemption, so the signal is the *minimum* delay
+//! within a second, which is how CoDel distinguishes a standing queue from a burst. RESP connections have
+//! their own queues, which their port measures the same way ([`Admission::observe_external_wait`]).
 //!
-//! **Processor**: the process's own CPU time over what the machine could have given it.
+//! **CPU**: the process's CPU time as a fraction of the CPU time available.
 
 use std::fs;
 use std::sync::Arc;
@@ -19,23 +18,23 @@ use seawall_policy::shed::Load;
 use crate::admission::Admission;
 use crate::host::Host;
 
-/// How often it is looked.
+/// Sampling interval.
 pub(crate) const TICK: Duration = Duration::from_millis(100);
-/// Looks that are weighed together: one second.
+/// Samples per window: one second.
 const TICKS: usize = 10;
-/// The kernel's unit in `/proc/self/stat` (`USER_HZ`), the same on every Linux we run on.
+/// The unit of times in `/proc/self/stat` (`USER_HZ`), the same on every supported Linux.
 const CLOCK_TICKS_PER_SECOND: f64 = 100.0;
 
-/// Publishes the load to `admission` until the system stops. Does nothing where nobody is shed.
+/// Reports the load to `admission` until the system stops. Does nothing if shedding is off.
 pub fn watch(admission: &Arc<Admission>, host: &Host) {
     if !admission.is_shedding() {
         return;
     }
     let (admission, host) = (admission.clone(), host.clone());
     let tasks = host.tasks.clone();
-    tasks.vital("load", async move {
+    tasks.critical("load", async move {
         let cores = std::thread::available_parallelism().map_or(1.0, |n| n.get() as f64);
-        let mut waits = Waits::default();
+        let mut waits = WaitWindow::default();
         let mut used = cpu_seconds();
         let mut since = host.clock.now();
         for tick in (0..TICKS).cycle() {
@@ -56,29 +55,29 @@ pub fn watch(admission: &Arc<Admission>, host: &Host) {
     });
 }
 
-/// Waits of the last second, looked at every [`TICK`].
+/// The queue waits of the last second, one sample per [`TICK`].
 #[derive(Debug, Default)]
-pub(crate) struct Waits {
-    last: [Duration; TICKS],
-    at: usize,
+pub(crate) struct WaitWindow {
+    samples: [Duration; TICKS],
+    next: usize,
 }
 
-impl Waits {
-    /// Takes in another one; the least of them, which is what stands in the queue all the time.
+impl WaitWindow {
+    /// Adds a sample and returns the window's minimum, which is the standing queue delay.
     pub(crate) fn add(&mut self, wait: Duration) -> Duration {
-        self.last[self.at] = wait;
-        self.at = (self.at + 1) % TICKS;
-        self.last.iter().copied().min().unwrap_or_default()
+        self.samples[self.next] = wait;
+        self.next = (self.next + 1) % TICKS;
+        self.samples.iter().copied().min().unwrap_or_default()
     }
 }
 
-/// CPU time of this process so far; 0 where the kernel does not say, which reads as no load.
+/// CPU time used by this process. 0 if unavailable, which counts as no load.
 pub(crate) fn cpu_seconds() -> f64 {
     fs::read_to_string("/proc/self/stat").ok().and_then(|stat| parse_stat(&stat)).unwrap_or(0.0)
 }
 
-/// User and system time, fields 14 and 15. The second field, the command, may contain anything, spaces and
-/// parentheses too: fields are counted from the last `)`.
+/// Sums user and system time, fields 14 and 15. The command (field 2) may contain spaces and parentheses, so
+/// fields are counted from the last `)`.
 fn parse_stat(stat: &str) -> Option<f64> {
     let (_, after) = stat.rsplit_once(')')?;
     let mut fields = after.split_ascii_whitespace().skip(11);
@@ -91,7 +90,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn times_are_found_behind_any_command() {
+    fn parse_stat_handles_any_command_name() {
         let stat = "42 (sea) wall (x)) S 1 42 42 0 -1 4194560 900 0 0 0 250 50 0 0 20 0 4 0 100 0 0";
         assert_eq!(parse_stat(stat), Some(3.0));
         assert_eq!(parse_stat("42 (cut"), None);
@@ -99,14 +98,14 @@ mod tests {
     }
 
     #[test]
-    fn only_a_wait_that_stands_for_a_second_counts() {
-        let (mut waits, ms) = (Waits::default(), Duration::from_millis);
+    fn window_reports_minimum_wait_of_last_second() {
+        let (mut waits, ms) = (WaitWindow::default(), Duration::from_millis);
         assert!((1..TICKS).all(|_| waits.add(ms(30)) == ms(0)));
         assert_eq!([waits.add(ms(40)), waits.add(ms(20)), waits.add(ms(50))], [ms(30), ms(20), ms(20)]);
     }
 
     #[test]
-    fn work_is_seen() {
+    fn cpu_time_increases_with_work() {
         let before = cpu_seconds();
         let mut x = 1u64;
         while cpu_seconds() < before + 0.02 {

@@ -1,9 +1,9 @@
-//! Who may call what is an operator's: levels, caches, tokens of others.
+//! Authorization for operator endpoints: degradation levels, caches and other users' tokens.
 //!
-//! Who shows one of the exposure tokens. Where there are none, whoever calls from this machine itself: a proxy on it
-//! calls from it too, and need not say that it passes on what others ask, so who has one gives itself tokens. A call
-//! that does say so is refused, and so is one made by a browser, which would make it for any page it shows; some
-//! pages come from a name that was made to mean this machine, and that name is what they ask for.
+//! If `[exposure]` has tokens, the caller must present one. Otherwise the caller must connect directly from
+//! this machine. A local proxy also connects from loopback and may add no forwarding headers, so configure
+//! tokens when using one. Requests with forwarding headers are rejected. So are browser requests, since any
+//! web page could trigger them, and requests for a non-local `Host`, which prevents DNS rebinding.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -12,29 +12,31 @@ use http::header::{AUTHORIZATION, HOST, ORIGIN};
 use http::{HeaderMap, HeaderName, HeaderValue};
 
 use crate::auth::{Caller, is_local_host};
-use crate::listeners::Writes;
+use crate::listeners::WriteAccess;
 
-/// Browsers send one of these.
-const BROWSER: [HeaderName; 2] = [ORIGIN, HeaderName::from_static("sec-fetch-site")];
+const BROWSER_HEADERS: [HeaderName; 2] = [ORIGIN, HeaderName::from_static("sec-fetch-site")];
 
-/// Whether a request is an operator's. `tokens` are those of the exposure, also on a port that is not exposed.
+/// Whether a request may use operator endpoints. Pass the `[exposure]` tokens even if the port is not
+/// exposed.
 #[must_use]
 pub fn is_operator(peer: Option<SocketAddr>, headers: &HeaderMap, tokens: &Arc<[String]>) -> bool {
     if !tokens.is_empty() {
-        let shown = headers.get(AUTHORIZATION).map(HeaderValue::as_bytes);
-        return Writes::Token(tokens.clone()).allows(shown);
+        let authorization = headers.get(AUTHORIZATION).map(HeaderValue::as_bytes);
+        return WriteAccess::Token(tokens.clone()).allows(authorization);
     }
-    let is_here = peer.is_some_and(|peer| peer.ip().to_canonical().is_loopback());
-    let is_direct =
-        Caller::of(headers) == Caller::Local && !BROWSER.iter().any(|name| headers.contains_key(name));
-    is_here && is_direct && headers.get(HOST).and_then(|host| host.to_str().ok()).is_some_and(is_local_host)
+    let is_loopback = peer.is_some_and(|peer| peer.ip().to_canonical().is_loopback());
+    let is_direct = Caller::from_headers(headers) == Caller::Local
+        && !BROWSER_HEADERS.iter().any(|name| headers.contains_key(name));
+    is_loopback
+        && is_direct
+        && headers.get(HOST).and_then(|host| host.to_str().ok()).is_some_and(is_local_host)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn may(peer: &str, headers: &[(&'static str, &'static str)], tokens: &[&str]) -> bool {
+    fn is_allowed(peer: &str, headers: &[(&'static str, &'static str)], tokens: &[&str]) -> bool {
         let headers = headers
             .iter()
             .map(|(k, v)| (HeaderName::from_static(k), HeaderValue::from_static(v)))
@@ -44,27 +46,27 @@ mod tests {
     }
 
     #[test]
-    fn where_there_are_tokens_the_operator_has_one() {
+    fn configured_tokens_are_required_from_every_peer() {
         for peer in ["127.0.0.1:9", "[::1]:9", "192.0.2.1:9"] {
-            // A proxy that says nothing of itself looks like this.
-            assert!(!may(peer, &[("host", "127.0.0.1:7020")], &["s3cret"]), "{peer}");
-            assert!(!may(peer, &[("authorization", "Bearer s3cre")], &["s3cret"]), "{peer}");
-            assert!(may(peer, &[("authorization", "Bearer s3cret")], &["other", "s3cret"]), "{peer}");
-            let passed_on = [("via", "1.1 a"), ("authorization", "Bearer s3cret")];
-            assert!(may(peer, &passed_on, &["s3cret"]), "{peer}");
+            // This is what a proxy without forwarding headers looks like.
+            assert!(!is_allowed(peer, &[("host", "127.0.0.1:7020")], &["s3cret"]), "{peer}");
+            assert!(!is_allowed(peer, &[("authorization", "Bearer s3cre")], &["s3cret"]), "{peer}");
+            assert!(is_allowed(peer, &[("authorization", "Bearer s3cret")], &["other", "s3cret"]), "{peer}");
+            let proxied = [("via", "1.1 a"), ("authorization", "Bearer s3cret")];
+            assert!(is_allowed(peer, &proxied, &["s3cret"]), "{peer}");
         }
     }
 
     #[test]
-    fn where_there_are_none_the_operator_is_here() {
+    fn without_tokens_only_direct_local_callers_are_allowed() {
         for peer in ["127.0.0.1:9", "[::1]:9", "[::ffff:127.0.0.1]:9"] {
-            assert!(may(peer, &[("host", "127.0.0.1:7020")], &[]), "{peer}");
+            assert!(is_allowed(peer, &[("host", "127.0.0.1:7020")], &[]), "{peer}");
         }
-        assert!(!may("192.0.2.1:9", &[("host", "127.0.0.1:7020")], &[]));
-        assert!(!may("192.0.2.1:9", &[("host", "127.0.0.1"), ("authorization", "Bearer ")], &[]));
-        for passed_on in ["x-forwarded-for", "x-real-ip", "forwarded", "via", "origin", "sec-fetch-site"] {
-            let headers = [("host", "127.0.0.1:7020"), (passed_on, "127.0.0.1")];
-            assert!(!may("127.0.0.1:9", &headers, &[]), "{passed_on}");
+        assert!(!is_allowed("192.0.2.1:9", &[("host", "127.0.0.1:7020")], &[]));
+        assert!(!is_allowed("192.0.2.1:9", &[("host", "127.0.0.1"), ("authorization", "Bearer ")], &[]));
+        for header in ["x-forwarded-for", "x-real-ip", "forwarded", "via", "origin", "sec-fetch-site"] {
+            let headers = [("host", "127.0.0.1:7020"), (header, "127.0.0.1")];
+            assert!(!is_allowed("127.0.0.1:9", &headers, &[]), "{header}");
         }
         assert!(!is_operator(
             None,
@@ -73,17 +75,17 @@ mod tests {
         ));
     }
 
-    /// A page of a name that its owner lets mean 127.0.0.1 is of one origin with this port.
+    /// With DNS rebinding, a page whose host name resolves to 127.0.0.1 has the same origin as this port.
     #[test]
-    fn who_asks_for_another_name_is_not_here() {
+    fn non_local_host_header_is_rejected() {
         for host in ["localhost", "LocalHost:7020", "127.0.0.1", "127.9.9.9:1", "[::1]", "[::1]:7020"] {
-            assert!(may("127.0.0.1:9", &[("host", host)], &[]), "{host}");
+            assert!(is_allowed("127.0.0.1:9", &[("host", host)], &[]), "{host}");
         }
         for host in
             ["evil.example:7020", "localhost.evil.example", "127.0.0.1.nip.io", "10.0.0.1", "", "a b", "@"]
         {
-            assert!(!may("127.0.0.1:9", &[("host", host)], &[]), "{host}");
+            assert!(!is_allowed("127.0.0.1:9", &[("host", host)], &[]), "{host}");
         }
-        assert!(!may("127.0.0.1:9", &[], &[]));
+        assert!(!is_allowed("127.0.0.1:9", &[], &[]));
     }
 }

@@ -1,4 +1,4 @@
-//! Errors as clients see them: a status, a code that never changes, and a sentence that may.
+//! HTTP API errors: a status, a stable code, and a message that may change.
 
 use std::time::Duration;
 
@@ -7,16 +7,16 @@ use http::header::{CONNECTION, CONTENT_TYPE, RETRY_AFTER, SEC_WEBSOCKET_VERSION,
 use http::{HeaderValue, StatusCode};
 use serde::Serialize;
 
-/// An error answer: `{"error":{"code":"…","message":"…"}}`.
+/// An error response: `{"error":{"code":"…","message":"…"}}`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Problem {
     /// The HTTP status.
     pub status: StatusCode,
-    /// For programs: stable, in snake_case.
+    /// Machine-readable and stable, in snake_case.
     pub code: &'static str,
-    /// For people: what was wrong and what to do.
+    /// Human-readable: what went wrong and how to fix it.
     pub message: String,
-    /// Seconds after which trying again makes sense; sent as `Retry-After`.
+    /// Seconds to wait before retrying; sent as `Retry-After`.
     pub retry_after: Option<u32>,
 }
 
@@ -32,24 +32,24 @@ struct Inner<'a> {
 }
 
 impl Problem {
-    /// A problem with this status, code and sentence.
+    /// Creates an error response.
     #[must_use]
     pub fn new(status: StatusCode, code: &'static str, message: impl Into<String>) -> Problem {
         Problem { status, code, message: message.into(), retry_after: None }
     }
 
-    /// The same, with a hint when to come back.
+    /// Sets `Retry-After`, in seconds.
     #[must_use]
     pub fn retry_after(mut self, seconds: u32) -> Problem {
         self.retry_after = Some(seconds);
         self
     }
 
-    /// The same, after this time at the soonest: rounded up to whole seconds, at least one, because who comes back a
-    /// fraction early comes twice.
+    /// Sets `Retry-After` from a duration. Rounds up to whole seconds, at least one, because a client that
+    /// retries slightly early has to retry again.
     #[must_use]
-    pub fn retry_in(self, time: Duration) -> Problem {
-        self.retry_after(u32::try_from(time.as_millis().div_ceil(1000)).unwrap_or(u32::MAX).max(1))
+    pub fn retry_in(self, delay: Duration) -> Problem {
+        self.retry_after(u32::try_from(delay.as_millis().div_ceil(1000)).unwrap_or(u32::MAX).max(1))
     }
 
     /// The JSON body.
@@ -71,7 +71,7 @@ impl IntoResponse for Problem {
             headers.insert(WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
         }
         if self.status == StatusCode::UPGRADE_REQUIRED {
-            // RFC 9110 §15.5.22: a 426 says to what, and RFC 6455 §4.2.2 in which version.
+            // RFC 9110 §15.5.22: a 426 names the protocol. RFC 6455 §4.2.2 adds the version.
             headers.insert(UPGRADE, HeaderValue::from_static("websocket"));
             headers.insert(CONNECTION, HeaderValue::from_static("upgrade"));
             headers.insert(SEC_WEBSOCKET_VERSION, HeaderValue::from_static("13"));
@@ -79,7 +79,7 @@ impl IntoResponse for Problem {
         if let Some(seconds) = self.retry_after {
             headers.insert(RETRY_AFTER, HeaderValue::from(seconds));
         }
-        // For a layer above that tells people otherwise than programs.
+        // Lets an outer layer render the error differently, for example as HTML.
         response.extensions_mut().insert(self);
         response
     }

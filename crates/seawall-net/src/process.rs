@@ -1,6 +1,7 @@
-//! What the process takes of its machine, under the names that Prometheus's client libraries give it where they have one.
+//! Process metrics (CPU, memory, disk, network), under the standard Prometheus names where those exist.
 //!
-//! Read from `/proc` when somebody asks, so that it costs nothing otherwise. What the kernel does not say is left out.
+//! They are read from `/proc` on each scrape and cost nothing otherwise. Values that the kernel does not
+//! provide are omitted.
 
 use std::fmt;
 use std::fs;
@@ -15,7 +16,8 @@ use prometheus_client::registry::Registry;
 
 use crate::load::cpu_seconds;
 
-/// Its metrics, to be shown on a system's page with [`Scope::show`](crate::telemetry::Scope::show).
+/// The process metrics. Add them to a system's `/metrics` with
+/// [`Scope::attach`](crate::telemetry::Scope::attach).
 #[must_use]
 pub fn metrics() -> Registry {
     let mut registry = Registry::default();
@@ -33,16 +35,16 @@ impl Collector for Process {
         };
         put("process_cpu_seconds", "User and system CPU time spent", &ConstCounter::new(cpu_seconds()))?;
         let cores = available_parallelism().map_or(1, |n| n.get() as i64);
-        put("process_cpu_cores", "Cores it may use at a time", &ConstGauge::new(cores))?;
+        put("process_cpu_cores", "CPU cores available to the process", &ConstGauge::new(cores))?;
         let status = read("/proc/self/status");
         if let Some(resident) = field(&status, "VmRSS:") {
             put("process_resident_memory_bytes", "Resident memory", &ConstGauge::new(resident * 1024))?;
         }
-        if let Some(most) = memory_max() {
+        if let Some(limit) = memory_max() {
             put(
                 "process_memory_max_bytes",
-                "Memory it may use: its control group's, or all",
-                &ConstGauge::new(most),
+                "Memory available to the process: its cgroup limit, or physical memory",
+                &ConstGauge::new(limit),
             )?;
         }
         let io = read("/proc/self/io");
@@ -66,35 +68,36 @@ impl Collector for Process {
     }
 }
 
-/// Empty where there is no such file, or we may not read it.
+/// Empty if the file is missing or unreadable.
 fn read(path: &str) -> String {
     fs::read_to_string(path).unwrap_or_default()
 }
 
-/// The number behind a key at the start of a line.
+/// Parses the number on the line that starts with `key`.
 fn field(text: &str, key: &str) -> Option<i64> {
     text.lines().find_map(|line| line.strip_prefix(key))?.split_whitespace().next()?.parse().ok()
 }
 
-/// Bytes: what its control group (version 2) and those around it allow, and no more than there is.
+/// The memory limit in bytes: the minimum of physical memory and the limits of the cgroup (v2) and its
+/// ancestors.
 fn memory_max() -> Option<i64> {
-    let all = field(&read("/proc/meminfo"), "MemTotal:").map(|kib| kib * 1024);
+    let physical = field(&read("/proc/meminfo"), "MemTotal:").map(|kib| kib * 1024);
     let groups = read("/proc/self/cgroup");
-    let own = groups.lines().find_map(|line| line.strip_prefix("0::/")).unwrap_or_default();
-    let around = Path::new(own).ancestors();
-    let allowed = |group: &Path| {
+    let own_group = groups.lines().find_map(|line| line.strip_prefix("0::/")).unwrap_or_default();
+    let ancestors = Path::new(own_group).ancestors();
+    let group_limit = |group: &Path| {
         let max = Path::new("/sys/fs/cgroup").join(group).join("memory.max");
         fs::read_to_string(max).ok()?.trim().parse().ok()
     };
-    around.filter_map(allowed).chain(all).min()
+    ancestors.filter_map(group_limit).chain(physical).min()
 }
 
-/// Bytes received and sent, by all protocols on IP. Names stand in one line and their numbers in the next.
+/// Bytes received and sent over IP. One line holds the field names and the next their values.
 fn network(netstat: &str) -> Option<[u64; 2]> {
     let mut lines = netstat.lines().filter(|line| line.starts_with("IpExt:"));
     let (names, numbers) = (lines.next()?.split_whitespace(), lines.next()?.split_whitespace());
-    let all: Vec<_> = names.zip(numbers).collect();
-    let number = |name| all.iter().find(|(known, _)| *known == name)?.1.parse().ok();
+    let fields: Vec<_> = names.zip(numbers).collect();
+    let number = |name| fields.iter().find(|(known, _)| *known == name)?.1.parse().ok();
     Some([number("InOctets")?, number("OutOctets")?])
 }
 
@@ -104,9 +107,9 @@ mod tests {
     use crate::telemetry::Scope;
 
     #[test]
-    fn the_process_says_what_it_takes() {
+    fn process_metrics_are_exported() {
         let scope = Scope::new("links");
-        scope.show(metrics());
+        scope.attach(metrics());
         let text = scope.encode();
         for name in [
             "process_cpu_seconds_total",
@@ -121,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_are_found_beside_their_names() {
+    fn proc_fields_are_parsed_by_name() {
         let netstat = "TcpExt: A B\nTcpExt: 1 2\nIpExt: InNoRoutes InOctets OutOctets\nIpExt: 0 70 90\n";
         assert_eq!(network(netstat), Some([70, 90]));
         assert_eq!(network("IpExt: InOctets\n"), None);

@@ -1,4 +1,4 @@
-//! The calls of an API as a router and as a list, so that a test can hold the list against what its OpenAPI document says.
+//! A router that also lists its routes, so that a test can compare them with the API's OpenAPI document.
 
 use std::collections::BTreeSet;
 
@@ -7,7 +7,7 @@ use axum::handler::Handler;
 use axum::routing::{MethodFilter, on};
 use serde_json::Value;
 
-/// All calls of an API.
+/// All routes of an API.
 pub struct Routes<S> {
     router: Router<S>,
     list: Vec<(&'static str, &'static str)>,
@@ -20,10 +20,10 @@ impl<S: Clone + Send + Sync + 'static> Default for Routes<S> {
 }
 
 impl<S: Clone + Send + Sync + 'static> Routes<S> {
-    /// One more. `method` is written small, as in the document.
+    /// Adds a route. `method` is lowercase, as in OpenAPI.
     ///
     /// # Panics
-    /// There is no such method here: a mistake of the caller's, found by the first test.
+    /// If `method` is not supported.
     #[must_use]
     pub fn with<H, T>(mut self, method: &'static str, path: &'static str, handler: H) -> Routes<S>
     where
@@ -36,67 +36,67 @@ impl<S: Clone + Send + Sync + 'static> Routes<S> {
             "put" => MethodFilter::PUT,
             "patch" => MethodFilter::PATCH,
             "delete" => MethodFilter::DELETE,
-            _ => panic!("no method is called {method}"),
+            _ => panic!("unsupported method {method}"),
         };
         self.router = self.router.route(path, on(filter, handler));
         self.list.push((method, path));
         self
     }
 
-    /// To be served.
+    /// Returns the router.
     pub fn router(self) -> Router<S> {
         self.router
     }
 
-    /// What an OpenAPI document says otherwise, or refers to and does not have. For tests.
+    /// Lists the differences from an OpenAPI document, and its dangling references. For tests.
     #[must_use]
-    pub fn misfits(&self, document: &str) -> Vec<String> {
+    pub fn mismatches(&self, document: &str) -> Vec<String> {
         let document: Value = match serde_json::from_str(document) {
             Ok(document) => document,
-            Err(error) => return vec![format!("it is not JSON: {error}")],
+            Err(error) => return vec![format!("the document is not JSON: {error}")],
         };
-        let mut wrong = Vec::new();
+        let mut mismatches = Vec::new();
         let mut described = BTreeSet::new();
         let mut ids = BTreeSet::new();
-        for (path, calls) in document["paths"].as_object().into_iter().flatten() {
+        for (path, operations) in document["paths"].as_object().into_iter().flatten() {
             let in_path: BTreeSet<&str> =
                 path.split('/').filter_map(|part| part.strip_prefix('{')?.strip_suffix('}')).collect();
-            let mut named: BTreeSet<&str> = parameters(&document, &calls["parameters"]).collect();
-            for (method, call) in
-                calls.as_object().into_iter().flatten().filter(|(key, _)| *key != "parameters")
+            let mut declared: BTreeSet<&str> =
+                path_parameters(&document, &operations["parameters"]).collect();
+            for (method, operation) in
+                operations.as_object().into_iter().flatten().filter(|(key, _)| *key != "parameters")
             {
                 described.insert((method.as_str(), path.as_str()));
-                named.extend(parameters(&document, &call["parameters"]));
-                if !call["summary"].is_string() || !call["responses"].is_object() {
-                    wrong.push(format!("{method} {path}: say what it does and what it answers"));
+                declared.extend(path_parameters(&document, &operation["parameters"]));
+                if !operation["summary"].is_string() || !operation["responses"].is_object() {
+                    mismatches.push(format!("{method} {path}: missing summary or responses"));
                 }
-                if !call["operationId"].as_str().is_some_and(|id| ids.insert(id)) {
-                    wrong.push(format!("{method} {path}: give it an operationId of its own"));
+                if !operation["operationId"].as_str().is_some_and(|id| ids.insert(id)) {
+                    mismatches.push(format!("{method} {path}: missing or duplicate operationId"));
                 }
             }
-            if in_path != named {
-                wrong.push(format!("{path}: its parameters in the path are said to be {named:?}"));
+            if in_path != declared {
+                mismatches.push(format!("{path}: path parameters do not match the declared {declared:?}"));
             }
         }
         let served: BTreeSet<(&str, &str)> = self.list.iter().copied().collect();
-        wrong.extend(
+        mismatches.extend(
             served.difference(&described).map(|(method, path)| format!("{method} {path} is not described")),
         );
-        wrong.extend(
+        mismatches.extend(
             described.difference(&served).map(|(method, path)| format!("{method} {path} is not served")),
         );
         let mut references = Vec::new();
         find_references(&document, &mut references);
         let is_missing = |pointer: &&str| document.pointer(pointer.trim_start_matches('#')).is_none();
-        wrong.extend(
-            references.into_iter().filter(is_missing).map(|pointer| format!("there is no {pointer}")),
+        mismatches.extend(
+            references.into_iter().filter(is_missing).map(|pointer| format!("dangling reference {pointer}")),
         );
-        wrong
+        mismatches
     }
 }
 
-/// The names of parameters that stand in the path.
-fn parameters<'d>(document: &'d Value, list: &'d Value) -> impl Iterator<Item = &'d str> {
+fn path_parameters<'d>(document: &'d Value, list: &'d Value) -> impl Iterator<Item = &'d str> {
     list.as_array().into_iter().flatten().filter_map(|parameter| {
         let parameter = match parameter["$ref"].as_str() {
             Some(pointer) => document.pointer(pointer.trim_start_matches('#'))?,
@@ -117,6 +117,14 @@ fn find_references<'d>(value: &'d Value, found: &mut Vec<&'d str>) {
     }
 }
 
+#[doc(hidden)]
+impl<S: Clone + Send + Sync + 'static> Routes<S> {
+    #[deprecated = "use `mismatches`"]
+    pub fn misfits(&self, document: &str) -> Vec<String> {
+        self.mismatches(document)
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -131,22 +139,25 @@ mod tests {
     }, "components": {"x": {"name": "id", "in": "path"}}}"##;
 
     #[test]
-    fn a_document_that_fits_is_found_to_fit() {
-        assert_eq!(routes().misfits(GOOD), [] as [&str; 0]);
+    fn matching_document_has_no_mismatches() {
+        assert_eq!(routes().mismatches(GOOD), [] as [&str; 0]);
     }
 
     #[test]
-    fn everything_that_does_not_is_told() {
-        for (from, to, told) in [
+    fn every_kind_of_mismatch_is_reported() {
+        for (from, to, expected) in [
             ("\"/a\"", "\"/b\"", "post /b is not served"),
             ("\"/a\"", "\"/b\"", "post /a is not described"),
-            ("#/components/x", "#/components/y", "there is no #/components/y"),
-            ("\"name\": \"id\"", "\"name\": \"ident\"", "/a/{id}: its parameters"),
-            ("\"b\"", "\"a\"", "an operationId of its own"),
-            ("\"summary\": \"B.\", ", "", "say what it does"),
+            ("#/components/x", "#/components/y", "dangling reference #/components/y"),
+            ("\"name\": \"id\"", "\"name\": \"ident\"", "/a/{id}: path parameters"),
+            ("\"b\"", "\"a\"", "duplicate operationId"),
+            ("\"summary\": \"B.\", ", "", "missing summary"),
         ] {
-            let wrong = routes().misfits(&GOOD.replace(from, to));
-            assert!(wrong.iter().any(|wrong| wrong.contains(told)), "{told}: {wrong:?}");
+            let mismatches = routes().mismatches(&GOOD.replace(from, to));
+            assert!(
+                mismatches.iter().any(|mismatches| mismatches.contains(expected)),
+                "{expected}: {mismatches:?}"
+            );
         }
     }
 }

@@ -1,16 +1,16 @@
-//! Every task of a system is spawned here, so that no panic is lost.
+//! Spawns and supervises a system's tasks, so that no panic goes unnoticed.
 //!
-//! ## Two kinds
+//! ## Task kinds
 //!
-//! *Vital* tasks are what the system is: an accept loop, a heartbeat, a store watcher. When one panics, the
-//! state it shared can no longer be trusted, so the whole system ends and its supervisor starts it afresh.
-//! *Connection* tasks serve one peer. When one panics, that peer's connection closes and is counted; the
-//! others never notice.
+//! *Critical* tasks are essential to the system: an accept loop, a heartbeat, a store watcher. When one
+//! panics, its shared state can no longer be trusted, so the whole system ends and the supervisor restarts
+//! it. *Connection* tasks serve one peer. When one panics, the panic is counted and only that connection
+//! closes.
 //!
-//! ## What it does not do
+//! ## Limits
 //!
-//! It does not catch memory exhaustion or stack overflow: those end the process. Who needs that wall runs
-//! one system per process.
+//! Memory exhaustion and stack overflow are not caught: they end the process. For that level of isolation,
+//! run one system per process.
 
 use std::any::Any;
 use std::future::Future;
@@ -26,96 +26,96 @@ use tokio::sync::{mpsc, watch};
 
 use crate::host::{End, Fault};
 
-/// Ends that may wait to be read; the first one decides, so a handful is plenty.
+/// Capacity of the channel of end reports. Only the first one matters.
 const ENDS_MAX: usize = 8;
 
 /// A task with its type erased, so that tokio's task machinery is compiled once instead of once per task.
 type BoxedTask = Pin<Box<dyn Future<Output = ()> + Send>>;
 
-/// Spawns a system's tasks, tells them when to stop, and hears how they end. Cheap to clone.
+/// Spawns a system's tasks, signals shutdown to them, and reports how the system ended. Cheap to clone.
 #[derive(Clone)]
 pub struct Tasks(Arc<Shared>);
 
 struct Shared {
     runtime: Handle,
-    /// `Some(grace)` once a stop was asked for.
+    /// `Some(grace)` once a stop was requested.
     stop: watch::Sender<Option<Duration>>,
-    ends: mpsc::Sender<End>,
-    ends_read: Mutex<Option<mpsc::Receiver<End>>>,
+    end_tx: mpsc::Sender<End>,
+    end_rx: Mutex<Option<mpsc::Receiver<End>>>,
     connections: AtomicUsize,
     connection_panics: AtomicU64,
 }
 
-/// A closure run by [`Tasks::blocking`] panicked; the message is the panic's.
+/// A closure run by [`Tasks::blocking`] panicked with this message.
 #[derive(Debug, Clone, thiserror::Error)]
-#[error("a blocking step panicked: {0}")]
+#[error("a blocking operation panicked: {0}")]
 pub struct Panicked(pub String);
 
 impl Tasks {
-    /// Tasks that run on `runtime`. One value per start of a system.
+    /// Spawns tasks on `runtime`. Create one per incarnation of a system.
     #[must_use]
     pub fn new(runtime: Handle) -> Tasks {
-        let (ends, read) = mpsc::channel(ENDS_MAX);
+        let (end_tx, receiver) = mpsc::channel(ENDS_MAX);
         Tasks(Arc::new(Shared {
             runtime,
             stop: watch::Sender::new(None),
-            ends,
-            ends_read: Mutex::new(Some(read)),
+            end_tx,
+            end_rx: Mutex::new(Some(receiver)),
             connections: AtomicUsize::new(0),
             connection_panics: AtomicU64::new(0),
         }))
     }
 
-    /// Runs a task the system cannot live without: its panic ends the system.
-    pub fn vital(&self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
-        self.spawn_vital(name, Box::pin(task));
+    /// Spawns a critical task: its panic ends the system.
+    pub fn critical(&self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
+        self.spawn_critical(name, Box::pin(task));
     }
 
-    fn spawn_vital(&self, name: &'static str, task: BoxedTask) {
+    fn spawn_critical(&self, name: &'static str, task: BoxedTask) {
         let tasks = self.clone();
         self.spawn(async move {
-            if let Err(message) = Contained(task).await {
-                tracing::error!(task = name, message, "a vital task panicked; the system ends");
+            if let Err(message) = CatchPanic(task).await {
+                tracing::error!(task = name, message, "critical task panicked; stopping the system");
                 tasks.finish(End::Panicked { task: name, message });
             }
         });
     }
 
-    /// Runs a task that serves one peer: its panic closes that connection and is counted.
+    /// Spawns a task that serves one peer: its panic closes that connection and is counted.
     pub fn connection(&self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
         self.spawn_connection(name, Box::pin(task));
     }
 
     fn spawn_connection(&self, name: &'static str, task: BoxedTask) {
-        self.spawn(Open::new(&self.0).run(name, Contained(task)));
+        self.spawn(ConnectionGuard::new(&self.0).run(name, CatchPanic(task)));
     }
 
-    /// The same for a task that the caller polls itself.
+    /// Like [`Tasks::connection`], but returns a future for the caller to poll.
     pub fn contained<F: Future<Output = ()>>(
         &self,
         name: &'static str,
         task: F,
     ) -> impl Future<Output = ()> + use<F> {
-        Open::new(&self.0).run(name, Contained(Box::pin(task)))
+        ConnectionGuard::new(&self.0).run(name, CatchPanic(Box::pin(task)))
     }
 
-    /// Runs a step that blocks its thread (file system, name look-up) away from the event loop.
+    /// Runs a blocking operation (file system, DNS lookup) on the blocking thread pool.
     ///
     /// # Errors
-    /// When the step panics.
-    #[expect(clippy::disallowed_methods, reason = "the one place that may")]
+    /// The operation panicked.
+    #[expect(clippy::disallowed_methods, reason = "all tasks are spawned here")]
     pub async fn blocking<T: Send + 'static>(
         &self,
-        step: impl FnOnce() -> T + Send + 'static,
+        operation: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, Panicked> {
-        match self.0.runtime.spawn_blocking(step).await {
+        match self.0.runtime.spawn_blocking(operation).await {
             Ok(value) => Ok(value),
             Err(e) if e.is_panic() => Err(Panicked(panic_text(&*e.into_panic()))),
             Err(_) => Err(Panicked("the runtime is shutting down".into())),
         }
     }
 
-    /// Waits, but no longer than until a stop is asked for. True when the whole time has passed.
+    /// Sleeps for `time` or until a stop is requested. Returns true if the full time elapsed.
     pub async fn sleep(&self, time: Duration) -> bool {
         tokio::select! {
             () = tokio::time::sleep(time) => true,
@@ -123,7 +123,7 @@ impl Tasks {
         }
     }
 
-    /// Returns once a stop was asked for, with the time there is to drain.
+    /// Waits until a stop is requested and returns the grace period.
     pub async fn stopping(&self) -> Duration {
         let mut stop = self.0.stop.subscribe();
         match stop.wait_for(Option::is_some).await {
@@ -132,13 +132,13 @@ impl Tasks {
         }
     }
 
-    /// Whether a stop was asked for.
+    /// Whether a stop was requested.
     #[must_use]
     pub fn is_stopping(&self) -> bool {
         self.0.stop.borrow().is_some()
     }
 
-    /// Asks every task to stop within `grace`. Later calls change nothing.
+    /// Signals all tasks to stop within `grace`. Later calls have no effect.
     pub fn stop(&self, grace: Duration) {
         self.0.stop.send_if_modified(|stop| {
             let first = stop.is_none();
@@ -147,51 +147,51 @@ impl Tasks {
         });
     }
 
-    /// Reports how the system ended. The first report decides; later ones are dropped.
+    /// Reports how the system ended. Only the first report counts.
     pub fn finish(&self, end: End) {
-        drop(self.0.ends.try_send(end));
+        drop(self.0.end_tx.try_send(end));
     }
 
-    /// Connections being served now.
+    /// Number of open connections.
     #[must_use]
     pub fn connections(&self) -> usize {
         self.0.connections.load(Ordering::Relaxed)
     }
 
-    /// Connection tasks that panicked since this start.
+    /// Connection tasks that panicked in this incarnation.
     #[must_use]
     pub fn connection_panics(&self) -> u64 {
         self.0.connection_panics.load(Ordering::Relaxed)
     }
 
-    /// Waits for the first report of an end. To be called once, by the supervisor.
+    /// Waits for the first end report. Called once, by the supervisor.
     pub async fn ended(&self) -> End {
-        let read = self.0.ends_read.lock().unwrap_or_else(PoisonError::into_inner).take();
-        match read {
-            Some(mut read) => match read.recv().await {
+        let receiver = self.0.end_rx.lock().unwrap_or_else(PoisonError::into_inner).take();
+        match receiver {
+            Some(mut receiver) => match receiver.recv().await {
                 Some(end) => end,
-                None => End::Failed(Fault::new("nobody is left to report an end")),
+                None => End::Failed(Fault::new("the end report channel was closed")),
             },
-            None => End::Failed(Fault::new("the end was already taken")),
+            None => End::Failed(Fault::new("`ended` was called more than once")),
         }
     }
 
-    #[expect(clippy::disallowed_methods, reason = "the one place that may")]
+    #[expect(clippy::disallowed_methods, reason = "all tasks are spawned here")]
     fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
         drop(self.0.runtime.spawn(task));
     }
 }
 
-/// Counts a connection for as long as its task exists, also one that the runtime drops unfinished.
-struct Open(Arc<Shared>);
+/// Counts a connection for as long as its task exists, even if the runtime drops the task unfinished.
+struct ConnectionGuard(Arc<Shared>);
 
-impl Open {
-    fn new(shared: &Arc<Shared>) -> Open {
+impl ConnectionGuard {
+    fn new(shared: &Arc<Shared>) -> ConnectionGuard {
         shared.connections.fetch_add(1, Ordering::Relaxed);
-        Open(shared.clone())
+        ConnectionGuard(shared.clone())
     }
 
-    async fn run<F: Future<Output = ()> + ?Sized>(self, name: &'static str, task: Contained<F>) {
+    async fn run<F: Future<Output = ()> + ?Sized>(self, name: &'static str, task: CatchPanic<F>) {
         if let Err(message) = task.await {
             self.report_panic(name, &message);
         }
@@ -199,20 +199,19 @@ impl Open {
 
     fn report_panic(&self, name: &'static str, message: &str) {
         self.0.connection_panics.fetch_add(1, Ordering::Relaxed);
-        tracing::error!(task = name, message, "a connection task panicked; only it is closed");
+        tracing::error!(task = name, message, "connection task panicked; closing the connection");
     }
 }
 
-impl Drop for Open {
+impl Drop for ConnectionGuard {
     fn drop(&mut self) {
         self.0.connections.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
-/// A future whose panic becomes a value.
-struct Contained<F: ?Sized>(Pin<Box<F>>);
+struct CatchPanic<F: ?Sized>(Pin<Box<F>>);
 
-impl<F: Future<Output = ()> + ?Sized> Future for Contained<F> {
+impl<F: Future<Output = ()> + ?Sized> Future for CatchPanic<F> {
     type Output = Result<(), String>;
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
         match catch_unwind(AssertUnwindSafe(|| self.0.as_mut().poll(cx))) {
@@ -222,14 +221,22 @@ impl<F: Future<Output = ()> + ?Sized> Future for Contained<F> {
     }
 }
 
-/// The words of a panic, as far as it had any.
+/// The message of a panic payload, or a placeholder if it has none.
 #[must_use]
 pub fn panic_text(panic: &(dyn Any + Send)) -> String {
     panic
         .downcast_ref::<&str>()
         .map(|s| (*s).to_owned())
         .or_else(|| panic.downcast_ref::<String>().cloned())
-        .unwrap_or_else(|| "a panic without words".into())
+        .unwrap_or_else(|| "panic without a message".into())
+}
+
+#[doc(hidden)]
+impl Tasks {
+    #[deprecated = "use `critical`"]
+    pub fn vital(&self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
+        self.critical(name, task)
+    }
 }
 
 #[cfg(test)]
@@ -241,15 +248,15 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_vital_panic_ends_the_system_and_says_where() {
+    async fn critical_panic_ends_system_and_names_task() {
         let t = tasks();
-        t.vital("heart", async { panic!("stopped") });
-        let End::Panicked { task, message } = t.ended().await else { panic!("another end") };
+        t.critical("heart", async { panic!("stopped") });
+        let End::Panicked { task, message } = t.ended().await else { panic!("expected End::Panicked") };
         assert_eq!((task, message.as_str()), ("heart", "stopped"));
     }
 
     #[tokio::test]
-    async fn a_connection_panic_is_counted_and_ends_nothing() {
+    async fn connection_panic_is_counted_and_contained() {
         let t = tasks();
         t.connection("peer", async { panic!("bad peer") });
         while t.connections() > 0 {
@@ -260,7 +267,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_stop_ends_a_sleep_early() {
+    async fn stop_interrupts_sleep() {
         let t = tasks();
         t.stop(Duration::from_secs(3));
         assert!(!t.sleep(Duration::from_secs(3600)).await);
@@ -268,16 +275,16 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_first_report_decides() {
+    async fn first_end_report_wins() {
         let t = tasks();
         t.finish(End::Failed(Fault::new("first")));
         t.finish(End::Failed(Fault::new("second")));
-        let End::Failed(fault) = t.ended().await else { panic!("another end") };
+        let End::Failed(fault) = t.ended().await else { panic!("expected End::Failed") };
         assert_eq!(fault.to_string(), "first");
     }
 
     #[tokio::test]
-    async fn a_blocking_panic_comes_back_as_an_error() {
+    async fn blocking_panic_is_returned_as_error() {
         let e = tasks().blocking(|| panic!("disk")).await;
         assert!(matches!(e, Err(Panicked(m)) if m == "disk"));
     }

@@ -1,8 +1,8 @@
-//! Metrics: handles made at start-up and kept, so that counting costs one atomic addition.
+//! Prometheus metrics. Handles are created at start-up, so an increment costs one atomic addition.
 //!
-//! A [`Scope`] belongs to one system and outlives its restarts: asking again for a metric of the same name
-//! gives the same handle, so a restarted system goes on counting where it was.
-//! Names are `seawall_<system>_<what>_<unit>`; the scope supplies the first two parts.
+//! A [`Scope`] belongs to one system and outlives its restarts: registering the same name again returns the
+//! same handle, so counters continue after a restart. Names are `seawall_<system>_<name>_<unit>`; the scope
+//! supplies the first two parts.
 
 use std::any::Any;
 use std::collections::HashMap;
@@ -19,7 +19,7 @@ pub use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::registry::Metric;
 pub use prometheus_client::registry::Registry;
 
-/// Seconds; the thresholds of the documents' own targets (0.05, 0.1, 0.2, 0.5) are bucket edges.
+/// Histogram buckets in seconds. The latency targets (0.05, 0.1, 0.2, 0.5) are bucket boundaries.
 pub const LATENCY_BUCKETS: [f64; 12] =
     [0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.2, 0.5, 1.0, 5.0];
 
@@ -29,9 +29,9 @@ pub struct Scope(Arc<Mutex<Inner>>);
 
 struct Inner {
     registry: Registry,
-    /// Registries of what the process owns and several systems use, shown on each of their pages.
+    /// Process-wide registries that several systems use and each of them exports.
     shared: Vec<Registry>,
-    known: HashMap<String, Box<dyn Any + Send>>,
+    by_name: HashMap<String, Box<dyn Any + Send>>,
 }
 
 impl Scope {
@@ -39,7 +39,7 @@ impl Scope {
     #[must_use]
     pub fn new(system: &str) -> Scope {
         let registry = Registry::with_prefix(format!("seawall_{system}"));
-        Scope(Arc::new(Mutex::new(Inner { registry, shared: Vec::new(), known: HashMap::new() })))
+        Scope(Arc::new(Mutex::new(Inner { registry, shared: Vec::new(), by_name: HashMap::new() })))
     }
 
     /// A counter; the exposition adds `_total`.
@@ -60,7 +60,8 @@ impl Scope {
         self.metric(name, help, || Histogram::new(LATENCY_BUCKETS))
     }
 
-    /// Counters by label. Labels come from closed sets: never an id, a path, or anything a client sends.
+    /// A family of counters. Label values must come from a fixed set: never an id, a path, or other client
+    /// input.
     #[must_use]
     pub fn counters<L>(&self, name: &str, help: &str) -> Family<L, Counter>
     where
@@ -69,7 +70,7 @@ impl Scope {
         self.metric(name, help, Family::default)
     }
 
-    /// Gauges by label; see [`Scope::counters`].
+    /// A family of gauges; see [`Scope::counters`].
     #[must_use]
     pub fn gauges<L>(&self, name: &str, help: &str) -> Family<L, Gauge>
     where
@@ -78,27 +79,27 @@ impl Scope {
         self.metric(name, help, Family::default)
     }
 
-    /// The metric `name`, made by `make` the first time it is asked for.
+    /// Returns the metric `name`, creating it with `make` on first use.
     ///
     /// # Panics
-    /// When the name was used before for another type: our own bug, seen in the first test.
+    /// If `name` is already registered with another type.
     pub fn metric<M: Metric + Clone>(&self, name: &str, help: &str, make: impl FnOnce() -> M) -> M {
         let mut inner = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(known) = inner.known.get(name) {
-            match known.downcast_ref::<M>() {
+        if let Some(existing) = inner.by_name.get(name) {
+            match existing.downcast_ref::<M>() {
                 Some(metric) => return metric.clone(),
                 None => panic!("metric {name} was registered with another type"),
             }
         }
         let metric = make();
-        // prometheus-client ends every help text with a full stop of its own.
+        // prometheus-client appends its own full stop to every help text.
         inner.registry.register(name, help.trim_end_matches('.'), metric.clone());
-        inner.known.insert(name.to_owned(), Box::new(metric.clone()));
+        inner.by_name.insert(name.to_owned(), Box::new(metric.clone()));
         metric
     }
 
-    /// Shows another registry, with names of its own, on this system's page.
-    pub fn show(&self, registry: Registry) {
+    /// Exports another registry, with its own prefix, along with this system's metrics.
+    pub fn attach(&self, registry: Registry) {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).shared.push(registry);
     }
 
@@ -111,9 +112,17 @@ impl Scope {
         let written = all.try_for_each(|r| encode_registry(&mut text, r));
         match written.and_then(|()| encode_eof(&mut text)) {
             Ok(()) => text,
-            // Only a metric's own encoder can fail, and then half a page would mislead.
+            // Only a metric's own encoder can fail, and partial output would be misleading.
             Err(_) => String::new(),
         }
+    }
+}
+
+#[doc(hidden)]
+impl Scope {
+    #[deprecated = "use `attach`"]
+    pub fn show(&self, registry: Registry) {
+        self.attach(registry)
     }
 }
 
@@ -122,7 +131,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_restarted_system_goes_on_counting() {
+    fn counters_survive_a_restart() {
         let scope = Scope::new("links");
         scope.counter("redirects", "Redirects answered.").inc();
         scope.counter("redirects", "Redirects answered.").inc();
@@ -133,11 +142,11 @@ mod tests {
     }
 
     #[test]
-    fn what_the_process_owns_is_shown_under_its_own_name() {
+    fn attached_registry_keeps_its_own_prefix() {
         let scope = Scope::new("links");
         let mut store = Registry::with_prefix("seawall_store");
         store.register("commits", "Transactions", Counter::<u64>::default());
-        scope.show(store);
+        scope.attach(store);
         let text = scope.encode();
         assert!(text.contains("seawall_store_commits_total 0"), "{text}");
         assert_eq!(text.matches("# EOF").count(), 1);

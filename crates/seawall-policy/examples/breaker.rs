@@ -1,14 +1,14 @@
-//! A breaker around a client: stop calling a server that keeps failing, and test it gently.
+//! A circuit breaker around a TCP client.
 //!
 //! `cargo run -p seawall-policy --example breaker`
 //!
-//! A server on a free port answers, dies, and comes back. The client asks ten times a second. Watch it stop asking
-//! while the server is down, and look again by single probes.
+//! A server on a free port responds, goes down, and comes back. The client calls it ten times a second. The
+//! breaker stops the calls during the outage and tests for recovery with single probes.
 
-#![expect(clippy::print_stdout, reason = "an example speaks by printing")]
+#![expect(clippy::print_stdout, reason = "examples print their output")]
 #![expect(
     clippy::disallowed_methods,
-    reason = "whoever uses the crate alone brings its own clock and threads"
+    reason = "standalone users of the crate supply their own clock and threads"
 )]
 
 use std::io::{self, Read, Write};
@@ -18,19 +18,19 @@ use std::time::{Duration, Instant};
 use seawall_policy::breaker::{Breaker, HalfOpen, Open, Permit, Policy, RetryAt, Trip};
 use seawall_policy::{Mono, Outcome};
 
-/// Hands the permit back exactly once, also when the call panics or returns early.
-struct Report<'a> {
+/// Reports the permit exactly once, even if the call panics or returns early.
+struct PermitGuard<'a> {
     breaker: &'a Breaker,
     permit: Option<Permit>,
     now: &'a dyn Fn() -> Mono,
 }
 
-impl Report<'_> {
-    fn done(mut self, outcome: Outcome) {
-        self.send(outcome);
+impl PermitGuard<'_> {
+    fn finish(mut self, outcome: Outcome) {
+        self.report(outcome);
     }
 
-    fn send(&mut self, outcome: Outcome) {
+    fn report(&mut self, outcome: Outcome) {
         let Some(permit) = self.permit.take() else { return };
         if let Some(change) = self.breaker.report(permit, outcome, (self.now)()) {
             println!(
@@ -43,14 +43,14 @@ impl Report<'_> {
     }
 }
 
-impl Drop for Report<'_> {
+impl Drop for PermitGuard<'_> {
     fn drop(&mut self) {
-        self.send(Outcome::Abandoned);
+        self.report(Outcome::Abandoned);
     }
 }
 
 fn main() -> io::Result<()> {
-    // 3 failures within 10 s open it for 1 s, then 2 s, then 4 s; one probe that succeeds closes it.
+    // 3 failures within 10 s open the breaker for 1 s, then 2 s, then 4 s. One successful probe closes it.
     let breaker = Breaker::new(Policy {
         window: Duration::from_secs(10),
         trip: vec![Trip::Failures(3)],
@@ -65,27 +65,27 @@ fn main() -> io::Result<()> {
     let addr = listener.local_addr()?;
     let server = std::thread::spawn(move || serve(listener, addr));
 
-    let (mut answered, mut failed, mut spared) = (0, 0, 0);
+    let (mut succeeded, mut failed, mut rejected) = (0, 0, 0);
     while start.elapsed() < Duration::from_secs(6) {
         match breaker.admit(now()) {
-            Err(RetryAt(_)) => spared += 1,
+            Err(RetryAt(_)) => rejected += 1,
             Ok(permit) => {
-                let report = Report { breaker: &breaker, permit: Some(permit), now: &now };
+                let guard = PermitGuard { breaker: &breaker, permit: Some(permit), now: &now };
                 match call(addr) {
                     Ok(()) => {
-                        answered += 1;
-                        report.done(Outcome::Success);
+                        succeeded += 1;
+                        guard.finish(Outcome::Success);
                     }
                     Err(_) => {
                         failed += 1;
-                        report.done(Outcome::Unreachable);
+                        guard.finish(Outcome::Unreachable);
                     }
                 }
             }
         }
         std::thread::sleep(Duration::from_millis(100));
     }
-    println!("answered {answered}, failed {failed}, refused at once {spared}");
+    println!("succeeded {succeeded}, failed {failed}, rejected by the breaker {rejected}");
     server.join().unwrap_or(Ok(()))
 }
 
@@ -93,26 +93,26 @@ fn call(addr: SocketAddr) -> io::Result<()> {
     let mut stream = TcpStream::connect_timeout(&addr, Duration::from_millis(200))?;
     stream.set_read_timeout(Some(Duration::from_millis(200)))?;
     stream.write_all(b"ping")?;
-    let mut answer = [0; 4];
-    stream.read_exact(&mut answer)
+    let mut response = [0; 4];
+    stream.read_exact(&mut response)
 }
 
-/// Answers for a second, is gone for two and a half, and answers again.
+/// Serves for 1 s, goes down for 2.5 s, then serves again.
 fn serve(listener: TcpListener, addr: SocketAddr) -> io::Result<()> {
-    answer_for(listener, Duration::from_secs(1))?;
+    serve_for(listener, Duration::from_secs(1))?;
     std::thread::sleep(Duration::from_millis(2_500));
-    answer_for(TcpListener::bind(addr)?, Duration::from_secs(3))
+    serve_for(TcpListener::bind(addr)?, Duration::from_secs(3))
 }
 
-fn answer_for(listener: TcpListener, time: Duration) -> io::Result<()> {
+fn serve_for(listener: TcpListener, duration: Duration) -> io::Result<()> {
     listener.set_nonblocking(true)?;
-    let until = Instant::now() + time;
+    let until = Instant::now() + duration;
     while Instant::now() < until {
         match listener.accept() {
             Ok((mut stream, _)) => {
                 stream.set_nonblocking(false)?;
-                let mut ask = [0; 4];
-                stream.read_exact(&mut ask)?;
+                let mut request = [0; 4];
+                stream.read_exact(&mut request)?;
                 stream.write_all(b"pong")?;
             }
             Err(e) if e.kind() == io::ErrorKind::WouldBlock => std::thread::sleep(Duration::from_millis(5)),

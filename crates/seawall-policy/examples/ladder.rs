@@ -1,20 +1,20 @@
-//! A ladder driving a feature: a search that becomes simpler, then goes, as load grows, and comes back without
-//! flapping.
+//! Graceful degradation of a feature: as load rises, search is simplified and then disabled, and it recovers
+//! without flapping.
 //!
-//! `cargo run -p seawall-policy --example ladder`
+//! `cargo run -p seawall-policy --example degradation`
 //!
-//! The ladder is text, as it would stand in a configuration file. The load rises and falls over ten simulated
-//! minutes; every change of a rung is printed with the numbers that caused it.
+//! The policy is TOML, as in a configuration file. Load rises and falls over ten simulated minutes, and each
+//! level change is printed with its cause.
 
-#![expect(clippy::print_stdout, reason = "an example speaks by printing")]
+#![expect(clippy::print_stdout, reason = "the example prints its results")]
 
 use std::time::Duration;
 
 use seawall_policy::Mono;
-use seawall_policy::ladder::condition::Value;
-use seawall_policy::ladder::{Core, Pin, Policy};
+use seawall_policy::degradation::condition::Value;
+use seawall_policy::degradation::{Core, Pin, Policy};
 
-const LADDER: &str = r#"
+const POLICY: &str = r#"
     [[rung]]
     level = 1
     name = "simple search"
@@ -32,41 +32,41 @@ const LADDER: &str = r#"
     effects = ["search=off"]
 "#;
 
-/// The feature asks the ladder and knows nothing of load.
-fn search(ladder: &Core, words: &str) -> String {
-    match ladder.effect("search") {
-        None => format!("everything about {words:?}"),
-        Some("titles") => format!("titles with {words:?}"),
-        Some(_) => "search is off for a moment; everything else works".to_owned(),
+/// The feature looks up its mode and knows nothing about load.
+fn search(degradation: &Core, query: &str) -> String {
+    match degradation.effect("search") {
+        None => format!("everything about {query:?}"),
+        Some("titles") => format!("titles with {query:?}"),
+        Some(_) => "search is temporarily unavailable; everything else works".to_owned(),
     }
 }
 
-/// Up to 100 % in the middle, with a tooth that would make a plain threshold flap.
+/// Peaks at 100 % halfway through, with noise that would make a plain threshold flap.
 fn load(second: u64) -> f64 {
-    let hill = 1.0 - (second as f64 - 300.0).abs() / 300.0;
-    0.5 + 0.5 * hill + if second.is_multiple_of(2) { 0.02 } else { -0.02 }
+    let ramp = 1.0 - (second as f64 - 300.0).abs() / 300.0;
+    0.5 + 0.5 * ramp + if second.is_multiple_of(2) { 0.02 } else { -0.02 }
 }
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
-    let policy: Policy = toml::from_str(LADDER)?;
-    let wrong = policy.check();
-    assert!(wrong.is_empty(), "{wrong:#?}");
-    let mut ladder = Core::new(policy, Mono(0));
+    let policy: Policy = toml::from_str(POLICY)?;
+    let problems = policy.check();
+    assert!(problems.is_empty(), "{problems:#?}");
+    let mut degradation = Core::new(policy, Mono(0));
     for second in 0..=600 {
         let now = Mono(0) + Duration::from_secs(second);
-        let changes = ladder.step(now, |signal| match signal.what.as_str() {
+        let changes = degradation.step(now, |signal| match signal.what.as_str() {
             "load" => Some(Value::from(load(second))),
             "index" => Some(Value::from("up")),
             _ => None,
         });
         for change in changes {
             println!("{second:>4} s  {change}");
-            println!("        search(\"tea\"): {}", search(&ladder, "tea"));
+            println!("        search(\"tea\"): {}", search(&degradation, "tea"));
         }
     }
-    // An operator may hold a rung, whatever the signals say.
-    ladder.pin("no search", Pin::On)?;
-    ladder.step(Mono(0) + Duration::from_secs(601), |_| None);
-    println!("pinned  search(\"tea\"): {}", search(&ladder, "tea"));
+    // An operator can pin a level regardless of the signals.
+    degradation.pin("no search", Pin::On)?;
+    degradation.step(Mono(0) + Duration::from_secs(601), |_| None);
+    println!("pinned  search(\"tea\"): {}", search(&degradation, "tea"));
     Ok(())
 }

@@ -1,37 +1,36 @@
-//! The admission chain: every reason to refuse a request, asked in one place, the cheapest first.
+//! Admission control: one chain of checks that admits or rejects a request, cheapest check first.
 //!
-//! | asked | refused when | costs |
+//! | check | rejects when | cost |
 //! |---|---|---|
-//! | deadline | nobody waits for the answer any more | a comparison |
-//! | shedder | there is too much to do and this matters too little | a load |
-//! | rate limit | this client, or all together, ask too often | a compare-and-swap |
-//! | bulkhead | all places are taken | an add, and one when it leaves |
-//! | breaker | what it needs is down | a load, and an add when it is back |
+//! | deadline | the deadline has passed | a comparison |
+//! | shedder | load is too high for the request's priority | a load |
+//! | rate limit | the request rate is exceeded | a compare-and-swap |
+//! | bulkhead | all permits are in use | an add, and one on release |
+//! | breaker | the dependency is down | a load, and an add on completion |
 //!
-//! ## Why this order
+//! ## Order
 //!
-//! What refuses for nothing comes before what must take something. The rate limit comes before the bulkhead, so
-//! that a client that hammers a full house uses up its own allowance, which is what an allowance is for. The
-//! breaker comes last: its probes are few, and one handed to a request that is then refused elsewhere would be
-//! wasted.
+//! Checks that consume nothing run first. The rate limit precedes the bulkhead, so a client that hammers a
+//! saturated service uses up its own quota. The breaker is last because its half-open probes are scarce: a
+//! probe given to a request that a later check rejects would be wasted.
 //!
-//! ## Why one chain
+//! ## One chain per service
 //!
-//! Two paths into a service (a fast one for redirects, a router for the rest; HTTP and RESP) that each ask
-//! their own limits are two houses with twice the places. Every path asks the same [`Chain`].
+//! If two entry points (a fast path for redirects and a router; HTTP and RESP) had separate limits, the
+//! service would admit twice the intended load. All entry points share one [`Chain`].
 //!
-//! ## One cache line
+//! ## Cache line layout
 //!
-//! Every request that is let in writes two words that all threads share, the rate limit's and the count of
-//! places, one after the other. The chain keeps them on one cache line: two threads then take it from each
-//! other once a request and not twice (66 ns a request instead of 106, with the rate limit's pauses). All else
-//! that is written is this thread's own.
+//! Each admitted request writes two shared atomics in turn: the rate limiter's state and the in-flight count.
+//! The chain keeps them on one cache line, so the line moves between cores once per request, not twice (66 ns
+//! per request instead of 106 with two threads, including the rate limiter's spin backoff). All other writes
+//! are per-thread.
 //!
-//! ## Waiting
+//! ## Delays
 //!
-//! A step of the shedder may say "later" (typing indicators, at 85 % load). The chain does not wait, and gives
-//! nothing away meanwhile: it refuses with [`Refusal::Later`]. Who can wait does so and asks again with
-//! [`Ask::waited`], once; who cannot passes the moment on as `Retry-After`.
+//! A shedder step may delay a request (typing indicators, at 85 % load). The chain neither waits nor reserves
+//! anything: it returns [`Rejection::Later`]. A caller that can wait does so and retries once with
+//! [`AdmissionRequest::waited`] set. Otherwise it returns the time as `Retry-After`.
 
 use std::ops::Deref;
 
@@ -46,298 +45,318 @@ use crate::shed::{Decision, Shedder};
 use crate::sync::{AtomicU64, Ordering};
 use crate::{Mono, Outcome};
 
-/// What a chain is made of; what is left out refuses nobody.
+/// The checks of a chain. An omitted check admits every request.
 #[derive(Debug, Default)]
 pub struct Parts {
     /// Sheds by priority and load.
     pub shed: Option<Shedder>,
-    /// For all callers together; limits per caller are asked before the chain, with the caller's name at hand.
+    /// Rate limit shared by all callers. Apply per-caller limits before the chain, where the caller is known.
     pub rate: Option<Limiter>,
-    /// How many may be inside.
-    pub places: Places,
-    /// Of what everyone inside needs.
+    /// Limit on concurrent requests.
+    pub places: ConcurrencyLimit,
+    /// Circuit breaker for the dependency that all requests need.
     pub breaker: Option<Breaker>,
 }
 
-/// How many may be inside at once.
+/// Limit on concurrent requests.
 #[derive(Debug, Default)]
-pub enum Places {
-    /// Any number.
+pub enum ConcurrencyLimit {
+    /// No limit.
     #[default]
     Unlimited,
-    /// A number that someone chose.
+    /// A configured limit.
     Fixed(Limit),
-    /// A number that is found by looking at latency.
+    /// A limit that adapts to observed latency.
     Adaptive(Box<Adaptive>),
 }
 
-/// A request that would like to be let in.
+/// The properties of a request that admission control looks at.
 #[derive(Debug, Clone, Copy)]
-pub struct Ask {
-    /// How much it matters.
+pub struct AdmissionRequest {
+    /// Priority class.
     pub priority: Priority,
-    /// A hash of the caller, where it has a name: keeps it in or out for an hour where cohorts are shed.
+    /// Hash of the caller's identity, if known. Cohort shedding treats a caller consistently for an hour.
     pub who: Option<u64>,
-    /// Until when the answer is of use.
+    /// The request's deadline.
     pub deadline: Option<Deadline>,
-    /// A client that lost its connection and comes back: smoothed instead of shed.
+    /// Set for a client reconnecting after a lost connection, which is rate-limited instead of shed.
     pub reconnect: bool,
-    /// It was told [`Refusal::Later`] and has waited.
+    /// Set if the request already got [`Rejection::Later`] and has waited.
     pub waited: bool,
 }
 
-impl Ask {
-    /// A request of this priority and nothing else.
+impl AdmissionRequest {
+    /// A request with this priority and no other properties.
     #[must_use]
-    pub fn new(priority: Priority) -> Ask {
-        Ask { priority, who: None, deadline: None, reconnect: false, waited: false }
+    pub fn new(priority: Priority) -> AdmissionRequest {
+        AdmissionRequest { priority, who: None, deadline: None, reconnect: false, waited: false }
     }
 }
 
-/// Why a request was not let in.
+/// Why a request was rejected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum Refusal {
-    /// Nobody waits for the answer any more.
-    #[error("the deadline has passed")]
+pub enum Rejection {
+    /// The deadline has passed.
+    #[error("deadline exceeded")]
     Expired,
-    /// There is too much to do, and this matters too little.
-    #[error("shed: there is too much to do")]
+    /// Load is too high for the request's priority.
+    #[error("request shed: the service is overloaded")]
     Shed,
-    /// Let in after this moment; see [`Ask::waited`].
-    #[error("delayed: there is much to do")]
+    /// Delayed until this time; see [`AdmissionRequest::waited`].
+    #[error("request delayed: the service is under high load")]
     Later(Mono),
-    /// Asked too often; there is room again at this moment.
-    #[error("the rate limit is used up")]
+    /// The rate limit is exceeded until this time.
+    #[error("rate limit exceeded")]
     Limited(Mono),
-    /// All places are taken.
-    #[error("all {max} places are taken")]
+    /// The concurrency limit is reached.
+    #[error("concurrency limit of {max} reached")]
     Full {
-        /// How many there are.
+        /// The limit.
         max: usize,
     },
-    /// What it needs is being left alone until this moment.
+    /// The dependency's circuit breaker is open until this time.
     #[error("the circuit is open")]
     Open(Mono),
 }
 
-impl Refusal {
-    /// All kinds by name, as in metric labels.
+impl Rejection {
+    /// The metric label of each variant.
     pub const NAMES: [&str; 6] = ["expired", "shed", "later", "limited", "full", "open"];
 
     /// The name used in metric labels and logs.
     #[must_use]
     pub fn as_str(self) -> &'static str {
-        Refusal::NAMES[self.index()]
+        Rejection::NAMES[self.index()]
     }
 
-    /// Its place in [`Refusal::NAMES`].
+    /// This variant's index in [`Rejection::NAMES`].
     #[must_use]
     pub fn index(self) -> usize {
         match self {
-            Refusal::Expired => 0,
-            Refusal::Shed => 1,
-            Refusal::Later(_) => 2,
-            Refusal::Limited(_) => 3,
-            Refusal::Full { .. } => 4,
-            Refusal::Open(_) => 5,
+            Rejection::Expired => 0,
+            Rejection::Shed => 1,
+            Rejection::Later(_) => 2,
+            Rejection::Limited(_) => 3,
+            Rejection::Full { .. } => 4,
+            Rejection::Open(_) => 5,
         }
     }
 
-    /// From when on it is worth asking again, where that is known.
+    /// The earliest time at which a retry can succeed, if known.
     #[must_use]
     pub fn retry_at(self) -> Option<Mono> {
         match self {
-            Refusal::Later(at) | Refusal::Limited(at) | Refusal::Open(at) => Some(at),
-            Refusal::Expired | Refusal::Shed | Refusal::Full { .. } => None,
+            Rejection::Later(at) | Rejection::Limited(at) | Rejection::Open(at) => Some(at),
+            Rejection::Expired | Rejection::Shed | Rejection::Full { .. } => None,
         }
     }
 }
 
-/// How many were let in and refused since the start.
+/// Totals of admitted and rejected requests.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Counts {
-    /// Let in.
+    /// Admitted requests.
     pub admitted: u64,
-    /// Refused, in the order of [`Refusal::NAMES`].
+    /// Rejected requests, in the order of [`Rejection::NAMES`].
     pub refused: [u64; 6],
 }
 
-/// The chain. Shared by all threads and all ways in.
+/// The admission chain, shared by all threads and entry points.
 #[derive(Debug)]
 pub struct Chain {
     parts: Parts,
     admitted: Counter,
-    refused: [AtomicU64; 6],
+    rejected: [AtomicU64; 6],
 }
 
-/// Leave to work on one request: a place, and a permit of the breaker. Gives both back when dropped, as
-/// [`Outcome::Abandoned`]; [`Pass::report`] says what came of it instead.
+/// Holds an admitted request's concurrency permit and breaker permit. Call [`AdmissionGuard::report`] with
+/// the outcome; dropping the guard releases both and reports [`Outcome::Abandoned`].
 ///
-/// `C` is how it holds on to its chain: a reference, or an `Arc` where it must travel with the request.
+/// `C` is the handle to the chain: a reference, or an `Arc` if the guard must move with the request.
 #[derive(Debug)]
-#[must_use = "the place is given back when this is dropped"]
-pub struct Pass<C: Deref<Target = Chain>> {
+#[must_use = "dropping the guard releases the permit"]
+pub struct AdmissionGuard<C: Deref<Target = Chain>> {
     chain: C,
     permit: Option<Permit>,
-    since: Mono,
+    admitted_at: Mono,
     is_reported: bool,
 }
 
 impl Chain {
-    /// A chain of these parts.
+    /// Creates a chain from its checks.
     #[must_use]
     pub fn new(mut parts: Parts) -> Chain {
-        // Everyone passes here, from every thread.
+        // Sharded because every thread increments this counter on every request.
         const SHARDS: u8 = 4;
-        if let Some(places) = parts.places.limit() {
-            parts.rate = parts.rate.map(|rate| rate.beside(places));
+        if let Some(limit) = parts.places.limit() {
+            parts.rate = parts.rate.map(|rate| rate.colocate_with(limit));
         }
-        Chain { parts, admitted: Counter::new(SHARDS), refused: [0; 6].map(AtomicU64::new) }
+        Chain { parts, admitted: Counter::new(SHARDS), rejected: [0; 6].map(AtomicU64::new) }
     }
 
-    /// Lets a request in, or says why not. Never waits, never allocates.
+    /// Admits or rejects a request. Never blocks or allocates.
     ///
     /// # Errors
-    /// The first [`Refusal`] in the order above.
+    /// The [`Rejection`] of the first check that fails, in the order given in the module docs.
     #[inline]
-    pub fn admit(&self, ask: &Ask, now: Mono) -> Result<Pass<&Chain>, Refusal> {
-        Chain::admit_to(self, ask, now)
+    pub fn admit(&self, request: &AdmissionRequest, now: Mono) -> Result<AdmissionGuard<&Chain>, Rejection> {
+        Chain::admit_to(self, request, now)
     }
 
-    /// [`Chain::admit`] with a pass that holds the chain in its own way, such as an `Arc<Chain>`.
+    /// Like [`Chain::admit`], but the guard holds any handle to the chain, such as an `Arc<Chain>`.
     ///
     /// # Errors
-    /// The first [`Refusal`] in the order above.
+    /// The [`Rejection`] of the first check that fails.
     #[inline]
-    pub fn admit_to<C: Deref<Target = Chain>>(chain: C, ask: &Ask, now: Mono) -> Result<Pass<C>, Refusal> {
-        match chain.pass(ask, now) {
+    pub fn admit_to<C: Deref<Target = Chain>>(
+        chain: C,
+        request: &AdmissionRequest,
+        now: Mono,
+    ) -> Result<AdmissionGuard<C>, Rejection> {
+        match chain.run_checks(request, now) {
             Ok(permit) => {
                 chain.admitted.add();
-                Ok(Pass { chain, permit, since: now, is_reported: false })
+                Ok(AdmissionGuard { chain, permit, admitted_at: now, is_reported: false })
             }
-            Err(refusal) => {
-                chain.refused[refusal.index()].fetch_add(1, Ordering::Relaxed);
-                Err(refusal)
+            Err(rejection) => {
+                chain.rejected[rejection.index()].fetch_add(1, Ordering::Relaxed);
+                Err(rejection)
             }
         }
     }
 
     #[inline]
-    fn pass(&self, ask: &Ask, now: Mono) -> Result<Option<Permit>, Refusal> {
-        if ask.deadline.is_some_and(|deadline| deadline.is_past(now)) {
-            return Err(Refusal::Expired);
+    fn run_checks(&self, request: &AdmissionRequest, now: Mono) -> Result<Option<Permit>, Rejection> {
+        if request.deadline.is_some_and(|deadline| deadline.is_past(now)) {
+            return Err(Rejection::Expired);
         }
         if let Some(shedder) = &self.parts.shed {
-            self.shed(shedder, ask, now)?;
+            self.shed(shedder, request, now)?;
         }
         if let Some(limiter) = &self.parts.rate {
-            limiter.check(now).map_err(|used_up| Refusal::Limited(used_up.retry_at))?;
+            limiter.check(now).map_err(|exhausted| Rejection::Limited(exhausted.retry_at))?;
         }
-        self.parts.places.take().map_err(|full| Refusal::Full { max: full.max })?;
+        self.parts.places.acquire().map_err(|full| Rejection::Full { max: full.max })?;
         let Some(breaker) = &self.parts.breaker else { return Ok(None) };
         match breaker.admit(now) {
             Ok(permit) => Ok(Some(permit)),
             Err(RetryAt(at)) => {
-                self.parts.places.leave();
-                Err(Refusal::Open(at))
+                self.parts.places.release();
+                Err(Rejection::Open(at))
             }
         }
     }
 
     #[inline]
-    fn shed(&self, shedder: &Shedder, ask: &Ask, now: Mono) -> Result<(), Refusal> {
-        if ask.reconnect {
-            return shedder.reconnect(now).map_err(|used_up| Refusal::Limited(used_up.retry_at));
+    fn shed(&self, shedder: &Shedder, request: &AdmissionRequest, now: Mono) -> Result<(), Rejection> {
+        if request.reconnect {
+            return shedder.reconnect(now).map_err(|exhausted| Rejection::Limited(exhausted.retry_at));
         }
-        match shedder.decide_by(ask.priority, ask.who, || self.parts.places.ratio()) {
+        match shedder.decide_by(request.priority, request.who, || self.parts.places.ratio()) {
             Decision::Admit => Ok(()),
-            Decision::Delay(_) if ask.waited => Ok(()),
-            Decision::Delay(wait) => Err(Refusal::Later(now + wait)),
-            Decision::Reject => Err(Refusal::Shed),
+            Decision::Delay(_) if request.waited => Ok(()),
+            Decision::Delay(wait) => Err(Rejection::Later(now + wait)),
+            Decision::Reject => Err(Rejection::Shed),
         }
     }
 
-    /// What it is made of: to publish load, to hold the breaker open, to show states.
+    /// The chain's checks, for publishing load, holding the breaker open or reporting state.
     #[must_use]
     pub fn parts(&self) -> &Parts {
         &self.parts
     }
 
-    /// How many were let in and refused so far.
+    /// Totals of admitted and rejected requests so far.
     #[must_use]
     pub fn counts(&self) -> Counts {
-        let refused = std::array::from_fn(|i| self.refused[i].load(Ordering::Relaxed));
-        Counts { admitted: self.admitted.sum(), refused }
+        let rejected = std::array::from_fn(|i| self.rejected[i].load(Ordering::Relaxed));
+        Counts { admitted: self.admitted.sum(), refused: rejected }
     }
 }
 
-impl Places {
+impl ConcurrencyLimit {
     fn limit(&self) -> Option<&Limit> {
         match self {
-            Places::Unlimited => None,
-            Places::Fixed(limit) => Some(limit),
-            Places::Adaptive(adaptive) => Some(adaptive.limit()),
+            ConcurrencyLimit::Unlimited => None,
+            ConcurrencyLimit::Fixed(limit) => Some(limit),
+            ConcurrencyLimit::Adaptive(adaptive) => Some(adaptive.limit()),
         }
     }
 
     #[inline]
-    fn take(&self) -> Result<(), Full> {
+    fn acquire(&self) -> Result<(), Full> {
         match self {
-            Places::Unlimited => Ok(()),
-            Places::Fixed(limit) => limit.take(),
-            Places::Adaptive(adaptive) => adaptive.limit().take(),
+            ConcurrencyLimit::Unlimited => Ok(()),
+            ConcurrencyLimit::Fixed(limit) => limit.acquire_raw(),
+            ConcurrencyLimit::Adaptive(adaptive) => adaptive.limit().acquire_raw(),
         }
     }
 
     #[inline]
-    fn leave(&self) {
+    fn release(&self) {
         match self {
-            Places::Unlimited => {}
-            Places::Fixed(limit) => limit.leave(),
-            Places::Adaptive(adaptive) => adaptive.limit().leave(),
+            ConcurrencyLimit::Unlimited => {}
+            ConcurrencyLimit::Fixed(limit) => limit.release(),
+            ConcurrencyLimit::Adaptive(adaptive) => adaptive.limit().release(),
         }
     }
 
-    /// The share that is taken, 0 to 1.
+    /// The fraction of permits in use, 0 to 1.
     #[must_use]
     #[inline]
     pub fn ratio(&self) -> f64 {
         match self {
-            Places::Unlimited => 0.0,
-            Places::Fixed(limit) => limit.ratio(),
-            Places::Adaptive(adaptive) => adaptive.limit().ratio(),
+            ConcurrencyLimit::Unlimited => 0.0,
+            ConcurrencyLimit::Fixed(limit) => limit.ratio(),
+            ConcurrencyLimit::Adaptive(adaptive) => adaptive.limit().ratio(),
         }
     }
 }
 
-impl<C: Deref<Target = Chain>> Pass<C> {
-    /// Tells what became of the request, and leaves. Returns the change of the breaker's state that this caused,
-    /// for the log.
+impl<C: Deref<Target = Chain>> AdmissionGuard<C> {
+    /// Reports the request's outcome and releases its permits. Returns the breaker's state change, if any,
+    /// for logging.
     #[inline]
     pub fn report(mut self, outcome: Outcome, now: Mono) -> Option<Transition> {
-        self.end(outcome, now)
+        self.finish(outcome, now)
     }
 
     #[inline]
-    fn end(&mut self, outcome: Outcome, now: Mono) -> Option<Transition> {
+    fn finish(&mut self, outcome: Outcome, now: Mono) -> Option<Transition> {
         self.is_reported = true;
         let Parts { places, breaker, .. } = &self.chain.parts;
-        // Before the place is given back: a full house counts as full only with this call in it.
-        if let Places::Adaptive(adaptive) = places {
-            adaptive.report(self.since, outcome, now);
+        // Report before releasing: the limit only counts as saturated if this call is included.
+        if let ConcurrencyLimit::Adaptive(adaptive) = places {
+            adaptive.report(self.admitted_at, outcome, now);
         }
-        places.leave();
+        places.release();
         let permit = self.permit.take()?;
         breaker.as_ref()?.report(permit, outcome, now)
     }
 }
 
-impl<C: Deref<Target = Chain>> Drop for Pass<C> {
+impl<C: Deref<Target = Chain>> Drop for AdmissionGuard<C> {
     #[inline]
     fn drop(&mut self) {
         if !self.is_reported {
-            // Given up for the caller's own reasons: when does not matter.
-            self.end(Outcome::Abandoned, self.since);
+            // The time is irrelevant for an abandoned call.
+            self.finish(Outcome::Abandoned, self.admitted_at);
         }
     }
 }
+
+#[doc(hidden)]
+#[deprecated = "use `ConcurrencyLimit`"]
+pub use self::ConcurrencyLimit as Places;
+
+#[doc(hidden)]
+#[deprecated = "use `AdmissionRequest`"]
+pub type Ask = AdmissionRequest;
+
+#[doc(hidden)]
+#[deprecated = "use `Rejection`"]
+pub use self::Rejection as Refusal;
+
+#[doc(hidden)]
+#[deprecated = "use `AdmissionGuard`"]
+pub type Pass<C> = AdmissionGuard<C>;

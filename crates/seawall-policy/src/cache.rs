@@ -1,87 +1,97 @@
-//! How long an answer kept in memory is good for, and when it is asked for anew.
+//! Cache entry expiry with jittered refresh-ahead.
 //!
 //! ```text
-//! fresh ── a moment drawn for it, at 70 to 90 % of its time ──> ageing ── its time ──> over
+//! Fresh ── random point at 70 to 90 % of the TTL ──> Ageing ── TTL ──> Over
 //! ```
 //!
-//! Fresh is answered with. Ageing is answered with too, and one request has it renewed meanwhile, so that nobody waits
-//! for what is asked for often. Over is good only when nobody can be asked.
+//! A fresh entry is served. An ageing entry is served while one request refreshes it, so requests for hot
+//! keys never wait. An expired (`Over`) entry is only served when the source is unavailable.
 //!
-//! ## Why the moment is drawn once
+//! ## Jitter is drawn once per entry
 //!
-//! What came into memory in the same second (after a start, after a flush) would otherwise be asked for anew in the same
-//! second, by every process at once. XFetch draws at each look, which costs a logarithm and a random number on the path
-//! of every request; drawn once for each entry, the looks cost one comparison and the askings are spread over a fifth of
-//! the time just as well.
+//! Without jitter, entries loaded in the same second (after a start or a flush) would be refreshed in the
+//! same second by every process. XFetch draws on each lookup, which puts a logarithm and a random number on
+//! the request path. Drawing once per entry costs one comparison per lookup and still spreads the refreshes
+//! over a fifth of the TTL.
 //!
-//! ## What it does not do
+//! ## Limits
 //!
-//! It does not know whether an answer is still true. That is told by versions; time is the backstop for what no news can
-//! tell.
+//! This module cannot tell whether a value has changed. Versions do that; the TTL is the backstop for changes
+//! that no invalidation reports.
 
 use std::time::Duration;
 
 use crate::{Mono, Rng};
 
-/// Share of its time after which an entry ages at the earliest, and how much later at the latest.
-const AGEING: (f64, f64) = (0.7, 0.2);
+/// Refresh starts at a random fraction of the TTL: (minimum, width of the range).
+const REFRESH_RANGE: (f64, f64) = (0.7, 0.2);
 
-/// How long whoever renews an entry has for it before another one tries: far longer than any load takes, and short
-/// enough that a failed one is made good before the entry is over.
+/// Time a refresh gets before another request may start one. Far longer than any load, yet short enough to
+/// retry a failed refresh before the entry expires.
 pub const RENEWAL_MAX: Duration = Duration::from_secs(1);
 
-/// What an entry is good for.
+/// The freshness of a cache entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Age {
-    /// To answer with.
+    /// Serve it.
     Fresh,
-    /// To answer with, while it is renewed.
+    /// Serve it and refresh it.
     Ageing,
-    /// For when nobody can be asked.
+    /// Expired: serve it only if the source is unavailable.
     Over,
 }
 
-/// The moments of one entry.
+/// The refresh and expiry times of one cache entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Life {
-    renew_at: Mono,
-    until: Mono,
+pub struct Expiry {
+    refresh_at: Mono,
+    expires_at: Mono,
 }
 
-impl Life {
-    /// Begins now and lasts for `ttl`.
+impl Expiry {
+    /// Expiry for an entry stored at `now` with the given `ttl`.
     #[must_use]
-    pub fn new(now: Mono, ttl: Duration, luck: &mut Rng) -> Life {
-        let (least, spread) = AGEING;
-        Life { renew_at: now + ttl.mul_f64(least + spread * luck.unit()), until: now + ttl }
+    pub fn new(now: Mono, ttl: Duration, rng: &mut Rng) -> Expiry {
+        let (min, width) = REFRESH_RANGE;
+        Expiry { refresh_at: now + ttl.mul_f64(min + width * rng.unit()), expires_at: now + ttl }
     }
 
-    /// What the entry is good for at this moment. One comparison while it is fresh.
+    /// The entry's freshness at `now`. Costs one comparison while it is fresh.
     #[inline]
     #[must_use]
     pub fn age(&self, now: Mono) -> Age {
-        if now < self.renew_at {
+        if now < self.refresh_at {
             Age::Fresh
-        } else if now < self.until {
+        } else if now < self.expires_at {
             Age::Ageing
         } else {
             Age::Over
         }
     }
 
-    /// Somebody renews it now: to all others it is fresh for [`RENEWAL_MAX`], but no longer than it would have been
-    /// answered with.
+    /// Marks a refresh as started: other requests see the entry as fresh for [`RENEWAL_MAX`], but never past
+    /// its expiry.
     #[must_use]
-    pub fn renewing(self, now: Mono) -> Life {
-        Life { renew_at: (now + RENEWAL_MAX).min(self.until), ..self }
+    pub fn renewing(self, now: Mono) -> Expiry {
+        Expiry { refresh_at: (now + RENEWAL_MAX).min(self.expires_at), ..self }
     }
 }
 
-/// A time to live that ends for no two entries together: up to a tenth shorter. For stores that expire entries
-/// themselves.
+/// Shortens `ttl` by a random amount of up to 10 %, so that entries do not expire together. For stores that
+/// expire entries themselves.
 #[must_use]
-pub fn spread(ttl: Duration, luck: &mut Rng) -> Duration {
-    ttl.mul_f64(1.0 - luck.unit() / 10.0)
+pub fn jitter_ttl(ttl: Duration, rng: &mut Rng) -> Duration {
+    ttl.mul_f64(1.0 - rng.unit() / 10.0)
+}
+
+#[doc(hidden)]
+#[deprecated = "use `Expiry`"]
+pub type Life = Expiry;
+
+#[doc(hidden)]
+#[deprecated = "use `jitter_ttl`"]
+pub fn spread(ttl: Duration, rng: &mut Rng) -> Duration {
+    jitter_ttl(ttl, rng)
 }
 
 #[cfg(test)]
@@ -96,22 +106,22 @@ mod tests {
     }
 
     #[test]
-    fn five_minutes_are_fresh_for_three_and_a_half_and_over_after_five() {
-        let mut luck = Rng::new(1);
+    fn entry_is_fresh_then_ageing_then_expired() {
+        let mut rng = Rng::new(1);
         for _ in 0..1000 {
-            let life = Life::new(NOW, TTL, &mut luck);
-            assert_eq!([0, 209].map(|s| life.age(after(s))), [Age::Fresh; 2]);
-            assert_eq!([270, 299].map(|s| life.age(after(s))), [Age::Ageing; 2]);
-            assert_eq!([300, 100_000].map(|s| life.age(after(s))), [Age::Over; 2]);
+            let expiry = Expiry::new(NOW, TTL, &mut rng);
+            assert_eq!([0, 209].map(|s| expiry.age(after(s))), [Age::Fresh; 2]);
+            assert_eq!([270, 299].map(|s| expiry.age(after(s))), [Age::Ageing; 2]);
+            assert_eq!([300, 100_000].map(|s| expiry.age(after(s))), [Age::Over; 2]);
         }
     }
 
     #[test]
-    fn what_came_together_is_not_renewed_together() {
-        let mut luck = Rng::new(2);
-        let lives: Vec<_> = (0..6000).map(|_| Life::new(NOW, TTL, &mut luck)).collect();
-        let due = |s| lives.iter().filter(|life| life.age(after(s)) == Age::Ageing).count();
-        // All 6000 within the 60 s from 210 on: 100 in each, and never a crowd.
+    fn entries_loaded_together_refresh_at_different_times() {
+        let mut rng = Rng::new(2);
+        let expiries: Vec<_> = (0..6000).map(|_| Expiry::new(NOW, TTL, &mut rng)).collect();
+        let due = |s| expiries.iter().filter(|expiry| expiry.age(after(s)) == Age::Ageing).count();
+        // All 6000 come due in the 60 s from second 210: about 100 per second, with no spike.
         for second in 210..270 {
             let new = due(second + 1) - due(second);
             assert!((50..200).contains(&new), "{new} in second {second}");
@@ -119,20 +129,20 @@ mod tests {
     }
 
     #[test]
-    fn one_renews_and_if_that_fails_another_a_second_later() {
-        let life = Life::new(NOW, TTL, &mut Rng::new(3)).renewing(after(280));
-        assert_eq!(life.age(after(280)), Age::Fresh);
-        assert_eq!(life.age(after(281)), Age::Ageing);
-        // Being renewed makes nothing last longer.
-        let life = life.renewing(Mono(after(300).0 - 1));
-        assert_eq!(life.age(after(300)), Age::Over);
+    fn failed_refresh_is_retried_after_one_second() {
+        let expiry = Expiry::new(NOW, TTL, &mut Rng::new(3)).renewing(after(280));
+        assert_eq!(expiry.age(after(280)), Age::Fresh);
+        assert_eq!(expiry.age(after(281)), Age::Ageing);
+        // A refresh in progress does not extend the TTL.
+        let expiry = expiry.renewing(Mono(after(300).0 - 1));
+        assert_eq!(expiry.age(after(300)), Age::Over);
     }
 
     #[test]
-    fn a_spread_time_is_never_longer_and_hardly_shorter() {
-        let mut luck = Rng::new(4);
-        let times: Vec<_> = (0..1000).map(|_| spread(TTL, &mut luck).as_secs()).collect();
-        assert!(times.iter().all(|t| (270..=300).contains(t)));
-        assert!(times.iter().any(|t| *t < 275) && times.iter().any(|t| *t > 295));
+    fn jitter_shortens_ttl_by_at_most_a_tenth() {
+        let mut rng = Rng::new(4);
+        let ttls: Vec<_> = (0..1000).map(|_| jitter_ttl(TTL, &mut rng).as_secs()).collect();
+        assert!(ttls.iter().all(|t| (270..=300).contains(t)));
+        assert!(ttls.iter().any(|t| *t < 275) && ttls.iter().any(|t| *t > 295));
     }
 }

@@ -1,15 +1,15 @@
-//! A count that many threads add to and that one, holding a lock, now and then collects.
+//! Sharded counter: many threads increment it, and one occasionally sums it.
 //!
-//! A shared `fetch_add` costs 6 ns from one thread and 18 ns from two that fight for its cache line; one
-//! counter per thread stays at 6. So callers spread over a few padded counters. How many is the policy's
-//! choice: four where all threads call the same thing, one where there is one counter per instance and 50,000
-//! instances. One alone is not padded: 120 of its 128 bytes would be empty, 6 MB at 50,000.
+//! A shared `fetch_add` costs 6 ns from one thread and 18 ns from two contending for its cache line; one
+//! counter per thread stays at 6 ns. Threads are therefore spread over a few padded shards. The policy sets
+//! the number: four when all threads call one dependency, one when there is a counter for each of 50,000
+//! instances. A single shard is not padded, which would waste 120 of its 128 bytes (6 MB at 50,000).
 
 use std::cell::Cell;
 
 use crate::sync::{AtomicU64, Ordering};
 
-/// Most shards a policy may ask for; more threads than this share.
+/// Maximum number of shards. Further threads share them.
 pub(crate) const SHARDS_MAX: u8 = 64;
 
 #[derive(Debug)]
@@ -18,17 +18,17 @@ pub(crate) struct Counter(Shards);
 #[derive(Debug)]
 enum Shards {
     One(AtomicU64),
-    /// A power of two of them, so that a thread finds its own by a mask and not by a division.
+    /// The length is a power of two, so a thread finds its shard with a mask instead of a division.
     Many(Box<[Shard]>),
 }
 
-/// Two cache lines, because x86 fetches them in pairs.
+/// Padded to two cache lines, because x86 fetches them in pairs.
 #[derive(Debug)]
 #[repr(align(128))]
 struct Shard(AtomicU64);
 
 impl Counter {
-    /// With this many shards or the next power of two.
+    /// `shards` is rounded up to a power of two.
     pub(crate) fn new(shards: u8) -> Counter {
         let shards = shards.clamp(1, SHARDS_MAX).next_power_of_two();
         Counter(match shards {
@@ -37,17 +37,17 @@ impl Counter {
         })
     }
 
-    /// Counts one. Relaxed: nobody reads anything else on the strength of this number.
+    /// Adds one. Relaxed, because the count does not order any other memory access.
     #[inline]
     pub(crate) fn add(&self) {
         let counter = match &self.0 {
             Shards::One(counter) => counter,
-            Shards::Many(shards) => &shards[seat() & (shards.len() - 1)].0,
+            Shards::Many(shards) => &shards[thread_index() & (shards.len() - 1)].0,
         };
         counter.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Everything counted so far. It never goes down, so whoever remembers the last sum knows what is new.
+    /// The total so far. It is monotonic, so a caller can subtract its previous reading.
     pub(crate) fn sum(&self) -> u64 {
         match &self.0 {
             Shards::One(counter) => counter.load(Ordering::Relaxed),
@@ -58,19 +58,19 @@ impl Counter {
     }
 }
 
-/// A number this thread keeps: threads are numbered as they first count something.
+/// A stable per-thread index, assigned on first use.
 #[inline]
-fn seat() -> usize {
+fn thread_index() -> usize {
     use std::sync::atomic::{AtomicUsize, Ordering};
     static NEXT: AtomicUsize = AtomicUsize::new(0);
     thread_local! {
         static SEAT: Cell<usize> = const { Cell::new(usize::MAX) };
     }
-    SEAT.with(|seat| {
-        if seat.get() == usize::MAX {
-            seat.set(NEXT.fetch_add(1, Ordering::Relaxed));
+    SEAT.with(|index| {
+        if index.get() == usize::MAX {
+            index.set(NEXT.fetch_add(1, Ordering::Relaxed));
         }
-        seat.get()
+        index.get()
     })
 }
 
@@ -79,7 +79,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn four_threads_counting_lose_nothing() {
+    fn concurrent_increments_are_not_lost() {
         for shards in [1, 4] {
             let counter = Counter::new(shards);
             std::thread::scope(|s| {
@@ -92,18 +92,19 @@ mod tests {
     }
 
     #[test]
-    fn no_shards_means_one_three_mean_four_and_a_silly_number_is_cut() {
-        for (asked, made) in [(0, 1), (1, 1), (2, 2), (3, 4), (4, 4), (255, usize::from(SHARDS_MAX))] {
-            let shards = match Counter::new(asked).0 {
+    fn shard_count_is_clamped_and_rounded_up() {
+        for (requested, expected) in [(0, 1), (1, 1), (2, 2), (3, 4), (4, 4), (255, usize::from(SHARDS_MAX))]
+        {
+            let shards = match Counter::new(requested).0 {
                 Shards::One(_) => 1,
                 Shards::Many(shards) => shards.len(),
             };
-            assert_eq!(shards, made, "{asked}");
+            assert_eq!(shards, expected, "{requested}");
         }
     }
 
     #[test]
-    fn one_alone_takes_no_room_of_its_own() {
+    fn single_shard_is_not_padded() {
         assert!(size_of::<Counter>() <= 16);
     }
 }

@@ -1,61 +1,61 @@
-//! Until when an answer is of use, kept as a moment and sent as a remainder.
+//! Request deadlines: absolute within a process, sent between processes as the time remaining.
 //!
-//! A timeout per hop adds up: three hops of one second may keep working for two seconds after the user has
-//! left, and a service that works for people who have left looks overloaded and is not. So the edge sets one
-//! absolute deadline, every hop works against the same moment, and no hop starts what cannot be ready.
+//! Per-hop timeouts add up: three hops of one second each can keep working for two seconds after the user has
+//! left, and that wasted work makes a service look overloaded. So the edge sets one deadline, every hop works
+//! against it, and no hop starts work that cannot finish in time.
 //!
-//! Machines do not agree on what time it is, to the second or worse, but they agree within a network delay on
-//! how long a second is. So between processes the deadline travels as milliseconds left
-//! (`x-seawall-deadline-ms`) and becomes a moment again on arrival. The time on the wire is given away, which
-//! errs towards working too long.
+//! Clocks on different machines can differ by seconds, but durations agree to within a network delay. The
+//! deadline is therefore sent as milliseconds remaining (`x-seawall-deadline-ms`) and converted back on
+//! arrival. Time on the wire is not deducted, which errs towards working too long.
 
 use std::time::Duration;
 
 use crate::Mono;
 
-/// The header that carries the milliseconds left.
+/// The header that carries the milliseconds remaining.
 pub const HEADER: &str = "x-seawall-deadline-ms";
 
-/// The header in which gRPC carries the time left: up to eight digits and a unit, `250m` for 250 ms.
+/// gRPC's header for the time remaining: up to eight digits and a unit, such as `250m` for 250 ms.
 pub const GRPC_HEADER: &str = "grpc-timeout";
 
-/// The longest deadline a header may ask for: one hour. Nobody waits longer for an answer, and a caller who
-/// sends more has most likely sent a time of day.
+/// The longest deadline a header may request: one hour. A larger value is most likely a timestamp sent by
+/// mistake.
 pub const REMAINING_MS_MAX: u64 = 3_600_000;
 
-/// A moment after which the answer is of no use. Ordered: `a.min(b)` is the stricter one.
+/// The time after which a response is useless. Ordered, so `a.min(b)` is the stricter deadline.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Deadline {
-    /// The moment, on this process's monotonic clock.
+    /// The time on this process's monotonic clock.
     pub at: Mono,
 }
 
-/// Why a deadline header was not understood. The request should be refused: guessing would be a silent
-/// default.
+/// An invalid deadline header. Reject the request instead of silently applying a default.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum ParseError {
     /// Not a plain decimal number.
-    #[error("{HEADER} must be the whole milliseconds left, such as 250")]
+    #[error("{HEADER} must be a whole number of milliseconds remaining, such as 250")]
     NotANumber,
-    /// Not what gRPC specifies.
+    /// Not in gRPC's timeout format.
     #[error("{GRPC_HEADER} must be one to eight digits and a unit of H, M, S, m, u or n, such as 250m")]
     NotGrpc,
     /// More than [`REMAINING_MS_MAX`].
-    #[error("{HEADER} must be at most {REMAINING_MS_MAX} (one hour); it is the time left, not a time of day")]
+    #[error(
+        "{HEADER} must be at most {REMAINING_MS_MAX} (one hour); it is the time remaining, not a timestamp"
+    )]
     TooLong,
 }
 
 impl Deadline {
-    /// The moment `patience` from now.
+    /// The deadline `timeout` after `now`.
     #[must_use]
-    pub fn after(now: Mono, patience: Duration) -> Deadline {
-        Deadline { at: now + patience }
+    pub fn after(now: Mono, timeout: Duration) -> Deadline {
+        Deadline { at: now + timeout }
     }
 
-    /// Reads the header's value as it arrives at `now`. Zero is valid and already past.
+    /// Parses a header value received at `now`. Zero is valid and already expired.
     ///
     /// # Errors
-    /// When it is no number, or more than an hour.
+    /// If the value is not a number or exceeds one hour.
     pub fn parse(value: &str, now: Mono) -> Result<Deadline, ParseError> {
         let value = value.trim();
         if value.is_empty() || !value.bytes().all(|b| b.is_ascii_digit()) {
@@ -67,11 +67,11 @@ impl Deadline {
         }
     }
 
-    /// Reads `grpc-timeout` as it arrives at `now`. gRPC allows 11,000 years; more than an hour means an hour here,
-    /// for that header is written by stock clients that cannot know our limit.
+    /// Parses a `grpc-timeout` value received at `now`. gRPC allows 11,000 years; values above one hour are
+    /// clamped, not rejected, because stock clients cannot know this limit.
     ///
     /// # Errors
-    /// When it is not one to eight digits and one of gRPC's units.
+    /// If the value is not one to eight digits followed by a gRPC unit.
     pub fn parse_grpc(value: &str, now: Mono) -> Result<Deadline, ParseError> {
         const DIGITS_MAX: usize = 8;
         let value = value.trim();
@@ -90,24 +90,24 @@ impl Deadline {
             _ => return Err(ParseError::NotGrpc),
         };
         let count: u64 = digits.parse().map_err(|_| ParseError::NotGrpc)?;
-        let left = Duration::from_nanos(count.saturating_mul(unit_ns));
-        Ok(Deadline::after(now, left.min(Duration::from_millis(REMAINING_MS_MAX))))
+        let remaining = Duration::from_nanos(count.saturating_mul(unit_ns));
+        Ok(Deadline::after(now, remaining.min(Duration::from_millis(REMAINING_MS_MAX))))
     }
 
-    /// The header's value when sent at `now`: whole milliseconds left, rounded down and at most an hour, so
-    /// that no hop ever has more time than the one before it and the next hop accepts what we send.
+    /// The header value to send at `now`: milliseconds remaining, rounded down so that no hop has more time
+    /// than the previous one, and capped at one hour so that the next hop accepts it.
     #[must_use]
     pub fn header_value(self, now: Mono) -> String {
         u64::try_from(self.remaining(now).as_millis()).unwrap_or(u64::MAX).min(REMAINING_MS_MAX).to_string()
     }
 
-    /// Time left; zero when past.
+    /// Time remaining; zero once expired.
     #[must_use]
     pub fn remaining(self, now: Mono) -> Duration {
         self.at.since(now)
     }
 
-    /// Whether nobody is waiting any more.
+    /// Whether the deadline has expired.
     #[must_use]
     pub fn is_past(self, now: Mono) -> bool {
         now >= self.at
@@ -121,20 +121,20 @@ mod tests {
     const SECOND: Mono = Mono(1_000_000_000);
 
     #[test]
-    fn two_hundred_and_fifty_ms_left_stay_so_across_processes() {
-        let here = Deadline::after(SECOND, Duration::from_millis(250));
-        let there = Deadline::parse(&here.header_value(SECOND), Mono(77)).unwrap();
-        assert_eq!(there.remaining(Mono(77)), Duration::from_millis(250));
+    fn remaining_time_survives_header_round_trip() {
+        let sender = Deadline::after(SECOND, Duration::from_millis(250));
+        let receiver = Deadline::parse(&sender.header_value(SECOND), Mono(77)).unwrap();
+        assert_eq!(receiver.remaining(Mono(77)), Duration::from_millis(250));
     }
 
     #[test]
-    fn each_hop_has_no_more_time_than_the_one_before() {
+    fn header_value_rounds_down() {
         let sent = Deadline { at: Mono(1_999_999) }.header_value(Mono(0));
         assert_eq!(sent, "1");
     }
 
     #[test]
-    fn a_deadline_that_has_passed_is_zero_not_negative() {
+    fn expired_deadline_has_zero_remaining() {
         let deadline = Deadline::parse("0", SECOND).unwrap();
         assert!(deadline.is_past(SECOND));
         assert_eq!(deadline.remaining(SECOND + Duration::from_secs(1)), Duration::ZERO);
@@ -142,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn one_hour_is_accepted_and_a_time_of_day_is_refused() {
+    fn accepts_one_hour_and_rejects_timestamps() {
         assert!(Deadline::parse("3600000", SECOND).is_ok());
         assert_eq!(Deadline::parse("3600001", SECOND), Err(ParseError::TooLong));
         assert_eq!(Deadline::parse("1760000000000", SECOND), Err(ParseError::TooLong));
@@ -152,14 +152,14 @@ mod tests {
     }
 
     #[test]
-    fn only_a_plain_number_is_read() {
+    fn rejects_anything_but_plain_digits() {
         for value in ["", " ", "-1", "+5", "1.5", "250ms", "0x10"] {
             assert_eq!(Deadline::parse(value, SECOND), Err(ParseError::NotANumber), "{value:?}");
         }
     }
 
     #[test]
-    fn a_grpc_timeout_is_read_in_each_of_its_units() {
+    fn parses_every_grpc_timeout_unit() {
         for (value, ns) in [
             ("1H", 3_600_000_000_000),
             ("2M", 120_000_000_000),
@@ -180,17 +180,17 @@ mod tests {
 
     proptest::proptest! {
         #[test]
-        fn any_header_is_read_or_refused(value in ".{0,20}", now: u64) {
-            let read = [Deadline::parse(&value, Mono(now)), Deadline::parse_grpc(&value, Mono(now))];
-            for deadline in read.into_iter().flatten() {
+        fn parsed_deadline_never_exceeds_one_hour(value in ".{0,20}", now: u64) {
+            let parsed = [Deadline::parse(&value, Mono(now)), Deadline::parse_grpc(&value, Mono(now))];
+            for deadline in parsed.into_iter().flatten() {
                 proptest::prop_assert!(deadline.remaining(Mono(now)) <= Duration::from_secs(3_600));
             }
         }
     }
 
     #[test]
-    fn the_stricter_of_two_is_the_smaller() {
-        let (soon, late) = (Deadline { at: Mono(5) }, Deadline { at: Mono(9) });
-        assert_eq!(late.min(soon), soon);
+    fn min_returns_the_stricter_deadline() {
+        let (earlier, later) = (Deadline { at: Mono(5) }, Deadline { at: Mono(9) });
+        assert_eq!(later.min(earlier), earlier);
     }
 }

@@ -1,11 +1,11 @@
-//! Durations as people write them: `"30s"`, `"1m30s"`, `"250ms"`.
+//! Parses and formats human-readable durations: `"30s"`, `"1m30s"`, `"250ms"`.
 //!
-//! The form is Go's, because Consul, Prometheus and Kubernetes use it and nobody should learn a second one:
-//! numbers with units `ns us µs ms s m h`, strung together, fractions allowed. A bare number is refused: `30`
-//! has meant seconds in one system and milliseconds in the next, and a timeout that is wrong by a factor of a
-//! thousand still starts up. Negative ones are refused, for no policy can wait less than nothing.
+//! The syntax is Go's, as in Consul, Prometheus and Kubernetes: a sequence of numbers with units `ns us µs ms
+//! s m h`, fractions allowed. A bare number is rejected, because `30` means seconds in one system and
+//! milliseconds in another, and a timeout that is off by a factor of 1,000 does not fail at start-up.
+//! Negative durations are rejected too.
 //!
-//! In a config struct: `#[serde(with = "seawall_policy::duration")]`, and [`list`] for several.
+//! In a config struct, use `#[serde(with = "seawall_policy::duration")]`, or [`list`] for several.
 
 use std::time::Duration;
 
@@ -22,23 +22,23 @@ const UNITS: [(&str, u128); 7] = [
     ("ns", 1),
 ];
 
-/// Digits looked at after the point: finer than a nanosecond in any unit up to the hour.
+/// Fraction digits considered: finer than a nanosecond for every unit up to the hour.
 const FRACTION_DIGITS_MAX: usize = 13;
 
-/// Why a text is no duration. The message shows the text and what to write instead.
+/// An invalid duration. The message shows the input and valid examples.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "{text:?} is not a duration: {why}; write \"250ms\", \"30s\" or \"1m30s\" (units ns, us, ms, s, m, h)"
+    "{text:?} is not a duration: {reason}; write \"250ms\", \"30s\" or \"1m30s\" (units ns, us, ms, s, m, h)"
 )]
 pub struct ParseError {
     text: String,
-    why: &'static str,
+    reason: &'static str,
 }
 
-/// Reads a duration, exact to the nanosecond. `"0"` needs no unit. At most 584 years, which is what
-/// [`Mono`](crate::Mono) spans.
+/// Parses a duration, exact to the nanosecond. `"0"` needs no unit. The maximum is 584 years, the range of
+/// [`Mono`](crate::Mono).
 pub fn parse(text: &str) -> Result<Duration, ParseError> {
-    let fail = |why| ParseError { text: text.to_owned(), why };
+    let fail = |reason| ParseError { text: text.to_owned(), reason };
     let mut rest = text.trim();
     match rest {
         "" => return Err(fail("it is empty")),
@@ -48,17 +48,17 @@ pub fn parse(text: &str) -> Result<Duration, ParseError> {
     }
     let mut nanos: u128 = 0;
     while !rest.is_empty() {
-        let number_ends = rest.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(rest.len());
-        let (number, after) = rest.split_at(number_ends);
-        let unit_ends = after.find(|c: char| c.is_ascii_digit() || c == '.').unwrap_or(after.len());
-        let (unit, after) = after.split_at(unit_ends);
+        let number_end = rest.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(rest.len());
+        let (number, after) = rest.split_at(number_end);
+        let unit_end = after.find(|c: char| c.is_ascii_digit() || c == '.').unwrap_or(after.len());
+        let (unit, after) = after.split_at(unit_end);
         if number.is_empty() {
             return Err(fail("a number is missing"));
         }
         if unit.is_empty() {
             return Err(fail("it has no unit"));
         }
-        // Go also accepts the Greek letter; keyboards write the micro sign.
+        // Accept the Greek letter mu as well as the micro sign, as Go does.
         let unit = if unit == "μs" { "µs" } else { unit };
         let scale =
             UNITS.iter().find(|(name, _)| *name == unit).ok_or_else(|| fail("the unit is unknown"))?.1;
@@ -90,8 +90,7 @@ fn scaled(number: &str, scale: u128) -> Option<u128> {
     Some(whole * scale + tail)
 }
 
-/// Writes a duration so that [`parse`] gives it back exactly: whole units only, largest first, `"0s"` for
-/// none.
+/// Formats a duration so that [`parse`] returns it exactly: whole units, largest first, `"0s"` for zero.
 #[must_use]
 pub fn format(duration: Duration) -> String {
     let mut nanos = duration.as_nanos();
@@ -108,37 +107,37 @@ pub fn format(duration: Duration) -> String {
 /// For `#[serde(with = "seawall_policy::duration")]`.
 ///
 /// # Errors
-/// Those of the serializer.
-pub fn serialize<S: Serializer>(duration: &Duration, to: S) -> Result<S::Ok, S::Error> {
-    to.serialize_str(&format(*duration))
+/// If the serializer fails.
+pub fn serialize<S: Serializer>(duration: &Duration, serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.serialize_str(&format(*duration))
 }
 
 /// For `#[serde(with = "seawall_policy::duration")]`.
 ///
 /// # Errors
-/// [`ParseError`]'s message, at the key's place in the file.
-pub fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Duration, D::Error> {
-    parse(&String::deserialize(from)?).map_err(serde::de::Error::custom)
+/// [`ParseError`]'s message, located at the key in the file.
+pub fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Duration, D::Error> {
+    parse(&String::deserialize(deserializer)?).map_err(serde::de::Error::custom)
 }
 
-/// Several durations: `["100ms", "500ms", "2s"]`, by `#[serde(with = "seawall_policy::duration::list")]`.
+/// Lists of durations such as `["100ms", "2s"]`, with `#[serde(with = "seawall_policy::duration::list")]`.
 pub mod list {
     use super::{Deserialize, Deserializer, Duration, Serializer, format, parse};
 
-    /// Writes each as [`format()`] does.
+    /// Serializes each duration with [`format()`].
     ///
     /// # Errors
-    /// Those of the serializer.
-    pub fn serialize<S: Serializer>(durations: &[Duration], to: S) -> Result<S::Ok, S::Error> {
-        to.collect_seq(durations.iter().map(|d| format(*d)))
+    /// If the serializer fails.
+    pub fn serialize<S: Serializer>(durations: &[Duration], serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_seq(durations.iter().map(|d| format(*d)))
     }
 
-    /// Reads each as [`parse`] does.
+    /// Deserializes each duration with [`parse`].
     ///
     /// # Errors
-    /// [`ParseError`](super::ParseError)'s message for the first that is wrong.
-    pub fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<Duration>, D::Error> {
-        let texts = Vec::<String>::deserialize(from)?;
+    /// [`ParseError`](super::ParseError)'s message for the first invalid one.
+    pub fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<Duration>, D::Error> {
+        let texts = Vec::<String>::deserialize(deserializer)?;
         texts.iter().map(|text| parse(text).map_err(serde::de::Error::custom)).collect()
     }
 }
@@ -148,7 +147,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_documents_durations_mean_what_they_say() {
+    fn parses_go_style_durations() {
         for (text, ms) in [
             ("30s", 30_000),
             ("1m30s", 90_000),
@@ -169,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn a_number_without_a_unit_is_refused_with_advice() {
+    fn missing_unit_is_rejected_with_a_hint() {
         let message = parse("30").unwrap_err().to_string();
         assert!(
             message.contains("\"30\"") && message.contains("no unit") && message.contains("\"30s\""),
@@ -178,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_a_duration_is_an_error_never_a_guess() {
+    fn rejects_malformed_durations() {
         for text in [
             "",
             " ",
@@ -198,14 +197,14 @@ mod tests {
     }
 
     #[test]
-    fn written_as_whole_units_largest_first() {
+    fn formats_whole_units_largest_first() {
         assert_eq!(format(Duration::from_secs(3690)), "1h1m30s");
         assert_eq!(format(Duration::from_micros(1_500_000)), "1s500ms");
         assert_eq!(format(Duration::ZERO), "0s");
     }
 
     #[test]
-    fn a_config_file_says_which_value_is_wrong() {
+    fn config_error_shows_the_invalid_value() {
         #[derive(Debug, serde::Deserialize)]
         struct Section {
             #[serde(with = "crate::duration")]
@@ -221,13 +220,13 @@ mod tests {
 
     proptest::proptest! {
         #[test]
-        fn what_is_written_reads_back_exactly(nanos: u64) {
+        fn format_and_parse_round_trip(nanos: u64) {
             let duration = Duration::from_nanos(nanos);
             proptest::prop_assert_eq!(parse(&format(duration)), Ok(duration));
         }
 
         #[test]
-        fn no_text_makes_it_panic(text in "[0-9.hmsunµ -]{0,40}") {
+        fn parse_never_panics(text in "[0-9.hmsunµ -]{0,40}") {
             let _ = parse(&text);
         }
     }

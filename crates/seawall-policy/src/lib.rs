@@ -1,27 +1,27 @@
-//! The decisions every reliable service makes, as small pure state machines.
+//! Reliability policies (circuit breaker, retry, rate limit, load shedding and more) as pure state machines.
 //!
-//! Nothing here does I/O, looks at a clock, starts a thread, or draws unseeded randomness: time and luck
-//! arrive as arguments, decisions leave as return values. That is what makes a week of outages a test of
-//! milliseconds, and a trace replayable. Start reading at [`breaker`], which shows the shape the others
-//! share: a `Core` that decides, and a `&self` shell of atomics where a decision lies on each request's path.
+//! Nothing here does I/O, reads a clock, starts a thread or uses unseeded randomness: time and the RNG are
+//! arguments, and decisions are return values. A week of outages can therefore be tested in milliseconds, and
+//! a trace can be replayed. Start with [`breaker`], which shows the common structure: a single-threaded
+//! `Core`, plus a thread-safe wrapper built on atomics where the decision is on the request path.
 //!
-//! | question | module |
+//! | purpose | module |
 //! |---|---|
-//! | May I call this? | [`breaker`] |
-//! | May I call again, when, and at whose expense? | [`retry`] |
-//! | Is anyone still waiting for the answer? | [`deadline`] |
-//! | May this one in as well? | [`inflight`], [`adaptive`], [`rate`], [`shed`], and all of them: [`admission`] |
-//! | How much does it matter? | [`priority`] |
-//! | What is given up when not all can be kept? | [`ladder`], by what [`signal`] and [`quantile`] say |
-//! | Is it up? | [`probe`] |
-//! | Is it still there? | [`lease`] |
-//! | Where does this key live? | [`placement`] |
-//! | When is it started again? | [`restart`] |
-//! | Is what memory says still good, and what is asked for most? | [`cache`], [`hottest`] |
-//! | Do these policies go together? | [`mod@file`] |
-//! | What would this one have done? | [`replay`] |
+//! | circuit breaker | [`breaker`] |
+//! | retries, retry budgets, hedging | [`retry`] |
+//! | deadline propagation | [`deadline`] |
+//! | admission control | [`admission`], which combines [`inflight`], [`adaptive`], [`rate`] and [`shed`] |
+//! | request priorities | [`priority`] |
+//! | graceful degradation | [`degradation`], driven by [`signal`] and [`quantile`] |
+//! | health checks | [`probe`] |
+//! | lease expiry | [`lease`] |
+//! | key placement | [`placement`] |
+//! | restart backoff | [`restart`] |
+//! | cache expiry, hot-key detection | [`cache`], [`hottest`] |
+//! | policy files and their validation | [`mod@file`] |
+//! | replaying a trace against a policy | [`replay`] |
 //!
-//! `examples/` has a breaker around a client, a shedder in an axum service, a ladder driving a feature, a replay.
+//! `examples/` shows a breaker around a client, load shedding in axum, feature degradation, and a replay.
 
 pub mod adaptive;
 pub mod admission;
@@ -29,11 +29,11 @@ pub mod breaker;
 pub mod cache;
 mod counter;
 pub mod deadline;
+pub mod degradation;
 pub mod duration;
 pub mod file;
 pub mod hottest;
 pub mod inflight;
-pub mod ladder;
 pub mod lease;
 pub mod outcome;
 pub mod placement;
@@ -54,3 +54,7 @@ pub mod time;
 pub use outcome::Outcome;
 pub use rng::Rng;
 pub use time::{Clock, Mono, Wall};
+
+#[doc(hidden)]
+#[deprecated = "use `degradation`"]
+pub use self::degradation as ladder;

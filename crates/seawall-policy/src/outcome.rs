@@ -1,21 +1,21 @@
-//! What became of a call: the one vocabulary that retry, breaker, metrics and HTTP status share.
+//! Call outcomes, shared by retries, the circuit breaker, metrics and HTTP status mapping.
 
 use serde::{Deserialize, Serialize};
 
-/// How a call ended, as the one who made it must judge it.
+/// How a call ended, from the caller's point of view.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Outcome {
-    /// The callee did what was asked, or refused for a reason that is the caller's own (a 404, a conflict).
+    /// The callee succeeded, or rejected the request because of a client error (a 404, a conflict).
     Success,
-    /// The callee answered that it could not (5xx), or answered nonsense.
+    /// The callee returned a server error (5xx) or a malformed response.
     Failed,
-    /// No answer in time.
+    /// The call timed out.
     Timeout,
-    /// The connection could not be made, or broke before an answer came.
+    /// The connection failed, or broke before a response arrived.
     Unreachable,
-    /// The callee is alive and said it has too much to do (429, 503 with Retry-After, RESOURCE_EXHAUSTED).
+    /// The callee reported overload (429, 503 with Retry-After, RESOURCE_EXHAUSTED).
     Overloaded,
-    /// The caller gave up for its own reasons; says nothing of the callee.
+    /// The caller cancelled the call. This says nothing about the callee's health.
     Abandoned,
 }
 
@@ -40,25 +40,25 @@ impl Outcome {
     }
 }
 
-/// Kinds of failure, named as in the metrics: what policies list when they say which failures they mean.
+/// Failure classes, which policies list to select failures. Named as in the metrics.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Class {
-    /// It answered that it could not.
+    /// The callee returned a server error.
     Failed,
-    /// No answer in time.
+    /// The call timed out.
     Timeout,
-    /// No connection, or it broke.
+    /// The connection failed or broke.
     Unreachable,
-    /// It said it has too much to do.
+    /// The callee reported overload.
     Overloaded,
 }
 
 impl Class {
-    /// Every kind there is.
+    /// All failure classes.
     pub const ALL: [Class; 4] = [Class::Failed, Class::Timeout, Class::Unreachable, Class::Overloaded];
 
-    /// The kind of failure this outcome is; none when it is no failure.
+    /// The failure class of `outcome`, or `None` if it is not a failure.
     #[inline]
     #[must_use]
     pub fn of(outcome: Outcome) -> Option<Class> {
@@ -88,7 +88,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_failure_is_of_a_kind_with_its_own_name_and_nothing_else_is() {
+    fn only_failures_have_a_class_with_matching_name() {
         use Outcome::{Abandoned, Failed, Overloaded, Success, Timeout, Unreachable};
         for outcome in [Success, Failed, Timeout, Unreachable, Overloaded, Abandoned] {
             let class = Class::of(outcome);
@@ -98,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn a_kind_is_written_as_it_is_called() {
+    fn class_serializes_as_its_name() {
         for class in Class::ALL {
             assert_eq!(serde_json::to_string(&class).unwrap(), format!("{:?}", class.as_str()));
         }

@@ -1,35 +1,34 @@
-//! How much a request matters, in five classes, for whoever must choose.
+//! Request priorities: five classes used for load shedding.
 //!
-//! The chat document (S0, Load Shedding Strategy) names them: P0 messages, P1 presence, P2 typing, P3 search,
-//! P4 analytics. Other services map their own work onto the same five: what a user waits for and cannot do
-//! without is P0, what nobody notices for an hour is P4.
+//! In chat, P0 is messages, P1 presence, P2 typing, P3 search and P4 analytics. Other services map their work
+//! onto the same classes, from essential interactive requests (P0) to work that can be an hour late (P4).
 //!
-//! Between processes the class travels in `x-seawall-priority`, so that whatever is called on behalf of an
-//! analytics job is shed with it, three hops down. A caller can only make itself *less* important than the
-//! service thinks it is ([`Priority::lowered_to`]): otherwise everyone would be P0.
+//! The priority is propagated in `x-seawall-priority`, so calls made for an analytics job are shed with it
+//! even three hops away. A caller can only *lower* the priority that the service assigns
+//! ([`Priority::lowered_to`]); otherwise every caller would claim P0.
 
 use serde::{Deserialize, Serialize};
 
-/// The header that carries the class: `p0` to `p4`.
+/// The header that carries the priority: `p0` to `p4`.
 pub const HEADER: &str = "x-seawall-priority";
 
-/// A class. Ordered by importance: `P0` is the smallest.
+/// A priority class. `P0` is the most important and sorts first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Priority {
-    /// What a user waits for and cannot do without. Never shed by load.
+    /// Essential interactive requests. Never shed because of load.
     P0,
-    /// What a user would miss within seconds.
+    /// Work that a user would miss within seconds.
     P1,
-    /// What may come late.
+    /// Work that may be delayed.
     P2,
-    /// What may be asked again later.
+    /// Work that can be retried later.
     P3,
-    /// What nobody waits for.
+    /// Background work.
     P4,
 }
 
-/// Why a priority was not understood. Refuse the request: a guess would shed the wrong one.
+/// An invalid priority. Reject the request, because guessing could shed the wrong one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("{HEADER} must be p0, p1, p2, p3 or p4")]
 pub struct ParseError;
@@ -38,10 +37,10 @@ impl Priority {
     /// All five, the most important first.
     pub const ALL: [Priority; 5] = [Priority::P0, Priority::P1, Priority::P2, Priority::P3, Priority::P4];
 
-    /// Reads the header's value, or the name in a configuration file; upper case is accepted too.
+    /// Parses a header or configuration value, ignoring case.
     ///
     /// # Errors
-    /// When it is none of the five.
+    /// If the value is not `p0` to `p4`.
     pub fn parse(value: &str) -> Result<Priority, ParseError> {
         let value = value.trim();
         Priority::ALL.into_iter().find(|p| value.eq_ignore_ascii_case(p.as_str())).ok_or(ParseError)
@@ -59,10 +58,10 @@ impl Priority {
         }
     }
 
-    /// This class, or the one the caller asks for if that matters less.
+    /// The less important of this priority and the one the caller requested.
     #[must_use]
-    pub fn lowered_to(self, asked: Option<Priority>) -> Priority {
-        asked.map_or(self, |asked| self.max(asked))
+    pub fn lowered_to(self, requested: Option<Priority>) -> Priority {
+        requested.map_or(self, |requested| self.max(requested))
     }
 }
 
@@ -71,7 +70,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn five_names_are_read_as_they_are_written() {
+    fn parses_only_the_five_priority_names() {
         for p in Priority::ALL {
             assert_eq!(Priority::parse(p.as_str()), Ok(p));
             assert_eq!(Priority::parse(&format!(" {} ", p.as_str().to_uppercase())), Ok(p));
@@ -82,7 +81,7 @@ mod tests {
     }
 
     #[test]
-    fn a_caller_can_make_itself_less_important_and_never_more() {
+    fn caller_can_only_lower_its_priority() {
         assert_eq!(Priority::P1.lowered_to(Some(Priority::P4)), Priority::P4);
         assert_eq!(Priority::P1.lowered_to(Some(Priority::P0)), Priority::P1);
         assert_eq!(Priority::P1.lowered_to(None), Priority::P1);

@@ -1,16 +1,16 @@
-//! Whether something is up, from a row of checks that may lie.
+//! Health checking: derives an up or down state from consecutive check results (rise and fall thresholds).
 //!
-//! One failed check proves little: at 0.1 % stray losses a fleet of 1,000 checked every 5 s would lose and
-//! regain an instance about every five seconds. Three in a row are one in 10^9. The price is time: with the
-//! balancer document's numbers a hung instance is noticed 12 to 17 s after its death: the first failing check
-//! begins within 5 s, the third 10 s later, and each takes up to 2 s to fail. (What is noticed by failing
-//! requests, within a second, is the breaker's.)
+//! One failed check proves little. With 0.1 % random losses, a fleet of 1,000 checked every 5 s would have an
+//! instance flap about every five seconds; three failures in a row have a chance of one in 10^9. The cost is
+//! detection time. With the defaults, a hung instance is detected after 12 to 17 s: the first failing check
+//! starts within 5 s, the third 10 s later, and each takes up to 2 s to fail. (The circuit breaker reacts to
+//! failing requests within a second.)
 //!
-//! ## What a checker that is itself broken may say
+//! ## Checker failures
 //!
-//! Nothing. When the checker cannot run (its own network is down, it was paused), the document keeps the
-//! current state, so [`Seen::Unknown`] changes nothing: neither the state nor the count towards changing it.
-//! A checker that reported "down" instead would take out everything it watches at the same moment.
+//! If the checker itself cannot run (its network is down, it was paused), it reports
+//! [`CheckResult::Unknown`], which changes neither the state nor the streak. Reporting a failure instead
+//! would mark all of its targets down at once.
 
 use std::time::Duration;
 
@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::duration;
 
-/// How often to look, and how many times to look before believing it.
+/// Health check timing and thresholds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Policy {
@@ -28,176 +28,187 @@ pub struct Policy {
     /// How long one check may take.
     #[serde(with = "duration")]
     pub timeout: Duration,
-    /// Successes in a row that bring it up. Two, as HAProxy has it: coming back a check too early costs
-    /// requests.
+    /// Consecutive successes that mark an instance up. Defaults to two, as in HAProxy: returning too early
+    /// fails requests.
     pub rise: u32,
-    /// Failures in a row that take it down.
+    /// Consecutive failures that mark an instance down.
     pub fall: u32,
 }
 
 impl Default for Policy {
-    /// The balancer document's: 5 s × 3, timeout 2 s.
+    /// Checks every 5 s with a 2 s timeout; down after 3 failures.
     fn default() -> Policy {
         Policy { interval: Duration::from_secs(5), timeout: Duration::from_secs(2), rise: 2, fall: 3 }
     }
 }
 
 impl Policy {
-    /// 1 s × 3 with a timeout of 1 s: noticed within 5 s, at five times the checks.
+    /// Checks every 1 s with a 1 s timeout: detects a failure within 5 s, at five times the check rate.
     #[must_use]
     pub fn fast() -> Policy {
         Policy { interval: Duration::from_secs(1), timeout: Duration::from_secs(1), rise: 2, fall: 3 }
     }
 
-    /// The longest a death stays unnoticed: interval × fall + timeout. The document calls it typical; it is
-    /// reached when the instance dies just after a check and every further one times out.
+    /// Worst-case detection time: interval × fall + timeout. It occurs when the instance dies just after a
+    /// check and every later check times out.
     #[must_use]
     pub fn detection(&self) -> Duration {
         self.interval.saturating_mul(self.fall).saturating_add(self.timeout)
     }
 
-    /// Everything wrong with it, each with what to write instead; empty when all is well.
+    /// Validates the policy. Returns one message, with a fix, per problem.
     #[must_use]
     pub fn check(&self) -> Vec<String> {
-        let mut wrong = Vec::new();
+        let mut problems = Vec::new();
         if self.interval.is_zero() {
-            wrong.push("interval: use 1s or more; 0 checks without pause".to_owned());
+            problems.push("interval: use 1s or more; 0 runs checks in a tight loop".to_owned());
         }
         if self.timeout.is_zero() {
-            wrong.push("timeout: use 2s or so; with 0 every check fails".to_owned());
+            problems.push("timeout: use about 2s; with 0 every check fails".to_owned());
         }
         if self.timeout > self.interval {
             let interval = duration::format(self.interval);
-            wrong
+            problems
                 .push(format!("timeout: use at most the interval ({interval}); longer checks would overlap"));
         }
         for (key, value) in [("rise", self.rise), ("fall", self.fall)] {
             if value == 0 {
-                wrong.push(format!("{key}: use 1 or more; a state that needs no evidence changes by itself"));
+                problems.push(format!("{key}: use 1 or more; a state change needs at least one check"));
             }
         }
-        wrong
+        problems
     }
 }
 
-/// What one check saw.
+/// The result of one health check.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Seen {
-    /// It answered as it should.
+pub enum CheckResult {
+    /// The instance responded as expected.
     Pass,
-    /// It did not.
+    /// The instance failed the check.
     Fail,
-    /// The check could not be made; says nothing of the one checked.
+    /// The check could not run, which says nothing about the instance.
     Unknown,
 }
 
-impl From<bool> for Seen {
-    fn from(ok: bool) -> Seen {
-        if ok { Seen::Pass } else { Seen::Fail }
+impl From<bool> for CheckResult {
+    fn from(ok: bool) -> CheckResult {
+        if ok { CheckResult::Pass } else { CheckResult::Fail }
     }
 }
 
-/// A change of mind.
+/// A change of health state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Changed {
-    /// Now believed up.
+pub enum HealthChange {
+    /// The instance is now up.
     Up,
-    /// Now believed down.
+    /// The instance is now down.
     Down,
 }
 
-/// What is believed of one instance.
+/// The health state of one instance.
 #[derive(Debug, Clone)]
 pub struct Core {
     rise: u32,
     fall: u32,
     up: bool,
-    /// Checks in a row that contradict the belief.
-    against: u32,
+    /// Consecutive results that contradict the current state.
+    streak: u32,
 }
 
 impl Core {
-    /// Starts out believing `up`. Whoever was just told of an instance by the registry starts with `true`,
-    /// lest a restart of the checker empty every pool.
+    /// Starts in state `up`. Pass `true` for an instance just discovered through the registry, or restarting
+    /// the checker would empty every pool.
     #[must_use]
     pub fn new(policy: &Policy, up: bool) -> Core {
-        Core { rise: policy.rise, fall: policy.fall, up, against: 0 }
+        Core { rise: policy.rise, fall: policy.fall, up, streak: 0 }
     }
 
-    /// Takes in one check (`true`, `false`, or a [`Seen`]); tells when that changed the belief.
-    pub fn step(&mut self, seen: impl Into<Seen>) -> Option<Changed> {
+    /// Records one result (`true`, `false` or a [`CheckResult`]) and returns the state change, if any.
+    pub fn step(&mut self, result: impl Into<CheckResult>) -> Option<HealthChange> {
         let needed = if self.up { self.fall } else { self.rise };
-        match (self.up, seen.into()) {
-            (_, Seen::Unknown) => None,
-            (true, Seen::Pass) | (false, Seen::Fail) => {
-                self.against = 0;
+        match (self.up, result.into()) {
+            (_, CheckResult::Unknown) => None,
+            (true, CheckResult::Pass) | (false, CheckResult::Fail) => {
+                self.streak = 0;
                 None
             }
-            (true, Seen::Fail) | (false, Seen::Pass) => {
-                self.against += 1;
-                (self.against >= needed).then(|| self.turn())
+            (true, CheckResult::Fail) | (false, CheckResult::Pass) => {
+                self.streak += 1;
+                (self.streak >= needed).then(|| self.flip())
             }
         }
     }
 
-    fn turn(&mut self) -> Changed {
+    fn flip(&mut self) -> HealthChange {
         self.up = !self.up;
-        self.against = 0;
-        if self.up { Changed::Up } else { Changed::Down }
+        self.streak = 0;
+        if self.up { HealthChange::Up } else { HealthChange::Down }
     }
 
-    /// What is believed now.
+    /// Whether the instance is considered up.
     #[must_use]
     pub fn is_up(&self) -> bool {
         self.up
     }
 }
 
+#[doc(hidden)]
+#[deprecated = "use `CheckResult`"]
+pub use self::CheckResult as Seen;
+
+#[doc(hidden)]
+#[deprecated = "use `HealthChange`"]
+pub use self::HealthChange as Changed;
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn after(start: bool, checks: &[Seen]) -> (bool, Vec<Changed>) {
+    fn run_checks(start: bool, checks: &[CheckResult]) -> (bool, Vec<HealthChange>) {
         let mut core = Core::new(&Policy::default(), start);
-        let changes = checks.iter().filter_map(|seen| core.step(*seen)).collect();
+        let changes = checks.iter().filter_map(|result| core.step(*result)).collect();
         (core.is_up(), changes)
     }
 
     #[test]
-    fn three_failed_checks_of_five_seconds_take_seventeen_seconds_to_notice() {
+    fn default_policy_detects_failure_in_17_seconds() {
         assert_eq!(Policy::default().detection(), Duration::from_secs(17));
-        assert_eq!(after(true, &[Seen::Fail; 2]), (true, vec![]));
-        assert_eq!(after(true, &[Seen::Fail; 3]), (false, vec![Changed::Down]));
+        assert_eq!(run_checks(true, &[CheckResult::Fail; 2]), (true, vec![]));
+        assert_eq!(run_checks(true, &[CheckResult::Fail; 3]), (false, vec![HealthChange::Down]));
     }
 
     #[test]
-    fn one_second_times_three_is_noticed_in_four_seconds() {
+    fn fast_policy_detects_failure_in_4_seconds() {
         assert_eq!(Policy::fast().detection(), Duration::from_secs(4));
         assert!(Policy::fast().check().is_empty());
     }
 
     #[test]
-    fn two_good_checks_bring_it_back() {
+    fn two_passing_checks_mark_instance_up() {
         let mut core = Core::new(&Policy::default(), false);
-        assert_eq!([core.step(true), core.step(true)], [None, Some(Changed::Up)]);
+        assert_eq!([core.step(true), core.step(true)], [None, Some(HealthChange::Up)]);
     }
 
     #[test]
-    fn a_success_in_between_starts_the_count_anew() {
-        use Seen::{Fail, Pass};
-        assert_eq!(after(true, &[Fail, Fail, Pass, Fail, Fail]), (true, vec![]));
+    fn success_resets_the_failure_streak() {
+        use CheckResult::{Fail, Pass};
+        assert_eq!(run_checks(true, &[Fail, Fail, Pass, Fail, Fail]), (true, vec![]));
     }
 
     #[test]
-    fn a_checker_that_is_down_keeps_the_state_and_the_count() {
-        use Seen::{Fail, Unknown};
-        assert_eq!(after(true, &[Unknown; 100]), (true, vec![]));
-        assert_eq!(after(false, &[Unknown; 100]), (false, vec![]));
-        assert_eq!(after(true, &[Fail, Unknown, Fail, Unknown, Fail]), (false, vec![Changed::Down]));
+    fn unknown_result_keeps_state_and_streak() {
+        use CheckResult::{Fail, Unknown};
+        assert_eq!(run_checks(true, &[Unknown; 100]), (true, vec![]));
+        assert_eq!(run_checks(false, &[Unknown; 100]), (false, vec![]));
+        assert_eq!(
+            run_checks(true, &[Fail, Unknown, Fail, Unknown, Fail]),
+            (false, vec![HealthChange::Down])
+        );
     }
 
     #[test]
-    fn checks_that_cannot_work_are_refused_with_advice() {
+    fn invalid_policy_is_rejected_with_a_hint() {
         let policy = Policy { interval: Duration::ZERO, timeout: Duration::ZERO, rise: 0, fall: 0 };
         assert_eq!(policy.check().len(), 4);
         let policy = Policy { timeout: Duration::from_secs(6), ..Policy::default() };

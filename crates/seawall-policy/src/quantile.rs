@@ -1,109 +1,106 @@
-//! Quantiles of how long calls took lately, such as the p95 of the last minute, in memory that never grows.
+//! Latency quantiles over a sliding window, such as the p95 of the last minute, in constant memory.
 //!
 //! ## Why a histogram
 //!
-//! The exact p95 needs every call of the window, sorted: at 10,000 calls a second and a minute that is 4.8
-//! MB and a sort of 600,000 numbers. Here every call only counts into a bin, and bins are as wide as a
-//! sixteenth of the power of two they begin at or above: 10.0 ms and 10.2 ms share one, as do 10 s and 10.2
-//! s. A bin answers with its middle, so the answer is off by at most 1/32, 3.2 %, whatever the size of the
-//! value. Hedging and degradation compare with thresholds that people chose to one digit; 3 % of them is
-//! nothing.
+//! An exact p95 needs every sample in the window, sorted: one minute at 10,000 calls/s is 4.8 MB and a sort
+//! of 600,000 numbers. Here a call only increments a bin. Each power of two is split into 16 bins, so 10.0 ms
+//! and 10.2 ms share one, as do 10 s and 10.2 s. A bin reports its midpoint, so the relative error is at most
+//! 1/32 (3.2 %). That is negligible for hedging and degradation thresholds, which are chosen to one digit.
 //!
-//! The range is 10 µs to one hour: 29 powers of two, 464 bins. What is shorter counts as 10 µs, what is
-//! longer as an hour. With ten slots over the window, as in the breaker, that is 18.6 KB, taken at the
-//! beginning and never again.
+//! The range is 10 µs to one hour (29 powers of two, 464 bins); values outside it are clamped. With ten slots
+//! per window, as in the breaker, that is 18.6 KB, allocated once.
 //!
-//! ## When there is no answer
+//! ## Minimum sample size
 //!
-//! Below [`MIN_SAMPLES`] calls in the window there is no quantile. It takes 20 for one of them to lie beyond
-//! the p95; with fewer, a single slow call is the p95, and whoever acts on it acts on chance.
+//! There is no quantile with fewer than [`MIN_SAMPLES`] calls in the window. It takes 20 samples for one to
+//! exceed the p95; with fewer, a single slow call is the p95 and the result is noise.
 
 use std::time::Duration;
 
 use crate::Mono;
 
-/// Fewer calls in the window than this have no quantile: the p95 of 20 is the first that leaves one beyond
-/// it. (The p99 of fewer than 100 is their slowest.)
+/// Minimum number of calls in the window for a quantile. With fewer than 20, the p95 is just the slowest call
+/// (as is the p99 of fewer than 100).
 pub const MIN_SAMPLES: u64 = 20;
-/// What is shorter counts as this long.
+/// Shorter latencies are clamped to this.
 pub const SHORTEST: Duration = Duration::from_micros(10);
-/// What is longer counts as this long: the longest deadline that exists
+/// Longer latencies are clamped to this, the longest possible deadline
 /// ([`REMAINING_MS_MAX`](crate::deadline::REMAINING_MS_MAX)).
 pub const LONGEST: Duration = Duration::from_secs(3_600);
 
-/// Slots of a window.
+/// Time slots per window.
 const SLOTS: usize = 10;
-/// Bins within a power of two: 2^4.
+/// Each power of two has 2^4 bins.
 const BITS: u32 = 4;
-/// The powers of two, in nanoseconds, that [`SHORTEST`] and [`LONGEST`] lie above.
+/// Base-2 logarithms of [`SHORTEST`] and [`LONGEST`] in nanoseconds, rounded down.
 const POWERS: std::ops::RangeInclusive<u32> = SHORTEST.as_nanos().ilog2()..=LONGEST.as_nanos().ilog2();
-/// Most calls a bin counts in a tenth of the window, so that ten of them add up within 32 bits.
+/// Maximum count per bin and slot, so that the sum over ten slots fits in 32 bits.
 const COUNT_MAX: u32 = u32::MAX / SLOTS as u32;
 const BINS: usize = ((*POWERS.end() - *POWERS.start() + 1) << BITS) as usize;
 
-/// How long the calls of a sliding time window took. It slides by tenths: what is older than the window is
-/// forgotten, some of it up to a tenth early.
+/// A latency histogram over a sliding time window. The window slides in tenths, so a sample may expire up to
+/// a tenth of the window early.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Window {
-    /// A histogram for each tenth of the window.
+    /// One histogram per tenth of the window.
     slots: Box<[[u32; BINS]]>,
-    /// Number of the newest slot since the clock's zero; slot `i` lies at `i % SLOTS`.
+    /// Number of the newest slot since the clock's zero; slot `i` is stored at `i % SLOTS`.
     newest: u64,
     slot_ns: u64,
 }
 
 impl Window {
-    /// Nothing recorded. Takes all the memory it will ever have.
+    /// Creates an empty window. This is its only allocation.
     #[must_use]
     pub fn new(window: Duration) -> Window {
         let window_ns = u64::try_from(window.as_nanos()).unwrap_or(u64::MAX);
         Window { slots: vec![[0; BINS]; SLOTS].into(), newest: 0, slot_ns: (window_ns / SLOTS as u64).max(1) }
     }
 
-    /// A call that ended `now` took so long.
-    pub fn record(&mut self, now: Mono, took: Duration) {
+    /// Records the latency of a call that ended at `now`.
+    pub fn record(&mut self, now: Mono, latency: Duration) {
         self.advance(now);
-        let count = &mut self.slots[(self.newest % SLOTS as u64) as usize][bin(took)];
+        let count = &mut self.slots[(self.newest % SLOTS as u64) as usize][bin(latency)];
         *count = COUNT_MAX.min(*count + 1);
     }
 
-    /// The time within which this share of the window's calls ended (0.95 for the p95), to within 3.2 %.
-    /// `None` below [`MIN_SAMPLES`]. Shares outside 0 to 1 are cut. Looks through 4,640 counts: a third of
-    /// a microsecond, so ask now and then rather than at every call.
+    /// Returns the given quantile (0.95 for the p95) to within 3.2 %, or `None` below [`MIN_SAMPLES`].
+    /// `quantile` is clamped to 0..=1. Scans 4,640 counters in about 0.3 µs, so call it periodically, not per
+    /// request.
     #[must_use]
-    pub fn at(&self, now: Mono, share: f64) -> Option<Duration> {
+    pub fn at(&self, now: Mono, quantile: f64) -> Option<Duration> {
         let bins = self.sum(now);
         let count = total(&bins);
         if count < MIN_SAMPLES {
             return None;
         }
-        // A NaN becomes 0, and that the first.
-        let rank = ((share * count as f64).ceil() as u64).clamp(1, count);
-        let mut seen = 0;
+        // NaN casts to 0, which is clamped to rank 1.
+        let rank = ((quantile * count as f64).ceil() as u64).clamp(1, count);
+        let mut cumulative = 0;
         let found = bins.iter().position(|n| {
-            seen += u64::from(*n);
-            seen >= rank
+            cumulative += u64::from(*n);
+            cumulative >= rank
         });
-        found.map(middle)
+        found.map(midpoint)
     }
 
-    /// Calls in the window.
+    /// Number of calls in the window.
     #[must_use]
     pub fn count(&self, now: Mono) -> u64 {
         total(&self.sum(now))
     }
 
-    /// Forgets what has left the window. A clock that seems to step back counts into the newest slot.
+    /// Clears expired slots. If the clock goes backwards, samples go into the newest slot.
     fn advance(&mut self, now: Mono) {
         let slot = now.0 / self.slot_ns;
-        let passed = slot.saturating_sub(self.newest).min(SLOTS as u64);
-        for back in 0..passed {
+        let elapsed_slots = slot.saturating_sub(self.newest).min(SLOTS as u64);
+        for back in 0..elapsed_slots {
             self.slots[((slot - back) % SLOTS as u64) as usize].fill(0);
         }
         self.newest = self.newest.max(slot);
     }
 
-    /// The slots that are still in the window, added up.
+    /// Sums the slots that have not expired.
     fn sum(&self, now: Mono) -> [u32; BINS] {
         let slot = self.newest.max(now.0 / self.slot_ns);
         let oldest = slot.saturating_sub(SLOTS as u64 - 1);
@@ -120,21 +117,20 @@ fn total(bins: &[u32; BINS]) -> u64 {
     bins.iter().map(|n| u64::from(*n)).sum()
 }
 
-/// Where a time is counted: its power of two, and the next four bits.
-fn bin(took: Duration) -> usize {
+/// The bin index of a latency: its power of two, then the next four bits.
+fn bin(latency: Duration) -> usize {
     // At most an hour, which fits.
-    let ns = took.clamp(SHORTEST, LONGEST).as_nanos() as u64;
+    let ns = latency.clamp(SHORTEST, LONGEST).as_nanos() as u64;
     let power = ns.ilog2();
-    let within = (ns >> (power - BITS)) as usize & ((1 << BITS) - 1);
-    ((power - POWERS.start()) as usize) << BITS | within
+    let sub_bin = (ns >> (power - BITS)) as usize & ((1 << BITS) - 1);
+    ((power - POWERS.start()) as usize) << BITS | sub_bin
 }
 
-/// The middle of a bin.
-fn middle(bin: usize) -> Duration {
+fn midpoint(bin: usize) -> Duration {
     let power = *POWERS.start() + (bin >> BITS) as u32;
     let width = 1u64 << (power - BITS);
-    let within = (bin & ((1 << BITS) - 1)) as u64;
-    Duration::from_nanos((1 << power) + within * width + width / 2).clamp(SHORTEST, LONGEST)
+    let sub_bin = (bin & ((1 << BITS) - 1)) as u64;
+    Duration::from_nanos((1 << power) + sub_bin * width + width / 2).clamp(SHORTEST, LONGEST)
 }
 
 #[cfg(all(test, not(loom)))]
@@ -150,23 +146,23 @@ mod tests {
         Mono(ms * 1_000_000)
     }
 
-    /// What the answer must be close to: the sorted list, and a count along it.
-    fn exact(mut took: Vec<Duration>, share: f64) -> Duration {
-        took.sort();
-        took[((share * took.len() as f64).ceil() as usize).clamp(1, took.len()) - 1]
+    /// Reference implementation: sorts all samples.
+    fn exact(mut latency: Vec<Duration>, quantile: f64) -> Duration {
+        latency.sort();
+        latency[((quantile * latency.len() as f64).ceil() as usize).clamp(1, latency.len()) - 1]
     }
 
-    fn assert_close(told: Duration, exact: Duration) {
-        let (told, exact) = (told.as_nanos() as f64, exact.clamp(SHORTEST, LONGEST).as_nanos() as f64);
-        assert!((told - exact).abs() <= exact / 32.0, "{told} ns told, {exact} ns true");
+    fn assert_close(actual: Duration, exact: Duration) {
+        let (actual, exact) = (actual.as_nanos() as f64, exact.clamp(SHORTEST, LONGEST).as_nanos() as f64);
+        assert!((actual - exact).abs() <= exact / 32.0, "got {actual} ns, expected {exact} ns");
     }
 
     #[test]
-    fn every_bin_answers_for_its_own_times_within_one_part_in_32() {
+    fn bin_midpoints_are_within_one_part_in_32() {
         let mut ns = SHORTEST.as_nanos() as u64;
         while ns <= LONGEST.as_nanos() as u64 {
-            for took in [ns, ns + ns / 3, ns + ns / 2 - 1].map(Duration::from_nanos) {
-                assert_close(middle(bin(took)), took);
+            for latency in [ns, ns + ns / 3, ns + ns / 2 - 1].map(Duration::from_nanos) {
+                assert_close(midpoint(bin(latency)), latency);
             }
             ns += ns / 64;
         }
@@ -174,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn too_short_and_too_long_count_as_the_ends_of_the_range() {
+    fn out_of_range_latencies_are_clamped() {
         let mut window = Window::new(MINUTE);
         (0..50).for_each(|_| window.record(at_ms(0), Duration::ZERO));
         (0..50).for_each(|_| window.record(at_ms(0), Duration::MAX));
@@ -183,18 +179,18 @@ mod tests {
     }
 
     #[test]
-    fn nineteen_calls_have_no_quantile_and_twenty_have() {
+    fn quantile_needs_twenty_samples() {
         let mut window = Window::new(MINUTE);
         (0..19).for_each(|_| window.record(at_ms(5), Duration::from_millis(3)));
         assert_eq!((window.at(at_ms(5), 0.95), window.count(at_ms(5))), (None, 19));
         window.record(at_ms(5), Duration::from_millis(900));
-        // The twentieth lies beyond the p95.
+        // The 20th sample is above the p95.
         assert_close(window.at(at_ms(5), 0.95).unwrap(), Duration::from_millis(3));
         assert_close(window.at(at_ms(5), 0.951).unwrap(), Duration::from_millis(900));
     }
 
     #[test]
-    fn calls_leave_with_their_tenth_of_the_window_also_when_nobody_calls() {
+    fn samples_expire_by_slot_even_when_idle() {
         let mut window = Window::new(MINUTE);
         (0..30).for_each(|_| window.record(at_ms(5_999), Duration::from_millis(1)));
         (0..40).for_each(|_| window.record(at_ms(6_000), Duration::from_millis(2)));
@@ -205,16 +201,16 @@ mod tests {
     }
 
     #[test]
-    fn a_share_that_is_none_is_cut_to_the_fastest_or_the_slowest() {
+    fn out_of_range_quantiles_are_clamped() {
         let mut window = Window::new(Duration::ZERO);
         (1..=100).for_each(|ms| window.record(Mono(0), Duration::from_millis(ms)));
-        for (share, ms) in [(-1.0, 1), (f64::NAN, 1), (7.0, 100), (f64::INFINITY, 100)] {
-            assert_close(window.at(Mono(0), share).unwrap(), Duration::from_millis(ms));
+        for (quantile, ms) in [(-1.0, 1), (f64::NAN, 1), (7.0, 100), (f64::INFINITY, 100)] {
+            assert_close(window.at(Mono(0), quantile).unwrap(), Duration::from_millis(ms));
         }
     }
 
     #[test]
-    fn a_bin_that_is_full_stays_full_and_ten_of_them_add_up() {
+    fn full_bins_saturate_and_sum_without_overflow() {
         let mut window = Window::new(MINUTE);
         let bin = bin(Duration::from_millis(1));
         for slot in 0..10 {
@@ -227,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn recording_and_asking_allocate_nothing() {
+    fn recording_and_querying_do_not_allocate() {
         let mut window = Window::new(MINUTE);
         let info = allocation_counter::measure(|| {
             for ms in 0..20_000 {
@@ -242,24 +238,24 @@ mod tests {
 
     proptest! {
         #[test]
-        fn it_answers_as_sorting_all_calls_of_the_window_would(
+        fn quantiles_match_sorted_samples(
             calls in vec((0u64..900, 4_000u64..5_000_000_000_000), 1..600),
-            share in 0.0f64..=1.0,
+            quantile in 0.0f64..=1.0,
         ) {
             let mut window = Window::new(MINUTE);
             let (mut now, mut all) = (0, vec![]);
-            for (passes, ns) in calls {
-                now += passes;
-                let took = Duration::from_nanos(ns);
-                window.record(at_ms(now), took);
-                all.push((now / 6_000, took));
+            for (step_ms, ns) in calls {
+                now += step_ms;
+                let latency = Duration::from_nanos(ns);
+                window.record(at_ms(now), latency);
+                all.push((now / 6_000, latency));
             }
-            let kept: Vec<_> =
-                all.into_iter().filter(|(slot, _)| slot + 10 > now / 6_000).map(|(_, took)| took).collect();
-            prop_assert_eq!(window.count(at_ms(now)), kept.len() as u64);
-            match window.at(at_ms(now), share) {
-                None => prop_assert!(kept.len() < 20),
-                Some(told) => assert_close(told, exact(kept, share)),
+            let in_window: Vec<_> =
+                all.into_iter().filter(|(slot, _)| slot + 10 > now / 6_000).map(|(_, latency)| latency).collect();
+            prop_assert_eq!(window.count(at_ms(now)), in_window.len() as u64);
+            match window.at(at_ms(now), quantile) {
+                None => prop_assert!(in_window.len() < 20),
+                Some(actual) => assert_close(actual, exact(in_window, quantile)),
             }
         }
     }

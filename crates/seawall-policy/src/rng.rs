@@ -1,4 +1,4 @@
-//! Seeded randomness. Policies draw from a generator they are handed, so a seed replays a run.
+//! Seeded random numbers. Policies take the generator as an argument, so a seed reproduces a run.
 
 /// SplitMix64 (Steele, Lea, Flood 2014): 64 bits of state, passes BigCrush, enough for jitter and sampling.
 /// Not for secrets.
@@ -6,7 +6,7 @@
 pub struct Rng(u64);
 
 impl Rng {
-    /// A generator that will always give the same numbers for the same seed.
+    /// Creates a generator. The same seed always gives the same sequence.
     #[must_use]
     pub fn new(seed: u64) -> Rng {
         Rng(seed)
@@ -21,8 +21,8 @@ impl Rng {
         z ^ (z >> 31)
     }
 
-    /// A whole number in `0..n`, by multiplication (bias below 2^-32 for any `n` we use). Zero when `n` is
-    /// zero.
+    /// An integer in `0..n`, or zero if `n` is zero. Uses multiplication; the bias is below 2^-32 for any `n`
+    /// we use.
     pub fn below(&mut self, n: u64) -> u64 {
         ((u128::from(self.next_u64()) * u128::from(n)) >> 64) as u64
     }
@@ -38,7 +38,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_seed_replays() {
+    fn same_seed_gives_same_sequence() {
         let draw = |seed| {
             let mut r = Rng::new(seed);
             (0..5).map(|_| r.below(100)).collect::<Vec<_>>()

@@ -1,4 +1,4 @@
-//! The atomics and the lock, from std or, under `--cfg loom`, from loom, which tries every interleaving.
+//! Atomics and mutex from std or, under `--cfg loom`, from the loom model checker.
 
 #[cfg(loom)]
 pub(crate) use loom::hint::spin_loop;
@@ -15,8 +15,7 @@ pub(crate) use std::sync::{
     atomic::{AtomicI64, AtomicU64, AtomicUsize, Ordering},
 };
 
-/// Locks, also when a thread panicked while holding it: what we guard this way is changed by code that cannot
-/// stop half-way, so there is no broken state to be protected from.
+/// Locks and ignores poisoning: the critical sections in this crate cannot panic half-way through an update.
 pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
 }

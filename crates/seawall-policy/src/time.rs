@@ -1,8 +1,7 @@
-//! Time as an argument. A policy never asks what time it is: every decision is told.
+//! Time types. Policies never read a clock; the caller passes the time in.
 //!
-//! `Mono` and `Wall` are different types because they answer different questions. How long something
-//! took, or whether a wait is over, is asked of `Mono`, which never steps back. What a person would read
-//! on a clock, and what is written to disk or sent to another machine, is `Wall`.
+//! Use `Mono`, which never goes backwards, for durations and timeouts. Use `Wall` for timestamps that are
+//! displayed, stored or sent to another machine.
 
 use std::fmt;
 use std::ops::{Add, Sub};
@@ -11,14 +10,14 @@ use std::time::Duration;
 use jiff::SignedDuration;
 use jiff::civil::DateTime;
 
-/// A moment on this process's monotonic clock, in nanoseconds since an arbitrary start.
+/// An instant on this process's monotonic clock, in nanoseconds since an arbitrary start.
 ///
-/// Means nothing in another process and nothing after a restart: never store it or send it.
+/// It is meaningless in another process or after a restart, so never store or send it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Mono(pub u64);
 
 impl Mono {
-    /// The time from `earlier` until this moment; zero when `earlier` is in fact later.
+    /// The time elapsed since `earlier`, or zero if `earlier` is later.
     #[must_use]
     pub fn since(self, earlier: Mono) -> Duration {
         Duration::from_nanos(self.0.saturating_sub(earlier.0))
@@ -27,7 +26,7 @@ impl Mono {
 
 impl Add<Duration> for Mono {
     type Output = Mono;
-    /// Saturates: "in 600 years" and "never" are the same to a policy.
+    /// Saturates, since a policy need not distinguish "in 600 years" from "never".
     fn add(self, d: Duration) -> Mono {
         Mono(self.0.saturating_add(u64::try_from(d.as_nanos()).unwrap_or(u64::MAX)))
     }
@@ -40,7 +39,7 @@ impl Sub<Mono> for Mono {
     }
 }
 
-/// A moment as people read it: milliseconds since 1970-01-01T00:00:00Z. May step in either direction.
+/// Wall-clock time in milliseconds since 1970-01-01T00:00:00Z. May jump in either direction.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Wall(pub i64);
 
@@ -55,27 +54,25 @@ impl fmt::Display for Wall {
     }
 }
 
-/// Where the two kinds of time come from. Implemented by the operating system's clocks in `seawall-net`
-/// and by hand-turned clocks in tests and simulation.
+/// A source of monotonic and wall-clock time. Implemented by the system clock in `seawall-net` and by fake
+/// clocks in tests and simulations.
 pub trait Clock: Send + Sync + 'static {
-    /// The monotonic clock now.
+    /// The current monotonic time.
     fn now(&self) -> Mono;
-    /// The same clock, read cheaply: the moment of its last tick, up to some milliseconds ago. Never later than
-    /// [`Clock::now`], and never earlier than it was the last time it was asked. Where there is nothing cheaper,
-    /// it is `now`.
+    /// A cheap reading of the monotonic clock: the time of its last tick, up to a few milliseconds old. It
+    /// never exceeds [`Clock::now`] and never goes backwards. Defaults to `now`.
     ///
-    /// For who would ask the time for one decision alone, whose windows are far longer than a step: a breaker,
-    /// a retry budget, most rate limits. **Never for a latency**, which would be 0 or a whole step.
+    /// Use it for decisions whose windows are far longer than a tick: breakers, retry budgets, most rate
+    /// limits. **Never use it to measure latency**, which would come out as 0 or a whole tick.
     ///
-    /// To a rate limit all that comes within a step came at its beginning. So nothing is let in before its
-    /// time as this clock shows it; but a stretch of time `t` that begins just before a tick sees one tick more
-    /// than it is long, and up to `burst + rate × (t + a step)` are let in, instead of `burst + rate × t`. A
-    /// limit whose burst lasts less than a step refuses more than it must, for nothing comes back before the
-    /// next.
+    /// A rate limiter sees all requests within a tick as arriving at its start. An interval `t` that starts
+    /// just before a tick therefore spans one extra tick, and up to `burst + rate × (t + tick)` requests are
+    /// admitted instead of `burst + rate × t`. A limit whose burst refills in less than a tick rejects more
+    /// than necessary, because quota only returns at the next tick.
     fn coarse(&self) -> Mono {
         self.now()
     }
-    /// The wall clock now.
+    /// The current wall-clock time.
     fn wall(&self) -> Wall;
 }
 
@@ -84,7 +81,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn known_moments_are_written_as_everyone_writes_them() {
+    fn wall_time_formats_as_rfc3339() {
         for (ms, text) in [
             (0, "1970-01-01T00:00:00.000Z"),
             (951_782_400_000, "2000-02-29T00:00:00.000Z"),

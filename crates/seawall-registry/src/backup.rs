@@ -1,9 +1,10 @@
-//! Backups: the whole state as one file, by hand or by the clock, and back into the running cluster.
+//! Manual and scheduled backups of the whole state, and restore into a running cluster.
 //!
-//! A backup is what a node writes down for itself: a head, the state, a checksum over both. What the schedule writes is
-//! read back and understood before it gets its name: of backups nobody ever read, some cannot be.
+//! A backup has the format of a Raft snapshot: a header, the state, and a checksum over both. A scheduled
+//! backup is read back and decoded before it gets its final name, so an unreadable one is detected at once.
 //!
-//! Names say the time, so the order of names is that of time, and no file's date matters: copies keep their age.
+//! File names contain the timestamp and sort chronologically. Modification times are ignored, so copies keep
+//! their age.
 
 use std::fs::{self, File};
 use std::io::{self, BufWriter, Write};
@@ -12,133 +13,140 @@ use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use seawall_consensus::Image;
+use seawall_consensus::SnapshotWriter;
 use seawall_net::host::chain;
 use seawall_policy::Wall;
 
-use crate::config::Backup;
+use crate::config::BackupConfig;
 use crate::machine::{Command, Reply};
 use crate::recovery;
-use crate::service::{Denied, Registry};
-use crate::storage::Refused;
+use crate::service::{Registry, RegistryError};
+use crate::storage::RaftError;
 use crate::uuid;
 
-/// How often it is looked whether a backup is due.
-const LOOK_EVERY: Duration = Duration::from_secs(60);
-/// Bytes of one part of a restored state: as JSON still well below what an entry of the log may have.
-const PART_BYTES: usize = 1 << 20;
+/// How often the scheduler checks whether a backup is due.
+const CHECK_INTERVAL: Duration = Duration::from_secs(60);
+/// Chunk size of a restore; well below the maximum log entry size, even as JSON.
+const RESTORE_CHUNK_BYTES: usize = 1 << 20;
 const PREFIX: &str = "registry-";
 const SUFFIX: &str = ".snapshot";
 
 impl Registry {
-    /// The whole state, as it was after everything that had been answered here.
+    /// Returns a snapshot that includes every write this server has acknowledged.
     ///
     /// # Errors
-    /// [`Denied::Refused`] before there is a cluster.
-    pub async fn snapshot(&self) -> Result<Bytes, Denied> {
-        let image = self.log.node.backup().await.ok_or(Refused::NoLeader)?;
+    /// [`RegistryError::Raft`] before the cluster is bootstrapped.
+    pub async fn snapshot(&self) -> Result<Bytes, RegistryError> {
+        let writer = self.log.node.backup().await.ok_or(RaftError::NoLeader)?;
         let write = move || {
             let mut bytes = Vec::new();
-            image(&mut bytes).map(|()| Bytes::from(bytes))
+            writer(&mut bytes).map(|()| Bytes::from(bytes))
         };
-        let written = self.tasks.blocking(write).await.map_err(|panicked| Denied::Invalid(panicked.0))?;
-        written.map_err(|error| Denied::Invalid(error.to_string()))
+        let result =
+            self.tasks.blocking(write).await.map_err(|panicked| RegistryError::Invalid(panicked.0))?;
+        result.map_err(|error| RegistryError::Invalid(error.to_string()))
     }
 
-    /// Puts the state of a backup in the place of this one, on all nodes at one moment. Leases begin afresh, and whoever
-    /// waits for anything looks again.
+    /// Replaces the state with a backup, at the same log index on all nodes. Leases restart and all blocking
+    /// queries wake.
     ///
     /// # Errors
-    /// [`Denied::NoSnapshot`] when it cannot be used, [`Denied::Invalid`] when another restore came between; nothing has
-    /// changed then. See [`Refused`] for the rest.
-    pub async fn restore(&self, backup: Vec<u8>) -> Result<(), Denied> {
-        let check = move || recovery::state(&backup).map(|(_, state)| Bytes::copy_from_slice(state));
-        let checked = self.tasks.blocking(check).await.map_err(|panicked| Denied::Invalid(panicked.0))?;
-        let state = checked.map_err(|broken| Denied::NoSnapshot(chain(&broken)))?;
+    /// [`RegistryError::InvalidSnapshot`] if the backup is unusable, [`RegistryError::Invalid`] if another
+    /// restore interfered; the state is unchanged in both cases. See [`RaftError`] for the rest.
+    pub async fn restore(&self, backup: Vec<u8>) -> Result<(), RegistryError> {
+        let check = move || recovery::parse_backup(&backup).map(|(_, state)| Bytes::copy_from_slice(state));
+        let checked =
+            self.tasks.blocking(check).await.map_err(|panicked| RegistryError::Invalid(panicked.0))?;
+        let state = checked.map_err(|error| RegistryError::InvalidSnapshot(chain(&error)))?;
         let id = uuid(&mut self.rng.lock().unwrap_or_else(PoisonError::into_inner));
-        let mut parts = 0;
-        for part in state.chunks(PART_BYTES) {
-            self.restore_step(&Command::RestorePart { id: id.clone(), at: parts, bytes: part.to_vec() })
-                .await?;
-            parts += 1;
+        let mut chunks = 0;
+        for chunk in state.chunks(RESTORE_CHUNK_BYTES) {
+            self.restore_step(&Command::RestorePart {
+                id: id.clone(),
+                sequence: chunks,
+                bytes: chunk.to_vec(),
+            })
+            .await?;
+            chunks += 1;
         }
-        self.restore_step(&Command::Restore { id, parts }).await?;
-        tracing::warn!(bytes = state.len(), "the registry's state was replaced by a backup");
-        // It may be another registry's, which went by another name. Without an answer it is done at the next start.
-        if let Err(why) = self.announce().await {
-            tracing::warn!(?why, "the registry is not listed in the restored state");
+        self.restore_step(&Command::Restore { id, parts: chunks }).await?;
+        tracing::warn!(bytes = state.len(), "registry state restored from a backup");
+        // The backup may come from a cluster with other node names. On failure, a later heartbeat registers
+        // this server.
+        if let Err(error) = self.send_heartbeat().await {
+            tracing::warn!(?error, "cannot register this server in the restored catalog");
         }
         Ok(())
     }
 
-    async fn restore_step(&self, command: &Command) -> Result<(), Denied> {
+    async fn restore_step(&self, command: &Command) -> Result<(), RegistryError> {
         match self.log.propose(command).await? {
             Reply::Done => Ok(()),
-            _ => Err(Denied::Invalid(
-                "another restore began meanwhile; nothing was changed by this one".into(),
+            _ => Err(RegistryError::Invalid(
+                "another restore started concurrently; this one changed nothing".into(),
             )),
         }
     }
 
-    /// Writes backups while this node leads, until a stop.
-    pub(crate) async fn keep_backups(self: Arc<Self>, settings: Backup) {
-        while self.tasks.sleep(settings.every.min(LOOK_EVERY)).await {
-            if !self.cluster().leads {
+    /// Writes scheduled backups while this node is the leader. Runs until shutdown.
+    pub(crate) async fn run_backups(self: Arc<Self>, settings: BackupConfig) {
+        while self.tasks.sleep(settings.every.min(CHECK_INTERVAL)).await {
+            if !self.cluster().is_active_leader {
                 continue;
             }
-            match self.back_up(&settings).await {
+            match self.backup_if_due(&settings).await {
                 Ok(None) => {}
                 Ok(Some(file)) => {
                     self.metrics.backups.inc();
                     tracing::info!(file = %file.display(), "wrote a backup of the registry");
                 }
-                Err(why) => {
+                Err(error) => {
                     self.metrics.backups_failed.inc();
-                    tracing::error!(folder = %settings.folder.display(), why, "no backup of the registry was written");
+                    tracing::error!(folder = %settings.folder.display(), error, "registry backup failed");
                 }
             }
         }
     }
 
     /// Writes a backup, if one is due.
-    async fn back_up(&self, settings: &Backup) -> Result<Option<PathBuf>, String> {
-        let (now, folder) = (self.wall(), settings.folder.clone());
+    async fn backup_if_due(&self, settings: &BackupConfig) -> Result<Option<PathBuf>, String> {
+        let (now, dir) = (self.wall(), settings.folder.clone());
         let is_due = {
-            let (folder, since) = (folder.clone(), name(before(now, settings.every)));
-            move || Ok::<_, io::Error>(list(&folder)?.last().is_none_or(|newest| *newest <= since))
+            let (dir, since) = (dir.clone(), file_name(before(now, settings.every)));
+            move || Ok::<_, io::Error>(list(&dir)?.last().is_none_or(|newest| *newest <= since))
         };
         let is_due = self.tasks.blocking(is_due).await.map_err(|panicked| panicked.0)?;
         if !is_due.map_err(|error| error.to_string())? {
             return Ok(None);
         }
-        let image = self.log.node.backup().await.ok_or("there is no cluster yet")?;
-        let (draft, keep_from) = (format!("{}.new", self.cluster().me), name(before(now, settings.keep)));
+        let writer = self.log.node.backup().await.ok_or("the cluster is not bootstrapped yet")?;
+        let (temp, keep_from) = (format!("{}.new", self.cluster().me), file_name(before(now, settings.keep)));
         let write = move || {
-            let file = folder.join(name(now));
-            write_checked(&folder.join(draft), &file, image)?;
-            remove_old(&folder, &keep_from).map_err(|error| format!("cannot remove old backups: {error}"))?;
+            let file = dir.join(file_name(now));
+            write_verified(&dir.join(temp), &file, writer)?;
+            remove_old(&dir, &keep_from).map_err(|error| format!("cannot remove old backups: {error}"))?;
             Ok(Some(file))
         };
         self.tasks.blocking(write).await.map_err(|panicked| panicked.0)?
     }
 }
 
-fn before(now: Wall, time: Duration) -> Wall {
-    Wall(now.0.saturating_sub(i64::try_from(time.as_millis()).unwrap_or(i64::MAX)))
+fn before(now: Wall, duration: Duration) -> Wall {
+    Wall(now.0.saturating_sub(i64::try_from(duration.as_millis()).unwrap_or(i64::MAX)))
 }
 
 /// `registry-20261120T140307Z.snapshot`.
-fn name(at: Wall) -> String {
+fn file_name(timestamp: Wall) -> String {
     let time: String =
-        at.to_string().chars().take_while(|c| *c != '.').filter(|c| !"-:".contains(*c)).collect();
+        timestamp.to_string().chars().take_while(|c| *c != '.').filter(|c| !"-:".contains(*c)).collect();
     format!("{PREFIX}{time}Z{SUFFIX}")
 }
 
-/// The backups in a folder, which is made if it is not there; oldest first.
-fn list(folder: &Path) -> io::Result<Vec<String>> {
-    fs::create_dir_all(folder)?;
+/// Lists the backups in `dir`, oldest first. Creates the directory if needed.
+fn list(dir: &Path) -> io::Result<Vec<String>> {
+    fs::create_dir_all(dir)?;
     let mut names = Vec::new();
-    for entry in fs::read_dir(folder)? {
+    for entry in fs::read_dir(dir)? {
         names.extend(entry?.file_name().into_string().ok());
     }
     names.retain(|name| name.starts_with(PREFIX) && name.ends_with(SUFFIX));
@@ -146,27 +154,27 @@ fn list(folder: &Path) -> io::Result<Vec<String>> {
     Ok(names)
 }
 
-/// Writes a backup and reads it back; only then it gets its name.
-fn write_checked(draft: &Path, file: &Path, image: Image) -> Result<(), String> {
-    let failed = |error: io::Error| format!("cannot write {}: {error}", file.display());
-    let mut out = BufWriter::new(File::create(draft).map_err(failed)?);
-    image(&mut out).and_then(|()| out.flush()).and_then(|()| out.get_ref().sync_all()).map_err(failed)?;
-    let written = fs::read(draft).map_err(failed)?;
-    recovery::verify(&written)
-        .map_err(|broken| format!("what was written is no backup: {}", chain(&broken)))?;
-    fs::rename(draft, file).map_err(failed)?;
-    let folder = file.parent().unwrap_or(Path::new("."));
-    File::open(folder).and_then(|folder| folder.sync_all()).map_err(failed)
+/// Writes a backup to `temp`, verifies it, then renames it to `file`.
+fn write_verified(temp: &Path, file: &Path, writer: SnapshotWriter) -> Result<(), String> {
+    let write_error = |error: io::Error| format!("cannot write {}: {error}", file.display());
+    let mut out = BufWriter::new(File::create(temp).map_err(write_error)?);
+    writer(&mut out)
+        .and_then(|()| out.flush())
+        .and_then(|()| out.get_ref().sync_all())
+        .map_err(write_error)?;
+    let written = fs::read(temp).map_err(write_error)?;
+    recovery::verify(&written).map_err(|error| format!("backup verification failed: {}", chain(&error)))?;
+    fs::rename(temp, file).map_err(write_error)?;
+    let dir = file.parent().unwrap_or(Path::new("."));
+    File::open(dir).and_then(|dir| dir.sync_all()).map_err(write_error)
 }
 
-/// Removes backups with names before `keep_from`, but never the newest. To be called when that one is known to be good.
-fn remove_old(folder: &Path, keep_from: &str) -> io::Result<()> {
-    let mut names = list(folder)?;
+/// Removes backups whose names sort before `keep_from`, except the newest. Call only once the newest is
+/// verified.
+fn remove_old(dir: &Path, keep_from: &str) -> io::Result<()> {
+    let mut names = list(dir)?;
     names.pop();
-    names
-        .iter()
-        .filter(|name| name.as_str() < keep_from)
-        .try_for_each(|name| fs::remove_file(folder.join(name)))
+    names.iter().filter(|name| name.as_str() < keep_from).try_for_each(|name| fs::remove_file(dir.join(name)))
 }
 
 #[cfg(test)]
@@ -174,32 +182,32 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_in_the_order_of_time() {
-        assert_eq!(name(Wall(1_795_183_387_250)), "registry-20261120T140307Z.snapshot");
-        assert!(name(Wall(1_795_183_387_250)) < name(Wall(1_795_183_388_000)));
+    fn file_names_sort_chronologically() {
+        assert_eq!(file_name(Wall(1_795_183_387_250)), "registry-20261120T140307Z.snapshot");
+        assert!(file_name(Wall(1_795_183_387_250)) < file_name(Wall(1_795_183_388_000)));
     }
 
     #[test]
-    fn old_backups_go_but_never_the_last_one_and_nothing_else() {
-        let folder = tempfile::tempdir().unwrap();
-        let day = |n: i64| name(Wall(n * 24 * 3600 * 1000));
+    fn pruning_keeps_newest_backup_and_unrelated_files() {
+        let dir = tempfile::tempdir().unwrap();
+        let day = |n: i64| file_name(Wall(n * 24 * 3600 * 1000));
         let other = "notes.txt".to_owned();
         for file in [day(1), day(2), day(3), other.clone()] {
-            fs::write(folder.path().join(file), "x").unwrap();
+            fs::write(dir.path().join(file), "x").unwrap();
         }
-        remove_old(folder.path(), &day(2)).unwrap();
-        assert_eq!(list(folder.path()).unwrap(), [day(2), day(3)]);
-        remove_old(folder.path(), &day(9)).unwrap();
-        assert_eq!(list(folder.path()).unwrap(), [day(3)]);
-        assert!(folder.path().join(other).exists());
+        remove_old(dir.path(), &day(2)).unwrap();
+        assert_eq!(list(dir.path()).unwrap(), [day(2), day(3)]);
+        remove_old(dir.path(), &day(9)).unwrap();
+        assert_eq!(list(dir.path()).unwrap(), [day(3)]);
+        assert!(dir.path().join(other).exists());
     }
 
     #[test]
-    fn a_backup_that_cannot_be_read_back_gets_no_name() {
-        let folder = tempfile::tempdir().unwrap();
-        let (draft, file) = (folder.path().join("x.new"), folder.path().join(name(Wall(0))));
-        let nonsense: Image = Box::new(|out| out.write_all(b"nonsense"));
-        let why = write_checked(&draft, &file, nonsense).unwrap_err();
-        assert!(why.contains("no backup") && !file.exists(), "{why}");
+    fn unverifiable_backup_is_not_renamed() {
+        let dir = tempfile::tempdir().unwrap();
+        let (temp, file) = (dir.path().join("x.new"), dir.path().join(file_name(Wall(0))));
+        let garbage: SnapshotWriter = Box::new(|out| out.write_all(b"nonsense"));
+        let error = write_verified(&temp, &file, garbage).unwrap_err();
+        assert!(error.contains("verification failed") && !file.exists(), "{error}");
     }
 }

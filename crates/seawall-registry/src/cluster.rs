@@ -1,313 +1,328 @@
-//! This node among the others: what it asks the leader, and what it does when it leads.
+//! Cluster operations: read barriers, forwarding to the leader, readiness and membership changes.
 //!
-//! Every node answers for everything. A change goes through the log from whichever node it was asked of. A read first
-//! makes sure that this node has caught up with all that was answered before, unless the client accepts less. Only the
-//! deadlines are in one place, at the leader: ten thousand heartbeats a second that change nothing are no business of a
-//! log. So a heartbeat is an *errand*, run at the leader and answered here.
+//! Every node serves the whole API. A write goes through the Raft log from whichever node received it. A read
+//! first waits until this node has applied all acknowledged writes, unless the client accepts stale data.
+//! Only the leader tracks TTL deadlines, because 10,000 no-op heartbeats a second do not belong in the log.
+//! Heartbeats are therefore sent to the leader as a [`ForwardedRequest`].
 
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use seawall_consensus::Undone;
+use seawall_consensus::RequestError;
 use seawall_consensus::entry::{Member, NodeId};
-use seawall_consensus::message::Refused as NotTaken;
-use seawall_consensus::node::{Asked, Status as Cluster};
+use seawall_consensus::message::Rejection as NotTaken;
+use seawall_consensus::node::{IncomingCall, Status as Cluster};
 use seawall_consensus::wire::ENTRY_MAX;
 use seawall_net::host::State as Readiness;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::machine::{Command, Reply, Status};
-use crate::servers::{self, Server};
-use crate::service::{Denied, Registry};
-use crate::storage::Refused;
+use crate::servers::{self, ServerInfo};
+use crate::service::{Registry, RegistryError};
+use crate::storage::RaftError;
 
-/// The longest time Consul's client can count, as nanoseconds in 63 bits; to it, a longer one has not begun.
+/// The longest duration Consul's client can parse (63 bits of nanoseconds); larger values overflow.
 const CONTACT_MS_MAX: u64 = i64::MAX as u64 / 1_000_000;
 
-/// How long a read that need not wait for an election tries to reach the leader.
-const BRIEFLY: Duration = Duration::from_secs(2);
+/// Timeout of a read barrier that should not wait out an election.
+const SHORT_BARRIER_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The leader's response to an errand; only [`Errand::Lock`] has a reply.
-type ErrandResult = Result<Option<Reply>, Denied>;
+/// The leader's response to a forwarded request; only [`ForwardedRequest::Lock`] has a reply.
+type ForwardedResult = Result<Option<Reply>, RegistryError>;
 
-/// What only the keeper of the deadlines can do.
+/// A request that only the leader can handle, mostly because it tracks the TTL deadlines.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub(crate) enum Errand {
-    /// A check's owner reports.
+pub(crate) enum ForwardedRequest {
+    /// A TTL check update.
     Report {
         /// `registry.node_name` of the server that received it.
         node: String,
         /// That server's Raft id.
         #[serde(default)]
         server: String,
-        /// The check.
+        /// The check's id.
         id: String,
-        /// How it turned out.
+        /// The reported status.
         status: Status,
-        /// What there is to say.
+        /// The reported output.
         output: String,
     },
-    /// Another node shall lead: this one by its id, name or address, or whoever knows most.
-    HandOver(Option<String>),
-    /// A session's owner is alive.
+    /// Transfers leadership to the given id, name or address, or else to the most up-to-date voter.
+    #[serde(rename = "HandOver")]
+    TransferLeadership(Option<String>),
+    /// Renews a session's TTL.
     RenewSession {
-        /// The session.
+        /// The session's id.
         id: String,
     },
-    /// A server is alive.
-    Heartbeat(Server),
-    /// A command that takes locks.
+    /// A server's heartbeat.
+    Heartbeat(ServerInfo),
+    /// A command that acquires locks.
     Lock(Box<Command>),
 }
 
 impl Registry {
-    /// Returns when this node's log has stopped.
-    pub(crate) async fn ended(&self) {
-        self.log.node.ended().await;
+    /// Waits until the Raft node has stopped.
+    pub(crate) async fn stopped(&self) {
+        self.log.node.stopped().await;
     }
 
-    /// What this node knows of the cluster.
+    /// This node's view of the Raft cluster.
     #[must_use]
     pub fn cluster(&self) -> Cluster {
         self.log.node.status.borrow().clone()
     }
 
-    /// Returns once this node knows all that was answered anywhere before the call.
+    /// Waits until this node has applied every write acknowledged before the call (a read barrier).
     ///
     /// # Errors
-    /// [`Denied::Refused`] when no leader says so in time.
-    pub async fn catch_up(&self) -> Result<(), Denied> {
-        if !self.knows_all() {
-            self.log.node.catch_up().await.map_err(Refused::from)?;
+    /// [`RegistryError::Raft`] if no leader confirms the read index in time.
+    pub async fn catch_up(&self) -> Result<(), RegistryError> {
+        if !self.is_sole_voter() {
+            self.log.node.read_barrier().await.map_err(RaftError::from)?;
         }
         self.has_caught_up.store(true, Ordering::Release);
         Ok(())
     }
 
-    /// The same, without waiting long for an election.
+    /// Like [`Registry::catch_up`], with a short timeout.
     ///
     /// # Errors
-    /// [`Denied::Refused`] when no leader says so within two seconds.
-    pub async fn catch_up_briefly(&self) -> Result<(), Denied> {
-        tokio::time::timeout(BRIEFLY, self.catch_up()).await.unwrap_or(Err(Refused::NoLeader.into()))
+    /// [`RegistryError::Raft`] if no leader confirms the read index within two seconds.
+    pub async fn catch_up_briefly(&self) -> Result<(), RegistryError> {
+        tokio::time::timeout(SHORT_BARRIER_TIMEOUT, self.catch_up())
+            .await
+            .unwrap_or(Err(RaftError::NoLeader.into()))
     }
 
-    /// Whether this server may answer stale reads. After a start it has only its last snapshot, which may be empty, until
-    /// a leader tells it how much of its log is committed.
+    /// Whether this server may serve stale reads. After a start it has only its last snapshot, which may be
+    /// empty, until a leader sends the commit index.
     #[must_use]
-    pub fn has_state(&self) -> bool {
+    pub fn can_serve_stale(&self) -> bool {
         self.has_caught_up.load(Ordering::Acquire)
     }
 
-    /// Whether this node knows all that was ever answered, without asking: who decides alone has applied it first.
+    /// Whether this node is the leader and only voter. It then applies every write before acknowledging it,
+    /// so reads need no barrier.
     #[must_use]
-    pub fn knows_all(&self) -> bool {
+    pub fn is_sole_voter(&self) -> bool {
         let cluster = self.log.node.status.borrow();
-        cluster.leads && cluster.members.0.len() == 1
+        cluster.is_active_leader && cluster.members.0.len() == 1
     }
 
-    /// Runs an errand at the leader.
-    pub(crate) async fn send(&self, errand: Errand) -> Result<(), Denied> {
-        let result =
-            if self.takes_charge() { self.run(errand).await } else { self.call_leader(&errand).await? };
+    /// Runs a request on the leader: locally if this node leads, otherwise by forwarding it.
+    pub(crate) async fn run_on_leader(&self, request: ForwardedRequest) -> Result<(), RegistryError> {
+        let result = if self.sync_leadership() {
+            self.handle_forwarded(request).await
+        } else {
+            self.call_leader(&request).await?
+        };
         result.map(drop)
     }
 
-    /// Sends an errand to the leader. The outer error means that no response came.
-    pub(crate) async fn call_leader(&self, errand: &Errand) -> Result<ErrandResult, Refused> {
-        let body = serde_json::to_vec(errand).map_err(|_| Refused::Unsettled)?;
+    /// Sends a request to the leader. The outer error means that no response came.
+    pub(crate) async fn call_leader(&self, request: &ForwardedRequest) -> Result<ForwardedResult, RaftError> {
+        let body = serde_json::to_vec(request).map_err(|_| RaftError::OutcomeUnknown)?;
         let response = self.log.node.call(body.into()).await?;
-        serde_json::from_slice(&response).map_err(|_| Refused::Unsettled)
+        serde_json::from_slice(&response).map_err(|_| RaftError::OutcomeUnknown)
     }
 
-    /// Whether this node leads, and so keeps the deadlines. Who begins to gives each a full time first: what it kept
-    /// before is what others heard long ago.
-    pub(crate) fn takes_charge(&self) -> bool {
-        let Some(term) = self.log.node.leads() else { return false };
-        let mut led = self.led.lock().unwrap_or_else(PoisonError::into_inner);
-        if *led != term {
+    /// Returns whether this node is the leader. On the first call in a new term it resets every TTL, because
+    /// a follower receives no heartbeats and its deadlines are stale.
+    pub(crate) fn sync_leadership(&self) -> bool {
+        let Some(term) = self.log.node.leader_term() else { return false };
+        let mut lease_term = self.lease_term.lock().unwrap_or_else(PoisonError::into_inner);
+        if *lease_term != term {
             let now = self.now();
-            self.state.leases().take_charge(&self.state.machine(), now);
-            *led = term;
+            self.state.leases().reset_all(&self.state.machine(), now);
+            *lease_term = term;
         }
         true
     }
 
-    async fn run(&self, errand: Errand) -> ErrandResult {
-        match errand {
-            Errand::Report { node, server, id, status, output } => {
-                self.take_report((&server, &node), &id, status, output).await?;
+    async fn handle_forwarded(&self, request: ForwardedRequest) -> ForwardedResult {
+        match request {
+            ForwardedRequest::Report { node, server, id, status, output } => {
+                self.handle_check_update((&server, &node), &id, status, output).await?;
             }
-            Errand::HandOver(to) => self.step_down(to.as_deref()).await?,
-            Errand::RenewSession { id } => self.take_renewal(&id)?,
-            Errand::Heartbeat(server) => self.take_heartbeat(&server).await?,
-            Errand::Lock(command) => return self.take_locks_for_peer(&command).await.map(Some),
+            ForwardedRequest::TransferLeadership(to) => self.handle_transfer(to.as_deref()).await?,
+            ForwardedRequest::RenewSession { id } => self.handle_renewal(&id)?,
+            ForwardedRequest::Heartbeat(server) => self.handle_heartbeat(&server).await?,
+            ForwardedRequest::Lock(command) => return self.handle_forwarded_lock(&command).await.map(Some),
         }
         Ok(None)
     }
 
-    /// Runs the errands of other nodes until this one leaves; its log stops with it.
-    pub(crate) async fn run_errands(
+    /// Serves requests forwarded by other nodes until `stop_rx` fires. Returning stops the Raft node.
+    pub(crate) async fn serve_forwarded(
         self: Arc<Self>,
-        mut asked: mpsc::Receiver<Asked>,
-        mut left: oneshot::Receiver<()>,
+        mut calls: mpsc::Receiver<IncomingCall>,
+        mut stop_rx: oneshot::Receiver<()>,
     ) {
         loop {
-            let asked = tokio::select! {
-                asked = asked.recv() => asked,
-                _ = &mut left => return,
+            let call = tokio::select! {
+                call = calls.recv() => call,
+                _ = &mut stop_rx => return,
             };
-            let Some(asked) = asked else { return };
+            let Some(call) = call else { return };
             let registry = self.clone();
-            // Each by itself: one that waits for a disk must not keep heartbeats waiting behind it.
-            self.tasks.connection("registry errand", async move {
-                let done = match serde_json::from_slice(&asked.body) {
-                    Ok(errand) if registry.takes_charge() => registry.run(errand).await,
-                    Ok(_) => Err(Denied::Refused(Refused::NoLeader)),
-                    // A newer node's: it will see that this one cannot.
-                    Err(_) => Err(Denied::Refused(Refused::Unsettled)),
+            // One task each, so a request waiting for the disk does not delay heartbeats.
+            self.tasks.connection("registry forwarded request", async move {
+                let result = match serde_json::from_slice(&call.body) {
+                    Ok(request) if registry.sync_leadership() => registry.handle_forwarded(request).await,
+                    Ok(_) => Err(RegistryError::Raft(RaftError::NoLeader)),
+                    // Probably a request type from a newer build.
+                    Err(_) => Err(RegistryError::Raft(RaftError::OutcomeUnknown)),
                 };
                 // An empty response tells the caller that the outcome is unknown.
-                let response = serde_json::to_vec(&done).ok().filter(|response| response.len() <= ENTRY_MAX);
-                asked.answer(Bytes::from(response.unwrap_or_default()));
+                let response =
+                    serde_json::to_vec(&result).ok().filter(|response| response.len() <= ENTRY_MAX);
+                call.reply(Bytes::from(response.unwrap_or_default()));
             });
         }
     }
 
-    /// Follows who leads, says whether this node can be used, and hands over when it is asked to stop. `is_alone` is true
-    /// of a node that needed nobody to know everything, and to be listed; `votes` of one that wants to.
-    pub(crate) async fn take_part(
+    /// Publishes readiness as the Raft status changes, and transfers leadership on shutdown. `is_single_node`
+    /// means that start-up already caught up and registered this server; `wants_vote` that it is configured
+    /// as a voter.
+    pub(crate) async fn track_readiness(
         self: Arc<Self>,
         ready: watch::Sender<Readiness>,
-        is_alone: bool,
-        votes: bool,
+        is_single_node: bool,
+        wants_vote: bool,
     ) {
         let mut status = self.log.node.status.clone();
-        let mut has_caught_up = is_alone;
-        // Also one whose vote is taken away afterwards: it will not ask for another.
-        let mut has_its_part = !votes;
+        let mut has_caught_up = is_single_node;
+        // Stays true if the vote is removed later: the node does not ask for it again.
+        let mut has_joined = !wants_vote;
         loop {
-            let now = status.borrow_and_update().clone();
-            has_its_part |= now.leader.is_some() && now.is_voter();
-            if now.leader.is_some() && !has_caught_up && has_its_part {
-                // Listed before it is ready. A failure is made up for by the next heartbeat.
-                drop(self.announce().await);
+            let current = status.borrow_and_update().clone();
+            has_joined |= current.leader.is_some() && current.is_voter();
+            if current.leader.is_some() && !has_caught_up && has_joined {
+                // Register in the catalog before becoming ready. The next heartbeat retries a failure.
+                drop(self.send_heartbeat().await);
                 has_caught_up = self.catch_up().await.is_ok();
             }
-            let next = match now.leader {
-                _ if now.cluster.is_none() => Readiness::Starting("waiting for the other registry nodes"),
-                // Whoever restarts one node after the other waits for this one before the next: were it ready before it can
-                // stand in for that one, a majority would be missing.
+            let next = match current.leader {
+                _ if current.cluster.is_none() => Readiness::Starting("waiting for the other registry nodes"),
+                // A rolling restart waits for readiness before stopping the next node. Reporting ready before
+                // this node can vote would lose the quorum.
                 _ if !has_caught_up => Readiness::Starting("catching up with the other registry nodes"),
                 Some(_) => Readiness::Ready,
-                None => Readiness::Degraded("no leader: writes wait, reads may be old".into()),
+                None => Readiness::Degraded("no leader: writes are blocked, reads may be stale".into()),
             };
             ready.send_if_modified(|state| {
                 std::mem::replace(state, next.clone()).is_ready() != next.is_ready()
             });
             tokio::select! {
                 changed = status.changed() => if changed.is_err() { return },
-                () = self.retry(has_caught_up) => {}
+                () = self.retry_delay(has_caught_up) => {}
                 _ = self.tasks.stopping() => break,
             }
         }
-        if self.log.node.leads().is_some() {
-            // Refused where there is nobody to hand over to; the others then elect one.
-            let _refused = self.log.node.hand_over(None).await;
+        if self.log.node.leader_term().is_some() {
+            // Fails if there is no suitable voter; the others then hold an election.
+            let _rejected = self.log.node.transfer_leadership(None).await;
         }
-        // Dropping it would say that this system's state is unknown.
+        // Dropping the sender would mark this system's state as unknown.
         ready.closed().await;
     }
 
-    /// Returns when it is time to try again what did not succeed; never if all is done.
-    async fn retry(&self, is_done: bool) {
+    /// Sleeps until the next attempt, or forever if `is_done`.
+    async fn retry_delay(&self, is_done: bool) {
         if is_done {
             std::future::pending::<()>().await;
         }
         self.tasks.sleep(Duration::from_secs(1)).await;
     }
 
-    /// Takes a node's vote away: by its id, name or address.
+    /// Removes a voter by id, name or address.
     ///
     /// # Errors
-    /// [`Denied::NoMember`] when it has none; [`Denied::Invalid`] while the others could not go on without it.
-    pub async fn remove_member(&self, which: &str) -> Result<(), Denied> {
-        let id = self.member(which)?;
+    /// [`RegistryError::NoMember`] if it is not a voter; [`RegistryError::Invalid`] if removing it would lose
+    /// the quorum.
+    pub async fn remove_member(&self, peer: &str) -> Result<(), RegistryError> {
+        let id = self.find_voter(peer)?;
         if self.cluster().leader == Some(id) {
-            self.hand_over(None).await?;
+            self.transfer_leadership(None).await?;
         }
-        self.log.node.remove(id).await.map_err(|undone| match undone {
-            Undone::Refused(why @ NotTaken::Needed) => Denied::Invalid(why.to_string()),
-            other => Refused::from(other).into(),
+        self.log.node.remove(id).await.map_err(|error| match error {
+            RequestError::Rejected(reason @ NotTaken::WouldLoseQuorum) => {
+                RegistryError::Invalid(reason.to_string())
+            }
+            other => RaftError::from(other).into(),
         })
     }
 
-    /// Comes to the cluster of another node, if this one has none yet.
+    /// Joins the cluster of the node at `address`, if this node has no cluster yet.
     ///
     /// # Errors
-    /// [`Denied::Invalid`] when it has one, unless that is the same.
-    pub fn join(&self, address: &str) -> Result<(), Denied> {
+    /// [`RegistryError::Invalid`] if it already belongs to a different cluster.
+    pub fn join(&self, address: &str) -> Result<(), RegistryError> {
         let cluster = self.cluster();
-        let is_there = cluster.members.0.iter().any(|member| member.address == address);
+        let is_member = cluster.members.0.iter().any(|member| member.address == address);
         if cluster.cluster.is_none() {
             self.log.node.join(address.to_owned());
-        } else if !is_there {
-            let why = "this node has a cluster already, and leaving it would drop what it knows. To have it join another: \
-                       stop it, remove the folder `registry` in its data folder, and start it with registry.cluster.join";
-            return Err(Denied::Invalid(why.to_owned()));
+        } else if !is_member {
+            let reason = "this node already belongs to a cluster, and leaving would discard its state. To join \
+                 another: stop it, remove the `registry` directory from its data directory, and start it \
+                 with registry.cluster.join";
+            return Err(RegistryError::Invalid(reason.to_owned()));
         }
         Ok(())
     }
 
-    /// Lets another node lead, whichever does now: the one meant by its id, name or address, or whoever knows most.
+    /// Transfers leadership to the given id, name or address, or else to the most up-to-date voter. Works on
+    /// any node.
     ///
     /// # Errors
-    /// [`Denied::NoMember`]; [`Denied::Invalid`] when there is no other; [`Denied::Refused`].
-    pub async fn hand_over(&self, to: Option<String>) -> Result<(), Denied> {
-        self.send(Errand::HandOver(to)).await
+    /// [`RegistryError::NoMember`]; [`RegistryError::Invalid`] if there is no other voter;
+    /// [`RegistryError::Raft`].
+    pub async fn transfer_leadership(&self, to: Option<String>) -> Result<(), RegistryError> {
+        self.run_on_leader(ForwardedRequest::TransferLeadership(to)).await
     }
 
-    async fn step_down(&self, to: Option<&str>) -> Result<(), Denied> {
-        let to = to.map(|which| self.member(which)).transpose()?;
-        self.log.node.hand_over(to).await.map_err(|undone| match undone {
-            Undone::Refused(NotTaken::Unknown) => {
-                Denied::Invalid("There is no other voter that could lead".to_owned())
+    async fn handle_transfer(&self, to: Option<&str>) -> Result<(), RegistryError> {
+        let to = to.map(|peer| self.find_voter(peer)).transpose()?;
+        self.log.node.transfer_leadership(to).await.map_err(|error| match error {
+            RequestError::Rejected(NotTaken::UnknownMember) => {
+                RegistryError::Invalid("There is no other voter that could lead".to_owned())
             }
-            other => Refused::from(other).into(),
+            other => RaftError::from(other).into(),
         })
     }
 
-    /// A voter by its id, name or address.
-    fn member(&self, which: &str) -> Result<NodeId, Denied> {
+    /// Finds a voter by id, name or address.
+    fn find_voter(&self, peer: &str) -> Result<NodeId, RegistryError> {
         let (members, machine) = (self.cluster().members, self.state.machine());
-        let is_meant = |member: &&Member| {
+        let is_match = |member: &&Member| {
             let id = member.id.to_string();
-            id == which
-                || servers::node_of(&machine, &id) == Some(which)
-                || member.name == which
-                || member.address == which
+            id == peer
+                || servers::node_of(&machine, &id) == Some(peer)
+                || member.name == peer
+                || member.address == peer
         };
-        let found = members.0.iter().find(is_meant).map(|member| member.id);
-        found.ok_or_else(|| Denied::NoMember(which.to_owned()))
+        let found = members.0.iter().find(is_match).map(|member| member.id);
+        found.ok_or_else(|| RegistryError::NoMember(peer.to_owned()))
     }
 
     /// The servers in the catalog.
-    pub(crate) fn listings(&self) -> Vec<servers::Listing> {
-        servers::listings(&self.state.machine())
+    pub(crate) fn server_records(&self) -> Vec<servers::ServerRecord> {
+        servers::server_records(&self.state.machine())
     }
 
-    /// Whether anybody leads, as far as this node knows.
+    /// Whether this node knows of a leader.
     #[must_use]
     pub fn has_leader(&self) -> bool {
         self.log.node.status.borrow().leader.is_some()
     }
 
-    /// How long ago this node's state was the leader's, in milliseconds: very long if there was no leader yet.
+    /// Milliseconds since the last contact with the leader; `CONTACT_MS_MAX` if there has been none.
     #[must_use]
     pub fn last_contact_ms(&self) -> u64 {
-        self.log.node.last_contact().map_or(CONTACT_MS_MAX, |ago| ago.as_millis() as u64)
+        self.log.node.last_contact().map_or(CONTACT_MS_MAX, |elapsed| elapsed.as_millis() as u64)
     }
 }

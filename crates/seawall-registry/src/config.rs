@@ -8,93 +8,95 @@ use seawall_consensus::Timing;
 use seawall_policy::{duration, size};
 use serde::{Deserialize, Serialize};
 
-/// Bytes of a node's or datacenter's name.
+/// Maximum length of a node or datacenter name, in bytes.
 const NAME_MAX: usize = 255;
-/// Consul's own bound.
+/// Consul's limit on a value.
 const KV_VALUE_MAX: u64 = 512 << 10;
 
-/// Where the registry listens, what it calls itself, and how much it takes.
+/// The registry's addresses, names and limits.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Config {
-    /// Consul's port, so that its clients find it.
+    /// HTTP API address; Consul's port by default.
     pub listen: SocketAddr,
-    /// The address clients are told for services that name none.
+    /// The address given to clients for services registered without one.
     pub advertise: IpAddr,
-    /// This server's node in the catalog. If several servers have the same, it is a node that they share.
+    /// This server's node name in the catalog. Servers with the same name share that node.
     pub node_name: String,
-    /// The datacenter clients see; `?dc=` with any other is refused.
+    /// The datacenter name; a `?dc=` with any other is rejected.
     pub datacenter: String,
-    /// Requests in flight before new ones are shed; waiting clients do not count.
+    /// Requests in flight before new ones are shed; blocking queries do not count.
     pub in_flight_max: usize,
-    /// Clients waiting for a change; the registry document scales out beyond 10,000 a node.
+    /// Maximum concurrent blocking queries. Beyond 10,000 per node, add nodes.
     pub watchers_max: usize,
-    /// Service instances; the registry document's largest cluster holds 100,000.
+    /// Maximum service instances. The default of 100,000 covers a very large cluster.
     pub instances_max: usize,
-    /// A key's value, at most Consul's 512KiB.
+    /// Maximum size of one value, at most Consul's 512KiB.
     #[serde(with = "size")]
     pub kv_value_max: u64,
-    /// All keys with their values, and 128 bytes for each: they are held in memory.
+    /// Maximum total size of keys and values, plus 128 bytes per key. All are held in memory.
     #[serde(with = "size")]
     pub kv_total_max: u64,
-    /// The other nodes it agrees with.
-    pub cluster: Cluster,
-    /// Copies of the whole state, written by whichever node leads.
-    pub backup: Backup,
+    /// Raft cluster settings.
+    pub cluster: ClusterConfig,
+    /// Scheduled backups, written by the leader.
+    pub backup: BackupConfig,
 }
 
-/// When the registry writes backups, and where.
+/// Schedule and location of backups.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-pub struct Backup {
-    /// Where to; empty: no backups. Best a folder that all nodes share and none of them can take along.
+pub struct BackupConfig {
+    /// Backup directory; empty disables backups. Prefer shared storage that survives the loss of any node.
     pub folder: PathBuf,
-    /// How often (S4: every one to six hours).
+    /// Interval between backups; one to six hours is typical.
     #[serde(with = "duration")]
     pub every: Duration,
-    /// How long each is kept (S4: 7 to 30 days); the newest always.
+    /// Retention; 7 to 30 days is typical. The newest backup is always kept.
     #[serde(with = "duration")]
     pub keep: Duration,
 }
 
-impl Default for Backup {
-    fn default() -> Backup {
+impl Default for BackupConfig {
+    fn default() -> BackupConfig {
         let hour = Duration::from_secs(3600);
-        Backup { folder: PathBuf::new(), every: hour, keep: 7 * 24 * hour }
+        BackupConfig { folder: PathBuf::new(), every: hour, keep: 7 * 24 * hour }
     }
 }
 
-/// How the registry's nodes find each other and agree.
+/// Raft membership, transport and timing.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-pub struct Cluster {
-    /// Where the other nodes reach this one; Consul's port for its servers.
+pub struct ClusterConfig {
+    /// Address for Raft peer traffic; Consul's server port by default.
     pub listen: SocketAddr,
-    /// The other nodes, as `host:port`. All of them form one cluster, or this one comes to theirs.
+    /// Other nodes as `host:port`. They bootstrap a cluster together, or this node joins their existing one.
     pub join: Vec<String>,
-    /// `host:port` the others are told; empty: `registry.advertise` and the port of `listen`.
+    /// `host:port` advertised to peers; empty means `registry.advertise` with the port of `listen`.
     pub address: String,
-    /// What people call this node; empty: its address.
+    /// This node's member name; empty means its address.
     pub name: String,
-    /// Whether it votes. One that does not only follows: for reads, far away, or as a copy on another disk.
+    /// Whether this node is a voter. A learner only replicates: for read capacity, a remote site or an extra
+    /// copy.
     pub votes: bool,
-    /// A file with a secret of 16 bytes or more that all nodes share; without it others must be on this machine.
+    /// File with a shared secret of at least 16 bytes. Without it, peers must be on this machine.
     pub key_file: PathBuf,
-    /// Bytes of the log after which the whole state is written down and the log cut: 64 MiB are read back in a second or two.
+    /// Log size that triggers a snapshot and compaction. Replaying 64 MiB takes a second or two.
     #[serde(with = "size")]
     pub log_max: u64,
-    /// How often a leader shows that it is there.
+    /// The leader's heartbeat interval.
     #[serde(with = "duration")]
     pub heartbeat: Duration,
-    /// How long without it until somebody else stands for election; each waits this long and up to as much again (S4: 150 to 300 ms).
+    /// Election timeout. Each node waits a random time between this and twice this (Raft recommends 150 to
+    /// 300 ms).
     #[serde(with = "duration")]
     pub election: Duration,
 }
 
-impl Default for Cluster {
-    fn default() -> Cluster {
+impl Default for ClusterConfig {
+    fn default() -> ClusterConfig {
         let Timing { heartbeat, election } = Timing::default();
-        Cluster {
+        ClusterConfig {
             listen: SocketAddr::from((Ipv4Addr::LOCALHOST, 8300)),
             join: Vec::new(),
             address: String::new(),
@@ -120,24 +122,25 @@ impl Default for Config {
             instances_max: 100_000,
             kv_value_max: KV_VALUE_MAX,
             kv_total_max: 256 << 20,
-            cluster: Cluster::default(),
-            backup: Backup::default(),
+            cluster: ClusterConfig::default(),
+            backup: BackupConfig::default(),
         }
     }
 }
 
 impl Config {
-    /// What people call this node, and where the others reach it if it listens to them on `port`.
-    pub(crate) fn member(&self, port: u16) -> (String, String) {
-        let or = |text: &str, other: String| if text.is_empty() { other } else { text.to_owned() };
-        let address = or(&self.cluster.address, SocketAddr::new(self.advertise, port).to_string());
-        (or(&self.cluster.name, address.clone()), address)
+    /// This node's member name and advertised peer address, given the peer `port`.
+    pub(crate) fn member_identity(&self, port: u16) -> (String, String) {
+        let or_default =
+            |text: &str, default: String| if text.is_empty() { default } else { text.to_owned() };
+        let address = or_default(&self.cluster.address, SocketAddr::new(self.advertise, port).to_string());
+        (or_default(&self.cluster.name, address.clone()), address)
     }
 
-    /// Everything wrong with it, each with advice; empty when it can be used.
+    /// Validates the section. Returns every problem with its fix; empty if valid.
     #[must_use]
     pub fn check(&self) -> Vec<String> {
-        let named = |name: &str| !name.is_empty() && name.len() <= NAME_MAX;
+        let is_valid_name = |name: &str| !name.is_empty() && name.len() <= NAME_MAX;
         let rules = [
             (
                 self.listen.ip().is_loopback() || !self.advertise.is_loopback(),
@@ -146,19 +149,19 @@ impl Config {
             ),
             (
                 !self.advertise.is_unspecified(),
-                "registry.advertise: 0.0.0.0 is nowhere; use an address clients can reach",
+                "registry.advertise: 0.0.0.0 is not routable; use an address clients can reach",
             ),
             (
-                named(&self.node_name),
+                is_valid_name(&self.node_name),
                 "registry.node_name: use 1 to 255 bytes; clients look the node up by it",
             ),
-            (named(&self.datacenter), "registry.datacenter: use 1 to 255 bytes, like \"dc1\""),
+            (is_valid_name(&self.datacenter), "registry.datacenter: use 1 to 255 bytes, like \"dc1\""),
             (self.in_flight_max > 0, "registry.in_flight_max: use 1 or more; 0 sheds every request"),
-            (self.watchers_max > 0, "registry.watchers_max: use 1 or more; with 0 nobody hears of changes"),
+            (self.watchers_max > 0, "registry.watchers_max: use 1 or more; 0 rejects every blocking query"),
             (self.instances_max > 0, "registry.instances_max: use 1 or more; with 0 nothing can register"),
             (
                 (1..=KV_VALUE_MAX).contains(&self.kv_value_max),
-                "registry.kv_value_max: use 1B to 512KiB; longer values belong into another store",
+                "registry.kv_value_max: use 1B to 512KiB; keep larger values in another store",
             ),
             (
                 self.kv_total_max >= self.kv_value_max,
@@ -167,23 +170,23 @@ impl Config {
             (
                 self.cluster.heartbeat >= Duration::from_millis(5)
                     && self.cluster.election >= self.cluster.heartbeat * 3,
-                "registry.cluster.election: use three times registry.cluster.heartbeat (of 5ms or more) or longer; \
-                 with less, one late heartbeat costs a leader",
+                "registry.cluster.election: use at least three times registry.cluster.heartbeat \
+                     (itself 5ms or more); otherwise one late heartbeat triggers an election",
             ),
             (
                 self.cluster.log_max >= 64 << 10,
-                "registry.cluster.log_max: use 64KiB or more; the state would be written again and again",
+                "registry.cluster.log_max: use 64KiB or more; a smaller log causes constant snapshots",
             ),
             (
                 self.cluster.votes || !self.cluster.join.is_empty(),
-                "registry.cluster.votes: use true, or name in registry.cluster.join whom to follow",
+                "registry.cluster.votes: use true, or list the nodes to follow in registry.cluster.join",
             ),
             (
                 self.backup.every >= Duration::from_secs(1),
                 "registry.backup.every: use 1s or more; \"1h\" loses at most an hour's changes",
             ),
         ];
-        rules.into_iter().filter(|(ok, _)| !ok).map(|(_, advice)| advice.to_owned()).collect()
+        rules.into_iter().filter(|(ok, _)| !ok).map(|(_, message)| message.to_owned()).collect()
     }
 }
 
@@ -192,12 +195,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_defaults_can_be_used() {
+    fn default_config_is_valid() {
         assert_eq!(Config::default().check(), Vec::<String>::new());
     }
 
     #[test]
-    fn every_problem_is_told_at_once() {
+    fn check_reports_all_problems_at_once() {
         let bad = Config {
             listen: "0.0.0.0:8500".parse().unwrap(),
             node_name: String::new(),
@@ -207,8 +210,13 @@ mod tests {
             instances_max: 0,
             kv_value_max: 1 << 20,
             kv_total_max: 1,
-            cluster: Cluster { votes: false, heartbeat: Duration::ZERO, log_max: 0, ..Cluster::default() },
-            backup: Backup { every: Duration::ZERO, ..Backup::default() },
+            cluster: ClusterConfig {
+                votes: false,
+                heartbeat: Duration::ZERO,
+                log_max: 0,
+                ..ClusterConfig::default()
+            },
+            backup: BackupConfig { every: Duration::ZERO, ..BackupConfig::default() },
             ..Config::default()
         };
         let problems = bad.check();

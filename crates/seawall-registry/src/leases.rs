@@ -1,12 +1,12 @@
-//! Deadlines of checks and sessions: who must report by when, and who has been critical for how long.
+//! TTL deadlines of checks and sessions, and how long each check has been critical.
 //!
-//! All of it lives in memory. A heartbeat that changes nothing renews a lease here and never becomes a
-//! command; a check that turns does. After a restart, and after a pause of this process (a registry that slept
-//! hears no heartbeats, which says nothing of those who sent them), every lease starts afresh.
+//! Leases are in memory only. A heartbeat that changes nothing renews a lease without a log command; a status
+//! change needs one. Every lease gets a full TTL after a restart or a process pause, because heartbeats
+//! missed during a pause say nothing about the clients.
 //!
-//! Consul keeps a report's text out of its log for five minutes unless the status changes with it. The same
-//! here, in shorter steps: a text that changes alone is written at once if the last one is [`OUTPUT_EVERY`]
-//! old, else when it is, and of several only the latest.
+//! Consul defers output-only check updates for five minutes. Here they are throttled to one per
+//! [`OUTPUT_INTERVAL`]: the first is written at once, and of later ones only the latest, when the interval
+//! ends.
 
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
@@ -18,101 +18,101 @@ use crate::machine::{Check, Command, Effects, Machine, Status};
 
 pub mod sessions;
 
-use sessions::Sessions;
+use sessions::SessionLeases;
 
-/// What a check says that was not heard from in time.
+/// The output of a check whose TTL expired.
 pub const TTL_EXPIRED: &str = "TTL expired";
-/// How often deadlines are looked at: a tenth of the shortest sensible TTL.
+/// How often deadlines are checked: a tenth of the shortest sensible TTL.
 pub const TICK: Duration = Duration::from_millis(100);
-/// Ten missed ticks in a row: it was we who were away.
+/// A gap of ten ticks means that this process was paused.
 const PAUSE_MAX: Duration = Duration::from_secs(1);
-/// How often critical services are looked at (registry protocol notes: every 30 s, as Consul).
-pub const REAP_EVERY: Duration = Duration::from_secs(30);
-/// A text alone makes at most one command in this time, per check.
-pub const OUTPUT_EVERY: Duration = Duration::from_secs(30);
+/// How often critical services are reaped; 30 s, as in Consul.
+pub const REAP_INTERVAL: Duration = Duration::from_secs(30);
+/// Minimum interval between output-only updates of one check.
+pub const OUTPUT_INTERVAL: Duration = Duration::from_secs(30);
 
-/// An expiry that is not applied by then is proposed again: the log may have taken it and its disk refused it.
-/// Twice what a batch may take.
-pub const EXPIRE_AGAIN: Duration = Duration::from_secs(10);
+/// An expiry not applied within this time is proposed again, since an accepted proposal can still fail to
+/// commit. Twice the time a batch may take.
+pub const EXPIRY_RETRY_INTERVAL: Duration = Duration::from_secs(10);
 
 /// A check's node and id.
 pub type CheckKey = (String, String);
 
 /// The deadlines of every check and session.
 pub struct Leases {
-    /// Those of sessions.
-    pub sessions: Sessions,
+    /// Session TTLs and lock delays.
+    pub sessions: SessionLeases,
     table: Table<CheckKey>,
     critical_since: HashMap<CheckKey, Mono>,
-    texts: HashMap<CheckKey, Text>,
-    /// Expired, but not yet applied: when to propose it again.
+    outputs: HashMap<CheckKey, OutputThrottle>,
+    /// Expiries not yet applied, with the time to propose each again.
     expiring: BTreeMap<CheckKey, Mono>,
 }
 
-/// A check whose text changed alone: when that may be written again, and what waits to be.
-struct Text {
-    free_at: Mono,
-    waiting: Option<String>,
+/// Throttles a check's output-only updates: when the next may be written, and the output waiting for it.
+struct OutputThrottle {
+    next_write_at: Mono,
+    pending: Option<String>,
 }
 
-/// What a report of a check comes to.
+/// The result of a TTL check update.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Beat {
+pub enum HeartbeatOutcome {
     /// The lease was renewed; there is nothing to write.
     Renewed,
-    /// Something changed: a command must carry it.
-    Report,
+    /// The check changed; the caller must propose a command.
+    Changed,
 }
 
 impl Leases {
-    /// Deadlines for everything in `machine`, as after a restart: each a full time to live from now.
+    /// Creates leases for everything in `machine`, each with a full TTL from `now`.
     #[must_use]
     pub fn new(machine: &Machine, now: Mono) -> Leases {
         let mut leases = Leases {
-            sessions: Sessions::new(machine, now),
+            sessions: SessionLeases::new(machine, now),
             table: Table::new(PAUSE_MAX),
             critical_since: HashMap::new(),
-            texts: HashMap::new(),
+            outputs: HashMap::new(),
             expiring: BTreeMap::new(),
         };
         for check in machine.checks() {
-            leases.settle(&(check.node.clone(), check.id.clone()), Some(check), now);
+            leases.sync_check(&(check.node.clone(), check.id.clone()), Some(check), now);
         }
         leases
     }
 
-    /// Gives everybody a full time from now, also whoever was about to expire: this node begins to keep the deadlines, and
-    /// who kept them before did not say how much was left. What a node that only follows has heard of is no measure (a new
-    /// owner that trusts old heartbeats expires the living).
-    pub fn take_charge(&mut self, machine: &Machine, now: Mono) {
+    /// Resets every lease to a full TTL, including those about to expire. Called when this node becomes
+    /// leader: it does not know the previous leader's deadlines, and its own stale ones would expire healthy
+    /// instances.
+    pub fn reset_all(&mut self, machine: &Machine, now: Mono) {
         self.table.refresh_all(now);
         for key in std::mem::take(&mut self.expiring).into_keys() {
-            self.settle(&key, machine.check(&key.0, &key.1).map(|check| &**check), now);
+            self.sync_check(&key, machine.check(&key.0, &key.1).map(|check| &**check), now);
         }
         self.critical_since.values_mut().for_each(|since| *since = now);
-        self.texts.clear();
-        self.sessions.take_charge(machine, now);
+        self.outputs.clear();
+        self.sessions.reset_all(machine, now);
     }
 
-    /// Commands were applied that had these effects; `machine` is how everything is now.
-    pub fn follow(&mut self, machine: &Machine, effects: &Effects, now: Mono) {
+    /// Updates leases after commands were applied; `machine` is the resulting state.
+    pub fn on_applied(&mut self, machine: &Machine, effects: &Effects, now: Mono) {
         for key in &effects.checks {
-            self.settle(key, machine.check(&key.0, &key.1).map(|check| &**check), now);
+            self.sync_check(key, machine.check(&key.0, &key.1).map(|check| &**check), now);
         }
-        self.sessions.follow(machine, effects, now);
+        self.sessions.on_applied(machine, effects, now);
     }
 
-    /// A command registered, changed or removed this check; `check` is how it is now.
-    fn settle(&mut self, key: &CheckKey, check: Option<&Check>, now: Mono) {
+    /// Updates the lease of a registered, changed or removed check; `check` is its new state.
+    fn sync_check(&mut self, key: &CheckKey, check: Option<&Check>, now: Mono) {
         self.expiring.remove(key);
         let Some(check) = check else {
             self.table.remove(key);
             self.critical_since.remove(key);
-            self.texts.remove(key);
+            self.outputs.remove(key);
             return;
         };
         match check.ttl_ms {
-            // It has expired already; only a report revives it.
+            // Already expired; only an update revives it.
             Some(_) if check.status == Status::Critical && check.output == TTL_EXPIRED => {
                 self.table.remove(key);
             }
@@ -128,82 +128,84 @@ impl Leases {
         }
     }
 
-    /// A check's owner reports. `check` is what the registry holds of it.
-    pub fn beat(&mut self, check: &Check, status: Status, output: &str, now: Mono) -> Beat {
+    /// Handles a TTL check update. `check` is the stored check.
+    pub fn heartbeat(&mut self, check: &Check, status: Status, output: &str, now: Mono) -> HeartbeatOutcome {
         let key = (check.node.clone(), check.id.clone());
-        // Heard from, whatever the log says to the report: from here on the deadline is a full time away.
+        // Renew now, whether or not the update is later committed.
         let is_alive = self.table.renew(&key, now);
         if let Some(ms) = check.ttl_ms.filter(|_| !is_alive) {
             self.table.grant(key.clone(), Duration::from_millis(ms), now);
             self.expiring.remove(&key);
         }
-        // Without a lease an expiry was on its way: a report behind it must undo it.
+        // No lease means an expiry is in flight, so a command must follow to undo it.
         if status != check.status || !is_alive {
-            self.texts.remove(&key);
-            return Beat::Report;
+            self.outputs.remove(&key);
+            return HeartbeatOutcome::Changed;
         }
         if output == check.output {
-            if let Some(text) = self.texts.get_mut(&key) {
-                text.waiting = None;
+            if let Some(throttle) = self.outputs.get_mut(&key) {
+                throttle.pending = None;
             }
-            return Beat::Renewed;
+            return HeartbeatOutcome::Renewed;
         }
-        match self.texts.get_mut(&key) {
-            Some(text) if now < text.free_at => {
-                text.waiting = Some(output.to_owned());
-                Beat::Renewed
+        match self.outputs.get_mut(&key) {
+            Some(throttle) if now < throttle.next_write_at => {
+                throttle.pending = Some(output.to_owned());
+                HeartbeatOutcome::Renewed
             }
             _ => {
-                self.texts.insert(key, Text { free_at: now + OUTPUT_EVERY, waiting: None });
-                Beat::Report
+                self.outputs
+                    .insert(key, OutputThrottle { next_write_at: now + OUTPUT_INTERVAL, pending: None });
+                HeartbeatOutcome::Changed
             }
         }
     }
 
-    /// Commands that are due now: checks and sessions whose time ran out, and texts that waited long enough.
+    /// Returns the commands due now: check and session expiries, and throttled outputs.
     pub fn due(&mut self, machine: &Machine, now: Mono) -> Vec<Command> {
         if self.table.has_paused(now) {
-            tracing::warn!("this process was paused; every lease starts afresh");
+            tracing::warn!("process pause detected; resetting all TTLs");
             self.critical_since.values_mut().for_each(|since| *since = now);
         }
-        let report = |(node, id): CheckKey, status, output| Command::Report { node, id, status, output };
+        let report = |(node, id): CheckKey, status, output| Command::UpdateCheck { node, id, status, output };
         let mut commands = Vec::new();
         self.expiring.extend(self.table.expired(now).into_iter().map(|key| (key, now)));
-        self.expiring.retain(|key, again_at| {
+        self.expiring.retain(|key, retry_at| {
             let check = machine.check(&key.0, &key.1);
             let is_due = check.is_some_and(|c| c.status != Status::Critical || c.output != TTL_EXPIRED);
-            if is_due && *again_at <= now {
-                *again_at = now + EXPIRE_AGAIN;
+            if is_due && *retry_at <= now {
+                *retry_at = now + EXPIRY_RETRY_INTERVAL;
                 commands.push(report(key.clone(), Status::Critical, TTL_EXPIRED.to_owned()));
             }
             is_due
         });
-        for (key, text) in self.texts.iter_mut().filter(|(_, text)| text.free_at <= now) {
-            if let (Some(output), Some(check)) = (text.waiting.take(), machine.check(&key.0, &key.1)) {
+        for (key, throttle) in self.outputs.iter_mut().filter(|(_, throttle)| throttle.next_write_at <= now) {
+            if let (Some(output), Some(check)) = (throttle.pending.take(), machine.check(&key.0, &key.1)) {
                 commands.push(report(key.clone(), check.status, output));
-                text.free_at = now + OUTPUT_EVERY;
+                throttle.next_write_at = now + OUTPUT_INTERVAL;
             }
         }
-        self.texts.retain(|_, text| text.free_at > now);
+        self.outputs.retain(|_, throttle| throttle.next_write_at > now);
         commands.extend(self.sessions.due(machine, now));
         commands
     }
 
-    /// A command from [`Leases::due`] found no room: it will be due again.
-    pub fn postpone(&mut self, command: Command, now: Mono) {
+    /// Requeues a command from [`Leases::due`] that the log rejected.
+    pub fn requeue(&mut self, command: Command, now: Mono) {
         let (node, id, status, output) = match command {
-            Command::Report { node, id, status, output } => (node, id, status, output),
-            Command::DestroySession { id } => return self.sessions.postpone(id, now),
+            Command::UpdateCheck { node, id, status, output } => (node, id, status, output),
+            Command::DestroySession { id } => return self.sessions.requeue(id, now),
             _ => return,
         };
         if status == Status::Critical && output == TTL_EXPIRED {
             self.expiring.insert((node, id), now);
         } else {
-            self.texts.insert((node, id), Text { free_at: now, waiting: Some(output) });
+            self.outputs.insert((node, id), OutputThrottle { next_write_at: now, pending: Some(output) });
         }
     }
 
-    /// Services that have been critical for longer than they wanted to be kept.
+    /// Returns commands to deregister services critical for longer than their
+    /// `DeregisterCriticalServiceAfter`.
     #[must_use]
     pub fn reap(&self, machine: &Machine, now: Mono) -> Vec<Command> {
         let overdue = self.critical_since.iter().filter_map(|((node, id), since)| {
@@ -222,13 +224,13 @@ impl Leases {
         overdue.collect()
     }
 
-    /// Checks that must report.
+    /// Number of checks with a running TTL.
     #[must_use]
     pub fn len(&self) -> usize {
         self.table.len()
     }
 
-    /// Whether none must.
+    /// Whether no check has a running TTL.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.table.is_empty()
@@ -244,7 +246,7 @@ mod tests {
         Mono(ms * 1_000_000)
     }
 
-    /// `web` with a passing TTL check of 10 s that wants to be deregistered after 60 s.
+    /// `web` with a passing 10 s TTL check, deregistered after 60 s critical.
     fn machine() -> Machine {
         let mut machine = Machine::new();
         let mut check = check("service:web", "web");
@@ -255,8 +257,8 @@ mod tests {
     }
 
     fn apply(machine: &mut Machine, leases: &mut Leases, command: &Command, now: Mono) {
-        let (_, fx) = machine.apply(machine.index() + 1, command);
-        leases.follow(machine, &fx, now);
+        let (_, effects) = machine.apply(machine.index() + 1, command);
+        leases.on_applied(machine, &effects, now);
     }
 
     fn ticks(leases: &mut Leases, machine: &Machine, ms: std::ops::Range<u64>) -> Vec<(u64, Command)> {
@@ -265,11 +267,11 @@ mod tests {
     }
 
     #[test]
-    fn a_check_not_heard_from_turns_critical_once() {
+    fn expired_check_turns_critical_once() {
         let (mut m, mut now) = (machine(), 0);
         let mut leases = Leases::new(&m, at(now));
         let due = ticks(&mut leases, &m, 0..20_000);
-        let [(10_000, Command::Report { status: Status::Critical, output, .. })] = due.as_slice() else {
+        let [(10_000, Command::UpdateCheck { status: Status::Critical, output, .. })] = due.as_slice() else {
             panic!("{due:?}")
         };
         assert_eq!(output, "TTL expired");
@@ -280,28 +282,31 @@ mod tests {
     }
 
     #[test]
-    fn a_heartbeat_that_changes_nothing_is_no_command() {
+    fn unchanged_heartbeat_produces_no_command() {
         let m = machine();
         let mut leases = Leases::new(&m, at(0));
         for s in 0..100 {
             assert_eq!(ticks(&mut leases, &m, s * 1000..(s + 1) * 1000), []);
             let check = m.check("n1", "service:web").unwrap();
-            assert_eq!(leases.beat(check, Status::Passing, "", at(s * 1000 + 900)), Beat::Renewed);
+            assert_eq!(
+                leases.heartbeat(check, Status::Passing, "", at(s * 1000 + 900)),
+                HeartbeatOutcome::Renewed
+            );
         }
     }
 
     #[test]
-    fn a_report_behind_an_expiry_undoes_it() {
+    fn update_after_proposed_expiry_undoes_it() {
         let m = machine();
         let mut leases = Leases::new(&m, at(0));
         assert_eq!(ticks(&mut leases, &m, 0..10_100).len(), 1);
-        // The expiry is ordered but not applied: the machine still says passing.
+        // The expiry is proposed but not applied: the check is still passing.
         let check = m.check("n1", "service:web").unwrap();
-        assert_eq!(leases.beat(check, Status::Passing, "", at(10_100)), Beat::Report);
+        assert_eq!(leases.heartbeat(check, Status::Passing, "", at(10_100)), HeartbeatOutcome::Changed);
     }
 
     #[test]
-    fn a_registry_that_slept_expires_nobody() {
+    fn process_pause_expires_no_checks() {
         let m = machine();
         let mut leases = Leases::new(&m, at(0));
         assert_eq!(ticks(&mut leases, &m, 0..5_000), []);
@@ -310,36 +315,36 @@ mod tests {
     }
 
     #[test]
-    fn a_text_that_changes_alone_is_written_now_and_then_and_the_latest_wins() {
+    fn output_only_updates_are_throttled_and_latest_wins() {
         let mut m = machine();
         let mut leases = Leases::new(&m, at(0));
-        let beat = |m: &Machine, leases: &mut Leases, text: &str, ms| {
-            leases.beat(m.check("n1", "service:web").unwrap(), Status::Passing, text, at(ms))
+        let heartbeat = |m: &Machine, leases: &mut Leases, output: &str, ms| {
+            leases.heartbeat(m.check("n1", "service:web").unwrap(), Status::Passing, output, at(ms))
         };
-        assert_eq!(beat(&m, &mut leases, "one", 0), Beat::Report);
-        let one = Command::Report {
+        assert_eq!(heartbeat(&m, &mut leases, "one", 0), HeartbeatOutcome::Changed);
+        let one = Command::UpdateCheck {
             node: "n1".into(),
             id: "service:web".into(),
             status: Status::Passing,
             output: "one".into(),
         };
         apply(&mut m, &mut leases, &one, at(0));
-        for (ms, text) in [(5_000, "two"), (14_000, "three"), (23_000, "four")] {
+        for (ms, output) in [(5_000, "two"), (14_000, "three"), (23_000, "four")] {
             assert_eq!(ticks(&mut leases, &m, ms - 5_000..ms), []);
-            assert_eq!(beat(&m, &mut leases, text, ms), Beat::Renewed);
+            assert_eq!(heartbeat(&m, &mut leases, output, ms), HeartbeatOutcome::Renewed);
         }
         let due = ticks(&mut leases, &m, 23_000..32_000);
         assert!(
-            matches!(&due[..], [(30_000, Command::Report { output, .. })] if output == "four"),
+            matches!(&due[..], [(30_000, Command::UpdateCheck { output, .. })] if output == "four"),
             "{due:?}"
         );
     }
 
     #[test]
-    fn a_service_is_reaped_after_its_time_unless_it_recovers() {
+    fn critical_service_is_reaped_unless_it_recovers() {
         let mut m = machine();
         let mut leases = Leases::new(&m, at(0));
-        let report = |status| Command::Report {
+        let report = |status| Command::UpdateCheck {
             node: "n1".into(),
             id: "service:web".into(),
             status,
@@ -352,22 +357,22 @@ mod tests {
         apply(&mut m, &mut leases, &report(Status::Passing), at(61_000));
         assert_eq!(leases.reap(&m, at(900_000)), []);
         apply(&mut m, &mut leases, &reap[0], at(61_001));
-        assert_eq!(m.instances(), 1, "it recovered between the decision and its turn in the log");
+        assert_eq!(m.instances_count(), 1, "it recovered before the reap command was applied");
     }
 
     #[test]
-    fn an_expiry_the_log_had_no_room_for_comes_again() {
+    fn requeued_expiry_is_due_again() {
         let m = machine();
         let mut leases = Leases::new(&m, at(0));
         for tick in [10_000, 10_100, 10_200] {
             let due = ticks(&mut leases, &m, if tick == 10_000 { 0 } else { tick }..tick + 100);
             assert_eq!(due.len(), 1, "at {tick}");
-            leases.postpone(due[0].1.clone(), at(tick));
+            leases.requeue(due[0].1.clone(), at(tick));
         }
     }
 
     #[test]
-    fn an_expiry_whose_batch_was_refused_comes_again() {
+    fn unapplied_expiry_is_proposed_again() {
         let m = machine();
         let mut leases = Leases::new(&m, at(0));
         let due = ticks(&mut leases, &m, 0..20_100);
@@ -375,45 +380,45 @@ mod tests {
     }
 
     #[test]
-    fn a_report_of_another_status_renews_before_it_is_applied() {
+    fn status_change_renews_lease_before_it_is_applied() {
         let m = machine();
         let mut leases = Leases::new(&m, at(0));
         assert_eq!(ticks(&mut leases, &m, 0..9_900), []);
         let check = m.check("n1", "service:web").unwrap();
-        assert_eq!(leases.beat(check, Status::Warning, "", at(9_900)), Beat::Report);
-        // The report waits for a slow disk: an expiry now would be ordered behind it.
+        assert_eq!(leases.heartbeat(check, Status::Warning, "", at(9_900)), HeartbeatOutcome::Changed);
+        // The update is waiting for a slow disk; an expiry now would be applied after it.
         assert_eq!(ticks(&mut leases, &m, 10_000..19_900), []);
     }
 
     #[test]
-    fn a_heartbeat_calls_an_expiry_back_that_found_no_room() {
+    fn heartbeat_cancels_requeued_expiry() {
         let m = machine();
         let mut leases = Leases::new(&m, at(0));
         let due = ticks(&mut leases, &m, 0..10_100);
-        leases.postpone(due[0].1.clone(), at(10_000));
+        leases.requeue(due[0].1.clone(), at(10_000));
         let check = m.check("n1", "service:web").unwrap();
-        assert_eq!(leases.beat(check, Status::Passing, "", at(10_050)), Beat::Report);
+        assert_eq!(leases.heartbeat(check, Status::Passing, "", at(10_050)), HeartbeatOutcome::Changed);
         assert_eq!(ticks(&mut leases, &m, 10_100..20_000), []);
-        // Also if the report was refused, the check still has a deadline.
+        // The check keeps a deadline even if the update was rejected.
         assert_eq!(ticks(&mut leases, &m, 20_000..20_200).len(), 1);
     }
 
     #[test]
-    fn who_takes_charge_gives_everybody_a_full_time() {
+    fn new_leader_resets_all_ttls() {
         let m = machine();
         let mut leases = Leases::new(&m, at(0));
-        // Its expiry was ordered, and lost with whoever led.
+        // The expiry was proposed but lost in a leader change.
         assert_eq!(ticks(&mut leases, &m, 0..10_100).len(), 1);
-        leases.take_charge(&m, at(10_100));
+        leases.reset_all(&m, at(10_100));
         assert_eq!(ticks(&mut leases, &m, 10_100..20_200)[0].0, 20_100);
     }
 
     #[test]
-    fn what_is_deregistered_leaves_no_deadline_behind() {
+    fn deregistration_removes_the_lease() {
         let mut m = machine();
         let mut leases = Leases::new(&m, at(0));
-        let gone = Command::DeregisterService { node: "n1".into(), id: "web".into() };
-        apply(&mut m, &mut leases, &gone, at(1));
+        let deregister = Command::DeregisterService { node: "n1".into(), id: "web".into() };
+        apply(&mut m, &mut leases, &deregister, at(1));
         assert!(leases.is_empty() && leases.critical_since.is_empty());
     }
 }

@@ -1,30 +1,30 @@
-//! Service discovery: who offers what, where, and whether it is well.
+//! Service discovery: a Raft-replicated catalog of services and health checks, with a KV store and sessions.
 //!
-//! Speaks Consul's HTTP API, so that existing clients, templates and load balancers work unchanged.
+//! Implements Consul's HTTP API, so existing clients, templates and load balancers work unchanged.
 //!
-//! ## The life of a registration
+//! ## Path of a registration
 //!
-//! `api` reads the bytes into a call; `service` turns it into a command; `storage` puts the command in order,
-//! on disk, and applies it to the `machine`; `state` sets the deadlines that follow (`leases`) and wakes
-//! whoever waits (`watch`); `api` answers, and gives all who asked the same one and the same encoded answer.
+//! `api` parses the request; `service` turns it into a command; `storage` commits the command to the Raft log
+//! and applies it to the state `machine`; `state` updates TTL deadlines (`leases`) and wakes blocking queries
+//! (`watch`); `api` responds, sharing one encoded response among identical queries.
 //!
-//! Start reading at [`machine`]: it is what everything else serves.
+//! Start reading at [`machine`].
 //!
-//! ## What is absent
+//! ## Not in this crate
 //!
-//! Per-agent state (every server has the whole catalog), heartbeats on disk, and anything that
-//! depends on who orders the commands: that is `seawall-consensus`'s business.
+//! Per-agent state (every server has the whole catalog), persisted heartbeats, and Raft itself (see
+//! `seawall-consensus`).
 
 pub mod api;
 mod backup;
 mod cluster;
 pub mod config;
-mod earlier;
 pub mod leases;
+mod legacy;
 pub mod machine;
 pub mod metrics;
-pub mod read;
 pub mod recovery;
+pub mod result;
 pub mod servers;
 pub mod service;
 pub mod stack;
@@ -36,39 +36,39 @@ use std::path::Path;
 use std::time::Duration;
 
 use seawall_cluster::Deps;
-use seawall_consensus::{Part, Secret, Timing};
+use seawall_consensus::{NodeConfig, Secret, Timing};
 use seawall_net::host::{End, Endpoint, Host, Running, Starting, State};
 use seawall_net::listeners::{BindError, Bound, Purpose};
 use seawall_policy::Rng;
 
-use api::parse::Rules;
+use api::parse::ParseOptions;
 pub use config::Config;
 use machine::Machine;
 use metrics::Metrics;
-use service::{Bounds, Denied, Registry};
+use service::{CapacityLimits, Registry, RegistryError};
 
-/// Bytes a secret must have.
+/// Minimum length of the cluster secret.
 const KEY_BYTES_MIN: usize = 16;
 
-/// A leader that is silent for this long, and for two rounds of election, is lost and not being replaced.
+/// The leader counts as lost after this long without contact, or two election rounds if that is longer.
 const LEADER_TIMEOUT_MIN: Duration = Duration::from_secs(2);
 
-/// Why the registry did not start.
+/// Why the registry failed to start.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum StartError {
-    /// The port.
+    /// A port could not be bound.
     #[error(transparent)]
     Bind(#[from] BindError),
-    /// The data.
+    /// The data directory could not be opened.
     #[error(transparent)]
     Storage(#[from] storage::OpenError),
-    /// The file with the nodes' secret.
+    /// The cluster key file is unreadable or too short.
     #[error("registry.cluster.key_file: {0}")]
     Key(String),
-    /// It does not come to know what it knew.
+    /// A single-node cluster could not catch up with its own log.
     #[error("cannot catch up with the registry's own log: {0:?}")]
-    Behind(Denied),
+    CatchUp(RegistryError),
 }
 
 /// Starts the registry; returns once it accepts connections.
@@ -81,16 +81,16 @@ pub fn start(config: Config, deps: Deps<Config>) -> Starting<StartError> {
 
 async fn start_system(config: Config, deps: Deps<Config>) -> Result<Running, StartError> {
     let Deps { host, files, .. } = deps;
-    // The port first: whoever finds it taken must not take the data from its holder either.
+    // Bind first: a second process must fail on the port before it touches the data directory.
     let bound = host.listeners.tcp("registry.listen", config.listen, Purpose::Api)?;
     let addr = bound.addr;
     let metrics = Metrics::new(&host.metrics);
-    let hub = watch::Hub::new(config.watchers_max, host.plants.has("forget-watchers"));
+    let hub = watch::WatchHub::new(config.watchers_max, host.plants.has("forget-watchers"));
     let state = state::State::new(Machine::new(), hub, host.clock.clone());
-    let part = peers(&config, &host).await?;
-    let (member_name, peer_address) = (part.0.name.clone(), part.0.address.clone());
-    let (log, asked) = storage::open(&state, &files, part, &host, &metrics).await?;
-    let me = servers::Server {
+    let raft = prepare_raft(&config, &host).await?;
+    let (member_name, peer_address) = (raft.0.name.clone(), raft.0.address.clone());
+    let (log, incoming_calls) = storage::open(&state, &files, raft, &host, &metrics).await?;
+    let me = servers::ServerInfo {
         id: log.node.status.borrow().me.to_string(),
         node_name: config.node_name.clone(),
         member_name,
@@ -100,34 +100,39 @@ async fn start_system(config: Config, deps: Deps<Config>) -> Result<Running, Sta
         datacenter: config.datacenter.clone(),
         version: env!("CARGO_PKG_VERSION").to_owned(),
     };
-    let bounds = Bounds { instances_max: config.instances_max, kv_bytes_max: config.kv_total_max };
-    let registry = Registry::new((state, log), me, bounds, &host, metrics);
+    let limits = CapacityLimits { instances_max: config.instances_max, kv_bytes_max: config.kv_total_max };
+    let registry = Registry::new((state, log), me, limits, &host, metrics);
     let (ready, readiness) = tokio::sync::watch::channel(State::Starting("reading the log"));
-    let (leave, left) = tokio::sync::oneshot::channel::<()>();
-    host.tasks.vital("registry errands", registry.clone().run_errands(asked, left));
+    let (stop_tx, stop_rx) = tokio::sync::oneshot::channel::<()>();
+    host.tasks
+        .critical("registry forwarded requests", registry.clone().serve_forwarded(incoming_calls, stop_rx));
     let leader_timeout = LEADER_TIMEOUT_MIN.max(config.cluster.election * 4);
-    host.tasks.vital("registry clock", registry.clone().keep_time(leader_timeout));
-    host.tasks.vital("registry heartbeats", registry.clone().keep_listed());
+    host.tasks.critical("registry timers", registry.clone().run_timers(leader_timeout));
+    host.tasks.critical("registry heartbeats", registry.clone().run_heartbeats());
     if !config.backup.folder.as_os_str().is_empty() {
-        host.tasks.vital("registry backups", registry.clone().keep_backups(config.backup.clone()));
+        host.tasks.critical("registry backups", registry.clone().run_backups(config.backup.clone()));
     }
-    let is_alone = config.cluster.join.is_empty() && registry.cluster().members.0.len() <= 1;
-    if is_alone {
-        // It needs nobody to know all it knew, and to be in its own list before anybody looks.
-        registry.catch_up().await.map_err(StartError::Behind)?;
-        registry.announce().await.map_err(StartError::Behind)?;
+    let is_single_node = config.cluster.join.is_empty() && registry.cluster().members.0.len() <= 1;
+    if is_single_node {
+        // A single node needs no peers, so it catches up and registers itself before serving.
+        registry.catch_up().await.map_err(StartError::CatchUp)?;
+        registry.send_heartbeat().await.map_err(StartError::CatchUp)?;
     }
-    host.tasks.vital("registry cluster", registry.clone().take_part(ready, is_alone, config.cluster.votes));
+    host.tasks.critical(
+        "registry cluster",
+        registry.clone().track_readiness(ready, is_single_node, config.cluster.votes),
+    );
 
     let node = registry.clone();
-    let rules = Rules { datacenter: config.datacenter.clone(), kv_value_max: config.kv_value_max as usize };
-    let server = stack::server(&config, api::Api::new(registry, rules), readiness.clone(), &host);
+    let parse_options =
+        ParseOptions { datacenter: config.datacenter.clone(), kv_value_max: config.kv_value_max as usize };
+    let server = stack::server(&config, api::Api::new(registry, parse_options), readiness.clone(), &host);
     let serving = host.clone();
-    host.tasks.vital("registry http", async move {
+    host.tasks.critical("registry http", async move {
         let drained = server.serve(bound, &serving).await;
-        // Last of all, and to the end: whoever starts next needs the folder.
-        drop(leave);
-        node.ended().await;
+        // Stop Raft last and wait for it, so the next process can lock the data directory.
+        drop(stop_tx);
+        node.stopped().await;
         serving.tasks.finish(End::Stopped(drained));
     });
     let try_it = format!("curl http://{addr}/v1/catalog/services");
@@ -135,36 +140,40 @@ async fn start_system(config: Config, deps: Deps<Config>) -> Result<Running, Sta
     Ok(Running::new(endpoints, readiness, &host.tasks))
 }
 
-/// How this node takes part in its cluster, and the port where the others reach it.
-async fn peers(config: &Config, host: &Host) -> Result<(Part, Bound, Option<Secret>), StartError> {
+/// Builds this node's Raft configuration, binds the peer port and loads the cluster secret.
+async fn prepare_raft(
+    config: &Config,
+    host: &Host,
+) -> Result<(NodeConfig, Bound, Option<Secret>), StartError> {
     let cluster = &config.cluster;
     let secret = match cluster.key_file.as_os_str().is_empty() {
         true => None,
-        false => Some(secret(&cluster.key_file, host).await.map_err(StartError::Key)?),
+        false => Some(read_secret(&cluster.key_file, host).await.map_err(StartError::Key)?),
     };
     let purpose = if secret.is_some() { Purpose::Sealed } else { Purpose::Proxy };
     let bound = host.listeners.tcp("registry.cluster.listen", cluster.listen, purpose)?;
-    let (name, address) = config.member(bound.addr.port());
-    let part = Part {
+    let (name, address) = config.member_identity(bound.addr.port());
+    let raft_config = NodeConfig {
         name,
         address,
-        others: cluster.join.clone(),
-        votes: cluster.votes,
-        founds: false,
+        seeds: cluster.join.clone(),
+        wants_vote: cluster.votes,
+        force_bootstrap: false,
         timing: Timing { heartbeat: cluster.heartbeat, election: cluster.election },
         log_bytes_max: cluster.log_max,
     };
-    Ok((part, bound, secret))
+    Ok((raft_config, bound, secret))
 }
 
-/// Reads the nodes' shared secret.
-async fn secret(path: &Path, host: &Host) -> Result<Secret, String> {
-    let (file, shown) = (path.to_owned(), path.display().to_string());
-    let read = host.tasks.blocking(move || std::fs::read_to_string(file)).await.map_err(|e| e.to_string())?;
-    let text = read.map_err(|error| format!("cannot read {shown}: {error}"))?;
+/// Reads the shared cluster secret.
+async fn read_secret(path: &Path, host: &Host) -> Result<Secret, String> {
+    let (file, display_path) = (path.to_owned(), path.display().to_string());
+    let result =
+        host.tasks.blocking(move || std::fs::read_to_string(file)).await.map_err(|e| e.to_string())?;
+    let text = result.map_err(|error| format!("cannot read {display_path}: {error}"))?;
     match text.trim().len() {
         0..KEY_BYTES_MIN => {
-            Err(format!("{shown} has fewer than {KEY_BYTES_MIN} bytes; a short secret can be guessed"))
+            Err(format!("{display_path} has fewer than {KEY_BYTES_MIN} bytes; use a longer secret"))
         }
         _ => Ok(Secret::new(&text)),
     }

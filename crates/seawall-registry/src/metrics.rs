@@ -1,73 +1,74 @@
-//! What the registry counts.
+//! The registry's Prometheus metrics.
 
 use seawall_net::telemetry::{Counter, Gauge, Histogram, Scope};
 
-/// Handles, made at start-up and kept.
+/// Metric handles, created at start-up.
 #[derive(Clone)]
 pub struct Metrics {
-    /// Commands made durable.
+    /// Commands committed and applied.
     pub commands: Counter,
-    /// Batches they went in; commands by batches is what group commit gains.
+    /// Batches applied; commands per batch shows the gain from group commit.
     pub batches: Counter,
     /// Snapshots written.
     pub snapshots: Counter,
-    /// Backups written by the schedule.
+    /// Scheduled backups written.
     pub backups: Counter,
-    /// Backups that were due and could not be written.
+    /// Scheduled backups that failed.
     pub backups_failed: Counter,
-    /// Heartbeats that renewed a lease and became no command.
+    /// Heartbeats that renewed a lease without a log command.
     pub heartbeats: Counter,
-    /// Checks that turned critical because nobody reported in time.
+    /// Checks whose TTL expired.
     pub expired: Counter,
-    /// Sessions that ended because their owners were not heard from.
+    /// Sessions whose TTL expired.
     pub sessions_expired: Counter,
     /// Services deregistered for having been critical too long.
     pub reaped: Counter,
-    /// Answers evaluated and encoded.
-    pub answers_made: Counter,
-    /// Answers given again to others who asked the same.
-    pub answers_shared: Counter,
-    /// Clients waiting for a change.
+    /// Responses evaluated and encoded.
+    pub responses_encoded: Counter,
+    /// Responses served from the response cache.
+    pub responses_shared: Counter,
+    /// Blocking queries currently waiting.
     pub watchers: Gauge,
-    /// Clients not let in to wait because too many do.
-    pub watchers_refused: Counter,
-    /// Nodes without a vote that follow this one.
-    pub followers: Gauge,
+    /// Blocking queries rejected at `watchers_max`.
+    pub watchers_rejected: Counter,
+    /// Learners replicating from this node.
+    pub learners: Gauge,
     /// Service instances registered.
     pub instances: Gauge,
-    /// Sessions there are.
+    /// Active sessions.
     pub sessions: Gauge,
-    /// From a proposal to its being durable and applied.
+    /// Time from proposing a command to applying it.
     pub propose_seconds: Histogram,
 }
 
 impl Metrics {
-    /// The registry's metrics in `scope`.
+    /// Registers the metrics in `scope`.
     #[must_use]
     pub fn new(scope: &Scope) -> Metrics {
         Metrics {
-            commands: scope.counter("commands", "Commands made durable"),
-            batches: scope.counter("batches", "Batches in which commands were made durable"),
+            commands: scope.counter("commands", "Commands committed and applied"),
+            batches: scope.counter("batches", "Batches of commands applied"),
             snapshots: scope.counter("snapshots", "Snapshots of the whole state written"),
             backups: scope.counter("backups", "Scheduled backups written and read back"),
             backups_failed: scope.counter("backups_failed", "Scheduled backups that could not be written"),
             heartbeats: scope.counter("heartbeats", "Heartbeats that changed nothing and were not logged"),
-            expired: scope.counter("checks_expired", "TTL checks that were not heard from in time"),
-            sessions_expired: scope.counter("sessions_expired", "Sessions whose owners were not heard from"),
+            expired: scope.counter("checks_expired", "Checks whose TTL expired"),
+            sessions_expired: scope.counter("sessions_expired", "Sessions whose TTL expired"),
             reaped: scope.counter("services_reaped", "Services deregistered after being critical too long"),
-            answers_made: scope.counter("answers_made", "Answers evaluated and encoded"),
-            answers_shared: scope.counter("answers_shared", "Answers taken from an earlier equal request"),
-            watchers: scope.gauge("watchers", "Clients waiting for a change"),
-            watchers_refused: scope.counter("watchers_refused", "Clients refused because too many wait"),
-            followers: scope.gauge("followers", "Nodes without a vote that follow this one"),
+            responses_encoded: scope.counter("answers_made", "Responses evaluated and encoded"),
+            responses_shared: scope.counter("answers_shared", "Responses served from the response cache"),
+            watchers: scope.gauge("watchers", "Blocking queries currently waiting"),
+            watchers_rejected: scope
+                .counter("watchers_refused", "Blocking queries rejected at registry.watchers_max"),
+            learners: scope.gauge("followers", "Learners (non-voters) replicating from this node"),
             instances: scope.gauge("instances", "Service instances registered"),
-            sessions: scope.gauge("sessions", "Sessions that may hold locks"),
+            sessions: scope.gauge("sessions", "Active sessions"),
             propose_seconds: scope.seconds("propose_seconds", "Time until a change is durable and applied"),
         }
     }
 
-    /// A batch of so many commands was ordered.
-    pub fn batch(&self, commands: usize) {
+    /// Records one applied batch of `commands` commands.
+    pub fn record_batch(&self, commands: usize) {
         self.batches.inc();
         self.commands.inc_by(commands as u64);
     }

@@ -1,33 +1,33 @@
-//! What is done with the registry's state while no node runs on it: looking at backups, beginning anew from one, and going
-//! on alone after most nodes were lost.
+//! Offline recovery: verifying a backup, bootstrapping a cluster from one, and forcing a new cluster after
+//! quorum loss.
 //!
-//! `seawall-consensus` knows how; this file tells it what a state is, and counts what is in one.
+//! `seawall-consensus` does the work; this module supplies the state machine and summarizes its contents.
 
 use std::hash::{BuildHasher, RandomState};
 use std::path::Path;
 
 use bytes::Bytes;
-use seawall_consensus::recovery::{self, Left};
-pub use seawall_consensus::{Broken, SNAPSHOT_BYTES_MAX};
-use seawall_consensus::{Image, Machine as Agreed};
-use seawall_store::log::disk::Folder;
+use seawall_consensus::recovery::{self, RecoveryPoint};
+pub use seawall_consensus::{ReplicaError, SNAPSHOT_BYTES_MAX};
+use seawall_consensus::{SnapshotWriter, StateMachine as Agreed};
+use seawall_store::log::disk::Directory;
 use serde::Serialize;
 
 use crate::config::Config;
 use crate::machine::{Command, Machine, Reply};
-use crate::storage::{FOLDER, decode, image};
+use crate::storage::{RAFT_DIR, decode, snapshot_writer};
 
-/// The highest index taken from a backup: JSON's numbers are exact up to here, and there is room to go on.
+/// The highest index accepted from a backup: JSON numbers are exact up to here, and it leaves room to grow.
 const INDEX_MAX: u64 = 1 << 53;
 
-/// What a backup holds.
+/// A summary of a backup's contents.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub struct Content {
-    /// The index of its last change; of a new beginning, the one it goes on from.
+pub struct BackupSummary {
+    /// Index of the last change; for a new cluster, the index it continues from.
     pub index: u64,
-    /// Who voted, by name and address.
+    /// The voters' names and addresses.
     pub voters: Vec<(String, String)>,
-    /// Nodes in the catalogue.
+    /// Nodes in the catalog.
     pub nodes: usize,
     /// Service instances.
     pub instances: usize,
@@ -39,13 +39,13 @@ pub struct Content {
     pub sessions: usize,
 }
 
-impl Content {
-    fn new(machine: &Machine, left: &Left) -> Content {
-        Content {
+impl BackupSummary {
+    fn new(machine: &Machine, point: &RecoveryPoint) -> BackupSummary {
+        BackupSummary {
             index: machine.index(),
-            voters: left.members.0.iter().map(|m| (m.name.clone(), m.address.clone())).collect(),
+            voters: point.members.0.iter().map(|m| (m.name.clone(), m.address.clone())).collect(),
             nodes: machine.nodes_count(),
-            instances: machine.instances(),
+            instances: machine.instances_count(),
             checks: machine.checks_count(),
             keys: machine.kv_size().0,
             sessions: machine.sessions_count(),
@@ -53,89 +53,99 @@ impl Content {
     }
 }
 
-/// Reads a backup to see that it is one, whole, and of a format this build knows.
+/// Verifies that a backup is complete and in a format this build supports.
 ///
 /// # Errors
-/// See [`Broken`].
-pub fn verify(backup: &[u8]) -> Result<Content, Broken> {
-    state(backup).map(|(content, _)| content)
+/// See [`ReplicaError`].
+pub fn verify(backup: &[u8]) -> Result<BackupSummary, ReplicaError> {
+    parse_backup(backup).map(|(summary, _)| summary)
 }
 
-/// The same, with the state in it as the log carries it.
-pub(crate) fn state(backup: &[u8]) -> Result<(Content, &[u8]), Broken> {
-    let mut still = Still::default();
-    let (left, state) = recovery::verify(backup, &mut still)?;
-    let (index, last) = (still.0.index(), left.last.index);
+/// Like [`verify`], and also returns the encoded state.
+pub(crate) fn parse_backup(backup: &[u8]) -> Result<(BackupSummary, &[u8]), ReplicaError> {
+    let mut offline = OfflineMachine::default();
+    let (point, state) = recovery::verify(backup, &mut offline)?;
+    let (index, last) = (offline.0.index(), point.last.index);
     if index.max(last) > INDEX_MAX {
-        let what = "no registry has counted so far".to_owned();
-        return Err(Broken::Unreadable { index: last, what });
+        let reason = "the index is implausibly large".to_owned();
+        return Err(ReplicaError::StateMachine { index: last, reason });
     }
-    Ok((Content::new(&still.0, &left), state))
+    Ok((BackupSummary::new(&offline.0, &point), state))
 }
 
-/// Makes a new cluster of one node in the data folder `data`, which must not have a registry yet, from a backup.
+/// Bootstraps a single-node cluster from a backup. The directory `data` must not contain a registry yet.
 ///
 /// # Errors
-/// See [`Broken`]; nothing is written unless the backup is good.
-pub fn restore(data: &Path, backup: &[u8], config: &Config) -> Result<Content, Broken> {
-    let content = verify(backup)?;
-    let (name, address) = config.member(config.cluster.listen.port());
-    recovery::restore(open(data)?, Still::default(), backup, new_cluster(data), (&name, &address))?;
-    Ok(content)
+/// See [`ReplicaError`]; nothing is written unless the backup is valid.
+pub fn restore(data: &Path, backup: &[u8], config: &Config) -> Result<BackupSummary, ReplicaError> {
+    let summary = verify(backup)?;
+    let (name, address) = config.member_identity(config.cluster.listen.port());
+    recovery::restore(
+        open_dir(data)?,
+        OfflineMachine::default(),
+        backup,
+        new_cluster_id(data),
+        (&name, &address),
+    )?;
+    Ok(summary)
 }
 
-/// Makes the registry in the data folder `data` a new cluster of its own that knows all its log says: for when the other
-/// nodes are lost, and with them the majority. What this says is how it was before.
+/// Turns the registry in `data` into a new single-node cluster with everything in its log. Use it when the
+/// quorum is permanently lost. The summary describes the cluster before the change.
 ///
 /// # Errors
-/// See [`Broken`]: among others while a node runs on the folder, or when there is nothing in it.
-pub fn go_on_alone(data: &Path, config: &Config) -> Result<Content, Broken> {
-    if !data.join(FOLDER).exists() {
-        return Err(Broken::Empty);
+/// See [`ReplicaError`]; for example if a node is running on the directory, or it is empty.
+pub fn force_new_cluster(data: &Path, config: &Config) -> Result<BackupSummary, ReplicaError> {
+    if !data.join(RAFT_DIR).exists() {
+        return Err(ReplicaError::NoState);
     }
-    let (name, address) = config.member(config.cluster.listen.port());
-    let (left, still) =
-        recovery::go_on_alone(open(data)?, Still::default(), new_cluster(data), (&name, &address))?;
-    Ok(Content::new(&still.0, &left))
+    let (name, address) = config.member_identity(config.cluster.listen.port());
+    let (point, offline) = recovery::force_new_cluster(
+        open_dir(data)?,
+        OfflineMachine::default(),
+        new_cluster_id(data),
+        (&name, &address),
+    )?;
+    Ok(BackupSummary::new(&offline.0, &point))
 }
 
-fn open(data: &Path) -> Result<Folder, Broken> {
-    let path = data.join(FOLDER);
-    Folder::open(&path).map_err(|source| Broken::Folder { path, source })
+fn open_dir(data: &Path) -> Result<Directory, ReplicaError> {
+    let path = data.join(RAFT_DIR);
+    Directory::open(&path).map_err(|source| ReplicaError::DataDir { path, source })
 }
 
-/// Drawn where the system draws the keys of its hash tables: no two clusters may have the same.
-fn new_cluster(data: &Path) -> u64 {
+/// A random cluster id, from the same source as hash table keys. It must be unique.
+fn new_cluster_id(data: &Path) -> u64 {
     RandomState::new().hash_one(data) | 1
 }
 
-/// A state that nobody watches and no time passes for.
+/// A state machine without watchers or leases.
 #[derive(Default)]
-struct Still(Machine);
+struct OfflineMachine(Machine);
 
-impl Agreed for Still {
+impl Agreed for OfflineMachine {
     type Reply = Reply;
 
     fn apply(&mut self, commands: &[(u64, Bytes)]) -> Result<Vec<Reply>, String> {
         let apply =
             |(index, command): &(u64, Bytes)| match self.0.apply(*index, &decode::<Command>(command)?).0 {
-                Reply::Unreadable(why) => Err(why),
+                Reply::Unreadable(reason) => Err(reason),
                 reply => Ok(reply),
             };
         commands.iter().map(apply).collect()
     }
 
-    fn image(&self) -> Image {
-        image(self.0.clone())
+    fn snapshot(&self) -> SnapshotWriter {
+        snapshot_writer(self.0.clone())
     }
 
-    fn restore(&mut self, image: &[u8]) -> Result<(), String> {
-        self.0 = decode(image)?;
+    fn restore(&mut self, snapshot: &[u8]) -> Result<(), String> {
+        self.0 = decode(snapshot)?;
         Ok(())
     }
 
-    fn index(&self) -> u64 {
-        self.0.place()
+    fn last_index(&self) -> u64 {
+        self.0.log_index()
     }
 
     fn skip_to(&mut self, index: u64) {

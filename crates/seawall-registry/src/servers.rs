@@ -1,10 +1,12 @@
-//! The registry's own servers in the catalog: one node each, with the service `consul` and the check `serfHealth`.
+//! Registers the registry's own servers in the catalog: one node each, with the service `consul` and the
+//! check `serfHealth`.
 //!
-//! Every server sends the leader a heartbeat once a second. The leader lists it, and turns its check critical when
-//! the heartbeats stop. Only changes go through the log.
+//! Every server sends the leader a heartbeat once a second. The leader registers it, and turns its check
+//! critical when the heartbeats stop. Only changes go through the log.
 //!
-//! A server's node is called `registry.node_name`, unless another server has the same setting. Then that name is a
-//! *shared node*, which belongs to no machine and never fails, and each server's node takes its member name.
+//! A server's node is called `registry.node_name`, unless another server has the same setting. Then that name
+//! is a *shared node*, which belongs to no machine and never fails, and each server's node takes its member
+//! name.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -13,14 +15,14 @@ use std::time::Duration;
 use seawall_policy::Rng;
 use serde::{Deserialize, Serialize};
 
-use crate::cluster::Errand;
+use crate::cluster::ForwardedRequest;
 use crate::machine::{CheckSpec, Command, Machine, NodeSpec, Registration, ServiceSpec, Status, Weights};
-use crate::service::{Denied, OWN_CHECK, OWN_SERVICE, Registry};
+use crate::service::{OWN_CHECK, OWN_SERVICE, Registry, RegistryError};
 use crate::uuid;
 
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
-/// Intervals without a heartbeat until a server has failed. They are counted and not timed, so that a leader that was
-/// paused fails no server.
+/// Missed intervals before a server is marked failed. Counted rather than timed, so a paused leader marks no
+/// server failed.
 const MISSED_MAX: u32 = 5;
 
 /// Keys in the `Meta` of the service `consul`.
@@ -31,16 +33,16 @@ const PEER_ADDRESS: &str = "seawall-peer-address";
 /// A key in the node's `Meta`.
 const VERSION: &str = "seawall-version";
 
-/// How a server describes itself.
+/// A server's identity and addresses.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Server {
+pub struct ServerInfo {
     /// Its Raft id.
     pub id: String,
     /// `registry.node_name`.
     pub node_name: String,
     /// `registry.cluster.name`, or its peer address.
     pub member_name: String,
-    /// Where the other servers reach it.
+    /// Its Raft peer address.
     pub peer_address: String,
     /// `registry.advertise`.
     pub address: String,
@@ -48,19 +50,19 @@ pub struct Server {
     pub port: u16,
     /// `registry.datacenter`.
     pub datacenter: String,
-    /// Its build.
+    /// Its build version.
     pub version: String,
 }
 
-/// A server as the catalog has it.
+/// A server's entry in the catalog.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Listing {
+pub(crate) struct ServerRecord {
     pub(crate) node: String,
-    pub(crate) server: Server,
+    pub(crate) server: ServerInfo,
     pub(crate) is_alive: bool,
 }
 
-/// What the leader knows about the other servers' heartbeats.
+/// The leader's record of server heartbeats.
 #[derive(Default)]
 pub(crate) struct Liveness {
     term: u64,
@@ -68,12 +70,12 @@ pub(crate) struct Liveness {
     missed: HashMap<String, u32>,
 }
 
-/// Every listed server.
-pub(crate) fn listings(machine: &Machine) -> Vec<Listing> {
-    let listing = |name: &str| {
+/// All servers in the catalog.
+pub(crate) fn server_records(machine: &Machine) -> Vec<ServerRecord> {
+    let record = |name: &str| {
         let (node, service) = (machine.node(name)?, machine.service(name, OWN_SERVICE)?);
         let meta = |key: &str| service.meta.get(key).cloned();
-        let server = Server {
+        let server = ServerInfo {
             id: meta(ID)?,
             node_name: meta(NODE_NAME)?,
             member_name: meta(MEMBER_NAME)?,
@@ -84,9 +86,9 @@ pub(crate) fn listings(machine: &Machine) -> Vec<Listing> {
             version: node.meta.get(VERSION)?.clone(),
         };
         let is_alive = machine.check(name, OWN_CHECK).is_some_and(|check| check.status == Status::Passing);
-        Some(Listing { node: name.to_owned(), server, is_alive })
+        Some(ServerRecord { node: name.to_owned(), server, is_alive })
     };
-    machine.nodes_with(OWN_SERVICE).filter_map(listing).collect()
+    machine.nodes_with(OWN_SERVICE).filter_map(record).collect()
 }
 
 /// The node of the server with this Raft id.
@@ -99,12 +101,12 @@ pub(crate) fn node_of<'a>(machine: &'a Machine, id: &str) -> Option<&'a str> {
     machine.nodes_with(OWN_SERVICE).find(has_id)
 }
 
-/// The id of a server's node follows from its name, so that it outlives the server's disk.
+/// Derives a server's node id from its name, so the id survives the loss of its disk.
 pub(crate) fn node_id(datacenter: &str, name: &str) -> String {
     uuid(&mut Rng::new(xxhash_rust::xxh3::xxh3_64(format!("{datacenter}/{name}").as_bytes())))
 }
 
-impl Server {
+impl ServerInfo {
     pub(crate) fn node(&self, name: &str) -> NodeSpec {
         NodeSpec {
             name: name.to_owned(),
@@ -140,17 +142,17 @@ impl Server {
         }
     }
 
-    /// The same process, or its replacement on an empty disk.
-    fn is_same_as(&self, other: &Server) -> bool {
+    /// Whether `other` is the same server, or its replacement on an empty disk.
+    fn is_same_as(&self, other: &ServerInfo) -> bool {
         self.id == other.id || self.peer_address == other.peer_address
     }
 
-    /// The name of its node while `node_name` is shared.
-    fn alias(&self, listed: &[Listing]) -> &str {
-        let is_taken = |other: &Listing| {
+    /// The server's node name while `node_name` is shared.
+    fn alias(&self, records: &[ServerRecord]) -> &str {
+        let is_taken = |other: &ServerRecord| {
             other.node == self.member_name && other.is_alive && !self.is_same_as(&other.server)
         };
-        if self.member_name == self.node_name || listed.iter().any(is_taken) {
+        if self.member_name == self.node_name || records.iter().any(is_taken) {
             &self.peer_address
         } else {
             &self.member_name
@@ -158,13 +160,13 @@ impl Server {
     }
 }
 
-impl Listing {
+impl ServerRecord {
     fn register(&self) -> Command {
         register(self.server.node(&self.node), Some(self.server.service()), self.is_alive)
     }
 }
 
-/// Writes a node with its check. Without a service, an existing node keeps its address.
+/// Builds the registration of a node with its check. Without a service, an existing node keeps its address.
 fn register(node: NodeSpec, service: Option<ServiceSpec>, is_alive: bool) -> Command {
     let (status, output) = match is_alive {
         true => (Status::Passing, "Agent alive and reachable"),
@@ -181,7 +183,7 @@ fn register(node: NodeSpec, service: Option<ServiceSpec>, is_alive: bool) -> Com
         ttl_ms: None,
         deregister_after_ms: None,
         definition: serde_json::json!({}),
-        keep: false,
+        keep_status: false,
     };
     let skip_node_update = service.is_none();
     Command::Register(Box::new(Registration {
@@ -193,16 +195,20 @@ fn register(node: NodeSpec, service: Option<ServiceSpec>, is_alive: bool) -> Com
     }))
 }
 
-fn unlist(node: &str) -> Command {
+fn deregister(node: &str) -> Command {
     Command::DeregisterService { node: node.to_owned(), id: OWN_SERVICE.into() }
 }
 
-/// The commands that list `server` as alive; none if it is. `is_present` says whether a Raft id is part of this cluster,
-/// and not left over from a restored backup.
-fn plan_listing(machine: &Machine, server: &Server, is_present: &dyn Fn(&str) -> bool) -> Vec<Command> {
-    let listed = listings(machine);
+/// The commands that register `server` as alive; empty if it already is. `is_present` says whether a Raft id
+/// belongs to this cluster, rather than to a restored backup.
+fn plan_registration(
+    machine: &Machine,
+    server: &ServerInfo,
+    is_present: &dyn Fn(&str) -> bool,
+) -> Vec<Command> {
+    let records = server_records(machine);
     let name = &server.node_name;
-    let shares_name = |other: &Listing| {
+    let shares_name = |other: &ServerRecord| {
         other.server.node_name == *name
             && if server.is_same_as(&other.server) {
                 other.node != *name
@@ -210,54 +216,55 @@ fn plan_listing(machine: &Machine, server: &Server, is_present: &dyn Fn(&str) ->
                 is_present(&other.server.id)
             }
     };
-    let is_shared = listed.iter().any(shares_name);
-    let node = if is_shared { server.alias(&listed) } else { name };
-    let wanted = Listing { node: node.to_owned(), server: server.clone(), is_alive: true };
+    let is_shared = records.iter().any(shares_name);
+    let node = if is_shared { server.alias(&records) } else { name };
+    let desired = ServerRecord { node: node.to_owned(), server: server.clone(), is_alive: true };
 
     let mut commands = Vec::new();
-    if !listed.contains(&wanted) {
-        commands.push(wanted.register());
+    if !records.contains(&desired) {
+        commands.push(desired.register());
     }
-    let renamed = listed.iter().filter(|old| old.server.id == server.id && old.node != node);
-    commands.extend(renamed.map(|old| unlist(&old.node)));
+    let renamed = records.iter().filter(|old| old.server.id == server.id && old.node != node);
+    commands.extend(renamed.map(|old| deregister(&old.node)));
     if is_shared && (machine.service(name, OWN_SERVICE).is_some() || machine.check(name, OWN_CHECK).is_none())
     {
-        // The server that had the name first may be down, and must not take the shared node with it.
+        // Move the server that had the name first: if it is down, the shared node must not fail with it.
         if let Some(first) =
-            listed.iter().find(|first| first.node == *name && !server.is_same_as(&first.server))
+            records.iter().find(|first| first.node == *name && !server.is_same_as(&first.server))
         {
-            commands
-                .push(Listing { node: first.server.alias(&listed).to_owned(), ..first.clone() }.register());
+            commands.push(
+                ServerRecord { node: first.server.alias(&records).to_owned(), ..first.clone() }.register(),
+            );
         }
-        commands.extend([unlist(name), register(server.node(name), None, true)]);
+        commands.extend([deregister(name), register(server.node(name), None, true)]);
     }
     commands
 }
 
-/// The commands for a server whose heartbeats have stopped. One that has no vote is not expected back and is no longer
-/// listed; its node stays while services or sessions are on it.
-fn plan_failure(machine: &Machine, listing: &Listing, is_voter: bool) -> Vec<Command> {
-    let node = &listing.node;
+/// The commands for a server whose heartbeats have stopped. A learner is not expected back and is
+/// deregistered; its node stays while it has services or sessions.
+fn plan_failure(machine: &Machine, record: &ServerRecord, is_voter: bool) -> Vec<Command> {
+    let node = &record.node;
     let is_empty = machine.services_on(node).count() == 1 && machine.sessions_on(node).next().is_none();
-    if !is_voter && is_empty && *node != listing.server.node_name {
+    if !is_voter && is_empty && *node != record.server.node_name {
         return vec![Command::DeregisterNode { node: node.clone() }];
     }
-    let failed = listing.is_alive.then(|| Listing { is_alive: false, ..listing.clone() }.register());
-    failed.into_iter().chain((!is_voter).then(|| unlist(node))).collect()
+    let failed = record.is_alive.then(|| ServerRecord { is_alive: false, ..record.clone() }.register());
+    failed.into_iter().chain((!is_voter).then(|| deregister(node))).collect()
 }
 
 impl Registry {
-    /// Sends the leader one heartbeat; returns once this server is listed there.
-    pub(crate) async fn announce(&self) -> Result<(), Denied> {
-        self.send(Errand::Heartbeat(self.me.clone())).await
+    /// Sends the leader one heartbeat; returns once this server is in the catalog.
+    pub(crate) async fn send_heartbeat(&self) -> Result<(), RegistryError> {
+        self.run_on_leader(ForwardedRequest::Heartbeat(self.me.clone())).await
     }
 
-    /// Sends heartbeats and, while this server leads, looks for missing ones. Runs until a stop.
-    pub(crate) async fn keep_listed(self: Arc<Self>) {
+    /// Sends heartbeats and, on the leader, detects failed servers. Runs until shutdown.
+    pub(crate) async fn run_heartbeats(self: Arc<Self>) {
         while self.tasks.sleep(HEARTBEAT_INTERVAL).await {
             let round = async {
-                // What fails here is tried again in the next round.
-                if self.has_leader() && self.announce().await.is_ok() {
+                // The next round retries any failure.
+                if self.has_leader() && self.send_heartbeat().await.is_ok() {
                     drop(self.fail_silent_servers().await);
                 }
             };
@@ -268,21 +275,21 @@ impl Registry {
         }
     }
 
-    /// Takes a heartbeat, at the leader.
-    pub(crate) async fn take_heartbeat(&self, server: &Server) -> Result<(), Denied> {
+    /// Handles a server heartbeat on the leader.
+    pub(crate) async fn handle_heartbeat(&self, server: &ServerInfo) -> Result<(), RegistryError> {
         let mut liveness = self.liveness().await;
         liveness.missed.insert(server.id.clone(), 0);
         let commands = {
             let is_present = |id: &str| {
                 self.is_voter(id) || liveness.missed.get(id).is_some_and(|missed| *missed < MISSED_MAX)
             };
-            plan_listing(&self.state.machine(), server, &is_present)
+            plan_registration(&self.state.machine(), server, &is_present)
         };
-        self.decide_all(commands).await
+        self.propose_all(commands).await
     }
 
-    async fn fail_silent_servers(&self) -> Result<(), Denied> {
-        if !self.takes_charge() {
+    async fn fail_silent_servers(&self) -> Result<(), RegistryError> {
+        if !self.sync_leadership() {
             return Ok(());
         }
         let mut liveness = self.liveness().await;
@@ -290,22 +297,23 @@ impl Registry {
         {
             let machine = self.state.machine();
             let before = std::mem::take(&mut liveness.missed);
-            for listing in listings(&machine) {
-                let id = &listing.server.id;
+            for record in server_records(&machine) {
+                let id = &record.server.id;
                 let missed = before.get(id).map_or(1, |missed| missed.saturating_add(1));
                 liveness.missed.insert(id.clone(), missed);
-                if missed == MISSED_MAX + 1 && listing.is_alive {
-                    tracing::warn!(node = listing.node, "registry server failed: no heartbeat");
+                if missed == MISSED_MAX + 1 && record.is_alive {
+                    tracing::warn!(node = record.node, "registry server failed: no heartbeat");
                 }
                 if missed > MISSED_MAX {
-                    commands.extend(plan_failure(&machine, &listing, self.is_voter(id)));
+                    commands.extend(plan_failure(&machine, &record, self.is_voter(id)));
                 }
             }
         }
-        self.decide_all(commands).await
+        self.propose_all(commands).await
     }
 
-    /// Held until the commands that follow from it are applied, so that two servers never claim one name.
+    /// Locks the liveness table. Hold the guard until the resulting commands are applied, so two servers
+    /// never claim one name.
     async fn liveness(&self) -> tokio::sync::MutexGuard<'_, Liveness> {
         let mut liveness = self.liveness.lock().await;
         let term = self.cluster().term;
@@ -319,9 +327,9 @@ impl Registry {
         self.cluster().members.0.iter().any(|member| member.id.to_string() == id)
     }
 
-    async fn decide_all(&self, commands: Vec<Command>) -> Result<(), Denied> {
+    async fn propose_all(&self, commands: Vec<Command>) -> Result<(), RegistryError> {
         for command in commands {
-            self.log.decide(&command)?.done().await?;
+            self.log.submit_as_leader(&command)?.applied().await?;
         }
         Ok(())
     }
@@ -331,8 +339,8 @@ impl Registry {
 mod tests {
     use super::*;
 
-    fn server(number: u8, node_name: &str) -> Server {
-        Server {
+    fn server(number: u8, node_name: &str) -> ServerInfo {
+        ServerInfo {
             id: format!("id{number}"),
             node_name: node_name.into(),
             member_name: format!("n{number}"),
@@ -350,59 +358,62 @@ mod tests {
         }
     }
 
-    /// Lists the servers in turn, and checks that a second heartbeat of each changes nothing.
-    fn list(machine: &mut Machine, servers: &[Server]) -> Vec<String> {
+    /// Registers the servers in turn, and checks that a second heartbeat from each changes nothing.
+    fn register_all(machine: &mut Machine, servers: &[ServerInfo]) -> Vec<String> {
         let is_present = |id: &str| servers.iter().any(|server| server.id == id);
         for server in servers {
-            apply(machine, plan_listing(machine, server, &is_present));
+            apply(machine, plan_registration(machine, server, &is_present));
         }
         for server in servers {
-            assert_eq!(plan_listing(machine, server, &is_present), [], "{server:?}");
+            assert_eq!(plan_registration(machine, server, &is_present), [], "{server:?}");
         }
-        listings(machine).into_iter().map(|listing| listing.node).collect()
+        server_records(machine).into_iter().map(|record| record.node).collect()
     }
 
-    fn commands_then(machine: &mut Machine, plan: impl Fn(&Machine) -> Vec<Command>) {
+    fn plan_and_apply(machine: &mut Machine, plan: impl Fn(&Machine) -> Vec<Command>) {
         let commands = plan(machine);
         apply(machine, commands);
     }
 
     #[test]
-    fn a_server_keeps_its_node_name_unless_another_has_it_too() {
-        assert_eq!(list(&mut Machine::new(), &[server(1, "a"), server(2, "b")]), ["a", "b"]);
+    fn server_keeps_node_name_unless_shared() {
+        assert_eq!(register_all(&mut Machine::new(), &[server(1, "a"), server(2, "b")]), ["a", "b"]);
         let mut machine = Machine::new();
-        assert_eq!(list(&mut machine, &[server(1, "a"), server(2, "a"), server(3, "b")]), ["b", "n1", "n2"]);
+        assert_eq!(
+            register_all(&mut machine, &[server(1, "a"), server(2, "a"), server(3, "b")]),
+            ["b", "n1", "n2"]
+        );
         assert_eq!(machine.check("a", OWN_CHECK).unwrap().status, Status::Passing);
         assert_eq!(
-            list(&mut machine, &[server(1, "a")]),
+            register_all(&mut machine, &[server(1, "a")]),
             ["b", "n1", "n2"],
-            "a name stays when the others go"
+            "the name is kept when the other servers leave"
         );
     }
 
     #[test]
-    fn equal_member_names_fall_back_to_the_peer_address() {
-        let named = |number, name: &str| Server { member_name: name.into(), ..server(number, "a") };
-        let nodes = list(&mut Machine::new(), &[named(1, "a"), named(2, "x"), named(3, "x")]);
+    fn duplicate_member_names_fall_back_to_peer_address() {
+        let named = |number, name: &str| ServerInfo { member_name: name.into(), ..server(number, "a") };
+        let nodes = register_all(&mut Machine::new(), &[named(1, "a"), named(2, "x"), named(3, "x")]);
         assert_eq!(nodes, ["10.0.0.1:8300", "10.0.0.3:8300", "x"]);
     }
 
     #[test]
-    fn a_restored_backup_leaves_the_name_to_the_new_server() {
+    fn new_server_takes_over_name_from_restored_backup() {
         let mut machine = Machine::new();
-        list(&mut machine, &[server(1, "a")]);
-        assert_eq!(list(&mut machine, &[server(2, "a")]), ["a"]);
+        register_all(&mut machine, &[server(1, "a")]);
+        assert_eq!(register_all(&mut machine, &[server(2, "a")]), ["a"]);
         assert_eq!(machine.node("a").unwrap().address, "10.0.0.2");
     }
 
     #[test]
-    fn a_failed_voter_stays_listed_and_a_failed_non_voter_does_not() {
+    fn failed_voter_stays_registered_but_learner_is_removed() {
         let mut machine = Machine::new();
-        list(&mut machine, &[server(1, "a"), server(2, "a")]);
-        commands_then(&mut machine, |machine| plan_failure(machine, &listings(machine)[0], true));
-        commands_then(&mut machine, |machine| plan_failure(machine, &listings(machine)[1], false));
-        let left: Vec<_> =
-            listings(&machine).into_iter().map(|listing| (listing.node, listing.is_alive)).collect();
-        assert_eq!((left, machine.nodes_count()), (vec![("n1".to_owned(), false)], 2));
+        register_all(&mut machine, &[server(1, "a"), server(2, "a")]);
+        plan_and_apply(&mut machine, |machine| plan_failure(machine, &server_records(machine)[0], true));
+        plan_and_apply(&mut machine, |machine| plan_failure(machine, &server_records(machine)[1], false));
+        let remaining: Vec<_> =
+            server_records(&machine).into_iter().map(|record| (record.node, record.is_alive)).collect();
+        assert_eq!((remaining, machine.nodes_count()), (vec![("n1".to_owned(), false)], 2));
     }
 }

@@ -1,4 +1,4 @@
-//! The registry's operations, without HTTP and without SQL.
+//! The registry's operations, independent of HTTP and storage.
 
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -11,119 +11,122 @@ use seawall_policy::{Clock, Mono, Rng, Wall};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
-use crate::leases::{REAP_EVERY, TICK};
+use crate::leases::{REAP_INTERVAL, TICK};
 use crate::machine::{Command, Machine, Registration, Reply, ServiceSpec, Status, Topic};
 use crate::metrics::Metrics;
-use crate::read::{Read, View, look};
-use crate::servers::{Liveness, Server};
+use crate::result::{ReadQuery, ReadResult, evaluate};
+use crate::servers::{Liveness, ServerInfo};
 use crate::state::State;
-use crate::storage::{Log, Refused};
+use crate::storage::{RaftError, RaftLog};
 
 mod agent;
 mod lock_delay;
 mod locks;
 
-pub use locks::Transacted;
+pub use locks::TransactionResult;
 
-/// The name and id under which the registry lists itself.
+/// The name and id of the registry's own service.
 pub const OWN_SERVICE: &str = "consul";
-/// The check of the registry's own node; clients that guard a session name it.
+/// The check on the registry's own nodes; sessions refer to it by name.
 pub const OWN_CHECK: &str = "serfHealth";
-/// A wait grows by at most its sixteenth (Consul's jitter).
-const JITTER: u32 = 16;
-/// Checks there may be for each instance there may be; most have one.
+/// Jitter adds at most 1/16 to a wait, as in Consul.
+const JITTER_DIVISOR: u32 = 16;
+/// Checks allowed per allowed instance; most instances have one.
 const CHECKS_PER_INSTANCE: usize = 4;
-/// Bytes of memory a key takes besides itself and its value: without counting them, millions of empty values would
-/// pass for nothing.
-const KEY_COST: u64 = 128;
+/// Memory overhead per key, in bytes. Without it, millions of empty values would not count against the limit.
+const KEY_OVERHEAD_BYTES: u64 = 128;
 
-/// How much may be registered; one more is refused in words.
+/// Capacity limits; a write beyond them is rejected with an error.
 #[derive(Debug, Clone, Copy)]
-pub struct Bounds {
-    /// Service instances, and nodes, and a few times as many checks.
+pub struct CapacityLimits {
+    /// Maximum instances, and also nodes. Checks may be `CHECKS_PER_INSTANCE` times this.
     pub instances_max: usize,
-    /// Bytes of keys with their values and what keeping them costs.
+    /// Maximum bytes of keys and values, including per-key overhead.
     pub kv_bytes_max: u64,
 }
 
-/// Why an operation was not done.
+/// Why a registry operation failed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Denied {
+pub enum RegistryError {
     /// There is no service with this id.
     NoService(String),
     /// There is no check with this id.
     NoCheck(String),
-    /// The check is not one that its owner reports on.
+    /// The check is not a TTL check.
     NotTtl(String),
-    /// A check names a service that is not registered.
-    Orphan(String),
-    /// It is the registry's own entry.
-    Own,
+    /// A check refers to a service that is not registered.
+    #[serde(rename = "Orphan")]
+    OrphanCheck(String),
+    /// The target is the registry's own node, service or check.
+    #[serde(rename = "Own")]
+    Reserved,
     /// There is no session with this id.
     NoSession(String),
-    /// It cannot be done, in Consul's words.
+    /// The request is invalid; the message follows Consul's.
     Invalid(String),
-    /// A bound is reached.
+    /// A capacity limit is reached.
     Full(String),
-    /// There is no node of this id, name or address.
+    /// No Raft member has this id, name or address.
     NoMember(String),
-    /// What was given is no backup that can be restored.
-    NoSnapshot(String),
-    /// The log did not take the change.
-    Refused(Refused),
+    /// The uploaded data is not a restorable backup.
+    #[serde(rename = "NoSnapshot")]
+    InvalidSnapshot(String),
+    /// The Raft request failed.
+    #[serde(rename = "Refused")]
+    Raft(RaftError),
 }
 
-impl From<Refused> for Denied {
-    fn from(refused: Refused) -> Denied {
-        Denied::Refused(refused)
+impl From<RaftError> for RegistryError {
+    fn from(error: RaftError) -> RegistryError {
+        RegistryError::Raft(error)
     }
 }
 
-/// The registry.
+/// The registry service: validates operations and proposes them to the Raft log.
 pub struct Registry {
     pub(crate) state: Arc<State>,
-    pub(crate) log: Log,
-    bounds: Bounds,
+    pub(crate) log: RaftLog,
+    limits: CapacityLimits,
     clock: Arc<dyn Clock>,
     pub(crate) tasks: Tasks,
-    /// The last term in which this node kept the deadlines.
-    pub(crate) led: Mutex<u64>,
+    /// The last term in which this node reset the leases as leader.
+    pub(crate) lease_term: Mutex<u64>,
     pub(crate) rng: Mutex<Rng>,
     pub(crate) liveness: tokio::sync::Mutex<Liveness>,
     lock_stripes: Box<lock_delay::Stripes>,
-    /// An injected fault, for the drill's negative control.
+    /// Failpoint for the drill's negative control.
     ignores_lock_delay: bool,
     /// Whether this server has caught up with a leader since it started.
     pub(crate) has_caught_up: AtomicBool,
-    /// True while no leader has been heard from for longer than an election should take.
+    /// True while there has been no leader contact for longer than an election should take.
     leader_lost: watch::Sender<bool>,
-    /// Who this registry is.
-    pub me: Server,
-    /// What it counts.
+    /// This server's identity.
+    pub me: ServerInfo,
+    /// The registry's metrics.
     pub metrics: Metrics,
 }
 
 impl Registry {
-    /// A registry over a state and the log that drives it.
+    /// Creates the service from the state and the Raft log that updates it.
     #[must_use]
     pub fn new(
-        (state, log): (Arc<State>, Log),
-        me: Server,
-        bounds: Bounds,
+        (state, log): (Arc<State>, RaftLog),
+        me: ServerInfo,
+        limits: CapacityLimits,
         host: &Host,
         metrics: Metrics,
     ) -> Arc<Registry> {
         let (clock, tasks) = (host.clock.clone(), host.tasks.clone());
-        // Sessions are named from it: neither an earlier start nor another node may draw the same ids.
+        // Seeds session ids, which must differ across restarts and nodes.
         let seed = host.seed ^ clock.wall().0 as u64 ^ xxhash_rust::xxh3::xxh3_64(me.id.as_bytes());
         let rng = Mutex::new(Rng::new(seed));
         Arc::new(Registry {
             state,
             log,
-            bounds,
+            limits,
             clock,
             tasks,
-            led: Mutex::default(),
+            lease_term: Mutex::default(),
             rng,
             liveness: tokio::sync::Mutex::default(),
             lock_stripes: Box::new(std::array::from_fn(|_| tokio::sync::Mutex::default())),
@@ -135,184 +138,186 @@ impl Registry {
         })
     }
 
-    /// Registers anything on any node.
+    /// Registers a node, service or checks in the catalog.
     ///
     /// # Errors
-    /// See [`Denied`].
-    pub async fn register(&self, mut registration: Registration) -> Result<(), Denied> {
-        registration.node.name = self.stored_spelling(registration.node.name);
+    /// See [`RegistryError`].
+    pub async fn register(&self, mut registration: Registration) -> Result<(), RegistryError> {
+        registration.node.name = self.canonical_node_name(registration.node.name);
         if self.is_registry_node(&self.state.machine(), &registration.node.name) {
-            // The node itself describes only what is there.
+            // Only the server itself may update its node.
             registration.skip_node_update = true;
-            let names_own = registration.service.as_ref().is_some_and(|service| service.id == OWN_SERVICE);
-            if names_own || registration.checks.iter().any(|check| check.id == OWN_CHECK) {
-                return Err(Denied::Own);
+            let is_own_service =
+                registration.service.as_ref().is_some_and(|service| service.id == OWN_SERVICE);
+            if is_own_service || registration.checks.iter().any(|check| check.id == OWN_CHECK) {
+                return Err(RegistryError::Reserved);
             }
         }
-        self.check_room(&registration)?;
+        self.check_catalog_capacity(&registration)?;
         match self.propose(Command::Register(Box::new(registration))).await? {
-            Reply::NoService(id) => Err(Denied::Orphan(id)),
+            Reply::NoService(id) => Err(RegistryError::OrphanCheck(id)),
             _ => Ok(()),
         }
     }
 
-    /// Deregisters a node, a service or a check anywhere; what is not there is gone already.
+    /// Deregisters a node, service or check. Succeeds if it does not exist.
     ///
     /// # Errors
-    /// See [`Denied`].
-    pub async fn deregister(&self, mut command: Command) -> Result<(), Denied> {
+    /// See [`RegistryError`].
+    pub async fn deregister(&self, mut command: Command) -> Result<(), RegistryError> {
         let (node, is_reserved) = match &mut command {
             Command::DeregisterNode { node } => (node, true),
             Command::DeregisterService { node, id } => (node, id == OWN_SERVICE),
             Command::DeregisterCheck { node, id } => (node, id == OWN_CHECK),
-            _ => return Err(Denied::Invalid("not a deregistration".to_owned())),
+            _ => return Err(RegistryError::Invalid("not a deregistration".to_owned())),
         };
-        *node = self.stored_spelling(std::mem::take(node));
+        *node = self.canonical_node_name(std::mem::take(node));
         if is_reserved && self.is_registry_node(&self.state.machine(), node) {
-            return Err(Denied::Own);
+            return Err(RegistryError::Reserved);
         }
         self.propose(command).await.map(drop)
     }
 
-    /// A node's name as the catalog has it, if it has the node in another case.
-    fn stored_spelling(&self, node: String) -> String {
+    /// The node's name as stored in the catalog, matched case-insensitively.
+    fn canonical_node_name(&self, node: String) -> String {
         self.state.machine().node_ignoring_case(&node).map_or(node, |stored| stored.name.clone())
     }
 
-    /// Whether the node stands for this server, or for another one that is alive.
+    /// Whether the node represents this server or another live one.
     fn is_registry_node(&self, machine: &Machine, node: &str) -> bool {
         let is_alive = || machine.check(node, OWN_CHECK).is_some_and(|check| check.status == Status::Passing);
         node == self.me.node_name || (machine.service(node, OWN_SERVICE).is_some() && is_alive())
     }
 
-    /// Writes a key. False when the `cas` index did not match.
+    /// Writes a key. Returns false if the `cas` index did not match.
     ///
     /// # Errors
-    /// See [`Denied`].
+    /// See [`RegistryError`].
     pub async fn put(
         &self,
         key: String,
         value: Vec<u8>,
         flags: u64,
         cas: Option<u64>,
-    ) -> Result<bool, Denied> {
-        self.check_kv_room([(key.as_str(), value.len())])?;
+    ) -> Result<bool, RegistryError> {
+        self.check_kv_capacity([(key.as_str(), value.len())])?;
         Ok(self.propose(Command::Put { key, value, flags, cas }).await? == Reply::Done)
     }
 
-    /// Deletes a key. False when the `cas` index did not match.
+    /// Deletes a key. Returns false if the `cas` index did not match.
     ///
     /// # Errors
-    /// See [`Denied`].
-    pub async fn delete(&self, key: String, cas: Option<u64>) -> Result<bool, Denied> {
+    /// See [`RegistryError`].
+    pub async fn delete(&self, key: String, cas: Option<u64>) -> Result<bool, RegistryError> {
         Ok(self.propose(Command::Delete { key, cas }).await? == Reply::Done)
     }
 
     /// Deletes all keys with a prefix.
     ///
     /// # Errors
-    /// See [`Denied`].
-    pub async fn delete_tree(&self, prefix: String) -> Result<(), Denied> {
+    /// See [`RegistryError`].
+    pub async fn delete_tree(&self, prefix: String) -> Result<(), RegistryError> {
         self.propose(Command::DeleteTree { prefix }).await.map(drop)
     }
 
-    /// The index of what `topic` names, and the highest there is.
+    /// The index of `topic`, and the latest index overall.
     #[must_use]
     pub fn index_of(&self, topic: &Topic) -> (u64, u64) {
         let machine = self.state.machine();
         (machine.index_of(topic), machine.index())
     }
 
-    /// The highest index there is.
+    /// The latest index.
     #[must_use]
     pub fn index(&self) -> u64 {
         self.state.machine().index()
     }
 
-    /// The content of an answer with its index, both of the same moment.
+    /// Evaluates a query; the index and the result come from the same state.
     #[must_use]
-    pub fn look(&self, read: &Read) -> (u64, View) {
+    pub fn evaluate(&self, read: &ReadQuery) -> (u64, ReadResult) {
         let machine = self.state.machine();
-        (machine.index_of(&read.topic()), look(&machine, read))
+        (machine.index_of(&read.topic()), evaluate(&machine, read))
     }
 
-    /// Waits while `still` holds, until `patience` is over or the registry stops. With `needs_leader` the wait also ends
-    /// when the leader stays lost.
+    /// Waits while `is_unchanged` holds, until `timeout` or shutdown. With `needs_leader` the wait also ends
+    /// when the leader is lost.
     ///
     /// # Errors
-    /// [`Full`] when too many wait already.
+    /// [`Full`] if the watcher limit is reached.
     pub async fn wait_while(
         &self,
         topic: &Topic,
-        patience: Duration,
+        timeout: Duration,
         needs_leader: bool,
-        still: impl Fn() -> bool,
+        is_unchanged: impl Fn() -> bool,
     ) -> Result<(), Full> {
-        let refused = |_: &Full| {
-            self.metrics.watchers_refused.inc();
+        let count_rejection = |_: &Full| {
+            self.metrics.watchers_rejected.inc();
         };
-        let mut watcher = self.state.hub.listen(topic).inspect_err(refused)?;
-        let mut time = std::pin::pin!(self.tasks.sleep(patience));
+        let mut watcher = self.state.hub.subscribe(topic).inspect_err(count_rejection)?;
+        let mut timer = std::pin::pin!(self.tasks.sleep(timeout));
         let mut leader_lost = self.leader_lost.subscribe();
-        while still() {
+        while is_unchanged() {
             tokio::select! {
                 () = async { drop(leader_lost.wait_for(|is_lost| *is_lost).await) }, if needs_leader => break,
-                () = watcher.woken() => {}
-                _ = &mut time => break,
+                () = watcher.changed() => {}
+                _ = &mut timer => break,
             }
         }
         Ok(())
     }
 
-    /// Whether this server has no leader, or has not heard from it for too long.
+    /// Whether this server has no leader, or no recent contact with it.
     #[must_use]
     pub fn has_lost_leader(&self) -> bool {
         !self.has_leader() || *self.leader_lost.borrow()
     }
 
-    /// The time now.
+    /// The current monotonic time.
     #[must_use]
     pub fn now(&self) -> Mono {
         self.clock.now()
     }
 
-    /// The same as people read it.
+    /// The current wall-clock time.
     #[must_use]
     pub fn wall(&self) -> Wall {
         self.clock.wall()
     }
 
-    /// Whether a stop was asked for.
+    /// Whether shutdown has begun.
     #[must_use]
     pub fn is_stopping(&self) -> bool {
         self.tasks.is_stopping()
     }
 
-    /// A wait with up to a sixteenth more, so that clients who came together do not come back together.
+    /// Adds up to 1/16 of jitter, so clients that arrived together do not return together.
     #[must_use]
     pub fn jittered(&self, wait: Duration) -> Duration {
         let mut rng = self.rng.lock().unwrap_or_else(PoisonError::into_inner);
-        wait + (wait / JITTER).mul_f64(rng.unit())
+        wait + (wait / JITTER_DIVISOR).mul_f64(rng.unit())
     }
 
-    /// Turns checks critical whose time ran out, and reaps what stayed critical. Ends blocking reads once
-    /// the leader has been silent for `leader_timeout`. Runs until a stop.
-    pub async fn keep_time(self: Arc<Self>, leader_timeout: Duration) {
-        let (mut reap_at, mut snapshots) = (self.clock.now() + REAP_EVERY, 0);
+    /// Expires TTLs, reaps critical services, and ends blocking queries after `leader_timeout` without leader
+    /// contact. Runs until shutdown.
+    pub async fn run_timers(self: Arc<Self>, leader_timeout: Duration) {
+        let (mut reap_at, mut snapshots) = (self.clock.now() + REAP_INTERVAL, 0);
         while self.tasks.sleep(TICK).await {
-            // Who does not lead hears no heartbeats, and has nothing to say about who is silent.
-            let is_leader = self.takes_charge();
+            // Only the leader receives heartbeats, so only it may expire leases.
+            let is_leader = self.sync_leadership();
             if is_leader {
                 self.expire();
             }
-            let is_lost = !is_leader && self.log.node.last_contact().is_none_or(|ago| ago > leader_timeout);
+            let is_lost =
+                !is_leader && self.log.node.last_contact().is_none_or(|elapsed| elapsed > leader_timeout);
             self.leader_lost.send_if_modified(|was_lost| std::mem::replace(was_lost, is_lost) != is_lost);
-            self.metrics.watchers.set(self.state.hub.waiting() as i64);
-            self.metrics.followers.set(self.log.node.followers() as i64);
-            let taken = self.log.node.snapshots();
-            self.metrics.snapshots.inc_by(taken - std::mem::replace(&mut snapshots, taken));
+            self.metrics.watchers.set(self.state.hub.watcher_count() as i64);
+            self.metrics.learners.set(self.log.node.learner_count() as i64);
+            let total = self.log.node.snapshots();
+            self.metrics.snapshots.inc_by(total - std::mem::replace(&mut snapshots, total));
             if is_leader && self.clock.now() >= reap_at {
-                reap_at = self.clock.now() + REAP_EVERY;
+                reap_at = self.clock.now() + REAP_INTERVAL;
                 self.reap();
             }
         }
@@ -323,13 +328,13 @@ impl Registry {
         let mut leases = self.state.leases();
         let due = {
             let machine = self.state.machine();
-            self.metrics.instances.set(machine.instances() as i64);
+            self.metrics.instances.set(machine.instances_count() as i64);
             self.metrics.sessions.set(machine.sessions_count() as i64);
             leases.due(&machine, now)
         };
         for command in due {
-            // Its place in the order is all we need: what does not get to the disk is due again.
-            match self.log.decide(&command) {
+            // No need to wait for the commit: an expiry that is not applied becomes due again.
+            match self.log.submit_as_leader(&command) {
                 Ok(pending) => {
                     match command {
                         Command::DestroySession { .. } => self.metrics.sessions_expired.inc(),
@@ -337,28 +342,28 @@ impl Registry {
                     };
                     drop(pending);
                 }
-                Err(_) => leases.postpone(command, now),
+                Err(_) => leases.requeue(command, now),
             }
         }
     }
 
-    /// Asks for it and does not wait: a disk that is slow must not stop the clock, which would take that for a
-    /// pause of its own and let nobody expire.
+    /// Proposes the deregistrations without waiting. Blocking on a slow disk would look like a process pause
+    /// and reset every TTL.
     fn reap(&self) {
         let overdue = {
             let leases = self.state.leases();
             leases.reap(&self.state.machine(), self.clock.now())
         };
         let submit = |command: Command| {
-            let pending = self.log.decide(&command).ok()?;
+            let pending = self.log.submit_as_leader(&command).ok()?;
             Some((command, pending))
         };
-        let asked: Vec<_> = overdue.into_iter().map_while(submit).collect();
+        let proposals: Vec<_> = overdue.into_iter().map_while(submit).collect();
         let reaped = self.metrics.reaped.clone();
-        self.tasks.vital("registry reaping", async move {
-            for (command, pending) in asked {
-                // Any other answer: it recovered, or will be overdue at the next look as well.
-                if let Ok(Reply::Done) = pending.done().await {
+        self.tasks.critical("registry reaping", async move {
+            for (command, pending) in proposals {
+                // Otherwise the service recovered, or the next round reaps it.
+                if let Ok(Reply::Done) = pending.applied().await {
                     reaped.inc();
                     tracing::info!(?command, "service deregistered after being critical too long");
                 }
@@ -366,48 +371,53 @@ impl Registry {
         });
     }
 
-    /// Refuses values there is no room for. One that is no longer than what is there always fits.
-    fn check_kv_room<'a>(&self, writes: impl IntoIterator<Item = (&'a str, usize)>) -> Result<(), Denied> {
-        let (machine, max) = (self.state.machine(), self.bounds.kv_bytes_max);
+    /// Rejects writes that exceed the KV size limit. A value no longer than the current one always fits.
+    fn check_kv_capacity<'a>(
+        &self,
+        writes: impl IntoIterator<Item = (&'a str, usize)>,
+    ) -> Result<(), RegistryError> {
+        let (machine, max) = (self.state.machine(), self.limits.kv_bytes_max);
         let growth = |(key, len): (&str, usize)| match machine.key(key) {
             Some(old) => len.saturating_sub(old.value.len()) as u64,
-            None => (key.len() + len) as u64 + KEY_COST,
+            None => (key.len() + len) as u64 + KEY_OVERHEAD_BYTES,
         };
-        let more: u64 = writes.into_iter().map(growth).sum();
+        let added: u64 = writes.into_iter().map(growth).sum();
         let (keys, bytes) = machine.kv_size();
-        if more > 0 && bytes + keys as u64 * KEY_COST + more > max {
-            return Err(Denied::Full(format!("keys and values may take {max} bytes; delete some first")));
+        if added > 0 && bytes + keys as u64 * KEY_OVERHEAD_BYTES + added > max {
+            return Err(RegistryError::Full(format!(
+                "KV store is full (limit: {max} bytes); delete some keys first"
+            )));
         }
         Ok(())
     }
 
-    /// Refuses what would be one too many; what exists already may always be changed.
-    fn check_room(&self, registration: &Registration) -> Result<(), Denied> {
+    /// Rejects a registration that exceeds a catalog limit. Existing records can always be updated.
+    fn check_catalog_capacity(&self, registration: &Registration) -> Result<(), RegistryError> {
         let machine = self.state.machine();
         let node = &registration.node.name;
         let is_new = |service: &&ServiceSpec| machine.service(node, &service.id).is_none();
-        let more = More {
+        let added = CatalogGrowth {
             nodes: usize::from(machine.node(node).is_none()),
             instances: registration.service.iter().filter(is_new).count(),
             checks: registration.checks.iter().filter(|c| machine.check(node, &c.id).is_none()).count(),
         };
-        self.check_more(&machine, &more)
+        self.check_growth(&machine, &added)
     }
 
-    fn check_more(&self, machine: &Machine, more: &More) -> Result<(), Denied> {
-        let max = self.bounds.instances_max;
-        let bounds = [
-            ("nodes", machine.nodes_count(), more.nodes, max),
-            ("instances", machine.instances(), more.instances, max),
-            ("checks", machine.checks_count(), more.checks, max.saturating_mul(CHECKS_PER_INSTANCE)),
+    fn check_growth(&self, machine: &Machine, added: &CatalogGrowth) -> Result<(), RegistryError> {
+        let max = self.limits.instances_max;
+        let limits = [
+            ("nodes", machine.nodes_count(), added.nodes, max),
+            ("instances", machine.instances_count(), added.instances, max),
+            ("checks", machine.checks_count(), added.checks, max.saturating_mul(CHECKS_PER_INSTANCE)),
         ];
-        match bounds.into_iter().find(|(_, now, more, max)| *more > 0 && now + more > *max) {
-            Some((what, _, _, max)) => Err(full(what, max)),
+        match limits.into_iter().find(|(_, count, added, max)| *added > 0 && count + added > *max) {
+            Some((kind, _, _, max)) => Err(capacity_error(kind, max)),
             None => Ok(()),
         }
     }
 
-    async fn propose(&self, command: Command) -> Result<Reply, Denied> {
+    async fn propose(&self, command: Command) -> Result<Reply, RegistryError> {
         let start = self.clock.now();
         let reply = self.log.propose(&command).await?;
         self.metrics.propose_seconds.observe(self.clock.now().since(start).as_secs_f64());
@@ -415,14 +425,14 @@ impl Registry {
     }
 }
 
-/// What a change would add to the catalogue.
+/// The records a change would add to the catalog.
 #[derive(Default)]
-struct More {
+struct CatalogGrowth {
     nodes: usize,
     instances: usize,
     checks: usize,
 }
 
-fn full(what: &str, max: usize) -> Denied {
-    Denied::Full(format!("the registry holds {max} {what} and takes no more"))
+fn capacity_error(kind: &str, max: usize) -> RegistryError {
+    RegistryError::Full(format!("the registry has reached its limit of {max} {kind}"))
 }

@@ -1,11 +1,12 @@
-//! What happens to every request, outermost first.
+//! The HTTP request stack, outermost layer first.
 //!
-//! 1. The server's own pages, limits on heads and connections, and (on an exposed address) the token for writes.
-//! 2. Admission: a request too many is refused before it is parsed. A client that waits for a change gives its
-//!    place back as soon as it waits and is counted as a watcher instead, under a bound of its own.
-//! 3. The body, within a limit and a time.
-//! 4. The API: parse, call, encode. No deadline layer: waiting ten minutes is what a blocking query is for, and
-//!    a write's time is bounded by the store.
+//! 1. Operational endpoints, limits on request heads and connections, and the write token on an exposed
+//!    address.
+//! 2. Admission control: excess requests are rejected before parsing. A blocking query releases its permit
+//!    when it starts waiting and counts against the watcher limit instead.
+//! 3. The request body, with a size limit and a timeout.
+//! 4. The API: parse, execute, encode. There is no deadline layer: a blocking query may wait ten minutes, and
+//!    the Raft node bounds the duration of a write.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,19 +20,20 @@ use tokio::sync::watch;
 use crate::api::Api;
 use crate::config::Config;
 
-/// The registry's HTTP port.
+/// Builds the registry's HTTP server.
 #[must_use]
 pub fn server(config: &Config, api: Arc<Api>, state: watch::Receiver<State>, host: &Host) -> Server<Api> {
     Server {
         exchange: api.clone(),
         general: api.router(),
         admission: Admission::new(config.in_flight_max, &host.metrics),
-        // Watchers keep their connections, so both bounds together are how many there may be.
+        // Watchers hold their connections, so the limit is the sum of both.
         limits: Limits {
             connections_max: config.in_flight_max.saturating_add(config.watchers_max),
-            // A watcher waits for minutes; one that has left must give its place back at once.
+            // A watcher waits for minutes; a disconnected one must release its permit at once.
             half_close: false,
-            // Longer than Go's clients keep an idle connection (90 s): a heartbeat that meets its end is not sent again.
+            // Longer than the idle timeout of Go's clients (90 s), which do not retry a heartbeat that races
+            // with the close.
             head_timeout: Duration::from_secs(120),
             ..Limits::default()
         },

@@ -1,204 +1,209 @@
-//! The order of commands, agreed on and made durable: the only file that knows the bytes.
+//! Connects the state machine to the Raft log, and encodes commands and snapshots.
 //!
-//! Whoever wants a change submits a [`Command`] and hears back when a majority of nodes has it on disk and this node has
-//! applied it. What "a majority" and "in order" take is `seawall-consensus`'s business; here commands and states become
-//! bytes and come back.
+//! A caller submits a [`Command`] and gets the reply once a quorum has it on disk and this node has applied
+//! it. Replication itself is in `seawall-consensus`.
 //!
-//! Both are MessagePack with the names of fields, after a byte that says the format: fields can be added as in JSON, and a
-//! value costs its own bytes, not a third more and the work of turning it into text and back on every node.
+//! Commands and snapshots are a format version byte followed by MessagePack with field names. Fields can be
+//! added as in JSON, but binary values avoid base64, which costs a third more space and CPU on every node.
 
 use std::io::{BufWriter, Write};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
-use seawall_consensus::message::Refused as NotTaken;
-use seawall_consensus::node::{Asked, Pending as Agreeing};
+use seawall_consensus::message::Rejection as NotTaken;
+use seawall_consensus::node::{IncomingCall, Pending as Agreeing};
 use seawall_consensus::recovery::is_empty;
-use seawall_consensus::{Broken, Image, Machine as Agreed, Node, Part, Secret, Undone};
+use seawall_consensus::{
+    Node, NodeConfig, ReplicaError, RequestError, Secret, SnapshotWriter, StateMachine as Agreed,
+};
 use seawall_net::host::Host;
 use seawall_net::listeners::Bound;
 use seawall_store::Files;
 use serde::{Deserialize, Serialize};
 
-use crate::earlier::{self, EarlierError};
+use crate::legacy::{self, LegacyError};
 use crate::machine::{Command, Machine, Reply};
 use crate::metrics::Metrics;
 use crate::state::State;
 
-/// Where the log lies in the data folder.
-pub(crate) const FOLDER: &str = "registry";
-/// The format of commands and states. Newer builds read older ones, never the reverse.
+/// The Raft log's subdirectory in the data directory.
+pub(crate) const RAFT_DIR: &str = "registry";
+/// Format version of commands and snapshots. Newer builds read older formats, never the reverse.
 const FORMAT: u8 = 2;
-/// What builds before the cluster wrote: the same in JSON.
+/// The legacy format: the same structures as JSON.
 const FORMAT_JSON: u8 = 1;
 
-/// Confirmed changes that a registry with a planted fault has not begun to write.
-const KEPT_BACK: usize = 8;
+/// How many acknowledged writes the `ack-before-commit` failpoint withholds from the log.
+const WITHHELD_MAX: usize = 8;
 
-/// Why the registry's data could not be used.
+/// Why the registry's data could not be opened.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum OpenError {
-    /// The log.
+    /// The Raft log could not be opened.
     #[error(transparent)]
-    Log(#[from] Broken),
-    /// What an earlier build left.
+    Log(#[from] ReplicaError),
+    /// The legacy database could not be imported.
     #[error(transparent)]
-    Earlier(#[from] EarlierError),
+    Legacy(#[from] LegacyError),
 }
 
-/// Why a change was not made, or is not known to be.
+/// Why a Raft request failed or has an unknown outcome.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
-pub enum Refused {
-    /// Too many are waiting.
-    #[error("the registry has more writes waiting than it takes; try again")]
+pub enum RaftError {
+    /// Too many requests are pending.
+    #[error("too many pending writes; try again")]
     Busy,
-    /// Nobody leads: fewer than a majority of the nodes can be reached. Nothing was done.
+    /// There is no leader, because no quorum is reachable. Nothing was written.
     #[error("No cluster leader")]
     NoLeader,
-    /// More bytes than one command may have.
-    #[error("the change is larger than the registry takes at once")]
+    /// The command exceeds the maximum entry size.
+    #[error("the write exceeds the maximum log entry size")]
     TooLarge,
-    /// The leader was lost while it was at it: the change may or may not have been made.
-    #[error("the leader was lost while it made the change: it may have been made or not")]
-    Unsettled,
+    /// The leader was lost during the write, which may or may not have been applied.
+    #[error("leader lost during the write; it may or may not have been applied")]
+    #[serde(rename = "Unsettled")]
+    OutcomeUnknown,
 }
 
-impl From<Undone> for Refused {
-    fn from(undone: Undone) -> Refused {
-        match undone {
-            Undone::Refused(NotTaken::Busy) => Refused::Busy,
-            Undone::Refused(NotTaken::TooLarge) => Refused::TooLarge,
-            Undone::Refused(_) => Refused::NoLeader,
-            Undone::Unknown => Refused::Unsettled,
+impl From<RequestError> for RaftError {
+    fn from(error: RequestError) -> RaftError {
+        match error {
+            RequestError::Rejected(NotTaken::Busy) => RaftError::Busy,
+            RequestError::Rejected(NotTaken::TooLarge) => RaftError::TooLarge,
+            RequestError::Rejected(_) => RaftError::NoLeader,
+            RequestError::OutcomeUnknown => RaftError::OutcomeUnknown,
         }
     }
 }
 
-/// The agreed order of commands. Cheap to clone.
+/// A handle to the Raft log. Cheap to clone.
 #[derive(Clone)]
-pub struct Log {
-    /// This node of the cluster.
+pub struct RaftLog {
+    /// The local Raft node.
     pub node: Node<Reply>,
-    /// Planted: changes that were confirmed and are still kept back.
-    kept_back: Option<Arc<Mutex<Vec<Bytes>>>>,
+    /// Failpoint: writes acknowledged but not yet submitted.
+    withheld: Option<Arc<Mutex<Vec<Bytes>>>>,
 }
 
-/// A change on its way.
-#[must_use = "nothing is durable before this was awaited"]
-pub struct Pending(Option<Agreeing<Reply>>);
+/// A proposed command that is not yet applied.
+#[must_use = "the command is not known to be durable until `applied` returns"]
+pub struct Proposal(Option<Agreeing<Reply>>);
 
-impl Pending {
-    /// Waits until the command is durable and applied here.
+impl Proposal {
+    /// Waits until the command is committed and applied on this node.
     ///
     /// # Errors
-    /// See [`Refused`]; only [`Refused::Unsettled`] leaves open whether it was done.
-    pub async fn done(self) -> Result<Reply, Refused> {
+    /// See [`RaftError`]; only [`RaftError::OutcomeUnknown`] leaves open whether it was applied.
+    pub async fn applied(self) -> Result<Reply, RaftError> {
         match self.0 {
-            Some(agreeing) => Ok(agreeing.applied().await?),
+            Some(pending) => Ok(pending.applied().await?),
             None => Ok(Reply::Done),
         }
     }
 }
 
-impl Log {
-    /// Hands a command over, at once: of two calls while this node leads, the earlier is applied first.
+impl RaftLog {
+    /// Submits a command without waiting. While this node leads, commands are applied in submission order.
     ///
     /// # Errors
-    /// [`Refused::Busy`]; nothing was done then.
-    pub fn submit(&self, command: &Command) -> Result<Pending, Refused> {
-        let Some(kept_back) = &self.kept_back else {
+    /// [`RaftError::Busy`]; the command was not submitted.
+    pub fn submit(&self, command: &Command) -> Result<Proposal, RaftError> {
+        let Some(withheld) = &self.withheld else {
             let submitted = self.node.submit(encode(command));
-            return Ok(Pending(Some(submitted.map_err(|refused| Refused::from(Undone::from(refused)))?)));
+            return Ok(Proposal(Some(
+                submitted.map_err(|rejection| RaftError::from(RequestError::from(rejection)))?,
+            )));
         };
-        let mut kept_back = kept_back.lock().unwrap_or_else(PoisonError::into_inner);
-        kept_back.push(encode(command));
-        if kept_back.len() > KEPT_BACK {
-            kept_back.drain(..).for_each(|command| drop(self.node.submit(command)));
+        let mut withheld = withheld.lock().unwrap_or_else(PoisonError::into_inner);
+        withheld.push(encode(command));
+        if withheld.len() > WITHHELD_MAX {
+            withheld.drain(..).for_each(|command| drop(self.node.submit(command)));
         }
-        Ok(Pending(None))
+        Ok(Proposal(None))
     }
 
-    /// Hands over what this node decided as the keeper of the deadlines. Another leader has heard what this one has not.
+    /// Submits a command that is valid only in this node's current term as leader, such as an expiry: a later
+    /// leader may have received newer heartbeats.
     ///
     /// # Errors
-    /// [`Refused::Busy`], or [`Refused::NoLeader`] where this node does not lead.
-    pub fn decide(&self, command: &Command) -> Result<Pending, Refused> {
-        let term = self.node.leads().ok_or(Refused::NoLeader)?;
-        let decided = self.node.decide(encode(command), term);
-        Ok(Pending(Some(decided.map_err(|refused| Refused::from(Undone::from(refused)))?)))
+    /// [`RaftError::Busy`], or [`RaftError::NoLeader`] if this node is not the leader.
+    pub fn submit_as_leader(&self, command: &Command) -> Result<Proposal, RaftError> {
+        let term = self.node.leader_term().ok_or(RaftError::NoLeader)?;
+        let submitted = self.node.propose_in_term(encode(command), term);
+        Ok(Proposal(Some(submitted.map_err(|rejection| RaftError::from(RequestError::from(rejection)))?)))
     }
 
-    /// Hands a command over and waits until it is durable and applied here.
+    /// Submits a command and waits until it is committed and applied on this node.
     ///
     /// # Errors
-    /// See [`Refused`].
-    pub async fn propose(&self, command: &Command) -> Result<Reply, Refused> {
-        self.submit(command)?.done().await
+    /// See [`RaftError`].
+    pub async fn propose(&self, command: &Command) -> Result<Reply, RaftError> {
+        self.submit(command)?.applied().await
     }
 }
 
-/// Starts this node of the cluster on what lies in the data folder. Questions of other nodes, which only the leader can
-/// answer, come through the returned channel; the node stops when it is dropped.
+/// Starts the Raft node from the data directory. Requests forwarded by other nodes arrive on the returned
+/// channel; dropping it stops the node.
 ///
 /// # Errors
 /// See [`OpenError`].
 pub async fn open(
     state: &Arc<State>,
     files: &Files,
-    peers: (Part, Bound, Option<Secret>),
+    peers: (NodeConfig, Bound, Option<Secret>),
     host: &Host,
     metrics: &Metrics,
-) -> Result<(Log, tokio::sync::mpsc::Receiver<Asked>), OpenError> {
-    let (folder, (mut part, bound, secret)) = (files.folder().join(FOLDER), peers);
-    if part.votes
-        && is_empty(&folder)
-        && let Some(machine) = earlier::state(files, &host.tasks).await?
+) -> Result<(RaftLog, tokio::sync::mpsc::Receiver<IncomingCall>), OpenError> {
+    let (dir, (mut raft_config, bound, secret)) = (files.data_dir().join(RAFT_DIR), peers);
+    if raft_config.wants_vote
+        && is_empty(&dir)
+        && let Some(machine) = legacy::load(files, &host.tasks).await?
     {
         state.replace(machine);
-        part.founds = true;
+        raft_config.force_bootstrap = true;
     }
-    let machine = Replicated { state: state.clone(), metrics: metrics.clone() };
-    let (node, asked) =
-        seawall_consensus::node::start(&folder, machine, part, bound.listener, secret, host).await?;
-    let kept_back = host.plants.has("ack-before-commit").then(Arc::default);
-    Ok((Log { node, kept_back }, asked))
+    let machine = RaftStateMachine { state: state.clone(), metrics: metrics.clone() };
+    let (node, incoming_calls) =
+        seawall_consensus::node::start(&dir, machine, raft_config, bound.listener, secret, host).await?;
+    let withheld = host.plants.has("ack-before-commit").then(Arc::default);
+    Ok((RaftLog { node, withheld }, incoming_calls))
 }
 
-/// The machine behind a node of the cluster.
-pub struct Replicated {
-    /// What it drives.
+/// Adapts [`State`] to the Raft state machine trait.
+pub struct RaftStateMachine {
+    /// The state that commands are applied to.
     pub state: Arc<State>,
-    /// What it counts.
+    /// The registry's metrics.
     pub metrics: Metrics,
 }
 
-impl Agreed for Replicated {
+impl Agreed for RaftStateMachine {
     type Reply = Reply;
 
     fn apply(&mut self, commands: &[(u64, Bytes)]) -> Result<Vec<Reply>, String> {
-        let read = |(index, bytes): &(u64, Bytes)| Ok((*index, decode::<Command>(bytes)?));
-        let commands = commands.iter().map(read).collect::<Result<Vec<_>, String>>()?;
-        self.metrics.batch(commands.len());
+        let decode_entry = |(index, bytes): &(u64, Bytes)| Ok((*index, decode::<Command>(bytes)?));
+        let commands = commands.iter().map(decode_entry).collect::<Result<Vec<_>, String>>()?;
+        self.metrics.record_batch(commands.len());
         let replies = self.state.apply(&commands);
         let unreadable = replies.iter().find_map(|reply| match reply {
-            Reply::Unreadable(why) => Some(why.clone()),
+            Reply::Unreadable(reason) => Some(reason.clone()),
             _ => None,
         });
         unreadable.map_or(Ok(replies), Err)
     }
 
-    fn image(&self) -> Image {
-        image(self.state.machine().clone())
+    fn snapshot(&self) -> SnapshotWriter {
+        snapshot_writer(self.state.machine().clone())
     }
 
-    fn restore(&mut self, image: &[u8]) -> Result<(), String> {
-        self.state.replace(decode(image)?);
+    fn restore(&mut self, snapshot: &[u8]) -> Result<(), String> {
+        self.state.replace(decode(snapshot)?);
         Ok(())
     }
 
-    fn index(&self) -> u64 {
-        self.state.machine().place()
+    fn last_index(&self) -> u64 {
+        self.state.machine().log_index()
     }
 
     fn skip_to(&mut self, index: u64) {
@@ -208,8 +213,8 @@ impl Agreed for Replicated {
     }
 }
 
-/// Writes a state down.
-pub(crate) fn image(machine: Machine) -> Image {
+/// Returns a writer that encodes `machine` as a snapshot.
+pub(crate) fn snapshot_writer(machine: Machine) -> SnapshotWriter {
     Box::new(move |file| {
         let mut file = BufWriter::new(file);
         file.write_all(&[FORMAT])?;
@@ -218,24 +223,24 @@ pub(crate) fn image(machine: Machine) -> Image {
     })
 }
 
-/// A command as it stands in the log.
+/// Encodes a command for the log.
 #[must_use]
 pub fn encode(command: &Command) -> Bytes {
     let mut bytes = vec![FORMAT];
-    // Writing into memory cannot fail, and every type of ours knows its length.
-    rmp_serde::encode::write_named(&mut bytes, command).expect("commands can always be packed");
+    // Writing to memory cannot fail, and all our types have a known length.
+    rmp_serde::encode::write_named(&mut bytes, command).expect("commands are always serializable");
     bytes.into()
 }
 
-/// Reads a command or a state.
+/// Decodes a command or a snapshot.
 pub(crate) fn decode<T: serde::de::DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
     match bytes.split_first() {
         Some((&FORMAT, packed)) => rmp_serde::from_slice(packed).map_err(|error| error.to_string()),
         Some((&FORMAT_JSON, json)) => serde_json::from_slice(json).map_err(|error| error.to_string()),
-        Some((&found, _)) if found > FORMAT => {
-            Err(format!("it has format {found}; this build reads up to {FORMAT}: start the newer build"))
-        }
-        _ => Err("no known format".into()),
+        Some((&found, _)) if found > FORMAT => Err(format!(
+            "found format version {found}; this build reads up to {FORMAT}: start the newer build"
+        )),
+        _ => Err("unknown format version".into()),
     }
 }
 
@@ -244,21 +249,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_newer_format_is_refused_and_nonsense_is_named() {
-        let read = |bytes: &[u8]| decode::<Command>(bytes).unwrap_err();
-        assert!(read(&[FORMAT + 1, b'{', b'}']).contains("start the newer build"));
-        assert_eq!(read(&[]), "no known format");
-        assert!(read(&[FORMAT_JSON, b'{']).contains("EOF"));
-        assert!(!read(&[FORMAT, 0x81]).is_empty());
+    fn decode_rejects_newer_format_and_garbage() {
+        let decode_error = |bytes: &[u8]| decode::<Command>(bytes).unwrap_err();
+        assert!(decode_error(&[FORMAT + 1, b'{', b'}']).contains("start the newer build"));
+        assert_eq!(decode_error(&[]), "unknown format version");
+        assert!(decode_error(&[FORMAT_JSON, b'{']).contains("EOF"));
+        assert!(!decode_error(&[FORMAT, 0x81]).is_empty());
     }
 
     #[test]
-    fn a_command_comes_back_from_the_log() {
+    fn commands_round_trip_in_both_formats() {
         let command =
             Command::Put { key: "k".into(), value: vec![0, 255, b'"'], flags: u64::MAX, cas: Some(7) };
         assert_eq!(decode::<Command>(&encode(&command)).as_ref(), Ok(&command));
-        let mut earlier = vec![FORMAT_JSON];
-        serde_json::to_writer(&mut earlier, &command).unwrap();
-        assert_eq!(decode::<Command>(&earlier), Ok(command));
+        let mut legacy = vec![FORMAT_JSON];
+        serde_json::to_writer(&mut legacy, &command).unwrap();
+        assert_eq!(decode::<Command>(&legacy), Ok(command));
     }
 }

@@ -1,105 +1,105 @@
-//! Who waits for what, and how they are woken.
+//! Tracks blocking queries and wakes them when their topic changes.
 //!
-//! A waiting client costs its connection, a place, and one receiver: no copy of what it watches, no task of
-//! its own. Clients that wait for the same thing share one channel, so that a write looks up the few topics it
-//! touched and nothing else, however many are waiting for other things.
+//! A watcher costs its connection, a permit and one receiver: no copy of the data and no extra task. Watchers
+//! of one topic share a channel, so a write only looks up the topics it changed, however many other watchers
+//! there are.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use seawall_policy::inflight::{Full, Limit, Place};
+use seawall_policy::inflight::{Full, Limit, OwnedPermit};
 use tokio::sync::watch;
 
-use crate::machine::{Topic, Touch};
+use crate::machine::{ChangedTopic, Topic};
 
-/// All waiting clients.
-pub struct Hub {
+/// All watchers, indexed by topic.
+pub struct WatchHub {
     topics: Mutex<Topics>,
-    places: Limit,
-    /// Planted: one wake in eight is forgotten.
-    forgets: bool,
+    permits: Limit,
+    /// Failpoint: drops one wake-up in eight.
+    drops_wakeups: bool,
 }
 
 #[derive(Default)]
 struct Topics {
     exact: HashMap<Topic, Channel>,
-    /// Apart, because a written key is looked up under each of its prefixes.
+    /// Separate, because a written key is looked up under each of its prefixes.
     prefixes: HashMap<String, Channel>,
 }
 
 #[derive(Default)]
 struct Channel {
     sender: watch::Sender<u64>,
-    /// Counted under the lock. The sender's own count falls only after a watcher has let go of it, so of two
-    /// that leave at once each would take the other for one that stays.
-    listeners: usize,
+    /// Counted under the lock. The sender's receiver count drops only after `Watcher::drop` returns, so two
+    /// watchers leaving at once would both leave the channel behind.
+    subscribers: usize,
 }
 
-/// One client's wait. Dropping it ends the wait.
+/// One blocking query's subscription. Dropping it unsubscribes.
 pub struct Watcher {
-    hub: Arc<Hub>,
+    hub: Arc<WatchHub>,
     topic: Topic,
-    woken: watch::Receiver<u64>,
-    _place: Place,
+    receiver: watch::Receiver<u64>,
+    _permit: OwnedPermit,
 }
 
-impl Hub {
-    /// Room for `watchers_max` waiting clients. One that `forgets` is for those who must notice it.
+impl WatchHub {
+    /// Creates a hub for up to `watchers_max` watchers. `drops_wakeups` is a failpoint for negative controls.
     #[must_use]
-    pub fn new(watchers_max: usize, forgets: bool) -> Arc<Hub> {
-        Arc::new(Hub { topics: Mutex::default(), places: Limit::new(watchers_max), forgets })
+    pub fn new(watchers_max: usize, drops_wakeups: bool) -> Arc<WatchHub> {
+        Arc::new(WatchHub { topics: Mutex::default(), permits: Limit::new(watchers_max), drops_wakeups })
     }
 
-    /// Begins to listen. Look at the state after this call, not before, or a change may fall between.
+    /// Subscribes to a topic. Read the state after this call, or a change may be missed.
     ///
     /// # Errors
-    /// [`Full`] when as many wait already as may.
-    pub fn listen(self: &Arc<Hub>, topic: &Topic) -> Result<Watcher, Full> {
-        let place = self.places.admit()?;
+    /// [`Full`] if the watcher limit is reached.
+    pub fn subscribe(self: &Arc<WatchHub>, topic: &Topic) -> Result<Watcher, Full> {
+        let permit = self.permits.try_acquire_owned()?;
         let topic = fold_case(topic.clone());
         let mut topics = self.topics();
         let channel = match &topic {
             Topic::Prefix(prefix) => topics.prefixes.entry(prefix.clone()).or_default(),
             other => topics.exact.entry(other.clone()).or_default(),
         };
-        channel.listeners += 1;
-        let woken = channel.sender.subscribe();
-        Ok(Watcher { hub: self.clone(), topic, woken, _place: place })
+        channel.subscribers += 1;
+        let receiver = channel.sender.subscribe();
+        Ok(Watcher { hub: self.clone(), topic, receiver, _permit: permit })
     }
 
-    /// Wakes whoever waits for something that the command at `index` touched.
-    pub fn wake(&self, touched: &BTreeSet<Touch>, index: u64) {
-        if self.forgets && index.is_multiple_of(8) {
+    /// Wakes the watchers of the topics changed by the command at `index`.
+    pub fn wake(&self, changes: &BTreeSet<ChangedTopic>, index: u64) {
+        if self.drops_wakeups && index.is_multiple_of(8) {
             return;
         }
         let topics = self.topics();
-        for touch in touched {
-            if let Some(waiting) = topics.exact.get(&fold_case(topic_of(touch))) {
-                waiting.sender.send_replace(index);
+        for change in changes {
+            if let Some(channel) = topics.exact.get(&fold_case(topic_of(change))) {
+                channel.sender.send_replace(index);
             }
-            if let Touch::Key(key) = touch
+            if let ChangedTopic::Key(key) = change
                 && !topics.prefixes.is_empty()
             {
                 let ends = key.char_indices().map(|(at, _)| at).chain([key.len()]);
-                for waiting in ends.filter_map(|end| topics.prefixes.get(&key[..end])) {
-                    waiting.sender.send_replace(index);
+                for channel in ends.filter_map(|end| topics.prefixes.get(&key[..end])) {
+                    channel.sender.send_replace(index);
                 }
             }
         }
     }
 
-    /// Wakes everybody: the whole state was replaced.
+    /// Wakes all watchers, after the whole state was replaced.
     pub fn wake_all(&self, index: u64) {
         let topics = self.topics();
-        for waiting in topics.exact.values().chain(topics.prefixes.values()) {
-            waiting.sender.send_replace(index);
+        for channel in topics.exact.values().chain(topics.prefixes.values()) {
+            channel.sender.send_replace(index);
         }
     }
 
-    /// Clients waiting now.
+    /// The current number of watchers.
     #[must_use]
-    pub fn waiting(&self) -> usize {
-        self.places.in_flight()
+    pub fn watcher_count(&self) -> usize {
+        self.permits.in_flight()
     }
 
     fn topics(&self) -> MutexGuard<'_, Topics> {
@@ -108,16 +108,16 @@ impl Hub {
 }
 
 impl Watcher {
-    /// Whether there was a change since the last call of [`Watcher::woken`].
+    /// Whether the topic changed since [`Watcher::changed`] last returned.
     #[must_use]
-    pub fn is_woken(&self) -> bool {
-        self.woken.has_changed().unwrap_or(false)
+    pub fn has_changed(&self) -> bool {
+        self.receiver.has_changed().unwrap_or(false)
     }
 
-    /// Returns after the next change of the topic (or for nothing: look again).
-    pub async fn woken(&mut self) {
-        if self.woken.changed().await.is_err() {
-            // The channel lives in the hub for as long as we listen; were it gone, nothing could wake us.
+    /// Waits for the next change of the topic. Wake-ups can be spurious, so check the state again.
+    pub async fn changed(&mut self) {
+        if self.receiver.changed().await.is_err() {
+            // Unreachable: the hub keeps the channel while it has subscribers.
             std::future::pending::<()>().await;
         }
     }
@@ -126,19 +126,19 @@ impl Watcher {
 impl Drop for Watcher {
     fn drop(&mut self) {
         let mut topics = self.hub.topics();
-        // The last one takes the channel with it.
-        let leave = |channel: &mut Channel| {
-            channel.listeners -= 1;
-            channel.listeners == 0
+        // The last subscriber removes the channel.
+        let unsubscribe = |channel: &mut Channel| {
+            channel.subscribers -= 1;
+            channel.subscribers == 0
         };
         match &self.topic {
             Topic::Prefix(prefix) => {
-                if topics.prefixes.get_mut(prefix).is_some_and(leave) {
+                if topics.prefixes.get_mut(prefix).is_some_and(unsubscribe) {
                     topics.prefixes.remove(prefix);
                 }
             }
             other => {
-                if topics.exact.get_mut(other).is_some_and(leave) {
+                if topics.exact.get_mut(other).is_some_and(unsubscribe) {
                     topics.exact.remove(other);
                 }
             }
@@ -153,18 +153,18 @@ fn fold_case(mut topic: Topic) -> Topic {
     topic
 }
 
-fn topic_of(touch: &Touch) -> Topic {
-    match touch {
-        Touch::Nodes => Topic::Nodes,
-        Touch::Node(name) => Topic::Node(name.clone()),
-        Touch::Services => Topic::Services,
-        Touch::Instances => Topic::Instances,
-        Touch::Service(name) => Topic::Service(name.clone()),
-        Touch::Checks => Topic::Checks,
-        Touch::Key(key) => Topic::Key(key.clone()),
-        Touch::Sessions => Topic::Sessions,
-        Touch::SessionsOn(node) => Topic::SessionsOn(node.clone()),
-        Touch::Session(id) => Topic::Session(id.clone()),
+fn topic_of(change: &ChangedTopic) -> Topic {
+    match change {
+        ChangedTopic::Nodes => Topic::Nodes,
+        ChangedTopic::Node(name) => Topic::Node(name.clone()),
+        ChangedTopic::Services => Topic::Services,
+        ChangedTopic::Instances => Topic::Instances,
+        ChangedTopic::Service(name) => Topic::Service(name.clone()),
+        ChangedTopic::Checks => Topic::Checks,
+        ChangedTopic::Key(key) => Topic::Key(key.clone()),
+        ChangedTopic::Sessions => Topic::Sessions,
+        ChangedTopic::SessionsOn(node) => Topic::SessionsOn(node.clone()),
+        ChangedTopic::Session(id) => Topic::Session(id.clone()),
     }
 }
 
@@ -177,41 +177,41 @@ mod tests {
     }
 
     #[test]
-    fn a_change_wakes_those_who_asked_for_it_and_nobody_else() {
-        let hub = Hub::new(10, false);
-        let (web, db) = (hub.listen(&service("web")).unwrap(), hub.listen(&service("db")).unwrap());
-        hub.wake(&[Touch::Service("web".into())].into(), 7);
-        assert!(web.is_woken() && !db.is_woken());
+    fn change_wakes_only_watchers_of_its_topic() {
+        let hub = WatchHub::new(10, false);
+        let (web, db) = (hub.subscribe(&service("web")).unwrap(), hub.subscribe(&service("db")).unwrap());
+        hub.wake(&[ChangedTopic::Service("web".into())].into(), 7);
+        assert!(web.has_changed() && !db.has_changed());
     }
 
     #[test]
-    fn a_key_wakes_every_prefix_it_lies_under() {
-        let hub = Hub::new(10, false);
-        let listen = |prefix: &str| hub.listen(&Topic::Prefix(prefix.into())).unwrap();
-        let under = [listen(""), listen("é/"), listen("é/ab")];
-        let beside = [listen("é/abc"), listen("b")];
-        hub.wake(&[Touch::Key("é/ab".into())].into(), 7);
-        assert!(under.iter().all(Watcher::is_woken) && !beside.iter().any(Watcher::is_woken));
+    fn key_change_wakes_every_matching_prefix() {
+        let hub = WatchHub::new(10, false);
+        let subscribe = |prefix: &str| hub.subscribe(&Topic::Prefix(prefix.into())).unwrap();
+        let matching = [subscribe(""), subscribe("é/"), subscribe("é/ab")];
+        let unrelated = [subscribe("é/abc"), subscribe("b")];
+        hub.wake(&[ChangedTopic::Key("é/ab".into())].into(), 7);
+        assert!(matching.iter().all(Watcher::has_changed) && !unrelated.iter().any(Watcher::has_changed));
     }
 
     #[test]
-    fn the_last_one_to_leave_takes_the_channel_away() {
-        let hub = Hub::new(10, false);
-        let (a, b) = (hub.listen(&Topic::Nodes).unwrap(), hub.listen(&Topic::Nodes).unwrap());
-        let c = hub.listen(&Topic::Prefix("a/".into())).unwrap();
+    fn last_watcher_removes_the_channel() {
+        let hub = WatchHub::new(10, false);
+        let (a, b) = (hub.subscribe(&Topic::Nodes).unwrap(), hub.subscribe(&Topic::Nodes).unwrap());
+        let c = hub.subscribe(&Topic::Prefix("a/".into())).unwrap();
         drop(a);
-        assert_eq!((hub.waiting(), hub.topics().exact.len()), (2, 1));
+        assert_eq!((hub.watcher_count(), hub.topics().exact.len()), (2, 1));
         drop((b, c));
         let topics = hub.topics();
-        assert_eq!((hub.waiting(), topics.exact.len(), topics.prefixes.len()), (0, 0, 0));
+        assert_eq!((hub.watcher_count(), topics.exact.len(), topics.prefixes.len()), (0, 0, 0));
     }
 
     #[test]
-    fn watchers_that_leave_at_the_same_moment_leave_nothing_behind() {
-        let hub = Hub::new(10, false);
-        let (a, b) = (hub.listen(&Topic::Nodes).unwrap(), hub.listen(&Topic::Nodes).unwrap());
-        // Gone from the hub, but its receiver is not dropped yet.
-        let receiver = a.woken.clone();
+    fn concurrent_unsubscribes_leak_no_channel() {
+        let hub = WatchHub::new(10, false);
+        let (a, b) = (hub.subscribe(&Topic::Nodes).unwrap(), hub.subscribe(&Topic::Nodes).unwrap());
+        // Simulates a watcher that has unsubscribed but not yet dropped its receiver.
+        let receiver = a.receiver.clone();
         drop(a);
         drop(b);
         assert!(hub.topics().exact.is_empty());
@@ -219,9 +219,9 @@ mod tests {
     }
 
     #[test]
-    fn more_watchers_than_allowed_are_refused() {
-        let hub = Hub::new(1, false);
-        let _one = hub.listen(&Topic::Nodes).unwrap();
-        assert!(hub.listen(&Topic::Nodes).is_err());
+    fn watchers_beyond_the_limit_are_rejected() {
+        let hub = WatchHub::new(1, false);
+        let _one = hub.subscribe(&Topic::Nodes).unwrap();
+        assert!(hub.subscribe(&Topic::Nodes).is_err());
     }
 }

@@ -1,223 +1,231 @@
-//! Clients: each asks one thing at a time, remembers what it was told, and writes it all down.
+//! Simulated clients and watchers. Each client has one request in flight and records it in the history.
 
 use seawall_consensus::Outcome;
 use seawall_consensus::message::Request;
-use seawall_drill::check::linearizable::key::{Answer, Key, Operation, Seen};
+use seawall_drill::check::linearizable::key::{Key, KeyResponse, KeyValue, Operation};
 use seawall_drill::check::linearizable::{self, Call, History};
 use seawall_registry::machine::{Command, Reply, Topic};
 use seawall_registry::storage;
 use seawall_registry::watch::Watcher;
 
+use crate::cluster::{Event, SimCluster};
+use crate::machine::Fault;
 use crate::network::MS;
-use crate::subject::Fault;
-use crate::world::{Event, World};
 
-/// Keys they share: few, so that they meet.
+/// Few keys, so that operations conflict.
 const KEYS: u64 = 5;
-/// How long a client waits before it asks another node.
-const PATIENCE: u64 = 1500 * MS;
+/// How long a client waits before it tries another node.
+const REQUEST_TIMEOUT: u64 = 1500 * MS;
 
 /// All clients of one run.
 pub(crate) struct Clients {
-    all: Vec<Client>,
-    watchers: Vec<Watching>,
-    /// What they were told.
+    clients: Vec<Client>,
+    watchers: Vec<WatchClient>,
+    /// Every operation and its outcome.
     pub(crate) history: History<Key>,
-    /// Questions answered, and those whose fate nobody knows.
-    pub(crate) answered: usize,
+    /// Counts of completed requests and of requests with an unknown outcome.
+    pub(crate) completed: usize,
     pub(crate) unknown: usize,
-    values: u64,
+    last_value: u64,
 }
 
 #[derive(Default)]
 struct Client {
     node: usize,
-    /// Tickets so far; the last one is the open question's.
-    asked: u64,
-    open: Option<(String, Operation, u64)>,
+    /// The sequence number of the current request.
+    sequence: u64,
+    in_flight: Option<(String, Operation, u64)>,
     /// The last index it read of each key, for conditional writes.
     indexes: [u64; KEYS as usize],
 }
 
-/// One that waits for changes of a key, at one node after another.
+/// Watches one key, and moves between nodes.
 #[derive(Default)]
-struct Watching {
+struct WatchClient {
     node: usize,
-    asked: u64,
-    /// Where it listens, with the node's life: a node that starts again has forgotten it.
-    listens: Option<(u64, Watcher)>,
-    /// Index and state it was last told.
-    knows: u64,
+    sequence: u64,
+    /// The subscription and the node's incarnation; a restart drops subscriptions.
+    subscription: Option<(u64, Watcher)>,
+    /// The last index it saw.
+    last_index: u64,
 }
 
-/// Numbers of watchers begin here.
-const WATCHERS: usize = 1000;
+/// Client ids from here on are watchers.
+const FIRST_WATCHER_ID: usize = 1000;
 
 impl Clients {
-    pub(crate) fn new(clients: usize, watchers: usize, world: &mut World) -> Clients {
-        for client in (0..clients).chain(WATCHERS..WATCHERS + watchers) {
-            world.at(1000 * MS, Event::Client { who: client, asked: 0 });
+    pub(crate) fn new(clients: usize, watchers: usize, cluster: &mut SimCluster) -> Clients {
+        for client in (0..clients).chain(FIRST_WATCHER_ID..FIRST_WATCHER_ID + watchers) {
+            cluster.schedule(1000 * MS, Event::Client { id: client, sequence: 0 });
         }
         Clients {
-            all: (0..clients).map(|_| Client::default()).collect(),
-            watchers: (0..watchers).map(|_| Watching::default()).collect(),
+            clients: (0..clients).map(|_| Client::default()).collect(),
+            watchers: (0..watchers).map(|_| WatchClient::default()).collect(),
             history: History::default(),
-            answered: 0,
+            completed: 0,
             unknown: 0,
-            values: 0,
+            last_value: 0,
         }
     }
 
-    /// The run is over; who still waits will never know.
-    pub(crate) fn leave(&mut self, world: &World) {
-        (0..self.all.len()).for_each(|who| self.end(world, who, linearizable::Outcome::Unknown));
+    /// Ends the run: requests still in flight have an unknown outcome.
+    pub(crate) fn finish(&mut self, cluster: &SimCluster) {
+        (0..self.clients.len()).for_each(|id| self.complete(cluster, id, linearizable::Outcome::Unknown));
     }
 
-    /// A client's time has come: to ask, or to give up waiting.
-    pub(crate) fn act(&mut self, world: &mut World, who: usize, asked: u64) {
-        if let Some(watcher) = who.checked_sub(WATCHERS) {
-            return self.watch(world, watcher);
+    /// Sends a client's next request, after timing out the previous one if it is still in flight.
+    pub(crate) fn step(&mut self, cluster: &mut SimCluster, id: usize, sequence: u64) {
+        if let Some(watcher) = id.checked_sub(FIRST_WATCHER_ID) {
+            return self.check_watcher(cluster, watcher);
         }
-        if self.all[who].asked != asked {
+        if self.clients[id].sequence != sequence {
             return;
         }
-        if self.all[who].open.is_some() {
-            self.end(world, who, linearizable::Outcome::Unknown);
-            self.all[who].node = world.rng.below(world.places.len() as u64) as usize;
+        if self.clients[id].in_flight.is_some() {
+            self.complete(cluster, id, linearizable::Outcome::Unknown);
+            self.clients[id].node = cluster.rng.below(cluster.hosts.len() as u64) as usize;
         }
-        self.values += 1;
-        let key = world.rng.below(KEYS);
-        let (client, value) = (&mut self.all[who], self.values);
+        self.last_value += 1;
+        let key = cluster.rng.below(KEYS);
+        let (client, value) = (&mut self.clients[id], self.last_value);
         let index = client.indexes[key as usize];
-        let operation = match world.rng.below(10) {
+        let operation = match cluster.rng.below(10) {
             0..4 => Operation::Read,
             4..7 => Operation::Write { value },
             7 => Operation::Cas { value, index },
             8 => Operation::Delete,
             _ => Operation::DeleteCas { index: index.max(1) },
         };
-        client.asked += 1;
-        let (name, ticket) = (format!("k{key}"), ticket(who, client.asked));
-        client.open = Some((name.clone(), operation, world.now()));
+        client.sequence += 1;
+        let (name, request_id) = (format!("k{key}"), make_request_id(id, client.sequence));
+        client.in_flight = Some((name.clone(), operation, cluster.now()));
         let node = client.node;
-        if world.ask(node, ticket, request(&name, operation)) {
-            self.at(world, who, PATIENCE);
+        if cluster.submit(node, request_id, request(&name, operation)) {
+            self.schedule(cluster, id, REQUEST_TIMEOUT);
         } else {
-            // Refused at once, as a closed port refuses.
-            self.end(world, who, linearizable::Outcome::Failed);
-            self.all[who].node = world.rng.below(world.places.len() as u64) as usize;
-            self.at(world, who, 20 * MS);
+            // The node is down: connection refused.
+            self.complete(cluster, id, linearizable::Outcome::Failed);
+            self.clients[id].node = cluster.rng.below(cluster.hosts.len() as u64) as usize;
+            self.schedule(cluster, id, 20 * MS);
         }
     }
 
-    /// Takes what the nodes answered.
-    pub(crate) fn take_answers(&mut self, world: &mut World) {
-        for (ticket, node, outcome) in std::mem::take(&mut world.answers) {
-            let (who, asked) = ((ticket >> 32) as usize, ticket & u64::from(u32::MAX));
-            if let Some(watcher) = who.checked_sub(WATCHERS) {
-                if self.watchers[watcher].asked == asked {
-                    self.listen(world, watcher, outcome == Outcome::Fresh);
+    /// Handles the nodes' responses.
+    pub(crate) fn handle_responses(&mut self, cluster: &mut SimCluster) {
+        for (request_id, node, outcome) in std::mem::take(&mut cluster.responses) {
+            let (id, sequence) = ((request_id >> 32) as usize, request_id & u64::from(u32::MAX));
+            if let Some(watcher) = id.checked_sub(FIRST_WATCHER_ID) {
+                if self.watchers[watcher].sequence == sequence {
+                    self.subscribe(cluster, watcher, outcome == Outcome::ReadReady);
                 }
                 continue;
             }
-            if self.all[who].asked != asked || self.all[who].open.is_none() {
+            if self.clients[id].sequence != sequence || self.clients[id].in_flight.is_none() {
                 continue;
             }
-            let answer = match outcome {
-                Outcome::Applied(Reply::Done) => linearizable::Outcome::Answered(Answer::Done),
-                Outcome::Applied(_) => linearizable::Outcome::Answered(Answer::Refused),
-                Outcome::Fresh => linearizable::Outcome::Answered(self.look(world, who, node)),
-                Outcome::Refused(_) => linearizable::Outcome::Failed,
-                Outcome::Unknown | Outcome::Changed | Outcome::Called(_) => linearizable::Outcome::Unknown,
+            let result = match outcome {
+                Outcome::Applied(Reply::Done) => linearizable::Outcome::Completed(KeyResponse::Done),
+                Outcome::Applied(_) => linearizable::Outcome::Completed(KeyResponse::Rejected),
+                Outcome::ReadReady => linearizable::Outcome::Completed(self.read_key(cluster, id, node)),
+                Outcome::Rejected(_) => linearizable::Outcome::Failed,
+                Outcome::Unknown | Outcome::MembershipChanged | Outcome::CallReply(_) => {
+                    linearizable::Outcome::Unknown
+                }
             };
-            self.end(world, who, answer);
-            self.all[who].asked += 1;
-            let pause = world.rng.below(20 * MS);
-            self.at(world, who, pause);
+            self.complete(cluster, id, result);
+            self.clients[id].sequence += 1;
+            let pause = cluster.rng.below(20 * MS);
+            self.schedule(cluster, id, pause);
         }
     }
 
-    fn at(&self, world: &mut World, who: usize, pause: u64) {
-        let asked = self.all[who].asked;
-        world.at(world.now() + pause, Event::Client { who, asked });
+    fn schedule(&self, cluster: &mut SimCluster, id: usize, pause: u64) {
+        let sequence = self.clients[id].sequence;
+        cluster.schedule(cluster.now() + pause, Event::Client { id, sequence });
     }
 
-    fn look(&mut self, world: &World, who: usize, node: usize) -> Answer {
-        let Some((key, ..)) = &self.all[who].open else { return Answer::Seen(None) };
-        let replica = world.places[node].replica.as_ref();
+    fn read_key(&mut self, cluster: &SimCluster, id: usize, node: usize) -> KeyResponse {
+        let Some((key, ..)) = &self.clients[id].in_flight else { return KeyResponse::Value(None) };
+        let replica = cluster.hosts[node].replica.as_ref();
         let entry = replica.and_then(|replica| replica.machine().state().machine().key(key));
-        let seen = entry.map(|entry| Seen {
+        let seen = entry.map(|entry| KeyValue {
             value: entry.value.first_chunk().map_or(0, |value| u64::from_le_bytes(*value)),
             index: entry.modified,
-            locks: 0,
+            lock_index: 0,
             session: None,
         });
-        let at = key[1..].parse::<usize>().unwrap_or(0);
-        self.all[who].indexes[at] = seen.map_or(0, |seen| seen.index);
-        Answer::Seen(seen)
+        let key_number = key[1..].parse::<usize>().unwrap_or(0);
+        self.clients[id].indexes[key_number] = seen.map_or(0, |seen| seen.index);
+        KeyResponse::Value(seen)
     }
 
-    fn end(&mut self, world: &World, who: usize, outcome: linearizable::Outcome<Answer>) {
-        let Some((key, operation, from)) = self.all[who].open.take() else { return };
+    fn complete(&mut self, cluster: &SimCluster, id: usize, outcome: linearizable::Outcome<KeyResponse>) {
+        let Some((key, operation, start)) = self.clients[id].in_flight.take() else { return };
         match outcome {
-            linearizable::Outcome::Answered(_) => self.answered += 1,
+            linearizable::Outcome::Completed(_) => self.completed += 1,
             linearizable::Outcome::Unknown => self.unknown += 1,
             linearizable::Outcome::Failed => {}
         }
-        self.history.push(&key, Call { client: who as u64, operation, outcome, from, to: world.now() });
+        self.history.push(&key, Call { client: id as u64, operation, outcome, start, end: cluster.now() });
     }
 
-    /// Looks after one watcher: it must have been woken if there is something new, and now and then it moves.
-    fn watch(&mut self, world: &mut World, which: usize) {
-        let pause = 5 * MS + world.rng.below(50 * MS);
-        world.at(world.now() + pause, Event::Client { who: WATCHERS + which, asked: 0 });
-        let moves = world.rng.below(20) == 0;
-        let watching = &mut self.watchers[which];
-        let place = &world.places[watching.node];
-        let state = place.replica.as_ref().map(|replica| replica.machine().state().clone());
-        if let (Some((life, watcher)), Some(state)) = (&watching.listens, state)
-            && *life == place.life
+    /// Checks that a watcher was woken if its key changed, and occasionally moves it to another node.
+    fn check_watcher(&mut self, cluster: &mut SimCluster, watcher_id: usize) {
+        let pause = 5 * MS + cluster.rng.below(50 * MS);
+        cluster.schedule(
+            cluster.now() + pause,
+            Event::Client { id: FIRST_WATCHER_ID + watcher_id, sequence: 0 },
+        );
+        let should_move = cluster.rng.below(20) == 0;
+        let watch_client = &mut self.watchers[watcher_id];
+        let host = &cluster.hosts[watch_client.node];
+        let state = host.replica.as_ref().map(|replica| replica.machine().state().clone());
+        if let (Some((incarnation, watcher)), Some(state)) = (&watch_client.subscription, state)
+            && *incarnation == host.incarnation
         {
-            let now = state.machine().index_of(&topic(which));
-            if now > watching.knows && !watcher.is_woken() {
-                world.wrong = Some(format!(
-                    "node {}: a watcher of {:?} that knows index {} sleeps at index {now}",
-                    watching.node,
-                    topic(which),
-                    watching.knows
+            let index = state.machine().index_of(&topic(watcher_id));
+            if index > watch_client.last_index && !watcher.has_changed() {
+                cluster.violation = Some(format!(
+                    "node {}: watcher of {:?} at index {} was not woken for index {index}",
+                    watch_client.node,
+                    topic(watcher_id),
+                    watch_client.last_index
                 ));
             }
-            if now > watching.knows {
-                watching.listens = state.hub.listen(&topic(which)).ok().map(|watcher| (place.life, watcher));
-                watching.knows = state.machine().index_of(&topic(which));
+            if index > watch_client.last_index {
+                watch_client.subscription =
+                    state.hub.subscribe(&topic(watcher_id)).ok().map(|watcher| (host.incarnation, watcher));
+                watch_client.last_index = state.machine().index_of(&topic(watcher_id));
             }
-            if !moves {
+            if !should_move {
                 return;
             }
         }
-        // As a client that asks again with the index it knows: the node must not be behind it.
-        watching.listens = None;
-        watching.node = world.rng.below(world.places.len() as u64) as usize;
-        watching.asked += 1;
-        let (node, asked) = (watching.node, watching.asked);
-        if world.fault == Some(Fault::WatchBehind) {
-            return self.listen(world, which, true);
+        // Like a client that repeats a blocking query: the new node must not be behind the index it has seen.
+        watch_client.subscription = None;
+        watch_client.node = cluster.rng.below(cluster.hosts.len() as u64) as usize;
+        watch_client.sequence += 1;
+        let (node, sequence) = (watch_client.node, watch_client.sequence);
+        if cluster.fault == Some(Fault::WatchBehind) {
+            return self.subscribe(cluster, watcher_id, true);
         }
-        world.ask(node, ticket(WATCHERS + which, asked), Request::ReadIndex);
+        cluster.submit(node, make_request_id(FIRST_WATCHER_ID + watcher_id, sequence), Request::ReadIndex);
     }
 
-    fn listen(&mut self, world: &mut World, which: usize, is_fresh: bool) {
-        let watching = &mut self.watchers[which];
-        let place = &world.places[watching.node];
-        let Some(replica) = place.replica.as_ref().filter(|_| is_fresh) else { return };
+    fn subscribe(&mut self, cluster: &mut SimCluster, watcher_id: usize, is_caught_up: bool) {
+        let watch_client = &mut self.watchers[watcher_id];
+        let host = &cluster.hosts[watch_client.node];
+        let Some(replica) = host.replica.as_ref().filter(|_| is_caught_up) else { return };
         let state = replica.machine().state();
-        watching.listens = state.hub.listen(&topic(which)).ok().map(|watcher| (place.life, watcher));
-        let index = state.machine().index_of(&topic(which));
-        if index < watching.knows {
-            let (node, knows) = (watching.node, watching.knows);
-            world.wrong = Some(format!("node {node}: a watcher that knows index {knows} is told {index}"));
+        watch_client.subscription =
+            state.hub.subscribe(&topic(watcher_id)).ok().map(|watcher| (host.incarnation, watcher));
+        let index = state.machine().index_of(&topic(watcher_id));
+        if index < watch_client.last_index {
+            let (node, last_index) = (watch_client.node, watch_client.last_index);
+            cluster.violation =
+                Some(format!("node {node}: watcher's index went back from {last_index} to {index}"));
         }
-        watching.knows = index;
+        watch_client.last_index = index;
     }
 }
 
@@ -225,8 +233,8 @@ fn topic(watcher: usize) -> Topic {
     Topic::Key(format!("k{}", watcher as u64 % KEYS))
 }
 
-fn ticket(who: usize, asked: u64) -> u64 {
-    (who as u64) << 32 | asked
+fn make_request_id(id: usize, sequence: u64) -> u64 {
+    (id as u64) << 32 | sequence
 }
 
 fn request(key: &str, operation: Operation) -> Request {

@@ -1,29 +1,30 @@
-//! A cluster of registry nodes in one thread: the code that runs in service, on made-up time, network and disks.
+//! Deterministic simulation of a registry cluster: production code on one thread, with simulated time,
+//! network and disks.
 //!
-//! A seed decides everything: how long a message takes and whether it arrives, when a node is killed, stopped or loses
-//! its power, which sectors its disk then forgot, what clients ask. So a run that finds a mistake finds it again, and a
-//! minute of cluster life takes a fraction of a second.
+//! A seed determines message delays and losses, when nodes are killed, paused or lose power, which sectors
+//! their disks lose, and what clients request. Every failure can be replayed, and a simulated minute takes a
+//! fraction of a second.
 //!
-//! ## What is real
+//! ## What runs
 //!
-//! [`Replica`](seawall_consensus::Replica) with its log and snapshots, the registry's machine and its watchers. What is not: threads, sockets, HTTP;
-//! the drills have those.
+//! [`Replica`](seawall_consensus::Replica) with its log and snapshots, and the registry's state machine and
+//! watchers. Threads, sockets and HTTP are left to the drills.
 //!
 //! ## What is checked
 //!
-//! - every client's history is linearizable ([`seawall_drill::check::linearizable`]);
-//! - nodes that applied the same commands are in the same state;
-//! - no watcher sleeps through a change, and none is told something older than it knew;
-//! - a node can always read back its disk, and what was acknowledged is there in the end.
+//! - The clients' history is linearizable ([`seawall_drill::check::linearizable`]).
+//! - Nodes that applied the same commands have the same state.
+//! - No watcher misses a change or sees its index go backwards.
+//! - A node can always recover from its disk, and acknowledged writes survive.
 //!
-//! Each of these finds a [`Fault`] that is planted for it.
+//! Each check is tested by injecting a [`Fault`] that it must detect.
 
 mod chaos;
 mod client;
+mod cluster;
+mod machine;
 mod network;
 mod run;
-mod subject;
-mod world;
 
+pub use machine::Fault;
 pub use run::{Options, Report, run};
-pub use subject::Fault;

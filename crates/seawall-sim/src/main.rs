@@ -1,51 +1,52 @@
-//! Runs many seeds; the first one that shows a mistake ends it, with all that is needed to see it again.
+//! Simulates a range of seeds. Stops at the first violation and prints what is needed to replay it.
 
 use std::process::ExitCode;
 
 use clap::Parser;
 use seawall_sim::{Fault, Options, run};
 
-/// Simulate clusters of registry nodes under faults, one for each seed
+/// Simulate registry clusters under faults, one per seed
 #[derive(Parser)]
-struct Arguments {
-    /// How many seeds
+struct Args {
+    /// Number of seeds to run
     #[arg(long, default_value_t = 100)]
     seeds: u64,
-    /// The first one
+    /// First seed
     #[arg(long, default_value_t = 0)]
     from: u64,
-    /// Simulated milliseconds of faults in each
+    /// Simulated milliseconds of fault injection per seed
     #[arg(long, default_value_t = 15_000)]
     millis: u64,
-    /// The last line as JSON
+    /// Print the summary as JSON
     #[arg(long)]
     json: bool,
-    /// Build a mistake in; the run then must find it
+    /// Inject a bug; exit with success only if it is detected
     #[arg(long)]
     fault: Option<Fault>,
 }
 
-#[expect(clippy::print_stdout, reason = "it is a command")]
+#[expect(clippy::print_stdout, reason = "command-line output")]
 fn main() -> ExitCode {
-    let Arguments { seeds, from, millis, json, fault } = Arguments::parse();
-    let (mut answered, mut unknown, mut faults) = (0, 0, 0);
+    let Args { seeds, from, millis, json, fault } = Args::parse();
+    let (mut completed, mut unknown, mut faults) = (0, 0, 0);
     for seed in from..from + seeds {
         let report = run(Options { fault, millis, ..Options::new(seed) });
-        if report.wrong.is_some() {
+        if report.violation.is_some() {
             println!("{report}");
             return if fault.is_some() { ExitCode::SUCCESS } else { ExitCode::FAILURE };
         }
-        answered += report.answered;
+        completed += report.completed;
         unknown += report.unknown;
         faults += report.faults;
     }
     if json {
         println!(
-            "{{\"answers\": {answered}, \"unknown fate\": {unknown}, \"faults\": {faults}, \"violations\": 0}}"
+            "{{\"answers\": {completed}, \"unknown fate\": {unknown}, \"faults\": {faults}, \"violations\": 0}}"
         );
     } else {
         println!(
-            "{seeds} seeds: {answered} answers, {unknown} of unknown fate, {faults} faults, nothing wrong"
+            "{seeds} seeds: {completed} responses, {unknown} unknown outcomes, {faults} faults, no \
+                 violations"
         );
     }
     if fault.is_some() { ExitCode::FAILURE } else { ExitCode::SUCCESS }

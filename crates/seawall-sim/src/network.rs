@@ -1,50 +1,58 @@
-//! The network between nodes: slow, lossy, cut in one direction or both.
+//! The simulated network: delays, loss, duplicates, and one-way or two-way partitions.
 
 use std::collections::BTreeSet;
 
 use seawall_consensus::message::Message;
 use seawall_policy::Rng;
 
-/// Nanoseconds of a simulated millisecond.
+/// One millisecond in nanoseconds.
 pub(crate) const MS: u64 = 1_000_000;
 
-/// Which ways are open, and how good they are.
+/// The state of the links between nodes.
 #[derive(Default)]
 pub(crate) struct Network {
-    /// Ways that carry nothing, from and to.
-    cut: BTreeSet<(usize, usize)>,
-    /// Messages lost of a thousand.
-    pub(crate) lost: u64,
+    /// Blocked links, as (from, to).
+    blocked: BTreeSet<(usize, usize)>,
+    /// Messages lost per thousand.
+    pub(crate) loss_per_mille: u64,
 }
 
-/// When a message arrives: not at all, once or twice.
+/// The delivery times of a message: none, one or two.
 pub(crate) type Arrivals = Vec<u64>;
 
 impl Network {
-    pub(crate) fn cut(&mut self, from: usize, to: usize) {
-        self.cut.insert((from, to));
+    pub(crate) fn block(&mut self, from: usize, to: usize) {
+        self.blocked.insert((from, to));
     }
 
     pub(crate) fn heal(&mut self) {
-        self.cut.clear();
-        self.lost = 0;
+        self.blocked.clear();
+        self.loss_per_mille = 0;
     }
 
-    pub(crate) fn carry(&self, now: u64, way: (usize, usize), message: &Message, rng: &mut Rng) -> Arrivals {
-        // Drawn whatever happens, so that one cut does not change the luck of everything after it.
-        let (loss, twice, late) = (rng.below(1000), rng.below(100), rng.below(100));
+    pub(crate) fn arrival_times(
+        &self,
+        now: u64,
+        link: (usize, usize),
+        message: &Message,
+        rng: &mut Rng,
+    ) -> Arrivals {
+        // Always draw from the RNG, so that a partition does not shift all later random choices.
+        let (loss, duplicate, straggle) = (rng.below(1000), rng.below(100), rng.below(100));
         let delay =
-            |rng: &mut Rng| MS / 10 + rng.below(2 * MS) + if late == 0 { rng.below(60 * MS) } else { 0 };
+            |rng: &mut Rng| MS / 10 + rng.below(2 * MS) + if straggle == 0 { rng.below(60 * MS) } else { 0 };
         let (first, second) = (delay(rng), delay(rng));
-        if self.cut.contains(&way) || loss < self.lost {
+        if self.blocked.contains(&link) || loss < self.loss_per_mille {
             return Vec::new();
         }
         match message {
-            // What asks for something to be done is never carried twice; see `Transport`.
+            // Requests are never duplicated; see `Transport`.
             Message::Request { .. } => vec![now + first],
-            // Snapshots are rare, and two that meet are a known way to lose data.
-            Message::Part(_) if twice < 30 => vec![now + first, now + first + rng.below(300 * MS)],
-            _ if twice == 0 => vec![now + first, now + first + second],
+            // Duplicate snapshots often: they are rare, and overlapping ones are a known cause of data loss.
+            Message::InstallSnapshot(_) if duplicate < 30 => {
+                vec![now + first, now + first + rng.below(300 * MS)]
+            }
+            _ if duplicate == 0 => vec![now + first, now + first + second],
             _ => vec![now + first],
         }
     }

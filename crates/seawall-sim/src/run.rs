@@ -1,33 +1,33 @@
-//! One run: a seed in, a verdict out.
+//! Runs one simulation and checks the result.
 
 use std::fmt;
 
-use crate::chaos::{Chaos, mend};
+use crate::chaos::{Chaos, heal};
 use crate::client::Clients;
+use crate::cluster::{Event, SimCluster};
+use crate::machine::Fault;
 use crate::network::MS;
-use crate::subject::Fault;
-use crate::world::{Event, World};
 
-/// Time for everything to come to rest in the end.
-const REST: u64 = 10_000 * MS;
+/// Fault-free time at the end, for the cluster to converge.
+const SETTLE_TIME: u64 = 10_000 * MS;
 
-/// What is simulated.
+/// The parameters of a simulation.
 #[derive(Debug, Clone, Copy)]
 pub struct Options {
-    /// Decides everything else.
+    /// Determines every random choice.
     pub seed: u64,
-    /// Voters.
+    /// Number of voters.
     pub nodes: usize,
-    /// Clients that ask at the same time.
+    /// Number of concurrent clients.
     pub clients: usize,
-    /// Simulated milliseconds of trouble.
+    /// Simulated milliseconds of fault injection.
     pub millis: u64,
-    /// A mistake to be found.
+    /// A bug to inject.
     pub fault: Option<Fault>,
 }
 
 impl Options {
-    /// An ordinary run: three or five nodes, a little more than the eight clients a history needs to say anything.
+    /// The defaults: three or five nodes and ten clients. A meaningful history needs at least eight.
     #[must_use]
     pub fn new(seed: u64) -> Options {
         Options {
@@ -40,75 +40,75 @@ impl Options {
     }
 }
 
-/// What came of it.
+/// The result of a simulation.
 #[derive(Debug, Clone)]
 pub struct Report {
-    /// What was simulated.
+    /// The seed that was simulated.
     pub seed: u64,
-    /// Hash of all messages and events with their times: equal for equal seeds, or the run proves nothing.
+    /// A hash of all messages and events with their times. Equal seeds must give equal hashes.
     pub trace: u64,
-    /// Questions that were answered.
-    pub answered: usize,
-    /// Questions whose fate nobody knows.
+    /// Requests that completed.
+    pub completed: usize,
+    /// Requests with an unknown outcome.
     pub unknown: usize,
-    /// Times something was made to fail.
+    /// Faults injected.
     pub faults: usize,
-    /// What was wrong, if anything.
-    pub wrong: Option<String>,
+    /// The first violated invariant, if any.
+    pub violation: Option<String>,
 }
 
 /// Runs one simulation.
 #[must_use]
 pub fn run(options: Options) -> Report {
     let Options { seed, nodes, clients, millis, fault } = options;
-    let mut world = World::new(nodes, seed, fault);
-    let trouble_ends = 1500 * MS + millis * MS;
-    let mut clients = Clients::new(clients, 5, &mut world);
-    let mut chaos = Chaos::new(trouble_ends, &mut world);
-    while let Some(event) = world.next(trouble_ends) {
+    let mut cluster = SimCluster::new(nodes, seed, fault);
+    let faults_end = 1500 * MS + millis * MS;
+    let mut clients = Clients::new(clients, 5, &mut cluster);
+    let mut chaos = Chaos::new(faults_end, &mut cluster);
+    while let Some(event) = cluster.next_event(faults_end) {
         match event {
-            Event::Client { who, asked } => clients.act(&mut world, who, asked),
-            Event::Answers => clients.take_answers(&mut world),
-            _ => chaos.act(&mut world),
+            Event::Client { id, sequence } => clients.step(&mut cluster, id, sequence),
+            Event::Responses => clients.handle_responses(&mut cluster),
+            _ => chaos.step(&mut cluster),
         }
     }
-    mend(&mut world);
-    let rest = world.now() + REST;
-    while let Some(event) = world.next(rest) {
-        if matches!(event, Event::Answers) {
-            clients.take_answers(&mut world);
+    heal(&mut cluster);
+    let settle_end = cluster.now() + SETTLE_TIME;
+    while let Some(event) = cluster.next_event(settle_end) {
+        if matches!(event, Event::Responses) {
+            clients.handle_responses(&mut cluster);
         }
     }
-    clients.leave(&world);
-    let wrong = world.wrong.take().or_else(|| unlike(&world)).or_else(|| {
+    clients.finish(&cluster);
+    let violation = cluster.violation.take().or_else(|| divergence(&cluster)).or_else(|| {
         let checked = clients.history.check();
         (!checked.is_linearizable()).then(|| checked.to_string())
     });
-    let (answered, unknown) = (clients.answered, clients.unknown);
-    Report { seed, trace: world.trace(), answered, unknown, faults: chaos.count, wrong }
+    let (completed, unknown) = (clients.completed, clients.unknown);
+    Report { seed, trace: cluster.trace(), completed, unknown, faults: chaos.count, violation }
 }
 
-/// Nodes that had all the time they need, and are not alike.
-fn unlike(world: &World) -> Option<String> {
-    let states = world.places.iter().enumerate().map(|(node, place)| {
-        let state = place.replica.as_ref().map(|replica| {
-            let print = replica.machine().state().machine().fingerprint();
-            (replica.core().members().0.len(), replica.applied().index, print)
+/// Describes how the nodes differ, if they have not converged.
+fn divergence(cluster: &SimCluster) -> Option<String> {
+    let states = cluster.hosts.iter().enumerate().map(|(node, host)| {
+        let state = host.replica.as_ref().map(|replica| {
+            let fingerprint = replica.machine().state().machine().fingerprint();
+            (replica.core().members().0.len(), replica.applied().index, fingerprint)
         });
         (node, state)
     });
     let states: Vec<_> = states.collect();
-    let is_alike = states.iter().all(|(_, state)| *state == states[0].1 && state.is_some());
-    (!is_alike).then(|| format!("at rest, the nodes differ in voters, entries or state: {states:?}"))
+    let has_converged = states.iter().all(|(_, state)| *state == states[0].1 && state.is_some());
+    (!has_converged).then(|| format!("nodes did not converge in voters, applied index or state: {states:?}"))
 }
 
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Report { seed, trace, answered, unknown, faults, wrong } = self;
+        let Report { seed, trace, completed, unknown, faults, violation } = self;
         write!(
             f,
-            "seed {seed}: {answered} answered, {unknown} unknown, {faults} faults, trace {trace:016x}"
+            "seed {seed}: {completed} completed, {unknown} unknown, {faults} faults, trace {trace:016x}"
         )?;
-        if let Some(wrong) = wrong { write!(f, "\n{wrong}") } else { Ok(()) }
+        if let Some(violation) = violation { write!(f, "\n{violation}") } else { Ok(()) }
     }
 }

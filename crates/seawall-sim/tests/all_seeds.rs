@@ -3,6 +3,6 @@
 mod seeds;
 
 #[test]
-fn a_hundred_simulated_clusters_stay_correct_under_faults() {
+fn remaining_seeds_stay_correct_under_faults() {
     (seeds::IN_EVERY_RUN..100).for_each(seeds::check);
 }

@@ -1,9 +1,9 @@
-//! Following a shard: what was told, and when to look.
+//! The change stream: reads a shard's events and wakes its followers.
 //!
-//! Own commits wake followers at once. Another process's commits are noticed by looking every
-//! [`limits::WATCH_EVERY`]: in a file at `PRAGMA data_version`, one counter in shared memory, on a server at the
-//! newest position. (A server could tell by NOTIFY, but that makes all its commits queue for one lock.) The thread
-//! that looks sleeps while nobody watches.
+//! Local commits wake followers immediately. Commits by other processes are detected by polling every
+//! [`limits::WATCH_EVERY`]: `PRAGMA data_version` (a counter in shared memory) on SQLite, the newest position
+//! on PostgreSQL. NOTIFY is not used because it serializes all commits on one lock. The polling thread sleeps
+//! while there are no subscribers.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -16,17 +16,17 @@ use crate::moving::forward;
 use crate::reader::ReadError;
 use crate::shard::Core;
 use crate::sql::sqlite::{self, Failure};
-use crate::sql::{own, postgres};
+use crate::sql::{postgres, statements};
 use crate::types::{Event, Position};
 
-/// Why there are no changes to give.
+/// Why the change stream could not be read.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ChangesError {
-    /// Some events after the position asked for are deleted: rebuild what was derived from them, then
-    /// go on from a position read before the rebuild.
-    #[error("changes are kept from position {} on", oldest.0)]
+    /// Some events after the requested position were deleted. Rebuild the derived state, then resume from a
+    /// position read before the rebuild.
+    #[error("changes before position {} have been deleted", oldest.0)]
     TooOld {
-        /// The oldest position that can be gone on from.
+        /// The oldest position to resume from.
         oldest: Position,
     },
     /// The read itself failed.
@@ -34,10 +34,10 @@ pub enum ChangesError {
     Read(#[from] ReadError),
 }
 
-/// The newest committed position, as of the running snapshot.
+/// The newest committed position in the current snapshot.
 pub(crate) fn newest(connection: &Connection) -> rusqlite::Result<Position> {
     connection
-        .prepare_cached(own::NEWEST.text)?
+        .prepare_cached(statements::NEWEST.text)?
         .query_row([], |row| row.get::<_, i64>(0))
         .map(|seq| Position(seq as u64))
 }
@@ -48,81 +48,82 @@ pub(crate) fn after(
     from: Position,
     max: usize,
 ) -> Result<Result<Vec<(Position, Event)>, ChangesError>, Failure> {
-    let trimmed: i64 = connection.prepare_cached(own::TRIMMED.text)?.query_row([], |row| row.get(0))?;
+    let trimmed: i64 =
+        connection.prepare_cached(statements::TRIMMED.text)?.query_row([], |row| row.get(0))?;
     let oldest = Position(trimmed as u64);
     if from < oldest {
         return Ok(Err(ChangesError::TooOld { oldest }));
     }
-    let mut statement = connection.prepare_cached(own::AFTER.text)?;
+    let mut statement = connection.prepare_cached(statements::EVENTS_AFTER.text)?;
     let mut rows = statement.query([from.to_sql(), max.min(limits::ROWS_MAX) as i64])?;
     let mut events = Vec::new();
-    let mut room = limits::ROWS_BYTES_MAX;
+    let mut bytes_left = limits::ROWS_BYTES_MAX;
     while let Some(row) = rows.next()? {
         let event = Event { topic: row.get(1)?, key: row.get(2)?, body: row.get(3)?, numbers: None };
-        // One event is far smaller than the room, so there is always at least one.
-        let Some(left) = room.checked_sub(event.size()) else { break };
-        room = left;
+        // One event is far smaller than the byte limit, so at least one always fits.
+        let Some(remaining) = bytes_left.checked_sub(event.size()) else { break };
+        bytes_left = remaining;
         events.push((Position(row.get::<_, i64>(0)? as u64), event));
     }
     Ok(Ok(events))
 }
 
-/// Looks for other processes' commits while somebody watches, until the shard is closed.
-pub(crate) fn watch(core: &Core, mut look: impl FnMut() -> Result<(), String>) {
+/// Polls for other processes' commits while there are subscribers, until the shard is closed.
+pub(crate) fn watch(core: &Core, mut poll: impl FnMut() -> Result<(), String>) {
     while !core.closed.load(Ordering::Acquire) {
         if core.newest.receiver_count() == 0 {
             std::thread::park();
             continue;
         }
-        if let Err(error) = look() {
-            // Not worth more: the next look is 20 ms away, and reads report a failing engine.
-            tracing::debug!(shard = core.name, error, "could not look for changes");
+        if let Err(error) = poll() {
+            // Debug level only: the next poll is in 20 ms, and reads report a failing engine.
+            tracing::debug!(shard = core.name, error, "cannot poll for changes");
         }
         std::thread::park_timeout(limits::WATCH_EVERY);
     }
 }
 
-/// Looks at a file's counter of commits, or at the server its shard has moved to.
+/// Polls a SQLite file's commit counter, or the server that its shard has moved to.
 pub(crate) struct Watcher {
     core: Arc<Core>,
     connection: Connection,
-    seen: Option<i64>,
-    there: Option<postgres::Reading>,
+    last_version: Option<i64>,
+    remote: Option<postgres::ReadConnection>,
 }
 
 impl Watcher {
     pub(crate) fn open(core: &Arc<Core>, path: &Path) -> rusqlite::Result<Watcher> {
         let connection = sqlite::connect(path, false)?;
         sqlite::configure_reader(&connection)?;
-        Ok(Watcher { core: core.clone(), connection, seen: None, there: None })
+        Ok(Watcher { core: core.clone(), connection, last_version: None, remote: None })
     }
 
     pub(crate) fn run(mut self) {
         let core = self.core.clone();
         watch(&core, || {
-            if let Some(there) = &mut self.there {
-                let looked = postgres::look(&core, there);
-                if looked.is_err() && there.leads_back() {
-                    self.there = None;
+            if let Some(remote) = &mut self.remote {
+                let result = postgres::poll(&core, remote);
+                if result.is_err() && remote.should_return_to_file() {
+                    self.remote = None;
                 }
-                return looked;
+                return result;
             }
-            let looked = self.look().map_err(|error| error.to_string());
-            if looked.is_err()
-                && let Ok(Some(place)) = forward::of(&self.connection)
+            let result = self.poll().map_err(|error| error.to_string());
+            if result.is_err()
+                && let Ok(Some(location)) = forward::moved_to(&self.connection)
             {
-                self.there = Some(postgres::Reading::new(&core, &place));
+                self.remote = Some(postgres::ReadConnection::new(&core, &location));
             }
-            looked
+            result
         });
     }
 
-    fn look(&mut self) -> rusqlite::Result<()> {
+    fn poll(&mut self) -> rusqlite::Result<()> {
         let version =
             self.connection.prepare_cached("PRAGMA data_version")?.query_row([], |row| row.get(0))?;
-        if self.seen != Some(version) {
-            self.core.moved_to(newest(&self.connection)?);
-            self.seen = Some(version);
+        if self.last_version != Some(version) {
+            self.core.advance_to(newest(&self.connection)?);
+            self.last_version = Some(version);
         }
         Ok(())
     }

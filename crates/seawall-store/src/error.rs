@@ -1,4 +1,4 @@
-//! Why a set cannot be opened, in words for whoever has to mend it.
+//! Errors from opening a shard set, worded for the operator.
 
 use std::io;
 use std::path::PathBuf;
@@ -7,52 +7,52 @@ use crate::limits;
 use crate::sql::postgres::ServerError;
 use crate::sql::sqlite;
 
-/// Why a set could not be opened. Each says in one line what was found and what to do.
+/// Why a shard set could not be opened. Each message gives the problem and the fix in one line.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum OpenError {
-    /// The directory cannot be made or used.
+    /// The data directory cannot be created or used.
     #[error("cannot use the data directory {}; choose a writable one with --data", path.display())]
     Directory {
         /// The directory.
         path: PathBuf,
-        /// What the system said.
+        /// The I/O error.
         #[source]
         source: io::Error,
     },
-    /// The file cannot be made or written.
-    #[error("cannot write {}; check who owns it, or choose a writable directory with --data", path.display())]
+    /// The file cannot be created or written.
+    #[error("cannot write {}; check its owner and permissions, or choose a writable directory with --data", path.display())]
     Unwritable {
         /// The file.
         path: PathBuf,
-        /// What SQLite said.
+        /// The SQLite error.
         #[source]
         source: rusqlite::Error,
     },
-    /// A number of shards no set can have.
-    #[error("{asked} shards asked for; use 1 to {}", limits::SHARDS_MAX)]
+    /// The shard count is out of range.
+    #[error("invalid shard count {asked}; use 1 to {}", limits::SHARDS_MAX)]
     ShardsRange {
-        /// The number asked for.
+        /// The requested shard count.
         asked: u32,
     },
-    /// The number of shards is fixed when a set is created.
+    /// The shard count differs from the one the set was created with.
     #[error("{place} was created as one of {found} shards, not {asked}; set the number back to {found}")]
     Shards {
         /// The file, or the schema and its server.
         place: String,
-        /// The number it was created with.
+        /// The shard count at creation.
         found: i64,
-        /// The number asked for.
+        /// The requested shard count.
         asked: u32,
     },
-    /// How keys are spread over shards is fixed when a set is created.
+    /// The key distribution differs from the one the set was created with.
     #[error("{place} was created with its keys spread by {found}, not by {asked}; set it back to {found}")]
     Spread {
         /// The file, or the schema and its server.
         place: String,
-        /// The way it was created with.
+        /// The distribution at creation.
         found: String,
-        /// The way asked for.
+        /// The requested distribution.
         asked: &'static str,
     },
     /// The file was renamed, or belongs to another directory.
@@ -60,14 +60,15 @@ pub enum OpenError {
     OtherShard {
         /// The file, or the schema and its server.
         place: String,
-        /// The set it says it belongs to.
+        /// The set recorded in the shard.
         set: String,
-        /// The shard it says it is.
+        /// The index recorded in the shard.
         index: i64,
     },
-    /// A newer build wrote it.
+    /// A newer build wrote the shard.
     #[error(
-        "{place} has {what} {found}, this build knows up to {known}; start the newer build, or restore a backup from before the upgrade"
+        "{place} has {what} {found}, this build supports up to {known}; start the newer build, or \
+             restore a backup from before the upgrade"
     )]
     TooNew {
         /// The file, or the schema and its server.
@@ -76,16 +77,16 @@ pub enum OpenError {
         what: &'static str,
         /// The version found.
         found: i64,
-        /// The highest version this build knows.
+        /// The highest version this build supports.
         known: u32,
     },
-    /// A database of some other program.
-    #[error("{place} has tables but is not one of Seawall's; move it away")]
+    /// The database belongs to another program.
+    #[error("{place} has tables but is not a Seawall database; move it away")]
     NotOurs {
         /// The file, or the schema and its server.
         place: String,
     },
-    /// No database at all.
+    /// The file is not a database.
     #[error("{} is not a database; move it away, or restore it from a backup", path.display())]
     NotADatabase {
         /// The file.
@@ -102,7 +103,7 @@ pub enum OpenError {
     Corrupt {
         /// The file.
         path: PathBuf,
-        /// What SQLite said.
+        /// The SQLite error.
         #[source]
         source: rusqlite::Error,
     },
@@ -112,37 +113,38 @@ pub enum OpenError {
         /// The file.
         path: PathBuf,
     },
-    /// A migration failed; the shard is as it was before it.
-    #[error("cannot bring {place} to schema {version}")]
+    /// A schema migration failed and was rolled back.
+    #[error("cannot migrate {place} to schema {version}")]
     Migration {
         /// The file, or the schema and its server.
         place: String,
-        /// The version that was being made.
+        /// The target version.
         version: u32,
-        /// What the engine said.
+        /// The engine's error.
         #[source]
         source: Box<dyn std::error::Error + Send + Sync>,
     },
     /// The database server cannot be used.
     #[error(transparent)]
     Server(#[from] ServerError),
-    /// A shard is known to be elsewhere.
+    /// The shard map places a shard in a database that is not configured, or no longer has it.
     #[error(
-        "{shard} belongs to {database}, and no database that store.url names has it; name that one again, or restore a backup"
+        "{shard} belongs to {database}, and no database in store.url has it; add that database to \
+             store.url, or restore a backup"
     )]
     Missing {
-        /// Its schema.
+        /// The shard's schema name.
         shard: String,
-        /// Where it was last seen.
+        /// The database it was last seen in.
         database: String,
     },
-    /// A move needs an empty place.
-    #[error("{place} has tables already; move to a database without them")]
+    /// The destination of a move is not empty.
+    #[error("{place} already has tables; move to an empty database")]
     Occupied {
         /// The schema and its server.
         place: String,
     },
-    /// Rows that nothing tells apart cannot be moved while they change.
+    /// A table without a primary key cannot be moved while it changes.
     #[error("table {table} of {place} has no primary key")]
     NoKey {
         /// The file.
@@ -150,22 +152,23 @@ pub enum OpenError {
         /// The table.
         table: String,
     },
-    /// A copy that is not whole yet.
+    /// The shard is an incomplete copy from a move in progress.
     #[error(
-        "{place} is still being moved there; let `seawall store move` finish, or take it back with --cancel"
+        "{place} is the target of an unfinished move; let `seawall store move` finish, or cancel it \
+             with --cancel"
     )]
     Arriving {
         /// The schema and its server.
         place: String,
     },
-    /// The shard has moved, and the way to it is barred.
-    #[error("{shard} has moved to {to}, which cannot be used ({why}); name it in store.url")]
+    /// The shard has moved to a database that cannot be used.
+    #[error("{shard} has moved to {to}, which cannot be used ({why}); add it to store.url")]
     Moved {
         /// The shard.
         shard: String,
-        /// The URL it left behind.
+        /// The forwarding URL recorded in the file.
         to: String,
-        /// What is in the way.
+        /// Why that database cannot be used.
         why: String,
     },
     /// A move was rolled back.
@@ -173,28 +176,31 @@ pub enum OpenError {
     MovedBack {
         /// The schema and its server.
         place: String,
-        /// The data folder.
+        /// The data directory.
         to: String,
     },
-    /// A copy of a file, from before its shard came back.
-    #[error("the shard of {} has moved back into another copy of that file; use the data folder that the rollback was given", path.display())]
+    /// The file is a stale copy: the shard was moved back into a different copy.
+    #[error("the shard of {} has moved back into another copy of that file; use the data directory that the \
+         rollback was given", path.display())]
     OtherFile {
         /// The copy.
         path: PathBuf,
     },
-    /// Tables of the same name, made for somebody else.
+    /// The schema belongs to a different set with the same name.
     #[error(
-        "{place} is not the shard that was in {database}, but of another set with the same name; does store.url name the right database?"
+        "{place} is not the shard that was in {database}; it belongs to another set with the same \
+             name; check the database in store.url"
     )]
     OtherSet {
         /// The schema and its server.
         place: String,
-        /// Where the right one was last seen.
+        /// The database that the expected shard was last seen in.
         database: String,
     },
-    /// Somebody has taken over from this database.
+    /// The database is a stale copy: another one has taken over with a higher epoch.
     #[error(
-        "{place} is an old copy: its epoch is {found}, and {known} was seen before; name the database that took over"
+        "{place} is an old copy: its epoch is {found}, but {known} was seen before; configure the \
+             database that took over"
     )]
     OldCopy {
         /// The schema and its server.
@@ -204,39 +210,38 @@ pub enum OpenError {
         /// The highest epoch seen.
         known: u64,
     },
-    /// Some of a set's shards are there, and nobody knows of the others.
+    /// Some shards of a set are missing or duplicated, and no shard map locates them.
     #[error(
-        "shards of {set} are missing, or there twice, and neither the registry nor the data folder knows where they belong; name all databases that had them in store.url"
+        "shards of {set} are missing or duplicated, and neither the registry nor the data directory \
+             has their shard map; list all databases that held them in store.url"
     )]
     Scattered {
         /// The set.
         set: String,
     },
-    /// Several databases need somebody who remembers which has what.
-    #[error(
-        "cannot spread {set} over several databases without a registry that remembers where its shards are ({why})"
-    )]
+    /// Spreading a set over several databases needs a registry to store the shard map.
+    #[error("cannot spread {set} over several databases without a registry to store its shard map ({why})")]
     NoRegistry {
         /// The set.
         set: String,
-        /// Why none could be asked.
+        /// Why no registry could be reached.
         why: String,
     },
-    /// Anything else the engine said.
+    /// Any other SQLite error.
     #[error("cannot open {}; {}", path.display(), sqlite::advice(source))]
     Engine {
         /// The file.
         path: PathBuf,
-        /// What SQLite said.
+        /// The SQLite error.
         #[source]
         source: rusqlite::Error,
     },
-    /// The system gave no thread.
+    /// A thread could not be spawned.
     #[error("cannot start the threads of {place}")]
     Thread {
         /// The file, or the schema and its server.
         place: String,
-        /// What the system said.
+        /// The I/O error.
         #[source]
         source: io::Error,
     },

@@ -1,8 +1,8 @@
-//! The files of a process, opened once each, or the schemas on servers in their place.
+//! Opens shard sets, as SQLite files or PostgreSQL schemas, once per process.
 //!
-//! Owned by the process and not by the systems that use them: a system that failed and starts again
-//! finds its files open, its writer thread alive, and its queue as it was. Opening a set that is open
-//! already gives handles to the same threads, with the shard's epoch read anew.
+//! The process owns the shards, not the systems that use them: a system that restarts finds its files open,
+//! its writer thread alive and its queue intact. Opening a set that is already open returns handles to the
+//! same threads and re-reads each shard's epoch.
 
 use std::collections::HashMap;
 use std::fs::{self, File};
@@ -25,45 +25,46 @@ use crate::metrics::Metrics;
 use crate::moving::forward;
 use crate::queue::Queue;
 use crate::reader::{self, Reader, StandbyReader, Standbys};
-use crate::shard::{Core, Opened, Shard};
-use crate::shard_map::{Maps, Servers};
-use crate::sql::postgres::{self, Place, Server};
-use crate::sql::schema::{self, Found, Identity, Trouble};
+use crate::shard::{Core, RunningShard, Shard};
+use crate::shard_map::{Servers, ShardMapStore};
+use crate::sql::postgres::{self, SchemaLocation, Server};
+use crate::sql::schema::{self, FileKind, Identity, PrepareError};
 use crate::sql::{fence, sqlite};
 use crate::types::{Epoch, Position};
-use crate::writer::{self, Writer, lock_pause};
+use crate::writer::{self, Writer, lock_backoff};
 
-/// What the store needs to know and to be handed.
+/// The store's settings and dependencies.
 pub struct Options {
-    /// The directory the files are in; made if it is not there.
+    /// The data directory; created if missing.
     pub data: PathBuf,
-    /// Deadlines, ages, and the time written into rows.
+    /// The clock for deadlines, ages and row timestamps.
     pub clock: Arc<dyn Clock>,
-    /// Where the jitter between two tries for a lock comes from. Give each process its own.
+    /// Seed for the jitter between lock attempts. Use a different one in each process.
     pub seed: u64,
-    /// Faults for tests and drills; none by default.
-    pub plants: Plants,
+    /// Failpoints for tests and drills; none by default.
+    pub plants: Failpoints,
 }
 
-/// Faults planted on purpose, so that a test or drill can be seen to find them.
+/// Deliberate faults, used to show that a test or drill detects them.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Plants {
-    /// Answer "committed" and only then commit, for batches with an idempotency key: a kill in between loses
-    /// what was acknowledged.
+pub struct Failpoints {
+    /// Acknowledge batches with an idempotency key before committing them, so that a kill in between loses
+    /// acknowledged writes.
     pub ack_before_commit: bool,
 }
 
-/// One step of a set's tables. Versions rise from 1 and a released one never changes.
+/// One schema migration of a set. Versions increase from 1, and a released migration never changes.
 #[derive(Debug, Clone, Copy)]
 pub struct Migration {
-    /// The version the step leads to.
+    /// The schema version after this migration.
     pub version: u32,
     /// Statements in the portable subset: BIGINT, DOUBLE PRECISION, TEXT, BYTEA, BOOLEAN; primary keys
     /// that start with `hk`. Applied in one transaction.
     pub sql: &'static str,
 }
 
-/// All files of the process. Clones share them; the last one to go closes those no set uses any more.
+/// All shard sets of the process. Clones share them; dropping the last clone closes the shards that have no
+/// other handles.
 #[derive(Clone)]
 pub struct Files {
     inner: Arc<Inner>,
@@ -71,30 +72,30 @@ pub struct Files {
 
 struct Inner {
     options: Options,
-    /// None: files in the data folder.
+    /// `None` if shards are SQLite files in the data directory.
     servers: Option<Servers>,
     metrics: Metrics,
     sets: Mutex<HashMap<&'static str, (Spread, Vec<OpenShard>)>>,
 }
 
 struct OpenShard {
-    home: Home,
-    opened: Arc<Opened>,
+    location: ShardLocation,
+    running: Arc<RunningShard>,
 }
 
 impl Files {
-    /// Shards in files of the data folder. Opens nothing yet.
+    /// Keeps shards in SQLite files in the data directory. Opens nothing yet.
     #[must_use]
     pub fn new(options: Options) -> Files {
         Files::with(options, None)
     }
 
-    /// Shards in PostgreSQL databases, everything else in the data folder. Connects to nothing yet.
+    /// Keeps shards in PostgreSQL databases and everything else in the data directory. Does not connect yet.
     ///
     /// # Panics
-    /// Without any database.
+    /// If `databases` is empty.
     #[must_use]
-    pub fn on_servers(options: Options, databases: Vec<Server>, maps: Box<Maps>) -> Files {
+    pub fn on_servers(options: Options, databases: Vec<Server>, maps: Box<ShardMapStore>) -> Files {
         assert!(!databases.is_empty(), "shards need a database");
         Files::with(options, Some(Servers { all: databases, maps }))
     }
@@ -104,24 +105,23 @@ impl Files {
         Files { inner: Arc::new(inner) }
     }
 
-    /// The data folder, for what is kept in files of its own beside the databases.
+    /// The data directory, for components that keep their own files there.
     #[must_use]
-    pub fn folder(&self) -> &Path {
+    pub fn data_dir(&self) -> &Path {
         &self.inner.options.data
     }
 
-    /// Handles to what the store counts.
+    /// The store's metrics.
     #[must_use]
     pub fn metrics(&self) -> Metrics {
         self.inner.metrics.clone()
     }
 
-    /// Opens the files `<set>-<i>.db`, or on a server the schemas `<set>_<i>`, making those that are not there and
-    /// bringing old ones up to date. Blocks for as long as that takes. A set that is open in this process is not
-    /// migrated again.
+    /// Opens the files `<set>-<i>.db` or the PostgreSQL schemas `<set>_<i>`, creating and migrating them as
+    /// needed. Blocks until done. A set that is already open in this process is not migrated again.
     ///
     /// # Panics
-    /// If the migrations' versions do not rise: that is a mistake in the program.
+    /// If the migration versions are not strictly increasing.
     pub fn open(
         &self,
         set: &'static str,
@@ -131,7 +131,7 @@ impl Files {
         self.open_spread(set, Spread::Ranges, shards, schema)
     }
 
-    /// The same for a set whose keys are spread in another way.
+    /// Like [`Files::open`], with an explicit key distribution.
     ///
     /// # Panics
     /// As [`Files::open`].
@@ -142,13 +142,17 @@ impl Files {
         shards: u32,
         schema: &'static [Migration],
     ) -> Result<ShardSet, OpenError> {
-        assert!(schema.is_sorted_by(|a, b| a.version < b.version), "versions of {set}'s migrations rise");
+        assert!(
+            schema.is_sorted_by(|a, b| a.version < b.version),
+            "migration versions of {set} must increase"
+        );
         if !(1..=limits::SHARDS_MAX).contains(&shards) {
             return Err(OpenError::ShardsRange { asked: shards });
         }
-        // On a thread of its own: the caller may be inside a runtime, where connecting to a server must not block.
-        let opening = || self.inner.open(set, spread, shards, schema);
-        thread::scope(|scope| scope.spawn(opening).join()).unwrap_or_else(|panic| resume_unwind(panic))
+        // Use a separate thread: the caller may be inside a runtime, where connecting to a server must not
+        // block.
+        let open = || self.inner.open(set, spread, shards, schema);
+        thread::scope(|scope| scope.spawn(open).join()).unwrap_or_else(|panic| resume_unwind(panic))
     }
 }
 
@@ -162,40 +166,49 @@ impl Inner {
     ) -> Result<ShardSet, OpenError> {
         // Held while opening: two systems must not both open a file for the first time.
         let mut sets = self.sets.lock().unwrap_or_else(PoisonError::into_inner);
-        let (found, opened) = match sets.get(set) {
-            Some(opened) => opened,
+        let (found, open_shards) = match sets.get(set) {
+            Some(open_shards) => open_shards,
             None => {
-                let opened = self.open_all(set, spread, shards, schema)?;
-                sets.entry(set).or_insert((spread, opened))
+                let open_shards = self.open_all(set, spread, shards, schema)?;
+                sets.entry(set).or_insert((spread, open_shards))
             }
         };
-        if opened.len() != shards as usize {
-            let place = opened[0].opened.core.place.clone();
-            return Err(OpenError::Shards { place, found: opened.len() as i64, asked: shards });
+        if open_shards.len() != shards as usize {
+            let description = open_shards[0].running.core.location.clone();
+            return Err(OpenError::Shards {
+                place: description,
+                found: open_shards.len() as i64,
+                asked: shards,
+            });
         }
         if *found != spread {
-            let (place, found) = (opened[0].opened.core.place.clone(), found.as_str().to_owned());
-            return Err(OpenError::Spread { place, found, asked: spread.as_str() });
+            let (description, found) =
+                (open_shards[0].running.core.location.clone(), found.as_str().to_owned());
+            return Err(OpenError::Spread { place: description, found, asked: spread.as_str() });
         }
-        let placed = Arc::new(Shards::new(spread, shards));
-        let handles = (0..shards).zip(opened).map(|(index, OpenShard { home, opened })| {
-            let epoch = self.epoch(home)?;
-            opened.core.epoch.store(epoch.0, Ordering::Release);
-            let (opened, placed) = (opened.clone(), placed.clone());
-            Ok(Shard { opened, epoch, index, hk_min: placed.hk_min(index), placed })
+        let placement = Arc::new(Shards::new(spread, shards));
+        let handles = (0..shards).zip(open_shards).map(|(index, OpenShard { location, running })| {
+            let epoch = self.epoch(location)?;
+            running.core.epoch.store(epoch.0, Ordering::Release);
+            let (running, placement) = (running.clone(), placement.clone());
+            Ok(Shard { running, epoch, index, hk_min: placement.hk_min(index), placement })
         });
-        Ok(ShardSet { shards: handles.collect::<Result<_, OpenError>>()?, placed })
+        Ok(ShardSet { shards: handles.collect::<Result<_, OpenError>>()?, placement })
     }
 
-    fn epoch(&self, home: &Home) -> Result<Epoch, OpenError> {
+    fn epoch(&self, location: &ShardLocation) -> Result<Epoch, OpenError> {
         let Options { clock, seed, .. } = &self.options;
-        match home {
-            Home::File(path) => match patiently(path, *seed, || whereabouts(path))? {
+        match location {
+            ShardLocation::File(path) => match retry_while_locked(path, *seed, || epoch_or_forward(path))? {
                 Ok(epoch) => Ok(epoch),
-                Err(place) if forward::settle(path, &place, clock)? => postgres::epoch(&place, clock),
-                Err(_) => patiently(path, *seed, || Ok(fence::shard_epoch(&sqlite::connect(path, false)?)?)),
+                Err(schema_location) if forward::finish_switchover(path, &schema_location, clock)? => {
+                    postgres::epoch(&schema_location, clock)
+                }
+                Err(_) => retry_while_locked(path, *seed, || {
+                    Ok(fence::shard_epoch(&sqlite::connect(path, false)?)?)
+                }),
             },
-            Home::Schema(place) => postgres::epoch(place, clock),
+            ShardLocation::Schema(schema_location) => postgres::epoch(schema_location, clock),
         }
     }
 
@@ -207,48 +220,48 @@ impl Inner {
         schema: &'static [Migration],
     ) -> Result<Vec<OpenShard>, OpenError> {
         let data = &self.options.data;
-        make_directory(data).map_err(|source| OpenError::Directory { path: data.clone(), source })?;
-        let homes: Vec<Home> = match &self.servers {
+        create_dir_durably(data).map_err(|source| OpenError::Directory { path: data.clone(), source })?;
+        let locations: Vec<ShardLocation> = match &self.servers {
             None => {
                 let prepared = (0..shards).map(|index| {
                     let path = data.join(format!("{set}-{index}.db"));
                     let identity = Identity { set, index, shards, spread };
-                    self.bring_up(&path, &identity, schema).map(|()| Home::File(path))
+                    self.migrate(&path, &identity, schema).map(|()| ShardLocation::File(path))
                 });
                 prepared.collect::<Result<_, OpenError>>()?
             }
             Some(servers) => {
-                let places = servers.bring_up(&self.options, set, spread, shards, schema)?;
-                places.into_iter().map(Home::Schema).collect()
+                let schema_locations = servers.open_set(&self.options, set, spread, shards, schema)?;
+                schema_locations.into_iter().map(ShardLocation::Schema).collect()
             }
         };
-        let mut opened = Vec::new();
-        for (index, home) in (0..).zip(homes) {
-            let started = Arc::new(self.start(set, index, &home)?);
-            opened.push(OpenShard { home, opened: started });
+        let mut open_shards = Vec::new();
+        for (index, location) in (0..).zip(locations) {
+            let running = Arc::new(self.start(set, index, &location)?);
+            open_shards.push(OpenShard { location, running });
         }
-        // A created file must also be found again after a power cut.
-        sync(data).map_err(|source| OpenError::Directory { path: data.clone(), source })?;
-        Ok(opened)
+        // Sync the directory, so that new files survive a power loss.
+        sync_dir(data).map_err(|source| OpenError::Directory { path: data.clone(), source })?;
+        Ok(open_shards)
     }
 
-    /// Brings the shard of a file up to date, there or where it has moved to.
-    fn bring_up(&self, path: &Path, identity: &Identity, schema: &[Migration]) -> Result<(), OpenError> {
+    /// Migrates a file's shard, in the file or in the database it has moved to.
+    fn migrate(&self, path: &Path, identity: &Identity, schema: &[Migration]) -> Result<(), OpenError> {
         let Options { clock, seed, .. } = &self.options;
-        let here = || patiently(path, *seed, || prepare(path, identity, schema));
-        let Some((place, id)) = here()? else { return Ok(()) };
-        if !forward::settle(path, &place, clock)? {
-            return here().map(drop);
+        let prepare_file = || retry_while_locked(path, *seed, || prepare(path, identity, schema));
+        let Some((schema_location, id)) = prepare_file()? else { return Ok(()) };
+        if !forward::finish_switchover(path, &schema_location, clock)? {
+            return prepare_file().map(drop);
         }
         let Identity { set, index, .. } = identity;
-        tracing::warn!(set, index, %place, "the shard has moved there; complete the move, and let store.url name its database");
-        postgres::bring_up_moved(&place, clock, identity, id, schema)
+        tracing::warn!(set, index, %schema_location, "shard has moved; complete the move and add its database to store.url");
+        postgres::open_moved(&schema_location, clock, identity, id, schema)
     }
 
-    fn start(&self, set: &str, index: u32, home: &Home) -> Result<Opened, OpenError> {
+    fn start(&self, set: &str, index: u32, location: &ShardLocation) -> Result<RunningShard, OpenError> {
         let core = Arc::new(Core {
-            place: home.to_string(),
-            file: if let Home::File(path) = home { Some(path.clone()) } else { None },
+            location: location.to_string(),
+            file: if let ShardLocation::File(path) = location { Some(path.clone()) } else { None },
             name: format!("{set}-{index}"),
             clock: self.options.clock.clone(),
             seed: self.options.seed ^ u64::from(index) << 32,
@@ -256,43 +269,47 @@ impl Inner {
             metrics: self.metrics.clone(),
             writes: Queue::new(limits::WRITE_QUEUE_MAX, limits::WRITE_QUEUE_BYTES_MAX),
             reads: Queue::new(limits::READ_QUEUE_MAX, usize::MAX),
-            standbys: home.standbys().map(|_| Standbys::new()),
+            standbys: location.standbys().map(|_| Standbys::new()),
             newest: watch::Sender::new(Position(0)),
             epoch: AtomicU64::new(0),
-            behind: AtomicUsize::new(0),
+            backlog: AtomicUsize::new(0),
             fenced_by: AtomicU64::new(0),
             is_failing: AtomicBool::new(false),
             closed: AtomicBool::new(false),
         });
-        let bodies = match home {
-            Home::File(path) => self.on_file(&core, path)?,
-            Home::Schema(place) => on_schema(&core, place, home.standbys()),
+        let bodies = match location {
+            ShardLocation::File(path) => self.sqlite_threads(&core, path)?,
+            ShardLocation::Schema(schema_location) => {
+                postgres_threads(&core, schema_location, location.standbys())
+            }
         };
         let mut threads: Vec<JoinHandle<()>> = Vec::new();
         for (role, body) in bodies {
             let started = thread::Builder::new().name(format!("{}-{role}", core.name)).spawn(body);
-            threads.push(started.map_err(|source| OpenError::Thread { place: core.place.clone(), source })?);
+            threads
+                .push(started.map_err(|source| OpenError::Thread { place: core.location.clone(), source })?);
         }
         let watcher = threads[0].thread().clone();
-        Ok(Opened { core, watcher, threads: Mutex::new(threads) })
+        Ok(RunningShard { core, watcher, threads: Mutex::new(threads) })
     }
 
-    /// What the threads of a file do: the watcher first, the writer last.
-    fn on_file(&self, core: &Arc<Core>, path: &Path) -> Result<Vec<(String, Body)>, OpenError> {
-        let retried =
-            |open: &dyn Fn() -> rusqlite::Result<Body>| patiently(path, self.options.seed, || Ok(open()?));
-        let watch = retried(&|| Watcher::open(core, path).map(|w| Box::new(|| w.run()) as _))?;
+    /// The thread bodies for a SQLite shard: the watcher first, the writer last.
+    fn sqlite_threads(&self, core: &Arc<Core>, path: &Path) -> Result<Vec<(String, ThreadBody)>, OpenError> {
+        let with_retry = |open: &dyn Fn() -> rusqlite::Result<ThreadBody>| {
+            retry_while_locked(path, self.options.seed, || Ok(open()?))
+        };
+        let watch = with_retry(&|| Watcher::open(core, path).map(|w| Box::new(|| w.run()) as _))?;
         let mut bodies = vec![("watch".to_owned(), watch)];
         for i in 0..limits::READERS {
-            let body = retried(&|| {
-                let engine = reader::Engine::Sqlite(sqlite::Reading::open(core, path, i)?, None);
+            let body = with_retry(&|| {
+                let engine = reader::Engine::Sqlite(sqlite::ReadConnection::open(core, path, i)?, None);
                 let reader = Reader::new(core, engine);
                 Ok(Box::new(|| reader.run()))
             })?;
             bodies.push((format!("read-{i}"), body));
         }
-        let write = retried(&|| {
-            let engine = sqlite::Writing::open(core, path).map(writer::Engine::Sqlite)?;
+        let write = with_retry(&|| {
+            let engine = sqlite::WriteConnection::open(core, path).map(writer::Engine::Sqlite)?;
             let writer = Writer::new(core, engine);
             Ok(Box::new(|| writer.run()))
         })?;
@@ -301,71 +318,78 @@ impl Inner {
     }
 }
 
-/// The work of a thread.
-type Body = Box<dyn FnOnce() + Send>;
+type ThreadBody = Box<dyn FnOnce() + Send>;
 
-/// The same for a schema, where each connects when it has something to do.
-fn on_schema(core: &Arc<Core>, place: &Place, standbys: Option<Place>) -> Vec<(String, Body)> {
-    let watch = (core.clone(), place.clone());
-    let mut bodies: Vec<(String, Body)> =
+/// The thread bodies for a PostgreSQL shard, in the same order. Each thread connects on first use.
+fn postgres_threads(
+    core: &Arc<Core>,
+    schema_location: &SchemaLocation,
+    standbys: Option<SchemaLocation>,
+) -> Vec<(String, ThreadBody)> {
+    let watch = (core.clone(), schema_location.clone());
+    let mut bodies: Vec<(String, ThreadBody)> =
         vec![("watch".to_owned(), Box::new(move || postgres::watch(&watch.0, &watch.1)))];
     for i in 0..limits::READERS_REMOTE {
-        let engine = reader::Engine::Postgres(Box::new(postgres::Reading::new(core, place)));
+        let engine = reader::Engine::Postgres(Box::new(postgres::ReadConnection::new(core, schema_location)));
         let reader = Reader::new(core, engine);
         bodies.push((format!("read-{i}"), Box::new(|| reader.run())));
     }
     for i in 0..limits::READERS_STANDBY {
-        let Some(place) = &standbys else { break };
-        let reader = StandbyReader::new(core, postgres::Reading::new(core, place));
+        let Some(schema_location) = &standbys else { break };
+        let reader = StandbyReader::new(core, postgres::ReadConnection::new(core, schema_location));
         bodies.push((format!("standby-{i}"), Box::new(|| reader.run())));
     }
-    let engine = writer::Engine::Postgres(Box::new(postgres::Writing::new(core, place)));
+    let engine = writer::Engine::Postgres(Box::new(postgres::WriteConnection::new(core, schema_location)));
     let writer = Writer::new(core, engine);
     bodies.push(("write".to_owned(), Box::new(|| writer.run())));
     bodies
 }
 
 /// Where a shard's tables are.
-pub(crate) enum Home {
+pub(crate) enum ShardLocation {
     File(PathBuf),
-    Schema(Place),
+    Schema(SchemaLocation),
 }
 
-impl Home {
+impl ShardLocation {
     /// The same tables on the server's standbys.
-    fn standbys(&self) -> Option<Place> {
+    fn standbys(&self) -> Option<SchemaLocation> {
         match self {
-            Home::File(_) => None,
-            Home::Schema(Place { server, schema }) => {
-                Some(Place { server: server.standbys()?, schema: schema.clone() })
+            ShardLocation::File(_) => None,
+            ShardLocation::Schema(SchemaLocation { server, schema }) => {
+                Some(SchemaLocation { server: server.standbys()?, schema: schema.clone() })
             }
         }
     }
 }
 
-impl std::fmt::Display for Home {
+impl std::fmt::Display for ShardLocation {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
-            Home::File(path) => path.display().fmt(f),
-            Home::Schema(place) => place.fmt(f),
+            ShardLocation::File(path) => path.display().fmt(f),
+            ShardLocation::Schema(schema_location) => schema_location.fmt(f),
         }
     }
 }
 
-/// The epoch of a shard in a file, or the place it has moved to since it was opened.
-fn whereabouts(path: &Path) -> Result<Result<Epoch, Place>, Trouble> {
+/// The epoch of a file's shard, or the location it has moved to since it was opened.
+fn epoch_or_forward(path: &Path) -> Result<Result<Epoch, SchemaLocation>, PrepareError> {
     let connection = sqlite::connect(path, false)?;
-    match forward::of(&connection)? {
-        Some(place) => Ok(Err(place)),
+    match forward::moved_to(&connection)? {
+        Some(schema_location) => Ok(Err(schema_location)),
         None => Ok(Ok(fence::shard_epoch(&connection)?)),
     }
 }
 
-/// Everything that may be wrong with a file is found here, before a thread works on it. Gives the place that its shard has
-/// moved to, if it has, and the id of its set.
-fn prepare(path: &Path, identity: &Identity, schema: &[Migration]) -> Result<Option<(Place, i64)>, Trouble> {
+/// Validates and migrates a file before any thread uses it. If the shard has moved, returns its new location
+/// and its set's id.
+fn prepare(
+    path: &Path,
+    identity: &Identity,
+    schema: &[Migration],
+) -> Result<Option<(SchemaLocation, i64)>, PrepareError> {
     let connection = sqlite::connect(path, true)?;
-    if schema::inspect(&connection, path)? == Found::Fresh {
+    if schema::inspect(&connection, path)? == FileKind::Empty {
         let mode: String =
             connection.pragma_update_and_check(None, "journal_mode", "WAL", |row| row.get(0))?;
         if mode != "wal" {
@@ -373,28 +397,30 @@ fn prepare(path: &Path, identity: &Identity, schema: &[Migration]) -> Result<Opt
         }
     }
     sqlite::configure(&connection)?;
-    schema::bring_up(&connection, path, identity, schema)
+    schema::migrate(&connection, path, identity, schema)
 }
 
-/// Tries again while another process holds the lock.
-pub(crate) fn patiently<T>(
+/// Retries `work` while another process holds the lock.
+pub(crate) fn retry_while_locked<T>(
     path: &Path,
     seed: u64,
-    work: impl Fn() -> Result<T, Trouble>,
+    work: impl Fn() -> Result<T, PrepareError>,
 ) -> Result<T, OpenError> {
     let mut rng = Rng::new(seed);
     for _ in 0..limits::OPEN_TRIES_MAX {
         match work() {
-            Ok(done) => return Ok(done),
-            Err(Trouble::Verdict(verdict)) => return Err(verdict),
-            Err(Trouble::Engine(error)) if sqlite::is_busy(&error) => thread::sleep(lock_pause(&mut rng)),
-            Err(Trouble::Engine(error)) => return Err(judge(path, error)),
+            Ok(value) => return Ok(value),
+            Err(PrepareError::Fatal(error)) => return Err(error),
+            Err(PrepareError::Engine(error)) if sqlite::is_busy(&error) => {
+                thread::sleep(lock_backoff(&mut rng))
+            }
+            Err(PrepareError::Engine(error)) => return Err(classify_error(path, error)),
         }
     }
     Err(OpenError::Locked { path: path.to_owned() })
 }
 
-fn judge(path: &Path, source: rusqlite::Error) -> OpenError {
+fn classify_error(path: &Path, source: rusqlite::Error) -> OpenError {
     let path = path.to_owned();
     match source.sqlite_error_code() {
         Some(ErrorCode::NotADatabase) => OpenError::NotADatabase { path },
@@ -406,53 +432,53 @@ fn judge(path: &Path, source: rusqlite::Error) -> OpenError {
     }
 }
 
-/// Durably, with all that lead to it.
-pub(crate) fn make_directory(data: &Path) -> io::Result<()> {
+/// Creates the directory and its parents durably.
+pub(crate) fn create_dir_durably(data: &Path) -> io::Result<()> {
     if data.is_dir() {
         return Ok(());
     }
     fs::create_dir_all(data)?;
-    data.parent().filter(|parent| !parent.as_os_str().is_empty()).map_or(Ok(()), sync)
+    data.parent().filter(|parent| !parent.as_os_str().is_empty()).map_or(Ok(()), sync_dir)
 }
 
-fn sync(directory: &Path) -> io::Result<()> {
+fn sync_dir(directory: &Path) -> io::Result<()> {
     File::open(directory)?.sync_all()
 }
 
-/// The shards of a set, and which has what.
+/// The shards of a set, and the mapping of keys to shards.
 #[derive(Debug, Clone)]
 pub struct ShardSet {
     shards: Arc<[Shard]>,
-    placed: Arc<Shards>,
+    placement: Arc<Shards>,
 }
 
 #[expect(clippy::len_without_is_empty, reason = "a set has at least one shard")]
 impl ShardSet {
-    /// How many shards.
+    /// The number of shards.
     #[must_use]
     pub fn len(&self) -> u32 {
         self.shards.len() as u32
     }
 
-    /// The hash that the rows of a key begin with.
+    /// The shard-key hash of `key`, which is the first column of its rows.
     #[must_use]
     pub fn hk(&self, key: &[u8]) -> i64 {
-        self.placed.hk(key)
+        self.placement.hk(key)
     }
 
-    /// The shard a hash key lives on.
+    /// The shard that owns a shard-key hash.
     #[must_use]
     pub fn of(&self, hk: i64) -> &Shard {
         self.get(self.index_of(hk))
     }
 
-    /// The number of the shard a hash key lives on.
+    /// The index of the shard that owns a shard-key hash.
     #[must_use]
     pub fn index_of(&self, hk: i64) -> u32 {
-        self.placed.shard_of(hk)
+        self.placement.shard_of(hk)
     }
 
-    /// A shard by its number, from 0.
+    /// The shard with the given index, from 0.
     ///
     /// # Panics
     /// If there is no such shard.
@@ -464,5 +490,17 @@ impl ShardSet {
     /// All shards, in order.
     pub fn iter(&self) -> impl Iterator<Item = &Shard> {
         self.shards.iter()
+    }
+}
+
+#[doc(hidden)]
+#[deprecated = "use `Failpoints`"]
+pub type Plants = Failpoints;
+
+#[doc(hidden)]
+impl Files {
+    #[deprecated = "use `data_dir`"]
+    pub fn folder(&self) -> &Path {
+        self.data_dir()
     }
 }

@@ -1,30 +1,32 @@
-//! Keeping bytes: shards of SQL with group commit, epochs and a change stream.
+//! Sharded SQL storage on SQLite or PostgreSQL, with group commit, epoch fencing and a change stream.
 //!
-//! A system describes a write as data (a [`Batch`] of prepared statements, never a closure), names the
-//! shard by a hash key, and gets one of three answers: [`Written::Committed`], [`Written::Rejected`] or
-//! [`Written::Unknown`]. There is no fourth, and no acknowledgement before the disk has it.
+//! A system describes a write as data (a [`Batch`] of prepared statements, never a closure), selects the
+//! shard by its shard-key hash (`hk`), and gets one of three outcomes: [`WriteOutcome::Committed`],
+//! [`WriteOutcome::Rejected`] or [`WriteOutcome::Unknown`]. A write is never acknowledged before it is
+//! durable.
 //!
 //! ## Where to start reading
 //!
-//! [`Shard::write`] puts a batch on a bounded queue; `writer` takes a group of them through one
-//! transaction; `sql::group` is that transaction on SQLite, `sql::postgres` on a server; `reader` answers reads;
-//! `changes` wakes whoever follows the change stream; `files` opens the files, once per process, and `shard_map` finds
-//! the databases where there are several, and [`moving`] takes a shard to another one while it is used. [`cache`] keeps answers closer than that, for whoever reads far more than he
-//! writes.
+//! [`Shard::write`] puts a batch on a bounded queue, and `writer` commits a group of batches in one
+//! transaction: `sql::group` on SQLite, `sql::postgres` on PostgreSQL. `reader` serves reads, and `changes`
+//! wakes change stream followers. `files` opens each shard once per process, and `shard_map` locates shards
+//! across several databases. [`moving`] moves a live shard to another database. [`cache`] adds cache tiers
+//! for read-heavy workloads.
 //!
 //! ## What is absent
 //!
-//! No tokio runtime that anybody shares: threads are the standard library's (one that speaks to a server drives its own
-//! connection), and answers travel through channels that work on any runtime with timers, so a system may end and start again while
-//! its files stay open. Only the [`cache`] runs on the system's own, and ends with it. No clock and no
-//! randomness but the ones in [`Options`] and the host. No retry of a caller's write: an `Unknown` is settled by the
-//! caller writing again with the same key.
+//! No shared tokio runtime: the store uses standard threads (each PostgreSQL thread drives its own
+//! connection), and replies travel over channels that work on any runtime with timers, so a system can
+//! restart while its shards stay open. Only the [`cache`] runs on the system's runtime and stops with it. No
+//! clock or randomness except those in [`Options`] and the host. No automatic retry of writes: the caller
+//! resolves an `Unknown` by writing again with the same idempotency key.
 
 pub mod cache;
 mod changes;
 mod error;
 mod files;
 mod housekeeping;
+mod job_state;
 pub mod limits;
 pub mod log;
 mod metrics;
@@ -34,22 +36,29 @@ mod reader;
 mod shard;
 mod shard_map;
 mod sql;
-mod turn;
 mod types;
 mod value;
 mod writer;
 
 pub use changes::ChangesError;
 pub use error::OpenError;
-pub use files::{Files, Migration, Options, Plants, ShardSet};
+pub use files::{Failpoints, Files, Migration, Options, ShardSet};
 pub use metrics::Metrics;
 pub use reader::ReadError;
 pub use shard::{ClaimError, Shard};
-pub use shard_map::{Maps, ShardMap};
+pub use shard_map::{ShardMap, ShardMapStore};
 pub use sql::postgres::{Server, ServerError, UrlError};
 pub use types::{
-    Batch, Epoch, Event, Expect, Fresh, Freshness, Idem, Op, Owned, Position, Scope, Sql, Why, Written,
+    Batch, Epoch, Event, Expect, Freshness, IdempotencyKey, Op, OwnerEpoch, Position, ReadResponse,
+    RejectReason, Scope, Sql, WriteOutcome,
 };
 pub use value::{Mismatch, Row, Rows, Value};
 
 pub use seawall_policy::placement::{hash::hk, spread::Spread};
+
+#[allow(deprecated, reason = "re-exports the deprecated names")]
+pub use {
+    files::Plants,
+    shard_map::Maps,
+    types::{Fresh, Idem, Owned, Why, Written},
+};

@@ -1,25 +1,25 @@
-//! Every bound of the store, in one place. None is a promise about speed: each stops one caller, or one
-//! slow disk, from taking the memory or the patience of all the others.
+//! All limits of the store. They are not performance promises: each keeps one caller or one slow disk from
+//! exhausting memory or stalling other callers.
 
 use std::time::Duration;
 
-/// Batches committed together at most (design document, write path). One fsync then serves 256 callers.
+/// Maximum batches per group commit. One fsync then serves 256 callers.
 pub const GROUP_BATCHES_MAX: usize = 256;
 
-/// Bytes of batches committed together at most, so that one COMMIT stays short.
+/// Maximum bytes per group commit, to keep each COMMIT short.
 pub const GROUP_BYTES_MAX: usize = 1 << 20;
 
-/// Batches waiting for a shard's writer; one more is rejected as busy. Sixteen full groups.
+/// Batches queued for a shard's writer (16 full groups). Further batches are rejected as busy.
 pub const WRITE_QUEUE_MAX: usize = 4096;
 
-/// Bytes waiting for a shard's writer; what goes beyond is rejected as busy.
+/// Bytes queued for a shard's writer. Further batches are rejected as busy.
 pub const WRITE_QUEUE_BYTES_MAX: usize = 32 << 20;
 
-/// Reads waiting for a shard's readers; one more is refused as busy.
+/// Reads queued for a shard's readers. Further reads are rejected as busy.
 pub const READ_QUEUE_MAX: usize = 1024;
 
-/// Reader threads, each with its own connection, per shard. A point read is about 8 µs, so two are
-/// enough until the cores are.
+/// Reader threads per SQLite shard, each with its own connection. A point read takes about 8 µs, so two are
+/// enough until the CPU is the bottleneck.
 pub const READERS: usize = 2;
 
 /// Statements in one batch.
@@ -34,146 +34,149 @@ pub const BATCH_EVENTS_MAX: usize = 1024;
 /// Bytes of one event: topic, key and body.
 pub const EVENT_BYTES_MAX: usize = 256 << 10;
 
-/// Rows one read, or one batch through its RETURNING clauses, may give back.
+/// Rows returned by one read, or by the RETURNING clauses of one batch.
 pub const ROWS_MAX: usize = 10_000;
 
-/// Bytes those rows may take.
+/// Total bytes of those rows.
 pub const ROWS_BYTES_MAX: usize = 16 << 20;
 
-/// How long one read may take, waiting included.
+/// Timeout of one read, including time in the queue.
 pub const READ_TIME_MAX: Duration = Duration::from_secs(5);
 
-/// How long a reader leaves asks for a position that is not committed yet before it looks again.
+/// How often a reader rechecks reads that wait for an uncommitted position.
 pub const BEHIND_PAUSE: Duration = Duration::from_millis(1);
 
-/// The same where each look is a question to a server.
+/// The same interval on PostgreSQL, where each check is a query.
 pub const BEHIND_PAUSE_REMOTE: Duration = Duration::from_millis(5);
 
-/// How long such a look may take.
-pub const LOOK_TIME_MAX: Duration = Duration::from_secs(1);
+/// Timeout of one query for the newest position.
+pub const POLL_TIME_MAX: Duration = Duration::from_secs(1);
 
-/// Virtual-machine steps between two looks at the clock in a running read (about a millisecond).
+/// SQLite virtual machine steps between deadline checks in a running read (about 1 ms).
 pub const READ_STEPS: i32 = 10_000;
 
-/// Patience of the store's own small writes: claims, fences and cursors.
+/// Timeout of the store's own small writes: claims, fences and cursors.
 pub const CONTROL_TIME_MAX: Duration = Duration::from_secs(5);
 
-/// Shortest wait before asking again for a lock another process holds.
+/// Minimum backoff before retrying a lock that another process holds.
 pub const LOCK_RETRY_MIN: Duration = Duration::from_micros(200);
 
-/// Longest such wait. SQLite's own busy handler sleeps up to 100 ms, ten commits of another process.
+/// Maximum lock backoff. SQLite's own busy handler sleeps up to 100 ms, as long as ten commits of another
+/// process.
 pub const LOCK_RETRY_MAX: Duration = Duration::from_millis(1);
 
-/// Tries for a lock while a file is being opened: about 6 s, in which another process may be
-/// creating or migrating it.
+/// Lock attempts while opening a file: about 6 s, during which another process may be creating or migrating
+/// it.
 pub const OPEN_TRIES_MAX: u32 = 10_000;
 
-/// How often another process's commits are looked for, and only while someone watches.
+/// How often to poll for other processes' commits while there are subscribers.
 pub const WATCH_EVERY: Duration = Duration::from_millis(20);
 
-/// How often old rows are looked for.
+/// How often to check for expired rows.
 pub const HOUSEKEEPING_EVERY: Duration = Duration::from_secs(1);
 
-/// Old rows deleted in one step, so that no caller waits behind a long delete.
+/// Expired rows deleted per step, so that no caller waits behind a long delete.
 pub const HOUSEKEEPING_ROWS_MAX: usize = 2000;
 
-/// The wait after a full step while nobody writes: 200,000 rows a second, and room in between for the
-/// writers of other processes.
+/// Pause after a full step on an idle shard. Allows 200,000 rows per second and leaves gaps for other
+/// processes' writers.
 pub const HOUSEKEEPING_PAUSE: Duration = Duration::from_millis(10);
 
-/// How long an idempotency key is remembered (design document).
+/// How long an idempotency key is kept.
 pub const IDEMPOTENCY_KEPT: Duration = Duration::from_secs(24 * 3600);
 
-/// How long an event is kept for a registered cursor that has not passed it (design document).
+/// How long an event is kept for a registered cursor that has not passed it.
 pub const LOG_KEPT_MAX: Duration = Duration::from_secs(7 * 24 * 3600);
 
-/// How long an event is kept although every registered cursor has passed it, so that a reader without
-/// a cursor may be a moment late.
+/// How long an event is kept even if every registered cursor has passed it, so that a reader without a cursor
+/// can lag briefly.
 pub const LOG_KEPT_MIN: Duration = Duration::from_secs(60);
 
-/// Reading connections to a server per shard, a thread each. A point read is one round trip, mostly waiting.
+/// Read connections per PostgreSQL shard, each with a thread. A point read is one round trip, mostly spent
+/// waiting.
 pub const READERS_REMOTE: usize = 4;
 
-/// Connections to a server's nearest standby per shard, a thread each.
+/// Connections to the nearest standby per shard, each with a thread.
 pub const READERS_STANDBY: usize = 2;
 
-/// Reads waiting for a standby; one more is asked of the primary.
+/// Reads queued for a standby. Further reads go to the primary.
 pub const STANDBY_QUEUE_MAX: usize = 16;
 
-/// How long a standby may take for an answer; then the primary is asked. Callers have a second for both.
+/// Timeout of a standby read, after which it goes to the primary. Callers have one second for both.
 pub const STANDBY_TIME_MAX: Duration = Duration::from_millis(200);
 
-/// How long standbys are left alone after one gave no answer, or too old a one.
+/// How long standbys are skipped after one failed to respond or lagged too far.
 pub const STANDBY_PAUSE: Duration = Duration::from_secs(1);
 
-/// How long a connection to a standby is kept, so that a nearer one that comes back is used again.
+/// Maximum age of a standby connection, so that a nearer standby is used again once it recovers.
 pub const STANDBY_KEPT_MAX: Duration = Duration::from_secs(60);
 
-/// Positions remembered of a primary, to tell how far a standby is behind. At one look every [`WATCH_EVERY`] some ten
-/// seconds of steady writing.
-pub const LOOKS_MAX: usize = 512;
+/// Samples of the primary's position kept to measure standby lag. At one per [`WATCH_EVERY`], about 10 s of
+/// steady writes.
+pub const POSITION_SAMPLES_MAX: usize = 512;
 
-/// How long one host of a server may take to accept a connection, logging in included; then the next is tried.
+/// Timeout for connecting and logging in to one host of a server; then the next host is tried.
 pub const CONNECT_TIME_MAX: Duration = Duration::from_secs(2);
 
-/// How long a server that is starting is waited for when a set is opened.
+/// How long opening a set waits for a server that is starting.
 pub const OPEN_TIME_MAX: Duration = Duration::from_secs(10);
 
-/// How long a registry is waited for when shards are to be spread over several databases for the first time. One that
-/// starts together with us takes a second, with an election some more.
+/// How long to wait for a registry when first spreading shards over several databases. A registry that starts
+/// with this process takes a second, or a few with an election.
 pub const REGISTRY_TIME_MAX: Duration = Duration::from_secs(30);
 
-/// The wait before a server that could not be reached is tried again; doubled each time.
+/// Initial backoff before reconnecting to an unreachable server; doubles on each failure.
 pub const CONNECT_PAUSE_MIN: Duration = Duration::from_millis(20);
 
-/// The longest such wait.
+/// Maximum reconnect backoff.
 pub const CONNECT_PAUSE_MAX: Duration = Duration::from_secs(1);
 
-/// What a group on a server has at least to get done, so that one caller without patience does not break off what
-/// the others wait for.
+/// Minimum time allowed for a group commit on PostgreSQL, so that one caller's short deadline does not abort
+/// the whole group.
 pub const GROUP_TIME_MIN: Duration = Duration::from_secs(1);
 
-/// How long a server lets one statement run, or an idle transaction hold its locks: whatever became of us, others can
-/// go on after this. A COMMIT that waits for a standby is no statement to PostgreSQL and is not bounded by it.
+/// Server-side timeout for a statement or an idle transaction, so that other processes can continue if this
+/// one hangs. PostgreSQL does not apply it to a COMMIT that waits for a standby.
 pub const STATEMENT_TIME_MAX: Duration = Duration::from_secs(5);
 
 /// Shards a set may have.
 pub const SHARDS_MAX: u32 = 1024;
 
-/// Writers answered together for whom the next group waits: with fewer, a sync for each half of them costs little.
+/// Minimum group size after which the writer waits for the same callers to write again. With fewer callers,
+/// one fsync per half of them costs little.
 pub const GATHER_MIN: usize = 8;
 
-/// How long it waits for them at most, as a part of the time that the last group took.
+/// That wait is at most the previous group's duration divided by this.
 pub const GATHER_PART: u32 = 4;
 
-/// The same whatever the last group took: it may have waited for a server that was away.
+/// Upper bound on that wait, because the previous group may have waited for an unreachable server.
 pub const GATHER_TIME_MAX: Duration = Duration::from_millis(2);
 
 /// Prepared statements kept per connection; a system has a few dozen.
 pub const STATEMENTS_MAX: usize = 256;
 
-/// Pages of 4 KiB in the write-ahead file after which they are copied to their places: 16 MiB. With SQLite's own 1,000 a
-/// shard under load did so at every fifteenth commit, and spent a seventh of its time on it.
+/// WAL size that triggers a checkpoint, in 4 KiB pages (16 MiB). With SQLite's default of 1,000, a loaded
+/// shard checkpoints on every fifteenth commit and spends a seventh of its time doing so.
 pub const CHECKPOINT_PAGES: i64 = 4096;
 
 /// Bytes the write-ahead file may keep after a checkpoint.
 pub const WAL_BYTES_KEPT: i64 = 64 << 20;
 
-/// Bytes by which the write-ahead file is lengthened ahead of its use, at most: the next commit waits for them too.
+/// Maximum bytes preallocated for the write-ahead file at a time; the next commit has to wait for them.
 pub const WAL_STEP_MAX: u64 = 4 << 20;
 
 /// Bytes of one record of a [`Log`](crate::log::Log): 32 times the largest value the registry takes.
 pub const RECORD_BYTES_MAX: usize = 16 << 20;
 
-/// Bytes added to a log at once, headers included: what one write call and its buffer may take.
+/// Bytes per log append, headers included. Bounds one write call and its buffer.
 pub const APPEND_BYTES_MAX: usize = 64 << 20;
 
-/// Bytes after which a log's segment may have to be full. One is read into memory at a time when a log is
-/// opened.
+/// Upper bound on the size at which a log segment rolls over. Opening a log reads one segment at a time into
+/// memory.
 pub const SEGMENT_BYTES_MAX: u64 = 512 << 20;
 
-/// Bytes of a log's newest records kept in memory. Followers ask for what was written milliseconds ago;
-/// at 50 MB a second this is the last third of a second.
+/// Bytes of a log's newest records cached in memory. Followers read what was written milliseconds ago; at 50
+/// MB/s this covers a third of a second.
 pub const NEWEST_BYTES_MAX: usize = 16 << 20;
 
 /// Rows that a move copies or compares at a time.
@@ -182,39 +185,52 @@ pub const MOVE_ROWS_MAX: usize = 5000;
 /// Bytes of such rows; a single row may be larger.
 pub const MOVE_BYTES_MAX: usize = 4 << 20;
 
-/// Changes to a table that a shard notes for a move that does not fetch them. One that stays away for longer begins anew.
+/// Changes per table that a shard records for a stalled move. Beyond this, the move has to start over.
 pub const MOVE_CHANGES_MAX: u64 = 1_000_000;
 
-/// Tries to be the only one who moves a shard.
+/// Attempts to take a shard's exclusive move lock.
 pub const HOLD_TRIES_MAX: u32 = 100;
 
-/// The wait between two of them.
+/// Pause between those attempts.
 pub const HOLD_PAUSE: Duration = Duration::from_millis(50);
 
-/// Changes that may wait while a move copies and compares. Each comparison looks at all of them, and would take ever longer while
-/// ever more came.
+/// Changes that may be pending while a move copies and verifies. Each comparison reads all of them, so an
+/// unbounded backlog would slow it down without limit.
 pub const MOVE_BACKLOG_MAX: u64 = 50_000;
 
-/// How long a move waits for a server to take one step.
+/// Timeout of one step of a move on a server.
 pub const MOVE_STEP_TIME_MAX: Duration = Duration::from_secs(30);
 
-/// Changes that may be left for the moment in which writers wait: some 100 ms of work.
+/// Changes that may be left for the switchover, during which writers are blocked: about 100 ms of work.
 pub const SWITCH_CHANGES_MAX: u64 = 2000;
 
-/// Steps in which a move catches up with what has changed: as many as all notes take, and half as many again.
+/// Catch-up steps of a move: 1.5 times as many as a full change log needs.
 pub const CATCH_UP_STEPS_MAX: u64 = 3 * MOVE_CHANGES_MAX / (2 * SWITCH_CHANGES_MAX);
 
-/// So many of them have writers wait, once these were faster than a step that did not.
+/// Catch-up steps that block writers, once writers have outpaced a non-blocking step.
 pub const CATCH_UP_STEPS_HELD: u64 = 20;
 
-/// How long writers may be made to wait for a switch; then they go on where they were, and the move ends.
+/// How long a switchover may block writers. After that they continue on the source, and the move ends.
 pub const SWITCH_TIME_MAX: Duration = Duration::from_secs(2);
 
-/// The wait between two looks at what has changed on a server, while little has: so far a file is behind during a soak.
+/// Polling interval for changes on the server while there are few. The file lags by this much during a soak.
 pub const SOAK_PAUSE: Duration = Duration::from_millis(100);
 
-/// Places that a read is asked in. During a switch: the file, the server before the last step, and both again.
-pub const READ_PLACES_MAX: u32 = 4;
+/// Locations tried for one read. During a switchover: the file, the server before the last step, then both
+/// again.
+pub const READ_LOCATIONS_MAX: u32 = 4;
 
-/// Tries for a switch.
+/// Switchover attempts.
 pub const SWITCH_TRIES_MAX: u32 = 100;
+
+#[doc(hidden)]
+#[deprecated = "use `POLL_TIME_MAX`"]
+pub const LOOK_TIME_MAX: Duration = POLL_TIME_MAX;
+
+#[doc(hidden)]
+#[deprecated = "use `POSITION_SAMPLES_MAX`"]
+pub const LOOKS_MAX: usize = POSITION_SAMPLES_MAX;
+
+#[doc(hidden)]
+#[deprecated = "use `READ_LOCATIONS_MAX`"]
+pub const READ_PLACES_MAX: u32 = READ_LOCATIONS_MAX;

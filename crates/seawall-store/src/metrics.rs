@@ -1,4 +1,4 @@
-//! What the store counts, for all files of the process together.
+//! The store's metrics, aggregated over all shards of the process.
 
 use std::sync::atomic::AtomicU64;
 
@@ -8,47 +8,47 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::registry::Registry;
 
-/// The label of what is counted for each shard: `shard="links-0"`.
+/// A metric family labelled by shard: `shard="links-0"`.
 type ByShard<M> = Family<[(&'static str, String); 1], M>;
 
-/// Handles to everything the store counts. Clones share their values.
+/// Handles to the store's metrics. Clones share their values.
 #[derive(Debug, Clone)]
 pub struct Metrics {
-    /// Transactions committed for callers: `batches` divided by this is what group commit saves.
+    /// Transactions committed for callers. `batches` divided by this is the gain from group commit.
     pub commits: Counter,
-    /// Batches committed, repeats not included.
+    /// Batches committed, excluding idempotent replays.
     pub batches: Counter,
-    /// Batches answered from their idempotency key.
+    /// Batches whose stored result was replayed for their idempotency key.
     pub repeats: Counter,
     /// Batches rejected, for whatever reason.
     pub rejected: Counter,
-    /// Batches whose fate is unknown to their callers: their commit failed, or had not ended by their deadline.
+    /// Batches with an unknown outcome: the commit failed, or had not finished by the deadline.
     pub unknown: Counter,
-    /// Times a lock was held by another process and had to be asked for again.
+    /// Retries of a lock that another process held.
     pub lock_waits: Counter,
-    /// Reads answered by the primary, or from a file.
+    /// Reads served by the primary or a SQLite file.
     pub reads: Counter,
-    /// Reads answered by a standby, besides those.
+    /// Reads served by a standby; not included in `reads`.
     pub standby_reads: Counter,
     /// Reads that failed.
     pub read_failures: Counter,
-    /// Threads that read, a connection each.
+    /// Reader threads, each with one connection.
     pub(crate) readers: ByShard<Gauge>,
-    /// Seconds they were busy. By shard, because idle ones cannot help out one that has no connection left.
+    /// Seconds readers were busy. Per shard, because one shard's idle readers cannot serve another.
     pub(crate) readers_busy_seconds: ByShard<Counter<f64, AtomicU64>>,
     /// Seconds a reader was busy with a read.
     pub read_seconds: Histogram,
-    /// Seconds a standby was behind when it was read from.
+    /// Replication lag of a standby at the time of a read, in seconds.
     pub standby_lag_seconds: Histogram,
-    /// Rows deleted because they had outlived their use.
+    /// Expired rows deleted.
     pub expired_rows: Counter,
     /// Batches per group.
     pub group_batches: Histogram,
-    /// Seconds from the begin of a group's transaction until it is on disk.
+    /// Seconds from the start of a group's transaction until it is durable.
     pub commit_seconds: Histogram,
 }
 
-/// From a read in memory to a disk that hangs.
+/// Buckets from an in-memory read to a hung disk.
 const SECONDS: [f64; 11] = [0.0001, 0.0003, 0.001, 0.003, 0.01, 0.03, 0.1, 0.3, 1.0, 3.0, 10.0];
 
 impl Metrics {
@@ -73,44 +73,44 @@ impl Metrics {
         }
     }
 
-    /// Puts all of them into a registry under `seawall_store_…`.
+    /// Registers all metrics under `seawall_store_…`.
     pub fn register(&self, registry: &mut Registry) {
         let counters = [
             ("commits", "Transactions committed for callers", &self.commits),
             ("batches", "Batches committed", &self.batches),
-            ("repeats", "Batches answered from their idempotency key", &self.repeats),
+            ("repeats", "Batches whose stored result was replayed for their idempotency key", &self.repeats),
             ("rejected", "Batches rejected", &self.rejected),
-            ("unknown", "Batches whose fate is unknown", &self.unknown),
+            ("unknown", "Batches with an unknown outcome", &self.unknown),
             ("lock_waits", "Times another process held the lock", &self.lock_waits),
-            ("reads", "Reads answered by the primary", &self.reads),
-            ("standby_reads", "Reads answered by a standby", &self.standby_reads),
+            ("reads", "Reads served by the primary", &self.reads),
+            ("standby_reads", "Reads served by a standby", &self.standby_reads),
             ("read_failures", "Reads that failed", &self.read_failures),
-            ("expired_rows", "Rows deleted because they had outlived their use", &self.expired_rows),
+            ("expired_rows", "Expired rows deleted", &self.expired_rows),
         ];
         for (name, help, counter) in counters {
             registry.register(format!("seawall_store_{name}"), help, counter.clone());
         }
         registry.register(
             "seawall_store_readers",
-            "Threads that read, a connection each",
+            "Reader threads, each with one connection",
             self.readers.clone(),
         );
         registry.register(
             "seawall_store_readers_busy_seconds",
-            "Time they were busy",
+            "Time reader threads were busy",
             self.readers_busy_seconds.clone(),
         );
         let histograms = [
             ("group_batches", "Batches per group", &self.group_batches),
             (
                 "commit_seconds",
-                "From the begin of a group's transaction until it is on disk",
+                "Time from the start of a group's transaction until it is durable",
                 &self.commit_seconds,
             ),
             ("read_seconds", "Time a reader was busy with a read", &self.read_seconds),
             (
                 "standby_lag_seconds",
-                "How far a standby was behind when it was read from",
+                "Replication lag of a standby at the time of a read",
                 &self.standby_lag_seconds,
             ),
         ];

@@ -1,7 +1,7 @@
 //! A bounded queue between async callers and the store's threads.
 //!
-//! Not a channel of the standard library, because the writer takes everything that fits into one group
-//! at once, and because a queue of large batches must be bounded by bytes as well as by length.
+//! A standard channel does not fit: the writer takes a whole group at once, and a queue of large batches must
+//! be bounded by bytes as well as by length.
 
 use std::collections::VecDeque;
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
@@ -18,29 +18,29 @@ pub(crate) struct Queue<T> {
 struct State<T> {
     items: VecDeque<(usize, T)>,
     bytes: usize,
-    /// Items, or bytes, below which nobody who waits is to be woken.
-    wanted: (usize, usize),
+    /// The item count or byte count at which a waiting consumer is woken.
+    wake_threshold: (usize, usize),
     closed: bool,
 }
 
-/// What a thread got after waiting.
-pub(crate) enum Taken<T> {
+/// The result of [`Queue::take`].
+pub(crate) enum TakeResult<T> {
     /// At least one item, in order of arrival.
     Items(Vec<T>),
-    /// Nothing came in time.
-    Nothing,
+    /// The timeout expired.
+    TimedOut,
     /// Closed and empty: the thread may end.
     Closed,
 }
 
 impl<T> Queue<T> {
     pub(crate) fn new(len_max: usize, bytes_max: usize) -> Queue<T> {
-        let state = State { items: VecDeque::new(), bytes: 0, wanted: (0, 0), closed: false };
+        let state = State { items: VecDeque::new(), bytes: 0, wake_threshold: (0, 0), closed: false };
         Queue { state: Mutex::new(state), filled: Condvar::new(), ended: Condvar::new(), len_max, bytes_max }
     }
 
     /// # Errors
-    /// The item, when the queue is full or closed.
+    /// Returns the item if the queue is full or closed.
     pub(crate) fn push(&self, item: T, bytes: usize) -> Result<(), T> {
         let mut state = self.lock();
         if state.closed || state.items.len() >= self.len_max || state.bytes + bytes > self.bytes_max {
@@ -56,69 +56,68 @@ impl<T> Queue<T> {
         Ok(())
     }
 
-    /// Waits as long as `patience` until there are so many items, or so many bytes. Only for a queue that one thread takes
-    /// from.
-    pub(crate) fn gather(&self, items: usize, bytes: usize, patience: Duration) {
+    /// Waits up to `timeout` until the queue holds `items` items or `bytes` bytes. Only for a queue with a
+    /// single consumer.
+    pub(crate) fn gather(&self, items: usize, bytes: usize, timeout: Duration) {
         let mut state = self.lock();
-        state.wanted = (items, bytes);
+        state.wake_threshold = (items, bytes);
         let is_short = |s: &mut State<T>| !s.is_enough() && !s.closed;
         let (mut state, _) =
-            self.filled.wait_timeout_while(state, patience, is_short).unwrap_or_else(PoisonError::into_inner);
-        state.wanted = (0, 0);
+            self.filled.wait_timeout_while(state, timeout, is_short).unwrap_or_else(PoisonError::into_inner);
+        state.wake_threshold = (0, 0);
     }
 
-    /// How many items there are.
     pub(crate) fn len(&self) -> usize {
         self.lock().items.len()
     }
 
-    /// Waits for the first item, at most `patience`, then takes what is there up to `len` items and
-    /// `bytes` bytes; the first one always, however large.
-    pub(crate) fn take(&self, len: usize, bytes: usize, patience: Duration) -> Taken<T> {
+    /// Waits up to `timeout` for an item, then takes up to `len` items and `bytes` bytes. The first item is
+    /// always taken, whatever its size.
+    pub(crate) fn take(&self, len: usize, bytes: usize, timeout: Duration) -> TakeResult<T> {
         let state = self.lock();
         let (mut state, _) = self
             .filled
-            .wait_timeout_while(state, patience, |s| s.items.is_empty() && !s.closed)
+            .wait_timeout_while(state, timeout, |s| s.items.is_empty() && !s.closed)
             .unwrap_or_else(PoisonError::into_inner);
         let mut taken = Vec::new();
-        let mut room = bytes;
+        let mut bytes_left = bytes;
         while let Some((size, _)) = state.items.front() {
-            if taken.len() == len || (!taken.is_empty() && *size > room) {
+            if taken.len() == len || (!taken.is_empty() && *size > bytes_left) {
                 break;
             }
-            room = room.saturating_sub(*size);
-            let (size, item) = state.items.pop_front().expect("the front was just seen");
+            bytes_left = bytes_left.saturating_sub(*size);
+            let (size, item) = state.items.pop_front().expect("front() returned an item");
             state.bytes -= size;
             taken.push(item);
         }
         match (taken.is_empty(), state.closed) {
-            (false, _) => Taken::Items(taken),
-            (true, false) => Taken::Nothing,
-            (true, true) => Taken::Closed,
+            (false, _) => TakeResult::Items(taken),
+            (true, false) => TakeResult::TimedOut,
+            (true, true) => TakeResult::Closed,
         }
     }
 
-    /// Takes all that is there, without waiting.
+    /// Takes all items without waiting.
     pub(crate) fn take_all(&self) -> Vec<T> {
         let mut state = self.lock();
         state.bytes = 0;
         state.items.drain(..).map(|(_, item)| item).collect()
     }
 
-    /// Nothing more comes in; what is there is still taken.
+    /// Rejects further pushes. Queued items can still be taken.
     pub(crate) fn close(&self) {
         self.lock().closed = true;
         self.filled.notify_all();
         self.ended.notify_all();
     }
 
-    /// Waits as long as `patience` and leaves all items to other threads; whether it was closed by then.
-    pub(crate) fn closes_within(&self, patience: Duration) -> bool {
-        let waited = self.ended.wait_timeout_while(self.lock(), patience, |s| !s.closed);
+    /// Waits up to `timeout` for the queue to close, without taking items. Returns whether it is closed.
+    pub(crate) fn closes_within(&self, timeout: Duration) -> bool {
+        let waited = self.ended.wait_timeout_while(self.lock(), timeout, |s| !s.closed);
         waited.unwrap_or_else(PoisonError::into_inner).0.closed
     }
 
-    /// No code panics while it holds this lock, and a half-done push would lose an item at worst.
+    /// Ignores poisoning: no code panics under this lock, and a partial push would at worst lose one item.
     fn lock(&self) -> MutexGuard<'_, State<T>> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -126,7 +125,7 @@ impl<T> Queue<T> {
 
 impl<T> State<T> {
     fn is_enough(&self) -> bool {
-        self.items.len() >= self.wanted.0 || self.bytes >= self.wanted.1
+        self.items.len() >= self.wake_threshold.0 || self.bytes >= self.wake_threshold.1
     }
 }
 
@@ -136,15 +135,15 @@ mod tests {
 
     const NOW: Duration = Duration::ZERO;
 
-    fn items<T>(taken: Taken<T>) -> Vec<T> {
+    fn items<T>(taken: TakeResult<T>) -> Vec<T> {
         match taken {
-            Taken::Items(items) => items,
-            Taken::Nothing | Taken::Closed => Vec::new(),
+            TakeResult::Items(items) => items,
+            TakeResult::TimedOut | TakeResult::Closed => Vec::new(),
         }
     }
 
     #[test]
-    fn a_full_queue_refuses_by_length_and_by_bytes() {
+    fn full_queue_rejects_by_length_and_bytes() {
         let q = Queue::new(2, 10);
         assert!(q.push('a', 4).is_ok());
         assert!(q.push('b', 7).is_err());
@@ -155,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn a_group_ends_where_the_bytes_do_but_is_never_empty() {
+    fn take_respects_byte_limit_but_returns_one_item() {
         let q = Queue::new(9, 99);
         for (item, bytes) in [('a', 20), ('b', 3), ('c', 3), ('d', 3)] {
             assert!(q.push(item, bytes).is_ok());
@@ -166,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn taking_all_makes_room() {
+    fn take_all_frees_capacity() {
         let q = Queue::new(3, 9);
         ['a', 'b', 'c'].into_iter().for_each(|item| q.push(item, 3).unwrap());
         assert_eq!(q.take_all(), ['a', 'b', 'c']);
@@ -175,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn gathering_ends_with_enough_items_or_with_its_time() {
+    fn gather_returns_on_threshold_or_timeout() {
         let q = Queue::new(9, 99);
         let (long, short) = (Duration::from_secs(60), Duration::from_millis(1));
         std::thread::scope(|scope| {
@@ -187,16 +186,16 @@ mod tests {
         q.gather(4, 4, short);
         assert_eq!((q.len(), items(q.take(9, 99, NOW)).len()), (3, 3));
         assert!(q.push('d', 1).is_ok());
-        assert_eq!(items(q.take(9, 99, long)), ['d'], "who takes is woken by one again");
+        assert_eq!(items(q.take(9, 99, long)), ['d'], "a single item wakes the consumer again");
     }
 
     #[test]
-    fn a_closed_queue_is_emptied_and_then_says_so() {
+    fn closed_queue_drains_then_reports_closed() {
         let q = Queue::new(9, 99);
         assert!(q.push('a', 1).is_ok());
         q.close();
         assert!(q.push('b', 1).is_err());
         assert_eq!(items(q.take(9, 9, NOW)), ['a']);
-        assert!(matches!(q.take(9, 9, NOW), Taken::Closed));
+        assert!(matches!(q.take(9, 9, NOW), TakeResult::Closed));
     }
 }

@@ -1,7 +1,7 @@
-//! The reader threads of a shard: one connection each, one short read transaction per question.
+//! A shard's reader threads: one connection each, and one short read transaction per request.
 //!
-//! The transaction is what makes an answer and its position belong together. Its length is bounded by
-//! the clock, so that no forgotten index holds a reader, or what the engine keeps for it, for long.
+//! The transaction keeps a result consistent with its position. A deadline bounds it, so that a query with a
+//! missing index cannot hold a reader or its snapshot for long.
 
 mod standbys;
 
@@ -17,52 +17,52 @@ use tokio::sync::oneshot;
 
 use crate::changes::ChangesError;
 use crate::limits;
-use crate::queue::Taken;
+use crate::queue::TakeResult;
 use crate::shard::Core;
 use crate::sql::{postgres, sqlite};
-use crate::types::{Event, Fresh, Freshness, Position, Sql};
+use crate::types::{Event, Freshness, Position, ReadResponse, Sql};
 use crate::value::{Rows, Value};
 
 pub(crate) use standbys::{StandbyReader, Standbys};
 
-/// How long a reader waits for a question before it waits again: closing wakes it.
-const IDLE: Duration = Duration::from_secs(3600);
+/// Queue timeout of an idle reader. Closing the queue wakes it.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(3600);
 
-/// Why a read gave no answer.
+/// Why a read failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ReadError {
     /// Too many reads are waiting.
     #[error("the shard is busy")]
     Busy,
-    /// It took longer than [`limits::READ_TIME_MAX`], or the position waited for did not come.
+    /// The read, or the wait for its position, took longer than [`limits::READ_TIME_MAX`].
     #[error("the read took longer than {:?}", limits::READ_TIME_MAX)]
     Deadline,
-    /// More than [`limits::ROWS_MAX`] rows or [`limits::ROWS_BYTES_MAX`] bytes: ask with a LIMIT.
-    #[error("the answer has more than {} rows or {} bytes", limits::ROWS_MAX, limits::ROWS_BYTES_MAX)]
+    /// More than [`limits::ROWS_MAX`] rows or [`limits::ROWS_BYTES_MAX`] bytes: add a LIMIT.
+    #[error("the result has more than {} rows or {} bytes", limits::ROWS_MAX, limits::ROWS_BYTES_MAX)]
     TooMany,
-    /// The statement cannot work: unknown table, wrong arguments, or it writes.
+    /// The statement is invalid: unknown table, wrong arguments, or it writes.
     #[error("{0}")]
     Invalid(String),
     /// The engine failed: disk, file or server.
     #[error("the engine failed: {0}")]
     Engine(String),
-    /// The store is closing, or its thread failed; ask again.
-    #[error("the reader ended before it answered")]
+    /// The store is closing or the reader thread failed; retry.
+    #[error("the reader stopped before it replied")]
     Lost,
 }
 
-/// A question and where the answer goes.
-pub(crate) struct Ask {
+/// A queued read and its reply channel.
+pub(crate) struct ReadRequest {
     deadline: Mono,
-    what: What,
+    kind: ReadKind,
 }
 
-enum What {
+enum ReadKind {
     Rows {
         freshness: Freshness,
         sql: &'static Sql,
         args: Vec<Value>,
-        reply: oneshot::Sender<Result<Fresh<Rows>, ReadError>>,
+        reply: oneshot::Sender<Result<ReadResponse<Rows>, ReadError>>,
     },
     Changes {
         from: Position,
@@ -71,15 +71,15 @@ enum What {
     },
 }
 
-impl Ask {
+impl ReadRequest {
     pub(crate) fn rows(
         freshness: Freshness,
         sql: &'static Sql,
         args: Vec<Value>,
         deadline: Mono,
-        reply: oneshot::Sender<Result<Fresh<Rows>, ReadError>>,
-    ) -> Ask {
-        Ask { deadline, what: What::Rows { freshness, sql, args, reply } }
+        reply: oneshot::Sender<Result<ReadResponse<Rows>, ReadError>>,
+    ) -> ReadRequest {
+        ReadRequest { deadline, kind: ReadKind::Rows { freshness, sql, args, reply } }
     }
 
     pub(crate) fn changes(
@@ -87,69 +87,79 @@ impl Ask {
         max: usize,
         deadline: Mono,
         reply: oneshot::Sender<Result<Vec<(Position, Event)>, ChangesError>>,
-    ) -> Ask {
-        Ask { deadline, what: What::Changes { from, max, reply } }
+    ) -> ReadRequest {
+        ReadRequest { deadline, kind: ReadKind::Changes { from, max, reply } }
     }
 
-    /// Leaves it to a standby, if one is ready and may answer; else gives it back.
-    pub(crate) fn offer(self, standbys: &Standbys) -> Option<Ask> {
-        match &self.what {
-            What::Rows { freshness, .. } if *freshness != Freshness::Primary => standbys.ask(self).err(),
+    /// Passes the request to a standby if one is ready and the freshness allows it; otherwise returns it.
+    pub(crate) fn offer(self, standbys: &Standbys) -> Option<ReadRequest> {
+        match &self.kind {
+            ReadKind::Rows { freshness, .. } if *freshness != Freshness::Primary => {
+                standbys.submit(self).err()
+            }
             _ => Some(self),
         }
     }
 
-    /// Nobody works for a caller who has left.
+    /// Whether the caller has stopped waiting.
     fn is_abandoned(&self) -> bool {
-        match &self.what {
-            What::Rows { reply, .. } => reply.is_closed(),
-            What::Changes { reply, .. } => reply.is_closed(),
+        match &self.kind {
+            ReadKind::Rows { reply, .. } => reply.is_closed(),
+            ReadKind::Changes { reply, .. } => reply.is_closed(),
         }
     }
 
-    fn refuse(self, error: ReadError) {
-        // A caller who left meanwhile needs no answer.
-        match self.what {
-            What::Rows { reply, .. } => drop(reply.send(Err(error))),
-            What::Changes { reply, .. } => drop(reply.send(Err(error.into()))),
+    fn reject(self, error: ReadError) {
+        // The send fails only if the caller has stopped waiting.
+        match self.kind {
+            ReadKind::Rows { reply, .. } => drop(reply.send(Err(error))),
+            ReadKind::Changes { reply, .. } => drop(reply.send(Err(error.into()))),
         }
     }
 }
 
-/// Who reads.
+/// A reader's database connection.
 pub(crate) enum Engine {
-    /// A file, and the server that its shard has moved to.
-    Sqlite(sqlite::Reading, Option<Box<postgres::Reading>>),
-    Postgres(Box<postgres::Reading>),
+    /// A SQLite file and, if its shard has moved, the connection to the new server.
+    Sqlite(sqlite::ReadConnection, Option<Box<postgres::ReadConnection>>),
+    Postgres(Box<postgres::ReadConnection>),
 }
 
 impl Engine {
-    /// Asks, and where a shard has moved away, asks again there: it has left no tables behind.
-    fn ask<T, E>(&mut self, question: impl Fn(&mut Engine) -> Result<T, E>) -> Result<T, E> {
-        for _ in 1..limits::READ_PLACES_MAX {
-            let answer = question(self);
-            if answer.is_ok() || !self.follow() {
-                return answer;
+    /// Runs `query`, and repeats it at the new location if the shard has moved. A moved shard leaves no
+    /// tables behind, so the query fails at the old one.
+    fn query_following_moves<T, E>(&mut self, query: impl Fn(&mut Engine) -> Result<T, E>) -> Result<T, E> {
+        for _ in 1..limits::READ_LOCATIONS_MAX {
+            let result = query(self);
+            if result.is_ok() || !self.follow_move() {
+                return result;
             }
         }
-        question(self)
+        query(self)
     }
 
-    /// After a failure: whether there is another place to ask.
-    fn follow(&mut self) -> bool {
-        let Engine::Sqlite(file, there) = self else { return false };
-        if there.is_some() {
-            return there.take_if(|there| there.leads_back()).is_some();
+    /// After a failure, switches to the shard's new location. Returns whether there is one to try.
+    fn follow_move(&mut self) -> bool {
+        let Engine::Sqlite(file, remote) = self else { return false };
+        if remote.is_some() {
+            return remote.take_if(|remote| remote.should_return_to_file()).is_some();
         }
-        *there = file.follow().map(Box::new);
-        // It may have come back in this very moment.
-        std::mem::take(&mut file.was_away) || there.is_some()
+        *remote = file.follow_move().map(Box::new);
+        // The shard may have just moved back.
+        std::mem::take(&mut file.was_inactive) || remote.is_some()
     }
 
-    fn rows(&mut self, deadline: Mono, sql: &'static Sql, args: &[Value]) -> Result<Fresh<Rows>, ReadError> {
-        self.ask(|engine| match engine {
-            Engine::Sqlite(reading, None) => reading.rows(deadline, sql, args),
-            Engine::Postgres(reading) | Engine::Sqlite(_, Some(reading)) => reading.rows(deadline, sql, args),
+    fn rows(
+        &mut self,
+        deadline: Mono,
+        sql: &'static Sql,
+        args: &[Value],
+    ) -> Result<ReadResponse<Rows>, ReadError> {
+        self.query_following_moves(|engine| match engine {
+            Engine::Sqlite(connection, None) => connection.rows(deadline, sql, args),
+            Engine::Postgres(connection) | Engine::Sqlite(_, Some(connection)) => {
+                connection.rows(deadline, sql, args)
+            }
         })
     }
 
@@ -159,24 +169,24 @@ impl Engine {
         from: Position,
         max: usize,
     ) -> Result<Vec<(Position, Event)>, ChangesError> {
-        self.ask(|engine| match engine {
-            Engine::Sqlite(reading, None) => reading.changes(deadline, from, max),
-            Engine::Postgres(reading) | Engine::Sqlite(_, Some(reading)) => {
-                reading.changes(deadline, from, max)
+        self.query_following_moves(|engine| match engine {
+            Engine::Sqlite(connection, None) => connection.changes(deadline, from, max),
+            Engine::Postgres(connection) | Engine::Sqlite(_, Some(connection)) => {
+                connection.changes(deadline, from, max)
             }
         })
     }
 
     /// The newest committed position.
     fn newest(&mut self, deadline: Mono) -> Result<Position, ReadError> {
-        self.ask(|engine| match engine {
-            Engine::Sqlite(reading, None) => reading.newest(deadline),
-            Engine::Postgres(reading) | Engine::Sqlite(_, Some(reading)) => reading.newest(deadline),
+        self.query_following_moves(|engine| match engine {
+            Engine::Sqlite(connection, None) => connection.newest(deadline),
+            Engine::Postgres(connection) | Engine::Sqlite(_, Some(connection)) => connection.newest(deadline),
         })
     }
 
-    /// How long asks for a position that is not committed yet are left before it is looked for again.
-    fn behind_pause(&self) -> Duration {
+    /// How often to recheck reads that wait for an uncommitted position.
+    fn recheck_interval(&self) -> Duration {
         match self {
             Engine::Sqlite(_, None) => limits::BEHIND_PAUSE,
             Engine::Postgres(_) | Engine::Sqlite(_, Some(_)) => limits::BEHIND_PAUSE_REMOTE,
@@ -187,12 +197,12 @@ impl Engine {
 pub(crate) struct Reader {
     core: Arc<Core>,
     engine: Engine,
-    /// What waits for a position that is not committed yet, kept aside so that no other read waits with
-    /// it. At most [`limits::READ_QUEUE_MAX`].
-    behind: Vec<(Position, Ask)>,
-    /// When to look again whether it is.
-    look_at: Mono,
-    /// Metrics of its shard.
+    /// Reads waiting for an uncommitted position, parked here so that they do not block other reads. At most
+    /// [`limits::READ_QUEUE_MAX`].
+    parked: Vec<(Position, ReadRequest)>,
+    /// When to recheck the parked reads.
+    recheck_at: Mono,
+    /// Per-shard metrics.
     readers: Gauge,
     busy_seconds: Counter<f64, AtomicU64>,
 }
@@ -202,7 +212,7 @@ impl Reader {
         let shard = [("shard", core.name.clone())];
         let readers = core.metrics.readers.get_or_create_owned(&shard);
         let busy_seconds = core.metrics.readers_busy_seconds.get_or_create_owned(&shard);
-        Reader { core: core.clone(), engine, behind: Vec::new(), look_at: Mono(0), readers, busy_seconds }
+        Reader { core: core.clone(), engine, parked: Vec::new(), recheck_at: Mono(0), readers, busy_seconds }
     }
 
     pub(crate) fn run(mut self) {
@@ -213,66 +223,71 @@ impl Reader {
 
     fn serve(&mut self) {
         loop {
-            let patience = if self.behind.is_empty() { IDLE } else { self.engine.behind_pause() };
-            match self.core.reads.take(1, usize::MAX, patience) {
-                Taken::Items(asks) => self.answer_all(asks),
-                Taken::Nothing => {}
-                // Whoever still waits for a position hears that its answer is lost.
-                Taken::Closed => return,
+            let timeout = if self.parked.is_empty() { IDLE_TIMEOUT } else { self.engine.recheck_interval() };
+            match self.core.reads.take(1, usize::MAX, timeout) {
+                TakeResult::Items(requests) => self.handle_all(requests),
+                TakeResult::TimedOut => {}
+                // Parked reads are dropped, so their callers get `ReadError::Lost`.
+                TakeResult::Closed => return,
             }
-            if !self.behind.is_empty() && self.core.clock.now() >= self.look_at {
-                let asks = self.caught_up();
-                self.answer_all(asks);
-                self.look_at = self.core.clock.now() + self.engine.behind_pause();
+            if !self.parked.is_empty() && self.core.clock.now() >= self.recheck_at {
+                let requests = self.take_ready();
+                self.handle_all(requests);
+                self.recheck_at = self.core.clock.now() + self.engine.recheck_interval();
             }
         }
     }
 
-    /// Takes out what need not wait any longer: its position is committed, or nobody waits for it. One look
-    /// serves all of them.
-    fn caught_up(&mut self) -> Vec<Ask> {
+    /// Removes the parked reads whose position is committed, whose deadline has passed or whose caller is
+    /// gone. One query serves all of them.
+    fn take_ready(&mut self) -> Vec<ReadRequest> {
         let now = self.core.clock.now();
-        // Where the engine cannot be read, only deadlines end the wait.
-        let newest = self.engine.newest(now + limits::LOOK_TIME_MAX).unwrap_or_default();
-        let is_over =
-            |at_least: Position, ask: &Ask| at_least <= newest || now >= ask.deadline || ask.is_abandoned();
-        self.behind.extract_if(.., |(at_least, ask)| is_over(*at_least, ask)).map(|(_, ask)| ask).collect()
+        // If the engine cannot be read, only deadlines end the wait.
+        let newest = self.engine.newest(now + limits::POLL_TIME_MAX).unwrap_or_default();
+        let is_ready = |at_least: Position, request: &ReadRequest| {
+            at_least <= newest || now >= request.deadline || request.is_abandoned()
+        };
+        self.parked
+            .extract_if(.., |(at_least, request)| is_ready(*at_least, request))
+            .map(|(_, request)| request)
+            .collect()
     }
 
-    /// A panic loses the question in hand, and nothing else.
-    fn answer_all(&mut self, asks: Vec<Ask>) {
-        let round = AssertUnwindSafe(|| asks.into_iter().for_each(|ask| self.answer(ask)));
+    /// A panic loses only the requests being handled.
+    fn handle_all(&mut self, requests: Vec<ReadRequest>) {
+        let round = AssertUnwindSafe(|| requests.into_iter().for_each(|request| self.handle(request)));
         if catch_unwind(round).is_err() {
-            tracing::error!(shard = self.core.name, "a reader panicked; it goes on with the next question");
+            tracing::error!(shard = self.core.name, "reader panicked; continuing with the next request");
         }
     }
 
-    fn answer(&mut self, ask: Ask) {
-        if ask.is_abandoned() {
+    fn handle(&mut self, request: ReadRequest) {
+        if request.is_abandoned() {
             return;
         }
-        let begun = self.core.clock.now();
-        let is_ok = match ask.what {
-            What::Rows { freshness, sql, args, reply } => {
-                let found = self.engine.rows(ask.deadline, sql, &args);
+        let started = self.core.clock.now();
+        let is_ok = match request.kind {
+            ReadKind::Rows { freshness, sql, args, reply } => {
+                let result = self.engine.rows(request.deadline, sql, &args);
                 let at_least = freshness.at_least();
-                if matches!(&found, Ok(fresh) if fresh.at < at_least) {
-                    return self.wait(at_least, Ask::rows(freshness, sql, args, ask.deadline, reply));
+                if matches!(&result, Ok(response) if response.at < at_least) {
+                    return self
+                        .park(at_least, ReadRequest::rows(freshness, sql, args, request.deadline, reply));
                 }
-                let is_ok = found.is_ok();
-                // Whoever stopped waiting needs no answer; the same below.
-                let _ = reply.send(found);
+                let is_ok = result.is_ok();
+                // Here and below, the send fails only if the caller has stopped waiting.
+                let _ = reply.send(result);
                 is_ok
             }
-            What::Changes { from, max, reply } => {
-                let found = self.engine.changes(ask.deadline, from, max);
-                let is_ok = found.is_ok();
-                let _ = reply.send(found);
+            ReadKind::Changes { from, max, reply } => {
+                let result = self.engine.changes(request.deadline, from, max);
+                let is_ok = result.is_ok();
+                let _ = reply.send(result);
                 is_ok
             }
         };
         let metrics = &self.core.metrics;
-        let seconds = self.core.clock.now().since(begun).as_secs_f64();
+        let seconds = self.core.clock.now().since(started).as_secs_f64();
         metrics.read_seconds.observe(seconds);
         self.busy_seconds.inc_by(seconds);
         if is_ok {
@@ -282,14 +297,14 @@ impl Reader {
         };
     }
 
-    /// Asks again later: the position is one that somebody is still committing.
-    fn wait(&mut self, at_least: Position, ask: Ask) {
-        if self.core.clock.now() >= ask.deadline {
-            return ask.refuse(ReadError::Deadline);
+    /// Parks a read whose position is still being committed.
+    fn park(&mut self, at_least: Position, request: ReadRequest) {
+        if self.core.clock.now() >= request.deadline {
+            return request.reject(ReadError::Deadline);
         }
-        if self.behind.len() >= limits::READ_QUEUE_MAX {
-            return ask.refuse(ReadError::Busy);
+        if self.parked.len() >= limits::READ_QUEUE_MAX {
+            return request.reject(ReadError::Busy);
         }
-        self.behind.push((at_least, ask));
+        self.parked.push((at_least, request));
     }
 }

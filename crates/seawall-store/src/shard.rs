@@ -1,8 +1,7 @@
-//! A shard as its users see it: write, read, follow, fence.
+//! The shard API: write, read, follow changes, fence.
 //!
-//! A [`Shard`] is a cheap handle that carries the shard's epoch as it was when the set was opened. Every
-//! write is made in that epoch's name, so a handle that outlived a fence stays fenced, whatever else in
-//! this process was opened since.
+//! A [`Shard`] is a cheap handle that carries the shard's epoch from when the set was opened. Every write
+//! uses that epoch, so a fenced handle stays fenced even if the process opens the set again.
 
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
@@ -16,21 +15,24 @@ use tokio::sync::{oneshot, watch};
 use tokio::time::timeout;
 
 use crate::changes::ChangesError;
+use crate::job_state::JobState;
 use crate::limits;
 use crate::metrics::Metrics;
 use crate::queue::Queue;
-use crate::reader::{Ask, ReadError, Standbys};
-use crate::sql::{fence, own};
-use crate::turn::Turn;
-use crate::types::{Batch, Epoch, Event, Expect, Fresh, Freshness, Op, Position, Scope, Sql, Why, Written};
+use crate::reader::{ReadError, ReadRequest, Standbys};
+use crate::sql::{fence, statements};
+use crate::types::{
+    Batch, Epoch, Event, Expect, Freshness, Op, Position, ReadResponse, RejectReason, Scope, Sql,
+    WriteOutcome,
+};
 use crate::value::{Rows, Value};
 use crate::writer::{Job, Work};
 
-/// What the handles and the threads of one file share.
+/// State shared by a shard's handles and threads.
 pub(crate) struct Core {
-    /// Where the tables are, as errors name it: a file, or a schema and its server.
-    pub(crate) place: String,
-    /// The file it was opened by, which knows where the shard is when it has moved.
+    /// The location as errors print it: a file, or a schema and its server.
+    pub(crate) location: String,
+    /// The file that the shard was opened from. It holds the forwarding address if the shard has moved.
     pub(crate) file: Option<PathBuf>,
     /// For logs: `links-0`.
     pub(crate) name: String,
@@ -39,24 +41,25 @@ pub(crate) struct Core {
     pub(crate) ack_before_commit: bool,
     pub(crate) metrics: Metrics,
     pub(crate) writes: Queue<Job>,
-    /// How many writes waited when the last group was answered; [`usize::MAX`] until it is.
-    pub(crate) behind: AtomicUsize,
-    pub(crate) reads: Queue<Ask>,
-    /// Where a server has standbys.
+    /// Write queue length when the last group's first reply was sent; [`usize::MAX`] until then.
+    pub(crate) backlog: AtomicUsize,
+    pub(crate) reads: Queue<ReadRequest>,
+    /// Present if the server has standbys.
     pub(crate) standbys: Option<Standbys>,
     /// The newest position this process knows to be committed.
     pub(crate) newest: watch::Sender<Position>,
-    /// The shard's epoch when the set was last opened here; what housekeeping works in.
+    /// The shard's epoch when this process last opened the set. Housekeeping writes use it.
     pub(crate) epoch: AtomicU64,
-    /// The epoch that fences us, once it was logged; whether a failure was. One line per change.
+    /// The fencing epoch last logged, and whether a write failure was logged, so that each state change is
+    /// logged once.
     pub(crate) fenced_by: AtomicU64,
     pub(crate) is_failing: AtomicBool,
     pub(crate) closed: AtomicBool,
 }
 
 impl Core {
-    /// A position was committed, here or elsewhere.
-    pub(crate) fn moved_to(&self, position: Position) {
+    /// Records that `position` was committed, by this process or another.
+    pub(crate) fn advance_to(&self, position: Position) {
         self.newest.send_if_modified(|newest| {
             let is_newer = position > *newest;
             if is_newer {
@@ -66,39 +69,40 @@ impl Core {
         });
     }
 
-    /// Writes fail; logged when they begin to.
-    pub(crate) fn failed(&self, error: &dyn std::fmt::Display) {
+    /// Records a write failure, and logs the first of a series.
+    pub(crate) fn record_write_failure(&self, error: &dyn std::fmt::Display) {
         if !self.is_failing.swap(true, Ordering::AcqRel) {
-            tracing::error!(shard = self.name, %error, "writes fail and are refused, reads go on; each write tries anew");
+            tracing::error!(shard = self.name, %error, "writes are failing and being rejected; reads continue, and each write retries the engine");
         }
     }
 
-    /// A write worked.
-    pub(crate) fn recovered(&self) {
+    /// Records a successful write.
+    pub(crate) fn record_write_success(&self) {
         if self.is_failing.swap(false, Ordering::AcqRel) {
-            tracing::info!(shard = self.name, "writes work again");
+            tracing::info!(shard = self.name, "writes recovered");
         }
     }
 }
 
-/// The answer to a read. Readers keep to its time themselves, but not while they wait for a silent host to let them in.
-async fn in_time<T>(answer: oneshot::Receiver<T>) -> Result<T, ReadError> {
-    let answer = timeout(limits::READ_TIME_MAX, answer).await;
-    answer.map_err(|_| ReadError::Deadline)?.map_err(|_| ReadError::Lost)
+/// Awaits a read's reply with a timeout. Readers enforce the deadline themselves, except while connecting to
+/// an unresponsive host.
+async fn await_reply<T>(receiver: oneshot::Receiver<T>) -> Result<T, ReadError> {
+    let result = timeout(limits::READ_TIME_MAX, receiver).await;
+    result.map_err(|_| ReadError::Deadline)?.map_err(|_| ReadError::Lost)
 }
 
-/// An open shard with its threads. Ends them when the last handle goes.
-pub(crate) struct Opened {
+/// An open shard and its threads, which stop when the last handle is dropped.
+pub(crate) struct RunningShard {
     pub(crate) core: Arc<Core>,
     pub(crate) watcher: std::thread::Thread,
-    /// The writer's is the last.
+    /// The writer thread is last.
     pub(crate) threads: Mutex<Vec<JoinHandle<()>>>,
 }
 
-impl Drop for Opened {
-    /// Waits for what is queued, each bounded by its deadline, so that a file is closed when its owner is
-    /// gone. The writer goes last and alone: of two connections that close at once, each takes the other
-    /// for one that stays, and neither takes the write-ahead file away.
+impl Drop for RunningShard {
+    /// Waits for queued work, bounded by its deadlines, so that the file is closed on return. The writer
+    /// closes last and alone: if two SQLite connections close at once, each assumes that the other stays open
+    /// and neither removes the write-ahead file.
     fn drop(&mut self) {
         let mut threads = std::mem::take(self.threads.get_mut().unwrap_or_else(PoisonError::into_inner));
         let writer = threads.pop();
@@ -114,11 +118,11 @@ impl Drop for Opened {
     }
 }
 
-impl Opened {
+impl RunningShard {
     fn join(&self, threads: impl IntoIterator<Item = JoinHandle<()>>) {
         for thread in threads {
             if thread.join().is_err() {
-                tracing::error!(shard = self.core.name, "a store thread had panicked");
+                tracing::error!(shard = self.core.name, "store thread panicked");
             }
         }
     }
@@ -127,12 +131,12 @@ impl Opened {
 /// One shard of a set. Clones are handles to the same file and threads.
 #[derive(Clone)]
 pub struct Shard {
-    pub(crate) opened: Arc<Opened>,
+    pub(crate) running: Arc<RunningShard>,
     pub(crate) epoch: Epoch,
     pub(crate) index: u32,
     pub(crate) hk_min: i64,
-    /// What lives where.
-    pub(crate) placed: Arc<Shards>,
+    /// Maps shard-key hashes to shards.
+    pub(crate) placement: Arc<Shards>,
 }
 
 impl std::fmt::Debug for Shard {
@@ -142,186 +146,191 @@ impl std::fmt::Debug for Shard {
 }
 
 impl Shard {
-    /// Does the batch or does nothing of it; the answer comes after the disk has it.
+    /// Commits the batch atomically, and returns once it is durable.
     ///
-    /// The call ends by `deadline`, whatever disk or server do. A batch that is in no transaction then is rejected; the fate of
-    /// one that is stays unknown. Dropping the future withdraws a batch that has not been begun.
-    pub async fn write(&self, batch: Batch, deadline: Mono) -> Written {
+    /// Returns by `deadline` even if the disk or server hangs. At the deadline, a batch that is not in a
+    /// transaction is rejected, and one that is has an unknown outcome. Dropping the future cancels a batch
+    /// that has not started.
+    pub async fn write(&self, batch: Batch, deadline: Mono) -> WriteOutcome {
         self.write_with_grace(batch, deadline, Duration::ZERO).await
     }
 
-    /// The same, but a batch that is in a transaction at its deadline is waited for up to `grace` longer. For callers whom
-    /// doubt costs more than time: an owner has to read anew what it keeps in memory.
-    pub async fn write_with_grace(&self, batch: Batch, deadline: Mono, grace: Duration) -> Written {
-        if let Some(why) = self.refuse(&batch) {
+    /// Like [`Shard::write`], but waits up to `grace` longer for a batch that is in a transaction at its
+    /// deadline. For callers to which an unknown outcome costs more than the delay, such as an owner that
+    /// would have to reload its in-memory state.
+    pub async fn write_with_grace(&self, batch: Batch, deadline: Mono, grace: Duration) -> WriteOutcome {
+        if let Some(reason) = self.validate(&batch) {
             self.core().metrics.rejected.inc();
-            return Written::Rejected(why);
+            return WriteOutcome::Rejected(reason);
         }
-        self.submit(Work::Batch { batch, moves: true }, deadline, grace).await
+        self.submit(Work::Batch { batch, advances_position: true }, deadline, grace).await
     }
 
-    fn refuse(&self, batch: &Batch) -> Option<Why> {
+    fn validate(&self, batch: &Batch) -> Option<RejectReason> {
         let keys = [Some(batch.hk), batch.key.as_ref().map(|k| k.hk)];
-        if let Some(stray) = keys.into_iter().flatten().find(|hk| self.placed.shard_of(*hk) != self.index) {
+        if let Some(foreign_hk) =
+            keys.into_iter().flatten().find(|hk| self.placement.shard_of(*hk) != self.index)
+        {
             let name = &self.core().name;
-            return Some(Why::Invalid(format!("hash key {stray} belongs to another shard than {name}")));
+            return Some(RejectReason::Invalid(format!(
+                "hash key {foreign_hk} belongs to another shard than {name}"
+            )));
         }
         if batch.tell.iter().any(|event| event.numbers.is_some_and(|op| op >= batch.ops.len())) {
-            return Some(Why::Invalid(
-                "an event tells the numbers of a statement that is not there".to_owned(),
+            return Some(RejectReason::Invalid(
+                "an event's `numbers` refers to a statement that is not in the batch".to_owned(),
             ));
         }
-        batch.is_too_large().then_some(Why::TooLarge)
+        batch.is_too_large().then_some(RejectReason::TooLarge)
     }
 
-    async fn submit(&self, work: Work, deadline: Mono, grace: Duration) -> Written {
-        let (core, turn, bytes) = (self.core(), Turn::new(), work.size());
-        let (reply, answer) = oneshot::channel();
-        let job = Job { work, epoch: self.epoch, deadline, turn: turn.clone(), reply };
-        let written = match core.writes.push(job, bytes) {
-            Ok(()) => self.fate(answer, &turn, [deadline.since(core.clock.now()), grace]).await,
-            Err(_) => Written::Rejected(Why::Busy),
+    async fn submit(&self, work: Work, deadline: Mono, grace: Duration) -> WriteOutcome {
+        let (core, state, bytes) = (self.core(), JobState::new(), work.size());
+        let (reply, receiver) = oneshot::channel();
+        let job = Job { work, epoch: self.epoch, deadline, state: state.clone(), reply };
+        let outcome = match core.writes.push(job, bytes) {
+            Ok(()) => self.await_outcome(receiver, &state, [deadline.since(core.clock.now()), grace]).await,
+            Err(_) => WriteOutcome::Rejected(RejectReason::Busy),
         };
-        match &written {
-            Written::Committed { .. } => {}
-            Written::Rejected(_) => _ = core.metrics.rejected.inc(),
-            Written::Unknown => _ = core.metrics.unknown.inc(),
+        match &outcome {
+            WriteOutcome::Committed { .. } => {}
+            WriteOutcome::Rejected(_) => _ = core.metrics.rejected.inc(),
+            WriteOutcome::Unknown => _ = core.metrics.unknown.inc(),
         }
-        written
+        outcome
     }
 
-    /// The writer's answer; after each wait without one, the job is withdrawn if it can be.
-    async fn fate(
+    /// Awaits the writer's reply. After each timeout, cancels the job if it has not started.
+    async fn await_outcome(
         &self,
-        mut answer: oneshot::Receiver<Written>,
-        turn: &Turn,
+        mut receiver: oneshot::Receiver<WriteOutcome>,
+        state: &JobState,
         waits: [Duration; 2],
-    ) -> Written {
+    ) -> WriteOutcome {
         for wait in waits {
-            if let Ok(answer) = timeout(wait, &mut answer).await {
-                // The writer answers everything it takes; it drops a job only if it panicked in the middle.
-                return answer.unwrap_or(Written::Unknown);
+            if let Ok(result) = timeout(wait, &mut receiver).await {
+                // The writer replies to every job it takes, unless it panics.
+                return result.unwrap_or(WriteOutcome::Unknown);
             }
-            if turn.withdraw() {
-                return Written::Rejected(self.core().why_late());
+            if state.cancel() {
+                return WriteOutcome::Rejected(self.core().timeout_reason());
             }
         }
-        Written::Unknown
+        WriteOutcome::Unknown
     }
 
-    /// Runs one reading statement. Bounded by [`limits::READ_TIME_MAX`] and [`limits::ROWS_MAX`].
+    /// Runs one read-only statement, bounded by [`limits::READ_TIME_MAX`] and [`limits::ROWS_MAX`].
     ///
-    /// In a file, and on a server's primary, every reader sees every commit, so only `AtLeast` can wait, and only for
-    /// a position that is not committed yet. What may be older is asked of the nearest standby where a server has any,
-    /// and of the primary if that does not answer or is too far behind.
+    /// On SQLite and on a PostgreSQL primary every reader sees every commit, so only `AtLeast` can wait, and
+    /// only for an uncommitted position. Reads that tolerate staleness go to the nearest standby, if any, and
+    /// fall back to the primary if the standby does not respond or lags too far.
     pub async fn read(
         &self,
         freshness: Freshness,
         sql: &'static Sql,
         args: Vec<Value>,
-    ) -> Result<Fresh<Rows>, ReadError> {
-        // How far a standby is behind can be told only while somebody looks at the primary.
+    ) -> Result<ReadResponse<Rows>, ReadError> {
+        // Standby lag can be measured only while the watcher polls the primary.
         let standbys = self.core().standbys.as_ref().filter(|_| matches!(freshness, Freshness::Within(_)));
-        let _looking = standbys.map(|standbys| {
-            let watching = self.core().newest.subscribe();
-            if standbys.looks.are_old(self.core().clock.now()) {
-                self.opened.watcher.unpark();
+        let _subscription = standbys.map(|standbys| {
+            let subscription = self.core().newest.subscribe();
+            if standbys.samples.are_stale(self.core().clock.now()) {
+                self.running.watcher.unpark();
             }
-            watching
+            subscription
         });
-        let (reply, answer) = oneshot::channel();
-        self.ask(Ask::rows(freshness, sql, args, self.read_deadline(), reply))?;
-        in_time(answer).await?
+        let (reply, receiver) = oneshot::channel();
+        self.enqueue_read(ReadRequest::rows(freshness, sql, args, self.read_deadline(), reply))?;
+        await_reply(receiver).await?
     }
 
-    /// What was told after `from`, in the order of commits, at most `max` events (and at most
-    /// [`limits::ROWS_MAX`] or [`limits::ROWS_BYTES_MAX`]). Go on from the position of the last one.
+    /// Returns the events after `from` in commit order: at most `max`, within [`limits::ROWS_MAX`] and
+    /// [`limits::ROWS_BYTES_MAX`]. Resume from the position of the last one.
     pub async fn changes(&self, from: Position, max: usize) -> Result<Vec<(Position, Event)>, ChangesError> {
-        let (reply, answer) = oneshot::channel();
-        self.ask(Ask::changes(from, max, self.read_deadline(), reply))?;
-        in_time(answer).await?
+        let (reply, receiver) = oneshot::channel();
+        self.enqueue_read(ReadRequest::changes(from, max, self.read_deadline(), reply))?;
+        await_reply(receiver).await?
     }
 
-    /// Wakes when something was committed, by this process at once, by another one within
-    /// [`limits::WATCH_EVERY`]. The value is the newest position known; it may skip some.
+    /// Subscribes to commits: immediately for this process, within [`limits::WATCH_EVERY`] for others. The
+    /// value is the newest known position and may skip positions.
     #[must_use]
     pub fn changed(&self) -> watch::Receiver<Position> {
         let receiver = self.core().newest.subscribe();
-        self.opened.watcher.unpark();
+        self.running.watcher.unpark();
         receiver
     }
 
-    /// Raises an epoch to `to`, so that writers of lower ones are fenced from now on. Rejected as fenced
-    /// where a higher one stands; raising to the same one again is fine.
+    /// Raises an epoch to `to`, fencing writers with lower epochs. Rejected as fenced if the current epoch is
+    /// higher; repeating the same epoch succeeds.
     ///
-    /// After a fence of the shard this handle is fenced too: whoever is to go on writing opens the set
-    /// again.
-    pub async fn fence(&self, scope: Scope, to: Epoch) -> Written {
+    /// Fencing the whole shard also fences this handle. Open the set again to continue writing.
+    pub async fn fence(&self, scope: Scope, to: Epoch) -> WriteOutcome {
         let deadline = self.control_deadline();
         let scope = match scope {
             Scope::Shard => return self.submit(Work::FenceShard(to), deadline, Duration::ZERO).await,
             Scope::Owner(scope) => scope,
         };
-        let written = self.own(fence::fence_owner(&scope, to)).await;
-        if !matches!(written, Written::Rejected(Why::Conflict { .. })) {
-            return written;
+        let outcome = self.write_internal(fence::fence_owner(&scope, to)).await;
+        if !matches!(outcome, WriteOutcome::Rejected(RejectReason::Conflict { .. })) {
+            return outcome;
         }
-        // Epochs only rise, so what stands there now is at least what stood in the way.
-        match self.read(Freshness::Primary, &own::OWNER, vec![scope.into()]).await {
-            Ok(found) => {
-                let current = found.rows.first().and_then(|row| row.int(0).ok()).unwrap_or(0);
-                Written::Rejected(Why::Fenced { current: Epoch(current as u64) })
+        // Epochs only increase, so the current one is at least the one that caused the conflict.
+        match self.read(Freshness::Primary, &statements::OWNER_EPOCH, vec![scope.into()]).await {
+            Ok(response) => {
+                let current = response.rows.first().and_then(|row| row.int(0).ok()).unwrap_or(0);
+                WriteOutcome::Rejected(RejectReason::Fenced { current: Epoch(current as u64) })
             }
-            Err(_) => Written::Rejected(Why::Busy),
+            Err(_) => WriteOutcome::Rejected(RejectReason::Busy),
         }
     }
 
-    /// Takes `scope` over: its epoch rises by one, and whoever held it is fenced. Not told apart from a
-    /// lost answer: claiming again raises it again, which harms nobody.
+    /// Takes ownership of `scope`: increments its epoch, which fences the previous owner. Not idempotent, but
+    /// safe to retry after a lost reply: the epoch just increases again.
     pub async fn claim(&self, scope: &str) -> Result<Epoch, ClaimError> {
-        match self.own(fence::claim(scope)).await {
-            Written::Committed { rows, .. } => {
+        match self.write_internal(fence::claim(scope)).await {
+            WriteOutcome::Committed { rows, .. } => {
                 let epoch = rows.first().and_then(|rows| rows.first()?.int(0).ok());
                 Ok(Epoch(epoch.expect("the statement returns one epoch") as u64))
             }
-            Written::Rejected(why) => Err(ClaimError::Rejected(why)),
-            Written::Unknown => Err(ClaimError::Unknown),
+            WriteOutcome::Rejected(reason) => Err(ClaimError::Rejected(reason)),
+            WriteOutcome::Unknown => Err(ClaimError::Unknown),
         }
     }
 
-    /// Remembers under `name` how far a follower has got, and keeps what comes after for it: as long as
-    /// it has not passed them, events stay up to [`limits::LOG_KEPT_MAX`].
-    pub async fn cursor_save(&self, name: &str, position: Position) -> Written {
+    /// Saves a follower's position under `name`. Events that the cursor has not passed are kept for up to
+    /// [`limits::LOG_KEPT_MAX`].
+    pub async fn cursor_save(&self, name: &str, position: Position) -> WriteOutcome {
         const SAVE: Sql = Sql {
             name: "save a cursor",
             text: "INSERT INTO sw_cursor (name, seq) VALUES ($1, $2)
                    ON CONFLICT (name) DO UPDATE SET seq = $2",
         };
         let args = vec![name.into(), position.to_sql().into()];
-        self.own(Op { sql: &SAVE, args, expect: Expect::Rows(1) }).await
+        self.write_internal(Op { sql: &SAVE, args, expect: Expect::Rows(1) }).await
     }
 
-    /// Where [`Shard::cursor_save`] left `name`; `None` if it never did.
+    /// The position last saved under `name` by [`Shard::cursor_save`], if any.
     pub async fn cursor(&self, name: &str) -> Result<Option<Position>, ReadError> {
         const LOAD: Sql = Sql { name: "load a cursor", text: "SELECT seq FROM sw_cursor WHERE name = $1" };
-        let found = self.read(Freshness::Primary, &LOAD, vec![name.into()]).await?;
-        Ok(found.rows.first().and_then(|row| row.int(0).ok()).map(|seq| Position(seq as u64)))
+        let response = self.read(Freshness::Primary, &LOAD, vec![name.into()]).await?;
+        Ok(response.rows.first().and_then(|row| row.int(0).ok()).map(|seq| Position(seq as u64)))
     }
 
-    /// The smallest hash key that lives here: for rows that belong to the shard as a whole, such as a
-    /// counter its blocks are taken from.
+    /// The smallest shard-key hash that this shard owns. Use it for rows that belong to the shard as a whole,
+    /// such as a block allocation counter.
     #[must_use]
     pub fn hk_min(&self) -> i64 {
         self.hk_min
     }
 
-    /// Whether reads that may be older can go elsewhere than to the primary.
+    /// Whether reads that tolerate staleness can go to a standby.
     #[must_use]
     pub fn has_standbys(&self) -> bool {
         self.core().standbys.is_some()
     }
 
-    /// Which shard of its set this is, from 0.
+    /// The shard's index in its set, from 0.
     #[must_use]
     pub fn index(&self) -> u32 {
         self.index
@@ -333,22 +342,24 @@ impl Shard {
         self.epoch
     }
 
-    /// A statement on our own tables: takes no position, because followers have nothing to follow.
-    async fn own(&self, op: Op) -> Written {
+    /// Writes to the store's internal tables. Does not advance the position, because followers have nothing
+    /// to read.
+    async fn write_internal(&self, op: Op) -> WriteOutcome {
         let batch = Batch { hk: self.hk_min(), key: None, owned: None, ops: vec![op], tell: Vec::new() };
-        self.submit(Work::Batch { batch, moves: false }, self.control_deadline(), Duration::ZERO).await
+        self.submit(Work::Batch { batch, advances_position: false }, self.control_deadline(), Duration::ZERO)
+            .await
     }
 
-    fn ask(&self, ask: Ask) -> Result<(), ReadError> {
+    fn enqueue_read(&self, enqueue_read: ReadRequest) -> Result<(), ReadError> {
         let for_primary = match &self.core().standbys {
-            Some(standbys) => ask.offer(standbys),
-            None => Some(ask),
+            Some(standbys) => enqueue_read.offer(standbys),
+            None => Some(enqueue_read),
         };
-        for_primary.map_or(Ok(()), |ask| self.core().reads.push(ask, 0)).map_err(|_| ReadError::Busy)
+        for_primary.map_or(Ok(()), |request| self.core().reads.push(request, 0)).map_err(|_| ReadError::Busy)
     }
 
     fn core(&self) -> &Core {
-        &self.opened.core
+        &self.running.core
     }
 
     fn read_deadline(&self) -> Mono {
@@ -360,13 +371,13 @@ impl Shard {
     }
 }
 
-/// Why a scope could not be claimed.
+/// Why a claim failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ClaimError {
-    /// Not claimed.
+    /// The scope was not claimed.
     #[error("the claim was rejected: {0}")]
-    Rejected(Why),
-    /// Perhaps claimed; claim again.
-    #[error("nobody knows whether the claim was committed; claim again")]
+    Rejected(RejectReason),
+    /// The outcome is unknown; claim again.
+    #[error("the outcome of the claim is unknown; claim again")]
     Unknown,
 }

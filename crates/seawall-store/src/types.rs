@@ -1,5 +1,5 @@
-//! What a caller hands to the store and what it gets back. A write is data, never a closure: it can be
-//! queued, grouped with others, sent to another engine, and tried again.
+//! The store's request and response types. A write is data, never a closure, so it can be queued, grouped,
+//! sent to another engine and retried.
 
 use std::time::Duration;
 
@@ -12,82 +12,84 @@ use crate::value::{Rows, Value};
 /// logs, `text` is written in the portable subset with `$1..$n` placeholders.
 #[derive(Debug)]
 pub struct Sql {
-    /// What errors and logs call it.
+    /// The name used in errors and logs.
     pub name: &'static str,
     /// One statement. The same placeholder may appear more than once.
     pub text: &'static str,
 }
 
-/// How many rows a statement must touch, so that a condition in its WHERE clause decides the batch.
+/// The row count that a statement must affect, so that its WHERE clause can act as a precondition for the
+/// batch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Expect {
     /// Any number.
     Any,
-    /// Exactly this many: rows returned where the statement returns rows, else rows changed. A broken
-    /// expectation undoes the whole batch and is answered [`Why::Conflict`].
+    /// Exactly this many rows: returned, if the statement returns rows, otherwise changed. A mismatch rolls
+    /// back the whole batch with [`RejectReason::Conflict`].
     Rows(u64),
 }
 
 /// One statement of a batch with its arguments.
 #[derive(Debug, Clone)]
 pub struct Op {
-    /// Which statement.
+    /// The statement.
     pub sql: &'static Sql,
     /// `$1..$n`, in order.
     pub args: Vec<Value>,
-    /// What must be true of its effect.
+    /// The required row count.
     pub expect: Expect,
 }
 
-/// Makes a retry harmless: a batch with a key that was committed before is answered with what was
-/// answered then. Remembered for [`limits::IDEMPOTENCY_KEPT`].
+/// Makes retries safe: a batch whose key was already committed returns the original result. Keys are kept for
+/// [`limits::IDEMPOTENCY_KEPT`].
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Idem {
-    /// The hash key the request routes by, so that the retry meets the same shard.
+pub struct IdempotencyKey {
+    /// The shard-key hash that routes the request, so that a retry reaches the same shard.
     pub hk: i64,
     /// The caller's key.
     pub key: [u8; 16],
-    /// A hash of what was asked for. The same key with another fingerprint is [`Why::KeyReused`].
+    /// A hash of the request. The same key with a different fingerprint is rejected with
+    /// [`RejectReason::KeyReused`].
     pub fingerprint: u64,
 }
 
-/// Who may speak for something: the batch commits only while `scope` is held with `epoch`.
+/// A fencing token: the batch commits only while `scope` is held at `epoch`.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Owned {
-    /// What is owned: a guild, a range of the graph.
+pub struct OwnerEpoch {
+    /// The owned resource, such as a guild or a range of the graph.
     pub scope: String,
     /// The epoch the owner claimed it with.
     pub epoch: Epoch,
 }
 
-/// Something the shard's followers are to hear of, in the order of commits.
+/// A change event, delivered to the shard's followers in commit order.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Event {
-    /// What kind of news.
+    /// The kind of change.
     pub topic: String,
-    /// About what.
+    /// The key of the changed item.
     pub key: Vec<u8>,
-    /// The news itself, as topic and reader agreed.
+    /// The payload, in a format defined by the topic.
     pub body: Vec<u8>,
-    /// A statement of the batch whose first returned row is told as well: its integers follow the body, 8 bytes
-    /// each, little-endian. It is how a count or a version that only the database knows gets into the news in the
-    /// order of commits. Nothing follows where the statement returned no row.
+    /// Index of a statement in the batch whose first returned row is appended to the body, as 8-byte
+    /// little-endian integers. This lets an event carry a count or version that only the database knows, in
+    /// commit order. Nothing is appended if the statement returns no row.
     pub numbers: Option<usize>,
 }
 
-/// Statements that happen together or not at all, on one shard.
+/// Statements that commit atomically on one shard.
 #[derive(Debug, Clone)]
 pub struct Batch {
-    /// Any hash key of the shard; usually the one the rows start with.
+    /// Any shard-key hash of the shard; usually that of the rows written.
     pub hk: i64,
-    /// Makes a retry harmless. A batch without one must not be repeated after [`Written::Unknown`],
-    /// unless repeating it is harmless by itself.
-    pub key: Option<Idem>,
+    /// The idempotency key. A batch without one must not be retried after [`WriteOutcome::Unknown`], unless
+    /// it is idempotent by itself.
+    pub key: Option<IdempotencyKey>,
     /// The owner's epoch, where the data has an owner.
-    pub owned: Option<Owned>,
-    /// What to do, in order. At most [`limits::BATCH_OPS_MAX`].
+    pub owned: Option<OwnerEpoch>,
+    /// The statements, in order. At most [`limits::BATCH_OPS_MAX`].
     pub ops: Vec<Op>,
-    /// What to tell. At most [`limits::BATCH_EVENTS_MAX`].
+    /// The events to publish on the change stream. At most [`limits::BATCH_EVENTS_MAX`].
     pub tell: Vec<Event>,
 }
 
@@ -99,7 +101,7 @@ impl Batch {
         args + self.tell.iter().map(Event::size).sum::<usize>()
     }
 
-    /// Whether any bound is passed.
+    /// Whether the batch exceeds any limit.
     pub(crate) fn is_too_large(&self) -> bool {
         self.ops.len() > limits::BATCH_OPS_MAX
             || self.tell.len() > limits::BATCH_EVENTS_MAX
@@ -109,7 +111,7 @@ impl Batch {
 }
 
 impl Event {
-    /// News without numbers from the database.
+    /// Creates an event without `numbers`.
     #[must_use]
     pub fn new(topic: &str, key: &[u8], body: Vec<u8>) -> Event {
         Event { topic: topic.to_owned(), key: key.to_vec(), body, numbers: None }
@@ -122,95 +124,95 @@ impl Event {
     }
 }
 
-/// A place in a shard's order of commits. Every event has its own, so that a reader which stopped
-/// between two events of one batch goes on between them; a batch's own is that of its last event.
+/// A position in a shard's commit order. Each event has its own, so a reader can resume between two events of
+/// one batch. A batch's position is that of its last event.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Position(pub u64);
 
 impl Position {
-    /// As a column holds it. No shard gets as far as the ceiling; a caller's number may.
+    /// Converts to a BIGINT, saturating. No shard reaches the maximum, but a caller-supplied value may.
     pub(crate) fn to_sql(self) -> i64 {
         i64::try_from(self.0).unwrap_or(i64::MAX)
     }
 }
 
-/// Which reign a writer belongs to. Only ever rises; an older one is fenced.
+/// A writer's ownership term. Epochs only increase, and writers with an older one are fenced.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Epoch(pub u64);
 
 impl Epoch {
-    /// As a column holds it; the ceiling as for positions.
+    /// Converts to a BIGINT, saturating.
     pub(crate) fn to_sql(self) -> i64 {
         i64::try_from(self.0).unwrap_or(i64::MAX)
     }
 }
 
-/// What a fence is put up around.
+/// What a fence applies to.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Scope {
-    /// The whole shard: which database is the truth (failover, split, move).
+    /// The whole shard: decides which database is authoritative (failover, split, move).
     Shard,
-    /// One owned thing in it: who speaks for a guild or a range of the graph.
+    /// One owned resource: decides which process owns a guild or a range of the graph.
     Owner(String),
 }
 
-/// What became of a batch.
+/// The outcome of writing a batch.
 #[derive(Debug, Clone, PartialEq)]
 #[must_use = "a write that is not known to be committed must not be acknowledged"]
-pub enum Written {
-    /// On disk, together with everything committed before it.
+pub enum WriteOutcome {
+    /// Durable, along with everything committed before it.
     Committed {
-        /// Its place in the order of commits.
+        /// The batch's position in commit order.
         at: Position,
         /// What each statement returned, in order; empty for one that returns no rows.
         rows: Vec<Rows>,
-        /// True if an earlier try with the same key had done it; `at` and `rows` are from then.
+        /// True if an earlier attempt with the same key committed; `at` and `rows` are from that attempt.
         again: bool,
     },
-    /// Not done by this try, and never will be. It says nothing of an earlier try that was
-    /// [`Written::Unknown`], except for [`Why::KeyReused`] and, of a batch that works only once,
-    /// [`Why::Conflict`]: those two have seen what is on disk.
-    Rejected(Why),
-    /// Perhaps done: the disk failed in the middle of a commit, the transaction had not ended in time, or no standby
-    /// has it yet. Settled by writing again with the same key.
+    /// This attempt did not commit and never will. That says nothing about an earlier
+    /// [`WriteOutcome::Unknown`] attempt, except for [`RejectReason::KeyReused`] and, for a batch that can
+    /// succeed only once, [`RejectReason::Conflict`]: both reflect durable state.
+    Rejected(RejectReason),
+    /// The batch may have committed: the disk failed during the commit, the transaction did not finish in
+    /// time, or no standby has it yet. Resolve it by writing again with the same key.
     Unknown,
 }
 
-/// Why a batch was not done.
+/// Why a batch was rejected.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum Why {
-    /// A statement broke its expectation or a uniqueness rule.
-    #[error("statement {op} met another state than it expects")]
+pub enum RejectReason {
+    /// A statement violated its row count expectation or a uniqueness constraint.
+    #[error("statement {op} conflicts with the current state")]
     Conflict {
-        /// Which one, from 0.
+        /// Index of the statement, from 0.
         op: usize,
     },
     /// The idempotency key belongs to a different request.
     #[error("the idempotency key was used before, for another request")]
     KeyReused,
-    /// Somebody with a higher epoch has taken over.
+    /// A writer with a higher epoch has taken over.
     #[error("fenced: epoch {} is current", current.0)]
     Fenced {
-        /// The epoch that may write; 0 where nobody has claimed the scope.
+        /// The current epoch; 0 if the scope has never been claimed.
         current: Epoch,
     },
-    /// The engine takes no writes just now: disk full, opened read-only, or a server that cannot be reached.
-    #[error("the shard takes no writes at the moment")]
+    /// The engine currently accepts no writes: the disk is full or read-only, or the server is unreachable.
+    #[error("the shard is not accepting writes")]
     ReadOnly,
     /// The queue was full, or the deadline passed before the batch was started.
     #[error("the shard is busy")]
     Busy,
-    /// The batch passes one of the [`limits`].
-    #[error("the batch is larger than a shard takes at once")]
+    /// The batch exceeds one of the [`limits`].
+    #[error("the batch exceeds the shard's size limits")]
     TooLarge,
-    /// The batch cannot work anywhere: a wrong statement, wrong arguments, or another shard's key.
+    /// The batch is invalid: a bad statement, bad arguments, or another shard's key.
     #[error("{0}")]
     Invalid(String),
 }
 
-/// How old an answer may be.
+/// How stale a read may be.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Freshness {
     /// Everything committed before the read began.
@@ -219,12 +221,12 @@ pub enum Freshness {
     AtLeast(Position),
     /// At most this far behind.
     Within(Duration),
-    /// Whatever is nearest.
+    /// Any staleness; served by the nearest replica.
     Any,
 }
 
 impl Freshness {
-    /// The position an answer must not be from before, wherever it comes from.
+    /// The minimum position that the result must reflect, wherever it is read.
     pub(crate) fn at_least(self) -> Position {
         match self {
             Freshness::AtLeast(position) => position,
@@ -233,11 +235,31 @@ impl Freshness {
     }
 }
 
-/// An answer and how fresh it is.
+/// A read's result and the position it was read at.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Fresh<T> {
-    /// The answer.
+pub struct ReadResponse<T> {
+    /// The result.
     pub rows: T,
-    /// Every commit up to here is in it.
+    /// The result reflects every commit up to this position.
     pub at: Position,
 }
+
+#[doc(hidden)]
+#[deprecated = "use `IdempotencyKey`"]
+pub type Idem = IdempotencyKey;
+
+#[doc(hidden)]
+#[deprecated = "use `OwnerEpoch`"]
+pub type Owned = OwnerEpoch;
+
+#[doc(hidden)]
+#[deprecated = "use `WriteOutcome`"]
+pub use self::WriteOutcome as Written;
+
+#[doc(hidden)]
+#[deprecated = "use `RejectReason`"]
+pub use self::RejectReason as Why;
+
+#[doc(hidden)]
+#[deprecated = "use `ReadResponse`"]
+pub type Fresh<T> = ReadResponse<T>;

@@ -1,6 +1,6 @@
-//! Values, rows, and asking them for what they hold without a panic.
+//! SQL values and rows, with typed accessors that return errors instead of panicking.
 
-/// One value, as a portable column holds it.
+/// A value of one of the portable column types.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Value {
     /// No value.
@@ -29,7 +29,7 @@ impl Value {
         }
     }
 
-    /// What an error message calls this kind of value.
+    /// The type's name in error messages.
     fn kind(&self) -> &'static str {
         match self {
             Value::Null => "NULL",
@@ -96,23 +96,23 @@ impl<T: Into<Value>> From<Option<T>> for Value {
     }
 }
 
-/// A column held something else than it was asked for: the statement and its reader disagree.
+/// A column's type differs from the requested one: the statement and the code that reads it disagree.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("column {column} is {found}, not {wanted}")]
 pub struct Mismatch {
-    /// Which column, from 0.
+    /// The column index, from 0.
     pub column: usize,
-    /// What it was asked for.
+    /// The requested type.
     pub wanted: &'static str,
-    /// What it held.
+    /// The actual type.
     pub found: &'static str,
 }
 
-/// One row of an answer. Columns are counted from 0, in the order the statement names them.
+/// One result row. Columns are indexed from 0, in the statement's order.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct Row(Vec<Value>);
 
-/// The rows of one statement's answer.
+/// The result rows of one statement.
 pub type Rows = Vec<Row>;
 
 impl Row {
@@ -128,7 +128,7 @@ impl Row {
         &self.0
     }
 
-    /// Whether a column is NULL. A column the row does not have is not.
+    /// Whether a column is NULL. False for a column that does not exist.
     #[must_use]
     pub fn is_null(&self, column: usize) -> bool {
         matches!(self.get(column), Some(Value::Null))
@@ -198,8 +198,8 @@ impl From<Vec<Value>> for Row {
     }
 }
 
-fn mismatch(column: usize, wanted: &'static str, found: Option<&Value>) -> Mismatch {
-    Mismatch { column, wanted, found: found.map_or("missing", Value::kind) }
+fn mismatch(column: usize, expected: &'static str, found: Option<&Value>) -> Mismatch {
+    Mismatch { column, wanted: expected, found: found.map_or("missing", Value::kind) }
 }
 
 #[cfg(test)]
@@ -207,7 +207,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_wrong_type_is_an_error_that_names_column_and_both_kinds() {
+    fn type_mismatch_names_column_and_both_types() {
         let row = Row::from(vec![Value::Int(7), Value::Null, Value::from("x")]);
         assert_eq!(row.int(0), Ok(7));
         assert_eq!(row.text(0).unwrap_err().to_string(), "column 0 is an integer, not text");
@@ -217,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn null_is_none_only_where_it_was_asked_for() {
+    fn optional_accessors_map_only_null_to_none() {
         let row = Row::from(vec![Value::from(None::<i64>), Value::from(Some("x"))]);
         assert_eq!(row.opt_int(0), Ok(None));
         assert_eq!(row.opt_text(1), Ok(Some("x")));
@@ -225,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn a_boolean_reads_back_from_the_integer_sqlite_keeps() {
+    fn bool_reads_back_from_sqlite_integer() {
         let row = Row::from(vec![Value::Int(1), Value::Int(0), Value::Bool(true)]);
         assert_eq!((row.bool(0), row.bool(1), row.bool(2)), (Ok(true), Ok(false), Ok(true)));
     }

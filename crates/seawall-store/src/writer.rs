@@ -1,21 +1,21 @@
-//! The writer thread of a shard: groups, one transaction each, answers after COMMIT.
+//! A shard's writer thread: commits batches in groups, one transaction per group, and replies after COMMIT.
 //!
-//! What is the same for both engines is here; each has its own way through the transaction.
+//! This module holds the engine-independent logic; each engine runs the transaction in its own way.
 //!
-//! ## Why groups
+//! ## Why group commit
 //!
-//! A durable commit costs an fsync, some 200 to 300 a second on an ordinary disk; 64 rows in one commit
-//! cost hardly more than one. While one group is being synced the next one gathers in the queue: an idle shard
-//! commits a single batch at once, a busy one commits many.
+//! A durable commit costs an fsync, and an ordinary disk does 200 to 300 per second; 64 rows in one commit
+//! cost little more than one. While one group syncs, the next accumulates in the queue, so an idle shard
+//! commits a single batch immediately and a busy one commits many.
 //!
-//! Writers who wait for their answers before they write again would fall into two halves, each of which waits for the
-//! other's sync. So after a large group the next one waits a little for those who were just answered.
+//! Closed-loop callers would split into two halves, each waiting for the other's fsync. After a large group
+//! the writer therefore waits briefly for the callers it has just replied to.
 //!
-//! ## What may be answered when
+//! ## When replies are sent
 //!
-//! Before the transaction has begun: busy. Everything else after COMMIT, rejections too, because a
-//! conflict may be with a batch of the same group, which is true only if that one is on disk. A caller whose deadline
-//! comes first does not wait for that: see [`Turn`].
+//! Before the transaction begins, the only reply is busy. All others, including rejections, are sent after
+//! COMMIT, because a conflict with a batch of the same group holds only once that batch is durable. A caller
+//! whose deadline comes first does not wait: see [`JobState`].
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
@@ -25,50 +25,53 @@ use std::time::Duration;
 use seawall_policy::{Mono, Rng, Wall};
 use tokio::sync::oneshot;
 
-use crate::files::Home;
+use crate::files::ShardLocation;
+use crate::job_state::JobState;
 use crate::limits;
-use crate::queue::Taken;
+use crate::queue::TakeResult;
 use crate::shard::Core;
 use crate::sql::{postgres, sqlite};
-use crate::turn::Turn;
-use crate::types::{Batch, Epoch, Why, Written};
+use crate::types::{Batch, Epoch, RejectReason, WriteOutcome};
 
-/// How long the planted fault sits between answering and committing: time enough to be killed in.
-pub(crate) const PLANTED_PAUSE: Duration = Duration::from_millis(20);
+/// How long the `ack_before_commit` failpoint pauses between reply and commit: long enough for a kill to
+/// land.
+pub(crate) const FAILPOINT_PAUSE: Duration = Duration::from_millis(20);
 
-/// Something to write and where the answer goes.
+/// A queued write and its reply channel.
 pub(crate) struct Job {
     pub(crate) work: Work,
-    /// The epoch it is written in the name of.
+    /// The epoch of the handle that submitted it.
     pub(crate) epoch: Epoch,
     pub(crate) deadline: Mono,
-    pub(crate) turn: Turn,
-    pub(crate) reply: oneshot::Sender<Written>,
+    pub(crate) state: JobState,
+    pub(crate) reply: oneshot::Sender<WriteOutcome>,
 }
 
 impl Job {
-    /// What is to be written. Fences are taken out before a group is made.
+    /// The job's batch. Fences are removed before a group is formed.
     pub(crate) fn batch(&self) -> &Batch {
-        let Work::Batch { batch, .. } = &self.work else { unreachable!("fences are taken out before") };
+        let Work::Batch { batch, .. } = &self.work else { unreachable!("a group contains no fences") };
         batch
     }
 
-    /// Takes it into a transaction. False if its caller has withdrawn it, or has left while the lock was waited for.
+    /// Marks the job as started. Returns false if the caller cancelled it, or left while the writer waited
+    /// for the lock.
     pub(crate) fn begin(&self) -> bool {
-        !self.reply.is_closed() && self.turn.begin()
+        !self.reply.is_closed() && self.state.begin()
     }
 
-    /// Whether it came from a client that will send it again when in doubt.
+    /// Whether the batch has an idempotency key, so that its client retries after an unknown outcome.
     pub(crate) fn has_key(&self) -> bool {
         matches!(&self.work, Work::Batch { batch, .. } if batch.key.is_some())
     }
 }
 
 pub(crate) enum Work {
-    /// `moves`: whether it takes a position even if it tells nothing. Our own small tables do not.
+    /// `advances_position`: whether the batch takes a position even without events. Writes to internal tables
+    /// do not.
     Batch {
         batch: Batch,
-        moves: bool,
+        advances_position: bool,
     },
     FenceShard(Epoch),
 }
@@ -81,84 +84,89 @@ impl Work {
         }
     }
 
-    /// Positions it takes: one per event, so that a follower can stop between any two.
+    /// The number of positions it takes: one per event, so that a follower can resume between any two.
     pub(crate) fn positions(&self) -> u64 {
         match self {
-            Work::Batch { batch, moves } => (batch.tell.len() as u64).max(u64::from(*moves)),
+            Work::Batch { batch, advances_position } => {
+                (batch.tell.len() as u64).max(u64::from(*advances_position))
+            }
             Work::FenceShard(_) => 0,
         }
     }
 }
 
-/// The wait before a lock is asked for again.
-pub(crate) fn lock_pause(rng: &mut Rng) -> Duration {
+/// A jittered backoff before retrying a lock.
+pub(crate) fn lock_backoff(rng: &mut Rng) -> Duration {
     let (min, max) = (limits::LOCK_RETRY_MIN.as_micros() as u64, limits::LOCK_RETRY_MAX.as_micros() as u64);
     Duration::from_micros(min + rng.below(max - min + 1))
 }
 
-/// An answer that waits for COMMIT.
-pub(crate) type Answer = (oneshot::Sender<Written>, Written);
+/// A reply held back until COMMIT.
+pub(crate) type PendingReply = (oneshot::Sender<WriteOutcome>, WriteOutcome);
 
-/// The shard is elsewhere now, and this is still to be written there.
-pub(crate) struct Moved {
-    pub(crate) to: Home,
+/// The shard has moved, and these jobs must be written at its new location.
+pub(crate) struct Redirect {
+    pub(crate) to: ShardLocation,
     pub(crate) jobs: Vec<Job>,
 }
 
-/// Who takes groups through a transaction.
+/// The writer's database connection.
 pub(crate) enum Engine {
-    Sqlite(sqlite::Writing),
-    Postgres(Box<postgres::Writing>),
+    Sqlite(sqlite::WriteConnection),
+    Postgres(Box<postgres::WriteConnection>),
 }
 
 impl Engine {
-    /// One transaction for all of them, and an answer to each.
+    /// Commits the group in one transaction and replies to each job.
     fn commit(&mut self, core: &Arc<Core>, group: Vec<Job>) {
-        self.wherever(core, group, |engine, group| match engine {
-            Engine::Sqlite(writing) => writing.commit(group),
-            Engine::Postgres(writing) => writing.commit(group),
+        self.write_following_moves(core, group, |engine, group| match engine {
+            Engine::Sqlite(connection) => connection.commit(group),
+            Engine::Postgres(connection) => connection.commit(group),
         });
     }
 
     fn fence(&mut self, core: &Arc<Core>, to: Epoch, job: Job) {
-        self.wherever(core, vec![job], |engine, jobs| {
+        self.write_following_moves(core, vec![job], |engine, jobs| {
             jobs.into_iter().try_for_each(|job| match engine {
-                Engine::Sqlite(writing) => writing.fence(to, job),
-                Engine::Postgres(writing) => writing.fence(to, job),
+                Engine::Sqlite(connection) => connection.fence(to, job),
+                Engine::Postgres(connection) => connection.fence(to, job),
             })
         });
     }
 
-    /// Writes, and goes after a shard that has moved. The jobs' deadlines bound that.
-    fn wherever(
+    /// Runs `write`, and repeats it at the new location if the shard has moved. The jobs' deadlines bound the
+    /// loop.
+    fn write_following_moves(
         &mut self,
         core: &Arc<Core>,
         mut jobs: Vec<Job>,
-        write: impl Fn(&mut Engine, Vec<Job>) -> Result<(), Moved>,
+        write: impl Fn(&mut Engine, Vec<Job>) -> Result<(), Redirect>,
     ) {
-        while let Err(Moved { to, jobs: left }) = write(self, jobs) {
-            tracing::warn!(shard = core.name, %to, "the shard has moved, and writes go after it");
+        while let Err(Redirect { to, jobs: remaining }) = write(self, jobs) {
+            tracing::warn!(shard = core.name, %to, "shard has moved, redirecting writes");
             *self = match &to {
-                Home::File(path) => Engine::Sqlite(sqlite::Writing::new(core, path)),
-                Home::Schema(place) => Engine::Postgres(Box::new(postgres::Writing::new(core, place))),
+                ShardLocation::File(path) => Engine::Sqlite(sqlite::WriteConnection::new(core, path)),
+                ShardLocation::Schema(location) => {
+                    Engine::Postgres(Box::new(postgres::WriteConnection::new(core, location)))
+                }
             };
-            jobs = left;
+            jobs = remaining;
         }
     }
 
-    /// Deletes some old rows; gives their number.
-    fn tidy(&mut self, epoch: Epoch, wall: Wall) -> usize {
+    /// Deletes some expired rows and returns their number.
+    fn delete_expired(&mut self, epoch: Epoch, wall: Wall) -> usize {
         match self {
-            Engine::Sqlite(writing) => writing.tidy(epoch, wall),
-            Engine::Postgres(writing) => writing.tidy(epoch, wall),
+            Engine::Sqlite(connection) => connection.delete_expired(epoch, wall),
+            Engine::Postgres(connection) => connection.delete_expired(epoch, wall),
         }
     }
 
     /// Closes the connection, whatever state it is in; the next group opens another.
     fn disconnect(&mut self) {
         match self {
-            Engine::Sqlite(writing) => writing.disconnect(),
-            Engine::Postgres(writing) => writing.disconnect(),
+            Engine::Sqlite(connection) => connection.disconnect(),
+            Engine::Postgres(connection) => connection.disconnect(),
         }
     }
 }
@@ -166,11 +174,11 @@ impl Engine {
 pub(crate) struct Writer {
     core: Arc<Core>,
     engine: Engine,
-    tidy_at: Mono,
-    /// The last look at old rows deleted as many as it may.
-    has_old_rows: bool,
-    /// How many were in the last group, and how long it took.
-    last: (usize, Duration),
+    housekeeping_at: Mono,
+    /// The last housekeeping step hit its row limit.
+    has_expired_rows: bool,
+    /// The size and duration of the last group.
+    last_group: (usize, Duration),
 }
 
 impl Writer {
@@ -178,9 +186,9 @@ impl Writer {
         Writer {
             core: core.clone(),
             engine,
-            tidy_at: Mono(0),
-            has_old_rows: false,
-            last: (0, Duration::ZERO),
+            housekeeping_at: Mono(0),
+            has_expired_rows: false,
+            last_group: (0, Duration::ZERO),
         }
     }
 
@@ -188,44 +196,45 @@ impl Writer {
         let core = self.core.clone();
         loop {
             self.gather();
-            let taken = core.writes.take(limits::GROUP_BATCHES_MAX, limits::GROUP_BYTES_MAX, self.patience());
+            let taken =
+                core.writes.take(limits::GROUP_BATCHES_MAX, limits::GROUP_BYTES_MAX, self.idle_timeout());
             let jobs = match taken {
-                Taken::Items(jobs) => jobs,
-                Taken::Nothing => Vec::new(),
-                Taken::Closed => return,
+                TakeResult::Items(jobs) => jobs,
+                TakeResult::TimedOut => Vec::new(),
+                TakeResult::Closed => return,
             };
-            let (count, begun) = (jobs.len(), core.clock.now());
-            core.behind.store(usize::MAX, Ordering::Relaxed);
-            // A panic loses the jobs in hand, which their callers see as unknown, and nothing else.
+            let (count, started) = (jobs.len(), core.clock.now());
+            core.backlog.store(usize::MAX, Ordering::Relaxed);
+            // A panic loses only the current jobs; their callers see an unknown outcome.
             let round = AssertUnwindSafe(|| {
                 self.write(jobs);
-                self.tidy();
+                self.delete_expired();
             });
             if catch_unwind(round).is_err() {
-                tracing::error!(shard = core.name, "the writer panicked; it connects again");
+                tracing::error!(shard = core.name, "writer panicked; reconnecting");
                 self.engine.disconnect();
             }
-            self.last = (count, core.clock.now().since(begun));
+            self.last_group = (count, core.clock.now().since(started));
         }
     }
 
-    /// Waits for those who were just answered, if they were many.
+    /// After a large group, waits briefly for its callers to write again.
     fn gather(&self) {
-        let (answered, took) = self.last;
-        // Counted before anybody could come back.
-        let all = self.core.behind.load(Ordering::Relaxed).saturating_add(answered);
-        if answered >= limits::GATHER_MIN && all <= limits::GROUP_BATCHES_MAX {
-            let patience = (took / limits::GATHER_PART).min(limits::GATHER_TIME_MAX);
-            self.core.writes.gather(all, limits::GROUP_BYTES_MAX, patience);
+        let (group_size, took) = self.last_group;
+        // The backlog was sampled before any of them could submit again.
+        let expected = self.core.backlog.load(Ordering::Relaxed).saturating_add(group_size);
+        if group_size >= limits::GATHER_MIN && expected <= limits::GROUP_BATCHES_MAX {
+            let timeout = (took / limits::GATHER_PART).min(limits::GATHER_TIME_MAX);
+            self.core.writes.gather(expected, limits::GROUP_BYTES_MAX, timeout);
         }
     }
 
-    /// How long to wait for batches before old rows are looked for: not long if the last look left some.
-    fn patience(&self) -> Duration {
-        if self.has_old_rows { limits::HOUSEKEEPING_PAUSE } else { limits::HOUSEKEEPING_EVERY }
+    /// How long to wait for batches before housekeeping: briefly, if expired rows remain.
+    fn idle_timeout(&self) -> Duration {
+        if self.has_expired_rows { limits::HOUSEKEEPING_PAUSE } else { limits::HOUSEKEEPING_EVERY }
     }
 
-    /// A fence of the shard is a transaction of its own, in its place among the batches.
+    /// A shard fence runs in its own transaction, in queue order with the batches.
     fn write(&mut self, jobs: Vec<Job>) {
         let mut group = Vec::new();
         for job in jobs {
@@ -239,44 +248,45 @@ impl Writer {
         self.engine.commit(&self.core, group);
     }
 
-    fn tidy(&mut self) {
+    fn delete_expired(&mut self) {
         let now = self.core.clock.now();
-        if now < self.tidy_at {
+        if now < self.housekeeping_at {
             return;
         }
         let epoch = Epoch(self.core.epoch.load(Ordering::Acquire));
-        let rows = self.engine.tidy(epoch, self.core.clock.wall());
+        let rows = self.engine.delete_expired(epoch, self.core.clock.wall());
         self.core.metrics.expired_rows.inc_by(rows as u64);
-        // A full step means there is more: go on after the next group, or soon if none comes.
-        self.has_old_rows = rows >= limits::HOUSEKEEPING_ROWS_MAX;
-        self.tidy_at = if self.has_old_rows { now } else { now + limits::HOUSEKEEPING_EVERY };
+        // A full step means more rows remain: continue after the next group, or soon if none arrives.
+        self.has_expired_rows = rows >= limits::HOUSEKEEPING_ROWS_MAX;
+        self.housekeeping_at = if self.has_expired_rows { now } else { now + limits::HOUSEKEEPING_EVERY };
     }
 }
 
 impl Core {
-    /// The jobs somebody still waits for and whose time is not over; who is late hears `why`.
-    pub(crate) fn still_wanted(&self, group: Vec<Job>, why: &Why) -> Vec<Job> {
+    /// Returns the jobs that are within their deadline and still awaited. Expired jobs are rejected with
+    /// `reason`.
+    pub(crate) fn drop_expired(&self, group: Vec<Job>, reason: &RejectReason) -> Vec<Job> {
         let now = self.clock.now();
-        let (wanted, late): (Vec<Job>, Vec<Job>) =
+        let (live, expired): (Vec<Job>, Vec<Job>) =
             group.into_iter().filter(|job| !job.reply.is_closed()).partition(|job| now < job.deadline);
-        for job in late {
-            self.answer((job.reply, Written::Rejected(why.clone())));
+        for job in expired {
+            self.send_reply((job.reply, WriteOutcome::Rejected(reason.clone())));
         }
-        wanted
+        live
     }
 
-    /// Who has waited for an engine that is not there should not take that for a busy one.
-    pub(crate) fn why_late(&self) -> Why {
-        if self.is_failing.load(Ordering::Acquire) { Why::ReadOnly } else { Why::Busy }
+    /// The rejection for an expired job: a failing engine must not be reported as merely busy.
+    pub(crate) fn timeout_reason(&self) -> RejectReason {
+        if self.is_failing.load(Ordering::Acquire) { RejectReason::ReadOnly } else { RejectReason::Busy }
     }
 
-    /// The newest epoch among them. Handles of an older reign may still be about in this process.
-    pub(crate) fn reign(group: &[Job]) -> Epoch {
+    /// The highest epoch in the group. Handles with an older epoch may still exist in this process.
+    pub(crate) fn max_epoch(group: &[Job]) -> Epoch {
         group.iter().map(|job| job.epoch).max().unwrap_or_default()
     }
 
-    /// Somebody else's epoch stands in the shard; logged once.
-    pub(crate) fn fenced(&self, current: Epoch) {
+    /// Records that another writer's epoch is current. Logs once per epoch.
+    pub(crate) fn record_fenced(&self, current: Epoch) {
         if self.fenced_by.swap(current.0, Ordering::AcqRel) != current.0 {
             tracing::warn!(
                 shard = self.name,
@@ -286,15 +296,16 @@ impl Core {
         }
     }
 
-    pub(crate) fn answer(&self, (reply, written): Answer) {
-        if self.behind.load(Ordering::Relaxed) == usize::MAX {
-            self.behind.store(self.writes.len(), Ordering::Relaxed);
+    pub(crate) fn send_reply(&self, (reply, outcome): PendingReply) {
+        if self.backlog.load(Ordering::Relaxed) == usize::MAX {
+            self.backlog.store(self.writes.len(), Ordering::Relaxed);
         }
-        // Refusals and doubts are counted by the caller, who may have come to another answer by now.
-        if let Written::Committed { again, .. } = &written {
+        // The caller counts rejections and unknown outcomes, because it may already have timed out with a
+        // different one.
+        if let WriteOutcome::Committed { again, .. } = &outcome {
             if *again { &self.metrics.repeats } else { &self.metrics.batches }.inc();
         }
-        // Whoever stopped waiting needs no answer.
-        let _ = reply.send(written);
+        // The send fails only if the caller has stopped waiting.
+        let _ = reply.send(outcome);
     }
 }

@@ -113,7 +113,7 @@ mod tests {
     const DAY: Duration = Duration::from_secs(86_400);
 
     #[test]
-    fn a_manual_clock_moves_only_when_told_to() {
+    fn manual_clock_moves_only_when_advanced() {
         let clock = ManualClock::new();
         let start = clock.now();
         assert_eq!(clock.now(), start);

@@ -37,19 +37,19 @@ pub enum ServerError {
         output: String,
     },
     /// A file or socket operation failed.
-    #[error("cannot {what}")]
+    #[error("cannot {operation}")]
     Io {
         /// The operation.
-        what: String,
+        operation: String,
         /// The operating system's error.
         #[source]
         source: io::Error,
     },
     /// A program's output or a system file could not be parsed.
-    #[error("cannot read {what}: {found:?}")]
+    #[error("cannot read {expected}: {found:?}")]
     Unreadable {
         /// What was expected.
-        what: &'static str,
+        expected: &'static str,
         /// The text that was found.
         found: String,
     },
@@ -57,7 +57,7 @@ pub enum ServerError {
 
 impl ServerError {
     /// For `map_err` on I/O operations.
-    pub(crate) fn io(what: impl Into<String>) -> impl FnOnce(io::Error) -> ServerError {
-        move |source| ServerError::Io { what: what.into(), source }
+    pub(crate) fn io(operation: impl Into<String>) -> impl FnOnce(io::Error) -> ServerError {
+        move |source| ServerError::Io { operation: operation.into(), source }
     }
 }

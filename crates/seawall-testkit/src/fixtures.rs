@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use seawall_net::clock::SystemClock;
-use seawall_net::host::{Host, Life, Plants};
+use seawall_net::host::{Failpoints, Host, RestartHistory};
 use seawall_net::listeners::{Exposure, Listeners};
 use seawall_net::tasks::Tasks;
 use seawall_net::telemetry::Scope;
@@ -29,7 +29,7 @@ pub fn host_on(system: &str, runtime: &Handle) -> Host {
         tasks: Tasks::new(runtime.clone()),
         workers: 1,
         seed: 1,
-        life: Life::default(),
-        plants: Plants::default(),
+        life: RestartHistory::default(),
+        plants: Failpoints::default(),
     }
 }

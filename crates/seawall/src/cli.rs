@@ -1,4 +1,4 @@
-//! The command line: nouns, flags, and what each says to someone tired.
+//! Command-line definition: top-level subcommands, flags and help text.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -23,38 +23,38 @@ const EXIT_CODES: &str =
 
 #[derive(Subcommand)]
 enum Noun {
-    /// Start servers: everything, or the systems named
+    /// Start all systems, or only the named ones
     ///
-    /// Runs until SIGTERM or SIGINT, then leaves the registry, finishes what was begun and exits 0.
-    /// SIGHUP reads the configuration again and applies the balancer's routes and policies; all other keys need a restart.
+    /// Runs until SIGTERM or SIGINT, then deregisters, drains in-flight requests and exits 0. SIGHUP reloads
+    /// the configuration and applies the balancer's routes and policies; all other keys need a restart.
     #[command(after_help = "  seawall up\n  seawall up links --set links.listen=127.0.0.1:7011")]
     Up(UpArgs),
-    /// Show how each system is
-    #[command(after_help = "Exits 1 when a system does not answer or is not ready.")]
+    /// Show the status of each system
+    #[command(after_help = "Exits 1 if a system does not respond or is not ready.")]
     Status(StatusArgs),
-    /// Look at the configuration
+    /// Check, show or explain the configuration
     #[command(subcommand)]
     Config(ConfigVerb),
-    /// Look at policies: when to trip, retry, shed, degrade
+    /// Inspect and simulate breaker, retry, shedding and degradation policies
     #[command(subcommand)]
     Policy(cmd::policy::Verb),
-    /// Read and write keys, hold locks, look after the cluster and its backups
+    /// Read and write keys, hold locks, and manage the cluster and its backups
     Registry(cmd::registry::RegistryArgs),
-    /// Shorten links and look after them
+    /// Create and manage short links
     Links(LinksArgs),
-    /// Talk, and look after users, guilds and sessions
+    /// Send and follow messages, and manage users, guilds and sessions
     Chat(cmd::chat::ChatArgs),
-    /// Read and change objects and associations, and check that all caches agree
+    /// Read and write objects and associations, and audit cache consistency
     Graph(cmd::graph::GraphArgs),
-    /// Post, follow and read home feeds; look after levels and models
+    /// Post, follow and read home feeds; manage degradation levels and ranking models
     Feed(cmd::feed::FeedArgs),
-    /// Move the data to another database, or read all of it
+    /// Migrate data to another database, or verify its integrity
     #[command(subcommand)]
     Store(cmd::store::Verb),
-    /// Break a fleet on purpose and measure its recovery against what was promised
+    /// Inject faults into a test fleet and measure recovery against targets
     #[command(subcommand)]
     Drill(cmd::drill::Verb),
-    /// Send requests at a fixed rate and measure from the intended start of each
+    /// Send requests at a fixed rate, measuring latency from each scheduled start
     #[command(
         after_help = "  seawall load --rate 500 --for 30s --host links.localhost http://127.0.0.1:8080/abc1234"
     )]
@@ -62,31 +62,31 @@ enum Noun {
     /// Print the completion script for a shell
     #[command(after_help = "  seawall completions bash > ~/.local/share/bash-completion/completions/seawall")]
     Completions {
-        /// The shell to complete in
+        /// Shell to generate the script for
         shell: clap_complete::Shell,
     },
     /// Write the man pages, one for each command, into a directory
     #[command(after_help = "  seawall man ~/.local/share/man/man1")]
     Man {
-        /// Created if it does not exist
+        /// Output directory; created if it does not exist
         dir: PathBuf,
     },
 }
 
 #[derive(Args)]
 struct UpArgs {
-    /// Systems to run in this process; all when none is named
+    /// Systems to run in this process (default: all)
     #[arg(value_enum)]
     systems: Vec<System>,
-    /// Where data is kept
+    /// Data directory
     #[arg(long, value_name = "DIR", default_value = "./seawall-data")]
     data: PathBuf,
     #[command(flatten)]
     source: ConfigSource,
-    /// Print the ready table as JSON
+    /// Print the startup table as JSON
     #[arg(long)]
     json: bool,
-    /// Plant a fault, so that a test or drill can be seen to fail
+    /// Enable a failpoint, to verify that a test or drill detects the fault
     #[arg(long, hide = true, value_name = "FAULT")]
     plant: Vec<String>,
 }
@@ -94,52 +94,52 @@ struct UpArgs {
 /// Where the configuration comes from.
 #[derive(Args, Clone)]
 pub(crate) struct ConfigSource {
-    /// The configuration file; ./seawall.toml when it exists
+    /// Configuration file (default: ./seawall.toml, if it exists)
     #[arg(id = "config", long = "config", value_name = "FILE", global = true)]
     pub(crate) file: Option<PathBuf>,
-    /// Set one key, above the file
+    /// Override one configuration key
     #[arg(long, value_name = "KEY=VALUE", global = true)]
     pub(crate) set: Vec<String>,
 }
 
 #[derive(Args)]
 struct StatusArgs {
-    /// Systems to ask; all when none is named
+    /// Systems to query (default: all)
     #[arg(value_enum)]
     systems: Vec<System>,
     #[command(flatten)]
     source: ConfigSource,
-    /// One JSON object
+    /// Print one JSON object
     #[arg(long)]
     json: bool,
 }
 
 #[derive(Subcommand)]
 enum ConfigVerb {
-    /// Report everything wrong, or say that nothing is
+    /// Validate the configuration and report all problems
     Check {
         #[command(flatten)]
         source: ConfigSource,
-        /// As JSON
+        /// Print JSON
         #[arg(long)]
         json: bool,
     },
-    /// Print the configuration in effect, as TOML
+    /// Print the effective configuration as TOML
     Show {
         #[command(flatten)]
         source: ConfigSource,
-        /// As JSON
+        /// Print JSON
         #[arg(long)]
         json: bool,
     },
-    /// Say what a key means, its default and its value now
+    /// Show a key's description, default and current value
     #[command(after_help = "  seawall config explain links.in_flight_max")]
     Explain {
-        /// The key, with its section
+        /// Key name, including its section
         key: String,
         #[command(flatten)]
         source: ConfigSource,
-        /// As JSON
+        /// Print JSON
         #[arg(long)]
         json: bool,
     },
@@ -147,10 +147,10 @@ enum ConfigVerb {
 
 #[derive(Args)]
 struct LinksArgs {
-    /// The links API to talk to; the configured address when left out
+    /// Address of the links API (default: from the configuration)
     #[arg(long, value_name = "ADDR", global = true)]
     server: Option<SocketAddr>,
-    /// A file with one of the server's exposure tokens
+    /// File containing a token from the server's exposure.token_file
     #[arg(long, value_name = "FILE", global = true)]
     token_file: Option<PathBuf>,
     #[command(flatten)]
@@ -167,7 +167,7 @@ impl Cli {
                 file: args.source.file,
                 set: args.source.set,
                 data: args.data,
-                plants: args.plant,
+                failpoints: args.plant,
                 json: args.json,
             }
             .run(),

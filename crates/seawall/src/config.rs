@@ -1,7 +1,8 @@
-//! The one configuration file: a section per system, every key optional, every problem reported at once.
+//! Loads and validates the configuration file. Each system has a section, every key is optional, and all
+//! problems are reported together.
 //!
-//! `seawall.toml` at the root of the source shows each key at its default with a comment, and a test
-//! compares it with [`Config::default`]. `config explain` reads those comments, so they are the reference.
+//! `seawall.toml` in the repository root shows each key at its default with a comment, and a test compares it
+//! with [`Config::default`]. `config explain` prints those comments, so they are the reference.
 
 pub(crate) mod policies;
 
@@ -16,13 +17,13 @@ use tracing_subscriber::EnvFilter;
 
 use crate::exit::Failure;
 
-/// The file that ships, and documents every key.
+/// The shipped `seawall.toml`, which documents every key.
 // A symbolic link to the file in the repository's root: `cargo package` includes only files inside the crate.
 pub(crate) const SHIPPED: &str = include_str!("config/shipped.toml");
-/// Read when it is there and `--config` names no other.
+/// Loaded if it exists and `--config` is not given.
 const DEFAULT_FILE: &str = "seawall.toml";
 
-/// The whole file.
+/// The complete configuration.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct Config {
@@ -37,16 +38,16 @@ pub(crate) struct Config {
     pub(crate) chat: seawall_chat::Config,
     pub(crate) graph: seawall_graph::Config,
     pub(crate) feed: seawall_feed::Config,
-    /// `[policy.KIND.NAME]`, as written.
+    /// The raw `[policy.KIND.NAME]` sections.
     #[serde(skip_serializing_if = "Table::is_empty")]
     pub(crate) policy: Table,
-    /// `[ladder.NAME]`, as written.
+    /// The raw `[ladder.NAME]` sections (degradation policies).
     #[serde(skip_serializing_if = "Table::is_empty")]
     pub(crate) ladder: Table,
-    /// Both, read, with every preset.
+    /// The parsed contents of `policy` and `ladder`, plus all presets.
     #[serde(skip)]
     pub(crate) policies: file::Set,
-    /// What someone should know about the policies.
+    /// Warnings about the policies.
     #[serde(skip)]
     pub(crate) warnings: Vec<String>,
 }
@@ -55,9 +56,9 @@ pub(crate) struct Config {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct Up {
-    /// Threads of each system's runtime, and as many for its RESP port.
+    /// Worker threads in each system's runtime. A RESP port gets the same number again.
     pub(crate) workers: usize,
-    /// Time to finish what was begun after SIGTERM.
+    /// Time allowed for in-flight work to finish after SIGTERM.
     #[serde(with = "seawall_policy::duration")]
     pub(crate) drain: Duration,
 }
@@ -84,13 +85,13 @@ impl Default for Log {
     }
 }
 
-/// How log lines look.
+/// Log output format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum LogFormat {
-    /// For people.
+    /// Human-readable.
     Text,
-    /// For collectors.
+    /// For log collectors.
     Json,
 }
 
@@ -98,9 +99,9 @@ pub(crate) enum LogFormat {
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct ExposureSection {
-    /// Listen on addresses that other machines can reach, without encryption.
+    /// Allow unencrypted listeners on addresses that other machines can reach.
     pub(crate) insecure: bool,
-    /// A file with one token a line; writes through such an address want one of them.
+    /// File with one token per line. Writes through a non-loopback address require one of them.
     pub(crate) token_file: PathBuf,
 }
 
@@ -108,32 +109,32 @@ pub(crate) struct ExposureSection {
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct Store {
-    /// A PostgreSQL database for the systems' data, or several; none: files in the data folder.
+    /// One or more PostgreSQL URLs. If empty, data is stored in files in the data directory.
     #[serde(deserialize_with = "one_or_more")]
     pub(crate) url: Vec<String>,
-    /// The password for it, or for all of them.
+    /// File containing the password, shared by all of the databases.
     pub(crate) password_file: PathBuf,
 }
 
 impl Store {
-    /// The databases named.
+    /// Parses the configured URLs.
     fn databases(&self, password: Option<&str>) -> Result<Vec<seawall_store::Server>, String> {
         let parse = |url: &String| {
-            seawall_store::Server::parse(url, password).map_err(|why| format!("store.url: {why}"))
+            seawall_store::Server::parse(url, password).map_err(|error| format!("store.url: {error}"))
         };
         self.url.iter().map(parse).collect()
     }
 }
 
-/// A list, or its only element; an empty text is none.
-fn one_or_more<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<String>, D::Error> {
+/// Deserializes a list of strings or a single string. An empty string gives an empty list.
+fn one_or_more<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<String>, D::Error> {
     #[derive(Deserialize)]
-    #[serde(untagged, expecting = "expected a text, or a list of texts")]
+    #[serde(untagged, expecting = "expected a string or a list of strings")]
     enum OneOrMore {
         One(String),
         More(Vec<String>),
     }
-    Ok(match OneOrMore::deserialize(from)? {
+    Ok(match OneOrMore::deserialize(deserializer)? {
         OneOrMore::One(text) if text.is_empty() => Vec::new(),
         OneOrMore::One(text) => vec![text],
         OneOrMore::More(texts) => texts,
@@ -141,85 +142,87 @@ fn one_or_more<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<String>, D::Err
 }
 
 impl Config {
-    /// The configuration of this run: defaults, then the file, then each `--set`.
+    /// Builds the configuration from the defaults, then the file, then each `--set`.
     ///
     /// # Errors
-    /// Everything wrong with the file and the settings, each with its key.
+    /// All problems in the file and the overrides, each with its key.
     pub(crate) fn load(file: Option<&Path>, set: &[String]) -> Result<Config, Failure> {
-        let mut wrong = Vec::new();
+        let mut problems = Vec::new();
         let (mut table, loaded) = match read(file)? {
             Some((path, text)) => {
                 let name = path.display().to_string();
                 let table = parse(&text, &name)?;
                 let loaded = file::parse_within(&text, &name);
-                let told = loaded.map_err(|problems| wrong.extend(policies::lines(&problems)));
-                (table, told.unwrap_or_default())
+                let result = loaded.map_err(|errors| problems.extend(policies::format_problems(&errors)));
+                (table, result.unwrap_or_default())
             }
             None => (Table::new(), file::Loaded::default()),
         };
-        let [policy, ladder] = policies::SECTIONS.map(|section| section_of(&mut table, section));
-        // Before the settings too, so that one of them can change a key of a policy that the file names.
-        wrong.extend(policies::resolve(&mut table, &loaded.set, &policy));
+        let [policy, ladder] = policies::SECTIONS.map(|section| take_section(&mut table, section));
+        // Also resolve before the overrides, so that `--set` can change one key of a policy that the file
+        // refers to by name.
+        problems.extend(policies::resolve(&mut table, &loaded.set, &policy));
         for setting in set {
-            if let Err(why) = apply(&mut table, setting) {
-                wrong.push(why);
+            if let Err(error) = apply_override(&mut table, setting) {
+                problems.push(error);
             }
         }
-        wrong.extend(policies::resolve(&mut table, &loaded.set, &policy));
-        wrong.extend(misfits(&table));
-        if !wrong.is_empty() {
-            return Err(Failure::Config(wrong));
+        problems.extend(policies::resolve(&mut table, &loaded.set, &policy));
+        problems.extend(key_errors(&table));
+        if !problems.is_empty() {
+            return Err(Failure::Config(problems));
         }
-        let mut config = fit(table).map_err(|why| Failure::Config(vec![why]))?;
-        config.warnings = policies::lines(&loaded.warnings);
+        let mut config = from_table(table).map_err(|error| Failure::Config(vec![error]))?;
+        config.warnings = policies::format_problems(&loaded.warnings);
         (config.policy, config.ladder, config.policies) = (policy, ladder, loaded.set);
-        let wrong = config.check();
-        if wrong.is_empty() { Ok(config) } else { Err(Failure::Config(wrong)) }
+        let problems = config.check();
+        if problems.is_empty() { Ok(config) } else { Err(Failure::Config(problems)) }
     }
 
-    /// Everything wrong with the values, each with its key and advice.
+    /// Returns all invalid values, each with its key and a suggested fix.
     pub(crate) fn check(&self) -> Vec<String> {
-        let mut wrong = Vec::new();
+        let mut problems = Vec::new();
         if self.up.workers == 0 || self.up.workers > 256 {
-            wrong.push("up.workers: use 1 to 256".into());
+            problems.push("up.workers: must be between 1 and 256".into());
         }
         if let Err(e) = EnvFilter::try_new(&self.log.level) {
-            wrong.push(format!("log.level: {e}; use error, warn, info, debug or trace"));
+            problems.push(format!("log.level: {e}; use error, warn, info, debug or trace"));
         }
-        wrong.extend(self.store.databases(None).err());
-        wrong.extend(self.discovery.check());
-        wrong.extend(self.registry.check());
-        wrong.extend(self.balancer.check());
-        wrong.extend(self.links.check());
-        wrong.extend(self.chat.check());
-        wrong.extend(self.graph.check());
-        wrong.extend(self.feed.check());
-        wrong
+        problems.extend(self.store.databases(None).err());
+        problems.extend(self.discovery.check());
+        problems.extend(self.registry.check());
+        problems.extend(self.balancer.check());
+        problems.extend(self.links.check());
+        problems.extend(self.chat.check());
+        problems.extend(self.graph.check());
+        problems.extend(self.feed.check());
+        problems
     }
 
-    /// The exposure rule, with its tokens read.
+    /// Returns the bind and authentication settings, reading the token file.
     ///
     /// # Errors
-    /// A token file that cannot be read or holds no token.
+    /// The token file is unreadable or contains no token.
     pub(crate) fn exposure(&self) -> Result<Exposure, Failure> {
         let tokens = match tokens(&self.exposure.token_file) {
             Ok(tokens) => tokens,
-            Err(why) => return Err(Failure::Failed(format!("exposure.token_file: {why}"))),
+            Err(error) => return Err(Failure::Failed(format!("exposure.token_file: {error}"))),
         };
         Ok(Exposure { insecure: self.exposure.insecure, tokens: tokens.into() })
     }
 }
 
-/// Where the systems' data is kept, with the password read; none for the data folder.
+/// Returns the configured databases, reading the password file. Empty if data is stored in the data
+/// directory.
 ///
 /// # Errors
-/// A URL that names no server, or a password file that cannot be read.
+/// A URL is invalid, or the password file is unreadable.
 pub(crate) fn databases(store: &Store) -> Result<Vec<seawall_store::Server>, String> {
-    let password = tokens(&store.password_file).map_err(|why| format!("store.password_file: {why}"))?;
+    let password = tokens(&store.password_file).map_err(|error| format!("store.password_file: {error}"))?;
     store.databases(password.first().map(String::as_str))
 }
 
-/// The tokens of a file, one a line; none when no file is named.
+/// Reads one token per line. An empty path gives no tokens.
 pub(crate) fn tokens(file: &Path) -> Result<Vec<String>, String> {
     if file.as_os_str().is_empty() {
         return Ok(Vec::new());
@@ -228,12 +231,12 @@ pub(crate) fn tokens(file: &Path) -> Result<Vec<String>, String> {
         crate::input::read_to_string(file).map_err(|e| format!("cannot read {}: {e}", file.display()))?;
     let tokens: Vec<String> =
         text.lines().map(str::trim).filter(|l| !l.is_empty()).map(str::to_owned).collect();
-    if tokens.is_empty() { Err(format!("{} holds no token", file.display())) } else { Ok(tokens) }
+    if tokens.is_empty() { Err(format!("{} contains no token", file.display())) } else { Ok(tokens) }
 }
 
 fn read(file: Option<&Path>) -> Result<Option<(PathBuf, String)>, Failure> {
     let path = match file {
-        Some(named) => named,
+        Some(path) => path,
         None if Path::new(DEFAULT_FILE).exists() => Path::new(DEFAULT_FILE),
         None => return Ok(None),
     };
@@ -243,7 +246,7 @@ fn read(file: Option<&Path>) -> Result<Option<(PathBuf, String)>, Failure> {
     }
 }
 
-/// A text that is no TOML has one problem, with its line.
+/// Parses TOML. A syntax error is reported as a single problem with its line number.
 fn parse(text: &str, name: &str) -> Result<Table, Failure> {
     text.parse().map_err(|e: toml::de::Error| {
         let before = e.span().and_then(|span| text.get(..span.start)).unwrap_or_default();
@@ -252,18 +255,18 @@ fn parse(text: &str, name: &str) -> Result<Table, Failure> {
     })
 }
 
-/// Takes out a table; what is no table has been complained about.
-fn section_of(table: &mut Table, section: &str) -> Table {
+/// Removes and returns a section. A value that is not a table has already been reported.
+fn take_section(table: &mut Table, section: &str) -> Table {
     match table.remove(section) {
         Some(Value::Table(section)) => section,
         _ => Table::new(),
     }
 }
 
-/// Applies one `key=value`; the value is TOML, or a plain string where it is none.
-fn apply(table: &mut Table, setting: &str) -> Result<(), String> {
+/// Applies one `key=value` override. The value is parsed as TOML, falling back to a plain string.
+fn apply_override(table: &mut Table, setting: &str) -> Result<(), String> {
     let Some((key, text)) = setting.split_once('=') else {
-        return Err(format!("--set {setting}: write it as key=value, for example --set links.shards=4"));
+        return Err(format!("--set {setting}: expected key=value, for example --set links.shards=4"));
     };
     let value = format!("v = {text}")
         .parse::<Table>()
@@ -275,28 +278,31 @@ fn apply(table: &mut Table, setting: &str) -> Result<(), String> {
         return Err(format!("--set {setting}: the key is missing"));
     };
     if path.first().is_some_and(|first| policies::SECTIONS.contains(first)) {
-        return Err(format!("--set {setting}: write policies into a file, where each problem has its line"));
+        return Err(format!(
+            "--set {setting}: policies cannot be defined with --set; define them in the configuration file"
+        ));
     }
-    let mut at = table;
+    let mut current = table;
     for part in path {
-        let next = at.entry(part).or_insert_with(|| Value::Table(Table::new()));
-        at = match next {
+        let next = current.entry(part).or_insert_with(|| Value::Table(Table::new()));
+        current = match next {
             Value::Table(t) => t,
             _ => return Err(format!("--set {setting}: {part} is a value, not a section")),
         };
     }
-    at.insert(last.to_owned(), value);
+    current.insert(last.to_owned(), value);
     Ok(())
 }
 
-/// Each key that does not fit, tried one by one against the defaults so that one mistake does not hide the next.
-fn misfits(table: &Table) -> Vec<String> {
+/// Reports unknown keys and type errors. Each key is checked separately against the defaults, so that one
+/// error does not hide the next.
+fn key_errors(table: &Table) -> Vec<String> {
     leaves(table)
         .into_iter()
         .flat_map(|(path, value)| {
             let name = path.join(".");
             match value {
-                // Of an array of sections each is tried alone.
+                // Check each element of an array of tables separately.
                 Value::Array(sections) if sections.iter().any(Value::is_table) => sections
                     .into_iter()
                     .enumerate()
@@ -306,45 +312,47 @@ fn misfits(table: &Table) -> Vec<String> {
             }
         })
         .filter_map(|(name, path, value)| {
-            let alone = path
+            let isolated = path
                 .iter()
                 .rev()
                 .fold(value, |inner, key| Value::Table(Table::from_iter([(key.clone(), inner)])));
-            let why = fit(alone.as_table()?.clone()).err()?;
-            Some(format!("{name}: {why}"))
+            let error = from_table(isolated.as_table()?.clone()).err()?;
+            Some(format!("{name}: {error}"))
         })
         .collect()
 }
 
-/// The configuration that has these values above the defaults.
+/// Merges `table` over the defaults and deserializes the result.
 ///
-/// Laid over the defaults before it is read, so that setting one key of a section never changes another.
-fn fit(table: Table) -> Result<Config, String> {
-    let mut whole = Table::try_from(Config::default()).map_err(|e| one_line(&e.to_string()))?;
-    lay_over(&mut whole, table);
-    Value::Table(whole).try_into().map_err(|e: toml::de::Error| one_line(e.message()))
+/// Merging first ensures that setting one key of a section never changes another.
+fn from_table(table: Table) -> Result<Config, String> {
+    let mut merged = Table::try_from(Config::default()).map_err(|e| one_line(&e.to_string()))?;
+    merge(&mut merged, table);
+    Value::Table(merged).try_into().map_err(|e: toml::de::Error| one_line(e.message()))
 }
 
-fn lay_over(below: &mut Table, above: Table) {
-    for (key, value) in above {
-        match (below.get_mut(&key), value) {
-            (Some(Value::Table(below)), Value::Table(above)) if !is_choice(below) => lay_over(below, above),
+fn merge(base: &mut Table, overrides: Table) {
+    for (key, value) in overrides {
+        match (base.get_mut(&key), value) {
+            (Some(Value::Table(base)), Value::Table(overrides)) if !is_tagged_enum(base) => {
+                merge(base, overrides)
+            }
             (_, value) => {
-                below.insert(key, value);
+                base.insert(key, value);
             }
         }
     }
 }
 
-/// Whether a table is one of several alternatives, of which each has keys of its own, so that it is replaced as a
-/// whole: its default holds nothing but its `kind`.
-fn is_choice(default: &Table) -> bool {
+/// Whether the table is a tagged enum, recognised by a default that contains only `kind`. Each variant has
+/// its own keys, so the table is replaced instead of merged.
+fn is_tagged_enum(default: &Table) -> bool {
     default.len() == 1 && default.contains_key("kind")
 }
 
-/// Every value with its key; of alternatives, the whole table.
+/// Flattens the table into key paths and values. A tagged enum counts as one value.
 fn leaves(table: &Table) -> Vec<(Vec<String>, Value)> {
-    // A default that cannot be written down is told by `fit`.
+    // `from_table` reports defaults that cannot be serialized.
     let default = Table::try_from(Config::default()).unwrap_or_default();
     let mut leaves = Vec::new();
     collect(table, Some(&default), &mut Vec::new(), &mut leaves);
@@ -361,7 +369,7 @@ fn collect(
         path.push(key.clone());
         let default = default.and_then(|d| d.get(key)).and_then(Value::as_table);
         match value {
-            Value::Table(inner) if !inner.is_empty() && !default.is_some_and(is_choice) => {
+            Value::Table(inner) if !inner.is_empty() && !default.is_some_and(is_tagged_enum) => {
                 collect(inner, default, path, leaves);
             }
             leaf => leaves.push((path.clone(), leaf.clone())),
@@ -374,29 +382,29 @@ fn one_line(text: &str) -> String {
     text.split_whitespace().collect::<Vec<_>>().join(" ")
 }
 
-/// What the shipped file says about `key`: the comment beside it, or above its section.
+/// Returns the comment for `key` in the shipped file: the one on the same line, or else the one above.
 pub(crate) fn comment(key: &str) -> Option<String> {
     let (section, name) = key.rsplit_once('.').unwrap_or((key, ""));
     let mut current = "";
-    let mut above = Vec::new();
+    let mut preceding = Vec::new();
     for line in SHIPPED.lines() {
         let line = line.trim();
         if let Some(text) = line.strip_prefix('#') {
-            above.push(text.trim());
+            preceding.push(text.trim());
             continue;
         }
         if let Some(header) = line.strip_prefix('[') {
             current = header.trim_start_matches('[').split(']').next().unwrap_or_default();
             if current == key {
-                return Some(above.join(" "));
+                return Some(preceding.join(" "));
             }
         }
         let is_key = line.split('=').next().map(str::trim) == Some(name) && !name.is_empty();
         if current == section && is_key {
-            let beside = line.split_once(" # ").map(|(_, c)| c.trim());
-            return Some(beside.map_or_else(|| above.join(" "), str::to_owned));
+            let inline = line.split_once(" # ").map(|(_, c)| c.trim());
+            return Some(inline.map_or_else(|| preceding.join(" "), str::to_owned));
         }
-        above.clear();
+        preceding.clear();
     }
     None
 }
@@ -406,16 +414,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_shipped_file_shows_every_key_at_its_default() {
+    fn shipped_file_lists_every_key_at_its_default() {
         let mut shipped: Table = SHIPPED.parse().unwrap();
-        // A policy's name stands for its keys.
+        // Expand policy names into their keys.
         assert!(policies::resolve(&mut shipped, &file::Set::default(), &Table::new()).is_empty());
         let default: Table = toml::to_string(&Config::default()).unwrap().parse().unwrap();
         assert_eq!(shipped, default);
     }
 
     #[test]
-    fn every_key_of_the_shipped_file_is_explained() {
+    fn every_shipped_key_has_a_comment() {
         for (path, value) in leaves(&SHIPPED.parse().unwrap()) {
             if !value.is_array() || !value.as_array().unwrap().iter().any(Value::is_table) {
                 let key = path.join(".");
@@ -425,43 +433,43 @@ mod tests {
     }
 
     #[test]
-    fn every_mistake_is_reported_at_once() {
+    fn all_problems_are_reported_together() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("bad.toml");
         std::fs::write(&file, "[links]\ncolour = 1\nin_flight_max = \"many\"\n[nonsense]\nx = 1\n").unwrap();
         let set = ["links.listen=nowhere".to_owned(), "oops".to_owned()];
-        let Err(Failure::Config(wrong)) = Config::load(Some(&file), &set) else { panic!("accepted") };
-        assert_eq!(wrong.len(), 5, "{wrong:#?}");
+        let Err(Failure::Config(problems)) = Config::load(Some(&file), &set) else { panic!("accepted") };
+        assert_eq!(problems.len(), 5, "{problems:#?}");
         for part in ["links.colour", "links.in_flight_max", "nonsense", "links.listen", "oops"] {
-            assert!(wrong.iter().any(|w| w.contains(part)), "{part} is missing from {wrong:#?}");
+            assert!(problems.iter().any(|w| w.contains(part)), "{part} is missing from {problems:#?}");
         }
     }
 
     #[test]
-    fn no_mistake_hides_another_in_routes_or_probes_and_a_bad_log_level_is_no_surprise() {
+    fn route_probe_and_log_level_errors_are_each_reported() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("bad.toml");
         let route = "[[balancer.route]]\nhost = '*'\n";
         std::fs::write(&file, format!("{route}hots = 1\n{route}service = 'a'\n{route}servce = 'a'\n"))
             .unwrap();
-        let Err(Failure::Config(wrong)) = Config::load(Some(&file), &[]) else { panic!("accepted") };
-        let about: Vec<&str> = wrong.iter().map(|w| w.split_once(": ").unwrap().0).collect();
-        assert_eq!(about, ["balancer.route[0]", "balancer.route[2]"], "{wrong:#?}");
+        let Err(Failure::Config(problems)) = Config::load(Some(&file), &[]) else { panic!("accepted") };
+        let keys: Vec<&str> = problems.iter().map(|w| w.split_once(": ").unwrap().0).collect();
+        assert_eq!(keys, ["balancer.route[0]", "balancer.route[2]"], "{problems:#?}");
         let probe = ["balancer.probe={kind=\"tcp\",fal=3,interval=1}".to_owned()];
-        let Err(Failure::Config(wrong)) = Config::load(Some(Path::new("/dev/null")), &probe) else {
+        let Err(Failure::Config(problems)) = Config::load(Some(Path::new("/dev/null")), &probe) else {
             panic!("accepted")
         };
-        let about: Vec<&str> = wrong.iter().map(|w| w.split_once(": ").unwrap().0).collect();
-        assert_eq!(about, ["balancer.probe.fal", "balancer.probe.interval"], "{wrong:#?}");
+        let keys: Vec<&str> = problems.iter().map(|w| w.split_once(": ").unwrap().0).collect();
+        assert_eq!(keys, ["balancer.probe.fal", "balancer.probe.interval"], "{problems:#?}");
         let level = ["log.level=info,seawall=loud".to_owned()];
-        let Err(Failure::Config(wrong)) = Config::load(Some(Path::new("/dev/null")), &level) else {
+        let Err(Failure::Config(problems)) = Config::load(Some(Path::new("/dev/null")), &level) else {
             panic!("accepted")
         };
-        assert!(wrong[0].starts_with("log.level: "), "{wrong:#?}");
+        assert!(problems[0].starts_with("log.level: "), "{problems:#?}");
     }
 
     #[test]
-    fn setting_one_key_of_a_section_changes_no_other() {
+    fn setting_one_key_leaves_others_unchanged() {
         let set = ["balancer.retry.attempts=1".to_owned(), "balancer.breaker.window=20s".to_owned()];
         let mut expected = Config::default();
         expected.balancer.retry.attempts = 1;
@@ -473,7 +481,7 @@ mod tests {
 
     proptest::proptest! {
         #[test]
-        fn any_settings_are_taken_or_refused(set in proptest::collection::vec("[a-z.]{0,12}=?[ -~]{0,20}", 0..4), known in "links\\.listen|balancer\\.route|discovery\\.static|up", value in "[ -~]{0,30}") {
+        fn arbitrary_overrides_never_panic(set in proptest::collection::vec("[a-z.]{0,12}=?[ -~]{0,20}", 0..4), known in "links\\.listen|balancer\\.route|discovery\\.static|up", value in "[ -~]{0,30}") {
             let mut set = set;
             set.push(format!("{known}={value}"));
             drop(Config::load(Some(Path::new("/dev/null")), &set));
@@ -481,7 +489,7 @@ mod tests {
     }
 
     #[test]
-    fn a_setting_overrides_the_file() {
+    fn set_flag_overrides_the_file() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("seawall.toml");
         std::fs::write(&file, "[up]\nworkers = 2\n").unwrap();

@@ -1,4 +1,5 @@
-//! How the process ends: sysexits where they exist, so that scripts and service managers can tell.
+//! Command errors and their exit codes. Uses the `sysexits.h` codes where one applies, for scripts and
+//! service managers.
 
 use std::fmt;
 use std::process::ExitCode;
@@ -10,16 +11,16 @@ const USAGE: u8 = 2;
 const INTERNAL: u8 = 70;
 const BAD_CONFIG: u8 = 78;
 
-/// Why a command did not do what was asked.
+/// The error type of all commands.
 #[derive(Debug)]
 pub(crate) enum Failure {
-    /// It could not be done; one line that says what to do.
+    /// The operation failed. The message is one line and suggests a fix.
     Failed(String),
-    /// The arguments do not make sense together.
+    /// The arguments are invalid or conflict.
     Usage(String),
-    /// A bug of ours.
+    /// A bug in Seawall.
     Internal(String),
-    /// Everything wrong with the configuration.
+    /// All problems found in the configuration.
     Config(Vec<String>),
 }
 
@@ -37,16 +38,16 @@ impl Failure {
 impl fmt::Display for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Failure::Failed(why) | Failure::Usage(why) => f.write_str(why),
-            Failure::Internal(why) => write!(f, "internal error: {why}"),
-            Failure::Config(wrong) => {
+            Failure::Failed(message) | Failure::Usage(message) => f.write_str(message),
+            Failure::Internal(message) => write!(f, "internal error: {message}"),
+            Failure::Config(problems) => {
                 write!(
                     f,
                     "the configuration has {} problem{}",
-                    wrong.len(),
-                    if wrong.len() == 1 { "" } else { "s" }
+                    problems.len(),
+                    if problems.len() == 1 { "" } else { "s" }
                 )?;
-                wrong.iter().try_for_each(|w| write!(f, "\n  {w}"))
+                problems.iter().try_for_each(|w| write!(f, "\n  {w}"))
             }
         }
     }

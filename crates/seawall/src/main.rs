@@ -1,9 +1,10 @@
-//! One binary that keeps online services up.
+//! Entry point of the `seawall` binary.
 //!
-//! `seawall up` starts servers (read [`up`]); every other noun is a client that speaks HTTP to them
-//! (read [`cmd`]). [`config`] is the one file all of them read; [`input`] reads the files that users pass to them.
+//! `seawall up` starts servers (see [`up`]); most other subcommands are HTTP clients of those servers (see
+//! [`cmd`]). [`config`] loads the shared configuration file; [`input`] reads the data files that users pass
+//! to commands.
 
-#![expect(clippy::print_stdout, clippy::print_stderr, reason = "a command line speaks to a person")]
+#![expect(clippy::print_stdout, clippy::print_stderr, reason = "a CLI prints to the terminal")]
 
 mod cli;
 mod cmd;

@@ -1,4 +1,4 @@
-//! Keeps stored data from the machine's other users: it holds messages, tokens and keys.
+//! Restricts stored data to its owner, because it contains messages, tokens and keys.
 
 use std::fs::{self, Permissions};
 use std::io;

@@ -1,7 +1,7 @@
-//! Every drill and every negative control, once. Drills judge time, so `cargo xtask verify drills` runs this alone
-//! and sets `SEAWALL_BINARY` to the release build.
+//! Runs every drill and negative control once. Drills are timing-sensitive, so `cargo xtask verify drills`
+//! runs this test alone and sets `SEAWALL_BINARY` to the release build.
 
-#![expect(clippy::unwrap_used, reason = "a test that cannot go on should say where")]
+#![expect(clippy::unwrap_used, reason = "a failed unwrap reports where the test stopped")]
 
 use std::sync::Arc;
 
@@ -23,7 +23,7 @@ const MUST_FAIL: &[(&str, &str, &str)] = &[
 
 fn report<'a>(matrix: &'a Matrix, drill: &str, control: Option<&str>) -> &'a Report {
     let row = matrix.rows.iter().find(|row| row.scenario == drill && row.control.as_deref() == control);
-    row.and_then(|row| row.report.as_ref()).unwrap_or_else(|| panic!("no report of {drill} {control:?}"))
+    row.and_then(|row| row.report.as_ref()).unwrap_or_else(|| panic!("no report for {drill} {control:?}"))
 }
 
 fn lists_shed(report: &Report) -> &Value {
@@ -31,14 +31,14 @@ fn lists_shed(report: &Report) -> &Value {
 }
 
 #[test]
-fn every_drill_passes_and_every_negative_control_fails() {
+fn drills_pass_and_negative_controls_fail() {
     let binary = std::env::var_os("SEAWALL_BINARY").expect("run this with `cargo xtask verify drills`");
     let options = Options {
         binary: binary.into(),
         seed: 1,
         quick: true,
         without: Vec::new(),
-        plant: None,
+        failpoint: None,
         kills: None,
         keep: None,
     };

@@ -1,8 +1,8 @@
-//! Ours against an opponent, measured by `seawall-lab`; here only: build both, and let its exit
-//! code through.
+//! `cargo xtask bench`: builds `seawall` and the `seawall-lab` benchmark binary, runs it, and forwards its
+//! exit code.
 //!
-//! A number counts when it comes from the profile that users build (`release`). `--smoke` runs the
-//! same code on the dev profile for a moment, to see that benches still work, and judges nothing.
+//! Results count only with the `release` profile, which users build. `--smoke` briefly runs the same code
+//! with the dev profile to check that the benchmarks work, and gives no verdict.
 
 use crate::run::{self, Failure};
 use crate::servers::{Install, Stage};
@@ -10,8 +10,8 @@ use crate::servers::{Install, Stage};
 const RELEASE: &[&str] = &["--release"];
 
 pub(crate) fn run(args: &[String]) -> Result<(), Failure> {
-    let (profile, folder, what, quick) = match args {
-        [one] if one == "--smoke" => (&[][..], "debug", "--smoke", None),
+    let (profile, profile_dir, selection, mode_flag) = match args {
+        [flag] if flag == "--smoke" => (&[][..], "debug", "--smoke", None),
         [name, smoke] if !name.starts_with('-') && smoke == "--smoke" => {
             (&[][..], "debug", name.as_str(), Some(smoke))
         }
@@ -21,30 +21,30 @@ pub(crate) fn run(args: &[String]) -> Result<(), Failure> {
         }
         _ => {
             return Err(Failure::usage(
-                "bench takes one name, and --quick or --smoke if wanted, or --smoke alone",
+                "usage: cargo xtask bench NAME [--quick|--smoke], or cargo xtask bench --smoke",
             ));
         }
     };
     let servers = Install::start();
     // Selecting the whole workspace gives the features of the other builds, whose dependencies are then reused.
-    run::must(run::cargo(["build", "--workspace", "--bin", "bench"]).args(profile))?;
+    run::checked(run::cargo(["build", "--workspace", "--bin", "bench"]).args(profile))?;
     if profile == RELEASE {
         run::build_release()?;
     } else {
-        run::must(&mut run::cargo(["build", "--workspace", "--bin", "seawall"]))?;
+        run::checked(&mut run::cargo(["build", "--workspace", "--bin", "seawall"]))?;
     }
     servers.finish(Stage::Bench)?;
 
-    let built = run::target_dir().join(folder);
-    let mut bench = run::command(built.join("bench"));
-    bench.args([what, "--seawall"]).arg(built.join("seawall")).args(quick);
+    let bin_dir = run::target_dir().join(profile_dir);
+    let mut bench = run::command(bin_dir.join("bench"));
+    bench.args([selection, "--seawall"]).arg(bin_dir.join("seawall")).args(mode_flag);
     let status = run::status(&mut bench)?;
     match status.code() {
         Some(0) => Ok(()),
-        Some(3) => Err(Failure { code: 3, message: format!("{what}: a bar was missed") }),
+        Some(3) => Err(Failure { code: 3, message: format!("{selection}: a target was missed") }),
         code => {
             let code = code.and_then(|code| u8::try_from(code).ok()).unwrap_or(1);
-            Err(Failure { code, message: format!("`{}`: {status}", run::shown(&bench)) })
+            Err(Failure { code, message: format!("`{}`: {status}", run::display(&bench)) })
         }
     }
 }
@@ -54,7 +54,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_bench_needs_exactly_one_name() {
+    fn bench_requires_exactly_one_name() {
         for args in [&[][..], &["links", "feed"], &["--fast"], &["--quick", "links"], &["--smoke", "--quick"]]
         {
             let args: Vec<String> = args.iter().map(|arg| (*arg).to_owned()).collect();

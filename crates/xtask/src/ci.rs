@@ -1,4 +1,4 @@
-//! What every change must pass. The long tier is [`crate::verify`].
+//! `cargo xtask ci`: the checks every change must pass. The slow checks are in [`crate::verify`].
 
 use std::time::Duration;
 
@@ -7,10 +7,10 @@ use crate::servers::Install;
 use crate::stages::{self, Stage};
 use crate::test;
 
-/// Three times the target of 20 minutes on two cores: it ends a hang, not a run on a busy machine.
+/// Three times the 20-minute target on two cores, so that it stops a hang but not a run on a busy machine.
 const TIME_LIMIT: Duration = Duration::from_secs(60 * 60);
 
-/// Cheapest first, so that a slip is reported in the first minute.
+/// Cheapest first, so that simple mistakes are reported in the first minute.
 const STAGES: &[Stage] = &[
     Stage { name: "fmt", line: "cargo fmt --all --check" },
     Stage { name: "tidy", line: "cargo xtask tidy" },
@@ -30,9 +30,9 @@ pub(crate) fn run(args: &[String]) -> Result<(), Failure> {
     stages::run(STAGES, TIME_LIMIT, |stage| {
         // apt-get holds a lock that the stage's own installation would wait for.
         if stage.line == LINT
-            && let Some(Err(why)) = servers.take().map(Install::wait)
+            && let Some(Err(reason)) = servers.take().map(Install::wait)
         {
-            println!("servers not installed: {why}");
+            println!("servers not installed: {reason}");
         }
     })
 }
@@ -42,7 +42,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_readme_s_test_command_is_a_stage_word_for_word() {
+    fn readme_test_command_is_a_stage() {
         assert!(STAGES.iter().any(|stage| stage.line == test::README_LINE));
     }
 }

@@ -64,7 +64,7 @@ pub(crate) fn build() -> Result<Packages, Failure> {
     let tarball = out.join(format!("{name}.tar.gz"));
     let mut tar = run::command("tar");
     tar.args(["--create", "--gzip", "--sort=name", "--owner=0", "--group=0", "--numeric-owner", "--file"]);
-    run::must(tar.arg(&tarball).arg("--directory").arg(&staging).arg(&name))?;
+    run::checked(tar.arg(&tarball).arg("--directory").arg(&staging).arg(&name))?;
 
     let deb = debian_package(&staging.join(&name), &staging.join("deb"), &out)?;
     Ok(Packages { tarball, deb })
@@ -73,19 +73,19 @@ pub(crate) fn build() -> Result<Packages, Failure> {
 /// Fills `prefix` with everything that is installed.
 fn stage(binary: &Path, prefix: &Path) -> Result<(), Failure> {
     let installed = prefix.join("bin/seawall");
-    run::must(run::command("install").args(["-D", "--strip", "--mode=755"]).args([binary, &installed]))?;
+    run::checked(run::command("install").args(["-D", "--strip", "--mode=755"]).args([binary, &installed]))?;
     for (from, to) in COPIED {
         files::copy(from, &prefix.join(to))?;
     }
     let documents = prefix.join("share/doc/seawall");
     files::empty_dir(&documents)?;
-    run::must(run::command("cp").args(["--recursive", "--parents"]).args(DOCUMENTS).arg(&documents))?;
+    run::checked(run::command("cp").args(["--recursive", "--parents"]).args(DOCUMENTS).arg(&documents))?;
     for (shell, to) in COMPLETIONS {
-        files::write(&prefix.join(to), run::read(run::command(&installed).args(["completions", shell]))?)?;
+        files::write(&prefix.join(to), run::capture(run::command(&installed).args(["completions", shell]))?)?;
     }
     let man = prefix.join("share/man/man1");
-    run::must(run::command(&installed).arg("man").arg(&man))?;
-    run::must(run::command("gzip").args(["--best", "--no-name", "--recursive"]).arg(&man))?;
+    run::checked(run::command(&installed).arg("man").arg(&man))?;
+    run::checked(run::command("gzip").args(["--best", "--no-name", "--recursive"]).arg(&man))?;
     make_world_readable(prefix)
 }
 
@@ -101,13 +101,13 @@ fn debian_package(prefix: &Path, root: &Path, out: &Path) -> Result<PathBuf, Fai
     files::write(&control.join("conffiles"), "/etc/seawall/seawall.toml\n")?;
     for script in ["postinst", "prerm", "postrm"] {
         let from = Path::new("deploy/debian").join(script);
-        run::must(run::command("install").arg("--mode=755").args([&from, &control]))?;
+        run::checked(run::command("install").arg("--mode=755").args([&from, &control]))?;
     }
 
-    let architecture = first_word(run::read(run::command("dpkg").arg("--print-architecture"))?);
+    let architecture = first_word(run::capture(run::command("dpkg").arg("--print-architecture"))?);
     // The binary may use any symbol of the C library that it was linked against.
-    let libc = run::read(run::command("getconf").arg("GNU_LIBC_VERSION"))?.replace("glibc", "");
-    let kib = run::read(run::command("du").args(["--summarize", "--apparent-size", "-k"]).arg(root))?;
+    let libc = run::capture(run::command("getconf").arg("GNU_LIBC_VERSION"))?.replace("glibc", "");
+    let kib = run::capture(run::command("du").args(["--summarize", "--apparent-size", "-k"]).arg(root))?;
     let text = String::from_utf8_lossy(&files::read(Path::new("deploy/debian/control"))?)
         .replace("@VERSION@", VERSION)
         .replace("@ARCHITECTURE@", &architecture)
@@ -117,13 +117,13 @@ fn debian_package(prefix: &Path, root: &Path, out: &Path) -> Result<PathBuf, Fai
     make_world_readable(root)?;
 
     let deb = out.join(format!("seawall_{VERSION}_{architecture}.deb"));
-    run::read(run::command("dpkg-deb").args(["--root-owner-group", "--build"]).args([root, &deb]))?;
+    run::capture(run::command("dpkg-deb").args(["--root-owner-group", "--build"]).args([root, &deb]))?;
     Ok(deb)
 }
 
 /// Modes in a package must not depend on the builder's umask.
 fn make_world_readable(dir: &Path) -> Result<(), Failure> {
-    run::must(run::command("chmod").args(["--recursive", "u=rwX,go=rX"]).arg(dir))
+    run::checked(run::command("chmod").args(["--recursive", "u=rwX,go=rX"]).arg(dir))
 }
 
 fn rename(from: &Path, to: &Path) -> Result<(), Failure> {

@@ -1,5 +1,5 @@
-//! Documentation that is not true is a bug: warnings of rustdoc are errors, and a relative link in
-//! a Markdown file must lead to a file that exists, and to a heading it has.
+//! Documentation checks: rustdoc warnings are errors, and every relative Markdown link must point to an
+//! existing file and heading.
 
 use std::collections::BTreeSet;
 
@@ -10,17 +10,17 @@ pub(crate) fn run(args: &[String]) -> Result<(), Failure> {
     if let Some(arg) = args.first() {
         return Err(Failure::usage(format!("docs takes no argument, not `{arg}`")));
     }
-    run::must(run::cargo(["doc", "--workspace", "--no-deps"]).env("RUSTDOCFLAGS", "-D warnings"))
+    run::checked(run::cargo(["doc", "--workspace", "--no-deps"]).env("RUSTDOCFLAGS", "-D warnings"))
 }
 
-/// A rule of `tidy`.
+/// A `tidy` rule: reports broken relative links.
 pub(crate) fn dead_links(tree: &Tree) -> Vec<Problem> {
     let mut problems = Vec::new();
-    for (path, text) in tree.named(".md") {
-        for (number, line) in prose(text) {
+    for (path, text) in tree.with_suffix(".md") {
+        for (number, line) in prose_lines(text) {
             for link in links(&line) {
-                if let Err(why) = follow(tree, path, link) {
-                    problems.push(Problem::at(path, number, format!("link `{link}`: {why}")));
+                if let Err(reason) = check_link(tree, path, link) {
+                    problems.push(Problem::at(path, number, format!("link `{link}`: {reason}")));
                 }
             }
         }
@@ -29,15 +29,15 @@ pub(crate) fn dead_links(tree: &Tree) -> Vec<Problem> {
 }
 
 /// Lines outside fenced code, inline code blanked, numbered from 1.
-fn prose(text: &str) -> impl Iterator<Item = (usize, String)> {
+fn prose_lines(text: &str) -> impl Iterator<Item = (usize, String)> {
     let mut fenced = false;
     text.lines().enumerate().filter_map(move |(i, line)| {
         if line.trim_start().starts_with("```") {
             fenced = !fenced;
             return None;
         }
-        let spoken = line.split('`').step_by(2).collect::<Vec<_>>().join("code");
-        (!fenced).then_some((i + 1, spoken))
+        let without_code = line.split('`').step_by(2).collect::<Vec<_>>().join("code");
+        (!fenced).then_some((i + 1, without_code))
     })
 }
 
@@ -49,14 +49,14 @@ fn links(line: &str) -> Vec<&str> {
     inline.chain(definition).filter_map(|target| target.split_whitespace().next()).collect()
 }
 
-fn follow(tree: &Tree, from: &str, link: &str) -> Result<(), String> {
+fn check_link(tree: &Tree, from: &str, link: &str) -> Result<(), String> {
     if link.contains("://") || link.starts_with("mailto:") {
         return Ok(());
     }
     let (file, anchor) = link.split_once('#').map_or((link, None), |(file, anchor)| (file, Some(anchor)));
     let path = if file.is_empty() { from.to_owned() } else { resolve(from, file)? };
     if !tree.has(&path) {
-        return Err(format!("there is no {path}"));
+        return Err(format!("{path} does not exist"));
     }
     match anchor {
         Some(anchor) if path.ends_with(".md") && !headings(tree.text(&path)).contains(anchor) => {
@@ -66,7 +66,7 @@ fn follow(tree: &Tree, from: &str, link: &str) -> Result<(), String> {
     }
 }
 
-/// `file` as seen from the file `from`, as a path from the top.
+/// Resolves `file`, relative to the file `from`, to a path from the repository root.
 fn resolve(from: &str, file: &str) -> Result<String, String> {
     let mut parts: Vec<&str> = match file.strip_prefix('/') {
         Some(_) => Vec::new(),
@@ -74,7 +74,7 @@ fn resolve(from: &str, file: &str) -> Result<String, String> {
     };
     for part in file.split('/').filter(|part| !matches!(*part, "" | ".")) {
         if part == ".." {
-            parts.pop().ok_or("it leaves the repository")?;
+            parts.pop().ok_or("points outside the repository")?;
         } else {
             parts.push(part);
         }
@@ -82,18 +82,18 @@ fn resolve(from: &str, file: &str) -> Result<String, String> {
     Ok(parts.join("/"))
 }
 
-/// Anchors as forges make them: lower case, blanks to hyphens, punctuation gone.
+/// The heading anchors, as GitHub generates them: lowercase, spaces to hyphens, punctuation removed.
 fn headings(text: &str) -> BTreeSet<String> {
     let mut fenced = false;
-    let mut found = BTreeSet::new();
+    let mut anchors = BTreeSet::new();
     for line in text.lines() {
         fenced ^= line.starts_with("```");
         let title = line.trim_start_matches('#');
         if !fenced && title.len() < line.len() && title.starts_with(' ') {
-            found.insert(anchor(title.trim()));
+            anchors.insert(anchor(title.trim()));
         }
     }
-    found
+    anchors
 }
 
 fn anchor(title: &str) -> String {
@@ -110,7 +110,7 @@ mod tests {
     use super::*;
 
     fn tree(readme: &str) -> Tree {
-        Tree::of(&[
+        Tree::from_files(&[
             ("README.md", readme),
             ("docs/why.md", "# Why?\n\n## What it is, and not\n[up](../README.md)\n"),
             ("crates/seawall/src/main.rs", ""),
@@ -118,22 +118,22 @@ mod tests {
     }
 
     #[test]
-    fn links_to_files_folders_headings_and_the_web_are_followed_or_left() {
+    fn valid_and_external_links_pass() {
         let text = "[a](docs/why.md) [b](docs/why.md#what-it-is-and-not) [c](crates/seawall) [d](https://example.com/x)\n[e]: docs/why.md\n";
         assert_eq!(dead_links(&tree(text)), []);
     }
 
     #[test]
-    fn a_dead_link_is_found_with_its_line() {
+    fn dead_link_is_reported_with_line_number() {
         for dead in ["[a](docs/how.md)", "[a](docs/why.md#how)", "[a](../x.md)", "[a]: docs/how.md"] {
-            let found = dead_links(&tree(&format!("first line\n{dead}\n")));
-            assert_eq!(found.len(), 1, "{dead}");
-            assert!(found[0].to_string().starts_with("README.md:2: "), "{}", found[0]);
+            let problems = dead_links(&tree(&format!("first line\n{dead}\n")));
+            assert_eq!(problems.len(), 1, "{dead}");
+            assert!(problems[0].to_string().starts_with("README.md:2: "), "{}", problems[0]);
         }
     }
 
     #[test]
-    fn code_is_no_link() {
+    fn links_inside_code_are_ignored() {
         assert_eq!(dead_links(&tree("`x[0](gone.md)`\n```\n[a](gone.md)\n```\n")), []);
     }
 }

@@ -6,7 +6,7 @@ use std::path::Path;
 
 use crate::run::Failure;
 
-/// Makes `dir` exist and be empty.
+/// Creates `dir`, or empties it if it exists.
 pub(crate) fn empty_dir(dir: &Path) -> Result<(), Failure> {
     match fs::remove_dir_all(dir) {
         Err(error) if error.kind() != ErrorKind::NotFound => Err(Failure::io("remove", dir)(error)),

@@ -1,12 +1,12 @@
-//! Fuzzing on the stable toolchain: property tests, again and again, each time with a new seed.
+//! `cargo xtask fuzz`: fuzzing on the stable toolchain, by running property tests repeatedly with new seeds.
 //!
-//! Coverage-guided fuzzers want a nightly compiler. Parsers this small are served nearly as well
-//! by generators that know their grammar, and a failing case shrinks to something readable, which
-//! proptest writes beside the test (`proptest-regressions/`). `--replay` runs those cases, and the
-//! files under `tests/corpus/` that a target reads, and next to nothing else: seconds.
+//! Coverage-guided fuzzers need a nightly compiler. For parsers this small, grammar-aware generators work
+//! nearly as well, and proptest shrinks a failure to a readable case and saves it in `proptest-regressions/`.
+//! `--replay` runs little more than those cases and the target's files in `tests/corpus/`, which takes
+//! seconds.
 //!
-//! Test binaries are started here and not by Cargo, so that each target can be asked how many
-//! tests its filter matched: a target which fuzzes nothing must not pass.
+//! Test binaries are run directly rather than through Cargo, in order to count the tests each filter matches:
+//! a target that fuzzes nothing must not pass.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -15,13 +15,13 @@ use std::time::Duration;
 
 use serde::Deserialize;
 
-use crate::proof;
 use crate::run::{self, Failure};
+use crate::run_log;
 
 struct Target {
     name: &'static str,
     package: &'static str,
-    /// Part of the names of the tests to run.
+    /// A substring of the names of the tests to run.
     filter: &'static str,
 }
 
@@ -41,7 +41,7 @@ const TARGETS: &[Target] = &[
     Target { name: "discovery-answer", package: "seawall-cluster", filter: "fuzz" },
 ];
 
-/// Cases per property and round. A round should take seconds, so that `--minutes` is kept.
+/// Cases per property and round. A round should take seconds, so that the run does not overshoot `--minutes`.
 const CASES: u32 = 4096;
 
 /// The test binaries of each package.
@@ -49,8 +49,8 @@ type Binaries = BTreeMap<String, Vec<Binary>>;
 
 struct Binary {
     path: PathBuf,
-    /// Where Cargo would run it; proptest looks for its files from there.
-    home: PathBuf,
+    /// The directory Cargo would run it in. proptest resolves its files from there.
+    crate_dir: PathBuf,
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -60,25 +60,25 @@ enum Mode {
 }
 
 pub(crate) fn run(args: &[String]) -> Result<(), Failure> {
-    let asked = parse(args)?;
-    match asked.mode {
-        Mode::Replay => replay(&asked.targets),
-        Mode::For(time) => {
-            let tree = proof::Tree::check(asked.dirty)?;
-            let binaries = build(&asked.targets)?;
-            let each = time / asked.targets.len() as u32;
-            asked.targets.iter().try_for_each(|target| fuzz(target, &binaries, each, &tree))
+    let options = parse(args)?;
+    match options.mode {
+        Mode::Replay => replay(&options.targets),
+        Mode::For(duration) => {
+            let revision = run_log::Revision::check(options.dirty)?;
+            let binaries = build(&options.targets)?;
+            let per_target = duration / options.targets.len() as u32;
+            options.targets.iter().try_for_each(|target| fuzz(target, &binaries, per_target, &revision))
         }
     }
 }
 
-struct Asked {
+struct FuzzOptions {
     targets: Vec<&'static Target>,
     mode: Mode,
     dirty: bool,
 }
 
-fn parse(args: &[String]) -> Result<Asked, Failure> {
+fn parse(args: &[String]) -> Result<FuzzOptions, Failure> {
     let (mut mode, mut dirty, mut targets) = (None, false, Vec::new());
     let mut args = args.iter();
     while let Some(arg) = args.next() {
@@ -90,76 +90,91 @@ fn parse(args: &[String]) -> Result<Asked, Failure> {
                     .next()
                     .and_then(|n| n.parse().ok())
                     .filter(|n| *n > 0)
-                    .ok_or_else(|| Failure::usage("--minutes wants a number above 0"))?;
+                    .ok_or_else(|| Failure::usage("--minutes requires a positive number"))?;
                 mode = Some(Mode::For(Duration::from_secs(minutes * 60)));
             }
             name => targets.push(find(name)?),
         }
     }
-    let mode = mode.ok_or_else(|| Failure::usage("for how long? --minutes N, or --replay"))?;
+    let mode = mode.ok_or_else(|| Failure::usage("missing mode: pass --minutes N or --replay"))?;
     if targets.is_empty() {
         targets.extend(TARGETS);
     }
-    Ok(Asked { targets, mode, dirty })
+    Ok(FuzzOptions { targets, mode, dirty })
 }
 
 fn find(name: &str) -> Result<&'static Target, Failure> {
     TARGETS.iter().find(|target| target.name == name).ok_or_else(|| {
         let known: Vec<_> = TARGETS.iter().map(|target| target.name).collect();
-        Failure::usage(format!("there is no target `{name}`; there are {}", known.join(", ")))
+        Failure::usage(format!("unknown fuzz target `{name}`; available: {}", known.join(", ")))
     })
 }
 
 fn replay(targets: &[&Target]) -> Result<(), Failure> {
     let orphans = orphans(Path::new("crates"), TARGETS);
     if !orphans.is_empty() {
-        return Err(Failure::new(format!("no fuzz target replays what is in {}", orphans.join(", "))));
+        return Err(Failure::new(format!(
+            "no fuzz target replays the saved cases in {}",
+            orphans.join(", ")
+        )));
     }
     let binaries = build(targets)?;
     for target in targets {
-        // Cases that failed before are not counted: they run first, whatever the number here.
-        let tests = round(target, &binaries, 1, None).map_err(Failure::new)?;
+        // Saved failures always run first and do not count towards the number of cases.
+        let tests = run_round(target, &binaries, 1, None).map_err(Failure::new)?;
         println!("{}: {tests} passed", target.name);
     }
     Ok(())
 }
 
-fn fuzz(target: &Target, binaries: &Binaries, time: Duration, tree: &proof::Tree) -> Result<(), Failure> {
-    let first = seed();
-    let (mut rounds, mut tests, end) = (0, 0, run::now() + time);
+fn fuzz(
+    target: &Target,
+    binaries: &Binaries,
+    duration: Duration,
+    revision: &run_log::Revision,
+) -> Result<(), Failure> {
+    let first_seed = time_seed();
+    let (mut rounds, mut tests, end) = (0, 0, run::now() + duration);
     let mut outcome = Ok(());
-    println!("{}: first seed {first}, each round the next one", target.name);
+    println!("{}: first seed {first_seed}, incremented each round", target.name);
     while outcome.is_ok() && (rounds == 0 || run::now() < end) {
-        outcome = round(target, binaries, CASES, Some(first.wrapping_add(rounds))).map(|n| tests += n);
+        outcome =
+            run_round(target, binaries, CASES, Some(first_seed.wrapping_add(rounds))).map(|n| tests += n);
         rounds += 1;
     }
     let counts = vec![
         ("rounds".to_owned(), rounds.to_string()),
         ("properties run".to_owned(), tests.to_string()),
-        ("cases asked of each".to_owned(), CASES.to_string()),
+        ("cases per property".to_owned(), CASES.to_string()),
     ];
-    let line = format!("fuzz {} --minutes {}", target.name, time.as_secs().div_ceil(60));
-    proof::append(tree, &proof::Run { line, seed: first, passed: outcome.is_ok(), counts })?;
-    outcome.map_err(|why| {
+    let line = format!("fuzz {} --minutes {}", target.name, duration.as_secs().div_ceil(60));
+    run_log::append(
+        revision,
+        &run_log::RunRecord { command: line, seed: first_seed, passed: outcome.is_ok(), counts },
+    )?;
+    outcome.map_err(|reason| {
         Failure::new(format!(
-            "{why}\nseed {}; commit what is new in proptest-regressions/",
-            first + rounds - 1
+            "{reason}\nseed {}; commit the new cases in proptest-regressions/",
+            first_seed + rounds - 1
         ))
     })
 }
 
-/// All binaries of the target's package once; how many tests passed.
-fn round(target: &Target, binaries: &Binaries, cases: u32, seed: Option<u64>) -> Result<u64, String> {
+/// Runs each test binary of the target's package once and returns the number of passed tests.
+fn run_round(target: &Target, binaries: &Binaries, cases: u32, seed: Option<u64>) -> Result<u64, String> {
     let mut passed = 0;
     for binary in binaries.get(target.package).into_iter().flatten() {
         let mut command = run::command(&binary.path);
-        command.arg(target.filter).current_dir(&binary.home).env("CARGO_MANIFEST_DIR", &binary.home);
+        command
+            .arg(target.filter)
+            .current_dir(&binary.crate_dir)
+            .env("CARGO_MANIFEST_DIR", &binary.crate_dir);
         command.env("PROPTEST_CASES", cases.to_string());
         if let Some(seed) = seed {
             command.env("PROPTEST_RNG_SEED", seed.to_string());
         }
-        let (status, output) = run::read_any(&mut command).map_err(|failure| failure.message)?;
-        passed += judge(target.name, status, &output)?;
+        let (status, output) = run::capture_unchecked(&mut command).map_err(|failure| failure.message)?;
+        passed += check_output(target.name, status, &output)?;
     }
     if passed == 0 {
         return Err(format!("{}: no test of {} matches `{}`", target.name, target.package, target.filter));
@@ -167,29 +182,29 @@ fn round(target: &Target, binaries: &Binaries, cases: u32, seed: Option<u64>) ->
     Ok(passed)
 }
 
-fn judge(target: &str, status: ExitStatus, output: &str) -> Result<u64, String> {
+fn check_output(target: &str, status: ExitStatus, output: &str) -> Result<u64, String> {
     if !status.success() {
         return Err(format!("{output}\n{target}: {status}"));
     }
-    passed(output).ok_or_else(|| format!("{output}\n{target}: says nothing about what it ran"))
+    parse_passed(output).ok_or_else(|| format!("{output}\n{target}: no `test result` line in the output"))
 }
 
-/// From libtest's last line: `test result: ok. 3 passed; 0 failed; …`.
-fn passed(output: &str) -> Option<u64> {
+/// Parses libtest's last line: `test result: ok. 3 passed; 0 failed; …`.
+fn parse_passed(output: &str) -> Option<u64> {
     let line = output.lines().rfind(|line| line.starts_with("test result: "))?;
     let words: Vec<_> = line.split_whitespace().collect();
-    let at = words.iter().position(|word| word.starts_with("passed"))?;
-    words.get(at.checked_sub(1)?)?.parse().ok()
+    let index = words.iter().position(|word| word.starts_with("passed"))?;
+    words.get(index.checked_sub(1)?)?.parse().ok()
 }
 
-/// For all targets the whole workspace is built, as `test` builds it, so nothing compiles twice.
+/// With several targets, builds the whole workspace as `test` does, so that nothing compiles twice.
 fn build(targets: &[&Target]) -> Result<Binaries, Failure> {
     let mut command = run::cargo(["test", "--no-run", "--message-format", "json-render-diagnostics"]);
     match targets {
         [one] => command.args(["-p", one.package]),
         _ => command.arg("--workspace"),
     };
-    Ok(binaries(&run::read(&mut command)?))
+    Ok(parse_binaries(&run::capture(&mut command)?))
 }
 
 #[derive(Deserialize)]
@@ -204,38 +219,41 @@ struct Profile {
     test: bool,
 }
 
-/// Cargo's messages, one JSON object a line; all but finished test binaries are passed over.
-fn binaries(messages: &str) -> Binaries {
-    let mut found = Binaries::new();
+/// Extracts the test binaries from Cargo's JSON messages, one per line.
+fn parse_binaries(messages: &str) -> Binaries {
+    let mut binaries_by_package = Binaries::new();
     for artifact in messages.lines().filter_map(|line| serde_json::from_str::<Artifact>(line).ok()) {
-        let (Some(path), Some(home)) = (artifact.executable, artifact.manifest_path.parent()) else {
+        let (Some(path), Some(crate_dir)) = (artifact.executable, artifact.manifest_path.parent()) else {
             continue;
         };
         if artifact.profile.test {
-            // A crate's directory has its name; `tidy` sees to that.
-            let package = home.file_name().unwrap_or_default().to_string_lossy().into_owned();
-            found.entry(package).or_default().push(Binary { path, home: home.to_owned() });
+            // `tidy` guarantees that a crate's directory has the crate's name.
+            let package = crate_dir.file_name().unwrap_or_default().to_string_lossy().into_owned();
+            binaries_by_package
+                .entry(package)
+                .or_default()
+                .push(Binary { path, crate_dir: crate_dir.to_owned() });
         }
     }
-    found
+    binaries_by_package
 }
 
-/// Crates with saved cases that no target would ever run again.
+/// Finds crates with saved cases that no target replays.
 fn orphans(crates: &Path, targets: &[Target]) -> Vec<String> {
     let mut orphans = Vec::new();
-    for home in crates.read_dir().into_iter().flatten().flatten() {
-        let name = home.file_name().to_string_lossy().into_owned();
-        let saved = ["proptest-regressions", "tests/corpus"].map(|dir| home.path().join(dir));
+    for crate_dir in crates.read_dir().into_iter().flatten().flatten() {
+        let name = crate_dir.file_name().to_string_lossy().into_owned();
+        let saved = ["proptest-regressions", "tests/corpus"].map(|dir| crate_dir.path().join(dir));
         if saved.iter().any(|dir| dir.is_dir()) && !targets.iter().any(|target| target.package == name) {
-            orphans.push(format!("{}", home.path().display()));
+            orphans.push(format!("{}", crate_dir.path().display()));
         }
     }
     orphans
 }
 
-/// The one place here that wants a different number each time; it is printed and written down.
-#[expect(clippy::disallowed_methods, reason = "a seed for a run by hand, recorded in its row")]
-fn seed() -> u64 {
+/// A different seed for each run. It is printed and recorded.
+#[expect(clippy::disallowed_methods, reason = "seeds a manual run; the seed is recorded")]
+fn time_seed() -> u64 {
     let since = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
     since.map_or(0, |since| since.as_nanos() as u64)
 }
@@ -245,28 +263,28 @@ mod tests {
     use super::*;
     use std::os::unix::process::ExitStatusExt;
 
-    fn asked(line: &str) -> Result<Asked, Failure> {
+    fn parse_line(line: &str) -> Result<FuzzOptions, Failure> {
         parse(&line.split_whitespace().map(str::to_owned).collect::<Vec<_>>())
     }
 
     #[test]
-    fn a_run_has_an_end_and_known_targets() {
-        assert_eq!(asked("duration --minutes 2").unwrap().mode, Mode::For(Duration::from_secs(120)));
-        assert_eq!(asked("--replay").unwrap().targets.len(), TARGETS.len());
+    fn arguments_require_mode_and_known_targets() {
+        assert_eq!(parse_line("duration --minutes 2").unwrap().mode, Mode::For(Duration::from_secs(120)));
+        assert_eq!(parse_line("--replay").unwrap().targets.len(), TARGETS.len());
         for line in ["", "duration", "no-such-target --replay", "--minutes 0", "--minutes"] {
-            assert_eq!(asked(line).err().unwrap().code, 2, "{line}");
+            assert_eq!(parse_line(line).err().unwrap().code, 2, "{line}");
         }
     }
 
     #[test]
-    fn the_number_of_tests_is_read_from_the_last_line() {
+    fn parses_passed_count_from_last_line() {
         let output = "running 2 tests\n..\ntest result: ok. 2 passed; 0 failed; 0 ignored\n";
-        assert_eq!(passed(output), Some(2));
-        assert_eq!(passed("hello\n"), None);
+        assert_eq!(parse_passed(output), Some(2));
+        assert_eq!(parse_passed("hello\n"), None);
     }
 
     #[test]
-    fn no_target_runs_what_another_of_its_package_runs() {
+    fn targets_of_one_package_do_not_overlap() {
         let others = |one: &Target| {
             let is_other = |other: &&Target| other.name != one.name && other.package == one.package;
             TARGETS.iter().filter(is_other).map(|other| other.filter).collect::<Vec<_>>()
@@ -278,19 +296,20 @@ mod tests {
     }
 
     #[test]
-    fn a_target_that_matches_no_test_fails() {
-        let failure = round(&TARGETS[0], &Binaries::new(), 1, None).unwrap_err();
+    fn target_matching_no_test_fails() {
+        let failure = run_round(&TARGETS[0], &Binaries::new(), 1, None).unwrap_err();
         assert!(failure.contains("no test of seawall-policy matches `duration`"), "{failure}");
     }
 
     #[test]
-    fn a_red_test_fails_with_its_output() {
-        let failure = judge("duration", ExitStatus::from_raw(101 << 8), "minimal failing input: \"µ\"");
+    fn failing_test_reports_its_output() {
+        let failure =
+            check_output("duration", ExitStatus::from_raw(101 << 8), "minimal failing input: \"µ\"");
         assert!(failure.unwrap_err().contains("minimal failing input"));
     }
 
     #[test]
-    fn only_test_binaries_are_taken_from_cargo_s_messages() {
+    fn extracts_only_test_binaries_from_cargo_messages() {
         let messages = concat!(
             r#"{"reason":"compiler-artifact","manifest_path":"/x/a/Cargo.toml","profile":{"test":true},"executable":"/t/a-1"}"#,
             "\n",
@@ -300,19 +319,19 @@ mod tests {
             "\n",
             r#"{"reason":"build-finished","success":true}"#
         );
-        let found = binaries(messages);
-        assert_eq!(found.keys().collect::<Vec<_>>(), ["a"]);
-        assert_eq!(found["a"][0].path, Path::new("/t/a-1"));
+        let parsed = parse_binaries(messages);
+        assert_eq!(parsed.keys().collect::<Vec<_>>(), ["a"]);
+        assert_eq!(parsed["a"][0].path, Path::new("/t/a-1"));
     }
 
     #[test]
-    fn saved_cases_without_a_target_are_found() {
-        let top = std::env::temp_dir().join(format!("xtask-fuzz-{}", std::process::id()));
-        std::fs::create_dir_all(top.join("seawall-policy/proptest-regressions")).unwrap();
-        std::fs::create_dir_all(top.join("seawall-lost/tests/corpus")).unwrap();
-        let found = orphans(&top, TARGETS);
-        std::fs::remove_dir_all(&top).unwrap();
-        assert_eq!(found.len(), 1);
-        assert!(found[0].ends_with("seawall-lost"));
+    fn finds_saved_cases_without_target() {
+        let root = std::env::temp_dir().join(format!("xtask-fuzz-{}", std::process::id()));
+        std::fs::create_dir_all(root.join("seawall-policy/proptest-regressions")).unwrap();
+        std::fs::create_dir_all(root.join("seawall-lost/tests/corpus")).unwrap();
+        let orphaned = orphans(&root, TARGETS);
+        std::fs::remove_dir_all(&root).unwrap();
+        assert_eq!(orphaned.len(), 1);
+        assert!(orphaned[0].ends_with("seawall-lost"));
     }
 }

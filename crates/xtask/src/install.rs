@@ -32,23 +32,23 @@ pub(crate) fn verify() -> Result<(), Failure> {
     files::empty_dir(&local)?;
     let mut tar = run::command("tar");
     tar.args(["--extract", "--strip-components=1", "--file"]).arg(&packages.tarball);
-    run::must(tar.arg("--directory").arg(&local))?;
+    run::checked(tar.arg("--directory").arg(&local))?;
     check_package(&local, &scratch)?;
 
     let root = scratch.join("deb");
-    run::must(run::command("dpkg-deb").arg("--extract").args([&packages.deb, &root]))?;
+    run::checked(run::command("dpkg-deb").arg("--extract").args([&packages.deb, &root]))?;
     check_package(&root.join("usr"), &scratch)?;
     let mut check = run::command(root.join("usr/bin/seawall"));
-    run::must(check.args(["config", "check", "--config"]).arg(root.join("etc/seawall/seawall.toml")))?;
+    run::checked(check.args(["config", "check", "--config"]).arg(root.join("etc/seawall/seawall.toml")))?;
 
     // Installs the last commit, not the working tree. The dev profile saves a second release build.
-    let (cargo_root, url) = (scratch.join("cargo"), format!("file://{}", run::top()?.display()));
+    let (cargo_root, url) = (scratch.join("cargo"), format!("file://{}", run::repo_root()?.display()));
     let mut install = run::cargo(["install", "--locked", "--debug", "--git", &url, "seawall", "--root"]);
-    run::must(install.arg(&cargo_root).arg("--target-dir").arg(run::target_dir().join("install-git")))?;
+    run::checked(install.arg(&cargo_root).arg("--target-dir").arg(run::target_dir().join("install-git")))?;
     check_up(&cargo_root.join("bin/seawall"), &scratch)?;
 
     // Builds every crate from its archive alone, which finds a file that the archive lacks.
-    run::must(&mut run::cargo(["package", "--workspace", "--locked", "--allow-dirty"]))
+    run::checked(&mut run::cargo(["package", "--workspace", "--locked", "--allow-dirty"]))
 }
 
 fn check_package(prefix: &Path, scratch: &Path) -> Result<(), Failure> {
@@ -58,7 +58,8 @@ fn check_package(prefix: &Path, scratch: &Path) -> Result<(), Failure> {
         }
     }
     let binary = prefix.join("bin/seawall");
-    if run::read(run::command("readelf").args(["--sections", "--wide"]).arg(&binary))?.contains(".symtab") {
+    if run::capture(run::command("readelf").args(["--sections", "--wide"]).arg(&binary))?.contains(".symtab")
+    {
         return Err(Failure::new(format!("{} is not stripped", binary.display())));
     }
     check_up(&binary, scratch)
@@ -92,7 +93,7 @@ fn check_up(binary: &Path, scratch: &Path) -> Result<(), Failure> {
             )));
         }
         if is_ready() {
-            break run::must(&mut seawall(&["links", "shorten", "https://example.org/"]));
+            break run::checked(&mut seawall(&["links", "shorten", "https://example.org/"]));
         }
         std::thread::sleep(Duration::from_millis(100));
     };

@@ -111,8 +111,8 @@ pub(crate) fn negative_control() -> Result<(), Failure> {
 impl Language {
     fn files<'a>(&self, tree: &'a Tree) -> Vec<&'a str> {
         let is_exempt = |path: &str| tree.text(EXEMPT).lines().any(|line| line == path);
-        let is_ours = |path: &str| self.extensions.iter().any(|extension| path.ends_with(extension));
-        tree.files().map(|(path, _)| path).filter(|path| is_ours(path) && !is_exempt(path)).collect()
+        let has_extension = |path: &str| self.extensions.iter().any(|extension| path.ends_with(extension));
+        tree.files().map(|(path, _)| path).filter(|path| has_extension(path) && !is_exempt(path)).collect()
     }
 
     fn check(&self, root: &Path, files: &[&str]) -> Result<bool, Failure> {
@@ -140,13 +140,13 @@ impl Language {
 fn npm_install(tools: &Path, packages: &[&str]) -> Result<(), Failure> {
     servers::require("npm", "npm")?;
     let options = ["install", "--no-audit", "--no-fund", "--ignore-scripts", "--prefix"];
-    run::must(run::command("npm").args(options).arg(tools).args(packages))
+    run::checked(run::command("npm").args(options).arg(tools).args(packages))
 }
 
 fn pip_install(tools: &Path, packages: &[&str]) -> Result<(), Failure> {
     servers::require("pip3", "python3-pip")?;
     let options = ["-m", "pip", "install", "--quiet", "--disable-pip-version-check", "--target"];
-    run::must(run::command("python3").args(options).arg(tools).args(packages))
+    run::checked(run::command("python3").args(options).arg(tools).args(packages))
 }
 
 fn passes(command: &mut Command, root: &Path, files: &[&str]) -> Result<bool, Failure> {
@@ -165,7 +165,7 @@ fn tsc(tools: &Path, root: &Path, files: &[&str]) -> Result<bool, Failure> {
     let mut tsc = run::command(tools.join("node_modules/.bin/tsc"));
     tsc.args(["--noEmit", "--allowJs", "--checkJs", "--strict", "--pretty", "false"]);
     tsc.args(["--target", "es2022", "--module", "es2022", "--moduleResolution", "bundler"]);
-    let (status, output) = run::read_any(tsc.current_dir(root).args(files))?;
+    let (status, output) = run::capture_unchecked(tsc.current_dir(root).args(files))?;
     let findings = tsc_findings(&output, files);
     for line in &findings {
         println!("{line}");
@@ -196,8 +196,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_file_is_checked_unless_it_is_listed() {
-        let tree = Tree::of(&[
+    fn checks_every_file_not_listed_as_exempt() {
+        let tree = Tree::from_files(&[
             (EXEMPT, "# a comment\npage/old.js\ntests/old.py\n"),
             ("page/old.js", ""),
             ("page/new.js", ""),
@@ -212,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn type_errors_in_imported_exempt_files_are_not_reported() {
+    fn ignores_type_errors_in_imported_exempt_files() {
         let output = "old.js(1,1): error TS7006: a\nnew.js(2,1): error TS2322: b\nerror TS5023: c\n";
         assert_eq!(tsc_findings(output, &["new.js"]), ["new.js(2,1): error TS2322: b", "error TS5023: c"]);
     }

@@ -1,10 +1,10 @@
-//! The project's own commands: what to run before a commit, what the server runs, and how the
-//! numbers in the documents are made. `cargo xtask help` lists them.
+//! Development commands: the checks to run before a commit and in CI, and the runs that produce the numbers
+//! in the docs. `cargo xtask help` lists them.
 //!
-//! It depends on nothing but serde, so that a bare machine is compiling the product, not this, a
-//! few seconds after `git clone`. Start reading at [`ci`] and [`verify`], the two tiers of checks.
+//! It depends only on serde and its formats, so that a fresh machine starts compiling the product within
+//! seconds of `git clone`. Start reading at [`ci`] (the fast checks) and [`verify`] (the slow ones).
 
-#![expect(clippy::print_stdout, clippy::print_stderr, reason = "a command-line tool speaks by printing")]
+#![expect(clippy::print_stdout, clippy::print_stderr, reason = "a command-line tool prints its output")]
 
 use std::process::ExitCode;
 
@@ -19,8 +19,8 @@ mod fuzz;
 mod install;
 mod lint;
 mod mutate;
-mod proof;
 mod run;
+mod run_log;
 mod servers;
 mod soak;
 mod stages;
@@ -31,7 +31,7 @@ mod verify;
 struct Command {
     name: &'static str,
     usage: &'static str,
-    what: &'static str,
+    description: &'static str,
     run: fn(&[String]) -> Result<(), Failure>,
 }
 
@@ -39,70 +39,70 @@ const COMMANDS: &[Command] = &[
     Command {
         name: "ci",
         usage: "",
-        what: "what every change must pass: format, tidy, clippy, lint, test",
+        description: "run the checks every change must pass: format, tidy, clippy, lint, test",
         run: ci::run,
     },
     Command {
         name: "test",
         usage: "[-p CRATE] [FILTER]",
-        what: "all tests, or those of one crate, or those whose name contains FILTER",
+        description: "run all tests, those of one crate, or those whose name contains FILTER",
         run: test::run,
     },
     Command {
         name: "verify",
         usage: "[rustdoc|loom|simulator|fuzz|linters|consul|bench|drills|install]",
-        what: "the long tier: all of its checks, or one",
+        description: "run the slow checks, or one of them",
         run: verify::run,
     },
     Command {
         name: "dist",
         usage: "",
-        what: "a tarball and a Debian package of the release build, in target/packages",
+        description: "build a tarball and a Debian package of the release build in target/packages",
         run: dist::run,
     },
     Command {
         name: "lint",
         usage: "",
-        what: "ESLint and tsc for JavaScript, Ruff and mypy for Python",
+        description: "run ESLint and tsc on JavaScript, Ruff and mypy on Python",
         run: lint::run,
     },
     Command {
         name: "tidy",
         usage: "",
-        what: "repository rules: crate layers, banned calls, licences, links in the docs",
+        description: "check repository rules: crate layers, banned calls, licences, links in the docs",
         run: tidy::run,
     },
     Command {
         name: "docs",
         usage: "",
-        what: "the API documentation; a rustdoc warning is an error",
+        description: "build the API documentation; a rustdoc warning is an error",
         run: docs::run,
     },
     Command {
         name: "soak",
         usage: "NAME [--kills|--seeds|--ops|--minutes N] [--dirty]",
-        what: "a drill with large counts; adds a row to docs/proof.md",
+        description: "run a drill with large counts and append a row to docs/recovery.md",
         run: soak::run,
     },
     Command {
         name: "fuzz",
         usage: "[TARGET] --minutes N [--dirty] | --replay",
-        what: "property tests with ever new seeds, or only what once failed",
+        description: "run property tests with new seeds, or replay saved failures",
         run: fuzz::run,
     },
     Command {
         name: "bench",
         usage: "NAME [--quick] | --smoke",
-        what: "ours against an opponent; exit 3 where a bar is missed (smoke judges nothing)",
+        description: "benchmark against a baseline; exits 3 if a target is missed (--smoke gives no verdict)",
         run: bench::run,
     },
     Command {
         name: "mutate-presets",
         usage: "[FILTER]",
-        what: "changes each number of each preset, one at a time: a test must fail",
+        description: "mutate each number in each preset and check that a test fails",
         run: mutate::run,
     },
-    Command { name: "help", usage: "", what: "this list", run: help },
+    Command { name: "help", usage: "", description: "show this list", run: help },
 ];
 
 fn main() -> ExitCode {
@@ -118,29 +118,29 @@ fn main() -> ExitCode {
 
 fn dispatch(args: &[String]) -> Result<(), Failure> {
     let Some((name, rest)) = args.split_first() else {
-        return Err(Failure::usage(format!("which command?\n{}", overview())));
+        return Err(Failure::usage(format!("missing command\n{}", usage_text())));
     };
-    let asked = if matches!(name.as_str(), "-h" | "--help") { "help" } else { name };
+    let requested = if matches!(name.as_str(), "-h" | "--help") { "help" } else { name };
     let command = COMMANDS
         .iter()
-        .find(|command| command.name == asked)
-        .ok_or_else(|| Failure::usage(format!("there is no command `{name}`\n{}", overview())))?;
-    // Everything below speaks of files by their path from the top of the repository.
-    std::env::set_current_dir(run::top()?)
+        .find(|command| command.name == requested)
+        .ok_or_else(|| Failure::usage(format!("unknown command `{name}`\n{}", usage_text())))?;
+    // All commands use paths relative to the repository root.
+    std::env::set_current_dir(run::repo_root()?)
         .map_err(|e| Failure::new(format!("cannot enter the repository: {e}")))?;
     (command.run)(rest)
 }
 
 fn help(_: &[String]) -> Result<(), Failure> {
-    println!("{}", overview());
+    println!("{}", usage_text());
     Ok(())
 }
 
-fn overview() -> String {
+fn usage_text() -> String {
     let mut text = String::from("\nUsage: cargo xtask COMMAND\n\n");
     for command in COMMANDS {
-        let call = format!("{} {}", command.name, command.usage);
-        text.push_str(&format!("  {}\n      {}\n", call.trim_end(), command.what));
+        let synopsis = format!("{} {}", command.name, command.usage);
+        text.push_str(&format!("  {}\n      {}\n", synopsis.trim_end(), command.description));
     }
     text
 }
@@ -150,14 +150,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_unknown_command_exits_2_and_lists_the_known_ones() {
+    fn unknown_command_exits_2_and_lists_commands() {
         let failure = dispatch(&["deploy".to_owned()]).unwrap_err();
         assert_eq!(failure.code, 2);
         assert!(failure.message.contains("`deploy`") && failure.message.contains("tidy"));
     }
 
     #[test]
-    fn no_command_exits_2() {
+    fn missing_command_exits_2() {
         assert_eq!(dispatch(&[]).unwrap_err().code, 2);
     }
 }

@@ -1,5 +1,5 @@
-//! The tests and drills with larger counts, on the same code, and clients that take too long to build for every
-//! change; each run leaves a row in `docs/proof.md`, the failed ones too.
+//! `cargo xtask soak`: runs tests and drills with larger counts, and third-party clients that are too slow to
+//! build for every change. Every run, including a failed one, appends a row to `docs/recovery.md`.
 
 use std::net::TcpStream;
 use std::process::{Child, ExitStatus};
@@ -7,145 +7,158 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use crate::proof;
 use crate::run::{self, Failure};
+use crate::run_log;
 
 struct Soak {
     name: &'static str,
-    how: How,
-    /// Takes a number, here and at the drill: mostly how many of something.
+    kind: SoakKind,
+    /// The numeric option, passed on to the drill. Usually a count.
     option: &'static str,
-    /// That number, when nobody says.
+    /// The option's default value.
     default: u64,
-    what: &'static str,
+    description: &'static str,
 }
 
-enum How {
-    /// What `seawall drill list` calls it.
+enum SoakKind {
+    /// A drill, by its name in `seawall drill list`.
     Drill(&'static str),
-    /// Clusters on made-up time, network and disks.
+    /// Clusters with simulated time, network and disks.
     Simulation,
-    /// Somebody else's client of chat: the folder of its crate, which stands apart from the workspace.
+    /// A third-party chat client: the directory of its crate, which is outside the workspace.
     ChatClient(&'static str),
 }
 
 const SOAKS: &[Soak] = &[
     Soak {
         name: "links-kills",
-        how: How::Drill("links-kill-moments"),
+        kind: SoakKind::Drill("links-kill-moments"),
         option: "--kills",
         default: 50,
-        what: "kill -9 of links at seeded random moments during writes: nothing acknowledged is lost, no code given twice",
+        description: "kill -9 links at seeded random times during writes: no acknowledged link is lost and no code \
+             is issued twice",
     },
     Soak {
         name: "chat-kills",
-        how: How::Drill("chat-process-kill"),
+        kind: SoakKind::Drill("chat-process-kill"),
         option: "--kills",
         default: 50,
-        what: "kill -9 of chat while 50 sessions listen: each hears exactly what is in the history, once and in order",
+        description: "kill -9 chat with 50 sessions connected: each receives exactly the stored history, once and \
+             in order",
     },
     Soak {
         name: "graph-kills",
-        how: How::Drill("graph-process-kill"),
+        kind: SoakKind::Drill("graph-process-kill"),
         option: "--kills",
         default: 50,
-        what: "kill -9 of the graph during writes across four databases: nothing acknowledged is lost or done twice, counts are lists, inverses are there",
+        description: "kill -9 the graph during writes across four databases: no acknowledged write is lost or \
+             duplicated, counts match lists, inverses exist",
     },
     Soak {
         name: "feed-kills",
-        how: How::Drill("feed-process-kill"),
+        kind: SoakKind::Drill("feed-process-kill"),
         option: "--kills",
         default: 50,
-        what: "kill -9 of feed and graph while people post: each acknowledged post is in every follower's feed, once",
+        description: "kill -9 feed and graph while users post: each acknowledged post appears once in every \
+             follower's feed",
     },
     Soak {
         name: "registry-sim",
-        how: How::Simulation,
+        kind: SoakKind::Simulation,
         option: "--seeds",
         default: 1000,
-        what: "simulated clusters of registry nodes in trouble: histories linearizable, nodes alike, no watcher asleep",
+        description: "simulate registry clusters under faults: histories are linearizable, nodes converge, no \
+             watcher misses a change",
     },
     Soak {
         name: "registry-histories",
-        how: How::Drill("registry-histories"),
+        kind: SoakKind::Drill("registry-histories"),
         option: "--kills",
         default: 200,
-        what: "three registry nodes killed, stopped and cut off while clients disagree about their keys: one order explains all",
+        description: "kill, pause and partition three registry nodes while clients contend for keys: the history is \
+             linearizable",
     },
     Soak {
         name: "registry-kills",
-        how: How::Drill("registry-leader-kill"),
+        kind: SoakKind::Drill("registry-leader-kill"),
         option: "--kills",
         default: 50,
-        what: "kill -9 of the registry's leader and followers by turns, and of all nodes at once after each: how long nobody can write, and what is left",
+        description: "kill -9 the registry's leader and followers in turn, then all nodes at once: measures write \
+             downtime and data loss",
     },
     Soak {
         name: "registry-node-losses",
-        how: How::Drill("registry-node-lost"),
+        kind: SoakKind::Drill("registry-node-lost"),
         option: "--kills",
         default: 20,
-        what: "one of three registry nodes is lost with its disk and replaced, again and again: no gap in writes",
+        description: "repeatedly destroy and replace one of three registry nodes, including its disk: writes never \
+             stop",
     },
     Soak {
         name: "registry-minority-losses",
-        how: How::Drill("registry-minority-lost"),
+        kind: SoakKind::Drill("registry-minority-lost"),
         option: "--kills",
         default: 20,
-        what: "the same with two of five at once",
+        description: "repeatedly destroy and replace two of five registry nodes at once",
     },
     Soak {
         name: "registry-majority-losses",
-        how: How::Drill("registry-majority-lost"),
+        kind: SoakKind::Drill("registry-majority-lost"),
         option: "--kills",
         default: 20,
-        what: "two of three registry nodes are lost for good, and one folder goes on alone: how much was lost, how long it took",
+        description: "permanently lose two of three registry nodes and recover from the last data directory: \
+             measures data loss and recovery time",
     },
     Soak {
         name: "registry-total-losses",
-        how: How::Drill("registry-all-lost"),
+        kind: SoakKind::Drill("registry-all-lost"),
         option: "--kills",
         default: 20,
-        what: "all registry nodes are lost with their disks, and a new cluster begins with the newest backup",
+        description: "lose all registry nodes and their disks, then restore a new cluster from the newest backup",
     },
     Soak {
         name: "feed-levels",
-        how: How::Drill("feed-levels"),
+        kind: SoakKind::Drill("feed-levels"),
         option: "--seed",
         default: 1,
-        what: "ranker, feed cache and graph fail in turn, at the document's own times: each level begins and ends once, reading goes on",
+        description: "fail the ranker, feed cache and graph in turn, with production timings: each degradation \
+             level starts and ends once, and reads continue",
     },
     Soak {
         name: "chat-serenity",
-        how: How::ChatClient("crates/seawall/tests/clients/serenity"),
+        kind: SoakKind::ChatClient("crates/seawall/tests/clients/serenity"),
         option: "--rounds",
         default: 30,
-        what: "serenity, unmodified, is cut off again and again: it resumes, or logs in anew where it must",
+        description: "repeatedly disconnect an unmodified serenity client: it resumes, or identifies again when it \
+             must",
     },
 ];
 
-/// Where the server of a client soak listens: a port that nobody is given by chance.
+/// The server's address in a client soak. The port is outside the ephemeral range.
 const CHAT_ADDRESS: &str = "127.0.0.1:17020";
-/// After which a server that does not accept is no longer waited for.
-const READY_TRIES_MAX: u32 = 300;
-/// Between two tries.
-const READY_PAUSE: Duration = Duration::from_millis(100);
+/// Connection attempts before giving up on the server.
+const READY_ATTEMPTS_MAX: u32 = 300;
+const READY_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Most numbers of a report copied into a row; the rest is in the drill's own output.
+/// The most values copied from a report into a row. The rest are in the drill's own output.
 const COUNTS_MAX: usize = 24;
 
 pub(crate) fn run(args: &[String]) -> Result<(), Failure> {
     let (soak, count, dirty) = parse(args)?;
-    let tree = proof::Tree::check(dirty)?;
-    run::must(&mut run::cargo(["build", "--workspace", "--bins"]))?;
+    let revision = run_log::Revision::check(dirty)?;
+    run::checked(&mut run::cargo(["build", "--workspace", "--bins"]))?;
 
-    let outcome = match soak.how {
-        How::Drill(drill) => run_drill(drill, soak.option, count)?,
-        How::Simulation => run_simulation(count)?,
-        How::ChatClient(folder) => run_client(folder, count)?,
+    let outcome = match soak.kind {
+        SoakKind::Drill(drill) => run_drill(drill, soak.option, count)?,
+        SoakKind::Simulation => run_simulation(count)?,
+        SoakKind::ChatClient(dir) => run_client(dir, count)?,
     };
     let Outcome { status, command, seed, counts } = outcome;
     let line = format!("soak {} {} {count}", soak.name, soak.option);
-    proof::append(&tree, &proof::Run { line, seed, passed: status.success(), counts })?;
+    run_log::append(
+        &revision,
+        &run_log::RunRecord { command: line, seed, passed: status.success(), counts },
+    )?;
 
     if status.success() {
         return Ok(());
@@ -154,10 +167,10 @@ pub(crate) fn run(args: &[String]) -> Result<(), Failure> {
     Err(Failure { code, message: format!("`{command}`: {status}") })
 }
 
-/// What a soak came to.
+/// The result of a soak.
 struct Outcome {
     status: ExitStatus,
-    /// For the message of a failure.
+    /// For the failure message.
     command: String,
     seed: u64,
     counts: Vec<(String, String)>,
@@ -166,33 +179,41 @@ struct Outcome {
 fn run_drill(name: &str, option: &str, count: u64) -> Result<Outcome, Failure> {
     let mut drill = run::command("target/debug/seawall");
     drill.args(["drill", "run", name, option, &count.to_string(), "--json"]);
-    let (status, report) = run::read_any(&mut drill)?;
+    let (status, report) = run::capture_unchecked(&mut drill)?;
     print!("{report}");
-    let command = run::shown(&drill);
+    let command = run::display(&drill);
     let (seed, counts) =
-        numbers(&report).map_err(|why| Failure::new(format!("`{command}` ({status}): {why}")))?;
+        parse_report(&report).map_err(|reason| Failure::new(format!("`{command}` ({status}): {reason}")))?;
     Ok(Outcome { status, command, seed, counts })
 }
 
-/// Simulates clusters from seed 0 on; a seed that shows a mistake is in what is printed.
+/// Simulates clusters starting from seed 0. The output names any failing seed.
 fn run_simulation(seeds: u64) -> Result<Outcome, Failure> {
     let mut simulation = run::command("target/debug/seawall-sim");
     simulation.args(["--seeds", &seeds.to_string(), "--json"]);
-    let (status, report) = run::read_any(&mut simulation)?;
+    let (status, report) = run::capture_unchecked(&mut simulation)?;
     print!("{report}");
-    let command = run::shown(&simulation);
+    let command = run::display(&simulation);
     let numbers: Value = serde_json::from_str(report.lines().last().unwrap_or_default())
-        .map_err(|e| Failure::new(format!("`{command}` ({status}): its report is no JSON: {e}")))?;
+        .map_err(|e| Failure::new(format!("`{command}` ({status}): its report is not valid JSON: {e}")))?;
     let numbers = numbers.as_object().into_iter().flatten();
     let counts = numbers.map(|(name, value)| (name.clone(), value.to_string())).collect();
     Ok(Outcome { status, command, seed: 0, counts })
 }
 
-/// Starts chat on an empty folder and lets the client judge it. Nothing in it is drawn, so the seed is 0.
-fn run_client(folder: &str, rounds: u64) -> Result<Outcome, Failure> {
-    let manifest = format!("{folder}/Cargo.toml");
+/// Starts chat in an empty directory and runs the client's checks against it. Nothing is random, so the seed
+/// is 0.
+fn run_client(dir: &str, rounds: u64) -> Result<Outcome, Failure> {
+    let manifest = format!("{dir}/Cargo.toml");
     let target = "target/chat-client";
-    run::must(&mut run::cargo(["build", "--locked", "--manifest-path", &manifest, "--target-dir", target]))?;
+    run::checked(&mut run::cargo([
+        "build",
+        "--locked",
+        "--manifest-path",
+        &manifest,
+        "--target-dir",
+        target,
+    ]))?;
     let data = format!("{target}/data");
     if let Err(error) = std::fs::remove_dir_all(&data)
         && error.kind() != std::io::ErrorKind::NotFound
@@ -213,10 +234,10 @@ fn run_client(folder: &str, rounds: u64) -> Result<Outcome, Failure> {
     client.args([CHAT_ADDRESS, &rounds.to_string()]);
     let status = run::status(&mut client)?;
     let counts = vec![("connections lost".to_owned(), rounds.to_string())];
-    Ok(Outcome { status, command: run::shown(&client), seed: 0, counts })
+    Ok(Outcome { status, command: run::display(&client), seed: 0, counts })
 }
 
-/// A server of ours, killed when dropped.
+/// A `seawall` process, killed on drop.
 struct Server(Child);
 
 impl Server {
@@ -226,21 +247,24 @@ impl Server {
         command.args(["up", "chat", "--data", data, "--set", &listen]);
         let child = command
             .spawn()
-            .map_err(|e| Failure::new(format!("cannot run `{}`: {e}", run::shown(&command))))?;
+            .map_err(|e| Failure::new(format!("cannot run `{}`: {e}", run::display(&command))))?;
         let server = Server(child);
-        for _ in 0..READY_TRIES_MAX {
+        for _ in 0..READY_ATTEMPTS_MAX {
             if TcpStream::connect(CHAT_ADDRESS).is_ok() {
                 return Ok(server);
             }
-            std::thread::sleep(READY_PAUSE);
+            std::thread::sleep(READY_POLL_INTERVAL);
         }
-        Err(Failure::new(format!("`{}` does not accept on {CHAT_ADDRESS}", run::shown(&command))))
+        Err(Failure::new(format!(
+            "`{}` is not accepting connections on {CHAT_ADDRESS}",
+            run::display(&command)
+        )))
     }
 }
 
 impl Drop for Server {
     fn drop(&mut self) {
-        // It may have ended by itself; there is nothing else to be done about either.
+        // Ignore errors: the process may already have exited.
         let _ = self.0.kill();
         let _ = self.0.wait();
     }
@@ -248,12 +272,12 @@ impl Drop for Server {
 
 fn parse(args: &[String]) -> Result<(&'static Soak, u64, bool), Failure> {
     let Some((name, options)) = args.split_first() else {
-        return Err(Failure::usage(format!("which soak?\n{}", known())));
+        return Err(Failure::usage(format!("missing soak name\n{}", list_soaks())));
     };
     let soak = SOAKS
         .iter()
         .find(|soak| soak.name == name)
-        .ok_or_else(|| Failure::usage(format!("there is no soak `{name}`\n{}", known())))?;
+        .ok_or_else(|| Failure::usage(format!("unknown soak `{name}`\n{}", list_soaks())))?;
     let (mut count, mut dirty) = (soak.default, false);
     let mut options = options.iter();
     while let Some(option) = options.next() {
@@ -264,10 +288,10 @@ fn parse(args: &[String]) -> Result<(&'static Soak, u64, bool), Failure> {
                 .next()
                 .and_then(|n| n.parse().ok())
                 .filter(|n| *n > 0)
-                .ok_or_else(|| Failure::usage(format!("{option} wants a number above 0")))?;
+                .ok_or_else(|| Failure::usage(format!("{option} requires a positive number")))?;
         } else {
             return Err(Failure::usage(format!(
-                "{name} knows {} N and --dirty, not `{option}`",
+                "{name} accepts {} N and --dirty, not `{option}`",
                 soak.option
             )));
         }
@@ -275,29 +299,32 @@ fn parse(args: &[String]) -> Result<(&'static Soak, u64, bool), Failure> {
     Ok((soak, count, dirty))
 }
 
-fn known() -> String {
+fn list_soaks() -> String {
     let lines: Vec<_> = SOAKS
         .iter()
-        .map(|s| format!("  {} [{} {}]\n      {}", s.name, s.option, s.default, s.what))
+        .map(|s| format!("  {} [{} {}]\n      {}", s.name, s.option, s.default, s.description))
         .collect();
     lines.join("\n")
 }
 
-/// The first repeat's seed, which replays the run, and the worst of each measure.
-fn numbers(report: &str) -> Result<(u64, Vec<(String, String)>), String> {
-    let report: Value = serde_json::from_str(report).map_err(|e| format!("its report is no JSON: {e}"))?;
-    let seed = report["repeats"][0]["seed"].as_u64().ok_or("its report names no seed")?;
+/// Extracts the first repeat's seed, which replays the run, and the worst value of each measure.
+fn parse_report(report: &str) -> Result<(u64, Vec<(String, String)>), String> {
+    let report: Value =
+        serde_json::from_str(report).map_err(|e| format!("its report is not valid JSON: {e}"))?;
+    let seed = report["repeats"][0]["seed"].as_u64().ok_or("its report has no seed")?;
     let measures = report["measures"].as_array().ok_or("its report has no measures")?;
     let counts = measures
         .iter()
-        .filter_map(|m| Some((m["name"].as_str()?.to_owned(), shown(&m["worst"]["measured"], &m["unit"])?)))
+        .filter_map(|m| {
+            Some((m["name"].as_str()?.to_owned(), format_measure(&m["worst"]["measured"], &m["unit"])?))
+        })
         .take(COUNTS_MAX)
         .collect();
     Ok((seed, counts))
 }
 
-/// A whole number without its point, anything else as it stands, with the unit.
-fn shown(measured: &Value, unit: &Value) -> Option<String> {
+/// Formats a value with its unit. Whole numbers have no decimal point.
+fn format_measure(measured: &Value, unit: &Value) -> Option<String> {
     let (number, unit) = (measured.as_f64()?, unit.as_str().unwrap_or_default());
     Some(format!("{number} {unit}"))
 }
@@ -311,9 +338,9 @@ mod tests {
     }
 
     #[test]
-    fn a_soak_has_a_default_count_and_takes_its_own_option_only() {
+    fn soak_has_default_count_and_rejects_other_options() {
         let (soak, count, dirty) = parse(&args("links-kills")).unwrap();
-        assert!(matches!(soak.how, How::Drill("links-kill-moments")));
+        assert!(matches!(soak.kind, SoakKind::Drill("links-kill-moments")));
         assert_eq!((count, dirty), (50, false));
         assert_eq!(parse(&args("links-kills --kills 8 --dirty")).unwrap().1, 8);
         assert_eq!(parse(&args("links-kills --minutes 8")).err().unwrap().code, 2);
@@ -322,20 +349,20 @@ mod tests {
     }
 
     #[test]
-    fn a_row_gets_the_worst_of_every_measure_and_the_seed() {
+    fn report_yields_seed_and_worst_measures() {
         let report = r#"{"repeats":[{"seed":18446744073709551615}],"measures":[
             {"name":"kills","unit":"kills","worst":{"measured":50.0}},
             {"name":"RPO","unit":"s","worst":{"measured":0.5}},
             {"name":"detection","unit":"s","worst":"not_measured"}]}"#;
-        let (seed, counts) = numbers(report).unwrap();
+        let (seed, counts) = parse_report(report).unwrap();
         assert_eq!(seed, u64::MAX);
         let names: Vec<_> = counts.iter().map(|(name, count)| format!("{name}: {count}")).collect();
         assert_eq!(names, ["kills: 50 kills", "RPO: 0.5 s"]);
     }
 
     #[test]
-    fn a_report_without_a_seed_cannot_be_run_again() {
-        assert!(numbers(r#"{"kills":50}"#).is_err());
-        assert!(numbers("all is well").is_err());
+    fn report_without_seed_is_rejected() {
+        assert!(parse_report(r#"{"kills":50}"#).is_err());
+        assert!(parse_report("all is well").is_err());
     }
 }

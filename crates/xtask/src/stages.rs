@@ -6,7 +6,7 @@
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use crate::run::{self, Ended, Failure};
+use crate::run::{self, Failure, Termination};
 
 #[derive(Clone, Copy)]
 pub(crate) struct Stage {
@@ -21,32 +21,32 @@ enum Verdict {
     NotRun,
 }
 
-struct Row {
+struct StageResult {
     name: &'static str,
-    took: Duration,
+    elapsed: Duration,
     verdict: Verdict,
 }
 
 /// Runs `list` in order, within `limit` in total, and calls `before` ahead of each stage.
 pub(crate) fn run(list: &[Stage], limit: Duration, before: impl FnMut(&Stage)) -> Result<(), Failure> {
-    let rows = stages(list, run::now() + limit, before);
-    println!("\n{}\n{}", table(&rows), closing(&rows));
-    judge(&rows)
+    let results = run_stages(list, run::now() + limit, before);
+    println!("\n{}\n{}", table(&results), summary_line(&results));
+    check_results(&results)
 }
 
-fn stages(list: &[Stage], deadline: Instant, mut before: impl FnMut(&Stage)) -> Vec<Row> {
+fn run_stages(list: &[Stage], deadline: Instant, mut before: impl FnMut(&Stage)) -> Vec<StageResult> {
     list.iter()
         .map(|stage| {
             if run::now() >= deadline {
-                return Row { name: stage.name, took: Duration::ZERO, verdict: Verdict::NotRun };
+                return StageResult { name: stage.name, elapsed: Duration::ZERO, verdict: Verdict::NotRun };
             }
             before(stage);
             println!("\n== {}: {}", stage.name, stage.line);
             let started = run::now();
-            let verdict = verdict(run::watched(&mut command(stage.line), deadline));
-            let took = started.elapsed();
-            println!("== {}: {:.1} s", stage.name, took.as_secs_f64());
-            Row { name: stage.name, took, verdict }
+            let verdict = verdict(run::with_deadline(&mut command(stage.line), deadline));
+            let elapsed = started.elapsed();
+            println!("== {}: {:.1} s", stage.name, elapsed.as_secs_f64());
+            StageResult { name: stage.name, elapsed, verdict }
         })
         .collect()
 }
@@ -63,71 +63,78 @@ fn command(line: &str) -> Command {
     }
 }
 
-fn verdict(ended: Result<Ended, Failure>) -> Verdict {
-    match ended {
-        Ok(Ended::Exited(status)) if status.success() => Verdict::Passed,
-        Ok(Ended::Exited(status)) => Verdict::Failed(status.to_string()),
-        Ok(Ended::Killed) => Verdict::Failed("killed at the time limit of the whole run".to_owned()),
+fn verdict(termination: Result<Termination, Failure>) -> Verdict {
+    match termination {
+        Ok(Termination::Exited(status)) if status.success() => Verdict::Passed,
+        Ok(Termination::Exited(status)) => Verdict::Failed(status.to_string()),
+        Ok(Termination::Killed) => Verdict::Failed("killed at the time limit of the whole run".to_owned()),
         Err(failure) => Verdict::Failed(failure.message),
     }
 }
 
-fn table(rows: &[Row]) -> String {
+fn table(results: &[StageResult]) -> String {
     let mut text = format!("{:<10} {:>8}  result\n", "stage", "seconds");
-    for Row { name, took, verdict } in rows {
+    for StageResult { name, elapsed, verdict } in results {
         let verdict = match verdict {
             Verdict::Passed => "ok",
-            Verdict::Failed(why) => &format!("FAILED: {why}"),
+            Verdict::Failed(reason) => &format!("FAILED: {reason}"),
             Verdict::NotRun => "not run",
         };
-        text.push_str(&format!("{name:<10} {:>8.1}  {verdict}\n", took.as_secs_f64()));
+        text.push_str(&format!("{name:<10} {:>8.1}  {verdict}\n", elapsed.as_secs_f64()));
     }
-    let total: Duration = rows.iter().map(|row| row.took).sum();
+    let total: Duration = results.iter().map(|result| result.elapsed).sum();
     text.push_str(&format!("{:<10} {:>8.1}", "all", total.as_secs_f64()));
     text
 }
 
-/// The line that machines look for at the end of a run.
-fn closing(rows: &[Row]) -> String {
-    let passed = rows.iter().filter(|row| matches!(row.verdict, Verdict::Passed)).count();
-    format!("stages: {passed} passed, {} failed", rows.len() - passed)
+/// The last line of a run, which CI tools parse.
+fn summary_line(results: &[StageResult]) -> String {
+    let passed = results.iter().filter(|result| matches!(result.verdict, Verdict::Passed)).count();
+    format!("stages: {passed} passed, {} failed", results.len() - passed)
 }
 
-fn judge(rows: &[Row]) -> Result<(), Failure> {
-    let red: Vec<_> =
-        rows.iter().filter(|row| !matches!(row.verdict, Verdict::Passed)).map(|row| row.name).collect();
-    if red.is_empty() { Ok(()) } else { Err(Failure::new(format!("not green: {}", red.join(", ")))) }
+fn check_results(results: &[StageResult]) -> Result<(), Failure> {
+    let failed: Vec<_> = results
+        .iter()
+        .filter(|result| !matches!(result.verdict, Verdict::Passed))
+        .map(|result| result.name)
+        .collect();
+    if failed.is_empty() {
+        Ok(())
+    } else {
+        Err(Failure::new(format!("stages not passed: {}", failed.join(", "))))
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    const SHORT: Duration = Duration::from_secs(60);
+    const TIMEOUT: Duration = Duration::from_secs(60);
 
     #[test]
-    fn a_red_stage_does_not_hide_the_next_one() {
+    fn failed_stage_does_not_stop_later_stages() {
         let list = [Stage { name: "red", line: "false" }, Stage { name: "green", line: "true" }];
-        let rows = stages(&list, run::now() + SHORT, |_| ());
-        assert!(matches!(rows[0].verdict, Verdict::Failed(_)));
-        assert!(matches!(rows[1].verdict, Verdict::Passed));
-        assert_eq!(judge(&rows).unwrap_err(), Failure::new("not green: red"));
-        assert_eq!(closing(&rows), "stages: 1 passed, 1 failed");
+        let results = run_stages(&list, run::now() + TIMEOUT, |_| ());
+        assert!(matches!(results[0].verdict, Verdict::Failed(_)));
+        assert!(matches!(results[1].verdict, Verdict::Passed));
+        assert_eq!(check_results(&results).unwrap_err(), Failure::new("stages not passed: red"));
+        assert_eq!(summary_line(&results), "stages: 1 passed, 1 failed");
     }
 
     #[test]
-    fn at_the_hard_stop_the_running_stage_dies_and_the_rest_is_not_run() {
+    fn time_limit_kills_stage_and_skips_rest() {
         let list = [Stage { name: "stuck", line: "sleep 600" }, Stage { name: "late", line: "true" }];
-        let rows = stages(&list, run::now() + Duration::from_millis(200), |_| ());
-        let text = table(&rows);
+        let results = run_stages(&list, run::now() + Duration::from_millis(200), |_| ());
+        let text = table(&results);
         assert!(text.contains("FAILED: killed") && text.contains("not run"), "{text}");
-        assert_eq!(judge(&rows).unwrap_err().message, "not green: stuck, late");
+        assert_eq!(check_results(&results).unwrap_err().message, "stages not passed: stuck, late");
     }
 
     #[test]
-    fn a_missing_program_is_a_red_stage_not_a_crash() {
+    fn missing_program_fails_stage_without_crashing() {
         let list = [Stage { name: "gone", line: "target/debug/no-such-program" }];
-        let rows = stages(&list, run::now() + SHORT, |_| ());
-        assert!(table(&rows).contains("cannot run"));
+        let results = run_stages(&list, run::now() + TIMEOUT, |_| ());
+        assert!(table(&results).contains("cannot run"));
     }
 }

@@ -1,9 +1,8 @@
-//! The README's test command: installs what the tests need and runs them. The long tier is [`crate::verify`].
+//! `cargo xtask test`: installs what the tests need and runs them. The slow checks are in [`crate::verify`].
 //!
-//! A test that cannot run here appends one line `SKIPPED <test name>: <reason>` to the file named
-//! by the environment variable `SEAWALL_SKIPS` and returns. A skip that `tests/allowed-skips.toml`
-//! does not list is a failure: otherwise a machine that lacks something looks greener than one
-//! that has it.
+//! A test that cannot run on this machine appends `SKIPPED <test name>: <reason>` to the file named by
+//! `SEAWALL_SKIPS` and returns. A skip that is not listed in `tests/allowed-skips.toml` is a failure;
+//! otherwise a machine with missing tools would pass more easily than one that has them.
 
 use std::path::Path;
 use std::process::Command;
@@ -14,7 +13,7 @@ use crate::files;
 use crate::run::{self, Failure};
 use crate::servers::{Install, Stage};
 
-/// The line in the README, word for word; `tidy` and `ci` hold it there.
+/// The exact test command in the README. `tidy` and `ci` keep the two in sync.
 pub(crate) const README_LINE: &str = "cargo xtask test";
 
 const ALLOWED: &str = "tests/allowed-skips.toml";
@@ -65,16 +64,16 @@ impl<'a> Selection<'a> {
 pub(crate) fn run(args: &[String]) -> Result<(), Failure> {
     let selection = Selection::parse(args)?;
     let servers = Install::start();
-    run::must(run::cargo(["test", "--no-run", "--tests"]).args(selection.packages()))?;
+    run::checked(run::cargo(["test", "--no-run", "--tests"]).args(selection.packages()))?;
     servers.finish(Stage::Test)?;
 
     let skips = run::target_dir().join(SKIPS);
     files::write(&skips, "")?;
-    run::must(runner().args(selection.packages()).args(selection.filter).env("SEAWALL_SKIPS", &skips))?;
+    run::checked(runner().args(selection.packages()).args(selection.filter).env("SEAWALL_SKIPS", &skips))?;
     if selection == Selection::default() {
-        run::must(&mut run::cargo(["test", "--quiet", "--workspace", "--doc"]))?;
+        run::checked(&mut run::cargo(["test", "--quiet", "--workspace", "--doc"]))?;
     }
-    judge_skips(&read_or_empty(&skips)?, &read_or_empty(Path::new(ALLOWED))?)
+    check_skips(&read_or_empty(&skips)?, &read_or_empty(Path::new(ALLOWED))?)
 }
 
 /// nextest where it is installed: it runs each test in its own process, and all crates' tests at once.
@@ -87,7 +86,7 @@ fn runner() -> Command {
     }
 }
 
-fn judge_skips(skipped: &str, allowed: &str) -> Result<(), Failure> {
+fn check_skips(skipped: &str, allowed: &str) -> Result<(), Failure> {
     let allowed: Allowed = toml::from_str(allowed).map_err(|e| Failure::new(format!("{ALLOWED}: {e}")))?;
     let mut unlisted = Vec::new();
     for line in skipped.lines() {
@@ -106,7 +105,7 @@ fn judge_skips(skipped: &str, allowed: &str) -> Result<(), Failure> {
 }
 
 fn parse(line: &str) -> Option<Skip> {
-    // The first `: ` ends the name: paths in it have no blank after their colons.
+    // The first `: ` ends the name, because the `::` in a test path is never followed by a space.
     let (test, reason) = line.strip_prefix("SKIPPED ")?.split_once(": ")?;
     Some(Skip { test: test.to_owned(), reason: reason.to_owned() })
 }
@@ -126,13 +125,13 @@ mod tests {
     const LISTED: &str = "[[skip]]\ntest = \"it::tls::old_client\"\nreason = \"no such client here\"\n";
 
     #[test]
-    fn a_skip_that_is_not_listed_fails_and_is_named() {
-        let failure = judge_skips("SKIPPED it::net::cut: needs root\n", LISTED).unwrap_err();
+    fn unlisted_skip_fails_and_is_named() {
+        let failure = check_skips("SKIPPED it::net::cut: needs root\n", LISTED).unwrap_err();
         assert!(failure.message.contains("it::net::cut: needs root"), "{}", failure.message);
     }
 
     #[test]
-    fn a_crate_and_a_filter_may_each_be_given() {
+    fn parses_optional_crate_and_filter() {
         let words = |line: &str| line.split_whitespace().map(str::to_owned).collect::<Vec<_>>();
         for (line, package, filter) in [
             ("", None, None),
@@ -148,27 +147,27 @@ mod tests {
     }
 
     #[test]
-    fn a_listed_skip_passes() {
-        assert_eq!(judge_skips("SKIPPED it::tls::old_client: not found\n", LISTED), Ok(()));
+    fn listed_skip_passes() {
+        assert_eq!(check_skips("SKIPPED it::tls::old_client: not found\n", LISTED), Ok(()));
     }
 
     #[test]
-    fn no_skips_and_no_list_pass() {
-        assert_eq!(judge_skips("", ""), Ok(()));
+    fn empty_skips_and_empty_list_pass() {
+        assert_eq!(check_skips("", ""), Ok(()));
     }
 
     #[test]
-    fn a_line_of_another_shape_is_an_error_not_a_pass() {
-        assert!(judge_skips("it was too hard\n", LISTED).is_err());
+    fn malformed_skip_line_is_an_error() {
+        assert!(check_skips("it was too hard\n", LISTED).is_err());
     }
 
     #[test]
-    fn a_listed_skip_must_say_why() {
-        assert!(judge_skips("", "[[skip]]\ntest = \"x\"\n").is_err());
+    fn listed_skip_requires_reason() {
+        assert!(check_skips("", "[[skip]]\ntest = \"x\"\n").is_err());
     }
 
     #[test]
-    fn a_name_may_hold_colons() {
+    fn test_name_may_contain_colons() {
         let skip = parse("SKIPPED a::b::c: lacks d: e").unwrap();
         assert_eq!(skip, Skip { test: "a::b::c".to_owned(), reason: "lacks d: e".to_owned() });
     }

@@ -1,4 +1,4 @@
-//! The long tier: checks that take minutes, judge time, or need the release build.
+//! `cargo xtask verify`: slow checks that take minutes, depend on timing, or need the release build.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use crate::servers::{self, Install};
 use crate::stages::{self, Stage};
 use crate::{bench, docs, fuzz, install, lint};
 
-/// Several times what all checks take on two cores from nothing.
+/// Several times the duration of a clean run of all checks on two cores.
 const TIME_LIMIT: Duration = Duration::from_secs(3 * 60 * 60);
 
 /// The version that the recorded responses come from.
@@ -50,14 +50,14 @@ pub(crate) fn run(args: &[String]) -> Result<(), Failure> {
 fn find(name: &str) -> Result<&'static Check, Failure> {
     CHECKS.iter().find(|check| check.stage.name == name).ok_or_else(|| {
         let names: Vec<_> = CHECKS.iter().map(|check| check.stage.name).collect();
-        Failure::usage(format!("there is no check `{name}`; there are {}", names.join(", ")))
+        Failure::usage(format!("unknown check `{name}`; available: {}", names.join(", ")))
     })
 }
 
 /// The policies' atomics under every interleaving. Loom replaces the atomics through a compiler flag, so it needs
 /// its own target directory.
 fn loom() -> Result<(), Failure> {
-    run::must(
+    run::checked(
         run::cargo(["test", "-p", "seawall-policy", "--test", "loom"])
             .env("RUSTFLAGS", "--cfg loom")
             .env("CARGO_TARGET_DIR", run::target_dir().join("loom")),
@@ -66,32 +66,32 @@ fn loom() -> Result<(), Failure> {
 
 /// The Raft simulator's seeds beyond those that `cargo xtask test` runs.
 fn simulator() -> Result<(), Failure> {
-    run::must(&mut run::cargo(["test", "--workspace", "--test", "all_seeds"]))
+    run::checked(&mut run::cargo(["test", "--workspace", "--test", "all_seeds"]))
 }
 
-/// The registry's differential test, with a running Consul beside the recording of its responses.
+/// Runs the registry's differential test against a live Consul as well as its recorded responses.
 fn consul() -> Result<(), Failure> {
     let prefix = run::target_dir().join("consul");
     let binary = std::env::var_os("SEAWALL_CONSUL").map_or_else(|| prefix.join("bin/consul"), Into::into);
     if !binary.exists() {
         let arguments =
             ["create", "--yes", "--quiet", "--channel", "conda-forge", CONSUL_PACKAGE, "--prefix"];
-        run::must(run::command("micromamba").args(arguments).arg(prefix)).map_err(|failure| {
+        run::checked(run::command("micromamba").args(arguments).arg(prefix)).map_err(|failure| {
             let advice =
                 format!("install micromamba, or set SEAWALL_CONSUL to the binary of {CONSUL_PACKAGE}");
             Failure::new(format!("{}; {advice}", failure.message))
         })?;
     }
     let test = ["xtask", "test", "-p", "seawall-registry", "consul::"];
-    run::must(run::cargo(test).env("SEAWALL_CONSUL", binary))
+    run::checked(run::cargo(test).env("SEAWALL_CONSUL", binary))
 }
 
-/// Every drill and every negative control. They judge time, so they run against the release build.
+/// Runs every drill and negative control. They depend on timing, so they use the release build.
 fn drills() -> Result<(), Failure> {
     let servers = Install::start();
     let binary = run::build_release()?;
     servers.finish(servers::Stage::Test)?;
-    run::must(
+    run::checked(
         run::cargo(["test", "--workspace", "--test", "drill_matrix", "--", "--nocapture"])
             .env("SEAWALL_BINARY", binary),
     )
@@ -102,7 +102,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_unknown_check_exits_2_and_lists_the_known_ones() {
+    fn unknown_check_exits_2_and_lists_checks() {
         let failure = run(&["speed".to_owned()]).unwrap_err();
         assert_eq!(failure.code, 2);
         assert!(

@@ -1,4 +1,4 @@
-//! What one line says.
+//! Formats one access log line.
 
 use std::path::Path;
 use std::time::Duration;
@@ -6,29 +6,29 @@ use std::time::Duration;
 use seawall_policy::{Outcome, Wall};
 use serde::Serialize;
 
-use super::{Asked, Ended};
+use super::{Completion, RequestInfo};
 use crate::backend::Backend;
 
-/// Stands for the outcome where no backend was asked.
+/// The logged outcome of a request rejected before any attempt.
 const REFUSED: &str = "refused";
-/// Ends what was cut.
-const CUT: &str = "…";
+/// Appended to truncated values.
+const ELLIPSIS: &str = "…";
 
 /// One request.
 pub(super) struct Line {
-    asked: Asked,
-    /// When it arrived.
+    request: RequestInfo,
+    /// When the request arrived.
     time: Wall,
     status: Option<u16>,
     outcome: &'static str,
-    took: Duration,
-    tries: u32,
+    latency: Duration,
+    attempts: u32,
     backend: Option<std::net::SocketAddr>,
 }
 
-/// The keys, in the order in which they are written.
+/// The JSON fields, in output order.
 #[derive(Serialize)]
-struct Keys<'a> {
+struct JsonFields<'a> {
     time: String,
     client: std::net::IpAddr,
     method: &'a str,
@@ -43,29 +43,34 @@ struct Keys<'a> {
 }
 
 impl Line {
-    pub(super) fn new(asked: Asked, ended: &Ended, backend: Option<&Backend>, wall: Wall) -> Line {
-        // The wall clock is asked once, at the end: a request that arrives costs no second clock.
-        let took_ms = i64::try_from(ended.took.as_millis()).unwrap_or(i64::MAX);
+    pub(super) fn new(
+        request: RequestInfo,
+        completion: &Completion,
+        backend: Option<&Backend>,
+        wall: Wall,
+    ) -> Line {
+        // Derive the arrival time from the latency, so the wall clock is read only once, at the end.
+        let latency_ms = i64::try_from(completion.latency.as_millis()).unwrap_or(i64::MAX);
         Line {
-            asked,
-            time: Wall(wall.0.saturating_sub(took_ms)),
-            status: ended.status.map(|status| status.as_u16()),
-            outcome: ended.outcome.map_or(REFUSED, Outcome::as_str),
-            took: ended.took,
-            tries: ended.tries,
+            request,
+            time: Wall(wall.0.saturating_sub(latency_ms)),
+            status: completion.status.map(|status| status.as_u16()),
+            outcome: completion.outcome.map_or(REFUSED, Outcome::as_str),
+            latency: completion.latency,
+            attempts: completion.attempts,
             backend: backend.map(Backend::addr),
         }
     }
 
-    /// Into which file it goes.
+    /// The log file that this line goes to.
     pub(super) fn path(&self) -> &Path {
-        &self.asked.config.access_log.path
+        &self.request.config.access_log.path
     }
 
-    /// Appends itself and a line's end.
-    pub(super) fn write(&self, to: &mut Vec<u8>) -> serde_json::Result<()> {
-        let Asked { client, method, host, path, route, .. } = &self.asked;
-        let keys = Keys {
+    /// Appends the JSON and a newline to `out`.
+    pub(super) fn write(&self, out: &mut Vec<u8>) -> serde_json::Result<()> {
+        let RequestInfo { client, method, host, path, route, .. } = &self.request;
+        let fields = JsonFields {
             time: self.time.to_string(),
             client: *client,
             method,
@@ -74,19 +79,19 @@ impl Line {
             route: route.as_deref(),
             status: self.status,
             outcome: self.outcome,
-            // To the microsecond: more is noise, and as digits more than half of the line.
-            latency_ms: self.took.as_micros() as f64 / 1e3,
-            tries: self.tries,
+            // Microsecond precision: further digits are noise and bloat the line.
+            latency_ms: self.latency.as_micros() as f64 / 1e3,
+            tries: self.attempts,
             backend: self.backend,
         };
-        serde_json::to_writer(&mut *to, &keys)?;
-        to.push(b'\n');
+        serde_json::to_writer(&mut *out, &fields)?;
+        out.push(b'\n');
         Ok(())
     }
 }
 
-/// At most `max` bytes of `text` and a mark where there was more.
-pub(super) fn cut(text: &str, max: usize) -> String {
+/// Truncates `text` to at most `max` bytes, appending an ellipsis if it was longer.
+pub(super) fn truncate(text: &str, max: usize) -> String {
     if text.len() <= max {
         return text.to_owned();
     }
@@ -94,7 +99,7 @@ pub(super) fn cut(text: &str, max: usize) -> String {
     while !text.is_char_boundary(end) {
         end -= 1;
     }
-    format!("{}{CUT}", &text[..end])
+    format!("{}{ELLIPSIS}", &text[..end])
 }
 
 #[cfg(test)]
@@ -102,9 +107,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_too_long_is_cut_between_characters_and_marked() {
-        assert_eq!(cut("/short", 512), "/short");
-        assert_eq!(cut("/aé", 3), "/a…");
-        assert_eq!(cut(&"x".repeat(600), 512).len(), 512 + CUT.len());
+    fn truncates_at_char_boundary_and_appends_ellipsis() {
+        assert_eq!(truncate("/short", 512), "/short");
+        assert_eq!(truncate("/aé", 3), "/a…");
+        assert_eq!(truncate(&"x".repeat(600), 512).len(), 512 + ELLIPSIS.len());
     }
 }

@@ -1,29 +1,27 @@
-//! One line of JSON for each request, written when it ends.
+//! Access log: one JSON line per request, written when the request ends.
 //!
 //! ```text
-//! request's end ── bounded queue ──▶ writer: formats, groups, appends
-//!     try_send, or drop and count     away from the event loop
+//! request ends ─── bounded queue ──▶ writer: formats, batches, appends
+//!     try_send, or drop and count     off the event loop
 //! ```
 //!
-//! ## Why it may lose lines, and only then
+//! ## When lines are dropped
 //!
-//! A log that must not lose a line makes requests wait for the disk, and a disk that hangs for a second then
-//! stops a service that needs no disk. So whoever ends a request leaves a line behind or, with `QUEUE_MAX`
-//! of them waiting, drops it and counts. At 20,000 requests a second that is a disk that has not answered for
-//! 0.4 s.
+//! A lossless log would make requests wait for the disk, so a one-second disk stall would stop a service that
+//! needs no disk. Instead, when `QUEUE_MAX` lines are already queued, the line is dropped and counted. At
+//! 20,000 requests/s that takes a disk stall of 0.4 s.
 //!
-//! ## What is not written
+//! ## What is not logged
 //!
-//! The query. It is where search words, addresses and tokens of users are, which outlive here for years what
-//! the user thought gone, and it decides nothing: routes look at the path alone. Nor headers and bodies. What
-//! a client chooses is cut to a bounded length.
+//! The query string: it carries users' search terms, addresses and tokens, which a log would keep for years,
+//! and routing ignores it. Headers and bodies are not logged either. Client-controlled fields are truncated.
 //!
-//! ## How it is rotated
+//! ## Rotation
 //!
-//! By renaming the file: before each write the writer looks whether its file is still the one of that name,
-//! and begins a new one if not. There is no signal to send and nothing to configure.
+//! Rename the file. Before each write the writer checks that the path still refers to its open file, and
+//! creates a new file if not. No signal or configuration is needed.
 //!
-//! The lines are a trace for `seawall policy replay`.
+//! The log can be used as a trace for `seawall policy replay`.
 
 mod line;
 mod writer;
@@ -41,25 +39,25 @@ use seawall_policy::{Clock, Outcome};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
 
-use self::line::{Line, cut};
+use self::line::{Line, truncate};
 use self::writer::Writer;
 use crate::backend::Backend;
 use crate::config::Config;
 use crate::metrics::Metrics;
-use crate::table::Routed;
+use crate::table::RouteEntry;
 
-/// Lines waiting for the writer: some 8 MiB if clients send the longest that is kept.
+/// Maximum queued lines: about 8 MiB if every field has its maximum length.
 pub(crate) const QUEUE_MAX: usize = 8_192;
-/// Lines written at a time.
+/// Maximum lines per write.
 const BATCH_MAX: usize = 1_024;
-/// How long the end of the balancer waits for the last lines.
-const CLOSE_MAX: Duration = Duration::from_secs(1);
-/// Longest path, host and method kept, in bytes.
+/// How long shutdown waits for the last lines to be written.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
+/// Maximum logged length of the path, host and method, in bytes.
 const PATH_MAX: usize = 512;
 const HOST_MAX: usize = 255;
 const METHOD_MAX: usize = 32;
 
-/// Where requests leave their lines. Cheap to clone.
+/// Handle for logging requests. Cheap to clone.
 #[derive(Clone)]
 pub struct AccessLog {
     queue: mpsc::Sender<Entry>,
@@ -69,12 +67,12 @@ pub struct AccessLog {
 
 enum Entry {
     Line(Box<Line>),
-    /// Everything before this is written.
+    /// Acknowledged once all earlier entries are written.
     Flush(oneshot::Sender<()>),
 }
 
-/// What is kept of a request until its end.
-pub(crate) struct Asked {
+/// The request fields kept until its line is logged.
+pub(crate) struct RequestInfo {
     config: Arc<Config>,
     client: IpAddr,
     method: String,
@@ -84,20 +82,21 @@ pub(crate) struct Asked {
 }
 
 /// How a request ended.
-pub(crate) struct Ended {
-    /// The client's; none if it got no answer, or one that was decided elsewhere.
+pub(crate) struct Completion {
+    /// The status sent to the client; `None` if it got no response, or one produced outside the balancer's
+    /// logic.
     pub(crate) status: Option<StatusCode>,
-    /// Of the last try; none when no backend was asked.
+    /// Outcome of the last attempt; `None` if there was no attempt.
     pub(crate) outcome: Option<Outcome>,
-    pub(crate) tries: u32,
-    pub(crate) took: Duration,
+    pub(crate) attempts: u32,
+    pub(crate) latency: Duration,
 }
 
 impl AccessLog {
-    /// Starts the writer. A file that cannot be opened is told at once, not when the first request ends.
+    /// Starts the writer. Opens the file now, so that a bad path fails start-up instead of the first write.
     ///
     /// # Errors
-    /// When the file named by the configuration cannot be written.
+    /// Fails if the configured file cannot be opened for writing.
     pub async fn start(config: &Config, host: &Host, metrics: &Metrics) -> Result<AccessLog, Fault> {
         let path = config.access_log.path.clone();
         let opened = host.tasks.blocking(move || {
@@ -112,74 +111,78 @@ impl AccessLog {
         let (queue, lines) = mpsc::channel(QUEUE_MAX);
         let dropped = metrics.access_log_dropped.clone();
         let log = AccessLog { queue, clock: host.clock.clone(), dropped: dropped.clone() };
-        host.tasks.vital("balancer-access-log", write(lines, writer, host.clone(), dropped));
+        host.tasks.critical("balancer-access-log", write_loop(lines, writer, host.clone(), dropped));
         Ok(log)
     }
 
-    /// What must be kept of a request until its end, if it is to be logged at all.
-    pub(crate) fn asked(config: &Arc<Config>, head: &Head<'_>, route: Option<&Routed>) -> Option<Box<Asked>> {
+    /// Captures the fields to log; `None` if the log is disabled.
+    pub(crate) fn capture(
+        config: &Arc<Config>,
+        head: &Head<'_>,
+        route: Option<&RouteEntry>,
+    ) -> Option<Box<RequestInfo>> {
         if !config.access_log.is_on() {
             return None;
         }
-        Some(Box::new(Asked {
+        Some(Box::new(RequestInfo {
             config: config.clone(),
             client: head.peer.ip(),
-            method: cut(head.method.as_str(), METHOD_MAX),
-            host: cut(head.host, HOST_MAX),
-            path: cut(head.path, PATH_MAX),
+            method: truncate(head.method.as_str(), METHOD_MAX),
+            host: truncate(head.host, HOST_MAX),
+            path: truncate(head.path, PATH_MAX),
             route: route.map(|r| format!("{}{}", r.host, r.path_prefix)),
         }))
     }
 
-    /// Leaves a line. Never waits.
-    pub(crate) fn ended(&self, asked: Asked, ended: &Ended, backend: Option<&Backend>) {
-        let line = Line::new(asked, ended, backend, self.clock.wall());
+    /// Queues a line. Never blocks.
+    pub(crate) fn record(&self, request: RequestInfo, completion: &Completion, backend: Option<&Backend>) {
+        let line = Line::new(request, completion, backend, self.clock.wall());
         if self.queue.try_send(Entry::Line(Box::new(line))).is_err() {
             self.dropped.inc();
         }
     }
 
-    /// Waits until everything left so far is written, but not for a disk that hangs.
+    /// Waits until all queued lines are written, for at most `CLOSE_TIMEOUT`.
     pub async fn close(&self) {
-        let (written, done) = oneshot::channel();
+        let (flushed_tx, flushed_rx) = oneshot::channel();
         let flushed = async {
-            if self.queue.send(Entry::Flush(written)).await.is_ok() {
-                // No answer means that the writer has ended, and has nothing left to write.
-                drop(done.await);
+            if self.queue.send(Entry::Flush(flushed_tx)).await.is_ok() {
+                // A closed channel means that the writer has exited with nothing left to write.
+                drop(flushed_rx.await);
             }
         };
-        if timeout(CLOSE_MAX, flushed).await.is_err() {
-            tracing::warn!("the last lines of the access log could not be written in time");
+        if timeout(CLOSE_TIMEOUT, flushed).await.is_err() {
+            tracing::warn!("timed out flushing the access log");
         }
     }
 }
 
-/// Writes what arrives, as many lines at a time as there are.
-async fn write(mut lines: mpsc::Receiver<Entry>, mut writer: Writer, host: Host, dropped: Counter) {
+/// The writer task: writes queued lines in batches.
+async fn write_loop(mut lines: mpsc::Receiver<Entry>, mut writer: Writer, host: Host, dropped: Counter) {
     let mut batch = Vec::with_capacity(BATCH_MAX);
     loop {
         batch.clear();
         if lines.recv_many(&mut batch, BATCH_MAX).await == 0 {
             return;
         }
-        let (mut text, mut flushed) = (Vec::new(), Vec::new());
+        let (mut batch_lines, mut flush_acks) = (Vec::new(), Vec::new());
         for entry in batch.drain(..) {
             match entry {
-                Entry::Line(line) => text.push(line),
-                Entry::Flush(done) => flushed.push(done),
+                Entry::Line(line) => batch_lines.push(line),
+                Entry::Flush(ack) => flush_acks.push(ack),
             }
         }
         let writing = host.tasks.blocking(move || {
-            let lost = writer.write(&text);
+            let lost = writer.write(&batch_lines);
             (writer, lost)
         });
-        // Only a runtime that is shutting down does not run it.
-        let Ok((back, lost)) = writing.await else { return };
-        writer = back;
+        // Fails only while the runtime is shutting down.
+        let Ok((returned, lost)) = writing.await else { return };
+        writer = returned;
         dropped.inc_by(lost);
-        for done in flushed {
-            // Whoever asked may have stopped waiting.
-            let _ = done.send(());
+        for ack in flush_acks {
+            // The receiver may have timed out.
+            let _ = ack.send(());
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The queue and the file, without requests.
+//! Tests of the access log's queue and file, without real requests.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -18,7 +18,7 @@ fn config(path: PathBuf) -> Arc<Config> {
     Arc::new(Config { access_log: config::AccessLog { path }, ..Config::default() })
 }
 
-fn leave(log: &AccessLog, config: &Arc<Config>, path: &str) {
+fn log_request(log: &AccessLog, config: &Arc<Config>, path: &str) {
     let (method, headers) = (Method::GET, HeaderMap::new());
     let peer = SocketAddr::from(([127, 0, 0, 1], 9));
     let query = Some("token=secret");
@@ -26,10 +26,10 @@ fn leave(log: &AccessLog, config: &Arc<Config>, path: &str) {
     let attempt = seawall_policy::retry::Attempt::FIRST;
     let head =
         Head { method: &method, path, query, host: "one.test", headers: &headers, peer, attempt, deadline };
-    let asked = AccessLog::asked(config, &head, None).expect("a log");
+    let request = AccessLog::capture(config, &head, None).expect("logging is enabled");
     let status = Some(StatusCode::OK);
-    let took = Duration::from_micros(12_345);
-    log.ended(*asked, &Ended { status, outcome: Some(Outcome::Success), tries: 1, took }, None);
+    let latency = Duration::from_micros(12_345);
+    log.record(*request, &Completion { status, outcome: Some(Outcome::Success), attempts: 1, latency }, None);
 }
 
 fn paths(text: &str) -> Vec<String> {
@@ -37,26 +37,26 @@ fn paths(text: &str) -> Vec<String> {
     text.lines().map(path).collect()
 }
 
-async fn started(config: &Config) -> AccessLog {
+async fn start_log(config: &Config) -> AccessLog {
     let host = host();
     AccessLog::start(config, &host, &Metrics::new(&host.metrics)).await.unwrap()
 }
 
 #[tokio::test]
-async fn more_lines_than_may_wait_are_dropped_and_counted_and_the_others_written() {
+async fn queue_overflow_drops_and_counts_excess_lines() {
     let dir = tempfile::tempdir().unwrap();
     let config = config(dir.path().join("access.log"));
     let (queue, lines) = mpsc::channel(QUEUE_MAX);
     let (host, dropped) = (host(), Counter::default());
     let log = AccessLog { queue, clock: host.clock.clone(), dropped: dropped.clone() };
     for n in 0..QUEUE_MAX + 5 {
-        leave(&log, &config, &format!("/{n}"));
+        log_request(&log, &config, &format!("/{n}"));
     }
     assert_eq!(dropped.get(), 5);
-    let writing = write(lines, Writer::default(), host, dropped.clone());
+    let writing = write_loop(lines, Writer::default(), host, dropped.clone());
     let closing = async { log.close().await };
     tokio::select! {
-        () = writing => panic!("the writer ended"),
+        () = writing => panic!("the writer exited"),
         () = closing => {}
     }
     let text = std::fs::read_to_string(&config.access_log.path).unwrap();
@@ -65,16 +65,16 @@ async fn more_lines_than_may_wait_are_dropped_and_counted_and_the_others_written
 }
 
 #[tokio::test]
-async fn a_file_renamed_away_keeps_its_lines_and_the_next_go_into_a_new_one() {
+async fn renaming_the_file_rotates_the_log() {
     let dir = tempfile::tempdir().unwrap();
     let (path, old) = (dir.path().join("access.log"), dir.path().join("access.log.1"));
     let config = config(path.clone());
-    let log = started(&config).await;
-    for (name, was) in [("/a", None), ("/b", Some(&old)), ("/c", None)] {
-        if let Some(to) = was {
+    let log = start_log(&config).await;
+    for (name, rotate_to) in [("/a", None), ("/b", Some(&old)), ("/c", None)] {
+        if let Some(to) = rotate_to {
             std::fs::rename(&path, to).unwrap();
         }
-        leave(&log, &config, name);
+        log_request(&log, &config, name);
         log.close().await;
     }
     assert_eq!(paths(&std::fs::read_to_string(&old).unwrap()), ["/a"]);
@@ -82,12 +82,12 @@ async fn a_file_renamed_away_keeps_its_lines_and_the_next_go_into_a_new_one() {
 }
 
 #[tokio::test]
-async fn a_line_torn_by_a_crash_is_ended_before_the_next_begins() {
+async fn torn_line_is_terminated_before_next_write() {
     let dir = tempfile::tempdir().unwrap();
     let config = config(dir.path().join("access.log"));
     std::fs::write(&config.access_log.path, "{\"path\":\"/whole\"}\n{\"path\":\"/to").unwrap();
-    let log = started(&config).await;
-    leave(&log, &config, "/a");
+    let log = start_log(&config).await;
+    log_request(&log, &config, "/a");
     log.close().await;
     let text = std::fs::read_to_string(&config.access_log.path).unwrap();
     let lines: Vec<&str> = text.lines().collect();
@@ -96,33 +96,33 @@ async fn a_line_torn_by_a_crash_is_ended_before_the_next_begins() {
 }
 
 #[tokio::test]
-async fn a_disk_that_is_full_costs_lines_and_nothing_else() {
+async fn full_disk_only_drops_lines() {
     let dir = tempfile::tempdir().unwrap();
     let (full, good) = (config("/dev/full".into()), config(dir.path().join("access.log")));
-    let log = started(&full).await;
+    let log = start_log(&full).await;
     for _ in 0..3 {
-        leave(&log, &full, "/lost");
+        log_request(&log, &full, "/lost");
     }
-    leave(&log, &good, "/kept");
+    log_request(&log, &good, "/kept");
     log.close().await;
     assert_eq!(log.dropped.get(), 3);
     assert_eq!(paths(&std::fs::read_to_string(&good.access_log.path).unwrap()), ["/kept"]);
 }
 
 #[tokio::test]
-async fn a_file_that_cannot_be_written_or_would_block_is_told_at_the_start() {
+async fn unwritable_path_or_named_pipe_fails_startup() {
     let dir = tempfile::tempdir().unwrap();
     let pipe = dir.path().join("pipe");
-    let made = std::process::Command::new("mkfifo").arg(&pipe).status().unwrap();
-    assert!(made.success());
-    for (path, why) in [(dir.path().join("none/access.log"), "No such file"), (pipe, "named pipe")] {
+    let status = std::process::Command::new("mkfifo").arg(&pipe).status().unwrap();
+    assert!(status.success());
+    for (path, expected) in [(dir.path().join("none/access.log"), "No such file"), (pipe, "named pipe")] {
         let host = host();
-        let started = AccessLog::start(&config(path), &host, &Metrics::new(&host.metrics)).await;
-        let Err(fault) = started else { panic!("opened") };
-        let said = seawall_net::host::chain(&fault);
+        let result = AccessLog::start(&config(path), &host, &Metrics::new(&host.metrics)).await;
+        let Err(fault) = result else { panic!("start should have failed") };
+        let message = seawall_net::host::chain(&fault);
         assert!(
-            said.starts_with("balancer.access_log.path: cannot write to") && said.contains(why),
-            "{said}"
+            message.starts_with("balancer.access_log.path: cannot write to") && message.contains(expected),
+            "{message}"
         );
     }
 }

@@ -1,31 +1,31 @@
-//! What is decided about each request: where to, whether again, and what the client gets in the end.
+//! Per-request proxy logic: routing, retries and the final response.
 //!
 //! ```text
-//! head ── route? ── pool? ── pick ──▶ try ──▶ answer below 500, or 5xx that no retry helps ──▶ client
+//! head ── route? ── pool? ── pick ──▶ attempt ──▶ status below 500, or non-retryable 5xx ──▶ client
 //!           404      503               ▲ │
-//!                                      │ └─ no answer, 502, 503, 504
-//!                                      └─── may it happen twice? another backend? time? budget?   no: 502, 504
+//!                                      │ └─ no response, 502, 503, 504
+//!                                      └─── idempotent? another backend? time? budget?   no: 502, 504
 //! ```
 //!
-//! ## When a request is sent again
+//! ## Retries
 //!
-//! On another backend, and only there. A GET, HEAD, OPTIONS, PUT or DELETE may happen twice by its nature,
-//! a POST or PATCH when it names an `Idempotency-Key`. A request whose connection was never made cannot
-//! have happened at all: that may be sent again whatever it is, and when every willing backend has been
-//! tried, once more to anybody, after a pause. Elsewhere there is no pause, for the other backend has done
-//! nothing that it should be spared.
+//! A retry goes to a different backend, without backoff, since that backend has not failed. GET, HEAD,
+//! OPTIONS, PUT and DELETE are idempotent; POST and PATCH are if they carry an `Idempotency-Key`. A request
+//! whose connection was never established had no effect, so it is retried whatever its method. Once all
+//! eligible backends have been tried, such a request gets one last attempt at any backend, after a backoff if
+//! that backend was tried before.
 //!
-//! The balancer document retries by what went wrong (S3, Retry Strategy): a connection that was not made up to three
-//! times at once, an answer that did not come once more with half as much time again, a 502, 503 or 504 twice. Each
-//! has its policy and its count; the pool's budget is one for all.
+//! Each kind of failure has its own policy and counter. By default a connection failure is retried up to
+//! three times, a timeout once with 1.5 times the timeout, and a 502, 503 or 504 twice. All kinds share the
+//! pool's retry budget.
 //!
-//! What is a retry already (`x-seawall-attempt` above 1) is not retried here: whoever is above does that. A backend
-//! that knows better answers with `x-seawall-no-retry`.
+//! A request that is itself a retry (`x-seawall-attempt` above 1) is not retried here, because the caller
+//! already retries. A backend can forbid retries with the response header `x-seawall-no-retry`.
 //!
-//! ## What is counted against a backend
+//! ## What counts as a backend failure
 //!
-//! Every 5xx, every connection that could not be made or broke, every answer that was late. Not a 429: that
-//! is mostly about one client, and must not open the breaker for all the others.
+//! Every 5xx, failed or broken connection, and timeout. A 429 does not: it usually concerns one client and
+//! must not open the breaker for all others.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -34,172 +34,184 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use http::header::RETRY_AFTER;
 use http::{HeaderMap, Method, StatusCode};
-use seawall_net::exchange::{Exchange, Finish, Head, Next, Out, Step, Target, Upstream};
+use seawall_net::exchange::{Exchange, Finish, Head, InlineResponse, Next, Step, Target, Upstream};
 use seawall_net::problem::Problem;
 use seawall_policy::breaker::State;
 use seawall_policy::priority::Priority;
 use seawall_policy::retry::Attempt;
 use seawall_policy::{Mono, Outcome, Rng, retry};
 
-use crate::access_log::{AccessLog, Asked, Ended};
-use crate::backend::Try;
+use crate::access_log::{AccessLog, Completion, RequestInfo};
+use crate::admission::{RoutePermits, RouteRejection};
+use crate::backend::InFlightAttempt;
 use crate::config::Config;
-use crate::gate::{Closed, Places};
-use crate::metrics::{Again, Answer, Metrics};
-use crate::pick::{Ask, Choice, Standing, pick};
+use crate::metrics::{Metrics, RequestOutcome, RetryReason};
+use crate::pick::{AttemptKind, Choice, PoolHealth, pick};
 use crate::table::{Pool, Table};
 
-/// An answer with this header is final.
+/// A response with this header is never retried.
 const NO_RETRY: &str = "x-seawall-no-retry";
-/// Makes a POST or PATCH one that may be sent again.
+/// Makes a POST or PATCH retryable.
 const IDEMPOTENCY_KEY: &str = "idempotency-key";
-/// Seconds after which a client without a backend may try again; checks take as long.
+/// `Retry-After` when no backend is available: one health check interval.
 const RETRY_AFTER_SECONDS: u32 = 1;
 
-/// Decides about the requests on the data port.
+/// Routes and retries the requests on the data port.
 pub struct Balancer {
     table: ArcSwap<Table>,
     metrics: Metrics,
     log: Option<AccessLog>,
     seed: u64,
-    drawn: AtomicU64,
+    rng_counter: AtomicU64,
 }
 
-/// What is remembered of a request while it is being forwarded.
-pub struct Held {
+/// The state of a request while it is being forwarded.
+pub struct RequestState {
     config: Arc<Config>,
     pool: Arc<Pool>,
-    /// Given back when all is over.
-    _places: Option<Places>,
+    /// Released when the request ends.
+    _permits: Option<RoutePermits>,
     idempotent: bool,
     started: Mono,
     deadline: Mono,
     rng: Rng,
-    /// Indices of the members it was sent to.
+    /// Indices of the pool members already tried.
     tried: Vec<usize>,
-    tries: u32,
-    failures: Failures,
-    /// Which try of its client's this request is.
-    serving: Attempt,
+    attempts: u32,
+    failures: FailureCounts,
+    /// The client's own attempt number for this request.
+    client_attempt: Attempt,
     last_resort_used: bool,
-    current: Option<Try>,
-    /// What the answer now on its way says of its backend.
-    judged: Outcome,
-    /// Its backend wants no other one asked, also if it breaks off.
-    is_final: bool,
-    /// Set when the client gets an answer of ours.
-    answered: Option<Answer>,
-    /// How the last try that is over ended.
-    last: Outcome,
-    /// Of the backend's answer now on its way.
+    current: Option<InFlightAttempt>,
+    /// The backend outcome implied by the response being forwarded.
+    response_outcome: Outcome,
+    /// The backend forbade retries; this holds even if its response is cut off.
+    no_retry: bool,
+    /// Set when the balancer generates the response itself.
+    local_outcome: Option<RequestOutcome>,
+    /// Outcome of the last finished attempt.
+    last_outcome: Outcome,
+    /// Status of the response being forwarded.
     status: Option<StatusCode>,
-    /// For the access log, when there is one.
-    asked: Option<Box<Asked>>,
+    /// `None` if the access log is disabled.
+    log_info: Option<Box<RequestInfo>>,
 }
 
-/// A try that did not bring what was asked for.
+/// A failed attempt.
 struct Failure {
     outcome: Outcome,
-    reason: Again,
+    reason: RetryReason,
     reached: bool,
     replayable: bool,
 }
 
 impl Balancer {
-    /// Decides by `table` until it is given another one.
+    /// Creates a balancer that routes by `table` until it is replaced.
     #[must_use]
     pub fn new(table: Table, metrics: Metrics, seed: u64) -> Balancer {
         let table = ArcSwap::from_pointee(table);
-        Balancer { table, metrics, log: None, seed, drawn: AtomicU64::new(0) }
+        Balancer { table, metrics, log: None, seed, rng_counter: AtomicU64::new(0) }
     }
 
-    /// The same, that leaves a line for each request when the configuration says so.
+    /// Attaches the access log, which is written while the configuration enables it.
     #[must_use]
-    pub fn logging_to(self, log: AccessLog) -> Balancer {
+    pub fn with_access_log(self, log: AccessLog) -> Balancer {
         Balancer { log: Some(log), ..self }
     }
 
-    /// The table requests begin with now.
+    /// The current routing table.
     #[must_use]
     pub fn table(&self) -> Arc<Table> {
         self.table.load_full()
     }
 
-    /// Requests begin with `table` from now on.
-    pub fn replace(&self, table: Table) {
+    /// Replaces the table for new requests.
+    pub fn replace_table(&self, table: Table) {
         self.table.store(Arc::new(table));
     }
 
-    /// A generator of each request's own: no lock, and a seed still replays the run.
+    /// Creates a per-request RNG: it needs no lock, and a run stays reproducible from its seed.
     fn rng(&self) -> Rng {
-        let n = self.drawn.fetch_add(1, Ordering::Relaxed);
+        let n = self.rng_counter.fetch_add(1, Ordering::Relaxed);
         Rng::new(Rng::new(self.seed ^ n).next_u64())
     }
 
-    /// The next backend and the pause before it, if the request may and can be sent again.
-    fn again(&self, held: &mut Held, failure: &Failure, now: Mono) -> Option<(Choice, Duration)> {
-        held.failures.count(failure);
+    /// Returns the next backend and the backoff, if a retry is allowed and possible.
+    fn plan_retry(
+        &self,
+        state: &mut RequestState,
+        failure: &Failure,
+        now: Mono,
+    ) -> Option<(Choice, Duration)> {
+        state.failures.count(failure);
         if !failure.replayable {
             return None;
         }
-        let harmless = held.idempotent || !failure.reached;
-        let (elapsed, left) = (now.since(held.started), held.deadline.since(now));
-        let config = held.config.clone();
-        let (policy, outcome, failed) = held.failures.retried_by(failure, &config);
-        if !policy.retries_below(held.serving) {
+        let safe_to_retry = state.idempotent || !failure.reached;
+        let (elapsed, remaining) = (now.since(state.started), state.deadline.since(now));
+        let config = state.config.clone();
+        let (policy, outcome, failure_count) = state.failures.retry_policy(failure, &config);
+        if !policy.retries_below(state.client_attempt) {
             return None;
         }
-        let next = policy.next(failed, outcome, harmless, elapsed, left, &mut held.rng);
-        let (least, cost) = match next {
+        let next = policy.next(failure_count, outcome, safe_to_retry, elapsed, remaining, &mut state.rng);
+        let (min_backoff, cost) = match next {
             retry::Next::Stop(_) => return None,
             retry::Next::Again { after, cost } | retry::Next::Elsewhere { after, cost } => (after, cost),
         };
-        let members = &held.pool.members;
-        let standing = Standing::of(members, held.config.panic_threshold, now);
-        let mut draw = |ask| pick(members, &standing, &held.tried, ask, &mut held.rng, now);
-        let mut choice = draw(Ask::Again);
-        if choice.is_none() && !failure.reached && !held.last_resort_used {
-            held.last_resort_used = true;
-            choice = draw(Ask::LastResort);
+        let members = &state.pool.members;
+        let health = PoolHealth::of(members, state.config.panic_threshold, now);
+        let mut draw = |kind| pick(members, &health, &state.tried, kind, &mut state.rng, now);
+        let mut choice = draw(AttemptKind::Retry);
+        if choice.is_none() && !failure.reached && !state.last_resort_used {
+            state.last_resort_used = true;
+            choice = draw(AttemptKind::LastResort);
         }
         let choice = choice?;
-        // Another backend has done nothing that it should be spared; the same one gets time to come back.
-        let pause = match held.tried.contains(&choice.index) {
+        // No backoff for a different backend; one that was already tried gets time to recover.
+        let backoff = match state.tried.contains(&choice.index) {
             false => Some(Duration::ZERO),
             true => {
-                match config.retry.next(held.tries, Outcome::Failed, true, elapsed, left, &mut held.rng) {
+                match config.retry.next(
+                    state.attempts,
+                    Outcome::Failed,
+                    true,
+                    elapsed,
+                    remaining,
+                    &mut state.rng,
+                ) {
                     retry::Next::Again { after, .. } | retry::Next::Elsewhere { after, .. } => {
-                        Some(after.max(least))
+                        Some(after.max(min_backoff))
                     }
                     retry::Next::Stop(_) => None,
                 }
             }
         };
-        let Some(pause) = pause else {
-            choice.give_back(now);
+        let Some(backoff) = backoff else {
+            choice.release(now);
             return None;
         };
-        if !held.pool.budget.withdraw(now, cost) {
+        if !state.pool.budget.withdraw(now, cost) {
             self.metrics.budget_exhausted.inc();
-            choice.give_back(now);
+            choice.release(now);
             return None;
         }
-        self.metrics.retry(failure.reason);
-        Some((choice, pause))
+        self.metrics.record_retry(failure.reason);
+        Some((choice, backoff))
     }
 
-    /// Ends the current try and says what that changed.
-    fn settle(&self, held: &mut Held, outcome: Outcome, refused: bool, now: Mono) {
-        let Some(current) = held.current.take() else { return };
+    /// Ends the current attempt, and logs and counts the resulting state changes.
+    fn finish_attempt(&self, state: &mut RequestState, outcome: Outcome, refused: bool, now: Mono) {
+        let Some(current) = state.current.take() else { return };
         let backend = current.addr();
-        held.last = outcome;
-        self.metrics.tried(outcome);
-        let ended = current.end(outcome, refused, now);
-        if let Some(time) = ended.ejected {
+        state.last_outcome = outcome;
+        self.metrics.record_attempt(outcome);
+        let changes = current.end(outcome, refused, now);
+        if let Some(duration) = changes.ejected {
             self.metrics.ejections.inc();
-            tracing::warn!(%backend, ?time, "backend refused a connection, left alone for a while");
+            tracing::warn!(%backend, ?duration, "backend refused a connection, ejected");
         }
-        if let Some(change) = ended.breaker {
+        if let Some(change) = changes.breaker {
             if matches!(change.to, State::Open { .. }) {
                 self.metrics.breaker_trips.inc();
             }
@@ -209,15 +221,15 @@ impl Balancer {
     }
 }
 
-/// How often a request failed, by what the balancer document retries differently.
+/// A request's failure counts, one per retry policy.
 #[derive(Debug, Clone, Copy, Default)]
-struct Failures {
+struct FailureCounts {
     connect: u32,
     timeout: u32,
     other: u32,
 }
 
-impl Failures {
+impl FailureCounts {
     fn count(&mut self, failure: &Failure) {
         match failure {
             Failure { reached: false, .. } => self.connect += 1,
@@ -226,10 +238,10 @@ impl Failures {
         }
     }
 
-    /// The policy for this kind of failure, what the failure is to it, and how often it has happened.
-    fn retried_by<'c>(self, failure: &Failure, config: &'c Config) -> (&'c retry::Policy, Outcome, u32) {
+    /// Returns the retry policy for this kind of failure, the outcome to pass to it, and the count so far.
+    fn retry_policy<'c>(self, failure: &Failure, config: &'c Config) -> (&'c retry::Policy, Outcome, u32) {
         match failure {
-            // Whether nobody listened or nobody answered in time: no connection, and nothing was sent.
+            // Refused or timed out while connecting: either way nothing was sent.
             Failure { reached: false, .. } => (&config.retry_connect, Outcome::Unreachable, self.connect),
             Failure { outcome: Outcome::Timeout, .. } => {
                 (&config.retry_timeout, Outcome::Timeout, self.timeout)
@@ -239,9 +251,9 @@ impl Failures {
     }
 }
 
-impl Held {
-    fn send(&mut self, choice: Choice, now: Mono) -> Target {
-        self.tries += 1;
+impl RequestState {
+    fn start_attempt(&mut self, choice: Choice, now: Mono) -> Target {
+        self.attempts += 1;
         self.tried.push(choice.index);
         let backend = &self.pool.members[choice.index];
         self.current = Some(backend.begin(choice.permit, now));
@@ -250,160 +262,185 @@ impl Held {
             addr: backend.addr(),
             connect: config.connect_timeout,
             respond: config.retry_timeout.timeout(1 + self.failures.timeout, config.try_timeout),
-            // Also for what must not happen twice: while no connection was made, it has not happened once.
+            // Also for non-idempotent requests, which can be retried after a connection failure.
             keep_body: [&config.retry, &config.retry_connect, &config.retry_timeout]
                 .iter()
-                .any(|policy| policy.attempts > 1 && policy.retries_below(self.serving)),
+                .any(|policy| policy.attempts > 1 && policy.retries_below(self.client_attempt)),
         }
     }
 }
 
 impl Exchange for Balancer {
-    type Held = Held;
+    type Held = RequestState;
 
     fn priority(&self, head: &Head<'_>) -> Priority {
         let table = self.table.load();
-        table.route(head.host, head.path).map_or(Priority::P0, |routed| routed.gate.priority)
+        table.route(head.host, head.path).map_or(Priority::P0, |route| route.admission.priority)
     }
 
-    fn on_head(&self, head: &Head<'_>, now: Mono, _: &mut Out) -> Next<Held> {
+    fn on_head(&self, head: &Head<'_>, now: Mono, _: &mut InlineResponse) -> Next<RequestState> {
         let table = self.table.load();
         if head.method == Method::TRACE {
-            return self.refuse(Answer::Refused, AccessLog::asked(&table.config, head, None));
+            return self.reject(RequestOutcome::Refused, AccessLog::capture(&table.config, head, None));
         }
-        let Some(routed) = table.route(head.host, head.path) else {
-            return self.refuse(Answer::NoRoute, AccessLog::asked(&table.config, head, None));
+        let Some(route) = table.route(head.host, head.path) else {
+            return self.reject(RequestOutcome::NoRoute, AccessLog::capture(&table.config, head, None));
         };
-        let asked = AccessLog::asked(&table.config, head, Some(routed));
-        let places = match routed.gate.pass(head, now) {
-            Ok(places) => places,
-            Err(closed) => return self.shut(closed, asked, now),
+        let log_info = AccessLog::capture(&table.config, head, Some(route));
+        let permits = match route.admission.admit(head, now) {
+            Ok(permits) => permits,
+            Err(rejection) => return self.reject_by_limit(rejection, log_info, now),
         };
-        let pool = &routed.pool;
+        let pool = &route.pool;
         let mut rng = self.rng();
-        let standing = Standing::of(&pool.members, table.config.panic_threshold, now);
-        let choice = pick(&pool.members, &standing, &[], Ask::First, &mut rng, now);
-        let Some(choice) = choice else { return self.refuse(Answer::NoBackends, asked) };
+        let health = PoolHealth::of(&pool.members, table.config.panic_threshold, now);
+        let choice = pick(&pool.members, &health, &[], AttemptKind::First, &mut rng, now);
+        let Some(choice) = choice else { return self.reject(RequestOutcome::NoBackends, log_info) };
         pool.budget.deposit(now);
-        let mut held = Held {
+        let mut state = RequestState {
             config: table.config.clone(),
             pool: pool.clone(),
-            _places: places,
+            _permits: permits,
             idempotent: is_idempotent(head.method, head.headers),
             started: now,
             deadline: head.deadline,
             rng,
             tried: Vec::with_capacity(1),
-            tries: 0,
-            failures: Failures::default(),
-            serving: head.attempt,
+            attempts: 0,
+            failures: FailureCounts::default(),
+            client_attempt: head.attempt,
             last_resort_used: false,
             current: None,
-            judged: Outcome::Success,
-            is_final: false,
-            answered: None,
-            last: Outcome::Abandoned,
+            response_outcome: Outcome::Success,
+            no_retry: false,
+            local_outcome: None,
+            last_outcome: Outcome::Abandoned,
             status: None,
-            asked,
+            log_info,
         };
-        let target = held.send(choice, now);
-        Next::Forward(target, held)
+        let target = state.start_attempt(choice, now);
+        Next::Forward(target, state)
     }
 
-    fn on_upstream(&self, held: &mut Held, event: Upstream<'_>, now: Mono) -> Step {
+    fn on_upstream(&self, state: &mut RequestState, event: Upstream<'_>, now: Mono) -> Step {
         match event {
             Upstream::Head { status, headers, replayable } => {
-                if let Some(current) = &held.current {
+                if let Some(current) = &state.current {
                     self.metrics.upstream_seconds.observe(now.since(current.started()).as_secs_f64());
                 }
-                held.judged = judge(status, headers);
-                held.is_final = headers.contains_key(NO_RETRY);
-                let replayable = replayable && !held.is_final && matches!(status.as_u16(), 502..=504);
-                let (outcome, reason) = (held.judged, Again::Status);
+                state.response_outcome = classify_response(status, headers);
+                state.no_retry = headers.contains_key(NO_RETRY);
+                let replayable = replayable && !state.no_retry && matches!(status.as_u16(), 502..=504);
+                let (outcome, reason) = (state.response_outcome, RetryReason::Status);
                 let failure = Failure { outcome, reason, reached: true, replayable };
-                match self.again(held, &failure, now) {
-                    Some((choice, pause)) => {
-                        self.settle(held, outcome, false, now);
-                        Step::Retry(held.send(choice, now), pause)
+                match self.plan_retry(state, &failure, now) {
+                    Some((choice, backoff)) => {
+                        self.finish_attempt(state, outcome, false, now);
+                        Step::Retry(state.start_attempt(choice, now), backoff)
                     }
-                    // The backend's own words are better than ours. The try ends with the answer's last byte.
+                    // Prefer the backend's response to a generated error. The attempt ends with the last byte
+                    // of the body.
                     None => {
-                        held.status = Some(status);
+                        state.status = Some(status);
                         Step::Go
                     }
                 }
             }
             Upstream::Failed { outcome, reached, replayable } => {
                 let reason = match (outcome, reached) {
-                    (_, false) => Again::Connect,
-                    (Outcome::Timeout, true) => Again::Timeout,
-                    (_, true) => Again::Broken,
+                    (_, false) => RetryReason::Connect,
+                    (Outcome::Timeout, true) => RetryReason::Timeout,
+                    (_, true) => RetryReason::Broken,
                 };
-                held.status = None;
+                state.status = None;
                 let refused = !reached && outcome == Outcome::Unreachable;
-                self.settle(held, outcome, refused, now);
-                let replayable = replayable && !held.is_final;
+                self.finish_attempt(state, outcome, refused, now);
+                let replayable = replayable && !state.no_retry;
                 let failure = Failure { outcome, reason, reached, replayable };
-                match self.again(held, &failure, now) {
-                    Some((choice, pause)) => Step::Retry(held.send(choice, now), pause),
+                match self.plan_retry(state, &failure, now) {
+                    Some((choice, backoff)) => Step::Retry(state.start_attempt(choice, now), backoff),
                     None => {
-                        let answer = match outcome {
-                            Outcome::Timeout => Answer::UpstreamTimeout,
-                            _ => Answer::BadGateway,
+                        let result = match outcome {
+                            Outcome::Timeout => RequestOutcome::UpstreamTimeout,
+                            _ => RequestOutcome::BadGateway,
                         };
-                        held.answered = Some(answer);
-                        Step::Give(problem(answer))
+                        state.local_outcome = Some(result);
+                        Step::Give(problem(result))
                     }
                 }
             }
         }
     }
 
-    fn on_end(&self, mut held: Held, how: Finish, now: Mono) {
-        let (outcome, answer) = match how {
-            Finish::Done(status) if status.is_server_error() => (held.judged, Answer::Failed),
-            Finish::Done(_) => (held.judged, Answer::Passed),
-            Finish::Broken => (Outcome::Unreachable, Answer::Broken),
-            Finish::Abandoned => (Outcome::Abandoned, Answer::Abandoned),
+    fn on_end(&self, mut state: RequestState, finish: Finish, now: Mono) {
+        let (outcome, result) = match finish {
+            Finish::Done(status) if status.is_server_error() => {
+                (state.response_outcome, RequestOutcome::Failed)
+            }
+            Finish::Done(_) => (state.response_outcome, RequestOutcome::Passed),
+            Finish::Broken => (Outcome::Unreachable, RequestOutcome::Broken),
+            Finish::Abandoned => (Outcome::Abandoned, RequestOutcome::Abandoned),
         };
-        self.settle(&mut held, outcome, false, now);
-        self.metrics.request(held.answered.unwrap_or(answer));
-        if let (Some(log), Some(asked)) = (&self.log, held.asked.take()) {
-            let status = held.answered.map(|answer| problem(answer).status).or(held.status);
-            let (outcome, took) = (Some(held.last), now.since(held.started));
-            let backend = held.tried.last().map(|index| &*held.pool.members[*index]);
-            log.ended(*asked, &Ended { status, outcome, tries: held.tries, took }, backend);
+        self.finish_attempt(&mut state, outcome, false, now);
+        self.metrics.record_request(state.local_outcome.unwrap_or(result));
+        if let (Some(log), Some(log_info)) = (&self.log, state.log_info.take()) {
+            let status = state.local_outcome.map(|result| problem(result).status).or(state.status);
+            let (outcome, latency) = (Some(state.last_outcome), now.since(state.started));
+            let backend = state.tried.last().map(|index| &*state.pool.members[*index]);
+            log.record(
+                *log_info,
+                &Completion { status, outcome, attempts: state.attempts, latency },
+                backend,
+            );
         }
     }
 }
 
 impl Balancer {
-    fn refuse(&self, answer: Answer, asked: Option<Box<Asked>>) -> Next<Held> {
-        self.refuse_with(answer, problem(answer), asked)
+    fn reject(&self, result: RequestOutcome, log_info: Option<Box<RequestInfo>>) -> Next<RequestState> {
+        self.reject_with(result, problem(result), log_info)
     }
 
-    fn shut(&self, closed: Closed, asked: Option<Box<Asked>>, now: Mono) -> Next<Held> {
-        let (answer, problem) = match closed {
-            Closed::Limited(at) => {
-                (Answer::RateLimited, problem(Answer::RateLimited).retry_in(at.since(now)))
-            }
-            Closed::Full => (Answer::RouteFull, problem(Answer::RouteFull).retry_after(RETRY_AFTER_SECONDS)),
+    fn reject_by_limit(
+        &self,
+        rejection: RouteRejection,
+        log_info: Option<Box<RequestInfo>>,
+        now: Mono,
+    ) -> Next<RequestState> {
+        let (result, problem) = match rejection {
+            RouteRejection::RateLimited(retry_at) => (
+                RequestOutcome::RateLimited,
+                problem(RequestOutcome::RateLimited).retry_in(retry_at.since(now)),
+            ),
+            RouteRejection::Full => (
+                RequestOutcome::RouteFull,
+                problem(RequestOutcome::RouteFull).retry_after(RETRY_AFTER_SECONDS),
+            ),
         };
-        self.refuse_with(answer, problem, asked)
+        self.reject_with(result, problem, log_info)
     }
 
-    fn refuse_with(&self, answer: Answer, problem: Problem, asked: Option<Box<Asked>>) -> Next<Held> {
-        self.metrics.request(answer);
-        if let (Some(log), Some(asked)) = (&self.log, asked) {
+    fn reject_with(
+        &self,
+        result: RequestOutcome,
+        problem: Problem,
+        log_info: Option<Box<RequestInfo>>,
+    ) -> Next<RequestState> {
+        self.metrics.record_request(result);
+        if let (Some(log), Some(log_info)) = (&self.log, log_info) {
             let status = Some(problem.status);
-            log.ended(*asked, &Ended { status, outcome: None, tries: 0, took: Duration::ZERO }, None);
+            log.record(
+                *log_info,
+                &Completion { status, outcome: None, attempts: 0, latency: Duration::ZERO },
+                None,
+            );
         }
         Next::Refuse(problem)
     }
 }
 
-/// What an answer says of the backend that gave it.
-fn judge(status: StatusCode, headers: &HeaderMap) -> Outcome {
+/// Classifies a response as an outcome for the backend.
+fn classify_response(status: StatusCode, headers: &HeaderMap) -> Outcome {
     match status {
         StatusCode::SERVICE_UNAVAILABLE if headers.contains_key(RETRY_AFTER) => Outcome::Overloaded,
         _ if status.is_server_error() => Outcome::Failed,
@@ -411,7 +448,7 @@ fn judge(status: StatusCode, headers: &HeaderMap) -> Outcome {
     }
 }
 
-/// Whether a request may happen twice.
+/// Whether a request is safe to repeat.
 pub(crate) fn is_idempotent(method: &Method, headers: &HeaderMap) -> bool {
     match *method {
         Method::GET | Method::HEAD | Method::OPTIONS | Method::PUT | Method::DELETE => true,
@@ -420,31 +457,37 @@ pub(crate) fn is_idempotent(method: &Method, headers: &HeaderMap) -> bool {
     }
 }
 
-/// The client's answer when no backend's will do.
-fn problem(answer: Answer) -> Problem {
-    let (status, code, message) = match answer {
-        Answer::NoRoute => (StatusCode::NOT_FOUND, "no_route", "no route for this host and path"),
-        Answer::Refused => (StatusCode::METHOD_NOT_ALLOWED, "method_not_allowed", "TRACE is not forwarded"),
-        Answer::NoBackends => {
-            let message = "no backend is there to answer; try again shortly";
+/// Builds the error response when there is no backend response to forward.
+fn problem(result: RequestOutcome) -> Problem {
+    let (status, code, message) = match result {
+        RequestOutcome::NoRoute => (StatusCode::NOT_FOUND, "no_route", "no route for this host and path"),
+        RequestOutcome::Refused => {
+            (StatusCode::METHOD_NOT_ALLOWED, "method_not_allowed", "TRACE is not forwarded")
+        }
+        RequestOutcome::NoBackends => {
+            let message = "no backend is available; retry shortly";
             return Problem::new(StatusCode::SERVICE_UNAVAILABLE, "no_backends", message)
                 .retry_after(RETRY_AFTER_SECONDS);
         }
-        Answer::RateLimited => (
+        RequestOutcome::RateLimited => (
             StatusCode::TOO_MANY_REQUESTS,
             "rate_limited",
-            "this client makes too many requests; try again after the time in Retry-After",
+            "rate limit exceeded; retry after the time in Retry-After",
         ),
-        Answer::RouteFull => (
+        RequestOutcome::RouteFull => (
             StatusCode::SERVICE_UNAVAILABLE,
             "route_full",
-            "as many requests as this route may have are in flight; try again shortly",
+            "too many requests in flight on this route; retry shortly",
         ),
-        Answer::UpstreamTimeout => {
-            (StatusCode::GATEWAY_TIMEOUT, "upstream_timeout", "no backend answered in time")
+        RequestOutcome::UpstreamTimeout => {
+            (StatusCode::GATEWAY_TIMEOUT, "upstream_timeout", "no backend responded in time")
         }
-        Answer::BadGateway | Answer::Passed | Answer::Failed | Answer::Broken | Answer::Abandoned => {
-            (StatusCode::BAD_GATEWAY, "bad_gateway", "no backend could be reached, or it broke off")
+        RequestOutcome::BadGateway
+        | RequestOutcome::Passed
+        | RequestOutcome::Failed
+        | RequestOutcome::Broken
+        | RequestOutcome::Abandoned => {
+            (StatusCode::BAD_GATEWAY, "bad_gateway", "no backend was reachable, or the connection broke")
         }
     };
     Problem::new(status, code, message)

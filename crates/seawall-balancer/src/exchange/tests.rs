@@ -1,4 +1,4 @@
-//! The decisions as tables, without a socket and without a clock.
+//! Table-driven tests of routing and retry decisions, without sockets or a clock.
 
 use std::net::SocketAddr;
 
@@ -10,7 +10,7 @@ use seawall_policy::retry::Attempt;
 
 use super::*;
 use crate::config::Route;
-use crate::table::Known;
+use crate::table::TableBuilder;
 
 const NOW: Mono = Mono(1_000_000_000);
 const DEADLINE: Mono = Mono(11_000_000_000);
@@ -24,7 +24,7 @@ fn after(ms: u64) -> Mono {
 }
 
 /// A balancer for `one.test`, whose backends 1 to `n` are all up.
-fn balancer_with(n: u16, change: impl FnOnce(&mut Config)) -> (Balancer, Scope) {
+fn balancer_with(n: u16, configure: impl FnOnce(&mut Config)) -> (Balancer, Scope) {
     let route = |host: &str, backends: Vec<SocketAddr>| Route {
         host: host.to_owned(),
         service: backends.is_empty().then(|| "nobody".to_owned()),
@@ -33,11 +33,11 @@ fn balancer_with(n: u16, change: impl FnOnce(&mut Config)) -> (Balancer, Scope) 
     };
     let routes = vec![route("one.test", (1..=n).map(addr).collect()), route("empty.test", Vec::new())];
     let mut config = Config { route: routes, ..Config::default() };
-    change(&mut config);
+    configure(&mut config);
     assert_eq!(config.check(), [] as [&str; 0]);
-    let table = Known::new().table(&Arc::new(config), NOW);
+    let table = TableBuilder::new().build(&Arc::new(config), NOW);
     for backend in &table.pools[0].members {
-        backend.checked(&probe::Policy::fast(), Ok(()));
+        backend.record_check(&probe::Policy::fast(), Ok(()));
     }
     let scope = Scope::new("balancer");
     (Balancer::new(table, Metrics::new(&scope), 7), scope)
@@ -47,30 +47,30 @@ fn balancer(n: u16) -> (Balancer, Scope) {
     balancer_with(n, |_| {})
 }
 
-/// What becomes of one try.
+/// The scripted result of one attempt.
 #[derive(Debug, Clone, Copy)]
-enum Met {
+enum Scripted {
     Status(u16),
     /// A status, with one header.
-    With(u16, &'static str),
-    /// No connection.
+    WithHeader(u16, &'static str),
+    /// Connection refused.
     Refused,
-    /// No connection in time.
-    NoConnection,
-    /// The connection broke before an answer.
-    Broke,
-    /// No answer in time.
-    Late,
+    /// Connecting timed out.
+    ConnectTimeout,
+    /// The connection broke before a response.
+    Broken,
+    /// The response timed out.
+    TimedOut,
 }
 
-/// What the client gets: a backend's status, or the code of ours.
+/// What the client receives: a backend's status, or the balancer's own error code.
 #[derive(Debug, PartialEq)]
-enum Got {
+enum Reply {
     Status(u16),
     Problem(u16, &'static str),
 }
 
-struct Call {
+struct TestRequest {
     method: Method,
     host: &'static str,
     headers: HeaderMap,
@@ -78,28 +78,28 @@ struct Call {
     attempt: Attempt,
 }
 
-impl Call {
-    fn of(method: Method) -> Call {
+impl TestRequest {
+    fn new(method: Method) -> TestRequest {
         let (host, headers) = ("one.test", HeaderMap::new());
-        Call { method, host, headers, replayable: true, attempt: Attempt::FIRST }
+        TestRequest { method, host, headers, replayable: true, attempt: Attempt::FIRST }
     }
 
-    fn get() -> Call {
-        Call::of(Method::GET)
+    fn get() -> TestRequest {
+        TestRequest::new(Method::GET)
     }
 
-    fn keyed(method: Method) -> Call {
-        let mut call = Call::of(method);
-        call.headers.insert(IDEMPOTENCY_KEY, HeaderValue::from_static("k"));
-        call
+    fn keyed(method: Method) -> TestRequest {
+        let mut request = TestRequest::new(method);
+        request.headers.insert(IDEMPOTENCY_KEY, HeaderValue::from_static("k"));
+        request
     }
 
-    /// The second try of somebody above.
-    fn retry() -> Call {
-        Call { attempt: Attempt::FIRST.next(), ..Call::get() }
+    /// A request that is already the caller's second attempt.
+    fn retry() -> TestRequest {
+        TestRequest { attempt: Attempt::FIRST.next(), ..TestRequest::get() }
     }
 
-    fn begin(&self, b: &Balancer, now: Mono) -> Next<Held> {
+    fn begin(&self, b: &Balancer, now: Mono) -> Next<RequestState> {
         let head = Head {
             method: &self.method,
             path: "/x",
@@ -110,63 +110,65 @@ impl Call {
             attempt: self.attempt,
             deadline: DEADLINE,
         };
-        b.on_head(&head, now, &mut Out::default())
+        b.on_head(&head, now, &mut InlineResponse::default())
     }
 
-    /// Runs it to its end against what each try meets; returns the answer and the backends asked in turn.
-    fn run(&self, b: &Balancer, met: &[Met]) -> (Got, Vec<u16>) {
-        let mut met = met.iter();
-        self.run_by(b, |_| *met.next().expect("one try more than expected"))
+    /// Runs the request against the scripted results. Returns the response and the ports tried, in order.
+    fn run(&self, b: &Balancer, script: &[Scripted]) -> (Reply, Vec<u16>) {
+        let mut script = script.iter();
+        self.run_with(b, |_| *script.next().expect("more attempts than scripted"))
     }
 
-    fn run_by(&self, b: &Balancer, mut meets: impl FnMut(u16) -> Met) -> (Got, Vec<u16>) {
-        let (mut target, mut held) = match self.begin(b, NOW) {
-            Next::Forward(target, held) => (target, held),
-            Next::Refuse(p) => return (Got::Problem(p.status.as_u16(), p.code), Vec::new()),
-            Next::Replied | Next::General | Next::Upgrade(_) => panic!("neither forwarded nor refused"),
+    fn run_with(&self, b: &Balancer, mut respond: impl FnMut(u16) -> Scripted) -> (Reply, Vec<u16>) {
+        let (mut target, mut state) = match self.begin(b, NOW) {
+            Next::Forward(target, state) => (target, state),
+            Next::Refuse(p) => return (Reply::Problem(p.status.as_u16(), p.code), Vec::new()),
+            Next::Replied | Next::General | Next::Upgrade(_) => panic!("neither forwarded nor rejected"),
         };
-        let mut asked = Vec::new();
+        let mut tried = Vec::new();
         loop {
-            asked.push(target.addr.port());
-            let met = meets(target.addr.port());
-            let (step, status) = self.step(b, &mut held, met);
+            tried.push(target.addr.port());
+            let scripted = respond(target.addr.port());
+            let (step, status) = self.step(b, &mut state, scripted);
             match step {
                 Step::Go => {
-                    let status = status.expect("an answer to pass on");
-                    b.on_end(held, Finish::Done(status), NOW);
-                    return (Got::Status(status.as_u16()), asked);
+                    let status = status.expect("a response to forward");
+                    b.on_end(state, Finish::Done(status), NOW);
+                    return (Reply::Status(status.as_u16()), tried);
                 }
                 Step::Retry(next, _) => target = next,
                 Step::Give(p) => {
-                    b.on_end(held, Finish::Abandoned, NOW);
-                    return (Got::Problem(p.status.as_u16(), p.code), asked);
+                    b.on_end(state, Finish::Abandoned, NOW);
+                    return (Reply::Problem(p.status.as_u16(), p.code), tried);
                 }
             }
         }
     }
 
-    fn step(&self, b: &Balancer, held: &mut Held, met: Met) -> (Step, Option<StatusCode>) {
+    fn step(&self, b: &Balancer, state: &mut RequestState, scripted: Scripted) -> (Step, Option<StatusCode>) {
         let mut headers = HeaderMap::new();
         let replayable = self.replayable;
         let failed = |outcome, reached| Upstream::Failed { outcome, reached, replayable };
-        let mut answer = None;
-        let mut with = |status: u16| {
+        let mut response_status = None;
+        let mut record_status = |status: u16| {
             let status = StatusCode::from_u16(status).unwrap();
-            answer = Some(status);
+            response_status = Some(status);
             status
         };
-        let event = match met {
-            Met::Status(status) => Upstream::Head { status: with(status), headers: &headers, replayable },
-            Met::With(status, header) => {
-                headers.insert(header, HeaderValue::from_static("1"));
-                Upstream::Head { status: with(status), headers: &headers, replayable }
+        let event = match scripted {
+            Scripted::Status(status) => {
+                Upstream::Head { status: record_status(status), headers: &headers, replayable }
             }
-            Met::Refused => failed(Outcome::Unreachable, false),
-            Met::NoConnection => failed(Outcome::Timeout, false),
-            Met::Broke => failed(Outcome::Unreachable, true),
-            Met::Late => failed(Outcome::Timeout, true),
+            Scripted::WithHeader(status, header) => {
+                headers.insert(header, HeaderValue::from_static("1"));
+                Upstream::Head { status: record_status(status), headers: &headers, replayable }
+            }
+            Scripted::Refused => failed(Outcome::Unreachable, false),
+            Scripted::ConnectTimeout => failed(Outcome::Timeout, false),
+            Scripted::Broken => failed(Outcome::Unreachable, true),
+            Scripted::TimedOut => failed(Outcome::Timeout, true),
         };
-        (b.on_upstream(held, event, NOW), answer)
+        (b.on_upstream(state, event, NOW), response_status)
     }
 }
 
@@ -175,182 +177,210 @@ fn in_flight(b: &Balancer) -> usize {
 }
 
 #[test]
-fn what_the_client_gets_and_how_many_backends_were_asked() {
-    use Got::{Problem, Status};
-    use Met::{Broke, Late, NoConnection, Refused, With};
-    let post = || Call::of(Method::POST);
-    let once = || Call { replayable: false, ..Call::get() };
-    let ok = Met::Status(200);
-    let s = Met::Status;
-    for (n, call, met, got, asked) in [
-        (3, Call::get(), &[ok][..], Status(200), 1),
-        // A refusal that is the client's own is an answer like any other.
-        (3, Call::get(), &[s(404)], Status(404), 1),
-        (3, Call::get(), &[s(429)], Status(429), 1),
-        (3, Call::get(), &[s(500)], Status(500), 1),
-        // Repeated on another backend.
-        (3, Call::get(), &[s(502), ok], Status(200), 2),
-        (3, Call::get(), &[s(503), s(504), ok], Status(200), 3),
-        (3, Call::get(), &[With(503, "retry-after"), ok], Status(200), 2),
-        (3, Call::get(), &[Refused, ok], Status(200), 2),
-        (3, Call::get(), &[NoConnection, ok], Status(200), 2),
-        (3, Call::get(), &[Broke, ok], Status(200), 2),
-        (3, Call::get(), &[Late, ok], Status(200), 2),
-        (3, Call::of(Method::HEAD), &[Broke, ok], Status(200), 2),
-        (3, Call::of(Method::OPTIONS), &[Broke, ok], Status(200), 2),
-        (3, Call::of(Method::PUT), &[Broke, ok], Status(200), 2),
-        (3, Call::of(Method::DELETE), &[Broke, ok], Status(200), 2),
-        (3, Call::keyed(Method::POST), &[Broke, ok], Status(200), 2),
-        (3, Call::keyed(Method::PATCH), &[s(503), ok], Status(200), 2),
-        // Without a key a POST may happen once; a connection that was never made is no time at all.
-        (3, post(), &[Broke], Problem(502, "bad_gateway"), 1),
-        (3, post(), &[Late], Problem(504, "upstream_timeout"), 1),
+fn response_and_attempt_count_by_failure_sequence() {
+    use Reply::{Problem, Status};
+    use Scripted::{Broken, ConnectTimeout, Refused, TimedOut, WithHeader};
+    let post = || TestRequest::new(Method::POST);
+    let unreplayable = || TestRequest { replayable: false, ..TestRequest::get() };
+    let ok = Scripted::Status(200);
+    let s = Scripted::Status;
+    for (n, request, script, expected, attempts) in [
+        (3, TestRequest::get(), &[ok][..], Status(200), 1),
+        // A 4xx or 500 is forwarded without a retry.
+        (3, TestRequest::get(), &[s(404)], Status(404), 1),
+        (3, TestRequest::get(), &[s(429)], Status(429), 1),
+        (3, TestRequest::get(), &[s(500)], Status(500), 1),
+        // Retried on another backend.
+        (3, TestRequest::get(), &[s(502), ok], Status(200), 2),
+        (3, TestRequest::get(), &[s(503), s(504), ok], Status(200), 3),
+        (3, TestRequest::get(), &[WithHeader(503, "retry-after"), ok], Status(200), 2),
+        (3, TestRequest::get(), &[Refused, ok], Status(200), 2),
+        (3, TestRequest::get(), &[ConnectTimeout, ok], Status(200), 2),
+        (3, TestRequest::get(), &[Broken, ok], Status(200), 2),
+        (3, TestRequest::get(), &[TimedOut, ok], Status(200), 2),
+        (3, TestRequest::new(Method::HEAD), &[Broken, ok], Status(200), 2),
+        (3, TestRequest::new(Method::OPTIONS), &[Broken, ok], Status(200), 2),
+        (3, TestRequest::new(Method::PUT), &[Broken, ok], Status(200), 2),
+        (3, TestRequest::new(Method::DELETE), &[Broken, ok], Status(200), 2),
+        (3, TestRequest::keyed(Method::POST), &[Broken, ok], Status(200), 2),
+        (3, TestRequest::keyed(Method::PATCH), &[s(503), ok], Status(200), 2),
+        // A POST without a key is retried only if no connection was established.
+        (3, post(), &[Broken], Problem(502, "bad_gateway"), 1),
+        (3, post(), &[TimedOut], Problem(504, "upstream_timeout"), 1),
         (3, post(), &[s(503)], Status(503), 1),
         (3, post(), &[Refused, ok], Status(200), 2),
-        (3, post(), &[NoConnection, Broke], Problem(502, "bad_gateway"), 2),
-        (3, Call::of(Method::from_bytes(b"BREW").unwrap()), &[Broke], Problem(502, "bad_gateway"), 1),
-        // A body that is gone cannot be sent again.
-        (3, once(), &[Broke], Problem(502, "bad_gateway"), 1),
-        (3, once(), &[Refused], Problem(502, "bad_gateway"), 1),
-        (3, once(), &[s(503)], Status(503), 1),
-        // The backend knows better.
-        (3, Call::get(), &[With(503, NO_RETRY)], Status(503), 1),
-        // Three retries of a connection, two of a bad answer, one of none; each kind counts for itself.
-        (9, Call::get(), &[Refused, Refused, Refused, Refused], Problem(502, "bad_gateway"), 4),
-        (9, Call::get(), &[s(502), s(503), s(504)], Status(504), 3),
-        (9, Call::get(), &[Late, Late], Problem(504, "upstream_timeout"), 2),
-        (9, Call::get(), &[Refused, Late, s(503), Refused, s(503), ok], Status(200), 6),
-        // The last failure decides, and a backend's own words are better than ours.
-        (9, Call::get(), &[Broke, Late, s(503), s(503)], Status(503), 4),
-        (9, Call::get(), &[s(503), s(503), Broke], Problem(502, "bad_gateway"), 3),
-        (9, Call::get(), &[Refused, Late, Late], Problem(504, "upstream_timeout"), 3),
-        (9, Call::get(), &[Refused, Refused, Refused, NoConnection], Problem(504, "upstream_timeout"), 4),
-        // Somebody above retries already.
-        (9, Call::retry(), &[Broke], Problem(502, "bad_gateway"), 1),
-        (9, Call::retry(), &[Refused], Problem(502, "bad_gateway"), 1),
-        (9, Call::retry(), &[s(503)], Status(503), 1),
-        // Nobody is asked twice, except when no connection was made: then once more, anybody.
-        (1, Call::get(), &[Broke], Problem(502, "bad_gateway"), 1),
-        (1, Call::get(), &[s(503)], Status(503), 1),
-        (2, Call::get(), &[Broke, Broke], Problem(502, "bad_gateway"), 2),
-        (1, Call::get(), &[Refused, ok], Status(200), 2),
-        (1, Call::get(), &[Refused, Refused], Problem(502, "bad_gateway"), 2),
-        (2, Call::get(), &[Refused, Refused, ok], Status(200), 3),
+        (3, post(), &[ConnectTimeout, Broken], Problem(502, "bad_gateway"), 2),
+        (
+            3,
+            TestRequest::new(Method::from_bytes(b"BREW").unwrap()),
+            &[Broken],
+            Problem(502, "bad_gateway"),
+            1,
+        ),
+        // A body that was not buffered cannot be replayed.
+        (3, unreplayable(), &[Broken], Problem(502, "bad_gateway"), 1),
+        (3, unreplayable(), &[Refused], Problem(502, "bad_gateway"), 1),
+        (3, unreplayable(), &[s(503)], Status(503), 1),
+        // The backend forbids retries.
+        (3, TestRequest::get(), &[WithHeader(503, NO_RETRY)], Status(503), 1),
+        // Three retries for connection failures, two for bad responses, one for timeouts, each counted
+        // separately.
+        (9, TestRequest::get(), &[Refused, Refused, Refused, Refused], Problem(502, "bad_gateway"), 4),
+        (9, TestRequest::get(), &[s(502), s(503), s(504)], Status(504), 3),
+        (9, TestRequest::get(), &[TimedOut, TimedOut], Problem(504, "upstream_timeout"), 2),
+        (9, TestRequest::get(), &[Refused, TimedOut, s(503), Refused, s(503), ok], Status(200), 6),
+        // The last failure decides, and a backend's response is preferred to a generated error.
+        (9, TestRequest::get(), &[Broken, TimedOut, s(503), s(503)], Status(503), 4),
+        (9, TestRequest::get(), &[s(503), s(503), Broken], Problem(502, "bad_gateway"), 3),
+        (9, TestRequest::get(), &[Refused, TimedOut, TimedOut], Problem(504, "upstream_timeout"), 3),
+        (
+            9,
+            TestRequest::get(),
+            &[Refused, Refused, Refused, ConnectTimeout],
+            Problem(504, "upstream_timeout"),
+            4,
+        ),
+        // The caller already retries.
+        (9, TestRequest::retry(), &[Broken], Problem(502, "bad_gateway"), 1),
+        (9, TestRequest::retry(), &[Refused], Problem(502, "bad_gateway"), 1),
+        (9, TestRequest::retry(), &[s(503)], Status(503), 1),
+        // No backend is tried twice, except for one last attempt after connection failures.
+        (1, TestRequest::get(), &[Broken], Problem(502, "bad_gateway"), 1),
+        (1, TestRequest::get(), &[s(503)], Status(503), 1),
+        (2, TestRequest::get(), &[Broken, Broken], Problem(502, "bad_gateway"), 2),
+        (1, TestRequest::get(), &[Refused, ok], Status(200), 2),
+        (1, TestRequest::get(), &[Refused, Refused], Problem(502, "bad_gateway"), 2),
+        (2, TestRequest::get(), &[Refused, Refused, ok], Status(200), 3),
         (2, post(), &[Refused, Refused, ok], Status(200), 3),
     ] {
         let (b, _) = balancer(n);
-        let what = format!("{} of {n} meets {met:?}", call.method);
-        let (answer, backends) = call.run(&b, met);
-        assert_eq!((answer, backends.len()), (got, asked), "{what}");
-        assert_eq!(in_flight(&b), 0, "{what}");
+        let case = format!("{} with {n} backends and script {script:?}", request.method);
+        let (actual, backends) = request.run(&b, script);
+        assert_eq!((actual, backends.len()), (expected, attempts), "{case}");
+        assert_eq!(in_flight(&b), 0, "{case}");
         let mut distinct = backends.clone();
         distinct.sort_unstable();
         distinct.dedup();
-        assert_eq!(distinct.len(), asked.min(usize::from(n)), "{what}: {backends:?}");
+        assert_eq!(distinct.len(), attempts.min(usize::from(n)), "{case}: {backends:?}");
     }
 }
 
 #[test]
-fn what_is_refused_without_asking_anybody() {
+fn unroutable_requests_are_rejected_without_an_attempt() {
     let (b, scope) = balancer(1);
-    for (call, got) in [
-        (Call { host: "two.test", ..Call::get() }, Got::Problem(404, "no_route")),
-        (Call { host: "", ..Call::get() }, Got::Problem(404, "no_route")),
-        (Call { host: "empty.test", ..Call::get() }, Got::Problem(503, "no_backends")),
-        (Call::of(Method::TRACE), Got::Problem(405, "method_not_allowed")),
+    for (request, expected) in [
+        (TestRequest { host: "two.test", ..TestRequest::get() }, Reply::Problem(404, "no_route")),
+        (TestRequest { host: "", ..TestRequest::get() }, Reply::Problem(404, "no_route")),
+        (TestRequest { host: "empty.test", ..TestRequest::get() }, Reply::Problem(503, "no_backends")),
+        (TestRequest::new(Method::TRACE), Reply::Problem(405, "method_not_allowed")),
     ] {
-        assert_eq!(call.run(&b, &[]), (got, Vec::new()));
+        assert_eq!(request.run(&b, &[]), (expected, Vec::new()));
     }
-    assert_eq!(problem(Answer::NoBackends).retry_after, Some(1));
+    assert_eq!(problem(RequestOutcome::NoBackends).retry_after, Some(1));
     let text = scope.encode();
     assert!(text.contains("seawall_balancer_requests_total{outcome=\"NoRoute\"} 2"), "{text}");
 }
 
 #[test]
-fn a_host_is_matched_without_regard_to_case() {
+fn host_matching_is_case_insensitive() {
     let (b, _) = balancer(1);
-    assert_eq!(Call { host: "ONE.Test", ..Call::get() }.run(&b, &[Met::Status(200)]).0, Got::Status(200));
+    assert_eq!(
+        TestRequest { host: "ONE.Test", ..TestRequest::get() }.run(&b, &[Scripted::Status(200)]).0,
+        Reply::Status(200)
+    );
 }
 
 #[test]
-fn another_backend_is_asked_at_once_and_the_same_one_after_a_pause() {
+fn backoff_applies_only_when_retrying_same_backend() {
     let (b, _) = balancer_with(2, |c| c.retry.jitter = retry::Jitter::None);
-    let call = Call::get();
-    let Next::Forward(first, mut held) = call.begin(&b, NOW) else { panic!("refused") };
+    let request = TestRequest::get();
+    let Next::Forward(first, mut state) = request.begin(&b, NOW) else { panic!("refused") };
     assert_eq!((first.connect.as_secs(), first.respond.as_secs(), first.keep_body), (1, 3, true));
-    let (Step::Retry(second, pause), _) = call.step(&b, &mut held, Met::Refused) else { panic!("no retry") };
-    assert!(second.addr != first.addr && pause.is_zero());
-    let (Step::Retry(_, pause), _) = call.step(&b, &mut held, Met::Refused) else { panic!("no retry") };
-    assert_eq!(pause, Duration::from_millis(200), "the second wait of 100 ms doubling");
-    b.on_end(held, Finish::Abandoned, NOW);
+    let (Step::Retry(second, backoff), _) = request.step(&b, &mut state, Scripted::Refused) else {
+        panic!("no retry")
+    };
+    assert!(second.addr != first.addr && backoff.is_zero());
+    let (Step::Retry(_, backoff), _) = request.step(&b, &mut state, Scripted::Refused) else {
+        panic!("no retry")
+    };
+    assert_eq!(backoff, Duration::from_millis(200), "second backoff step: 100 ms doubled");
+    b.on_end(state, Finish::Abandoned, NOW);
 }
 
 #[test]
-fn the_try_after_one_that_was_late_has_half_as_much_time_again() {
+fn timeout_grows_by_half_after_a_timeout() {
     let (b, _) = balancer(3);
-    let call = Call::get();
-    let Next::Forward(first, mut held) = call.begin(&b, NOW) else { panic!("refused") };
-    let (Step::Retry(refused, _), _) = call.step(&b, &mut held, Met::Refused) else { panic!("no retry") };
-    let (Step::Retry(second, _), _) = call.step(&b, &mut held, Met::Late) else { panic!("no retry") };
+    let request = TestRequest::get();
+    let Next::Forward(first, mut state) = request.begin(&b, NOW) else { panic!("refused") };
+    let (Step::Retry(refused, _), _) = request.step(&b, &mut state, Scripted::Refused) else {
+        panic!("no retry")
+    };
+    let (Step::Retry(second, _), _) = request.step(&b, &mut state, Scripted::TimedOut) else {
+        panic!("no retry")
+    };
     assert_eq!([first, refused, second].map(|target| target.respond.as_millis()), [3_000, 3_000, 4_500]);
-    b.on_end(held, Finish::Abandoned, NOW);
+    b.on_end(state, Finish::Abandoned, NOW);
 }
 
 #[test]
-fn no_try_begins_after_the_deadline() {
+fn no_attempt_starts_after_the_deadline() {
     let (b, _) = balancer(3);
-    let call = Call::get();
-    for (now, again) in [(after(9_000), true), (after(10_000), false)] {
-        let Next::Forward(_, mut held) = call.begin(&b, NOW) else { panic!("refused") };
-        let late = Upstream::Failed { outcome: Outcome::Timeout, reached: true, replayable: true };
-        let step = b.on_upstream(&mut held, late, now);
-        assert_eq!(matches!(step, Step::Retry(..)), again, "{step:?}");
-        b.on_end(held, Finish::Abandoned, now);
+    let request = TestRequest::get();
+    for (now, expect_retry) in [(after(9_000), true), (after(10_000), false)] {
+        let Next::Forward(_, mut state) = request.begin(&b, NOW) else { panic!("refused") };
+        let timed_out = Upstream::Failed { outcome: Outcome::Timeout, reached: true, replayable: true };
+        let step = b.on_upstream(&mut state, timed_out, now);
+        assert_eq!(matches!(step, Step::Retry(..)), expect_retry, "{step:?}");
+        b.on_end(state, Finish::Abandoned, now);
     }
 }
 
 #[test]
-fn an_answer_that_is_final_stays_so_when_it_breaks_off() {
+fn no_retry_header_holds_when_response_is_cut_off() {
     let (b, _) = balancer(2);
-    let call = Call::get();
-    let Next::Forward(_, mut held) = call.begin(&b, NOW) else { panic!("refused") };
-    assert!(matches!(call.step(&b, &mut held, Met::With(503, NO_RETRY)).0, Step::Go));
-    assert!(matches!(call.step(&b, &mut held, Met::Broke).0, Step::Give(_)));
-    b.on_end(held, Finish::Abandoned, NOW);
+    let request = TestRequest::get();
+    let Next::Forward(_, mut state) = request.begin(&b, NOW) else { panic!("refused") };
+    assert!(matches!(request.step(&b, &mut state, Scripted::WithHeader(503, NO_RETRY)).0, Step::Go));
+    assert!(matches!(request.step(&b, &mut state, Scripted::Broken).0, Step::Give(_)));
+    b.on_end(state, Finish::Abandoned, NOW);
 }
 
 #[test]
-fn with_a_single_try_no_body_is_kept() {
+fn body_is_not_buffered_without_retries() {
     let (b, _) = balancer_with(2, |c| {
         (c.retry.attempts, c.retry_connect.attempts, c.retry_timeout.attempts) = (1, 1, 1);
     });
-    let Next::Forward(target, held) = Call::keyed(Method::POST).begin(&b, NOW) else { panic!("refused") };
+    let Next::Forward(target, state) = TestRequest::keyed(Method::POST).begin(&b, NOW) else {
+        panic!("refused")
+    };
     assert!(!target.keep_body);
-    b.on_end(held, Finish::Abandoned, NOW);
-    assert_eq!(Call::get().run(&b, &[Met::Broke]).0, Got::Problem(502, "bad_gateway"));
+    b.on_end(state, Finish::Abandoned, NOW);
+    assert_eq!(TestRequest::get().run(&b, &[Scripted::Broken]).0, Reply::Problem(502, "bad_gateway"));
 }
 
 #[test]
-fn a_good_head_with_a_bad_body_is_tried_elsewhere() {
+fn broken_body_after_good_head_is_retried() {
     let (b, _) = balancer(2);
-    let call = Call::get();
-    let Next::Forward(first, mut held) = call.begin(&b, NOW) else { panic!("refused") };
-    assert!(matches!(call.step(&b, &mut held, Met::Status(200)).0, Step::Go));
-    let (Step::Retry(second, _), _) = call.step(&b, &mut held, Met::Broke) else { panic!("no retry") };
+    let request = TestRequest::get();
+    let Next::Forward(first, mut state) = request.begin(&b, NOW) else { panic!("refused") };
+    assert!(matches!(request.step(&b, &mut state, Scripted::Status(200)).0, Step::Go));
+    let (Step::Retry(second, _), _) = request.step(&b, &mut state, Scripted::Broken) else {
+        panic!("no retry")
+    };
     assert_ne!(first.addr, second.addr);
     assert_eq!(in_flight(&b), 1);
-    b.on_end(held, Finish::Done(StatusCode::OK), NOW);
+    b.on_end(state, Finish::Done(StatusCode::OK), NOW);
     let failures: u64 = b.table().pools[0].members.iter().map(|m| m.failures()).sum();
     assert_eq!((in_flight(&b), failures), (0, 1));
 }
 
 #[test]
-fn a_client_that_leaves_gives_its_place_and_its_probe_back() {
+fn client_disconnect_releases_in_flight_count_and_probe() {
     let (b, scope) = balancer(1);
     for _ in 0..100 {
-        let Next::Forward(_, held) = Call::get().begin(&b, NOW) else { panic!("refused") };
+        let Next::Forward(_, state) = TestRequest::get().begin(&b, NOW) else { panic!("refused") };
         assert_eq!(in_flight(&b), 1);
-        b.on_end(held, Finish::Abandoned, NOW);
+        b.on_end(state, Finish::Abandoned, NOW);
     }
     assert_eq!(in_flight(&b), 0);
     assert_eq!(b.table().pools[0].members[0].breaker_state(NOW).as_str(), "closed");
@@ -358,35 +388,35 @@ fn a_client_that_leaves_gives_its_place_and_its_probe_back() {
 }
 
 #[test]
-fn half_of_twenty_answers_bad_leave_a_backend_alone() {
+fn breaker_stops_traffic_to_failing_backend() {
     let (b, scope) = balancer(2);
-    // Backend 1 answers 500, which is never tried again; the other one is well.
-    let meets = |port| if port == 1 { Met::Status(500) } else { Met::Status(200) };
-    let asked: Vec<u16> = (0..200).flat_map(|_| Call::get().run_by(&b, meets).1).collect();
-    let at_first = asked.iter().filter(|port| **port == 1).count();
-    assert_eq!(at_first, 20, "as many as the breaker needs to judge");
+    // Backend 1 returns 500, which is never retried; the other is healthy.
+    let respond = |port| if port == 1 { Scripted::Status(500) } else { Scripted::Status(200) };
+    let tried: Vec<u16> = (0..200).flat_map(|_| TestRequest::get().run_with(&b, respond).1).collect();
+    let sent_to_failing = tried.iter().filter(|port| **port == 1).count();
+    assert_eq!(sent_to_failing, 20, "the breaker's minimum request volume");
     assert!(scope.encode().contains("breaker_trips_total 1"));
 }
 
 #[test]
-fn with_every_breaker_open_everyone_is_asked() {
+fn requests_are_forwarded_when_every_breaker_is_open() {
     let (b, _) = balancer(2);
     for _ in 0..100 {
-        Call::get().run_by(&b, |_| Met::Status(500));
+        TestRequest::get().run_with(&b, |_| Scripted::Status(500));
     }
     let states: Vec<&str> =
         b.table().pools[0].members.iter().map(|m| m.breaker_state(NOW).as_str()).collect();
     assert_eq!(states, ["open", "open"]);
-    assert_eq!(Call::get().run(&b, &[Met::Status(200)]).0, Got::Status(200));
+    assert_eq!(TestRequest::get().run(&b, &[Scripted::Status(200)]).0, Reply::Status(200));
 }
 
 #[test]
-fn a_backend_that_refuses_is_met_by_one_request() {
+fn refusing_backend_is_ejected_after_one_request() {
     let (b, scope) = balancer(2);
-    let meets = |port| if port == 1 { Met::Refused } else { Met::Status(200) };
-    let runs: Vec<(Got, Vec<u16>)> = (0..100).map(|_| Call::get().run_by(&b, meets)).collect();
-    assert!(runs.iter().all(|(got, _)| *got == Got::Status(200)));
-    assert_eq!(runs.iter().flat_map(|(_, asked)| asked).filter(|port| **port == 1).count(), 1);
+    let respond = |port| if port == 1 { Scripted::Refused } else { Scripted::Status(200) };
+    let runs: Vec<(Reply, Vec<u16>)> = (0..100).map(|_| TestRequest::get().run_with(&b, respond)).collect();
+    assert!(runs.iter().all(|(reply, _)| *reply == Reply::Status(200)));
+    assert_eq!(runs.iter().flat_map(|(_, tried)| tried).filter(|port| **port == 1).count(), 1);
     let text = scope.encode();
     assert!(
         text.contains("ejections_total 1") && text.contains("retries_total{reason=\"Connect\"} 1"),
@@ -394,56 +424,60 @@ fn a_backend_that_refuses_is_met_by_one_request() {
     );
 }
 
-/// Three backends whose breakers judge nothing, so that only the budget holds back.
+/// Three backends whose breakers never trip, so only the budget limits retries.
 fn balancer_without_breakers() -> (Balancer, Scope) {
     balancer_with(3, |c| c.breaker.trip = vec![Trip::External])
 }
 
 #[test]
-fn while_everything_fails_retries_are_a_fifth_of_the_requests_and_ten_a_second() {
+fn budget_caps_retries_at_twenty_percent_plus_floor() {
     let (b, scope) = balancer_without_breakers();
-    let tries: usize = (0..10_000).map(|_| Call::get().run_by(&b, |_| Met::Status(502)).1.len()).sum();
-    // All within one window of 10 s, whose floor is 100 and 3.
-    assert_eq!(tries, 10_000 + 2_000 + 103);
+    let attempts: usize =
+        (0..10_000).map(|_| TestRequest::get().run_with(&b, |_| Scripted::Status(502)).1.len()).sum();
+    // All in one 10 s budget window, whose floor is 100 + 3 retries.
+    assert_eq!(attempts, 10_000 + 2_000 + 103);
     assert!(scope.encode().contains("retry_budget_exhausted_total"));
 }
 
 #[test]
-fn too_busy_costs_double() {
+fn retry_after_overload_costs_double_budget() {
     let (b, _) = balancer_without_breakers();
-    let busy = |_| Met::With(503, "retry-after");
-    let tries: usize = (0..10_000).map(|_| Call::get().run_by(&b, busy).1.len()).sum();
-    assert_eq!(tries, 10_000 + 1_000 + 51);
+    let busy = |_| Scripted::WithHeader(503, "retry-after");
+    let attempts: usize = (0..10_000).map(|_| TestRequest::get().run_with(&b, busy).1.len()).sum();
+    assert_eq!(attempts, 10_000 + 1_000 + 51);
 }
 
 #[test]
-fn open_breakers_leave_nobody_to_retry_at() {
+fn open_breakers_stop_retries() {
     let (b, _) = balancer(3);
-    let tries: usize = (0..10_000).map(|_| Call::get().run_by(&b, |_| Met::Status(502)).1.len()).sum();
-    assert!(tries <= 10_000 + 3 * 20, "{tries}: only while the three were being judged");
+    let attempts: usize =
+        (0..10_000).map(|_| TestRequest::get().run_with(&b, |_| Scripted::Status(502)).1.len()).sum();
+    assert!(attempts <= 10_000 + 3 * 20, "{attempts}: retries stop once all three breakers are open");
 }
 
 #[test]
-fn a_request_works_with_the_table_it_began_with() {
+fn request_keeps_the_table_it_started_with() {
     let (b, _) = balancer(2);
-    let call = Call::get();
-    let Next::Forward(_, mut held) = call.begin(&b, NOW) else { panic!("refused") };
-    b.replace(Known::new().table(&Arc::new(Config { route: Vec::new(), ..Config::default() }), NOW));
-    assert_eq!(call.run(&b, &[]).0, Got::Problem(404, "no_route"));
-    assert!(matches!(call.step(&b, &mut held, Met::Broke).0, Step::Retry(..)));
-    b.on_end(held, Finish::Done(StatusCode::OK), NOW);
+    let request = TestRequest::get();
+    let Next::Forward(_, mut state) = request.begin(&b, NOW) else { panic!("refused") };
+    b.replace_table(
+        TableBuilder::new().build(&Arc::new(Config { route: Vec::new(), ..Config::default() }), NOW),
+    );
+    assert_eq!(request.run(&b, &[]).0, Reply::Problem(404, "no_route"));
+    assert!(matches!(request.step(&b, &mut state, Scripted::Broken).0, Step::Retry(..)));
+    b.on_end(state, Finish::Done(StatusCode::OK), NOW);
 }
 
 #[test]
-fn sixty_four_requests_spread_evenly() {
+fn concurrent_requests_spread_evenly() {
     let (b, _) = balancer(4);
-    let held: Vec<Held> = (0..64)
-        .map(|_| match Call::get().begin(&b, NOW) {
-            Next::Forward(_, held) => held,
+    let states: Vec<RequestState> = (0..64)
+        .map(|_| match TestRequest::get().begin(&b, NOW) {
+            Next::Forward(_, state) => state,
             _ => panic!("refused"),
         })
         .collect();
     let loads: Vec<usize> = b.table().pools[0].members.iter().map(|m| m.in_flight()).collect();
     assert!(loads.iter().all(|n| (14..=18).contains(n)), "{loads:?}");
-    held.into_iter().for_each(|h| b.on_end(h, Finish::Abandoned, NOW));
+    states.into_iter().for_each(|h| b.on_end(h, Finish::Abandoned, NOW));
 }

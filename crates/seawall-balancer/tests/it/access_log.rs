@@ -1,4 +1,4 @@
-//! One line for each request, with what its client got and what its backend did.
+//! Access log tests: one line per request, with the client's status and the backend's outcome.
 
 use std::path::Path;
 use std::time::Duration;
@@ -8,44 +8,44 @@ use seawall_cluster::discovery;
 use seawall_net::host::End;
 use serde_json::{Value, json};
 
-use crate::backend::{Backend, Does};
-use crate::rig::{Rig, route, wait};
+use crate::backend::{Backend, Behavior};
+use crate::fixture::{Fixture, route, wait_until};
 
 fn lines(file: &Path) -> Vec<Value> {
     let text = std::fs::read_to_string(file).unwrap();
     text.lines().map(|line| serde_json::from_str(line).unwrap()).collect()
 }
 
-/// The log once it has so many lines.
-fn logged(file: &Path, count: usize) -> Vec<Value> {
-    wait("the lines are there", || lines(file).len() >= count);
+/// Waits until the log has `count` lines and returns them.
+fn wait_for_lines(file: &Path, count: usize) -> Vec<Value> {
+    wait_until("the lines are written", || lines(file).len() >= count);
     let lines = lines(file);
     assert_eq!(lines.len(), count, "{lines:#?}");
     lines
 }
 
-/// These keys of a line.
-fn of(line: &Value, keys: &[&str]) -> Value {
+/// The values of `keys` in a line.
+fn fields(line: &Value, keys: &[&str]) -> Value {
     Value::Array(keys.iter().map(|key| line[key].clone()).collect())
 }
 
-fn ended(rig: Rig) {
-    rig.stop(Duration::from_secs(5));
-    assert!(matches!(rig.ended(), End::Stopped(_)));
+fn stop_and_wait(fixture: Fixture) {
+    fixture.stop(Duration::from_secs(5));
+    assert!(matches!(fixture.wait_for_exit(), End::Stopped(_)));
 }
 
 #[test]
-fn a_request_leaves_one_line_that_says_who_asked_for_what_and_how_it_ended() {
+fn request_is_logged_with_all_fields_except_query() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("access.log");
-    let backend = Backend::start(Does::Slow(Duration::from_millis(30)));
-    let rig = Rig::configured(&[&backend], |c| c.access_log.path.clone_from(&file));
-    assert_eq!(rig.client().call("PUT", "/a%20b?token=secret", "", b"x").unwrap().status, 200);
-    let line = logged(&file, 1).remove(0);
+    let backend = Backend::start(Behavior::Slow(Duration::from_millis(30)));
+    let fixture = Fixture::configured(&[&backend], |c| c.access_log.path.clone_from(&file));
+    assert_eq!(fixture.client().call("PUT", "/a%20b?token=secret", "", b"x").unwrap().status, 200);
+    let line = wait_for_lines(&file, 1).remove(0);
     let keys = ["client", "method", "host", "path", "route", "status", "outcome", "tries", "backend"];
     let addr = backend.addr.to_string();
     assert_eq!(
-        of(&line, &keys),
+        fields(&line, &keys),
         json!(["127.0.0.1", "PUT", "one.test", "/a%20b", "one.test", 200, "success", 1, addr])
     );
     assert!((30.0..5_000.0).contains(&line["latency_ms"].as_f64().unwrap()), "{line}");
@@ -56,119 +56,121 @@ fn a_request_leaves_one_line_that_says_who_asked_for_what_and_how_it_ended() {
 }
 
 #[test]
-fn what_is_refused_is_said_to_have_asked_nobody() {
+fn rejected_requests_are_logged_without_a_backend() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("access.log");
-    let backend = Backend::start(Does::Answer);
-    let rig = Rig::configured(&[&backend], |c| {
+    let backend = Backend::start(Behavior::Respond);
+    let fixture = Fixture::configured(&[&backend], |c| {
         c.access_log.path.clone_from(&file);
-        let nobody = Some("nobody".to_owned());
+        let unknown_service = Some("nobody".to_owned());
         c.route.push(Route {
             host: "empty.test".to_owned(),
             path_prefix: Some("/x".to_owned()),
-            service: nobody,
+            service: unknown_service,
             backends: vec![],
             ..Route::default()
         });
     });
-    let mut client = rig.client();
+    let mut client = fixture.client();
     for (method, host, status) in
         [("GET", "two.test", 404), ("GET", "empty.test", 503), ("TRACE", "one.test", 405)]
     {
         assert_eq!(client.call(method, "/x", &format!("Host: {host}\r\n"), b"").unwrap().status, status);
     }
-    let said: Vec<Value> = logged(&file, 3)
+    let actual: Vec<Value> = wait_for_lines(&file, 3)
         .iter()
-        .map(|line| of(line, &["route", "status", "outcome", "tries", "backend", "latency_ms"]))
+        .map(|line| fields(line, &["route", "status", "outcome", "tries", "backend", "latency_ms"]))
         .collect();
-    assert_eq!(said[0], json!([null, 404, "refused", 0, null, 0.0]));
-    assert_eq!(said[1], json!(["empty.test/x", 503, "refused", 0, null, 0.0]));
-    assert_eq!(said[2], json!([null, 405, "refused", 0, null, 0.0]));
+    assert_eq!(actual[0], json!([null, 404, "refused", 0, null, 0.0]));
+    assert_eq!(actual[1], json!(["empty.test/x", 503, "refused", 0, null, 0.0]));
+    assert_eq!(actual[2], json!([null, 405, "refused", 0, null, 0.0]));
 }
 
 #[test]
-fn of_several_tries_the_last_one_is_told_and_failures_keep_their_name() {
+fn line_reports_outcome_of_last_attempt() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("access.log");
-    let [mut good, bad] = [Does::Answer, Does::BadGateway].map(Backend::start);
-    let rig = Rig::configured(&[&good, &bad], |c| {
+    let [mut good, bad] = [Behavior::Respond, Behavior::BadGateway].map(Backend::start);
+    let fixture = Fixture::configured(&[&good, &bad], |c| {
         c.access_log.path.clone_from(&file);
         c.try_timeout = Duration::from_secs(1);
     });
-    let mut client = rig.client();
-    let mut asked = 0;
+    let mut client = fixture.client();
+    let mut sent = 0;
     while bad.requests() == 0 {
         assert_eq!(client.get("/").unwrap().status, 200);
-        asked += 1;
+        sent += 1;
     }
     let keys = ["status", "outcome", "tries", "backend"];
     let addr = good.addr.to_string();
-    assert_eq!(of(logged(&file, asked).last().unwrap(), &keys), json!([200, "success", 2, addr]));
+    assert_eq!(fields(wait_for_lines(&file, sent).last().unwrap(), &keys), json!([200, "success", 2, addr]));
 
-    // What must not happen twice is not tried again.
+    // A non-idempotent request is not retried.
     good.kill();
-    rig.until("one is down", |pools| pools[0].backends.iter().any(|b| b.health == "down"));
-    for (does, status, outcome) in
-        [(Does::BadGateway, 502, "failed"), (Does::Close, 502, "unreachable"), (Does::Hang, 504, "timeout")]
-    {
-        bad.does(does);
+    fixture.wait_for_pools("one is down", |pools| pools[0].backends.iter().any(|b| b.health == "down"));
+    for (behavior, status, outcome) in [
+        (Behavior::BadGateway, 502, "failed"),
+        (Behavior::Close, 502, "unreachable"),
+        (Behavior::Hang, 504, "timeout"),
+    ] {
+        bad.set_behavior(behavior);
         let before = lines(&file).len();
-        assert_eq!(rig.client().call("POST", "/", "", b"x").unwrap().status, status);
-        let line = logged(&file, before + 1).pop().unwrap();
-        assert_eq!(of(&line, &keys), json!([status, outcome, 1, bad.addr.to_string()]));
+        assert_eq!(fixture.client().call("POST", "/", "", b"x").unwrap().status, status);
+        let line = wait_for_lines(&file, before + 1).pop().unwrap();
+        assert_eq!(fields(&line, &keys), json!([status, outcome, 1, bad.addr.to_string()]));
     }
 }
 
 #[test]
-fn a_client_that_leaves_is_logged_as_one() {
+fn client_disconnect_is_logged_as_abandoned() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("access.log");
-    let backend = Backend::start(Does::Slow(Duration::from_secs(5)));
-    let rig = Rig::configured(&[&backend], |c| c.access_log.path.clone_from(&file));
-    let mut client = rig.client();
+    let backend = Backend::start(Behavior::Slow(Duration::from_secs(5)));
+    let fixture = Fixture::configured(&[&backend], |c| c.access_log.path.clone_from(&file));
+    let mut client = fixture.client();
     client.send("GET", "/", "", b"").unwrap();
-    wait("the backend has it", || backend.requests() == 1);
+    wait_until("the backend receives the request", || backend.requests() == 1);
     drop(client);
-    let line = logged(&file, 1).remove(0);
-    assert_eq!(of(&line, &["status", "outcome", "tries"]), json!([null, "abandoned", 1]));
+    let line = wait_for_lines(&file, 1).remove(0);
+    assert_eq!(fields(&line, &["status", "outcome", "tries"]), json!([null, "abandoned", 1]));
 }
 
 #[test]
-fn the_log_goes_on_in_the_next_life_and_a_stop_leaves_nothing_unwritten() {
+fn shutdown_flushes_and_restart_appends() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("access.log");
-    let backend = Backend::start(Does::Answer);
-    for life in 1..=2 {
-        let rig = Rig::configured(&[&backend], |c| c.access_log.path.clone_from(&file));
-        let mut client = rig.client();
+    let backend = Backend::start(Behavior::Respond);
+    for incarnation in 1..=2 {
+        let fixture = Fixture::configured(&[&backend], |c| c.access_log.path.clone_from(&file));
+        let mut client = fixture.client();
         for _ in 0..50 {
             assert_eq!(client.get("/").unwrap().status, 200);
         }
-        ended(rig);
-        assert_eq!(lines(&file).len(), 50 * life);
+        stop_and_wait(fixture);
+        assert_eq!(lines(&file).len(), 50 * incarnation);
     }
 }
 
 #[test]
-fn it_is_switched_on_moved_and_off_while_the_balancer_runs() {
+fn log_can_be_enabled_moved_and_disabled_by_reload() {
     let dir = tempfile::tempdir().unwrap();
     let [one, two] = ["one.log", "two.log"].map(|name| dir.path().join(name));
-    let backend = Backend::start(Does::Answer);
-    let rig = Rig::start(
+    let backend = Backend::start(Behavior::Respond);
+    let fixture = Fixture::start(
         seawall_balancer::Config { route: vec![route("one.test", &[&backend])], ..Default::default() },
         discovery::Config::default(),
     );
-    let mut client = rig.client();
-    let has = |file: &Path| file.exists() && !lines(file).is_empty();
+    let mut client = fixture.client();
+    let has_lines = |file: &Path| file.exists() && !lines(file).is_empty();
     for file in [&one, &two] {
-        rig.reconfigure(|c| c.access_log.path.clone_from(file));
-        wait("lines go there", || {
+        fixture.reconfigure(|c| c.access_log.path.clone_from(file));
+        wait_until("lines go to the new file", || {
             assert_eq!(client.get("/").unwrap().status, 200);
-            has(file)
+            has_lines(file)
         });
     }
-    rig.reconfigure(|_| {});
-    wait("nothing is written any more", || {
+    fixture.reconfigure(|_| {});
+    wait_until("logging stops", || {
         let before = lines(&two).len();
         assert_eq!(client.get("/").unwrap().status, 200);
         std::thread::sleep(Duration::from_millis(20));

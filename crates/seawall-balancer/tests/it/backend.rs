@@ -1,4 +1,4 @@
-//! Backends small enough to misbehave exactly as told: raw sockets, a thread per connection.
+//! Mock backends with scripted behaviour, on raw sockets with one thread per connection.
 
 use std::collections::HashMap;
 use std::io::{BufRead, BufReader, Read, Write};
@@ -8,35 +8,35 @@ use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-/// What a backend does with each request.
+/// How a backend handles each request.
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) enum Does {
+pub(crate) enum Behavior {
     /// 200 with its own port as the body.
-    Answer,
-    /// This, byte for byte; the connection stays open.
-    Say(String),
-    /// 200 with this many bytes, chunked.
+    Respond,
+    /// Sends these exact bytes and keeps the connection open.
+    Raw(String),
+    /// 200 with a chunked body of this length.
     Chunked(usize),
-    /// 200 as `Answer`, after a while.
+    /// Like `Respond`, after a delay.
     Slow(Duration),
-    /// A full 502.
+    /// A complete 502 response.
     BadGateway,
-    /// A full 503.
+    /// A complete 503 response.
     Unavailable,
-    /// Reads the request and closes in silence.
+    /// Reads the request and closes without responding.
     Close,
     /// Leaves the request unread, so that closing resets the connection.
     Reset,
-    /// Promises so many bytes, sends half of them and closes.
-    Half(usize),
-    /// Promises a gigabyte and sends it slowly until the other side is gone.
+    /// Declares this content length, sends half of it and closes.
+    Truncated(usize),
+    /// Declares 1 GiB and sends it slowly until the peer disconnects.
     Trickle,
-    /// Reads the request and says nothing.
+    /// Reads the request and never responds.
     Hang,
 }
 
-pub(crate) struct Seen {
-    /// Request line and headers, as they came.
+pub(crate) struct ReceivedRequest {
+    /// The request line and headers, as received.
     pub(crate) head: String,
     pub(crate) body: Vec<u8>,
 }
@@ -44,72 +44,72 @@ pub(crate) struct Seen {
 pub(crate) struct Backend {
     pub(crate) addr: SocketAddr,
     state: Arc<State>,
-    accepting: Option<JoinHandle<()>>,
+    accept_thread: Option<JoinHandle<()>>,
 }
 
 struct State {
-    does: Mutex<Does>,
+    behavior: Mutex<Behavior>,
     ready: AtomicBool,
     stopped: AtomicBool,
-    seen: Mutex<Vec<Seen>>,
-    /// Connections that carried a request other than a check.
-    carried: AtomicUsize,
+    received: Mutex<Vec<ReceivedRequest>>,
+    /// Connections that carried a request other than a health check.
+    connections_used: AtomicUsize,
     open: Mutex<HashMap<SocketAddr, TcpStream>>,
     port: u16,
 }
 
 impl Backend {
-    pub(crate) fn start(does: Does) -> Backend {
-        Backend::at(SocketAddr::from(([127, 0, 0, 1], 0)), does)
+    pub(crate) fn start(behavior: Behavior) -> Backend {
+        Backend::start_at(SocketAddr::from(([127, 0, 0, 1], 0)), behavior)
     }
 
-    pub(crate) fn at(addr: SocketAddr, does: Does) -> Backend {
+    pub(crate) fn start_at(addr: SocketAddr, behavior: Behavior) -> Backend {
         let listener = TcpListener::bind(addr).unwrap();
         let addr = listener.local_addr().unwrap();
         let state = Arc::new(State {
-            does: Mutex::new(does),
+            behavior: Mutex::new(behavior),
             ready: AtomicBool::new(true),
             stopped: AtomicBool::new(false),
-            seen: Mutex::default(),
-            carried: AtomicUsize::new(0),
+            received: Mutex::default(),
+            connections_used: AtomicUsize::new(0),
             open: Mutex::default(),
             port: addr.port(),
         });
-        let accepting = {
+        let accept_thread = {
             let state = state.clone();
             std::thread::spawn(move || accept(&listener, &state))
         };
-        Backend { addr, state, accepting: Some(accepting) }
+        Backend { addr, state, accept_thread: Some(accept_thread) }
     }
 
-    /// Requests so far, checks not counted.
+    /// Requests received, excluding health checks.
     pub(crate) fn requests(&self) -> usize {
-        self.state.seen.lock().unwrap().len()
+        self.state.received.lock().unwrap().len()
     }
 
-    pub(crate) fn last(&self) -> Seen {
-        self.state.seen.lock().unwrap().pop().expect("a request")
+    pub(crate) fn pop_request(&self) -> ReceivedRequest {
+        self.state.received.lock().unwrap().pop().expect("a request")
     }
 
-    pub(crate) fn carried(&self) -> usize {
-        self.state.carried.load(Ordering::SeqCst)
+    pub(crate) fn connections_used(&self) -> usize {
+        self.state.connections_used.load(Ordering::SeqCst)
     }
 
-    pub(crate) fn does(&self, does: Does) {
-        *self.state.does.lock().unwrap() = does;
+    pub(crate) fn set_behavior(&self, behavior: Behavior) {
+        *self.state.behavior.lock().unwrap() = behavior;
     }
 
     pub(crate) fn set_ready(&self, ready: bool) {
         self.state.ready.store(ready, Ordering::SeqCst);
     }
 
-    /// Dies: nobody listens any more, and what was open breaks.
+    /// Simulates a crash: closes the listener and all open connections.
     pub(crate) fn kill(&mut self) {
-        let Some(accepting) = self.accepting.take() else { return };
+        let Some(accept_thread) = self.accept_thread.take() else { return };
         self.state.stopped.store(true, Ordering::SeqCst);
-        // Wakes the thread that accepts.
+        // Wake the accept thread.
         drop(TcpStream::connect(self.addr));
-        accepting.join().unwrap();
+        accept_thread.join().unwrap();
         for (_, stream) in self.state.open.lock().unwrap().drain() {
             drop(stream.shutdown(Shutdown::Both));
         }
@@ -125,7 +125,7 @@ impl Drop for Backend {
 fn accept(listener: &TcpListener, state: &Arc<State>) {
     for stream in listener.incoming() {
         let Ok(stream) = stream else { continue };
-        // Under the lock that `kill` takes, so that no connection escapes it.
+        // Hold the lock that `kill` takes, so that it cannot miss a connection.
         let mut open = state.open.lock().unwrap();
         if state.stopped.load(Ordering::SeqCst) {
             return;
@@ -136,7 +136,7 @@ fn accept(listener: &TcpListener, state: &Arc<State>) {
         let state = state.clone();
         std::thread::spawn(move || {
             drop(serve(&stream, &state));
-            // The last handle but `stream` itself: what follows is the close.
+            // Drop the cloned handle, so that dropping `stream` closes the socket.
             state.open.lock().unwrap().remove(&peer);
         });
     }
@@ -145,77 +145,83 @@ fn accept(listener: &TcpListener, state: &Arc<State>) {
 fn serve(mut stream: &TcpStream, state: &State) -> std::io::Result<()> {
     stream.set_nodelay(true)?;
     let mut reader = BufReader::new(stream.try_clone()?);
-    let mut carried = false;
+    let mut used = false;
     loop {
-        if *state.does.lock().unwrap() == Does::Reset {
-            // Checks are answered all the same. Every head is sent in one write.
+        if *state.behavior.lock().unwrap() == Behavior::Reset {
+            // Health checks still get a response. Every request head arrives in one write.
             let mut start = [0; 6];
             if stream.peek(&mut start)? == 0 {
                 return Ok(());
             }
             if &start != b"GET /-" {
-                state.seen.lock().unwrap().push(Seen { head: String::new(), body: Vec::new() });
+                state
+                    .received
+                    .lock()
+                    .unwrap()
+                    .push(ReceivedRequest { head: String::new(), body: Vec::new() });
                 return Ok(());
             }
         }
-        let Some(seen) = read(&mut reader)? else { return Ok(()) };
-        if seen.head.starts_with("GET /-/ready ") && seen.head.contains("health-check") {
+        let Some(request) = read_request(&mut reader)? else { return Ok(()) };
+        if request.head.starts_with("GET /-/ready ") && request.head.contains("health-check") {
             let status = if state.ready.load(Ordering::SeqCst) { "200 OK" } else { "503 Not Ready" };
             write!(stream, "HTTP/1.1 {status}\r\ncontent-length: 0\r\n\r\n")?;
             continue;
         }
-        if !std::mem::replace(&mut carried, true) {
-            state.carried.fetch_add(1, Ordering::SeqCst);
+        if !std::mem::replace(&mut used, true) {
+            state.connections_used.fetch_add(1, Ordering::SeqCst);
         }
-        let is_head = seen.head.starts_with("HEAD ");
-        state.seen.lock().unwrap().push(seen);
-        let does = state.does.lock().unwrap().clone();
-        if !act(stream, &does, is_head, state.port)? {
+        let is_head = request.head.starts_with("HEAD ");
+        state.received.lock().unwrap().push(request);
+        let behavior = state.behavior.lock().unwrap().clone();
+        if !respond(stream, &behavior, is_head, state.port)? {
             return stream.shutdown(Shutdown::Both);
         }
     }
 }
 
-/// Whether the connection stays open.
-fn act(mut stream: &TcpStream, does: &Does, is_head: bool, port: u16) -> std::io::Result<bool> {
-    let full = |status: &str, body: &str| {
+/// Performs the behaviour and returns whether to keep the connection open.
+fn respond(mut stream: &TcpStream, behavior: &Behavior, is_head: bool, port: u16) -> std::io::Result<bool> {
+    let response = |status: &str, body: &str| {
         let len = body.len();
         let body = if is_head { "" } else { body };
         format!("HTTP/1.1 {status}\r\ncontent-length: {len}\r\nx-port: {port}\r\n\r\n{body}")
     };
-    match does {
-        Does::Answer => stream.write_all(full("200 OK", &port.to_string()).as_bytes())?,
-        Does::Say(text) => stream.write_all(text.as_bytes())?,
-        Does::Slow(time) => {
-            std::thread::sleep(*time);
-            stream.write_all(full("200 OK", &port.to_string()).as_bytes())?;
+    match behavior {
+        Behavior::Respond => stream.write_all(response("200 OK", &port.to_string()).as_bytes())?,
+        Behavior::Raw(text) => stream.write_all(text.as_bytes())?,
+        Behavior::Slow(delay) => {
+            std::thread::sleep(*delay);
+            stream.write_all(response("200 OK", &port.to_string()).as_bytes())?;
         }
-        Does::BadGateway => stream.write_all(full("502 Bad Gateway", "theirs").as_bytes())?,
-        Does::Unavailable => stream.write_all(full("503 Service Unavailable", "theirs").as_bytes())?,
-        Does::Chunked(len) => {
+        Behavior::BadGateway => stream.write_all(response("502 Bad Gateway", "theirs").as_bytes())?,
+        Behavior::Unavailable => {
+            stream.write_all(response("503 Service Unavailable", "theirs").as_bytes())?
+        }
+        Behavior::Chunked(len) => {
             stream.write_all(b"HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n")?;
-            let mut left = *len;
-            while left > 0 {
-                let n = left.min(10_000);
+            let mut remaining = *len;
+            while remaining > 0 {
+                let n = remaining.min(10_000);
                 write!(stream, "{n:x}\r\n{}\r\n", "x".repeat(n))?;
-                left -= n;
+                remaining -= n;
             }
             stream.write_all(b"0\r\n\r\n")?;
         }
-        Does::Close | Does::Reset => return Ok(false),
-        Does::Half(len) => {
+        Behavior::Close | Behavior::Reset => return Ok(false),
+        Behavior::Truncated(len) => {
             write!(stream, "HTTP/1.1 200 OK\r\ncontent-length: {len}\r\n\r\n{}", "x".repeat(len / 2))?;
             return Ok(false);
         }
-        Does::Trickle => {
+        Behavior::Trickle => {
             stream.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 1073741824\r\n\r\n")?;
             loop {
                 stream.write_all(&[b'x'; 1024])?;
                 std::thread::sleep(Duration::from_millis(5));
             }
         }
-        Does::Hang => {
-            // Until the other side gives up.
+        Behavior::Hang => {
+            // Block until the peer disconnects.
             let mut rest = [0; 1];
             drop(stream.read(&mut rest));
             return Ok(false);
@@ -224,8 +230,8 @@ fn act(mut stream: &TcpStream, does: &Does, is_head: bool, port: u16) -> std::io
     Ok(true)
 }
 
-/// One request, its body by length or in chunks; `None` at the end of the connection.
-fn read(reader: &mut BufReader<TcpStream>) -> std::io::Result<Option<Seen>> {
+/// Reads one request with a fixed-length or chunked body; `None` at EOF.
+fn read_request(reader: &mut BufReader<TcpStream>) -> std::io::Result<Option<ReceivedRequest>> {
     let mut head = String::new();
     loop {
         let before = head.len();
@@ -255,5 +261,5 @@ fn read(reader: &mut BufReader<TcpStream>) -> std::io::Result<Option<Seen>> {
             body.extend_from_slice(&chunk[..size]);
         }
     }
-    Ok(Some(Seen { head, body }))
+    Ok(Some(ReceivedRequest { head, body }))
 }

@@ -1,4 +1,4 @@
-//! What passes, and in what shape.
+//! Forwarding tests: headers, bodies, connection reuse and client disconnects.
 
 use std::io::{Read, Write};
 use std::time::Duration;
@@ -8,27 +8,27 @@ use seawall_net::host::End;
 use seawall_policy::priority::Priority;
 use seawall_testkit::http::blocking::Connection;
 
-use crate::backend::{Backend, Does};
-use crate::rig::{Rig, wait};
+use crate::backend::{Backend, Behavior};
+use crate::fixture::{Fixture, wait_until};
 
 #[test]
-fn a_request_and_its_answer_pass_without_what_concerns_one_connection() {
-    let says = "HTTP/1.1 201 Created\r\ncontent-length: 2\r\nx-kept: yes\r\nconnection: x-hop\r\nx-hop: 1\r\n\
+fn hop_by_hop_headers_are_stripped_both_ways() {
+    let raw_response = "HTTP/1.1 201 Created\r\ncontent-length: 2\r\nx-kept: yes\r\nconnection: x-hop\r\nx-hop: 1\r\n\
                 keep-alive: timeout=9\r\nserver: theirs\r\n\r\nok";
-    let backend = Backend::start(Does::Say(says.to_owned()));
-    let rig = Rig::with(&[&backend]);
+    let backend = Backend::start(Behavior::Raw(raw_response.to_owned()));
+    let fixture = Fixture::with(&[&backend]);
     let headers = "Connection: keep-alive, X-Secret\r\nX-Secret: 1\r\nTE: trailers\r\nX-Forwarded-For: 10.0.0.1\r\n\
                    Upgrade: h2c\r\nProxy-Connection: keep-alive\r\nX-Seen: yes\r\n";
-    let answer = rig.client().call("PUT", "/a%2Fb?q=1", headers, b"hello").unwrap();
-    assert_eq!((answer.status, answer.text()), (201, "ok"));
-    assert_eq!((answer.header("x-kept"), answer.header("server")), (Some("yes"), Some("theirs")));
-    for gone in ["x-hop", "keep-alive", "connection"] {
-        assert_eq!(answer.header(gone), None, "{}", answer.head);
+    let response = fixture.client().call("PUT", "/a%2Fb?q=1", headers, b"hello").unwrap();
+    assert_eq!((response.status, response.text()), (201, "ok"));
+    assert_eq!((response.header("x-kept"), response.header("server")), (Some("yes"), Some("theirs")));
+    for removed in ["x-hop", "keep-alive", "connection"] {
+        assert_eq!(response.header(removed), None, "{}", response.head);
     }
-    let seen = backend.last();
-    assert_eq!(seen.body, b"hello");
-    let head = seen.head.to_ascii_lowercase();
-    for there in [
+    let received = backend.pop_request();
+    assert_eq!(received.body, b"hello");
+    let head = received.head.to_ascii_lowercase();
+    for expected in [
         "put /a%2fb?q=1 http/1.1\r\n",
         "host: one.test\r\n",
         "x-seen: yes\r\n",
@@ -36,61 +36,61 @@ fn a_request_and_its_answer_pass_without_what_concerns_one_connection() {
         "x-seawall-attempt: 1\r\n",
         "x-seawall-deadline-ms: ",
     ] {
-        assert!(head.contains(there), "{there} is missing from {head}");
+        assert!(head.contains(expected), "{expected} is missing from {head}");
     }
-    for gone in ["x-secret", "\r\nte:", "\r\nupgrade:", "proxy-connection", "\r\nconnection:"] {
-        assert!(!head.contains(gone), "{gone} is still in {head}");
+    for removed in ["x-secret", "\r\nte:", "\r\nupgrade:", "proxy-connection", "\r\nconnection:"] {
+        assert!(!head.contains(removed), "{removed} is still in {head}");
     }
 }
 
 #[test]
-fn a_head_has_the_length_and_no_body_and_the_connection_goes_on() {
-    let backend = Backend::start(Does::Answer);
-    let rig = Rig::with(&[&backend]);
-    let mut client = rig.client();
+fn head_response_has_length_and_keeps_connection() {
+    let backend = Backend::start(Behavior::Respond);
+    let fixture = Fixture::with(&[&backend]);
+    let mut client = fixture.client();
     for _ in 0..3 {
         let head = client.call("HEAD", "/", "", b"").unwrap();
         let len = backend.addr.port().to_string().len().to_string();
         assert_eq!((head.status, head.header("content-length")), (200, Some(len.as_str())));
         assert_eq!(client.get("/").unwrap().text(), backend.addr.port().to_string());
     }
-    assert_eq!(backend.carried(), 1);
+    assert_eq!(backend.connections_used(), 1);
 }
 
 #[test]
-fn a_connection_to_a_backend_is_used_again() {
-    let backend = Backend::start(Does::Answer);
-    let rig = Rig::with(&[&backend]);
-    let mut client = rig.client();
+fn backend_connection_is_reused() {
+    let backend = Backend::start(Behavior::Respond);
+    let fixture = Fixture::with(&[&backend]);
+    let mut client = fixture.client();
     for _ in 0..100 {
         assert_eq!(client.get("/").unwrap().status, 200);
     }
-    // Also by another client.
-    assert_eq!(rig.get("/").status, 200);
-    assert_eq!((backend.requests(), backend.carried()), (101, 1));
+    // Another client reuses it too.
+    assert_eq!(fixture.get("/").status, 200);
+    assert_eq!((backend.requests(), backend.connections_used()), (101, 1));
 }
 
 #[test]
-fn a_connection_is_used_again_after_a_chunked_answer() {
-    let backend = Backend::start(Does::Chunked(100));
-    let rig = Rig::with(&[&backend]);
-    let mut client = rig.client();
+fn backend_connection_is_reused_after_chunked_response() {
+    let backend = Backend::start(Behavior::Chunked(100));
+    let fixture = Fixture::with(&[&backend]);
+    let mut client = fixture.client();
     for _ in 0..20 {
         assert_eq!(client.get("/").unwrap().body.len(), 100);
     }
-    assert_eq!((backend.requests(), backend.carried()), (20, 1));
+    assert_eq!((backend.requests(), backend.connections_used()), (20, 1));
 }
 
 #[test]
-fn large_bodies_pass_both_ways() {
-    let backend = Backend::start(Does::Chunked(3_000_000));
-    let rig = Rig::with(&[&backend]);
+fn large_bodies_are_forwarded_both_ways() {
+    let backend = Backend::start(Behavior::Chunked(3_000_000));
+    let fixture = Fixture::with(&[&backend]);
     let body = vec![b'u'; 2_000_000];
-    let mut client = rig.client();
-    let answer = client.call("POST", "/", "", &body).unwrap();
-    assert_eq!((answer.status, answer.body.len()), (200, 3_000_000));
-    assert!(backend.last().body == body);
-    // And in chunks.
+    let mut client = fixture.client();
+    let response = client.call("POST", "/", "", &body).unwrap();
+    assert_eq!((response.status, response.body.len()), (200, 3_000_000));
+    assert!(backend.pop_request().body == body);
+    // A chunked upload.
     let stream = client.stream.get_mut();
     stream.write_all(b"POST / HTTP/1.1\r\nHost: one.test\r\nTransfer-Encoding: chunked\r\n\r\n").unwrap();
     for _ in 0..100 {
@@ -98,21 +98,21 @@ fn large_bodies_pass_both_ways() {
     }
     stream.write_all(b"0\r\n\r\n").unwrap();
     assert_eq!(client.receive().unwrap().body.len(), 3_000_000);
-    assert_eq!(backend.last().body.len(), 1_000_000);
+    assert_eq!(backend.pop_request().body.len(), 1_000_000);
 }
 
 #[test]
-fn sixty_four_clients_at_once_are_served_and_nothing_stays_behind() {
-    let backends = [Does::Answer, Does::Answer, Does::Answer].map(Backend::start);
-    let rig = Rig::with(&backends.each_ref());
+fn concurrent_clients_are_served_without_leaks() {
+    let backends = [Behavior::Respond, Behavior::Respond, Behavior::Respond].map(Backend::start);
+    let fixture = Fixture::with(&backends.each_ref());
     std::thread::scope(|s| {
         for i in 0..64 {
-            let rig = &rig;
+            let fixture = &fixture;
             s.spawn(move || {
-                let mut client = rig.client();
+                let mut client = fixture.client();
                 for n in 0..25 {
-                    let answer = client.get(&format!("/{i}/{n}")).unwrap();
-                    assert_eq!(answer.status, 200);
+                    let response = client.get(&format!("/{i}/{n}")).unwrap();
+                    assert_eq!(response.status, 200);
                 }
             });
         }
@@ -120,82 +120,87 @@ fn sixty_four_clients_at_once_are_served_and_nothing_stays_behind() {
     let requests = backends.each_ref().map(Backend::requests);
     assert_eq!(requests.iter().sum::<usize>(), 64 * 25);
     assert!(requests.iter().all(|n| *n > 200), "{requests:?}");
-    wait("no request is in flight", || rig.in_flight() == 0);
-    assert!(rig.metrics().contains("seawall_balancer_requests_total{outcome=\"Passed\"} 1600"));
+    wait_until("no request is in flight", || fixture.in_flight() == 0);
+    assert!(fixture.metrics().contains("seawall_balancer_requests_total{outcome=\"Passed\"} 1600"));
 }
 
 #[test]
-fn a_client_that_leaves_in_the_middle_of_an_answer_gives_its_place_back() {
-    let backend = Backend::start(Does::Trickle);
-    let rig = Rig::with(&[&backend]);
-    let mut clients: Vec<Connection> = (0..8).map(|_| rig.client()).collect();
+fn disconnect_mid_response_releases_in_flight_count() {
+    let backend = Backend::start(Behavior::Trickle);
+    let fixture = Fixture::with(&[&backend]);
+    let mut clients: Vec<Connection> = (0..8).map(|_| fixture.client()).collect();
     for client in &mut clients {
         client.send("GET", "/", "", b"").unwrap();
         client.stream.read_exact(&mut [0; 64]).unwrap();
     }
-    assert_eq!(rig.in_flight(), 8);
+    assert_eq!(fixture.in_flight(), 8);
     drop(clients);
-    wait("the places are back", || rig.in_flight() == 0);
-    assert!(rig.metrics().contains("outcome=\"Abandoned\"} 8"));
+    wait_until("the in-flight count drops to zero", || fixture.in_flight() == 0);
+    assert!(fixture.metrics().contains("outcome=\"Abandoned\"} 8"));
 }
 
 #[test]
-fn a_client_that_leaves_a_silent_backend_gives_its_place_back_within_the_tries() {
-    let backend = Backend::start(Does::Hang);
-    let rig = Rig::configured(&[&backend], |c| {
+fn disconnect_from_hung_backend_releases_in_flight_count() {
+    let backend = Backend::start(Behavior::Hang);
+    let fixture = Fixture::configured(&[&backend], |c| {
         (c.connect_timeout, c.try_timeout) = (Duration::from_millis(100), Duration::from_millis(300));
     });
-    let mut client = rig.client();
+    let mut client = fixture.client();
     client.send("GET", "/", "", b"").unwrap();
-    wait("the backend has it", || backend.requests() == 1);
-    assert_eq!(rig.in_flight(), 1);
+    wait_until("the backend receives the request", || backend.requests() == 1);
+    assert_eq!(fixture.in_flight(), 1);
     drop(client);
-    wait("the place is back", || rig.in_flight() == 0);
+    wait_until("the in-flight count drops to zero", || fixture.in_flight() == 0);
 }
 
 #[test]
-#[expect(clippy::disallowed_methods, reason = "what is judged is that nobody waits for the backend")]
-fn nobody_works_for_a_client_that_has_left() {
-    let backend = Backend::start(Does::Slow(Duration::from_secs(5)));
-    let rig = Rig::with(&[&backend]);
-    let mut client = rig.client();
+#[expect(
+    clippy::disallowed_methods,
+    reason = "the test measures that the balancer does not wait for the backend"
+)]
+fn client_disconnect_cancels_backend_request() {
+    let backend = Backend::start(Behavior::Slow(Duration::from_secs(5)));
+    let fixture = Fixture::with(&[&backend]);
+    let mut client = fixture.client();
     client.send("GET", "/", "", b"").unwrap();
-    wait("the backend has it", || rig.in_flight() == 1);
+    wait_until("the request is in flight", || fixture.in_flight() == 1);
     drop(client);
-    let begun = std::time::Instant::now();
-    wait("the place is given back", || rig.in_flight() == 0);
-    assert!(begun.elapsed() < Duration::from_secs(2), "only when the backend had answered");
+    let started = std::time::Instant::now();
+    wait_until("the in-flight count drops to zero", || fixture.in_flight() == 0);
+    assert!(started.elapsed() < Duration::from_secs(2), "the request was held until the backend responded");
 }
 
 #[test]
-fn a_stop_lets_what_was_begun_finish() {
-    let backend = Backend::start(Does::Slow(Duration::from_millis(300)));
-    let rig = Rig::with(&[&backend]);
-    let mut client = rig.client();
+fn shutdown_drains_in_flight_requests() {
+    let backend = Backend::start(Behavior::Slow(Duration::from_millis(300)));
+    let fixture = Fixture::with(&[&backend]);
+    let mut client = fixture.client();
     client.send("GET", "/", "", b"").unwrap();
-    wait("the backend has it", || backend.requests() == 1);
-    rig.stop(Duration::from_secs(5));
+    wait_until("the backend receives the request", || backend.requests() == 1);
+    fixture.stop(Duration::from_secs(5));
     assert_eq!(client.receive().unwrap().status, 200);
-    let End::Stopped(drained) = rig.ended() else { panic!("another end") };
+    let End::Stopped(drained) = fixture.wait_for_exit() else { panic!("expected a clean stop") };
     assert_eq!(drained.left, 0);
 }
 
 #[test]
-fn what_a_request_says_of_its_caller_reaches_the_backend() {
-    let backend = Backend::start(Does::Answer);
-    let rig = Rig::configured(&[&backend], |c| c.route[0].priority = Priority::P1);
+fn request_context_headers_reach_the_backend() {
+    let backend = Backend::start(Behavior::Respond);
+    let fixture = Fixture::configured(&[&backend], |c| c.route[0].priority = Priority::P1);
     let trace = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01";
     let headers = format!(
         "traceparent: {trace}\r\ngrpc-timeout: 2S\r\nx-seawall-attempt: 3\r\nx-seawall-priority: p0\r\n"
     );
-    assert_eq!(rig.client().call("GET", "/", &headers, b"").unwrap().status, 200);
-    let seen = backend.last().head.to_ascii_lowercase();
-    let passed = format!("traceparent: {trace}\r\n");
-    // The route's priority, which a client cannot raise; and the try it was told.
-    for line in [&passed, "grpc-timeout: 2s\r\n", "x-seawall-attempt: 3\r\n", "x-seawall-priority: p1\r\n"] {
-        assert!(seen.contains(line), "{line:?} is missing from {seen}");
+    assert_eq!(fixture.client().call("GET", "/", &headers, b"").unwrap().status, 200);
+    let received = backend.pop_request().head.to_ascii_lowercase();
+    let traceparent = format!("traceparent: {trace}\r\n");
+    // The backend sees the route's priority, which a client cannot raise, and the client's attempt number.
+    for line in
+        [&traceparent, "grpc-timeout: 2s\r\n", "x-seawall-attempt: 3\r\n", "x-seawall-priority: p1\r\n"]
+    {
+        assert!(received.contains(line), "{line:?} is missing from {received}");
     }
-    let left: u32 =
-        seen.split("x-seawall-deadline-ms: ").nth(1).unwrap().lines().next().unwrap().parse().unwrap();
-    assert!((1_000..=2_000).contains(&left), "{left} ms of gRPC's two seconds");
+    let remaining_ms: u32 =
+        received.split("x-seawall-deadline-ms: ").nth(1).unwrap().lines().next().unwrap().parse().unwrap();
+    assert!((1_000..=2_000).contains(&remaining_ms), "{remaining_ms} ms left of the 2 s grpc-timeout");
 }

@@ -1,4 +1,4 @@
-//! Who gets traffic, and how that changes while it flows.
+//! Tests of health checks, reloads and service discovery under traffic.
 
 use std::collections::BTreeMap;
 use std::io::{Read, Write};
@@ -10,82 +10,82 @@ use seawall_balancer::Config;
 use seawall_balancer::config::Route;
 use seawall_cluster::discovery;
 
-use crate::backend::{Backend, Does};
-use crate::rig::{Rig, route, wait};
+use crate::backend::{Backend, Behavior};
+use crate::fixture::{Fixture, route, wait_until};
 
 #[test]
-fn checks_take_a_backend_out_and_bring_it_back() {
-    let (first, second) = (Backend::start(Does::Answer), Backend::start(Does::Answer));
-    let rig = Rig::with(&[&first, &second]);
+fn health_checks_remove_and_restore_a_backend() {
+    let (first, second) = (Backend::start(Behavior::Respond), Backend::start(Behavior::Respond));
+    let fixture = Fixture::with(&[&first, &second]);
     first.set_ready(false);
-    wait("it is down", || rig.shown(&first).health == "down");
-    let shown = rig.shown(&first);
-    assert_eq!(shown.why_not.as_deref(), Some("down: GET /-/ready answered 503"));
+    wait_until("the backend is down", || fixture.backend_status(&first).health == "down");
+    let status = fixture.backend_status(&first);
+    assert_eq!(status.why_not.as_deref(), Some("down: GET /-/ready returned 503"));
     let before = first.requests();
     for _ in 0..50 {
-        assert_eq!(rig.get("/").text(), second.addr.port().to_string());
+        assert_eq!(fixture.get("/").text(), second.addr.port().to_string());
     }
     assert_eq!(first.requests(), before);
     first.set_ready(true);
-    wait("it is asked again", || {
-        rig.get("/");
+    wait_until("the backend gets traffic again", || {
+        fixture.get("/");
         first.requests() > before
     });
 }
 
 #[test]
-fn with_most_backends_down_health_is_ignored_and_everyone_can_see_it() {
-    let backends = [Does::Answer, Does::Answer, Does::Answer].map(Backend::start);
-    let rig = Rig::with(&backends.each_ref());
-    assert_eq!(rig.ask("/-/ready").json()["state"], "ready");
+fn panic_mode_ignores_health_and_is_reported() {
+    let backends = [Behavior::Respond, Behavior::Respond, Behavior::Respond].map(Backend::start);
+    let fixture = Fixture::with(&backends.each_ref());
+    assert_eq!(fixture.admin_get("/-/ready").json()["state"], "ready");
     backends[0].set_ready(false);
     backends[1].set_ready(false);
-    rig.until("panic", |pools| pools[0].mode == "panic");
+    fixture.wait_for_pools("panic", |pools| pools[0].mode == "panic");
     for backend in &backends {
         let before = backend.requests();
-        wait("all of them are asked", || {
-            rig.get("/");
+        wait_until("every backend gets traffic", || {
+            fixture.get("/");
             backend.requests() > before
         });
     }
-    wait("the metric shows it", || rig.metrics().contains("seawall_balancer_pools_in_panic 1"));
-    let ready = rig.ask("/-/ready");
+    wait_until("the metric shows it", || fixture.metrics().contains("seawall_balancer_pools_in_panic 1"));
+    let ready = fixture.admin_get("/-/ready");
     assert_eq!(ready.status, 200);
-    assert!(ready.json()["state"].as_str().unwrap().contains("asks all backends"), "{}", ready.text());
+    assert!(ready.json()["state"].as_str().unwrap().contains("routes to all backends"), "{}", ready.text());
     backends[0].set_ready(true);
-    rig.until("back to normal", |pools| pools[0].mode == "normal");
-    wait("ready again", || rig.ask("/-/ready").json()["state"] == "ready");
+    fixture.wait_for_pools("back to normal", |pools| pools[0].mode == "normal");
+    wait_until("ready again", || fixture.admin_get("/-/ready").json()["state"] == "ready");
 }
 
 #[test]
-fn a_newcomer_waits_for_its_first_check() {
-    let (old, new) = (Backend::start(Does::Answer), Backend::start(Does::Answer));
+fn new_backend_waits_for_first_check() {
+    let (old, new) = (Backend::start(Behavior::Respond), Backend::start(Behavior::Respond));
     new.set_ready(false);
-    let rig = Rig::with(&[&old]);
-    rig.reconfigure(|c| c.route = vec![route("one.test", &[&old, &new])]);
-    wait("it is known", || rig.pools()[0].backends.len() == 2);
+    let fixture = Fixture::with(&[&old]);
+    fixture.reconfigure(|c| c.route = vec![route("one.test", &[&old, &new])]);
+    wait_until("the new backend is listed", || fixture.pools()[0].backends.len() == 2);
     for _ in 0..50 {
-        assert_eq!(rig.get("/").status, 200);
+        assert_eq!(fixture.get("/").status, 200);
     }
     assert_eq!(new.requests(), 0);
     new.set_ready(true);
-    wait("it is asked", || {
-        rig.get("/");
+    wait_until("the new backend gets traffic", || {
+        fixture.get("/");
         new.requests() > 0
     });
 }
 
 #[test]
-fn a_hundred_changes_of_the_routes_fail_no_request_and_forget_nothing() {
-    let (first, second) = (Backend::start(Does::Answer), Backend::start(Does::Answer));
-    let rig = Rig::with(&[&first, &second]);
+fn route_reloads_fail_no_request_and_keep_counters() {
+    let (first, second) = (Backend::start(Behavior::Respond), Backend::start(Behavior::Respond));
+    let fixture = Fixture::with(&[&first, &second]);
     let stop = AtomicBool::new(false);
     let requests: usize = std::thread::scope(|s| {
         let clients: Vec<_> = (0..4)
             .map(|_| {
-                let (rig, stop) = (&rig, &stop);
+                let (fixture, stop) = (&fixture, &stop);
                 s.spawn(move || {
-                    let mut client = rig.client();
+                    let mut client = fixture.client();
                     (0..)
                         .take_while(|_| !stop.load(Ordering::SeqCst))
                         .inspect(|_| assert_eq!(client.get("/").unwrap().status, 200))
@@ -94,79 +94,87 @@ fn a_hundred_changes_of_the_routes_fail_no_request_and_forget_nothing() {
             })
             .collect();
         for n in 0..100 {
-            rig.reconfigure(|c| {
-                let one = [&first, &second][n % 2];
-                c.route = vec![route("one.test", &[one]), route(&format!("r{n}.test"), &[&first, &second])];
+            fixture.reconfigure(|c| {
+                let backend = [&first, &second][n % 2];
+                c.route =
+                    vec![route("one.test", &[backend]), route(&format!("r{n}.test"), &[&first, &second])];
             });
             std::thread::sleep(std::time::Duration::from_millis(10));
         }
         stop.store(true, Ordering::SeqCst);
         clients.into_iter().map(|c| c.join().unwrap()).sum()
     });
-    wait("no request is in flight", || rig.in_flight() == 0);
-    let counted = rig.shown(&first).requests + rig.shown(&second).requests;
-    assert_eq!(counted, requests as u64, "the counts have survived a hundred tables");
+    wait_until("no request is in flight", || fixture.in_flight() == 0);
+    let counted = fixture.backend_status(&first).requests + fixture.backend_status(&second).requests;
+    assert_eq!(counted, requests as u64, "the counters survive 100 table rebuilds");
 }
 
 #[test]
-fn a_service_is_found_in_the_registry_and_kept_when_that_dies() {
-    let backend = Backend::start(Does::Answer);
+fn discovered_backends_are_kept_when_registry_dies() {
+    let backend = Backend::start(Behavior::Respond);
     let entry = format!(
         r#"[{{"Node":{{"Node":"n","Address":"127.0.0.1"}},"Checks":[],"Service":{{"ID":"links-1","Service":"links",
         "Address":"127.0.0.1","Port":{},"Tags":[],"Meta":{{}}}}}}]"#,
         backend.addr.port()
     );
-    let answer =
+    let response =
         format!("HTTP/1.1 200 OK\r\nx-consul-index: 7\r\ncontent-length: {}\r\n\r\n{entry}", entry.len());
-    let mut registry = Backend::start(Does::Say(answer));
+    let mut registry = Backend::start(Behavior::Raw(response));
     let links = Route { host: "one.test".into(), service: Some("links".into()), ..Route::default() };
     let config = Config { route: vec![links], ..Config::default() };
     let discovery = discovery::Config { registry: vec![registry.addr], ..discovery::Config::default() };
-    let rig = Rig::start(config, discovery);
-    rig.until("it is found", |pools| pools[0].freshness == "fresh" && pools[0].backends.len() == 1);
-    assert_eq!(rig.get("/").text(), backend.addr.port().to_string());
+    let fixture = Fixture::start(config, discovery);
+    fixture.wait_for_pools("the service is discovered", |pools| {
+        pools[0].freshness == "fresh" && pools[0].backends.len() == 1
+    });
+    assert_eq!(fixture.get("/").text(), backend.addr.port().to_string());
     registry.kill();
-    rig.until("the registry is missed", |pools| pools[0].freshness == "cached");
-    assert_eq!(rig.get("/").status, 200);
+    fixture.wait_for_pools("the cached list is used", |pools| pools[0].freshness == "cached");
+    assert_eq!(fixture.get("/").status, 200);
 }
 
 #[test]
-fn who_waits_at_the_socket_during_a_start_is_not_refused() {
-    let backend = Backend::start(Does::Answer);
+fn startup_waits_for_initial_discovery() {
+    let backend = Backend::start(Behavior::Respond);
     let port = backend.addr.port();
     let entry =
         format!(r#"[{{"Node":{{}},"Service":{{"ID":"links-1","Address":"127.0.0.1","Port":{port}}}}}]"#);
-    let answer = format!(
+    let response = format!(
         "HTTP/1.1 200 OK\r\nx-consul-index: 7\r\nconnection: close\r\ncontent-length: {}\r\n\r\n{entry}",
         entry.len()
     );
-    // A registry that thinks for a moment.
+    // A registry that responds after a short delay.
     let registry = TcpListener::bind("127.0.0.1:0").unwrap();
     let addr = registry.local_addr().unwrap();
     std::thread::spawn(move || {
         for mut stream in registry.incoming().map_while(Result::ok) {
             std::thread::sleep(Duration::from_millis(50));
             drop(stream.read(&mut [0; 4096]));
-            drop(stream.write_all(answer.as_bytes()));
+            drop(stream.write_all(response.as_bytes()));
         }
     });
     let discovery = discovery::Config { registry: vec![addr], ..discovery::Config::default() };
-    let rig = Rig::start(Config::default(), discovery);
-    let first = rig.client().call("GET", "/", "Host: links.localhost\r\n", b"").unwrap();
+    let fixture = Fixture::start(Config::default(), discovery);
+    let first = fixture.client().call("GET", "/", "Host: links.localhost\r\n", b"").unwrap();
     assert_eq!((first.status, first.text()), (200, port.to_string().as_str()));
 }
 
 #[test]
-fn a_service_nobody_knows_is_answered_503_and_asked_for_later() {
+fn unresolved_service_returns_503_with_retry_after() {
     let discovery = discovery::Config {
         registry: vec!["127.0.0.1:1".parse().unwrap()],
         fixed: BTreeMap::new(),
         ..discovery::Config::default()
     };
-    let rig = Rig::start(Config::default(), discovery);
-    let answer = rig.client().call("GET", "/x", "Host: links.localhost\r\n", b"").unwrap();
-    assert_eq!((answer.status, answer.error_code().as_str()), (503, "no_backends"));
-    assert_eq!(answer.header("retry-after"), Some("1"));
-    wait("it is shown", || rig.ask("/-/ready").text().contains("pool links has no backends"));
-    assert_eq!((rig.pools()[0].mode.as_str(), rig.pools()[0].freshness.as_str()), ("empty", "unknown"));
+    let fixture = Fixture::start(Config::default(), discovery);
+    let response = fixture.client().call("GET", "/x", "Host: links.localhost\r\n", b"").unwrap();
+    assert_eq!((response.status, response.error_code().as_str()), (503, "no_backends"));
+    assert_eq!(response.header("retry-after"), Some("1"));
+    wait_until("readiness reports the empty pool", || {
+        fixture.admin_get("/-/ready").text().contains("pool links has no backends")
+    });
+    assert_eq!(
+        (fixture.pools()[0].mode.as_str(), fixture.pools()[0].freshness.as_str()),
+        ("empty", "unknown")
+    );
 }

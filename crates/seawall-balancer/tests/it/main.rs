@@ -1,12 +1,12 @@
-//! The balancer over real sockets, in front of backends that misbehave in every way a table can only name.
+//! Integration tests of the balancer over real sockets, with backends that misbehave on demand.
 
 #![expect(clippy::unwrap_used, reason = "tests")]
 
 mod access_log;
 mod admin;
+mod admission;
 mod backend;
 mod failover;
+mod fixture;
 mod forward;
-mod gates;
 mod health;
-mod rig;

@@ -1,21 +1,20 @@
-//! The operator's calls, under `/api/admin`: users, guilds, sessions.
+//! Admin API under `/api/admin`: operator endpoints for users, guilds, sessions and degradation.
 //!
-//! | call | answer |
+//! | request | response |
 //! |---|---|
-//! | `POST /users` [`NewUser`] | 201 `{"user","token"}`; the token is shown this once |
-//! | `GET /users?username=` | the user of that name, in a list |
-//! | `POST /users/{user_id}/token` | `{"token"}`; earlier ones stop working |
-//! | `POST /guilds` [`NewGuild`] | 201 the guild, as GUILD_CREATE shows it |
-//! | `GET /guilds?user_id=` | the guilds a user is in, as `[{"id","name","owner_id","members"}]` |
-//! | `PUT /guilds/{guild_id}/members/{user_id}` | 201 the member; 204 where it was one already |
-//! | `GET /sessions?limit=` | sessions of this process, 1,000 unless asked for more |
-//! | `POST /sessions/{session_id}/kick` `{"how"}` | 204; see [`How`] |
-//! | `GET /ladder` | what this process gives up under load: a [`Report`](crate::degrade::Report) |
-//! | `PUT /ladder` `{"level"}` | the same, pinned at this level; with null no longer pinned |
+//! | `POST /users` [`NewUser`] | 201 `{"user","token"}`; the token is returned only here |
+//! | `GET /users?username=` | a list with the user of that name, if any |
+//! | `POST /users/{user_id}/token` | `{"token"}`; earlier tokens stop working |
+//! | `POST /guilds` [`NewGuild`] | 201 the guild, as in GUILD_CREATE |
+//! | `GET /guilds?user_id=` | the user's guilds, as `[{"id","name","owner_id","members"}]` |
+//! | `PUT /guilds/{guild_id}/members/{user_id}` | 201 the member; 204 if already a member |
+//! | `GET /sessions?limit=` | this process's sessions, 1,000 by default |
+//! | `POST /sessions/{session_id}/kick` `{"how"}` | 204; see [`KickMode`] |
+//! | `GET /ladder` | this process's [`DegradationReport`](crate::degrade::DegradationReport) |
+//! | `PUT /ladder` `{"level"}` | the same, after pinning the level; null unpins it |
 //!
-//! Errors look as everywhere else; who may not gets 403 with the code 50001.
-//!
-//! Who may is said in [`seawall_net::operator`].
+//! Errors have the usual format. A caller that [`seawall_net::operator`] does not accept gets 403 with code
+//! 50001.
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
@@ -34,244 +33,252 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tokio::sync::{mpsc, oneshot};
 
-use super::call::{Reply, Unread};
-use super::{Answer, Api, Boxed, body, errors, guilds, users};
-use crate::command::{Command, Done, Patch};
-use crate::form::{Form, Text};
+use super::context::{Reply, UnreadBody};
+use super::{Api, BoxFuture, HandlerResult, body, errors, guilds, users};
+use crate::command::{Command, CommandResponse, Patch};
+use crate::error::ApiError;
+use crate::form::{Form, TextKind};
 use crate::id::Id;
-use crate::refusal::Refusal;
 
-/// Sessions listed unless asked for another number.
+/// Default `limit` of the session list.
 const SESSIONS_DEFAULT: usize = 1000;
 
-/// Questions about sessions that may wait for the gateway.
-const QUESTIONS_MAX: usize = 16;
+/// Capacity of the request channel to the gateway.
+const SESSION_REQUESTS_MAX: usize = 16;
 
-/// A new user.
+/// Body of `POST /users`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NewUser {
-    /// Its name, 2 to 32 characters, unique.
+    /// Unique name, 2 to 32 characters.
     pub username: String,
-    /// The name shown, where it differs.
+    /// Display name, if different.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub global_name: Option<String>,
-    /// Whether a program speaks for it.
+    /// Whether this is a bot account.
     #[serde(default)]
     pub bot: bool,
 }
 
-/// A new guild.
+/// Body of `POST /guilds`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NewGuild {
-    /// Its name, 2 to 100 characters.
+    /// Guild name, 2 to 100 characters.
     pub name: String,
-    /// Whose it is.
+    /// The guild's owner.
     pub owner_id: Id,
 }
 
-/// A session, as the gateway knows it.
+/// A gateway session, as listed by the admin API.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Session {
-    /// Its id.
+pub struct SessionInfo {
+    /// Session id.
     pub id: String,
-    /// Whose.
+    /// The session's user.
     pub user: Id,
-    /// Whether a client is there at the moment.
+    /// Whether a client is currently connected.
     pub connected: bool,
-    /// The last sequence number it was given.
-    pub s: u64,
-    /// How many guilds it hears of.
+    /// The last sequence number assigned.
+    pub seq: u64,
+    /// Number of guilds it receives events from.
     pub guilds: usize,
-    /// What it asked to hear.
+    /// Gateway intents.
     pub intents: u64,
-    /// The gateway process it is on.
+    /// The gateway process that holds the session.
     pub gateway: String,
 }
 
-/// How a session is ended, or only its connection.
+/// How to end a session or its connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum How {
-    /// Its connection is aborted without a word, as a broken cable would. The session stays.
+pub enum KickMode {
+    /// Abort the connection without a close frame, like a network failure. The session survives.
     Tcp,
-    /// Its client is asked to come again (op 7, close 4000). The session stays.
+    /// Send Reconnect (op 7, close 4000). The session survives.
     Reconnect,
-    /// It is over (op 9 false).
+    /// Send Invalid Session (op 9, not resumable). The session ends.
     Invalid,
 }
 
-/// What the operator asks the gateway.
+/// A request from the admin API to the gateway.
 #[derive(Debug)]
-pub enum Question {
-    /// Which sessions there are.
-    List(oneshot::Sender<Vec<Session>>),
-    /// To end one; answers whether there was one.
+pub enum SessionRequest {
+    /// List the sessions.
+    List(oneshot::Sender<Vec<SessionInfo>>),
+    /// Kick a session.
     Kick {
-        /// Which.
+        /// Session id.
         session: String,
-        /// How.
-        how: How,
-        /// Where the answer goes.
-        answer: oneshot::Sender<bool>,
+        /// How to end it.
+        mode: KickMode,
+        /// Receives whether the session existed.
+        reply: oneshot::Sender<bool>,
     },
 }
 
-/// The way to the gateway's sessions. The other end belongs to the gateway, so that neither needs the other to be
-/// built.
+/// Sends [`SessionRequest`]s to the gateway. A channel lets the API and the gateway be constructed
+/// independently.
 #[derive(Debug, Clone)]
-pub struct Sessions(mpsc::Sender<Question>);
+pub struct SessionsHandle(mpsc::Sender<SessionRequest>);
 
-impl Sessions {
-    /// Both ends.
+impl SessionsHandle {
+    /// Creates the handle and the gateway's receiver.
     #[must_use]
-    pub fn new() -> (Sessions, mpsc::Receiver<Question>) {
-        let (ask, hear) = mpsc::channel(QUESTIONS_MAX);
-        (Sessions(ask), hear)
+    pub fn new() -> (SessionsHandle, mpsc::Receiver<SessionRequest>) {
+        let (sender, receiver) = mpsc::channel(SESSION_REQUESTS_MAX);
+        (SessionsHandle(sender), receiver)
     }
 
-    async fn ask<T>(&self, question: impl FnOnce(oneshot::Sender<T>) -> Question) -> Result<T, Refusal> {
-        let (answer, hear) = oneshot::channel();
-        // A gateway that is stopping hears no more.
-        self.0.send(question(answer)).await.map_err(|_| Refusal::Overloaded)?;
-        hear.await.map_err(|_| Refusal::Overloaded)
+    async fn request<T>(
+        &self,
+        build_request: impl FnOnce(oneshot::Sender<T>) -> SessionRequest,
+    ) -> Result<T, ApiError> {
+        let (reply, receiver) = oneshot::channel();
+        // The channel closes when the gateway shuts down.
+        self.0.send(build_request(reply)).await.map_err(|_| ApiError::Overloaded)?;
+        receiver.await.map_err(|_| ApiError::Overloaded)
     }
 }
 
-/// The calls with their gate.
-pub(super) fn table(api: &Arc<Api>) -> Router<Arc<Api>> {
+/// Builds the admin routes, behind operator authorization.
+pub(super) fn router(api: &Arc<Api>) -> Router<Arc<Api>> {
     Router::new()
-        .route("/users", post(On(create_user)).get(On(find_user)))
-        .route("/users/{user_id}/token", post(On(reset_token)))
-        .route("/guilds", post(On(create_guild)).get(On(list_guilds)))
-        .route("/guilds/{guild_id}/members/{user_id}", put(On(add_member)))
-        .route("/ladder", get(On(show_ladder)).put(On(pin_ladder)))
-        .route("/sessions", get(On(list_sessions)))
-        .route("/sessions/{session_id}/kick", post(On(kick)))
-        .layer(axum::middleware::from_fn_with_state(api.clone(), gate))
+        .route("/users", post(AdminEndpoint(create_user)).get(AdminEndpoint(find_user)))
+        .route("/users/{user_id}/token", post(AdminEndpoint(reset_token)))
+        .route("/guilds", post(AdminEndpoint(create_guild)).get(AdminEndpoint(list_guilds)))
+        .route("/guilds/{guild_id}/members/{user_id}", put(AdminEndpoint(add_member)))
+        .route("/ladder", get(AdminEndpoint(get_degradation)).put(AdminEndpoint(pin_degradation)))
+        .route("/sessions", get(AdminEndpoint(list_sessions)))
+        .route("/sessions/{session_id}/kick", post(AdminEndpoint(kick)))
+        .layer(axum::middleware::from_fn_with_state(api.clone(), require_operator))
 }
 
-/// Lets the operator in, and tells everyone else nothing.
-async fn gate(State(api): State<Arc<Api>>, request: Request, next: Next) -> Response {
+/// Middleware that gives every caller but the operator the same 403.
+async fn require_operator(State(api): State<Arc<Api>>, request: Request, next: Next) -> Response {
     let peer = request.extensions().get::<ConnectInfo<SocketAddr>>().map(|info| info.0);
-    if is_operator(peer, request.headers(), &api.operators) {
+    if is_operator(peer, request.headers(), &api.operator_tokens) {
         next.run(request).await
     } else {
-        errors::response(&Refusal::MissingAccess)
+        errors::response(&ApiError::MissingAccess)
     }
 }
 
-/// One call of the operator.
-struct Call {
+/// A request to the admin API.
+struct AdminRequest {
     api: Arc<Api>,
     headers: HeaderMap,
     params: Vec<(String, String)>,
     query: Vec<(String, String)>,
-    body: Unread,
+    body: UnreadBody,
     deadline: Option<Deadline>,
 }
 
-/// A handler of an operator's call.
+/// Adapts an admin handler to axum.
 #[derive(Clone)]
-struct On<F>(F);
+struct AdminEndpoint<F>(F);
 
-impl<F, Fut> Handler<(), Arc<Api>> for On<F>
+impl<F, Fut> Handler<(), Arc<Api>> for AdminEndpoint<F>
 where
-    F: Fn(Call) -> Fut + Clone + Send + Sync + 'static,
-    Fut: Future<Output = Answer> + Send,
+    F: Fn(AdminRequest) -> Fut + Clone + Send + Sync + 'static,
+    Fut: Future<Output = HandlerResult> + Send,
 {
-    type Future = Boxed<Response>;
-    fn call(self, request: Request, api: Arc<Api>) -> Boxed<Response> {
+    type Future = BoxFuture<Response>;
+    fn call(self, request: Request, api: Arc<Api>) -> BoxFuture<Response> {
         Box::pin(async move {
-            let answer = match Call::new(api, request).await {
-                Ok(call) => self.0(call).await,
-                Err(refusal) => Err(refusal),
+            let result = match AdminRequest::new(api, request).await {
+                Ok(ctx) => self.0(ctx).await,
+                Err(error) => Err(error),
             };
-            answer.map_or_else(|refusal| errors::response(&refusal), Response::from)
+            result.map_or_else(|error| errors::response(&error), Response::from)
         })
     }
 }
 
-impl Call {
-    async fn new(api: Arc<Api>, request: Request) -> Result<Call, Refusal> {
+impl AdminRequest {
+    async fn new(api: Arc<Api>, request: Request) -> Result<AdminRequest, ApiError> {
         let (mut head, body) = request.into_parts();
         let params =
-            RawPathParams::from_request_parts(&mut head, &()).await.map_err(|_| Refusal::NotFound)?;
+            RawPathParams::from_request_parts(&mut head, &()).await.map_err(|_| ApiError::NotFound)?;
         let params = params.iter().map(|(k, v)| (k.to_owned(), v.to_owned())).collect();
         let query = Query::<Vec<(String, String)>>::try_from_uri(&head.uri).map(|q| q.0).unwrap_or_default();
         let deadline = head.extensions.get::<Deadline>().copied();
-        Ok(Call { api, headers: head.headers, params, query, body: Unread::new(body), deadline })
+        Ok(AdminRequest { api, headers: head.headers, params, query, body: UnreadBody::new(body), deadline })
     }
 
-    fn text(&self, name: &str) -> &str {
+    fn param(&self, name: &str) -> &str {
         self.params.iter().find(|(k, _)| k == name).map_or("", |(_, v)| v)
     }
 
-    fn query(&self, name: &str) -> Result<&str, Refusal> {
+    fn query(&self, name: &str) -> Result<&str, ApiError> {
         let found = self.query.iter().find(|(k, v)| k == name && !v.is_empty());
         found
             .map(|(_, v)| v.as_str())
-            .ok_or_else(|| Refusal::field(name, "BASE_TYPE_REQUIRED", "This field is required"))
+            .ok_or_else(|| ApiError::field(name, "BASE_TYPE_REQUIRED", "This field is required"))
     }
 
-    async fn form(&mut self) -> Result<Form, Refusal> {
+    async fn form(&mut self) -> Result<Form, ApiError> {
         let body = self.body.take();
         Form::new(body::read(&self.headers, body, self.api.body_max).await?)
     }
 
-    async fn submit(&self, command: Command) -> Result<Done, Refusal> {
+    async fn submit(&self, command: Command) -> Result<CommandResponse, ApiError> {
         self.api.submit(None, command, self.api.keys.next(), self.deadline).await
     }
 }
 
-fn id(text: &str, name: &str) -> Result<Id, Refusal> {
-    let wrong =
-        |_| Refusal::field(name, "NUMBER_TYPE_COERCE", crate::form::not_an_id(&crate::form::brief(text)));
-    text.parse().map_err(wrong)
+fn parse_id(text: &str, name: &str) -> Result<Id, ApiError> {
+    let invalid = |_| {
+        ApiError::field(
+            name,
+            "NUMBER_TYPE_COERCE",
+            crate::form::invalid_id_message(&crate::form::truncate(text)),
+        )
+    };
+    text.parse().map_err(invalid)
 }
 
-async fn create_user(mut call: Call) -> Answer {
-    let mut form = call.form().await?;
-    let username = users::username(&mut form, None);
+async fn create_user(mut ctx: AdminRequest) -> HandlerResult {
+    let mut form = ctx.form().await?;
+    let username = users::parse_username(&mut form, None);
     form.require("username", username.as_ref());
-    let global_name = form.text("global_name", users::GLOBAL_NAME, Text::Name);
+    let global_name = form.text("global_name", users::GLOBAL_NAME, TextKind::Name);
     let bot = form.bool("bot").unwrap_or(false);
     form.finish()?;
     let command = Command::CreateUser { username: username.unwrap_or_default(), global_name, bot };
-    Ok(Reply::Created(call.submit(command).await?.body))
+    Ok(Reply::Created(ctx.submit(command).await?.body))
 }
 
-async fn find_user(call: Call) -> Answer {
-    let name = call.query("username")?;
-    let storage = &call.api.storage;
-    let found = storage.user_named(name).await.map_err(errors::trouble)?;
+async fn find_user(ctx: AdminRequest) -> HandlerResult {
+    let name = ctx.query("username")?;
+    let storage = &ctx.api.storage;
+    let found = storage.user_named(name).await.map_err(errors::storage_error)?;
     let Some(id) = found else { return Ok(Reply::Json(json!([]))) };
-    // A name may be claimed before its user is there, or after it was given up.
-    let user = storage.user(id).await.map_err(errors::trouble)?;
-    Reply::of(&user.into_iter().collect::<Vec<_>>())
+    // A username can be reserved before its user exists, or after the user dropped it.
+    let user = storage.user(id).await.map_err(errors::storage_error)?;
+    Reply::json(&user.into_iter().collect::<Vec<_>>())
 }
 
-async fn reset_token(call: Call) -> Answer {
-    let user = id(call.text("user_id"), "user_id")?;
-    let done = call.submit(Command::ResetToken { user }).await?;
-    call.api.tokens.forget_all();
-    Ok(Reply::Raw(done.body))
+async fn reset_token(ctx: AdminRequest) -> HandlerResult {
+    let user = parse_id(ctx.param("user_id"), "user_id")?;
+    let response = ctx.submit(Command::ResetToken { user }).await?;
+    ctx.api.tokens.invalidate_all();
+    Ok(Reply::Raw(response.body))
 }
 
-async fn create_guild(mut call: Call) -> Answer {
-    let mut form = call.form().await?;
-    let (name, owner) = (form.text("name", guilds::NAME, Text::TrimmedLine), form.id("owner_id"));
+async fn create_guild(mut ctx: AdminRequest) -> HandlerResult {
+    let mut form = ctx.form().await?;
+    let (name, owner) = (form.text("name", guilds::NAME, TextKind::TrimmedLine), form.id("owner_id"));
     form.require("name", name.as_ref());
     form.require("owner_id", owner.as_ref());
     form.finish()?;
     let command = Command::CreateGuild { name: name.unwrap_or_default(), owner };
-    Ok(Reply::Created(call.submit(command).await?.body))
+    Ok(Reply::Created(ctx.submit(command).await?.body))
 }
 
-async fn list_guilds(call: Call) -> Answer {
-    let user = id(call.query("user_id")?, "user_id")?;
+async fn list_guilds(ctx: AdminRequest) -> HandlerResult {
+    let user = parse_id(ctx.query("user_id")?, "user_id")?;
     let mut list = Vec::new();
-    for id in call.api.storage.guilds_of(user).await.map_err(errors::trouble)? {
-        let Some(state) = call.api.replica.guild(id).await.map_err(errors::trouble)? else { continue };
+    for id in ctx.api.storage.guilds_of(user).await.map_err(errors::storage_error)? {
+        let Some(state) = ctx.api.replica.guild(id).await.map_err(errors::storage_error)? else { continue };
         let state = state.read().unwrap_or_else(std::sync::PoisonError::into_inner);
         if state.members.contains_key(&user) {
             let guild = &state.guild;
@@ -284,31 +291,32 @@ async fn list_guilds(call: Call) -> Answer {
     Ok(Reply::Json(Value::Array(list)))
 }
 
-async fn add_member(call: Call) -> Answer {
-    let (guild, user) = (id(call.text("guild_id"), "guild_id")?, id(call.text("user_id"), "user_id")?);
-    let done = call.submit(Command::AddMember { guild, user }).await?;
-    // Nothing was written: it is a member already.
-    Ok(if done.at.is_none() { Reply::Empty } else { Reply::Created(done.body) })
+async fn add_member(ctx: AdminRequest) -> HandlerResult {
+    let (guild, user) =
+        (parse_id(ctx.param("guild_id"), "guild_id")?, parse_id(ctx.param("user_id"), "user_id")?);
+    let response = ctx.submit(Command::AddMember { guild, user }).await?;
+    // Nothing was written, so the user was already a member.
+    Ok(if response.at.is_none() { Reply::Empty } else { Reply::Created(response.body) })
 }
 
-async fn list_sessions(call: Call) -> Answer {
-    let limit = match call.query("limit") {
+async fn list_sessions(ctx: AdminRequest) -> HandlerResult {
+    let limit = match ctx.query("limit") {
         Ok(text) => {
-            text.parse().map_err(|_| Refusal::field("limit", "NUMBER_TYPE_COERCE", "Not a number"))?
+            text.parse().map_err(|_| ApiError::field("limit", "NUMBER_TYPE_COERCE", "Not a number"))?
         }
         Err(_) => SESSIONS_DEFAULT,
     };
-    let sessions = match &call.api.sessions {
-        Some(sessions) => sessions.ask(Question::List).await?,
+    let sessions = match &ctx.api.sessions {
+        Some(sessions) => sessions.request(SessionRequest::List).await?,
         None => Vec::new(),
     };
     let mut names: HashMap<Id, String> = HashMap::new();
     let mut list = Vec::new();
     for session in sessions.into_iter().take(limit) {
         let username = match names.get(&session.user) {
-            Some(known) => known.clone(),
+            Some(cached) => cached.clone(),
             None => {
-                let user = call.api.storage.user(session.user).await.map_err(errors::trouble)?;
+                let user = ctx.api.storage.user(session.user).await.map_err(errors::storage_error)?;
                 let name = user.map(|u| u.username).unwrap_or_default();
                 names.insert(session.user, name.clone());
                 name
@@ -318,7 +326,7 @@ async fn list_sessions(call: Call) -> Answer {
             "id": session.id,
             "user": { "id": session.user, "username": username },
             "connected": session.connected,
-            "seq": session.s,
+            "seq": session.seq,
             "guilds": session.guilds,
             "intents": session.intents,
             "gateway": session.gateway,
@@ -327,30 +335,34 @@ async fn list_sessions(call: Call) -> Answer {
     Ok(Reply::Json(Value::Array(list)))
 }
 
-async fn kick(mut call: Call) -> Answer {
-    let mut form = call.form().await?;
-    let how = form.value("how");
-    form.require("how", how.as_ref());
-    let how = how.and_then(|how| {
-        let known = serde_json::from_value::<How>(how).ok();
-        if known.is_none() {
-            form.wrong("how", "BASE_TYPE_CHOICES", "Value must be one of ('tcp', 'reconnect', 'invalid').");
+async fn kick(mut ctx: AdminRequest) -> HandlerResult {
+    let mut form = ctx.form().await?;
+    let mode = form.value("how");
+    form.require("how", mode.as_ref());
+    let mode = mode.and_then(|mode| {
+        let parsed = serde_json::from_value::<KickMode>(mode).ok();
+        if parsed.is_none() {
+            form.add_error(
+                "how",
+                "BASE_TYPE_CHOICES",
+                "Value must be one of ('tcp', 'reconnect', 'invalid').",
+            );
         }
-        known
+        parsed
     });
     form.finish()?;
-    let (Some(how), Some(sessions)) = (how, &call.api.sessions) else { return Err(Refusal::NotFound) };
-    let session = call.text("session_id").to_owned();
-    let was_there = sessions.ask(|answer| Question::Kick { session, how, answer }).await?;
-    if was_there { Ok(Reply::Empty) } else { Err(Refusal::NotFound) }
+    let (Some(mode), Some(sessions)) = (mode, &ctx.api.sessions) else { return Err(ApiError::NotFound) };
+    let session = ctx.param("session_id").to_owned();
+    let existed = sessions.request(|reply| SessionRequest::Kick { session, mode, reply }).await?;
+    if existed { Ok(Reply::Empty) } else { Err(ApiError::NotFound) }
 }
 
-async fn show_ladder(call: Call) -> Answer {
-    Reply::of(&call.api.ladder.report())
+async fn get_degradation(ctx: AdminRequest) -> HandlerResult {
+    Reply::json(&ctx.api.degradation.report())
 }
 
-async fn pin_ladder(mut call: Call) -> Answer {
-    let mut form = call.form().await?;
+async fn pin_degradation(mut ctx: AdminRequest) -> HandlerResult {
+    let mut form = ctx.form().await?;
     let level = form.patch("level", |form| form.int("level", 0..=i64::from(u8::MAX)));
     let level = match level {
         Patch::Keep => {
@@ -361,7 +373,7 @@ async fn pin_ladder(mut call: Call) -> Answer {
         Patch::Set(level) => u8::try_from(level).ok(),
     };
     form.finish()?;
-    let pinned = call.api.ladder.pin(level, call.api.clock.now());
-    pinned.map_err(|unknown| Refusal::field("level", "BASE_TYPE_CHOICES", unknown.to_string()))?;
-    show_ladder(call).await
+    let pinned = ctx.api.degradation.pin(level, ctx.api.clock.now());
+    pinned.map_err(|error| ApiError::field("level", "BASE_TYPE_CHOICES", error.to_string()))?;
+    get_degradation(ctx).await
 }

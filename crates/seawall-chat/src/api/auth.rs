@@ -1,4 +1,4 @@
-//! Who calls: the token in `Authorization`, and a short memory of what the store said about it.
+//! Authenticates the token in `Authorization`, with a short-lived cache of lookups.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -11,78 +11,81 @@ use seawall_policy::placement::hash;
 use seawall_policy::{Clock, Mono};
 
 use crate::model::User;
-use crate::storage::{Storage, Trouble};
+use crate::storage::{Storage, StorageError};
 
-/// How long an answer is believed, "no such token" too. A token that is reset through another process works for so
-/// long; through this one it is forgotten at once.
+/// How long a lookup is cached, including "no such token". A token reset through another process keeps
+/// working for up to this long. A reset through this process takes effect at once.
 const TTL: Duration = Duration::from_secs(10);
-/// Answers remembered, about 300 bytes each.
+/// Cache capacity, at about 300 bytes per entry.
 const TOKENS_MAX: usize = 16_384;
-/// Longest text that is looked up; ours have 72 characters at most.
+/// Longer tokens are rejected without a lookup. Issued tokens have at most 72 characters.
 const TOKEN_LEN_MAX: usize = 128;
 
-/// Somebody with a valid token.
+/// An authenticated caller.
 #[derive(Debug)]
 pub(super) struct Caller {
-    /// Whom it belongs to, as of up to [`TTL`] ago.
+    /// The token's user, up to [`TTL`] stale.
     pub(super) user: User,
-    /// Stands for the token in tables of limits.
+    /// Identifies the token in the rate limiters.
     pub(super) key: u64,
 }
 
 #[derive(Clone)]
 struct Entry {
     caller: Option<Arc<Caller>>,
-    until: Mono,
-    /// In which round the store was asked.
-    round: u64,
+    expires_at: Mono,
+    /// The cache generation when the lookup started.
+    generation: u64,
 }
 
-/// The memory.
-pub(super) struct Tokens {
-    known: Cache<String, Entry>,
-    /// Rises when everything is forgotten: an answer asked for before, however late it comes, is not believed after.
-    round: AtomicU64,
+/// In-process cache of token lookups.
+pub(super) struct TokenCache {
+    cache: Cache<String, Entry>,
+    /// Incremented by `invalidate_all`, so that a lookup still in flight cannot cache a stale result.
+    generation: AtomicU64,
 }
 
-impl Tokens {
-    pub(super) fn new() -> Tokens {
-        Tokens { known: Cache::new(TOKENS_MAX), round: AtomicU64::new(0) }
+impl TokenCache {
+    pub(super) fn new() -> TokenCache {
+        TokenCache { cache: Cache::new(TOKENS_MAX), generation: AtomicU64::new(0) }
     }
 
-    /// Whose token a request shows; `None` when it shows none that is valid.
-    pub(super) async fn caller(
+    /// Returns the caller, or `None` if the request has no valid token.
+    pub(super) async fn authenticate(
         &self,
         headers: &HeaderMap,
         storage: &Storage,
         clock: &dyn Clock,
-    ) -> Result<Option<Arc<Caller>>, Trouble> {
-        let Some(token) = shown(headers) else { return Ok(None) };
+    ) -> Result<Option<Arc<Caller>>, StorageError> {
+        let Some(token) = extract_token(headers) else { return Ok(None) };
         let now = clock.now();
-        let round = self.round.load(Ordering::Acquire);
-        if let Some(entry) = self.known.get(token).filter(|e| now < e.until && e.round == round) {
+        let generation = self.generation.load(Ordering::Acquire);
+        if let Some(entry) =
+            self.cache.get(token).filter(|e| now < e.expires_at && e.generation == generation)
+        {
             return Ok(entry.caller);
         }
         let found = storage.user_of_token(token).await?;
         let caller = found.map(|(user, token_hash)| Arc::new(Caller { user, key: hash::of(&token_hash) }));
-        self.known.insert(token.to_owned(), Entry { caller: caller.clone(), until: now + TTL, round });
+        self.cache
+            .insert(token.to_owned(), Entry { caller: caller.clone(), expires_at: now + TTL, generation });
         Ok(caller)
     }
 
-    /// Forgets everything: a token was reset or a profile changed. Both are rare, and finding the one entry would need
-    /// a second index.
-    pub(super) fn forget_all(&self) {
-        self.round.fetch_add(1, Ordering::AcqRel);
-        self.known.clear();
+    /// Clears the cache after a token reset or a profile change. Both are rare, and finding the one affected
+    /// entry would need a second index.
+    pub(super) fn invalidate_all(&self) {
+        self.generation.fetch_add(1, Ordering::AcqRel);
+        self.cache.clear();
     }
 }
 
-/// The token, without the word that says what kind it is.
-fn shown(headers: &HeaderMap) -> Option<&str> {
+/// Extracts the token, without its `Bot` or `Bearer` prefix.
+fn extract_token(headers: &HeaderMap) -> Option<&str> {
     let (_, token) = credentials(headers)?;
-    let is_plain = (1..=TOKEN_LEN_MAX).contains(&token.len())
+    let is_well_formed = (1..=TOKEN_LEN_MAX).contains(&token.len())
         && token.bytes().all(|b| b.is_ascii_alphanumeric() || matches!(b, b'.' | b'-' | b'_'));
-    is_plain.then_some(token)
+    is_well_formed.then_some(token)
 }
 
 #[cfg(test)]
@@ -93,21 +96,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_token_comes_with_its_kind_or_without() {
+    fn token_type_prefix_is_optional() {
         let read = |values: &[&'static str]| {
             let mut headers = HeaderMap::new();
             for value in values {
                 headers.append(AUTHORIZATION, HeaderValue::from_static(value));
             }
-            shown(&headers).map(str::to_owned)
+            extract_token(&headers).map(str::to_owned)
         };
         for value in ["a.b-c_9", "Bot a.b-c_9", "bot  a.b-c_9", "Bearer a.b-c_9"] {
             assert_eq!(read(&[value]).as_deref(), Some("a.b-c_9"), "{value}");
         }
-        for odd in [&[][..], &[""], &["Bot "], &["Bot a b"], &["Basic YTpi=="], &["a", "b"]] {
-            assert_eq!(read(odd), None, "{odd:?}");
+        for invalid in [&[][..], &[""], &["Bot "], &["Bot a b"], &["Basic YTpi=="], &["a", "b"]] {
+            assert_eq!(read(invalid), None, "{invalid:?}");
         }
         let long = HeaderValue::from_str(&"a".repeat(TOKEN_LEN_MAX + 1)).unwrap();
-        assert_eq!(shown(&HeaderMap::from_iter([(AUTHORIZATION, long)])), None);
+        assert_eq!(extract_token(&HeaderMap::from_iter([(AUTHORIZATION, long)])), None);
     }
 }

@@ -1,40 +1,40 @@
-//! Channels: reading, changing, overwrites, typing.
+//! Channel endpoints, including permission overwrites and the typing indicator.
 
 use serde_json::{Value, json};
 
-use super::call::{Call, Place, Reply};
+use super::context::{ChannelAccess, Reply, RequestContext};
 use super::rate::Bucket;
-use super::{Answer, Table};
-use crate::command::{ChannelFields, ChannelMove, Command, Done};
-use crate::form::{Form, Text};
+use super::{HandlerResult, RouteTable};
+use crate::command::{ChannelFields, ChannelMove, Command, CommandResponse};
+use crate::error::ApiError;
+use crate::form::{Form, TextKind};
 use crate::id::Id;
 use crate::model::{Channel, Overwrite};
-use crate::refusal::Refusal;
 
-/// Characters of a channel's name.
+/// Length of a channel name, in characters.
 const NAME: std::ops::RangeInclusive<usize> = 1..=100;
-/// Characters of a topic.
+/// Maximum characters in a topic.
 const TOPIC_MAX: usize = 1024;
-/// Longest slow mode, in seconds: six hours.
+/// Maximum slow mode interval in seconds (six hours).
 const SLOW_MODE_MAX: u32 = 21_600;
-/// Exceptions of one channel.
+/// Maximum permission overwrites per channel.
 const OVERWRITES_MAX: usize = 500;
-/// Highest rank of a channel or role.
+/// Maximum position of a channel or role.
 pub(super) const POSITION_MAX: i64 = 1_000_000;
 
-pub(super) fn add(table: &mut Table) {
-    table.get("/channels/{channel_id}", Bucket::Reads, show);
-    table.patch("/channels/{channel_id}", Bucket::Changes, change);
+pub(super) fn register(table: &mut RouteTable) {
+    table.get("/channels/{channel_id}", Bucket::Reads, get);
+    table.patch("/channels/{channel_id}", Bucket::Changes, modify);
     table.delete("/channels/{channel_id}", Bucket::Changes, delete);
     table.put("/channels/{channel_id}/permissions/{overwrite_id}", Bucket::Changes, set_overwrite);
     table.delete("/channels/{channel_id}/permissions/{overwrite_id}", Bucket::Changes, delete_overwrite);
-    table.post("/channels/{channel_id}/typing", Bucket::Typing, typing);
+    table.post("/channels/{channel_id}/typing", Bucket::Typing, trigger_typing);
     table.get("/guilds/{guild_id}/channels", Bucket::Reads, list);
     table.post("/guilds/{guild_id}/channels", Bucket::Changes, create);
-    table.patch("/guilds/{guild_id}/channels", Bucket::Changes, arrange);
+    table.patch("/guilds/{guild_id}/channels", Bucket::Changes, reorder);
 }
 
-/// A direct message as one of its two sees it: with the other.
+/// Renders a DM channel for user `me`: `recipients` lists only the other user.
 pub(super) fn direct_json(channel: &Channel, me: Id) -> Value {
     json!({
         "id": channel.id,
@@ -45,123 +45,125 @@ pub(super) fn direct_json(channel: &Channel, me: Id) -> Value {
     })
 }
 
-/// [`direct_json`] of what the owner answered.
-pub(super) fn shown_direct(call: &Call, done: Done) -> Answer {
-    let channel: Channel = read(&done)?;
-    Ok(Reply::Json(direct_json(&channel, call.me.id)))
+/// Responds with [`direct_json`] of the channel in the owner's response.
+pub(super) fn direct_reply(ctx: &RequestContext, response: CommandResponse) -> HandlerResult {
+    let channel: Channel = parse_response(&response)?;
+    Ok(Reply::Json(direct_json(&channel, ctx.me.id)))
 }
 
-/// The owner's answer as what it is.
-pub(super) fn read<T: serde::de::DeserializeOwned>(done: &Done) -> Result<T, Refusal> {
-    serde_json::from_str(done.body.get()).map_err(|e| {
-        tracing::error!(error = %e, "the owner answered something else than was asked for");
-        Refusal::Internal
+/// Deserializes the body of the owner's response.
+pub(super) fn parse_response<T: serde::de::DeserializeOwned>(
+    response: &CommandResponse,
+) -> Result<T, ApiError> {
+    serde_json::from_str(response.body.get()).map_err(|e| {
+        tracing::error!(error = %e, "cannot parse the owner's response");
+        ApiError::Internal
     })
 }
 
-async fn show(call: Call) -> Answer {
-    match call.place().await? {
-        Place::Guild { channel, .. } => Reply::of(&channel),
-        Place::Direct(channel) => Ok(Reply::Json(direct_json(&channel, call.me.id))),
+async fn get(ctx: RequestContext) -> HandlerResult {
+    match ctx.channel().await? {
+        ChannelAccess::Guild { channel, .. } => Reply::json(&channel),
+        ChannelAccess::Direct(channel) => Ok(Reply::Json(direct_json(&channel, ctx.me.id))),
     }
 }
 
-async fn list(call: Call) -> Answer {
-    let guild = call.guild().await?;
-    // Those it may not see too, as Discord does: their names are no secret, what is said in them is.
-    guild.look(|g| Reply::of(&g.channels.values().collect::<Vec<_>>()))
+async fn list(ctx: RequestContext) -> HandlerResult {
+    let guild = ctx.guild().await?;
+    // Like Discord, include channels the caller cannot view: their names are not secret, only their messages.
+    guild.read(|g| Reply::json(&g.channels.values().collect::<Vec<_>>()))
 }
 
-async fn create(mut call: Call) -> Answer {
-    let guild = call.id("guild_id")?;
-    let mut form = call.form().await?;
-    let channel = fields(&mut form);
+async fn create(mut ctx: RequestContext) -> HandlerResult {
+    let guild = ctx.id("guild_id")?;
+    let mut form = ctx.form().await?;
+    let channel = parse_fields(&mut form);
     form.require("name", channel.name.as_ref());
     form.finish()?;
-    let done = call.submit(Command::CreateChannel { guild, channel }).await?;
-    Ok(Reply::Created(done.body))
+    let response = ctx.submit(Command::CreateChannel { guild, channel }).await?;
+    Ok(Reply::Created(response.body))
 }
 
-async fn change(mut call: Call) -> Answer {
-    let channel = call.id("channel_id")?;
-    let mut form = call.form().await?;
-    let change = fields(&mut form);
+async fn modify(mut ctx: RequestContext) -> HandlerResult {
+    let channel = ctx.id("channel_id")?;
+    let mut form = ctx.form().await?;
+    let change = parse_fields(&mut form);
     // Only the guild's route syncs. Accepting it here would leave a channel public that the caller thinks is private.
     // discord.js sends it here together with the category's overwrites, which has the intended effect.
     if change.permission_overwrites.is_none() && !matches!(change.parent_id, crate::command::Patch::Clear) {
         form.unsupported(&["lock_permissions"]);
     }
     form.finish()?;
-    Ok(Reply::Raw(call.submit(Command::UpdateChannel { channel, change }).await?.body))
+    Ok(Reply::Raw(ctx.submit(Command::UpdateChannel { channel, change }).await?.body))
 }
 
-async fn delete(call: Call) -> Answer {
-    let done = call.submit(Command::DeleteChannel { channel: call.id("channel_id")? }).await?;
-    let channel: Channel = read(&done)?;
-    if channel.kind == Channel::DM { shown_direct(&call, done) } else { Ok(Reply::Raw(done.body)) }
+async fn delete(ctx: RequestContext) -> HandlerResult {
+    let response = ctx.submit(Command::DeleteChannel { channel: ctx.id("channel_id")? }).await?;
+    let channel: Channel = parse_response(&response)?;
+    if channel.kind == Channel::DM { direct_reply(&ctx, response) } else { Ok(Reply::Raw(response.body)) }
 }
 
-async fn arrange(mut call: Call) -> Answer {
-    let guild = call.id("guild_id")?;
+async fn reorder(mut ctx: RequestContext) -> HandlerResult {
+    let guild = ctx.id("guild_id")?;
     let mut moves = Vec::new();
-    positions(call.json().await?, &mut |form, id, position| {
+    parse_positions(ctx.json().await?, &mut |form, id, position| {
         form.unsupported(&["flags"]);
         let parent_id = form.patch("parent_id", |f| f.id("parent_id"));
         let lock_permissions = form.bool("lock_permissions").unwrap_or(false);
         moves.push(ChannelMove { id, position, parent_id, lock_permissions });
     })?;
-    call.submit(Command::ArrangeChannels { guild, moves }).await?;
+    ctx.submit(Command::ArrangeChannels { guild, moves }).await?;
     Ok(Reply::Empty)
 }
 
 /// Parses `[{"id", "position"}]`, the body that reorders channels or roles, and calls `each` for every entry.
-pub(super) fn positions(
+pub(super) fn parse_positions(
     body: Value,
     each: &mut dyn FnMut(&mut Form, Id, Option<i64>),
-) -> Result<(), Refusal> {
-    /// As many as a guild may have of either.
+) -> Result<(), ApiError> {
+    /// A guild has at most this many channels or roles.
     const ENTRIES_MAX: usize = 500;
     let Value::Array(entries) = body else {
-        return Err(Refusal::field("", "LIST_TYPE_CONVERT", "Only iterables may be used in a ListType"));
+        return Err(ApiError::field("", "LIST_TYPE_CONVERT", "Only iterables may be used in a ListType"));
     };
     let mut form = Form::default();
     if entries.len() > ENTRIES_MAX {
-        form.wrong("", "BASE_TYPE_MAX_LENGTH", format!("Must be {ENTRIES_MAX} or fewer in length."));
+        form.add_error("", "BASE_TYPE_MAX_LENGTH", format!("Must be {ENTRIES_MAX} or fewer in length."));
         return form.finish();
     }
     for (i, entry) in entries.into_iter().enumerate() {
-        let Some(mut inner) = form.within(&i.to_string(), entry) else { continue };
+        let Some(mut inner) = form.nested(&i.to_string(), entry) else { continue };
         let (id, position) = (inner.id("id"), inner.int("position", 0..=POSITION_MAX));
         if let Some(id) = inner.required("id", id) {
             each(&mut inner, id, position);
         }
-        form.absorb(inner);
+        form.merge_errors(inner);
     }
     form.finish()
 }
 
-async fn typing(call: Call) -> Answer {
-    call.submit(Command::Typing { channel: call.id("channel_id")? }).await?;
+async fn trigger_typing(ctx: RequestContext) -> HandlerResult {
+    ctx.submit(Command::Typing { channel: ctx.id("channel_id")? }).await?;
     Ok(Reply::Empty)
 }
 
-async fn set_overwrite(mut call: Call) -> Answer {
-    let (channel, target) = (call.id("channel_id")?, call.id("overwrite_id")?);
-    let mut form = call.form().await?;
-    let overwrite = overwrite(&mut form, Some(target));
+async fn set_overwrite(mut ctx: RequestContext) -> HandlerResult {
+    let (channel, target) = (ctx.id("channel_id")?, ctx.id("overwrite_id")?);
+    let mut form = ctx.form().await?;
+    let overwrite = parse_overwrite(&mut form, Some(target));
     form.finish()?;
-    let overwrite = overwrite.ok_or(Refusal::Internal)?;
-    call.submit(Command::SetOverwrite { channel, overwrite }).await?;
+    let overwrite = overwrite.ok_or(ApiError::Internal)?;
+    ctx.submit(Command::SetOverwrite { channel, overwrite }).await?;
     Ok(Reply::Empty)
 }
 
-async fn delete_overwrite(call: Call) -> Answer {
-    let (channel, target) = (call.id("channel_id")?, call.id("overwrite_id")?);
-    call.submit(Command::DeleteOverwrite { channel, target }).await?;
+async fn delete_overwrite(ctx: RequestContext) -> HandlerResult {
+    let (channel, target) = (ctx.id("channel_id")?, ctx.id("overwrite_id")?);
+    ctx.submit(Command::DeleteOverwrite { channel, target }).await?;
     Ok(Reply::Empty)
 }
 
-fn fields(form: &mut Form) -> ChannelFields {
+fn parse_fields(form: &mut Form) -> ChannelFields {
     // Settings of voice, threads and forums.
     form.unsupported(&[
         "user_limit",
@@ -177,41 +179,41 @@ fn fields(form: &mut Form) -> ChannelFields {
     form.fixed("video_quality_mode", &1.into());
     form.fixed("default_auto_archive_duration", &1440.into());
     ChannelFields {
-        name: form.text("name", NAME, Text::Line),
-        kind: kind(form),
-        topic: form.patch("topic", |f| f.text("topic", 0..=TOPIC_MAX, Text::Lines)),
+        name: form.text("name", NAME, TextKind::Line),
+        kind: parse_type(form),
+        topic: form.patch("topic", |f| f.text("topic", 0..=TOPIC_MAX, TextKind::Lines)),
         position: form.int("position", 0..=POSITION_MAX),
         parent_id: form.patch("parent_id", |f| f.id("parent_id")),
         nsfw: form.bool("nsfw"),
         rate_limit_per_user: form.count("rate_limit_per_user", SLOW_MODE_MAX),
-        permission_overwrites: overwrites(form),
+        permission_overwrites: parse_overwrites(form),
     }
 }
 
-fn kind(form: &mut Form) -> Option<u8> {
+fn parse_type(form: &mut Form) -> Option<u8> {
     let kinds = [Channel::TEXT, Channel::VOICE, Channel::CATEGORY].map(i64::from);
     u8::try_from(form.choice("type", &kinds)?).ok()
 }
 
-fn overwrites(form: &mut Form) -> Option<Vec<Overwrite>> {
+fn parse_overwrites(form: &mut Form) -> Option<Vec<Overwrite>> {
     let list = form.list("permission_overwrites", OVERWRITES_MAX)?;
-    let mut all = Vec::with_capacity(list.len());
+    let mut overwrites = Vec::with_capacity(list.len());
     for (i, value) in list.into_iter().enumerate() {
-        let Some(mut inner) = form.within(&format!("permission_overwrites.{i}"), value) else { continue };
-        all.extend(overwrite(&mut inner, None));
-        form.absorb(inner);
+        let Some(mut inner) = form.nested(&format!("permission_overwrites.{i}"), value) else { continue };
+        overwrites.extend(parse_overwrite(&mut inner, None));
+        form.merge_errors(inner);
     }
-    Some(all)
+    Some(overwrites)
 }
 
-/// One exception; the id stands in the path or among its fields.
-fn overwrite(form: &mut Form, target: Option<Id>) -> Option<Overwrite> {
+/// Parses one permission overwrite. Its id is `target` (from the path) or the `id` field.
+fn parse_overwrite(form: &mut Form, target: Option<Id>) -> Option<Overwrite> {
     let id = target.or_else(|| {
         let id = form.id("id");
         form.require("id", id.as_ref());
         id
     });
-    // Some libraries say what it is in words.
+    // Some libraries send the type as a string.
     let kind = match form.value("type") {
         None => None,
         Some(Value::String(word)) if word == "role" || word == "0" => Some(Overwrite::ROLE),
@@ -219,7 +221,7 @@ fn overwrite(form: &mut Form, target: Option<Id>) -> Option<Overwrite> {
         Some(Value::Number(n)) if n.as_u64() == Some(0) => Some(Overwrite::ROLE),
         Some(Value::Number(n)) if n.as_u64() == Some(1) => Some(Overwrite::MEMBER),
         Some(_) => {
-            form.wrong("type", "BASE_TYPE_CHOICES", "Value must be one of {0, 1}.");
+            form.add_error("type", "BASE_TYPE_CHOICES", "Value must be one of {0, 1}.");
             None
         }
     };

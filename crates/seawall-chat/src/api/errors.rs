@@ -1,4 +1,4 @@
-//! Every refusal as the bytes client libraries expect, headers included.
+//! Renders errors as the HTTP responses, headers included, that Discord client libraries expect.
 
 use axum::body::Body;
 use axum::response::Response;
@@ -7,26 +7,26 @@ use http::header::{CONTENT_TYPE, RETRY_AFTER, VIA};
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 use serde_json::{Map, Value, json};
 
-use crate::refusal::Refusal;
-use crate::storage::Trouble;
+use crate::error::ApiError;
+use crate::storage::StorageError;
 
 const SCOPE: HeaderName = HeaderName::from_static("x-ratelimit-scope");
 const GLOBAL: HeaderName = HeaderName::from_static("x-ratelimit-global");
 
-/// Seconds until a search index that is being built is worth asking again.
+/// `retry_after` while the search index is being built.
 const INDEX_RETRY_SECONDS: u32 = 2;
 
-/// Whose limit a refused call ran into.
+/// Which rate limit a request exceeded, as reported in `X-RateLimit-Scope`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Scope {
-    /// The token's, on this kind of call.
+    /// The token's per-route limit.
     User,
-    /// The token's, over all calls.
+    /// The token's limit across all routes.
     Global,
 }
 
-/// A JSON answer. The content type carries no charset: one client library compares the whole header and takes
-/// anything else for text.
+/// Builds a JSON response. The content type has no charset, because one client library compares the whole
+/// header and treats any other value as text.
 pub(super) fn json_bytes(status: StatusCode, body: impl Into<Bytes>) -> Response {
     let mut response = Response::new(Body::from(body.into()));
     *response.status_mut() = status;
@@ -34,46 +34,46 @@ pub(super) fn json_bytes(status: StatusCode, body: impl Into<Bytes>) -> Response
     response
 }
 
-/// What a refusal looks like on the wire.
-pub(super) fn response(refusal: &Refusal) -> Response {
-    let status = StatusCode::from_u16(refusal.status()).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
-    let mut body = json!({ "message": refusal.to_string(), "code": refusal.code() });
-    match refusal {
-        Refusal::Form(wrong) => body["errors"] = nested(wrong),
-        Refusal::SlowMode { retry_after } => {
+/// Renders an [`ApiError`].
+pub(super) fn response(error: &ApiError) -> Response {
+    let status = StatusCode::from_u16(error.status()).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
+    let mut body = json!({ "message": error.to_string(), "code": error.code() });
+    match error {
+        ApiError::Form(field_errors) => body["errors"] = nest_errors(field_errors),
+        ApiError::SlowMode { retry_after } => {
             body["retry_after"] = json!(retry_after);
             body["global"] = json!(false);
         }
-        Refusal::NotIndexed => {
+        ApiError::NotIndexed => {
             body["documents_indexed"] = json!(0);
             body["retry_after"] = json!(INDEX_RETRY_SECONDS);
         }
         _ => {}
     }
     let mut response = json_bytes(status, body.to_string());
-    if let Refusal::SlowMode { retry_after } = refusal {
-        come_back(response.headers_mut(), *retry_after, Scope::User);
+    if let ApiError::SlowMode { retry_after } = error {
+        set_retry_headers(response.headers_mut(), *retry_after, Scope::User);
     }
     response
 }
 
-/// The answer to a call beyond its limit.
-pub(super) fn limited(retry_after: f64, scope: Scope) -> Response {
+/// Builds the 429 response to a rate-limited request.
+pub(super) fn rate_limited(retry_after: f64, scope: Scope) -> Response {
     let body = json!({
         "message": "You are being rate limited.",
         "retry_after": retry_after,
         "global": scope == Scope::Global,
     });
     let mut response = json_bytes(StatusCode::TOO_MANY_REQUESTS, body.to_string());
-    come_back(response.headers_mut(), retry_after, scope);
+    set_retry_headers(response.headers_mut(), retry_after, scope);
     response
 }
 
-/// `Via` is not for proxies here: one library takes a 429 without it for a ban by somebody in between, and gives up.
-fn come_back(headers: &mut HeaderMap, seconds: f64, scope: Scope) {
-    // Whole seconds, as HTTP has it; the body is exact.
-    let whole = seconds.ceil().clamp(1.0, 1e9) as u64;
-    headers.insert(RETRY_AFTER, HeaderValue::from(whole));
+/// Sets the headers of a 429. Without `Via`, one library takes the response for a proxy's ban and gives up.
+fn set_retry_headers(headers: &mut HeaderMap, seconds: f64, scope: Scope) {
+    // `Retry-After` takes whole seconds; the body has the exact value.
+    let whole_seconds = seconds.ceil().clamp(1.0, 1e9) as u64;
+    headers.insert(RETRY_AFTER, HeaderValue::from(whole_seconds));
     headers.insert(VIA, HeaderValue::from_static("1.1 seawall"));
     let scope_name = match scope {
         Scope::User => "user",
@@ -85,33 +85,33 @@ fn come_back(headers: &mut HeaderMap, seconds: f64, scope: Scope) {
     }
 }
 
-/// `content` and `embeds.0.title` become objects within objects, each leaf a list under `_errors`. An empty path is
-/// the body itself.
-fn nested(wrong: &[(String, String, String)]) -> Value {
+/// Builds Discord's nested `errors` object from paths such as `content` and `embeds.0.title`. Each leaf is a
+/// list under `_errors`. An empty path means the body itself.
+fn nest_errors(field_errors: &[(String, String, String)]) -> Value {
     let mut errors = Map::new();
-    for (path, code, message) in wrong {
-        let steps = path.split('.').filter(|step| !step.is_empty()).collect::<Vec<_>>();
-        hang(&mut errors, steps.into_iter(), json!({ "code": code, "message": message }));
+    for (path, code, message) in field_errors {
+        let segments = path.split('.').filter(|segment| !segment.is_empty()).collect::<Vec<_>>();
+        insert_error(&mut errors, segments.into_iter(), json!({ "code": code, "message": message }));
     }
     Value::Object(errors)
 }
 
-fn hang(at: &mut Map<String, Value>, mut steps: std::vec::IntoIter<&str>, leaf: Value) {
-    let (step, empty) = match steps.next() {
-        Some(step) => (step, Value::Object(Map::new())),
+fn insert_error(node: &mut Map<String, Value>, mut segments: std::vec::IntoIter<&str>, leaf: Value) {
+    let (segment, empty) = match segments.next() {
+        Some(segment) => (segment, Value::Object(Map::new())),
         None => ("_errors", Value::Array(Vec::new())),
     };
-    match at.entry(step).or_insert(empty) {
-        Value::Object(deeper) => hang(deeper, steps, leaf),
+    match node.entry(segment).or_insert(empty) {
+        Value::Object(child) => insert_error(child, segments, leaf),
         Value::Array(list) => list.push(leaf),
-        // Neither is ever put there.
+        // Unreachable: only objects and arrays are inserted.
         _ => {}
     }
 }
 
-/// What a caller is told when the store did not answer as it should.
-pub(super) fn trouble(trouble: Trouble) -> Refusal {
-    Refusal::from(trouble)
+/// Converts a storage error to the error the client sees.
+pub(super) fn storage_error(storage_error: StorageError) -> ApiError {
+    ApiError::from(storage_error)
 }
 
 #[cfg(test)]
@@ -119,32 +119,36 @@ mod tests {
     use super::*;
 
     #[test]
-    fn wrong_fields_are_found_where_they_stand() {
-        let at = |path: &str, code: &str| (path.to_owned(), code.to_owned(), "m".to_owned());
-        let errors = nested(&[
-            at("content", "A"),
-            at("embeds.0.title", "B"),
-            at("embeds.0.title", "C"),
-            at("embeds", "D"),
-            at("", "E"),
+    fn field_errors_nest_by_path() {
+        let error = |path: &str, code: &str| (path.to_owned(), code.to_owned(), "m".to_owned());
+        let errors = nest_errors(&[
+            error("content", "A"),
+            error("embeds.0.title", "B"),
+            error("embeds.0.title", "C"),
+            error("embeds", "D"),
+            error("", "E"),
         ]);
         let leaf = |codes: &[&str]| -> Vec<Value> {
             codes.iter().map(|code| json!({ "code": code, "message": "m" })).collect()
         };
-        let wanted = json!({
+        let expected = json!({
             "content": { "_errors": leaf(&["A"]) },
             "embeds": { "0": { "title": { "_errors": leaf(&["B", "C"]) } }, "_errors": leaf(&["D"]) },
             "_errors": leaf(&["E"]),
         });
-        assert_eq!(errors, wanted);
+        assert_eq!(errors, expected);
     }
 
     #[test]
-    fn who_is_to_wait_is_told_so_in_all_the_ways_libraries_look_for() {
-        let response = limited(0.25, Scope::Global);
+    fn rate_limited_response_has_all_retry_headers() {
+        let response = rate_limited(0.25, Scope::Global);
         let header = |name: &str| response.headers().get(name).and_then(|v| v.to_str().ok());
         assert_eq!(response.status(), 429);
-        assert_eq!(header("retry-after"), Some("1"), "never 0: a library that reads only this would spin");
+        assert_eq!(
+            header("retry-after"),
+            Some("1"),
+            "must not be 0: a library that reads only this header would spin"
+        );
         assert_eq!(header("via"), Some("1.1 seawall"));
         assert_eq!(header("x-ratelimit-scope"), Some("global"));
         assert_eq!(header("x-ratelimit-global"), Some("true"));

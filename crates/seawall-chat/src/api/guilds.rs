@@ -1,18 +1,18 @@
-//! A guild as a whole, and who may not come back into it.
+//! Guild and ban endpoints.
 
-use super::call::{Call, Reply};
+use super::context::{Reply, RequestContext};
 use super::rate::Bucket;
-use super::{Answer, Table, errors};
+use super::{HandlerResult, RouteTable, errors};
 use crate::command::Command;
-use crate::form::{Form, Text};
+use crate::error::ApiError;
+use crate::form::{Form, TextKind};
 use crate::permissions::Permissions;
-use crate::refusal::Refusal;
 
-/// Characters of a guild's name.
+/// Length of a guild name, in characters.
 pub(super) const NAME: std::ops::RangeInclusive<usize> = 2..=100;
-/// Characters of a description.
+/// Maximum characters in a description.
 const DESCRIPTION_MAX: usize = 300;
-/// Bans on a page, and unless asked for fewer.
+/// Default and maximum bans per page.
 const BANS_MAX: usize = 1000;
 /// How far back a ban may delete messages: a week.
 const DELETE_SECONDS_MAX: u32 = 604_800;
@@ -34,106 +34,107 @@ const UNSUPPORTED: &[&str] = &[
     "safety_alerts_channel_id",
 ];
 
-pub(super) fn add(table: &mut Table) {
+pub(super) fn register(table: &mut RouteTable) {
     table.post("/guilds", Bucket::Changes, create);
-    table.get("/guilds/{guild_id}", Bucket::Reads, show);
-    table.patch("/guilds/{guild_id}", Bucket::Changes, change);
+    table.get("/guilds/{guild_id}", Bucket::Reads, get);
+    table.patch("/guilds/{guild_id}", Bucket::Changes, modify);
     table.delete("/guilds/{guild_id}", Bucket::Changes, delete);
-    table.get("/guilds/{guild_id}/bans", Bucket::Reads, bans);
-    table.get("/guilds/{guild_id}/bans/{user_id}", Bucket::Reads, show_ban);
+    table.get("/guilds/{guild_id}/bans", Bucket::Reads, list_bans);
+    table.get("/guilds/{guild_id}/bans/{user_id}", Bucket::Reads, get_ban);
     table.put("/guilds/{guild_id}/bans/{user_id}", Bucket::Changes, ban);
     table.delete("/guilds/{guild_id}/bans/{user_id}", Bucket::Changes, unban);
 }
 
-/// Discord took this away from programs; here it is how a guild comes to be.
-async fn create(mut call: Call) -> Answer {
-    let mut form = call.form().await?;
-    let name = form.text("name", NAME, Text::TrimmedLine);
+/// Discord removed this endpoint for bots. Here it is the way to create a guild.
+async fn create(mut ctx: RequestContext) -> HandlerResult {
+    let mut form = ctx.form().await?;
+    let name = form.text("name", NAME, TextKind::TrimmedLine);
     form.require("name", name.as_ref());
     form.unsupported(&["roles", "channels", "system_channel_id"]);
-    refuse_settings(&mut form);
+    reject_unsupported_settings(&mut form);
     form.finish()?;
     let name = name.unwrap_or_default();
-    Ok(Reply::Created(call.submit(Command::CreateGuild { name, owner: None }).await?.body))
+    Ok(Reply::Created(ctx.submit(Command::CreateGuild { name, owner: None }).await?.body))
 }
 
-fn refuse_settings(form: &mut Form) {
+fn reject_unsupported_settings(form: &mut Form) {
     form.unsupported(UNSUPPORTED);
     form.fixed("afk_timeout", &300.into());
     form.fixed("preferred_locale", &"en-US".into());
 }
 
-async fn show(call: Call) -> Answer {
-    let with_counts = call.query_flag("with_counts")?;
-    let guild = call.guild().await?;
-    Ok(Reply::Json(guild.look(|g| {
+async fn get(ctx: RequestContext) -> HandlerResult {
+    let with_counts = ctx.query_flag("with_counts")?;
+    let guild = ctx.guild().await?;
+    Ok(Reply::Json(guild.read(|g| {
         let mut document = g.guild_json();
         if with_counts {
-            call.api.add_counts(&mut document, g);
+            ctx.api.add_counts(&mut document, g);
         }
         document
     })))
 }
 
-async fn change(mut call: Call) -> Answer {
-    let guild = call.id("guild_id")?;
-    let mut form = call.form().await?;
+async fn modify(mut ctx: RequestContext) -> HandlerResult {
+    let guild = ctx.id("guild_id")?;
+    let mut form = ctx.form().await?;
     let command = Command::UpdateGuild {
         guild,
-        name: form.text("name", NAME, Text::TrimmedLine),
-        description: form.patch("description", |f| f.text("description", 0..=DESCRIPTION_MAX, Text::Lines)),
+        name: form.text("name", NAME, TextKind::TrimmedLine),
+        description: form
+            .patch("description", |f| f.text("description", 0..=DESCRIPTION_MAX, TextKind::Lines)),
         system_channel_id: form.patch("system_channel_id", |f| f.id("system_channel_id")),
         owner_id: form.id("owner_id"),
     };
     form.unsupported(&["region"]);
-    refuse_settings(&mut form);
+    reject_unsupported_settings(&mut form);
     form.finish()?;
-    Ok(Reply::Raw(call.submit(command).await?.body))
+    Ok(Reply::Raw(ctx.submit(command).await?.body))
 }
 
-async fn delete(call: Call) -> Answer {
-    let guild = call.id("guild_id")?;
-    call.submit(Command::DeleteGuild { guild }).await?;
+async fn delete(ctx: RequestContext) -> HandlerResult {
+    let guild = ctx.id("guild_id")?;
+    ctx.submit(Command::DeleteGuild { guild }).await?;
     Ok(Reply::Empty)
 }
 
-async fn bans(call: Call) -> Answer {
-    let limit = call.limit(1..=BANS_MAX as i64, BANS_MAX)?;
-    let (before, after) = (call.query_id("before")?, call.query_id("after")?);
-    let guild = call.guild_where(Permissions::BAN_MEMBERS).await?;
-    let mut banned = call.api.storage.bans(guild.id).await.map_err(errors::trouble)?;
+async fn list_bans(ctx: RequestContext) -> HandlerResult {
+    let limit = ctx.limit(1..=BANS_MAX as i64, BANS_MAX)?;
+    let (before, after) = (ctx.query_id("before")?, ctx.query_id("after")?);
+    let guild = ctx.guild_requiring(Permissions::BAN_MEMBERS).await?;
+    let mut banned = ctx.api.storage.bans(guild.id).await.map_err(errors::storage_error)?;
     banned.retain(|ban| match before {
         Some(before) => ban.user.id < before,
         None => after.is_none_or(|after| ban.user.id > after),
     });
-    // The page right before it, still in rising order.
+    // With `before`, return the last page, still in ascending order.
     let skipped = if before.is_some() { banned.len().saturating_sub(limit) } else { 0 };
-    Reply::of(&banned.iter().skip(skipped).take(limit).collect::<Vec<_>>())
+    Reply::json(&banned.iter().skip(skipped).take(limit).collect::<Vec<_>>())
 }
 
-async fn show_ban(call: Call) -> Answer {
-    let user = call.id("user_id")?;
-    let guild = call.guild_where(Permissions::BAN_MEMBERS).await?;
-    let banned = call.api.storage.bans(guild.id).await.map_err(errors::trouble)?;
-    Reply::of(banned.iter().find(|ban| ban.user.id == user).ok_or(Refusal::UnknownBan)?)
+async fn get_ban(ctx: RequestContext) -> HandlerResult {
+    let user = ctx.id("user_id")?;
+    let guild = ctx.guild_requiring(Permissions::BAN_MEMBERS).await?;
+    let banned = ctx.api.storage.bans(guild.id).await.map_err(errors::storage_error)?;
+    Reply::json(banned.iter().find(|ban| ban.user.id == user).ok_or(ApiError::UnknownBan)?)
 }
 
-async fn ban(mut call: Call) -> Answer {
-    let user = call.id("user_id")?;
-    let guild = call.id("guild_id")?;
-    let mut form = call.form().await?;
+async fn ban(mut ctx: RequestContext) -> HandlerResult {
+    let user = ctx.id("user_id")?;
+    let guild = ctx.id("guild_id")?;
+    let mut form = ctx.form().await?;
     let seconds = form.count("delete_message_seconds", DELETE_SECONDS_MAX);
-    // The older name of the same.
+    // The deprecated form of `delete_message_seconds`.
     let days = form.count("delete_message_days", DELETE_SECONDS_MAX / 86_400);
     form.finish()?;
     let delete_message_seconds = seconds.or(days.map(|d| d * 86_400)).unwrap_or(0);
-    call.submit(Command::Ban { guild, user, delete_message_seconds, reason: call.reason()? }).await?;
+    ctx.submit(Command::Ban { guild, user, delete_message_seconds, reason: ctx.audit_log_reason()? }).await?;
     Ok(Reply::Empty)
 }
 
-async fn unban(call: Call) -> Answer {
-    let user = call.id("user_id")?;
-    let guild = call.id("guild_id")?;
-    call.submit(Command::Unban { guild, user }).await?;
+async fn unban(ctx: RequestContext) -> HandlerResult {
+    let user = ctx.id("user_id")?;
+    let guild = ctx.id("guild_id")?;
+    ctx.submit(Command::Unban { guild, user }).await?;
     Ok(Reply::Empty)
 }

@@ -1,63 +1,63 @@
-//! Ways into a guild.
+//! Invite endpoints.
 
 use seawall_policy::Wall;
 use serde_json::{Value, json};
 
-use super::call::{Call, Reply};
+use super::context::{Reply, RequestContext};
 use super::rate::Bucket;
-use super::{Answer, Table, channels, errors};
+use super::{HandlerResult, RouteTable, channels, errors};
 use crate::command::Command;
+use crate::error::ApiError;
 use crate::model::{Invite, iso, parse_timestamp};
 use crate::owner::decide::invites::invite_json;
 use crate::permissions::Permissions;
-use crate::refusal::Refusal;
 use crate::state::GuildState;
 
-/// Seconds an invite is good for unless its maker says otherwise: a day.
+/// Default `max_age` in seconds (one day).
 const AGE_DEFAULT: u32 = 86_400;
-/// Longest it may be good for, 0 (for ever) apart: a week.
+/// Maximum `max_age` in seconds (one week). 0 means no expiry.
 const AGE_MAX: u32 = 604_800;
-/// Uses, 0 (without limit) apart.
+/// Maximum `max_uses`. 0 means unlimited.
 const USES_MAX: u32 = 100;
-/// Longest code that is looked up.
+/// Longer codes are rejected without a lookup.
 const CODE_LEN_MAX: usize = 64;
 
-pub(super) fn add(table: &mut Table) {
-    table.get("/guilds/{guild_id}/invites", Bucket::Reads, of_guild);
-    table.get("/channels/{channel_id}/invites", Bucket::Reads, of_channel);
+pub(super) fn register(table: &mut RouteTable) {
+    table.get("/guilds/{guild_id}/invites", Bucket::Reads, list_for_guild);
+    table.get("/channels/{channel_id}/invites", Bucket::Reads, list_for_channel);
     table.post("/channels/{channel_id}/invites", Bucket::Changes, create);
-    table.get("/invites/{code}", Bucket::Reads, show);
+    table.get("/invites/{code}", Bucket::Reads, get);
     table.post("/invites/{code}", Bucket::Changes, accept);
     table.delete("/invites/{code}", Bucket::Changes, delete);
 }
 
-async fn of_guild(call: Call) -> Answer {
-    let guild = call.guild().await?;
-    let permissions = guild.look(|g| g.permissions(call.me.id, call.now()));
+async fn list_for_guild(ctx: RequestContext) -> HandlerResult {
+    let guild = ctx.guild().await?;
+    let permissions = guild.read(|g| g.permissions(ctx.me.id, ctx.now()));
     if !permissions.has_any(Permissions::MANAGE_GUILD.with(Permissions::VIEW_AUDIT_LOG)) {
-        return Err(Refusal::MissingPermissions);
+        return Err(ApiError::MissingPermissions);
     }
-    let write = if permissions.has(Permissions::MANAGE_GUILD) { full } else { partial };
-    let invites = call.api.storage.invites(guild.id).await.map_err(errors::trouble)?;
-    Ok(Reply::Json(guild.look(|g| invites.iter().map(|i| write(i, g)).collect())))
+    let render = if permissions.has(Permissions::MANAGE_GUILD) { full } else { partial };
+    let invites = ctx.api.storage.invites(guild.id).await.map_err(errors::storage_error)?;
+    Ok(Reply::Json(guild.read(|g| invites.iter().map(|i| render(i, g)).collect())))
 }
 
-async fn of_channel(call: Call) -> Answer {
-    let channel = call.id("channel_id")?;
-    let super::call::Place::Guild { guild, may, .. } = call.place().await? else {
-        return Err(Refusal::WrongChannelType);
+async fn list_for_channel(ctx: RequestContext) -> HandlerResult {
+    let channel = ctx.id("channel_id")?;
+    let super::context::ChannelAccess::Guild { guild, permissions, .. } = ctx.channel().await? else {
+        return Err(ApiError::WrongChannelType);
     };
-    if !may.has(Permissions::MANAGE_CHANNELS) {
-        return Err(Refusal::MissingPermissions);
+    if !permissions.has(Permissions::MANAGE_CHANNELS) {
+        return Err(ApiError::MissingPermissions);
     }
-    let invites = call.api.storage.invites(guild.id).await.map_err(errors::trouble)?;
-    let here = invites.iter().filter(|i| i.channel_id == channel);
-    Ok(Reply::Json(guild.look(|g| here.map(|i| full(i, g)).collect())))
+    let invites = ctx.api.storage.invites(guild.id).await.map_err(errors::storage_error)?;
+    let in_channel = invites.iter().filter(|i| i.channel_id == channel);
+    Ok(Reply::Json(guild.read(|g| in_channel.map(|i| full(i, g)).collect())))
 }
 
-async fn create(mut call: Call) -> Answer {
-    let channel = call.id("channel_id")?;
-    let mut form = call.form().await?;
+async fn create(mut ctx: RequestContext) -> HandlerResult {
+    let channel = ctx.id("channel_id")?;
+    let mut form = ctx.form().await?;
     let command = Command::CreateInvite {
         channel,
         max_age: form.count("max_age", AGE_MAX).unwrap_or(AGE_DEFAULT),
@@ -66,56 +66,60 @@ async fn create(mut call: Call) -> Answer {
     };
     form.unsupported(&["temporary", "target_type", "target_user_id", "target_application_id", "role_ids"]);
     form.finish()?;
-    let done = call.submit(command).await?;
-    shown(&call, &channels::read(&done)?, full).await
+    let response = ctx.submit(command).await?;
+    invite_reply(&ctx, &channels::parse_response(&response)?, full).await
 }
 
-/// Anyone who holds the code may see where it leads.
-async fn show(call: Call) -> Answer {
-    call.unsupported(&["guild_scheduled_event_id"])?;
-    let invite = call.api.storage.invite(code(&call)?).await.map_err(errors::trouble)?;
-    let invite = invite.ok_or(Refusal::UnknownInvite)?;
-    shown(&call, &invite, partial).await
+/// Any user with the code can see the invite's guild and channel.
+async fn get(ctx: RequestContext) -> HandlerResult {
+    ctx.reject_unsupported(&["guild_scheduled_event_id"])?;
+    let invite = ctx.api.storage.invite(code(&ctx)?).await.map_err(errors::storage_error)?;
+    let invite = invite.ok_or(ApiError::UnknownInvite)?;
+    invite_reply(&ctx, &invite, partial).await
 }
 
-/// Joins.
-async fn accept(call: Call) -> Answer {
-    let code = code(&call)?.to_owned();
-    let done = call.submit(Command::UseInvite { code }).await?;
-    shown(&call, &channels::read(&done)?, partial).await
+/// Joins the invite's guild.
+async fn accept(ctx: RequestContext) -> HandlerResult {
+    let code = code(&ctx)?.to_owned();
+    let response = ctx.submit(Command::UseInvite { code }).await?;
+    invite_reply(&ctx, &channels::parse_response(&response)?, partial).await
 }
 
-async fn delete(call: Call) -> Answer {
-    let code = code(&call)?.to_owned();
-    let done = call.submit(Command::DeleteInvite { code }).await?;
-    shown(&call, &channels::read(&done)?, partial).await
+async fn delete(ctx: RequestContext) -> HandlerResult {
+    let code = code(&ctx)?.to_owned();
+    let response = ctx.submit(Command::DeleteInvite { code }).await?;
+    invite_reply(&ctx, &channels::parse_response(&response)?, partial).await
 }
 
-fn code(call: &Call) -> Result<&str, Refusal> {
-    let code = call.text("code");
-    if (1..=CODE_LEN_MAX).contains(&code.len()) { Ok(code) } else { Err(Refusal::UnknownInvite) }
+fn code(ctx: &RequestContext) -> Result<&str, ApiError> {
+    let code = ctx.param("code");
+    if (1..=CODE_LEN_MAX).contains(&code.len()) { Ok(code) } else { Err(ApiError::UnknownInvite) }
 }
 
-/// With what it leads to, whether the caller is in there or not.
-async fn shown(call: &Call, invite: &Invite, write: fn(&Invite, &GuildState) -> Value) -> Answer {
-    let state = call.api.replica.guild(invite.guild_id).await.map_err(errors::trouble)?;
-    let state = state.ok_or(Refusal::UnknownInvite)?;
+/// Responds with the invite and its guild, whether or not the caller is a member.
+async fn invite_reply(
+    ctx: &RequestContext,
+    invite: &Invite,
+    render: fn(&Invite, &GuildState) -> Value,
+) -> HandlerResult {
+    let state = ctx.api.replica.guild(invite.guild_id).await.map_err(errors::storage_error)?;
+    let state = state.ok_or(ApiError::UnknownInvite)?;
     let state = state.read().unwrap_or_else(std::sync::PoisonError::into_inner);
-    let mut document = write(invite, &state);
-    if call.query_flag("with_counts") == Ok(true) {
-        call.api.add_counts(&mut document, &state);
+    let mut document = render(invite, &state);
+    if ctx.query_flag("with_counts") == Ok(true) {
+        ctx.api.add_counts(&mut document, &state);
     }
     Ok(Reply::Json(document))
 }
 
-/// What its maker and the guild's managers see.
+/// The invite with its metadata, for the inviter and the guild's managers.
 fn full(invite: &Invite, guild: &GuildState) -> Value {
     let mut document = invite_json(guild, invite);
     document["expires_at"] = json!(expires_at(invite));
     document
 }
 
-/// What everyone sees: not how often it was used.
+/// The public form of an invite, without metadata such as the use count.
 fn partial(invite: &Invite, guild: &GuildState) -> Value {
     let mut document = full(invite, guild);
     if let Value::Object(fields) = &mut document {
@@ -130,6 +134,6 @@ fn expires_at(invite: &Invite) -> Option<String> {
     if invite.max_age == 0 {
         return None;
     }
-    let made = parse_timestamp(&invite.created_at)?;
-    Some(iso(Wall(made.0.saturating_add(i64::from(invite.max_age) * 1000))))
+    let created_at = parse_timestamp(&invite.created_at)?;
+    Some(iso(Wall(created_at.0.saturating_add(i64::from(invite.max_age) * 1000))))
 }

@@ -1,146 +1,146 @@
-//! Who is in a guild.
+//! Guild member endpoints.
 
 use seawall_policy::Wall;
 
-use super::call::{Call, Reply};
+use super::context::{Reply, RequestContext};
 use super::rate::Bucket;
-use super::{Answer, Table};
+use super::{HandlerResult, RouteTable};
 use crate::command::{Command, Patch};
-use crate::form::{Form, Text};
+use crate::error::ApiError;
+use crate::form::{Form, TextKind};
 use crate::model::{Member, iso};
-use crate::refusal::Refusal;
 use crate::state::GuildState;
 
-/// Members on a page.
+/// Maximum members per page.
 const LIMIT_MAX: i64 = 1000;
-/// Characters of a nick.
+/// Maximum characters in a nickname.
 const NICK_MAX: usize = 32;
-/// Roles of one member.
+/// Maximum roles per member.
 const ROLES_MAX: usize = 250;
-/// The longest timeout.
 const TIMEOUT_DAYS_MAX: i64 = 28;
 
-pub(super) fn add(table: &mut Table) {
+pub(super) fn register(table: &mut RouteTable) {
     table.get("/guilds/{guild_id}/members", Bucket::Reads, list);
     table.get("/guilds/{guild_id}/members/search", Bucket::Reads, search);
-    table.patch("/guilds/{guild_id}/members/@me", Bucket::Changes, change_me);
-    table.patch("/guilds/{guild_id}/members/@me/nick", Bucket::Changes, change_me);
-    table.get("/guilds/{guild_id}/members/{user_id}", Bucket::Reads, show);
+    table.patch("/guilds/{guild_id}/members/@me", Bucket::Changes, modify_current);
+    table.patch("/guilds/{guild_id}/members/@me/nick", Bucket::Changes, modify_current);
+    table.get("/guilds/{guild_id}/members/{user_id}", Bucket::Reads, get);
     table.put("/guilds/{guild_id}/members/{user_id}", Bucket::Changes, add_member);
-    table.patch("/guilds/{guild_id}/members/{user_id}", Bucket::Changes, change);
+    table.patch("/guilds/{guild_id}/members/{user_id}", Bucket::Changes, modify);
     table.delete("/guilds/{guild_id}/members/{user_id}", Bucket::Changes, remove);
-    table.put("/guilds/{guild_id}/members/{user_id}/roles/{role_id}", Bucket::Changes, give_role);
-    table.delete("/guilds/{guild_id}/members/{user_id}/roles/{role_id}", Bucket::Changes, take_role);
+    table.put("/guilds/{guild_id}/members/{user_id}/roles/{role_id}", Bucket::Changes, add_role);
+    table.delete("/guilds/{guild_id}/members/{user_id}/roles/{role_id}", Bucket::Changes, remove_role);
 }
 
-async fn list(call: Call) -> Answer {
-    let limit = call.limit(1..=LIMIT_MAX, 1)?;
-    let after = call.query_id("after")?.unwrap_or_default();
-    let guild = call.guild().await?;
-    guild.look(|g| page(g, limit, |m| m.user.id > after))
+async fn list(ctx: RequestContext) -> HandlerResult {
+    let limit = ctx.limit(1..=LIMIT_MAX, 1)?;
+    let after = ctx.query_id("after")?.unwrap_or_default();
+    let guild = ctx.guild().await?;
+    guild.read(|g| page(g, limit, |m| m.user.id > after))
 }
 
-/// Those whose name or nick begins like this.
-async fn search(call: Call) -> Answer {
-    let limit = call.limit(1..=LIMIT_MAX, 1)?;
-    let Some(query) = call.query("query").map(str::to_lowercase) else {
-        return Err(Refusal::field("query", "BASE_TYPE_REQUIRED", "This field is required"));
+/// Lists members whose username or display name starts with `query`.
+async fn search(ctx: RequestContext) -> HandlerResult {
+    let limit = ctx.limit(1..=LIMIT_MAX, 1)?;
+    let Some(query) = ctx.query("query").map(str::to_lowercase) else {
+        return Err(ApiError::field("query", "BASE_TYPE_REQUIRED", "This field is required"));
     };
-    let guild = call.guild().await?;
-    let begins = |name: &str| name.to_lowercase().starts_with(&query);
-    guild.look(|g| {
+    let guild = ctx.guild().await?;
+    let has_prefix = |name: &str| name.to_lowercase().starts_with(&query);
+    guild.read(|g| {
         page(g, limit, |m| {
-            let shown = m.nick.as_deref().or(m.user.global_name.as_deref());
-            begins(&m.user.username) || shown.is_some_and(begins)
+            let display_name = m.nick.as_deref().or(m.user.global_name.as_deref());
+            has_prefix(&m.user.username) || display_name.is_some_and(has_prefix)
         })
     })
 }
 
-/// The first so many by id.
-fn page(guild: &GuildState, limit: usize, is_wanted: impl Fn(&Member) -> bool) -> Answer {
-    let mut members: Vec<&Member> = guild.members.values().filter(|m| is_wanted(m)).collect();
-    // A big guild need not be sorted for one page of it.
+/// Responds with the first `limit` matching members, ordered by id.
+fn page(guild: &GuildState, limit: usize, predicate: impl Fn(&Member) -> bool) -> HandlerResult {
+    let mut members: Vec<&Member> = guild.members.values().filter(|m| predicate(m)).collect();
+    // Avoid sorting a large guild for a single page.
     if members.len() > limit {
         members.select_nth_unstable_by_key(limit, |m| m.user.id);
         members.truncate(limit);
     }
     members.sort_unstable_by_key(|m| m.user.id);
-    Reply::of(&members)
+    Reply::json(&members)
 }
 
-async fn show(call: Call) -> Answer {
-    let user = call.id("user_id")?;
-    let member = call.guild().await?.look(|g| g.members.get(&user).cloned());
-    Reply::of(&member.ok_or(Refusal::UnknownMember)?)
+async fn get(ctx: RequestContext) -> HandlerResult {
+    let user = ctx.id("user_id")?;
+    let member = ctx.guild().await?.read(|g| g.members.get(&user).cloned());
+    Reply::json(&member.ok_or(ApiError::UnknownMember)?)
 }
 
-/// Discord's programs add users who let them; here users come by invite, and the owner refuses everyone else.
-async fn add_member(call: Call) -> Answer {
-    let user = call.id("user_id")?;
-    let guild = call.id("guild_id")?;
-    Ok(Reply::Created(call.submit(Command::AddMember { guild, user }).await?.body))
+/// On Discord, bots add users through OAuth2. Here users join by invite, so the owner rejects every caller
+/// but the operator.
+async fn add_member(ctx: RequestContext) -> HandlerResult {
+    let user = ctx.id("user_id")?;
+    let guild = ctx.id("guild_id")?;
+    Ok(Reply::Created(ctx.submit(Command::AddMember { guild, user }).await?.body))
 }
 
-async fn change(mut call: Call) -> Answer {
-    let user = call.id("user_id")?;
-    let guild = call.id("guild_id")?;
-    let mut form = call.form().await?;
+async fn modify(mut ctx: RequestContext) -> HandlerResult {
+    let user = ctx.id("user_id")?;
+    let guild = ctx.id("guild_id")?;
+    let mut form = ctx.form().await?;
     let roles = form.ids("roles", ROLES_MAX);
-    let nick = nick(&mut form);
-    let timeout = timeout(&mut form, call.now());
+    let nick = parse_nick(&mut form);
+    let timeout = parse_timeout(&mut form, ctx.now());
     form.unsupported(&["mute", "deaf", "channel_id", "flags"]);
     form.finish()?;
-    Ok(Reply::Raw(call.submit(Command::UpdateMember { guild, user, nick, roles, timeout }).await?.body))
+    Ok(Reply::Raw(ctx.submit(Command::UpdateMember { guild, user, nick, roles, timeout }).await?.body))
 }
 
-async fn change_me(mut call: Call) -> Answer {
-    let guild = call.id("guild_id")?;
-    let mut form = call.form().await?;
-    let nick = nick(&mut form);
+async fn modify_current(mut ctx: RequestContext) -> HandlerResult {
+    let guild = ctx.id("guild_id")?;
+    let mut form = ctx.form().await?;
+    let nick = parse_nick(&mut form);
     form.unsupported(&["avatar", "banner", "bio"]);
     form.finish()?;
-    let command = Command::UpdateMember { guild, user: call.me.id, nick, roles: None, timeout: Patch::Keep };
-    Ok(Reply::Raw(call.submit(command).await?.body))
+    let command = Command::UpdateMember { guild, user: ctx.me.id, nick, roles: None, timeout: Patch::Keep };
+    Ok(Reply::Raw(ctx.submit(command).await?.body))
 }
 
-fn timeout(form: &mut Form, now: Wall) -> Patch<String> {
+fn parse_timeout(form: &mut Form, now: Wall) -> Patch<String> {
     const KEY: &str = "communication_disabled_until";
     form.patch(KEY, |form| {
         let until = form.timestamp(KEY)?;
         if until.0 - now.0 > TIMEOUT_DAYS_MAX * 86_400_000 {
             let message = format!("A timeout can end at most {TIMEOUT_DAYS_MAX} days in the future.");
-            form.wrong(KEY, "INVALID_COMMUNICATION_DISABLED_TIMESTAMP", message);
+            form.add_error(KEY, "INVALID_COMMUNICATION_DISABLED_TIMESTAMP", message);
         }
         Some(iso(until))
     })
 }
 
-/// An empty nick is none.
-fn nick(form: &mut Form) -> Patch<String> {
-    match form.patch("nick", |f| f.text("nick", 0..=NICK_MAX, Text::Name)) {
+/// An empty nickname clears it.
+fn parse_nick(form: &mut Form) -> Patch<String> {
+    match form.patch("nick", |f| f.text("nick", 0..=NICK_MAX, TextKind::Name)) {
         Patch::Set(nick) if nick.is_empty() => Patch::Clear,
         other => other,
     }
 }
 
-async fn remove(call: Call) -> Answer {
-    let user = call.id("user_id")?;
-    let guild = call.id("guild_id")?;
-    call.submit(Command::RemoveMember { guild, user }).await?;
+async fn remove(ctx: RequestContext) -> HandlerResult {
+    let user = ctx.id("user_id")?;
+    let guild = ctx.id("guild_id")?;
+    ctx.submit(Command::RemoveMember { guild, user }).await?;
     Ok(Reply::Empty)
 }
 
-async fn give_role(call: Call) -> Answer {
-    set_role(call, true).await
+async fn add_role(ctx: RequestContext) -> HandlerResult {
+    set_role(ctx, true).await
 }
 
-async fn take_role(call: Call) -> Answer {
-    set_role(call, false).await
+async fn remove_role(ctx: RequestContext) -> HandlerResult {
+    set_role(ctx, false).await
 }
 
-async fn set_role(call: Call, has: bool) -> Answer {
-    let (user, role) = (call.id("user_id")?, call.id("role_id")?);
-    let guild = call.id("guild_id")?;
-    call.submit(Command::SetMemberRole { guild, user, role, has }).await?;
+async fn set_role(ctx: RequestContext, has: bool) -> HandlerResult {
+    let (user, role) = (ctx.id("user_id")?, ctx.id("role_id")?);
+    let guild = ctx.id("guild_id")?;
+    ctx.submit(Command::SetMemberRole { guild, user, role, has }).await?;
     Ok(Reply::Empty)
 }

@@ -1,4 +1,4 @@
-//! Where the gateway is, what an application is, and lists that are empty here because there is no such thing.
+//! Gateway and application endpoints, and empty lists for features that this server lacks.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -8,106 +8,106 @@ use axum::response::Response;
 use http::HeaderMap;
 use serde_json::{Value, json};
 
-use super::call::{Call, Reply};
+use super::context::{Reply, RequestContext};
 use super::rate::Bucket;
-use super::{Answer, Api, Table, errors};
-use crate::refusal::Refusal;
+use super::{Api, HandlerResult, RouteTable, errors};
+use crate::error::ApiError;
 
-/// Flags of an application: it may ask for presences, members and message content.
+/// Application flags that allow the privileged intents: presences, members and message content.
 const PRIVILEGED: u64 = 1 << 12 | 1 << 14 | 1 << 18;
 
-pub(super) fn add(table: &mut Table) {
-    table.on("GET", "/gateway", axum::routing::get(gateway));
+pub(super) fn register(table: &mut RouteTable) {
+    table.route("GET", "/gateway", axum::routing::get(gateway));
     table.get("/gateway/bot", Bucket::Reads, gateway_bot);
     table.get("/oauth2/applications/@me", Bucket::Reads, application);
     table.get("/applications/@me", Bucket::Reads, application);
     table.get("/applications/{application_id}/commands", Bucket::Reads, commands);
     table.get("/applications/{application_id}/guilds/{guild_id}/commands", Bucket::Reads, guild_commands);
-    table.get("/voice/regions", Bucket::Reads, nothing);
+    table.get("/voice/regions", Bucket::Reads, list_empty);
     // py-cord reads this before it reports that it is ready.
-    table.get("/soundboard-default-sounds", Bucket::Reads, nothing);
-    table.get("/guilds/{guild_id}/emojis", Bucket::Reads, nothing_in_guild);
-    table.get("/guilds/{guild_id}/stickers", Bucket::Reads, nothing_in_guild);
+    table.get("/soundboard-default-sounds", Bucket::Reads, list_empty);
+    table.get("/guilds/{guild_id}/emojis", Bucket::Reads, list_empty_in_guild);
+    table.get("/guilds/{guild_id}/stickers", Bucket::Reads, list_empty_in_guild);
     table.get("/guilds/{guild_id}/threads/active", Bucket::Reads, threads);
 }
 
-/// The only call without a token: libraries ask before they log in.
+/// The only endpoint that needs no token: libraries call it before they log in.
 async fn gateway(
     State(api): State<Arc<Api>>,
     ConnectInfo(peer): ConnectInfo<SocketAddr>,
     headers: HeaderMap,
 ) -> Response {
-    let (told, mut response) = match api.stranger(Some(peer), &headers, api.clock.now()) {
-        Ok(told) => (told, Reply::Json(json!({ "url": api.gateway_url })).into()),
-        Err(limited) => (limited.told, errors::limited(limited.retry_after, limited.scope)),
+    let (rate_status, mut response) = match api.admit_unauthenticated(Some(peer), &headers, api.clock.now()) {
+        Ok(rate_status) => (rate_status, Reply::Json(json!({ "url": api.gateway_url })).into()),
+        Err(limited) => (limited.status, errors::rate_limited(limited.retry_after, limited.scope)),
     };
-    told.write(response.headers_mut(), api.clock.wall());
+    rate_status.write_headers(response.headers_mut(), api.clock.wall());
     response
 }
 
-/// One shard is enough for any client here. Sessions are limited over five seconds and not over a day.
-async fn gateway_bot(call: Call) -> Answer {
+/// One shard is enough for any client. Session starts are limited per 5 s, with no daily limit.
+async fn gateway_bot(ctx: RequestContext) -> HandlerResult {
     Ok(Reply::Json(json!({
-        "url": call.api.gateway_url,
+        "url": ctx.api.gateway_url,
         "shards": 1,
         "session_start_limit": {
             "total": 1000,
             "remaining": 1000,
             "reset_after": 0,
-            "max_concurrency": call.api.identify_max,
+            "max_concurrency": ctx.api.identify_max,
         },
     })))
 }
 
-/// An application is its bot user: they share an id.
-async fn application(call: Call) -> Answer {
-    let guilds = call.api.storage.guilds_of(call.me.id).await.map_err(errors::trouble)?;
+/// An application shares its id with its bot user.
+async fn application(ctx: RequestContext) -> HandlerResult {
+    let guilds = ctx.api.storage.guilds_of(ctx.me.id).await.map_err(errors::storage_error)?;
     Ok(Reply::Json(json!({
-        "id": call.me.id,
-        "name": call.me.username,
+        "id": ctx.me.id,
+        "name": ctx.me.username,
         "icon": null,
         "description": "",
         "summary": "",
         "bot_public": false,
         "bot_require_code_grant": false,
         "verify_key": "",
-        "owner": call.me,
+        "owner": ctx.me,
         "team": null,
         "flags": PRIVILEGED,
-        "bot": call.me,
+        "bot": ctx.me,
         "rpc_origins": [],
         "approximate_guild_count": guilds.len(),
         "approximate_user_install_count": 0,
     })))
 }
 
-/// Only one's own application has anything to show.
-async fn commands(call: Call) -> Answer {
-    if call.id("application_id")? != call.me.id {
-        return Err(Refusal::MissingAccess);
+/// A bot may list only its own application's commands, which are always empty.
+async fn commands(ctx: RequestContext) -> HandlerResult {
+    if ctx.id("application_id")? != ctx.me.id {
+        return Err(ApiError::MissingAccess);
     }
-    Ok(none())
+    Ok(empty_list())
 }
 
-async fn guild_commands(call: Call) -> Answer {
-    call.guild().await?;
-    commands(call).await
+async fn guild_commands(ctx: RequestContext) -> HandlerResult {
+    ctx.guild().await?;
+    commands(ctx).await
 }
 
-async fn nothing(_: Call) -> Answer {
-    Ok(none())
+async fn list_empty(_: RequestContext) -> HandlerResult {
+    Ok(empty_list())
 }
 
-async fn nothing_in_guild(call: Call) -> Answer {
-    call.guild().await?;
-    Ok(none())
+async fn list_empty_in_guild(ctx: RequestContext) -> HandlerResult {
+    ctx.guild().await?;
+    Ok(empty_list())
 }
 
-async fn threads(call: Call) -> Answer {
-    call.guild().await?;
+async fn threads(ctx: RequestContext) -> HandlerResult {
+    ctx.guild().await?;
     Ok(Reply::Json(json!({ "threads": [], "members": [] })))
 }
 
-fn none() -> Reply {
+fn empty_list() -> Reply {
     Reply::Json(Value::Array(Vec::new()))
 }

@@ -1,24 +1,26 @@
-//! REST: Discord's v10 calls under `/api/v10`, `/api/v9` and `/api`, and the operator's under `/api/admin`.
+//! REST API: Discord's v10 endpoints under `/api/v10`, `/api/v9` and `/api`, and the operator's under
+//! `/api/admin`.
 //!
-//! Every call passes the same column (`Api::answer`): who calls, how often, then the handler, then the headers.
-//! Handlers check the form of what they are sent and may read; whatever changes something goes to the owner, who
-//! decides. Reads are decided here, by the same state the gateway follows.
+//! Every request takes the same path (`Api::handle`): authentication, rate limits, the handler, then the rate
+//! limit headers. Handlers validate their input and may read. Writes are submitted to the owner, which
+//! authorizes and applies them. Reads are authorized here, against the same guild state that the gateway
+//! uses.
 //!
-//! | file | calls |
+//! | module | endpoints |
 //! |---|---|
-//! | `meta` | where the gateway is, what the application is, lists that are always empty |
-//! | `users` | oneself, others, one's guilds and direct messages |
-//! | `guilds`, `members`, `roles` | a guild and who is in it |
-//! | `channels`, `invites` | channels, overwrites, typing, ways in |
-//! | `messages`, `reactions` | what is said |
-//! | `search` | finding it again |
-//! | [`admin`] | the operator's |
+//! | `meta` | gateway URL, current application, lists that are always empty |
+//! | `users` | users, the current user's guilds and DM channels |
+//! | `guilds`, `members`, `roles` | guilds, bans, members, roles |
+//! | `channels`, `invites` | channels, permission overwrites, typing, invites |
+//! | `messages`, `reactions` | messages, pins, reactions |
+//! | `search` | message search |
+//! | [`admin`] | operator endpoints |
 
 pub mod admin;
 mod auth;
 mod body;
-mod call;
 mod channels;
+mod context;
 mod errors;
 mod guilds;
 mod invites;
@@ -49,93 +51,93 @@ use seawall_policy::{Clock, Mono};
 
 pub use self::rate::Rates;
 
-use self::auth::Tokens;
-use self::call::{Call, Reply};
-use self::rate::{Bucket, Limited, Limits, Told};
-use crate::degrade::Ladder;
+use self::auth::TokenCache;
+use self::context::{Reply, RequestContext};
+use self::rate::{Bucket, RateLimitStatus, RateLimited, RateLimiters};
+use crate::degrade::Degradation;
+use crate::error::ApiError;
 use crate::gateway::{Hub, Replica};
 use crate::owner::Client;
-use crate::refusal::Refusal;
 use crate::search::Search;
 use crate::state::GuildState;
 use crate::storage::Storage;
 
-/// What the calls work with.
-pub struct Parts {
-    /// Reads.
+/// Dependencies and settings of the REST API.
+pub struct ApiParts {
+    /// Serves reads.
     pub storage: Arc<Storage>,
-    /// Writes.
+    /// Submits writes to the owner.
     pub owner: Client,
-    /// Guilds as the gateway follows them.
+    /// Guild state, shared with the gateway.
     pub replica: Arc<Replica>,
-    /// Finds messages.
+    /// Message search.
     pub search: Search,
-    /// What is given up under load.
-    pub ladder: Ladder,
-    /// The gateway's sessions, for the operator; none where no gateway runs.
-    pub sessions: Option<admin::Sessions>,
-    /// The gateway, for counts of online members; none where no gateway runs.
+    /// The degradation controller.
+    pub degradation: Degradation,
+    /// Gateway sessions, for the admin API. `None` if this process runs no gateway.
+    pub sessions: Option<admin::SessionsHandle>,
+    /// The gateway, for online member counts. `None` if this process runs no gateway.
     pub hub: Option<Arc<Hub>>,
-    /// Where clients find the gateway: `ws://host:port`, without a slash at the end.
+    /// The gateway URL given to clients: `ws://host:port`, without a trailing slash.
     pub gateway_url: String,
-    /// Sessions that may be opened within five seconds, as clients are told.
+    /// Sessions a client may start per 5 s, reported as `max_concurrency`.
     pub identify_max: u32,
-    /// Largest body, in bytes.
+    /// Maximum request body size in bytes.
     pub body_max: usize,
-    /// Limits of each token.
+    /// Rate limits per token.
     pub rates: Rates,
-    /// Any of these lets the operator's calls in from elsewhere.
-    pub tokens: Arc<[String]>,
+    /// Operator tokens. Any of them grants remote access to the admin API.
+    pub operator_tokens: Arc<[String]>,
 }
 
-/// What every handler reaches.
+/// State shared by all handlers.
 pub(crate) struct Api {
     storage: Arc<Storage>,
     owner: Client,
     replica: Arc<Replica>,
     search: Search,
-    ladder: Ladder,
-    sessions: Option<admin::Sessions>,
+    degradation: Degradation,
+    sessions: Option<admin::SessionsHandle>,
     hub: Option<Arc<Hub>>,
     gateway_url: String,
     identify_max: u32,
     body_max: usize,
-    operators: Arc<[String]>,
+    operator_tokens: Arc<[String]>,
     clock: Arc<dyn Clock>,
-    tokens: Tokens,
-    limits: Limits,
-    limited: Counter,
-    keys: Keys,
+    tokens: TokenCache,
+    limits: RateLimiters,
+    rate_limited: Counter,
+    keys: IdempotencyKeys,
 }
 
-/// All calls, ready to be served. Requests need [`ConnectInfo`] with their peer's address.
-pub fn router(parts: Parts, host: &Host) -> Router {
+/// Builds the REST router. Requests must carry [`ConnectInfo`] with the peer's address.
+pub fn router(parts: ApiParts, host: &Host) -> Router {
     let api = Arc::new(Api {
         storage: parts.storage,
         owner: parts.owner,
         replica: parts.replica,
         search: parts.search,
-        ladder: parts.ladder,
+        degradation: parts.degradation,
         sessions: parts.sessions,
         hub: parts.hub,
         gateway_url: parts.gateway_url,
         identify_max: parts.identify_max,
         body_max: parts.body_max,
-        operators: parts.tokens,
+        operator_tokens: parts.operator_tokens,
         clock: host.clock.clone(),
-        tokens: Tokens::new(),
-        limits: Limits::new(&parts.rates, host.seed),
-        limited: host.metrics.counter("rest_rate_limited", "Calls refused because their token made too many"),
-        keys: Keys::new(),
+        tokens: TokenCache::new(),
+        limits: RateLimiters::new(&parts.rates, host.seed),
+        rate_limited: host.metrics.counter("rest_rate_limited", "REST requests rejected by a rate limit"),
+        keys: IdempotencyKeys::new(),
     });
-    let calls = table().router;
+    let versioned = route_table().router;
     let routes = Router::new()
-        .nest("/api/v10", calls.clone())
-        .nest("/api/v9", calls.clone())
-        .nest("/api", calls)
-        .nest("/api/admin", admin::table(&api))
-        .fallback(async || errors::response(&Refusal::NotFound))
-        .method_not_allowed_fallback(async || errors::response(&Refusal::WrongMethod))
+        .nest("/api/v10", versioned.clone())
+        .nest("/api/v9", versioned.clone())
+        .nest("/api", versioned)
+        .nest("/api/admin", admin::router(&api))
+        .fallback(async || errors::response(&ApiError::NotFound))
+        .method_not_allowed_fallback(async || errors::response(&ApiError::WrongMethod))
         .with_state(api);
     // A layer runs after its own router has matched, so the rewrite needs an outer one.
     Router::new().fallback_service(routes).layer(axum::middleware::map_request(unescape_me))
@@ -153,136 +155,147 @@ async fn unescape_me(mut request: Request) -> Request {
     request
 }
 
-/// Every call but the operator's, as method and path below the version.
+/// Lists the method and path (below the version prefix) of every non-admin route.
 #[must_use]
-pub fn calls() -> Vec<(&'static str, &'static str)> {
-    table().listed
+pub fn routes() -> Vec<(&'static str, &'static str)> {
+    route_table().routes
 }
 
-fn table() -> Table {
-    let mut table = Table { router: Router::new(), listed: Vec::new() };
-    meta::add(&mut table);
-    users::add(&mut table);
-    guilds::add(&mut table);
-    members::add(&mut table);
-    roles::add(&mut table);
-    channels::add(&mut table);
-    invites::add(&mut table);
-    messages::add(&mut table);
-    reactions::add(&mut table);
-    search::add(&mut table);
+fn route_table() -> RouteTable {
+    let mut table = RouteTable { router: Router::new(), routes: Vec::new() };
+    meta::register(&mut table);
+    users::register(&mut table);
+    guilds::register(&mut table);
+    members::register(&mut table);
+    roles::register(&mut table);
+    channels::register(&mut table);
+    invites::register(&mut table);
+    messages::register(&mut table);
+    reactions::register(&mut table);
+    search::register(&mut table);
     table
 }
 
-/// The calls, by method and path. Axum refuses to start with two for the same.
-pub(crate) struct Table {
+/// Routes by method and path. Axum panics at start-up on a duplicate.
+pub(crate) struct RouteTable {
     router: Router<Arc<Api>>,
-    listed: Vec<(&'static str, &'static str)>,
+    routes: Vec<(&'static str, &'static str)>,
 }
 
-impl Table {
-    fn get<F: Run>(&mut self, path: &'static str, bucket: Bucket, run: F) {
-        self.on("GET", path, axum::routing::get(Entry { bucket, run: Arc::new(run) }));
+impl RouteTable {
+    fn get<F: RouteHandler>(&mut self, path: &'static str, bucket: Bucket, handler: F) {
+        self.route("GET", path, axum::routing::get(Endpoint { bucket, handler: Arc::new(handler) }));
     }
-    fn post<F: Run>(&mut self, path: &'static str, bucket: Bucket, run: F) {
-        self.on("POST", path, axum::routing::post(Entry { bucket, run: Arc::new(run) }));
+    fn post<F: RouteHandler>(&mut self, path: &'static str, bucket: Bucket, handler: F) {
+        self.route("POST", path, axum::routing::post(Endpoint { bucket, handler: Arc::new(handler) }));
     }
-    fn put<F: Run>(&mut self, path: &'static str, bucket: Bucket, run: F) {
-        self.on("PUT", path, axum::routing::put(Entry { bucket, run: Arc::new(run) }));
+    fn put<F: RouteHandler>(&mut self, path: &'static str, bucket: Bucket, handler: F) {
+        self.route("PUT", path, axum::routing::put(Endpoint { bucket, handler: Arc::new(handler) }));
     }
-    fn patch<F: Run>(&mut self, path: &'static str, bucket: Bucket, run: F) {
-        self.on("PATCH", path, axum::routing::patch(Entry { bucket, run: Arc::new(run) }));
+    fn patch<F: RouteHandler>(&mut self, path: &'static str, bucket: Bucket, handler: F) {
+        self.route("PATCH", path, axum::routing::patch(Endpoint { bucket, handler: Arc::new(handler) }));
     }
-    fn delete<F: Run>(&mut self, path: &'static str, bucket: Bucket, run: F) {
-        self.on("DELETE", path, axum::routing::delete(Entry { bucket, run: Arc::new(run) }));
+    fn delete<F: RouteHandler>(&mut self, path: &'static str, bucket: Bucket, handler: F) {
+        self.route("DELETE", path, axum::routing::delete(Endpoint { bucket, handler: Arc::new(handler) }));
     }
-    fn on(
+    fn route(
         &mut self,
         method: &'static str,
         path: &'static str,
         handler: axum::routing::MethodRouter<Arc<Api>>,
     ) {
         self.router = std::mem::take(&mut self.router).route(path, handler);
-        self.listed.push((method, path));
+        self.routes.push((method, path));
     }
 }
 
-type Answer = Result<Reply, Refusal>;
-type Boxed<T> = std::pin::Pin<Box<dyn Future<Output = T> + Send>>;
+type HandlerResult = Result<Reply, ApiError>;
+type BoxFuture<T> = std::pin::Pin<Box<dyn Future<Output = T> + Send>>;
 
-/// A handler: an `async fn(Call) -> Answer`.
-trait Run: Send + Sync + 'static {
-    fn run(&self, call: Call) -> Boxed<Answer>;
+/// An object-safe `async fn(RequestContext) -> HandlerResult`.
+trait RouteHandler: Send + Sync + 'static {
+    fn run(&self, ctx: RequestContext) -> BoxFuture<HandlerResult>;
 }
 
-impl<F, Fut> Run for F
+impl<F, Fut> RouteHandler for F
 where
-    F: Fn(Call) -> Fut + Send + Sync + 'static,
-    Fut: Future<Output = Answer> + Send + 'static,
+    F: Fn(RequestContext) -> Fut + Send + Sync + 'static,
+    Fut: Future<Output = HandlerResult> + Send + 'static,
 {
-    fn run(&self, call: Call) -> Boxed<Answer> {
-        Box::pin(self(call))
+    fn run(&self, ctx: RequestContext) -> BoxFuture<HandlerResult> {
+        Box::pin(self(ctx))
     }
 }
 
 /// A handler behind authentication and rate limits. It is not generic, so they are compiled once for all routes.
 #[derive(Clone)]
-struct Entry {
+struct Endpoint {
     bucket: Bucket,
-    run: Arc<dyn Run>,
+    handler: Arc<dyn RouteHandler>,
 }
 
-impl Handler<(), Arc<Api>> for Entry {
-    type Future = Boxed<Response>;
-    fn call(self, request: Request, api: Arc<Api>) -> Boxed<Response> {
-        Box::pin(async move { api.answer(self.bucket, request, &*self.run).await })
+impl Handler<(), Arc<Api>> for Endpoint {
+    type Future = BoxFuture<Response>;
+    fn call(self, request: Request, api: Arc<Api>) -> BoxFuture<Response> {
+        Box::pin(async move { api.handle(self.bucket, request, &*self.handler).await })
     }
 }
 
 impl Api {
-    /// What every call passes, outermost first.
-    async fn answer(self: Arc<Api>, bucket: Bucket, request: Request, run: &dyn Run) -> Response {
+    /// Handles one request and adds the rate limit headers to its response.
+    async fn handle(
+        self: Arc<Api>,
+        bucket: Bucket,
+        request: Request,
+        handler: &dyn RouteHandler,
+    ) -> Response {
         let now = self.clock.now();
-        let (told, mut response) = match self.clone().pass(bucket, request, run, now).await {
-            Ok((told, Ok(reply))) => (Some(told), reply.into()),
-            Ok((told, Err(refusal))) => (Some(told), errors::response(&refusal)),
-            Err(Stopped::Stranger(told)) => (Some(told), errors::response(&Refusal::Unauthorized)),
-            Err(Stopped::Limited(limited)) => {
-                self.limited.inc();
-                (Some(limited.told), errors::limited(limited.retry_after, limited.scope))
-            }
-            Err(Stopped::Refused(refusal)) => (None, errors::response(&refusal)),
-        };
-        if let Some(told) = told {
-            told.write(response.headers_mut(), self.clock.wall());
+        let (rate_status, mut response) =
+            match self.clone().admit_and_run(bucket, request, handler, now).await {
+                Ok((rate_status, Ok(reply))) => (Some(rate_status), reply.into()),
+                Ok((rate_status, Err(error))) => (Some(rate_status), errors::response(&error)),
+                Err(Rejection::Unauthenticated(rate_status)) => {
+                    (Some(rate_status), errors::response(&ApiError::Unauthorized))
+                }
+                Err(Rejection::RateLimited(limited)) => {
+                    self.rate_limited.inc();
+                    (Some(limited.status), errors::rate_limited(limited.retry_after, limited.scope))
+                }
+                Err(Rejection::Failed(error)) => (None, errors::response(&error)),
+            };
+        if let Some(rate_status) = rate_status {
+            rate_status.write_headers(response.headers_mut(), self.clock.wall());
         }
         response
     }
 
-    async fn pass(
+    async fn admit_and_run(
         self: Arc<Api>,
         bucket: Bucket,
         request: Request,
-        run: &dyn Run,
+        handler: &dyn RouteHandler,
         now: Mono,
-    ) -> Result<(Told, Answer), Stopped> {
+    ) -> Result<(RateLimitStatus, HandlerResult), Rejection> {
         let (mut head, body) = request.into_parts();
         let peer = head.extensions.get::<ConnectInfo<SocketAddr>>().map(|info| info.0);
-        // Before the body is read, and before anything is looked up for it.
-        let found = self.tokens.caller(&head.headers, &self.storage, &*self.clock).await;
-        let Some(caller) = found.map_err(|t| Stopped::Refused(errors::trouble(t)))? else {
-            // Who keeps guessing costs a look-up each time.
-            let told = self.stranger(peer, &head.headers, now).map_err(Stopped::Limited)?;
-            return Err(Stopped::Stranger(told));
+        // Authenticate before reading the body or looking anything else up.
+        let found = self.tokens.authenticate(&head.headers, &self.storage, &*self.clock).await;
+        let Some(caller) = found.map_err(|error| Rejection::Failed(errors::storage_error(error)))? else {
+            // Rate-limit by address: every guessed token costs a storage lookup.
+            let rate_status =
+                self.admit_unauthenticated(peer, &head.headers, now).map_err(Rejection::RateLimited)?;
+            return Err(Rejection::Unauthenticated(rate_status));
         };
-        let call =
-            Call::new(self.clone(), caller.clone(), &mut head, body).await.map_err(Stopped::Refused)?;
-        let told = self.limits.admit(bucket, caller.key, call.major(), now).map_err(Stopped::Limited)?;
-        let Some(deadline) = call.deadline() else { return Ok((told, run.run(call).await)) };
-        // Nobody works for a caller who has left. What was submitted may still be done.
-        let left = deadline.remaining(self.clock.now());
-        let answer = tokio::time::timeout(left, run.run(call)).await;
-        Ok((told, answer.unwrap_or(Err(Refusal::Unknown))))
+        let ctx = RequestContext::new(self.clone(), caller.clone(), &mut head, body)
+            .await
+            .map_err(Rejection::Failed)?;
+        let rate_status =
+            self.limits.admit(bucket, caller.key, ctx.major_param(), now).map_err(Rejection::RateLimited)?;
+        let Some(deadline) = ctx.deadline() else { return Ok((rate_status, handler.run(ctx).await)) };
+        // Stop working once the deadline has passed. A submitted command may still be applied.
+        let remaining = deadline.remaining(self.clock.now());
+        let result = tokio::time::timeout(remaining, handler.run(ctx)).await;
+        Ok((rate_status, result.unwrap_or(Err(ApiError::OutcomeUnknown))))
     }
 
     /// Adds the fields that the parameter `with_counts` asks for.
@@ -292,32 +305,37 @@ impl Api {
             self.hub.as_ref().map_or(0, |hub| hub.online_count(guild)).into();
     }
 
-    /// Counts a call of somebody unknown.
-    fn stranger(&self, peer: Option<SocketAddr>, headers: &HeaderMap, now: Mono) -> Result<Told, Limited> {
+    /// Applies the per-address rate limit to an unauthenticated request.
+    fn admit_unauthenticated(
+        &self,
+        peer: Option<SocketAddr>,
+        headers: &HeaderMap,
+        now: Mono,
+    ) -> Result<RateLimitStatus, RateLimited> {
         let address = peer.and_then(|peer| layer::rate::client(peer.ip(), headers));
-        self.limits.admit_stranger(address, now)
+        self.limits.admit_unauthenticated(address, now)
     }
 }
 
-/// Why a call did not reach its handler.
-enum Stopped {
-    Stranger(Told),
-    Limited(Limited),
-    Refused(Refusal),
+/// Why a request did not reach its handler.
+enum Rejection {
+    Unauthenticated(RateLimitStatus),
+    RateLimited(RateLimited),
+    Failed(ApiError),
 }
 
-/// Keys that make our own repetitions harmless: never the same twice, in this process or another.
-struct Keys {
+/// Generates idempotency keys, which make internal retries safe. Keys are unique across processes.
+struct IdempotencyKeys {
     process: u64,
     next: AtomicU64,
 }
 
-impl Keys {
-    fn new() -> Keys {
+impl IdempotencyKeys {
+    fn new() -> IdempotencyKeys {
         use std::hash::{BuildHasher, Hasher, RandomState};
-        // The standard library seeds its tables from the operating system's randomness; this takes some of it.
+        // `RandomState` is seeded by the operating system, so it serves as a random source.
         let random = || RandomState::new().build_hasher().finish();
-        Keys { process: random(), next: AtomicU64::new(hash::of(&random().to_be_bytes())) }
+        IdempotencyKeys { process: random(), next: AtomicU64::new(hash::of(&random().to_be_bytes())) }
     }
 
     fn next(&self) -> [u8; 16] {
@@ -334,18 +352,18 @@ mod tests {
 
     #[test]
     fn keys_do_not_repeat() {
-        let (a, b) = (Keys::new(), Keys::new());
+        let (a, b) = (IdempotencyKeys::new(), IdempotencyKeys::new());
         assert_ne!(a.process, b.process);
         assert_ne!(a.next(), a.next());
     }
 
     #[test]
-    fn every_call_is_there_once() {
-        let mut calls = calls();
-        let all = calls.len();
-        calls.sort_unstable();
-        calls.dedup();
-        assert_eq!(calls.len(), all);
-        assert!(all > 60, "{all}");
+    fn routes_are_unique() {
+        let mut routes = routes();
+        let total = routes.len();
+        routes.sort_unstable();
+        routes.dedup();
+        assert_eq!(routes.len(), total);
+        assert!(total > 60, "{total}");
     }
 }

@@ -1,13 +1,13 @@
-//! How often a token may call: one limit over everything, and one for each kind of call on each channel or guild.
+//! REST rate limits per token: one global limit, and one per bucket and channel or guild.
 //!
-//! Libraries read the headers of every answer and wait by themselves before they would be refused, so what is told
-//! must be exact: [`Keyed::take`] answers with what that very call has left.
+//! Libraries read the headers of every response and throttle themselves to avoid a 429, so the headers must
+//! be exact. [`Keyed::take`] returns the quota that remains after that same request.
 
 use std::time::Duration;
 
 use http::{HeaderMap, HeaderName, HeaderValue};
 use seawall_policy::placement::hash;
-use seawall_policy::rate::{Keyed, Left, Per, Policy, Rate};
+use seawall_policy::rate::{Keyed, Per, Policy, Quota, Rate};
 use seawall_policy::{Mono, Wall};
 use serde::{Deserialize, Serialize};
 
@@ -20,31 +20,31 @@ const RESET: HeaderName = HeaderName::from_static("x-ratelimit-reset");
 const RESET_AFTER: HeaderName = HeaderName::from_static("x-ratelimit-reset-after");
 const BUCKET: HeaderName = HeaderName::from_static("x-ratelimit-bucket");
 
-/// Keys each limit remembers: 16 bytes each, all taken at the start. Who has been quiet for as long as its burst
-/// takes to come back needs no place, so this many tokens may be busy at once.
+/// Keys per limiter, preallocated at 16 bytes each. A key whose burst has refilled needs no slot, so this
+/// bounds the tokens that are active at once.
 const KEYS_MAX: u32 = 16_384;
 
-/// The `[chat.rates]` section: limits of one token, by kind of call, on one channel or guild each.
+/// The `[chat.rates]` section: rate limits per token and bucket, each counted per channel or guild.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Rates {
-    /// All calls of a token together (Discord: 50 a second).
+    /// All requests of a token (Discord: 50 per second).
     pub global: Policy,
-    /// Messages sent (Discord: 5 in 5 seconds in a channel).
+    /// Message creation (Discord: 5 per 5 s per channel).
     pub messages: Policy,
-    /// Messages changed.
+    /// Message edits.
     pub edits: Policy,
-    /// Messages deleted.
+    /// Message deletions.
     pub deletes: Policy,
-    /// Reactions given and taken (Discord: one every quarter of a second).
+    /// Adding and removing reactions (Discord: one per 250 ms).
     pub reactions: Policy,
-    /// "… is typing".
+    /// Typing indicators.
     pub typing: Policy,
-    /// Everything else that changes something.
+    /// All other writes.
     pub changes: Policy,
-    /// Everything that only reads.
+    /// All reads.
     pub reads: Policy,
-    /// Calls without a valid token, by the caller's address: each may cost a look-up.
+    /// Unauthenticated requests, per client address. Each may cost a token lookup.
     pub strangers: Policy,
 }
 
@@ -66,19 +66,20 @@ impl Default for Rates {
 }
 
 impl Rates {
-    /// Everything wrong, each with advice; empty when nothing is.
+    /// Returns one message per invalid setting, with the fix.
     #[must_use]
     pub fn check(&self) -> Vec<String> {
-        let mut wrong = Vec::new();
+        let mut errors = Vec::new();
         for (key, policy) in self.named() {
-            wrong.extend(policy.check().into_iter().map(|advice| format!("{key}.{advice}")));
+            errors.extend(policy.check().into_iter().map(|advice| format!("{key}.{advice}")));
             if policy.keys_max == 0 {
-                wrong.push(format!(
-                    "{key}.keys_max: use 1 or more, such as {KEYS_MAX}; 0 is one limit for everyone"
+                errors.push(format!(
+                    "{key}.keys_max: use 1 or more, such as {KEYS_MAX}; with 0 all clients share one \
+                         limit"
                 ));
             }
         }
-        wrong
+        errors
     }
 
     fn named(&self) -> [(&'static str, &Policy); 9] {
@@ -96,7 +97,7 @@ impl Rates {
     }
 }
 
-/// A kind of call, which has a limit of its own.
+/// A rate limit bucket: a group of routes that share a limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Bucket {
     Messages,
@@ -106,11 +107,11 @@ pub(super) enum Bucket {
     Typing,
     Changes,
     Reads,
-    Strangers,
+    Unauthenticated,
 }
 
 impl Bucket {
-    /// As libraries know it: they take two routes with one name to share a limit.
+    /// The value of `X-RateLimit-Bucket`. Libraries assume that routes with the same value share a limit.
     fn name(self) -> &'static str {
         match self {
             Bucket::Messages => "messages",
@@ -120,121 +121,125 @@ impl Bucket {
             Bucket::Typing => "typing",
             Bucket::Changes => "changes",
             Bucket::Reads => "reads",
-            Bucket::Strangers => "strangers",
+            Bucket::Unauthenticated => "strangers",
         }
     }
 }
 
-struct Limit {
+struct Limiter {
     keyed: Keyed,
     burst: u32,
 }
 
-impl Limit {
-    fn new(policy: &Policy, seed: u64) -> Limit {
-        Limit { keyed: Keyed::new(policy, seed), burst: policy.burst.max(1) }
+impl Limiter {
+    fn new(policy: &Policy, seed: u64) -> Limiter {
+        Limiter { keyed: Keyed::new(policy, seed), burst: policy.burst.max(1) }
     }
 }
 
-/// The limits of this process.
-pub(super) struct Limits {
-    global: Limit,
-    messages: Limit,
-    edits: Limit,
-    deletes: Limit,
-    reactions: Limit,
-    typing: Limit,
-    changes: Limit,
-    reads: Limit,
-    strangers: Limit,
+/// The rate limiters of this process.
+pub(super) struct RateLimiters {
+    global: Limiter,
+    messages: Limiter,
+    edits: Limiter,
+    deletes: Limiter,
+    reactions: Limiter,
+    typing: Limiter,
+    changes: Limiter,
+    reads: Limiter,
+    unauthenticated: Limiter,
 }
 
-/// What one call has left; becomes the headers of its answer, whatever that is.
+/// The quota that remains after a request. Sent in the `X-RateLimit-*` headers, also on errors.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Told {
+pub(super) struct RateLimitStatus {
     bucket: Bucket,
     limit: u32,
     remaining: u32,
     reset_after: Duration,
 }
 
-/// A call beyond its limit.
+/// A request that exceeded a rate limit.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Limited {
-    pub(super) told: Told,
+pub(super) struct RateLimited {
+    pub(super) status: RateLimitStatus,
     pub(super) retry_after: f64,
     pub(super) scope: Scope,
 }
 
-impl Limits {
-    pub(super) fn new(rates: &Rates, seed: u64) -> Limits {
-        Limits {
-            global: Limit::new(&rates.global, seed),
-            messages: Limit::new(&rates.messages, seed),
-            edits: Limit::new(&rates.edits, seed),
-            deletes: Limit::new(&rates.deletes, seed),
-            reactions: Limit::new(&rates.reactions, seed),
-            typing: Limit::new(&rates.typing, seed),
-            changes: Limit::new(&rates.changes, seed),
-            reads: Limit::new(&rates.reads, seed),
-            strangers: Limit::new(&rates.strangers, seed),
+impl RateLimiters {
+    pub(super) fn new(rates: &Rates, seed: u64) -> RateLimiters {
+        RateLimiters {
+            global: Limiter::new(&rates.global, seed),
+            messages: Limiter::new(&rates.messages, seed),
+            edits: Limiter::new(&rates.edits, seed),
+            deletes: Limiter::new(&rates.deletes, seed),
+            reactions: Limiter::new(&rates.reactions, seed),
+            typing: Limiter::new(&rates.typing, seed),
+            changes: Limiter::new(&rates.changes, seed),
+            reads: Limiter::new(&rates.reads, seed),
+            unauthenticated: Limiter::new(&rates.strangers, seed),
         }
     }
 
-    /// Lets a caller's call in, or says when to come again. `major` is the channel or guild it is about.
+    /// Admits an authenticated request, or returns when to retry. `major` is its channel or guild.
     pub(super) fn admit(
         &self,
         bucket: Bucket,
         token: u64,
         major: Option<Id>,
         now: Mono,
-    ) -> Result<Told, Limited> {
+    ) -> Result<RateLimitStatus, RateLimited> {
         let key = hash::of(&[token.to_be_bytes(), major.unwrap_or_default().0.to_be_bytes()].concat());
-        let limit = self.of(bucket);
-        let told = |left: Left| Told {
+        let limit = self.limiter(bucket);
+        let status = |left: Quota| RateLimitStatus {
             bucket,
             limit: limit.burst,
             remaining: left.remaining,
             reset_after: left.full_at.since(now),
         };
-        let refused = |retry_at: Mono, scope| Limited {
-            told: Told { remaining: 0, ..told(limit.keyed.left(key, now)) },
+        let rejected = |retry_at: Mono, scope| RateLimited {
+            status: RateLimitStatus { remaining: 0, ..status(limit.keyed.quota(key, now)) },
             retry_after: seconds(retry_at.since(now)),
             scope,
         };
-        if let Err(used_up) = self.global.keyed.check(token, now) {
-            return Err(refused(used_up.retry_at, Scope::Global));
+        if let Err(exhausted) = self.global.keyed.check(token, now) {
+            return Err(rejected(exhausted.retry_at, Scope::Global));
         }
-        limit.keyed.take(key, now).map(told).map_err(|used_up| refused(used_up.retry_at, Scope::User))
+        limit.keyed.take(key, now).map(status).map_err(|exhausted| rejected(exhausted.retry_at, Scope::User))
     }
 
-    /// The same for a caller without a valid token, known by its address. Who calls from this machine itself has none
-    /// and is not limited: it could as well read the files.
-    pub(super) fn admit_stranger(&self, address: Option<u64>, now: Mono) -> Result<Told, Limited> {
-        let bucket = Bucket::Strangers;
-        let limit = &self.strangers;
+    /// Admits an unauthenticated request, keyed by client address. A local client has no `address` and is not
+    /// limited, since it could read the data files anyway.
+    pub(super) fn admit_unauthenticated(
+        &self,
+        address: Option<u64>,
+        now: Mono,
+    ) -> Result<RateLimitStatus, RateLimited> {
+        let bucket = Bucket::Unauthenticated;
+        let limit = &self.unauthenticated;
         let Some(address) = address else {
-            return Ok(Told {
+            return Ok(RateLimitStatus {
                 bucket,
                 limit: limit.burst,
                 remaining: limit.burst,
                 reset_after: Duration::ZERO,
             });
         };
-        let told = |left: Left| Told {
+        let status = |left: Quota| RateLimitStatus {
             bucket,
             limit: limit.burst,
             remaining: left.remaining,
             reset_after: left.full_at.since(now),
         };
-        limit.keyed.take(address, now).map(told).map_err(|used_up| Limited {
-            told: Told { remaining: 0, ..told(limit.keyed.left(address, now)) },
-            retry_after: seconds(used_up.retry_at.since(now)),
+        limit.keyed.take(address, now).map(status).map_err(|exhausted| RateLimited {
+            status: RateLimitStatus { remaining: 0, ..status(limit.keyed.quota(address, now)) },
+            retry_after: seconds(exhausted.retry_at.since(now)),
             scope: Scope::User,
         })
     }
 
-    fn of(&self, bucket: Bucket) -> &Limit {
+    fn limiter(&self, bucket: Bucket) -> &Limiter {
         match bucket {
             Bucket::Messages => &self.messages,
             Bucket::Edits => &self.edits,
@@ -243,19 +248,19 @@ impl Limits {
             Bucket::Typing => &self.typing,
             Bucket::Changes => &self.changes,
             Bucket::Reads => &self.reads,
-            Bucket::Strangers => &self.strangers,
+            Bucket::Unauthenticated => &self.unauthenticated,
         }
     }
 }
 
-/// In milliseconds, rounded up: who waits exactly so long is admitted.
+/// Converts to seconds, rounded up to a millisecond so that a client that waits exactly this long is
+/// admitted.
 fn seconds(wait: Duration) -> f64 {
     wait.as_nanos().div_ceil(1_000_000) as f64 / 1000.0
 }
 
-impl Told {
-    /// The headers.
-    pub(super) fn write(self, headers: &mut HeaderMap, wall: Wall) {
+impl RateLimitStatus {
+    pub(super) fn write_headers(self, headers: &mut HeaderMap, wall: Wall) {
         let after = seconds(self.reset_after);
         let at = wall.0 as f64 / 1000.0 + after;
         let mut decimal = |name, value: f64| {
@@ -277,39 +282,42 @@ mod tests {
 
     const START: Mono = Mono(1_000_000_000);
 
-    fn limits() -> Limits {
-        Limits::new(&Rates::default(), 7)
+    fn limits() -> RateLimiters {
+        RateLimiters::new(&Rates::default(), 7)
     }
 
     #[test]
-    fn the_default_is_right_and_a_wrong_one_is_named() {
+    fn default_is_valid_and_errors_name_the_key() {
         assert_eq!(Rates::default().check(), [] as [&str; 0]);
-        let mut wrong = Rates::default();
-        wrong.typing.burst = 0;
-        wrong.reads.keys_max = 0;
-        let said = wrong.check();
-        assert!(said[0].starts_with("typing.burst: ") && said[1].starts_with("reads.keys_max: "), "{said:?}");
+        let mut invalid = Rates::default();
+        invalid.typing.burst = 0;
+        invalid.reads.keys_max = 0;
+        let errors = invalid.check();
+        assert!(
+            errors[0].starts_with("typing.burst: ") && errors[1].starts_with("reads.keys_max: "),
+            "{errors:?}"
+        );
     }
 
     #[test]
-    fn five_messages_in_five_seconds_and_the_headers_count_down() {
+    fn message_bucket_counts_down_from_five() {
         let limits = limits();
         for left in [4, 3, 2, 1, 0] {
-            let told = limits.admit(Bucket::Messages, 1, Some(Id(9)), START).unwrap();
-            assert_eq!((told.limit, told.remaining), (5, left));
-            assert_eq!(told.reset_after, Duration::from_secs(5 - u64::from(left)));
+            let status = limits.admit(Bucket::Messages, 1, Some(Id(9)), START).unwrap();
+            assert_eq!((status.limit, status.remaining), (5, left));
+            assert_eq!(status.reset_after, Duration::from_secs(5 - u64::from(left)));
         }
         let limited = limits.admit(Bucket::Messages, 1, Some(Id(9)), START).unwrap_err();
-        assert_eq!((limited.retry_after, limited.scope, limited.told.remaining), (1.0, Scope::User, 0));
+        assert_eq!((limited.retry_after, limited.scope, limited.status.remaining), (1.0, Scope::User, 0));
         assert!(limits.admit(Bucket::Messages, 1, Some(Id(10)), START).is_ok(), "another channel");
         assert!(limits.admit(Bucket::Messages, 2, Some(Id(9)), START).is_ok(), "another token");
-        assert!(limits.admit(Bucket::Edits, 1, Some(Id(9)), START).is_ok(), "another kind");
+        assert!(limits.admit(Bucket::Edits, 1, Some(Id(9)), START).is_ok(), "another bucket");
         let later = START + Duration::from_secs(1);
         assert!(limits.admit(Bucket::Messages, 1, Some(Id(9)), later).is_ok());
     }
 
     #[test]
-    fn all_calls_of_a_token_have_one_limit_above() {
+    fn global_limit_spans_all_routes() {
         let limits = limits();
         for channel in 0..50 {
             assert!(limits.admit(Bucket::Typing, 1, Some(Id(channel)), START).is_ok());
@@ -320,7 +328,7 @@ mod tests {
     }
 
     #[test]
-    fn who_waits_as_long_as_told_is_admitted() {
+    fn request_is_admitted_after_retry_after() {
         let limits = limits();
         let mut now = START;
         for _ in 0..200 {
@@ -335,10 +343,10 @@ mod tests {
     }
 
     #[test]
-    fn headers_are_written_as_libraries_read_them() {
-        let told = limits().admit(Bucket::Messages, 1, None, START).unwrap();
+    fn headers_use_discord_format() {
+        let status = limits().admit(Bucket::Messages, 1, None, START).unwrap();
         let mut headers = HeaderMap::new();
-        told.write(&mut headers, Wall(1_704_067_200_250));
+        status.write_headers(&mut headers, Wall(1_704_067_200_250));
         let read = |name: &str| headers[name].to_str().unwrap().to_owned();
         assert_eq!(read("x-ratelimit-limit"), "5");
         assert_eq!(read("x-ratelimit-remaining"), "4");

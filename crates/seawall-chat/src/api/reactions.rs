@@ -1,81 +1,80 @@
-//! Reactions.
+//! Reaction endpoints.
 
-use super::call::{Call, Reply};
+use super::context::{Reply, RequestContext};
 use super::rate::Bucket;
-use super::{Answer, Table, errors, messages};
+use super::{HandlerResult, RouteTable, errors, messages};
 use crate::command::Command;
+use crate::error::ApiError;
 use crate::model::Emoji;
-use crate::refusal::Refusal;
 
-/// Users on a page.
+/// Maximum users per page.
 const LIMIT_MAX: i64 = 100;
-/// Users on a page unless asked for another number.
 const LIMIT_DEFAULT: usize = 25;
 
-pub(super) fn add(table: &mut Table) {
+pub(super) fn register(table: &mut RouteTable) {
     let all = "/channels/{channel_id}/messages/{message_id}/reactions";
-    let one = "/channels/{channel_id}/messages/{message_id}/reactions/{emoji}";
+    let by_emoji = "/channels/{channel_id}/messages/{message_id}/reactions/{emoji}";
     let own = "/channels/{channel_id}/messages/{message_id}/reactions/{emoji}/@me";
-    let of = "/channels/{channel_id}/messages/{message_id}/reactions/{emoji}/{user_id}";
+    let by_user = "/channels/{channel_id}/messages/{message_id}/reactions/{emoji}/{user_id}";
     table.delete(all, Bucket::Reactions, clear);
-    table.get(one, Bucket::Reads, list);
-    table.delete(one, Bucket::Reactions, clear_emoji);
-    table.put(own, Bucket::Reactions, give);
-    table.delete(own, Bucket::Reactions, take_own);
-    table.delete(of, Bucket::Reactions, take);
+    table.get(by_emoji, Bucket::Reads, list);
+    table.delete(by_emoji, Bucket::Reactions, clear_emoji);
+    table.put(own, Bucket::Reactions, create);
+    table.delete(own, Bucket::Reactions, delete_own);
+    table.delete(by_user, Bucket::Reactions, delete_for_user);
 }
 
-async fn list(call: Call) -> Answer {
-    let emoji = emoji(&call)?;
-    let limit = u32::try_from(call.limit(1..=LIMIT_MAX, LIMIT_DEFAULT)?).unwrap_or(u32::MAX);
-    let after = call.query_id("after")?;
-    let is_burst = match call.query("type") {
+async fn list(ctx: RequestContext) -> HandlerResult {
+    let emoji = parse_emoji(&ctx)?;
+    let limit = u32::try_from(ctx.limit(1..=LIMIT_MAX, LIMIT_DEFAULT)?).unwrap_or(u32::MAX);
+    let after = ctx.query_id("after")?;
+    let is_burst = match ctx.query("type") {
         None | Some("0") => false,
         Some("1") => true,
-        Some(_) => return Err(Refusal::field("type", "BASE_TYPE_CHOICES", "Value must be one of {0, 1}.")),
+        Some(_) => return Err(ApiError::field("type", "BASE_TYPE_CHOICES", "Value must be one of {0, 1}.")),
     };
-    let message = messages::find(&call).await?;
+    let message = messages::find(&ctx).await?;
     if is_burst {
         return Ok(Reply::Json(serde_json::Value::Array(Vec::new())));
     }
-    let (channel, home) = (message.channel_id, call.place().await?.home());
-    let reading = call.api.storage.reactors(home, channel, message.id, &emoji, after, limit);
-    Reply::of(&reading.await.map_err(errors::trouble)?)
+    let (channel, location) = (message.channel_id, ctx.channel().await?.location());
+    let read = ctx.api.storage.reactors(location, channel, message.id, &emoji, after, limit);
+    Reply::json(&read.await.map_err(errors::storage_error)?)
 }
 
-async fn give(call: Call) -> Answer {
-    let emoji = emoji(&call)?;
-    let (channel, message) = (call.id("channel_id")?, call.id("message_id")?);
-    call.submit(Command::AddReaction { channel, message, emoji }).await?;
+async fn create(ctx: RequestContext) -> HandlerResult {
+    let emoji = parse_emoji(&ctx)?;
+    let (channel, message) = (ctx.id("channel_id")?, ctx.id("message_id")?);
+    ctx.submit(Command::AddReaction { channel, message, emoji }).await?;
     Ok(Reply::Empty)
 }
 
-async fn take_own(call: Call) -> Answer {
-    let (emoji, user) = (emoji(&call)?, call.me.id);
-    remove(call, Some(emoji), Some(user)).await
+async fn delete_own(ctx: RequestContext) -> HandlerResult {
+    let (emoji, user) = (parse_emoji(&ctx)?, ctx.me.id);
+    remove(ctx, Some(emoji), Some(user)).await
 }
 
-async fn take(call: Call) -> Answer {
-    let (emoji, user) = (emoji(&call)?, call.id("user_id")?);
-    remove(call, Some(emoji), Some(user)).await
+async fn delete_for_user(ctx: RequestContext) -> HandlerResult {
+    let (emoji, user) = (parse_emoji(&ctx)?, ctx.id("user_id")?);
+    remove(ctx, Some(emoji), Some(user)).await
 }
 
-async fn clear_emoji(call: Call) -> Answer {
-    let emoji = emoji(&call)?;
-    remove(call, Some(emoji), None).await
+async fn clear_emoji(ctx: RequestContext) -> HandlerResult {
+    let emoji = parse_emoji(&ctx)?;
+    remove(ctx, Some(emoji), None).await
 }
 
-async fn clear(call: Call) -> Answer {
-    remove(call, None, None).await
+async fn clear(ctx: RequestContext) -> HandlerResult {
+    remove(ctx, None, None).await
 }
 
-async fn remove(call: Call, emoji: Option<String>, user: Option<crate::id::Id>) -> Answer {
-    let (channel, message) = (call.id("channel_id")?, call.id("message_id")?);
-    call.submit(Command::RemoveReactions { channel, message, emoji, user }).await?;
+async fn remove(ctx: RequestContext, emoji: Option<String>, user: Option<crate::id::Id>) -> HandlerResult {
+    let (channel, message) = (ctx.id("channel_id")?, ctx.id("message_id")?);
+    ctx.submit(Command::RemoveReactions { channel, message, emoji, user }).await?;
     Ok(Reply::Empty)
 }
 
-fn emoji(call: &Call) -> Result<String, Refusal> {
-    let text = call.text("emoji");
-    if Emoji::is_one(text) { Ok(text.to_owned()) } else { Err(Refusal::UnknownEmoji) }
+fn parse_emoji(ctx: &RequestContext) -> Result<String, ApiError> {
+    let text = ctx.param("emoji");
+    if Emoji::is_valid(text) { Ok(text.to_owned()) } else { Err(ApiError::UnknownEmoji) }
 }

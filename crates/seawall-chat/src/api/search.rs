@@ -1,22 +1,22 @@
-//! Search: finding what was said in a guild.
+//! The guild message search endpoint.
 //!
-//! What the caller may see is decided here and goes into the query, so that what is hidden is not even counted; what
-//! is shown is read from the store.
+//! The query is restricted to the channels that the caller can read, so hidden messages are not even counted.
+//! The messages in the response are read from storage, not from the index.
 
 use serde_json::json;
 
-use super::call::{Call, Guild, Reply};
+use super::context::{GuildAccess, Reply, RequestContext};
 use super::rate::Bucket;
-use super::{Answer, Table, errors};
-use crate::form::{brief, not_an_id, within};
+use super::{HandlerResult, RouteTable, errors};
+use crate::error::ApiError;
+use crate::form::{check_range, invalid_id_message, truncate};
 use crate::id::Id;
 use crate::permissions::Permissions;
-use crate::refusal::Refusal;
 use crate::search::limits::{CHANNELS_MAX, CONTENT_MAX, LIMIT_MAX, OFFSET_MAX, USERS_MAX};
 use crate::search::{AuthorType, Has, Query, Sort};
-use crate::storage::Home;
+use crate::storage::ChannelLocation;
 
-/// What a caller needs in a channel whose messages it finds.
+/// Permissions needed to search a channel.
 const READ: Permissions = Permissions(Permissions::VIEW_CHANNEL.0 | Permissions::READ_HISTORY.0);
 /// Documented filters that the index does not have.
 const UNSUPPORTED: &[&str] = &[
@@ -31,28 +31,29 @@ const UNSUPPORTED: &[&str] = &[
     "attachment_extension",
 ];
 
-pub(super) fn add(table: &mut Table) {
+pub(super) fn register(table: &mut RouteTable) {
     table.get("/guilds/{guild_id}/messages/search", Bucket::Reads, search);
 }
 
-async fn search(call: Call) -> Answer {
-    call.api.search.admit()?;
-    call.unsupported(UNSUPPORTED)?;
+async fn search(ctx: RequestContext) -> HandlerResult {
+    ctx.api.search.admit()?;
+    ctx.reject_unsupported(UNSUPPORTED)?;
     // The index has no word positions, so only the default is accepted.
-    if call.query("slop") != Some("2") {
-        call.unsupported(&["slop"])?;
+    if ctx.query("slop") != Some("2") {
+        ctx.reject_unsupported(&["slop"])?;
     }
-    let include_nsfw = call.query_flag("include_nsfw")?;
-    let mut query = wanted(&call)?;
-    let guild = call.guild().await?;
+    let include_nsfw = ctx.query_flag("include_nsfw")?;
+    let mut query = parse_query(&ctx)?;
+    let guild = ctx.guild().await?;
     query.guild = guild.id;
-    query.channels = readable(&call, &guild, &query.channels, include_nsfw);
-    let hits = call.api.search.find(query).await?;
+    query.channels = readable_channels(&ctx, &guild, &query.channels, include_nsfw);
+    let hits = ctx.api.search.find(query).await?;
     let mut messages = Vec::with_capacity(hits.page.len());
     for hit in hits.page {
-        let reading = call.api.storage.message(Home::Guild(guild.id), hit.channel, hit.message, call.me.id);
-        // The index may be a moment behind: what was deleted meanwhile is left out.
-        if let Some(message) = reading.await.map_err(errors::trouble)? {
+        let read =
+            ctx.api.storage.message(ChannelLocation::Guild(guild.id), hit.channel, hit.message, ctx.me.id);
+        // The index may lag slightly: skip messages that were deleted since.
+        if let Some(message) = read.await.map_err(errors::storage_error)? {
             messages.push([message]);
         }
     }
@@ -63,151 +64,160 @@ async fn search(call: Call) -> Answer {
     })))
 }
 
-/// Those of the named channels that somebody may read; of all, where none is named. Whether the others exist is not
-/// told.
-fn readable(call: &Call, guild: &Guild, named: &[Id], include_nsfw: bool) -> Vec<Id> {
-    guild.look(|state| {
-        let may = |id: &Id| state.permissions_in(call.me.id, *id, call.now()).has(READ);
-        let is_named = |id: &Id| named.is_empty() || named.contains(id);
+/// Returns the `requested` channels that the caller can read, or all readable ones if it is empty. Other ids
+/// are silently dropped, which hides whether they exist.
+fn readable_channels(
+    ctx: &RequestContext,
+    guild: &GuildAccess,
+    requested: &[Id],
+    include_nsfw: bool,
+) -> Vec<Id> {
+    guild.read(|state| {
+        let can_read = |id: &Id| state.permissions_in(ctx.me.id, *id, ctx.now()).has(READ);
+        let is_requested = |id: &Id| requested.is_empty() || requested.contains(id);
         let channels = state.channels.values().filter(|channel| include_nsfw || !channel.nsfw);
-        channels.map(|channel| channel.id).filter(|id| is_named(id) && may(id)).collect()
+        channels.map(|channel| channel.id).filter(|id| is_requested(id) && can_read(id)).collect()
     })
 }
 
-/// What is asked for; everything that is wrong with it is said at once.
-fn wanted(call: &Call) -> Result<Query, Refusal> {
-    let mut form = Parameters { call, wrong: Vec::new() };
-    let (has, has_not) = form.choices("has", &Has::ALL);
-    let (author_types, author_types_not) = form.choices("author_type", &AuthorType::ALL);
+/// Parses the query parameters and reports all errors together.
+fn parse_query(ctx: &RequestContext) -> Result<Query, ApiError> {
+    let mut parser = QueryParser { ctx, errors: Vec::new() };
+    let (has, has_not) = parser.choices("has", &Has::ALL);
+    let (author_types, author_types_not) = parser.choices("author_type", &AuthorType::ALL);
     let query = Query {
         guild: Id::default(),
-        channels: form.ids("channel_id", CHANNELS_MAX),
-        content: form.content(),
-        authors: form.ids("author_id", USERS_MAX),
+        channels: parser.ids("channel_id", CHANNELS_MAX),
+        content: parser.content(),
+        authors: parser.ids("author_id", USERS_MAX),
         author_types,
         author_types_not,
-        mentions: form.ids("mentions", USERS_MAX),
+        mentions: parser.ids("mentions", USERS_MAX),
         has,
         has_not,
-        pinned: form.bool("pinned"),
-        min_id: form.id("min_id"),
-        max_id: form.id("max_id"),
-        limit: form.number("limit", 1, LIMIT_MAX).unwrap_or(LIMIT_MAX),
-        offset: form.number("offset", 0, OFFSET_MAX).unwrap_or(0),
-        sort: form.sort(),
+        pinned: parser.bool("pinned"),
+        min_id: parser.id("min_id"),
+        max_id: parser.id("max_id"),
+        limit: parser.number("limit", 1, LIMIT_MAX).unwrap_or(LIMIT_MAX),
+        offset: parser.number("offset", 0, OFFSET_MAX).unwrap_or(0),
+        sort: parser.sort(),
     };
-    if form.wrong.is_empty() { Ok(query) } else { Err(Refusal::Form(form.wrong)) }
+    if parser.errors.is_empty() { Ok(query) } else { Err(ApiError::Form(parser.errors)) }
 }
 
-/// Parameters of a call's query, taken one by one.
-struct Parameters<'a> {
-    call: &'a Call,
-    wrong: Vec<(String, String, String)>,
+/// Parses query parameters and collects their errors.
+struct QueryParser<'a> {
+    ctx: &'a RequestContext,
+    errors: Vec<(String, String, String)>,
 }
 
-impl Parameters<'_> {
-    fn wrong(&mut self, key: impl Into<String>, code: &str, message: impl Into<String>) {
-        self.wrong.push((key.into(), code.to_owned(), message.into()));
+impl QueryParser<'_> {
+    fn add_error(&mut self, key: impl Into<String>, code: &str, message: impl Into<String>) {
+        self.errors.push((key.into(), code.to_owned(), message.into()));
     }
 
     fn content(&mut self) -> String {
-        let content = self.call.query("content").unwrap_or_default();
+        let content = self.ctx.query("content").unwrap_or_default();
         if content.chars().count() > CONTENT_MAX {
             let message = format!("Must be {CONTENT_MAX} or fewer in length.");
-            self.wrong("content", "BASE_TYPE_MAX_LENGTH", message);
+            self.add_error("content", "BASE_TYPE_MAX_LENGTH", message);
             return String::new();
         }
         content.to_owned()
     }
 
     fn id(&mut self, key: &str) -> Option<Id> {
-        let text = self.call.query(key)?;
+        let text = self.ctx.query(key)?;
         let id = text.parse().ok();
         if id.is_none() {
-            self.wrong(key, "NUMBER_TYPE_COERCE", not_an_id(&brief(text)));
+            self.add_error(key, "NUMBER_TYPE_COERCE", invalid_id_message(&truncate(text)));
         }
         id
     }
 
     fn ids(&mut self, key: &str, max: usize) -> Vec<Id> {
-        let call = self.call;
-        if call.queries(key).nth(max).is_some() {
-            self.wrong(key, "BASE_TYPE_MAX_LENGTH", format!("Must be {max} or fewer in length."));
+        let ctx = self.ctx;
+        if ctx.query_all(key).nth(max).is_some() {
+            self.add_error(key, "BASE_TYPE_MAX_LENGTH", format!("Must be {max} or fewer in length."));
             return Vec::new();
         }
         let mut ids = Vec::new();
-        for (i, text) in call.queries(key).enumerate() {
+        for (i, text) in ctx.query_all(key).enumerate() {
             match text.parse() {
                 Ok(id) => ids.push(id),
-                Err(_) => self.wrong(format!("{key}.{i}"), "NUMBER_TYPE_COERCE", not_an_id(&brief(text))),
+                Err(_) => self.add_error(
+                    format!("{key}.{i}"),
+                    "NUMBER_TYPE_COERCE",
+                    invalid_id_message(&truncate(text)),
+                ),
             }
         }
         ids
     }
 
-    /// What is to be so, and, after a minus, what is not.
+    /// Returns the included values and the excluded ones, which have a `-` prefix.
     fn choices<T: Copy>(&mut self, key: &str, all: &[(&str, T)]) -> (Vec<T>, Vec<T>) {
-        let call = self.call;
-        let (mut so, mut not) = (Vec::new(), Vec::new());
-        for (i, text) in call.queries(key).enumerate() {
+        let ctx = self.ctx;
+        let (mut included, mut excluded) = (Vec::new(), Vec::new());
+        for (i, text) in ctx.query_all(key).enumerate() {
             let (name, list) = match text.strip_prefix('-') {
-                Some(name) => (name, &mut not),
-                None => (text, &mut so),
+                Some(name) => (name, &mut excluded),
+                None => (text, &mut included),
             };
             match all.iter().find(|(known, _)| *known == name) {
-                // Said twice it says no more.
+                // Repeats add nothing, so the list's length is capped.
                 Some((_, choice)) if list.len() < all.len() => list.push(*choice),
                 Some(_) => {}
                 None => {
-                    self.wrong(format!("{key}.{i}"), "BASE_TYPE_CHOICES", one_of(all.iter().map(|a| a.0)))
+                    self.add_error(format!("{key}.{i}"), "BASE_TYPE_CHOICES", one_of(all.iter().map(|a| a.0)))
                 }
             }
         }
-        (so, not)
+        (included, excluded)
     }
 
     fn bool(&mut self, key: &str) -> Option<bool> {
-        self.call.query(key)?;
-        let flag = self.call.query_flag(key);
-        if let Err(Refusal::Form(wrong)) = &flag {
-            self.wrong.extend_from_slice(wrong);
+        self.ctx.query(key)?;
+        let flag = self.ctx.query_flag(key);
+        if let Err(ApiError::Form(errors)) = &flag {
+            self.errors.extend_from_slice(errors);
         }
         flag.ok()
     }
 
     fn number(&mut self, key: &str, min: usize, max: usize) -> Option<usize> {
-        let text = self.call.query(key)?;
+        let text = self.ctx.query(key)?;
         let Ok(number) = text.parse::<i64>() else {
-            self.wrong(key, "NUMBER_TYPE_COERCE", format!("Value \"{}\" is not int.", brief(text)));
+            self.add_error(key, "NUMBER_TYPE_COERCE", format!("Value \"{}\" is not int.", truncate(text)));
             return None;
         };
-        match within(number, &(min as i64..=max as i64)) {
+        match check_range(number, &(min as i64..=max as i64)) {
             Ok(()) => usize::try_from(number).ok(),
             Err((code, message)) => {
-                self.wrong(key, code, message);
+                self.add_error(key, code, message);
                 None
             }
         }
     }
 
-    /// The order of best first has no opposite.
+    /// `sort_order` is ignored when sorting by relevance.
     fn sort(&mut self) -> Sort {
-        let by = self.choice("sort_by", &[("timestamp", false), ("relevance", true)]);
+        let by_relevance = self.choice("sort_by", &[("timestamp", false), ("relevance", true)]);
         let is_oldest_first = self.choice("sort_order", &[("desc", false), ("asc", true)]);
-        match (by, is_oldest_first) {
+        match (by_relevance, is_oldest_first) {
             (true, _) => Sort::Relevance,
             (false, true) => Sort::Oldest,
             (false, false) => Sort::Newest,
         }
     }
 
-    /// One of these; the first unless asked for another.
+    /// Parses one of two values. The first is the default.
     fn choice<T: Copy>(&mut self, key: &str, all: &[(&str, T); 2]) -> T {
-        let Some(text) = self.call.query(key) else { return all[0].1 };
+        let Some(text) = self.ctx.query(key) else { return all[0].1 };
         if let Some((_, choice)) = all.iter().find(|(known, _)| *known == text) {
             return *choice;
         }
-        self.wrong(key, "BASE_TYPE_CHOICES", one_of(all.iter().map(|a| a.0)));
+        self.add_error(key, "BASE_TYPE_CHOICES", one_of(all.iter().map(|a| a.0)));
         all[0].1
     }
 }

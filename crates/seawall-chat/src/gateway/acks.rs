@@ -1,147 +1,155 @@
-//! What a client is known to have: where a replay of its session may begin.
+//! Tracks what a client has acknowledged, which is where a replay of its session can start.
 //!
-//! A heartbeat says the last number the client got. Mostly that is the newest there is, and the fold as it stands
-//! is the mark. A client that lags says an older one; the state then is gone. So the state of the moment is kept
-//! as a candidate, and counts as soon as a later heartbeat reaches it: two states for each session, however much
-//! it hears and however far it lags.
+//! A heartbeat carries the last sequence number that the client received. Usually that is the latest, and the
+//! current cursor becomes the checkpoint. A lagging client reports an older number, whose cursor state no
+//! longer exists. The current state is then saved as a candidate and promoted once a later heartbeat reaches
+//! it. This needs two states per session, regardless of traffic and lag.
 
 use std::time::Duration;
 
 use seawall_policy::Mono;
 
-use super::fold::Fold;
+use super::cursor::SessionCursor;
 use super::view::View;
 
-/// A session at one place: what of a [`Fold`] changes.
+/// A snapshot of the mutable fields of a [`SessionCursor`].
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Point {
-    /// The last number given.
-    pub s: u64,
-    /// The last entry passed.
+pub struct CursorSnapshot {
+    /// The last sequence number assigned.
+    pub seq: u64,
+    /// The last entry processed.
     pub lsn: u64,
-    /// What it saw.
+    /// The session's view at that entry.
     pub view: View,
-    /// When it was there.
+    /// When the snapshot was taken.
     pub at: Mono,
 }
 
-impl Point {
-    fn of(fold: &Fold, at: Mono) -> Point {
-        Point { s: fold.s, lsn: fold.lsn, view: fold.view.clone(), at }
+impl CursorSnapshot {
+    fn new(cursor: &SessionCursor, at: Mono) -> CursorSnapshot {
+        CursorSnapshot { seq: cursor.seq, lsn: cursor.lsn, view: cursor.view.clone(), at }
     }
 }
 
-/// The newest state known to have reached the client, and the one that will be next.
+/// The latest acknowledged state, and the candidate that will replace it.
 #[derive(Debug, Clone)]
 pub struct Acks {
-    sure: Point,
-    next: Option<Box<Point>>,
+    confirmed: CursorSnapshot,
+    candidate: Option<Box<CursorSnapshot>>,
 }
 
 impl Acks {
-    /// Of a session whose client has everything up to now, or will be given it again from here.
+    /// Starts at `cursor`: the client has everything up to it, and a replay can resend the rest.
     #[must_use]
-    pub fn new(fold: &Fold, now: Mono) -> Acks {
-        Acks { sure: Point::of(fold, now), next: None }
+    pub fn new(cursor: &SessionCursor, now: Mono) -> Acks {
+        Acks { confirmed: CursorSnapshot::new(cursor, now), candidate: None }
     }
 
-    /// The client says `s` is the last it got; the fold is where its cursor is. A number that was never given
-    /// says nothing.
-    pub fn acked(&mut self, s: u64, fold: &Fold, now: Mono) {
-        if s == fold.s {
-            (self.sure, self.next) = (Point::of(fold, now), None);
-        } else if s < fold.s {
-            if let Some(next) = self.next.take_if(|next| next.s <= s) {
-                self.sure = *next;
+    /// Records a heartbeat that acknowledges `seq`. A number that was never assigned is ignored.
+    pub fn ack(&mut self, seq: u64, cursor: &SessionCursor, now: Mono) {
+        if seq == cursor.seq {
+            (self.confirmed, self.candidate) = (CursorSnapshot::new(cursor, now), None);
+        } else if seq < cursor.seq {
+            if let Some(candidate) = self.candidate.take_if(|candidate| candidate.seq <= seq) {
+                self.confirmed = *candidate;
             }
-            self.next.get_or_insert_with(|| Box::new(Point::of(fold, now)));
+            self.candidate.get_or_insert_with(|| Box::new(CursorSnapshot::new(cursor, now)));
         }
     }
 
-    /// A client that has not said for `kept` what it has, or only what it had before, is taken to have everything:
-    /// the journal is not kept for it alone. Should it miss something, it begins anew.
-    pub fn forget(&mut self, fold: &Fold, now: Mono, kept: Duration) {
-        if now.since(self.sure.at) > kept {
-            *self = Acks::new(fold, now);
+    /// Assumes that a client has everything if its acknowledged state has not advanced for `max_age`, so that
+    /// one client cannot pin the journal. If it did miss an event, it must identify again.
+    pub fn expire(&mut self, cursor: &SessionCursor, now: Mono, max_age: Duration) {
+        if now.since(self.confirmed.at) > max_age {
+            *self = Acks::new(cursor, now);
         }
     }
 
-    /// The first number a RESUME can be served after.
+    /// The lowest sequence number from which a RESUME can be served.
     #[must_use]
-    pub fn s(&self) -> u64 {
-        self.sure.s
+    pub fn seq(&self) -> u64 {
+        self.confirmed.seq
     }
 
-    /// The entry after which a replay begins.
+    /// The LSN after which a replay starts.
     #[must_use]
     pub fn lsn(&self) -> u64 {
-        self.sure.lsn
+        self.confirmed.lsn
     }
 
-    /// The session as it was there.
+    /// Returns `cursor` reset to the acknowledged state.
     #[must_use]
-    pub fn rewind(&self, fold: &Fold) -> Fold {
-        let Point { s, lsn, view, .. } = self.sure.clone();
-        Fold { s, lsn, view, skip: fold.skip.clone(), ..*fold }
+    pub fn rewind(&self, cursor: &SessionCursor) -> SessionCursor {
+        let CursorSnapshot { seq, lsn, view, .. } = self.confirmed.clone();
+        SessionCursor { seq, lsn, view, skip: cursor.skip.clone(), ..*cursor }
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::gateway::cursor::ClientShard;
     use crate::gateway::entry::SessionId;
-    use crate::gateway::fold::Part;
     use crate::id::Id;
 
-    fn at(s: u64, lsn: u64) -> Fold {
+    fn cursor_at(seq: u64, lsn: u64) -> SessionCursor {
         let session = SessionId([0; 16]);
         let (user, view) = (Id(1), View::default());
-        Fold { session, user, intents: 0, part: Part::WHOLE, s, lsn, view, skip: None }
+        SessionCursor {
+            session,
+            user,
+            intents: 0,
+            client_shard: ClientShard::ALL,
+            seq,
+            lsn,
+            view,
+            skip: None,
+        }
     }
 
     #[test]
-    fn a_client_that_keeps_up_is_sure_of_everything() {
-        let mut acks = Acks::new(&at(1, 10), Mono(0));
-        acks.acked(5, &at(5, 20), Mono(0));
-        assert_eq!((acks.s(), acks.lsn()), (5, 20));
-        acks.acked(5, &at(5, 90), Mono(0));
-        assert_eq!((acks.s(), acks.lsn()), (5, 90));
-        assert_eq!(acks.rewind(&at(7, 99)), at(5, 90));
+    fn current_ack_confirms_the_latest_state() {
+        let mut acks = Acks::new(&cursor_at(1, 10), Mono(0));
+        acks.ack(5, &cursor_at(5, 20), Mono(0));
+        assert_eq!((acks.seq(), acks.lsn()), (5, 20));
+        acks.ack(5, &cursor_at(5, 90), Mono(0));
+        assert_eq!((acks.seq(), acks.lsn()), (5, 90));
+        assert_eq!(acks.rewind(&cursor_at(7, 99)), cursor_at(5, 90));
     }
 
     #[test]
-    fn a_client_that_lags_is_sure_of_the_state_it_has_reached_since() {
-        let mut acks = Acks::new(&at(1, 10), Mono(0));
-        acks.acked(3, &at(5, 20), Mono(0));
-        assert_eq!(acks.s(), 1);
-        acks.acked(4, &at(8, 30), Mono(0));
-        assert_eq!(acks.s(), 1);
-        acks.acked(6, &at(9, 40), Mono(0));
-        assert_eq!((acks.s(), acks.lsn()), (5, 20));
-        acks.acked(9, &at(11, 50), Mono(0));
-        assert_eq!((acks.s(), acks.lsn()), (9, 40));
+    fn lagging_ack_confirms_the_candidate_once_reached() {
+        let mut acks = Acks::new(&cursor_at(1, 10), Mono(0));
+        acks.ack(3, &cursor_at(5, 20), Mono(0));
+        assert_eq!(acks.seq(), 1);
+        acks.ack(4, &cursor_at(8, 30), Mono(0));
+        assert_eq!(acks.seq(), 1);
+        acks.ack(6, &cursor_at(9, 40), Mono(0));
+        assert_eq!((acks.seq(), acks.lsn()), (5, 20));
+        acks.ack(9, &cursor_at(11, 50), Mono(0));
+        assert_eq!((acks.seq(), acks.lsn()), (9, 40));
     }
 
     #[test]
-    fn numbers_from_the_future_and_the_past_say_nothing() {
-        let mut acks = Acks::new(&at(3, 10), Mono(0));
-        acks.acked(9, &at(5, 20), Mono(0));
-        acks.acked(1, &at(5, 20), Mono(0));
-        assert_eq!((acks.s(), acks.lsn()), (3, 10));
+    fn future_and_stale_acks_are_ignored() {
+        let mut acks = Acks::new(&cursor_at(3, 10), Mono(0));
+        acks.ack(9, &cursor_at(5, 20), Mono(0));
+        acks.ack(1, &cursor_at(5, 20), Mono(0));
+        assert_eq!((acks.seq(), acks.lsn()), (3, 10));
     }
 
     #[test]
-    fn a_client_that_never_says_what_it_has_is_not_waited_for() {
-        let (kept, secs) = (Duration::from_secs(100), |s: u64| Mono(s * 1_000_000_000));
-        let mut acks = Acks::new(&at(1, 10), secs(0));
-        acks.acked(0, &at(5, 20), secs(60));
-        acks.forget(&at(5, 20), secs(100), kept);
-        assert_eq!((acks.s(), acks.lsn()), (1, 10));
-        acks.forget(&at(6, 30), secs(101), kept);
-        assert_eq!((acks.s(), acks.lsn()), (6, 30));
-        // One that says so stays where it was, however long nothing happens.
-        acks.acked(6, &at(6, 30), secs(190));
-        acks.forget(&at(7, 40), secs(290), kept);
-        assert_eq!((acks.s(), acks.lsn()), (6, 30));
+    fn unacknowledged_state_expires() {
+        let (max_age, secs) = (Duration::from_secs(100), |s: u64| Mono(s * 1_000_000_000));
+        let mut acks = Acks::new(&cursor_at(1, 10), secs(0));
+        acks.ack(0, &cursor_at(5, 20), secs(60));
+        acks.expire(&cursor_at(5, 20), secs(100), max_age);
+        assert_eq!((acks.seq(), acks.lsn()), (1, 10));
+        acks.expire(&cursor_at(6, 30), secs(101), max_age);
+        assert_eq!((acks.seq(), acks.lsn()), (6, 30));
+        // A fresh acknowledgement keeps its position for the full `max_age`.
+        acks.ack(6, &cursor_at(6, 30), secs(190));
+        acks.expire(&cursor_at(7, 40), secs(290), max_age);
+        assert_eq!((acks.seq(), acks.lsn()), (6, 30));
     }
 }

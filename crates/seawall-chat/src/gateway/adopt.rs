@@ -1,13 +1,14 @@
-//! Taking a session over: from another gateway process, or from the one that was here before a restart.
+//! Session takeover from another gateway process, or from this one's predecessor after a restart.
 //!
 //! ```text
-//! its journal:  mark ──── entries ──── end (D: how far in the change stream)
-//! the store:                           D ──── events ──── R: where our own order is
-//! our order:                                              R ──── entries ──── now
+//! its journal:  checkpoint ── entries ── end (D: its change stream position)
+//! the store:                             D ──── events ──── R: our change stream position
+//! our log:                                                  R ──── entries ──── now
 //! ```
-//! The session is folded over all three. The middle part has no entries that say what the user sees, so an event in it
-//! that may change that ends the attempt. What the client has not heard is then written into our own order,
-//! and last the record is taken by compare and set: of two who try, one has the session.
+//! The session's cursor runs over all three. The middle part (the gap) has no view entries, so an event there
+//! that may change the user's view aborts the takeover. The dispatches that the client missed are then
+//! appended to our log. Finally the session record is claimed by compare-and-swap, so only one of two
+//! competing gateways wins.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -17,238 +18,253 @@ use seawall_net::host::chain;
 use seawall_policy::{Clock, Mono};
 use seawall_store::Position;
 
-use super::entry::{Entry, Mark, SessionId, What};
+use super::connection::Connection;
+use super::entry::{Checkpoint, Entry, EntryBody, SessionId};
 use super::frame::Slot;
 use super::hub::Hub;
-use super::identify::{Watch, no_answer};
-use super::journal::{self, Load, Reader};
-use super::link::Link;
-use super::payload::{Close, Shown};
-use super::resume::{Refusal, Replay, after, busy, not_taken};
+use super::identify::{WatchGuard, storage_unavailable};
+use super::journal::{self, LoadedJournal, Reader};
+use super::payload::{ClientPresence, CloseReason};
+use super::resume::{Replay, ResumeError, append_failed, concurrent_resume, cursor_after};
 use super::sequencer::dispatch;
 use super::session::Session;
-use super::views;
-use crate::event::{Event, Kind};
-use crate::metrics::Resume;
-use crate::storage::{ChangesTrouble, SessionRecord};
+use super::visibility;
+use crate::event::{Event, EventKind};
+use crate::metrics::ResumeOutcome;
+use crate::storage::{ChangeStreamError, SessionRecord};
 
-/// Bytes of payloads kept of a journal. Marks are a minute apart at most where sessions show signs of life.
+/// Maximum payload bytes loaded from a journal. Checkpoints of active sessions are at most a minute apart.
 const LOAD_BYTES_MAX: usize = 256 << 20;
-/// How long a dead gateway's journal is kept in memory: its sessions come back together.
-const LOAD_KEPT: Duration = Duration::from_secs(30);
-/// Events read at a time.
-const GAP_STEP: usize = 500;
-/// Events of the gap looked at; a gateway that was away for longer has to be begun anew with.
-const GAP_MAX: usize = 200_000;
-/// From so many members on a guild is told without those who are away, where the client's own wish is not known.
+/// How long a dead gateway's journal stays cached: its sessions all reconnect at about the same time.
+const JOURNAL_CACHE_TTL: Duration = Duration::from_secs(30);
+/// Events per read of the gap.
+const GAP_PAGE_SIZE: usize = 500;
+/// Maximum events read from a gap. After a longer outage the client must identify again.
+const GAP_EVENTS_MAX: usize = 200_000;
+/// The `large_threshold` of an adopted session, whose client's own value is unknown.
 const LARGE_THRESHOLD: usize = 50;
 
-/// Journals of other gateways. One that is dead is read once for all of its sessions. One that is alive goes on
-/// writing, also what a client hears until the moment it comes here: it is read anew for whoever came after the reading
-/// had begun, for all of them together.
+/// Caches the journals of other gateways. A dead gateway's journal is read once for all its sessions. A live
+/// gateway keeps appending until the client moves here, so its journal is read again, once for all callers
+/// that arrived after the previous read started.
 #[derive(Default)]
-pub(super) struct Strangers(Mutex<HashMap<String, (Mono, Stranger)>>);
+pub(super) struct JournalCache(Mutex<HashMap<String, (Mono, CacheSlot)>>);
 
-/// Who holds the lock reads.
-type Stranger = Arc<tokio::sync::Mutex<Option<Known>>>;
+/// The task that holds the lock does the read.
+type CacheSlot = Arc<tokio::sync::Mutex<Option<CachedJournal>>>;
 
-/// What was read of a journal.
-struct Known {
-    since: Mono,
+/// The result of one read of a journal.
+struct CachedJournal {
+    started_at: Mono,
     is_live: bool,
-    load: Option<Arc<Load>>,
+    journal: Option<Arc<LoadedJournal>>,
 }
 
-impl Strangers {
-    fn lock(&self) -> std::sync::MutexGuard<'_, HashMap<String, (Mono, Stranger)>> {
+impl JournalCache {
+    fn lock(&self) -> std::sync::MutexGuard<'_, HashMap<String, (Mono, CacheSlot)>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Gives memory back.
-    pub(super) fn forget(&self, now: Mono) {
-        self.lock().retain(|_, (since, _)| now.since(*since) < LOAD_KEPT);
+    /// Drops entries older than [`JOURNAL_CACHE_TTL`].
+    pub(super) fn evict_expired(&self, now: Mono) {
+        self.lock().retain(|_, (started_at, _)| now.since(*started_at) < JOURNAL_CACHE_TTL);
     }
 
-    /// A journal as it is after somebody has come for it. `read` says too whether it is still written.
+    /// Returns a copy of the journal that is no older than this call. `read` also reports whether it is still
+    /// being written.
     async fn load(
         &self,
         gateway: &str,
         clock: &dyn Clock,
-        read: impl Future<Output = (Option<Arc<Load>>, bool)>,
-    ) -> Option<Arc<Load>> {
-        let came = clock.now();
-        let stranger =
-            self.lock().entry(gateway.to_owned()).or_insert_with(|| (came, Stranger::default())).1.clone();
-        let mut known = stranger.lock().await;
-        if let Some(known) = known.as_ref().filter(|known| !known.is_live || known.since > came) {
-            return known.load.clone();
+        read: impl Future<Output = (Option<Arc<LoadedJournal>>, bool)>,
+    ) -> Option<Arc<LoadedJournal>> {
+        let requested_at = clock.now();
+        let slot = self
+            .lock()
+            .entry(gateway.to_owned())
+            .or_insert_with(|| (requested_at, CacheSlot::default()))
+            .1
+            .clone();
+        let mut cached = slot.lock().await;
+        if let Some(cached) =
+            cached.as_ref().filter(|cached| !cached.is_live || cached.started_at > requested_at)
+        {
+            return cached.journal.clone();
         }
-        let since = clock.now();
-        let (load, is_live) = read.await;
-        *known = Some(Known { since, is_live, load: load.clone() });
-        load
+        let started_at = clock.now();
+        let (journal, is_live) = read.await;
+        *cached = Some(CachedJournal { started_at, is_live, journal: journal.clone() });
+        journal
     }
 }
 
-fn doubt() -> Refusal {
-    Refusal::Invalid(Resume::Doubt)
+fn uncertain() -> ResumeError {
+    ResumeError::Invalid(ResumeOutcome::Uncertain)
 }
 
 impl Hub {
     pub(super) async fn adopt(
         &self,
-        link: &Arc<Link>,
+        conn: &Arc<Connection>,
         id: SessionId,
         seq: u64,
         record: &SessionRecord,
-    ) -> Result<Arc<Session>, Refusal> {
-        let load = self.journal_of(&record.gateway).await.ok_or_else(doubt)?;
-        let mark =
-            load.marks.get(&id).filter(|mark| mark.token_hash == record.token_hash).ok_or_else(doubt)?;
-        if mark.generation != record.generation || mark.fold.s > seq {
-            return Err(doubt());
+    ) -> Result<Arc<Session>, ResumeError> {
+        let journal = self.load_journal(&record.gateway).await.ok_or_else(uncertain)?;
+        let checkpoint = journal
+            .checkpoints
+            .get(&id)
+            .filter(|checkpoint| checkpoint.token_hash == record.token_hash)
+            .ok_or_else(uncertain)?;
+        if checkpoint.generation != record.generation || checkpoint.cursor.seq > seq {
+            return Err(uncertain());
         }
-        let mut replay = Replay::new(mark.fold.clone(), seq);
-        let entries = load.batch.after(mark.fold.lsn).ok_or_else(doubt)?;
+        let mut replay = Replay::new(checkpoint.cursor.clone(), seq);
+        let entries = journal.batch.after(checkpoint.cursor.lsn).ok_or_else(uncertain)?;
         entries.iter().try_for_each(|slot| replay.step(slot))?;
 
-        let (user, part) = (mark.fold.user, mark.fold.part);
-        let watch = Watch::new(self, user);
-        let guilds = self.guilds_of(user, part).await.map_err(|t| no_answer(&t))?;
-        let (lsn, reached, view) = {
-            let mut order = self.order();
-            let view = self.view_of(&mut order, user, part, &guilds);
-            (order.head(), order.reached.clone(), view)
+        let (user, client_shard) = (checkpoint.cursor.user, checkpoint.cursor.client_shard);
+        let watch = WatchGuard::new(self, user);
+        let guilds = self.load_guilds(user, client_shard).await.map_err(|e| storage_unavailable(&e))?;
+        let (lsn, positions, view) = {
+            let mut hub_state = self.state();
+            let view = self.track_view(&mut hub_state, user, client_shard, &guilds);
+            (hub_state.head(), hub_state.positions.clone(), view)
         };
-        if load.positions.len() != reached.len() {
-            return Err(doubt());
+        if journal.positions.len() != positions.len() {
+            return Err(uncertain());
         }
-        for (shard, (from, to)) in load.positions.iter().zip(&reached).enumerate() {
-            self.cross_gap(&mut replay, shard as u32, *from, *to).await?;
+        for (shard, (from, to)) in journal.positions.iter().zip(&positions).enumerate() {
+            self.replay_gap(&mut replay, shard as u32, *from, *to).await?;
         }
-        if replay.fold.view != view {
-            return Err(doubt());
+        if replay.cursor.view != view {
+            return Err(uncertain());
         }
-        replay.fold.lsn = lsn;
-        replay.fold.skip = Some(load.positions.iter().zip(&reached).map(|(a, b)| *a.max(b)).collect());
-        if link.is_left().await {
-            // Perhaps to go on with the session where it is: it stays there.
-            return Err(Close::Again("The connection has ended.").into());
+        replay.cursor.lsn = lsn;
+        replay.cursor.skip = Some(journal.positions.iter().zip(&positions).map(|(a, b)| *a.max(b)).collect());
+        if conn.is_peer_closed().await {
+            // The client may have resumed on its old gateway instead, so leave the session there.
+            return Err(CloseReason::Reconnect("The connection has ended.").into());
         }
-        let (session, heard) = self.settle(replay, record)?;
+        let (session, missed) = self.register_adopted(replay, record)?;
         drop(watch);
 
-        let taken =
-            self.storage.session_take(&record.id, (&record.gateway, record.generation), &self.gateway).await;
+        let taken = self
+            .storage
+            .session_take_over(&record.id, (&record.gateway, record.generation), &self.gateway)
+            .await;
         match taken {
             Ok(true) => {}
             Ok(false) => {
-                self.end(&session);
-                return Err(doubt());
+                self.end_session(&session);
+                return Err(uncertain());
             }
-            Err(trouble) => {
-                self.end(&session);
-                return Err(no_answer(&trouble).into());
+            Err(error) => {
+                self.end_session(&session);
+                return Err(storage_unavailable(&error).into());
             }
         }
-        let fold = after(&session.lock().fold, &heard);
-        let floor = fold.s;
-        self.attach(&mut self.order(), link, &session, fold, floor, true)?;
-        self.replay(link, &session, seq, heard).await;
-        self.presences.due(&session);
+        let cursor = cursor_after(&session.lock().cursor, &missed);
+        let floor = cursor.seq;
+        self.attach(&mut self.state(), conn, &session, cursor, floor, true)?;
+        self.send_missed(conn, &session, seq, missed).await;
+        self.presences.queue_report(&session);
         Ok(session)
     }
 
-    /// Folds over what happened where no gateway wrote a journal.
-    async fn cross_gap(
+    /// Replays the change stream events that are in neither gateway's journal.
+    async fn replay_gap(
         &self,
         replay: &mut Replay,
         shard: u32,
         mut from: Position,
         to: Position,
-    ) -> Result<(), Refusal> {
-        let mut looked = 0;
+    ) -> Result<(), ResumeError> {
+        let mut scanned = 0;
         while from < to {
-            let events = match self.storage.changes(shard, from, GAP_STEP).await {
+            let events = match self.storage.changes(shard, from, GAP_PAGE_SIZE).await {
                 Ok(events) => events,
-                Err(ChangesTrouble::TooOld { .. }) => return Err(doubt()),
-                Err(ChangesTrouble::Read(trouble)) => return Err(no_answer(&trouble).into()),
+                Err(ChangeStreamError::TooOld { .. }) => return Err(uncertain()),
+                Err(ChangeStreamError::Read(error)) => return Err(storage_unavailable(&error).into()),
             };
             let Some((last, _)) = events.last() else { return Ok(()) };
             from = *last;
-            looked += events.len();
-            if looked > GAP_MAX {
-                return Err(Refusal::Invalid(Resume::TooFar));
+            scanned += events.len();
+            if scanned > GAP_EVENTS_MAX {
+                return Err(ResumeError::Invalid(ResumeOutcome::TooFarBehind));
             }
             for (at, event) in events.into_iter().take_while(|(at, _)| *at <= to) {
-                if is_doubtful(&event, replay) {
-                    return Err(doubt());
+                if may_change_view(&event, replay) {
+                    return Err(uncertain());
                 }
-                let entry = Entry { lsn: replay.fold.lsn + 1, what: dispatch(event, Some((shard, at))) };
+                let entry = Entry { lsn: replay.cursor.lsn + 1, body: dispatch(event, Some((shard, at))) };
                 replay.step(&Slot::new(entry))?;
             }
         }
         Ok(())
     }
 
-    /// Puts the session into our order, with what its client has not heard.
-    fn settle(
+    /// Registers the session and appends its missed dispatches to our log.
+    fn register_adopted(
         &self,
         mut replay: Replay,
         record: &SessionRecord,
-    ) -> Result<(Arc<Session>, Vec<What>), Refusal> {
-        let mut order = self.order();
-        if order.sessions.contains_key(&replay.fold.session) {
-            return Err(busy());
+    ) -> Result<(Arc<Session>, Vec<EntryBody>), ResumeError> {
+        let mut hub_state = self.state();
+        if hub_state.sessions.contains_key(&replay.cursor.session) {
+            return Err(concurrent_resume());
         }
         replay.catch_up(self)?;
-        let (fold, heard) = replay.finish(&order).ok_or_else(doubt)?;
-        let mark = Mark { token_hash: record.token_hash, generation: record.generation + 1, fold };
-        let mut entries = vec![What::Session(Box::new(mark.clone()))];
-        entries.extend(heard.iter().cloned());
-        let session = Session::new(mark, LARGE_THRESHOLD, Shown::default(), self.clock.now());
-        self.open(&mut order, &session, entries).map_err(not_taken)?;
-        Ok((session, heard))
+        let (cursor, missed) = replay.finish(&hub_state).ok_or_else(uncertain)?;
+        let checkpoint =
+            Checkpoint { token_hash: record.token_hash, generation: record.generation + 1, cursor };
+        let mut entries = vec![EntryBody::Checkpoint(Box::new(checkpoint.clone()))];
+        entries.extend(missed.iter().cloned());
+        let session = Session::new(checkpoint, LARGE_THRESHOLD, ClientPresence::default(), self.clock.now());
+        self.register(&mut hub_state, &session, entries).map_err(append_failed)?;
+        Ok((session, missed))
     }
 
-    /// Another gateway's journal, as far as it goes.
-    async fn journal_of(&self, gateway: &str) -> Option<Arc<Load>> {
-        // A name of ours, and no path.
+    /// Loads another gateway's journal up to its current end.
+    async fn load_journal(&self, gateway: &str) -> Option<Arc<LoadedJournal>> {
+        // Accept only gateway ids, to prevent path traversal.
         if !gateway.bytes().all(|b| b.is_ascii_hexdigit()) {
             return None;
         }
-        let folder = journal::folder(&self.journals, gateway);
+        let dir = journal::dir(&self.journal_root, gateway);
         let read = async {
-            let boot = self.boot.clone();
+            let boot = self.boot_id.clone();
             let read = self.tasks.blocking(move || {
-                let reader = Reader::open(&folder, &boot)?;
+                let reader = Reader::open(&dir, &boot)?;
                 let is_live = reader.is_live()?;
                 reader.load(LOAD_BYTES_MAX).map(|load| (Arc::new(load), is_live))
             });
             match read.await {
                 Ok(Ok((load, is_live))) => (Some(load), is_live),
-                Ok(Err(trouble)) => {
-                    tracing::warn!(gateway, error = %chain(&trouble), "journal cannot be read, sessions begin anew");
+                Ok(Err(error)) => {
+                    tracing::warn!(gateway, error = %chain(&error), "cannot read journal, its sessions must identify again");
                     (None, false)
                 }
                 Err(_) => (None, false),
             }
         };
-        self.strangers.load(gateway, &*self.clock, read).await
+        self.journal_cache.load(gateway, &*self.clock, read).await
     }
 }
 
-/// Whether an event may change what the session's user sees; without our own views nobody can say how.
-fn is_doubtful(event: &Event, replay: &Replay) -> bool {
+/// Whether an event may change the session's view. Without view entries the effect cannot be computed.
+fn may_change_view(event: &Event, replay: &Replay) -> bool {
     let Some(guild) = event.to.guild() else { return false };
-    let is_own = views::member_of(event) == Some(replay.fold.user);
+    let is_own = visibility::member_of(event) == Some(replay.cursor.user);
     match event.t {
-        Kind::MemberAdd | Kind::MemberUpdate | Kind::MemberRemove => is_own,
-        // Nobody has a role yet that is being made.
-        Kind::RoleCreate => false,
-        _ if !replay.fold.view.has(guild) => false,
-        Kind::ChannelCreate | Kind::ChannelUpdate | Kind::ChannelDelete => has_overwrites(event),
-        kind => views::may_change(kind),
+        EventKind::MemberAdd | EventKind::MemberUpdate | EventKind::MemberRemove => is_own,
+        // A new role has no members yet.
+        EventKind::RoleCreate => false,
+        _ if !replay.cursor.view.contains(guild) => false,
+        EventKind::ChannelCreate | EventKind::ChannelUpdate | EventKind::ChannelDelete => {
+            has_overwrites(event)
+        }
+        kind => visibility::may_change(kind),
     }
 }
 

@@ -7,32 +7,35 @@ use std::collections::BTreeMap;
 use seawall_policy::Wall;
 use serde_json::json;
 
-use super::entry::What;
+use super::entry::EntryBody;
 use super::sequencer::to_users;
-use super::views::Seen;
-use crate::event::{Audience, Event, Kind};
+use super::visibility::HiddenChannels;
+use crate::event::{Audience, Event, EventKind};
 use crate::id::Id;
 use crate::permissions::Permissions;
 use crate::state::GuildState;
 
-/// Narrows a ban or invite event to the members in `seen` that may receive it.
-pub(super) fn restrict(event: &mut Event, state: &GuildState, seen: &Seen, now: Wall) {
+/// Narrows a ban or invite event to the members in `members` that may receive it.
+pub(super) fn restrict(event: &mut Event, state: &GuildState, members: &HiddenChannels, now: Wall) {
     let is_allowed: &dyn Fn(Id) -> bool = match (event.t, &event.to) {
-        (Kind::BanAdd | Kind::BanRemove, _) => &move |user| {
+        (EventKind::BanAdd | EventKind::BanRemove, _) => &move |user| {
             state.permissions(user, now).has_any(Permissions::BAN_MEMBERS.with(Permissions::VIEW_AUDIT_LOG))
         },
-        (Kind::InviteCreate | Kind::InviteDelete, &Audience::Channel { channel, .. }) => {
+        (EventKind::InviteCreate | EventKind::InviteDelete, &Audience::Channel { channel, .. }) => {
             &move |user| state.permissions_in(user, channel, now).has(Permissions::MANAGE_CHANNELS)
         }
         _ => return,
     };
-    event.to = Audience::Users(seen.keys().copied().filter(|user| is_allowed(*user)).collect());
+    event.to = Audience::Users(members.keys().copied().filter(|user| is_allowed(*user)).collect());
 }
 
 /// CHANNEL_CREATE for the users that have gained access to each channel. They may never have received one, and
 /// libraries drop the events of a channel that they do not know.
-pub(super) fn announce(state: &GuildState, revealed: BTreeMap<Id, Vec<Id>>) -> impl Iterator<Item = What> {
+pub(super) fn announce(
+    state: &GuildState,
+    revealed: BTreeMap<Id, Vec<Id>>,
+) -> impl Iterator<Item = EntryBody> {
     revealed.into_iter().filter_map(|(channel, users)| {
-        Some(to_users(users, Kind::ChannelCreate, json!(state.channels.get(&channel)?).to_string()))
+        Some(to_users(users, EventKind::ChannelCreate, json!(state.channels.get(&channel)?).to_string()))
     })
 }

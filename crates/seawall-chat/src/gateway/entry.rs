@@ -1,8 +1,8 @@
-//! Entries: everything a gateway dispatches, in the one order in which it dispatches it.
+//! The entries of a gateway's log: everything it dispatches, in dispatch order.
 //!
-//! Dispatches and changes of view are *numbered*: they take an LSN of their own, 1, 2, 3 and so on without a gap.
-//! The others are *notes* to whoever reads the journal; a note carries the LSN of the numbered entry before it and
-//! never reaches the ring.
+//! Dispatches and view changes are *numbered*: each takes the next log sequence number (LSN), without gaps.
+//! The other entries are *metadata* for journal readers. They carry the LSN of the preceding numbered entry
+//! and never reach the ring.
 
 use std::fmt;
 use std::str::FromStr;
@@ -13,109 +13,110 @@ use seawall_store::Position;
 use serde::de::{self, Deserialize, Deserializer};
 use serde::ser::{Serialize, Serializer};
 
-use super::fold::Fold;
-use crate::event::{Audience, Kind};
+use super::cursor::SessionCursor;
+use crate::event::{Audience, EventKind};
 use crate::id::Id;
 
-/// One thing in a gateway's order.
+/// One entry of a gateway's log.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Entry {
-    /// Its place.
+    /// The log sequence number.
     pub lsn: u64,
-    /// What it is.
-    pub what: What,
+    /// The content.
+    pub body: EntryBody,
 }
 
-/// What an entry says. It carries all that decides who hears of it, so that a replay asks nobody.
+/// The content of an entry. It holds everything that determines its recipients, so a replay needs no other
+/// state.
 #[derive(Debug, Clone, PartialEq)]
-pub enum What {
-    /// Something that sessions may hear of.
+pub enum EntryBody {
+    /// An event to send to sessions.
     Dispatch {
-        /// Where it stands in the change stream, if it is durable.
+        /// The shard and change stream position, for a durable event.
         origin: Option<(u32, Position)>,
-        /// For whom.
-        to: To,
-        /// Its name.
-        t: Kind,
-        /// Whoever caused it.
+        /// The recipients.
+        to: Recipients,
+        /// The event name (Discord's `t`).
+        t: EventKind,
+        /// The user that caused the event.
         author: Option<Id>,
-        /// Whom it mentions.
+        /// The mentioned users.
         mentions: Box<[Id]>,
-        /// The payload: JSON.
+        /// The JSON payload (Discord's `d`).
         d: Bytes,
     },
-    /// What a user sees of a guild is different from here on.
+    /// Changes a user's view of a guild from this entry on.
     View {
-        /// Who.
+        /// The user.
         user: Id,
-        /// Of what.
+        /// The guild.
         guild: Id,
-        /// The channels it may not see, in order; none: it is not a member any more.
+        /// The channels hidden from the user, sorted. `None` if the user is no longer a member.
         hidden: Option<Arc<[Id]>>,
     },
-    /// Note: a session as it was at [`Fold::lsn`]; a replay begins there.
-    Session(Box<Mark>),
-    /// Note: a session that will not come back.
-    Gone {
-        /// Which.
+    /// Metadata: a session's state at [`SessionCursor::lsn`], from which a replay can start.
+    Checkpoint(Box<Checkpoint>),
+    /// Metadata: a session has ended and cannot be resumed.
+    SessionEnded {
+        /// The session.
         session: SessionId,
     },
-    /// Note: how far into each shard's change stream the entries before it go.
-    Reached {
-        /// One per shard.
+    /// Metadata: the change stream positions that the preceding entries cover.
+    Progress {
+        /// One position per shard.
         positions: Box<[Position]>,
     },
 }
 
-impl What {
-    /// Whether it takes an LSN of its own.
+impl EntryBody {
+    /// Whether the entry takes its own LSN.
     #[must_use]
     pub fn is_numbered(&self) -> bool {
-        matches!(self, What::Dispatch { .. } | What::View { .. })
+        matches!(self, EntryBody::Dispatch { .. } | EntryBody::View { .. })
     }
 }
 
-/// For whom a dispatch is.
+/// The recipients of a dispatch.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum To {
+pub enum Recipients {
     /// Every member of a guild.
     Guild(Id),
-    /// The members who may see a channel.
+    /// The members that can view a channel.
     Channel {
         /// The guild.
         guild: Id,
         /// The channel.
         channel: Id,
     },
-    /// These users, wherever they are.
+    /// All sessions of these users.
     Users(Vec<Id>),
-    /// One session and no other of the same user. Whoever addresses a session has decided what it may hear: it
-    /// hears it as it is.
+    /// A single session. The sender has already applied intents and permissions, so the dispatch is not
+    /// filtered.
     Session(SessionId),
 }
 
-impl From<Audience> for To {
-    fn from(audience: Audience) -> To {
+impl From<Audience> for Recipients {
+    fn from(audience: Audience) -> Recipients {
         match audience {
-            Audience::Guild(guild) => To::Guild(guild),
-            Audience::Channel { guild, channel } => To::Channel { guild, channel },
-            Audience::Users(users) => To::Users(users),
+            Audience::Guild(guild) => Recipients::Guild(guild),
+            Audience::Channel { guild, channel } => Recipients::Channel { guild, channel },
+            Audience::Users(users) => Recipients::Users(users),
         }
     }
 }
 
-/// A session as a replay finds it.
+/// A session's saved state, from which a replay starts.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Mark {
-    /// SHA-256 of the token it was opened with.
+pub struct Checkpoint {
+    /// SHA-256 of the token that opened the session.
     pub token_hash: [u8; 32],
-    /// How often it was taken over.
+    /// Incremented each time the session's record is claimed.
     pub generation: u64,
-    /// What it had heard, and what it sees.
-    pub fold: Fold,
+    /// The session's position and view.
+    pub cursor: SessionCursor,
 }
 
-/// A session's name: 32 hexadecimal digits on the wire.
+/// A session id: 32 hexadecimal digits on the wire.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct SessionId(pub [u8; 16]);
 
@@ -131,18 +132,18 @@ impl fmt::Debug for SessionId {
     }
 }
 
-/// Not 32 hexadecimal digits.
+/// The input is not 32 lowercase hexadecimal digits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("not a session id")]
-pub struct NotASession;
+pub struct ParseSessionIdError;
 
 impl FromStr for SessionId {
-    type Err = NotASession;
-    fn from_str(text: &str) -> Result<SessionId, NotASession> {
-        // Only the digits we write: one session has one name.
+    type Err = ParseSessionIdError;
+    fn from_str(text: &str) -> Result<SessionId, ParseSessionIdError> {
+        // Accept only the canonical form, so that each id has one spelling.
         let is_hex = text.len() == 32 && text.bytes().all(|b| matches!(b, b'0'..=b'9' | b'a'..=b'f'));
         let number = if is_hex { u128::from_str_radix(text, 16).ok() } else { None };
-        number.map(|n| SessionId(n.to_be_bytes())).ok_or(NotASession)
+        number.map(|n| SessionId(n.to_be_bytes())).ok_or(ParseSessionIdError)
     }
 }
 
@@ -164,12 +165,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_session_has_one_name() {
+    fn session_id_parses_only_in_canonical_form() {
         let id = SessionId([0, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 0xff]);
         assert_eq!(id.to_string(), "000102030405060708090a0b0c0d0eff");
         assert_eq!(id.to_string().parse(), Ok(id));
         for bad in ["", "00", "000102030405060708090A0B0C0D0EFF", "+00102030405060708090a0b0c0d0eff"] {
-            assert_eq!(bad.parse::<SessionId>(), Err(NotASession), "{bad}");
+            assert_eq!(bad.parse::<SessionId>(), Err(ParseSessionIdError), "{bad}");
         }
     }
 }

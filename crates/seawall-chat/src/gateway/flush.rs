@@ -1,103 +1,110 @@
-//! Sending what is due: each session that is behind gets all it has not heard, in as few writes as it takes.
+//! Sends pending dispatches to dirty sessions, in as few writes as possible.
 //!
-//! One after the other, on the sequencer's task: a thousand listeners cost a thousand `write`s and no wake-ups. Who
-//! does not take what is written keeps its place in the ring; its own task goes on when the socket has room.
+//! Sessions are flushed sequentially on the sequencer's task, so a thousand recipients cost a thousand
+//! `write`s and no wake-ups. A session whose socket is full keeps its position in the ring, and its own task
+//! continues when the socket becomes writable.
 
 use std::sync::{Arc, PoisonError};
 
+use super::connection::Connection;
 use super::frame::{Slot, write_dispatch};
 use super::hub::Hub;
-use super::link::Link;
-use super::payload::Close;
-use super::ring::{Batch, FellOff};
-use super::session::{Session, State};
+use super::payload::CloseReason;
+use super::ring::{Batch, Lagged};
+use super::session::{Session, SessionState};
 
-/// Sessions flushed before others may run.
-const TURN: usize = 64;
-/// Bytes written at once; what a client that reads nothing makes us keep is little more.
-const ROUND_BYTES: usize = 32 * 1024;
-/// Entries looked at for a session that is further behind than the others.
-const LOOK_MAX: usize = 1024;
+/// Sessions flushed before yielding to other tasks.
+const YIELD_EVERY: usize = 64;
+/// Target size of one write. A client that stops reading pins little more than this.
+const WRITE_BYTES: usize = 32 * 1024;
+/// Maximum entries per read of the ring.
+const READ_ENTRIES_MAX: usize = 1024;
 
 impl Hub {
-    /// Sends what is due, to all who are marked. While nothing is dispatched they stay marked.
+    /// Flushes all dirty sessions. While dispatch is off they stay dirty.
     pub(super) async fn flush(&self) {
-        if self.is_silent() {
+        if self.is_dispatch_off() {
             return;
         }
-        let mut scratch = Vec::with_capacity(2 * ROUND_BYTES);
+        let mut scratch = Vec::with_capacity(2 * WRITE_BYTES);
         loop {
-            let due = std::mem::take(&mut *self.dirty.lock().unwrap_or_else(PoisonError::into_inner));
-            if due.is_empty() {
+            let dirty = std::mem::take(&mut *self.dirty.lock().unwrap_or_else(PoisonError::into_inner));
+            if dirty.is_empty() {
                 return;
             }
-            let newest = self.newest(&due);
-            for turn in due.chunks(TURN) {
-                for session in turn {
-                    self.flush_one(session, newest.as_ref(), &mut scratch);
+            let shared = self.shared_batch(&dirty);
+            for chunk in dirty.chunks(YIELD_EVERY) {
+                for session in chunk {
+                    self.flush_one(session, shared.as_ref(), &mut scratch);
                 }
                 tokio::task::yield_now().await;
             }
         }
     }
 
-    /// Sends what is due to one session.
-    pub(super) fn flush_alone(&self, session: &Arc<Session>) {
-        if self.is_silent() {
+    /// Flushes one session.
+    pub(super) fn flush_session(&self, session: &Arc<Session>) {
+        if self.is_dispatch_off() {
             return;
         }
         self.flush_one(session, None, &mut Vec::new());
     }
 
-    /// Something else is given up than before. Whoever was passed over is sent what it has missed, when that may be.
-    pub(super) fn changed(&self) {
-        if !self.is_silent() {
-            let all: Vec<_> = self.order().sessions.values().cloned().collect();
+    /// Handles a change of degradation level: if dispatch is on, requeues the sessions that were skipped.
+    pub(super) fn on_degradation_change(&self) {
+        if !self.is_dispatch_off() {
+            let all: Vec<_> = self.state().sessions.values().cloned().collect();
             self.push_dirty(all.into_iter().filter(|session| session.lock().is_dirty));
         }
     }
 
-    fn is_silent(&self) -> bool {
-        self.inbox.ladder().effects().silent
+    fn is_dispatch_off(&self) -> bool {
+        self.shedder.degradation().effects().dispatch_off
     }
 
-    /// What most of them have to hear: one look into the ring for all.
-    fn newest(&self, due: &[Arc<Session>]) -> Option<Batch> {
-        let from = due.first()?.lock().fold.lsn;
-        self.ring.after(from, LOOK_MAX).ok()
+    /// Reads the entries that most dirty sessions need, so that one read of the ring serves them all.
+    fn shared_batch(&self, dirty: &[Arc<Session>]) -> Option<Batch> {
+        let from = dirty.first()?.lock().cursor.lsn;
+        self.ring.after(from, READ_ENTRIES_MAX).ok()
     }
 
-    fn flush_one(&self, session: &Arc<Session>, newest: Option<&Batch>, scratch: &mut Vec<u8>) {
+    fn flush_one(&self, session: &Arc<Session>, shared: Option<&Batch>, scratch: &mut Vec<u8>) {
         let mut state = session.lock();
-        let Some(link) = state.link.clone() else {
+        let Some(conn) = state.conn.clone() else {
             state.is_dirty = false;
             return;
         };
-        state.is_waiting = false;
-        // Stays marked: whoever takes the cork out, or gets the socket free, flushes.
-        if !state.is_dirty || state.is_corked || link.is_holding() {
+        state.is_deferred = false;
+        // The session stays dirty. It is flushed when it is uncorked or its socket drains.
+        if !state.is_dirty || state.is_corked || conn.has_buffered() {
             return;
         }
         loop {
             scratch.clear();
-            let step = match newest.and_then(|batch| batch.after(state.fold.lsn)) {
-                Some(slots) if !slots.is_empty() => Ok(self.fold(&mut state, slots, &link, scratch)),
-                _ => self.ring.after(state.fold.lsn, LOOK_MAX).map(|batch| {
-                    let slots = batch.after(state.fold.lsn).unwrap_or_default();
-                    if slots.is_empty() { 0 } else { self.fold(&mut state, slots, &link, scratch) }
+            let result = match shared.and_then(|batch| batch.after(state.cursor.lsn)) {
+                Some(slots) if !slots.is_empty() => {
+                    Ok(self.encode_dispatches(&mut state, slots, &conn, scratch))
+                }
+                _ => self.ring.after(state.cursor.lsn, READ_ENTRIES_MAX).map(|batch| {
+                    let slots = batch.after(state.cursor.lsn).unwrap_or_default();
+                    if slots.is_empty() {
+                        0
+                    } else {
+                        self.encode_dispatches(&mut state, slots, &conn, scratch)
+                    }
                 }),
             };
-            match step {
-                Err(FellOff) => return self.fell_off(&mut state, &link),
+            match result {
+                Err(Lagged) => return self.close_slow_consumer(&mut state, &conn),
                 Ok(0) => {
                     state.is_dirty = false;
                     return;
                 }
                 Ok(_) if scratch.is_empty() => {}
                 Ok(_) => {
-                    let mut pen = link.pen();
-                    pen.write(scratch);
-                    if pen.is_holding() || !pen.is_open() {
+                    let mut writer = conn.writer();
+                    writer.write(scratch);
+                    if writer.has_buffered() || !writer.is_open() {
                         return;
                     }
                 }
@@ -105,32 +112,39 @@ impl Hub {
         }
     }
 
-    /// Goes over entries until there is enough to write; how many it went over.
-    fn fold(&self, state: &mut State, slots: &[Arc<Slot>], link: &Link, scratch: &mut Vec<u8>) -> usize {
-        let mut pen = link.pen();
-        let (mut looked, mut sent) = (0, 0);
+    /// Encodes dispatches into `scratch` until there is enough for one write. Returns the number of entries
+    /// consumed.
+    fn encode_dispatches(
+        &self,
+        state: &mut SessionState,
+        slots: &[Arc<Slot>],
+        conn: &Connection,
+        scratch: &mut Vec<u8>,
+    ) -> usize {
+        let mut writer = conn.writer();
+        let (mut consumed, mut sent) = (0, 0);
         for slot in slots {
-            looked += 1;
-            if let Some(heard) = state.fold.step(slot.entry())
-                && heard.s > state.floor
+            consumed += 1;
+            if let Some(delivery) = state.cursor.step(slot.entry())
+                && delivery.seq > state.floor
             {
                 sent += 1;
-                write_dispatch(scratch, slot, heard.s, heard.content, pen.codec());
-                if scratch.len() >= ROUND_BYTES {
+                write_dispatch(scratch, slot, delivery.seq, delivery.with_content, writer.codec());
+                if scratch.len() >= WRITE_BYTES {
                     break;
                 }
             }
         }
         self.metrics.dispatches.inc_by(sent);
-        looked
+        consumed
     }
 
-    /// What it has not heard is no longer in memory. It comes back and resumes from the journal. It stays marked, so
-    /// that it passes nothing until then, whatever its client still says.
-    pub(super) fn fell_off(&self, state: &mut State, link: &Link) {
-        debug_assert!(state.is_dirty, "only who has something to hear is behind");
-        if link.close(Close::Again("Too slow.")) {
-            self.metrics.fallen.inc();
+    /// Disconnects a session whose next entry has left the ring. The client reconnects and resumes from the
+    /// journal. The session stays dirty so that a heartbeat cannot advance its cursor in the meantime.
+    pub(super) fn close_slow_consumer(&self, state: &mut SessionState, conn: &Connection) {
+        debug_assert!(state.is_dirty, "only a dirty session can lag");
+        if conn.close(CloseReason::Reconnect("Too slow.")) {
+            self.metrics.slow_consumers.inc();
         }
     }
 }

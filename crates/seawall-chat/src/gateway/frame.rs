@@ -1,7 +1,7 @@
-//! Frames: an event is put into JSON once, and once into each compression that somebody asks for.
+//! Encodes WebSocket frames. Each event is serialized once, and compressed once per compression in use.
 //!
-//! A [`Slot`] is an entry with its encodings, made when the first listener wants them. What is different for each
-//! listener, the number, stands last in the text, so that a frame is a head, a shared part and a few bytes.
+//! A [`Slot`] is an entry with its lazily built encodings. The sequence number, the only part that differs
+//! between recipients, comes last in the JSON, so a frame is a header, a shared body and a short suffix.
 
 use std::borrow::Cow;
 use std::sync::OnceLock;
@@ -12,47 +12,47 @@ use serde::de::{Deserializer, MapAccess, Visitor};
 use serde_json::value::RawValue;
 
 pub use super::compress::Compression;
-use super::compress::{self, ZLIB_HEAD, ZSTD_HEAD};
-use super::entry::{Entry, What};
-use super::fold::has_content;
-use crate::event::Kind;
+use super::compress::{self, ZLIB_HEADER, ZSTD_HEADER};
+use super::cursor::has_content;
+use super::entry::{Entry, EntryBody};
+use crate::event::EventKind;
 
-/// What a connection's stream needs to know: two bytes.
+/// The compression state of one connection: two bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Codec {
     compression: Compression,
-    /// Whether the stream's own head was sent.
-    has_begun: bool,
+    /// Whether the stream header has been sent.
+    header_sent: bool,
 }
 
 impl Codec {
-    /// Of a new connection.
+    /// Returns the state for a new connection.
     #[must_use]
     pub fn new(compression: Compression) -> Codec {
-        Codec { compression, has_begun: false }
+        Codec { compression, header_sent: false }
     }
 
-    /// The head of the stream, once.
-    fn begin(&mut self) -> &'static [u8] {
+    /// Returns the stream header on the first call, and nothing afterwards.
+    fn take_header(&mut self) -> &'static [u8] {
         match self.compression {
-            _ if std::mem::replace(&mut self.has_begun, true) => &[],
+            _ if std::mem::replace(&mut self.header_sent, true) => &[],
             Compression::None => &[],
-            Compression::Zlib => &ZLIB_HEAD,
-            Compression::Zstd => &ZSTD_HEAD,
+            Compression::Zlib => &ZLIB_HEADER,
+            Compression::Zstd => &ZSTD_HEADER,
         }
     }
 }
 
-/// An entry, and how it looks on the wire.
+/// An entry and its wire encodings.
 #[derive(Debug)]
 pub struct Slot {
     entry: Entry,
-    open: Encoded,
-    /// The same without what was said; of events that say nothing there is no other.
-    blank: OnceLock<Encoded>,
+    full: Encoded,
+    /// The encoding without message content. Unused for events that have none.
+    redacted: OnceLock<Encoded>,
 }
 
-/// A dispatch up to its number, in every form that was asked for.
+/// A dispatch up to its sequence number, as text and (on demand) deflated.
 #[derive(Debug)]
 struct Encoded {
     text: Bytes,
@@ -65,20 +65,20 @@ impl Encoded {
     }
 }
 
-/// Memory of a slot without its texts, with what allocators add.
+/// A slot's size without its texts, including allocator overhead.
 const SLOT_BYTES: usize = 384;
 
 impl Slot {
-    /// Of an entry. Its payload becomes a part of the text, and is not kept twice.
+    /// Wraps an entry. Its payload becomes a slice of the encoded text, so it is stored once.
     #[must_use]
     pub fn new(mut entry: Entry) -> Slot {
         let mut text = Bytes::new();
-        if let What::Dispatch { t, d, .. } = &mut entry.what {
-            let (whole, from) = prefix(*t, d);
-            *d = whole.slice(from..from + d.len());
-            text = whole;
+        if let EntryBody::Dispatch { t, d, .. } = &mut entry.body {
+            let (encoded, offset) = prefix(*t, d);
+            *d = encoded.slice(offset..offset + d.len());
+            text = encoded;
         }
-        Slot { entry, open: Encoded::new(text), blank: OnceLock::new() }
+        Slot { entry, full: Encoded::new(text), redacted: OnceLock::new() }
     }
 
     /// The entry.
@@ -87,64 +87,66 @@ impl Slot {
         &self.entry
     }
 
-    /// The most memory it may come to take: counted as if every form had been made.
+    /// Upper bound on the slot's memory use, assuming that every encoding gets built.
     #[must_use]
     pub fn cost(&self) -> usize {
-        let forms = match &self.entry.what {
-            What::Dispatch { t, .. } if has_content(*t) => 4,
+        let encodings = match &self.entry.body {
+            EntryBody::Dispatch { t, .. } if has_content(*t) => 4,
             _ => 2,
         };
-        SLOT_BYTES + forms * self.open.text.len()
+        SLOT_BYTES + encodings * self.full.text.len()
     }
 
-    /// The dispatch up to its number; nothing of another entry.
-    fn encoded(&self, content: bool) -> Option<&Encoded> {
-        let What::Dispatch { t, d, .. } = &self.entry.what else { return None };
-        if content || !has_content(*t) {
-            return Some(&self.open);
+    /// Returns the dispatch up to its sequence number, or `None` for other entries.
+    fn encoded(&self, with_content: bool) -> Option<&Encoded> {
+        let EntryBody::Dispatch { t, d, .. } = &self.entry.body else { return None };
+        if with_content || !has_content(*t) {
+            return Some(&self.full);
         }
-        Some(self.blank.get_or_init(|| Encoded::new(prefix(*t, &without_content(d)).0)))
+        Some(self.redacted.get_or_init(|| Encoded::new(prefix(*t, &without_content(d)).0)))
     }
 
-    /// The payload, as a listener gets it that may know what was said or may not; nothing of another entry. For
-    /// whoever takes a session over and keeps what it has not heard yet.
+    /// Returns the dispatch's payload with or without message content, or `None` for other entries. A replay
+    /// uses it to collect missed dispatches.
     #[must_use]
-    pub fn payload(&self, content: bool) -> Option<Bytes> {
-        match &self.entry.what {
-            What::Dispatch { t, d, .. } if !content && has_content(*t) => Some(without_content(d).into()),
-            What::Dispatch { d, .. } => Some(d.clone()),
+    pub fn payload(&self, with_content: bool) -> Option<Bytes> {
+        match &self.entry.body {
+            EntryBody::Dispatch { t, d, .. } if !with_content && has_content(*t) => {
+                Some(without_content(d).into())
+            }
+            EntryBody::Dispatch { d, .. } => Some(d.clone()),
             _ => None,
         }
     }
 }
 
-/// `{"op":0,"t":"…","d":…,"s":`, and where the payload begins in it.
-fn prefix(t: Kind, d: &[u8]) -> (Bytes, usize) {
+/// Returns `{"op":0,"t":"…","d":…,"s":` and the offset of the payload in it.
+fn prefix(t: EventKind, d: &[u8]) -> (Bytes, usize) {
     let name = t.name().as_bytes();
     let parts = [br#"{"op":0,"t":""#, name, br#"","d":"#, d, br#","s":"#];
-    let from = parts.iter().take(3).map(|p| p.len()).sum();
-    (parts.concat().into(), from)
+    let offset = parts.iter().take(3).map(|p| p.len()).sum();
+    (parts.concat().into(), offset)
 }
 
-/// A message without what it says: `content` empty, `embeds`, `attachments` and `components` too, also in the
-/// message it answers. A payload that cannot be read says nothing at all.
+/// Empties `content`, `embeds`, `attachments` and `components`, also in the referenced message. A malformed
+/// payload becomes `{}`.
 fn without_content(d: &[u8]) -> Vec<u8> {
     let mut out = Vec::with_capacity(d.len());
-    if blank(d, &mut out, ANSWERS_MAX).is_none() {
+    if redact(d, &mut out, REPLY_DEPTH_MAX).is_none() {
         out.clear();
         out.extend_from_slice(b"{}");
     }
     out
 }
 
-/// How deep answers to answers are followed; Discord shows one.
-const ANSWERS_MAX: u32 = 4;
+/// Maximum nesting of `referenced_message`. Discord sends one level.
+const REPLY_DEPTH_MAX: u32 = 4;
 
-fn blank(d: &[u8], out: &mut Vec<u8>, depth: u32) -> Option<()> {
-    let fields = serde_json::Deserializer::from_slice(d).deserialize_map(Fields).ok()?;
+fn redact(d: &[u8], out: &mut Vec<u8>, depth: u32) -> Option<()> {
+    let fields = serde_json::Deserializer::from_slice(d).deserialize_map(FieldsVisitor).ok()?;
     out.push(b'{');
-    for (at, (name, value)) in fields.into_iter().enumerate() {
-        if at > 0 {
+    for (index, (name, value)) in fields.into_iter().enumerate() {
+        if index > 0 {
             out.push(b',');
         }
         serde_json::to_writer(&mut *out, &name).ok()?;
@@ -153,7 +155,7 @@ fn blank(d: &[u8], out: &mut Vec<u8>, depth: u32) -> Option<()> {
             "content" => out.extend_from_slice(br#""""#),
             "embeds" | "attachments" | "components" => out.extend_from_slice(b"[]"),
             "referenced_message" if value.get() != "null" => {
-                blank(value.get().as_bytes(), out, depth.checked_sub(1)?)?;
+                redact(value.get().as_bytes(), out, depth.checked_sub(1)?)?;
             }
             _ => out.extend_from_slice(value.get().as_bytes()),
         }
@@ -162,10 +164,10 @@ fn blank(d: &[u8], out: &mut Vec<u8>, depth: u32) -> Option<()> {
     Some(())
 }
 
-/// The fields of an object in their order, values as they are.
-struct Fields;
+/// Collects an object's fields in order, leaving the values unparsed.
+struct FieldsVisitor;
 
-impl<'de> Visitor<'de> for Fields {
+impl<'de> Visitor<'de> for FieldsVisitor {
     type Value = Vec<(Cow<'de, str>, &'de RawValue)>;
 
     fn expecting(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -181,26 +183,26 @@ impl<'de> Visitor<'de> for Fields {
     }
 }
 
-/// Appends the frame of a dispatch with its number; nothing for an entry that is no dispatch.
-pub fn write_dispatch(out: &mut Vec<u8>, slot: &Slot, s: u64, content: bool, codec: &mut Codec) {
-    let Some(Encoded { text, deflated }) = slot.encoded(content) else { return };
+/// Appends a dispatch frame with sequence number `seq`. Does nothing for other entries.
+pub fn write_dispatch(out: &mut Vec<u8>, slot: &Slot, seq: u64, with_content: bool, codec: &mut Codec) {
+    let Some(Encoded { text, deflated }) = slot.encoded(with_content) else { return };
     let mut digits = [0; SUFFIX_MAX];
-    let suffix = suffix(s, &mut digits);
-    let head = codec.begin();
+    let suffix = suffix(seq, &mut digits);
+    let stream_header = codec.take_header();
     let (opcode, len) = match codec.compression {
         Compression::None => (Opcode::Text, text.len() + suffix.len()),
         Compression::Zlib => {
             let deflated = deflated.get_or_init(|| compress::deflate(text));
-            (Opcode::Binary, head.len() + deflated.len() + compress::stored_len(suffix.len()))
+            (Opcode::Binary, stream_header.len() + deflated.len() + compress::stored_len(suffix.len()))
         }
         Compression::Zstd => {
             let len = compress::raw_len(text.len()) + compress::raw_len(suffix.len());
-            (Opcode::Binary, head.len() + len)
+            (Opcode::Binary, stream_header.len() + len)
         }
     };
     out.reserve(len + HEADER_MAX);
     header(opcode, len, out);
-    out.extend_from_slice(head);
+    out.extend_from_slice(stream_header);
     match codec.compression {
         Compression::None => {
             out.extend_from_slice(text);
@@ -217,10 +219,11 @@ pub fn write_dispatch(out: &mut Vec<u8>, slot: &Slot, s: u64, content: bool, cod
     }
 }
 
-/// Appends the frame of anything else that is sent: HELLO, READY, an acknowledgement. `text` is the whole payload.
+/// Appends a frame that is not from the ring, such as HELLO, READY or a heartbeat ACK. `text` is the whole
+/// payload.
 pub fn write_control(out: &mut Vec<u8>, text: &str, codec: &mut Codec) {
     let text = text.as_bytes();
-    let head = codec.begin();
+    let stream_header = codec.take_header();
     match codec.compression {
         Compression::None => {
             header(Opcode::Text, text.len(), out);
@@ -228,29 +231,29 @@ pub fn write_control(out: &mut Vec<u8>, text: &str, codec: &mut Codec) {
         }
         Compression::Zlib => {
             let deflated = compress::deflate(text);
-            header(Opcode::Binary, head.len() + deflated.len() + compress::stored_len(0), out);
-            out.extend_from_slice(head);
+            header(Opcode::Binary, stream_header.len() + deflated.len() + compress::stored_len(0), out);
+            out.extend_from_slice(stream_header);
             out.extend_from_slice(&deflated);
             compress::put_stored(out, &[]);
         }
         Compression::Zstd => {
-            header(Opcode::Binary, head.len() + compress::raw_len(text.len()), out);
-            out.extend_from_slice(head);
+            header(Opcode::Binary, stream_header.len() + compress::raw_len(text.len()), out);
+            out.extend_from_slice(stream_header);
             compress::put_raw(out, text);
         }
     }
 }
 
-/// The longest head of a frame that a server sends.
+/// Maximum size of a server's frame header.
 const HEADER_MAX: usize = 10;
 /// Twenty digits and a brace.
 const SUFFIX_MAX: usize = 21;
 
-/// A number and the end of the object.
-fn suffix(s: u64, digits: &mut [u8; SUFFIX_MAX]) -> &[u8] {
+/// Formats the sequence number and the closing brace.
+fn suffix(seq: u64, digits: &mut [u8; SUFFIX_MAX]) -> &[u8] {
     let mut at = SUFFIX_MAX - 1;
     digits[at] = b'}';
-    let mut rest = s;
+    let mut rest = seq;
     loop {
         at -= 1;
         digits[at] = b'0' + (rest % 10) as u8;

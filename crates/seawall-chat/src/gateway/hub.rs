@@ -1,7 +1,8 @@
-//! The gateway as a whole: its order of entries, and the sessions that hear of them.
+//! The gateway's shared state: its log of entries and the sessions that receive them.
 //!
-//! Every entry passes `Hub::append`: number, journal, ring, and then whoever may hear of it is marked. The lock
-//! around `Order` is what makes it one order; nothing waits inside except one `write` to the journal's file.
+//! Every entry goes through `Hub::append`, which assigns its LSN, writes it to the journal and the ring, and
+//! marks its possible recipients dirty. The lock around `HubState` makes the order total. The only blocking
+//! call under it is one `write` to the journal file.
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry as Place;
@@ -17,506 +18,519 @@ use seawall_policy::{Clock, Mono};
 use seawall_store::Position;
 use tokio::sync::Notify;
 
-use super::adopt::Strangers;
-use super::conn::{INVALID, RECONNECT};
-use super::entry::{Entry, Mark, SessionId, To, What};
+use super::adopt::JournalCache;
+use super::entry::{Checkpoint, Entry, EntryBody, Recipients, SessionId};
 use super::frame::Slot;
-use super::inbox::{Calm, Inbox};
+use super::handler::{INVALID_SESSION, RECONNECT};
 use super::journal::{self, Writer};
-use super::payload::Close;
+use super::payload::CloseReason;
 use super::presence::Presences;
 use super::replica::Replica;
 use super::ring::Ring;
-use super::session::{Session, State};
-use super::views::Seen;
-use crate::api::admin::{self, How};
+use super::session::{Session, SessionState};
+use super::shedder::{EventShedder, ShedContext};
+use super::visibility::HiddenChannels;
+use crate::api::admin::{self, KickMode};
 use crate::config::Config;
-use crate::event::Kind;
+use crate::event::EventKind;
 use crate::id::Id;
 use crate::metrics::Metrics;
 use crate::owner::Client;
 use crate::storage::Storage;
 
-/// A new segment of the journal is begun after so long, so that the marks in it stay young.
+/// Age at which the journal starts a new segment, which keeps its checkpoints recent.
 const SEGMENT_AGE: Duration = Duration::from_secs(60);
-/// And after so many bytes.
+/// Size at which the journal starts a new segment.
 const SEGMENT_BYTES: u64 = 64 << 20;
-/// Segments stay at least this long after the last session that needs them (research: retention above session TTL).
-const KEEP_MIN: Duration = Duration::from_secs(600);
-/// How long a reaction waits for something else to be told with it, where the ladder delays reactions: each of a crowd
-/// of reactions to one message would otherwise be a `write` for every listener.
-const REACTIONS_LATE: Duration = Duration::from_secs(1);
-/// The window of the limit on new sessions.
+/// Minimum time that a segment is kept after the last session needed it. Retention must exceed the session
+/// TTL.
+const RETENTION_MIN: Duration = Duration::from_secs(600);
+/// How long a reaction waits to be batched with other events while degradation delays reactions. Otherwise
+/// each reaction in a burst costs one `write` per recipient.
+const REACTION_DELAY: Duration = Duration::from_secs(1);
+/// The window of the IDENTIFY rate limit.
 const IDENTIFY_WINDOW: Duration = Duration::from_secs(5);
 
 /// The gateway of this process.
 pub struct Hub {
     pub(super) config: Config,
-    /// This process's name among gateways; new with each start.
+    /// This gateway's id, generated at each start.
     pub(super) gateway: String,
-    /// Where clients are told to come back to.
+    /// The `resume_gateway_url` sent to clients.
     pub(super) url: String,
-    /// The folder of all gateways' journals.
-    pub(super) journals: PathBuf,
-    /// The machine's life.
-    pub(super) boot: String,
+    /// The directory that holds the journals of all gateways.
+    pub(super) journal_root: PathBuf,
+    /// The kernel's boot id.
+    pub(super) boot_id: String,
     pub(super) clock: Arc<dyn Clock>,
     pub(super) tasks: Tasks,
     pub(super) storage: Arc<Storage>,
     pub(super) owner: Client,
-    /// The guilds this process knows.
+    /// The guilds cached in this process.
     pub replica: Arc<Replica>,
     pub(super) metrics: Metrics,
     pub(super) ring: Ring,
     pub(super) presences: Presences,
-    pub(super) inbox: Inbox,
+    pub(super) shedder: EventShedder,
     /// Journals of other gateways, read once for all of their sessions.
-    pub(super) strangers: Strangers,
-    /// Up to here, whoever hears of an entry knows.
-    settled: AtomicU64,
-    order: Mutex<Order>,
+    pub(super) journal_cache: JournalCache,
+    /// The LSN up to which all recipients have been marked dirty.
+    marked_lsn: AtomicU64,
+    state: Mutex<HubState>,
     /// Sessions that may have something to send.
     pub(super) dirty: Mutex<Vec<Arc<Session>>>,
-    /// For the sequencer: there are such.
+    /// Wakes the sequencer when there are dirty sessions.
     pub(super) wake: Notify,
     pub(super) is_draining: AtomicBool,
-    starts: Mutex<HashMap<Id, (Mono, u32)>>,
+    identify_counts: Mutex<HashMap<Id, (Mono, u32)>>,
 }
 
-/// The one order, and the indices that go with it.
-pub(super) struct Order {
+/// The log and the session indices, guarded by one lock.
+pub(super) struct HubState {
     journal: Writer,
-    /// How far into each shard's change stream news were made into entries. The journal gets there a moment later, or
-    /// much later while it cannot be written.
-    pub(super) reached: Box<[Position]>,
+    /// Per shard, the change stream position up to which events have become entries. The journal lags
+    /// briefly, or for as long as it cannot be written.
+    pub(super) positions: Box<[Position]>,
     pub(super) sessions: HashMap<SessionId, Arc<Session>>,
     pub(super) by_user: HashMap<Id, Vec<Arc<Session>>>,
     pub(super) by_guild: HashMap<Id, Vec<Arc<Session>>>,
-    /// Per guild, what is hidden from each user that has a session here.
-    pub(super) seen: HashMap<Id, Seen>,
-    /// Users whose sessions are being made: their views are kept as if they had some.
+    /// Per guild, the channels hidden from each user that has a session here.
+    pub(super) hidden: HashMap<Id, HiddenChannels>,
+    /// Users with a session being opened. Their views are maintained as if it already existed.
     watched: HashMap<Id, u32>,
-    /// When sessions that wait are to be flushed, whatever comes until then; none where nobody waits.
-    wait_ends: Option<Mono>,
+    /// When deferred sessions must be flushed at the latest, or `None` if there are none.
+    flush_deadline: Option<Mono>,
 }
 
-/// Entries the journal did not take.
-pub(super) struct Refused {
-    pub(super) trouble: journal::Trouble,
-    pub(super) whats: Vec<What>,
+/// A failed append, with the entries that were not written.
+pub(super) struct AppendError {
+    pub(super) error: journal::JournalError,
+    pub(super) bodies: Vec<EntryBody>,
 }
 
-/// What the gateway is made of.
-pub struct Parts {
-    /// The section of the configuration.
+/// The gateway's dependencies.
+pub struct HubParts {
+    /// The chat configuration.
     pub config: Config,
-    /// Where clients are told to come back to.
+    /// The `resume_gateway_url` sent to clients.
     pub url: String,
-    /// The process's data folder.
-    pub data: PathBuf,
-    /// The shards.
+    /// The process's data directory.
+    pub data_dir: PathBuf,
+    /// The sharded storage.
     pub storage: Arc<Storage>,
-    /// Who decides.
+    /// The client of the owner, which executes commands and publishes events.
     pub owner: Client,
-    /// Where each shard's events are followed from.
-    pub reached: Box<[Position]>,
-    /// What is counted.
+    /// The change stream position to start from, per shard.
+    pub positions: Box<[Position]>,
+    /// The chat metrics.
     pub metrics: Metrics,
-    /// What is left out under load.
-    pub calm: Calm,
+    /// The inputs for load shedding.
+    pub shed_context: ShedContext,
 }
 
 impl Hub {
-    /// A gateway without sessions, with a new journal.
+    /// Creates a gateway with a new journal and no sessions.
     ///
     /// # Errors
-    /// The journal cannot be written; the fault says where.
-    pub fn new(parts: Parts, host: &Host) -> Result<Arc<Hub>, Fault> {
-        let Parts { config, url, data, storage, owner, reached, metrics, calm } = parts;
-        let journals = data.join(crate::NAME);
+    /// The journal cannot be created. The error names the path.
+    pub fn new(parts: HubParts, host: &Host) -> Result<Arc<Hub>, Fault> {
+        let HubParts { config, url, data_dir, storage, owner, positions, metrics, shed_context } = parts;
+        let journal_root = data_dir.join(crate::NAME);
         let gateway = format!("{:08x}", u32::from_be_bytes(seawall_net::random::bytes()?));
-        let boot = journal::boot_id().map_err(|e| Fault::because("cannot tell this boot from others", e))?;
+        let boot_id = journal::boot_id().map_err(|e| Fault::because("cannot read the boot id", e))?;
         let options = journal::Options {
-            root: journals.clone(),
+            root: journal_root.clone(),
             gateway: gateway.clone(),
-            boot: boot.clone(),
+            boot_id: boot_id.clone(),
             segment_age: SEGMENT_AGE,
             segment_bytes: SEGMENT_BYTES,
-            keep: KEEP_MIN.max(config.session_ttl * 2),
-            is_mute: host.plants.has("no-journal"),
+            retention: RETENTION_MIN.max(config.session_ttl * 2),
+            skip_writes: host.plants.has("no-journal"),
         };
-        let journal = Writer::create(options, host.clock.now(), &reached)
-            .map_err(|e| Fault::because("the gateway cannot keep its journal", e))?;
+        let journal = Writer::create(options, host.clock.now(), &positions)
+            .map_err(|e| Fault::because("cannot create the gateway journal", e))?;
         Ok(Arc::new(Hub {
-            inbox: Inbox::new(calm, metrics.clone()),
+            shedder: EventShedder::new(shed_context, metrics.clone()),
             ring: Ring::new(0, config.ring_entries, config.ring_bytes),
             config,
             gateway,
             url,
-            journals,
-            boot,
+            journal_root,
+            boot_id,
             clock: host.clock.clone(),
             tasks: host.tasks.clone(),
-            replica: Arc::new(Replica::new(storage.clone(), &reached)),
+            replica: Arc::new(Replica::new(storage.clone(), &positions)),
             storage,
             owner,
             metrics,
             presences: Presences::default(),
-            strangers: Strangers::default(),
-            settled: AtomicU64::new(0),
-            order: Mutex::new(Order {
+            journal_cache: JournalCache::default(),
+            marked_lsn: AtomicU64::new(0),
+            state: Mutex::new(HubState {
                 journal,
-                reached,
+                positions,
                 sessions: HashMap::new(),
                 by_user: HashMap::new(),
                 by_guild: HashMap::new(),
-                seen: HashMap::new(),
+                hidden: HashMap::new(),
                 watched: HashMap::new(),
-                wait_ends: None,
+                flush_deadline: None,
             }),
             dirty: Mutex::default(),
             wake: Notify::new(),
             is_draining: AtomicBool::new(false),
-            starts: Mutex::default(),
+            identify_counts: Mutex::default(),
         }))
     }
 
-    pub(super) fn order(&self) -> MutexGuard<'_, Order> {
-        self.order.lock().unwrap_or_else(PoisonError::into_inner)
+    pub(super) fn state(&self) -> MutexGuard<'_, HubState> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The session of this name, if it is here.
+    /// Looks up a session on this gateway.
     pub(super) fn session(&self, id: SessionId) -> Option<Arc<Session>> {
-        self.order().sessions.get(&id).cloned()
+        self.state().sessions.get(&id).cloned()
     }
 
-    /// All sessions.
+    /// Lists all sessions, for the admin API.
     #[must_use]
-    pub fn sessions(&self) -> Vec<admin::Session> {
-        let all: Vec<_> = self.order().sessions.values().cloned().collect();
+    pub fn sessions(&self) -> Vec<admin::SessionInfo> {
+        let all: Vec<_> = self.state().sessions.values().cloned().collect();
         let info = |session: Arc<Session>| {
             let state = session.lock();
-            admin::Session {
+            admin::SessionInfo {
                 id: session.id.to_string(),
                 user: session.user,
-                connected: state.link.is_some(),
-                s: state.fold.s,
-                guilds: state.fold.view.guilds().len(),
-                intents: state.fold.intents,
+                connected: state.conn.is_some(),
+                seq: state.cursor.seq,
+                guilds: state.cursor.view.guilds().len(),
+                intents: state.cursor.intents,
                 gateway: self.gateway.clone(),
             }
         };
         all.into_iter().map(info).collect()
     }
 
-    /// Ends a session, or only its connection. False where there is nothing to end.
-    pub async fn kick(&self, session: &str, how: How) -> bool {
+    /// Ends a session or only its connection. Returns false if there is no such session or connection.
+    pub async fn kick(&self, session: &str, mode: KickMode) -> bool {
         let Some(session) = session.parse().ok().and_then(|id| self.session(id)) else { return false };
-        let link = session.lock().link.clone();
-        match how {
-            How::Tcp => link.map(|link| link.abort()).is_some(),
-            How::Reconnect => link
-                .map(|link| {
-                    link.send(RECONNECT);
-                    link.close(Close::Again("Reconnect."))
+        let conn = session.lock().conn.clone();
+        match mode {
+            KickMode::Tcp => conn.map(|conn| conn.abort()).is_some(),
+            KickMode::Reconnect => conn
+                .map(|conn| {
+                    conn.send(RECONNECT);
+                    conn.close(CloseReason::Reconnect("Reconnect."))
                 })
                 .is_some(),
-            How::Invalid => {
-                // Before the session is ended, which closes the connection.
-                if let Some(link) = link {
-                    link.send(INVALID);
+            KickMode::Invalid => {
+                // Send first: ending the session closes the connection.
+                if let Some(conn) = conn {
+                    conn.send(INVALID_SESSION);
                 }
-                self.end(&session);
+                self.end_session(&session);
                 self.delete_record(&session).await;
                 true
             }
         }
     }
 
-    /// Whether a user may open one more session now.
-    pub(super) fn may_start(&self, user: Id) -> bool {
+    /// Counts an IDENTIFY and returns whether the user is within the rate limit.
+    pub(super) fn allow_identify(&self, user: Id) -> bool {
         let now = self.clock.now();
-        let mut starts = self.starts.lock().unwrap_or_else(PoisonError::into_inner);
-        let start = starts.entry(user).or_insert((now, 0));
-        if now.since(start.0) >= IDENTIFY_WINDOW {
-            *start = (now, 0);
+        let mut identify_counts = self.identify_counts.lock().unwrap_or_else(PoisonError::into_inner);
+        let count = identify_counts.entry(user).or_insert((now, 0));
+        if now.since(count.0) >= IDENTIFY_WINDOW {
+            *count = (now, 0);
         }
-        start.1 += 1;
-        start.1 <= self.config.identify_max
+        count.1 += 1;
+        count.1 <= self.config.identify_max
     }
 
-    /// Forgets limits whose window is over.
-    pub(super) fn forget_starts(&self, now: Mono) {
-        let mut starts = self.starts.lock().unwrap_or_else(PoisonError::into_inner);
-        starts.retain(|_, (since, _)| now.since(*since) < IDENTIFY_WINDOW);
+    /// Drops IDENTIFY counters whose window has passed.
+    pub(super) fn expire_identify_counts(&self, now: Mono) {
+        let mut identify_counts = self.identify_counts.lock().unwrap_or_else(PoisonError::into_inner);
+        identify_counts.retain(|_, (since, _)| now.since(*since) < IDENTIFY_WINDOW);
     }
 
-    /// Puts entries in order, and marks whoever may hear of them.
+    /// Appends entries to the log and marks their possible recipients dirty.
     ///
     /// # Errors
-    /// The journal cannot be written. Nothing has happened.
-    pub(super) fn append(&self, order: &mut Order, whats: Vec<What>) -> Result<(), Refused> {
-        if whats.is_empty() {
+    /// The journal cannot be written. Nothing has changed.
+    pub(super) fn append(&self, hub_state: &mut HubState, bodies: Vec<EntryBody>) -> Result<(), AppendError> {
+        if bodies.is_empty() {
             return Ok(());
         }
-        let mut lsn = order.journal.head();
-        let number = |what: What| {
-            lsn += u64::from(what.is_numbered());
-            Entry { lsn, what }
+        let mut lsn = hub_state.journal.head();
+        let assign_lsn = |body: EntryBody| {
+            lsn += u64::from(body.is_numbered());
+            Entry { lsn, body }
         };
-        let entries: Vec<Entry> = whats.into_iter().map(number).collect();
-        if let Err(trouble) = order.journal.append(&entries) {
-            return Err(Refused { trouble, whats: entries.into_iter().map(|entry| entry.what).collect() });
+        let entries: Vec<Entry> = bodies.into_iter().map(assign_lsn).collect();
+        if let Err(error) = hub_state.journal.append(&entries) {
+            return Err(AppendError { error, bodies: entries.into_iter().map(|entry| entry.body).collect() });
         }
-        self.metrics.journal_bytes.inc_by(entries.iter().map(payload).sum());
+        self.metrics.journal_bytes.inc_by(entries.iter().map(payload_len).sum());
         let slots: Vec<_> = entries
             .into_iter()
-            .filter(|entry| entry.what.is_numbered())
+            .filter(|entry| entry.body.is_numbered())
             .map(|entry| Arc::new(Slot::new(entry)))
             .collect();
         self.metrics.entries.inc_by(slots.len() as u64);
         self.ring.push(slots.iter().cloned());
-        self.mark(order, &slots);
-        self.settled.store(order.journal.head(), Ordering::Release);
+        self.mark_recipients(hub_state, &slots);
+        self.marked_lsn.store(hub_state.journal.head(), Ordering::Release);
         Ok(())
     }
 
-    /// Marks each session that may hear of one of these, from the first of them on. A reaction may wait: it is in the
-    /// order like anything else, and only who hears of nothing but reactions is flushed a little later.
-    fn mark(&self, order: &mut Order, slots: &[Arc<Slot>]) {
-        let may_wait = self.inbox.ladder().effects().reactions_delayed;
-        // Guilds that were gone over, and whether their sessions are flushed at once.
+    /// Marks each possible recipient dirty, from the first entry that may concern it. Delayed reactions enter
+    /// the log like any event; only the flush is deferred, and only for sessions with nothing but reactions
+    /// pending.
+    fn mark_recipients(&self, hub_state: &mut HubState, slots: &[Arc<Slot>]) {
+        let delay_reactions = self.shedder.degradation().effects().reactions_delayed;
+        // The guilds already visited, and whether their sessions are flushed immediately.
         let mut guilds: Vec<(Id, bool)> = Vec::new();
-        let (mut dirty, mut is_waiting) = (Vec::new(), false);
+        let (mut dirty, mut has_deferred) = (Vec::new(), false);
         for slot in slots {
-            let Entry { lsn, what } = slot.entry();
-            // What follows for one session alone is what it has missed.
-            let is_soon = !matches!(what, What::Dispatch { t, to, .. }
-                if may_wait && t.is_reaction() && !matches!(to, To::Session(_)));
+            let Entry { lsn, body } = slot.entry();
+            // Never defer a dispatch for a single session: it is part of a replay.
+            let is_immediate = !matches!(body, EntryBody::Dispatch { t, to, .. }
+                if delay_reactions && t.is_reaction() && !matches!(to, Recipients::Session(_)));
             let mut mark = |session: &Arc<Session>| {
-                is_waiting |= mark_one(session, *lsn, is_soon, &mut dirty);
+                has_deferred |= mark_dirty(session, *lsn, is_immediate, &mut dirty);
             };
-            let sessions = match what {
-                What::Dispatch { to: To::Guild(guild) | To::Channel { guild, .. }, .. } => {
-                    match guilds.iter_mut().find(|(known, _)| known == guild) {
-                        Some((_, was_soon)) if *was_soon || !is_soon => continue,
-                        Some((_, was_soon)) => *was_soon = true,
-                        None => guilds.push((*guild, is_soon)),
+            let sessions = match body {
+                EntryBody::Dispatch {
+                    to: Recipients::Guild(guild) | Recipients::Channel { guild, .. },
+                    ..
+                } => {
+                    match guilds.iter_mut().find(|(visited, _)| visited == guild) {
+                        Some((_, was_immediate)) if *was_immediate || !is_immediate => continue,
+                        Some((_, was_immediate)) => *was_immediate = true,
+                        None => guilds.push((*guild, is_immediate)),
                     }
-                    order.by_guild.get(guild).map_or(&[][..], Vec::as_slice)
+                    hub_state.by_guild.get(guild).map_or(&[][..], Vec::as_slice)
                 }
-                What::View { user, .. } => order.by_user.get(user).map_or(&[][..], Vec::as_slice),
-                What::Dispatch { to: To::Users(users), .. } => {
-                    users.iter().filter_map(|user| order.by_user.get(user)).flatten().for_each(mark);
+                EntryBody::View { user, .. } => hub_state.by_user.get(user).map_or(&[][..], Vec::as_slice),
+                EntryBody::Dispatch { to: Recipients::Users(users), .. } => {
+                    users.iter().filter_map(|user| hub_state.by_user.get(user)).flatten().for_each(mark);
                     continue;
                 }
-                What::Dispatch { to: To::Session(session), .. } => {
-                    order.sessions.get(session).map_or(&[][..], std::slice::from_ref)
+                EntryBody::Dispatch { to: Recipients::Session(session), .. } => {
+                    hub_state.sessions.get(session).map_or(&[][..], std::slice::from_ref)
                 }
-                What::Session(_) | What::Gone { .. } | What::Reached { .. } => continue,
+                EntryBody::Checkpoint(_) | EntryBody::SessionEnded { .. } | EntryBody::Progress { .. } => {
+                    continue;
+                }
             };
             sessions.iter().for_each(&mut mark);
         }
-        if is_waiting {
-            order.wait_ends.get_or_insert(self.clock.now() + REACTIONS_LATE);
+        if has_deferred {
+            hub_state.flush_deadline.get_or_insert(self.clock.now() + REACTION_DELAY);
         }
         self.push_dirty(dirty);
     }
 
-    /// When sessions that wait are to be flushed, if any do.
-    pub(super) fn wait_ends(&self) -> Option<Mono> {
-        self.order().wait_ends
+    /// When deferred sessions must be flushed, if there are any.
+    pub(super) fn flush_deadline(&self) -> Option<Mono> {
+        self.state().flush_deadline
     }
 
-    /// Has sessions flushed that have waited for long enough. Who was flushed meanwhile with something else waits no
-    /// longer.
-    pub(super) fn end_wait(&self, now: Mono) {
+    /// Queues the deferred sessions once their deadline has passed. Those flushed in the meantime are
+    /// skipped.
+    pub(super) fn release_deferred(&self, now: Mono) {
         let all: Vec<_> = {
-            let mut order = self.order();
-            if order.wait_ends.is_none_or(|at| now < at) {
+            let mut hub_state = self.state();
+            if hub_state.flush_deadline.is_none_or(|at| now < at) {
                 return;
             }
-            order.wait_ends = None;
-            order.sessions.values().cloned().collect()
+            hub_state.flush_deadline = None;
+            hub_state.sessions.values().cloned().collect()
         };
-        self.push_dirty(all.into_iter().filter(|session| std::mem::take(&mut session.lock().is_waiting)));
+        self.push_dirty(all.into_iter().filter(|session| std::mem::take(&mut session.lock().is_deferred)));
     }
 
-    /// To be flushed soon.
+    /// Queues sessions for the next flush.
     pub(super) fn push_dirty(&self, sessions: impl IntoIterator<Item = Arc<Session>>) {
         let mut all = self.dirty.lock().unwrap_or_else(PoisonError::into_inner);
         let before = all.len();
         all.extend(sessions);
-        let is_more = all.len() > before;
+        let has_added = all.len() > before;
         drop(all);
-        if is_more {
+        if has_added {
             self.wake.notify_one();
         }
     }
 
-    /// Lets a session that has nothing to send pass what does not concern it, so that its mark stays young.
-    pub(super) fn pass(&self, state: &mut State) {
-        if !state.is_dirty && state.link.is_some() {
-            state.fold.pass(self.settled.load(Ordering::Acquire));
+    /// Advances a clean, connected session past entries that do not concern it, which keeps its checkpoint
+    /// recent.
+    pub(super) fn skip_if_clean(&self, state: &mut SessionState) {
+        if !state.is_dirty && state.conn.is_some() {
+            state.cursor.skip_to(self.marked_lsn.load(Ordering::Acquire));
         }
     }
 
-    /// Adds a session to the order, together with its first entries.
+    /// Registers a session and appends its first entries.
     ///
     /// # Errors
-    /// The journal cannot be written; the session is not there then.
-    pub(super) fn open(
+    /// The journal cannot be written. The session is not registered.
+    pub(super) fn register(
         &self,
-        order: &mut Order,
+        hub_state: &mut HubState,
         session: &Arc<Session>,
-        entries: Vec<What>,
-    ) -> Result<(), Refused> {
-        order.sessions.insert(session.id, session.clone());
-        order.by_user.entry(session.user).or_default().push(session.clone());
-        let guilds: Vec<Id> = session.lock().fold.view.guilds().map(|(guild, _)| guild).collect();
+        entries: Vec<EntryBody>,
+    ) -> Result<(), AppendError> {
+        hub_state.sessions.insert(session.id, session.clone());
+        hub_state.by_user.entry(session.user).or_default().push(session.clone());
+        let guilds: Vec<Id> = session.lock().cursor.view.guilds().map(|(guild, _)| guild).collect();
         for guild in guilds {
-            order.list(guild, session);
+            hub_state.subscribe(guild, session);
         }
-        if let Err(refused) = self.append(order, entries) {
-            order.remove(session);
-            return Err(refused);
+        if let Err(failure) = self.append(hub_state, entries) {
+            hub_state.remove(session);
+            return Err(failure);
         }
-        self.metrics.sessions.set(order.sessions.len() as i64);
+        self.metrics.sessions.set(hub_state.sessions.len() as i64);
         Ok(())
     }
 
-    /// Ends a session for good.
-    pub(super) fn end(&self, session: &Arc<Session>) {
-        let mut order = self.order();
-        if !order.sessions.contains_key(&session.id) {
+    /// Ends a session permanently.
+    pub(super) fn end_session(&self, session: &Arc<Session>) {
+        let mut hub_state = self.state();
+        if !hub_state.sessions.contains_key(&session.id) {
             return;
         }
-        order.remove(session);
+        hub_state.remove(session);
         let mut state = session.lock();
-        state.is_over = true;
-        let link = state.link.take();
+        state.is_ended = true;
+        let conn = state.conn.take();
         drop(state);
-        if let Err(refused) = self.append(&mut order, vec![What::Gone { session: session.id }]) {
-            // A reader would find it still there and give it up by its record.
-            tracing::debug!(trouble = %refused.trouble, "the end of a session is not in the journal");
+        if let Err(failure) =
+            self.append(&mut hub_state, vec![EntryBody::SessionEnded { session: session.id }])
+        {
+            // A journal reader still finds the session, but rejects it after checking its record.
+            tracing::debug!(trouble = %failure.error, "cannot write session end to the journal");
         }
-        self.metrics.sessions.set(order.sessions.len() as i64);
-        drop(order);
-        if let Some(link) = link {
-            link.close(Close::Again("The session has ended."));
+        self.metrics.sessions.set(hub_state.sessions.len() as i64);
+        drop(hub_state);
+        if let Some(conn) = conn {
+            conn.close(CloseReason::Reconnect("The session has ended."));
         }
-        self.presences.due(session);
+        self.presences.queue_report(session);
     }
 
-    /// Forgets where an ended session was. A record that stays is only a record.
+    /// Deletes an ended session's record. A leftover record is harmless.
     pub(super) async fn delete_record(&self, session: &Session) {
-        if let Err(trouble) = self.storage.session_delete(&session.id.to_string()).await {
-            tracing::debug!(%trouble, "the record of an ended session stays");
+        if let Err(error) = self.storage.session_delete(&session.id.to_string()).await {
+            tracing::debug!(%error, "cannot delete the record of an ended session");
         }
     }
 
-    /// Begins a new segment of the journal when it is time.
-    pub(super) fn roll(&self, now: Mono) {
-        let mut order = self.order();
-        if !order.journal.is_due(now) {
+    /// Starts a new journal segment if one is due.
+    pub(super) fn roll_journal(&self, now: Mono) {
+        let mut hub_state = self.state();
+        if !hub_state.journal.is_due(now) {
             return;
         }
-        let kept = self.marks_kept();
-        let Order { journal, sessions, .. } = &mut *order;
-        let marks: Vec<Mark> = sessions.values().map(|session| session.young_mark(now, kept)).collect();
-        if let Err(trouble) = journal.roll(now, &marks) {
-            tracing::debug!(%trouble, "no new segment, the old one goes on");
+        let max_age = self.checkpoint_max_age();
+        let HubState { journal, sessions, .. } = &mut *hub_state;
+        let checkpoints: Vec<Checkpoint> =
+            sessions.values().map(|session| session.recent_checkpoint(now, max_age)).collect();
+        if let Err(error) = journal.roll(now, &checkpoints) {
+            tracing::debug!(%error, "cannot start a new journal segment, keeping the current one");
         }
     }
 
-    /// How long a session stays where its client was when it said last what it has. While it is away, or says late
-    /// what it has, or has just come back and said nothing yet, that is shorter.
-    pub(super) fn marks_kept(&self) -> Duration {
-        self.config.session_ttl + self.silence_max() * 4
+    /// How long a session's checkpoint stays at the client's last acknowledgement. It exceeds the time for
+    /// which a client can be disconnected, acknowledge late, or stay silent after resuming.
+    pub(super) fn checkpoint_max_age(&self) -> Duration {
+        self.config.session_ttl + self.heartbeat_timeout() * 4
     }
 
-    /// How long a journal stays after its last word.
-    pub(super) fn journals_kept(&self) -> Duration {
-        KEEP_MIN.max(self.config.session_ttl * 2)
+    /// How long a journal is kept after its last write.
+    pub(super) fn journal_retention(&self) -> Duration {
+        RETENTION_MIN.max(self.config.session_ttl * 2)
     }
 }
 
-/// Bytes an entry brings to the journal, besides some for its head.
-fn payload(entry: &Entry) -> u64 {
-    match &entry.what {
-        What::Dispatch { d, .. } => d.len() as u64,
+/// An entry's size in the journal, excluding its header.
+fn payload_len(entry: &Entry) -> u64 {
+    match &entry.body {
+        EntryBody::Dispatch { d, .. } => d.len() as u64,
         _ => 0,
     }
 }
 
-/// Marks a session from this entry on, to be flushed soon or when its wait ends. True when it has begun to wait.
-fn mark_one(session: &Arc<Session>, lsn: u64, is_soon: bool, dirty: &mut Vec<Arc<Session>>) -> bool {
+/// Marks a session dirty from `lsn` on, for an immediate or a deferred flush. Returns true if it became
+/// deferred.
+fn mark_dirty(session: &Arc<Session>, lsn: u64, is_immediate: bool, dirty: &mut Vec<Arc<Session>>) -> bool {
     if !session.is_connected() {
         return false;
     }
     let mut state = session.lock();
-    if state.link.is_none() || (state.is_dirty && !state.is_waiting) {
+    if state.conn.is_none() || (state.is_dirty && !state.is_deferred) {
         return false;
     }
     if !state.is_dirty {
-        state.fold.pass(lsn.saturating_sub(1));
+        state.cursor.skip_to(lsn.saturating_sub(1));
         state.is_dirty = true;
-        state.is_waiting = !is_soon;
-        if !is_soon {
+        state.is_deferred = !is_immediate;
+        if !is_immediate {
             return true;
         }
     }
-    if is_soon {
-        state.is_waiting = false;
+    if is_immediate {
+        state.is_deferred = false;
         dirty.push(session.clone());
     }
     false
 }
 
-impl Order {
-    /// The newest entry.
+impl HubState {
+    /// The LSN of the newest entry.
     pub(super) fn head(&self) -> u64 {
         self.journal.head()
     }
 
-    /// Keeps a user's views up to date from now on, until as often [`Order::unwatch`]ed.
+    /// Maintains a user's views until a matching call of [`HubState::unwatch`].
     pub(super) fn watch(&mut self, user: Id) {
         *self.watched.entry(user).or_default() += 1;
     }
 
-    /// The opposite.
+    /// Undoes one [`HubState::watch`].
     pub(super) fn unwatch(&mut self, user: Id) {
         if let Place::Occupied(mut count) = self.watched.entry(user) {
             *count.get_mut() -= 1;
             if *count.get() == 0 {
                 count.remove();
-                self.forget_views(user);
+                self.drop_unused_views(user);
             }
         }
     }
 
-    /// Whether a user has a session here, or will have.
-    pub(super) fn is_here(&self, user: Id) -> bool {
+    /// Whether a user has a session here or is opening one.
+    pub(super) fn has_user(&self, user: Id) -> bool {
         self.by_user.contains_key(&user) || self.watched.contains_key(&user)
     }
 
-    /// Whether anybody here is in a guild.
-    pub(super) fn is_heard(&self, guild: Id) -> bool {
-        self.seen.get(&guild).is_some_and(|seen| !seen.is_empty())
+    /// Whether any local user is a member of the guild.
+    pub(super) fn has_subscribers(&self, guild: Id) -> bool {
+        self.hidden.get(&guild).is_some_and(|hidden| !hidden.is_empty())
     }
 
-    /// A session hears of a guild from now on.
-    pub(super) fn list(&mut self, guild: Id, session: &Arc<Session>) {
+    /// Subscribes a session to a guild's events.
+    pub(super) fn subscribe(&mut self, guild: Id, session: &Arc<Session>) {
         let sessions = self.by_guild.entry(guild).or_default();
-        if !sessions.iter().any(|listed| Arc::ptr_eq(listed, session)) {
+        if !sessions.iter().any(|existing| Arc::ptr_eq(existing, session)) {
             sessions.push(session.clone());
         }
     }
 
-    /// These users have left these guilds; whoever was to hear of it has been marked.
-    pub(super) fn unlist(&mut self, left: &[(Id, Id)]) {
-        for (guild, user) in left {
-            if self.seen.get(guild).is_some_and(|seen| seen.contains_key(user)) {
+    /// Unsubscribes users from the guilds they have left. Call it after their sessions have been marked
+    /// dirty.
+    pub(super) fn unsubscribe(&mut self, departures: &[(Id, Id)]) {
+        for (guild, user) in departures {
+            if self.hidden.get(guild).is_some_and(|hidden| hidden.contains_key(user)) {
                 continue;
             }
             if let Place::Occupied(mut sessions) = self.by_guild.entry(*guild) {
@@ -530,38 +544,38 @@ impl Order {
 
     fn remove(&mut self, session: &Arc<Session>) {
         self.sessions.remove(&session.id);
-        let guilds = self.seen.iter().filter(|(_, seen)| seen.contains_key(&session.user));
+        let guilds = self.hidden.iter().filter(|(_, hidden)| hidden.contains_key(&session.user));
         for guild in guilds.map(|(guild, _)| *guild).collect::<Vec<_>>() {
-            take_out(&mut self.by_guild, guild, session);
+            remove_from_index(&mut self.by_guild, guild, session);
         }
-        take_out(&mut self.by_user, session.user, session);
-        self.forget_views(session.user);
+        remove_from_index(&mut self.by_user, session.user, session);
+        self.drop_unused_views(session.user);
     }
 
-    fn forget_views(&mut self, user: Id) {
-        if !self.is_here(user) {
-            self.seen.retain(|_, seen| {
-                seen.remove(&user);
-                !seen.is_empty()
+    fn drop_unused_views(&mut self, user: Id) {
+        if !self.has_user(user) {
+            self.hidden.retain(|_, hidden| {
+                hidden.remove(&user);
+                !hidden.is_empty()
             });
         }
     }
 }
 
-fn take_out(all: &mut HashMap<Id, Vec<Arc<Session>>>, id: Id, session: &Arc<Session>) {
-    if let Place::Occupied(mut sessions) = all.entry(id) {
-        let sessions_of = sessions.get_mut();
-        if let Some(at) = sessions_of.iter().position(|s| Arc::ptr_eq(s, session)) {
-            sessions_of.swap_remove(at);
+fn remove_from_index(index: &mut HashMap<Id, Vec<Arc<Session>>>, id: Id, session: &Arc<Session>) {
+    if let Place::Occupied(mut sessions) = index.entry(id) {
+        let list = sessions.get_mut();
+        if let Some(at) = list.iter().position(|s| Arc::ptr_eq(s, session)) {
+            list.swap_remove(at);
         }
-        if sessions_of.is_empty() {
+        if list.is_empty() {
             sessions.remove();
         }
     }
 }
 
-/// A dispatch to one session.
-pub(super) fn to_session(session: SessionId, t: Kind, d: impl Into<Bytes>) -> What {
-    let to = To::Session(session);
-    What::Dispatch { origin: None, to, t, author: None, mentions: Box::default(), d: d.into() }
+/// Builds a dispatch for one session.
+pub(super) fn to_session(session: SessionId, t: EventKind, d: impl Into<Bytes>) -> EntryBody {
+    let to = Recipients::Session(session);
+    EntryBody::Dispatch { origin: None, to, t, author: None, mentions: Box::default(), d: d.into() }
 }

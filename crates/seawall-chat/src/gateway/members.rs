@@ -1,7 +1,7 @@
-//! GUILD_MEMBERS_CHUNK: the members a client asks for, in pieces.
+//! Handles REQUEST_GUILD_MEMBERS by sending GUILD_MEMBERS_CHUNK dispatches.
 //!
-//! All members of a large guild are tens of megabytes, which go through the journal and the ring as everything does. So
-//! they are for who hears of members anyway, and once in a while.
+//! The full member list of a large guild is tens of megabytes, all of which go through the journal and the
+//! ring. Requesting it therefore needs the GUILD_MEMBERS intent and is rate limited.
 
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
@@ -9,147 +9,154 @@ use std::time::Duration;
 use seawall_policy::Mono;
 use serde_json::{Value, json};
 
-use super::entry::What;
+use super::entry::EntryBody;
 use super::hub::{Hub, to_session};
-use super::payload::{Members, Which};
-use super::session::{Session, State};
-use crate::event::{Kind, intents};
+use super::payload::{MemberFilter, MembersRequest};
+use super::session::{Session, SessionState};
+use crate::event::{EventKind, intents};
 use crate::model::Member;
 use crate::state::GuildState;
 
-/// Members in one piece (Discord's number).
-const CHUNK: usize = 1000;
-/// A session is told all members of one guild once in so long (Discord's limit).
-const ALL_EVERY: Duration = Duration::from_secs(30);
-/// The client's event that asks for members, as RATE_LIMITED names it.
+/// Members per chunk (Discord's value).
+const CHUNK_SIZE: usize = 1000;
+/// Minimum interval between a session's requests for all members of one guild (Discord's limit).
+const FULL_LIST_INTERVAL: Duration = Duration::from_secs(30);
+/// The opcode of REQUEST_GUILD_MEMBERS, reported in RATE_LIMITED.
 const REQUEST_MEMBERS: u8 = 8;
 
-/// What becomes of a wish.
+/// How to handle a request.
 #[derive(Debug, PartialEq)]
 enum Verdict {
-    Answer,
-    /// Too soon; it may ask again after this time.
-    Wait(Duration),
+    Respond,
+    /// The client may retry after this time.
+    RateLimited(Duration),
     Ignore,
 }
 
 impl Hub {
-    /// Answers REQUEST_GUILD_MEMBERS. Nothing is said of a guild the session does not see, nor of all members to a
-    /// session that has not the intent for them. Presences need their intent too.
-    pub(super) fn members(&self, session: &Arc<Session>, mut wish: Members) {
-        wish.presences &= session.lock().fold.intents & intents::GUILD_PRESENCES != 0;
-        let verdict = judge(&mut session.lock(), &wish, self.clock.now());
+    /// Handles REQUEST_GUILD_MEMBERS. Ignores a request for a guild outside the session's view, or for all
+    /// members without the GUILD_MEMBERS intent. Presences need their own intent.
+    pub(super) fn request_members(&self, session: &Arc<Session>, mut request: MembersRequest) {
+        request.presences &= session.lock().cursor.intents & intents::GUILD_PRESENCES != 0;
+        let verdict = check_request(&mut session.lock(), &request, self.clock.now());
         match verdict {
-            Verdict::Answer => self.tell_members(session, &wish),
-            Verdict::Wait(time) => {
-                let mut meta = json!({ "guild_id": wish.guild });
-                if let Some(nonce) = &wish.nonce {
+            Verdict::Respond => self.send_members(session, &request),
+            Verdict::RateLimited(delay) => {
+                let mut meta = json!({ "guild_id": request.guild });
+                if let Some(nonce) = &request.nonce {
                     meta["nonce"] = json!(nonce);
                 }
-                let retry_after = time.as_secs_f64();
+                let retry_after = delay.as_secs_f64();
                 let d = json!({ "opcode": REQUEST_MEMBERS, "retry_after": retry_after, "meta": meta });
-                self.tell_one(session, to_session(session.id, Kind::RateLimited, d.to_string()));
+                self.append_response(session, to_session(session.id, EventKind::RateLimited, d.to_string()));
             }
             Verdict::Ignore => {}
         }
     }
 
-    fn tell_one(&self, session: &Session, what: What) {
-        if let Err(refused) = self.append(&mut self.order(), vec![what]) {
-            let (session, trouble) = (session.id, refused.trouble);
-            tracing::debug!(%session, %trouble, "members that were asked for are not sent");
+    fn append_response(&self, session: &Session, body: EntryBody) {
+        if let Err(failure) = self.append(&mut self.state(), vec![body]) {
+            let (session, error) = (session.id, failure.error);
+            tracing::debug!(%session, %error, "cannot send the requested guild members");
         }
     }
 
-    fn tell_members(&self, session: &Arc<Session>, wish: &Members) {
-        let Some(state) = self.replica.here(wish.guild) else { return };
-        let chunks: Vec<What> = {
+    fn send_members(&self, session: &Arc<Session>, request: &MembersRequest) {
+        let Some(state) = self.replica.cached(request.guild) else { return };
+        let chunks: Vec<EntryBody> = {
             let state = state.read().unwrap_or_else(PoisonError::into_inner);
-            let chunks = chunks(&state, wish, |members| {
-                self.presences.of(members.iter().map(|member| member.user.id))
+            let chunks = chunks(&state, request, |members| {
+                self.presences.payloads(members.iter().map(|member| member.user.id))
             });
-            chunks.into_iter().map(|d| to_session(session.id, Kind::MembersChunk, d.to_string())).collect()
+            chunks
+                .into_iter()
+                .map(|d| to_session(session.id, EventKind::MembersChunk, d.to_string()))
+                .collect()
         };
-        // One by one: others have something to say in between.
-        chunks.into_iter().for_each(|chunk| self.tell_one(session, chunk));
+        // Append one chunk at a time, so that other events can interleave.
+        chunks.into_iter().for_each(|chunk| self.append_response(session, chunk));
     }
 }
 
-/// Decides about a wish, and remembers that it is answered.
-fn judge(state: &mut State, wish: &Members, now: Mono) -> Verdict {
-    if !state.fold.view.has(wish.guild) {
+/// Decides how to handle a request, and counts it toward the rate limit.
+fn check_request(state: &mut SessionState, request: &MembersRequest, now: Mono) -> Verdict {
+    if !state.cursor.view.contains(request.guild) {
         return Verdict::Ignore;
     }
-    if !matches!(wish.which, Which::Named(_, None)) {
-        return Verdict::Answer;
+    if !matches!(request.filter, MemberFilter::Prefix(_, None)) {
+        return Verdict::Respond;
     }
-    if state.fold.intents & intents::GUILD_MEMBERS == 0 {
+    if state.cursor.intents & intents::GUILD_MEMBERS == 0 {
         return Verdict::Ignore;
     }
-    // So it is never longer than there are guilds.
-    state.told_all.retain(|(_, at)| now.since(*at) < ALL_EVERY);
-    match state.told_all.iter().find(|(guild, _)| *guild == wish.guild) {
-        Some((_, at)) => Verdict::Wait(ALL_EVERY.saturating_sub(now.since(*at))),
+    // Pruning keeps the list to at most one item per guild.
+    state.member_requests.retain(|(_, at)| now.since(*at) < FULL_LIST_INTERVAL);
+    match state.member_requests.iter().find(|(guild, _)| *guild == request.guild) {
+        Some((_, at)) => Verdict::RateLimited(FULL_LIST_INTERVAL.saturating_sub(now.since(*at))),
         None => {
-            state.told_all.push((wish.guild, now));
-            Verdict::Answer
+            state.member_requests.push((request.guild, now));
+            Verdict::Respond
         }
     }
 }
 
-fn chunks(state: &GuildState, wish: &Members, presences: impl Fn(&[&Member]) -> Vec<Value>) -> Vec<Value> {
-    let mut gone = Vec::new();
-    let found: Vec<&Member> = match &wish.which {
-        Which::Ids(ids) => ids
+fn chunks(
+    state: &GuildState,
+    request: &MembersRequest,
+    presences: impl Fn(&[&Member]) -> Vec<Value>,
+) -> Vec<Value> {
+    let mut not_found = Vec::new();
+    let found: Vec<&Member> = match &request.filter {
+        MemberFilter::Ids(ids) => ids
             .iter()
             .filter_map(|id| {
                 let member = state.members.get(id);
                 if member.is_none() {
-                    gone.push(*id);
+                    not_found.push(*id);
                 }
                 member
             })
             .collect(),
-        Which::Named(query, limit) => {
+        MemberFilter::Prefix(query, limit) => {
             let query = query.to_lowercase();
-            let mut found: Vec<_> = state.members.values().filter(|m| is_named(m, &query)).collect();
+            let mut found: Vec<_> = state.members.values().filter(|m| matches_prefix(m, &query)).collect();
             found.sort_unstable_by_key(|m| m.user.id);
             found.truncate(limit.unwrap_or(usize::MAX));
             found
         }
     };
-    let count = found.len().div_ceil(CHUNK).max(1);
-    let mut pieces: Vec<&[&Member]> = found.chunks(CHUNK).collect();
-    if pieces.is_empty() {
-        pieces.push(&[]);
+    let count = found.len().div_ceil(CHUNK_SIZE).max(1);
+    let mut parts: Vec<&[&Member]> = found.chunks(CHUNK_SIZE).collect();
+    if parts.is_empty() {
+        parts.push(&[]);
     }
-    let piece = |(index, members): (usize, &[&Member])| {
+    let to_payload = |(index, members): (usize, &[&Member])| {
         let mut d = json!({
             "guild_id": state.guild.id,
             "members": members,
             "chunk_index": index,
             "chunk_count": count,
         });
-        if index == 0 && !gone.is_empty() {
-            d["not_found"] = json!(gone);
+        if index == 0 && !not_found.is_empty() {
+            d["not_found"] = json!(not_found);
         }
-        if wish.presences {
+        if request.presences {
             d["presences"] = json!(presences(members));
         }
-        if let Some(nonce) = &wish.nonce {
+        if let Some(nonce) = &request.nonce {
             d["nonce"] = json!(nonce);
         }
         d
     };
-    pieces.into_iter().enumerate().map(piece).collect()
+    parts.into_iter().enumerate().map(to_payload).collect()
 }
 
-fn is_named(member: &Member, query: &str) -> bool {
-    let begins = |name: &str| name.to_lowercase().starts_with(query);
+fn matches_prefix(member: &Member, query: &str) -> bool {
+    let has_prefix = |name: &str| name.to_lowercase().starts_with(query);
     query.is_empty()
-        || begins(&member.user.username)
-        || member.user.global_name.as_deref().is_some_and(begins)
-        || member.nick.as_deref().is_some_and(begins)
+        || has_prefix(&member.user.username)
+        || member.user.global_name.as_deref().is_some_and(has_prefix)
+        || member.nick.as_deref().is_some_and(has_prefix)
 }
 
 #[cfg(test)]
@@ -157,9 +164,9 @@ mod tests {
     use std::collections::BTreeMap;
 
     use super::*;
-    use crate::gateway::entry::{Mark, SessionId};
-    use crate::gateway::fold::{Fold, Part};
-    use crate::gateway::payload::Shown;
+    use crate::gateway::cursor::{ClientShard, SessionCursor};
+    use crate::gateway::entry::{Checkpoint, SessionId};
+    use crate::gateway::payload::ClientPresence;
     use crate::gateway::view::View;
     use crate::id::Id;
 
@@ -178,63 +185,77 @@ mod tests {
     }
 
     #[test]
-    fn all_members_are_for_who_hears_of_members_and_once_in_a_while() {
+    fn full_member_list_needs_intent_and_is_rate_limited() {
         let session = |intents| {
             let view = View::new([(Id(1), [].into()), (Id(2), [].into())]);
-            let (session, part) = (SessionId([1; 16]), Part::WHOLE);
-            let fold = Fold { session, user: Id(9), intents, part, s: 1, lsn: 1, view, skip: None };
-            Session::new(Mark { token_hash: [0; 32], generation: 0, fold }, 50, Shown::default(), Mono(0))
+            let (session, client_shard) = (SessionId([1; 16]), ClientShard::ALL);
+            let cursor = SessionCursor {
+                session,
+                user: Id(9),
+                intents,
+                client_shard,
+                seq: 1,
+                lsn: 1,
+                view,
+                skip: None,
+            };
+            Session::new(
+                Checkpoint { token_hash: [0; 32], generation: 0, cursor },
+                50,
+                ClientPresence::default(),
+                Mono(0),
+            )
         };
-        let ask = |session: &Session, guild, which, at| {
-            let wish = Members { guild: Id(guild), which, presences: false, nonce: None };
-            judge(&mut session.lock(), &wish, Mono(0) + Duration::from_secs(at))
+        let check = |session: &Session, guild, filter, at| {
+            let request = MembersRequest { guild: Id(guild), filter, presences: false, nonce: None };
+            check_request(&mut session.lock(), &request, Mono(0) + Duration::from_secs(at))
         };
-        let all = || Which::Named(String::new(), None);
-        let deaf = session(intents::GUILDS);
-        assert_eq!(ask(&deaf, 1, all(), 0), Verdict::Ignore);
-        for few in [Which::Named(String::new(), Some(100)), Which::Ids(vec![Id(9)])] {
-            assert_eq!(ask(&deaf, 1, few, 0), Verdict::Answer);
+        let all = || MemberFilter::Prefix(String::new(), None);
+        let without_intent = session(intents::GUILDS);
+        assert_eq!(check(&without_intent, 1, all(), 0), Verdict::Ignore);
+        for few in [MemberFilter::Prefix(String::new(), Some(100)), MemberFilter::Ids(vec![Id(9)])] {
+            assert_eq!(check(&without_intent, 1, few, 0), Verdict::Respond);
         }
-        let hears = session(intents::GUILD_MEMBERS);
-        assert_eq!(ask(&hears, 3, all(), 0), Verdict::Ignore, "it is not in that guild");
-        assert_eq!(ask(&hears, 1, all(), 0), Verdict::Answer);
-        assert_eq!(ask(&hears, 2, all(), 10), Verdict::Answer);
-        assert_eq!(ask(&hears, 1, all(), 10), Verdict::Wait(Duration::from_secs(20)));
-        assert_eq!(ask(&hears, 1, all(), 30), Verdict::Answer);
-        assert_eq!(ask(&hears, 1, all(), 30), Verdict::Wait(ALL_EVERY));
-        assert_eq!(hears.lock().told_all.len(), 2);
+        let with_intent = session(intents::GUILD_MEMBERS);
+        assert_eq!(check(&with_intent, 3, all(), 0), Verdict::Ignore, "the session is not in that guild");
+        assert_eq!(check(&with_intent, 1, all(), 0), Verdict::Respond);
+        assert_eq!(check(&with_intent, 2, all(), 10), Verdict::Respond);
+        assert_eq!(check(&with_intent, 1, all(), 10), Verdict::RateLimited(Duration::from_secs(20)));
+        assert_eq!(check(&with_intent, 1, all(), 30), Verdict::Respond);
+        assert_eq!(check(&with_intent, 1, all(), 30), Verdict::RateLimited(FULL_LIST_INTERVAL));
+        assert_eq!(with_intent.lock().member_requests.len(), 2);
     }
 
-    fn asked(count: u64, which: Which) -> Vec<Value> {
-        let wish = Members { guild: Id(1), which, presences: true, nonce: Some("n".to_owned()) };
-        chunks(&state(count), &wish, |members| vec![json!(members.len())])
+    fn request_chunks(count: u64, filter: MemberFilter) -> Vec<Value> {
+        let request = MembersRequest { guild: Id(1), filter, presences: true, nonce: Some("n".to_owned()) };
+        chunks(&state(count), &request, |members| vec![json!(members.len())])
     }
 
     #[test]
-    fn all_members_come_in_pieces_of_a_thousand() {
-        let pieces = asked(2001, Which::Named(String::new(), None));
-        let sizes: Vec<_> = pieces.iter().map(|d| d["members"].as_array().unwrap().len()).collect();
+    fn members_are_sent_in_chunks_of_1000() {
+        let received = request_chunks(2001, MemberFilter::Prefix(String::new(), None));
+        let sizes: Vec<_> = received.iter().map(|d| d["members"].as_array().unwrap().len()).collect();
         assert_eq!(sizes, [1000, 1000, 1]);
-        for (index, piece) in pieces.iter().enumerate() {
-            assert_eq!((&piece["chunk_index"], &piece["chunk_count"]), (&json!(index), &json!(3)));
-            assert_eq!((&piece["nonce"], &piece["guild_id"]), (&json!("n"), &json!("1")));
-            assert_eq!(piece["presences"], json!([sizes[index]]));
+        for (index, chunk) in received.iter().enumerate() {
+            assert_eq!((&chunk["chunk_index"], &chunk["chunk_count"]), (&json!(index), &json!(3)));
+            assert_eq!((&chunk["nonce"], &chunk["guild_id"]), (&json!("n"), &json!("1")));
+            assert_eq!(chunk["presences"], json!([sizes[index]]));
         }
     }
 
     #[test]
-    fn a_name_is_looked_for_from_its_beginning_whatever_its_case() {
-        let found = asked(20, Which::Named("nAmE1".to_owned(), Some(3)));
+    fn query_matches_name_prefix_case_insensitively() {
+        let found = request_chunks(20, MemberFilter::Prefix("nAmE1".to_owned(), Some(3)));
         let ids: Vec<_> =
             found[0]["members"].as_array().unwrap().iter().map(|m| m["user"]["id"].clone()).collect();
         assert_eq!(ids, ["1", "10", "11"]);
-        let none = asked(20, Which::Named("x".to_owned(), Some(3)));
+        let none = request_chunks(20, MemberFilter::Prefix("x".to_owned(), Some(3)));
         assert_eq!((none.len(), &none[0]["chunk_count"], &none[0]["members"]), (1, &json!(1), &json!([])));
     }
 
     #[test]
-    fn ids_of_nobody_are_said_to_be_not_found() {
-        let found = asked(3, Which::Ids(vec![Id(2), Id(99)]));
+    fn unknown_ids_are_listed_in_not_found() {
+        let found = request_chunks(3, MemberFilter::Ids(vec![Id(2), Id(99)]));
         assert_eq!(found[0]["members"].as_array().unwrap().len(), 1);
         assert_eq!(found[0]["not_found"], json!(["99"]));
     }

@@ -1,48 +1,50 @@
-//! The gateway: sessions that outlive connections, and this process.
+//! The WebSocket gateway (Discord's protocol). Sessions survive both a disconnect and a restart of this
+//! process.
 //!
 //! ```text
-//! news of the owner ─ sequencer ─ entries ─┬─ journal (on disk before anything is sent)
-//!                        │ applied to      └─ ring ─ fold of each session ─ link ─ socket
-//!                        ▼                              ▲
-//!                     replica (guilds)              conn: what the client says
+//! owner's event feed ─ sequencer ─ entries ─┬─ journal (written before anything is sent)
+//!                         │ applied to      └─ ring ─ session cursor ─ connection ─ socket
+//!                         ▼                             ▲
+//!                      replica (guilds)              handler: client payloads
 //! ```
 //!
 //! ## Where to start reading
 //!
-//! [`entry`] and [`fold`]: what is dispatched, and who hears it. [`hub`] puts entries in order; `sequencer` makes them
-//! of news, `flush` sends them, `conn` is one connection, `identify`, `resume` and `adopt` are the three ways to a session.
+//! [`entry`] defines the log of dispatches and [`cursor`] decides which of them a session receives. [`hub`]
+//! appends to the log, `sequencer` turns the event feed into entries, `flush` sends them and `handler` serves
+//! one connection. A client gets a session through `identify`, `resume` or `adopt`.
 
 pub mod acks;
 mod adopt;
 mod audience;
 mod compress;
-mod conn;
+mod connection;
+pub mod cursor;
 pub mod entry;
+#[cfg(test)]
+mod fixture;
 mod flush;
-pub mod fold;
 pub mod frame;
+mod handler;
+mod housekeeping;
 pub mod hub;
 mod identify;
-mod inbox;
 pub mod journal;
-mod link;
 mod members;
-mod overlong;
+mod oversize;
 mod payload;
 mod presence;
 mod ready;
 mod replica;
 mod resume;
 pub mod ring;
-#[cfg(test)]
-mod scene;
 mod sequencer;
 mod session;
-mod sweep;
+mod shedder;
 #[cfg(test)]
 mod tests;
 pub mod view;
-mod views;
+mod visibility;
 mod wire;
 
 use std::sync::Arc;
@@ -51,16 +53,16 @@ use seawall_net::host::Host;
 use seawall_policy::Rng;
 use seawall_store::Position;
 
-pub use conn::Params;
-pub use hub::{Hub, Parts};
-pub use inbox::Calm;
-pub use replica::{Replica, Shared};
+pub use handler::ConnectParams;
+pub use hub::{Hub, HubParts};
+pub use replica::{Replica, SharedGuild};
+pub use shedder::ShedContext;
 
-/// Starts what keeps the gateway going: the sequencer, reports of presences, and who looks after sessions.
+/// Spawns the gateway's tasks: sequencer, presence reporter, housekeeping and drain.
 pub fn start(hub: &Arc<Hub>, from: &[Position], host: &Host) {
-    let news = hub.owner.subscribe(hub.gateway.clone(), from.to_vec());
-    host.tasks.vital("chat-sequencer", hub.clone().sequence(news));
-    host.tasks.vital("chat-gateway-presences", hub.clone().report(Rng::new(host.seed)));
-    host.tasks.vital("chat-sessions", hub.clone().look_after());
-    host.tasks.vital("chat-drain", hub.clone().drain());
+    let feed = hub.owner.subscribe(hub.gateway.clone(), from.to_vec());
+    host.tasks.critical("chat-sequencer", hub.clone().run_sequencer(feed));
+    host.tasks.critical("chat-gateway-presences", hub.clone().run_presence_reporter(Rng::new(host.seed)));
+    host.tasks.critical("chat-sessions", hub.clone().run_housekeeping());
+    host.tasks.critical("chat-drain", hub.clone().drain());
 }

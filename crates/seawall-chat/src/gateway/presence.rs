@@ -1,4 +1,5 @@
-//! What users show: reported to the owner, which puts together all sessions of a user, and heard back from it.
+//! Reports each session's presence to the owner, and caches the merged per-user presences that the owner
+//! publishes.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -8,111 +9,113 @@ use seawall_policy::{Mono, Rng};
 use serde_json::{Value, json};
 use tokio::sync::Notify;
 
-use super::entry::{To, What};
-use super::hub::{Hub, Order};
+use super::entry::{EntryBody, Recipients};
+use super::hub::{Hub, HubState};
 use super::session::Session;
-use crate::command::{Ask, Command};
-use crate::event::{Kind, Presence};
+use crate::command::{Command, CommandRequest};
+use crate::event::{EventKind, Presence};
 use crate::id::Id;
 use crate::model::Member;
-use crate::owner::limits::GATEWAY_GONE;
+use crate::owner::limits::GATEWAY_TIMEOUT;
 use crate::state::GuildState;
 
-/// How long one report may take. One that fails is made again.
-const REPORT_PATIENCE: Duration = Duration::from_secs(5);
-/// Pause after a report that failed.
-const AGAIN: Duration = Duration::from_secs(1);
-/// How long a new owner has to tell what users show, before those it does not tell count as gone. It hears of them from
-/// every gateway, and those that have died do not come back: longer than [`GATEWAY_GONE`], with time for the reports.
-const RETOLD: Duration = GATEWAY_GONE.saturating_mul(3);
+/// Timeout of one report. A failed report is retried.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(5);
+/// Delay after a failed report.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+/// How long a new owner has to republish a presence before the user counts as offline. The owner relearns
+/// presences from the gateways, and dead gateways never report, so this is [`GATEWAY_TIMEOUT`] plus time for
+/// the reports.
+const CONFIRM_TIMEOUT: Duration = GATEWAY_TIMEOUT.saturating_mul(3);
 
-/// What is known of users' presences.
+/// This gateway's presence state.
 #[derive(Default)]
 pub(super) struct Presences {
-    /// Who is not offline.
-    shown: Mutex<HashMap<Id, Presence>>,
-    /// Who an earlier owner has told of and the present one not yet, and how long that may last.
-    untold: Mutex<Option<(Mono, HashSet<Id>)>>,
-    /// Sessions whose own presence is to be reported. Each is in here once at most.
-    due: Mutex<Vec<Arc<Session>>>,
+    /// The users that are not offline.
+    online: Mutex<HashMap<Id, Presence>>,
+    /// A deadline, and the users published by a previous owner but not yet by the current one.
+    unconfirmed: Mutex<Option<(Mono, HashSet<Id>)>>,
+    /// Sessions whose presence must be reported. Each appears at most once.
+    pending: Mutex<Vec<Arc<Session>>>,
     wake: Notify,
 }
 
 impl Presences {
-    fn shown(&self) -> MutexGuard<'_, HashMap<Id, Presence>> {
-        self.shown.lock().unwrap_or_else(PoisonError::into_inner)
+    fn online(&self) -> MutexGuard<'_, HashMap<Id, Presence>> {
+        self.online.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn untold(&self) -> MutexGuard<'_, Option<(Mono, HashSet<Id>)>> {
-        self.untold.lock().unwrap_or_else(PoisonError::into_inner)
+    fn unconfirmed(&self) -> MutexGuard<'_, Option<(Mono, HashSet<Id>)>> {
+        self.unconfirmed.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Another owner speaks: what is known of users holds until it says otherwise, or nothing for too long.
-    pub(super) fn doubt(&self, now: Mono) {
-        let all: HashSet<Id> = self.shown().keys().copied().collect();
-        *self.untold() = (!all.is_empty()).then_some((now + RETOLD, all));
+    /// Handles an owner change: cached presences stay valid until the new owner replaces them or the deadline
+    /// passes.
+    pub(super) fn mark_unconfirmed(&self, now: Mono) {
+        let all: HashSet<Id> = self.online().keys().copied().collect();
+        *self.unconfirmed() = (!all.is_empty()).then_some((now + CONFIRM_TIMEOUT, all));
     }
 
-    /// Forgets those the owner says nothing of; who they are.
-    fn lose(&self, now: Mono) -> Vec<Id> {
-        let mut untold = self.untold();
-        let lost = untold.take_if(|(until, _)| now >= *until);
-        let lost: Vec<Id> = lost.into_iter().flat_map(|(_, users)| users).collect();
-        let mut shown = self.shown();
-        lost.iter().for_each(|user| _ = shown.remove(user));
-        lost
+    /// After the deadline, removes and returns the users that the owner has not confirmed.
+    fn expire_unconfirmed(&self, now: Mono) -> Vec<Id> {
+        let mut unconfirmed = self.unconfirmed();
+        let expired = unconfirmed.take_if(|(deadline, _)| now >= *deadline);
+        let expired: Vec<Id> = expired.into_iter().flat_map(|(_, users)| users).collect();
+        let mut online = self.online();
+        expired.iter().for_each(|user| _ = online.remove(user));
+        expired
     }
 
-    /// A session shows something else, or has ended.
-    pub(super) fn due(&self, session: &Arc<Session>) {
+    /// Queues a report for a session that has changed its presence or ended.
+    pub(super) fn queue_report(&self, session: &Arc<Session>) {
         let mut state = session.lock();
-        if std::mem::replace(&mut state.is_report_due, true) {
+        if std::mem::replace(&mut state.is_report_queued, true) {
             return;
         }
         drop(state);
-        self.due.lock().unwrap_or_else(PoisonError::into_inner).push(session.clone());
+        self.pending.lock().unwrap_or_else(PoisonError::into_inner).push(session.clone());
         self.wake.notify_one();
     }
 
-    /// A new owner knows nothing of anybody.
+    /// Queues a report for every session, because a new owner starts without presences.
     pub(super) fn report_all<'a>(&self, sessions: impl Iterator<Item = &'a Arc<Session>>) {
-        sessions.for_each(|session| self.due(session));
+        sessions.for_each(|session| self.queue_report(session));
     }
 
-    /// The owner says what a user shows.
-    pub(super) fn told(&self, presence: &Presence) {
-        // Held to the end: it is told, or it is lost before.
-        let mut untold = self.untold();
-        if let Some((_, users)) = &mut *untold {
+    /// Stores a presence that the owner published.
+    pub(super) fn update(&self, presence: &Presence) {
+        // Hold this lock throughout, so that the update cannot race with expiry.
+        let mut unconfirmed = self.unconfirmed();
+        if let Some((_, users)) = &mut *unconfirmed {
             users.remove(&presence.user);
         }
-        let mut shown = self.shown();
+        let mut online = self.online();
         if presence.status == "offline" {
-            shown.remove(&presence.user);
+            online.remove(&presence.user);
         } else {
-            shown.insert(presence.user, presence.clone());
+            online.insert(presence.user, presence.clone());
         }
     }
 
-    /// What a user shows now.
-    pub(super) fn now(&self, user: Id) -> Presence {
+    /// A user's current presence.
+    pub(super) fn get(&self, user: Id) -> Presence {
         let offline = || Presence { user, status: "offline".to_owned(), activities: Vec::new() };
-        self.shown().get(&user).cloned().unwrap_or_else(offline)
+        self.online().get(&user).cloned().unwrap_or_else(offline)
     }
 
-    /// Presences as clients see them, of those who are not offline.
-    pub(super) fn of(&self, users: impl Iterator<Item = Id>) -> Vec<Value> {
-        let shown = self.shown();
-        users.filter_map(|user| shown.get(&user)).map(payload).collect()
+    /// The presence payloads of those `users` that are not offline.
+    pub(super) fn payloads(&self, users: impl Iterator<Item = Id>) -> Vec<Value> {
+        let online = self.online();
+        users.filter_map(|user| online.get(&user)).map(payload).collect()
     }
 
-    /// The members who are not offline.
+    /// The members that are not offline.
     pub(super) fn online_among<'m>(&self, members: &'m HashMap<Id, Member>) -> Vec<&'m Member> {
-        self.shown().keys().filter_map(|user| members.get(user)).collect()
+        self.online().keys().filter_map(|user| members.get(user)).collect()
     }
 }
 
-/// What others see of a presence.
+/// A presence in Discord's format.
 fn payload(presence: &Presence) -> Value {
     let Presence { user, status, activities } = presence;
     let client = if status == "offline" { json!({}) } else { json!({ "desktop": status }) };
@@ -120,13 +123,13 @@ fn payload(presence: &Presence) -> Value {
 }
 
 /// A PRESENCE_UPDATE for one guild.
-fn told_in(guild: Id, presence: &Presence) -> What {
+fn presence_update(guild: Id, presence: &Presence) -> EntryBody {
     let mut d = payload(presence);
     d["guild_id"] = json!(guild);
-    What::Dispatch {
+    EntryBody::Dispatch {
         origin: None,
-        to: To::Guild(guild),
-        t: Kind::PresenceUpdate,
+        to: Recipients::Guild(guild),
+        t: EventKind::PresenceUpdate,
         author: Some(presence.user),
         mentions: Box::default(),
         d: d.to_string().into(),
@@ -136,55 +139,61 @@ fn told_in(guild: Id, presence: &Presence) -> What {
 impl Hub {
     /// The number of a guild's members that are not offline.
     pub(crate) fn online_count(&self, guild: &GuildState) -> usize {
-        let shown = self.presences.shown();
-        guild.members.keys().filter(|user| shown.contains_key(user)).count()
+        let online = self.presences.online();
+        guild.members.keys().filter(|user| online.contains_key(user)).count()
     }
 
-    /// One PRESENCE_UPDATE for each guild of this process that the user is in.
-    pub(super) fn expand(&self, order: &Order, presence: &Presence, whats: &mut Vec<What>) {
-        for guild in order.seen.keys() {
-            let Some(state) = self.replica.here(*guild) else { continue };
+    /// Adds a PRESENCE_UPDATE for each of the user's guilds that has subscribers here.
+    pub(super) fn fan_out_presence(
+        &self,
+        hub_state: &HubState,
+        presence: &Presence,
+        bodies: &mut Vec<EntryBody>,
+    ) {
+        for guild in hub_state.hidden.keys() {
+            let Some(state) = self.replica.cached(*guild) else { continue };
             let is_member =
                 state.read().unwrap_or_else(PoisonError::into_inner).members.contains_key(&presence.user);
             if is_member {
-                whats.push(told_in(*guild, presence));
+                bodies.push(presence_update(*guild, presence));
             }
         }
     }
 
-    /// Has it told that those are gone of whom the owner says nothing: their gateway has died, and the owner that knew
-    /// of it with it.
-    pub(super) fn tell_lost(&self, now: Mono) {
-        let lost = self.presences.lose(now);
-        if !lost.is_empty() {
-            self.inbox.owe(lost, now);
+    /// Publishes unconfirmed users as offline. This happens when their gateway died together with the
+    /// previous owner.
+    pub(super) fn expire_presences(&self, now: Mono) {
+        let expired = self.presences.expire_unconfirmed(now);
+        if !expired.is_empty() {
+            self.shedder.mark_stale(expired, now);
             self.wake.notify_one();
         }
     }
 
-    /// Somebody has joined a guild: its members have not heard yet how they are.
-    pub(super) fn introduce(&self, guild: Id, user: Id, whats: &mut Vec<What>) {
-        let presence = self.presences.shown().get(&user).cloned();
+    /// Announces a new member's presence to the guild.
+    pub(super) fn announce_presence(&self, guild: Id, user: Id, bodies: &mut Vec<EntryBody>) {
+        let presence = self.presences.online().get(&user).cloned();
         if let Some(presence) = presence
-            && self.inbox.presence(user, self.clock.now())
+            && self.shedder.admit_presence(user, self.clock.now())
         {
-            whats.push(told_in(guild, &presence));
+            bodies.push(presence_update(guild, &presence));
         }
     }
 
     /// Reports presences until the system stops.
-    pub(super) async fn report(self: Arc<Self>, mut keys: Rng) {
+    pub(super) async fn run_presence_reporter(self: Arc<Self>, mut rng: Rng) {
         loop {
-            let due = std::mem::take(&mut *self.presences.due.lock().unwrap_or_else(PoisonError::into_inner));
-            for session in &due {
-                if self.report_one(session, &mut keys).await.is_err() {
-                    self.presences.due(session);
-                    if !self.tasks.sleep(AGAIN).await {
+            let pending =
+                std::mem::take(&mut *self.presences.pending.lock().unwrap_or_else(PoisonError::into_inner));
+            for session in &pending {
+                if self.report_one(session, &mut rng).await.is_err() {
+                    self.presences.queue_report(session);
+                    if !self.tasks.sleep(RETRY_DELAY).await {
                         return;
                     }
                 }
             }
-            if due.is_empty() {
+            if pending.is_empty() {
                 tokio::select! {
                     () = self.presences.wake.notified() => {}
                     _ = self.tasks.stopping() => return,
@@ -193,14 +202,14 @@ impl Hub {
         }
     }
 
-    async fn report_one(&self, session: &Session, keys: &mut Rng) -> Result<(), crate::refusal::Refusal> {
+    async fn report_one(&self, session: &Session, rng: &mut Rng) -> Result<(), crate::error::ApiError> {
         let (status, activities) = {
             let mut state = session.lock();
-            state.is_report_due = false;
-            if state.is_over {
+            state.is_report_queued = false;
+            if state.is_ended {
                 ("offline", Vec::new())
             } else {
-                (state.shown.status, state.shown.activities.clone())
+                (state.presence.status, state.presence.activities.clone())
             }
         };
         let command = Command::Presence {
@@ -210,11 +219,11 @@ impl Hub {
             activities,
         };
         let mut key = [0; 16];
-        key[..8].copy_from_slice(&keys.next_u64().to_le_bytes());
-        key[8..].copy_from_slice(&keys.next_u64().to_le_bytes());
-        let patience_ms = REPORT_PATIENCE.as_millis() as u64;
-        let ask = Ask { actor: Some(session.user), command, key, patience_ms };
-        self.owner.submit(ask).await.map(|_| ())
+        key[..8].copy_from_slice(&rng.next_u64().to_le_bytes());
+        key[8..].copy_from_slice(&rng.next_u64().to_le_bytes());
+        let timeout_ms = REPORT_TIMEOUT.as_millis() as u64;
+        let request = CommandRequest { requester: Some(session.user), command, key, timeout_ms };
+        self.owner.submit(request).await.map(|_| ())
     }
 }
 
@@ -222,37 +231,42 @@ impl Hub {
 mod tests {
     use super::*;
 
-    fn shows(user: u64, status: &str) -> Presence {
+    fn presence(user: u64, status: &str) -> Presence {
         Presence { user: Id(user), status: status.to_owned(), activities: Vec::new() }
     }
 
     #[test]
-    fn whoever_a_new_owner_says_nothing_of_is_gone_after_a_while() {
-        let (presences, begun) = (Presences::default(), Mono(0));
+    fn users_unconfirmed_by_a_new_owner_go_offline() {
+        let (presences, start) = (Presences::default(), Mono(0));
         for user in 1..=4 {
-            presences.told(&shows(user, "online"));
+            presences.update(&presence(user, "online"));
         }
-        presences.doubt(begun);
-        presences.told(&shows(1, "idle"));
-        presences.told(&shows(2, "offline"));
-        presences.told(&shows(5, "online"));
-        assert!(presences.lose(begun + (RETOLD - Duration::from_millis(1))).is_empty());
-        let statuses = || [1, 2, 3, 4, 5].map(|user| presences.now(Id(user)).status);
+        presences.mark_unconfirmed(start);
+        presences.update(&presence(1, "idle"));
+        presences.update(&presence(2, "offline"));
+        presences.update(&presence(5, "online"));
+        assert!(
+            presences.expire_unconfirmed(start + (CONFIRM_TIMEOUT - Duration::from_millis(1))).is_empty()
+        );
+        let statuses = || [1, 2, 3, 4, 5].map(|user| presences.get(Id(user)).status);
         assert_eq!(statuses(), ["idle", "offline", "online", "online", "online"]);
-        let mut lost = presences.lose(begun + RETOLD);
-        lost.sort_unstable();
-        assert_eq!(lost, [Id(3), Id(4)]);
+        let mut expired = presences.expire_unconfirmed(start + CONFIRM_TIMEOUT);
+        expired.sort_unstable();
+        assert_eq!(expired, [Id(3), Id(4)]);
         assert_eq!(statuses(), ["idle", "offline", "offline", "offline", "online"]);
-        assert!(presences.lose(begun + RETOLD * 9).is_empty(), "once");
+        assert!(
+            presences.expire_unconfirmed(start + CONFIRM_TIMEOUT * 9).is_empty(),
+            "users expire only once"
+        );
     }
 
     #[test]
-    fn a_second_new_owner_has_as_much_time_as_the_first() {
-        let (presences, begun) = (Presences::default(), Mono(0));
-        presences.told(&shows(1, "online"));
-        presences.doubt(begun);
-        presences.doubt(begun + RETOLD / 2);
-        assert!(presences.lose(begun + RETOLD).is_empty());
-        assert_eq!(presences.lose(begun + RETOLD + RETOLD / 2), [Id(1)]);
+    fn second_owner_change_restarts_the_deadline() {
+        let (presences, start) = (Presences::default(), Mono(0));
+        presences.update(&presence(1, "online"));
+        presences.mark_unconfirmed(start);
+        presences.mark_unconfirmed(start + CONFIRM_TIMEOUT / 2);
+        assert!(presences.expire_unconfirmed(start + CONFIRM_TIMEOUT).is_empty());
+        assert_eq!(presences.expire_unconfirmed(start + CONFIRM_TIMEOUT + CONFIRM_TIMEOUT / 2), [Id(1)]);
     }
 }

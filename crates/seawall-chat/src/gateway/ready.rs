@@ -1,29 +1,29 @@
-//! READY and GUILD_CREATE: all a client needs to begin with.
+//! Builds the READY and GUILD_CREATE payloads, a client's initial state.
 
 use std::sync::PoisonError;
 
 use serde_json::{Value, json};
 
-use super::fold::Part;
+use super::cursor::ClientShard;
 use super::hub::Hub;
-use super::replica::Shared;
+use super::replica::SharedGuild;
 use super::session::Session;
 use crate::event::intents;
 use crate::id::Id;
 use crate::model::{Channel, Member, User};
-use crate::state::self_json;
+use crate::state::current_user_json;
 
-/// From so many members on, nobody is told who they are unasked (Discord's limit).
-const MEMBERS_TOLD_MAX: usize = 75_000;
+/// Above this member count, GUILD_CREATE lists only the session's own member (Discord's limit).
+const INLINE_MEMBERS_MAX: usize = 75_000;
 
-/// The version that is told, whatever was asked for: the payloads are the same.
+/// The version reported in READY, regardless of the one requested: the payloads are identical.
 const VERSION: u32 = 10;
 
 /// READY's payload.
 pub(super) fn ready(
     user: &User,
     session: &Session,
-    part: Part,
+    client_shard: ClientShard,
     guilds: &[Id],
     directs: &[Channel],
     url: &str,
@@ -31,12 +31,12 @@ pub(super) fn ready(
     let guilds: Vec<_> = guilds.iter().map(|id| json!({ "id": id, "unavailable": true })).collect();
     json!({
         "v": VERSION,
-        "user": self_json(user),
+        "user": current_user_json(user),
         "guilds": guilds,
         "session_id": session.id,
         "session_type": "normal",
         "resume_gateway_url": url,
-        "shard": part.shard(),
+        "shard": client_shard.to_array(),
         "application": { "id": user.id, "flags": 0 },
         "private_channels": directs,
         "relationships": [],
@@ -47,19 +47,24 @@ pub(super) fn ready(
     })
 }
 
-/// A dispatch of the first ones, which are in no journal.
-pub(super) fn dispatch(t: &str, s: u64, d: &str) -> String {
-    format!(r#"{{"op":0,"t":"{t}","d":{d},"s":{s}}}"#)
+/// Formats one of a session's initial dispatches, which are not journaled.
+pub(super) fn dispatch(t: &str, seq: u64, d: &str) -> String {
+    format!(r#"{{"op":0,"t":"{t}","d":{d},"s":{seq}}}"#)
 }
 
-/// GUILD_CREATE's payload for one session; none where its user is no member.
-pub(super) fn guild_create(hub: &Hub, state: &Shared, session: &Session, wants: u64) -> Option<String> {
+/// GUILD_CREATE's payload for one session, or `None` if its user is not a member.
+pub(super) fn guild_create(
+    hub: &Hub,
+    state: &SharedGuild,
+    session: &Session,
+    session_intents: u64,
+) -> Option<String> {
     let state = state.read().unwrap_or_else(PoisonError::into_inner);
     let own = state.members.get(&session.user)?;
     let count = state.members.len();
     let is_large = count > session.large_threshold;
-    let shows_presences = wants & intents::GUILD_PRESENCES != 0;
-    let members: Vec<&Member> = if !shows_presences || count > MEMBERS_TOLD_MAX {
+    let with_presences = session_intents & intents::GUILD_PRESENCES != 0;
+    let members: Vec<&Member> = if !with_presences || count > INLINE_MEMBERS_MAX {
         vec![own]
     } else if is_large {
         let others = hub.presences.online_among(&state.members);
@@ -68,7 +73,7 @@ pub(super) fn guild_create(hub: &Hub, state: &Shared, session: &Session, wants: 
         state.members.values().collect()
     };
     let presences =
-        if shows_presences { hub.presences.of(members.iter().map(|m| m.user.id)) } else { vec![] };
+        if with_presences { hub.presences.payloads(members.iter().map(|m| m.user.id)) } else { vec![] };
     Some(state.guild_create(session.user, &members, &presences, is_large).to_string())
 }
 
@@ -77,7 +82,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_dispatch_is_one_object() {
+    fn dispatch_is_one_json_object() {
         let text = dispatch("READY", 1, r#"{"v":10}"#);
         let value: Value = serde_json::from_str(&text).unwrap();
         assert_eq!(value, json!({"op": 0, "t": "READY", "s": 1, "d": {"v": 10}}));

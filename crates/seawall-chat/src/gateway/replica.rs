@@ -1,8 +1,8 @@
-//! Guilds as this process knows them: loaded when somebody asks, followed event by event from then on.
+//! The in-process cache of guild state: loaded on demand, then updated by each event.
 //!
-//! Loading takes a while, and events arrive meanwhile. They are kept aside, and those that the loaded state does not
-//! contain yet are applied to it before anybody sees it. So a guild here is never older than what the sequencer has
-//! passed on, and two who ask at once wait for one load.
+//! Events that arrive during a load are buffered, and those newer than the loaded state are applied before it
+//! becomes visible. A cached guild is therefore never older than what the sequencer has dispatched.
+//! Concurrent readers share one load.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -15,157 +15,160 @@ use tokio::sync::watch;
 use crate::event::Event;
 use crate::id::Id;
 use crate::state::GuildState;
-use crate::storage::{Storage, Trouble};
+use crate::storage::{Storage, StorageError};
 
-/// How long a reader waits for the events of its own writes. They arrive within milliseconds.
-const BEHIND_MAX: Duration = Duration::from_secs(2);
-/// Events kept aside while a guild is loaded; a load that takes longer is begun anew.
-const ASIDE_MAX: usize = 10_000;
+/// How long a reader waits for the events of its own writes. They normally arrive within milliseconds.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
+/// Maximum events buffered during a load. On overflow the load restarts.
+const BUFFERED_EVENTS_MAX: usize = 10_000;
 
-/// A guild's state, shared with whoever reads it.
-pub type Shared = Arc<RwLock<GuildState>>;
+/// A guild's state, shared with its readers.
+pub type SharedGuild = Arc<RwLock<GuildState>>;
 
-/// The guilds this process knows.
+/// The guilds cached in this process.
 pub struct Replica {
     storage: Arc<Storage>,
-    guilds: Mutex<HashMap<Id, Known>>,
-    /// Per shard, the newest write that this process was told of.
-    noted: Box<[AtomicU64]>,
-    /// Per shard, how far events were followed.
-    reached: watch::Sender<Box<[Position]>>,
-    /// Counts looks, so that it is known which guild was not looked at for the longest time.
-    looks: AtomicU64,
+    guilds: Mutex<HashMap<Id, CacheEntry>>,
+    /// Per shard, the newest write acknowledged to this process.
+    last_write: Box<[AtomicU64]>,
+    /// Per shard, the position up to which events have been applied.
+    applied: watch::Sender<Box<[Position]>>,
+    /// A logical clock for LRU eviction.
+    lru_clock: AtomicU64,
 }
 
-enum Known {
-    /// Being loaded, with the events that came meanwhile; none of them when there were too many.
-    Loading { aside: Option<Vec<(Position, Event)>>, done: watch::Receiver<()> },
-    /// Here.
-    Here(Here),
+enum CacheEntry {
+    /// Being loaded. Holds the events that have arrived since, or `None` after an overflow.
+    Loading {
+        buffered: Option<Vec<(Position, Event)>>,
+        done: watch::Receiver<()>,
+    },
+    Ready(CachedGuild),
 }
 
-struct Here {
-    state: Shared,
-    /// Events up to here were in it when it was loaded.
-    contains: Position,
-    looked_at: u64,
+struct CachedGuild {
+    state: SharedGuild,
+    /// The loaded state already contained the events up to this position.
+    loaded_at: Position,
+    last_used: u64,
 }
 
-/// What is read before an event is applied.
-fn read_lock(state: &Shared) -> std::sync::RwLockReadGuard<'_, GuildState> {
+fn read_lock(state: &SharedGuild) -> std::sync::RwLockReadGuard<'_, GuildState> {
     state.read().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Replica {
-    /// Knows nothing yet; `reached` is where following begins.
+    /// Creates an empty cache that follows events from `positions`.
     #[must_use]
-    pub fn new(storage: Arc<Storage>, reached: &[Position]) -> Replica {
+    pub fn new(storage: Arc<Storage>, positions: &[Position]) -> Replica {
         Replica {
             storage,
             guilds: Mutex::default(),
-            noted: reached.iter().map(|p| AtomicU64::new(p.0)).collect(),
-            reached: watch::Sender::new(reached.into()),
-            looks: AtomicU64::new(0),
+            last_write: positions.iter().map(|p| AtomicU64::new(p.0)).collect(),
+            applied: watch::Sender::new(positions.into()),
+            lru_clock: AtomicU64::new(0),
         }
     }
 
-    /// The guild's state, loaded if absent, containing at least every write this process was told of (see
-    /// [`Replica::note`]). None: there is no such guild.
+    /// Returns a guild's state, loading it if needed, or `None` if it does not exist. The state includes
+    /// every write passed to [`Replica::observe_write`].
     ///
     /// # Errors
-    /// It cannot be loaded, or events do not arrive.
-    pub async fn guild(&self, id: Id) -> Result<Option<Shared>, Trouble> {
+    /// The load fails, or events do not arrive in time.
+    pub async fn guild(&self, id: Id) -> Result<Option<SharedGuild>, StorageError> {
         let shard = self.storage.shard_of_guild(id);
-        let Some((state, contains)) = self.load(id).await? else { return Ok(None) };
-        let wanted = Position(self.noted(shard).map_or(0, |noted| noted.load(Ordering::Acquire)));
-        if contains >= wanted {
+        let Some((state, loaded_at)) = self.load(id).await? else { return Ok(None) };
+        let target =
+            Position(self.last_write(shard).map_or(0, |last_write| last_write.load(Ordering::Acquire)));
+        if loaded_at >= target {
             return Ok(Some(state));
         }
-        if !self.followed(shard, wanted).await {
-            return Err(Trouble::Busy);
+        if !self.wait_applied(shard, target).await {
+            return Err(StorageError::Busy);
         }
-        // What was waited for may have been the guild's end.
-        self.loaded(id).await
+        // The awaited events may have deleted the guild.
+        self.get_or_load(id).await
     }
 
-    /// Waits until events of a shard were followed up to `wanted`; false when they do not arrive.
-    pub(super) async fn followed(&self, shard: u32, wanted: Position) -> bool {
-        let mut reached = self.reached.subscribe();
-        let there = reached.wait_for(|reached| at(reached, shard) >= wanted);
-        tokio::time::timeout(BEHIND_MAX, there).await.is_ok()
+    /// Waits until a shard's events are applied up to `target`. Returns false on timeout.
+    pub(super) async fn wait_applied(&self, shard: u32, target: Position) -> bool {
+        let mut applied = self.applied.subscribe();
+        let caught_up = applied.wait_for(|positions| position_of(positions, shard) >= target);
+        tokio::time::timeout(CATCH_UP_TIMEOUT, caught_up).await.is_ok()
     }
 
-    /// The guild's state, loaded if absent.
-    pub(super) async fn loaded(&self, id: Id) -> Result<Option<Shared>, Trouble> {
+    /// Returns a guild's state, loading it if needed.
+    pub(super) async fn get_or_load(&self, id: Id) -> Result<Option<SharedGuild>, StorageError> {
         Ok(self.load(id).await?.map(|(state, _)| state))
     }
 
-    /// A write was answered to this process: whoever reads from now on reads at least that.
-    pub fn note(&self, at: Option<(u32, Position)>) {
+    /// Records an acknowledged write, so that later reads include it (read-your-writes).
+    pub fn observe_write(&self, at: Option<(u32, Position)>) {
         if let Some((shard, at)) = at
-            && let Some(noted) = self.noted(shard)
+            && let Some(last_write) = self.last_write(shard)
         {
-            noted.fetch_max(at.0, Ordering::AcqRel);
+            last_write.fetch_max(at.0, Ordering::AcqRel);
         }
     }
 
-    /// The guild's state, if it is here.
+    /// Returns a guild's state if it is cached.
     #[must_use]
-    pub fn here(&self, id: Id) -> Option<Shared> {
+    pub fn cached(&self, id: Id) -> Option<SharedGuild> {
         match self.lock().get(&id) {
-            Some(Known::Here(here)) => Some(here.state.clone()),
+            Some(CacheEntry::Ready(cached)) => Some(cached.state.clone()),
             _ => None,
         }
     }
 
-    /// Follows one event of a guild, which is applied where it is news. The state after it, if the guild is here.
-    pub(super) fn apply(&self, id: Id, at: Position, event: &Event) -> Option<Shared> {
+    /// Applies an event unless the state already contains it. Returns the resulting state if the guild is
+    /// cached.
+    pub(super) fn apply(&self, id: Id, at: Position, event: &Event) -> Option<SharedGuild> {
         let mut guilds = self.lock();
         match guilds.get_mut(&id)? {
-            Known::Loading { aside, .. } => {
-                match aside {
-                    Some(events) if events.len() < ASIDE_MAX => events.push((at, event.clone())),
+            CacheEntry::Loading { buffered, .. } => {
+                match buffered {
+                    Some(events) if events.len() < BUFFERED_EVENTS_MAX => events.push((at, event.clone())),
                     too_many => *too_many = None,
                 }
                 None
             }
-            Known::Here(here) => {
-                let state = here.state.clone();
-                let is_news = at > here.contains;
+            CacheEntry::Ready(cached) => {
+                let state = cached.state.clone();
+                let is_new = at > cached.loaded_at;
                 drop(guilds);
-                if is_news {
-                    follow(&mut state.write().unwrap_or_else(PoisonError::into_inner), event);
+                if is_new {
+                    apply_event(&mut state.write().unwrap_or_else(PoisonError::into_inner), event);
                 }
                 Some(state)
             }
         }
     }
 
-    /// Everything up to here was followed.
-    pub(super) fn reached(&self, positions: &[Position]) {
-        self.reached.send_replace(positions.into());
+    /// Records that all events up to `positions` have been applied.
+    pub(super) fn set_applied(&self, positions: &[Position]) {
+        self.applied.send_replace(positions.into());
     }
 
-    /// Forgets a guild that is no more.
-    pub(super) fn forget(&self, id: Id) {
+    /// Removes a deleted guild.
+    pub(super) fn remove(&self, id: Id) {
         self.lock().remove(&id);
     }
 
-    /// Forgets all guilds.
-    pub(super) fn forget_all(&self) {
+    /// Removes all guilds.
+    pub(super) fn clear(&self) {
         self.lock().clear();
     }
 
-    /// Forgets guilds that nobody `needs` or holds, those first that nobody has looked at for the longest time, until
-    /// `max` of them are left. How many guilds are here then.
-    pub(super) fn trim(&self, max: usize, needs: impl Fn(Id) -> bool) -> usize {
+    /// Evicts the least recently used idle guilds until `max` idle ones remain. A guild is idle if it is
+    /// neither needed nor referenced. Returns the number of cached guilds.
+    pub(super) fn evict_idle(&self, max: usize, is_needed: impl Fn(Id) -> bool) -> usize {
         let mut guilds = self.lock();
         let mut idle: Vec<_> = guilds
             .iter()
-            .filter_map(|(id, known)| match known {
-                // New holders find it through the lock that is held here.
-                Known::Here(here) if !needs(*id) && Arc::strong_count(&here.state) == 1 => {
-                    Some((here.looked_at, *id))
+            .filter_map(|(id, entry)| match entry {
+                // New references are only taken under the lock held here, so the count cannot rise.
+                CacheEntry::Ready(cached) if !is_needed(*id) && Arc::strong_count(&cached.state) == 1 => {
+                    Some((cached.last_used, *id))
                 }
                 _ => None,
             })
@@ -179,106 +182,106 @@ impl Replica {
         guilds.len()
     }
 
-    fn noted(&self, shard: u32) -> Option<&AtomicU64> {
-        self.noted.get(shard as usize)
+    fn last_write(&self, shard: u32) -> Option<&AtomicU64> {
+        self.last_write.get(shard as usize)
     }
 
-    fn lock(&self) -> MutexGuard<'_, HashMap<Id, Known>> {
+    fn lock(&self) -> MutexGuard<'_, HashMap<Id, CacheEntry>> {
         self.guilds.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    async fn load(&self, id: Id) -> Result<Option<(Shared, Position)>, Trouble> {
+    async fn load(&self, id: Id) -> Result<Option<(SharedGuild, Position)>, StorageError> {
         loop {
-            let mut waiting = match self.begin(id) {
-                Begun::Here(state, contains) => return Ok(Some((state, contains))),
-                Begun::Waiting(done) => done,
-                Begun::Mine(load) => match load.run().await? {
-                    Loaded::Is(state, contains) => return Ok(Some((state, contains))),
-                    Loaded::IsNot => return Ok(None),
-                    Loaded::Again => continue,
+            let mut waiting = match self.begin_load(id) {
+                LoadStart::Cached(state, loaded_at) => return Ok(Some((state, loaded_at))),
+                LoadStart::Waiting(done) => done,
+                LoadStart::Started(load) => match load.run().await? {
+                    LoadOutcome::Found(state, loaded_at) => return Ok(Some((state, loaded_at))),
+                    LoadOutcome::NotFound => return Ok(None),
+                    LoadOutcome::Retry => continue,
                 },
             };
-            // An error says that whoever loaded has let go: look again.
+            // The loader signals completion by dropping the sender, so ignore the error and check again.
             drop(waiting.changed().await);
         }
     }
 
-    fn begin(&self, id: Id) -> Begun<'_> {
+    fn begin_load(&self, id: Id) -> LoadStart<'_> {
         let mut guilds = self.lock();
         match guilds.get_mut(&id) {
-            Some(Known::Here(here)) => {
-                here.looked_at = self.looks.fetch_add(1, Ordering::Relaxed);
-                Begun::Here(here.state.clone(), here.contains)
+            Some(CacheEntry::Ready(cached)) => {
+                cached.last_used = self.lru_clock.fetch_add(1, Ordering::Relaxed);
+                LoadStart::Cached(cached.state.clone(), cached.loaded_at)
             }
-            Some(Known::Loading { done, .. }) => Begun::Waiting(done.clone()),
+            Some(CacheEntry::Loading { done, .. }) => LoadStart::Waiting(done.clone()),
             None => {
-                let (tell, done) = watch::channel(());
-                guilds.insert(id, Known::Loading { aside: Some(Vec::new()), done });
-                Begun::Mine(Load { replica: self, id, _tell: tell })
+                let (done_tx, done) = watch::channel(());
+                guilds.insert(id, CacheEntry::Loading { buffered: Some(Vec::new()), done });
+                LoadStart::Started(LoadGuard { replica: self, id, _done_tx: done_tx })
             }
         }
     }
 }
 
-enum Begun<'a> {
-    Here(Shared, Position),
+enum LoadStart<'a> {
+    Cached(SharedGuild, Position),
     Waiting(watch::Receiver<()>),
-    Mine(Load<'a>),
+    Started(LoadGuard<'a>),
 }
 
-enum Loaded {
-    Is(Shared, Position),
-    IsNot,
-    /// Too much happened meanwhile.
-    Again,
+enum LoadOutcome {
+    Found(SharedGuild, Position),
+    NotFound,
+    /// The event buffer overflowed.
+    Retry,
 }
 
-/// One load. Dropped half-way, or failed, it leaves nothing behind, and whoever waits looks again.
-struct Load<'a> {
+/// One load in progress. If it fails or is cancelled, it removes its placeholder and the waiters retry.
+struct LoadGuard<'a> {
     replica: &'a Replica,
     id: Id,
-    _tell: watch::Sender<()>,
+    _done_tx: watch::Sender<()>,
 }
 
-impl Load<'_> {
-    async fn run(self) -> Result<Loaded, Trouble> {
+impl LoadGuard<'_> {
+    async fn run(self) -> Result<LoadOutcome, StorageError> {
         let found = self.replica.storage.guild(self.id).await?;
-        let Some((mut state, contains)) = found else { return Ok(Loaded::IsNot) };
+        let Some((mut state, loaded_at)) = found else { return Ok(LoadOutcome::NotFound) };
         let mut guilds = self.replica.lock();
-        let Some(Known::Loading { aside: Some(events), .. }) = guilds.remove(&self.id) else {
-            return Ok(Loaded::Again);
+        let Some(CacheEntry::Loading { buffered: Some(events), .. }) = guilds.remove(&self.id) else {
+            return Ok(LoadOutcome::Retry);
         };
-        for (_, event) in events.iter().filter(|(at, _)| *at > contains) {
-            follow(&mut state, event);
+        for (_, event) in events.iter().filter(|(at, _)| *at > loaded_at) {
+            apply_event(&mut state, event);
         }
         let state = Arc::new(RwLock::new(state));
-        let looked_at = self.replica.looks.fetch_add(1, Ordering::Relaxed);
-        guilds.insert(self.id, Known::Here(Here { state: state.clone(), contains, looked_at }));
-        Ok(Loaded::Is(state, contains))
+        let last_used = self.replica.lru_clock.fetch_add(1, Ordering::Relaxed);
+        guilds.insert(self.id, CacheEntry::Ready(CachedGuild { state: state.clone(), loaded_at, last_used }));
+        Ok(LoadOutcome::Found(state, loaded_at))
     }
 }
 
-impl Drop for Load<'_> {
+impl Drop for LoadGuard<'_> {
     fn drop(&mut self) {
         let mut guilds = self.replica.lock();
-        if matches!(guilds.get(&self.id), Some(Known::Loading { .. })) {
+        if matches!(guilds.get(&self.id), Some(CacheEntry::Loading { .. })) {
             guilds.remove(&self.id);
         }
     }
 }
 
-fn follow(state: &mut GuildState, event: &Event) {
+fn apply_event(state: &mut GuildState, event: &Event) {
     if let Err(malformed) = state.apply(event) {
-        tracing::error!(error = %seawall_net::host::chain(&malformed), "an event cannot be followed, passing it over");
+        tracing::error!(error = %seawall_net::host::chain(&malformed), "cannot apply event, skipping it");
     }
 }
 
-fn at(positions: &[Position], shard: u32) -> Position {
+fn position_of(positions: &[Position], shard: u32) -> Position {
     positions.get(shard as usize).copied().unwrap_or_default()
 }
 
-/// Who of these is in the guild, and what is hidden from it there.
-pub(super) fn hidden_from(state: &Shared, user: Id) -> Option<Arc<[Id]>> {
+/// Returns the channels hidden from `user`, or `None` if the user is not a member.
+pub(super) fn hidden_from(state: &SharedGuild, user: Id) -> Option<Arc<[Id]>> {
     let state = read_lock(state);
-    state.members.contains_key(&user).then(|| state.hidden_from(user))
+    state.members.contains_key(&user).then(|| state.hidden_channels(user))
 }

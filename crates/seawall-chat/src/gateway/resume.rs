@@ -1,358 +1,382 @@
-//! Going on with a session.
+//! Handles RESUME: replays the dispatches that a client missed.
 //!
-//! What the client has not heard is folded once more from the last place it is known to have reached, and what it
-//! says it has is passed over. Mostly all of that is in the ring, and flushing does it like any other sending. What is
-//! further back comes from the journal; then, as when another process's session is taken over, it is written into
-//! the order once more, for this session alone, so that whoever resumes it next finds everything in one place. It is
-//! sent from where it was read, because it may be more than the ring holds.
+//! The cursor is rewound to the last acknowledged state, and dispatches up to the client's `seq` are skipped.
+//! Usually all entries are still in the ring, and a normal flush sends them. Older entries are read from the
+//! journal. In that case, as in a takeover, the missed dispatches are appended to the log again for this
+//! session alone, so that the next resume finds everything in one journal. They are sent from the replay's
+//! own buffer, because they may not fit in the ring.
 //!
-//! Whatever does not add up is answered with INVALID_SESSION: a client that begins anew has lost nothing, one that
-//! goes on with a hole has.
+//! Any inconsistency results in INVALID_SESSION: a client that identifies again loses nothing, whereas one
+//! that continues after a gap does.
 
 use std::sync::Arc;
 
 use seawall_net::host::chain;
 
 use super::acks::Acks;
-use super::entry::{Entry, Mark, SessionId, What};
-use super::fold::Fold;
+use super::connection::Connection;
+use super::cursor::SessionCursor;
+use super::entry::{Checkpoint, Entry, EntryBody, SessionId};
 use super::frame::{Slot, write_dispatch};
-use super::hub::{Hub, Order, Refused, to_session};
-use super::identify::{Outcome, no_answer};
+use super::hub::{AppendError, Hub, HubState, to_session};
+use super::identify::{HandshakeOutcome, storage_unavailable};
 use super::journal::{self, Reader};
-use super::link::Link;
-use super::payload::{self, Close};
+use super::payload::{self, CloseReason};
 use super::session::Session;
-use crate::event::Kind;
-use crate::metrics::Resume;
+use crate::event::EventKind;
+use crate::metrics::ResumeOutcome;
 use crate::storage::{self, SessionRecord};
 
 /// Most events replayed on one resume. A session that is further behind must identify again.
 const RESUME_EVENTS_MAX: u64 = 5000;
 
-/// Bytes of payloads a replay gathers for one session: 5,000 of the longest messages, and less than the journal takes
-/// at once.
-const HEARD_BYTES_MAX: usize = 48 << 20;
+/// Maximum payload bytes that a replay collects: 5,000 of the longest messages, and less than one journal
+/// record.
+const REPLAY_BYTES_MAX: usize = 48 << 20;
 
-/// Why a session cannot be gone on with, if it cannot.
-pub(super) enum Refusal {
-    /// INVALID_SESSION.
-    Invalid(Resume),
-    /// The connection ends.
-    Close(Close),
+/// Why a session cannot be resumed.
+pub(super) enum ResumeError {
+    /// Send INVALID_SESSION.
+    Invalid(ResumeOutcome),
+    /// Close the connection.
+    Close(CloseReason),
 }
 
-impl From<Close> for Refusal {
-    fn from(close: Close) -> Refusal {
-        Refusal::Close(close)
+impl From<CloseReason> for ResumeError {
+    fn from(close: CloseReason) -> ResumeError {
+        ResumeError::Close(close)
     }
 }
 
-/// A session being folded over what its client has missed.
+/// Runs a cursor over past entries and collects the dispatches that the client missed.
 pub(super) struct Replay {
-    pub(super) fold: Fold,
-    /// The last number the client has.
+    pub(super) cursor: SessionCursor,
+    /// The last sequence number that the client received.
     seq: u64,
-    /// What it has not heard, for this session alone.
-    heard: Vec<What>,
-    heard_bytes: usize,
+    /// The missed dispatches, readdressed to this session.
+    missed: Vec<EntryBody>,
+    missed_bytes: usize,
 }
 
 impl Replay {
-    pub(super) fn new(fold: Fold, seq: u64) -> Replay {
-        Replay { fold, seq, heard: Vec::new(), heard_bytes: 0 }
+    pub(super) fn new(cursor: SessionCursor, seq: u64) -> Replay {
+        Replay { cursor, seq, missed: Vec::new(), missed_bytes: 0 }
     }
 
-    /// Goes over one entry.
-    pub(super) fn step(&mut self, slot: &Slot) -> Result<(), Refusal> {
-        let Some(heard) = self.fold.step(slot.entry()) else { return Ok(()) };
-        if heard.s <= self.seq {
+    /// Processes one entry.
+    pub(super) fn step(&mut self, slot: &Slot) -> Result<(), ResumeError> {
+        let Some(delivery) = self.cursor.step(slot.entry()) else { return Ok(()) };
+        if delivery.seq <= self.seq {
             return Ok(());
         }
-        if let (What::Dispatch { t, .. }, Some(d)) = (&slot.entry().what, slot.payload(heard.content)) {
-            self.heard_bytes += d.len();
-            self.heard.push(to_session(self.fold.session, *t, d));
+        if let (EntryBody::Dispatch { t, .. }, Some(d)) =
+            (&slot.entry().body, slot.payload(delivery.with_content))
+        {
+            self.missed_bytes += d.len();
+            self.missed.push(to_session(self.cursor.session, *t, d));
         }
-        if self.heard.len() as u64 > RESUME_EVENTS_MAX || self.heard_bytes > HEARD_BYTES_MAX {
-            Err(Refusal::Invalid(Resume::TooFar))
+        if self.missed.len() as u64 > RESUME_EVENTS_MAX || self.missed_bytes > REPLAY_BYTES_MAX {
+            Err(ResumeError::Invalid(ResumeOutcome::TooFarBehind))
         } else {
             Ok(())
         }
     }
 
-    /// Goes over what is in the ring, to its head.
-    pub(super) fn catch_up(&mut self, hub: &Hub) -> Result<(), Refusal> {
-        let batch = hub.ring.after(self.fold.lsn, usize::MAX);
-        let batch = batch.map_err(|_| Refusal::Invalid(Resume::TooFar))?;
-        batch.after(self.fold.lsn).unwrap_or_default().iter().try_for_each(|slot| self.step(slot))
+    /// Processes the ring up to its head.
+    pub(super) fn catch_up(&mut self, hub: &Hub) -> Result<(), ResumeError> {
+        let batch = hub.ring.after(self.cursor.lsn, usize::MAX);
+        let batch = batch.map_err(|_| ResumeError::Invalid(ResumeOutcome::TooFarBehind))?;
+        batch.after(self.cursor.lsn).unwrap_or_default().iter().try_for_each(|slot| self.step(slot))
     }
 
-    /// The session where its client is, at the head of the order, and what follows for it there. None where the
-    /// client says it has more than it was ever given.
-    pub(super) fn finish(self, order: &Order) -> Option<(Fold, Vec<What>)> {
-        let fold = Fold { s: self.seq, lsn: order.head(), ..self.fold };
-        (self.fold.s >= self.seq).then_some((fold, self.heard))
+    /// Returns a cursor at the client's sequence number and the head of the log, and the missed dispatches.
+    /// `None` if the client claims a number that was never assigned.
+    pub(super) fn finish(self, hub_state: &HubState) -> Option<(SessionCursor, Vec<EntryBody>)> {
+        let cursor = SessionCursor { seq: self.seq, lsn: hub_state.head(), ..self.cursor };
+        (self.cursor.seq >= self.seq).then_some((cursor, self.missed))
     }
 }
 
-/// The session after what follows for it alone, which was put in order right behind `fold`.
-pub(super) fn after(fold: &Fold, heard: &[What]) -> Fold {
-    let count = heard.len() as u64;
-    Fold { s: fold.s + count, lsn: fold.lsn + count, ..fold.clone() }
+/// Returns `cursor` advanced past `missed`, which was appended directly after it.
+pub(super) fn cursor_after(cursor: &SessionCursor, missed: &[EntryBody]) -> SessionCursor {
+    let count = missed.len() as u64;
+    SessionCursor { seq: cursor.seq + count, lsn: cursor.lsn + count, ..cursor.clone() }
 }
 
 impl Hub {
-    /// Goes on with a session on a new connection.
-    pub(super) async fn resume(&self, link: &Arc<Link>, wish: payload::Resume) -> Result<Outcome, Close> {
-        match self.try_resume(link, &wish).await {
-            Ok((session, how)) => {
-                self.metrics.resume(how);
-                Ok(Outcome::In(session))
+    /// Resumes a session on a new connection.
+    pub(super) async fn resume(
+        &self,
+        conn: &Arc<Connection>,
+        request: payload::Resume,
+    ) -> Result<HandshakeOutcome, CloseReason> {
+        match self.try_resume(conn, &request).await {
+            Ok((session, outcome)) => {
+                self.metrics.resume(outcome);
+                Ok(HandshakeOutcome::Established(session))
             }
-            Err(Refusal::Invalid(why)) => {
-                self.metrics.resume(why);
-                tracing::debug!(session = wish.session, ?why, "session cannot be resumed");
-                Ok(Outcome::Invalid)
+            Err(ResumeError::Invalid(reason)) => {
+                self.metrics.resume(reason);
+                tracing::debug!(session = request.session, ?reason, "session cannot be resumed");
+                Ok(HandshakeOutcome::Invalid)
             }
-            Err(Refusal::Close(close)) => Err(close),
+            Err(ResumeError::Close(close)) => Err(close),
         }
     }
 
     async fn try_resume(
         &self,
-        link: &Arc<Link>,
-        wish: &payload::Resume,
-    ) -> Result<(Arc<Session>, Resume), Refusal> {
-        let unknown = Refusal::Invalid(Resume::Unknown);
-        let (Ok(id), Some(seq)) = (wish.session.parse::<SessionId>(), wish.seq) else { return Err(unknown) };
-        let record = self.storage.session(&wish.session).await.map_err(|t| no_answer(&t))?;
-        let token_hash = storage::token_hash(&wish.token);
+        conn: &Arc<Connection>,
+        request: &payload::Resume,
+    ) -> Result<(Arc<Session>, ResumeOutcome), ResumeError> {
+        let unknown = ResumeError::Invalid(ResumeOutcome::Unknown);
+        let (Ok(id), Some(seq)) = (request.session.parse::<SessionId>(), request.seq) else {
+            return Err(unknown);
+        };
+        let record = self.storage.session(&request.session).await.map_err(|e| storage_unavailable(&e))?;
+        let token_hash = storage::token_hash(&request.token);
         let Some(record) = record.filter(|record| record.token_hash == token_hash) else {
             return Err(unknown);
         };
-        let is_valid = self.storage.user_of_token(&wish.token).await.map_err(|t| no_answer(&t))?.is_some();
+        let is_valid =
+            self.storage.user_of_token(&request.token).await.map_err(|e| storage_unavailable(&e))?.is_some();
         if !is_valid {
-            return Err(Close::BadToken.into());
+            return Err(CloseReason::AuthenticationFailed.into());
         }
-        let (session, how) = self.go_on(link, id, seq, &record).await?;
-        if matches!(how, Resume::Adopted) {
-            // It was nobody's here while it was taken over, so that nobody could end it for an old token.
-            self.still_good(&session, &wish.token).await?;
+        let (session, outcome) = self.resume_or_adopt(conn, id, seq, &record).await?;
+        if matches!(outcome, ResumeOutcome::Adopted) {
+            // The session was not registered here during the takeover, so a token reset could have missed it.
+            self.recheck_token(&session, &request.token).await?;
         }
-        Ok((session, how))
+        Ok((session, outcome))
     }
 
-    /// Goes on with a session that was where its record says when it was read.
-    async fn go_on(
+    /// Resumes locally or by takeover, depending on the gateway named in `record`.
+    async fn resume_or_adopt(
         &self,
-        link: &Arc<Link>,
+        conn: &Arc<Connection>,
         id: SessionId,
         seq: u64,
         record: &SessionRecord,
-    ) -> Result<(Arc<Session>, Resume), Refusal> {
-        let here = self.session(id);
+    ) -> Result<(Arc<Session>, ResumeOutcome), ResumeError> {
+        let local = self.session(id);
         if record.gateway != self.gateway {
-            if let Some(session) = here {
+            if let Some(session) = local {
                 if session.lock().generation > record.generation {
-                    return Err(busy());
+                    return Err(concurrent_resume());
                 }
-                self.let_go(&session);
+                self.release_session(&session);
             }
-            let session = self.adopt(link, id, seq, record).await?;
-            return Ok((session, Resume::Adopted));
+            let session = self.adopt(conn, id, seq, record).await?;
+            return Ok((session, ResumeOutcome::Adopted));
         }
-        let Some(session) = here else { return Err(Refusal::Invalid(Resume::Unknown)) };
-        resumable(&session, seq)?;
-        self.keep(&session, record).await?;
-        if let Some(resumed) = self.resume_from_ring(link, &session, seq)? {
+        let Some(session) = local else { return Err(ResumeError::Invalid(ResumeOutcome::Unknown)) };
+        replay_start(&session, seq)?;
+        self.claim_record(&session, record).await?;
+        if let Some(resumed) = self.resume_from_ring(conn, &session, seq)? {
             return Ok((session, resumed));
         }
-        self.resume_from_journal(link, &session, seq).await?;
-        Ok((session, Resume::Journal))
+        self.resume_from_journal(conn, &session, seq).await?;
+        Ok((session, ResumeOutcome::Journal))
     }
 
-    /// Says in the record that the session goes on here. Another gateway that is about to take it over, for an earlier
-    /// attempt of its client, gives up then: it has read our journal, and the numbers given from now on are not in it.
-    async fn keep(&self, session: &Session, record: &SessionRecord) -> Result<(), Refusal> {
-        let from = (record.gateway.as_str(), record.generation);
-        let kept = self.storage.session_take(&record.id, from, &self.gateway).await;
-        if !kept.map_err(|t| no_answer(&t))? {
-            return Err(busy());
+    /// Claims the session's record for this gateway. That aborts a concurrent takeover from an earlier
+    /// attempt of the client, whose copy of our journal lacks the sequence numbers assigned from now on.
+    async fn claim_record(&self, session: &Session, record: &SessionRecord) -> Result<(), ResumeError> {
+        let expected = (record.gateway.as_str(), record.generation);
+        let claimed = self.storage.session_take_over(&record.id, expected, &self.gateway).await;
+        if !claimed.map_err(|e| storage_unavailable(&e))? {
+            return Err(concurrent_resume());
         }
         let mut state = session.lock();
         state.generation = state.generation.max(record.generation + 1);
         Ok(())
     }
 
-    /// None where the ring does not go back far enough.
+    /// Returns `None` if the ring does not reach back far enough.
     fn resume_from_ring(
         &self,
-        link: &Arc<Link>,
+        conn: &Arc<Connection>,
         session: &Arc<Session>,
         seq: u64,
-    ) -> Result<Option<Resume>, Refusal> {
-        let mut order = self.order();
-        let base = resumable(session, seq)?;
+    ) -> Result<Option<ResumeOutcome>, ResumeError> {
+        let mut hub_state = self.state();
+        let base = replay_start(session, seq)?;
         if base.lsn < self.ring.tail() {
             return Ok(None);
         }
-        if order.head() - base.lsn > RESUME_EVENTS_MAX {
-            // Only then can so many of them be for this one.
+        if hub_state.head() - base.lsn > RESUME_EVENTS_MAX {
+            // Only then can the session exceed the replay limit, so check it with a dry run.
             Replay::new(base.clone(), seq).catch_up(self)?;
         }
-        self.attach(&mut order, link, session, base, seq, false)?;
-        Ok(Some(Resume::Memory))
+        self.attach(&mut hub_state, conn, session, base, seq, false)?;
+        Ok(Some(ResumeOutcome::Memory))
     }
 
     async fn resume_from_journal(
         &self,
-        link: &Arc<Link>,
+        conn: &Arc<Connection>,
         session: &Arc<Session>,
         seq: u64,
-    ) -> Result<(), Refusal> {
-        let replay = Replay::new(resumable(session, seq)?, seq);
-        let folder = journal::folder(&self.journals, &self.gateway);
-        let boot = self.boot.clone();
-        let read = self.tasks.blocking(move || replay_file(replay, &folder, &boot)).await;
-        let mut replay = read.map_err(|_| Refusal::Invalid(Resume::Doubt))??;
-        let heard = self.put_again(link, session, seq, &mut replay)?;
-        self.replay(link, session, seq, heard).await;
+    ) -> Result<(), ResumeError> {
+        let replay = Replay::new(replay_start(session, seq)?, seq);
+        let dir = journal::dir(&self.journal_root, &self.gateway);
+        let boot_id = self.boot_id.clone();
+        let read = self.tasks.blocking(move || replay_journal(replay, &dir, &boot_id)).await;
+        let mut replay = read.map_err(|_| ResumeError::Invalid(ResumeOutcome::Uncertain))??;
+        let missed = self.append_missed(conn, session, seq, &mut replay)?;
+        self.send_missed(conn, session, seq, missed).await;
         Ok(())
     }
 
-    /// Puts into the order once more what was read from the journal, and connects the session behind it.
-    fn put_again(
+    /// Appends the dispatches read from the journal to the log again, and attaches the session after them.
+    fn append_missed(
         &self,
-        link: &Arc<Link>,
+        conn: &Arc<Connection>,
         session: &Arc<Session>,
         seq: u64,
         replay: &mut Replay,
-    ) -> Result<Vec<What>, Refusal> {
-        let mut order = self.order();
-        // Others may have been faster: a second resume of the same session, or its end.
-        resumable(session, seq)?;
+    ) -> Result<Vec<EntryBody>, ResumeError> {
+        let mut hub_state = self.state();
+        // Check again: another RESUME may have won, or the session may have ended.
+        replay_start(session, seq)?;
         replay.catch_up(self)?;
-        let replay = std::mem::replace(replay, Replay::new(replay.fold.clone(), seq));
-        let (fold, heard) = replay.finish(&order).ok_or(Refusal::Invalid(Resume::Doubt))?;
+        let replay = std::mem::replace(replay, Replay::new(replay.cursor.clone(), seq));
+        let (cursor, missed) =
+            replay.finish(&hub_state).ok_or(ResumeError::Invalid(ResumeOutcome::Uncertain))?;
         let generation = session.lock().generation;
-        let mark = Mark { token_hash: session.token_hash, generation, fold: fold.clone() };
-        let mut entries = vec![What::Session(Box::new(mark))];
-        entries.extend(heard.iter().cloned());
-        self.append(&mut order, entries).map_err(not_taken)?;
-        session.lock().acks = Acks::new(&fold, self.clock.now());
-        let fold = after(&fold, &heard);
-        let floor = fold.s;
-        self.attach(&mut order, link, session, fold, floor, true)?;
-        Ok(heard)
+        let checkpoint = Checkpoint { token_hash: session.token_hash, generation, cursor: cursor.clone() };
+        let mut entries = vec![EntryBody::Checkpoint(Box::new(checkpoint))];
+        entries.extend(missed.iter().cloned());
+        self.append(&mut hub_state, entries).map_err(append_failed)?;
+        session.lock().acks = Acks::new(&cursor, self.clock.now());
+        let cursor = cursor_after(&cursor, &missed);
+        let floor = cursor.seq;
+        self.attach(&mut hub_state, conn, session, cursor, floor, true)?;
+        Ok(missed)
     }
 
-    /// Gives the session its connection, and puts RESUMED behind what it has missed. `floor`: numbers up to there are
-    /// not sent.
+    /// Attaches the connection and appends RESUMED after the missed dispatches. Sequence numbers up to
+    /// `floor` are not sent.
     pub(super) fn attach(
         &self,
-        order: &mut Order,
-        link: &Arc<Link>,
+        hub_state: &mut HubState,
+        conn: &Arc<Connection>,
         session: &Arc<Session>,
-        fold: Fold,
+        cursor: SessionCursor,
         floor: u64,
         is_corked: bool,
-    ) -> Result<(), Refusal> {
-        // It may have ended since it was put into the order: nobody would ever mark it.
-        if !order.sessions.get(&session.id).is_some_and(|listed| Arc::ptr_eq(listed, session)) {
-            return Err(Refusal::Invalid(Resume::Unknown));
+    ) -> Result<(), ResumeError> {
+        // The session may have ended since it was registered. It would then never be marked dirty.
+        if !hub_state.sessions.get(&session.id).is_some_and(|registered| Arc::ptr_eq(registered, session)) {
+            return Err(ResumeError::Invalid(ResumeOutcome::Unknown));
         }
-        let before = {
+        let previous = {
             let mut state = session.lock();
-            let before = session.connect(&mut state, link, self.clock.now());
-            state.fold = fold;
+            let previous = session.connect(&mut state, conn, self.clock.now());
+            state.cursor = cursor;
             state.floor = floor;
             state.is_dirty = true;
             state.is_corked = is_corked;
-            before
+            previous
         };
-        if let Some(before) = before.filter(|before| !Arc::ptr_eq(before, link)) {
-            before.close(Close::Again("The session goes on elsewhere."));
+        if let Some(previous) = previous.filter(|previous| !Arc::ptr_eq(previous, conn)) {
+            previous.close(CloseReason::Reconnect("The session was resumed on another connection."));
         }
-        // What is put in order once more has its mark already. Otherwise this one says that the session was kept here,
-        // which whoever takes it over finds in the record too.
-        let mark = (!is_corked).then(|| What::Session(Box::new(session.mark())));
-        let entries = mark.into_iter().chain([to_session(session.id, Kind::Resumed, "{}")]).collect();
-        if let Err(refused) = self.append(order, entries) {
-            session.disconnect(&mut session.lock(), link, self.clock.now());
-            return Err(not_taken(refused));
+        // Re-appended dispatches already have a checkpoint. Otherwise write one, so that a later takeover
+        // finds the same generation in the journal and in the record.
+        let checkpoint = (!is_corked).then(|| EntryBody::Checkpoint(Box::new(session.checkpoint())));
+        let entries =
+            checkpoint.into_iter().chain([to_session(session.id, EventKind::Resumed, "{}")]).collect();
+        if let Err(failure) = self.append(hub_state, entries) {
+            session.disconnect(&mut session.lock(), conn, self.clock.now());
+            return Err(append_failed(failure));
         }
         self.push_dirty([session.clone()]);
         Ok(())
     }
 
-    /// Sends what a session has missed, from memory of its own: it may be more than the ring holds. Then lets
-    /// everything else out.
-    pub(super) async fn replay(&self, link: &Arc<Link>, session: &Arc<Session>, seq: u64, heard: Vec<What>) {
-        for (what, s) in heard.into_iter().zip(seq + 1..) {
-            let (is_open, is_holding) = {
+    /// Sends the missed dispatches directly, since they may not fit in the ring, then uncorks the session.
+    pub(super) async fn send_missed(
+        &self,
+        conn: &Arc<Connection>,
+        session: &Arc<Session>,
+        seq: u64,
+        missed: Vec<EntryBody>,
+    ) {
+        for (body, next_seq) in missed.into_iter().zip(seq + 1..) {
+            let (is_open, has_buffered) = {
                 let mut frame = Vec::new();
-                let mut pen = link.pen();
-                write_dispatch(&mut frame, &Slot::new(Entry { lsn: 0, what }), s, true, pen.codec());
-                pen.write(&frame);
-                (pen.is_open(), pen.is_holding())
+                let mut writer = conn.writer();
+                write_dispatch(
+                    &mut frame,
+                    &Slot::new(Entry { lsn: 0, body }),
+                    next_seq,
+                    true,
+                    writer.codec(),
+                );
+                writer.write(&frame);
+                (writer.is_open(), writer.has_buffered())
             };
             if !is_open {
                 break;
             }
             self.metrics.dispatches.inc();
-            if is_holding {
-                link.drained().await;
+            if has_buffered {
+                conn.drained().await;
             }
         }
         session.lock().is_corked = false;
         self.push_dirty([session.clone()]);
     }
 
-    /// Another process has the session now.
-    pub(super) fn let_go(&self, session: &Arc<Session>) {
-        tracing::debug!(session = %session.id, "another gateway has taken the session over");
-        self.end(session);
+    /// Ends the local copy of a session that another gateway has taken over.
+    pub(super) fn release_session(&self, session: &Arc<Session>) {
+        tracing::debug!(session = %session.id, "session taken over by another gateway");
+        self.end_session(session);
     }
 }
 
-/// Nothing can be promised while the journal takes nothing. More than it ever takes at once is too much to resume.
-pub(super) fn not_taken(refused: Refused) -> Refusal {
-    match refused.trouble {
-        journal::Trouble::TooLong { .. } => Refusal::Invalid(Resume::TooFar),
-        _ => Close::Again("The journal is full; try again.").into(),
+/// Maps a failed append: an oversized replay cannot be resumed, and any other journal error makes the client
+/// retry.
+pub(super) fn append_failed(failure: AppendError) -> ResumeError {
+    match failure.error {
+        journal::JournalError::TooLarge { .. } => ResumeError::Invalid(ResumeOutcome::TooFarBehind),
+        _ => CloseReason::Reconnect("The journal is full; try again.").into(),
     }
 }
 
-/// Another connection of the same client is being given the session, or was while this one was looked at. Whoever
-/// comes next finds out.
-pub(super) fn busy() -> Refusal {
-    Close::Again("The session is being resumed; try again.").into()
+/// A concurrent RESUME of the same session is in progress or has just won. The client's next attempt sees the
+/// result.
+pub(super) fn concurrent_resume() -> ResumeError {
+    CloseReason::Reconnect("The session is being resumed; try again.").into()
 }
 
-/// Where a replay begins, if the session can be gone on with after `seq`.
-fn resumable(session: &Session, seq: u64) -> Result<Fold, Refusal> {
+/// Returns the cursor that a replay starts from, if the session can be resumed after `seq`.
+fn replay_start(session: &Session, seq: u64) -> Result<SessionCursor, ResumeError> {
     let state = session.lock();
-    if state.is_over {
-        return Err(Refusal::Invalid(Resume::Unknown));
+    if state.is_ended {
+        return Err(ResumeError::Invalid(ResumeOutcome::Unknown));
     }
-    // Below the mark nobody knows any more what was heard; above, the client has what was never sent.
-    if seq < state.acks.s() || seq > state.fold.s.max(state.floor) {
-        return Err(Refusal::Invalid(Resume::Doubt));
+    // Below the checkpoint the cursor state is lost. Above the cursor, the client claims dispatches that were
+    // never sent.
+    if seq < state.acks.seq() || seq > state.cursor.seq.max(state.floor) {
+        return Err(ResumeError::Invalid(ResumeOutcome::Uncertain));
     }
-    Ok(state.acks.rewind(&state.fold))
+    Ok(state.acks.rewind(&state.cursor))
 }
 
-/// Folds over the own journal, as far as it goes now.
-fn replay_file(mut replay: Replay, folder: &std::path::Path, boot: &str) -> Result<Replay, Refusal> {
-    let doubt = |trouble: journal::Trouble| {
-        tracing::warn!(error = %chain(&trouble), "journal cannot be read, a session begins anew");
-        Refusal::Invalid(Resume::Doubt)
+/// Runs the replay over this gateway's journal, up to its current end.
+fn replay_journal(mut replay: Replay, dir: &std::path::Path, boot_id: &str) -> Result<Replay, ResumeError> {
+    let uncertain = |error: journal::JournalError| {
+        tracing::warn!(error = %chain(&error), "cannot read journal, the session must identify again");
+        ResumeError::Invalid(ResumeOutcome::Uncertain)
     };
     let entries =
-        Reader::open(folder, boot).and_then(|reader| reader.entries(replay.fold.lsn)).map_err(doubt)?;
+        Reader::open(dir, boot_id).and_then(|reader| reader.entries(replay.cursor.lsn)).map_err(uncertain)?;
     for entry in entries {
-        let entry: Entry = entry.map_err(doubt)?;
-        if entry.what.is_numbered() {
+        let entry: Entry = entry.map_err(uncertain)?;
+        if entry.body.is_numbered() {
             replay.step(&Slot::new(entry))?;
         }
     }

@@ -1,25 +1,25 @@
-//! The ring: what was dispatched lately, for all connections together.
+//! A ring buffer of recent entries, shared by all connections.
 //!
-//! A connection has no queue, only a place in the ring. Whoever is too slow falls off the tail and is told to come
-//! back, which costs a resume from the journal and no memory at all. The ring is bounded twice: by entries, which bounds
-//! how long a reader's look into it takes, and by bytes, which bounds memory when payloads are large.
+//! A connection has no queue, only a position in the ring. A slow consumer falls behind the tail and is asked
+//! to reconnect, which costs a resume from the journal but no memory. The entry limit bounds the time of one
+//! read, and the byte limit bounds memory when payloads are large.
 //!
-//! [`ENTRIES_MAX`] and [`BYTES_MAX`] fit each other: a slot of a small event (typing, a presence, about 300 bytes)
-//! counts about 1 KiB with its encodings, 65,536 of them 64 MiB. At 800 messages a second of 900 bytes, which count
-//! four times, the tail is 20 seconds away: longer than a stalled connection is worth waiting for.
+//! [`ENTRIES_MAX`] and [`BYTES_MAX`] match: a small event (typing or presence, about 300 bytes) counts about
+//! 1 KiB with its encodings, so 65,536 of them make 64 MiB. At 800 messages/s of 900 bytes, each counted four
+//! times, the ring covers 20 seconds: longer than a stalled connection is worth waiting for.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use super::frame::Slot;
 
-/// Entries kept unless configured otherwise.
+/// The default entry limit.
 pub const ENTRIES_MAX: usize = 65_536;
-/// Bytes kept unless configured otherwise.
+/// The default byte limit.
 pub const BYTES_MAX: usize = 64 << 20;
 
-/// The newest entries, in order. One writer, any number of readers; each holds the lock for as long as it takes to
-/// copy pointers.
+/// The newest entries, in order. One writer and any number of readers, which hold the lock only to copy
+/// pointers.
 #[derive(Debug)]
 pub struct Ring {
     entries_max: usize,
@@ -35,36 +35,37 @@ struct Inner {
 }
 
 impl Inner {
-    /// The entry after which everything is still here.
+    /// The LSN just before the oldest entry.
     fn tail(&self) -> u64 {
         self.head - self.slots.len() as u64
     }
 }
 
-/// The reader's place is no longer in the ring.
+/// The reader's position has been evicted from the ring.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("fell off the ring")]
-pub struct FellOff;
+#[error("reader lagged behind the ring")]
+pub struct Lagged;
 
 impl Ring {
-    /// An empty one, to be filled from the entry after `lsn`.
+    /// Creates an empty ring whose first entry will be `lsn + 1`.
     #[must_use]
     pub fn new(lsn: u64, entries_max: usize, bytes_max: usize) -> Ring {
         let inner = Inner { slots: VecDeque::new(), bytes: 0, head: lsn };
         Ring { entries_max, bytes_max, inner: Mutex::new(inner) }
     }
 
-    /// No step below leaves it half done, so a reader's panic spoils nothing.
+    /// Ignores poisoning: no operation leaves the state half updated.
     fn lock(&self) -> MutexGuard<'_, Inner> {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Adds numbered entries, each the next. The oldest fall out; the newest stays whatever its size.
+    /// Appends consecutive numbered entries and evicts the oldest. The newest entry is kept regardless of its
+    /// size.
     pub fn push(&self, slots: impl IntoIterator<Item = Arc<Slot>>) {
-        let mut out = Vec::new();
+        let mut evicted = Vec::new();
         let mut inner = self.lock();
         for slot in slots {
-            assert_eq!(slot.entry().lsn, inner.head + 1, "entries enter the ring in order, notes never");
+            assert_eq!(slot.entry().lsn, inner.head + 1, "the ring takes only numbered entries, in order");
             inner.head += 1;
             inner.bytes += slot.cost();
             inner.slots.push_back(slot);
@@ -73,12 +74,12 @@ impl Ring {
             {
                 let oldest = inner.slots.pop_front();
                 inner.bytes -= oldest.as_ref().map_or(0, |s| s.cost());
-                out.extend(oldest);
+                evicted.extend(oldest);
             }
         }
-        // Freed without the lock.
+        // Free evicted entries outside the lock.
         drop(inner);
-        drop(out);
+        drop(evicted);
     }
 
     /// The newest entry's LSN.
@@ -87,19 +88,19 @@ impl Ring {
         self.lock().head
     }
 
-    /// The entry after which a reader can still begin.
+    /// The lowest LSN that a reader can still continue from.
     #[must_use]
     pub fn tail(&self) -> u64 {
         self.lock().tail()
     }
 
-    /// The entries after `lsn`, no more than `max`; none at the head.
+    /// Returns up to `max` entries after `lsn`. The batch is empty at the head.
     ///
     /// # Errors
-    /// Some of them are not here any more.
-    pub fn after(&self, lsn: u64, max: usize) -> Result<Batch, FellOff> {
+    /// Some of the entries have been evicted.
+    pub fn after(&self, lsn: u64, max: usize) -> Result<Batch, Lagged> {
         let inner = self.lock();
-        let from = lsn.checked_sub(inner.tail()).and_then(|n| usize::try_from(n).ok()).ok_or(FellOff)?;
+        let from = lsn.checked_sub(inner.tail()).and_then(|n| usize::try_from(n).ok()).ok_or(Lagged)?;
         let from = from.min(inner.slots.len());
         let to = from.saturating_add(max).min(inner.slots.len());
         let after = inner.tail() + from as u64;
@@ -107,7 +108,7 @@ impl Ring {
     }
 }
 
-/// A part of the ring that stays while it is held.
+/// A range of consecutive entries that stays valid after the ring evicts them.
 #[derive(Debug, Clone)]
 pub struct Batch {
     after: u64,
@@ -115,12 +116,12 @@ pub struct Batch {
 }
 
 impl Batch {
-    /// Entries that follow each other from the one after `after` on; also of a journal.
+    /// Wraps consecutive entries that start at LSN `after + 1`, from the ring or a journal.
     #[must_use]
     pub fn new(after: u64, slots: Box<[Arc<Slot>]>) -> Batch {
         debug_assert!(
             (after + 1..).zip(&slots).all(|(lsn, slot)| slot.entry().lsn == lsn),
-            "a batch has no hole"
+            "a batch has no gaps"
         );
         Batch { after, slots }
     }
@@ -131,13 +132,13 @@ impl Batch {
         self.after + self.slots.len() as u64
     }
 
-    /// Whether there is nothing in it.
+    /// Whether the batch has no entries.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.slots.is_empty()
     }
 
-    /// Its entries after `lsn`; none where the batch begins later.
+    /// Returns the entries after `lsn`, or `None` if the batch starts later.
     #[must_use]
     pub fn after(&self, lsn: u64) -> Option<&[Arc<Slot>]> {
         let from = usize::try_from(lsn.checked_sub(self.after)?).ok()?;

@@ -1,8 +1,8 @@
-//! News in, entries out: the one task that follows what the owner tells.
+//! The sequencer: the single task that turns the owner's event feed into log entries.
 //!
-//! News are taken as many at a time as there are. They are applied to the guilds here, turned into entries for those
-//! who have sessions here, and appended as one batch; then everyone who is behind is flushed. Events of guilds
-//! nobody here is in leave no trace but how far they were followed.
+//! It takes all available feed items, applies them to the cached guilds, builds entries for the local
+//! sessions and appends them as one batch. Then it flushes the dirty sessions. Events of guilds without local
+//! members only advance the change stream position.
 
 use std::sync::Arc;
 use std::task::Poll;
@@ -13,314 +13,329 @@ use seawall_store::Position;
 use serde_json::json;
 
 use super::audience;
-use super::entry::{To, What};
-use super::hub::{Hub, Order, Refused, to_session};
-use super::journal::Trouble;
-use super::overlong::Room;
+use super::entry::{EntryBody, Recipients};
+use super::hub::{AppendError, Hub, HubState, to_session};
+use super::journal::JournalError;
+use super::oversize::BatchSize;
 use super::ready;
 use super::replica;
-use super::views::{self, Seen};
-use crate::event::{Audience, Event, Kind, intents};
+use super::visibility::{self, HiddenChannels};
+use crate::event::{Audience, Event, EventKind, intents};
 use crate::id::Id;
-use crate::owner::{News, Subscription};
+use crate::owner::{FeedItem, Subscription};
 
-/// News taken at a time.
-const NEWS_MAX: usize = 512;
-/// Pause before a batch is tried again that the journal did not take, or a guild that could not be loaded.
-const AGAIN: Duration = Duration::from_millis(200);
-/// Times a guild that somebody joins is tried to be loaded, before the join is left to the next session. Everybody here
-/// waits meanwhile.
-const LOADS_MAX: u32 = 5;
+/// Maximum feed items per batch.
+const BATCH_ITEMS_MAX: usize = 512;
+/// Delay before retrying a failed journal append or guild load.
+const RETRY_DELAY: Duration = Duration::from_millis(200);
+/// Attempts to load a guild that a local user joins. After that, the user gets the guild with its next
+/// session. The whole gateway waits during the attempts.
+const LOAD_ATTEMPTS_MAX: u32 = 5;
 
 impl Hub {
-    /// Follows the news until the system stops.
-    pub(super) async fn sequence(self: Arc<Self>, mut news: Subscription) {
-        let mut effects = self.inbox.ladder().follow();
+    /// Processes the event feed until the system stops.
+    pub(super) async fn run_sequencer(self: Arc<Self>, mut feed: Subscription) {
+        let mut effects = self.shedder.degradation().subscribe();
         loop {
-            let due = self.inbox.due().into_iter().chain(self.wait_ends()).min();
+            let due = self.shedder.next_due().into_iter().chain(self.flush_deadline()).min();
             let due = due.map(|at| at.since(self.clock.now()));
             tokio::select! {
-                first = news.next() => {
+                first = feed.next() => {
                     let mut batch = vec![first];
-                    while batch.len() < NEWS_MAX
-                        && let Some(next) = at_once(&mut news).await
+                    while batch.len() < BATCH_ITEMS_MAX
+                        && let Some(next) = try_next(&mut feed).await
                     {
                         batch.push(next);
                     }
-                    self.take(batch).await;
+                    self.process_batch(batch).await;
                 }
                 () = self.wake.notified() => {}
-                () = after(due) => self.release().await,
-                _ = effects.changed() => self.changed(),
+                () = sleep_or_pending(due) => self.release_delayed().await,
+                _ = effects.changed() => self.on_degradation_change(),
             }
             self.flush().await;
         }
     }
 
-    /// Puts a batch of news in order.
-    pub(super) async fn take(&self, batch: Vec<News>) {
-        // Held until somebody hears of them; what nobody holds or hears of may be forgotten.
-        let mut held = Vec::new();
-        for news in &batch {
-            held.extend(self.prepare(news).await);
+    /// Appends the entries for a batch of feed items.
+    pub(super) async fn process_batch(&self, batch: Vec<FeedItem>) {
+        // Hold joined guilds until they have subscribers, or they could be evicted.
+        let mut pinned = Vec::new();
+        for item in &batch {
+            pinned.extend(self.preload_joined_guild(item).await);
         }
         let mut batch = batch.into_iter();
         while batch.len() > 0 {
-            let (whats, left) = self.translate(&mut batch);
-            if !self.put_at_last(whats, &left).await {
+            let (bodies, departures) = self.translate(&mut batch);
+            if !self.append_with_retry(bodies, &departures).await {
                 return;
             }
         }
-        let reached = self.order().reached.clone();
-        self.replica.reached(&reached);
+        let positions = self.state().positions.clone();
+        self.replica.set_applied(&positions);
     }
 
-    /// Puts in order what has waited for long enough, and flushes who has.
-    async fn release(&self) {
+    /// Appends the delayed events that are due, and queues deferred sessions.
+    async fn release_delayed(&self) {
         let now = self.clock.now();
-        self.end_wait(now);
-        let (typing, users) = self.inbox.take(now);
-        let whats = {
-            let order = self.order();
-            let heard = typing.into_iter().filter(|event| is_heard(&order, event));
-            let mut whats: Vec<What> = heard.map(|event| dispatch(event, None)).collect();
+        self.release_deferred(now);
+        let (typing, users) = self.shedder.take_due(now);
+        let bodies = {
+            let hub_state = self.state();
+            let relevant = typing.into_iter().filter(|event| has_recipients(&hub_state, event));
+            let mut bodies: Vec<EntryBody> = relevant.map(|event| dispatch(event, None)).collect();
             for user in users {
-                self.expand(&order, &self.presences.now(user), &mut whats);
+                self.fan_out_presence(&hub_state, &self.presences.get(user), &mut bodies);
             }
-            whats
+            bodies
         };
-        self.put_at_last(whats, &[]).await;
+        self.append_with_retry(bodies, &[]).await;
     }
 
-    /// Puts entries in order, however long the journal refuses them. False when the system stops before.
-    async fn put_at_last(&self, mut whats: Vec<What>, left: &[(Id, Id)]) -> bool {
-        while let Err(refused) = self.put(whats, left) {
-            whats = refused.whats;
-            if let Trouble::TooLong { bytes } = refused.trouble
-                && self.shorten(&mut whats, bytes)
+    /// Appends entries, retrying until the journal accepts them. Returns false if the system stops first.
+    async fn append_with_retry(&self, mut bodies: Vec<EntryBody>, departures: &[(Id, Id)]) -> bool {
+        while let Err(failure) = self.try_append(bodies, departures) {
+            bodies = failure.bodies;
+            if let JournalError::TooLarge { bytes } = failure.error
+                && self.drop_largest(&mut bodies, bytes)
             {
                 continue;
             }
-            // The journal has said why. Nothing is dispatched meanwhile: nobody could resume it.
-            if !self.tasks.sleep(AGAIN).await {
+            // The journal has logged the error. Nothing is dispatched meanwhile, because it could not be
+            // replayed.
+            if !self.tasks.sleep(RETRY_DELAY).await {
                 return false;
             }
         }
         true
     }
 
-    fn put(&self, whats: Vec<What>, left: &[(Id, Id)]) -> Result<(), Refused> {
-        let mut order = self.order();
-        self.append(&mut order, whats)?;
-        order.unlist(left);
+    fn try_append(&self, bodies: Vec<EntryBody>, departures: &[(Id, Id)]) -> Result<(), AppendError> {
+        let mut hub_state = self.state();
+        self.append(&mut hub_state, bodies)?;
+        hub_state.unsubscribe(departures);
         Ok(())
     }
 
-    /// Loads the guild that a user of this process joins.
-    async fn prepare(&self, news: &News) -> Option<replica::Shared> {
-        let News::Durable { event, .. } = news else { return None };
-        let (Kind::MemberAdd, Some(guild)) = (event.t, event.to.guild()) else { return None };
-        let user = views::member_of(event)?;
-        if !self.order().is_here(user) {
+    /// Loads the guild that a local user is joining.
+    async fn preload_joined_guild(&self, item: &FeedItem) -> Option<replica::SharedGuild> {
+        let FeedItem::Durable { event, .. } = item else { return None };
+        let (EventKind::MemberAdd, Some(guild)) = (event.t, event.to.guild()) else { return None };
+        let user = visibility::member_of(event)?;
+        if !self.state().has_user(user) {
             return None;
         }
-        for _ in 0..LOADS_MAX {
-            match self.replica.loaded(guild).await {
+        for _ in 0..LOAD_ATTEMPTS_MAX {
+            match self.replica.get_or_load(guild).await {
                 Ok(state) => return state,
-                Err(trouble) => {
-                    tracing::warn!(%guild, %trouble, "a guild that was joined cannot be loaded yet")
+                Err(error) => {
+                    tracing::warn!(%guild, %error, "cannot load joined guild")
                 }
             }
-            if !self.tasks.sleep(AGAIN).await {
+            if !self.tasks.sleep(RETRY_DELAY).await {
                 return None;
             }
         }
         None
     }
 
-    /// The entries of as much of a batch as one record may have, and which users have left which guilds.
-    fn translate(&self, batch: &mut std::vec::IntoIter<News>) -> (Vec<What>, Vec<(Id, Id)>) {
+    /// Converts as many feed items as fit in one record. Also returns the (guild, user) pairs of members that
+    /// left.
+    fn translate(&self, batch: &mut std::vec::IntoIter<FeedItem>) -> (Vec<EntryBody>, Vec<(Id, Id)>) {
         let now = self.clock.now();
-        let mut order = self.order();
-        let (mut whats, mut left) = (Vec::new(), Vec::new());
-        let mut has_moved = false;
-        let (mut moved, mut renewed, mut missed) = (Vec::new(), Vec::new(), Vec::new());
-        let mut room = Room::default();
-        while room.is_left(&whats)
-            && let Some(news) = batch.next()
+        let mut hub_state = self.state();
+        let (mut bodies, mut departures) = (Vec::new(), Vec::new());
+        let mut has_advanced = false;
+        let (mut session_moves, mut token_resets, mut gaps) = (Vec::new(), Vec::new(), Vec::new());
+        let mut size = BatchSize::default();
+        while size.has_capacity(&bodies)
+            && let Some(item) = batch.next()
         {
-            if let Some((shard, at)) = news.reached() {
-                let Some(reached) = order.reached.get_mut(shard as usize) else { continue };
-                // Told again after a change of owner.
-                if at <= *reached {
+            if let Some((shard, at)) = item.position() {
+                let Some(position) = hub_state.positions.get_mut(shard as usize) else { continue };
+                // A duplicate, redelivered after an owner change.
+                if at <= *position {
                     continue;
                 }
-                *reached = at;
-                has_moved = true;
+                *position = at;
+                has_advanced = true;
             }
-            match news {
-                News::Durable { shard, at, event } => {
-                    self.inbox.said(&event);
-                    left.extend(self.durable(&mut order, (shard, at), event, &mut whats));
+            match item {
+                FeedItem::Durable { shard, at, event } => {
+                    self.shedder.cancel_typing(&event);
+                    departures.extend(self.translate_durable(
+                        &mut hub_state,
+                        (shard, at),
+                        event,
+                        &mut bodies,
+                    ));
                 }
-                News::Moved { moved: session, .. } => moved.push(session),
-                News::Renewed { renewed: token, .. } => renewed.push(token),
-                News::Passed { .. } => {}
-                News::Missed { shard, now } => missed.push((shard, now)),
-                News::Ephemeral(event) => {
-                    if is_heard(&order, &event)
-                        && let Some(event) = self.inbox.ephemeral(event, now)
+                FeedItem::SessionMoved { session_move, .. } => session_moves.push(session_move),
+                FeedItem::TokenReset { reset, .. } => token_resets.push(reset),
+                FeedItem::Progress { .. } => {}
+                FeedItem::Gap { shard, resume_at } => gaps.push((shard, resume_at)),
+                FeedItem::Ephemeral(event) => {
+                    if has_recipients(&hub_state, &event)
+                        && let Some(event) = self.shedder.admit_ephemeral(event, now)
                     {
-                        whats.push(dispatch(event, None));
+                        bodies.push(dispatch(event, None));
                     }
                 }
-                News::Presence(presence) => {
-                    self.presences.told(&presence);
-                    if self.inbox.presence(presence.user, now) {
-                        self.expand(&order, &presence, &mut whats);
+                FeedItem::Presence(presence) => {
+                    self.presences.update(&presence);
+                    if self.shedder.admit_presence(presence.user, now) {
+                        self.fan_out_presence(&hub_state, &presence, &mut bodies);
                     }
                 }
-                News::Owner { epoch } => {
-                    tracing::info!(epoch, "following an owner");
-                    self.presences.doubt(now);
-                    self.presences.report_all(order.sessions.values());
+                FeedItem::Owner { epoch } => {
+                    tracing::info!(epoch, "subscribed to the owner's event feed");
+                    self.presences.mark_unconfirmed(now);
+                    self.presences.report_all(hub_state.sessions.values());
                 }
             }
         }
-        if has_moved {
-            whats.push(What::Reached { positions: order.reached.clone() });
+        if has_advanced {
+            bodies.push(EntryBody::Progress { positions: hub_state.positions.clone() });
         }
-        drop(order);
-        moved.iter().for_each(|moved| self.moved(moved));
-        renewed.iter().for_each(|renewed| self.renewed(renewed));
-        missed.into_iter().for_each(|(shard, now)| self.missed(shard, now));
-        (whats, left)
+        drop(hub_state);
+        session_moves.iter().for_each(|session_move| self.on_session_moved(session_move));
+        token_resets.iter().for_each(|reset| self.on_token_reset(reset));
+        gaps.into_iter().for_each(|(shard, resume_at)| self.on_gap(shard, resume_at));
+        (bodies, departures)
     }
 
-    fn durable(
+    fn translate_durable(
         &self,
-        order: &mut Order,
+        hub_state: &mut HubState,
         origin: (u32, Position),
         mut event: Event,
-        whats: &mut Vec<What>,
+        bodies: &mut Vec<EntryBody>,
     ) -> Vec<(Id, Id)> {
-        let mut left = Vec::new();
+        let mut departures = Vec::new();
         let Some(guild) = event.to.guild() else {
-            if is_heard(order, &event) {
-                whats.push(dispatch(event, Some(origin)));
+            if has_recipients(hub_state, &event) {
+                bodies.push(dispatch(event, Some(origin)));
             }
-            return left;
+            return departures;
         };
-        let Some(state) = self.replica.apply(guild, origin.1, &event) else { return left };
+        let Some(state) = self.replica.apply(guild, origin.1, &event) else { return departures };
         let mut after = Vec::new();
-        if let Some(seen) = order.seen.get_mut(&guild) {
+        if let Some(members) = hub_state.hidden.get_mut(&guild) {
             let state = state.read().unwrap_or_else(std::sync::PoisonError::into_inner);
-            let changes = views::changes(&event, &state, guild, seen);
-            whats.extend(changes.before);
-            whats.extend(audience::announce(&state, changes.revealed));
+            let changes = visibility::changes(&event, &state, guild, members);
+            bodies.extend(changes.before);
+            bodies.extend(audience::announce(&state, changes.revealed));
             after = changes.after;
-            audience::restrict(&mut event, &state, seen, self.clock.wall());
+            audience::restrict(&mut event, &state, members, self.clock.wall());
         }
-        let (t, joined) = (event.t, views::member_of(&event));
-        // A loss of the guild is in `seen` already, and whoever loses it is still to hear why.
-        if is_heard(order, &event) || !after.is_empty() {
-            whats.push(dispatch(event, Some(origin)));
+        let (t, joined) = (event.t, visibility::member_of(&event));
+        // Users that lose the guild are already gone from `hidden`, but must still receive the event.
+        if has_recipients(hub_state, &event) || !after.is_empty() {
+            bodies.push(dispatch(event, Some(origin)));
         }
         for view in &after {
-            if let What::View { user, hidden: None, .. } = view {
-                if t == Kind::MemberRemove {
+            if let EntryBody::View { user, hidden: None, .. } = view {
+                if t == EventKind::MemberRemove {
                     let d = json!({ "id": guild }).to_string();
-                    whats.push(to_users(vec![*user], Kind::GuildDelete, d));
+                    bodies.push(to_users(vec![*user], EventKind::GuildDelete, d));
                 }
-                left.push((guild, *user));
+                departures.push((guild, *user));
             }
         }
-        whats.extend(after);
+        bodies.extend(after);
         match (t, joined) {
-            (Kind::MemberAdd, Some(user)) => {
-                self.join(order, &state, guild, user, whats);
-                self.introduce(guild, user, whats);
+            (EventKind::MemberAdd, Some(user)) => {
+                self.join(hub_state, &state, guild, user, bodies);
+                self.announce_presence(guild, user, bodies);
             }
-            (Kind::GuildDelete, _) => self.replica.forget(guild),
+            (EventKind::GuildDelete, _) => self.replica.remove(guild),
             _ => {}
         }
-        if order.seen.get(&guild).is_some_and(Seen::is_empty) {
-            order.seen.remove(&guild);
+        if hub_state.hidden.get(&guild).is_some_and(HiddenChannels::is_empty) {
+            hub_state.hidden.remove(&guild);
         }
-        left
+        departures
     }
 
-    /// Events of a shard are lost. No session that heard of it can go on, and no guild of it is as it was.
-    fn missed(&self, shard: u32, now: Position) {
-        tracing::error!(shard, at = now.0, "events were missed, all sessions begin anew");
-        let all: Vec<_> = self.order().sessions.values().cloned().collect();
-        all.iter().for_each(|session| self.end(session));
-        self.replica.forget_all();
+    /// Handles lost events of a shard: ends all sessions and clears the guild cache, since either may be
+    /// stale.
+    fn on_gap(&self, shard: u32, resume_at: Position) {
+        tracing::error!(shard, at = resume_at.0, "gap in the event feed, all sessions must identify again");
+        let all: Vec<_> = self.state().sessions.values().cloned().collect();
+        all.iter().for_each(|session| self.end_session(session));
+        self.replica.clear();
     }
 
-    /// A user that has sessions here is in a guild from now on.
-    fn join(&self, order: &mut Order, state: &replica::Shared, guild: Id, user: Id, whats: &mut Vec<What>) {
-        let is_new = !order.seen.get(&guild).is_some_and(|seen| seen.contains_key(&user));
-        if !order.is_here(user) || !is_new {
+    /// Subscribes a local user's sessions to a guild that the user has joined.
+    fn join(
+        &self,
+        hub_state: &mut HubState,
+        state: &replica::SharedGuild,
+        guild: Id,
+        user: Id,
+        bodies: &mut Vec<EntryBody>,
+    ) {
+        let is_new = !hub_state.hidden.get(&guild).is_some_and(|members| members.contains_key(&user));
+        if !hub_state.has_user(user) || !is_new {
             return;
         }
         let Some(hidden) = replica::hidden_from(state, user) else { return };
-        order.seen.entry(guild).or_default().insert(user, hidden.clone());
-        for session in order.by_user.get(&user).cloned().unwrap_or_default() {
-            let (part, wants) = {
+        hub_state.hidden.entry(guild).or_default().insert(user, hidden.clone());
+        for session in hub_state.by_user.get(&user).cloned().unwrap_or_default() {
+            let (client_shard, session_intents) = {
                 let state = session.lock();
-                (state.fold.part, state.fold.intents)
+                (state.cursor.client_shard, state.cursor.intents)
             };
-            if !part.has(guild) {
+            if !client_shard.contains(guild) {
                 continue;
             }
-            order.list(guild, &session);
-            if wants & intents::GUILDS != 0
-                && let Some(d) = ready::guild_create(self, state, &session, wants)
+            hub_state.subscribe(guild, &session);
+            if session_intents & intents::GUILDS != 0
+                && let Some(d) = ready::guild_create(self, state, &session, session_intents)
             {
-                whats.push(to_session(session.id, Kind::GuildCreate, d));
+                bodies.push(to_session(session.id, EventKind::GuildCreate, d));
             }
         }
-        whats.push(What::View { user, guild, hidden: Some(hidden) });
+        bodies.push(EntryBody::View { user, guild, hidden: Some(hidden) });
     }
 }
 
-/// Returns after this time; without one, never.
-async fn after(time: Option<Duration>) {
-    match time {
-        Some(time) => tokio::time::sleep(time).await,
+/// Sleeps for `delay`, or forever if it is `None`.
+async fn sleep_or_pending(delay: Option<Duration>) {
+    match delay {
+        Some(delay) => tokio::time::sleep(delay).await,
         None => std::future::pending().await,
     }
 }
 
-/// What has arrived already.
-async fn at_once(news: &mut Subscription) -> Option<News> {
-    let mut next = std::pin::pin!(news.next());
+/// Returns the next feed item if one is ready.
+async fn try_next(feed: &mut Subscription) -> Option<FeedItem> {
+    let mut next = std::pin::pin!(feed.next());
     std::future::poll_fn(|cx| match next.as_mut().poll(cx) {
-        Poll::Ready(news) => Poll::Ready(Some(news)),
+        Poll::Ready(item) => Poll::Ready(Some(item)),
         Poll::Pending => Poll::Ready(None),
     })
     .await
 }
 
-/// Whether anybody here could hear of it.
-fn is_heard(order: &Order, event: &Event) -> bool {
+/// Whether any local session could receive the event.
+fn has_recipients(hub_state: &HubState, event: &Event) -> bool {
     match &event.to {
-        Audience::Guild(guild) | Audience::Channel { guild, .. } => order.is_heard(*guild),
-        Audience::Users(users) => users.iter().any(|user| order.is_here(*user)),
+        Audience::Guild(guild) | Audience::Channel { guild, .. } => hub_state.has_subscribers(*guild),
+        Audience::Users(users) => users.iter().any(|user| hub_state.has_user(*user)),
     }
 }
 
-/// An event as an entry.
-pub(super) fn dispatch(event: Event, origin: Option<(u32, Position)>) -> What {
+/// Converts an event to a dispatch entry.
+pub(super) fn dispatch(event: Event, origin: Option<(u32, Position)>) -> EntryBody {
     let Event { t, to, author, mentions, d } = event;
     let d = Bytes::from(String::from(Box::<str>::from(d)));
-    What::Dispatch { origin, to: to.into(), t, author, mentions: mentions.into(), d }
+    EntryBody::Dispatch { origin, to: to.into(), t, author, mentions: mentions.into(), d }
 }
 
-pub(super) fn to_users(users: Vec<Id>, t: Kind, d: impl Into<Bytes>) -> What {
-    let to = To::Users(users);
-    What::Dispatch { origin: None, to, t, author: None, mentions: Box::default(), d: d.into() }
+pub(super) fn to_users(users: Vec<Id>, t: EventKind, d: impl Into<Bytes>) -> EntryBody {
+    let to = Recipients::Users(users);
+    EntryBody::Dispatch { origin: None, to, t, author: None, mentions: Box::default(), d: d.into() }
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! A session: what it has heard, what it sees, and the connection it has or waits for.
+//! A gateway session: its cursor, acknowledgements, presence and current connection.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -7,87 +7,92 @@ use std::time::Duration;
 use seawall_policy::Mono;
 
 use super::acks::Acks;
-use super::entry::{Mark, SessionId};
-use super::fold::Fold;
-use super::link::Link;
-use super::payload::Shown;
+use super::connection::Connection;
+use super::cursor::SessionCursor;
+use super::entry::{Checkpoint, SessionId};
+use super::payload::ClientPresence;
 use crate::id::Id;
 
-/// One session of this process. Lives until its client says goodbye, or stays away for too long.
+/// A session on this gateway. It lives until its client closes normally or stays disconnected beyond the
+/// session TTL.
 pub(super) struct Session {
     pub(super) id: SessionId,
     pub(super) user: Id,
     pub(super) token_hash: [u8; 32],
-    /// From so many members on, a guild is told without those who are away.
+    /// Above this member count, GUILD_CREATE omits offline members.
     pub(super) large_threshold: usize,
-    /// Whether it has a connection, for whoever looks through thousands without locking each.
+    /// Mirrors `conn.is_some()`, so that thousands of sessions can be scanned without locking each.
     is_connected: AtomicBool,
-    state: Mutex<State>,
+    state: Mutex<SessionState>,
 }
 
-/// What changes of a session.
-pub(super) struct State {
-    /// How often it was taken over.
+/// The mutable state of a session.
+pub(super) struct SessionState {
+    /// Incremented each time the session's record is claimed.
     pub(super) generation: u64,
-    /// Where it is. Without a connection it stays where it was.
-    pub(super) fold: Fold,
-    /// Where a replay may begin.
+    /// The position in the log. It does not advance while disconnected.
+    pub(super) cursor: SessionCursor,
+    /// Where a replay can start.
     pub(super) acks: Acks,
-    /// Numbers up to here the client has, although the fold goes over them again.
+    /// The client already has the sequence numbers up to this one, so a rewound cursor does not resend them.
     pub(super) floor: u64,
-    /// Entries may concern it that the fold has not passed. While it is false, all entries may be passed.
+    /// Entries after the cursor may concern the session. While false, the cursor may skip all entries.
     pub(super) is_dirty: bool,
-    /// What may concern it can wait: it is dirty, and nobody has been told to flush it yet.
-    pub(super) is_waiting: bool,
-    /// READY and the guilds are being written: nothing else may come between.
+    /// The session is dirty but not yet queued for a flush, because its entries may be delayed.
+    pub(super) is_deferred: bool,
+    /// READY and the guilds, or a replay, are being written. No other dispatch may be sent.
     pub(super) is_corked: bool,
-    /// Its connection.
-    pub(super) link: Option<Arc<Link>>,
-    /// When the client last showed that it is there, or else left.
-    pub(super) seen: Mono,
-    /// What it shows of its user.
-    pub(super) shown: Shown,
-    /// What it shows is not what was reported last.
-    pub(super) is_report_due: bool,
-    /// What it shows changed too often; it is reported a little later.
-    pub(super) is_shown_late: bool,
-    /// It will not come back.
-    pub(super) is_over: bool,
-    /// Of which guilds it was told all members lately, and when: no more often than its client may ask.
-    pub(super) told_all: Vec<(Id, Mono)>,
+    pub(super) conn: Option<Arc<Connection>>,
+    /// The time of the last heartbeat, connect or disconnect.
+    pub(super) last_seen: Mono,
+    /// The presence that the client has set.
+    pub(super) presence: ClientPresence,
+    /// The presence is queued to be reported to the owner.
+    pub(super) is_report_queued: bool,
+    /// The presence changed too often and will be reported after a delay.
+    pub(super) is_presence_delayed: bool,
+    /// The session cannot be resumed.
+    pub(super) is_ended: bool,
+    /// Recent requests for a guild's full member list, for rate limiting.
+    pub(super) member_requests: Vec<(Id, Mono)>,
 }
 
 impl Session {
-    /// A session that waits for its first connection.
-    pub(super) fn new(mark: Mark, large_threshold: usize, shown: Shown, now: Mono) -> Arc<Session> {
-        let Mark { token_hash, generation, fold } = mark;
+    /// Creates a session without a connection.
+    pub(super) fn new(
+        checkpoint: Checkpoint,
+        large_threshold: usize,
+        presence: ClientPresence,
+        now: Mono,
+    ) -> Arc<Session> {
+        let Checkpoint { token_hash, generation, cursor } = checkpoint;
         Arc::new(Session {
-            id: fold.session,
-            user: fold.user,
+            id: cursor.session,
+            user: cursor.user,
             token_hash,
             large_threshold,
             is_connected: AtomicBool::new(false),
-            state: Mutex::new(State {
+            state: Mutex::new(SessionState {
                 generation,
-                acks: Acks::new(&fold, now),
-                floor: fold.s,
-                fold,
+                acks: Acks::new(&cursor, now),
+                floor: cursor.seq,
+                cursor,
                 is_dirty: false,
-                is_waiting: false,
+                is_deferred: false,
                 is_corked: false,
-                link: None,
-                seen: now,
-                shown,
-                is_report_due: false,
-                is_shown_late: false,
-                is_over: false,
-                told_all: Vec::new(),
+                conn: None,
+                last_seen: now,
+                presence,
+                is_report_queued: false,
+                is_presence_delayed: false,
+                is_ended: false,
+                member_requests: Vec::new(),
             }),
         })
     }
 
-    /// Held for a few steps of memory only. Taken after the hub's order where both are needed, never before.
-    pub(super) fn lock(&self) -> MutexGuard<'_, State> {
+    /// Hold only for short in-memory work. Lock order: the hub's state first, then the session.
+    pub(super) fn lock(&self) -> MutexGuard<'_, SessionState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -95,40 +100,45 @@ impl Session {
         self.is_connected.load(Ordering::Acquire)
     }
 
-    /// Gives it a connection; back comes the one it had.
-    pub(super) fn connect(&self, state: &mut State, link: &Arc<Link>, now: Mono) -> Option<Arc<Link>> {
+    /// Attaches a connection and returns the previous one.
+    pub(super) fn connect(
+        &self,
+        state: &mut SessionState,
+        conn: &Arc<Connection>,
+        now: Mono,
+    ) -> Option<Arc<Connection>> {
         self.is_connected.store(true, Ordering::Release);
-        state.seen = now;
-        state.link.replace(link.clone())
+        state.last_seen = now;
+        state.conn.replace(conn.clone())
     }
 
-    /// Takes its connection away, if it is still this one.
-    pub(super) fn disconnect(&self, state: &mut State, link: &Arc<Link>, now: Mono) -> bool {
-        if !state.link.as_ref().is_some_and(|own| Arc::ptr_eq(own, link)) {
+    /// Detaches `conn` if it is still the session's connection.
+    pub(super) fn disconnect(&self, state: &mut SessionState, conn: &Arc<Connection>, now: Mono) -> bool {
+        if !state.conn.as_ref().is_some_and(|current| Arc::ptr_eq(current, conn)) {
             return false;
         }
         self.is_connected.store(false, Ordering::Release);
-        state.link = None;
+        state.conn = None;
         state.is_corked = false;
-        state.seen = now;
+        state.last_seen = now;
         true
     }
 
-    /// Where a replay of it may begin, for the journal.
-    pub(super) fn mark(&self) -> Mark {
-        self.mark_of(&self.lock())
+    /// The session's checkpoint for the journal.
+    pub(super) fn checkpoint(&self) -> Checkpoint {
+        self.checkpoint_of(&self.lock())
     }
 
-    /// The same, where its client has not said for `kept` what it has: then from where it is now.
-    pub(super) fn young_mark(&self, now: Mono, kept: Duration) -> Mark {
+    /// Like [`Session::checkpoint`], but first expires an acknowledgement older than `max_age`.
+    pub(super) fn recent_checkpoint(&self, now: Mono, max_age: Duration) -> Checkpoint {
         let mut state = self.lock();
-        let State { acks, fold, .. } = &mut *state;
-        acks.forget(fold, now, kept);
-        self.mark_of(&state)
+        let SessionState { acks, cursor, .. } = &mut *state;
+        acks.expire(cursor, now, max_age);
+        self.checkpoint_of(&state)
     }
 
-    fn mark_of(&self, state: &State) -> Mark {
-        let fold = state.acks.rewind(&state.fold);
-        Mark { token_hash: self.token_hash, generation: state.generation, fold }
+    fn checkpoint_of(&self, state: &SessionState) -> Checkpoint {
+        let cursor = state.acks.rewind(&state.cursor);
+        Checkpoint { token_hash: self.token_hash, generation: state.generation, cursor }
     }
 }

@@ -1,4 +1,4 @@
-//! A gateway without its tasks: nothing happens but what a test does, in its order.
+//! Tests of a gateway without its background tasks: each test drives every step itself.
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use seawall_net::admission::Admission;
-use seawall_net::exchange::{Exchange, Finish, Head, Next, Out, Step, Upgraded, Upstream};
+use seawall_net::exchange::{Exchange, Finish, Head, InlineResponse, Next, Step, Upgraded, Upstream};
 use seawall_net::host::Host;
 use seawall_net::listeners::Purpose;
 use seawall_net::server::{Limits, Server};
@@ -24,70 +24,70 @@ use tokio::time::timeout;
 use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::Message;
 
-use super::Calm;
+use super::ShedContext;
+use super::connection::Connection;
+use super::cursor::{ClientShard, SessionCursor};
 use super::entry::{Entry, SessionId};
-use super::fold::{Fold, Part};
 use super::frame::{Codec, Slot};
-use super::hub::{Hub, Parts, to_session};
-use super::identify::Outcome;
-use super::link::Link;
-use super::payload::{self, Close, Identify, Op as Said};
+use super::hub::{Hub, HubParts, to_session};
+use super::identify::HandshakeOutcome;
+use super::payload::{self, CloseReason, Identify, Op as Said};
 use super::resume::Replay;
 use super::session::Session;
 use super::view::View;
 use crate::config::Config;
-use crate::degrade::Ladder;
-use crate::event::{Kind, Presence, intents};
+use crate::degrade::Degradation;
+use crate::event::{EventKind, Presence, intents};
 use crate::id::Id;
 use crate::metrics::Metrics;
 use crate::model::{Channel, Guild, Member, Role, User};
-use crate::owner::{self, News};
+use crate::owner::{self, FeedItem};
 use crate::permissions::Permissions;
 use crate::storage::{Storage, hk_guild, hk_user, make_token, ops, token_hash};
 
 const ANN: Id = Id(3);
 
-/// Keeps every connection that wants to be a WebSocket.
-struct Catch(mpsc::UnboundedSender<Upgraded>);
+/// Accepts WebSocket upgrades and hands the connections to the test.
+struct UpgradeCollector(mpsc::UnboundedSender<Upgraded>);
 
-impl Exchange for Catch {
+impl Exchange for UpgradeCollector {
     type Held = Infallible;
-    fn on_head(&self, head: &Head<'_>, _: Mono, out: &mut Out) -> Next<Infallible> {
+    fn on_head(&self, head: &Head<'_>, _: Mono, out: &mut InlineResponse) -> Next<Infallible> {
         if let Err(problem) = ws::accept(head, out) {
             return Next::Refuse(problem);
         }
-        let caught = self.0.clone();
-        Next::Upgrade(Box::new(move |upgraded| caught.send(upgraded).unwrap()))
+        let upgrades = self.0.clone();
+        Next::Upgrade(Box::new(move |upgraded| upgrades.send(upgraded).unwrap()))
     }
-    fn on_upstream(&self, held: &mut Infallible, _: Upstream<'_>, _: Mono) -> Step {
-        match *held {}
+    fn on_upstream(&self, pinned: &mut Infallible, _: Upstream<'_>, _: Mono) -> Step {
+        match *pinned {}
     }
-    fn on_end(&self, held: Infallible, _: Finish, _: Mono) {
-        match held {}
+    fn on_end(&self, pinned: Infallible, _: Finish, _: Mono) {
+        match pinned {}
     }
 }
 
 type Socket = WebSocketStream<TcpStream>;
 
-struct Scene {
+struct Fixture {
     hub: Arc<Hub>,
     storage: Arc<Storage>,
     token: String,
     addr: SocketAddr,
-    caught: mpsc::UnboundedReceiver<Upgraded>,
+    upgrades: mpsc::UnboundedReceiver<Upgraded>,
     host: Host,
     _data: TempDir,
 }
 
-impl Drop for Scene {
+impl Drop for Fixture {
     fn drop(&mut self) {
         self.host.tasks.stop(Duration::ZERO);
     }
 }
 
-impl Scene {
-    /// Ann is in these guilds, each with channels of that many kilobytes.
-    async fn new(config: Config, guilds: &[(Id, &[usize])]) -> Scene {
+impl Fixture {
+    /// Makes Ann a member of `guilds`, each given with its channels' sizes in KiB.
+    async fn new(config: Config, guilds: &[(Id, &[usize])]) -> Fixture {
         let data = tempfile::tempdir().unwrap();
         let host = seawall_testkit::host("chat");
         let clock = host.clock.clone();
@@ -99,112 +99,112 @@ impl Scene {
         let addr = bound.addr;
         let owner = owner::start(storage.clone(), Default::default(), &host, addr).await.unwrap();
         let admission = Admission::new(1024, &host.metrics);
-        let calm = Calm {
+        let shed_context = ShedContext {
             admission: admission.clone(),
-            ladder: Ladder::new(config.ladder.clone(), host.clock.now(), &host.metrics),
+            degradation: Degradation::new(config.degradation.clone(), host.clock.now(), &host.metrics),
         };
-        let parts = Parts {
+        let parts = HubParts {
             config,
             url: String::new(),
-            data: data.path().to_owned(),
+            data_dir: data.path().to_owned(),
             storage: storage.clone(),
             owner,
-            reached: [Position(0)].into(),
+            positions: [Position(0)].into(),
             metrics: Metrics::new(&host.metrics),
-            calm,
+            shed_context,
         };
         let hub = Hub::new(parts, &host).unwrap();
-        // Nobody follows anything here: what is read from the store is all there is.
-        hub.replica.reached(&[Position(u64::MAX)]);
-        let (tell, caught) = mpsc::unbounded_channel();
+        // No sequencer runs here, so do not wait for events.
+        hub.replica.set_applied(&[Position(u64::MAX)]);
+        let (upgrade_tx, upgrades) = mpsc::unbounded_channel();
         let server = Server {
-            exchange: Arc::new(Catch(tell)),
+            exchange: Arc::new(UpgradeCollector(upgrade_tx)),
             general: axum::Router::new(),
             admission,
             limits: Limits::default(),
             ops: None,
         };
         let serving = host.clone();
-        host.tasks.vital("test-http", async move { _ = server.serve(bound, &serving).await });
+        host.tasks.critical("test-http", async move { _ = server.serve(bound, &serving).await });
         let token = make_token(ANN, &[7; 33]);
-        let scene = Scene { hub, storage, token, addr, caught, host, _data: data };
-        scene.people(guilds).await;
-        scene
+        let fixture = Fixture { hub, storage, token, addr, upgrades, host, _data: data };
+        fixture.seed(guilds).await;
+        fixture
     }
 
     async fn write(&self, hk: i64, ops: Vec<Op>) {
         let batch = Batch { hk, key: None, owned: None, ops, tell: Vec::new() };
         let written = self.storage.write(batch, Deadline::after(self.host.clock.now(), HANG)).await;
-        crate::storage::Committed::of(written).unwrap();
+        crate::storage::Committed::from_written(written).unwrap();
     }
 
-    async fn people(&self, guilds: &[(Id, &[usize])]) {
-        let ann: User = parsed(json!({"id": ANN, "username": "ann"}));
+    async fn seed(&self, guilds: &[(Id, &[usize])]) {
+        let ann: User = from_json(json!({"id": ANN, "username": "ann"}));
         let (hk, now) = (hk_user(ANN), Wall(0));
         self.write(hk, vec![ops::user_insert(&ann, now), ops::token_put(ANN, token_hash(&self.token), now)])
             .await;
         for (guild, channels) in guilds {
-            let settings: Guild = parsed(json!({"id": guild, "name": "g", "owner_id": ANN}));
+            let settings: Guild = from_json(json!({"id": guild, "name": "g", "owner_id": ANN}));
             let everyone: Role =
-                parsed(json!({"id": guild, "name": "@everyone", "permissions": Permissions::EVERYONE}));
-            let member: Member = parsed(json!({"user": ann, "joined_at": "x"}));
-            let made = [
+                from_json(json!({"id": guild, "name": "@everyone", "permissions": Permissions::EVERYONE}));
+            let member: Member = from_json(json!({"user": ann, "joined_at": "x"}));
+            let inserts = [
                 ops::guild_insert(&settings),
                 ops::role_put(*guild, &everyone),
                 ops::member_put(*guild, &member),
             ];
-            self.write(hk_guild(*guild), made.into()).await;
+            self.write(hk_guild(*guild), inserts.into()).await;
             for (n, kilobytes) in channels.iter().enumerate() {
                 let (id, topic) = (Id(guild.0 * 1000 + n as u64), "x".repeat(kilobytes << 10));
                 let channel: Channel =
-                    parsed(json!({"id": id, "type": 0, "guild_id": guild, "topic": topic}));
+                    from_json(json!({"id": id, "type": 0, "guild_id": guild, "topic": topic}));
                 self.write(hk_guild(*guild), vec![ops::channel_put(*guild, &channel)]).await;
             }
             self.write(hk, vec![ops::user_guild_put(ANN, *guild)]).await;
         }
     }
 
-    /// Both ends of a connection, whose client takes little at a time.
-    async fn connect(&mut self) -> (Socket, Arc<Link>) {
+    /// Returns both ends of a connection whose client has a small receive buffer.
+    async fn connect(&mut self) -> (Socket, Arc<Connection>) {
         let socket = TcpSocket::new_v4().unwrap();
         socket.set_recv_buffer_size(4096).unwrap();
         let stream = socket.connect(self.addr).await.unwrap();
         let url = format!("ws://{}/", self.addr);
         let client = tokio_tungstenite::client_async(url, stream);
-        let (client, upgraded) = tokio::join!(client, self.caught.recv());
-        let (link, _) = Link::new(upgraded.unwrap(), Codec::new(Default::default()));
-        (client.unwrap().0, Arc::new(link))
+        let (client, upgraded) = tokio::join!(client, self.upgrades.recv());
+        let (conn, _) = Connection::new(upgraded.unwrap(), Codec::new(Default::default()));
+        (client.unwrap().0, Arc::new(conn))
     }
 
-    fn wish(&self, intents: u64) -> Identify {
+    fn identify_request(&self, intents: u64) -> Identify {
         let d = json!({"token": self.token, "intents": intents, "properties": {}});
-        match payload::read(&json!({"op": 2, "d": d}).to_string(), false) {
-            Ok(Said::Identify(wish)) => *wish,
-            _ => panic!("no wish to identify"),
+        match payload::parse(&json!({"op": 2, "d": d}).to_string(), false) {
+            Ok(Said::Identify(request)) => *request,
+            _ => panic!("not an IDENTIFY payload"),
         }
     }
 
-    /// A session of Ann's that has been told everything.
-    async fn session(&mut self, intents: u64) -> (Socket, Arc<Link>, Arc<Session>) {
-        let (client, link) = self.connect().await;
-        let session = match self.hub.identify(&link, self.wish(intents)).await {
-            Ok(Outcome::In(session)) => session,
-            Ok(Outcome::Invalid) => panic!("invalid"),
+    /// Opens a session for Ann and flushes it.
+    async fn session(&mut self, intents: u64) -> (Socket, Arc<Connection>, Arc<Session>) {
+        let (client, conn) = self.connect().await;
+        let session = match self.hub.identify(&conn, self.identify_request(intents)).await {
+            Ok(HandshakeOutcome::Established(session)) => session,
+            Ok(HandshakeOutcome::Invalid) => panic!("unexpected INVALID_SESSION"),
             Err(close) => panic!("{}", close.reason()),
         };
-        self.hub.flush_alone(&session);
-        (client, link, session)
+        self.hub.flush_session(&session);
+        (client, conn, session)
     }
 }
 
-fn parsed<T: serde::de::DeserializeOwned>(value: Value) -> T {
+fn from_json<T: serde::de::DeserializeOwned>(value: Value) -> T {
     serde_json::from_value(value).unwrap()
 }
 
-/// The next dispatch's name, or the code of the goodbye.
+/// Returns the next dispatch's event name, or the close code.
 async fn next(client: &mut Socket) -> Result<String, u16> {
     loop {
-        match timeout(HANG, client.next()).await.expect("silence") {
+        match timeout(HANG, client.next()).await.expect("timed out waiting for a frame") {
             Some(Ok(Message::Text(text))) => {
                 let payload: Value = serde_json::from_str(&text).unwrap();
                 return Ok(payload["t"].as_str().unwrap_or_default().to_owned());
@@ -217,103 +217,118 @@ async fn next(client: &mut Socket) -> Result<String, u16> {
 }
 
 #[tokio::test]
-async fn a_guild_that_is_about_to_be_heard_of_is_not_forgotten() {
+async fn guilds_pinned_by_identify_are_not_evicted() {
     let config = Config { guilds_idle_max: 0, ..Config::default() };
-    let scene = Scene::new(config, &[(Id(1), &[1]), (Id(2), &[1])]).await;
-    let hub = &scene.hub;
-    drop(hub.guilds_of(ANN, Part::WHOLE).await.unwrap());
-    assert_eq!(hub.trim(), 0, "nobody wants them");
-    let held = hub.guilds_of(ANN, Part::WHOLE).await.unwrap();
-    assert_eq!(hub.trim(), 2, "a session is being made");
-    let view = hub.view_of(&mut hub.order(), ANN, Part::WHOLE, &held);
-    assert!(view.has(Id(1)) && view.has(Id(2)));
-    drop(held);
-    assert_eq!(hub.trim(), 2, "somebody hears of them");
+    let fixture = Fixture::new(config, &[(Id(1), &[1]), (Id(2), &[1])]).await;
+    let hub = &fixture.hub;
+    drop(hub.load_guilds(ANN, ClientShard::ALL).await.unwrap());
+    assert_eq!(hub.evict_idle_guilds(), 0, "unused guilds are evicted");
+    let pinned = hub.load_guilds(ANN, ClientShard::ALL).await.unwrap();
+    assert_eq!(hub.evict_idle_guilds(), 2, "the guilds are pinned");
+    let view = hub.track_view(&mut hub.state(), ANN, ClientShard::ALL, &pinned);
+    assert!(view.contains(Id(1)) && view.contains(Id(2)));
+    drop(pinned);
+    assert_eq!(hub.evict_idle_guilds(), 2, "the guilds have a subscriber");
 }
 
 #[tokio::test]
-async fn a_session_that_fell_off_the_ring_passes_nothing() {
-    let mut scene = Scene::new(Config { ring_entries: 1024, ..Config::default() }, &[]).await;
-    let (mut client, _link, session) = scene.session(0).await;
-    let hub = &scene.hub;
-    let before = session.lock().fold.lsn;
-    let one = || to_session(session.id, Kind::TypingStart, "{}");
+async fn lagged_session_does_not_skip_entries() {
+    let mut fixture = Fixture::new(Config { ring_entries: 1024, ..Config::default() }, &[]).await;
+    let (mut client, _conn, session) = fixture.session(0).await;
+    let hub = &fixture.hub;
+    let before = session.lock().cursor.lsn;
+    let one = || to_session(session.id, EventKind::TypingStart, "{}");
     let many = (0..3000).map(|_| one()).collect();
-    assert!(hub.append(&mut hub.order(), many).is_ok());
-    hub.flush_alone(&session);
+    assert!(hub.append(&mut hub.state(), many).is_ok());
+    hub.flush_session(&session);
     assert!(before < hub.ring.tail());
     assert_eq!((next(&mut client).await, next(&mut client).await), (Ok("READY".to_owned()), Err(4000)));
-    // A heartbeat says the newest number it has, and cannot be told from one of a client that has everything.
+    // This heartbeat acknowledges the latest sequence number, just like that of a client that has everything.
     let mut state = session.lock();
-    hub.pass(&mut state);
+    hub.skip_if_clean(&mut state);
     let state = &mut *state;
-    state.acks.acked(state.fold.s, &state.fold, hub.clock.now());
-    assert_eq!((state.fold.lsn, state.acks.lsn()), (before, before));
+    state.acks.ack(state.cursor.seq, &state.cursor, hub.clock.now());
+    assert_eq!((state.cursor.lsn, state.acks.lsn()), (before, before));
 }
 
 #[tokio::test]
-async fn large_guilds_reach_a_client_that_reads_slowly() {
+async fn large_guilds_reach_a_slow_client() {
     let guilds = [1, 2, 3, 4, 5, 6].map(|id| (Id(id), &[900, 900, 900][..]));
-    let mut scene = Scene::new(Config::default(), &guilds).await;
-    let (mut client, link) = scene.connect().await;
-    let wish = scene.wish(intents::GUILDS);
+    let mut fixture = Fixture::new(Config::default(), &guilds).await;
+    let (mut client, conn) = fixture.connect().await;
+    let request = fixture.identify_request(intents::GUILDS);
     let reads = async {
-        let mut heard = Vec::new();
-        while heard.len() < 1 + guilds.len() {
-            heard.push(next(&mut client).await);
+        let mut received = Vec::new();
+        while received.len() < 1 + guilds.len() {
+            received.push(next(&mut client).await);
         }
-        heard
+        received
     };
-    let (outcome, heard) = tokio::join!(scene.hub.identify(&link, wish), reads);
-    assert!(matches!(outcome, Ok(Outcome::In(_))));
-    let told = |t: &str| Ok::<_, u16>(t.to_owned());
-    let wanted = std::iter::once(told("READY")).chain(guilds.map(|_| told("GUILD_CREATE")));
-    assert_eq!(heard, wanted.collect::<Vec<_>>());
+    let (outcome, received) = tokio::join!(fixture.hub.identify(&conn, request), reads);
+    assert!(matches!(outcome, Ok(HandshakeOutcome::Established(_))));
+    let dispatch = |t: &str| Ok::<_, u16>(t.to_owned());
+    let expected = std::iter::once(dispatch("READY")).chain(guilds.map(|_| dispatch("GUILD_CREATE")));
+    assert_eq!(received, expected.collect::<Vec<_>>());
 }
 
-/// Of users whose gateway died with the owner, nobody else knows anything.
+/// Covers users whose gateway died together with the previous owner.
 #[tokio::test]
-async fn whom_a_new_owner_says_nothing_of_is_told_to_be_gone() {
-    let scene = Scene::new(Config::default(), &[]).await;
-    let hub = &scene.hub;
+async fn unconfirmed_presence_is_published_as_offline() {
+    let fixture = Fixture::new(Config::default(), &[]).await;
+    let hub = &fixture.hub;
     let online = |user| {
-        News::Presence(Presence { user: Id(user), status: "online".to_owned(), activities: Vec::new() })
+        FeedItem::Presence(Presence { user: Id(user), status: "online".to_owned(), activities: Vec::new() })
     };
-    hub.take(vec![News::Owner { epoch: 1 }, online(8), online(9)]).await;
-    hub.take(vec![News::Owner { epoch: 2 }, online(8)]).await;
-    let (now, status) = (scene.host.clock.now(), |user| hub.presences.now(Id(user)).status);
-    hub.tell_lost(now);
-    assert_eq!((status(8), status(9), hub.inbox.due()), ("online".to_owned(), "online".to_owned(), None));
+    hub.process_batch(vec![FeedItem::Owner { epoch: 1 }, online(8), online(9)]).await;
+    hub.process_batch(vec![FeedItem::Owner { epoch: 2 }, online(8)]).await;
+    let (now, status) = (fixture.host.clock.now(), |user| hub.presences.get(Id(user)).status);
+    hub.expire_presences(now);
+    assert_eq!(
+        (status(8), status(9), hub.shedder.next_due()),
+        ("online".to_owned(), "online".to_owned(), None)
+    );
     let later = now + HANG;
-    hub.tell_lost(later);
+    hub.expire_presences(later);
     assert_eq!((status(8), status(9)), ("online".to_owned(), "offline".to_owned()));
-    assert_eq!((hub.inbox.due(), hub.inbox.take(later).1), (Some(later), vec![Id(9)]));
+    assert_eq!((hub.shedder.next_due(), hub.shedder.take_due(later).1), (Some(later), vec![Id(9)]));
 }
 
-/// A session may come into the order after the news of its end.
+/// A session can be registered after the token reset that should have ended it.
 #[tokio::test]
-async fn a_session_whose_token_was_renewed_while_it_was_made_ends() {
-    let mut scene = Scene::new(Config::default(), &[]).await;
-    let (mut client, _link, session) = scene.session(0).await;
-    assert!(scene.hub.still_good(&session, &scene.token).await.is_ok());
-    scene.write(hk_user(ANN), vec![ops::tokens_revoke(ANN)]).await;
-    assert_eq!(scene.hub.still_good(&session, &scene.token).await, Err(Close::BadToken));
+async fn token_reset_during_identify_ends_the_session() {
+    let mut fixture = Fixture::new(Config::default(), &[]).await;
+    let (mut client, _conn, session) = fixture.session(0).await;
+    assert!(fixture.hub.recheck_token(&session, &fixture.token).await.is_ok());
+    fixture.write(hk_user(ANN), vec![ops::tokens_revoke(ANN)]).await;
+    assert_eq!(
+        fixture.hub.recheck_token(&session, &fixture.token).await,
+        Err(CloseReason::AuthenticationFailed)
+    );
     assert_eq!((next(&mut client).await, next(&mut client).await), (Ok("READY".to_owned()), Err(4004)));
-    assert!(scene.hub.session(session.id).is_none());
+    assert!(fixture.hub.session(session.id).is_none());
 }
 
 #[test]
-fn a_replay_gathers_so_much_and_no_more() {
+fn replay_stops_at_the_byte_limit() {
     let session = SessionId([1; 16]);
     let view = View::default();
     let mut replay = Replay::new(
-        Fold { session, user: ANN, intents: 0, part: Part::WHOLE, s: 0, lsn: 0, view, skip: None },
+        SessionCursor {
+            session,
+            user: ANN,
+            intents: 0,
+            client_shard: ClientShard::ALL,
+            seq: 0,
+            lsn: 0,
+            view,
+            skip: None,
+        },
         0,
     );
     let d = bytes::Bytes::from(vec![b' '; 16 << 20]);
     let mut step = |lsn| {
         replay
-            .step(&Slot::new(Entry { lsn, what: to_session(session, Kind::MembersChunk, d.clone()) }))
+            .step(&Slot::new(Entry { lsn, body: to_session(session, EventKind::MembersChunk, d.clone()) }))
             .is_ok()
     };
     assert_eq!([1, 2, 3, 4].map(&mut step), [true, true, true, false]);

@@ -1,10 +1,10 @@
-//! What a session sees: its guilds, and in each the channels that are hidden from it.
+//! A session's view: its guilds, and the channels hidden from it in each.
 //!
 //! ## Why a sorted slice
 //!
-//! Sessions are many and nearly all idle, and their views nearly never change. A view is one shared allocation
-//! of 24 bytes for each guild, found by halving; a change makes a new one. Marks of a session hold the view they
-//! were made with at the price of a pointer.
+//! There are many sessions, most are idle, and views rarely change. A view is one shared, immutable
+//! allocation with 24 bytes per guild, looked up by binary search. A checkpoint keeps its view for the cost
+//! of a pointer.
 
 use std::sync::Arc;
 
@@ -12,79 +12,79 @@ use crate::id::Id;
 
 /// The guilds of one session.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct View(Option<Arc<[Seen]>>);
+pub struct View(Option<Arc<[GuildView]>>);
 
-/// One guild as one session sees it.
+/// One guild in a view.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Seen {
+struct GuildView {
     guild: Id,
-    /// In order. None where nothing is hidden: an empty slice would be an allocation too.
+    /// Sorted. `None` if nothing is hidden, because an empty slice would still allocate.
     hidden: Option<Arc<[Id]>>,
 }
 
 impl View {
-    /// A view of these guilds, each with the channels hidden in it. Of two with one id the later counts.
+    /// Creates a view from guilds and their hidden channels. For a duplicate id the last one wins.
     pub fn new(guilds: impl IntoIterator<Item = (Id, Arc<[Id]>)>) -> View {
-        let mut all: Vec<Seen> = Vec::new();
+        let mut all: Vec<GuildView> = Vec::new();
         for (guild, hidden) in guilds {
-            put(&mut all, Seen { guild, hidden: ordered(hidden) });
+            upsert(&mut all, GuildView { guild, hidden: normalize(hidden) });
         }
-        View::of(all)
+        View::from_sorted(all)
     }
 
-    fn of(all: Vec<Seen>) -> View {
+    fn from_sorted(all: Vec<GuildView>) -> View {
         View(if all.is_empty() { None } else { Some(all.into()) })
     }
 
-    fn seen(&self) -> &[Seen] {
+    fn as_slice(&self) -> &[GuildView] {
         self.0.as_deref().unwrap_or_default()
     }
 
-    fn get(&self, guild: Id) -> Option<&Seen> {
-        let seen = self.seen();
-        seen.binary_search_by_key(&guild, |s| s.guild).ok().and_then(|at| seen.get(at))
+    fn get(&self, guild: Id) -> Option<&GuildView> {
+        let guilds = self.as_slice();
+        guilds.binary_search_by_key(&guild, |s| s.guild).ok().and_then(|at| guilds.get(at))
     }
 
-    /// Whether it sees anything of a guild.
+    /// Whether the view contains a guild.
     #[must_use]
-    pub fn has(&self, guild: Id) -> bool {
+    pub fn contains(&self, guild: Id) -> bool {
         self.get(guild).is_some()
     }
 
-    /// Whether it sees a channel of a guild. One it has never heard of is not hidden: the view is told first when
-    /// a channel is made that it may not see.
+    /// Whether a channel is visible. An unknown channel is: a view entry always precedes the creation of a
+    /// hidden channel.
     #[must_use]
-    pub fn sees(&self, guild: Id, channel: Id) -> bool {
-        let Some(seen) = self.get(guild) else { return false };
-        seen.hidden.as_ref().is_none_or(|hidden| hidden.binary_search(&channel).is_err())
+    pub fn can_view(&self, guild: Id, channel: Id) -> bool {
+        let Some(guild_view) = self.get(guild) else { return false };
+        guild_view.hidden.as_ref().is_none_or(|hidden| hidden.binary_search(&channel).is_err())
     }
 
-    /// Its guilds in order, each with the channels hidden in it.
+    /// Iterates over the guilds in id order, each with its hidden channels.
     pub fn guilds(&self) -> impl ExactSizeIterator<Item = (Id, &[Id])> {
-        self.seen().iter().map(|s| (s.guild, s.hidden.as_deref().unwrap_or_default()))
+        self.as_slice().iter().map(|s| (s.guild, s.hidden.as_deref().unwrap_or_default()))
     }
 
-    /// The same with this guild as given, or without it.
+    /// Returns a copy with this guild's hidden channels replaced, or without the guild if `hidden` is `None`.
     #[must_use]
     pub fn with(&self, guild: Id, hidden: Option<&Arc<[Id]>>) -> View {
-        let mut all = self.seen().to_vec();
+        let mut all = self.as_slice().to_vec();
         match hidden {
-            Some(hidden) => put(&mut all, Seen { guild, hidden: ordered(hidden.clone()) }),
+            Some(hidden) => upsert(&mut all, GuildView { guild, hidden: normalize(hidden.clone()) }),
             None => all.retain(|s| s.guild != guild),
         }
-        View::of(all)
+        View::from_sorted(all)
     }
 }
 
-fn put(all: &mut Vec<Seen>, seen: Seen) {
-    match all.binary_search_by_key(&seen.guild, |s| s.guild) {
-        Ok(at) => all[at] = seen,
-        Err(at) => all.insert(at, seen),
+fn upsert(all: &mut Vec<GuildView>, guild_view: GuildView) {
+    match all.binary_search_by_key(&guild_view.guild, |s| s.guild) {
+        Ok(at) => all[at] = guild_view,
+        Err(at) => all.insert(at, guild_view),
     }
 }
 
-/// Looking up halves, so order is not left to whoever gives the channels.
-fn ordered(hidden: Arc<[Id]>) -> Option<Arc<[Id]>> {
+/// Sorts the channels if the caller did not, because lookups use binary search.
+fn normalize(hidden: Arc<[Id]>) -> Option<Arc<[Id]>> {
     if hidden.is_empty() {
         return None;
     }
@@ -105,25 +105,25 @@ mod tests {
     }
 
     #[test]
-    fn only_what_is_not_hidden_in_a_guild_of_its_own_is_seen() {
+    fn only_unhidden_channels_of_own_guilds_are_visible() {
         let view = View::new([(Id(5), hidden(&[9, 7])), (Id(1), hidden(&[]))]);
-        assert!(view.sees(Id(1), Id(7)) && view.sees(Id(5), Id(8)));
-        assert!(!view.sees(Id(5), Id(7)) && !view.sees(Id(5), Id(9)));
-        assert!(!view.sees(Id(2), Id(8)) && !view.has(Id(2)));
+        assert!(view.can_view(Id(1), Id(7)) && view.can_view(Id(5), Id(8)));
+        assert!(!view.can_view(Id(5), Id(7)) && !view.can_view(Id(5), Id(9)));
+        assert!(!view.can_view(Id(2), Id(8)) && !view.contains(Id(2)));
     }
 
     #[test]
-    fn a_change_leaves_the_old_view_as_it_was() {
+    fn with_leaves_the_original_view_unchanged() {
         let old = View::new([(Id(1), hidden(&[]))]);
         let new = old.with(Id(1), Some(&hidden(&[4]))).with(Id(3), Some(&hidden(&[])));
-        assert!(old.sees(Id(1), Id(4)) && !old.has(Id(3)));
-        assert!(!new.sees(Id(1), Id(4)) && new.has(Id(3)));
+        assert!(old.can_view(Id(1), Id(4)) && !old.contains(Id(3)));
+        assert!(!new.can_view(Id(1), Id(4)) && new.contains(Id(3)));
         assert_eq!(new.with(Id(3), None).with(Id(1), None), View::default());
     }
 
     #[test]
-    fn a_view_of_one_guild_takes_one_small_allocation() {
+    fn view_types_stay_small() {
         assert_eq!(size_of::<View>(), 16);
-        assert_eq!(size_of::<Seen>(), 24);
+        assert_eq!(size_of::<GuildView>(), 24);
     }
 }

@@ -1,184 +1,183 @@
-//! Entries as bytes, for the journal.
+//! The binary encoding of journal entries.
 //!
 //! ```text
 //! lsn: varint | tag: u8 | fields of the tag
 //! ```
-//! Ids are eight bytes, hashes and session ids as they are, everything that counts is a varint (seven bits a byte,
-//! lowest first). Lists and payloads have their length in front. Whoever keeps the bytes guards them with a check
-//! sum; reading nevertheless takes any bytes, allocates no more than they could hold, and refuses what does not
-//! end where it should.
+//! Ids take eight bytes, hashes and session ids are stored raw, and all other numbers are varints (seven bits
+//! per byte, least significant first). Lists and payloads are length-prefixed. The journal adds checksums,
+//! but the decoder still accepts arbitrary input safely: it allocates no more than the input could hold and
+//! rejects truncated or trailing bytes.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 use seawall_store::Position;
 
-use super::entry::{Entry, Mark, SessionId, To, What};
-use super::fold::{Fold, Part};
+use super::cursor::{ClientShard, SessionCursor};
+use super::entry::{Checkpoint, Entry, EntryBody, Recipients, SessionId};
 use super::view::View;
-use crate::event::Kind;
+use crate::event::EventKind;
 use crate::id::Id;
 
-/// Bytes that are no entry.
+/// The bytes are not a valid entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("not an entry of a gateway's journal")]
-pub struct Malformed;
+#[error("malformed gateway journal entry")]
+pub struct DecodeError;
 
 const DISPATCH: u8 = 1;
 const VIEW: u8 = 2;
-const SESSION: u8 = 3;
-const GONE: u8 = 4;
-const REACHED: u8 = 5;
+const CHECKPOINT: u8 = 3;
+const SESSION_ENDED: u8 = 4;
+const PROGRESS: u8 = 5;
 
 const TO_GUILD: u8 = 1;
 const TO_CHANNEL: u8 = 2;
 const TO_USERS: u8 = 3;
 const TO_SESSION: u8 = 4;
 
-/// A kind's byte is its place here: new ones come last, none is ever taken out.
-const KINDS: [Kind; 31] = [
-    Kind::GuildCreate,
-    Kind::GuildUpdate,
-    Kind::GuildDelete,
-    Kind::ChannelCreate,
-    Kind::ChannelUpdate,
-    Kind::ChannelDelete,
-    Kind::ChannelPinsUpdate,
-    Kind::RoleCreate,
-    Kind::RoleUpdate,
-    Kind::RoleDelete,
-    Kind::MemberAdd,
-    Kind::MemberUpdate,
-    Kind::MemberRemove,
-    Kind::MembersChunk,
-    Kind::BanAdd,
-    Kind::BanRemove,
-    Kind::InviteCreate,
-    Kind::InviteDelete,
-    Kind::PresenceUpdate,
-    Kind::MessageCreate,
-    Kind::MessageUpdate,
-    Kind::MessageDelete,
-    Kind::MessageDeleteBulk,
-    Kind::ReactionAdd,
-    Kind::ReactionRemove,
-    Kind::ReactionRemoveAll,
-    Kind::ReactionRemoveEmoji,
-    Kind::TypingStart,
-    Kind::UserUpdate,
-    Kind::Resumed,
-    Kind::RateLimited,
+/// An event kind is encoded as its index here. Only append; never remove or reorder.
+const KINDS: [EventKind; 31] = [
+    EventKind::GuildCreate,
+    EventKind::GuildUpdate,
+    EventKind::GuildDelete,
+    EventKind::ChannelCreate,
+    EventKind::ChannelUpdate,
+    EventKind::ChannelDelete,
+    EventKind::ChannelPinsUpdate,
+    EventKind::RoleCreate,
+    EventKind::RoleUpdate,
+    EventKind::RoleDelete,
+    EventKind::MemberAdd,
+    EventKind::MemberUpdate,
+    EventKind::MemberRemove,
+    EventKind::MembersChunk,
+    EventKind::BanAdd,
+    EventKind::BanRemove,
+    EventKind::InviteCreate,
+    EventKind::InviteDelete,
+    EventKind::PresenceUpdate,
+    EventKind::MessageCreate,
+    EventKind::MessageUpdate,
+    EventKind::MessageDelete,
+    EventKind::MessageDeleteBulk,
+    EventKind::ReactionAdd,
+    EventKind::ReactionRemove,
+    EventKind::ReactionRemoveAll,
+    EventKind::ReactionRemoveEmoji,
+    EventKind::TypingStart,
+    EventKind::UserUpdate,
+    EventKind::Resumed,
+    EventKind::RateLimited,
 ];
 
-/// A kind's place in [`KINDS`].
-const fn code(t: Kind) -> u8 {
+/// An event kind's index in [`KINDS`].
+const fn code(t: EventKind) -> u8 {
     match t {
-        Kind::GuildCreate => 0,
-        Kind::GuildUpdate => 1,
-        Kind::GuildDelete => 2,
-        Kind::ChannelCreate => 3,
-        Kind::ChannelUpdate => 4,
-        Kind::ChannelDelete => 5,
-        Kind::ChannelPinsUpdate => 6,
-        Kind::RoleCreate => 7,
-        Kind::RoleUpdate => 8,
-        Kind::RoleDelete => 9,
-        Kind::MemberAdd => 10,
-        Kind::MemberUpdate => 11,
-        Kind::MemberRemove => 12,
-        Kind::MembersChunk => 13,
-        Kind::BanAdd => 14,
-        Kind::BanRemove => 15,
-        Kind::InviteCreate => 16,
-        Kind::InviteDelete => 17,
-        Kind::PresenceUpdate => 18,
-        Kind::MessageCreate => 19,
-        Kind::MessageUpdate => 20,
-        Kind::MessageDelete => 21,
-        Kind::MessageDeleteBulk => 22,
-        Kind::ReactionAdd => 23,
-        Kind::ReactionRemove => 24,
-        Kind::ReactionRemoveAll => 25,
-        Kind::ReactionRemoveEmoji => 26,
-        Kind::TypingStart => 27,
-        Kind::UserUpdate => 28,
-        Kind::Resumed => 29,
-        Kind::RateLimited => 30,
+        EventKind::GuildCreate => 0,
+        EventKind::GuildUpdate => 1,
+        EventKind::GuildDelete => 2,
+        EventKind::ChannelCreate => 3,
+        EventKind::ChannelUpdate => 4,
+        EventKind::ChannelDelete => 5,
+        EventKind::ChannelPinsUpdate => 6,
+        EventKind::RoleCreate => 7,
+        EventKind::RoleUpdate => 8,
+        EventKind::RoleDelete => 9,
+        EventKind::MemberAdd => 10,
+        EventKind::MemberUpdate => 11,
+        EventKind::MemberRemove => 12,
+        EventKind::MembersChunk => 13,
+        EventKind::BanAdd => 14,
+        EventKind::BanRemove => 15,
+        EventKind::InviteCreate => 16,
+        EventKind::InviteDelete => 17,
+        EventKind::PresenceUpdate => 18,
+        EventKind::MessageCreate => 19,
+        EventKind::MessageUpdate => 20,
+        EventKind::MessageDelete => 21,
+        EventKind::MessageDeleteBulk => 22,
+        EventKind::ReactionAdd => 23,
+        EventKind::ReactionRemove => 24,
+        EventKind::ReactionRemoveAll => 25,
+        EventKind::ReactionRemoveEmoji => 26,
+        EventKind::TypingStart => 27,
+        EventKind::UserUpdate => 28,
+        EventKind::Resumed => 29,
+        EventKind::RateLimited => 30,
     }
 }
 
 impl Entry {
-    /// Writes it behind `out`.
+    /// Appends the encoded entry to `out`.
     pub fn encode(&self, out: &mut Vec<u8>) {
-        put_number(out, self.lsn);
-        match &self.what {
-            What::Dispatch { origin, to, t, author, mentions, d } => {
+        put_varint(out, self.lsn);
+        match &self.body {
+            EntryBody::Dispatch { origin, to, t, author, mentions, d } => {
                 out.push(DISPATCH);
                 put_option(out, origin.as_ref(), |out, (shard, at)| {
-                    put_number(out, u64::from(*shard));
-                    put_number(out, at.0);
+                    put_varint(out, u64::from(*shard));
+                    put_varint(out, at.0);
                 });
-                put_to(out, to);
+                put_recipients(out, to);
                 out.push(code(*t));
                 put_option(out, author.as_ref(), |out, id| put_id(out, *id));
                 put_ids(out, mentions);
-                put_number(out, d.len() as u64);
+                put_varint(out, d.len() as u64);
                 out.extend_from_slice(d);
             }
-            What::View { user, guild, hidden } => {
+            EntryBody::View { user, guild, hidden } => {
                 out.push(VIEW);
                 put_id(out, *user);
                 put_id(out, *guild);
                 put_option(out, hidden.as_ref(), |out, ids| put_ids(out, ids));
             }
-            What::Session(mark) => {
-                out.push(SESSION);
-                put_mark(out, mark);
+            EntryBody::Checkpoint(checkpoint) => {
+                out.push(CHECKPOINT);
+                put_checkpoint(out, checkpoint);
             }
-            What::Gone { session } => {
-                out.push(GONE);
+            EntryBody::SessionEnded { session } => {
+                out.push(SESSION_ENDED);
                 out.extend_from_slice(&session.0);
             }
-            What::Reached { positions } => {
-                out.push(REACHED);
+            EntryBody::Progress { positions } => {
+                out.push(PROGRESS);
                 put_positions(out, positions);
             }
         }
     }
 
-    /// Reads what [`Entry::encode`] wrote; a payload shares the bytes.
+    /// Decodes the output of [`Entry::encode`]. The payload shares `bytes`.
     ///
     /// # Errors
     /// The bytes are not exactly one entry.
-    pub fn decode(bytes: &Bytes) -> Result<Entry, Malformed> {
-        let mut from = Reading { bytes, at: 0 };
-        let lsn = from.number()?;
-        let what = match from.byte()? {
-            DISPATCH => What::Dispatch {
-                origin: from.option(|from| Ok((from.small()?, Position(from.number()?))))?,
-                to: from.to()?,
-                t: from.kind()?,
-                author: from.option(Reading::id)?,
-                mentions: from.ids()?,
-                d: from.text()?,
+    pub fn decode(bytes: &Bytes) -> Result<Entry, DecodeError> {
+        let mut decoder = Decoder { bytes, offset: 0 };
+        let lsn = decoder.varint()?;
+        let body = match decoder.byte()? {
+            DISPATCH => EntryBody::Dispatch {
+                origin: decoder.option(|decoder| Ok((decoder.varint_u32()?, Position(decoder.varint()?))))?,
+                to: decoder.recipients()?,
+                t: decoder.kind()?,
+                author: decoder.option(Decoder::id)?,
+                mentions: decoder.ids()?,
+                d: decoder.text()?,
             },
-            VIEW => What::View {
-                user: from.id()?,
-                guild: from.id()?,
-                hidden: from.option(Reading::ids)?.map(Arc::from),
+            VIEW => EntryBody::View {
+                user: decoder.id()?,
+                guild: decoder.id()?,
+                hidden: decoder.option(Decoder::ids)?.map(Arc::from),
             },
-            SESSION => What::Session(Box::new(from.mark()?)),
-            GONE => What::Gone { session: from.session()? },
-            REACHED => What::Reached { positions: from.positions()? },
-            _ => return Err(Malformed),
+            CHECKPOINT => EntryBody::Checkpoint(Box::new(decoder.checkpoint()?)),
+            SESSION_ENDED => EntryBody::SessionEnded { session: decoder.session()? },
+            PROGRESS => EntryBody::Progress { positions: decoder.positions()? },
+            _ => return Err(DecodeError),
         };
-        from.end()?;
-        Ok(Entry { lsn, what })
+        decoder.expect_end()?;
+        Ok(Entry { lsn, body })
     }
 }
 
-/// A number, in as few bytes as it takes.
-pub(super) fn put_number(out: &mut Vec<u8>, mut number: u64) {
+pub(super) fn put_varint(out: &mut Vec<u8>, mut number: u64) {
     while number >= 0x80 {
         out.push(number as u8 | 0x80);
         number >>= 7;
@@ -186,15 +185,15 @@ pub(super) fn put_number(out: &mut Vec<u8>, mut number: u64) {
     out.push(number as u8);
 }
 
-/// Positions, one per shard.
+/// Appends one position per shard.
 pub(super) fn put_positions(out: &mut Vec<u8>, positions: &[Position]) {
-    put_number(out, positions.len() as u64);
-    positions.iter().for_each(|p| put_number(out, p.0));
+    put_varint(out, positions.len() as u64);
+    positions.iter().for_each(|p| put_varint(out, p.0));
 }
 
-/// Text, its length in front.
+/// Appends a length-prefixed string.
 pub(super) fn put_text(out: &mut Vec<u8>, text: &str) {
-    put_number(out, text.len() as u64);
+    put_varint(out, text.len() as u64);
     out.extend_from_slice(text.as_bytes());
 }
 
@@ -203,7 +202,7 @@ fn put_id(out: &mut Vec<u8>, id: Id) {
 }
 
 fn put_ids(out: &mut Vec<u8>, ids: &[Id]) {
-    put_number(out, ids.len() as u64);
+    put_varint(out, ids.len() as u64);
     ids.iter().for_each(|id| put_id(out, *id));
 }
 
@@ -214,39 +213,39 @@ fn put_option<T>(out: &mut Vec<u8>, value: Option<T>, put: impl FnOnce(&mut Vec<
     }
 }
 
-fn put_to(out: &mut Vec<u8>, to: &To) {
+fn put_recipients(out: &mut Vec<u8>, to: &Recipients) {
     match to {
-        To::Guild(guild) => {
+        Recipients::Guild(guild) => {
             out.push(TO_GUILD);
             put_id(out, *guild);
         }
-        To::Channel { guild, channel } => {
+        Recipients::Channel { guild, channel } => {
             out.push(TO_CHANNEL);
             put_id(out, *guild);
             put_id(out, *channel);
         }
-        To::Users(users) => {
+        Recipients::Users(users) => {
             out.push(TO_USERS);
             put_ids(out, users);
         }
-        To::Session(session) => {
+        Recipients::Session(session) => {
             out.push(TO_SESSION);
             out.extend_from_slice(&session.0);
         }
     }
 }
 
-fn put_mark(out: &mut Vec<u8>, Mark { token_hash, generation, fold }: &Mark) {
-    let Fold { session, user, intents, part, s, lsn, view, skip } = fold;
+fn put_checkpoint(out: &mut Vec<u8>, Checkpoint { token_hash, generation, cursor }: &Checkpoint) {
+    let SessionCursor { session, user, intents, client_shard, seq, lsn, view, skip } = cursor;
     out.extend_from_slice(token_hash);
-    put_number(out, *generation);
+    put_varint(out, *generation);
     out.extend_from_slice(&session.0);
     put_id(out, *user);
-    put_number(out, *intents);
-    part.shard().iter().for_each(|n| put_number(out, u64::from(*n)));
-    put_number(out, *s);
-    put_number(out, *lsn);
-    put_number(out, view.guilds().len() as u64);
+    put_varint(out, *intents);
+    client_shard.to_array().iter().for_each(|n| put_varint(out, u64::from(*n)));
+    put_varint(out, *seq);
+    put_varint(out, *lsn);
+    put_varint(out, view.guilds().len() as u64);
     for (guild, hidden) in view.guilds() {
         put_id(out, guild);
         put_ids(out, hidden);
@@ -254,141 +253,144 @@ fn put_mark(out: &mut Vec<u8>, Mark { token_hash, generation, fold }: &Mark) {
     put_option(out, skip.as_ref(), |out, skip| put_positions(out, skip));
 }
 
-/// What is left to read.
-pub(super) struct Reading<'a> {
+/// A read cursor over encoded bytes.
+pub(super) struct Decoder<'a> {
     bytes: &'a Bytes,
-    at: usize,
+    offset: usize,
 }
 
-impl<'a> Reading<'a> {
-    pub(super) fn new(bytes: &'a Bytes) -> Reading<'a> {
-        Reading { bytes, at: 0 }
+impl<'a> Decoder<'a> {
+    pub(super) fn new(bytes: &'a Bytes) -> Decoder<'a> {
+        Decoder { bytes, offset: 0 }
     }
 
-    pub(super) fn end(&self) -> Result<(), Malformed> {
-        if self.at == self.bytes.len() { Ok(()) } else { Err(Malformed) }
+    pub(super) fn expect_end(&self) -> Result<(), DecodeError> {
+        if self.offset == self.bytes.len() { Ok(()) } else { Err(DecodeError) }
     }
 
-    fn take(&mut self, len: usize) -> Result<&'a [u8], Malformed> {
-        let end = self.at.checked_add(len).ok_or(Malformed)?;
-        let taken = self.bytes.get(self.at..end).ok_or(Malformed)?;
-        self.at = end;
+    fn take(&mut self, len: usize) -> Result<&'a [u8], DecodeError> {
+        let end = self.offset.checked_add(len).ok_or(DecodeError)?;
+        let taken = self.bytes.get(self.offset..end).ok_or(DecodeError)?;
+        self.offset = end;
         Ok(taken)
     }
 
-    fn array<const N: usize>(&mut self) -> Result<[u8; N], Malformed> {
-        self.take(N)?.try_into().map_err(|_| Malformed)
+    fn array<const N: usize>(&mut self) -> Result<[u8; N], DecodeError> {
+        self.take(N)?.try_into().map_err(|_| DecodeError)
     }
 
-    fn byte(&mut self) -> Result<u8, Malformed> {
+    fn byte(&mut self) -> Result<u8, DecodeError> {
         self.array().map(|[byte]| byte)
     }
 
-    pub(super) fn number(&mut self) -> Result<u64, Malformed> {
+    pub(super) fn varint(&mut self) -> Result<u64, DecodeError> {
         let mut number = 0;
         for shift in (0..64).step_by(7) {
             let byte = self.byte()?;
             let bits = u64::from(byte & 0x7f);
             // The tenth byte has room for one bit.
             if shift == 63 && bits > 1 {
-                return Err(Malformed);
+                return Err(DecodeError);
             }
             number |= bits << shift;
             if byte & 0x80 == 0 {
                 return Ok(number);
             }
         }
-        Err(Malformed)
+        Err(DecodeError)
     }
 
-    fn small(&mut self) -> Result<u32, Malformed> {
-        u32::try_from(self.number()?).map_err(|_| Malformed)
+    fn varint_u32(&mut self) -> Result<u32, DecodeError> {
+        u32::try_from(self.varint()?).map_err(|_| DecodeError)
     }
 
-    /// A count of things of at least `each` bytes: no more than the rest could hold.
-    fn count(&mut self, each: usize) -> Result<usize, Malformed> {
-        let count = usize::try_from(self.number()?).map_err(|_| Malformed)?;
-        let left = self.bytes.len() - self.at;
-        if count <= left / each { Ok(count) } else { Err(Malformed) }
+    /// Reads an item count, rejecting one that the remaining input could not hold at `item_len` bytes per
+    /// item.
+    fn count(&mut self, item_len: usize) -> Result<usize, DecodeError> {
+        let count = usize::try_from(self.varint()?).map_err(|_| DecodeError)?;
+        let remaining = self.bytes.len() - self.offset;
+        if count <= remaining / item_len { Ok(count) } else { Err(DecodeError) }
     }
 
-    fn many<T, B: FromIterator<T>>(
+    fn list<T, B: FromIterator<T>>(
         &mut self,
-        each: usize,
-        mut one: impl FnMut(&mut Reading<'a>) -> Result<T, Malformed>,
-    ) -> Result<B, Malformed> {
-        (0..self.count(each)?).map(|_| one(self)).collect()
+        item_len: usize,
+        mut read_item: impl FnMut(&mut Decoder<'a>) -> Result<T, DecodeError>,
+    ) -> Result<B, DecodeError> {
+        (0..self.count(item_len)?).map(|_| read_item(self)).collect()
     }
 
     fn option<T>(
         &mut self,
-        some: impl FnOnce(&mut Reading<'a>) -> Result<T, Malformed>,
-    ) -> Result<Option<T>, Malformed> {
+        read_value: impl FnOnce(&mut Decoder<'a>) -> Result<T, DecodeError>,
+    ) -> Result<Option<T>, DecodeError> {
         match self.byte()? {
             0 => Ok(None),
-            1 => some(self).map(Some),
-            _ => Err(Malformed),
+            1 => read_value(self).map(Some),
+            _ => Err(DecodeError),
         }
     }
 
-    fn id(&mut self) -> Result<Id, Malformed> {
+    fn id(&mut self) -> Result<Id, DecodeError> {
         self.array().map(|bytes| Id(u64::from_le_bytes(bytes)))
     }
 
-    fn ids(&mut self) -> Result<Box<[Id]>, Malformed> {
-        self.many(8, Reading::id)
+    fn ids(&mut self) -> Result<Box<[Id]>, DecodeError> {
+        self.list(8, Decoder::id)
     }
 
-    fn session(&mut self) -> Result<SessionId, Malformed> {
+    fn session(&mut self) -> Result<SessionId, DecodeError> {
         self.array().map(SessionId)
     }
 
-    pub(super) fn positions(&mut self) -> Result<Box<[Position]>, Malformed> {
-        self.many(1, |from| from.number().map(Position))
+    pub(super) fn positions(&mut self) -> Result<Box<[Position]>, DecodeError> {
+        self.list(1, |decoder| decoder.varint().map(Position))
     }
 
-    /// Bytes, their length in front; shared, not copied.
-    pub(super) fn bytes(&mut self) -> Result<Bytes, Malformed> {
+    /// Reads length-prefixed bytes without copying.
+    pub(super) fn bytes(&mut self) -> Result<Bytes, DecodeError> {
         let len = self.count(1)?;
-        let start = self.at;
+        let start = self.offset;
         self.take(len)?;
         Ok(self.bytes.slice(start..start + len))
     }
 
-    /// Text: a payload that is none would end its reader's connection.
-    pub(super) fn text(&mut self) -> Result<Bytes, Malformed> {
+    /// Reads UTF-8 text. An invalid payload would make the client close its connection.
+    pub(super) fn text(&mut self) -> Result<Bytes, DecodeError> {
         let text = self.bytes()?;
-        std::str::from_utf8(&text).map_err(|_| Malformed)?;
+        std::str::from_utf8(&text).map_err(|_| DecodeError)?;
         Ok(text)
     }
 
-    fn kind(&mut self) -> Result<Kind, Malformed> {
-        KINDS.get(usize::from(self.byte()?)).copied().ok_or(Malformed)
+    fn kind(&mut self) -> Result<EventKind, DecodeError> {
+        KINDS.get(usize::from(self.byte()?)).copied().ok_or(DecodeError)
     }
 
-    fn to(&mut self) -> Result<To, Malformed> {
+    fn recipients(&mut self) -> Result<Recipients, DecodeError> {
         Ok(match self.byte()? {
-            TO_GUILD => To::Guild(self.id()?),
-            TO_CHANNEL => To::Channel { guild: self.id()?, channel: self.id()? },
-            TO_USERS => To::Users(self.ids()?.into_vec()),
-            TO_SESSION => To::Session(self.session()?),
-            _ => return Err(Malformed),
+            TO_GUILD => Recipients::Guild(self.id()?),
+            TO_CHANNEL => Recipients::Channel { guild: self.id()?, channel: self.id()? },
+            TO_USERS => Recipients::Users(self.ids()?.into_vec()),
+            TO_SESSION => Recipients::Session(self.session()?),
+            _ => return Err(DecodeError),
         })
     }
 
-    fn mark(&mut self) -> Result<Mark, Malformed> {
-        Ok(Mark {
+    fn checkpoint(&mut self) -> Result<Checkpoint, DecodeError> {
+        Ok(Checkpoint {
             token_hash: self.array()?,
-            generation: self.number()?,
-            fold: Fold {
+            generation: self.varint()?,
+            cursor: SessionCursor {
                 session: self.session()?,
                 user: self.id()?,
-                intents: self.number()?,
-                part: Part::new(self.small()?, self.small()?).ok_or(Malformed)?,
-                s: self.number()?,
-                lsn: self.number()?,
-                view: View::new(self.many::<_, Vec<_>>(9, |from| Ok((from.id()?, Arc::from(from.ids()?))))?),
-                skip: self.option(Reading::positions)?.map(Arc::from),
+                intents: self.varint()?,
+                client_shard: ClientShard::new(self.varint_u32()?, self.varint_u32()?).ok_or(DecodeError)?,
+                seq: self.varint()?,
+                lsn: self.varint()?,
+                view: View::new(
+                    self.list::<_, Vec<_>>(9, |decoder| Ok((decoder.id()?, Arc::from(decoder.ids()?))))?,
+                ),
+                skip: self.option(Decoder::positions)?.map(Arc::from),
             },
         })
     }

@@ -1,7 +1,8 @@
-//! Actors: one task for each thing that is decided about, behind a bounded queue.
+//! Actor supervision: one task per guild, DM or user, each behind a bounded mailbox.
 //!
-//! A panic loses an actor's memory and nothing else. Its queue stays, what was in flight is asked again by whoever
-//! waits for it (with the same key, so that nothing is done twice), and the actor loads what it knew from the store.
+//! A panic loses only that actor's in-memory state. Its mailbox survives, callers retry their in-flight
+//! requests (with the same idempotency key, so nothing is applied twice), and the actor reloads from the
+//! store.
 
 use std::collections::HashMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -14,201 +15,214 @@ use seawall_net::tasks::panic_text;
 use seawall_policy::Mono;
 use tokio::sync::{mpsc, oneshot};
 
-use super::limits::{ACTOR_IDLE, ACTORS_MAX, ASKS_MAX, RESTART_PAUSE};
-use super::people;
-use super::reign::Reign;
-use super::room::RoomActor;
-use crate::command::{Ask, Done};
+use super::guild_actor::GuildActor;
+use super::limits::{ACTOR_IDLE_TIMEOUT, ACTORS_MAX, MAILBOX_CAPACITY, RESTART_DELAY};
+use super::term::OwnershipTerm;
+use super::user_actor;
+use crate::command::{CommandRequest, CommandResponse};
+use crate::error::ApiError;
 use crate::id::Id;
 use crate::model::User;
-use crate::refusal::Refusal;
 
-/// What there is one actor for.
+/// Identifies an actor.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub(super) enum Place {
-    /// A guild with all that belongs to it.
+pub(super) enum ActorKey {
+    /// A guild and everything in it.
     Guild(Id),
-    /// A direct message.
+    /// A DM channel.
     Direct(Id),
-    /// A user, and between two of them the older.
+    /// A user. The older of two users handles opening their DM.
     User(Id),
-    /// The making of users: one at a time, because names are unique.
-    Names,
+    /// User creation, serialized because usernames are unique.
+    UserCreation,
 }
 
-impl Place {
-    /// How long its actor stays without being asked anything. Those without memory cost nothing to start.
-    fn idle(self) -> Duration {
+impl ActorKey {
+    /// How long the actor lives without a request. Stateless actors exit sooner, since they cost nothing to
+    /// start.
+    fn idle_timeout(self) -> Duration {
         match self {
-            Place::Guild(_) | Place::Direct(_) => ACTOR_IDLE,
-            Place::User(_) | Place::Names => ACTOR_IDLE / 60,
+            ActorKey::Guild(_) | ActorKey::Direct(_) => ACTOR_IDLE_TIMEOUT,
+            ActorKey::User(_) | ActorKey::UserCreation => ACTOR_IDLE_TIMEOUT / 60,
         }
     }
 }
 
-/// Why an ask is not done, or not yet.
+/// Why one attempt at a command did not succeed.
 #[derive(Debug, Clone, PartialEq)]
-pub(super) enum Stop {
-    /// It will not be.
-    Refused(Refusal),
-    /// Not done by this try; another may.
+pub(super) enum AttemptError {
+    /// Final: a retry will not help.
+    Rejected(ApiError),
+    /// Not applied by this attempt; a retry may succeed.
     Retry,
-    /// Perhaps done; another try with the same key tells.
-    Doubt,
-    /// The actor died of it, or of something else; perhaps done.
-    Lost,
-    /// Somebody else decides now. Not done by this try.
+    /// Possibly applied; a retry with the same key resolves it.
+    OutcomeUnknown,
+    /// The actor panicked, on this request or another. Possibly applied.
+    ActorLost,
+    /// Ownership has moved. Not applied by this attempt.
     NotOwner,
 }
 
-impl From<Refusal> for Stop {
-    fn from(refusal: Refusal) -> Stop {
-        Stop::Refused(refusal)
+impl From<ApiError> for AttemptError {
+    fn from(error: ApiError) -> AttemptError {
+        AttemptError::Rejected(error)
     }
 }
 
-/// What became of an ask.
-pub(super) type Answer = Result<Done, Stop>;
+pub(super) type AttemptResult = Result<CommandResponse, AttemptError>;
 
-/// What an actor is asked.
-pub(super) enum Wish {
-    /// What somebody wants.
-    Ask(Ask),
-    /// A member has another profile: told by the user's actor to each guild it is in.
-    Profile(User, [u8; 16]),
+/// A request to an actor.
+pub(super) enum ActorRequest {
+    /// A command from a user or the operator.
+    Command(CommandRequest),
+    /// A member's profile changed. The user's actor sends this to each of the user's guilds.
+    ProfileUpdate(User, [u8; 16]),
 }
 
-/// A wish on its way.
-pub(super) struct Order {
-    pub(super) wish: Wish,
-    /// Nobody waits any longer.
+/// A request in an actor's mailbox, with its reply channel.
+pub(super) struct Envelope {
+    pub(super) request: ActorRequest,
+    /// When the caller stops waiting.
     pub(super) deadline: Mono,
-    /// An earlier try may have done it.
+    /// Whether an earlier attempt may have applied the request.
     pub(super) is_retry: bool,
-    pub(super) reply: oneshot::Sender<Answer>,
+    pub(super) reply: oneshot::Sender<AttemptResult>,
 }
 
-impl Order {
-    /// Answers; who stopped waiting needs none.
-    pub(super) fn answer(self, answer: Answer) {
-        drop(self.reply.send(answer));
+impl Envelope {
+    /// Sends the result, unless the caller has stopped waiting.
+    pub(super) fn respond(self, respond: AttemptResult) {
+        drop(self.reply.send(respond));
     }
 }
 
-/// All actors of a reign.
+/// The mailboxes of all actors in an ownership term.
 #[derive(Default)]
-pub(super) struct Actors(Mutex<HashMap<Place, mpsc::Sender<Order>>>);
+pub(super) struct Actors(Mutex<HashMap<ActorKey, mpsc::Sender<Envelope>>>);
 
 /// How an actor's run ended.
 pub(super) enum Exit {
-    /// It is not needed.
-    Leave,
-    /// What it remembers may be wrong; load it again.
+    /// The actor is no longer needed.
+    Stop,
+    /// The actor's state may be stale and must be reloaded.
     Reload,
 }
 
 impl Actors {
-    /// Queues a wish for a place, whose actor is started if there is none.
+    /// Queues a request for an actor, starting the actor if needed.
     ///
     /// # Errors
-    /// The queue is full, there are too many actors, or the reign is over.
-    pub(super) fn send(&self, reign: &Arc<Reign>, place: Place, order: Order) -> Result<(), Stop> {
-        if reign.is_lost() {
-            return Err(Stop::NotOwner);
+    /// The mailbox is full, there are too many actors, or the term has ended.
+    pub(super) fn send(
+        &self,
+        term: &Arc<OwnershipTerm>,
+        actor_key: ActorKey,
+        envelope: Envelope,
+    ) -> Result<(), AttemptError> {
+        if term.is_lost() {
+            return Err(AttemptError::NotOwner);
         }
         let mut actors = self.lock();
-        if let Some(queue) = actors.get(&place) {
-            match queue.try_send(order) {
+        if let Some(sender) = actors.get(&actor_key) {
+            match sender.try_send(envelope) {
                 Ok(()) => return Ok(()),
-                Err(mpsc::error::TrySendError::Full(_)) => return Err(Refusal::Overloaded.into()),
-                // It ended with the reign, in this moment.
-                Err(mpsc::error::TrySendError::Closed(_)) => return Err(Stop::NotOwner),
+                Err(mpsc::error::TrySendError::Full(_)) => return Err(ApiError::Overloaded.into()),
+                // The actor has just exited because the term ended.
+                Err(mpsc::error::TrySendError::Closed(_)) => return Err(AttemptError::NotOwner),
             }
         }
         if actors.len() >= ACTORS_MAX {
-            return Err(Refusal::Overloaded.into());
+            return Err(ApiError::Overloaded.into());
         }
-        let (queue, asked) = mpsc::channel(ASKS_MAX);
-        if queue.try_send(order).is_err() {
-            return Err(Refusal::Overloaded.into());
+        let (sender, mailbox) = mpsc::channel(MAILBOX_CAPACITY);
+        if sender.try_send(envelope).is_err() {
+            return Err(ApiError::Overloaded.into());
         }
-        actors.insert(place, queue);
+        actors.insert(actor_key, sender);
         drop(actors);
-        let reign = reign.clone();
-        reign.tasks.clone().vital("chat-actor", async move { supervise(reign, place, asked).await });
+        let term = term.clone();
+        term.tasks.clone().critical("chat-actor", async move { supervise(term, actor_key, mailbox).await });
         Ok(())
     }
 
-    /// How many there are.
     pub(super) fn len(&self) -> usize {
         self.lock().len()
     }
 
-    /// Takes an actor out, unless it was asked something in the meantime.
-    fn leave(&self, place: Place, asked: &mpsc::Receiver<Order>) -> bool {
+    /// Removes an actor, unless a request has arrived in the meantime.
+    fn remove_if_idle(&self, actor_key: ActorKey, mailbox: &mpsc::Receiver<Envelope>) -> bool {
         let mut actors = self.lock();
-        let is_idle = asked.is_empty();
+        let is_idle = mailbox.is_empty();
         if is_idle {
-            actors.remove(&place);
+            actors.remove(&actor_key);
         }
         is_idle
     }
 
-    fn lock(&self) -> std::sync::MutexGuard<'_, HashMap<Place, mpsc::Sender<Order>>> {
+    fn lock(&self) -> std::sync::MutexGuard<'_, HashMap<ActorKey, mpsc::Sender<Envelope>>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// Runs an actor until nobody needs it or the reign is over. The queue is kept here, beyond the reach of a panic.
-async fn supervise(reign: Arc<Reign>, place: Place, mut asked: mpsc::Receiver<Order>) {
+/// Runs an actor until it is idle or the term ends. The mailbox lives here, so that it survives a panic.
+async fn supervise(term: Arc<OwnershipTerm>, actor_key: ActorKey, mut mailbox: mpsc::Receiver<Envelope>) {
     let mut is_first = true;
     loop {
-        if reign.is_lost() {
+        if term.is_lost() {
             return;
         }
-        let run = Contained(Box::pin(run(&reign, place, &mut asked, is_first)));
+        let run = CatchUnwind(Box::pin(run(&term, actor_key, &mut mailbox, is_first)));
         is_first = false;
         match run.await {
-            Ok(Exit::Leave) => {
-                if reign.actors.leave(place, &asked) {
+            Ok(Exit::Stop) => {
+                if term.actors.remove_if_idle(actor_key, &mailbox) {
                     return;
                 }
             }
             Ok(Exit::Reload) => {}
             Err(panic) => {
-                reign.metrics.panics.inc();
-                tracing::error!(?place, panic, "an actor panicked; only it is loaded again");
-                tokio::time::sleep(RESTART_PAUSE).await;
+                term.metrics.panics.inc();
+                tracing::error!(?actor_key, panic, "actor panicked; restarting it");
+                tokio::time::sleep(RESTART_DELAY).await;
             }
         }
     }
 }
 
-async fn run(reign: &Arc<Reign>, place: Place, asked: &mut mpsc::Receiver<Order>, is_first: bool) -> Exit {
-    match place {
-        Place::Guild(_) | Place::Direct(_) => RoomActor::run(reign, place, asked, is_first).await,
-        Place::User(_) | Place::Names => {
-            while let Some(order) = next(reign, place, asked).await {
-                people::serve(reign, order).await;
+async fn run(
+    term: &Arc<OwnershipTerm>,
+    actor_key: ActorKey,
+    mailbox: &mut mpsc::Receiver<Envelope>,
+    is_first: bool,
+) -> Exit {
+    match actor_key {
+        ActorKey::Guild(_) | ActorKey::Direct(_) => GuildActor::run(term, actor_key, mailbox, is_first).await,
+        ActorKey::User(_) | ActorKey::UserCreation => {
+            while let Some(envelope) = recv(term, actor_key, mailbox).await {
+                user_actor::serve(term, envelope).await;
             }
-            Exit::Leave
+            Exit::Stop
         }
     }
 }
 
-/// The next wish; `None` when it is time to go.
-pub(super) async fn next(reign: &Reign, place: Place, asked: &mut mpsc::Receiver<Order>) -> Option<Order> {
+/// Receives the next request; `None` on idle timeout or when the term ends.
+pub(super) async fn recv(
+    term: &OwnershipTerm,
+    actor_key: ActorKey,
+    mailbox: &mut mpsc::Receiver<Envelope>,
+) -> Option<Envelope> {
     tokio::select! {
-        order = asked.recv() => order,
-        () = reign.lost() => None,
-        () = tokio::time::sleep(place.idle()) => None,
+        envelope = mailbox.recv() => envelope,
+        () = term.lost() => None,
+        () = tokio::time::sleep(actor_key.idle_timeout()) => None,
     }
 }
 
-/// A future whose panic becomes a value.
-struct Contained<F>(Pin<Box<F>>);
+/// Turns a panic of the inner future into an error.
+struct CatchUnwind<F>(Pin<Box<F>>);
 
-impl<F: Future> Future for Contained<F> {
+impl<F: Future> Future for CatchUnwind<F> {
     type Output = Result<F::Output, String>;
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
         match catch_unwind(AssertUnwindSafe(|| self.0.as_mut().poll(cx))) {

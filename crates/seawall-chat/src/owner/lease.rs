@@ -9,18 +9,18 @@ use seawall_net::host::Host;
 use tokio::sync::watch;
 
 use super::limits::Limits;
-use super::reign::{Metrics, Reign, SCOPE};
-use crate::storage::{Storage, Trouble};
+use super::term::{Metrics, OwnershipTerm, SCOPE};
+use crate::storage::{Storage, StorageError};
 
-/// Who decides, as this process knows it.
+/// The current owner, as far as this process knows.
 #[derive(Clone)]
-pub(super) enum Role {
-    /// Nobody that we know of.
-    Nobody,
-    /// We do.
-    Here(Arc<Reign>),
+pub(super) enum OwnerState {
+    /// No known owner.
+    NoOwner,
+    /// This process.
+    Local(Arc<OwnershipTerm>),
     /// Another process.
-    There(Arc<Lease>),
+    Remote(Arc<Lease>),
 }
 
 pub(super) struct Candidate {
@@ -30,46 +30,47 @@ pub(super) struct Candidate {
     pub(super) metrics: Metrics,
     /// The secret that other processes must present while this one is the owner.
     pub(super) key: String,
-    pub(super) role: watch::Sender<Role>,
+    pub(super) owner_state: watch::Sender<OwnerState>,
     /// Set when the lease should be released.
     pub(super) release: watch::Receiver<bool>,
 }
 
 impl election::Candidate for Candidate {
-    type Term = Arc<Reign>;
-    type Error = Trouble;
+    type Term = Arc<OwnershipTerm>;
+    type Error = StorageError;
 
-    async fn read(&self) -> Result<Option<Lease>, Trouble> {
+    async fn read(&self) -> Result<Option<Lease>, StorageError> {
         self.storage.lease().await
     }
 
-    async fn swap(&self, new: &Lease, seen: Option<&Lease>) -> Result<bool, Trouble> {
-        self.storage.lease_take(new, seen).await
+    async fn swap(&self, new: &Lease, seen: Option<&Lease>) -> Result<bool, StorageError> {
+        self.storage.lease_acquire(new, seen).await
     }
 
-    async fn delete(&self, holder: &str) -> Result<(), Trouble> {
+    async fn delete(&self, holder: &str) -> Result<(), StorageError> {
         self.storage.lease_release(holder).await
     }
 
-    async fn begin(&self) -> Option<Arc<Reign>> {
+    async fn begin_term(&self) -> Option<Arc<OwnershipTerm>> {
         let epochs = self.storage.claim(SCOPE).await;
         let epochs =
             epochs.inspect_err(|error| tracing::warn!(%error, "cannot claim the shards yet")).ok()?;
         let (limits, metrics) = (self.limits.clone(), self.metrics.clone());
-        let term = Reign::new(self.storage.clone(), &self.host, limits, metrics, self.key.clone(), epochs);
+        let term =
+            OwnershipTerm::new(self.storage.clone(), &self.host, limits, metrics, self.key.clone(), epochs);
         tracing::info!(epoch = term.epoch().0, "this process owns the guilds");
-        self.role.send_replace(Role::Here(term.clone()));
+        self.owner_state.send_replace(OwnerState::Local(term.clone()));
         Some(term)
     }
 
-    async fn fenced(&self, term: &Arc<Reign>) {
+    async fn fenced(&self, term: &Arc<OwnershipTerm>) {
         term.lost().await;
     }
 
-    fn end(&self, term: Arc<Reign>, is_lost: bool) {
+    fn end_term(&self, term: Arc<OwnershipTerm>, is_lost: bool) {
         term.lose();
         if is_lost {
-            self.metrics.lost.inc();
+            self.metrics.terms_lost.inc();
             self.follow(None);
         }
     }
@@ -77,10 +78,11 @@ impl election::Candidate for Candidate {
     fn follow(&self, owner: Option<Lease>) {
         // Without the renewal time, so that a renewal does not wake the callers.
         let owner = owner.map(|owner| Lease { renewed_at: Default::default(), ..owner });
-        self.role.send_if_modified(|role| {
-            let is_unchanged = matches!(role, Role::There(known) if Some(&**known) == owner.as_ref());
+        self.owner_state.send_if_modified(|owner_state| {
+            let is_unchanged =
+                matches!(owner_state, OwnerState::Remote(known) if Some(&**known) == owner.as_ref());
             if !is_unchanged {
-                *role = owner.map_or(Role::Nobody, |owner| Role::There(Arc::new(owner)));
+                *owner_state = owner.map_or(OwnerState::NoOwner, |owner| OwnerState::Remote(Arc::new(owner)));
             }
             !is_unchanged
         });
@@ -88,13 +90,13 @@ impl election::Candidate for Candidate {
 
     /// The owner resigns on request, and at shutdown if another process is connected and can take over at once.
     /// Any other process keeps competing, because it needs an owner while it drains.
-    async fn resign(&self, term: Option<&Arc<Reign>>) {
+    async fn resign(&self, term: Option<&Arc<OwnershipTerm>>) {
         let Some(term) = term else { return std::future::pending().await };
         let mut release = self.release.clone();
         let requested = async { drop(release.wait_for(|release| *release).await) };
         let stopping = async {
             self.host.tasks.stopping().await;
-            if term.remote_listeners() == 0 {
+            if term.remote_subscriber_count() == 0 {
                 std::future::pending::<()>().await;
             }
         };
@@ -105,7 +107,7 @@ impl election::Candidate for Candidate {
     }
 }
 
-/// An address others on this machine reach us by.
+/// An address at which other processes on this machine can connect.
 pub(super) fn reachable(own: SocketAddr) -> SocketAddr {
     let ip = match own.ip() {
         IpAddr::V4(ip) if ip.is_unspecified() => Ipv4Addr::LOCALHOST.into(),
@@ -120,7 +122,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn somewhere_everywhere_is_here() {
+    fn unspecified_address_maps_to_loopback() {
         assert_eq!(reachable("0.0.0.0:7020".parse().unwrap()), "127.0.0.1:7020".parse().unwrap());
         assert_eq!(reachable("[::]:7020".parse().unwrap()), "[::1]:7020".parse().unwrap());
         assert_eq!(reachable("127.0.0.9:1".parse().unwrap()), "127.0.0.9:1".parse().unwrap());

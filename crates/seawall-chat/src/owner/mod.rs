@@ -1,31 +1,32 @@
-//! Who decides about guilds: one process per data folder, one actor per guild.
+//! The owner: the single writer of guild state. One process per data directory, one actor per guild.
 //!
-//! Everybody else speaks with the owner through [`Client`] only, in messages that serialise.
+//! Other modules reach the owner only through [`Client`], with serializable messages.
 //!
 //! ## Where to start reading
 //!
-//! The life of a message: [`Client::submit`] finds the owner (`lease`), `reign` finds the guild's actor (`actors`,
-//! `room`, `say`), [`decide::messages::create`] decides, `writes` makes a batch of that, `pipeline` sees it to the disk.
-//! Then `news` reads it from the change stream and tells whoever subscribed, here or over `remote`.
+//! Follow a message: [`Client::submit`] finds the owner (`lease`), `term` routes to the guild's actor
+//! (`actors`, `guild_actor`, `create_message`), [`decide::messages::create`] validates it, `writes` builds
+//! the batch and `pipeline` tracks it to disk. Then `event_feed` reads it from the change stream and sends it
+//! to subscribers, locally or through `remote`.
 //!
-//! ## What may be answered when
+//! ## Acknowledgements
 //!
-//! Acknowledged means durable: an ask is answered after its batch is on disk. Where that is not known it is asked
-//! again with the same key, which tells, as long as the caller's patience lasts.
+//! Acknowledged means durable: a command gets its response after its batch is on disk. An unknown outcome is
+//! resolved by retrying with the same idempotency key until the caller's deadline.
 
 mod actors;
-mod ask;
+mod create_message;
 pub mod decide;
+mod event_feed;
+mod guild_actor;
 pub mod lease;
 pub mod limits;
-mod news;
-mod people;
 mod pipeline;
+mod planning;
 pub mod presences;
-mod reign;
 pub mod remote;
-mod room;
-mod say;
+mod term;
+mod user_actor;
 mod writes;
 
 use std::net::SocketAddr;
@@ -44,107 +45,117 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, watch};
 use tokio::time::timeout;
 
-use self::actors::{Answer, Stop};
-use self::lease::{Candidate, Role, reachable};
-use self::limits::{DISAGREED_MAX, LOST_MAX, Limits, NEWS_MAX, PATIENCE_MAX, RETRY_PAUSE};
-use self::news::Feed;
-pub(crate) use self::news::any as any_changed;
-use self::reign::Metrics;
-use crate::command::{Ask, Done};
+use self::actors::{AttemptError, AttemptResult};
+use self::event_feed::EventFeed;
+pub(crate) use self::event_feed::any as any_changed;
+use self::lease::{Candidate, OwnerState, reachable};
+use self::limits::{
+    ACTOR_LOSSES_MAX, CONFLICTS_MAX, FEED_CAPACITY, Limits, REQUEST_TIMEOUT_MAX, RETRY_DELAY,
+};
+use self::term::Metrics;
+use crate::command::{CommandRequest, CommandResponse};
+use crate::error::ApiError;
 use crate::event::{Event, Presence};
-use crate::refusal::Refusal;
-use crate::storage::{Lease, Moved, Renewed, Storage};
+use crate::storage::{Lease, SessionMove, Storage, TokenReset};
 
-/// What a subscriber hears, in this order: `Owner` first; then, per shard, every durable event after the position it
-/// asked from, in the order of commits and without a gap; ephemeral ones in between.
+/// An item of the owner's event feed. `Owner` comes first. Then, per shard, every durable event after the
+/// requested position follows in commit order without gaps, interleaved with ephemeral events.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum News {
-    /// An owner speaks, perhaps a new one: it knows no presences, so each gateway reports those of its sessions again.
+pub enum FeedItem {
+    /// The feed of an owner begins. A new owner knows no presences, so each gateway reports those of its
+    /// sessions again.
     Owner {
-        /// Which reign.
+        /// The epoch of the ownership term.
         epoch: u64,
     },
-    /// Something that is committed.
+    /// A committed event.
     Durable {
-        /// Which shard.
+        /// Shard index.
         shard: u32,
-        /// Its place there.
+        /// Commit position.
         at: Position,
-        /// What.
+        /// The event.
         event: Event,
     },
-    /// Another gateway has taken a session.
-    Moved {
-        /// Which shard.
+    /// Another gateway has taken over a session.
+    #[serde(rename = "moved")]
+    SessionMoved {
+        /// Shard index.
         shard: u32,
-        /// Its place there.
+        /// Commit position.
         at: Position,
-        /// Which session, and who has it.
-        moved: Moved,
+        /// The session and its new gateway.
+        #[serde(rename = "moved")]
+        session_move: SessionMove,
     },
-    /// A user has a new token, and earlier ones are worth nothing.
-    Renewed {
-        /// Which shard.
+    /// A user's token was reset; earlier tokens are revoked.
+    #[serde(rename = "renewed")]
+    TokenReset {
+        /// Shard index.
         shard: u32,
-        /// Its place there.
+        /// Commit position.
         at: Position,
-        /// Whose, and which is good.
-        renewed: Renewed,
+        /// The user and the valid token's hash.
+        #[serde(rename = "renewed")]
+        reset: TokenReset,
     },
-    /// Something that tells nothing, or nothing this build knows, was committed; only its place matters.
-    Passed {
-        /// Which shard.
+    /// A commit without an event, or with one that this build does not know. It only advances the position.
+    #[serde(rename = "passed")]
+    Progress {
+        /// Shard index.
         shard: u32,
-        /// Its place there.
+        /// Commit position.
         at: Position,
     },
-    /// Changes that were asked for are deleted: the listener was away for longer than they are kept. What it
-    /// remembers of this shard is not to be trusted; news go on after `now`.
-    Missed {
-        /// Which shard.
+    /// The requested changes are past retention and were deleted. The subscriber must discard its state for
+    /// this shard; the feed continues after `resume_at`.
+    #[serde(rename = "missed")]
+    Gap {
+        /// Shard index.
         shard: u32,
-        /// Where it goes on.
-        now: Position,
+        /// The position after which the feed continues.
+        #[serde(rename = "now")]
+        resume_at: Position,
     },
-    /// Something that is kept nowhere (typing).
+    /// An event that is not stored (typing).
     Ephemeral(Event),
-    /// What one user now shows of itself.
+    /// A user's current presence.
     Presence(Presence),
 }
 
-impl News {
-    /// How far whoever has heard this has got, and in which shard.
+impl FeedItem {
+    /// The shard and position that a subscriber has reached after this item.
     #[must_use]
-    pub fn reached(&self) -> Option<(u32, Position)> {
+    pub fn position(&self) -> Option<(u32, Position)> {
         match self {
-            News::Durable { shard, at, .. }
-            | News::Moved { shard, at, .. }
-            | News::Renewed { shard, at, .. }
-            | News::Passed { shard, at }
-            | News::Missed { shard, now: at } => Some((*shard, *at)),
-            News::Owner { .. } | News::Ephemeral(_) | News::Presence(_) => None,
+            FeedItem::Durable { shard, at, .. }
+            | FeedItem::SessionMoved { shard, at, .. }
+            | FeedItem::TokenReset { shard, at, .. }
+            | FeedItem::Progress { shard, at }
+            | FeedItem::Gap { shard, resume_at: at } => Some((*shard, *at)),
+            FeedItem::Owner { .. } | FeedItem::Ephemeral(_) | FeedItem::Presence(_) => None,
         }
     }
 }
 
-/// The handle everybody uses, wherever the owner is.
+/// A handle to the owner, whether local or remote.
 #[derive(Clone)]
 pub struct Client(Arc<Shared>);
 
 struct Shared {
     host: Host,
     http: Http,
-    role: watch::Receiver<Role>,
+    owner_state: watch::Receiver<OwnerState>,
     release: watch::Sender<bool>,
 }
 
-/// Starts what this process needs to have an owner: takes the lease when it is free, serves actors while it holds it,
-/// else follows who does. `own_address` is where others find [`remote::routes`]. Returns once it is known who decides,
-/// or after a moment.
+/// Starts the lease task: it acquires the lease when free, runs actors while holding it, and otherwise tracks
+/// the holder. `own_address` is where other processes reach [`remote::routes`]. Returns after the first lease
+/// check, by which time the owner is usually known.
 ///
 /// # Errors
-/// The operating system gives no random bytes.
+/// The operating system provides no random bytes.
 pub async fn start(
     storage: Arc<Storage>,
     limits: Limits,
@@ -153,176 +164,199 @@ pub async fn start(
 ) -> Result<Client, Fault> {
     let key = seawall_net::random::hex_id()?;
     let ours = Lease { key: key.clone(), ..Lease::new(reachable(own_address).to_string())? };
-    let (role, follow) = watch::channel(Role::Nobody);
-    let (release, released) = watch::channel(false);
+    let (owner_state, state_rx) = watch::channel(OwnerState::NoOwner);
+    let (release, release_rx) = watch::channel(false);
     let candidate = Candidate {
         storage,
         host: host.clone(),
         limits,
         metrics: Metrics::new(&host.metrics),
         key,
-        role,
-        release: released,
+        owner_state,
+        release: release_rx,
     };
     let mut election = Election::new(crate::NAME, candidate, ours, host);
     election.poll().await;
-    host.tasks.vital("chat-lease", async move {
+    host.tasks.critical("chat-lease", async move {
         election.run().await;
         election.watch().await;
     });
     let http = Http::new(host.clock.clone(), host.tasks.clone());
-    Ok(Client(Arc::new(Shared { host: host.clone(), http, role: follow, release })))
+    Ok(Client(Arc::new(Shared { host: host.clone(), http, owner_state: state_rx, release })))
 }
 
 impl Client {
-    /// Has something done. Tries again with the same key inside the ask's patience, while an owner is changing or an
-    /// actor starts again.
+    /// Executes a command. While the owner changes or an actor restarts, retries with the same key until the
+    /// request's timeout.
     ///
     /// # Errors
-    /// It was not done; [`Refusal::Unknown`]: perhaps it was.
-    pub async fn submit(&self, ask: Ask) -> Result<Done, Refusal> {
-        let patience = Duration::from_millis(ask.patience_ms).min(PATIENCE_MAX);
-        let deadline = self.now() + patience;
-        let mut is_in_doubt = false;
-        let (mut tries, mut lost, mut disagreed) = (0, 0, 0);
-        let mut rng = Rng::new(self.0.host.seed ^ u128::from_be_bytes(ask.key) as u64);
+    /// The command was not applied, except with [`ApiError::OutcomeUnknown`], where it may have been.
+    pub async fn submit(&self, request: CommandRequest) -> Result<CommandResponse, ApiError> {
+        let time_limit = Duration::from_millis(request.timeout_ms).min(REQUEST_TIMEOUT_MAX);
+        let deadline = self.now() + time_limit;
+        let mut is_outcome_unknown = false;
+        let (mut attempts, mut actor_losses, mut conflicts) = (0, 0, 0);
+        let mut rng = Rng::new(self.0.host.seed ^ u128::from_be_bytes(request.key) as u64);
         loop {
-            let mut follow = self.0.role.clone();
-            let role = follow.borrow_and_update().clone();
-            let stop = match self.submit_to(&role, &ask, is_in_doubt, deadline).await {
-                Ok(done) => return Ok(done),
-                Err(stop) => stop,
+            let mut state_rx = self.0.owner_state.clone();
+            let owner_state = state_rx.borrow_and_update().clone();
+            let error = match self.submit_to(&owner_state, &request, is_outcome_unknown, deadline).await {
+                Ok(response) => return Ok(response),
+                Err(error) => error,
             };
-            let is_changing = stop == Stop::NotOwner;
-            match stop {
-                // Of an earlier try that is in doubt these say nothing.
-                Stop::Refused(Refusal::Overloaded | Refusal::Internal) if is_in_doubt => {
-                    return Err(Refusal::Unknown);
+            let is_owner_changing = error == AttemptError::NotOwner;
+            match error {
+                // These errors do not resolve an earlier attempt whose outcome is unknown.
+                AttemptError::Rejected(ApiError::Overloaded | ApiError::Internal) if is_outcome_unknown => {
+                    return Err(ApiError::OutcomeUnknown);
                 }
-                Stop::Refused(refusal) => return Err(refusal),
-                Stop::Doubt => is_in_doubt = true,
-                Stop::Lost => {
-                    is_in_doubt = true;
-                    lost += 1;
+                AttemptError::Rejected(error) => return Err(error),
+                AttemptError::OutcomeUnknown => is_outcome_unknown = true,
+                AttemptError::ActorLost => {
+                    is_outcome_unknown = true;
+                    actor_losses += 1;
                 }
-                Stop::Retry => disagreed += 1,
-                Stop::NotOwner => {}
+                AttemptError::Retry => conflicts += 1,
+                AttemptError::NotOwner => {}
             }
-            if lost >= LOST_MAX {
-                return Err(Refusal::Unknown);
+            if actor_losses >= ACTOR_LOSSES_MAX {
+                return Err(ApiError::OutcomeUnknown);
             }
-            if disagreed >= DISAGREED_MAX {
-                tracing::error!("memory and store do not agree, however often a guild is loaded");
-                return Err(if is_in_doubt { Refusal::Unknown } else { Refusal::Internal });
+            if conflicts >= CONFLICTS_MAX {
+                tracing::error!(
+                    "in-memory guild state still conflicts with the store after repeated reloads"
+                );
+                return Err(if is_outcome_unknown { ApiError::OutcomeUnknown } else { ApiError::Internal });
             }
-            tries += 1;
-            let Some(pause) = pause(tries, deadline.since(self.now()), &mut rng) else {
-                return Err(if is_in_doubt { Refusal::Unknown } else { Refusal::Overloaded });
+            attempts += 1;
+            let Some(delay) = retry_delay(attempts, deadline.since(self.now()), &mut rng) else {
+                return Err(if is_outcome_unknown { ApiError::OutcomeUnknown } else { ApiError::Overloaded });
             };
-            if is_changing {
-                // Whoever it is by then, the role says so at once.
-                drop(timeout(pause, follow.changed()).await);
+            if is_owner_changing {
+                // Retry as soon as a new owner is known.
+                drop(timeout(delay, state_rx.changed()).await);
             } else {
-                tokio::time::sleep(pause).await;
+                tokio::time::sleep(delay).await;
             }
         }
     }
 
-    async fn submit_to(&self, role: &Role, ask: &Ask, is_retry: bool, deadline: Mono) -> Answer {
-        match role {
-            Role::Nobody => Err(Stop::NotOwner),
-            Role::Here(reign) => reign.submit(ask.clone(), deadline, is_retry).await,
-            Role::There(lease) => {
-                remote::submit(&self.0.http, lease, ask, is_retry, deadline, self.now()).await
+    async fn submit_to(
+        &self,
+        owner_state: &OwnerState,
+        request: &CommandRequest,
+        is_retry: bool,
+        deadline: Mono,
+    ) -> AttemptResult {
+        match owner_state {
+            OwnerState::NoOwner => Err(AttemptError::NotOwner),
+            OwnerState::Local(term) => term.submit(request.clone(), deadline, is_retry).await,
+            OwnerState::Remote(lease) => {
+                remote::submit(&self.0.http, lease, request, is_retry, deadline, self.now()).await
             }
         }
     }
 
-    /// Listens. `from[i]` is the position in shard i after which events are wanted; `gateway` is whose presences are
-    /// dropped when it listens no longer. Never ends: survives a change of owner by subscribing again from where it
-    /// got to (and yields [`News::Owner`] again).
+    /// Subscribes to the event feed, after position `from[i]` in shard i. The presences of `gateway` expire
+    /// once it unsubscribes. The subscription never ends: after a change of owner it resubscribes from its
+    /// last position and yields [`FeedItem::Owner`] again.
     #[must_use]
     pub fn subscribe(&self, gateway: String, from: Vec<Position>) -> Subscription {
-        let (to, news) = mpsc::channel(NEWS_MAX);
+        let (sender, receiver) = mpsc::channel(FEED_CAPACITY);
         let client = self.clone();
-        self.0.host.tasks.vital("chat-news", async move { client.follow(gateway, from, to).await });
-        Subscription(news)
+        self.0
+            .host
+            .tasks
+            .critical("chat-news", async move { client.run_subscription(gateway, from, sender).await });
+        Subscription(receiver)
     }
 
-    async fn follow(self, gateway: String, mut from: Vec<Position>, to: mpsc::Sender<News>) {
-        let mut follow = self.0.role.clone();
+    async fn run_subscription(
+        self,
+        gateway: String,
+        mut from: Vec<Position>,
+        sender: mpsc::Sender<FeedItem>,
+    ) {
+        let mut state_rx = self.0.owner_state.clone();
         loop {
-            let role = follow.borrow_and_update().clone();
-            let heard = match &role {
-                Role::Nobody => Ok(()),
-                Role::Here(reign) => Feed::new(reign, gateway.clone(), to.clone(), &mut from).run().await,
-                Role::There(lease) => {
-                    let listen = remote::listen(&self.0.http, lease, &gateway, &mut from, &to);
+            let owner_state = state_rx.borrow_and_update().clone();
+            let result = match &owner_state {
+                OwnerState::NoOwner => Ok(()),
+                OwnerState::Local(term) => {
+                    EventFeed::new(term, gateway.clone(), sender.clone(), &mut from).run().await
+                }
+                OwnerState::Remote(lease) => {
+                    let listen = remote::subscribe(&self.0.http, lease, &gateway, &mut from, &sender);
                     tokio::select! {
-                        heard = listen => heard,
-                        _ = follow.changed() => continue,
+                        result = listen => result,
+                        _ = state_rx.changed() => continue,
                     }
                 }
             };
-            if heard.is_err() {
+            if result.is_err() {
                 return;
             }
             tokio::select! {
-                () = to.closed() => return,
-                _ = timeout(RETRY_PAUSE, follow.changed()) => {}
+                () = sender.closed() => return,
+                _ = timeout(RETRY_DELAY, state_rx.changed()) => {}
             }
         }
     }
 
-    /// Gives the lease back, if we hold it, so that another process need not wait. To be called when the last
-    /// connection is drained; it also happens by itself before the grace time ends.
+    /// Releases the lease, if held, so that another process need not wait for it to expire. Call it after the
+    /// last connection has drained; it also happens automatically before the grace period ends.
     pub async fn release(&self) {
         self.0.release.send_replace(true);
-        let mut role = self.0.role.clone();
-        drop(role.wait_for(|role| !matches!(role, Role::Here(_))).await);
+        let mut owner_state = self.0.owner_state.clone();
+        drop(owner_state.wait_for(|owner_state| !matches!(owner_state, OwnerState::Local(_))).await);
     }
 
-    /// Whether this process decides.
+    /// Whether this process is the owner.
     #[must_use]
     pub fn is_owner(&self) -> bool {
-        matches!(&*self.0.role.borrow(), Role::Here(_))
+        matches!(&*self.0.owner_state.borrow(), OwnerState::Local(_))
     }
 
-    /// Returns when this process decides, or when it does not.
-    pub async fn became(&self, owner: bool) {
-        let mut role = self.0.role.clone();
-        if role.wait_for(|role| matches!(role, Role::Here(_)) == owner).await.is_err() {
-            // Nobody looks after the lease any more: the runtime ends.
+    /// Waits until [`Client::is_owner`] equals `owner`.
+    pub async fn wait_for_ownership(&self, owner: bool) {
+        let mut owner_state = self.0.owner_state.clone();
+        if owner_state
+            .wait_for(|owner_state| matches!(owner_state, OwnerState::Local(_)) == owner)
+            .await
+            .is_err()
+        {
+            // The lease task has ended, so the runtime is shutting down.
             std::future::pending::<()>().await;
         }
     }
 
-    /// Asks a page of the owner in another process; nothing when it is not there, or does not answer as it should.
-    pub(crate) async fn ask_page<A: Serialize, B: DeserializeOwned>(
+    /// Posts a request to a route of a remote owner. `None` if there is no remote owner or no valid response.
+    pub(crate) async fn call_remote<A: Serialize, B: DeserializeOwned>(
         &self,
-        page: &str,
-        asked: &A,
-        patience: Duration,
+        path: &str,
+        request: &A,
+        timeout: Duration,
         bytes_max: usize,
     ) -> Option<B> {
-        let Role::There(lease) = self.role() else { return None };
-        remote::ask_page(&self.0.http, &lease, page, asked, patience, bytes_max).await
+        let OwnerState::Remote(lease) = self.owner_state() else { return None };
+        remote::call(&self.0.http, &lease, path, request, timeout, bytes_max).await
     }
 
-    /// Whether a call of another process may be answered here: this one decides, and it shows the key.
-    pub(crate) fn admits(&self, headers: &HeaderMap) -> Result<(), StatusCode> {
-        let Role::Here(reign) = self.role() else { return Err(StatusCode::CONFLICT) };
-        if remote::has_key(headers, &reign.key) { Ok(()) } else { Err(StatusCode::UNAUTHORIZED) }
+    /// Authorizes an inter-process request: this process must be the owner, and the request must carry its
+    /// key.
+    pub(crate) fn authorize(&self, headers: &HeaderMap) -> Result<(), StatusCode> {
+        let OwnerState::Local(term) = self.owner_state() else { return Err(StatusCode::CONFLICT) };
+        if remote::has_key(headers, &term.key) { Ok(()) } else { Err(StatusCode::UNAUTHORIZED) }
     }
 
-    /// Whether anybody does, as far as this process knows.
+    /// Whether this process knows of any owner.
     #[must_use]
     pub fn has_owner(&self) -> bool {
-        !matches!(&*self.0.role.borrow(), Role::Nobody)
+        !matches!(&*self.0.owner_state.borrow(), OwnerState::NoOwner)
     }
 
-    fn role(&self) -> Role {
-        self.0.role.borrow().clone()
+    fn owner_state(&self) -> OwnerState {
+        self.0.owner_state.borrow().clone()
     }
 
     fn now(&self) -> Mono {
@@ -330,31 +364,31 @@ impl Client {
     }
 }
 
-/// The wait before another try; `None` when nobody waits so long. 20 ms doubling to 160 ms with full jitter, so that
-/// those whom a lost owner or actor has left waiting do not return as one; the last step repeats while patience lasts.
-fn pause(tries: u32, left: Duration, rng: &mut Rng) -> Option<Duration> {
+/// The delay before the next attempt; `None` if it would pass the deadline. Starts at 20 ms and doubles up to
+/// 160 ms, where it stays. Full jitter keeps the callers of a lost owner or actor from retrying together.
+fn retry_delay(attempts: u32, remaining: Duration, rng: &mut Rng) -> Option<Duration> {
     const STEPS: u32 = 4;
     let policy = retry::Policy {
         attempts: STEPS + 1,
-        backoff: Backoff { base: RETRY_PAUSE, max: RETRY_PAUSE * 8, ..Backoff::default() },
+        backoff: Backoff { base: RETRY_DELAY, max: RETRY_DELAY * 8, ..Backoff::default() },
         within: Duration::MAX,
         ..retry::Policy::default()
     };
-    match policy.next(tries.clamp(1, STEPS), Outcome::Unreachable, true, Duration::ZERO, left, rng) {
+    match policy.next(attempts.clamp(1, STEPS), Outcome::Unreachable, true, Duration::ZERO, remaining, rng) {
         retry::Next::Again { after, .. } | retry::Next::Elsewhere { after, .. } => Some(after),
         retry::Next::Stop(_) => None,
     }
 }
 
-/// News for one listener.
-pub struct Subscription(mpsc::Receiver<News>);
+/// One subscriber's end of the event feed.
+pub struct Subscription(mpsc::Receiver<FeedItem>);
 
 impl Subscription {
-    /// The next. Dropping the future loses nothing.
-    pub async fn next(&mut self) -> News {
+    /// Returns the next item. Cancel safe.
+    pub async fn next(&mut self) -> FeedItem {
         match self.0.recv().await {
-            Some(news) => news,
-            // The task that follows ends only with its runtime.
+            Some(item) => item,
+            // The feed task ends only with its runtime.
             None => std::future::pending().await,
         }
     }

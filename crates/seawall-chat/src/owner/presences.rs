@@ -1,57 +1,57 @@
-//! What users show of themselves, put together from all their sessions.
+//! Presence tracking: merges the presences of each user's sessions.
 //!
-//! Kept by one owner for its reign and nowhere else: a new owner says so ([`super::News::Owner`]), and every gateway
-//! reports its sessions again.
+//! The state lives only in the owner's memory, for one term. A new owner announces itself
+//! ([`super::FeedItem::Owner`]), and every gateway reports its sessions again.
 //!
-//! A subscriber that lags must not miss that somebody went offline, so changes are not a queue: each user has the
-//! number of its last change, and a subscriber asks for all after the last number it knows. However slow it is, it
-//! gets each user once, with what is true now.
+//! A lagging subscriber must not miss a user going offline, so changes are versioned instead of queued: each
+//! user has the version of its last change, and a subscriber reads all users after the last version it has
+//! seen. However slow it is, it gets each user once, with the current value.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 
 use seawall_policy::Mono;
 use serde_json::value::RawValue;
 
-use super::limits::{GATEWAY_GONE, OFFLINE_KEPT_MAX, PRESENCE_EVERY, SESSIONS_MAX};
+use super::limits::{GATEWAY_TIMEOUT, OFFLINE_USERS_MAX, PRESENCE_INTERVAL, SESSIONS_MAX};
 use crate::event::Presence;
 use crate::id::Id;
 
-/// All presences of one reign.
+/// All presences of one ownership term.
 #[derive(Debug, Default)]
 pub struct Presences {
-    users: HashMap<Id, Person>,
-    /// Users by the number of their last change.
+    users: HashMap<Id, UserPresence>,
+    /// Users by the version of their last change.
     changes: BTreeMap<u64, Id>,
-    /// Users with a change that has no number yet.
+    /// Users with an unpublished change.
     dirty: HashSet<Id>,
     gateways: HashMap<String, Gateway>,
-    last: u64,
+    last_version: u64,
     offline: usize,
 }
 
 #[derive(Debug, Default)]
-struct Person {
+struct UserPresence {
     sessions: Vec<Session>,
-    /// What was told last, and with which number.
-    told: Shown,
-    number: u64,
-    told_at: Option<Mono>,
+    /// The last published presence and its version.
+    published: PresenceState,
+    version: u64,
+    published_at: Option<Mono>,
 }
 
 #[derive(Debug)]
 struct Session {
     gateway: String,
     id: String,
-    shown: Shown,
+    state: PresenceState,
 }
 
 #[derive(Debug, Clone, Default)]
-struct Shown {
+struct PresenceState {
     status: Status,
     activities: Vec<Box<RawValue>>,
 }
 
-/// In the order in which one session's hides another's.
+/// Ordered by precedence: a user shows the greatest status of its sessions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 enum Status {
     #[default]
@@ -64,12 +64,13 @@ enum Status {
 #[derive(Debug, Default)]
 struct Gateway {
     subscriptions: usize,
-    gone_since: Option<Mono>,
+    unsubscribed_at: Option<Mono>,
 }
 
-impl Shown {
-    fn is_like(&self, other: &Shown) -> bool {
-        let texts = |shown: &Shown| shown.activities.iter().map(|a| a.get().to_owned()).collect::<Vec<_>>();
+impl PresenceState {
+    fn same_as(&self, other: &PresenceState) -> bool {
+        let texts =
+            |state: &PresenceState| state.activities.iter().map(|a| a.get().to_owned()).collect::<Vec<_>>();
         self.status == other.status && texts(self) == texts(other)
     }
 }
@@ -80,7 +81,7 @@ impl Status {
             "online" => Status::Online,
             "idle" => Status::Idle,
             "dnd" => Status::Dnd,
-            // Invisible is offline to everyone, and so is what we do not know.
+            // Invisible and unknown statuses appear as offline.
             _ => Status::Offline,
         }
     }
@@ -96,7 +97,7 @@ impl Status {
 }
 
 impl Presences {
-    /// A session shows this of itself, or ends with "offline".
+    /// Sets a session's presence; "offline" removes the session.
     pub fn set(
         &mut self,
         user: Id,
@@ -108,126 +109,129 @@ impl Presences {
     ) {
         self.gateways
             .entry(gateway.to_owned())
-            .or_insert_with(|| Gateway { subscriptions: 0, gone_since: Some(now) });
-        let person = self.users.entry(user).or_default();
-        person.sessions.retain(|s| (s.gateway.as_str(), s.id.as_str()) != (gateway, session));
+            .or_insert_with(|| Gateway { subscriptions: 0, unsubscribed_at: Some(now) });
+        let entry = self.users.entry(user).or_default();
+        entry.sessions.retain(|s| (s.gateway.as_str(), s.id.as_str()) != (gateway, session));
         if status != "offline" {
-            if person.sessions.len() >= SESSIONS_MAX {
-                person.sessions.remove(0);
+            if entry.sessions.len() >= SESSIONS_MAX {
+                entry.sessions.remove(0);
             }
-            let shown = Shown { status: Status::parse(status), activities };
-            person.sessions.push(Session { gateway: gateway.to_owned(), id: session.to_owned(), shown });
+            let state = PresenceState { status: Status::parse(status), activities };
+            entry.sessions.push(Session { gateway: gateway.to_owned(), id: session.to_owned(), state });
         }
         self.dirty.insert(user);
     }
 
     /// A gateway subscribed.
-    pub fn gateway_came(&mut self, gateway: &str) {
-        let known = self.gateways.entry(gateway.to_owned()).or_default();
-        known.subscriptions += 1;
-        known.gone_since = None;
+    pub fn gateway_subscribed(&mut self, gateway: &str) {
+        let entry = self.gateways.entry(gateway.to_owned()).or_default();
+        entry.subscriptions += 1;
+        entry.unsubscribed_at = None;
     }
 
     /// A subscription of a gateway ended.
-    pub fn gateway_went(&mut self, gateway: &str, now: Mono) {
-        if let Some(known) = self.gateways.get_mut(gateway) {
-            known.subscriptions = known.subscriptions.saturating_sub(1);
-            if known.subscriptions == 0 {
-                known.gone_since = Some(now);
+    pub fn gateway_unsubscribed(&mut self, gateway: &str, now: Mono) {
+        if let Some(entry) = self.gateways.get_mut(gateway) {
+            entry.subscriptions = entry.subscriptions.saturating_sub(1);
+            if entry.subscriptions == 0 {
+                entry.unsubscribed_at = Some(now);
             }
         }
     }
 
-    /// Notices gateways that have gone for good, and gives changes their numbers: each user's at most one per
-    /// [`PRESENCE_EVERY`]. Returns the last number if there is a new one.
+    /// Expires gateways and publishes changes, at most one per user per [`PRESENCE_INTERVAL`]. Returns the
+    /// latest version if it advanced.
     pub fn tick(&mut self, now: Mono) -> Option<u64> {
-        self.forget_gone(now);
-        let before = self.last;
+        self.expire_gateways(now);
+        let before = self.last_version;
         for user in std::mem::take(&mut self.dirty) {
-            let Some(person) = self.users.get_mut(&user) else { continue };
-            if person.told_at.is_some_and(|at| now.since(at) < PRESENCE_EVERY) {
+            let Some(entry) = self.users.get_mut(&user) else { continue };
+            if entry.published_at.is_some_and(|at| now.since(at) < PRESENCE_INTERVAL) {
                 self.dirty.insert(user);
                 continue;
             }
-            let shown = person.shown();
-            if shown.is_like(&person.told) {
-                if person.number == 0 && person.sessions.is_empty() {
-                    // It came and went before anybody heard of it.
+            let state = entry.merged();
+            if state.same_as(&entry.published) {
+                if entry.version == 0 && entry.sessions.is_empty() {
+                    // The user disconnected before any presence was published.
                     self.users.remove(&user);
                 }
                 continue;
             }
-            let is_offline = |shown: &Shown| usize::from(shown.status == Status::Offline);
-            if person.number > 0 {
-                self.offline -= is_offline(&person.told);
+            let is_offline = |state: &PresenceState| usize::from(state.status == Status::Offline);
+            if entry.version > 0 {
+                self.offline -= is_offline(&entry.published);
             }
-            self.offline += is_offline(&shown);
-            self.changes.remove(&person.number);
-            self.last += 1;
-            self.changes.insert(self.last, user);
-            (person.told, person.number, person.told_at) = (shown, self.last, Some(now));
+            self.offline += is_offline(&state);
+            self.changes.remove(&entry.version);
+            self.last_version += 1;
+            self.changes.insert(self.last_version, user);
+            (entry.published, entry.version, entry.published_at) = (state, self.last_version, Some(now));
         }
-        self.forget_offline();
-        (self.last > before).then_some(self.last)
+        self.evict_offline();
+        (self.last_version > before).then_some(self.last_version)
     }
 
-    fn forget_gone(&mut self, now: Mono) {
-        let is_over = |g: &Gateway| g.gone_since.is_some_and(|since| now.since(since) >= GATEWAY_GONE);
-        let gone = self.gateways.iter().filter(|(_, g)| is_over(g)).map(|(name, _)| name.clone());
-        for gateway in gone.collect::<Vec<_>>() {
+    fn expire_gateways(&mut self, now: Mono) {
+        let is_expired =
+            |g: &Gateway| g.unsubscribed_at.is_some_and(|since| now.since(since) >= GATEWAY_TIMEOUT);
+        let expired = self.gateways.iter().filter(|(_, g)| is_expired(g)).map(|(name, _)| name.clone());
+        for gateway in expired.collect::<Vec<_>>() {
             self.gateways.remove(&gateway);
-            for (user, person) in &mut self.users {
-                let before = person.sessions.len();
-                person.sessions.retain(|s| s.gateway != gateway);
-                if person.sessions.len() < before {
+            for (user, entry) in &mut self.users {
+                let before = entry.sessions.len();
+                entry.sessions.retain(|s| s.gateway != gateway);
+                if entry.sessions.len() < before {
                     self.dirty.insert(*user);
                 }
             }
         }
     }
 
-    /// Those who went offline longest ago are forgotten once there are many.
-    fn forget_offline(&mut self) {
-        if self.offline <= OFFLINE_KEPT_MAX {
+    /// Evicts the longest-offline users beyond [`OFFLINE_USERS_MAX`].
+    fn evict_offline(&mut self) {
+        if self.offline <= OFFLINE_USERS_MAX {
             return;
         }
-        let excess = self.offline - OFFLINE_KEPT_MAX;
-        let is_off = |user: &Id| {
-            self.users.get(user).is_some_and(|p| p.told.status == Status::Offline && p.sessions.is_empty())
+        let excess = self.offline - OFFLINE_USERS_MAX;
+        let is_offline = |user: &Id| {
+            self.users
+                .get(user)
+                .is_some_and(|p| p.published.status == Status::Offline && p.sessions.is_empty())
         };
-        let oldest = self.changes.iter().filter(|(_, user)| is_off(user)).take(excess);
-        for (number, user) in oldest.map(|(n, u)| (*n, *u)).collect::<Vec<_>>() {
-            self.changes.remove(&number);
+        let oldest = self.changes.iter().filter(|(_, user)| is_offline(user)).take(excess);
+        for (version, user) in oldest.map(|(n, u)| (*n, *u)).collect::<Vec<_>>() {
+            self.changes.remove(&version);
             self.users.remove(&user);
             self.offline -= 1;
         }
     }
 
-    /// At most `max` users that changed after number `from`, each with its number.
+    /// At most `max` users that changed after version `from`, each with its version.
     #[must_use]
     pub fn since(&self, from: u64, max: usize) -> Vec<(u64, Presence)> {
         let changed = self.changes.range(from + 1..).take(max);
         changed
-            .filter_map(|(number, user)| {
-                let told = &self.users.get(user)?.told;
-                let status = told.status.name().to_owned();
-                let activities = told.activities.clone();
-                Some((*number, Presence { user: *user, status, activities }))
+            .filter_map(|(version, user)| {
+                let published = &self.users.get(user)?.published;
+                let status = published.status.name().to_owned();
+                let activities = published.activities.clone();
+                Some((*version, Presence { user: *user, status, activities }))
             })
             .collect()
     }
 }
 
-impl Person {
-    /// The strongest status of all sessions, and what the newest of them does that does anything.
-    fn shown(&self) -> Shown {
-        let status = self.sessions.iter().map(|s| s.shown.status).max().unwrap_or_default();
+impl UserPresence {
+    /// The greatest status of all sessions, with the activities of the newest visible session that has any.
+    fn merged(&self) -> PresenceState {
+        let status = self.sessions.iter().map(|s| s.state.status).max().unwrap_or_default();
         if status == Status::Offline {
-            return Shown::default();
+            return PresenceState::default();
         }
-        let visible = self.sessions.iter().rev().filter(|s| s.shown.status != Status::Offline);
-        let busy = visible.map(|s| &s.shown.activities).find(|a| !a.is_empty());
-        Shown { status, activities: busy.cloned().unwrap_or_default() }
+        let visible = self.sessions.iter().rev().filter(|s| s.state.status != Status::Offline);
+        let activities = visible.map(|s| &s.state.activities).find(|a| !a.is_empty());
+        PresenceState { status, activities: activities.cloned().unwrap_or_default() }
     }
 }
 
@@ -241,45 +245,45 @@ mod tests {
         Mono(0) + Duration::from_millis(ms)
     }
 
-    fn heard(p: &Presences, from: u64) -> Vec<(Id, String)> {
+    fn changes_since(p: &Presences, from: u64) -> Vec<(Id, String)> {
         p.since(from, 100).into_iter().map(|(_, p)| (p.user, p.status)).collect()
     }
 
     fn with_gateways() -> Presences {
         let mut p = Presences::default();
-        p.gateway_came("g");
-        p.gateway_came("h");
+        p.gateway_subscribed("g");
+        p.gateway_subscribed("h");
         p
     }
 
     #[test]
-    fn the_strongest_status_of_all_sessions_is_shown() {
+    fn highest_status_across_sessions_wins() {
         let mut p = with_gateways();
         p.set(Id(1), "g", "a", "idle", Vec::new(), at(0));
         p.set(Id(1), "h", "b", "online", Vec::new(), at(0));
         assert_eq!(p.tick(at(0)), Some(1));
-        assert_eq!(heard(&p, 0), [(Id(1), "online".to_owned())]);
+        assert_eq!(changes_since(&p, 0), [(Id(1), "online".to_owned())]);
         p.set(Id(1), "h", "b", "offline", Vec::new(), at(1000));
         p.tick(at(1000));
-        assert_eq!(heard(&p, 1), [(Id(1), "idle".to_owned())]);
+        assert_eq!(changes_since(&p, 1), [(Id(1), "idle".to_owned())]);
     }
 
     #[test]
-    fn invisible_is_offline_and_shows_nothing() {
+    fn invisible_appears_offline() {
         let mut p = with_gateways();
         let game = serde_json::value::to_raw_value("chess").unwrap();
         p.set(Id(1), "g", "a", "invisible", vec![game], at(0));
         assert_eq!(p.tick(at(0)), None);
-        assert_eq!(heard(&p, 0), []);
+        assert_eq!(changes_since(&p, 0), []);
         p.set(Id(1), "g", "a", "dnd", Vec::new(), at(1));
         p.tick(at(1));
         p.set(Id(1), "g", "a", "invisible", Vec::new(), at(500));
         p.tick(at(500));
-        assert_eq!(heard(&p, 0), [(Id(1), "offline".to_owned())]);
+        assert_eq!(changes_since(&p, 0), [(Id(1), "offline".to_owned())]);
     }
 
     #[test]
-    fn changes_in_a_moment_are_told_as_one() {
+    fn rapid_changes_are_coalesced() {
         let mut p = with_gateways();
         p.set(Id(1), "g", "a", "online", Vec::new(), at(0));
         assert_eq!(p.tick(at(0)), Some(1));
@@ -288,27 +292,27 @@ mod tests {
             assert_eq!(p.tick(at(ms)), None);
         }
         assert_eq!(p.tick(at(100)), Some(2));
-        assert_eq!(heard(&p, 1), [(Id(1), "idle".to_owned())]);
+        assert_eq!(changes_since(&p, 1), [(Id(1), "idle".to_owned())]);
     }
 
     #[test]
-    fn a_gateway_that_is_gone_for_ten_seconds_loses_its_presences() {
+    fn presences_expire_ten_seconds_after_gateway_unsubscribes() {
         let mut p = with_gateways();
         p.set(Id(1), "g", "a", "online", Vec::new(), at(0));
         p.set(Id(2), "h", "b", "online", Vec::new(), at(0));
         p.tick(at(0));
-        p.gateway_went("g", at(1000));
+        p.gateway_unsubscribed("g", at(1000));
         assert_eq!(p.tick(at(10_999)), None);
         assert!(p.tick(at(11_000)).is_some());
-        assert_eq!(heard(&p, 2), [(Id(1), "offline".to_owned())]);
-        // One that comes back in time loses nothing.
-        p.gateway_went("h", at(12_000));
-        p.gateway_came("h");
+        assert_eq!(changes_since(&p, 2), [(Id(1), "offline".to_owned())]);
+        // A gateway that resubscribes in time keeps its presences.
+        p.gateway_unsubscribed("h", at(12_000));
+        p.gateway_subscribed("h");
         assert_eq!(p.tick(at(60_000)), None);
     }
 
     #[test]
-    fn who_was_away_hears_each_user_once_and_as_it_is_now() {
+    fn lagging_subscriber_gets_each_current_presence_once() {
         let mut p = with_gateways();
         for round in 0..50 {
             for user in 0..10 {
@@ -323,16 +327,16 @@ mod tests {
             }
             p.tick(at(round * 200));
         }
-        let all = heard(&p, 0);
+        let all = changes_since(&p, 0);
         assert_eq!(all.len(), 10);
         assert!(all.iter().all(|(_, status)| status == "offline"), "{all:?}");
-        assert!(heard(&p, p.last).is_empty());
+        assert!(changes_since(&p, p.last_version).is_empty());
     }
 
     #[test]
-    fn many_who_went_offline_are_forgotten() {
+    fn offline_users_are_evicted_beyond_the_limit() {
         let mut p = with_gateways();
-        let many = OFFLINE_KEPT_MAX as u64 + 100;
+        let many = OFFLINE_USERS_MAX as u64 + 100;
         for status in ["online", "offline"] {
             for user in 0..many {
                 p.set(Id(user), "g", "a", status, Vec::new(), at(0));
@@ -340,6 +344,6 @@ mod tests {
             let ms = if status == "online" { 0 } else { 1000 };
             p.tick(at(ms));
         }
-        assert_eq!((p.users.len(), p.changes.len()), (OFFLINE_KEPT_MAX, OFFLINE_KEPT_MAX));
+        assert_eq!((p.users.len(), p.changes.len()), (OFFLINE_USERS_MAX, OFFLINE_USERS_MAX));
     }
 }

@@ -1,7 +1,7 @@
-//! The owner over the network: commands as JSON, news as lines of JSON.
+//! The owner's HTTP protocol: commands as JSON, the event feed as newline-delimited JSON.
 //!
-//! Another process of the same data folder finds address and key in the lease. A listener goes on from the positions
-//! it has got to, so a broken connection costs it nothing but ephemeral news.
+//! Other processes on the same data directory find the address and key in the lease. A subscriber resumes
+//! from its last positions, so a broken connection loses only ephemeral events.
 
 use std::net::SocketAddr;
 use std::pin::Pin;
@@ -26,253 +26,258 @@ use sha2::{Digest, Sha256};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
-use super::actors::{Answer, Stop};
-use super::lease::Role;
-use super::limits::{ASK_BYTES_MAX, NEWS_BEAT, NEWS_LINE_MAX, NEWS_MAX, NEWS_SILENCE_MAX, PATIENCE_MAX};
-use super::news::{Feed, Gone};
-use super::reign::left;
-use super::{Client, News};
-use crate::command::{Ask, Done};
-use crate::refusal::Refusal;
+use super::actors::{AttemptError, AttemptResult};
+use super::event_feed::{EventFeed, SubscriberGone};
+use super::lease::OwnerState;
+use super::limits::{
+    FEED_CAPACITY, FEED_HEARTBEAT_INTERVAL, FEED_IDLE_TIMEOUT, FEED_LINE_BYTES_MAX, REQUEST_BYTES_MAX,
+    REQUEST_TIMEOUT_MAX,
+};
+use super::term::time_remaining;
+use super::{Client, FeedItem};
+use crate::command::{CommandRequest, CommandResponse};
+use crate::error::ApiError;
 use crate::storage::Lease;
 
-/// Where commands go.
-const SUBMIT: &str = "/-/owner/submit";
-/// Where news come from.
-const NEWS: &str = "/-/owner/news";
-/// Bytes of an answer to a command.
-const ANSWER_BYTES_MAX: usize = 4 << 20;
-/// Lines waiting for a slow connection; beyond it the feed waits.
+const SUBMIT_PATH: &str = "/-/owner/submit";
+const FEED_PATH: &str = "/-/owner/news";
+/// Maximum size of a command's response.
+const RESPONSE_BYTES_MAX: usize = 4 << 20;
+/// Lines buffered for a slow connection before the feed blocks.
 const LINES_MAX: usize = 64;
 
-/// A command on its way.
 #[derive(Serialize, Deserialize)]
-struct Sent {
-    ask: Ask,
-    /// An earlier try may have done it.
+struct SubmitRequest {
+    #[serde(rename = "ask")]
+    request: CommandRequest,
+    /// Whether an earlier attempt may have applied the command.
     is_retry: bool,
 }
 
-/// What became of it.
+/// The wire form of an [`AttemptResult`].
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-enum Got {
-    Done(Done),
-    Refused(Refusal),
+enum SubmitResponse {
+    #[serde(rename = "done")]
+    Success(CommandResponse),
+    #[serde(rename = "refused")]
+    Rejected(ApiError),
     Retry,
-    Doubt,
-    Lost,
+    #[serde(rename = "doubt")]
+    OutcomeUnknown,
+    #[serde(rename = "lost")]
+    ActorLost,
     NotOwner,
 }
 
-impl From<Answer> for Got {
-    fn from(answer: Answer) -> Got {
-        match answer {
-            Ok(done) => Got::Done(done),
-            Err(Stop::Refused(refusal)) => Got::Refused(refusal),
-            Err(Stop::Retry) => Got::Retry,
-            Err(Stop::Doubt) => Got::Doubt,
-            Err(Stop::Lost) => Got::Lost,
-            Err(Stop::NotOwner) => Got::NotOwner,
+impl From<AttemptResult> for SubmitResponse {
+    fn from(result: AttemptResult) -> SubmitResponse {
+        match result {
+            Ok(response) => SubmitResponse::Success(response),
+            Err(AttemptError::Rejected(error)) => SubmitResponse::Rejected(error),
+            Err(AttemptError::Retry) => SubmitResponse::Retry,
+            Err(AttemptError::OutcomeUnknown) => SubmitResponse::OutcomeUnknown,
+            Err(AttemptError::ActorLost) => SubmitResponse::ActorLost,
+            Err(AttemptError::NotOwner) => SubmitResponse::NotOwner,
         }
     }
 }
 
-impl From<Got> for Answer {
-    fn from(got: Got) -> Answer {
-        match got {
-            Got::Done(done) => Ok(done),
-            Got::Refused(refusal) => Err(Stop::Refused(refusal)),
-            Got::Retry => Err(Stop::Retry),
-            Got::Doubt => Err(Stop::Doubt),
-            Got::Lost => Err(Stop::Lost),
-            Got::NotOwner => Err(Stop::NotOwner),
+impl From<SubmitResponse> for AttemptResult {
+    fn from(wire: SubmitResponse) -> AttemptResult {
+        match wire {
+            SubmitResponse::Success(response) => Ok(response),
+            SubmitResponse::Rejected(error) => Err(AttemptError::Rejected(error)),
+            SubmitResponse::Retry => Err(AttemptError::Retry),
+            SubmitResponse::OutcomeUnknown => Err(AttemptError::OutcomeUnknown),
+            SubmitResponse::ActorLost => Err(AttemptError::ActorLost),
+            SubmitResponse::NotOwner => Err(AttemptError::NotOwner),
         }
     }
 }
 
-/// Asks the owner where the lease says it is.
+/// Sends a command to the lease holder.
 pub(super) async fn submit(
     http: &Http,
     lease: &Lease,
-    ask: &Ask,
+    command: &CommandRequest,
     is_retry: bool,
     deadline: Mono,
     now: Mono,
-) -> Answer {
-    let Some(patience) = left(deadline, now) else { return Err(Stop::Retry) };
-    let Ok(addr) = lease.address.parse::<SocketAddr>() else { return Err(Stop::NotOwner) };
-    let patience_ms = u64::try_from(patience.as_millis()).unwrap_or(u64::MAX);
-    let sent = Sent { ask: Ask { patience_ms, ..ask.clone() }, is_retry };
-    let body = serde_json::to_vec(&sent).map_err(|_| Refusal::Internal)?;
-    let request = Request::post(SUBMIT)
+) -> AttemptResult {
+    let Some(time_limit) = time_remaining(deadline, now) else { return Err(AttemptError::Retry) };
+    let Ok(addr) = lease.address.parse::<SocketAddr>() else { return Err(AttemptError::NotOwner) };
+    let timeout_ms = u64::try_from(time_limit.as_millis()).unwrap_or(u64::MAX);
+    let submit = SubmitRequest { request: CommandRequest { timeout_ms, ..command.clone() }, is_retry };
+    let body = serde_json::to_vec(&submit).map_err(|_| ApiError::Internal)?;
+    let request = Request::post(SUBMIT_PATH)
         .header(http::header::HOST, lease.address.as_str())
         .header(AUTHORIZATION, format!("Bearer {}", lease.key))
         .header(CONTENT_TYPE, "application/json")
         .body(Bytes::from(body))
-        .map_err(|_| Refusal::Internal)?;
-    match http.call(addr, request, patience, ANSWER_BYTES_MAX).await {
-        Ok(answer) if answer.status() == StatusCode::OK => {
-            let got = serde_json::from_slice::<Got>(answer.body());
-            got.map_or(Err(Stop::Doubt), Answer::from)
+        .map_err(|_| ApiError::Internal)?;
+    match http.call(addr, request, time_limit, RESPONSE_BYTES_MAX).await {
+        Ok(response) if response.status() == StatusCode::OK => {
+            let wire = serde_json::from_slice::<SubmitResponse>(response.body());
+            wire.map_or(Err(AttemptError::OutcomeUnknown), AttemptResult::from)
         }
-        // It took us for somebody without the key, or knows no such page: not the owner we know of.
-        Ok(_) => Err(Stop::NotOwner),
-        Err(error) if error.reached => Err(Stop::Doubt),
-        Err(_) => Err(Stop::NotOwner),
+        // The key was rejected or the route is unknown, so the peer is not the owner named in the lease.
+        Ok(_) => Err(AttemptError::NotOwner),
+        Err(error) if error.reached => Err(AttemptError::OutcomeUnknown),
+        Err(_) => Err(AttemptError::NotOwner),
     }
 }
 
-/// Listens to the owner where the lease says it is, until the connection or the reign ends. Durable news move `from`.
+/// Reads the lease holder's event feed until the connection or the term ends. Durable items advance `from`.
 ///
 /// # Errors
-/// Our own listener is gone.
-pub(super) async fn listen(
+/// The local subscriber is gone.
+pub(super) async fn subscribe(
     http: &Http,
     lease: &Lease,
     gateway: &str,
     from: &mut [Position],
-    to: &mpsc::Sender<News>,
-) -> Result<(), Gone> {
+    sender: &mpsc::Sender<FeedItem>,
+) -> Result<(), SubscriberGone> {
     let Ok(addr) = lease.address.parse::<SocketAddr>() else { return Ok(()) };
     let positions = from.iter().map(|p| p.0.to_string()).collect::<Vec<_>>().join(",");
-    let request = Request::get(format!("{NEWS}?gateway={gateway}&from={positions}"))
+    let request = Request::get(format!("{FEED_PATH}?gateway={gateway}&from={positions}"))
         .header(http::header::HOST, lease.address.as_str())
         .header(AUTHORIZATION, format!("Bearer {}", lease.key))
         .body(());
     let Ok(request) = request else { return Ok(()) };
     let (head, ()) = request.into_parts();
     let mut payload = Payload::Kept(Bytes::new());
-    let answer = http.send(addr, head, &mut payload, NEWS_SILENCE_MAX, NEWS_SILENCE_MAX).await;
-    let Ok(answer) = answer else { return Ok(()) };
-    if answer.status() != StatusCode::OK {
+    let response = http.send(addr, head, &mut payload, FEED_IDLE_TIMEOUT, FEED_IDLE_TIMEOUT).await;
+    let Ok(response) = response else { return Ok(()) };
+    if response.status() != StatusCode::OK {
         return Ok(());
     }
-    let mut body = answer.into_body();
+    let mut body = response.into_body();
     let mut line = BytesMut::new();
     loop {
         let frame = tokio::select! {
-            frame = timeout(NEWS_SILENCE_MAX, body.frame()) => frame,
-            () = to.closed() => return Err(Gone),
+            frame = timeout(FEED_IDLE_TIMEOUT, body.frame()) => frame,
+            () = sender.closed() => return Err(SubscriberGone),
         };
         let Ok(Some(Ok(frame))) = frame else { return Ok(()) };
         let Ok(data) = frame.into_data() else { continue };
         line.extend_from_slice(&data);
         while let Some(end) = line.iter().position(|b| *b == b'\n') {
-            let whole = line.split_to(end + 1);
-            let text = &whole[..end];
+            let full_line = line.split_to(end + 1);
+            let text = &full_line[..end];
             if text.is_empty() {
                 continue;
             }
-            let Ok(news) = serde_json::from_slice::<News>(text) else {
-                tracing::warn!("the owner says something this build does not know; listening anew");
+            let Ok(item) = serde_json::from_slice::<FeedItem>(text) else {
+                tracing::warn!("cannot parse an item of the owner's event feed; resubscribing");
                 return Ok(());
             };
-            let reached = news.reached();
-            to.send(news).await.map_err(|_| Gone)?;
+            let reached = item.position();
+            sender.send(item).await.map_err(|_| SubscriberGone)?;
             if let Some((shard, at)) = reached
                 && let Some(position) = from.get_mut(shard as usize)
             {
                 *position = at;
             }
         }
-        if line.len() > NEWS_LINE_MAX {
+        if line.len() > FEED_LINE_BYTES_MAX {
             return Ok(());
         }
     }
 }
 
-/// Posts a document to a page of the owner and reads its answer. Nothing when there is none that can be read.
-pub(super) async fn ask_page<A: Serialize, B: DeserializeOwned>(
+/// Posts JSON to a route of the owner. `None` if there is no valid response.
+pub(super) async fn call<A: Serialize, B: DeserializeOwned>(
     http: &Http,
     lease: &Lease,
-    page: &str,
-    asked: &A,
-    patience: Duration,
+    path: &str,
+    payload: &A,
+    time_limit: Duration,
     bytes_max: usize,
 ) -> Option<B> {
     let addr = lease.address.parse::<SocketAddr>().ok()?;
-    let request = Request::post(page)
+    let request = Request::post(path)
         .header(http::header::HOST, lease.address.as_str())
         .header(AUTHORIZATION, format!("Bearer {}", lease.key))
         .header(CONTENT_TYPE, "application/json")
-        .body(Bytes::from(serde_json::to_vec(asked).ok()?))
+        .body(Bytes::from(serde_json::to_vec(payload).ok()?))
         .ok()?;
-    let answer = http.call(addr, request, patience, bytes_max).await.ok()?;
-    if answer.status() == StatusCode::OK { serde_json::from_slice(answer.body()).ok() } else { None }
+    let response = http.call(addr, request, time_limit, bytes_max).await.ok()?;
+    if response.status() == StatusCode::OK { serde_json::from_slice(response.body()).ok() } else { None }
 }
 
-/// The two pages other processes use. To be mounted at the root of the chat port.
+/// The two routes that other processes use. Mount them at the root of the chat port.
 pub fn routes(client: &Client) -> Router {
     Router::new()
-        .route(SUBMIT, post(take))
-        .route(NEWS, get(tell))
-        .layer(DefaultBodyLimit::max(ASK_BYTES_MAX))
+        .route(SUBMIT_PATH, post(handle_submit))
+        .route(FEED_PATH, get(handle_subscribe))
+        .layer(DefaultBodyLimit::max(REQUEST_BYTES_MAX))
         .with_state(client.clone())
 }
 
-/// Whether the caller shows the key of this reign. Compared by hash, so that the time it takes tells nothing.
+/// Whether the request carries this term's key. Compares hashes to avoid a timing side channel.
 pub(super) fn has_key(headers: &HeaderMap, key: &str) -> bool {
     seawall_net::auth::bearer(headers)
-        .is_some_and(|shown| Sha256::digest(shown) == Sha256::digest(key.as_bytes()))
+        .is_some_and(|presented| Sha256::digest(presented) == Sha256::digest(key.as_bytes()))
 }
 
-fn plain(status: StatusCode) -> Response<Body> {
-    let mut answer = Response::new(Body::empty());
-    *answer.status_mut() = status;
-    answer
+fn empty_response(status: StatusCode) -> Response<Body> {
+    let mut response = Response::new(Body::empty());
+    *response.status_mut() = status;
+    response
 }
 
-async fn take(State(client): State<Client>, headers: HeaderMap, body: Bytes) -> Response<Body> {
-    let Role::Here(reign) = client.role() else { return plain(StatusCode::CONFLICT) };
-    if !has_key(&headers, &reign.key) {
-        return plain(StatusCode::UNAUTHORIZED);
+async fn handle_submit(State(client): State<Client>, headers: HeaderMap, body: Bytes) -> Response<Body> {
+    let OwnerState::Local(term) = client.owner_state() else { return empty_response(StatusCode::CONFLICT) };
+    if !has_key(&headers, &term.key) {
+        return empty_response(StatusCode::UNAUTHORIZED);
     }
-    let Ok(sent) = serde_json::from_slice::<Sent>(&body) else {
-        return plain(StatusCode::BAD_REQUEST);
+    let Ok(submit) = serde_json::from_slice::<SubmitRequest>(&body) else {
+        return empty_response(StatusCode::BAD_REQUEST);
     };
-    let patience = std::time::Duration::from_millis(sent.ask.patience_ms).min(PATIENCE_MAX);
-    let deadline = reign.clock.now() + patience;
-    let got = Got::from(reign.submit(sent.ask, deadline, sent.is_retry).await);
-    match serde_json::to_vec(&got) {
+    let time_limit = std::time::Duration::from_millis(submit.request.timeout_ms).min(REQUEST_TIMEOUT_MAX);
+    let deadline = term.clock.now() + time_limit;
+    let wire = SubmitResponse::from(term.submit(submit.request, deadline, submit.is_retry).await);
+    match serde_json::to_vec(&wire) {
         Ok(json) => {
-            let mut answer = Response::new(Body::from(json));
-            answer.headers_mut().insert(CONTENT_TYPE, http::HeaderValue::from_static("application/json"));
-            answer
+            let mut response = Response::new(Body::from(json));
+            response.headers_mut().insert(CONTENT_TYPE, http::HeaderValue::from_static("application/json"));
+            response
         }
-        Err(_) => plain(StatusCode::INTERNAL_SERVER_ERROR),
+        Err(_) => empty_response(StatusCode::INTERNAL_SERVER_ERROR),
     }
 }
 
 #[derive(Deserialize)]
-struct Wanted {
+struct SubscribeQuery {
     gateway: String,
     from: String,
 }
 
-async fn tell(
+async fn handle_subscribe(
     State(client): State<Client>,
-    Query(wanted): Query<Wanted>,
+    Query(query): Query<SubscribeQuery>,
     headers: HeaderMap,
 ) -> Response<Body> {
-    let Role::Here(reign) = client.role() else { return plain(StatusCode::CONFLICT) };
-    if !has_key(&headers, &reign.key) {
-        return plain(StatusCode::UNAUTHORIZED);
+    let OwnerState::Local(term) = client.owner_state() else { return empty_response(StatusCode::CONFLICT) };
+    if !has_key(&headers, &term.key) {
+        return empty_response(StatusCode::UNAUTHORIZED);
     }
-    let from = wanted.from.split(',').map(|p| p.parse().map(Position)).collect::<Result<Vec<_>, _>>();
-    let Ok(mut from) = from else { return plain(StatusCode::BAD_REQUEST) };
-    let (news, mut heard) = mpsc::channel(NEWS_MAX);
+    let from = query.from.split(',').map(|p| p.parse().map(Position)).collect::<Result<Vec<_>, _>>();
+    let Ok(mut from) = from else { return empty_response(StatusCode::BAD_REQUEST) };
+    let (sender, mut receiver) = mpsc::channel(FEED_CAPACITY);
     let (lines, body) = mpsc::channel::<Bytes>(LINES_MAX);
-    let (tasks, listener) = (reign.tasks.clone(), reign.listener());
-    tasks.vital("chat-news-feed", async move {
-        let _listener = listener;
-        // It ends with the reign, or when the lines below are no longer read.
-        drop(Feed::new(&reign, wanted.gateway, news, &mut from).run().await);
+    let (tasks, guard) = (term.tasks.clone(), term.track_remote_subscriber());
+    tasks.critical("chat-news-feed", async move {
+        let _guard = guard;
+        // Ends with the term, or when the task below stops reading.
+        drop(EventFeed::new(&term, query.gateway, sender, &mut from).run().await);
     });
-    tasks.vital("chat-news-lines", async move {
+    tasks.critical("chat-news-lines", async move {
         loop {
-            let line = match timeout(NEWS_BEAT, heard.recv()).await {
-                Ok(Some(news)) => match serde_json::to_vec(&news) {
+            let line = match timeout(FEED_HEARTBEAT_INTERVAL, receiver.recv()).await {
+                Ok(Some(item)) => match serde_json::to_vec(&item) {
                     Ok(mut line) => {
                         line.push(b'\n');
                         Bytes::from(line)
@@ -287,12 +292,12 @@ async fn tell(
             }
         }
     });
-    let mut answer = Response::new(Body::new(Lines(body)));
-    answer.headers_mut().insert(CONTENT_TYPE, http::HeaderValue::from_static("application/x-ndjson"));
-    answer
+    let mut response = Response::new(Body::new(Lines(body)));
+    response.headers_mut().insert(CONTENT_TYPE, http::HeaderValue::from_static("application/x-ndjson"));
+    response
 }
 
-/// A body that goes on until its sender ends.
+/// A streaming body that ends when its sender is dropped.
 struct Lines(mpsc::Receiver<Bytes>);
 
 impl http_body::Body for Lines {

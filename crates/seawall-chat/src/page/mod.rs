@@ -1,8 +1,8 @@
-//! The web client: one page of plain ES modules, carried in the binary. It is a client like any other and uses
-//! nothing but the public REST API and gateway; start reading at `page.js`.
+//! Serves the web client: one page of plain ES modules, embedded in the binary. It uses only the public REST
+//! API and gateway. Start reading at `page.js`.
 //!
-//! A page that shows what strangers wrote must not run it: everything of theirs becomes text nodes (`dom.js`), and
-//! the policy below would refuse scripts, styles and pictures from anywhere else even if that failed.
+//! To prevent cross-site scripting, all user content becomes text nodes (`dom.js`). As a second defence, the
+//! content security policy blocks scripts, styles and images from other origins.
 
 use axum::Router;
 use axum::extract::Path;
@@ -13,8 +13,8 @@ use http::header::{
 };
 use http::{HeaderName, StatusCode};
 
-/// `connect-src` names the schemes: browsers do not agree that 'self' means the socket of the same address too.
-const POLICY: &str = "default-src 'self'; connect-src 'self' ws: wss:; base-uri 'none'; form-action 'none'; \
+/// `connect-src` lists the schemes because browsers disagree on whether 'self' covers same-origin WebSockets.
+const CSP: &str = "default-src 'self'; connect-src 'self' ws: wss:; base-uri 'none'; form-action 'none'; \
                       frame-ancestors 'none'";
 
 const HTML: &str = "text/html; charset=utf-8";
@@ -22,9 +22,8 @@ const CSS: &str = "text/css; charset=utf-8";
 const JS: &str = "text/javascript; charset=utf-8";
 const SVG: &str = "image/svg+xml";
 
-/// The page itself.
 const INDEX: &str = include_str!("index.html");
-/// What belongs to it, below `/app/`.
+/// Name, content type and content of each asset under `/app/`.
 const FILES: &[(&str, &str, &str)] = &[
     ("api.js", JS, include_str!("api.js")),
     ("dom.js", JS, include_str!("dom.js")),
@@ -42,29 +41,29 @@ const FILES: &[(&str, &str, &str)] = &[
     ("words.js", JS, include_str!("words.js")),
 ];
 
-/// `/app` and its files, and `/` for people: who asks to upgrade there is a gateway client, and has to be taken out
-/// before this router.
+/// Serves `/app` and its assets, and redirects `/` there. WebSocket upgrades on `/` belong to the gateway and
+/// must be handled before this router.
 pub fn router<S: Clone + Send + Sync + 'static>() -> Router<S> {
     Router::new()
         .route("/", get(async || Redirect::to("/app")))
         .route("/app", get(async || file(HTML, INDEX)))
-        .route("/app/{name}", get(named))
+        .route("/app/{name}", get(serve_asset))
 }
 
-async fn named(Path(name): Path<String>) -> Response {
+async fn serve_asset(Path(name): Path<String>) -> Response {
     match FILES.iter().find(|(known, ..)| *known == name) {
-        Some((_, kind, text)) => file(kind, text),
+        Some((_, content_type, text)) => file(content_type, text),
         None => StatusCode::NOT_FOUND.into_response(),
     }
 }
 
-fn file(kind: &'static str, text: &'static str) -> Response {
+fn file(content_type: &'static str, text: &'static str) -> Response {
     let headers: [(HeaderName, &str); 5] = [
-        (CONTENT_TYPE, kind),
-        (CONTENT_SECURITY_POLICY, POLICY),
+        (CONTENT_TYPE, content_type),
+        (CONTENT_SECURITY_POLICY, CSP),
         (X_CONTENT_TYPE_OPTIONS, "nosniff"),
         (REFERRER_POLICY, "no-referrer"),
-        // After an update every file must be the new one.
+        // After an upgrade, the browser must not mix old and new files.
         (CACHE_CONTROL, "no-cache"),
     ];
     (headers, text).into_response()
@@ -74,29 +73,33 @@ fn file(kind: &'static str, text: &'static str) -> Response {
 mod tests {
     use super::*;
 
-    /// Each `from "./x.js"` and `/app/x` that the files name.
-    fn named_in(text: &str) -> impl Iterator<Item = &str> {
+    /// Lists the files that `text` references as `from "./x.js"` or `/app/x`.
+    fn references(text: &str) -> impl Iterator<Item = &str> {
         let imports = text.split("from \"./").skip(1);
         let links = text.split("\"/app/").skip(1);
         imports.chain(links).filter_map(|rest| rest.split('"').next())
     }
 
     #[test]
-    fn everything_the_page_names_is_served() {
+    fn all_referenced_assets_are_served() {
         let texts = FILES.iter().map(|(_, _, text)| *text).chain([INDEX]);
-        for name in texts.flat_map(named_in) {
+        for name in texts.flat_map(references) {
             assert!(FILES.iter().any(|(known, ..)| *known == name), "{name}");
         }
     }
 
     #[test]
-    fn nothing_of_the_page_reads_text_as_html_or_comes_from_elsewhere() {
-        for (name, kind, text) in FILES.iter().filter(|(_, kind, _)| *kind != SVG) {
-            for never in ["innerHTML =", "outerHTML", "insertAdjacentHTML", "document.write", "eval(", "url("]
+    fn assets_avoid_html_injection_and_external_resources() {
+        for (name, content_type, text) in FILES.iter().filter(|(_, content_type, _)| *content_type != SVG) {
+            for forbidden in
+                ["innerHTML =", "outerHTML", "insertAdjacentHTML", "document.write", "eval(", "url("]
             {
-                assert!(!text.contains(never), "{name} ({kind}): {never}");
+                assert!(!text.contains(forbidden), "{name} ({content_type}): {forbidden}");
             }
         }
-        assert!(!INDEX.contains("//") && !INDEX.contains("style="), "the policy would refuse it");
+        assert!(
+            !INDEX.contains("//") && !INDEX.contains("style="),
+            "the content security policy would block this"
+        );
     }
 }

@@ -1,14 +1,14 @@
-//! Message components: which type may stand where, the fields of each, and their ids.
+//! Validates message components (nesting rules and fields) and assigns their ids.
 
 use std::collections::HashSet;
 use std::ops::RangeInclusive;
 
 use serde_json::{Value, json};
 
-use super::{ALT_TEXT_MAX, COLOR_MAX, URL_MAX, WEB, object, url};
-use crate::form::{Form, Text, whole};
+use super::{ALT_TEXT_MAX, COLOR_MAX, HTTP_SCHEMES, URL_MAX, object, url};
+use crate::error::ApiError;
+use crate::form::{Form, TextKind, parse_int};
 use crate::model::{Emoji, Message};
-use crate::refusal::Refusal;
 
 const ACTION_ROW: i64 = 1;
 const BUTTON: i64 = 2;
@@ -32,11 +32,11 @@ const IN_ROW: &[i64] = &[BUTTON, STRING_SELECT, USER_SELECT, ROLE_SELECT, MENTIO
 const LINK_STYLE: i64 = 5;
 const PREMIUM_STYLE: i64 = 6;
 
-/// Components of one message, nested ones included.
+/// Maximum components per message, nested ones included.
 const COMPONENTS_MAX: usize = 40;
-/// Action rows of a message without the flag IS_COMPONENTS_V2.
+/// Maximum action rows in a message without the flag IS_COMPONENTS_V2.
 const ROWS_MAX: usize = 5;
-/// Options, default values and channel types of a select menu.
+/// Maximum options, default values or channel types in a select menu.
 const CHOICES_MAX: usize = 25;
 
 type Fields = Vec<(&'static str, Option<Value>)>;
@@ -46,7 +46,7 @@ pub(super) fn parse(form: &mut Form) -> Option<Vec<Value>> {
     let mut list = parser.children(form, 0..=COMPONENTS_MAX, TOP_LEVEL)?;
     if parser.count > COMPONENTS_MAX {
         let message = format!("Total number of components cannot exceed {COMPONENTS_MAX}.");
-        form.wrong("components", "COMPONENT_MAX_TOTAL_COMPONENTS_EXCEEDED", message);
+        form.add_error("components", "COMPONENT_MAX_TOTAL_COMPONENTS_EXCEEDED", message);
     }
     let mut unused = (1..).filter(|id| !parser.ids.contains(id));
     list.iter_mut().for_each(|component| assign_ids(component, &mut unused));
@@ -54,7 +54,7 @@ pub(super) fn parse(form: &mut Form) -> Option<Vec<Value>> {
 }
 
 /// The rules that depend on the flag IS_COMPONENTS_V2, for a message as it is about to be stored.
-pub(crate) fn check_layout(message: &Message) -> Result<(), Refusal> {
+pub(crate) fn check_layout(message: &Message) -> Result<(), ApiError> {
     if message.flags & Message::COMPONENTS_V2 != 0 {
         let field = match (message.content.is_empty(), message.embeds.is_empty()) {
             (true, true) => return Ok(()),
@@ -62,28 +62,28 @@ pub(crate) fn check_layout(message: &Message) -> Result<(), Refusal> {
             (true, false) => "embeds",
         };
         let text = format!("The '{field}' field cannot be used with the flag IS_COMPONENTS_V2.");
-        return Err(Refusal::field(field, "MESSAGE_CANNOT_USE_LEGACY_FIELDS_WITH_COMPONENTS_V2", text));
+        return Err(ApiError::field(field, "MESSAGE_CANNOT_USE_LEGACY_FIELDS_WITH_COMPONENTS_V2", text));
     }
     if let Some(i) = message.components.iter().position(|component| component["type"] != ACTION_ROW) {
         let text = "Only action rows can be used without the flag IS_COMPONENTS_V2.";
-        return Err(Refusal::field(&format!("components.{i}.type"), "BASE_TYPE_CHOICES", text));
+        return Err(ApiError::field(&format!("components.{i}.type"), "BASE_TYPE_CHOICES", text));
     }
     if message.components.len() > ROWS_MAX {
         let text = format!("Must be {ROWS_MAX} or fewer in length.");
-        return Err(Refusal::field("components", "BASE_TYPE_MAX_LENGTH", text));
+        return Err(ApiError::field("components", "BASE_TYPE_MAX_LENGTH", text));
     }
     Ok(())
 }
 
 /// Appends the content of every text display to `out`, one per line.
-pub(crate) fn texts(components: &[Value], out: &mut String) {
+pub(crate) fn collect_text(components: &[Value], out: &mut String) {
     for component in components {
         if let Some(content) = component["content"].as_str() {
             out.push('\n');
             out.push_str(content);
         }
         if let Some(children) = component["components"].as_array() {
-            texts(children, out);
+            collect_text(children, out);
         }
     }
 }
@@ -100,7 +100,7 @@ fn assign_ids(component: &mut Value, unused: &mut dyn Iterator<Item = i64>) {
     }
 }
 
-/// What is unique or limited across one message.
+/// Tracks the component count and the ids that must be unique within a message.
 #[derive(Default)]
 struct Parser {
     count: usize,
@@ -144,7 +144,7 @@ impl Parser {
                 ("spacing", Some(form.choice("spacing", &[1, 2]).unwrap_or(1).into())),
             ],
             FILE => {
-                form.wrong("file", "FILES_NOT_SUPPORTED", "This server does not store files.");
+                form.add_error("file", "FILES_NOT_SUPPORTED", "This server does not store files.");
                 return None;
             }
             _ => self.select(form, kind)?,
@@ -159,15 +159,15 @@ impl Parser {
         if self.ids.insert(id) {
             return Some(id);
         }
-        form.wrong("id", "COMPONENT_ID_DUPLICATED", "Component id cannot be duplicated.");
+        form.add_error("id", "COMPONENT_ID_DUPLICATED", "Component id cannot be duplicated.");
         None
     }
 
     fn custom_id(&mut self, form: &mut Form) -> Option<Value> {
-        let custom_id = form.text("custom_id", 1..=100, Text::Lines);
+        let custom_id = form.text("custom_id", 1..=100, TextKind::Lines);
         let custom_id = form.required("custom_id", custom_id)?;
         if !self.custom_ids.insert(custom_id.clone()) {
-            form.wrong(
+            form.add_error(
                 "custom_id",
                 "COMPONENT_CUSTOM_ID_DUPLICATED",
                 "Component custom id cannot be duplicated.",
@@ -180,7 +180,7 @@ impl Parser {
         let children = self.children(form, 1..=5, IN_ROW).filter(|list| !list.is_empty())?;
         if children.len() > 1 && children.iter().any(|child| child["type"] != BUTTON) {
             let message = "An action row holds up to 5 buttons or a single select menu.";
-            form.wrong("components", "COMPONENT_LAYOUT_WIDTH_EXCEEDED", message);
+            form.add_error("components", "COMPONENT_LAYOUT_WIDTH_EXCEEDED", message);
         }
         Some(vec![("components", Some(children.into()))])
     }
@@ -216,7 +216,7 @@ impl Parser {
         for key in forbidden {
             if form.value(key).is_some_and(|value| value != "") {
                 let message = format!("A button of style {style} cannot have this field.");
-                form.wrong(key, "BUTTON_COMPONENT_FIELD_NOT_ALLOWED", message);
+                form.add_error(key, "BUTTON_COMPONENT_FIELD_NOT_ALLOWED", message);
             }
         }
         Some(vec![
@@ -233,7 +233,7 @@ impl Parser {
         let min = form.int("min_values", 0..=25).unwrap_or(1);
         let max = form.int("max_values", 1..=25).unwrap_or(1);
         if min > max {
-            form.wrong("min_values", "NUMBER_TYPE_MAX", "Must be less than or equal to max_values.");
+            form.add_error("min_values", "NUMBER_TYPE_MAX", "Must be less than or equal to max_values.");
         }
         let mut fields = vec![
             ("placeholder", optional_text(form, "placeholder", 150)),
@@ -245,8 +245,9 @@ impl Parser {
             let options = form.objects("options", 1..=CHOICES_MAX, &mut option);
             fields.push(("options", Some(options.filter(|list| !list.is_empty())?.into())));
         } else {
-            let most = usize::try_from(max).unwrap_or(CHOICES_MAX);
-            let defaults = form.objects("default_values", 0..=most, &mut |form| default_value(form, kind));
+            let max_defaults = usize::try_from(max).unwrap_or(CHOICES_MAX);
+            let defaults =
+                form.objects("default_values", 0..=max_defaults, &mut |form| default_value(form, kind));
             fields.push(("default_values", defaults.map(Value::from)));
         }
         if kind == CHANNEL_SELECT {
@@ -279,7 +280,11 @@ fn default_value(form: &mut Form, select: i64) -> Option<Value> {
     let id = form.required("id", id);
     let kind = form.value("type").filter(|kind| types.iter().any(|known| kind == known));
     if kind.is_none() {
-        form.wrong("type", "BASE_TYPE_CHOICES", format!("Value must be one of ('{}').", types.join("', '")));
+        form.add_error(
+            "type",
+            "BASE_TYPE_CHOICES",
+            format!("Value must be one of ('{}').", types.join("', '")),
+        );
     }
     Some(object(vec![("id", Some(json!(id?))), ("type", Some(kind?))]))
 }
@@ -287,9 +292,9 @@ fn default_value(form: &mut Form, select: i64) -> Option<Value> {
 fn channel_types(form: &mut Form) -> Option<Value> {
     let mut types = Vec::new();
     for (i, value) in form.list("channel_types", CHOICES_MAX)?.iter().enumerate() {
-        match whole(value).filter(|kind| matches!(kind, 0..=5 | 10..=16)) {
+        match parse_int(value).filter(|kind| matches!(kind, 0..=5 | 10..=16)) {
             Some(kind) => types.push(Value::from(kind)),
-            None => form.wrong(&format!("channel_types.{i}"), "BASE_TYPE_CHOICES", "Not a channel type."),
+            None => form.add_error(&format!("channel_types.{i}"), "BASE_TYPE_CHOICES", "Not a channel type."),
         }
     }
     Some(types.into())
@@ -299,12 +304,12 @@ fn channel_types(form: &mut Form) -> Option<Value> {
 fn emoji(form: &mut Form) -> Option<Value> {
     // Some libraries write the missing id of a Unicode emoji as 0.
     if form.id("id").is_some_and(|id| id.0 != 0) {
-        form.wrong("id", "COMPONENT_INVALID_EMOJI", "This server has no custom emoji.");
+        form.add_error("id", "COMPONENT_INVALID_EMOJI", "This server has no custom emoji.");
         return None;
     }
     let name = form.value("name").filter(|name| name != "")?;
-    if !name.as_str().is_some_and(Emoji::is_one) {
-        form.wrong("name", "COMPONENT_INVALID_EMOJI", "Invalid emoji");
+    if !name.as_str().is_some_and(Emoji::is_valid) {
+        form.add_error("name", "COMPONENT_INVALID_EMOJI", "Invalid emoji");
         return None;
     }
     Some(object(vec![("name", Some(name))]))
@@ -314,7 +319,7 @@ fn emoji(form: &mut Form) -> Option<Value> {
 fn media_item(form: &mut Form) -> Option<Fields> {
     form.require_key("media");
     let media = form.object("media", &mut |form| {
-        let url = url(form, "url", URL_MAX, WEB);
+        let url = url(form, "url", URL_MAX, HTTP_SCHEMES);
         Some(object(vec![("url", Some(form.required("url", url)?))]))
     });
     Some(vec![
@@ -325,12 +330,12 @@ fn media_item(form: &mut Form) -> Option<Fields> {
 }
 
 fn required_text(form: &mut Form, key: &str, max: usize) -> Option<Value> {
-    let text = form.text(key, 1..=max, Text::Lines);
+    let text = form.text(key, 1..=max, TextKind::Lines);
     form.required(key, text).map(Value::from)
 }
 
 fn optional_text(form: &mut Form, key: &str, max: usize) -> Option<Value> {
-    form.text(key, 0..=max, Text::Lines).map(Value::from)
+    form.text(key, 0..=max, TextKind::Lines).map(Value::from)
 }
 
 /// A boolean that defaults to false.

@@ -1,26 +1,26 @@
-//! Embeds. The fields that Discord documents as not settable (`type`, `video`, `provider`, image sizes and proxy URLs)
-//! are dropped, as Discord drops them.
+//! Validates embeds. Like Discord, it drops the fields documented as not settable (`type`, `video`,
+//! `provider`, image sizes and proxy URLs).
 
 use serde_json::Value;
 
-use super::{ALT_TEXT_MAX, COLOR_MAX, URL_MAX, WEB, object, url};
-use crate::form::{Form, Text};
+use super::{ALT_TEXT_MAX, COLOR_MAX, HTTP_SCHEMES, URL_MAX, object, url};
+use crate::form::{Form, TextKind};
 use crate::model::iso;
 
-/// Embeds of one message.
+/// Maximum embeds per message.
 const EMBEDS_MAX: usize = 10;
-/// Characters of all texts of a message's embeds together.
+/// Maximum characters across all texts of a message's embeds.
 const TEXT_MAX: usize = 6000;
-/// Fields of one embed.
+/// Maximum fields per embed.
 const FIELDS_MAX: usize = 25;
-const IMAGE: &[&str] = &["http", "https", "attachment"];
+const IMAGE_SCHEMES: &[&str] = &["http", "https", "attachment"];
 
 pub(super) fn parse(form: &mut Form) -> Option<Vec<Value>> {
     let mut characters = 0;
     let list = form.objects("embeds", 0..=EMBEDS_MAX, &mut |form| Some(embed(form, &mut characters)))?;
     if characters > TEXT_MAX {
         let message = format!("Embed size exceeds maximum size of {TEXT_MAX}");
-        form.wrong("embeds", "MAX_EMBED_SIZE_EXCEEDED", message);
+        form.add_error("embeds", "MAX_EMBED_SIZE_EXCEEDED", message);
     }
     Some(list)
 }
@@ -31,7 +31,7 @@ fn embed(form: &mut Form, characters: &mut usize) -> Value {
         ("type", Some("rich".into())),
         ("title", text(form, "title", 256, characters)),
         ("description", text(form, "description", 4096, characters)),
-        ("url", url(form, "url", URL_MAX, WEB)),
+        ("url", url(form, "url", URL_MAX, HTTP_SCHEMES)),
         ("timestamp", form.timestamp("timestamp").map(|at| iso(at).into())),
         ("color", form.count("color", COLOR_MAX).map(Value::from)),
         ("footer", part(form, "footer", &mut |form| footer(form, characters))),
@@ -51,20 +51,21 @@ fn part(form: &mut Form, key: &str, parse: &mut dyn FnMut(&mut Form) -> Option<V
 }
 
 fn footer(form: &mut Form, characters: &mut usize) -> Option<Value> {
-    let icon_url = url(form, "icon_url", URL_MAX, IMAGE);
+    let icon_url = url(form, "icon_url", URL_MAX, IMAGE_SCHEMES);
     let text = text(form, "text", 2048, characters);
     Some(object(vec![("text", Some(form.required("text", text)?)), ("icon_url", icon_url)]))
 }
 
 fn author(form: &mut Form, characters: &mut usize) -> Option<Value> {
-    let (link, icon_url) = (url(form, "url", URL_MAX, WEB), url(form, "icon_url", URL_MAX, IMAGE));
+    let (link, icon_url) =
+        (url(form, "url", URL_MAX, HTTP_SCHEMES), url(form, "icon_url", URL_MAX, IMAGE_SCHEMES));
     let name = text(form, "name", 256, characters);
     Some(object(vec![("name", Some(form.required("name", name)?)), ("url", link), ("icon_url", icon_url)]))
 }
 
 fn image(form: &mut Form) -> Option<Value> {
-    let description = form.text("description", 0..=ALT_TEXT_MAX, Text::Lines).map(Value::from);
-    let url = url(form, "url", URL_MAX, IMAGE);
+    let description = form.text("description", 0..=ALT_TEXT_MAX, TextKind::Lines).map(Value::from);
+    let url = url(form, "url", URL_MAX, IMAGE_SCHEMES);
     Some(object(vec![("url", Some(form.required("url", url)?)), ("description", description)]))
 }
 
@@ -77,7 +78,7 @@ fn field(form: &mut Form, characters: &mut usize) -> Option<Value> {
 
 /// A text that counts towards [`TEXT_MAX`].
 fn text(form: &mut Form, key: &str, max: usize, characters: &mut usize) -> Option<Value> {
-    let text = form.text(key, 0..=max, Text::TrimmedLines)?;
+    let text = form.text(key, 0..=max, TextKind::TrimmedLines)?;
     *characters += text.chars().count();
     Some(Value::String(text))
 }
@@ -87,39 +88,39 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::refusal::Refusal;
+    use crate::error::ApiError;
 
-    fn taken(body: Value) -> Result<Vec<Value>, Vec<(String, String)>> {
+    fn validate(body: Value) -> Result<Vec<Value>, Vec<(String, String)>> {
         let mut form = Form::new(body).unwrap();
         let embeds = parse(&mut form).unwrap_or_default();
         match form.finish() {
             Ok(()) => Ok(embeds),
-            Err(Refusal::Form(wrong)) => Err(wrong.into_iter().map(|(p, c, _)| (p, c)).collect()),
+            Err(ApiError::Form(errors)) => Err(errors.into_iter().map(|(p, c, _)| (p, c)).collect()),
             Err(other) => panic!("{other:?}"),
         }
     }
 
     #[test]
-    fn what_was_sent_is_kept_and_completed() {
-        let sent = json!({
+    fn valid_embed_is_normalized() {
+        let input = json!({
             "title": "t", "description": "d", "url": "https://e.org/", "color": 255, "timestamp": null, "type": "link",
             "footer": { "text": "f", "x": 1 }, "author": { "name": "a" }, "image": { "url": "http://e.org/i" },
             "fields": [{ "name": "n", "value": "v" }, { "name": "n", "value": "v", "inline": true }],
         });
-        let kept = taken(json!({ "embeds": [sent] })).unwrap();
-        let wanted = json!([{
+        let actual = validate(json!({ "embeds": [input] })).unwrap();
+        let expected = json!([{
             "type": "rich", "title": "t", "description": "d", "url": "https://e.org/", "color": 255,
             "footer": { "text": "f" }, "author": { "name": "a" }, "image": { "url": "http://e.org/i" },
             "fields": [
                 { "name": "n", "value": "v", "inline": false }, { "name": "n", "value": "v", "inline": true },
             ],
         }]);
-        assert_eq!(Value::Array(kept), wanted);
-        assert_eq!(taken(json!({ "embeds": null })), Ok(vec![]));
+        assert_eq!(Value::Array(actual), expected);
+        assert_eq!(validate(json!({ "embeds": null })), Ok(vec![]));
     }
 
     #[test]
-    fn limits_are_told_where_they_were_broken() {
+    fn violations_report_field_path_and_code() {
         let long = |n: usize| "x".repeat(n);
         for (embed, path, code) in [
             (json!({ "title": long(257) }), "embeds.0.title", "BASE_TYPE_MAX_LENGTH"),
@@ -132,16 +133,16 @@ mod tests {
             (json!({ "url": "javascript:x" }), "embeds.0.url", "URL_TYPE_INVALID_SCHEME"),
             (json!(5), "embeds.0", "MODEL_TYPE_CONVERT"),
         ] {
-            let wrong = taken(json!({ "embeds": [embed] })).unwrap_err();
-            assert_eq!(wrong, [(path.to_owned(), code.to_owned())]);
+            let errors = validate(json!({ "embeds": [embed] })).unwrap_err();
+            assert_eq!(errors, [(path.to_owned(), code.to_owned())]);
         }
         let two = json!({ "embeds": [{ "description": long(3001) }, { "description": long(3000) }] });
-        assert_eq!(taken(two).unwrap_err()[0].1, "MAX_EMBED_SIZE_EXCEEDED");
-        assert_eq!(taken(json!({ "embeds": vec![json!({}); 11] })).unwrap_err()[0].0, "embeds");
+        assert_eq!(validate(two).unwrap_err()[0].1, "MAX_EMBED_SIZE_EXCEEDED");
+        assert_eq!(validate(json!({ "embeds": vec![json!({}); 11] })).unwrap_err()[0].0, "embeds");
     }
 
     #[test]
-    fn the_size_as_json_is_limited() {
+    fn json_size_is_limited() {
         let url = format!("https://e.org/{}", "🔥".repeat(2000));
         let mut form = Form::new(json!({ "embeds": vec![json!({ "url": url }); 10] })).unwrap();
         assert_eq!(crate::rich::embeds(&mut form), None);

@@ -1,4 +1,4 @@
-//! Messages as documents: the fields of the index, and what an event changes in it.
+//! The index schema, and the mapping from messages to documents and from events to index changes.
 
 use serde::Deserialize;
 use serde_json::Value;
@@ -6,19 +6,18 @@ use tantivy::schema::{FAST, Field, INDEXED, IndexRecordOption, Schema, TextField
 use tantivy::{TantivyDocument, Term};
 
 use super::query::{AuthorType, Has};
-use crate::event::{Audience, Event, Kind};
+use crate::event::{Audience, Event, EventKind};
 use crate::id::Id;
 use crate::model::Message;
 
-/// The name under which the index finds [`super::words`].
-pub(super) const WORDS: &str = "seawall-words-1";
+/// The name under which [`super::tokenizer`] is registered.
+pub(super) const TOKENIZER: &str = "seawall-words-1";
 
-/// Columns that are read where a message is found.
+/// Fast fields, read for each hit.
 pub(super) const ID: &str = "id";
-/// The same.
 pub(super) const CHANNEL: &str = "channel";
 
-/// The fields. Nothing is stored: a message that is found is read from the store.
+/// The index fields. None is stored, because hits are read from storage.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Fields {
     pub(super) id: Field,
@@ -33,18 +32,18 @@ pub(super) struct Fields {
 }
 
 impl Fields {
-    /// The fields, and the schema they make.
     pub(super) fn new() -> (Fields, Schema) {
         let mut schema = Schema::builder();
-        let words =
-            TextFieldIndexing::default().set_tokenizer(WORDS).set_index_option(IndexRecordOption::WithFreqs);
+        let indexing = TextFieldIndexing::default()
+            .set_tokenizer(TOKENIZER)
+            .set_index_option(IndexRecordOption::WithFreqs);
         let fields = Fields {
             id: schema.add_u64_field(ID, INDEXED | FAST),
             guild: schema.add_u64_field("guild", INDEXED),
             channel: schema.add_u64_field(CHANNEL, INDEXED | FAST),
             author: schema.add_u64_field("author", INDEXED),
             author_type: schema.add_u64_field("author_type", INDEXED),
-            content: schema.add_text_field("content", TextOptions::default().set_indexing_options(words)),
+            content: schema.add_text_field("content", TextOptions::default().set_indexing_options(indexing)),
             mentions: schema.add_u64_field("mentions", INDEXED),
             has: schema.add_u64_field("has", INDEXED),
             pinned: schema.add_bool_field("pinned", INDEXED),
@@ -52,7 +51,6 @@ impl Fields {
         (fields, schema.build())
     }
 
-    /// A message as it is found.
     pub(super) fn document(&self, guild: Id, message: &Message) -> TantivyDocument {
         let mut document = TantivyDocument::new();
         document.add_u64(self.id, message.id.0);
@@ -65,78 +63,87 @@ impl Fields {
         for user in &message.mentions {
             document.add_u64(self.mentions, user.id.0);
         }
-        for has in has(message) {
+        for has in has_filters(message) {
             document.add_u64(self.has, has as u64);
         }
         document.add_bool(self.pinned, message.pinned);
         document
     }
 
-    /// The document of a message.
-    pub(super) fn of(field: Field, id: Id) -> Term {
+    /// The term that matches `id` in `field`.
+    pub(super) fn id_term(field: Field, id: Id) -> Term {
         Term::from_field_u64(field, id.0)
     }
 }
 
-/// What of [`Has`] is true of a message.
-fn has(message: &Message) -> Vec<Has> {
+/// Lists the [`Has`] filters that a message matches.
+fn has_filters(message: &Message) -> Vec<Has> {
     let mut has = Vec::new();
-    let mut mark = |is: bool, what: Has| {
-        if is {
-            has.push(what);
+    let mut mark = |matches: bool, filter: Has| {
+        if matches {
+            has.push(filter);
         }
     };
-    let is_file = |kind: &str| {
-        let of = |file: &Value| file["content_type"].as_str().is_some_and(|t| t.starts_with(kind));
-        message.attachments.iter().any(of)
+    let has_file = |kind: &str| {
+        let is_kind = |file: &Value| file["content_type"].as_str().is_some_and(|t| t.starts_with(kind));
+        message.attachments.iter().any(is_kind)
     };
-    let embeds = |part: &str| message.visible_embeds().iter().any(|embed| embed[part].is_object());
+    let has_embed = |part: &str| message.visible_embeds().iter().any(|embed| embed[part].is_object());
     mark(message.content.contains("http://") || message.content.contains("https://"), Has::Link);
     mark(!message.visible_embeds().is_empty(), Has::Embed);
     mark(!message.attachments.is_empty(), Has::File);
-    mark(is_file("image/") || embeds("image") || embeds("thumbnail"), Has::Image);
-    mark(is_file("video/") || embeds("video"), Has::Video);
-    mark(is_file("audio/"), Has::Sound);
+    mark(has_file("image/") || has_embed("image") || has_embed("thumbnail"), Has::Image);
+    mark(has_file("video/") || has_embed("video"), Has::Video);
+    mark(has_file("audio/"), Has::Sound);
     has
 }
 
-/// What is to be done to the index. Doing it twice is doing it once.
+/// An idempotent change to the index.
 #[derive(Debug)]
-pub(super) enum Change {
-    /// A message is new or changed.
+pub(super) enum IndexChange {
+    /// A message of the given guild was created or edited.
     Put(Id, Box<Message>),
-    /// Messages are gone.
-    Gone(Vec<Id>),
-    /// A channel is gone, with all that was said there.
-    ChannelGone(Id),
-    /// A guild is gone.
-    GuildGone(Id),
+    DeleteMessages(Vec<Id>),
+    /// Deletes all messages of a channel.
+    DeleteChannel(Id),
+    /// Deletes all messages of a guild.
+    DeleteGuild(Id),
 }
 
 #[derive(Deserialize)]
-struct One {
+struct IdPayload {
     id: Id,
 }
 
 #[derive(Deserialize)]
-struct Many {
+struct IdsPayload {
     ids: Vec<Id>,
 }
 
-/// What an event changes, if it does. Direct messages are not searched.
+/// Returns the index change for an event, if any. Direct messages are not indexed.
 ///
 /// # Errors
-/// The payload is not what its kind has.
-pub(super) fn change(event: &Event) -> Result<Option<Change>, serde_json::Error> {
+/// The payload does not match the event's kind.
+pub(super) fn change_for(event: &Event) -> Result<Option<IndexChange>, serde_json::Error> {
     let Some(guild) = event.to.guild() else { return Ok(None) };
     let raw = event.d.get();
     Ok(match event.t {
-        Kind::MessageCreate | Kind::MessageUpdate => Some(Change::Put(guild, serde_json::from_str(raw)?)),
-        Kind::MessageDelete => Some(Change::Gone(vec![serde_json::from_str::<One>(raw)?.id])),
-        Kind::MessageDeleteBulk => Some(Change::Gone(serde_json::from_str::<Many>(raw)?.ids)),
-        Kind::ChannelDelete => Some(Change::ChannelGone(serde_json::from_str::<One>(raw)?.id)),
-        // To one user alone it says only that this one is out.
-        Kind::GuildDelete if matches!(event.to, Audience::Guild(_)) => Some(Change::GuildGone(guild)),
+        EventKind::MessageCreate | EventKind::MessageUpdate => {
+            Some(IndexChange::Put(guild, serde_json::from_str(raw)?))
+        }
+        EventKind::MessageDelete => {
+            Some(IndexChange::DeleteMessages(vec![serde_json::from_str::<IdPayload>(raw)?.id]))
+        }
+        EventKind::MessageDeleteBulk => {
+            Some(IndexChange::DeleteMessages(serde_json::from_str::<IdsPayload>(raw)?.ids))
+        }
+        EventKind::ChannelDelete => {
+            Some(IndexChange::DeleteChannel(serde_json::from_str::<IdPayload>(raw)?.id))
+        }
+        // GUILD_DELETE sent to a single user only means that the user left.
+        EventKind::GuildDelete if matches!(event.to, Audience::Guild(_)) => {
+            Some(IndexChange::DeleteGuild(guild))
+        }
         _ => None,
     })
 }
@@ -148,47 +155,53 @@ mod tests {
     use super::*;
 
     fn message(fields: Value) -> Message {
-        let mut whole = json!({
+        let mut json = json!({
             "id": "5", "channel_id": "2", "content": "", "timestamp": "",
             "author": { "id": "1", "username": "ada" },
         });
-        whole.as_object_mut().unwrap().extend(fields.as_object().unwrap().clone());
-        serde_json::from_value(whole).unwrap()
+        json.as_object_mut().unwrap().extend(fields.as_object().unwrap().clone());
+        serde_json::from_value(json).unwrap()
     }
 
     #[test]
-    fn what_a_message_has() {
-        let of = |fields: Value| has(&message(fields));
-        assert_eq!(of(json!({ "content": "plain" })), []);
-        assert_eq!(of(json!({ "content": "see https://example.org" })), [Has::Link]);
-        assert_eq!(of(json!({ "embeds": [{ "title": "t" }] })), [Has::Embed]);
-        assert_eq!(of(json!({ "embeds": [{ "image": { "url": "u" } }] })), [Has::Embed, Has::Image]);
-        assert_eq!(of(json!({ "embeds": [{ "video": { "url": "u" } }] })), [Has::Embed, Has::Video]);
-        assert_eq!(of(json!({ "attachments": [{ "content_type": "audio/ogg" }] })), [Has::File, Has::Sound]);
-        // Whatever a client puts there.
-        assert_eq!(of(json!({ "embeds": [5, null, []] })), [Has::Embed]);
+    fn has_filters_match_message_content() {
+        let filters = |fields: Value| has_filters(&message(fields));
+        assert_eq!(filters(json!({ "content": "plain" })), []);
+        assert_eq!(filters(json!({ "content": "see https://example.org" })), [Has::Link]);
+        assert_eq!(filters(json!({ "embeds": [{ "title": "t" }] })), [Has::Embed]);
+        assert_eq!(filters(json!({ "embeds": [{ "image": { "url": "u" } }] })), [Has::Embed, Has::Image]);
+        assert_eq!(filters(json!({ "embeds": [{ "video": { "url": "u" } }] })), [Has::Embed, Has::Video]);
+        assert_eq!(
+            filters(json!({ "attachments": [{ "content_type": "audio/ogg" }] })),
+            [Has::File, Has::Sound]
+        );
+        // Malformed embeds must not panic.
+        assert_eq!(filters(json!({ "embeds": [5, null, []] })), [Has::Embed]);
     }
 
     #[test]
-    fn only_what_concerns_messages_of_guilds_changes_anything() {
-        let of = |t: Kind, to: Audience, d: Value| {
+    fn only_guild_message_events_change_the_index() {
+        let convert = |t: EventKind, to: Audience, d: Value| {
             let d = serde_json::value::to_raw_value(&d).unwrap();
-            change(&Event { t, to, author: None, mentions: Vec::new(), d })
+            change_for(&Event { t, to, author: None, mentions: Vec::new(), d })
         };
         let guild = || Audience::Guild(Id(1));
-        let one = json!({ "id": "7" });
+        let payload = json!({ "id": "7" });
         assert!(
-            matches!(of(Kind::MessageDelete, guild(), one.clone()), Ok(Some(Change::Gone(ids))) if ids == [Id(7)])
+            matches!(convert(EventKind::MessageDelete, guild(), payload.clone()), Ok(Some(IndexChange::DeleteMessages(ids))) if ids == [Id(7)])
         );
-        assert!(matches!(of(Kind::GuildDelete, guild(), one.clone()), Ok(Some(Change::GuildGone(Id(1))))));
         assert!(matches!(
-            of(Kind::ChannelDelete, guild(), one.clone()),
-            Ok(Some(Change::ChannelGone(Id(7))))
+            convert(EventKind::GuildDelete, guild(), payload.clone()),
+            Ok(Some(IndexChange::DeleteGuild(Id(1))))
+        ));
+        assert!(matches!(
+            convert(EventKind::ChannelDelete, guild(), payload.clone()),
+            Ok(Some(IndexChange::DeleteChannel(Id(7))))
         ));
         let users = Audience::Users(vec![Id(3)]);
-        assert!(matches!(of(Kind::GuildDelete, users.clone(), one.clone()), Ok(None)));
-        assert!(matches!(of(Kind::MessageDelete, users, one.clone()), Ok(None)));
-        assert!(matches!(of(Kind::ReactionAdd, guild(), one), Ok(None)));
-        assert!(of(Kind::MessageCreate, guild(), json!({})).is_err());
+        assert!(matches!(convert(EventKind::GuildDelete, users.clone(), payload.clone()), Ok(None)));
+        assert!(matches!(convert(EventKind::MessageDelete, users, payload.clone()), Ok(None)));
+        assert!(matches!(convert(EventKind::ReactionAdd, guild(), payload), Ok(None)));
+        assert!(convert(EventKind::MessageCreate, guild(), json!({})).is_err());
     }
 }

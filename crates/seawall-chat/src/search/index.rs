@@ -1,11 +1,11 @@
-//! The index on disk: opened or begun anew, written by one, searched by many.
+//! The on-disk tantivy index, with a single writer and many readers.
 //!
-//! Each commit carries how far in every shard's change stream it has got. Both are one rename, so after a crash the
-//! index goes on exactly where its documents end: nothing twice, nothing left out.
+//! Each commit records the change stream position of every shard. One rename publishes both the documents and
+//! the positions, so after a crash indexing resumes without gaps or duplicates.
 //!
 //! ```text
-//! <data>/chat/search/lock      held while somebody writes
-//! <data>/chat/search/index/    the library's files; to be deleted at will, they are made again
+//! <data>/chat/search/lock      held by the writer
+//! <data>/chat/search/index/    tantivy's files; safe to delete, they are rebuilt
 //! ```
 
 use std::fs::{File, TryLockError};
@@ -23,18 +23,18 @@ use tantivy::query::{BooleanQuery, ConstScoreQuery, Occur, RangeQuery, TermQuery
 use tantivy::schema::IndexRecordOption;
 use tantivy::{DocAddress, IndexReader, IndexWriter, Order, ReloadPolicy, Searcher, TantivyError, Term};
 
-use super::document::{CHANNEL, Change, Fields, ID, WORDS};
+use super::document::{CHANNEL, Fields, ID, IndexChange, TOKENIZER};
 use super::limits::{LIMIT_MAX, MERGE_THREADS, OFFSET_MAX, WRITER_BYTES_MAX};
 use super::query::{Hit, Hits, Query, Sort};
-use super::words;
+use super::tokenizer;
 use crate::id::Id;
 
-/// Rises when documents are made in another way; an index of another format is made again.
+/// Increment when the documents change. An index in another format is rebuilt.
 const FORMAT: u32 = 1;
 
-/// What a commit says of itself.
+/// Metadata stored with each commit.
 #[derive(Debug, Serialize, Deserialize)]
-struct Payload {
+struct CommitPayload {
     format: u32,
     /// One for each shard.
     positions: Vec<Position>,
@@ -42,41 +42,37 @@ struct Payload {
 
 /// Why the index cannot be used.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum Error {
-    /// Another process has not let go of it yet.
-    #[error("another process writes to the index")]
-    Held,
-    /// Its folder is at fault.
-    #[error("cannot use {folder}")]
-    Folder {
-        folder: PathBuf,
+pub(super) enum IndexError {
+    #[error("another process holds the index lock")]
+    Locked,
+    #[error("cannot use the index directory {dir}")]
+    Io {
+        dir: PathBuf,
         #[source]
         source: io::Error,
     },
-    /// The library says so.
-    #[error("the index failed")]
-    Index(#[from] TantivyError),
-    /// A step panicked.
-    #[error("the index panicked: {0}")]
+    #[error("index operation failed")]
+    Tantivy(#[from] TantivyError),
+    #[error("index task panicked: {0}")]
     Panicked(String),
 }
 
-/// Whether what is there is looked at.
+/// What to do with an existing index.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Start {
-    /// Go on with it, if it is whole.
-    Keep,
-    /// Begin anew.
-    Fresh,
+pub(super) enum OpenMode {
+    /// Reuse it if it is intact.
+    Reuse,
+    /// Delete it.
+    Rebuild,
 }
 
-/// What is searched. Stays usable while somebody has it, whatever becomes of the files.
+/// The read side. It stays usable while referenced, even if the files are deleted.
 pub(super) struct Index {
     reader: IndexReader,
     fields: Fields,
 }
 
-/// What writes: one in the world, by the lock.
+/// The write side. A file lock makes it exclusive across processes.
 pub(super) struct Writer {
     // Dropped before the lock.
     writer: IndexWriter,
@@ -84,65 +80,65 @@ pub(super) struct Writer {
     _lock: File,
 }
 
-/// Opens the index. Together with how far it has got in each shard, or `None` when it is empty and to be built.
+/// Opens the index. Also returns its position in each shard, or `None` if it is empty and must be built.
 pub(super) fn open(
-    folder: &Path,
+    dir: &Path,
     shards: u32,
-    start: Start,
-) -> Result<(Writer, Option<Vec<Position>>), Error> {
-    let wrong = |source| Error::Folder { folder: folder.to_owned(), source };
-    std::fs::create_dir_all(folder).map_err(wrong)?;
-    let lock = File::create(folder.join("lock")).map_err(wrong)?;
+    mode: OpenMode,
+) -> Result<(Writer, Option<Vec<Position>>), IndexError> {
+    let io_error = |source| IndexError::Io { dir: dir.to_owned(), source };
+    std::fs::create_dir_all(dir).map_err(io_error)?;
+    let lock = File::create(dir.join("lock")).map_err(io_error)?;
     match lock.try_lock() {
         Ok(()) => {}
-        Err(TryLockError::WouldBlock) => return Err(Error::Held),
-        Err(TryLockError::Error(error)) => return Err(wrong(error)),
+        Err(TryLockError::WouldBlock) => return Err(IndexError::Locked),
+        Err(TryLockError::Error(error)) => return Err(io_error(error)),
     }
-    let files = folder.join("index");
-    if start == Start::Keep && files.exists() {
-        match reopen(&files, shards) {
+    let index_dir = dir.join("index");
+    if mode == OpenMode::Reuse && index_dir.exists() {
+        match reopen(&index_dir, shards) {
             Ok((index, positions)) => return Ok((Writer::new(&index, lock)?, Some(positions))),
             Err(why) => {
-                tracing::warn!(why, "the search index is made again; searches are answered when it is done")
+                tracing::warn!(why, "rebuilding the search index; search is unavailable until it finishes")
             }
         }
     }
-    match std::fs::remove_dir_all(&files) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(wrong(error)),
+    match std::fs::remove_dir_all(&index_dir) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(io_error(error)),
         Ok(()) | Err(_) => {}
     }
-    std::fs::create_dir_all(&files).map_err(wrong)?;
-    let index = tantivy::Index::create_in_dir(&files, Fields::new().1)?;
+    std::fs::create_dir_all(&index_dir).map_err(io_error)?;
+    let index = tantivy::Index::create_in_dir(&index_dir, Fields::new().1)?;
     Ok((Writer::new(&index, lock)?, None))
 }
 
-/// The index that is there, if it is ours and whole, or why not.
-fn reopen(files: &Path, shards: u32) -> Result<(tantivy::Index, Vec<Position>), String> {
-    let failed = |error: TantivyError| format!("it cannot be read: {error}");
-    let index = tantivy::Index::open_in_dir(files).map_err(failed)?;
+/// Opens the existing index, or returns why it is incompatible or damaged.
+fn reopen(index_dir: &Path, shards: u32) -> Result<(tantivy::Index, Vec<Position>), String> {
+    let failed = |error: TantivyError| format!("cannot read the index: {error}");
+    let index = tantivy::Index::open_in_dir(index_dir).map_err(failed)?;
     if index.schema() != Fields::new().1 {
-        return Err("it has other fields".to_owned());
+        return Err("the index has a different schema".to_owned());
     }
     let payload = index.load_metas().map_err(failed)?.payload;
-    let payload = payload.ok_or_else(|| "it was not finished".to_owned())?;
-    let payload =
-        serde_json::from_str::<Payload>(&payload).map_err(|e| format!("its state is no state: {e}"))?;
+    let payload = payload.ok_or_else(|| "the initial build did not finish".to_owned())?;
+    let payload = serde_json::from_str::<CommitPayload>(&payload)
+        .map_err(|e| format!("invalid commit metadata: {e}"))?;
     if payload.format != FORMAT {
-        return Err(format!("it has format {}, and this build makes {FORMAT}", payload.format));
+        return Err(format!("the index has format {}; this build uses {FORMAT}", payload.format));
     }
     if payload.positions.len() != shards as usize {
-        return Err("it was made of another number of shards".to_owned());
+        return Err("the index was built for a different shard count".to_owned());
     }
     let damaged = index.validate_checksum().map_err(failed)?;
     match damaged.iter().next() {
-        Some(file) => Err(format!("{} of its files are damaged, such as {}", damaged.len(), file.display())),
+        Some(file) => Err(format!("{} index files are damaged, such as {}", damaged.len(), file.display())),
         None => Ok((index, payload.positions)),
     }
 }
 
 impl Writer {
-    fn new(index: &tantivy::Index, lock: File) -> Result<Writer, Error> {
-        index.tokenizers().register(WORDS, words::of_documents());
+    fn new(index: &tantivy::Index, lock: File) -> Result<Writer, IndexError> {
+        index.tokenizers().register(TOKENIZER, tokenizer::document_analyzer());
         let options = IndexWriterOptions::builder()
             .num_worker_threads(1)
             .num_merge_threads(MERGE_THREADS)
@@ -154,40 +150,39 @@ impl Writer {
         Ok(Writer { writer, index, _lock: lock })
     }
 
-    /// What is searched.
     pub(super) fn index(&self) -> Arc<Index> {
         self.index.clone()
     }
 
-    /// Does what events say, in their order. Not found before [`Writer::commit`].
-    pub(super) fn apply(&mut self, changes: &[Change]) -> Result<(), Error> {
+    /// Applies changes in order. Searches see them only after [`Writer::commit`].
+    pub(super) fn apply(&mut self, changes: &[IndexChange]) -> Result<(), IndexError> {
         let fields = self.index.fields;
         for change in changes {
             match change {
-                Change::Put(guild, message) => {
-                    self.writer.delete_term(Fields::of(fields.id, message.id));
+                IndexChange::Put(guild, message) => {
+                    self.writer.delete_term(Fields::id_term(fields.id, message.id));
                     self.writer.add_document(fields.document(*guild, message))?;
                 }
-                Change::Gone(ids) => {
+                IndexChange::DeleteMessages(ids) => {
                     for id in ids {
-                        self.writer.delete_term(Fields::of(fields.id, *id));
+                        self.writer.delete_term(Fields::id_term(fields.id, *id));
                     }
                 }
-                Change::ChannelGone(id) => {
-                    self.writer.delete_term(Fields::of(fields.channel, *id));
+                IndexChange::DeleteChannel(id) => {
+                    self.writer.delete_term(Fields::id_term(fields.channel, *id));
                 }
-                Change::GuildGone(id) => {
-                    self.writer.delete_term(Fields::of(fields.guild, *id));
+                IndexChange::DeleteGuild(id) => {
+                    self.writer.delete_term(Fields::id_term(fields.guild, *id));
                 }
             }
         }
         Ok(())
     }
 
-    /// Puts everything on disk, with how far it has got, and lets it be found.
-    pub(super) fn commit(&mut self, positions: Vec<Position>) -> Result<(), Error> {
-        let payload = serde_json::to_string(&Payload { format: FORMAT, positions });
-        let payload = payload.map_err(|e| Error::Panicked(e.to_string()))?;
+    /// Persists the changes together with `positions` and makes them searchable.
+    pub(super) fn commit(&mut self, positions: Vec<Position>) -> Result<(), IndexError> {
+        let payload = serde_json::to_string(&CommitPayload { format: FORMAT, positions });
+        let payload = payload.map_err(|e| IndexError::Panicked(e.to_string()))?;
         let mut prepared = self.writer.prepare_commit()?;
         prepared.set_payload(&payload);
         prepared.commit()?;
@@ -197,31 +192,29 @@ impl Writer {
 }
 
 impl Index {
-    /// How many messages can be found.
-    pub(super) fn documents(&self) -> u64 {
+    pub(super) fn document_count(&self) -> u64 {
         self.reader.searcher().num_docs()
     }
 
-    /// Finds.
     pub(super) fn search(&self, query: &Query) -> Result<Hits, TantivyError> {
-        let Some(wanted) = self.wanted(query) else { return Ok(Hits::default()) };
+        let Some(search) = self.build_query(query) else { return Ok(Hits::default()) };
         let searcher = self.reader.searcher();
-        // The bounds hold for whoever asks, also another process.
+        // Clamp again, because the query may come from another process.
         let page =
             TopDocs::with_limit(query.limit.clamp(1, LIMIT_MAX)).and_offset(query.offset.min(OFFSET_MAX));
         let by_id = |order| (SortByStaticFastValue::<u64>::for_field(ID), order);
         let (total, found) = match query.sort {
             Sort::Newest => {
-                let (total, found) = searcher.search(&wanted, &(Count, page.order_by(by_id(Order::Desc))))?;
+                let (total, found) = searcher.search(&search, &(Count, page.order_by(by_id(Order::Desc))))?;
                 (total, addresses(found))
             }
             Sort::Oldest => {
-                let (total, found) = searcher.search(&wanted, &(Count, page.order_by(by_id(Order::Asc))))?;
+                let (total, found) = searcher.search(&search, &(Count, page.order_by(by_id(Order::Asc))))?;
                 (total, addresses(found))
             }
             Sort::Relevance => {
                 let best = ((SortBySimilarityScore, Order::Desc), by_id(Order::Desc));
-                let (total, found) = searcher.search(&wanted, &(Count, page.order_by(best)))?;
+                let (total, found) = searcher.search(&search, &(Count, page.order_by(best)))?;
                 (total, addresses(found))
             }
         };
@@ -229,62 +222,63 @@ impl Index {
         Ok(Hits { total, page: page.into_iter().flatten().collect() })
     }
 
-    /// The query as the library has it; `None` when nothing can be found.
-    fn wanted(&self, query: &Query) -> Option<BooleanQuery> {
+    /// Translates `query` for tantivy. `None` if it cannot match anything.
+    fn build_query(&self, query: &Query) -> Option<BooleanQuery> {
         let fields = self.fields;
-        let ids = |field, ids: &[Id]| TermSetQuery::new(ids.iter().map(|id| Fields::of(field, *id)));
-        let marks = |field, marks: Vec<u64>| {
-            TermSetQuery::new(marks.into_iter().map(|mark| Term::from_field_u64(field, mark)))
+        let ids = |field, ids: &[Id]| TermSetQuery::new(ids.iter().map(|id| Fields::id_term(field, *id)));
+        let values = |field, values: Vec<u64>| {
+            TermSetQuery::new(values.into_iter().map(|value| Term::from_field_u64(field, value)))
         };
-        let mut all = Clauses(Vec::new());
-        for word in words::of_query(&query.content) {
+        let mut clauses = Clauses(Vec::new());
+        for word in tokenizer::query_tokens(&query.content) {
             let term = Term::from_field_text(fields.content, &word);
-            all.0.push((Occur::Must, Box::new(TermQuery::new(term, IndexRecordOption::WithFreqs))));
+            clauses.0.push((Occur::Must, Box::new(TermQuery::new(term, IndexRecordOption::WithFreqs))));
         }
-        let is_wordless = all.0.is_empty() && !query.content.trim().is_empty();
+        let is_wordless = clauses.0.is_empty() && !query.content.trim().is_empty();
         if is_wordless || query.channels.is_empty() {
             return None;
         }
-        all.must(ids(fields.guild, &[query.guild]));
-        all.must(ids(fields.channel, &query.channels));
+        clauses.must(ids(fields.guild, &[query.guild]));
+        clauses.must(ids(fields.channel, &query.channels));
         if !query.authors.is_empty() {
-            all.must(ids(fields.author, &query.authors));
+            clauses.must(ids(fields.author, &query.authors));
         }
         if !query.mentions.is_empty() {
-            all.must(ids(fields.mentions, &query.mentions));
+            clauses.must(ids(fields.mentions, &query.mentions));
         }
         if !query.author_types.is_empty() {
-            all.must(marks(fields.author_type, query.author_types.iter().map(|t| *t as u64).collect()));
+            clauses.must(values(fields.author_type, query.author_types.iter().map(|t| *t as u64).collect()));
         }
         if !query.author_types_not.is_empty() {
-            all.must_not(marks(
+            clauses.must_not(values(
                 fields.author_type,
                 query.author_types_not.iter().map(|t| *t as u64).collect(),
             ));
         }
         for has in &query.has {
-            all.must(marks(fields.has, vec![*has as u64]));
+            clauses.must(values(fields.has, vec![*has as u64]));
         }
         if !query.has_not.is_empty() {
-            all.must_not(marks(fields.has, query.has_not.iter().map(|h| *h as u64).collect()));
+            clauses.must_not(values(fields.has, query.has_not.iter().map(|h| *h as u64).collect()));
         }
         if let Some(pinned) = query.pinned {
-            all.must(TermSetQuery::new([Term::from_field_bool(fields.pinned, pinned)]));
+            clauses.must(TermSetQuery::new([Term::from_field_bool(fields.pinned, pinned)]));
         }
         if query.min_id.is_some() || query.max_id.is_some() {
-            let bound =
-                |id: Option<Id>| id.map_or(Bound::Unbounded, |id| Bound::Excluded(Fields::of(fields.id, id)));
-            all.must(RangeQuery::new(bound(query.min_id), bound(query.max_id)));
+            let bound = |id: Option<Id>| {
+                id.map_or(Bound::Unbounded, |id| Bound::Excluded(Fields::id_term(fields.id, id)))
+            };
+            clauses.must(RangeQuery::new(bound(query.min_id), bound(query.max_id)));
         }
-        Some(BooleanQuery::new(all.0))
+        Some(BooleanQuery::new(clauses.0))
     }
 }
 
-/// Conditions that are all to hold.
+/// The clauses of a conjunction.
 struct Clauses(Vec<(Occur, Box<dyn tantivy::query::Query>)>);
 
 impl Clauses {
-    /// A condition that says nothing of how good a message is.
+    /// Adds a filter that does not affect the relevance score.
     fn must(&mut self, query: impl tantivy::query::Query) {
         self.0.push((Occur::Must, Box::new(ConstScoreQuery::new(Box::new(query), 0.0))));
     }

@@ -1,51 +1,51 @@
-//! Every bound of search, in one place.
+//! Limits and intervals of message search.
 
 use std::time::Duration;
 
-/// Bytes of documents held in memory before they go to disk as a segment. The library takes no less than 15 MB; with
-/// 32 a segment has some hundred thousand short messages.
+/// Bytes buffered before a segment is flushed. Tantivy needs at least 15 MB; 32 MiB holds a few hundred
+/// thousand short messages.
 pub const WRITER_BYTES_MAX: usize = 32 << 20;
-/// Threads that merge segments; one, because sending messages comes before searching them.
+/// Segment merge threads. One, because sending messages has priority over search.
 pub const MERGE_THREADS: usize = 1;
-/// How long a message may be on disk and not be found (research: 1 to 2 s).
-pub const COMMIT_EVERY: Duration = Duration::from_secs(1);
-/// Changed messages after which is committed earlier (research: 5,000).
+/// Maximum delay before an applied change is committed and becomes searchable.
+pub const COMMIT_INTERVAL: Duration = Duration::from_secs(1);
+/// Number of pending changes that forces an earlier commit.
 pub const COMMIT_CHANGES: usize = 5000;
-/// How often the store is told how far the index has got, so that it need not keep what came before.
-pub const CURSOR_EVERY: Duration = Duration::from_secs(10);
-/// Events taken from the store at a time.
+/// How often the index saves its cursor, so that the store can trim older changes.
+pub const CURSOR_INTERVAL: Duration = Duration::from_secs(10);
+/// Events per read of the change stream.
 pub const CHANGES_MAX: usize = 512;
-/// Messages taken from the store at a time while the index is built.
+/// Messages per read during a build.
 pub const PAGE_MAX: u32 = 500;
-/// Guilds looked for at a time while the index is built.
+/// Guilds per read during a build.
 pub const GUILDS_MAX: u32 = 500;
-/// How long changes are gathered before they are read.
-pub const GATHER: Duration = Duration::from_millis(200);
-/// A look at the change stream without being woken.
-pub const LOOK_EVERY: Duration = Duration::from_secs(1);
-/// The wait after the first thing that went wrong; doubled with each until [`PAUSE_MAX`].
-pub const PAUSE_MIN: Duration = Duration::from_millis(100);
-/// The longest such wait: building the index reads every message there is.
-pub const PAUSE_MAX: Duration = Duration::from_secs(60);
+/// How long changes accumulate before they are read.
+pub const BATCH_DELAY: Duration = Duration::from_millis(200);
+/// How often the change stream is polled without a notification.
+pub const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// Delay after the first indexer failure. It doubles up to [`BACKOFF_MAX`].
+pub const BACKOFF_MIN: Duration = Duration::from_millis(100);
+/// Maximum delay. It is long because a rebuild reads every message.
+pub const BACKOFF_MAX: Duration = Duration::from_secs(60);
 
-/// Searches at work at once in the owner's process; each takes a thread, and most take a millisecond.
+/// Concurrent searches in the owner process. Each takes a thread, typically for a millisecond.
 pub const SEARCHES_MAX: usize = 4;
-/// How long a search may wait for its place, and how long another process waits for the owner's answer.
-pub const PATIENCE: Duration = Duration::from_secs(3);
-/// Bytes of a query between processes: the longest lists of ids and the longest content, escaped.
+/// How long a search waits for a permit, and how long another process waits for the owner's response.
+pub const SEARCH_TIMEOUT: Duration = Duration::from_secs(3);
+/// Maximum size of a forwarded query. Fits the longest id lists and content, escaped.
 pub const QUERY_BYTES_MAX: usize = 64 << 10;
-/// Bytes of the answer: 25 pairs of ids.
+/// Maximum size of the response, which has up to 25 pairs of ids.
 pub const HITS_BYTES_MAX: usize = 64 << 10;
 
-/// Messages on a page (Discord).
+/// Maximum messages per page (Discord).
 pub const LIMIT_MAX: usize = 25;
-/// Messages that may be passed over (Discord); further back one goes with `max_id`.
+/// Maximum `offset` (Discord). Clients page further back with `max_id`.
 pub const OFFSET_MAX: usize = 9975;
-/// Characters to search for (Discord).
+/// Maximum characters in `content` (Discord).
 pub const CONTENT_MAX: usize = 1024;
-/// Authors, and users mentioned, that may be named (Discord).
+/// Maximum ids in `author_id` or `mentions` (Discord).
 pub const USERS_MAX: usize = 100;
-/// Channels that may be named (Discord).
+/// Maximum ids in `channel_id` (Discord).
 pub const CHANNELS_MAX: usize = 500;
-/// Characters of a word that count; longer ones are found by their beginning.
+/// Words are truncated to this many characters, so longer ones match by prefix.
 pub const WORD_MAX: usize = 64;

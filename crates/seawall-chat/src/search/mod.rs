@@ -1,21 +1,20 @@
-//! Search: an index of every message in guilds, fed by the change stream and made again when it is in doubt.
+//! Full-text search of guild messages. The index follows the change stream and is rebuilt if it is damaged or
+//! stale.
 //!
-//! The owner's process alone has it (`feed` says when); every other one asks there ([`remote`]). The index knows
-//! only where messages are: which channels may be searched is decided before by whoever asks, and what is shown is
-//! read from the store afterwards. So an index that is a moment behind shows nothing it should not, and one that is
-//! lost costs only the time to make it again, in which callers are told to come back.
+//! Only the owner process has the index; other processes forward their queries ([`remote`]). The index
+//! returns only ids. The caller decides beforehand which channels may be searched, and reads the messages
+//! from storage afterwards. A lagging index therefore leaks nothing, and a lost index costs only the rebuild,
+//! during which clients are told to retry.
 //!
-//! ## Where to start reading
-//!
-//! [`Search::find`], then `index` (what is searched), `words` (what a word is), `feed` (how it follows).
+//! Start reading at [`Search::find`], then `index` (queries), `tokenizer` and `indexer` (updates).
 
 mod document;
-mod feed;
 mod index;
+mod indexer;
 pub mod limits;
 mod query;
 pub mod remote;
-mod words;
+mod tokenizer;
 
 use std::path::Path;
 use std::sync::Arc;
@@ -27,30 +26,30 @@ use seawall_net::telemetry::Counter;
 use tokio::sync::{Notify, Semaphore, watch};
 use tokio::time::timeout;
 
-use self::feed::{Keeper, Metrics};
 use self::index::Index;
-use self::limits::{PATIENCE, SEARCHES_MAX};
+use self::indexer::{Indexer, Metrics};
+use self::limits::{SEARCH_TIMEOUT, SEARCHES_MAX};
+use crate::error::ApiError;
 use crate::owner::Client;
-use crate::refusal::Refusal;
 use crate::storage::Storage;
 
 pub use self::query::{AuthorType, Has, Hit, Hits, Query, Sort};
 
-/// What is left of search; whoever degrades the system decides.
+/// Search availability, set by the degradation controller.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 #[repr(u8)]
 pub enum Mode {
-    /// All of it.
+    /// Searches are served.
     #[default]
     Normal = 0,
-    /// Callers are told to come back later, as while the index is built.
+    /// Clients are told to retry later, as during an index build.
     Slow = 1,
-    /// Callers are told that there is too much to do.
+    /// Searches are rejected as overloaded.
     Off = 2,
 }
 
 impl Mode {
-    fn of(number: u8) -> Mode {
+    fn from_u8(number: u8) -> Mode {
         match number {
             0 => Mode::Normal,
             1 => Mode::Slow,
@@ -59,125 +58,124 @@ impl Mode {
     }
 }
 
-/// The handle everybody uses, wherever the index is.
+/// Handle to message search, whether the index is local or in another process.
 #[derive(Clone)]
 pub struct Search(Arc<Shared>);
 
 struct Shared {
     owner: Client,
     tasks: Tasks,
-    /// The index, while this process has it and it is up to date.
+    /// The index, while this process has one that is caught up.
     ready: watch::Receiver<Option<Arc<Index>>>,
-    doubt: Arc<Notify>,
+    search_failed: Arc<Notify>,
     mode: AtomicU8,
-    places: Arc<Semaphore>,
+    permits: Arc<Semaphore>,
     searches: Counter,
-    refused: Counter,
+    rejected: Counter,
 }
 
 impl Search {
-    /// Starts what keeps the index in `<data>/chat/search` whenever this process owns the guilds.
+    /// Starts the indexer, which maintains `<data>/chat/search` while this process is the owner.
     #[must_use]
-    pub fn start(storage: Arc<Storage>, owner: Client, data: &Path, host: &Host) -> Search {
-        let (ready, follow) = watch::channel(None);
-        let doubt = Arc::new(Notify::new());
-        let keeper = Keeper {
+    pub fn start(storage: Arc<Storage>, owner: Client, data_dir: &Path, host: &Host) -> Search {
+        let (ready_tx, ready_rx) = watch::channel(None);
+        let search_failed = Arc::new(Notify::new());
+        let indexer = Indexer {
             storage,
             owner: owner.clone(),
             host: host.clone(),
-            folder: data.join("chat").join("search"),
-            ready,
-            doubt: doubt.clone(),
+            dir: data_dir.join("chat").join("search"),
+            ready: ready_tx,
+            search_failed: search_failed.clone(),
             metrics: Metrics {
-                builds: host.metrics.counter("search_builds", "Times the index was made of every message"),
-                documents: host.metrics.gauge("search_messages", "Messages that can be found"),
+                builds: host.metrics.counter("search_builds", "Full builds of the search index"),
+                documents: host.metrics.gauge("search_messages", "Messages in the search index"),
             },
         };
-        host.tasks.vital("chat-search", keeper.run());
+        host.tasks.critical("chat-search", indexer.run());
         Search(Arc::new(Shared {
             owner,
             tasks: host.tasks.clone(),
-            ready: follow,
-            doubt,
+            ready: ready_rx,
+            search_failed,
             mode: AtomicU8::new(Mode::default() as u8),
-            places: Arc::new(Semaphore::new(SEARCHES_MAX)),
-            searches: host.metrics.counter("searches", "Searches in this process's index"),
-            refused: host
-                .metrics
-                .counter("searches_refused", "Searches told to come back, for whatever reason"),
+            permits: Arc::new(Semaphore::new(SEARCHES_MAX)),
+            searches: host.metrics.counter("searches", "Searches served from this process's index"),
+            rejected: host.metrics.counter("searches_refused", "Searches rejected for any reason"),
         }))
     }
 
-    /// Sets what is left of search, from now on.
+    /// Sets the mode for subsequent searches.
     pub fn set_mode(&self, mode: Mode) {
         self.0.mode.store(mode as u8, Ordering::Relaxed);
     }
 
-    /// What is left of search.
+    /// Returns the current mode.
     #[must_use]
     pub fn mode(&self) -> Mode {
-        Mode::of(self.0.mode.load(Ordering::Relaxed))
+        Mode::from_u8(self.0.mode.load(Ordering::Relaxed))
     }
 
-    /// Whether there is any use in asking. To be called first: a search that is shed costs next to nothing.
+    /// Checks that the current mode allows searches. Call it first, so that a shed search costs almost
+    /// nothing.
     ///
     /// # Errors
-    /// There is none.
-    pub fn admit(&self) -> Result<(), Refusal> {
-        let refusal = match self.mode() {
+    /// The mode is not [`Mode::Normal`].
+    pub fn admit(&self) -> Result<(), ApiError> {
+        let error = match self.mode() {
             Mode::Normal => return Ok(()),
-            Mode::Slow => Refusal::NotIndexed,
-            Mode::Off => Refusal::Overloaded,
+            Mode::Slow => ApiError::NotIndexed,
+            Mode::Off => ApiError::Overloaded,
         };
-        self.0.refused.inc();
-        Err(refusal)
+        self.0.rejected.inc();
+        Err(error)
     }
 
-    /// Finds messages, wherever the index is. What the caller may see is in the query.
+    /// Searches the local or the owner's index. `query.channels` must list only channels that the user can
+    /// read.
     ///
     /// # Errors
-    /// The index is not ready, or there is too much to do.
-    pub async fn find(&self, query: Query) -> Result<Hits, Refusal> {
+    /// The index is not ready, or search is overloaded.
+    pub async fn find(&self, query: Query) -> Result<Hits, ApiError> {
         if self.0.owner.is_owner() {
-            return self.find_here(query).await;
+            return self.find_local(query).await;
         }
         self.admit()?;
         remote::find(&self.0.owner, &query).await
     }
 
-    /// Finds messages in this process's index.
-    async fn find_here(&self, query: Query) -> Result<Hits, Refusal> {
+    async fn find_local(&self, query: Query) -> Result<Hits, ApiError> {
         self.admit()?;
-        let found = self.search(query).await;
-        match &found {
+        let result = self.search(query).await;
+        match &result {
             Ok(_) => self.0.searches.inc(),
-            Err(_) => self.0.refused.inc(),
+            Err(_) => self.0.rejected.inc(),
         };
-        found
+        result
     }
 
-    async fn search(&self, query: Query) -> Result<Hits, Refusal> {
-        let index = self.0.ready.borrow().clone().ok_or(Refusal::NotIndexed)?;
-        let place = timeout(PATIENCE, self.0.places.clone().acquire_owned()).await;
-        let Ok(Ok(place)) = place else { return Err(Refusal::Overloaded) };
-        let searching = self.0.tasks.blocking(move || {
-            let _place = place;
+    async fn search(&self, query: Query) -> Result<Hits, ApiError> {
+        let index = self.0.ready.borrow().clone().ok_or(ApiError::NotIndexed)?;
+        let permit = timeout(SEARCH_TIMEOUT, self.0.permits.clone().acquire_owned()).await;
+        let Ok(Ok(permit)) = permit else { return Err(ApiError::Overloaded) };
+        let task = self.0.tasks.blocking(move || {
+            let _permit = permit;
             index.search(&query)
         });
-        let error = match searching.await {
+        let error = match task.await {
             Ok(Ok(hits)) => return Ok(hits),
             Ok(Err(error)) => error.to_string(),
             Err(panic) => panic.to_string(),
         };
-        tracing::error!(error, "a search failed; the index is looked through");
-        self.0.doubt.notify_one();
-        Err(Refusal::NotIndexed)
+        tracing::error!(error, "search failed; verifying the index");
+        self.0.search_failed.notify_one();
+        Err(ApiError::NotIndexed)
     }
 
-    /// How many messages can be found; `None` while this process has no index that is ready.
+    /// Number of indexed messages; `None` unless this process has an index that is ready.
     #[must_use]
-    pub fn messages(&self) -> Option<u64> {
-        self.0.ready.borrow().as_ref().map(|index| index.documents())
+    pub fn document_count(&self) -> Option<u64> {
+        self.0.ready.borrow().as_ref().map(|index| index.document_count())
     }
 
     fn owner(&self) -> &Client {

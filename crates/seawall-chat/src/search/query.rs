@@ -1,25 +1,25 @@
-//! What is searched for, and what is found: plain data, as one process sends it to another.
+//! Search queries and results, serializable for forwarding between processes.
 
 use serde::{Deserialize, Serialize};
 
 use crate::id::Id;
 
-/// What a message can have besides words. Files, stickers and polls are never kept here, so nothing has them; clients
-/// may ask all the same.
+/// Values of the `has` filter. Files, stickers and polls are never stored, so those filters are accepted but
+/// match nothing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Has {
-    /// A web address in its text.
+    /// A URL in the content.
     Link,
     /// An embed.
     Embed,
     /// Any file.
     File,
-    /// A picture, as a file or in an embed.
+    /// An image, as a file or in an embed.
     Image,
-    /// A film, as a file or in an embed.
+    /// A video, as a file or in an embed.
     Video,
-    /// A sound, as a file.
+    /// An audio file.
     Sound,
     /// A sticker.
     Sticker,
@@ -30,7 +30,7 @@ pub enum Has {
 }
 
 impl Has {
-    /// All of them, as clients write them.
+    /// Every value with its name in the API.
     pub const ALL: [(&'static str, Has); 9] = [
         ("link", Has::Link),
         ("embed", Has::Embed),
@@ -44,88 +44,88 @@ impl Has {
     ];
 }
 
-/// Who speaks.
+/// Values of the `author_type` filter.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum AuthorType {
-    /// A person.
+    /// A human user.
     User,
-    /// A program.
+    /// A bot.
     Bot,
-    /// A webhook; there are none.
+    /// A webhook. Matches nothing, since webhooks are not supported.
     Webhook,
 }
 
 impl AuthorType {
-    /// All of them, as clients write them.
+    /// Every value with its name in the API.
     pub const ALL: [(&'static str, AuthorType); 3] =
         [("user", AuthorType::User), ("bot", AuthorType::Bot), ("webhook", AuthorType::Webhook)];
 }
 
-/// In which order messages are given.
+/// Order of the results.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Sort {
-    /// The newest first.
+    /// Newest first.
     #[default]
     Newest,
-    /// The oldest first.
+    /// Oldest first.
     Oldest,
-    /// The best first; of equals the newest.
+    /// Highest score first, with ties broken by newest.
     Relevance,
 }
 
-/// What is searched for. Everything that is named must be true; of several ids of one kind one is enough.
+/// A search query. All filters must match; within a list of ids, any one suffices.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Query {
-    /// In which guild.
+    /// The guild to search.
     pub guild: Id,
-    /// In which of its channels: all that the caller may see and read the history of, or those of them it names. With
-    /// none there is nothing to find.
+    /// The channels to search, limited to those whose history the user can read. An empty list matches
+    /// nothing.
     pub channels: Vec<Id>,
-    /// Words that are all in the message; empty: any message.
+    /// Words that must all occur. Empty matches any message.
     pub content: String,
-    /// By one of these.
+    /// The author is one of these users.
     pub authors: Vec<Id>,
-    /// By one of these kinds.
+    /// The author has one of these types.
     pub author_types: Vec<AuthorType>,
-    /// By none of these kinds.
+    /// The author has none of these types.
     pub author_types_not: Vec<AuthorType>,
-    /// Calls one of these users.
+    /// Mentions one of these users.
     pub mentions: Vec<Id>,
     /// Has all of these.
     pub has: Vec<Has>,
     /// Has none of these.
     pub has_not: Vec<Has>,
-    /// Is pinned, or is not.
+    /// Only pinned, or only unpinned, messages.
     pub pinned: Option<bool>,
-    /// Is younger than this one.
+    /// Exclusive lower bound of the message id.
     pub min_id: Option<Id>,
-    /// Is older than this one.
+    /// Exclusive upper bound of the message id.
     pub max_id: Option<Id>,
-    /// How many are given.
+    /// Page size.
     pub limit: usize,
-    /// How many are passed over.
+    /// Number of results to skip.
     pub offset: usize,
-    /// In which order.
+    /// Order of the results.
     pub sort: Sort,
 }
 
-/// Where a message is that was found.
+/// A matching message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Hit {
-    /// Its channel.
+    /// Channel id.
     pub channel: Id,
-    /// Its id.
+    /// Message id.
     pub message: Id,
 }
 
-/// What was found.
+/// The result of a search.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Hits {
-    /// How many there are in all.
+    /// Total number of matches.
     pub total: usize,
-    /// One page of them, in order.
+    /// The requested page, in order.
     pub page: Vec<Hit>,
 }

@@ -1,4 +1,4 @@
-//! Searching in the owner's process, which alone has the index.
+//! Forwards searches to the owner process, which alone has the index.
 
 use axum::Router;
 use axum::body::{Body, Bytes};
@@ -9,56 +9,56 @@ use http::header::CONTENT_TYPE;
 use http::{HeaderMap, HeaderValue, StatusCode};
 use serde::{Deserialize, Serialize};
 
-use super::limits::{HITS_BYTES_MAX, PATIENCE, QUERY_BYTES_MAX};
+use super::limits::{HITS_BYTES_MAX, QUERY_BYTES_MAX, SEARCH_TIMEOUT};
 use super::{Hits, Query, Search};
+use crate::error::ApiError;
 use crate::owner::Client;
-use crate::refusal::Refusal;
 
-/// Where queries go.
-const SEARCH: &str = "/-/owner/search";
+const SEARCH_PATH: &str = "/-/owner/search";
 
-/// What became of one.
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-enum Got {
+enum SearchResponse {
     Found(Hits),
-    Refused(Refusal),
+    #[serde(rename = "refused")]
+    Rejected(ApiError),
 }
 
-/// Asks the owner. While it is not known who that is, or it does not answer, there is no index.
-pub(super) async fn find(owner: &Client, query: &Query) -> Result<Hits, Refusal> {
-    match owner.ask_page::<_, Got>(SEARCH, query, PATIENCE, HITS_BYTES_MAX).await {
-        Some(Got::Found(hits)) => Ok(hits),
-        Some(Got::Refused(refusal)) => Err(refusal),
-        None => Err(Refusal::NotIndexed),
+/// Queries the owner. Returns `NotIndexed` if the owner is unknown or does not respond.
+pub(super) async fn find(owner: &Client, query: &Query) -> Result<Hits, ApiError> {
+    match owner.call_remote::<_, SearchResponse>(SEARCH_PATH, query, SEARCH_TIMEOUT, HITS_BYTES_MAX).await {
+        Some(SearchResponse::Found(hits)) => Ok(hits),
+        Some(SearchResponse::Rejected(error)) => Err(error),
+        None => Err(ApiError::NotIndexed),
     }
 }
 
-/// The page other processes use. To be mounted at the root of the chat port, beside the owner's.
+/// The internal endpoint for forwarded searches. Mount it at the root of the chat port, next to the owner's
+/// routes.
 pub fn routes(search: &Search) -> Router {
     Router::new()
-        .route(SEARCH, post(take))
+        .route(SEARCH_PATH, post(handle_search))
         .layer(DefaultBodyLimit::max(QUERY_BYTES_MAX))
         .with_state(search.clone())
 }
 
-async fn take(State(search): State<Search>, headers: HeaderMap, body: Bytes) -> Response {
-    if let Err(status) = search.owner().admits(&headers) {
-        return answer(status, Body::empty());
+async fn handle_search(State(search): State<Search>, headers: HeaderMap, body: Bytes) -> Response {
+    if let Err(status) = search.owner().authorize(&headers) {
+        return json_response(status, Body::empty());
     }
     let Ok(query) = serde_json::from_slice::<Query>(&body) else {
-        return answer(StatusCode::BAD_REQUEST, Body::empty());
+        return json_response(StatusCode::BAD_REQUEST, Body::empty());
     };
-    let got = search.find_here(query).await.map_or_else(Got::Refused, Got::Found);
-    match serde_json::to_vec(&got) {
-        Ok(json) => answer(StatusCode::OK, Body::from(json)),
-        Err(_) => answer(StatusCode::INTERNAL_SERVER_ERROR, Body::empty()),
+    let result = search.find_local(query).await.map_or_else(SearchResponse::Rejected, SearchResponse::Found);
+    match serde_json::to_vec(&result) {
+        Ok(json) => json_response(StatusCode::OK, Body::from(json)),
+        Err(_) => json_response(StatusCode::INTERNAL_SERVER_ERROR, Body::empty()),
     }
 }
 
-fn answer(status: StatusCode, body: Body) -> Response {
-    let mut answer = Response::new(body);
-    *answer.status_mut() = status;
-    answer.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
-    answer
+fn json_response(status: StatusCode, body: Body) -> Response {
+    let mut response = Response::new(body);
+    *response.status_mut() = status;
+    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
+    response
 }

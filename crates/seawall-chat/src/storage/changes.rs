@@ -1,85 +1,89 @@
-//! The change stream: what is told with each commit, and who reads it.
+//! The change stream: encodes the events of each commit and reads them back.
 
-use seawall_store::{ChangesError, Position, Sql, Written};
+use seawall_store::{ChangesError, Position, Sql, WriteOutcome};
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
-use super::{ChangesTrouble, Committed, READ_PATIENCE, Storage, Trouble, WRITE_PATIENCE, read_shard};
+use super::{ChangeStreamError, Committed, READ_TIMEOUT, Storage, StorageError, WRITE_TIMEOUT, read_shard};
 use crate::event::Event;
 use crate::id::Id;
 
 /// The topic of events.
 pub const TOPIC: &str = "chat";
-/// The topic of sessions that another gateway has taken.
-const SESSION: &str = "session";
-/// The topic of users with a new token.
-const TOKEN: &str = "token";
+/// The topic of session takeovers.
+const SESSION_TOPIC: &str = "session";
+/// The topic of token resets.
+const TOKEN_TOPIC: &str = "token";
 
-/// The cheapest read: it finds nothing, and every answer carries its position.
-const NOTHING: Sql =
+/// The cheapest read: it matches no rows, but every result carries the shard's position.
+const POSITION_PROBE: Sql =
     Sql { name: "the newest position", text: "SELECT hk FROM chat_owner WHERE hk = $1 AND hk <> $1" };
 
-/// A session that another gateway has taken.
+/// A gateway took over a session.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Moved {
-    /// Which.
+pub struct SessionMove {
+    /// Session id.
     pub session: String,
-    /// Who has it now.
+    /// The session's new gateway.
     pub gateway: String,
-    /// Its generation there.
+    /// The session's new generation.
     pub generation: u64,
 }
 
-/// A user's tokens are worth nothing any more, but for one.
+/// A user's token was reset, revoking all earlier ones.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Renewed {
-    /// Whose.
+pub struct TokenReset {
+    /// User id.
     pub user: Id,
-    /// The one that is good: its [hash](super::token_hash).
+    /// The [hash](super::token_hash) of the only valid token.
     pub token_hash: [u8; 32],
 }
 
-/// What a shard tells.
+/// An entry of a shard's change stream.
 #[derive(Debug, Clone)]
-pub enum Told {
-    /// Something for sessions to hear.
+pub enum Change {
+    /// An event to dispatch to sessions.
     Event(Event),
-    /// A session moved: the gateway that had it lets go.
-    Moved(Moved),
-    /// Tokens were revoked: every gateway ends the sessions that were opened with them.
-    Renewed(Renewed),
+    /// A session moved; its previous gateway drops it.
+    SessionMoved(SessionMove),
+    /// Tokens were revoked; every gateway ends the sessions opened with them.
+    TokenReset(TokenReset),
 }
 
-/// An event as the store keeps it; `key` is the id of the guild, channel or user it is about.
+/// Encodes an event for the store. `key` is the id of its guild, channel or user.
 ///
 /// # Panics
-/// Never: an event serialises.
+/// Never: serializing an event cannot fail.
 #[must_use]
 pub fn event(event: &Event, key: Id) -> seawall_store::Event {
     let body = serde_json::to_vec(event).expect("an event serialises");
     seawall_store::Event::new(TOPIC, &key.0.to_be_bytes(), body)
 }
 
-pub(super) fn moved(moved: &Moved) -> seawall_store::Event {
-    let body = serde_json::to_vec(moved).expect("three plain fields serialise");
-    seawall_store::Event::new(SESSION, moved.session.as_bytes(), body)
+pub(super) fn session_move_event(session_move: &SessionMove) -> seawall_store::Event {
+    let body = serde_json::to_vec(session_move).expect("three plain fields serialise");
+    seawall_store::Event::new(SESSION_TOPIC, session_move.session.as_bytes(), body)
 }
 
-pub(crate) fn renewed(renewed: &Renewed) -> seawall_store::Event {
-    let body = serde_json::to_vec(renewed).expect("two plain fields serialise");
-    seawall_store::Event::new(TOKEN, &renewed.user.0.to_be_bytes(), body)
+pub(crate) fn token_reset_event(reset: &TokenReset) -> seawall_store::Event {
+    let body = serde_json::to_vec(reset).expect("two plain fields serialise");
+    seawall_store::Event::new(TOKEN_TOPIC, &reset.user.0.to_be_bytes(), body)
 }
 
-/// What the store kept; `None` for something another build told of.
+/// Decodes a stored event; `None` for a topic that this build does not know.
 ///
 /// # Errors
-/// [`Trouble::Failed`] when it is not what its topic has.
-pub fn parse_event(event: &seawall_store::Event) -> Result<Option<Told>, Trouble> {
-    let bad = |e| Trouble::Failed(format!("a malformed event of topic {}: {e}", event.topic));
+/// [`StorageError::Failed`] if the body does not match its topic.
+pub fn parse_event(event: &seawall_store::Event) -> Result<Option<Change>, StorageError> {
+    let malformed = |e| StorageError::Failed(format!("a malformed event of topic {}: {e}", event.topic));
     match event.topic.as_str() {
-        TOPIC => serde_json::from_slice(&event.body).map(|e| Some(Told::Event(e))).map_err(bad),
-        SESSION => serde_json::from_slice(&event.body).map(|m| Some(Told::Moved(m))).map_err(bad),
-        TOKEN => serde_json::from_slice(&event.body).map(|r| Some(Told::Renewed(r))).map_err(bad),
+        TOPIC => serde_json::from_slice(&event.body).map(|e| Some(Change::Event(e))).map_err(malformed),
+        SESSION_TOPIC => {
+            serde_json::from_slice(&event.body).map(|m| Some(Change::SessionMoved(m))).map_err(malformed)
+        }
+        TOKEN_TOPIC => {
+            serde_json::from_slice(&event.body).map(|r| Some(Change::TokenReset(r))).map_err(malformed)
+        }
         _ => Ok(None),
     }
 }
@@ -88,65 +92,65 @@ impl Storage {
     /// The newest committed position of a shard.
     ///
     /// # Errors
-    /// See [`Trouble`].
-    pub async fn position(&self, shard: u32) -> Result<Position, Trouble> {
+    /// See [`StorageError`].
+    pub async fn position(&self, shard: u32) -> Result<Position, StorageError> {
         let shard = self.shards.get(shard);
-        Ok(read_shard(shard, &NOTHING, vec![shard.hk_min().into()]).await?.at)
+        Ok(read_shard(shard, &POSITION_PROBE, vec![shard.hk_min().into()]).await?.at)
     }
 
-    /// Has a shard keep what it tells after `at` for a follower of this name, for days if need be. A later position
-    /// lets go of what is before it.
+    /// Saves a named follower's cursor, so that the shard retains changes after `at`, for days if needed.
+    /// Advancing the cursor releases earlier changes.
     ///
     /// # Errors
-    /// See [`Trouble`]; saying it again is harmless.
-    pub async fn keep_changes(&self, shard: u32, follower: &str, at: Position) -> Result<(), Trouble> {
-        let saving = self.shards.get(shard).cursor_save(follower, at);
-        let written = timeout(WRITE_PATIENCE, saving).await.unwrap_or(Written::Unknown);
-        Committed::of(written).map(|_| ())
+    /// See [`StorageError`]; safe to retry.
+    pub async fn save_cursor(&self, shard: u32, follower: &str, at: Position) -> Result<(), StorageError> {
+        let save = self.shards.get(shard).cursor_save(follower, at);
+        let written = timeout(WRITE_TIMEOUT, save).await.unwrap_or(WriteOutcome::Unknown);
+        Committed::from_written(written).map(|_| ())
     }
 
-    /// At most `max` things a shard told after `from`, in the order of commits. For followers: going on from the
-    /// last position leaves nothing out. What this build does not know has a position and nothing else.
+    /// At most `max` changes after `from`, in commit order. Continuing from the last position leaves no gaps.
+    /// A change that this build does not know has only a position.
     ///
     /// # Errors
-    /// [`ChangesTrouble::TooOld`] when some of them are deleted.
+    /// [`ChangeStreamError::TooOld`] if some were already deleted.
     pub async fn follow(
         &self,
         shard: u32,
         from: Position,
         max: usize,
-    ) -> Result<Vec<(Position, Option<Told>)>, ChangesTrouble> {
-        let reading = self.shards.get(shard).changes(from, max);
-        let events = timeout(READ_PATIENCE, reading).await.map_err(|_| Trouble::Busy)?;
+    ) -> Result<Vec<(Position, Option<Change>)>, ChangeStreamError> {
+        let read = self.shards.get(shard).changes(from, max);
+        let events = timeout(READ_TIMEOUT, read).await.map_err(|_| StorageError::Busy)?;
         let events = events.map_err(|error| match error {
-            ChangesError::TooOld { oldest } => ChangesTrouble::TooOld { oldest },
-            ChangesError::Read(error) => ChangesTrouble::Read(error.into()),
+            ChangesError::TooOld { oldest } => ChangeStreamError::TooOld { oldest },
+            ChangesError::Read(error) => ChangeStreamError::Read(error.into()),
         })?;
         let parsed = events.iter().map(|(at, event)| Ok((*at, parse_event(event)?)));
-        parsed.collect::<Result<_, Trouble>>().map_err(ChangesTrouble::Read)
+        parsed.collect::<Result<_, StorageError>>().map_err(ChangeStreamError::Read)
     }
 
-    /// At most `max` events after `from`, in the order of commits, and nothing else that was told. For a gap that
-    /// is read once; empty only where no event is left. Followers use [`Storage::follow`], because their position
-    /// must move with what is left out here.
+    /// At most `max` events after `from`, in commit order, skipping other changes; empty only if no event is
+    /// left. For filling a gap once. Followers use [`Storage::follow`], because their position must advance
+    /// past skipped changes too.
     ///
     /// # Errors
-    /// [`ChangesTrouble::TooOld`] when some of them are deleted.
+    /// [`ChangeStreamError::TooOld`] if some were already deleted.
     pub async fn changes(
         &self,
         shard: u32,
         mut from: Position,
         max: usize,
-    ) -> Result<Vec<(Position, Event)>, ChangesTrouble> {
+    ) -> Result<Vec<(Position, Event)>, ChangeStreamError> {
         loop {
-            let told = self.follow(shard, from, max).await?;
-            let Some((last, _)) = told.last() else { return Ok(Vec::new()) };
+            let changes = self.follow(shard, from, max).await?;
+            let Some((last, _)) = changes.last() else { return Ok(Vec::new()) };
             from = *last;
-            let only = |(at, told)| match told {
-                Some(Told::Event(event)) => Some((at, event)),
-                Some(Told::Moved(_) | Told::Renewed(_)) | None => None,
+            let only_events = |(at, change)| match change {
+                Some(Change::Event(event)) => Some((at, event)),
+                Some(Change::SessionMoved(_) | Change::TokenReset(_)) | None => None,
             };
-            let events = told.into_iter().filter_map(only).collect::<Vec<_>>();
+            let events = changes.into_iter().filter_map(only_events).collect::<Vec<_>>();
             if !events.is_empty() {
                 return Ok(events);
             }

@@ -1,17 +1,17 @@
-//! Direct messages, and where a channel lives.
+//! Reads of DM channels and channel locations.
 
 use seawall_store::{Row, Sql};
 
 use super::rows::{id, json, opt_id};
-use super::{Home, Storage, Trouble, hk_channel, hk_direct, hk_user};
+use super::{ChannelLocation, Storage, StorageError, hk_channel, hk_direct, hk_user};
 use crate::id::Id;
 use crate::model::{Channel, User};
 
-/// Open direct messages shown to a user; the newest. Each is one read more.
+/// Maximum open DMs listed for a user, newest first. Each costs one more read.
 pub const DIRECTS_MAX: usize = 200;
 
-const HOME: Sql = Sql {
-    name: "where a channel lives",
+const LOCATION: Sql = Sql {
+    name: "the location of a channel",
     text: "SELECT guild_id FROM chat_homes WHERE hk = $1 AND channel_id = $2",
 };
 const DIRECT: Sql = Sql {
@@ -22,7 +22,7 @@ const DIRECT: Sql = Sql {
            FROM chat_directs AS d WHERE d.hk = $1 AND d.channel_id = $2",
 };
 const BETWEEN: Sql = Sql {
-    name: "the direct message of two",
+    name: "the direct message between two users",
     text: "SELECT channel_id FROM chat_user_directs WHERE hk = $1 AND user_id = $2 AND other_id = $3",
 };
 const DIRECTS_OF: Sql = Sql {
@@ -32,39 +32,39 @@ const DIRECTS_OF: Sql = Sql {
 };
 
 impl Storage {
-    /// Where a channel lives; `None` where there never was such a channel. Asked of the store once.
+    /// A channel's location; `None` if the channel never existed. Cached after the first read.
     ///
     /// # Errors
-    /// See [`Trouble`].
-    pub async fn home(&self, channel: Id) -> Result<Option<Home>, Trouble> {
-        if let Some(home) = self.homes.get(&channel) {
-            return Ok(Some(home));
+    /// See [`StorageError`].
+    pub async fn channel_location(&self, channel: Id) -> Result<Option<ChannelLocation>, StorageError> {
+        if let Some(location) = self.locations.get(&channel) {
+            return Ok(Some(location));
         }
-        let found = self.read(&HOME, hk_channel(channel), vec![channel.into()]).await?;
+        let found = self.read(&LOCATION, hk_channel(channel), vec![channel.into()]).await?;
         let Some(row) = found.rows.first() else { return Ok(None) };
-        let home = opt_id(row, 0)?.map_or(Home::Direct, Home::Guild);
-        self.homes.insert(channel, home);
-        Ok(Some(home))
+        let location = opt_id(row, 0)?.map_or(ChannelLocation::Direct, ChannelLocation::Guild);
+        self.locations.insert(channel, location);
+        Ok(Some(location))
     }
 
-    /// A direct message, with everyone who is in it as `recipients`.
+    /// A DM channel, with both users as `recipients`.
     ///
     /// # Errors
-    /// See [`Trouble`].
-    pub async fn direct(&self, channel: Id) -> Result<Option<Channel>, Trouble> {
+    /// See [`StorageError`].
+    pub async fn direct(&self, channel: Id) -> Result<Option<Channel>, StorageError> {
         let found = self.read(&DIRECT, hk_direct(channel), vec![channel.into()]).await?;
-        found.rows.first().map(direct).transpose()
+        found.rows.first().map(parse_direct).transpose()
     }
 
     /// The open direct messages of a user, the newest first, at most [`DIRECTS_MAX`]; `recipients` are the others.
     ///
     /// # Errors
-    /// See [`Trouble`].
-    pub async fn directs_of(&self, user: Id) -> Result<Vec<Channel>, Trouble> {
+    /// See [`StorageError`].
+    pub async fn directs_of(&self, user: Id) -> Result<Vec<Channel>, StorageError> {
         let args = vec![user.into(), true.into(), (DIRECTS_MAX as i64).into()];
         let mut channels = Vec::new();
         for row in &self.read(&DIRECTS_OF, hk_user(user), args).await?.rows {
-            // A hint without its channel: whoever made it died half-way.
+            // A lookup row without its channel: the creating process crashed in between.
             let Some(mut channel) = self.direct(id(row, 0)?).await? else { continue };
             channel.recipients.retain(|r| r.id != user);
             channels.push(channel);
@@ -75,15 +75,15 @@ impl Storage {
     /// The channel of two users, if one was ever opened.
     ///
     /// # Errors
-    /// See [`Trouble`].
-    pub async fn direct_between(&self, one: Id, other: Id) -> Result<Option<Id>, Trouble> {
+    /// See [`StorageError`].
+    pub async fn direct_between(&self, one: Id, other: Id) -> Result<Option<Id>, StorageError> {
         let (older, younger) = (one.min(other), one.max(other));
         let found = self.read(&BETWEEN, hk_user(older), vec![older.into(), younger.into()]).await?;
         found.rows.first().map(|row| id(row, 0)).transpose()
     }
 }
 
-fn direct(row: &Row) -> Result<Channel, Trouble> {
+fn parse_direct(row: &Row) -> Result<Channel, StorageError> {
     Ok(Channel {
         last_message_id: opt_id(row, 2)?,
         recipients: json::<Vec<User>>(row, 1)?,

@@ -1,17 +1,17 @@
-//! Guilds as a whole.
+//! Reads of guilds with their roles, channels, members and bans.
 
 use std::collections::{BTreeMap, HashMap};
 
 use seawall_store::{Position, ReadError, Row, Sql};
 
-use super::rows::{id, json, opt_id, opt_text, small};
-use super::{Storage, Trouble, hk_guild, read_shard, rows};
+use super::rows::{id, json, narrow_int, opt_id, opt_text};
+use super::{Storage, StorageError, hk_guild, read_shard, rows};
 use crate::id::Id;
 use crate::model::{Ban, Channel, Guild, Member, Overwrite, Role};
 use crate::permissions::Permissions;
 use crate::state::GuildState;
 
-/// Rows taken at a time, or fewer where they are large: a member with 250 roles has 6 KB, a channel with 500
+/// Rows per read, or fewer if they are large: a member with 250 roles takes 6 KB, a channel with 500
 /// overwrites 60 KB.
 const PAGE_ROWS: usize = 2000;
 
@@ -62,41 +62,42 @@ const BAN: Sql = Sql {
 };
 
 impl Storage {
-    /// A guild with all that lives in it, and the position up to which every commit is contained for certain. Later
-    /// ones may be too, in part: following the events after that position completes them.
+    /// Loads a whole guild, and a position up to which it contains every commit. It may also contain parts of
+    /// later commits; applying the events after that position makes it consistent.
     ///
     /// # Errors
-    /// See [`Trouble`].
-    pub async fn guild(&self, guild: Id) -> Result<Option<(GuildState, Position)>, Trouble> {
+    /// See [`StorageError`].
+    pub async fn guild(&self, guild: Id) -> Result<Option<(GuildState, Position)>, StorageError> {
         let hk = hk_guild(guild);
         // Read first, so that its position is the oldest of all.
         let settings = self.read(&GUILD, hk, vec![guild.into()]).await?;
         let Some(row) = settings.rows.first() else { return Ok(None) };
         let at = settings.at;
-        let settings = guild_of(row)?;
-        let roles = self.pages(&ROLES, hk, guild, role, |r| r.id).await?;
-        let channels = self.pages(&CHANNELS, hk, guild, |row| channel(row, guild), |c| c.id).await?;
-        let members = self.pages(&MEMBERS, hk, guild, member, |m| m.user.id).await?;
+        let settings = parse_guild(row)?;
+        let roles = self.read_all_pages(&ROLES, hk, guild, parse_role, |r| r.id).await?;
+        let channels =
+            self.read_all_pages(&CHANNELS, hk, guild, |row| parse_channel(row, guild), |c| c.id).await?;
+        let members = self.read_all_pages(&MEMBERS, hk, guild, parse_member, |m| m.user.id).await?;
         let mut state = GuildState {
             guild: settings,
             roles: roles.into_iter().map(|r| (r.id, r)).collect::<BTreeMap<_, _>>(),
             channels: channels.into_iter().map(|c| (c.id, c)).collect::<BTreeMap<_, _>>(),
             members: members.into_iter().map(|m| (m.user.id, m)).collect::<HashMap<_, _>>(),
         };
-        forget_gone_roles(&mut state);
+        drop_deleted_roles(&mut state);
         Ok(Some((state, at)))
     }
 
-    /// At most `max` guilds of a shard with their hash keys, in that order, after one of them.
+    /// A page of at most `max` (`hk`, guild id) pairs of a shard, sorted, starting after `after`.
     ///
     /// # Errors
-    /// See [`Trouble`].
+    /// See [`StorageError`].
     pub async fn guild_page(
         &self,
         shard: u32,
         after: Option<(i64, Id)>,
         max: u32,
-    ) -> Result<Vec<(i64, Id)>, Trouble> {
+    ) -> Result<Vec<(i64, Id)>, StorageError> {
         let shard = self.shards.get(shard);
         let (hk, id) = after.map_or((shard.hk_min(), -1), |(hk, id)| (hk, id.to_sql()));
         let args = vec![hk.into(), id.into(), i64::from(max).into()];
@@ -107,53 +108,53 @@ impl Storage {
     /// The channels of a guild, in the order of ids.
     ///
     /// # Errors
-    /// See [`Trouble`].
-    pub async fn channel_ids(&self, guild: Id) -> Result<Vec<Id>, Trouble> {
-        self.pages(&CHANNEL_IDS, hk_guild(guild), guild, |row| id(row, 0), |id| *id).await
+    /// See [`StorageError`].
+    pub async fn channel_ids(&self, guild: Id) -> Result<Vec<Id>, StorageError> {
+        self.read_all_pages(&CHANNEL_IDS, hk_guild(guild), guild, |row| id(row, 0), |id| *id).await
     }
 
-    /// Who is banned, in the order of ids.
+    /// A guild's bans, ordered by user id.
     ///
     /// # Errors
-    /// See [`Trouble`].
-    pub async fn bans(&self, guild: Id) -> Result<Vec<Ban>, Trouble> {
+    /// See [`StorageError`].
+    pub async fn bans(&self, guild: Id) -> Result<Vec<Ban>, StorageError> {
         let ban = |row: &Row| Ok(Ban { user: json(row, 0)?, reason: opt_text(row, 1)? });
-        self.pages(&BANS, hk_guild(guild), guild, ban, |ban| ban.user.id).await
+        self.read_all_pages(&BANS, hk_guild(guild), guild, ban, |ban| ban.user.id).await
     }
 
     /// The end of a user's timeout in a guild, whether or not the user is a member.
     ///
     /// # Errors
-    /// See [`Trouble`].
-    pub async fn timeout(&self, guild: Id, user: Id) -> Result<Option<String>, Trouble> {
+    /// See [`StorageError`].
+    pub async fn timeout(&self, guild: Id, user: Id) -> Result<Option<String>, StorageError> {
         let found = self.read(&TIMEOUT, hk_guild(guild), vec![guild.into(), user.into()]).await?;
         found.rows.first().map_or(Ok(None), |row| opt_text(row, 0))
     }
 
-    /// Whether somebody is banned.
+    /// Whether a user is banned.
     ///
     /// # Errors
-    /// See [`Trouble`].
-    pub async fn is_banned(&self, guild: Id, user: Id) -> Result<bool, Trouble> {
+    /// See [`StorageError`].
+    pub async fn is_banned(&self, guild: Id, user: Id) -> Result<bool, StorageError> {
         Ok(!self.read(&BAN, hk_guild(guild), vec![guild.into(), user.into()]).await?.rows.is_empty())
     }
 
-    /// All rows of a statement whose arguments are hash key, id of the whole, id to begin after, and limit.
-    pub(super) async fn pages<T>(
+    /// Reads all pages of a statement whose arguments are `hk`, parent id, id to start after, and limit.
+    pub(super) async fn read_all_pages<T>(
         &self,
         sql: &'static Sql,
         hk: i64,
-        of: Id,
-        parse: impl Fn(&Row) -> Result<T, Trouble>,
+        parent: Id,
+        parse: impl Fn(&Row) -> Result<T, StorageError>,
         key: impl Fn(&T) -> Id,
-    ) -> Result<Vec<T>, Trouble> {
-        let (mut all, mut step): (Vec<T>, _) = (Vec::new(), PAGE_ROWS);
+    ) -> Result<Vec<T>, StorageError> {
+        let (mut all, mut page_size): (Vec<T>, _) = (Vec::new(), PAGE_ROWS);
         loop {
             let after = all.last().map_or(-1, |last| key(last).to_sql());
-            let args = vec![of.into(), after.into(), (step as i64).into()];
-            let found = match self.ask(sql, hk, args).await {
-                Err(ReadError::TooMany) if step > 1 => {
-                    step /= 2;
+            let args = vec![parent.into(), after.into(), (page_size as i64).into()];
+            let found = match self.read_raw(sql, hk, args).await {
+                Err(ReadError::TooMany) if page_size > 1 => {
+                    page_size /= 2;
                     continue;
                 }
                 found => found?.rows,
@@ -161,16 +162,16 @@ impl Storage {
             for row in &found {
                 all.push(parse(row)?);
             }
-            if found.len() < step {
+            if found.len() < page_size {
                 return Ok(all);
             }
         }
     }
 }
 
-/// A deleted role stays in the rows of those who had it: taking it out of ten thousand members would be more than
-/// one batch holds. Ids are never given twice, so leaving it out here is the same.
-fn forget_gone_roles(state: &mut GuildState) {
+/// A deleted role stays in member and channel rows, because updating ten thousand members would not fit in
+/// one batch. Ids are never reused, so filtering on load is equivalent.
+fn drop_deleted_roles(state: &mut GuildState) {
     let GuildState { roles, channels, members, .. } = state;
     for member in members.values_mut() {
         member.roles.retain(|r| roles.contains_key(r));
@@ -180,7 +181,7 @@ fn forget_gone_roles(state: &mut GuildState) {
     }
 }
 
-fn guild_of(row: &Row) -> Result<Guild, Trouble> {
+fn parse_guild(row: &Row) -> Result<Guild, StorageError> {
     Ok(Guild {
         id: id(row, 0)?,
         name: row.text(1)?.to_owned(),
@@ -191,11 +192,11 @@ fn guild_of(row: &Row) -> Result<Guild, Trouble> {
     })
 }
 
-fn role(row: &Row) -> Result<Role, Trouble> {
+fn parse_role(row: &Row) -> Result<Role, StorageError> {
     Ok(Role {
         id: id(row, 0)?,
         name: row.text(1)?.to_owned(),
-        color: small(row, 2)?,
+        color: narrow_int(row, 2)?,
         hoist: row.bool(3)?,
         position: row.int(4)?,
         permissions: Permissions(row.int(5)?.cast_unsigned()),
@@ -203,21 +204,21 @@ fn role(row: &Row) -> Result<Role, Trouble> {
     })
 }
 
-fn channel(row: &Row, guild: Id) -> Result<Channel, Trouble> {
+fn parse_channel(row: &Row, guild: Id) -> Result<Channel, StorageError> {
     Ok(Channel {
         name: opt_text(row, 2)?,
         topic: opt_text(row, 3)?,
         position: row.int(4)?,
         parent_id: opt_id(row, 5)?,
         nsfw: row.bool(6)?,
-        rate_limit_per_user: small(row, 7)?,
+        rate_limit_per_user: narrow_int(row, 7)?,
         permission_overwrites: json(row, 8)?,
         last_message_id: opt_id(row, 9)?,
-        ..Channel::new(id(row, 0)?, small(row, 1)?, Some(guild))
+        ..Channel::new(id(row, 0)?, narrow_int(row, 1)?, Some(guild))
     })
 }
 
-fn member(row: &Row) -> Result<Member, Trouble> {
+fn parse_member(row: &Row) -> Result<Member, StorageError> {
     Ok(Member {
         nick: opt_text(row, 1)?,
         roles: json(row, 2)?,

@@ -1,18 +1,18 @@
-//! Invites.
+//! Reads of invites.
 
 use seawall_policy::Wall;
 use seawall_store::{Row, Sql};
 
-use super::rows::{id, json, small};
-use super::{Storage, Trouble, hk_guild, hk_invite};
+use super::rows::{id, json, narrow_int};
+use super::{Storage, StorageError, hk_guild, hk_invite};
 use crate::id::Id;
 use crate::model::{Invite, iso};
 
-/// Invites of a guild that are shown; the codes of a thousand are enough for anyone.
+/// Maximum invites listed for a guild.
 pub const INVITES_MAX: usize = 1000;
 
-const HINT: Sql = Sql {
-    name: "where an invite leads",
+const LOOKUP: Sql = Sql {
+    name: "the guild of an invite code",
     text: "SELECT guild_id FROM chat_invite_codes WHERE hk = $1 AND code = $2",
 };
 const INVITE: Sql = Sql {
@@ -30,40 +30,40 @@ const INVITES: Sql = Sql {
 };
 
 impl Storage {
-    /// An invite that is still good.
+    /// An invite, unless it has expired or is used up.
     ///
     /// # Errors
-    /// See [`Trouble`].
-    pub async fn invite(&self, code: &str) -> Result<Option<Invite>, Trouble> {
-        let hint = self.read(&HINT, hk_invite(code), vec![code.into()]).await?;
-        let Some(row) = hint.rows.first() else { return Ok(None) };
+    /// See [`StorageError`].
+    pub async fn invite(&self, code: &str) -> Result<Option<Invite>, StorageError> {
+        let lookup = self.read(&LOOKUP, hk_invite(code), vec![code.into()]).await?;
+        let Some(row) = lookup.rows.first() else { return Ok(None) };
         let guild = id(row, 0)?;
         let args = vec![guild.into(), code.into(), self.now().0.into()];
         let found = self.read(&INVITE, hk_guild(guild), args).await?;
-        found.rows.first().map(|row| invite(row, guild)).transpose()
+        found.rows.first().map(|row| parse_invite(row, guild)).transpose()
     }
 
-    /// The invites of a guild that are still good, at most [`INVITES_MAX`].
+    /// A guild's valid invites, at most [`INVITES_MAX`].
     ///
     /// # Errors
-    /// See [`Trouble`].
-    pub async fn invites(&self, guild: Id) -> Result<Vec<Invite>, Trouble> {
+    /// See [`StorageError`].
+    pub async fn invites(&self, guild: Id) -> Result<Vec<Invite>, StorageError> {
         let args = vec![guild.into(), self.now().0.into(), (INVITES_MAX as i64).into()];
         let found = self.read(&INVITES, hk_guild(guild), args).await?;
-        found.rows.iter().map(|row| invite(row, guild)).collect()
+        found.rows.iter().map(|row| parse_invite(row, guild)).collect()
     }
 }
 
-fn invite(row: &Row, guild: Id) -> Result<Invite, Trouble> {
+fn parse_invite(row: &Row, guild: Id) -> Result<Invite, StorageError> {
     Ok(Invite {
         code: row.text(0)?.to_owned(),
         guild_id: guild,
         channel_id: id(row, 1)?,
         inviter: json(row, 2)?,
         created_at: iso(Wall(row.int(3)?)),
-        max_age: small(row, 4)?,
-        max_uses: small(row, 5)?,
-        uses: small(row, 6)?,
+        max_age: narrow_int(row, 4)?,
+        max_uses: narrow_int(row, 5)?,
+        uses: narrow_int(row, 6)?,
         temporary: row.bool(7)?,
     })
 }

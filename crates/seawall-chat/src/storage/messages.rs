@@ -1,4 +1,4 @@
-//! History: pages of messages, their reactions and what they answer.
+//! Reads of message history, with reactions and referenced messages.
 
 use std::collections::HashMap;
 
@@ -6,20 +6,21 @@ use seawall_policy::Wall;
 use seawall_store::{ReadError, Row, Rows, Sql};
 
 use super::rows::{id, json, list, opt_id, opt_text};
-use super::{Home, Storage, Trouble};
+use super::{ChannelLocation, Storage, StorageError};
 use crate::id::Id;
-use crate::model::{CountDetails, Emoji, Message, Reaction, Reference, User, iso};
+use crate::model::{CountDetails, Emoji, Message, MessageReference, Reaction, User, iso};
 use crate::rich;
 
-/// Messages a page may have, whatever is asked for.
+/// Maximum messages per page, regardless of the requested limit.
 pub const PAGE_MAX: u32 = 100;
-/// Pins shown; the owner allows no more in a channel.
+/// Maximum pins listed; the owner allows no more in a channel.
 const PINS_MAX: i64 = 50;
 
-/// Columns of one message in `chat_said`, which has them twice, after `hk` and `channel_id`.
+/// Columns per message in the view `chat_said`. After `hk` and `channel_id` it has them twice: for the
+/// message and for the one it replies to.
 const COLUMNS: usize = 13;
-const FIRST: usize = 2;
-/// The last of them.
+const FIRST_COLUMN: usize = 2;
+/// Offset of the last of those columns.
 const PINNED_AT: usize = 12;
 
 const BEFORE: Sql = Sql {
@@ -27,12 +28,12 @@ const BEFORE: Sql = Sql {
     text: "SELECT * FROM chat_said WHERE hk = $1 AND channel_id = $2 AND id < $3 ORDER BY id DESC LIMIT $4",
 };
 const SINCE: Sql = Sql {
-    name: "messages from here on",
+    name: "messages since",
     text: "SELECT * FROM chat_said WHERE hk = $1 AND channel_id = $2 AND id >= $3 ORDER BY id LIMIT $4",
 };
-/// The columns of one message, as in `chat_said`, without the one it answers.
-const PLAIN: Sql = Sql {
-    name: "messages by themselves",
+/// The columns of `chat_said`, without the referenced message.
+const WITHOUT_REFERENCES: Sql = Sql {
+    name: "messages without references",
     text: "SELECT hk, channel_id, id, author, content, edited_at, kind, flags, reply_to, mention_everyone, mentions,
                mention_roles, embeds, components, pinned_at
            FROM chat_messages WHERE hk = $1 AND channel_id = $2 AND id > $3 ORDER BY id LIMIT $4",
@@ -48,8 +49,8 @@ const AUTHOR: Sql = Sql {
     name: "the author of a message",
     text: "SELECT author_id FROM chat_messages WHERE hk = $1 AND channel_id = $2 AND id = $3",
 };
-const SAID_BY: Sql = Sql {
-    name: "what somebody said since",
+const BY_AUTHOR: Sql = Sql {
+    name: "message ids by author",
     text: "SELECT id FROM chat_messages WHERE hk = $1 AND channel_id = $2 AND id >= $3 AND author_id = $4
            ORDER BY id LIMIT $5",
 };
@@ -61,7 +62,7 @@ const REACTIONS: Sql = Sql {
            GROUP BY message_id, emoji ORDER BY message_id, MIN(reacted_at), emoji",
 };
 const REACTORS: Sql = Sql {
-    name: "who reacted",
+    name: "users that reacted",
     text: "SELECT user_id FROM chat_reactions
            WHERE hk = $1 AND channel_id = $2 AND message_id = $3 AND emoji = $4 AND user_id > $5
            ORDER BY user_id LIMIT $6",
@@ -72,47 +73,49 @@ const REACTORS: Sql = Sql {
 pub enum Page {
     /// The newest.
     Newest,
-    /// What was said just before this one.
+    /// The messages just before this id.
     Before(Id),
-    /// What was said just after it.
+    /// The messages just after this id.
     After(Id),
-    /// Half of them before it; itself and the rest after.
+    /// Half before this id; the rest from this id on.
     Around(Id),
 }
 
 impl Storage {
-    /// At most `limit` messages, the newest first, with reactions as `reader` sees them.
+    /// At most `limit` messages, newest first, with reactions from `reader`'s point of view.
     ///
     /// # Errors
-    /// See [`Trouble`].
+    /// See [`StorageError`].
     pub async fn messages(
         &self,
-        home: Home,
+        location: ChannelLocation,
         channel: Id,
         page: Page,
         limit: u32,
         reader: Id,
-    ) -> Result<Vec<Message>, Trouble> {
+    ) -> Result<Vec<Message>, StorageError> {
         let limit = limit.min(PAGE_MAX);
         let rows = match page {
-            Page::Newest => self.scan(&BEFORE, home, channel, i64::MAX, limit).await?,
-            Page::Before(id) => self.scan(&BEFORE, home, channel, id.to_sql(), limit).await?,
+            Page::Newest => self.scan(&BEFORE, location, channel, i64::MAX, limit).await?,
+            Page::Before(id) => self.scan(&BEFORE, location, channel, id.to_sql(), limit).await?,
             Page::After(id) => {
-                let mut rows = self.scan(&SINCE, home, channel, id.to_sql().saturating_add(1), limit).await?;
+                let mut rows =
+                    self.scan(&SINCE, location, channel, id.to_sql().saturating_add(1), limit).await?;
                 rows.reverse();
                 rows
             }
             Page::Around(id) => {
                 let before = limit / 2;
-                let mut rows = self.scan(&SINCE, home, channel, id.to_sql(), limit - before).await?;
+                let mut rows = self.scan(&SINCE, location, channel, id.to_sql(), limit - before).await?;
                 rows.reverse();
-                rows.extend(self.scan(&BEFORE, home, channel, id.to_sql(), before).await?);
+                rows.extend(self.scan(&BEFORE, location, channel, id.to_sql(), before).await?);
                 rows
             }
         };
-        let mut messages = rows.iter().map(|row| said(row, home)).collect::<Result<Vec<_>, _>>()?;
+        let mut messages =
+            rows.iter().map(|row| parse_with_reference(row, location)).collect::<Result<Vec<_>, _>>()?;
         if let (Some(newest), Some(oldest)) = (messages.first(), messages.last()) {
-            let mut reactions = self.reactions(home, channel, oldest.id, newest.id, reader).await?;
+            let mut reactions = self.reactions(location, channel, oldest.id, newest.id, reader).await?;
             for message in &mut messages {
                 message.reactions = reactions.remove(&message.id).unwrap_or_default();
             }
@@ -123,40 +126,42 @@ impl Storage {
     /// One message.
     ///
     /// # Errors
-    /// See [`Trouble`].
+    /// See [`StorageError`].
     pub async fn message(
         &self,
-        home: Home,
+        location: ChannelLocation,
         channel: Id,
         id: Id,
         reader: Id,
-    ) -> Result<Option<Message>, Trouble> {
-        let found = self.read(&MESSAGE, home.hk(channel), vec![channel.into(), id.into()]).await?;
+    ) -> Result<Option<Message>, StorageError> {
+        let found = self.read(&MESSAGE, location.hk(channel), vec![channel.into(), id.into()]).await?;
         let Some(row) = found.rows.first() else { return Ok(None) };
-        let mut message = said(row, home)?;
-        message.reactions = self.reactions_of(home, channel, id, reader).await?;
+        let mut message = parse_with_reference(row, location)?;
+        message.reactions = self.reactions_of(location, channel, id, reader).await?;
         Ok(Some(message))
     }
 
-    /// At most `max` messages that were said after one, the oldest first, without reactions and without what they
-    /// answer; fewer where they are large. For reading all there are: none means that there are no more.
+    /// At most `max` messages after `after`, oldest first, without reactions or referenced messages; fewer if
+    /// they are large. For full scans: only an empty result marks the end.
     ///
     /// # Errors
-    /// See [`Trouble`].
-    pub async fn said_after(
+    /// See [`StorageError`].
+    pub async fn messages_after(
         &self,
-        home: Home,
+        location: ChannelLocation,
         channel: Id,
         after: Id,
         max: u32,
-    ) -> Result<Vec<Message>, Trouble> {
+    ) -> Result<Vec<Message>, StorageError> {
         let mut max = i64::from(max);
         loop {
             let args = vec![channel.into(), after.into(), max.into()];
-            match self.ask(&PLAIN, home.hk(channel), args).await {
+            match self.read_raw(&WITHOUT_REFERENCES, location.hk(channel), args).await {
                 Err(ReadError::TooMany) if max > 1 => max /= 2,
                 Err(error) => return Err(error.into()),
-                Ok(found) => return found.rows.iter().map(|row| message(row, FIRST, home)).collect(),
+                Ok(found) => {
+                    return found.rows.iter().map(|row| parse_message(row, FIRST_COLUMN, location)).collect();
+                }
             }
         }
     }
@@ -164,48 +169,58 @@ impl Storage {
     /// The pinned messages of a channel with the time of pinning, the latest first.
     ///
     /// # Errors
-    /// See [`Trouble`].
-    pub async fn pins(&self, home: Home, channel: Id, reader: Id) -> Result<Vec<(Wall, Message)>, Trouble> {
-        let found = self.read(&PINS, home.hk(channel), vec![channel.into(), PINS_MAX.into()]).await?;
+    /// See [`StorageError`].
+    pub async fn pins(
+        &self,
+        location: ChannelLocation,
+        channel: Id,
+        reader: Id,
+    ) -> Result<Vec<(Wall, Message)>, StorageError> {
+        let found = self.read(&PINS, location.hk(channel), vec![channel.into(), PINS_MAX.into()]).await?;
         let mut pins = Vec::with_capacity(found.rows.len());
         for row in &found.rows {
-            let mut message = said(row, home)?;
-            message.reactions = self.reactions_of(home, channel, message.id, reader).await?;
-            pins.push((Wall(row.int(FIRST + PINNED_AT)?), message));
+            let mut message = parse_with_reference(row, location)?;
+            message.reactions = self.reactions_of(location, channel, message.id, reader).await?;
+            pins.push((Wall(row.int(FIRST_COLUMN + PINNED_AT)?), message));
         }
         Ok(pins)
     }
 
-    /// Who reacted with an emoji, in the order of ids, after `after`.
+    /// The users that reacted with an emoji, ordered by id, after `after`.
     ///
     /// # Errors
-    /// See [`Trouble`].
+    /// See [`StorageError`].
     pub async fn reactors(
         &self,
-        home: Home,
+        location: ChannelLocation,
         channel: Id,
         message: Id,
         emoji: &str,
         after: Option<Id>,
         limit: u32,
-    ) -> Result<Vec<User>, Trouble> {
+    ) -> Result<Vec<User>, StorageError> {
         let after = after.map_or(-1, Id::to_sql);
         let limit = i64::from(limit.min(PAGE_MAX));
         let args = vec![channel.into(), message.into(), emoji.into(), after.into(), limit.into()];
-        let found = self.read(&REACTORS, home.hk(channel), args).await?;
+        let found = self.read(&REACTORS, location.hk(channel), args).await?;
         let ids = found.rows.iter().map(|row| id(row, 0)).collect::<Result<Vec<_>, _>>()?;
         self.users(&ids).await
     }
 
-    /// Those of some messages that exist, each with its author.
+    /// The (message, author) pairs of those `messages` that exist.
     ///
     /// # Errors
-    /// See [`Trouble`].
-    pub async fn authors(&self, home: Home, channel: Id, messages: &[Id]) -> Result<Vec<(Id, Id)>, Trouble> {
+    /// See [`StorageError`].
+    pub async fn authors(
+        &self,
+        location: ChannelLocation,
+        channel: Id,
+        messages: &[Id],
+    ) -> Result<Vec<(Id, Id)>, StorageError> {
         let mut authors = Vec::with_capacity(messages.len());
         for message in messages {
             let args = vec![channel.into(), (*message).into()];
-            let found = self.read(&AUTHOR, home.hk(channel), args).await?;
+            let found = self.read(&AUTHOR, location.hk(channel), args).await?;
             if let Some(row) = found.rows.first() {
                 authors.push((*message, id(row, 0)?));
             }
@@ -213,46 +228,45 @@ impl Storage {
         Ok(authors)
     }
 
-    /// At most `max` messages that somebody said in a channel from an id on, the oldest first.
+    /// At most `max` ids of an author's messages in a channel, from `since` on, oldest first.
     ///
     /// # Errors
-    /// See [`Trouble`].
-    pub async fn said_by(
+    /// See [`StorageError`].
+    pub async fn message_ids_by(
         &self,
-        home: Home,
+        location: ChannelLocation,
         channel: Id,
         author: Id,
         since: Id,
         max: u32,
-    ) -> Result<Vec<Id>, Trouble> {
+    ) -> Result<Vec<Id>, StorageError> {
         let args = vec![channel.into(), since.into(), author.into(), i64::from(max).into()];
-        let found = self.read(&SAID_BY, home.hk(channel), args).await?;
+        let found = self.read(&BY_AUTHOR, location.hk(channel), args).await?;
         found.rows.iter().map(|row| id(row, 0)).collect()
     }
 
-    /// One range of the primary key. Where the messages are so large that the store does not give them at once, in
-    /// smaller steps.
+    /// Scans a primary key range, in smaller steps if the result exceeds the store's size limit.
     async fn scan(
         &self,
         sql: &'static Sql,
-        home: Home,
+        location: ChannelLocation,
         channel: Id,
         bound: i64,
         limit: u32,
-    ) -> Result<Rows, Trouble> {
+    ) -> Result<Rows, StorageError> {
         let (mut all, mut bound, mut step) = (Rows::new(), bound, limit as usize);
         while all.len() < limit as usize {
             let take = step.min(limit as usize - all.len());
             let args = vec![channel.into(), bound.into(), (take as i64).into()];
-            match self.ask(sql, home.hk(channel), args).await {
+            match self.read_raw(sql, location.hk(channel), args).await {
                 Err(ReadError::TooMany) if step > 1 => step /= 2,
                 Err(error) => return Err(error.into()),
                 Ok(found) => {
                     let is_end = found.rows.len() < take;
                     all.extend(found.rows);
                     let Some(last) = all.last().filter(|_| !is_end) else { break };
-                    // Downwards the bound itself is left out, upwards it is not.
-                    bound = last.int(FIRST)? + i64::from(std::ptr::eq(sql, &SINCE));
+                    // The bound is exclusive when descending and inclusive when ascending.
+                    bound = last.int(FIRST_COLUMN)? + i64::from(std::ptr::eq(sql, &SINCE));
                 }
             }
         }
@@ -261,27 +275,27 @@ impl Storage {
 
     async fn reactions_of(
         &self,
-        home: Home,
+        location: ChannelLocation,
         channel: Id,
         message: Id,
         reader: Id,
-    ) -> Result<Vec<Reaction>, Trouble> {
-        let mut found = self.reactions(home, channel, message, message, reader).await?;
+    ) -> Result<Vec<Reaction>, StorageError> {
+        let mut found = self.reactions(location, channel, message, message, reader).await?;
         Ok(found.remove(&message).unwrap_or_default())
     }
 
-    /// The reactions of all messages between two, these included; for each in the order of the first of a kind.
+    /// The reactions of the messages in `from..=to`, each message's ordered by first use of the emoji.
     async fn reactions(
         &self,
-        home: Home,
+        location: ChannelLocation,
         channel: Id,
         from: Id,
         to: Id,
         reader: Id,
-    ) -> Result<HashMap<Id, Vec<Reaction>>, Trouble> {
+    ) -> Result<HashMap<Id, Vec<Reaction>>, StorageError> {
         let args = vec![channel.into(), from.into(), to.into(), reader.into()];
         let mut all: HashMap<Id, Vec<Reaction>> = HashMap::new();
-        for row in &self.read(&REACTIONS, home.hk(channel), args).await?.rows {
+        for row in &self.read(&REACTIONS, location.hk(channel), args).await?.rows {
             let count = row.int(2)?.cast_unsigned();
             all.entry(id(row, 0)?).or_default().push(Reaction {
                 count,
@@ -296,25 +310,25 @@ impl Storage {
     }
 }
 
-/// A message, and the one it answers, if that is still there.
-fn said(row: &Row, home: Home) -> Result<Message, Trouble> {
-    let mut message = message(row, FIRST, home)?;
-    let second = FIRST + COLUMNS;
+/// Parses a message and its referenced message, if that still exists.
+fn parse_with_reference(row: &Row, location: ChannelLocation) -> Result<Message, StorageError> {
+    let mut message = parse_message(row, FIRST_COLUMN, location)?;
+    let second = FIRST_COLUMN + COLUMNS;
     if !row.is_null(second) {
-        message.referenced_message = Some(Box::new(self::message(row, second, home)?));
+        message.referenced_message = Some(Box::new(self::parse_message(row, second, location)?));
     }
     Ok(message)
 }
 
-/// The message whose columns begin at `first`, in the order of `chat_said`.
-fn message(row: &Row, first: usize, home: Home) -> Result<Message, Trouble> {
+/// Parses the message whose columns start at `first`, in the order of `chat_said`.
+fn parse_message(row: &Row, first: usize, location: ChannelLocation) -> Result<Message, StorageError> {
     let at = |column: usize| first + column;
     let (id, channel_id) = (id(row, at(0))?, id(row, 1)?);
-    let reference = opt_id(row, at(6))?.map(|message_id| Reference {
+    let reference = opt_id(row, at(6))?.map(|message_id| MessageReference {
         kind: 0,
         message_id: Some(message_id),
         channel_id: Some(channel_id),
-        guild_id: home.guild(),
+        guild_id: location.guild(),
     });
     Ok(Message {
         id,
@@ -332,7 +346,7 @@ fn message(row: &Row, first: usize, home: Home) -> Result<Message, Trouble> {
         components: rich::stored_components(list(row, at(11))?),
         reactions: Vec::new(),
         pinned: !row.is_null(at(PINNED_AT)),
-        kind: super::rows::small(row, at(4))?,
+        kind: super::rows::narrow_int(row, at(4))?,
         flags: row.int(at(5))?.cast_unsigned(),
         nonce: None,
         message_reference: reference,

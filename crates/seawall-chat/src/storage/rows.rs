@@ -1,41 +1,42 @@
-//! Between values and columns.
+//! Conversions between Rust values and SQL columns.
 
 use seawall_store::{Op, Row, Sql, Value};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::trouble::Trouble;
+use super::error::StorageError;
 use crate::id::Id;
 
 /// An id in a column.
-pub(super) fn id(row: &Row, column: usize) -> Result<Id, Trouble> {
+pub(super) fn id(row: &Row, column: usize) -> Result<Id, StorageError> {
     Ok(Id(row.int(column)?.cast_unsigned()))
 }
 
 /// An id in a column that may be NULL.
-pub(super) fn opt_id(row: &Row, column: usize) -> Result<Option<Id>, Trouble> {
+pub(super) fn opt_id(row: &Row, column: usize) -> Result<Option<Id>, StorageError> {
     Ok(row.opt_int(column)?.map(|id| Id(id.cast_unsigned())))
 }
 
 /// Text in a column that may be NULL.
-pub(super) fn opt_text(row: &Row, column: usize) -> Result<Option<String>, Trouble> {
+pub(super) fn opt_text(row: &Row, column: usize) -> Result<Option<String>, StorageError> {
     Ok(row.opt_text(column)?.map(str::to_owned))
 }
 
-/// A number that was small when it was written.
-pub(super) fn small<T: TryFrom<i64>>(row: &Row, column: usize) -> Result<T, Trouble> {
+/// An integer column that must fit a narrower type.
+pub(super) fn narrow_int<T: TryFrom<i64>>(row: &Row, column: usize) -> Result<T, StorageError> {
     let number = row.int(column)?;
-    T::try_from(number).map_err(|_| Trouble::Failed(format!("column {column} holds {number}, out of range")))
+    T::try_from(number)
+        .map_err(|_| StorageError::Failed(format!("column {column} holds {number}, out of range")))
 }
 
 /// JSON in a column.
-pub(super) fn json<T: DeserializeOwned>(row: &Row, column: usize) -> Result<T, Trouble> {
-    let wrong = |e| Trouble::Failed(format!("column {column} holds malformed JSON: {e}"));
-    serde_json::from_str(row.text(column)?).map_err(wrong)
+pub(super) fn json<T: DeserializeOwned>(row: &Row, column: usize) -> Result<T, StorageError> {
+    let malformed = |e| StorageError::Failed(format!("column {column} holds malformed JSON: {e}"));
+    serde_json::from_str(row.text(column)?).map_err(malformed)
 }
 
 /// A list as JSON in a column; NULL is an empty one.
-pub(super) fn list<T: DeserializeOwned>(row: &Row, column: usize) -> Result<Vec<T>, Trouble> {
+pub(super) fn list<T: DeserializeOwned>(row: &Row, column: usize) -> Result<Vec<T>, StorageError> {
     if row.is_null(column) { Ok(Vec::new()) } else { json(row, column) }
 }
 
@@ -59,11 +60,11 @@ impl From<Id> for Value {
 }
 
 /// A statement that must touch exactly one row.
-pub(super) fn one(sql: &'static Sql, args: Vec<Value>) -> Op {
+pub(super) fn expect_one(sql: &'static Sql, args: Vec<Value>) -> Op {
     Op { sql, args, expect: seawall_store::Expect::Rows(1) }
 }
 
 /// A statement that may touch any number of rows.
-pub(super) fn any(sql: &'static Sql, args: Vec<Value>) -> Op {
+pub(super) fn expect_any(sql: &'static Sql, args: Vec<Value>) -> Op {
     Op { sql, args, expect: seawall_store::Expect::Any }
 }

@@ -1,19 +1,19 @@
-//! The tables.
+//! The database schema.
 //!
-//! Everything that belongs to a guild has the guild's hash key, everything of a direct message its channel's,
-//! everything of a user the user's: each decision is one batch on one shard. Four tables only help to find
-//! something on another shard (`chat_homes`, `chat_user_guilds`, `chat_user_directs`, `chat_invite_codes`). They
-//! are written before what they lead to, and one that leads nowhere does no harm.
+//! A guild's rows share the guild's shard-key hash (`hk`), a DM's rows the channel's, and a user's rows the
+//! user's, so each decision is one batch on one shard. Four lookup tables are secondary indexes into other
+//! shards (`chat_homes`, `chat_user_guilds`, `chat_user_directs`, `chat_invite_codes`). Their rows are
+//! written before their targets, and stale ones are harmless.
 //!
-//! Profiles are copied to where they are shown (members, messages, bans, direct messages), because a page of
-//! history or a guild must be one scan on one shard and users live on others.
+//! Profiles are denormalized into members, messages, bans and DMs, because a guild or a page of history must
+//! be one scan on one shard, and users are on other shards.
 
 use seawall_store::Migration;
 
-/// The name of the set: files are `chat-0.db` and so on.
+/// The shard set's name: files are `chat-0.db` and so on.
 pub const SET: &str = "chat";
 
-/// The steps.
+/// The migrations, in order.
 pub const SCHEMA: &[Migration] = &[
     Migration {
         version: 1,

@@ -1,12 +1,12 @@
-//! Which gateway process has which session. What was sent to it is in that process's journal.
+//! Session records: which gateway process holds each session. Its dispatches are in that process's journal.
 
 use seawall_policy::Wall;
 use seawall_store::Sql;
 
-use super::changes::{self, Moved};
-use super::place::{idem, short_hash};
-use super::rows::{any, id, one};
-use super::{Batch, Storage, Trouble, batch, hk_session};
+use super::changes::{self, SessionMove};
+use super::placement::{idempotency_key, short_hash};
+use super::rows::{expect_any, expect_one, id};
+use super::{Batch, Storage, StorageError, batch, hk_session};
 use crate::id::Id;
 
 /// Records deleted in one step, so that no caller waits behind a long delete.
@@ -24,15 +24,15 @@ const FIND: Sql = Sql {
     text: "SELECT user_id, token_hash, gateway, generation, created_at FROM chat_sessions
            WHERE hk = $1 AND id = $2",
 };
-const TAKE: Sql = Sql {
-    name: "take a session",
+const TAKE_OVER: Sql = Sql {
+    name: "take over a session",
     text: "UPDATE chat_sessions SET gateway = $5, generation = $6, seen_at = $7
            WHERE hk = $1 AND id = $2 AND gateway = $3 AND generation = $4",
 };
 const DELETE: Sql =
     Sql { name: "delete a session", text: "DELETE FROM chat_sessions WHERE hk = $1 AND id = $2" };
-const SEEN: Sql = Sql {
-    name: "see the sessions of a gateway",
+const TOUCH: Sql = Sql {
+    name: "touch the sessions of a gateway",
     text: "UPDATE chat_sessions SET seen_at = $2 WHERE gateway = $1",
 };
 const SWEEP: Sql = Sql {
@@ -41,29 +41,29 @@ const SWEEP: Sql = Sql {
                (SELECT s.hk, s.id FROM chat_sessions AS s WHERE s.seen_at < $1 ORDER BY s.seen_at LIMIT $2)
            RETURNING id",
 };
-/// Where a session is.
+/// A session's stored record.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SessionRecord {
-    /// What the client names it by.
+    /// Session id.
     pub id: String,
-    /// Whose.
+    /// User id.
     pub user: Id,
-    /// With which token it was opened; only that one may resume it.
+    /// Hash of the token that opened the session; only that token may resume it.
     pub token_hash: [u8; 32],
     /// The gateway process whose journal has it.
     pub gateway: String,
-    /// Rises with every change of gateway.
+    /// Increases with every change of gateway.
     pub generation: u64,
     /// When it was opened.
     pub created: Wall,
 }
 
 impl Storage {
-    /// Writes a session's record, over an older one of the same id.
+    /// Inserts or replaces a session's record.
     ///
     /// # Errors
-    /// See [`Trouble`].
-    pub async fn session_put(&self, record: &SessionRecord) -> Result<(), Trouble> {
+    /// See [`StorageError`].
+    pub async fn session_put(&self, record: &SessionRecord) -> Result<(), StorageError> {
         let hk = hk_session(&record.id);
         let args = vec![
             hk.into(),
@@ -75,40 +75,41 @@ impl Storage {
             record.created.0.into(),
             self.now().0.into(),
         ];
-        self.settle(batch(hk, None, vec![one(&PUT, args)])).await.map(|_| ())
+        self.write_resolved(batch(hk, None, vec![expect_one(&PUT, args)])).await.map(|_| ())
     }
 
     /// A session's record.
     ///
     /// # Errors
-    /// See [`Trouble`].
-    pub async fn session(&self, session: &str) -> Result<Option<SessionRecord>, Trouble> {
+    /// See [`StorageError`].
+    pub async fn session(&self, session: &str) -> Result<Option<SessionRecord>, StorageError> {
         let found = self.read(&FIND, hk_session(session), vec![session.into()]).await?;
         let Some(row) = found.rows.first() else { return Ok(None) };
         let hash = row.blob(1)?;
-        let wrong = |_| Trouble::Failed(format!("a token's hash has {} bytes, not 32", hash.len()));
+        let malformed =
+            |_| StorageError::Failed(format!("stored token hash has {} bytes, expected 32", hash.len()));
         Ok(Some(SessionRecord {
             id: session.to_owned(),
             user: id(row, 0)?,
-            token_hash: hash.try_into().map_err(wrong)?,
+            token_hash: hash.try_into().map_err(malformed)?,
             gateway: row.text(2)?.to_owned(),
             generation: row.int(3)?.cast_unsigned(),
             created: Wall(row.int(4)?),
         }))
     }
 
-    /// Takes a session over, if it is still where it was; its generation rises by one. The change stream tells
-    /// whoever had it. Who takes what it has itself keeps it: others who are about to take it come too late. False:
-    /// somebody else was first, or it is gone.
+    /// Takes over a session if its (gateway, generation) still equals `from`, and increments the generation.
+    /// The change stream notifies the previous gateway. A gateway can take over its own session to make
+    /// concurrent takeovers fail. Returns false if another gateway won or the session is gone.
     ///
     /// # Errors
-    /// See [`Trouble`]; asking again with the same arguments tells what became of an unknown one.
-    pub async fn session_take(
+    /// See [`StorageError`]; a retry with the same arguments resolves an unknown outcome.
+    pub async fn session_take_over(
         &self,
         session: &str,
         from: (&str, u64),
         to_gateway: &str,
-    ) -> Result<bool, Trouble> {
+    ) -> Result<bool, StorageError> {
         let hk = hk_session(session);
         let (gateway, generation) = from;
         let next = generation + 1;
@@ -121,38 +122,43 @@ impl Storage {
             next.cast_signed().into(),
             self.now().0.into(),
         ];
-        // With a key: a second try after an unknown one must not lose against the first.
-        let what = [session, gateway, &generation.to_string(), to_gateway].join("\n");
-        let key = idem(hk, short_hash(&[b"take", what.as_bytes()]), what.as_bytes());
-        let told = Moved { session: session.to_owned(), gateway: to_gateway.to_owned(), generation: next };
-        let tell = if gateway == to_gateway { Vec::new() } else { vec![changes::moved(&told)] };
-        let take = Batch { hk, key: Some(key), owned: None, ops: vec![one(&TAKE, args)], tell };
-        match self.settle(take).await {
+        // Use an idempotency key, so that a retry does not conflict with its own first attempt.
+        let request = [session, gateway, &generation.to_string(), to_gateway].join("\n");
+        let key = idempotency_key(hk, short_hash(&[b"take", request.as_bytes()]), request.as_bytes());
+        let session_move =
+            SessionMove { session: session.to_owned(), gateway: to_gateway.to_owned(), generation: next };
+        let events =
+            if gateway == to_gateway { Vec::new() } else { vec![changes::session_move_event(&session_move)] };
+        let take_over =
+            Batch { hk, key: Some(key), owned: None, ops: vec![expect_one(&TAKE_OVER, args)], tell: events };
+        match self.write_resolved(take_over).await {
             Ok(_) => Ok(true),
-            Err(Trouble::Conflict { .. }) => Ok(false),
-            Err(trouble) => Err(trouble),
+            Err(StorageError::Conflict { .. }) => Ok(false),
+            Err(error) => Err(error),
         }
     }
 
-    /// Forgets a session.
+    /// Deletes a session's record.
     ///
     /// # Errors
-    /// See [`Trouble`].
-    pub async fn session_delete(&self, session: &str) -> Result<(), Trouble> {
+    /// See [`StorageError`].
+    pub async fn session_delete(&self, session: &str) -> Result<(), StorageError> {
         let hk = hk_session(session);
-        self.settle(batch(hk, None, vec![any(&DELETE, vec![hk.into(), session.into()])])).await.map(|_| ())
+        self.write_resolved(batch(hk, None, vec![expect_any(&DELETE, vec![hk.into(), session.into()])]))
+            .await
+            .map(|_| ())
     }
 
-    /// All sessions of a gateway are alive now. To be said more often than the age [`Storage::sessions_sweep`]
-    /// deletes by.
+    /// Marks all sessions of a gateway as alive. Call it more often than the age at which
+    /// [`Storage::sessions_sweep`] deletes them.
     ///
     /// # Errors
-    /// See [`Trouble`].
-    pub async fn sessions_seen(&self, gateway: &str) -> Result<(), Trouble> {
+    /// See [`StorageError`].
+    pub async fn sessions_touch(&self, gateway: &str) -> Result<(), StorageError> {
         let now = self.now().0;
         for shard in self.shards.iter() {
-            let seen = any(&SEEN, vec![gateway.into(), now.into()]);
-            self.settle(batch(shard.hk_min(), None, vec![seen])).await?;
+            let touch = expect_any(&TOUCH, vec![gateway.into(), now.into()]);
+            self.write_resolved(batch(shard.hk_min(), None, vec![touch])).await?;
         }
         Ok(())
     }
@@ -160,13 +166,13 @@ impl Storage {
     /// Deletes records not seen since `before`, a bounded number of each shard. Returns how many.
     ///
     /// # Errors
-    /// See [`Trouble`].
-    pub async fn sessions_sweep(&self, before: Wall) -> Result<usize, Trouble> {
+    /// See [`StorageError`].
+    pub async fn sessions_sweep(&self, before: Wall) -> Result<usize, StorageError> {
         let mut swept = 0;
         for shard in self.shards.iter() {
-            let sweep = any(&SWEEP, vec![before.0.into(), SWEEP_ROWS.into()]);
-            let done = self.settle(batch(shard.hk_min(), None, vec![sweep])).await?;
-            swept += done.rows.iter().map(Vec::len).sum::<usize>();
+            let sweep = expect_any(&SWEEP, vec![before.0.into(), SWEEP_ROWS.into()]);
+            let committed = self.write_resolved(batch(shard.hk_min(), None, vec![sweep])).await?;
+            swept += committed.rows.iter().map(Vec::len).sum::<usize>();
         }
         Ok(swept)
     }

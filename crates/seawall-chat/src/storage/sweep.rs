@@ -1,10 +1,10 @@
-//! Clearing away what a deleted channel leaves: its messages may be millions, and one batch holds a writer up for
-//! as long as it takes.
+//! Incremental deletion of a deleted channel's messages. There may be millions, and a single batch would
+//! block the shard's writer throughout.
 
 use seawall_store::Sql;
 
-use super::rows::any;
-use super::{Home, Storage, Trouble, batch};
+use super::rows::expect_any;
+use super::{ChannelLocation, Storage, StorageError, batch};
 use crate::id::Id;
 
 /// Rows deleted in one step.
@@ -26,16 +26,16 @@ const REACTIONS: Sql = Sql {
 };
 
 impl Storage {
-    /// One step of deleting everything that was said in a channel that is gone. True when nothing is left. Whoever
-    /// deletes a channel or a guild calls it until then; what stays behind when it dies is reachable by nobody.
+    /// Deletes one chunk of a deleted channel's messages and reactions. Returns true when none are left; the
+    /// caller repeats until then. Rows left behind by a crash are unreachable.
     ///
     /// # Errors
-    /// See [`Trouble`].
-    pub async fn sweep_channel(&self, home: Home, channel: Id) -> Result<bool, Trouble> {
-        let hk = home.hk(channel);
+    /// See [`StorageError`].
+    pub async fn sweep_channel(&self, location: ChannelLocation, channel: Id) -> Result<bool, StorageError> {
+        let hk = location.hk(channel);
         let args = || vec![hk.into(), channel.into(), STEP_ROWS.into()];
-        let sweep = batch(hk, None, vec![any(&REACTIONS, args()), any(&MESSAGES, args())]);
-        let done = self.settle(sweep).await?;
-        Ok(done.rows.iter().all(|rows| (rows.len() as i64) < STEP_ROWS))
+        let sweep = batch(hk, None, vec![expect_any(&REACTIONS, args()), expect_any(&MESSAGES, args())]);
+        let committed = self.write_resolved(sweep).await?;
+        Ok(committed.rows.iter().all(|rows| (rows.len() as i64) < STEP_ROWS))
     }
 }

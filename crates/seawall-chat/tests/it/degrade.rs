@@ -1,4 +1,4 @@
-//! Under load: what each tier gives up, what it keeps, and that what was left out is left out of replays too.
+//! Tests what each degradation level disables and keeps, and that shed events are absent from replays too.
 
 use std::time::Duration;
 
@@ -8,253 +8,263 @@ use serde_json::{Value, json};
 use tempfile::tempdir;
 use tokio::time::Instant;
 
-use crate::gateway_making::{
-    ALL, Client, Person, Place, Process, call, config, guild, join, ok, person, say,
+use crate::gateway_support::{
+    ALL_INTENTS, Client, GuildIds, Process, TestUser, call, call_ok, config, create_guild, create_user, join,
+    send_message,
 };
-use crate::rest_making::{chat, world};
+use crate::rest_support::{chat, fixture};
 
-/// Ann listens, Ben is in the same guild.
-struct Scene {
-    ann: Person,
-    ben: Person,
-    place: Place,
+/// Ann, the recipient, and Ben are in the same guild.
+struct Setup {
+    ann: TestUser,
+    ben: TestUser,
+    guild_ids: GuildIds,
 }
 
-async fn scene(p: &Process) -> Scene {
-    let (ann, ben) = (person(p.addr, "ann").await, person(p.addr, "ben").await);
-    let place = guild(p.addr, &ann).await;
-    join(p.addr, &place, &ben).await;
-    Scene { ann, ben, place }
+async fn setup(server: &Process) -> Setup {
+    let (ann, ben) = (create_user(server.addr, "ann").await, create_user(server.addr, "ben").await);
+    let guild_ids = create_guild(server.addr, &ann).await;
+    join(server.addr, &guild_ids, &ben).await;
+    Setup { ann, ben, guild_ids }
 }
 
-async fn tier(p: &Process, level: Value) -> Value {
-    ok(p.addr, "PUT", "admin/ladder", "", json!({ "level": level })).await
+async fn set_level(server: &Process, level: Value) -> Value {
+    call_ok(server.addr, "PUT", "admin/ladder", "", json!({ "level": level })).await
 }
 
-async fn typing(p: &Process, scene: &Scene) {
-    let path = format!("v10/channels/{}/typing", scene.place.channel);
-    ok(p.addr, "POST", &path, &scene.ben.token, Value::Null).await;
+async fn start_typing(server: &Process, setup: &Setup) {
+    let path = format!("v10/channels/{}/typing", setup.guild_ids.channel);
+    call_ok(server.addr, "POST", &path, &setup.ben.token, Value::Null).await;
 }
 
-async fn shows(client: &mut Client, status: &str) {
-    client.say(3, json!({"since": null, "status": status, "afk": false, "activities": []})).await;
-    client.beat().await;
+async fn set_presence(client: &mut Client, status: &str) {
+    client.send(3, json!({"since": null, "status": status, "afk": false, "activities": []})).await;
+    client.heartbeat().await;
 }
 
-fn is_of(event: &(String, Value), t: &str, who: &Person) -> bool {
-    event.0 == t && (event.1["user_id"] == who.id || event.1["user"]["id"] == who.id)
+fn is_event_for(event: &(String, Value), t: &str, user: &TestUser) -> bool {
+    event.0 == t && (event.1["user_id"] == user.id || event.1["user"]["id"] == user.id)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn each_tier_gives_up_search_and_history_step_by_step_and_sending_never() {
+async fn levels_restrict_search_and_history_but_never_sending() {
     let chat = chat().await;
-    let world = world(&chat).await;
-    let me = &world.owner.token;
+    let fixture = fixture(&chat).await;
+    let me = &fixture.owner.token;
     for n in 0..30 {
-        chat.say(&world.general, me, &format!("before {n}")).await;
+        chat.send(&fixture.general, me, &format!("before {n}")).await;
     }
-    let search = format!("/guilds/{}/messages/search?content=x", world.guild);
-    let history = format!("/channels/{}/messages", world.general);
-    let (later, busy) = ((202, Some(110_000)), (503, Some(130_000)));
-    for (level, searched, most) in [(1, later, 30), (2, busy, 30), (3, busy, 25), (4, busy, 25)] {
-        let told = chat.admin("PUT", "/ladder", json!({ "level": level })).await.ok();
-        assert_eq!((&told["level"], &told["pinned"]), (&json!(level), &json!(level)), "{told}");
+    let search = format!("/guilds/{}/messages/search?content=x", fixture.guild);
+    let history = format!("/channels/{}/messages", fixture.general);
+    let (not_indexed, busy) = ((202, Some(110_000)), (503, Some(130_000)));
+    for (level, search_result, page_max) in
+        [(1, not_indexed, 30), (2, busy, 30), (3, busy, 25), (4, busy, 25)]
+    {
+        let report = chat.admin("PUT", "/ladder", json!({ "level": level })).await.ok();
+        assert_eq!((&report["level"], &report["pinned"]), (&json!(level), &json!(level)), "{report}");
         crate::search::eventually("the level has changed", async || {
-            let answer = chat.get(&search, me).await;
-            (answer.status, answer.json()["code"].as_u64()) == searched
+            let response = chat.get(&search, me).await;
+            (response.status, response.json()["code"].as_u64()) == search_result
         })
         .await;
         let page = chat.get(&format!("{history}?limit=30"), me).await.ok();
-        assert_eq!(page.as_array().unwrap().len(), most, "tier {level}");
+        assert_eq!(page.as_array().unwrap().len(), page_max, "level {level}");
         assert_eq!(chat.get(&format!("{history}?limit=7"), me).await.ok().as_array().unwrap().len(), 7);
-        let said = chat.say(&world.general, me, &format!("in tier {level}")).await;
+        let message = chat.send(&fixture.general, me, &format!("in tier {level}")).await;
         let newest = chat.get(&format!("{history}?limit=1"), me).await.ok();
-        assert_eq!(newest[0]["id"], said.as_str(), "what was just said is there to be read");
+        assert_eq!(newest[0]["id"], message.as_str(), "a new message is readable at once");
         let ready = chat.raw("GET", "/-/ready", "", b"").await;
-        assert!(ready.status == 200 && ready.text().contains("degraded: tier 1, high load"), "{ready:?}");
-        let level_said = format!("seawall_chat_ladder_level {level}\n");
-        assert!(chat.raw("GET", "/metrics", "", b"").await.text().contains(&level_said));
+        assert!(ready.status == 200 && ready.text().contains("degraded: level 1, high load"), "{ready:?}");
+        let level_line = format!("seawall_chat_ladder_level {level}\n");
+        assert!(chat.raw("GET", "/metrics", "", b"").await.text().contains(&level_line));
     }
-    let told = chat.admin("PUT", "/ladder", json!({ "level": null })).await.ok();
-    assert_eq!((&told["level"], &told["pinned"]), (&json!(0), &Value::Null));
-    assert_eq!(chat.admin("GET", "/ladder", Value::Null).await.ok(), told);
+    let report = chat.admin("PUT", "/ladder", json!({ "level": null })).await.ok();
+    assert_eq!((&report["level"], &report["pinned"]), (&json!(0), &Value::Null));
+    assert_eq!(chat.admin("GET", "/ladder", Value::Null).await.ok(), report);
     let page = chat.get(&format!("{history}?limit=40"), me).await.ok();
     assert_eq!(page.as_array().unwrap().len(), 34);
     crate::search::eventually("the level has changed", async || chat.get(&search, me).await.status == 200)
         .await;
     assert!(chat.raw("GET", "/-/ready", "", b"").await.text().contains(r#""state":"ready""#));
-    for wrong in [json!({}), json!({ "level": 5 }), json!({ "level": -1 }), json!({ "level": "x" })] {
-        assert_eq!(chat.admin("PUT", "/ladder", wrong.clone()).await.code(), (400, Some(50035)), "{wrong}");
+    for invalid in [json!({}), json!({ "level": 5 }), json!({ "level": -1 }), json!({ "level": "x" })] {
+        assert_eq!(
+            chat.admin("PUT", "/ladder", invalid.clone()).await.code(),
+            (400, Some(50035)),
+            "{invalid}"
+        );
     }
 }
 
 #[tokio::test]
-async fn tier_1_delays_typing_and_keeps_messages_and_presences() {
+async fn level_1_delays_typing_only() {
     let data = tempdir().unwrap();
-    let p = Process::start(data.path()).await;
-    let scene = scene(&p).await;
-    let mut ann = Client::with(p.addr, &scene.ann, ALL).await;
-    let mut ben = Client::with(p.addr, &scene.ben, ALL).await;
-    tier(&p, json!(1)).await;
-    let begun = Instant::now();
-    typing(&p, &scene).await;
-    ann.dispatch("TYPING_START").await;
-    assert!(begun.elapsed() >= Duration::from_millis(250));
-    shows(&mut ben, "dnd").await;
-    while ann.dispatch("PRESENCE_UPDATE").await["status"] != "dnd" {}
-    // Whoever has spoken does not begin to type afterwards.
-    typing(&p, &scene).await;
-    say(p.addr, &scene.place, &scene.ben, "spoken").await;
-    assert_eq!(ann.dispatch("MESSAGE_CREATE").await["content"], "spoken");
+    let server = Process::start(data.path()).await;
+    let setup = setup(&server).await;
+    let mut ann = Client::identified(server.addr, &setup.ann, ALL_INTENTS).await;
+    let mut ben = Client::identified(server.addr, &setup.ben, ALL_INTENTS).await;
+    set_level(&server, json!(1)).await;
+    let start = Instant::now();
+    start_typing(&server, &setup).await;
+    ann.next_dispatch("TYPING_START").await;
+    assert!(start.elapsed() >= Duration::from_millis(250));
+    set_presence(&mut ben, "dnd").await;
+    while ann.next_dispatch("PRESENCE_UPDATE").await["status"] != "dnd" {}
+    // A new message cancels its author's delayed typing event.
+    start_typing(&server, &setup).await;
+    send_message(server.addr, &setup.guild_ids, &setup.ben, "spoken").await;
+    assert_eq!(ann.next_dispatch("MESSAGE_CREATE").await["content"], "spoken");
     tokio::time::sleep(Duration::from_millis(400)).await;
-    assert!(ann.beat().await.iter().all(|heard| heard["t"] != "TYPING_START"));
+    assert!(ann.heartbeat().await.iter().all(|received| received["t"] != "TYPING_START"));
 }
 
 #[tokio::test]
-async fn tier_2_tells_reactions_with_what_comes_next_or_a_second_later() {
+async fn level_2_delays_reactions_up_to_a_second() {
     let data = tempdir().unwrap();
-    let p = Process::start(data.path()).await;
-    let scene = scene(&p).await;
-    let mut ann = Client::with(p.addr, &scene.ann, ALL).await;
-    let mut gone = Client::with(p.addr, &scene.ann, ALL).await;
-    let said = say(p.addr, &scene.place, &scene.ben, "react to this").await;
-    ann.dispatch("MESSAGE_CREATE").await;
-    gone.dispatch("MESSAGE_CREATE").await;
-    let path =
-        format!("v10/channels/{}/messages/{}/reactions", scene.place.channel, said["id"].as_str().unwrap());
+    let server = Process::start(data.path()).await;
+    let setup = setup(&server).await;
+    let mut ann = Client::identified(server.addr, &setup.ann, ALL_INTENTS).await;
+    let mut resuming = Client::identified(server.addr, &setup.ann, ALL_INTENTS).await;
+    let message = send_message(server.addr, &setup.guild_ids, &setup.ben, "react to this").await;
+    ann.next_dispatch("MESSAGE_CREATE").await;
+    resuming.next_dispatch("MESSAGE_CREATE").await;
+    let path = format!(
+        "v10/channels/{}/messages/{}/reactions",
+        setup.guild_ids.channel,
+        message["id"].as_str().unwrap()
+    );
     let react = async |method, emoji: &str| {
-        ok(p.addr, method, &format!("{path}/{emoji}/@me"), &scene.ben.token, Value::Null).await
+        call_ok(server.addr, method, &format!("{path}/{emoji}/@me"), &setup.ben.token, Value::Null).await
     };
-    // At tier 0 nothing else is needed: this returns without any event that follows.
+    // At level 0 a reaction is sent without waiting for another event.
     react("PUT", "%F0%9F%91%8D").await;
-    ann.dispatch("MESSAGE_REACTION_ADD").await;
-    gone.dispatch("MESSAGE_REACTION_ADD").await;
+    ann.next_dispatch("MESSAGE_REACTION_ADD").await;
+    resuming.next_dispatch("MESSAGE_REACTION_ADD").await;
 
-    tier(&p, json!(2)).await;
-    // Told although nothing follows, late and in order. A presence of those who have just come would take it along, so
-    // it may need another try.
-    let mut tries = 0;
+    set_level(&server, json!(2)).await;
+    // Reactions arrive delayed and in order even if nothing follows. A presence update of the new sessions
+    // would flush them early, so this may need several attempts.
+    let mut attempts = 0;
     loop {
-        let begun = Instant::now();
+        let start = Instant::now();
         react("DELETE", "%F0%9F%91%8D").await;
         react("PUT", "%F0%9F%91%8D").await;
-        ann.dispatch("MESSAGE_REACTION_REMOVE").await;
-        let late = begun.elapsed();
-        assert_eq!(ann.dispatch("MESSAGE_REACTION_ADD").await["emoji"]["name"], "\u{1f44d}");
-        if late >= Duration::from_secs(1) {
+        ann.next_dispatch("MESSAGE_REACTION_REMOVE").await;
+        let delay = start.elapsed();
+        assert_eq!(ann.next_dispatch("MESSAGE_REACTION_ADD").await["emoji"]["name"], "\u{1f44d}");
+        if delay >= Duration::from_secs(1) {
             break;
         }
-        tries += 1;
-        assert!(tries < 10, "told at once: after {late:?}");
+        attempts += 1;
+        assert!(attempts < 10, "the reaction was not delayed: it arrived after {delay:?}");
     }
-    // In the order already, before the wait is over: whoever resumes is told.
+    // A delayed reaction is already in the log, so a resume replays it.
     react("PUT", "%F0%9F%91%8E").await;
-    let mut back = gone.resume(p.addr, &scene.ann).await;
-    let replayed = back.until("RESUMED").await;
+    let mut resumed = resuming.resume(server.addr, &setup.ann).await;
+    let replayed = resumed.dispatches_until("RESUMED").await;
     let last = replayed.iter().rfind(|(t, _)| t.contains("REACTION")).unwrap();
     assert_eq!((last.0.as_str(), &last.1["emoji"]["name"]), ("MESSAGE_REACTION_ADD", &json!("\u{1f44e}")));
-    ann.dispatch("MESSAGE_REACTION_ADD").await;
+    ann.next_dispatch("MESSAGE_REACTION_ADD").await;
 
-    // What follows takes it along.
+    // The next event flushes a delayed reaction.
     react("DELETE", "%F0%9F%91%8E").await;
-    say(p.addr, &scene.place, &scene.ben, "next").await;
-    let heard = ann.until("MESSAGE_CREATE").await;
-    assert!(heard.iter().any(|(t, _)| t == "MESSAGE_REACTION_REMOVE"), "{heard:?}");
-    // Whoever waits when the tier ends waits no longer than the others.
+    send_message(server.addr, &setup.guild_ids, &setup.ben, "next").await;
+    let received = ann.dispatches_until("MESSAGE_CREATE").await;
+    assert!(received.iter().any(|(t, _)| t == "MESSAGE_REACTION_REMOVE"), "{received:?}");
+    // A reaction that is pending when the level drops is still delivered.
     react("PUT", "%F0%9F%91%8E").await;
-    tier(&p, json!(0)).await;
-    ann.dispatch("MESSAGE_REACTION_ADD").await;
+    set_level(&server, json!(0)).await;
+    ann.next_dispatch("MESSAGE_REACTION_ADD").await;
     react("DELETE", "%F0%9F%91%8E").await;
-    ann.dispatch("MESSAGE_REACTION_REMOVE").await;
+    ann.next_dispatch("MESSAGE_REACTION_REMOVE").await;
 }
 
 #[tokio::test]
-async fn tier_3_tells_no_presences_until_it_is_over_and_keeps_messages() {
+async fn level_3_withholds_presences_but_not_messages() {
     let data = tempdir().unwrap();
-    let p = Process::start(data.path()).await;
-    let scene = scene(&p).await;
-    let mut ann = Client::with(p.addr, &scene.ann, ALL).await;
-    let mut ben = Client::with(p.addr, &scene.ben, ALL).await;
-    shows(&mut ben, "online").await;
-    ann.dispatch("PRESENCE_UPDATE").await;
-    tier(&p, json!(3)).await;
-    ann.beat().await;
-    shows(&mut ben, "dnd").await;
-    shows(&mut ben, "idle").await;
+    let server = Process::start(data.path()).await;
+    let setup = setup(&server).await;
+    let mut ann = Client::identified(server.addr, &setup.ann, ALL_INTENTS).await;
+    let mut ben = Client::identified(server.addr, &setup.ben, ALL_INTENTS).await;
+    set_presence(&mut ben, "online").await;
+    ann.next_dispatch("PRESENCE_UPDATE").await;
+    set_level(&server, json!(3)).await;
+    ann.heartbeat().await;
+    set_presence(&mut ben, "dnd").await;
+    set_presence(&mut ben, "idle").await;
     tokio::time::sleep(Duration::from_millis(500)).await;
-    say(p.addr, &scene.place, &scene.ben, "heard all the same").await;
-    let heard = ann.until("MESSAGE_CREATE").await;
-    assert!(!heard.iter().any(|event| is_of(event, "PRESENCE_UPDATE", &scene.ben)), "{heard:?}");
-    tier(&p, json!(0)).await;
+    send_message(server.addr, &setup.guild_ids, &setup.ben, "heard all the same").await;
+    let received = ann.dispatches_until("MESSAGE_CREATE").await;
+    assert!(!received.iter().any(|event| is_event_for(event, "PRESENCE_UPDATE", &setup.ben)), "{received:?}");
+    set_level(&server, json!(0)).await;
     loop {
-        let d = ann.dispatch("PRESENCE_UPDATE").await;
-        if d["user"]["id"] == scene.ben.id {
-            assert_eq!(d["status"], "idle", "as it is now, and not what it was in between");
+        let d = ann.next_dispatch("PRESENCE_UPDATE").await;
+        if d["user"]["id"] == setup.ben.id {
+            assert_eq!(d["status"], "idle", "only the current presence is sent");
             return;
         }
     }
 }
 
 #[tokio::test]
-async fn tier_4_is_silent_while_messages_are_taken_and_afterwards_everybody_gets_them() {
+async fn level_4_accepts_messages_and_dispatches_them_later() {
     let data = tempdir().unwrap();
-    let p = Process::start(data.path()).await;
-    let scene = scene(&p).await;
-    let mut stays = Client::with(p.addr, &scene.ann, ALL).await;
-    let mut comes_back = Client::with(p.addr, &scene.ann, ALL).await;
-    say(p.addr, &scene.place, &scene.ben, "before").await;
-    stays.dispatch("MESSAGE_CREATE").await;
-    comes_back.dispatch("MESSAGE_CREATE").await;
-    tier(&p, json!(4)).await;
-    stays.beat().await;
+    let server = Process::start(data.path()).await;
+    let setup = setup(&server).await;
+    let mut connected = Client::identified(server.addr, &setup.ann, ALL_INTENTS).await;
+    let mut resuming = Client::identified(server.addr, &setup.ann, ALL_INTENTS).await;
+    send_message(server.addr, &setup.guild_ids, &setup.ben, "before").await;
+    connected.next_dispatch("MESSAGE_CREATE").await;
+    resuming.next_dispatch("MESSAGE_CREATE").await;
+    set_level(&server, json!(4)).await;
+    connected.heartbeat().await;
     for n in 0..20 {
-        say(p.addr, &scene.place, &scene.ben, &format!("{n}")).await;
+        send_message(server.addr, &setup.guild_ids, &setup.ben, &format!("{n}")).await;
     }
-    let path = format!("v10/channels/{}/messages?limit=20", scene.place.channel);
-    let (status, kept) = call(p.addr, "GET", &path, &scene.ann.token, Value::Null).await;
-    assert_eq!((status, kept.as_array().unwrap().len()), (200, 20));
+    let path = format!("v10/channels/{}/messages?limit=20", setup.guild_ids.channel);
+    let (status, history) = call(server.addr, "GET", &path, &setup.ann.token, Value::Null).await;
+    assert_eq!((status, history.as_array().unwrap().len()), (200, 20));
     tokio::time::sleep(Duration::from_millis(300)).await;
-    // A heartbeat is answered, and wakes nothing.
-    assert_eq!((stays.beat().await, stays.beat().await), (vec![], vec![]));
-    let mut comes_back = comes_back.resume(p.addr, &scene.ann).await;
-    assert_eq!(comes_back.beat().await, [] as [Value; 0]);
-    let mut new = Client::with(p.addr, &scene.ann, ALL).await;
-    tier(&p, json!(0)).await;
-    say(p.addr, &scene.place, &scene.ben, "after").await;
-    for client in [&mut stays, &mut comes_back] {
+    // A heartbeat is acknowledged but flushes nothing.
+    assert_eq!((connected.heartbeat().await, connected.heartbeat().await), (vec![], vec![]));
+    let mut resuming = resuming.resume(server.addr, &setup.ann).await;
+    assert_eq!(resuming.heartbeat().await, [] as [Value; 0]);
+    let mut new = Client::identified(server.addr, &setup.ann, ALL_INTENTS).await;
+    set_level(&server, json!(0)).await;
+    send_message(server.addr, &setup.guild_ids, &setup.ben, "after").await;
+    for client in [&mut connected, &mut resuming] {
         for n in 0..20 {
-            assert_eq!(client.dispatch("MESSAGE_CREATE").await["content"], format!("{n}"));
+            assert_eq!(client.next_dispatch("MESSAGE_CREATE").await["content"], format!("{n}"));
         }
-        assert_eq!(client.dispatch("MESSAGE_CREATE").await["content"], "after");
+        assert_eq!(client.next_dispatch("MESSAGE_CREATE").await["content"], "after");
     }
-    assert_eq!(new.dispatch("MESSAGE_CREATE").await["content"], "after");
+    assert_eq!(new.next_dispatch("MESSAGE_CREATE").await["content"], "after");
 }
 
 #[tokio::test]
-async fn what_the_shedder_left_out_is_left_out_of_a_replay_too() {
+async fn shed_events_are_absent_from_replays() {
     let data = tempdir().unwrap();
-    // Half of all presences, at any load.
+    // Drop half of all presences, at any load.
     let half = Step { drop: Shares { p1: 0.5, ..Shares::default() }, ..Step::default() };
-    let shed = shed::Policy { steps: vec![half], ..shed::Policy::s0_chat() };
-    let p = Process::start_with(data.path(), Config { shed, ..config() }, &[]).await;
-    let scene = scene(&p).await;
-    let mut ann = Client::with(p.addr, &scene.ann, ALL).await;
-    let gone = Client::with(p.addr, &scene.ann, ALL).await;
-    let mut ben = Client::with(p.addr, &scene.ben, ALL).await;
+    let shed = shed::Policy { steps: vec![half], ..shed::Policy::priority_default() };
+    let server = Process::start_with(data.path(), Config { shed, ..config() }, &[]).await;
+    let setup = setup(&server).await;
+    let mut ann = Client::identified(server.addr, &setup.ann, ALL_INTENTS).await;
+    let resuming = Client::identified(server.addr, &setup.ann, ALL_INTENTS).await;
+    let mut ben = Client::identified(server.addr, &setup.ben, ALL_INTENTS).await;
     for n in 0..10 {
-        shows(&mut ben, if n % 2 == 0 { "dnd" } else { "idle" }).await;
+        set_presence(&mut ben, if n % 2 == 0 { "dnd" } else { "idle" }).await;
         tokio::time::sleep(Duration::from_millis(150)).await;
     }
-    say(p.addr, &scene.place, &scene.ben, "the end").await;
-    let live = ann.until("MESSAGE_CREATE").await;
-    let left_out = p.metric(r#"seawall_chat_events_shed_total{event="PRESENCE_UPDATE"}"#);
-    assert!(left_out >= 3, "{left_out} were left out");
-    let mut replayed = gone.resume(p.addr, &scene.ann).await;
-    let again = replayed.until("MESSAGE_CREATE").await;
-    let of_ben = |all: Vec<(String, Value)>| {
+    send_message(server.addr, &setup.guild_ids, &setup.ben, "the end").await;
+    let live = ann.dispatches_until("MESSAGE_CREATE").await;
+    let dropped = server.metric(r#"seawall_chat_events_shed_total{event="PRESENCE_UPDATE"}"#);
+    assert!(dropped >= 3, "only {dropped} presences were dropped");
+    let mut replayed = resuming.resume(server.addr, &setup.ann).await;
+    let replay = replayed.dispatches_until("MESSAGE_CREATE").await;
+    let bens_events = |all: Vec<(String, Value)>| {
         all.into_iter()
-            .filter(|e| e.1["user"]["id"] == scene.ben.id || e.0 == "MESSAGE_CREATE")
+            .filter(|e| e.1["user"]["id"] == setup.ben.id || e.0 == "MESSAGE_CREATE")
             .collect::<Vec<_>>()
     };
-    assert_eq!(of_ben(again), of_ben(live));
+    assert_eq!(bens_events(replay), bens_events(live));
 }

@@ -1,4 +1,4 @@
-//! Every way a connection ends, and that it ends for nobody else.
+//! Tests each way that a connection closes, and that other clients are unaffected.
 
 use std::time::Duration;
 
@@ -8,17 +8,20 @@ use tempfile::tempdir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio_tungstenite::tungstenite::Message;
 
-use crate::gateway_making::{ALL, Client, HANG, Person, Process, call, config, guild, join, ok, person, say};
+use crate::gateway_support::{
+    ALL_INTENTS, Client, HANG, Process, TestUser, call, call_ok, config, create_guild, create_user, join,
+    send_message,
+};
 
 const JSON: &str = "?v=10&encoding=json";
 
 #[tokio::test]
-async fn each_mistake_has_its_code_and_disturbs_nobody() {
+async fn each_client_error_gets_its_close_code() {
     let data = tempdir().unwrap();
-    let p = Process::start(data.path()).await;
-    let (ann, ben) = (person(p.addr, "ann").await, person(p.addr, "ben").await);
-    let place = guild(p.addr, &ann).await;
-    let mut other = Client::with(p.addr, &ann, ALL).await;
+    let server = Process::start(data.path()).await;
+    let (ann, ben) = (create_user(server.addr, "ann").await, create_user(server.addr, "ben").await);
+    let guild_ids = create_guild(server.addr, &ann).await;
+    let mut other = Client::identified(server.addr, &ann, ALL_INTENTS).await;
 
     let deep = format!(r#"{{"op":2,"d":{}{}}}"#, "[".repeat(1900), "]".repeat(1900));
     let identify = |d: Value| Message::text(json!({"op": 2, "d": d}).to_string());
@@ -37,173 +40,177 @@ async fn each_mistake_has_its_code_and_disturbs_nobody() {
         (4010, identify(json!({"token": token, "intents": 0, "shard": [2, 2]}))),
         (4013, identify(json!({"token": token, "intents": 1_u64 << 40}))),
     ] {
-        let mut client = Client::connect(p.addr, JSON).await;
-        client.raw(message.clone()).await;
-        assert_eq!(client.end().await, code, "{message:?}");
+        let mut client = Client::connect(server.addr, JSON).await;
+        client.send_raw(message.clone()).await;
+        assert_eq!(client.wait_closed().await, code, "{message:?}");
     }
     for query in ["?v=8", "?v=10&encoding=etf", "?v=10&compress=lz4"] {
-        assert_eq!(Client::connect_raw(p.addr, query).await.end().await, 4012, "{query}");
+        assert_eq!(Client::connect_raw(server.addr, query).await.wait_closed().await, 4012, "{query}");
     }
     for op in [2, 6] {
-        let mut twice = Client::with(p.addr, &ben, ALL).await;
-        twice.say(op, json!({"token": ben.token, "intents": 0})).await;
-        assert_eq!(twice.end().await, 4005);
+        let mut twice = Client::identified(server.addr, &ben, ALL_INTENTS).await;
+        twice.send(op, json!({"token": ben.token, "intents": 0})).await;
+        assert_eq!(twice.wait_closed().await, 4005);
     }
 
-    say(p.addr, &place, &ann, "still here").await;
-    assert_eq!(other.dispatch("MESSAGE_CREATE").await["content"], "still here");
-    assert!(p.metric(r#"seawall_chat_closes_total{code="4002"}"#) >= 5);
+    send_message(server.addr, &guild_ids, &ann, "still here").await;
+    assert_eq!(other.next_dispatch("MESSAGE_CREATE").await["content"], "still here");
+    assert!(server.metric(r#"seawall_chat_closes_total{code="4002"}"#) >= 5);
 }
 
 #[tokio::test]
-async fn who_has_an_old_token_is_thrown_out_everywhere() {
+async fn token_reset_closes_sessions_on_all_gateways() {
     let data = tempdir().unwrap();
-    let (p, q) = (Process::start(data.path()).await, Process::start(data.path()).await);
-    let (ann, ben) = (person(p.addr, "ann").await, person(p.addr, "ben").await);
-    let mut old = [Client::with(p.addr, &ben, ALL).await, Client::with(q.addr, &ben, ALL).await];
-    let mut other = Client::with(p.addr, &ann, ALL).await;
-    let away = Client::with(p.addr, &ben, ALL).await;
-    let made = ok(p.addr, "POST", &format!("admin/users/{}/token", ben.id), "", Value::Null).await;
+    let (server, second) = (Process::start(data.path()).await, Process::start(data.path()).await);
+    let (ann, ben) = (create_user(server.addr, "ann").await, create_user(server.addr, "ben").await);
+    let mut old = [
+        Client::identified(server.addr, &ben, ALL_INTENTS).await,
+        Client::identified(second.addr, &ben, ALL_INTENTS).await,
+    ];
+    let mut other = Client::identified(server.addr, &ann, ALL_INTENTS).await;
+    let resuming = Client::identified(server.addr, &ben, ALL_INTENTS).await;
+    let reset = call_ok(server.addr, "POST", &format!("admin/users/{}/token", ben.id), "", Value::Null).await;
     for client in &mut old {
-        assert_eq!(client.end().await, 4004);
+        assert_eq!(client.wait_closed().await, 4004);
     }
-    let mut away = away.resume(q.addr, &ben).await;
-    assert_eq!(away.end().await, 4004);
-    other.beat().await;
-    let renewed = Person { token: made["token"].as_str().unwrap().to_owned(), ..ben };
-    Client::with(p.addr, &renewed, ALL).await.beat().await;
+    let mut resuming = resuming.resume(second.addr, &ben).await;
+    assert_eq!(resuming.wait_closed().await, 4004);
+    other.heartbeat().await;
+    let renewed = TestUser { token: reset["token"].as_str().unwrap().to_owned(), ..ben };
+    Client::identified(server.addr, &renewed, ALL_INTENTS).await.heartbeat().await;
 }
 
 #[tokio::test]
-async fn privileged_intents_can_be_withheld() {
+async fn privileged_intents_can_be_disabled() {
     let data = tempdir().unwrap();
-    let p =
+    let server =
         Process::start_with(data.path(), seawall_chat::Config { privileged_intents: false, ..config() }, &[])
             .await;
-    let ann = person(p.addr, "ann").await;
+    let ann = create_user(server.addr, "ann").await;
     for (intents, code) in [(1 << 1, 4014), (1 << 8, 4014), (1 << 15, 4014)] {
-        let mut client = Client::connect(p.addr, JSON).await;
-        client.say(2, json!({"token": ann.token, "intents": intents})).await;
-        assert_eq!(client.end().await, code);
+        let mut client = Client::connect(server.addr, JSON).await;
+        client.send(2, json!({"token": ann.token, "intents": intents})).await;
+        assert_eq!(client.wait_closed().await, code);
     }
-    Client::with(p.addr, &ann, 1).await;
+    Client::identified(server.addr, &ann, 1).await;
 }
 
 #[tokio::test]
-async fn more_than_120_events_in_a_minute_are_4008() {
+async fn more_than_120_events_per_minute_closes_4008() {
     let data = tempdir().unwrap();
-    let p = Process::start(data.path()).await;
-    let ann = person(p.addr, "ann").await;
-    let mut client = Client::with(p.addr, &ann, 0).await;
+    let server = Process::start(data.path()).await;
+    let ann = create_user(server.addr, "ann").await;
+    let mut client = Client::identified(server.addr, &ann, 0).await;
     for _ in 0..119 {
-        client.say(1, Value::Null).await;
+        client.send(1, Value::Null).await;
         assert_eq!(client.next().await["op"], 11);
     }
-    client.say(1, Value::Null).await;
-    assert_eq!(client.end().await, 4008);
+    client.send(1, Value::Null).await;
+    assert_eq!(client.wait_closed().await, 4008);
 }
 
 #[tokio::test]
-async fn silence_is_4000_before_identify_and_after() {
+async fn heartbeat_timeout_closes_4000_before_and_after_identify() {
     let data = tempdir().unwrap();
     let quick = seawall_chat::Config { heartbeat_interval: Duration::from_secs(1), ..config() };
-    let p = Process::start_with(data.path(), quick, &[]).await;
-    let ann = person(p.addr, "ann").await;
-    let mut silent = Client::connect(p.addr, JSON).await;
-    let mut session = Client::with(p.addr, &ann, 0).await;
-    let mut beating = Client::with(p.addr, &ann, 0).await;
+    let server = Process::start_with(data.path(), quick, &[]).await;
+    let ann = create_user(server.addr, "ann").await;
+    let mut silent = Client::connect(server.addr, JSON).await;
+    let mut session = Client::identified(server.addr, &ann, 0).await;
+    let mut heartbeating = Client::identified(server.addr, &ann, 0).await;
     for _ in 0..4 {
         tokio::time::sleep(Duration::from_millis(900)).await;
-        beating.beat().await;
+        heartbeating.heartbeat().await;
     }
-    assert_eq!((silent.end().await, session.end().await), (4000, 4000));
-    beating.beat().await;
+    assert_eq!((silent.wait_closed().await, session.wait_closed().await), (4000, 4000));
+    heartbeating.heartbeat().await;
 }
 
 #[tokio::test]
-async fn broken_frames_are_closed_as_websocket_says() {
+async fn malformed_frames_get_websocket_close_codes() {
     let data = tempdir().unwrap();
-    let p = Process::start(data.path()).await;
+    let server = Process::start(data.path()).await;
     for (frame, code) in [
-        // Unmasked, a reserved bit, a reserved opcode, text that is none.
+        // An unmasked frame, a reserved bit, a reserved opcode, invalid UTF-8.
         (&[0x81, 2, b'{', b'}'][..], 1002_u16),
         (&[0xc1, 0x80, 0, 0, 0, 0], 1002),
         (&[0x83, 0x80, 0, 0, 0, 0], 1002),
         (&[0x81, 0x81, 0, 0, 0, 0, 0xff], 1007),
     ] {
-        let mut socket = Client::connect(p.addr, JSON).await.into_socket();
+        let mut socket = Client::connect(server.addr, JSON).await.into_socket();
         socket.write_all(frame).await.unwrap();
-        let mut answer = Vec::new();
-        tokio::time::timeout(HANG, socket.read_to_end(&mut answer)).await.unwrap().unwrap();
-        assert_eq!(&answer[..1], [0x88], "{frame:x?}");
-        assert_eq!(u16::from_be_bytes([answer[2], answer[3]]), code, "{frame:x?}");
+        let mut response = Vec::new();
+        tokio::time::timeout(HANG, socket.read_to_end(&mut response)).await.unwrap().unwrap();
+        assert_eq!(&response[..1], [0x88], "{frame:x?}");
+        assert_eq!(u16::from_be_bytes([response[2], response[3]]), code, "{frame:x?}");
     }
 }
 
 #[tokio::test]
-async fn a_goodbye_with_1000_ends_the_session_and_any_other_keeps_it() {
+async fn only_normal_close_codes_end_the_session() {
     let data = tempdir().unwrap();
-    let p = Process::start(data.path()).await;
-    let ann = person(p.addr, "ann").await;
-    for (code, stays) in [(1000, false), (1001, false), (4000, true), (3999, true)] {
-        let mut client = Client::with(p.addr, &ann, ALL).await;
+    let server = Process::start(data.path()).await;
+    let ann = create_user(server.addr, "ann").await;
+    for (code, is_resumable) in [(1000, false), (1001, false), (4000, true), (3999, true)] {
+        let mut client = Client::identified(server.addr, &ann, ALL_INTENTS).await;
         assert_eq!(client.close(code).await, code);
-        let mut again = client.resume(p.addr, &ann).await;
-        let answer = again.next().await;
-        if stays {
-            assert_eq!(answer["t"], "RESUMED", "{code}");
+        let mut again = client.resume(server.addr, &ann).await;
+        let response = again.next().await;
+        if is_resumable {
+            assert_eq!(response["t"], "RESUMED", "{code}");
         } else {
-            assert_eq!((&answer["op"], &answer["d"]), (&json!(9), &json!(false)), "{code}");
+            assert_eq!((&response["op"], &response["d"]), (&json!(9), &json!(false)), "{code}");
         }
     }
 }
 
 #[tokio::test]
-async fn heartbeats_come_before_identify_and_other_requests_beside_the_gateway() {
+async fn port_serves_gateway_on_any_path_and_http() {
     let data = tempdir().unwrap();
-    let p = Process::start(data.path()).await;
-    let ann = person(p.addr, "ann").await;
+    let server = Process::start(data.path()).await;
+    let ann = create_user(server.addr, "ann").await;
     for query in ["?v=10", "/", "/?v=9&encoding=json", "g/3?v=10", ""] {
-        let mut client = Client::connect(p.addr, query).await;
-        client.say(1, Value::Null).await;
+        let mut client = Client::connect(server.addr, query).await;
+        client.send(1, Value::Null).await;
         assert_eq!(client.next().await["op"], 11, "{query}");
         client.identify(&ann, 0).await;
     }
-    let ready = request(p.addr, "GET", "/-/ready", "", b"").await;
+    let ready = request(server.addr, "GET", "/-/ready", "", b"").await;
     assert!(ready.status == 200 && ready.text().contains("\"ready\":true"), "{ready:?}");
-    let (status, gateway) = call(p.addr, "GET", "v10/gateway", "", Value::Null).await;
-    assert_eq!((status, &gateway["url"]), (200, &json!(format!("ws://{}", p.addr))));
+    let (status, gateway) = call(server.addr, "GET", "v10/gateway", "", Value::Null).await;
+    assert_eq!((status, &gateway["url"]), (200, &json!(format!("ws://{}", server.addr))));
 }
 
 #[tokio::test]
-async fn too_many_new_sessions_are_told_to_wait() {
+async fn identify_rate_limit_sends_invalid_session() {
     let data = tempdir().unwrap();
-    let p = Process::start_with(data.path(), seawall_chat::Config { identify_max: 2, ..config() }, &[]).await;
-    let (ann, ben) = (person(p.addr, "ann").await, person(p.addr, "ben").await);
+    let server =
+        Process::start_with(data.path(), seawall_chat::Config { identify_max: 2, ..config() }, &[]).await;
+    let (ann, ben) = (create_user(server.addr, "ann").await, create_user(server.addr, "ben").await);
     for _ in 0..2 {
-        Client::with(p.addr, &ann, 0).await;
+        Client::identified(server.addr, &ann, 0).await;
     }
-    let mut third = Client::connect(p.addr, JSON).await;
-    third.say(2, json!({"token": ann.token, "intents": 0})).await;
+    let mut third = Client::connect(server.addr, JSON).await;
+    third.send(2, json!({"token": ann.token, "intents": 0})).await;
     assert_eq!(third.next().await["op"], 9);
-    Client::with(p.addr, &ben, 0).await;
+    Client::identified(server.addr, &ben, 0).await;
     tokio::time::sleep(Duration::from_secs(6)).await;
     third.identify(&ann, 0).await;
 }
 
 #[tokio::test]
-async fn who_left_a_guild_is_not_told_of_it() {
+async fn leaving_a_guild_stops_its_events() {
     let data = tempdir().unwrap();
-    let p = Process::start(data.path()).await;
-    let (ann, ben) = (person(p.addr, "ann").await, person(p.addr, "ben").await);
-    let place = guild(p.addr, &ann).await;
-    join(p.addr, &place, &ben).await;
-    let mut client = Client::with(p.addr, &ben, ALL).await;
-    let path = format!("v10/users/@me/guilds/{}", place.guild);
-    let (status, _) = call(p.addr, "DELETE", &path, &ben.token, Value::Null).await;
+    let server = Process::start(data.path()).await;
+    let (ann, ben) = (create_user(server.addr, "ann").await, create_user(server.addr, "ben").await);
+    let guild_ids = create_guild(server.addr, &ann).await;
+    join(server.addr, &guild_ids, &ben).await;
+    let mut client = Client::identified(server.addr, &ben, ALL_INTENTS).await;
+    let path = format!("v10/users/@me/guilds/{}", guild_ids.guild);
+    let (status, _) = call(server.addr, "DELETE", &path, &ben.token, Value::Null).await;
     assert_eq!(status, 204);
-    say(p.addr, &place, &ann, "secret").await;
-    let heard = client.until("GUILD_DELETE").await;
-    assert_eq!(heard.last().unwrap().1, json!({"id": place.guild}));
-    assert!(client.beat().await.is_empty());
+    send_message(server.addr, &guild_ids, &ann, "secret").await;
+    let received = client.dispatches_until("GUILD_DELETE").await;
+    assert_eq!(received.last().unwrap().1, json!({"id": guild_ids.guild}));
+    assert!(client.heartbeat().await.is_empty());
 }

@@ -1,23 +1,23 @@
-//! What follows from a command: rows, events, and what others see.
+//! Tests of each command's effects: rows, events and responses.
 
 use seawall_chat::command::{ChannelFields, Command, MessageFields, Patch, RoleFields};
+use seawall_chat::error::{ApiError, BulkDeleteError};
 use seawall_chat::event::{Audience, Event};
 use seawall_chat::id::Id;
 use seawall_chat::model::{Channel, Overwrite};
 use seawall_chat::owner::limits::Limits;
-use seawall_chat::owner::{News, Subscription};
+use seawall_chat::owner::{FeedItem, Subscription};
 use seawall_chat::permissions::Permissions;
-use seawall_chat::refusal::{BulkDelete, Refusal};
-use seawall_chat::storage::Home;
+use seawall_chat::storage::ChannelLocation;
 use serde_json::{Value, json};
 use tempfile::tempdir;
 
-use crate::owner::{Process, body, hear, id, message};
+use crate::owner_support::{Process, body, id, message, recv};
 
 /// The next durable event with this name, and its payload.
-async fn event(news: &mut Subscription, name: &str) -> (Event, Value) {
+async fn event(feed: &mut Subscription, name: &str) -> (Event, Value) {
     loop {
-        if let News::Durable { event, .. } = hear(news).await
+        if let FeedItem::Durable { event, .. } = recv(feed).await
             && event.t.name() == name
         {
             let d = serde_json::from_str(event.d.get()).unwrap();
@@ -31,208 +31,216 @@ fn fields(content: &str) -> MessageFields {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_new_guild_is_there_with_all_that_it_needs() {
+async fn create_guild_adds_owner_role_and_channel() {
     let data = tempdir().unwrap();
     let p = Process::start_with(data.path(), 3, Limits::default()).await;
     let ada = p.user("ada").await;
-    let mut news = p.listen("g");
+    let mut feed = p.subscribe("g");
     let (guild, channel) = p.guild(ada, "engines").await;
-    let (told, d) = event(&mut news, "GUILD_MEMBER_ADD").await;
-    assert_eq!((told.to, &d["guild_id"], id(&d["user"])), (Audience::Guild(guild), &json!(guild), ada));
+    let (dispatch, d) = event(&mut feed, "GUILD_MEMBER_ADD").await;
+    assert_eq!((dispatch.to, &d["guild_id"], id(&d["user"])), (Audience::Guild(guild), &json!(guild), ada));
     let (state, _) = p.storage.guild(guild).await.unwrap().unwrap();
     assert_eq!(state.roles[&guild].permissions, Permissions::EVERYONE);
     assert_eq!(state.channels[&channel].name.as_deref(), Some("general"));
     assert_eq!(p.storage.guilds_of(ada).await.unwrap(), [guild]);
-    assert_eq!(p.storage.home(channel).await.unwrap(), Some(Home::Guild(guild)));
+    assert_eq!(p.storage.channel_location(channel).await.unwrap(), Some(ChannelLocation::Guild(guild)));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_message_is_told_with_its_member_its_place_and_whom_it_calls() {
+async fn message_event_includes_member_guild_and_mentions() {
     let data = tempdir().unwrap();
     let p = Process::start(data.path()).await;
     let (ada, bob) = (p.user("ada").await, p.user("bob").await);
     let (guild, channel) = p.guild(ada, "engines").await;
     p.join(guild, bob).await;
-    let mut news = p.listen("g");
+    let mut feed = p.subscribe("g");
     let role = RoleFields { name: Some("crew".to_owned()), mentionable: Some(true), ..RoleFields::default() };
-    let role = id(&body(&p.act(ada, Command::CreateRole { guild, role }).await.unwrap()));
+    let role = id(&body(&p.as_user(ada, Command::CreateRole { guild, role }).await.unwrap()));
     let quieter = Permissions::EVERYONE.without(Permissions::MENTION_EVERYONE);
     let change = RoleFields { permissions: Some(quieter), ..RoleFields::default() };
-    p.act(ada, Command::UpdateRole { guild, role: guild, change }).await.unwrap();
+    p.as_user(ada, Command::UpdateRole { guild, role: guild, change }).await.unwrap();
     let text = format!("<@{ada}> <@&{role}> <@77> @everyone");
-    let first = p.say(bob, channel, &text).await.unwrap();
-    let (told, d) = event(&mut news, "MESSAGE_CREATE").await;
-    assert_eq!((told.author, told.mentions), (Some(bob), vec![ada]));
-    assert_eq!(told.to, Audience::Channel { guild, channel });
+    let first = p.send(bob, channel, &text).await.unwrap();
+    let (dispatch, d) = event(&mut feed, "MESSAGE_CREATE").await;
+    assert_eq!((dispatch.author, dispatch.mentions), (Some(bob), vec![ada]));
+    assert_eq!(dispatch.to, Audience::Channel { guild, channel });
     assert_eq!((&d["guild_id"], &d["channel_type"]), (&json!(guild), &json!(0)));
     assert!(d["member"]["joined_at"].is_string() && d["member"].get("user").is_none());
     assert_eq!((&d["mention_roles"], &d["mention_everyone"]), (&json!([role]), &json!(false)));
-    // The owner may call everyone, unless the message says not to; and an answer calls who is answered.
+    // The owner can mention everyone unless `allowed_mentions` forbids it. A reply mentions the original
+    // author.
     let quiet = json!({ "parse": ["users"], "replied_user": true });
-    let mut answer = MessageFields { reply_to: Some(first), ..fields("@everyone") };
+    let mut reply = MessageFields { reply_to: Some(first), ..fields("@everyone") };
     for (allowed, everyone) in [(None, true), (Some(quiet), false)] {
-        answer.allowed_mentions = allowed;
-        let command = Command::CreateMessage { channel, message: answer.clone() };
-        let done = body(&p.act(ada, command).await.unwrap());
-        assert_eq!((&done["mention_everyone"], id(&done["mentions"][0])), (&json!(everyone), bob));
-        assert_eq!((&done["type"], id(&done["referenced_message"])), (&json!(19), first));
-        assert!(done.get("guild_id").is_none());
+        reply.allowed_mentions = allowed;
+        let command = Command::CreateMessage { channel, message: reply.clone() };
+        let response = body(&p.as_user(ada, command).await.unwrap());
+        assert_eq!((&response["mention_everyone"], id(&response["mentions"][0])), (&json!(everyone), bob));
+        assert_eq!((&response["type"], id(&response["referenced_message"])), (&json!(19), first));
+        assert!(response.get("guild_id").is_none());
     }
-    // What is answered is gone.
-    p.act(bob, Command::DeleteMessage { channel, message: first }).await.unwrap();
-    let plain = body(&p.act(ada, Command::CreateMessage { channel, message: answer.clone() }).await.unwrap());
+    // Reply to a deleted message.
+    p.as_user(bob, Command::DeleteMessage { channel, message: first }).await.unwrap();
+    let plain =
+        body(&p.as_user(ada, Command::CreateMessage { channel, message: reply.clone() }).await.unwrap());
     assert_eq!(plain["type"], 0);
-    answer.fail_if_not_exists = true;
-    let refused = p.act(ada, Command::CreateMessage { channel, message: answer }).await.unwrap_err();
-    assert_eq!(refused.code(), 50035);
-    assert_eq!(p.say(ada, channel, "").await, Err(Refusal::EmptyMessage));
+    reply.fail_if_not_exists = true;
+    let rejected = p.as_user(ada, Command::CreateMessage { channel, message: reply }).await.unwrap_err();
+    assert_eq!(rejected.code(), 50035);
+    assert_eq!(p.send(ada, channel, "").await, Err(ApiError::EmptyMessage));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn slow_mode_holds_members_back_and_not_those_who_manage() {
+async fn slow_mode_limits_members_but_not_moderators() {
     let data = tempdir().unwrap();
     let p = Process::start(data.path()).await;
     let (ada, bob) = (p.user("ada").await, p.user("bob").await);
     let (guild, channel) = p.guild(ada, "engines").await;
     p.join(guild, bob).await;
     let change = ChannelFields { rate_limit_per_user: Some(60), ..ChannelFields::default() };
-    p.act(ada, Command::UpdateChannel { channel, change }).await.unwrap();
+    p.as_user(ada, Command::UpdateChannel { channel, change }).await.unwrap();
     for _ in 0..3 {
-        p.say(ada, channel, "as often as I like").await.unwrap();
+        p.send(ada, channel, "as often as I like").await.unwrap();
     }
-    p.say(bob, channel, "once").await.unwrap();
-    let Err(Refusal::SlowMode { retry_after }) = p.say(bob, channel, "twice").await else {
-        panic!("not held back");
+    p.send(bob, channel, "once").await.unwrap();
+    let Err(ApiError::SlowMode { retry_after }) = p.send(bob, channel, "twice").await else {
+        panic!("expected a slow mode error");
     };
     assert!((50.0..=60.0).contains(&retry_after), "{retry_after}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn messages_are_changed_pinned_reacted_to_and_deleted() {
+async fn messages_support_edits_reactions_pins_and_deletion() {
     let data = tempdir().unwrap();
     let p = Process::start(data.path()).await;
     let (ada, bob) = (p.user("ada").await, p.user("bob").await);
     let (guild, channel) = p.guild(ada, "engines").await;
     p.join(guild, bob).await;
-    let mut news = p.listen("g");
-    let said = p.say(bob, channel, "one").await.unwrap();
+    let mut feed = p.subscribe("g");
+    let message_id = p.send(bob, channel, "one").await.unwrap();
     let edit = |flags, content: Option<&str>| Command::UpdateMessage {
         channel,
-        message: said,
+        message: message_id,
         content: content.map(str::to_owned),
         embeds: None,
         components: None,
         flags,
         allowed_mentions: None,
     };
-    let edited = body(&p.act(bob, edit(None, Some("two"))).await.unwrap());
+    let edited = body(&p.as_user(bob, edit(None, Some("two"))).await.unwrap());
     assert_eq!((&edited["content"], edited["edited_timestamp"].is_string()), (&json!("two"), true));
-    assert_eq!(p.act(bob, edit(None, Some(""))).await.unwrap_err(), Refusal::EmptyMessage);
-    // Suppressing the embeds of others is for those who manage messages.
-    p.act(ada, edit(Some(4), None)).await.unwrap();
-    let (_, d) = event(&mut news, "MESSAGE_UPDATE").await;
-    assert_eq!((id(&d), &d["content"], &d["guild_id"]), (said, &json!("two"), &json!(guild)));
+    assert_eq!(p.as_user(bob, edit(None, Some(""))).await.unwrap_err(), ApiError::EmptyMessage);
+    // Suppressing another user's embeds requires MANAGE_MESSAGES.
+    p.as_user(ada, edit(Some(4), None)).await.unwrap();
+    let (_, d) = event(&mut feed, "MESSAGE_UPDATE").await;
+    assert_eq!((id(&d), &d["content"], &d["guild_id"]), (message_id, &json!("two"), &json!(guild)));
 
-    let react = |emoji: &str| Command::AddReaction { channel, message: said, emoji: emoji.to_owned() };
-    p.act(ada, react("👍")).await.unwrap();
-    assert_eq!(p.act(ada, react("👍")).await.unwrap().at, None);
-    assert_eq!(p.act(ada, react("name:123")).await.unwrap_err(), Refusal::UnknownEmoji);
-    let (_, d) = event(&mut news, "MESSAGE_REACTION_ADD").await;
+    let react = |emoji: &str| Command::AddReaction { channel, message: message_id, emoji: emoji.to_owned() };
+    p.as_user(ada, react("👍")).await.unwrap();
+    assert_eq!(p.as_user(ada, react("👍")).await.unwrap().at, None);
+    assert_eq!(p.as_user(ada, react("name:123")).await.unwrap_err(), ApiError::UnknownEmoji);
+    let (_, d) = event(&mut feed, "MESSAGE_REACTION_ADD").await;
     assert_eq!((&d["user_id"], &d["emoji"]["name"], &d["type"]), (&json!(ada), &json!("👍"), &json!(0)));
     assert_eq!((&d["message_author_id"], id(&d["member"]["user"])), (&json!(bob), ada));
     for n in 0..19u32 {
         let emoji = char::from_u32(0x1F600 + n).unwrap().to_string();
-        p.act(bob, react(&emoji)).await.unwrap();
+        p.as_user(bob, react(&emoji)).await.unwrap();
     }
-    assert_eq!(p.act(bob, react("🎉")).await.unwrap_err(), Refusal::TooManyReactions);
-    p.act(bob, react("👍")).await.unwrap();
+    assert_eq!(p.as_user(bob, react("🎉")).await.unwrap_err(), ApiError::TooManyReactions);
+    p.as_user(bob, react("👍")).await.unwrap();
     let remove = |emoji: Option<&str>, user| Command::RemoveReactions {
         channel,
-        message: said,
+        message: message_id,
         emoji: emoji.map(str::to_owned),
         user,
     };
-    p.act(bob, remove(Some("👍"), Some(bob))).await.unwrap();
-    let (_, d) = event(&mut news, "MESSAGE_REACTION_REMOVE").await;
+    p.as_user(bob, remove(Some("👍"), Some(bob))).await.unwrap();
+    let (_, d) = event(&mut feed, "MESSAGE_REACTION_REMOVE").await;
     assert_eq!((&d["user_id"], d.get("member")), (&json!(bob), None));
-    p.act(ada, remove(Some("👍"), None)).await.unwrap();
-    event(&mut news, "MESSAGE_REACTION_REMOVE_EMOJI").await;
-    p.act(ada, remove(None, None)).await.unwrap();
-    event(&mut news, "MESSAGE_REACTION_REMOVE_ALL").await;
-    let kept = p.storage.message(Home::Guild(guild), channel, said, ada).await.unwrap().unwrap();
-    assert!(kept.reactions.is_empty());
+    p.as_user(ada, remove(Some("👍"), None)).await.unwrap();
+    event(&mut feed, "MESSAGE_REACTION_REMOVE_EMOJI").await;
+    p.as_user(ada, remove(None, None)).await.unwrap();
+    event(&mut feed, "MESSAGE_REACTION_REMOVE_ALL").await;
+    let stored =
+        p.storage.message(ChannelLocation::Guild(guild), channel, message_id, ada).await.unwrap().unwrap();
+    assert!(stored.reactions.is_empty());
 
-    p.act(ada, Command::Pin { channel, message: said, pinned: true }).await.unwrap();
-    let (_, d) = event(&mut news, "CHANNEL_PINS_UPDATE").await;
+    p.as_user(ada, Command::Pin { channel, message: message_id, pinned: true }).await.unwrap();
+    let (_, d) = event(&mut feed, "CHANNEL_PINS_UPDATE").await;
     assert!(d["last_pin_timestamp"].is_string());
-    assert_eq!(event(&mut news, "MESSAGE_UPDATE").await.1["pinned"], true);
-    assert_eq!(p.storage.pins(Home::Guild(guild), channel, ada).await.unwrap().len(), 1);
+    assert_eq!(event(&mut feed, "MESSAGE_UPDATE").await.1["pinned"], true);
+    assert_eq!(p.storage.pins(ChannelLocation::Guild(guild), channel, ada).await.unwrap().len(), 1);
     for n in 0..49 {
-        let message = p.say(bob, channel, &n.to_string()).await.unwrap();
-        p.act(ada, Command::Pin { channel, message, pinned: true }).await.unwrap();
+        let message = p.send(bob, channel, &n.to_string()).await.unwrap();
+        p.as_user(ada, Command::Pin { channel, message, pinned: true }).await.unwrap();
     }
-    let one_more = p.say(bob, channel, "50").await.unwrap();
+    let one_more = p.send(bob, channel, "50").await.unwrap();
     let pin = Command::Pin { channel, message: one_more, pinned: true };
-    assert_eq!(p.act(ada, pin).await.unwrap_err(), Refusal::TooManyPins);
+    assert_eq!(p.as_user(ada, pin).await.unwrap_err(), ApiError::TooManyPins);
 
-    let many = |messages| Command::DeleteMessages { channel, messages };
-    assert_eq!(p.act(ada, many(vec![said])).await.unwrap_err(), Refusal::BulkDelete(BulkDelete::Count));
+    let bulk_delete = |messages| Command::DeleteMessages { channel, messages };
     assert_eq!(
-        p.act(ada, many(vec![said, Id(5)])).await.unwrap_err(),
-        Refusal::BulkDelete(BulkDelete::TooOld)
+        p.as_user(ada, bulk_delete(vec![message_id])).await.unwrap_err(),
+        ApiError::BulkDelete(BulkDeleteError::Count)
     );
-    // One of them is no message; it is passed over.
-    p.act(ada, many(vec![said, one_more, Id(one_more.0 + 1)])).await.unwrap();
-    let (_, d) = event(&mut news, "MESSAGE_DELETE_BULK").await;
-    assert_eq!(d["ids"], json!([said, one_more]));
-    let gone = Command::DeleteMessage { channel, message: said };
-    assert_eq!(p.act(bob, gone).await.unwrap_err(), Refusal::UnknownMessage);
+    assert_eq!(
+        p.as_user(ada, bulk_delete(vec![message_id, Id(5)])).await.unwrap_err(),
+        ApiError::BulkDelete(BulkDeleteError::TooOld)
+    );
+    // An unknown id is skipped.
+    p.as_user(ada, bulk_delete(vec![message_id, one_more, Id(one_more.0 + 1)])).await.unwrap();
+    let (_, d) = event(&mut feed, "MESSAGE_DELETE_BULK").await;
+    assert_eq!(d["ids"], json!([message_id, one_more]));
+    let delete = Command::DeleteMessage { channel, message: message_id };
+    assert_eq!(p.as_user(bob, delete).await.unwrap_err(), ApiError::UnknownMessage);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn people_join_by_invite_and_leave_and_are_banned() {
+async fn members_join_by_invite_leave_and_get_banned() {
     let data = tempdir().unwrap();
     let p = Process::start_with(data.path(), 3, Limits::default()).await;
     let (ada, bob, eve) = (p.user("ada").await, p.user("bob").await, p.user("eve").await);
     let (guild, channel) = p.guild(ada, "engines").await;
-    let mut news = p.listen("g");
-    let make = |unique| Command::CreateInvite { channel, max_age: 600, max_uses: 1, unique };
-    let first = body(&p.act(ada, make(false)).await.unwrap());
-    let same = body(&p.act(ada, make(false)).await.unwrap());
-    let other = body(&p.act(ada, make(true)).await.unwrap());
+    let mut feed = p.subscribe("g");
+    let create = |unique| Command::CreateInvite { channel, max_age: 600, max_uses: 1, unique };
+    let first = body(&p.as_user(ada, create(false)).await.unwrap());
+    let same = body(&p.as_user(ada, create(false)).await.unwrap());
+    let other = body(&p.as_user(ada, create(true)).await.unwrap());
     assert_eq!(first["code"], same["code"]);
     assert_ne!(first["code"], other["code"]);
     assert_eq!((&first["guild"]["name"], id(&first["channel"])), (&json!("engines"), channel));
-    let (_, d) = event(&mut news, "INVITE_CREATE").await;
+    let (_, d) = event(&mut feed, "INVITE_CREATE").await;
     assert!(d["expires_at"].is_string() && d["code"] == first["code"]);
     let accept = |invite: &Value| Command::UseInvite { code: invite["code"].as_str().unwrap().to_owned() };
-    p.act(bob, accept(&first)).await.unwrap();
-    assert_eq!(id(&event(&mut news, "GUILD_MEMBER_ADD").await.1["user"]), bob);
-    // It was good for one.
-    assert_eq!(p.act(eve, accept(&first)).await.unwrap_err(), Refusal::UnknownInvite);
-    let said = p.say(bob, channel, "hello").await.unwrap();
-    p.act(ada, Command::Ban { guild, user: bob, delete_message_seconds: 600, reason: None }).await.unwrap();
-    assert_eq!(id(&event(&mut news, "GUILD_BAN_ADD").await.1["user"]), bob);
-    assert_eq!(id(&event(&mut news, "GUILD_MEMBER_REMOVE").await.1["user"]), bob);
-    assert_eq!(event(&mut news, "MESSAGE_DELETE_BULK").await.1["ids"], json!([said]));
-    assert_eq!(p.act(bob, accept(&other)).await.unwrap_err(), Refusal::Banned);
-    p.act(ada, Command::Unban { guild, user: bob }).await.unwrap();
-    assert_eq!(p.act(ada, Command::Unban { guild, user: bob }).await.unwrap_err(), Refusal::UnknownBan);
-    p.act(bob, accept(&other)).await.unwrap();
-    p.act(bob, Command::RemoveMember { guild, user: bob }).await.unwrap();
-    assert_eq!(p.say(bob, channel, "hello").await, Err(Refusal::UnknownChannel));
-    // Hints are taken away when nobody waits any more.
+    p.as_user(bob, accept(&first)).await.unwrap();
+    assert_eq!(id(&event(&mut feed, "GUILD_MEMBER_ADD").await.1["user"]), bob);
+    // The invite had a single use.
+    assert_eq!(p.as_user(eve, accept(&first)).await.unwrap_err(), ApiError::UnknownInvite);
+    let message_id = p.send(bob, channel, "hello").await.unwrap();
+    p.as_user(ada, Command::Ban { guild, user: bob, delete_message_seconds: 600, reason: None })
+        .await
+        .unwrap();
+    assert_eq!(id(&event(&mut feed, "GUILD_BAN_ADD").await.1["user"]), bob);
+    assert_eq!(id(&event(&mut feed, "GUILD_MEMBER_REMOVE").await.1["user"]), bob);
+    assert_eq!(event(&mut feed, "MESSAGE_DELETE_BULK").await.1["ids"], json!([message_id]));
+    assert_eq!(p.as_user(bob, accept(&other)).await.unwrap_err(), ApiError::Banned);
+    p.as_user(ada, Command::Unban { guild, user: bob }).await.unwrap();
+    assert_eq!(p.as_user(ada, Command::Unban { guild, user: bob }).await.unwrap_err(), ApiError::UnknownBan);
+    p.as_user(bob, accept(&other)).await.unwrap();
+    p.as_user(bob, Command::RemoveMember { guild, user: bob }).await.unwrap();
+    assert_eq!(p.send(bob, channel, "hello").await, Err(ApiError::UnknownChannel));
+    // Wait for the lookup row to be deleted.
     for _ in 0..500 {
         if p.storage.guilds_of(bob).await.unwrap().is_empty() {
             return;
         }
         tokio::time::sleep(std::time::Duration::from_millis(10)).await;
     }
-    panic!("the hint stays");
+    panic!("the lookup row was not deleted");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn roles_and_overwrites_stay_within_what_one_has_oneself() {
+async fn roles_and_overwrites_cannot_escalate_permissions() {
     let data = tempdir().unwrap();
     let p = Process::start(data.path()).await;
     let (ada, bob) = (p.user("ada").await, p.user("bob").await);
@@ -243,40 +251,44 @@ async fn roles_and_overwrites_stay_within_what_one_has_oneself() {
         position: Some(position),
         ..RoleFields::default()
     };
-    let make = |role| Command::CreateRole { guild, role };
-    let rights = Permissions::MANAGE_ROLES.with(Permissions::MANAGE_CHANNELS);
-    let steward = id(&body(&p.act(ada, make(role(rights, 3))).await.unwrap()));
-    p.act(ada, Command::SetMemberRole { guild, user: bob, role: steward, has: true }).await.unwrap();
-    // Bob may make roles of what he has himself, below his own.
-    let mine = id(&body(&p.act(bob, make(role(Permissions::MANAGE_CHANNELS, 2))).await.unwrap()));
-    for (wrong, why) in [
+    let create = |role| Command::CreateRole { guild, role };
+    let permissions = Permissions::MANAGE_ROLES.with(Permissions::MANAGE_CHANNELS);
+    let steward = id(&body(&p.as_user(ada, create(role(permissions, 3))).await.unwrap()));
+    p.as_user(ada, Command::SetMemberRole { guild, user: bob, role: steward, has: true }).await.unwrap();
+    // Bob can create roles below his own, with permissions that he has.
+    let mine = id(&body(&p.as_user(bob, create(role(Permissions::MANAGE_CHANNELS, 2))).await.unwrap()));
+    for (invalid, reason) in [
         (role(Permissions::BAN_MEMBERS, 1), "more than he has"),
         (role(Permissions::ADMINISTRATOR, 1), "everything"),
         (role(Permissions::NONE, 4), "above his own"),
     ] {
-        assert_eq!(p.act(bob, make(wrong)).await.unwrap_err(), Refusal::MissingPermissions, "{why}");
+        assert_eq!(
+            p.as_user(bob, create(invalid)).await.unwrap_err(),
+            ApiError::MissingPermissions,
+            "{reason}"
+        );
     }
     let change = |role, change| Command::UpdateRole { guild, role, change };
-    for (role, wrong) in [
+    for (role, invalid) in [
         (mine, role(Permissions::KICK_MEMBERS, 2)),
         (mine, role(Permissions::MANAGE_CHANNELS, 4)),
-        (steward, role(rights, 3)),
+        (steward, role(permissions, 3)),
         (guild, role(Permissions::EVERYONE.with(Permissions::ADMINISTRATOR), 0)),
     ] {
-        assert_eq!(p.act(bob, change(role, wrong)).await.unwrap_err(), Refusal::MissingPermissions);
+        assert_eq!(p.as_user(bob, change(role, invalid)).await.unwrap_err(), ApiError::MissingPermissions);
     }
     let overwrite = |id, kind, allow| Command::SetOverwrite {
         channel,
         overwrite: Overwrite { id, kind, allow, deny: Permissions::NONE },
     };
-    let refused = p.act(bob, overwrite(bob, Overwrite::MEMBER, Permissions::MANAGE_MESSAGES)).await;
-    assert_eq!(refused.unwrap_err(), Refusal::MissingPermissions);
-    p.act(bob, overwrite(mine, Overwrite::ROLE, Permissions::MANAGE_CHANNELS)).await.unwrap();
-    let refused = p.act(ada, overwrite(Id(5), Overwrite::ROLE, Permissions::NONE)).await;
-    assert_eq!(refused.unwrap_err(), Refusal::UnknownRole);
-    // A role that is gone is gone from members and channels.
-    p.act(ada, Command::SetMemberRole { guild, user: bob, role: mine, has: true }).await.unwrap();
-    p.act(bob, Command::DeleteRole { guild, role: mine }).await.unwrap();
+    let rejected = p.as_user(bob, overwrite(bob, Overwrite::MEMBER, Permissions::MANAGE_MESSAGES)).await;
+    assert_eq!(rejected.unwrap_err(), ApiError::MissingPermissions);
+    p.as_user(bob, overwrite(mine, Overwrite::ROLE, Permissions::MANAGE_CHANNELS)).await.unwrap();
+    let rejected = p.as_user(ada, overwrite(Id(5), Overwrite::ROLE, Permissions::NONE)).await;
+    assert_eq!(rejected.unwrap_err(), ApiError::UnknownRole);
+    // A deleted role is removed from members and channels.
+    p.as_user(ada, Command::SetMemberRole { guild, user: bob, role: mine, has: true }).await.unwrap();
+    p.as_user(bob, Command::DeleteRole { guild, role: mine }).await.unwrap();
     let member = Command::UpdateMember {
         guild,
         user: bob,
@@ -284,20 +296,20 @@ async fn roles_and_overwrites_stay_within_what_one_has_oneself() {
         roles: None,
         timeout: Patch::Keep,
     };
-    assert_eq!(body(&p.act(bob, member).await.unwrap())["roles"], json!([steward]));
+    assert_eq!(body(&p.as_user(bob, member).await.unwrap())["roles"], json!([steward]));
     assert_eq!(
-        p.act(ada, Command::DeleteRole { guild, role: mine }).await.unwrap_err(),
-        Refusal::UnknownRole
+        p.as_user(ada, Command::DeleteRole { guild, role: mine }).await.unwrap_err(),
+        ApiError::UnknownRole
     );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_category_goes_and_its_channels_stay() {
+async fn deleting_a_category_keeps_its_channels() {
     let data = tempdir().unwrap();
     let p = Process::start(data.path()).await;
     let ada = p.user("ada").await;
     let (guild, general) = p.guild(ada, "engines").await;
-    let make = |name: &str, kind, parent_id| Command::CreateChannel {
+    let create = |name: &str, kind, parent_id| Command::CreateChannel {
         guild,
         channel: ChannelFields {
             name: Some(name.to_owned()),
@@ -306,101 +318,104 @@ async fn a_category_goes_and_its_channels_stay() {
             ..ChannelFields::default()
         },
     };
-    let category = id(&body(&p.act(ada, make("c", Channel::CATEGORY, Patch::Keep)).await.unwrap()));
-    let inside = make("inside", Channel::TEXT, Patch::Set(category));
-    let inside = id(&body(&p.act(ada, inside).await.unwrap()));
-    for wrong in [make("x", Channel::TEXT, Patch::Set(general)), make("x", 9, Patch::Keep)] {
-        assert_eq!(p.act(ada, wrong).await.unwrap_err().code(), 50035);
+    let category = id(&body(&p.as_user(ada, create("c", Channel::CATEGORY, Patch::Keep)).await.unwrap()));
+    let inside = create("inside", Channel::TEXT, Patch::Set(category));
+    let inside = id(&body(&p.as_user(ada, inside).await.unwrap()));
+    for invalid in [create("x", Channel::TEXT, Patch::Set(general)), create("x", 9, Patch::Keep)] {
+        assert_eq!(p.as_user(ada, invalid).await.unwrap_err().code(), 50035);
     }
-    assert_eq!(p.say(ada, category, "hello").await, Err(Refusal::WrongChannelType));
-    let mut news = p.listen("g");
-    p.act(ada, Command::DeleteChannel { channel: category }).await.unwrap();
-    p.act(ada, Command::DeleteChannel { channel: general }).await.unwrap();
-    assert_eq!(id(&event(&mut news, "CHANNEL_DELETE").await.1), category);
-    assert_eq!(event(&mut news, "CHANNEL_UPDATE").await.1["parent_id"], Value::Null);
-    assert_eq!(event(&mut news, "GUILD_UPDATE").await.1["system_channel_id"], Value::Null);
+    assert_eq!(p.send(ada, category, "hello").await, Err(ApiError::WrongChannelType));
+    let mut feed = p.subscribe("g");
+    p.as_user(ada, Command::DeleteChannel { channel: category }).await.unwrap();
+    p.as_user(ada, Command::DeleteChannel { channel: general }).await.unwrap();
+    assert_eq!(id(&event(&mut feed, "CHANNEL_DELETE").await.1), category);
+    assert_eq!(event(&mut feed, "CHANNEL_UPDATE").await.1["parent_id"], Value::Null);
+    assert_eq!(event(&mut feed, "GUILD_UPDATE").await.1["system_channel_id"], Value::Null);
     let (state, _) = p.storage.guild(guild).await.unwrap().unwrap();
     assert_eq!(state.channels.keys().copied().collect::<Vec<_>>(), [inside]);
     assert_eq!((state.channels[&inside].parent_id, state.guild.system_channel_id), (None, None));
-    assert_eq!(p.say(ada, general, "hello").await, Err(Refusal::UnknownChannel));
-    p.act(ada, Command::DeleteGuild { guild }).await.unwrap();
-    event(&mut news, "GUILD_DELETE").await;
-    assert_eq!(p.say(ada, inside, "hello").await, Err(Refusal::UnknownChannel));
-    assert_eq!(p.act(ada, Command::DeleteGuild { guild }).await.unwrap_err(), Refusal::UnknownGuild);
+    assert_eq!(p.send(ada, general, "hello").await, Err(ApiError::UnknownChannel));
+    p.as_user(ada, Command::DeleteGuild { guild }).await.unwrap();
+    event(&mut feed, "GUILD_DELETE").await;
+    assert_eq!(p.send(ada, inside, "hello").await, Err(ApiError::UnknownChannel));
+    assert_eq!(p.as_user(ada, Command::DeleteGuild { guild }).await.unwrap_err(), ApiError::UnknownGuild);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn two_talk_alone() {
+async fn direct_messages_are_private_to_two_users() {
     let data = tempdir().unwrap();
     let p = Process::start_with(data.path(), 3, Limits::default()).await;
     let (ada, bob, eve) = (p.user("ada").await, p.user("bob").await, p.user("eve").await);
-    let mut news = p.listen("g");
+    let mut feed = p.subscribe("g");
     let open = |recipient| Command::OpenDirect { recipient };
-    // Both at once, and again: one channel.
-    let (one, two) = tokio::join!(p.act(ada, open(bob)), p.act(bob, open(ada)));
+    // Opening from both sides concurrently yields one channel.
+    let (one, two) = tokio::join!(p.as_user(ada, open(bob)), p.as_user(bob, open(ada)));
     let (one, two) = (body(&one.unwrap()), body(&two.unwrap()));
     let channel = id(&one);
     assert_eq!((id(&two), &one["type"]), (channel, &json!(1)));
     assert_eq!((id(&one["recipients"][0]), id(&two["recipients"][0])), (bob, ada));
-    let mut told = [event(&mut news, "CHANNEL_CREATE").await, event(&mut news, "CHANNEL_CREATE").await];
-    told.sort_by_key(|(_, d)| id(&d["recipients"][0]));
-    assert_eq!((&told[0].0.to, &told[1].0.to), (&Audience::Users(vec![bob]), &Audience::Users(vec![ada])));
-    let said = p.say(ada, channel, "hello").await.unwrap();
-    let (told, d) = event(&mut news, "MESSAGE_CREATE").await;
-    assert_eq!((told.to, &d["channel_type"]), (Audience::Users(vec![ada, bob]), &json!(1)));
+    let mut dispatches = [event(&mut feed, "CHANNEL_CREATE").await, event(&mut feed, "CHANNEL_CREATE").await];
+    dispatches.sort_by_key(|(_, d)| id(&d["recipients"][0]));
+    assert_eq!(
+        (&dispatches[0].0.to, &dispatches[1].0.to),
+        (&Audience::Users(vec![bob]), &Audience::Users(vec![ada]))
+    );
+    let message_id = p.send(ada, channel, "hello").await.unwrap();
+    let (dispatch, d) = event(&mut feed, "MESSAGE_CREATE").await;
+    assert_eq!((dispatch.to, &d["channel_type"]), (Audience::Users(vec![ada, bob]), &json!(1)));
     assert!(d.get("guild_id").is_none() && d.get("member").is_none());
-    assert_eq!(p.say(eve, channel, "me too").await, Err(Refusal::UnknownChannel));
-    let edit = Command::DeleteMessage { channel, message: said };
-    assert_eq!(p.act(bob, edit).await.unwrap_err(), Refusal::MissingPermissions);
-    p.act(bob, Command::Pin { channel, message: said, pinned: true }).await.unwrap();
-    let refused = p.act(bob, Command::UpdateChannel { channel, change: ChannelFields::default() }).await;
-    assert_eq!(refused.unwrap_err(), Refusal::WrongChannelType);
-    // Closed, it is not shown; the next message shows it again.
+    assert_eq!(p.send(eve, channel, "me too").await, Err(ApiError::UnknownChannel));
+    let edit = Command::DeleteMessage { channel, message: message_id };
+    assert_eq!(p.as_user(bob, edit).await.unwrap_err(), ApiError::MissingPermissions);
+    p.as_user(bob, Command::Pin { channel, message: message_id, pinned: true }).await.unwrap();
+    let rejected = p.as_user(bob, Command::UpdateChannel { channel, change: ChannelFields::default() }).await;
+    assert_eq!(rejected.unwrap_err(), ApiError::WrongChannelType);
+    // A closed DM is hidden until the next message.
     assert_eq!(p.storage.directs_of(bob).await.unwrap().len(), 1);
-    p.act(bob, Command::DeleteChannel { channel }).await.unwrap();
+    p.as_user(bob, Command::DeleteChannel { channel }).await.unwrap();
     assert!(p.storage.directs_of(bob).await.unwrap().is_empty());
-    p.say(ada, channel, "are you there?").await.unwrap();
+    p.send(ada, channel, "are you there?").await.unwrap();
     assert_eq!(p.storage.directs_of(bob).await.unwrap().len(), 1);
-    assert_eq!(p.act(ada, open(ada)).await.unwrap_err(), Refusal::CannotMessageUser);
-    assert_eq!(p.act(ada, open(Id(5))).await.unwrap_err(), Refusal::UnknownUser);
+    assert_eq!(p.as_user(ada, open(ada)).await.unwrap_err(), ApiError::CannotMessageUser);
+    assert_eq!(p.as_user(ada, open(Id(5))).await.unwrap_err(), ApiError::UnknownUser);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_new_profile_is_seen_everywhere_and_names_stay_unique() {
+async fn profile_changes_propagate_and_usernames_stay_unique() {
     let data = tempdir().unwrap();
     let p = Process::start_with(data.path(), 3, Limits::default()).await;
     let (ada, bob) = (p.user("ada").await, p.user("bob").await);
     let (guild, channel) = p.guild(ada, "engines").await;
-    let direct = id(&body(&p.act(ada, Command::OpenDirect { recipient: bob }).await.unwrap()));
-    let mut news = p.listen("g");
+    let direct = id(&body(&p.as_user(ada, Command::OpenDirect { recipient: bob }).await.unwrap()));
+    let mut feed = p.subscribe("g");
     let rename =
         |name: &str| Command::UpdateUser { username: Some(name.to_owned()), global_name: Patch::Keep };
-    assert_eq!(p.act(ada, rename("BOB")).await.unwrap_err().code(), 50035);
-    p.act(ada, rename("countess")).await.unwrap();
-    let (told, d) = event(&mut news, "USER_UPDATE").await;
-    assert_eq!((told.to, &d["username"]), (Audience::Users(vec![ada]), &json!("countess")));
-    let mut again = p.listen("again");
-    assert_eq!(event(&mut again, "GUILD_MEMBER_UPDATE").await.1["user"]["username"], "countess");
-    let said = body(&p.act(ada, message(channel, "hello")).await.unwrap());
-    assert_eq!(said["author"]["username"], "countess");
-    let said = body(&p.act(ada, message(direct, "hello")).await.unwrap());
-    assert_eq!(said["author"]["username"], "countess");
+    assert_eq!(p.as_user(ada, rename("BOB")).await.unwrap_err().code(), 50035);
+    p.as_user(ada, rename("countess")).await.unwrap();
+    let (dispatch, d) = event(&mut feed, "USER_UPDATE").await;
+    assert_eq!((dispatch.to, &d["username"]), (Audience::Users(vec![ada]), &json!("countess")));
+    let mut replay = p.subscribe("again");
+    assert_eq!(event(&mut replay, "GUILD_MEMBER_UPDATE").await.1["user"]["username"], "countess");
+    let response = body(&p.as_user(ada, message(channel, "hello")).await.unwrap());
+    assert_eq!(response["author"]["username"], "countess");
+    let response = body(&p.as_user(ada, message(direct, "hello")).await.unwrap());
+    assert_eq!(response["author"]["username"], "countess");
     let (state, _) = p.storage.guild(guild).await.unwrap().unwrap();
     assert_eq!(state.members[&ada].user.username, "countess");
     // The old name is free, the new one is not.
     p.user("ada").await;
-    p.act(bob, rename("Countess")).await.unwrap_err();
+    p.as_user(bob, rename("Countess")).await.unwrap_err();
     let twice = Command::CreateUser { username: "bob".to_owned(), global_name: None, bot: false };
-    assert_eq!(p.operate(twice).await.unwrap_err().code(), 50035);
-    // There and back again.
-    p.act(bob, rename("robert")).await.unwrap();
-    p.act(bob, rename("bob")).await.unwrap();
+    assert_eq!(p.as_operator(twice).await.unwrap_err().code(), 50035);
+    // Rename and rename back.
+    p.as_user(bob, rename("robert")).await.unwrap();
+    p.as_user(bob, rename("bob")).await.unwrap();
     p.user("robert").await;
-    p.act(bob, rename("robert")).await.unwrap_err();
+    p.as_user(bob, rename("robert")).await.unwrap_err();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_may_be_counted_is_bounded() {
+async fn resource_limits_are_enforced() {
     let data = tempdir().unwrap();
     let limits = Limits {
         channels_max: 2,
@@ -415,19 +430,19 @@ async fn what_may_be_counted_is_bounded() {
     let (guild, channel) = p.guild(ada, "engines").await;
     p.join(guild, bob).await;
     p.channel(guild, "second").await;
-    p.act(ada, Command::CreateRole { guild, role: RoleFields::default() }).await.unwrap();
+    p.as_user(ada, Command::CreateRole { guild, role: RoleFields::default() }).await.unwrap();
     let invite = |unique| Command::CreateInvite { channel, max_age: 0, max_uses: 0, unique };
-    let code = body(&p.act(ada, invite(true)).await.unwrap())["code"].as_str().unwrap().to_owned();
+    let code = body(&p.as_user(ada, invite(true)).await.unwrap())["code"].as_str().unwrap().to_owned();
     p.guild(ada, "second").await;
     let one_more = ChannelFields { name: Some("third".to_owned()), ..ChannelFields::default() };
-    for (actor, command, expected) in [
+    for (requester, command, expected) in [
         (ada, Command::CreateChannel { guild, channel: one_more }, 30013),
         (ada, Command::CreateRole { guild, role: RoleFields::default() }, 30005),
         (ada, invite(true), 30016),
         (ada, Command::CreateGuild { name: "third".to_owned(), owner: None }, 30001),
         (eve, Command::UseInvite { code }, 30019),
     ] {
-        let refused = p.act(actor, command.clone()).await.unwrap_err();
-        assert_eq!(refused.code(), expected, "{command:?}: {refused}");
+        let rejected = p.as_user(requester, command.clone()).await.unwrap_err();
+        assert_eq!(rejected.code(), expected, "{command:?}: {rejected}");
     }
 }

@@ -1,33 +1,33 @@
-//! Who gets what from every call: without a token, with a bad one, from outside the guild, in it but kept out of the
-//! channel, in it with what everyone may, and its owner.
+//! Authorization matrix: every route is called with no token, with a forged token, and as a non-member, a
+//! member blocked from the channel, an ordinary member and the guild owner.
 
 use std::collections::BTreeSet;
 
 use seawall_chat::api;
 use serde_json::{Value, json};
 
-use crate::rest_making::{Chat, Person, chat, text};
+use crate::rest_support::{Account, Chat, chat, text};
 
-/// Status and Discord's code; 0 where nothing went wrong.
+/// HTTP status and Discord error code, which is 0 on success.
 type Code = (u16, u64);
 
 const OK: Code = (200, 0);
 const CREATED: Code = (201, 0);
-const DONE: Code = (204, 0);
+const NO_CONTENT: Code = (204, 0);
 const NO_GUILD: Code = (404, 10004);
 const NO_CHANNEL: Code = (404, 10003);
 const NO_ACCESS: Code = (403, 50001);
-const NO_RIGHT: Code = (403, 50013);
+const NO_PERMISSION: Code = (403, 50013);
 
-/// What a call is sent.
+/// The request body to send.
 #[derive(Clone, Copy)]
-enum Sent {
-    Nothing,
+enum Payload {
+    Empty,
     Name,
     Content,
     Nick,
     Overwrite,
-    Order,
+    Positions,
     Messages,
     Recipient,
 }
@@ -35,155 +35,180 @@ enum Sent {
 struct Row {
     method: &'static str,
     path: &'static str,
-    sent: Sent,
+    payload: Payload,
     outsider: Code,
-    kept_out: Code,
+    blocked: Code,
     member: Code,
     owner: Code,
 }
 
-const fn row(method: &'static str, path: &'static str, sent: Sent, codes: [Code; 4]) -> Row {
-    let [outsider, kept_out, member, owner] = codes;
-    Row { method, path, sent, outsider, kept_out, member, owner }
+const fn row(method: &'static str, path: &'static str, payload: Payload, codes: [Code; 4]) -> Row {
+    let [outsider, blocked, member, owner] = codes;
+    Row { method, path, payload, outsider, blocked, member, owner }
 }
 
-/// Anyone with a token.
-const fn open(method: &'static str, path: &'static str, sent: Sent, code: Code) -> Row {
-    row(method, path, sent, [code; 4])
+/// Allowed for any authenticated user.
+const fn open(method: &'static str, path: &'static str, payload: Payload, code: Code) -> Row {
+    row(method, path, payload, [code; 4])
 }
 
-/// Anyone in the guild.
-const fn inside(method: &'static str, path: &'static str, sent: Sent, code: Code) -> Row {
-    row(method, path, sent, [NO_GUILD, code, code, code])
+/// Allowed for any guild member.
+const fn in_guild(method: &'static str, path: &'static str, payload: Payload, code: Code) -> Row {
+    row(method, path, payload, [NO_GUILD, code, code, code])
 }
 
-/// Who has a right in the guild.
-const fn manage(method: &'static str, path: &'static str, sent: Sent, code: Code) -> Row {
-    row(method, path, sent, [NO_GUILD, NO_RIGHT, NO_RIGHT, code])
+/// Needs a guild permission.
+const fn manage(method: &'static str, path: &'static str, payload: Payload, code: Code) -> Row {
+    row(method, path, payload, [NO_GUILD, NO_PERMISSION, NO_PERMISSION, code])
 }
 
-/// Who sees the channel.
-const fn seen(method: &'static str, path: &'static str, sent: Sent, code: Code) -> Row {
-    row(method, path, sent, [NO_CHANNEL, NO_ACCESS, code, code])
+/// Allowed for any member with access to the channel.
+const fn in_channel(method: &'static str, path: &'static str, payload: Payload, code: Code) -> Row {
+    row(method, path, payload, [NO_CHANNEL, NO_ACCESS, code, code])
 }
 
-/// Who has a right in the channel.
-const fn manage_there(method: &'static str, path: &'static str, sent: Sent, code: Code) -> Row {
-    row(method, path, sent, [NO_CHANNEL, NO_ACCESS, NO_RIGHT, code])
+/// Needs a channel permission.
+const fn manage_channel(method: &'static str, path: &'static str, payload: Payload, code: Code) -> Row {
+    row(method, path, payload, [NO_CHANNEL, NO_ACCESS, NO_PERMISSION, code])
 }
 
-const CALLS: &[Row] = &[
-    open("GET", "/gateway/bot", Sent::Nothing, OK),
-    open("GET", "/oauth2/applications/@me", Sent::Nothing, OK),
-    open("GET", "/applications/@me", Sent::Nothing, OK),
+const ROUTES: &[Row] = &[
+    open("GET", "/gateway/bot", Payload::Empty, OK),
+    open("GET", "/oauth2/applications/@me", Payload::Empty, OK),
+    open("GET", "/applications/@me", Payload::Empty, OK),
     // The application in the path is the owner's.
     row(
         "GET",
         "/applications/{application_id}/commands",
-        Sent::Nothing,
+        Payload::Empty,
         [NO_ACCESS, NO_ACCESS, NO_ACCESS, OK],
     ),
     row(
         "GET",
         "/applications/{application_id}/guilds/{guild_id}/commands",
-        Sent::Nothing,
+        Payload::Empty,
         [NO_GUILD, NO_ACCESS, NO_ACCESS, OK],
     ),
-    open("GET", "/voice/regions", Sent::Nothing, OK),
-    open("GET", "/soundboard-default-sounds", Sent::Nothing, OK),
-    inside("GET", "/guilds/{guild_id}/emojis", Sent::Nothing, OK),
-    inside("GET", "/guilds/{guild_id}/stickers", Sent::Nothing, OK),
-    inside("GET", "/guilds/{guild_id}/threads/active", Sent::Nothing, OK),
-    open("GET", "/users/@me", Sent::Nothing, OK),
-    open("PATCH", "/users/@me", Sent::Nothing, OK),
-    open("GET", "/users/{user_id}", Sent::Nothing, OK),
-    open("GET", "/users/@me/guilds", Sent::Nothing, OK),
-    inside("GET", "/users/@me/guilds/{guild_id}/member", Sent::Nothing, OK),
-    // An owner would leave its guild alone.
-    row("DELETE", "/users/@me/guilds/{guild_id}", Sent::Nothing, [NO_GUILD, DONE, DONE, (403, 50013)]),
-    open("GET", "/users/@me/channels", Sent::Nothing, OK),
-    open("POST", "/users/@me/channels", Sent::Recipient, OK),
-    open("POST", "/guilds", Sent::Name, CREATED),
-    inside("GET", "/guilds/{guild_id}", Sent::Nothing, OK),
-    manage("PATCH", "/guilds/{guild_id}", Sent::Name, OK),
-    manage("DELETE", "/guilds/{guild_id}", Sent::Nothing, DONE),
-    manage("GET", "/guilds/{guild_id}/bans", Sent::Nothing, OK),
-    manage("GET", "/guilds/{guild_id}/bans/{user_id}", Sent::Nothing, (404, 10026)),
-    manage("PUT", "/guilds/{guild_id}/bans/{user_id}", Sent::Nothing, DONE),
-    manage("DELETE", "/guilds/{guild_id}/bans/{user_id}", Sent::Nothing, (404, 10026)),
-    inside("GET", "/guilds/{guild_id}/members", Sent::Nothing, OK),
-    inside("GET", "/guilds/{guild_id}/members/search", Sent::Nothing, OK),
-    inside("PATCH", "/guilds/{guild_id}/members/@me", Sent::Nick, OK),
-    inside("PATCH", "/guilds/{guild_id}/members/@me/nick", Sent::Nick, OK),
-    inside("GET", "/guilds/{guild_id}/members/{user_id}", Sent::Nothing, OK),
-    manage("PUT", "/guilds/{guild_id}/members/{user_id}", Sent::Nothing, NO_RIGHT),
-    manage("PATCH", "/guilds/{guild_id}/members/{user_id}", Sent::Nick, OK),
-    manage("DELETE", "/guilds/{guild_id}/members/{user_id}", Sent::Nothing, DONE),
-    manage("PUT", "/guilds/{guild_id}/members/{user_id}/roles/{role_id}", Sent::Nothing, DONE),
-    manage("DELETE", "/guilds/{guild_id}/members/{user_id}/roles/{role_id}", Sent::Nothing, DONE),
-    inside("GET", "/guilds/{guild_id}/roles", Sent::Nothing, OK),
-    manage("POST", "/guilds/{guild_id}/roles", Sent::Name, OK),
-    manage("PATCH", "/guilds/{guild_id}/roles", Sent::Order, OK),
-    inside("GET", "/guilds/{guild_id}/roles/{role_id}", Sent::Nothing, OK),
-    manage("PATCH", "/guilds/{guild_id}/roles/{role_id}", Sent::Name, OK),
-    manage("DELETE", "/guilds/{guild_id}/roles/{role_id}", Sent::Nothing, DONE),
-    seen("GET", "/channels/{channel_id}", Sent::Nothing, OK),
-    manage_there("PATCH", "/channels/{channel_id}", Sent::Name, OK),
-    manage_there("DELETE", "/channels/{channel_id}", Sent::Nothing, OK),
-    manage_there("PUT", "/channels/{channel_id}/permissions/{overwrite_id}", Sent::Overwrite, DONE),
-    manage_there("DELETE", "/channels/{channel_id}/permissions/{overwrite_id}", Sent::Nothing, DONE),
-    seen("POST", "/channels/{channel_id}/typing", Sent::Nothing, DONE),
-    inside("GET", "/guilds/{guild_id}/channels", Sent::Nothing, OK),
-    manage("POST", "/guilds/{guild_id}/channels", Sent::Name, CREATED),
-    manage("PATCH", "/guilds/{guild_id}/channels", Sent::Order, DONE),
-    manage("GET", "/guilds/{guild_id}/invites", Sent::Nothing, OK),
-    manage_there("GET", "/channels/{channel_id}/invites", Sent::Nothing, OK),
-    seen("POST", "/channels/{channel_id}/invites", Sent::Nothing, OK),
-    open("GET", "/invites/{code}", Sent::Nothing, OK),
-    open("POST", "/invites/{code}", Sent::Nothing, OK),
-    row("DELETE", "/invites/{code}", Sent::Nothing, [(404, 10006), NO_RIGHT, NO_RIGHT, OK]),
-    seen("GET", "/channels/{channel_id}/messages", Sent::Nothing, OK),
-    seen("POST", "/channels/{channel_id}/messages", Sent::Content, OK),
-    manage_there("POST", "/channels/{channel_id}/messages/bulk-delete", Sent::Messages, DONE),
-    seen("GET", "/channels/{channel_id}/messages/pins", Sent::Nothing, OK),
-    manage_there("PUT", "/channels/{channel_id}/messages/pins/{message_id}", Sent::Nothing, DONE),
-    manage_there("DELETE", "/channels/{channel_id}/messages/pins/{message_id}", Sent::Nothing, DONE),
-    seen("GET", "/channels/{channel_id}/messages/{message_id}", Sent::Nothing, OK),
+    open("GET", "/voice/regions", Payload::Empty, OK),
+    open("GET", "/soundboard-default-sounds", Payload::Empty, OK),
+    in_guild("GET", "/guilds/{guild_id}/emojis", Payload::Empty, OK),
+    in_guild("GET", "/guilds/{guild_id}/stickers", Payload::Empty, OK),
+    in_guild("GET", "/guilds/{guild_id}/threads/active", Payload::Empty, OK),
+    open("GET", "/users/@me", Payload::Empty, OK),
+    open("PATCH", "/users/@me", Payload::Empty, OK),
+    open("GET", "/users/{user_id}", Payload::Empty, OK),
+    open("GET", "/users/@me/guilds", Payload::Empty, OK),
+    in_guild("GET", "/users/@me/guilds/{guild_id}/member", Payload::Empty, OK),
+    // The owner cannot leave its own guild.
+    row(
+        "DELETE",
+        "/users/@me/guilds/{guild_id}",
+        Payload::Empty,
+        [NO_GUILD, NO_CONTENT, NO_CONTENT, (403, 50013)],
+    ),
+    open("GET", "/users/@me/channels", Payload::Empty, OK),
+    open("POST", "/users/@me/channels", Payload::Recipient, OK),
+    open("POST", "/guilds", Payload::Name, CREATED),
+    in_guild("GET", "/guilds/{guild_id}", Payload::Empty, OK),
+    manage("PATCH", "/guilds/{guild_id}", Payload::Name, OK),
+    manage("DELETE", "/guilds/{guild_id}", Payload::Empty, NO_CONTENT),
+    manage("GET", "/guilds/{guild_id}/bans", Payload::Empty, OK),
+    manage("GET", "/guilds/{guild_id}/bans/{user_id}", Payload::Empty, (404, 10026)),
+    manage("PUT", "/guilds/{guild_id}/bans/{user_id}", Payload::Empty, NO_CONTENT),
+    manage("DELETE", "/guilds/{guild_id}/bans/{user_id}", Payload::Empty, (404, 10026)),
+    in_guild("GET", "/guilds/{guild_id}/members", Payload::Empty, OK),
+    in_guild("GET", "/guilds/{guild_id}/members/search", Payload::Empty, OK),
+    in_guild("PATCH", "/guilds/{guild_id}/members/@me", Payload::Nick, OK),
+    in_guild("PATCH", "/guilds/{guild_id}/members/@me/nick", Payload::Nick, OK),
+    in_guild("GET", "/guilds/{guild_id}/members/{user_id}", Payload::Empty, OK),
+    manage("PUT", "/guilds/{guild_id}/members/{user_id}", Payload::Empty, NO_PERMISSION),
+    manage("PATCH", "/guilds/{guild_id}/members/{user_id}", Payload::Nick, OK),
+    manage("DELETE", "/guilds/{guild_id}/members/{user_id}", Payload::Empty, NO_CONTENT),
+    manage("PUT", "/guilds/{guild_id}/members/{user_id}/roles/{role_id}", Payload::Empty, NO_CONTENT),
+    manage("DELETE", "/guilds/{guild_id}/members/{user_id}/roles/{role_id}", Payload::Empty, NO_CONTENT),
+    in_guild("GET", "/guilds/{guild_id}/roles", Payload::Empty, OK),
+    manage("POST", "/guilds/{guild_id}/roles", Payload::Name, OK),
+    manage("PATCH", "/guilds/{guild_id}/roles", Payload::Positions, OK),
+    in_guild("GET", "/guilds/{guild_id}/roles/{role_id}", Payload::Empty, OK),
+    manage("PATCH", "/guilds/{guild_id}/roles/{role_id}", Payload::Name, OK),
+    manage("DELETE", "/guilds/{guild_id}/roles/{role_id}", Payload::Empty, NO_CONTENT),
+    in_channel("GET", "/channels/{channel_id}", Payload::Empty, OK),
+    manage_channel("PATCH", "/channels/{channel_id}", Payload::Name, OK),
+    manage_channel("DELETE", "/channels/{channel_id}", Payload::Empty, OK),
+    manage_channel(
+        "PUT",
+        "/channels/{channel_id}/permissions/{overwrite_id}",
+        Payload::Overwrite,
+        NO_CONTENT,
+    ),
+    manage_channel("DELETE", "/channels/{channel_id}/permissions/{overwrite_id}", Payload::Empty, NO_CONTENT),
+    in_channel("POST", "/channels/{channel_id}/typing", Payload::Empty, NO_CONTENT),
+    in_guild("GET", "/guilds/{guild_id}/channels", Payload::Empty, OK),
+    manage("POST", "/guilds/{guild_id}/channels", Payload::Name, CREATED),
+    manage("PATCH", "/guilds/{guild_id}/channels", Payload::Positions, NO_CONTENT),
+    manage("GET", "/guilds/{guild_id}/invites", Payload::Empty, OK),
+    manage_channel("GET", "/channels/{channel_id}/invites", Payload::Empty, OK),
+    in_channel("POST", "/channels/{channel_id}/invites", Payload::Empty, OK),
+    open("GET", "/invites/{code}", Payload::Empty, OK),
+    open("POST", "/invites/{code}", Payload::Empty, OK),
+    row("DELETE", "/invites/{code}", Payload::Empty, [(404, 10006), NO_PERMISSION, NO_PERMISSION, OK]),
+    in_channel("GET", "/channels/{channel_id}/messages", Payload::Empty, OK),
+    in_channel("POST", "/channels/{channel_id}/messages", Payload::Content, OK),
+    manage_channel("POST", "/channels/{channel_id}/messages/bulk-delete", Payload::Messages, NO_CONTENT),
+    in_channel("GET", "/channels/{channel_id}/messages/pins", Payload::Empty, OK),
+    manage_channel("PUT", "/channels/{channel_id}/messages/pins/{message_id}", Payload::Empty, NO_CONTENT),
+    manage_channel("DELETE", "/channels/{channel_id}/messages/pins/{message_id}", Payload::Empty, NO_CONTENT),
+    in_channel("GET", "/channels/{channel_id}/messages/{message_id}", Payload::Empty, OK),
     // The messages are the owner's.
     row(
         "PATCH",
         "/channels/{channel_id}/messages/{message_id}",
-        Sent::Content,
+        Payload::Content,
         [NO_CHANNEL, NO_ACCESS, (403, 50005), OK],
     ),
-    manage_there("DELETE", "/channels/{channel_id}/messages/{message_id}", Sent::Nothing, DONE),
-    seen("GET", "/channels/{channel_id}/pins", Sent::Nothing, OK),
-    manage_there("PUT", "/channels/{channel_id}/pins/{message_id}", Sent::Nothing, DONE),
-    manage_there("DELETE", "/channels/{channel_id}/pins/{message_id}", Sent::Nothing, DONE),
-    manage_there("DELETE", "/channels/{channel_id}/messages/{message_id}/reactions", Sent::Nothing, DONE),
-    seen("GET", "/channels/{channel_id}/messages/{message_id}/reactions/{emoji}", Sent::Nothing, OK),
-    manage_there(
+    manage_channel("DELETE", "/channels/{channel_id}/messages/{message_id}", Payload::Empty, NO_CONTENT),
+    in_channel("GET", "/channels/{channel_id}/pins", Payload::Empty, OK),
+    manage_channel("PUT", "/channels/{channel_id}/pins/{message_id}", Payload::Empty, NO_CONTENT),
+    manage_channel("DELETE", "/channels/{channel_id}/pins/{message_id}", Payload::Empty, NO_CONTENT),
+    manage_channel(
+        "DELETE",
+        "/channels/{channel_id}/messages/{message_id}/reactions",
+        Payload::Empty,
+        NO_CONTENT,
+    ),
+    in_channel("GET", "/channels/{channel_id}/messages/{message_id}/reactions/{emoji}", Payload::Empty, OK),
+    manage_channel(
         "DELETE",
         "/channels/{channel_id}/messages/{message_id}/reactions/{emoji}",
-        Sent::Nothing,
-        DONE,
+        Payload::Empty,
+        NO_CONTENT,
     ),
-    seen("PUT", "/channels/{channel_id}/messages/{message_id}/reactions/{emoji}/@me", Sent::Nothing, DONE),
-    seen("DELETE", "/channels/{channel_id}/messages/{message_id}/reactions/{emoji}/@me", Sent::Nothing, DONE),
-    manage_there(
+    in_channel(
+        "PUT",
+        "/channels/{channel_id}/messages/{message_id}/reactions/{emoji}/@me",
+        Payload::Empty,
+        NO_CONTENT,
+    ),
+    in_channel(
+        "DELETE",
+        "/channels/{channel_id}/messages/{message_id}/reactions/{emoji}/@me",
+        Payload::Empty,
+        NO_CONTENT,
+    ),
+    manage_channel(
         "DELETE",
         "/channels/{channel_id}/messages/{message_id}/reactions/{emoji}/{user_id}",
-        Sent::Nothing,
-        DONE,
+        Payload::Empty,
+        NO_CONTENT,
     ),
 ];
 
-/// People and things to ask about, made anew for each row: what one row does is not seen by the next.
-struct Scene {
-    owner: Person,
-    member: Person,
-    kept_out: Person,
-    outsider: Person,
+/// Users and resources, created afresh for each row so that rows do not affect each other.
+struct Fixture {
+    owner: Account,
+    member: Account,
+    blocked: Account,
+    outsider: Account,
     guild: String,
     channel: String,
     messages: [String; 2],
@@ -191,32 +216,33 @@ struct Scene {
     code: String,
     /// Another member.
     bystander: String,
-    /// A person, whom bots may write to.
-    person: String,
+    /// A human user, to whom bots may send DMs.
+    human: String,
 }
 
-async fn scene(chat: &Chat, n: usize) -> Scene {
+async fn fixture(chat: &Chat, n: usize) -> Fixture {
     let owner = chat.user(&format!("owner{n}")).await;
     let member = chat.user(&format!("member{n}")).await;
-    let kept_out = chat.user(&format!("keptout{n}")).await;
+    let blocked = chat.user(&format!("keptout{n}")).await;
     let outsider = chat.user(&format!("outsider{n}")).await;
-    let person = chat.admin("POST", "/users", json!({ "username": format!("person{n}") })).await.ok();
-    let me = &owner.token;
-    let made = chat.call("POST", "/guilds", me, json!({ "name": "guild" })).await.ok();
-    let (guild, channel) = (text(&made["id"]), text(&made["channels"][0]["id"]));
+    let human = chat.admin("POST", "/users", json!({ "username": format!("person{n}") })).await.ok();
+    let token = &owner.token;
+    let created = chat.call("POST", "/guilds", token, json!({ "name": "guild" })).await.ok();
+    let (guild, channel) = (text(&created["id"]), text(&created["channels"][0]["id"]));
     let bystander = chat.user(&format!("bystander{n}")).await.id;
-    for user in [&member.id, &kept_out.id, &bystander] {
+    for user in [&member.id, &blocked.id, &bystander] {
         chat.admin("PUT", &format!("/guilds/{guild}/members/{user}"), Value::Null).await.ok();
     }
     let deny = json!({ "type": 1, "deny": "1024" });
-    chat.call("PUT", &format!("/channels/{channel}/permissions/{}", kept_out.id), me, deny).await.ok();
-    let role = chat.call("POST", &format!("/guilds/{guild}/roles"), me, json!({ "name": "role" })).await.ok();
-    let invite = chat.call("POST", &format!("/channels/{channel}/invites"), me, json!({})).await.ok();
-    let messages = [chat.say(&channel, me, "one").await, chat.say(&channel, me, "two").await];
-    Scene {
+    chat.call("PUT", &format!("/channels/{channel}/permissions/{}", blocked.id), token, deny).await.ok();
+    let role =
+        chat.call("POST", &format!("/guilds/{guild}/roles"), token, json!({ "name": "role" })).await.ok();
+    let invite = chat.call("POST", &format!("/channels/{channel}/invites"), token, json!({})).await.ok();
+    let messages = [chat.send(&channel, token, "one").await, chat.send(&channel, token, "two").await];
+    Fixture {
         owner,
         member,
-        kept_out,
+        blocked,
         outsider,
         guild,
         channel,
@@ -224,20 +250,20 @@ async fn scene(chat: &Chat, n: usize) -> Scene {
         role: text(&role["id"]),
         code: text(&invite["code"]),
         bystander,
-        person: text(&person["user"]["id"]),
+        human: text(&human["user"]["id"]),
     }
 }
 
-impl Scene {
+impl Fixture {
     fn path(&self, row: &Row) -> String {
         let query = if row.path.ends_with("/search") { "?query=m" } else { "" };
         let path = format!("{}{query}", row.path);
-        // Things are done to somebody else: to itself a member may do more.
+        // Target another user, because members may do more to themselves.
         path.replace("{application_id}", &self.owner.id)
             .replace("{guild_id}", &self.guild)
             .replace("{channel_id}", &self.channel)
             .replace("{message_id}", &self.messages[0])
-            .replace("{user_id}", if row.path.contains("members") { &self.bystander } else { &self.person })
+            .replace("{user_id}", if row.path.contains("members") { &self.bystander } else { &self.human })
             .replace("{role_id}", &self.role)
             .replace("{overwrite_id}", &self.role)
             .replace("{emoji}", "%F0%9F%94%A5")
@@ -245,94 +271,98 @@ impl Scene {
     }
 
     fn body(&self, row: &Row) -> Value {
-        match row.sent {
-            Sent::Nothing => Value::Null,
-            Sent::Name => json!({ "name": "another name" }),
-            Sent::Content => json!({ "content": "words" }),
-            Sent::Nick => json!({ "nick": "nick" }),
-            Sent::Overwrite => json!({ "type": 0, "allow": "2048" }),
-            Sent::Order if row.path.ends_with("roles") => json!([{ "id": self.role, "position": 1 }]),
-            Sent::Order => json!([{ "id": self.channel, "position": 1 }]),
-            Sent::Messages => json!({ "messages": self.messages }),
-            Sent::Recipient => json!({ "recipient_id": self.person }),
+        match row.payload {
+            Payload::Empty => Value::Null,
+            Payload::Name => json!({ "name": "another name" }),
+            Payload::Content => json!({ "content": "words" }),
+            Payload::Nick => json!({ "nick": "nick" }),
+            Payload::Overwrite => json!({ "type": 0, "allow": "2048" }),
+            Payload::Positions if row.path.ends_with("roles") => json!([{ "id": self.role, "position": 1 }]),
+            Payload::Positions => json!([{ "id": self.channel, "position": 1 }]),
+            Payload::Messages => json!({ "messages": self.messages }),
+            Payload::Recipient => json!({ "recipient_id": self.human }),
         }
     }
 }
 
 #[tokio::test]
-async fn the_table_has_every_call() {
-    // What search answers depends on how far its index is; `search_rest` has who finds what.
-    let apart = [("GET", "/gateway"), ("GET", "/guilds/{guild_id}/messages/search")];
-    let rows: BTreeSet<_> = CALLS.iter().map(|r| (r.method, r.path)).chain(apart).collect();
-    let calls: BTreeSet<_> = api::calls().into_iter().collect();
-    assert_eq!(rows, calls);
+async fn matrix_covers_every_route() {
+    // Search responses depend on index progress; `search_rest` covers its authorization.
+    let excluded = [("GET", "/gateway"), ("GET", "/guilds/{guild_id}/messages/search")];
+    let rows: BTreeSet<_> = ROUTES.iter().map(|r| (r.method, r.path)).chain(excluded).collect();
+    let routes: BTreeSet<_> = api::routes().into_iter().collect();
+    assert_eq!(rows, routes);
 }
 
 #[tokio::test]
-async fn everyone_gets_what_is_theirs_and_nothing_else() {
+async fn every_route_enforces_authorization() {
     let chat = chat().await;
-    let mut wrong = Vec::new();
-    for (n, row) in CALLS.iter().enumerate() {
-        let scene = scene(&chat, n).await;
-        let (path, body) = (scene.path(row), scene.body(row));
+    let mut failures = Vec::new();
+    for (n, row) in ROUTES.iter().enumerate() {
+        let fixture = fixture(&chat, n).await;
+        let (path, body) = (fixture.path(row), fixture.body(row));
         let callers = [
-            ("nobody", "", (401, 0)),
+            ("no token", "", (401, 0)),
             ("a forger", "MTIz.AAAAAAAA.AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA", (401, 0)),
-            ("an outsider", scene.outsider.token.as_str(), row.outsider),
-            ("one kept out", &scene.kept_out.token, row.kept_out),
-            ("a member", &scene.member.token, row.member),
-            ("the owner", &scene.owner.token, row.owner),
+            ("an outsider", fixture.outsider.token.as_str(), row.outsider),
+            ("a blocked member", &fixture.blocked.token, row.blocked),
+            ("a member", &fixture.member.token, row.member),
+            ("the owner", &fixture.owner.token, row.owner),
         ];
-        for (who, token, expected) in callers {
-            let answer = chat.call(row.method, &path, token, body.clone()).await;
-            let (status, code) = answer.code();
+        for (caller, token, expected) in callers {
+            let response = chat.call(row.method, &path, token, body.clone()).await;
+            let (status, code) = response.code();
             if (status, code.unwrap_or(0)) != expected {
-                wrong.push(format!(
-                    "{} {} by {who}: {status} {code:?}, not {expected:?}",
+                failures.push(format!(
+                    "{} {} by {caller}: {status} {code:?}, not {expected:?}",
                     row.method, row.path
                 ));
             }
-            let is_refused = status >= 400;
-            let leaks = [&scene.guild, &scene.channel, &scene.messages[0], &scene.role];
-            if is_refused && leaks.iter().any(|id| answer.text().contains(*id)) {
-                wrong.push(format!("{} {} by {who}: {}", row.method, row.path, answer.text()));
+            let is_rejected = status >= 400;
+            let leaks = [&fixture.guild, &fixture.channel, &fixture.messages[0], &fixture.role];
+            if is_rejected && leaks.iter().any(|id| response.text().contains(*id)) {
+                failures.push(format!("{} {} by {caller}: {}", row.method, row.path, response.text()));
             }
         }
     }
-    assert!(wrong.is_empty(), "{wrong:#?}");
+    assert!(failures.is_empty(), "{failures:#?}");
 }
 
-/// Who may not see a thing cannot find out whether there is one.
+/// A caller without access cannot learn whether a resource exists.
 #[tokio::test]
-async fn what_may_not_be_seen_answers_like_what_is_not_there() {
+async fn hidden_resources_look_like_missing_ones() {
     let chat = chat().await;
-    let scene = scene(&chat, 0).await;
-    let mut wrong = Vec::new();
-    for row in CALLS {
+    let fixture = fixture(&chat, 0).await;
+    let mut failures = Vec::new();
+    for row in ROUTES {
         let mut pairs = Vec::new();
         if row.outsider == NO_GUILD {
-            pairs.push(("an outsider", &scene.outsider, scene.path(row).replace(&scene.guild, "1")));
+            pairs.push(("an outsider", &fixture.outsider, fixture.path(row).replace(&fixture.guild, "1")));
         }
         if row.outsider == NO_CHANNEL && row.path.contains("{channel_id}") {
-            pairs.push(("an outsider", &scene.outsider, scene.path(row).replace(&scene.channel, "1")));
+            pairs.push(("an outsider", &fixture.outsider, fixture.path(row).replace(&fixture.channel, "1")));
         }
-        if row.kept_out == NO_ACCESS && row.path.contains("{message_id}") {
-            pairs.push(("one kept out", &scene.kept_out, scene.path(row).replace(&scene.messages[0], "1")));
+        if row.blocked == NO_ACCESS && row.path.contains("{message_id}") {
+            pairs.push((
+                "a blocked member",
+                &fixture.blocked,
+                fixture.path(row).replace(&fixture.messages[0], "1"),
+            ));
         }
-        for (who, person, unknown) in pairs {
-            let body = scene.body(row);
-            let there = chat.call(row.method, &scene.path(row), &person.token, body.clone()).await;
-            let not_there = chat.call(row.method, &unknown, &person.token, body).await;
-            if (there.status, there.text()) != (not_there.status, not_there.text()) {
-                wrong.push(format!(
-                    "{} {} by {who}: {} for what is there, {} for what is not",
+        for (caller, user, unknown) in pairs {
+            let body = fixture.body(row);
+            let existing = chat.call(row.method, &fixture.path(row), &user.token, body.clone()).await;
+            let missing = chat.call(row.method, &unknown, &user.token, body).await;
+            if (existing.status, existing.text()) != (missing.status, missing.text()) {
+                failures.push(format!(
+                    "{} {} by {caller}: {} if it exists, {} if it does not",
                     row.method,
                     row.path,
-                    there.text(),
-                    not_there.text()
+                    existing.text(),
+                    missing.text()
                 ));
             }
         }
     }
-    assert!(wrong.is_empty(), "{wrong:#?}");
+    assert!(failures.is_empty(), "{failures:#?}");
 }

@@ -1,18 +1,18 @@
-//! Bodies as they should not be: each answered for what is wrong with it, and the server goes on.
+//! Invalid request bodies: each gets a specific error, and the server keeps running.
 
 use serde_json::{Value, json};
 
-use crate::rest_making::{Answer, Chat, World, chat, world};
+use crate::rest_support::{ApiResponse, Chat, Fixture, chat, fixture};
 
-async fn post(chat: &Chat, world: &World, kind: &str, body: &[u8]) -> Answer {
-    let headers = format!("Authorization: Bot {}\r\nContent-Type: {kind}\r\n", world.owner.token);
-    chat.raw("POST", &format!("/api/v10/channels/{}/messages", world.general), &headers, body).await
+async fn post(chat: &Chat, fixture: &Fixture, content_type: &str, body: &[u8]) -> ApiResponse {
+    let headers = format!("Authorization: Bot {}\r\nContent-Type: {content_type}\r\n", fixture.owner.token);
+    chat.raw("POST", &format!("/api/v10/channels/{}/messages", fixture.general), &headers, body).await
 }
 
-/// The paths that are wrong, each with its code.
-pub(crate) fn wrong(answer: &Answer) -> Vec<(String, String)> {
-    let document = answer.json();
-    assert_eq!((answer.status, &document["code"]), (400, &json!(50035)), "{answer:?}");
+/// Asserts an "Invalid Form Body" response and returns its (path, code) pairs.
+pub(crate) fn field_errors(response: &ApiResponse) -> Vec<(String, String)> {
+    let document = response.json();
+    assert_eq!((response.status, &document["code"]), (400, &json!(50035)), "{response:?}");
     assert_eq!(document["message"], "Invalid Form Body");
     let mut found = Vec::new();
     collect("", &document["errors"], &mut found);
@@ -20,8 +20,8 @@ pub(crate) fn wrong(answer: &Answer) -> Vec<(String, String)> {
     found
 }
 
-fn collect(path: &str, at: &Value, found: &mut Vec<(String, String)>) {
-    for (key, value) in at.as_object().unwrap() {
+fn collect(path: &str, node: &Value, found: &mut Vec<(String, String)>) {
+    for (key, value) in node.as_object().unwrap() {
         if key == "_errors" {
             for error in value.as_array().unwrap() {
                 assert!(error["message"].as_str().is_some_and(|m| !m.is_empty()), "{error}");
@@ -35,35 +35,36 @@ fn collect(path: &str, at: &Value, found: &mut Vec<(String, String)>) {
 }
 
 #[tokio::test]
-async fn what_is_no_json_is_said_to_be_none() {
+async fn invalid_json_is_rejected() {
     let chat = chat().await;
-    let world = world(&chat).await;
+    let fixture = fixture(&chat).await;
     let deep = |n: usize| format!("{{\"embeds\":{}{}}}", "[".repeat(n), "]".repeat(n)).into_bytes();
     for (name, body) in [
-        ("cut off", b"{\"content\":\"x".to_vec()),
-        ("two", b"{} {}".to_vec()),
+        ("truncated", b"{\"content\":\"x".to_vec()),
+        ("two documents", b"{} {}".to_vec()),
         ("not a number", b"{\"content\":\"x\",\"flags\":NaN}".to_vec()),
-        ("a number beyond all", b"{\"content\":\"x\",\"flags\":1e999}".to_vec()),
-        ("half a character", b"{\"content\":\"\\ud800\"}".to_vec()),
+        ("number overflow", b"{\"content\":\"x\",\"flags\":1e999}".to_vec()),
+        ("unpaired surrogate", b"{\"content\":\"\\ud800\"}".to_vec()),
         ("a raw control character", b"{\"content\":\"a\x00b\"}".to_vec()),
         ("not UTF-8", b"{\"content\":\"\xff\xfe\"}".to_vec()),
         ("deep", deep(100)),
-        ("deeper than any stack", deep(500_000)),
-        ("only open", vec![b'['; 1 << 20]),
-        ("words", b"content=hi".to_vec()),
+        ("deep enough to overflow the stack", deep(500_000)),
+        ("only opening brackets", vec![b'['; 1 << 20]),
+        ("form-encoded", b"content=hi".to_vec()),
     ] {
-        let answer = post(&chat, &world, "application/json", &body).await;
-        assert_eq!(answer.code(), (400, Some(50109)), "{name}: {answer:?}");
+        let response = post(&chat, &fixture, "application/json", &body).await;
+        assert_eq!(response.code(), (400, Some(50109)), "{name}: {response:?}");
     }
-    let all = chat.get(&format!("/channels/{}/messages", world.general), &world.owner.token).await.ok();
-    assert_eq!(all, json!([]), "nothing was said by any of it");
+    let history =
+        chat.get(&format!("/channels/{}/messages", fixture.general), &fixture.owner.token).await.ok();
+    assert_eq!(history, json!([]), "no message was created");
 }
 
 #[tokio::test]
-async fn wrong_fields_are_named_with_their_paths() {
+async fn invalid_fields_are_reported_by_path() {
     let chat = chat().await;
-    let world = world(&chat).await;
-    let (c, g) = (&world.general, &world.guild);
+    let fixture = fixture(&chat).await;
+    let (c, g) = (&fixture.general, &fixture.guild);
     let messages = format!("/channels/{c}/messages");
     let long = |n: usize| "x".repeat(n);
     let table = [
@@ -206,7 +207,7 @@ async fn wrong_fields_are_named_with_their_paths() {
         ),
         (
             "PATCH",
-            format!("/guilds/{g}/members/{}", world.member.id),
+            format!("/guilds/{g}/members/{}", fixture.member.id),
             json!({ "roles": [1.5] }),
             "roles.0",
             "NUMBER_TYPE_COERCE",
@@ -230,73 +231,80 @@ async fn wrong_fields_are_named_with_their_paths() {
         ("POST", format!("/channels/{c}/invites"), json!({ "max_uses": 101 }), "max_uses", "NUMBER_TYPE_MAX"),
         (
             "PUT",
-            format!("/guilds/{g}/bans/{}", world.member.id),
+            format!("/guilds/{g}/bans/{}", fixture.member.id),
             json!({ "delete_message_seconds": 604_801 }),
             "delete_message_seconds",
             "NUMBER_TYPE_MAX",
         ),
     ];
-    for (method, path, body, at, code) in table {
-        let answer = chat.call(method, &path, &world.owner.token, body.clone()).await;
-        assert_eq!(wrong(&answer), [(at.to_owned(), code.to_owned())], "{method} {path} {body}");
+    for (method, path, body, field, code) in table {
+        let response = chat.call(method, &path, &fixture.owner.token, body.clone()).await;
+        assert_eq!(field_errors(&response), [(field.to_owned(), code.to_owned())], "{method} {path} {body}");
     }
     let two = json!({ "content": long(2001), "nonce": long(26) });
-    let answer = chat.call("POST", &messages, &world.owner.token, two).await;
-    assert_eq!(wrong(&answer).len(), 2, "all at once");
+    let response = chat.call("POST", &messages, &fixture.owner.token, two).await;
+    assert_eq!(field_errors(&response).len(), 2, "all errors are reported together");
 }
 
 #[tokio::test]
-async fn what_libraries_send_besides_is_put_up_with() {
+async fn harmless_extras_from_libraries_are_accepted() {
     let chat = chat().await;
-    let world = world(&chat).await;
-    let (c, me) = (&world.general, &world.owner.token);
+    let fixture = fixture(&chat).await;
+    let (c, token) = (&fixture.general, &fixture.owner.token);
     let body = json!({
         "content": "hi", "tts": false, "embeds": null, "nonce": null, "sticker_ids": [], "poll": null, "unheard_of": {},
         "allowed_mentions": { "parse": ["users"], "replied_user": false }, "flags": 4096.0, "attachments": [],
         "message_reference": null, "components": null,
     });
-    let said = chat.call("POST", &format!("/channels/{c}/messages"), me, body).await.ok();
-    assert_eq!((&said["content"], &said["flags"]), (&json!("hi"), &json!(4096)));
-    // Exactly as long as allowed, in characters and not in bytes.
+    let message = chat.call("POST", &format!("/channels/{c}/messages"), token, body).await.ok();
+    assert_eq!((&message["content"], &message["flags"]), (&json!("hi"), &json!(4096)));
+    // The limit counts characters, not bytes.
     let long = "ä".repeat(2000);
-    let said =
-        chat.call("POST", &format!("/channels/{c}/messages"), me, json!({ "content": long })).await.ok();
-    assert_eq!(said["content"], long);
-    // serenity begins queries like this.
-    let page = chat.get(&format!("/channels/{c}/messages?&limit=1&x=&before="), me).await.ok();
+    let message =
+        chat.call("POST", &format!("/channels/{c}/messages"), token, json!({ "content": long })).await.ok();
+    assert_eq!(message["content"], long);
+    // The serenity library starts queries with `?&`.
+    let page = chat.get(&format!("/channels/{c}/messages?&limit=1&x=&before="), token).await.ok();
     assert_eq!(page.as_array().unwrap().len(), 1);
-    let headers = format!("Authorization: Bot {me}\r\nX-Audit-Log-Reason: %20because\r\n");
+    let headers = format!("Authorization: Bot {token}\r\nX-Audit-Log-Reason: %20because\r\n");
     let typing = format!("/api/v10/channels/{c}/typing");
     assert_eq!(chat.raw("POST", &typing, &headers, b"").await.status, 204);
-    assert_eq!(chat.raw("POST", &typing, &headers, b"not even JSON").await.status, 204, "nobody reads it");
+    assert_eq!(
+        chat.raw("POST", &typing, &headers, b"not even JSON").await.status,
+        204,
+        "the body is ignored"
+    );
 }
 
 #[tokio::test]
-async fn forms_carry_json_and_files_are_refused() {
+async fn multipart_accepts_json_and_rejects_files() {
     let chat = chat().await;
-    let world = world(&chat).await;
-    let kind = "multipart/form-data; boundary=----x";
+    let fixture = fixture(&chat).await;
+    let content_type = "multipart/form-data; boundary=----x";
     let part = |name: &str, content: &str| {
         format!("------x\r\nContent-Disposition: form-data; {name}\r\n\r\n{content}\r\n")
     };
     let payload = part("name=\"payload_json\"", r#"{"content":"from a form","nonce":"5"}"#);
-    let said = post(&chat, &world, kind, format!("{payload}------x--\r\n").as_bytes()).await.ok();
-    assert_eq!((&said["content"], &said["nonce"]), (&json!("from a form"), &json!("5")));
+    let message =
+        post(&chat, &fixture, content_type, format!("{payload}------x--\r\n").as_bytes()).await.ok();
+    assert_eq!((&message["content"], &message["nonce"]), (&json!("from a form"), &json!("5")));
 
     let file = part("name=\"files[0]\"; filename=\"a.png\"", "\u{1}\u{2}");
-    let answer = post(&chat, &world, kind, format!("{payload}{file}------x--\r\n").as_bytes()).await;
-    assert_eq!(wrong(&answer), [("attachments".to_owned(), "FILES_NOT_SUPPORTED".to_owned())]);
+    let response =
+        post(&chat, &fixture, content_type, format!("{payload}{file}------x--\r\n").as_bytes()).await;
+    assert_eq!(field_errors(&response), [("attachments".to_owned(), "FILES_NOT_SUPPORTED".to_owned())]);
     let huge = part("name=\"files[0]\"; filename=\"a.png\"", &"x".repeat(2 << 20));
-    let answer = post(&chat, &world, kind, format!("{payload}{huge}------x--\r\n").as_bytes()).await;
-    assert_eq!(answer.code(), (413, Some(40005)));
-    for odd in ["", "------x\r\n", "------x--", "----x"] {
-        let answer = post(&chat, &world, kind, odd.as_bytes()).await;
-        assert_eq!(answer.status, 400, "{odd:?}: {answer:?}");
+    let response =
+        post(&chat, &fixture, content_type, format!("{payload}{huge}------x--\r\n").as_bytes()).await;
+    assert_eq!(response.code(), (413, Some(40005)));
+    for malformed in ["", "------x\r\n", "------x--", "----x"] {
+        let response = post(&chat, &fixture, content_type, malformed.as_bytes()).await;
+        assert_eq!(response.status, 400, "{malformed:?}: {response:?}");
     }
-    for kind in ["text/plain", "application/x-www-form-urlencoded", "multipart/form-data"] {
-        let answer = post(&chat, &world, kind, b"{\"content\":\"x\"}").await;
-        assert_eq!(wrong(&answer)[0].1, "CONTENT_TYPE_INVALID", "{kind}");
+    for content_type in ["text/plain", "application/x-www-form-urlencoded", "multipart/form-data"] {
+        let response = post(&chat, &fixture, content_type, b"{\"content\":\"x\"}").await;
+        assert_eq!(field_errors(&response)[0].1, "CONTENT_TYPE_INVALID", "{content_type}");
     }
-    let page = chat.get(&format!("/channels/{}/messages", world.general), &world.owner.token).await.ok();
+    let page = chat.get(&format!("/channels/{}/messages", fixture.general), &fixture.owner.token).await.ok();
     assert_eq!(page.as_array().unwrap().len(), 1);
 }

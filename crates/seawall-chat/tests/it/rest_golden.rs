@@ -1,8 +1,8 @@
-//! Whole documents, field by field: strict deserialisers want every one of them, and nothing unexpected.
+//! Golden tests of whole responses: strict deserializers need every field, and no extra ones.
 
 use serde_json::{Value, json};
 
-use crate::rest_making::{Chat, World, chat, golden, text, world};
+use crate::rest_support::{Chat, Fixture, chat, fixture, golden, text};
 
 const EVERYONE: &str = "1071698660929";
 
@@ -13,7 +13,7 @@ fn user(name: &str) -> Value {
     })
 }
 
-fn own(name: &str) -> Value {
+fn current_user(name: &str) -> Value {
     json!({
         "id": "<id>", "username": name, "discriminator": "0", "global_name": null, "avatar": null, "bot": true,
         "mfa_enabled": false, "locale": "en-US", "verified": true, "email": null, "flags": 0, "public_flags": 0,
@@ -50,12 +50,12 @@ fn hidden(guild: &str) -> Value {
     hidden
 }
 
-fn guild(world: &World, name: &str) -> Value {
+fn guild(fixture: &Fixture, name: &str) -> Value {
     json!({
-        "id": world.guild, "name": name, "icon": null, "splash": null, "discovery_splash": null,
-        "owner_id": world.owner.id, "afk_channel_id": null, "afk_timeout": 300, "verification_level": 0,
+        "id": fixture.guild, "name": name, "icon": null, "splash": null, "discovery_splash": null,
+        "owner_id": fixture.owner.id, "afk_channel_id": null, "afk_timeout": 300, "verification_level": 0,
         "default_message_notifications": 0, "explicit_content_filter": 0, "roles": [role("@everyone", 0)],
-        "emojis": [], "features": [], "mfa_level": 0, "application_id": null, "system_channel_id": world.general,
+        "emojis": [], "features": [], "mfa_level": 0, "application_id": null, "system_channel_id": fixture.general,
         "system_channel_flags": 0, "rules_channel_id": null, "vanity_url_code": null, "description": null,
         "banner": null, "premium_tier": 0, "premium_subscription_count": 0, "preferred_locale": "en-US",
         "public_updates_channel_id": null, "nsfw_level": 0, "premium_progress_bar_enabled": false, "stickers": [],
@@ -72,32 +72,32 @@ fn message(content: &str, author: &str) -> Value {
 }
 
 async fn get(chat: &Chat, path: &str, token: &str) -> Value {
-    let answer = chat.get(path, token).await;
-    assert_eq!(answer.status, 200, "{path}: {answer:?}");
-    answer.json()
+    let response = chat.get(path, token).await;
+    assert_eq!(response.status, 200, "{path}: {response:?}");
+    response.json()
 }
 
 #[tokio::test]
-async fn oneself_and_the_application() {
+async fn user_and_application_match_golden() {
     let chat = chat().await;
-    let world = world(&chat).await;
-    let me = &world.owner.token;
-    golden(&get(&chat, "/users/@me", me).await, &own("owner"));
-    golden(&get(&chat, &format!("/users/{}", world.member.id), me).await, &user("member"));
+    let fixture = fixture(&chat).await;
+    let token = &fixture.owner.token;
+    golden(&get(&chat, "/users/@me", token).await, &current_user("owner"));
+    golden(&get(&chat, &format!("/users/{}", fixture.member.id), token).await, &user("member"));
     let application = json!({
-        "id": world.owner.id, "name": "owner", "icon": null, "description": "", "summary": "", "bot_public": false,
+        "id": fixture.owner.id, "name": "owner", "icon": null, "description": "", "summary": "", "bot_public": false,
         "bot_require_code_grant": false, "verify_key": "", "owner": user("owner"), "team": null, "flags": 282_624,
         "bot": user("owner"), "rpc_origins": [], "approximate_guild_count": 1, "approximate_user_install_count": 0,
     });
     for path in ["/applications/@me", "/oauth2/applications/@me"] {
-        golden(&get(&chat, path, me).await, &application);
+        golden(&get(&chat, path, token).await, &application);
     }
     let bot = json!({
         "url": format!("ws://{}", chat.addr), "shards": 1,
         "session_start_limit": { "total": 1000, "remaining": 1000, "reset_after": 0, "max_concurrency": 16 },
     });
-    golden(&get(&chat, "/gateway/bot", me).await, &bot);
-    let (g, id) = (&world.guild, &world.owner.id);
+    golden(&get(&chat, "/gateway/bot", token).await, &bot);
+    let (g, id) = (&fixture.guild, &fixture.owner.id);
     for path in [
         "/voice/regions".to_owned(),
         "/soundboard-default-sounds".to_owned(),
@@ -106,202 +106,208 @@ async fn oneself_and_the_application() {
         format!("/guilds/{g}/emojis"),
         format!("/guilds/{g}/stickers"),
     ] {
-        golden(&get(&chat, &path, me).await, &json!([]));
+        golden(&get(&chat, &path, token).await, &json!([]));
     }
     let threads = json!({ "threads": [], "members": [] });
-    golden(&get(&chat, &format!("/guilds/{g}/threads/active"), me).await, &threads);
+    golden(&get(&chat, &format!("/guilds/{g}/threads/active"), token).await, &threads);
 
-    let changed = chat.call("PATCH", "/users/@me", me, json!({ "global_name": "The Owner" })).await.ok();
-    let mut wanted = own("owner");
-    wanted["global_name"] = json!("The Owner");
-    golden(&changed, &wanted);
-    golden(&get(&chat, "/users/@me", me).await, &wanted);
-    let back =
-        chat.call("PATCH", "/users/@me", me, json!({ "global_name": null, "username": "owner2" })).await.ok();
-    golden(&back, &own("owner2"));
+    let changed = chat.call("PATCH", "/users/@me", token, json!({ "global_name": "The Owner" })).await.ok();
+    let mut expected = current_user("owner");
+    expected["global_name"] = json!("The Owner");
+    golden(&changed, &expected);
+    golden(&get(&chat, "/users/@me", token).await, &expected);
+    let reverted = chat
+        .call("PATCH", "/users/@me", token, json!({ "global_name": null, "username": "owner2" }))
+        .await
+        .ok();
+    golden(&reverted, &current_user("owner2"));
 }
 
 #[tokio::test]
-async fn guilds() {
+async fn guilds_match_golden() {
     let chat = chat().await;
-    let world = world(&chat).await;
-    let me = &world.owner.token;
-    let path = format!("/guilds/{}", world.guild);
-    golden(&get(&chat, &path, me).await, &guild(&world, "guild"));
-    let mut counted = guild(&world, "guild");
+    let fixture = fixture(&chat).await;
+    let token = &fixture.owner.token;
+    let path = format!("/guilds/{}", fixture.guild);
+    golden(&get(&chat, &path, token).await, &guild(&fixture, "guild"));
+    let mut counted = guild(&fixture, "guild");
     counted["approximate_member_count"] = json!(2);
     counted["approximate_presence_count"] = json!(0);
-    golden(&get(&chat, &format!("{path}?with_counts=true"), me).await, &counted);
+    golden(&get(&chat, &format!("{path}?with_counts=true"), token).await, &counted);
     let change = json!({ "name": "renamed", "description": "of what" });
-    let mut renamed = guild(&world, "renamed");
+    let mut renamed = guild(&fixture, "renamed");
     renamed["description"] = json!("of what");
-    golden(&chat.call("PATCH", &path, me, change).await.ok(), &renamed);
-    golden(&get(&chat, &path, me).await, &renamed);
+    golden(&chat.call("PATCH", &path, token, change).await.ok(), &renamed);
+    golden(&get(&chat, &path, token).await, &renamed);
 
-    let short = |owner: bool, permissions: &str| {
+    let partial_guilds = |owner: bool, permissions: &str| {
         json!([{
-            "id": world.guild, "name": "renamed", "icon": null, "banner": null, "owner": owner,
+            "id": fixture.guild, "name": "renamed", "icon": null, "banner": null, "owner": owner,
             "permissions": permissions, "features": [],
         }])
     };
-    golden(&get(&chat, "/users/@me/guilds", me).await, &short(true, "9223372036854775807"));
-    golden(&get(&chat, "/users/@me/guilds", &world.member.token).await, &short(false, EVERYONE));
-    golden(&get(&chat, "/users/@me/guilds", &world.outsider.token).await, &json!([]));
+    golden(&get(&chat, "/users/@me/guilds", token).await, &partial_guilds(true, "9223372036854775807"));
+    golden(&get(&chat, "/users/@me/guilds", &fixture.member.token).await, &partial_guilds(false, EVERYONE));
+    golden(&get(&chat, "/users/@me/guilds", &fixture.outsider.token).await, &json!([]));
 
-    let made = chat.call("POST", "/guilds", me, json!({ "name": "second", "region": "x" })).await;
-    assert_eq!(made.status, 201);
-    let made = made.ok();
-    let mut wanted = guild(&world, "second");
+    let created = chat.call("POST", "/guilds", token, json!({ "name": "second", "region": "x" })).await;
+    assert_eq!(created.status, 201);
+    let created = created.ok();
+    let mut expected = guild(&fixture, "second");
     for key in ["id", "system_channel_id"] {
-        wanted[key] = json!("<id>");
+        expected[key] = json!("<id>");
     }
     let mut self_member = member("owner");
-    self_member["user"] = made["members"][0]["user"].clone();
+    self_member["user"] = created["members"][0]["user"].clone();
     let more = json!({
         "joined_at": "<time>", "large": false, "unavailable": false, "member_count": 1, "voice_states": [],
         "members": [self_member], "channels": [channel("general", 0)], "threads": [], "presences": [],
         "stage_instances": [], "guild_scheduled_events": [], "soundboard_sounds": [],
     });
-    wanted.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
-    golden(&made, &wanted);
-    let second = text(&made["id"]);
+    expected.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
+    golden(&created, &expected);
+    let second = text(&created["id"]);
     let page = |query: &str| format!("/users/@me/guilds?{query}");
     let ids = async |query: String| {
-        let page = get(&chat, &query, me).await;
+        let page = get(&chat, &query, token).await;
         page.as_array().unwrap().iter().map(|g| text(&g["id"])).collect::<Vec<_>>()
     };
-    let (first, second) = (world.guild.clone(), second);
+    let (first, second) = (fixture.guild.clone(), second);
     assert_eq!(ids(page("")).await, [first.clone(), second.clone()]);
     assert_eq!(ids(page("limit=1")).await, std::slice::from_ref(&first));
     assert_eq!(ids(page(&format!("after={first}"))).await, std::slice::from_ref(&second));
     assert_eq!(ids(page(&format!("before={second}"))).await, std::slice::from_ref(&first));
-    assert_eq!(chat.call("DELETE", &format!("/guilds/{second}"), me, Value::Null).await.status, 204);
+    assert_eq!(chat.call("DELETE", &format!("/guilds/{second}"), token, Value::Null).await.status, 204);
     assert_eq!(ids(page("")).await, [first]);
-    assert_eq!(chat.get(&format!("/guilds/{second}"), me).await.code(), (404, Some(10004)));
+    assert_eq!(chat.get(&format!("/guilds/{second}"), token).await.code(), (404, Some(10004)));
 }
 
 #[tokio::test]
-async fn channels_and_direct_messages() {
+async fn channels_and_direct_messages_match_golden() {
     let chat = chat().await;
-    let world = world(&chat).await;
-    let me = &world.owner.token;
-    let (g, c) = (&world.guild, &world.general);
-    golden(&get(&chat, &format!("/channels/{c}"), me).await, &channel("general", 0));
+    let fixture = fixture(&chat).await;
+    let token = &fixture.owner.token;
+    let (g, c) = (&fixture.guild, &fixture.general);
+    golden(&get(&chat, &format!("/channels/{c}"), token).await, &channel("general", 0));
     let all = json!([channel("general", 0), hidden(g)]);
-    golden(&get(&chat, &format!("/guilds/{g}/channels"), me).await, &all);
+    golden(&get(&chat, &format!("/guilds/{g}/channels"), token).await, &all);
 
     let body = json!({ "name": "topics", "topic": "all", "type": 0, "nsfw": true, "rate_limit_per_user": 5, "position": 7 });
-    let made = chat.call("POST", &format!("/guilds/{g}/channels"), me, body).await;
-    assert_eq!(made.status, 201);
-    let made = made.ok();
-    let mut wanted = channel("topics", 7);
+    let created = chat.call("POST", &format!("/guilds/{g}/channels"), token, body).await;
+    assert_eq!(created.status, 201);
+    let created = created.ok();
+    let mut expected = channel("topics", 7);
     for (key, value) in [("topic", json!("all")), ("nsfw", json!(true)), ("rate_limit_per_user", json!(5))] {
-        wanted[key] = value;
+        expected[key] = value;
     }
-    golden(&made, &wanted);
-    let path = format!("/channels/{}", text(&made["id"]));
-    wanted["topic"] = Value::Null;
-    wanted["name"] = json!("renamed");
+    golden(&created, &expected);
+    let path = format!("/channels/{}", text(&created["id"]));
+    expected["topic"] = Value::Null;
+    expected["name"] = json!("renamed");
     let change = json!({ "name": "renamed", "topic": null });
-    golden(&chat.call("PATCH", &path, me, change).await.ok(), &wanted);
+    golden(&chat.call("PATCH", &path, token, change).await.ok(), &expected);
     let overwrite = json!({ "type": "member", "allow": "2048", "deny": null });
-    let at = format!("{path}/permissions/{}", world.member.id);
-    assert_eq!(chat.call("PUT", &at, me, overwrite).await.status, 204);
-    wanted["permission_overwrites"] =
-        json!([{ "id": world.member.id, "type": 1, "allow": "2048", "deny": "0" }]);
-    golden(&get(&chat, &path, me).await, &wanted);
-    assert_eq!(chat.call("DELETE", &at, me, Value::Null).await.status, 204);
-    wanted["permission_overwrites"] = json!([]);
+    let overwrite_path = format!("{path}/permissions/{}", fixture.member.id);
+    assert_eq!(chat.call("PUT", &overwrite_path, token, overwrite).await.status, 204);
+    expected["permission_overwrites"] =
+        json!([{ "id": fixture.member.id, "type": 1, "allow": "2048", "deny": "0" }]);
+    golden(&get(&chat, &path, token).await, &expected);
+    assert_eq!(chat.call("DELETE", &overwrite_path, token, Value::Null).await.status, 204);
+    expected["permission_overwrites"] = json!([]);
     let order =
-        json!([{ "id": text(&made["id"]), "position": 3 }, { "id": c, "position": 4, "parent_id": null }]);
-    assert_eq!(chat.call("PATCH", &format!("/guilds/{g}/channels"), me, order).await.status, 204);
-    wanted["position"] = json!(3);
-    golden(&chat.call("DELETE", &path, me, Value::Null).await.ok(), &wanted);
-    assert_eq!(chat.get(&path, me).await.code(), (404, Some(10003)));
-    golden(&get(&chat, &format!("/channels/{c}"), me).await, &channel("general", 4));
+        json!([{ "id": text(&created["id"]), "position": 3 }, { "id": c, "position": 4, "parent_id": null }]);
+    assert_eq!(chat.call("PATCH", &format!("/guilds/{g}/channels"), token, order).await.status, 204);
+    expected["position"] = json!(3);
+    golden(&chat.call("DELETE", &path, token, Value::Null).await.ok(), &expected);
+    assert_eq!(chat.get(&path, token).await.code(), (404, Some(10003)));
+    golden(&get(&chat, &format!("/channels/{c}"), token).await, &channel("general", 4));
 
     let mut person = user("person");
     person["bot"] = json!(false);
     let direct = json!({
-        "id": world.direct, "type": 1, "last_message_id": null, "flags": 0, "recipients": [person],
+        "id": fixture.direct, "type": 1, "last_message_id": null, "flags": 0, "recipients": [person],
     });
-    let theirs = &world.member.token;
-    golden(&get(&chat, &format!("/channels/{}", world.direct), theirs).await, &direct);
-    golden(&get(&chat, "/users/@me/channels", theirs).await, &json!([direct]));
+    let member_token = &fixture.member.token;
+    golden(&get(&chat, &format!("/channels/{}", fixture.direct), member_token).await, &direct);
+    golden(&get(&chat, "/users/@me/channels", member_token).await, &json!([direct]));
     let found = chat.admin("GET", "/users?username=person", Value::Null).await.ok();
     let again = json!({ "recipient_id": found[0]["id"] });
-    golden(&chat.call("POST", "/users/@me/channels", theirs, again).await.ok(), &direct);
+    golden(&chat.call("POST", "/users/@me/channels", member_token, again).await.ok(), &direct);
     golden(
-        &chat.call("DELETE", &format!("/channels/{}", world.direct), theirs, Value::Null).await.ok(),
+        &chat.call("DELETE", &format!("/channels/{}", fixture.direct), member_token, Value::Null).await.ok(),
         &direct,
     );
 }
 
 #[tokio::test]
-async fn members_and_roles() {
+async fn members_and_roles_match_golden() {
     let chat = chat().await;
-    let world = world(&chat).await;
-    let me = &world.owner.token;
-    let g = &world.guild;
-    let path = format!("/guilds/{g}/members/{}", world.member.id);
-    golden(&get(&chat, &path, me).await, &member("member"));
-    golden(&get(&chat, &format!("/users/@me/guilds/{g}/member"), me).await, &member("owner"));
+    let fixture = fixture(&chat).await;
+    let token = &fixture.owner.token;
+    let g = &fixture.guild;
+    let path = format!("/guilds/{g}/members/{}", fixture.member.id);
+    golden(&get(&chat, &path, token).await, &member("member"));
+    golden(&get(&chat, &format!("/users/@me/guilds/{g}/member"), token).await, &member("owner"));
     let list = format!("/guilds/{g}/members");
-    golden(&get(&chat, &format!("{list}?limit=1000"), me).await, &json!([member("owner"), member("member")]));
-    golden(&get(&chat, &list, me).await, &json!([member("owner")]));
-    let after = format!("{list}?limit=5&after={}", world.owner.id);
-    golden(&get(&chat, &after, me).await, &json!([member("member")]));
-    golden(&get(&chat, &format!("{list}/search?query=MEM&limit=5"), me).await, &json!([member("member")]));
+    golden(
+        &get(&chat, &format!("{list}?limit=1000"), token).await,
+        &json!([member("owner"), member("member")]),
+    );
+    golden(&get(&chat, &list, token).await, &json!([member("owner")]));
+    let after = format!("{list}?limit=5&after={}", fixture.owner.id);
+    golden(&get(&chat, &after, token).await, &json!([member("member")]));
+    golden(&get(&chat, &format!("{list}/search?query=MEM&limit=5"), token).await, &json!([member("member")]));
 
     let roles = format!("/guilds/{g}/roles");
-    golden(&get(&chat, &roles, me).await, &json!([role("@everyone", 0)]));
+    golden(&get(&chat, &roles, token).await, &json!([role("@everyone", 0)]));
     let body = json!({ "name": "red", "colors": { "primary_color": 0xFF_0000 }, "permissions": "1024", "hoist": true });
-    let made = chat.call("POST", &roles, me, body).await.ok();
+    let created = chat.call("POST", &roles, token, body).await.ok();
     let mut red = role("red", 1);
     red["color"] = json!(0xFF_0000);
     red["colors"]["primary_color"] = json!(0xFF_0000);
     red["permissions"] = json!("1024");
     red["hoist"] = json!(true);
-    golden(&made, &red);
-    let id = text(&made["id"]);
+    golden(&created, &red);
+    let id = text(&created["id"]);
     red["name"] = json!("crimson");
-    let crimson = chat.call("PATCH", &format!("{roles}/{id}"), me, json!({ "name": "crimson" })).await.ok();
+    let crimson =
+        chat.call("PATCH", &format!("{roles}/{id}"), token, json!({ "name": "crimson" })).await.ok();
     golden(&crimson, &red);
-    golden(&get(&chat, &format!("{roles}/{id}"), me).await, &red);
+    golden(&get(&chat, &format!("{roles}/{id}"), token).await, &red);
     red["position"] = json!(2);
-    let moved = chat.call("PATCH", &roles, me, json!([{ "id": id, "position": 2 }])).await.ok();
+    let moved = chat.call("PATCH", &roles, token, json!([{ "id": id, "position": 2 }])).await.ok();
     golden(&moved, &json!([role("@everyone", 0), red]));
 
-    let given = format!("{path}/roles/{id}");
-    assert_eq!(chat.call("PUT", &given, me, Value::Null).await.status, 204);
-    let mut wanted = member("member");
-    wanted["roles"] = json!([id]);
-    golden(&get(&chat, &path, me).await, &wanted);
-    assert_eq!(chat.call("DELETE", &given, me, Value::Null).await.status, 204);
+    let role_path = format!("{path}/roles/{id}");
+    assert_eq!(chat.call("PUT", &role_path, token, Value::Null).await.status, 204);
+    let mut expected = member("member");
+    expected["roles"] = json!([id]);
+    golden(&get(&chat, &path, token).await, &expected);
+    assert_eq!(chat.call("DELETE", &role_path, token, Value::Null).await.status, 204);
     let both = json!({ "nick": "Mem", "roles": [id] });
-    wanted["nick"] = json!("Mem");
-    golden(&chat.call("PATCH", &path, me, both).await.ok(), &wanted);
-    let theirs = &world.member.token;
-    wanted["nick"] = Value::Null;
-    let none = chat.call("PATCH", &format!("{list}/@me"), theirs, json!({ "nick": "" })).await.ok();
-    golden(&none, &wanted);
-    assert_eq!(chat.call("DELETE", &format!("{roles}/{id}"), me, Value::Null).await.status, 204);
-    golden(&get(&chat, &path, me).await, &member("member"));
-    assert_eq!(chat.call("DELETE", &path, me, Value::Null).await.status, 204);
-    golden(&get(&chat, &format!("{list}?limit=9"), me).await, &json!([member("owner")]));
+    expected["nick"] = json!("Mem");
+    golden(&chat.call("PATCH", &path, token, both).await.ok(), &expected);
+    let member_token = &fixture.member.token;
+    expected["nick"] = Value::Null;
+    let cleared = chat.call("PATCH", &format!("{list}/@me"), member_token, json!({ "nick": "" })).await.ok();
+    golden(&cleared, &expected);
+    assert_eq!(chat.call("DELETE", &format!("{roles}/{id}"), token, Value::Null).await.status, 204);
+    golden(&get(&chat, &path, token).await, &member("member"));
+    assert_eq!(chat.call("DELETE", &path, token, Value::Null).await.status, 204);
+    golden(&get(&chat, &format!("{list}?limit=9"), token).await, &json!([member("owner")]));
 }
 
 #[tokio::test]
-async fn invites() {
+async fn invites_match_golden() {
     let chat = chat().await;
-    let world = world(&chat).await;
-    let me = &world.owner.token;
-    let (g, c) = (&world.guild, &world.general);
-    let made = chat
-        .call("POST", &format!("/channels/{c}/invites"), me, json!({ "max_age": 3600, "max_uses": 5 }))
+    let fixture = fixture(&chat).await;
+    let token = &fixture.owner.token;
+    let (g, c) = (&fixture.guild, &fixture.general);
+    let created = chat
+        .call("POST", &format!("/channels/{c}/invites"), token, json!({ "max_age": 3600, "max_uses": 5 }))
         .await;
-    assert_eq!(made.status, 200);
-    let made = made.ok();
+    assert_eq!(created.status, 200);
+    let created = created.ok();
     let partial = json!({
         "type": 0, "code": "<any>", "guild_id": g, "channel_id": c, "inviter": user("owner"), "expires_at": "<time>",
         "guild": {
@@ -321,122 +327,126 @@ async fn invites() {
         full["created_at"] = json!("<time>");
         full
     };
-    golden(&made, &full(0));
-    let code = text(&made["code"]);
+    golden(&created, &full(0));
+    let code = text(&created["code"]);
     let path = format!("/invites/{code}");
-    golden(&get(&chat, &path, &world.outsider.token).await, &partial);
-    golden(&get(&chat, &format!("/guilds/{g}/invites"), me).await, &json!([full(0)]));
-    golden(&get(&chat, &format!("/channels/{c}/invites"), me).await, &json!([full(0)]));
+    golden(&get(&chat, &path, &fixture.outsider.token).await, &partial);
+    golden(&get(&chat, &format!("/guilds/{g}/invites"), token).await, &json!([full(0)]));
+    golden(&get(&chat, &format!("/channels/{c}/invites"), token).await, &json!([full(0)]));
     let mut three = partial.clone();
     three["approximate_member_count"] = json!(3);
-    let joined = chat.call("POST", &path, &world.outsider.token, Value::Null).await.ok();
+    let joined = chat.call("POST", &path, &fixture.outsider.token, Value::Null).await.ok();
     assert_eq!(joined["code"], code.as_str());
-    golden(&get(&chat, &path, me).await, &three);
+    golden(&get(&chat, &path, token).await, &three);
     let mut used = full(1);
     used["approximate_member_count"] = json!(3);
-    golden(&get(&chat, &format!("/guilds/{g}/invites"), me).await, &json!([used]));
-    golden(&chat.call("DELETE", &path, me, Value::Null).await.ok(), &three);
-    assert_eq!(chat.get(&path, me).await.code(), (404, Some(10006)));
-    let ever = chat.call("POST", &format!("/channels/{c}/invites"), me, json!({ "max_age": 0 })).await.ok();
-    assert_eq!(ever["expires_at"], Value::Null);
+    golden(&get(&chat, &format!("/guilds/{g}/invites"), token).await, &json!([used]));
+    golden(&chat.call("DELETE", &path, token, Value::Null).await.ok(), &three);
+    assert_eq!(chat.get(&path, token).await.code(), (404, Some(10006)));
+    let permanent =
+        chat.call("POST", &format!("/channels/{c}/invites"), token, json!({ "max_age": 0 })).await.ok();
+    assert_eq!(permanent["expires_at"], Value::Null);
     assert_eq!(
-        chat.call("DELETE", &format!("/users/@me/guilds/{g}"), &world.outsider.token, Value::Null)
+        chat.call("DELETE", &format!("/users/@me/guilds/{g}"), &fixture.outsider.token, Value::Null)
             .await
             .status,
         204
     );
-    assert_eq!(chat.get(&format!("/guilds/{g}"), &world.outsider.token).await.code(), (404, Some(10004)));
+    assert_eq!(chat.get(&format!("/guilds/{g}"), &fixture.outsider.token).await.code(), (404, Some(10004)));
 }
 
 #[tokio::test]
-async fn messages_reactions_and_pins() {
+async fn messages_reactions_and_pins_match_golden() {
     let chat = chat().await;
-    let world = world(&chat).await;
-    let me = &world.owner.token;
-    let c = &world.general;
+    let fixture = fixture(&chat).await;
+    let token = &fixture.owner.token;
+    let c = &fixture.general;
     let path = format!("/channels/{c}/messages");
     let body = json!({
-        "content": format!("hi <@{}>", world.member.id), "nonce": "abc",
+        "content": format!("hi <@{}>", fixture.member.id), "nonce": "abc",
         "embeds": [{ "title": "t", "fields": [{ "name": "n", "value": "v" }] }],
     });
-    let said = chat.call("POST", &path, me, body).await;
-    assert_eq!(said.status, 200);
-    let said = said.ok();
-    let mut wanted = message(&format!("hi <@{}>", world.member.id), "owner");
-    wanted["nonce"] = json!("abc");
-    wanted["mentions"] = json!([user("member")]);
+    let sent = chat.call("POST", &path, token, body).await;
+    assert_eq!(sent.status, 200);
+    let sent = sent.ok();
+    let mut expected = message(&format!("hi <@{}>", fixture.member.id), "owner");
+    expected["nonce"] = json!("abc");
+    expected["mentions"] = json!([user("member")]);
     let fields = json!([{ "name": "n", "value": "v", "inline": false }]);
-    wanted["embeds"] = json!([{ "type": "rich", "title": "t", "fields": fields }]);
-    golden(&said, &wanted);
-    let first = text(&said["id"]);
-    let one = format!("{path}/{first}");
-    let kept = get(&chat, &one, me).await;
-    // The nonce is the sender's own and not part of the history for good.
-    if kept.get("nonce").is_none() {
-        wanted.as_object_mut().unwrap().remove("nonce");
+    expected["embeds"] = json!([{ "type": "rich", "title": "t", "fields": fields }]);
+    golden(&sent, &expected);
+    let first = text(&sent["id"]);
+    let message_path = format!("{path}/{first}");
+    let stored = get(&chat, &message_path, token).await;
+    // The nonce is only for the sender, and history need not keep it.
+    if stored.get("nonce").is_none() {
+        expected.as_object_mut().unwrap().remove("nonce");
     }
-    golden(&kept, &wanted);
+    golden(&stored, &expected);
 
-    let reply = json!({ "content": "re", "message_reference": { "message_id": first, "channel_id": c, "guild_id": world.guild } });
-    let replied = chat.call("POST", &path, &world.member.token, reply).await.ok();
-    let mut answer = message("re", "member");
-    answer["type"] = json!(19);
-    answer["mentions"] = json!([user("owner")]);
-    answer["message_reference"] =
-        json!({ "type": 0, "message_id": first, "channel_id": c, "guild_id": world.guild });
-    answer["referenced_message"] = wanted.clone();
+    let reply = json!({ "content": "re", "message_reference": { "message_id": first, "channel_id": c, "guild_id": fixture.guild } });
+    let replied = chat.call("POST", &path, &fixture.member.token, reply).await.ok();
+    let mut expected_reply = message("re", "member");
+    expected_reply["type"] = json!(19);
+    expected_reply["mentions"] = json!([user("owner")]);
+    expected_reply["message_reference"] =
+        json!({ "type": 0, "message_id": first, "channel_id": c, "guild_id": fixture.guild });
+    expected_reply["referenced_message"] = expected.clone();
     if replied["referenced_message"].get("nonce").is_some() {
-        answer["referenced_message"]["nonce"] = json!("abc");
+        expected_reply["referenced_message"]["nonce"] = json!("abc");
     }
-    golden(&replied, &answer);
+    golden(&replied, &expected_reply);
 
-    let react = format!("{one}/reactions/%F0%9F%94%A5");
-    assert_eq!(chat.call("PUT", &format!("{react}/@me"), &world.member.token, Value::Null).await.status, 204);
-    assert_eq!(chat.call("PUT", &format!("{react}/@me"), &world.member.token, Value::Null).await.status, 204);
-    let mut seen = wanted.clone();
+    let react = format!("{message_path}/reactions/%F0%9F%94%A5");
+    assert_eq!(
+        chat.call("PUT", &format!("{react}/@me"), &fixture.member.token, Value::Null).await.status,
+        204
+    );
+    assert_eq!(
+        chat.call("PUT", &format!("{react}/@me"), &fixture.member.token, Value::Null).await.status,
+        204
+    );
+    let mut with_reaction = expected.clone();
     let reaction = |mine: bool| {
         json!([{
             "count": 1, "me": mine, "emoji": { "id": null, "name": "🔥" }, "me_burst": false,
             "count_details": { "burst": 0, "normal": 1 }, "burst_colors": [],
         }])
     };
-    seen["reactions"] = reaction(false);
-    golden(&get(&chat, &one, me).await, &seen);
-    seen["reactions"] = reaction(true);
-    golden(&get(&chat, &one, &world.member.token).await, &seen);
-    golden(&get(&chat, &react, me).await, &json!([user("member")]));
-    golden(&get(&chat, &format!("{react}?after={}", world.member.id), me).await, &json!([]));
+    with_reaction["reactions"] = reaction(false);
+    golden(&get(&chat, &message_path, token).await, &with_reaction);
+    with_reaction["reactions"] = reaction(true);
+    golden(&get(&chat, &message_path, &fixture.member.token).await, &with_reaction);
+    golden(&get(&chat, &react, token).await, &json!([user("member")]));
+    golden(&get(&chat, &format!("{react}?after={}", fixture.member.id), token).await, &json!([]));
     assert_eq!(
-        chat.call("DELETE", &format!("{react}/@me"), &world.member.token, Value::Null).await.status,
+        chat.call("DELETE", &format!("{react}/@me"), &fixture.member.token, Value::Null).await.status,
         204
     );
-    golden(&get(&chat, &one, me).await, &wanted);
+    golden(&get(&chat, &message_path, token).await, &expected);
 
     let pin = format!("/channels/{c}/messages/pins/{first}");
-    assert_eq!(chat.call("PUT", &pin, me, Value::Null).await.status, 204);
-    wanted["pinned"] = json!(true);
-    golden(&get(&chat, &format!("/channels/{c}/pins"), me).await, &json!([wanted]));
-    let page = json!({ "items": [{ "pinned_at": "<time>", "message": wanted }], "has_more": false });
-    golden(&get(&chat, &format!("/channels/{c}/messages/pins"), me).await, &page);
+    assert_eq!(chat.call("PUT", &pin, token, Value::Null).await.status, 204);
+    expected["pinned"] = json!(true);
+    golden(&get(&chat, &format!("/channels/{c}/pins"), token).await, &json!([expected]));
+    let page = json!({ "items": [{ "pinned_at": "<time>", "message": expected }], "has_more": false });
+    golden(&get(&chat, &format!("/channels/{c}/messages/pins"), token).await, &page);
     assert_eq!(
-        chat.call("DELETE", &format!("/channels/{c}/pins/{first}"), me, Value::Null).await.status,
+        chat.call("DELETE", &format!("/channels/{c}/pins/{first}"), token, Value::Null).await.status,
         204
     );
-    golden(&get(&chat, &format!("/channels/{c}/pins"), me).await, &json!([]));
+    golden(&get(&chat, &format!("/channels/{c}/pins"), token).await, &json!([]));
 
-    let edit = chat.call("PATCH", &one, me, json!({ "content": "changed", "embeds": null })).await.ok();
+    let edit =
+        chat.call("PATCH", &message_path, token, json!({ "content": "changed", "embeds": null })).await.ok();
     let mut changed = message("changed", "owner");
     changed["edited_timestamp"] = json!("<time>");
     if edit.get("nonce").is_some() {
         changed["nonce"] = json!("abc");
     }
     golden(&edit, &changed);
-    assert_eq!(chat.call("DELETE", &one, me, Value::Null).await.status, 204);
-    assert_eq!(chat.get(&one, me).await.code(), (404, Some(10008)));
-    let orphan = get(&chat, &format!("{path}/{}", text(&replied["id"])), me).await;
-    assert_eq!(
-        orphan.get("referenced_message"),
-        Some(&Value::Null),
-        "null says that it was deleted: {orphan}"
-    );
+    assert_eq!(chat.call("DELETE", &message_path, token, Value::Null).await.status, 204);
+    assert_eq!(chat.get(&message_path, token).await.code(), (404, Some(10008)));
+    let orphan = get(&chat, &format!("{path}/{}", text(&replied["id"])), token).await;
+    assert_eq!(orphan.get("referenced_message"), Some(&Value::Null), "null marks a deleted target: {orphan}");
 }

@@ -1,9 +1,9 @@
-//! Embeds and components: invalid ones are refused by path, valid ones come back complete.
+//! Embeds and components: invalid ones are rejected with their path, and valid ones are normalized.
 
 use serde_json::{Value, json};
 
-use crate::rest_bodies::wrong;
-use crate::rest_making::{chat, text, world};
+use crate::rest_bodies::field_errors;
+use crate::rest_support::{chat, fixture, text};
 
 const V2: u64 = 1 << 15;
 
@@ -26,25 +26,25 @@ fn with(mut base: Value, more: Value) -> Value {
 }
 
 /// Sends each body as a new message and as an edit, and expects exactly one error, at the given path.
-async fn assert_refused(table: Vec<(Value, String)>) {
+async fn assert_rejected(table: Vec<(Value, String)>) {
     let chat = chat().await;
-    let world = world(&chat).await;
-    let (me, messages) = (&world.owner.token, format!("/channels/{}/messages", world.general));
-    let existing = format!("{messages}/{}", chat.say(&world.general, me, "untouched").await);
+    let fixture = fixture(&chat).await;
+    let (token, messages) = (&fixture.owner.token, format!("/channels/{}/messages", fixture.general));
+    let existing = format!("{messages}/{}", chat.send(&fixture.general, token, "untouched").await);
     for (body, path) in table {
         for (method, url) in [("POST", &messages), ("PATCH", &existing)] {
-            let answer = chat.call(method, url, me, body.clone()).await;
-            assert_eq!(answer.status, 400, "{method} {body}");
-            let paths: Vec<_> = wrong(&answer).into_iter().map(|(path, _)| path).collect();
+            let response = chat.call(method, url, token, body.clone()).await;
+            assert_eq!(response.status, 400, "{method} {body}");
+            let paths: Vec<_> = field_errors(&response).into_iter().map(|(path, _)| path).collect();
             assert_eq!(paths, [path.as_str()], "{method} {body}");
         }
     }
-    let history = chat.get(&messages, me).await.ok();
+    let history = chat.get(&messages, token).await.ok();
     assert_eq!((history.as_array().unwrap().len(), &history[0]["edited_timestamp"]), (1, &Value::Null));
 }
 
 #[tokio::test]
-async fn invalid_embeds_are_refused_by_path() {
+async fn invalid_embeds_are_rejected_by_path() {
     let table = [
         (json!({ "color": "#ff0000" }), "color"),
         (json!({ "color": 0x100_0000 }), "color"),
@@ -62,11 +62,11 @@ async fn invalid_embeds_are_refused_by_path() {
         (json!({ "flags": 32 }), "flags"),
     ];
     let case = |(embed, path)| (json!({ "embeds": [embed] }), format!("embeds.0.{path}"));
-    assert_refused(table.into_iter().map(case).collect()).await;
+    assert_rejected(table.into_iter().map(case).collect()).await;
 }
 
 #[tokio::test]
-async fn invalid_components_are_refused_by_path() {
+async fn invalid_components_are_rejected_by_path() {
     let option = json!({ "label": "l", "value": "v" });
     let select = json!({ "type": 3, "custom_id": "s", "options": [option] });
     let link = json!({ "type": 2, "style": 5, "label": "l", "url": "https://e.org/" });
@@ -140,14 +140,14 @@ async fn invalid_components_are_refused_by_path() {
         table.push((body, format!("components{path}")));
     }
     table.push((json!({ "content": "x", "components": [display("t")], "flags": V2 }), "content".to_owned()));
-    assert_refused(table).await;
+    assert_rejected(table).await;
 }
 
 #[tokio::test]
-async fn valid_embeds_and_components_come_back_normalised() {
+async fn valid_embeds_and_components_are_normalized() {
     let chat = chat().await;
-    let world = world(&chat).await;
-    let (me, messages) = (&world.owner.token, format!("/channels/{}/messages", world.general));
+    let fixture = fixture(&chat).await;
+    let (token, messages) = (&fixture.owner.token, format!("/channels/{}/messages", fixture.general));
     let embed = json!({
         "title": " t ", "color": 255, "timestamp": "2026-03-01T14:00:00+02:00", "flags": 0, "footer": {}, "odd": [1],
         "image": { "url": "https://e.org/i", "width": "wide" }, "video": 5, "provider": "p",
@@ -155,7 +155,7 @@ async fn valid_embeds_and_components_come_back_normalised() {
     let components = [row(&[button("a"), with(button("b"), json!({ "id": 2, "emoji": { "name": "🔥" } }))])];
     let body =
         json!({ "embeds": [embed, { "timestamp": "2026-03-01T12:00:00.5" }], "components": components });
-    let sent = chat.call("POST", &messages, me, body).await.ok();
+    let sent = chat.call("POST", &messages, token, body).await.ok();
     let embeds = json!([
         {
             "type": "rich", "title": "t", "color": 255, "timestamp": "2026-03-01T12:00:00.000000+00:00",
@@ -169,18 +169,19 @@ async fn valid_embeds_and_components_come_back_normalised() {
     ];
     assert_eq!(sent["embeds"], embeds);
     assert_eq!(sent["components"], json!([with(row(&buttons), json!({ "id": 1 }))]));
-    let stored = chat.get(&format!("{messages}/{}", text(&sent["id"])), me).await.ok();
+    let stored = chat.get(&format!("{messages}/{}", text(&sent["id"])), token).await.ok();
     assert_eq!((&stored["embeds"], &stored["components"]), (&sent["embeds"], &sent["components"]));
 
-    let mention = format!("hi <@{}>", world.member.id);
+    let mention = format!("hi <@{}>", fixture.member.id);
     let container = json!({ "type": 17, "components": [display(&mention), { "type": 14 }] });
-    let sent = chat.call("POST", &messages, me, json!({ "components": [container], "flags": V2 })).await.ok();
+    let sent =
+        chat.call("POST", &messages, token, json!({ "components": [container], "flags": V2 })).await.ok();
     let separator = json!({ "type": 14, "id": 3, "divider": true, "spacing": 1 });
     assert_eq!(sent["components"][0]["components"][1], separator);
-    assert_eq!(sent["mentions"][0]["id"], world.member.id);
+    assert_eq!(sent["mentions"][0]["id"], fixture.member.id);
     let path = format!("{messages}/{}", text(&sent["id"]));
     let edited =
-        chat.call("PATCH", &path, me, json!({ "components": [display("bye")], "flags": 0 })).await.ok();
+        chat.call("PATCH", &path, token, json!({ "components": [display("bye")], "flags": 0 })).await.ok();
     assert_eq!(
         (&edited["flags"], &edited["mentions"]),
         (&json!(V2), &json!([])),

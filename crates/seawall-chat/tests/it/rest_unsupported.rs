@@ -1,20 +1,21 @@
-//! A documented field or parameter that is not implemented is refused by name; its default value is accepted.
+//! A documented field or parameter that is not implemented is rejected by name, but its default value is
+//! accepted.
 
 use serde_json::{Value, json};
 
-use crate::rest_bodies::wrong;
-use crate::rest_making::{chat, text, world};
+use crate::rest_bodies::field_errors;
+use crate::rest_support::{chat, fixture, text};
 
 const IMAGE: &str = "data:image/png;base64,AAAA";
 
 #[tokio::test]
-async fn unimplemented_fields_are_refused_and_their_defaults_accepted() {
+async fn unimplemented_fields_accept_only_their_defaults() {
     let chat = chat().await;
-    let world = world(&chat).await;
-    let (me, g, c) = (&world.owner.token, &world.guild, &world.general);
-    let message = chat.say(c, me, "x").await;
-    let role = world.grant(&chat, &world.member, 0).await;
-    // Each field: a value that asks for something, and one that does not.
+    let fixture = fixture(&chat).await;
+    let (token, g, c) = (&fixture.owner.token, &fixture.guild, &fixture.general);
+    let message = chat.send(c, token, "x").await;
+    let role = fixture.grant(&chat, &fixture.member, 0).await;
+    // For each field: an unsupported value, then the default.
     let channel = json!({
         "bitrate": [96_000, 64_000], "user_limit": [5, 0], "rtc_region": ["eu", null], "video_quality_mode": [2, 1],
         "default_auto_archive_duration": [60, 1440], "default_thread_rate_limit_per_user": [5, 0],
@@ -74,7 +75,7 @@ async fn unimplemented_fields_are_refused_and_their_defaults_accepted() {
         ),
         (
             "PATCH",
-            format!("/guilds/{g}/members/{}", world.member.id),
+            format!("/guilds/{g}/members/{}", fixture.member.id),
             json!({}),
             json!({ "mute": [true, false], "deaf": [true, false], "channel_id": [c, null], "flags": [4, 0] }),
         ),
@@ -107,23 +108,24 @@ async fn unimplemented_fields_are_refused_and_their_defaults_accepted() {
         for (key, values) in fields.as_object().unwrap() {
             let mut body = base.clone();
             body[key] = values[0].clone();
-            let answer = chat.call(method, &path, me, body).await;
-            assert_eq!(answer.status, 400, "{method} {path} {key}");
-            assert_eq!(wrong(&answer)[0].0, *key, "{method} {path}");
+            let response = chat.call(method, &path, token, body).await;
+            assert_eq!(response.status, 400, "{method} {path} {key}");
+            assert_eq!(field_errors(&response)[0].0, *key, "{method} {path}");
             defaults[key] = values[1].clone();
         }
-        chat.call(method, &path, me, defaults).await.ok();
+        chat.call(method, &path, token, defaults).await.ok();
     }
 }
 
 #[tokio::test]
-async fn unimplemented_and_contradictory_parameters_are_refused() {
+async fn unimplemented_and_contradictory_parameters_are_rejected() {
     let chat = chat().await;
-    let world = world(&chat).await;
-    let (me, g, c) = (&world.owner.token, &world.guild, &world.general);
+    let fixture = fixture(&chat).await;
+    let (token, g, c) = (&fixture.owner.token, &fixture.guild, &fixture.general);
     let messages = format!("/channels/{c}/messages");
-    let (one, two) = (chat.say(c, me, "x").await, chat.say(c, me, "y").await);
-    let code = text(&chat.call("POST", &format!("/channels/{c}/invites"), me, json!({})).await.ok()["code"]);
+    let (one, two) = (chat.send(c, token, "x").await, chat.send(c, token, "y").await);
+    let code =
+        text(&chat.call("POST", &format!("/channels/{c}/invites"), token, json!({})).await.ok()["code"]);
     let get = |path: String, key| ("GET", path, Value::Null, key);
     let mut table = vec![
         get(format!("{messages}?before={two}&after={one}"), "after"),
@@ -163,17 +165,17 @@ async fn unimplemented_and_contradictory_parameters_are_refused() {
         table.push(get(format!("/guilds/{g}/messages/search?{key}=1"), key));
     }
     for (method, path, body, key) in table {
-        let answer = chat.call(method, &path, me, body).await;
-        assert_eq!(answer.status, 400, "{method} {path}");
-        assert_eq!(wrong(&answer)[0].0, key, "{method} {path}");
+        let response = chat.call(method, &path, token, body).await;
+        assert_eq!(response.status, 400, "{method} {path}");
+        assert_eq!(field_errors(&response)[0].0, key, "{method} {path}");
     }
 }
 
 #[tokio::test]
-async fn lock_permissions_is_accepted_on_a_channel_together_with_overwrites() {
+async fn lock_permissions_is_accepted_with_overwrites() {
     let chat = chat().await;
-    let world = world(&chat).await;
+    let fixture = fixture(&chat).await;
     let body = json!({ "lock_permissions": true, "permission_overwrites": [] });
-    let path = format!("/channels/{}", world.general);
-    assert_eq!(chat.call("PATCH", &path, &world.owner.token, body).await.status, 200);
+    let path = format!("/channels/{}", fixture.general);
+    assert_eq!(chat.call("PATCH", &path, &fixture.owner.token, body).await.status, 200);
 }

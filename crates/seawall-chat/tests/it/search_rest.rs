@@ -1,22 +1,22 @@
-//! Discord's search route: what it shows, to whom, and what it makes of anything one may write into its query.
+//! Discord's search route: response format, authorization and query validation.
 
 use std::fmt::Write;
 
 use serde_json::{Value, json};
 
-use crate::rest_making::{Answer, Chat, World, chat, text, world};
+use crate::rest_support::{ApiResponse, Chat, Fixture, chat, fixture, text};
 use crate::search::eventually;
 
-async fn search(chat: &Chat, world: &World, token: &str, query: &str) -> Answer {
-    chat.get(&format!("/guilds/{}/messages/search?{query}", world.guild), token).await
+async fn search(chat: &Chat, fixture: &Fixture, token: &str, query: &str) -> ApiResponse {
+    chat.get(&format!("/guilds/{}/messages/search?{query}", fixture.guild), token).await
 }
 
-/// The ids of what is found, having looked at the shape of the answer.
-async fn found(chat: &Chat, world: &World, token: &str, query: &str) -> Vec<String> {
-    let answer = search(chat, world, token, query).await.ok();
-    assert_eq!(answer["doing_deep_historical_index"], false);
-    let messages = answer["messages"].as_array().unwrap();
-    assert_eq!(answer["total_results"], messages.len(), "{query}");
+/// Checks the shape of the response and returns the ids of the hits.
+async fn search_ids(chat: &Chat, fixture: &Fixture, token: &str, query: &str) -> Vec<String> {
+    let response = search(chat, fixture, token, query).await.ok();
+    assert_eq!(response["doing_deep_historical_index"], false);
+    let messages = response["messages"].as_array().unwrap();
+    assert_eq!(response["total_results"], messages.len(), "{query}");
     messages.iter().map(|group| text(&group[0]["id"])).collect()
 }
 
@@ -27,91 +27,94 @@ fn escaped(raw: &str) -> String {
     })
 }
 
-/// Waits until the index has so many messages that the guild's owner may read; before that it says that there is none.
-async fn settled(chat: &Chat, world: &World, messages: usize) {
-    let words = json!({
+/// Waits until the guild owner finds this many messages. Checks the body of any 202 received meanwhile.
+async fn wait_indexed(chat: &Chat, fixture: &Fixture, messages: usize) {
+    let not_indexed = json!({
         "message": "Index not yet available. Try again later",
         "code": 110_000,
         "documents_indexed": 0,
         "retry_after": 2,
     });
     eventually("the index has caught up", async || {
-        let answer = search(chat, world, &world.owner.token, "").await;
-        if answer.status == 202 {
-            assert_eq!(answer.json(), words);
+        let response = search(chat, fixture, &fixture.owner.token, "").await;
+        if response.status == 202 {
+            assert_eq!(response.json(), not_indexed);
         }
-        answer.json()["total_results"] == messages
+        response.json()["total_results"] == messages
     })
     .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn messages_are_shown_as_everywhere_else() {
+async fn results_have_the_usual_message_format() {
     let chat = chat().await;
-    let world = world(&chat).await;
-    let (c, me, theirs) = (&world.general, &world.owner.token, &world.member.token);
-    let first = chat.say(c, theirs, "gears of brass").await;
-    let second = chat.say(c, me, "more gears").await;
-    settled(&chat, &world, 2).await;
-    assert_eq!(found(&chat, &world, me, "content=gears").await, [second.as_str(), first.as_str()]);
+    let fixture = fixture(&chat).await;
+    let (c, token, member_token) = (&fixture.general, &fixture.owner.token, &fixture.member.token);
+    let first = chat.send(c, member_token, "gears of brass").await;
+    let second = chat.send(c, token, "more gears").await;
+    wait_indexed(&chat, &fixture, 2).await;
+    assert_eq!(search_ids(&chat, &fixture, token, "content=gears").await, [second.as_str(), first.as_str()]);
     assert_eq!(
-        found(&chat, &world, me, "content=gears&sort_order=asc").await,
+        search_ids(&chat, &fixture, token, "content=gears&sort_order=asc").await,
         [first.as_str(), second.as_str()]
     );
-    assert_eq!(found(&chat, &world, me, &format!("author_id={}", world.member.id)).await, [first.as_str()]);
-    let both = format!("author_id={}&author_id={}", world.member.id, world.owner.id);
-    assert_eq!(found(&chat, &world, me, &both).await, [second.as_str(), first.as_str()]);
-    assert_eq!(found(&chat, &world, me, "has=-link&author_type=bot&pinned=false").await.len(), 2);
-    assert_eq!(found(&chat, &world, me, &format!("max_id={second}")).await, [first.as_str()]);
+    assert_eq!(
+        search_ids(&chat, &fixture, token, &format!("author_id={}", fixture.member.id)).await,
+        [first.as_str()]
+    );
+    let both = format!("author_id={}&author_id={}", fixture.member.id, fixture.owner.id);
+    assert_eq!(search_ids(&chat, &fixture, token, &both).await, [second.as_str(), first.as_str()]);
+    assert_eq!(search_ids(&chat, &fixture, token, "has=-link&author_type=bot&pinned=false").await.len(), 2);
+    assert_eq!(search_ids(&chat, &fixture, token, &format!("max_id={second}")).await, [first.as_str()]);
     let fire = format!("/channels/{c}/messages/{first}/reactions/%F0%9F%94%A5/@me");
-    chat.call("PUT", &fire, me, Value::Null).await.ok();
-    let shown = search(&chat, &world, me, "content=brass").await.ok();
-    let message = chat.get(&format!("/channels/{c}/messages/{first}"), me).await.ok();
+    chat.call("PUT", &fire, token, Value::Null).await.ok();
+    let results = search(&chat, &fixture, token, "content=brass").await.ok();
+    let message = chat.get(&format!("/channels/{c}/messages/{first}"), token).await.ok();
     assert_eq!(message["reactions"][0]["me"], true);
-    assert_eq!(shown["messages"], json!([[message]]), "read from the store, for this reader");
+    assert_eq!(results["messages"], json!([[message]]), "read from storage for this caller");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_a_caller_may_not_read_is_not_even_counted() {
+async fn unreadable_messages_are_not_counted() {
     let chat = chat().await;
-    let world = world(&chat).await;
-    let (me, theirs) = (&world.owner.token, &world.member.token);
-    let open = chat.say(&world.general, me, "gears in the open").await;
-    let secret = chat.say(&world.hidden, me, "gears in secret").await;
-    chat.say(&world.direct, theirs, "gears between us").await;
-    settled(&chat, &world, 2).await;
-    assert_eq!(found(&chat, &world, me, "content=gears").await, [secret.as_str(), open.as_str()]);
+    let fixture = fixture(&chat).await;
+    let (token, member_token) = (&fixture.owner.token, &fixture.member.token);
+    let open = chat.send(&fixture.general, token, "gears in the open").await;
+    let secret = chat.send(&fixture.hidden, token, "gears in secret").await;
+    chat.send(&fixture.direct, member_token, "gears between us").await;
+    wait_indexed(&chat, &fixture, 2).await;
+    assert_eq!(search_ids(&chat, &fixture, token, "content=gears").await, [secret.as_str(), open.as_str()]);
     for query in [
         "content=gears".to_owned(),
         String::new(),
-        format!("channel_id={}&channel_id={}", world.hidden, world.general),
-        format!("author_id={}", world.owner.id),
+        format!("channel_id={}&channel_id={}", fixture.hidden, fixture.general),
+        format!("author_id={}", fixture.owner.id),
         "sort_by=relevance&content=gears".to_owned(),
     ] {
-        assert_eq!(found(&chat, &world, theirs, &query).await, [open.as_str()], "{query}");
+        assert_eq!(search_ids(&chat, &fixture, member_token, &query).await, [open.as_str()], "{query}");
     }
-    for channel in [&world.hidden, &world.direct, &"1".to_owned()] {
+    for channel in [&fixture.hidden, &fixture.direct, &"1".to_owned()] {
         let none: [&str; 0] = [];
-        assert_eq!(found(&chat, &world, theirs, &format!("channel_id={channel}")).await, none);
+        assert_eq!(search_ids(&chat, &fixture, member_token, &format!("channel_id={channel}")).await, none);
     }
-    // Who may see a channel, and not what was said before, finds nothing there.
+    // A member with VIEW_CHANNEL but without READ_HISTORY finds nothing.
     let deny = json!({ "type": 0, "deny": (1 << 16).to_string() });
-    let overwrite = format!("/channels/{}/permissions/{}", world.general, world.guild);
-    chat.call("PUT", &overwrite, me, deny).await.ok();
-    assert_eq!(found(&chat, &world, theirs, "content=gears").await, [] as [&str; 0]);
-    let stranger = search(&chat, &world, &world.outsider.token, "content=gears").await;
-    assert_eq!(stranger.code(), (404, Some(10004)));
-    assert_eq!(search(&chat, &world, "", "content=gears").await.status, 401);
+    let overwrite = format!("/channels/{}/permissions/{}", fixture.general, fixture.guild);
+    chat.call("PUT", &overwrite, token, deny).await.ok();
+    assert_eq!(search_ids(&chat, &fixture, member_token, "content=gears").await, [] as [&str; 0]);
+    let non_member = search(&chat, &fixture, &fixture.outsider.token, "content=gears").await;
+    assert_eq!(non_member.code(), (404, Some(10004)));
+    assert_eq!(search(&chat, &fixture, "", "content=gears").await.status, 401);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_parameter_has_its_bounds() {
+async fn query_parameters_are_validated() {
     let chat = chat().await;
-    let world = world(&chat).await;
-    settled(&chat, &world, 0).await;
-    let me = &world.owner.token;
+    let fixture = fixture(&chat).await;
+    wait_indexed(&chat, &fixture, 0).await;
+    let token = &fixture.owner.token;
     let many = |name: &str, count: usize| vec![format!("{name}=7"); count].join("&");
-    for fine in [
+    for valid in [
         "limit=1",
         "limit=25",
         "offset=0",
@@ -129,7 +132,7 @@ async fn every_parameter_has_its_bounds() {
         &many("mentions", 100),
         &format!("content={}", "a".repeat(1024)),
     ] {
-        assert_eq!(search(&chat, &world, me, fine).await.code(), (200, None), "{fine}");
+        assert_eq!(search(&chat, &fixture, token, valid).await.code(), (200, None), "{valid}");
     }
     for (bad, key, code) in [
         ("limit=0", "limit", "NUMBER_TYPE_MIN"),
@@ -148,24 +151,26 @@ async fn every_parameter_has_its_bounds() {
         (&many("channel_id", 501), "channel_id", "BASE_TYPE_MAX_LENGTH"),
         (&format!("content={}", "a".repeat(1025)), "content", "BASE_TYPE_MAX_LENGTH"),
     ] {
-        let answer = search(&chat, &world, me, bad).await;
-        assert_eq!(answer.code(), (400, Some(50035)), "{bad}");
-        assert_eq!(answer.json()["errors"][key]["_errors"][0]["code"], code, "{bad}");
+        let response = search(&chat, &fixture, token, bad).await;
+        assert_eq!(response.code(), (400, Some(50035)), "{bad}");
+        assert_eq!(response.json()["errors"][key]["_errors"][0]["code"], code, "{bad}");
     }
-    let wrong =
-        search(&chat, &world, me, "has=link&has=gold&author_id=1&author_id=x&author_type=ghost").await.json();
-    for (key, at) in [("has", "1"), ("author_id", "1"), ("author_type", "0")] {
-        assert!(wrong["errors"][key][at]["_errors"][0]["code"].is_string(), "{key} in {wrong}");
+    let errors =
+        search(&chat, &fixture, token, "has=link&has=gold&author_id=1&author_id=x&author_type=ghost")
+            .await
+            .json();
+    for (key, index) in [("has", "1"), ("author_id", "1"), ("author_type", "0")] {
+        assert!(errors["errors"][key][index]["_errors"][0]["code"].is_string(), "{key} in {errors}");
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn whatever_is_searched_for_is_text() {
+async fn search_content_is_treated_as_plain_text() {
     let chat = chat().await;
-    let world = world(&chat).await;
-    let (c, me) = (&world.general, &world.owner.token);
-    let said = chat.say(c, me, "(gear AND brass) OR \"NOT content:x\" 50% c++ [a TO z]").await;
-    settled(&chat, &world, 1).await;
+    let fixture = fixture(&chat).await;
+    let (c, token) = (&fixture.general, &fixture.owner.token);
+    let message = chat.send(c, token, "(gear AND brass) OR \"NOT content:x\" 50% c++ [a TO z]").await;
+    wait_indexed(&chat, &fixture, 1).await;
     for content in [
         "gear",
         "AND",
@@ -180,7 +185,7 @@ async fn whatever_is_searched_for_is_text() {
         "+gear~x",
     ] {
         let query = format!("content={}", escaped(content));
-        assert_eq!(found(&chat, &world, me, &query).await, [said.as_str()], "{content}");
+        assert_eq!(search_ids(&chat, &fixture, token, &query).await, [message.as_str()], "{content}");
     }
     let long = "a b ".repeat(256);
     let wide = "\u{10FFFF}".repeat(1024);
@@ -205,10 +210,10 @@ async fn whatever_is_searched_for_is_text() {
         long.as_str(),
         wide.as_str(),
     ] {
-        let answer = search(&chat, &world, me, &format!("content={}", escaped(content))).await;
-        assert_eq!(answer.status, 200, "{content}: {answer:?}");
+        let response = search(&chat, &fixture, token, &format!("content={}", escaped(content))).await;
+        assert_eq!(response.status, 200, "{content}: {response:?}");
     }
-    // Bytes that are no text: the query is not read at all, or read as it can be.
-    assert!(search(&chat, &world, me, "content=%FF%FE&limit=1").await.status < 500);
-    assert!(search(&chat, &world, me, &"has=link&".repeat(2000)).await.status < 500);
+    // Invalid UTF-8: the query may be ignored or decoded lossily.
+    assert!(search(&chat, &fixture, token, "content=%FF%FE&limit=1").await.status < 500);
+    assert!(search(&chat, &fixture, token, &"has=link&".repeat(2000)).await.status < 500);
 }

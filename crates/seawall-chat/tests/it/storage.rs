@@ -1,63 +1,63 @@
-//! What the tests of the store share, and the store as a whole: batches, changes, the lease, opening again.
+//! Storage fixtures, and tests of batches, the change stream, the lease and reopening.
 
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use seawall_chat::event::{Audience, Event, Kind};
+use seawall_chat::error::ApiError;
+use seawall_chat::event::{Audience, Event, EventKind};
 use seawall_chat::id::Id;
-use seawall_chat::model::{Channel, Guild, Member, Message, Reference, Role, User, iso};
+use seawall_chat::model::{Channel, Guild, Member, Message, MessageReference, Role, User, iso};
 use seawall_chat::permissions::Permissions;
-use seawall_chat::refusal::Refusal;
 use seawall_chat::storage::{
-    ChangesTrouble, Committed, Home, Lease, SCHEMA, SET, Storage, Told, Trouble, event, hk_guild, hk_user,
-    idem, nonce_key, ops,
+    Change, ChangeStreamError, ChannelLocation, Committed, Lease, SCHEMA, SET, Storage, StorageError, event,
+    hk_guild, hk_user, idempotency_key, nonce_key, ops,
 };
 use seawall_net::host::Host;
 use seawall_policy::deadline::Deadline;
 use seawall_policy::{Clock, Mono, Wall};
-use seawall_store::{Batch, Files, Op, Options, Owned, Position, Written};
+use seawall_store::{Batch, Files, Op, Options, OwnerEpoch, Position, WriteOutcome};
 use seawall_testkit::clock::TestClock;
 use tempfile::TempDir;
 
-/// A store in a folder of its own.
-pub(crate) struct Disk {
+/// A store in its own temporary directory.
+pub(crate) struct TestStore {
     pub(crate) storage: Arc<Storage>,
     pub(crate) clock: Arc<TestClock>,
     shards: u32,
-    data: TempDir,
+    data_dir: TempDir,
 }
 
-impl Disk {
-    pub(crate) fn new(shards: u32) -> Disk {
-        let data = tempfile::tempdir().unwrap();
+impl TestStore {
+    pub(crate) fn new(shards: u32) -> TestStore {
+        let data_dir = tempfile::tempdir().unwrap();
         let clock = TestClock::new();
-        let storage = open(data.path(), shards, &clock);
-        Disk { storage, clock, shards, data }
+        let storage = open(data_dir.path(), shards, &clock);
+        TestStore { storage, clock, shards, data_dir }
     }
 
-    /// As another process sees it, or this one after a restart.
-    pub(crate) fn elsewhere(&self) -> Arc<Storage> {
-        open(self.data.path(), self.shards, &self.clock)
+    /// Opens the same files again, as another process or a restart would.
+    pub(crate) fn reopen(&self) -> Arc<Storage> {
+        open(self.data_dir.path(), self.shards, &self.clock)
     }
 
-    /// Ends everything that has the files open.
+    /// Closes the files and returns their directory.
     fn close(self) -> TempDir {
         assert_eq!(Arc::strong_count(&self.storage), 1);
-        self.data
+        self.data_dir
     }
 
     pub(crate) fn path(&self) -> &Path {
-        self.data.path()
+        self.data_dir.path()
     }
 
     pub(crate) fn deadline(&self) -> Deadline {
         Deadline::after(self.clock.now(), Duration::from_secs(20))
     }
 
-    pub(crate) async fn try_write(&self, hk: i64, ops: Vec<Op>) -> Result<Committed, Trouble> {
+    pub(crate) async fn try_write(&self, hk: i64, ops: Vec<Op>) -> Result<Committed, StorageError> {
         let batch = Batch { hk, key: None, owned: None, ops, tell: Vec::new() };
-        Committed::of(self.storage.write(batch, self.deadline()).await)
+        Committed::from_written(self.storage.write(batch, self.deadline()).await)
     }
 
     pub(crate) async fn write(&self, hk: i64, ops: Vec<Op>) -> Committed {
@@ -65,10 +65,10 @@ impl Disk {
     }
 }
 
-fn open(data: &Path, shards: u32, clock: &Arc<TestClock>) -> Arc<Storage> {
+fn open(data_dir: &Path, shards: u32, clock: &Arc<TestClock>) -> Arc<Storage> {
     let clock: Arc<dyn Clock> = clock.clone();
     let options =
-        Options { data: data.to_owned(), clock: clock.clone(), seed: 7, plants: Default::default() };
+        Options { data: data_dir.to_owned(), clock: clock.clone(), seed: 7, plants: Default::default() };
     let set = Files::new(options).open(SET, shards, SCHEMA).unwrap();
     Arc::new(Storage::new(set, clock))
 }
@@ -132,7 +132,7 @@ pub(crate) fn message(id: u64, channel: u64, author: &User, content: &str) -> Me
         components: Vec::new(),
         reactions: Vec::new(),
         pinned: false,
-        kind: Message::PLAIN,
+        kind: Message::DEFAULT,
         flags: 0,
         nonce: None,
         message_reference: None,
@@ -140,90 +140,99 @@ pub(crate) fn message(id: u64, channel: u64, author: &User, content: &str) -> Me
     }
 }
 
-pub(crate) fn answers(mut message: Message, to: u64, home: Home) -> Message {
+pub(crate) fn as_reply(mut message: Message, to: u64, location: ChannelLocation) -> Message {
     message.kind = Message::REPLY;
     let (message_id, channel_id) = (Some(Id(to)), Some(message.channel_id));
-    message.message_reference = Some(Reference { kind: 0, message_id, channel_id, guild_id: home.guild() });
+    message.message_reference =
+        Some(MessageReference { kind: 0, message_id, channel_id, guild_id: location.guild() });
     message
 }
 
-fn typed(kind: Kind, guild: u64, d: &str) -> Event {
+fn raw_event(kind: EventKind, guild: u64, d: &str) -> Event {
     let d = serde_json::value::RawValue::from_string(d.to_owned()).unwrap();
     Event { t: kind, to: Audience::Guild(Id(guild)), author: Some(Id(3)), mentions: vec![Id(4)], d }
 }
 
 #[tokio::test]
-async fn a_message_its_key_its_epoch_and_its_event_are_one_batch() {
-    let disk = Disk::new(1);
-    let home = Home::Guild(Id(1));
-    let said = message(20, 11, &user(3, "ann"), "hi");
-    let epoch = disk.storage.claim("chat").await.unwrap()[0];
+async fn keyed_batch_commits_once_and_is_fenced() {
+    let store = TestStore::new(1);
+    let location = ChannelLocation::Guild(Id(1));
+    let stored = message(20, 11, &user(3, "ann"), "hi");
+    let epoch = store.storage.claim("chat").await.unwrap()[0];
     let batch = |id: u64, epoch| Batch {
-        hk: home.hk(Id(11)),
-        key: Some(idem(home.hk(Id(11)), nonce_key(Id(11), Id(3), "n1"), b"nonce")),
-        owned: Some(Owned { scope: "chat".to_owned(), epoch }),
-        ops: vec![ops::message_insert(home, &Message { id: Id(id), ..said.clone() })],
-        tell: vec![event(&typed(Kind::MessageCreate, 1, r#"{"id":"20"}"#), Id(1))],
+        hk: location.hk(Id(11)),
+        key: Some(idempotency_key(location.hk(Id(11)), nonce_key(Id(11), Id(3), "n1"), b"nonce")),
+        owned: Some(OwnerEpoch { scope: "chat".to_owned(), epoch }),
+        ops: vec![ops::message_insert(location, &Message { id: Id(id), ..stored.clone() })],
+        tell: vec![event(&raw_event(EventKind::MessageCreate, 1, r#"{"id":"20"}"#), Id(1))],
     };
-    let from = disk.storage.position(0).await.unwrap();
-    let done = Committed::of(disk.storage.write(batch(20, epoch), disk.deadline()).await).unwrap();
-    assert_eq!((ops::made(&done.rows, 0), done.again), (Some(Id(20)), false));
-    // Told once, however often it is asked for; the id is the first one's.
-    let again = Committed::of(disk.storage.write(batch(21, epoch), disk.deadline()).await).unwrap();
-    assert_eq!((ops::made(&again.rows, 0), again.again, again.at), (Some(Id(20)), true, done.at));
-    let told = disk.storage.changes(0, from, 10).await.unwrap();
-    assert_eq!(told.len(), 1);
-    assert_eq!((told[0].0, told[0].1.t, told[0].1.d.get()), (done.at, Kind::MessageCreate, r#"{"id":"20"}"#));
-    assert_eq!((told[0].1.author, &told[0].1.mentions), (Some(Id(3)), &vec![Id(4)]));
+    let from = store.storage.position(0).await.unwrap();
+    let committed =
+        Committed::from_written(store.storage.write(batch(20, epoch), store.deadline()).await).unwrap();
+    assert_eq!((ops::returned_id(&committed.rows, 0), committed.replayed), (Some(Id(20)), false));
+    // A retry publishes nothing and returns the first attempt's id.
+    let retry =
+        Committed::from_written(store.storage.write(batch(21, epoch), store.deadline()).await).unwrap();
+    assert_eq!(
+        (ops::returned_id(&retry.rows, 0), retry.replayed, retry.at),
+        (Some(Id(20)), true, committed.at)
+    );
+    let events = store.storage.changes(0, from, 10).await.unwrap();
+    assert_eq!(events.len(), 1);
+    assert_eq!(
+        (events[0].0, events[0].1.t, events[0].1.d.get()),
+        (committed.at, EventKind::MessageCreate, r#"{"id":"20"}"#)
+    );
+    assert_eq!((events[0].1.author, &events[0].1.mentions), (Some(Id(3)), &vec![Id(4)]));
 
-    disk.storage.claim("chat").await.unwrap();
-    let mut late = batch(22, epoch);
-    late.key = None;
-    let fenced = Committed::of(disk.storage.write(late, disk.deadline()).await);
-    assert_eq!(fenced, Err(Trouble::Fenced));
-    assert_eq!(disk.storage.message(home, Id(11), Id(22), Id(3)).await.unwrap(), None);
+    store.storage.claim("chat").await.unwrap();
+    let mut stale = batch(22, epoch);
+    stale.key = None;
+    let fenced = Committed::from_written(store.storage.write(stale, store.deadline()).await);
+    assert_eq!(fenced, Err(StorageError::Fenced));
+    assert_eq!(store.storage.message(location, Id(11), Id(22), Id(3)).await.unwrap(), None);
 }
 
 #[tokio::test]
-async fn a_claim_covers_every_shard() {
-    let disk = Disk::new(3);
-    let first = disk.storage.claim("chat").await.unwrap();
-    let second = disk.storage.claim("chat").await.unwrap();
+async fn claim_covers_every_shard() {
+    let store = TestStore::new(3);
+    let first = store.storage.claim("chat").await.unwrap();
+    let second = store.storage.claim("chat").await.unwrap();
     assert_eq!((first.len(), second.len()), (3, 3));
     assert!(first.iter().zip(&second).all(|(a, b)| b > a));
 }
 
 #[tokio::test]
-async fn events_come_after_sessions_that_moved_and_followers_see_both() {
-    let disk = Disk::new(1);
-    let storage = &disk.storage;
-    let tell = |kind, d: &str| {
-        let tell = vec![event(&typed(kind, 1, d), Id(1))];
-        Batch { hk: hk_guild(Id(1)), key: None, owned: None, ops: Vec::new(), tell }
+async fn changes_skips_session_moves_and_follow_includes_them() {
+    let store = TestStore::new(1);
+    let storage = &store.storage;
+    let event_batch = |kind, d: &str| {
+        let events = vec![event(&raw_event(kind, 1, d), Id(1))];
+        Batch { hk: hk_guild(Id(1)), key: None, owned: None, ops: Vec::new(), tell: events }
     };
-    let first = storage.write(tell(Kind::GuildUpdate, "1"), disk.deadline()).await;
-    assert!(matches!(first, Written::Committed { .. }));
+    let first = storage.write(event_batch(EventKind::GuildUpdate, "1"), store.deadline()).await;
+    assert!(matches!(first, WriteOutcome::Committed { .. }));
     for (generation, to) in (0..3).zip(["b", "c", "d"]) {
         let record = crate::storage_sessions::record("s", if generation == 0 { "a" } else { "-" }, 0);
         if generation == 0 {
             storage.session_put(&record).await.unwrap();
         }
         let from = ["a", "b", "c"][generation as usize];
-        assert!(storage.session_take("s", (from, generation), to).await.unwrap());
+        assert!(storage.session_take_over("s", (from, generation), to).await.unwrap());
     }
     assert!(matches!(
-        storage.write(tell(Kind::GuildDelete, "2"), disk.deadline()).await,
-        Written::Committed { .. }
+        storage.write(event_batch(EventKind::GuildDelete, "2"), store.deadline()).await,
+        WriteOutcome::Committed { .. }
     ));
-    // A page of moved sessions alone must not look like the end.
+    // A page of only session moves must not look like the end of the stream.
     let first = storage.changes(0, Position(0), 1).await.unwrap();
     let second = storage.changes(0, first[0].0, 1).await.unwrap();
-    assert_eq!((first[0].1.t, second[0].1.t), (Kind::GuildUpdate, Kind::GuildDelete));
+    assert_eq!((first[0].1.t, second[0].1.t), (EventKind::GuildUpdate, EventKind::GuildDelete));
     assert!(storage.changes(0, second[0].0, 1).await.unwrap().is_empty());
 
     let all = storage.follow(0, Position(0), 100).await.unwrap();
-    let moved = all.iter().filter_map(|(_, told)| match told {
-        Some(Told::Moved(moved)) => Some((moved.gateway.as_str(), moved.generation)),
+    let moved = all.iter().filter_map(|(_, change)| match change {
+        Some(Change::SessionMoved(moved)) => Some((moved.gateway.as_str(), moved.generation)),
         _ => None,
     });
     assert_eq!(moved.collect::<Vec<_>>(), [("b", 1), ("c", 2), ("d", 3)]);
@@ -231,13 +240,13 @@ async fn events_come_after_sessions_that_moved_and_followers_see_both() {
 }
 
 #[tokio::test]
-async fn whoever_follows_is_woken_by_another_process() {
-    let disk = Disk::new(1);
-    let other = disk.elsewhere();
-    let mut changed = disk.storage.changed(0);
+async fn commit_by_another_process_wakes_followers() {
+    let store = TestStore::new(1);
+    let other = store.reopen();
+    let mut changed = store.storage.changed(0);
     let ops = vec![ops::guild_insert(&guild(1, 3))];
     let batch = Batch { hk: hk_guild(Id(1)), key: None, owned: None, ops, tell: Vec::new() };
-    let at = Committed::of(other.write(batch, disk.deadline()).await).unwrap().at;
+    let at = Committed::from_written(other.write(batch, store.deadline()).await).unwrap().at;
     let woken = changed.wait_for(|position| *position >= at);
     tokio::time::timeout(Duration::from_secs(10), woken).await.unwrap().unwrap();
 }
@@ -247,59 +256,60 @@ fn host() -> Host {
 }
 
 #[tokio::test]
-async fn everything_is_there_after_closing_and_opening() {
-    let disk = Disk::new(2);
-    let (home, ann) = (Home::Guild(Id(1)), user(3, "ann"));
-    let whole = vec![
+async fn data_survives_reopening() {
+    let store = TestStore::new(2);
+    let (location, ann) = (ChannelLocation::Guild(Id(1)), user(3, "ann"));
+    let ops_list = vec![
         ops::guild_insert(&guild(1, 3)),
         ops::role_put(Id(1), &role(1, "@everyone")),
         ops::channel_put(Id(1), &channel(11, 1)),
         ops::member_put(Id(1), &member(ann.clone())),
-        ops::message_insert(home, &message(20, 11, &ann, "hi")),
-        ops::reaction_add(home, Id(11), Id(20), "👍", Id(3), Wall(1)),
+        ops::message_insert(location, &message(20, 11, &ann, "hi")),
+        ops::reaction_add(location, Id(11), Id(20), "👍", Id(3), Wall(1)),
     ];
-    let tell = vec![event(&typed(Kind::GuildUpdate, 1, "1"), Id(1))];
-    let batch = Batch { hk: hk_guild(Id(1)), key: None, owned: None, ops: whole, tell };
-    let at = Committed::of(disk.storage.write(batch, disk.deadline()).await).unwrap().at;
-    disk.write(hk_user(Id(3)), vec![ops::user_insert(&ann, Wall(1)), ops::user_guild_put(Id(3), Id(1))])
+    let events = vec![event(&raw_event(EventKind::GuildUpdate, 1, "1"), Id(1))];
+    let batch = Batch { hk: hk_guild(Id(1)), key: None, owned: None, ops: ops_list, tell: events };
+    let at = Committed::from_written(store.storage.write(batch, store.deadline()).await).unwrap().at;
+    store
+        .write(hk_user(Id(3)), vec![ops::user_insert(&ann, Wall(1)), ops::user_guild_put(Id(3), Id(1))])
         .await;
     let session = crate::storage_sessions::record("s", "a", 4);
-    disk.storage.session_put(&session).await.unwrap();
-    let before = disk.storage.guild(Id(1)).await.unwrap().unwrap().0;
-    let said = disk.storage.message(home, Id(11), Id(20), Id(3)).await.unwrap().unwrap();
+    store.storage.session_put(&session).await.unwrap();
+    let before = store.storage.guild(Id(1)).await.unwrap().unwrap().0;
+    let stored = store.storage.message(location, Id(11), Id(20), Id(3)).await.unwrap().unwrap();
 
-    let data = disk.close();
+    let data_dir = store.close();
     let host = host();
     let clock = host.clock.clone();
-    let options = Options { data: data.path().to_owned(), clock, seed: 8, plants: Default::default() };
+    let options = Options { data: data_dir.path().to_owned(), clock, seed: 8, plants: Default::default() };
     let storage = Storage::open(Files::new(options), 2, &host).await.unwrap();
     assert_eq!(storage.shards(), 2);
     let after = storage.guild(Id(1)).await.unwrap().unwrap().0;
     assert_eq!((after.guild, after.roles, after.channels), (before.guild, before.roles, before.channels));
     assert_eq!(after.members, before.members);
-    assert_eq!(storage.message(home, Id(11), Id(20), Id(3)).await.unwrap(), Some(said));
+    assert_eq!(storage.message(location, Id(11), Id(20), Id(3)).await.unwrap(), Some(stored));
     assert_eq!(storage.user(Id(3)).await.unwrap(), Some(ann));
     assert_eq!(storage.guilds_of(Id(3)).await.unwrap(), [Id(1)]);
     assert_eq!(storage.session("s").await.unwrap(), Some(session));
-    let told = storage.changes(storage.shard_of_guild(Id(1)), Position(0), 10).await.unwrap();
-    assert_eq!(told.iter().map(|(at, _)| *at).collect::<Vec<_>>(), [at]);
+    let events = storage.changes(storage.shard_of_guild(Id(1)), Position(0), 10).await.unwrap();
+    assert_eq!(events.iter().map(|(at, _)| *at).collect::<Vec<_>>(), [at]);
 }
 
-/// What the folder cannot be opened for is said, and nothing panics.
+/// Opening returns an error instead of panicking.
 #[tokio::test]
-async fn another_number_of_shards_is_refused() {
-    let data = Disk::new(2).close();
+async fn opening_with_another_shard_count_fails() {
+    let data_dir = TestStore::new(2).close();
     let host = host();
     let clock = host.clock.clone();
-    let options = Options { data: data.path().to_owned(), clock, seed: 8, plants: Default::default() };
+    let options = Options { data: data_dir.path().to_owned(), clock, seed: 8, plants: Default::default() };
     let Err(fault) = Storage::open(Files::new(options), 3, &host).await else { panic!("opened") };
-    assert_eq!(fault.to_string(), "cannot open the chat");
+    assert_eq!(fault.to_string(), "cannot open the chat database");
 }
 
 #[tokio::test]
-async fn one_process_at_a_time_holds_the_lease() {
-    let disk = Disk::new(2);
-    let (a, b) = (disk.storage.clone(), disk.elsewhere());
+async fn lease_has_one_holder_at_a_time() {
+    let store = TestStore::new(2);
+    let (a, b) = (store.storage.clone(), store.reopen());
     let lease = |holder: &str, at: i64| Lease {
         holder: holder.to_owned(),
         address: format!("127.0.0.1:{at}"),
@@ -307,81 +317,81 @@ async fn one_process_at_a_time_holds_the_lease() {
         renewed_at: Wall(at),
     };
     assert_eq!(a.lease().await.unwrap(), None);
-    assert!(a.lease_take(&lease("a", 1), None).await.unwrap());
-    assert!(!b.lease_take(&lease("b", 1), None).await.unwrap());
-    let seen = b.lease().await.unwrap();
-    assert_eq!(seen, Some(lease("a", 1)));
-    // It was renewed in between: what b saw is over.
-    assert!(a.lease_take(&lease("a", 2), Some(&lease("a", 1))).await.unwrap());
-    assert!(!b.lease_take(&lease("b", 3), seen.as_ref()).await.unwrap());
-    // Nothing more came: taken over, and the old holder is told so.
-    assert!(b.lease_take(&lease("b", 9), b.lease().await.unwrap().as_ref()).await.unwrap());
-    assert!(!a.lease_take(&lease("a", 10), Some(&lease("a", 2))).await.unwrap());
+    assert!(a.lease_acquire(&lease("a", 1), None).await.unwrap());
+    assert!(!b.lease_acquire(&lease("b", 1), None).await.unwrap());
+    let current = b.lease().await.unwrap();
+    assert_eq!(current, Some(lease("a", 1)));
+    // The lease was renewed in between, so b's view is stale.
+    assert!(a.lease_acquire(&lease("a", 2), Some(&lease("a", 1))).await.unwrap());
+    assert!(!b.lease_acquire(&lease("b", 3), current.as_ref()).await.unwrap());
+    // Without a further renewal b takes over, and the old holder's next renewal fails.
+    assert!(b.lease_acquire(&lease("b", 9), b.lease().await.unwrap().as_ref()).await.unwrap());
+    assert!(!a.lease_acquire(&lease("a", 10), Some(&lease("a", 2))).await.unwrap());
     a.lease_release("a").await.unwrap();
     assert_eq!(a.lease().await.unwrap(), Some(lease("b", 9)));
     b.lease_release("b").await.unwrap();
     assert_eq!(a.lease().await.unwrap(), None);
-    assert!(a.lease_take(&lease("a", 11), None).await.unwrap());
+    assert!(a.lease_acquire(&lease("a", 11), None).await.unwrap());
 }
 
 #[tokio::test]
-async fn a_key_for_another_wish_is_refused() {
-    let disk = Disk::new(1);
+async fn reused_key_with_different_request_is_rejected() {
+    let store = TestStore::new(1);
     let hk = hk_user(Id(3));
-    let batch = |what: &[u8], id| Batch {
+    let batch = |request: &[u8], id| Batch {
         hk,
-        key: Some(idem(hk, [9; 16], what)),
+        key: Some(idempotency_key(hk, [9; 16], request)),
         owned: None,
         ops: vec![ops::user_guild_put(Id(3), Id(id))],
         tell: Vec::new(),
     };
-    let write = |batch| disk.storage.write(batch, disk.deadline());
-    assert!(!Committed::of(write(batch(b"one", 1)).await).unwrap().again);
-    assert!(Committed::of(write(batch(b"one", 2)).await).unwrap().again);
-    assert_eq!(Committed::of(write(batch(b"two", 3)).await), Err(Trouble::KeyReused));
-    assert_eq!(disk.storage.guilds_of(Id(3)).await.unwrap(), [Id(1)]);
+    let write = |batch| store.storage.write(batch, store.deadline());
+    assert!(!Committed::from_written(write(batch(b"one", 1)).await).unwrap().replayed);
+    assert!(Committed::from_written(write(batch(b"one", 2)).await).unwrap().replayed);
+    assert_eq!(Committed::from_written(write(batch(b"two", 3)).await), Err(StorageError::KeyReused));
+    assert_eq!(store.storage.guilds_of(Id(3)).await.unwrap(), [Id(1)]);
 }
 
 #[tokio::test]
-async fn a_write_whose_time_is_over_is_not_begun() {
-    let disk = Disk::new(1);
+async fn write_past_its_deadline_is_not_started() {
+    let store = TestStore::new(1);
     let past = Deadline { at: Mono(0) };
     let ops = vec![ops::guild_insert(&guild(1, 3))];
     let batch = Batch { hk: hk_guild(Id(1)), key: None, owned: None, ops, tell: Vec::new() };
-    assert_eq!(Committed::of(disk.storage.write(batch, past).await), Err(Trouble::Busy));
-    assert!(disk.storage.guild(Id(1)).await.unwrap().is_none());
+    assert_eq!(Committed::from_written(store.storage.write(batch, past).await), Err(StorageError::Busy));
+    assert!(store.storage.guild(Id(1)).await.unwrap().is_none());
 }
 
 #[test]
-fn trouble_becomes_what_a_client_understands() {
+fn storage_errors_map_to_api_errors() {
     let cases = [
-        (Trouble::Busy, Refusal::Overloaded),
-        (Trouble::ReadOnly, Refusal::Overloaded),
-        (Trouble::Fenced, Refusal::Overloaded),
-        (Trouble::Unknown, Refusal::Unknown),
-        (Trouble::Failed("disk".to_owned()), Refusal::Internal),
-        (Trouble::Conflict { op: 0 }, Refusal::Internal),
+        (StorageError::Busy, ApiError::Overloaded),
+        (StorageError::ReadOnly, ApiError::Overloaded),
+        (StorageError::Fenced, ApiError::Overloaded),
+        (StorageError::OutcomeUnknown, ApiError::OutcomeUnknown),
+        (StorageError::Failed("disk".to_owned()), ApiError::Internal),
+        (StorageError::Conflict { op: 0 }, ApiError::Internal),
     ];
-    for (trouble, refusal) in cases {
-        assert_eq!(Refusal::from(trouble), refusal);
+    for (error, expected) in cases {
+        assert_eq!(ApiError::from(error), expected);
     }
 }
 
 #[tokio::test]
-async fn a_position_before_the_first_kept_event_is_too_old() {
-    let disk = Disk::new(1);
-    let tell = vec![event(&typed(Kind::GuildUpdate, 1, "1"), Id(1))];
-    let batch = Batch { hk: hk_guild(Id(1)), key: None, owned: None, ops: Vec::new(), tell };
-    let at = Committed::of(disk.storage.write(batch, disk.deadline()).await).unwrap().at;
-    // The store looks for old rows while nobody writes, once a second.
-    disk.clock.advance_wall(Duration::from_secs(8 * 24 * 3600));
+async fn position_before_retention_is_too_old() {
+    let store = TestStore::new(1);
+    let events = vec![event(&raw_event(EventKind::GuildUpdate, 1, "1"), Id(1))];
+    let batch = Batch { hk: hk_guild(Id(1)), key: None, owned: None, ops: Vec::new(), tell: events };
+    let at = Committed::from_written(store.storage.write(batch, store.deadline()).await).unwrap().at;
+    // The store deletes old rows once a second while it is idle.
+    store.clock.advance_wall(Duration::from_secs(8 * 24 * 3600));
     for _ in 0..200 {
-        if let Err(trouble) = disk.storage.changes(0, Position(0), 10).await {
-            assert_eq!(trouble, ChangesTrouble::TooOld { oldest: at });
-            assert!(disk.storage.changes(0, at, 10).await.unwrap().is_empty());
+        if let Err(error) = store.storage.changes(0, Position(0), 10).await {
+            assert_eq!(error, ChangeStreamError::TooOld { oldest: at });
+            assert!(store.storage.changes(0, at, 10).await.unwrap().is_empty());
             return;
         }
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
-    panic!("old events are kept for ever");
+    panic!("old events were never deleted");
 }

@@ -1,4 +1,4 @@
-//! Session records: one gateway has a session, whoever else wants it.
+//! Storage tests for session records: each session has exactly one gateway.
 
 use std::time::Duration;
 
@@ -6,7 +6,7 @@ use seawall_chat::id::Id;
 use seawall_chat::storage::SessionRecord;
 use seawall_policy::{Clock, Wall};
 
-use crate::storage::Disk;
+use crate::storage::TestStore;
 
 pub(crate) fn record(id: &str, gateway: &str, generation: u64) -> SessionRecord {
     SessionRecord {
@@ -20,21 +20,21 @@ pub(crate) fn record(id: &str, gateway: &str, generation: u64) -> SessionRecord 
 }
 
 #[tokio::test]
-async fn a_session_is_put_found_taken_and_deleted() {
-    let disk = Disk::new(3);
-    let storage = &disk.storage;
+async fn session_is_stored_taken_over_and_deleted() {
+    let store = TestStore::new(3);
+    let storage = &store.storage;
     assert_eq!(storage.session("s").await.unwrap(), None);
     storage.session_put(&record("s", "a", 0)).await.unwrap();
     storage.session_put(&record("s", "a", 4)).await.unwrap();
-    assert_eq!(disk.elsewhere().session("s").await.unwrap(), Some(record("s", "a", 4)));
+    assert_eq!(store.reopen().session("s").await.unwrap(), Some(record("s", "a", 4)));
 
-    assert!(!storage.session_take("s", ("a", 3), "b").await.unwrap());
-    assert!(!storage.session_take("s", ("b", 4), "b").await.unwrap());
-    assert!(!storage.session_take("t", ("a", 4), "b").await.unwrap());
-    assert!(storage.session_take("s", ("a", 4), "b").await.unwrap());
+    assert!(!storage.session_take_over("s", ("a", 3), "b").await.unwrap());
+    assert!(!storage.session_take_over("s", ("b", 4), "b").await.unwrap());
+    assert!(!storage.session_take_over("t", ("a", 4), "b").await.unwrap());
+    assert!(storage.session_take_over("s", ("a", 4), "b").await.unwrap());
     assert_eq!(storage.session("s").await.unwrap(), Some(record("s", "b", 5)));
-    // Asking again for what one has done is still true, as after an unknown answer.
-    assert!(storage.session_take("s", ("a", 4), "b").await.unwrap());
+    // Repeating a successful takeover, as after an unknown outcome, still returns true.
+    assert!(storage.session_take_over("s", ("a", 4), "b").await.unwrap());
     assert_eq!(storage.session("s").await.unwrap(), Some(record("s", "b", 5)));
 
     storage.session_delete("s").await.unwrap();
@@ -43,15 +43,15 @@ async fn a_session_is_put_found_taken_and_deleted() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn of_two_processes_that_take_a_session_one_has_it() {
-    let disk = Disk::new(1);
-    let (one, other) = (disk.storage.clone(), disk.elsewhere());
+async fn concurrent_session_takeovers_have_one_winner() {
+    let store = TestStore::new(1);
+    let (one, other) = (store.storage.clone(), store.reopen());
     for round in 0..60 {
         let id = format!("session {round}");
         one.session_put(&record(&id, "old", 7)).await.unwrap();
         let (a, b) = tokio::join!(
-            one.session_take(&id, ("old", 7), "left"),
-            other.session_take(&id, ("old", 7), "right")
+            one.session_take_over(&id, ("old", 7), "left"),
+            other.session_take_over(&id, ("old", 7), "right")
         );
         let (a, b) = (a.unwrap(), b.unwrap());
         assert!(a != b, "round {round}: left {a}, right {b}");
@@ -61,22 +61,22 @@ async fn of_two_processes_that_take_a_session_one_has_it() {
 }
 
 #[tokio::test]
-async fn records_nobody_has_seen_for_long_are_swept_in_steps() {
-    let disk = Disk::new(2);
-    let storage = &disk.storage;
+async fn stale_session_records_are_swept_in_steps() {
+    let store = TestStore::new(2);
+    let storage = &store.storage;
     for i in 0..1300 {
         storage.session_put(&record(&format!("dead {i}"), "dead", 0)).await.unwrap();
     }
     storage.session_put(&record("alive", "b", 0)).await.unwrap();
-    disk.clock.advance_wall(Duration::from_secs(7200));
-    storage.sessions_seen("b").await.unwrap();
+    store.clock.advance_wall(Duration::from_secs(7200));
+    storage.sessions_touch("b").await.unwrap();
     storage.session_put(&record("new", "c", 0)).await.unwrap();
 
-    let hour_ago = Wall(disk.clock.wall().0 - 3_600_000);
+    let hour_ago = Wall(store.clock.wall().0 - 3_600_000);
     let (mut steps, mut swept) = (0, 0);
     loop {
         let step = storage.sessions_sweep(hour_ago).await.unwrap();
-        assert!(step <= 1000, "a bounded step of each shard, not {step}");
+        assert!(step <= 1000, "a sweep step must be bounded per shard, got {step}");
         if step == 0 {
             break;
         }

@@ -1,17 +1,17 @@
-//! Rows that an earlier release stored, and the rows that the second schema version adds.
+//! Tests of rows stored by earlier releases, and of rows that schema version 2 adds.
 
 use seawall_chat::id::Id;
 use seawall_chat::model::Message;
-use seawall_chat::storage::{Home, hk_guild, ops};
+use seawall_chat::storage::{ChannelLocation, hk_guild, ops};
 use serde_json::{Value, json};
 
-use crate::storage::{Disk, guild, member, message, user};
+use crate::storage::{TestStore, guild, member, message, user};
 
 const GUILD: Id = Id(1);
 
 #[tokio::test]
-async fn stored_invalid_embeds_and_components_are_read_as_their_valid_parts() {
-    let disk = Disk::new(1);
+async fn invalid_stored_embeds_and_components_keep_valid_parts() {
+    let store = TestStore::new(1);
     let button = json!({ "type": 2, "style": 1, "label": "go", "custom_id": "a", "disabled": false });
     let mut numbered = button.clone();
     numbered["id"] = json!(2);
@@ -23,27 +23,27 @@ async fn stored_invalid_embeds_and_components_are_read_as_their_valid_parts() {
         components: vec![json!({ "type": 1 }), json!({ "type": 1, "components": [{ "type": 2 }, button] })],
         ..message(5, 2, &user(3, "ann"), "text")
     };
-    let home = Home::Guild(GUILD);
-    disk.write(hk_guild(GUILD), vec![ops::message_insert(home, &stored)]).await;
-    let read = disk.storage.message(home, Id(2), Id(5), Id(3)).await.unwrap().unwrap();
+    let location = ChannelLocation::Guild(GUILD);
+    store.write(hk_guild(GUILD), vec![ops::message_insert(location, &stored)]).await;
+    let read = store.storage.message(location, Id(2), Id(5), Id(3)).await.unwrap().unwrap();
     assert_eq!(read.content, "text");
     assert_eq!(Value::from(read.embeds), json!([{ "type": "rich", "title": "kept" }]));
     assert_eq!(Value::from(read.components), json!([{ "type": 1, "id": 1, "components": [numbered] }]));
 }
 
 #[tokio::test]
-async fn a_timeout_is_loaded_with_its_member() {
-    let disk = Disk::new(1);
+async fn timeout_is_loaded_with_its_member() {
+    let store = TestStore::new(1);
     let (ann, bob) = (member(user(3, "ann")), member(user(4, "bob")));
     let rows = vec![
         ops::guild_insert(&guild(GUILD.0, 3)),
         ops::member_put(GUILD, &ann),
         ops::member_put(GUILD, &bob),
     ];
-    disk.write(hk_guild(GUILD), rows).await;
+    store.write(hk_guild(GUILD), rows).await;
     for until in [Some("2030-01-01T00:00:00.000000+00:00"), None] {
-        disk.write(hk_guild(GUILD), vec![ops::timeout_set(GUILD, Id(4), until)]).await;
-        let (state, _) = disk.elsewhere().guild(GUILD).await.unwrap().unwrap();
+        store.write(hk_guild(GUILD), vec![ops::timeout_set(GUILD, Id(4), until)]).await;
+        let (state, _) = store.reopen().guild(GUILD).await.unwrap().unwrap();
         let loaded = [3, 4].map(|id| state.members[&Id(id)].communication_disabled_until.as_deref());
         assert_eq!(loaded, [None, until]);
     }

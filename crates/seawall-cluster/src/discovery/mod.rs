@@ -1,16 +1,16 @@
-//! The discovery client: a live list of the instances of each service, that outlives the registry.
+//! Service discovery client: keeps a live list of each service's instances, and survives registry outages.
 //!
-//! ## What a caller gets when the registry is gone
+//! ## Fallback order
 //!
-//! The registry document's fallback, in order: the live answer; the last answer, kept in memory and in a file
-//! so that a cold start finds it; a list from the configuration; nothing. A list is always handed out with its
-//! [`Freshness`], because "nobody offers this service" and "nobody can say" call for different reactions: an
-//! unreachable registry never shows as an empty list.
+//! Callers get, in order of preference: the registry's live response; the last response, cached in memory and
+//! in a file for cold starts; the static list from the configuration; an empty list. Every list carries its
+//! [`Freshness`], because "the service has no instances" and "the registry is unreachable" need different
+//! reactions.
 //!
-//! ## What it does not do
+//! ## Not covered
 //!
-//! It does not pick an instance and does not judge them: that is a [`Pool`]'s, or a balancer's. The registries
-//! themselves are in such a pool, so that all watches of this process stop asking one that does not answer.
+//! Picking instances and tracking their health is the job of a [`Pool`] or a balancer. The registries
+//! themselves are in a pool, so all watches in this process stop calling one that does not respond.
 
 mod cache;
 mod register;
@@ -30,29 +30,30 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
 use crate::pool::Pool;
-use cache::Kept;
-pub(crate) use cache::replace;
+use cache::CachedInstances;
+pub(crate) use cache::write_json_atomically;
 pub use register::Registration;
 pub(crate) use watch_loop::back_off;
 
-/// Services one client watches; asking for more is refused with the static list, and logged.
+/// Services one client can watch. Further watches get the static list and log a warning.
 const SERVICES_MAX: usize = 1_024;
 
-/// The `[discovery]` section: how every system of this process finds the others.
+/// The `[discovery]` section, shared by all systems in the process.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Config {
-    /// Registries, tried in turn.
+    /// Registry addresses, tried in order.
     pub registry: Vec<SocketAddr>,
-    /// What to do when no registry has answered for longer than `stale_max`.
+    /// What to do when no registry has responded for longer than `stale_max`.
     pub when_unreachable: WhenUnreachable,
-    /// How old a list may get before `fail-closed` drops it (the registry document names no number; an hour
-    /// outlasts its longest recovery target of 30 to 60 minutes).
+    /// How old a list may get before `fail-closed` drops it. The default of one hour covers a registry
+    /// recovery of 30 to 60 minutes.
     #[serde(with = "seawall_policy::duration")]
     pub stale_max: Duration,
-    /// A file with the token for a registry that other machines can reach. Empty: none.
+    /// File with the token for a registry that other machines can reach. Empty means no token.
     pub token_file: PathBuf,
-    /// Used for a service that no registry and no cache knows: `links = ["127.0.0.1:7010"]`.
+    /// Static addresses for services that neither a registry nor the cache knows: `links =
+    /// ["127.0.0.1:7010"]`.
     #[serde(rename = "static")]
     pub fixed: BTreeMap<String, Vec<SocketAddr>>,
 }
@@ -70,43 +71,46 @@ impl Default for Config {
 }
 
 impl Config {
-    /// Everything wrong with the section, each with advice.
+    /// Validates the section. Returns one message per problem, each with a fix.
     #[must_use]
     pub fn check(&self) -> Vec<String> {
-        let mut wrong = Vec::new();
+        let mut problems = Vec::new();
         if self.registry.is_empty() {
-            wrong.push("discovery.registry: name at least one registry, as \"127.0.0.1:8500\"".into());
+            problems
+                .push("discovery.registry: list at least one registry, such as \"127.0.0.1:8500\"".into());
         }
         if self.stale_max < Duration::from_secs(1) {
-            wrong.push("discovery.stale_max: use 1s or more; a registry restart takes as long".into());
+            problems.push("discovery.stale_max: use 1s or more; a registry restart takes that long".into());
         }
         for (service, addrs) in &self.fixed {
             if addrs.is_empty() {
-                wrong.push(format!("discovery.static.{service}: name an address, or leave the service out"));
+                problems.push(format!(
+                    "discovery.static.{service}: list at least one address, or remove the service"
+                ));
             }
         }
-        wrong
+        problems
     }
 }
 
-/// What an unreachable registry means to callers once the list is older than allowed.
+/// What callers get when the registry is unreachable and the cached list is older than `stale_max`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum WhenUnreachable {
-    /// Go on with the last list: most instances are still there.
+    /// Keep using the last list: most instances are probably still there.
     FailOpen,
-    /// Hand out nothing: a wrong instance would be worse than none.
+    /// Return no instances: for callers to which a wrong instance is worse than none.
     FailClosed,
 }
 
-/// The section, and where this process keeps its files.
+/// The `[discovery]` section with its token and cache directory resolved.
 #[derive(Debug, Clone)]
 pub struct Settings {
-    /// As configured.
+    /// The section as configured.
     pub config: Config,
-    /// The token itself.
+    /// The registry token.
     pub token: Option<String>,
-    /// Directory of the last answers.
+    /// Directory for cached registry responses.
     pub cache_dir: PathBuf,
 }
 
@@ -115,44 +119,44 @@ pub struct Settings {
 pub struct Instance {
     /// Unique among the instances of all services.
     pub id: String,
-    /// Where it listens.
+    /// Listen address.
     pub addr: SocketAddr,
-    /// Its share of traffic relative to the others; 1 unless it said otherwise.
+    /// Relative share of traffic; 1 unless registered otherwise.
     pub weight: u32,
-    /// As registered.
+    /// Tags from the registration.
     pub tags: Vec<String>,
-    /// As registered.
+    /// Metadata from the registration.
     pub meta: BTreeMap<String, String>,
 }
 
-/// What is known of a service, and how well.
+/// A service's instances, and how fresh the list is.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Snapshot {
-    /// Those that pass their checks, ordered by id.
+    /// Instances that pass their health checks, sorted by id.
     pub instances: Arc<[Instance]>,
-    /// How far to trust it.
+    /// Where the list came from.
     pub freshness: Freshness,
 }
 
-/// How far to trust a list.
+/// Where an instance list came from, and so how reliable it is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Freshness {
-    /// The registry's latest answer; an empty list means that nobody offers the service.
+    /// The registry's latest response. An empty list means that the service has no instances.
     Fresh,
-    /// The registry's answer of that moment; it cannot be asked now.
+    /// An earlier response; the registry is currently unreachable.
     Cached {
-        /// When the registry said so.
+        /// When the registry last confirmed the list.
         since: Wall,
     },
-    /// From the configuration; no registry has ever said anything.
+    /// From the configuration; no registry has responded yet.
     Static,
-    /// Nothing is known: an empty list means just that.
+    /// No information. The list is empty, but the service may have instances.
     Unknown,
-    /// The last list grew older than `stale_max` and `fail-closed` dropped it: nobody is to be used.
+    /// The last list exceeded `stale_max` and `fail-closed` dropped it. No instance may be used.
     Expired,
 }
 
-/// The discovery client of one start of a system. Cheap to clone.
+/// The discovery client of one incarnation of a system. Cheap to clone.
 #[derive(Clone)]
 pub struct Discovery(Arc<Inner>);
 
@@ -160,28 +164,27 @@ struct Inner {
     settings: Settings,
     host: Host,
     client: Client,
-    /// The registries.
     registries: Pool,
     watched: Mutex<HashMap<String, watch::Receiver<Snapshot>>>,
 }
 
 impl Discovery {
-    /// A client that asks nothing until it is told which services matter.
+    /// Creates a client. It sends no requests until a service is watched or registered.
     #[must_use]
     pub fn start(settings: Settings, host: &Host) -> Discovery {
         let client = Client::new(host.clock.clone(), host.tasks.clone());
-        let registries = Pool::new(breaker::Policy::s4_registry());
+        let registries = Pool::new(breaker::Policy::ratio_or_consecutive());
         registries.set(settings.config.registry.iter().copied());
         let (host, watched) = (host.clone(), Mutex::default());
         Discovery(Arc::new(Inner { settings, host, client, registries, watched }))
     }
 
-    /// The instances of `service`, kept up to date. Callers asking for the same service share one watch.
+    /// Watches the instances of `service`. Callers that watch the same service share one watch.
     #[must_use]
     pub fn watch(&self, service: &str) -> watch::Receiver<Snapshot> {
         let mut watched = self.0.watched.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(known) = watched.get(service) {
-            return known.clone();
+        if let Some(existing) = watched.get(service) {
+            return existing.clone();
         }
         let (sender, receiver) = watch::channel(self.0.settings.fallback(service));
         if watched.len() >= SERVICES_MAX {
@@ -191,7 +194,7 @@ impl Discovery {
         watched.insert(service.to_owned(), receiver.clone());
         let this = self.clone();
         let service = service.to_owned();
-        self.0.host.tasks.vital("discovery-watch", async move { this.follow(service, sender).await });
+        self.0.host.tasks.critical("discovery-watch", async move { this.run_watch(service, sender).await });
         receiver
     }
 
@@ -201,7 +204,7 @@ impl Discovery {
         self.0
             .host
             .tasks
-            .vital("discovery-register", async move { this.keep_registered(registration).await });
+            .critical("discovery-register", async move { this.keep_registered(registration).await });
     }
 }
 
@@ -223,21 +226,21 @@ impl Settings {
         }
     }
 
-    /// What is handed out while no registry answers.
-    fn without_registry(&self, service: &str, known: Option<&Kept>, now: Wall) -> Snapshot {
-        let Some(kept) = known else { return self.fallback(service) };
-        let age_ms = u128::try_from(now.0.saturating_sub(kept.since)).unwrap_or(0);
+    /// The snapshot to publish while no registry responds.
+    fn without_registry(&self, service: &str, cached: Option<&CachedInstances>, now: Wall) -> Snapshot {
+        let Some(cached) = cached else { return self.fallback(service) };
+        let age_ms = u128::try_from(now.0.saturating_sub(cached.since)).unwrap_or(0);
         let is_too_old = age_ms > self.config.stale_max.as_millis();
         if is_too_old && self.config.when_unreachable == WhenUnreachable::FailClosed {
             return Snapshot { instances: Arc::default(), freshness: Freshness::Expired };
         }
         Snapshot {
-            instances: kept.instances.as_slice().into(),
-            freshness: Freshness::Cached { since: Wall(kept.since) },
+            instances: cached.instances.as_slice().into(),
+            freshness: Freshness::Cached { since: Wall(cached.since) },
         }
     }
 
-    /// What is handed out before the first answer, and when there has never been one.
+    /// The snapshot to publish until a registry has responded for the first time.
     fn fallback(&self, service: &str) -> Snapshot {
         match self.config.fixed.get(service) {
             None => Snapshot { instances: Arc::default(), freshness: Freshness::Unknown },
@@ -265,7 +268,7 @@ mod tests {
     const HOUR_MS: i64 = 3_600_000;
 
     #[tokio::test]
-    async fn a_watch_sends_the_token() {
+    async fn watch_sends_the_token() {
         use tokio::io::{AsyncBufReadExt, BufReader};
 
         let registry = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -275,15 +278,15 @@ mod tests {
         let host = seawall_testkit::host("test");
         let _instances = Discovery::start(settings, &host).watch("web");
         let mut lines = BufReader::new(registry.accept().await.unwrap().0).lines();
-        let mut head = Vec::new();
+        let mut request_head = Vec::new();
         while let Some(line) = lines.next_line().await.unwrap().filter(|line| !line.is_empty()) {
-            head.push(line);
+            request_head.push(line);
         }
-        assert!(head.contains(&"authorization: Bearer s3cret".to_owned()), "{head:?}");
+        assert!(request_head.contains(&"authorization: Bearer s3cret".to_owned()), "{request_head:?}");
     }
 
     #[test]
-    fn a_list_that_grew_too_old_is_dropped_by_fail_closed_alone() {
+    fn only_fail_closed_drops_an_expired_list() {
         let instance = Instance {
             id: "web-1".into(),
             addr: SocketAddr::from(([127, 0, 0, 1], 1)),
@@ -291,7 +294,7 @@ mod tests {
             tags: Vec::new(),
             meta: BTreeMap::new(),
         };
-        let kept = Kept::new(Wall(0), vec![instance]);
+        let entry = CachedInstances::new(Wall(0), vec![instance]);
         let cached = Freshness::Cached { since: Wall(0) };
         let (open, closed) = (WhenUnreachable::FailOpen, WhenUnreachable::FailClosed);
         for (when_unreachable, age_ms, instances, freshness) in [
@@ -299,13 +302,17 @@ mod tests {
             (open, HOUR_MS + 1, 1, cached),
             (closed, HOUR_MS, 1, cached),
             (closed, HOUR_MS + 1, 0, Freshness::Expired),
-            // A clock that was set back makes nothing old.
+            // A clock that stepped backwards does not expire the list.
             (closed, -HOUR_MS, 1, cached),
         ] {
             let config = Config { when_unreachable, ..Config::default() };
             let settings = Settings { config, token: None, cache_dir: PathBuf::new() };
-            let told = settings.without_registry("web", Some(&kept), Wall(age_ms));
-            assert_eq!((told.instances.len(), told.freshness), (instances, freshness), "after {age_ms} ms");
+            let snapshot = settings.without_registry("web", Some(&entry), Wall(age_ms));
+            assert_eq!(
+                (snapshot.instances.len(), snapshot.freshness),
+                (instances, freshness),
+                "after {age_ms} ms"
+            );
             assert_eq!(settings.without_registry("web", None, Wall(0)).freshness, Freshness::Unknown);
         }
     }

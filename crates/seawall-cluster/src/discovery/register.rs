@@ -1,6 +1,8 @@
-//! Being found: register, keep the heartbeat going, come back after the registry forgot, leave when asked.
+//! Service registration: registers, sends heartbeats, re-registers if the registry loses the entry, and
+//! deregisters at shutdown.
 //!
-//! A system does not wait for this: it serves whoever knows its address while the registry is down.
+//! Start-up does not wait for registration. While the registry is down, a system still serves clients that
+//! know its address.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -16,27 +18,27 @@ use serde_json::json;
 use super::Discovery;
 use super::watch_loop::back_off;
 
-/// How long one call to the registry may take.
-const PATIENCE: Duration = Duration::from_secs(2);
-/// Largest answer read; they are empty or one sentence.
+/// Timeout of one registry request.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
+/// Largest response body read. Responses are empty or one sentence.
 const BODY_MAX: usize = 64 * 1024;
-/// Heartbeats per TTL: two may be lost before the instance is thought dead.
-const BEATS_PER_TTL: u32 = 3;
-/// A critical instance is forgotten after this; the least Consul's API allows.
-const FORGET_AFTER: &str = "1m";
+/// Two heartbeats may be lost before the instance is considered dead.
+const HEARTBEATS_PER_TTL: u32 = 3;
+/// The registry deregisters a critical instance after this time, the minimum that Consul's API allows.
+const DEREGISTER_AFTER: &str = "1m";
 
-/// What is told to the registry about this process.
+/// Describes this process to the registry.
 #[derive(Debug, Clone)]
 pub struct Registration {
     /// The service offered.
     pub service: String,
     /// Unique among all instances: survives a restart of the process, differs between processes.
     pub id: String,
-    /// Where it listens.
+    /// Listen address.
     pub addr: SocketAddr,
-    /// Free for callers to select by.
+    /// Free-form tags that clients can filter by.
     pub tags: Vec<String>,
-    /// Free for callers to read.
+    /// Free-form metadata for clients.
     pub meta: BTreeMap<String, String>,
     /// Without a heartbeat for this long, the instance counts as dead.
     pub ttl: Duration,
@@ -54,7 +56,7 @@ impl Registration {
             "Check": {
                 "TTL": seawall_policy::duration::format(self.ttl),
                 "Status": "passing",
-                "DeregisterCriticalServiceAfter": FORGET_AFTER,
+                "DeregisterCriticalServiceAfter": DEREGISTER_AFTER,
             },
         });
         Bytes::from(body.to_string())
@@ -74,73 +76,77 @@ impl Discovery {
         let tasks = &self.0.host.tasks;
         let mut rng = Rng::new(self.0.host.seed);
         let mut failures: u32 = 0;
-        // The registry that answers is the one to stay with; the next one is asked after a failure only.
-        let mut turn: usize = 0;
+        // Stick to a registry that responds; move to the next only after a failure.
+        let mut registry_index: usize = 0;
         let mut registered = false;
         while !tasks.is_stopping() {
-            let told = if registered {
-                self.put(&mut turn, &registration.path("pass"), Bytes::new()).await
+            let result = if registered {
+                self.put(&mut registry_index, &registration.path("pass"), Bytes::new()).await
             } else {
-                self.put(&mut turn, "/v1/agent/service/register", registration.body()).await
+                self.put(&mut registry_index, "/v1/agent/service/register", registration.body()).await
             };
-            let pause = match told {
+            let pause = match result {
                 Ok(StatusCode::OK) => {
                     if !registered {
                         tracing::info!(service = registration.service, id = registration.id, "registered");
                     }
                     (registered, failures) = (true, 0);
-                    registration.ttl / BEATS_PER_TTL
+                    registration.ttl / HEARTBEATS_PER_TTL
                 }
-                // The registry lost us, or never knew: tell it everything again, at once.
+                // The registry does not know this instance: register again immediately.
                 Ok(StatusCode::NOT_FOUND) if registered => {
                     registered = false;
                     Duration::ZERO
                 }
                 Ok(status) => {
-                    turn += 1;
-                    self.warn(&registration, &format!("it answered {status}"), &mut failures);
+                    registry_index += 1;
+                    self.record_failure(&registration, &format!("registry returned {status}"), &mut failures);
                     back_off(failures, &mut rng)
                 }
-                Err(why) => {
-                    turn += 1;
-                    self.warn(&registration, &why, &mut failures);
-                    back_off(failures, &mut rng).min(registration.ttl / BEATS_PER_TTL)
+                Err(reason) => {
+                    registry_index += 1;
+                    self.record_failure(&registration, &reason, &mut failures);
+                    back_off(failures, &mut rng).min(registration.ttl / HEARTBEATS_PER_TTL)
                 }
             };
             tasks.sleep(pause).await;
         }
         if registered {
-            match self.put(&mut turn, &registration.path("deregister"), Bytes::new()).await {
+            match self.put(&mut registry_index, &registration.path("deregister"), Bytes::new()).await {
                 Ok(_) => tracing::info!(service = registration.service, id = registration.id, "deregistered"),
-                Err(why) => tracing::warn!(
+                Err(reason) => tracing::warn!(
                     id = registration.id,
-                    why,
-                    "could not deregister; the registry will notice"
+                    reason,
+                    "cannot deregister; the registration will expire"
                 ),
             }
         }
     }
 
-    fn warn(&self, registration: &Registration, why: &str, failures: &mut u32) {
+    fn record_failure(&self, registration: &Registration, reason: &str, failures: &mut u32) {
         *failures += 1;
         if *failures == 1 {
-            tracing::warn!(id = registration.id, why, "registry unreachable, going on unregistered");
+            tracing::warn!(id = registration.id, reason, "registry unreachable, continuing unregistered");
         }
     }
 
-    /// One call to the registry whose turn it is, or the next that may be called; it is its turn from then on.
-    async fn put(&self, turn: &mut usize, path: &str, body: Bytes) -> Result<StatusCode, String> {
+    /// Sends a PUT to the registry at `registry_index`, or to the next one whose breaker admits it, and
+    /// updates the index.
+    async fn put(&self, registry_index: &mut usize, path: &str, body: Bytes) -> Result<StatusCode, String> {
         let settings = &self.0.settings;
-        let chosen = self.0.registries.in_turn(*turn, self.0.host.clock.coarse());
-        let (place, chosen) = chosen.ok_or("no registry is configured")?;
-        *turn = place;
-        let registry = chosen.addr();
+        let selection = self.0.registries.choose_from(*registry_index, self.0.host.clock.coarse());
+        let (index, selection) = selection.ok_or("no registry is configured")?;
+        *registry_index = index;
+        let registry = selection.addr();
         let request = settings
             .request(Method::PUT, registry, path)
             .header(http::header::CONTENT_TYPE, "application/json");
         let request = request.body(body).map_err(|e| e.to_string())?;
-        let answer = self.0.client.call(registry, request, PATIENCE, BODY_MAX).await;
-        self.judge(chosen, answer.as_ref().is_ok_and(|answer| !answer.status().is_server_error()));
-        Ok(answer.map_err(|e| chain(&e))?.status())
+        let response = self.0.client.call(registry, request, REQUEST_TIMEOUT, BODY_MAX).await;
+        self.report_outcome(
+            selection,
+            response.as_ref().is_ok_and(|response| !response.status().is_server_error()),
+        );
+        Ok(response.map_err(|e| chain(&e))?.status())
     }
 }

@@ -1,4 +1,4 @@
-//! The registry's answers, as far as this client reads them.
+//! Parses the parts of the registry's responses that this client uses.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -44,13 +44,13 @@ struct Weights {
     passing: u32,
 }
 
-/// Reads the answer of `/v1/health/service/NAME`, ordered by id.
+/// Parses a `/v1/health/service/NAME` response into instances sorted by id.
 ///
-/// An instance whose address is a name is left out, with a warning: this client looks nothing up. So is one without
-/// a port, which is registered to be known and cannot be called.
+/// Skips, with a warning, instances whose address is a host name (this client does no DNS lookups) and
+/// instances without a port, which cannot be called.
 ///
 /// # Errors
-/// When the body is not such an answer; the text says where.
+/// If the body is malformed; the message gives the position.
 pub(super) fn instances(body: &[u8]) -> Result<Vec<Instance>, serde_json::Error> {
     let entries: Vec<Entry> = serde_json::from_slice(body)?;
     let mut instances: Vec<Instance> = entries.into_iter().filter_map(instance).collect();
@@ -59,10 +59,10 @@ pub(super) fn instances(body: &[u8]) -> Result<Vec<Instance>, serde_json::Error>
 }
 
 fn instance(Entry { node, service }: Entry) -> Option<Instance> {
-    // Consul's rule: a service without an address of its own lives at its node's.
+    // As in Consul, a service without its own address uses its node's address.
     let address = if service.address.is_empty() { &node.address } else { &service.address };
     if service.port == 0 {
-        tracing::warn!(id = service.id, "instance left out: it has no port");
+        tracing::warn!(id = service.id, "skipping instance without a port");
         return None;
     }
     match address.parse::<IpAddr>() {
@@ -74,7 +74,7 @@ fn instance(Entry { node, service }: Entry) -> Option<Instance> {
             meta: service.meta.unwrap_or_default(),
         }),
         Err(_) => {
-            tracing::warn!(id = service.id, address, "instance left out: its address is not an IP address");
+            tracing::warn!(id = service.id, address, "skipping instance whose address is not an IP address");
             None
         }
     }
@@ -86,7 +86,7 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn an_answer_is_read_and_ordered() {
+    fn parses_and_sorts_instances() {
         let body = br#"[
             {"Node":{"Node":"n","Address":"10.0.0.7"},"Checks":[],
              "Service":{"ID":"b","Service":"web","Address":"","Port":80,"Tags":null,"Meta":null}},
@@ -95,9 +95,9 @@ mod tests {
                         "Weights":{"Passing":3,"Warning":1}}},
             {"Node":{"Address":"10.0.0.7"},"Service":{"ID":"c","Address":"web.example.org","Port":1}},
             {"Node":{"Address":"10.0.0.7"},"Service":{"ID":"d","Address":"","Port":0}}]"#;
-        let read = instances(body).unwrap();
+        let parsed = instances(body).unwrap();
         assert_eq!(
-            read.iter().map(|i| (i.id.as_str(), i.addr.to_string(), i.weight)).collect::<Vec<_>>(),
+            parsed.iter().map(|i| (i.id.as_str(), i.addr.to_string(), i.weight)).collect::<Vec<_>>(),
             [("a", "[::1]:81".to_owned(), 3), ("b", "10.0.0.7:80".to_owned(), 1)]
         );
         assert!(instances(b"{}").is_err());
@@ -105,7 +105,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn fuzz_no_answer_panics(body in proptest::collection::vec(any::<u8>(), 0..256)) {
+        fn fuzz_parser_never_panics(body in proptest::collection::vec(any::<u8>(), 0..256)) {
             drop(instances(&body));
         }
     }

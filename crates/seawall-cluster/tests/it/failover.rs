@@ -1,4 +1,4 @@
-//! Several registries, of which the first is dead.
+//! Failover between registries when the first one is dead.
 
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Read, Write};
@@ -15,54 +15,54 @@ use seawall_testkit::wait::HANG;
 use tokio::runtime::Handle;
 use tokio::time::{sleep, timeout};
 
-/// Answers every question with nobody and index 7, and holds those that wait for a change from there.
-struct Registry {
+/// Responds with no instances and index 7, and holds blocking queries on that index forever.
+struct FakeRegistry {
     addr: SocketAddr,
-    asked: Arc<Mutex<Vec<String>>>,
+    requests: Arc<Mutex<Vec<String>>>,
 }
 
-impl Registry {
-    fn start() -> Registry {
+impl FakeRegistry {
+    fn start() -> FakeRegistry {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let (addr, asked) = (listener.local_addr().unwrap(), Arc::new(Mutex::new(Vec::new())));
-        let all = asked.clone();
+        let (addr, requests) = (listener.local_addr().unwrap(), Arc::new(Mutex::new(Vec::new())));
+        let all = requests.clone();
         std::thread::spawn(move || {
             for stream in listener.incoming() {
                 let all = all.clone();
                 std::thread::spawn(move || serve(stream.unwrap(), &all));
             }
         });
-        Registry { addr, asked }
+        FakeRegistry { addr, requests }
     }
 
-    async fn was_asked(&self, part: &str) {
-        let asked = || self.asked.lock().unwrap().iter().any(|line| line.contains(part));
+    async fn wait_for_request(&self, part: &str) {
+        let was_received = || self.requests.lock().unwrap().iter().any(|line| line.contains(part));
         let waited = timeout(HANG, async {
-            while !asked() {
+            while !was_received() {
                 sleep(Duration::from_millis(5)).await;
             }
         });
         assert!(
             waited.await.is_ok(),
-            "never asked {part}; the last was {:?}",
-            self.asked.lock().unwrap().last()
+            "no request contained {part}; the last was {:?}",
+            self.requests.lock().unwrap().last()
         );
     }
 }
 
-fn serve(mut stream: TcpStream, asked: &Mutex<Vec<String>>) {
-    let mut read = BufReader::new(stream.try_clone().unwrap());
+fn serve(mut stream: TcpStream, requests: &Mutex<Vec<String>>) {
+    let mut reader = BufReader::new(stream.try_clone().unwrap());
     loop {
         let mut head = Vec::new();
         let mut line = String::new();
-        while read.read_line(&mut line).is_ok_and(|n| n > 2) {
+        while reader.read_line(&mut line).is_ok_and(|n| n > 2) {
             head.push(std::mem::take(&mut line).to_ascii_lowercase());
         }
         let Some(first) = head.first() else { return };
-        asked.lock().unwrap().push(first.clone());
+        requests.lock().unwrap().push(first.clone());
         let length = head.iter().find_map(|l| l.strip_prefix("content-length:"));
         let mut body = vec![0; length.map_or(0, |n| n.trim().parse().unwrap())];
-        read.read_exact(&mut body).unwrap();
+        reader.read_exact(&mut body).unwrap();
         if first.contains("index=7") {
             std::thread::park();
         }
@@ -70,7 +70,7 @@ fn serve(mut stream: TcpStream, asked: &Mutex<Vec<String>>) {
     }
 }
 
-fn nobody() -> SocketAddr {
+fn unused_address() -> SocketAddr {
     seawall_testkit::free_address().unwrap()
 }
 
@@ -83,21 +83,21 @@ fn client(registry: Vec<SocketAddr>, cache_dir: &std::path::Path) -> (Discovery,
 }
 
 #[tokio::test]
-async fn the_registry_that_answers_is_the_one_to_wait_at() {
+async fn watch_sticks_to_responding_registry() {
     let dir = tempfile::tempdir().unwrap();
-    let alive = Registry::start();
-    let (discovery, _tasks) = client(vec![nobody(), alive.addr], dir.path());
+    let alive = FakeRegistry::start();
+    let (discovery, _tasks) = client(vec![unused_address(), alive.addr], dir.path());
     let mut web = discovery.watch("web");
     timeout(HANG, web.wait_for(|s| s.freshness == Freshness::Fresh)).await.unwrap().unwrap();
-    alive.was_asked("index=7").await;
-    assert!(!web.has_changed().unwrap(), "the dead one is not asked again, and nothing is doubted");
+    alive.wait_for_request("index=7").await;
+    assert!(!web.has_changed().unwrap(), "the dead registry is not queried again, and the list stays fresh");
 }
 
 #[tokio::test]
-async fn an_instance_leaves_the_registry_that_knows_it() {
+async fn deregisters_from_the_registry_it_registered_with() {
     let dir = tempfile::tempdir().unwrap();
-    let alive = Registry::start();
-    let (discovery, tasks) = client(vec![nobody(), alive.addr], dir.path());
+    let alive = FakeRegistry::start();
+    let (discovery, tasks) = client(vec![unused_address(), alive.addr], dir.path());
     discovery.register(Registration {
         service: "web".into(),
         id: "web-1".into(),
@@ -106,13 +106,13 @@ async fn an_instance_leaves_the_registry_that_knows_it() {
         meta: BTreeMap::new(),
         ttl: Duration::from_millis(60),
     });
-    alive.was_asked("/v1/agent/service/register").await;
-    alive.was_asked("/v1/agent/check/pass/").await;
+    alive.wait_for_request("/v1/agent/service/register").await;
+    alive.wait_for_request("/v1/agent/check/pass/").await;
     tasks.stop(Duration::from_secs(1));
-    alive.was_asked("/v1/agent/service/deregister/").await;
+    alive.wait_for_request("/v1/agent/service/deregister/").await;
 }
 
-/// Accepts and hangs up, and counts.
+/// A server that accepts, counts and closes connections.
 fn broken() -> (SocketAddr, Arc<AtomicUsize>) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let (addr, calls) = (listener.local_addr().unwrap(), Arc::new(AtomicUsize::new(0)));
@@ -127,15 +127,15 @@ fn broken() -> (SocketAddr, Arc<AtomicUsize>) {
 }
 
 #[tokio::test]
-async fn a_registry_that_failed_five_times_in_a_row_is_left_alone_by_all_watches() {
-    let ((broken, calls), living) = (broken(), Registry::start());
+async fn all_watches_skip_registry_after_five_consecutive_failures() {
+    let ((broken, calls), alive) = (broken(), FakeRegistry::start());
     let cache = tempfile::tempdir().unwrap();
-    let (discovery, _tasks) = client(vec![broken, living.addr], cache.path());
+    let (discovery, _tasks) = client(vec![broken, alive.addr], cache.path());
     let mut watches = Vec::new();
     for service in 0..12 {
         watches.push(discovery.watch(&format!("s{service}")));
-        living.was_asked(&format!("/s{service}?")).await;
+        alive.wait_for_request(&format!("/s{service}?")).await;
     }
     let calls = calls.load(Ordering::Relaxed);
-    assert_eq!(calls, 5, "each watch asked the first registry until its breaker opened");
+    assert_eq!(calls, 5, "each watch queried the first registry until its breaker opened");
 }

@@ -1,4 +1,4 @@
-//! The discovery client against registries that are played by a few lines, so that they can be dead on demand.
+//! Tests the discovery client against minimal fake registries that can fail on demand.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
 mod failover;

@@ -1,12 +1,14 @@
-//! Who leads.
+//! Leader election, with pre-vote and leader stickiness.
 //!
-//! Three things are asked of every candidate. It must know every committed entry, which a majority of votes
-//! proves if nobody votes for somebody who knows less. It must be wanted: before it raises the term, which would
-//! end any leader there is, it asks whether it *would* be voted for. And nobody votes while the leader is heard of, so
-//! that a node that was cut off, and comes back with a grudge, finds no ear.
+//! - Election restriction: a node votes only for a log at least as up to date as its own, so the winner has
+//!   every committed entry.
+//! - Pre-vote: a candidate checks that it could win before it increments its term, which would depose the
+//!   leader.
+//! - Leader stickiness: a node rejects vote requests for one election timeout after the last heartbeat, so a
+//!   node rejoining after a partition cannot force an election.
 //!
-//! A process that dies closes its connections. Whoever hears that stops waiting at once instead of counting
-//! heartbeats that did not come; it is only a hint, and the questions above make a wrong one harmless.
+//! When the connection to the leader closes, a follower campaigns without waiting for its election timeout.
+//! That is only a hint that the leader died; the rules above make a wrong guess harmless.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -14,112 +16,123 @@ use std::time::Duration;
 use seawall_policy::Mono;
 
 use crate::entry::{Entry, NodeId};
-use crate::message::{Answer, Ask, Message, Purpose};
+use crate::message::{Message, RequestVote, RequestVoteResponse, VoteKind};
 
-use super::{Core, Role, Vote};
+use super::{Core, HardState, Role};
 
-/// Votes for this node, by who gave them.
+/// The votes that this candidate has received.
 #[derive(Debug, Clone)]
-pub(super) struct Votes {
-    purpose: Purpose,
+pub(super) struct Tally {
+    kind: VoteKind,
     term: u64,
-    from: BTreeSet<NodeId>,
+    granted_by: BTreeSet<NodeId>,
 }
 
 impl Core {
-    /// Stands for election.
-    pub(super) fn stand(&mut self, now: Mono, purpose: Purpose) {
-        self.step_down(now, None);
-        self.wait_for_leader(now);
-        // Who followed without a vote never entered the terms its log was written in.
-        let term = self.vote.term.max(self.terms.last().term) + 1;
-        if purpose != Purpose::Probe {
-            self.vote = Vote { term, given: Some(self.me) };
-            self.output.vote = Some(self.vote);
+    /// Starts a pre-vote or an election.
+    pub(super) fn campaign(&mut self, now: Mono, kind: VoteKind) {
+        self.become_follower(now, None);
+        self.reset_election_timer(now);
+        // A former learner's log can contain terms that it never adopted.
+        let term = self.hard_state.term.max(self.terms.last().term) + 1;
+        if kind != VoteKind::PreVote {
+            self.hard_state = HardState { term, voted_for: Some(self.me) };
+            self.output.hard_state = Some(self.hard_state);
         }
-        self.role = Role::Candidate(Votes { purpose, term, from: BTreeSet::from([self.me]) });
-        let ask = Ask { term, last: self.terms.last(), purpose };
-        for member in self.members.now().0.iter().filter(|member| member.id != self.me) {
-            self.output.after_sync.push((member.id, Message::Ask(ask.clone())));
+        self.role = Role::Candidate(Tally { kind, term, granted_by: BTreeSet::from([self.me]) });
+        let request = RequestVote { term, last_log: self.terms.last(), kind };
+        for member in self.members.current().0.iter().filter(|member| member.id != self.me) {
+            self.output.after_sync.push((member.id, Message::RequestVote(request.clone())));
         }
-        self.count(now);
+        self.count_votes(now);
     }
 
-    pub(super) fn on_ask(&mut self, now: Mono, from: NodeId, ask: &Ask) {
-        let hears_leader =
-            self.is_leader() || self.leader_heard.is_some_and(|heard| now < heard + self.timing.election);
-        let may_disturb = ask.purpose == Purpose::Succession || !hears_leader;
-        let is_real = ask.purpose != Purpose::Probe;
-        if may_disturb && is_real {
-            self.enter(now, ask.term);
+    pub(super) fn on_request_vote(&mut self, now: Mono, from: NodeId, request: &RequestVote) {
+        let has_live_leader =
+            self.is_leader() || self.last_heartbeat.is_some_and(|last| now < last + self.timing.election);
+        let may_elect = request.kind == VoteKind::Transfer || !has_live_leader;
+        let is_binding = request.kind != VoteKind::PreVote;
+        if may_elect && is_binding {
+            self.observe_term(now, request.term);
         }
-        let is_free = if is_real {
-            ask.term == self.vote.term && self.vote.given.is_none_or(|given| given == from)
+        let can_vote = if is_binding {
+            request.term == self.hard_state.term
+                && self.hard_state.voted_for.is_none_or(|candidate| candidate == from)
         } else {
-            ask.term > self.vote.term
+            request.term > self.hard_state.term
         };
-        // Two who ask at once would both be promised the other's vote, and then vote for themselves. So one gives way, and
-        // both know which: who knows more, or else has the higher id.
+        // Two simultaneous pre-candidates would grant each other's pre-vote and then split the real vote.
+        // Break the tie: the more up-to-date log wins, then the higher id.
         let is_rival =
-            !is_real && matches!(&self.role, Role::Candidate(votes) if votes.purpose == Purpose::Probe);
-        let gives_way = (ask.last, from) > (self.terms.last(), self.me);
-        let granted = may_disturb && is_free && ask.last >= self.terms.last() && (gives_way || !is_rival);
-        if granted && is_real {
-            self.vote.given = Some(from);
-            self.output.vote = Some(self.vote);
-            self.wait_for_leader(now);
+            !is_binding && matches!(&self.role, Role::Candidate(tally) if tally.kind == VoteKind::PreVote);
+        let loses_tie = (request.last_log, from) > (self.terms.last(), self.me);
+        let granted =
+            may_elect && can_vote && request.last_log >= self.terms.last() && (loses_tie || !is_rival);
+        if granted && is_binding {
+            self.hard_state.voted_for = Some(from);
+            self.output.hard_state = Some(self.hard_state);
+            self.reset_election_timer(now);
         }
-        if granted && !is_real {
-            // It has a vote to save on two disks before it is heard of again.
-            self.patience_ends = self.patience_ends.max(now + self.timing.election);
+        if granted && !is_binding {
+            // Give the candidate time to persist the vote on two nodes before competing with it.
+            self.election_deadline = self.election_deadline.max(now + self.timing.election);
             if is_rival {
                 self.role = Role::Follower { leader: None };
             }
         }
-        let answer = Answer { term: self.vote.term, asked: ask.term, purpose: ask.purpose, granted };
-        self.output.after_sync.push((from, Message::Answer(answer)));
+        let response = RequestVoteResponse {
+            term: self.hard_state.term,
+            requested_term: request.term,
+            kind: request.kind,
+            granted,
+        };
+        self.output.after_sync.push((from, Message::RequestVoteResponse(response)));
     }
 
-    pub(super) fn on_answer(&mut self, now: Mono, from: NodeId, answer: &Answer) {
-        if !answer.granted {
-            return self.enter(now, answer.term);
+    pub(super) fn on_request_vote_response(
+        &mut self,
+        now: Mono,
+        from: NodeId,
+        response: &RequestVoteResponse,
+    ) {
+        if !response.granted {
+            return self.observe_term(now, response.term);
         }
-        let Role::Candidate(votes) = &mut self.role else { return };
-        if votes.term == answer.asked && votes.purpose == answer.purpose {
-            votes.from.insert(from);
-            self.count(now);
+        let Role::Candidate(tally) = &mut self.role else { return };
+        if tally.term == response.requested_term && tally.kind == response.kind {
+            tally.granted_by.insert(from);
+            self.count_votes(now);
         }
     }
 
-    fn count(&mut self, now: Mono) {
-        let Role::Candidate(votes) = &self.role else { return };
-        let members = self.members.now();
-        let given = votes.from.iter().filter(|id| members.has(**id)).count();
-        if given < members.quorum() {
+    fn count_votes(&mut self, now: Mono) {
+        let Role::Candidate(tally) = &self.role else { return };
+        let members = self.members.current();
+        let granted = tally.granted_by.iter().filter(|id| members.contains(**id)).count();
+        if granted < members.quorum() {
             return;
         }
-        if votes.purpose == Purpose::Probe {
-            return self.stand(now, Purpose::Vote);
+        if tally.kind == VoteKind::PreVote {
+            return self.campaign(now, VoteKind::Vote);
         }
         self.role = Role::Leader(Box::default());
-        self.know_voters(now);
-        self.push(Entry::blank(self.vote.term));
+        self.update_voters(now);
+        self.append(Entry::noop(self.hard_state.term));
     }
 
-    /// The connection to a node ended. If that is the leader, its process is probably gone.
+    /// Reports a closed connection. If `node` is the leader, it has probably crashed, so campaign early.
     pub fn disconnected(&mut self, now: Mono, node: NodeId) {
         if self.leader() == Some(node) && node != self.me {
-            self.leader_heard = None;
-            // Not all at the same moment, or the votes are split.
-            let luck = Duration::from_nanos(self.rng.below(self.timing.heartbeat.as_nanos() as u64));
-            self.patience_ends = self.patience_ends.min(now + luck);
+            self.last_heartbeat = None;
+            // Jitter avoids a split vote.
+            let jitter = Duration::from_nanos(self.rng.below(self.timing.heartbeat.as_nanos() as u64));
+            self.election_deadline = self.election_deadline.min(now + jitter);
         }
     }
 
-    /// The leader leaves and this node has all it has.
-    pub(super) fn on_hand_over(&mut self, now: Mono, term: u64) {
-        if term == self.vote.term && self.members.now().has(self.me) && !self.is_leader() {
-            self.stand(now, Purpose::Succession);
+    pub(super) fn on_timeout_now(&mut self, now: Mono, term: u64) {
+        if term == self.hard_state.term && self.members.current().contains(self.me) && !self.is_leader() {
+            self.campaign(now, VoteKind::Transfer);
         }
     }
 }

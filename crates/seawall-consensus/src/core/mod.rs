@@ -1,268 +1,279 @@
-//! Raft, decided: time, messages and wishes go in; what to write, send and answer comes out.
+//! The Raft algorithm as a pure state machine: it takes time, messages and requests, and returns what to
+//! write and send.
 //!
-//! ## The rules, in one place each
-//!
-//! | rule | where |
+//! | Rule | Module |
 //! |---|---|
-//! | who leads: one vote a term, only for who knows as much; asked first whether it would have it (pre-vote) | `election` |
-//! | what is agreed: the leader's log, entry by entry, and what a majority has on disk of its own term | `leading`, `following` |
-//! | who votes: one node more or less at a time, from the entry on that says so | `members` |
-//! | what a read must see: all that was committed when it came, proved by a round to a majority | `reads` |
+//! | Leader election: one vote per term, only for an up-to-date log, after a pre-vote | `election` |
+//! | Log replication: an entry of the leader's term commits once a majority has synced it | `leader`, `follower` |
+//! | Membership: one voter is added or removed at a time, effective when appended | `membership` |
+//! | ReadIndex: a read sees everything committed before it arrived, confirmed by a quorum | `read_index` |
 //!
-//! ## What it does not do
+//! ## Contract with the driver
 //!
-//! It reads no clock, draws no randomness but its seeded own, and does no I/O: it never touches an entry's bytes,
-//! only their terms. Whoever drives it (`replica`) owes it one order of things, which is what makes "committed"
-//! true: first write [`Output::cut`] and [`Output::append`], then save [`Output::vote`] and sync, and only then
-//! call [`Core::synced`] and send [`Output::after_sync`]. What a leader sends with [`Core::due`] may go out before the
-//! sync: its own disk is one voice among many, and is counted only afterwards.
+//! The core reads no clock, does no I/O and uses only its own seeded RNG. It keeps the terms of entries, not
+//! their bytes. Commits are durable only if the driver (`replica`) keeps this order:
 //!
-//! ## Why our own
+//! 1. Write [`Output::truncate_after`] and [`Output::entries`].
+//! 2. Save [`Output::hard_state`] and sync.
+//! 3. Call [`Core::on_synced`] and send [`Output::after_sync`].
 //!
-//! The log is what this project stands on. It needs pre-vote, hand-over, one round for many reads, replication
-//! beside the leader's own sync, and runs that a seed replays to the last bit; no stable library has all five.
+//! Messages from [`Core::next_outgoing`] may be sent before the sync: the leader counts its own log towards
+//! the quorum only afterwards.
+//!
+//! ## Why not a library
+//!
+//! Seawall needs pre-vote, leadership transfer, batched ReadIndex, replication in parallel with the leader's
+//! sync, and exact replay from a seed. No stable library has all five.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use seawall_policy::{Mono, Rng};
 
-use crate::entry::{Entry, Members, NodeId, Point};
-use crate::message::{Message, Refused};
+use crate::entry::{Entry, LogId, Members, NodeId};
+use crate::message::{Message, Rejection};
 
 mod election;
-mod following;
-mod leading;
-mod members;
+mod follower;
+mod leader;
+mod membership;
 pub mod progress;
-mod reads;
+mod read_index;
 pub mod terms;
 #[cfg(test)]
 mod tests;
 
-pub use leading::Due;
+pub use leader::Outgoing;
 
-use leading::Leading;
-use members::History;
+use leader::LeaderState;
+use membership::MembershipHistory;
 use progress::Progress;
-use terms::Terms;
+use terms::LogTerms;
 
-/// The times Raft lives by.
+/// Raft's timeouts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Timing {
-    /// How often a leader shows that it is there.
+    /// The interval between heartbeats.
     pub heartbeat: Duration,
-    /// How long without it until somebody stands for election; each waits this long and up to as much again.
+    /// The minimum election timeout. Each node picks a random timeout between this and twice this.
     pub election: Duration,
 }
 
 impl Default for Timing {
-    /// An election after 150 to 300 ms (S4, failure scenarios), and three heartbeats in the shorter of them.
+    /// Elections time out after 150 to 300 ms, the paper's recommendation; three heartbeats fit in the
+    /// minimum.
     fn default() -> Timing {
         Timing { heartbeat: Duration::from_millis(50), election: Duration::from_millis(150) }
     }
 }
 
-/// What a node must never forget: in which term it is, and whom it voted for in it.
+/// The state that must be on disk before a node responds: the paper's `currentTerm` and `votedFor`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Vote {
-    /// The highest term it knows of.
+pub struct HardState {
+    /// The latest term this node has seen.
     pub term: u64,
-    /// Its vote in that term.
-    pub given: Option<NodeId>,
+    /// The candidate it voted for in that term.
+    pub voted_for: Option<NodeId>,
 }
 
-/// What a node finds on its disk when it starts.
+/// The state that a node loads from disk at start-up.
 #[derive(Debug, Clone)]
-pub struct Found {
-    /// Its vote.
-    pub vote: Vote,
+pub struct InitialState {
+    /// Its term and vote.
+    pub hard_state: HardState,
     /// The terms of its log.
-    pub terms: Terms,
-    /// The voters, by the index of the entry that says so; the first is the snapshot's.
+    pub terms: LogTerms,
+    /// Memberships by the index of the entry that introduced them. The first is the snapshot's.
     pub members: Vec<(u64, Members)>,
-    /// The last entry in the snapshot: it is committed.
-    pub commit: u64,
+    /// The last index in the snapshot, which is known to be committed.
+    pub commit_index: u64,
 }
 
-/// Who a node is at the moment.
 #[derive(Debug, Clone)]
 enum Role {
-    /// Hears of a leader, or waits to.
-    Follower { leader: Option<NodeId> },
-    /// Collects votes, or promises of votes.
-    Candidate(election::Votes),
-    /// Decides the order of entries.
-    Leader(Box<Leading>),
+    /// Also the role of a learner.
+    Follower {
+        leader: Option<NodeId>,
+    },
+    /// Collects pre-votes or votes.
+    Candidate(election::Tally),
+    Leader(Box<LeaderState>),
 }
 
-/// What is to be done after a step; see the module for the order.
+/// Work for the driver. The module documentation gives the required order.
 #[derive(Debug, Default)]
 pub struct Output {
-    /// Forget the log's entries after this index, before appending.
-    pub cut: Option<u64>,
+    /// Delete the entries after this index before appending.
+    pub truncate_after: Option<u64>,
     /// Entries to append.
-    pub append: Vec<Entry>,
-    /// Save this vote.
-    pub vote: Option<Vote>,
-    /// Messages that promise something: they leave when all of the above is on disk.
+    pub entries: Vec<Entry>,
+    /// The term and vote to save.
+    pub hard_state: Option<HardState>,
+    /// Messages to send only after everything above is durable.
     pub after_sync: Vec<(NodeId, Message)>,
-    /// Reads by ticket: see this index applied, then read. `None`: ask again, the leader is gone.
+    /// Read index by request id: apply up to it, then read. `None` means leadership was lost; retry.
     pub reads: Vec<(u64, Option<u64>)>,
 }
 
-/// One node's part in the agreement.
+/// The Raft state of one node.
 #[derive(Debug)]
 pub struct Core {
     me: NodeId,
     timing: Timing,
     rng: Rng,
-    vote: Vote,
-    terms: Terms,
-    members: History,
-    /// All entries up to here are on a majority of disks.
-    commit: u64,
-    /// All entries up to here are on this node's.
-    synced: u64,
+    hard_state: HardState,
+    terms: LogTerms,
+    members: MembershipHistory,
+    commit_index: u64,
+    /// The last index that is durable on this node.
+    synced_index: u64,
     role: Role,
-    /// When the leader was last heard of; nothing once its connection broke.
-    leader_heard: Option<Mono>,
-    /// When the leader itself was last heard of, by whoever told this node.
-    contact: Option<Mono>,
-    /// When this node stands for election, if it hears nothing.
-    patience_ends: Mono,
-    /// Nodes without a vote that follow this one.
-    followers: BTreeMap<NodeId, Progress>,
+    /// When the last AppendEntries came from the leader; `None` once its connection has closed.
+    last_heartbeat: Option<Mono>,
+    /// The last contact with the leader, direct or through a relaying node.
+    leader_contact: Option<Mono>,
+    election_deadline: Mono,
+    /// Learners that replicate from this node.
+    learners: BTreeMap<NodeId, Progress>,
     output: Output,
 }
 
 impl Core {
-    /// A node that starts, or starts again.
+    /// Creates a follower from the state on disk.
     #[must_use]
-    pub fn new(me: NodeId, timing: Timing, found: Found, seed: u64, now: Mono) -> Core {
+    pub fn new(me: NodeId, timing: Timing, initial: InitialState, seed: u64, now: Mono) -> Core {
         let mut core = Core {
             me,
             timing,
             rng: Rng::new(seed),
-            vote: found.vote,
-            commit: found.commit,
-            synced: found.terms.last().index,
-            terms: found.terms,
-            members: History::new(found.members),
+            hard_state: initial.hard_state,
+            commit_index: initial.commit_index,
+            synced_index: initial.terms.last().index,
+            terms: initial.terms,
+            members: MembershipHistory::new(initial.members),
             role: Role::Follower { leader: None },
-            leader_heard: None,
-            contact: None,
-            patience_ends: now,
-            followers: BTreeMap::new(),
+            last_heartbeat: None,
+            leader_contact: None,
+            election_deadline: now,
+            learners: BTreeMap::new(),
             output: Output::default(),
         };
-        // Who votes alone has nobody to wait for.
-        if core.members.now().0.iter().any(|member| member.id != me) {
-            core.wait_for_leader(now);
+        // A sole voter campaigns immediately.
+        if core.members.current().0.iter().any(|member| member.id != me) {
+            core.reset_election_timer(now);
         }
         core
     }
 
-    /// Takes a message.
+    /// Handles a message from a peer.
     pub fn receive(&mut self, now: Mono, from: NodeId, message: Message) {
         match message {
-            Message::Append(append) => self.on_append(now, from, append),
-            Message::Appended(appended) => self.on_appended(now, from, &appended),
-            Message::Ask(ask) => self.on_ask(now, from, &ask),
-            Message::Answer(answer) => self.on_answer(now, from, &answer),
-            Message::HandOver { term } => self.on_hand_over(now, term),
-            Message::Follow { have } => self.on_follow(now, from, have),
-            // Whoever drives the core has the bytes and the questions.
-            Message::Part(_) | Message::Held { .. } | Message::Request { .. } | Message::Response { .. } => {}
+            Message::AppendEntries(request) => self.on_append_entries(now, from, request),
+            Message::AppendEntriesResponse(response) => self.on_append_entries_response(now, from, &response),
+            Message::RequestVote(request) => self.on_request_vote(now, from, &request),
+            Message::RequestVoteResponse(response) => self.on_request_vote_response(now, from, &response),
+            Message::TimeoutNow { term } => self.on_timeout_now(now, term),
+            Message::Follow { last_log } => self.on_follow(now, from, last_log),
+            // The driver handles snapshots and forwarded requests.
+            Message::InstallSnapshot(_)
+            | Message::InstallSnapshotResponse { .. }
+            | Message::Request { .. }
+            | Message::Response { .. } => {}
         }
     }
 
-    /// Does what time demands. To be called at [`Core::wakes_at`], or a little later.
+    /// Runs the timers. Call it at [`Core::next_deadline`] or shortly after.
     pub fn tick(&mut self, now: Mono) {
-        let votes = self.members.now().has(self.me);
+        let is_voter = self.members.current().contains(self.me);
         match &self.role {
-            Role::Leader(_) => self.keep_leading(now),
-            _ if votes && now >= self.patience_ends => self.stand(now, crate::message::Purpose::Probe),
-            // Who has no vote would go on naming a leader that nobody hears of any more.
-            _ if !votes && !self.is_told(now) => self.role = Role::Follower { leader: None },
+            Role::Leader(_) => self.check_quorum(now),
+            _ if is_voter && now >= self.election_deadline => {
+                self.campaign(now, crate::message::VoteKind::PreVote)
+            }
+            // A learner never campaigns, so it must drop a silent leader here.
+            _ if !is_voter && !self.has_leader_contact(now) => self.role = Role::Follower { leader: None },
             _ => {}
         }
-        let (forgotten, members) = (self.timing.election * FOLLOWER_SILENCE, self.members.now());
-        self.followers.retain(|id, follower| now < follower.heard + forgotten && !members.has(*id));
+        let (learner_timeout, members) =
+            (self.timing.election * LEARNER_TIMEOUT_FACTOR, self.members.current());
+        self.learners
+            .retain(|id, learner| now < learner.last_seen + learner_timeout && !members.contains(*id));
     }
 
-    /// When [`Core::tick`] has something to do.
+    /// When [`Core::tick`] should be called next.
     #[must_use]
-    pub fn wakes_at(&self, now: Mono) -> Mono {
+    pub fn next_deadline(&self, now: Mono) -> Mono {
         match &self.role {
-            Role::Leader(leading) => leading.next_heartbeat(now, self.timing.heartbeat),
-            _ if self.members.now().has(self.me) => self.patience_ends,
+            Role::Leader(state) => state.next_heartbeat(now, self.timing.heartbeat),
+            _ if self.members.current().contains(self.me) => self.election_deadline,
             _ => now + self.timing.election,
         }
     }
 
-    /// All that [`Output`] said is on disk.
-    pub fn synced(&mut self) {
-        self.synced = self.terms.last().index;
-        self.commit_what_is_agreed();
+    /// Reports that the last [`Output`] is durable.
+    pub fn on_synced(&mut self) {
+        self.synced_index = self.terms.last().index;
+        self.advance_commit_index();
     }
 
-    /// Whether [`Core::output`] has something to say.
+    /// Whether [`Core::take_output`] would return any work.
     #[must_use]
     pub fn has_output(&self) -> bool {
-        let Output { cut, append, vote, after_sync, reads } = &self.output;
-        cut.is_some() || vote.is_some() || !(append.is_empty() && after_sync.is_empty() && reads.is_empty())
+        let Output { truncate_after, entries, hard_state, after_sync, reads } = &self.output;
+        truncate_after.is_some()
+            || hard_state.is_some()
+            || !(entries.is_empty() && after_sync.is_empty() && reads.is_empty())
     }
 
-    /// What the last steps ask for; emptied by this.
-    pub fn output(&mut self) -> Output {
-        // Here, so that one round serves all reads of a turn.
-        self.answer_reads();
+    /// Returns and clears the accumulated work.
+    pub fn take_output(&mut self) -> Output {
+        // Done here so that all reads of one iteration share a ReadIndex round.
+        self.confirm_reads();
         std::mem::take(&mut self.output)
     }
 
-    /// The entries up to `index` are in a snapshot on disk, and may be gone from the log.
-    pub fn forget(&mut self, index: u64) {
-        if let Some(term) = self.terms.at(index) {
-            self.terms.cut_to(Point { term, index });
-            self.members.forget_before(index);
+    /// Reports that a durable snapshot covers the entries up to `index`, so the log may no longer have them.
+    pub fn compact(&mut self, index: u64) {
+        if let Some(term) = self.terms.term_at(index) {
+            self.terms.compact(LogId { term, index });
+            self.members.compact(index);
         }
     }
 
-    /// A leader's snapshot replaced everything this node had, and that is on disk.
-    pub fn snapshot_installed(&mut self, point: Point, members: Members) {
-        self.terms.cut_to(point);
-        if self.terms.last() == point {
-            self.members = History::new(vec![(point.index, members)]);
+    /// Reports that a snapshot ending at `last_included` was installed and is durable.
+    pub fn snapshot_installed(&mut self, last_included: LogId, members: Members) {
+        self.terms.compact(last_included);
+        if self.terms.last() == last_included {
+            self.members = MembershipHistory::new(vec![(last_included.index, members)]);
         } else {
-            self.members.forget_before(point.index);
+            self.members.compact(last_included.index);
         }
-        self.commit = self.commit.max(point.index);
-        self.synced = self.terms.last().index;
+        self.commit_index = self.commit_index.max(last_included.index);
+        self.synced_index = self.terms.last().index;
     }
 
-    /// Whether the machine may apply entries up to here.
+    /// The highest index known to be committed.
     #[must_use]
-    pub fn commit(&self) -> u64 {
-        self.commit
+    pub fn commit_index(&self) -> u64 {
+        self.commit_index
     }
 
-    /// This node's term.
+    /// The current term.
     #[must_use]
     pub fn term(&self) -> u64 {
-        self.vote.term
+        self.hard_state.term
     }
 
-    /// This node.
+    /// This node's id.
     #[must_use]
     pub fn me(&self) -> NodeId {
         self.me
     }
 
-    /// The voters.
+    /// The current voters.
     #[must_use]
     pub fn members(&self) -> &Members {
-        self.members.now()
+        self.members.current()
     }
 
     /// The voters as of the entry at `index`.
@@ -271,13 +282,13 @@ impl Core {
         self.members.at(index)
     }
 
-    /// The log as this node has it.
+    /// The terms of this node's log.
     #[must_use]
-    pub fn terms(&self) -> &Terms {
+    pub fn terms(&self) -> &LogTerms {
         &self.terms
     }
 
-    /// Who leads, as far as this node knows.
+    /// The current leader, if known.
     #[must_use]
     pub fn leader(&self) -> Option<NodeId> {
         match &self.role {
@@ -287,75 +298,78 @@ impl Core {
         }
     }
 
-    /// Whether this node leads.
+    /// Whether this node is the leader.
     #[must_use]
     pub fn is_leader(&self) -> bool {
         matches!(self.role, Role::Leader(_))
     }
 
-    /// How long ago the leader was heard of, here or by whoever passed its word on; `None`: not at all.
+    /// Time since the last direct or relayed contact with the leader; `None` if there has been none.
     #[must_use]
     pub fn last_contact(&self, now: Mono) -> Option<Duration> {
-        if self.is_leader() { Some(Duration::ZERO) } else { self.contact.map(|then| now.since(then)) }
+        if self.is_leader() {
+            Some(Duration::ZERO)
+        } else {
+            self.leader_contact.map(|contact| now.since(contact))
+        }
     }
 
-    /// Adds an entry to the log of the leader.
-    fn push(&mut self, entry: Entry) -> Point {
+    fn append(&mut self, entry: Entry) -> LogId {
         self.terms.push(entry.term());
         if let Some(members) = entry.as_members() {
             self.members.push(self.terms.last().index, members);
         }
-        self.output.append.push(entry);
+        self.output.entries.push(entry);
         self.terms.last()
     }
 
-    /// Takes back the entries after `index`, which are not committed.
-    fn cut_after(&mut self, index: u64) {
-        assert!(index >= self.commit, "entry {} is committed and must stay", index + 1);
-        let pending_from = self.terms.last().index + 1 - self.output.append.len() as u64;
-        self.terms.cut_after(index);
-        self.members.cut_after(index);
-        self.synced = self.synced.min(index);
+    /// Discards the uncommitted entries after `index`.
+    fn truncate_after(&mut self, index: u64) {
+        assert!(index >= self.commit_index, "cannot truncate committed entry {}", index + 1);
+        let pending_from = self.terms.last().index + 1 - self.output.entries.len() as u64;
+        self.terms.truncate_after(index);
+        self.members.truncate_after(index);
+        self.synced_index = self.synced_index.min(index);
         let keep = (index + 1).saturating_sub(pending_from);
-        self.output.append.truncate(keep as usize);
+        self.output.entries.truncate(keep as usize);
         if index + 1 < pending_from {
-            self.output.cut = Some(self.output.cut.map_or(index, |cut| cut.min(index)));
+            self.output.truncate_after =
+                Some(self.output.truncate_after.map_or(index, |earlier| earlier.min(index)));
         }
     }
 
-    /// A later term: this node is behind it, with no vote given and nobody to follow yet.
-    fn enter(&mut self, now: Mono, term: u64) {
-        if term > self.vote.term {
-            self.vote = Vote { term, given: None };
-            self.output.vote = Some(self.vote);
-            self.step_down(now, None);
+    /// If `term` is newer, adopts it and becomes a follower with no vote and no leader.
+    fn observe_term(&mut self, now: Mono, term: u64) {
+        if term > self.hard_state.term {
+            self.hard_state = HardState { term, voted_for: None };
+            self.output.hard_state = Some(self.hard_state);
+            self.become_follower(now, None);
         }
     }
 
-    fn step_down(&mut self, now: Mono, leader: Option<NodeId>) {
-        let before = std::mem::replace(&mut self.role, Role::Follower { leader });
-        if let Role::Leader(leading) = before {
-            self.output.reads.extend(leading.reads.abandon());
-            self.contact = Some(now);
-            self.wait_for_leader(now);
+    fn become_follower(&mut self, now: Mono, leader: Option<NodeId>) {
+        let previous = std::mem::replace(&mut self.role, Role::Follower { leader });
+        if let Role::Leader(state) = previous {
+            self.output.reads.extend(state.reads.fail_all());
+            self.leader_contact = Some(now);
+            self.reset_election_timer(now);
         }
     }
 
-    fn wait_for_leader(&mut self, now: Mono) {
+    fn reset_election_timer(&mut self, now: Mono) {
         let election = self.timing.election;
-        let luck = Duration::from_nanos(self.rng.below(election.as_nanos() as u64));
-        self.patience_ends = now + election + luck;
+        let jitter = Duration::from_nanos(self.rng.below(election.as_nanos() as u64));
+        self.election_deadline = now + election + jitter;
     }
 
-    /// The leader, or why there is none to do it here.
-    fn leading(&mut self) -> Result<&mut Leading, Refused> {
+    fn leader_state(&mut self) -> Result<&mut LeaderState, Rejection> {
         match &mut self.role {
-            Role::Leader(leading) => Ok(leading),
-            _ => Err(Refused::NoLeader),
+            Role::Leader(state) => Ok(state),
+            _ => Err(Rejection::NoLeader),
         }
     }
 }
 
-/// A node without a vote that was silent for so many election times is no longer sent anything; one that was told nothing
-/// of the leader for as long knows of none.
-const FOLLOWER_SILENCE: u32 = 20;
+/// In election timeouts: how long a node keeps sending to a silent learner, and how long a learner remembers
+/// a leader without contact.
+const LEARNER_TIMEOUT_FACTOR: u32 = 20;

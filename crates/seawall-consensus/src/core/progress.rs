@@ -1,170 +1,185 @@
-//! How far another node's log is, and what to send it next.
+//! Replication progress and flow control for one follower or learner.
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
 use seawall_policy::Mono;
 
-/// Messages with entries on their way to one node at a time. Each carries what has gathered since the one before,
-/// so a handful fills any link; more would only be sent again after a loss.
+/// Maximum unacknowledged AppendEntries per node. Each one batches all new entries, so a few saturate any
+/// link; more would only have to be resent after a loss.
 const IN_FLIGHT_MAX: usize = 32;
 
-/// One other node, seen from who sends to it.
+/// The sender's view of one follower or learner.
 #[derive(Debug, Clone)]
 pub struct Progress {
-    /// All entries up to here are on its disk, as it says.
-    pub matched: u64,
-    /// The first entry not sent yet.
-    pub next: u64,
-    /// When it was last heard of.
-    pub heard: Mono,
-    /// The highest round it answered.
-    pub round: u64,
-    mode: Mode,
+    /// The highest index that the node has acknowledged as durable.
+    pub match_index: u64,
+    /// The next index to send.
+    pub next_index: u64,
+    /// When the node was last known to be alive.
+    pub last_seen: Mono,
+    /// The highest ReadIndex round that it has acknowledged.
+    pub acked_round: u64,
+    state: ProgressState,
     in_flight: VecDeque<u64>,
-    sent: Mono,
+    last_sent: Mono,
     round_sent: u64,
     commit_sent: u64,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Mode {
-    /// Where the logs part is not known: one message at a time until it is.
-    Probing { waits: bool },
-    /// Everything is sent as it comes.
-    Streaming,
-    /// It gets a snapshot that ends at this index, and meanwhile only signs of life.
-    Snapshot { until: u64 },
+enum ProgressState {
+    /// The match point is unknown: send one message at a time until it is found.
+    Probe { paused: bool },
+    /// Pipeline entries as they are appended.
+    Replicate,
+    /// A snapshot ending at this index is being sent. Send only heartbeats meanwhile.
+    Snapshot { last_included: u64 },
 }
 
 impl Progress {
-    /// A node of which nothing is known, to be tried with what follows `last`.
+    /// Starts probing a node at the entry after `last`.
     #[must_use]
     pub fn new(last: u64, now: Mono) -> Progress {
         Progress {
-            matched: 0,
-            next: last + 1,
-            heard: now,
-            round: 0,
-            mode: Mode::Probing { waits: false },
+            match_index: 0,
+            next_index: last + 1,
+            last_seen: now,
+            acked_round: 0,
+            state: ProgressState::Probe { paused: false },
             in_flight: VecDeque::new(),
-            sent: Mono::default(),
+            last_sent: Mono::default(),
             round_sent: 0,
             commit_sent: 0,
         }
     }
 
-    /// Whether something should be sent now: entries up to `limit`, word of the commit, or a sign of life.
+    /// Whether to send now: a heartbeat, a new read round, entries up to `limit`, or a new commit index.
     #[must_use]
-    pub fn is_due(&self, now: Mono, limit: u64, commit: u64, round: u64, every: Duration) -> bool {
-        self.is_late(now, every) || round > self.round_sent || self.has_room(limit) || self.lacks_word(commit)
+    pub fn should_send(
+        &self,
+        now: Mono,
+        limit: u64,
+        commit_index: u64,
+        read_round: u64,
+        heartbeat: Duration,
+    ) -> bool {
+        self.is_heartbeat_due(now, heartbeat)
+            || read_round > self.round_sent
+            || self.can_send_up_to(limit)
+            || self.needs_commit_update(commit_index)
     }
 
-    /// Whether entries may go along.
+    /// Whether the next message may include entries.
     #[must_use]
-    pub fn may_carry(&self, now: Mono, limit: u64, every: Duration) -> bool {
-        // A probe that was not answered within a heartbeat is lost: it is sent again with all it carried.
-        let again = matches!(self.mode, Mode::Probing { .. }) && self.is_late(now, every);
-        self.has_room(limit) || (again && self.next <= limit)
+    pub fn may_send_entries(&self, now: Mono, limit: u64, heartbeat: Duration) -> bool {
+        // A probe without a response for one heartbeat interval counts as lost and is resent with its
+        // entries.
+        let should_resend =
+            matches!(self.state, ProgressState::Probe { .. }) && self.is_heartbeat_due(now, heartbeat);
+        self.can_send_up_to(limit) || (should_resend && self.next_index <= limit)
     }
 
-    fn is_late(&self, now: Mono, every: Duration) -> bool {
-        now >= self.is_late_at(every)
+    fn is_heartbeat_due(&self, now: Mono, heartbeat: Duration) -> bool {
+        now >= self.next_heartbeat(heartbeat)
     }
 
-    /// When it should hear something again.
+    /// When the next heartbeat is due.
     #[must_use]
-    pub fn is_late_at(&self, every: Duration) -> Mono {
-        self.sent + every
+    pub fn next_heartbeat(&self, heartbeat: Duration) -> Mono {
+        self.last_sent + heartbeat
     }
 
-    fn has_room(&self, limit: u64) -> bool {
-        let room = match self.mode {
-            Mode::Probing { waits } => !waits,
-            Mode::Streaming => self.in_flight.len() < IN_FLIGHT_MAX,
-            Mode::Snapshot { .. } => false,
+    fn can_send_up_to(&self, limit: u64) -> bool {
+        let has_capacity = match self.state {
+            ProgressState::Probe { paused } => !paused,
+            ProgressState::Replicate => self.in_flight.len() < IN_FLIGHT_MAX,
+            ProgressState::Snapshot { .. } => false,
         };
-        room && self.next <= limit
+        has_capacity && self.next_index <= limit
     }
 
-    /// Under load the next entries bring the commit along; only a follower that would hear nothing is told apart.
-    fn lacks_word(&self, commit: u64) -> bool {
-        self.mode == Mode::Streaming && self.in_flight.is_empty() && self.commit_sent < commit
+    /// Under load the commit index travels with the next entries. Only an idle follower needs a separate
+    /// message.
+    fn needs_commit_update(&self, commit_index: u64) -> bool {
+        self.state == ProgressState::Replicate && self.in_flight.is_empty() && self.commit_sent < commit_index
     }
 
-    /// A message went out that carried entries up to `last` (or none).
-    pub fn sent(&mut self, now: Mono, last: u64, commit: u64, round: u64) {
-        (self.sent, self.round_sent, self.commit_sent) = (now, round, commit);
-        if last < self.next {
+    /// Records a sent message with entries up to `last`, or a heartbeat.
+    pub fn on_sent(&mut self, now: Mono, last: u64, commit_index: u64, read_round: u64) {
+        (self.last_sent, self.round_sent, self.commit_sent) = (now, read_round, commit_index);
+        if last < self.next_index {
             return;
         }
-        match &mut self.mode {
-            Mode::Probing { waits } => *waits = true,
-            Mode::Streaming => {
-                self.next = last + 1;
+        match &mut self.state {
+            ProgressState::Probe { paused } => *paused = true,
+            ProgressState::Replicate => {
+                self.next_index = last + 1;
                 self.in_flight.push_back(last);
             }
-            Mode::Snapshot { .. } => {}
+            ProgressState::Snapshot { .. } => {}
         }
     }
 
-    /// It says that its log agrees up to `index`. True when that is news.
-    pub fn agreed(&mut self, index: u64) -> bool {
+    /// Records that the node's log matches up to `index`. Returns whether `match_index` advanced.
+    pub fn on_match(&mut self, index: u64) -> bool {
         while self.in_flight.front().is_some_and(|last| *last <= index) {
             self.in_flight.pop_front();
         }
-        let is_news = index > self.matched;
-        self.matched = self.matched.max(index);
-        self.next = self.next.max(self.matched + 1);
-        match self.mode {
-            Mode::Snapshot { until } if self.matched < until => {}
-            Mode::Snapshot { .. } | Mode::Probing { .. } => {
-                self.next = self.matched + 1;
+        let advanced = index > self.match_index;
+        self.match_index = self.match_index.max(index);
+        self.next_index = self.next_index.max(self.match_index + 1);
+        match self.state {
+            ProgressState::Snapshot { last_included } if self.match_index < last_included => {}
+            ProgressState::Snapshot { .. } | ProgressState::Probe { .. } => {
+                self.next_index = self.match_index + 1;
                 self.in_flight.clear();
-                self.mode = Mode::Streaming;
+                self.state = ProgressState::Replicate;
             }
-            Mode::Streaming => {}
+            ProgressState::Replicate => {}
         }
-        is_news
+        advanced
     }
 
-    /// It lacks the entry at `asked`; the logs may agree at `common`. True when it had that entry on its disk, and has lost
-    /// it: then it gets it once more.
-    pub fn parted(&mut self, asked: u64, common: u64) -> bool {
-        // An answer overtaken by later ones.
-        // And one to a message that has been followed by a better guess: each would send everything once more.
-        let is_probing = matches!(self.mode, Mode::Probing { .. });
-        if asked < self.matched || self.gets_snapshot() || (is_probing && asked + 1 != self.next) {
+    /// Records that the node lacks `rejected_index` and may match at `hint`. Returns true if it had
+    /// acknowledged that entry and has since lost it; the entry is then resent.
+    pub fn on_conflict(&mut self, rejected_index: u64, hint: u64) -> bool {
+        // Ignore stale rejections, including those of an earlier probe: each would resend everything.
+        let is_probing = matches!(self.state, ProgressState::Probe { .. });
+        if rejected_index < self.match_index
+            || self.is_receiving_snapshot()
+            || (is_probing && rejected_index + 1 != self.next_index)
+        {
             return false;
         }
-        // What matched once matches for ever, unless the disk forgets. The first such answer may be an old one, and it is
-        // asked again.
-        let has_lost = is_probing && asked == self.matched && common < asked;
-        if has_lost {
-            self.matched = common;
+        // `match_index` goes back only if the node's disk lost data. The first such rejection may be stale,
+        // so a probe has to confirm it.
+        let lost_entries = is_probing && rejected_index == self.match_index && hint < rejected_index;
+        if lost_entries {
+            self.match_index = hint;
         }
-        self.next = common.max(self.matched) + 1;
+        self.next_index = hint.max(self.match_index) + 1;
         self.in_flight.clear();
-        self.mode = Mode::Probing { waits: false };
-        has_lost
+        self.state = ProgressState::Probe { paused: false };
+        lost_entries
     }
 
-    /// It needs entries that are not in the log any more.
-    pub fn needs_snapshot(&mut self, until: u64) {
+    /// Enters snapshot mode, because the node needs entries that were compacted.
+    pub fn start_snapshot(&mut self, last_included: u64) {
         self.in_flight.clear();
-        self.mode = Mode::Snapshot { until };
+        self.state = ProgressState::Snapshot { last_included };
     }
 
-    /// Whether it is getting one.
+    /// Whether the node is in snapshot mode.
     #[must_use]
-    pub fn gets_snapshot(&self) -> bool {
-        matches!(self.mode, Mode::Snapshot { .. })
+    pub fn is_receiving_snapshot(&self) -> bool {
+        matches!(self.state, ProgressState::Snapshot { .. })
     }
 
-    /// No snapshot is on its way to it any more: it is asked where it stands.
-    pub fn snapshot_sent(&mut self) {
-        if self.gets_snapshot() {
-            self.mode = Mode::Probing { waits: false };
+    /// Leaves snapshot mode and probes the node's log again.
+    pub fn finish_snapshot(&mut self) {
+        if self.is_receiving_snapshot() {
+            self.state = ProgressState::Probe { paused: false };
         }
     }
 }

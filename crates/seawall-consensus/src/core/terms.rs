@@ -1,42 +1,42 @@
-//! Which term each entry of the log has, without the log.
+//! The term of each log entry, run-length encoded.
 //!
-//! Terms only grow along a log, so it is a short list of runs: one for each leader that wrote something. This
-//! is all the core needs to know of entries; their bytes stay with whoever stores and sends them.
+//! Terms never decrease along a log, so there is one run per leader that appended. The core needs nothing
+//! else about entries; the driver stores and sends their bytes.
 
-use crate::entry::Point;
+use crate::entry::LogId;
 
-/// The terms of a log that may begin after a snapshot.
+/// The terms of a log, which may start after a snapshot.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Terms {
-    /// The last entry the snapshot covers; nothing is known of earlier ones.
-    base: Point,
-    /// First index of each run, and its term; ascending in both.
-    runs: Vec<Point>,
+pub struct LogTerms {
+    /// The last entry the snapshot covers. Earlier terms are unknown.
+    base: LogId,
+    /// The first entry of each run, ascending in index and term.
+    runs: Vec<LogId>,
     last: u64,
 }
 
-impl Terms {
-    /// An empty log after `base`.
+impl LogTerms {
+    /// Creates an empty log that starts after `base`.
     #[must_use]
-    pub fn after(base: Point) -> Terms {
-        Terms { base, runs: Vec::new(), last: base.index }
+    pub fn starting_after(base: LogId) -> LogTerms {
+        LogTerms { base, runs: Vec::new(), last: base.index }
     }
 
     /// The last entry.
     #[must_use]
-    pub fn last(&self) -> Point {
-        self.runs.last().map_or(self.base, |run| Point { index: self.last, term: run.term })
+    pub fn last(&self) -> LogId {
+        self.runs.last().map_or(self.base, |run| LogId { index: self.last, term: run.term })
     }
 
-    /// Where the log begins: the last entry that a snapshot covers.
+    /// The entry before the start of the log, which a snapshot covers.
     #[must_use]
-    pub fn base(&self) -> Point {
+    pub fn base(&self) -> LogId {
         self.base
     }
 
-    /// The term of the entry at `index`; `None` for what is not there, or not there any more.
+    /// The term of the entry at `index`; `None` if it is compacted or past the end.
     #[must_use]
-    pub fn at(&self, index: u64) -> Option<u64> {
+    pub fn term_at(&self, index: u64) -> Option<u64> {
         if index == self.base.index {
             return Some(self.base.term);
         }
@@ -47,59 +47,59 @@ impl Terms {
         self.runs.get(after.checked_sub(1)?).map(|run| run.term)
     }
 
-    /// Whether this log has the entry `point`.
+    /// Whether the log contains this entry.
     #[must_use]
-    pub fn has(&self, point: Point) -> bool {
-        self.at(point.index) == Some(point.term)
+    pub fn contains(&self, log_id: LogId) -> bool {
+        self.term_at(log_id.index) == Some(log_id.term)
     }
 
-    /// One more entry.
+    /// Appends an entry of `term`.
     pub fn push(&mut self, term: u64) {
         self.last += 1;
-        let before = self.runs.last().map_or(0, |run| run.term);
-        debug_assert!(term >= before.max(self.base.term), "terms never fall along a log");
-        if self.runs.is_empty() || term != before {
-            self.runs.push(Point { index: self.last, term });
+        let prev_term = self.runs.last().map_or(0, |run| run.term);
+        debug_assert!(term >= prev_term.max(self.base.term), "terms must not decrease along a log");
+        if self.runs.is_empty() || term != prev_term {
+            self.runs.push(LogId { index: self.last, term });
         }
     }
 
-    /// Forgets the entries after `index`.
-    pub fn cut_after(&mut self, index: u64) {
+    /// Discards the entries after `index`.
+    pub fn truncate_after(&mut self, index: u64) {
         self.last = self.last.min(index.max(self.base.index));
         while self.runs.last().is_some_and(|run| run.index > self.last) {
             self.runs.pop();
         }
     }
 
-    /// Forgets the entries up to `point`, which a snapshot covers. An entry that is not there empties the log:
-    /// the snapshot then is of another history, or of later than all of this one.
-    pub fn cut_to(&mut self, point: Point) {
-        if !self.has(point) {
-            *self = Terms::after(point);
+    /// Discards the entries up to `log_id`, which a snapshot covers. If the log lacks that entry, it diverges
+    /// from the snapshot or ends before it, and is cleared.
+    pub fn compact(&mut self, log_id: LogId) {
+        if !self.contains(log_id) {
+            *self = LogTerms::starting_after(log_id);
             return;
         }
-        let next = self.at(point.index + 1);
-        self.base = point;
-        self.runs.retain(|run| run.index > point.index);
-        // The run the cut went through goes on with what is left of it.
-        if let Some(term) = next
-            && self.runs.first().is_none_or(|run| run.index > point.index + 1)
+        let next_term = self.term_at(log_id.index + 1);
+        self.base = log_id;
+        self.runs.retain(|run| run.index > log_id.index);
+        // Keep the remainder of a run that spans the boundary.
+        if let Some(term) = next_term
+            && self.runs.first().is_none_or(|run| run.index > log_id.index + 1)
         {
-            self.runs.insert(0, Point { index: point.index + 1, term });
+            self.runs.insert(0, LogId { index: log_id.index + 1, term });
         }
     }
 
-    /// The latest entry of this log that may also be in a log in which `point` is: not later than it in index or
-    /// in term. Both sides ask this in turn, so that they find where they agree in a few messages and not entry
-    /// by entry.
+    /// The latest entry whose index and term are both at most those of `log_id`, and so may be in both logs.
+    /// Follower and leader apply this alternately, which finds the match point in a few messages, not one per
+    /// entry.
     #[must_use]
-    pub fn common(&self, point: Point) -> Point {
-        let mut index = point.index.min(self.last);
+    pub fn find_conflict_hint(&self, log_id: LogId) -> LogId {
+        let mut index = log_id.index.min(self.last);
         while index > self.base.index {
             let after = self.runs.partition_point(|run| run.index <= index);
-            let Some(run) = after.checked_sub(1).map(|at| self.runs[at]) else { break };
-            if run.term <= point.term {
-                return Point { index, term: run.term };
+            let Some(run) = after.checked_sub(1).map(|position| self.runs[position]) else { break };
+            if run.term <= log_id.term {
+                return LogId { index, term: run.term };
             }
             index = run.index - 1;
         }
@@ -113,53 +113,53 @@ mod tests {
 
     use super::*;
 
-    fn log(terms: &[u64]) -> Terms {
-        let mut log = Terms::after(Point::default());
+    fn log(terms: &[u64]) -> LogTerms {
+        let mut log = LogTerms::starting_after(LogId::default());
         terms.iter().for_each(|term| log.push(*term));
         log
     }
 
     #[test]
-    fn two_logs_find_in_two_steps_where_they_part() {
+    fn diverged_logs_find_match_point_in_two_steps() {
         let leader = log(&[1, 1, 1, 4, 4, 5, 5, 6, 6, 6]);
         let follower = log(&[1, 1, 1, 2, 2, 2, 3, 3, 3, 3, 3]);
-        let hint = follower.common(leader.last());
-        assert_eq!(hint, Point { index: 10, term: 3 });
-        assert_eq!(leader.common(hint), Point { index: 3, term: 1 });
+        let hint = follower.find_conflict_hint(leader.last());
+        assert_eq!(hint, LogId { index: 10, term: 3 });
+        assert_eq!(leader.find_conflict_hint(hint), LogId { index: 3, term: 1 });
     }
 
     proptest! {
         #[test]
-        fn runs_say_what_a_plain_list_says(
+        fn run_length_encoding_matches_a_plain_list(
             steps in prop::collection::vec((0u8..8, 0u64..40), 1..200),
         ) {
-            let (mut terms, mut plain, mut base) = (log(&[]), Vec::<u64>::new(), Point::default());
-            for (what, n) in steps {
-                let last = base.index + plain.len() as u64;
-                match what {
+            let (mut terms, mut model, mut base) = (log(&[]), Vec::<u64>::new(), LogId::default());
+            for (op, n) in steps {
+                let last = base.index + model.len() as u64;
+                match op {
                     0 => {
                         let keep = n.clamp(base.index, last.max(base.index));
-                        terms.cut_after(keep);
-                        plain.truncate((keep - base.index) as usize);
+                        terms.truncate_after(keep);
+                        model.truncate((keep - base.index) as usize);
                     }
                     1 if n > base.index && n <= last => {
-                        let term = plain[(n - base.index) as usize - 1];
-                        terms.cut_to(Point { index: n, term });
-                        plain.drain(..(n - base.index) as usize);
-                        base = Point { index: n, term };
+                        let term = model[(n - base.index) as usize - 1];
+                        terms.compact(LogId { index: n, term });
+                        model.drain(..(n - base.index) as usize);
+                        base = LogId { index: n, term };
                     }
                     _ => {
-                        let term = plain.last().copied().unwrap_or(base.term) + u64::from(what == 7);
+                        let term = model.last().copied().unwrap_or(base.term) + u64::from(op == 7);
                         terms.push(term);
-                        plain.push(term);
+                        model.push(term);
                     }
                 }
-                prop_assert_eq!(terms.last().index, base.index + plain.len() as u64);
-                for (at, term) in plain.iter().enumerate() {
-                    prop_assert_eq!(terms.at(base.index + 1 + at as u64), Some(*term));
+                prop_assert_eq!(terms.last().index, base.index + model.len() as u64);
+                for (offset, term) in model.iter().enumerate() {
+                    prop_assert_eq!(terms.term_at(base.index + 1 + offset as u64), Some(*term));
                 }
-                prop_assert_eq!(terms.at(terms.last().index + 1), None);
-                prop_assert_eq!(terms.at(base.index), Some(base.term));
+                prop_assert_eq!(terms.term_at(terms.last().index + 1), None);
+                prop_assert_eq!(terms.term_at(base.index), Some(base.term));
             }
         }
     }

@@ -1,8 +1,8 @@
-//! A node in service: a [`Replica`] on a thread of its own, with connections to its peers.
+//! A running Raft node: a [`Replica`] on a dedicated thread, connected to its peers.
 //!
-//! The thread does one turn after another and nothing else, so that no request, however slow, delays a heartbeat, and
-//! no disk delays a request for something in memory. Whatever came in during a turn goes through the next one
-//! together; under load that is what makes one sync serve hundreds of writes.
+//! The thread only runs the replica's loop, so slow requests never delay heartbeats and disk I/O never blocks
+//! in-memory reads. All inputs that arrive during one iteration are handled together in the next, so under
+//! load one fsync serves hundreds of writes.
 
 use std::hash::{BuildHasher, RandomState};
 use std::path::Path;
@@ -14,210 +14,220 @@ use std::time::Duration;
 use bytes::Bytes;
 use seawall_net::host::{End, Fault, Host};
 use seawall_policy::{Clock, Mono};
-use seawall_store::log::Folder;
+use seawall_store::log::Directory;
 use tokio::net::TcpListener;
 use tokio::sync::{oneshot, watch};
 
 use crate::core::Timing;
 use crate::entry::{Members, NodeId};
-use crate::message::{Refused, Request};
-use crate::peers::{Ear, Hello, News, Peers, Secret};
-use crate::replica::{Broken, Caller, Image, Machine, Outcome, Replica, Settings, Taken};
+use crate::message::{Rejection, Request};
+use crate::peers::{Hello, PeerEvent, PeerEventHandler, Peers, Secret};
+use crate::replica::{
+    Caller, Outcome, Replica, ReplicaError, SavedSnapshot, Settings, SnapshotWriter, StateMachine,
+};
 
 mod thread;
 
-use thread::{Thread, Wires};
+use thread::{Handles, RaftThread};
 
-/// Things one turn takes; the rest waits for the next.
+/// Maximum inputs per iteration.
 const INPUTS_MAX: usize = 10_000;
-/// Bytes a file of the log has at least: beginning one takes four syncs.
+/// Minimum size of a log segment, because starting one costs four fsyncs.
 const SEGMENT_BYTES_MIN: u64 = 64 * 1024;
-/// Questions and messages that may wait for a turn.
-const WAITING_MAX: usize = 100_000;
-/// Longest that anybody waits for the thread: it answers a question after 7 s at the latest, unless its disk hangs.
-const PATIENCE: Duration = Duration::from_secs(10);
+/// Maximum requests and messages queued for the thread.
+const QUEUED_INPUTS_MAX: usize = 100_000;
+/// How long a caller waits for the thread, which responds within 7 s unless its disk hangs.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How a node takes part.
+/// The configuration of one node.
 #[derive(Debug, Clone)]
-pub struct Part {
-    /// What people call it.
+pub struct NodeConfig {
+    /// Human-readable name.
     pub name: String,
-    /// `host:port` where its peers reach it.
+    /// The `host:port` advertised to peers.
     pub address: String,
-    /// Addresses of others: to found a cluster with, or to come to one.
-    pub others: Vec<String>,
-    /// Whether it votes, or only follows.
-    pub votes: bool,
-    /// Its machine knows something already: it begins a cluster with that at once, and the others come to it.
-    pub founds: bool,
-    /// Raft's times.
+    /// Addresses of other nodes, to bootstrap a cluster with or to join.
+    pub seeds: Vec<String>,
+    /// Whether to become a voter or stay a learner.
+    pub wants_vote: bool,
+    /// Bootstrap a cluster immediately, because the state machine already has data. Other nodes join it.
+    pub force_bootstrap: bool,
+    /// Raft's timeouts.
     pub timing: Timing,
-    /// Bytes of the log after which the state is written down and the log cut.
+    /// Log size in bytes that triggers a snapshot and compaction.
     pub log_bytes_max: u64,
 }
 
-/// What a node knows of the cluster.
+/// A node's view of the cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Status {
-    /// This node.
+    /// This node's id.
     pub me: NodeId,
-    /// The cluster, once there is one.
+    /// The cluster id, once the node has bootstrapped or joined one.
     pub cluster: Option<u64>,
-    /// Who leads.
+    /// The current leader, if known.
     pub leader: Option<NodeId>,
-    /// Whether this node does, and knows all that was decided before; see [`Replica::leads`].
-    pub leads: bool,
-    /// The term.
+    /// Whether this node is the leader and has applied all earlier terms; see [`Replica::is_active_leader`].
+    pub is_active_leader: bool,
+    /// The current term.
     pub term: u64,
-    /// Who votes.
+    /// The voters.
     pub members: Arc<Members>,
     /// The other voters to which this node has no connection.
     pub unreachable: Vec<NodeId>,
 }
 
 impl Status {
-    /// Whether this node votes.
+    /// Whether this node is a voter.
     #[must_use]
     pub fn is_voter(&self) -> bool {
-        self.members.has(self.me)
+        self.members.contains(self.me)
     }
 }
 
-/// Numbers that change with every turn, and whoever reads them wants the latest.
+/// Values that change with every iteration, published through atomics.
 #[derive(Debug, Default)]
 struct Gauges {
     applied: AtomicU64,
-    /// When the leader was last heard of, on this process's clock; 0: never.
-    heard: AtomicU64,
+    /// Last contact with the leader, in nanoseconds on this process's clock; 0 means never.
+    last_contact: AtomicU64,
     log_bytes: AtomicU64,
-    followers: AtomicUsize,
-    /// States written down since the start.
+    learners: AtomicUsize,
+    /// Snapshots taken since start-up.
     snapshots: AtomicU64,
-    waiting: AtomicUsize,
+    queued: AtomicUsize,
 }
 
-/// Something for the next turn.
+/// An input to the Raft thread.
 enum Input<R> {
-    News(News),
-    Ask(Request, oneshot::Sender<Outcome<R>>),
-    Decide { command: Bytes, term: u64, done: oneshot::Sender<Outcome<R>> },
-    Answer(Caller, Bytes),
-    HandOver(Option<NodeId>, oneshot::Sender<Result<(), Refused>>),
-    Taken(Result<Taken, Broken>),
-    Backup(oneshot::Sender<Option<Image>>),
-    Join(String),
+    Peer(PeerEvent),
+    Request(Request, oneshot::Sender<Outcome<R>>),
+    ProposeInTerm { command: Bytes, term: u64, done: oneshot::Sender<Outcome<R>> },
+    CallReply(Caller, Bytes),
+    TransferLeadership(Option<NodeId>, oneshot::Sender<Result<(), Rejection>>),
+    SnapshotSaved(Result<SavedSnapshot, ReplicaError>),
+    Backup(oneshot::Sender<Option<SnapshotWriter>>),
+    AddSeed(String),
 }
 
-/// A question of another node, or of this one, to the application of the leader.
-pub struct Asked {
-    /// What.
+/// An application request to the leader, from this node or another.
+pub struct IncomingCall {
+    /// The request body.
     pub body: Bytes,
     caller: Caller,
-    answer: Arc<dyn Fn(Caller, Bytes) + Send + Sync>,
+    reply_to: Arc<dyn Fn(Caller, Bytes) + Send + Sync>,
 }
 
-impl Asked {
-    /// Answers it.
-    pub fn answer(self, body: Bytes) {
-        (self.answer)(self.caller, body);
+impl IncomingCall {
+    /// Sends the reply to the caller.
+    pub fn reply(self, body: Bytes) {
+        (self.reply_to)(self.caller, body);
     }
 }
 
-/// A running node, as its application holds it. It stops when nobody takes its questions any more.
+/// A handle to a running node. The node stops when the receiver of its [`IncomingCall`]s is dropped.
 pub struct Node<R> {
     inbox: Inbox<R>,
     clock: Arc<dyn Clock>,
-    /// After so long without a turn somebody else may lead.
-    patience: Duration,
-    /// What it knows of the cluster.
+    /// After this long without an iteration, another node may have been elected.
+    stall_timeout: Duration,
+    /// The node's view of the cluster.
     pub status: watch::Receiver<Status>,
 }
 
 impl<R> Clone for Node<R> {
     fn clone(&self) -> Node<R> {
-        let Node { inbox, clock, patience, status } = self;
-        Node { inbox: inbox.clone(), clock: clock.clone(), patience: *patience, status: status.clone() }
+        let Node { inbox, clock, stall_timeout, status } = self;
+        Node {
+            inbox: inbox.clone(),
+            clock: clock.clone(),
+            stall_timeout: *stall_timeout,
+            status: status.clone(),
+        }
     }
 }
 
-/// Why a question was not answered with a yes.
+/// Why a request did not succeed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum Undone {
-    /// Not done, and nothing remains of it.
+pub enum RequestError {
+    /// The request had no effect.
     #[error(transparent)]
-    Refused(#[from] Refused),
-    /// Done or not: ask what is there.
+    Rejected(#[from] Rejection),
+    /// The request may or may not have taken effect. Read the state to find out.
     #[error("the outcome is unknown")]
-    Unknown,
+    OutcomeUnknown,
 }
 
-/// Starts a node on the data in `folder`, and its connections on `listener`.
+/// Starts a node with its data in `dir`, accepting peers on `listener`.
 ///
 /// # Errors
-/// See [`Broken`].
-pub async fn start<M: Machine>(
-    folder: &Path,
+/// See [`ReplicaError`].
+pub async fn start<M: StateMachine>(
+    dir: &Path,
     machine: M,
-    part: Part,
+    config: NodeConfig,
     listener: TcpListener,
     secret: Option<Secret>,
     host: &Host,
-) -> Result<(Node<M::Reply>, tokio::sync::mpsc::Receiver<Asked>), Broken> {
-    let (path, clock) = (folder.to_owned(), host.clock.clone());
-    // A node's id comes from this. Two nodes with one id would vote with one voice, so it is drawn where the system draws
-    // the keys of its hash tables, and not from a seed that somebody may have copied with the configuration.
-    let seed = RandomState::new().hash_one(folder);
-    let (snapshot_bytes, patience) = (part.log_bytes_max, part.timing.election * 2);
-    // Only whole files of the log can go, so they must not be larger than what is to stay.
+) -> Result<(Node<M::Reply>, tokio::sync::mpsc::Receiver<IncomingCall>), ReplicaError> {
+    let (path, clock) = (dir.to_owned(), host.clock.clone());
+    // A new node's id derives from this seed, and two nodes must never share an id. So it comes from the OS,
+    // not from a configured seed that may have been copied.
+    let seed = RandomState::new().hash_one(dir);
+    let (snapshot_bytes, stall_timeout) = (config.log_bytes_max, config.timing.election * 2);
+    // Compaction deletes whole segments, so they must be smaller than the size limit of the log.
     let segment_bytes = (snapshot_bytes / 4).clamp(SEGMENT_BYTES_MIN, Settings::default().segment_bytes);
     let settings =
-        Settings { timing: part.timing, seed, snapshot_bytes, segment_bytes, ..Settings::default() };
-    let (founds, name, address) = (part.founds, part.name.clone(), part.address.clone());
-    let opening = move || {
-        let disk = Folder::open(&path).map_err(|source| Broken::Folder { path, source })?;
+        Settings { timing: config.timing, seed, snapshot_bytes, segment_bytes, ..Settings::default() };
+    let (force_bootstrap, name, address) =
+        (config.force_bootstrap, config.name.clone(), config.address.clone());
+    let open = move || {
+        let disk = Directory::open(&path).map_err(|source| ReplicaError::DataDir { path, source })?;
         let mut replica = Replica::open(disk, machine, settings, clock.now())?;
-        if founds && replica.cluster().is_none() {
-            replica.found(clock.now(), new_cluster(&address), &name, &address)?;
+        if force_bootstrap && replica.cluster().is_none() {
+            replica.bootstrap(clock.now(), new_cluster_id(&address), &name, &address)?;
         }
-        Ok::<_, Broken>(replica)
+        Ok::<_, ReplicaError>(replica)
     };
-    let opened = host.tasks.blocking(opening).await;
-    let replica = opened.map_err(|panicked| Broken::Strange { what: "log", why: panicked.to_string() })??;
+    let opened = host.tasks.blocking(open).await;
+    let replica =
+        opened.map_err(|panicked| ReplicaError::Corrupt { file: "log", reason: panicked.to_string() })??;
 
-    let hello = Hello::new(replica.core().me(), &part.name, &part.address, replica.cluster(), part.votes);
-    let (say, me) = watch::channel(hello);
+    let hello =
+        Hello::new(replica.core().me(), &config.name, &config.address, replica.cluster(), config.wants_vote);
+    let (hello_tx, me) = watch::channel(hello);
     let (sender, inputs) = mpsc::channel();
     let inbox = Inbox { sender, gauges: Arc::default() };
     let peers = Peers::new(me, secret, Arc::new(inbox.clone()), host.tasks.clone());
-    host.tasks.vital("registry peers", peers.clone().accept(listener));
-    let (calls, asked) = tokio::sync::mpsc::channel(WAITING_MAX);
-    let back = inbox.clone();
-    let answer = Arc::new(move |caller, body| {
-        back.put(Input::Answer(caller, body));
+    host.tasks.critical("registry peers", peers.clone().accept(listener));
+    let (calls, incoming_calls) = tokio::sync::mpsc::channel(QUEUED_INPUTS_MAX);
+    let reply_inbox = inbox.clone();
+    let reply_to = Arc::new(move |caller, body| {
+        reply_inbox.push(Input::CallReply(caller, body));
     });
-    let wires = Wires { peers, say, gauges: inbox.gauges.clone(), calls, answer };
-    let thread = Thread::new(replica, part, wires, host);
+    let handles = Handles { peers, hello_tx, gauges: inbox.gauges.clone(), calls, reply_to };
+    let thread = RaftThread::new(replica, config, handles, host);
     let status = thread.status();
-    let ended = thread.run(inputs, inbox.clone());
+    let ended = thread.spawn(inputs, inbox.clone());
     let tasks = host.tasks.clone();
-    host.tasks.vital("registry log", async move {
+    host.tasks.critical("registry log", async move {
         match ended.await {
             Ok(Ok(())) => {}
-            Ok(Err(broken)) => {
-                tasks.finish(End::Failed(Fault::because("the registry's log stopped", broken)));
+            Ok(Err(error)) => {
+                tasks.finish(End::Failed(Fault::because("the registry's Raft log failed", error)));
             }
-            Err(_) => panic!("the thread of the registry's log panicked"),
+            Err(_) => panic!("the registry's Raft thread panicked"),
         }
     });
-    Ok((Node { inbox, clock: host.clock.clone(), patience, status }, asked))
+    Ok((Node { inbox, clock: host.clock.clone(), stall_timeout, status }, incoming_calls))
 }
 
-/// A name for a cluster. Drawn by the system, like a node's own id: no two clusters may have the same.
-fn new_cluster(address: &str) -> u64 {
+/// Generates a cluster id from OS randomness, so that it is unique.
+fn new_cluster_id(address: &str) -> u64 {
     RandomState::new().hash_one(address) | 1
 }
 
-/// The way to the thread.
+/// The sending side of the thread's input queue.
 struct Inbox<R> {
     sender: mpsc::Sender<Input<R>>,
     gauges: Arc<Gauges>,
@@ -231,189 +241,191 @@ impl<R> Clone for Inbox<R> {
 
 impl<R> Inbox<R> {
     fn is_full(&self) -> bool {
-        self.gauges.waiting.load(Ordering::Relaxed) >= WAITING_MAX
+        self.gauges.queued.load(Ordering::Relaxed) >= QUEUED_INPUTS_MAX
     }
 
-    /// False where the thread is gone, and the system with it.
-    fn put(&self, input: Input<R>) -> bool {
-        self.gauges.waiting.fetch_add(1, Ordering::Relaxed);
+    /// Returns false if the thread has exited, which stops the system.
+    fn push(&self, input: Input<R>) -> bool {
+        self.gauges.queued.fetch_add(1, Ordering::Relaxed);
         self.sender.send(input).is_ok()
     }
 }
 
-impl<R: Send + 'static> Ear for Inbox<R> {
-    fn hear(&self, news: News) {
-        // Raft sends again what was dropped; who came and went is told only once.
-        if !matches!(news, News::Message { .. }) || !self.is_full() {
-            self.put(Input::News(news));
+impl<R: Send + 'static> PeerEventHandler for Inbox<R> {
+    fn on_event(&self, event: PeerEvent) {
+        // Messages may be dropped because Raft resends them. Connection events are reported only once.
+        if !matches!(event, PeerEvent::Message { .. }) || !self.is_full() {
+            self.push(Input::Peer(event));
         }
     }
 }
 
-/// A command on its way into the log.
+/// A proposal that has not been applied yet.
 pub struct Pending<R>(oneshot::Receiver<Outcome<R>>);
 
 impl<R> Pending<R> {
-    /// Returns once the command is committed and this node's machine has seen it.
+    /// Waits until the command is committed and applied on this node.
     ///
     /// # Errors
-    /// See [`Undone`].
-    pub async fn applied(self) -> Result<R, Undone> {
-        match answered(self.0, PATIENCE).await {
+    /// See [`RequestError`].
+    pub async fn applied(self) -> Result<R, RequestError> {
+        match await_outcome(self.0, RESPONSE_TIMEOUT).await {
             Outcome::Applied(reply) => Ok(reply),
-            other => Err(undone(&other)),
+            other => Err(to_error(&other)),
         }
     }
 }
 
 impl<R: Send + 'static> Node<R> {
-    /// Hands a command over, at once: of two calls while this node leads, the earlier comes first in the log.
+    /// Queues a proposal without waiting. While this node is the leader, proposals enter the log in call
+    /// order.
     ///
     /// # Errors
-    /// [`Refused::Busy`] when too many wait.
-    pub fn submit(&self, command: Bytes) -> Result<Pending<R>, Refused> {
-        self.ask(Request::Propose(command)).map(Pending)
+    /// [`Rejection::Busy`] if the queue is full.
+    pub fn submit(&self, command: Bytes) -> Result<Pending<R>, Rejection> {
+        self.send_request(Request::Propose(command)).map(Pending)
     }
 
-    /// Hands over what a leader decided by what it alone knows. It goes into the log of `term` at this node, or nowhere.
+    /// Queues a proposal based on leader-only state. It is appended only if this node is the leader in
+    /// `term`, and is never forwarded.
     ///
     /// # Errors
-    /// [`Refused::Busy`] when too many wait.
-    pub fn decide(&self, command: Bytes, term: u64) -> Result<Pending<R>, Refused> {
+    /// [`Rejection::Busy`] if the queue is full.
+    pub fn propose_in_term(&self, command: Bytes, term: u64) -> Result<Pending<R>, Rejection> {
         if self.inbox.is_full() {
-            return Err(Refused::Busy);
+            return Err(Rejection::Busy);
         }
-        let (done, answer) = oneshot::channel();
-        let is_put = self.inbox.put(Input::Decide { command, term, done });
-        if is_put { Ok(Pending(answer)) } else { Err(Refused::NoLeader) }
+        let (done, response) = oneshot::channel();
+        let is_queued = self.inbox.push(Input::ProposeInTerm { command, term, done });
+        if is_queued { Ok(Pending(response)) } else { Err(Rejection::NoLeader) }
     }
 
-    /// The term in which this node leads. `None` also while its log stands still, as with a disk that hangs: others may
-    /// have elected somebody else by then.
+    /// The term in which this node is the leader. Also `None` while the Raft thread is stalled, for example
+    /// by a hung disk, because another node may have been elected.
     #[must_use]
-    pub fn leads(&self) -> Option<u64> {
+    pub fn leader_term(&self) -> Option<u64> {
         let (is_leader, is_alone, term) = {
             let status = self.status.borrow();
-            (status.leads, status.members.0.len() == 1, status.term)
+            (status.is_active_leader, status.members.0.len() == 1, status.term)
         };
-        let is_awake = || self.last_contact().is_some_and(|ago| ago < self.patience);
-        (is_leader && (is_alone || is_awake())).then_some(term)
+        let is_running = || self.last_contact().is_some_and(|ago| ago < self.stall_timeout);
+        (is_leader && (is_alone || is_running())).then_some(term)
     }
 
-    /// Returns once this node's machine has seen all that was committed anywhere before the call.
+    /// Waits until this node has applied everything that was committed before the call (ReadIndex).
     ///
     /// # Errors
-    /// See [`Undone`].
-    pub async fn catch_up(&self) -> Result<(), Undone> {
-        match answered(self.ask(Request::ReadIndex)?, PATIENCE).await {
-            Outcome::Fresh => Ok(()),
-            other => Err(undone(&other)),
+    /// See [`RequestError`].
+    pub async fn read_barrier(&self) -> Result<(), RequestError> {
+        match await_outcome(self.send_request(Request::ReadIndex)?, RESPONSE_TIMEOUT).await {
+            Outcome::ReadReady => Ok(()),
+            other => Err(to_error(&other)),
         }
     }
 
-    /// Asks the application of the leader.
+    /// Sends a request to the application on the leader and returns its reply.
     ///
     /// # Errors
-    /// See [`Undone`].
-    pub async fn call(&self, body: Bytes) -> Result<Bytes, Undone> {
-        match answered(self.ask(Request::Call(body))?, PATIENCE).await {
-            Outcome::Called(answer) => Ok(answer),
-            other => Err(undone(&other)),
+    /// See [`RequestError`].
+    pub async fn call(&self, body: Bytes) -> Result<Bytes, RequestError> {
+        match await_outcome(self.send_request(Request::Call(body))?, RESPONSE_TIMEOUT).await {
+            Outcome::CallReply(reply) => Ok(reply),
+            other => Err(to_error(&other)),
         }
     }
 
-    /// Takes a node's vote away; a leader hands over first.
+    /// Removes a voter. To remove the leader, transfer leadership first.
     ///
     /// # Errors
-    /// See [`Undone`].
-    pub async fn remove(&self, id: NodeId) -> Result<(), Undone> {
-        match answered(self.ask(Request::Leave(id))?, PATIENCE).await {
-            Outcome::Changed => Ok(()),
-            other => Err(undone(&other)),
+    /// See [`RequestError`].
+    pub async fn remove(&self, id: NodeId) -> Result<(), RequestError> {
+        match await_outcome(self.send_request(Request::RemoveVoter(id))?, RESPONSE_TIMEOUT).await {
+            Outcome::MembershipChanged => Ok(()),
+            other => Err(to_error(&other)),
         }
     }
 
-    /// Lets another voter lead, if this node does: `to`, or whoever knows most.
+    /// Starts a leadership transfer from this node to `to`, or to the most up-to-date voter.
     ///
     /// # Errors
-    /// See [`Undone`].
-    pub async fn hand_over(&self, to: Option<NodeId>) -> Result<(), Undone> {
-        let (done, answer) = oneshot::channel();
-        self.inbox.put(Input::HandOver(to, done));
-        let answer = tokio::time::timeout(PATIENCE, answer).await;
-        Ok(answer.ok().and_then(Result::ok).ok_or(Undone::Unknown)??)
+    /// See [`RequestError`].
+    pub async fn transfer_leadership(&self, to: Option<NodeId>) -> Result<(), RequestError> {
+        let (done, response) = oneshot::channel();
+        self.inbox.push(Input::TransferLeadership(to, done));
+        let response = tokio::time::timeout(RESPONSE_TIMEOUT, response).await;
+        Ok(response.ok().and_then(Result::ok).ok_or(RequestError::OutcomeUnknown)??)
     }
 
-    /// This node's state as it is now, as [`recovery`](crate::recovery) reads it; the work of writing it is the caller's.
-    /// `None` without a cluster.
-    pub async fn backup(&self) -> Option<Image> {
-        let (done, answer) = oneshot::channel();
-        self.inbox.put(Input::Backup(done));
-        answer.await.ok().flatten()
+    /// Captures the current state in the format that [`recovery`](crate::recovery) reads. The caller runs the
+    /// returned writer. `None` without a cluster.
+    pub async fn backup(&self) -> Option<SnapshotWriter> {
+        let (done, response) = oneshot::channel();
+        self.inbox.push(Input::Backup(done));
+        response.await.ok().flatten()
     }
 
-    /// Comes to the cluster of the node at `address`, or founds one with it, as if it had been among
-    /// [`Part::others`]. A node that has a cluster stays there.
+    /// Adds `address` to [`NodeConfig::seeds`]. A node that already has a cluster stays in it.
     pub fn join(&self, address: String) {
-        self.inbox.put(Input::Join(address));
+        self.inbox.push(Input::AddSeed(address));
     }
 
-    /// The last entry this node's machine has seen.
+    /// The last index applied to the state machine.
     #[must_use]
-    pub fn applied(&self) -> u64 {
+    pub fn applied_index(&self) -> u64 {
         self.inbox.gauges.applied.load(Ordering::Acquire)
     }
 
-    /// Bytes of the log on disk.
+    /// The size of the log on disk.
     #[must_use]
     pub fn log_bytes(&self) -> u64 {
         self.inbox.gauges.log_bytes.load(Ordering::Relaxed)
     }
 
-    /// How many nodes without a vote follow this one.
+    /// The number of learners that replicate from this node.
     #[must_use]
-    pub fn followers(&self) -> usize {
-        self.inbox.gauges.followers.load(Ordering::Relaxed)
+    pub fn learner_count(&self) -> usize {
+        self.inbox.gauges.learners.load(Ordering::Relaxed)
     }
 
-    /// How often the state was written down since the start.
+    /// The number of snapshots taken since start-up.
     #[must_use]
     pub fn snapshots(&self) -> u64 {
         self.inbox.gauges.snapshots.load(Ordering::Relaxed)
     }
 
-    /// Returns when the node has stopped and its folder is free.
-    pub async fn ended(&self) {
+    /// Waits until the node has stopped and released its data directory.
+    pub async fn stopped(&self) {
         let mut status = self.status.clone();
         while status.changed().await.is_ok() {}
     }
 
-    /// How old this node's state may be: the time since the leader was heard of. `None`: nobody leads, or never did.
+    /// Time since the last contact with the leader, which bounds how stale this node is. `None` if there has
+    /// been none.
     #[must_use]
     pub fn last_contact(&self) -> Option<Duration> {
-        let heard = self.inbox.gauges.heard.load(Ordering::Relaxed);
-        (heard > 0).then(|| self.clock.now().since(Mono(heard)))
+        let last_contact = self.inbox.gauges.last_contact.load(Ordering::Relaxed);
+        (last_contact > 0).then(|| self.clock.now().since(Mono(last_contact)))
     }
 
-    fn ask(&self, request: Request) -> Result<oneshot::Receiver<Outcome<R>>, Refused> {
+    fn send_request(&self, request: Request) -> Result<oneshot::Receiver<Outcome<R>>, Rejection> {
         if self.inbox.is_full() {
-            return Err(Refused::Busy);
+            return Err(Rejection::Busy);
         }
-        let (done, answer) = oneshot::channel();
-        if self.inbox.put(Input::Ask(request, done)) { Ok(answer) } else { Err(Refused::NoLeader) }
+        let (done, response) = oneshot::channel();
+        if self.inbox.push(Input::Request(request, done)) { Ok(response) } else { Err(Rejection::NoLeader) }
     }
 }
 
-/// The thread's answer; without one nobody can say what became of the question.
-async fn answered<R>(answer: oneshot::Receiver<Outcome<R>>, patience: Duration) -> Outcome<R> {
-    let answer = tokio::time::timeout(patience, answer).await;
-    answer.ok().and_then(Result::ok).unwrap_or(Outcome::Unknown)
+/// Waits for the thread's response. Without one, the outcome is unknown.
+async fn await_outcome<R>(response: oneshot::Receiver<Outcome<R>>, timeout: Duration) -> Outcome<R> {
+    let response = tokio::time::timeout(timeout, response).await;
+    response.ok().and_then(Result::ok).unwrap_or(Outcome::Unknown)
 }
 
-fn undone<R>(outcome: &Outcome<R>) -> Undone {
+fn to_error<R>(outcome: &Outcome<R>) -> RequestError {
     match outcome {
-        Outcome::Refused(why) => Undone::Refused(*why),
-        _ => Undone::Unknown,
+        Outcome::Rejected(rejection) => RequestError::Rejected(*rejection),
+        _ => RequestError::OutcomeUnknown,
     }
 }
 
@@ -422,9 +434,9 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_thread_that_hangs_keeps_nobody_for_ever() {
-        let (thread, answer) = oneshot::channel::<Outcome<()>>();
-        assert_eq!(answered(answer, Duration::from_millis(10)).await, Outcome::Unknown);
+    async fn hung_thread_times_out_with_unknown_outcome() {
+        let (thread, response) = oneshot::channel::<Outcome<()>>();
+        assert_eq!(await_outcome(response, Duration::from_millis(10)).await, Outcome::Unknown);
         assert!(thread.is_closed());
     }
 }

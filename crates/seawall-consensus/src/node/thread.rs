@@ -1,4 +1,4 @@
-//! The thread that does a node's turns.
+//! The Raft thread: drives the replica, joins the cluster and publishes the node's status.
 
 use std::collections::{BTreeMap, HashMap};
 use std::hash::{BuildHasher, RandomState};
@@ -9,92 +9,97 @@ use std::time::Duration;
 use bytes::Bytes;
 use seawall_net::host::Host;
 use seawall_policy::{Clock, Mono};
-use seawall_store::log::Folder;
+use seawall_store::log::Directory;
 use tokio::sync::{oneshot, watch};
 
+use crate::bootstrap::{self, BootstrapAction, PeerInfo, SeedPeer};
 use crate::entry::{Member, NodeId};
-use crate::formation::{self, Neighbour, Seen, Step};
 use crate::message::Request;
-use crate::peers::{Hello, News, Peers, Queues};
-use crate::replica::{Broken, Call, Caller, Machine, Outcome, Replica};
+use crate::peers::{Hello, PeerEvent, Peers, SendQueues};
+use crate::replica::{Call, Caller, Outcome, Replica, ReplicaError, StateMachine};
 
-use super::{Asked, Gauges, INPUTS_MAX, Inbox, Input, Part, Status, new_cluster};
+use super::{Gauges, INPUTS_MAX, Inbox, IncomingCall, Input, NodeConfig, Status, new_cluster_id};
 
-/// How often a node that is not where it wants to be looks what to do about it.
-const SEEK_EVERY: Duration = Duration::from_millis(50);
-/// A node without a vote that was told nothing for so long follows somebody else.
-const UPSTREAM_SILENCE: Duration = Duration::from_secs(1);
-/// How long a question for membership is given before it is asked again.
-const SEEK_AGAIN: Duration = Duration::from_secs(1);
+/// How often a node checks whether it should bootstrap or join a cluster.
+const MEMBERSHIP_CHECK_INTERVAL: Duration = Duration::from_millis(50);
+/// A learner without leader contact for this long switches to another upstream.
+const UPSTREAM_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long to wait before repeating a membership request.
+const MEMBERSHIP_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// What ties the thread to the rest of the process.
-pub(super) struct Wires {
+/// The thread's connections to the rest of the process.
+pub(super) struct Handles {
     pub(super) peers: Arc<Peers>,
-    /// Who this node says it is.
-    pub(super) say: watch::Sender<Hello>,
+    /// Publishes this node's handshake information.
+    pub(super) hello_tx: watch::Sender<Hello>,
     pub(super) gauges: Arc<Gauges>,
-    /// Questions to the application.
-    pub(super) calls: tokio::sync::mpsc::Sender<Asked>,
-    /// How it answers them.
-    pub(super) answer: Arc<dyn Fn(Caller, Bytes) + Send + Sync>,
+    /// Calls for the application.
+    pub(super) calls: tokio::sync::mpsc::Sender<IncomingCall>,
+    /// Sends the application's reply back to the thread.
+    pub(super) reply_to: Arc<dyn Fn(Caller, Bytes) + Send + Sync>,
 }
 
-/// All that the thread owns.
-pub(super) struct Thread<M: Machine> {
-    replica: Replica<M, Folder>,
-    part: Part,
-    wires: Wires,
-    queues: Queues,
+/// The state owned by the Raft thread.
+pub(super) struct RaftThread<M: StateMachine> {
+    replica: Replica<M, Directory>,
+    config: NodeConfig,
+    handles: Handles,
+    queues: SendQueues,
     status: watch::Sender<Status>,
     clock: Arc<dyn Clock>,
-    /// Who waits, by ticket.
+    /// Waiting callers, by request id.
     waiting: HashMap<u64, oneshot::Sender<Outcome<M::Reply>>>,
-    tickets: u64,
-    /// Who answers at which address.
-    known: BTreeMap<String, Seen>,
-    seeks_at: Mono,
-    /// It was a member. Who took its vote away meant it: it only comes back when it is started again.
-    has_voted: bool,
-    /// Whom this node follows while it has no vote, and the leader it has tried to spare.
+    last_request_id: u64,
+    /// The peer last seen at each address.
+    peer_info: BTreeMap<String, PeerInfo>,
+    next_membership_check: Mono,
+    /// This node has been a voter. Its removal is then deliberate, so it rejoins only after a restart.
+    was_voter: bool,
+    /// The node to replicate from as a learner, and the leader that this node has already tried to move off.
     upstream: Option<NodeId>,
-    spared: Option<NodeId>,
-    upstream_until: Mono,
-    upstream_turn: usize,
+    avoided_leader: Option<NodeId>,
+    next_upstream_switch: Mono,
+    upstream_attempt: usize,
 }
 
-impl<M: Machine> Thread<M> {
-    pub(super) fn new(replica: Replica<M, Folder>, part: Part, wires: Wires, host: &Host) -> Thread<M> {
+impl<M: StateMachine> RaftThread<M> {
+    pub(super) fn new(
+        replica: Replica<M, Directory>,
+        config: NodeConfig,
+        handles: Handles,
+        host: &Host,
+    ) -> RaftThread<M> {
         let core = replica.core();
-        // Also those it only knows from before: it may have been told of one node, and that one may be gone.
+        // Also dial the stored members: the configured seeds may be gone.
         let members = core.members().0.iter().map(|member| &member.address);
-        part.others.iter().chain(members).for_each(|address| wires.peers.call(address));
+        config.seeds.iter().chain(members).for_each(|address| handles.peers.dial(address));
         let status = watch::Sender::new(Status {
             me: core.me(),
             cluster: replica.cluster(),
             leader: None,
-            leads: false,
+            is_active_leader: false,
             term: core.term(),
             members: Arc::new(core.members().clone()),
             unreachable: Vec::new(),
         });
-        Thread {
+        RaftThread {
             replica,
-            part,
-            wires,
-            queues: Queues::default(),
+            config,
+            handles,
+            queues: SendQueues::default(),
             status,
             clock: host.clock.clone(),
             waiting: HashMap::new(),
-            // Another beginning at each start: answers to the life before this one must not fit.
-            tickets: RandomState::new().hash_one("tickets") >> 2,
-            known: BTreeMap::new(),
-            seeks_at: Mono::default(),
-            has_voted: false,
+            // Start at a random id, so responses meant for an earlier incarnation match no request.
+            last_request_id: RandomState::new().hash_one("tickets") >> 2,
+            peer_info: BTreeMap::new(),
+            next_membership_check: Mono::default(),
+            was_voter: false,
             upstream: None,
-            spared: None,
-            upstream_until: Mono::default(),
-            // The first one tried is at the front.
-            upstream_turn: usize::MAX,
+            avoided_leader: None,
+            next_upstream_switch: Mono::default(),
+            // Wraps to 0 on the first attempt.
+            upstream_attempt: usize::MAX,
         }
     }
 
@@ -102,232 +107,252 @@ impl<M: Machine> Thread<M> {
         self.status.subscribe()
     }
 
-    /// Runs until the application is gone, or the disk fails.
-    pub(super) fn run(
+    /// Spawns the thread, which runs until the application shuts down or storage fails.
+    pub(super) fn spawn(
         mut self,
         inputs: mpsc::Receiver<Input<M::Reply>>,
         inbox: Inbox<M::Reply>,
-    ) -> oneshot::Receiver<Result<(), Broken>> {
+    ) -> oneshot::Receiver<Result<(), ReplicaError>> {
         let (end, ended) = oneshot::channel();
         let started = std::thread::Builder::new().name("registry-log".into()).spawn(move || {
-            drop(end.send(self.turns(&inputs, &inbox)));
+            drop(end.send(self.run(&inputs, &inbox)));
         });
         if let Err(error) = started {
-            tracing::error!(%error, "cannot start a thread for the registry's log");
+            tracing::error!(%error, "cannot spawn the registry's Raft thread");
         }
         ended
     }
 
-    fn turns(
+    fn run(
         &mut self,
         inputs: &mpsc::Receiver<Input<M::Reply>>,
         inbox: &Inbox<M::Reply>,
-    ) -> Result<(), Broken> {
-        // Whoever takes the leader's questions is the application; without it there is nothing to agree on.
-        while !self.wires.calls.is_closed() {
+    ) -> Result<(), ReplicaError> {
+        // The application holds the receiver of the calls, and drops it when it shuts down.
+        while !self.handles.calls.is_closed() {
             let now = self.clock.now();
-            let first = inputs.recv_timeout(self.replica.wakes_at(now).since(now)).ok();
+            let first = inputs.recv_timeout(self.replica.next_deadline(now).since(now)).ok();
             let now = self.clock.now();
-            let mut taken = 0;
+            let mut handled = 0;
             for input in first.into_iter().chain(inputs.try_iter().take(INPUTS_MAX)) {
-                taken += 1;
-                self.take(now, input)?;
+                handled += 1;
+                self.handle_input(now, input)?;
             }
-            self.wires.gauges.waiting.fetch_sub(taken, Ordering::Relaxed);
+            self.handles.gauges.queued.fetch_sub(handled, Ordering::Relaxed);
             let waiting = &mut self.waiting;
-            self.replica.turn(now, &mut self.queues, &mut |ticket, outcome| {
-                if let Some(done) = waiting.remove(&ticket) {
-                    // Whoever left does not want to know.
+            self.replica.run_once(now, &mut self.queues, &mut |request_id, outcome| {
+                if let Some(done) = waiting.remove(&request_id) {
+                    // The caller may have stopped waiting.
                     drop(done.send(outcome));
                 }
             })?;
-            self.seek_membership(now)?;
-            // Before the application is asked anything: it will want to know whether this node leads.
-            self.tell();
-            self.pass_on_calls();
-            if let Some(work) = self.replica.snapshot_due() {
+            self.ensure_membership(now)?;
+            // Publish first: the application checks leadership when it handles a call.
+            self.publish_status();
+            self.dispatch_calls();
+            if let Some(work) = self.replica.maybe_start_snapshot() {
                 let inbox = inbox.clone();
                 let write = move || {
-                    inbox.put(Input::Taken(work()));
+                    inbox.push(Input::SnapshotSaved(work()));
                 };
                 if let Err(source) = std::thread::Builder::new().name("registry-snapshot".into()).spawn(write)
                 {
-                    self.replica.snapshot_taken(Err(Broken::Write { what: "snapshot", source }))?;
+                    self.replica.finish_snapshot(Err(ReplicaError::Write { file: "snapshot", source }))?;
                 }
             }
         }
         Ok(())
     }
 
-    fn take(&mut self, now: Mono, input: Input<M::Reply>) -> Result<(), Broken> {
+    fn handle_input(&mut self, now: Mono, input: Input<M::Reply>) -> Result<(), ReplicaError> {
         match input {
-            Input::News(News::Message { from, message }) => self.replica.receive(now, from, message)?,
-            Input::News(News::Known { at, hello, queue }) => {
+            Input::Peer(PeerEvent::Message { from, message }) => self.replica.receive(now, from, message)?,
+            Input::Peer(PeerEvent::Connected { address, hello, queue }) => {
                 self.queues.open(hello.id, queue);
-                // Where it was before, nobody needs to call any more.
-                self.known.retain(|_, seen| seen.id != hello.id || seen.address == hello.address);
-                self.known.insert(
-                    at,
-                    Seen { id: hello.id, address: hello.address, cluster: hello.cluster, votes: hello.votes },
+                // Forget the peer's previous address.
+                self.peer_info.retain(|_, info| info.id != hello.id || info.address == hello.address);
+                self.peer_info.insert(
+                    address,
+                    PeerInfo {
+                        id: hello.id,
+                        address: hello.address,
+                        cluster: hello.cluster,
+                        wants_vote: hello.wants_vote,
+                    },
                 );
             }
-            Input::News(News::Same { at, is_copy }) => {
+            Input::Peer(PeerEvent::DuplicateId { address, is_copy }) => {
                 if is_copy {
-                    return Err(Broken::Copied { at });
+                    return Err(ReplicaError::DuplicateId { address });
                 }
-                // Its own address, as somebody else would spell it.
-                self.part.others.retain(|other| *other != at);
+                // This seed is another spelling of this node's own address.
+                self.config.seeds.retain(|other| *other != address);
             }
-            Input::News(News::Gone(node)) => {
+            Input::Peer(PeerEvent::Disconnected(node)) => {
                 self.queues.close(node);
                 self.replica.disconnected(now, node);
-                if self.wires.peers.is_crowded() {
-                    self.forget_addresses();
+                if self.handles.peers.is_near_limit() {
+                    self.prune_addresses();
                 }
             }
-            Input::Ask(request, done) => {
-                self.tickets += 1;
-                self.waiting.insert(self.tickets, done);
-                self.replica.ask(now, self.tickets, request);
+            Input::Request(request, done) => {
+                self.last_request_id += 1;
+                self.waiting.insert(self.last_request_id, done);
+                self.replica.submit(now, self.last_request_id, request);
             }
-            Input::Decide { command, term, done } => {
-                self.tickets += 1;
-                self.waiting.insert(self.tickets, done);
-                self.replica.decide(now, self.tickets, command, term);
+            Input::ProposeInTerm { command, term, done } => {
+                self.last_request_id += 1;
+                self.waiting.insert(self.last_request_id, done);
+                self.replica.propose_in_term(now, self.last_request_id, command, term);
             }
-            Input::Answer(caller, body) => self.replica.answer(now, caller, body),
-            Input::HandOver(to, done) => drop(done.send(self.replica.hand_over(now, to))),
+            Input::CallReply(caller, body) => self.replica.reply_to_call(now, caller, body),
+            Input::TransferLeadership(to, done) => drop(done.send(self.replica.transfer_leadership(now, to))),
             Input::Backup(done) => drop(done.send(self.replica.backup())),
-            Input::Join(address) => {
-                if !self.part.others.contains(&address) {
-                    self.wires.peers.call(&address);
-                    self.part.others.push(address);
+            Input::AddSeed(address) => {
+                if !self.config.seeds.contains(&address) {
+                    self.handles.peers.dial(&address);
+                    self.config.seeds.push(address);
                 }
             }
-            Input::Taken(taken) => {
-                self.wires.gauges.snapshots.fetch_add(u64::from(taken.is_ok()), Ordering::Relaxed);
-                self.replica.snapshot_taken(taken)?;
+            Input::SnapshotSaved(result) => {
+                self.handles.gauges.snapshots.fetch_add(u64::from(result.is_ok()), Ordering::Relaxed);
+                self.replica.finish_snapshot(result)?;
             }
         }
         Ok(())
     }
 
-    /// Tells the application what it is asked.
-    fn pass_on_calls(&mut self) {
-        for Call { caller, body } in self.replica.calls() {
-            // A full queue leaves the question unanswered, and its caller with an unknown outcome.
-            drop(self.wires.calls.try_send(Asked { body, caller, answer: self.wires.answer.clone() }));
+    fn dispatch_calls(&mut self) {
+        for Call { caller, body } in self.replica.take_calls() {
+            // If the queue is full, the call is dropped and its caller gets an unknown outcome.
+            drop(self.handles.calls.try_send(IncomingCall {
+                body,
+                caller,
+                reply_to: self.handles.reply_to.clone(),
+            }));
         }
     }
 
-    /// Does what is to be done to be part of a cluster.
-    fn seek_membership(&mut self, now: Mono) -> Result<(), Broken> {
-        if now < self.seeks_at {
+    /// Takes the next step to bootstrap or join a cluster.
+    fn ensure_membership(&mut self, now: Mono) -> Result<(), ReplicaError> {
+        if now < self.next_membership_check {
             return Ok(());
         }
-        self.seeks_at = now + SEEK_EVERY;
+        self.next_membership_check = now + MEMBERSHIP_CHECK_INTERVAL;
         let (core, cluster) = (self.replica.core(), self.replica.cluster());
-        let is_voter = core.members().has(core.me());
-        // Only who is led knows that its vote counts: it may have been taken away while this node was off.
-        self.has_voted |= core.leader().is_some() && core.members_at(core.commit()).has(core.me());
+        let is_voter = core.members().contains(core.me());
+        // Without a leader the stored membership may be stale: this node may have been removed while offline.
+        self.was_voter |= core.leader().is_some() && core.members_at(core.commit_index()).contains(core.me());
         self.choose_upstream(now);
         let core = self.replica.core();
-        let Part { name, address, others, votes, .. } = &self.part;
+        let NodeConfig { name, address, seeds, wants_vote: may_vote, .. } = &self.config;
         let me = Member { id: core.me(), name: name.clone(), address: address.clone() };
-        let wants_vote = *votes && (is_voter || !self.has_voted);
-        // What was true of a node that has gone may not be when it comes back.
-        let seen =
-            |address: &String| self.known.get(address).filter(|seen| self.queues.is_open(seen.id)).cloned();
-        let neighbour = |address: &String| Neighbour { address: address.clone(), seen: seen(address) };
-        let neighbours: Vec<_> = others.iter().map(neighbour).collect();
-        let request = match formation::next(&me, wants_vote, cluster, core.members(), &neighbours) {
-            Step::Rest => return Ok(()),
-            Step::Found => {
-                let cluster = new_cluster(&me.address);
-                tracing::info!(cluster = format!("{cluster:016x}"), "founded a cluster of registry nodes");
-                return self.replica.found(now, cluster, &me.name, &me.address);
-            }
-            // Anybody who has the log will do; see `choose_upstream`.
-            Step::Follow(_) => return Ok(()),
-            Step::Replace(former) => Request::Replace(former),
-            Step::Join => Request::Join(me),
+        let wants_vote = *may_vote && (is_voter || !self.was_voter);
+        // Use only connected peers: a disconnected one may have changed.
+        let connected_info = |address: &String| {
+            self.peer_info.get(address).filter(|info| self.queues.is_open(info.id)).cloned()
         };
-        self.seeks_at = now + SEEK_AGAIN;
-        self.tickets += 1;
-        self.replica.ask(now, self.tickets, request);
+        let seed_peer =
+            |address: &String| SeedPeer { address: address.clone(), info: connected_info(address) };
+        let seed_peers: Vec<_> = seeds.iter().map(seed_peer).collect();
+        let request = match bootstrap::next_action(&me, wants_vote, cluster, core.members(), &seed_peers) {
+            BootstrapAction::Wait => return Ok(()),
+            BootstrapAction::Bootstrap => {
+                let cluster = new_cluster_id(&me.address);
+                tracing::info!(cluster = format!("{cluster:016x}"), "bootstrapped a new registry cluster");
+                return self.replica.bootstrap(now, cluster, &me.name, &me.address);
+            }
+            // Any node with the log will do; see `choose_upstream`.
+            BootstrapAction::Follow(_) => return Ok(()),
+            BootstrapAction::Replace(stale) => Request::ReplaceVoter(stale),
+            BootstrapAction::Join => Request::AddVoter(me),
+        };
+        self.next_membership_check = now + MEMBERSHIP_RETRY_INTERVAL;
+        self.last_request_id += 1;
+        self.replica.submit(now, self.last_request_id, request);
         Ok(())
     }
 
-    /// Follows somebody who has the log and time for it: the leader last, for it sends to all voters already. Who does not
-    /// answer is full or gone, and the next one is asked.
+    /// Picks the node to replicate from as a learner. The leader comes last, because it already sends to all
+    /// voters. A node that does not respond is full or down, and the next one is tried.
     fn choose_upstream(&mut self, now: Mono) {
         let (me, leader) = (self.replica.core().me(), self.replica.core().leader());
-        let is_told = self.replica.last_contact(now).is_some_and(|ago| ago < UPSTREAM_SILENCE);
-        // Who leads is only known to who is told. If it is the one followed, the choice is made once more.
-        let is_fed_by_leader = is_told && leader.is_some() && self.upstream == leader;
-        let burdens_leader = is_fed_by_leader && !self.part.votes && self.spared != leader;
-        if (is_told && !burdens_leader) || now < self.upstream_until {
+        let has_contact = self.replica.last_contact(now).is_some_and(|ago| ago < UPSTREAM_TIMEOUT);
+        // A learner finds out which node is the leader only from its upstream. If that is the leader itself,
+        // choose once more.
+        let follows_leader = has_contact && leader.is_some() && self.upstream == leader;
+        let should_leave_leader = follows_leader && !self.config.wants_vote && self.avoided_leader != leader;
+        if (has_contact && !should_leave_leader) || now < self.next_upstream_switch {
             return;
         }
-        if burdens_leader {
-            (self.spared, self.upstream_turn) = (leader, usize::MAX);
+        if should_leave_leader {
+            (self.avoided_leader, self.upstream_attempt) = (leader, usize::MAX);
         }
-        self.upstream_until = now + UPSTREAM_SILENCE;
-        self.upstream_turn = self.upstream_turn.wrapping_add(1);
-        let ours = self.replica.cluster();
-        let is_able = |seen: &&Seen| seen.cluster.is_some() && (ours.is_none() || seen.cluster == ours);
-        let mut able: Vec<NodeId> = self.known.values().filter(is_able).map(|seen| seen.id).collect();
-        able.sort_unstable_by_key(|id| (Some(*id) == leader, id.0 ^ me.0));
-        self.upstream = able.get(self.upstream_turn % able.len().max(1)).copied();
+        self.next_upstream_switch = now + UPSTREAM_TIMEOUT;
+        self.upstream_attempt = self.upstream_attempt.wrapping_add(1);
+        let cluster = self.replica.cluster();
+        let is_candidate =
+            |info: &&PeerInfo| info.cluster.is_some() && (cluster.is_none() || info.cluster == cluster);
+        let mut candidates: Vec<NodeId> =
+            self.peer_info.values().filter(is_candidate).map(|info| info.id).collect();
+        candidates.sort_unstable_by_key(|id| (Some(*id) == leader, id.0 ^ me.0));
+        self.upstream = candidates.get(self.upstream_attempt % candidates.len().max(1)).copied();
         self.replica.follow(self.upstream);
     }
 
-    /// Lets everybody else know what has changed.
-    fn tell(&mut self) {
+    /// Publishes the gauges, the handshake information and the status.
+    fn publish_status(&mut self) {
         let (core, cluster) = (self.replica.core(), self.replica.cluster());
         let now = self.clock.now();
-        let heard =
+        let last_contact =
             core.last_contact(now).map_or(0, |ago| now.0.saturating_sub(ago.as_nanos() as u64).max(1));
-        self.wires.gauges.heard.store(heard, Ordering::Relaxed);
-        self.wires.gauges.log_bytes.store(self.replica.log_bytes(), Ordering::Relaxed);
-        self.wires.gauges.followers.store(core.followers(), Ordering::Relaxed);
-        self.wires.gauges.applied.store(self.replica.applied().index, Ordering::Release);
-        self.wires.say.send_if_modified(|hello| std::mem::replace(&mut hello.cluster, cluster) != cluster);
-        let (leader, leads, term) = (core.leader(), self.replica.leads(), core.term());
+        self.handles.gauges.last_contact.store(last_contact, Ordering::Relaxed);
+        self.handles.gauges.log_bytes.store(self.replica.log_bytes(), Ordering::Relaxed);
+        self.handles.gauges.learners.store(core.learner_count(), Ordering::Relaxed);
+        self.handles.gauges.applied.store(self.replica.applied().index, Ordering::Release);
+        self.handles
+            .hello_tx
+            .send_if_modified(|hello| std::mem::replace(&mut hello.cluster, cluster) != cluster);
+        let (leader, is_active_leader, term) = (core.leader(), self.replica.is_active_leader(), core.term());
         let voters = core.members().0.iter().map(|member| member.id);
         let unreachable: Vec<NodeId> =
             voters.filter(|id| *id != core.me() && !self.queues.is_open(*id)).collect();
         let mut has_new_members = false;
         self.status.send_if_modified(|status| {
             has_new_members = status.members.as_ref() != core.members();
-            let known = (status.cluster, status.leader, status.leads, status.term);
+            let published = (status.cluster, status.leader, status.is_active_leader, status.term);
             if !has_new_members
-                && known == (cluster, leader, leads, term)
+                && published == (cluster, leader, is_active_leader, term)
                 && status.unreachable == unreachable
             {
                 return false;
             }
             status.unreachable = unreachable;
             if has_new_members {
-                core.members().0.iter().for_each(|member| self.wires.peers.call(&member.address));
+                core.members().0.iter().for_each(|member| self.handles.peers.dial(&member.address));
                 status.members = Arc::new(core.members().clone());
             }
             if leader != status.leader {
-                tracing::info!(term, leader = leader.map(|id| id.to_string()), "another registry node leads");
+                tracing::info!(term, leader = leader.map(|id| id.to_string()), "registry leader changed");
             }
-            (status.cluster, status.leader, status.leads, status.term) = (cluster, leader, leads, term);
+            (status.cluster, status.leader, status.is_active_leader, status.term) =
+                (cluster, leader, is_active_leader, term);
             true
         });
         if has_new_members {
-            self.forget_addresses();
+            self.prune_addresses();
         }
     }
 
-    /// Lets go of the addresses of nodes that are neither here nor needed.
-    fn forget_addresses(&self) {
+    /// Stops dialing addresses that are not members, seeds or connected.
+    fn prune_addresses(&self) {
         let members = self.replica.core().members().0.iter().map(|member| &member.address);
-        let connected = self.known.iter().filter(|(_, seen)| self.queues.is_open(seen.id)).map(|(at, _)| at);
-        let needed = members.chain(&self.part.others).chain(connected).cloned().collect();
-        self.wires.peers.call_only(&needed);
+        let connected = self
+            .peer_info
+            .iter()
+            .filter(|(_, info)| self.queues.is_open(info.id))
+            .map(|(address, _)| address);
+        let needed = members.chain(&self.config.seeds).chain(connected).cloned().collect();
+        self.handles.peers.retain_addresses(&needed);
     }
 }

@@ -1,14 +1,13 @@
-//! Frames over a connection, sealed where the nodes share a secret.
+//! Length-prefixed frames over TCP, encrypted if the nodes share a secret.
 //!
 //! ```text
-//! plain   "seawall0"  then  length(4) bytes  length(4) bytes …
-//! sealed  "seawall1"  then  a Noise handshake, then the same stream in sealed pieces: length(2) bytes …
+//! plaintext  "seawall0"  then  length(4) bytes  length(4) bytes …
+//! encrypted  "seawall1"  then  a Noise handshake, then the same stream in records: length(2) bytes …
 //! ```
 //!
-//! The handshake is `Noise_NNpsk0` (X25519, ChaCha20-Poly1305, SHA-256): whoever lacks the secret learns nothing and
-//! is believed nothing, and a secret that leaks later does not open what was recorded before. Certificates would say
-//! which node speaks; one secret says that it is one of ours, which is what a cluster of equals has to know, and needs
-//! no authority, no expiry and no clock.
+//! The handshake is `Noise_NNpsk0` (X25519, ChaCha20-Poly1305, SHA-256). It gives confidentiality,
+//! authentication and forward secrecy. Certificates would identify each node; a shared secret proves only
+//! membership, which is enough among equal peers and needs no certificate authority, expiry or clock.
 
 use std::io;
 use std::sync::Arc;
@@ -18,21 +17,20 @@ use snow::StatelessTransportState;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-const PLAIN: &[u8; 8] = b"seawall0";
-const SEALED: &[u8; 8] = b"seawall1";
-const NOISE: &str = "Noise_NNpsk0_25519_ChaChaPoly_SHA256";
-/// Noise's longest message, and what its seal takes of it.
-const PIECE_MAX: usize = 65_535;
-const SEAL: usize = 16;
-/// Bytes read at once.
-const READ: usize = 64 * 1024;
+const PLAINTEXT_MAGIC: &[u8; 8] = b"seawall0";
+const ENCRYPTED_MAGIC: &[u8; 8] = b"seawall1";
+const NOISE_PATTERN: &str = "Noise_NNpsk0_25519_ChaChaPoly_SHA256";
+/// The maximum size of a Noise message, and the size of its authentication tag.
+const RECORD_BYTES_MAX: usize = 65_535;
+const TAG_BYTES: usize = 16;
+const READ_BUFFER_BYTES: usize = 64 * 1024;
 
-/// What all nodes of a cluster know and nobody else.
+/// The pre-shared key of a cluster.
 #[derive(Clone)]
 pub struct Secret([u8; 32]);
 
 impl Secret {
-    /// Of a text as long as one likes; shorter than 16 bytes can be guessed, and the configuration refuses it.
+    /// Derives the key from text of any length. The configuration rejects fewer than 16 bytes as guessable.
     #[must_use]
     pub fn new(text: &str) -> Secret {
         use sha2::Digest;
@@ -42,43 +40,43 @@ impl Secret {
 
 /// Why a connection ended.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum Trouble {
-    #[error("it was closed")]
+pub(super) enum ConnectionError {
+    #[error("connection closed")]
     Closed,
     #[error("{0}")]
     Io(#[from] io::Error),
-    #[error("it took too long")]
-    Slow,
-    #[error("it speaks something else: {0}")]
-    Strange(&'static str),
-    #[error("it has another shared key, or none; see registry.cluster.key_file")]
-    Secret,
-    #[error("it speaks version {theirs} of the protocol and this build {ours}")]
-    Protocol { ours: u32, theirs: u32 },
-    #[error("it belongs to another cluster")]
-    Foreign,
-    #[error("it is this node")]
-    Itself,
-    #[error("it has this node's own id: one data folder was copied to another node")]
-    Twin,
+    #[error("timed out")]
+    Timeout,
+    #[error("protocol violation: {0}")]
+    Malformed(&'static str),
+    #[error("the peer has a different shared key, or none; see registry.cluster.key_file")]
+    Authentication,
+    #[error("the peer uses protocol version {theirs}; this build uses {ours}")]
+    VersionMismatch { ours: u32, theirs: u32 },
+    #[error("the peer belongs to another cluster")]
+    OtherCluster,
+    #[error("the peer is this node itself")]
+    SelfConnection,
+    #[error("the peer has this node's id: a data directory was copied to another node")]
+    DuplicateId,
 }
 
-/// One connection.
+/// A framed connection to a peer.
 pub(super) struct Channel {
     stream: TcpStream,
-    seal: Option<Seal>,
-    /// Bytes as they came, and opened ones.
-    raw: BytesMut,
-    open: BytesMut,
+    cipher: Option<Cipher>,
+    /// Received bytes, before and after decryption.
+    ciphertext: BytesMut,
+    plaintext: BytesMut,
 }
 
-struct Seal {
+struct Cipher {
     state: Arc<StatelessTransportState>,
-    sent: u64,
-    read: u64,
+    send_nonce: u64,
+    receive_nonce: u64,
 }
 
-/// Puts a length before what `fill` writes.
+/// Builds a frame: a length prefix, then what `fill` writes.
 pub(super) fn frame(size: usize, fill: impl FnOnce(&mut BytesMut)) -> Bytes {
     let mut out = BytesMut::with_capacity(4 + size);
     out.put_u32_le(0);
@@ -89,108 +87,130 @@ pub(super) fn frame(size: usize, fill: impl FnOnce(&mut BytesMut)) -> Bytes {
 }
 
 impl Channel {
-    pub(super) async fn call(mut stream: TcpStream, secret: Option<&Secret>) -> Result<Channel, Trouble> {
+    pub(super) async fn connect(
+        mut stream: TcpStream,
+        secret: Option<&Secret>,
+    ) -> Result<Channel, ConnectionError> {
         let Some(secret) = secret else {
-            stream.write_all(PLAIN).await?;
+            stream.write_all(PLAINTEXT_MAGIC).await?;
             return Ok(Channel::new(stream, None));
         };
-        let mut handshake = builder(secret).build_initiator().map_err(|_| Trouble::Secret)?;
+        let mut handshake = builder(secret).build_initiator().map_err(|_| ConnectionError::Authentication)?;
         let mut message = [0; 96];
-        let length = handshake.write_message(&[], &mut message).map_err(|_| Trouble::Secret)?;
-        stream.write_all(&[&SEALED[..], &message[..length]].concat()).await?;
-        stream.read_exact(&mut message[..HANDSHAKE]).await.map_err(|_| Trouble::Secret)?;
-        handshake.read_message(&message[..HANDSHAKE], &mut []).map_err(|_| Trouble::Secret)?;
-        let state = handshake.into_stateless_transport_mode().map_err(|_| Trouble::Secret)?;
+        let length =
+            handshake.write_message(&[], &mut message).map_err(|_| ConnectionError::Authentication)?;
+        stream.write_all(&[&ENCRYPTED_MAGIC[..], &message[..length]].concat()).await?;
+        stream
+            .read_exact(&mut message[..HANDSHAKE_BYTES])
+            .await
+            .map_err(|_| ConnectionError::Authentication)?;
+        handshake
+            .read_message(&message[..HANDSHAKE_BYTES], &mut [])
+            .map_err(|_| ConnectionError::Authentication)?;
+        let state = handshake.into_stateless_transport_mode().map_err(|_| ConnectionError::Authentication)?;
         Ok(Channel::new(stream, Some(state)))
     }
 
-    pub(super) async fn accept(mut stream: TcpStream, secret: Option<&Secret>) -> Result<Channel, Trouble> {
+    pub(super) async fn accept(
+        mut stream: TcpStream,
+        secret: Option<&Secret>,
+    ) -> Result<Channel, ConnectionError> {
         let mut greeting = [0; 8];
         stream.read_exact(&mut greeting).await?;
         match (&greeting, secret) {
-            (PLAIN, None) => return Ok(Channel::new(stream, None)),
-            (PLAIN, Some(_)) | (SEALED, None) => return Err(Trouble::Secret),
-            (SEALED, Some(_)) => {}
-            _ => return Err(Trouble::Strange("no greeting of a registry node")),
+            (PLAINTEXT_MAGIC, None) => return Ok(Channel::new(stream, None)),
+            (PLAINTEXT_MAGIC, Some(_)) | (ENCRYPTED_MAGIC, None) => {
+                return Err(ConnectionError::Authentication);
+            }
+            (ENCRYPTED_MAGIC, Some(_)) => {}
+            _ => return Err(ConnectionError::Malformed("not a registry peer greeting")),
         }
-        let secret = secret.ok_or(Trouble::Secret)?;
-        let mut handshake = builder(secret).build_responder().map_err(|_| Trouble::Secret)?;
+        let secret = secret.ok_or(ConnectionError::Authentication)?;
+        let mut handshake = builder(secret).build_responder().map_err(|_| ConnectionError::Authentication)?;
         let mut message = [0; 96];
-        stream.read_exact(&mut message[..HANDSHAKE]).await?;
-        handshake.read_message(&message[..HANDSHAKE], &mut []).map_err(|_| Trouble::Secret)?;
-        let length = handshake.write_message(&[], &mut message).map_err(|_| Trouble::Secret)?;
+        stream.read_exact(&mut message[..HANDSHAKE_BYTES]).await?;
+        handshake
+            .read_message(&message[..HANDSHAKE_BYTES], &mut [])
+            .map_err(|_| ConnectionError::Authentication)?;
+        let length =
+            handshake.write_message(&[], &mut message).map_err(|_| ConnectionError::Authentication)?;
         stream.write_all(&message[..length]).await?;
-        let state = handshake.into_stateless_transport_mode().map_err(|_| Trouble::Secret)?;
+        let state = handshake.into_stateless_transport_mode().map_err(|_| ConnectionError::Authentication)?;
         Ok(Channel::new(stream, Some(state)))
     }
 
     fn new(stream: TcpStream, state: Option<StatelessTransportState>) -> Channel {
-        let seal = state.map(|state| Seal { state: Arc::new(state), sent: 0, read: 0 });
-        Channel { stream, seal, raw: BytesMut::new(), open: BytesMut::new() }
+        let cipher = state.map(|state| Cipher { state: Arc::new(state), send_nonce: 0, receive_nonce: 0 });
+        Channel { stream, cipher, ciphertext: BytesMut::new(), plaintext: BytesMut::new() }
     }
 
-    /// Writes whole frames.
-    pub(super) async fn write(&mut self, frames: &[u8]) -> Result<(), Trouble> {
-        let Some(seal) = &mut self.seal else { return Ok(self.stream.write_all(frames).await?) };
-        let mut sealed = Vec::with_capacity(frames.len() + (frames.len() / PIECE_MAX + 1) * (SEAL + 2));
-        for piece in frames.chunks(PIECE_MAX - SEAL) {
-            let at = sealed.len() + 2;
-            sealed.extend_from_slice(&((piece.len() + SEAL) as u16).to_le_bytes());
-            sealed.resize(at + piece.len() + SEAL, 0);
-            let written = seal.state.write_message(seal.sent, piece, &mut sealed[at..]);
-            written.map_err(|_| Trouble::Secret)?;
-            seal.sent += 1;
+    /// Writes complete frames.
+    pub(super) async fn write(&mut self, frames: &[u8]) -> Result<(), ConnectionError> {
+        let Some(cipher) = &mut self.cipher else { return Ok(self.stream.write_all(frames).await?) };
+        let mut encrypted =
+            Vec::with_capacity(frames.len() + (frames.len() / RECORD_BYTES_MAX + 1) * (TAG_BYTES + 2));
+        for record in frames.chunks(RECORD_BYTES_MAX - TAG_BYTES) {
+            let start = encrypted.len() + 2;
+            encrypted.extend_from_slice(&((record.len() + TAG_BYTES) as u16).to_le_bytes());
+            encrypted.resize(start + record.len() + TAG_BYTES, 0);
+            let written = cipher.state.write_message(cipher.send_nonce, record, &mut encrypted[start..]);
+            written.map_err(|_| ConnectionError::Authentication)?;
+            cipher.send_nonce += 1;
         }
-        Ok(self.stream.write_all(&sealed).await?)
+        Ok(self.stream.write_all(&encrypted).await?)
     }
 
-    /// The next frame, of at most `max` bytes. May be dropped while it waits: what has come is kept.
-    pub(super) async fn read(&mut self, max: usize) -> Result<Bytes, Trouble> {
+    /// Reads the next frame, of at most `max` bytes. Cancel-safe.
+    pub(super) async fn read(&mut self, max: usize) -> Result<Bytes, ConnectionError> {
         loop {
-            if let Some(length) = self.open.first_chunk::<4>() {
+            if let Some(length) = self.plaintext.first_chunk::<4>() {
                 let length = u32::from_le_bytes(*length) as usize;
                 if length > max {
-                    return Err(Trouble::Strange("a message longer than any may be"));
+                    return Err(ConnectionError::Malformed("frame exceeds the maximum size"));
                 }
-                if self.open.len() >= 4 + length {
-                    self.open.advance(4);
-                    return Ok(self.open.split_to(length).freeze());
+                if self.plaintext.len() >= 4 + length {
+                    self.plaintext.advance(4);
+                    return Ok(self.plaintext.split_to(length).freeze());
                 }
             }
-            let into = if self.seal.is_some() { &mut self.raw } else { &mut self.open };
-            into.reserve(READ);
-            if self.stream.read_buf(into).await? == 0 {
-                return Err(Trouble::Closed);
+            let buffer = if self.cipher.is_some() { &mut self.ciphertext } else { &mut self.plaintext };
+            buffer.reserve(READ_BUFFER_BYTES);
+            if self.stream.read_buf(buffer).await? == 0 {
+                return Err(ConnectionError::Closed);
             }
-            self.open_pieces()?;
+            self.decrypt_records()?;
         }
     }
 
-    fn open_pieces(&mut self) -> Result<(), Trouble> {
-        let Some(seal) = &mut self.seal else { return Ok(()) };
+    fn decrypt_records(&mut self) -> Result<(), ConnectionError> {
+        let Some(cipher) = &mut self.cipher else { return Ok(()) };
         while let Some(length) =
-            self.raw.first_chunk::<2>().map(|length| u16::from_le_bytes(*length) as usize)
+            self.ciphertext.first_chunk::<2>().map(|length| u16::from_le_bytes(*length) as usize)
         {
-            if self.raw.len() < 2 + length {
+            if self.ciphertext.len() < 2 + length {
                 return Ok(());
             }
-            let at = self.open.len();
-            self.open.resize(at + length, 0);
-            let read = seal.state.read_message(seal.read, &self.raw[2..2 + length], &mut self.open[at..]);
-            let read = read.map_err(|_| Trouble::Secret)?;
-            self.open.truncate(at + read);
-            self.raw.advance(2 + length);
-            seal.read += 1;
+            let start = self.plaintext.len();
+            self.plaintext.resize(start + length, 0);
+            let read = cipher.state.read_message(
+                cipher.receive_nonce,
+                &self.ciphertext[2..2 + length],
+                &mut self.plaintext[start..],
+            );
+            let read = read.map_err(|_| ConnectionError::Authentication)?;
+            self.plaintext.truncate(start + read);
+            self.ciphertext.advance(2 + length);
+            cipher.receive_nonce += 1;
         }
         Ok(())
     }
 }
 
-/// Bytes of either message of the handshake: a public key and a seal.
-const HANDSHAKE: usize = 32 + SEAL;
+/// The size of each handshake message: a public key and a tag.
+const HANDSHAKE_BYTES: usize = 32 + TAG_BYTES;
 
 fn builder(secret: &Secret) -> snow::Builder<'_> {
-    // The name is one the library knows, and the key has the length it wants.
-    let params = NOISE.parse().expect("a pattern of the Noise specification");
-    snow::Builder::new(params).psk(0, &secret.0).expect("a key of 32 bytes")
+    // Cannot fail: the pattern name and the key length are constants.
+    let params = NOISE_PATTERN.parse().expect("valid Noise pattern");
+    snow::Builder::new(params).psk(0, &secret.0).expect("32-byte key")
 }

@@ -1,38 +1,46 @@
-//! Who is speaking.
+//! The handshake message in which a node identifies itself.
 
 use bytes::{BufMut, Bytes};
 use serde::{Deserialize, Serialize};
 
 use crate::entry::NodeId;
 
-use super::channel::{Trouble, frame};
+use super::channel::{ConnectionError, frame};
 
-/// Bytes an introduction may have.
+/// Maximum size of an encoded [`Hello`].
 pub(super) const BYTES_MAX: usize = 2048;
-/// What this build speaks. A change that older builds cannot understand raises it.
-const PROTOCOL: u32 = 1;
+/// The peer protocol version. Increment it for changes that older builds cannot understand.
+const PROTOCOL_VERSION: u32 = 1;
 
-/// How a node introduces itself.
+/// A node's identity, sent at the start of a connection.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Hello {
     protocol: u32,
-    /// Its data folder.
+    /// The node's id.
     pub id: NodeId,
-    /// What people call it.
+    /// Human-readable name.
     pub name: String,
-    /// `host:port` where it listens.
+    /// Its advertised `host:port`.
     pub address: String,
     /// Its cluster, if it has one.
     pub cluster: Option<u64>,
-    /// Whether it wants to vote.
-    pub votes: bool,
+    /// Whether it wants to be a voter.
+    #[serde(rename = "votes")]
+    pub wants_vote: bool,
 }
 
 impl Hello {
-    /// An introduction.
+    /// Creates a handshake message with this build's protocol version.
     #[must_use]
-    pub fn new(id: NodeId, name: &str, address: &str, cluster: Option<u64>, votes: bool) -> Hello {
-        Hello { protocol: PROTOCOL, id, name: name.to_owned(), address: address.to_owned(), cluster, votes }
+    pub fn new(id: NodeId, name: &str, address: &str, cluster: Option<u64>, wants_vote: bool) -> Hello {
+        Hello {
+            protocol: PROTOCOL_VERSION,
+            id,
+            name: name.to_owned(),
+            address: address.to_owned(),
+            cluster,
+            wants_vote,
+        }
     }
 
     pub(super) fn frame(&self) -> Bytes {
@@ -40,19 +48,23 @@ impl Hello {
         frame(bytes.len(), |out| out.put_slice(&bytes))
     }
 
-    pub(super) fn read(bytes: &[u8]) -> Result<Hello, Trouble> {
-        serde_json::from_slice(bytes).map_err(|_| Trouble::Strange("an introduction that is none"))
+    pub(super) fn decode(bytes: &[u8]) -> Result<Hello, ConnectionError> {
+        serde_json::from_slice(bytes).map_err(|_| ConnectionError::Malformed("invalid handshake message"))
     }
 
-    /// Whether both can be of one cluster.
-    pub(super) fn suits(&self, other: &Hello) -> Result<(), Trouble> {
+    /// Checks that the two nodes can be in the same cluster.
+    pub(super) fn check_compatible(&self, other: &Hello) -> Result<(), ConnectionError> {
         let clusters = (self.cluster, other.cluster);
         if self.protocol != other.protocol {
-            Err(Trouble::Protocol { ours: self.protocol, theirs: other.protocol })
+            Err(ConnectionError::VersionMismatch { ours: self.protocol, theirs: other.protocol })
         } else if self.id == other.id {
-            Err(if self.address == other.address { Trouble::Itself } else { Trouble::Twin })
+            Err(if self.address == other.address {
+                ConnectionError::SelfConnection
+            } else {
+                ConnectionError::DuplicateId
+            })
         } else if matches!(clusters, (Some(ours), Some(theirs)) if ours != theirs) {
-            Err(Trouble::Foreign)
+            Err(ConnectionError::OtherCluster)
         } else {
             Ok(())
         }

@@ -1,12 +1,12 @@
-//! The connections between nodes.
+//! TCP transport between Raft nodes.
 //!
-//! Every node calls every other, and speaks on the connections it opened while it listens on those it accepted.
-//! Nobody has to agree on who calls whom, and a way that is cut in one direction is exactly that. What a node is told
-//! on a connection it opened is only who answers there ([`hello::Hello`]), again when that changes: a node that had
-//! no cluster may have one now.
+//! Every node dials every other. It sends on its outbound connections and receives on its inbound ones, so
+//! there is no tie-break over which side dials, and a one-way partition affects only one direction. An
+//! outbound connection receives only the peer's [`hello::Hello`], which is resent when it changes, for
+//! example when the peer joins a cluster.
 //!
-//! Messages that find a full queue or no connection are dropped. Raft sends again what matters, and a queue that grew
-//! while a node was away would only tell it old news first.
+//! A message is dropped if its queue is full or there is no connection. Raft resends what matters, and a
+//! backlog would only deliver stale messages first.
 
 use std::collections::btree_map::{BTreeMap, Entry};
 use std::collections::{BTreeSet, VecDeque};
@@ -32,138 +32,137 @@ mod tests;
 pub use channel::Secret;
 pub use hello::Hello;
 
-use channel::{Channel, Trouble};
+use channel::{Channel, ConnectionError};
 
-/// Messages that wait for one node's connection; each is up to a mebibyte of entries.
+/// Maximum messages queued per peer; each holds up to 1 MiB of entries.
 const QUEUE_MAX: usize = 256;
-/// Connections that have not said who they are yet. One more, and the oldest of them is closed: a node needs a moment to
-/// introduce itself, and those who never do cannot keep it out.
-const STRANGERS_MAX: usize = 64;
-/// Nodes that may be connected: seven voters, those that follow without a vote, and some that are just being replaced.
+/// Maximum connections that have not finished the handshake. At the limit the oldest is closed, so idle
+/// connections cannot lock out real peers.
+const PENDING_HANDSHAKES_MAX: usize = 64;
+/// Maximum addresses dialed: enough for seven voters, the learners and nodes that are being replaced.
 const NODES_MAX: usize = 256;
-/// How long somebody may take to say who they are.
-const HELLO_MAX: Duration = Duration::from_secs(5);
-/// How long a connection attempt may take.
-const CONNECT_MAX: Duration = Duration::from_secs(1);
-/// The first wait before an address is called again: even two nodes that part whenever they meet do so with a pause.
-const CALL_AGAIN_MIN: Duration = Duration::from_millis(25);
-/// The longest wait before an address is called again, and after how many failures it is reached.
-const CALL_AGAIN_MAX: Duration = Duration::from_secs(1);
-const STEPS: u32 = 7;
-/// A connection on which nothing is said is asked for a sign of life this often: who accepted it sends nothing, and
-/// would keep it for ever.
-const SILENCE_MAX: Duration = Duration::from_secs(1);
-/// Bytes that a node does not confirm for so long mean that it is gone. Without this the kernel goes on trying for a
-/// quarter of an hour, ever more rarely, and a healed network stays silent for minutes.
-const UNCONFIRMED_MAX: Duration = Duration::from_secs(2);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+/// The minimum reconnect delay, so that peers that keep disconnecting do not spin.
+const RECONNECT_DELAY_MIN: Duration = Duration::from_millis(25);
+/// The maximum reconnect delay, and the number of failures after which it is reached.
+const RECONNECT_DELAY_MAX: Duration = Duration::from_secs(1);
+const BACKOFF_STEPS: u32 = 7;
+/// TCP keepalive interval. The accepting side sends nothing, so it would otherwise keep a dead connection
+/// forever.
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
+/// A peer that does not acknowledge data for this long is considered down. By default the kernel retransmits
+/// for about 15 minutes with growing delays, so recovery from a partition would take minutes.
+const TCP_USER_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// What connections tell the node.
+/// An event from the peer connections.
 #[derive(Debug)]
-pub enum News {
-    /// A message.
+pub enum PeerEvent {
+    /// A message arrived.
     Message {
-        /// Who sent it.
+        /// The sender.
         from: NodeId,
-        /// As it came.
+        /// The decoded message.
         message: crate::message::Message,
     },
-    /// Somebody answers at this address, and can be sent to.
-    Known {
-        /// The address that was called.
-        at: String,
-        /// Who.
+    /// An outbound connection is ready, or its peer sent a new [`Hello`].
+    Connected {
+        /// The address that was dialed.
+        address: String,
+        /// The peer's identity.
         hello: Hello,
-        /// Takes whole frames.
+        /// Accepts complete frames for the peer.
         queue: mpsc::Sender<Bytes>,
     },
-    /// The node at this address has this node's own id.
-    Same {
-        /// The address.
-        at: String,
-        /// It is another process on a copy of this node's data, and not this one by another name.
+    /// The node at this address has the same id as this node.
+    DuplicateId {
+        /// The address that was dialed.
+        address: String,
+        /// True if it is another process on a copy of this node's data; false if it is this node itself.
         is_copy: bool,
     },
-    /// A connection to or from this node ended.
-    Gone(NodeId),
+    /// A connection to or from the peer closed.
+    Disconnected(NodeId),
 }
 
-/// Takes [`News`]; what it refuses is dropped.
-pub trait Ear: Send + Sync + 'static {
-    /// Takes one.
-    fn hear(&self, news: News);
+/// Receives [`PeerEvent`]s. An implementation may drop messages under load.
+pub trait PeerEventHandler: Send + Sync + 'static {
+    /// Handles one event.
+    fn on_event(&self, event: PeerEvent);
 }
 
-/// All connections of one node.
+/// All peer connections of one node.
 pub struct Peers {
-    /// Who this node is; others are told when it changes.
+    /// This node's identity. Peers are notified when it changes.
     pub me: watch::Receiver<Hello>,
-    /// Shared by all nodes of a cluster; without it anybody who can connect is believed.
+    /// The cluster's shared secret. Without it, every connection is trusted.
     pub secret: Option<Secret>,
-    /// Where messages go.
-    pub ear: Arc<dyn Ear>,
-    /// Where connections run.
+    /// Receives messages and connection events.
+    pub handler: Arc<dyn PeerEventHandler>,
+    /// Runs the connection tasks.
     pub tasks: Tasks,
-    /// The addresses that are called; each is notified when somebody should answer there again.
-    called: Mutex<BTreeMap<String, Arc<Notify>>>,
-    /// The address of whoever keeps a connection to this node, once for each connection.
-    callers: Mutex<Vec<String>>,
-    /// Each ends its connection when it is dropped; the oldest first.
-    strangers: Mutex<VecDeque<oneshot::Sender<()>>>,
+    /// The addresses being dialed. Notifying one cuts its reconnect delay short.
+    dialed: Mutex<BTreeMap<String, Arc<Notify>>>,
+    /// The advertised address of the peer on each inbound connection.
+    inbound: Mutex<Vec<String>>,
+    /// Inbound connections still in the handshake, oldest first. Dropping a sender closes its connection.
+    handshakes: Mutex<VecDeque<oneshot::Sender<()>>>,
 }
 
 impl Peers {
-    /// Nobody yet.
+    /// Creates a transport with no connections.
     #[must_use]
     pub fn new(
         me: watch::Receiver<Hello>,
         secret: Option<Secret>,
-        ear: Arc<dyn Ear>,
+        handler: Arc<dyn PeerEventHandler>,
         tasks: Tasks,
     ) -> Arc<Peers> {
         Arc::new(Peers {
             me,
             secret,
-            ear,
+            handler,
             tasks,
-            called: Mutex::default(),
-            callers: Mutex::default(),
-            strangers: Mutex::default(),
+            dialed: Mutex::default(),
+            inbound: Mutex::default(),
+            handshakes: Mutex::default(),
         })
     }
 
-    /// Keeps a connection to this address from now on. If nobody answered there lately, it is tried again soon.
-    pub fn call(self: &Arc<Self>, address: &str) {
-        let mut called = self.called();
-        let is_full = called.len() >= NODES_MAX;
-        match called.entry(address.to_owned()) {
-            Entry::Occupied(called) => called.get().notify_one(),
+    /// Maintains a connection to `address` from now on. If it is waiting to reconnect, it retries soon.
+    pub fn dial(self: &Arc<Self>, address: &str) {
+        let mut dialed = self.dialed();
+        let is_full = dialed.len() >= NODES_MAX;
+        match dialed.entry(address.to_owned()) {
+            Entry::Occupied(entry) => entry.get().notify_one(),
             Entry::Vacant(_) if is_full || address == self.me.borrow().address => {}
-            Entry::Vacant(place) => {
-                let is_back = place.insert(Arc::default()).clone();
-                let calling = self.clone().keep_calling(address.to_owned(), is_back);
-                self.tasks.connection("registry peer", calling);
+            Entry::Vacant(slot) => {
+                let retry_now = slot.insert(Arc::default()).clone();
+                let task = self.clone().reconnect_loop(address.to_owned(), retry_now);
+                self.tasks.connection("registry peer", task);
             }
         }
     }
 
-    /// Lets go of addresses that nobody needs any more. Whoever calls this node needs its own: it is told nothing otherwise.
-    pub fn call_only(&self, needed: &BTreeSet<String>) {
-        let callers = self.callers();
-        self.called().retain(|address, _| needed.contains(address) || callers.contains(address));
+    /// Stops dialing addresses that are not in `needed`. Peers with an inbound connection are kept, because
+    /// responses to them need the outbound one.
+    pub fn retain_addresses(&self, needed: &BTreeSet<String>) {
+        let inbound = self.inbound();
+        self.dialed().retain(|address, _| needed.contains(address) || inbound.contains(address));
     }
 
-    fn callers(&self) -> MutexGuard<'_, Vec<String>> {
-        self.callers.lock().unwrap_or_else(PoisonError::into_inner)
+    fn inbound(&self) -> MutexGuard<'_, Vec<String>> {
+        self.inbound.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Whether so many addresses are called that there may soon be no room for others.
+    /// Whether half of the address limit is in use.
     #[must_use]
-    pub fn is_crowded(&self) -> bool {
-        self.called().len() >= NODES_MAX / 2
+    pub fn is_near_limit(&self) -> bool {
+        self.dialed().len() >= NODES_MAX / 2
     }
 
-    fn called(&self) -> MutexGuard<'_, BTreeMap<String, Arc<Notify>>> {
-        self.called.lock().unwrap_or_else(PoisonError::into_inner)
+    fn dialed(&self) -> MutexGuard<'_, BTreeMap<String, Arc<Notify>>> {
+        self.dialed.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Accepts connections until the system stops.
@@ -175,239 +174,245 @@ impl Peers {
             };
             match accepted {
                 Ok((stream, _)) => {
-                    let crowded_out = self.stranger();
-                    self.tasks.connection("registry peer", self.clone().listen(stream, crowded_out));
+                    let evicted = self.reserve_handshake_slot();
+                    self.tasks.connection("registry peer", self.clone().run_inbound(stream, evicted));
                 }
                 Err(error) => {
-                    tracing::warn!(%error, "cannot accept a connection of a registry node");
+                    tracing::warn!(%error, "cannot accept a registry peer connection");
                     self.tasks.sleep(Duration::from_millis(100)).await;
                 }
             }
         }
     }
 
-    /// A place for one more; what is returned ends when it is needed for somebody else.
-    fn stranger(&self) -> oneshot::Receiver<()> {
-        let (place, crowded_out) = oneshot::channel();
-        let mut strangers = self.strangers.lock().unwrap_or_else(PoisonError::into_inner);
-        strangers.retain(|place| !place.is_closed());
-        if strangers.len() >= STRANGERS_MAX {
-            strangers.pop_front();
+    /// Reserves a handshake slot. The receiver completes if a newer connection evicts this one.
+    fn reserve_handshake_slot(&self) -> oneshot::Receiver<()> {
+        let (slot, evicted) = oneshot::channel();
+        let mut handshakes = self.handshakes.lock().unwrap_or_else(PoisonError::into_inner);
+        handshakes.retain(|slot| !slot.is_closed());
+        if handshakes.len() >= PENDING_HANDSHAKES_MAX {
+            handshakes.pop_front();
         }
-        strangers.push_back(place);
-        crowded_out
+        handshakes.push_back(slot);
+        evicted
     }
 
-    /// Hears one node that called.
-    async fn listen(self: Arc<Self>, stream: TcpStream, crowded_out: oneshot::Receiver<()>) {
+    async fn run_inbound(self: Arc<Self>, stream: TcpStream, evicted: oneshot::Receiver<()>) {
         let caller = stream.peer_addr().map(|addr| addr.to_string()).unwrap_or_default();
-        let met = tokio::select! {
-            met = tokio::time::timeout(HELLO_MAX, self.meet(stream)) => met.unwrap_or(Err(Trouble::Slow)),
-            _ = crowded_out => Err(Trouble::Slow),
+        let handshake = tokio::select! {
+            handshake = tokio::time::timeout(HANDSHAKE_TIMEOUT, self.accept_handshake(stream)) => handshake.unwrap_or(Err(ConnectionError::Timeout)),
+            _ = evicted => Err(ConnectionError::Timeout),
         };
-        let (hello, mut channel) = match met {
-            Ok(met) => met,
-            Err(trouble) => {
-                return tracing::warn!(caller, %trouble, "refused a connection to the registry's peers");
+        let (hello, mut channel) = match handshake {
+            Ok(handshake) => handshake,
+            Err(error) => {
+                return tracing::warn!(caller, %error, "rejected a registry peer connection");
             }
         };
-        // Whoever calls wants to be answered, and soon: a node that is back cannot vote before it is spoken to.
-        self.callers().push(hello.address.clone());
-        self.call(&hello.address);
+        // Dial back at once: a restarted node cannot take part until it receives messages.
+        self.inbound().push(hello.address.clone());
+        self.dial(&hello.address);
         let mut me = self.me.clone();
         let ended = loop {
             tokio::select! {
                 frame = channel.read(wire::FRAME_MAX) => match frame {
                     Ok(frame) => match wire::decode(frame) {
-                        Ok(message) if !self.is_foreign(&hello) => {
-                            self.ear.hear(News::Message { from: hello.id, message });
+                        Ok(message) if !self.is_other_cluster(&hello) => {
+                            self.handler.on_event(PeerEvent::Message { from: hello.id, message });
                         }
-                        Ok(_) => break Trouble::Foreign,
-                        Err(strange) => break Trouble::Strange(strange.0),
+                        Ok(_) => break ConnectionError::OtherCluster,
+                        Err(error) => break ConnectionError::Malformed(error.0),
                     },
-                    Err(trouble) => break trouble,
+                    Err(error) => break error,
                 },
                 changed = me.changed() => {
                     let hello = me.borrow_and_update().clone();
                     if changed.is_err() || channel.write(&hello.frame()).await.is_err() {
-                        break Trouble::Closed;
+                        break ConnectionError::Closed;
                     }
                 }
             }
         };
         {
-            let mut callers = self.callers();
-            if let Some(at) = callers.iter().position(|address| *address == hello.address) {
-                callers.swap_remove(at);
+            let mut inbound = self.inbound();
+            if let Some(position) = inbound.iter().position(|address| *address == hello.address) {
+                inbound.swap_remove(position);
             }
         }
-        if !matches!(ended, Trouble::Closed) {
-            tracing::warn!(node = hello.name, trouble = %ended, "closed the connection of a registry node");
+        if !matches!(ended, ConnectionError::Closed) {
+            tracing::warn!(node = hello.name, trouble = %ended, "closed a registry peer connection");
         }
-        self.ear.hear(News::Gone(hello.id));
+        self.handler.on_event(PeerEvent::Disconnected(hello.id));
     }
 
-    fn is_foreign(&self, other: &Hello) -> bool {
+    fn is_other_cluster(&self, other: &Hello) -> bool {
         let ours = self.me.borrow().cluster;
         other.cluster.is_some() && ours.is_some() && other.cluster != ours
     }
 
-    /// Both say who they are, the caller first.
-    async fn meet(&self, stream: TcpStream) -> Result<(Hello, Channel), Trouble> {
-        tune(&stream);
+    /// Exchanges [`Hello`]s; the dialing side sends first.
+    async fn accept_handshake(&self, stream: TcpStream) -> Result<(Hello, Channel), ConnectionError> {
+        set_socket_options(&stream);
         let mut channel = Channel::accept(stream, self.secret.as_ref()).await?;
-        let hello = Hello::read(&channel.read(hello::BYTES_MAX).await?)?;
+        let hello = Hello::decode(&channel.read(hello::BYTES_MAX).await?)?;
         let me = self.me.borrow().clone();
         channel.write(&me.frame()).await?;
-        me.suits(&hello)?;
+        me.check_compatible(&hello)?;
         Ok((hello, channel))
     }
 
-    async fn keep_calling(self: Arc<Self>, address: String, is_back: Arc<Notify>) {
-        let policy = calling();
+    async fn reconnect_loop(self: Arc<Self>, address: String, retry_now: Arc<Notify>) {
+        let policy = reconnect_policy();
         let mut rng = Rng::new(self.me.borrow().id.0);
         let mut failures = 0;
-        // Let go of and called again meanwhile, it is another's to call.
-        let is_ours = |called: &Arc<Notify>| Arc::ptr_eq(called, &is_back);
-        while self.called().get(&address).is_some_and(is_ours) && !self.tasks.is_stopping() {
-            let (trouble, has_spoken) = self.speak(&address).await;
-            if matches!(trouble, Trouble::Itself) {
+        // If the address was removed and added again, a newer task dials it.
+        let is_current = |entry: &Arc<Notify>| Arc::ptr_eq(entry, &retry_now);
+        while self.dialed().get(&address).is_some_and(is_current) && !self.tasks.is_stopping() {
+            let (error, was_connected) = self.run_outbound(&address).await;
+            if matches!(error, ConnectionError::SelfConnection) {
                 return;
             }
-            if has_spoken {
+            if was_connected {
                 failures = 0;
             } else {
                 failures += 1;
-                // Once, not every second: a node that is down is told of by whoever counts voters.
+                // Log only the first failure. `Status::unreachable` reports voters that stay down.
                 if failures == 1 {
-                    tracing::info!(address, %trouble, "a registry node cannot be reached");
+                    tracing::info!(address, %error, "registry peer is unreachable");
                 }
             }
-            // No policy goes on for ever; the last of its waits does.
-            let step = failures.clamp(1, STEPS);
+            // A retry policy has a limited number of attempts, so repeat its last delay.
+            let step = failures.clamp(1, BACKOFF_STEPS);
             let after =
                 match policy.next(step, Outcome::Failed, true, Duration::ZERO, Duration::MAX, &mut rng) {
                     retry::Next::Again { after, .. } | retry::Next::Elsewhere { after, .. } => after,
-                    retry::Next::Stop(_) => CALL_AGAIN_MAX,
+                    retry::Next::Stop(_) => RECONNECT_DELAY_MAX,
                 };
             tokio::select! {
                 _ = self.tasks.sleep(after) => {}
-                () = is_back.notified() => {
+                () = retry_now.notified() => {
                     failures = 0;
-                    self.tasks.sleep(CALL_AGAIN_MIN).await;
+                    self.tasks.sleep(RECONNECT_DELAY_MIN).await;
                 }
             }
         }
     }
 
-    /// Speaks to one node until the connection ends; true if it said who it is.
-    async fn speak(&self, address: &str) -> (Trouble, bool) {
-        // What is said of this node when the connection begins must stay true.
+    /// Sends to one peer until the connection ends. Returns the cause and whether the handshake completed.
+    async fn run_outbound(&self, address: &str) -> (ConnectionError, bool) {
+        // Reconnect if this node's `Hello` changes, so that the peer never has a stale one.
         let mut me = self.me.clone();
         me.mark_unchanged();
-        let mut channel = match tokio::time::timeout(HELLO_MAX, self.reach(address)).await {
+        let mut channel = match tokio::time::timeout(HANDSHAKE_TIMEOUT, self.connect(address)).await {
             Ok(Ok(channel)) => channel,
-            Ok(Err(trouble)) => return (trouble, false),
-            Err(_) => return (Trouble::Slow, false),
+            Ok(Err(error)) => return (error, false),
+            Err(_) => return (ConnectionError::Timeout, false),
         };
         let (queue, mut frames) = mpsc::channel::<Bytes>(QUEUE_MAX);
-        let mut known: Option<NodeId> = None;
-        let mut patience = std::pin::pin!(tokio::time::sleep(HELLO_MAX));
+        let mut peer_id: Option<NodeId> = None;
+        let mut handshake_timeout = std::pin::pin!(tokio::time::sleep(HANDSHAKE_TIMEOUT));
         let ended = loop {
             tokio::select! {
                 frame = frames.recv() => {
-                    let Some(first) = frame else { break Trouble::Closed };
-                    if let Err(trouble) = channel.write(&together(first, &mut frames)).await {
-                        break trouble;
+                    let Some(first) = frame else { break ConnectionError::Closed };
+                    if let Err(error) = channel.write(&coalesce(first, &mut frames)).await {
+                        break error;
                     }
                 }
-                answer = channel.read(hello::BYTES_MAX) => {
-                    let hello = match answer.and_then(|answer| Hello::read(&answer)) {
+                response = channel.read(hello::BYTES_MAX) => {
+                    let hello = match response.and_then(|response| Hello::decode(&response)) {
                         Ok(hello) => hello,
-                        Err(trouble) => break trouble,
+                        Err(error) => break error,
                     };
-                    let suits = self.me.borrow().suits(&hello);
-                    if let Err(trouble) = suits {
-                        if matches!(trouble, Trouble::Itself | Trouble::Twin) {
-                            self.ear.hear(News::Same { at: address.to_owned(), is_copy: matches!(trouble, Trouble::Twin) });
+                    let compatible = self.me.borrow().check_compatible(&hello);
+                    if let Err(error) = compatible {
+                        if matches!(error, ConnectionError::SelfConnection | ConnectionError::DuplicateId) {
+                            self.handler.on_event(PeerEvent::DuplicateId { address: address.to_owned(), is_copy: matches!(error, ConnectionError::DuplicateId) });
                         }
-                        break trouble;
+                        break error;
                     }
-                    known = Some(hello.id);
-                    self.ear.hear(News::Known { at: address.to_owned(), hello, queue: queue.clone() });
+                    peer_id = Some(hello.id);
+                    self.handler.on_event(PeerEvent::Connected { address: address.to_owned(), hello, queue: queue.clone() });
                 }
-                _ = me.changed() => break Trouble::Closed,
-                () = &mut patience, if known.is_none() => break Trouble::Slow,
+                _ = me.changed() => break ConnectionError::Closed,
+                () = &mut handshake_timeout, if peer_id.is_none() => break ConnectionError::Timeout,
             }
         };
-        if let Some(id) = known {
-            self.ear.hear(News::Gone(id));
+        if let Some(id) = peer_id {
+            self.handler.on_event(PeerEvent::Disconnected(id));
         }
-        (ended, known.is_some())
+        (ended, peer_id.is_some())
     }
 
-    async fn reach(&self, address: &str) -> Result<Channel, Trouble> {
-        let stream = tokio::time::timeout(CONNECT_MAX, TcpStream::connect(address)).await;
-        let stream = stream.map_err(|_| Trouble::Slow)??;
-        tune(&stream);
-        let mut channel = Channel::call(stream, self.secret.as_ref()).await?;
+    async fn connect(&self, address: &str) -> Result<Channel, ConnectionError> {
+        let stream = tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await;
+        let stream = stream.map_err(|_| ConnectionError::Timeout)??;
+        set_socket_options(&stream);
+        let mut channel = Channel::connect(stream, self.secret.as_ref()).await?;
         let me = self.me.borrow().clone();
         channel.write(&me.frame()).await?;
         Ok(channel)
     }
 }
 
-/// A frame and those that wait behind it, as one write.
-fn together(first: Bytes, frames: &mut mpsc::Receiver<Bytes>) -> Bytes {
+/// Joins `first` and the frames queued behind it into one write.
+fn coalesce(first: Bytes, frames: &mut mpsc::Receiver<Bytes>) -> Bytes {
     if frames.is_empty() {
         return first;
     }
-    let mut all = BytesMut::from(&first[..]);
-    while all.len() < wire::APPEND_BYTES_MAX
+    let mut batch = BytesMut::from(&first[..]);
+    while batch.len() < wire::APPEND_BYTES_MAX
         && let Ok(next) = frames.try_recv()
     {
-        all.extend_from_slice(&next);
+        batch.extend_from_slice(&next);
     }
-    all.freeze()
+    batch.freeze()
 }
 
-/// How soon an address is called again: a node that comes back should not wait for its followers.
-fn calling() -> retry::Policy {
+/// Reconnect backoff, kept short so that a restarted node is reached quickly.
+fn reconnect_policy() -> retry::Policy {
     retry::Policy {
-        attempts: STEPS + 1,
+        attempts: BACKOFF_STEPS + 1,
         within: Duration::MAX,
-        backoff: Backoff { schedule: Vec::new(), base: CALL_AGAIN_MIN, factor: 2.0, max: CALL_AGAIN_MAX },
+        backoff: Backoff {
+            schedule: Vec::new(),
+            base: RECONNECT_DELAY_MIN,
+            factor: 2.0,
+            max: RECONNECT_DELAY_MAX,
+        },
         jitter: Jitter::Symmetric { ratio: 0.5 },
         ..retry::Policy::default()
     }
 }
 
-/// Without these a message waits for others, and a dead node is believed for minutes. Where a system refuses, it works
-/// more slowly.
-fn tune(stream: &TcpStream) {
+/// Disables Nagle's algorithm and speeds up the detection of dead peers. Errors are ignored: the connection
+/// still works, only more slowly.
+fn set_socket_options(stream: &TcpStream) {
     let socket = socket2::SockRef::from(stream);
     drop(socket.set_tcp_nodelay(true));
-    drop(socket.set_tcp_keepalive(&TcpKeepalive::new().with_time(SILENCE_MAX).with_interval(SILENCE_MAX)));
-    drop(socket.set_tcp_user_timeout(Some(UNCONFIRMED_MAX)));
+    drop(socket.set_tcp_keepalive(
+        &TcpKeepalive::new().with_time(KEEPALIVE_INTERVAL).with_interval(KEEPALIVE_INTERVAL),
+    ));
+    drop(socket.set_tcp_user_timeout(Some(TCP_USER_TIMEOUT)));
 }
 
-/// The queues of all nodes that can be sent to.
+/// The send queues of the connected peers.
 #[derive(Default)]
-pub struct Queues(BTreeMap<NodeId, mpsc::Sender<Bytes>>);
+pub struct SendQueues(BTreeMap<NodeId, mpsc::Sender<Bytes>>);
 
-impl Queues {
-    /// A node can be sent to.
+impl SendQueues {
+    /// Registers a peer's send queue.
     pub fn open(&mut self, to: NodeId, queue: mpsc::Sender<Bytes>) {
         self.0.insert(to, queue);
     }
 
-    /// Whether a node can be sent to.
+    /// Whether the peer is connected.
     #[must_use]
     pub fn is_open(&self, to: NodeId) -> bool {
         self.0.get(&to).is_some_and(|queue| !queue.is_closed())
     }
 
-    /// Forgets connections that ended.
+    /// Removes the peer's queue if its connection has closed.
     pub fn close(&mut self, to: NodeId) {
         if self.0.get(&to).is_some_and(mpsc::Sender::is_closed) {
             self.0.remove(&to);
@@ -415,10 +420,12 @@ impl Queues {
     }
 }
 
-impl crate::Transport for Queues {
+impl crate::Transport for SendQueues {
     fn send(&mut self, to: NodeId, message: crate::message::Message) -> bool {
-        // A full queue means a slow node, a closed one a lost one: Raft knows what to do about both.
+        // A full queue means a slow peer and a closed one a lost peer. Raft recovers from both.
         let Some(queue) = self.0.get(&to).filter(|queue| queue.capacity() > 0) else { return false };
-        queue.try_send(channel::frame(wire::size(&message), |out| wire::encode(&message, out))).is_ok()
+        queue
+            .try_send(channel::frame(wire::encoded_size_hint(&message), |out| wire::encode(&message, out)))
+            .is_ok()
     }
 }

@@ -1,4 +1,4 @@
-//! Real sockets, two ends of them, and strangers.
+//! Tests of the peer transport over loopback sockets.
 
 use std::net::SocketAddr;
 use std::sync::Mutex;
@@ -14,203 +14,204 @@ use super::*;
 use crate::Transport;
 use crate::message::{Message, Request};
 
-/// Keeps all it hears.
+/// Records every event.
 #[derive(Default)]
-struct Ears {
-    heard: Mutex<Vec<News>>,
-    more: tokio::sync::Notify,
+struct EventLog {
+    events: Mutex<Vec<PeerEvent>>,
+    notify: tokio::sync::Notify,
 }
 
-impl Ear for Ears {
-    fn hear(&self, news: News) {
-        self.heard.lock().unwrap().push(news);
-        self.more.notify_one();
+impl PeerEventHandler for EventLog {
+    fn on_event(&self, event: PeerEvent) {
+        self.events.lock().unwrap().push(event);
+        self.notify.notify_one();
     }
 }
 
-impl Ears {
-    /// The first of what was or will be heard that `wanted` takes; the rest stays.
-    async fn hears<T>(&self, wanted: impl Fn(&News) -> Option<T>) -> T {
+impl EventLog {
+    /// Waits for the first event that `select` accepts and removes only that event.
+    async fn wait_for<T>(&self, select: impl Fn(&PeerEvent) -> Option<T>) -> T {
         loop {
             let found = {
-                let mut heard = self.heard.lock().unwrap();
-                let at = heard.iter().position(|news| wanted(news).is_some());
-                at.and_then(|at| wanted(&heard.remove(at)))
+                let mut events = self.events.lock().unwrap();
+                let position = events.iter().position(|event| select(event).is_some());
+                position.and_then(|position| select(&events.remove(position)))
             };
             if let Some(found) = found {
                 return found;
             }
-            self.more.notified().await;
+            self.notify.notified().await;
         }
     }
 
-    async fn known(&self) -> (Hello, mpsc::Sender<Bytes>) {
-        self.hears(|news| match news {
-            News::Known { hello, queue, .. } => Some((hello.clone(), queue.clone())),
+    async fn connected(&self) -> (Hello, mpsc::Sender<Bytes>) {
+        self.wait_for(|event| match event {
+            PeerEvent::Connected { hello, queue, .. } => Some((hello.clone(), queue.clone())),
             _ => None,
         })
         .await
     }
 
     async fn message(&self) -> (NodeId, Message) {
-        self.hears(|news| match news {
-            News::Message { from, message } => Some((*from, message.clone())),
+        self.wait_for(|event| match event {
+            PeerEvent::Message { from, message } => Some((*from, message.clone())),
             _ => None,
         })
         .await
     }
 }
 
-struct Side {
+struct TestNode {
     peers: Arc<Peers>,
-    ears: Arc<Ears>,
-    say: watch::Sender<Hello>,
+    events: Arc<EventLog>,
+    hello_tx: watch::Sender<Hello>,
     addr: SocketAddr,
 }
 
-async fn side(id: u64, cluster: Option<u64>, secret: Option<&str>) -> Side {
+async fn start_node(id: u64, cluster: Option<u64>, secret: Option<&str>) -> TestNode {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let addr = listener.local_addr().unwrap();
-    let (say, me) =
+    let (hello_tx, me) =
         watch::channel(Hello::new(NodeId(id), &format!("n{id}"), &addr.to_string(), cluster, true));
-    let (ears, tasks) = (Arc::new(Ears::default()), Tasks::new(Handle::current()));
-    let peers = Peers::new(me, secret.map(Secret::new), ears.clone(), tasks.clone());
-    tasks.vital("accept", peers.clone().accept(listener));
-    Side { peers, ears, say, addr }
+    let (events, tasks) = (Arc::new(EventLog::default()), Tasks::new(Handle::current()));
+    let peers = Peers::new(me, secret.map(Secret::new), events.clone(), tasks.clone());
+    tasks.critical("accept", peers.clone().accept(listener));
+    TestNode { peers, events, hello_tx, addr }
 }
 
-fn question(n: usize) -> Message {
-    Message::Request { ticket: n as u64, what: Request::Propose(vec![n as u8; n].into()) }
+fn request(n: usize) -> Message {
+    Message::Request { request_id: n as u64, request: Request::Propose(vec![n as u8; n].into()) }
 }
 
-async fn talk(secret: Option<&str>) {
-    let (a, b) = (side(1, Some(7), secret).await, side(2, None, secret).await);
-    a.peers.call(&b.addr.to_string());
-    let (hello, queue) = a.ears.known().await;
+async fn exchange_messages(secret: Option<&str>) {
+    let (a, b) = (start_node(1, Some(7), secret).await, start_node(2, None, secret).await);
+    a.peers.dial(&b.addr.to_string());
+    let (hello, queue) = a.events.connected().await;
     assert_eq!((hello.id, hello.cluster), (NodeId(2), None));
-    let mut queues = Queues::default();
+    let mut queues = SendQueues::default();
     queues.open(hello.id, queue);
-    // Smaller than a sealed piece, as large as one, and over many.
+    // Smaller than an encrypted record, about the size of one, and spanning many.
     for length in [0, 1, 65_000, 65_519, 70_000, 3_000_000] {
-        queues.send(NodeId(2), question(length));
-        assert!(b.ears.message().await == (NodeId(1), question(length)), "{length}");
+        queues.send(NodeId(2), request(length));
+        assert!(b.events.message().await == (NodeId(1), request(length)), "{length}");
     }
-    // The other side called back, and is told when something changes.
-    assert_eq!(b.ears.known().await.0.cluster, Some(7));
-    b.say.send_modify(|hello| hello.cluster = Some(7));
-    assert_eq!(a.ears.known().await.0.cluster, Some(7));
+    // `b` dials back, and `a` is notified when `b`'s `Hello` changes.
+    assert_eq!(b.events.connected().await.0.cluster, Some(7));
+    b.hello_tx.send_modify(|hello| hello.cluster = Some(7));
+    assert_eq!(a.events.connected().await.0.cluster, Some(7));
 }
 
 #[tokio::test]
-async fn messages_of_any_length_arrive_as_they_were_sent() {
-    talk(None).await;
+async fn messages_of_any_length_arrive_intact() {
+    exchange_messages(None).await;
 }
 
 #[tokio::test]
-async fn messages_arrive_sealed_as_well() {
-    talk(Some("a secret of more than sixteen bytes")).await;
+async fn encrypted_messages_arrive_intact() {
+    exchange_messages(Some("a secret of more than sixteen bytes")).await;
 }
 
-/// Whether `a` gets to know `b` within a time in which others do a hundred times over.
-async fn meets(a: Side, b: Side) -> bool {
-    a.peers.call(&b.addr.to_string());
-    tokio::time::timeout(Duration::from_millis(500), a.ears.known()).await.is_ok()
-}
-
-#[tokio::test]
-async fn who_lacks_the_secret_or_has_another_cluster_is_not_let_in() {
-    assert!(meets(side(1, None, Some("one")).await, side(2, None, Some("one")).await).await);
-    assert!(!meets(side(1, None, Some("one")).await, side(2, None, Some("two")).await).await);
-    assert!(!meets(side(1, None, Some("one")).await, side(2, None, None).await).await);
-    assert!(!meets(side(1, None, None).await, side(2, None, Some("one")).await).await);
-    assert!(!meets(side(1, Some(7), None).await, side(2, Some(8), None).await).await);
-    // A copied data folder: two nodes would vote with one voice.
-    assert!(!meets(side(1, None, None).await, side(1, None, None).await).await);
+/// Whether `a` connects to `b` within 500 ms, about 100 times longer than a handshake takes.
+async fn connects(a: TestNode, b: TestNode) -> bool {
+    a.peers.dial(&b.addr.to_string());
+    tokio::time::timeout(Duration::from_millis(500), a.events.connected()).await.is_ok()
 }
 
 #[tokio::test]
-async fn whoever_calls_is_called_back_whoever_else_is_needed() {
-    let (a, b) = (side(1, None, None).await, side(2, None, None).await);
-    a.peers.call(&b.addr.to_string());
-    assert_eq!(b.ears.known().await.0.id, NodeId(1));
-    b.peers.call_only(&BTreeSet::new());
-    assert!(b.peers.called().contains_key(&a.addr.to_string()));
+async fn wrong_secret_cluster_or_id_is_rejected() {
+    assert!(connects(start_node(1, None, Some("one")).await, start_node(2, None, Some("one")).await).await);
+    assert!(!connects(start_node(1, None, Some("one")).await, start_node(2, None, Some("two")).await).await);
+    assert!(!connects(start_node(1, None, Some("one")).await, start_node(2, None, None).await).await);
+    assert!(!connects(start_node(1, None, None).await, start_node(2, None, Some("one")).await).await);
+    assert!(!connects(start_node(1, Some(7), None).await, start_node(2, Some(8), None).await).await);
+    // The same id on both sides, as after copying a data directory.
+    assert!(!connects(start_node(1, None, None).await, start_node(1, None, None).await).await);
 }
 
-/// How long a node that was away for long and calls this one waits until it is spoken to.
-async fn back_after() -> Duration {
-    let a = side(1, None, None).await;
+#[tokio::test]
+async fn peer_with_inbound_connection_stays_dialed() {
+    let (a, b) = (start_node(1, None, None).await, start_node(2, None, None).await);
+    a.peers.dial(&b.addr.to_string());
+    assert_eq!(b.events.connected().await.0.id, NodeId(1));
+    b.peers.retain_addresses(&BTreeSet::new());
+    assert!(b.peers.dialed().contains_key(&a.addr.to_string()));
+}
+
+/// How long a node that was down for a long time waits to be dialed after it dials in.
+async fn redial_delay() -> Duration {
+    let a = start_node(1, None, None).await;
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
-    a.peers.call(&address);
-    for _ in 0..STEPS {
+    a.peers.dial(&address);
+    for _ in 0..BACKOFF_STEPS {
         drop(listener.accept().await.unwrap());
     }
     let clock = SystemClock::new();
-    let began = clock.now();
-    let (_say, me) = watch::channel(Hello::new(NodeId(2), "n2", &address, None, true));
+    let started = clock.now();
+    let (_hello_tx, me) = watch::channel(Hello::new(NodeId(2), "n2", &address, None, true));
     let tasks = Tasks::new(Handle::current());
-    let b = Peers::new(me, None, Arc::new(Ears::default()), tasks.clone());
-    tasks.vital("accept", b.clone().accept(listener));
-    b.call(&a.addr.to_string());
-    assert_eq!(a.ears.known().await.0.id, NodeId(2));
-    clock.now().since(began)
+    let b = Peers::new(me, None, Arc::new(EventLog::default()), tasks.clone());
+    tasks.critical("accept", b.clone().accept(listener));
+    b.dial(&a.addr.to_string());
+    assert_eq!(a.events.connected().await.0.id, NodeId(2));
+    clock.now().since(started)
 }
 
 #[tokio::test]
-async fn a_node_that_is_back_is_not_kept_waiting() {
-    // Who does not know that it is back waits for half of the longest time at least. Several tries, for a slow machine.
+async fn restarted_node_is_redialed_without_backoff() {
+    // Without the early retry, the wait is at least half the maximum delay. Try several times for slow
+    // machines.
     for _ in 0..5 {
-        if back_after().await < CALL_AGAIN_MAX * 2 / 5 {
+        if redial_delay().await < RECONNECT_DELAY_MAX * 2 / 5 {
             return;
         }
     }
-    panic!("called again only when its turn came");
+    panic!("the peer was redialed only after the full backoff");
 }
 
 #[tokio::test]
-async fn those_who_never_say_who_they_are_keep_nobody_out() {
-    let (a, b) = (side(1, None, None).await, side(2, None, None).await);
+async fn idle_connections_cannot_lock_out_peers() {
+    let (a, b) = (start_node(1, None, None).await, start_node(2, None, None).await);
     let mut silent = Vec::new();
-    for _ in 0..=STRANGERS_MAX {
+    for _ in 0..=PENDING_HANDSHAKES_MAX {
         silent.push(TcpStream::connect(b.addr).await.unwrap());
     }
-    assert!(meets(a, b).await);
-    assert_eq!(silent[0].read(&mut [0]).await.unwrap(), 0, "the oldest is closed");
+    assert!(connects(a, b).await);
+    assert_eq!(silent[0].read(&mut [0]).await.unwrap(), 0, "the oldest connection should be closed");
 }
 
-/// A node whose process dies: the kernel closes its connections, and that is heard at once.
+/// When a process dies, the kernel closes its connections and its peers notice at once.
 #[tokio::test]
-async fn a_connection_that_ends_is_told_of() {
-    let a = side(1, None, None).await;
+async fn closed_connection_is_reported() {
+    let a = start_node(1, None, None).await;
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
-    a.peers.call(&address);
+    a.peers.dial(&address);
     let (stream, _) = listener.accept().await.unwrap();
     let mut channel = Channel::accept(stream, None).await.unwrap();
-    Hello::read(&channel.read(hello::BYTES_MAX).await.unwrap()).unwrap();
+    Hello::decode(&channel.read(hello::BYTES_MAX).await.unwrap()).unwrap();
     channel.write(&Hello::new(NodeId(2), "n2", &address, None, true).frame()).await.unwrap();
-    assert_eq!(a.ears.known().await.0.id, NodeId(2));
+    assert_eq!(a.events.connected().await.0.id, NodeId(2));
     drop(channel);
-    a.ears.hears(|news| matches!(news, News::Gone(NodeId(2))).then_some(())).await;
+    a.events.wait_for(|event| matches!(event, PeerEvent::Disconnected(NodeId(2))).then_some(())).await;
 }
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(32))]
 
-    /// Anything may be sent to a port. Whoever sends it is dropped, and others are served as before.
+    /// A connection that sends garbage is closed, and other peers are still served.
     #[test]
-    fn noise_on_the_port_harms_nobody(noise in prop::collection::vec(any::<u8>(), 0..200), greets in any::<bool>()) {
+    fn garbage_input_does_not_affect_other_peers(garbage in prop::collection::vec(any::<u8>(), 0..200), send_magic in any::<bool>()) {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         runtime.block_on(async {
-            let (a, b) = (side(1, None, None).await, side(2, None, None).await);
-            let mut stranger = TcpStream::connect(b.addr).await.unwrap();
-            if greets {
-                stranger.write_all(b"seawall0").await.unwrap();
+            let (a, b) = (start_node(1, None, None).await, start_node(2, None, None).await);
+            let mut client = TcpStream::connect(b.addr).await.unwrap();
+            if send_magic {
+                client.write_all(b"seawall0").await.unwrap();
             }
-            // The port may have closed it already.
-            drop(stranger.write_all(&noise).await);
-            assert!(meets(a, b).await);
+            // The listener may have closed the connection already.
+            drop(client.write_all(&garbage).await);
+            assert!(connects(a, b).await);
         });
     }
 }

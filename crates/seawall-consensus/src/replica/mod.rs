@@ -1,20 +1,19 @@
-//! One node, whole but for its surroundings: the core's decisions, carried out on a disk and a machine.
+//! Drives the Raft core against a disk and a state machine.
 //!
-//! Time is told, messages go in and out as values, the disk is one that may be in memory. The same code therefore runs
-//! on sockets and files in service, and thousands of times a minute in simulation, where a seed brings every fault
-//! back.
+//! The caller supplies the time, the transport and the disk. The same code therefore runs on sockets and
+//! files in production, and in the simulator, where a seed reproduces every fault.
 //!
-//! ## One turn
+//! ## One iteration
 //!
-//! [`Replica::turn`] is all there is: write what was decided, send what needs no promise, sync once for everything that
-//! gathered, send the promises, apply what is committed. A follower's disk works while the leader's does. The longer a
-//! sync takes, the more the next one carries, which is the whole of group commit.
+//! [`Replica::run_once`] appends new entries, sends the messages that need no sync, syncs once, sends the
+//! acknowledgements and applies committed entries. Followers sync in parallel with the leader. The longer a
+//! sync takes, the more entries the next one covers (group commit).
 //!
-//! ## Asking
+//! ## Requests
 //!
-//! Anybody may ask any node ([`Replica::ask`]); `desk` knows who waits for what, and sends to the leader what only
-//! the leader can do. The answer to a command always comes from the asked node's own machine: it has seen the
-//! command when it answers, and so a client that stays with one node reads what it wrote.
+//! Any node accepts requests ([`Replica::submit`]); `pending` tracks them while they are forwarded to the
+//! leader. The reply to a command comes from the state machine of the node that accepted it, so a client that
+//! stays on one node reads its own writes.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -23,84 +22,85 @@ use bytes::Bytes;
 use seawall_policy::Mono;
 use seawall_store::log::disk::Disk;
 
-use crate::core::{Core, Due, Found, Timing};
-use crate::entry::{Kind, Member, Members, NodeId, Point};
-use crate::message::{Append, Message, PassedOn, Refused};
-use crate::plant::Plant;
-use crate::wire::{APPEND_BYTES_MAX, APPEND_ENTRIES_MAX, PART_BYTES};
+use crate::core::{Core, InitialState, Outgoing, Timing};
+use crate::entry::{EntryKind, LogId, Member, Members, NodeId};
+use crate::failpoint::Failpoint;
+use crate::message::{AppendEntries, Message, Rejection, RelayInfo};
+use crate::wire::{APPEND_BYTES_MAX, APPEND_ENTRIES_MAX, SNAPSHOT_CHUNK_BYTES};
 
-mod asking;
-mod desk;
-mod installing;
-mod sending;
+mod pending;
+mod requests;
+mod snapshot_receiver;
+mod snapshot_sender;
 mod storage;
 
-pub use desk::Outcome;
-pub use installing::SNAPSHOT_BYTES_MAX;
-pub use storage::{Broken, Image, Taken};
-pub(crate) use storage::{Head, RECEIVED, Storage, TAKEN, split};
+pub use pending::Outcome;
+pub use snapshot_receiver::SNAPSHOT_BYTES_MAX;
+pub(crate) use storage::{RECEIVED_FILE, SNAPSHOT_FILE, SnapshotHeader, Storage, parse_snapshot};
+pub use storage::{ReplicaError, SavedSnapshot, SnapshotWriter};
 
-use desk::Desk;
-use installing::Installing;
-use sending::Sending;
+use pending::PendingRequests;
+use snapshot_receiver::IncomingSnapshot;
+use snapshot_sender::SnapshotSender;
 
-/// Entries handed to the machine at once.
+/// Maximum entries applied per batch.
 const APPLY_MAX: usize = 4096;
-/// Bytes of entries handed to the machine at once.
+/// Maximum bytes of entries applied per batch.
 const APPLY_BYTES_MAX: usize = 8 * 1024 * 1024;
 
-/// What the cluster agrees on the state of. Fed the same commands it must become the same on every node: no clock, no
-/// luck, nothing of its own.
-pub trait Machine: Send + 'static {
-    /// What a command answers to who gave it.
+/// The replicated state machine. It must be deterministic: no clock, no randomness and no node-local input.
+pub trait StateMachine: Send + 'static {
+    /// The result of a command, returned to its proposer.
     type Reply: Send + 'static;
 
-    /// Applies committed commands, each with its index.
+    /// Applies committed commands, each with its log index.
     ///
     /// # Errors
-    /// When one cannot be understood, in words. The node then stops: to leave it out would be to differ from others.
+    /// A description of a command that cannot be decoded. The node then stops, because skipping it would
+    /// diverge.
     fn apply(&mut self, commands: &[(u64, Bytes)]) -> Result<Vec<Self::Reply>, String>;
 
-    /// The state as it is now, to be written elsewhere and later: the copy must be cheap.
-    fn image(&self) -> Image;
+    /// Captures the current state, to be serialized later on another thread. Must be cheap.
+    fn snapshot(&self) -> SnapshotWriter;
 
-    /// Becomes what an image says.
+    /// Replaces the state with a snapshot.
     ///
     /// # Errors
-    /// When it cannot be read, in words.
-    fn restore(&mut self, image: &[u8]) -> Result<(), String>;
+    /// A description of why the snapshot cannot be decoded.
+    fn restore(&mut self, snapshot: &[u8]) -> Result<(), String>;
 
-    /// The last command in the state: a cluster that is founded on it goes on from there.
-    fn index(&self) -> u64;
+    /// The index of the last applied command. A cluster bootstrapped from this state continues there.
+    fn last_index(&self) -> u64;
 
-    /// Commands go on after `index`, and whoever remembers an earlier one must be told everything again.
+    /// Advances the index after disaster recovery. Clients that hold an earlier index must be sent the full
+    /// state.
     fn skip_to(&mut self, index: u64);
 }
 
-/// Carries messages to other nodes. They may be lost and late, but none comes twice that is a
-/// [`Message::Request`]: what was asked once is done at most once.
+/// Sends messages to other nodes. It may lose or delay them, but must never duplicate a [`Message::Request`],
+/// so that each request executes at most once.
 pub trait Transport {
-    /// Sends. False where it surely was not sent: then nothing of it remains.
+    /// Sends a message. Returns false only if it was definitely not sent.
     fn send(&mut self, to: NodeId, message: Message) -> bool;
 }
 
-/// How a node behaves.
+/// Tuning parameters of a replica.
 #[derive(Debug, Clone)]
 pub struct Settings {
-    /// Raft's times.
+    /// Raft's timeouts.
     pub timing: Timing,
-    /// Bytes in the log after which the state is written down and the log cut.
+    /// Log size in bytes that triggers a snapshot and compaction.
     pub snapshot_bytes: u64,
-    /// Entries kept behind a snapshot, for followers that are a little behind.
-    pub trailing: u64,
-    /// Seeds this node's luck.
+    /// Entries kept before a snapshot, so that slightly lagging followers do not need it.
+    pub trailing_entries: u64,
+    /// Seeds the node's RNG.
     pub seed: u64,
-    /// Bytes of a snapshot sent at once.
-    pub part_bytes: usize,
-    /// Bytes after which a file of the log is full.
+    /// Size of an InstallSnapshot chunk.
+    pub chunk_bytes: usize,
+    /// Size at which a log segment is full.
     pub segment_bytes: u64,
-    /// A fault to be found by tests.
-    pub plant: Option<Plant>,
+    /// A bug to inject, for tests.
+    pub failpoint: Option<Failpoint>,
 }
 
 impl Default for Settings {
@@ -108,330 +108,372 @@ impl Default for Settings {
         Settings {
             timing: Timing::default(),
             snapshot_bytes: 64 * 1024 * 1024,
-            trailing: 10_000,
-            part_bytes: PART_BYTES,
+            trailing_entries: 10_000,
+            chunk_bytes: SNAPSHOT_CHUNK_BYTES,
             segment_bytes: 64 * 1024 * 1024,
             seed: 0,
-            plant: None,
+            failpoint: None,
         }
     }
 }
 
-/// The application's own question to the leader, to be answered with [`Replica::answer`].
+/// An application request to the leader. Respond with [`Replica::reply_to_call`].
 #[derive(Debug, Clone)]
 pub struct Call {
-    /// Who asked: this node under a ticket, or another.
+    /// Where the reply goes.
     pub caller: Caller,
-    /// What.
+    /// The request body.
     pub body: Bytes,
 }
 
-/// Who asked for something.
+/// The origin of a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Caller {
-    /// Somebody here.
-    Here(u64),
-    /// Another node, under its ticket.
-    There(NodeId, u64),
+    /// This node, with the request id.
+    Local(u64),
+    /// Another node, with its request id.
+    Remote(NodeId, u64),
 }
 
-/// One node of a cluster, or one that is not in any yet.
-pub struct Replica<M: Machine, D: Disk> {
+/// A Raft node with its storage and state machine. It may not be in a cluster yet.
+pub struct Replica<M: StateMachine, D: Disk> {
     core: Core,
     storage: Storage<D>,
     machine: M,
-    applied: Point,
+    applied: LogId,
     settings: Settings,
-    desk: Desk<M::Reply>,
+    pending: PendingRequests<M::Reply>,
     calls: Vec<Call>,
-    /// Whom the core answers a read, by its number.
+    /// Callers waiting for a read index, by the id given to the core.
     readers: BTreeMap<u64, Caller>,
-    reads_asked: u64,
-    /// Answers that promise nothing the disk must have first.
+    last_read_id: u64,
+    /// Responses that need not wait for a sync.
     responses: Vec<(NodeId, Message)>,
-    sending: Sending<D>,
-    installing: Option<Installing>,
-    /// Who led when it was last known.
+    snapshot_sender: SnapshotSender<D>,
+    incoming_snapshot: Option<IncomingSnapshot>,
+    /// The last known leader.
     leader: Option<NodeId>,
-    /// Whom a node without a vote is told by.
+    /// The node to replicate from as a learner.
     upstream: Option<NodeId>,
-    followed: Mono,
+    last_follow_sent: Mono,
 }
 
-impl<M: Machine, D: Disk> Replica<M, D> {
-    /// Reads back what is on the disk.
+impl<M: StateMachine, D: Disk> Replica<M, D> {
+    /// Loads the replica from disk.
     ///
     /// # Errors
-    /// See [`Broken`].
-    pub fn open(disk: D, mut machine: M, settings: Settings, now: Mono) -> Result<Replica<M, D>, Broken> {
-        let (storage, found) = Storage::open(disk, settings.segment_bytes, settings.seed)?;
-        let applied = found.snapshot;
-        if let Some(image) = storage.state()? {
-            machine.restore(&image).map_err(|what| Broken::Unreadable { index: applied.index, what })?;
+    /// See [`ReplicaError`].
+    pub fn open(
+        disk: D,
+        mut machine: M,
+        settings: Settings,
+        now: Mono,
+    ) -> Result<Replica<M, D>, ReplicaError> {
+        let (storage, recovered) = Storage::open(disk, settings.segment_bytes, settings.seed)?;
+        let applied = recovered.snapshot;
+        if let Some(state) = storage.state()? {
+            machine
+                .restore(&state)
+                .map_err(|reason| ReplicaError::StateMachine { index: applied.index, reason })?;
         }
-        let known =
-            Found { vote: found.vote, terms: found.terms, members: found.members, commit: applied.index };
-        let core = Core::new(storage.me(), settings.timing, known, settings.seed, now);
+        let initial = InitialState {
+            hard_state: recovered.hard_state,
+            terms: recovered.terms,
+            members: recovered.members,
+            commit_index: applied.index,
+        };
+        let core = Core::new(storage.me(), settings.timing, initial, settings.seed, now);
         Ok(Replica {
             core,
             storage,
             machine,
             applied,
-            desk: Desk::new(settings.seed),
+            pending: PendingRequests::new(settings.seed),
             settings,
             calls: Vec::new(),
             readers: BTreeMap::new(),
-            reads_asked: 0,
+            last_read_id: 0,
             responses: Vec::new(),
-            sending: Sending::default(),
-            installing: None,
+            snapshot_sender: SnapshotSender::default(),
+            incoming_snapshot: None,
             leader: None,
             upstream: None,
-            followed: Mono::default(),
+            last_follow_sent: Mono::default(),
         })
     }
 
-    /// Founds a cluster in which this node votes alone; others join it. It begins with what the machine knows already.
+    /// Bootstraps a cluster with this node as the only voter, starting from the state machine's current
+    /// state.
     ///
     /// # Errors
-    /// See [`Broken`].
-    pub fn found(&mut self, now: Mono, cluster: u64, name: &str, address: &str) -> Result<(), Broken> {
+    /// See [`ReplicaError`].
+    pub fn bootstrap(
+        &mut self,
+        now: Mono,
+        cluster: u64,
+        name: &str,
+        address: &str,
+    ) -> Result<(), ReplicaError> {
         let me = Member { id: self.core.me(), name: name.to_owned(), address: address.to_owned() };
         let members = Members(vec![me]);
-        let first = Point { term: 0, index: self.machine.index().max(1) };
-        self.storage.found(cluster, first, &members, self.machine.image())?;
+        let first = LogId { term: 0, index: self.machine.last_index().max(1) };
+        self.storage.bootstrap(cluster, first, &members, self.machine.snapshot())?;
         self.applied = first;
         self.core.snapshot_installed(first, members);
         self.core.tick(now);
         Ok(())
     }
 
-    /// Takes a message of another node.
+    /// Handles a message from a peer.
     ///
     /// # Errors
-    /// See [`Broken`].
-    pub fn receive(&mut self, now: Mono, from: NodeId, message: Message) -> Result<(), Broken> {
+    /// See [`ReplicaError`].
+    pub fn receive(&mut self, now: Mono, from: NodeId, message: Message) -> Result<(), ReplicaError> {
         match message {
-            Message::Part(part) => self.on_part(from, part),
-            Message::Held { last, bytes } => self.sending.held(now, from, last, bytes)?,
-            Message::Request { ticket, what } => self.serve(now, Caller::There(from, ticket), what),
-            Message::Response { ticket, what } => self.answered(now, from, ticket, what),
+            Message::InstallSnapshot(chunk) => self.on_install_snapshot(from, chunk),
+            Message::InstallSnapshotResponse { last_included, received } => {
+                self.snapshot_sender.on_ack(now, from, last_included, received)?
+            }
+            Message::Request { request_id, request } => {
+                self.serve(now, Caller::Remote(from, request_id), request)
+            }
+            Message::Response { request_id, response } => self.on_response(now, from, request_id, response),
             message => self.core.receive(now, from, message),
         }
         Ok(())
     }
 
-    /// A connection ended.
+    /// Reports that a connection to `node` closed.
     pub fn disconnected(&mut self, now: Mono, node: NodeId) {
         self.core.disconnected(now, node);
-        self.desk.disconnected(node);
+        self.pending.disconnected(node);
     }
 
-    /// Lets another voter lead.
+    /// Starts a leadership transfer.
     ///
     /// # Errors
-    /// See [`Refused`].
-    pub fn hand_over(&mut self, now: Mono, to: Option<NodeId>) -> Result<(), Refused> {
-        self.core.hand_over(now, to)
+    /// See [`Rejection`].
+    pub fn transfer_leadership(&mut self, now: Mono, to: Option<NodeId>) -> Result<(), Rejection> {
+        self.core.transfer_leadership(now, to)
     }
 
-    /// Follows `upstream` for as long as this node has no vote.
+    /// Replicates from `upstream` while this node is a learner.
     pub fn follow(&mut self, upstream: Option<NodeId>) {
         self.upstream = upstream;
     }
 
-    /// Does all there is to do at `now`, and tells whoever asked here, by ticket, what became of it. To be called after
-    /// messages and questions came, and at [`Replica::wakes_at`].
+    /// Runs one iteration and reports finished local requests to `on_outcome` by request id. Call it after
+    /// messages or requests arrive, and at [`Replica::next_deadline`].
     ///
     /// # Errors
-    /// See [`Broken`]: the node must be opened anew.
-    pub fn turn(
+    /// See [`ReplicaError`]. The replica must then be reopened.
+    pub fn run_once(
         &mut self,
         now: Mono,
-        net: &mut impl Transport,
-        tell: &mut impl FnMut(u64, Outcome<M::Reply>),
-    ) -> Result<(), Broken> {
+        transport: &mut impl Transport,
+        on_outcome: &mut impl FnMut(u64, Outcome<M::Reply>),
+    ) -> Result<(), ReplicaError> {
         self.core.tick(now);
-        self.notice_leader();
-        self.bring_questions(now, net);
-        let output = self.core.output();
-        // A node without a cluster has no log yet that could go on anywhere.
+        self.detect_leader_change();
+        self.dispatch_requests(now, transport);
+        let output = self.core.take_output();
+        // A node without a cluster has no log to append to yet.
         if self.storage.cluster().is_some() {
-            self.storage.write(output.cut, &output.append, self.core.terms().last().index)?;
+            self.storage.write(output.truncate_after, &output.entries, self.core.terms().last().index)?;
         }
-        self.answer_reads(now, output.reads);
-        self.responses.drain(..).for_each(|(to, message)| _ = net.send(to, message));
-        self.send_due(now, net)?;
-        // What others have agreed on meanwhile is answered before this node's own disk is waited for.
+        self.respond_to_reads(now, output.reads);
+        self.responses.drain(..).for_each(|(to, message)| _ = transport.send(to, message));
+        self.send_outgoing(now, transport)?;
+        // Respond for entries that others have already committed, before blocking on the local sync.
         self.apply()?;
-        self.desk.outcomes().into_iter().for_each(|(ticket, outcome)| tell(ticket, outcome));
-        if self.settings.plant != Some(Plant::PromiseBeforeSync) || output.vote.is_some() {
-            self.storage.sync(output.vote)?;
+        self.pending
+            .take_outcomes()
+            .into_iter()
+            .for_each(|(request_id, outcome)| on_outcome(request_id, outcome));
+        if self.settings.failpoint != Some(Failpoint::AckBeforeSync) || output.hard_state.is_some() {
+            self.storage.sync(output.hard_state)?;
         }
-        let agreed = self.core.commit();
-        self.core.synced();
-        if self.core.commit() > agreed {
-            self.send_due(now, net)?;
+        let commit_index = self.core.commit_index();
+        self.core.on_synced();
+        if self.core.commit_index() > commit_index {
+            self.send_outgoing(now, transport)?;
         }
-        output.after_sync.into_iter().for_each(|(to, message)| _ = net.send(to, message));
+        output.after_sync.into_iter().for_each(|(to, message)| _ = transport.send(to, message));
         self.apply()?;
-        self.install()?;
-        self.follow_upstream(now, net);
-        self.sending.send(now, &self.settings, &mut self.core, &self.storage, net)?;
-        self.desk.expire(now);
-        self.desk.outcomes().into_iter().for_each(|(ticket, outcome)| tell(ticket, outcome));
+        self.maybe_install_snapshot()?;
+        self.follow_upstream(now, transport);
+        self.snapshot_sender.send(now, &self.settings, &mut self.core, &self.storage, transport)?;
+        self.pending.expire(now);
+        self.pending
+            .take_outcomes()
+            .into_iter()
+            .for_each(|(request_id, outcome)| on_outcome(request_id, outcome));
         Ok(())
     }
 
-    /// Writes down the state if the log has grown enough: the returned work may be done on any thread, and its result
-    /// given to [`Replica::snapshot_taken`].
-    pub fn snapshot_due(&mut self) -> Option<impl FnOnce() -> Result<Taken, Broken> + Send + use<M, D>> {
+    /// Starts a snapshot if the log has grown enough. Run the returned job on any thread and pass its result
+    /// to [`Replica::finish_snapshot`].
+    pub fn maybe_start_snapshot(
+        &mut self,
+    ) -> Option<impl FnOnce() -> Result<SavedSnapshot, ReplicaError> + Send + use<M, D>> {
         if !self.storage.is_snapshot_due(self.settings.snapshot_bytes, self.applied) {
             return None;
         }
         let members = self.core.members_at(self.applied.index).clone();
-        let work = self.storage.take_snapshot(self.applied, &members, self.machine.image());
-        if self.settings.plant == Some(Plant::CutBeforeSnapshot) {
-            self.storage.cut_early(self.applied);
+        let job = self.storage.start_snapshot(self.applied, &members, self.machine.snapshot());
+        if self.settings.failpoint == Some(Failpoint::CompactBeforeSnapshot) {
+            self.storage.compact_early(self.applied);
         }
-        Some(work)
+        Some(job)
     }
 
-    /// A snapshot was written, or could not be.
+    /// Handles the result of a snapshot job and compacts the log.
     ///
     /// # Errors
-    /// See [`Broken`].
-    pub fn snapshot_taken(&mut self, taken: Result<Taken, Broken>) -> Result<(), Broken> {
-        if let Some(forgotten) = self.storage.snapshot_taken(taken, self.settings.trailing)? {
-            self.core.forget(forgotten);
+    /// See [`ReplicaError`].
+    pub fn finish_snapshot(
+        &mut self,
+        result: Result<SavedSnapshot, ReplicaError>,
+    ) -> Result<(), ReplicaError> {
+        if let Some(compacted) = self.storage.finish_snapshot(result, self.settings.trailing_entries)? {
+            self.core.compact(compacted);
         }
         Ok(())
     }
 
-    /// The state as it is now, as [`recovery`](crate::recovery) reads it: to be written wherever the caller likes, on any
-    /// thread. `None` without a cluster.
+    /// Captures the current state in the format that [`recovery`](crate::recovery) reads. The returned writer
+    /// may run on any thread. `None` without a cluster.
     #[must_use]
-    pub fn backup(&self) -> Option<Image> {
+    pub fn backup(&self) -> Option<SnapshotWriter> {
         let members = self.core.members_at(self.applied.index);
-        self.storage.backup(self.applied, members, self.machine.image())
+        self.storage.backup(self.applied, members, self.machine.snapshot())
     }
 
-    /// Questions to the application.
-    pub fn calls(&mut self) -> Vec<Call> {
+    /// Returns and clears the calls waiting for the application.
+    pub fn take_calls(&mut self) -> Vec<Call> {
         std::mem::take(&mut self.calls)
     }
 
-    /// When the next turn is due, if nothing comes before.
+    /// When the next iteration is due if no input arrives first.
     #[must_use]
-    pub fn wakes_at(&self, now: Mono) -> Mono {
-        let has_more =
-            self.applied.index < self.core.commit() || self.core.has_output() || !self.responses.is_empty();
-        if has_more { now } else { self.core.wakes_at(now).min(now + self.settings.timing.heartbeat) }
+    pub fn next_deadline(&self, now: Mono) -> Mono {
+        let has_more = self.applied.index < self.core.commit_index()
+            || self.core.has_output()
+            || !self.responses.is_empty();
+        if has_more { now } else { self.core.next_deadline(now).min(now + self.settings.timing.heartbeat) }
     }
 
-    /// The core, to look at.
+    /// The Raft core.
     #[must_use]
     pub fn core(&self) -> &Core {
         &self.core
     }
 
-    /// Whether this node leads and its machine knows what earlier leaders committed. Before, it decides nothing that is not
-    /// for the log: it would take what it has not read yet for gone.
+    /// Whether this node is the leader and has applied everything from earlier terms. Until then it must not
+    /// make decisions outside the log, because unapplied state would look deleted.
     #[must_use]
-    pub fn leads(&self) -> bool {
+    pub fn is_active_leader(&self) -> bool {
         self.core.is_leader() && self.applied.term == self.core.term()
     }
 
-    /// The machine, to look at.
+    /// The state machine.
     #[must_use]
     pub fn machine(&self) -> &M {
         &self.machine
     }
 
-    /// The last entry the machine has seen.
+    /// The last entry applied to the state machine.
     #[must_use]
-    pub fn applied(&self) -> Point {
+    pub fn applied(&self) -> LogId {
         self.applied
     }
 
-    /// Bytes of the log on disk.
+    /// The size of the log on disk.
     #[must_use]
     pub fn log_bytes(&self) -> u64 {
         self.storage.log_bytes()
     }
 
-    /// The cluster this node belongs to; `None` before it was founded or joined.
+    /// The cluster id; `None` until this node has bootstrapped or joined a cluster.
     #[must_use]
     pub fn cluster(&self) -> Option<u64> {
         self.storage.cluster()
     }
 
-    /// How long ago the state of this node was that of the leader; `None`: never.
+    /// Time since the last contact with the leader; `None` if there has been none.
     #[must_use]
     pub fn last_contact(&self, now: Mono) -> Option<Duration> {
         self.core.last_contact(now)
     }
 
-    /// What the last leader was asked is decided by now, or lost with it.
-    fn notice_leader(&mut self) {
+    /// When the leader changes, stops waiting for responses from the previous one.
+    fn detect_leader_change(&mut self) {
         let leader = self.core.leader();
         if leader.is_some() && leader != self.leader {
-            let before = std::mem::replace(&mut self.leader, leader);
-            before.into_iter().for_each(|node| self.desk.disconnected(node));
+            let previous = std::mem::replace(&mut self.leader, leader);
+            previous.into_iter().for_each(|node| self.pending.disconnected(node));
         }
     }
 
-    fn send_due(&mut self, now: Mono, net: &mut impl Transport) -> Result<(), Broken> {
-        while let Some(due) = self.core.due(now) {
-            let (to, prev, limit, commit, round, is_passed_on) = match due {
-                Due::Append { to, prev, limit, commit, round, is_passed_on } => {
-                    (to, prev, limit, commit, round, is_passed_on)
+    fn send_outgoing(&mut self, now: Mono, transport: &mut impl Transport) -> Result<(), ReplicaError> {
+        while let Some(outgoing) = self.core.next_outgoing(now) {
+            let (to, prev_log, limit, leader_commit, read_round, is_learner) = match outgoing {
+                Outgoing::AppendEntries { to, prev_log, limit, leader_commit, read_round, is_learner } => {
+                    (to, prev_log, limit, leader_commit, read_round, is_learner)
                 }
-                Due::Snapshot { to } => {
-                    self.sending.begin(now, to);
+                Outgoing::Snapshot { to } => {
+                    self.snapshot_sender.start(now, to);
                     continue;
                 }
             };
-            let many = limit.saturating_sub(prev.index).min(APPEND_ENTRIES_MAX as u64) as usize;
-            let entries = self.storage.read(prev.index + 1, many, APPEND_BYTES_MAX)?;
-            self.core.sent(now, to, prev.index + entries.len() as u64, round);
-            let passed_on = is_passed_on.then(|| {
+            let count = limit.saturating_sub(prev_log.index).min(APPEND_ENTRIES_MAX as u64) as usize;
+            let entries = self.storage.read(prev_log.index + 1, count, APPEND_BYTES_MAX)?;
+            self.core.on_sent(now, to, prev_log.index + entries.len() as u64, read_round);
+            let relay = is_learner.then(|| {
                 let ago = self.core.last_contact(now).unwrap_or(Duration::MAX).as_millis();
-                PassedOn { leader: self.core.leader(), ago_ms: u32::try_from(ago).unwrap_or(u32::MAX) }
+                RelayInfo {
+                    leader: self.core.leader(),
+                    last_contact_ms: u32::try_from(ago).unwrap_or(u32::MAX),
+                }
             });
-            let append = Append { term: self.core.term(), prev, entries, commit, round, passed_on };
-            net.send(to, Message::Append(append));
+            let append =
+                AppendEntries { term: self.core.term(), prev_log, entries, leader_commit, read_round, relay };
+            transport.send(to, Message::AppendEntries(append));
         }
         Ok(())
     }
 
-    /// Gives the machine what is committed: one lot, so that a long log does not keep this node from its heartbeats.
-    fn apply(&mut self) -> Result<(), Broken> {
+    /// Applies one batch of committed entries, so that a long backlog does not delay heartbeats.
+    fn apply(&mut self) -> Result<(), ReplicaError> {
         let from = self.applied.index + 1;
-        let many = self.core.commit().saturating_sub(self.applied.index).min(APPLY_MAX as u64) as usize;
-        let entries = self.storage.read(from, many, APPLY_BYTES_MAX)?;
+        let count =
+            self.core.commit_index().saturating_sub(self.applied.index).min(APPLY_MAX as u64) as usize;
+        let entries = self.storage.read(from, count, APPLY_BYTES_MAX)?;
         let commands: Vec<_> =
-            (from..).zip(&entries).filter_map(|(at, entry)| Some((at, entry.as_command()?))).collect();
+            (from..).zip(&entries).filter_map(|(index, entry)| Some((index, entry.as_command()?))).collect();
         let mut replies = Vec::new().into_iter();
         if !commands.is_empty() {
             let applied = self.machine.apply(&commands);
-            replies = applied.map_err(|what| Broken::Unreadable { index: from, what })?.into_iter();
+            replies =
+                applied.map_err(|reason| ReplicaError::StateMachine { index: from, reason })?.into_iter();
         }
         for (index, entry) in (from..).zip(&entries) {
-            self.applied = Point { index, term: entry.term() };
-            let reply = (entry.kind() == Kind::Command).then(|| replies.next()).flatten();
-            self.desk.applied(self.applied, reply);
+            self.applied = LogId { index, term: entry.term() };
+            let reply = (entry.kind() == EntryKind::Command).then(|| replies.next()).flatten();
+            self.pending.on_applied(self.applied, reply);
         }
         Ok(())
     }
 
-    fn follow_upstream(&mut self, now: Mono, net: &mut impl Transport) {
-        let every = self.settings.timing.heartbeat;
-        // A voter that hears of no leader may be none any more.
-        let is_led = self.core.members().has(self.core.me()) && self.core.leader().is_some();
-        if let Some(upstream) = self.upstream.filter(|_| !is_led && now >= self.followed + every) {
-            self.followed = now;
-            net.send(upstream, Message::Follow { have: self.core.terms().last() });
+    fn follow_upstream(&mut self, now: Mono, transport: &mut impl Transport) {
+        let interval = self.settings.timing.heartbeat;
+        // A voter without a leader may have been removed, so it follows an upstream too.
+        let has_leader = self.core.members().contains(self.core.me()) && self.core.leader().is_some();
+        if let Some(upstream) =
+            self.upstream.filter(|_| !has_leader && now >= self.last_follow_sent + interval)
+        {
+            self.last_follow_sent = now;
+            transport.send(upstream, Message::Follow { last_log: self.core.terms().last() });
         }
     }
 }

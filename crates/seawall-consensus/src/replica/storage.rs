@@ -1,190 +1,197 @@
-//! What one node keeps: its vote, its log, and the state as of some entry of it.
+//! A node's persistent state: its vote, its log and its latest snapshot.
 //!
 //! ```text
-//! vote       who this node is, the highest term it knows, its vote in it
-//! snapshot   the state after some entry, as this node wrote it down
-//! received   the same, from another node; the later of the two counts
-//! *.log      the entries since then, and some before
+//! vote       the node id, the current term and the vote in that term
+//! snapshot   the latest snapshot taken by this node
+//! received   the latest snapshot received from a peer; the newer of the two is used
+//! *.log      the entries after the snapshot, and some before it
 //! ```
 //!
-//! A node belongs to a cluster when it has a snapshot: founding one means writing the first, and joining one means
-//! receiving it. So there is no moment at which a node has a log and does not know whose.
+//! A node belongs to a cluster once it has a snapshot: bootstrapping writes the first one, and joining
+//! receives it. So a node never has a log without knowing its cluster id.
 
 use std::io::{self, Read, Write};
 
 use bytes::Bytes;
 use seawall_policy::Rng;
 use seawall_store::log::disk::Disk;
-use seawall_store::log::{Log, OpenError, Options, whole};
+use seawall_store::log::{Log, OpenError, Options, atomic_file};
 use serde::{Deserialize, Serialize};
 
-use crate::core::Vote;
-use crate::core::terms::Terms;
-use crate::entry::{Entry, Members, NodeId, Point};
+use crate::core::HardState;
+use crate::core::terms::LogTerms;
+use crate::entry::{Entry, LogId, Members, NodeId};
 
-/// The format of what this module writes.
-const FORMAT: u32 = 1;
-/// Bytes of entries appended in one call; one turn rarely has more.
-const WRITE_BYTES: usize = 16 * 1024 * 1024;
-/// Records read at once while a log is read back.
-const READ_BACK: usize = 4096;
+/// The on-disk format version.
+const FORMAT_VERSION: u32 = 1;
+/// Maximum bytes of entries per append call. One iteration rarely has more.
+const WRITE_BYTES_MAX: usize = 16 * 1024 * 1024;
+/// Records per read while the log is scanned at start-up.
+const SCAN_RECORDS_MAX: usize = 4096;
 
-const VOTE: &str = "vote";
-pub(crate) const TAKEN: &str = "snapshot";
-pub(crate) const RECEIVED: &str = "received";
+const VOTE_FILE: &str = "vote";
+pub(crate) const SNAPSHOT_FILE: &str = "snapshot";
+pub(crate) const RECEIVED_FILE: &str = "received";
 
-/// Writes a state down.
-pub type Image = Box<dyn FnOnce(&mut dyn Write) -> io::Result<()> + Send>;
+/// Serializes a captured state into a writer.
+pub type SnapshotWriter = Box<dyn FnOnce(&mut dyn Write) -> io::Result<()> + Send>;
 
-/// Why a node cannot go on with its disk.
+/// A fatal error, usually from storage. The replica cannot continue.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
-pub enum Broken {
-    /// The folder itself.
+pub enum ReplicaError {
+    /// The data directory cannot be opened.
     #[error("cannot use {}", path.display())]
-    Folder {
-        /// Which.
+    DataDir {
+        /// The directory.
         path: std::path::PathBuf,
-        /// What the system said; "busy" where another process has it.
+        /// The OS error; "busy" if another process has locked the directory.
         #[source]
         source: io::Error,
     },
-    /// Another process uses a copy of this node's data: both would vote with one voice.
+    /// Another process runs on a copy of this node's data, so both would vote with one id.
     #[error(
-        "the node at {at} runs on a copy of this node's data; remove the registry folder of one of them and start it again"
+        "the node at {address} runs on a copy of this node's data; remove the registry directory of \
+             one of them and restart it"
     )]
-    Copied {
-        /// Where it answers.
-        at: String,
+    DuplicateId {
+        /// The other node's address.
+        address: String,
     },
     /// The log or a file could not be opened.
     #[error(transparent)]
     Open(#[from] OpenError),
-    /// The log refused; what it kept is seen when it is opened again.
-    #[error("the log of the cluster cannot be written or read")]
+    /// A log operation failed. Reopening the log shows what was stored.
+    #[error("cannot read or write the Raft log")]
     Log(#[from] seawall_store::log::Error),
     /// A file could not be written.
-    #[error("cannot write {what}")]
+    #[error("cannot write {file}")]
     Write {
-        /// Which.
-        what: &'static str,
-        /// What the system said.
+        /// The file.
+        file: &'static str,
+        /// The OS error.
         #[source]
         source: io::Error,
     },
-    /// It was written by a newer build, or by something else.
-    #[error("the {what} cannot be read: {why}")]
-    Strange {
-        /// Which file.
-        what: &'static str,
-        /// Why.
-        why: String,
+    /// A file is corrupt, or was written by a newer build or another program.
+    #[error("cannot read the {file}: {reason}")]
+    Corrupt {
+        /// The file.
+        file: &'static str,
+        /// What is wrong with it.
+        reason: String,
     },
     /// Entries are missing between the snapshot and the log.
     #[error(
-        "the log begins at {first}, the state ends at {ends}; remove the folder and join the cluster again"
+        "the log starts at index {first} but the snapshot ends at {snapshot_index}; remove the data \
+             directory and rejoin the cluster"
     )]
-    Hole {
-        /// The log's first entry.
+    LogGap {
+        /// The first index in the log.
         first: u64,
-        /// The last entry in the state.
-        ends: u64,
+        /// The last index in the snapshot.
+        snapshot_index: u64,
     },
-    /// There is nothing to go on with.
-    #[error("there is no state in this folder")]
-    Empty,
-    /// There is something already.
-    #[error("the folder already belongs to a cluster; restore into an empty one")]
-    Taken,
-    /// The machine refused a snapshot.
-    #[error("the state as of entry {index} cannot be read: {what}")]
-    Unreadable {
-        /// The entry.
+    /// The directory has no state to recover from.
+    #[error("there is no state in this directory")]
+    NoState,
+    /// The directory already has a cluster.
+    #[error("the directory already belongs to a cluster; restore into an empty one")]
+    NotEmpty,
+    /// The state machine rejected a snapshot or a command.
+    #[error("cannot read the state at index {index}: {reason}")]
+    StateMachine {
+        /// The last index of the snapshot, or the first of the batch of commands.
         index: u64,
-        /// What the machine said.
-        what: String,
+        /// The state machine's error.
+        reason: String,
     },
 }
 
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
-struct Saved {
+struct VoteFile {
     format: u32,
     me: NodeId,
     term: u64,
-    given: Option<NodeId>,
+    #[serde(rename = "given")]
+    voted_for: Option<NodeId>,
 }
 
-/// What a snapshot says before the state itself.
+/// The metadata at the start of a snapshot.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Head {
+pub(crate) struct SnapshotHeader {
     format: u32,
-    /// The cluster.
+    /// The cluster id.
     pub(crate) cluster: u64,
-    /// The last entry in the state.
-    pub(crate) last: Point,
-    /// The voters then.
+    /// The last entry the snapshot covers.
+    pub(crate) last: LogId,
+    /// The voters as of that entry.
     pub(crate) members: Members,
 }
 
-/// A snapshot that lies on the disk.
+/// A snapshot that has been written to disk.
 #[derive(Debug)]
-pub struct Taken {
-    head: Head,
+pub struct SavedSnapshot {
+    header: SnapshotHeader,
     bytes: u64,
 }
 
-/// What is found when a disk is opened.
-pub(crate) struct Found {
-    pub(crate) vote: Vote,
-    pub(crate) terms: Terms,
+/// The state loaded when storage is opened.
+pub(crate) struct RecoveredState {
+    pub(crate) hard_state: HardState,
+    pub(crate) terms: LogTerms,
     pub(crate) members: Vec<(u64, Members)>,
-    /// The last entry in the state; 0 without one.
-    pub(crate) snapshot: Point,
+    /// The last entry the snapshot covers; index 0 without a snapshot.
+    pub(crate) snapshot: LogId,
 }
 
 /// The newest snapshot's last entry, and its file.
-pub(super) type Newest<D> = (Point, whole::Whole<<D as Disk>::File>);
+pub(super) type NewestSnapshot<D> = (LogId, atomic_file::AtomicFileReader<<D as Disk>::File>);
 
-/// The disk of one node.
 pub(crate) struct Storage<D: Disk> {
     disk: D,
     log: Log<D>,
     me: NodeId,
-    newest: Option<(Head, &'static str)>,
-    /// Bytes of the newest snapshot: a large state is written no more often than as much was logged.
+    newest: Option<(SnapshotHeader, &'static str)>,
+    /// The size of the newest snapshot. The log must grow by at least this much before the next one.
     snapshot_bytes: u64,
-    /// Bytes logged since it was taken.
-    logged: u64,
-    is_taking: bool,
+    /// Bytes appended since the last snapshot.
+    bytes_since_snapshot: u64,
+    is_snapshotting: bool,
 }
 
 impl<D: Disk> Storage<D> {
-    pub(crate) fn open(disk: D, segment_bytes: u64, seed: u64) -> Result<(Storage<D>, Found), Broken> {
-        let saved = match read_whole(&disk, VOTE)? {
-            Some(bytes) => parse::<Saved>(VOTE, &bytes)?,
+    pub(crate) fn open(
+        disk: D,
+        segment_bytes: u64,
+        seed: u64,
+    ) -> Result<(Storage<D>, RecoveredState), ReplicaError> {
+        let saved = match read_file(&disk, VOTE_FILE)? {
+            Some(bytes) => parse_versioned::<VoteFile>(VOTE_FILE, &bytes)?,
             None => {
                 let me = NodeId(Rng::new(seed).next_u64() | 1);
-                let saved = Saved { format: FORMAT, me, term: 0, given: None };
-                write_json(&disk, &saved)?;
+                let saved = VoteFile { format: FORMAT_VERSION, me, term: 0, voted_for: None };
+                write_vote_file(&disk, &saved)?;
                 saved
             }
         };
-        let heads = [TAKEN, RECEIVED].map(|name| head_of(&disk, name));
-        let [taken, received] = heads;
-        let found = [taken?, received?].into_iter().flatten();
-        let newest = found.max_by_key(|(head, _, _)| head.last.index);
+        let headers = [SNAPSHOT_FILE, RECEIVED_FILE].map(|name| read_header(&disk, name));
+        let [local, received] = headers;
+        let snapshots = [local?, received?].into_iter().flatten();
+        let newest = snapshots.max_by_key(|(header, _, _)| header.last.index);
         let mut log = Log::open(disk.clone(), Options { segment_bytes, ..Options::default() })?;
-        let snapshot = newest.as_ref().map_or(Point::default(), |(head, _, _)| head.last);
-        let (terms, mut members) = read_back(&mut log, snapshot)?;
-        if let Some((head, _, _)) = &newest {
-            members.insert(0, (head.last.index, head.members.clone()));
+        let snapshot = newest.as_ref().map_or(LogId::default(), |(header, _, _)| header.last);
+        let (terms, mut members) = scan_log(&mut log, snapshot)?;
+        if let Some((header, _, _)) = &newest {
+            members.insert(0, (header.last.index, header.members.clone()));
         }
         let snapshot_bytes = newest.as_ref().map_or(0, |(_, _, bytes)| *bytes);
-        let newest = newest.map(|(head, name, _)| (head, name));
-        let (me, logged) = (saved.me, log.bytes());
-        let vote = Vote { term: saved.term, given: saved.given };
-        let storage = Storage { disk, log, me, newest, snapshot_bytes, logged, is_taking: false };
-        Ok((storage, Found { vote, terms, members, snapshot }))
+        let newest = newest.map(|(header, name, _)| (header, name));
+        let (me, bytes_since_snapshot) = (saved.me, log.bytes());
+        let hard_state = HardState { term: saved.term, voted_for: saved.voted_for };
+        let storage =
+            Storage { disk, log, me, newest, snapshot_bytes, bytes_since_snapshot, is_snapshotting: false };
+        Ok((storage, RecoveredState { hard_state, terms, members, snapshot }))
     }
 
     pub(crate) fn me(&self) -> NodeId {
@@ -192,168 +199,198 @@ impl<D: Disk> Storage<D> {
     }
 
     pub(crate) fn cluster(&self) -> Option<u64> {
-        self.newest.as_ref().map(|(head, _)| head.cluster)
+        self.newest.as_ref().map(|(header, _)| header.cluster)
     }
 
     pub(super) fn log_bytes(&self) -> u64 {
         self.log.bytes()
     }
 
-    /// The state, as the machine wrote it.
-    pub(crate) fn state(&self) -> Result<Option<Vec<u8>>, Broken> {
+    /// The serialized state machine from the newest snapshot.
+    pub(crate) fn state(&self) -> Result<Option<Vec<u8>>, ReplicaError> {
         let Some((_, name)) = &self.newest else { return Ok(None) };
-        let bytes = read_whole(&self.disk, name)?.unwrap_or_default();
-        Ok(Some(split(name, &bytes)?.1.to_vec()))
+        let bytes = read_file(&self.disk, name)?.unwrap_or_default();
+        Ok(Some(parse_snapshot(name, &bytes)?.1.to_vec()))
     }
 
-    /// The newest snapshot, to be read from the beginning.
-    pub(super) fn newest(&self) -> Result<Option<Newest<D>>, Broken> {
-        let Some((head, name)) = &self.newest else { return Ok(None) };
-        Ok(whole::open_unchecked(&self.disk, name)?.map(|file| (head.last, file)))
+    /// Opens the newest snapshot for reading.
+    pub(super) fn open_newest_snapshot(&self) -> Result<Option<NewestSnapshot<D>>, ReplicaError> {
+        let Some((header, name)) = &self.newest else { return Ok(None) };
+        Ok(atomic_file::open_unchecked(&self.disk, name)?.map(|file| (header.last, file)))
     }
 
-    /// Forgets entries after `cut`, then appends so that the last one is at `last`; durable after [`Storage::sync`].
+    /// Deletes the entries after `truncate_after`, then appends `entries`, which must end at index `last`.
+    /// Durable after [`Storage::sync`].
     ///
     /// # Panics
-    /// When the log does not go on there: an entry in a place that is not its own would be agreed on as another.
-    pub(super) fn write(&mut self, cut: Option<u64>, entries: &[Entry], last: u64) -> Result<(), Broken> {
-        if let Some(after) = cut {
+    /// If they would not end at `last`: entries stored at the wrong index would break Log Matching.
+    pub(super) fn write(
+        &mut self,
+        truncate_after: Option<u64>,
+        entries: &[Entry],
+        last: u64,
+    ) -> Result<(), ReplicaError> {
+        if let Some(after) = truncate_after {
             self.log.cut_after(after)?;
         }
         let next = self.log.next() + entries.len() as u64;
-        assert!(next == last + 1, "the log would end at {}, and must at {last}", next - 1);
+        assert!(next == last + 1, "the log would end at index {}, expected {last}", next - 1);
         let mut rest = entries;
         while !rest.is_empty() {
             let mut bytes = 0;
             let fits = |entry: &&Entry| {
-                bytes += entry.record().len();
-                bytes <= WRITE_BYTES
+                bytes += entry.as_bytes().len();
+                bytes <= WRITE_BYTES_MAX
             };
-            let many = rest.iter().take_while(fits).count().max(1);
-            let (now, later) = rest.split_at(many);
-            self.log.append(now.iter().map(Entry::record))?;
-            self.logged += now.iter().map(|entry| entry.record().len() as u64).sum::<u64>();
-            rest = later;
+            let count = rest.iter().take_while(fits).count().max(1);
+            let (batch, remaining) = rest.split_at(count);
+            self.log.append(batch.iter().map(Entry::as_bytes))?;
+            self.bytes_since_snapshot += batch.iter().map(|entry| entry.as_bytes().len() as u64).sum::<u64>();
+            rest = remaining;
         }
         Ok(())
     }
 
-    pub(super) fn sync(&mut self, vote: Option<Vote>) -> Result<(), Broken> {
-        if let Some(Vote { term, given }) = vote {
-            write_json(&self.disk, &Saved { format: FORMAT, me: self.me, term, given })?;
+    pub(super) fn sync(&mut self, hard_state: Option<HardState>) -> Result<(), ReplicaError> {
+        if let Some(HardState { term, voted_for }) = hard_state {
+            write_vote_file(&self.disk, &VoteFile { format: FORMAT_VERSION, me: self.me, term, voted_for })?;
         }
         Ok(self.log.sync()?)
     }
 
-    /// Entries from `from` on; at least one if there is one and `many` is not 0.
-    pub(crate) fn read(&self, from: u64, many: usize, bytes_max: usize) -> Result<Vec<Entry>, Broken> {
-        if many == 0 {
+    /// Reads up to `count` entries starting at `from`. The first one is returned even if it exceeds
+    /// `bytes_max`.
+    pub(crate) fn read(&self, from: u64, count: usize, bytes_max: usize) -> Result<Vec<Entry>, ReplicaError> {
+        if count == 0 {
             return Ok(Vec::new());
         }
-        self.log.read(from, many, bytes_max)?.into_iter().map(entry).collect()
+        self.log.read(from, count, bytes_max)?.into_iter().map(decode_entry).collect()
     }
 
-    /// The first snapshot of a new cluster.
-    pub(crate) fn found(
+    /// Writes the first snapshot of a new cluster.
+    pub(crate) fn bootstrap(
         &mut self,
         cluster: u64,
-        last: Point,
+        last: LogId,
         members: &Members,
-        image: Image,
-    ) -> Result<(), Broken> {
-        let head = Head { format: FORMAT, cluster, last, members: members.clone() };
-        let taken = take(&self.disk, head, image)?;
+        state: SnapshotWriter,
+    ) -> Result<(), ReplicaError> {
+        let header = SnapshotHeader { format: FORMAT_VERSION, cluster, last, members: members.clone() };
+        let saved = save_snapshot(&self.disk, header, state)?;
         self.log.reset(last.index + 1)?;
-        (self.newest, self.snapshot_bytes, self.logged) = (Some((taken.head, TAKEN)), taken.bytes, 0);
+        (self.newest, self.snapshot_bytes, self.bytes_since_snapshot) =
+            (Some((saved.header, SNAPSHOT_FILE)), saved.bytes, 0);
         Ok(())
     }
 
-    pub(super) fn is_snapshot_due(&self, every: u64, applied: Point) -> bool {
-        let is_newer = self.newest.as_ref().is_some_and(|(head, _)| head.last.index < applied.index);
-        !self.is_taking && is_newer && self.logged >= every.max(self.snapshot_bytes)
+    pub(super) fn is_snapshot_due(&self, threshold: u64, applied: LogId) -> bool {
+        let is_newer = self.newest.as_ref().is_some_and(|(header, _)| header.last.index < applied.index);
+        !self.is_snapshotting && is_newer && self.bytes_since_snapshot >= threshold.max(self.snapshot_bytes)
     }
 
-    /// The state as a snapshot for elsewhere; `None` without a cluster. This disk has no part in it.
-    pub(super) fn backup(&self, last: Point, members: &Members, image: Image) -> Option<Image> {
-        let head = Head { format: FORMAT, cluster: self.cluster()?, last, members: members.clone() };
-        Some(Box::new(move |file| write(file, &head, image).map(drop)))
-    }
-
-    /// The work of writing the state down.
-    pub(super) fn take_snapshot(
-        &mut self,
-        last: Point,
+    /// Wraps `state` in the snapshot format without touching the disk. `None` without a cluster.
+    pub(super) fn backup(
+        &self,
+        last: LogId,
         members: &Members,
-        image: Image,
-    ) -> impl FnOnce() -> Result<Taken, Broken> + Send + use<D> {
-        (self.is_taking, self.logged) = (true, 0);
-        let head =
-            Head { format: FORMAT, cluster: self.cluster().unwrap_or(0), last, members: members.clone() };
-        let disk = self.disk.clone();
-        move || take(&disk, head, image)
+        state: SnapshotWriter,
+    ) -> Option<SnapshotWriter> {
+        let header = SnapshotHeader {
+            format: FORMAT_VERSION,
+            cluster: self.cluster()?,
+            last,
+            members: members.clone(),
+        };
+        Some(Box::new(move |out| encode_snapshot(out, &header, state).map(drop)))
     }
 
-    /// Makes a snapshot that was taken the newest, and cuts the log but for `trailing` entries before it. Returns the
-    /// last entry that may now be forgotten.
-    pub(super) fn snapshot_taken(
+    /// Returns the job that writes a snapshot to disk.
+    pub(super) fn start_snapshot(
         &mut self,
-        taken: Result<Taken, Broken>,
+        last: LogId,
+        members: &Members,
+        state: SnapshotWriter,
+    ) -> impl FnOnce() -> Result<SavedSnapshot, ReplicaError> + Send + use<D> {
+        (self.is_snapshotting, self.bytes_since_snapshot) = (true, 0);
+        let header = SnapshotHeader {
+            format: FORMAT_VERSION,
+            cluster: self.cluster().unwrap_or(0),
+            last,
+            members: members.clone(),
+        };
+        let disk = self.disk.clone();
+        move || save_snapshot(&disk, header, state)
+    }
+
+    /// Adopts a finished snapshot and compacts the log, keeping `trailing` entries before it. Returns the
+    /// last compacted index.
+    pub(super) fn finish_snapshot(
+        &mut self,
+        result: Result<SavedSnapshot, ReplicaError>,
         trailing: u64,
-    ) -> Result<Option<u64>, Broken> {
-        self.is_taking = false;
-        let taken = match taken {
-            Ok(taken) => taken,
+    ) -> Result<Option<u64>, ReplicaError> {
+        self.is_snapshotting = false;
+        let saved = match result {
+            Ok(saved) => saved,
             Err(error) => {
-                // Nothing is lost: the log has everything, and the next one is due when it has grown as much again.
-                tracing::warn!(?error, "the registry's state was not written down; its log grows meanwhile");
+                // The log still has everything. The next attempt comes when it has grown as much again.
+                tracing::warn!(
+                    ?error,
+                    "cannot write a registry snapshot; the log keeps growing until one succeeds"
+                );
                 return Ok(None);
             }
         };
-        let last = taken.head.last.index;
-        if self.newest.as_ref().is_some_and(|(head, _)| head.last.index >= last) {
+        let last = saved.header.last.index;
+        if self.newest.as_ref().is_some_and(|(header, _)| header.last.index >= last) {
             return Ok(None);
         }
-        (self.newest, self.snapshot_bytes) = (Some((taken.head, TAKEN)), taken.bytes);
-        let forgotten = last.saturating_sub(trailing).max(self.log.first().saturating_sub(1));
-        self.log.cut_before(forgotten + 1)?;
-        Ok(Some(forgotten))
+        (self.newest, self.snapshot_bytes) = (Some((saved.header, SNAPSHOT_FILE)), saved.bytes);
+        let compacted = last.saturating_sub(trailing).max(self.log.first().saturating_sub(1));
+        self.log.cut_before(compacted + 1)?;
+        Ok(Some(compacted))
     }
 
-    /// Cuts the log before there is anything in its place: the mistake of [`Plant`](crate::Plant).
-    pub(super) fn cut_early(&mut self, last: Point) {
+    /// Compacts the log before a snapshot covers it. Only for [`Failpoint`](crate::Failpoint) tests.
+    pub(super) fn compact_early(&mut self, last: LogId) {
         drop(self.log.cut_before(last.index + 1));
     }
 
-    /// Puts another node's snapshot in the place of all this one has, or of the beginning of it.
-    pub(super) fn install(&mut self, head: Head, content: &[u8]) -> Result<(), Broken> {
-        let written = whole::replace(&self.disk, RECEIVED, |file| file.write_all(content));
-        written.map_err(|source| Broken::Write { what: RECEIVED, source })?;
-        let last = head.last;
-        let is_known = last.index >= self.log.first() && last.index < self.log.next();
-        let is_same = is_known && self.read(last.index, 1, 0)?.first().is_some_and(|e| e.term() == last.term);
-        if !is_same {
+    /// Saves a snapshot from a peer. The log is cleared unless it contains the snapshot's last entry.
+    pub(super) fn install(&mut self, header: SnapshotHeader, content: &[u8]) -> Result<(), ReplicaError> {
+        let written = atomic_file::replace(&self.disk, RECEIVED_FILE, |out| out.write_all(content));
+        written.map_err(|source| ReplicaError::Write { file: RECEIVED_FILE, source })?;
+        let last = header.last;
+        let is_in_log = last.index >= self.log.first() && last.index < self.log.next();
+        let is_match =
+            is_in_log && self.read(last.index, 1, 0)?.first().is_some_and(|e| e.term() == last.term);
+        if !is_match {
             self.log.reset(last.index + 1)?;
         }
-        (self.newest, self.snapshot_bytes, self.logged) = (Some((head, RECEIVED)), content.len() as u64, 0);
+        (self.newest, self.snapshot_bytes, self.bytes_since_snapshot) =
+            (Some((header, RECEIVED_FILE)), content.len() as u64, 0);
         Ok(())
     }
 }
 
-/// Reads a log's terms and changes of voters, as far as they go on from the snapshot.
-fn read_back<D: Disk>(log: &mut Log<D>, snapshot: Point) -> Result<(Terms, Vec<(u64, Members)>), Broken> {
+/// Scans the log for its terms and for the membership changes after the snapshot.
+fn scan_log<D: Disk>(
+    log: &mut Log<D>,
+    snapshot: LogId,
+) -> Result<(LogTerms, Vec<(u64, Members)>), ReplicaError> {
     let (first, next) = (log.first(), log.next());
     if first > snapshot.index + 1 {
-        return Err(Broken::Hole { first, ends: snapshot.index });
+        return Err(ReplicaError::LogGap { first, snapshot_index: snapshot.index });
     }
-    let (mut terms, mut members) = (Terms::after(snapshot), Vec::new());
+    let (mut terms, mut members) = (LogTerms::starting_after(snapshot), Vec::new());
     let mut from = first;
     while from < next {
-        for record in log.read(from, READ_BACK, WRITE_BYTES)? {
-            let entry = entry(record)?;
+        for record in log.read(from, SCAN_RECORDS_MAX, WRITE_BYTES_MAX)? {
+            let entry = decode_entry(record)?;
             match from {
-                // The first entry's own place is all that is known of what was before it.
+                // The term before the first entry is unknown, so that entry becomes the base.
                 _ if from == first && from <= snapshot.index => {
-                    terms = Terms::after(Point { index: from, term: entry.term() });
+                    terms = LogTerms::starting_after(LogId { index: from, term: entry.term() });
                 }
                 _ => terms.push(entry.term()),
             }
@@ -363,104 +400,118 @@ fn read_back<D: Disk>(log: &mut Log<D>, snapshot: Point) -> Result<(Terms, Vec<(
             from += 1;
         }
     }
-    // A crash between receiving a snapshot and dropping the log it replaces.
-    if !terms.has(snapshot) || next <= snapshot.index {
+    // The node crashed after it saved a received snapshot and before it cleared the log.
+    if !terms.contains(snapshot) || next <= snapshot.index {
         log.reset(snapshot.index + 1)?;
-        return Ok((Terms::after(snapshot), Vec::new()));
+        return Ok((LogTerms::starting_after(snapshot), Vec::new()));
     }
     Ok((terms, members))
 }
 
-fn entry(record: Bytes) -> Result<Entry, Broken> {
-    Entry::read(record).map_err(|wrong| Broken::Strange { what: "log", why: wrong.to_string() })
+fn decode_entry(record: Bytes) -> Result<Entry, ReplicaError> {
+    Entry::decode(record).map_err(|error| ReplicaError::Corrupt { file: "log", reason: error.to_string() })
 }
 
-/// Writes a snapshot: the head with its length, the state, and a checksum of both that travels with them: a receiver
-/// must not take over what rotted on the sender's disk.
-fn take<D: Disk>(disk: &D, head: Head, image: Image) -> Result<Taken, Broken> {
+/// Writes a snapshot file: the length-prefixed header, the state, and a checksum of both. The checksum is
+/// sent with the snapshot, so a receiver detects corruption on the sender's disk.
+fn save_snapshot<D: Disk>(
+    disk: &D,
+    header: SnapshotHeader,
+    state: SnapshotWriter,
+) -> Result<SavedSnapshot, ReplicaError> {
     let mut bytes = 0;
-    let written = whole::replace(disk, TAKEN, |file| {
-        bytes = write(file, &head, image)?;
+    let written = atomic_file::replace(disk, SNAPSHOT_FILE, |out| {
+        bytes = encode_snapshot(out, &header, state)?;
         Ok(())
     });
-    written.map_err(|source| Broken::Write { what: TAKEN, source })?;
-    Ok(Taken { head, bytes })
+    written.map_err(|source| ReplicaError::Write { file: SNAPSHOT_FILE, source })?;
+    Ok(SavedSnapshot { header, bytes })
 }
 
-/// Writes what a snapshot consists of; how many bytes that were.
-fn write(file: &mut dyn Write, head: &Head, image: Image) -> io::Result<u64> {
-    let head = serde_json::to_vec(head).map_err(io::Error::other)?;
-    let mut counted = Counted { file, bytes: 0, checksum: 0 };
-    counted.write_all(&(head.len() as u32).to_le_bytes())?;
-    counted.write_all(&head)?;
-    image(&mut counted)?;
-    let checksum = counted.checksum.to_le_bytes();
-    counted.write_all(&checksum)?;
-    Ok(counted.bytes)
+/// Encodes a snapshot and returns its size in bytes.
+fn encode_snapshot(out: &mut dyn Write, header: &SnapshotHeader, state: SnapshotWriter) -> io::Result<u64> {
+    let header = serde_json::to_vec(header).map_err(io::Error::other)?;
+    let mut writer = ChecksumWriter { out, bytes: 0, checksum: 0 };
+    writer.write_all(&(header.len() as u32).to_le_bytes())?;
+    writer.write_all(&header)?;
+    state(&mut writer)?;
+    let checksum = writer.checksum.to_le_bytes();
+    writer.write_all(&checksum)?;
+    Ok(writer.bytes)
 }
 
-struct Counted<'a> {
-    file: &'a mut dyn Write,
+struct ChecksumWriter<'a> {
+    out: &'a mut dyn Write,
     bytes: u64,
     checksum: u32,
 }
 
-impl Write for Counted<'_> {
+impl Write for ChecksumWriter<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let written = self.file.write(bytes)?;
+        let written = self.out.write(bytes)?;
         self.bytes += written as u64;
         self.checksum = crc32c::crc32c_append(self.checksum, &bytes[..written]);
         Ok(written)
     }
 
     fn flush(&mut self) -> io::Result<()> {
-        self.file.flush()
+        self.out.flush()
     }
 }
 
-/// The head of a snapshot's bytes, and the state after it.
-pub(crate) fn split<'a>(what: &'static str, bytes: &'a [u8]) -> Result<(Head, &'a [u8]), Broken> {
-    let cut_off = || Broken::Strange { what, why: "it is cut off".into() };
-    let (bytes, checksum) = bytes.split_last_chunk::<4>().ok_or_else(cut_off)?;
+/// Verifies a snapshot's checksum and splits it into header and state.
+pub(crate) fn parse_snapshot<'a>(
+    file: &'static str,
+    bytes: &'a [u8],
+) -> Result<(SnapshotHeader, &'a [u8]), ReplicaError> {
+    let truncated = || ReplicaError::Corrupt { file, reason: "it is truncated".into() };
+    let (bytes, checksum) = bytes.split_last_chunk::<4>().ok_or_else(truncated)?;
     if crc32c::crc32c(bytes) != u32::from_le_bytes(*checksum) {
-        return Err(Broken::Strange { what, why: "its checksum is wrong".into() });
+        return Err(ReplicaError::Corrupt { file, reason: "its checksum is wrong".into() });
     }
-    let (length, rest) = bytes.split_first_chunk::<4>().ok_or_else(cut_off)?;
+    let (length, rest) = bytes.split_first_chunk::<4>().ok_or_else(truncated)?;
     let length = u32::from_le_bytes(*length) as usize;
-    let (head, state) = rest.split_at_checked(length).ok_or_else(cut_off)?;
-    Ok((parse(what, head)?, state))
+    let (header, state) = rest.split_at_checked(length).ok_or_else(truncated)?;
+    Ok((parse_versioned(file, header)?, state))
 }
 
-fn head_of<D: Disk>(disk: &D, name: &'static str) -> Result<Option<(Head, &'static str, u64)>, Broken> {
-    let Some(bytes) = read_whole(disk, name)? else { return Ok(None) };
-    let (head, _) = split(name, &bytes)?;
-    Ok(Some((head, name, bytes.len() as u64)))
+fn read_header<D: Disk>(
+    disk: &D,
+    name: &'static str,
+) -> Result<Option<(SnapshotHeader, &'static str, u64)>, ReplicaError> {
+    let Some(bytes) = read_file(disk, name)? else { return Ok(None) };
+    let (header, _) = parse_snapshot(name, &bytes)?;
+    Ok(Some((header, name, bytes.len() as u64)))
 }
 
-fn read_whole<D: Disk>(disk: &D, name: &'static str) -> Result<Option<Vec<u8>>, Broken> {
-    let Some(mut file) = whole::open(disk, name)? else { return Ok(None) };
-    let mut bytes = Vec::with_capacity(usize::try_from(file.length()).unwrap_or(0));
-    let read = file.read_to_end(&mut bytes);
-    read.map_err(|error| Broken::Strange { what: name, why: error.to_string() })?;
+fn read_file<D: Disk>(disk: &D, name: &'static str) -> Result<Option<Vec<u8>>, ReplicaError> {
+    let Some(mut reader) = atomic_file::open(disk, name)? else { return Ok(None) };
+    let mut bytes = Vec::with_capacity(usize::try_from(reader.length()).unwrap_or(0));
+    let read = reader.read_to_end(&mut bytes);
+    read.map_err(|error| ReplicaError::Corrupt { file: name, reason: error.to_string() })?;
     Ok(Some(bytes))
 }
 
-/// Reads JSON that says which format it has.
-fn parse<T: serde::de::DeserializeOwned>(what: &'static str, bytes: &[u8]) -> Result<T, Broken> {
+/// Parses JSON after checking its `format` version.
+fn parse_versioned<T: serde::de::DeserializeOwned>(
+    file: &'static str,
+    bytes: &[u8],
+) -> Result<T, ReplicaError> {
     #[derive(Deserialize)]
-    struct Formatted {
+    struct Versioned {
         format: u32,
     }
-    let strange = |error: serde_json::Error| Broken::Strange { what, why: error.to_string() };
-    let Formatted { format } = serde_json::from_slice(bytes).map_err(strange)?;
-    if format > FORMAT {
-        let why = format!("it has format {format}, this build reads up to {FORMAT}; start the newer build");
-        return Err(Broken::Strange { what, why });
+    let corrupt = |error: serde_json::Error| ReplicaError::Corrupt { file, reason: error.to_string() };
+    let Versioned { format } = serde_json::from_slice(bytes).map_err(corrupt)?;
+    if format > FORMAT_VERSION {
+        let reason =
+            format!("it has format {format}, this build reads up to {FORMAT_VERSION}; start the newer build");
+        return Err(ReplicaError::Corrupt { file, reason });
     }
-    serde_json::from_slice(bytes).map_err(strange)
+    serde_json::from_slice(bytes).map_err(corrupt)
 }
 
-fn write_json<D: Disk>(disk: &D, saved: &Saved) -> Result<(), Broken> {
-    let written = whole::replace(disk, VOTE, |file| Ok(serde_json::to_writer(file, saved)?));
-    written.map_err(|source| Broken::Write { what: VOTE, source })
+fn write_vote_file<D: Disk>(disk: &D, saved: &VoteFile) -> Result<(), ReplicaError> {
+    let written = atomic_file::replace(disk, VOTE_FILE, |out| Ok(serde_json::to_writer(out, saved)?));
+    written.map_err(|source| ReplicaError::Write { file: VOTE_FILE, source })
 }

@@ -1,6 +1,6 @@
-//! One gateway session, kept as a stock client library keeps it: identify once, heartbeat, and after every loss of
-//! the connection resume with the last sequence number seen. It identifies anew only when it is told that the session
-//! is gone, and then, like the libraries, it does not fetch what it missed.
+//! A gateway client that behaves like a stock library: it identifies once, sends heartbeats, and resumes from
+//! the last sequence number after every disconnect. It identifies again only after an invalid session and
+//! then, like those libraries, does not fetch missed messages.
 
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -16,48 +16,48 @@ use tokio::time::timeout;
 use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::Message;
 
-use super::Said;
+use super::ChatMessage;
 
 /// GUILDS, GUILD_MESSAGES, MESSAGE_CONTENT.
 const INTENTS: u64 = 1 | 1 << 9 | 1 << 15;
-/// Between two attempts, milliseconds: a crowd must not come back as one.
-const PAUSE_MS: (u64, u64) = (50, 1_000);
-/// For the connection and each answer that must come at once.
-const PATIENCE: Duration = Duration::from_secs(5);
+/// Range of the reconnect delay in milliseconds, jittered to avoid a thundering herd.
+const RECONNECT_DELAY_MS: (u64, u64) = (50, 1_000);
+/// Timeout for each of connect, WebSocket handshake and HELLO.
+const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// What one session was told. Shared with whoever looks while it runs.
+/// What one session has received. Can be read while the session runs.
 #[derive(Debug, Clone, Default)]
-pub struct Heard {
-    /// Messages, in the order they came.
-    pub said: Vec<Said>,
-    /// READYs: one, unless the session was lost.
+pub struct SessionLog {
+    /// Messages in arrival order.
+    pub messages: Vec<ChatMessage>,
+    /// Number of READY events: one, unless the session was lost.
     pub identified: u32,
-    /// RESUMEDs.
+    /// Number of RESUMED events.
     pub resumed: u32,
-    /// Dispatches whose sequence number did not follow the one before.
+    /// Dispatches with a non-consecutive sequence number.
     pub gaps: u32,
-    /// When it last became live, by READY and all guilds or by RESUMED; none while it is away.
+    /// Time of the last READY or RESUMED; `None` while disconnected.
     pub live_since: Option<Mono>,
 }
 
 /// A running session. Ends with [`Listener::stop`].
 pub struct Listener {
-    heard: Arc<Mutex<Heard>>,
+    log: Arc<Mutex<SessionLog>>,
     stop: watch::Sender<bool>,
     task: JoinSet<()>,
 }
 
 impl Listener {
-    /// Connects and goes on until stopped. Must be called inside a runtime.
+    /// Connects, and keeps reconnecting until stopped. Must be called inside a runtime.
     #[must_use]
-    pub fn start(to: SocketAddr, token: String, seed: u64, clock: Arc<dyn Clock>) -> Listener {
-        let heard = Arc::<Mutex<Heard>>::default();
+    pub fn start(addr: SocketAddr, token: String, seed: u64, clock: Arc<dyn Clock>) -> Listener {
+        let log = Arc::<Mutex<SessionLog>>::default();
         let (stop, stopped) = watch::channel(false);
         let state = State {
-            to,
+            addr,
             token,
             clock,
-            heard: heard.clone(),
+            log: log.clone(),
             session: None,
             seq: 0,
             rng: Rng::new(seed),
@@ -65,55 +65,54 @@ impl Listener {
         };
         let mut task = JoinSet::new();
         task.spawn(state.run());
-        Listener { heard, stop, task }
+        Listener { log, stop, task }
     }
 
-    /// What it was told so far.
+    /// A snapshot of what the session has received.
     #[must_use]
-    pub fn heard(&self) -> Heard {
-        self.heard.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    pub fn log(&self) -> SessionLog {
+        self.log.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Whether it is live, and since when.
+    /// When the session became live; `None` while disconnected.
     #[must_use]
     pub fn live_since(&self) -> Option<Mono> {
-        self.heard.lock().unwrap_or_else(PoisonError::into_inner).live_since
+        self.log.lock().unwrap_or_else(PoisonError::into_inner).live_since
     }
 
-    /// Messages heard so far.
+    /// Number of messages received so far.
     #[must_use]
     pub fn count(&self) -> usize {
-        self.heard.lock().unwrap_or_else(PoisonError::into_inner).said.len()
+        self.log.lock().unwrap_or_else(PoisonError::into_inner).messages.len()
     }
 
-    /// Ends the session and returns everything it heard.
+    /// Ends the session and returns everything it received.
     ///
     /// # Errors
-    /// The session's task panicked.
-    pub async fn stop(mut self) -> Result<Heard, JoinError> {
+    /// If the session's task panicked.
+    pub async fn stop(mut self) -> Result<SessionLog, JoinError> {
         self.stop.send_replace(true);
         self.task.join_next().await.transpose()?;
-        Ok(self.heard.lock().unwrap_or_else(PoisonError::into_inner).clone())
+        Ok(self.log.lock().unwrap_or_else(PoisonError::into_inner).clone())
     }
 }
 
 struct State {
-    to: SocketAddr,
+    addr: SocketAddr,
     token: String,
     clock: Arc<dyn Clock>,
-    heard: Arc<Mutex<Heard>>,
-    /// Of the session to resume.
+    log: Arc<Mutex<SessionLog>>,
+    /// Id of the session to resume.
     session: Option<String>,
     seq: u64,
     rng: Rng,
     stopped: watch::Receiver<bool>,
 }
 
-/// What one frame asks for.
-enum Next {
-    Go,
-    /// The connection is to be left.
-    Leave,
+/// What to do after a frame.
+enum Action {
+    Continue,
+    Disconnect,
 }
 
 type Socket = WebSocketStream<TcpStream>;
@@ -124,26 +123,26 @@ impl State {
         loop {
             tokio::select! {
                 _ = stopped.wait_for(|stop| *stop) => return,
-                () = self.connection() => {}
+                () = self.run_connection() => {}
             }
-            self.note(|heard| heard.live_since = None);
-            let (least, most) = PAUSE_MS;
-            let pause = Duration::from_millis(least + self.rng.below(most - least));
+            self.update_log(|log| log.live_since = None);
+            let (min, max) = RECONNECT_DELAY_MS;
+            let delay = Duration::from_millis(min + self.rng.below(max - min));
             tokio::select! {
                 _ = stopped.wait_for(|stop| *stop) => return,
-                () = tokio::time::sleep(pause) => {}
+                () = tokio::time::sleep(delay) => {}
             }
         }
     }
 
-    /// One connection, from the handshake until it breaks. Why it broke makes no difference.
-    async fn connection(&mut self) {
-        let Ok(Ok(stream)) = timeout(PATIENCE, TcpStream::connect(self.to)).await else { return };
-        let url = format!("ws://{}/?v=10&encoding=json", self.to);
-        let shaking = tokio_tungstenite::client_async(url, stream);
-        let Ok(Ok((mut socket, _))) = timeout(PATIENCE, shaking).await else { return };
-        let Ok(Some(hello)) = timeout(PATIENCE, next(&mut socket)).await else { return };
-        let every = Duration::from_millis(hello["d"]["heartbeat_interval"].as_u64().unwrap_or(41_250));
+    /// Runs one connection from the handshake until it fails for any reason.
+    async fn run_connection(&mut self) {
+        let Ok(Ok(stream)) = timeout(TIMEOUT, TcpStream::connect(self.addr)).await else { return };
+        let url = format!("ws://{}/?v=10&encoding=json", self.addr);
+        let handshake = tokio_tungstenite::client_async(url, stream);
+        let Ok(Ok((mut socket, _))) = timeout(TIMEOUT, handshake).await else { return };
+        let Ok(Some(hello)) = timeout(TIMEOUT, next_payload(&mut socket)).await else { return };
+        let interval = Duration::from_millis(hello["d"]["heartbeat_interval"].as_u64().unwrap_or(41_250));
         let first = match &self.session {
             Some(id) => json!({"op": 6, "d": {"token": self.token, "session_id": id, "seq": self.seq}}),
             None => json!({"op": 2, "d": {"token": self.token, "intents": INTENTS,
@@ -152,70 +151,70 @@ impl State {
         if send(&mut socket, &first).await.is_none() {
             return;
         }
-        // The first one comes at a moment of its own, so that a crowd does not beat as one.
-        let mut beat = self.clock.now() + every.mul_f64(self.rng.below(1000) as f64 / 1000.0);
+        // Jitter the first heartbeat so that sessions do not send theirs in lockstep.
+        let mut next_heartbeat = self.clock.now() + interval.mul_f64(self.rng.below(1000) as f64 / 1000.0);
         loop {
             tokio::select! {
-                frame = next(&mut socket) => match frame {
-                    Some(frame) => if let Next::Leave = self.take(&frame) { return },
+                frame = next_payload(&mut socket) => match frame {
+                    Some(frame) => if let Action::Disconnect = self.handle_frame(&frame) { return },
                     None => return,
                 },
-                () = tokio::time::sleep(beat.since(self.clock.now())) => {
+                () = tokio::time::sleep(next_heartbeat.since(self.clock.now())) => {
                     if send(&mut socket, &json!({"op": 1, "d": self.seq})).await.is_none() {
                         return;
                     }
-                    beat = self.clock.now() + every;
+                    next_heartbeat = self.clock.now() + interval;
                 }
             }
         }
     }
 
-    fn take(&mut self, frame: &Json) -> Next {
+    fn handle_frame(&mut self, frame: &Json) -> Action {
         match frame["op"].as_u64() {
             Some(0) => self.dispatch(frame),
-            Some(7) => return Next::Leave,
+            Some(7) => return Action::Disconnect,
             Some(9) => {
                 if frame["d"] != json!(true) {
                     self.session = None;
                     self.seq = 0;
                 }
-                return Next::Leave;
+                return Action::Disconnect;
             }
             _ => {}
         }
-        Next::Go
+        Action::Continue
     }
 
     fn dispatch(&mut self, frame: &Json) {
         let seq = frame["s"].as_u64().unwrap_or(0);
-        let follows = seq == self.seq + 1;
-        // RESUMED has a number of its own or repeats the last, as servers differ; it carries nothing.
+        let is_consecutive = seq == self.seq + 1;
+        // RESUMED is exempt from the gap check: servers differ on whether it gets its own sequence number.
         let name = frame["t"].as_str().unwrap_or_default();
         self.seq = self.seq.max(seq);
         let now = self.clock.now();
         match name {
             "READY" => {
                 self.session = frame["d"]["session_id"].as_str().map(str::to_owned);
-                self.note(|heard| {
-                    heard.identified += 1;
-                    heard.live_since = Some(now);
+                self.update_log(|log| {
+                    log.identified += 1;
+                    log.live_since = Some(now);
                 });
             }
-            "RESUMED" => self.note(|heard| {
-                heard.resumed += 1;
-                heard.live_since = Some(now);
+            "RESUMED" => self.update_log(|log| {
+                log.resumed += 1;
+                log.live_since = Some(now);
             }),
-            name => self.note(|heard| {
-                heard.gaps += u32::from(!follows);
+            name => self.update_log(|log| {
+                log.gaps += u32::from(!is_consecutive);
                 if name == "MESSAGE_CREATE" {
-                    heard.said.extend(Said::of(&frame["d"]));
+                    log.messages.extend(ChatMessage::from_json(&frame["d"]));
                 }
             }),
         }
     }
 
-    fn note(&self, change: impl FnOnce(&mut Heard)) {
-        change(&mut self.heard.lock().unwrap_or_else(PoisonError::into_inner));
+    fn update_log(&self, update: impl FnOnce(&mut SessionLog)) {
+        update(&mut self.log.lock().unwrap_or_else(PoisonError::into_inner));
     }
 }
 
@@ -223,8 +222,8 @@ async fn send(socket: &mut Socket, frame: &Json) -> Option<()> {
     socket.send(Message::text(frame.to_string())).await.ok()
 }
 
-/// The next payload; none when the connection has ended in whatever way.
-async fn next(socket: &mut Socket) -> Option<Json> {
+/// The next payload, or `None` once the connection has ended for any reason.
+async fn next_payload(socket: &mut Socket) -> Option<Json> {
     loop {
         match socket.next().await?.ok()? {
             Message::Text(text) => return serde_json::from_str(&text).ok(),

@@ -1,27 +1,27 @@
-//! Chat as its clients see it: [`listener`]s hold a gateway session as a stock library does, [`speaker`]s write by
-//! REST, and [`tally`] compares what everybody heard with what is in the history.
+//! Chat clients for drills: a [`listener`] holds a gateway session like a stock client library, a [`sender`]
+//! posts messages over REST, and [`tally`] compares the delivered messages with the stored history.
 
 pub mod listener;
-pub mod speaker;
+pub mod sender;
 pub mod tally;
 
-/// A message as far as a drill needs it.
+/// The fields of a chat message that drills check.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Said {
-    /// Where.
+pub struct ChatMessage {
+    /// The channel id.
     pub channel: u64,
-    /// Its id; ids of one channel rise.
+    /// The message id, which increases within a channel.
     pub id: u64,
-    /// What; no two of a run are alike.
+    /// The text, unique within a run.
     pub content: String,
 }
 
-impl Said {
-    /// From a message's JSON.
+impl ChatMessage {
+    /// Parses a message object.
     #[must_use]
-    pub fn of(message: &serde_json::Value) -> Option<Said> {
+    pub fn from_json(message: &serde_json::Value) -> Option<ChatMessage> {
         let id = |field: &str| message[field].as_str()?.parse().ok();
-        Some(Said {
+        Some(ChatMessage {
             channel: id("channel_id")?,
             id: id("id")?,
             content: message["content"].as_str()?.to_owned(),

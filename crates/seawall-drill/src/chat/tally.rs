@@ -1,82 +1,86 @@
-//! What everybody heard against what is there: nothing missing, nothing twice, nothing invented, in order.
+//! Compares delivered messages with the stored history to find lost, duplicate, phantom and reordered
+//! deliveries.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::Said;
-use super::listener::Heard;
+use super::ChatMessage;
+use super::listener::SessionLog;
 
-/// Samples of what went wrong that are named; the counts are complete.
-const NAMED_MAX: usize = 10;
+/// Limit on the problems described in a report; the counts are always complete.
+const EXAMPLES_MAX: usize = 10;
 
-/// The comparison, over all sessions.
+/// Totals over all sessions.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Tally {
     /// Messages in the history.
     pub committed: u64,
-    /// Deliveries that had to happen.
-    pub due: u64,
-    /// Committed messages a session was never told of.
+    /// Expected deliveries: messages times sessions.
+    pub expected: u64,
+    /// Committed messages that a session never received.
     pub lost: u64,
-    /// Times a session was told of a message again.
-    pub doubled: u64,
-    /// Messages a session was told of that are not in the history.
-    pub invented: u64,
-    /// Messages told after a younger one of the same channel.
-    pub disordered: u64,
-    /// Messages with the same content: one was sent, two are there.
+    /// Repeated deliveries of a message to the same session.
+    pub duplicated: u64,
+    /// Delivered messages that are not in the history.
+    pub phantom: u64,
+    /// Messages delivered after a newer one from the same channel.
+    pub out_of_order: u64,
+    /// Messages that were sent once but stored twice.
     pub written_twice: u64,
-    /// Sequence numbers that did not follow the one before.
+    /// Non-consecutive sequence numbers.
     pub gaps: u64,
-    /// The first few of all these, in words.
-    pub named: Vec<String>,
+    /// Descriptions of the first few problems.
+    pub examples: Vec<String>,
 }
 
-/// Compares. Every session must have heard everything that is there.
+/// Checks that every session received every committed message exactly once and in order.
 #[must_use]
-pub fn tally(committed: &[Said], sessions: &[Heard]) -> Tally {
+pub fn tally(committed: &[ChatMessage], sessions: &[SessionLog]) -> Tally {
     let mut tally = Tally { committed: committed.len() as u64, ..Tally::default() };
-    let there: BTreeSet<&Said> = committed.iter().collect();
+    let stored: BTreeSet<&ChatMessage> = committed.iter().collect();
     let mut contents = BTreeSet::new();
-    for said in committed {
-        if !contents.insert(&said.content) {
+    for message in committed {
+        if !contents.insert(&message.content) {
             tally.written_twice += 1;
-            tally.name(format!("{:?} was written twice", said.content));
+            tally.add_example(format!("{:?} was written twice", message.content));
         }
     }
-    for (number, heard) in sessions.iter().enumerate() {
-        tally.due += there.len() as u64;
-        tally.gaps += u64::from(heard.gaps);
-        let mut once = BTreeSet::new();
+    for (number, log) in sessions.iter().enumerate() {
+        tally.expected += stored.len() as u64;
+        tally.gaps += u64::from(log.gaps);
+        let mut seen = BTreeSet::new();
         let mut newest: BTreeMap<u64, u64> = BTreeMap::new();
-        for said in &heard.said {
-            if !once.insert(said) {
-                tally.doubled += 1;
-                tally.name(format!("session {number} heard {:?} again", said.content));
+        for message in &log.messages {
+            if !seen.insert(message) {
+                tally.duplicated += 1;
+                tally.add_example(format!("session {number} received {:?} again", message.content));
                 continue;
             }
-            if !there.contains(said) {
-                tally.invented += 1;
-                tally.name(format!("session {number} heard {:?}, which is not there", said.content));
+            if !stored.contains(message) {
+                tally.phantom += 1;
+                tally.add_example(format!(
+                    "session {number} received {:?}, which is not in the history",
+                    message.content
+                ));
             }
-            let newest = newest.entry(said.channel).or_default();
-            if said.id < *newest {
-                tally.disordered += 1;
-                tally.name(format!("session {number} heard {:?} too late", said.content));
+            let newest = newest.entry(message.channel).or_default();
+            if message.id < *newest {
+                tally.out_of_order += 1;
+                tally.add_example(format!("session {number} received {:?} out of order", message.content));
             }
-            *newest = said.id.max(*newest);
+            *newest = message.id.max(*newest);
         }
-        for missing in there.iter().filter(|said| !once.contains(*said)) {
+        for missing in stored.iter().filter(|message| !seen.contains(*message)) {
             tally.lost += 1;
-            tally.name(format!("session {number} never heard {:?}", missing.content));
+            tally.add_example(format!("session {number} never received {:?}", missing.content));
         }
     }
     tally
 }
 
 impl Tally {
-    fn name(&mut self, what: String) {
-        if self.named.len() < NAMED_MAX {
-            self.named.push(what);
+    fn add_example(&mut self, description: String) {
+        if self.examples.len() < EXAMPLES_MAX {
+            self.examples.push(description);
         }
     }
 }
@@ -85,40 +89,40 @@ impl Tally {
 mod tests {
     use super::*;
 
-    fn said(channel: u64, id: u64) -> Said {
-        Said { channel, id, content: format!("{channel}/{id}") }
+    fn message(channel: u64, id: u64) -> ChatMessage {
+        ChatMessage { channel, id, content: format!("{channel}/{id}") }
     }
 
-    fn heard(said: &[Said]) -> Heard {
-        Heard { said: said.to_vec(), ..Heard::default() }
-    }
-
-    #[test]
-    fn who_heard_everything_once_and_in_order_is_fine() {
-        let there = [said(1, 1), said(2, 2), said(1, 3)];
-        // Two channels may overtake each other.
-        let tally = tally(&there, &[heard(&there), heard(&[said(2, 2), said(1, 1), said(1, 3)])]);
-        assert_eq!(tally, Tally { committed: 3, due: 6, ..Tally::default() });
+    fn log(messages: &[ChatMessage]) -> SessionLog {
+        SessionLog { messages: messages.to_vec(), ..SessionLog::default() }
     }
 
     #[test]
-    fn every_way_to_be_wrong_is_counted() {
-        let there = [said(1, 1), said(1, 2), said(1, 3)];
-        let count = |told: &[Said]| {
-            let t = tally(&there, &[heard(told)]);
-            assert!(t.named.len() == usize::from(told != there), "{t:?}");
-            (t.lost, t.doubled, t.invented, t.disordered)
+    fn complete_ordered_delivery_has_no_problems() {
+        let stored = [message(1, 1), message(2, 2), message(1, 3)];
+        // Order is guaranteed only within a channel.
+        let tally = tally(&stored, &[log(&stored), log(&[message(2, 2), message(1, 1), message(1, 3)])]);
+        assert_eq!(tally, Tally { committed: 3, expected: 6, ..Tally::default() });
+    }
+
+    #[test]
+    fn counts_each_kind_of_delivery_error() {
+        let stored = [message(1, 1), message(1, 2), message(1, 3)];
+        let count = |received: &[ChatMessage]| {
+            let t = tally(&stored, &[log(received)]);
+            assert!(t.examples.len() == usize::from(received != stored), "{t:?}");
+            (t.lost, t.duplicated, t.phantom, t.out_of_order)
         };
-        assert_eq!(count(&there), (0, 0, 0, 0));
-        assert_eq!(count(&[said(1, 1), said(1, 3)]), (1, 0, 0, 0));
-        assert_eq!(count(&[said(1, 1), said(1, 2), said(1, 2), said(1, 3)]), (0, 1, 0, 0));
-        assert_eq!(count(&[said(1, 1), said(1, 2), said(1, 3), said(1, 4)]), (0, 0, 1, 0));
-        assert_eq!(count(&[said(1, 2), said(1, 1), said(1, 3)]), (0, 0, 0, 1));
+        assert_eq!(count(&stored), (0, 0, 0, 0));
+        assert_eq!(count(&[message(1, 1), message(1, 3)]), (1, 0, 0, 0));
+        assert_eq!(count(&[message(1, 1), message(1, 2), message(1, 2), message(1, 3)]), (0, 1, 0, 0));
+        assert_eq!(count(&[message(1, 1), message(1, 2), message(1, 3), message(1, 4)]), (0, 0, 1, 0));
+        assert_eq!(count(&[message(1, 2), message(1, 1), message(1, 3)]), (0, 0, 0, 1));
     }
 
     #[test]
-    fn one_nonce_and_two_messages_is_found() {
-        let twin = Said { id: 9, ..said(1, 1) };
-        assert_eq!(tally(&[said(1, 1), twin], &[]).written_twice, 1);
+    fn detects_a_message_stored_twice() {
+        let duplicate = ChatMessage { id: 9, ..message(1, 1) };
+        assert_eq!(tally(&[message(1, 1), duplicate], &[]).written_twice, 1);
     }
 }

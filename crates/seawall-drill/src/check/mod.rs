@@ -1,5 +1,5 @@
-//! What a run must have kept: [`ledger`] asks afterwards what became of every write, [`linearizable`] whether all
-//! answers together could have come from one machine.
+//! Consistency checkers: [`ledger`] verifies that acknowledged writes are durable, and [`linearizable`]
+//! checks a recorded history for linearizability.
 
 pub mod ledger;
 pub mod linearizable;

@@ -1,11 +1,10 @@
-//! A small disk of its own for a process: it can be full, and it can fail to keep what it has taken.
+//! A small loopback disk that can simulate a full disk (ENOSPC) and fsync failures.
 //!
-//! The kernel has no switch for either where device-mapper is missing, so both are made of what every Linux has. The
-//! process's files lie on an ext4 in one file, and that file in memory (tmpfs). Where the ext4 has no room left, a write
-//! fails. Where the memory has none, ext4 takes the write all the same, and the sync after it fails: what was written may
-//! be gone, and the next sync says nothing of it. Disks that break do exactly that.
+//! Device-mapper may be missing, so this uses only what every Linux has: an ext4 image file on tmpfs. When
+//! the ext4 is full, writes fail. When the tmpfs is full, ext4 accepts a write but the following fsync fails;
+//! the data may be lost, and the next fsync does not report it. Failing disks behave the same way.
 //!
-//! Only root may mount.
+//! Mounting requires root.
 
 use std::ffi::OsStr;
 use std::fs::{self, File};
@@ -17,33 +16,33 @@ use std::process::Command;
 use rustix::fs::{Advice, FallocateFlags, fadvise, fallocate, major, minor};
 use rustix::io::Errno;
 
-/// What a process may write to it.
+/// Size of the disk.
 const BYTES: u64 = 64 << 20;
-/// What its file may take in memory: more than ever lies on it, so that nothing fails by itself.
-const MEMORY: u64 = BYTES + (16 << 20);
-/// Room is taken in pieces down to one block.
-const PIECE: u64 = 16 << 20;
+/// Size of the tmpfs: larger than the image, so that nothing fails until a fault is injected.
+const TMPFS_BYTES: u64 = BYTES + (16 << 20);
+/// Free space is consumed in chunks that halve from this size down to one block.
+const CHUNK: u64 = 16 << 20;
 const BLOCK: u64 = 4 << 10;
 
-/// A mounted disk. Dropping it throws it away.
+/// A mounted disk, unmounted and discarded on drop.
 #[derive(Debug)]
 pub struct Disk {
-    /// Where a process finds it.
+    /// Mount point of the ext4.
     path: PathBuf,
-    /// Where its file lies.
-    below: PathBuf,
+    /// Mount point of the tmpfs that holds the image.
+    backing_dir: PathBuf,
 }
 
 impl Disk {
-    /// Makes an empty disk in `folder`, which is made as well.
+    /// Creates `dir` and mounts an empty disk in it.
     ///
     /// # Errors
-    /// Without the rights of root, or without loop devices.
-    pub fn mount(folder: &Path) -> io::Result<Disk> {
-        let disk = Disk { path: folder.join("disk"), below: folder.join("below") };
+    /// Without root or without loop devices.
+    pub fn mount(dir: &Path) -> io::Result<Disk> {
+        let disk = Disk { path: dir.join("disk"), backing_dir: dir.join("below") };
         fs::create_dir_all(&disk.path)?;
-        fs::create_dir_all(&disk.below)?;
-        let size = format!("size={MEMORY}");
+        fs::create_dir_all(&disk.backing_dir)?;
+        let size = format!("size={TMPFS_BYTES}");
         run(
             "mount",
             &[
@@ -52,93 +51,97 @@ impl Disk {
                 "-o".as_ref(),
                 size.as_ref(),
                 "drill".as_ref(),
-                disk.below.as_ref(),
+                disk.backing_dir.as_ref(),
             ],
         )?;
-        let image = disk.below.join("image");
+        let image = disk.backing_dir.join("image");
         File::create(&image)?.set_len(BYTES)?;
-        // Without a journal a failed write costs what was written, and not the whole file system. Blocks are as large as
-        // memory's: of one that began in the middle of a page the loop device would report a part written as all of it.
+        // Without a journal, a failed write loses only its own data rather than the whole file system. Blocks
+        // are page-sized, because the loop device would report a partial write of an unaligned block as
+        // complete.
         let options = ["-q", "-b", "4096", "-m", "0", "-O", "^has_journal"].map(OsStr::new);
         run("mkfs.ext4", &[&options[..], &[image.as_ref()]].concat())?;
-        // A write that fails must not leave room promised to it, which some kernels then can neither fill nor read.
+        // `nodelalloc`: a failed write must not leave reserved space, which some kernels can then neither
+        // fill nor read.
         run("mount", &["-o".as_ref(), "loop,nodelalloc".as_ref(), image.as_ref(), disk.path.as_ref()])?;
-        // The loop device calls a request written if its beginning was, so that a sync would succeed and lose data. One block
-        // is written or not.
+        // The loop device reports success if only the start of a request was written, so an fsync could
+        // succeed and lose data. Limit requests to one block, which is written atomically.
         let device = fs::metadata(&disk.path)?.dev();
-        let most = format!("/sys/dev/block/{}:{}/queue/max_sectors_kb", major(device), minor(device));
-        fs::write(most, (BLOCK >> 10).to_string())?;
+        let max_sectors_path =
+            format!("/sys/dev/block/{}:{}/queue/max_sectors_kb", major(device), minor(device));
+        fs::write(max_sectors_path, (BLOCK >> 10).to_string())?;
         Ok(disk)
     }
 
-    /// Where it is mounted.
+    /// The mount point.
     #[must_use]
     pub fn path(&self) -> &Path {
         &self.path
     }
 
-    /// Takes all room: writes fail from now on.
+    /// Fills the disk, so that writes fail.
     ///
     /// # Errors
-    /// When the file system refuses for another reason than that.
+    /// On any file system error other than ENOSPC.
     pub fn fill(&self) -> io::Result<()> {
         exhaust(&self.path.join(BALLAST))
     }
 
-    /// Takes the room below it: writes still succeed, and syncs fail from now on.
+    /// Fills the backing tmpfs, so that writes succeed but fsync fails.
     ///
     /// # Errors
     /// As [`Disk::fill`].
     pub fn fail_syncs(&self) -> io::Result<()> {
-        exhaust(&self.below.join(BALLAST))
+        exhaust(&self.backing_dir.join(BALLAST))
     }
 
-    /// Gives all room back, and forgets what memory has of files: from now on they are what the disk kept.
+    /// Frees the space again and drops the page cache, so that reads return what actually reached the disk.
     ///
     /// # Errors
-    /// When the file system refuses.
-    pub fn mend(&self) -> io::Result<()> {
-        for folder in [&self.path, &self.below] {
-            match fs::remove_file(folder.join(BALLAST)) {
+    /// On a file system error.
+    pub fn repair(&self) -> io::Result<()> {
+        for dir in [&self.path, &self.backing_dir] {
+            match fs::remove_file(dir.join(BALLAST)) {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
                 _ => {}
             }
         }
-        forget(&self.path)
+        drop_page_cache(&self.path)
     }
 }
 
 impl Drop for Disk {
     fn drop(&mut self) {
-        for folder in [&self.path, &self.below] {
-            // Lazily: whoever still has a file open keeps it until then. What was never mounted cannot be unmounted.
-            let _ = run("umount", &["-l".as_ref(), folder.as_ref()]);
+        for dir in [&self.path, &self.backing_dir] {
+            // Unmount lazily, since a process may still have files open. This fails if the mount never
+            // happened.
+            let _ = run("umount", &["-l".as_ref(), dir.as_ref()]);
         }
     }
 }
 
 const BALLAST: &str = "ballast";
 
-/// Makes a file of all the room there is.
+/// Allocates all free space to the file `ballast`.
 fn exhaust(ballast: &Path) -> io::Result<()> {
     let file = File::create(ballast)?;
-    let (mut taken, mut piece) = (0, PIECE);
-    while piece >= BLOCK {
-        match fallocate(&file, FallocateFlags::empty(), taken, piece) {
-            Ok(()) => taken += piece,
-            Err(Errno::NOSPC) => piece /= 2,
+    let (mut allocated, mut chunk) = (0, CHUNK);
+    while chunk >= BLOCK {
+        match fallocate(&file, FallocateFlags::empty(), allocated, chunk) {
+            Ok(()) => allocated += chunk,
+            Err(Errno::NOSPC) => chunk /= 2,
             Err(error) => return Err(error.into()),
         }
     }
     Ok(())
 }
 
-/// Linux keeps pages that it could not write, and calls them written.
-fn forget(folder: &Path) -> io::Result<()> {
-    for entry in fs::read_dir(folder)? {
+/// Needed because Linux keeps pages whose writeback failed and marks them clean.
+fn drop_page_cache(dir: &Path) -> io::Result<()> {
+    for entry in fs::read_dir(dir)? {
         let path = entry?.path();
         if path.is_dir() {
-            forget(&path)?;
+            drop_page_cache(&path)?;
         } else {
             fadvise(File::open(path)?, 0, None, Advice::DontNeed)?;
         }

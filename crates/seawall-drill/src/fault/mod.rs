@@ -1,10 +1,10 @@
-//! Ways to break things from outside: connections through a proxy, processes through signals, databases through their
-//! files, disks by taking their room.
+//! Fault injection from outside a process: network faults through a proxy, crashes and pauses through
+//! signals, corrupt database files, and full or failing disks.
 //!
-//! The first three work for any user on any Linux: no root, no kernel modules. (Many kernels have no netem, so delay and
-//! loss cannot be left to them.) Disks want root.
+//! The first three need neither root nor kernel modules, and work on any Linux. (Many kernels lack netem, so
+//! it cannot provide delay and loss.) Disk faults need root.
 
-pub mod damage;
+pub mod corruption;
 pub mod disk;
 pub mod process;
 pub mod proxy;

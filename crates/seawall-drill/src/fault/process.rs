@@ -1,7 +1,7 @@
-//! Processes of the system under test: started, watched until ready, and stopped in every unkind way.
+//! Starts child processes, waits for readiness, and kills, pauses or stops them with signals.
 //!
-//! Signals go only to our own children, and only before they are reaped, so a process id can never mean somebody
-//! else by then. A child left running is killed and reaped when its handle is dropped.
+//! Signals go only to our own children and only before they are reaped, so they can never hit a reused
+//! process id. A running child is killed and reaped when its handle is dropped.
 
 use std::collections::VecDeque;
 use std::ffi::OsString;
@@ -24,70 +24,69 @@ use seawall_policy::Rng;
 
 use crate::client::Client;
 
-/// How often a condition is looked at while waiting for it.
-pub(crate) const LOOK_EVERY: Duration = Duration::from_millis(20);
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Bytes from the end of a dead process's output that an error quotes.
+/// Bytes of a process's standard error that an error message quotes.
 const TAIL_BYTES: u64 = 2_048;
 
-/// What to start.
+/// How to start a process.
 #[derive(Debug, Clone)]
 pub struct Spec {
-    /// For messages and for the names of the output files, `NAME.stdout` and `NAME.stderr`.
+    /// Used in messages and in the output file names, `NAME.stdout` and `NAME.stderr`.
     pub name: String,
     /// The executable.
     pub binary: PathBuf,
     /// Its arguments.
     pub args: Vec<OsString>,
-    /// Added to our own environment.
+    /// Variables added to the inherited environment.
     pub env: Vec<(OsString, OsString)>,
-    /// Where the output files go. A restart appends to them.
-    pub folder: PathBuf,
+    /// Directory for the output files. A restart appends to them.
+    pub dir: PathBuf,
 }
 
-/// What went wrong with a child.
+/// An error from managing a child process.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ProcessError {
-    /// It could not be started.
+    /// The process could not be started.
     #[error("cannot start {name} from {binary}")]
     Start {
-        /// Which.
+        /// The process name.
         name: String,
         /// The executable.
         binary: PathBuf,
-        /// What the operating system said.
+        /// The underlying I/O error.
         #[source]
         source: io::Error,
     },
-    /// It ended while something was expected of it.
-    #[error("{name} ended ({status}); its last words:\n{tail}")]
-    Ended {
-        /// Which.
+    /// The process exited unexpectedly.
+    #[error("{name} exited ({status}); end of its stderr:\n{tail}")]
+    Exited {
+        /// The process name.
         name: String,
-        /// How.
+        /// Its exit status.
         status: ExitStatus,
         /// The end of its standard error.
         tail: String,
     },
-    /// It did not get ready, or did not end, in time.
-    #[error("{name} {what} within {within:?}; its last words:\n{tail}")]
-    TooSlow {
-        /// Which.
+    /// The process did not become ready, or did not exit, in time.
+    #[error("{name} {problem} within {timeout:?}; end of its stderr:\n{tail}")]
+    Timeout {
+        /// The process name.
         name: String,
-        /// What it did not do.
-        what: &'static str,
-        /// The bound.
-        within: Duration,
+        /// What did not happen, such as "was not ready".
+        problem: &'static str,
+        /// The time allowed.
+        timeout: Duration,
         /// The end of its standard error.
         tail: String,
     },
-    /// It could not be signalled or waited for.
+    /// The process could not be signalled or waited for.
     #[error("cannot signal or wait for {name}")]
     Signal {
-        /// Which.
+        /// The process name.
         name: String,
-        /// What the operating system said.
+        /// The underlying I/O error.
         #[source]
         source: io::Error,
     },
@@ -102,20 +101,20 @@ pub struct Process {
 }
 
 impl Process {
-    /// Starts it, with nothing on its standard input.
+    /// Starts the process with an empty standard input.
     ///
     /// # Errors
-    /// When the folder cannot be written or the executable cannot be run.
+    /// If the output directory is not writable or the executable cannot be run.
     pub fn start(spec: &Spec) -> Result<Process, ProcessError> {
-        let failed =
+        let start_error =
             |source| ProcessError::Start { name: spec.name.clone(), binary: spec.binary.clone(), source };
         let output = |kind: &str| {
-            let path = spec.folder.join(format!("{}.{kind}", spec.name));
+            let path = spec.dir.join(format!("{}.{kind}", spec.name));
             OpenOptions::new().create(true).append(true).open(&path).map(|file| (file, path))
         };
-        fs::create_dir_all(&spec.folder).map_err(failed)?;
-        let (stdout, _) = output("stdout").map_err(failed)?;
-        let (stderr_file, stderr) = output("stderr").map_err(failed)?;
+        fs::create_dir_all(&spec.dir).map_err(start_error)?;
+        let (stdout, _) = output("stdout").map_err(start_error)?;
+        let (stderr_file, stderr) = output("stderr").map_err(start_error)?;
         let child = Command::new(&spec.binary)
             .args(&spec.args)
             .envs(spec.env.iter().map(|(name, value)| (name, value)))
@@ -123,7 +122,7 @@ impl Process {
             .stdout(stdout)
             .stderr(stderr_file)
             .spawn()
-            .map_err(failed)?;
+            .map_err(start_error)?;
         tracing::info!(name = spec.name, pid = child.id(), "process started");
         Ok(Process { name: spec.name.clone(), child, stderr })
     }
@@ -134,117 +133,120 @@ impl Process {
         self.child.id()
     }
 
-    /// Waits until `GET /-/ready` at `address` answers 200.
+    /// Waits until `GET /-/ready` at `address` returns 200.
     ///
     /// # Errors
-    /// When the process ends, or is not ready `within` that time.
-    pub async fn ready(&mut self, address: SocketAddr, within: Duration) -> Result<(), ProcessError> {
-        let mut client = Client::new(address, LOOK_EVERY * 10);
+    /// If the process exits or is not ready within `timeout`.
+    pub async fn wait_ready(&mut self, address: SocketAddr, timeout: Duration) -> Result<(), ProcessError> {
+        let mut client = Client::new(address, POLL_INTERVAL * 10);
         let polling = async {
             loop {
-                self.alive()?;
+                self.check_alive()?;
                 let request = Request::get("/-/ready").header("host", address.to_string());
                 if let Ok(request) = request.body(Full::<Bytes>::default())
-                    && let Ok(answer) = client.send(request, Duration::from_secs(1)).await
-                    && answer.status() == http::StatusCode::OK
+                    && let Ok(response) = client.send(request, Duration::from_secs(1)).await
+                    && response.status() == http::StatusCode::OK
                 {
                     return Ok(());
                 }
-                tokio::time::sleep(LOOK_EVERY).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
         };
-        match tokio::time::timeout(within, polling).await {
+        match tokio::time::timeout(timeout, polling).await {
             Ok(result) => result,
-            Err(_) => Err(self.too_slow("was not ready", within)),
+            Err(_) => Err(self.timeout_error("was not ready", timeout)),
         }
     }
 
+    /// Checks that the process is still running.
+    ///
     /// # Errors
-    /// When the process has ended, or cannot be asked.
-    pub fn alive(&mut self) -> Result<(), ProcessError> {
-        match self.exited()? {
+    /// If it has exited or its status cannot be read.
+    pub fn check_alive(&mut self) -> Result<(), ProcessError> {
+        match self.try_wait()? {
             None => Ok(()),
             Some(status) => {
-                Err(ProcessError::Ended { name: self.name.clone(), status, tail: self.last_words() })
+                Err(ProcessError::Exited { name: self.name.clone(), status, tail: self.stderr_tail() })
             }
         }
     }
 
-    /// SIGKILL: ends at once, with nothing flushed and nobody told.
+    /// Sends SIGKILL: the process dies at once without flushing anything or notifying its peers.
     ///
     /// # Errors
-    /// When the process has ended before.
+    /// If the process has already exited.
     pub fn kill(&mut self) -> Result<(), ProcessError> {
         self.signal(Signal::KILL)
     }
 
-    /// SIGSTOP: stands still, with every connection open and nothing answered.
+    /// Sends SIGSTOP: connections stay open but get no responses.
     ///
     /// # Errors
-    /// When the process has ended before.
+    /// If the process has already exited.
     pub fn pause(&mut self) -> Result<(), ProcessError> {
         self.signal(Signal::STOP)
     }
 
-    /// SIGCONT: goes on, believing no time has passed.
+    /// Sends SIGCONT: the process continues, unaware of the pause.
     ///
     /// # Errors
-    /// When the process has ended before.
+    /// If the process has already exited.
     pub fn resume(&mut self) -> Result<(), ProcessError> {
         self.signal(Signal::CONT)
     }
 
-    /// SIGTERM: is asked to stop in good order.
+    /// Sends SIGTERM to request a graceful shutdown.
     ///
     /// # Errors
-    /// When the process has ended before.
+    /// If the process has already exited.
     pub fn terminate(&mut self) -> Result<(), ProcessError> {
         self.signal(Signal::TERM)
     }
 
-    /// SIGQUIT: PostgreSQL ends at once and tidies nothing up but its shared memory; others leave a core.
+    /// Sends SIGQUIT: PostgreSQL exits at once and cleans up only its shared memory; other programs dump
+    /// core.
     ///
     /// # Errors
-    /// When the process has ended before.
+    /// If the process has already exited.
     pub fn quit(&mut self) -> Result<(), ProcessError> {
         self.signal(Signal::QUIT)
     }
 
-    /// Waits for the end and reaps it.
+    /// Waits for the process to exit and reaps it.
     ///
     /// # Errors
-    /// When it does not end `within` that time.
-    pub async fn ended(&mut self, within: Duration) -> Result<ExitStatus, ProcessError> {
+    /// If it does not exit within `timeout`.
+    pub async fn wait_exit(&mut self, timeout: Duration) -> Result<ExitStatus, ProcessError> {
         let polling = async {
             loop {
-                if let Some(status) = self.exited()? {
+                if let Some(status) = self.try_wait()? {
                     return Ok(status);
                 }
                 tokio::time::sleep(Duration::from_millis(1)).await;
             }
         };
-        match tokio::time::timeout(within, polling).await {
+        match tokio::time::timeout(timeout, polling).await {
             Ok(result) => result,
-            Err(_) => Err(self.too_slow("did not end", within)),
+            Err(_) => Err(self.timeout_error("did not exit", timeout)),
         }
     }
 
     fn signal(&mut self, signal: Signal) -> Result<(), ProcessError> {
-        self.alive()?;
+        self.check_alive()?;
         tracing::info!(name = self.name, ?signal, "signal sent");
         kill_process(Pid::from_child(&self.child), signal)
             .map_err(|error| ProcessError::Signal { name: self.name.clone(), source: error.into() })
     }
 
-    fn exited(&mut self) -> Result<Option<ExitStatus>, ProcessError> {
+    fn try_wait(&mut self) -> Result<Option<ExitStatus>, ProcessError> {
         self.child.try_wait().map_err(|source| ProcessError::Signal { name: self.name.clone(), source })
     }
 
-    fn too_slow(&self, what: &'static str, within: Duration) -> ProcessError {
-        ProcessError::TooSlow { name: self.name.clone(), what, within, tail: self.last_words() }
+    fn timeout_error(&self, problem: &'static str, timeout: Duration) -> ProcessError {
+        ProcessError::Timeout { name: self.name.clone(), problem, timeout, tail: self.stderr_tail() }
     }
 
-    fn last_words(&self) -> String {
+    fn stderr_tail(&self) -> String {
         let tail = || -> io::Result<String> {
             let mut file = fs::File::open(&self.stderr)?;
             let length = file.metadata()?.len();
@@ -259,67 +261,66 @@ impl Process {
 
 impl Drop for Process {
     fn drop(&mut self) {
-        // Both fail only when the process is gone and reaped, which is what we want.
+        // Both fail only if the process has already been reaped.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
 }
 
-/// Tries before giving up on a free port.
-const PORT_TRIES_MAX: usize = 1_000;
+const PORT_ATTEMPTS_MAX: usize = 1_000;
 
 /// Port reservations that one process keeps; the oldest is released first. Each costs a file descriptor, and the
 /// usual limit is 1,024.
 const RESERVATIONS_MAX: usize = 256;
 
-/// A port of 127.0.0.1 that nobody listens on now. See [`free_ports`].
+/// Finds one free port on 127.0.0.1. See [`free_ports`].
 ///
 /// # Errors
-/// When none is found.
+/// If none is found.
 pub fn free_port() -> io::Result<u16> {
     free_ports(1)?.pop().ok_or_else(|| io::ErrorKind::AddrInUse.into())
 }
 
-/// `n` different ports of 127.0.0.1 that nobody listens on now.
+/// Finds `n` distinct free ports on 127.0.0.1.
 ///
-/// A child needs to be told its port, and needs it again after a restart, so it cannot bind port 0 itself. The
-/// ports come from *below* the range the kernel hands out: a load generator opens thousands of connections, and
-/// one of them would sooner or later be given the port of a server that is just being restarted.
+/// A child needs the same port again after a restart, so it cannot bind port 0 itself. The ports come from
+/// *below* the kernel's ephemeral range: a load generator opens thousands of connections, and one would
+/// eventually take the port of a restarting server.
 ///
 /// # Errors
-/// When there are not so many.
+/// If fewer than `n` are found.
 pub fn free_ports(n: usize) -> io::Result<Vec<u16>> {
-    let kernel_low = fs::read_to_string("/proc/sys/net/ipv4/ip_local_port_range")
+    let ephemeral_start = fs::read_to_string("/proc/sys/net/ipv4/ip_local_port_range")
         .ok()
         .and_then(|range| range.split_whitespace().next()?.parse::<u16>().ok())
         .unwrap_or(32_768);
-    // Which port a child gets changes nothing in a run, so the drill's seed is not used.
+    // The choice of port does not affect a run, so it does not use the drill's seed.
     static CALLS: AtomicU64 = AtomicU64::new(0);
     let call = CALLS.fetch_add(1, Ordering::Relaxed);
     let mut rng = Rng::new((u64::from(std::process::id()) << 32) | call);
-    let mut held: Vec<(u16, TcpListener)> = Vec::new();
-    for _ in 0..PORT_TRIES_MAX {
-        if held.len() == n {
+    let mut bound: Vec<(u16, TcpListener)> = Vec::new();
+    for _ in 0..PORT_ATTEMPTS_MAX {
+        if bound.len() == n {
             break;
         }
-        // Where an administrator left no room below the kernel's range, port 0 is the best there is.
-        let wish = match u64::from(kernel_low).checked_sub(10_000) {
+        // Fall back to port 0 if there is no room below the ephemeral range.
+        let candidate = match u64::from(ephemeral_start).checked_sub(10_000) {
             Some(room @ 1_000..) => 10_000 + rng.below(room) as u16,
             _ => 0,
         };
         // Reserve before the test bind, which could otherwise collide with the start of the port's owner.
-        if wish != 0 && !reserve(wish) {
+        if candidate != 0 && !reserve(candidate) {
             continue;
         }
-        if let Ok(listener) = TcpListener::bind((Ipv4Addr::LOCALHOST, wish)) {
-            held.push((listener.local_addr()?.port(), listener));
+        if let Ok(listener) = TcpListener::bind((Ipv4Addr::LOCALHOST, candidate)) {
+            bound.push((listener.local_addr()?.port(), listener));
         }
     }
-    // All are held until the last is found, so that none is found twice.
-    if held.len() < n {
+    // The listeners stay open until here so that no port is picked twice.
+    if bound.len() < n {
         Err(io::ErrorKind::AddrInUse.into())
     } else {
-        Ok(held.into_iter().map(|(port, _)| port).collect())
+        Ok(bound.into_iter().map(|(port, _)| port).collect())
     }
 }
 

@@ -1,7 +1,7 @@
-//! A TCP proxy on loopback that makes a connection as bad as asked.
+//! A fault-injecting TCP proxy on loopback, modelled on toxiproxy.
 //!
-//! Put it between two parties that are told its address instead of the other's, then set faults ([`Toxic`]) while
-//! they talk: every fault applies to connections already open as well as to new ones. Jitter is seeded.
+//! Point a client at the proxy instead of the server, then set faults ([`Toxic`]) at any time. Faults apply
+//! to open connections as well as new ones. Jitter is seeded.
 
 use std::io;
 use std::net::SocketAddr;
@@ -15,7 +15,7 @@ use tokio::task::JoinSet;
 use super::pump::{self, Effects};
 use super::toxic::{Effect, Stream, Toxic};
 
-/// Connections at a time; more wait in the kernel's queue until one ends.
+/// Concurrent connections; further ones wait in the listen backlog.
 const CONNECTIONS_MAX: usize = 1_024;
 
 /// A running proxy. Dropping it closes the listener and every connection.
@@ -27,35 +27,35 @@ pub struct Proxy {
 }
 
 impl Proxy {
-    /// Listens on a free port of 127.0.0.1 and connects each client to `server`.
+    /// Listens on a free port of 127.0.0.1 and forwards each connection to `server`.
     ///
     /// # Errors
-    /// When no port can be bound.
+    /// If no port can be bound.
     pub async fn start(server: SocketAddr, seed: u64, clock: Arc<dyn Clock>) -> io::Result<Proxy> {
         let listener = TcpListener::bind("127.0.0.1:0").await?;
         let address = listener.local_addr()?;
-        let (effects, watching) = watch::channel(Effects::default());
+        let (effects, effects_rx) = watch::channel(Effects::default());
         let mut accepting = JoinSet::new();
-        accepting.spawn(accept(listener, server, watching, Rng::new(seed), clock));
+        accepting.spawn(accept(listener, server, effects_rx, Rng::new(seed), clock));
         Ok(Proxy { address, effects, _accepting: accepting })
     }
 
-    /// Where clients connect.
+    /// The listen address.
     #[must_use]
     pub fn address(&self) -> SocketAddr {
         self.address
     }
 
-    /// Sets one fault on one stream, from now on and on every connection.
+    /// Sets a fault on one direction of all connections.
     pub fn set(&self, stream: Stream, toxic: Toxic) {
         tracing::info!(?stream, ?toxic, "fault set");
-        self.effects.send_modify(|effects| effects.of(stream).set(toxic));
+        self.effects.send_modify(|effects| effects.stream_mut(stream).set(toxic));
     }
 
-    /// Removes every fault of one stream.
+    /// Removes all faults from one direction.
     pub fn clear(&self, stream: Stream) {
         tracing::info!(?stream, "faults cleared");
-        self.effects.send_modify(|effects| *effects.of(stream) = Effect::default());
+        self.effects.send_modify(|effects| *effects.stream_mut(stream) = Effect::default());
     }
 
     /// Removes every fault.
@@ -81,7 +81,7 @@ async fn accept(
         let client = match accepted {
             Ok((client, _)) => client,
             Err(error) => {
-                // Out of descriptors, most likely. Accepting again at once would spin.
+                // Probably out of file descriptors; retrying at once would spin.
                 tracing::warn!(%error, "proxy cannot accept");
                 tokio::time::sleep(std::time::Duration::from_millis(10)).await;
                 continue;
@@ -91,7 +91,7 @@ async fn accept(
         connections.spawn(async move {
             match TcpStream::connect(server).await {
                 Ok(server) => pump::connection(client, server, effects, clock, &mut rng).await,
-                // The nearest thing to a refused connection once it is accepted.
+                // After accepting, a reset is the closest equivalent to a refused connection.
                 Err(_) => pump::reset(&client),
             }
         });

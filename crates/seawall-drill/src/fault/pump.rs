@@ -1,8 +1,8 @@
-//! Moves the bytes of one proxied connection, through whatever faults are set at the moment.
+//! Copies the bytes of one proxied connection, applying the current faults.
 //!
-//! Each direction reads into a short queue and writes from it, so that a delayed chunk does not delay the reading
-//! of the next: latency is then a delay line and not a limit on throughput. The queue is bounded; when it is full
-//! the sender feels it, as on a real line. A change of faults wakes every wait here.
+//! Each direction reads into a short queue and writes from it, so a delayed chunk does not hold up the next
+//! read and latency does not limit throughput. A full queue applies backpressure to the sender, like a real
+//! link. Changing the faults interrupts every wait.
 
 use std::io;
 use std::sync::Arc;
@@ -20,7 +20,7 @@ use super::toxic::{Effect, Stream};
 /// Bytes read at once.
 const CHUNK_BYTES: usize = 16 * 1024;
 
-/// Chunks waiting in one direction: with 16 KiB each, at most 1 MiB held for each stream of a connection.
+/// Chunks queued per direction: at most 1 MiB at 16 KiB each.
 const CHUNKS_MAX: usize = 64;
 
 /// Faults of both streams.
@@ -31,7 +31,7 @@ pub(super) struct Effects {
 }
 
 impl Effects {
-    pub(super) fn of(&mut self, stream: Stream) -> &mut Effect {
+    pub(super) fn stream_mut(&mut self, stream: Stream) -> &mut Effect {
         match stream {
             Stream::Up => &mut self.up,
             Stream::Down => &mut self.down,
@@ -39,11 +39,11 @@ impl Effects {
     }
 }
 
-/// Why a connection is over before both sides have said all.
-enum Cause {
-    /// Close it, as a server that is done would.
+/// How to end a connection before both sides have finished.
+enum Abort {
+    /// Close it normally (FIN).
     Close,
-    /// Reset it.
+    /// Reset it (RST).
     Reset,
 }
 
@@ -53,17 +53,17 @@ struct Item {
     data: Option<Bytes>,
 }
 
-/// One direction's share of a connection.
-struct Line {
+/// One direction of a connection.
+struct Direction {
     stream: Stream,
     effects: watch::Receiver<Effects>,
     clock: Arc<dyn Clock>,
     rng: Rng,
-    /// Bytes passed on since the connection was made.
-    passed: u64,
+    /// Bytes forwarded since the connection was opened.
+    forwarded: u64,
 }
 
-/// Runs one connection to its end.
+/// Proxies one connection until it ends.
 pub(super) async fn connection(
     mut client: TcpStream,
     mut server: TcpStream,
@@ -71,143 +71,145 @@ pub(super) async fn connection(
     clock: Arc<dyn Clock>,
     rng: &mut Rng,
 ) {
-    // Nagle's algorithm would add a delay nobody asked for.
+    // Nagle's algorithm would add an unwanted delay.
     let _ = client.set_nodelay(true).and_then(|()| server.set_nodelay(true));
-    let mut line = |stream| Line {
+    let mut direction = |stream| Direction {
         stream,
         effects: effects.clone(),
         clock: clock.clone(),
         rng: Rng::new(rng.next_u64()),
-        passed: 0,
+        forwarded: 0,
     };
-    let (up, down) = (line(Stream::Up), line(Stream::Down));
-    let cause = {
+    let (up, down) = (direction(Stream::Up), direction(Stream::Down));
+    let abort = {
         let (from_client, to_client) = client.split();
         let (from_server, to_server) = server.split();
         let both =
             async { tokio::try_join!(up.pump(from_client, to_server), down.pump(from_server, to_client)) };
         tokio::select! {
             end = both => end.err(),
-            cause = doom(effects, clock.as_ref()) => Some(cause),
+            abort = scheduled_abort(effects, clock.as_ref()) => Some(abort),
         }
     };
-    if let Some(Cause::Reset) = cause {
+    if let Some(Abort::Reset) = abort {
         reset(&client);
         reset(&server);
     }
 }
 
-/// With nothing to linger for, closing sends RST instead of FIN.
+/// Sets a zero linger time, so that closing sends RST instead of FIN.
 pub(super) fn reset(stream: &TcpStream) {
     let _ = rustix::net::sockopt::set_socket_linger(stream, Some(Duration::ZERO));
 }
 
-/// Waits until a fault that ends connections by itself is due.
-async fn doom(mut effects: watch::Receiver<Effects>, clock: &dyn Clock) -> Cause {
-    let made = clock.now();
-    let mut set_at = made;
-    let mut seen = None;
+/// Waits until a `Timeout` or `ResetPeer` fault ends the connection.
+async fn scheduled_abort(mut effects: watch::Receiver<Effects>, clock: &dyn Clock) -> Abort {
+    let opened_at = clock.now();
+    let mut set_at = opened_at;
+    let mut previous = None;
     loop {
-        let now = *effects.borrow_and_update();
-        let reset = now.up.reset.into_iter().chain(now.down.reset).min();
-        let close = now.up.timeout.into_iter().chain(now.down.timeout).filter(|after| !after.is_zero()).min();
-        if seen.replace((reset, close)).is_some_and(|before| before != (reset, close)) {
+        let current = *effects.borrow_and_update();
+        let reset = current.up.reset.into_iter().chain(current.down.reset).min();
+        let close =
+            current.up.timeout.into_iter().chain(current.down.timeout).filter(|after| !after.is_zero()).min();
+        if previous.replace((reset, close)).is_some_and(|before| before != (reset, close)) {
             set_at = clock.now();
         }
-        let (after, cause) = match (reset, close) {
-            (Some(reset), close) if close.is_none_or(|close| reset <= close) => (reset, Cause::Reset),
-            (_, Some(close)) => (close, Cause::Close),
-            _ => (Duration::MAX, Cause::Close),
+        let (after, abort) = match (reset, close) {
+            (Some(reset), close) if close.is_none_or(|close| reset <= close) => (reset, Abort::Reset),
+            (_, Some(close)) => (close, Abort::Close),
+            _ => (Duration::MAX, Abort::Close),
         };
         tokio::select! {
-            () = until(clock, set_at + after) => return cause,
-            changed = effects.changed() => if changed.is_err() { return Cause::Close },
+            () = sleep_until(clock, set_at + after) => return abort,
+            changed = effects.changed() => if changed.is_err() { return Abort::Close },
         }
     }
 }
 
-async fn until(clock: &dyn Clock, due: Mono) {
+async fn sleep_until(clock: &dyn Clock, due: Mono) {
     tokio::time::sleep(due.since(clock.now())).await;
 }
 
-impl Line {
-    /// Both halves of one direction. An orderly end of the stream is `Ok`; the other direction may go on.
-    async fn pump(self, from: ReadHalf<'_>, to: WriteHalf<'_>) -> Result<(), Cause> {
-        let (queue, waiting) = mpsc::channel(CHUNKS_MAX);
+impl Direction {
+    /// Copies one direction. Returns `Ok` on a clean end of stream, after which the other direction may
+    /// continue.
+    async fn pump(self, from: ReadHalf<'_>, to: WriteHalf<'_>) -> Result<(), Abort> {
+        let (queue, queued) = mpsc::channel(CHUNKS_MAX);
         let clock = self.clock.clone();
-        tokio::try_join!(read(from, queue, clock), self.write(waiting, to)).map(|_| ())
+        tokio::try_join!(read(from, queue, clock), self.write(queued, to)).map(|_| ())
     }
 
-    async fn write(mut self, mut waiting: mpsc::Receiver<Item>, mut to: WriteHalf<'_>) -> Result<(), Cause> {
-        while let Some(item) = waiting.recv().await {
+    async fn write(mut self, mut queued: mpsc::Receiver<Item>, mut to: WriteHalf<'_>) -> Result<(), Abort> {
+        while let Some(item) = queued.recv().await {
             self.wait(&item).await?;
             let Some(data) = item.data else {
-                let slow = self.effects.borrow().of_stream(self.stream).slow_close;
-                self.pause(slow).await?;
+                let close_delay = self.effects.borrow().stream(self.stream).slow_close;
+                self.pause(close_delay).await?;
                 break;
             };
             self.deliver(&data, &mut to).await?;
         }
-        to.shutdown().await.map_err(|_| Cause::Reset)
+        to.shutdown().await.map_err(|_| Abort::Reset)
     }
 
-    /// Until the chunk is due and the line is not cut. A black hole swallows data at once but holds back the end
-    /// of the stream, which would give it away.
-    async fn wait(&mut self, item: &Item) -> Result<(), Cause> {
-        let luck = self.rng.unit();
+    /// Waits until the chunk is due and the link is not cut. A black hole discards data at once but withholds
+    /// the end of the stream, which the peer would notice.
+    async fn wait(&mut self, item: &Item) -> Result<(), Abort> {
+        let jitter_sample = self.rng.unit();
         loop {
-            let effect = *self.effects.borrow_and_update().of_stream(self.stream);
+            let effect = *self.effects.borrow_and_update().stream(self.stream);
             let hold = effect.cut || (effect.timeout.is_some() && item.data.is_none());
-            let due = item.read_at + effect.delay(luck);
+            let due = item.read_at + effect.delay(jitter_sample);
             if !hold && self.clock.now() >= due {
                 return Ok(());
             }
             tokio::select! {
-                () = until(self.clock.as_ref(), due), if !hold => {}
-                changed = self.effects.changed() => changed.map_err(|_| Cause::Close)?,
+                () = sleep_until(self.clock.as_ref(), due), if !hold => {}
+                changed = self.effects.changed() => changed.map_err(|_| Abort::Close)?,
             }
         }
     }
 
-    /// Passes a chunk on in as many pieces as the faults ask for.
-    async fn deliver(&mut self, data: &[u8], to: &mut WriteHalf<'_>) -> Result<(), Cause> {
-        let mut left = data;
-        while !left.is_empty() {
-            let effect = *self.effects.borrow_and_update().of_stream(self.stream);
+    /// Forwards a chunk, split and paced as the faults require.
+    async fn deliver(&mut self, data: &[u8], to: &mut WriteHalf<'_>) -> Result<(), Abort> {
+        let mut remaining = data;
+        while !remaining.is_empty() {
+            let effect = *self.effects.borrow_and_update().stream(self.stream);
             if effect.cut {
-                self.effects.changed().await.map_err(|_| Cause::Close)?;
+                self.effects.changed().await.map_err(|_| Abort::Close)?;
                 continue;
             }
             if effect.timeout.is_some() {
                 return Ok(());
             }
-            let size = effect.piece(left.len(), self.passed, &mut self.rng);
-            let (piece, rest) = left.split_at(size);
-            to.write_all(piece).await.map_err(|_| Cause::Reset)?;
-            self.passed += size as u64;
-            if effect.limit.is_some_and(|limit| self.passed >= limit) {
-                return Err(Cause::Close);
+            let size = effect.write_size(remaining.len(), self.forwarded, &mut self.rng);
+            let (piece, rest) = remaining.split_at(size);
+            to.write_all(piece).await.map_err(|_| Abort::Reset)?;
+            self.forwarded += size as u64;
+            if effect.limit.is_some_and(|limit| self.forwarded >= limit) {
+                return Err(Abort::Close);
             }
-            left = rest;
+            remaining = rest;
             self.pause(effect.pause(size)).await?;
         }
         Ok(())
     }
 
-    /// Waits, unless the faults change meanwhile.
-    async fn pause(&mut self, pause: Duration) -> Result<(), Cause> {
+    /// Sleeps for `pause`, or until the faults change.
+    async fn pause(&mut self, pause: Duration) -> Result<(), Abort> {
         if pause.is_zero() {
             return Ok(());
         }
         tokio::select! {
             () = tokio::time::sleep(pause) => Ok(()),
-            changed = self.effects.changed() => changed.map_err(|_| Cause::Close),
+            changed = self.effects.changed() => changed.map_err(|_| Abort::Close),
         }
     }
 }
 
 impl Effects {
-    fn of_stream(&self, stream: Stream) -> &Effect {
+    fn stream(&self, stream: Stream) -> &Effect {
         match stream {
             Stream::Up => &self.up,
             Stream::Down => &self.down,
@@ -215,19 +217,19 @@ impl Effects {
     }
 }
 
-async fn read(mut from: ReadHalf<'_>, queue: mpsc::Sender<Item>, clock: Arc<dyn Clock>) -> Result<(), Cause> {
+async fn read(mut from: ReadHalf<'_>, queue: mpsc::Sender<Item>, clock: Arc<dyn Clock>) -> Result<(), Abort> {
     let mut buffer = vec![0; CHUNK_BYTES];
     loop {
         let data = match from.read(&mut buffer).await {
             Ok(0) => None,
             Ok(n) => Some(Bytes::copy_from_slice(&buffer[..n])),
-            // What one side breaks is broken for the other.
-            Err(error) if error.kind() == io::ErrorKind::ConnectionReset => return Err(Cause::Reset),
-            Err(_) => return Err(Cause::Close),
+            // Propagate a reset to the other side.
+            Err(error) if error.kind() == io::ErrorKind::ConnectionReset => return Err(Abort::Reset),
+            Err(_) => return Err(Abort::Close),
         };
         let last = data.is_none();
-        let full = queue.send(Item { read_at: clock.now(), data }).await;
-        if last || full.is_err() {
+        let sent = queue.send(Item { read_at: clock.now(), data }).await;
+        if last || sent.is_err() {
             return Ok(());
         }
     }

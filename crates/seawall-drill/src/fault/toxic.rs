@@ -1,4 +1,4 @@
-//! The faults a proxied connection can have, under the names toxiproxy gave them.
+//! The faults that the proxy can inject, named after toxiproxy's toxics.
 
 use std::time::Duration;
 
@@ -16,55 +16,55 @@ pub enum Stream {
 /// One fault. A stream has at most one of each kind; setting another replaces it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Toxic {
-    /// Every byte arrives `delay` later, give or take a `jitter` drawn for each read. Order is kept.
+    /// Delays data by `delay`, plus or minus a random `jitter` per read. Order is preserved.
     Latency {
-        /// Added to every byte.
+        /// The mean delay.
         delay: Duration,
-        /// Largest deviation, to either side.
+        /// Maximum deviation in either direction.
         jitter: Duration,
     },
-    /// At most this many bytes a second.
+    /// Limits throughput.
     Bandwidth {
-        /// Bytes a second; 0 is taken as 1.
+        /// The limit; 0 is treated as 1.
         bytes_per_second: u64,
     },
-    /// The end of the stream arrives `delay` later.
+    /// Delays the end of the stream.
     SlowClose {
-        /// Added to the end of the stream.
+        /// The delay.
         delay: Duration,
     },
-    /// A black hole: data is thrown away. The connection is closed after `after`, or never when that is zero.
+    /// A black hole that discards data. Closes the connection after `after`, or never if that is zero.
     Timeout {
-        /// Since the fault was set, or since the connection was made if that is later.
+        /// Counted from when the fault was set or the connection was opened, whichever is later.
         after: Duration,
     },
     /// The connection is reset (RST to both sides) after `after`.
     ResetPeer {
-        /// Since the fault was set, or since the connection was made if that is later.
+        /// Counted from when the fault was set or the connection was opened, whichever is later.
         after: Duration,
     },
-    /// Data arrives in small pieces.
+    /// Splits data into small pieces.
     Slicer {
-        /// Bytes of a piece on average; 0 is taken as 1.
+        /// Average piece size in bytes; 0 is treated as 1.
         average: usize,
-        /// Largest deviation, to either side.
+        /// Maximum deviation in either direction.
         variation: usize,
         /// Pause after each piece.
         delay: Duration,
     },
-    /// The connection is closed when this many bytes have passed since it was made.
+    /// Closes the connection once it has forwarded this many bytes in total.
     LimitData {
-        /// Bytes let through.
+        /// The limit.
         bytes: u64,
     },
-    /// One-way cut: nothing passes and nothing is lost, as on a broken cable where TCP keeps what it could not
-    /// send. When the fault is removed, everything arrives. (New connections are still accepted: the proxy cannot
-    /// lose a SYN.)
+    /// A one-way partition: nothing is forwarded and nothing is lost, as when TCP buffers data during a link
+    /// failure. Everything arrives once the fault is removed. New connections are still accepted, because the
+    /// proxy cannot drop a SYN.
     Cut,
 }
 
 impl Toxic {
-    /// toxiproxy's name for the kind; `cut` is ours.
+    /// The toxiproxy name of this kind of fault; toxiproxy has no `cut`.
     #[must_use]
     pub fn name(&self) -> &'static str {
         match self {
@@ -109,35 +109,36 @@ impl Effect {
         }
     }
 
-    /// How long after it was read a chunk is due; `luck` in 0..1 is the chunk's own.
-    pub(super) fn delay(&self, luck: f64) -> Duration {
+    /// The delay for a chunk; `jitter_sample` is its random value in 0..1.
+    pub(super) fn delay(&self, jitter_sample: f64) -> Duration {
         let (delay, jitter) = self.latency.unwrap_or_default();
         let low = delay.saturating_sub(jitter);
-        low + (delay + jitter).saturating_sub(low).mul_f64(luck)
+        low + (delay + jitter).saturating_sub(low).mul_f64(jitter_sample)
     }
 
-    /// How many of the `left` bytes to pass on at once, having passed `passed` before; 0 when the limit is reached.
-    pub(super) fn piece(&self, left: usize, passed: u64, rng: &mut Rng) -> usize {
-        let mut size = left;
+    /// How many of the `remaining` bytes to write at once, after `forwarded` earlier ones; 0 at the data
+    /// limit.
+    pub(super) fn write_size(&self, remaining: usize, forwarded: u64, rng: &mut Rng) -> usize {
+        let mut size = remaining;
         if let Some((average, variation, _)) = self.slicer {
             let low = average.saturating_sub(variation).max(1);
             size = size.min(low + rng.below((average + variation - low + 1) as u64) as usize);
         }
         if let Some(rate) = self.bandwidth {
-            // A tenth of a second at a time, so that the rate looks even to the receiver.
+            // Send 100 ms worth at a time, so that the receiver sees a steady rate.
             size = size.min((rate / 10).max(1) as usize);
         }
         if let Some(limit) = self.limit {
-            size = size.min(usize::try_from(limit.saturating_sub(passed)).unwrap_or(usize::MAX));
+            size = size.min(usize::try_from(limit.saturating_sub(forwarded)).unwrap_or(usize::MAX));
         }
         size
     }
 
-    /// The pause that a piece of that size costs.
+    /// The pause after writing `size` bytes.
     pub(super) fn pause(&self, size: usize) -> Duration {
-        let line =
+        let transfer_time =
             self.bandwidth.map_or(Duration::ZERO, |rate| Duration::from_secs_f64(size as f64 / rate as f64));
-        line + self.slicer.map_or(Duration::ZERO, |(_, _, delay)| delay)
+        transfer_time + self.slicer.map_or(Duration::ZERO, |(_, _, delay)| delay)
     }
 }
 
@@ -146,7 +147,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn jitter_goes_both_ways_and_never_below_zero() {
+    fn jitter_is_symmetric_and_clamped_at_zero() {
         let ms = Duration::from_millis;
         let mut effect = Effect::default();
         effect.set(Toxic::Latency { delay: ms(100), jitter: ms(20) });
@@ -156,15 +157,15 @@ mod tests {
     }
 
     #[test]
-    fn pieces_follow_the_narrowest_fault() {
+    fn write_size_follows_the_strictest_fault() {
         let mut rng = Rng::new(1);
         let mut effect = Effect::default();
-        assert_eq!(effect.piece(1_000, 0, &mut rng), 1_000);
+        assert_eq!(effect.write_size(1_000, 0, &mut rng), 1_000);
         effect.set(Toxic::Slicer { average: 50, variation: 10, delay: Duration::ZERO });
-        assert!((0..100).all(|_| (40..=60).contains(&effect.piece(1_000, 0, &mut rng))));
+        assert!((0..100).all(|_| (40..=60).contains(&effect.write_size(1_000, 0, &mut rng))));
         effect.set(Toxic::Bandwidth { bytes_per_second: 100 });
-        assert_eq!(effect.piece(1_000, 0, &mut rng), 10);
+        assert_eq!(effect.write_size(1_000, 0, &mut rng), 10);
         effect.set(Toxic::LimitData { bytes: 12 });
-        assert_eq!((effect.piece(1_000, 8, &mut rng), effect.piece(1_000, 12, &mut rng)), (4, 0));
+        assert_eq!((effect.write_size(1_000, 8, &mut rng), effect.write_size(1_000, 12, &mut rng)), (4, 0));
     }
 }

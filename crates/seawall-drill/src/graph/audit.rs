@@ -1,184 +1,191 @@
-//! What is there in the end, read from the source itself and compared with what was acknowledged.
+//! Reads the graph's final state from the database and compares it with the acknowledged writes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::caller::Caller;
+use super::client::GraphClient;
 use super::ledger::{Ledger, List, TYPES, inverse};
 use super::resp::Reply;
-use super::visitor::{pairs, shows};
+use super::worker::{matches_object, parse_range};
 
-/// Edges of one page of a list.
-const PAGE: usize = 500;
-/// Pages of one list; no list of a drill is that long.
+/// Edges per page of a list.
+const PAGE_SIZE: usize = 500;
+/// Pages per list; no list in a drill comes close.
 const PAGES_MAX: usize = 1_000;
-/// Oddities described in words; all are counted.
-const NAMED_MAX: usize = 10;
+/// Limit on the problems described in a report; all are counted.
+const EXAMPLES_MAX: usize = 10;
 
-/// What was found.
+/// The result of an audit.
 #[derive(Debug, Default)]
 pub struct Findings {
-    /// Objects, associations and lists in which something acknowledged is missing, older or back again.
+    /// Objects, associations and lists in which an acknowledged write is missing, stale or undone.
     pub lost: u64,
-    /// Objects and lists that were changed more often than was acknowledged.
-    pub twice: u64,
-    /// Lists whose count is not that of their associations.
+    /// Objects and lists with more changes than were acknowledged.
+    pub duplicated: u64,
+    /// Lists whose count differs from their number of associations.
     pub miscounted: u64,
-    /// Associations whose other direction is missing or different.
+    /// Associations whose inverse is missing or different.
     pub unpaired: u64,
     /// Objects and lists that could not be read.
     pub unreadable: u64,
-    /// Associations looked at.
+    /// Associations checked.
     pub edges: u64,
-    /// Some of what is wrong, in words.
-    pub named: Vec<String>,
+    /// Descriptions of the first few problems.
+    pub examples: Vec<String>,
 }
 
 impl Findings {
-    fn name(&mut self, what: String) {
-        if self.named.len() < NAMED_MAX {
-            self.named.push(what);
+    fn add_example(&mut self, description: String) {
+        if self.examples.len() < EXAMPLES_MAX {
+            self.examples.push(description);
         }
     }
 }
 
-/// All that was walked: the ends of each list with their times, in its order.
-type Walked = BTreeMap<List, Vec<(u64, u64)>>;
+/// The (id2, time) entries of each scanned list, in list order.
+type ScannedLists = BTreeMap<List, Vec<(u64, u64)>>;
 
-/// Compares everything.
-pub async fn compare(ledger: &Ledger, caller: &mut Caller) -> Findings {
-    let mut found = Findings::default();
+/// Compares every object and list with the ledger.
+pub async fn compare(ledger: &Ledger, client: &mut GraphClient) -> Findings {
+    let mut findings = Findings::default();
     for id in ledger.objects.keys() {
-        object(ledger, *id, caller, &mut found).await;
+        compare_object(ledger, *id, client, &mut findings).await;
     }
     let mut lists: BTreeSet<List> = ledger.versions.keys().copied().collect();
-    lists.extend(in_doubt(ledger));
-    let walked = walk(&lists, caller, &mut found).await;
-    for (list, there) in &walked {
-        compare_list(ledger, *list, there, caller, &mut found).await;
+    lists.extend(unknown_lists(ledger));
+    let scanned = scan_lists(&lists, client, &mut findings).await;
+    for (list, actual) in &scanned {
+        compare_list(ledger, *list, actual, client, &mut findings).await;
     }
-    pair(&walked, &mut found);
-    found
+    check_inverses(&scanned, &mut findings);
+    findings
 }
 
-/// Associations of what was given up whose other direction is missing: what the repair scan has left to do.
-pub async fn left_to_repair(ledger: &Ledger, caller: &mut Caller) -> u64 {
-    let mut found = Findings::default();
-    let walked = walk(&in_doubt(ledger), caller, &mut found).await;
-    pair(&walked, &mut found);
-    found.unpaired + found.unreadable
+/// Counts the missing inverses left by abandoned writes, which the repair scan still has to fix.
+pub async fn pending_repairs(ledger: &Ledger, client: &mut GraphClient) -> u64 {
+    let mut findings = Findings::default();
+    let scanned = scan_lists(&unknown_lists(ledger), client, &mut findings).await;
+    check_inverses(&scanned, &mut findings);
+    findings.unpaired + findings.unreadable
 }
 
-/// All lists of all ids of which something was given up.
-fn in_doubt(ledger: &Ledger) -> BTreeSet<List> {
-    let ids: BTreeSet<u64> = ledger.doubtful.iter().flat_map(|pair| [pair.0, pair.1]).collect();
+/// All lists of the ids involved in an abandoned write.
+fn unknown_lists(ledger: &Ledger) -> BTreeSet<List> {
+    let ids: BTreeSet<u64> = ledger.unknown_pairs.iter().flat_map(|pair| [pair.0, pair.1]).collect();
     ids.into_iter().flat_map(|id| TYPES.map(|atype| (id, atype))).collect()
 }
 
-async fn object(ledger: &Ledger, id: u64, caller: &mut Caller, found: &mut Findings) {
-    let wanted = &ledger.objects[&id];
-    if ledger.is_doubtful(id, id) {
+async fn compare_object(ledger: &Ledger, id: u64, client: &mut GraphClient, findings: &mut Findings) {
+    let expected = &ledger.objects[&id];
+    if ledger.is_unknown(id, id) {
         return;
     }
     let text = id.to_string();
-    let Some(reply) = caller.written(&["OBJ.GET", &text, "CRITICAL"]).await else {
-        found.unreadable += 1;
+    let Some(reply) = client.send_with_retry(&["OBJ.GET", &text, "CRITICAL"]).await else {
+        findings.unreadable += 1;
         return;
     };
-    if !shows(&reply, wanted) {
-        found.lost += 1;
-        found.name(format!("object {id}: {reply:?} instead of {wanted:?}"));
+    if !matches_object(&reply, expected) {
+        findings.lost += 1;
+        findings.add_example(format!("object {id}: {reply:?} instead of {expected:?}"));
     }
-    match version(&["OBJ", &text], caller).await {
-        Some(version) if version > wanted.version => {
-            found.twice += 1;
-            found.name(format!("object {id} has version {version} instead of {}", wanted.version));
+    match source_version(&["OBJ", &text], client).await {
+        Some(version) if version > expected.version => {
+            findings.duplicated += 1;
+            findings
+                .add_example(format!("object {id} has version {version} instead of {}", expected.version));
         }
         Some(_) => {}
-        None => found.unreadable += 1,
+        None => findings.unreadable += 1,
     }
 }
 
-async fn version(what: &[&str], caller: &mut Caller) -> Option<u64> {
-    let command = [&["GRAPH.VERSION", "SOURCE"], what].concat();
-    caller.written(&command).await?.number()
+async fn source_version(target: &[&str], client: &mut GraphClient) -> Option<u64> {
+    let command = [&["GRAPH.VERSION", "SOURCE"], target].concat();
+    client.send_with_retry(&command).await?.number()
 }
 
-async fn walk(lists: &BTreeSet<List>, caller: &mut Caller, found: &mut Findings) -> Walked {
-    let mut walked = Walked::new();
+async fn scan_lists(
+    lists: &BTreeSet<List>,
+    client: &mut GraphClient,
+    findings: &mut Findings,
+) -> ScannedLists {
+    let mut scanned = ScannedLists::new();
     for (id, atype) in lists {
         let id_text = id.to_string();
-        let mut there = Vec::new();
+        let mut actual = Vec::new();
         for page in 0..PAGES_MAX {
-            let (pos, most) = ((page * PAGE).to_string(), PAGE.to_string());
-            let range = caller.written(&["ASSOC.RANGE", &id_text, atype, &pos, &most, "CRITICAL"]).await;
-            let Some(some) = range.as_ref().and_then(pairs) else {
-                found.unreadable += 1;
-                found.name(format!("list {id} {atype}: {range:?}"));
+            let (pos, limit) = ((page * PAGE_SIZE).to_string(), PAGE_SIZE.to_string());
+            let range =
+                client.send_with_retry(&["ASSOC.RANGE", &id_text, atype, &pos, &limit, "CRITICAL"]).await;
+            let Some(entries) = range.as_ref().and_then(parse_range) else {
+                findings.unreadable += 1;
+                findings.add_example(format!("list {id} {atype}: {range:?}"));
                 break;
             };
-            let is_last = some.len() < PAGE;
-            there.extend(some);
+            let is_last = entries.len() < PAGE_SIZE;
+            actual.extend(entries);
             if is_last {
                 break;
             }
         }
-        let count = caller.written(&["ASSOC.COUNT", &id_text, atype, "CRITICAL"]).await;
+        let count = client.send_with_retry(&["ASSOC.COUNT", &id_text, atype, "CRITICAL"]).await;
         match count.as_ref().and_then(Reply::number) {
-            Some(count) if count == there.len() as u64 => {}
+            Some(count) if count == actual.len() as u64 => {}
             Some(count) => {
-                found.miscounted += 1;
-                found.name(format!("list {id} {atype} counts {count} and has {}", there.len()));
+                findings.miscounted += 1;
+                findings
+                    .add_example(format!("list {id} {atype} has count {count} but {} entries", actual.len()));
             }
-            None => found.unreadable += 1,
+            None => findings.unreadable += 1,
         }
-        found.edges += there.len() as u64;
-        walked.insert((*id, *atype), there);
+        findings.edges += actual.len() as u64;
+        scanned.insert((*id, *atype), actual);
     }
-    walked
+    scanned
 }
 
 async fn compare_list(
     ledger: &Ledger,
     list: List,
-    there: &[(u64, u64)],
-    caller: &mut Caller,
-    found: &mut Findings,
+    actual: &[(u64, u64)],
+    client: &mut GraphClient,
+    findings: &mut Findings,
 ) {
     let (id, atype) = list;
-    // What was given up may be there or not.
-    let known = |end: &&(u64, u64)| !ledger.is_doubtful(id, end.0);
-    let wanted = ledger.list(list);
-    if !there.iter().filter(known).eq(wanted.iter().filter(known)) {
-        found.lost += 1;
-        found.name(format!("list {id} {atype}: {there:?} instead of {wanted:?}"));
+    // An abandoned write may or may not have been applied.
+    let known = |end: &&(u64, u64)| !ledger.is_unknown(id, end.0);
+    let expected = ledger.list(list);
+    if !actual.iter().filter(known).eq(expected.iter().filter(known)) {
+        findings.lost += 1;
+        findings.add_example(format!("list {id} {atype}: {actual:?} instead of {expected:?}"));
     }
-    if ledger.has_doubt(id) {
+    if ledger.has_unknown(id) {
         return;
     }
-    let wanted = ledger.versions.get(&list).copied().unwrap_or(0);
-    match version(&["LIST", &id.to_string(), atype], caller).await {
-        Some(version) if version == wanted => {}
-        Some(version) if version > wanted => {
-            found.twice += 1;
-            found.name(format!("list {id} {atype} has version {version} instead of {wanted}"));
+    let expected = ledger.versions.get(&list).copied().unwrap_or(0);
+    match source_version(&["LIST", &id.to_string(), atype], client).await {
+        Some(version) if version == expected => {}
+        Some(version) if version > expected => {
+            findings.duplicated += 1;
+            findings.add_example(format!("list {id} {atype} has version {version} instead of {expected}"));
         }
         Some(version) => {
-            found.lost += 1;
-            found.name(format!("list {id} {atype} has version {version} instead of {wanted}"));
+            findings.lost += 1;
+            findings.add_example(format!("list {id} {atype} has version {version} instead of {expected}"));
         }
-        None => found.unreadable += 1,
+        None => findings.unreadable += 1,
     }
 }
 
-/// Every association of the lists walked has its other direction, with the same time, where that was walked too.
-fn pair(walked: &Walked, found: &mut Findings) {
-    for ((id, atype), there) in walked {
-        for (id2, time) in there {
+/// Checks that every association has an inverse with the same time, if the inverse list was scanned.
+fn check_inverses(scanned: &ScannedLists, findings: &mut Findings) {
+    for ((id, atype), actual) in scanned {
+        for (id2, time) in actual {
             let (other, other_type, _) = inverse((*id, atype, *id2));
-            let Some(back) = walked.get(&(other, other_type)) else { continue };
-            if !back.contains(&(*id, *time)) {
-                found.unpaired += 1;
-                found.name(format!("{id} {atype} {id2} at {time} has no inverse like it"));
+            let Some(inverse_list) = scanned.get(&(other, other_type)) else { continue };
+            if !inverse_list.contains(&(*id, *time)) {
+                findings.unpaired += 1;
+                findings.add_example(format!("{id} {atype} {id2} at {time} has no matching inverse"));
             }
         }
     }
@@ -190,18 +197,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_missing_or_different_direction_is_found() {
-        let count = |walked: Walked| {
-            let mut found = Findings::default();
-            pair(&walked, &mut found);
-            found.unpaired
+    fn detects_missing_or_mismatched_inverse() {
+        let count = |scanned: ScannedLists| {
+            let mut findings = Findings::default();
+            check_inverses(&scanned, &mut findings);
+            findings.unpaired
         };
-        let whole = Walked::from([((1, LIKES), vec![(2, 10)]), ((2, LIKED_BY), vec![(1, 10)])]);
-        assert_eq!(count(whole), 0);
-        let older = Walked::from([((1, LIKES), vec![(2, 10)]), ((2, LIKED_BY), vec![(1, 9)])]);
+        let complete = ScannedLists::from([((1, LIKES), vec![(2, 10)]), ((2, LIKED_BY), vec![(1, 10)])]);
+        assert_eq!(count(complete), 0);
+        let older = ScannedLists::from([((1, LIKES), vec![(2, 10)]), ((2, LIKED_BY), vec![(1, 9)])]);
         assert_eq!(count(older), 2);
-        let missing = Walked::from([((1, LIKES), vec![]), ((2, LIKED_BY), vec![(1, 9)])]);
+        let missing = ScannedLists::from([((1, LIKES), vec![]), ((2, LIKED_BY), vec![(1, 9)])]);
         assert_eq!(count(missing), 1);
-        assert_eq!(count(Walked::from([((1, FRIEND), vec![(1, 5)])])), 0, "its own other direction");
+        assert_eq!(
+            count(ScannedLists::from([((1, FRIEND), vec![(1, 5)])])),
+            0,
+            "a self-edge is its own inverse"
+        );
     }
 }

@@ -1,28 +1,28 @@
-//! What must be in the graph, from what was acknowledged: a plain model that a client keeps for itself.
+//! A client-side model of the graph's expected state, built from acknowledged writes.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
-/// A type of association and its inverse.
+/// An association type; its inverse is [`LIKED_BY`].
 pub const LIKES: &str = "likes";
-/// The other direction of [`LIKES`].
+/// The inverse of [`LIKES`].
 pub const LIKED_BY: &str = "liked_by";
-/// Becomes [`FRIEND`].
+/// A friend request, later changed to [`FRIEND`].
 pub const REQUESTED: &str = "friend_requested";
-/// The other direction of [`REQUESTED`].
+/// The inverse of [`REQUESTED`].
 pub const REQUESTED_BY: &str = "friend_requested_by";
 /// Its own inverse.
 pub const FRIEND: &str = "friend";
 
-/// All types a drill writes; those of the schema that the graph has when nobody gave it another.
+/// All types that drills write. They are part of the graph's default schema.
 pub const TYPES: [&str; 5] = [LIKES, LIKED_BY, REQUESTED, REQUESTED_BY, FRIEND];
 
 /// One direction of an association.
 pub type Edge = (u64, &'static str, u64);
 
-/// A list.
+/// An association list: id1 and type.
 pub type List = (u64, &'static str);
 
-/// The other direction.
+/// The inverse of an edge.
 #[must_use]
 pub fn inverse((id1, atype, id2): Edge) -> Edge {
     let other = match atype {
@@ -35,30 +35,30 @@ pub fn inverse((id1, atype, id2): Edge) -> Edge {
     (id2, other, id1)
 }
 
-/// An object as it must be.
+/// The expected state of an object.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Object {
-    /// How often it was changed.
+    /// Number of writes to it.
     pub version: u64,
-    /// Its one field; none if it is deleted.
+    /// Its only field; `None` once deleted.
     pub name: Option<String>,
 }
 
-/// What must be there.
+/// The expected state of the graph.
 #[derive(Debug, Clone, Default)]
 pub struct Ledger {
-    /// Objects.
+    /// Objects by id.
     pub objects: BTreeMap<u64, Object>,
     /// Both directions of every association, with its time.
     pub edges: BTreeMap<Edge, u64>,
-    /// How often each list was changed.
+    /// Number of changes to each list.
     pub versions: HashMap<List, u64>,
-    /// Pairs, the lower id first, of which a write got no answer and was given up: nothing is known of them.
-    pub doubtful: BTreeSet<(u64, u64)>,
+    /// Id pairs, lower id first, whose state is unknown because a write was abandoned without a reply.
+    pub unknown_pairs: BTreeSet<(u64, u64)>,
 }
 
 impl Ledger {
-    /// An association was added or overwritten. Says whether it is new.
+    /// Adds or overwrites an association. Returns whether it is new.
     pub fn add(&mut self, edge: Edge, time: u64) -> bool {
         let is_new = !self.edges.contains_key(&edge);
         for side in sides(edge) {
@@ -68,69 +68,73 @@ impl Ledger {
         is_new
     }
 
-    /// An association was deleted. Says whether it was there.
+    /// Deletes an association. Returns whether it existed.
     pub fn delete(&mut self, edge: Edge) -> bool {
-        let was = self.edges.contains_key(&edge);
-        sides(edge).into_iter().for_each(|side| self.cut(side));
-        was
+        let existed = self.edges.contains_key(&edge);
+        sides(edge).into_iter().for_each(|side| self.remove_side(side));
+        existed
     }
 
-    /// An association got another type. Says whether it was there.
-    pub fn retype(&mut self, edge: Edge, to: &'static str) -> bool {
+    /// Changes an association's type. Returns whether it existed.
+    pub fn change_type(&mut self, edge: Edge, to: &'static str) -> bool {
         let Some(time) = self.edges.get(&edge).copied() else { return false };
         let new = (edge.0, to, edge.2);
-        let kept = sides(new);
-        sides(edge).into_iter().filter(|side| !kept.contains(side)).for_each(|side| self.cut(side));
+        let new_sides = sides(new);
+        sides(edge)
+            .into_iter()
+            .filter(|side| !new_sides.contains(side))
+            .for_each(|side| self.remove_side(side));
         self.add(new, time);
         true
     }
 
-    /// A list that never was is not changed by taking something out of it.
-    fn cut(&mut self, side: Edge) {
+    /// Removing from a list that never existed does not create a version for it.
+    fn remove_side(&mut self, side: Edge) {
         if let Some(version) = self.versions.get_mut(&(side.0, side.1)) {
             *version += 1;
         }
         self.edges.remove(&side);
     }
 
-    /// A write about these two ids got no answer and was given up.
-    pub fn give_up(&mut self, a: u64, b: u64) {
-        self.doubtful.insert((a.min(b), a.max(b)));
+    /// Records that a write on this pair was abandoned without a reply.
+    pub fn mark_unknown(&mut self, a: u64, b: u64) {
+        self.unknown_pairs.insert((a.min(b), a.max(b)));
     }
 
-    /// Whether nothing is known of these two.
+    /// Whether the state of this pair is unknown.
     #[must_use]
-    pub fn is_doubtful(&self, a: u64, b: u64) -> bool {
-        self.doubtful.contains(&(a.min(b), a.max(b)))
+    pub fn is_unknown(&self, a: u64, b: u64) -> bool {
+        self.unknown_pairs.contains(&(a.min(b), a.max(b)))
     }
 
-    /// Whether anything about this id was given up: then versions and counts of its lists are not known.
+    /// Whether any write involving `id` was abandoned, which makes the versions and counts of its lists
+    /// unknown.
     #[must_use]
-    pub fn has_doubt(&self, id: u64) -> bool {
-        self.doubtful.iter().any(|pair| pair.0 == id || pair.1 == id)
+    pub fn has_unknown(&self, id: u64) -> bool {
+        self.unknown_pairs.iter().any(|pair| pair.0 == id || pair.1 == id)
     }
 
-    /// What must be in a list: the other ends with their times, newest first, the greater id first among equals.
+    /// The expected (id2, time) entries of a list, by descending time and then descending id.
     #[must_use]
     pub fn list(&self, (id1, atype): List) -> Vec<(u64, u64)> {
-        let own = self.edges.range((id1, atype, 0)..=(id1, atype, u64::MAX));
-        let mut list: Vec<(u64, u64)> = own.map(|(edge, time)| (edge.2, *time)).collect();
+        let entries = self.edges.range((id1, atype, 0)..=(id1, atype, u64::MAX));
+        let mut list: Vec<(u64, u64)> = entries.map(|(edge, time)| (edge.2, *time)).collect();
         list.sort_unstable_by_key(|(id2, time)| std::cmp::Reverse((*time, *id2)));
         list
     }
 
-    /// What another client knows, whose writes were about other pairs.
+    /// Adds the ledger of another client that wrote to different pairs.
     pub fn merge(&mut self, other: Ledger) {
         self.objects.extend(other.objects);
         self.edges.extend(other.edges);
-        self.doubtful.extend(other.doubtful);
+        self.unknown_pairs.extend(other.unknown_pairs);
         for (list, version) in other.versions {
             *self.versions.entry(list).or_default() += version;
         }
     }
 }
 
-/// Both directions; an association from an id to itself of a type that is its own inverse has one.
+/// Both directions of an edge; only one for a self-edge of a symmetric type.
 fn sides(edge: Edge) -> Vec<Edge> {
     let other = inverse(edge);
     if other == edge { vec![edge] } else { vec![edge, other] }
@@ -141,10 +145,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn both_sides_of_a_write_are_known_and_counted() {
+    fn writes_update_both_directions_and_versions() {
         let mut ledger = Ledger::default();
         assert!(ledger.add((1, LIKES, 2), 10));
-        assert!(!ledger.add((2, LIKED_BY, 1), 20), "the same association from its other end");
+        assert!(!ledger.add((2, LIKED_BY, 1), 20), "the inverse of an existing association");
         assert!(ledger.add((1, LIKES, 3), 20));
         assert_eq!(ledger.list((1, LIKES)), [(3, 20), (2, 20)]);
         assert_eq!((ledger.list((2, LIKED_BY)), ledger.versions[&(1, LIKES)]), (vec![(1, 20)], 3));
@@ -155,11 +159,11 @@ mod tests {
     }
 
     #[test]
-    fn a_change_of_type_moves_both_sides() {
+    fn change_type_moves_both_directions() {
         let mut ledger = Ledger::default();
-        assert!(!ledger.retype((1, REQUESTED, 2), FRIEND));
+        assert!(!ledger.change_type((1, REQUESTED, 2), FRIEND));
         ledger.add((1, REQUESTED, 2), 10);
-        assert!(ledger.retype((1, REQUESTED, 2), FRIEND));
+        assert!(ledger.change_type((1, REQUESTED, 2), FRIEND));
         assert_eq!((ledger.list((2, FRIEND)), ledger.list((1, FRIEND))), (vec![(1, 10)], vec![(2, 10)]));
         assert_eq!((ledger.list((2, REQUESTED_BY)), ledger.versions[&(2, REQUESTED_BY)]), (vec![], 2));
         assert!(ledger.add((3, FRIEND, 3), 1));
@@ -167,11 +171,14 @@ mod tests {
     }
 
     #[test]
-    fn what_was_given_up_is_in_doubt_from_both_ends() {
+    fn abandoned_write_marks_both_ids_unknown() {
         let mut ledger = Ledger::default();
-        ledger.give_up(9, 4);
+        ledger.mark_unknown(9, 4);
         assert!(
-            ledger.is_doubtful(4, 9) && ledger.has_doubt(9) && ledger.has_doubt(4) && !ledger.has_doubt(5)
+            ledger.is_unknown(4, 9)
+                && ledger.has_unknown(9)
+                && ledger.has_unknown(4)
+                && !ledger.has_unknown(5)
         );
         let mut all = Ledger::default();
         all.add((1, LIKES, 7), 1);
@@ -180,6 +187,6 @@ mod tests {
         all.merge(other);
         all.merge(ledger);
         assert_eq!((all.list((7, LIKED_BY)), all.versions[&(7, LIKED_BY)]), (vec![(2, 2), (1, 1)], 2));
-        assert!(all.is_doubtful(4, 9));
+        assert!(all.is_unknown(4, 9));
     }
 }

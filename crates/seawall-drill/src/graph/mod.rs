@@ -1,8 +1,8 @@
-//! The graph as its clients see it, over RESP: [`caller`] asks, [`ledger`] knows what must be there, [`visitor`]s
-//! write and read, and [`audit`] compares in the end.
+//! Graph clients for drills, over RESP: [`client`] sends commands, [`ledger`] models the expected state,
+//! [`worker`]s write and read, and [`audit`] compares the final state with the ledger.
 
 pub mod audit;
-pub mod caller;
+pub mod client;
 pub mod ledger;
 pub mod resp;
-pub mod visitor;
+pub mod worker;

@@ -1,4 +1,4 @@
-//! A Redis client of our own, as small as a drill can do with: RESP2, commands as arrays of bulk strings.
+//! A minimal RESP2 client that sends commands as arrays of bulk strings.
 
 use std::io;
 use std::net::SocketAddr;
@@ -6,49 +6,49 @@ use std::net::SocketAddr;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 
-/// Bytes of one line: a number, or an error in words.
+/// Longest line, such as an integer or an error message, in bytes.
 const LINE_MAX: u64 = 4_096;
-/// Bytes of one string.
+/// Longest bulk string in bytes.
 const STRING_MAX: usize = 1 << 20;
-/// Items of one array: a list of 6,000 associations with their fields, and room.
+/// Longest array: ample for a list of 6,000 associations with their fields.
 const ITEMS_MAX: usize = 100_000;
-/// Arrays in arrays; a range with data has three.
+/// Deepest array nesting; a range with data needs three levels.
 const DEPTH_MAX: u32 = 8;
 
-/// What was answered.
+/// A RESP2 reply.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Reply {
-    /// `+`: a word.
-    Word(String),
-    /// `-`: why not.
+    /// `+`: a simple string.
+    Simple(String),
+    /// `-`: an error message.
     Error(String),
-    /// `:`: a number.
-    Number(i64),
-    /// `$`: a string.
-    Text(Vec<u8>),
-    /// `*`: several.
-    Items(Vec<Reply>),
-    /// `$-1` or `*-1`: nothing.
-    Nothing,
+    /// `:`: an integer.
+    Integer(i64),
+    /// `$`: a bulk string.
+    Bulk(Vec<u8>),
+    /// `*`: an array.
+    Array(Vec<Reply>),
+    /// `$-1` or `*-1`: null.
+    Null,
 }
 
 impl Reply {
-    /// A number, or a string of digits.
+    /// The value of a non-negative integer or of a bulk string of digits.
     #[must_use]
     pub fn number(&self) -> Option<u64> {
         match self {
-            Reply::Number(number) => u64::try_from(*number).ok(),
-            Reply::Text(text) => std::str::from_utf8(text).ok()?.parse().ok(),
+            Reply::Integer(number) => u64::try_from(*number).ok(),
+            Reply::Bulk(text) => std::str::from_utf8(text).ok()?.parse().ok(),
             _ => None,
         }
     }
 
-    /// A string or a word.
+    /// The text of a simple or bulk string.
     #[must_use]
     pub fn text(&self) -> Option<&str> {
         match self {
-            Reply::Word(word) => Some(word),
-            Reply::Text(text) => std::str::from_utf8(text).ok(),
+            Reply::Simple(word) => Some(word),
+            Reply::Bulk(text) => std::str::from_utf8(text).ok(),
             _ => None,
         }
     }
@@ -56,10 +56,10 @@ impl Reply {
     /// The items of an array; empty for anything else.
     #[must_use]
     pub fn items(&self) -> &[Reply] {
-        if let Reply::Items(items) = self { items } else { &[] }
+        if let Reply::Array(items) = self { items } else { &[] }
     }
 
-    /// What stands beside a name in a flat list of names and values.
+    /// Looks up `name` in a flat array of alternating names and values.
     #[must_use]
     pub fn field(&self, name: &str) -> Option<&Reply> {
         let mut pairs = self.items().chunks_exact(2);
@@ -72,22 +72,22 @@ impl Reply {
 pub struct Connection(BufReader<TcpStream>);
 
 impl Connection {
-    /// Opens one.
+    /// Connects to `addr`.
     ///
     /// # Errors
-    /// What the operating system says.
-    pub async fn open(to: SocketAddr) -> io::Result<Connection> {
-        let stream = TcpStream::connect(to).await?;
-        // A command is one small write; waiting to fill a segment would be measured as the server's latency.
+    /// If the connection fails.
+    pub async fn open(addr: SocketAddr) -> io::Result<Connection> {
+        let stream = TcpStream::connect(addr).await?;
+        // A command is one small write; Nagle's delay would be measured as server latency.
         stream.set_nodelay(true)?;
         Ok(Connection(BufReader::new(stream)))
     }
 
-    /// Sends commands together and reads as many answers.
+    /// Pipelines the commands and reads one reply for each.
     ///
     /// # Errors
-    /// The connection broke, or what came was not RESP: it is of no use any more then.
-    pub async fn ask(&mut self, commands: &[Vec<String>]) -> io::Result<Vec<Reply>> {
+    /// On an I/O or protocol error, after which the connection is unusable.
+    pub async fn pipeline(&mut self, commands: &[Vec<String>]) -> io::Result<Vec<Reply>> {
         let mut bytes = Vec::new();
         for command in commands {
             bytes.extend_from_slice(format!("*{}\r\n", command.len()).as_bytes());
@@ -104,31 +104,31 @@ impl Connection {
     }
 }
 
-fn wrong(what: &str) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, what)
+fn protocol_error(message: &str) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, message)
 }
 
-async fn read<R: AsyncBufReadExt + Unpin + Send>(from: &mut R, depth: u32) -> io::Result<Reply> {
+async fn read<R: AsyncBufReadExt + Unpin + Send>(reader: &mut R, depth: u32) -> io::Result<Reply> {
     if depth > DEPTH_MAX {
-        return Err(wrong("arrays in arrays without end"));
+        return Err(protocol_error("arrays are nested too deeply"));
     }
-    let line = line(from).await?;
-    let (kind, rest) = line.split_at_checked(1).ok_or_else(|| wrong("an empty line"))?;
-    let number = || rest.parse::<i64>().map_err(|_| wrong("no number where one belongs"));
+    let line = read_line(reader).await?;
+    let (kind, rest) = line.split_at_checked(1).ok_or_else(|| protocol_error("empty line"))?;
+    let number = || rest.parse::<i64>().map_err(|_| protocol_error("expected an integer"));
     match kind {
-        "+" => Ok(Reply::Word(rest.to_owned())),
+        "+" => Ok(Reply::Simple(rest.to_owned())),
         "-" => Ok(Reply::Error(rest.to_owned())),
-        ":" => number().map(Reply::Number),
-        "$" | "*" if number()? == -1 => Ok(Reply::Nothing),
-        "$" => string(from, bounded(number()?, STRING_MAX)?).await,
+        ":" => number().map(Reply::Integer),
+        "$" | "*" if number()? == -1 => Ok(Reply::Null),
+        "$" => read_bulk(reader, bounded(number()?, STRING_MAX)?).await,
         "*" => {
             let mut items = Vec::new();
             for _ in 0..bounded(number()?, ITEMS_MAX)? {
-                items.push(Box::pin(read(from, depth + 1)).await?);
+                items.push(Box::pin(read(reader, depth + 1)).await?);
             }
-            Ok(Reply::Items(items))
+            Ok(Reply::Array(items))
         }
-        _ => Err(wrong("a kind of answer that RESP2 does not have")),
+        _ => Err(protocol_error("unknown RESP2 reply type")),
     }
 }
 
@@ -136,56 +136,56 @@ fn bounded(length: i64, max: usize) -> io::Result<usize> {
     usize::try_from(length)
         .ok()
         .filter(|length| *length <= max)
-        .ok_or_else(|| wrong("a length out of bounds"))
+        .ok_or_else(|| protocol_error("length out of bounds"))
 }
 
-async fn line<R: AsyncBufReadExt + Unpin + Send>(from: &mut R) -> io::Result<String> {
+async fn read_line<R: AsyncBufReadExt + Unpin + Send>(reader: &mut R) -> io::Result<String> {
     let mut line = Vec::new();
-    from.take(LINE_MAX).read_until(b'\n', &mut line).await?;
+    reader.take(LINE_MAX).read_until(b'\n', &mut line).await?;
     if line.is_empty() {
         return Err(io::ErrorKind::UnexpectedEof.into());
     }
-    let line = line.strip_suffix(b"\r\n").ok_or_else(|| wrong("a line without an end"))?;
-    String::from_utf8(line.to_vec()).map_err(|_| wrong("a line that is not UTF-8"))
+    let line = line.strip_suffix(b"\r\n").ok_or_else(|| protocol_error("line does not end with CRLF"))?;
+    String::from_utf8(line.to_vec()).map_err(|_| protocol_error("line is not valid UTF-8"))
 }
 
-async fn string<R: AsyncBufReadExt + Unpin + Send>(from: &mut R, length: usize) -> io::Result<Reply> {
+async fn read_bulk<R: AsyncBufReadExt + Unpin + Send>(reader: &mut R, length: usize) -> io::Result<Reply> {
     let mut bytes = vec![0; length + 2];
-    from.read_exact(&mut bytes).await?;
+    reader.read_exact(&mut bytes).await?;
     if !bytes.ends_with(b"\r\n") {
-        return Err(wrong("a string that is longer than it says"));
+        return Err(protocol_error("bulk string is longer than its declared length"));
     }
     bytes.truncate(length);
-    Ok(Reply::Text(bytes))
+    Ok(Reply::Bulk(bytes))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    async fn of(bytes: &[u8]) -> io::Result<Reply> {
+    async fn parse(bytes: &[u8]) -> io::Result<Reply> {
         read(&mut &bytes[..], 0).await
     }
 
     #[tokio::test]
-    async fn every_kind_of_answer_is_read() {
-        let text = |text: &str| Reply::Text(text.as_bytes().to_vec());
-        assert_eq!(of(b"+OK\r\n").await.unwrap(), Reply::Word("OK".to_owned()));
-        assert_eq!(of(b"-TRYAGAIN later\r\n").await.unwrap(), Reply::Error("TRYAGAIN later".to_owned()));
-        assert_eq!(of(b":42\r\n").await.unwrap().number(), Some(42));
-        assert_eq!(of(b"$2\r\na\n\r\n").await.unwrap(), text("a\n"));
+    async fn parses_every_reply_type() {
+        let text = |text: &str| Reply::Bulk(text.as_bytes().to_vec());
+        assert_eq!(parse(b"+OK\r\n").await.unwrap(), Reply::Simple("OK".to_owned()));
+        assert_eq!(parse(b"-TRYAGAIN later\r\n").await.unwrap(), Reply::Error("TRYAGAIN later".to_owned()));
+        assert_eq!(parse(b":42\r\n").await.unwrap().number(), Some(42));
+        assert_eq!(parse(b"$2\r\na\n\r\n").await.unwrap(), text("a\n"));
         assert_eq!(
-            (of(b"$-1\r\n").await.unwrap(), of(b"*-1\r\n").await.unwrap()),
-            (Reply::Nothing, Reply::Nothing)
+            (parse(b"$-1\r\n").await.unwrap(), parse(b"*-1\r\n").await.unwrap()),
+            (Reply::Null, Reply::Null)
         );
-        let map = of(b"*4\r\n$4\r\ntype\r\n$4\r\nuser\r\n$1\r\nv\r\n*1\r\n:7\r\n").await.unwrap();
+        let map = parse(b"*4\r\n$4\r\ntype\r\n$4\r\nuser\r\n$1\r\nv\r\n*1\r\n:7\r\n").await.unwrap();
         assert_eq!(map.field("type").unwrap().text(), Some("user"));
-        assert_eq!(map.field("v").unwrap().items(), [Reply::Number(7)]);
-        assert_eq!(map.field("user"), None, "a value is no name");
+        assert_eq!(map.field("v").unwrap().items(), [Reply::Integer(7)]);
+        assert_eq!(map.field("user"), None, "values are not matched as names");
     }
 
     #[tokio::test]
-    async fn what_is_no_answer_is_an_error() {
+    async fn rejects_malformed_replies() {
         for bytes in [
             &b""[..],
             b"\r\n",
@@ -199,8 +199,8 @@ mod tests {
             b"+no end",
             b"*1\r\n*1\r\n*1\r\n*1\r\n*1\r\n*1\r\n*1\r\n*1\r\n*1\r\n*1\r\n:1\r\n",
         ] {
-            assert!(of(bytes).await.is_err(), "{:?}", String::from_utf8_lossy(bytes));
+            assert!(parse(bytes).await.is_err(), "{:?}", String::from_utf8_lossy(bytes));
         }
-        assert!(of(&[b'+'; 10_000]).await.is_err(), "a line has an end");
+        assert!(parse(&[b'+'; 10_000]).await.is_err(), "line length is limited");
     }
 }

@@ -1,21 +1,21 @@
-//! Open-loop load: what is sent, and when, is decided before the first answer comes.
+//! Open-loop load generator: requests and their start times do not depend on the responses.
 //!
-//! ## Why not a loop that waits
+//! ## Why open loop
 //!
-//! A client that sends its next request when the last is answered slows down together with the server. When the
-//! server stalls for a second, such a client records *one* slow request where a thousand users would have waited;
-//! its p99 stays fine (coordinated omission). Here a [`Schedule`] fixes every start in advance, and latency counts
-//! from that **intended** start, whenever the request could really leave.
+//! A closed-loop client waits for each response and so slows down with the server. If the server stalls for a
+//! second, it records *one* slow request where a thousand users would have waited, and its p99 looks fine
+//! (coordinated omission). Here a [`Schedule`] fixes every start time in advance, and latency is measured
+//! from that **intended** start, not from the actual send.
 //!
-//! ## What is bounded
+//! ## Limits
 //!
-//! Requests in flight. An arrival that finds no free place is counted as *unsent*, at its intended second and
-//! against the success ratio: to that user the service was not there. Nothing is dropped silently. How late the
-//! generator itself was is reported as `lag`; when that is not small, the latencies above it say more about this
-//! machine than about the server. (tokio's timer has a step of 1 ms, so a lag of up to 1 ms is normal.)
+//! Requests in flight are bounded. An arrival beyond the limit is counted as *unsent* in its intended second
+//! and lowers the success ratio, because for that user the service was unavailable. The generator's own delay
+//! is reported as `lag`; when it is large, the latencies reflect this machine more than the server. (tokio's
+//! timer has a resolution of 1 ms, so a lag of up to 1 ms is normal.)
 
 pub mod http;
-mod record;
+mod recorder;
 mod report;
 mod schedule;
 
@@ -28,59 +28,59 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use crate::client::{CallError, Client};
-use record::Record;
+use recorder::Recorder;
 pub use report::{BIN, Bin, Latency, OperationReport, Report, Second};
 pub use schedule::{Arrival, Arrivals, PER_SECOND_MAX, Schedule, ScheduleError, Spacing, Step};
 
-/// What a client does: some operations, each with a weight, and how to make one call.
+/// A set of weighted operations and the code to run them.
 pub trait Workload: Send + Sync + 'static {
-    /// The operations, in an order that never changes; their weights need not add up to anything.
+    /// The operations, in a fixed order. Weights are relative.
     fn operations(&self) -> Vec<Operation>;
 
-    /// Makes one call of the operation with that index. The connection is the caller's to keep; the call brings
-    /// its own luck, so that a seed replays the run.
-    fn call<'a>(&'a self, operation: usize, call: Call, client: &'a mut Client) -> Calling<'a>;
+    /// Runs the operation with this index on `client`, which is reused afterwards. All randomness must come
+    /// from `call`, so that a seed reproduces the run.
+    fn call<'a>(&'a self, operation: usize, call: Call, client: &'a mut Client) -> CallFuture<'a>;
 }
 
-/// A call on its way.
-pub type Calling<'a> = Pin<Box<dyn Future<Output = Result<(), Failure>> + Send + 'a>>;
+/// The future returned by [`Workload::call`].
+pub type CallFuture<'a> = Pin<Box<dyn Future<Output = Result<(), Failure>> + Send + 'a>>;
 
-/// One thing a client does.
+/// One kind of request in a workload.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Operation {
-    /// As it stands in the report.
+    /// The name shown in the report.
     pub name: &'static str,
     /// Share of all calls, relative to the others. Zero means never.
     pub weight: u32,
 }
 
-/// What a call is told.
+/// The inputs of one call.
 #[derive(Debug, Clone)]
 pub struct Call {
-    /// Which arrival of the schedule this is, from 0; never twice in one run.
+    /// Index of the arrival in the schedule, from 0; unique within a run.
     pub number: u64,
     /// Randomness for this call alone.
-    pub luck: Rng,
+    pub rng: Rng,
 }
 
 /// How a call failed, as the client saw it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Failure {
-    /// No connection.
+    /// The connection could not be opened.
     Connect,
-    /// No answer before the deadline.
+    /// No response before the deadline.
     Timeout,
-    /// The connection broke half-way.
+    /// The connection broke mid-request.
     Broken,
-    /// An answer, but with this status.
+    /// The response had this unexpected status.
     Status(u16),
-    /// A well-formed answer that is wrong, and how.
-    Wrong(&'static str),
+    /// The response was well-formed but wrong in the given way.
+    WrongResponse(&'static str),
 }
 
 impl Failure {
-    /// The key it is counted under.
+    /// The key under which reports count this failure.
     #[must_use]
     pub fn kind(&self) -> String {
         match self {
@@ -88,7 +88,7 @@ impl Failure {
             Failure::Timeout => "timeout".to_owned(),
             Failure::Broken => "broken".to_owned(),
             Failure::Status(code) => format!("status {code}"),
-            Failure::Wrong(how) => (*how).to_owned(),
+            Failure::WrongResponse(reason) => (*reason).to_owned(),
         }
     }
 }
@@ -103,62 +103,62 @@ impl From<&CallError> for Failure {
     }
 }
 
-/// How much, how fast, to whom.
+/// The parameters of a load run.
 #[derive(Debug, Clone)]
 pub struct Plan {
     /// When requests start.
     pub schedule: Schedule,
-    /// Whom they go to.
+    /// The server's address.
     pub target: std::net::SocketAddr,
-    /// Requests in flight, each with its own connection. An arrival beyond that is unsent.
+    /// Limit on requests in flight, each with its own connection. Arrivals beyond it count as unsent.
     pub in_flight_max: usize,
     /// How long to wait for a connection.
     pub connect_timeout: Duration,
 }
 
-/// Ends a load before its schedule does.
+/// Stops a load run before its schedule ends.
 #[derive(Debug)]
 pub struct Stopper(watch::Sender<bool>);
 
 impl Stopper {
-    /// A stopper and what it stops. Dropping the stopper stops nothing.
+    /// Creates a stopper and its signal. Dropping the stopper does not stop the load.
     #[must_use]
     pub fn new() -> (Stopper, Stop) {
         let (sender, receiver) = watch::channel(false);
         (Stopper(sender), Stop(Some(receiver)))
     }
 
-    /// No further arrivals; those in flight are waited for.
+    /// Stops new arrivals; requests in flight still complete.
     pub fn stop(&self) {
         self.0.send_replace(true);
     }
 }
 
-/// The other end of a [`Stopper`].
+/// The receiving end of a [`Stopper`].
 #[derive(Debug)]
 pub struct Stop(Option<watch::Receiver<bool>>);
 
 impl Stop {
-    /// Runs until the schedule ends.
+    /// A signal that never fires, so the whole schedule runs.
     #[must_use]
     pub fn never() -> Stop {
         Stop(None)
     }
 
-    async fn asked(&mut self) {
+    async fn wait(&mut self) {
         if let Some(receiver) = &mut self.0
             && receiver.wait_for(|stop| *stop).await.is_ok()
         {
             return;
         }
-        // Nobody is left who could ask.
+        // The stopper was dropped, so the signal can never fire.
         self.0 = None;
         std::future::pending().await
     }
 }
 
-/// What one call hands back: its place, with the connection, and what became of it.
-struct Done {
+/// A finished call: its outcome, and its client for reuse.
+struct CompletedCall {
     client: Client,
     operation: usize,
     intended: Mono,
@@ -166,64 +166,64 @@ struct Done {
     ended: Mono,
 }
 
-/// Sends what the schedule says and returns when the last answer came or was given up.
+/// Runs the schedule and returns once every request has completed or timed out.
 pub async fn run(plan: &Plan, workload: Arc<dyn Workload>, clock: Arc<dyn Clock>, mut stop: Stop) -> Report {
     let operations = workload.operations();
-    let began = clock.now();
-    let mut record = Record::new(&operations, began);
-    let mut places: Vec<Client> =
+    let started = clock.now();
+    let mut recorder = Recorder::new(&operations, started);
+    let mut idle_clients: Vec<Client> =
         (0..plan.in_flight_max).map(|_| Client::new(plan.target, plan.connect_timeout)).collect();
-    let mut in_flight: JoinSet<Done> = JoinSet::new();
+    let mut in_flight: JoinSet<CompletedCall> = JoinSet::new();
     let mut arrivals = plan.schedule.arrivals();
     let mut next = arrivals.next();
 
     while next.is_some() || !in_flight.is_empty() {
         let now = clock.now();
-        while let Some(arrival) = next.take_if(|arrival| began + arrival.at <= now) {
+        while let Some(arrival) = next.take_if(|arrival| started + arrival.at <= now) {
             next = arrivals.next();
-            let mut luck = Rng::new(arrival.luck);
-            let operation = choose(&operations, &mut luck);
-            let intended = began + arrival.at;
-            let Some(mut client) = places.pop() else {
-                record.unsent(operation, intended);
+            let mut rng = Rng::new(arrival.seed);
+            let operation = choose(&operations, &mut rng);
+            let intended = started + arrival.at;
+            let Some(mut client) = idle_clients.pop() else {
+                recorder.unsent(operation, intended);
                 continue;
             };
-            record.sent(operation, now.since(intended));
+            recorder.sent(operation, now.since(intended));
             let (workload, clock) = (workload.clone(), clock.clone());
             in_flight.spawn(async move {
-                let call = Call { number: arrival.number, luck };
+                let call = Call { number: arrival.number, rng };
                 let outcome = workload.call(operation, call, &mut client).await;
-                Done { client, operation, intended, outcome, ended: clock.now() }
+                CompletedCall { client, operation, intended, outcome, ended: clock.now() }
             });
         }
-        let wait = next.map(|arrival| (began + arrival.at).since(clock.now()));
+        let wait = next.map(|arrival| (started + arrival.at).since(clock.now()));
         tokio::select! {
             Some(done) = in_flight.join_next() => match done {
                 Ok(done) => {
-                    record.done(done.operation, done.intended, done.ended, done.outcome);
-                    places.push(done.client);
+                    recorder.done(done.operation, done.intended, done.ended, done.outcome);
+                    idle_clients.push(done.client);
                 }
                 Err(error) => {
-                    tracing::error!(%error, "a call of the workload panicked");
-                    record.lost();
-                    places.push(Client::new(plan.target, plan.connect_timeout));
+                    tracing::error!(%error, "workload call panicked");
+                    recorder.panicked();
+                    idle_clients.push(Client::new(plan.target, plan.connect_timeout));
                 }
             },
             () = tokio::time::sleep(wait.unwrap_or_default()), if wait.is_some() => {}
-            () = stop.asked(), if next.is_some() => next = None,
+            () = stop.wait(), if next.is_some() => next = None,
         }
     }
-    record.report(plan.schedule.seed(), clock.now())
+    recorder.report(plan.schedule.seed(), clock.now())
 }
 
-/// An operation by weight; the first when all weights are zero.
-fn choose(operations: &[Operation], luck: &mut Rng) -> usize {
-    let mut left = luck.below(operations.iter().map(|o| u64::from(o.weight)).sum());
+/// Picks a random operation by weight; the first if all weights are zero.
+fn choose(operations: &[Operation], rng: &mut Rng) -> usize {
+    let mut remaining = rng.below(operations.iter().map(|o| u64::from(o.weight)).sum());
     operations
         .iter()
-        .position(|operation| match left.checked_sub(u64::from(operation.weight)) {
+        .position(|operation| match remaining.checked_sub(u64::from(operation.weight)) {
             Some(rest) => {
-                left = rest;
+                remaining = rest;
                 false
             }
             None => true,
@@ -239,12 +239,12 @@ mod tests {
     fn operations_are_chosen_by_weight() {
         let operations =
             [("a", 70), ("never", 0), ("b", 30)].map(|(name, weight)| Operation { name, weight });
-        let mut luck = Rng::new(3);
-        let mut seen = [0u32; 3];
+        let mut rng = Rng::new(3);
+        let mut counts = [0u32; 3];
         for _ in 0..10_000 {
-            seen[choose(&operations, &mut luck)] += 1;
+            counts[choose(&operations, &mut rng)] += 1;
         }
-        assert_eq!(seen[1], 0);
-        assert!((6_800..7_200).contains(&seen[0]), "{seen:?}");
+        assert_eq!(counts[1], 0);
+        assert!((6_800..7_200).contains(&counts[0]), "{counts:?}");
     }
 }

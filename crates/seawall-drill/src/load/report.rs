@@ -1,4 +1,4 @@
-//! What a load run found: for people as a table, for programs as JSON.
+//! The results of a load run, as a table or as JSON.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -7,108 +7,108 @@ use hdrhistogram::Histogram;
 use seawall_policy::Mono;
 use serde::{Deserialize, Serialize};
 
-use super::record::millis;
+use super::recorder::millis;
 use crate::table::{aligned, row};
 
-/// Width of a [`Bin`]: how finely a recovery time can be told.
+/// Width of a [`Bin`], and thus the resolution of recovery times.
 pub const BIN: Duration = Duration::from_millis(100);
 
-/// Rows of the per-second table that are printed; a longer run is shown by its worst seconds.
+/// Rows in the per-second table; a longer run shows only its worst seconds.
 const SECONDS_SHOWN_MAX: usize = 30;
 
-/// Everything counted in one run.
+/// The results of one load run.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Report {
-    /// Of the schedule: the same seed sends the same requests at the same moments.
+    /// The schedule's seed. The same seed sends the same requests at the same times.
     pub seed: u64,
-    /// From the first intended start to the last answer, seconds.
+    /// Seconds from the first intended start to the last response.
     pub lasted_s: f64,
-    /// Arrivals of the schedule: sent and unsent.
+    /// Scheduled arrivals, sent or not.
     pub planned: u64,
-    /// Requests that left.
+    /// Requests sent.
     pub sent: u64,
-    /// Requests answered as they should be.
+    /// Successful requests.
     pub ok: u64,
-    /// Arrivals that found no free place.
+    /// Arrivals not sent because of the in-flight limit.
     pub unsent: u64,
     /// Failures by kind, all operations together.
     pub errors: BTreeMap<String, u64>,
-    /// From the intended start, of all requests that left, failed ones too.
+    /// Latency of all sent requests, including failed ones, from the intended start.
     pub latency: Latency,
-    /// How late the generator itself was.
+    /// Delay between the intended start and the actual send.
     pub lag: Latency,
     /// One entry for each operation.
     pub operations: Vec<OperationReport>,
     /// One entry for each second, by intended start.
     pub seconds: Vec<Second>,
-    /// When the schedule began, on the clock of the run.
+    /// When the schedule started, on the run's clock.
     #[serde(skip)]
-    pub began: Mono,
+    pub started: Mono,
     /// Success and failure every [`BIN`], by intended start.
     #[serde(skip)]
     pub bins: Vec<Bin>,
 }
 
-/// One operation's part.
+/// The results for one operation.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct OperationReport {
-    /// As the workload calls it.
+    /// The operation's name in the workload.
     pub name: String,
-    /// Requests that left.
+    /// Requests sent.
     pub sent: u64,
-    /// Requests answered as they should be.
+    /// Successful requests.
     pub ok: u64,
-    /// Arrivals that found no free place.
+    /// Arrivals not sent because of the in-flight limit.
     pub unsent: u64,
     /// Failures by kind.
     pub errors: BTreeMap<String, u64>,
-    /// From the intended start.
+    /// Latency from the intended start.
     pub latency: Latency,
 }
 
 /// Percentiles, in milliseconds.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 pub struct Latency {
-    /// Half were faster.
+    /// Median.
     pub p50_ms: f64,
-    /// 90 of 100 were faster.
+    /// 90th percentile.
     pub p90_ms: f64,
-    /// 99 of 100 were faster.
+    /// 99th percentile.
     pub p99_ms: f64,
-    /// 999 of 1,000 were faster.
+    /// 99.9th percentile.
     pub p999_ms: f64,
-    /// The slowest.
+    /// Maximum.
     pub max_ms: f64,
 }
 
-/// What happened to the requests meant to start in one second.
+/// The results of the requests scheduled in one second.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 pub struct Second {
-    /// Since the start of the load.
+    /// Seconds since the start of the load.
     pub at_s: u64,
-    /// Answered as they should be.
+    /// Successful requests.
     pub ok: u64,
-    /// Failed.
+    /// Failed requests.
     pub errors: u64,
-    /// Found no free place.
+    /// Arrivals not sent because of the in-flight limit.
     pub unsent: u64,
-    /// Half were faster, milliseconds.
+    /// Median latency in milliseconds.
     pub p50_ms: f64,
-    /// 99 of 100 were faster, milliseconds.
+    /// 99th percentile latency in milliseconds.
     pub p99_ms: f64,
 }
 
-/// Requests meant to start within one [`BIN`].
+/// Counts of the requests scheduled within one [`BIN`].
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Bin {
-    /// Answered as they should be.
+    /// Successful requests.
     pub ok: u32,
     /// Failed or unsent.
     pub bad: u32,
 }
 
 impl Latency {
-    pub(super) fn of(histogram: &Histogram<u64>) -> Latency {
+    pub(super) fn from_histogram(histogram: &Histogram<u64>) -> Latency {
         let at = |quantile| millis(histogram.value_at_quantile(quantile));
         Latency {
             p50_ms: at(0.5),
@@ -121,19 +121,19 @@ impl Latency {
 }
 
 impl Report {
-    /// Requests that did not end well, of one operation: failures, without the unsent.
+    /// Failed requests of one operation, excluding unsent ones.
     #[must_use]
     pub fn failed(&self, operation: &str) -> u64 {
         self.operations.iter().filter(|o| o.name == operation).flat_map(|o| o.errors.values()).sum()
     }
 
-    /// Answered as they should be, of all arrivals; 1 when there were none.
+    /// Successful requests divided by all arrivals; 1 if there were none.
     #[must_use]
     pub fn success_ratio(&self) -> f64 {
         if self.planned == 0 { 1.0 } else { self.ok as f64 / self.planned as f64 }
     }
 
-    /// For a terminal: operations, errors by kind, and the seconds (the worst of them when there are many).
+    /// Formats the operations, the errors by kind and the per-second timeline for a terminal.
     #[must_use]
     pub fn table(&self) -> String {
         let mut rows = vec![row([
@@ -164,8 +164,7 @@ impl Report {
         let mut text = aligned(&rows);
         let per_second = self.ok as f64 / self.lasted_s.max(f64::MIN_POSITIVE);
         text.push_str(&format!(
-            "\n  {} arrivals in {:.1} s, seed {}; {per_second:.1} ok a second; latency from the intended start; \
-             generator late by p99 {:.2} ms\n",
+            "\n  {} arrivals in {:.1} s, seed {}; {per_second:.1} ok/s; latency from the intended start; generator lag p99 {:.2} ms\n",
             self.planned, self.lasted_s, self.seed, self.lag.p99_ms
         ));
         for (kind, n) in &self.errors {
@@ -178,9 +177,9 @@ impl Report {
 
     fn timeline(&self) -> String {
         let mut shown: Vec<&Second> = self.seconds.iter().collect();
-        let many = shown.len() > SECONDS_SHOWN_MAX;
-        if many {
-            // Worst first: what failed, then what was slow.
+        let is_truncated = shown.len() > SECONDS_SHOWN_MAX;
+        if is_truncated {
+            // Worst first: by failures, then by p99.
             shown.sort_by(|a, b| {
                 (b.errors + b.unsent).cmp(&(a.errors + a.unsent)).then(b.p99_ms.total_cmp(&a.p99_ms))
             });
@@ -193,7 +192,7 @@ impl Report {
             [counts, [s.p50_ms, s.p99_ms].map(|ms| format!("{ms:.2}")).to_vec()].concat()
         }));
         let mut text = aligned(&rows);
-        if many {
+        if is_truncated {
             text.push_str(&format!("  (the worst {SECONDS_SHOWN_MAX} of {} seconds)\n", self.seconds.len()));
         }
         text

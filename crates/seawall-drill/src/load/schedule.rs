@@ -1,35 +1,35 @@
-//! When requests start: decided in advance from rates and a seed, and the same every time.
+//! Request arrival times, derived deterministically from rates and a seed.
 //!
-//! A schedule is a list of steps (from this moment on, so many a second) and an end. Arrivals are drawn lazily, so
-//! a day of load needs no more memory than a minute, and independently of any answer, so two runs with one seed
-//! send the same requests at the same moments.
+//! A schedule is a list of rate steps and an end time. Arrivals are generated lazily, so memory use does not
+//! depend on the duration. They are independent of responses, so two runs with the same seed send the same
+//! requests at the same times.
 
 use std::time::Duration;
 
 use seawall_policy::Rng;
 
-/// Requests a second one schedule may ask for; a typing error in a trace should not fill the memory.
+/// Highest allowed rate, so that a typo in a trace cannot exhaust memory.
 pub const PER_SECOND_MAX: f64 = 1_000_000.0;
 
-/// From `at` on, `per_second` requests a second, until the next step.
+/// A request rate that applies from `at` until the next step.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Step {
-    /// Since the start of the load.
+    /// Offset from the start of the load.
     pub at: Duration,
-    /// Requests a second; 0 pauses.
+    /// Requests per second; 0 pauses the load.
     pub per_second: f64,
 }
 
-/// How arrivals lie within a step.
+/// How arrivals are distributed within a step.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Spacing {
-    /// At equal distances.
+    /// At equal intervals.
     Even,
-    /// As independent users arrive: bursts and gaps.
+    /// As a Poisson process, like independent users.
     Poisson,
 }
 
-/// A plan of arrivals.
+/// Request rates over time.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Schedule {
     steps: Vec<Step>,
@@ -38,44 +38,44 @@ pub struct Schedule {
     seed: u64,
 }
 
-/// What is wrong with a schedule.
+/// Why a schedule is invalid.
 #[derive(Debug, Clone, PartialEq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ScheduleError {
-    /// No step at all.
+    /// There are no steps.
     #[error("the schedule is empty: give at least one rate")]
     Empty,
     /// A rate that is negative, not a number, or above [`PER_SECOND_MAX`].
-    #[error("step {step} asks for {per_second} requests a second: use 0 to {PER_SECOND_MAX}")]
+    #[error("step {step} has a rate of {per_second} requests per second: use 0 to {PER_SECOND_MAX}")]
     Rate {
-        /// Which step, from 1.
+        /// The step number, from 1.
         step: usize,
-        /// What it asked for.
+        /// The invalid rate.
         per_second: f64,
     },
     /// Steps out of order, or a step after the end.
-    #[error("step {step} does not come after the one before it, or lies after the end")]
+    #[error("step {step} must come after the previous step and not after the end")]
     Order {
-        /// Which step, from 1.
+        /// The step number, from 1.
         step: usize,
     },
     /// A line that is not `seconds,requests_per_second`.
     #[error("line {line} of the trace is not `seconds,requests_per_second`: {text:?}")]
     Line {
-        /// Which line, from 1.
+        /// The line number, from 1.
         line: usize,
-        /// What it says.
+        /// The line's text.
         text: String,
     },
 }
 
 impl Schedule {
-    /// The same rate throughout.
+    /// A constant rate for `duration`.
     ///
     /// # Errors
-    /// When the rate is out of range.
-    pub fn constant(per_second: f64, lasting: Duration, seed: u64) -> Result<Schedule, ScheduleError> {
-        Schedule::trace(vec![Step { at: Duration::ZERO, per_second }], lasting, seed)
+    /// If the rate is out of range.
+    pub fn constant(per_second: f64, duration: Duration, seed: u64) -> Result<Schedule, ScheduleError> {
+        Schedule::trace(vec![Step { at: Duration::ZERO, per_second }], duration, seed)
     }
 
     /// Rates that change at given moments. Nothing is sent before the first step.
@@ -98,41 +98,41 @@ impl Schedule {
         Ok(Schedule { steps, end, spacing: Spacing::Poisson, seed })
     }
 
-    /// A trace as text: one `seconds,requests_per_second` a line, `#` for comments. The last line only ends the
-    /// load: its rate is never reached.
+    /// Parses a trace with one `seconds,requests_per_second` per line and `#` comments. The last line only
+    /// marks the end; its rate is ignored.
     ///
     /// # Errors
-    /// As [`Schedule::trace`], and for a line that cannot be read.
+    /// As [`Schedule::trace`], or if a line is malformed.
     pub fn parse(text: &str, seed: u64) -> Result<Schedule, ScheduleError> {
         let mut steps = Vec::new();
         for (i, line) in text.lines().enumerate() {
-            let meant = line.split('#').next().unwrap_or_default().trim();
-            if meant.is_empty() {
+            let content = line.split('#').next().unwrap_or_default().trim();
+            if content.is_empty() {
                 continue;
             }
-            let wrong = || ScheduleError::Line { line: i + 1, text: line.to_owned() };
-            let (at, rate) = meant.split_once(',').ok_or_else(wrong)?;
-            let at: f64 = at.trim().parse().map_err(|_| wrong())?;
-            let at = Duration::try_from_secs_f64(at).map_err(|_| wrong())?;
-            steps.push(Step { at, per_second: rate.trim().parse().map_err(|_| wrong())? });
+            let malformed = || ScheduleError::Line { line: i + 1, text: line.to_owned() };
+            let (at, rate) = content.split_once(',').ok_or_else(malformed)?;
+            let at: f64 = at.trim().parse().map_err(|_| malformed())?;
+            let at = Duration::try_from_secs_f64(at).map_err(|_| malformed())?;
+            steps.push(Step { at, per_second: rate.trim().parse().map_err(|_| malformed())? });
         }
         let end = steps.pop().ok_or(ScheduleError::Empty)?.at;
         Schedule::trace(steps, end, seed)
     }
 
-    /// The same plan with another spacing. The default is [`Spacing::Poisson`].
+    /// Sets the spacing. The default is [`Spacing::Poisson`].
     #[must_use]
-    pub fn spaced(self, spacing: Spacing) -> Schedule {
+    pub fn with_spacing(self, spacing: Spacing) -> Schedule {
         Schedule { spacing, ..self }
     }
 
-    /// When the last request may start.
+    /// The latest time at which a request can start.
     #[must_use]
     pub fn end(&self) -> Duration {
         self.end
     }
 
-    /// What the plan is drawn from.
+    /// The random seed.
     #[must_use]
     pub fn seed(&self) -> u64 {
         self.seed
@@ -154,12 +154,12 @@ impl Schedule {
 /// One planned request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Arrival {
-    /// From 0.
+    /// Index in the schedule, from 0.
     pub number: u64,
-    /// Since the start of the load.
+    /// Offset from the start of the load.
     pub at: Duration,
-    /// Seed of everything random about this request.
-    pub luck: u64,
+    /// Seed for this request's randomness.
+    pub seed: u64,
 }
 
 /// See [`Schedule::arrivals`].
@@ -175,11 +175,11 @@ pub struct Arrivals<'a> {
 impl Iterator for Arrivals<'_> {
     type Item = Arrival;
 
-    /// Walks through the steps until one more arrival is due: a gap is counted in expected arrivals, so a change of
-    /// rate in the middle of a gap is exact, and a pause costs nothing.
+    /// Measures the gap to the next arrival in expected arrivals rather than in time, so that a rate change
+    /// within a gap is exact and a pause is skipped at no cost.
     fn next(&mut self) -> Option<Arrival> {
         let mut gap = match self.schedule.spacing {
-            // Half a gap in from both ends, so that rounding never adds or loses the last one.
+            // Offset by half a gap, so that rounding never adds or drops the last arrival.
             Spacing::Even if self.number == 0 => 0.5,
             Spacing::Even => 1.0,
             Spacing::Poisson => -(1.0 - self.rng.unit()).ln(),
@@ -187,18 +187,18 @@ impl Iterator for Arrivals<'_> {
         loop {
             let step = self.schedule.steps.get(self.step)?;
             let until = self.schedule.steps.get(self.step + 1).map_or(self.schedule.end, |next| next.at);
-            let held = (until.as_secs_f64() - self.at).max(0.0) * step.per_second;
-            if gap < held {
+            let expected_in_step = (until.as_secs_f64() - self.at).max(0.0) * step.per_second;
+            if gap < expected_in_step {
                 self.at += gap / step.per_second;
                 break;
             }
-            gap -= held;
+            gap -= expected_in_step;
             self.at = until.as_secs_f64();
             self.step += 1;
         }
         let number = self.number;
         self.number += 1;
-        Some(Arrival { number, at: Duration::from_secs_f64(self.at), luck: self.rng.next_u64() })
+        Some(Arrival { number, at: Duration::from_secs_f64(self.at), seed: self.rng.next_u64() })
     }
 }
 
@@ -209,29 +209,29 @@ mod tests {
     const SECOND: Duration = Duration::from_secs(1);
 
     #[test]
-    fn a_seed_replays_and_another_differs() {
+    fn arrivals_are_determined_by_the_seed() {
         let plan = |seed| Schedule::constant(50.0, SECOND, seed).unwrap().arrivals().collect::<Vec<_>>();
         assert_eq!(plan(1), plan(1));
         assert_ne!(plan(1), plan(2));
     }
 
     #[test]
-    fn independent_users_come_at_the_asked_rate_on_average() {
+    fn poisson_arrivals_average_the_requested_rate() {
         let n = Schedule::constant(1_000.0, 60 * SECOND, 7).unwrap().arrivals().count();
         assert!((59_000..61_000).contains(&n), "{n}");
     }
 
     #[test]
-    fn even_arrivals_are_equally_far_apart() {
-        let schedule = Schedule::constant(10.0, SECOND, 0).unwrap().spaced(Spacing::Even);
+    fn even_arrivals_are_equally_spaced() {
+        let schedule = Schedule::constant(10.0, SECOND, 0).unwrap().with_spacing(Spacing::Even);
         let at: Vec<u128> = schedule.arrivals().map(|a| a.at.as_millis()).collect();
         assert_eq!(at, [50, 150, 250, 350, 450, 550, 650, 750, 850, 950]);
     }
 
     #[test]
-    fn a_trace_changes_rate_where_it_says_and_pauses_at_zero() {
+    fn trace_changes_rate_and_pauses_at_zero() {
         let schedule =
-            Schedule::parse("# load\n0, 100\n1, 0\n2, 1000\n3, 0\n", 5).unwrap().spaced(Spacing::Even);
+            Schedule::parse("# load\n0, 100\n1, 0\n2, 1000\n3, 0\n", 5).unwrap().with_spacing(Spacing::Even);
         let in_second = |s: u64| schedule.arrivals().filter(|a| a.at.as_secs() == s).count();
         assert_eq!(in_second(1), 0);
         assert_eq!((in_second(0), in_second(2)), (100, 1_000));
@@ -239,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn a_bad_schedule_is_refused_with_the_place() {
+    fn invalid_schedule_error_names_step_or_line() {
         let rate = |r| Schedule::constant(r, SECOND, 0).unwrap_err();
         assert!(matches!(rate(-1.0), ScheduleError::Rate { step: 1, .. }));
         assert!(matches!(rate(f64::NAN), ScheduleError::Rate { .. }));

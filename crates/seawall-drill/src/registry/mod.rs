@@ -1,14 +1,15 @@
-//! Clients of the registry's keys who write down every call, so that it can be decided whether all answers together
-//! were right ([`crate::check::linearizable`]).
+//! Registry key-value clients that record every call for the linearizability checker
+//! ([`crate::check::linearizable`]).
 //!
-//! They call any node, as users do behind a round-robin name, and all write to the same few keys: where nobody
-//! disagrees, nothing is proved. Some watch keys instead and must hear of every change. Values are unique.
+//! They call a random node, like users behind round-robin DNS, and all write unique values to the same few
+//! keys, because a history without contention proves nothing. Some clients watch keys instead and must be
+//! notified of changes.
 //!
-//! The hard part is honesty about what is not known. A call that broke off may have been done, or be done later, when
-//! a stopped process goes on; `No cluster leader` is also what a node says that lost its lead in the middle of a
-//! write. Only a refused connection and a refusal in words (4xx) mean that nothing was done.
+//! The hard part is classifying errors. An interrupted call may have taken effect, or may do so when a paused
+//! process resumes. A node that loses leadership during a write also returns `No cluster leader`. Only a
+//! refused connection or an explicit rejection (4xx) means that the call had no effect.
 
-mod caller;
+mod client;
 mod probes;
 mod watcher;
 mod wire;
@@ -25,100 +26,99 @@ use tokio::task::{JoinError, JoinSet};
 
 use crate::check::linearizable::key::Key;
 use crate::check::linearizable::{Call, History, Outcome};
-use caller::Caller;
+use client::KvClient;
 pub(crate) use probes::{Probes, Tally};
-pub use watcher::Watched;
+pub use watcher::WatchReport;
 use watcher::Watcher;
-pub(crate) use writer::{Writer, Written};
+pub(crate) use writer::{WriteLog, Writer};
 
-/// How long a watcher may take to hear of the last change: far less than it would wait for one, so that one who was
-/// forgotten is not taken for a slow one.
-const HEARD_WITHIN: Duration = Duration::from_secs(10);
-/// Between two looks at whether all have heard.
-const LOOK_EVERY: Duration = Duration::from_millis(20);
+/// Time for a watcher to see the last change. Far below its blocking-query wait, so that a missed wake-up is
+/// not mistaken for slowness.
+const WATCH_CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Who does what.
+/// The parameters of a key-value load.
 #[derive(Debug, Clone)]
 pub struct Plan {
     /// The nodes' HTTP addresses.
     pub nodes: Vec<SocketAddr>,
-    /// Clients with one call at a time each.
+    /// Number of clients, each with one call in flight.
     pub clients: usize,
-    /// Clients that wait for changes, of one key each.
+    /// Number of watchers, each watching one key.
     pub watchers: usize,
-    /// Keys they all share.
+    /// Number of shared keys.
     pub keys: usize,
-    /// What the keys' names begin with; new for every run on the same data.
+    /// Key prefix; must be unique for each run on the same data.
     pub prefix: String,
-    /// Whether keys are locked by sessions, too.
+    /// Whether clients also lock keys with sessions.
     pub has_locks: bool,
-    /// After which a client gives a call up and its outcome is unknown.
-    pub patience: Duration,
-    /// Of everything random.
+    /// Request timeout, after which the call's outcome is unknown.
+    pub timeout: Duration,
+    /// The random seed.
     pub seed: u64,
 }
 
-/// What was recorded. Times are microseconds since the load began.
+/// The recorded calls. Times are microseconds since the load started.
 #[derive(Debug, Default)]
 pub struct Recording {
-    /// Every call, and every answer a watcher got.
+    /// Every client call and every watcher response.
     pub history: History<Key>,
-    /// Calls that were answered or may have been done.
+    /// Calls that completed or have an unknown outcome.
     pub calls: u64,
-    /// Of those, without an answer.
+    /// Calls with an unknown outcome.
     pub unknown: u64,
-    /// Calls that overlap each of the fault windows.
-    pub struck: Vec<u64>,
+    /// Number of calls that overlap each fault window.
+    pub calls_during_faults: Vec<u64>,
     /// Most calls in flight at once.
     pub in_flight_max: usize,
-    /// What went wrong, by kind.
+    /// Errors by kind.
     pub errors: BTreeMap<String, u64>,
-    /// One for each watcher.
-    pub watched: Vec<Watched>,
+    /// One report per watcher.
+    pub watchers: Vec<WatchReport>,
 }
 
-/// What everybody in one run shares.
+/// State shared by all clients of a run.
 struct Shared {
     plan: Plan,
     clock: Arc<dyn Clock>,
-    began: Mono,
-    is_over: AtomicBool,
+    started: Mono,
+    is_stopped: AtomicBool,
     in_flight: AtomicUsize,
     in_flight_max: AtomicUsize,
 }
 
 impl Shared {
-    /// Microseconds since the load began: what a history's reader can still read.
+    /// Microseconds since the load started, a unit that keeps histories readable.
     fn now(&self) -> u64 {
         self.time(self.clock.now())
     }
 
     fn time(&self, at: Mono) -> u64 {
-        at.since(self.began).as_micros() as u64
+        at.since(self.started).as_micros() as u64
     }
 
-    fn is_over(&self) -> bool {
-        self.is_over.load(Ordering::Relaxed)
+    fn is_stopped(&self) -> bool {
+        self.is_stopped.load(Ordering::Relaxed)
     }
 
     fn key(&self, number: usize) -> String {
         format!("{}{number}", self.plan.prefix)
     }
 
-    fn enter(&self) {
-        let now = self.in_flight.fetch_add(1, Ordering::Relaxed) + 1;
-        self.in_flight_max.fetch_max(now, Ordering::Relaxed);
+    fn begin_call(&self) {
+        let in_flight = self.in_flight.fetch_add(1, Ordering::Relaxed) + 1;
+        self.in_flight_max.fetch_max(in_flight, Ordering::Relaxed);
     }
 
-    fn leave(&self) {
+    fn end_call(&self) {
         self.in_flight.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
-/// A load on its way. Dropping it ends it without a result.
+/// A running load. Dropping it stops it without a result.
 pub struct Load {
     shared: Arc<Shared>,
-    callers: JoinSet<Recording>,
+    client_tasks: JoinSet<Recording>,
     watchers: Vec<Watcher>,
     rng: Rng,
 }
@@ -129,73 +129,74 @@ impl Load {
     pub fn start(plan: Plan, clock: Arc<dyn Clock>) -> Load {
         let mut rng = Rng::new(plan.seed);
         let (clients, watchers) = (plan.clients, plan.watchers);
-        let began = clock.now();
+        let started = clock.now();
         let shared = Arc::new(Shared {
             plan,
             clock,
-            began,
-            is_over: AtomicBool::new(false),
+            started,
+            is_stopped: AtomicBool::new(false),
             in_flight: AtomicUsize::new(0),
             in_flight_max: AtomicUsize::new(0),
         });
         let watchers = (0..watchers).map(|number| Watcher::start(number, shared.clone())).collect();
-        let mut callers = JoinSet::new();
+        let mut client_tasks = JoinSet::new();
         for number in 0..clients {
-            callers.spawn(Caller::new(number, shared.clone(), rng.next_u64()).run());
+            client_tasks.spawn(KvClient::new(number, shared.clone(), rng.next_u64()).run());
         }
-        Load { shared, callers, watchers, rng }
+        Load { shared, client_tasks, watchers, rng }
     }
 
-    /// When it began.
+    /// When the load started.
     #[must_use]
-    pub fn began(&self) -> Mono {
-        self.shared.began
+    pub fn started(&self) -> Mono {
+        self.shared.started
     }
 
-    /// Ends the load; to be called once. Lets every call end, writes to every watched key once more, waits until all watchers heard of it,
-    /// and counts the calls that overlap each fault.
+    /// Stops the load; call it once. Waits for calls in flight, counts those that overlap each fault window,
+    /// writes once more to every watched key, and waits for the watchers to see that write.
     ///
     /// # Errors
-    /// When a client of ours panicked.
+    /// If a client task panicked.
     pub async fn stop(&mut self, faults: &[(Mono, Mono)]) -> Result<Recording, JoinError> {
-        self.shared.is_over.store(true, Ordering::Relaxed);
+        self.shared.is_stopped.store(true, Ordering::Relaxed);
         let mut all = Recording::default();
-        while let Some(one) = self.callers.join_next().await {
-            all.merge(one?);
+        while let Some(recording) = self.client_tasks.join_next().await {
+            all.merge(recording?);
         }
-        all.struck = faults
+        all.calls_during_faults = faults
             .iter()
             .map(|(from, to)| all.overlapping(self.shared.time(*from), self.shared.time(*to)))
             .collect();
         all.in_flight_max = self.shared.in_flight_max.load(Ordering::Relaxed);
 
-        let mut last = Caller::new(self.shared.plan.clients, self.shared.clone(), self.rng.next_u64());
+        let mut final_writer =
+            KvClient::new(self.shared.plan.clients, self.shared.clone(), self.rng.next_u64());
         let mut newest = Vec::new();
         for watcher in &self.watchers {
-            newest.push(last.write_until_seen(watcher.key()).await);
+            newest.push(final_writer.write_with_retry(watcher.key()).await);
         }
-        all.merge(last.into_recording());
-        let rung = self.shared.clock.now();
-        let has_heard = |(watcher, newest): (&Watcher, &u64)| watcher.index() >= *newest;
-        while !self.watchers.iter().zip(&newest).all(has_heard)
-            && self.shared.clock.now().since(rung) < HEARD_WITHIN
+        all.merge(final_writer.into_recording());
+        let written_at = self.shared.clock.now();
+        let is_caught_up = |(watcher, newest): (&Watcher, &u64)| watcher.index() >= *newest;
+        while !self.watchers.iter().zip(&newest).all(is_caught_up)
+            && self.shared.clock.now().since(written_at) < WATCH_CATCH_UP_TIMEOUT
         {
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         for (watcher, newest) in self.watchers.drain(..).zip(newest) {
-            let (watched, history) = watcher.stop(newest);
+            let (report, history) = watcher.stop(newest);
             all.history.merge(history);
-            all.watched.push(watched);
+            all.watchers.push(report);
         }
         Ok(all)
     }
 
-    /// Reads every key once more, asking until it is answered: to be added to the history after a restart.
+    /// Reads every key again, with retries. Add the result to the history after a restart.
     pub async fn read_back(&self) -> Recording {
         let mut reader =
-            Caller::new(self.shared.plan.clients + 1, self.shared.clone(), self.shared.plan.seed);
+            KvClient::new(self.shared.plan.clients + 1, self.shared.clone(), self.shared.plan.seed);
         for key in 0..self.shared.plan.keys {
-            reader.read_until_seen(key).await;
+            reader.read_with_retry(key).await;
         }
         reader.into_recording()
     }
@@ -211,12 +212,12 @@ impl Recording {
         }
     }
 
-    /// Calls under way between these times, without those that were refused at once.
+    /// Counts the calls in flight between these times, excluding definite failures.
     fn overlapping(&self, from: u64, to: u64) -> u64 {
         let calls = self.history.keys().flat_map(|(_, calls)| calls);
-        let is_struck = |call: &&Call<Key>| {
-            call.from <= to && call.to >= from && !matches!(call.outcome, Outcome::Failed)
+        let overlaps = |call: &&Call<Key>| {
+            call.start <= to && call.end >= from && !matches!(call.outcome, Outcome::Failed)
         };
-        calls.filter(is_struck).count() as u64
+        calls.filter(overlaps).count() as u64
     }
 }

@@ -1,5 +1,5 @@
-//! Two rules of the registry that a linearizable history does not show: a stale read never loses what the node has
-//! had, and a lock is not granted during its lock delay.
+//! Probes two registry guarantees that linearizability does not cover: a stale read never misses a key that
+//! the node already had, and a lock is not granted during its lock delay.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -21,7 +21,7 @@ const LOCK_DELAY: Duration = Duration::from_secs(30);
 /// How long the nodes may take to show the first write.
 const SETUP_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// How often a rule was tested, and how often it was broken.
+/// How often a guarantee was checked and how often it was violated.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Tally {
     pub(crate) checks: u64,
@@ -40,10 +40,10 @@ struct Context {
     prefix: String,
     timeout: Duration,
     clock: Arc<dyn Clock>,
-    is_over: AtomicBool,
+    is_stopped: AtomicBool,
 }
 
-/// The running probes. Dropping them ends them.
+/// The running probes. Dropping this stops them.
 pub(crate) struct Probes {
     context: Arc<Context>,
     stale_reads: JoinSet<Tally>,
@@ -68,7 +68,7 @@ impl Connection {
 
     async fn session(&mut self) -> Option<String> {
         let body = format!(r#"{{"TTL":"60s","LockDelay":"{}s"}}"#, LOCK_DELAY.as_secs());
-        wire::created(&self.send(Method::PUT, "/v1/session/create".to_owned(), body).await?)
+        wire::session_id(&self.send(Method::PUT, "/v1/session/create".to_owned(), body).await?)
     }
 }
 
@@ -81,7 +81,7 @@ impl Probes {
         clock: Arc<dyn Clock>,
     ) -> Probes {
         let prefix = format!("/v1/kv/probe-{seed}");
-        let context = Arc::new(Context { nodes, prefix, timeout, clock, is_over: AtomicBool::new(false) });
+        let context = Arc::new(Context { nodes, prefix, timeout, clock, is_stopped: AtomicBool::new(false) });
         let (mut stale_reads, mut locks) = (JoinSet::new(), JoinSet::new());
         let started = context.clock.now();
         for mut node in context.connect() {
@@ -100,7 +100,7 @@ impl Probes {
 
     /// The tallies of the stale reads and of the locks.
     pub(crate) async fn stop(self) -> Result<[Tally; 2], JoinError> {
-        self.context.is_over.store(true, Ordering::Relaxed);
+        self.context.is_stopped.store(true, Ordering::Relaxed);
         let mut tallies = [Tally::default(); 2];
         for (sum, mut tasks) in tallies.iter_mut().zip([self.stale_reads, self.locks]) {
             while let Some(tally) = tasks.join_next().await.transpose()? {
@@ -119,7 +119,7 @@ impl Context {
 
     async fn read_stale(self: Arc<Self>, mut node: Connection) -> Tally {
         let mut tally = Tally::default();
-        while !self.is_over.load(Ordering::Relaxed) {
+        while !self.is_stopped.load(Ordering::Relaxed) {
             if let Some(status @ (StatusCode::OK | StatusCode::NOT_FOUND)) =
                 node.status(format!("{}?stale", self.prefix)).await
             {
@@ -132,10 +132,11 @@ impl Context {
 
     async fn contend(self: Arc<Self>, mut rng: Rng) -> Tally {
         let (mut tally, mut nodes) = (Tally::default(), self.connect());
-        while !self.is_over.load(Ordering::Relaxed) {
+        while !self.is_stopped.load(Ordering::Relaxed) {
             let key = format!("{}/{}", self.prefix, rng.next_u64());
             let [first, second] = [(); 2].map(|()| rng.below(nodes.len() as u64) as usize);
-            if let Some(was_granted) = self.take_lost_lock(&mut nodes, (first, second), &key).await {
+            if let Some(was_granted) = self.acquire_during_lock_delay(&mut nodes, (first, second), &key).await
+            {
                 tally.add(was_granted);
             }
             tokio::time::sleep(LOCK_INTERVAL).await;
@@ -143,8 +144,9 @@ impl Context {
         tally
     }
 
-    /// Loses a lock at one node and asks for it at another. `None` if a step failed or the delay may have passed.
-    async fn take_lost_lock(
+    /// Destroys a lock's session on one node and tries to acquire the lock on another. `None` if a step
+    /// failed or the delay may have elapsed.
+    async fn acquire_during_lock_delay(
         &self,
         nodes: &mut [Connection],
         (first, second): (usize, usize),

@@ -1,4 +1,4 @@
-//! Keys and sessions in Consul's HTTP, and what an answer means for whoever writes a history.
+//! Builds Consul HTTP requests for keys and sessions, and maps the responses to history outcomes.
 
 use std::time::Duration;
 
@@ -10,18 +10,16 @@ use http_body_util::Full;
 use serde::Deserialize;
 
 use crate::check::linearizable::Outcome;
-use crate::check::linearizable::key::{Answer, Operation, Seen};
+use crate::check::linearizable::key::{KeyResponse, KeyValue, Operation};
 use crate::client::CallError;
 use crate::load::Failure;
 
-/// The header that says how new an answer is.
-const INDEX: &str = "x-consul-index";
+const INDEX_HEADER: &str = "x-consul-index";
 
-/// What a session is made with: the shortest life there is, so that some end by themselves, and no time in which a
-/// free lock is refused.
-const SESSION: &str = r#"{"TTL":"10s","LockDelay":"0s","Behavior":"release"}"#;
+/// Session options: the minimum TTL, so that some sessions expire, and no lock delay.
+const SESSION_OPTIONS: &str = r#"{"TTL":"10s","LockDelay":"0s","Behavior":"release"}"#;
 
-/// The element of a key's answer, as far as we look at it.
+/// The relevant fields of a KV response entry.
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
 struct Entry {
@@ -33,7 +31,7 @@ struct Entry {
 
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
-struct Created {
+struct SessionCreated {
     #[serde(rename = "ID")]
     id: String,
 }
@@ -44,13 +42,13 @@ pub(super) fn request(method: Method, path: String, body: String) -> Request<Ful
     request.headers_mut().insert(header::HOST, header::HeaderValue::from_static("registry"));
     match path.parse() {
         Ok(uri) => *request.uri_mut() = uri,
-        Err(_) => unreachable!("a drill's keys are its own and sessions are checked: {path:?}"),
+        Err(_) => unreachable!("drill keys and validated session ids form a valid URI: {path:?}"),
     }
     request
 }
 
-/// The request for an operation on a key; `session` is the id behind the operation's session, if it has one.
-pub(super) fn call(key: &str, operation: Operation, session: &str) -> Request<Full<Bytes>> {
+/// Builds the request for an operation. `session` is the id of the operation's session, if it has one.
+pub(super) fn kv_request(key: &str, operation: Operation, session: &str) -> Request<Full<Bytes>> {
     let put =
         |query: String, value: u64| request(Method::PUT, format!("/v1/kv/{key}{query}"), value.to_string());
     let delete = |query: String| request(Method::DELETE, format!("/v1/kv/{key}{query}"), String::new());
@@ -62,88 +60,91 @@ pub(super) fn call(key: &str, operation: Operation, session: &str) -> Request<Fu
         Operation::Release { value, .. } => put(format!("?release={session}"), value),
         Operation::Delete => delete(String::new()),
         Operation::DeleteCas { index } => delete(format!("?cas={index}")),
-        Operation::End { .. } => {
+        Operation::EndSession { .. } => {
             request(Method::PUT, format!("/v1/session/destroy/{session}"), String::new())
         }
     }
 }
 
-/// A read that waits for a change after `index`.
+/// A blocking query for a change after `index`.
 pub(super) fn watch(key: &str, index: u64, wait: Duration) -> Request<Full<Bytes>> {
     let path = format!("/v1/kv/{key}?consistent&index={index}&wait={}ms", wait.as_millis());
     request(Method::GET, path, String::new())
 }
 
-/// Makes a session.
 pub(super) fn create_session() -> Request<Full<Bytes>> {
-    request(Method::PUT, "/v1/session/create".to_owned(), SESSION.to_owned())
+    request(Method::PUT, "/v1/session/create".to_owned(), SESSION_OPTIONS.to_owned())
 }
 
-/// The id of a new session.
-pub(super) fn created(answer: &Response<Bytes>) -> Option<String> {
-    let created: Created = serde_json::from_slice(answer.body()).ok()?;
+/// Parses and validates the id of a new session.
+pub(super) fn session_id(response: &Response<Bytes>) -> Option<String> {
+    let created: SessionCreated = serde_json::from_slice(response.body()).ok()?;
     let is_id = created.id.bytes().all(|byte| byte.is_ascii_hexdigit() || byte == b'-');
-    (answer.status() == StatusCode::OK && is_id).then_some(created.id)
+    (response.status() == StatusCode::OK && is_id).then_some(created.id)
 }
 
-/// The number by which a history knows a session: the first 64 bits of its UUID, which are random.
+/// A session's number in the history: the first 64 bits of its UUID, which are random.
 pub(super) fn session_number(id: &str) -> u64 {
     let digits = id.chars().filter_map(|digit| digit.to_digit(16)).take(16);
     digits.fold(0, |number, digit| number << 4 | u64::from(digit))
 }
 
-/// How new an answer is.
-pub(super) fn index(answer: &Response<Bytes>) -> Option<u64> {
-    answer.headers().get(INDEX)?.to_str().ok()?.parse().ok()
+/// The response's `X-Consul-Index`.
+pub(super) fn index(response: &Response<Bytes>) -> Option<u64> {
+    response.headers().get(INDEX_HEADER)?.to_str().ok()?.parse().ok()
 }
 
-/// What became of a call, and under which name it is counted if it went wrong.
+/// Classifies a call's result. For an error, also returns the kind to count it under.
 pub(super) fn outcome(
     operation: Operation,
-    answer: &Result<Response<Bytes>, CallError>,
-) -> (Outcome<Answer>, Option<String>) {
-    let answer = match answer {
-        Ok(answer) => answer,
+    result: &Result<Response<Bytes>, CallError>,
+) -> (Outcome<KeyResponse>, Option<String>) {
+    let response = match result {
+        Ok(response) => response,
         Err(error @ CallError::Connect { .. }) => {
             return (Outcome::Failed, Some(Failure::from(error).kind()));
         }
         Err(error) => return (Outcome::Unknown, Some(Failure::from(error).kind())),
     };
-    let status = answer.status();
-    let understood = match operation {
-        Operation::Read => seen(answer).map(Answer::Seen),
-        _ => match (status, answer.body().trim_ascii()) {
-            (StatusCode::OK, b"true") => Some(Answer::Done),
-            (StatusCode::OK, b"false") => Some(Answer::Refused),
+    let status = response.status();
+    let parsed = match operation {
+        Operation::Read => parse_read(response).map(KeyResponse::Value),
+        _ => match (status, response.body().trim_ascii()) {
+            (StatusCode::OK, b"true") => Some(KeyResponse::Done),
+            (StatusCode::OK, b"false") => Some(KeyResponse::Rejected),
             _ => None,
         },
     };
-    let is_refused = status.is_client_error() || answer.body().starts_with(b"invalid session");
+    let is_rejected = status.is_client_error() || response.body().starts_with(b"invalid session");
     let kind = || {
-        let is_odd = status.is_success() || status == StatusCode::NOT_FOUND;
-        if is_odd { "an answer of another shape".to_owned() } else { Failure::Status(status.as_u16()).kind() }
+        let is_malformed = status.is_success() || status == StatusCode::NOT_FOUND;
+        if is_malformed {
+            "an answer of another shape".to_owned()
+        } else {
+            Failure::Status(status.as_u16()).kind()
+        }
     };
-    match understood {
-        Some(answer) => (Outcome::Answered(answer), None),
-        None if is_refused => (Outcome::Failed, Some(kind())),
+    match parsed {
+        Some(response) => (Outcome::Completed(response), None),
+        None if is_rejected => (Outcome::Failed, Some(kind())),
         None => (Outcome::Unknown, Some(kind())),
     }
 }
 
-/// What a read found; none when the answer says nothing of the key.
-pub(super) fn seen(answer: &Response<Bytes>) -> Option<Option<Seen>> {
-    match answer.status() {
-        // Without an index it comes from somebody who does not know the API, let alone the key.
-        StatusCode::NOT_FOUND => index(answer).map(|_| None),
+/// Parses a read: `Some(None)` if the key does not exist, `None` if the response is inconclusive.
+pub(super) fn parse_read(response: &Response<Bytes>) -> Option<Option<KeyValue>> {
+    match response.status() {
+        // A 404 without an index does not come from the KV API, so it says nothing about the key.
+        StatusCode::NOT_FOUND => index(response).map(|_| None),
         StatusCode::OK => {
-            let [entry]: [Entry; 1] = serde_json::from_slice(answer.body()).ok()?;
+            let [entry]: [Entry; 1] = serde_json::from_slice(response.body()).ok()?;
             let Entry { lock_index, value, session, modify_index } = entry;
             let value = STANDARD.decode(value.unwrap_or_default()).unwrap_or_default();
-            Some(Some(Seen {
-                // Bytes that no client wrote become a value that no client wrote.
+            Some(Some(KeyValue {
+                // Unparsable bytes become 0, which no client writes.
                 value: std::str::from_utf8(&value).ok().and_then(|text| text.parse().ok()).unwrap_or(0),
                 index: modify_index,
-                locks: lock_index,
+                lock_index,
                 session: session.map(|id| session_number(&id)),
             }))
         }
@@ -158,28 +159,30 @@ mod tests {
     const READ: Operation = Operation::Read;
     const WRITE: Operation = Operation::Write { value: 7 };
 
-    fn answered(status: u16, body: &'static str) -> Result<Response<Bytes>, CallError> {
-        let answer =
-            Response::builder().status(status).header(INDEX, "12").body(Bytes::from_static(body.as_bytes()));
-        Ok(answer.unwrap())
+    fn response_with(status: u16, body: &'static str) -> Result<Response<Bytes>, CallError> {
+        let response = Response::builder()
+            .status(status)
+            .header(INDEX_HEADER, "12")
+            .body(Bytes::from_static(body.as_bytes()));
+        Ok(response.unwrap())
     }
 
-    fn meaning(operation: Operation, status: u16, body: &'static str) -> Outcome<Answer> {
-        outcome(operation, &answered(status, body)).0
+    fn classify(operation: Operation, status: u16, body: &'static str) -> Outcome<KeyResponse> {
+        outcome(operation, &response_with(status, body)).0
     }
 
     #[test]
-    fn only_a_refusal_in_words_means_that_nothing_was_done() {
-        assert_eq!(meaning(WRITE, 200, "true\n"), Outcome::Answered(Answer::Done));
-        assert_eq!(meaning(WRITE, 200, "false"), Outcome::Answered(Answer::Refused));
+    fn only_explicit_rejections_count_as_failed() {
+        assert_eq!(classify(WRITE, 200, "true\n"), Outcome::Completed(KeyResponse::Done));
+        assert_eq!(classify(WRITE, 200, "false"), Outcome::Completed(KeyResponse::Rejected));
         for (status, body) in [(429, ""), (400, "Invalid cas"), (500, "invalid session \"a\"")] {
-            assert_eq!(meaning(WRITE, status, body), Outcome::Failed, "{status}");
+            assert_eq!(classify(WRITE, status, body), Outcome::Failed, "{status}");
         }
         for (status, body) in [(500, "No cluster leader"), (503, ""), (200, "maybe"), (307, "")] {
-            assert_eq!(meaning(WRITE, status, body), Outcome::Unknown, "{status}");
+            assert_eq!(classify(WRITE, status, body), Outcome::Unknown, "{status}");
         }
         let refused = CallError::Connect {
-            to: "127.0.0.1:1".parse().unwrap(),
+            addr: "127.0.0.1:1".parse().unwrap(),
             source: std::io::ErrorKind::ConnectionRefused.into(),
         };
         assert_eq!(outcome(WRITE, &Err(refused)), (Outcome::Failed, Some("connect".to_owned())));
@@ -187,41 +190,41 @@ mod tests {
     }
 
     #[test]
-    fn a_key_is_read_as_consul_writes_it() {
+    fn parses_consul_kv_responses() {
         let plain = r#"[{"LockIndex":0,"Key":"k","Flags":0,"Value":"Nw==","CreateIndex":3,"ModifyIndex":5}]"#;
-        let seen = Seen { value: 7, index: 5, locks: 0, session: None };
-        assert_eq!(meaning(READ, 200, plain), Outcome::Answered(Answer::Seen(Some(seen))));
+        let expected = KeyValue { value: 7, index: 5, lock_index: 0, session: None };
+        assert_eq!(classify(READ, 200, plain), Outcome::Completed(KeyResponse::Value(Some(expected))));
         let held = r#"[{"LockIndex":2,"Key":"k","Flags":0,"Value":"Nw==","Session":"00000000-0000-00ff-0000-000000000000","CreateIndex":3,"ModifyIndex":6}]"#;
-        let seen = Seen { index: 6, locks: 2, session: Some(0xff), ..seen };
-        assert_eq!(meaning(READ, 200, held), Outcome::Answered(Answer::Seen(Some(seen))));
-        assert_eq!(meaning(READ, 404, ""), Outcome::Answered(Answer::Seen(None)));
+        let expected = KeyValue { index: 6, lock_index: 2, session: Some(0xff), ..expected };
+        assert_eq!(classify(READ, 200, held), Outcome::Completed(KeyResponse::Value(Some(expected))));
+        assert_eq!(classify(READ, 404, ""), Outcome::Completed(KeyResponse::Value(None)));
         for body in ["[]", "[{}]", "{", "null"] {
-            assert_eq!(meaning(READ, 200, body), Outcome::Unknown, "{body}");
+            assert_eq!(classify(READ, 200, body), Outcome::Unknown, "{body}");
         }
     }
 
     #[test]
-    fn foreign_bytes_are_no_clients_value() {
+    fn unparsable_value_becomes_zero() {
         let foreign =
             r#"[{"LockIndex":0,"Key":"k","Flags":0,"Value":"/w==","CreateIndex":3,"ModifyIndex":5}]"#;
-        let seen = Seen { value: 0, index: 5, locks: 0, session: None };
-        assert_eq!(meaning(READ, 200, foreign), Outcome::Answered(Answer::Seen(Some(seen))));
+        let expected = KeyValue { value: 0, index: 5, lock_index: 0, session: None };
+        assert_eq!(classify(READ, 200, foreign), Outcome::Completed(KeyResponse::Value(Some(expected))));
     }
 
     #[test]
-    fn requests_are_those_of_the_documentation() {
-        let path = |operation| call("a/1", operation, "ab-1").uri().to_string();
+    fn requests_match_the_consul_api() {
+        let path = |operation| kv_request("a/1", operation, "ab-1").uri().to_string();
         assert_eq!(path(READ), "/v1/kv/a/1?consistent");
         assert_eq!(path(Operation::Cas { value: 1, index: 0 }), "/v1/kv/a/1?cas=0");
         assert_eq!(path(Operation::Acquire { value: 1, session: 2 }), "/v1/kv/a/1?acquire=ab-1");
-        assert_eq!(path(Operation::End { session: 2 }), "/v1/session/destroy/ab-1");
+        assert_eq!(path(Operation::EndSession { session: 2 }), "/v1/session/destroy/ab-1");
         assert_eq!(watch("a", 5, Duration::from_secs(60)).uri(), "/v1/kv/a?consistent&index=5&wait=60000ms");
     }
 
     #[test]
-    fn a_session_is_checked_before_it_becomes_part_of_a_path() {
-        let created = |body| created(&answered(200, body).unwrap());
-        assert_eq!(created(r#"{"ID":"ab-1"}"#).as_deref(), Some("ab-1"));
-        assert_eq!(created(r#"{"ID":"../kv"}"#), None);
+    fn session_id_is_validated_before_use_in_paths() {
+        let parse_id = |body| session_id(&response_with(200, body).unwrap());
+        assert_eq!(parse_id(r#"{"ID":"ab-1"}"#).as_deref(), Some("ab-1"));
+        assert_eq!(parse_id(r#"{"ID":"../kv"}"#), None);
     }
 }

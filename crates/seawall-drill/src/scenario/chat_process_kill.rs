@@ -1,12 +1,11 @@
-//! kill -9 of chat while people talk: does anybody miss a word, or hear one twice?
+//! Drill: kill -9 of chat under load. No session may miss a message or receive one twice.
 //!
-//! S0 promises for a gateway that crashes: back in less than a minute, no message lost (failover, gateway node). Its
-//! clients are stock libraries: after a loss of connection they resume with the last sequence number they saw, and
-//! they never look into the history for what they missed. So the comparison is strict: every session's received set
-//! must equal the history, in the order of each channel.
+//! The targets are an RTO of one minute and an RPO of 0. Stock client libraries resume from their last
+//! sequence number and never fetch missed messages from the history. So the check is strict: every session
+//! must receive exactly the history, in order within each channel.
 //!
-//! There is one process with all of chat, so each kill also takes the owner of the guild and the store's writer.
-//! Writers keep their nonce when no answer came, so a message is never written twice either.
+//! All of chat runs in one process, so each kill also takes down the guild's owner and the store's writer.
+//! Writers retry with the same nonce, so no message may be stored twice either.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
@@ -21,91 +20,104 @@ use tokio::task::JoinSet;
 use super::fleet::Chat;
 use super::links_process_kill::UNKNOWN;
 use super::{
-    Control, DrillError, Event, Mechanism, NegativeControl, Options, Repeat, Repeating, Report, Scenario,
-    Stage, Target, Value,
+    Control, DrillError, Event, Mechanism, NegativeControl, Options, Repeat, RepeatFuture, Report,
+    RunContext, Scenario, Target, Value,
 };
-use crate::chat::Said;
-use crate::chat::listener::{Heard, Listener};
-use crate::chat::speaker::Speaker;
+use crate::chat::ChatMessage;
+use crate::chat::listener::{Listener, SessionLog};
+use crate::chat::sender::MessageSender;
 use crate::chat::tally::tally;
-use crate::fault::process::{LOOK_EVERY, free_ports};
+use crate::fault::process::{POLL_INTERVAL, free_ports};
 
 const KILLS: &str = "kills";
 const RTO: &str = "recovery (RTO)";
 const LOST: &str = "events lost";
-const DOUBLED: &str = "events doubled";
-const INVENTED: &str = "events not in the history";
-const DISORDERED: &str = "events out of order";
+const DUPLICATED: &str = "events doubled";
+const PHANTOM: &str = "events not in the history";
+const OUT_OF_ORDER: &str = "events out of order";
 const WRITES_LOST: &str = "acknowledged and lost";
 const WRITTEN_TWICE: &str = "written twice";
 const RESUMED: &str = "resumed";
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "chat-process-kill",
-    title: "kill -9 of chat while 50 sessions listen",
-    row: "S0 (chat), failover, gateway node crash: RTO < 1 min, RPO 0",
+    title: "kill -9 of chat with 50 connected sessions",
+    promise: "sessions resume within 60 s (RTO); no message is lost (RPO 0), duplicated or reordered",
     targets: &[
-        Target { name: KILLS, unit: "kills", at_most: None, source: "made" },
+        Target { name: KILLS, unit: "kills", at_most: None, rationale: "number performed" },
         Target {
             name: RTO,
             unit: "s",
             at_most: Some(60.0),
-            source: "S0: < 1 minute; kill to the last session live",
-        },
-        Target { name: LOST, unit: "events", at_most: Some(0.0), source: "S0: RPO 0" },
-        Target {
-            name: DOUBLED,
-            unit: "events",
-            at_most: Some(0.0),
-            source: "S0: sequence numbers, exactly once",
+            rationale: "from the kill until the last session is live",
         },
         Target {
-            name: INVENTED,
+            name: LOST,
             unit: "events",
             at_most: Some(0.0),
-            source: "told only after it is on disk",
+            rationale: "RPO 0: every session receives every message",
         },
-        Target { name: DISORDERED, unit: "events", at_most: Some(0.0), source: "S0: order within a channel" },
+        Target {
+            name: DUPLICATED,
+            unit: "events",
+            at_most: Some(0.0),
+            rationale: "sequence numbers give exactly-once delivery",
+        },
+        Target {
+            name: PHANTOM,
+            unit: "events",
+            at_most: Some(0.0),
+            rationale: "events are published only after the commit",
+        },
+        Target {
+            name: OUT_OF_ORDER,
+            unit: "events",
+            at_most: Some(0.0),
+            rationale: "delivery is ordered within a channel",
+        },
         Target {
             name: WRITES_LOST,
             unit: "messages",
             at_most: Some(0.0),
-            source: "S0: persisted before acknowledged",
+            rationale: "messages are persisted before they are acknowledged",
         },
         Target {
             name: WRITTEN_TWICE,
             unit: "messages",
             at_most: Some(0.0),
-            source: "one nonce, one message",
+            rationale: "a retry with the same nonce is deduplicated",
         },
-        Target { name: RESUMED, unit: "sessions", at_most: None, source: "without a new READY" },
-        Target { name: UNKNOWN, unit: "messages", at_most: None, source: "asked again with the same nonce" },
+        Target { name: RESUMED, unit: "sessions", at_most: None, rationale: "without a new READY" },
+        Target {
+            name: UNKNOWN,
+            unit: "messages",
+            at_most: None,
+            rationale: "outcome unknown after retries with the same nonce",
+        },
     ],
     controls: &[NegativeControl { control: Control::Without(Mechanism::Journal), breaks: &[LOST] }],
     repeats: 1,
-    repeat,
+    run_repeat,
 };
 
-/// Kills when nothing else is asked for, and in a quick run.
+/// Number of kills by default and with `--quick`.
 const KILLS_DEFAULT: u32 = 8;
 const KILLS_QUICK: u32 = 2;
-/// Who listens.
 const SESSIONS: usize = 50;
-/// Who writes, one message at a time each.
+/// Concurrent writers, each with one message in flight.
 const WRITERS: usize = 6;
-/// Between two messages of one writer, milliseconds.
-const SAY_EVERY_MS: (u64, u64) = (10, 60);
-/// Channels they write to.
+/// Pause between a writer's messages, in milliseconds.
+const SEND_INTERVAL_MS: (u64, u64) = (10, 60);
 const CHANNELS: usize = 3;
-/// Between everyone being live again and the next kill, milliseconds.
-const MOMENT_MS: (u64, u64) = (100, 1_500);
-/// After which a session that does not come back is no longer waited for.
-const LIVE_WITHIN: Duration = Duration::from_secs(120);
-/// After which what was not heard counts as lost.
-const HEARD_WITHIN: Duration = Duration::from_secs(10);
+/// Delay from all sessions being live to the next kill, in milliseconds.
+const KILL_DELAY_MS: (u64, u64) = (100, 1_500);
+/// How long to wait for all sessions to become live.
+const LIVE_TIMEOUT: Duration = Duration::from_secs(120);
+/// A message not delivered within this time counts as lost.
+const DELIVERY_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Runs the scenario with that many kills: 8 for a test, 50 and more for a soak. Blocks; must not be called from
-/// async code.
+/// Runs the scenario with `kills` kills: 8 for a test, 50 or more for a soak test. Blocks; must not be called
+/// from async code.
 ///
 /// # Errors
 /// See [`DrillError`].
@@ -113,141 +125,142 @@ pub fn run(options: &Options, kills: u32, clock: Arc<dyn Clock>) -> Result<Repor
     SCENARIO.run(&Options { kills: Some(kills), ..options.clone() }, clock)
 }
 
-fn repeat(stage: Stage) -> Repeating {
-    Box::pin(once(stage))
+fn run_repeat(ctx: RunContext) -> RepeatFuture {
+    Box::pin(run_once(ctx))
 }
 
-/// Who is there.
-struct Cast {
+/// The channel ids and user tokens of a run.
+struct Fixture {
     guild_channels: Vec<u64>,
     listeners: Vec<String>,
     writers: Vec<String>,
 }
 
-async fn once(stage: Stage) -> Result<Repeat, DrillError> {
+async fn run_once(ctx: RunContext) -> Result<Repeat, DrillError> {
     let port = free_ports(1).map_err(DrillError::setup("find a free port"))?[0];
     let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
-    let mut chat = Chat::start(&stage, address).await?;
-    let cast = cast(address).await?;
-    let began = stage.clock.now();
+    let mut chat = Chat::start(&ctx, address).await?;
+    let fixture = create_fixture(address).await?;
+    let started = ctx.clock.now();
 
-    let mut rng = Rng::new(stage.seed.rotate_left(32) ^ 5);
-    let listeners: Vec<Listener> = cast
+    let mut rng = Rng::new(ctx.seed.rotate_left(32) ^ 5);
+    let listeners: Vec<Listener> = fixture
         .listeners
         .iter()
-        .map(|token| Listener::start(address, token.clone(), rng.next_u64(), stage.clock.clone()))
+        .map(|token| Listener::start(address, token.clone(), rng.next_u64(), ctx.clock.clone()))
         .collect();
-    all_live(&listeners, began, stage.clock.as_ref()).await?;
+    wait_all_live(&listeners, started, ctx.clock.as_ref()).await?;
 
-    let over = Arc::new(AtomicBool::new(false));
-    let mut writing = JoinSet::new();
-    for (number, token) in cast.writers.iter().enumerate() {
-        let speaker = Speaker::new(address, token.clone());
-        let (channels, over) = (cast.guild_channels.clone(), over.clone());
-        writing.spawn(write(speaker, number, channels, rng.next_u64(), over));
+    let stop = Arc::new(AtomicBool::new(false));
+    let mut writers = JoinSet::new();
+    for (number, token) in fixture.writers.iter().enumerate() {
+        let sender = MessageSender::new(address, token.clone());
+        let (channels, stop) = (fixture.guild_channels.clone(), stop.clone());
+        writers.spawn(write(sender, number, channels, rng.next_u64(), stop));
     }
-    let kills = kill_repeatedly(&stage, &mut chat, &listeners, &mut rng).await?;
-    over.store(true, Ordering::Relaxed);
-    let mut written = Written::default();
-    while let Some(one) = writing.join_next().await {
-        written.add(one?);
+    let kills = kill_repeatedly(&ctx, &mut chat, &listeners, &mut rng).await?;
+    stop.store(true, Ordering::Relaxed);
+    let mut results = WriteResults::default();
+    while let Some(result) = writers.join_next().await {
+        results.add(result?);
     }
 
-    let mut reader = Speaker::new(address, cast.writers[0].clone());
+    let mut reader = MessageSender::new(address, fixture.writers[0].clone());
     let mut committed = Vec::new();
-    for channel in &cast.guild_channels {
+    for channel in &fixture.guild_channels {
         let read = reader.history(*channel).await;
-        committed.extend(read.map_err(|what| DrillError::NotServing { what, within: HEARD_WITHIN })?);
+        committed
+            .extend(read.map_err(|problem| DrillError::NotServing { problem, timeout: DELIVERY_TIMEOUT })?);
     }
-    heard_all(&listeners, committed.len(), stage.clock.as_ref()).await;
-    let mut heard = Vec::new();
+    wait_for_delivery(&listeners, committed.len(), ctx.clock.as_ref()).await;
+    let mut logs = Vec::new();
     for listener in listeners {
-        heard.push(listener.stop().await?);
+        logs.push(listener.stop().await?);
     }
-    Ok(measured(stage.seed, began, &kills, &written, &committed, &heard))
+    Ok(evaluate(ctx.seed, started, &kills, &results, &committed, &logs))
 }
 
-/// Makes users, a guild and its channels through the operator's API.
-async fn cast(address: SocketAddr) -> Result<Cast, DrillError> {
-    let mut operator = Speaker::new(address, "none".to_owned());
-    let refused = |what: String| DrillError::NotServing { what, within: LIVE_WITHIN };
+/// Creates the users, a guild and its channels.
+async fn create_fixture(address: SocketAddr) -> Result<Fixture, DrillError> {
+    let mut operator = MessageSender::new(address, "none".to_owned());
+    let not_serving = |problem: String| DrillError::NotServing { problem, timeout: LIVE_TIMEOUT };
     let mut tokens = Vec::new();
     let mut ids = Vec::new();
     for n in 0..SESSIONS + WRITERS {
         let body = json!({"username": format!("drill-{n}"), "bot": true});
-        let made = operator.call(Method::POST, "/api/admin/users", Some(&body)).await;
-        let made = made.filter(|(status, _)| status.is_success());
-        let made = made.ok_or_else(|| refused(format!("user {n} could not be made")))?.1;
-        ids.push(made["user"]["id"].as_str().unwrap_or_default().to_owned());
-        tokens.push(made["token"].as_str().unwrap_or_default().to_owned());
+        let response = operator.call(Method::POST, "/api/admin/users", Some(&body)).await;
+        let response = response.filter(|(status, _)| status.is_success());
+        let response = response.ok_or_else(|| not_serving(format!("user {n} could not be created")))?.1;
+        ids.push(response["user"]["id"].as_str().unwrap_or_default().to_owned());
+        tokens.push(response["token"].as_str().unwrap_or_default().to_owned());
     }
     let body = json!({"name": "drill", "owner_id": ids[0]});
     let guild = operator.call(Method::POST, "/api/admin/guilds", Some(&body)).await;
-    let guild = guild.ok_or_else(|| refused("the guild could not be made".to_owned()))?.1;
+    let guild = guild.ok_or_else(|| not_serving("the guild could not be created".to_owned()))?.1;
     let guild_id = guild["id"].as_str().unwrap_or_default().to_owned();
     for id in &ids[1..] {
         let path = format!("/api/admin/guilds/{guild_id}/members/{id}");
         let added = operator.call(Method::PUT, &path, None).await;
         if !added.is_some_and(|(status, _)| status.is_success()) {
-            return Err(refused(format!("user {id} could not be added to the guild")));
+            return Err(not_serving(format!("user {id} could not be added to the guild")));
         }
     }
-    let mut owner = Speaker::new(address, tokens[0].clone());
+    let mut owner = MessageSender::new(address, tokens[0].clone());
     let mut guild_channels = Vec::new();
     for n in 0..CHANNELS {
         let path = format!("/api/v10/guilds/{guild_id}/channels");
-        let made =
+        let response =
             owner.call(Method::POST, &path, Some(&json!({"name": format!("room-{n}"), "type": 0}))).await;
-        let id = match &made {
+        let id = match &response {
             Some((StatusCode::OK | StatusCode::CREATED, channel)) => {
                 channel["id"].as_str().and_then(|id| id.parse().ok())
             }
             _ => None,
         };
-        guild_channels.push(id.ok_or_else(|| refused(format!("channel {n} could not be made: {made:?}")))?);
+        guild_channels
+            .push(id.ok_or_else(|| not_serving(format!("channel {n} could not be created: {response:?}")))?);
     }
     let writers = tokens.split_off(SESSIONS);
-    Ok(Cast { guild_channels, listeners: tokens, writers })
+    Ok(Fixture { guild_channels, listeners: tokens, writers })
 }
 
-/// What the writers were told.
 #[derive(Default)]
-struct Written {
-    acknowledged: Vec<Said>,
+struct WriteResults {
+    acknowledged: Vec<ChatMessage>,
     unknown: u64,
 }
 
-impl Written {
-    fn add(&mut self, other: Written) {
+impl WriteResults {
+    fn add(&mut self, other: WriteResults) {
         self.acknowledged.extend(other.acknowledged);
         self.unknown += other.unknown;
     }
 }
 
 async fn write(
-    mut speaker: Speaker,
+    mut sender: MessageSender,
     number: usize,
     channels: Vec<u64>,
     seed: u64,
-    over: Arc<AtomicBool>,
-) -> Written {
+    stop: Arc<AtomicBool>,
+) -> WriteResults {
     let mut rng = Rng::new(seed);
-    let mut written = Written::default();
+    let mut results = WriteResults::default();
     for count in 0.. {
-        if over.load(Ordering::Relaxed) {
+        if stop.load(Ordering::Relaxed) {
             break;
         }
         let channel = channels[rng.below(channels.len() as u64) as usize];
         let nonce = format!("{number}-{count}");
-        // Asked until answered, also after the end: otherwise it could be there and unknown.
-        match speaker.say(channel, &format!("drill {nonce}"), &nonce).await.said {
-            Some(said) => written.acknowledged.push(said),
-            None => written.unknown += 1,
+        // Keep retrying even after the stop signal, or a stored message could remain unacknowledged.
+        match sender.send(channel, &format!("drill {nonce}"), &nonce).await.message {
+            Some(message) => results.acknowledged.push(message),
+            None => results.unknown += 1,
         }
-        let (least, most) = SAY_EVERY_MS;
-        tokio::time::sleep(Duration::from_millis(least + rng.below(most - least))).await;
+        let (min, max) = SEND_INTERVAL_MS;
+        tokio::time::sleep(Duration::from_millis(min + rng.below(max - min))).await;
     }
-    written
+    results
 }
 
 /// A kill, and when the last session was live again.
@@ -258,87 +271,89 @@ struct Kill {
 }
 
 async fn kill_repeatedly(
-    stage: &Stage,
+    ctx: &RunContext,
     chat: &mut Chat,
     listeners: &[Listener],
     rng: &mut Rng,
 ) -> Result<Vec<Kill>, DrillError> {
-    let default = if stage.options.quick { KILLS_QUICK } else { KILLS_DEFAULT };
-    let most = stage.options.kills.unwrap_or(default);
+    let default = if ctx.options.quick { KILLS_QUICK } else { KILLS_DEFAULT };
+    let total = ctx.options.kills.unwrap_or(default);
     let mut kills = Vec::new();
-    for number in 1..=most {
-        let (least, up_to) = MOMENT_MS;
-        tokio::time::sleep(Duration::from_millis(least + rng.below(up_to - least))).await;
-        let at = stage.clock.now();
+    for number in 1..=total {
+        let (min, max) = KILL_DELAY_MS;
+        tokio::time::sleep(Duration::from_millis(min + rng.below(max - min))).await;
+        let at = ctx.clock.now();
         chat.kill()?;
         chat.restart().await?;
-        let restarted = stage.clock.now();
-        let live = all_live(listeners, at, stage.clock.as_ref()).await.ok();
-        tracing::info!(number, of = most, "killed and started again");
+        let restarted = ctx.clock.now();
+        let live = wait_all_live(listeners, at, ctx.clock.as_ref()).await.ok();
+        tracing::info!(number, of = total, "killed and restarted");
         kills.push(Kill { at, restarted, live });
     }
     Ok(kills)
 }
 
-/// Waits until every session became live after `since`; the moment of the last.
-async fn all_live(listeners: &[Listener], since: Mono, clock: &dyn Clock) -> Result<Mono, DrillError> {
+/// Waits until every session has become live after `since`, and returns when the last one did.
+async fn wait_all_live(listeners: &[Listener], since: Mono, clock: &dyn Clock) -> Result<Mono, DrillError> {
     loop {
         let live: Option<Vec<Mono>> =
             listeners.iter().map(|l| l.live_since().filter(|at| *at >= since)).collect();
         if let Some(last) = live.and_then(|all| all.into_iter().max()) {
             return Ok(last);
         }
-        if clock.now().since(since) > LIVE_WITHIN {
-            let what = "not every session was live".to_owned();
-            return Err(DrillError::NotServing { what, within: LIVE_WITHIN });
+        if clock.now().since(since) > LIVE_TIMEOUT {
+            let problem = "not every session was live".to_owned();
+            return Err(DrillError::NotServing { problem, timeout: LIVE_TIMEOUT });
         }
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
-/// Waits until everybody has heard as much as there is, or nobody hears anything more.
-async fn heard_all(listeners: &[Listener], committed: usize, clock: &dyn Clock) {
-    let began = clock.now();
-    while clock.now().since(began) < HEARD_WITHIN && listeners.iter().any(|l| l.count() < committed) {
-        tokio::time::sleep(LOOK_EVERY).await;
+/// Waits until every session has received `committed` messages, or the timeout passes.
+async fn wait_for_delivery(listeners: &[Listener], committed: usize, clock: &dyn Clock) {
+    let started = clock.now();
+    while clock.now().since(started) < DELIVERY_TIMEOUT && listeners.iter().any(|l| l.count() < committed) {
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
-fn measured(
+fn evaluate(
     seed: u64,
-    began: Mono,
+    started: Mono,
     kills: &[Kill],
-    written: &Written,
-    committed: &[Said],
-    heard: &[Heard],
+    results: &WriteResults,
+    committed: &[ChatMessage],
+    logs: &[SessionLog],
 ) -> Repeat {
     let mut repeat = Repeat::new(seed);
-    let tally = tally(committed, heard);
-    let lost = written.acknowledged.iter().filter(|said| !committed.contains(said)).count();
-    let mut count = |name: &str, n: u64| repeat.value(name, Value::Measured(n as f64));
+    let tally = tally(committed, logs);
+    let lost = results.acknowledged.iter().filter(|message| !committed.contains(message)).count();
+    let mut count = |name: &str, n: u64| repeat.record(name, Value::Measured(n as f64));
     count(KILLS, kills.len() as u64);
     count(LOST, tally.lost);
-    count(DOUBLED, tally.doubled);
-    count(INVENTED, tally.invented);
-    count(DISORDERED, tally.disordered);
+    count(DUPLICATED, tally.duplicated);
+    count(PHANTOM, tally.phantom);
+    count(OUT_OF_ORDER, tally.out_of_order);
     count(WRITES_LOST, lost as u64);
     count(WRITTEN_TWICE, tally.written_twice);
-    count(UNKNOWN, written.unknown);
-    count(RESUMED, heard.iter().filter(|h| h.identified == 1).count() as u64);
-    let worst = kills.iter().map(|kill| kill.live.map(|live| live.since(kill.at).as_secs_f64()));
-    let rto = worst.collect::<Option<Vec<f64>>>().map(|all| all.into_iter().fold(0.0, f64::max));
-    repeat.value(RTO, rto.map_or(Value::Never, Value::Measured));
+    count(UNKNOWN, results.unknown);
+    count(RESUMED, logs.iter().filter(|log| log.identified == 1).count() as u64);
+    let recovery_times = kills.iter().map(|kill| kill.live.map(|live| live.since(kill.at).as_secs_f64()));
+    let rto = recovery_times.collect::<Option<Vec<f64>>>().map(|all| all.into_iter().fold(0.0, f64::max));
+    repeat.record(RTO, rto.map_or(Value::Never, Value::Measured));
 
-    let mut at = Vec::new();
+    let mut timeline = Vec::new();
     for kill in kills {
-        at.push((kill.at, "kill -9 of chat".to_owned()));
-        at.push((kill.restarted, "chat serves again".to_owned()));
-        at.extend(kill.live.map(|live| (live, "every session is live".to_owned())));
+        timeline.push((kill.at, "kill -9 of chat".to_owned()));
+        timeline.push((kill.restarted, "chat is ready again".to_owned()));
+        timeline.extend(kill.live.map(|live| (live, "every session is live".to_owned())));
     }
-    let end = at.last().map_or(began, |(at, _)| *at);
-    at.push((end, format!("{} messages, {} deliveries due", tally.committed, tally.due)));
-    at.extend(tally.named.into_iter().map(|what| (end, what)));
-    repeat.events =
-        at.into_iter().map(|(at, what)| Event { at_s: at.since(began).as_secs_f64(), what }).collect();
+    let end = timeline.last().map_or(started, |(at, _)| *at);
+    timeline.push((end, format!("{} messages, {} deliveries expected", tally.committed, tally.expected)));
+    timeline.extend(tally.examples.into_iter().map(|description| (end, description)));
+    repeat.events = timeline
+        .into_iter()
+        .map(|(at, description)| Event { at_s: at.since(started).as_secs_f64(), description })
+        .collect();
     repeat
 }

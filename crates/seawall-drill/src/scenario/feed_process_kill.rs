@@ -1,9 +1,10 @@
-//! kill -9 of the feed, of the graph behind it, or of both, while people post: does everybody get everything?
+//! Drill: kill -9 of the feed, the graph or both while users post. Every acknowledged post must reach every
+//! follower once.
 //!
-//! Authors post, each post under a key and sent again until it is answered; readers follow two of them and look at their
-//! feeds all the time, so that these are in memory when the next post comes. In the end every reader turns all pages of
-//! their feed: each acknowledged post of those they follow must be there, and once. Then each author posts once more, and
-//! how long that takes to reach a reader's feed is measured.
+//! Authors post with idempotency keys and retry until they get a response. Each reader follows two authors
+//! and polls its feed, so that the feed is cached when the next post arrives. At the end every reader pages
+//! through its whole feed, which must contain each acknowledged post exactly once. Then each author posts
+//! once more, to measure how long a post takes to appear.
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
@@ -19,80 +20,85 @@ use serde_json::{Value as Json, json};
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
 
-use super::fleet::{Of, Town};
+use super::fleet::{FeedFleet, Victim};
 use super::links_process_kill::ACK_BEFORE_COMMIT;
 use super::{
-    Control, DrillError, Event, NegativeControl, Options, Repeat, Repeating, Report, Scenario, Stage, Target,
-    Value,
+    Control, DrillError, Event, NegativeControl, Options, Repeat, RepeatFuture, Report, RunContext, Scenario,
+    Target, Value,
 };
 use crate::client::Client;
-use crate::fault::process::LOOK_EVERY;
+use crate::fault::process::POLL_INTERVAL;
 
 const KILLS: &str = "kills";
 const RTO: &str = "recovery (RTO)";
 const MISSING: &str = "acknowledged and missing";
-const TWICE: &str = "there twice";
+const DUPLICATED: &str = "there twice";
 const FRESHNESS: &str = "freshness";
-const WRITTEN: &str = "acknowledged";
+const ACKNOWLEDGED: &str = "acknowledged";
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "feed-process-kill",
-    title: "kill -9 of feed and graph while people post",
-    row: "S1 (feed), cache invalidation: on post < 5 s; failure recovery: nothing acknowledged is lost",
+    title: "kill -9 of the feed and the graph while users post",
+    promise: "posting recovers within 10 s (RTO); no acknowledged post is lost (RPO 0); new posts appear within \
+         5 s",
     targets: &[
-        Target { name: KILLS, unit: "kills", at_most: None, source: "of the feed, the graph, or both" },
+        Target { name: KILLS, unit: "kills", at_most: None, rationale: "of the feed, the graph, or both" },
         Target {
             name: RTO,
             unit: "s",
             at_most: Some(10.0),
-            source: "strictest reading of all documents; kill to the last author answered",
+            rationale: "from the kill until every author gets a response",
         },
         Target {
             name: MISSING,
             unit: "posts in feeds",
             at_most: Some(0.0),
-            source: "what is acknowledged is durable",
+            rationale: "RPO 0: acknowledged posts are durable",
         },
-        Target { name: TWICE, unit: "posts in feeds", at_most: Some(0.0), source: "one post, one place" },
+        Target {
+            name: DUPLICATED,
+            unit: "posts in feeds",
+            at_most: Some(0.0),
+            rationale: "each post appears once per feed",
+        },
         Target {
             name: FRESHNESS,
             unit: "s",
             at_most: Some(5.0),
-            source: "S1: feed cache on post < 5 s; after the last kill, the slowest of all",
+            rationale: "slowest time from post to feed, after the last kill",
         },
-        Target { name: WRITTEN, unit: "posts", at_most: None, source: "each of them is looked for" },
+        Target { name: ACKNOWLEDGED, unit: "posts", at_most: None, rationale: "all of them are verified" },
     ],
     controls: &[
-        NegativeControl { control: Control::Plant(ACK_BEFORE_COMMIT), breaks: &[MISSING] },
-        NegativeControl { control: Control::Plant("drop-fanout"), breaks: &[FRESHNESS] },
+        NegativeControl { control: Control::Failpoint(ACK_BEFORE_COMMIT), breaks: &[MISSING] },
+        NegativeControl { control: Control::Failpoint("drop-fanout"), breaks: &[FRESHNESS] },
     ],
     repeats: 1,
-    repeat,
+    run_repeat,
 };
 
-/// Kills when nothing else is asked for, and in a quick run.
+/// Number of kills by default and with `--quick`.
 const KILLS_DEFAULT: u32 = 8;
 const KILLS_QUICK: u32 = 3;
-/// Kills to show what a negative control must show.
+/// Number of kills for a negative control.
 const CONTROL_KILLS: u32 = 10;
 const AUTHORS: usize = 8;
 const READERS: usize = 8;
-/// Posts of one author: a reader of two must have room for all in a feed of 500.
+/// Posts per author: those of two authors must fit in a feed of 500.
 const POSTS_MAX: u32 = 240;
-/// Between everyone being answered again and the next kill, milliseconds.
-const MOMENT_MS: (u64, u64) = (200, 1_200);
-/// How long the client waits for one answer.
-const PATIENCE: Duration = Duration::from_secs(3);
-/// Between two tries of a client.
-const PAUSE: Duration = Duration::from_millis(20);
-/// After which whoever gets no answer is no longer waited for. A graph that loses what it acknowledged never again takes
-/// the key of what followed.
-const ANSWERED_WITHIN: Duration = Duration::from_secs(20);
-/// After which a post that has not come counts as never coming.
-const COMES_WITHIN: Duration = Duration::from_secs(10);
+/// Delay from recovery to the next kill, in milliseconds.
+const KILL_DELAY_MS: (u64, u64) = (200, 1_200);
+/// Timeout per request.
+const TIMEOUT: Duration = Duration::from_secs(3);
+const RETRY_DELAY: Duration = Duration::from_millis(20);
+/// How long a request is retried. A graph that has lost an acknowledged write never accepts the keys of later
+/// ones.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(20);
+/// A post that has not appeared within this time counts as missing.
+const DELIVERY_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Runs the scenario with that many kills: 8 for a test, 50 and more for a soak. Blocks; must not be called from
-/// async code.
+/// Runs the scenario with `kills` kills: 8 for a test, 50 or more for a soak test. Blocks; must not be called
+/// from async code.
 ///
 /// # Errors
 /// See [`DrillError`].
@@ -100,20 +106,20 @@ pub fn run(options: &Options, kills: u32, clock: Arc<dyn Clock>) -> Result<Repor
     SCENARIO.run(&Options { kills: Some(kills), ..options.clone() }, clock)
 }
 
-fn repeat(stage: Stage) -> Repeating {
-    Box::pin(once(stage))
+fn run_repeat(ctx: RunContext) -> RepeatFuture {
+    Box::pin(run_once(ctx))
 }
 
-/// Somebody with a token, on a connection of their own.
-pub(super) struct Person {
+/// A feed user with a token and its own connection.
+pub(super) struct User {
     pub(super) id: String,
     pub(super) token: String,
     client: Client,
 }
 
-impl Person {
-    /// The answer's status and body; none where there was none.
-    pub(super) async fn ask(
+impl User {
+    /// Sends one request. Returns the status and body, or `None` without a response.
+    pub(super) async fn send(
         &mut self,
         method: Method,
         path: &str,
@@ -129,159 +135,168 @@ impl Person {
         if let Some(key) = key {
             request = request.header("idempotency-key", key);
         }
-        let answer = self.client.send(request.body(Full::new(body)).ok()?, PATIENCE).await.ok()?;
-        Some((answer.status().as_u16(), serde_json::from_slice(answer.body()).unwrap_or_default()))
+        let response = self.client.send(request.body(Full::new(body)).ok()?, TIMEOUT).await.ok()?;
+        Some((response.status().as_u16(), serde_json::from_slice(response.body()).unwrap_or_default()))
     }
 
-    /// Asks until it is done; nothing when that takes too long.
-    pub(super) async fn does(&mut self, method: Method, path: &str, key: Option<&str>, body: &Json) -> Json {
-        let asking = async {
+    /// Retries until the request succeeds. Returns JSON null on timeout.
+    pub(super) async fn send_with_retry(
+        &mut self,
+        method: Method,
+        path: &str,
+        key: Option<&str>,
+        body: &Json,
+    ) -> Json {
+        let retrying = async {
             loop {
-                match self.ask(method.clone(), path, key, body).await {
-                    Some((200..=299, answer)) => return answer,
-                    _ => tokio::time::sleep(PAUSE).await,
+                match self.send(method.clone(), path, key, body).await {
+                    Some((200..=299, response)) => return response,
+                    _ => tokio::time::sleep(RETRY_DELAY).await,
                 }
             }
         };
-        tokio::time::timeout(ANSWERED_WITHIN, asking).await.unwrap_or_default()
+        tokio::time::timeout(RETRY_TIMEOUT, retrying).await.unwrap_or_default()
     }
 
-    pub(super) async fn sign_up(feed: SocketAddr, handle: String) -> Person {
-        let mut person =
-            Person { id: String::new(), token: String::new(), client: Client::new(feed, PATIENCE) };
+    pub(super) async fn sign_up(feed: SocketAddr, handle: String) -> User {
+        let mut user = User { id: String::new(), token: String::new(), client: Client::new(feed, TIMEOUT) };
         let body = json!({ "handle": handle, "name": handle });
-        // Long enough that nobody guesses it, as the feed asks for.
+        // The feed requires a sign-up key that is too long to guess.
         let key = format!("{handle}-signs-up-for-the-drill");
-        let made = person.does(Method::POST, "/users", Some(&key), &body).await;
-        person.id = made["user"]["id"].as_str().unwrap_or_default().to_owned();
-        person.token = made["token"].as_str().unwrap_or_default().to_owned();
-        person
+        let created = user.send_with_retry(Method::POST, "/users", Some(&key), &body).await;
+        user.id = created["user"]["id"].as_str().unwrap_or_default().to_owned();
+        user.token = created["token"].as_str().unwrap_or_default().to_owned();
+        user
     }
 
-    /// How often each post stands in this reader's feed, over all its pages.
-    async fn feed(&mut self) -> HashMap<String, u32> {
-        let (mut found, mut after) = (HashMap::new(), String::new());
+    /// Counts the occurrences of each post across all pages of this user's feed.
+    async fn count_posts(&mut self) -> HashMap<String, u32> {
+        let (mut counts, mut after) = (HashMap::new(), String::new());
         loop {
-            let page = self.does(Method::GET, &format!("/home?limit=100{after}"), None, &Json::Null).await;
+            let page = self
+                .send_with_retry(Method::GET, &format!("/home?limit=100{after}"), None, &Json::Null)
+                .await;
             if page["stale"].as_bool() == Some(true) {
-                tokio::time::sleep(PAUSE).await;
+                tokio::time::sleep(RETRY_DELAY).await;
                 continue;
             }
             for item in page["items"].as_array().into_iter().flatten() {
-                *found.entry(item["id"].as_str().unwrap_or_default().to_owned()).or_insert(0) += 1;
+                *counts.entry(item["id"].as_str().unwrap_or_default().to_owned()).or_insert(0) += 1;
             }
             match page["next"].as_str() {
                 Some(next) => after = format!("&after={next}"),
-                None => return found,
+                None => return counts,
             }
         }
     }
 }
 
-/// What authors and the one who kills know of each other.
+/// State shared between the users and the kill loop.
 #[derive(Default)]
 struct Shared {
-    over: AtomicBool,
-    /// When each author was last answered.
-    answered: [AtomicU64; AUTHORS],
+    stop: AtomicBool,
+    /// Start time of each author's latest completed request.
+    last_completed: [AtomicU64; AUTHORS],
     /// Ids of acknowledged posts, by author.
     posts: Mutex<[Vec<String>; AUTHORS]>,
-    /// Told of each of them.
+    /// Notified for each acknowledged post.
     acknowledged: Notify,
 }
 
 async fn post(
-    mut who: Person,
+    mut user: User,
     number: usize,
     pace: Duration,
     clock: Arc<dyn Clock>,
     shared: Arc<Shared>,
-) -> Person {
+) -> User {
     let mut n = 0;
-    while !shared.over.load(Ordering::Relaxed) {
-        let begun = clock.now();
+    while !shared.stop.load(Ordering::Relaxed) {
+        let started = clock.now();
         if n < POSTS_MAX {
             let text = json!({ "text": format!("post {n} of author {number}") });
-            let made = who.does(Method::POST, "/posts", Some(&format!("post-{n}")), &text).await;
-            if let Some(id) = made["id"].as_str() {
+            let created =
+                user.send_with_retry(Method::POST, "/posts", Some(&format!("post-{n}")), &text).await;
+            if let Some(id) = created["id"].as_str() {
                 shared.posts.lock().unwrap_or_else(PoisonError::into_inner)[number].push(id.to_owned());
                 shared.acknowledged.notify_waiters();
             }
             n += 1;
         } else {
-            who.does(Method::GET, "/home", None, &Json::Null).await;
+            user.send_with_retry(Method::GET, "/home", None, &Json::Null).await;
         }
-        shared.answered[number].store(begun.0, Ordering::Relaxed);
+        shared.last_completed[number].store(started.0, Ordering::Relaxed);
         tokio::time::sleep(pace).await;
     }
-    who
+    user
 }
 
-async fn read(mut who: Person, shared: Arc<Shared>) -> Person {
-    while !shared.over.load(Ordering::Relaxed) {
-        who.ask(Method::GET, "/home", None, &Json::Null).await;
-        tokio::time::sleep(PAUSE).await;
+async fn read(mut user: User, shared: Arc<Shared>) -> User {
+    while !shared.stop.load(Ordering::Relaxed) {
+        user.send(Method::GET, "/home", None, &Json::Null).await;
+        tokio::time::sleep(RETRY_DELAY).await;
     }
-    who
+    user
 }
 
-async fn once(stage: Stage) -> Result<Repeat, DrillError> {
-    let (mut town, feed) = Town::start(&stage).await?;
-    let mut rng = Rng::new(stage.seed.rotate_left(16) ^ 6);
-    let (began, clock) = (stage.clock.now(), stage.clock.clone());
-    let default = match (stage.options.plant.is_some(), stage.options.quick) {
+async fn run_once(ctx: RunContext) -> Result<Repeat, DrillError> {
+    let (mut fleet, feed) = FeedFleet::start(&ctx).await?;
+    let mut rng = Rng::new(ctx.seed.rotate_left(16) ^ 6);
+    let (started, clock) = (ctx.clock.now(), ctx.clock.clone());
+    let default = match (ctx.options.failpoint.is_some(), ctx.options.quick) {
         (true, _) => CONTROL_KILLS,
         (false, true) => KILLS_QUICK,
         (false, false) => KILLS_DEFAULT,
     };
-    let most = stage.options.kills.unwrap_or(default);
+    let total = ctx.options.kills.unwrap_or(default);
 
     let mut authors = Vec::new();
     for n in 0..AUTHORS {
-        authors.push(Person::sign_up(feed, format!("author_{n}")).await);
+        authors.push(User::sign_up(feed, format!("author_{n}")).await);
     }
     let ids: Vec<String> = authors.iter().map(|author| author.id.clone()).collect();
     let mut readers = Vec::new();
     for n in 0..READERS {
-        let mut reader = Person::sign_up(feed, format!("reader_{n}")).await;
+        let mut reader = User::sign_up(feed, format!("reader_{n}")).await;
         for followed in followed(n) {
             let path = format!("/users/{}/follow", ids[followed]);
-            reader.does(Method::PUT, &path, None, &Json::Null).await;
+            reader.send_with_retry(Method::PUT, &path, None, &Json::Null).await;
         }
         readers.push(reader);
     }
 
     let shared = Arc::new(Shared::default());
-    // All kills together take a second and a half each.
-    let pace = Duration::from_millis(1_500 * u64::from(most.max(1)) / u64::from(POSTS_MAX));
+    // Spread the posts over the run, allowing 1.5 s per kill.
+    let pace = Duration::from_millis(1_500 * u64::from(total.max(1)) / u64::from(POSTS_MAX));
     let (mut posting, mut reading) = (JoinSet::new(), JoinSet::new());
     for (n, author) in authors.into_iter().enumerate() {
         posting.spawn(post(author, n, pace, clock.clone(), shared.clone()));
     }
     for (n, reader) in readers.into_iter().enumerate() {
-        let reading_one = read(reader, shared.clone());
-        reading.spawn(async move { (n, reading_one.await) });
+        let task = read(reader, shared.clone());
+        reading.spawn(async move { (n, task.await) });
     }
     let mut events = Vec::new();
     let mut worst = Some(Duration::ZERO);
-    all_answered(&shared, began, clock.as_ref()).await;
-    for kill in 0..most {
-        let (least, up_to) = MOMENT_MS;
-        tokio::time::sleep(Duration::from_millis(least + rng.below(up_to - least))).await;
-        let which = [Of::Feed, Of::Graph, Of::Both][rng.below(3) as usize];
-        // Right behind an acknowledgement is when most can be lost, and chance seldom hits that. Every other kill waits for
-        // one; all do where a loss is to be shown. Authors who have posted all they may are not waited for long.
-        if kill % 2 == 1 || stage.options.plant.is_some() {
-            let _ = tokio::time::timeout(PATIENCE, shared.acknowledged.notified()).await;
+    wait_for_authors(&shared, started, clock.as_ref()).await;
+    for kill in 0..total {
+        let (min, max) = KILL_DELAY_MS;
+        tokio::time::sleep(Duration::from_millis(min + rng.below(max - min))).await;
+        let victim = [Victim::Feed, Victim::Graph, Victim::Both][rng.below(3) as usize];
+        // Data is most at risk right after an acknowledgement, which random timing rarely hits. So every
+        // second kill waits for one, and with a failpoint every kill does. The timeout covers authors that
+        // have no posts left.
+        if kill % 2 == 1 || ctx.options.failpoint.is_some() {
+            let _ = tokio::time::timeout(TIMEOUT, shared.acknowledged.notified()).await;
         }
         let at = clock.now();
-        town.kill(which).await?;
-        let answered = all_answered(&shared, at, clock.as_ref()).await;
-        worst = worst.zip(answered).map(|(worst, answered)| worst.max(answered.since(at)));
-        events.push((at, format!("kill -9: {which:?}")));
-        events.extend(answered.map(|answered| (answered, "every author is answered".to_owned())));
+        fleet.kill(victim).await?;
+        let recovered = wait_for_authors(&shared, at, clock.as_ref()).await;
+        worst = worst.zip(recovered).map(|(worst, recovered)| worst.max(recovered.since(at)));
+        events.push((at, format!("kill -9: {victim:?}")));
+        events.extend(recovered.map(|recovered| (recovered, "every author got a response".to_owned())));
     }
-    shared.over.store(true, Ordering::Relaxed);
+    shared.stop.store(true, Ordering::Relaxed);
     let mut authors = Vec::new();
     while let Some(author) = posting.join_next().await {
         authors.push(author?);
@@ -292,54 +307,56 @@ async fn once(stage: Stage) -> Result<Repeat, DrillError> {
     }
 
     let posts = std::mem::take(&mut *shared.posts.lock().unwrap_or_else(PoisonError::into_inner));
-    let (mut missing, mut twice) = (0, 0);
-    let until = clock.now() + COMES_WITHIN;
+    let (mut missing, mut duplicated) = (0, 0);
+    let deadline = clock.now() + DELIVERY_TIMEOUT;
     for (n, reader) in &mut readers {
-        let found = settled(reader, followed(*n).map(|author| &posts[author]), until, clock.as_ref()).await;
-        twice += found.values().filter(|times| **times > 1).count();
-        let due = followed(*n).into_iter().flat_map(|author| &posts[author]);
-        missing += due.filter(|post| !found.contains_key(*post)).count();
+        let counts =
+            wait_for_posts(reader, followed(*n).map(|author| &posts[author]), deadline, clock.as_ref()).await;
+        duplicated += counts.values().filter(|times| **times > 1).count();
+        let expected = followed(*n).into_iter().flat_map(|author| &posts[author]);
+        missing += expected.filter(|post| !counts.contains_key(*post)).count();
     }
     let slowest = freshness(&mut authors, &mut readers, &ids, clock.as_ref()).await;
 
-    let mut repeat = Repeat::new(stage.seed);
-    repeat.value(KILLS, Value::Measured(f64::from(most)));
-    repeat.value(RTO, worst.map_or(Value::Never, |worst| Value::Measured(worst.as_secs_f64())));
-    repeat.value(MISSING, Value::Measured(missing as f64));
-    repeat.value(TWICE, Value::Measured(twice as f64));
-    repeat.value(FRESHNESS, slowest.map_or(Value::Never, |slowest| Value::Measured(slowest.as_secs_f64())));
-    repeat.value(WRITTEN, Value::Measured(posts.iter().map(Vec::len).sum::<usize>() as f64));
-    let event = |(at, what): (Mono, String)| Event { at_s: at.since(began).as_secs_f64(), what };
+    let mut repeat = Repeat::new(ctx.seed);
+    repeat.record(KILLS, Value::Measured(f64::from(total)));
+    repeat.record(RTO, worst.map_or(Value::Never, |worst| Value::Measured(worst.as_secs_f64())));
+    repeat.record(MISSING, Value::Measured(missing as f64));
+    repeat.record(DUPLICATED, Value::Measured(duplicated as f64));
+    repeat.record(FRESHNESS, slowest.map_or(Value::Never, |slowest| Value::Measured(slowest.as_secs_f64())));
+    repeat.record(ACKNOWLEDGED, Value::Measured(posts.iter().map(Vec::len).sum::<usize>() as f64));
+    let event =
+        |(at, description): (Mono, String)| Event { at_s: at.since(started).as_secs_f64(), description };
     repeat.events = events.into_iter().map(event).collect();
     Ok(repeat)
 }
 
-/// Whom a reader follows.
+/// The authors that a reader follows.
 fn followed(reader: usize) -> [usize; 2] {
     [reader % AUTHORS, (reader + 3) % AUTHORS]
 }
 
-/// A reader's feed once everything due is there, or as it is when the time for that is over.
-async fn settled(
-    reader: &mut Person,
-    due: [&Vec<String>; 2],
-    until: Mono,
+/// Reads a feed until it contains all `expected` posts or the deadline passes.
+async fn wait_for_posts(
+    reader: &mut User,
+    expected: [&Vec<String>; 2],
+    deadline: Mono,
     clock: &dyn Clock,
 ) -> HashMap<String, u32> {
     loop {
-        let found = reader.feed().await;
-        let is_whole = due.iter().all(|posts| posts.iter().all(|post| found.contains_key(post)));
-        if is_whole || clock.now() > until {
-            return found;
+        let counts = reader.count_posts().await;
+        let is_complete = expected.iter().all(|posts| posts.iter().all(|post| counts.contains_key(post)));
+        if is_complete || clock.now() > deadline {
+            return counts;
         }
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
-/// How long the slowest of one more post of each author takes to reach a reader.
+/// Has each author post once more, and returns the longest time until a follower sees the post.
 async fn freshness(
-    authors: &mut [Person],
-    readers: &mut [(usize, Person)],
+    authors: &mut [User],
+    readers: &mut [(usize, User)],
     ids: &[String],
     clock: &dyn Clock,
 ) -> Option<Duration> {
@@ -347,38 +364,42 @@ async fn freshness(
     for author in authors {
         let number = ids.iter().position(|id| *id == author.id)?;
         let (_, reader) = readers.iter_mut().find(|(reader, _)| followed(*reader).contains(&number))?;
-        // In memory from now on.
-        reader.does(Method::GET, "/home", None, &Json::Null).await;
-        let made = author.does(Method::POST, "/posts", Some("last"), &json!({ "text": "the last" })).await;
+        // Make sure that the feed is cached.
+        reader.send_with_retry(Method::GET, "/home", None, &Json::Null).await;
+        let created = author
+            .send_with_retry(Method::POST, "/posts", Some("last"), &json!({ "text": "the last" }))
+            .await;
         let at = clock.now();
         loop {
-            let page = reader.does(Method::GET, "/home?limit=50", None, &Json::Null).await;
-            let is_there =
-                page["items"].as_array().is_some_and(|all| all.iter().any(|item| item["id"] == made["id"]));
+            let page = reader.send_with_retry(Method::GET, "/home?limit=50", None, &Json::Null).await;
+            let is_visible = page["items"]
+                .as_array()
+                .is_some_and(|all| all.iter().any(|item| item["id"] == created["id"]));
             let took = clock.now().since(at);
-            if is_there {
+            if is_visible {
                 slowest = slowest.max(took);
                 break;
             }
-            if took > COMES_WITHIN {
+            if took > DELIVERY_TIMEOUT {
                 return None;
             }
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
     Some(slowest)
 }
 
-/// Waits until every author was answered something asked after `since`; nothing where that takes too long.
-async fn all_answered(shared: &Shared, since: Mono, clock: &dyn Clock) -> Option<Mono> {
+/// Waits until every author has completed a request started after `since`; `None` on timeout.
+async fn wait_for_authors(shared: &Shared, since: Mono, clock: &dyn Clock) -> Option<Mono> {
     loop {
         let now = clock.now();
-        if shared.answered.iter().all(|answered| answered.load(Ordering::Relaxed) > since.0) {
+        if shared.last_completed.iter().all(|last_completed| last_completed.load(Ordering::Relaxed) > since.0)
+        {
             return Some(now);
         }
-        if now.since(since) > ANSWERED_WITHIN {
+        if now.since(since) > RETRY_TIMEOUT {
             return None;
         }
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }

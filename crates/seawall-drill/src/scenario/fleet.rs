@@ -1,11 +1,11 @@
-//! Seawall as a drill starts and sees it: processes, flags, configuration keys, addresses, answers.
+//! Starts and inspects the Seawall processes of a drill.
 //!
-//! Everything this crate takes for granted about the binary stands in this file and nowhere else: the command line
-//! of `seawall up`, the keys it is configured with, the HTTP of links, and how registry and balancer show who is
-//! alive. A drill that suddenly measures nonsense is looked for here first.
+//! This module holds all that the crate assumes about the binary: the `seawall up` command line,
+//! configuration keys, the links HTTP API, and how the registry and balancer report health. If a drill
+//! suddenly measures nonsense, look here first.
 //!
-//! The fleet is one process with the registry and the balancer, or one for each, and some with links, which share
-//! one data folder and so one set of SQLite files. All ports are free ones of 127.0.0.1.
+//! A [`Fleet`] runs the registry and the balancer, in one process or two, and several links processes that
+//! share one data directory and thus one set of SQLite files. All listen on free ports of 127.0.0.1.
 
 mod cached;
 mod proxied;
@@ -21,74 +21,71 @@ use seawall_policy::{Clock, Mono};
 use serde_json::Value as Json;
 
 use super::links_process_kill::ACK_BEFORE_COMMIT;
-use super::{DrillError, Mechanism, Stage};
+use super::{DrillError, Mechanism, RunContext};
 use crate::client::Client;
-use crate::fault::process::{LOOK_EVERY, Process, Spec, free_ports};
-pub(super) use cached::{Cached, PLACES as STORE_PLACES};
-pub(super) use proxied::Proxied;
-pub(super) use registries::{Extras, Fault, Registries};
+use crate::fault::process::{POLL_INTERVAL, Process, Spec, free_ports};
+pub(super) use cached::{CachedLinks, STORE_PERMITS as STORE_PLACES};
+pub(super) use proxied::ProxiedFeed;
+pub(super) use registries::{ClusterOptions, Fault, RegistryCluster};
 
-/// How long a process may take to answer `/-/ready`, and the whole fleet to serve. Far above what it takes, and
-/// not a target: it only keeps a broken build from hanging the drill.
-const READY_WITHIN: Duration = Duration::from_secs(30);
+/// Timeout for a process to become ready and for the fleet to serve. Not a target: it is generous, and only
+/// keeps a broken build from hanging the drill.
+const READY_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// How long a killed process may take to be reaped.
-const REAP_WITHIN: Duration = Duration::from_secs(5);
+const REAP_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How long to wait for one answer of registry or balancer about who is alive.
-const LOOK_WITHIN: Duration = Duration::from_millis(500);
+/// Timeout for one health query to the registry or balancer.
+const QUERY_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The running fleet. Dropping it kills every process.
 pub(super) struct Fleet {
     balancer: SocketAddr,
-    /// Asked who passes; kept apart from the balancer's because either may know first.
+    /// Queried separately from the balancer, because either may detect a failure first.
     registry: Client,
     admin: Client,
     /// The links processes.
     members: Vec<Member>,
-    /// Registry and balancer: the first has the registry, the last the balancer.
+    /// The first process runs the registry and the last the balancer; they may be the same.
     front: Vec<Member>,
 }
 
-/// One process, and where it says whether it is ready.
+/// One process and the address of its readiness endpoint.
 struct Member {
     address: SocketAddr,
     spec: Spec,
     process: Process,
 }
 
-/// What a drill wants of its fleet that others do not.
 #[derive(Default)]
-pub(super) struct Wishes {
-    /// The registry in a process of its own, to be killed while the balancer goes on.
-    pub(super) registry_apart: bool,
-    /// `--set` of every links process.
+pub(super) struct FleetOptions {
+    /// Runs the registry in its own process, so that it can be killed without the balancer.
+    pub(super) separate_registry: bool,
+    /// `--set` arguments for every links process.
     pub(super) links_set: &'static [&'static str],
 }
 
-/// On whom of the links processes, in their order, one counts; none from one who did not answer.
+/// Which links processes the balancer and the registry consider healthy; `None` if one did not respond.
 #[derive(Default)]
-pub(super) struct Views {
+pub(super) struct HealthViews {
     pub(super) balancer: Option<Vec<bool>>,
     pub(super) registry: Option<Vec<bool>>,
 }
 
-/// Who noticed a death, and when.
+/// Which component detected a failure, and when.
 pub(super) struct Detection {
     pub(super) at: Mono,
     pub(super) by: &'static str,
 }
 
 impl Fleet {
-    /// Starts registry, balancer and links (three, quick: two), and returns when a request through the balancer
-    /// reaches links and the registry lists every one of them.
-    pub(super) async fn start(stage: &Stage) -> Result<Fleet, DrillError> {
-        Fleet::with(stage, &Wishes::default()).await
+    /// Starts the registry, the balancer and three links processes (two with `--quick`). Returns once
+    /// requests reach links through the balancer and the registry lists all of them.
+    pub(super) async fn start(ctx: &RunContext) -> Result<Fleet, DrillError> {
+        Fleet::start_with(ctx, &FleetOptions::default()).await
     }
 
-    /// The same, with wishes.
-    pub(super) async fn with(stage: &Stage, wishes: &Wishes) -> Result<Fleet, DrillError> {
-        let links = if stage.options.quick { 2 } else { 3 };
+    pub(super) async fn start_with(ctx: &RunContext, options: &FleetOptions) -> Result<Fleet, DrillError> {
+        let links = if ctx.options.quick { 2 } else { 3 };
         let ports = free_ports(3 + links).map_err(DrillError::setup("find free ports"))?;
         let address = |i: usize| SocketAddr::from((Ipv4Addr::LOCALHOST, ports[i]));
         let (registry, balancer, admin) = (address(0), address(1), address(2));
@@ -97,151 +94,155 @@ impl Fleet {
             "[registry]\nlisten = \"{registry}\"\ncluster = {{ listen = \"127.0.0.1:0\" }}\n\n[balancer]\nlisten = \"{balancer}\"\n\n\
              [balancer.admin]\nlisten = \"{admin}\"\n\n[discovery]\nregistry = [\"{registry}\"]\n"
         );
-        let processes: &[(&str, &[&str], SocketAddr)] = match wishes.registry_apart {
+        let processes: &[(&str, &[&str], SocketAddr)] = match options.separate_registry {
             true => &[("registry", &["registry"], registry), ("balancer", &["balancer"], admin)],
             false => &[("front", &["registry", "balancer"], admin)],
         };
-        let off = SwitchedOff::new(&stage.options.without);
+        let disabled = DisableArgs::new(&ctx.options.without);
         let mut front = Vec::new();
         for (name, systems, address) in processes {
-            let spec = spec(stage, name, systems, &format!("{name}-data"), &config, &off.front)?;
+            let spec = spec(ctx, name, systems, &format!("{name}-data"), &config, &disabled.front)?;
             front.push(Member::start(*address, spec)?);
         }
-        front[0].process.ready(registry, READY_WITHIN).await?;
+        front[0].process.wait_ready(registry, READY_TIMEOUT).await?;
         for member in &mut front {
-            member.ready().await?;
+            member.wait_ready().await?;
         }
 
-        let links_set = [wishes.links_set, &off.links].concat();
+        let links_set = [options.links_set, &disabled.links].concat();
         let mut members = Vec::new();
         for n in 0..links {
             let address = address(3 + n);
             let config =
                 format!("[links]\nlisten = \"{address}\"\n\n[discovery]\nregistry = [\"{registry}\"]\n");
-            let spec = spec(stage, &format!("links-{n}"), &["links"], "links-data", &config, &links_set)?;
+            let spec = spec(ctx, &format!("links-{n}"), &["links"], "links-data", &config, &links_set)?;
             members.push(Member::start(address, spec)?);
         }
         for member in &mut members {
-            member.ready().await?;
+            member.wait_ready().await?;
         }
-        let connect = |to| Client::new(to, LOOK_WITHIN);
+        let connect = |to| Client::new(to, QUERY_TIMEOUT);
         let mut fleet =
             Fleet { balancer, registry: connect(registry), admin: connect(admin), members, front };
-        fleet.all_serving().await?;
+        fleet.wait_serving().await?;
         Ok(fleet)
     }
 
-    /// Where clients go.
+    /// The address that clients connect to.
     pub(super) fn balancer(&self) -> SocketAddr {
         self.balancer
     }
 
-    /// How many links processes there are.
+    /// The number of links processes.
     pub(super) fn size(&self) -> usize {
         self.members.len()
     }
 
-    /// kill -9; returns when it was sent. The process is reaped by [`Fleet::restart`].
+    /// Sends SIGKILL without waiting. [`Fleet::restart`] reaps the process.
     pub(super) fn kill(&mut self, member: usize) -> Result<(), DrillError> {
         Ok(self.members[member].process.kill()?)
     }
 
-    /// Starts a killed process again, with the same address and data, and waits until it says it is ready.
+    /// Restarts a killed process with the same address and data, and waits until it is ready.
     pub(super) async fn restart(&mut self, member: usize) -> Result<(), DrillError> {
         let member = &mut self.members[member];
-        member.start_again().await?;
-        member.ready().await
+        member.respawn().await?;
+        member.wait_ready().await
     }
 
-    /// kill -9 of the process with the registry; returns when it is gone.
+    /// Kills the registry's process and waits for it to exit.
     pub(super) async fn kill_registry(&mut self) -> Result<(), DrillError> {
         let registry = &mut self.front[0].process;
         registry.kill()?;
-        registry.ended(REAP_WITHIN).await?;
+        registry.wait_exit(REAP_TIMEOUT).await?;
         Ok(())
     }
 
-    /// Starts it again, with the same address and data, and does not wait for it.
+    /// Restarts the registry with the same address and data, without waiting for readiness.
     pub(super) async fn start_registry(&mut self) -> Result<(), DrillError> {
-        self.front[0].start_again().await
+        self.front[0].respawn().await
     }
 
-    /// Asks balancer and registry once on whom they count.
+    /// Queries the balancer and the registry for the health of each links process.
     ///
     /// # Errors
-    /// When a links process is not alive: then nobody who stopped counting on it would be wrong.
-    pub(super) async fn views(&mut self) -> Result<Views, DrillError> {
+    /// If a links process has exited, since reporting it as unhealthy would then be correct.
+    pub(super) async fn health_views(&mut self) -> Result<HealthViews, DrillError> {
         for member in &mut self.members {
-            member.process.alive()?;
+            member.process.check_alive()?;
         }
-        let registry = ask(&mut self.registry, PASSING).await;
-        let balancer = ask(&mut self.admin, BACKENDS).await;
-        let each = |says: Option<Json>, view: fn(&Json, SocketAddr) -> bool| {
-            says.map(|json| self.members.iter().map(|member| view(&json, member.address)).collect())
+        let registry = get_json(&mut self.registry, PASSING).await;
+        let balancer = get_json(&mut self.admin, BACKENDS).await;
+        let per_member = |response: Option<Json>, view: fn(&Json, SocketAddr) -> bool| {
+            response.map(|json| self.members.iter().map(|member| view(&json, member.address)).collect())
         };
-        Ok(Views { balancer: each(balancer, is_counted_on), registry: each(registry, lists) })
+        Ok(HealthViews {
+            balancer: per_member(balancer, is_healthy),
+            registry: per_member(registry, is_listed),
+        })
     }
 
-    /// Waits until registry or balancer no longer counts on a member; none when neither does `within` that time.
-    pub(super) async fn detects_loss(
+    /// Waits until the registry or balancer reports `member` as unhealthy; `None` on timeout.
+    pub(super) async fn wait_for_detection(
         &mut self,
         member: usize,
-        within: Duration,
+        timeout: Duration,
         clock: &dyn Clock,
     ) -> Option<Detection> {
-        let began = clock.now();
-        while clock.now().since(began) < within {
-            if self.balancer_counts_on(member).await == Some(false) {
+        let started = clock.now();
+        while clock.now().since(started) < timeout {
+            if self.balancer_reports_healthy(member).await == Some(false) {
                 return Some(Detection { at: clock.now(), by: "balancer" });
             }
             if self.registry_lists(member).await == Some(false) {
                 return Some(Detection { at: clock.now(), by: "registry" });
             }
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         None
     }
 
     /// Waits until the registry lists every member and a request through the balancer reaches links.
-    pub(super) async fn all_serving(&mut self) -> Result<(), DrillError> {
-        let mut waiting_for = "the balancer does not reach links".to_owned();
+    pub(super) async fn wait_serving(&mut self) -> Result<(), DrillError> {
+        let mut waiting_for = "the balancer did not reach links".to_owned();
         let waiting = async {
-            let mut through = Client::new(self.balancer, LOOK_WITHIN);
-            // Links itself says 404 to a code that cannot exist; a balancer without a backend says 5xx.
-            while through
-                .send(wire::follow("drill-none"), LOOK_WITHIN)
+            let mut client = Client::new(self.balancer, QUERY_TIMEOUT);
+            // Links returns 404 for an unknown code; a balancer without a backend returns 5xx.
+            while client
+                .send(wire::follow("drill-none"), QUERY_TIMEOUT)
                 .await
                 .map(|a| a.status().as_u16())
                 .ok()
                 != Some(404)
             {
-                tokio::time::sleep(LOOK_EVERY).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
             for member in 0..self.members.len() {
-                waiting_for = format!("the registry does not list {}", self.members[member].address);
+                waiting_for = format!("the registry did not list {}", self.members[member].address);
                 while self.registry_lists(member).await != Some(true) {
-                    tokio::time::sleep(LOOK_EVERY).await;
+                    tokio::time::sleep(POLL_INTERVAL).await;
                 }
-                waiting_for = format!("the balancer does not count on {}", self.members[member].address);
-                while self.balancer_counts_on(member).await != Some(true) {
-                    tokio::time::sleep(LOOK_EVERY).await;
+                waiting_for =
+                    format!("the balancer did not report {} as healthy", self.members[member].address);
+                while self.balancer_reports_healthy(member).await != Some(true) {
+                    tokio::time::sleep(POLL_INTERVAL).await;
                 }
             }
         };
-        match tokio::time::timeout(READY_WITHIN, waiting).await {
+        match tokio::time::timeout(READY_TIMEOUT, waiting).await {
             Ok(()) => Ok(()),
-            Err(_) => Err(DrillError::NotServing { what: waiting_for, within: READY_WITHIN }),
+            Err(_) => Err(DrillError::NotServing { problem: waiting_for, timeout: READY_TIMEOUT }),
         }
     }
 
     async fn registry_lists(&mut self, member: usize) -> Option<bool> {
-        let json = ask(&mut self.registry, PASSING).await?;
-        Some(lists(&json, self.members[member].address))
+        let json = get_json(&mut self.registry, PASSING).await?;
+        Some(is_listed(&json, self.members[member].address))
     }
 
-    async fn balancer_counts_on(&mut self, member: usize) -> Option<bool> {
-        let json = ask(&mut self.admin, BACKENDS).await?;
-        Some(is_counted_on(&json, self.members[member].address))
+    async fn balancer_reports_healthy(&mut self, member: usize) -> Option<bool> {
+        let json = get_json(&mut self.admin, BACKENDS).await?;
+        Some(is_healthy(&json, self.members[member].address))
     }
 }
 
@@ -252,97 +253,97 @@ impl Member {
     }
 
     /// Reaps a killed process and starts it with the same address and data.
-    async fn start_again(&mut self) -> Result<(), DrillError> {
-        self.process.ended(REAP_WITHIN).await?;
+    async fn respawn(&mut self) -> Result<(), DrillError> {
+        self.process.wait_exit(REAP_TIMEOUT).await?;
         self.process = Process::start(&self.spec)?;
         Ok(())
     }
 
-    async fn ready(&mut self) -> Result<(), DrillError> {
-        Ok(self.process.ready(self.address, READY_WITHIN).await?)
+    async fn wait_ready(&mut self) -> Result<(), DrillError> {
+        Ok(self.process.wait_ready(self.address, READY_TIMEOUT).await?)
     }
 }
 
-/// One process with chat, killed and started again on the same data.
+/// A chat process that can be killed and restarted on the same data.
 pub(super) struct Chat(Member);
 
 impl Chat {
-    /// Starts it at this address, with limits that no drill reaches; returns when it is ready.
-    pub(super) async fn start(stage: &Stage, address: SocketAddr) -> Result<Chat, DrillError> {
+    /// Starts chat with rate limits that no drill reaches, and waits until it is ready.
+    pub(super) async fn start(ctx: &RunContext, address: SocketAddr) -> Result<Chat, DrillError> {
         let config = format!("[chat]\nlisten = \"{address}\"\n");
-        let off = SwitchedOff::new(&stage.options.without);
-        let mut spec = spec(stage, "chat", &["chat"], "chat-data", &config, CHAT_SET)?;
-        for plant in off.chat_plants {
-            spec.args.extend(["--plant".into(), plant.into()]);
+        let disabled = DisableArgs::new(&ctx.options.without);
+        let mut spec = spec(ctx, "chat", &["chat"], "chat-data", &config, CHAT_SET)?;
+        for failpoint in disabled.chat_failpoints {
+            spec.args.extend(["--plant".into(), failpoint.into()]);
         }
         let mut chat = Chat(Member::start(address, spec)?);
-        chat.0.ready().await?;
+        chat.0.wait_ready().await?;
         Ok(chat)
     }
 
-    /// kill -9; returns when it was sent.
+    /// Sends SIGKILL without waiting.
     pub(super) fn kill(&mut self) -> Result<(), DrillError> {
         Ok(self.0.process.kill()?)
     }
 
-    /// Starts it again, and waits until it says it is ready.
+    /// Restarts the process and waits until it is ready.
     pub(super) async fn restart(&mut self) -> Result<(), DrillError> {
-        self.0.start_again().await?;
-        self.0.ready().await
+        self.0.respawn().await?;
+        self.0.wait_ready().await
     }
 }
 
-/// One process with the graph on four databases, so that most associations lie across two.
+/// A graph process with four databases, so that most associations span two.
 pub(super) struct Graph(Member);
 
 impl Graph {
-    /// Starts it; returns when it is ready.
+    /// Starts the graph and waits until it is ready.
     pub(super) async fn start(
-        stage: &Stage,
+        ctx: &RunContext,
         http: SocketAddr,
         resp: SocketAddr,
     ) -> Result<Graph, DrillError> {
         let config = format!("[graph]\nlisten = \"{http}\"\nresp_listen = \"{resp}\"\nshards = 4\n");
-        let off = SwitchedOff::new(&stage.options.without);
-        let mut spec = spec(stage, "graph", &["graph"], "graph-data", &config, &[])?;
-        for plant in off.graph_plants {
-            spec.args.extend(["--plant".into(), plant.into()]);
+        let disabled = DisableArgs::new(&ctx.options.without);
+        let mut spec = spec(ctx, "graph", &["graph"], "graph-data", &config, &[])?;
+        for failpoint in disabled.graph_failpoints {
+            spec.args.extend(["--plant".into(), failpoint.into()]);
         }
         let mut graph = Graph(Member::start(http, spec)?);
-        graph.0.ready().await?;
+        graph.0.wait_ready().await?;
         Ok(graph)
     }
 
-    /// kill -9; returns when it was sent.
+    /// Sends SIGKILL without waiting.
     pub(super) fn kill(&mut self) -> Result<(), DrillError> {
         Ok(self.0.process.kill()?)
     }
 
-    /// Starts it again, and waits until it says it is ready.
+    /// Restarts the process and waits until it is ready.
     pub(super) async fn restart(&mut self) -> Result<(), DrillError> {
-        self.0.start_again().await?;
-        self.0.ready().await
+        self.0.respawn().await?;
+        self.0.wait_ready().await
     }
 }
 
-/// A registry, a graph and a feed, each a process of its own.
-pub(super) struct Town {
+/// A registry, a graph and a feed, each in its own process.
+pub(super) struct FeedFleet {
     _registry: Member,
     graph: Member,
     feed: Member,
 }
 
-/// Which of them is killed.
+/// Which processes of a [`FeedFleet`] to kill.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Of {
+pub(super) enum Victim {
     Graph,
     Feed,
     Both,
 }
 
-impl Town {
-    /// Starts them; returns when the feed serves, at the address that is returned.
-    pub(super) async fn start(stage: &Stage) -> Result<(Town, SocketAddr), DrillError> {
+impl FeedFleet {
+    /// Starts the processes and returns the feed's address once it is ready.
+    pub(super) async fn start(ctx: &RunContext) -> Result<(FeedFleet, SocketAddr), DrillError> {
         let ports = free_ports(5).map_err(DrillError::setup("find free ports"))?;
         let [registry, http, resp, feed, ranker] =
             [0, 1, 2, 3, 4].map(|i| SocketAddr::from((Ipv4Addr::LOCALHOST, ports[i])));
@@ -354,40 +355,41 @@ impl Town {
         let mut started = Vec::new();
         for (name, address) in [("registry", registry), ("graph", http), ("feed", feed)] {
             let set = if name == "feed" { FEED_SET } else { &[] };
-            let spec = spec(stage, name, &[name], &format!("{name}-data"), &config, set)?;
+            let spec = spec(ctx, name, &[name], &format!("{name}-data"), &config, set)?;
             let mut member = Member::start(address, spec)?;
-            member.ready().await?;
+            member.wait_ready().await?;
             started.push(member);
         }
         let (Some(last), Some(graph), Some(_registry)) = (started.pop(), started.pop(), started.pop()) else {
             unreachable!("three were started");
         };
-        Ok((Town { _registry, graph, feed: last }, feed))
+        Ok((FeedFleet { _registry, graph, feed: last }, feed))
     }
 
-    /// kill -9, then the same again on the same data; returns when it is ready.
-    pub(super) async fn kill(&mut self, which: Of) -> Result<(), DrillError> {
-        let is_hit = |of| which == Of::Both || which == of;
-        let all = [(is_hit(Of::Graph), &mut self.graph), (is_hit(Of::Feed), &mut self.feed)];
-        let mut hit: Vec<&mut Member> = all.into_iter().filter(|(hit, _)| *hit).map(|(_, who)| who).collect();
-        for member in &mut hit {
+    /// Kills the victims, restarts them on the same data, and waits until they are ready.
+    pub(super) async fn kill(&mut self, victim: Victim) -> Result<(), DrillError> {
+        let is_victim = |target| victim == Victim::Both || victim == target;
+        let all = [(is_victim(Victim::Graph), &mut self.graph), (is_victim(Victim::Feed), &mut self.feed)];
+        let mut victims: Vec<&mut Member> =
+            all.into_iter().filter(|(victims, _)| *victims).map(|(_, member)| member).collect();
+        for member in &mut victims {
             member.process.kill()?;
         }
-        for member in &mut hit {
-            member.start_again().await?;
+        for member in &mut victims {
+            member.respawn().await?;
         }
-        for member in hit {
-            member.ready().await?;
+        for member in victims {
+            member.wait_ready().await?;
         }
         Ok(())
     }
 }
 
-/// A drill's authors are few and write much, and none of them is ever refused for it.
+/// A few authors write a lot, and must never be rate limited or shed.
 const FEED_SET: &[&str] =
     &["feed.write_rate.rate=60000/m", "feed.write_rate.burst=60000", "feed.shed.steps=[{}]"];
 
-/// A drill's writers are few and write much, and its sessions all come back at once.
+/// A few writers write a lot, and all sessions reconnect at once.
 const CHAT_SET: &[&str] = &[
     "chat.rates.global.rate=10000/s",
     "chat.rates.global.burst=10000",
@@ -399,128 +401,130 @@ const CHAT_SET: &[&str] = &[
     "chat.rates.reads.burst=10000",
 ];
 
-/// `--set` that takes mechanisms away.
+/// Arguments that disable mechanisms.
 #[derive(Default)]
-struct SwitchedOff {
-    /// Of registry and balancer.
+struct DisableArgs {
+    /// `--set` for the registry and balancer.
     front: Vec<&'static str>,
-    /// Of every links process.
+    /// `--set` for every links process.
     links: Vec<&'static str>,
-    /// `--plant` of chat.
-    chat_plants: Vec<&'static str>,
-    /// `--plant` of the graph.
-    graph_plants: Vec<&'static str>,
+    /// `--plant` for chat.
+    chat_failpoints: Vec<&'static str>,
+    /// `--plant` for the graph.
+    graph_failpoints: Vec<&'static str>,
 }
 
-impl SwitchedOff {
-    fn new(without: &[Mechanism]) -> SwitchedOff {
-        let mut off = SwitchedOff::default();
+impl DisableArgs {
+    fn new(without: &[Mechanism]) -> DisableArgs {
+        let mut disabled = DisableArgs::default();
         for mechanism in without {
             match mechanism {
-                Mechanism::Retry => off.front.extend([
+                Mechanism::Retry => disabled.front.extend([
                     "balancer.retry.attempts=1",
                     "balancer.retry_connect.attempts=1",
                     "balancer.retry_timeout.attempts=1",
                 ]),
-                // The least stale_max there is: a list is then dropped with the first question nobody answers.
+                // With the minimum stale_max, the cached list is dropped after the first failed query.
                 Mechanism::Cache => {
-                    off.front.extend(["discovery.when_unreachable=fail-closed", "discovery.stale_max=1s"]);
+                    disabled
+                        .front
+                        .extend(["discovery.when_unreachable=fail-closed", "discovery.stale_max=1s"]);
                 }
-                // One step for every load, in which everything is let in: while there are places, for anybody.
-                Mechanism::Shed => off.links.push("links.shed.steps=[{}]"),
-                Mechanism::Bulkhead => off.links.push("links.store_in_flight_max=100000"),
-                Mechanism::Journal => off.chat_plants.push("no-journal"),
-                Mechanism::Repair => off.graph_plants.push("no-repair"),
-                // `Registries` takes them from its own nodes, or the drill does.
+                // A single shedding step that admits every priority while permits last.
+                Mechanism::Shed => disabled.links.push("links.shed.steps=[{}]"),
+                Mechanism::Bulkhead => disabled.links.push("links.store_in_flight_max=100000"),
+                Mechanism::Journal => disabled.chat_failpoints.push("no-journal"),
+                Mechanism::Repair => disabled.graph_failpoints.push("no-repair"),
+                // Handled by `RegistryCluster` or by the scenario.
                 Mechanism::Fsync
                 | Mechanism::Election
                 | Mechanism::Spare
                 | Mechanism::Recovery
                 | Mechanism::Backup => {}
-                // Written into the feed's ladder itself.
-                Mechanism::Ladder | Mechanism::Grace => {}
+                // Handled in the feed's degradation policy.
+                Mechanism::Degradation | Mechanism::Grace => {}
             }
         }
-        off
+        disabled
     }
 }
 
 /// The command line and configuration of one process.
 fn spec(
-    stage: &Stage,
+    ctx: &RunContext,
     name: &str,
     systems: &[&str],
     data: &str,
     config: &str,
     set: &[&str],
 ) -> Result<Spec, DrillError> {
-    let config_path: PathBuf = stage.folder.join(format!("{name}.toml"));
-    fs::create_dir_all(&stage.folder)
+    let config_path: PathBuf = ctx.dir.join(format!("{name}.toml"));
+    fs::create_dir_all(&ctx.dir)
         .and_then(|()| fs::write(&config_path, config))
         .map_err(DrillError::setup("write a configuration file"))?;
     let mut args: Vec<OsString> = vec!["up".into()];
     args.extend(systems.iter().map(OsString::from));
-    args.extend(["--data".into(), stage.folder.join(data).into()]);
+    args.extend(["--data".into(), ctx.dir.join(data).into()]);
     args.extend(["--config".into(), config_path.into()]);
     for pair in set {
         args.extend(["--set".into(), pair.into()]);
     }
-    // The registry knows this fault too, but in a drill of another system it must work.
+    // The registry has this failpoint too, but must keep working in a drill of another system.
     let uses_store = systems.iter().any(|system| matches!(*system, "links" | "graph" | "feed"));
-    if let Some(plant) =
-        stage.options.plant.as_deref().filter(|plant| uses_store || *plant != ACK_BEFORE_COMMIT)
+    if let Some(failpoint) =
+        ctx.options.failpoint.as_deref().filter(|failpoint| uses_store || *failpoint != ACK_BEFORE_COMMIT)
     {
-        args.extend(["--plant".into(), plant.into()]);
+        args.extend(["--plant".into(), failpoint.into()]);
     }
     Ok(Spec {
         name: name.to_owned(),
-        binary: stage.options.binary.clone(),
+        binary: ctx.options.binary.clone(),
         args,
         env: Vec::new(),
-        folder: stage.folder.clone(),
+        dir: ctx.dir.clone(),
     })
 }
 
-/// Where the registry says who passes.
+/// The registry's list of healthy links instances.
 const PASSING: &str = "/v1/health/service/links?passing";
 
-/// Where the balancer says whom it asks.
+/// The balancer's list of backends.
 const BACKENDS: &str = "/backends";
 
-async fn ask(client: &mut Client, path: &str) -> Option<Json> {
-    let answer = client.send(wire::get(path, &client.to().to_string()), LOOK_WITHIN).await.ok()?;
-    serde_json::from_slice(answer.body()).ok().filter(|_| answer.status().is_success())
+async fn get_json(client: &mut Client, path: &str) -> Option<Json> {
+    let response = client.send(wire::get(path, &client.addr().to_string()), QUERY_TIMEOUT).await.ok()?;
+    serde_json::from_slice(response.body()).ok().filter(|_| response.status().is_success())
 }
 
 /// Consul's shape: `[{"Service": {"Address": …, "Port": …}}]`.
-fn lists(json: &Json, member: SocketAddr) -> bool {
-    let of_port = |entry: &&Json| entry["Service"]["Port"].as_u64() == Some(u64::from(member.port()));
-    json.as_array().is_some_and(|entries| entries.iter().find(of_port).is_some())
+fn is_listed(json: &Json, member: SocketAddr) -> bool {
+    let has_port = |entry: &&Json| entry["Service"]["Port"].as_u64() == Some(u64::from(member.port()));
+    json.as_array().is_some_and(|entries| entries.iter().find(has_port).is_some())
 }
 
-/// Whether the balancer has the member in a pool and says nothing bad of it.
-fn is_counted_on(json: &Json, member: SocketAddr) -> bool {
-    counts_on(json, &member.to_string()).unwrap_or(false)
+/// Whether the balancer has the member in a pool and considers it healthy.
+fn is_healthy(json: &Json, member: SocketAddr) -> bool {
+    find_health(json, &member.to_string()).unwrap_or(false)
 }
 
-/// What the balancer says of one address: somewhere in its answer stands an object that holds the address as a
-/// string, and beside it either `"healthy": bool` or a state in words. None when the address is not there at all.
-fn counts_on(json: &Json, address: &str) -> Option<bool> {
+/// Finds the object anywhere in `json` that contains `address` as a string, and reads its `"healthy": bool`
+/// or its textual state. `None` if the address is absent.
+fn find_health(json: &Json, address: &str) -> Option<bool> {
     match json {
-        Json::Array(items) => items.iter().find_map(|item| counts_on(item, address)),
+        Json::Array(items) => items.iter().find_map(|item| find_health(item, address)),
         Json::Object(fields) if fields.values().any(|value| value.as_str() == Some(address)) => {
-            let words = ["state", "status", "health"].iter().filter_map(|key| fields.get(*key)?.as_str());
-            let bad =
-                |word: &str| !matches!(word.to_lowercase().as_str(), "healthy" | "passing" | "up" | "ok");
-            let said_bad = fields.get("healthy").is_some_and(|healthy| *healthy == Json::Bool(false));
-            Some(!said_bad && !words.into_iter().any(bad))
+            let states = ["state", "status", "health"].iter().filter_map(|key| fields.get(*key)?.as_str());
+            let is_bad =
+                |state: &str| !matches!(state.to_lowercase().as_str(), "healthy" | "passing" | "up" | "ok");
+            let is_flagged = fields.get("healthy").is_some_and(|healthy| *healthy == Json::Bool(false));
+            Some(!is_flagged && !states.into_iter().any(is_bad))
         }
-        Json::Object(fields) => fields.values().find_map(|value| counts_on(value, address)),
+        Json::Object(fields) => fields.values().find_map(|value| find_health(value, address)),
         _ => None,
     }
 }
 
-/// The HTTP of links, as any client would speak it.
+/// Requests and responses of the links HTTP API.
 pub(super) mod wire {
     use bytes::Bytes;
     use http::{Method, Request, Response, header};
@@ -529,7 +533,7 @@ pub(super) mod wire {
 
     use crate::load::Failure;
 
-    /// The default route of the balancer to links.
+    /// The host that the balancer routes to links by default.
     const HOST: &str = "links.localhost";
 
     fn request(
@@ -551,7 +555,7 @@ pub(super) mod wire {
         }
         match path.parse() {
             Ok(uri) => *request.uri_mut() = uri,
-            Err(_) => unreachable!("a drill's paths are its own and codes are letters and digits: {path:?}"),
+            Err(_) => unreachable!("drill paths and validated codes form a valid URI: {path:?}"),
         }
         request
     }
@@ -565,28 +569,28 @@ pub(super) mod wire {
         request(Method::POST, "/api/v1/links", HOST, Some(key), body.into())
     }
 
-    /// The code of a created link. A key sent again is answered like the first time, with 200 or 201.
-    pub(crate) fn created(answer: &Response<Bytes>) -> Result<String, Failure> {
-        if !matches!(answer.status().as_u16(), 200 | 201) {
-            return Err(Failure::Status(answer.status().as_u16()));
+    /// Parses the code of a created link. A retry with the same key returns the same code, with 200 or 201.
+    pub(crate) fn parse_created(response: &Response<Bytes>) -> Result<String, Failure> {
+        if !matches!(response.status().as_u16(), 200 | 201) {
+            return Err(Failure::Status(response.status().as_u16()));
         }
-        let json: Json = serde_json::from_slice(answer.body()).unwrap_or_default();
+        let json: Json = serde_json::from_slice(response.body()).unwrap_or_default();
         let code = json["code"].as_str().filter(|code| {
             !code.is_empty() && code.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-' || b == b'_')
         });
-        code.map(str::to_owned).ok_or(Failure::Wrong("created without a code"))
+        code.map(str::to_owned).ok_or(Failure::WrongResponse("created without a code"))
     }
 
     pub(crate) fn follow(code: &str) -> Request<Full<Bytes>> {
         request(Method::GET, &format!("/{code}"), HOST, None, Bytes::new())
     }
 
-    /// Where a link leads; none when there is no such link.
-    pub(crate) fn followed(answer: &Response<Bytes>) -> Result<Option<&str>, Failure> {
-        match answer.status().as_u16() {
+    /// Parses a redirect's target; `None` if the link does not exist.
+    pub(crate) fn parse_redirect(response: &Response<Bytes>) -> Result<Option<&str>, Failure> {
+        match response.status().as_u16() {
             302 => {
-                let location = answer.headers().get(header::LOCATION).and_then(|l| l.to_str().ok());
-                location.map(Some).ok_or(Failure::Wrong("redirect without a location"))
+                let location = response.headers().get(header::LOCATION).and_then(|l| l.to_str().ok());
+                location.map(Some).ok_or(Failure::WrongResponse("redirect without a location"))
             }
             404 | 410 => Ok(None),
             other => Err(Failure::Status(other)),
@@ -597,26 +601,25 @@ pub(super) mod wire {
         get(&format!("/api/v1/links?limit={limit}"), HOST)
     }
 
-    /// An answer without what was asked for.
+    /// An error response.
     #[derive(Debug, Clone, PartialEq, Eq)]
-    pub(crate) struct Refused {
+    pub(crate) struct Rejection {
         pub(crate) status: u16,
-        /// Why, in the word of whoever refused; empty when that is none of ours.
+        /// The API error code; empty if the body is not a Seawall error.
         pub(crate) code: String,
-        /// Whether it says when to come back.
-        pub(crate) says_when: bool,
+        pub(crate) has_retry_after: bool,
     }
 
-    /// Whether there is a page. It is not read: a page is large, and reading hundreds a second would take the cores
-    /// from those who make them.
-    pub(crate) fn listed(answer: &Response<Bytes>) -> Result<(), Refused> {
-        let status = answer.status().as_u16();
+    /// Checks a list response without parsing the page: parsing hundreds of large pages per second would take
+    /// CPU from the servers.
+    pub(crate) fn check_listed(response: &Response<Bytes>) -> Result<(), Rejection> {
+        let status = response.status().as_u16();
         if status == 200 {
             return Ok(());
         }
-        let json: Json = serde_json::from_slice(answer.body()).unwrap_or_default();
+        let json: Json = serde_json::from_slice(response.body()).unwrap_or_default();
         let code = json["error"]["code"].as_str().unwrap_or_default().to_owned();
-        Err(Refused { status, code, says_when: answer.headers().contains_key(header::RETRY_AFTER) })
+        Err(Rejection { status, code, has_retry_after: response.headers().contains_key(header::RETRY_AFTER) })
     }
 }
 
@@ -627,52 +630,55 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_member_is_listed_by_its_port_in_consuls_shape() {
+    fn registry_listing_is_matched_by_port() {
         let json =
             json!([{"Node": {}, "Service": {"Service": "links", "Address": "127.0.0.1", "Port": 7010}}]);
-        assert!(lists(&json, "127.0.0.1:7010".parse().unwrap()));
-        assert!(!lists(&json, "127.0.0.1:7011".parse().unwrap()));
-        assert!(!lists(&json!([]), "127.0.0.1:7010".parse().unwrap()));
+        assert!(is_listed(&json, "127.0.0.1:7010".parse().unwrap()));
+        assert!(!is_listed(&json, "127.0.0.1:7011".parse().unwrap()));
+        assert!(!is_listed(&json!([]), "127.0.0.1:7010".parse().unwrap()));
     }
 
     #[test]
-    fn a_backend_is_counted_on_until_the_balancer_says_otherwise() {
+    fn backend_health_is_read_from_flag_or_state() {
         let json = json!({"services": [{"name": "links", "backends": [
             {"address": "127.0.0.1:1", "healthy": true, "in_flight": 0},
             {"address": "127.0.0.1:2", "healthy": false},
             {"address": "127.0.0.1:3", "state": "Up"},
             {"address": "127.0.0.1:4", "state": "ejected"},
         ]}]});
-        let said = ["127.0.0.1:1", "127.0.0.1:2", "127.0.0.1:3", "127.0.0.1:4", "127.0.0.1:5"];
+        let addresses = ["127.0.0.1:1", "127.0.0.1:2", "127.0.0.1:3", "127.0.0.1:4", "127.0.0.1:5"];
         assert_eq!(
-            said.map(|address| counts_on(&json, address)),
+            addresses.map(|address| find_health(&json, address)),
             [Some(true), Some(false), Some(true), Some(false), None]
         );
     }
 
     #[test]
-    fn a_mechanism_is_switched_off_by_configuration_alone() {
-        let none = SwitchedOff::new(&[]);
+    fn mechanisms_are_disabled_through_configuration() {
+        let none = DisableArgs::new(&[]);
         assert!(none.front.is_empty() && none.links.is_empty());
-        let off = SwitchedOff::new(&[Mechanism::Retry, Mechanism::Cache, Mechanism::Shed]);
-        assert_eq!((off.front.len(), off.links.len()), (5, 1));
-        assert!(off.front.iter().chain(&off.links).all(|pair| pair.contains('=')));
+        let disabled = DisableArgs::new(&[Mechanism::Retry, Mechanism::Cache, Mechanism::Shed]);
+        assert_eq!((disabled.front.len(), disabled.links.len()), (5, 1));
+        assert!(disabled.front.iter().chain(&disabled.links).all(|pair| pair.contains('=')));
     }
 
     #[test]
-    fn answers_of_links_are_read_strictly() {
-        let answer = |status: u16, body: &'static str| {
+    fn links_responses_are_parsed_strictly() {
+        let response = |status: u16, body: &'static str| {
             http::Response::builder().status(status).body(bytes::Bytes::from_static(body.as_bytes())).unwrap()
         };
-        assert_eq!(wire::created(&answer(201, r#"{"code":"abc123"}"#)).unwrap(), "abc123");
-        assert!(wire::created(&answer(201, "{}")).is_err());
-        assert!(wire::created(&answer(503, r#"{"code":"abc123"}"#)).is_err());
-        assert_eq!(wire::followed(&answer(404, "")), Ok(None));
-        assert!(wire::followed(&answer(302, "")).is_err());
-        assert!(wire::followed(&answer(200, "")).is_err());
-        assert_eq!(wire::listed(&answer(200, r#"{"links":[]}"#)), Ok(()));
-        let refused = wire::listed(&answer(503, r#"{"error":{"code":"shed"}}"#)).unwrap_err();
-        assert_eq!((refused.status, refused.code.as_str(), refused.says_when), (503, "shed", false));
-        assert_eq!(wire::listed(&answer(502, "")).unwrap_err().code, "");
+        assert_eq!(wire::parse_created(&response(201, r#"{"code":"abc123"}"#)).unwrap(), "abc123");
+        assert!(wire::parse_created(&response(201, "{}")).is_err());
+        assert!(wire::parse_created(&response(503, r#"{"code":"abc123"}"#)).is_err());
+        assert_eq!(wire::parse_redirect(&response(404, "")), Ok(None));
+        assert!(wire::parse_redirect(&response(302, "")).is_err());
+        assert!(wire::parse_redirect(&response(200, "")).is_err());
+        assert_eq!(wire::check_listed(&response(200, r#"{"links":[]}"#)), Ok(()));
+        let rejection = wire::check_listed(&response(503, r#"{"error":{"code":"shed"}}"#)).unwrap_err();
+        assert_eq!(
+            (rejection.status, rejection.code.as_str(), rejection.has_retry_after),
+            (503, "shed", false)
+        );
+        assert_eq!(wire::check_listed(&response(502, "")).unwrap_err().code, "");
     }
 }

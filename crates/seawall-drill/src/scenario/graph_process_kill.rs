@@ -1,13 +1,13 @@
-//! kill -9 of the graph while clients write to it: is every promise of TAO's API kept?
+//! Drill: kill -9 of the graph during writes. Every guarantee of the TAO-style API must hold.
 //!
-//! The graph lies on four databases, so most associations are written to two that have no transaction in common, and
-//! a kill falls between the steps of some of these writes. Careful clients send such a write again with its key;
-//! careless ones write without a key and give up, and what they began only the repair scan completes.
+//! The graph uses four databases, so most associations are written to two without a shared transaction, and
+//! some kills land between the two steps. Retrying clients resend such a write with its key. Non-retrying
+//! clients write without a key and give up, so only the repair scan completes their writes.
 //!
-//! Each client writes about objects and pairs of its own. So it knows exactly what it must read, and reads it back
-//! with its ticket all the time; and in the end everything is read from the source and compared: objects and their
-//! versions, lists and their counts and versions, every association and its other direction. The last kill comes after
-//! the last write, so that what is found comes from the disk.
+//! Each client writes its own objects and pairs, and continuously checks read-your-writes with its ticket. At
+//! the end everything is read from the databases and compared: objects and their versions, lists with their
+//! counts and versions, and every association's inverse. The last kill follows the last write, so that the
+//! audit sees only what is on disk.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
@@ -20,104 +20,122 @@ use tokio::task::JoinSet;
 use super::fleet::Graph;
 use super::links_process_kill::ACK_BEFORE_COMMIT;
 use super::{
-    Control, DrillError, Event, Mechanism, NegativeControl, Options, Repeat, Repeating, Report, Scenario,
-    Stage, Target, Value,
+    Control, DrillError, Event, Mechanism, NegativeControl, Options, Repeat, RepeatFuture, Report,
+    RunContext, Scenario, Target, Value,
 };
-use crate::fault::process::{LOOK_EVERY, free_ports};
-use crate::graph::audit::{Findings, compare, left_to_repair};
-use crate::graph::caller::Caller;
-use crate::graph::visitor::{Pulse, Seen, Shared, Visitor};
+use crate::fault::process::{POLL_INTERVAL, free_ports};
+use crate::graph::audit::{Findings, compare, pending_repairs};
+use crate::graph::client::GraphClient;
+use crate::graph::worker::{LastSuccess, Shared, Worker, WorkerReport};
 
 const KILLS: &str = "kills";
 const RTO: &str = "recovery (RTO)";
 const LOST: &str = "acknowledged and lost";
-const TWICE: &str = "done twice";
-const ODD: &str = "answers unlike the ledger";
-const BROKEN: &str = "own writes not read";
+const DUPLICATED: &str = "done twice";
+const UNEXPECTED_REPLIES: &str = "answers unlike the ledger";
+const READ_VIOLATIONS: &str = "own writes not read";
 const MISCOUNTED: &str = "counts unlike lists";
 const UNPAIRED: &str = "edges without inverse";
-const REPAIRED: &str = "repair";
-const WRITTEN: &str = "acknowledged";
-const GIVEN_UP: &str = "given up";
+const REPAIR_TIME: &str = "repair";
+const ACKNOWLEDGED: &str = "acknowledged";
+const ABANDONED: &str = "given up";
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "graph-process-kill",
     title: "kill -9 of the graph during writes across four databases",
-    row: "S1 (feed), failure recovery, shard leader: RPO 0; crash of a process: visible errors < 5 s",
+    promise: "requests recover within 5 s (RTO); no acknowledged write is lost (RPO 0) or applied twice",
     targets: &[
-        Target { name: KILLS, unit: "kills", at_most: None, source: "made" },
+        Target { name: KILLS, unit: "kills", at_most: None, rationale: "number performed" },
         Target {
             name: RTO,
             unit: "s",
             at_most: Some(5.0),
-            source: "strictest reading of all documents; kill to the last client answered",
+            rationale: "from the kill until every client gets a reply",
         },
-        Target { name: LOST, unit: "objects, lists", at_most: Some(0.0), source: "S1: RPO 0" },
-        Target { name: TWICE, unit: "objects, lists", at_most: Some(0.0), source: "one key, one write" },
         Target {
-            name: ODD,
+            name: LOST,
+            unit: "objects, lists",
+            at_most: Some(0.0),
+            rationale: "RPO 0: acknowledged writes are durable",
+        },
+        Target {
+            name: DUPLICATED,
+            unit: "objects, lists",
+            at_most: Some(0.0),
+            rationale: "a retry with the same key is deduplicated",
+        },
+        Target {
+            name: UNEXPECTED_REPLIES,
             unit: "answers",
             at_most: Some(0.0),
-            source: "a second try is answered as the first",
+            rationale: "a retry gets the same reply as the first attempt",
         },
         Target {
-            name: BROKEN,
+            name: READ_VIOLATIONS,
             unit: "reads",
             at_most: Some(0.0),
-            source: "S1: a session reads what it wrote",
+            rationale: "read-your-writes within a session",
         },
-        Target { name: MISCOUNTED, unit: "lists", at_most: Some(0.0), source: "TAO: count and list are one" },
+        Target {
+            name: MISCOUNTED,
+            unit: "lists",
+            at_most: Some(0.0),
+            rationale: "a list's count matches its entries",
+        },
         Target {
             name: UNPAIRED,
             unit: "edges",
             at_most: Some(0.0),
-            source: "TAO: hanging associations are repaired",
+            rationale: "missing inverse associations are repaired",
         },
-        Target { name: REPAIRED, unit: "s", at_most: None, source: "last restart to nothing left to repair" },
-        Target { name: WRITTEN, unit: "writes", at_most: None, source: "each of them is in the comparison" },
         Target {
-            name: GIVEN_UP,
+            name: REPAIR_TIME,
+            unit: "s",
+            at_most: None,
+            rationale: "from the last restart until all repairs are done",
+        },
+        Target { name: ACKNOWLEDGED, unit: "writes", at_most: None, rationale: "all of them are verified" },
+        Target {
+            name: ABANDONED,
             unit: "writes",
             at_most: None,
-            source: "without a key, of careless clients",
+            rationale: "writes without a key that got no reply",
         },
     ],
     controls: &[
         NegativeControl { control: Control::Without(Mechanism::Repair), breaks: &[UNPAIRED] },
-        NegativeControl { control: Control::Plant(ACK_BEFORE_COMMIT), breaks: &[LOST, BROKEN] },
+        NegativeControl { control: Control::Failpoint(ACK_BEFORE_COMMIT), breaks: &[LOST, READ_VIOLATIONS] },
     ],
     repeats: 1,
-    repeat,
+    run_repeat,
 };
 
-/// Kills when nothing else is asked for, and in a quick run.
+/// Number of kills by default and with `--quick`.
 const KILLS_DEFAULT: u32 = 8;
 const KILLS_QUICK: u32 = 3;
-/// Kills to show what a negative control must show; it does after a few.
+/// Most kills for a negative control; a few are usually enough.
 const CONTROL_KILLS_MAX: u32 = 20;
-/// Reads without their reader's own writes after which a planted fault has shown itself. Of a single one nothing may be
-/// left in the end: its client can have written the same association again.
-const SHOWN: u64 = 5;
-/// Clients that write with keys until they are answered.
-const CAREFUL: usize = 10;
-/// Clients that write without keys and give up.
-const CARELESS: usize = 6;
-/// Between everyone being answered again and the next kill, milliseconds.
-const MOMENT_MS: (u64, u64) = (200, 1_500);
-/// After which a client that gets no answer is no longer waited for.
-const ANSWERED_WITHIN: Duration = Duration::from_secs(60);
-/// After which what is not repaired is counted as it is. A write counts as left behind after 10 s, and is looked for
-/// every 10 s.
-const REPAIRED_WITHIN: Duration = Duration::from_secs(45);
-/// Oddities that a report describes in words; all are counted.
-const NAMED_MAX: usize = 20;
-/// Between two looks at what is left to repair.
-const REPAIR_LOOK: Duration = Duration::from_secs(1);
-/// After the last restart without a repair: enough to see that what hangs stays hanging.
+/// Read-your-writes violations after which a failpoint has been detected. A single one may leave no trace in
+/// the final audit, because its client may rewrite the association.
+const DETECTION_THRESHOLD: u64 = 5;
+/// Clients that retry writes with idempotency keys.
+const RETRYING_CLIENTS: usize = 10;
+/// Clients that write once without a key.
+const NON_RETRYING_CLIENTS: usize = 6;
+/// Delay from recovery to the next kill, in milliseconds.
+const KILL_DELAY_MS: (u64, u64) = (200, 1_500);
+/// How long to wait for every client to get a reply.
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long to wait for repairs. The scan runs every 10 s and picks up writes older than 10 s.
+const REPAIR_TIMEOUT: Duration = Duration::from_secs(45);
+/// Limit on the problems described in a report; all are counted.
+const EXAMPLES_MAX: usize = 20;
+const REPAIR_POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// The wait with repair disabled: long enough to show that the inverses stay missing.
 const UNREPAIRED_WAIT: Duration = Duration::from_secs(25);
 
-/// Runs the scenario with that many kills: 8 for a test, 50 and more for a soak. Blocks; must not be called from
-/// async code.
+/// Runs the scenario with `kills` kills: 8 for a test, 50 or more for a soak test. Blocks; must not be called
+/// from async code.
 ///
 /// # Errors
 /// See [`DrillError`].
@@ -125,173 +143,187 @@ pub fn run(options: &Options, kills: u32, clock: Arc<dyn Clock>) -> Result<Repor
     SCENARIO.run(&Options { kills: Some(kills), ..options.clone() }, clock)
 }
 
-fn repeat(stage: Stage) -> Repeating {
-    Box::pin(once(stage))
+fn run_repeat(ctx: RunContext) -> RepeatFuture {
+    Box::pin(run_once(ctx))
 }
 
-async fn once(stage: Stage) -> Result<Repeat, DrillError> {
+async fn run_once(ctx: RunContext) -> Result<Repeat, DrillError> {
     let ports = free_ports(2).map_err(DrillError::setup("find free ports"))?;
     let [http, resp] = [ports[0], ports[1]].map(|port| SocketAddr::from((Ipv4Addr::LOCALHOST, port)));
-    let mut graph = Graph::start(&stage, http, resp).await?;
-    let mut caller = Caller::new(resp);
+    let mut graph = Graph::start(&ctx, http, resp).await?;
+    let mut client = GraphClient::new(resp);
     let shared_object =
-        caller.written(&["OBJ.ADD", "user", "KEY", "everybody", "FIELDS", "name", "all"]).await;
+        client.send_with_retry(&["OBJ.ADD", "user", "KEY", "everybody", "FIELDS", "name", "all"]).await;
     let Some(shared_object) = shared_object.as_ref().and_then(crate::graph::resp::Reply::number) else {
-        let what = format!("the first object could not be made: {shared_object:?}");
-        return Err(DrillError::NotServing { what, within: ANSWERED_WITHIN });
+        let problem = format!("the first object could not be created: {shared_object:?}");
+        return Err(DrillError::NotServing { problem, timeout: RECOVERY_TIMEOUT });
     };
 
-    let began = stage.clock.now();
-    let mut rng = Rng::new(stage.seed.rotate_left(32) ^ 6);
+    let started = ctx.clock.now();
+    let mut rng = Rng::new(ctx.seed.rotate_left(32) ^ 6);
     let shared = Arc::new(Shared::default());
-    let mut pulses = Vec::new();
-    let mut visiting = JoinSet::new();
-    for number in 0..CAREFUL + CARELESS {
-        let (clock, shared) = (stage.clock.clone(), shared.clone());
-        let is_careful = number < CAREFUL;
-        let visitor = Visitor::new(resp, number, is_careful, shared_object, rng.next_u64(), clock, shared);
-        pulses.push(visitor.pulse());
-        visiting.spawn(visitor.run());
+    let mut progress = Vec::new();
+    let mut workers = JoinSet::new();
+    for number in 0..RETRYING_CLIENTS + NON_RETRYING_CLIENTS {
+        let (clock, shared) = (ctx.clock.clone(), shared.clone());
+        let retries_writes = number < RETRYING_CLIENTS;
+        let worker = Worker::new(resp, number, retries_writes, shared_object, rng.next_u64(), clock, shared);
+        progress.push(worker.last_success());
+        workers.spawn(worker.run());
     }
-    let mut kills = kill_repeatedly(&stage, &mut graph, &pulses, &shared, &mut rng).await?;
-    shared.over.store(true, Ordering::Relaxed);
-    let mut seen = Seen::default();
-    while let Some(one) = visiting.join_next().await {
-        add(&mut seen, one?);
+    let mut kills = kill_repeatedly(&ctx, &mut graph, &progress, &shared, &mut rng).await?;
+    shared.stop.store(true, Ordering::Relaxed);
+    let mut totals = WorkerReport::default();
+    while let Some(report) = workers.join_next().await {
+        merge_report(&mut totals, report?);
     }
 
-    let at = stage.clock.now();
+    let at = ctx.clock.now();
     graph.kill()?;
     graph.restart().await?;
-    let restarted = stage.clock.now();
-    kills.push(Kill { at, restarted, answered: None });
-    let repaired = repaired(&stage, &seen, &mut caller, restarted).await;
-    let found = compare(&seen.ledger, &mut caller).await;
-    Ok(measured(stage.seed, began, &kills, seen, repaired, found))
+    let restarted = ctx.clock.now();
+    kills.push(Kill { at, restarted, recovered: None });
+    let repaired = wait_for_repair(&ctx, &totals, &mut client, restarted).await;
+    let findings = compare(&totals.ledger, &mut client).await;
+    Ok(evaluate(ctx.seed, started, &kills, totals, repaired, findings))
 }
 
-fn add(all: &mut Seen, one: Seen) {
-    all.ledger.merge(one.ledger);
-    all.acknowledged += one.acknowledged;
-    all.given_up += one.given_up;
-    all.odd_answers += one.odd_answers;
-    all.broken += one.broken;
-    all.named.extend(one.named);
+fn merge_report(totals: &mut WorkerReport, report: WorkerReport) {
+    totals.ledger.merge(report.ledger);
+    totals.acknowledged += report.acknowledged;
+    totals.abandoned += report.abandoned;
+    totals.unexpected_replies += report.unexpected_replies;
+    totals.read_violations += report.read_violations;
+    totals.examples.extend(report.examples);
 }
 
-/// A kill, and when every client had been answered again.
+/// A kill, and when every client had received a reply again.
 struct Kill {
     at: Mono,
     restarted: Mono,
-    answered: Option<Mono>,
+    recovered: Option<Mono>,
 }
 
 async fn kill_repeatedly(
-    stage: &Stage,
+    ctx: &RunContext,
     graph: &mut Graph,
-    pulses: &[Pulse],
+    progress: &[LastSuccess],
     shared: &Shared,
     rng: &mut Rng,
 ) -> Result<Vec<Kill>, DrillError> {
-    let is_control = stage.options.plant.is_some() || !stage.options.without.is_empty();
-    let default = match (is_control, stage.options.quick) {
+    let is_control = ctx.options.failpoint.is_some() || !ctx.options.without.is_empty();
+    let default = match (is_control, ctx.options.quick) {
         (true, _) => CONTROL_KILLS_MAX,
         (false, true) => KILLS_QUICK,
         (false, false) => KILLS_DEFAULT,
     };
-    let most = stage.options.kills.unwrap_or(default);
-    all_answered(pulses, stage.clock.now(), stage.clock.as_ref()).await?;
+    let total = ctx.options.kills.unwrap_or(default);
+    wait_for_clients(progress, ctx.clock.now(), ctx.clock.as_ref()).await?;
     let mut kills = Vec::new();
-    for number in 1..=most {
-        let (least, up_to) = MOMENT_MS;
-        tokio::time::sleep(Duration::from_millis(least + rng.below(up_to - least))).await;
-        let at = stage.clock.now();
+    for number in 1..=total {
+        let (min, max) = KILL_DELAY_MS;
+        tokio::time::sleep(Duration::from_millis(min + rng.below(max - min))).await;
+        let at = ctx.clock.now();
         graph.kill()?;
         graph.restart().await?;
-        let restarted = stage.clock.now();
-        let answered = all_answered(pulses, at, stage.clock.as_ref()).await.ok();
-        tracing::info!(number, of = most, "killed and started again");
-        kills.push(Kill { at, restarted, answered });
-        if stage.options.plant.is_some() && shared.broken.load(Ordering::Relaxed) >= SHOWN {
-            // It shows already.
+        let restarted = ctx.clock.now();
+        let recovered = wait_for_clients(progress, at, ctx.clock.as_ref()).await.ok();
+        tracing::info!(number, of = total, "killed and restarted");
+        kills.push(Kill { at, restarted, recovered });
+        if ctx.options.failpoint.is_some()
+            && shared.read_violations.load(Ordering::Relaxed) >= DETECTION_THRESHOLD
+        {
+            // The injected bug has been detected.
             break;
         }
     }
     Ok(kills)
 }
 
-/// Waits until every client was answered something it asked after `since`; the moment that was seen.
-async fn all_answered(pulses: &[Pulse], since: Mono, clock: &dyn Clock) -> Result<Mono, DrillError> {
+/// Waits until every client has completed a request started after `since`, and returns that time.
+async fn wait_for_clients(
+    progress: &[LastSuccess],
+    since: Mono,
+    clock: &dyn Clock,
+) -> Result<Mono, DrillError> {
     loop {
         let now = clock.now();
-        if pulses.iter().all(|pulse| pulse.last() > since) {
+        if progress.iter().all(|last_success| last_success.get() > since) {
             return Ok(now);
         }
-        if now.since(since) > ANSWERED_WITHIN {
-            let what = "not every client was answered".to_owned();
-            return Err(DrillError::NotServing { what, within: ANSWERED_WITHIN });
+        if now.since(since) > RECOVERY_TIMEOUT {
+            let problem = "not every client got a reply".to_owned();
+            return Err(DrillError::NotServing { problem, timeout: RECOVERY_TIMEOUT });
         }
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
-/// Waits until nothing is left to repair; the moment that was seen.
-async fn repaired(stage: &Stage, seen: &Seen, caller: &mut Caller, since: Mono) -> Option<Mono> {
-    let within = match stage.options.without.is_empty() {
-        true => REPAIRED_WITHIN,
+/// Waits until no repairs are pending, and returns that time; `None` on timeout.
+async fn wait_for_repair(
+    ctx: &RunContext,
+    totals: &WorkerReport,
+    client: &mut GraphClient,
+    since: Mono,
+) -> Option<Mono> {
+    let timeout = match ctx.options.without.is_empty() {
+        true => REPAIR_TIMEOUT,
         false => UNREPAIRED_WAIT,
     };
-    while stage.clock.now().since(since) < within {
-        if left_to_repair(&seen.ledger, caller).await == 0 {
-            return Some(stage.clock.now());
+    while ctx.clock.now().since(since) < timeout {
+        if pending_repairs(&totals.ledger, client).await == 0 {
+            return Some(ctx.clock.now());
         }
-        tokio::time::sleep(REPAIR_LOOK).await;
+        tokio::time::sleep(REPAIR_POLL_INTERVAL).await;
     }
     None
 }
 
-fn measured(
+fn evaluate(
     seed: u64,
-    began: Mono,
+    started: Mono,
     kills: &[Kill],
-    seen: Seen,
+    totals: WorkerReport,
     repaired: Option<Mono>,
-    found: Findings,
+    findings: Findings,
 ) -> Repeat {
     let mut repeat = Repeat::new(seed);
-    let blind = |n: u64| match n == 0 && found.unreadable > 0 {
-        true => Value::NotMeasured(format!("{} objects and lists could not be read", found.unreadable)),
+    let audited = |n: u64| match n == 0 && findings.unreadable > 0 {
+        true => Value::NotMeasured(format!("{} objects and lists could not be read", findings.unreadable)),
         false => Value::Measured(n as f64),
     };
-    repeat.value(LOST, blind(found.lost));
-    repeat.value(TWICE, blind(found.twice));
-    repeat.value(MISCOUNTED, blind(found.miscounted));
-    repeat.value(UNPAIRED, blind(found.unpaired));
-    repeat.value(KILLS, Value::Measured(kills.len() as f64));
-    repeat.value(ODD, Value::Measured(seen.odd_answers as f64));
-    repeat.value(BROKEN, Value::Measured(seen.broken as f64));
-    repeat.value(WRITTEN, Value::Measured(seen.acknowledged as f64));
-    repeat.value(GIVEN_UP, Value::Measured(seen.given_up as f64));
-    // The last kill comes when nobody asks any more.
+    repeat.record(LOST, audited(findings.lost));
+    repeat.record(DUPLICATED, audited(findings.duplicated));
+    repeat.record(MISCOUNTED, audited(findings.miscounted));
+    repeat.record(UNPAIRED, audited(findings.unpaired));
+    repeat.record(KILLS, Value::Measured(kills.len() as f64));
+    repeat.record(UNEXPECTED_REPLIES, Value::Measured(totals.unexpected_replies as f64));
+    repeat.record(READ_VIOLATIONS, Value::Measured(totals.read_violations as f64));
+    repeat.record(ACKNOWLEDGED, Value::Measured(totals.acknowledged as f64));
+    repeat.record(ABANDONED, Value::Measured(totals.abandoned as f64));
+    // The last kill happens after the load has stopped.
     let (last, under_load) = kills.split_last().map_or((None, kills), |(last, rest)| (Some(last), rest));
-    let worst = under_load.iter().map(|kill| kill.answered.map(|at| at.since(kill.at).as_secs_f64()));
-    let rto = worst.collect::<Option<Vec<f64>>>().map(|all| all.into_iter().fold(0.0, f64::max));
-    repeat.value(RTO, rto.map_or(Value::Never, Value::Measured));
+    let recovery_times =
+        under_load.iter().map(|kill| kill.recovered.map(|at| at.since(kill.at).as_secs_f64()));
+    let rto = recovery_times.collect::<Option<Vec<f64>>>().map(|all| all.into_iter().fold(0.0, f64::max));
+    repeat.record(RTO, rto.map_or(Value::Never, Value::Measured));
     let took = repaired.zip(last).map(|(at, last)| at.since(last.restarted).as_secs_f64());
-    repeat.value(REPAIRED, took.map_or(Value::Never, Value::Measured));
+    repeat.record(REPAIR_TIME, took.map_or(Value::Never, Value::Measured));
 
-    let mut at = Vec::new();
+    let mut timeline = Vec::new();
     for kill in kills {
-        at.push((kill.at, "kill -9 of the graph".to_owned()));
-        at.push((kill.restarted, "the graph serves again".to_owned()));
-        at.extend(kill.answered.map(|answered| (answered, "every client is answered".to_owned())));
+        timeline.push((kill.at, "kill -9 of the graph".to_owned()));
+        timeline.push((kill.restarted, "the graph is ready again".to_owned()));
+        timeline.extend(kill.recovered.map(|recovered| (recovered, "every client got a reply".to_owned())));
     }
-    let end = at.last().map_or(began, |(at, _)| *at);
-    let objects = seen.ledger.objects.len();
-    at.push((end, format!("{objects} objects and {} edges looked at", found.edges)));
-    let named = found.named.into_iter().chain(seen.named).take(NAMED_MAX);
-    at.extend(named.map(|what| (end, what)));
-    repeat.events =
-        at.into_iter().map(|(at, what)| Event { at_s: at.since(began).as_secs_f64(), what }).collect();
+    let end = timeline.last().map_or(started, |(at, _)| *at);
+    let objects = totals.ledger.objects.len();
+    timeline.push((end, format!("{objects} objects and {} edges checked", findings.edges)));
+    let examples = findings.examples.into_iter().chain(totals.examples).take(EXAMPLES_MAX);
+    timeline.extend(examples.map(|description| (end, description)));
+    repeat.events = timeline
+        .into_iter()
+        .map(|(at, description)| Event { at_s: at.since(started).as_secs_f64(), description })
+        .collect();
     repeat
 }

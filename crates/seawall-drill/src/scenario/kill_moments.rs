@@ -1,8 +1,9 @@
-//! kill -9 of links at random moments during writes, again and again: is every promise kept?
+//! Drill: repeated kill -9 of links at random times during writes. No acknowledged link may be lost or
+//! duplicated.
 //!
-//! One kill hits one moment. The moments that lose data (between the answer and the commit, between the commit and
-//! the answer, in the middle of leasing codes) are short, so this draws many from a seed. Afterwards **every**
-//! process is killed and started again before anything is read, so that what is found comes from the disk.
+//! The windows in which a crash loses data (between response and commit, between commit and response, or
+//! while leasing codes) are short, so the drill kills at many seeded random times. Afterwards it kills and
+//! restarts **every** process, so that verification sees only what is on disk.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,12 +12,12 @@ use seawall_policy::{Clock, Mono, Rng};
 
 use super::fleet::Fleet;
 use super::links_process_kill::{
-    ACK_BEFORE_COMMIT, DUPLICATED, LOST, RPO, UNKNOWN, errors, finished, start_load, writes,
+    ACK_BEFORE_COMMIT, DUPLICATED, LOST, RPO, UNKNOWN, count_errors, join_load, record_writes, start_load,
 };
-use super::traffic::{AGAIN, CREATE, FOLLOW, PRIMED, Traffic, read_back};
+use super::traffic::{CREATE, FOLLOW, PRIMED, RESEND, Traffic, read_back};
 use super::{
-    Control, DrillError, Event, NegativeControl, Options, Repeat, Repeating, Report, Scenario, Stage, Target,
-    Value,
+    Control, DrillError, Event, NegativeControl, Options, Repeat, RepeatFuture, Report, RunContext, Scenario,
+    Target, Value,
 };
 use crate::check::ledger::ReadBack;
 
@@ -25,43 +26,59 @@ const FAILED: &str = "requests that failed";
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "links-kill-moments",
-    title: "kill -9 of links at random moments during writes",
-    row: "S2 (links), reliability: every acknowledged link resolves, no code twice",
+    title: "repeated kill -9 of links at random times during writes",
+    promise: "every acknowledged link resolves (RPO 0); no code is issued twice",
     targets: &[
-        Target { name: KILLS, unit: "kills", at_most: None, source: "made" },
-        Target { name: LOST, unit: "writes", at_most: Some(0.0), source: "S2: no acknowledged link is lost" },
-        Target { name: RPO, unit: "s", at_most: Some(0.0), source: "process crash: RPO 0" },
-        Target { name: DUPLICATED, unit: "codes", at_most: Some(0.0), source: "S2: one code, one link" },
-        Target { name: UNKNOWN, unit: "writes", at_most: None, source: "asked again with the same key" },
+        Target { name: KILLS, unit: "kills", at_most: None, rationale: "number performed" },
+        Target {
+            name: LOST,
+            unit: "writes",
+            at_most: Some(0.0),
+            rationale: "acknowledged links are durable",
+        },
+        Target { name: RPO, unit: "s", at_most: Some(0.0), rationale: "process crash: RPO 0" },
+        Target {
+            name: DUPLICATED,
+            unit: "codes",
+            at_most: Some(0.0),
+            rationale: "each code identifies one link",
+        },
+        Target {
+            name: UNKNOWN,
+            unit: "writes",
+            at_most: None,
+            rationale: "outcome unknown after a retry with the same key",
+        },
         Target {
             name: FAILED,
             unit: "requests",
             at_most: None,
-            source: "not judged: kills overlap restarts",
+            rationale: "informational: kills overlap restarts",
         },
     ],
-    controls: &[NegativeControl { control: Control::Plant(ACK_BEFORE_COMMIT), breaks: &[LOST] }],
+    controls: &[NegativeControl { control: Control::Failpoint(ACK_BEFORE_COMMIT), breaks: &[LOST] }],
     repeats: 1,
-    repeat,
+    run_repeat,
 };
 
-/// Kills when nothing else is asked for: what every change is tested with.
+/// Default number of kills, as run for every change.
 const KILLS_DEFAULT: u32 = 8;
 
-/// Kills to find a planted bug within; it shows after a few, and a control must not stay green by bad luck.
-const PLANTED_KILLS_MAX: u32 = 50;
+/// Most kills with a failpoint. A few are usually enough, but the control must not pass by chance.
+const FAILPOINT_KILLS_MAX: u32 = 50;
 
-/// Between one restart and the next kill, milliseconds.
-const MOMENT_MS: (u64, u64) = (50, 700);
+/// Delay from a restart to the next kill, in milliseconds.
+const KILL_DELAY_MS: (u64, u64) = (50, 700);
 
-/// As many writes as a small machine takes without queueing: the more are on their way, the more a kill hits.
+/// The highest rate that a small machine sustains without queueing. More writes in flight give a kill more to
+/// hit.
 const PER_SECOND: f64 = 150.0;
 
-/// Follow, create, again: nearly all writes.
+/// Weights of follow, create and resend: mostly writes.
 const MIX: [u32; 3] = [10, 80, 10];
 
-/// Runs the scenario with that many kills: 8 for a test, 50 and more for a soak. Blocks; must not be called from
-/// async code.
+/// Runs the scenario with `kills` kills: 8 for a test, 50 or more for a soak test. Blocks; must not be called
+/// from async code.
 ///
 /// # Errors
 /// See [`DrillError`].
@@ -69,19 +86,19 @@ pub fn run(options: &Options, kills: u32, clock: Arc<dyn Clock>) -> Result<Repor
     SCENARIO.run(&Options { kills: Some(kills), ..options.clone() }, clock)
 }
 
-pub(super) fn repeat(stage: Stage) -> Repeating {
-    Box::pin(once(stage))
+pub(super) fn run_repeat(ctx: RunContext) -> RepeatFuture {
+    Box::pin(run_once(ctx))
 }
 
-async fn once(stage: Stage) -> Result<Repeat, DrillError> {
-    let mut fleet = Fleet::start(&stage).await?;
-    let traffic = Arc::new(Traffic::new(stage.clock.clone(), MIX));
-    traffic.prime(fleet.balancer(), PRIMED, stage.seed).await?;
+async fn run_once(ctx: RunContext) -> Result<Repeat, DrillError> {
+    let mut fleet = Fleet::start(&ctx).await?;
+    let traffic = Arc::new(Traffic::new(ctx.clock.clone(), MIX));
+    traffic.prime(fleet.balancer(), PRIMED, ctx.seed).await?;
 
-    let (stopper, mut load) = start_load(&stage, fleet.balancer(), traffic.clone(), PER_SECOND)?;
-    let kills = kill_repeatedly(&stage, &mut fleet, &traffic).await?;
+    let (stopper, mut load) = start_load(&ctx, fleet.balancer(), traffic.clone(), PER_SECOND)?;
+    let kills = kill_repeatedly(&ctx, &mut fleet, &traffic).await?;
     stopper.stop();
-    let load = finished(&mut load).await?;
+    let load = join_load(&mut load).await?;
 
     for member in 0..fleet.size() {
         fleet.kill(member)?;
@@ -89,48 +106,48 @@ async fn once(stage: Stage) -> Result<Repeat, DrillError> {
     for member in 0..fleet.size() {
         fleet.restart(member).await?;
     }
-    fleet.all_serving().await?;
-    traffic.settle(fleet.balancer()).await;
-    let ledger = traffic.verify(fleet.balancer()).await;
+    fleet.wait_serving().await?;
+    traffic.retry_unknown(fleet.balancer()).await;
+    let verification = traffic.verify(fleet.balancer()).await;
 
-    let mut repeat = Repeat::new(stage.seed);
-    repeat.value(KILLS, Value::Measured(kills.len() as f64));
-    repeat.value(FAILED, errors(&load, &[FOLLOW, CREATE, AGAIN]));
-    writes(&mut repeat, &ledger);
+    let mut repeat = Repeat::new(ctx.seed);
+    repeat.record(KILLS, Value::Measured(kills.len() as f64));
+    repeat.record(FAILED, count_errors(&load, &[FOLLOW, CREATE, RESEND]));
+    record_writes(&mut repeat, &verification);
     repeat.events = kills
         .into_iter()
         .map(|(at, victim)| Event {
-            at_s: at.since(load.began).as_secs_f64(),
-            what: format!("kill -9 of links-{victim}"),
+            at_s: at.since(load.started).as_secs_f64(),
+            description: format!("kill -9 of links-{victim}"),
         })
         .collect();
     repeat.load = Some(load);
-    repeat.ledger = Some(ledger);
+    repeat.verification = Some(verification);
     Ok(repeat)
 }
 
-/// Kills and restarts at random moments; with a planted bug only until it shows.
+/// Kills and restarts at random times. With a failpoint, stops as soon as a loss is detected.
 async fn kill_repeatedly(
-    stage: &Stage,
+    ctx: &RunContext,
     fleet: &mut Fleet,
     traffic: &Traffic,
 ) -> Result<Vec<(Mono, usize)>, DrillError> {
-    let planted = stage.options.plant.is_some();
-    let most = stage.options.kills.unwrap_or(if planted { PLANTED_KILLS_MAX } else { KILLS_DEFAULT });
-    let mut rng = Rng::new(stage.seed.rotate_left(32) ^ 2);
+    let has_failpoint = ctx.options.failpoint.is_some();
+    let total = ctx.options.kills.unwrap_or(if has_failpoint { FAILPOINT_KILLS_MAX } else { KILLS_DEFAULT });
+    let mut rng = Rng::new(ctx.seed.rotate_left(32) ^ 2);
     let mut kills = Vec::new();
-    let mut looked = stage.clock.now();
-    for number in 1..=most {
-        let (least, up_to) = MOMENT_MS;
-        tokio::time::sleep(Duration::from_millis(least + rng.below(up_to - least))).await;
+    let mut last_check = ctx.clock.now();
+    for number in 1..=total {
+        let (min, max) = KILL_DELAY_MS;
+        tokio::time::sleep(Duration::from_millis(min + rng.below(max - min))).await;
         let victim = rng.below(fleet.size() as u64) as usize;
-        kills.push((stage.clock.now(), victim));
+        kills.push((ctx.clock.now(), victim));
         fleet.kill(victim)?;
         fleet.restart(victim).await?;
-        tracing::info!(number, of = most, victim, "killed and started again");
-        if planted {
-            let since = std::mem::replace(&mut looked, stage.clock.now());
-            if shows(traffic, fleet, since).await {
+        tracing::info!(number, of = total, victim, "killed and restarted");
+        if has_failpoint {
+            let since = std::mem::replace(&mut last_check, ctx.clock.now());
+            if has_lost_links(traffic, fleet, since).await {
                 break;
             }
         }
@@ -138,9 +155,9 @@ async fn kill_repeatedly(
     Ok(kills)
 }
 
-/// Whether any link acknowledged since then is gone already. The last second before is looked at again: an answer
-/// may have been on its way while we looked.
-async fn shows(traffic: &Traffic, fleet: &Fleet, since: Mono) -> bool {
+/// Whether any link acknowledged after `since` is missing. Also rechecks the second before, because a
+/// response may have been in flight during the previous check.
+async fn has_lost_links(traffic: &Traffic, fleet: &Fleet, since: Mono) -> bool {
     let mut client = Traffic::connect(fleet.balancer());
     for link in traffic.ledger.all_acknowledged() {
         if link.at + Duration::from_secs(1) >= since

@@ -1,115 +1,129 @@
-//! Three times as many clients list as there are places: do redirects go on?
+//! Drill: three times as many clients list links as there are permits. Redirects must keep working.
 //!
-//! The balancer document wants a spike of three times the traffic for five minutes (S3, load testing), and scaling,
-//! which takes those five minutes to notice, cannot carry it. Shedding does: the chat document (S0) refuses the
-//! least important first and what matters most never. For links, a list matters least and a redirect most.
+//! Autoscaling takes about five minutes to react, so it cannot absorb a 3x spike of that length. Load
+//! shedding can, by rejecting the lowest priority first and the highest never. For links, lists have the
+//! lowest priority and redirects the highest.
 //!
-//! Places are few here (see [`PLACES`]), so that a crowd that fits on this machine is three times too many. It keeps
-//! asking as fast as it is answered, so that whenever a place is given back, somebody is there to take it. From 85 %
-//! on lists are refused, and the rest of the places stays for redirects; without shedding the crowd has all of them,
-//! and a redirect in three finds none, although the balancer asks another process for it.
+//! The drill uses few permits (see [`PERMITS`]) so that one machine can generate 3x. The clients run in a
+//! closed loop, so a released permit is taken at once. From 85 % utilisation lists are shed, which leaves the
+//! remaining permits for redirects. Without shedding the lists hold all permits, and one redirect in three
+//! fails even though the balancer retries it on another process.
 //!
-//! The redirects are of links that memory knows, and so need a place for a moment only. One that must ask the store
-//! waits there behind the lists that were let in, and is not what this measures.
+//! The redirects hit the in-process cache and hold a permit only briefly. A redirect that needs the store
+//! queues there behind the admitted lists, which this drill does not measure.
 //!
-//! Phases: calm (redirects, and a list now and then), spike (the same redirects, and the crowd), calm again.
+//! Phases: baseline (redirects and occasional lists), spike (the same redirects and the list clients),
+//! baseline again.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use seawall_policy::{Mono, Rng};
 
-use super::fleet::{Fleet, Wishes};
-use super::links_process_kill::{finished, rto, start_load};
-use super::listers::{Crowd, Lists, Tally, fill};
+use super::fleet::{Fleet, FleetOptions};
+use super::links_process_kill::{join_load, rto, start_load};
+use super::listers::{ListWorkload, Spike, Tally, create_page};
 use super::recovery::{recovery, success_ratio};
 use super::traffic::{PRIMED, Traffic};
 use super::{
-    Control, DrillError, Event, Mechanism, NegativeControl, REPEATS, Repeat, Repeating, Scenario, Stage,
-    Target, Value,
+    Control, DrillError, Event, Mechanism, NegativeControl, REPEATS, Repeat, RepeatFuture, RunContext,
+    Scenario, Target, Value,
 };
 use crate::load;
 
-const IN_SPIKE: &str = "redirects not answered, spike";
-const IN_CALM: &str = "redirects not answered, calm";
+const FAILED_IN_SPIKE: &str = "redirects not answered, spike";
+const FAILED_IN_BASELINE: &str = "redirects not answered, calm";
 const P99_SPIKE: &str = "redirect p99, spike";
-const P99_CALM: &str = "redirect p99, calm";
+const P99_BASELINE: &str = "redirect p99, calm";
 const SHED: &str = "lists shed, spike";
-const NOT_TOLD_WHEN: &str = "refused without Retry-After";
-const AGAIN: &str = "lists answered again";
+const MISSING_RETRY_AFTER: &str = "refused without Retry-After";
+const LIST_RECOVERY: &str = "lists answered again";
 
-/// Percent of redirects that may go without an answer: S2 promises an availability of 99.9 %.
-const UNANSWERED_MAX: f64 = 0.1;
+/// Percentage of redirects that may fail, for 99.9 % availability.
+const FAILED_PERCENT_MAX: f64 = 0.1;
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "links-overload",
-    title: "three times as many clients list links as there are places",
-    row: "S3 (balancer), load testing, spike of 3x; S0 (chat), load shedding",
+    title: "three times as many clients list links as the concurrency limit allows",
+    promise: "load shedding keeps 99.9 % of redirects succeeding; lists recover within 2 s of the spike",
     targets: &[
         Target {
-            name: IN_SPIKE,
+            name: FAILED_IN_SPIKE,
             unit: "%",
-            at_most: Some(UNANSWERED_MAX),
-            source: "S0: P0 is never shed; S2: availability 99.9 %",
+            at_most: Some(FAILED_PERCENT_MAX),
+            rationale: "99.9 % availability: the highest priority is never shed",
         },
-        Target { name: IN_CALM, unit: "%", at_most: Some(UNANSWERED_MAX), source: "S2: availability 99.9 %" },
+        Target {
+            name: FAILED_IN_BASELINE,
+            unit: "%",
+            at_most: Some(FAILED_PERCENT_MAX),
+            rationale: "99.9 % availability",
+        },
         Target {
             name: P99_SPIKE,
             unit: "ms",
             at_most: None,
-            source: "not judged: the crowd takes the same cores",
+            rationale: "informational: the load generator shares the CPUs",
         },
-        Target { name: P99_CALM, unit: "ms", at_most: None, source: "to compare with" },
-        Target { name: SHED, unit: "%", at_most: None, source: "S0: P3 is rejected from a load of 85 % on" },
+        Target { name: P99_BASELINE, unit: "ms", at_most: None, rationale: "for comparison" },
         Target {
-            name: NOT_TOLD_WHEN,
+            name: SHED,
+            unit: "%",
+            at_most: None,
+            rationale: "the lowest priority is shed from 85 % load",
+        },
+        Target {
+            name: MISSING_RETRY_AFTER,
             unit: "answers",
             at_most: Some(0.0),
-            source: "whoever is refused is told when to come back",
+            rationale: "every 503 carries Retry-After",
         },
         Target {
-            name: AGAIN,
+            name: LIST_RECOVERY,
             unit: "s",
             at_most: Some(2.0),
-            source: "S3: return to baseline; the load is measured once a second",
+            rationale: "return to baseline; load is sampled once per second",
         },
     ],
-    controls: &[NegativeControl { control: Control::Without(Mechanism::Shed), breaks: &[IN_SPIKE] }],
+    controls: &[NegativeControl { control: Control::Without(Mechanism::Shed), breaks: &[FAILED_IN_SPIKE] }],
     repeats: REPEATS,
-    repeat,
+    run_repeat,
 };
 
-/// Places of each links process. Of sixteen, lists get fourteen.
-const PLACES: usize = 16;
+/// Permits per links process. Lists may use 14 of the 16.
+const PERMITS: usize = 16;
 
-/// As many for the store, where all calls are alike: with fewer, lists would be refused there and none be shed.
-const WISHES: Wishes =
-    Wishes { registry_apart: false, links_set: &["links.in_flight_max=16", "links.store_in_flight_max=16"] };
+/// The store gets the same limit. It has no priorities, so a lower one would reject lists before any were
+/// shed.
+const FLEET_OPTIONS: FleetOptions = FleetOptions {
+    separate_registry: false,
+    links_set: &["links.in_flight_max=16", "links.store_in_flight_max=16"],
+};
 
-/// S3, load testing: "spike: 3x traffic".
-const CLIENTS_PER_PLACE: usize = 3;
+/// A spike of three times the capacity.
+const CLIENTS_PER_PERMIT: usize = 3;
 
-/// Of undisturbed lists that count as answered again.
+/// How long lists must succeed to count as recovered.
 const WINDOW: Duration = Duration::from_secs(1);
 
-/// How long things last.
+/// Durations and rates of the phases.
 struct Phases {
     /// Before the spike.
-    calm: Duration,
-    /// Less than S3's five minutes, and twice as long as the slowest to react, the balancer's breaker, stays open.
+    baseline: Duration,
+    /// Twice as long as the balancer's breaker, the slowest mechanism, stays open.
     spike: Duration,
-    /// After it: a window, the two seconds of the target, and some.
+    /// After the spike: one window, the 2 s target and a margin.
     after: Duration,
     redirects_per_second: f64,
     lists_per_second: f64,
 }
 
 impl Phases {
-    fn of(quick: bool) -> Phases {
+    fn new(quick: bool) -> Phases {
         let s = Duration::from_secs;
         if quick {
             Phases {
-                calm: s(2),
+                baseline: s(2),
                 spike: s(3),
                 after: s(4),
                 redirects_per_second: 200.0,
@@ -117,7 +131,7 @@ impl Phases {
             }
         } else {
             Phases {
-                calm: s(10),
+                baseline: s(10),
                 spike: s(70),
                 after: s(10),
                 redirects_per_second: 200.0,
@@ -127,117 +141,118 @@ impl Phases {
     }
 }
 
-fn repeat(stage: Stage) -> Repeating {
-    Box::pin(once(stage))
+fn run_repeat(ctx: RunContext) -> RepeatFuture {
+    Box::pin(run_once(ctx))
 }
 
-/// What was sent in a calm phase.
-struct Calm {
+/// The results of a baseline phase.
+struct Baseline {
     redirects: load::Report,
     lists: load::Report,
 }
 
-/// What the script did, on the clock of the run, and what came of it.
-struct Script {
-    before: Calm,
-    began: Mono,
+/// The timeline and results of a run.
+struct Timeline {
+    before: Baseline,
+    started: Mono,
     redirects: load::Report,
-    crowd: Tally,
+    lists: Tally,
     clients: usize,
     ended: Mono,
-    after: Calm,
+    after: Baseline,
 }
 
-async fn once(stage: Stage) -> Result<Repeat, DrillError> {
-    let phases = Phases::of(stage.options.quick);
-    let fleet = Fleet::with(&stage, &WISHES).await?;
-    // Nothing but following: whoever makes a link matters less, and may be refused.
-    let traffic = Arc::new(Traffic::new(stage.clock.clone(), [1, 0, 0]));
-    traffic.prime(fleet.balancer(), PRIMED, stage.seed).await?;
-    fill(fleet.balancer(), stage.seed).await?;
-    Ok(measured(stage.seed, script(&stage, &fleet, &traffic, &phases).await?))
+async fn run_once(ctx: RunContext) -> Result<Repeat, DrillError> {
+    let phases = Phases::new(ctx.options.quick);
+    let fleet = Fleet::start_with(&ctx, &FLEET_OPTIONS).await?;
+    // Redirects only: creating links has a lower priority and may be shed.
+    let traffic = Arc::new(Traffic::new(ctx.clock.clone(), [1, 0, 0]));
+    traffic.prime(fleet.balancer(), PRIMED, ctx.seed).await?;
+    create_page(fleet.balancer(), ctx.seed).await?;
+    Ok(evaluate(ctx.seed, run_phases(&ctx, &fleet, &traffic, &phases).await?))
 }
 
-async fn script(
-    stage: &Stage,
+async fn run_phases(
+    ctx: &RunContext,
     fleet: &Fleet,
     traffic: &Arc<Traffic>,
     phases: &Phases,
-) -> Result<Script, DrillError> {
-    let clock = stage.clock.as_ref();
-    let before = calm(stage, fleet, traffic, phases, phases.calm).await?;
+) -> Result<Timeline, DrillError> {
+    let clock = ctx.clock.as_ref();
+    let before = run_baseline(ctx, fleet, traffic, phases, phases.baseline).await?;
 
-    // Another stream than the arrivals', which use the seed itself.
-    let mut rng = Rng::new(stage.seed.rotate_left(32) ^ 4);
-    let clients = CLIENTS_PER_PLACE * PLACES * fleet.size();
-    let began = clock.now();
+    // Use a different random stream from the arrivals, which use the seed itself.
+    let mut rng = Rng::new(ctx.seed.rotate_left(32) ^ 4);
+    let clients = CLIENTS_PER_PERMIT * PERMITS * fleet.size();
+    let started = clock.now();
     let (stopper, mut redirects) =
-        start_load(stage, fleet.balancer(), traffic.clone(), phases.redirects_per_second)?;
-    let crowd = Crowd::gather(clients, fleet.balancer(), rng.next_u64());
+        start_load(ctx, fleet.balancer(), traffic.clone(), phases.redirects_per_second)?;
+    let spike = Spike::start(clients, fleet.balancer(), rng.next_u64());
     tokio::time::sleep(phases.spike).await;
 
     let ended = clock.now();
-    crowd.disperse();
+    spike.stop();
     stopper.stop();
-    // The last of the spike's answers come while it is calm again, as they would.
-    let after = calm(stage, fleet, traffic, phases, phases.after).await?;
-    let redirects = finished(&mut redirects).await?;
-    Ok(Script { before, began, redirects, crowd: crowd.gone().await?, clients, ended, after })
+    // As in production, the spike's last responses arrive during the next phase.
+    let after = run_baseline(ctx, fleet, traffic, phases, phases.after).await?;
+    let redirects = join_load(&mut redirects).await?;
+    Ok(Timeline { before, started, redirects, lists: spike.join().await?, clients, ended, after })
 }
 
-/// Redirects, and a list now and then.
-async fn calm(
-    stage: &Stage,
+/// Runs redirects and occasional lists.
+async fn run_baseline(
+    ctx: &RunContext,
     fleet: &Fleet,
     traffic: &Arc<Traffic>,
     phases: &Phases,
-    lasting: Duration,
-) -> Result<Calm, DrillError> {
-    let (no_more_lists, mut lists) =
-        start_load(stage, fleet.balancer(), Arc::new(Lists), phases.lists_per_second)?;
-    let (no_more, mut redirects) =
-        start_load(stage, fleet.balancer(), traffic.clone(), phases.redirects_per_second)?;
-    tokio::time::sleep(lasting).await;
-    no_more_lists.stop();
-    no_more.stop();
-    Ok(Calm { redirects: finished(&mut redirects).await?, lists: finished(&mut lists).await? })
+    duration: Duration,
+) -> Result<Baseline, DrillError> {
+    let (list_stopper, mut lists) =
+        start_load(ctx, fleet.balancer(), Arc::new(ListWorkload), phases.lists_per_second)?;
+    let (redirect_stopper, mut redirects) =
+        start_load(ctx, fleet.balancer(), traffic.clone(), phases.redirects_per_second)?;
+    tokio::time::sleep(duration).await;
+    list_stopper.stop();
+    redirect_stopper.stop();
+    Ok(Baseline { redirects: join_load(&mut redirects).await?, lists: join_load(&mut lists).await? })
 }
 
-fn measured(seed: u64, script: Script) -> Repeat {
-    let Script { before, began, redirects, crowd, clients, ended, after } = script;
+fn evaluate(seed: u64, timeline: Timeline) -> Repeat {
+    let Timeline { before, started, redirects, lists, clients, ended, after } = timeline;
     let mut repeat = Repeat::new(seed);
-    let shed = crowd.refused_as("shed");
-    repeat.value(IN_SPIKE, in_spike(&redirects, &crowd));
-    repeat.value(IN_CALM, Value::Measured(unanswered(&[&before.redirects, &after.redirects])));
-    repeat.value(P99_SPIKE, Value::Measured(redirects.latency.p99_ms));
-    repeat.value(P99_CALM, Value::Measured(before.redirects.latency.p99_ms));
-    repeat.value(SHED, Value::Measured(percent(shed, crowd.asked())));
-    repeat.value(NOT_TOLD_WHEN, Value::Measured(crowd.not_told_when as f64));
-    let steady = success_ratio(&before.lists.bins, Duration::ZERO, began.since(before.lists.began));
-    let again = recovery(&after.lists.bins, Duration::ZERO, WINDOW, steady);
-    repeat.value(AGAIN, rto(again, steady));
+    let shed = lists.rejected_with("shed");
+    repeat.record(FAILED_IN_SPIKE, spike_failures(&redirects, &lists));
+    repeat
+        .record(FAILED_IN_BASELINE, Value::Measured(failed_percent(&[&before.redirects, &after.redirects])));
+    repeat.record(P99_SPIKE, Value::Measured(redirects.latency.p99_ms));
+    repeat.record(P99_BASELINE, Value::Measured(before.redirects.latency.p99_ms));
+    repeat.record(SHED, Value::Measured(percent(shed, lists.total())));
+    repeat.record(MISSING_RETRY_AFTER, Value::Measured(lists.missing_retry_after as f64));
+    let steady = success_ratio(&before.lists.bins, Duration::ZERO, started.since(before.lists.started));
+    let list_recovery = recovery(&after.lists.bins, Duration::ZERO, WINDOW, steady);
+    repeat.record(LIST_RECOVERY, rto(list_recovery, steady));
 
-    let mut event = |at: Mono, what: String| {
-        repeat.events.push(Event { at_s: at.since(before.redirects.began).as_secs_f64(), what });
+    let mut event = |at: Mono, description: String| {
+        repeat.events.push(Event { at_s: at.since(before.redirects.started).as_secs_f64(), description });
     };
-    event(began, format!("{clients} clients list as fast as they are answered"));
-    event(ended, format!("they stop; {}", crowd.sentence()));
+    event(started, format!("{clients} clients start listing in a closed loop"));
+    event(ended, format!("the spike ends; {}", lists.summary()));
     repeat.load = Some(redirects);
     repeat
 }
 
-/// Percent of the spike's redirects without an answer. Where nobody had to be shed, that redirects went on is no
-/// merit of shedding.
-fn in_spike(redirects: &load::Report, crowd: &Tally) -> Value {
-    let unanswered = unanswered(&[redirects]);
-    if crowd.refused_as("shed") == 0 && unanswered <= UNANSWERED_MAX {
-        return Value::NotMeasured(format!("the spike was none: {}", crowd.sentence()));
+/// Percentage of redirects that failed during the spike. If nothing was shed, their success says nothing
+/// about shedding.
+fn spike_failures(redirects: &load::Report, lists: &Tally) -> Value {
+    let failed = failed_percent(&[redirects]);
+    if lists.rejected_with("shed") == 0 && failed <= FAILED_PERCENT_MAX {
+        return Value::NotMeasured(format!("the spike caused no shedding: {}", lists.summary()));
     }
-    Value::Measured(unanswered)
+    Value::Measured(failed)
 }
 
-/// Percent of all arrivals that were not answered as they should be, those the generator could not send included.
-fn unanswered(loads: &[&load::Report]) -> f64 {
+/// Percentage of arrivals that failed or were not sent.
+fn failed_percent(loads: &[&load::Report]) -> f64 {
     let (planned, ok) = loads.iter().fold((0, 0), |(planned, ok), l| (planned + l.planned, ok + l.ok));
     percent(planned - ok, planned)
 }
@@ -260,43 +275,45 @@ mod tests {
         .unwrap()
     }
 
-    fn crowd(refused: &[(&str, u64)]) -> Tally {
-        let refused = refused.iter().map(|(why, n)| ((*why).to_owned(), *n)).collect();
-        Tally { answered: 10, refused, not_told_when: 0 }
+    fn tally(rejected: &[(&str, u64)]) -> Tally {
+        let rejected = rejected.iter().map(|(reason, n)| ((*reason).to_owned(), *n)).collect();
+        Tally { succeeded: 10, rejected, missing_retry_after: 0 }
     }
 
     #[test]
-    fn redirects_that_go_on_prove_nothing_unless_somebody_was_shed() {
-        assert_eq!(in_spike(&redirects(1000, 1000), &crowd(&[("shed", 1)])), Value::Measured(0.0));
-        for refused in [&[][..], &[("overloaded", 50)], &[("store_busy", 50)]] {
-            let Value::NotMeasured(why) = in_spike(&redirects(1000, 999), &crowd(refused)) else { panic!() };
-            assert!(why.contains("10 were answered"), "{why}");
+    fn spike_without_shedding_is_not_measured() {
+        assert_eq!(spike_failures(&redirects(1000, 1000), &tally(&[("shed", 1)])), Value::Measured(0.0));
+        for rejected in [&[][..], &[("overloaded", 50)], &[("store_busy", 50)]] {
+            let Value::NotMeasured(reason) = spike_failures(&redirects(1000, 999), &tally(rejected)) else {
+                panic!()
+            };
+            assert!(reason.contains("10 succeeded"), "{reason}");
         }
     }
 
     #[test]
-    fn redirects_that_fail_count_whoever_else_was_refused() {
-        for refused in [&[][..], &[("shed", 9)], &[("overloaded", 9)]] {
-            assert_eq!(in_spike(&redirects(1000, 800), &crowd(refused)), Value::Measured(20.0));
+    fn failed_redirects_count_with_or_without_shedding() {
+        for rejected in [&[][..], &[("shed", 9)], &[("overloaded", 9)]] {
+            assert_eq!(spike_failures(&redirects(1000, 800), &tally(rejected)), Value::Measured(20.0));
         }
-        assert_eq!(unanswered(&[&redirects(600, 600), &redirects(400, 390)]), 1.0);
-        assert_eq!(unanswered(&[]), 0.0);
+        assert_eq!(failed_percent(&[&redirects(600, 600), &redirects(400, 390)]), 1.0);
+        assert_eq!(failed_percent(&[]), 0.0);
     }
 
     #[test]
-    fn the_places_are_those_that_links_is_started_with() {
+    fn permits_match_the_links_configuration() {
         for key in ["links.in_flight_max", "links.store_in_flight_max"] {
-            assert!(WISHES.links_set.contains(&format!("{key}={PLACES}").as_str()), "{key}");
+            assert!(FLEET_OPTIONS.links_set.contains(&format!("{key}={PERMITS}").as_str()), "{key}");
         }
     }
 
     #[test]
-    fn two_seconds_and_a_window_fit_behind_the_spike() {
-        let again = SCENARIO.targets.iter().find(|target| target.name == AGAIN).unwrap();
-        for phases in [Phases::of(true), Phases::of(false)] {
-            assert!(phases.after > WINDOW + Duration::from_secs_f64(again.at_most.unwrap()));
+    fn last_phase_covers_recovery_target_and_window() {
+        let list_recovery = SCENARIO.targets.iter().find(|target| target.name == LIST_RECOVERY).unwrap();
+        for phases in [Phases::new(true), Phases::new(false)] {
+            assert!(phases.after > WINDOW + Duration::from_secs_f64(list_recovery.at_most.unwrap()));
         }
-        let quick = Phases::of(true);
-        assert!(quick.calm + quick.spike + quick.after < Duration::from_secs(10));
+        let quick = Phases::new(true);
+        assert!(quick.baseline + quick.spike + quick.after < Duration::from_secs(10));
     }
 }

@@ -1,8 +1,7 @@
-//! Clients that list links: now and then, as a workload, or as a crowd that asks for more than there is.
+//! Clients that list links: an open-loop workload, and a closed-loop spike that overloads the servers.
 //!
-//! A crowd is a closed loop, unlike all other load here: so many clients, each of which asks again as soon as it is
-//! answered. How fast a list is made differs from machine to machine, and a rate that is three times too much for
-//! one is a calm day for another; three clients for each place are too many everywhere.
+//! The spike is a closed loop because the cost of a list varies between machines. A rate that is a 3x
+//! overload on one is light on another, whereas three clients per permit overload any of them.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -14,184 +13,188 @@ use seawall_policy::Rng;
 use tokio::task::JoinSet;
 
 use super::DrillError;
-use super::fleet::wire::{self, Refused};
-use crate::client::{ANSWER_BYTES_MAX, Client};
-use crate::load::{Call, Calling, Failure, Operation, Workload};
+use super::fleet::wire::{self, Rejection};
+use crate::client::{Client, RESPONSE_BYTES_MAX};
+use crate::load::{Call, CallFuture, Failure, Operation, Workload};
 
-/// Name of the operation, and of its row in a report.
+/// The operation's name in reports.
 const LIST: &str = "list";
 
-/// A client's patience, as that of those who follow links.
-const DEADLINE: Duration = Duration::from_secs(3);
+/// Timeout per request, the same as for redirects.
+const TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Links of a page: the most that links gives. A thousand rows take milliseconds to read and to write down, which is
-/// what keeps a place taken.
-const PAGE: usize = 1000;
+/// Links per page, the API's maximum. Reading and serializing 1,000 rows takes milliseconds, which keeps a
+/// permit busy.
+const PAGE_SIZE: usize = 1000;
 
-/// Bytes of a listed link's URL; more would keep those busy who carry the page, and nobody longer in a place.
+/// Length of each URL. Longer ones would add transfer cost without holding a permit any longer.
 const URL_BYTES: usize = 100;
 
-// Code, short URL, date and the names of the fields come to less than 200 bytes.
-const _: () = assert!(PAGE * (URL_BYTES + 200) < ANSWER_BYTES_MAX, "a page is one that the client takes");
+// The code, short URL, date and field names take less than 200 bytes.
+const _: () = assert!(
+    PAGE_SIZE * (URL_BYTES + 200) < RESPONSE_BYTES_MAX,
+    "a page must fit in the client's response limit"
+);
 
-/// Links made at a time before the load: fewer than any fleet of a drill has places.
-const MAKERS: usize = 8;
+/// Concurrent creates during setup: fewer than the permits of any drill's fleet.
+const CREATE_CONCURRENCY: usize = 8;
 
-/// How long a refused client waits, milliseconds. Less than the second it is asked to: a crowd that obeyed would be
-/// a smaller one.
-const REFUSED_PAUSE_MS: (u64, u64) = (50, 150);
+/// Pause after a rejection, in milliseconds. Shorter than the 1 s of Retry-After, which would reduce the
+/// overload.
+const REJECTED_PAUSE_MS: (u64, u64) = (50, 150);
 
-/// Makes a page of links.
-pub(super) async fn fill(balancer: SocketAddr, seed: u64) -> Result<(), DrillError> {
-    let mut makers = JoinSet::new();
-    for maker in 0..MAKERS {
-        makers.spawn(async move {
-            let mut client = Client::new(balancer, DEADLINE);
-            for number in (maker..PAGE).step_by(MAKERS) {
+/// Creates one page of links.
+pub(super) async fn create_page(balancer: SocketAddr, seed: u64) -> Result<(), DrillError> {
+    let mut tasks = JoinSet::new();
+    for task in 0..CREATE_CONCURRENCY {
+        tasks.spawn(async move {
+            let mut client = Client::new(balancer, TIMEOUT);
+            for number in (task..PAGE_SIZE).step_by(CREATE_CONCURRENCY) {
                 let url = format!("https://example.com/{:x<width$}", number, width = URL_BYTES);
                 let request = wire::create(&format!("listed-{seed}-{number}"), &url);
-                let answer = client.send(request, DEADLINE).await.map_err(|error| Failure::from(&error));
-                answer.and_then(|answer| wire::created(&answer))?;
+                let response = client.send(request, TIMEOUT).await.map_err(|error| Failure::from(&error));
+                response.and_then(|response| wire::parse_created(&response))?;
             }
             Ok::<_, Failure>(())
         });
     }
-    while let Some(made) = makers.join_next().await {
-        made?.map_err(|failure| DrillError::NotServing {
-            what: format!("making the links to be listed failed ({})", failure.kind()),
-            within: DEADLINE,
+    while let Some(result) = tasks.join_next().await {
+        result?.map_err(|failure| DrillError::NotServing {
+            problem: format!("the links to list could not be created ({})", failure.kind()),
+            timeout: TIMEOUT,
         })?;
     }
     Ok(())
 }
 
-/// One list.
-async fn list(client: &mut Client) -> Result<(), NotListed> {
-    match client.send(wire::list(PAGE), DEADLINE).await {
-        Ok(answer) => wire::listed(&answer).map_err(NotListed::Refused),
-        Err(error) => Err(NotListed::Failed(Failure::from(&error))),
+async fn list(client: &mut Client) -> Result<(), ListError> {
+    match client.send(wire::list(PAGE_SIZE), TIMEOUT).await {
+        Ok(response) => wire::check_listed(&response).map_err(ListError::Rejected),
+        Err(error) => Err(ListError::Failed(Failure::from(&error))),
     }
 }
 
-enum NotListed {
-    Refused(Refused),
+enum ListError {
+    Rejected(Rejection),
     Failed(Failure),
 }
 
-/// Those who list now and then.
-pub(super) struct Lists;
+/// The open-loop list workload.
+pub(super) struct ListWorkload;
 
-impl Workload for Lists {
+impl Workload for ListWorkload {
     fn operations(&self) -> Vec<Operation> {
         vec![Operation { name: LIST, weight: 1 }]
     }
 
-    fn call<'a>(&'a self, _operation: usize, _call: Call, client: &'a mut Client) -> Calling<'a> {
+    fn call<'a>(&'a self, _operation: usize, _call: Call, client: &'a mut Client) -> CallFuture<'a> {
         Box::pin(async move {
-            list(client).await.map_err(|why| match why {
-                NotListed::Refused(refused) => Failure::Status(refused.status),
-                NotListed::Failed(failure) => failure,
+            list(client).await.map_err(|reason| match reason {
+                ListError::Rejected(rejection) => Failure::Status(rejection.status),
+                ListError::Failed(failure) => failure,
             })
         })
     }
 }
 
-/// What became of a crowd's lists.
+/// The outcomes of a spike's list requests.
 #[derive(Debug, Default)]
 pub(super) struct Tally {
-    pub(super) answered: u64,
-    /// Not answered, by the server's word for why, or by how it failed.
-    pub(super) refused: BTreeMap<String, u64>,
-    /// Refused without being told when to come back.
-    pub(super) not_told_when: u64,
+    pub(super) succeeded: u64,
+    /// Failures by API error code or failure kind.
+    pub(super) rejected: BTreeMap<String, u64>,
+    /// 503 responses without Retry-After.
+    pub(super) missing_retry_after: u64,
 }
 
 impl Tally {
-    fn count(&mut self, outcome: Result<(), NotListed>) {
-        let why = match outcome {
+    fn count(&mut self, outcome: Result<(), ListError>) {
+        let reason = match outcome {
             Ok(()) => {
-                self.answered += 1;
+                self.succeeded += 1;
                 return;
             }
-            Err(NotListed::Failed(failure)) => failure.kind(),
-            Err(NotListed::Refused(refused)) => {
-                self.not_told_when += u64::from(refused.status == 503 && !refused.says_when);
-                if refused.code.is_empty() { format!("status {}", refused.status) } else { refused.code }
+            Err(ListError::Failed(failure)) => failure.kind(),
+            Err(ListError::Rejected(rejection)) => {
+                self.missing_retry_after += u64::from(rejection.status == 503 && !rejection.has_retry_after);
+                if rejection.code.is_empty() {
+                    format!("status {}", rejection.status)
+                } else {
+                    rejection.code
+                }
             }
         };
-        *self.refused.entry(why).or_default() += 1;
+        *self.rejected.entry(reason).or_default() += 1;
     }
 
     fn add(&mut self, other: Tally) {
-        self.answered += other.answered;
-        self.not_told_when += other.not_told_when;
-        for (why, n) in other.refused {
-            *self.refused.entry(why).or_default() += n;
+        self.succeeded += other.succeeded;
+        self.missing_retry_after += other.missing_retry_after;
+        for (reason, n) in other.rejected {
+            *self.rejected.entry(reason).or_default() += n;
         }
     }
 
-    /// Refused with this word.
-    pub(super) fn refused_as(&self, code: &str) -> u64 {
-        self.refused.get(code).copied().unwrap_or_default()
+    /// Number of rejections with this error code.
+    pub(super) fn rejected_with(&self, code: &str) -> u64 {
+        self.rejected.get(code).copied().unwrap_or_default()
     }
 
-    /// All there were.
-    pub(super) fn asked(&self) -> u64 {
-        self.answered + self.refused.values().sum::<u64>()
+    pub(super) fn total(&self) -> u64 {
+        self.succeeded + self.rejected.values().sum::<u64>()
     }
 
-    /// In words.
-    pub(super) fn sentence(&self) -> String {
-        let refused: Vec<String> = self.refused.iter().map(|(why, n)| format!("{n} {why}")).collect();
-        let refused = if refused.is_empty() { "none refused".to_owned() } else { refused.join(", ") };
-        format!("of {} lists {} were answered; {refused}", self.asked(), self.answered)
+    pub(super) fn summary(&self) -> String {
+        let rejected: Vec<String> = self.rejected.iter().map(|(reason, n)| format!("{n} {reason}")).collect();
+        let rejected = if rejected.is_empty() { "none rejected".to_owned() } else { rejected.join(", ") };
+        format!("of {} lists {} succeeded; {rejected}", self.total(), self.succeeded)
     }
 }
 
-/// Clients that ask again as soon as they are answered.
-pub(super) struct Crowd {
-    is_over: Arc<AtomicBool>,
+/// Closed-loop clients, each sending its next request as soon as it has a response.
+pub(super) struct Spike {
+    is_stopped: Arc<AtomicBool>,
     clients: JoinSet<Tally>,
 }
 
-impl Crowd {
-    /// So many clients, all at once.
-    pub(super) fn gather(size: usize, balancer: SocketAddr, seed: u64) -> Crowd {
-        let is_over = Arc::new(AtomicBool::new(false));
+impl Spike {
+    /// Starts `size` clients at once.
+    pub(super) fn start(size: usize, balancer: SocketAddr, seed: u64) -> Spike {
+        let is_stopped = Arc::new(AtomicBool::new(false));
         let mut seeds = Rng::new(seed);
         let mut clients = JoinSet::new();
         for _ in 0..size {
-            clients.spawn(one(balancer, Rng::new(seeds.next_u64()), is_over.clone()));
+            clients.spawn(run_client(balancer, Rng::new(seeds.next_u64()), is_stopped.clone()));
         }
-        Crowd { is_over, clients }
+        Spike { is_stopped, clients }
     }
 
-    /// No further lists; those under way are waited for by [`Crowd::gone`].
-    pub(super) fn disperse(&self) {
-        self.is_over.store(true, Ordering::Relaxed);
+    /// Stops new requests; [`Spike::join`] waits for those in flight.
+    pub(super) fn stop(&self) {
+        self.is_stopped.store(true, Ordering::Relaxed);
     }
 
-    /// What became of all their lists. Returns when the last of them has left.
-    pub(super) async fn gone(mut self) -> Result<Tally, DrillError> {
-        self.disperse();
+    /// Stops the clients, waits for them, and returns their combined outcomes.
+    pub(super) async fn join(mut self) -> Result<Tally, DrillError> {
+        self.stop();
         let mut all = Tally::default();
-        while let Some(one) = self.clients.join_next().await {
-            all.add(one?);
+        while let Some(result) = self.clients.join_next().await {
+            all.add(result?);
         }
         Ok(all)
     }
 }
 
-async fn one(balancer: SocketAddr, mut rng: Rng, is_over: Arc<AtomicBool>) -> Tally {
-    let mut client = Client::new(balancer, DEADLINE);
+async fn run_client(balancer: SocketAddr, mut rng: Rng, is_stopped: Arc<AtomicBool>) -> Tally {
+    let mut client = Client::new(balancer, TIMEOUT);
     let mut tally = Tally::default();
-    while !is_over.load(Ordering::Relaxed) {
+    while !is_stopped.load(Ordering::Relaxed) {
         let outcome = list(&mut client).await;
-        let was_refused = outcome.is_err();
+        let has_failed = outcome.is_err();
         tally.count(outcome);
-        if was_refused {
-            let (least, up_to) = REFUSED_PAUSE_MS;
-            tokio::time::sleep(Duration::from_millis(least + rng.below(up_to - least))).await;
+        if has_failed {
+            let (min, max) = REJECTED_PAUSE_MS;
+            tokio::time::sleep(Duration::from_millis(min + rng.below(max - min))).await;
         }
     }
     tally
@@ -199,39 +202,46 @@ async fn one(balancer: SocketAddr, mut rng: Rng, is_over: Arc<AtomicBool>) -> Ta
 
 #[cfg(test)]
 mod tests {
-    use super::super::world::{Server, says};
+    use super::super::world::{Server, mock_response};
     use super::*;
 
-    async fn crowd(status: &'static str, body: &'static str) -> Tally {
-        let server = Server::start(move |_| async move { says(status, body) }).await;
-        let crowd = Crowd::gather(3, server.address, 1);
+    async fn run_spike(status: &'static str, body: &'static str) -> Tally {
+        let server = Server::start(move |_| async move { mock_response(status, body) }).await;
+        let spike = Spike::start(3, server.address, 1);
         tokio::time::sleep(Duration::from_millis(30)).await;
-        crowd.gone().await.unwrap()
+        spike.join().await.unwrap()
     }
 
     #[tokio::test]
-    async fn a_crowd_asks_again_as_soon_as_it_is_answered() {
-        let tally = crowd("200 OK", r#"{"links":[]}"#).await;
-        assert!(tally.answered > 3 && tally.answered == tally.asked(), "{tally:?}");
+    async fn spike_clients_send_requests_back_to_back() {
+        let tally = run_spike("200 OK", r#"{"links":[]}"#).await;
+        assert!(tally.succeeded > 3 && tally.succeeded == tally.total(), "{tally:?}");
     }
 
     #[tokio::test]
-    async fn who_is_refused_is_counted_by_the_word_for_it_and_by_whether_it_was_told_when() {
-        let told = crowd("503 Busy\r\nretry-after: 1", r#"{"error":{"code":"shed"}}"#).await;
-        assert!(told.asked() >= 3 && told.refused_as("shed") == told.asked(), "{told:?}");
-        assert_eq!(told.not_told_when, 0);
+    async fn rejections_are_counted_by_code_and_retry_after() {
+        let with_header = run_spike("503 Busy\r\nretry-after: 1", r#"{"error":{"code":"shed"}}"#).await;
+        assert!(
+            with_header.total() >= 3 && with_header.rejected_with("shed") == with_header.total(),
+            "{with_header:?}"
+        );
+        assert_eq!(with_header.missing_retry_after, 0);
 
-        let brief = crowd("503 Busy", "").await;
-        assert!(brief.asked() >= 3 && brief.refused_as("status 503") == brief.asked(), "{brief:?}");
-        assert_eq!(brief.not_told_when, brief.asked());
+        let without_header = run_spike("503 Busy", "").await;
+        assert!(
+            without_header.total() >= 3
+                && without_header.rejected_with("status 503") == without_header.total(),
+            "{without_header:?}"
+        );
+        assert_eq!(without_header.missing_retry_after, without_header.total());
     }
 
     #[test]
-    fn what_became_of_a_crowd_is_said_in_a_sentence() {
-        let mut tally = Tally { answered: 2, ..Tally::default() };
-        assert_eq!(tally.sentence(), "of 2 lists 2 were answered; none refused");
-        tally.count(Err(NotListed::Failed(Failure::Timeout)));
-        tally.add(Tally { refused: [("shed".to_owned(), 4)].into(), ..Tally::default() });
-        assert_eq!(tally.sentence(), "of 7 lists 2 were answered; 4 shed, 1 timeout");
+    fn summary_lists_successes_and_rejections() {
+        let mut tally = Tally { succeeded: 2, ..Tally::default() };
+        assert_eq!(tally.summary(), "of 2 lists 2 succeeded; none rejected");
+        tally.count(Err(ListError::Failed(Failure::Timeout)));
+        tally.add(Tally { rejected: [("shed".to_owned(), 4)].into(), ..Tally::default() });
+        assert_eq!(tally.summary(), "of 7 lists 2 succeeded; 4 shed, 1 timeout");
     }
 }

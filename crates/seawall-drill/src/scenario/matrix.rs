@@ -1,8 +1,8 @@
-//! Every scenario and every negative control, one row each.
+//! Runs every scenario and every negative control, with one row for each.
 //!
-//! A scenario's row passes when its targets are met. A control's row passes only when the drill turns **red**, and
-//! red for the right reason: one of the targets the control is known to break must FAIL. A control that stays green
-//! means that the drill would not notice the bug, so all its green rows prove nothing.
+//! A scenario's row passes when its targets are met. A control's row passes only when the drill **fails** for
+//! the right reason: one of the targets that the control should break must FAIL. Otherwise the drill would
+//! not detect that bug, and its passing runs prove nothing.
 
 use std::sync::Arc;
 
@@ -13,29 +13,29 @@ use super::verdict::Verdict;
 use super::{Control, DrillError, NegativeControl, Options, Report, Scenario};
 use crate::table::{aligned, row};
 
-/// All rows.
+/// The results of all scenarios and controls.
 #[derive(Debug, Clone, Serialize)]
 pub struct Matrix {
     /// In the order they ran.
     pub rows: Vec<Row>,
 }
 
-/// One run and whether it ended as it should.
+/// The result of one run.
 #[derive(Debug, Clone, Serialize)]
 pub struct Row {
     /// The scenario.
     pub scenario: &'static str,
-    /// The negative control, if it is one.
+    /// The negative control, if any.
     pub control: Option<String>,
-    /// Whether the run ended as it should: for a control that is red.
+    /// Whether the run ended as expected, which for a control means that the drill failed.
     pub verdict: Verdict,
-    /// Why, in a line.
+    /// The reason for the verdict.
     pub detail: String,
-    /// What was measured; none when the drill could not be carried out.
+    /// The measurements; `None` if the drill could not run.
     pub report: Option<Report>,
 }
 
-/// Runs everything, one after the other. `without` and `plant` of the options are ignored.
+/// Runs everything in sequence, ignoring `options.without` and `options.failpoint`.
 #[must_use]
 pub fn run(options: &Options, clock: &Arc<dyn Clock>) -> Matrix {
     run_all(super::list(), options, |scenario, options| scenario.run(options, clock.clone()))
@@ -48,14 +48,14 @@ fn run_all(
 ) -> Matrix {
     let mut rows = Vec::new();
     for scenario in scenarios {
-        let plain = Options { without: Vec::new(), plant: None, ..options.clone() };
+        let plain = Options { without: Vec::new(), failpoint: None, ..options.clone() };
         let result = run(scenario, &plain);
         rows.push(Row::new(scenario, None, result));
         for control in scenario.controls {
             let mut broken = plain.clone();
             match control.control {
                 Control::Without(mechanism) => broken.without.push(mechanism),
-                Control::Plant(name) => broken.plant = Some(name.to_owned()),
+                Control::Failpoint(name) => broken.failpoint = Some(name.to_owned()),
             }
             let result = run(scenario, &broken);
             rows.push(Row::new(scenario, Some(control), result));
@@ -72,28 +72,28 @@ impl Row {
     ) -> Row {
         let (verdict, detail) = match (&result, control) {
             (Err(error), _) => (Verdict::NotMeasured, chain(error)),
-            (Ok(report), None) => (report.verdict, missed(report)),
-            (Ok(report), Some(control)) => red(control, report),
+            (Ok(report), None) => (report.verdict, missed_targets(report)),
+            (Ok(report), Some(control)) => judge_control(control, report),
         };
         let control = control.map(|c| c.control.to_string());
         Row { scenario: scenario.name, control, verdict, detail, report: result.ok() }
     }
 }
 
-/// The verdict on a negative control: it passes when a target it is known to break failed.
+/// Evaluates a negative control: it passes if a target that it should break failed.
 #[must_use]
-pub fn red(control: &NegativeControl, report: &Report) -> (Verdict, String) {
+pub fn judge_control(control: &NegativeControl, report: &Report) -> (Verdict, String) {
     let verdicts = || control.breaks.iter().map(|target| (*target, report.verdict_of(target)));
     if let Some((target, _)) = verdicts().find(|(_, verdict)| *verdict == Verdict::Fail) {
-        return (Verdict::Pass, format!("red, as it must be: {target}"));
+        return (Verdict::Pass, format!("failed as expected: {target}"));
     }
     if let Some((target, _)) = verdicts().find(|(_, verdict)| *verdict == Verdict::NotMeasured) {
         return (Verdict::NotMeasured, format!("{target} was not measured"));
     }
-    (Verdict::Fail, format!("stayed green: the drill does not notice {}", control.control))
+    (Verdict::Fail, format!("passed unexpectedly: the drill does not detect {}", control.control))
 }
 
-fn missed(report: &Report) -> String {
+fn missed_targets(report: &Report) -> String {
     let missed = report.measures.iter().filter(|m| m.verdict.is_some_and(|v| v != Verdict::Pass));
     let missed: Vec<String> = missed.map(|m| format!("{} {} {}", m.name, m.worst, m.unit)).collect();
     if missed.is_empty() { "all targets met".to_owned() } else { missed.join("; ") }
@@ -104,32 +104,32 @@ fn chain(error: &dyn std::error::Error) -> String {
     causes.map(ToString::to_string).collect::<Vec<_>>().join(": ")
 }
 
-/// The first and the last line of a text: of a process's last words, the last says what it died of.
-fn ends(text: &str) -> String {
+/// Joins the first and last line. In a process's stderr, the last line usually has the cause of its exit.
+fn first_and_last_line(text: &str) -> String {
     let mut lines = text.lines().filter(|line| !line.trim().is_empty());
     let first = lines.next().unwrap_or_default().to_owned();
     lines.next_back().map_or(first.clone(), |last| format!("{first} {}", last.trim()))
 }
 
 impl Matrix {
-    /// The worst row.
+    /// The worst verdict of all rows.
     #[must_use]
     pub fn verdict(&self) -> Verdict {
         Verdict::worst_of(self.rows.iter().map(|row| row.verdict))
     }
 
-    /// For a terminal: one line a row.
+    /// Formats the matrix for a terminal, one line per row.
     #[must_use]
     pub fn table(&self) -> String {
         let mut rows = vec![row(["drill", "control", "verdict", ""])];
         rows.extend(self.rows.iter().map(|r| {
             let control = r.control.as_deref().unwrap_or("-");
-            row([r.scenario, control, &r.verdict.to_string(), &ends(&r.detail)])
+            row([r.scenario, control, &r.verdict.to_string(), &first_and_last_line(&r.detail)])
         }));
         aligned(&rows)
     }
 
-    /// For programs.
+    /// Formats the matrix as JSON.
     #[must_use]
     pub fn json(&self) -> String {
         serde_json::to_string_pretty(self).unwrap_or_default()
@@ -141,13 +141,13 @@ mod tests {
     use super::super::{Mechanism, Repeat, Value, find, list};
     use super::*;
 
-    /// A report in which every target measured 0, except that `wrong` measured `value`.
-    fn report(scenario: &Scenario, options: &Options, wrong: &str, value: Value) -> Report {
+    /// A report in which every target measured 0, except `failing`, which measured `value`.
+    fn report(scenario: &Scenario, options: &Options, failing: &str, value: Value) -> Report {
         let mut repeat = Repeat::new(options.seed);
         for target in scenario.targets {
-            repeat.value(target.name, Value::Measured(0.0));
+            repeat.record(target.name, Value::Measured(0.0));
         }
-        repeat.value(wrong, value);
+        repeat.record(failing, value);
         Report::new(scenario, options, vec![repeat])
     }
 
@@ -157,67 +157,67 @@ mod tests {
             seed: 1,
             quick: true,
             without: vec![Mechanism::Retry],
-            plant: Some("ignored".to_owned()),
+            failpoint: Some("ignored".to_owned()),
             kills: None,
             keep: None,
         }
     }
 
     #[test]
-    fn a_fleet_that_works_and_controls_that_turn_red_pass() {
+    fn matrix_passes_when_scenarios_pass_and_controls_fail() {
         let mut ran = Vec::new();
         let matrix = run_all(list(), &options(), |scenario, options| {
-            ran.push((scenario.name, options.without.clone(), options.plant.clone()));
+            ran.push((scenario.name, options.without.clone(), options.failpoint.clone()));
             let broken = scenario.controls.iter().find(|c| match c.control {
                 Control::Without(m) => options.without.contains(&m),
-                Control::Plant(name) => options.plant.as_deref() == Some(name),
+                Control::Failpoint(name) => options.failpoint.as_deref() == Some(name),
             });
-            let wrong = broken.map_or("nothing", |c| c.breaks[0]);
-            Ok(report(scenario, options, wrong, Value::Never))
+            let failing = broken.map_or("nothing", |c| c.breaks[0]);
+            Ok(report(scenario, options, failing, Value::Never))
         });
         assert_eq!(matrix.verdict(), Verdict::Pass, "{}", matrix.table());
         assert_eq!(matrix.rows.len(), list().iter().map(|s| 1 + s.controls.len()).sum::<usize>());
-        assert_eq!(ran[0], ("links-process-kill", vec![], None), "the plain run is plain");
+        assert_eq!(ran[0], ("links-process-kill", vec![], None), "the first run has no control");
     }
 
     #[test]
-    fn a_control_that_stays_green_fails_the_matrix() {
+    fn undetected_control_fails_the_matrix() {
         let matrix = run_all(list(), &options(), |s, o| Ok(report(s, o, "nothing", Value::Measured(0.0))));
-        let green = |row: &&Row| row.verdict == Verdict::Fail;
-        assert!(matrix.rows.iter().filter(green).all(|row| row.control.is_some()));
+        let is_undetected = |row: &&Row| row.verdict == Verdict::Fail;
+        assert!(matrix.rows.iter().filter(is_undetected).all(|row| row.control.is_some()));
         assert_eq!(matrix.verdict(), Verdict::Fail);
-        assert!(matrix.table().contains("stayed green"));
+        assert!(matrix.table().contains("passed unexpectedly"));
     }
 
     #[test]
-    fn red_for_another_reason_does_not_count() {
+    fn failure_of_another_target_does_not_count() {
         let scenario = find("links-process-kill").unwrap();
         let control = &scenario.controls[0];
         let rto = scenario.targets.iter().find(|t| t.name == "recovery (RTO)").unwrap();
         let slow = report(scenario, &options(), rto.name, Value::Never);
         assert_eq!(slow.verdict, Verdict::Fail);
-        assert_eq!(red(control, &slow).0, Verdict::Fail);
+        assert_eq!(judge_control(control, &slow).0, Verdict::Fail);
     }
 
     #[test]
-    fn a_control_nobody_measured_proves_nothing() {
+    fn control_with_unmeasured_target_is_not_measured() {
         let scenario = find("links-kill-moments").unwrap();
         let control = &scenario.controls[0];
-        let blind = report(scenario, &options(), control.breaks[0], Value::NotMeasured("no".to_owned()));
-        assert_eq!(red(control, &blind).0, Verdict::NotMeasured);
+        let unmeasured = report(scenario, &options(), control.breaks[0], Value::NotMeasured("no".to_owned()));
+        assert_eq!(judge_control(control, &unmeasured).0, Verdict::NotMeasured);
     }
 
     #[test]
-    fn a_row_is_one_line_and_says_what_a_process_died_of() {
+    fn row_detail_keeps_first_and_last_line() {
         assert_eq!(
-            ends("links-1 ended; its last words:\n  trace\nport taken\n\n"),
-            "links-1 ended; its last words: port taken"
+            first_and_last_line("links-1 exited; end of its stderr:\n  trace\nport taken\n\n"),
+            "links-1 exited; end of its stderr: port taken"
         );
-        assert_eq!(ends("all targets met"), "all targets met");
+        assert_eq!(first_and_last_line("all targets met"), "all targets met");
     }
 
     #[test]
-    fn a_drill_that_cannot_be_carried_out_is_not_measured() {
+    fn drill_that_cannot_run_is_not_measured() {
         let matrix = run_all(list(), &options(), |_, _| Err(DrillError::Usage("no binary".to_owned())));
         assert_eq!(matrix.verdict(), Verdict::NotMeasured);
         assert_eq!(matrix.verdict().exit_code(), 1);

@@ -1,16 +1,17 @@
-//! Documented failures, made to happen, and measured against what the document promises.
+//! Failure scenarios, each measured against its recovery targets.
 //!
-//! A [`Scenario`] is a row of one of the design documents turned into a run: start the built binary, put load on
-//! it, break something, watch as a client, compare. It is repeated, and the **worst** repeat counts. A measure that
-//! could not be taken is NOT MEASURED, which is not a pass.
+//! A [`Scenario`] starts the built binary, applies load, injects a fault, and compares what clients observe
+//! with its targets. It may be repeated, and the **worst** repeat counts. A measure that could not be taken
+//! is NOT MEASURED, which is not a pass.
 //!
-//! Each scenario also names its negative controls: a mechanism switched off, or a bug planted, that must make a
-//! named target fail. [`matrix`] runs both, and a control that stays green is a failure of the drill.
+//! Each scenario also has negative controls: a disabled mechanism or an injected bug that must make a named
+//! target fail. [`matrix`] runs both, and a control that passes is a failure of the drill.
 //!
-//! Reading order: [`verdict`] and [`recovery`] judge, [`report`] shows; `fleet` starts the processes and is the one
-//! place that knows flags, keys and wire formats; `links_process_kill`, [`kill_moments`], `registry_process_kill`,
-//! `registry_histories`, `registry_leader_kill`, `registry_losses`, `links_overload`, `links_redis_loss`,
-//! [`chat_process_kill`], [`graph_process_kill`], [`feed_process_kill`] and `feed_levels` are the runs.
+//! Reading order: [`verdict`] and [`recovery`] evaluate a run and [`report`] prints it. `fleet` starts the
+//! processes and holds all knowledge of flags, configuration keys and wire formats. The scenarios are
+//! `links_process_kill`, [`kill_moments`], `registry_process_kill`, `registry_histories`,
+//! `registry_leader_kill`, `registry_losses`, `links_overload`, `links_redis_loss`, [`chat_process_kill`],
+//! [`graph_process_kill`], [`feed_process_kill`] and `feed_levels`.
 
 pub mod chat_process_kill;
 mod feed_levels;
@@ -49,84 +50,83 @@ use crate::fault::process::ProcessError;
 pub use report::{Event, Repeat, Report};
 pub use verdict::{Measure, Target, Value, Verdict};
 
-/// Runs of one scenario; the worst counts. One is enough to see that a drill works, three to believe it.
+/// Default number of repeats; the worst counts. One run shows that a drill works, three give confidence.
 const REPEATS: u32 = 3;
 
-/// A documented failure.
+/// A failure scenario and its targets.
 #[derive(Debug, Clone, Copy)]
 pub struct Scenario {
-    /// As typed after `seawall drill run`.
+    /// The name passed to `seawall drill run`.
     pub name: &'static str,
-    /// What happens, in a line.
+    /// A one-line description of the failure.
     pub title: &'static str,
-    /// The document and section that promises something about it.
-    pub row: &'static str,
-    /// What is promised, and what else is measured.
+    /// A one-line statement of what Seawall guarantees under this failure.
+    pub promise: &'static str,
+    /// The measures, with or without a bound.
     pub targets: &'static [Target],
-    /// What must turn it red.
+    /// The negative controls that must make it fail.
     pub controls: &'static [NegativeControl],
-    /// How often it runs when not quick.
+    /// Number of repeats, unless `--quick`.
     repeats: u32,
-    repeat: fn(Stage) -> Repeating,
+    run_repeat: fn(RunContext) -> RepeatFuture,
 }
 
-/// One repeat on its way.
-type Repeating = Pin<Box<dyn Future<Output = Result<Repeat, DrillError>>>>;
+type RepeatFuture = Pin<Box<dyn Future<Output = Result<Repeat, DrillError>>>>;
 
-/// What one repeat is given.
-struct Stage {
+/// The inputs of one repeat.
+struct RunContext {
     options: Options,
     seed: u64,
-    folder: PathBuf,
+    dir: PathBuf,
     clock: Arc<dyn Clock>,
 }
 
-/// A way to break the system's protection, and the targets that must then be missed.
+/// A deliberate defect, and the targets that must then fail.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct NegativeControl {
-    /// What is switched off or planted.
+    /// The defect.
     pub control: Control,
-    /// Names of targets, one of which must FAIL.
+    /// Names of targets, at least one of which must FAIL.
     pub breaks: &'static [&'static str],
 }
 
-/// What a negative control does.
+/// The defect that a negative control introduces.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Control {
-    /// Runs without a mechanism.
+    /// Disables a mechanism.
     Without(Mechanism),
-    /// Plants a bug by name (`seawall up --plant NAME`).
-    Plant(&'static str),
+    /// Injects a bug through the named failpoint (`seawall up --plant NAME`).
+    Failpoint(&'static str),
 }
 
-/// A mechanism a drill can run without.
+/// A mechanism that a drill can disable. Each variant describes the behaviour without it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Mechanism {
-    /// The balancer tries one backend and no other.
+    /// The balancer does not retry on another backend.
     Retry,
-    /// The balancer forgets its backends as soon as no registry answers.
+    /// The balancer drops its backends as soon as the registry is unreachable.
     Cache,
-    /// Links lets everyone in alike, as long as there are places.
+    /// Links admits requests regardless of priority while permits last.
     Shed,
-    /// Chat's gateways forget with their process what they sent to whom.
+    /// Chat gateways lose their record of sent events in a crash.
     Journal,
-    /// The graph leaves writes between two databases as a crash left them.
+    /// The graph does not repair cross-shard writes interrupted by a crash.
     Repair,
-    /// The registry's disk forgets with a kill what was written in the last moments.
+    /// The registry's disks lose the latest writes in a crash.
     Fsync,
-    /// The registry's nodes miss their leader only after many seconds.
+    /// Registry nodes take many seconds to start an election.
     Election,
-    /// The registry has one node too few to lose those that it loses.
+    /// The registry has one node too few to tolerate the loss.
     Spare,
-    /// Nobody lets the last of the registry's nodes go on alone.
+    /// The operator does not run `registry recover` on the surviving node.
     Recovery,
-    /// The registry's backups stopped after the first.
+    /// Only the registry's first backup exists.
     Backup,
-    /// The feed gives nothing up by itself, whatever fails.
-    Ladder,
-    /// The feed takes a cache that is still cold for one that fails.
+    /// The feed never degrades automatically.
+    Degradation,
+    /// The feed treats a cold cache as a failing one.
     Grace,
-    /// Links asks its store for everything at once.
+    /// Links does not limit concurrent store calls.
     Bulkhead,
 }
 
@@ -143,7 +143,7 @@ impl fmt::Display for Mechanism {
             Mechanism::Spare => f.write_str("spare"),
             Mechanism::Recovery => f.write_str("recovery"),
             Mechanism::Backup => f.write_str("backup"),
-            Mechanism::Ladder => f.write_str("ladder"),
+            Mechanism::Degradation => f.write_str("ladder"),
             Mechanism::Grace => f.write_str("grace"),
             Mechanism::Bulkhead => f.write_str("bulkhead"),
         }
@@ -165,12 +165,12 @@ impl FromStr for Mechanism {
             "spare" => Ok(Mechanism::Spare),
             "recovery" => Ok(Mechanism::Recovery),
             "backup" => Ok(Mechanism::Backup),
-            "ladder" => Ok(Mechanism::Ladder),
+            "ladder" => Ok(Mechanism::Degradation),
             "grace" => Ok(Mechanism::Grace),
             "bulkhead" => Ok(Mechanism::Bulkhead),
             _ => Err(DrillError::Usage(format!(
-                "there is no mechanism {name:?} to run without; there is: retry, cache, shed, journal, repair, \
-                 fsync, election, spare, recovery, backup, ladder, grace, bulkhead"
+                "unknown mechanism {name:?}; expected one of: retry, cache, shed, journal, repair, \
+                     fsync, election, spare, recovery, backup, ladder, grace, bulkhead"
             ))),
         }
     }
@@ -180,75 +180,77 @@ impl fmt::Display for Control {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Control::Without(mechanism) => write!(f, "--without {mechanism}"),
-            Control::Plant(name) => write!(f, "--plant {name}"),
+            Control::Failpoint(name) => write!(f, "--plant {name}"),
         }
     }
 }
 
-/// How a scenario is run.
+/// Options for running a scenario.
 #[derive(Debug, Clone)]
 pub struct Options {
-    /// The built `seawall`.
+    /// Path of the `seawall` binary.
     pub binary: PathBuf,
-    /// Of everything random: arrivals, victims, moments.
+    /// Seed for arrivals, victims and fault timing.
     pub seed: u64,
-    /// Fewer processes, shorter phases, one repeat: for every change. Targets stay the same.
+    /// Use fewer processes, shorter phases and one repeat, fast enough for every change. Targets stay the
+    /// same.
     pub quick: bool,
-    /// Mechanisms to switch off. Each must be a negative control of the scenario.
+    /// Mechanisms to disable. Each must be a negative control of the scenario.
     pub without: Vec<Mechanism>,
-    /// A bug to plant. Must be a negative control of the scenario.
-    pub plant: Option<String>,
-    /// How many kills, where a scenario makes more than one.
+    /// A failpoint to enable. Must be a negative control of the scenario.
+    pub failpoint: Option<String>,
+    /// Number of kills, for scenarios with more than one.
     pub kills: Option<u32>,
-    /// Where data and output of the processes go and stay; a temporary folder that vanishes when not given.
+    /// Directory in which to keep the processes' data and output. By default a temporary one is used and
+    /// removed.
     pub keep: Option<PathBuf>,
 }
 
-/// Why a drill could not be carried out. A missed target is not among them: that is a [`Report`].
+/// Why a drill could not run. A missed target is not an error but part of the [`Report`].
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum DrillError {
-    /// The command makes no sense; the text says what would.
+    /// The arguments are invalid.
     #[error("{0}")]
     Usage(String),
-    /// A process did not do what it must before anything can be measured.
+    /// A process failed, so nothing could be measured.
     #[error(transparent)]
     Process(#[from] ProcessError),
-    /// Files, ports or threads of the drill itself.
-    #[error("cannot {what}")]
+    /// The drill could not set up its own files, ports or threads.
+    #[error("cannot {operation}")]
     Setup {
-        /// What was tried.
-        what: &'static str,
-        /// What the operating system said.
+        /// The operation that failed.
+        operation: &'static str,
+        /// The underlying I/O error.
         #[source]
         source: io::Error,
     },
-    /// The fleet is up but does not come to serve.
-    #[error("{what} within {within:?}")]
+    /// The processes started but did not begin serving.
+    #[error("{problem} within {timeout:?}")]
     NotServing {
         /// What did not happen.
-        what: String,
-        /// The bound.
-        within: Duration,
+        problem: String,
+        /// The time allowed.
+        timeout: Duration,
     },
-    /// The load generator ended by a panic of ours.
+    /// A task of the load generator panicked.
     #[error("the load generator panicked")]
     Load(#[from] tokio::task::JoinError),
 }
 
 impl DrillError {
-    fn setup(what: &'static str) -> impl FnOnce(io::Error) -> DrillError {
-        move |source| DrillError::Setup { what, source }
+    fn setup(operation: &'static str) -> impl FnOnce(io::Error) -> DrillError {
+        move |source| DrillError::Setup { operation, source }
     }
 
-    /// Process exit code of `seawall drill`: 2 for a command that makes no sense, otherwise 1.
+    /// Exit code of `seawall drill`: 2 for a usage error, otherwise 1.
     #[must_use]
     pub fn exit_code(&self) -> u8 {
         if matches!(self, DrillError::Usage(_)) { 2 } else { 1 }
     }
 }
 
-/// All scenarios there are.
+/// All scenarios.
 #[must_use]
 pub fn list() -> &'static [Scenario] {
     const {
@@ -273,19 +275,19 @@ pub fn list() -> &'static [Scenario] {
     }
 }
 
-/// The scenario of that name.
+/// Looks up a scenario by name.
 ///
 /// # Errors
-/// When there is none; the text lists those there are.
+/// If there is none; the message lists the valid names.
 pub fn find(name: &str) -> Result<&'static Scenario, DrillError> {
     list().iter().find(|scenario| scenario.name == name).ok_or_else(|| {
         let names: Vec<&str> = list().iter().map(|scenario| scenario.name).collect();
-        DrillError::Usage(format!("there is no drill {name:?}; there is: {}", names.join(", ")))
+        DrillError::Usage(format!("unknown drill {name:?}; expected one of: {}", names.join(", ")))
     })
 }
 
 impl Scenario {
-    /// Runs all repeats, one after the other, and judges them. Blocks; must not be called from async code.
+    /// Runs all repeats in sequence and evaluates them. Blocks; must not be called from async code.
     ///
     /// # Errors
     /// See [`DrillError`].
@@ -293,17 +295,18 @@ impl Scenario {
         self.check(options)?;
         let repeats = if options.quick { 1 } else { self.repeats };
         let mut seeds = Rng::new(options.seed);
-        let mut done = Vec::new();
+        let mut results = Vec::new();
         for number in 1..=repeats {
-            // The first repeat has the seed as given, so that `--seed` of a failed repeat replays it.
+            // The first repeat uses the seed unchanged, so that passing a failed repeat's seed to `--seed`
+            // replays it.
             let seed = if number == 1 { options.seed } else { seeds.next_u64() };
-            tracing::info!(scenario = self.name, number, of = repeats, seed, "repeat begins");
-            done.push(self.once(options, seed, number, clock.clone())?);
+            tracing::info!(scenario = self.name, number, of = repeats, seed, "repeat started");
+            results.push(self.run_once(options, seed, number, clock.clone())?);
         }
-        Ok(Report::new(self, options, done))
+        Ok(Report::new(self, options, results))
     }
 
-    fn once(
+    fn run_once(
         &self,
         options: &Options,
         seed: u64,
@@ -313,36 +316,36 @@ impl Scenario {
         let temporary = tempfile::Builder::new()
             .prefix("seawall-drill-")
             .tempdir()
-            .map_err(DrillError::setup("make a temporary folder"))?;
-        let folder = match &options.keep {
+            .map_err(DrillError::setup("create a temporary directory"))?;
+        let dir = match &options.keep {
             Some(keep) => keep.join(format!("{}-{number}", self.name)),
             None => temporary.path().to_owned(),
         };
-        let stage = Stage { options: options.clone(), seed, folder, clock };
-        crate::block_on((self.repeat)(stage)).map_err(DrillError::setup("start a runtime"))?
+        let ctx = RunContext { options: options.clone(), seed, dir, clock };
+        crate::block_on((self.run_repeat)(ctx)).map_err(DrillError::setup("start a runtime"))?
     }
 
-    /// Refuses what this scenario cannot be run with or without.
+    /// Rejects controls that this scenario does not support.
     fn check(&self, options: &Options) -> Result<(), DrillError> {
-        let known = |control: Control| self.controls.iter().any(|c| c.control == control);
+        let is_supported = |control: Control| self.controls.iter().any(|c| c.control == control);
         for mechanism in &options.without {
-            if !known(Control::Without(*mechanism)) {
+            if !is_supported(Control::Without(*mechanism)) {
                 return Err(DrillError::Usage(format!("{} does not depend on {mechanism}", self.name)));
             }
         }
-        let plants: Vec<&str> = self
+        let failpoints: Vec<&str> = self
             .controls
             .iter()
             .filter_map(|c| match c.control {
-                Control::Plant(name) => Some(name),
+                Control::Failpoint(name) => Some(name),
                 Control::Without(_) => None,
             })
             .collect();
-        match &options.plant {
-            Some(plant) if !plants.contains(&plant.as_str()) => Err(DrillError::Usage(format!(
-                "{} would not find {plant:?}; it looks for: {}",
+        match &options.failpoint {
+            Some(failpoint) if !failpoints.contains(&failpoint.as_str()) => Err(DrillError::Usage(format!(
+                "{} does not detect the fault {failpoint:?}; it detects: {}",
                 self.name,
-                plants.join(", ")
+                failpoints.join(", ")
             ))),
             _ => Ok(()),
         }
@@ -359,14 +362,14 @@ mod tests {
             seed: 1,
             quick: true,
             without: Vec::new(),
-            plant: None,
+            failpoint: None,
             kills: None,
             keep: None,
         }
     }
 
     #[test]
-    fn names_are_unique_and_found() {
+    fn scenario_names_are_unique_and_can_be_found() {
         for scenario in list() {
             assert_eq!(find(scenario.name).unwrap().title, scenario.title);
         }
@@ -374,9 +377,9 @@ mod tests {
     }
 
     #[test]
-    fn every_scenario_has_a_control_for_a_bounded_target_of_its_own() {
+    fn every_scenario_has_controls_on_its_bounded_targets() {
         for scenario in list() {
-            assert!(!scenario.controls.is_empty(), "{} proves nothing", scenario.name);
+            assert!(!scenario.controls.is_empty(), "{} has no negative control", scenario.name);
             for name in scenario.controls.iter().flat_map(|c| c.breaks) {
                 let bounded = scenario.targets.iter().any(|t| t.name == *name && t.at_most.is_some());
                 assert!(bounded, "{}: {name}", scenario.name);
@@ -385,12 +388,12 @@ mod tests {
     }
 
     #[test]
-    fn what_a_scenario_does_not_depend_on_is_a_usage_error() {
+    fn unsupported_control_is_a_usage_error() {
         let scenario = find("links-kill-moments").unwrap();
         let without = Options { without: vec![Mechanism::Retry], ..options() };
         assert_eq!(scenario.check(&without).unwrap_err().exit_code(), 2);
-        let plant = Options { plant: Some("nonsense".to_owned()), ..options() };
-        assert!(scenario.check(&plant).unwrap_err().to_string().contains("ack-before-commit"));
+        let failpoint = Options { failpoint: Some("nonsense".to_owned()), ..options() };
+        assert!(scenario.check(&failpoint).unwrap_err().to_string().contains("ack-before-commit"));
         assert!("walls".parse::<Mechanism>().is_err());
         let all =
             "retry cache shed journal repair fsync election spare recovery backup ladder grace bulkhead";
@@ -400,7 +403,7 @@ mod tests {
     }
 
     #[test]
-    fn a_binary_that_is_not_there_is_an_error_and_no_verdict() {
+    fn missing_binary_is_an_error_not_a_verdict() {
         let error = list()[0].run(&options(), seawall_testkit::clock::ManualClock::new()).unwrap_err();
         assert!(error.to_string().contains("/nowhere/seawall"), "{error}");
         assert_eq!(error.exit_code(), 1);

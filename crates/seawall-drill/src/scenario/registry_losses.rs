@@ -1,228 +1,232 @@
-//! Nodes of the registry are lost together with their disks, from one to all of them: S4's recovery procedures, carried
-//! out as an operator would, while a client writes.
+//! Drills: registry nodes are lost with their disks, from one node to all, and the recovery procedures run
+//! while a client writes.
 //!
-//! As long as a majority is left, the client must notice nothing, and empty nodes take the places of the dead one after
-//! the other. Without one somebody has to say what is true from now on: the folder that is left (`seawall registry
-//! recover`), or the newest backup (`seawall registry restore`). What these do not know is lost, and the age of the
-//! oldest such write is the RPO.
+//! While a majority survives, the client must notice nothing, and empty nodes replace the lost ones one at a
+//! time. Without a majority an operator must choose the new state: the surviving data directory (`seawall
+//! registry recover`) or the newest backup (`seawall registry restore`). Writes missing from it are lost, and
+//! the age of the oldest is the RPO.
 //!
-//! S4's times are for people who are woken at night and read a manual. Here every command is typed at once: what is
-//! measured is the machine's share of them.
+//! The RTO targets allow for a paged operator following a runbook. The drill runs each command immediately,
+//! so it measures only the machine's share.
 
 use std::time::Duration;
 
 use seawall_policy::{Mono, Rng};
 
-use super::fleet::{Extras, Registries};
+use super::fleet::{ClusterOptions, RegistryCluster};
 use super::links_process_kill::{LOST, RPO};
-use super::{Control, DrillError, Event, Mechanism, NegativeControl, Repeat, Scenario, Stage, Target, Value};
-use crate::registry::{Writer, Written};
+use super::{
+    Control, DrillError, Event, Mechanism, NegativeControl, Repeat, RunContext, Scenario, Target, Value,
+};
+use crate::registry::{WriteLog, Writer};
 
 const GAP: &str = "write gap";
-const WHOLE: &str = "all nodes vote again";
-const REFUSED: &str = "old reads refused";
+const FULL_RECOVERY: &str = "all nodes vote again";
+const STALE_READS_FAILED: &str = "old reads refused";
 const LOSSES: &str = "losses";
 const WRITES: &str = "writes";
 
-/// What is lost, of how much, and with what it goes on.
+/// How many of how many nodes are lost, and what survives.
 struct Loss {
     nodes: usize,
     dead: usize,
-    left: Left,
+    survivor: Survivor,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Left {
+enum Survivor {
     Majority,
-    OneFolder,
+    OneNode,
     Backup,
 }
 
 pub(super) const NODE: Scenario = Scenario {
     name: "registry-node-lost",
-    title: "one of three registry nodes is lost with its disk, and an empty one takes its place",
-    row: "S4 (registry), recovery procedures, scenario 1: single node failure",
+    title: "one of three registry nodes is lost with its disk and replaced by an empty one",
+    promise: "writes continue; all nodes vote again within 5 min (RTO); no acknowledged write is lost (RPO 0)",
     targets: &[
-        at_most(0.5, GAP, "s", "S4: the cluster continues; half a second is a client's patience"),
-        at_most(300.0, WHOLE, "s", "S4: about 5 minutes"),
-        at_most(0.0, LOST, "keys", "S4: a majority's disks hold what was acknowledged"),
-        shown(LOSSES, "losses"),
-        shown(WRITES, "keys"),
+        at_most(0.5, GAP, "s", "the cluster stays available; 0.5 s allows for the client's failover"),
+        at_most(300.0, FULL_RECOVERY, "s", "RTO of 5 minutes"),
+        at_most(0.0, LOST, "keys", "RPO 0: acknowledged writes are on a majority of disks"),
+        informational(LOSSES, "losses"),
+        informational(WRITES, "keys"),
     ],
     controls: &[NegativeControl { control: Control::Without(Mechanism::Spare), breaks: &[GAP] }],
     repeats: 1,
-    repeat: |stage| Box::pin(once(stage, Loss { nodes: 3, dead: 1, left: Left::Majority })),
+    run_repeat: |ctx| Box::pin(run_once(ctx, Loss { nodes: 3, dead: 1, survivor: Survivor::Majority })),
 };
 
 pub(super) const MINORITY: Scenario = Scenario {
     name: "registry-minority-lost",
-    title: "two of five registry nodes are lost at once with their disks, and replaced one after the other",
-    row: "S4 (registry), recovery procedures, scenario 2: minority failure",
+    title: "two of five registry nodes are lost with their disks and replaced one at a time",
+    promise: "writes continue; all nodes vote again within 15 min (RTO); no acknowledged write is lost (RPO 0)",
     targets: &[
-        at_most(0.5, GAP, "s", "S4: the cluster remains available; half a second is a client's patience"),
-        at_most(900.0, WHOLE, "s", "S4: about 15 minutes"),
-        at_most(0.0, LOST, "keys", "S4: a majority's disks hold what was acknowledged"),
-        shown(LOSSES, "losses"),
-        shown(WRITES, "keys"),
+        at_most(0.5, GAP, "s", "the cluster stays available; 0.5 s allows for the client's failover"),
+        at_most(900.0, FULL_RECOVERY, "s", "RTO of 15 minutes"),
+        at_most(0.0, LOST, "keys", "RPO 0: acknowledged writes are on a majority of disks"),
+        informational(LOSSES, "losses"),
+        informational(WRITES, "keys"),
     ],
     controls: &[NegativeControl { control: Control::Without(Mechanism::Spare), breaks: &[GAP] }],
     repeats: 1,
-    repeat: |stage| Box::pin(once(stage, Loss { nodes: 5, dead: 2, left: Left::Majority })),
+    run_repeat: |ctx| Box::pin(run_once(ctx, Loss { nodes: 5, dead: 2, survivor: Survivor::Majority })),
 };
 
 pub(super) const MAJORITY: Scenario = Scenario {
     name: "registry-majority-lost",
-    title: "two of three registry nodes are lost for good; the third goes on alone, and empty ones join it",
-    row: "S4 (registry), recovery procedures, scenario 3: majority failure",
+    title: "two of three registry nodes are lost; the survivor is recovered and empty nodes join it",
+    promise: "stale reads continue; all nodes vote again within 30 min (RTO); at most 1 s of writes is lost (RPO)",
     targets: &[
-        at_most(1_800.0, WHOLE, "s", "S4: 30 to 60 minutes"),
-        at_most(1.0, RPO, "s", "S4: near zero where the log is shipped continuously"),
-        at_most(0.0, REFUSED, "reads", "S4: services use what is known"),
-        shown(GAP, "s"),
-        shown(LOST, "keys"),
-        shown(LOSSES, "losses"),
-        shown(WRITES, "keys"),
+        at_most(1_800.0, FULL_RECOVERY, "s", "RTO of 30 minutes"),
+        at_most(1.0, RPO, "s", "near zero, because the log is replicated continuously"),
+        at_most(0.0, STALE_READS_FAILED, "reads", "a node without a leader still serves stale reads"),
+        informational(GAP, "s"),
+        informational(LOST, "keys"),
+        informational(LOSSES, "losses"),
+        informational(WRITES, "keys"),
     ],
-    controls: &[NegativeControl { control: Control::Without(Mechanism::Recovery), breaks: &[WHOLE] }],
+    controls: &[NegativeControl { control: Control::Without(Mechanism::Recovery), breaks: &[FULL_RECOVERY] }],
     repeats: 1,
-    repeat: |stage| Box::pin(once(stage, Loss { nodes: 3, dead: 2, left: Left::OneFolder })),
+    run_repeat: |ctx| Box::pin(run_once(ctx, Loss { nodes: 3, dead: 2, survivor: Survivor::OneNode })),
 };
 
 pub(super) const ALL: Scenario = Scenario {
     name: "registry-all-lost",
-    title: "all registry nodes are lost with their disks; a new cluster begins with the newest backup",
-    row: "S4 (registry), failure scenarios: all nodes fail; recovery procedures, scenario 3",
+    title: "all registry nodes are lost with their disks; a new cluster is restored from the newest backup",
+    promise: "all nodes vote again within 30 min (RTO); with a backup every second, at most 2 s of writes are \
+         lost (RPO)",
     targets: &[
-        at_most(1_800.0, WHOLE, "s", "S4: 30 to 60 minutes"),
-        at_most(2.0, RPO, "s", "S4: what came after the last backup; here there is one each second"),
-        shown(GAP, "s"),
-        shown(LOST, "keys"),
-        shown(LOSSES, "losses"),
-        shown(WRITES, "keys"),
+        at_most(1_800.0, FULL_RECOVERY, "s", "RTO of 30 minutes"),
+        at_most(2.0, RPO, "s", "writes since the last backup; the drill takes one every second"),
+        informational(GAP, "s"),
+        informational(LOST, "keys"),
+        informational(LOSSES, "losses"),
+        informational(WRITES, "keys"),
     ],
     controls: &[NegativeControl { control: Control::Without(Mechanism::Backup), breaks: &[RPO] }],
     repeats: 1,
-    repeat: |stage| Box::pin(once(stage, Loss { nodes: 3, dead: 3, left: Left::Backup })),
+    run_repeat: |ctx| Box::pin(run_once(ctx, Loss { nodes: 3, dead: 3, survivor: Survivor::Backup })),
 };
 
-const fn at_most(bound: f64, name: &'static str, unit: &'static str, source: &'static str) -> Target {
-    Target { name, unit, at_most: Some(bound), source }
+const fn at_most(bound: f64, name: &'static str, unit: &'static str, rationale: &'static str) -> Target {
+    Target { name, unit, at_most: Some(bound), rationale }
 }
 
-const fn shown(name: &'static str, unit: &'static str) -> Target {
-    Target { name, unit, at_most: None, source: "not judged" }
+const fn informational(name: &'static str, unit: &'static str) -> Target {
+    Target { name, unit, at_most: None, rationale: "informational" }
 }
 
-/// Losses one after the other, each of a cluster that is whole again.
+/// Consecutive losses, each after the cluster has fully recovered.
 const LOSSES_DEFAULT: u32 = 3;
-/// Writes before a loss.
+/// How long the client writes before a loss.
 const STEADY: Duration = Duration::from_secs(1);
-/// The same where a backup is to come of it: so long that one who only has the first lacks more than is allowed.
+/// The same when restoring a backup: long enough that restoring the first one would exceed the RPO.
 const STEADY_BACKED_UP: Duration = Duration::from_secs(4);
-/// After which a place is given up that should be taken again. It is far above what it takes, and not a target.
-const VOTES_WITHIN: Duration = Duration::from_secs(60);
-/// The same where nobody can give a vote: long enough to see that nothing happens.
-const VOTES_WITHOUT: Duration = Duration::from_secs(4);
+/// How long a replacement may take to become a voter. Generous, and not a target.
+const JOIN_TIMEOUT: Duration = Duration::from_secs(60);
+/// The same without a quorum: long enough to show that nothing happens.
+const JOIN_TIMEOUT_NO_QUORUM: Duration = Duration::from_secs(4);
 
-/// What came of one loss.
+/// The result of one loss.
 struct Outcome {
     failed: Mono,
     dead: Vec<usize>,
-    /// When all nodes voted again, or it was given up.
+    /// When all nodes were voters again, or the wait timed out.
     ended: Mono,
-    is_whole: bool,
-    /// Whoever takes old answers got none from the node that was left.
-    is_refused: bool,
-    written: Written,
-    /// When those were acknowledged that are gone; none where nobody could say.
+    is_recovered: bool,
+    /// Whether the surviving node failed a stale read.
+    has_failed_stale_read: bool,
+    log: WriteLog,
+    /// Acknowledgement times of the lost writes; `None` if they could not be read back.
     lost: Option<Vec<Mono>>,
 }
 
-async fn once(stage: Stage, mut loss: Loss) -> Result<Repeat, DrillError> {
-    loss.nodes -= usize::from(stage.options.without.contains(&Mechanism::Spare));
-    let extras = Extras { has_backups: loss.left == Left::Backup, ..Extras::default() };
-    let mut nodes = Registries::with(&stage, loss.nodes, extras).await?;
-    let (began, mut rng) = (stage.clock.now(), Rng::new(stage.seed));
-    let losses = stage.options.kills.unwrap_or(if stage.options.quick { 1 } else { LOSSES_DEFAULT });
+async fn run_once(ctx: RunContext, mut loss: Loss) -> Result<Repeat, DrillError> {
+    loss.nodes -= usize::from(ctx.options.without.contains(&Mechanism::Spare));
+    let options =
+        ClusterOptions { has_backups: loss.survivor == Survivor::Backup, ..ClusterOptions::default() };
+    let mut cluster = RegistryCluster::start_with(&ctx, loss.nodes, options).await?;
+    let (started, mut rng) = (ctx.clock.now(), Rng::new(ctx.seed));
+    let losses = ctx.options.kills.unwrap_or(if ctx.options.quick { 1 } else { LOSSES_DEFAULT });
     let mut outcomes: Vec<Outcome> = Vec::new();
-    while outcomes.len() < losses as usize && outcomes.iter().all(|outcome| outcome.is_whole) {
+    while outcomes.len() < losses as usize && outcomes.iter().all(|outcome| outcome.is_recovered) {
         let prefix = format!("drill-{}", outcomes.len());
-        let writer = Writer::start(&nodes.addresses(), &prefix, stage.clock.clone());
-        let steady = if loss.left == Left::Backup { STEADY_BACKED_UP } else { STEADY };
+        let writer = Writer::start(&cluster.addresses(), &prefix, ctx.clock.clone());
+        let steady = if loss.survivor == Survivor::Backup { STEADY_BACKED_UP } else { STEADY };
         tokio::time::sleep(steady + Duration::from_millis(rng.below(500))).await;
-        outcomes.push(lose(&stage, &mut nodes, &loss, writer).await?);
+        outcomes.push(lose_and_recover(&ctx, &mut cluster, &loss, writer).await?);
     }
-    Ok(measured(stage.seed, began, &outcomes))
+    Ok(evaluate(ctx.seed, started, &outcomes))
 }
 
-async fn lose(
-    stage: &Stage,
-    nodes: &mut Registries,
+async fn lose_and_recover(
+    ctx: &RunContext,
+    cluster: &mut RegistryCluster,
     loss: &Loss,
     writer: Writer,
 ) -> Result<Outcome, DrillError> {
-    // Where a majority is left, it keeps its leader: `registry-leader-kill` has the other case. Where none is, the leader
-    // goes first, for nobody's folder is better to go on with.
-    let first = nodes.leader().await.unwrap_or(0) + usize::from(loss.left == Left::Majority);
-    let place = |after: usize| (first + after) % nodes.size();
-    let (dead, left): (Vec<usize>, usize) = ((0..loss.dead).map(place).collect(), place(loss.dead));
-    let failed = stage.clock.now();
-    nodes.lose(&dead).await?;
+    // If a majority survives, spare the leader; `registry-leader-kill` covers losing it. Otherwise lose the
+    // leader, because its data directory would be the best one to recover from.
+    let first = cluster.leader().await.unwrap_or(0) + usize::from(loss.survivor == Survivor::Majority);
+    let node_at = |offset: usize| (first + offset) % cluster.size();
+    let (dead, survivor): (Vec<usize>, usize) = ((0..loss.dead).map(node_at).collect(), node_at(loss.dead));
+    let failed = ctx.clock.now();
+    cluster.lose(&dead).await?;
 
-    let (mut is_refused, mut empty) = (false, &dead[..]);
-    match loss.left {
-        Left::Majority => {}
-        Left::OneFolder => {
-            is_refused = !nodes.answers_alone(left).await;
-            if !stage.options.without.contains(&Mechanism::Recovery) {
-                nodes.recover(left).await?;
+    let (mut has_failed_stale_read, mut empty) = (false, &dead[..]);
+    match loss.survivor {
+        Survivor::Majority => {}
+        Survivor::OneNode => {
+            has_failed_stale_read = !cluster.serves_stale_reads(survivor).await;
+            if !ctx.options.without.contains(&Mechanism::Recovery) {
+                cluster.recover(survivor).await?;
             }
         }
-        Left::Backup => {
-            nodes.restore(dead[0]).await?;
+        Survivor::Backup => {
+            cluster.restore(dead[0]).await?;
             empty = &dead[1..];
         }
     }
-    let is_hopeless =
-        [Mechanism::Spare, Mechanism::Recovery].iter().any(|it| stage.options.without.contains(it));
-    let within = if is_hopeless { VOTES_WITHOUT } else { VOTES_WITHIN };
-    let mut is_whole = true;
+    let lacks_quorum =
+        [Mechanism::Spare, Mechanism::Recovery].iter().any(|it| ctx.options.without.contains(it));
+    let timeout = if lacks_quorum { JOIN_TIMEOUT_NO_QUORUM } else { JOIN_TIMEOUT };
+    let mut is_recovered = true;
     for node in empty {
-        is_whole = is_whole && nodes.replace(*node, within).await?;
+        is_recovered = is_recovered && cluster.replace(*node, timeout).await?;
     }
-    let ended = stage.clock.now();
-    let written = writer.stop().await?;
-    // The last to come knows all only if everybody does.
-    let last = nodes.addresses()[dead[dead.len() - 1]];
-    let lost = if is_whole { written.lost(last, stage.clock.as_ref()).await } else { None };
-    Ok(Outcome { failed, dead, ended, is_whole, is_refused, written, lost })
+    let ended = ctx.clock.now();
+    let log = writer.stop().await?;
+    // The last node to join has all the data only if the others do.
+    let last = cluster.addresses()[dead[dead.len() - 1]];
+    let lost = if is_recovered { log.lost(last, ctx.clock.as_ref()).await } else { None };
+    Ok(Outcome { failed, dead, ended, is_recovered, has_failed_stale_read, log, lost })
 }
 
-fn measured(seed: u64, began: Mono, outcomes: &[Outcome]) -> Repeat {
+fn evaluate(seed: u64, started: Mono, outcomes: &[Outcome]) -> Repeat {
     let mut repeat = Repeat::new(seed);
-    let worst = |of: fn(&Outcome) -> Option<Duration>| {
-        let worst = outcomes.iter().map(of).collect::<Option<Vec<_>>>();
+    let worst = |measure: fn(&Outcome) -> Option<Duration>| {
+        let worst = outcomes.iter().map(measure).collect::<Option<Vec<_>>>();
         worst.map_or(Value::Never, |all| {
             Value::Measured(all.into_iter().max().unwrap_or_default().as_secs_f64())
         })
     };
     let count = |count: usize| Value::Measured(count as f64);
     let lost = outcomes.iter().map(|it| it.lost.as_ref().map(Vec::len)).sum::<Option<usize>>();
-    repeat.value(GAP, worst(|it| Some(it.written.gap(it.failed, it.ended))));
-    repeat.value(WHOLE, worst(|it| it.is_whole.then(|| it.ended.since(it.failed))));
-    repeat.value(
+    repeat.record(GAP, worst(|it| Some(it.log.longest_gap(it.failed, it.ended))));
+    repeat.record(FULL_RECOVERY, worst(|it| it.is_recovered.then(|| it.ended.since(it.failed))));
+    repeat.record(
         RPO,
         worst(|it| Some(it.lost.as_ref()?.first().map_or(Duration::ZERO, |at| it.failed.since(*at)))),
     );
-    repeat.value(LOST, lost.map_or(Value::Never, count));
-    repeat.value(REFUSED, count(outcomes.iter().filter(|it| it.is_refused).count()));
-    repeat.value(LOSSES, count(outcomes.len()));
-    repeat.value(WRITES, count(outcomes.iter().map(|it| it.written.count()).sum()));
-    for Outcome { failed, dead, ended, is_whole, .. } in outcomes {
+    repeat.record(LOST, lost.map_or(Value::Never, count));
+    repeat.record(STALE_READS_FAILED, count(outcomes.iter().filter(|it| it.has_failed_stale_read).count()));
+    repeat.record(LOSSES, count(outcomes.len()));
+    repeat.record(WRITES, count(outcomes.iter().map(|it| it.log.count()).sum()));
+    for Outcome { failed, dead, ended, is_recovered, .. } in outcomes {
         let dead: Vec<_> = dead.iter().map(|node| format!("registry-{node}")).collect();
-        let end = if *is_whole { "all nodes vote again" } else { "given up" };
-        for (at, what) in [(failed, format!("lost {}", dead.join(", "))), (ended, end.to_owned())] {
-            repeat.events.push(Event { at_s: at.since(began).as_secs_f64(), what });
+        let end = if *is_recovered { "all nodes vote again" } else { "recovery timed out" };
+        for (at, description) in [(failed, format!("lost {}", dead.join(", "))), (ended, end.to_owned())] {
+            repeat.events.push(Event { at_s: at.since(started).as_secs_f64(), description });
         }
     }
     repeat
@@ -232,41 +236,41 @@ fn measured(seed: u64, began: Mono, outcomes: &[Outcome]) -> Repeat {
 mod tests {
     use super::*;
 
-    fn outcome(is_whole: bool, lost: Option<Vec<Mono>>) -> Outcome {
+    fn outcome(is_recovered: bool, lost: Option<Vec<Mono>>) -> Outcome {
         let [failed, ended] = [2, 5].map(|s| Mono(s * 1_000_000_000));
         Outcome {
             failed,
             dead: vec![1],
             ended,
-            is_whole,
-            is_refused: false,
-            written: Written::default(),
+            is_recovered,
+            has_failed_stale_read: false,
+            log: WriteLog::default(),
             lost,
         }
     }
 
     #[test]
-    fn the_age_of_the_oldest_lost_write_counts_and_the_worst_loss() {
+    fn worst_loss_and_oldest_lost_write_count() {
         let second = Mono(1_000_000_000);
         let outcomes =
             [outcome(true, Some(vec![second, Mono(1_900_000_000)])), outcome(true, Some(Vec::new()))];
-        let values = measured(1, Mono(0), &outcomes).values;
+        let values = evaluate(1, Mono(0), &outcomes).values;
         assert_eq!(
-            [RPO, WHOLE, LOST, LOSSES].map(|name| &values[name]),
+            [RPO, FULL_RECOVERY, LOST, LOSSES].map(|name| &values[name]),
             [1.0, 3.0, 2.0, 2.0].map(Value::Measured).each_ref()
         );
     }
 
     #[test]
-    fn a_cluster_that_never_becomes_whole_passes_nothing() {
-        let values = measured(1, Mono(0), &[outcome(true, Some(Vec::new())), outcome(false, None)]).values;
-        assert_eq!([WHOLE, RPO, LOST].map(|name| &values[name]), [&Value::Never; 3]);
+    fn unrecovered_cluster_fails_all_measures() {
+        let values = evaluate(1, Mono(0), &[outcome(true, Some(Vec::new())), outcome(false, None)]).values;
+        assert_eq!([FULL_RECOVERY, RPO, LOST].map(|name| &values[name]), [&Value::Never; 3]);
     }
 
     #[test]
-    fn whoever_only_has_the_first_backup_lacks_more_than_is_allowed() {
+    fn restoring_the_first_backup_would_exceed_rpo() {
         let rpo = ALL.targets.iter().find(|target| target.name == RPO).unwrap().at_most.unwrap();
-        // The first one may come a second after the first write.
-        assert!(STEADY_BACKED_UP.as_secs_f64() - 1.0 > rpo, "or a lost schedule would not show");
+        // The first backup may be taken a second after the first write.
+        assert!(STEADY_BACKED_UP.as_secs_f64() - 1.0 > rpo, "otherwise the backup control would pass");
     }
 }

@@ -1,4 +1,4 @@
-//! What a drill says at the end: measured against target, with units.
+//! The report of a drill: each measurement next to its target, as a table or as JSON.
 
 use std::collections::BTreeMap;
 
@@ -6,32 +6,34 @@ use serde::{Deserialize, Serialize};
 
 use super::verdict::{Measure, Value, Verdict, judge};
 use super::{Options, Scenario};
-use crate::check::ledger::Verified;
+use crate::check::ledger::Verification;
 use crate::load;
 use crate::table::{aligned, number, row};
 
 /// One run of a scenario.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Repeat {
-    /// What it was drawn from; running the scenario with this seed repeats it.
+    /// The seed that reproduces this run.
     pub seed: u64,
-    /// What was measured, by target name.
+    /// Measurements by target name.
     pub values: BTreeMap<String, Value>,
-    /// What happened when.
+    /// The timeline.
     pub events: Vec<Event>,
-    /// What the clients saw.
+    /// The load generator's report.
     pub load: Option<load::Report>,
-    /// What became of every write.
-    pub ledger: Option<Verified>,
+    /// The result of verifying the writes.
+    #[serde(rename = "ledger")]
+    pub verification: Option<Verification>,
 }
 
-/// Something worth a mark on the timeline.
+/// An entry in a run's timeline.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Event {
-    /// Since the start of the load, seconds.
+    /// Seconds since the start of the load.
     pub at_s: f64,
     /// What happened.
-    pub what: String,
+    #[serde(rename = "what")]
+    pub description: String,
 }
 
 /// A scenario's result.
@@ -39,17 +41,18 @@ pub struct Event {
 pub struct Report {
     /// The scenario's name.
     pub scenario: String,
-    /// What happens in it.
+    /// A one-line description of the failure.
     pub title: String,
-    /// The document and section.
-    pub row: String,
-    /// The worst of all targets.
+    /// The guarantee under test.
+    #[serde(rename = "row")]
+    pub promise: String,
+    /// The worst verdict of all targets.
     pub verdict: Verdict,
     /// One for each target.
     pub measures: Vec<Measure>,
     /// Every run, in order.
     pub repeats: Vec<Repeat>,
-    /// The command that repeats it.
+    /// The command that reproduces the run.
     pub command: String,
 }
 
@@ -57,24 +60,24 @@ impl Repeat {
     /// An empty run.
     #[must_use]
     pub fn new(seed: u64) -> Repeat {
-        Repeat { seed, values: BTreeMap::new(), events: Vec::new(), load: None, ledger: None }
+        Repeat { seed, values: BTreeMap::new(), events: Vec::new(), load: None, verification: None }
     }
 
-    /// Notes what was measured.
-    pub fn value(&mut self, target: &str, value: Value) {
-        self.values.insert(target.to_owned(), value);
+    /// Records a measurement.
+    pub fn record(&mut self, target: &str, record: Value) {
+        self.values.insert(target.to_owned(), record);
     }
 }
 
 impl Report {
-    /// Judges the repeats of a scenario.
+    /// Evaluates the repeats of a scenario.
     #[must_use]
     pub fn new(scenario: &Scenario, options: &Options, repeats: Vec<Repeat>) -> Report {
         let measures = judge(scenario.targets, &repeats);
         Report {
             scenario: scenario.name.to_owned(),
             title: scenario.title.to_owned(),
-            row: scenario.row.to_owned(),
+            promise: scenario.promise.to_owned(),
             verdict: Verdict::worst_of(measures.iter().filter_map(|m| m.verdict)),
             measures,
             repeats,
@@ -92,10 +95,10 @@ impl Report {
             .unwrap_or(Verdict::NotMeasured)
     }
 
-    /// For a terminal.
+    /// Formats the report for a terminal.
     #[must_use]
     pub fn table(&self) -> String {
-        let mut text = format!("{}: {}\n  {}\n\n", self.scenario, self.title, self.row);
+        let mut text = format!("{}: {}\n  {}\n\n", self.scenario, self.title, self.promise);
         let mut rows = vec![row(["measure", "measured", "target", "verdict", "repeats"])];
         for m in &self.measures {
             let repeats: Vec<String> = m.repeats.iter().map(Value::to_string).collect();
@@ -117,7 +120,7 @@ impl Report {
         text
     }
 
-    /// For programs.
+    /// Formats the report as JSON.
     #[must_use]
     pub fn json(&self) -> String {
         // Keys are strings and numbers are finite, so this cannot fail.
@@ -126,12 +129,12 @@ impl Report {
 }
 
 impl Repeat {
-    /// Whatever a number in the table does not explain.
+    /// Details that the table omits.
     fn notes(&self, number: usize) -> String {
         let mut lines = Vec::new();
         for (target, value) in &self.values {
-            if let Value::NotMeasured(why) = value {
-                lines.push(format!("{target} not measured: {why}"));
+            if let Value::NotMeasured(reason) = value {
+                lines.push(format!("{target} not measured: {reason}"));
             }
         }
         if let Some(load) = &self.load {
@@ -145,14 +148,15 @@ impl Repeat {
                 }
             }
         }
-        if let Some(ledger) = &self.ledger {
+        if let Some(verification) = &self.verification {
             lines.push(format!(
                 "{} writes attempted, {} acknowledged, {} found, {} unknown",
-                ledger.attempted, ledger.acknowledged, ledger.found, ledger.unknown
+                verification.attempted, verification.acknowledged, verification.found, verification.unknown
             ));
-            lines.extend(ledger.named.iter().cloned());
+            lines.extend(verification.examples.iter().cloned());
         }
-        lines.extend(self.events.iter().map(|event| format!("at {:.2} s: {}", event.at_s, event.what)));
+        lines
+            .extend(self.events.iter().map(|event| format!("at {:.2} s: {}", event.at_s, event.description)));
         let mut text = format!("  repeat {number}, seed {}\n", self.seed);
         for line in lines {
             text.push_str(&format!("    {line}\n"));
@@ -170,8 +174,8 @@ fn command(scenario: &Scenario, options: &Options) -> String {
     for mechanism in &options.without {
         command.push_str(&format!(" --without {mechanism}"));
     }
-    if let Some(plant) = &options.plant {
-        command.push_str(&format!(" --plant {plant}"));
+    if let Some(failpoint) = &options.failpoint {
+        command.push_str(&format!(" --plant {failpoint}"));
     }
     if let Some(kills) = options.kills {
         command.push_str(&format!(" --kills {kills}"));
@@ -184,22 +188,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_report_reads_as_measured_against_target() {
+    fn table_shows_measured_value_target_and_verdict() {
         let scenario = super::super::find("links-process-kill").unwrap();
         let options = Options {
             binary: "seawall".into(),
             seed: 7,
             quick: true,
             without: vec![super::super::Mechanism::Retry],
-            plant: None,
+            failpoint: None,
             kills: None,
             keep: None,
         };
         let mut repeat = Repeat::new(7);
         for target in scenario.targets {
-            repeat.value(target.name, Value::Measured(0.0));
+            repeat.record(target.name, Value::Measured(0.0));
         }
-        repeat.value("client errors, GET", Value::Measured(4.0));
+        repeat.record("client errors, GET", Value::Measured(4.0));
         let report = Report::new(scenario, &options, vec![repeat]);
         let table = report.table();
         let line = table.lines().find(|line| line.contains("client errors, GET")).unwrap();

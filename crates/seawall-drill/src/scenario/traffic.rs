@@ -1,7 +1,7 @@
-//! What clients of links do during a drill: follow links that were promised, make new ones, and ask again.
+//! The links workload for drills: follow acknowledged links, create new ones, and resend earlier creates.
 //!
-//! Every write carries an idempotency key and goes into the ledger before it leaves. Every read is of a link that
-//! was acknowledged, so *not found* is an error here and not an answer.
+//! Every write has an idempotency key and is recorded in the ledger before it is sent. Only acknowledged
+//! links are read, so *not found* is an error.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -11,19 +11,19 @@ use seawall_policy::{Clock, Rng};
 
 use super::DrillError;
 use super::fleet::wire;
-use crate::check::ledger::{Acknowledged, Ledger, ReadBack, Verified};
+use crate::check::ledger::{AcknowledgedWrite, Ledger, ReadBack, Verification};
 use crate::client::Client;
-use crate::load::{Call, Calling, Failure, Operation, Workload};
+use crate::load::{Call, CallFuture, Failure, Operation, Workload};
 
-/// Names of the operations, and of their rows in a report.
+/// The operations' names in reports.
 pub(super) const FOLLOW: &str = "GET";
 pub(super) const CREATE: &str = "POST with key";
-pub(super) const AGAIN: &str = "POST again with the same key";
+pub(super) const RESEND: &str = "POST again with the same key";
 
-/// A client's patience. Longer than any retry inside should take; a user would have given up.
-const DEADLINE: Duration = Duration::from_secs(3);
+/// Timeout per request: longer than any server-side retries, and about when a user would give up.
+const TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Writes one run may make: about 60 MB of ledger.
+/// Most writes per run: about 60 MB of ledger.
 const WRITES_MAX: usize = 200_000;
 
 /// Links that exist before the load begins, so that there is something to follow.
@@ -32,7 +32,7 @@ pub(super) const PRIMED: usize = 20;
 pub(super) struct Traffic {
     pub(super) ledger: Ledger,
     clock: Arc<dyn Clock>,
-    /// Weights of follow, create, again.
+    /// Weights of follow, create and resend.
     mix: [u32; 3],
 }
 
@@ -42,10 +42,10 @@ impl Traffic {
     }
 
     pub(super) fn connect(balancer: SocketAddr) -> Client {
-        Client::new(balancer, DEADLINE)
+        Client::new(balancer, TIMEOUT)
     }
 
-    /// Makes the first links, one after the other. A fleet that cannot even do that is not drilled.
+    /// Creates the initial links in sequence. If that fails, the drill is aborted.
     pub(super) async fn prime(
         &self,
         balancer: SocketAddr,
@@ -53,85 +53,85 @@ impl Traffic {
         seed: u64,
     ) -> Result<(), DrillError> {
         let mut client = Traffic::connect(balancer);
-        // Not the seed's own stream: the calls of the load draw their keys from that.
+        // Invert the seed, because the load derives its keys from the seed's own stream.
         let mut rng = Rng::new(!seed);
         for _ in 0..links {
             self.create(&mut rng, &mut client).await.map_err(|failure| DrillError::NotServing {
-                what: format!("making a link before the load failed ({})", failure.kind()),
-                within: DEADLINE,
+                problem: format!("the initial links could not be created ({})", failure.kind()),
+                timeout: TIMEOUT,
             })?;
         }
         Ok(())
     }
 
-    async fn create(&self, luck: &mut Rng, client: &mut Client) -> Result<(), Failure> {
-        let key = format!("{:016x}{:016x}", luck.next_u64(), luck.next_u64());
+    async fn create(&self, rng: &mut Rng, client: &mut Client) -> Result<(), Failure> {
+        let key = format!("{:016x}{:016x}", rng.next_u64(), rng.next_u64());
         let url = format!("https://example.com/drill/{key}");
         self.write(&key, &url, client).await
     }
 
     async fn write(&self, key: &str, url: &str, client: &mut Client) -> Result<(), Failure> {
-        self.ledger.attempt(key, url).map_err(|_| Failure::Wrong("the ledger is full"))?;
-        let outcome = match client.send(wire::create(key, url), DEADLINE).await {
-            Ok(answer) => wire::created(&answer),
+        self.ledger.record_attempt(key, url).map_err(|_| Failure::WrongResponse("the ledger is full"))?;
+        let outcome = match client.send(wire::create(key, url), TIMEOUT).await {
+            Ok(response) => wire::parse_created(&response),
             Err(error) => Err(Failure::from(&error)),
         };
         match outcome {
-            Ok(code) if self.ledger.acknowledged(key, &code, self.clock.now()) => Ok(()),
-            Ok(_) => Err(Failure::Wrong("another code for the same key")),
+            Ok(code) if self.ledger.record_ack(key, &code, self.clock.now()) => Ok(()),
+            Ok(_) => Err(Failure::WrongResponse("another code for the same key")),
             Err(failure) => {
                 match failure {
-                    // Refused by the server itself: nothing was done.
-                    Failure::Status(400..500) => self.ledger.failed(key, &failure.kind()),
-                    _ => self.ledger.unknown(&failure.kind()),
+                    // An explicit rejection: the write had no effect.
+                    Failure::Status(400..500) => self.ledger.record_failure(key, &failure.kind()),
+                    _ => self.ledger.record_unknown(&failure.kind()),
                 }
                 Err(failure)
             }
         }
     }
 
-    async fn follow(&self, luck: &mut Rng, client: &mut Client) -> Result<(), Failure> {
-        let link = self.ledger.draw(luck).ok_or(Failure::Wrong("nothing to follow"))?;
+    async fn follow(&self, rng: &mut Rng, client: &mut Client) -> Result<(), Failure> {
+        let link = self.ledger.sample(rng).ok_or(Failure::WrongResponse("nothing to follow"))?;
         match read(&link, client).await? {
             Some(location) if location == link.content => Ok(()),
-            Some(_) => Err(Failure::Wrong("led elsewhere")),
-            None => Err(Failure::Wrong("acknowledged link not found")),
+            Some(_) => Err(Failure::WrongResponse("led elsewhere")),
+            None => Err(Failure::WrongResponse("acknowledged link not found")),
         }
     }
 
-    async fn again(&self, luck: &mut Rng, client: &mut Client) -> Result<(), Failure> {
-        let link = self.ledger.draw(luck).ok_or(Failure::Wrong("nothing to ask again"))?;
+    async fn resend(&self, rng: &mut Rng, client: &mut Client) -> Result<(), Failure> {
+        let link = self.ledger.sample(rng).ok_or(Failure::WrongResponse("nothing to ask again"))?;
         self.write(&link.key, &link.content, client).await
     }
 
-    /// Asks once more, with the same key, for every write that got no answer.
-    pub(super) async fn settle(&self, balancer: SocketAddr) {
+    /// Retries every write with an unknown outcome once, with the same key.
+    pub(super) async fn retry_unknown(&self, balancer: SocketAddr) {
         let mut client = Traffic::connect(balancer);
-        for (key, url) in self.ledger.unsettled() {
-            // What fails again stays unknown and is reported as that.
+        for (key, url) in self.ledger.unresolved() {
+            // A write that fails again is reported as unknown.
             let _ = self.write(&key, &url, &mut client).await;
         }
     }
 
-    /// Reads everything back.
-    pub(super) async fn verify(&self, balancer: SocketAddr) -> Verified {
+    /// Reads every acknowledged link back.
+    pub(super) async fn verify(&self, balancer: SocketAddr) -> Verification {
         let mut client = Traffic::connect(balancer);
         self.ledger.verify(self.clock.now(), async |link| read_back(link, &mut client).await).await
     }
 }
 
-/// Where an acknowledged link leads now.
-async fn read(link: &Acknowledged, client: &mut Client) -> Result<Option<String>, Failure> {
-    match client.send(wire::follow(&link.value), DEADLINE).await {
-        Ok(answer) => Ok(wire::followed(&answer)?.map(str::to_owned)),
+/// The link's current redirect target.
+async fn read(link: &AcknowledgedWrite, client: &mut Client) -> Result<Option<String>, Failure> {
+    match client.send(wire::follow(&link.value), TIMEOUT).await {
+        Ok(response) => Ok(wire::parse_redirect(&response)?.map(str::to_owned)),
         Err(error) => Err(Failure::from(&error)),
     }
 }
 
-/// The same, in the ledger's words.
-pub(super) async fn read_back(link: &Acknowledged, client: &mut Client) -> ReadBack {
+/// Like [`read`], with the result converted for the ledger.
+pub(super) async fn read_back(link: &AcknowledgedWrite, client: &mut Client) -> ReadBack {
     match read(link, client).await {
-        Ok(Some(location)) => ReadBack::Is(location),
+        Ok(Some(location)) => ReadBack::Found(location),
         Ok(None) => ReadBack::Absent,
         Err(failure) => ReadBack::Unreadable(failure.kind()),
     }
@@ -139,16 +139,16 @@ pub(super) async fn read_back(link: &Acknowledged, client: &mut Client) -> ReadB
 
 impl Workload for Traffic {
     fn operations(&self) -> Vec<Operation> {
-        let names = [FOLLOW, CREATE, AGAIN];
+        let names = [FOLLOW, CREATE, RESEND];
         names.into_iter().zip(self.mix).map(|(name, weight)| Operation { name, weight }).collect()
     }
 
-    fn call<'a>(&'a self, operation: usize, mut call: Call, client: &'a mut Client) -> Calling<'a> {
+    fn call<'a>(&'a self, operation: usize, mut call: Call, client: &'a mut Client) -> CallFuture<'a> {
         Box::pin(async move {
             match operation {
-                0 => self.follow(&mut call.luck, client).await,
-                1 => self.create(&mut call.luck, client).await,
-                _ => self.again(&mut call.luck, client).await,
+                0 => self.follow(&mut call.rng, client).await,
+                1 => self.create(&mut call.rng, client).await,
+                _ => self.resend(&mut call.rng, client).await,
             }
         })
     }
@@ -160,39 +160,39 @@ mod tests {
     use std::sync::Mutex;
     use std::sync::atomic::{AtomicU64, Ordering};
 
-    use super::super::world::{Answer, Server, clock, says};
+    use super::super::world::{MockResponse, Server, clock, mock_response};
     use super::*;
 
-    /// How a server of links may misbehave.
+    /// A bug of the mock links server.
     #[derive(Clone, Copy, PartialEq)]
     enum Bug {
         None,
-        /// Acknowledges and forgets.
-        Forgets,
-        /// Makes a new link for a key it knows.
+        /// Acknowledges writes without storing them.
+        DropsWrites,
+        /// Creates a new link for a known key.
         IgnoresKeys,
-        /// Gives everybody the same code.
+        /// Returns the same code for every link.
         RepeatsCodes,
-        /// Does the work and answers 500.
-        LosesAnswers,
+        /// Applies the write but returns 500.
+        LosesResponses,
     }
 
     #[derive(Default)]
-    struct Links {
+    struct MockLinks {
         codes: Mutex<HashMap<String, String>>,
         urls: Mutex<HashMap<String, String>>,
         next: AtomicU64,
     }
 
-    impl Links {
-        fn answer(&self, bug: Bug, request: &str) -> Answer {
+    impl MockLinks {
+        fn respond(&self, bug: Bug, request: &str) -> MockResponse {
             let (head, body) = request.split_once("\r\n\r\n").unwrap();
             assert!(head.contains("\r\nhost: links.localhost"), "{head}");
             if let Some(rest) = head.strip_prefix("GET /") {
                 let code = rest.split(' ').next().unwrap();
                 return match self.urls.lock().unwrap().get(code) {
-                    Some(url) => says(&format!("302 Found\r\nlocation: {url}"), ""),
-                    None => says("404 Not Found", ""),
+                    Some(url) => mock_response(&format!("302 Found\r\nlocation: {url}"), ""),
+                    None => mock_response("404 Not Found", ""),
                 };
             }
             let key = head.split("\r\nidempotency-key: ").nth(1).unwrap().split("\r\n").next().unwrap();
@@ -207,71 +207,71 @@ mod tests {
                 _ => self.next.fetch_add(1, Ordering::Relaxed),
             };
             let code = codes.entry(key.to_owned()).or_insert_with(|| format!("c{number}")).clone();
-            if bug != Bug::Forgets {
+            if bug != Bug::DropsWrites {
                 self.urls.lock().unwrap().insert(code.clone(), url);
             }
             match bug {
-                Bug::LosesAnswers if number < 10 => says("500 Internal Server Error", ""),
-                _ => says("201 Created", &format!(r#"{{"code":"{code}"}}"#)),
+                Bug::LosesResponses if number < 10 => mock_response("500 Internal Server Error", ""),
+                _ => mock_response("201 Created", &format!(r#"{{"code":"{code}"}}"#)),
             }
         }
     }
 
-    /// Ten creates, ten repeats, ten reads; what the clients saw go wrong, and what the ledger says.
-    async fn drill(bug: Bug) -> (Vec<String>, Verified) {
-        let links = Arc::new(Links::default());
+    /// Runs ten creates, ten resends and ten reads. Returns the client errors and the verification.
+    async fn drill(bug: Bug) -> (Vec<String>, Verification) {
+        let links = Arc::new(MockLinks::default());
         let server = Server::start(move |request| {
-            let answer = links.answer(bug, &request);
-            async move { answer }
+            let response = links.respond(bug, &request);
+            async move { response }
         })
         .await;
         let traffic = Traffic::new(clock(), [1, 1, 1]);
         let mut client = Traffic::connect(server.address);
-        let mut seen = Vec::new();
+        let mut errors = Vec::new();
         for operation in [1, 2, 0] {
             for number in 0..10 {
-                let call = Call { number, luck: Rng::new(operation * 100 + number) };
+                let call = Call { number, rng: Rng::new(operation * 100 + number) };
                 if let Err(failure) = traffic.call(operation as usize, call, &mut client).await {
-                    seen.push(failure.kind());
+                    errors.push(failure.kind());
                 }
             }
         }
-        traffic.settle(server.address).await;
-        (seen, traffic.verify(server.address).await)
+        traffic.retry_unknown(server.address).await;
+        (errors, traffic.verify(server.address).await)
     }
 
     #[tokio::test]
-    async fn an_honest_server_is_clean() {
-        let (seen, v) = drill(Bug::None).await;
-        assert_eq!(seen, Vec::<String>::new());
+    async fn correct_server_passes_verification() {
+        let (errors, v) = drill(Bug::None).await;
+        assert_eq!(errors, Vec::<String>::new());
         assert_eq!((v.acknowledged, v.found, v.lost, v.duplicated, v.unknown), (10, 10, 0, 0, 0));
     }
 
     #[tokio::test]
-    async fn a_server_that_forgets_is_caught_by_readers_and_by_the_ledger() {
-        let (seen, v) = drill(Bug::Forgets).await;
-        assert_eq!(seen, vec!["acknowledged link not found"; 10]);
+    async fn dropped_writes_fail_reads_and_verification() {
+        let (errors, v) = drill(Bug::DropsWrites).await;
+        assert_eq!(errors, vec!["acknowledged link not found"; 10]);
         assert_eq!((v.lost, v.found), (10, 0));
     }
 
     #[tokio::test]
-    async fn a_server_that_ignores_keys_is_caught_by_asking_again() {
-        let (seen, v) = drill(Bug::IgnoresKeys).await;
-        assert_eq!(seen, vec!["another code for the same key"; 10]);
+    async fn resend_detects_ignored_idempotency_keys() {
+        let (errors, v) = drill(Bug::IgnoresKeys).await;
+        assert_eq!(errors, vec!["another code for the same key"; 10]);
         assert!(v.duplicated > 0 && v.lost == 0);
     }
 
     #[tokio::test]
-    async fn a_code_given_twice_is_caught_by_where_it_leads() {
-        let (seen, v) = drill(Bug::RepeatsCodes).await;
-        assert!(seen.contains(&"led elsewhere".to_owned()));
+    async fn duplicate_code_is_detected_by_redirect_target() {
+        let (errors, v) = drill(Bug::RepeatsCodes).await;
+        assert!(errors.contains(&"led elsewhere".to_owned()));
         assert_eq!((v.duplicated, v.lost), (9, 9));
     }
 
     #[tokio::test]
-    async fn a_lost_answer_is_unknown_and_settled_with_the_same_key() {
-        let (seen, v) = drill(Bug::LosesAnswers).await;
-        assert_eq!(seen.iter().filter(|kind| *kind == "status 500").count(), 10);
+    async fn lost_response_is_resolved_by_retry_with_same_key() {
+        let (errors, v) = drill(Bug::LosesResponses).await;
+        assert_eq!(errors.iter().filter(|kind| *kind == "status 500").count(), 10);
         assert_eq!((v.attempted, v.acknowledged, v.unknown), (10, 10, 0));
         assert_eq!((v.found, v.lost, v.duplicated), (10, 0, 0));
     }

@@ -1,7 +1,7 @@
-//! PASS, FAIL, NOT MEASURED: how measures become a verdict.
+//! Turns measurements into a verdict: PASS, FAIL or NOT MEASURED.
 //!
-//! The worst repeat counts, so one FAIL is a FAIL. What could not be measured is never a pass: a target nobody
-//! measured would otherwise be the easiest to meet.
+//! The worst repeat counts, so one FAIL fails the target. NOT MEASURED is never a pass, or an unmeasured
+//! target would be the easiest to meet.
 
 use std::fmt;
 
@@ -10,32 +10,32 @@ use serde::{Deserialize, Serialize};
 use super::report::Repeat;
 use crate::table::number;
 
-/// A measure, and the bound the documents give it.
+/// A measure and its upper bound.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Target {
     /// What is measured.
     pub name: &'static str,
     /// Its unit.
     pub unit: &'static str,
-    /// The promise; a measure without one is only shown.
+    /// The bound. A measure without one is informational.
     pub at_most: Option<f64>,
-    /// Where the bound comes from.
-    pub source: &'static str,
+    /// What the measure covers, or the reason for its bound.
+    pub rationale: &'static str,
 }
 
 /// What one repeat measured.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Value {
-    /// This, in the target's unit.
+    /// A value in the target's unit.
     Measured(f64),
-    /// It did not happen although there was time: worse than any number.
+    /// The awaited event did not happen in time; worse than any number.
     Never,
-    /// It could not be measured, and why.
+    /// It could not be measured, for this reason.
     NotMeasured(String),
 }
 
-/// The judgement of one target, one scenario, or a whole matrix.
+/// The result for a target, a scenario or a whole matrix.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Verdict {
@@ -43,7 +43,7 @@ pub enum Verdict {
     Pass,
     /// Measured and beyond the bound.
     Fail,
-    /// Not measured, so nothing is known.
+    /// Not measured, so neither passed nor failed.
     NotMeasured,
 }
 
@@ -54,21 +54,22 @@ pub struct Measure {
     pub name: String,
     /// Its unit.
     pub unit: String,
-    /// The promise, if there is one.
+    /// The bound, if there is one.
     pub at_most: Option<f64>,
-    /// Where the bound comes from.
-    pub source: String,
+    /// What the measure covers, or the reason for its bound.
+    #[serde(rename = "source")]
+    pub rationale: String,
     /// One for each repeat.
     pub repeats: Vec<Value>,
-    /// The one that counts.
+    /// The worst value of all repeats, which decides the verdict.
     pub worst: Value,
-    /// None for a measure without a bound.
+    /// `None` for a measure without a bound.
     pub verdict: Option<Verdict>,
 }
 
 impl Value {
     /// Larger is worse.
-    fn badness(&self) -> f64 {
+    fn severity(&self) -> f64 {
         match self {
             Value::Measured(value) => *value,
             Value::Never => f64::INFINITY,
@@ -98,7 +99,7 @@ impl fmt::Display for Verdict {
 }
 
 impl Verdict {
-    /// The worst of several; nothing at all is NOT MEASURED.
+    /// The worst of the verdicts; NOT MEASURED if there are none.
     #[must_use]
     pub fn worst_of(verdicts: impl IntoIterator<Item = Verdict>) -> Verdict {
         let worse = |a, b| match (a, b) {
@@ -127,15 +128,15 @@ pub fn judge(targets: &[Target], repeats: &[Repeat]) -> Vec<Measure> {
 }
 
 fn measure(target: &Target, repeats: &[Repeat]) -> Measure {
-    let missing = || Value::NotMeasured("the scenario did not say".to_owned());
+    let missing = || Value::NotMeasured("the scenario recorded no value".to_owned());
     let values: Vec<Value> = repeats
         .iter()
         .map(|repeat| repeat.values.get(target.name).cloned().unwrap_or_else(missing))
         .collect();
     let worst =
-        values.iter().max_by(|a, b| a.badness().total_cmp(&b.badness())).cloned().unwrap_or_else(missing);
+        values.iter().max_by(|a, b| a.severity().total_cmp(&b.severity())).cloned().unwrap_or_else(missing);
     let verdict = target.at_most.map(|bound| {
-        if worst.badness() > bound {
+        if worst.severity() > bound {
             Verdict::Fail
         } else if values.is_empty() || values.iter().any(|value| matches!(value, Value::NotMeasured(_))) {
             Verdict::NotMeasured
@@ -147,7 +148,7 @@ fn measure(target: &Target, repeats: &[Repeat]) -> Measure {
         name: target.name.to_owned(),
         unit: target.unit.to_owned(),
         at_most: target.at_most,
-        source: target.source.to_owned(),
+        rationale: target.rationale.to_owned(),
         repeats: values,
         worst,
         verdict,
@@ -158,15 +159,16 @@ fn measure(target: &Target, repeats: &[Repeat]) -> Measure {
 mod tests {
     use super::*;
 
-    const RTO: Target = Target { name: "rto", unit: "s", at_most: Some(30.0), source: "S2" };
-    const SHOWN: Target = Target { name: "detection", unit: "s", at_most: None, source: "" };
+    const RTO: Target =
+        Target { name: "rto", unit: "s", at_most: Some(30.0), rationale: "recovery within 30 s" };
+    const INFORMATIONAL: Target = Target { name: "detection", unit: "s", at_most: None, rationale: "" };
 
     fn verdict(values: &[Value]) -> Option<Verdict> {
         let repeats: Vec<Repeat> = values
             .iter()
             .map(|value| {
                 let mut repeat = Repeat::new(0);
-                repeat.value("rto", value.clone());
+                repeat.record("rto", value.clone());
                 repeat
             })
             .collect();
@@ -178,14 +180,14 @@ mod tests {
     }
 
     #[test]
-    fn the_worst_repeat_counts() {
+    fn worst_repeat_decides_the_verdict() {
         use Value::Measured;
         assert_eq!(verdict(&[Measured(1.0), Measured(30.0)]), Some(Verdict::Pass));
         assert_eq!(verdict(&[Measured(1.0), Measured(30.1), Measured(2.0)]), Some(Verdict::Fail));
     }
 
     #[test]
-    fn what_never_happened_fails_and_what_nobody_saw_does_not_pass() {
+    fn never_fails_and_unmeasured_does_not_pass() {
         assert_eq!(verdict(&[Value::Never]), Some(Verdict::Fail));
         assert_eq!(verdict(&[Value::Measured(1.0), unknown()]), Some(Verdict::NotMeasured));
         assert_eq!(verdict(&[unknown(), Value::Measured(31.0)]), Some(Verdict::Fail));
@@ -194,15 +196,15 @@ mod tests {
     }
 
     #[test]
-    fn a_measure_without_a_bound_is_shown_and_not_judged() {
+    fn measure_without_a_bound_has_no_verdict() {
         let mut repeat = Repeat::new(0);
-        repeat.value("detection", Value::Measured(99.0));
-        let measure = &judge(&[SHOWN], &[repeat])[0];
+        repeat.record("detection", Value::Measured(99.0));
+        let measure = &judge(&[INFORMATIONAL], &[repeat])[0];
         assert_eq!((measure.verdict, &measure.worst), (None, &Value::Measured(99.0)));
     }
 
     #[test]
-    fn one_failure_outweighs_everything() {
+    fn fail_outranks_other_verdicts() {
         use Verdict::{Fail, NotMeasured, Pass};
         assert_eq!(Verdict::worst_of([Pass, NotMeasured, Fail]), Fail);
         assert_eq!(Verdict::worst_of([Pass, NotMeasured]), NotMeasured);

@@ -1,4 +1,4 @@
-//! Open-loop load against a server that stalls, fails, and fills up.
+//! Open-loop load against servers that stall, fail or are slow.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -7,11 +7,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::{Method, Request};
 use http_body_util::Full;
-use seawall_drill::load::{Plan, Report, Schedule, Spacing, Stop, Stopper, http::Repeated, run};
+use seawall_drill::load::{Plan, Report, Schedule, Spacing, Stop, Stopper, http::RepeatedRequest, run};
 use seawall_drill::{CallError, Client};
 use seawall_policy::Clock;
 
-use crate::world::{Server, clock, says};
+use crate::world::{Server, clock, mock_response};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -19,16 +19,16 @@ fn ms(n: u64) -> Duration {
     Duration::from_millis(n)
 }
 
-/// Answers at once, except that from 300 ms to 800 ms after its start nothing is answered at all.
+/// A server that stalls from 300 ms to 800 ms after its start and otherwise responds at once.
 async fn stalling(clock: Arc<dyn Clock>) -> Server {
-    let began = clock.now();
+    let started = clock.now();
     Server::start(move |_| {
-        let past = clock.now().since(began);
+        let elapsed = clock.now().since(started);
         async move {
-            if (ms(300)..ms(800)).contains(&past) {
-                tokio::time::sleep(ms(800) - past).await;
+            if (ms(300)..ms(800)).contains(&elapsed) {
+                tokio::time::sleep(ms(800) - elapsed).await;
             }
-            says("200 OK", "")
+            mock_response("200 OK", "")
         }
     })
     .await
@@ -36,13 +36,13 @@ async fn stalling(clock: Arc<dyn Clock>) -> Server {
 
 async fn load(server: &Server, schedule: Schedule, in_flight_max: usize, clock: Arc<dyn Clock>) -> Report {
     let url = format!("http://{}/", server.address);
-    let request = Repeated::new(Method::GET, &url, Vec::new(), Bytes::new(), SECOND).unwrap();
+    let request = RepeatedRequest::new(Method::GET, &url, Vec::new(), Bytes::new(), SECOND).unwrap();
     let plan = Plan { schedule, target: server.address, in_flight_max, connect_timeout: SECOND };
     run(&plan, Arc::new(request), clock, Stop::never()).await
 }
 
-fn even(per_second: f64, lasting: Duration) -> Schedule {
-    Schedule::constant(per_second, lasting, 1).unwrap().spaced(Spacing::Even)
+fn even(per_second: f64, duration: Duration) -> Schedule {
+    Schedule::constant(per_second, duration, 1).unwrap().with_spacing(Spacing::Even)
 }
 
 fn get() -> Request<Full<Bytes>> {
@@ -50,23 +50,23 @@ fn get() -> Request<Full<Bytes>> {
 }
 
 #[tokio::test]
-async fn a_stall_is_felt_by_everyone_who_would_have_come_meanwhile() {
+async fn open_loop_latency_reflects_a_stall() {
     let clock = clock();
     let server = stalling(clock.clone()).await;
     let report = load(&server, even(200.0, ms(1_200)), 256, clock).await;
     assert_eq!((report.unsent, report.errors.len()), (0, 0), "{}", report.table());
-    // Half a second of stall at 200 a second: about 100 of 240 waited, 50 of them longer than 250 ms.
+    // A 500 ms stall at 200 per second: about 100 of 240 requests wait, 50 of them for more than 250 ms.
     assert!(report.latency.p90_ms > 300.0 && report.latency.max_ms > 400.0, "{}", report.table());
 }
 
 #[tokio::test]
-async fn a_client_that_waits_for_answers_hardly_notices_the_same_stall() {
+async fn closed_loop_client_hides_the_same_stall() {
     let clock = clock();
     let server = stalling(clock.clone()).await;
-    let began = clock.now();
+    let started = clock.now();
     let mut client = Client::new(server.address, SECOND);
     let mut latencies = Vec::new();
-    while clock.now().since(began) < ms(1_200) {
+    while clock.now().since(started) < ms(1_200) {
         let start = clock.now();
         client.send(get(), SECOND).await.unwrap();
         latencies.push(clock.now().since(start));
@@ -78,11 +78,11 @@ async fn a_client_that_waits_for_answers_hardly_notices_the_same_stall() {
 }
 
 #[tokio::test]
-async fn an_arrival_that_finds_no_place_is_counted() {
+async fn arrivals_over_the_in_flight_limit_count_as_unsent() {
     let clock = clock();
     let server = Server::start(|_| async {
         tokio::time::sleep(ms(200)).await;
-        says("200 OK", "")
+        mock_response("200 OK", "")
     })
     .await;
     let report = load(&server, even(100.0, ms(500)), 2, clock).await;
@@ -102,27 +102,27 @@ async fn failures_are_counted_by_kind() {
         let n = n.fetch_add(1, Ordering::Relaxed);
         async move {
             match n % 4 {
-                0 => says("503 Service Unavailable", ""),
+                0 => mock_response("503 Service Unavailable", ""),
                 1 => std::future::pending().await,
-                _ => says("200 OK", ""),
+                _ => mock_response("200 OK", ""),
             }
         }
     })
     .await;
     let report = load(&server, even(100.0, ms(400)), 256, clock).await;
     assert_eq!((report.errors["status 503"], report.errors["timeout"], report.ok), (10, 10, 20));
-    assert!(report.latency.max_ms >= 1_000.0, "who gave up has waited too");
+    assert!(report.latency.max_ms >= 1_000.0, "timed-out requests count toward latency");
     let json = serde_json::to_string(&report).unwrap();
     assert_eq!(serde_json::from_str::<Report>(&json).unwrap().errors, report.errors);
     assert!(report.table().contains("error: timeout: 10"));
 }
 
 #[tokio::test]
-async fn a_stopper_ends_a_load_before_its_schedule() {
+async fn stopper_ends_the_load_early() {
     let clock = clock();
-    let server = Server::start(|_| async { says("200 OK", "") }).await;
+    let server = Server::start(|_| async { mock_response("200 OK", "") }).await;
     let url = format!("http://{}/", server.address);
-    let request = Repeated::new(Method::GET, &url, Vec::new(), Bytes::new(), SECOND).unwrap();
+    let request = RepeatedRequest::new(Method::GET, &url, Vec::new(), Bytes::new(), SECOND).unwrap();
     let schedule = even(100.0, 3_600 * SECOND);
     let plan = Plan { schedule, target: server.address, in_flight_max: 8, connect_timeout: SECOND };
     let (stopper, stop) = Stopper::new();
@@ -135,9 +135,9 @@ async fn a_stopper_ends_a_load_before_its_schedule() {
 }
 
 #[tokio::test]
-async fn a_refused_connection_and_a_broken_one_are_told_apart() {
-    let gone = seawall_testkit::free_address().unwrap();
-    let refused = Client::new(gone, SECOND).send(get(), SECOND).await;
+async fn refused_and_broken_connections_are_distinguished() {
+    let unused = seawall_testkit::free_address().unwrap();
+    let refused = Client::new(unused, SECOND).send(get(), SECOND).await;
     assert!(matches!(refused, Err(CallError::Connect { .. })), "{refused:?}");
 
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -147,9 +147,9 @@ async fn a_refused_connection_and_a_broken_one_are_told_apart() {
 }
 
 #[tokio::test]
-async fn a_kept_connection_found_closed_is_replaced() {
-    let closes = Server::start(|_| async { says("200 OK\r\nconnection: close", "x") }).await;
-    let mut client = Client::new(closes.address, SECOND);
+async fn closed_idle_connection_is_replaced() {
+    let server = Server::start(|_| async { mock_response("200 OK\r\nconnection: close", "x") }).await;
+    let mut client = Client::new(server.address, SECOND);
     for _ in 0..3 {
         assert_eq!(client.send(get(), SECOND).await.unwrap().body(), "x");
     }

@@ -1,4 +1,4 @@
-//! The drill against real sockets and real processes, none of them seawall's.
+//! Tests the drill tooling against real sockets and processes, without Seawall itself.
 #![expect(clippy::unwrap_used, reason = "a test that cannot set itself up should panic")]
 
 mod disk;

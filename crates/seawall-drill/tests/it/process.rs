@@ -1,4 +1,4 @@
-//! Child processes: the shell and `sleep` stand in for servers.
+//! Child process control, with the shell and `sleep` in place of servers.
 
 use std::collections::HashSet;
 use std::fs;
@@ -8,31 +8,31 @@ use std::time::Duration;
 
 use seawall_drill::fault::process::{Process, ProcessError, Spec, free_ports};
 
-use crate::world::{Server, says};
+use crate::world::{Server, mock_response};
 
 const LONG: Duration = Duration::from_secs(10);
 
-fn shell(folder: &Path, script: &str) -> Process {
+fn shell(dir: &Path, script: &str) -> Process {
     let args = ["-c", script].map(Into::into).to_vec();
     let spec = Spec {
         name: "child".to_owned(),
         binary: "/bin/sh".into(),
         args,
         env: vec![("WORD".into(), "boom".into())],
-        folder: folder.to_owned(),
+        dir: dir.to_owned(),
     };
     Process::start(&spec).unwrap()
 }
 
-/// The letter the kernel shows for a process: S sleeping, T stopped.
+/// The kernel's state letter for a process: S is sleeping, T is stopped.
 fn state(pid: u32) -> Option<char> {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
     stat.rsplit(')').next()?.trim().chars().next()
 }
 
-async fn becomes(pid: u32, wanted: &[char]) -> bool {
+async fn reaches_state(pid: u32, expected: &[char]) -> bool {
     for _ in 0..500 {
-        if state(pid).is_some_and(|s| wanted.contains(&s)) {
+        if state(pid).is_some_and(|s| expected.contains(&s)) {
             return true;
         }
         tokio::time::sleep(Duration::from_millis(10)).await;
@@ -41,49 +41,56 @@ async fn becomes(pid: u32, wanted: &[char]) -> bool {
 }
 
 #[tokio::test]
-async fn a_process_is_stopped_continued_asked_and_killed() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut child = shell(folder.path(), "exec sleep 60");
+async fn signals_pause_resume_terminate_and_kill() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut child = shell(dir.path(), "exec sleep 60");
     child.pause().unwrap();
-    assert!(becomes(child.pid(), &['T']).await);
+    assert!(reaches_state(child.pid(), &['T']).await);
     child.resume().unwrap();
-    assert!(becomes(child.pid(), &['S', 'R']).await);
+    assert!(reaches_state(child.pid(), &['S', 'R']).await);
     child.terminate().unwrap();
-    assert_eq!(child.ended(LONG).await.unwrap().signal(), Some(15));
+    assert_eq!(child.wait_exit(LONG).await.unwrap().signal(), Some(15));
 
-    let mut child = shell(folder.path(), "exec sleep 60");
+    let mut child = shell(dir.path(), "exec sleep 60");
     child.kill().unwrap();
-    assert_eq!(child.ended(LONG).await.unwrap().signal(), Some(9));
-    assert!(matches!(child.kill(), Err(ProcessError::Ended { .. })), "the dead are not signalled");
+    assert_eq!(child.wait_exit(LONG).await.unwrap().signal(), Some(9));
+    assert!(
+        matches!(child.kill(), Err(ProcessError::Exited { .. })),
+        "an exited process must not be signalled"
+    );
 }
 
 #[tokio::test]
-async fn ready_is_what_the_server_says() {
+async fn wait_ready_follows_the_readiness_endpoint() {
     let server = Server::start(|head| async move {
-        if head.starts_with("GET /-/ready ") { says("200 OK", "") } else { says("404 Not Found", "") }
+        if head.starts_with("GET /-/ready ") {
+            mock_response("200 OK", "")
+        } else {
+            mock_response("404 Not Found", "")
+        }
     })
     .await;
-    let folder = tempfile::tempdir().unwrap();
-    shell(folder.path(), "exec sleep 60").ready(server.address, LONG).await.unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    shell(dir.path(), "exec sleep 60").wait_ready(server.address, LONG).await.unwrap();
 
-    let starting = Server::start(|_| async { says("503 Service Unavailable", "") }).await;
-    let late =
-        shell(folder.path(), "exec sleep 60").ready(starting.address, Duration::from_millis(200)).await;
-    assert!(matches!(late, Err(ProcessError::TooSlow { .. })), "{late:?}");
+    let starting = Server::start(|_| async { mock_response("503 Service Unavailable", "") }).await;
+    let result =
+        shell(dir.path(), "exec sleep 60").wait_ready(starting.address, Duration::from_millis(200)).await;
+    assert!(matches!(result, Err(ProcessError::Timeout { .. })), "{result:?}");
 }
 
 #[tokio::test]
-async fn a_process_that_dies_early_is_quoted() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut child = shell(folder.path(), "echo port taken: $WORD >&2; exit 3");
-    let error = child.ready("127.0.0.1:9".parse().unwrap(), LONG).await.unwrap_err().to_string();
+async fn early_exit_error_quotes_stderr() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut child = shell(dir.path(), "echo port taken: $WORD >&2; exit 3");
+    let error = child.wait_ready("127.0.0.1:9".parse().unwrap(), LONG).await.unwrap_err().to_string();
     assert!(error.contains("port taken: boom") && error.contains('3'), "{error}");
 }
 
 #[test]
-fn a_dropped_process_leaves_nothing_behind() {
-    let folder = tempfile::tempdir().unwrap();
-    let child = shell(folder.path(), "exec sleep 60");
+fn dropped_process_is_killed_and_reaped() {
+    let dir = tempfile::tempdir().unwrap();
+    let child = shell(dir.path(), "exec sleep 60");
     let pid = child.pid();
     assert!(state(pid).is_some());
     drop(child);
@@ -91,7 +98,7 @@ fn a_dropped_process_leaves_nothing_behind() {
 }
 
 #[test]
-fn free_ports_differ_and_can_be_bound() {
+fn free_ports_are_distinct_and_bindable() {
     let ports = free_ports(20).unwrap();
     assert_eq!(ports.iter().collect::<HashSet<_>>().len(), 20);
     assert_ne!(ports, free_ports(20).unwrap(), "a port released is not handed out again at once");
@@ -101,7 +108,7 @@ fn free_ports_differ_and_can_be_bound() {
 }
 
 #[test]
-fn a_port_that_is_not_yet_bound_is_not_given_out_again() {
+fn reserved_port_is_not_returned_twice() {
     // Without reservations, two rounds of 125 from about 23,000 ports collide half of the time.
     for _ in 0..20 {
         let first: HashSet<u16> = free_ports(125).unwrap().into_iter().collect();

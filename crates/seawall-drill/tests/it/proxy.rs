@@ -1,4 +1,4 @@
-//! Every fault of the proxy, seen by a client and a server with real sockets. Without the fault each test fails.
+//! Tests each proxy fault over real sockets. Every test would fail without its fault.
 
 use std::io::ErrorKind;
 use std::time::Duration;
@@ -15,12 +15,12 @@ fn ms(n: u64) -> Duration {
     Duration::from_millis(n)
 }
 
-/// A client and a server that talk through a proxy, each holding its own end.
+/// Both ends of a connection through a proxy.
 struct Pair {
     proxy: Proxy,
     client: TcpStream,
     server: TcpStream,
-    /// Further connections find somebody, too.
+    /// Kept open so that further connections succeed.
     _listener: TcpListener,
 }
 
@@ -31,23 +31,23 @@ impl Pair {
         let client = TcpStream::connect(proxy.address()).await.unwrap();
         let (server, _) = listener.accept().await.unwrap();
         let mut pair = Pair { proxy, client, server, _listener: listener };
-        // Proves the way in both directions, so that a fault below cannot be mistaken for a slow start.
+        // Exercise both directions first, so that a slow start cannot be mistaken for a fault.
         pair.up(b"hello").await;
         pair.down(b"hello").await;
         pair
     }
 
     async fn up(&mut self, data: &[u8]) -> Duration {
-        through(&mut self.client, &mut self.server, data).await
+        transfer(&mut self.client, &mut self.server, data).await
     }
 
     async fn down(&mut self, data: &[u8]) -> Duration {
-        through(&mut self.server, &mut self.client, data).await
+        transfer(&mut self.server, &mut self.client, data).await
     }
 }
 
-/// How long it takes until all of `data` has arrived.
-async fn through(from: &mut TcpStream, to: &mut TcpStream, data: &[u8]) -> Duration {
+/// Sends `data` and returns how long it takes to arrive.
+async fn transfer(from: &mut TcpStream, to: &mut TcpStream, data: &[u8]) -> Duration {
     let start = Instant::now();
     let mut got = vec![0; data.len()];
     let (sent, received) = tokio::join!(from.write_all(data), to.read_exact(&mut got));
@@ -57,7 +57,7 @@ async fn through(from: &mut TcpStream, to: &mut TcpStream, data: &[u8]) -> Durat
     start.elapsed()
 }
 
-async fn nothing_comes(stream: &mut TcpStream) -> bool {
+async fn receives_nothing(stream: &mut TcpStream) -> bool {
     timeout(ms(150), stream.read_u8()).await.is_err()
 }
 
@@ -73,16 +73,16 @@ async fn latency_delays_one_direction_of_an_open_connection() {
 }
 
 #[tokio::test]
-async fn latency_is_a_delay_and_not_a_limit_on_throughput() {
+async fn latency_does_not_limit_throughput() {
     let mut pair = Pair::new().await;
     pair.proxy.set(Stream::Up, Toxic::Latency { delay: ms(100), jitter: ms(0) });
-    // 40 reads of at most 16 KiB: one after the other they would take 4 s.
+    // 40 reads of at most 16 KiB would take 4 s if delayed in sequence.
     let took = pair.up(&vec![7; 640 * 1024]).await;
     assert!((ms(100)..ms(2_000)).contains(&took), "{took:?}");
 }
 
 #[tokio::test]
-async fn jitter_keeps_the_order() {
+async fn jitter_preserves_order() {
     let mut pair = Pair::new().await;
     pair.proxy.set(Stream::Up, Toxic::Latency { delay: ms(5), jitter: ms(5) });
     for n in 0..20u8 {
@@ -117,7 +117,7 @@ async fn bandwidth_limits_bytes_per_second() {
 }
 
 #[tokio::test]
-async fn slow_close_delays_only_the_end() {
+async fn slow_close_delays_only_the_end_of_stream() {
     let mut pair = Pair::new().await;
     pair.proxy.set(Stream::Up, Toxic::SlowClose { delay: ms(500) });
     assert!(pair.up(b"x").await < ms(400));
@@ -128,19 +128,19 @@ async fn slow_close_delays_only_the_end() {
 }
 
 #[tokio::test]
-async fn a_black_hole_swallows_and_forgets() {
+async fn timeout_discards_data() {
     let mut pair = Pair::new().await;
     pair.proxy.set(Stream::Up, Toxic::Timeout { after: ms(0) });
     pair.client.write_all(b"lost").await.unwrap();
-    assert!(nothing_comes(&mut pair.server).await);
+    assert!(receives_nothing(&mut pair.server).await);
     pair.down(b"the other way works").await;
     pair.proxy.clear_all();
-    // Exactly this arrives: what was swallowed stays swallowed.
+    // Only the new data arrives; the discarded data is gone.
     pair.up(b"heard").await;
 }
 
 #[tokio::test]
-async fn a_black_hole_closes_after_its_time() {
+async fn timeout_closes_the_connection_after_its_delay() {
     let mut pair = Pair::new().await;
     pair.proxy.set(Stream::Down, Toxic::Timeout { after: ms(200) });
     let start = Instant::now();
@@ -159,7 +159,7 @@ async fn reset_reaches_both_sides() {
 }
 
 #[tokio::test]
-async fn a_new_connection_is_reset_too() {
+async fn reset_applies_to_new_connections() {
     let pair = Pair::new().await;
     pair.proxy.set(Stream::Up, Toxic::ResetPeer { after: ms(0) });
     let mut client = TcpStream::connect(pair.proxy.address()).await.unwrap();
@@ -168,7 +168,7 @@ async fn a_new_connection_is_reset_too() {
 }
 
 #[tokio::test]
-async fn slicer_cuts_into_small_pieces() {
+async fn slicer_splits_data_into_small_pieces() {
     let mut pair = Pair::new().await;
     pair.proxy.set(Stream::Up, Toxic::Slicer { average: 10, variation: 5, delay: ms(5) });
     pair.client.write_all(&[9; 200]).await.unwrap();
@@ -182,9 +182,9 @@ async fn slicer_cuts_into_small_pieces() {
 }
 
 #[tokio::test]
-async fn limit_data_closes_when_so_much_has_passed() {
+async fn limit_data_closes_at_the_byte_limit() {
     let mut pair = Pair::new().await;
-    // Five bytes have passed as greeting.
+    // `Pair::new` has already sent five bytes.
     pair.proxy.set(Stream::Up, Toxic::LimitData { bytes: 105 });
     pair.client.write_all(&[1; 500]).await.unwrap();
     let mut got = Vec::new();
@@ -193,11 +193,11 @@ async fn limit_data_closes_when_so_much_has_passed() {
 }
 
 #[tokio::test]
-async fn a_one_way_cut_holds_one_direction_and_loses_nothing() {
+async fn cut_blocks_one_direction_without_losing_data() {
     let mut pair = Pair::new().await;
     pair.proxy.set(Stream::Up, Toxic::Cut);
     pair.client.write_all(b"kept").await.unwrap();
-    assert!(nothing_comes(&mut pair.server).await);
+    assert!(receives_nothing(&mut pair.server).await);
     pair.down(b"answers still come").await;
     pair.proxy.clear(Stream::Up);
     let mut got = [0; 4];
@@ -206,26 +206,26 @@ async fn a_one_way_cut_holds_one_direction_and_loses_nothing() {
 
     pair.proxy.set(Stream::Down, Toxic::Cut);
     pair.server.write_all(b"kept").await.unwrap();
-    assert!(nothing_comes(&mut pair.client).await);
+    assert!(receives_nothing(&mut pair.client).await);
     pair.up(b"and the other way").await;
 }
 
 #[tokio::test]
-async fn what_waits_in_the_proxy_is_bounded() {
+async fn proxy_buffering_is_bounded() {
     let mut pair = Pair::new().await;
     pair.proxy.set(Stream::Up, Toxic::Cut);
     let mut sent = 0usize;
     let chunk = vec![0; 64 * 1024];
     while let Ok(written) = timeout(ms(300), pair.client.write(&chunk)).await {
         sent += written.unwrap();
-        assert!(sent < 64 << 20, "the proxy took 64 MiB without passing a byte on");
+        assert!(sent < 64 << 20, "the proxy buffered 64 MiB without forwarding any");
     }
 }
 
 #[tokio::test]
-async fn a_server_that_is_not_there_resets_the_client() {
-    let gone = seawall_testkit::free_address().unwrap();
-    let proxy = Proxy::start(gone, 1, clock()).await.unwrap();
+async fn unreachable_server_resets_the_client() {
+    let unused = seawall_testkit::free_address().unwrap();
+    let proxy = Proxy::start(unused, 1, clock()).await.unwrap();
     let mut client = TcpStream::connect(proxy.address()).await.unwrap();
     let read = timeout(ms(5_000), client.read(&mut [0; 8])).await.unwrap();
     assert_eq!(read.unwrap_err().kind(), ErrorKind::ConnectionReset);

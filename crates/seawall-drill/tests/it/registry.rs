@@ -1,4 +1,4 @@
-//! The registry's clients against a registry of a few lines: an honest one, and two that lie now and then.
+//! Runs the registry clients against a minimal mock registry: one correct variant and two faulty ones.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
@@ -6,55 +6,62 @@ use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use seawall_drill::check::linearizable::Checked;
+use seawall_drill::check::linearizable::CheckResult;
 use seawall_drill::registry::{Load, Plan, Recording};
 
-use crate::world::{Answer, Server, clock, says};
+use crate::world::{MockResponse, Server, clock, mock_response};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Nature {
-    Honest,
-    /// Every fiftieth read shows what was there before.
-    Stale,
-    /// Every fiftieth write is acknowledged and not done.
-    Forgetful,
+enum Behavior {
+    Correct,
+    /// Every 50th request, if a read, returns the previous version.
+    StaleReads,
+    /// Every 50th request, if a write, is acknowledged but not applied.
+    DropsWrites,
 }
 
 #[derive(Default)]
 struct Registry {
     index: u64,
     requests: u64,
-    /// Each key's versions: when, and what; the last one counts.
+    /// Each key's versions as (index, value); the last is current.
     keys: HashMap<String, Vec<(u64, Option<String>)>>,
 }
 
 impl Registry {
-    fn answer(&mut self, nature: Nature, method: &str, path: &str, query: &str, body: &str) -> Answer {
+    fn respond(
+        &mut self,
+        behavior: Behavior,
+        method: &str,
+        path: &str,
+        query: &str,
+        body: &str,
+    ) -> MockResponse {
         self.requests += 1;
         let is_fiftieth = self.requests.is_multiple_of(50);
         let versions = self.keys.entry(path.to_owned()).or_insert_with(|| vec![(1, None)]);
-        let lag = usize::from(nature == Nature::Stale && is_fiftieth && versions.len() > 1);
+        let lag = usize::from(behavior == Behavior::StaleReads && is_fiftieth && versions.len() > 1);
         let (index, value) = versions[versions.len() - 1 - lag].clone();
         if method == "GET" {
             let header = format!("X-Consul-Index: {index}");
-            let Some(value) = value else { return says(&format!("404 Not Found\r\n{header}"), "") };
+            let Some(value) = value else { return mock_response(&format!("404 Not Found\r\n{header}"), "") };
             let value = STANDARD.encode(value);
             let entry = format!(
                 r#"[{{"LockIndex":0,"Key":"k","Flags":0,"Value":"{value}","CreateIndex":1,"ModifyIndex":{index}}}]"#
             );
-            return says(&format!("200 OK\r\n{header}"), &entry);
+            return mock_response(&format!("200 OK\r\n{header}"), &entry);
         }
         let modified = if value.is_some() { index } else { 0 };
         let expected = query.strip_prefix("cas=").map(|cas| cas.parse::<u64>().unwrap());
-        let is_gone = method == "DELETE" && value.is_none();
-        if !is_gone && expected.is_some_and(|expected| expected != modified) {
-            return says("200 OK", "false");
+        let is_already_deleted = method == "DELETE" && value.is_none();
+        if !is_already_deleted && expected.is_some_and(|expected| expected != modified) {
+            return mock_response("200 OK", "false");
         }
-        if !(is_gone || (nature == Nature::Forgetful && is_fiftieth)) {
+        if !(is_already_deleted || (behavior == Behavior::DropsWrites && is_fiftieth)) {
             self.index += 1;
             versions.push((self.index + 1, (method == "PUT").then(|| body.to_owned())));
         }
-        says("200 OK", "true")
+        mock_response("200 OK", "true")
     }
 
     fn index_of(&self, path: &str) -> u64 {
@@ -62,10 +69,10 @@ impl Registry {
     }
 }
 
-/// Enough of them that some of the lies are noticed on any machine.
+/// Enough requests for some of the injected faults to be detected on any machine.
 const REQUESTS: u64 = 2_000;
 
-async fn recorded(nature: Nature) -> (Recording, Checked) {
+async fn record_history(behavior: Behavior) -> (Recording, CheckResult) {
     let registry = Arc::new(Mutex::new(Registry::default()));
     let served = registry.clone();
     let server = Server::start(move |request: String| {
@@ -75,14 +82,14 @@ async fn recorded(nature: Nature) -> (Recording, Checked) {
             let mut words = head.split_whitespace();
             let (method, target) = (words.next().unwrap(), words.next().unwrap());
             let (path, query) = target.split_once('?').unwrap_or((target, ""));
-            // Whoever waits for a change waits for it.
-            if let Some(known) = query.strip_prefix("consistent&index=") {
-                let known: u64 = known.split('&').next().unwrap().parse().unwrap();
-                while registry.lock().unwrap().index_of(path) <= known {
+            // A blocking query waits for a change.
+            if let Some(min_index) = query.strip_prefix("consistent&index=") {
+                let min_index: u64 = min_index.split('&').next().unwrap().parse().unwrap();
+                while registry.lock().unwrap().index_of(path) <= min_index {
                     tokio::time::sleep(Duration::from_millis(1)).await;
                 }
             }
-            registry.lock().unwrap().answer(nature, method, path, query, body)
+            registry.lock().unwrap().respond(behavior, method, path, query, body)
         }
     })
     .await;
@@ -93,7 +100,7 @@ async fn recorded(nature: Nature) -> (Recording, Checked) {
         keys: 4,
         prefix: "test/".to_owned(),
         has_locks: false,
-        patience: Duration::from_secs(30),
+        timeout: Duration::from_secs(30),
         seed: 5,
     };
     let mut load = Load::start(plan, clock());
@@ -102,25 +109,25 @@ async fn recorded(nature: Nature) -> (Recording, Checked) {
     }
     let mut recording = load.stop(&[]).await.unwrap();
     recording.history.merge(load.read_back().await.history);
-    let checked = recording.history.check();
-    (recording, checked)
+    let result = recording.history.check();
+    (recording, result)
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_honest_registry_passes_and_its_watchers_hear_everything() {
-    let (recording, checked) = recorded(Nature::Honest).await;
-    assert!(checked.is_linearizable(), "{checked}");
+async fn correct_registry_passes_and_watchers_catch_up() {
+    let (recording, result) = record_history(Behavior::Correct).await;
+    assert!(result.is_linearizable(), "{result}");
     assert!(recording.calls > 100 && recording.in_flight_max > 1, "{recording:?}");
     assert!(recording.errors.is_empty(), "{:?}", recording.errors);
-    for watched in recording.watched {
-        assert!(watched.heard > 0 && watched.went_back == 0 && !watched.is_behind, "{watched:?}");
+    for report in recording.watchers {
+        assert!(report.changes > 0 && report.index_regressions == 0 && !report.is_behind, "{report:?}");
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_registry_that_lies_now_and_then_is_found_out() {
-    for nature in [Nature::Stale, Nature::Forgetful] {
-        let (_, checked) = recorded(nature).await;
-        assert!(!checked.violations.is_empty(), "{nature:?}: {checked}");
+async fn stale_reads_and_dropped_writes_are_detected() {
+    for behavior in [Behavior::StaleReads, Behavior::DropsWrites] {
+        let (_, result) = record_history(behavior).await;
+        assert!(!result.violations.is_empty(), "{behavior:?}: {result}");
     }
 }

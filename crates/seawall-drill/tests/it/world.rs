@@ -1,4 +1,4 @@
-//! What the tests measure: a clock, and an HTTP server small enough to misbehave on purpose.
+//! Test support: a clock and a minimal scriptable HTTP server.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -13,24 +13,24 @@ pub(crate) fn clock() -> Arc<dyn Clock> {
     TestClock::new()
 }
 
-/// Status line (further header lines may follow it) and body.
-pub(crate) type Answer = (String, String);
+/// The status line, optionally followed by header lines, and the body.
+pub(crate) type MockResponse = (String, String);
 
-pub(crate) fn says(status: &str, body: &str) -> Answer {
+pub(crate) fn mock_response(status: &str, body: &str) -> MockResponse {
     (status.to_owned(), body.to_owned())
 }
 
-/// Answers every request, head and body as one text, with what `answer` says.
+/// An HTTP server that passes each request, head and body as one string, to a handler.
 pub(crate) struct Server {
     pub(crate) address: SocketAddr,
     _tasks: JoinSet<()>,
 }
 
 impl Server {
-    pub(crate) async fn start<F, A>(answer: F) -> Server
+    pub(crate) async fn start<F, A>(handler: F) -> Server
     where
         F: Fn(String) -> A + Clone + Send + Sync + 'static,
-        A: Future<Output = Answer> + Send + 'static,
+        A: Future<Output = MockResponse> + Send + 'static,
     {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
@@ -38,38 +38,38 @@ impl Server {
         tasks.spawn(async move {
             let mut connections = JoinSet::new();
             while let Ok((stream, _)) = listener.accept().await {
-                connections.spawn(serve(stream, answer.clone()));
+                connections.spawn(serve(stream, handler.clone()));
             }
         });
         Server { address, _tasks: tasks }
     }
 }
 
-async fn serve<F, A>(mut stream: TcpStream, answer: F)
+async fn serve<F, A>(mut stream: TcpStream, handler: F)
 where
     F: Fn(String) -> A,
-    A: Future<Output = Answer>,
+    A: Future<Output = MockResponse>,
 {
-    let mut seen = Vec::new();
+    let mut received = Vec::new();
     let mut buffer = [0; 4096];
     loop {
-        while let Some(end) = seen.windows(4).position(|w| w == b"\r\n\r\n") {
-            let head = String::from_utf8_lossy(&seen[..end]).to_lowercase();
+        while let Some(end) = received.windows(4).position(|w| w == b"\r\n\r\n") {
+            let head = String::from_utf8_lossy(&received[..end]).to_lowercase();
             let length = head.lines().find_map(|line| line.strip_prefix("content-length:"));
-            let whole = end + 4 + length.map_or(0, |n| n.trim().parse().unwrap());
-            if seen.len() < whole {
+            let request_len = end + 4 + length.map_or(0, |n| n.trim().parse().unwrap());
+            if received.len() < request_len {
                 break;
             }
-            let request = String::from_utf8_lossy(&seen[..whole]).into_owned();
-            seen.drain(..whole);
-            let (status, body) = answer(request).await;
+            let request = String::from_utf8_lossy(&received[..request_len]).into_owned();
+            received.drain(..request_len);
+            let (status, body) = handler(request).await;
             let reply = format!("HTTP/1.1 {status}\r\ncontent-length: {}\r\n\r\n{body}", body.len());
             if stream.write_all(reply.as_bytes()).await.is_err() {
                 return;
             }
         }
         match stream.read(&mut buffer).await {
-            Ok(n) if n > 0 => seen.extend_from_slice(&buffer[..n]),
+            Ok(n) if n > 0 => received.extend_from_slice(&buffer[..n]),
             _ => return,
         }
     }

@@ -1,13 +1,13 @@
-//! What happens to somebody while they look: server-sent events, which every browser comes back for by itself.
+//! Live updates for a user, as server-sent events. Browsers reconnect automatically.
 //!
 //! | event | data |
 //! |---|---|
-//! | `here` | `{}`: the stream has begun |
-//! | `posts` | `{"new": N}`: so many posts have come since then |
-//! | `notice` | a notice |
+//! | `here` | `{}`: the stream has started |
+//! | `posts` | `{"new": N}`: N posts have arrived since it started |
+//! | `notice` | a notification |
 //!
-//! Every event has an id that says where its reader is. Whoever comes back with it misses no notice, and is told of posts
-//! as if they had never been away.
+//! Each event's id encodes the stream position. A client that reconnects with it misses no notifications and
+//! gets the same post count as if it had stayed connected.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -26,168 +26,180 @@ use seawall_policy::deadline::Deadline;
 use serde_json::json;
 use tokio::sync::watch;
 
-use super::{Api, Call};
+use super::{Api, ApiCall};
 use crate::id::Id;
-use crate::model::Notice;
+use crate::model::Notification;
 
-/// What a browser sends when it comes back.
-const LAST: HeaderName = HeaderName::from_static("last-event-id");
-/// A sign of life, so that nobody between closes a quiet connection.
-const QUIET_MAX: Duration = Duration::from_secs(15);
-/// Notices read at once, and remembered as told.
-const NOTICES: usize = 50;
-/// So much later than it began a notice may come, in milliseconds.
-const LATE_MAX_MS: i64 = 30_000;
-/// How long looking something up may take.
-const PATIENCE: Duration = Duration::from_secs(5);
+const LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event-id");
+/// Idle time before a keep-alive comment, so that proxies do not close the connection.
+const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(15);
+/// Notifications read per query. Twice as many ids are remembered as sent.
+const BATCH_SIZE: usize = 50;
+/// How long after its id was assigned a notification may be stored, in milliseconds.
+const LAG_MAX_MS: i64 = 30_000;
+/// Timeout for reading notifications.
+const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Where somebody is in their events.
+/// A client's position in its event stream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Place {
-    /// Posts after this are new, in seconds since 1970.
+struct StreamPosition {
+    /// Posts after this time are new, in Unix seconds.
     since: u32,
-    /// The newest notice told.
-    notice: i64,
+    /// Id of the newest notification sent.
+    notification_id: i64,
 }
 
-impl Place {
-    fn parse(text: &str) -> Option<Place> {
-        let (since, notice) = text.split_once('-')?;
-        Some(Place { since: since.parse().ok()?, notice: notice.parse().ok()? })
+impl StreamPosition {
+    fn parse(text: &str) -> Option<StreamPosition> {
+        let (since, notification_id) = text.split_once('-')?;
+        Some(StreamPosition { since: since.parse().ok()?, notification_id: notification_id.parse().ok()? })
     }
 }
 
-impl fmt::Display for Place {
+impl fmt::Display for StreamPosition {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}-{}", self.since, self.notice)
+        write!(f, "{}-{}", self.since, self.notification_id)
     }
 }
 
-/// One listener.
-struct Listener {
+/// State of one event stream.
+struct EventStream {
     api: Arc<Api>,
     user: Id,
-    news: watch::Receiver<()>,
-    place: Place,
-    /// From here on notices are looked for. Jobs end in another order than they began, so this is a while ago.
-    from: i64,
-    /// Notices of that while that were told, or were there before.
-    known: VecDeque<i64>,
-    /// How many new posts were told.
-    told: u32,
+    updates: watch::Receiver<()>,
+    position: StreamPosition,
+    /// Notifications are read after this id. It lags behind the present because jobs finish out of order.
+    scan_from: i64,
+    /// Ids in that window that were already sent or predate the stream.
+    seen: VecDeque<i64>,
+    /// The last count of new posts sent.
+    sent_post_count: u32,
     is_first: bool,
-    /// It comes back and says what it heard last; else what there is by now is nothing new.
-    knows_last: bool,
+    /// The client reconnected with a position. Otherwise existing notifications are skipped.
+    is_resumed: bool,
 }
 
 pub(super) async fn events(State(api): State<Arc<Api>>, request: Request) -> Result<Response, Problem> {
-    let call = Call::new(&api, request)?;
-    let user = call.user().await?;
-    Ok(listen(&api, user, call.headers(), None))
+    let call = ApiCall::new(&api, request)?;
+    let user = call.require_user().await?;
+    Ok(event_stream(&api, user, call.headers(), None))
 }
 
-/// The stream of somebody's events, after the last one they know: by what a browser sends when it comes back by itself,
-/// or else by `last`.
-pub(crate) fn listen(api: &Arc<Api>, user: Id, headers: &HeaderMap, last: Option<&str>) -> Response {
-    let last = headers.get(LAST).and_then(|last| last.to_str().ok()).or(last).and_then(Place::parse);
-    let parts = api.service.parts();
-    let now = parts.clock.wall().0;
-    let listener = Listener {
+/// Streams a user's events, resuming after the `Last-Event-ID` header or else after `last`.
+pub(crate) fn event_stream(api: &Arc<Api>, user: Id, headers: &HeaderMap, last: Option<&str>) -> Response {
+    let last = headers
+        .get(LAST_EVENT_ID)
+        .and_then(|last| last.to_str().ok())
+        .or(last)
+        .and_then(StreamPosition::parse);
+    let deps = api.service.deps();
+    let now = deps.clock.wall().0;
+    let state = EventStream {
         api: api.clone(),
         user,
-        news: parts.cache.of(user).listen(user),
-        place: last.unwrap_or(Place {
+        updates: deps.cache.node_for(user).subscribe(user),
+        position: last.unwrap_or(StreamPosition {
             since: u32::try_from(now / 1000).unwrap_or(u32::MAX),
-            // Ids of notices begin with the time in milliseconds.
-            notice: now << 20,
+            // The high bits of a notification id are its time in milliseconds.
+            notification_id: now << 20,
         }),
-        from: last.map_or((now - LATE_MAX_MS) << 20, |last| last.notice),
-        known: VecDeque::new(),
-        told: 0,
+        scan_from: last.map_or((now - LAG_MAX_MS) << 20, |last| last.notification_id),
+        seen: VecDeque::new(),
+        sent_post_count: 0,
         is_first: true,
-        knows_last: last.is_some(),
+        is_resumed: last.is_some(),
     };
-    let stream = unfold(listener, |mut listener| async move {
-        let text = listener.next().await?;
-        Some((Ok::<_, std::convert::Infallible>(Bytes::from(text)), listener))
+    let stream = unfold(state, |mut state| async move {
+        let text = state.next().await?;
+        Some((Ok::<_, std::convert::Infallible>(Bytes::from(text)), state))
     });
     let headers = [(CONTENT_TYPE, "text/event-stream"), (CACHE_CONTROL, "no-store")];
     (headers, Body::from_stream(stream)).into_response()
 }
 
-impl Listener {
-    /// Something to send; nothing once the system stops.
+impl EventStream {
+    /// Returns the next chunk to send, or `None` on shutdown.
     async fn next(&mut self) -> Option<String> {
         if std::mem::take(&mut self.is_first) {
-            if !self.knows_last {
-                self.notices().await;
+            if !self.is_resumed {
+                self.new_notifications().await;
             }
-            // At once, so that a browser knows that it is connected.
-            return Some(format!("retry: 2000\nid: {}\nevent: here\ndata: {{}}\n\n", self.place));
+            // Send at once, so the browser knows that it is connected.
+            return Some(format!("retry: 2000\nid: {}\nevent: here\ndata: {{}}\n\n", self.position));
         }
         loop {
-            self.news.borrow_and_update();
-            let text = self.news().await;
+            self.updates.borrow_and_update();
+            let text = self.pending_events().await;
             if !text.is_empty() {
                 return Some(text);
             }
             tokio::select! {
-                changed = self.news.changed() => changed.ok()?,
+                changed = self.updates.changed() => changed.ok()?,
                 _ = self.api.tasks.stopping() => return None,
-                () = tokio::time::sleep(QUIET_MAX) => return Some(":\n\n".to_owned()),
+                () = tokio::time::sleep(KEEP_ALIVE_INTERVAL) => return Some(":\n\n".to_owned()),
             }
         }
     }
 
-    async fn news(&mut self) -> String {
-        let parts = self.api.service.parts();
+    async fn pending_events(&mut self) -> String {
+        let deps = self.api.service.deps();
         let mut text = String::new();
-        let new = parts.cache.of(self.user).newer(self.user, self.place.since);
-        // A feed that was made anew has them already.
-        self.told = self.told.min(new);
-        if new > self.told {
-            self.told = new;
-            text.push_str(&format!("id: {}\nevent: posts\ndata: {}\n\n", self.place, json!({ "new": new })));
+        let new_posts = deps.cache.node_for(self.user).count_newer(self.user, self.position.since);
+        // A rebuilt feed already includes them, so the count can drop.
+        self.sent_post_count = self.sent_post_count.min(new_posts);
+        if new_posts > self.sent_post_count {
+            self.sent_post_count = new_posts;
+            text.push_str(&format!(
+                "id: {}\nevent: posts\ndata: {}\n\n",
+                self.position,
+                json!({ "new": new_posts })
+            ));
         }
-        for notice in self.notices().await {
-            // Our own types serialise, on one line.
-            let data = serde_json::to_string(&notice).unwrap_or_default();
-            self.place.notice = self.place.notice.max(number(&notice));
-            text.push_str(&format!("id: {}\nevent: notice\ndata: {data}\n\n", self.place));
+        for notification in self.new_notifications().await {
+            // Serialising our own types cannot fail and yields a single line.
+            let data = serde_json::to_string(&notification).unwrap_or_default();
+            self.position.notification_id = self.position.notification_id.max(numeric_id(&notification));
+            text.push_str(&format!("id: {}\nevent: notice\ndata: {data}\n\n", self.position));
         }
         text
     }
 
-    /// Notices that were not told yet.
-    async fn notices(&mut self) -> Vec<Notice> {
-        let parts = self.api.service.parts();
-        let deadline = Deadline::after(parts.clock.now(), PATIENCE);
-        let while_ago = (parts.clock.wall().0 - LATE_MAX_MS) << 20;
-        let mut new = Vec::new();
-        // To the end of those that are kept, or to the deadline: nobody wakes a listener for what is there already.
+    /// Returns the notifications not yet sent.
+    async fn new_notifications(&mut self) -> Vec<Notification> {
+        let deps = self.api.service.deps();
+        let deadline = Deadline::after(deps.clock.now(), TIMEOUT);
+        let window_start = (deps.clock.wall().0 - LAG_MAX_MS) << 20;
+        let mut unsent = Vec::new();
+        // Read to the end or until the deadline: already stored notifications trigger no further wake-up.
         loop {
-            let (found, next) =
-                match self.api.service.notices_since(self.user, self.from, NOTICES, deadline).await {
-                    Ok(page) => page,
-                    Err(refusal) => {
-                        tracing::debug!(user = %self.user, %refusal, "notices have to wait");
-                        break;
-                    }
-                };
-            new.extend(found.into_iter().filter(|notice| !self.known.contains(&number(notice))));
-            self.from = next.unwrap_or(self.from.max(while_ago));
+            let (found, next) = match self
+                .api
+                .service
+                .notifications_since(self.user, self.scan_from, BATCH_SIZE, deadline)
+                .await
+            {
+                Ok(page) => page,
+                Err(error) => {
+                    tracing::debug!(user = %self.user, %error, "cannot read notifications; will retry");
+                    break;
+                }
+            };
+            unsent.extend(
+                found.into_iter().filter(|notification| !self.seen.contains(&numeric_id(notification))),
+            );
+            self.scan_from = next.unwrap_or(self.scan_from.max(window_start));
             if next.is_none() {
                 break;
             }
         }
-        self.known.extend(new.iter().map(number));
-        let over = self.known.len().saturating_sub(2 * NOTICES);
-        self.known.drain(..over);
-        new
+        self.seen.extend(unsent.iter().map(numeric_id));
+        let excess = self.seen.len().saturating_sub(2 * BATCH_SIZE);
+        self.seen.drain(..excess);
+        unsent
     }
 }
 
-/// A notice's id, which rises with time.
-fn number(notice: &Notice) -> i64 {
-    notice.id.parse().unwrap_or(i64::MAX)
+/// Returns a notification's id, which increases with time.
+fn numeric_id(notification: &Notification) -> i64 {
+    notification.id.parse().unwrap_or(i64::MAX)
 }

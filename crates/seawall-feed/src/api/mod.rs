@@ -1,18 +1,18 @@
-//! The API: parse, call the service, encode. What each call takes and gives is in `openapi.json`, which is served at
-//! `/openapi.json` and compared with the routes below by a test. What goes over the wire are the types of
-//! [`model`](crate::model).
+//! The HTTP API: parses a request, calls the service and encodes the response. `openapi.json` describes every
+//! endpoint; it is served at `/openapi.json`, and a test compares it with the routes below. The JSON types
+//! are in [`model`](crate::model).
 //!
 //! | header | meaning |
 //! |---|---|
-//! | `Authorization: Bearer TOKEN` | who calls |
-//! | `Idempotency-Key` | a write sent again with the same key is done once (24 h) |
-//! | `ETag`, `If-None-Match` | of a feed that has not changed only the head is sent |
+//! | `Authorization: Bearer TOKEN` | identifies the caller |
+//! | `Idempotency-Key` | a write repeated with the same key within 24 h is applied once |
+//! | `ETag`, `If-None-Match` | an unchanged feed returns 304 without a body |
 
 pub(crate) mod events;
 mod operator;
-mod people;
 mod posts;
 pub(crate) mod problems;
+mod users;
 
 use std::fmt::Display;
 use std::str::FromStr;
@@ -42,37 +42,38 @@ use tokio::sync::watch;
 use xxhash_rust::xxh3::xxh3_64;
 
 use self::problems::{bad_request, problem};
+use crate::election::STANDBY;
+use crate::error::FeedError;
 use crate::id::Id;
-use crate::lead::STANDBY;
-use crate::refusal::Refusal;
-use crate::service::{PAGE, PAGE_MAX, Service};
+use crate::service::{PAGE_SIZE, PAGE_SIZE_MAX, Service};
 
-pub use operator::{ModelRow, NewModel, Pin, UseModel};
-pub use people::{About, Login, NewUser, SignedUp, Token};
-pub use posts::{NewComment, NewPost, React};
+pub use operator::{ModelInfo, NewModel, PinRequest, UseModel};
+pub use posts::{NewComment, NewPost, ReactRequest};
+pub use users::{NewUser, ProfileUpdate, SignUpResponse, Token, TokenOptions};
 
-/// Describes every call for programs.
+/// The OpenAPI description of the API.
 const OPENAPI: &str = include_str!("openapi.json");
 
-/// Longest wait of a request that came without a deadline, as in a test of the router alone.
-const HOUR: Duration = Duration::from_secs(3600);
-/// When whoever came before the graph was found may come back.
-const GRAPH_RETRY: Duration = Duration::from_secs(1);
+/// Deadline for a request that has none, as in tests of the bare router.
+const FALLBACK_TIMEOUT: Duration = Duration::from_secs(3600);
+/// `Retry-After` for requests that arrive before the graph is discovered.
+const GRAPH_RETRY_AFTER: Duration = Duration::from_secs(1);
 
-/// What every handler needs.
+/// State shared by all handlers.
 pub(crate) struct Api {
     pub(crate) service: Arc<Service>,
-    /// Whether this process serves.
+    /// Readiness of this process.
     pub(crate) state: watch::Receiver<State>,
-    /// Who shows one of these is an operator.
-    pub(crate) operators: Arc<[String]>,
-    /// Largest body.
+    /// Operator tokens.
+    pub(crate) operator_tokens: Arc<[String]>,
+    /// Maximum request body size.
     pub(crate) body_max: usize,
-    /// Tells when to stop: streams of events would go on for ever.
+    /// Signals shutdown to event streams, which never end otherwise.
     pub(crate) tasks: Tasks,
 }
 
-/// How much a call matters: what people wait for, before what they can do again, before what runs by itself.
+/// Load-shedding priority: reads and operator requests first, then writes (which can be retried), then
+/// explanations.
 #[must_use]
 pub(crate) fn priority(method: &Method, path: &str) -> Priority {
     let is_read = matches!(*method, Method::GET | Method::HEAD);
@@ -84,27 +85,27 @@ pub(crate) fn priority(method: &Method, path: &str) -> Priority {
     }
 }
 
-/// `sign_up` with what is around it.
+/// Lists the routes. `sign_up` is passed in so that the caller can wrap it in a rate limit.
 fn routes<T: 'static>(sign_up: impl Handler<T, Arc<Api>>) -> Routes<Arc<Api>> {
     Routes::default()
         .with("post", "/api/v1/users", sign_up)
-        .with("post", "/api/v1/login", people::login)
-        .with("get", "/api/v1/users/{who}", people::show)
-        .with("patch", "/api/v1/users/{who}", people::describe)
-        .with("post", "/api/v1/users/me/token", people::token)
+        .with("post", "/api/v1/login", users::login)
+        .with("get", "/api/v1/users/{who}", users::show)
+        .with("patch", "/api/v1/users/{who}", users::update_profile)
+        .with("post", "/api/v1/users/me/token", users::issue_token)
         .with("get", "/api/v1/users/{who}/posts", posts::timeline)
-        .with("get", "/api/v1/users/{who}/followers", people::followers)
-        .with("get", "/api/v1/users/{who}/follows", people::follows)
-        .with("put", "/api/v1/users/{who}/follow", people::follow)
-        .with("delete", "/api/v1/users/{who}/follow", people::unfollow)
-        .with("put", "/api/v1/users/{who}/block", people::block)
-        .with("delete", "/api/v1/users/{who}/block", people::unblock)
+        .with("get", "/api/v1/users/{who}/followers", users::followers)
+        .with("get", "/api/v1/users/{who}/follows", users::follows)
+        .with("put", "/api/v1/users/{who}/follow", users::follow)
+        .with("delete", "/api/v1/users/{who}/follow", users::unfollow)
+        .with("put", "/api/v1/users/{who}/block", users::block)
+        .with("delete", "/api/v1/users/{who}/block", users::unblock)
         .with("get", "/api/v1/home", posts::home)
         .with("post", "/api/v1/posts", posts::post)
         .with("get", "/api/v1/posts/{id}", posts::show)
         .with("patch", "/api/v1/posts/{id}", posts::edit)
         .with("delete", "/api/v1/posts/{id}", posts::delete)
-        .with("get", "/api/v1/posts/{id}/why", posts::why)
+        .with("get", "/api/v1/posts/{id}/why", posts::explain)
         .with("put", "/api/v1/posts/{id}/reaction", posts::react)
         .with("delete", "/api/v1/posts/{id}/reaction", posts::unreact)
         .with("put", "/api/v1/posts/{id}/share", posts::share)
@@ -113,58 +114,58 @@ fn routes<T: 'static>(sign_up: impl Handler<T, Arc<Api>>) -> Routes<Arc<Api>> {
         .with("delete", "/api/v1/posts/{id}/hide", posts::unhide)
         .with("get", "/api/v1/posts/{id}/comments", posts::comments)
         .with("post", "/api/v1/posts/{id}/comments", posts::comment)
-        .with("delete", "/api/v1/posts/{id}/comments/{comment}", posts::uncomment)
-        .with("get", "/api/v1/notices", people::notices)
+        .with("delete", "/api/v1/posts/{id}/comments/{comment}", posts::delete_comment)
+        .with("get", "/api/v1/notices", users::notifications)
         .with("get", "/api/v1/events", events::events)
-        .with("get", "/api/v1/operator/ladder", operator::ladder)
+        .with("get", "/api/v1/operator/ladder", operator::degradation)
         .with("put", "/api/v1/operator/ladder", operator::pin)
-        .with("delete", "/api/v1/operator/cache", operator::clear)
+        .with("delete", "/api/v1/operator/cache", operator::clear_cache)
         .with("get", "/api/v1/operator/models", operator::models)
         .with("post", "/api/v1/operator/models", operator::add_model)
         .with("put", "/api/v1/operator/models/in-use", operator::use_model)
         .with("get", "/openapi.json", async || ([(CONTENT_TYPE, "application/json")], OPENAPI))
 }
 
-/// The calls, without what answers to anything else. Each address signs up so many people.
+/// Builds the API router, without fallbacks. `sign_ups` limits sign-ups per address.
 pub(crate) fn router(sign_ups: RateLimitLayer) -> Router<Arc<Api>> {
-    routes(people::sign_up.layer(sign_ups)).router()
+    routes(users::sign_up.layer(sign_ups)).router()
 }
 
-/// What answers where nothing else does.
-pub(crate) async fn no_page() -> Problem {
-    problems::no_page()
+/// Fallback for unknown paths.
+pub(crate) async fn not_found() -> Problem {
+    problems::not_found()
 }
 
-/// What answers to another method.
-pub(crate) async fn wrong_method() -> Problem {
-    problems::wrong_method()
+/// Fallback for unsupported methods.
+pub(crate) async fn method_not_allowed() -> Problem {
+    problems::method_not_allowed()
 }
 
-/// One request, as far as all calls look at it.
-pub(crate) struct Call<'a> {
+/// A request, with the accessors that all handlers share.
+pub(crate) struct ApiCall<'a> {
     api: &'a Arc<Api>,
     parts: Parts,
-    /// Never locked: a body alone cannot be looked at from two threads, and who asks for the caller holds all of this.
+    /// Never locked. The mutex makes `ApiCall` `Sync`, which async methods on `&self` need and `Body` is not.
     body: Mutex<Option<Body>>,
     pub(crate) deadline: Deadline,
 }
 
-impl<'a> Call<'a> {
-    /// Takes a request apart, if this process serves.
-    pub(crate) fn new(api: &'a Arc<Api>, request: Request) -> Result<Call<'a>, Problem> {
+impl<'a> ApiCall<'a> {
+    /// Splits the request, or rejects it if this process is not ready.
+    pub(crate) fn new(api: &'a Arc<Api>, request: Request) -> Result<ApiCall<'a>, Problem> {
         match &*api.state.borrow() {
             state if state.is_ready() => {}
-            // Nobody else serves either: the graph has not been found yet.
+            // Not a standby: the graph has not been discovered yet.
             state @ State::Starting(_) if *state != STANDBY => {
-                return Err(problem(Refusal::Unavailable { retry: GRAPH_RETRY }));
+                return Err(problem(FeedError::Unavailable { retry_after: GRAPH_RETRY_AFTER }));
             }
-            _ => return Err(problem(Refusal::Standby)),
+            _ => return Err(problem(FeedError::Standby)),
         }
         let (parts, body) = request.into_parts();
-        // The port has put it there.
-        let own = || Deadline::after(api.service.parts().clock.now(), HOUR);
-        let deadline = parts.extensions.get::<Deadline>().copied().unwrap_or_else(own);
-        Ok(Call { api, parts, body: Mutex::new(Some(body)), deadline })
+        // The server normally inserts the deadline.
+        let fallback = || Deadline::after(api.service.deps().clock.now(), FALLBACK_TIMEOUT);
+        let deadline = parts.extensions.get::<Deadline>().copied().unwrap_or_else(fallback);
+        Ok(ApiCall { api, parts, body: Mutex::new(Some(body)), deadline })
     }
 
     pub(crate) fn service(&self) -> &'a Service {
@@ -175,28 +176,30 @@ impl<'a> Call<'a> {
         &self.parts.headers
     }
 
-    /// Who calls; nobody where no token was shown. A bad one is an error: whoever has one wants to be known.
+    /// Returns the caller, or `None` without a token. An invalid token is an error, because the client meant
+    /// to authenticate.
     pub(crate) async fn caller(&self) -> Result<Option<Id>, Problem> {
         if !self.parts.headers.contains_key(AUTHORIZATION) {
             return Ok(None);
         }
         let token = seawall_net::auth::bearer(&self.parts.headers);
-        let user = self.service().user_of(token.ok_or_else(|| problem(Refusal::Nobody))?).await;
+        let user =
+            self.service().authenticate(token.ok_or_else(|| problem(FeedError::Unauthenticated))?).await;
         user.map(Some).map_err(problem)
     }
 
-    /// Who calls.
-    async fn user(&self) -> Result<Id, Problem> {
-        self.caller().await?.ok_or_else(|| problem(Refusal::Nobody))
+    /// Returns the caller, requiring a token.
+    async fn require_user(&self) -> Result<Id, Problem> {
+        self.caller().await?.ok_or_else(|| problem(FeedError::Unauthenticated))
     }
 
-    fn key(&self) -> Result<Option<&[u8]>, Problem> {
+    fn idempotency_key(&self) -> Result<Option<&[u8]>, Problem> {
         Ok(idempotency::key(&self.parts.headers)?.map(str::as_bytes))
     }
 
     async fn query<Q: DeserializeOwned>(&mut self) -> Result<Q, Problem> {
-        let read: Result<Query<Q>, QueryRejection> = Query::from_request_parts(&mut self.parts, &()).await;
-        read.map(|Query(query)| query).map_err(|e| bad_request("bad_query", e.body_text()))
+        let result: Result<Query<Q>, QueryRejection> = Query::from_request_parts(&mut self.parts, &()).await;
+        result.map(|Query(query)| query).map_err(|e| bad_request("bad_query", e.body_text()))
     }
 
     pub(crate) async fn bytes(&mut self) -> Result<Vec<u8>, Problem> {
@@ -209,46 +212,44 @@ impl<'a> Call<'a> {
     }
 }
 
-/// One part of a path as what it should be.
-fn named<T: FromStr<Err: Display>>(text: &str) -> Result<T, Problem> {
-    text.parse().map_err(|why| bad_request("bad_id", format!("{text:?}: {why}")))
+/// Parses a path segment.
+fn parse_segment<T: FromStr<Err: Display>>(text: &str) -> Result<T, Problem> {
+    text.parse().map_err(|error| bad_request("bad_id", format!("{text:?}: {error}")))
 }
 
-/// How many of something on a page.
-fn limit(wanted: Option<usize>) -> Result<usize, Problem> {
-    match wanted.unwrap_or(PAGE) {
-        limit @ 1..=PAGE_MAX => Ok(limit),
-        other => Err(bad_request("bad_query", format!("limit: use 1 to {PAGE_MAX}, not {other}"))),
+/// Validates the page size.
+fn limit(requested: Option<usize>) -> Result<usize, Problem> {
+    match requested.unwrap_or(PAGE_SIZE) {
+        limit @ 1..=PAGE_SIZE_MAX => Ok(limit),
+        other => Err(bad_request("bad_query", format!("limit: use 1 to {PAGE_SIZE_MAX}, not {other}"))),
     }
 }
 
-/// An answer that its reader may keep, and need not get again while it is the same.
+/// Builds a response with an `ETag`, or a 304 if `If-None-Match` matches.
 ///
-/// A browser asks each time whether it is (S1, layer 1, would let it wait five minutes): whoever has just posted something
-/// wants to see it.
-pub(crate) fn kept(headers: &HeaderMap, kind: &'static str, body: Vec<u8>) -> Response {
+/// Browsers must revalidate every time (`no-cache`), because users expect to see what they just posted.
+pub(crate) fn with_etag(headers: &HeaderMap, content_type: &'static str, body: Vec<u8>) -> Response {
     let tag = format!("\"{:016x}\"", xxh3_64(&body));
-    let is_same = headers
-        .get(IF_NONE_MATCH)
-        .and_then(|known| known.to_str().ok())
-        .is_some_and(|known| known.split(',').any(|one| one.trim().trim_start_matches("W/") == tag));
-    let mut response = if is_same {
+    let is_match = headers.get(IF_NONE_MATCH).and_then(|header| header.to_str().ok()).is_some_and(|header| {
+        header.split(',').any(|candidate| candidate.trim().trim_start_matches("W/") == tag)
+    });
+    let mut response = if is_match {
         StatusCode::NOT_MODIFIED.into_response()
     } else {
-        ([(CONTENT_TYPE, kind)], body).into_response()
+        ([(CONTENT_TYPE, content_type)], body).into_response()
     };
     let headers = response.headers_mut();
     headers.insert(CACHE_CONTROL, HeaderValue::from_static("private, no-cache"));
-    // Hexadecimal digits always fit.
+    // Hex digits are always a valid header value.
     if let Ok(tag) = HeaderValue::try_from(tag) {
         headers.insert(ETAG, tag);
     }
     response
 }
 
-fn kept_json<T: Serialize>(headers: &HeaderMap, value: &T) -> Result<Response, Problem> {
-    let body = serde_json::to_vec(value).map_err(|e| problem(Refusal::Broken(e.to_string())))?;
-    Ok(kept(headers, "application/json", body))
+fn json_with_etag<T: Serialize>(headers: &HeaderMap, value: &T) -> Result<Response, Problem> {
+    let body = serde_json::to_vec(value).map_err(|e| problem(FeedError::Internal(e.to_string())))?;
+    Ok(with_etag(headers, "application/json", body))
 }
 
 fn created<T: Serialize>(value: T) -> Response {
@@ -260,12 +261,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_route_is_described_and_every_description_has_a_route() {
-        assert_eq!(routes(people::sign_up).misfits(OPENAPI), [] as [&str; 0]);
+    fn routes_match_openapi_description() {
+        assert_eq!(routes(users::sign_up).mismatches(OPENAPI), [] as [&str; 0]);
     }
 
     #[test]
-    fn reading_matters_most_and_asking_why_least() {
+    fn reads_have_highest_priority_and_explanations_lowest() {
         for (method, path, priority) in [
             (Method::GET, "/api/v1/home", Priority::P0),
             (Method::GET, "/", Priority::P0),
@@ -278,13 +279,19 @@ mod tests {
     }
 
     #[test]
-    fn what_has_not_changed_is_not_sent_again() {
-        let first = kept(&HeaderMap::new(), "text/plain", b"hello".to_vec());
+    fn matching_etag_returns_not_modified() {
+        let first = with_etag(&HeaderMap::new(), "text/plain", b"hello".to_vec());
         let tag = first.headers()[ETAG].clone();
-        let asks =
-            |known: &str| HeaderMap::from_iter([(IF_NONE_MATCH, HeaderValue::from_str(known).unwrap())]);
-        let known = format!("\"x\", W/{}", tag.to_str().unwrap());
-        assert_eq!(kept(&asks(&known), "text/plain", b"hello".to_vec()).status(), StatusCode::NOT_MODIFIED);
-        assert_eq!(kept(&asks(&known), "text/plain", b"hallo".to_vec()).status(), StatusCode::OK);
+        let if_none_match =
+            |header: &str| HeaderMap::from_iter([(IF_NONE_MATCH, HeaderValue::from_str(header).unwrap())]);
+        let header = format!("\"x\", W/{}", tag.to_str().unwrap());
+        assert_eq!(
+            with_etag(&if_none_match(&header), "text/plain", b"hello".to_vec()).status(),
+            StatusCode::NOT_MODIFIED
+        );
+        assert_eq!(
+            with_etag(&if_none_match(&header), "text/plain", b"hallo".to_vec()).status(),
+            StatusCode::OK
+        );
     }
 }

@@ -1,4 +1,5 @@
-//! For who runs the server: levels, the cache, models. Who may is said in [`seawall_net::operator`].
+//! Operator endpoints: degradation levels, the cache and ranking models. [`seawall_net::operator`] defines
+//! access.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -12,19 +13,19 @@ use seawall_net::problem::Problem;
 use serde::{Deserialize, Serialize};
 
 use super::problems::{bad_request, problem};
-use super::{Api, Call, created};
-use crate::rank::{Model, Trained};
+use super::{Api, ApiCall, created};
+use crate::rank::{Model, TrainingInfo};
 
-/// A level to stay at.
+/// Request to pin a degradation level.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Pin {
-    /// 0 for normal operation; null gives the ladder back to its conditions.
+pub struct PinRequest {
+    /// 0 is normal operation; null unpins.
     #[serde(deserialize_with = "Option::deserialize")]
     pub level: Option<u8>,
 }
 
-/// A model to rank with.
+/// Request to publish a ranking model.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct NewModel {
@@ -32,108 +33,112 @@ pub struct NewModel {
     pub model: String,
 }
 
-/// A version to go to.
+/// Request to activate a model version.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct UseModel {
-    /// 0 is the built-in one.
+    /// 0 is the built-in model.
     pub version: u64,
 }
 
-/// A model there is.
+/// One entry of the model list.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct ModelRow {
-    /// Higher is newer; 0 is the built-in one.
+pub struct ModelInfo {
+    /// Higher is newer; 0 is the built-in model.
     pub version: u64,
-    /// When it came, in milliseconds since 1970.
+    /// When it was published, in Unix milliseconds.
     pub created_at: i64,
-    /// Whether it ranks.
+    /// Whether this is the active model.
     pub in_use: bool,
-    /// What it was trained on, and how it did.
-    pub trained: Option<Trained>,
+    /// Training data range and evaluation result.
+    pub trained: Option<TrainingInfo>,
 }
 
-/// Lets operators in.
-fn enter(api: &Arc<Api>, request: Request) -> Result<Call<'_>, Problem> {
+/// Rejects callers that are not operators.
+fn authorize(api: &Arc<Api>, request: Request) -> Result<ApiCall<'_>, Problem> {
     let peer = request.extensions().get::<ConnectInfo<SocketAddr>>().map(|info| info.0);
-    if !is_operator(peer, request.headers(), &api.operators) {
-        let message = if api.operators.is_empty() {
-            "this is for who runs the server: call from this machine itself, not through a proxy or a page"
+    if !is_operator(peer, request.headers(), &api.operator_tokens) {
+        let message = if api.operator_tokens.is_empty() {
+            "operators only: call from the server's own machine, not through a proxy or a web page"
         } else {
-            "this is for who runs the server: show a token of exposure.token_file"
+            "operators only: send a token from exposure.token_file"
         };
         return Err(Problem::new(StatusCode::FORBIDDEN, "operators_only", message));
     }
-    Call::new(api, request)
+    ApiCall::new(api, request)
 }
 
-pub(super) async fn ladder(State(api): State<Arc<Api>>, request: Request) -> Result<Response, Problem> {
-    let call = enter(&api, request)?;
-    Ok(Json(call.service().parts().ladder.report()).into_response())
+pub(super) async fn degradation(State(api): State<Arc<Api>>, request: Request) -> Result<Response, Problem> {
+    let call = authorize(&api, request)?;
+    Ok(Json(call.service().deps().degradation.report()).into_response())
 }
 
 pub(super) async fn pin(State(api): State<Arc<Api>>, request: Request) -> Result<Response, Problem> {
-    let mut call = enter(&api, request)?;
-    let Pin { level } = call.json().await?;
-    let parts = call.service().parts();
-    let pinned = parts.ladder.pin(level, parts.clock.now());
+    let mut call = authorize(&api, request)?;
+    let PinRequest { level } = call.json().await?;
+    let deps = call.service().deps();
+    let pinned = deps.degradation.pin(level, deps.clock.now());
     pinned.map_err(|unknown| bad_request("invalid", format!("level: {unknown}")))?;
-    tracing::info!(level, "an operator pinned the ladder");
-    Ok(Json(parts.ladder.report()).into_response())
+    tracing::info!(level, "operator set the degradation pin");
+    Ok(Json(deps.degradation.report()).into_response())
 }
 
-/// Forgets all feeds. That many are made anew is no trouble of the cache's then.
-pub(super) async fn clear(State(api): State<Arc<Api>>, request: Request) -> Result<StatusCode, Problem> {
-    let call = enter(&api, request)?;
-    let parts = call.service().parts();
-    parts.ladder.disturbed(parts.clock.now());
-    parts.cache.members().for_each(crate::cache::Member::clear);
-    tracing::info!("an operator emptied the feed cache");
+/// Clears the feed cache. The resulting misses do not count towards degradation.
+pub(super) async fn clear_cache(
+    State(api): State<Arc<Api>>,
+    request: Request,
+) -> Result<StatusCode, Problem> {
+    let call = authorize(&api, request)?;
+    let deps = call.service().deps();
+    deps.degradation.restart_grace(deps.clock.now());
+    deps.cache.nodes().for_each(crate::cache::CacheNode::clear);
+    tracing::info!("operator cleared the feed cache");
     Ok(StatusCode::NO_CONTENT)
 }
 
 pub(super) async fn models(State(api): State<Arc<Api>>, request: Request) -> Result<Response, Problem> {
-    let call = enter(&api, request)?;
-    let stored = call.service().parts().storage.models().await.map_err(|trouble| problem(trouble.into()))?;
-    let is_other = stored.iter().any(|model| model.in_use);
-    let mut rows: Vec<ModelRow> = stored
+    let call = authorize(&api, request)?;
+    let stored = call.service().deps().storage.models().await.map_err(|error| problem(error.into()))?;
+    let has_active = stored.iter().any(|model| model.in_use);
+    let mut rows: Vec<ModelInfo> = stored
         .into_iter()
-        .map(|stored| ModelRow {
+        .map(|stored| ModelInfo {
             version: stored.version,
             created_at: stored.created_at.0,
             in_use: stored.in_use,
             trained: Model::parse(stored.text.as_bytes()).ok().and_then(|model| model.trained().copied()),
         })
         .collect();
-    rows.push(ModelRow { version: 0, created_at: 0, in_use: !is_other, trained: None });
+    rows.push(ModelInfo { version: 0, created_at: 0, in_use: !has_active, trained: None });
     Ok(Json(rows).into_response())
 }
 
 pub(super) async fn add_model(State(api): State<Arc<Api>>, request: Request) -> Result<Response, Problem> {
-    let mut call = enter(&api, request)?;
+    let mut call = authorize(&api, request)?;
     let new: NewModel = call.json().await?;
     let model = Model::parse(new.model.as_bytes())
         .map_err(|error| bad_request("invalid", format!("model: {}", seawall_net::host::chain(&error))))?;
     let gain = model.trained().map(|trained| trained.gain);
     if !gain.is_some_and(|gain| gain.low > 0.0) {
-        let message = "the model was not shown to rank better than the order of time; `seawall feed train` says how it did";
+        let message = "the model was not shown to rank better than chronological order; see the report of `seawall \
+             feed train`";
         return Err(Problem::new(StatusCode::UNPROCESSABLE_ENTITY, "model_refused", message));
     }
-    let storage = &call.service().parts().storage;
+    let storage = &call.service().deps().storage;
     let version =
-        storage.model_add(&new.model, call.deadline).await.map_err(|trouble| problem(trouble.into()))?;
-    tracing::info!(version, "a new model ranks");
+        storage.add_model(&new.model, call.deadline).await.map_err(|error| problem(error.into()))?;
+    tracing::info!(version, "ranking model published");
     Ok(created(UseModel { version }))
 }
 
 pub(super) async fn use_model(State(api): State<Arc<Api>>, request: Request) -> Result<Response, Problem> {
-    let mut call = enter(&api, request)?;
-    let wanted: UseModel = call.json().await?;
-    let storage = &call.service().parts().storage;
-    let is_there = storage.model_use(wanted.version, call.deadline).await;
-    if !is_there.map_err(|trouble| problem(trouble.into()))? {
-        return Err(bad_request("invalid", format!("version: there is no model {}", wanted.version)));
+    let mut call = authorize(&api, request)?;
+    let selection: UseModel = call.json().await?;
+    let storage = &call.service().deps().storage;
+    let exists = storage.activate_model(selection.version, call.deadline).await;
+    if !exists.map_err(|error| problem(error.into()))? {
+        return Err(bad_request("invalid", format!("version: there is no model {}", selection.version)));
     }
-    tracing::info!(version = wanted.version, "another model ranks");
-    Ok(Json(wanted).into_response())
+    tracing::info!(version = selection.version, "active ranking model changed");
+    Ok(Json(selection).into_response())
 }

@@ -1,4 +1,4 @@
-//! Posts and the home feed.
+//! API handlers for posts, comments and the home feed.
 
 use std::sync::Arc;
 
@@ -10,26 +10,26 @@ use seawall_net::problem::Problem;
 use serde::{Deserialize, Serialize};
 
 use super::problems::{bad_request, problem};
-use super::{Api, Call, created, kept_json, limit, named};
-use crate::home::Ask;
+use super::{Api, ApiCall, created, json_with_etag, limit, parse_segment};
+use crate::error::FeedError;
+use crate::home::FeedQuery;
 use crate::home::cursor::Cursor;
 use crate::id::Id;
 use crate::model::Reaction;
-use crate::refusal::Refusal;
-use crate::service::{self, After};
+use crate::service::{self, ListCursor};
 
-/// What somebody wants to say.
+/// Request to create or edit a post.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct NewPost {
     /// At most 5,000 characters.
     pub text: String,
-    /// A page to show with it.
+    /// Link to attach.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub url: Option<String>,
 }
 
-/// What somebody wants to say about a post.
+/// Request to create a comment.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct NewComment {
@@ -37,17 +37,17 @@ pub struct NewComment {
     pub text: String,
 }
 
-/// What somebody feels about a post.
+/// Request to react to a post.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct React {
-    /// Which.
+pub struct ReactRequest {
+    /// The reaction.
     pub reaction: Reaction,
 }
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct HomePart {
+struct HomeParams {
     limit: Option<usize>,
     after: Option<String>,
     order: Option<Order>,
@@ -62,30 +62,30 @@ enum Order {
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Part {
+struct PageParams {
     limit: Option<usize>,
     after: Option<String>,
 }
 
 pub(super) async fn home(State(api): State<Arc<Api>>, request: Request) -> Result<Response, Problem> {
-    let mut call = Call::new(&api, request)?;
-    let part: HomePart = call.query().await?;
-    let user = call.user().await?;
-    let after = part.after.as_deref().map(Cursor::parse).transpose();
-    let ask = Ask {
-        limit: limit(part.limit)?,
+    let mut call = ApiCall::new(&api, request)?;
+    let params: HomeParams = call.query().await?;
+    let user = call.require_user().await?;
+    let after = params.after.as_deref().map(Cursor::parse).transpose();
+    let query = FeedQuery {
+        limit: limit(params.limit)?,
         after: after.map_err(|e| bad_request("bad_query", e.to_string()))?,
-        latest: part.order == Some(Order::Latest),
+        latest: params.order == Some(Order::Latest),
     };
-    kept_json(call.headers(), &call.service().home(user, ask, call.deadline).await)
+    json_with_etag(call.headers(), &call.service().home(user, query, call.deadline).await)
 }
 
 pub(super) async fn post(State(api): State<Arc<Api>>, request: Request) -> Result<Response, Problem> {
-    let mut call = Call::new(&api, request)?;
-    let user = call.user().await?;
-    let new: NewPost = call.json().await?;
-    let made = call.service().post(user, new.as_ref(), call.key()?, call.deadline).await;
-    Ok(created(made.map_err(problem)?))
+    let mut call = ApiCall::new(&api, request)?;
+    let user = call.require_user().await?;
+    let body: NewPost = call.json().await?;
+    let result = call.service().post(user, body.as_ref(), call.idempotency_key()?, call.deadline).await;
+    Ok(created(result.map_err(problem)?))
 }
 
 impl NewPost {
@@ -99,9 +99,9 @@ pub(super) async fn show(
     Path(post): Path<String>,
     request: Request,
 ) -> Result<Response, Problem> {
-    let call = Call::new(&api, request)?;
-    let found = call.service().show(named(&post)?, call.caller().await?, call.deadline).await;
-    kept_json(call.headers(), &found.map_err(problem)?)
+    let call = ApiCall::new(&api, request)?;
+    let result = call.service().get_post(parse_segment(&post)?, call.caller().await?, call.deadline).await;
+    json_with_etag(call.headers(), &result.map_err(problem)?)
 }
 
 pub(super) async fn edit(
@@ -109,35 +109,35 @@ pub(super) async fn edit(
     Path(post): Path<String>,
     request: Request,
 ) -> Result<Response, Problem> {
-    let mut call = Call::new(&api, request)?;
-    let (post, user) = (named(&post)?, call.user().await?);
-    let new: NewPost = call.json().await?;
-    let changed = call.service().edit(user, post, new.as_ref(), call.deadline).await;
-    Ok(Json(changed.map_err(problem)?).into_response())
+    let mut call = ApiCall::new(&api, request)?;
+    let (post, user) = (parse_segment(&post)?, call.require_user().await?);
+    let body: NewPost = call.json().await?;
+    let result = call.service().edit(user, post, body.as_ref(), call.deadline).await;
+    Ok(Json(result.map_err(problem)?).into_response())
 }
 
 pub(super) async fn timeline(
     State(api): State<Arc<Api>>,
-    Path(who): Path<String>,
+    Path(user_ref): Path<String>,
     request: Request,
 ) -> Result<Response, Problem> {
-    let mut call = Call::new(&api, request)?;
-    let part: Part = call.query().await?;
+    let mut call = ApiCall::new(&api, request)?;
+    let params: PageParams = call.query().await?;
     let caller = call.caller().await?;
-    let user = call.service().who(&who, caller).await.map_err(problem)?;
-    let after = part.after.as_deref().map_or(Ok(After::FIRST), After::parse).map_err(problem)?;
-    let found = call.service().timeline(user, caller, after, limit(part.limit)?, call.deadline).await;
-    kept_json(call.headers(), &found.map_err(problem)?)
+    let user = call.service().resolve_user(&user_ref, caller).await.map_err(problem)?;
+    let after = params.after.as_deref().map_or(Ok(ListCursor::FIRST), ListCursor::parse).map_err(problem)?;
+    let result = call.service().timeline(user, caller, after, limit(params.limit)?, call.deadline).await;
+    json_with_etag(call.headers(), &result.map_err(problem)?)
 }
 
-pub(super) async fn why(
+pub(super) async fn explain(
     State(api): State<Arc<Api>>,
     Path(post): Path<String>,
     request: Request,
 ) -> Result<Response, Problem> {
-    let call = Call::new(&api, request)?;
-    let (post, user) = (named(&post)?, call.user().await?);
-    Ok(Json(call.service().why(user, post, call.deadline).await.map_err(problem)?).into_response())
+    let call = ApiCall::new(&api, request)?;
+    let (post, user) = (parse_segment(&post)?, call.require_user().await?);
+    Ok(Json(call.service().explain(user, post, call.deadline).await.map_err(problem)?).into_response())
 }
 
 pub(super) async fn comments(
@@ -145,12 +145,12 @@ pub(super) async fn comments(
     Path(post): Path<String>,
     request: Request,
 ) -> Result<Response, Problem> {
-    let mut call = Call::new(&api, request)?;
-    let part: Part = call.query().await?;
-    let (post, caller) = (named(&post)?, call.caller().await?);
-    let after = part.after.as_deref().map_or(Ok(After::FIRST), After::parse).map_err(problem)?;
-    let found = call.service().comments(post, caller, after, limit(part.limit)?, call.deadline).await;
-    Ok(Json(found.map_err(problem)?).into_response())
+    let mut call = ApiCall::new(&api, request)?;
+    let params: PageParams = call.query().await?;
+    let (post, caller) = (parse_segment(&post)?, call.caller().await?);
+    let after = params.after.as_deref().map_or(Ok(ListCursor::FIRST), ListCursor::parse).map_err(problem)?;
+    let result = call.service().comments(post, caller, after, limit(params.limit)?, call.deadline).await;
+    Ok(Json(result.map_err(problem)?).into_response())
 }
 
 pub(super) async fn comment(
@@ -158,26 +158,26 @@ pub(super) async fn comment(
     Path(post): Path<String>,
     request: Request,
 ) -> Result<Response, Problem> {
-    let mut call = Call::new(&api, request)?;
-    let (post, user) = (named(&post)?, call.user().await?);
-    let new: NewComment = call.json().await?;
-    let made = call.service().comment(user, post, &new.text, call.key()?, call.deadline).await;
-    Ok(created(made.map_err(problem)?))
+    let mut call = ApiCall::new(&api, request)?;
+    let (post, user) = (parse_segment(&post)?, call.require_user().await?);
+    let body: NewComment = call.json().await?;
+    let result = call.service().comment(user, post, &body.text, call.idempotency_key()?, call.deadline).await;
+    Ok(created(result.map_err(problem)?))
 }
 
-pub(super) async fn uncomment(
+pub(super) async fn delete_comment(
     State(api): State<Arc<Api>>,
     Path((post, comment)): Path<(String, String)>,
     request: Request,
 ) -> Result<StatusCode, Problem> {
-    let call = Call::new(&api, request)?;
-    let (post, comment, user) = (named(&post)?, named(&comment)?, call.user().await?);
-    let done = call.service().uncomment(user, post, comment, call.deadline).await;
-    done.map(|()| StatusCode::NO_CONTENT).map_err(problem)
+    let call = ApiCall::new(&api, request)?;
+    let (post, comment, user) = (parse_segment(&post)?, parse_segment(&comment)?, call.require_user().await?);
+    let result = call.service().delete_comment(user, post, comment, call.deadline).await;
+    result.map(|()| StatusCode::NO_CONTENT).map_err(problem)
 }
 
-/// What one does with a post in a click.
-enum With {
+/// A post action that has no request body.
+enum PostAction {
     Delete,
     Unreact,
     Share,
@@ -186,24 +186,24 @@ enum With {
     Unhide,
 }
 
-async fn with(
+async fn apply_action(
     State(api): State<Arc<Api>>,
     Path(post): Path<String>,
     request: Request,
-    what: With,
+    action: PostAction,
 ) -> Result<StatusCode, Problem> {
-    let call = Call::new(&api, request)?;
-    let (post, user): (Id, Id) = (named(&post)?, call.user().await?);
+    let call = ApiCall::new(&api, request)?;
+    let (post, user): (Id, Id) = (parse_segment(&post)?, call.require_user().await?);
     let (service, deadline) = (call.service(), call.deadline);
-    let done: Result<(), Refusal> = match what {
-        With::Delete => service.delete(user, post, deadline).await,
-        With::Unreact => service.unreact(user, post, deadline).await,
-        With::Share => service.share(user, post, call.key()?, deadline).await,
-        With::Unshare => service.unshare(user, post, deadline).await,
-        With::Hide => service.hide(user, post, deadline).await,
-        With::Unhide => service.unhide(user, post, deadline).await,
+    let result: Result<(), FeedError> = match action {
+        PostAction::Delete => service.delete(user, post, deadline).await,
+        PostAction::Unreact => service.unreact(user, post, deadline).await,
+        PostAction::Share => service.share(user, post, call.idempotency_key()?, deadline).await,
+        PostAction::Unshare => service.unshare(user, post, deadline).await,
+        PostAction::Hide => service.hide(user, post, deadline).await,
+        PostAction::Unhide => service.unhide(user, post, deadline).await,
     };
-    done.map(|()| StatusCode::NO_CONTENT).map_err(problem)
+    result.map(|()| StatusCode::NO_CONTENT).map_err(problem)
 }
 
 pub(super) async fn react(
@@ -211,57 +211,57 @@ pub(super) async fn react(
     Path(post): Path<String>,
     request: Request,
 ) -> Result<StatusCode, Problem> {
-    let mut call = Call::new(&api, request)?;
-    let (post, user) = (named(&post)?, call.user().await?);
-    let React { reaction } = call.json().await?;
-    let done = call.service().react(user, post, reaction, call.key()?, call.deadline).await;
-    done.map(|()| StatusCode::NO_CONTENT).map_err(problem)
+    let mut call = ApiCall::new(&api, request)?;
+    let (post, user) = (parse_segment(&post)?, call.require_user().await?);
+    let ReactRequest { reaction } = call.json().await?;
+    let result = call.service().react(user, post, reaction, call.idempotency_key()?, call.deadline).await;
+    result.map(|()| StatusCode::NO_CONTENT).map_err(problem)
 }
 
 pub(super) async fn delete(
     state: State<Arc<Api>>,
     post: Path<String>,
-    r: Request,
+    request: Request,
 ) -> Result<StatusCode, Problem> {
-    with(state, post, r, With::Delete).await
+    apply_action(state, post, request, PostAction::Delete).await
 }
 
 pub(super) async fn unreact(
     state: State<Arc<Api>>,
     post: Path<String>,
-    r: Request,
+    request: Request,
 ) -> Result<StatusCode, Problem> {
-    with(state, post, r, With::Unreact).await
+    apply_action(state, post, request, PostAction::Unreact).await
 }
 
 pub(super) async fn share(
     state: State<Arc<Api>>,
     post: Path<String>,
-    r: Request,
+    request: Request,
 ) -> Result<StatusCode, Problem> {
-    with(state, post, r, With::Share).await
+    apply_action(state, post, request, PostAction::Share).await
 }
 
 pub(super) async fn unshare(
     state: State<Arc<Api>>,
     post: Path<String>,
-    r: Request,
+    request: Request,
 ) -> Result<StatusCode, Problem> {
-    with(state, post, r, With::Unshare).await
+    apply_action(state, post, request, PostAction::Unshare).await
 }
 
 pub(super) async fn hide(
     state: State<Arc<Api>>,
     post: Path<String>,
-    r: Request,
+    request: Request,
 ) -> Result<StatusCode, Problem> {
-    with(state, post, r, With::Hide).await
+    apply_action(state, post, request, PostAction::Hide).await
 }
 
 pub(super) async fn unhide(
     state: State<Arc<Api>>,
     post: Path<String>,
-    r: Request,
+    request: Request,
 ) -> Result<StatusCode, Problem> {
-    with(state, post, r, With::Unhide).await
+    apply_action(state, post, request, PostAction::Unhide).await
 }

@@ -1,82 +1,82 @@
-//! Every error a client can get, in one place.
+//! Maps errors to HTTP problem responses. The table lists every error that a client can receive.
 //!
 //! | status | code | meaning |
 //! |---|---|---|
-//! | 400 | `invalid` | a value is out of bounds or makes no sense; the message says which |
-//! | 400 | `bad_id` | no id, in the path |
+//! | 400 | `invalid` | a value is invalid or out of range; the message names it |
+//! | 400 | `bad_id` | an id in the path is malformed |
 //! | 400 | `bad_json` | the body is not JSON |
-//! | 400 | `bad_body` | JSON, but with an unknown, missing, repeated or wrongly typed field |
-//! | 400 | `incomplete_body` | the body broke off |
-//! | 400 | `bad_query` | a parameter is wrong or unknown |
+//! | 400 | `bad_body` | the JSON has an unknown, missing, repeated or wrongly typed field |
+//! | 400 | `incomplete_body` | the body was truncated |
+//! | 400 | `bad_query` | a query parameter is invalid or unknown |
 //! | 400 | `bad_idempotency_key` | not 1 to 255 printable ASCII characters, or sent twice |
 //! | 401 | `token_required` | no valid token in `Authorization: Bearer` |
-//! | 403 | `not_yours` | only its author may change this |
-//! | 403 | `blocked` | one of the two blocks the other |
-//! | 403 | `operators_only` | this is for who runs the server |
-//! | 404 | `no_user` | nobody has that id or handle |
-//! | 404 | `no_post` | there is no such post, or not any more |
-//! | 404 | `not_found` | no such page |
-//! | 405 | `method_not_allowed` | the page is there, the method is not |
-//! | 409 | `handle_taken` | the handle is somebody else's |
+//! | 403 | `not_yours` | only the author may change this |
+//! | 403 | `blocked` | one of the two users blocks the other |
+//! | 403 | `operators_only` | the endpoint is for operators |
+//! | 404 | `no_user` | no user has this id or handle |
+//! | 404 | `no_post` | the post does not exist or was deleted |
+//! | 404 | `not_found` | unknown path |
+//! | 405 | `method_not_allowed` | the path does not support the method |
+//! | 409 | `handle_taken` | another user has this handle |
 //! | 413 | `body_too_large` | more than `body_max` bytes |
-//! | 422 | `idempotency_key_reused` | the key was used for another request within a day |
-//! | 422 | `model_refused` | the model was not shown to be better than the simpler one |
-//! | 429 | `too_many` | too many of these; come back after `Retry-After` |
-//! | 429 | `rate_limited` | too many people sign up from this address; come back after `Retry-After` |
-//! | 500 | `failed` | our fault; the log says more |
-//! | 503 | `read_only` | nothing can be written at the moment; reading goes on |
-//! | 503 | `unavailable` | the graph cannot be asked at the moment |
-//! | 503 | `overloaded` | too much to do |
-//! | 503 | `standby` | another process serves the feed; this one takes over when that one ends |
-//! | 503 | `unknown_outcome` | perhaps done; send the same again with the same `Idempotency-Key` |
-//! | 504 | `deadline_exceeded` | the time was over first |
+//! | 422 | `idempotency_key_reused` | the key was used for a different request within a day |
+//! | 422 | `model_refused` | the model was not shown to beat chronological order |
+//! | 429 | `too_many` | per-user rate limit exceeded; see `Retry-After` |
+//! | 429 | `rate_limited` | too many sign-ups from this address; see `Retry-After` |
+//! | 500 | `failed` | internal error; details are in the log |
+//! | 503 | `read_only` | writes are temporarily disabled; reads still work |
+//! | 503 | `unavailable` | the graph is temporarily unavailable |
+//! | 503 | `overloaded` | the server is overloaded |
+//! | 503 | `standby` | another process serves the feed; this one takes over when that one stops |
+//! | 503 | `unknown_outcome` | the write may have been applied; retry with the same `Idempotency-Key` |
+//! | 504 | `deadline_exceeded` | the deadline passed before the request completed |
 
 use std::time::Duration;
 
 use http::StatusCode;
 use seawall_net::problem::Problem;
 
-use crate::refusal::Refusal;
+use crate::error::FeedError;
 
-/// When whoever came while there was too much to do, or whose answer was lost, may come back.
-const BUSY_RETRY: Duration = Duration::from_secs(1);
-/// When whoever was refused because another process serves may look again: a lease lasts that long.
-const STANDBY_RETRY: Duration = Duration::from_secs(3);
+/// `Retry-After` for overload and for an unknown outcome.
+const OVERLOAD_RETRY_AFTER: Duration = Duration::from_secs(1);
+/// `Retry-After` on a standby: one lease duration.
+const STANDBY_RETRY_AFTER: Duration = Duration::from_secs(3);
 
-/// A refusal as clients see it.
-pub(crate) fn problem(refusal: Refusal) -> Problem {
-    let (status, code) = match &refusal {
-        Refusal::Invalid(_) => (StatusCode::BAD_REQUEST, "invalid"),
-        Refusal::Nobody => (StatusCode::UNAUTHORIZED, "token_required"),
-        Refusal::NotYours => (StatusCode::FORBIDDEN, "not_yours"),
-        Refusal::Apart => (StatusCode::FORBIDDEN, "blocked"),
-        Refusal::NoUser => (StatusCode::NOT_FOUND, "no_user"),
-        Refusal::NoPost(_) => (StatusCode::NOT_FOUND, "no_post"),
-        Refusal::HandleTaken(_) => (StatusCode::CONFLICT, "handle_taken"),
-        Refusal::KeyReused => (StatusCode::UNPROCESSABLE_ENTITY, "idempotency_key_reused"),
-        Refusal::TooMany { .. } => (StatusCode::TOO_MANY_REQUESTS, "too_many"),
-        Refusal::ReadOnly { .. } => (StatusCode::SERVICE_UNAVAILABLE, "read_only"),
-        Refusal::Unavailable { .. } => (StatusCode::SERVICE_UNAVAILABLE, "unavailable"),
-        Refusal::Busy => (StatusCode::SERVICE_UNAVAILABLE, "overloaded"),
-        Refusal::Standby => (StatusCode::SERVICE_UNAVAILABLE, "standby"),
-        Refusal::Unknown => (StatusCode::SERVICE_UNAVAILABLE, "unknown_outcome"),
-        Refusal::Late => (StatusCode::GATEWAY_TIMEOUT, "deadline_exceeded"),
-        Refusal::Broken(_) => (StatusCode::INTERNAL_SERVER_ERROR, "failed"),
+/// Converts an error to its HTTP problem.
+pub(crate) fn problem(error: FeedError) -> Problem {
+    let (status, code) = match &error {
+        FeedError::Invalid(_) => (StatusCode::BAD_REQUEST, "invalid"),
+        FeedError::Unauthenticated => (StatusCode::UNAUTHORIZED, "token_required"),
+        FeedError::NotAuthor => (StatusCode::FORBIDDEN, "not_yours"),
+        FeedError::Blocked => (StatusCode::FORBIDDEN, "blocked"),
+        FeedError::UserNotFound => (StatusCode::NOT_FOUND, "no_user"),
+        FeedError::PostNotFound(_) => (StatusCode::NOT_FOUND, "no_post"),
+        FeedError::HandleTaken(_) => (StatusCode::CONFLICT, "handle_taken"),
+        FeedError::KeyReused => (StatusCode::UNPROCESSABLE_ENTITY, "idempotency_key_reused"),
+        FeedError::RateLimited { .. } => (StatusCode::TOO_MANY_REQUESTS, "too_many"),
+        FeedError::ReadOnly { .. } => (StatusCode::SERVICE_UNAVAILABLE, "read_only"),
+        FeedError::Unavailable { .. } => (StatusCode::SERVICE_UNAVAILABLE, "unavailable"),
+        FeedError::Overloaded => (StatusCode::SERVICE_UNAVAILABLE, "overloaded"),
+        FeedError::Standby => (StatusCode::SERVICE_UNAVAILABLE, "standby"),
+        FeedError::OutcomeUnknown => (StatusCode::SERVICE_UNAVAILABLE, "unknown_outcome"),
+        FeedError::DeadlineExceeded => (StatusCode::GATEWAY_TIMEOUT, "deadline_exceeded"),
+        FeedError::Internal(_) => (StatusCode::INTERNAL_SERVER_ERROR, "failed"),
     };
-    let message = match &refusal {
-        Refusal::Broken(why) => {
-            tracing::error!(why, "a request failed through our own fault");
-            "something is wrong on our side; it was logged".to_owned()
+    let message = match &error {
+        FeedError::Internal(reason) => {
+            tracing::error!(reason, "request failed with an internal error");
+            "internal server error; details were logged".to_owned()
         }
         other => other.to_string(),
     };
     let problem = Problem::new(status, code, message);
-    match refusal {
-        Refusal::TooMany { retry } | Refusal::ReadOnly { retry } | Refusal::Unavailable { retry } => {
-            problem.retry_in(retry)
-        }
-        Refusal::Busy | Refusal::Unknown => problem.retry_in(BUSY_RETRY),
-        Refusal::Standby => problem.retry_in(STANDBY_RETRY),
+    match error {
+        FeedError::RateLimited { retry_after }
+        | FeedError::ReadOnly { retry_after }
+        | FeedError::Unavailable { retry_after } => problem.retry_in(retry_after),
+        FeedError::Overloaded | FeedError::OutcomeUnknown => problem.retry_in(OVERLOAD_RETRY_AFTER),
+        FeedError::Standby => problem.retry_in(STANDBY_RETRY_AFTER),
         _ => problem,
     }
 }
@@ -85,13 +85,17 @@ pub(super) fn bad_request(code: &'static str, message: impl Into<String>) -> Pro
     Problem::new(StatusCode::BAD_REQUEST, code, message)
 }
 
-pub(super) fn no_page() -> Problem {
-    let message = "there is no such page; /openapi.json describes the calls there are";
+pub(super) fn not_found() -> Problem {
+    let message = "there is no such page; /openapi.json lists the endpoints";
     Problem::new(StatusCode::NOT_FOUND, "not_found", message)
 }
 
-pub(super) fn wrong_method() -> Problem {
-    Problem::new(StatusCode::METHOD_NOT_ALLOWED, "method_not_allowed", "this page does not take this method")
+pub(super) fn method_not_allowed() -> Problem {
+    Problem::new(
+        StatusCode::METHOD_NOT_ALLOWED,
+        "method_not_allowed",
+        "this path does not support the request method",
+    )
 }
 
 #[cfg(test)]
@@ -99,33 +103,33 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_tables_list_every_code() {
+    fn error_tables_list_every_code() {
         let post = crate::id::Id::try_from(5_u64).unwrap();
-        let retry = Duration::from_millis(1);
+        let retry_after = Duration::from_millis(1);
         let all = [
-            Refusal::Invalid("x".to_owned()),
-            Refusal::Nobody,
-            Refusal::NotYours,
-            Refusal::Apart,
-            Refusal::NoUser,
-            Refusal::NoPost(post),
-            Refusal::HandleTaken("ada".to_owned()),
-            Refusal::KeyReused,
-            Refusal::TooMany { retry },
-            Refusal::ReadOnly { retry },
-            Refusal::Unavailable { retry },
-            Refusal::Busy,
-            Refusal::Standby,
-            Refusal::Unknown,
-            Refusal::Late,
-            Refusal::Broken("a page of it".to_owned()),
+            FeedError::Invalid("x".to_owned()),
+            FeedError::Unauthenticated,
+            FeedError::NotAuthor,
+            FeedError::Blocked,
+            FeedError::UserNotFound,
+            FeedError::PostNotFound(post),
+            FeedError::HandleTaken("ada".to_owned()),
+            FeedError::KeyReused,
+            FeedError::RateLimited { retry_after },
+            FeedError::ReadOnly { retry_after },
+            FeedError::Unavailable { retry_after },
+            FeedError::Overloaded,
+            FeedError::Standby,
+            FeedError::OutcomeUnknown,
+            FeedError::DeadlineExceeded,
+            FeedError::Internal("a page of it".to_owned()),
         ];
-        let (here, docs) = (include_str!("problems.rs"), include_str!("../../../../docs/feed.md"));
-        for refusal in all {
-            let problem = problem(refusal);
+        let (source, docs) = (include_str!("problems.rs"), include_str!("../../../../docs/feed.md"));
+        for error in all {
+            let problem = problem(error);
             let row = format!("| {} | `{}` |", problem.status.as_u16(), problem.code);
-            assert!(here.contains(&row) && docs.contains(&row), "{row}");
-            assert!(!problem.message.contains("a page of it"), "what is wrong inside is for the log");
+            assert!(source.contains(&row) && docs.contains(&row), "{row}");
+            assert!(!problem.message.contains("a page of it"), "internal details must not reach the client");
             assert_eq!(problem.retry_after.is_some(), matches!(problem.status.as_u16(), 429 | 503), "{row}");
         }
     }

@@ -1,5 +1,5 @@
-//! What is said to the feed cache, and what it says. All of it serialises: in one process it is handed over as it is,
-//! between machines it will be sent to the member of the ring that a reader belongs to.
+//! Requests and responses of the feed cache. In one process they are passed by value; all are serialisable so
+//! that they can be sent to a remote cache node.
 
 use std::cmp::Reverse;
 
@@ -8,18 +8,19 @@ use serde::{Deserialize, Serialize};
 use crate::id::Id;
 use crate::time::Timestamp;
 
-/// A post in somebody's feed.
+/// A reference to a post in a feed.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 pub struct Entry {
-    /// The post.
+    /// Post id.
     pub post: Id,
-    /// Whose.
+    /// The post's author.
     pub author: Id,
-    /// Who shared it; nobody where it is here for its author.
-    pub by: Option<Id>,
+    /// The sharer, or `None` if the entry comes from the author.
+    #[serde(rename = "by")]
+    pub shared_by: Option<Id>,
     /// When it was posted or shared.
     pub at: Timestamp,
-    /// What the ranker thought of it; higher is better, and only within one feed.
+    /// Ranking score. Higher is better; comparable only within one feed.
     pub score: f32,
 }
 
@@ -31,126 +32,131 @@ impl Entry {
     }
 }
 
-/// By what a feed is in order.
+/// How a feed is ordered.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Order {
-    /// A model.
+    /// By the ranking model.
     Ranked,
-    /// What a model thought earlier, because it could not be asked.
+    /// By earlier scores, because the ranker was unavailable.
     Cached,
-    /// Time.
+    /// Chronologically.
     #[default]
     Latest,
 }
 
-/// A feed as it was made from the graph.
+/// A feed built from the graph.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
-pub struct Built {
+pub struct BuiltFeed {
     /// Best first.
     pub entries: Vec<Entry>,
-    /// By what.
+    /// How the entries are ordered.
     pub order: Order,
-    /// The version of the model.
+    /// Version of the ranking model.
     pub model: u64,
-    /// When, in seconds since 1970.
+    /// Build time, in Unix seconds.
     pub at: u32,
-    /// A part of the graph could not be asked: posts may be missing.
+    /// Part of the graph was unavailable, so posts may be missing.
     pub is_partial: bool,
-    /// How many people the reader follows.
+    /// Number of users the reader follows.
     pub follows: u32,
-    /// Those of them with so many followers that their posts are not brought here: whoever reads looks for newer ones.
+    /// Followed users with too many followers for fan-out. Their newer posts are fetched at read time.
     pub celebrities: Vec<Id>,
 }
 
-/// Asks for the best posts of a reader's feed.
+/// Requests a page of a reader's feed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Look {
-    /// Whose feed.
+pub struct PageQuery {
+    /// The feed's owner.
     pub reader: Id,
-    /// At most so many.
+    /// Maximum entries to return.
     pub max: u32,
-    /// So many of them will be shown, as far as they are still there.
+    /// How many of the entries will be shown, if their posts still exist.
     pub shown: u32,
-    /// Marks of posts that were shown on earlier pages ([`mark`]), ascending.
-    pub not: Vec<u64>,
-    /// Nothing newer than this, in seconds since 1970: what comes while somebody turns pages is for the next visit.
+    /// Sorted [`fingerprint`]s of the posts shown on earlier pages.
+    #[serde(rename = "not")]
+    pub exclude: Vec<u64>,
+    /// Excludes entries newer than this, in Unix seconds, so that posts arriving during pagination wait for
+    /// the next visit.
     pub until: u32,
-    /// By time, whatever a model thinks.
+    /// Sorts chronologically instead of by score.
     pub by_time: bool,
 }
 
-/// What there is of a feed.
+/// A page of entries from the cache.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
-pub struct Page {
-    /// The best of those asked for.
+pub struct CachePage {
+    /// The best matching entries.
     pub entries: Vec<Entry>,
-    /// Whether there are others behind them.
+    /// Whether more entries follow.
     pub more: bool,
-    /// By what they are in order.
+    /// How the entries are ordered.
     pub order: Order,
-    /// The version of the model.
+    /// Version of the ranking model.
     pub model: u64,
-    /// When the feed was made, in seconds since 1970.
+    /// When the feed was built, in Unix seconds.
     pub built_at: u32,
-    /// It should be made anew, by whoever is told so.
-    pub is_due: bool,
-    /// See [`Built::is_partial`].
+    /// The caller should start a rebuild.
+    #[serde(rename = "is_due")]
+    pub needs_rebuild: bool,
+    /// See [`BuiltFeed::is_partial`].
     pub is_partial: bool,
-    /// Posts of some people are left out, because the reader follows so many.
+    /// Some posts are omitted because the reader follows too many users.
     pub sampled: bool,
-    /// See [`Built::celebrities`].
+    /// See [`BuiltFeed::celebrities`].
     pub celebrities: Vec<Id>,
 }
 
-/// A feed is about to be made.
+/// Returned when a feed build starts.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
-pub struct Begun {
-    /// To be shown when it is ready.
+pub struct BuildContext {
+    /// Build id, to pass back with the result.
     pub build: u64,
-    /// What was there before, for its scores.
-    pub before: Vec<Entry>,
-    /// Posts the reader was shown lately.
+    /// The previous entries, whose scores are the ranking fallback.
+    #[serde(rename = "before")]
+    pub previous: Vec<Entry>,
+    /// Posts recently shown to the reader.
     pub shown: Vec<Id>,
 }
 
-/// A new post for some readers.
+/// Delivers a new post to a set of readers.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Push {
     /// The post.
     pub entry: Entry,
-    /// For whom. Those without a feed here need none: theirs is made when they come.
+    /// The recipients. Those without a cached feed are skipped; their feeds are built on demand.
     pub readers: Vec<Id>,
-    /// Which of them.
+    /// Which of the recipients to deliver to now.
     pub to: Audience,
 }
 
-/// Which readers a post is brought to.
+/// Which readers a push delivers to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Audience {
-    /// All that are active.
+    /// All active readers.
     All,
-    /// Those who are reading now; the others come later.
+    /// Only online readers. The rest follow later.
     Online,
 }
 
-/// What became of a push.
+/// The result of a push.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub struct Pushed {
-    /// Feeds that have it now.
+pub struct PushResult {
+    /// Feeds that received the post.
     pub delivered: u32,
-    /// Readers that are active, and not among the audience.
-    pub others: u32,
+    /// Active readers skipped because they are outside the audience.
+    #[serde(rename = "others")]
+    pub deferred: u32,
 }
 
-/// What a page remembers of a post: 40 of the bits that the graph drew at random.
+/// Returns the 40 random bits of a post id that cursors store.
 #[must_use]
-pub fn mark(post: Id) -> u64 {
-    post.get() & MARK_MAX
+pub fn fingerprint(post: Id) -> u64 {
+    post.get() & FINGERPRINT_MAX
 }
 
-/// The highest mark.
-pub const MARK_MAX: u64 = (1 << 40) - 1;
+/// The largest fingerprint.
+pub const FINGERPRINT_MAX: u64 = (1 << 40) - 1;
 
 #[cfg(test)]
 mod tests {
@@ -158,28 +164,44 @@ mod tests {
 
     use super::*;
 
-    fn survives<T: Serialize + DeserializeOwned + PartialEq + std::fmt::Debug>(message: &T) {
+    fn assert_round_trip<T: Serialize + DeserializeOwned + PartialEq + std::fmt::Debug>(message: &T) {
         let sent = serde_json::to_vec(message).unwrap();
         assert_eq!(&serde_json::from_slice::<T>(&sent).unwrap(), message);
     }
 
     #[test]
-    fn messages_survive_being_sent() {
+    fn messages_round_trip_through_json() {
         let id = |n: u64| Id::try_from(n).unwrap();
-        let entry =
-            Entry { post: id(1), author: id(2), by: Some(id(3)), at: Timestamp::new(4, 5), score: 0.5 };
-        survives(&Look { reader: id(1), max: 25, shown: 20, not: vec![7], until: 9, by_time: true });
-        survives(&Built { entries: vec![entry], celebrities: vec![id(5)], ..Built::default() });
-        survives(&Begun { build: 1, before: vec![entry], shown: vec![id(1)] });
-        survives(&Push { entry, readers: vec![id(1)], to: Audience::Online });
-        survives(&Pushed { delivered: 1, others: 2 });
-        survives(&Page {
+        let entry = Entry {
+            post: id(1),
+            author: id(2),
+            shared_by: Some(id(3)),
+            at: Timestamp::new(4, 5),
+            score: 0.5,
+        };
+        assert_round_trip(&PageQuery {
+            reader: id(1),
+            max: 25,
+            shown: 20,
+            exclude: vec![7],
+            until: 9,
+            by_time: true,
+        });
+        assert_round_trip(&BuiltFeed {
+            entries: vec![entry],
+            celebrities: vec![id(5)],
+            ..BuiltFeed::default()
+        });
+        assert_round_trip(&BuildContext { build: 1, previous: vec![entry], shown: vec![id(1)] });
+        assert_round_trip(&Push { entry, readers: vec![id(1)], to: Audience::Online });
+        assert_round_trip(&PushResult { delivered: 1, deferred: 2 });
+        assert_round_trip(&CachePage {
             entries: vec![entry],
             more: true,
             order: Order::Ranked,
             model: 3,
             built_at: 4,
-            is_due: true,
+            needs_rebuild: true,
             is_partial: false,
             sampled: false,
             celebrities: vec![],
@@ -187,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn an_entry_takes_40_bytes() {
+    fn entry_is_40_bytes() {
         assert_eq!(size_of::<Entry>(), 40);
     }
 }

@@ -1,12 +1,13 @@
-//! The feed cache: what each active reader would see, ready to be shown.
+//! In-process cache of the home feeds of active readers.
 //!
-//! It may be lost at any time without losing anything: a feed that is not here is made from the graph. Posts reach it
-//! by the queue, and only the feeds that are here: whoever has not looked for a week has none.
+//! The cache can be lost at any time, because a missing feed is rebuilt from the graph. The fan-out worker
+//! delivers posts only to feeds that are cached; a reader inactive for a week has none.
 //!
-//! A reader belongs to the member of a ring. There is one member yet; what is said to it ([`message`]) is ready to be sent.
+//! A hash ring assigns each reader to a node. There is currently one node, but its [`message`] types are
+//! serialisable.
 
+mod feed;
 pub mod message;
-mod slot;
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -20,324 +21,324 @@ use seawall_policy::placement::ring::Ring;
 use seawall_policy::{Clock, Mono};
 use tokio::sync::watch;
 
-use self::message::{Audience, Begun, Built, Entry, Look, Page, Push, Pushed};
-use self::slot::Slot;
-pub use self::slot::{Lifetimes, RESHARE_WITHIN};
+use self::feed::CachedFeed;
+pub use self::feed::{RESHARE_WINDOW, Ttls};
+use self::message::{Audience, BuildContext, BuiltFeed, CachePage, Entry, PageQuery, Push, PushResult};
 use crate::id::Id;
 
-/// Whoever has looked within this time is reading now.
-const ONLINE: Duration = Duration::from_secs(15 * 60);
-/// What a feed takes besides its lists: the slot, its lock, and its place in the table.
-const SLOT_BYTES: u64 = 256;
-/// Points of a member on the ring: with one member any number will do.
-const POINTS: u32 = 64;
+/// A reader counts as online for this long after a read.
+const ONLINE_WINDOW: Duration = Duration::from_secs(15 * 60);
+/// Fixed overhead per feed: the struct, its lock and its table entry.
+const FEED_OVERHEAD_BYTES: u64 = 256;
+/// Virtual nodes per cache node on the ring. With one node, any number works.
+const VIRTUAL_NODES: u32 = 64;
 
-/// What a member is made with.
+/// Settings of a cache node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Options {
-    /// Bytes for all feeds together.
+    /// Memory budget for all feeds, in bytes.
     pub budget: u64,
-    /// How long a feed is good for.
-    pub lives: Lifetimes,
-    /// Whoever has not looked for so long has no feed here.
+    /// TTLs of a feed.
+    pub ttls: Ttls,
+    /// Feeds of readers inactive for this long are evicted.
     pub active_within: Duration,
-    /// Whoever follows more people than this gets only a part of their posts.
+    /// Readers following more users than this receive a sample of their posts.
     pub lossy_above: u32,
 }
 
-/// How the cache does.
+/// Cache statistics.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Usage {
+pub struct CacheStats {
     /// Feeds in memory.
     pub feeds: u64,
-    /// Bytes they take.
+    /// Memory used, in bytes.
     pub bytes: u64,
-    /// Looks that found a feed.
+    /// Lookups that found a feed.
     pub hits: u64,
-    /// Looks that did not.
+    /// Lookups that found none.
     pub misses: u64,
 }
 
 #[derive(Clone)]
-struct Weigh;
+struct FeedWeighter;
 
-/// A feed with what it weighed when it was put there: the cache asks again when it takes it out, and must hear the same.
+/// A feed with its weight at insertion. The cache weighs it again on eviction and must get the same value.
 #[derive(Clone)]
-struct Held {
-    slot: Arc<Mutex<Slot>>,
+struct WeightedFeed {
+    feed: Arc<Mutex<CachedFeed>>,
     weight: u64,
 }
 
-impl Held {
-    fn new(slot: Arc<Mutex<Slot>>) -> Held {
-        let weight = SLOT_BYTES + lock(&slot).size() as u64;
-        Held { slot, weight }
+impl WeightedFeed {
+    fn new(feed: Arc<Mutex<CachedFeed>>) -> WeightedFeed {
+        let weight = FEED_OVERHEAD_BYTES + lock(&feed).size() as u64;
+        WeightedFeed { feed, weight }
     }
 }
 
-impl Weighter<Id, Held> for Weigh {
-    fn weight(&self, _: &Id, held: &Held) -> u64 {
-        held.weight
+impl Weighter<Id, WeightedFeed> for FeedWeighter {
+    fn weight(&self, _: &Id, cached: &WeightedFeed) -> u64 {
+        cached.weight
     }
 }
 
-/// One member of the ring.
-pub struct Member {
-    slots: Cache<Id, Held, Weigh>,
+/// One node of the feed cache.
+pub struct CacheNode {
+    feeds: Cache<Id, WeightedFeed, FeedWeighter>,
     options: Options,
     clock: Arc<dyn Clock>,
-    builds: AtomicU64,
+    last_build_id: AtomicU64,
     hits: AtomicU64,
     misses: AtomicU64,
-    /// Lifetimes are multiplied by this while the cache itself is in trouble (S1, level 2).
-    stretch: AtomicU64,
-    /// Who waits for news of their feed.
-    waiting: Mutex<HashMap<Id, watch::Sender<()>>>,
+    /// Multiplies the TTLs while the cache is degraded (level 2).
+    ttl_multiplier: AtomicU64,
+    /// Wake-up channels of readers with an open event stream.
+    subscribers: Mutex<HashMap<Id, watch::Sender<()>>>,
 }
 
-impl Member {
-    fn new(options: Options, clock: Arc<dyn Clock>) -> Member {
-        // A feed of four people's posts takes some 2 KiB.
+impl CacheNode {
+    fn new(options: Options, clock: Arc<dyn Clock>) -> CacheNode {
+        // A feed with four authors takes about 2 KiB.
         let expected = usize::try_from(options.budget / 2_048).unwrap_or(usize::MAX).clamp(64, 1 << 20);
-        Member {
-            slots: Cache::with_weighter(expected, options.budget, Weigh),
+        CacheNode {
+            feeds: Cache::with_weighter(expected, options.budget, FeedWeighter),
             options,
             clock,
-            builds: AtomicU64::new(0),
+            last_build_id: AtomicU64::new(0),
             hits: AtomicU64::new(0),
             misses: AtomicU64::new(0),
-            stretch: AtomicU64::new(1),
-            waiting: Mutex::default(),
+            ttl_multiplier: AtomicU64::new(1),
+            subscribers: Mutex::default(),
         }
     }
 
-    /// The best posts of a reader's feed; nothing where there is none.
+    /// Returns a page of a reader's feed, or `None` on a miss.
     #[must_use]
-    pub fn look(&self, look: &Look) -> Option<Page> {
-        let stretch = self.stretch.load(Ordering::Relaxed) as u32;
-        let Lifetimes { fresh_for, stale_max } = self.options.lives;
-        let lives = Lifetimes { fresh_for: fresh_for * stretch, stale_max: stale_max * stretch };
-        let found = self.slots.get(&look.reader).and_then(|held| {
-            let mut slot = lock(&held.slot);
-            let sampled = slot.follows() > self.options.lossy_above;
-            let page = slot.look(look, self.clock.now(), lives)?;
-            Some(Page { sampled, ..page })
+    pub fn get_page(&self, get_page: &PageQuery) -> Option<CachePage> {
+        let multiplier = self.ttl_multiplier.load(Ordering::Relaxed) as u32;
+        let Ttls { fresh_for, stale_max } = self.options.ttls;
+        let ttls = Ttls { fresh_for: fresh_for * multiplier, stale_max: stale_max * multiplier };
+        let found = self.feeds.get(&get_page.reader).and_then(|cached| {
+            let mut feed = lock(&cached.feed);
+            let sampled = feed.follows() > self.options.lossy_above;
+            let page = feed.get_page(get_page, self.clock.now(), ttls)?;
+            Some(CachePage { sampled, ..page })
         });
         let counter = if found.is_some() { &self.hits } else { &self.misses };
         counter.fetch_add(1, Ordering::Relaxed);
         found
     }
 
-    /// A page of a feed that was just made, whether or not it could be kept.
+    /// Returns a page of a feed that was just built, even if it could not be cached.
     #[must_use]
-    pub fn page_of(&self, built: &Built, look: &Look) -> Page {
-        let mut slot = Slot::default();
+    pub fn page_from_build(&self, built: &BuiltFeed, query: &PageQuery) -> CachePage {
+        let mut feed = CachedFeed::default();
         let now = Mono::default();
-        let begun = slot.begin(0, now);
-        slot.put(begun.build, built.clone(), now);
-        let for_ever = Lifetimes { fresh_for: Duration::MAX, stale_max: Duration::MAX };
-        let page = slot.look(look, now, for_ever).unwrap_or_default();
-        if let Some(held) = self.slots.peek(&look.reader) {
-            lock(&held.slot).note_shown(&page, look);
+        let context = feed.begin_build(0, now);
+        feed.finish_build(context.build, built.clone(), now);
+        let unlimited = Ttls { fresh_for: Duration::MAX, stale_max: Duration::MAX };
+        let page = feed.get_page(query, now, unlimited).unwrap_or_default();
+        if let Some(cached) = self.feeds.peek(&query.reader) {
+            lock(&cached.feed).record_shown(&page, query);
         }
-        Page { sampled: built.follows > self.options.lossy_above, ..page }
+        CachePage { sampled: built.follows > self.options.lossy_above, ..page }
     }
 
-    /// A reader's feed is about to be made: from now on posts are kept for it.
+    /// Starts a build of a reader's feed. Posts pushed from now on are retained for it.
     #[must_use]
-    pub fn begin(&self, reader: Id) -> Begun {
-        let build = self.builds.fetch_add(1, Ordering::Relaxed) + 1;
-        let held = self.slots.get(&reader).unwrap_or_else(|| {
-            let held = Held::new(Arc::default());
-            self.slots.insert(reader, held.clone());
-            held
+    pub fn begin_build(&self, reader: Id) -> BuildContext {
+        let build_id = self.last_build_id.fetch_add(1, Ordering::Relaxed) + 1;
+        let cached = self.feeds.get(&reader).unwrap_or_else(|| {
+            let cached = WeightedFeed::new(Arc::default());
+            self.feeds.insert(reader, cached.clone());
+            cached
         });
-        lock(&held.slot).begin(build, self.clock.now())
+        lock(&cached.feed).begin_build(build_id, self.clock.now())
     }
 
-    /// It is made. False: it is of no use any more, because something changed meanwhile that it may not know.
-    pub fn put(&self, reader: Id, build: u64, built: Built) -> bool {
-        let Some(held) = self.slots.peek(&reader) else { return false };
-        let is_taken = lock(&held.slot).put(build, built, self.clock.now());
-        if is_taken {
-            // Weighed anew.
-            self.slots.insert(reader, Held::new(held.slot));
+    /// Stores a built feed. Returns false if the build was superseded or invalidated while it ran.
+    pub fn finish_build(&self, reader: Id, build_id: u64, built: BuiltFeed) -> bool {
+        let Some(cached) = self.feeds.peek(&reader) else { return false };
+        let is_stored = lock(&cached.feed).finish_build(build_id, built, self.clock.now());
+        if is_stored {
+            // Reinsert to update the weight.
+            self.feeds.insert(reader, WeightedFeed::new(cached.feed));
         }
-        is_taken
+        is_stored
     }
 
-    /// Brings a post to readers.
+    /// Delivers a post to the cached feeds of the given readers.
     #[must_use]
-    pub fn push(&self, push: &Push) -> Pushed {
-        let (now, mut pushed) = (self.clock.now(), Pushed::default());
+    pub fn push(&self, push: &Push) -> PushResult {
+        let (now, mut result) = (self.clock.now(), PushResult::default());
         for reader in &push.readers {
-            // Not `get`: a post that is brought is no sign of life.
-            let Some(held) = self.slots.peek(reader) else { continue };
-            let mut slot = lock(&held.slot);
-            let quiet = now.since(slot.read_at());
-            if quiet >= self.options.active_within {
-                drop(slot);
-                self.slots.remove(reader);
+            // `peek`, not `get`: a delivery must not count as an access for eviction.
+            let Some(cached) = self.feeds.peek(reader) else { continue };
+            let mut feed = lock(&cached.feed);
+            let idle = now.since(feed.read_at());
+            if idle >= self.options.active_within {
+                drop(feed);
+                self.feeds.remove(reader);
                 continue;
             }
-            let is_online = quiet < ONLINE;
+            let is_online = idle < ONLINE_WINDOW;
             if push.to == Audience::Online && !is_online {
-                pushed.others += 1;
+                result.deferred += 1;
                 continue;
             }
-            if !self.is_kept(push, *reader, slot.follows()) {
+            if !self.is_sampled(push, *reader, feed.follows()) {
                 continue;
             }
-            let before = slot.size();
-            if slot.push(push.entry) {
-                pushed.delivered += 1;
-                let has_grown = slot.size() != before;
-                drop(slot);
+            let before = feed.size();
+            if feed.push(push.entry) {
+                result.delivered += 1;
+                let has_grown = feed.size() != before;
+                drop(feed);
                 if has_grown {
-                    self.slots.insert(*reader, Held::new(held.slot));
+                    self.feeds.insert(*reader, WeightedFeed::new(cached.feed));
                 }
                 self.wake(*reader);
             }
         }
-        pushed
+        result
     }
 
-    /// Of the posts for somebody who follows too many, each is kept with the same chance, and always decided alike.
-    fn is_kept(&self, push: &Push, reader: Id, follows: u32) -> bool {
-        let is_own = push.entry.author == reader || push.entry.by == Some(reader);
+    /// For a reader following too many users, samples posts uniformly and deterministically.
+    fn is_sampled(&self, push: &Push, reader: Id, follows: u32) -> bool {
+        let is_own = push.entry.author == reader || push.entry.shared_by == Some(reader);
         if is_own || follows <= self.options.lossy_above {
             return true;
         }
         let key = [push.entry.post.get().to_le_bytes(), reader.get().to_le_bytes()].concat();
-        let drawn = hash::of(&key) >> 32;
-        drawn * u64::from(follows) < u64::from(self.options.lossy_above) << 32
+        let sample = hash::of(&key) >> 32;
+        sample * u64::from(follows) < u64::from(self.options.lossy_above) << 32
     }
 
-    /// Forgets a reader's feed: whom they follow has changed.
-    pub fn forget(&self, reader: Id) {
-        // Emptied and not taken out: whoever holds it at this moment would put it back as it was.
-        if let Some(held) = self.slots.peek(&reader) {
-            lock(&held.slot).forget();
+    /// Invalidates a reader's feed after their follow list changed.
+    pub fn invalidate(&self, reader: Id) {
+        // Clear in place instead of removing: a concurrent holder would reinsert the old contents.
+        if let Some(cached) = self.feeds.peek(&reader) {
+            lock(&cached.feed).invalidate();
         }
     }
 
-    /// Takes an author out of a reader's feed at once.
-    pub fn drop_author(&self, reader: Id, author: Id) {
-        if let Some(held) = self.slots.peek(&reader) {
-            lock(&held.slot).drop_author(author);
+    /// Removes an author from a reader's feed immediately.
+    pub fn remove_author(&self, reader: Id, author: Id) {
+        if let Some(cached) = self.feeds.peek(&reader) {
+            lock(&cached.feed).remove_author(author);
         }
     }
 
     /// Replaces an invalid share in a reader's feed by another source of the same post, or removes it.
-    pub fn replace(&self, reader: Id, share: &Entry, by: Option<Entry>) {
-        if let Some(held) = self.slots.peek(&reader) {
-            lock(&held.slot).replace(share, by);
+    pub fn replace_share(&self, reader: Id, share: &Entry, fallback: Option<Entry>) {
+        if let Some(cached) = self.feeds.peek(&reader) {
+            lock(&cached.feed).replace_share(share, fallback);
         }
     }
 
-    /// Forgets all feeds.
+    /// Drops all feeds.
     pub fn clear(&self) {
-        self.slots.clear();
+        self.feeds.clear();
     }
 
-    /// How many posts have come for a reader since a moment, in seconds since 1970.
+    /// Counts the posts delivered to a reader after `since`, in Unix seconds.
     #[must_use]
-    pub fn newer(&self, reader: Id, than: u32) -> u32 {
-        self.slots.peek(&reader).map_or(0, |held| lock(&held.slot).newer(than))
+    pub fn count_newer(&self, reader: Id, since: u32) -> u32 {
+        self.feeds.peek(&reader).map_or(0, |cached| lock(&cached.feed).count_newer(since))
     }
 
-    /// Tells when something has come for a reader.
+    /// Returns a channel that is notified when a post or notification arrives for a reader.
     #[must_use]
-    pub fn listen(&self, reader: Id) -> watch::Receiver<()> {
-        let mut waiting = lock(&self.waiting);
-        // Those who have left are forgotten when somebody comes.
-        if waiting.len() > 64 && waiting.len().is_power_of_two() {
-            waiting.retain(|_, sender| sender.receiver_count() > 0);
+    pub fn subscribe(&self, reader: Id) -> watch::Receiver<()> {
+        let mut subscribers = lock(&self.subscribers);
+        // Occasionally prune channels without receivers.
+        if subscribers.len() > 64 && subscribers.len().is_power_of_two() {
+            subscribers.retain(|_, sender| sender.receiver_count() > 0);
         }
-        waiting.entry(reader).or_insert_with(|| watch::Sender::new(())).subscribe()
+        subscribers.entry(reader).or_insert_with(|| watch::Sender::new(())).subscribe()
     }
 
-    /// Wakes whoever listens for a reader.
+    /// Wakes a reader's subscribers.
     pub fn wake(&self, reader: Id) {
-        let mut waiting = lock(&self.waiting);
-        if waiting.get(&reader).is_some_and(|sender| sender.send(()).is_err()) {
-            waiting.remove(&reader);
+        let mut subscribers = lock(&self.subscribers);
+        if subscribers.get(&reader).is_some_and(|sender| sender.send(()).is_err()) {
+            subscribers.remove(&reader);
         }
     }
 
-    /// Makes feeds last so many times as long.
-    pub fn stretch(&self, times: u32) {
-        self.stretch.store(u64::from(times.max(1)), Ordering::Relaxed);
+    /// Sets the TTL multiplier.
+    pub fn set_ttl_multiplier(&self, multiplier: u32) {
+        self.ttl_multiplier.store(u64::from(multiplier.max(1)), Ordering::Relaxed);
     }
 
-    fn usage(&self) -> Usage {
-        Usage {
-            feeds: self.slots.len() as u64,
-            bytes: self.slots.weight(),
+    fn stats(&self) -> CacheStats {
+        CacheStats {
+            feeds: self.feeds.len() as u64,
+            bytes: self.feeds.weight(),
             hits: self.hits.load(Ordering::Relaxed),
             misses: self.misses.load(Ordering::Relaxed),
         }
     }
 }
 
-/// All members, and whose feed is where.
+/// All cache nodes, and the ring that assigns readers to them.
 pub struct FeedCache {
     ring: Ring<usize>,
-    members: Box<[Member]>,
+    nodes: Box<[CacheNode]>,
 }
 
 impl FeedCache {
-    /// One member, in this process.
+    /// Creates a cache with one in-process node.
     #[must_use]
     pub fn new(options: Options, clock: Arc<dyn Clock>) -> Arc<FeedCache> {
         Arc::new(FeedCache {
-            ring: Ring::new(&[(0, 1)], POINTS),
-            members: [Member::new(options, clock)].into(),
+            ring: Ring::new(&[(0, 1)], VIRTUAL_NODES),
+            nodes: [CacheNode::new(options, clock)].into(),
         })
     }
 
-    /// The member a reader belongs to.
+    /// Returns the node that owns a reader's feed.
     #[must_use]
-    pub fn of(&self, reader: Id) -> &Member {
-        &self.members[self.place(reader)]
+    pub fn node_for(&self, reader: Id) -> &CacheNode {
+        &self.nodes[self.node_index(reader)]
     }
 
-    fn place(&self, reader: Id) -> usize {
+    fn node_index(&self, reader: Id) -> usize {
         self.ring.owner(hash::of(&reader.get().to_le_bytes())).copied().unwrap_or(0)
     }
 
-    /// Brings a post to readers, to each member those that are its own.
+    /// Delivers a post, sending each node only its own readers.
     #[must_use]
-    pub fn push(&self, push: Push) -> Pushed {
-        if let [only] = &*self.members {
+    pub fn push(&self, push: Push) -> PushResult {
+        if let [only] = &*self.nodes {
             return only.push(&push);
         }
-        let mut by_member = vec![Vec::new(); self.members.len()];
-        push.readers.iter().for_each(|reader| by_member[self.place(*reader)].push(*reader));
-        let each = self
-            .members
+        let mut by_node = vec![Vec::new(); self.nodes.len()];
+        push.readers.iter().for_each(|reader| by_node[self.node_index(*reader)].push(*reader));
+        let results = self
+            .nodes
             .iter()
-            .zip(by_member)
-            .map(|(member, readers)| member.push(&Push { readers, ..push.clone() }));
-        each.fold(Pushed::default(), |sum, one| Pushed {
-            delivered: sum.delivered + one.delivered,
-            others: sum.others + one.others,
+            .zip(by_node)
+            .map(|(node, readers)| node.push(&Push { readers, ..push.clone() }));
+        results.fold(PushResult::default(), |sum, next| PushResult {
+            delivered: sum.delivered + next.delivered,
+            deferred: sum.deferred + next.deferred,
         })
     }
 
-    /// All members, for what concerns every one of them.
-    pub fn members(&self) -> impl Iterator<Item = &Member> {
-        self.members.iter()
+    /// Iterates over all nodes.
+    pub fn nodes(&self) -> impl Iterator<Item = &CacheNode> {
+        self.nodes.iter()
     }
 
-    /// How all of them together do.
+    /// Sums the statistics of all nodes.
     #[must_use]
-    pub fn usage(&self) -> Usage {
-        self.members().map(Member::usage).fold(Usage::default(), |sum, one| Usage {
-            feeds: sum.feeds + one.feeds,
-            bytes: sum.bytes + one.bytes,
-            hits: sum.hits + one.hits,
-            misses: sum.misses + one.misses,
+    pub fn stats(&self) -> CacheStats {
+        self.nodes().map(CacheNode::stats).fold(CacheStats::default(), |sum, next| CacheStats {
+            feeds: sum.feeds + next.feeds,
+            bytes: sum.bytes + next.bytes,
+            hits: sum.hits + next.hits,
+            misses: sum.misses + next.misses,
         })
     }
 }

@@ -1,20 +1,21 @@
-//! Does what was promised when something was answered: brings posts to feeds, counts who has to do with whom, tells
-//! people, and makes feeds for those who have just come.
+//! The background worker: fans posts out to feeds, counts interactions, stores notifications, and warms feeds
+//! at login.
 //!
 //! ```text
-//! api ─ commit ─► queue on disk ─► worker ─┬─► feed cache: the feeds of those who follow (hybrid, S1)
+//! api ─ commit ─► queue on disk ─► worker ─┬─► feed cache: followers' feeds (hybrid fan-out)
 //!                                          ├─► graph: interacted
-//!                                          └─► notices
+//!                                          └─► notifications
 //! ```
 //!
-//! It hears of work only by the queue, so nothing that was acknowledged is forgotten when a process ends. A job is done
-//! at least once: a post that a feed has is not brought again, and a notice has the id of its job.
+//! All work comes from the durable queue, so acknowledged writes survive a crash. Jobs run at least once and
+//! are idempotent: a feed ignores a post it already has, and a notification takes the id of its job.
 //!
-//! ## Who gets a post
+//! ## Recipients
 //!
-//! Followers with a feed in memory: whoever has looked within a week. Everybody else's feed is made from the graph when
-//! they come. Authors with more than `feed.celebrity_followers` are not brought to anybody: their readers look for new
-//! posts themselves. So bringing posts is only ever to be quick; a feed that is lost is made again with all of them.
+//! Posts go to followers with a cached feed, meaning those active within a week. Other feeds are built from
+//! the graph on demand. Posts by authors with more than `feed.celebrity_followers` followers are not fanned
+//! out; readers fetch them at read time. Fan-out is therefore only an optimisation: a lost feed is rebuilt
+//! with all its posts.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,230 +28,239 @@ use seawall_policy::Clock;
 use seawall_policy::deadline::Deadline;
 
 use crate::cache::FeedCache;
-use crate::cache::message::{Audience, Entry, Push, Pushed};
-use crate::graph::{Edge, Graph, Key, edges, number, query, tallies};
-use crate::home::Homes;
+use crate::cache::message::{Audience, Entry, Push, PushResult};
+use crate::error::FeedError;
+use crate::graph::{Edge, Graph, RequestKey, edges, interaction_counts, number, query};
+use crate::home::HomeFeeds;
 use crate::id::Id;
 use crate::metrics::Metrics;
-use crate::rank::Tally;
-use crate::refusal::Refusal;
-use crate::storage::{Behind, Deed, Done, Job, Notice, Priority, Queued, Storage};
+use crate::rank::DecayedCounts;
+use crate::storage::{
+    Job, JobOutcome, NotificationKind, Priority, QueueCursor, QueuedJob, Storage, StoredNotification,
+};
 use crate::time::Timestamp;
 
-/// Jobs taken from the queue at a time.
-const JOBS: usize = 256;
-/// Of these, done at a time. Each waits for the graph most of its time.
-const AT_ONCE: usize = 32;
-/// Followers read at a time: the longest range the graph gives.
-const FOLLOWERS: u64 = 6_000;
-/// So many are read twice, because somebody may have gone meanwhile and moved the rest up.
+/// Jobs read from the queue per batch.
+const BATCH_SIZE: usize = 256;
+/// Jobs run concurrently. Each mostly waits for the graph.
+const CONCURRENCY: usize = 32;
+/// Followers read per query: the graph's maximum range length.
+const FOLLOWER_PAGE_SIZE: u64 = 6_000;
+/// Overlap between follower pages, because a concurrent unfollow shifts later entries forward.
 const OVERLAP: u64 = 50;
-/// Readers a post is brought to by one message.
-const READERS: usize = 1_000;
-/// An author's posts are still brought to readers until there are so many more followers than `celebrity`: those whose feed
-/// was made before do not look for them yet.
-const CROSSING: f64 = 1.1;
-/// How long one job may take.
-const PATIENCE: Duration = Duration::from_secs(5);
-/// How long the worker waits before it looks again when nobody has said that there is something, and after trouble.
-const PAUSE: Duration = Duration::from_secs(1);
+/// Readers per push message.
+const READERS_PER_PUSH: usize = 1_000;
+/// Fan-out continues up to this multiple of the celebrity threshold, because feeds built before the author
+/// crossed it do not fetch their posts yet.
+const CELEBRITY_MARGIN: f64 = 1.1;
+const JOB_TIMEOUT: Duration = Duration::from_secs(5);
+/// Delay before the queue is read again without a change signal, or after an error.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// What the worker is made of.
+/// The fan-out worker.
 pub struct Worker {
-    /// Where the queue is.
+    /// Holds the job queue.
     pub storage: Storage,
-    /// Whom to ask who follows whom.
+    /// Source of follower lists.
     pub graph: Graph,
-    /// Where posts are brought.
+    /// Receives the posts.
     pub cache: Arc<FeedCache>,
-    /// Who makes feeds.
-    pub homes: Arc<Homes>,
-    /// What is counted.
+    /// Builds feeds for warming jobs.
+    pub home_feeds: Arc<HomeFeeds>,
+    /// Metric handles.
     pub metrics: Metrics,
-    /// What time it is.
+    /// Time source.
     pub clock: Arc<dyn Clock>,
-    /// Followers beyond which an author's posts are not brought to readers.
-    pub celebrity: u32,
-    /// Planted: posts are taken out of the queue and brought to nobody.
-    pub drops: bool,
+    /// Follower count above which an author's posts are not fanned out.
+    pub celebrity_threshold: u32,
+    /// Failpoint: fan-out jobs are dequeued without delivering anything.
+    pub drop_fanout: bool,
 }
 
 impl Worker {
-    /// Works on the queue of one database until the system stops.
+    /// Processes one shard's queue until the system stops.
     pub async fn run(self: Arc<Worker>, shard: u32, tasks: Tasks) {
         let mut changed = self.storage.changed(shard);
         loop {
             changed.borrow_and_update();
-            // What could not be done is passed over, and comes again when the end is reached.
-            let mut behind = Behind::default();
-            while self.round(shard, &mut behind).await {}
+            // Failed jobs are skipped and retried on the next pass over the queue.
+            let mut cursor = QueueCursor::default();
+            while self.run_batch(shard, &mut cursor).await {}
             tokio::select! {
                 _ = changed.changed() => {}
-                () = tokio::time::sleep(PAUSE) => {}
+                () = tokio::time::sleep(POLL_INTERVAL) => {}
                 _ = tasks.stopping() => return,
             }
         }
     }
 
-    /// Does the most urgent of what waits. False once there is nothing more, or the queue fails.
-    async fn round(&self, shard: u32, behind: &mut Behind) -> bool {
-        let jobs = match self.storage.jobs(shard, *behind, JOBS).await {
+    /// Runs one batch of the most urgent jobs. Returns false if the queue is empty or fails.
+    async fn run_batch(&self, shard: u32, cursor: &mut QueueCursor) -> bool {
+        let jobs = match self.storage.next_jobs(shard, *cursor, BATCH_SIZE).await {
             Ok(jobs) => jobs,
-            Err(trouble) => {
-                tracing::warn!(shard, %trouble, "the queue cannot be read; what waits there waits on");
+            Err(error) => {
+                tracing::warn!(shard, %error, "cannot read the job queue; will retry");
                 return false;
             }
         };
         if jobs.is_empty() {
             return false;
         }
-        // With more than this waiting, those who are reading now come first.
-        let is_behind = jobs.len() == JOBS;
-        let one = |queued: Queued| async move {
-            let done = match &queued.job {
-                Some(job) => self.one(queued.id, job, queued.priority, is_behind).await,
-                None => Some(Done::All),
+        // With a backlog, deliver to online readers first.
+        let has_backlog = jobs.len() == BATCH_SIZE;
+        let run = |queued: QueuedJob| async move {
+            let outcome = match &queued.job {
+                Some(job) => self.run_job(queued.id, job, queued.priority, has_backlog).await,
+                None => Some(JobOutcome::Completed),
             };
-            (queued.priority, queued.id, done)
+            (queued.priority, queued.id, outcome)
         };
-        let all: Vec<_> = iter(jobs).map(one).buffer_unordered(AT_ONCE).collect().await;
-        let mut done = Vec::with_capacity(all.len());
-        for (priority, id, how) in all {
-            match how {
-                Some(how) => done.push((priority, id, how)),
-                None => behind.pass(priority, id),
+        let outcomes: Vec<_> = iter(jobs).map(run).buffer_unordered(CONCURRENCY).collect().await;
+        let mut completed = Vec::with_capacity(outcomes.len());
+        for (priority, id, outcome) in outcomes {
+            match outcome {
+                Some(outcome) => completed.push((priority, id, outcome)),
+                None => cursor.skip(priority, id),
             }
         }
-        if done.is_empty() {
+        if completed.is_empty() {
             return true;
         }
-        if let Err(trouble) = self.storage.jobs_done(shard, &done).await {
-            tracing::warn!(shard, %trouble, "the queue cannot be written; its jobs are done again");
+        if let Err(error) = self.storage.finish_jobs(shard, &completed).await {
+            tracing::warn!(shard, %error, "cannot update the job queue; completed jobs will run again");
             return false;
         }
-        self.metrics.jobs_done.inc_by(done.len() as u64);
+        self.metrics.jobs_done.inc_by(completed.len() as u64);
         true
     }
 
-    /// Nothing where it could not be done now.
-    async fn one(&self, id: i64, job: &Job, priority: Priority, is_behind: bool) -> Option<Done> {
-        let deadline = Deadline::after(self.clock.now(), PATIENCE);
-        let done = match *job {
-            Job::Spread { .. } if self.drops => Ok(Done::All),
-            Job::Spread { post, author, by, at, micros, at_ms } => {
-                let entry = Entry { post, author, by, at: Timestamp::new(at, micros), score: 0.0 };
-                let to = match (priority, is_behind) {
+    /// Runs one job. Returns `None` if it must be retried.
+    async fn run_job(&self, id: i64, job: &Job, priority: Priority, has_backlog: bool) -> Option<JobOutcome> {
+        let deadline = Deadline::after(self.clock.now(), JOB_TIMEOUT);
+        let result = match *job {
+            Job::FanOut { .. } if self.drop_fanout => Ok(JobOutcome::Completed),
+            Job::FanOut { post, author, shared_by, at, micros, at_ms } => {
+                let entry = Entry { post, author, shared_by, at: Timestamp::new(at, micros), score: 0.0 };
+                let audience = match (priority, has_backlog) {
                     (Priority::Online, true) => Audience::Online,
                     _ => Audience::All,
                 };
-                self.spread(entry, to, at_ms, deadline).await
+                self.fan_out(entry, audience, at_ms, deadline).await
             }
-            Job::Tell { from, to, what, at } => {
-                self.tell(id, to, Notice { id, from, at, what }, deadline).await
+            Job::Notify { from, to, kind, at } => {
+                self.notify(id, to, StoredNotification { id, from, at, kind }, deadline).await
             }
             Job::Warm { reader, until_ms } => {
-                // Too late is as good as done: the reader has come and has their feed.
+                // An expired job is complete: the reader's own request has built the feed by now.
                 if self.clock.wall().0 < until_ms {
-                    drop(self.homes.make(reader, deadline).await);
+                    drop(self.home_feeds.get_or_build(reader, deadline).await);
                 }
-                Ok(Done::All)
+                Ok(JobOutcome::Completed)
             }
         };
-        match done {
-            Ok(done) => Some(done),
-            Err(refusal @ Refusal::Broken(_)) => {
-                tracing::error!(%refusal, ?job, "a job can never be done; it is thrown away");
-                Some(Done::All)
+        match result {
+            Ok(outcome) => Some(outcome),
+            Err(error @ FeedError::Internal(_)) => {
+                tracing::error!(%error, ?job, "job failed permanently; discarding it");
+                Some(JobOutcome::Completed)
             }
-            Err(refusal) => {
-                tracing::debug!(%refusal, ?job, "a job has to wait");
+            Err(error) => {
+                tracing::debug!(%error, ?job, "job failed; will retry");
                 None
             }
         }
     }
 
-    /// Brings a post to those who follow whoever posted or shared it.
-    async fn spread(
+    /// Delivers a post to the followers of its author or sharer.
+    async fn fan_out(
         &self,
         entry: Entry,
-        to: Audience,
+        audience: Audience,
         at_ms: i64,
         deadline: Deadline,
-    ) -> Result<Done, Refusal> {
-        let whose = entry.by.unwrap_or(entry.author);
-        let mut sum = Pushed::default();
+    ) -> Result<JobOutcome, FeedError> {
+        let source = entry.shared_by.unwrap_or(entry.author);
+        let mut total = PushResult::default();
         let mut pos = 0;
         loop {
-            let mut ask = Pipeline::new();
-            ask.command(3).word("ASSOC.COUNT").number(whose.get()).word("followed_by");
-            query::range(&mut ask, whose, "followed_by", pos, FOLLOWERS);
-            let answered = self.graph.read_much(&ask, deadline).await?;
-            let answers = &mut answered.values();
-            let count = number(answers)?;
-            if count as f64 > f64::from(self.celebrity) * CROSSING {
-                return Ok(Done::All);
+            let mut pipeline = Pipeline::new();
+            pipeline.command(3).arg("ASSOC.COUNT").number(source.get()).arg("followed_by");
+            query::range(&mut pipeline, source, "followed_by", pos, FOLLOWER_PAGE_SIZE);
+            let response = self.graph.read_bulk(&pipeline, deadline).await?;
+            let replies = &mut response.values();
+            let count = number(replies)?;
+            if count as f64 > f64::from(self.celebrity_threshold) * CELEBRITY_MARGIN {
+                return Ok(JobOutcome::Completed);
             }
-            let followers: Vec<Edge> = edges(answers)?;
-            for some in followers.chunks(READERS) {
-                let readers = some.iter().map(|edge| edge.to).collect();
-                let pushed = self.cache.push(Push { entry, readers, to });
-                sum.delivered += pushed.delivered;
-                sum.others += pushed.others;
+            let followers: Vec<Edge> = edges(replies)?;
+            for chunk in followers.chunks(READERS_PER_PUSH) {
+                let readers = chunk.iter().map(|edge| edge.to).collect();
+                let result = self.cache.push(Push { entry, readers, to: audience });
+                total.delivered += result.delivered;
+                total.deferred += result.deferred;
             }
-            if followers.len() < FOLLOWERS as usize {
+            if followers.len() < FOLLOWER_PAGE_SIZE as usize {
                 break;
             }
-            pos += FOLLOWERS - OVERLAP;
+            pos += FOLLOWER_PAGE_SIZE - OVERLAP;
         }
-        let took = Duration::from_millis(self.clock.wall().0.saturating_sub(at_ms).max(0).cast_unsigned());
-        self.metrics.spread(took, sum.delivered);
-        let has_rest = to == Audience::Online && sum.others > 0;
-        Ok(if has_rest { Done::Later(Priority::Active) } else { Done::All })
+        let latency = Duration::from_millis(self.clock.wall().0.saturating_sub(at_ms).max(0).cast_unsigned());
+        self.metrics.record_fanout(latency, total.delivered);
+        let has_deferred = audience == Audience::Online && total.deferred > 0;
+        Ok(if has_deferred { JobOutcome::Deferred(Priority::Active) } else { JobOutcome::Completed })
     }
 
-    /// Counts what somebody did towards somebody, and tells them.
-    async fn tell(&self, job: i64, to: Id, notice: Notice, deadline: Deadline) -> Result<Done, Refusal> {
-        let weight = match notice.what {
-            Deed::Reacted { .. } => 1.0,
-            // Words are worth more than a click.
-            Deed::Commented { .. } | Deed::Shared { .. } => 2.0,
-            Deed::Followed => 0.5,
+    /// Stores a notification and counts the interaction for ranking.
+    async fn notify(
+        &self,
+        job_id: i64,
+        to: Id,
+        notification: StoredNotification,
+        deadline: Deadline,
+    ) -> Result<JobOutcome, FeedError> {
+        let weight = match notification.kind {
+            NotificationKind::Reacted { .. } => 1.0,
+            // Comments and shares signal more interest than a reaction.
+            NotificationKind::Commented { .. } | NotificationKind::Shared { .. } => 2.0,
+            NotificationKind::Followed => 0.5,
         };
-        let is_new = self.storage.notice_add(to, &notice).await?;
-        self.cache.of(to).wake(to);
+        let is_new = self.storage.add_notification(to, &notification).await?;
+        self.cache.node_for(to).wake(to);
         if !is_new {
             // Undoing and redoing an action must not raise its weight in the ranking either.
-            return Ok(Done::All);
+            return Ok(JobOutcome::Completed);
         }
-        // A statistic: whoever is told must not wait for it.
-        if let Err(refusal) = self.count(job, notice.from, to, notice.at, weight, deadline).await {
-            tracing::debug!(%refusal, "somebody's interest is not counted");
+        // Best effort: the count is only a ranking signal, so a failure does not retry the job.
+        if let Err(error) =
+            self.record_interaction(job_id, notification.from, to, notification.at, weight, deadline).await
+        {
+            tracing::debug!(%error, "cannot record the interaction");
         }
-        Ok(Done::All)
+        Ok(JobOutcome::Completed)
     }
 
-    async fn count(
+    async fn record_interaction(
         &self,
-        job: i64,
+        job_id: i64,
         from: Id,
         to: Id,
         at: u32,
         weight: f32,
         deadline: Deadline,
-    ) -> Result<(), Refusal> {
-        let mut ask = Pipeline::new();
-        ask.command(4).word("ASSOC.GET").number(from.get()).word("interacted").number(to.get());
-        let answered = self.graph.read_much(&ask, deadline).await?;
-        let known = tallies(&mut answered.values())?.pop();
-        let tally = known.map_or_else(Tally::default, |(_, tally)| tally);
-        let tally = tally.add(at, weight);
-        let [day, week, month] = [tally.day, tally.week, tally.month].map(|count| count.to_string());
+    ) -> Result<(), FeedError> {
+        let mut pipeline = Pipeline::new();
+        pipeline.command(4).arg("ASSOC.GET").number(from.get()).arg("interacted").number(to.get());
+        let response = self.graph.read_bulk(&pipeline, deadline).await?;
+        let stored = interaction_counts(&mut response.values())?.pop();
+        let counts = stored.map_or_else(DecayedCounts::default, |(_, counts)| counts);
+        let counts = counts.add(at, weight);
+        let [day, week, month] = [counts.day, counts.week, counts.month].map(|count| count.to_string());
         let fields = [("day", Some(&*day)), ("week", Some(&*week)), ("month", Some(&*month))];
-        let key = Key::drawn(job.cast_unsigned(), 0);
+        let key = RequestKey::from_parts(job_id.cast_unsigned(), 0);
         match self.graph.link(from, "interacted", to, &fields, key, deadline).await {
-            // A try before this one had counted it.
-            Ok(_) | Err(Refusal::KeyReused) => Ok(()),
-            Err(refusal) => Err(refusal),
+            // `KeyReused`: an earlier attempt already counted it.
+            Ok(_) | Err(FeedError::KeyReused) => Ok(()),
+            Err(error) => Err(error),
         }
     }
 }

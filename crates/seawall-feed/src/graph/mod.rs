@@ -1,21 +1,20 @@
-//! How we speak to the graph: RESP, as any other client of it.
+//! RESP client for the graph, with connection pools, circuit breakers and retries.
 //!
 //! ```text
-//! read ──────► one of two connections, many pipelines at a time ─┐
-//! read_much ─► one of four: what is long holds up no page ────────┼─► an instance whose breaker allows it
-//! write ─────► one of sixteen: a commit holds up only its own ────┘
+//! read ──────► 2 connections, many pipelines at a time ──────┐
+//! read_bulk ─► 4 connections, so long reads block no page ───┼─► an instance whose breaker allows it
+//! write ─────► 16 connections, so a commit blocks only one ──┘
 //! ```
 //!
-//! Answers come in the order of commands, and a write is answered after its commit: reads behind it on the same
-//! connection would wait for the disk. So writes have connections of their own, and as many as one commit of the
-//! graph can take together with some to spare.
+//! Replies arrive in command order and a write replies after its commit, so reads behind it on the same
+//! connection would wait for the disk. Writes therefore have their own connections: as many as one group
+//! commit of the graph can batch, plus a margin.
 //!
-//! What failed is asked again as the feed document says (S1, Retry Strategy): reads three times more, writes twice and
-//! only under an idempotency key.
+//! Failed reads are retried up to three times. Writes are retried up to twice and must be idempotent.
 
-pub mod news;
+pub mod changes;
+mod decode;
 pub mod query;
-mod read;
 mod write;
 
 use std::collections::HashMap;
@@ -25,10 +24,10 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use seawall_cluster::Discovery;
-use seawall_cluster::pool::{Chosen, Pool};
+use seawall_cluster::pool::{Pool, Selection};
 use seawall_net::host::Host;
-use seawall_net::resp::client::{Answered, Connection, Lost, Pipeline};
-use seawall_net::resp::{Answers, Value};
+use seawall_net::resp::client::{Connection, Pipeline, PipelineError, PipelineReplies};
+use seawall_net::resp::{Replies, Value};
 use seawall_net::tasks::Tasks;
 use seawall_policy::deadline::Deadline;
 use seawall_policy::retry::{self, Next};
@@ -36,212 +35,227 @@ use seawall_policy::{Clock, Outcome, Rng, breaker};
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use crate::refusal::Refusal;
+use crate::error::FeedError;
 
-pub use read::{
-    Comment, Edge, Object, Person, Post, Rich, counts, edge_time, edges, number, objects, rich, tallies,
+pub use decode::{
+    Comment, Edge, EdgeWithFields, Object, Post, Profile, counts, edge_time, edges, edges_with_fields,
+    interaction_counts, number, objects,
 };
-pub use write::Key;
+pub use write::RequestKey;
 
-use read::array;
+use decode::array;
 
-/// The service we look for.
+/// Registry name of the graph's RESP port.
 const SERVICE: &str = "graph-resp";
-/// Connections for reads to each instance.
-const READS: usize = 2;
-/// Connections for reads that nobody waits for, or that are long.
-const LONG: usize = 4;
-/// Connections for writes to each instance; as many writes at a time.
-const WRITES: usize = 16;
-/// How long connecting may take.
-const CONNECT: Duration = Duration::from_millis(500);
-/// How long one try may take. A page from memory takes a tenth of a millisecond; a store that reads from disk and is
-/// busy, tens of them.
-const PATIENCE: Duration = Duration::from_secs(1);
-/// When it may be worth another try while nobody answers.
-pub(crate) const RETRY: Duration = Duration::from_secs(1);
+/// Read connections per instance.
+const READ_CONNECTIONS: usize = 2;
+/// Connections per instance for long or background reads.
+const BULK_CONNECTIONS: usize = 4;
+/// Write connections per instance, which bounds concurrent writes.
+const WRITE_CONNECTIONS: usize = 16;
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
+/// Timeout per attempt. A cached page takes 0.1 ms; a busy store reading from disk takes tens of
+/// milliseconds.
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
+/// Suggested retry delay while the graph is unavailable.
+pub(crate) const RETRY_AFTER: Duration = Duration::from_secs(1);
 
-/// Who is asked, and how it went. Cheap to clone.
+/// Client for the graph. Cheap to clone.
 #[derive(Clone)]
 pub struct Graph(Arc<Inner>);
 
 struct Inner {
     instances: Pool,
-    lanes: Mutex<HashMap<SocketAddr, Arc<Lanes>>>,
+    connections: Mutex<HashMap<SocketAddr, Arc<Connections>>>,
     tasks: Tasks,
     clock: Arc<dyn Clock>,
     rng: Mutex<Rng>,
-    reads: retry::Policy,
-    writes: retry::Policy,
+    read_retry: retry::Policy,
+    write_retry: retry::Policy,
     budget: retry::Budget,
-    /// Whether there is anybody to ask.
-    is_known: watch::Sender<bool>,
+    /// Whether any instance is known.
+    has_instances: watch::Sender<bool>,
 }
 
 /// The connections to one instance.
 #[derive(Default)]
-struct Lanes {
-    reads: [Lane; READS],
-    /// Behind nothing that a disk has to be asked for.
-    known: Lane,
-    long: [Lane; LONG],
-    writes: [Lane; WRITES],
-    turn: AtomicUsize,
+struct Connections {
+    reads: [LazyConnection; READ_CONNECTIONS],
+    /// For reads served from memory, so that they never queue behind disk reads.
+    cached: LazyConnection,
+    bulk: [LazyConnection; BULK_CONNECTIONS],
+    writes: [LazyConnection; WRITE_CONNECTIONS],
+    next_index: AtomicUsize,
 }
 
-/// One connection, made when it is first needed and again when it broke.
+/// One connection, opened on first use and reopened after a failure.
 #[derive(Default)]
-struct Lane(tokio::sync::Mutex<Option<Connection>>);
+struct LazyConnection(tokio::sync::Mutex<Option<Connection>>);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Way {
+enum RequestClass {
     Read,
-    Known,
-    Long,
+    Cached,
+    Bulk,
     Write,
 }
 
-/// A try that brought nothing.
-struct Failed {
+/// A failed attempt.
+struct AttemptError {
     outcome: Outcome,
-    /// It may have been done.
+    /// The command may have been applied.
     is_sent: bool,
-    /// How long the graph asked to be left alone.
-    retry: Option<Duration>,
+    /// The retry delay that the graph requested.
+    retry_after: Option<Duration>,
 }
 
 impl Graph {
-    /// A client that follows the registry's list of graphs.
+    /// Creates a client that tracks the graph's instances in the registry.
     #[must_use]
     pub fn new(discovery: &Discovery, host: &Host) -> Graph {
         let graph = Graph(Arc::new(Inner {
-            instances: Pool::new(breaker::Policy::s1_feed()),
-            lanes: Mutex::default(),
+            instances: Pool::new(breaker::Policy::failure_count_slow_close()),
+            connections: Mutex::default(),
             tasks: host.tasks.clone(),
             clock: host.clock.clone(),
             rng: Mutex::new(Rng::new(host.seed)),
-            reads: retry::Policy::s1_read(),
-            writes: retry::Policy { below_a_retry: true, ..retry::Policy::s1_write() },
+            read_retry: retry::Policy::fast_read(),
+            write_retry: retry::Policy { below_a_retry: true, ..retry::Policy::idempotent_write() },
             budget: retry::Budget::new(retry::BudgetPolicy::default()),
-            is_known: watch::Sender::new(false),
+            has_instances: watch::Sender::new(false),
         }));
-        let (mut known, this, tasks) = (discovery.watch(SERVICE), graph.clone(), host.tasks.clone());
-        this.follow(&known.borrow_and_update());
-        host.tasks.vital("feed-graphs", async move {
+        let (mut snapshots, this, tasks) = (discovery.watch(SERVICE), graph.clone(), host.tasks.clone());
+        this.update_instances(&snapshots.borrow_and_update());
+        host.tasks.critical("feed-graphs", async move {
             loop {
                 tokio::select! {
-                    changed = known.changed() => if changed.is_err() { return },
+                    changed = snapshots.changed() => if changed.is_err() { return },
                     _ = tasks.stopping() => return,
                 }
-                this.follow(&known.borrow_and_update());
+                this.update_instances(&snapshots.borrow_and_update());
             }
         });
         graph
     }
 
-    fn follow(&self, known: &seawall_cluster::Snapshot) {
-        let addrs: Vec<SocketAddr> = known.instances.iter().map(|instance| instance.addr).collect();
-        lock(&self.0.lanes).retain(|addr, _| addrs.contains(addr));
-        self.0.is_known.send_replace(!addrs.is_empty());
+    fn update_instances(&self, snapshot: &seawall_cluster::Snapshot) {
+        let addrs: Vec<SocketAddr> = snapshot.instances.iter().map(|instance| instance.addr).collect();
+        lock(&self.0.connections).retain(|addr, _| addrs.contains(addr));
+        self.0.has_instances.send_replace(!addrs.is_empty());
         self.0.instances.set(addrs);
     }
 
-    /// Whether there is anybody to ask.
+    /// Watches whether any graph instance is known.
     #[must_use]
-    pub fn is_known(&self) -> watch::Receiver<bool> {
-        self.0.is_known.subscribe()
+    pub fn has_instances(&self) -> watch::Receiver<bool> {
+        self.0.has_instances.subscribe()
     }
 
-    /// Asks what changes nothing. An error in the answer to one of several commands is for the caller to find.
+    /// Sends a read-only pipeline. The caller must check the replies for errors of individual commands.
     ///
     /// # Errors
-    /// Nobody answered in time, or [`Refusal::Standby`]-like words came instead of the first answer.
-    pub async fn read(&self, pipeline: &Pipeline, deadline: Deadline) -> Result<Answered, Refusal> {
-        self.read_with(1, pipeline, deadline).await
+    /// No instance responded in time, or the first reply was still a transient error after all retries.
+    pub async fn read(&self, pipeline: &Pipeline, deadline: Deadline) -> Result<PipelineReplies, FeedError> {
+        self.read_requiring(1, pipeline, deadline).await
     }
 
-    /// The same, for a pipeline of which so many first answers are needed.
+    /// Like [`Graph::read`], but retries if any of the first `required` replies is a transient error.
     ///
     /// # Errors
-    /// As [`Graph::read`], for each of them.
-    pub async fn read_with(
+    /// As [`Graph::read`], for each required reply.
+    pub async fn read_requiring(
         &self,
-        needed: usize,
+        required: usize,
         pipeline: &Pipeline,
         deadline: Deadline,
-    ) -> Result<Answered, Refusal> {
-        self.ask(Way::Read, needed, pipeline, deadline).await
+    ) -> Result<PipelineReplies, FeedError> {
+        self.send_with_retry(RequestClass::Read, required, pipeline, deadline).await
     }
 
-    /// The same for what the graph always has in memory: it does not wait behind what a disk has to be asked for.
+    /// Like [`Graph::read`], for data that the graph always has in memory. Never queues behind disk reads.
     ///
     /// # Errors
     /// As [`Graph::read`].
-    pub async fn read_known(&self, pipeline: &Pipeline, deadline: Deadline) -> Result<Answered, Refusal> {
-        self.ask(Way::Known, 1, pipeline, deadline).await
+    pub async fn read_cached(
+        &self,
+        pipeline: &Pipeline,
+        deadline: Deadline,
+    ) -> Result<PipelineReplies, FeedError> {
+        self.send_with_retry(RequestClass::Cached, 1, pipeline, deadline).await
     }
 
-    /// The same for what is long: a page of somebody else must not wait behind it.
+    /// Like [`Graph::read`], for long reads that must not delay other readers' pages.
     ///
     /// # Errors
     /// As [`Graph::read`].
-    pub async fn read_much(&self, pipeline: &Pipeline, deadline: Deadline) -> Result<Answered, Refusal> {
-        self.ask(Way::Long, 1, pipeline, deadline).await
-    }
-
-    /// Does one command that may safely be done twice: by its nature, or by its key.
-    ///
-    /// # Errors
-    /// [`Refusal::Unknown`] when it may have been done; else as the graph refuses it.
-    pub async fn write(&self, command: &Pipeline, deadline: Deadline) -> Result<Answered, Refusal> {
-        debug_assert_eq!(command.len(), 1, "each write is judged by itself");
-        self.ask(Way::Write, 1, command, deadline).await
-    }
-
-    async fn ask(
+    pub async fn read_bulk(
         &self,
-        way: Way,
-        needed: usize,
         pipeline: &Pipeline,
         deadline: Deadline,
-    ) -> Result<Answered, Refusal> {
-        let policy = if way == Way::Write { &self.0.writes } else { &self.0.reads };
-        let (begin, mut tries, mut may_be_done) = (self.0.clock.now(), 0, false);
+    ) -> Result<PipelineReplies, FeedError> {
+        self.send_with_retry(RequestClass::Bulk, 1, pipeline, deadline).await
+    }
+
+    /// Sends one write, which must be idempotent by nature or through its key.
+    ///
+    /// # Errors
+    /// [`FeedError::OutcomeUnknown`] if it may have been applied; otherwise the graph's rejection.
+    pub async fn write(&self, command: &Pipeline, deadline: Deadline) -> Result<PipelineReplies, FeedError> {
+        debug_assert_eq!(command.len(), 1, "writes are retried individually");
+        self.send_with_retry(RequestClass::Write, 1, command, deadline).await
+    }
+
+    async fn send_with_retry(
+        &self,
+        class: RequestClass,
+        required: usize,
+        pipeline: &Pipeline,
+        deadline: Deadline,
+    ) -> Result<PipelineReplies, FeedError> {
+        let policy = if class == RequestClass::Write { &self.0.write_retry } else { &self.0.read_retry };
+        let (start, mut attempts, mut may_be_applied) = (self.0.clock.now(), 0, false);
         let mut tried: Vec<SocketAddr> = Vec::new();
-        self.0.budget.deposit(begin);
+        self.0.budget.deposit(start);
         loop {
             let now = self.0.clock.now();
-            let left = deadline.remaining(now);
-            if left.is_zero() {
-                return Err(if may_be_done { Refusal::Unknown } else { Refusal::Late });
+            let remaining = deadline.remaining(now);
+            if remaining.is_zero() {
+                return Err(if may_be_applied {
+                    FeedError::OutcomeUnknown
+                } else {
+                    FeedError::DeadlineExceeded
+                });
             }
             let chosen = {
                 let mut rng = lock(&self.0.rng);
-                // All were tried: any of them, again.
+                // Once every instance has been tried, pick any of them.
                 let chosen = self.0.instances.choose(&tried, &mut rng, now);
                 chosen.or_else(|| self.0.instances.choose(&[], &mut rng, now))
             };
             let Some(chosen) = chosen else {
-                return Err(Refusal::Unavailable { retry: RETRY });
+                return Err(FeedError::Unavailable { retry_after: RETRY_AFTER });
             };
             tried.push(chosen.addr());
-            tries += 1;
-            let failed = match self.once(way, needed, chosen, pipeline, left.min(PATIENCE)).await {
-                Ok(answered) => return Ok(answered),
-                Err(failed) => failed,
+            attempts += 1;
+            let error = match self
+                .attempt_once(class, required, chosen, pipeline, remaining.min(ATTEMPT_TIMEOUT))
+                .await
+            {
+                Ok(response) => return Ok(response),
+                Err(error) => error,
             };
-            may_be_done |= failed.is_sent && way == Way::Write;
+            may_be_applied |= error.is_sent && class == RequestClass::Write;
             let now = self.0.clock.now();
             let next = {
-                let tried = retry::Tried {
-                    attempt: tries,
-                    outcome: failed.outcome,
+                let attempt = retry::AttemptResult {
+                    attempt: attempts,
+                    outcome: error.outcome,
                     idempotent: true,
-                    elapsed: now.since(begin),
+                    elapsed: now.since(start),
                     deadline_left: deadline.remaining(now),
-                    retry_after: failed.retry,
+                    retry_after: error.retry_after,
                 };
-                policy.next_after(&tried, &mut lock(&self.0.rng))
+                policy.next_after(&attempt, &mut lock(&self.0.rng))
             };
             match next {
                 Next::Again { after, cost } | Next::Elsewhere { after, cost }
@@ -249,135 +263,153 @@ impl Graph {
                 {
                     tokio::time::sleep(after).await;
                 }
-                _ if may_be_done => return Err(Refusal::Unknown),
-                _ if way == Way::Write && failed.outcome == Outcome::Overloaded => {
-                    return Err(Refusal::ReadOnly { retry: failed.retry.unwrap_or(RETRY) });
+                _ if may_be_applied => return Err(FeedError::OutcomeUnknown),
+                _ if class == RequestClass::Write && error.outcome == Outcome::Overloaded => {
+                    return Err(FeedError::ReadOnly {
+                        retry_after: error.retry_after.unwrap_or(RETRY_AFTER),
+                    });
                 }
-                _ => return Err(Refusal::Unavailable { retry: failed.retry.unwrap_or(RETRY) }),
+                _ => {
+                    return Err(FeedError::Unavailable {
+                        retry_after: error.retry_after.unwrap_or(RETRY_AFTER),
+                    });
+                }
             }
         }
     }
 
-    async fn once(
+    async fn attempt_once(
         &self,
-        way: Way,
-        needed: usize,
-        chosen: Chosen,
+        class: RequestClass,
+        required: usize,
+        chosen: Selection,
         pipeline: &Pipeline,
-        patience: Duration,
-    ) -> Result<Answered, Failed> {
-        let lanes = lock(&self.0.lanes).entry(chosen.addr()).or_default().clone();
-        let asking = lanes.pick(way).ask(chosen.addr(), pipeline, &self.0.tasks);
-        let answer = match timeout(patience, asking).await {
-            Ok(Ok(answered)) => match refused(answered.values(), needed) {
-                Some(failed) => Err(failed),
-                None => Ok(answered),
+        time_limit: Duration,
+    ) -> Result<PipelineReplies, AttemptError> {
+        let connections = lock(&self.0.connections).entry(chosen.addr()).or_default().clone();
+        let request = connections.pick(class).send(chosen.addr(), pipeline, &self.0.tasks);
+        let result = match timeout(time_limit, request).await {
+            Ok(Ok(response)) => match find_transient_error(response.values(), required) {
+                Some(error) => Err(error),
+                None => Ok(response),
             },
-            Ok(Err(lost)) => {
-                Err(Failed { outcome: Outcome::Unreachable, is_sent: lost == Lost::Unanswered, retry: None })
-            }
-            Err(_) => Err(Failed { outcome: Outcome::Timeout, is_sent: true, retry: None }),
+            Ok(Err(lost)) => Err(AttemptError {
+                outcome: Outcome::Unreachable,
+                is_sent: lost == PipelineError::Unanswered,
+                retry_after: None,
+            }),
+            Err(_) => Err(AttemptError { outcome: Outcome::Timeout, is_sent: true, retry_after: None }),
         };
-        let is_cut_short = patience < PATIENCE;
-        let outcome = answer.as_ref().map_or_else(|failed| failed.outcome, |_| Outcome::Success);
-        let of_instance = match outcome {
-            // A shard that refuses says nothing of the instance, which answered.
+        let is_cut_short = time_limit < ATTEMPT_TIMEOUT;
+        let outcome = result.as_ref().map_or_else(|error| error.outcome, |_| Outcome::Success);
+        let instance_outcome = match outcome {
+            // A shard's rejection does not count against the instance, which did respond.
             Outcome::Overloaded => Outcome::Success,
-            // Nor does a caller who had less time than an answer may take.
+            // Neither does a timeout caused by the caller's shorter deadline.
             Outcome::Timeout if is_cut_short => Outcome::Abandoned,
             other => other,
         };
-        if let Some(change) = chosen.report(of_instance, self.0.clock.now()) {
-            tracing::warn!(from = ?change.from, to = ?change.to, ?outcome, "the breaker of a graph changed state");
+        if let Some(change) = chosen.report(instance_outcome, self.0.clock.now()) {
+            tracing::warn!(from = ?change.from, to = ?change.to, ?outcome, "graph circuit breaker changed state");
         }
-        answer
+        result
     }
 }
 
-impl Lanes {
-    fn pick(&self, way: Way) -> &Lane {
-        let turn = self.turn.fetch_add(1, Ordering::Relaxed);
-        match way {
-            Way::Read => &self.reads[turn % READS],
-            Way::Known => &self.known,
-            Way::Long => &self.long[turn % LONG],
-            Way::Write => &self.writes[turn % WRITES],
+impl Connections {
+    fn pick(&self, class: RequestClass) -> &LazyConnection {
+        let next_index = self.next_index.fetch_add(1, Ordering::Relaxed);
+        match class {
+            RequestClass::Read => &self.reads[next_index % READ_CONNECTIONS],
+            RequestClass::Cached => &self.cached,
+            RequestClass::Bulk => &self.bulk[next_index % BULK_CONNECTIONS],
+            RequestClass::Write => &self.writes[next_index % WRITE_CONNECTIONS],
         }
     }
 }
 
-impl Lane {
-    async fn ask(&self, addr: SocketAddr, pipeline: &Pipeline, tasks: &Tasks) -> Result<Answered, Lost> {
+impl LazyConnection {
+    async fn send(
+        &self,
+        addr: SocketAddr,
+        pipeline: &Pipeline,
+        tasks: &Tasks,
+    ) -> Result<PipelineReplies, PipelineError> {
         let connection = {
-            let mut held = self.0.lock().await;
-            match &*held {
-                Some(connection) if !connection.is_over() => connection.clone(),
+            let mut slot = self.0.lock().await;
+            match &*slot {
+                Some(connection) if !connection.is_closed() => connection.clone(),
                 _ => {
-                    let opened = Connection::open(addr, CONNECT, tasks).await.map_err(|_| Lost::Unsent)?;
-                    held.insert(opened).clone()
+                    let opened = Connection::open(addr, CONNECT_TIMEOUT, tasks)
+                        .await
+                        .map_err(|_| PipelineError::Unsent)?;
+                    slot.insert(opened).clone()
                 }
             }
         };
-        connection.ask(pipeline.clone()).await
+        connection.send(pipeline.clone()).await
     }
 }
 
-/// What stands in place of one of the `needed` first answers when the graph could not do it now. What it will not do at
-/// any time is an answer like any other.
-fn refused(mut answers: Answers<'_>, needed: usize) -> Option<Failed> {
-    (0..needed).find_map(|_| {
-        let first = answers.clone().next();
-        answers.pass();
+/// Finds a transient error among the first `required` replies. Permanent errors are left to the caller.
+fn find_transient_error(mut replies: Replies<'_>, required: usize) -> Option<AttemptError> {
+    (0..required).find_map(|_| {
+        let first = replies.clone().next();
+        replies.skip_value();
         match first {
-            Some(Value::Error(words)) => failure(words),
+            Some(Value::Error(message)) => parse_transient_error(message),
             _ => None,
         }
     })
 }
 
-fn failure(words: &[u8]) -> Option<Failed> {
-    let failed = |outcome, is_sent, retry| Some(Failed { outcome, is_sent, retry });
-    match words.split(|byte| *byte == b' ').next()? {
-        b"TRYAGAIN" => failed(Outcome::Overloaded, false, retry_in(words)),
-        b"LOADING" => failed(Outcome::Unreachable, false, None),
-        b"LATE" => failed(Outcome::Timeout, false, None),
-        b"UNKNOWN" => failed(Outcome::Timeout, true, None),
+fn parse_transient_error(message: &[u8]) -> Option<AttemptError> {
+    let error = |outcome, is_sent, retry_after| Some(AttemptError { outcome, is_sent, retry_after });
+    match message.split(|byte| *byte == b' ').next()? {
+        b"TRYAGAIN" => error(Outcome::Overloaded, false, parse_retry_after(message)),
+        b"LOADING" => error(Outcome::Unreachable, false, None),
+        b"LATE" => error(Outcome::Timeout, false, None),
+        b"UNKNOWN" => error(Outcome::Timeout, true, None),
         _ => None,
     }
 }
 
-/// The time of "… retry in N ms".
-fn retry_in(words: &[u8]) -> Option<Duration> {
-    let words = std::str::from_utf8(words).ok()?;
-    let (ms, _) = words.rsplit_once("retry in ")?.1.split_once(' ')?;
+/// Parses the delay in "… retry in N ms".
+fn parse_retry_after(message: &[u8]) -> Option<Duration> {
+    let message = std::str::from_utf8(message).ok()?;
+    let (ms, _) = message.rsplit_once("retry in ")?.1.split_once(' ')?;
     ms.parse().ok().map(Duration::from_millis)
 }
 
-/// The next answer, or what the graph said instead.
+/// Returns the next reply.
 ///
 /// # Errors
-/// The words of an error as a refusal.
-pub fn next<'a>(answers: &mut Answers<'a>) -> Result<Value<'a>, Refusal> {
-    match answers.next() {
-        Some(Value::Error(words)) => Err(why(words)),
+/// The reply is missing or is an error.
+pub fn next_reply<'a>(replies: &mut Replies<'a>) -> Result<Value<'a>, FeedError> {
+    match replies.next() {
+        Some(Value::Error(message)) => Err(parse_error(message)),
         Some(value) => Ok(value),
-        None => Err(odd()),
+        None => Err(unexpected_reply()),
     }
 }
 
-/// An answer of another form than was asked for.
-fn odd() -> Refusal {
-    Refusal::Broken("the graph answered in a form that was not asked for".to_owned())
+/// The error for a reply of an unexpected type.
+fn unexpected_reply() -> FeedError {
+    FeedError::Internal("unexpected reply type from the graph".to_owned())
 }
 
-fn why(words: &[u8]) -> Refusal {
-    match words.split(|byte| *byte == b' ').next().unwrap_or_default() {
-        b"KEYREUSED" => Refusal::KeyReused,
-        b"TRYAGAIN" => Refusal::Unavailable { retry: retry_in(words).unwrap_or(RETRY) },
-        b"LOADING" => Refusal::Unavailable { retry: RETRY },
-        b"LATE" => Refusal::Late,
-        b"UNKNOWN" => Refusal::Unknown,
-        _ => Refusal::Broken(format!("the graph refused: {}", String::from_utf8_lossy(words))),
+fn parse_error(message: &[u8]) -> FeedError {
+    match message.split(|byte| *byte == b' ').next().unwrap_or_default() {
+        b"KEYREUSED" => FeedError::KeyReused,
+        b"TRYAGAIN" => {
+            FeedError::Unavailable { retry_after: parse_retry_after(message).unwrap_or(RETRY_AFTER) }
+        }
+        b"LOADING" => FeedError::Unavailable { retry_after: RETRY_AFTER },
+        b"LATE" => FeedError::DeadlineExceeded,
+        b"UNKNOWN" => FeedError::OutcomeUnknown,
+        _ => {
+            FeedError::Internal(format!("the graph returned an error: {}", String::from_utf8_lossy(message)))
+        }
     }
 }
 
@@ -390,20 +422,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_refusal_among_the_answers_that_are_needed_is_asked_again() {
-        let answers = b"*2\r\n:1\r\n-ERR inside\r\n:5\r\n-TRYAGAIN shard 1 is away; retry in 7 ms\r\n:6\r\n";
-        let refused =
-            |needed| refused(Answers::new(answers), needed).map(|failed| (failed.outcome, failed.retry));
-        let again = Some((Outcome::Overloaded, Some(Duration::from_millis(7))));
-        assert_eq!([0, 1, 2, 3, 4, 9].map(refused), [None, None, None, again, again, again]);
+    fn transient_error_in_required_replies_is_detected() {
+        let replies = b"*2\r\n:1\r\n-ERR inside\r\n:5\r\n-TRYAGAIN shard 1 is away; retry in 7 ms\r\n:6\r\n";
+        let find_transient_error = |required| {
+            find_transient_error(Replies::new(replies), required)
+                .map(|error| (error.outcome, error.retry_after))
+        };
+        let transient = Some((Outcome::Overloaded, Some(Duration::from_millis(7))));
+        assert_eq!(
+            [0, 1, 2, 3, 4, 9].map(find_transient_error),
+            [None, None, None, transient, transient, transient]
+        );
     }
 
     #[test]
-    fn the_time_to_wait_is_read_from_the_words() {
-        let words = b"TRYAGAIN shard 0 takes no writes at the moment; reads go on; retry in 950 ms";
-        assert_eq!(retry_in(words), Some(Duration::from_millis(950)));
-        assert_eq!(why(words), Refusal::Unavailable { retry: Duration::from_millis(950) });
-        assert_eq!(retry_in(b"TRYAGAIN later"), None);
-        assert_eq!(why(b"KEYREUSED x"), Refusal::KeyReused);
+    fn retry_delay_is_parsed_from_error_message() {
+        let message = b"TRYAGAIN shard 0 takes no writes at the moment; reads go on; retry in 950 ms";
+        assert_eq!(parse_retry_after(message), Some(Duration::from_millis(950)));
+        assert_eq!(parse_error(message), FeedError::Unavailable { retry_after: Duration::from_millis(950) });
+        assert_eq!(parse_retry_after(b"TRYAGAIN later"), None);
+        assert_eq!(parse_error(b"KEYREUSED x"), FeedError::KeyReused);
     }
 }

@@ -1,36 +1,36 @@
-//! Changes of the graph, each one command that may safely be sent twice.
+//! Graph writes. Each is a single idempotent command.
 
 use seawall_net::resp::client::Pipeline;
-use seawall_net::resp::{Answers, Value};
+use seawall_net::resp::{Replies, Value};
 use seawall_policy::deadline::Deadline;
 use xxhash_rust::xxh3::xxh3_128;
 
-use super::{Graph, next, number, odd};
+use super::{Graph, next_reply, number, unexpected_reply};
+use crate::error::FeedError;
 use crate::id::Id;
-use crate::refusal::Refusal;
 
-/// What makes a repeated request harmless. Each step of it has a key of its own, made from this.
+/// The idempotency key of a request. Each step of the request derives its own key from it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Key(u128);
+pub struct RequestKey(u128);
 
-impl Key {
-    /// Of a client's own key for one kind of request. Two users may use the same, and one user for two kinds.
+impl RequestKey {
+    /// Hashes a client's key, scoped by user and request kind so that equal keys do not collide.
     #[must_use]
-    pub fn of(user: Option<Id>, kind: &str, key: &[u8]) -> Key {
+    pub fn from_client(user: Option<Id>, kind: &str, key: &[u8]) -> RequestKey {
         let mut bytes = user.map_or(0, Id::get).to_le_bytes().to_vec();
         bytes.extend_from_slice(kind.as_bytes());
         bytes.push(0);
         bytes.extend_from_slice(key);
-        Key(xxh3_128(&bytes))
+        RequestKey(xxh3_128(&bytes))
     }
 
-    /// Of this number, for a request that brought no key: its own tries still need one.
+    /// Builds a key from two numbers, for a request without a client key. Internal retries still need one.
     #[must_use]
-    pub fn drawn(random: u64, more: u64) -> Key {
-        Key(u128::from(random) << 64 | u128::from(more))
+    pub fn from_parts(high: u64, low: u64) -> RequestKey {
+        RequestKey(u128::from(high) << 64 | u128::from(low))
     }
 
-    /// As the store wants it.
+    /// Returns the key in the store's format.
     #[must_use]
     pub fn bytes(self) -> [u8; 16] {
         self.0.to_be_bytes()
@@ -42,117 +42,119 @@ impl Key {
     }
 }
 
-/// Fields that are there, with their names.
+/// Field names with optional values.
 type Fields<'a> = &'a [(&'a str, Option<&'a str>)];
 
 impl Graph {
-    /// Makes an object, on the shard of `near` if one is named.
+    /// Creates an object, on the shard of `near` if given.
     ///
     /// # Errors
-    /// [`Refusal::KeyReused`], or as [`Graph::write`].
+    /// [`FeedError::KeyReused`], or as [`Graph::write`].
     pub async fn add(
         &self,
         kind: &str,
         near: Option<Id>,
         fields: Fields<'_>,
-        key: Key,
+        key: RequestKey,
         deadline: Deadline,
-    ) -> Result<Id, Refusal> {
-        let given: Vec<_> = fields.iter().filter_map(|(name, value)| Some((name, (*value)?))).collect();
+    ) -> Result<Id, FeedError> {
+        let present: Vec<_> = fields.iter().filter_map(|(name, value)| Some((name, (*value)?))).collect();
         let mut command = Pipeline::new();
-        command.command(5 + 2 * usize::from(near.is_some()) + 2 * given.len());
-        command.word("OBJ.ADD").word(kind);
+        command.command(5 + 2 * usize::from(near.is_some()) + 2 * present.len());
+        command.arg("OBJ.ADD").arg(kind);
         if let Some(near) = near {
-            command.word("NEAR").number(near.get());
+            command.arg("NEAR").number(near.get());
         }
-        command.word("KEY").word(key.step(kind)).word("FIELDS");
-        for (name, value) in given {
-            command.word(name).word(value);
+        command.arg("KEY").arg(key.step(kind)).arg("FIELDS");
+        for (name, value) in present {
+            command.arg(name).arg(value);
         }
-        let answered = self.write(&command, deadline).await?;
-        Id::try_from(number(&mut answered.values())?).map_err(|_| odd())
+        let response = self.write(&command, deadline).await?;
+        Id::try_from(number(&mut response.values())?).map_err(|_| unexpected_reply())
     }
 
-    /// Changes some fields of an object, takes out those that are `None`. False: there is no such object.
+    /// Sets fields of an object and removes those that are `None`. Returns false if the object does not
+    /// exist.
     ///
     /// # Errors
     /// As [`Graph::write`].
-    pub async fn update(&self, id: Id, fields: Fields<'_>, deadline: Deadline) -> Result<bool, Refusal> {
+    pub async fn update(&self, id: Id, fields: Fields<'_>, deadline: Deadline) -> Result<bool, FeedError> {
         let (set, unset): (Vec<_>, Vec<_>) = fields.iter().partition(|(_, value)| value.is_some());
         let mut command = Pipeline::new();
         let unsets = if unset.is_empty() { 0 } else { 2 + unset.len() };
         let sets = if set.is_empty() { 0 } else { 1 + 2 * set.len() };
-        command.command(2 + unsets + sets).word("OBJ.UPDATE").number(id.get());
+        command.command(2 + unsets + sets).arg("OBJ.UPDATE").number(id.get());
         if !unset.is_empty() {
-            command.word("UNSET").number(unset.len() as u64);
+            command.arg("UNSET").number(unset.len() as u64);
             for (name, _) in unset {
-                command.word(name);
+                command.arg(name);
             }
         }
         if !set.is_empty() {
-            command.word("FIELDS");
+            command.arg("FIELDS");
             for (name, value) in set {
-                command.word(name).word(value.unwrap_or_default());
+                command.arg(name).arg(value.unwrap_or_default());
             }
         }
-        let answered = self.write(&command, deadline).await?;
-        match answered.values().next() {
-            Some(Value::Error(words)) if words.starts_with(b"NOTFOUND") => Ok(false),
-            _ => next(&mut answered.values()).map(|_| true),
+        let response = self.write(&command, deadline).await?;
+        match response.values().next() {
+            Some(Value::Error(message)) if message.starts_with(b"NOTFOUND") => Ok(false),
+            _ => next_reply(&mut response.values()).map(|_| true),
         }
     }
 
-    /// Deletes an object. False: there was none.
+    /// Deletes an object. Returns false if it did not exist.
     ///
     /// # Errors
     /// As [`Graph::write`].
-    pub async fn delete(&self, id: Id, deadline: Deadline) -> Result<bool, Refusal> {
+    pub async fn delete(&self, id: Id, deadline: Deadline) -> Result<bool, FeedError> {
         let mut command = Pipeline::new();
-        command.command(2).word("OBJ.DELETE").number(id.get());
-        self.flag(&command, deadline).await
+        command.command(2).arg("OBJ.DELETE").number(id.get());
+        self.write_returning_bool(&command, deadline).await
     }
 
-    /// Adds or overwrites an association. True: it is new, also when an earlier request with the same key made it.
+    /// Adds or overwrites an association. Returns true if it is new, or was created by an earlier request
+    /// with the same key.
     ///
     /// # Errors
-    /// [`Refusal::KeyReused`], or as [`Graph::write`].
+    /// [`FeedError::KeyReused`], or as [`Graph::write`].
     pub async fn link(
         &self,
         from: Id,
         kind: &str,
         to: Id,
         fields: Fields<'_>,
-        key: Key,
+        key: RequestKey,
         deadline: Deadline,
-    ) -> Result<bool, Refusal> {
-        let given: Vec<_> = fields.iter().filter_map(|(name, value)| Some((name, (*value)?))).collect();
-        let fields = if given.is_empty() { 0 } else { 1 + 2 * given.len() };
+    ) -> Result<bool, FeedError> {
+        let present: Vec<_> = fields.iter().filter_map(|(name, value)| Some((name, (*value)?))).collect();
+        let fields = if present.is_empty() { 0 } else { 1 + 2 * present.len() };
         let mut command = Pipeline::new();
-        command.command(6 + fields).word("ASSOC.ADD").number(from.get()).word(kind).number(to.get());
-        command.word("KEY").word(key.step(kind));
-        if !given.is_empty() {
-            command.word("FIELDS");
-            for (name, value) in given {
-                command.word(name).word(value);
+        command.command(6 + fields).arg("ASSOC.ADD").number(from.get()).arg(kind).number(to.get());
+        command.arg("KEY").arg(key.step(kind));
+        if !present.is_empty() {
+            command.arg("FIELDS");
+            for (name, value) in present {
+                command.arg(name).arg(value);
             }
         }
-        self.flag(&command, deadline).await
+        self.write_returning_bool(&command, deadline).await
     }
 
-    /// Deletes an association. False: there was none.
+    /// Deletes an association. Returns false if it did not exist.
     ///
     /// # Errors
     /// As [`Graph::write`].
-    pub async fn unlink(&self, from: Id, kind: &str, to: Id, deadline: Deadline) -> Result<bool, Refusal> {
+    pub async fn unlink(&self, from: Id, kind: &str, to: Id, deadline: Deadline) -> Result<bool, FeedError> {
         let mut command = Pipeline::new();
-        command.command(4).word("ASSOC.DELETE").number(from.get()).word(kind).number(to.get());
-        self.flag(&command, deadline).await
+        command.command(4).arg("ASSOC.DELETE").number(from.get()).arg(kind).number(to.get());
+        self.write_returning_bool(&command, deadline).await
     }
 
-    async fn flag(&self, command: &Pipeline, deadline: Deadline) -> Result<bool, Refusal> {
-        let answered = self.write(command, deadline).await?;
-        let mut answers: Answers<'_> = answered.values();
-        Ok(number(&mut answers)? != 0)
+    async fn write_returning_bool(&self, command: &Pipeline, deadline: Deadline) -> Result<bool, FeedError> {
+        let response = self.write(command, deadline).await?;
+        let mut replies: Replies<'_> = response.values();
+        Ok(number(&mut replies)? != 0)
     }
 }
 
@@ -161,12 +163,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn two_users_may_use_the_same_key_and_each_step_has_its_own() {
-        let of = |user: u64| Key::of(Id::try_from(user).ok(), "post", b"k");
-        assert_eq!(of(1), of(1));
-        assert_ne!(of(1), of(2));
-        assert_ne!(of(1), Key::of(Id::try_from(1_u64).ok(), "follow", b"k"));
-        assert_ne!(of(1).step("post"), of(1).step("authored"));
-        assert!(of(1).step("interacted_by").len() <= 255);
+    fn keys_are_scoped_by_user_kind_and_step() {
+        let key_for = |user: u64| RequestKey::from_client(Id::try_from(user).ok(), "post", b"k");
+        assert_eq!(key_for(1), key_for(1));
+        assert_ne!(key_for(1), key_for(2));
+        assert_ne!(key_for(1), RequestKey::from_client(Id::try_from(1_u64).ok(), "follow", b"k"));
+        assert_ne!(key_for(1).step("post"), key_for(1).step("authored"));
+        assert!(key_for(1).step("interacted_by").len() <= 255);
     }
 }

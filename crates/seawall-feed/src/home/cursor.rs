@@ -1,78 +1,84 @@
-//! Where somebody is in their home feed: what they were shown so far, carried by themselves.
+//! Pagination cursor for home feeds: the set of posts shown so far, held by the client.
 //!
-//! A ranked feed is ranked anew while it is read, and the process that made the first page may be gone. So a page does
-//! not say "after the twentieth" but "without these": five bytes for each post shown. Nothing comes twice and nothing is
-//! left out, however the order has changed, and nobody has to remember anything.
+//! A feed can be re-ranked between pages, and the process that served the first page may be gone. So the
+//! cursor is an exclusion list with five bytes per post, not an offset. No post is repeated or skipped when
+//! the order changes, and the server keeps no state.
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 
-use crate::cache::message::mark;
+use crate::cache::message::fingerprint;
 use crate::id::Id;
 
-/// Posts one can turn pages over: as many as a feed has.
+/// Maximum posts in a cursor: the length of a full feed.
 pub const SHOWN_MAX: usize = 500;
-/// Bytes of a mark.
-const MARK: usize = 5;
-/// The first byte; another one is another format.
+/// Bytes per fingerprint.
+const FINGERPRINT_LEN: usize = 5;
+/// Format version, stored in the first byte.
 const FORMAT: u8 = 1;
 
-/// See the module.
+/// A position in a home feed.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Cursor {
-    /// When the first page was asked for, in seconds since 1970.
+    /// When the first page was requested, in Unix seconds.
     pub since: u32,
-    /// Marks of what was shown, ascending.
+    /// Sorted fingerprints of the posts shown so far.
     pub shown: Vec<u64>,
 }
 
-/// A text that is no cursor of ours.
+/// The text is not a valid cursor.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("after: send `next` as it came with the page before, or leave it out")]
-pub struct NoCursor;
+#[error("after: pass the `next` value of the previous page, or omit it")]
+pub struct InvalidCursor;
 
 impl Cursor {
-    /// Before the first page.
+    /// Creates the cursor for the first page.
     #[must_use]
     pub fn new(since: u32) -> Cursor {
         Cursor { since, shown: Vec::new() }
     }
 
-    /// After these were shown too.
+    /// Marks more posts as shown.
     #[must_use]
-    pub fn with(mut self, posts: impl IntoIterator<Item = Id>) -> Cursor {
-        self.shown.extend(posts.into_iter().map(mark));
+    pub fn with_shown(mut self, posts: impl IntoIterator<Item = Id>) -> Cursor {
+        self.shown.extend(posts.into_iter().map(fingerprint));
         self.shown.sort_unstable();
         self.shown.dedup();
         self
     }
 
-    /// As clients carry it.
+    /// Encodes the cursor for clients.
     #[must_use]
-    pub fn text(&self) -> String {
+    pub fn encode(&self) -> String {
         let mut bytes = vec![FORMAT];
         bytes.extend(self.since.to_be_bytes());
-        bytes.extend(self.shown.iter().flat_map(|mark| mark.to_be_bytes()[8 - MARK..].to_vec()));
+        bytes.extend(
+            self.shown
+                .iter()
+                .flat_map(|fingerprint| fingerprint.to_be_bytes()[8 - FINGERPRINT_LEN..].to_vec()),
+        );
         URL_SAFE_NO_PAD.encode(bytes)
     }
 
-    /// Reads what [`Cursor::text`] wrote.
+    /// Parses the output of [`Cursor::encode`].
     ///
     /// # Errors
-    /// It is something else.
-    pub fn parse(text: &str) -> Result<Cursor, NoCursor> {
-        let bytes = URL_SAFE_NO_PAD.decode(text).map_err(|_| NoCursor)?;
-        let (head, marks) = bytes.split_first_chunk::<5>().ok_or(NoCursor)?;
-        let (marks, rest) = marks.as_chunks::<MARK>();
-        if head[0] != FORMAT || !rest.is_empty() || marks.len() > SHOWN_MAX {
-            return Err(NoCursor);
+    /// The text is malformed.
+    pub fn parse(text: &str) -> Result<Cursor, InvalidCursor> {
+        let bytes = URL_SAFE_NO_PAD.decode(text).map_err(|_| InvalidCursor)?;
+        let (header, fingerprints) = bytes.split_first_chunk::<5>().ok_or(InvalidCursor)?;
+        let (fingerprints, rest) = fingerprints.as_chunks::<FINGERPRINT_LEN>();
+        if header[0] != FORMAT || !rest.is_empty() || fingerprints.len() > SHOWN_MAX {
+            return Err(InvalidCursor);
         }
-        let shown: Vec<u64> =
-            marks.iter().map(|mark| mark.iter().fold(0, |sum, byte| sum << 8 | u64::from(*byte))).collect();
+        let shown: Vec<u64> = fingerprints
+            .iter()
+            .map(|fingerprint| fingerprint.iter().fold(0, |sum, byte| sum << 8 | u64::from(*byte)))
+            .collect();
         if !shown.is_sorted_by(|a, b| a < b) {
-            return Err(NoCursor);
+            return Err(InvalidCursor);
         }
-        Ok(Cursor { since: u32::from_be_bytes([head[1], head[2], head[3], head[4]]), shown })
+        Ok(Cursor { since: u32::from_be_bytes([header[1], header[2], header[3], header[4]]), shown })
     }
 }
 
@@ -83,30 +89,30 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_page_of_twenty_posts_makes_a_cursor_of_140_characters_and_all_500_one_of_3400() {
+    fn cursor_length_grows_with_posts_up_to_limit() {
         let ids = |n: u64| (1..=n).map(|n| Id::try_from(n << 47 | n).unwrap());
-        assert_eq!(Cursor::new(1).with(ids(20)).text().len(), 140);
-        assert_eq!(Cursor::new(1).with(ids(500)).text().len(), 3_340);
-        assert_eq!(Cursor::parse(&Cursor::new(1).with(ids(501)).text()), Err(NoCursor));
+        assert_eq!(Cursor::new(1).with_shown(ids(20)).encode().len(), 140);
+        assert_eq!(Cursor::new(1).with_shown(ids(500)).encode().len(), 3_340);
+        assert_eq!(Cursor::parse(&Cursor::new(1).with_shown(ids(501)).encode()), Err(InvalidCursor));
     }
 
     #[test]
-    fn what_is_no_cursor_is_said_to_be_none() {
-        let good = Cursor::new(7).with([Id::try_from(9_u64).unwrap()]).text();
-        for odd in ["", "x", "AQ", &good[1..], &format!("{good}AA"), "not base64!", "AgAAAAc"] {
-            assert_eq!(Cursor::parse(odd), Err(NoCursor), "{odd}");
+    fn malformed_cursors_are_rejected() {
+        let valid = Cursor::new(7).with_shown([Id::try_from(9_u64).unwrap()]).encode();
+        for invalid in ["", "x", "AQ", &valid[1..], &format!("{valid}AA"), "not base64!", "AgAAAAc"] {
+            assert_eq!(Cursor::parse(invalid), Err(InvalidCursor), "{invalid}");
         }
     }
 
     proptest! {
         #[test]
-        fn what_is_written_is_read(since: u32, posts in proptest::collection::vec(1..u64::MAX / 2, 0..500)) {
-            let cursor = Cursor::new(since).with(posts.into_iter().map(|post| Id::try_from(post).unwrap()));
-            prop_assert_eq!(Cursor::parse(&cursor.text()), Ok(cursor));
+        fn cursor_round_trips(since: u32, posts in proptest::collection::vec(1..u64::MAX / 2, 0..500)) {
+            let cursor = Cursor::new(since).with_shown(posts.into_iter().map(|post| Id::try_from(post).unwrap()));
+            prop_assert_eq!(Cursor::parse(&cursor.encode()), Ok(cursor));
         }
 
         #[test]
-        fn any_text_is_read_or_refused(text in ".{0,100}") {
+        fn parse_never_panics(text in ".{0,100}") {
             drop(Cursor::parse(&text));
         }
     }

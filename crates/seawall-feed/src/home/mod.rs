@@ -1,16 +1,16 @@
-//! A reader's home feed: looked up, made where there is none, filled and shown.
+//! Serves home feeds: looks a feed up in the cache, builds it on a miss, and hydrates one page.
 //!
 //! ```text
-//! page ─► cache: which posts ─────────────► fill: what they are now ─► items
-//!           │ none, or too old                 │ the graph cannot be asked
-//!           └─► gather ─► ranker ─► cache      └─► what was shown last, marked as stale
+//! page ─► cache: post ids ────────────────────► hydrate: current content ─► items
+//!           │ missing or expired                   │ graph unavailable
+//!           └─► candidates ─► ranker ─► cache      └─► last page served, marked as stale
 //! ```
 //!
-//! A page is always answered: with less, if need be, and with words that say so.
+//! A page request never fails. If necessary it returns less, with a banner that says so.
 
+mod candidates;
 pub mod cursor;
-pub mod fill;
-mod gather;
+pub mod hydrate;
 pub mod rank;
 mod shares;
 
@@ -25,425 +25,452 @@ use seawall_policy::Clock;
 use seawall_policy::deadline::Deadline;
 use tokio::sync::{OnceCell, Semaphore};
 
+use self::candidates::{CandidateLimits, gather_candidates};
 use self::cursor::Cursor;
-use self::fill::{Celebrities, Filled, Filler};
-use self::gather::{Extent, gather};
-use self::rank::{Ranker, in_order};
+use self::hydrate::{Celebrities, HydratedPage, Hydrator};
+use self::rank::{RankerClient, order_candidates};
 use crate::cache::FeedCache;
-use crate::cache::message::{Audience, Built, Entry, Look, Page, Push};
-use crate::degrade::Ladder;
-use crate::graph::{Graph, RETRY};
+use crate::cache::message::{Audience, BuiltFeed, CachePage, Entry, PageQuery, Push};
+use crate::degradation::Degradation;
+use crate::error::FeedError;
+use crate::graph::{Graph, RETRY_AFTER};
 use crate::id::Id;
-use crate::metrics::{Metrics, Served};
-use crate::model::{Home, Shown, Why};
-use crate::rank::wire::Question;
-use crate::rank::{Evidence, Reason};
-use crate::refusal::Refusal;
+use crate::metrics::{FeedSource, Metrics};
+use crate::model::{CachedItem, Explanation, FeedPage};
+use crate::rank::wire::RankRequest;
+use crate::rank::{CandidateSignals, Reason};
 
-/// Posts looked up beyond those asked for, because some may be gone.
-const SPARE: usize = 5;
-/// How often more posts are looked up for a page of which too many are gone.
-const ROUNDS: usize = 4;
-/// How long a feed may take that is made before anybody asks for it.
-const AHEAD: Duration = Duration::from_secs(5);
-/// Memory for what was shown last, as if nothing of it was shown to several.
-const LAST_BYTES: u64 = 64 << 20;
-/// Why a feed is empty of which nothing is missing.
-const EMPTY: &str = "There is nothing here yet: follow somebody, or post something.";
+/// Extra entries fetched per page, because some posts may be deleted.
+const OVERFETCH: usize = 5;
+/// Maximum lookups to fill one page.
+const LOOKUPS_MAX: usize = 4;
+/// Timeout of a background rebuild.
+const REBUILD_TIMEOUT: Duration = Duration::from_secs(5);
+/// Memory for the last page served to each reader, counting shared items once per reader.
+const LAST_PAGES_BYTES: u64 = 64 << 20;
+/// Banner for a feed that is really empty.
+const EMPTY_NOTICE: &str = "There is nothing here yet: follow someone or write a post.";
 
-/// What a reader asks for.
+/// A request for one page of a home feed.
 #[derive(Debug, Clone, Default)]
-pub struct Ask {
-    /// At most so many posts.
+pub struct FeedQuery {
+    /// Maximum posts to return.
     pub limit: usize,
-    /// After which pages; none for the first.
+    /// Cursor from the previous page; `None` for the first page.
     pub after: Option<Cursor>,
-    /// By time instead of by a model.
+    /// Sorts chronologically instead of by score.
     pub latest: bool,
 }
 
-/// How feeds are made.
+/// Settings for building feeds.
 #[derive(Debug, Clone, Copy)]
 pub struct Options {
-    /// Posts in a feed.
+    /// Maximum posts per feed.
     pub len: usize,
-    /// Followers beyond which an author's posts are looked for by their readers.
-    pub celebrity: u32,
-    /// Feeds made at a time. Without this a lost cache would ask the graph for everything at once.
-    pub pulls_max: usize,
+    /// Follower count above which an author's posts are fetched at read time.
+    pub celebrity_threshold: u32,
+    /// Maximum concurrent builds. Without it, losing the cache would flood the graph.
+    pub builds_max: usize,
 }
 
-/// What home feeds are made of.
-pub struct Parts {
-    /// Where everything is.
+/// Dependencies of [`HomeFeeds`].
+pub struct HomeDeps {
+    /// The source of truth.
     pub graph: Graph,
-    /// What is ready.
+    /// Cached feeds.
     pub cache: Arc<FeedCache>,
-    /// Who puts it in order.
-    pub ranker: Arc<Ranker>,
-    /// What is given up at the moment.
-    pub ladder: Ladder,
-    /// What time it is.
+    /// Scores candidates.
+    pub ranker: Arc<RankerClient>,
+    /// Current degradation state.
+    pub degradation: Degradation,
+    /// Time source.
     pub clock: Arc<dyn Clock>,
-    /// Where feeds are made ahead.
+    /// Runs background rebuilds.
     pub tasks: Tasks,
-    /// What is counted.
+    /// Metric handles.
     pub metrics: Metrics,
 }
 
-type Flight = Arc<OnceCell<Arc<Built>>>;
+type SharedBuild = Arc<OnceCell<Arc<BuiltFeed>>>;
 
-/// All home feeds.
-pub struct Homes {
-    parts: Parts,
+/// Builds and serves the home feeds of all readers.
+pub struct HomeFeeds {
+    deps: HomeDeps,
     options: Options,
-    /// Feeds that are being made, for all who wait for the same.
-    flights: Mutex<HashMap<Id, Flight>>,
-    pulls: Semaphore,
-    /// What each reader was shown last, for when the graph cannot be asked.
-    last: Cache<Id, Arc<[Shown]>, Size>,
-    filler: Filler,
+    /// Running builds, shared by concurrent requests for the same reader (single flight).
+    builds: Mutex<HashMap<Id, SharedBuild>>,
+    build_permits: Semaphore,
+    /// The last first page served to each reader: the fallback when the graph is unavailable.
+    last_pages: Cache<Id, Arc<[CachedItem]>, PageWeighter>,
+    hydrator: Hydrator,
 }
 
 #[derive(Clone)]
-struct Size;
+struct PageWeighter;
 
-impl Weighter<Id, Arc<[Shown]>> for Size {
-    fn weight(&self, _: &Id, items: &Arc<[Shown]>) -> u64 {
-        (128 + items.iter().map(Shown::size).sum::<usize>()) as u64
+impl Weighter<Id, Arc<[CachedItem]>> for PageWeighter {
+    fn weight(&self, _: &Id, items: &Arc<[CachedItem]>) -> u64 {
+        (128 + items.iter().map(CachedItem::size).sum::<usize>()) as u64
     }
 }
 
-impl Homes {
-    /// Over these parts.
+impl HomeFeeds {
+    /// Creates the home feed service.
     #[must_use]
-    pub fn new(parts: Parts, options: Options) -> Arc<Homes> {
-        Arc::new(Homes {
-            filler: Filler::new(parts.graph.clone(), parts.clock.clone()),
-            parts,
+    pub fn new(deps: HomeDeps, options: Options) -> Arc<HomeFeeds> {
+        Arc::new(HomeFeeds {
+            hydrator: Hydrator::new(deps.graph.clone(), deps.clock.clone()),
+            deps,
             options,
-            flights: Mutex::default(),
-            pulls: Semaphore::new(options.pulls_max),
-            last: Cache::with_weighter(4_096, LAST_BYTES, Size),
+            builds: Mutex::default(),
+            build_permits: Semaphore::new(options.builds_max),
+            last_pages: Cache::with_weighter(4_096, LAST_PAGES_BYTES, PageWeighter),
         })
     }
 
-    /// Who fills pages, those of other lists too.
+    /// Returns the hydrator, which profile timelines and single posts use too.
     #[must_use]
-    pub fn filler(&self) -> &Filler {
-        &self.filler
+    pub fn hydrator(&self) -> &Hydrator {
+        &self.hydrator
     }
 
-    /// A page of somebody's feed. There always is one.
-    pub async fn page(self: &Arc<Homes>, reader: Id, ask: Ask, deadline: Deadline) -> Home {
-        let is_first = ask.after.is_none();
-        let effects = self.parts.ladder.effects();
-        let mut home = match self.try_page(reader, &ask, deadline).await {
+    /// Returns a page of a reader's feed. Never fails.
+    pub async fn page(self: &Arc<HomeFeeds>, reader: Id, query: FeedQuery, deadline: Deadline) -> FeedPage {
+        let is_first = query.after.is_none();
+        let effects = self.deps.degradation.effects();
+        let mut home = match self.try_page(reader, &query, deadline).await {
             Ok((home, true)) => {
-                if is_first && !self.last.get(&reader).is_some_and(|last| are_same(&last, &home.items)) {
-                    self.last.insert(reader, home.items.clone());
+                if is_first
+                    && !self.last_pages.get(&reader).is_some_and(|last| same_items(&last, &home.items))
+                {
+                    self.last_pages.insert(reader, home.items.clone());
                 }
                 home
             }
-            // A part of a page is shown, and not remembered.
+            // Serve an incomplete page, but do not keep it as the fallback.
             Ok((home, false)) if !home.items.is_empty() => home,
-            missing => {
-                let refusal = missing.err().map(|refusal| refusal.to_string());
-                tracing::debug!(%reader, refusal, "a feed cannot be read");
-                self.without_graph(reader, ask.after.as_ref())
+            result => {
+                let error = result.err().map(|error| error.to_string());
+                tracing::debug!(%reader, error, "cannot read the feed; serving the fallback page");
+                self.fallback_page(reader, query.after.as_ref())
             }
         };
         home.level = effects.level;
         home.notice = home.notice.or_else(|| match (effects.banner, home.items.is_empty() && is_first) {
-            (Some(banner), true) => Some(format!("{banner} {EMPTY}")),
-            (None, true) => Some(EMPTY.to_owned()),
+            (Some(banner), true) => Some(format!("{banner} {EMPTY_NOTICE}")),
+            (None, true) => Some(EMPTY_NOTICE.to_owned()),
             (banner, false) => banner.map(str::to_owned),
         });
         home
     }
 
-    /// Also whether nothing is missing that may be there.
+    /// Returns the page and whether it is complete.
     async fn try_page(
-        self: &Arc<Homes>,
+        self: &Arc<HomeFeeds>,
         reader: Id,
-        ask: &Ask,
+        query: &FeedQuery,
         deadline: Deadline,
-    ) -> Result<(Home, bool), Refusal> {
-        let (is_first, now) = (ask.after.is_none(), self.now());
-        let mut cursor = ask.after.clone().unwrap_or_else(|| Cursor::new(now));
-        let mut items = Vec::with_capacity(ask.limit);
-        let mut has_looked_newer = !is_first;
-        let mut home = Home::default();
+    ) -> Result<(FeedPage, bool), FeedError> {
+        let (is_first, now) = (query.after.is_none(), self.now());
+        let mut cursor = query.after.clone().unwrap_or_else(|| Cursor::new(now));
+        let mut items = Vec::with_capacity(query.limit);
+        let mut has_fetched_celebrities = !is_first;
+        let mut home = FeedPage::default();
         let (mut more, mut is_partial) = (true, false);
-        let mut refused: Vec<Id> = Vec::new();
-        for round in 0..ROUNDS {
-            let wanted = ask.limit - items.len();
-            let look = Look {
+        let mut unavailable: Vec<Id> = Vec::new();
+        for round in 0..LOOKUPS_MAX {
+            let remaining = query.limit - items.len();
+            let page_query = PageQuery {
                 reader,
-                max: u32::try_from(wanted + SPARE).unwrap_or(u32::MAX),
-                shown: u32::try_from(wanted).unwrap_or(u32::MAX),
-                not: cursor.clone().with(refused.iter().copied()).shown,
+                max: u32::try_from(remaining + OVERFETCH).unwrap_or(u32::MAX),
+                shown: u32::try_from(remaining).unwrap_or(u32::MAX),
+                exclude: cursor.clone().with_shown(unavailable.iter().copied()).shown,
                 until: if is_first { u32::MAX } else { cursor.since },
-                by_time: ask.latest || self.parts.ladder.effects().chronological,
+                by_time: query.latest || self.deps.degradation.effects().chronological,
             };
-            let page = self.look(&look, round == 0, deadline).await?;
-            let celebrities = if has_looked_newer { &[][..] } else { &page.celebrities };
-            let celebrities = Celebrities { people: celebrities, since: page.built_at };
-            let Filled { items: filled, newer, refused: some, invalid_shares } =
-                self.filler.fill(Some(reader), &page.entries, celebrities, deadline).await?;
+            let page = self.lookup(&page_query, round == 0, deadline).await?;
+            let celebrities = if has_fetched_celebrities { &[][..] } else { &page.celebrities };
+            let celebrities = Celebrities { users: celebrities, since: page.built_at };
+            let HydratedPage { items: hydrated, newer, unavailable: newly_unavailable, invalid_shares } =
+                self.hydrator.hydrate(Some(reader), &page.entries, celebrities, deadline).await?;
             (home.order, home.model, home.sampled) = (page.order, page.model, page.sampled);
-            // Before newer posts are brought: an invalid share would keep a valid one of the same post out.
+            // Do this before pushing newer posts: an invalid share would block a valid one of the same post.
             let has_fallbacks = match self.replace_shares(reader, &invalid_shares, deadline).await {
-                Ok(has_fallbacks) => has_fallbacks && round + 1 < ROUNDS,
+                Ok(has_fallbacks) => has_fallbacks && round + 1 < LOOKUPS_MAX,
                 Err(_) => {
-                    refused.extend(invalid_shares.iter().map(|share| share.post));
+                    unavailable.extend(invalid_shares.iter().map(|share| share.post));
                     false
                 }
             };
-            let has_newer = !std::mem::replace(&mut has_looked_newer, true) && self.bring(reader, newer);
+            let has_newer =
+                !std::mem::replace(&mut has_fetched_celebrities, true) && self.push_newer(reader, newer);
             if has_newer || has_fallbacks {
-                // They belong on this page: looked up again with them.
+                // These entries belong on this page, so repeat the lookup.
                 continue;
             }
-            refused.extend(some);
+            unavailable.extend(newly_unavailable);
             is_partial |= page.is_partial;
-            let taken = filled.len().min(wanted);
-            // Those that are gone are passed over for good, up to the last that is shown.
-            let passed = match filled.get(taken.wrapping_sub(1)) {
-                Some((place, _)) if filled.len() >= wanted => place + 1,
+            let taken = hydrated.len().min(remaining);
+            // The cursor also skips deleted posts, up to the last one shown.
+            let consumed = match hydrated.get(taken.wrapping_sub(1)) {
+                Some((index, _)) if hydrated.len() >= remaining => index + 1,
                 _ => page.entries.len(),
             };
-            // What cannot be read now may come on a later page.
-            let passed_over = page.entries[..passed].iter().map(|entry| entry.post);
-            cursor = cursor.with(passed_over.filter(|post| !refused.contains(post)));
-            items.extend(filled.into_iter().take(taken).map(|(_, item)| item));
-            more = page.more || passed < page.entries.len();
-            if items.len() >= ask.limit || !more {
+            // Posts that are unavailable now may appear on a later page.
+            let consumed_posts = page.entries[..consumed].iter().map(|entry| entry.post);
+            cursor = cursor.with_shown(consumed_posts.filter(|post| !unavailable.contains(post)));
+            items.extend(hydrated.into_iter().take(taken).map(|(_, item)| item));
+            more = page.more || consumed < page.entries.len();
+            if items.len() >= query.limit || !more {
                 break;
             }
         }
-        home.next = (more && cursor.shown.len() < cursor::SHOWN_MAX).then(|| cursor.text());
+        home.next = (more && cursor.shown.len() < cursor::SHOWN_MAX).then(|| cursor.encode());
         home.items = items.into();
-        Ok((home, refused.is_empty() && !is_partial))
+        Ok((home, unavailable.is_empty() && !is_partial))
     }
 
-    async fn look(self: &Arc<Homes>, look: &Look, counts: bool, deadline: Deadline) -> Result<Page, Refusal> {
-        let member = self.parts.cache.of(look.reader);
-        if let Some(page) = member.look(look) {
-            if page.is_due {
-                self.ahead(look.reader);
+    async fn lookup(
+        self: &Arc<HomeFeeds>,
+        lookup: &PageQuery,
+        record_metrics: bool,
+        deadline: Deadline,
+    ) -> Result<CachePage, FeedError> {
+        let node = self.deps.cache.node_for(lookup.reader);
+        if let Some(page) = node.get_page(lookup) {
+            if page.needs_rebuild {
+                self.rebuild_in_background(lookup.reader);
             }
-            if counts {
-                self.parts.metrics.served(Served::Ready);
+            if record_metrics {
+                self.deps.metrics.record_home_request(FeedSource::Cached);
             }
             return Ok(page);
         }
-        let built = self.make(look.reader, deadline).await?;
-        if counts {
-            self.parts.metrics.served(Served::Made);
+        let built = self.get_or_build(lookup.reader, deadline).await?;
+        if record_metrics {
+            self.deps.metrics.record_home_request(FeedSource::Built);
         }
-        Ok(member.page_of(&built, look))
+        Ok(node.page_from_build(&built, lookup))
     }
 
-    /// Takes invalid shares out of the reader's feed. True if any post stays there under another source.
+    /// Replaces or removes invalid shares in the reader's feed. Returns true if any post stays under another
+    /// source.
     async fn replace_shares(
         &self,
         reader: Id,
         invalid: &[Entry],
         deadline: Deadline,
-    ) -> Result<bool, Refusal> {
+    ) -> Result<bool, FeedError> {
         if invalid.is_empty() {
             return Ok(false);
         }
-        let fallbacks = shares::fallbacks(&self.parts.graph, reader, invalid, deadline).await?;
-        let member = self.parts.cache.of(reader);
+        let fallbacks = shares::fallbacks(&self.deps.graph, reader, invalid, deadline).await?;
+        let node = self.deps.cache.node_for(reader);
         for (share, fallback) in invalid.iter().zip(&fallbacks) {
-            member.replace(reader, share, *fallback);
+            node.replace_share(reader, share, *fallback);
         }
         Ok(fallbacks.iter().any(Option::is_some))
     }
 
-    /// Puts newer posts of celebrities into the reader's feed; whether any of them was new there.
-    fn bring(&self, reader: Id, newer: Vec<Entry>) -> bool {
-        let member = self.parts.cache.of(reader);
-        let push = |entry| member.push(&Push { entry, readers: vec![reader], to: Audience::All }).delivered;
+    /// Pushes newer celebrity posts into the reader's feed. Returns true if any was new.
+    fn push_newer(&self, reader: Id, newer: Vec<Entry>) -> bool {
+        let node = self.deps.cache.node_for(reader);
+        let push = |entry| node.push(&Push { entry, readers: vec![reader], to: Audience::All }).delivered;
         newer.into_iter().rev().map(push).sum::<u32>() > 0
     }
 
-    fn without_graph(&self, reader: Id, after: Option<&Cursor>) -> Home {
-        let last = self.last.get(&reader).filter(|_| after.is_none());
-        self.parts.metrics.served(if last.is_some() { Served::Stale } else { Served::Nothing });
+    fn fallback_page(&self, reader: Id, after: Option<&Cursor>) -> FeedPage {
+        let last = self.last_pages.get(&reader).filter(|_| after.is_none());
+        self.deps.metrics.record_home_request(if last.is_some() {
+            FeedSource::Stale
+        } else {
+            FeedSource::Unavailable
+        });
         let notice = match last {
-            Some(_) => "We are having trouble reaching our servers: this is what you saw last.",
-            None => "We are having trouble reaching our servers. Please try again in a moment.",
+            Some(_) => "We cannot reach our servers right now. This is what you saw last.",
+            None => "We cannot reach our servers right now. Please try again in a moment.",
         };
-        Home {
+        FeedPage {
             items: last.unwrap_or_default(),
-            // The same page, once it can be had.
-            next: after.map(Cursor::text),
+            // Return the same cursor, so the client can retry this page.
+            next: after.map(Cursor::encode),
             stale: true,
             notice: Some(notice.to_owned()),
-            ..Home::default()
+            ..FeedPage::default()
         }
     }
 
-    /// Makes a feed in the background, if there is room for it.
-    fn ahead(self: &Arc<Homes>, reader: Id) {
-        if self.flights().contains_key(&reader) {
+    /// Rebuilds a feed in the background, unless a build is already running.
+    fn rebuild_in_background(self: &Arc<HomeFeeds>, reader: Id) {
+        if self.builds().contains_key(&reader) {
             return;
         }
         let this = self.clone();
-        self.parts.tasks.connection("feed-ahead", async move {
-            let deadline = Deadline::after(this.parts.clock.now(), AHEAD);
-            if let Err(refusal) = this.make(reader, deadline).await {
-                tracing::debug!(%reader, %refusal, "a feed could not be made anew");
+        self.deps.tasks.connection("feed-ahead", async move {
+            let deadline = Deadline::after(this.deps.clock.now(), REBUILD_TIMEOUT);
+            if let Err(error) = this.get_or_build(reader, deadline).await {
+                tracing::debug!(%reader, %error, "background feed rebuild failed");
             }
         });
     }
 
-    /// Makes a feed and keeps it; one for all who ask at the same time.
+    /// Builds and caches a feed. Concurrent callers share one build.
     ///
     /// # Errors
-    /// The graph cannot be asked, or there was no room in time.
-    pub async fn make(&self, reader: Id, deadline: Deadline) -> Result<Arc<Built>, Refusal> {
-        let flight = self.flights().entry(reader).or_default().clone();
-        let made = flight.get_or_try_init(|| self.build(reader, deadline)).await.cloned();
-        let mut flights = self.flights();
-        if flights.get(&reader).is_some_and(|current| Arc::ptr_eq(current, &flight)) {
-            flights.remove(&reader);
+    /// The graph is unavailable, or no build permit became free before the deadline.
+    pub async fn get_or_build(&self, reader: Id, deadline: Deadline) -> Result<Arc<BuiltFeed>, FeedError> {
+        let shared = self.builds().entry(reader).or_default().clone();
+        let result = shared.get_or_try_init(|| self.build(reader, deadline)).await.cloned();
+        let mut builds = self.builds();
+        if builds.get(&reader).is_some_and(|current| Arc::ptr_eq(current, &shared)) {
+            builds.remove(&reader);
         }
-        made
+        result
     }
 
-    async fn build(&self, reader: Id, deadline: Deadline) -> Result<Arc<Built>, Refusal> {
-        let now = self.parts.clock.now();
-        let room = tokio::time::timeout(deadline.remaining(now), self.pulls.acquire()).await;
-        let Ok(Ok(_room)) = room else { return Err(Refusal::Busy) };
-        let member = self.parts.cache.of(reader);
-        let begun = member.begin(reader);
-        let effects = self.parts.ladder.effects();
+    async fn build(&self, reader: Id, deadline: Deadline) -> Result<Arc<BuiltFeed>, FeedError> {
+        let now = self.deps.clock.now();
+        let acquired = tokio::time::timeout(deadline.remaining(now), self.build_permits.acquire()).await;
+        let Ok(Ok(_permit)) = acquired else { return Err(FeedError::Overloaded) };
+        let node = self.deps.cache.node_for(reader);
+        let context = node.begin_build(reader);
+        let effects = self.deps.degradation.effects();
         let now = self.now();
-        let len = if effects.half { self.options.len / 2 } else { self.options.len };
-        let extent = Extent { candidates: len, celebrity: self.options.celebrity };
-        let gathered = gather(&self.parts.graph, reader, now, extent, deadline).await?;
+        let len = if effects.half_candidates { self.options.len / 2 } else { self.options.len };
+        let limits =
+            CandidateLimits { candidates: len, celebrity_threshold: self.options.celebrity_threshold };
+        let set = gather_candidates(&self.deps.graph, reader, now, limits, deadline).await?;
 
-        let answer = if effects.chronological || gathered.candidates.is_empty() {
+        let response = if effects.chronological || set.candidates.is_empty() {
             None
         } else {
-            let candidates = gathered.candidates.iter().map(|one| one.evidence).collect();
-            self.parts.ranker.ask(&Question { now, candidates, explain: None }, deadline).await
+            let candidates = set.candidates.iter().map(|candidate| candidate.signals).collect();
+            self.deps.ranker.rank(&RankRequest { now, candidates, explain: None }, deadline).await
         };
-        let before = if effects.chronological { &[][..] } else { &begun.before };
-        let ranked = in_order(&gathered.candidates, answer.as_ref(), before, &begun.shown);
-        let built = Built {
+        let previous = if effects.chronological { &[][..] } else { &context.previous };
+        let ranked = order_candidates(&set.candidates, response.as_ref(), previous, &context.shown);
+        let built = BuiltFeed {
             entries: ranked.entries,
             order: ranked.order,
             model: ranked.model,
             at: now,
-            is_partial: gathered.is_partial,
-            follows: gathered.follows,
-            celebrities: gathered.celebrities,
+            is_partial: set.is_partial,
+            follows: set.follows,
+            celebrities: set.celebrities,
         };
-        // Not taken: somebody was followed or blocked meanwhile. It answers this reader, and is made again for the next.
-        member.put(reader, begun.build, built.clone());
+        // The cache rejects the feed if a follow or block happened meanwhile. It still serves this request;
+        // the next one rebuilds.
+        node.finish_build(reader, context.build, built.clone());
         Ok(Arc::new(built))
     }
 
-    /// Whom a reader follows has changed: their feed is made anew when they look.
-    pub fn forget(&self, reader: Id) {
-        self.flights().remove(&reader);
-        self.parts.cache.of(reader).forget(reader);
+    /// Invalidates a reader's feed after their follow list changed. The next read rebuilds it.
+    pub fn invalidate(&self, reader: Id) {
+        self.builds().remove(&reader);
+        self.deps.cache.node_for(reader).invalidate(reader);
     }
 
-    /// Takes somebody out of a reader's feed at once.
-    pub fn drop_author(&self, reader: Id, author: Id) {
-        self.flights().remove(&reader);
-        self.last.remove(&reader);
-        self.parts.cache.of(reader).drop_author(reader, author);
+    /// Removes an author from a reader's feed immediately.
+    pub fn remove_author(&self, reader: Id, author: Id) {
+        self.builds().remove(&reader);
+        self.last_pages.remove(&reader);
+        self.deps.cache.node_for(reader).remove_author(reader, author);
     }
 
-    /// Takes a post out of what is shown while the graph cannot be asked.
-    pub fn drop_post(&self, reader: Id, post: Id) {
-        if let Some(last) = self.last.get(&reader) {
-            self.last.insert(reader, last.iter().filter(|item| item.id != post).cloned().collect());
+    /// Removes a post from the reader's fallback page.
+    pub fn remove_post(&self, reader: Id, post: Id) {
+        if let Some(last) = self.last_pages.get(&reader) {
+            self.last_pages.insert(reader, last.iter().filter(|item| item.id != post).cloned().collect());
         }
     }
 
-    /// Why a post is in somebody's feed. `None`: it is not.
+    /// Explains why a post is in a reader's feed. Returns `None` if it is not.
     ///
     /// # Errors
-    /// The graph cannot be asked.
-    pub async fn why(&self, reader: Id, post: Id, deadline: Deadline) -> Result<Option<Why>, Refusal> {
+    /// The graph is unavailable.
+    pub async fn explain(
+        &self,
+        reader: Id,
+        post: Id,
+        deadline: Deadline,
+    ) -> Result<Option<Explanation>, FeedError> {
         let now = self.now();
-        let extent = Extent { candidates: self.options.len, celebrity: self.options.celebrity };
-        let gathered = gather(&self.parts.graph, reader, now, extent, deadline).await?;
-        let place = gathered.candidates.iter().position(|one| one.entry.post == post);
-        let Some(place) = place else {
-            return if gathered.is_partial { Err(Refusal::Unavailable { retry: RETRY }) } else { Ok(None) };
+        let limits = CandidateLimits {
+            candidates: self.options.len,
+            celebrity_threshold: self.options.celebrity_threshold,
         };
-        let found = gathered.candidates[place];
-        // Gathered is what could be there. What is hidden, deleted or between the two who block each other is not shown.
-        let nobody = Celebrities::default();
-        let shown = self.filler.fill(Some(reader), &[found.entry], nobody, deadline).await?;
-        if shown.whole()?.is_empty() {
+        let set = gather_candidates(&self.deps.graph, reader, now, limits, deadline).await?;
+        let index = set.candidates.iter().position(|candidate| candidate.entry.post == post);
+        let Some(index) = index else {
+            return if set.is_partial {
+                Err(FeedError::Unavailable { retry_after: RETRY_AFTER })
+            } else {
+                Ok(None)
+            };
+        };
+        let target = set.candidates[index];
+        // Candidates include hidden, deleted and blocked posts, which only hydration filters out.
+        let no_celebrities = Celebrities::default();
+        let hydrated = self.hydrator.hydrate(Some(reader), &[target.entry], no_celebrities, deadline).await?;
+        if hydrated.into_complete()?.is_empty() {
             return Ok(None);
         }
-        let mut words = vec![
-            match found.entry {
+        let mut reasons = vec![
+            match target.entry {
                 entry if entry.author == reader => "You wrote it.",
-                entry if entry.by == Some(reader) => "You shared it.",
-                entry if entry.by.is_some() => "Somebody you follow shared it.",
+                entry if entry.shared_by == Some(reader) => "You shared it.",
+                entry if entry.shared_by.is_some() => "Somebody you follow shared it.",
                 _ => "You follow its author.",
             }
             .to_owned(),
         ];
-        if found.hidden > 0.0 {
-            words.push("You hid posts of its author, so it stands lower.".to_owned());
+        if target.hidden > 0.0 {
+            reasons.push("You hid posts by its author, so it ranks lower.".to_owned());
         }
-        let candidates = gathered.candidates.iter().map(|one| one.evidence).collect();
-        let question = Question { now, candidates, explain: u32::try_from(place).ok() };
-        let answer = self.parts.ranker.ask(&question, deadline).await;
-        let model = answer.as_ref().map_or(0, |answer| answer.model);
-        let Some(points) = answer.and_then(|answer| answer.reasons) else {
-            words.push("Posts are in the order of their time at the moment.".to_owned());
-            return Ok(Some(Why { words, points: Vec::new(), model }));
+        let candidates = set.candidates.iter().map(|candidate| candidate.signals).collect();
+        let request = RankRequest { now, candidates, explain: u32::try_from(index).ok() };
+        let response = self.deps.ranker.rank(&request, deadline).await;
+        let model = response.as_ref().map_or(0, |response| response.model);
+        let Some(points) = response.and_then(|response| response.reasons) else {
+            reasons.push("Posts are currently in chronological order.".to_owned());
+            return Ok(Some(Explanation { words: reasons, points: Vec::new(), model }));
         };
         let points: Vec<(Reason, f32)> = Reason::ALL.into_iter().zip(points).collect();
         let best = points.iter().max_by(|a, b| a.1.total_cmp(&b.1)).filter(|(_, points)| *points > 0.0);
-        words.extend(best.and_then(|(reason, _)| said(*reason, &found.evidence)));
-        Ok(Some(Why { words, points, model }))
+        reasons.extend(best.and_then(|(reason, _)| describe_reason(*reason, &target.signals)));
+        Ok(Some(Explanation { words: reasons, points, model }))
     }
 
-    /// Seconds since 1970.
+    /// Current time in Unix seconds.
     fn now(&self) -> u32 {
-        u32::try_from(self.parts.clock.wall().0 / 1000).unwrap_or(u32::MAX)
+        u32::try_from(self.deps.clock.wall().0 / 1000).unwrap_or(u32::MAX)
     }
 
-    fn flights(&self) -> MutexGuard<'_, HashMap<Id, Flight>> {
-        self.flights.lock().unwrap_or_else(PoisonError::into_inner)
+    fn builds(&self) -> MutexGuard<'_, HashMap<Id, SharedBuild>> {
+        self.builds.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// Whether two pages show the very same, each with the same counts.
-fn are_same(one: &[Shown], other: &[Shown]) -> bool {
-    one.len() == other.len() && one.iter().zip(other).all(|(one, other)| one.is(other))
+/// Whether two pages hold the same cached items, and therefore the same counts.
+fn same_items(a: &[CachedItem], b: &[CachedItem]) -> bool {
+    a.len() == b.len() && a.iter().zip(b).all(|(a, b)| a.ptr_eq(b))
 }
 
-/// What speaks most for a post, to its reader; nothing where a model counts as a merit what is not there. Of one reaction
-/// a model may make much, the words do not.
-fn said(reason: Reason, of: &Evidence) -> Option<String> {
-    let responses = of.likes.saturating_add(of.comments).saturating_add(of.shares);
-    let (is_so, words) = match reason {
+/// Describes a post's strongest ranking reason. Returns `None` if the model credits a signal that the post
+/// lacks. The text states actual counts, however much the model weighs a single reaction.
+fn describe_reason(reason: Reason, signals: &CandidateSignals) -> Option<String> {
+    let responses = signals.likes.saturating_add(signals.comments).saturating_add(signals.shares);
+    let (applies, text) = match reason {
         Reason::New => (true, "It is new."),
-        Reason::YouToThem => (of.given.last > 0, "You have reacted to its author."),
-        Reason::TheyToYou => (of.received.last > 0, "Its author has reacted to you."),
-        Reason::Author => (of.author_followers > 1, "Others follow its author, too."),
+        Reason::YouToThem => (signals.given.last > 0, "You have reacted to its author."),
+        Reason::TheyToYou => (signals.received.last > 0, "Its author has reacted to you."),
+        Reason::Author => (signals.author_followers > 1, "Others follow its author, too."),
         Reason::Response if responses > 1 => {
             return Some(format!("It got {responses} reactions, comments and shares."));
         }
         Reason::Response => (responses == 1, "Somebody reacted to it."),
     };
-    is_so.then(|| words.to_owned())
+    applies.then(|| text.to_owned())
 }
 
 #[cfg(test)]
@@ -451,14 +478,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nobody_is_told_of_many_where_there_was_one() {
-        let liked = |likes| said(Reason::Response, &Evidence { likes, ..Evidence::default() });
+    fn reason_text_matches_actual_signals() {
+        let liked = |likes| {
+            describe_reason(Reason::Response, &CandidateSignals { likes, ..CandidateSignals::default() })
+        };
         assert_eq!(liked(0), None);
         assert_eq!(liked(1).as_deref(), Some("Somebody reacted to it."));
         assert_eq!(liked(12).as_deref(), Some("It got 12 reactions, comments and shares."));
-        let nothing = Evidence::default();
+        let empty = CandidateSignals::default();
         for reason in [Reason::YouToThem, Reason::TheyToYou, Reason::Author] {
-            assert_eq!(said(reason, &nothing), None, "{reason:?}");
+            assert_eq!(describe_reason(reason, &empty), None, "{reason:?}");
         }
     }
 }

@@ -1,7 +1,7 @@
-//! Asks the ranker, and goes on without it.
+//! Ranker client, and the fallback ordering used when the ranker is unavailable.
 //!
-//! The order of what is tried: a model; what a model thought of these posts earlier; time. The feed document has time
-//! right after the ranker (S1, Circuit Breaker); an old opinion is nearer to what its reader wants.
+//! The fallback chain is: fresh model scores, cached scores, chronological order. Old scores match the
+//! reader's interests better than time alone.
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
@@ -21,171 +21,175 @@ use seawall_policy::signal::Latency;
 use seawall_policy::{Clock, Mono, Outcome};
 use tokio::sync::watch;
 
-use super::gather::Candidate;
+use super::candidates::Candidate;
 use crate::cache::message::{Entry, Order};
 use crate::id::Id;
-use crate::rank::rules::{self, Scored};
+use crate::rank::rules::{self, ScoredPost};
 use crate::rank::server::MEDIA_TYPE;
-use crate::rank::wire::{Answer, Question};
+use crate::rank::wire::{RankRequest, RankResponse};
 
-/// The service we look for.
+/// Registry name of the ranker.
 pub const SERVICE: &str = "feed-ranker";
-/// Longest answer: as many scores as there may be candidates, and room.
-const ANSWER_MAX: usize = 64 << 10;
+/// Maximum response size: a score for every possible candidate, plus slack.
+const RESPONSE_MAX: usize = 64 << 10;
 
-/// The ranker as its callers see it.
-pub struct Ranker {
+/// HTTP client for the ranker, with a circuit breaker.
+pub struct RankerClient {
     client: Client,
-    known: watch::Receiver<Snapshot>,
-    /// In this process; asked where the registry names none.
-    own: SocketAddr,
-    turn: AtomicU64,
+    rankers: watch::Receiver<Snapshot>,
+    /// The ranker in this process, used if the registry lists none.
+    local_addr: SocketAddr,
+    next_index: AtomicU64,
     breaker: Breaker,
-    patience: Duration,
+    timeout: Duration,
     clock: Arc<dyn Clock>,
-    took: Mutex<Latency>,
+    latency_window: Mutex<Latency>,
 }
 
-impl Ranker {
-    /// Asks those that the registry knows.
+impl RankerClient {
+    /// Creates a client that calls the registered rankers in round-robin order.
     #[must_use]
     pub fn new(
-        own: SocketAddr,
+        local_addr: SocketAddr,
         policy: breaker::Policy,
-        patience: Duration,
+        timeout: Duration,
         discovery: &Discovery,
         host: &Host,
-    ) -> Ranker {
-        Ranker {
+    ) -> RankerClient {
+        RankerClient {
             client: Client::new(host.clock.clone(), host.tasks.clone()),
-            known: discovery.watch(SERVICE),
-            own,
-            turn: AtomicU64::new(0),
+            rankers: discovery.watch(SERVICE),
+            local_addr,
+            next_index: AtomicU64::new(0),
             breaker: Breaker::new(policy),
-            patience,
+            timeout,
             clock: host.clock.clone(),
-            took: Mutex::new(Latency::s1_ranking()),
+            latency_window: Mutex::new(Latency::ranking_p95()),
         }
     }
 
-    /// How long most answers took, in seconds; `None` where there were too few.
+    /// Returns the p95 latency in seconds, or `None` with too few samples.
     #[must_use]
     pub fn latency(&self, now: Mono) -> Option<f64> {
-        self.took().at(now)
+        self.latency_window().at(now)
     }
 
-    /// `closed`, `open` or `half-open`.
+    /// Returns the breaker's state: `closed`, `open` or `half-open`.
     #[must_use]
-    pub fn breaker(&self, now: Mono) -> &'static str {
+    pub fn breaker_state(&self, now: Mono) -> &'static str {
         self.breaker.state(now).as_str()
     }
 
-    /// What it says to a question; nothing when it does not answer in time, or is left alone.
-    pub async fn ask(&self, question: &Question, deadline: Deadline) -> Option<Answer> {
-        let begin = self.clock.now();
-        let patience = self.patience.min(deadline.remaining(begin));
-        let permit = self.breaker.admit(begin).ok()?;
+    /// Calls the ranker. Returns `None` if the call fails or times out, or the breaker is open.
+    pub async fn rank(&self, rank_request: &RankRequest, deadline: Deadline) -> Option<RankResponse> {
+        let start = self.clock.now();
+        let time_limit = self.timeout.min(deadline.remaining(start));
+        let permit = self.breaker.admit(start).ok()?;
         let request = Request::builder()
             .method(Method::POST)
             .uri("/v1/rank")
             .header("host", "feed-ranker")
             .header(CONTENT_TYPE, MEDIA_TYPE)
-            .header(deadline::HEADER, patience.as_millis().max(1) as u64)
-            .body(Bytes::from(question.encode()))
+            .header(deadline::HEADER, time_limit.as_millis().max(1) as u64)
+            .body(Bytes::from(rank_request.encode()))
             .ok()?;
-        let called = self.client.call(self.place(), request, patience, ANSWER_MAX).await;
+        let result = self.client.call(self.pick_addr(), request, time_limit, RESPONSE_MAX).await;
         let now = self.clock.now();
-        let (outcome, answer) = match called {
-            Ok(response) if response.status() == StatusCode::OK => match Answer::decode(response.body()) {
-                Ok(answer) if answer.scores.len() == question.candidates.len() => {
-                    (Outcome::Success, Some(answer))
+        let (outcome, ranking) = match result {
+            Ok(response) if response.status() == StatusCode::OK => {
+                match RankResponse::decode(response.body()) {
+                    Ok(ranking) if ranking.scores.len() == rank_request.candidates.len() => {
+                        (Outcome::Success, Some(ranking))
+                    }
+                    _ => (Outcome::Failed, None),
                 }
-                _ => (Outcome::Failed, None),
-            },
+            }
             Ok(response) if matches!(response.status().as_u16(), 429 | 503) => (Outcome::Overloaded, None),
             Ok(_) => (Outcome::Failed, None),
-            // Cut off by its caller, who had less time than a ranker may take.
-            Err(error) if error.outcome == Outcome::Timeout && patience < self.patience => {
+            // The caller's deadline was shorter than the ranker's timeout, so this is not the ranker's
+            // failure.
+            Err(error) if error.outcome == Outcome::Timeout && time_limit < self.timeout => {
                 (Outcome::Abandoned, None)
             }
             Err(error) => (error.outcome, None),
         };
-        // What was cut off took its time-out, or a ranker that answers nobody would be the quickest of all.
-        let took = if outcome == Outcome::Timeout { self.patience } else { now.since(begin) };
+        // Record a timeout at its full length, or an unresponsive ranker could look fast.
+        let elapsed = if outcome == Outcome::Timeout { self.timeout } else { now.since(start) };
         if outcome != Outcome::Abandoned {
-            self.took().record(now, took);
+            self.latency_window().record(now, elapsed);
         }
         if let Some(change) = self.breaker.report(permit, outcome, now) {
-            tracing::warn!(from = ?change.from, to = ?change.to, ?outcome, "the breaker of the ranker changed state");
+            tracing::warn!(from = ?change.from, to = ?change.to, ?outcome, "ranker circuit breaker changed state");
         }
-        answer
+        ranking
     }
 
-    fn place(&self) -> SocketAddr {
-        let known = &self.known.borrow().instances;
-        let turn = self.turn.fetch_add(1, Ordering::Relaxed) as usize;
-        known.get(turn % known.len().max(1)).map_or(self.own, |instance| instance.addr)
+    fn pick_addr(&self) -> SocketAddr {
+        let instances = &self.rankers.borrow().instances;
+        let next_index = self.next_index.fetch_add(1, Ordering::Relaxed) as usize;
+        instances.get(next_index % instances.len().max(1)).map_or(self.local_addr, |instance| instance.addr)
     }
 
-    fn took(&self) -> MutexGuard<'_, Latency> {
-        self.took.lock().unwrap_or_else(PoisonError::into_inner)
+    fn latency_window(&self) -> MutexGuard<'_, Latency> {
+        self.latency_window.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// Candidates in the order their reader will see them, and by what.
-pub(super) struct Ranked {
+/// Candidates in display order, and how that order was produced.
+pub(super) struct RankedEntries {
     pub(super) entries: Vec<Entry>,
     pub(super) order: Order,
     pub(super) model: u64,
 }
 
-/// Puts candidates in order. `before` and `shown` are from the feed that these will replace.
-pub(super) fn in_order(
+/// Orders the candidates. `previous` and `shown` come from the feed being replaced.
+pub(super) fn order_candidates(
     candidates: &[Candidate],
-    answer: Option<&Answer>,
-    before: &[Entry],
+    response: Option<&RankResponse>,
+    previous: &[Entry],
     shown: &[Id],
-) -> Ranked {
-    let cached = || before.iter().any(|entry| entry.score != 0.0);
-    let (scores, order, model) = match answer {
-        Some(answer) => (answer.scores.clone(), Order::Ranked, answer.model),
-        None if cached() => (scores_before(candidates, before), Order::Cached, 0),
+) -> RankedEntries {
+    let cached = || previous.iter().any(|entry| entry.score != 0.0);
+    let (scores, order, model) = match response {
+        Some(response) => (response.scores.clone(), Order::Ranked, response.model),
+        None if cached() => (cached_scores(candidates, previous), Order::Cached, 0),
         None => {
-            let entries = candidates.iter().map(|one| one.entry).collect();
-            return Ranked { entries, order: Order::Latest, model: 0 };
+            let entries = candidates.iter().map(|candidate| candidate.entry).collect();
+            return RankedEntries { entries, order: Order::Latest, model: 0 };
         }
     };
-    let scored: Vec<Scored> = candidates
+    let scored: Vec<ScoredPost> = candidates
         .iter()
         .zip(&scores)
-        .map(|(one, score)| Scored {
-            post: one.entry.post.get(),
-            author: one.entry.author.get(),
-            via: one.entry.by.map(Id::get),
+        .map(|(candidate, score)| ScoredPost {
+            post: candidate.entry.post.get(),
+            author: candidate.entry.author.get(),
+            shared_by: candidate.entry.shared_by.map(Id::get),
             score: *score,
-            shown: shown.contains(&one.entry.post),
-            hidden: one.hidden,
+            shown: shown.contains(&candidate.entry.post),
+            hidden: candidate.hidden,
         })
         .collect();
     let entries = rules::order(&scored)
         .into_iter()
-        .map(|place| Entry { score: scores[place], ..candidates[place].entry });
-    Ranked { entries: entries.collect(), order, model }
+        .map(|index| Entry { score: scores[index], ..candidates[index].entry });
+    RankedEntries { entries: entries.collect(), order, model }
 }
 
-/// What was thought of a post; of a new one, the best that was thought of its author's others.
-fn scores_before(candidates: &[Candidate], before: &[Entry]) -> Vec<f32> {
+/// Reuses previous scores. A new post gets the best previous score of its author.
+fn cached_scores(candidates: &[Candidate], previous: &[Entry]) -> Vec<f32> {
     let mut posts = HashMap::new();
     let mut authors: HashMap<Id, f32> = HashMap::new();
-    for entry in before {
+    for entry in previous {
         posts.insert(entry.post, entry.score);
         let best = authors.entry(entry.author).or_insert(entry.score);
         *best = best.max(entry.score);
     }
-    let lowest = before.iter().map(|entry| entry.score).fold(0.0, f32::min);
-    let score = |one: &Candidate| {
-        let known = posts.get(&one.entry.post).or_else(|| authors.get(&one.entry.author));
-        known.copied().unwrap_or(lowest)
+    let lowest = previous.iter().map(|entry| entry.score).fold(0.0, f32::min);
+    let score = |candidate: &Candidate| {
+        let previous_score =
+            posts.get(&candidate.entry.post).or_else(|| authors.get(&candidate.entry.author));
+        previous_score.copied().unwrap_or(lowest)
     };
     candidates.iter().map(score).collect()
 }
@@ -193,7 +197,7 @@ fn scores_before(candidates: &[Candidate], before: &[Entry]) -> Vec<f32> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::rank::Evidence;
+    use crate::rank::CandidateSignals;
     use crate::time::Timestamp;
 
     fn id(n: u64) -> Id {
@@ -201,32 +205,38 @@ mod tests {
     }
 
     fn candidate(post: u64, author: u64, at: u32) -> Candidate {
-        let entry =
-            Entry { post: id(post), author: id(author), by: None, at: Timestamp::new(at, 0), score: 0.0 };
-        Candidate { entry, evidence: Evidence::default(), hidden: 0.0 }
+        let entry = Entry {
+            post: id(post),
+            author: id(author),
+            shared_by: None,
+            at: Timestamp::new(at, 0),
+            score: 0.0,
+        };
+        Candidate { entry, signals: CandidateSignals::default(), hidden: 0.0 }
     }
 
-    fn posts(ranked: &Ranked) -> Vec<u64> {
+    fn posts(ranked: &RankedEntries) -> Vec<u64> {
         ranked.entries.iter().map(|entry| entry.post.get()).collect()
     }
 
     #[test]
-    fn a_model_then_what_it_thought_before_then_time() {
+    fn ordering_falls_back_to_cached_scores_then_time() {
         let all = [candidate(4, 1, 40), candidate(3, 2, 30), candidate(2, 1, 20), candidate(1, 3, 10)];
-        let answer = Answer { model: 7, scores: vec![0.1, 0.4, 0.3, 0.2], reasons: None };
-        let ranked = in_order(&all, Some(&answer), &[], &[]);
+        let response = RankResponse { model: 7, scores: vec![0.1, 0.4, 0.3, 0.2], reasons: None };
+        let ranked = order_candidates(&all, Some(&response), &[], &[]);
         assert_eq!((posts(&ranked), ranked.order, ranked.model), (vec![3, 2, 1, 4], Order::Ranked, 7));
-        let seen = in_order(&all, Some(&answer), &[], &[id(3)]);
-        assert_eq!(posts(&seen), [2, 1, 4, 3], "what was shown stands below what was not");
+        let seen = order_candidates(&all, Some(&response), &[], &[id(3)]);
+        assert_eq!(posts(&seen), [2, 1, 4, 3], "shown posts rank below unseen ones");
 
-        let before: Vec<Entry> = ranked.entries.iter().filter(|entry| entry.post != id(4)).copied().collect();
-        let cached = in_order(&all, None, &before, &[]);
+        let previous: Vec<Entry> =
+            ranked.entries.iter().filter(|entry| entry.post != id(4)).copied().collect();
+        let cached = order_candidates(&all, None, &previous, &[]);
         assert_eq!(
             (posts(&cached), cached.order),
             (vec![3, 4, 2, 1], Order::Cached),
-            "a new post is worth its author"
+            "a new post takes its author's score"
         );
-        let latest = in_order(&all, None, &[], &[]);
+        let latest = order_candidates(&all, None, &[], &[]);
         assert_eq!((posts(&latest), latest.order), (vec![4, 3, 2, 1], Order::Latest));
     }
 }

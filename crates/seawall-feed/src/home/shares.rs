@@ -1,19 +1,20 @@
 //! Finds another source for a post whose share is no longer valid.
 //!
-//! A feed holds each post once, under one source: its author or one sharer. When that share is withdrawn, or the reader
-//! and the sharer block each other, the post still belongs in the feed if the reader follows another source.
+//! A feed holds each post once, under one source: its author or one sharer. When that share is withdrawn, or
+//! the reader and the sharer block each other, the post still belongs in the feed if the reader follows
+//! another source.
 
 use std::collections::HashSet;
 
 use seawall_net::resp::client::Pipeline;
 use seawall_policy::deadline::Deadline;
 
-use super::gather::FOLLOWED_MAX;
+use super::candidates::FOLLOWED_MAX;
 use crate::cache::message::Entry;
+use crate::error::FeedError;
 use crate::graph::query::range;
 use crate::graph::{Edge, Graph, edges};
 use crate::id::Id;
-use crate::refusal::Refusal;
 
 /// The newest sharers of a post that are considered. An older one is found when the feed is next built.
 const SHARERS_MAX: u64 = 1_000;
@@ -25,24 +26,24 @@ pub(super) async fn fallbacks(
     reader: Id,
     shares: &[Entry],
     deadline: Deadline,
-) -> Result<Vec<Option<Entry>>, Refusal> {
-    let mut ask = Pipeline::new();
-    range(&mut ask, reader, "follows", 0, FOLLOWED_MAX);
+) -> Result<Vec<Option<Entry>>, FeedError> {
+    let mut pipeline = Pipeline::new();
+    range(&mut pipeline, reader, "follows", 0, FOLLOWED_MAX);
     for share in shares {
-        range(&mut ask, share.post, "authored_by", 0, 1);
-        range(&mut ask, share.post, "shared_by", 0, SHARERS_MAX);
+        range(&mut pipeline, share.post, "authored_by", 0, 1);
+        range(&mut pipeline, share.post, "shared_by", 0, SHARERS_MAX);
     }
-    let answered = graph.read_much(&ask, deadline).await?;
-    let answers = &mut answered.values();
-    let sources: HashSet<Id> = edges(answers)?.iter().map(|edge| edge.to).chain([reader]).collect();
+    let response = graph.read_bulk(&pipeline, deadline).await?;
+    let replies = &mut response.values();
+    let sources: HashSet<Id> = edges(replies)?.iter().map(|edge| edge.to).chain([reader]).collect();
     let fallback = |share: &Entry| {
-        let (authors, sharers) = (edges(answers)?, edges(answers)?);
+        let (authors, sharers) = (edges(replies)?, edges(replies)?);
         let authored = authors.iter().find(|edge| sources.contains(&edge.to));
-        let is_other_source = |edge: &&Edge| Some(edge.to) != share.by && sources.contains(&edge.to);
+        let is_other_source = |edge: &&Edge| Some(edge.to) != share.shared_by && sources.contains(&edge.to);
         Ok(match authored {
-            Some(edge) => Some(Entry { by: None, at: edge.at, ..*share }),
+            Some(edge) => Some(Entry { shared_by: None, at: edge.at, ..*share }),
             None => sharers.iter().find(is_other_source).map(|edge| Entry {
-                by: Some(edge.to),
+                shared_by: Some(edge.to),
                 at: edge.at,
                 ..*share
             }),

@@ -1,4 +1,4 @@
-//! The home feed, and where one writes.
+//! The home page: the feed and the form for new posts.
 
 use std::sync::Arc;
 
@@ -6,67 +6,70 @@ use askama::Template;
 use axum::extract::{Request, State};
 use axum::response::Response;
 
-use super::shown::{Card, cards};
-use super::visit::{Form, Trouble, Visit};
+use super::context::{Form, PageContext, PageError};
+use super::view::{Card, cards};
 use crate::api::Api;
 use crate::cache::message::Order;
-use crate::home::Ask;
+use crate::error::FeedError;
+use crate::home::FeedQuery;
 use crate::home::cursor::Cursor;
 use crate::id::Id;
-use crate::model::Home;
-use crate::refusal::Refusal;
-use crate::service::{NewPost, PAGE, TEXT_MAX};
+use crate::model::FeedPage;
+use crate::service::{NewPost, PAGE_SIZE, TEXT_MAX};
 
 #[derive(Template)]
 #[template(path = "home.html")]
 struct HomePage<'a> {
-    is_known: bool,
-    home: &'a Home,
+    is_logged_in: bool,
+    home: &'a FeedPage,
     cards: Vec<Card<'a>>,
     is_first: bool,
-    /// The reader wants the order of time.
+    /// The reader requested chronological order.
     latest: bool,
-    /// What the reader has just hidden.
+    /// The post that the reader just hid.
     hidden: Option<Id>,
     text_max: usize,
 }
 
 impl HomePage<'_> {
-    /// The order of time, and nobody asked for it.
+    /// Whether the feed is chronological although the reader requested ranking.
     fn is_unranked(&self) -> bool {
         !self.latest && self.home.order == Order::Latest && !self.cards.is_empty() && !self.home.stale
     }
 
-    fn is_trouble(&self) -> bool {
+    fn is_degraded(&self) -> bool {
         self.home.stale || self.home.level > 0
     }
 }
 
-pub(super) async fn home(State(api): State<Arc<Api>>, request: Request) -> Result<Response, Trouble> {
-    let visit = Visit::new(&api, request).await?;
-    let reader = visit.user()?;
-    let after = visit.asked("after").map(|after| Cursor::parse(&after)).transpose();
-    let after = after.map_err(|odd| Refusal::Invalid(odd.to_string()))?;
-    let (is_first, latest) = (after.is_none(), visit.asked("order").is_some_and(|order| order == "latest"));
-    let ask = Ask { limit: PAGE, after, latest };
-    let home = visit.call.service().home(reader, ask, visit.call.deadline).await;
-    visit.page(&HomePage {
-        is_known: true,
-        cards: cards(&home.items, visit.viewer, visit.now()),
+pub(super) async fn home(State(api): State<Arc<Api>>, request: Request) -> Result<Response, PageError> {
+    let ctx = PageContext::new(&api, request).await?;
+    let reader = ctx.require_user()?;
+    let after = ctx.query_param("after").map(|after| Cursor::parse(&after)).transpose();
+    let after = after.map_err(|error| FeedError::Invalid(error.to_string()))?;
+    let (is_first, latest) =
+        (after.is_none(), ctx.query_param("order").is_some_and(|order| order == "latest"));
+    let query = FeedQuery { limit: PAGE_SIZE, after, latest };
+    let home = ctx.call.service().home(reader, query, ctx.call.deadline).await;
+    ctx.render(&HomePage {
+        is_logged_in: true,
+        cards: cards(&home.items, ctx.viewer, ctx.now()),
         home: &home,
         is_first,
         latest,
-        hidden: visit.asked("hidden").and_then(|post| post.parse().ok()),
+        hidden: ctx.query_param("hidden").and_then(|post| post.parse().ok()),
         text_max: TEXT_MAX,
     })
 }
 
-/// Posts something.
-pub(super) async fn say(State(api): State<Arc<Api>>, request: Request) -> Result<Response, Trouble> {
+pub(super) async fn create_post(
+    State(api): State<Arc<Api>>,
+    request: Request,
+) -> Result<Response, PageError> {
     let form = Form::read(&api, request).await?;
-    let (user, call) = (form.visit.user()?, &form.visit.call);
+    let (user, call) = (form.ctx.require_user()?, &form.ctx.call);
     let (text, url) = (form.field("text"), form.field("url"));
-    let new = NewPost { text: &text, url: Some(url.trim()).filter(|url| !url.is_empty()) };
-    let done = call.service().post(user, new, form.key(), call.deadline).await;
-    Ok(form.answer(done.map(|_| form.back(None))))
+    let new_post = NewPost { text: &text, url: Some(url.trim()).filter(|url| !url.is_empty()) };
+    let result = call.service().post(user, new_post, form.idempotency_key(), call.deadline).await;
+    Ok(form.respond(result.map(|_| form.return_url(None))))
 }

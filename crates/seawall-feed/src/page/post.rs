@@ -1,4 +1,4 @@
-//! A post with what people say about it, and what one does with it in a click.
+//! The page of a single post, with its comments and action buttons.
 
 use std::sync::Arc;
 
@@ -6,24 +6,24 @@ use askama::Template;
 use axum::extract::{Path, Request, State};
 use axum::response::Response;
 
-use super::shown::Card;
-use super::visit::{Form, Trouble, Visit};
-use crate::api::{Api, no_page};
+use super::context::{Form, PageContext, PageError};
+use super::view::Card;
+use crate::api::{Api, not_found};
+use crate::error::FeedError;
 use crate::id::Id;
-use crate::model::{Comment, Reaction, Timeline, Why};
-use crate::refusal::Refusal;
-use crate::service::{After, PAGE};
+use crate::model::{Comment, Explanation, Reaction, Timeline};
+use crate::service::{ListCursor, PAGE_SIZE};
 
 #[derive(Template)]
 #[template(path = "post.html")]
 struct PostPage<'a> {
-    is_known: bool,
+    is_logged_in: bool,
     card: Card<'a>,
     comments: Timeline<Comment>,
 }
 
 impl PostPage<'_> {
-    /// Its author may delete a comment, and the author of the post.
+    /// A comment can be deleted by its author or by the post's author.
     fn may_delete(&self, comment: &Comment) -> bool {
         self.card.is_mine() || self.card.viewer == Some(comment.author.id)
     }
@@ -31,80 +31,83 @@ impl PostPage<'_> {
 
 #[derive(Template)]
 #[template(path = "why.html")]
-struct WhyPage {
-    is_known: bool,
+struct ExplanationPage {
+    is_logged_in: bool,
     post: Id,
-    why: Why,
+    explanation: Explanation,
 }
 
-fn id(text: &str) -> Result<Id, Refusal> {
-    text.parse().map_err(|odd| Refusal::Invalid(format!("{text:?}: {odd}")))
+fn parse_id(text: &str) -> Result<Id, FeedError> {
+    text.parse().map_err(|error| FeedError::Invalid(format!("{text:?}: {error}")))
 }
 
 pub(super) async fn show(
     State(api): State<Arc<Api>>,
     Path(post): Path<String>,
     request: Request,
-) -> Result<Response, Trouble> {
-    let visit = Visit::new(&api, request).await?;
-    let (post, viewer, call) = (id(&post)?, visit.viewer, &visit.call);
-    let after = visit.asked("after").map_or(Ok(After::FIRST), |after| After::parse(&after))?;
-    let item = call.service().show(post, viewer, call.deadline).await?;
-    let comments = call.service().comments(post, viewer, after, PAGE, call.deadline).await?;
-    let card = Card { item: &item, viewer, now: visit.now(), is_whole: true };
-    visit.page(&PostPage { is_known: viewer.is_some(), card, comments })
+) -> Result<Response, PageError> {
+    let ctx = PageContext::new(&api, request).await?;
+    let (post, viewer, call) = (parse_id(&post)?, ctx.viewer, &ctx.call);
+    let after = ctx.query_param("after").map_or(Ok(ListCursor::FIRST), |after| ListCursor::parse(&after))?;
+    let item = call.service().get_post(post, viewer, call.deadline).await?;
+    let comments = call.service().comments(post, viewer, after, PAGE_SIZE, call.deadline).await?;
+    let card = Card { item: &item, viewer, now: ctx.now(), is_full_text: true };
+    ctx.render(&PostPage { is_logged_in: viewer.is_some(), card, comments })
 }
 
-pub(super) async fn why(
+pub(super) async fn explain(
     State(api): State<Arc<Api>>,
     Path(post): Path<String>,
     request: Request,
-) -> Result<Response, Trouble> {
-    let visit = Visit::new(&api, request).await?;
-    let (post, reader, call) = (id(&post)?, visit.user()?, &visit.call);
-    let why = match call.service().why(reader, post, call.deadline).await {
-        Ok(why) => why,
-        // It may have been there when the page was made.
-        Err(Refusal::NoPost(_)) => {
-            Why { words: vec!["It is not in your feed any more.".to_owned()], points: Vec::new(), model: 0 }
-        }
-        Err(refusal) => return Err(refusal.into()),
+) -> Result<Response, PageError> {
+    let ctx = PageContext::new(&api, request).await?;
+    let (post, reader, call) = (parse_id(&post)?, ctx.require_user()?, &ctx.call);
+    let explanation = match call.service().explain(reader, post, call.deadline).await {
+        Ok(explanation) => explanation,
+        // The post may have left the feed since the page was rendered.
+        Err(FeedError::PostNotFound(_)) => Explanation {
+            words: vec!["It is no longer in your feed.".to_owned()],
+            points: Vec::new(),
+            model: 0,
+        },
+        Err(error) => return Err(error.into()),
     };
-    visit.page(&WhyPage { is_known: true, post, why })
+    ctx.render(&ExplanationPage { is_logged_in: true, post, explanation })
 }
 
-/// The buttons below a post.
-pub(super) async fn deed(
+/// Handles the buttons below a post.
+pub(super) async fn apply_action(
     State(api): State<Arc<Api>>,
-    Path((post, deed)): Path<(String, String)>,
+    Path((post, action)): Path<(String, String)>,
     request: Request,
-) -> Result<Response, Trouble> {
+) -> Result<Response, PageError> {
     let form = Form::read(&api, request).await?;
-    let (post, user) = (id(&post)?, form.visit.user()?);
-    let (service, deadline) = (form.visit.call.service(), form.visit.call.deadline);
-    let here = form.back(Some(post));
-    let done = match deed.as_str() {
+    let (post, user) = (parse_id(&post)?, form.ctx.require_user()?);
+    let (service, deadline) = (form.ctx.call.service(), form.ctx.call.deadline);
+    let return_url = form.return_url(Some(post));
+    let result = match action.as_str() {
         "react" => {
-            let reaction = Reaction::named(&form.field("reaction")).unwrap_or_default();
-            service.react(user, post, reaction, form.key(), deadline).await.map(|()| here)
+            let reaction = Reaction::from_name(&form.field("reaction")).unwrap_or_default();
+            service.react(user, post, reaction, form.idempotency_key(), deadline).await.map(|()| return_url)
         }
-        "unreact" => service.unreact(user, post, deadline).await.map(|()| here),
-        "share" => service.share(user, post, form.key(), deadline).await.map(|()| here),
-        "unshare" => service.unshare(user, post, deadline).await.map(|()| here),
-        // Where it stood is no place any more; a click may have been a mistake.
+        "unreact" => service.unreact(user, post, deadline).await.map(|()| return_url),
+        "share" => service.share(user, post, form.idempotency_key(), deadline).await.map(|()| return_url),
+        "unshare" => service.unshare(user, post, deadline).await.map(|()| return_url),
+        // The post is no longer there to return to, so offer an undo instead.
         "hide" => service.hide(user, post, deadline).await.map(|()| format!("/?hidden={post}")),
         "unhide" => service.unhide(user, post, deadline).await.map(|()| format!("/post/{post}")),
         "delete" => service.delete(user, post, deadline).await.map(|()| "/".to_owned()),
         "comment" => {
-            let done = service.comment(user, post, &form.field("text"), form.key(), deadline).await;
-            done.map(|_| format!("/post/{post}#comments"))
+            let result =
+                service.comment(user, post, &form.field("text"), form.idempotency_key(), deadline).await;
+            result.map(|_| format!("/post/{post}#comments"))
         }
         "uncomment" => {
-            let comment = id(&form.field("comment"))?;
-            let done = service.uncomment(user, post, comment, deadline).await;
-            done.map(|()| format!("/post/{post}#comments"))
+            let comment = parse_id(&form.field("comment"))?;
+            let result = service.delete_comment(user, post, comment, deadline).await;
+            result.map(|()| format!("/post/{post}#comments"))
         }
-        _ => return Err(no_page().await.into()),
+        _ => return Err(not_found().await.into()),
     };
-    Ok(form.answer(done))
+    Ok(form.respond(result))
 }

@@ -1,7 +1,7 @@
-//! Who looks: signing up, logging in and out.
+//! Browser sessions: sign-up, login and logout.
 //!
-//! The cookie holds the user's token, the same that programs show. Scripts cannot read it (`HttpOnly`), and it does not
-//! come with what other sites' forms send (`SameSite`).
+//! The cookie holds the same token that API clients use. Scripts cannot read it (`HttpOnly`), and browsers do
+//! not send it with cross-site forms (`SameSite`).
 
 use std::sync::Arc;
 
@@ -11,31 +11,32 @@ use axum::response::Response;
 use http::header::{COOKIE, ORIGIN, SET_COOKIE};
 use http::{HeaderMap, HeaderValue, StatusCode};
 
-use super::visit::{Form, Trouble, Visit, go, html, secret, sentence};
+use super::context::{Form, PageContext, PageError, html, random_key, redirect, to_sentence};
 use crate::api::Api;
 use crate::api::problems::problem;
-use crate::refusal::Refusal;
+use crate::error::FeedError;
 
-const NAME: &str = "seawall_feed";
-/// Browsers keep no cookie for longer.
-const DAYS: u32 = 400;
+const COOKIE_NAME: &str = "seawall_feed";
+/// The longest cookie lifetime that browsers accept.
+const COOKIE_MAX_AGE_DAYS: u32 = 400;
 
-/// What a browser shows of itself.
+/// Returns the token from the session cookie.
 pub(super) fn token(headers: &HeaderMap) -> Option<&str> {
-    let all = headers.get_all(COOKIE).iter().filter_map(|cookies| cookies.to_str().ok());
-    let mut each =
-        all.flat_map(|cookies| cookies.split(';')).filter_map(|cookie| cookie.trim().split_once('='));
-    each.find(|(name, _)| *name == NAME).map(|(_, token)| token).filter(|token| !token.is_empty())
+    let cookie_headers = headers.get_all(COOKIE).iter().filter_map(|cookies| cookies.to_str().ok());
+    let mut pairs = cookie_headers
+        .flat_map(|cookies| cookies.split(';'))
+        .filter_map(|cookie| cookie.trim().split_once('='));
+    pairs.find(|(name, _)| *name == COOKIE_NAME).map(|(_, token)| token).filter(|token| !token.is_empty())
 }
 
-/// Makes a browser keep a token, or forget the one it has.
-fn remember(mut response: Response, headers: &HeaderMap, token: &str) -> Response {
-    let seconds = if token.is_empty() { 0 } else { DAYS * 24 * 3600 };
-    // Only the browser knows whether there is TLS before the last proxy.
+/// Sets the session cookie, or clears it if `token` is empty.
+fn set_cookie(mut response: Response, headers: &HeaderMap, token: &str) -> Response {
+    let seconds = if token.is_empty() { 0 } else { COOKIE_MAX_AGE_DAYS * 24 * 3600 };
+    // TLS may end at a proxy, so only the browser's `Origin` shows whether it is in use.
     let is_secure = headers.get(ORIGIN).is_some_and(|origin| origin.as_bytes().starts_with(b"https://"));
     let secure = if is_secure { "; Secure" } else { "" };
-    let cookie = format!("{NAME}={token}; Path=/; Max-Age={seconds}; HttpOnly; SameSite=Lax{secure}");
-    // A token is letters, digits and `-_.`.
+    let cookie = format!("{COOKIE_NAME}={token}; Path=/; Max-Age={seconds}; HttpOnly; SameSite=Lax{secure}");
+    // Tokens contain only letters, digits and `-_.`, so this cannot fail.
     if let Ok(cookie) = HeaderValue::try_from(cookie) {
         response.headers_mut().insert(SET_COOKIE, cookie);
     }
@@ -44,83 +45,85 @@ fn remember(mut response: Response, headers: &HeaderMap, token: &str) -> Respons
 
 #[derive(Template)]
 #[template(path = "door.html")]
-struct Door<'a> {
-    once: String,
+struct LoginPage<'a> {
+    idempotency_key: String,
     handle: &'a str,
     name: &'a str,
-    /// What was wrong with the token.
-    no_login: Option<String>,
-    /// What was wrong with the new user.
-    no_sign_up: Option<String>,
+    login_error: Option<String>,
+    sign_up_error: Option<String>,
 }
 
 #[derive(Template)]
 #[template(path = "welcome.html")]
-struct Welcome<'a> {
-    is_known: bool,
+struct WelcomePage<'a> {
+    is_logged_in: bool,
     name: &'a str,
     handle: &'a str,
     token: &'a str,
 }
 
-/// Where one comes in.
-pub(super) async fn door(State(api): State<Arc<Api>>, request: Request) -> Result<Response, Trouble> {
-    let visit = Visit::new(&api, request).await?;
-    if visit.viewer.is_some() {
-        return Ok(go("/"));
+/// Shows the login and sign-up forms.
+pub(super) async fn login_page(State(api): State<Arc<Api>>, request: Request) -> Result<Response, PageError> {
+    let ctx = PageContext::new(&api, request).await?;
+    if ctx.viewer.is_some() {
+        return Ok(redirect("/"));
     }
-    let once = secret()?;
-    let door = Door { once, handle: "", name: "", no_login: None, no_sign_up: None };
-    Ok(html(StatusCode::OK, &door))
+    let idempotency_key = random_key()?;
+    let page = LoginPage { idempotency_key, handle: "", name: "", login_error: None, sign_up_error: None };
+    Ok(html(StatusCode::OK, &page))
 }
 
-pub(super) async fn log_in(State(api): State<Arc<Api>>, request: Request) -> Result<Response, Trouble> {
+pub(super) async fn log_in(State(api): State<Arc<Api>>, request: Request) -> Result<Response, PageError> {
     let form = Form::read(&api, request).await?;
-    let (token, call) = (form.field("token"), &form.visit.call);
+    let (token, call) = (form.field("token"), &form.ctx.call);
     let token = token.trim();
-    let user = match call.service().user_of(token).await {
+    let user = match call.service().authenticate(token).await {
         Ok(user) => user,
-        Err(Refusal::Nobody) => {
-            let no_login =
+        Err(FeedError::Unauthenticated) => {
+            let login_error =
                 Some("This token is not valid. Tokens are shown once, when you sign up.".to_owned());
-            let once = secret()?;
-            let door = Door { once, handle: "", name: "", no_login, no_sign_up: None };
-            return Ok(html(StatusCode::UNAUTHORIZED, &door));
+            let idempotency_key = random_key()?;
+            let page = LoginPage { idempotency_key, handle: "", name: "", login_error, sign_up_error: None };
+            return Ok(html(StatusCode::UNAUTHORIZED, &page));
         }
-        Err(refusal) => return Err(refusal.into()),
+        Err(error) => return Err(error.into()),
     };
-    if let Err(refusal) = call.service().warm(user, call.deadline).await {
-        tracing::debug!(%user, %refusal, "a feed is not made ahead");
+    if let Err(error) = call.service().warm(user, call.deadline).await {
+        tracing::debug!(%user, %error, "cannot enqueue feed warming");
     }
-    Ok(remember(go("/"), call.headers(), token))
+    Ok(set_cookie(redirect("/"), call.headers(), token))
 }
 
-pub(super) async fn sign_up(State(api): State<Arc<Api>>, request: Request) -> Result<Response, Trouble> {
+pub(super) async fn sign_up(State(api): State<Arc<Api>>, request: Request) -> Result<Response, PageError> {
     let form = Form::read(&api, request).await?;
-    let (handle, name, call) = (form.field("handle"), form.field("name"), &form.visit.call);
+    let (handle, name, call) = (form.field("handle"), form.field("name"), &form.ctx.call);
     let handle = handle.trim().trim_start_matches('@').to_lowercase();
     let name = if name.trim().is_empty() { &handle } else { name.trim() };
-    match call.service().sign_up(&handle, name, form.key(), call.deadline).await {
-        Ok(made) => {
-            let token = &made.token;
-            let page = html(StatusCode::CREATED, &Welcome { is_known: true, name, handle: &handle, token });
-            Ok(remember(page, call.headers(), token))
+    match call.service().sign_up(&handle, name, form.idempotency_key(), call.deadline).await {
+        Ok(account) => {
+            let token = &account.token;
+            let page =
+                html(StatusCode::CREATED, &WelcomePage { is_logged_in: true, name, handle: &handle, token });
+            Ok(set_cookie(page, call.headers(), token))
         }
-        Err(refusal) => {
-            let problem = problem(refusal);
-            let no_sign_up = Some(sentence(&problem.message));
-            // Where it may have been done, it is to be the same one.
-            let once =
-                if problem.status.is_server_error() { form.field("once").into_owned() } else { secret()? };
-            let door = Door { once, handle: &handle, name, no_login: None, no_sign_up };
-            Ok(html(problem.status, &door))
+        Err(error) => {
+            let problem = problem(error);
+            let sign_up_error = Some(to_sentence(&problem.message));
+            // After a server error the sign-up may have succeeded, so the retry must use the same key.
+            let idempotency_key = if problem.status.is_server_error() {
+                form.field("once").into_owned()
+            } else {
+                random_key()?
+            };
+            let page = LoginPage { idempotency_key, handle: &handle, name, login_error: None, sign_up_error };
+            Ok(html(problem.status, &page))
         }
     }
 }
 
-pub(super) async fn log_out(State(api): State<Arc<Api>>, request: Request) -> Result<Response, Trouble> {
+pub(super) async fn log_out(State(api): State<Arc<Api>>, request: Request) -> Result<Response, PageError> {
     let form = Form::read(&api, request).await?;
-    Ok(remember(go("/login"), form.visit.call.headers(), ""))
+    Ok(set_cookie(redirect("/login"), form.ctx.call.headers(), ""))
 }
 
 #[cfg(test)]
@@ -128,11 +131,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_token_is_found_among_other_cookies() {
-        let with = |text| HeaderMap::from_iter([(COOKIE, HeaderValue::from_static(text))]);
-        assert_eq!(token(&with("a=b; seawall_feed=abc.def; c=d")), Some("abc.def"));
-        for none in ["", "seawall_feed=", "xseawall_feed=abc", "a=seawall_feed"] {
-            assert_eq!(token(&with(none)), None, "{none}");
+    fn token_is_found_among_other_cookies() {
+        let headers_with = |text| HeaderMap::from_iter([(COOKIE, HeaderValue::from_static(text))]);
+        assert_eq!(token(&headers_with("a=b; seawall_feed=abc.def; c=d")), Some("abc.def"));
+        for cookie in ["", "seawall_feed=", "xseawall_feed=abc", "a=seawall_feed"] {
+            assert_eq!(token(&headers_with(cookie)), None, "{cookie}");
         }
     }
 }

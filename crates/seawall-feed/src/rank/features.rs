@@ -1,108 +1,111 @@
-//! From what is known to what is weighed. Training and serving both come through here, so they cannot differ.
+//! Feature extraction. Training and serving share this code, so there is no training/serving skew.
 //!
-//! Numbers without a natural limit (ages, counts) enter as logarithms: from one like to two is a step, from 100 to 101
-//! is none. Places within the list say what no number of one candidate can: who is the *newest*, who is written to
-//! *most*. They enter as 1, 1/2, 1/3 …, which hardly changes after the first ten, so a model that was trained on lists
-//! of thirty ranks lists of five hundred.
+//! Unbounded values (ages, counts) are log-scaled: going from one like to two matters, from 100 to 101 does
+//! not. Rank features compare candidates within the list, such as which is *newest*. They are reciprocal
+//! ranks (1, 1/2, 1/3 …), which barely change after the first ten, so a model trained on lists of 30 can rank
+//! lists of 500.
 
 use serde::{Deserialize, Serialize};
 
-use super::tally::Tally;
+use super::decay::DecayedCounts;
 
-/// What is known of one candidate, a post, from its reader's point of view.
+/// The raw ranking signals of one candidate post, for one reader.
 ///
-/// Counts are finite and not negative; [`wire`](super::wire) refuses others.
+/// Counts are finite and non-negative; [`wire`](super::wire) rejects anything else.
 #[derive(Debug, Clone, Copy, PartialEq, Default)]
-pub struct Evidence {
-    /// What the reader did towards the author: likes, comments, visits.
-    pub given: Tally,
-    /// What the author did towards the reader.
-    pub received: Tally,
-    /// When it was posted, in seconds since 1970.
+pub struct CandidateSignals {
+    /// The reader's interactions with the author: likes, comments, visits.
+    pub given: DecayedCounts,
+    /// The author's interactions with the reader.
+    pub received: DecayedCounts,
+    /// When it was posted, in Unix seconds.
     pub posted: u32,
-    /// How much the author posts: a count that halves in a week.
+    /// The author's post count, with a half-life of one week.
     pub author_posts: f32,
-    /// Who follows the author.
+    /// The author's follower count.
     pub author_followers: u32,
-    /// Likes of the post.
+    /// Number of likes.
     pub likes: u32,
-    /// Comments on the post.
+    /// Number of comments.
     pub comments: u32,
-    /// How often the post was shared.
+    /// Number of shares.
     pub shares: u32,
 }
 
-/// What is weighed: one number of a candidate each.
+/// One numeric input of the model.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[repr(u8)]
 pub enum Feature {
-    /// How often a minute has doubled since it was posted, below zero: the newer, the higher.
+    /// `-log2(1 + age in minutes)`: higher is newer.
     Newness,
     /// 1 when new, 1/2 after an hour.
     NewThisHour,
     /// 1 when new, 1/2 after a day.
     NewToday,
-    /// Its place among the newest.
-    NewestPlace,
-    /// 1 if it is newer than the last thing the reader did towards the author.
+    /// Reciprocal rank by posting time.
+    #[serde(rename = "newest_place")]
+    NewestRank,
+    /// 1 if the post is newer than the reader's last interaction with the author.
     Unanswered,
-    /// [`Feature::NewThisHour`] of what is unanswered.
+    /// [`Feature::NewThisHour`] if the post is unanswered, else 0.
     UnansweredThisHour,
-    /// [`Feature::NewToday`] of what is unanswered.
+    /// [`Feature::NewToday`] if the post is unanswered, else 0.
     UnansweredToday,
-    /// Both are there: 1 when it was just posted and the reader just turned to the author, 1/2 when the older of the two
-    /// was an hour ago.
+    /// 1 if both the post and the reader's last interaction with the author just happened; 1/2 if the older
+    /// of the two was an hour ago.
     TogetherThisHour,
-    /// The author's place by the last thing between the two: this post, or what the reader did towards the author.
-    TogetherPlace,
-    /// How often a minute has doubled since the reader did something towards the author.
+    /// Reciprocal rank by the later of the post and the reader's last interaction with the author.
+    #[serde(rename = "together_place")]
+    TogetherRank,
+    /// `log2(1 + minutes)` since the reader's last interaction with the author.
     GivenAge,
-    /// 1 when that is just now, 1/2 after an hour.
+    /// 1 if that interaction just happened, 1/2 after an hour.
     GivenThisHour,
-    /// The author's place among those towards whom the reader did something last.
-    GivenPlace,
-    /// What the reader does towards the author, this day.
+    /// Reciprocal rank by the time of that interaction.
+    #[serde(rename = "given_place")]
+    GivenRank,
+    /// The reader's interactions with the author, with a half-life of one day.
     GivenDay,
-    /// This week.
+    /// The same with a half-life of one week.
     GivenWeek,
-    /// This month.
+    /// The same with a half-life of four weeks.
     GivenMonth,
-    /// What the author does towards the reader, this day.
+    /// The author's interactions with the reader, with a half-life of one day.
     ReceivedDay,
-    /// This week.
+    /// The same with a half-life of one week.
     ReceivedWeek,
-    /// This month.
+    /// The same with a half-life of four weeks.
     ReceivedMonth,
-    /// How much the author posts.
+    /// The author's recent post count.
     AuthorPosts,
-    /// Who follows the author.
+    /// The author's follower count.
     AuthorFollowers,
-    /// Likes of the post.
+    /// Number of likes.
     Likes,
-    /// Comments on it.
+    /// Number of comments.
     Comments,
-    /// How often it was shared.
+    /// Number of shares.
     Shares,
 }
 
 impl Feature {
-    /// All of them, in the order of their numbers.
+    /// All features, in discriminant order.
     pub const ALL: [Feature; 23] = {
         use Feature::*;
         [
             Newness,
             NewThisHour,
             NewToday,
-            NewestPlace,
+            NewestRank,
             Unanswered,
             UnansweredThisHour,
             UnansweredToday,
             TogetherThisHour,
-            TogetherPlace,
+            TogetherRank,
             GivenAge,
             GivenThisHour,
-            GivenPlace,
+            GivenRank,
             GivenDay,
             GivenWeek,
             GivenMonth,
@@ -117,29 +120,29 @@ impl Feature {
         ]
     };
 
-    /// What of it a reader is told.
+    /// The reason that explanations attribute this feature to.
     #[must_use]
     pub fn reason(self) -> Reason {
         use Feature::*;
         match self {
-            Newness | NewThisHour | NewToday | NewestPlace | Unanswered | UnansweredThisHour
+            Newness | NewThisHour | NewToday | NewestRank | Unanswered | UnansweredThisHour
             | UnansweredToday => Reason::New,
-            TogetherThisHour | TogetherPlace | GivenAge | GivenThisHour | GivenPlace | GivenDay
-            | GivenWeek | GivenMonth => Reason::YouToThem,
+            TogetherThisHour | TogetherRank | GivenAge | GivenThisHour | GivenRank | GivenDay | GivenWeek
+            | GivenMonth => Reason::YouToThem,
             ReceivedDay | ReceivedWeek | ReceivedMonth => Reason::TheyToYou,
             AuthorPosts | AuthorFollowers => Reason::Author,
             Likes | Comments | Shares => Reason::Response,
         }
     }
 
-    /// Whether a later post can only have more of it. While no such feature has a weight below zero, the newer of two
-    /// posts that are equal in everything else never stands below the older one; training keeps to that.
-    pub(super) fn rises_with_news(self) -> bool {
+    /// Whether the feature can only be higher for a newer post. Training keeps these weights non-negative, so
+    /// the newer of two otherwise equal posts never ranks lower.
+    pub(super) fn increases_with_recency(self) -> bool {
         use Feature::*;
         match self {
-            Newness | NewThisHour | NewToday | NewestPlace | Unanswered | UnansweredThisHour
-            | UnansweredToday | TogetherThisHour | TogetherPlace => true,
-            GivenAge | GivenThisHour | GivenPlace | GivenDay | GivenWeek | GivenMonth | ReceivedDay
+            Newness | NewThisHour | NewToday | NewestRank | Unanswered | UnansweredThisHour
+            | UnansweredToday | TogetherThisHour | TogetherRank => true,
+            GivenAge | GivenThisHour | GivenRank | GivenDay | GivenWeek | GivenMonth | ReceivedDay
             | ReceivedWeek | ReceivedMonth | AuthorPosts | AuthorFollowers | Likes | Comments | Shares => {
                 false
             }
@@ -147,24 +150,24 @@ impl Feature {
     }
 }
 
-/// Why a post stands where it stands, in words for its reader.
+/// A group of features, used to explain a post's rank to the reader.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Reason {
-    /// When it was posted.
+    /// The post's recency.
     New,
-    /// What the reader does towards the author.
+    /// The reader's interactions with the author.
     YouToThem,
-    /// What the author does towards the reader.
+    /// The author's interactions with the reader.
     TheyToYou,
-    /// How much the author posts, and to how many.
+    /// The author's activity and follower count.
     Author,
-    /// What others did with the post.
+    /// Engagement with the post.
     Response,
 }
 
 impl Reason {
-    /// All of them, in the order in which [`wire`](super::wire) sends them.
+    /// All reasons, in [`wire`](super::wire) order.
     pub const ALL: [Reason; 5] =
         [Reason::New, Reason::YouToThem, Reason::TheyToYou, Reason::Author, Reason::Response];
 }
@@ -173,92 +176,90 @@ const MINUTE: f32 = 60.0;
 const HOUR: f32 = 3_600.0;
 const DAY: f32 = 86_400.0;
 
-/// How many numbers a candidate has.
-pub(super) const COUNT: usize = Feature::ALL.len();
+pub(super) const FEATURE_COUNT: usize = Feature::ALL.len();
 
-/// The numbers of one candidate, by [`Feature`].
-pub(super) type Row = [f32; COUNT];
+/// One candidate's feature vector, indexed by [`Feature`].
+pub(super) type Row = [f32; FEATURE_COUNT];
 
-/// The candidates of one list, ready to be weighed.
+/// The feature vectors of one candidate list.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Features {
     rows: Vec<Row>,
 }
 
 impl Features {
-    /// Of these candidates at this time, in seconds since 1970.
+    /// Extracts the features at time `now`, in Unix seconds.
     #[must_use]
-    pub fn of(candidates: &[Evidence], now: u32) -> Features {
+    pub fn extract(candidates: &[CandidateSignals], now: u32) -> Features {
         use Feature::*;
         let mut rows: Vec<Row> = candidates.iter().map(|candidate| row(candidate, now)).collect();
-        // By the times themselves: the logarithms of old ones lie too close together.
-        place(&mut rows, NewestPlace, |i| candidates[i].posted);
-        place(&mut rows, GivenPlace, |i| candidates[i].given.last);
-        place(&mut rows, TogetherPlace, |i| candidates[i].posted.max(candidates[i].given.last));
+        // Rank by raw times: the logarithms of old ones are too close to distinguish.
+        set_reciprocal_rank(&mut rows, NewestRank, |i| candidates[i].posted);
+        set_reciprocal_rank(&mut rows, GivenRank, |i| candidates[i].given.last);
+        set_reciprocal_rank(&mut rows, TogetherRank, |i| candidates[i].posted.max(candidates[i].given.last));
         Features { rows }
     }
 
-    /// One for each candidate, in their order.
+    /// One row per candidate, in input order.
     pub(super) fn rows(&self) -> &[Row] {
         &self.rows
     }
 }
 
-/// All of a candidate's numbers that do not depend on the others.
-fn row(candidate: &Evidence, now: u32) -> Row {
+/// Computes the features that do not depend on other candidates.
+fn row(candidate: &CandidateSignals, now: u32) -> Row {
     use Feature::*;
-    let Evidence { given, received, posted, .. } = candidate;
+    let CandidateSignals { given, received, posted, .. } = candidate;
     let age = now.saturating_sub(*posted) as f32;
     let given_age = now.saturating_sub(given.last) as f32;
     let [given_day, given_week, given_month] = given.at(now);
     let [received_day, received_week, received_month] = received.at(now);
-    let mut row = [0.0; COUNT];
+    let mut row = [0.0; FEATURE_COUNT];
     let mut set = |feature: Feature, value: f32| row[feature as usize] = value;
     let unanswered = f32::from(*posted > given.last);
-    set(Newness, -doublings(age / MINUTE));
-    set(NewThisHour, left(age, HOUR));
-    set(NewToday, left(age, DAY));
+    set(Newness, -log2_1p(age / MINUTE));
+    set(NewThisHour, decay(age, HOUR));
+    set(NewToday, decay(age, DAY));
     set(Unanswered, unanswered);
-    set(UnansweredThisHour, unanswered * left(age, HOUR));
-    set(UnansweredToday, unanswered * left(age, DAY));
-    set(TogetherThisHour, left(age.max(given_age), HOUR));
-    set(GivenAge, doublings(given_age / MINUTE));
-    set(GivenThisHour, left(given_age, HOUR));
-    set(GivenDay, doublings(given_day));
-    set(GivenWeek, doublings(given_week));
-    set(GivenMonth, doublings(given_month));
-    set(ReceivedDay, doublings(received_day));
-    set(ReceivedWeek, doublings(received_week));
-    set(ReceivedMonth, doublings(received_month));
-    set(AuthorPosts, doublings(candidate.author_posts));
-    set(AuthorFollowers, doublings(candidate.author_followers as f32));
-    set(Likes, doublings(candidate.likes as f32));
-    set(Comments, doublings(candidate.comments as f32));
-    set(Shares, doublings(candidate.shares as f32));
+    set(UnansweredThisHour, unanswered * decay(age, HOUR));
+    set(UnansweredToday, unanswered * decay(age, DAY));
+    set(TogetherThisHour, decay(age.max(given_age), HOUR));
+    set(GivenAge, log2_1p(given_age / MINUTE));
+    set(GivenThisHour, decay(given_age, HOUR));
+    set(GivenDay, log2_1p(given_day));
+    set(GivenWeek, log2_1p(given_week));
+    set(GivenMonth, log2_1p(given_month));
+    set(ReceivedDay, log2_1p(received_day));
+    set(ReceivedWeek, log2_1p(received_week));
+    set(ReceivedMonth, log2_1p(received_month));
+    set(AuthorPosts, log2_1p(candidate.author_posts));
+    set(AuthorFollowers, log2_1p(candidate.author_followers as f32));
+    set(Likes, log2_1p(candidate.likes as f32));
+    set(Comments, log2_1p(candidate.comments as f32));
+    set(Shares, log2_1p(candidate.shares as f32));
     row
 }
 
-/// 1 for what is new, 1/2 when it is `half` seconds old, and never quite nothing.
-fn left(age: f32, half: f32) -> f32 {
+/// Hyperbolic decay: 1 at age 0, 1/2 at `half` seconds, and never 0.
+fn decay(age: f32, half: f32) -> f32 {
     half / (half + age)
 }
 
-/// 0 for nothing, 1 for one, 2 for three, 3 for seven.
-fn doublings(count: f32) -> f32 {
+fn log2_1p(count: f32) -> f32 {
     (1.0 + count).log2()
 }
 
-/// Writes each candidate's place by a key, the greatest first, as 1, 1/2, 1/3 …
-fn place(rows: &mut [Row], feature: Feature, key: impl Fn(usize) -> u32) {
+/// Sets `feature` to each candidate's reciprocal rank by descending key.
+fn set_reciprocal_rank(rows: &mut [Row], feature: Feature, key: impl Fn(usize) -> u32) {
     let mut order: Vec<(u32, u32)> = (0..rows.len()).map(|i| (key(i), i as u32)).collect();
     order.sort_unstable_by(|a, b| b.cmp(a));
-    let (mut place, mut last) = (0.0, None);
+    let (mut rank, mut last) = (0.0, None);
     for (key, i) in order {
-        // Equals share a place: twenty posts of one friend do not push the next friend down by twenty.
+        // Dense ranking: twenty posts by one friend must not push the next friend down by twenty.
         if last.replace(key) != Some(key) {
-            place += 1.0;
+            rank += 1.0;
         }
-        rows[i as usize][feature as usize] = 1.0 / place;
+        rows[i as usize][feature as usize] = 1.0 / rank;
     }
 }
 
@@ -268,22 +269,22 @@ mod tests {
 
     const NOW: u32 = 1_800_000_000;
 
-    fn value(features: &Features, which: usize, feature: Feature) -> f32 {
-        features.rows[which][feature as usize]
+    fn value(features: &Features, index: usize, feature: Feature) -> f32 {
+        features.rows[index][feature as usize]
     }
 
     #[test]
-    fn features_stand_in_the_order_of_their_numbers() {
+    fn all_arrays_are_in_discriminant_order() {
         assert!(Feature::ALL.into_iter().enumerate().all(|(i, feature)| feature as usize == i));
         assert!(Reason::ALL.into_iter().enumerate().all(|(i, reason)| reason as usize == i));
     }
 
     #[test]
-    fn every_number_is_finite_whatever_is_known() {
-        let most = Tally { last: u32::MAX, day: f32::MAX, week: f32::MAX, month: f32::MAX };
-        let full = Evidence {
-            given: most,
-            received: most,
+    fn features_are_finite_for_extreme_inputs() {
+        let max_counts = DecayedCounts { last: u32::MAX, day: f32::MAX, week: f32::MAX, month: f32::MAX };
+        let full = CandidateSignals {
+            given: max_counts,
+            received: max_counts,
             posted: u32::MAX,
             author_posts: f32::MAX,
             author_followers: u32::MAX,
@@ -292,25 +293,26 @@ mod tests {
             shares: u32::MAX,
         };
         for now in [0, NOW, u32::MAX] {
-            let features = Features::of(&[full, Evidence::default()], now);
+            let features = Features::extract(&[full, CandidateSignals::default()], now);
             assert!(features.rows.iter().flatten().all(|value| value.is_finite()), "{features:?}");
         }
-        assert_eq!(Features::of(&[], NOW).rows.len(), 0);
+        assert_eq!(Features::extract(&[], NOW).rows.len(), 0);
     }
 
     #[test]
-    fn equals_share_a_place() {
-        let posted = |ago| Evidence { posted: NOW - ago, ..Evidence::default() };
-        let features = Features::of(&[posted(9), posted(5), posted(9), posted(99)], NOW);
-        let places = [0, 1, 2, 3].map(|i| value(&features, i, Feature::NewestPlace));
-        assert_eq!(places, [0.5, 1.0, 0.5, 1.0 / 3.0]);
+    fn tied_candidates_share_a_rank() {
+        let posted = |ago| CandidateSignals { posted: NOW - ago, ..CandidateSignals::default() };
+        let features = Features::extract(&[posted(9), posted(5), posted(9), posted(99)], NOW);
+        let ranks = [0, 1, 2, 3].map(|i| value(&features, i, Feature::NewestRank));
+        assert_eq!(ranks, [0.5, 1.0, 0.5, 1.0 / 3.0]);
     }
 
     #[test]
-    fn a_post_is_unanswered_until_the_reader_turns_to_its_author() {
-        let given = Tally::default().add(NOW - 60, 1.0);
-        let posts = [50, 70].map(|ago| Evidence { given, posted: NOW - ago, ..Evidence::default() });
-        let features = Features::of(&posts, NOW);
+    fn post_is_unanswered_until_reader_interacts_with_author() {
+        let given = DecayedCounts::default().add(NOW - 60, 1.0);
+        let posts =
+            [50, 70].map(|ago| CandidateSignals { given, posted: NOW - ago, ..CandidateSignals::default() });
+        let features = Features::extract(&posts, NOW);
         assert_eq!([0, 1].map(|i| value(&features, i, Feature::Unanswered)), [1.0, 0.0]);
     }
 }

@@ -1,35 +1,36 @@
-//! Which post comes first.
+//! Feed ranking: features, a linear model, ordering rules and training.
 //!
-//! [`Evidence`] says what is known of each candidate, [`Features`] makes numbers of it, a [`Model`] weighs them, and
-//! [`rules`] have the last word. All of this is arithmetic: it asks nobody, and takes the time as an argument.
-//! [`server`] puts it on a port and [`wire`] into bytes; [`train`] finds the weights.
+//! [`CandidateSignals`] holds the raw data of each candidate, [`Features`] turns it into numbers, a [`Model`]
+//! scores them, and [`rules`] adjust the final order. All of these are pure functions that take the time as
+//! an argument. [`server`] exposes scoring over HTTP, [`wire`] defines its encoding, and [`train`] fits the
+//! weights.
 //!
-//! ## What the model learns from, and what it is used for
+//! ## Training data versus serving
 //!
-//! It learns from a record of who turned to whom, and when. There is no public record of a home feed with everything
-//! that was *not* opened, so one question stands for another:
+//! The model learns from a log of timestamped user-to-user interactions. No public data set records home
+//! feeds including the posts that were *not* opened, so training uses a proxy task:
 //!
 //! | | in training | in the feed |
 //! |---|---|---|
-//! | the question | to whom does somebody turn next? | which post do they want to see first? |
-//! | a candidate | an account they had to do with | a post of an account they follow |
-//! | its age | since that account turned to them last | since it was posted |
-//! | how much the author posts | turns to anybody | posts |
-//! | who follows the author | who ever turned to them | followers |
-//! | likes, comments, shares | nobody knows | as counted |
+//! | task | predict the user's next contact | predict the post they want to see first |
+//! | candidate | a previous contact | a post by a followed user |
+//! | age | since that contact last wrote to the user | since it was posted |
+//! | author activity | interactions sent | posts |
+//! | author followers | distinct senders to the contact | followers |
+//! | likes, comments, shares | unknown | as counted |
 //!
-//! What this carries over is how attention to people works: how fast it fades, how much habit weighs against news. What
-//! it cannot know is what makes a single post good. There, and wherever a record says nothing, the weights of
-//! [`Model::built_in`] stay as they are.
+//! What transfers is how attention to other users behaves: how fast it fades, and how habit weighs against
+//! recency. The log says nothing about the quality of a single post. For those features, and any others
+//! without data, the weights of [`Model::built_in`] are kept.
 
+mod decay;
 mod features;
 mod model;
 pub mod rules;
 pub mod server;
-mod tally;
 pub mod train;
 pub mod wire;
 
-pub use features::{Evidence, Feature, Features, Reason};
-pub use model::{FORMAT, Model, ModelError, TEXT_MAX, Trained};
-pub use tally::Tally;
+pub use decay::DecayedCounts;
+pub use features::{CandidateSignals, Feature, Features, Reason};
+pub use model::{FORMAT, Model, ModelError, TEXT_MAX, TrainingInfo};

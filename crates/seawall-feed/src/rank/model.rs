@@ -1,95 +1,95 @@
-//! The light model: one weight for each feature, and their sum is a candidate's score.
+//! The linear ranking model: a candidate's score is the weighted sum of its features.
 //!
-//! Scores are log-odds: a candidate that is one point above another is opened e times as often. Only differences within
-//! one list mean anything. A model is a short JSON text that an operator can read:
+//! Scores are log-odds: a candidate one point above another is opened e times as often. Only differences
+//! within one list are meaningful. A model is stored as short, readable JSON:
 //!
 //! ```json
 //! { "format": 1, "weights": { "newness": 0.4, "given_week": 0.5, "likes": 0.1 }, "trained": null }
 //! ```
 //!
-//! Features that are not named weigh nothing. One that this build does not know is an error: without it the ranking
-//! would be another than the one that was measured.
+//! Omitted features have weight 0. An unknown feature is an error, because ignoring it would rank differently
+//! from the model that was evaluated.
 
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::features::{COUNT, Feature, Features, Reason, Row};
+use super::features::{FEATURE_COUNT, Feature, Features, Reason, Row};
 use super::train::Estimate;
 
-/// The format that is written, and the newest that is read. It changes when a feature changes its meaning.
+/// The model format that this build reads and writes. It changes when a feature's meaning changes.
 pub const FORMAT: u32 = 1;
-/// Longest text of a model, in bytes: a few times what one takes.
+/// Maximum size of a model file in bytes, well above what a model needs.
 pub const TEXT_MAX: usize = 64 << 10;
-/// Largest weight, up or down. Beyond it one feature would decide alone, and sums would lose what the others say.
+/// Maximum absolute weight. A larger one would dominate, and the other features would be lost to rounding.
 const WEIGHT_MAX: f32 = 1_000.0;
 
-/// Weights, and where they come from.
+/// Feature weights and their training metadata.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Model {
     weights: Row,
-    trained: Option<Trained>,
+    trained: Option<TrainingInfo>,
 }
 
-/// What a model was trained on and how it did, for whoever decides whether to use it.
+/// A model's training data range and evaluation result, for operators.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Trained {
-    /// The first interaction it learnt from, in seconds since 1970.
+pub struct TrainingInfo {
+    /// Time of the first training interaction, in Unix seconds.
     pub from: u32,
-    /// The last.
+    /// Time of the last one.
     pub to: u32,
-    /// The lists it learnt from.
+    /// Number of training queries.
     pub queries: u64,
-    /// By how much it was better than chronological order, in NDCG@10, on lists that it had not learnt from.
+    /// NDCG@10 gain over chronological order on held-out queries.
     pub gain: Estimate,
 }
 
-/// Why a text is no model.
+/// Why a model cannot be parsed.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ModelError {
     /// Longer than [`TEXT_MAX`].
     #[error("a model has at most {TEXT_MAX} bytes, not {0}")]
     TooLong(usize),
-    /// Of a newer build, or of an older one whose features meant something else.
+    /// The model has a newer format, or an older one with different feature meanings.
     #[error("the model has format {0}; this build reads {FORMAT}")]
     Format(u32),
-    /// Not JSON, or not of this shape.
-    #[error("not a model")]
-    Text(#[from] serde_json::Error),
-    /// Not a number to calculate with.
+    /// The text is not JSON or has the wrong structure.
+    #[error("not a valid model file")]
+    Json(#[from] serde_json::Error),
+    /// A weight is out of range.
     #[error("the weight of {0:?} is not between -{WEIGHT_MAX} and {WEIGHT_MAX}")]
     Weight(Feature),
 }
 
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Text {
+struct ModelFile {
     format: u32,
     weights: BTreeMap<Feature, f32>,
-    trained: Option<Trained>,
+    trained: Option<TrainingInfo>,
 }
 
-/// Read first: another format may have other fields.
+/// Parsed first, because other formats may have different fields.
 #[derive(Deserialize)]
-struct Format {
+struct FormatHeader {
     format: u32,
 }
 
 impl Model {
-    /// What ranks before anything was learnt. The weights are an opinion, not a measurement: an old post of a friend
-    /// stands with a new one of somebody whom the reader hardly knows, and what others think counts last.
+    /// The default model. Its weights are chosen, not measured: a friend's old post ties with a new post from
+    /// a distant contact, and engagement counts least.
     ///
     /// | | points |
     /// |---|---|
     /// | a day old instead of an hour | -1.8 |
-    /// | the reader reacted ten times in the last week | +1.7 |
-    /// | the author did so towards the reader | +0.7 |
+    /// | the reader reacted to the author ten times in the last week | +1.7 |
+    /// | the author did the same for the reader | +0.7 |
     /// | a thousand likes | +1.0 |
     #[must_use]
     pub fn built_in() -> Model {
-        Model::of(&[
+        Model::from_weights(&[
             (Feature::Newness, 0.4),
             (Feature::GivenWeek, 0.5),
             (Feature::ReceivedWeek, 0.2),
@@ -99,51 +99,50 @@ impl Model {
         ])
     }
 
-    fn of(weights: &[(Feature, f32)]) -> Model {
-        let mut row = [0.0; COUNT];
+    fn from_weights(weights: &[(Feature, f32)]) -> Model {
+        let mut row = [0.0; FEATURE_COUNT];
         for (feature, weight) in weights {
             row[*feature as usize] = *weight;
         }
         Model { weights: row, trained: None }
     }
 
-    /// With what training found.
-    pub(super) fn new(weights: Row, trained: Option<Trained>) -> Model {
+    pub(super) fn new(weights: Row, trained: Option<TrainingInfo>) -> Model {
         Model { weights, trained }
     }
 
-    /// Reads what [`Model::text`] wrote.
+    /// Parses the output of [`Model::to_json`].
     ///
     /// # Errors
-    /// It is too long, of another format, not of this shape, or has a weight that is none.
+    /// The text is too long or malformed, has another format version, or has a weight out of range.
     pub fn parse(text: &[u8]) -> Result<Model, ModelError> {
         if text.len() > TEXT_MAX {
             return Err(ModelError::TooLong(text.len()));
         }
-        let Format { format } = serde_json::from_slice(text)?;
+        let FormatHeader { format } = serde_json::from_slice(text)?;
         if format != FORMAT {
             return Err(ModelError::Format(format));
         }
-        let Text { weights, trained, .. } = serde_json::from_slice(text)?;
+        let ModelFile { weights, trained, .. } = serde_json::from_slice(text)?;
         if let Some((feature, _)) = weights.iter().find(|(_, weight)| weight.abs() > WEIGHT_MAX) {
             return Err(ModelError::Weight(*feature));
         }
         let weights: Vec<_> = weights.into_iter().collect();
-        Ok(Model { trained, ..Model::of(&weights) })
+        Ok(Model { trained, ..Model::from_weights(&weights) })
     }
 
-    /// As JSON, for a file and for [`Model::parse`].
+    /// Serialises the model for a file or [`Model::parse`].
     #[must_use]
-    pub fn text(&self) -> String {
+    pub fn to_json(&self) -> String {
         let weights = Feature::ALL.into_iter().zip(self.weights).filter(|(_, weight)| *weight != 0.0);
-        let text = Text { format: FORMAT, weights: weights.collect(), trained: self.trained };
-        // Names and finite numbers always serialise.
-        serde_json::to_string_pretty(&text).unwrap_or_default()
+        let file = ModelFile { format: FORMAT, weights: weights.collect(), trained: self.trained };
+        // Serialising names and finite numbers cannot fail.
+        serde_json::to_string_pretty(&file).unwrap_or_default()
     }
 
-    /// What it was trained on; nothing for [`Model::built_in`].
+    /// Returns the training metadata; `None` for [`Model::built_in`].
     #[must_use]
-    pub fn trained(&self) -> Option<&Trained> {
+    pub fn trained(&self) -> Option<&TrainingInfo> {
         self.trained.as_ref()
     }
 
@@ -151,7 +150,7 @@ impl Model {
         &self.weights
     }
 
-    /// One score for each candidate, in their order. All are finite.
+    /// Returns one finite score per candidate, in input order.
     #[must_use]
     pub fn scores(&self, features: &Features) -> Vec<f32> {
         features.rows().iter().map(|row| self.score(row)).collect()
@@ -161,13 +160,13 @@ impl Model {
         row.iter().zip(&self.weights).map(|(value, weight)| value * weight).sum()
     }
 
-    /// By how many points each reason puts a candidate above the average of its list, in the order of [`Reason::ALL`];
-    /// zeros where there is no such candidate.
+    /// Returns each reason's contribution to a candidate's score relative to the list average, in
+    /// [`Reason::ALL`] order. All zeros if `index` is out of range.
     #[must_use]
-    pub fn reasons(&self, features: &Features, which: usize) -> [f32; Reason::ALL.len()] {
+    pub fn reasons(&self, features: &Features, index: usize) -> [f32; Reason::ALL.len()] {
         let mut points = [0.0; Reason::ALL.len()];
         let rows = features.rows();
-        let Some(row) = rows.get(which) else { return points };
+        let Some(row) = rows.get(index) else { return points };
         for feature in Feature::ALL {
             let value = |row: &Row| row[feature as usize];
             let average = rows.iter().map(value).sum::<f32>() / rows.len() as f32;
@@ -182,58 +181,65 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::rank::{Evidence, Tally};
+    use crate::rank::{CandidateSignals, DecayedCounts};
 
     const NOW: u32 = 1_800_000_000;
     const HOUR: u32 = 3_600;
 
-    fn post(hours: u32) -> Evidence {
-        Evidence { posted: NOW - hours * HOUR, ..Evidence::default() }
+    fn post(hours: u32) -> CandidateSignals {
+        CandidateSignals { posted: NOW - hours * HOUR, ..CandidateSignals::default() }
     }
 
-    /// So many times in the last days, once a day.
-    fn often(days: u32) -> Tally {
-        (0..days).fold(Tally::default(), |tally, day| tally.add(NOW - day * 24 * HOUR, 1.0))
+    /// One interaction per day for the last `days` days.
+    fn daily(days: u32) -> DecayedCounts {
+        (0..days).fold(DecayedCounts::default(), |tally, day| tally.add(NOW - day * 24 * HOUR, 1.0))
     }
 
-    /// Which of them stands first.
-    fn first(candidates: &[Evidence]) -> usize {
-        let scores = Model::built_in().scores(&Features::of(candidates, NOW));
+    /// Returns the index of the top-scoring candidate.
+    fn top(candidates: &[CandidateSignals]) -> usize {
+        let scores = Model::built_in().scores(&Features::extract(candidates, NOW));
         let best = scores.iter().copied().fold(f32::MIN, f32::max);
         scores.iter().position(|score| *score == best).unwrap()
     }
 
     #[test]
-    fn among_equals_the_newer_post_comes_first() {
-        assert_eq!(first(&[post(3), post(1), post(2)]), 1);
+    fn newer_post_ranks_first_among_equals() {
+        assert_eq!(top(&[post(3), post(1), post(2)]), 1);
     }
 
     #[test]
-    fn those_one_turns_to_come_before_strangers() {
-        assert_eq!(first(&[post(5), Evidence { given: often(5), ..post(5) }]), 1);
-        assert_eq!(first(&[post(5), Evidence { received: often(5), ..post(5) }]), 1);
-        // One's own interest counts more than that of others in oneself.
-        let [given, received] = [often(5); 2];
-        assert_eq!(first(&[Evidence { received, ..post(5) }, Evidence { given, ..post(5) }]), 1);
+    fn authors_with_interactions_rank_higher() {
+        assert_eq!(top(&[post(5), CandidateSignals { given: daily(5), ..post(5) }]), 1);
+        assert_eq!(top(&[post(5), CandidateSignals { received: daily(5), ..post(5) }]), 1);
+        // The reader's interest in the author outweighs the author's interest in the reader.
+        let [given, received] = [daily(5); 2];
+        assert_eq!(
+            top(&[CandidateSignals { received, ..post(5) }, CandidateSignals { given, ..post(5) }]),
+            1
+        );
     }
 
     #[test]
-    fn what_others_like_comes_a_little_higher() {
-        assert_eq!(first(&[post(5), Evidence { likes: 100, ..post(5) }]), 1);
-        assert_eq!(first(&[post(1), Evidence { likes: 100, ..post(24) }]), 0, "but not for a day");
+    fn likes_raise_rank_slightly() {
+        assert_eq!(top(&[post(5), CandidateSignals { likes: 100, ..post(5) }]), 1);
+        assert_eq!(
+            top(&[post(1), CandidateSignals { likes: 100, ..post(24) }]),
+            0,
+            "likes do not outweigh a day of age"
+        );
     }
 
     #[test]
-    fn a_friends_old_post_stands_below_new_ones_in_the_end() {
-        let friend = |hours| Evidence { given: often(7), received: often(7), ..post(hours) };
-        assert_eq!(first(&[post(1), friend(12)]), 1);
-        assert_eq!(first(&[post(1), friend(7 * 24)]), 0);
+    fn old_post_of_friend_eventually_ranks_lower() {
+        let friend = |hours| CandidateSignals { given: daily(7), received: daily(7), ..post(hours) };
+        assert_eq!(top(&[post(1), friend(12)]), 1);
+        assert_eq!(top(&[post(1), friend(7 * 24)]), 0);
     }
 
     #[test]
-    fn the_reasons_say_what_sets_a_post_apart() {
-        let friend = Evidence { given: often(7), ..post(5) };
-        let features = Features::of(&[friend, post(5), post(5)], NOW);
+    fn reasons_reflect_differences_from_the_average() {
+        let friend = CandidateSignals { given: daily(7), ..post(5) };
+        let features = Features::extract(&[friend, post(5), post(5)], NOW);
         let model = Model::built_in();
         let reasons = model.reasons(&features, 0);
         assert!(reasons[Reason::YouToThem as usize] > 0.5);
@@ -242,30 +248,30 @@ mod tests {
     }
 
     #[test]
-    fn a_model_survives_its_text() {
+    fn model_round_trips_through_json() {
         let gain = Estimate { value: 0.04, low: 0.03, high: 0.05 };
-        let trained = Some(Trained { from: 1, to: 2, queries: 3, gain });
+        let trained = Some(TrainingInfo { from: 1, to: 2, queries: 3, gain });
         for model in [Model::built_in(), Model { trained, ..Model::built_in() }] {
-            assert_eq!(Model::parse(model.text().as_bytes()).unwrap(), model);
+            assert_eq!(Model::parse(model.to_json().as_bytes()).unwrap(), model);
         }
     }
 
     #[test]
-    fn a_text_that_is_no_model_says_why() {
-        let refused = |text: &str| Model::parse(text.as_bytes()).unwrap_err();
-        assert!(matches!(refused(r#"{"format":2,"wisdom":[]}"#), ModelError::Format(2)));
+    fn invalid_models_return_specific_errors() {
+        let parse_error = |text: &str| Model::parse(text.as_bytes()).unwrap_err();
+        assert!(matches!(parse_error(r#"{"format":2,"wisdom":[]}"#), ModelError::Format(2)));
         assert!(matches!(
-            refused(r#"{"format":1,"weights":{"newness":1e30}}"#),
+            parse_error(r#"{"format":1,"weights":{"newness":1e30}}"#),
             ModelError::Weight(Feature::Newness)
         ));
-        assert!(matches!(refused(&" ".repeat(TEXT_MAX + 1)), ModelError::TooLong(_)));
-        let ModelError::Text(unknown) = refused(r#"{"format":1,"weights":{"luck":1}}"#) else { panic!() };
+        assert!(matches!(parse_error(&" ".repeat(TEXT_MAX + 1)), ModelError::TooLong(_)));
+        let ModelError::Json(unknown) = parse_error(r#"{"format":1,"weights":{"luck":1}}"#) else { panic!() };
         assert!(unknown.to_string().contains("luck"), "{unknown}");
     }
 
     proptest! {
         #[test]
-        fn any_text_is_a_model_or_an_error(text in r#"(\{"format":1,"weights":)?[{}\[\]a-z0-9:,."-]{0,60}"#) {
+        fn parse_never_panics(text in r#"(\{"format":1,"weights":)?[{}\[\]a-z0-9:,."-]{0,60}"#) {
             let _ = Model::parse(text.as_bytes());
         }
     }

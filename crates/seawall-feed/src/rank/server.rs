@@ -1,5 +1,6 @@
-//! The ranker's HTTP: `POST /v1/rank` takes a [`Question`] and gives an [`Answer`], both in the bytes of
-//! [`wire`](super::wire). It knows no reader and no post and keeps nothing, so any instance can answer any question.
+//! The ranker's HTTP server. `POST /v1/rank` takes a [`RankRequest`] and returns a [`RankResponse`], both in
+//! the [`wire`](super::wire) encoding. It is stateless and sees no ids, so any instance can serve any
+//! request.
 
 use std::sync::Arc;
 
@@ -15,47 +16,48 @@ use tokio::sync::watch;
 
 use super::features::Features;
 use super::model::Model;
-use super::wire::{Answer, QUESTION_MAX, Question};
+use super::wire::{REQUEST_MAX, RankRequest, RankResponse};
 
-/// The media type of questions and answers.
+/// The media type of requests and responses.
 pub const MEDIA_TYPE: &str = "application/octet-stream";
 
-/// A model and its number, which goes into every answer: who compares scores must know whose they are.
+/// A model with its version. Responses carry the version because scores of different models are not
+/// comparable.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Versioned {
-    /// Higher is newer; 0 is the built-in one.
+pub struct VersionedModel {
+    /// Higher is newer; 0 is the built-in model.
     pub version: u64,
-    /// What ranks.
+    /// The model.
     pub model: Model,
 }
 
-/// Answers with the model that is current when the question has arrived.
-pub fn router(models: watch::Receiver<Arc<Versioned>>) -> Router {
-    let wrong_method =
+/// Builds the router. Each request uses the model that is current once its body has arrived.
+pub fn router(models: watch::Receiver<Arc<VersionedModel>>) -> Router {
+    let method_not_allowed =
         || async { Problem::new(StatusCode::METHOD_NOT_ALLOWED, "method_not_allowed", "use POST") };
-    Router::new().route("/v1/rank", post(rank).fallback(wrong_method)).with_state(models)
+    Router::new().route("/v1/rank", post(rank).fallback(method_not_allowed)).with_state(models)
 }
 
 async fn rank(
-    State(models): State<watch::Receiver<Arc<Versioned>>>,
+    State(models): State<watch::Receiver<Arc<VersionedModel>>>,
     request: Request,
 ) -> Result<Response, Problem> {
     let (parts, body) = request.into_parts();
-    let bytes = body::read(&parts.headers, body, QUESTION_MAX).await?;
-    let question = Question::decode(&bytes)
+    let bytes = body::read(&parts.headers, body, REQUEST_MAX).await?;
+    let rank_request = RankRequest::decode(&bytes)
         .map_err(|error| Problem::new(StatusCode::BAD_REQUEST, "bad_question", error.to_string()))?;
     let current = Arc::clone(&models.borrow());
-    let answer = answer(&current, &question);
-    Ok(([(CONTENT_TYPE, MEDIA_TYPE)], answer.encode()).into_response())
+    let response = score(&current, &rank_request);
+    Ok(([(CONTENT_TYPE, MEDIA_TYPE)], response.encode()).into_response())
 }
 
-/// What a ranker says to a question: for whoever has the model in the same process, too.
+/// Scores a request. In-process callers can use it directly.
 #[must_use]
-pub fn answer(current: &Versioned, question: &Question) -> Answer {
-    let features = Features::of(&question.candidates, question.now);
-    Answer {
+pub fn score(current: &VersionedModel, rank_request: &RankRequest) -> RankResponse {
+    let features = Features::extract(&rank_request.candidates, rank_request.now);
+    RankResponse {
         model: current.version,
         scores: current.model.scores(&features),
-        reasons: question.explain.map(|which| current.model.reasons(&features, which as usize)),
+        reasons: rank_request.explain.map(|index| current.model.reasons(&features, index as usize)),
     }
 }

@@ -1,13 +1,13 @@
-//! The operations: what people can do. No HTTP, no statements, no commands of the graph's protocol except through
-//! [`Graph`].
+//! The service layer: the operations that users can perform. It contains no HTTP or SQL, and reaches the
+//! graph only through [`Graph`].
 //!
-//! Everything people see of each other is written to the graph first, then what follows from it goes into the queue, and
-//! only then it is answered. A request that broke off between the two is completed by sending it again with the same key;
-//! a post that is only in the graph is found by whoever makes a feed.
+//! A write goes to the graph first, then its follow-up jobs are enqueued, and only then is it acknowledged.
+//! Retrying with the same idempotency key completes a request that was interrupted between the two. A post
+//! that reached only the graph still appears when a feed is next built.
 
-mod people;
+mod comments;
 mod posts;
-mod talk;
+mod users;
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -20,274 +20,284 @@ use seawall_policy::rate::{self, Keyed};
 use seawall_policy::{Clock, Mono, Rng, Wall};
 
 use crate::cache::FeedCache;
-use crate::degrade::Ladder;
-use crate::graph::{Edge, Graph, Key, Object, edges, objects, query};
-use crate::home::{Ask, Homes};
+use crate::degradation::Degradation;
+use crate::error::FeedError;
+use crate::graph::{Edge, Graph, Object, RequestKey, edges, objects, query};
+use crate::home::{FeedQuery, HomeFeeds};
 use crate::id::Id;
-use crate::model::{Author, Home, Why};
-use crate::refusal::Refusal;
+use crate::model::{Author, Explanation, FeedPage};
 use crate::storage::{Job, Priority, Storage, token_user};
 use crate::time::Timestamp;
 
-pub use people::{HANDLE_LEN, NAME_MAX, SignedUp, check_handle};
 pub use posts::{NewPost, TEXT_MAX, URL_MAX};
+pub use users::{HANDLE_LEN, NAME_MAX, NewAccount, check_handle};
 
-/// How long an answer about a token is believed; a token that is ended through another process works for so long.
+/// How long a token lookup is cached. A token revoked through another process stays valid for this long.
 const TOKEN_TTL: Duration = Duration::from_secs(10);
-/// Tokens remembered, some 150 bytes each.
+/// Capacity of the token cache, at about 150 bytes per token.
 const TOKENS_MAX: usize = 65_536;
-/// When a write may be worth another try while the ladder is against it.
-const LEVEL_RETRY: Duration = Duration::from_secs(10);
-/// A feed that is made for somebody who logs in must be ready by then (S1, Cache Warming).
-const WARM_WITHIN: Duration = Duration::from_secs(1);
-/// Most of anything on one page.
-pub const PAGE_MAX: usize = 100;
-/// What a page has unless it is said.
-pub const PAGE: usize = 20;
+/// Suggested retry delay while degradation disables writes.
+const READ_ONLY_RETRY_AFTER: Duration = Duration::from_secs(10);
+/// A feed warming job is dropped if it has not started within this time after login.
+const WARM_DEADLINE: Duration = Duration::from_secs(1);
+/// Maximum page size.
+pub const PAGE_SIZE_MAX: usize = 100;
+/// Default page size.
+pub const PAGE_SIZE: usize = 20;
 
-/// What the operations need.
-pub struct Parts {
-    /// What we keep by ourselves.
+/// Dependencies of [`Service`].
+pub struct ServiceDeps {
+    /// Accounts, jobs, notifications and models.
     pub storage: Storage,
-    /// What people see of each other.
+    /// Users, posts and their relations.
     pub graph: Graph,
-    /// Feeds in memory.
+    /// Cached feeds.
     pub cache: Arc<FeedCache>,
-    /// How they are made and shown.
-    pub homes: Arc<Homes>,
-    /// What is given up at the moment.
-    pub ladder: Ladder,
-    /// What time it is.
+    /// Builds and serves home feeds.
+    pub home_feeds: Arc<HomeFeeds>,
+    /// Current degradation state.
+    pub degradation: Degradation,
+    /// Time source.
     pub clock: Arc<dyn Clock>,
-    /// How many people one may follow or block in a while.
+    /// Rate limit on follows and blocks per user.
     pub follow_rate: rate::Policy,
-    /// How much one may write in a while.
+    /// Rate limit on writes per user.
     pub write_rate: rate::Policy,
 }
 
-/// All operations.
+/// The feed's operations, shared by the API and the web pages.
 pub struct Service {
-    parts: Parts,
+    deps: ServiceDeps,
     tokens: Cache<String, (Option<Id>, Mono, u64)>,
-    /// Rises when tokens end, so that no answer from before is believed.
-    round: AtomicU64,
-    follows: Keyed,
-    writes: Keyed,
+    /// Incremented on revocation, which invalidates all cached token lookups.
+    token_generation: AtomicU64,
+    follow_limiter: Keyed,
+    write_limiter: Keyed,
     rng: Mutex<Rng>,
 }
 
 impl Service {
-    /// Over these parts.
+    /// Creates the service.
     #[must_use]
-    pub fn new(parts: Parts, seed: u64) -> Arc<Service> {
+    pub fn new(deps: ServiceDeps, seed: u64) -> Arc<Service> {
         Arc::new(Service {
             tokens: Cache::new(TOKENS_MAX),
-            round: AtomicU64::new(0),
-            follows: Keyed::new(&parts.follow_rate, seed),
-            writes: Keyed::new(&parts.write_rate, seed ^ 1),
+            token_generation: AtomicU64::new(0),
+            follow_limiter: Keyed::new(&deps.follow_rate, seed),
+            write_limiter: Keyed::new(&deps.write_rate, seed ^ 1),
             rng: Mutex::new(Rng::new(seed)),
-            parts,
+            deps,
         })
     }
 
-    /// What the operations are made of, for the operator's calls.
+    /// Returns the dependencies, for the operator endpoints.
     #[must_use]
-    pub fn parts(&self) -> &Parts {
-        &self.parts
+    pub fn deps(&self) -> &ServiceDeps {
+        &self.deps
     }
 
-    /// Whose token this is.
+    /// Returns the user that owns a token.
     ///
     /// # Errors
-    /// [`Refusal::Nobody`], or the store cannot be asked.
-    pub async fn user_of(&self, token: &str) -> Result<Id, Refusal> {
-        // Not remembered either: what has not the form of a token may be as long as a body.
+    /// [`FeedError::Unauthenticated`], or the store is unavailable.
+    pub async fn authenticate(&self, token: &str) -> Result<Id, FeedError> {
+        // Reject malformed tokens before caching: they can be as long as a request body.
         if token_user(token).is_none() {
-            return Err(Refusal::Nobody);
+            return Err(FeedError::Unauthenticated);
         }
-        let now = self.parts.clock.now();
-        let round = self.round.load(Ordering::Acquire);
-        if let Some((user, until, of)) = self.tokens.get(token)
+        let now = self.deps.clock.now();
+        let generation = self.token_generation.load(Ordering::Acquire);
+        if let Some((user, until, cached_generation)) = self.tokens.get(token)
             && now < until
-            && of == round
+            && cached_generation == generation
         {
-            return user.ok_or(Refusal::Nobody);
+            return user.ok_or(FeedError::Unauthenticated);
         }
-        let user = self.parts.storage.user_of(token).await?;
-        self.tokens.insert(token.to_owned(), (user, now + TOKEN_TTL, round));
-        user.ok_or(Refusal::Nobody)
+        let user = self.deps.storage.verify_token(token).await?;
+        self.tokens.insert(token.to_owned(), (user, now + TOKEN_TTL, generation));
+        user.ok_or(FeedError::Unauthenticated)
     }
 
-    /// A page of somebody's home feed.
-    pub async fn home(&self, reader: Id, ask: Ask, deadline: Deadline) -> Home {
-        self.parts.homes.page(reader, ask, deadline).await
+    /// Returns a page of a reader's home feed.
+    pub async fn home(&self, reader: Id, query: FeedQuery, deadline: Deadline) -> FeedPage {
+        self.deps.home_feeds.page(reader, query, deadline).await
     }
 
-    /// Why a post is in the caller's feed.
+    /// Explains why a post is in the caller's feed.
     ///
     /// # Errors
-    /// [`Refusal::NoPost`] when it is not.
-    pub async fn why(&self, reader: Id, post: Id, deadline: Deadline) -> Result<Why, Refusal> {
-        self.parts.homes.why(reader, post, deadline).await?.ok_or(Refusal::NoPost(post))
+    /// [`FeedError::PostNotFound`] if it is not in the feed.
+    pub async fn explain(&self, reader: Id, post: Id, deadline: Deadline) -> Result<Explanation, FeedError> {
+        self.deps.home_feeds.explain(reader, post, deadline).await?.ok_or(FeedError::PostNotFound(post))
     }
 
-    /// Somebody has logged in: their feed is made before they ask for it.
+    /// Enqueues a build of the feed of a user that just logged in.
     ///
     /// # Errors
-    /// The queue cannot be written; it is made when they ask.
-    pub async fn warm(&self, reader: Id, deadline: Deadline) -> Result<(), Refusal> {
-        let within = i64::try_from(WARM_WITHIN.as_millis()).unwrap_or(i64::MAX);
-        let job = Job::Warm { reader, until_ms: self.parts.clock.wall().0 + within };
-        Ok(self.parts.storage.jobs_add(&[(Priority::Login, job)], None, deadline).await?)
+    /// The queue cannot be written. The feed is then built on the first read.
+    pub async fn warm(&self, reader: Id, deadline: Deadline) -> Result<(), FeedError> {
+        let timeout_ms = i64::try_from(WARM_DEADLINE.as_millis()).unwrap_or(i64::MAX);
+        let job = Job::Warm { reader, until_ms: self.deps.clock.wall().0 + timeout_ms };
+        Ok(self.deps.storage.enqueue(&[(Priority::Login, job)], None, deadline).await?)
     }
 
-    /// Whether something may be written now, and by this user.
-    fn may_write(&self, user: Id) -> Result<(), Refusal> {
-        if self.parts.ladder.effects().read_only {
-            return Err(Refusal::ReadOnly { retry: LEVEL_RETRY });
+    /// Checks that writes are enabled and that the user is within the write rate limit.
+    fn check_write(&self, user: Id) -> Result<(), FeedError> {
+        if self.deps.degradation.effects().read_only {
+            return Err(FeedError::ReadOnly { retry_after: READ_ONLY_RETRY_AFTER });
         }
-        self.within(&self.writes, user)
+        self.check_rate(&self.write_limiter, user)
     }
 
-    fn within(&self, limit: &Keyed, user: Id) -> Result<(), Refusal> {
-        let now = self.parts.clock.now();
+    fn check_rate(&self, limiter: &Keyed, user: Id) -> Result<(), FeedError> {
+        let now = self.deps.clock.now();
         let key = seawall_policy::placement::hash::of(&user.get().to_le_bytes());
-        limit.check(key, now).map_err(|exhausted| Refusal::TooMany { retry: exhausted.retry_at.since(now) })
+        limiter
+            .check(key, now)
+            .map_err(|exhausted| FeedError::RateLimited { retry_after: exhausted.retry_at.since(now) })
     }
 
-    /// The client's key, or one for this request alone.
-    fn key(&self, user: Option<Id>, kind: &str, given: Option<&[u8]>) -> Key {
-        match given {
-            Some(key) => Key::of(user, kind, key),
+    /// Returns the client's idempotency key, or a random one for this request.
+    fn idempotency_key(&self, user: Option<Id>, kind: &str, client_key: Option<&[u8]>) -> RequestKey {
+        match client_key {
+            Some(key) => RequestKey::from_client(user, kind, key),
             None => {
                 let mut rng = self.rng.lock().unwrap_or_else(PoisonError::into_inner);
-                Key::drawn(rng.next_u64(), rng.next_u64())
+                RequestKey::from_parts(rng.next_u64(), rng.next_u64())
             }
         }
     }
 
-    /// Seconds since 1970.
+    /// Current time in Unix seconds.
     fn now(&self) -> u32 {
-        seconds(self.parts.clock.wall())
+        seconds(self.deps.clock.wall())
     }
 
-    /// Those of these people whom `caller` does not see, because one of the two blocks the other.
-    async fn apart(&self, caller: Id, people: &[Id], deadline: Deadline) -> Result<Vec<Id>, Refusal> {
-        if people.is_empty() {
+    /// Returns those of `users` that block `caller` or are blocked by `caller`.
+    async fn blocked_among(
+        &self,
+        caller: Id,
+        users: &[Id],
+        deadline: Deadline,
+    ) -> Result<Vec<Id>, FeedError> {
+        if users.is_empty() {
             return Ok(Vec::new());
         }
-        let mut ask = Pipeline::new();
-        ask.command(3 + people.len()).word("ASSOC.GET").number(caller.get()).word("apart");
-        ask.numbers(people.iter().map(|id| id.get()));
-        let answered = self.parts.graph.read(&ask, deadline).await?;
-        Ok(crate::graph::tallies(&mut answered.values())?.into_iter().map(|(id, _)| id).collect())
+        let mut pipeline = Pipeline::new();
+        pipeline.command(3 + users.len()).arg("ASSOC.GET").number(caller.get()).arg("apart");
+        pipeline.numbers(users.iter().map(|id| id.get()));
+        let response = self.deps.graph.read(&pipeline, deadline).await?;
+        Ok(crate::graph::interaction_counts(&mut response.values())?.into_iter().map(|(id, _)| id).collect())
     }
 
-    async fn objects(&self, ids: &[Id], deadline: Deadline) -> Result<Vec<Option<Object>>, Refusal> {
+    async fn objects(&self, ids: &[Id], deadline: Deadline) -> Result<Vec<Option<Object>>, FeedError> {
         if ids.is_empty() {
             return Ok(Vec::new());
         }
-        let mut ask = Pipeline::new();
-        ask.command(1 + ids.len()).word("OBJ.MGET").numbers(ids.iter().map(|id| id.get()));
-        objects(&mut self.parts.graph.read(&ask, deadline).await?.values())
+        let mut pipeline = Pipeline::new();
+        pipeline.command(1 + ids.len()).arg("OBJ.MGET").numbers(ids.iter().map(|id| id.get()));
+        objects(&mut self.deps.graph.read(&pipeline, deadline).await?.values())
     }
 
-    /// Names of people, in this order.
-    async fn authors(&self, ids: &[Id], deadline: Deadline) -> Result<Vec<Option<Author>>, Refusal> {
+    /// Looks up the names of users, in input order.
+    async fn authors(&self, ids: &[Id], deadline: Deadline) -> Result<Vec<Option<Author>>, FeedError> {
         let found = self.objects(ids, deadline).await?;
-        let named = ids.iter().zip(found).map(|(id, object)| match object {
-            Some(Object::Person(person)) => {
-                Some(Author { id: *id, handle: person.handle, name: person.name })
+        let authors = ids.iter().zip(found).map(|(id, object)| match object {
+            Some(Object::User(profile)) => {
+                Some(Author { id: *id, handle: profile.handle, name: profile.name })
             }
             _ => None,
         });
-        Ok(named.collect())
+        Ok(authors.collect())
     }
 
-    /// Part of a list, newest first, and where the next part begins.
-    async fn list(
+    /// Reads one page of the merged association lists, newest first, and the cursor for the next page.
+    async fn list_page(
         &self,
         from: Id,
         kinds: &[&str],
-        after: After,
+        after: ListCursor,
         limit: usize,
         deadline: Deadline,
-    ) -> Result<(Vec<(usize, Edge)>, Option<After>), Refusal> {
-        let wanted = limit + after.passed + 1;
-        let mut ask = Pipeline::new();
+    ) -> Result<(Vec<(usize, Edge)>, Option<ListCursor>), FeedError> {
+        let fetch_count = limit + after.skip + 1;
+        let mut pipeline = Pipeline::new();
         for kind in kinds {
-            query::time_range(&mut ask, from, kind, after.at, Timestamp::default(), wanted as u64);
+            query::time_range(&mut pipeline, from, kind, after.at, Timestamp::default(), fetch_count as u64);
         }
-        let answered = self.parts.graph.read(&ask, deadline).await?;
-        let answers = &mut answered.values();
+        let response = self.deps.graph.read(&pipeline, deadline).await?;
+        let replies = &mut response.values();
         let mut all = Vec::new();
         for kind in 0..kinds.len() {
-            all.extend(edges(answers)?.into_iter().map(|edge| (kind, edge)));
+            all.extend(edges(replies)?.into_iter().map(|edge| (kind, edge)));
         }
-        // Stable: equal times stay in the graph's order.
+        // Stable sort: equal times keep the graph's order.
         all.sort_by_key(|(_, edge)| std::cmp::Reverse(edge.at));
-        let has_more = all.len() >= wanted;
-        let is_tied = has_more && wanted > 1 && all[wanted - 2].1.at == all[wanted - 1].1.at;
-        all.truncate(wanted - 1);
+        let has_more = all.len() >= fetch_count;
+        let is_tied = has_more && fetch_count > 1 && all[fetch_count - 2].1.at == all[fetch_count - 1].1.at;
+        all.truncate(fetch_count - 1);
         let next = all.last().filter(|_| has_more).map(|(_, last)| {
-            let passed = all.iter().filter(|(_, edge)| edge.at == last.at).count();
+            let skip = all.iter().filter(|(_, edge)| edge.at == last.at).count();
             match last.at.as_micros().checked_sub(1).and_then(Timestamp::from_micros) {
-                // Nothing has to be counted off, so the cursor holds even if the last item is deleted.
-                Some(earlier) if !is_tied => After { at: earlier, passed: 0 },
-                _ => After { at: last.at, passed },
+                // Without a tie no offset is needed, so the cursor stays valid even if the last item is
+                // deleted.
+                Some(earlier) if !is_tied => ListCursor { at: earlier, skip: 0 },
+                _ => ListCursor { at: last.at, skip },
             }
         });
-        Ok((all.split_off(after.passed.min(all.len())), next))
+        Ok((all.split_off(after.skip.min(all.len())), next))
     }
 }
 
-/// After something was written: what did not follow may still have to, so it is not known to be done.
-fn begun<T>(rest: Result<T, Refusal>) -> Result<T, Refusal> {
-    rest.map_err(|refusal| match refusal {
-        Refusal::Busy | Refusal::Late | Refusal::ReadOnly { .. } | Refusal::Unavailable { .. } => {
-            Refusal::Unknown
-        }
+/// Wraps a step that follows a committed write: a transient error now leaves the request partly applied, so
+/// its outcome is unknown.
+fn after_write<T>(result: Result<T, FeedError>) -> Result<T, FeedError> {
+    result.map_err(|error| match error {
+        FeedError::Overloaded
+        | FeedError::DeadlineExceeded
+        | FeedError::ReadOnly { .. }
+        | FeedError::Unavailable { .. } => FeedError::OutcomeUnknown,
         other => other,
     })
 }
 
-/// Where a page of a list in the order of time begins: at this time or earlier, after skipping so many.
+/// Cursor for chronological lists: starts at time `at` or earlier, after skipping `skip` items.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct After {
+pub struct ListCursor {
     at: Timestamp,
-    passed: usize,
+    skip: usize,
 }
 
-impl After {
+impl ListCursor {
     /// The first page.
-    pub const FIRST: After = After { at: Timestamp::MAX, passed: 0 };
+    pub const FIRST: ListCursor = ListCursor { at: Timestamp::MAX, skip: 0 };
 
-    /// As clients carry it.
+    /// Encodes the cursor for clients.
     #[must_use]
-    pub fn text(self) -> String {
-        format!("{}.{:06}-{}", self.at.seconds(), self.at.subsec_micros(), self.passed)
+    pub fn encode(self) -> String {
+        format!("{}.{:06}-{}", self.at.seconds(), self.at.subsec_micros(), self.skip)
     }
 
-    /// Reads what [`After::text`] wrote.
+    /// Parses the output of [`ListCursor::encode`].
     ///
     /// # Errors
-    /// It is something else.
-    pub fn parse(text: &str) -> Result<After, Refusal> {
+    /// The text is malformed.
+    pub fn parse(text: &str) -> Result<ListCursor, FeedError> {
         let parse = || {
-            let (at, passed) = text.split_once('-')?;
-            let passed = passed.parse().ok().filter(|passed| *passed <= 1_000)?;
+            let (at, skip) = text.split_once('-')?;
+            let skip = skip.parse().ok().filter(|skip| *skip <= 1_000)?;
             let at = match at.split_once('.') {
                 Some((seconds, micros)) => Timestamp::new(
                     seconds.parse().ok()?,
                     micros.parse().ok().filter(|micros| *micros < 1_000_000)?,
                 ),
-                // Earlier versions counted from the end of a whole second.
+                // Cursors from earlier versions have whole seconds and count from the end of the second.
                 None => Timestamp::end_of_second(at.parse().ok()?),
             };
-            Some(After { at, passed })
+            Some(ListCursor { at, skip })
         };
         parse().ok_or_else(|| {
-            Refusal::Invalid("after: send `next` as it came with the page before, or leave it out".to_owned())
+            FeedError::Invalid("after: pass the `next` value of the previous page, or omit it".to_owned())
         })
     }
 }
@@ -301,12 +311,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_place_in_a_list_is_read_as_it_was_written() {
-        let after = After { at: Timestamp::new(1_766_000_000, 42), passed: 3 };
-        assert_eq!(After::parse(&after.text()), Ok(after));
-        assert_eq!(After::parse("7-2"), Ok(After { at: Timestamp::end_of_second(7), passed: 2 }));
-        for odd in ["", "1", "-", "1-x", "x-1", "1-1001", "1.1000000-0", "1.-0", "99999999999-1"] {
-            assert!(After::parse(odd).is_err(), "{odd}");
+    fn list_cursor_round_trips_and_rejects_malformed_text() {
+        let after = ListCursor { at: Timestamp::new(1_766_000_000, 42), skip: 3 };
+        assert_eq!(ListCursor::parse(&after.encode()), Ok(after));
+        assert_eq!(ListCursor::parse("7-2"), Ok(ListCursor { at: Timestamp::end_of_second(7), skip: 2 }));
+        for invalid in ["", "1", "-", "1-x", "x-1", "1-1001", "1.1000000-0", "1.-0", "99999999999-1"] {
+            assert!(ListCursor::parse(invalid).is_err(), "{invalid}");
         }
     }
 }

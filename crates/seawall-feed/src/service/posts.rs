@@ -1,87 +1,88 @@
-//! Posts, and what one does with them besides talking.
+//! Post operations: create, edit, delete, react, share, hide, and profile timelines.
 
 use seawall_net::resp::client::Pipeline;
 use seawall_policy::deadline::Deadline;
 
-use super::people::check_text;
-use super::{After, Service, begun};
+use super::users::check_text;
+use super::{ListCursor, Service, after_write};
 use crate::cache::message::{Audience, Entry, Push};
+use crate::error::FeedError;
 use crate::graph::{Object, Post, edge_time, edges, query};
-use crate::home::fill::Celebrities;
+use crate::home::hydrate::Celebrities;
 use crate::id::Id;
-use crate::model::{Reaction, Shown, Timeline};
-use crate::refusal::Refusal;
-use crate::storage::{Deed, Job, Priority};
+use crate::model::{CachedItem, Reaction, Timeline};
+use crate::storage::{Job, NotificationKind, Priority};
 use crate::time::Timestamp;
 
-/// Characters of a post.
+/// Maximum post length, in characters.
 pub const TEXT_MAX: usize = 5_000;
-/// Bytes of the address of a page it shows.
+/// Maximum length of a post's link, in bytes.
 pub const URL_MAX: usize = 2_048;
 
-/// What somebody wants to say.
+/// The content of a new or edited post.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct NewPost<'a> {
-    /// In words.
+    /// The post's text.
     pub text: &'a str,
-    /// A page to show with it.
+    /// Link to attach.
     pub url: Option<&'a str>,
 }
 
 impl NewPost<'_> {
-    fn check(&self) -> Result<(), Refusal> {
+    fn check(&self) -> Result<(), FeedError> {
         check_text("text", self.text, TEXT_MAX)?;
         let Some(url) = self.url else { return Ok(()) };
-        // Whatever else can stand in a link runs in the reader's browser.
-        let is_page = url.starts_with("https://") || url.starts_with("http://");
-        let is_plain = url.len() <= URL_MAX && url.bytes().all(|b| b.is_ascii_graphic());
-        if is_page && is_plain {
+        // Other schemes, such as `javascript:`, could run in the reader's browser.
+        let is_http = url.starts_with("https://") || url.starts_with("http://");
+        let is_well_formed = url.len() <= URL_MAX && url.bytes().all(|b| b.is_ascii_graphic());
+        if is_http && is_well_formed {
             return Ok(());
         }
-        Err(Refusal::Invalid(format!(
-            "url: use an address that begins with https://, at most {URL_MAX} bytes"
+        Err(FeedError::Invalid(format!(
+            "url: use a URL that starts with https:// and has at most {URL_MAX} bytes"
         )))
     }
 }
 
 impl Service {
-    /// Posts something. It is on disk, and on its way to those who follow, when this returns.
+    /// Creates a post. On return it is durable and its fan-out is enqueued.
     ///
     /// # Errors
-    /// [`Refusal::Invalid`], [`Refusal::TooMany`], or it cannot be written.
+    /// [`FeedError::Invalid`], [`FeedError::RateLimited`], or the write fails.
     pub async fn post(
         &self,
         author: Id,
-        new: NewPost<'_>,
+        content: NewPost<'_>,
         key: Option<&[u8]>,
         deadline: Deadline,
-    ) -> Result<Shown, Refusal> {
-        new.check()?;
-        self.may_write(author)?;
-        let (graph, key, id) = (&self.parts.graph, self.key(Some(author), "post", key), author.to_string());
-        let fields = [("text", Some(new.text)), ("url", new.url), ("author", Some(&*id))];
+    ) -> Result<CachedItem, FeedError> {
+        content.check()?;
+        self.check_write(author)?;
+        let (graph, key, id) =
+            (&self.deps.graph, self.idempotency_key(Some(author), "post", key), author.to_string());
+        let fields = [("text", Some(content.text)), ("url", content.url), ("author", Some(&*id))];
         let post = graph.add("post", Some(author), &fields, key, deadline).await?;
-        // From here on it is there for everybody who looks; its time is that of the first try.
-        begun(graph.link(author, "authored", post, &[], key, deadline).await)?;
-        let at =
-            begun(self.added_at(author, "authored", post, deadline).await)?.ok_or(Refusal::NoPost(post))?;
-        let entry = Entry { post, author, by: None, at, score: 0.0 };
-        let queued = self.parts.storage.jobs_add(&[self.spread(entry)], Some(key), deadline).await;
-        begun(queued.map_err(Refusal::from))?;
-        self.bring_home(author, entry);
-        begun(self.item(entry, Some(author), deadline).await)
+        // This edge makes the post visible. A retry keeps the time of the first attempt.
+        after_write(graph.link(author, "authored", post, &[], key, deadline).await)?;
+        let at = after_write(self.added_at(author, "authored", post, deadline).await)?
+            .ok_or(FeedError::PostNotFound(post))?;
+        let entry = Entry { post, author, shared_by: None, at, score: 0.0 };
+        let queued = self.deps.storage.enqueue(&[self.fan_out_job(entry)], Some(key), deadline).await;
+        after_write(queued.map_err(FeedError::from))?;
+        self.push_to_own_feed(author, entry);
+        after_write(self.hydrate_one(entry, Some(author), deadline).await)
     }
 
-    /// Whoever posts sees it in their own feed at once.
-    fn bring_home(&self, user: Id, entry: Entry) {
+    /// Pushes an entry to the user's own feed immediately (read-your-writes).
+    fn push_to_own_feed(&self, user: Id, entry: Entry) {
         let push = Push { entry, readers: vec![user], to: Audience::All };
-        let _ = self.parts.cache.push(push);
+        let _ = self.deps.cache.push(push);
     }
 
     /// The job that delivers an entry to followers.
-    fn spread(&self, Entry { post, author, by, at, .. }: Entry) -> (Priority, Job) {
-        let (at, micros, at_ms) = (at.seconds(), at.subsec_micros(), self.parts.clock.wall().0);
-        (Priority::Online, Job::Spread { post, author, by, at, micros, at_ms })
+    fn fan_out_job(&self, Entry { post, author, shared_by, at, .. }: Entry) -> (Priority, Job) {
+        let (at, micros, at_ms) = (at.seconds(), at.subsec_micros(), self.deps.clock.wall().0);
+        (Priority::Online, Job::FanOut { post, author, shared_by, at, micros, at_ms })
     }
 
     /// When a post was added to one of a user's lists; `None` if it is not there.
@@ -91,96 +92,114 @@ impl Service {
         list: &str,
         post: Id,
         deadline: Deadline,
-    ) -> Result<Option<Timestamp>, Refusal> {
-        let mut ask = Pipeline::new();
-        query::edge(&mut ask, user, list, post);
-        edge_time(&mut self.parts.graph.read(&ask, deadline).await?.values())
+    ) -> Result<Option<Timestamp>, FeedError> {
+        let mut pipeline = Pipeline::new();
+        query::edge(&mut pipeline, user, list, post);
+        edge_time(&mut self.deps.graph.read(&pipeline, deadline).await?.values())
     }
 
-    /// A post as `caller` sees it.
+    /// Returns a post as `caller` sees it.
     ///
     /// # Errors
-    /// [`Refusal::NoPost`], also where one of the two blocks the other.
-    pub async fn show(&self, post: Id, caller: Option<Id>, deadline: Deadline) -> Result<Shown, Refusal> {
-        let mut ask = Pipeline::new();
-        query::range(&mut ask, post, "authored_by", 0, 1);
-        let answered = self.parts.graph.read(&ask, deadline).await?;
-        let by = edges(&mut answered.values())?.pop().ok_or(Refusal::NoPost(post))?;
-        let entry = Entry { post, author: by.to, by: None, at: by.at, score: 0.0 };
-        self.item(entry, caller, deadline).await
+    /// [`FeedError::PostNotFound`], also if the caller or the author blocks the other.
+    pub async fn get_post(
+        &self,
+        post: Id,
+        caller: Option<Id>,
+        deadline: Deadline,
+    ) -> Result<CachedItem, FeedError> {
+        let mut pipeline = Pipeline::new();
+        query::range(&mut pipeline, post, "authored_by", 0, 1);
+        let response = self.deps.graph.read(&pipeline, deadline).await?;
+        let authored = edges(&mut response.values())?.pop().ok_or(FeedError::PostNotFound(post))?;
+        let entry = Entry { post, author: authored.to, shared_by: None, at: authored.at, score: 0.0 };
+        self.hydrate_one(entry, caller, deadline).await
     }
 
-    async fn item(&self, entry: Entry, caller: Option<Id>, deadline: Deadline) -> Result<Shown, Refusal> {
-        let filled =
-            self.parts.homes.filler().fill(caller, &[entry], Celebrities::default(), deadline).await?;
-        filled.whole()?.pop().ok_or(Refusal::NoPost(entry.post))
+    async fn hydrate_one(
+        &self,
+        entry: Entry,
+        caller: Option<Id>,
+        deadline: Deadline,
+    ) -> Result<CachedItem, FeedError> {
+        let hydrated = self
+            .deps
+            .home_feeds
+            .hydrator()
+            .hydrate(caller, &[entry], Celebrities::default(), deadline)
+            .await?;
+        hydrated.into_complete()?.pop().ok_or(FeedError::PostNotFound(entry.post))
     }
 
-    /// Changes a post of one's own.
+    /// Edits one of the user's own posts.
     ///
     /// # Errors
-    /// [`Refusal::NotYours`], [`Refusal::NoPost`], [`Refusal::Invalid`], or it cannot be written.
+    /// [`FeedError::NotAuthor`], [`FeedError::PostNotFound`], [`FeedError::Invalid`], or the write fails.
     pub async fn edit(
         &self,
         user: Id,
         post: Id,
-        new: NewPost<'_>,
+        content: NewPost<'_>,
         deadline: Deadline,
-    ) -> Result<Shown, Refusal> {
-        new.check()?;
-        self.may_write(user)?;
-        self.own(user, post, deadline).await?;
+    ) -> Result<CachedItem, FeedError> {
+        content.check()?;
+        self.check_write(user)?;
+        self.check_author(user, post, deadline).await?;
         let now = self.now().to_string();
-        let fields = [("text", Some(new.text)), ("url", new.url), ("edited", Some(&*now))];
-        if !self.parts.graph.update(post, &fields, deadline).await? {
-            return Err(Refusal::NoPost(post));
+        let fields = [("text", Some(content.text)), ("url", content.url), ("edited", Some(&*now))];
+        if !self.deps.graph.update(post, &fields, deadline).await? {
+            return Err(FeedError::PostNotFound(post));
         }
-        begun(self.show(post, Some(user), deadline).await)
+        after_write(self.get_post(post, Some(user), deadline).await)
     }
 
-    /// Deletes a post of one's own. It is gone from every feed at once, because feeds only say which posts.
+    /// Deletes one of the user's own posts. It leaves every feed at once, because feeds store only ids.
     ///
     /// # Errors
-    /// [`Refusal::NotYours`], or it cannot be written.
-    pub async fn delete(&self, user: Id, post: Id, deadline: Deadline) -> Result<(), Refusal> {
-        self.may_write(user)?;
-        match self.own(user, post, deadline).await {
-            Ok(()) => drop(self.parts.graph.delete(post, deadline).await?),
-            // A first try may have got so far.
-            Err(Refusal::NoPost(_)) => {}
-            Err(refusal) => return Err(refusal),
+    /// [`FeedError::NotAuthor`], or the write fails.
+    pub async fn delete(&self, user: Id, post: Id, deadline: Deadline) -> Result<(), FeedError> {
+        self.check_write(user)?;
+        match self.check_author(user, post, deadline).await {
+            Ok(()) => drop(self.deps.graph.delete(post, deadline).await?),
+            // An earlier attempt may have deleted the object already.
+            Err(FeedError::PostNotFound(_)) => {}
+            Err(error) => return Err(error),
         }
-        begun(self.parts.graph.unlink(user, "authored", post, deadline).await)?;
-        self.parts.homes.drop_post(user, post);
+        after_write(self.deps.graph.unlink(user, "authored", post, deadline).await)?;
+        self.deps.home_feeds.remove_post(user, post);
         Ok(())
     }
 
-    async fn own(&self, user: Id, post: Id, deadline: Deadline) -> Result<(), Refusal> {
+    async fn check_author(&self, user: Id, post: Id, deadline: Deadline) -> Result<(), FeedError> {
         let author = self.author_of(post, deadline).await?;
-        if author == user { Ok(()) } else { Err(Refusal::NotYours) }
+        if author == user { Ok(()) } else { Err(FeedError::NotAuthor) }
     }
 
-    /// Whose post it is.
-    pub(super) async fn author_of(&self, post: Id, deadline: Deadline) -> Result<Id, Refusal> {
+    pub(super) async fn author_of(&self, post: Id, deadline: Deadline) -> Result<Id, FeedError> {
         match self.objects(&[post], deadline).await?.pop().flatten() {
             Some(Object::Post(Post { author, .. })) => Ok(author),
-            _ => Err(Refusal::NoPost(post)),
+            _ => Err(FeedError::PostNotFound(post)),
         }
     }
 
-    /// Whose post it is, if `user` may have to do with them.
-    pub(super) async fn reach(&self, user: Id, post: Id, deadline: Deadline) -> Result<Id, Refusal> {
+    /// Returns the post's author. A block in either direction makes the post look deleted.
+    pub(super) async fn visible_author(
+        &self,
+        user: Id,
+        post: Id,
+        deadline: Deadline,
+    ) -> Result<Id, FeedError> {
         let author = self.author_of(post, deadline).await?;
         if author != user && self.is_linked(user, "apart", author, deadline).await? {
-            return Err(Refusal::NoPost(post));
+            return Err(FeedError::PostNotFound(post));
         }
         Ok(author)
     }
 
-    /// Reacts to a post, or changes one's reaction.
+    /// Adds or changes a reaction.
     ///
     /// # Errors
-    /// [`Refusal::NoPost`], or it cannot be written.
+    /// [`FeedError::PostNotFound`], or the write fails.
     pub async fn react(
         &self,
         user: Id,
@@ -188,103 +207,114 @@ impl Service {
         reaction: Reaction,
         key: Option<&[u8]>,
         deadline: Deadline,
-    ) -> Result<(), Refusal> {
-        self.may_write(user)?;
-        let author = self.reach(user, post, deadline).await?;
-        let key = self.key(Some(user), "react", key);
+    ) -> Result<(), FeedError> {
+        self.check_write(user)?;
+        let author = self.visible_author(user, post, deadline).await?;
+        let key = self.idempotency_key(Some(user), "react", key);
         let fields = [("reaction", Some(reaction.name()))];
-        if self.parts.graph.link(user, "likes", post, &fields, key, deadline).await? {
-            begun(self.tell(user, author, Deed::Reacted { post }, key, deadline).await)?;
+        if self.deps.graph.link(user, "likes", post, &fields, key, deadline).await? {
+            after_write(self.notify(user, author, NotificationKind::Reacted { post }, key, deadline).await)?;
         }
         Ok(())
     }
 
-    /// Takes one's reaction back.
+    /// Removes a reaction.
     ///
     /// # Errors
-    /// It cannot be written.
-    pub async fn unreact(&self, user: Id, post: Id, deadline: Deadline) -> Result<(), Refusal> {
-        self.may_write(user)?;
-        self.parts.graph.unlink(user, "likes", post, deadline).await.map(|_| ())
+    /// The write fails.
+    pub async fn unreact(&self, user: Id, post: Id, deadline: Deadline) -> Result<(), FeedError> {
+        self.check_write(user)?;
+        self.deps.graph.unlink(user, "likes", post, deadline).await.map(|_| ())
     }
 
-    /// Shows a post to those who follow oneself.
+    /// Shares a post with the user's followers.
     ///
     /// # Errors
-    /// [`Refusal::NoPost`], or it cannot be written.
+    /// [`FeedError::PostNotFound`], or the write fails.
     pub async fn share(
         &self,
         user: Id,
         post: Id,
         key: Option<&[u8]>,
         deadline: Deadline,
-    ) -> Result<(), Refusal> {
-        self.may_write(user)?;
-        let author = self.reach(user, post, deadline).await?;
-        let key = self.key(Some(user), "share", key);
-        if self.parts.graph.link(user, "shares", post, &[], key, deadline).await? {
+    ) -> Result<(), FeedError> {
+        self.check_write(user)?;
+        let author = self.visible_author(user, post, deadline).await?;
+        let key = self.idempotency_key(Some(user), "share", key);
+        if self.deps.graph.link(user, "shares", post, &[], key, deadline).await? {
             // A retry with the same key can arrive after the share was withdrawn.
-            let Some(at) = begun(self.added_at(user, "shares", post, deadline).await)? else { return Ok(()) };
-            let entry = Entry { post, author, by: Some(user), at, score: 0.0 };
-            let mut jobs = vec![self.spread(entry)];
+            let Some(at) = after_write(self.added_at(user, "shares", post, deadline).await)? else {
+                return Ok(());
+            };
+            let entry = Entry { post, author, shared_by: Some(user), at, score: 0.0 };
+            let mut jobs = vec![self.fan_out_job(entry)];
             if author != user {
-                let tell =
-                    Job::Tell { from: user, to: author, what: Deed::Shared { post }, at: at.seconds() };
-                jobs.push((Priority::Online, tell));
+                let notify = Job::Notify {
+                    from: user,
+                    to: author,
+                    kind: NotificationKind::Shared { post },
+                    at: at.seconds(),
+                };
+                jobs.push((Priority::Online, notify));
             }
-            begun(self.parts.storage.jobs_add(&jobs, Some(key), deadline).await.map_err(Refusal::from))?;
-            self.bring_home(user, entry);
+            after_write(
+                self.deps.storage.enqueue(&jobs, Some(key), deadline).await.map_err(FeedError::from),
+            )?;
+            self.push_to_own_feed(user, entry);
         }
         Ok(())
     }
 
-    /// Takes a share back. It is gone from every feed at once, because each page checks its shares.
+    /// Withdraws a share. It leaves every feed at once, because each page validates its shares.
     ///
     /// # Errors
-    /// It cannot be written.
-    pub async fn unshare(&self, user: Id, post: Id, deadline: Deadline) -> Result<(), Refusal> {
-        self.may_write(user)?;
-        self.parts.graph.unlink(user, "shares", post, deadline).await?;
-        self.parts.homes.drop_post(user, post);
+    /// The write fails.
+    pub async fn unshare(&self, user: Id, post: Id, deadline: Deadline) -> Result<(), FeedError> {
+        self.check_write(user)?;
+        self.deps.graph.unlink(user, "shares", post, deadline).await?;
+        self.deps.home_feeds.remove_post(user, post);
         Ok(())
     }
 
-    /// Does not show a post to this user any more, and fewer of its author's.
+    /// Hides a post from this user and lowers the rank of its author's other posts.
     ///
     /// # Errors
-    /// [`Refusal::NoPost`], or it cannot be written.
-    pub async fn hide(&self, user: Id, post: Id, deadline: Deadline) -> Result<(), Refusal> {
-        self.may_write(user)?;
+    /// [`FeedError::PostNotFound`], or the write fails.
+    pub async fn hide(&self, user: Id, post: Id, deadline: Deadline) -> Result<(), FeedError> {
+        self.check_write(user)?;
         let author = self.author_of(post, deadline).await?.to_string();
         let fields = [("author", Some(&*author))];
-        self.parts.graph.link(user, "hides", post, &fields, self.key(None, "", None), deadline).await?;
-        self.parts.homes.drop_post(user, post);
+        self.deps
+            .graph
+            .link(user, "hides", post, &fields, self.idempotency_key(None, "", None), deadline)
+            .await?;
+        self.deps.home_feeds.remove_post(user, post);
         Ok(())
     }
 
-    /// Shows it again.
+    /// Undoes [`Service::hide`].
     ///
     /// # Errors
-    /// It cannot be written.
-    pub async fn unhide(&self, user: Id, post: Id, deadline: Deadline) -> Result<(), Refusal> {
-        self.may_write(user)?;
-        self.parts.graph.unlink(user, "hides", post, deadline).await.map(|_| ())
+    /// The write fails.
+    pub async fn unhide(&self, user: Id, post: Id, deadline: Deadline) -> Result<(), FeedError> {
+        self.check_write(user)?;
+        self.deps.graph.unlink(user, "hides", post, deadline).await.map(|_| ())
     }
 
-    /// What somebody posted and shared, newest first, as `caller` sees it.
+    /// Lists a user's posts and shares as `caller` sees them, newest first.
     ///
     /// # Errors
-    /// The graph cannot be asked.
+    /// The graph is unavailable.
     pub async fn timeline(
         &self,
-        of: Id,
+        user: Id,
         caller: Option<Id>,
-        after: After,
+        after: ListCursor,
         limit: usize,
         deadline: Deadline,
-    ) -> Result<Timeline<Shown>, Refusal> {
-        let (part, next) = self.list(of, &["authored", "shares"], after, limit, deadline).await?;
-        let shared: Vec<Id> = part.iter().filter(|(kind, _)| *kind == 1).map(|(_, edge)| edge.to).collect();
+    ) -> Result<Timeline<CachedItem>, FeedError> {
+        let (page, next) = self.list_page(user, &["authored", "shares"], after, limit, deadline).await?;
+        let shared: Vec<Id> = page.iter().filter(|(kind, _)| *kind == 1).map(|(_, edge)| edge.to).collect();
         let mut authors = Vec::new();
         for object in self.objects(&shared, deadline).await? {
             authors.push(match object {
@@ -293,17 +323,23 @@ impl Service {
             });
         }
         let mut authors = authors.into_iter();
-        let entries: Vec<Entry> = part
+        let entries: Vec<Entry> = page
             .iter()
             .filter_map(|(kind, edge)| {
-                let (author, by) = if *kind == 1 { (authors.next()??, Some(of)) } else { (of, None) };
-                Some(Entry { post: edge.to, author, by, at: edge.at, score: 0.0 })
+                let (author, shared_by) =
+                    if *kind == 1 { (authors.next()??, Some(user)) } else { (user, None) };
+                Some(Entry { post: edge.to, author, shared_by, at: edge.at, score: 0.0 })
             })
             .collect();
-        let filled =
-            self.parts.homes.filler().fill(caller, &entries, Celebrities::default(), deadline).await?;
-        // The next page begins behind all of these: what is left out now would never come.
-        Ok(Timeline { items: filled.whole()?, next: next.map(After::text) })
+        let hydrated = self
+            .deps
+            .home_feeds
+            .hydrator()
+            .hydrate(caller, &entries, Celebrities::default(), deadline)
+            .await?;
+        // Fail if any post is unavailable: the cursor moves past all of them, so it would be skipped for
+        // good.
+        Ok(Timeline { items: hydrated.into_complete()?, next: next.map(ListCursor::encode) })
     }
 }
 
@@ -312,12 +348,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_link_leads_to_a_page_and_never_runs() {
-        let says = |url| NewPost { text: "x", url: Some(url) }.check();
-        assert_eq!(says("https://example.org/a?b=c"), Ok(()));
+    fn post_links_must_be_http_urls() {
+        let check = |url| NewPost { text: "x", url: Some(url) }.check();
+        assert_eq!(check("https://example.org/a?b=c"), Ok(()));
         let long = format!("https://{}", "a".repeat(URL_MAX));
-        for odd in ["javascript:alert(1)", "data:text/html,x", "//x", "https://a b", "", "HTTPS://x", &long] {
-            assert!(says(odd).is_err(), "{odd}");
+        for invalid in
+            ["javascript:alert(1)", "data:text/html,x", "//x", "https://a b", "", "HTTPS://x", &long]
+        {
+            assert!(check(invalid).is_err(), "{invalid}");
         }
     }
 }

@@ -1,19 +1,19 @@
-//! Which process serves: one row on the first database, changed only by who has seen what stands there.
+//! Stores the leader lease: one row on the first shard, updated by compare-and-swap.
 
 use seawall_cluster::election::Lease;
 use seawall_policy::Wall;
 use seawall_store::Sql;
 
-use super::{Storage, Trouble, any, batch, one, read_shard};
+use super::{Storage, StorageError, batch, expect_any, expect_one, read_shard};
 
 const FIND: Sql =
     Sql { name: "the lease", text: "SELECT holder, address, renewed_at FROM feed_lease WHERE hk = $1" };
-const FIRST: Sql = Sql {
+const INSERT: Sql = Sql {
     name: "the first lease",
     text: "INSERT INTO feed_lease (hk, holder, address, renewed_at) VALUES ($1, $2, $3, $4)
            ON CONFLICT (hk) DO NOTHING",
 };
-const TAKE: Sql = Sql {
+const UPDATE: Sql = Sql {
     name: "take the lease",
     text: "UPDATE feed_lease SET holder = $2, address = $3, renewed_at = $4
            WHERE hk = $1 AND holder = $5 AND renewed_at = $6",
@@ -22,11 +22,11 @@ const RELEASE: Sql =
     Sql { name: "release the lease", text: "DELETE FROM feed_lease WHERE hk = $1 AND holder = $2" };
 
 impl Storage {
-    /// The lease as it stands.
+    /// Reads the current lease.
     ///
     /// # Errors
-    /// See [`Trouble`].
-    pub async fn lease(&self) -> Result<Option<Lease>, Trouble> {
+    /// See [`StorageError`].
+    pub async fn lease(&self) -> Result<Option<Lease>, StorageError> {
         let first = self.shards.get(0);
         let rows = read_shard(first, &FIND, vec![first.hk_min().into()]).await?;
         let Some(row) = rows.first() else { return Ok(None) };
@@ -34,36 +34,37 @@ impl Storage {
         Ok(Some(Lease { holder, address, key: String::new(), renewed_at: Wall(row.int(2)?) }))
     }
 
-    /// Takes or renews the lease if what stands there is still `seen`. False: somebody else was first.
+    /// Acquires or renews the lease if the row still equals `expected`. Returns false if another process
+    /// changed it first.
     ///
     /// # Errors
-    /// See [`Trouble`].
-    pub async fn lease_take(&self, new: &Lease, seen: Option<&Lease>) -> Result<bool, Trouble> {
+    /// See [`StorageError`].
+    pub async fn acquire_lease(&self, new: &Lease, expected: Option<&Lease>) -> Result<bool, StorageError> {
         let hk = self.shards.get(0).hk_min();
         let mut args =
             vec![hk.into(), new.holder.as_str().into(), new.address.as_str().into(), new.renewed_at.0.into()];
-        let op = match seen {
-            None => one(&FIRST, args),
-            Some(seen) => {
-                args.extend([seen.holder.as_str().into(), seen.renewed_at.0.into()]);
-                one(&TAKE, args)
+        let op = match expected {
+            None => expect_one(&INSERT, args),
+            Some(expected) => {
+                args.extend([expected.holder.as_str().into(), expected.renewed_at.0.into()]);
+                expect_one(&UPDATE, args)
             }
         };
-        match self.write(batch(hk, None, vec![op]), self.soon()).await {
+        match self.write(batch(hk, None, vec![op]), self.background_deadline()).await {
             Ok(_) => Ok(true),
-            // A second try after an unknown first one meets its own work.
-            Err(Trouble::Conflict) => Ok(self.lease().await?.as_ref() == Some(new)),
-            Err(trouble) => Err(trouble),
+            // A retry after an unknown outcome can conflict with its own first attempt.
+            Err(StorageError::Conflict) => Ok(self.lease().await?.as_ref() == Some(new)),
+            Err(error) => Err(error),
         }
     }
 
-    /// Gives the lease back, if it is still `holder`'s.
+    /// Releases the lease if `holder` still has it.
     ///
     /// # Errors
-    /// See [`Trouble`].
-    pub async fn lease_release(&self, holder: &str) -> Result<(), Trouble> {
+    /// See [`StorageError`].
+    pub async fn release_lease(&self, holder: &str) -> Result<(), StorageError> {
         let hk = self.shards.get(0).hk_min();
-        let release = any(&RELEASE, vec![hk.into(), holder.into()]);
-        self.write(batch(hk, None, vec![release]), self.soon()).await.map(|_| ())
+        let release = expect_any(&RELEASE, vec![hk.into(), holder.into()]);
+        self.write(batch(hk, None, vec![release]), self.background_deadline()).await.map(|_| ())
     }
 }

@@ -1,10 +1,10 @@
-//! What the feed keeps by itself: who may log in, the queue, notices, models. Everything people see of each other is in
-//! the graph. The only folder that knows tables and statements.
+//! The feed's own tables: accounts, the job queue, notifications and ranking models. Social data lives in the
+//! graph. This is the only module with SQL. Rows are routed by `hk`, the shard-key hash.
 
 mod accounts;
 mod lease;
 mod models;
-mod notices;
+mod notifications;
 mod queue;
 mod schema;
 
@@ -15,90 +15,92 @@ use seawall_net::host::{Fault, Host};
 use seawall_policy::Clock;
 use seawall_policy::deadline::Deadline;
 use seawall_store::{
-    Batch, Expect, Files, Freshness, Idem, Mismatch, Op, Position, ReadError, Rows, Shard, ShardSet, Sql,
-    Value, Why, Written,
+    Batch, Expect, Files, Freshness, IdempotencyKey, Mismatch, Op, Position, ReadError, RejectReason, Rows,
+    Shard, ShardSet, Sql, Value, WriteOutcome,
 };
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use crate::refusal::Refusal;
+use crate::error::FeedError;
 
-pub use accounts::{Account, Claimed, make_token, token_user};
-pub use models::{MODELS_MAX, Stored};
-pub use notices::{Deed, NOTICES_KEPT, Notice};
-pub use queue::{Behind, Done, Job, Priority, Queued};
+pub use accounts::{Account, ClaimResult, format_token, token_user};
+pub use models::{MODELS_MAX, StoredModel};
+pub use notifications::{NOTIFICATIONS_MAX, NotificationKind, StoredNotification};
+pub use queue::{Job, JobOutcome, Priority, QueueCursor, QueuedJob};
 pub use schema::{SCHEMA, SET};
 
-/// How long one read may take. A point read takes microseconds.
-const READ_PATIENCE: Duration = Duration::from_secs(1);
-/// How long a write may take that nobody waits for.
-const WRITE_PATIENCE: Duration = Duration::from_secs(2);
-/// When a store that takes no writes may take some again.
-const RETRY: Duration = Duration::from_secs(5);
+/// Timeout of one read. A point read takes microseconds.
+const READ_TIMEOUT: Duration = Duration::from_secs(1);
+/// Timeout of a write that has no request deadline.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(2);
+/// Suggested retry delay while the store is read-only.
+const READ_ONLY_RETRY_AFTER: Duration = Duration::from_secs(5);
 
-/// Why the store did not do it.
+/// Why a storage operation failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum Trouble {
-    /// Too much to do, or it took too long. Nothing was written.
+pub enum StorageError {
+    /// The store is overloaded or timed out. Nothing was written.
     #[error("the store is busy")]
     Busy,
-    /// It takes no writes: the disk is full.
-    #[error("the store takes no writes")]
+    /// The store rejects writes because the disk is full.
+    #[error("the store is read-only")]
     ReadOnly,
-    /// A statement met another state than it expects.
-    #[error("the store met another state than expected")]
+    /// A statement affected an unexpected number of rows.
+    #[error("write conflict in the store")]
     Conflict,
-    /// The key was used for another request.
-    #[error("the key was used for another request")]
+    /// The idempotency key was used for a different request.
+    #[error("the idempotency key was used for a different request")]
     KeyReused,
-    /// Perhaps done; only writing again with the same key tells.
-    #[error("it is not known whether the store did this")]
-    Unknown,
-    /// The engine failed, or we asked for something impossible; for the log.
+    /// The write may have been applied. Retrying with the same key resolves it.
+    #[error("the outcome of the write is unknown")]
+    OutcomeUnknown,
+    /// An engine failure or an invalid request. The message is only for the log.
     #[error("{0}")]
     Failed(String),
 }
 
-impl From<Why> for Trouble {
-    fn from(why: Why) -> Trouble {
-        match why {
-            Why::Conflict { .. } => Trouble::Conflict,
-            Why::KeyReused => Trouble::KeyReused,
-            Why::ReadOnly => Trouble::ReadOnly,
-            Why::Busy => Trouble::Busy,
-            Why::Fenced { .. } | Why::TooLarge | Why::Invalid(_) => Trouble::Failed(why.to_string()),
+impl From<RejectReason> for StorageError {
+    fn from(reason: RejectReason) -> StorageError {
+        match reason {
+            RejectReason::Conflict { .. } => StorageError::Conflict,
+            RejectReason::KeyReused => StorageError::KeyReused,
+            RejectReason::ReadOnly => StorageError::ReadOnly,
+            RejectReason::Busy => StorageError::Busy,
+            RejectReason::Fenced { .. } | RejectReason::TooLarge | RejectReason::Invalid(_) => {
+                StorageError::Failed(reason.to_string())
+            }
         }
     }
 }
 
-impl From<ReadError> for Trouble {
-    fn from(error: ReadError) -> Trouble {
+impl From<ReadError> for StorageError {
+    fn from(error: ReadError) -> StorageError {
         match error {
-            ReadError::Busy | ReadError::Deadline => Trouble::Busy,
-            other => Trouble::Failed(other.to_string()),
+            ReadError::Busy | ReadError::Deadline => StorageError::Busy,
+            other => StorageError::Failed(other.to_string()),
         }
     }
 }
 
-impl From<Mismatch> for Trouble {
-    fn from(mismatch: Mismatch) -> Trouble {
-        Trouble::Failed(mismatch.to_string())
+impl From<Mismatch> for StorageError {
+    fn from(mismatch: Mismatch) -> StorageError {
+        StorageError::Failed(mismatch.to_string())
     }
 }
 
-impl From<Trouble> for Refusal {
-    fn from(trouble: Trouble) -> Refusal {
-        match trouble {
-            Trouble::Busy => Refusal::Busy,
-            Trouble::ReadOnly => Refusal::ReadOnly { retry: RETRY },
-            Trouble::KeyReused => Refusal::KeyReused,
-            Trouble::Unknown => Refusal::Unknown,
-            Trouble::Conflict | Trouble::Failed(_) => Refusal::Broken(trouble.to_string()),
+impl From<StorageError> for FeedError {
+    fn from(error: StorageError) -> FeedError {
+        match error {
+            StorageError::Busy => FeedError::Overloaded,
+            StorageError::ReadOnly => FeedError::ReadOnly { retry_after: READ_ONLY_RETRY_AFTER },
+            StorageError::KeyReused => FeedError::KeyReused,
+            StorageError::OutcomeUnknown => FeedError::OutcomeUnknown,
+            StorageError::Conflict | StorageError::Failed(_) => FeedError::Internal(error.to_string()),
         }
     }
 }
 
-/// The databases. Cheap to clone.
+/// Handle to the feed's database shards. Cheap to clone.
 #[derive(Clone)]
 pub struct Storage {
     shards: Arc<ShardSet>,
@@ -106,10 +108,10 @@ pub struct Storage {
 }
 
 impl Storage {
-    /// Opens the files, making those that are not there.
+    /// Opens the database files, creating missing ones.
     ///
     /// # Errors
-    /// They cannot be used; the fault says what to do.
+    /// The files cannot be used. The fault includes the fix.
     pub async fn open(files: Files, shards: u32, host: &Host) -> Result<Storage, Fault> {
         let opening = host.tasks.blocking(move || files.open(SET, shards, SCHEMA)).await;
         let set = opening.map_err(|e| Fault::because("cannot open the feed", e))?;
@@ -117,64 +119,66 @@ impl Storage {
         Ok(Storage { shards: Arc::new(set), clock: host.clock.clone() })
     }
 
-    /// How many databases there are.
+    /// Returns the number of shards.
     #[must_use]
     pub fn shards(&self) -> u32 {
         self.shards.len()
     }
 
-    /// Wakes when something was committed to a database, by this process or another.
+    /// Watches for commits to a shard, by this or another process.
     #[must_use]
     pub fn changed(&self, shard: u32) -> watch::Receiver<Position> {
         self.shards.get(shard).changed()
     }
 
-    fn soon(&self) -> Deadline {
-        Deadline::after(self.clock.now(), WRITE_PATIENCE)
+    fn background_deadline(&self) -> Deadline {
+        Deadline::after(self.clock.now(), WRITE_TIMEOUT)
     }
 
-    /// Does it or nothing of it. Where its fate is unknown it is written once more, which tells: everything written here
-    /// may be written twice.
-    async fn write(&self, batch: Batch, deadline: Deadline) -> Result<(Vec<Rows>, bool), Trouble> {
+    /// Commits a batch atomically. An unknown outcome is resolved by one retry, which is safe because every
+    /// write here may be repeated.
+    async fn write(&self, batch: Batch, deadline: Deadline) -> Result<(Vec<Rows>, bool), StorageError> {
         let shard = self.shards.of(batch.hk);
-        let mut last = shard.write(batch.clone(), deadline.at).await;
-        if matches!(last, Written::Unknown) {
-            last = match shard.write(batch, self.soon().at).await {
-                // These have seen what the first try did. All others leave its fate as unknown as it was.
-                known @ (Written::Committed { .. }
-                | Written::Rejected(Why::Conflict { .. } | Why::KeyReused)) => known,
-                _ => Written::Unknown,
+        let mut outcome = shard.write(batch.clone(), deadline.at).await;
+        if matches!(outcome, WriteOutcome::Unknown) {
+            outcome = match shard.write(batch, self.background_deadline().at).await {
+                // Only these results reflect the first attempt. Any other leaves its outcome unknown.
+                resolved @ (WriteOutcome::Committed { .. }
+                | WriteOutcome::Rejected(
+                    RejectReason::Conflict { .. } | RejectReason::KeyReused,
+                )) => resolved,
+                _ => WriteOutcome::Unknown,
             };
         }
-        match last {
-            Written::Committed { rows, again, .. } => Ok((rows, again)),
-            Written::Rejected(why) => Err(why.into()),
-            Written::Unknown => Err(Trouble::Unknown),
+        match outcome {
+            WriteOutcome::Committed { rows, again: is_replay, .. } => Ok((rows, is_replay)),
+            WriteOutcome::Rejected(reason) => Err(reason.into()),
+            WriteOutcome::Unknown => Err(StorageError::OutcomeUnknown),
         }
     }
 
-    async fn read(&self, sql: &'static Sql, hk: i64, rest: Vec<Value>) -> Result<Rows, Trouble> {
-        let args = std::iter::once(hk.into()).chain(rest).collect();
+    async fn read(&self, sql: &'static Sql, hk: i64, other_args: Vec<Value>) -> Result<Rows, StorageError> {
+        let args = std::iter::once(hk.into()).chain(other_args).collect();
         read_shard(self.shards.of(hk), sql, args).await
     }
 }
 
-async fn read_shard(shard: &Shard, sql: &'static Sql, args: Vec<Value>) -> Result<Rows, Trouble> {
+async fn read_shard(shard: &Shard, sql: &'static Sql, args: Vec<Value>) -> Result<Rows, StorageError> {
     let reading = shard.read(Freshness::Primary, sql, args);
-    let read = timeout(READ_PATIENCE, reading).await.unwrap_or(Err(ReadError::Deadline));
+    let read = timeout(READ_TIMEOUT, reading).await.unwrap_or(Err(ReadError::Deadline));
     Ok(read.map(|fresh| fresh.rows)?)
 }
 
-fn batch(hk: i64, key: Option<Idem>, ops: Vec<Op>) -> Batch {
+fn batch(hk: i64, key: Option<IdempotencyKey>, ops: Vec<Op>) -> Batch {
     Batch { hk, key, owned: None, ops, tell: Vec::new() }
 }
 
 /// A statement that must touch exactly one row.
-fn one(sql: &'static Sql, args: Vec<Value>) -> Op {
+fn expect_one(sql: &'static Sql, args: Vec<Value>) -> Op {
     Op { sql, args, expect: Expect::Rows(1) }
 }
 
 /// A statement that may touch any number of rows.
-fn any(sql: &'static Sql, args: Vec<Value>) -> Op {
+fn expect_any(sql: &'static Sql, args: Vec<Value>) -> Op {
     Op { sql, args, expect: Expect::Any }
 }

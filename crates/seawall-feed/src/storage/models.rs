@@ -1,86 +1,86 @@
-//! Models that rank, by version, and the one in use.
+//! Stores ranking model versions and which one is active.
 
 use seawall_policy::Wall;
 use seawall_policy::deadline::Deadline;
 use seawall_store::Sql;
 
-use super::{Storage, Trouble, any, batch, one, read_shard};
+use super::{Storage, StorageError, batch, expect_any, expect_one, read_shard};
 
 const ADD: Sql = Sql {
     name: "add a model",
     text: "INSERT INTO feed_models (hk, version, created_at, text)
            SELECT $1, COALESCE(MAX(version), 0) + 1, $2, $3 FROM feed_models WHERE hk = $1 RETURNING version",
 };
-const FORGET: Sql =
-    Sql { name: "forget old models", text: "DELETE FROM feed_models WHERE hk = $1 AND version <= $2" };
-const USE: Sql = Sql {
+const PRUNE: Sql = Sql { name: "forget old models", text: "delete old models" };
+const ACTIVATE: Sql = Sql {
     name: "use a model",
     text: "INSERT INTO feed_model_in_use (hk, version)
            SELECT $1, $2 WHERE $2 = 0 OR EXISTS (SELECT 1 FROM feed_models WHERE hk = $1 AND version = $2)
            ON CONFLICT (hk) DO UPDATE SET version = EXCLUDED.version",
 };
-const ALL: Sql = Sql {
+const LIST: Sql = Sql {
     name: "the models",
     text: "SELECT m.version, m.created_at, m.text, COALESCE(u.version = m.version, FALSE)
            FROM feed_models AS m LEFT JOIN feed_model_in_use AS u ON u.hk = m.hk
            WHERE m.hk = $1 ORDER BY m.version DESC",
 };
 
-/// Versions that are kept to go back to.
+/// Versions retained for rollback.
 pub const MODELS_MAX: i64 = 20;
 
-/// A model as it is kept.
+/// A stored ranking model.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Stored {
-    /// From 1; 0 is the built-in one.
+pub struct StoredModel {
+    /// Starts at 1; 0 is the built-in model.
     pub version: u64,
-    /// When it came.
+    /// When it was published.
     pub created_at: Wall,
-    /// The model itself.
+    /// The model's JSON.
     pub text: String,
-    /// Whether it ranks.
+    /// Whether this is the active model.
     pub in_use: bool,
 }
 
 impl Storage {
-    /// Keeps a model and uses it. Its version.
+    /// Stores a model, activates it and returns its version.
     ///
     /// # Errors
-    /// See [`Trouble`].
-    pub async fn model_add(&self, text: &str, deadline: Deadline) -> Result<u64, Trouble> {
+    /// See [`StorageError`].
+    pub async fn add_model(&self, text: &str, deadline: Deadline) -> Result<u64, StorageError> {
         let hk = self.shards.get(0).hk_min();
-        let add = one(&ADD, vec![hk.into(), self.clock.wall().0.into(), text.into()]);
+        let add = expect_one(&ADD, vec![hk.into(), self.clock.wall().0.into(), text.into()]);
         let (rows, _) = self.write(batch(hk, None, vec![add]), deadline).await?;
         let version = rows.first().and_then(|rows| rows.first()).map_or(Ok(0), |row| row.int(0))?;
-        let forget = any(&FORGET, vec![hk.into(), (version - MODELS_MAX).into()]);
-        let using = one(&USE, vec![hk.into(), version.into()]);
-        self.write(batch(hk, None, vec![using, forget]), deadline).await?;
+        let prune = expect_any(&PRUNE, vec![hk.into(), (version - MODELS_MAX).into()]);
+        let activate = expect_one(&ACTIVATE, vec![hk.into(), version.into()]);
+        self.write(batch(hk, None, vec![activate, prune]), deadline).await?;
         Ok(version.cast_unsigned())
     }
 
-    /// Goes back, or forth, to a version; 0 is the built-in one. False: there is no such version.
+    /// Activates a version; 0 is the built-in model. Returns false if the version does not exist.
     ///
     /// # Errors
-    /// See [`Trouble`].
-    pub async fn model_use(&self, version: u64, deadline: Deadline) -> Result<bool, Trouble> {
+    /// See [`StorageError`].
+    pub async fn activate_model(&self, version: u64, deadline: Deadline) -> Result<bool, StorageError> {
         let hk = self.shards.get(0).hk_min();
-        let using = one(&USE, vec![hk.into(), i64::try_from(version).unwrap_or(i64::MAX).into()]);
-        match self.write(batch(hk, None, vec![using]), deadline).await {
+        let activate =
+            expect_one(&ACTIVATE, vec![hk.into(), i64::try_from(version).unwrap_or(i64::MAX).into()]);
+        match self.write(batch(hk, None, vec![activate]), deadline).await {
             Ok(_) => Ok(true),
-            Err(Trouble::Conflict) => Ok(false),
-            Err(trouble) => Err(trouble),
+            Err(StorageError::Conflict) => Ok(false),
+            Err(error) => Err(error),
         }
     }
 
-    /// All that are kept, newest first.
+    /// Lists the stored models, newest first.
     ///
     /// # Errors
-    /// See [`Trouble`].
-    pub async fn models(&self) -> Result<Vec<Stored>, Trouble> {
+    /// See [`StorageError`].
+    pub async fn models(&self) -> Result<Vec<StoredModel>, StorageError> {
         let shard = self.shards.get(0);
-        let rows = read_shard(shard, &ALL, vec![shard.hk_min().into()]).await?;
+        let rows = read_shard(shard, &LIST, vec![shard.hk_min().into()]).await?;
         let stored = rows.iter().map(|row| {
-            Ok(Stored {
+            Ok(StoredModel {
                 version: row.int(0)?.cast_unsigned(),
                 created_at: Wall(row.int(1)?),
                 text: row.text(2)?.to_owned(),

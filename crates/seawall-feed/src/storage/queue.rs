@@ -1,11 +1,11 @@
-//! The queue: what is to be done after an answer was given, on disk before that answer.
+//! Durable job queue. A request's follow-up jobs are committed before its response is sent.
 
 use seawall_policy::deadline::Deadline;
-use seawall_store::{Idem, Sql};
+use seawall_store::{IdempotencyKey, Sql};
 use serde::{Deserialize, Serialize};
 
-use super::{Storage, Trouble, any, batch, read_shard};
-use crate::graph::Key;
+use super::{Storage, StorageError, batch, expect_any, read_shard};
+use crate::graph::RequestKey;
 use crate::id::Id;
 
 const ADD: Sql =
@@ -18,25 +18,25 @@ const NEXT: Sql = Sql {
 };
 const DELETE: Sql =
     Sql { name: "delete a job", text: "DELETE FROM feed_jobs WHERE hk = $1 AND priority = $2 AND id = $3" };
-const MOVE: Sql = Sql {
-    name: "put a job off",
+const DEFER: Sql = Sql {
+    name: "defer a job",
     text: "UPDATE feed_jobs SET priority = $4 WHERE hk = $1 AND priority = $2 AND id = $3",
 };
-const WAITING: Sql = Sql { name: "how many jobs wait", text: "SELECT COUNT(*) FROM feed_jobs WHERE hk = $1" };
+const COUNT: Sql = Sql { name: "how many jobs wait", text: "SELECT COUNT(*) FROM feed_jobs WHERE hk = $1" };
 
-/// What goes first. Within one, the oldest.
+/// Job priority, most urgent first. Within a priority, the oldest job runs first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Priority {
-    /// Somebody has just logged in and will look at their feed in a second.
+    /// Feed warming for a user that just logged in.
     Login = 0,
-    /// Posts for those who are reading now; notices.
+    /// Fan-out to online readers, and notifications.
     Online = 1,
-    /// The same posts for everybody else who is active.
+    /// Deferred fan-out to the other active readers.
     Active = 2,
 }
 
 impl Priority {
-    fn of(number: i64) -> Priority {
+    fn from_sql(number: i64) -> Priority {
         match number {
             0 => Priority::Login,
             1 => Priority::Online,
@@ -45,155 +45,174 @@ impl Priority {
     }
 }
 
-/// What is to be done.
+/// A background job.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "do", rename_all = "snake_case")]
 pub enum Job {
-    /// A post is to reach those who follow its author, or whoever shared it.
-    Spread {
-        /// The post.
+    /// Delivers a post to the followers of its author or sharer.
+    #[serde(rename = "spread")]
+    FanOut {
+        /// Post id.
         post: Id,
-        /// Whose.
+        /// The post's author.
         author: Id,
-        /// Who shared it; nobody where the author posted it.
+        /// The sharer, or `None` for an original post.
         #[serde(default, skip_serializing_if = "Option::is_none")]
-        by: Option<Id>,
-        /// When, in seconds since 1970.
+        #[serde(rename = "by")]
+        shared_by: Option<Id>,
+        /// Time of the post or share, in Unix seconds.
         at: u32,
         /// Microseconds within that second; 0 in jobs queued by an earlier version.
         #[serde(default)]
         micros: u32,
-        /// When it was queued, in milliseconds since 1970, for how long it took.
+        /// Enqueue time in Unix milliseconds, for the latency metric.
         at_ms: i64,
     },
-    /// Somebody did something towards somebody: it is counted for ranking, and told.
-    Tell {
-        /// Who did it.
+    /// Notifies a user of an action and counts it for ranking.
+    #[serde(rename = "tell")]
+    Notify {
+        /// The acting user.
         from: Id,
-        /// Towards whom.
+        /// The recipient.
         to: Id,
-        /// What.
-        what: super::Deed,
-        /// When, in seconds since 1970.
+        /// The action.
+        #[serde(rename = "what")]
+        kind: super::NotificationKind,
+        /// Time of the action, in Unix seconds.
         at: u32,
     },
-    /// Somebody's feed is to be ready.
+    /// Builds a reader's feed ahead of their first request.
     Warm {
-        /// Whose.
+        /// The feed's owner.
         reader: Id,
-        /// When that is of no use any more, in milliseconds since 1970.
+        /// When the job expires, in Unix milliseconds.
         until_ms: i64,
     },
 }
 
-/// A job that waits.
+/// A job read from the queue.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Queued {
-    /// Of all jobs there ever were.
+pub struct QueuedJob {
+    /// Unique job id.
     pub id: i64,
-    /// When it is done.
+    /// The job's priority.
     pub priority: Priority,
-    /// What it is; `None` for one that cannot be read, which is thrown away.
+    /// `None` if the job cannot be parsed; it is then discarded.
     pub job: Option<Job>,
 }
 
-/// What is passed over because it could not be done: up to an id of each priority. With one place for the whole queue, what
-/// is urgent and new would lie before it, and wait for everything behind.
+/// Skips failed jobs, up to one id per priority. With a single position for the whole queue, new urgent jobs
+/// would sort before it and wait for the entire backlog.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Behind([i64; 3]);
+pub struct QueueCursor([i64; 3]);
 
-impl Behind {
-    /// Passes over this job, and older ones of its priority.
-    pub fn pass(&mut self, priority: Priority, id: i64) {
-        let passed = &mut self.0[priority as usize];
-        *passed = id.max(*passed);
+impl QueueCursor {
+    /// Skips this job and older ones of the same priority.
+    pub fn skip(&mut self, priority: Priority, id: i64) {
+        let skipped = &mut self.0[priority as usize];
+        *skipped = id.max(*skipped);
     }
 }
 
-/// What became of a job.
+/// The outcome of running a job.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Done {
-    /// All of it.
-    All,
-    /// The rest is for later.
-    Later(Priority),
+pub enum JobOutcome {
+    /// The job is finished.
+    Completed,
+    /// The remaining work is requeued at this priority.
+    Deferred(Priority),
 }
 
 impl Storage {
-    /// Puts jobs into the queue together. With the same key they are put there once.
+    /// Enqueues jobs atomically, at most once per idempotency key.
     ///
     /// # Errors
-    /// See [`Trouble`].
-    pub async fn jobs_add(
+    /// See [`StorageError`].
+    pub async fn enqueue(
         &self,
         jobs: &[(Priority, Job)],
-        key: Option<Key>,
+        key: Option<RequestKey>,
         deadline: Deadline,
-    ) -> Result<(), Trouble> {
+    ) -> Result<(), StorageError> {
         let Some((_, first)) = jobs.first() else { return Ok(()) };
-        let shard = self.shards.of(seawall_store::hk(&first.spread_by().to_be_bytes()));
+        let shard = self.shards.of(seawall_store::hk(&first.shard_key().to_be_bytes()));
         let hk = shard.hk_min();
         let add = |(priority, job): &(Priority, Job)| {
-            // Our own types serialise.
+            // Serialising our own types cannot fail.
             let body = serde_json::to_string(job).unwrap_or_default();
-            any(&ADD, vec![hk.into(), (*priority as i64).into(), self.job_id().into(), body.into()])
+            expect_any(
+                &ADD,
+                vec![hk.into(), (*priority as i64).into(), self.next_job_id().into(), body.into()],
+            )
         };
-        // The same key always means the same jobs; their times may differ from try to try.
-        let key = key.map(|key| Idem { hk, key: key.bytes(), fingerprint: jobs.len() as u64 });
+        // The same key always means the same jobs. Their times can differ between attempts, so the
+        // fingerprint is only their count.
+        let key = key.map(|key| IdempotencyKey { hk, key: key.bytes(), fingerprint: jobs.len() as u64 });
         self.write(batch(hk, key, jobs.iter().map(add).collect()), deadline).await.map(|_| ())
     }
 
-    /// The jobs of a database that come next behind a place, at most `max`.
+    /// Returns up to `max` of a shard's next jobs after the cursor.
     ///
     /// # Errors
-    /// See [`Trouble`].
-    pub async fn jobs(&self, shard: u32, after: Behind, max: usize) -> Result<Vec<Queued>, Trouble> {
+    /// See [`StorageError`].
+    pub async fn next_jobs(
+        &self,
+        shard: u32,
+        after: QueueCursor,
+        max: usize,
+    ) -> Result<Vec<QueuedJob>, StorageError> {
         let shard = self.shards.get(shard);
         let max = i64::try_from(max).unwrap_or(i64::MAX);
-        let Behind([login, online, active]) = after;
+        let QueueCursor([login, online, active]) = after;
         let args = vec![shard.hk_min().into(), login.into(), online.into(), active.into(), max.into()];
         let rows = read_shard(shard, &NEXT, args).await?;
         let queued = rows.iter().map(|row| {
             let job = serde_json::from_str(row.text(2)?);
             if let Err(error) = &job {
-                tracing::error!(%error, "a job in the queue cannot be read; it is thrown away");
+                tracing::error!(%error, "cannot parse a queued job; discarding it");
             }
-            Ok(Queued { priority: Priority::of(row.int(0)?), id: row.int(1)?, job: job.ok() })
+            Ok(QueuedJob { priority: Priority::from_sql(row.int(0)?), id: row.int(1)?, job: job.ok() })
         });
         queued.collect()
     }
 
-    /// Takes jobs out of the queue, or puts them off.
+    /// Deletes completed jobs and requeues deferred ones.
     ///
     /// # Errors
-    /// See [`Trouble`]; they are done again then, which does no harm.
-    pub async fn jobs_done(&self, shard: u32, done: &[(Priority, i64, Done)]) -> Result<(), Trouble> {
+    /// See [`StorageError`]. The jobs then run again, which is harmless.
+    pub async fn finish_jobs(
+        &self,
+        shard: u32,
+        outcomes: &[(Priority, i64, JobOutcome)],
+    ) -> Result<(), StorageError> {
         let hk = self.shards.get(shard).hk_min();
-        let op = |(priority, id, done): &(Priority, i64, Done)| {
+        let op = |(priority, id, outcome): &(Priority, i64, JobOutcome)| {
             let mut args = vec![hk.into(), (*priority as i64).into(), (*id).into()];
-            match done {
-                Done::All => any(&DELETE, args),
-                Done::Later(to) => {
+            match outcome {
+                JobOutcome::Completed => expect_any(&DELETE, args),
+                JobOutcome::Deferred(to) => {
                     args.push((*to as i64).into());
-                    any(&MOVE, args)
+                    expect_any(&DEFER, args)
                 }
             }
         };
-        self.write(batch(hk, None, done.iter().map(op).collect()), self.soon()).await.map(|_| ())
+        self.write(batch(hk, None, outcomes.iter().map(op).collect()), self.background_deadline())
+            .await
+            .map(|_| ())
     }
 
-    /// How many jobs wait in a database.
+    /// Counts the jobs queued on a shard.
     ///
     /// # Errors
-    /// See [`Trouble`].
-    pub async fn jobs_waiting(&self, shard: u32) -> Result<u64, Trouble> {
+    /// See [`StorageError`].
+    pub async fn queue_len(&self, shard: u32) -> Result<u64, StorageError> {
         let shard = self.shards.get(shard);
-        let rows = read_shard(shard, &WAITING, vec![shard.hk_min().into()]).await?;
+        let rows = read_shard(shard, &COUNT, vec![shard.hk_min().into()]).await?;
         Ok(rows.first().map_or(Ok(0), |row| row.int(0))?.cast_unsigned())
     }
 
-    /// Rises with time and never repeats within this process; two processes share 2^20 places in each millisecond.
-    fn job_id(&self) -> i64 {
+    /// Increases with time and is unique within this process. Processes share 2^20 ids per millisecond.
+    fn next_job_id(&self) -> i64 {
         use std::sync::atomic::{AtomicI64, Ordering};
         static LAST: AtomicI64 = AtomicI64::new(0);
         let now = self.clock.wall().0 << 20 | i64::from(std::process::id() & 0xFFFFF);
@@ -203,11 +222,11 @@ impl Storage {
 }
 
 impl Job {
-    /// By what jobs are spread over databases.
-    fn spread_by(&self) -> u64 {
+    /// The value that selects the job's shard.
+    fn shard_key(&self) -> u64 {
         match self {
-            Job::Spread { post, .. } => post.get(),
-            Job::Tell { to, .. } => to.get(),
+            Job::FanOut { post, .. } => post.get(),
+            Job::Notify { to, .. } => to.get(),
             Job::Warm { reader, .. } => reader.get(),
         }
     }
@@ -220,7 +239,7 @@ mod tests {
     use std::time::Duration;
 
     use seawall_net::clock::SystemClock;
-    use seawall_store::{Files, Options, Plants};
+    use seawall_store::{Failpoints, Files, Options};
 
     use super::Priority::{Active, Login, Online};
     use super::*;
@@ -229,7 +248,7 @@ mod tests {
     fn open(data: &Path) -> Storage {
         let clock = Arc::new(SystemClock::new());
         let options =
-            Options { data: data.to_owned(), clock: clock.clone(), seed: 1, plants: Plants::default() };
+            Options { data: data.to_owned(), clock: clock.clone(), seed: 1, plants: Failpoints::default() };
         Storage { shards: Arc::new(Files::new(options).open(SET, 1, SCHEMA).unwrap()), clock }
     }
 
@@ -239,36 +258,39 @@ mod tests {
 
     async fn add(storage: &Storage, jobs: &[(Priority, Job)]) {
         let deadline = Deadline::after(storage.clock.now(), Duration::from_secs(30));
-        storage.jobs_add(jobs, None, deadline).await.unwrap();
+        storage.enqueue(jobs, None, deadline).await.unwrap();
     }
 
-    async fn waiting(storage: &Storage, behind: Behind) -> Vec<Job> {
-        storage.jobs(0, behind, 10).await.unwrap().into_iter().filter_map(|queued| queued.job).collect()
+    async fn waiting(storage: &Storage, cursor: QueueCursor) -> Vec<Job> {
+        storage.next_jobs(0, cursor, 10).await.unwrap().into_iter().filter_map(|queued| queued.job).collect()
     }
 
     #[tokio::test]
-    async fn jobs_outlast_their_process_and_come_by_priority_and_age() {
+    async fn jobs_survive_restart_in_priority_and_age_order() {
         let data = tempfile::tempdir().unwrap();
         let storage = open(data.path());
         add(&storage, &[(Online, job(1)), (Active, job(2)), (Online, job(3)), (Login, job(4))]).await;
-        assert_eq!(waiting(&storage, Behind::default()).await, [4, 1, 3, 2].map(job));
-        let first = storage.jobs(0, Behind::default(), 2).await.unwrap();
-        let done = [(Login, first[0].id, Done::All), (Online, first[1].id, Done::Later(Active))];
-        storage.jobs_done(0, &done).await.unwrap();
+        assert_eq!(waiting(&storage, QueueCursor::default()).await, [4, 1, 3, 2].map(job));
+        let first = storage.next_jobs(0, QueueCursor::default(), 2).await.unwrap();
+        let outcomes = [
+            (Login, first[0].id, JobOutcome::Completed),
+            (Online, first[1].id, JobOutcome::Deferred(Active)),
+        ];
+        storage.finish_jobs(0, &outcomes).await.unwrap();
         drop(storage);
-        assert_eq!(waiting(&open(data.path()), Behind::default()).await, [3, 1, 2].map(job));
+        assert_eq!(waiting(&open(data.path()), QueueCursor::default()).await, [3, 1, 2].map(job));
     }
 
     #[tokio::test]
-    async fn what_is_urgent_and_new_comes_before_the_rest_of_a_backlog() {
+    async fn new_urgent_jobs_precede_the_remaining_backlog() {
         let data = tempfile::tempdir().unwrap();
         let storage = open(data.path());
         add(&storage, &[(Online, job(1)), (Active, job(2)), (Active, job(3))]).await;
-        let mut behind = Behind::default();
-        for failed in storage.jobs(0, behind, 2).await.unwrap() {
-            behind.pass(failed.priority, failed.id);
+        let mut cursor = QueueCursor::default();
+        for failed in storage.next_jobs(0, cursor, 2).await.unwrap() {
+            cursor.skip(failed.priority, failed.id);
         }
         add(&storage, &[(Online, job(4)), (Login, job(5))]).await;
-        assert_eq!(waiting(&storage, behind).await, [5, 4, 3].map(job));
+        assert_eq!(waiting(&storage, cursor).await, [5, 4, 3].map(job));
     }
 }

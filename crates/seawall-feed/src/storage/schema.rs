@@ -1,11 +1,11 @@
-//! The tables.
+//! The feed's SQL schema.
 
 use seawall_store::Migration;
 
-/// The name of the set: files are `feed-0.db` and so on.
+/// Name of the shard set. Its files are `feed-0.db` and so on.
 pub const SET: &str = "feed";
 
-/// The steps.
+/// Schema migrations, in order.
 pub const SCHEMA: &[Migration] = &[Migration {
     version: 1,
     sql: "

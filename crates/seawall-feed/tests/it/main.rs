@@ -1,4 +1,4 @@
-//! The ranker over its router, and training on records that are made here.
+//! Integration tests of the ranker's HTTP router and of training on synthetic logs.
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot go on should say where")]
 

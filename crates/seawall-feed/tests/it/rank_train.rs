@@ -1,104 +1,107 @@
-//! Training on people whose habits are known.
+//! Tests of training on synthetic users with known behaviour.
 
 use std::collections::HashMap;
 
-use seawall_feed::rank::train::{Interaction, Training, train};
-use seawall_feed::rank::{Evidence, Features, Model};
+use seawall_feed::rank::train::{Interaction, TrainingResult, train};
+use seawall_feed::rank::{CandidateSignals, Features, Model};
 use seawall_policy::Rng;
 
-const PEOPLE: u64 = 60;
-/// Whom everybody knows: so many next to them in a ring, on both sides.
+const USERS: u64 = 60;
+/// Each user knows this many neighbours on each side in a ring.
 const NEIGHBOURS: u64 = 6;
 const START: u32 = 1_700_000_000;
 
-/// How people decide to whom they turn.
+/// How users choose their next contact.
 #[derive(Clone, Copy, PartialEq)]
-enum Habit {
-    /// Mostly to two favourites, sometimes to whoever turned to them last.
+enum Behaviour {
+    /// Mostly two favourites, sometimes the last user that contacted them.
     Favourites,
-    /// Always to whoever turned to them last.
-    Answer,
-    /// To anybody.
-    Chance,
+    /// Always the last user that contacted them.
+    Reply,
+    /// A random neighbour.
+    Random,
 }
 
-/// So many interactions, half an hour apart on average.
-fn lives(habit: Habit, interactions: u64) -> Vec<Interaction> {
-    let mut luck = Rng::new(7);
-    let mut heard = HashMap::new();
+/// Generates interactions that are half an hour apart on average.
+fn generate_log(behaviour: Behaviour, interactions: u64) -> Vec<Interaction> {
+    let mut rng = Rng::new(7);
+    let mut last_sender = HashMap::new();
     let mut at = START;
     (0..interactions)
         .map(|i| {
-            at += 1 + luck.below(3_600) as u32;
-            let from = luck.below(PEOPLE);
-            let step = 1 + luck.below(NEIGHBOURS);
-            let anybody = if luck.below(2) == 0 { from + step } else { from + PEOPLE - step } % PEOPLE;
-            let favourite = (from + 1 + luck.below(2)) % PEOPLE;
-            let last = heard.get(&from).copied().unwrap_or(anybody);
-            let to = match (habit, luck.below(10)) {
-                (Habit::Chance, _) => anybody,
-                (Habit::Answer, _) if i < interactions / 4 => anybody,
-                (Habit::Answer, _) | (Habit::Favourites, 0..3) => last,
-                (Habit::Favourites, 3..8) => favourite,
-                (Habit::Favourites, _) => anybody,
+            at += 1 + rng.below(3_600) as u32;
+            let from = rng.below(USERS);
+            let step = 1 + rng.below(NEIGHBOURS);
+            let random_contact = if rng.below(2) == 0 { from + step } else { from + USERS - step } % USERS;
+            let favourite = (from + 1 + rng.below(2)) % USERS;
+            let last = last_sender.get(&from).copied().unwrap_or(random_contact);
+            let to = match (behaviour, rng.below(10)) {
+                (Behaviour::Random, _) => random_contact,
+                (Behaviour::Reply, _) if i < interactions / 4 => random_contact,
+                (Behaviour::Reply, _) | (Behaviour::Favourites, 0..3) => last,
+                (Behaviour::Favourites, 3..8) => favourite,
+                (Behaviour::Favourites, _) => random_contact,
             };
-            heard.insert(to, from);
+            last_sender.insert(to, from);
             Interaction { from, to, at }
         })
         .collect()
 }
 
-fn trained(habit: Habit) -> Training {
-    train(&lives(habit, 6_000), false).unwrap()
+fn train_on(behaviour: Behaviour) -> TrainingResult {
+    train(&generate_log(behaviour, 6_000), false).unwrap()
 }
 
 #[test]
-fn who_has_favourites_is_understood_better_than_by_the_clock() {
-    let Training { report, model } = trained(Habit::Favourites);
+fn model_beats_chronological_order_when_users_have_favourites() {
+    let TrainingResult { report, model } = train_on(Behaviour::Favourites);
     assert!(report.is_accepted() && report.test.is_none(), "{report}");
     let model = model.unwrap();
     assert_eq!(model.trained().unwrap().gain, report.held_out.gain);
-    assert_eq!(Model::parse(model.text().as_bytes()).unwrap(), model);
+    assert_eq!(Model::parse(model.to_json().as_bytes()).unwrap(), model);
 
-    // Whatever it learnt, it never puts the older of two equal posts first.
+    // A trained model never ranks the older of two otherwise equal posts first.
     let ages = [0, 60, 600, 3_600, 20_000, 90_000, 700_000, 3_000_000];
     let now = START + 10_000_000;
-    let posts = ages.map(|age| Evidence { posted: now - age, ..Evidence::default() });
-    let scores = model.scores(&Features::of(&posts, now));
+    let posts = ages.map(|age| CandidateSignals { posted: now - age, ..CandidateSignals::default() });
+    let scores = model.scores(&Features::extract(&posts, now));
     assert!(scores.is_sorted_by(|newer, older| newer >= older), "{scores:?}");
 }
 
 #[test]
-fn the_last_part_is_looked_at_only_when_asked_for() {
-    let record = lives(Habit::Favourites, 3_000);
-    let [look, is_final] = [false, true].map(|is_final| train(&record, is_final).unwrap());
-    assert_eq!(look.model, is_final.model);
-    assert!(look.report.test.is_none() && is_final.report.test.is_some());
-    // What comes after the cut cannot have changed anything before it. Backwards, it asks as many questions, and the cut
-    // stays where it is.
-    let mut other = record.clone();
-    for (one, late) in other[2_400..].iter_mut().zip(record[2_400..].iter().rev()) {
-        (one.from, one.to) = (late.from, late.to);
+fn test_split_is_evaluated_only_on_request() {
+    let log = generate_log(Behaviour::Favourites, 3_000);
+    let [preliminary, is_final] = [false, true].map(|is_final| train(&log, is_final).unwrap());
+    assert_eq!(preliminary.model, is_final.model);
+    assert!(preliminary.report.test.is_none() && is_final.report.test.is_some());
+    // Data after the split must not affect training. Reversing it keeps the query count, and therefore the
+    // split point.
+    let mut other = log.clone();
+    for (interaction, reversed) in other[2_400..].iter_mut().zip(log[2_400..].iter().rev()) {
+        (interaction.from, interaction.to) = (reversed.from, reversed.to);
     }
-    assert_ne!(other, record);
-    assert_eq!(train(&other, false).unwrap(), look);
+    assert_ne!(other, log);
+    assert_eq!(train(&other, false).unwrap(), preliminary);
 }
 
 #[test]
-fn where_the_clock_says_it_all_a_model_is_refused() {
-    let Training { report, model } = trained(Habit::Answer);
+fn model_is_rejected_when_recency_explains_everything() {
+    let TrainingResult { report, model } = train_on(Behaviour::Reply);
     assert!(model.is_none() && report.to_string().contains("REFUSED"), "{report}");
 }
 
 #[test]
-fn where_there_is_nothing_to_learn_a_model_is_refused() {
-    let Training { report, model } = trained(Habit::Chance);
+fn model_is_rejected_for_random_behaviour() {
+    let TrainingResult { report, model } = train_on(Behaviour::Random);
     assert!(model.is_none() && !report.is_accepted(), "{report}");
 }
 
 #[test]
-fn a_record_of_a_few_people_is_not_judged() {
-    let few: Vec<_> = lives(Habit::Chance, 3_000).into_iter().filter(|one| one.from < 10).collect();
-    assert!(train(&few, false).is_err_and(|few| few.people <= 10));
+fn log_with_too_few_users_is_an_error() {
+    let few: Vec<_> = generate_log(Behaviour::Random, 3_000)
+        .into_iter()
+        .filter(|interaction| interaction.from < 10)
+        .collect();
+    assert!(train(&few, false).is_err_and(|error| error.users <= 10));
     assert!(train(&[], true).is_err());
 }

@@ -1,7 +1,7 @@
-//! How ids are sent to a client.
+//! Chooses whether ids are sent as integers or as strings.
 //!
-//! Ids have 63 bits, and JavaScript rounds integers above 2^53. A rounded id is still a valid id, so the mistake would
-//! go unnoticed until associations point nowhere.
+//! Ids have 63 bits, and JavaScript rounds integers above 2^53. A rounded id is still a valid id, so the
+//! mistake would go unnoticed until associations dangle.
 
 use serde::Deserialize;
 
@@ -38,7 +38,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_javascript_libraries_get_strings() {
+    fn only_javascript_libraries_get_string_ids() {
         for name in
             ["ioredis", "ioredis(bullmq_v5)", "node-redis", "node_redis", "iovalkey", "GlideJS", "redis.js"]
         {

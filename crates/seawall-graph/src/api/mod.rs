@@ -1,4 +1,4 @@
-//! The graph as clients see it: over HTTP and JSON, and over RESP.
+//! The client APIs: HTTP/JSON and RESP.
 
 pub mod http;
 mod ids;

@@ -1,256 +1,270 @@
-//! Asking once for all who want the same at the same time.
+//! Single-flight cache fills: concurrent misses on one key share one read.
 //!
-//! ## What must not go wrong
+//! The filler registers a [`Flight`] before it reads, under the lock that changes also take. A change that
+//! arrives during the read raises the flight's version floor, and a result below the floor is read again. A
+//! slow read therefore cannot restore a value that was already invalidated. No lock is held while waiting.
 //!
-//! Whoever asks says so before it asks ([`Flight`]), under the lock that changes take too. A change that passes while
-//! the answer is on its way raises the flight's floor; an answer below the floor is asked for again, so no slow answer
-//! brings back what was already told to be over. No lock is held while anybody waits.
-//!
-//! Whoever asks may be dropped at any moment: its client left. Then one of those who wait takes over the asking
-//! ([`Asking`], [`Waiting`]); nobody waits for nobody.
+//! The filler may be cancelled at any time when its client disconnects. One of the waiters then takes over
+//! ([`Filler`], [`Waiter`]), so no waiter is stranded.
 
 use tokio::sync::oneshot;
 
-use super::entry::Sought;
-use super::{Cache, Need, seconds};
-use crate::call::{Key, Refusal, Version};
-use crate::leader::Filled;
-use crate::limits::FILL_TRIES_MAX;
-use crate::message::{Head, State};
+use super::entry::HashedKey;
+use super::{Cache, Requirement, seconds};
+use crate::call::{GraphError, Key, Version};
+use crate::leader::FillResponse;
+use crate::limits::FILL_ATTEMPTS_MAX;
+use crate::message::{KeyState, ListHead};
 use seawall_policy::Mono;
 
-/// Times one call joins another's asking and finds that it was not asked for enough.
+/// Maximum times a caller joins a fill whose result does not meet its requirement.
 const JOINS_MAX: u32 = 8;
 
-/// An answer under way, and who wants it.
+/// A fill in progress, and its waiters.
 #[derive(Default)]
 pub(super) struct Flight {
-    /// What all of them want together.
-    need: Need,
-    /// The youngest version that was heard of since.
+    /// The combined requirement of all callers.
+    need: Requirement,
+    /// The newest version seen since the flight began.
     pub(super) floor: Version,
-    /// Something happened that has no version: the answer under way may be from before.
-    pub(super) is_spoilt: bool,
-    waiting: Vec<oneshot::Sender<Turn>>,
+    /// Set by an unversioned invalidation, which the result in flight may predate.
+    pub(super) is_invalidated: bool,
+    waiters: Vec<oneshot::Sender<Wakeup>>,
 }
 
-/// What becomes of one who waits.
-enum Turn {
-    /// It was asked for this, and this came.
-    Landed(Need, Result<Filled, Refusal>),
-    /// Who asked is gone: you ask.
-    Ask,
+/// What a waiter is woken with.
+enum Wakeup {
+    /// The fill completed: the requirement it was made with, and its result.
+    Completed(Requirement, Result<FillResponse, GraphError>),
+    /// The filler was cancelled, and this waiter takes over.
+    TakeOver,
 }
 
 enum Step {
-    Known(State),
-    Ask,
-    Wait(oneshot::Receiver<Turn>),
+    Hit(KeyState),
+    Fill,
+    Wait(oneshot::Receiver<Wakeup>),
 }
 
 impl Cache {
-    /// The key's state: from memory if it is good enough, else by `ask`, asked once for all who want it at the same
-    /// time. `ask` is told what all of them need together. An answer that became old while it was on its way (a change
-    /// of the key passed by meanwhile) is asked for again, at most [`FILL_TRIES_MAX`] times. A stale answer goes to all
-    /// who wait and is not kept.
+    /// Returns the key's state from the cache if it meets `need`, and otherwise from `load`, which runs once
+    /// for all concurrent callers with their combined requirement. A result that a concurrent change has
+    /// outdated is loaded again, in at most [`FILL_ATTEMPTS_MAX`] attempts. A result marked stale goes to all
+    /// waiters but is not cached.
     ///
-    /// A version that the source itself does not have (a forged ticket) is not waited for: the source's answer counts.
+    /// If the store itself lacks the required version (a forged ticket), its result is returned without
+    /// waiting.
     ///
     /// # Errors
-    /// What `ask` says, for all who wait, except that [`Refusal::Late`] is one caller's patience: another asks then.
-    /// [`Refusal::Busy`] if the key changes faster than it can be asked for.
-    pub async fn fetch<F, A>(&self, key: Key, need: Need, now: Mono, ask: F) -> Result<Filled, Refusal>
+    /// An error from `load` goes to all waiters, except [`GraphError::DeadlineExceeded`]: that is specific to
+    /// one caller, so a waiter takes over. [`GraphError::Busy`] if the key changes faster than it can be
+    /// loaded.
+    pub async fn fetch<F, A>(
+        &self,
+        key: Key,
+        need: Requirement,
+        now: Mono,
+        load: F,
+    ) -> Result<FillResponse, GraphError>
     where
-        F: Fn(Need) -> A,
-        A: Future<Output = Result<Filled, Refusal>>,
+        F: Fn(Requirement) -> A,
+        A: Future<Output = Result<FillResponse, GraphError>>,
     {
-        let sought = Sought::from(key);
-        for round in 0..JOINS_MAX {
-            let turn = match self.step(&sought, key, need, now, round == 0) {
-                Step::Known(state) => return Ok(Filled { state, is_stale: false }),
-                Step::Ask => Turn::Ask,
-                Step::Wait(turn) => Waiting { cache: self, sought, turn }.end().await,
+        let hashed = HashedKey::from(key);
+        for attempt in 0..JOINS_MAX {
+            let wakeup = match self.step(&hashed, key, need, now, attempt == 0) {
+                Step::Hit(state) => return Ok(FillResponse { state, is_stale: false }),
+                Step::Fill => Wakeup::TakeOver,
+                Step::Wait(wakeup) => Waiter { cache: self, hashed, wakeup }.wait().await,
             };
-            match turn {
-                Turn::Ask => return Asking { cache: self, sought, is_over: false }.run(now, ask).await,
-                Turn::Landed(_, Err(refusal)) => return Err(refusal),
-                Turn::Landed(asked, Ok(filled)) if need.is_met_by(asked, &filled) => return Ok(filled),
-                // It was asked for before we came, and not for what we need.
-                Turn::Landed(..) => {}
+            match wakeup {
+                Wakeup::TakeOver => {
+                    return Filler { cache: self, hashed, is_finished: false }.run(now, load).await;
+                }
+                Wakeup::Completed(_, Err(error)) => return Err(error),
+                Wakeup::Completed(requested, Ok(response)) if need.is_met_by(requested, &response) => {
+                    return Ok(response);
+                }
+                // The fill began before this caller joined and does not meet its requirement.
+                Wakeup::Completed(..) => {}
             }
         }
-        Err(Refusal::Busy)
+        Err(GraphError::Busy)
     }
 
-    /// One decision: what memory has, or who asks.
-    fn step(&self, sought: &Sought, key: Key, need: Need, now: Mono, is_counted: bool) -> Step {
-        let mut segment = self.write(sought);
+    /// Decides under the lock whether the caller has a hit, fills or waits.
+    fn step(&self, hashed: &HashedKey, key: Key, need: Requirement, now: Mono, is_counted: bool) -> Step {
+        let mut segment = self.write(hashed);
         let segment = &mut *segment;
         let mut floor = Version::default();
-        if let Some((entry, is_fresh)) = segment.find(sought, need.at_least, seconds(now)) {
-            if is_fresh && entry.holds(need.edges) {
+        if let Some((entry, is_fresh)) = segment.find(hashed, need.min_version, seconds(now)) {
+            if is_fresh && entry.covers(need.edges) {
                 let state = entry.state(key);
-                segment.count(is_counted);
-                return Step::Known(state);
+                segment.count_hit(is_counted);
+                return Step::Hit(state);
             }
-            // What memory still trusts has been told to others: nobody is told anything older.
-            if !segment.is_old(entry, seconds(now)) {
+            // Other clients may have read this unexpired version, so never return an older one.
+            if !segment.is_expired(entry, seconds(now)) {
                 floor = entry.version();
             }
         }
         segment.misses += u64::from(is_counted);
-        if let Some(flight) = segment.flights.get_mut(&sought.packed) {
-            flight.need = flight.need.and(need);
-            // Those who left are swept out whenever their number may have doubled.
-            if flight.waiting.len().is_power_of_two() {
-                flight.waiting.retain(|waiting| !waiting.is_closed());
+        if let Some(flight) = segment.flights.get_mut(&hashed.packed) {
+            flight.need = flight.need.union(need);
+            // Prune cancelled waiters each time the list may have doubled.
+            if flight.waiters.len().is_power_of_two() {
+                flight.waiters.retain(|waiter| !waiter.is_closed());
             }
-            let (ours, turn) = oneshot::channel();
-            flight.waiting.push(ours);
-            return Step::Wait(turn);
+            let (sender, wakeup) = oneshot::channel();
+            flight.waiters.push(sender);
+            return Step::Wait(wakeup);
         }
-        segment.flights.insert(sought.packed, Flight { need, floor, ..Flight::default() });
-        Step::Ask
+        segment.flights.insert(hashed.packed, Flight { need, floor, ..Flight::default() });
+        Step::Fill
     }
 
-    /// The next of those who wait asks; without any, nobody needs to.
-    fn hand_over(&self, sought: &Sought) {
-        let mut segment = self.write(sought);
-        let Some(flight) = segment.flights.get_mut(&sought.packed) else { return };
-        while let Some(next) = flight.waiting.pop() {
-            if next.send(Turn::Ask).is_ok() {
+    /// Promotes a waiter to filler, or ends the flight if there is none.
+    fn promote_waiter(&self, hashed: &HashedKey) {
+        let mut segment = self.write(hashed);
+        let Some(flight) = segment.flights.get_mut(&hashed.packed) else { return };
+        while let Some(next) = flight.waiters.pop() {
+            if next.send(Wakeup::TakeOver).is_ok() {
                 return;
             }
         }
-        segment.flights.remove(&sought.packed);
+        segment.flights.remove(&hashed.packed);
     }
 }
 
-/// Whoever asks. Dropped before the answer came, another takes over.
-struct Asking<'a> {
+/// The caller that performs the fill. If it is dropped early, a waiter takes over.
+struct Filler<'a> {
     cache: &'a Cache,
-    sought: Sought,
-    is_over: bool,
+    hashed: HashedKey,
+    is_finished: bool,
 }
 
-impl Asking<'_> {
-    async fn run<F, A>(mut self, now: Mono, ask: F) -> Result<Filled, Refusal>
+impl Filler<'_> {
+    async fn run<F, A>(mut self, now: Mono, load: F) -> Result<FillResponse, GraphError>
     where
-        F: Fn(Need) -> A,
-        A: Future<Output = Result<Filled, Refusal>>,
+        F: Fn(Requirement) -> A,
+        A: Future<Output = Result<FillResponse, GraphError>>,
     {
-        for _ in 0..FILL_TRIES_MAX {
+        for _ in 0..FILL_ATTEMPTS_MAX {
             let need = self.begin();
-            match ask(need).await {
-                Ok(filled) => {
-                    if self.land(need, &filled, now) {
-                        return Ok(filled);
+            match load(need).await {
+                Ok(response) => {
+                    if self.complete(need, &response, now) {
+                        return Ok(response);
                     }
                 }
-                Err(Refusal::Late) => return Err(Refusal::Late),
-                Err(refusal) => {
-                    self.fail(need, &refusal);
-                    return Err(refusal);
+                Err(GraphError::DeadlineExceeded) => return Err(GraphError::DeadlineExceeded),
+                Err(error) => {
+                    self.fail(need, &error);
+                    return Err(error);
                 }
             }
         }
         let need = self.begin();
-        self.fail(need, &Refusal::Busy);
-        Err(Refusal::Busy)
+        self.fail(need, &GraphError::Busy);
+        Err(GraphError::Busy)
     }
 
-    fn begin(&self) -> Need {
-        let mut segment = self.cache.write(&self.sought);
-        let flight = segment.flights.entry(self.sought.packed).or_default();
-        flight.is_spoilt = false;
-        Need { edges: flight.need.edges, at_least: flight.need.at_least.max(flight.floor) }
+    fn begin(&self) -> Requirement {
+        let mut segment = self.cache.write(&self.hashed);
+        let flight = segment.flights.entry(self.hashed.packed).or_default();
+        flight.is_invalidated = false;
+        Requirement { edges: flight.need.edges, min_version: flight.need.min_version.max(flight.floor) }
     }
 
-    /// Takes the answer in and tells everybody; false if it is out of date already.
-    fn land(&mut self, need: Need, filled: &Filled, now: Mono) -> bool {
-        let mut segment = self.cache.write(&self.sought);
-        let Some(flight) = segment.flights.get(&self.sought.packed) else { return true };
-        if !filled.is_stale && (flight.is_spoilt || filled.state.version() < flight.floor) {
+    /// Caches the result and wakes the waiters. Returns `false` instead if the result is already outdated.
+    fn complete(&mut self, need: Requirement, response: &FillResponse, now: Mono) -> bool {
+        let mut segment = self.cache.write(&self.hashed);
+        let Some(flight) = segment.flights.get(&self.hashed.packed) else { return true };
+        if !response.is_stale && (flight.is_invalidated || response.state.version() < flight.floor) {
             return false;
         }
-        if !filled.is_stale {
-            segment.enter(&self.sought, &filled.state, seconds(now));
+        if !response.is_stale {
+            segment.insert_filled(&self.hashed, &response.state, seconds(now));
         }
-        let waiting = segment.flights.remove(&self.sought.packed).map(|flight| flight.waiting);
+        let waiters = segment.flights.remove(&self.hashed.packed).map(|flight| flight.waiters);
         drop(segment);
-        self.tell(waiting, need, &Ok(filled.clone()));
+        self.wake_waiters(waiters, need, &Ok(response.clone()));
         true
     }
 
-    fn fail(&mut self, need: Need, refusal: &Refusal) {
-        let mut segment = self.cache.write(&self.sought);
-        let waiting = segment.flights.remove(&self.sought.packed).map(|flight| flight.waiting);
+    fn fail(&mut self, need: Requirement, error: &GraphError) {
+        let mut segment = self.cache.write(&self.hashed);
+        let waiters = segment.flights.remove(&self.hashed.packed).map(|flight| flight.waiters);
         drop(segment);
-        self.tell(waiting, need, &Err(refusal.clone()));
+        self.wake_waiters(waiters, need, &Err(error.clone()));
     }
 
-    fn tell(
+    fn wake_waiters(
         &mut self,
-        waiting: Option<Vec<oneshot::Sender<Turn>>>,
-        need: Need,
-        result: &Result<Filled, Refusal>,
+        waiters: Option<Vec<oneshot::Sender<Wakeup>>>,
+        need: Requirement,
+        result: &Result<FillResponse, GraphError>,
     ) {
-        self.is_over = true;
-        for one in waiting.into_iter().flatten() {
-            // Who does not listen any more has left.
-            _ = one.send(Turn::Landed(need, result.clone()));
+        self.is_finished = true;
+        for waiter in waiters.into_iter().flatten() {
+            // A send fails only if the waiter was cancelled.
+            _ = waiter.send(Wakeup::Completed(need, result.clone()));
         }
     }
 }
 
-impl Drop for Asking<'_> {
+impl Drop for Filler<'_> {
     fn drop(&mut self) {
-        if !self.is_over {
-            self.cache.hand_over(&self.sought);
+        if !self.is_finished {
+            self.cache.promote_waiter(&self.hashed);
         }
     }
 }
 
-/// Whoever waits. Dropped with its turn to ask in its hands, it passes that on.
-struct Waiting<'a> {
+/// A caller that waits for a fill. If it is dropped after being promoted, it passes the promotion on.
+struct Waiter<'a> {
     cache: &'a Cache,
-    sought: Sought,
-    turn: oneshot::Receiver<Turn>,
+    hashed: HashedKey,
+    wakeup: oneshot::Receiver<Wakeup>,
 }
 
-impl Waiting<'_> {
-    async fn end(mut self) -> Turn {
-        // A sender is only dropped with a flight that nobody asks for any more: the one who comes next asks.
-        (&mut self.turn).await.unwrap_or(Turn::Landed(Need::default(), Err(Refusal::Busy)))
+impl Waiter<'_> {
+    async fn wait(mut self) -> Wakeup {
+        // A sender is dropped only with an abandoned flight; the next caller starts a new one.
+        (&mut self.wakeup).await.unwrap_or(Wakeup::Completed(Requirement::default(), Err(GraphError::Busy)))
     }
 }
 
-impl Drop for Waiting<'_> {
+impl Drop for Waiter<'_> {
     fn drop(&mut self) {
-        self.turn.close();
-        if let Ok(Turn::Ask) = self.turn.try_recv() {
-            self.cache.hand_over(&self.sought);
+        self.wakeup.close();
+        if let Ok(Wakeup::TakeOver) = self.wakeup.try_recv() {
+            self.cache.promote_waiter(&self.hashed);
         }
     }
 }
 
-impl Need {
-    /// What satisfies both.
-    fn and(self, other: Need) -> Need {
-        Need { edges: self.edges.max(other.edges), at_least: self.at_least.max(other.at_least) }
+impl Requirement {
+    /// The requirement that satisfies both.
+    fn union(self, other: Requirement) -> Requirement {
+        Requirement {
+            edges: self.edges.max(other.edges),
+            min_version: self.min_version.max(other.min_version),
+        }
     }
 
-    /// Whether an answer that was asked for as `asked` will do.
-    fn is_met_by(self, asked: Need, filled: &Filled) -> bool {
-        let is_young = asked.at_least >= self.at_least || filled.state.version() >= self.at_least;
-        let is_long = match &filled.state {
-            State::Object(_) => true,
-            State::List(head) => asked.edges >= self.edges || holds(head, self.edges),
+    /// Whether the result of a fill made with `requested` meets this requirement.
+    fn is_met_by(self, requested: Requirement, response: &FillResponse) -> bool {
+        let is_new_enough =
+            requested.min_version >= self.min_version || response.state.version() >= self.min_version;
+        let is_long_enough = match &response.state {
+            KeyState::Object(_) => true,
+            KeyState::List(head) => requested.edges >= self.edges || covers(head, self.edges),
         };
-        is_young && is_long
+        is_new_enough && is_long_enough
     }
 }
 
-fn holds(head: &Head, edges: u32) -> bool {
-    head.edges.len() >= edges as usize || head.is_whole()
+fn covers(head: &ListHead, edges: u32) -> bool {
+    head.edges.len() >= edges as usize || head.is_complete()
 }

@@ -1,35 +1,40 @@
-//! Parts of lists: out of the head in memory where it reaches, out of the source where it does not.
+//! Association list queries: served from the cached head if it covers them, and otherwise from the store.
 
 use std::cmp::Ordering;
 
-use super::{Answer, Follower, Part, View, complete, fresh};
-use crate::call::{AssocType, Key, Refusal, Time};
+use super::{EdgeSlice, Follower, ReadOptions, ReadResult, fill_missing, fresh};
+use crate::call::{AssocType, GraphError, Key, Time};
 use crate::edges::{EdgeRef, Edges};
 use crate::id::Id;
-use crate::limits::{HEAD_FIRST, HEAD_MAX, PLACE_MAX};
-use crate::message::{Head, Points, Range};
+use crate::limits::{HEAD_INITIAL, HEAD_MAX, OFFSET_MAX};
+use crate::message::{ListHead, PointQuery, RangeQuery};
 
-/// Beyond so many ends, one walk over the list that looks each edge up is shorter than a walk for each end.
-const WALKS_MAX: usize = 4;
+/// Above this many `id2`s, one scan with a binary search per edge is faster than one scan per `id2`.
+const SCANS_MAX: usize = 4;
 
 impl Follower {
-    /// How long a list is, from memory at once, or nothing: the caller then asks by [`Follower::count`].
+    /// A list's length from the cache. On `None`, call [`Follower::count`].
     #[must_use]
-    pub fn count_now(&self, id1: Id, atype: AssocType, view: &View<'_>) -> Option<u64> {
-        let demand = self.demand_now(Key::List(id1, atype), view)?;
-        fresh(self.cache.count(id1, atype, demand.at_least, self.clock.coarse()))
+    pub fn cached_count(&self, id1: Id, atype: AssocType, options: &ReadOptions<'_>) -> Option<u64> {
+        let freshness = self.cache_freshness(Key::List(id1, atype), options)?;
+        fresh(self.cache.count(id1, atype, freshness.min_version, self.clock.coarse()))
     }
 
-    /// How long a list is.
+    /// A list's length (TAO's `assoc_count`).
     ///
     /// # Errors
     /// As [`Follower::object`].
-    pub async fn count(&self, id1: Id, atype: AssocType, view: &View<'_>) -> Result<Answer<u64>, Refusal> {
-        let head = self.head(id1, atype, 0, view).await?;
-        Ok(Answer { value: head.value.count, is_stale: head.is_stale })
+    pub async fn count(
+        &self,
+        id1: Id,
+        atype: AssocType,
+        options: &ReadOptions<'_>,
+    ) -> Result<ReadResult<u64>, GraphError> {
+        let head = self.head(id1, atype, 0, options).await?;
+        Ok(ReadResult { value: head.value.count, is_stale: head.is_stale })
     }
 
-    /// How long the lists of one type are, in the order asked for.
+    /// The lengths of several lists of one type, in request order.
     ///
     /// # Errors
     /// As [`Follower::object`].
@@ -37,75 +42,79 @@ impl Follower {
         &self,
         id1s: &[Id],
         atype: AssocType,
-        view: &View<'_>,
-    ) -> Result<Answer<Vec<u64>>, Refusal> {
-        let known = id1s.iter().map(|id1| self.count_now(*id1, atype, view)).collect();
-        complete(known, |n| self.count(id1s[n], atype, view)).await
+        options: &ReadOptions<'_>,
+    ) -> Result<ReadResult<Vec<u64>>, GraphError> {
+        let cached = id1s.iter().map(|id1| self.cached_count(*id1, atype, options)).collect();
+        fill_missing(cached, |n| self.count(id1s[n], atype, options)).await
     }
 
-    /// The `limit` newest of a list after the `pos` newest, from memory at once, or nothing: the caller then asks by
-    /// [`Follower::range`]. No copy.
+    /// [`Follower::range`] from the cache, without copying; `None` on a miss.
     #[must_use]
-    pub fn range_now(
+    pub fn cached_range(
         &self,
         id1: Id,
         atype: AssocType,
         pos: u32,
         limit: u32,
-        view: &View<'_>,
-    ) -> Option<Part> {
-        let demand = self.demand_now(Key::List(id1, atype), view)?;
+        options: &ReadOptions<'_>,
+    ) -> Option<EdgeSlice> {
+        let freshness = self.cache_freshness(Key::List(id1, atype), options)?;
         let end = pos.saturating_add(limit);
-        let head = fresh(self.cache.head(id1, atype, end, demand.at_least, self.clock.coarse()))?;
-        Some(Part::of(head.edges, pos, limit))
+        let head = fresh(self.cache.head(id1, atype, end, freshness.min_version, self.clock.coarse()))?;
+        Some(EdgeSlice::new(head.edges, pos, limit))
     }
 
-    /// The `limit` newest of a list after the `pos` newest.
+    /// Up to `limit` edges from position `pos`, newest first (TAO's `assoc_range`).
     ///
     /// # Errors
-    /// As [`Follower::object`]; [`Refusal::Invalid`] for a place beyond [`PLACE_MAX`] in a list that is longer.
+    /// As [`Follower::object`]; [`GraphError::Invalid`] if `pos` is within the list but above [`OFFSET_MAX`].
     pub async fn range(
         &self,
         id1: Id,
         atype: AssocType,
         pos: u32,
         limit: u32,
-        view: &View<'_>,
-    ) -> Result<Answer<Part>, Refusal> {
-        if let Some(value) = self.range_now(id1, atype, pos, limit, view) {
-            return Ok(Answer { value, is_stale: false });
+        options: &ReadOptions<'_>,
+    ) -> Result<ReadResult<EdgeSlice>, GraphError> {
+        if let Some(value) = self.cached_range(id1, atype, pos, limit, options) {
+            return Ok(ReadResult { value, is_stale: false });
         }
         let end = pos.saturating_add(limit);
-        // A head longer than memory keeps is only asked for if the list is that long.
-        let edges = if end > HEAD_MAX { HEAD_FIRST } else { end.max(HEAD_FIRST) };
-        let head = self.head(id1, atype, edges, view).await?;
-        // Behind the end there is nothing: the store would walk the whole list to find that out.
-        if edges >= end || head.value.is_whole() || u64::from(pos) >= head.value.count {
-            return Ok(head.map(|head| Part::of(head.edges, pos, limit)));
+        // A range that ends past the cacheable head needs only a short head, to learn the list's length.
+        let edges = if end > HEAD_MAX { HEAD_INITIAL } else { end.max(HEAD_INITIAL) };
+        let head = self.head(id1, atype, edges, options).await?;
+        // A position past the end is handled here, because the store would scan the whole list to find
+        // nothing.
+        if edges >= end || head.value.is_complete() || u64::from(pos) >= head.value.count {
+            return Ok(head.map(|head| EdgeSlice::new(head.edges, pos, limit)));
         }
-        if pos > PLACE_MAX {
-            let why = format!("a list is read by place up to {PLACE_MAX}; from there on, read it by time");
-            return Err(Refusal::Invalid(why));
+        if pos > OFFSET_MAX {
+            let message =
+                format!("the position must be at most {OFFSET_MAX}; use a time range to read further");
+            return Err(GraphError::Invalid(message));
         }
-        self.range_of_source(Range { id1, atype, high: Time::MAX, low: Time::MIN, skip: pos, limit }, view)
-            .await
+        self.range_from_store(
+            RangeQuery { id1, atype, high: Time::MAX, low: Time::MIN, skip: pos, limit },
+            options,
+        )
+        .await
     }
 
-    /// [`Follower::time_range`] from memory at once, or nothing.
+    /// [`Follower::time_range`] from the cache; `None` on a miss.
     #[must_use]
-    pub fn time_range_now(
+    pub fn cached_time_range(
         &self,
         id1: Id,
         atype: AssocType,
         high: Time,
         low: Time,
         limit: u32,
-        view: &View<'_>,
-    ) -> Option<Part> {
-        Part::between(&self.head_now(id1, atype, view)?, high, low, limit)
+        options: &ReadOptions<'_>,
+    ) -> Option<EdgeSlice> {
+        EdgeSlice::time_range(&self.cached_head(id1, atype, options)?, high, low, limit)
     }
 
-    /// The `limit` newest of a list with a time from `low` to `high`, both included.
+    /// The newest `limit` edges with a time from `low` to `high` inclusive (TAO's `assoc_time_range`).
     ///
     /// # Errors
     /// As [`Follower::object`].
@@ -116,37 +125,39 @@ impl Follower {
         high: Time,
         low: Time,
         limit: u32,
-        view: &View<'_>,
-    ) -> Result<Answer<Part>, Refusal> {
-        if let Some(value) = self.time_range_now(id1, atype, high, low, limit, view) {
-            return Ok(Answer { value, is_stale: false });
+        options: &ReadOptions<'_>,
+    ) -> Result<ReadResult<EdgeSlice>, GraphError> {
+        if let Some(value) = self.cached_time_range(id1, atype, high, low, limit, options) {
+            return Ok(ReadResult { value, is_stale: false });
         }
-        let head = self.head(id1, atype, HEAD_FIRST, view).await?;
-        match Part::between(&head.value, high, low, limit) {
-            Some(value) => Ok(Answer { value, is_stale: head.is_stale }),
-            None => self.range_of_source(Range { id1, atype, high, low, skip: 0, limit }, view).await,
+        let head = self.head(id1, atype, HEAD_INITIAL, options).await?;
+        match EdgeSlice::time_range(&head.value, high, low, limit) {
+            Some(value) => Ok(ReadResult { value, is_stale: head.is_stale }),
+            None => {
+                self.range_from_store(RangeQuery { id1, atype, high, low, skip: 0, limit }, options).await
+            }
         }
     }
 
-    /// [`Follower::points`] from memory at once, or nothing. Copies the answer if several ends are asked for.
+    /// [`Follower::points`] from the cache; `None` on a miss. Copies the result if there are several `id2s`.
     #[must_use]
-    pub fn points_now(
+    pub fn cached_points(
         &self,
         id1: Id,
         atype: AssocType,
         id2s: &[Id],
         high: Time,
         low: Time,
-        view: &View<'_>,
-    ) -> Option<Part> {
-        let head = self.head_now(id1, atype, view)?;
+        options: &ReadOptions<'_>,
+    ) -> Option<EdgeSlice> {
+        let head = self.cached_head(id1, atype, options)?;
         match id2s {
-            [_] => Part::picked(&head, id2s, high, low),
-            _ => Part::picked(&head, &sorted(id2s), high, low),
+            [_] => EdgeSlice::points(&head, id2s, high, low),
+            _ => EdgeSlice::points(&head, &sorted(id2s), high, low),
         }
     }
 
-    /// Those of `id2s` that there are, in list order, with a time from `low` to `high`.
+    /// The edges to `id2s` with a time from `low` to `high`, in list order (TAO's `assoc_get`).
     ///
     /// # Errors
     /// As [`Follower::object`].
@@ -157,94 +168,98 @@ impl Follower {
         id2s: &[Id],
         high: Time,
         low: Time,
-        view: &View<'_>,
-    ) -> Result<Answer<Part>, Refusal> {
-        if let Some(value) = self.points_now(id1, atype, id2s, high, low, view) {
-            return Ok(Answer { value, is_stale: false });
+        options: &ReadOptions<'_>,
+    ) -> Result<ReadResult<EdgeSlice>, GraphError> {
+        if let Some(value) = self.cached_points(id1, atype, id2s, high, low, options) {
+            return Ok(ReadResult { value, is_stale: false });
         }
-        let wanted = sorted(id2s);
-        let head = self.head(id1, atype, HEAD_FIRST, view).await?;
-        if let Some(value) = Part::picked(&head.value, &wanted, high, low) {
-            return Ok(Answer { value, is_stale: head.is_stale });
+        let targets = sorted(id2s);
+        let head = self.head(id1, atype, HEAD_INITIAL, options).await?;
+        if let Some(value) = EdgeSlice::points(&head.value, &targets, high, low) {
+            return Ok(ReadResult { value, is_stale: head.is_stale });
         }
-        let id2s = wanted.clone();
-        let edges = self.upstream.points(Points { id1, atype, id2s }, view.deadline).await?;
-        let edges = pick(&edges, &wanted, high, low);
-        Ok(Answer { value: Part { first: 0, len: edges.len(), edges }, is_stale: false })
+        let id2s = targets.clone();
+        let edges = self.upstream.points(PointQuery { id1, atype, id2s }, options.deadline).await?;
+        let edges = select(&edges, &targets, high, low);
+        Ok(ReadResult { value: EdgeSlice { first: 0, len: edges.len(), edges }, is_stale: false })
     }
 
-    /// Whatever part of a list is in memory.
-    fn head_now(&self, id1: Id, atype: AssocType, view: &View<'_>) -> Option<Head> {
-        let demand = self.demand_now(Key::List(id1, atype), view)?;
-        fresh(self.cache.head(id1, atype, 0, demand.at_least, self.clock.coarse()))
+    /// The cached head of a list, of any length.
+    fn cached_head(&self, id1: Id, atype: AssocType, options: &ReadOptions<'_>) -> Option<ListHead> {
+        let freshness = self.cache_freshness(Key::List(id1, atype), options)?;
+        fresh(self.cache.head(id1, atype, 0, freshness.min_version, self.clock.coarse()))
     }
 
-    /// What no memory reaches. The source is asked, so it is as young as anybody can demand.
-    async fn range_of_source(&self, range: Range, view: &View<'_>) -> Result<Answer<Part>, Refusal> {
-        let edges = self.upstream.range(range, view.deadline).await?;
-        Ok(Answer { value: Part { first: 0, len: edges.len(), edges }, is_stale: false })
+    /// Reads a range beyond the cached head from the store, which satisfies any freshness requirement.
+    async fn range_from_store(
+        &self,
+        range: RangeQuery,
+        options: &ReadOptions<'_>,
+    ) -> Result<ReadResult<EdgeSlice>, GraphError> {
+        let edges = self.upstream.range(range, options.deadline).await?;
+        Ok(ReadResult { value: EdgeSlice { first: 0, len: edges.len(), edges }, is_stale: false })
     }
 }
 
-impl<T> Answer<T> {
-    fn map<U>(self, change: impl FnOnce(T) -> U) -> Answer<U> {
-        Answer { value: change(self.value), is_stale: self.is_stale }
+impl<T> ReadResult<T> {
+    fn map<U>(self, f: impl FnOnce(T) -> U) -> ReadResult<U> {
+        ReadResult { value: f(self.value), is_stale: self.is_stale }
     }
 }
 
-impl Part {
-    fn of(edges: Edges, pos: u32, limit: u32) -> Part {
+impl EdgeSlice {
+    fn new(edges: Edges, pos: u32, limit: u32) -> EdgeSlice {
         let first = edges.len().min(pos as usize);
         let len = (edges.len() - first).min(limit as usize);
-        Part { edges, first, len }
+        EdgeSlice { edges, first, len }
     }
 
-    /// What is between two times, if the head reaches far enough to say.
-    fn between(head: &Head, high: Time, low: Time, limit: u32) -> Option<Part> {
-        let first = head.edges.first_until(high);
-        // The first below `low`: times are whole numbers.
+    /// The edges in a time range, or `None` if the head does not cover it.
+    fn time_range(head: &ListHead, high: Time, low: Time, limit: u32) -> Option<EdgeSlice> {
+        let first = head.edges.first_at_or_before(high);
+        // Times are integers, so `low - 1` finds the first edge older than `low`.
         let below = low.as_micros().checked_sub(1).map(Time::from_micros);
-        let end = below.map_or(head.edges.len(), |below| head.edges.first_until(below));
-        let all = end.saturating_sub(first);
-        let len = all.min(limit as usize);
-        let is_answer = all >= limit as usize || end < head.edges.len() || head.is_whole();
-        is_answer.then(|| Part { edges: head.edges.clone(), first, len })
+        let end = below.map_or(head.edges.len(), |below| head.edges.first_at_or_before(below));
+        let matching = end.saturating_sub(first);
+        let len = matching.min(limit as usize);
+        let is_covered = matching >= limit as usize || end < head.edges.len() || head.is_complete();
+        is_covered.then(|| EdgeSlice { edges: head.edges.clone(), first, len })
     }
 
-    /// The edges to `wanted` (sorted), if the head has all of them or all there are.
-    fn picked(head: &Head, wanted: &[Id], high: Time, low: Time) -> Option<Part> {
-        if let [id2] = wanted {
-            // The usual case, without a copy.
+    /// The edges to the sorted `targets`, or `None` if one is missing from an incomplete head.
+    fn points(head: &ListHead, targets: &[Id], high: Time, low: Time) -> Option<EdgeSlice> {
+        if let [id2] = targets {
+            // The common case needs no copy.
             let found = head.edges.iter().position(|edge| edge.id2 == *id2);
-            if found.is_none() && !head.is_whole() {
+            if found.is_none() && !head.is_complete() {
                 return None;
             }
             let is_within = |n: &usize| head.edges.get(*n).is_some_and(|edge| is_between(edge, high, low));
             let len = usize::from(found.as_ref().is_some_and(is_within));
-            return Some(Part { edges: head.edges.clone(), first: found.unwrap_or(0), len });
+            return Some(EdgeSlice { edges: head.edges.clone(), first: found.unwrap_or(0), len });
         }
         let has_all = || {
-            if wanted.len() <= WALKS_MAX {
-                wanted.iter().all(|id2| head.edges.find(*id2).is_some())
+            if targets.len() <= SCANS_MAX {
+                targets.iter().all(|id2| head.edges.find(*id2).is_some())
             } else {
-                head.edges.iter().filter(|edge| wanted.binary_search(&edge.id2).is_ok()).count()
-                    == wanted.len()
+                head.edges.iter().filter(|edge| targets.binary_search(&edge.id2).is_ok()).count()
+                    == targets.len()
             }
         };
-        if !head.is_whole() && !has_all() {
+        if !head.is_complete() && !has_all() {
             return None;
         }
-        let edges = pick(&head.edges, wanted, high, low);
-        Some(Part { first: 0, len: edges.len(), edges })
+        let edges = select(&head.edges, targets, high, low);
+        Some(EdgeSlice { first: 0, len: edges.len(), edges })
     }
 
-    /// The edges of the answer, newest first.
+    /// Iterates newest first.
     pub fn iter(&self) -> impl ExactSizeIterator<Item = EdgeRef<'_>> {
-        self.edges.part(self.first..self.first + self.len)
+        self.edges.slice(self.first..self.first + self.len)
     }
 }
 
-/// In order, each once.
+/// Sorts and deduplicates.
 fn sorted(ids: &[Id]) -> Vec<Id> {
     let mut ids = ids.to_vec();
     ids.sort_unstable();
@@ -252,9 +267,9 @@ fn sorted(ids: &[Id]) -> Vec<Id> {
     ids
 }
 
-fn pick(edges: &Edges, wanted: &[Id], high: Time, low: Time) -> Edges {
-    Edges::of(
-        edges.iter().filter(|edge| wanted.binary_search(&edge.id2).is_ok() && is_between(*edge, high, low)),
+fn select(edges: &Edges, targets: &[Id], high: Time, low: Time) -> Edges {
+    Edges::from_sorted(
+        edges.iter().filter(|edge| targets.binary_search(&edge.id2).is_ok() && is_between(*edge, high, low)),
     )
 }
 
@@ -270,34 +285,34 @@ mod tests {
     use crate::call::Version;
 
     proptest! {
-        /// A head that is cut anywhere says the same as the whole list, or nothing.
+        /// A head truncated at any length gives the same result as the whole list, or none.
         #[test]
-        fn what_a_head_answers_is_true_of_the_list(
+        fn head_queries_agree_with_the_full_list(
             list in proptest::collection::btree_set((0..12_u32, 1..30_u64), 0..25),
-            cut in 0..30_usize,
+            head_len in 0..30_usize,
             high in 0..14_u32,
             low in 0..14_u32,
             limit in 0..10_u32,
-            wanted in proptest::collection::btree_set(1..32_u64, 1..8),
+            targets in proptest::collection::btree_set(1..32_u64, 1..8),
         ) {
             let mut seen = std::collections::BTreeSet::new();
             let list = list.into_iter().rev().filter(|edge| seen.insert(edge.1)).collect::<Vec<_>>();
             let id = |number: u64| Id::try_from(number).unwrap();
-            let all = Edges::of(list.iter().map(|(time, id2)| EdgeRef { id2: id(*id2), time: Time::from_seconds(*time), data: b"" }));
-            let head = Head { version: Version(1), count: all.len() as u64, edges: all.cut(cut) };
-            let pairs = |part: &Part| part.iter().map(|e| (e.time.seconds(), e.id2.get())).collect::<Vec<_>>();
+            let all = Edges::from_sorted(list.iter().map(|(time, id2)| EdgeRef { id2: id(*id2), time: Time::from_seconds(*time), data: b"" }));
+            let head = ListHead { version: Version(1), count: all.len() as u64, edges: all.truncated(head_len) };
+            let pairs = |slice: &EdgeSlice| slice.iter().map(|e| (e.time.seconds(), e.id2.get())).collect::<Vec<_>>();
             let within = |edge: &&(u32, u64)| (low..=high).contains(&edge.0);
 
-            let truth = list.iter().filter(within).take(limit as usize).copied().collect::<Vec<_>>();
-            match Part::between(&head, Time::from_seconds(high), Time::from_seconds(low), limit) {
-                Some(part) => prop_assert_eq!(pairs(&part), truth),
-                None => prop_assert!(!head.is_whole()),
+            let expected = list.iter().filter(within).take(limit as usize).copied().collect::<Vec<_>>();
+            match EdgeSlice::time_range(&head, Time::from_seconds(high), Time::from_seconds(low), limit) {
+                Some(slice) => prop_assert_eq!(pairs(&slice), expected),
+                None => prop_assert!(!head.is_complete()),
             }
-            let truth = list.iter().filter(within).filter(|e| wanted.contains(&e.1)).copied().collect::<Vec<_>>();
-            let wanted = wanted.into_iter().map(id).collect::<Vec<_>>();
-            match Part::picked(&head, &wanted, Time::from_seconds(high), Time::from_seconds(low)) {
-                Some(part) => prop_assert_eq!(pairs(&part), truth),
-                None => prop_assert!(!head.is_whole()),
+            let expected = list.iter().filter(within).filter(|e| targets.contains(&e.1)).copied().collect::<Vec<_>>();
+            let targets = targets.into_iter().map(id).collect::<Vec<_>>();
+            match EdgeSlice::points(&head, &targets, Time::from_seconds(high), Time::from_seconds(low)) {
+                Some(slice) => prop_assert_eq!(pairs(&slice), expected),
+                None => prop_assert!(!head.is_complete()),
             }
         }
     }

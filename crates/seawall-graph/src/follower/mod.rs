@@ -1,18 +1,18 @@
-//! Where every call enters: answers from memory, and asks its leader for what it does not have.
+//! The follower tier: serves reads from its cache, and forwards misses and writes to the leader.
 //!
-//! It reaches the leader by messages only ([`Upstream`]), so that it can one day stand on another machine. A write goes
-//! up, and what came of it is applied here before it is answered: whoever wrote through this follower reads what it
-//! wrote. What others wrote it hears from each database's change stream (`news`).
+//! It reaches the leader only through messages ([`Upstream`]), so that it can later run on another machine. A
+//! write's changeset is applied here before the response is sent, so clients of this follower read their own
+//! writes. Other writers' changes arrive through each shard's change stream (`tail`).
 //!
-//! ## How old an answer can be
+//! ## Staleness
 //!
-//! As old as the news are late: milliseconds. Whoever must not be told anything older than what it wrote elsewhere
-//! brings a [`Ticket`]; whoever must not be told anything old at all asks critically, and the source is asked. While a
-//! shard cannot be asked, memory answers for as long as it has something, and says that it may be old.
+//! A read can be as stale as the change stream lags: milliseconds. A client that must see writes it made
+//! elsewhere sends a [`Ticket`]. A client that tolerates no staleness makes a critical read, which goes to
+//! the store. While a shard is unavailable, cached entries are served regardless of age and marked as stale.
 
+mod change_log;
 mod lists;
-mod news;
-mod told;
+mod tail;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -24,348 +24,380 @@ use seawall_policy::{Clock, Mono};
 use seawall_store::Position;
 use tokio::time::timeout;
 
-use crate::cache::{Cache, Found, Need, PREFETCH_MAX, Usage};
-use crate::call::{AssocType, Command, Key, ObjectType, Refusal, Version};
+use crate::cache::{Cache, CacheUsage, Lookup, PREFETCH_MAX, Requirement};
+use crate::call::{AssocType, GraphError, Key, ObjectType, Version, WriteRequest};
 use crate::config::Config;
 use crate::edges::Edges;
 use crate::id::Id;
-use crate::leader::{Filled, Upstream};
-use crate::limits::MANY_BYTES_MAX;
-use crate::message::{Change, Changeset, Fill, Head, ObjectState, State};
+use crate::leader::{FillResponse, Upstream};
+use crate::limits::MULTI_GET_BYTES_MAX;
+use crate::message::{Change, Changeset, FillRequest, KeyState, ListHead, ObjectState};
 use crate::metrics::Metrics;
 use crate::ticket::Ticket;
 
-pub use self::told::{Since, Told};
+pub use self::change_log::{ChangeCursor, RecentChanges};
 
-/// Keys of one call that are asked for at the same time.
-const FILLS_AT_ONCE: usize = 32;
-/// Of the keys, this part is never told of changes where `drop-invalidation` is planted.
+/// Maximum concurrent fills per request.
+const CONCURRENT_FILLS_MAX: usize = 32;
+/// With the `drop-invalidation` failpoint, one key in this many never receives changes.
 const DROPS_ONE_IN: u64 = 4;
 
-/// How a read wants to be answered.
+/// The consistency options and deadline of a read.
 #[derive(Clone, Copy)]
-pub struct View<'a> {
-    /// What the client wrote before.
+pub struct ReadOptions<'a> {
+    /// The client's earlier writes, which the read must reflect.
     pub ticket: Option<&'a Ticket>,
-    /// The source itself must be asked.
+    /// Bypass the caches and read the store.
     pub critical: bool,
-    /// Until when an answer is of use.
+    /// The request's deadline.
     pub deadline: Deadline,
 }
 
-/// An answer, and whether it may be old because the shard cannot be asked.
+/// The result of a read.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Answer<T> {
-    /// What was asked for.
+pub struct ReadResult<T> {
+    /// The value read.
     pub value: T,
-    /// It may be old.
+    /// Whether the value may be stale because the shard is unavailable.
     pub is_stale: bool,
 }
 
-/// Some edges out of a run, shared with memory.
+/// A range of an [`Edges`] buffer, which may be shared with the cache.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Part {
-    /// The run.
+pub struct EdgeSlice {
+    /// The underlying buffer.
     pub edges: Edges,
-    /// Where in it the answer begins.
+    /// Index of the first edge.
     pub first: usize,
-    /// How many are the answer.
+    /// The number of edges.
     pub len: usize,
 }
 
-/// Memory in front of a leader.
+/// A cache in front of a leader.
 pub struct Follower {
     cache: Cache,
     upstream: Upstream,
     clock: Arc<dyn Clock>,
     metrics: Metrics,
-    /// Up to where the news of each database were heard.
+    /// Per shard, the change-stream position applied so far.
     applied: Box<[AtomicU64]>,
-    /// When all news of each database had been heard last, on this process's clock.
-    even: Box<[AtomicU64]>,
-    /// What memory was told lately.
-    told: told::Log,
-    /// The planted fault: some keys never hear of changes.
-    drops: bool,
+    /// Per shard, when the follower was last caught up, on the monotonic clock.
+    caught_up_at: Box<[AtomicU64]>,
+    /// Recently changed keys, for `GRAPH.CHANGES`.
+    change_log: change_log::ChangeLog,
+    /// The `drop-invalidation` failpoint.
+    drop_invalidations: bool,
 }
 
-/// What an answer must know at least.
+/// How fresh a read's result must be.
 #[derive(Clone, Copy)]
-struct Demand {
-    at_least: Version,
-    /// Memory is not enough.
+struct Freshness {
+    min_version: Version,
+    /// The caches must be bypassed.
     is_critical: bool,
 }
 
 impl Follower {
-    /// With empty memory. It hears nothing until [`Follower::follow`] runs for each database. With `drops`, the fault
-    /// `drop-invalidation` is planted: one key in four never hears of changes.
+    /// A follower with an empty cache. It sees other writers' changes only once [`Follower::follow`] runs for
+    /// each shard. `drop_invalidations` enables the `drop-invalidation` failpoint: one key in four never
+    /// receives changes.
     #[must_use]
     pub fn new(
         config: &Config,
         upstream: Upstream,
         clock: Arc<dyn Clock>,
         metrics: Metrics,
-        drops: bool,
+        drop_invalidations: bool,
     ) -> Arc<Follower> {
         let cache = Cache::new(config.follower_cache, config.follower_ttl);
         let applied = (0..upstream.shards()).map(|_| AtomicU64::new(0)).collect();
-        let even = (0..upstream.shards()).map(|_| AtomicU64::new(clock.now().0)).collect();
-        let told = told::Log::new();
-        Arc::new(Follower { cache, upstream, clock, metrics, applied, even, told, drops })
+        let caught_up_at = (0..upstream.shards()).map(|_| AtomicU64::new(clock.now().0)).collect();
+        let change_log = change_log::ChangeLog::new();
+        Arc::new(Follower {
+            cache,
+            upstream,
+            clock,
+            metrics,
+            applied,
+            caught_up_at,
+            change_log,
+            drop_invalidations,
+        })
     }
 
-    /// From memory at once, or nothing: the caller then asks again by [`Follower::object`].
+    /// Reads an object from the cache. On `None`, call [`Follower::object`].
     #[must_use]
-    pub fn object_now(&self, id: Id, view: &View<'_>) -> Option<ObjectState> {
-        let demand = self.demand_now(Key::Object(id), view)?;
-        // Cheaper than `now`, and late by milliseconds: memory is trusted for seconds.
-        fresh(self.cache.object(id, demand.at_least, self.clock.coarse()))
+    pub fn cached_object(&self, id: Id, options: &ReadOptions<'_>) -> Option<ObjectState> {
+        let freshness = self.cache_freshness(Key::Object(id), options)?;
+        // The coarse clock is cheaper than `now`, and its milliseconds of lag do not matter for a TTL in
+        // seconds.
+        fresh(self.cache.object(id, freshness.min_version, self.clock.coarse()))
     }
 
-    /// Shows an object to `read` where it lies in memory, with its version, or nothing: the caller then asks by
-    /// [`Follower::object`]. What is read often is read so: see [`Cache::show`].
+    /// Passes a cached object and its version to `read` in place; the hot path (see [`Cache::with_object`]).
+    /// On `None`, call [`Follower::object`].
     #[inline]
-    pub fn show_now<T>(
+    pub fn with_cached_object<T>(
         &self,
         id: Id,
-        view: &View<'_>,
+        options: &ReadOptions<'_>,
         read: impl FnOnce(Version, Option<(ObjectType, &[u8])>) -> T,
     ) -> Option<T> {
-        let demand = self.demand_now(Key::Object(id), view)?;
-        self.cache.show(id, demand.at_least, self.clock.coarse(), read)
+        let freshness = self.cache_freshness(Key::Object(id), options)?;
+        self.cache.with_object(id, freshness.min_version, self.clock.coarse(), read)
     }
 
-    /// The same ids, for who reads their objects from memory in turn: see [`Cache::prefetch`].
+    /// Iterates over `ids`, prefetching their cache entries in batches (see [`Cache::prefetch`]).
     pub fn prefetched(&self, ids: &[Id]) -> impl Iterator<Item = Id> {
         ids.chunks(PREFETCH_MAX).inspect(|next| self.cache.prefetch(next)).flatten().copied()
     }
 
-    /// An object, or that there is none.
+    /// Reads an object, which may not exist.
     ///
     /// # Errors
-    /// [`Refusal::Unavailable`] where neither memory nor the shard can answer, [`Refusal::Late`], [`Refusal::Busy`],
-    /// [`Refusal::Standby`].
-    pub async fn object(&self, id: Id, view: &View<'_>) -> Result<Answer<ObjectState>, Refusal> {
-        let filled = self.ask(Key::Object(id), 0, view).await?;
-        match filled.state {
-            State::Object(value) => Ok(Answer { value, is_stale: filled.is_stale }),
-            State::List(_) => Err(answered_otherwise()),
+    /// [`GraphError::Unavailable`] if neither a cache nor the shard can serve it;
+    /// [`GraphError::DeadlineExceeded`], [`GraphError::Busy`], [`GraphError::Standby`].
+    pub async fn object(
+        &self,
+        id: Id,
+        options: &ReadOptions<'_>,
+    ) -> Result<ReadResult<ObjectState>, GraphError> {
+        let response = self.read(Key::Object(id), 0, options).await?;
+        match response.state {
+            KeyState::Object(value) => Ok(ReadResult { value, is_stale: response.is_stale }),
+            KeyState::List(_) => Err(unexpected_response()),
         }
     }
 
-    /// Objects in the order asked for; those that are not in memory are fetched together.
+    /// Reads objects in request order. Cache misses are filled concurrently.
     ///
     /// # Errors
-    /// As [`Follower::object`]; [`Refusal::Invalid`] for more than [`MANY_BYTES_MAX`] together, whether they are
-    /// different ones or one that is named again and again.
-    pub async fn objects(&self, ids: &[Id], view: &View<'_>) -> Result<Answer<Vec<ObjectState>>, Refusal> {
+    /// As [`Follower::object`]; [`GraphError::Invalid`] if the data exceeds [`MULTI_GET_BYTES_MAX`], counting
+    /// repeated ids each time.
+    pub async fn objects(
+        &self,
+        ids: &[Id],
+        options: &ReadOptions<'_>,
+    ) -> Result<ReadResult<Vec<ObjectState>>, GraphError> {
         let bytes = &AtomicUsize::new(0);
-        let known: Vec<_> = ids.iter().map(|id| self.object_now(*id, view)).collect();
-        known.iter().flatten().try_for_each(|state| count_in(state, bytes))?;
-        complete(known, |n| async move {
-            let answer = self.object(ids[n], view).await?;
-            count_in(&answer.value, bytes).map(|()| answer)
+        let cached: Vec<_> = ids.iter().map(|id| self.cached_object(*id, options)).collect();
+        cached.iter().flatten().try_for_each(|state| add_size(state, bytes))?;
+        fill_missing(cached, |n| async move {
+            let result = self.object(ids[n], options).await?;
+            add_size(&result.value, bytes).map(|()| result)
         })
         .await
     }
 
-    /// Does it, applies what it led to here, then answers.
+    /// Forwards a write to the leader and applies its changeset to the cache before returning.
     ///
     /// # Errors
-    /// Any [`Refusal`]; after [`Refusal::Unknown`] only asking again with the same idempotency key tells.
-    pub async fn write(&self, command: Command, deadline: Deadline) -> Result<Changeset, Refusal> {
-        let set = self.upstream.write(command, deadline).await?;
-        for changed in &set.changes {
-            self.apply(&changed.change);
+    /// Any [`GraphError`]. After [`GraphError::OutcomeUnknown`], retry with the same idempotency key.
+    pub async fn write(&self, command: WriteRequest, deadline: Deadline) -> Result<Changeset, GraphError> {
+        let changeset = self.upstream.write(command, deadline).await?;
+        for record in &changeset.changes {
+            self.apply(&record.change);
         }
-        Ok(set)
+        Ok(changeset)
     }
 
-    /// What this follower's memory has of a key.
+    /// The version of a key in this follower's cache.
     #[must_use]
     pub fn cached_version(&self, key: Key) -> Option<Version> {
         self.cache.version(key)
     }
 
-    /// What has changed since a place, as far as memory was told; see [`Told`].
+    /// The keys that this follower has seen change since the cursor `from`.
     ///
     /// # Errors
-    /// [`Refusal::Standby`]: nothing is followed here.
-    pub fn changed_since(&self, from: Option<Told>) -> Result<Since, Refusal> {
-        self.upstream.check()?;
-        Ok(self.told.since(from))
+    /// [`GraphError::Standby`] if this process is not the leader.
+    pub fn changed_since(&self, from: Option<ChangeCursor>) -> Result<RecentChanges, GraphError> {
+        self.upstream.check_leader()?;
+        Ok(self.change_log.since(from))
     }
 
-    /// Up to where the news of a database were heard.
+    /// The position up to which a shard's change stream has been applied.
     #[must_use]
     pub fn applied(&self, shard: u32) -> Position {
         Position(self.applied.get(shard as usize).map_or(0, |applied| applied.load(Ordering::Acquire)))
     }
 
-    /// How long ago it last knew everything about a database; zero while it does.
+    /// Time since the follower was last caught up with a shard; zero while it is.
     #[must_use]
     pub fn lag(&self, shard: u32) -> Duration {
-        let Some(even) = self.even.get(shard as usize) else { return Duration::ZERO };
-        if self.applied(shard) >= *self.upstream.changed(shard).borrow() {
+        let Some(caught_up_at) = self.caught_up_at.get(shard as usize) else { return Duration::ZERO };
+        if self.applied(shard) >= *self.upstream.watch_position(shard).borrow() {
             return Duration::ZERO;
         }
-        self.clock.now().since(Mono(even.load(Ordering::Relaxed)))
+        self.clock.now().since(Mono(caught_up_at.load(Ordering::Relaxed)))
     }
 
-    /// What is in memory, and what came of it.
+    /// The cache's size and counters.
     #[must_use]
-    pub fn usage(&self) -> Usage {
+    pub fn usage(&self) -> CacheUsage {
         self.cache.usage()
     }
 
     fn apply(&self, change: &Change) {
-        if self.drops && change.key().hash().is_multiple_of(DROPS_ONE_IN) {
+        if self.drop_invalidations && change.key().hash().is_multiple_of(DROPS_ONE_IN) {
             return;
         }
         self.cache.apply(change);
-        // Also of what memory knew already: whoever asked before it did does not.
-        self.told.add(change.key());
+        // Log it even if the cache already had it: a client may have read the key before that.
+        self.change_log.add(change.key());
     }
 
-    /// What a read demands, if memory may answer it at all.
-    fn demand_now(&self, key: Key, view: &View<'_>) -> Option<Demand> {
-        self.upstream.check().ok()?;
-        let demand = self.demand(key, view);
-        (!demand.is_critical).then_some(demand)
+    /// The read's freshness requirement, or `None` if the cache may not serve it.
+    fn cache_freshness(&self, key: Key, options: &ReadOptions<'_>) -> Option<Freshness> {
+        self.upstream.check_leader().ok()?;
+        let freshness = self.required_freshness(key, options);
+        (!freshness.is_critical).then_some(freshness)
     }
 
-    fn demand(&self, key: Key, view: &View<'_>) -> Demand {
-        let Some(ticket) = view.ticket.filter(|ticket| ticket.concerns(key)) else {
-            return Demand { at_least: Version(0), is_critical: view.critical };
+    fn required_freshness(&self, key: Key, options: &ReadOptions<'_>) -> Freshness {
+        let Some(ticket) = options.ticket.filter(|ticket| ticket.may_constrain(key)) else {
+            return Freshness { min_version: Version(0), is_critical: options.critical };
         };
         let wall = self.clock.wall();
         let shard = self.upstream.shard_of(key.id());
         let is_behind = ticket.position(shard, wall) > self.applied(shard);
-        Demand { at_least: ticket.version(key, wall), is_critical: view.critical || is_behind }
+        Freshness { min_version: ticket.version(key, wall), is_critical: options.critical || is_behind }
     }
 
-    /// A key's state, at least as young as the view demands: from memory, or asked for.
-    async fn ask(&self, key: Key, edges: u32, view: &View<'_>) -> Result<Filled, Refusal> {
-        self.upstream.check()?;
-        let demand = self.demand(key, view);
+    /// Reads a key's state, as fresh as `options` requires, from the cache or the leader.
+    async fn read(
+        &self,
+        key: Key,
+        edges: u32,
+        options: &ReadOptions<'_>,
+    ) -> Result<FillResponse, GraphError> {
+        self.upstream.check_leader()?;
+        let freshness = self.required_freshness(key, options);
         let now = self.clock.now();
-        let left = view.deadline.at.since(now);
-        let need = Need { edges, at_least: demand.at_least };
-        let answer = if demand.is_critical {
-            self.ask_source(key, need, view).await
+        let remaining = options.deadline.at.since(now);
+        let need = Requirement { edges, min_version: freshness.min_version };
+        let result = if freshness.is_critical {
+            self.read_critical(key, need, options).await
         } else {
-            let ask = |need: Need| {
-                let fill = Fill { key, edges: need.edges, at_least: need.at_least, critical: false };
-                self.upstream.fill(fill, view.deadline)
+            let load = |need: Requirement| {
+                let fill =
+                    FillRequest { key, edges: need.edges, min_version: need.min_version, critical: false };
+                self.upstream.fill(fill, options.deadline)
             };
-            // Whoever asks for us may have more patience than we have.
-            timeout(left, self.cache.fetch(key, need, now, ask)).await.unwrap_or(Err(Refusal::Late))
+            // The shared fill may belong to a caller with a later deadline.
+            timeout(remaining, self.cache.fetch(key, need, now, load))
+                .await
+                .unwrap_or(Err(GraphError::DeadlineExceeded))
         };
-        let filled = match answer {
-            Err(refusal @ (Refusal::Unavailable { .. } | Refusal::Busy)) if !demand.is_critical => {
-                self.remembered(key, need).ok_or(refusal)?
+        let response = match result {
+            Err(error @ (GraphError::Unavailable { .. } | GraphError::Busy)) if !freshness.is_critical => {
+                self.cached_fallback(key, need).ok_or(error)?
             }
-            answer => answer?,
+            result => result?,
         };
-        if filled.is_stale {
-            // A ticket is a promise: rather nothing than something older.
-            if filled.state.version() < demand.at_least || demand.is_critical {
+        if response.is_stale {
+            // A ticket is a guarantee: fail instead of returning an older version.
+            if response.state.version() < freshness.min_version || freshness.is_critical {
                 let shard = self.upstream.shard_of(key.id());
-                return Err(Refusal::Unavailable { shard, retry_ms: STALE_RETRY_MS });
+                return Err(GraphError::Unavailable { shard, retry_ms: STALE_RETRY_MS });
             }
-            self.metrics.stale_answers.inc();
+            self.metrics.stale_responses.inc();
         }
-        Ok(filled)
+        Ok(response)
     }
 
-    async fn ask_source(&self, key: Key, need: Need, view: &View<'_>) -> Result<Filled, Refusal> {
-        let fill = Fill { key, edges: need.edges, at_least: need.at_least, critical: true };
-        let filled = self.upstream.fill(fill, view.deadline).await?;
-        if !filled.is_stale {
-            self.cache.put(key, &filled.state, self.clock.now());
+    async fn read_critical(
+        &self,
+        key: Key,
+        need: Requirement,
+        options: &ReadOptions<'_>,
+    ) -> Result<FillResponse, GraphError> {
+        let fill = FillRequest { key, edges: need.edges, min_version: need.min_version, critical: true };
+        let response = self.upstream.fill(fill, options.deadline).await?;
+        if !response.is_stale {
+            self.cache.refresh(key, &response.state, self.clock.now());
         }
-        Ok(filled)
+        Ok(response)
     }
 
-    /// What memory has although it is too old, where nothing better can be had.
-    fn remembered(&self, key: Key, need: Need) -> Option<Filled> {
+    /// The cached state even if it is stale, for when the leader cannot serve the read.
+    fn cached_fallback(&self, key: Key, need: Requirement) -> Option<FillResponse> {
         let now = self.clock.now();
         let (state, is_stale) = match key {
-            Key::Object(id) => match self.cache.object(id, need.at_least, now) {
-                Found::Fresh(state) => (State::Object(state), false),
-                Found::Stale(state) => (State::Object(state), true),
-                Found::Absent => return None,
+            Key::Object(id) => match self.cache.object(id, need.min_version, now) {
+                Lookup::Fresh(state) => (KeyState::Object(state), false),
+                Lookup::Stale(state) => (KeyState::Object(state), true),
+                Lookup::Absent => return None,
             },
-            Key::List(id1, atype) => match self.cache.head(id1, atype, need.edges, need.at_least, now) {
-                Found::Fresh(head) => (State::List(head), false),
-                Found::Stale(head) => (State::List(head), true),
-                Found::Absent => return None,
+            Key::List(id1, atype) => match self.cache.head(id1, atype, need.edges, need.min_version, now) {
+                Lookup::Fresh(head) => (KeyState::List(head), false),
+                Lookup::Stale(head) => (KeyState::List(head), true),
+                Lookup::Absent => return None,
             },
         };
-        Some(Filled { state, is_stale })
+        Some(FillResponse { state, is_stale })
     }
 
-    /// The head of a list with so many edges at least.
+    /// Reads a list's head with at least `edges` edges.
     async fn head(
         &self,
         id1: Id,
         atype: AssocType,
         edges: u32,
-        view: &View<'_>,
-    ) -> Result<Answer<Head>, Refusal> {
-        let filled = self.ask(Key::List(id1, atype), edges, view).await?;
-        match filled.state {
-            State::List(value) => Ok(Answer { value, is_stale: filled.is_stale }),
-            State::Object(_) => Err(answered_otherwise()),
+        options: &ReadOptions<'_>,
+    ) -> Result<ReadResult<ListHead>, GraphError> {
+        let response = self.read(Key::List(id1, atype), edges, options).await?;
+        match response.state {
+            KeyState::List(value) => Ok(ReadResult { value, is_stale: response.is_stale }),
+            KeyState::Object(_) => Err(unexpected_response()),
         }
     }
 }
 
-/// Adds what an object has to the bytes of an answer, if they do not become too many.
-fn count_in(state: &ObjectState, bytes: &AtomicUsize) -> Result<(), Refusal> {
-    let own = state.object.as_ref().map_or(0, |(_, data)| data.bytes().len());
-    if bytes.fetch_add(own, Ordering::Relaxed) + own <= MANY_BYTES_MAX {
+/// Adds an object's size to a response's total, and fails above the limit.
+fn add_size(state: &ObjectState, bytes: &AtomicUsize) -> Result<(), GraphError> {
+    let size = state.object.as_ref().map_or(0, |(_, data)| data.bytes().len());
+    if bytes.fetch_add(size, Ordering::Relaxed) + size <= MULTI_GET_BYTES_MAX {
         return Ok(());
     }
-    let mib = MANY_BYTES_MAX >> 20;
-    Err(Refusal::Invalid(format!("these objects have more than {mib} MiB together; ask for fewer")))
+    let mib = MULTI_GET_BYTES_MAX >> 20;
+    Err(GraphError::Invalid(format!("these objects total more than {mib} MiB; request fewer")))
 }
 
-/// Answers in their order, after those that memory does not know were asked for, some at a time.
-async fn complete<T, F>(
-    mut known: Vec<Option<T>>,
-    ask: impl Fn(usize) -> F,
-) -> Result<Answer<Vec<T>>, Refusal>
+/// Fills the gaps in `cached` with `load`, with bounded concurrency, preserving the order.
+async fn fill_missing<T, F>(
+    mut cached: Vec<Option<T>>,
+    load: impl Fn(usize) -> F,
+) -> Result<ReadResult<Vec<T>>, GraphError>
 where
     T: Default,
-    F: Future<Output = Result<Answer<T>, Refusal>>,
+    F: Future<Output = Result<ReadResult<T>, GraphError>>,
 {
-    let missing = (0..known.len()).filter(|n| known[*n].is_none()).collect::<Vec<_>>();
+    let missing = (0..cached.len()).filter(|n| cached[*n].is_none()).collect::<Vec<_>>();
     let fetching = missing.into_iter().map(|n| {
-        let asked = ask(n);
-        async move { (n, asked.await) }
+        let future = load(n);
+        async move { (n, future.await) }
     });
-    let mut fetched = stream::iter(fetching).buffer_unordered(FILLS_AT_ONCE);
+    let mut fetched = stream::iter(fetching).buffer_unordered(CONCURRENT_FILLS_MAX);
     let mut is_stale = false;
-    while let Some((n, answer)) = fetched.next().await {
-        let answer = answer?;
-        is_stale |= answer.is_stale;
-        known[n] = Some(answer.value);
+    while let Some((n, result)) = fetched.next().await {
+        let result = result?;
+        is_stale |= result.is_stale;
+        cached[n] = Some(result.value);
     }
-    Ok(Answer { value: known.into_iter().map(Option::unwrap_or_default).collect(), is_stale })
+    Ok(ReadResult { value: cached.into_iter().map(Option::unwrap_or_default).collect(), is_stale })
 }
 
-/// When it may be worth asking a shard again that only has old answers.
+/// Retry delay when only a stale result is available.
 const STALE_RETRY_MS: u64 = 1000;
 
-fn fresh<T>(found: Found<T>) -> Option<T> {
+fn fresh<T>(found: Lookup<T>) -> Option<T> {
     match found {
-        Found::Fresh(value) => Some(value),
-        Found::Stale(_) | Found::Absent => None,
+        Lookup::Fresh(value) => Some(value),
+        Lookup::Stale(_) | Lookup::Absent => None,
     }
 }
 
-fn answered_otherwise() -> Refusal {
-    Refusal::Broken("the leader answered with something else than was asked for".to_owned())
+fn unexpected_response() -> GraphError {
+    GraphError::Internal("the leader returned the wrong kind of state".to_owned())
 }

@@ -1,7 +1,7 @@
-//! One at a time for each pair of ids, and for each object.
+//! Striped locks that serialize writes per id pair and per object.
 //!
-//! Writes between two databases take several steps; two of one pair must not mix them. And an update reads what it
-//! merges with: of two updates of one object at the same time one would be done in vain.
+//! A cross-shard write takes several steps, which must not interleave with another write of the same pair. An
+//! update is a read-modify-write, so of two concurrent updates of one object, one would be wasted.
 
 use std::hash::{BuildHasher, Hash, RandomState};
 
@@ -9,36 +9,35 @@ use seawall_policy::Clock;
 use seawall_policy::deadline::Deadline;
 use tokio::sync::{Mutex, MutexGuard};
 
-use crate::call::Refusal;
+use crate::call::GraphError;
 
-/// Locks there are. What is locked shares them by its hash: memory is fixed, and with as many writes under way as the
-/// store takes at a time (256 in a group) one in thirty waits for a stranger.
-const LOCKS: usize = 4096;
+/// Number of stripes. Memory is fixed, and with a full group commit in flight (256 writes), one write in
+/// thirty waits for an unrelated key.
+const STRIPES: usize = 4096;
 
-/// All locks.
-pub(super) struct Locks {
+pub(super) struct StripedLocks {
     locks: Box<[Mutex<()>]>,
-    hashes: RandomState,
+    hasher: RandomState,
 }
 
-impl Locks {
-    pub(super) fn new() -> Locks {
-        Locks { locks: (0..LOCKS).map(|_| Mutex::new(())).collect(), hashes: RandomState::new() }
+impl StripedLocks {
+    pub(super) fn new() -> StripedLocks {
+        StripedLocks { locks: (0..STRIPES).map(|_| Mutex::new(())).collect(), hasher: RandomState::new() }
     }
 
-    /// The lock of `what`, after waiting until the deadline at most.
-    pub(super) async fn take(
+    /// Locks the stripe of `key`, waiting until `deadline` at most.
+    pub(super) async fn lock(
         &self,
-        what: &impl Hash,
+        key: &impl Hash,
         clock: &dyn Clock,
         deadline: Deadline,
-    ) -> Result<MutexGuard<'_, ()>, Refusal> {
-        let place = self.hashes.hash_one(what) % LOCKS as u64;
-        let lock = &self.locks[place as usize];
-        if let Ok(taken) = lock.try_lock() {
-            return Ok(taken);
+    ) -> Result<MutexGuard<'_, ()>, GraphError> {
+        let index = self.hasher.hash_one(key) % STRIPES as u64;
+        let stripe = &self.locks[index as usize];
+        if let Ok(guard) = stripe.try_lock() {
+            return Ok(guard);
         }
-        let left = deadline.at.since(clock.now());
-        tokio::time::timeout(left, lock.lock()).await.map_err(|_| Refusal::Late)
+        let remaining = deadline.at.since(clock.now());
+        tokio::time::timeout(remaining, stripe.lock()).await.map_err(|_| GraphError::DeadlineExceeded)
     }
 }

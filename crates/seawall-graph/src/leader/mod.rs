@@ -1,24 +1,25 @@
-//! The leader of a graph's shards: the only one who writes, and whom followers ask for what they do not have.
+//! The leader tier: the only writer of a graph's shards, and the cache behind the followers.
 //!
 //! ```text
-//!  followers ── fill, range, points ──►  memory ── miss ──►  places, breaker ──►  store
-//!            ── write ───────────────►  plan, lock of the pair ── breaker ──►  store ──► memory ──► changeset
-//!            ◄── news ───────────────  store ──► memory
+//!  followers ── fill, range, points ──►  cache ── miss ──►  read permit, breaker ──►  store
+//!            ── write ────────────────►  plan, pair lock ── breaker ──►  store ──► cache ──► changeset
+//!            ◄── change stream ────────  store ──► cache
 //! ```
 //!
-//! One process leads all databases of a data folder, by a lease (`holder`) and by the epochs it claimed with it: a
-//! write of an earlier leader that arrives late is refused by the database itself. A process that does not lead
-//! answers [`Refusal::Standby`] to every call, and takes over when the other ends.
+//! One process leads all shards of a data directory. It holds a lease (`lease`) and claims an epoch on each
+//! shard, so the database itself fences a late write from an earlier leader. Any other process returns
+//! [`GraphError::Standby`] to every request, and takes over when the leader stops.
 //!
-//! ## Why its memory may be trusted
+//! ## Why the leader's cache is consistent
 //!
-//! Every write passes through here, and is in memory before it is answered. What was written and could not be put
-//! into memory (the caller left half-way, or nobody knows whether it was done) comes back as news: whoever asks for
-//! news is given nothing that this memory does not know. When a process begins to lead, its memory is empty.
+//! Every write passes through the leader and is applied to its cache before the response. A write that
+//! committed without being applied (its caller was cancelled, or its outcome was unknown) arrives through the
+//! change stream, which the leader applies to its own cache before passing it to a follower. Each term starts
+//! with an empty cache.
 
-mod holder;
+mod lease;
 mod locks;
-mod places;
+mod permits;
 mod reads;
 mod repair;
 mod schema;
@@ -31,85 +32,84 @@ use arc_swap::{ArcSwap, ArcSwapOption};
 use seawall_net::host::Host;
 use seawall_net::tasks::Tasks;
 use seawall_policy::deadline::Deadline;
-use seawall_policy::ladder::UnknownRung;
+use seawall_policy::degradation::UnknownLevel;
 use seawall_policy::{Clock, Rng};
 use seawall_store::{Epoch, Position};
 use tokio::sync::{Semaphore, watch};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-pub(crate) use self::holder::start_election;
-use self::locks::Locks;
-use self::places::Places;
-use self::schema::Known;
+pub(crate) use self::lease::start_election;
+use self::locks::StripedLocks;
+use self::permits::ReadPermits;
+use self::schema::CurrentSchema;
 pub(crate) use self::schema::choose as choose_schema;
-use self::writes::APART_MAX;
-use crate::cache::{Cache, Usage};
-use crate::call::{AssocType, Command, Edge, Key, Object, Refusal, Version};
+use self::writes::CROSS_SHARD_MAX;
+use crate::cache::{Cache, CacheUsage};
+use crate::call::{AssocType, Edge, GraphError, Key, Object, Version, WriteRequest};
 use crate::config::Config;
-use crate::degrade::{Ladders, Report, STEP};
+use crate::degrade::{Degradation, STEP_INTERVAL, ShardStatus};
 use crate::edges::Edges;
 use crate::id::Id;
-use crate::message::{Changeset, Fill, Points, Range, State};
+use crate::message::{Changeset, FillRequest, KeyState, PointQuery, RangeQuery};
 use crate::metrics::Metrics;
 use crate::schema::{Schema, TypesInUse};
-use crate::storage::{News, Storage, Trouble};
+use crate::storage::{ChangeBatch, Storage, StorageError};
 
-/// When a read that failed may be worth another try.
+/// Retry delay after a failed read.
 const READ_RETRY_MS: u64 = 1000;
 
-/// A state and how good it is.
+/// The response to a [`FillRequest`].
 #[derive(Debug, Clone, PartialEq, serde::Serialize, serde::Deserialize)]
-pub struct Filled {
-    /// What was asked for.
-    pub state: State,
-    /// The shard cannot be asked: this is what memory had.
+pub struct FillResponse {
+    /// The key's state.
+    pub state: KeyState,
+    /// Whether the state may be stale: the shard is unavailable, so it came from the cache.
     pub is_stale: bool,
 }
 
-/// How followers reach the leader: only by what serialises. Cheap to clone.
+/// A follower's handle to the leader. Only serializable values cross it. Cheap to clone.
 #[derive(Clone)]
 pub struct Upstream(Arc<Leader>);
 
-/// Leads the databases of one data folder, or waits for its turn.
+/// Leads the shards of one data directory, or waits on standby.
 pub struct Leader {
     storage: Storage,
     cache: Cache,
-    schema: ArcSwap<Known>,
-    /// One change of the schema at a time.
-    schema_changes: tokio::sync::Mutex<()>,
+    schema: ArcSwap<CurrentSchema>,
+    /// Serializes schema changes.
+    schema_lock: tokio::sync::Mutex<()>,
     term: ArcSwapOption<Term>,
-    /// Whether there is a term: what every call looks at.
-    leads: AtomicBool,
-    /// Rises with every term.
-    terms: watch::Sender<u64>,
-    ladders: Ladders,
-    places: Places,
-    locks: Locks,
-    /// For writes that take several steps.
-    apart: Arc<Semaphore>,
+    /// Whether `term` is set; checked on every request.
+    is_leader: AtomicBool,
+    /// Incremented when a term begins or ends.
+    term_changes: watch::Sender<u64>,
+    degradation: Degradation,
+    read_permits: ReadPermits,
+    locks: StripedLocks,
+    /// Limits concurrent cross-shard writes.
+    cross_shard_permits: Arc<Semaphore>,
     tasks: Tasks,
-    /// Of each database, up to where memory has heard its news.
-    heard: Box<[AtomicU64]>,
-    release: watch::Sender<Release>,
+    /// Per shard, the change-stream position applied to the cache.
+    applied: Box<[AtomicU64]>,
+    release: watch::Sender<ReleaseState>,
     clock: Arc<dyn Clock>,
     metrics: Metrics,
     seed: u64,
 }
 
-/// What becomes of the lease.
+/// Progress of releasing the lease at shutdown.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Release {
-    /// It is kept, or taken when it is free.
+enum ReleaseState {
+    /// Not requested: the lease is held, or acquired once it is free.
     Held,
-    /// It is to be given back.
-    Asked,
-    /// It was, or never was ours.
+    Requested,
+    /// The lease was released, or never held.
     Done,
 }
 
-/// One term of leading: from a claim until somebody else claims.
+/// A leadership term: from this process's claim until another process claims.
 struct Term {
-    /// One for each database.
+    /// One per shard.
     epochs: Vec<Epoch>,
     rng: Mutex<Rng>,
     lost: watch::Sender<bool>,
@@ -117,17 +117,17 @@ struct Term {
 
 impl Term {
     fn new(epochs: Vec<Epoch>, seed: u64) -> Term {
-        // Epochs only rise, so no two terms draw the same ids, whatever the seed is.
+        // Epochs only increase, so two terms never generate the same ids, even with the same seed.
         let epoch = epochs.first().copied().unwrap_or_default().0;
         let rng = Rng::new(xxh3_64_with_seed(&epoch.to_le_bytes(), seed));
         Term { epochs, rng: Mutex::new(rng), lost: watch::Sender::new(false) }
     }
 
-    fn lose(&self) {
+    fn mark_lost(&self) {
         self.lost.send_replace(true);
     }
 
-    /// Returns when somebody else leads.
+    /// Resolves when leadership is lost.
     async fn lost(&self) {
         drop(self.lost.subscribe().wait_for(|lost| *lost).await);
     }
@@ -138,266 +138,274 @@ impl Term {
 }
 
 impl Leader {
-    /// Leads nothing yet. `schema` is what holds until a term begins.
+    /// A leader without a term. `schema` applies until the first term begins.
     #[must_use]
     pub fn new(
         config: &Config,
         storage: Storage,
         schema: Schema,
-        ladders: Ladders,
+        degradation: Degradation,
         host: &Host,
         metrics: Metrics,
     ) -> Leader {
         let shards = storage.shards();
         Leader {
             cache: Cache::new(config.leader_cache, config.leader_ttl),
-            schema: ArcSwap::from_pointee(Known::unsaved(schema, !config.schema.as_os_str().is_empty())),
-            schema_changes: tokio::sync::Mutex::new(()),
+            schema: ArcSwap::from_pointee(CurrentSchema::unsaved(
+                schema,
+                !config.schema.as_os_str().is_empty(),
+            )),
+            schema_lock: tokio::sync::Mutex::new(()),
             term: ArcSwapOption::empty(),
-            leads: AtomicBool::new(false),
-            terms: watch::Sender::new(0),
-            places: Places::new(shards, config.store_reads_max),
-            locks: Locks::new(),
-            apart: Arc::new(Semaphore::new(APART_MAX)),
+            is_leader: AtomicBool::new(false),
+            term_changes: watch::Sender::new(0),
+            read_permits: ReadPermits::new(shards, config.store_reads_max),
+            locks: StripedLocks::new(),
+            cross_shard_permits: Arc::new(Semaphore::new(CROSS_SHARD_MAX)),
             tasks: host.tasks.clone(),
-            heard: (0..shards).map(|_| AtomicU64::new(0)).collect(),
-            release: watch::Sender::new(Release::Held),
+            applied: (0..shards).map(|_| AtomicU64::new(0)).collect(),
+            release: watch::Sender::new(ReleaseState::Held),
             clock: host.clock.clone(),
             seed: host.seed,
             storage,
-            ladders,
+            degradation,
             metrics,
         }
     }
 
-    /// How it is reached.
+    /// A handle for followers.
     #[must_use]
     pub fn upstream(self: &Arc<Leader>) -> Upstream {
         Upstream(self.clone())
     }
 
-    /// How its memory is used.
+    /// The cache's size and counters.
     #[must_use]
-    pub fn usage(&self) -> Usage {
+    pub fn usage(&self) -> CacheUsage {
         self.cache.usage()
     }
 
-    /// Starts what runs beside the calls: repairing (unless the fault `no-repair` is planted), and looking after
-    /// databases that fail.
+    /// Starts the background tasks: the repair scan (unless the `no-repair` failpoint is set) and the shard
+    /// probes.
     pub fn start(self: &Arc<Leader>, host: &Host) {
         let tasks = &host.tasks;
         if !host.plants.has("no-repair") {
-            tasks.vital("graph-repair", self.clone().repair(tasks.clone()));
+            tasks.critical("graph-repair", self.clone().repair(tasks.clone()));
         }
         for shard in 0..self.storage.shards() {
-            tasks.vital("graph-probe", self.clone().probe(shard, tasks.clone()));
+            tasks.critical("graph-probe", self.clone().probe(shard, tasks.clone()));
         }
     }
 
-    /// Gives the lease back, so that the next one need not wait for its end; it is not taken again.
+    /// Releases the lease for good, so the next leader need not wait for it to expire.
     pub async fn release(&self) {
         self.release.send_if_modified(|release| {
-            let is_held = *release == Release::Held;
+            let is_held = *release == ReleaseState::Held;
             if is_held {
-                *release = Release::Asked;
+                *release = ReleaseState::Requested;
             }
             is_held
         });
-        drop(self.release.subscribe().wait_for(|release| *release == Release::Done).await);
+        drop(self.release.subscribe().wait_for(|release| *release == ReleaseState::Done).await);
     }
 
-    /// Asks a database that is being left alone, so that it is noticed when it is well again.
+    /// Probes a degraded shard so that its recovery is detected.
     async fn probe(self: Arc<Leader>, shard: u32, tasks: Tasks) {
-        while tasks.sleep(STEP).await {
-            if self.check().is_err() {
+        while tasks.sleep(STEP_INTERVAL).await {
+            if self.check_leader().is_err() {
                 continue;
             }
-            for _ in 0..self.ladders.probes(shard) {
-                // What came of it is known to the ladder.
-                drop(self.ask(shard, self.storage.position(shard)).await);
+            for _ in 0..self.degradation.probes_needed(shard) {
+                // `read_store` reports the outcome to the degradation policy.
+                drop(self.read_store(shard, self.storage.position(shard)).await);
             }
         }
     }
 
-    fn check(&self) -> Result<(), Refusal> {
-        if self.leads.load(Ordering::Acquire) { Ok(()) } else { Err(Refusal::Standby) }
+    fn check_leader(&self) -> Result<(), GraphError> {
+        if self.is_leader.load(Ordering::Acquire) { Ok(()) } else { Err(GraphError::Standby) }
     }
 
-    fn term(&self) -> Result<Arc<Term>, Refusal> {
-        self.term.load_full().ok_or(Refusal::Standby)
+    fn term(&self) -> Result<Arc<Term>, GraphError> {
+        self.term.load_full().ok_or(GraphError::Standby)
     }
 
-    fn begin(&self, term: Arc<Term>) {
-        // What was known before another led is of no use.
-        self.cache.forget(|_| true);
+    fn begin_term(&self, term: Arc<Term>) {
+        // Another leader may have written since these entries were cached.
+        self.cache.invalidate_where(|_| true);
         self.term.store(Some(term));
-        self.leads.store(true, Ordering::Release);
-        self.metrics.reigns.inc();
-        self.terms.send_modify(|term| *term += 1);
+        self.is_leader.store(true, Ordering::Release);
+        self.metrics.terms.inc();
+        self.term_changes.send_modify(|term| *term += 1);
     }
 
-    /// The term is over, at once; a later one is left alone.
-    fn end(&self, term: &Term) {
-        term.lose();
+    /// Ends `term` immediately. A later term is not affected.
+    fn end_term(&self, term: &Term) {
+        term.mark_lost();
         if self.term.load().as_ref().is_some_and(|current| std::ptr::eq(&**current, term)) {
-            self.leads.store(false, Ordering::Release);
+            self.is_leader.store(false, Ordering::Release);
             self.term.store(None);
-            self.terms.send_modify(|term| *term += 1);
+            self.term_changes.send_modify(|term| *term += 1);
         }
     }
 
-    fn report(&self) -> Vec<Report> {
-        let of = |shard: u32| {
-            let position = self.storage.changed(shard).borrow().0;
-            let heard = self.heard[shard as usize].load(Ordering::Relaxed);
-            Report { position, lag: position.saturating_sub(heard), ..self.ladders.report(shard) }
+    fn shard_statuses(&self) -> Vec<ShardStatus> {
+        let status = |shard: u32| {
+            let position = self.storage.watch_position(shard).borrow().0;
+            let applied = self.applied[shard as usize].load(Ordering::Relaxed);
+            ShardStatus { position, lag: position.saturating_sub(applied), ..self.degradation.status(shard) }
         };
-        (0..self.storage.shards()).map(of).collect()
+        (0..self.storage.shards()).map(status).collect()
     }
 
-    /// News, of which memory hears first.
-    async fn news(&self, shard: u32, from: Position, max: usize) -> Result<News, Refusal> {
-        if from.0 > self.heard[shard as usize].load(Ordering::Acquire) {
-            // Nobody asked for what lies between, so memory has not heard of it either.
-            self.cache.forget(|key| self.storage.shard_of(key.id()) == shard);
+    /// Reads the change stream and applies it to the leader's cache before returning it.
+    async fn changes(&self, shard: u32, from: Position, max: usize) -> Result<ChangeBatch, GraphError> {
+        if from.0 > self.applied[shard as usize].load(Ordering::Acquire) {
+            // The changes before `from` were skipped, so the cache has missed them.
+            self.cache.invalidate_where(|key| self.storage.shard_of(key.id()) == shard);
         }
-        let news = self.storage.news(shard, from, max).await;
-        self.ladders.news(shard, news.is_ok());
-        let news = news.map_err(|trouble| self.unanswered(shard, &trouble))?;
-        let up_to = match &news {
-            News::Changes { changes, up_to } => {
+        let batch = self.storage.changes(shard, from, max).await;
+        self.degradation.set_change_stream_ok(shard, batch.is_ok());
+        let batch = batch.map_err(|error| self.read_error(shard, &error))?;
+        let up_to = match &batch {
+            ChangeBatch::Changes { changes, up_to } => {
                 for (_, change) in changes {
                     self.cache.apply(change);
                 }
                 *up_to
             }
-            News::Missed { now } => {
-                self.cache.forget(|key| self.storage.shard_of(key.id()) == shard);
+            ChangeBatch::Missed { now } => {
+                self.cache.invalidate_where(|key| self.storage.shard_of(key.id()) == shard);
                 *now
             }
         };
-        self.heard[shard as usize].fetch_max(up_to.0, Ordering::AcqRel);
-        Ok(news)
+        self.applied[shard as usize].fetch_max(up_to.0, Ordering::AcqRel);
+        Ok(batch)
     }
 
-    /// What a question that the store did not answer means for who asked.
-    fn unanswered(&self, shard: u32, trouble: &Trouble) -> Refusal {
-        match trouble {
-            Trouble::Busy => Refusal::Busy,
+    /// Maps a failed store read to the caller's error.
+    fn read_error(&self, shard: u32, error: &StorageError) -> GraphError {
+        match error {
+            StorageError::Busy => GraphError::Busy,
             _ => {
-                tracing::debug!(shard, ?trouble, "the store does not answer");
-                Refusal::Unavailable { shard, retry_ms: READ_RETRY_MS }
+                tracing::debug!(shard, ?error, "store read failed");
+                GraphError::Unavailable { shard, retry_ms: READ_RETRY_MS }
             }
         }
     }
 }
 
 impl Upstream {
-    /// Whether anything can be asked.
+    /// Checks that this process is the leader.
     ///
     /// # Errors
-    /// [`Refusal::Standby`] while another process leads.
-    pub fn check(&self) -> Result<(), Refusal> {
-        self.0.check()
+    /// [`GraphError::Standby`] if it is not.
+    pub fn check_leader(&self) -> Result<(), GraphError> {
+        self.0.check_leader()
     }
 
-    /// The state of a key: from memory, or from the store.
+    /// Reads a key's state from the leader's cache or the store.
     ///
     /// # Errors
-    /// [`Refusal::Unavailable`] where neither can answer, or what memory has is older than asked for;
-    /// [`Refusal::Late`], [`Refusal::Busy`], [`Refusal::Standby`].
-    pub async fn fill(&self, fill: Fill, deadline: Deadline) -> Result<Filled, Refusal> {
+    /// [`GraphError::Unavailable`] if the store cannot be read and the cache lacks the required version;
+    /// [`GraphError::DeadlineExceeded`], [`GraphError::Busy`], [`GraphError::Standby`].
+    pub async fn fill(&self, fill: FillRequest, deadline: Deadline) -> Result<FillResponse, GraphError> {
         self.0.fill(fill, deadline).await
     }
 
-    /// A part of a list, from the store.
+    /// Reads a range of a list from the store.
     ///
     /// # Errors
     /// As [`Upstream::fill`].
-    pub async fn range(&self, range: Range, deadline: Deadline) -> Result<Edges, Refusal> {
+    pub async fn range(&self, range: RangeQuery, deadline: Deadline) -> Result<Edges, GraphError> {
         self.0.range(range, deadline).await
     }
 
-    /// Single associations of a list, from the store.
+    /// Reads individual associations from the store.
     ///
     /// # Errors
     /// As [`Upstream::fill`].
-    pub async fn points(&self, points: Points, deadline: Deadline) -> Result<Edges, Refusal> {
+    pub async fn points(&self, points: PointQuery, deadline: Deadline) -> Result<Edges, GraphError> {
         self.0.points(points, deadline).await
     }
 
-    /// Changes something. Answered after the commit.
+    /// Executes a write and returns after the commit.
     ///
     /// # Errors
-    /// Any [`Refusal`]; after [`Refusal::Unknown`] only asking again with the same idempotency key tells.
-    pub async fn write(&self, command: Command, deadline: Deadline) -> Result<Changeset, Refusal> {
-        self.0.write(command, deadline).await
+    /// Any [`GraphError`]. After [`GraphError::OutcomeUnknown`], retry with the same idempotency key.
+    pub async fn write(&self, request: WriteRequest, deadline: Deadline) -> Result<Changeset, GraphError> {
+        self.0.write(request, deadline).await
     }
 
-    /// News of one database after a position, at most `max`: what followers follow. Also while another process leads.
+    /// Reads at most `max` changes of a shard after `from`, for a follower. Also works on standby.
     ///
     /// # Errors
-    /// [`Refusal::Unavailable`], [`Refusal::Busy`].
-    pub async fn news(&self, shard: u32, from: Position, max: usize) -> Result<News, Refusal> {
-        self.0.news(shard, from, max).await
+    /// [`GraphError::Unavailable`], [`GraphError::Busy`].
+    pub async fn changes(&self, shard: u32, from: Position, max: usize) -> Result<ChangeBatch, GraphError> {
+        self.0.changes(shard, from, max).await
     }
 
-    /// The same for who only looks on, such as an audit: memory hears nothing of it, and forgets nothing, wherever
-    /// `from` is.
+    /// Like [`Upstream::changes`], for observers such as an audit: it never affects the leader's cache,
+    /// whatever `from` is.
     ///
     /// # Errors
-    /// [`Refusal::Unavailable`], [`Refusal::Busy`].
-    pub async fn look_on(&self, shard: u32, from: Position, max: usize) -> Result<News, Refusal> {
-        let news = self.0.storage.news(shard, from, max).await;
-        news.map_err(|trouble| self.0.unanswered(shard, &trouble))
+    /// [`GraphError::Unavailable`], [`GraphError::Busy`].
+    pub async fn peek_changes(
+        &self,
+        shard: u32,
+        from: Position,
+        max: usize,
+    ) -> Result<ChangeBatch, GraphError> {
+        let batch = self.0.storage.changes(shard, from, max).await;
+        batch.map_err(|error| self.0.read_error(shard, &error))
     }
 
-    /// Tells when there may be news of a database.
+    /// Notifies when a shard may have new changes.
     #[must_use]
-    pub fn changed(&self, shard: u32) -> watch::Receiver<Position> {
-        self.0.storage.changed(shard)
+    pub fn watch_position(&self, shard: u32) -> watch::Receiver<Position> {
+        self.0.storage.watch_position(shard)
     }
 
-    /// Where the news of a database stand.
+    /// The latest position of a shard's change stream.
     ///
     /// # Errors
-    /// [`Refusal::Unavailable`], [`Refusal::Busy`].
-    pub async fn position(&self, shard: u32) -> Result<Position, Refusal> {
-        self.0.storage.position(shard).await.map_err(|trouble| self.0.unanswered(shard, &trouble))
+    /// [`GraphError::Unavailable`], [`GraphError::Busy`].
+    pub async fn position(&self, shard: u32) -> Result<Position, GraphError> {
+        self.0.storage.position(shard).await.map_err(|error| self.0.read_error(shard, &error))
     }
 
-    /// Up to where the follower of this name has heard the news of a database; nothing if it never said.
+    /// The saved change-stream position of the follower `name`, if any.
     ///
     /// # Errors
-    /// [`Refusal::Unavailable`], [`Refusal::Busy`].
-    pub async fn cursor(&self, shard: u32, name: &str) -> Result<Option<Position>, Refusal> {
-        self.0.storage.cursor(shard, name).await.map_err(|trouble| self.0.unanswered(shard, &trouble))
+    /// [`GraphError::Unavailable`], [`GraphError::Busy`].
+    pub async fn cursor(&self, shard: u32, name: &str) -> Result<Option<Position>, GraphError> {
+        self.0.storage.cursor(shard, name).await.map_err(|error| self.0.read_error(shard, &error))
     }
 
-    /// Notes it.
+    /// Saves the change-stream position of the follower `name`.
     ///
     /// # Errors
-    /// [`Refusal::Unavailable`], [`Refusal::Busy`].
-    pub async fn cursor_save(&self, shard: u32, name: &str, at: Position) -> Result<(), Refusal> {
-        let saved = self.0.storage.cursor_save(shard, name, at).await;
-        saved.map_err(|trouble| self.0.unanswered(shard, &trouble))
+    /// [`GraphError::Unavailable`], [`GraphError::Busy`].
+    pub async fn save_cursor(&self, shard: u32, name: &str, at: Position) -> Result<(), GraphError> {
+        let saved = self.0.storage.save_cursor(shard, name, at).await;
+        saved.map_err(|error| self.0.read_error(shard, &error))
     }
 
-    /// What the leader's memory has of a key: for audits.
+    /// The version of a key in the leader's cache, for audits.
     #[must_use]
     pub fn cached_version(&self, key: Key) -> Option<Version> {
         self.0.cache.version(key)
     }
 
-    /// What the store has of a key: for audits.
+    /// The version of a key in the store, for audits.
     ///
     /// # Errors
     /// As [`Upstream::fill`].
-    pub async fn source_version(&self, key: Key, deadline: Deadline) -> Result<Version, Refusal> {
+    pub async fn source_version(&self, key: Key, deadline: Deadline) -> Result<Version, GraphError> {
         self.0.source_version(key, deadline).await
     }
 
-    /// The schema that holds.
+    /// The current schema.
     #[must_use]
     pub fn schema(&self) -> Arc<Schema> {
         self.0.schema.load().schema.clone()
@@ -406,28 +414,28 @@ impl Upstream {
     /// What stored data would be lost or misread under `new`; empty if it can be applied.
     ///
     /// # Errors
-    /// [`Refusal::Standby`].
-    pub async fn schema_losses(&self, new: &Schema) -> Result<Vec<String>, Refusal> {
+    /// [`GraphError::Standby`].
+    pub async fn schema_losses(&self, new: &Schema) -> Result<Vec<String>, GraphError> {
         self.0.schema_losses(new).await
     }
 
     /// The types that have stored data.
     ///
     /// # Errors
-    /// [`Refusal::Late`] if the scan times out; [`Refusal::Busy`], [`Refusal::Standby`], [`Refusal::Broken`].
-    pub async fn types_in_use(&self, deadline: Deadline) -> Result<TypesInUse, Refusal> {
+    /// [`GraphError::Late`] if the scan times out; [`GraphError::Busy`], [`GraphError::Standby`], [`GraphError::Broken`].
+    pub async fn types_in_use(&self, deadline: Deadline) -> Result<TypesInUse, GraphError> {
         self.0.types_in_use(deadline).await
     }
 
-    /// Replaces the schema, unless something would be lost.
+    /// Replaces the schema, unless stored data would be lost.
     ///
     /// # Errors
-    /// [`Refusal::Invalid`] with everything that would be lost; else as [`Upstream::write`].
-    pub async fn schema_put(&self, new: Schema, deadline: Deadline) -> Result<(), Refusal> {
-        self.0.schema_put(new, deadline).await
+    /// [`GraphError::Invalid`] listing every loss; otherwise as [`Upstream::write`].
+    pub async fn put_schema(&self, new: Schema, deadline: Deadline) -> Result<(), GraphError> {
+        self.0.put_schema(new, deadline).await
     }
 
-    /// Objects of one database in the order of their ids, for an export.
+    /// A page of a shard's objects in row order, for an export.
     ///
     /// # Errors
     /// As [`Upstream::fill`].
@@ -436,12 +444,12 @@ impl Upstream {
         shard: u32,
         after: Option<Id>,
         max: usize,
-    ) -> Result<Vec<Object>, Refusal> {
-        self.check()?;
-        self.0.ask(shard, self.0.storage.page_objects(shard, after, max)).await
+    ) -> Result<Vec<Object>, GraphError> {
+        self.check_leader()?;
+        self.0.read_store(shard, self.0.storage.page_objects(shard, after, max)).await
     }
 
-    /// Associations of one database in the order of (id1, type, id2), for an export.
+    /// A page of a shard's associations in row order, for an export.
     ///
     /// # Errors
     /// As [`Upstream::fill`].
@@ -450,41 +458,41 @@ impl Upstream {
         shard: u32,
         after: Option<(Id, AssocType, Id)>,
         max: usize,
-    ) -> Result<Vec<(Id, AssocType, Edge)>, Refusal> {
-        self.check()?;
-        self.0.ask(shard, self.0.storage.page_assocs(shard, after, max)).await
+    ) -> Result<Vec<(Id, AssocType, Edge)>, GraphError> {
+        self.check_leader()?;
+        self.0.read_store(shard, self.0.storage.page_assocs(shard, after, max)).await
     }
 
-    /// Pins the ladder of a database at a level, 0 for normal operation, or gives it back to its conditions. Takes
-    /// effect before it returns, and lasts until the process ends.
+    /// Pins a shard's degradation level (0 is normal operation), or unpins it with `None`. Takes effect
+    /// before it returns and lasts until the process exits.
     ///
     /// # Errors
-    /// There is no such level; the error lists those there are.
-    pub fn pin(&self, shard: u32, level: Option<u8>) -> Result<(), UnknownRung> {
-        self.0.ladders.pin(shard, level, self.0.clock.now())
+    /// The level does not exist; the error lists the valid ones.
+    pub fn pin(&self, shard: u32, level: Option<u8>) -> Result<(), UnknownLevel> {
+        self.0.degradation.pin(shard, level, self.0.clock.now())
     }
 
-    /// How many databases there are.
+    /// The number of shards.
     #[must_use]
     pub fn shards(&self) -> u32 {
         self.0.storage.shards()
     }
 
-    /// The database an id lives in.
+    /// The shard that stores an id.
     #[must_use]
     pub fn shard_of(&self, id: Id) -> u32 {
         self.0.storage.shard_of(id)
     }
 
-    /// How the leader is, as `/-/ready` says it.
+    /// The state that `/-/ready` reports.
     #[must_use]
     pub fn state(&self) -> watch::Receiver<seawall_net::host::State> {
-        self.0.ladders.state()
+        self.0.degradation.state()
     }
 
-    /// Where each database stands, for the operator.
+    /// Every shard's status, for the operator.
     #[must_use]
-    pub fn shard_reports(&self) -> Vec<Report> {
-        self.0.report()
+    pub fn shard_statuses(&self) -> Vec<ShardStatus> {
+        self.0.shard_statuses()
     }
 }

@@ -1,4 +1,4 @@
-//! Reads: from memory, or from the store through places and breaker.
+//! The leader's read path: the cache, then the store behind a read permit and the circuit breaker.
 
 use std::future::Future;
 use std::time::Duration;
@@ -7,137 +7,143 @@ use seawall_policy::Outcome;
 use seawall_policy::deadline::Deadline;
 use tokio::time::timeout;
 
-use super::{Filled, Leader};
-use crate::cache::{Found, Need};
-use crate::call::{Key, Refusal, Version};
-use crate::degrade::Way;
+use super::{FillResponse, Leader};
+use crate::cache::{Lookup, Requirement};
+use crate::call::{GraphError, Key, Version};
+use crate::degrade::CallKind;
 use crate::edges::Edges;
-use crate::message::{Fill, Points, Range, State};
-use crate::metrics::Fills;
-use crate::storage::Trouble;
+use crate::message::{FillRequest, KeyState, PointQuery, RangeQuery};
+use crate::metrics::FillOutcome;
+use crate::storage::StorageError;
 
-/// How long a read may wait for a place. Whoever asked has its own deadline; this is for those whose asker has left.
-const PLACE_PATIENCE: Duration = Duration::from_secs(5);
+/// Maximum wait for a read permit. Client requests have their own deadline; this bounds the reads that have
+/// none.
+const PERMIT_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Leader {
-    pub(super) async fn fill(&self, fill: Fill, deadline: Deadline) -> Result<Filled, Refusal> {
-        self.check()?;
+    pub(super) async fn fill(
+        &self,
+        fill: FillRequest,
+        deadline: Deadline,
+    ) -> Result<FillResponse, GraphError> {
+        self.check_leader()?;
         if fill.critical {
-            let state = self.within(deadline, self.source(fill.key, fill.edges)).await?;
-            self.cache.put(fill.key, &state, self.clock.now());
-            return Ok(Filled { state, is_stale: false });
+            let state = self.with_deadline(deadline, self.load_state(fill.key, fill.edges)).await?;
+            self.cache.refresh(fill.key, &state, self.clock.now());
+            return Ok(FillResponse { state, is_stale: false });
         }
         let shard = self.storage.shard_of(fill.key.id());
-        if self.ladders.prefers_memory(shard)
-            && let Some(filled) = self.remembered(&fill)
+        if self.degradation.serves_stale(shard)
+            && let Some(response) = self.cached_fallback(&fill)
         {
-            return Ok(filled);
+            return Ok(response);
         }
-        match self.within(deadline, self.through(fill)).await {
-            Err(refusal @ (Refusal::Unavailable { .. } | Refusal::Busy)) => {
-                self.remembered(&fill).ok_or(refusal)
+        match self.with_deadline(deadline, self.read_through(fill)).await {
+            Err(error @ (GraphError::Unavailable { .. } | GraphError::Busy)) => {
+                self.cached_fallback(&fill).ok_or(error)
             }
-            answer => answer,
+            result => result,
         }
     }
 
-    /// What memory has, however old, if it is not older than asked for.
-    fn remembered(&self, fill: &Fill) -> Option<Filled> {
+    /// The cached state even if it has expired, provided it has the required version.
+    fn cached_fallback(&self, fill: &FillRequest) -> Option<FillResponse> {
         let now = self.clock.now();
         let (state, is_stale) = match fill.key {
-            Key::Object(id) => match self.cache.object(id, fill.at_least, now) {
-                Found::Fresh(state) => (State::Object(state), false),
-                Found::Stale(state) => (State::Object(state), true),
-                Found::Absent => return None,
+            Key::Object(id) => match self.cache.object(id, fill.min_version, now) {
+                Lookup::Fresh(state) => (KeyState::Object(state), false),
+                Lookup::Stale(state) => (KeyState::Object(state), true),
+                Lookup::Absent => return None,
             },
-            Key::List(id1, atype) => match self.cache.head(id1, atype, fill.edges, fill.at_least, now) {
-                Found::Fresh(head) => (State::List(head), false),
-                Found::Stale(head) => (State::List(head), true),
-                Found::Absent => return None,
+            Key::List(id1, atype) => match self.cache.head(id1, atype, fill.edges, fill.min_version, now) {
+                Lookup::Fresh(head) => (KeyState::List(head), false),
+                Lookup::Stale(head) => (KeyState::List(head), true),
+                Lookup::Absent => return None,
             },
         };
-        (state.version() >= fill.at_least).then_some(Filled { state, is_stale })
+        (state.version() >= fill.min_version).then_some(FillResponse { state, is_stale })
     }
 
-    /// From memory, or from the store into memory; asked once for all who want it.
-    pub(super) async fn through(&self, fill: Fill) -> Result<Filled, Refusal> {
-        let need = Need { edges: fill.edges, at_least: fill.at_least };
-        let ask = |need: Need| async move {
-            let state = self.source(fill.key, need.edges).await?;
-            Ok(Filled { state, is_stale: false })
+    /// Reads from the cache, or fills it from the store once for all concurrent callers.
+    pub(super) async fn read_through(&self, fill: FillRequest) -> Result<FillResponse, GraphError> {
+        let need = Requirement { edges: fill.edges, min_version: fill.min_version };
+        let load = |need: Requirement| async move {
+            let state = self.load_state(fill.key, need.edges).await?;
+            Ok(FillResponse { state, is_stale: false })
         };
-        self.cache.fetch(fill.key, need, self.clock.now(), ask).await
+        self.cache.fetch(fill.key, need, self.clock.now(), load).await
     }
 
-    /// From the store.
-    pub(super) async fn source(&self, key: Key, edges: u32) -> Result<State, Refusal> {
+    /// Reads a key's state from the store, bypassing the cache.
+    pub(super) async fn load_state(&self, key: Key, edges: u32) -> Result<KeyState, GraphError> {
         let shard = self.storage.shard_of(key.id());
         match key {
             Key::Object(id) => {
-                let (object, _) = self.ask(shard, self.storage.object(id)).await?;
-                Ok(State::Object(object))
+                let (object, _) = self.read_store(shard, self.storage.object(id)).await?;
+                Ok(KeyState::Object(object))
             }
             Key::List(id1, atype) => {
-                let (head, _) = self.ask(shard, self.storage.head(id1, atype, edges)).await?;
-                Ok(State::List(head))
+                let (head, _) = self.read_store(shard, self.storage.head(id1, atype, edges)).await?;
+                Ok(KeyState::List(head))
             }
         }
     }
 
-    pub(super) async fn range(&self, range: Range, deadline: Deadline) -> Result<Edges, Refusal> {
-        self.check()?;
+    pub(super) async fn range(&self, range: RangeQuery, deadline: Deadline) -> Result<Edges, GraphError> {
+        self.check_leader()?;
         let shard = self.storage.shard_of(range.id1);
-        self.within(deadline, self.ask(shard, self.storage.range(&range))).await
+        self.with_deadline(deadline, self.read_store(shard, self.storage.range(&range))).await
     }
 
-    pub(super) async fn points(&self, points: Points, deadline: Deadline) -> Result<Edges, Refusal> {
-        self.check()?;
+    pub(super) async fn points(&self, points: PointQuery, deadline: Deadline) -> Result<Edges, GraphError> {
+        self.check_leader()?;
         let shard = self.storage.shard_of(points.id1);
-        self.within(deadline, self.ask(shard, self.storage.points(&points))).await
+        self.with_deadline(deadline, self.read_store(shard, self.storage.points(&points))).await
     }
 
-    pub(super) async fn source_version(&self, key: Key, deadline: Deadline) -> Result<Version, Refusal> {
-        self.check()?;
-        Ok(self.within(deadline, self.source(key, 1)).await?.version())
+    pub(super) async fn source_version(&self, key: Key, deadline: Deadline) -> Result<Version, GraphError> {
+        self.check_leader()?;
+        Ok(self.with_deadline(deadline, self.load_state(key, 1)).await?.version())
     }
 
-    /// Asks the store: with a place, and if the breaker lets it.
-    pub(super) async fn ask<T>(
+    /// Runs a store read under a read permit, if the breaker admits it.
+    pub(super) async fn read_store<T>(
         &self,
         shard: u32,
-        read: impl Future<Output = Result<T, Trouble>>,
-    ) -> Result<T, Refusal> {
-        let counted = |refusal| {
-            self.metrics.fill(Fills::Refused);
-            refusal
+        read: impl Future<Output = Result<T, StorageError>>,
+    ) -> Result<T, GraphError> {
+        let count_rejected = |error| {
+            self.metrics.count_fill(FillOutcome::Rejected);
+            error
         };
-        let _place = self.places.take(shard, PLACE_PATIENCE).await.map_err(counted)?;
-        let begun = self.clock.now();
-        let judge = |read: &Result<T, Trouble>| outcome(read.as_ref().err());
-        let read = self.ladders.call(shard, Way::Read, read, judge).await.map_err(counted)?;
-        self.metrics.store_read_seconds.observe(self.clock.now().since(begun).as_secs_f64());
-        let answer = read.map_err(|trouble| self.unanswered(shard, &trouble));
-        self.metrics.fill(if answer.is_ok() { Fills::Answered } else { Fills::Failed });
-        answer
+        let _permit = self.read_permits.acquire(shard, PERMIT_TIMEOUT).await.map_err(count_rejected)?;
+        let start = self.clock.now();
+        let classify = |read: &Result<T, StorageError>| outcome(read.as_ref().err());
+        let read =
+            self.degradation.call(shard, CallKind::Read, read, classify).await.map_err(count_rejected)?;
+        self.metrics.store_read_seconds.observe(self.clock.now().since(start).as_secs_f64());
+        let result = read.map_err(|error| self.read_error(shard, &error));
+        self.metrics.count_fill(if result.is_ok() { FillOutcome::Succeeded } else { FillOutcome::Failed });
+        result
     }
 
-    /// No longer than the caller waits.
-    async fn within<T>(
+    /// Cancels `work` at the deadline.
+    async fn with_deadline<T>(
         &self,
         deadline: Deadline,
-        work: impl Future<Output = Result<T, Refusal>>,
-    ) -> Result<T, Refusal> {
-        let left = deadline.at.since(self.clock.now());
-        timeout(left, work).await.unwrap_or(Err(Refusal::Late))
+        work: impl Future<Output = Result<T, GraphError>>,
+    ) -> Result<T, GraphError> {
+        let remaining = deadline.at.since(self.clock.now());
+        timeout(remaining, work).await.unwrap_or(Err(GraphError::DeadlineExceeded))
     }
 }
 
-/// How a read counts.
-fn outcome(trouble: Option<&Trouble>) -> Outcome {
-    match trouble {
+/// Classifies a read for the breaker.
+fn outcome(error: Option<&StorageError>) -> Outcome {
+    match error {
         None => Outcome::Success,
-        Some(Trouble::Busy) => Outcome::Overloaded,
-        Some(Trouble::Late) => Outcome::Timeout,
+        Some(StorageError::Busy) => Outcome::Overloaded,
+        Some(StorageError::Timeout) => Outcome::Timeout,
         Some(_) => Outcome::Failed,
     }
 }

@@ -1,56 +1,57 @@
-//! Which schema holds: kept in the first database, and changed by who leads.
+//! Loads and changes the current schema. It is stored on shard 0, and only the leader writes it.
 
 use std::sync::Arc;
 
 use seawall_policy::deadline::Deadline;
 use tokio::time::timeout;
 
-use super::writes::unwritten;
+use super::writes::write_error;
 use super::{Leader, Term};
-use crate::call::Refusal;
+use crate::call::GraphError;
 use crate::schema::{Schema, TypesInUse};
-use crate::storage::{Failed, Storage, Trouble};
+use crate::storage::{ShardError, Storage, StorageError};
 
-/// The schema that holds.
-pub(super) struct Known {
-    /// Its number in the store; 0: it is not there yet.
-    pub(super) number: u64,
+/// The schema in effect.
+pub(super) struct CurrentSchema {
+    /// Its revision in the store; 0 if it is not stored yet.
+    pub(super) revision: u64,
     pub(super) schema: Arc<Schema>,
-    /// It comes from `graph.schema`, and has not yet been compared with the store by a leader.
+    /// It comes from `graph.schema`, and no term has reconciled it with the store yet.
     is_from_file: bool,
 }
 
-impl Known {
-    pub(super) fn unsaved(schema: Schema, is_from_file: bool) -> Known {
-        Known { number: 0, schema: Arc::new(schema), is_from_file }
+impl CurrentSchema {
+    pub(super) fn unsaved(schema: Schema, is_from_file: bool) -> CurrentSchema {
+        CurrentSchema { revision: 0, schema: Arc::new(schema), is_from_file }
     }
 
-    fn saved(number: u64, schema: Arc<Schema>) -> Arc<Known> {
-        Arc::new(Known { number, schema, is_from_file: false })
+    fn saved(revision: u64, schema: Arc<Schema>) -> Arc<CurrentSchema> {
+        Arc::new(CurrentSchema { revision, schema, is_from_file: false })
     }
 }
 
-/// Why the schema of a start cannot be used.
+/// Why no schema can be chosen at startup.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum SchemaError {
-    /// The store does not say which one holds.
-    #[error("the schema cannot be read from the store")]
-    Store(#[source] Trouble),
-    /// What stands there was written by a newer version.
-    #[error("the schema in the store cannot be understood ({0}); was it written by a newer version?")]
+    /// The stored schema cannot be read.
+    #[error("cannot read the schema from the store")]
+    Store(#[source] StorageError),
+    /// The stored schema does not parse; a newer version probably wrote it.
+    #[error("cannot parse the stored schema ({0}); was it written by a newer version?")]
     Stored(String),
-    /// The file would lose something.
+    /// The schema file would lose stored data.
     #[error(
-        "the schema file would lose what is stored ({0}); put it back, or set graph.schema = \"\" to use the stored one"
+        "the schema file would lose stored data ({0}); revert it, or set graph.schema = \"\" to use \
+             the stored schema"
     )]
     Losses(String),
 }
 
-/// The stored schema with its number, if there is one.
+/// The stored schema and its revision, if any.
 pub(crate) async fn stored(storage: &Storage) -> Result<Option<(u64, Schema)>, SchemaError> {
-    let Some((number, text)) = storage.schema().await.map_err(SchemaError::Store)? else { return Ok(None) };
-    let schema = Schema::parse(&text).map_err(|wrong| SchemaError::Stored(wrong.join("; ")))?;
-    Ok(Some((number, schema)))
+    let Some((revision, text)) = storage.schema().await.map_err(SchemaError::Store)? else { return Ok(None) };
+    let schema = Schema::parse(&text).map_err(|errors| SchemaError::Stored(errors.join("; ")))?;
+    Ok(Some((revision, schema)))
 }
 
 /// What stored data would be lost or misread if `new` followed `old`. If the store cannot say which types are in use,
@@ -70,8 +71,8 @@ async fn losses(storage: &Storage, new: &Schema, old: &Schema) -> Vec<String> {
     }
 }
 
-/// The schema a start works with: the file's if there is one and nothing is lost by it, else the stored one, else the
-/// built-in one.
+/// Chooses the schema at startup: the file's, which must lose no data, else the stored one, else the built-in
+/// one.
 pub(crate) async fn choose(storage: &Storage, file: Option<Schema>) -> Result<Schema, SchemaError> {
     match (stored(storage).await?, file) {
         (Some((_, old)), Some(new)) => {
@@ -85,66 +86,67 @@ pub(crate) async fn choose(storage: &Storage, file: Option<Schema>) -> Result<Sc
 }
 
 impl Leader {
-    /// A term begins: the stored schema holds, unless a configured file differs and loses no data.
-    pub(super) async fn settle_schema(&self, term: &Term, deadline: Deadline) -> Result<(), SchemaError> {
-        let _alone = self.schema_changes.lock().await;
-        let ours = self.schema.load_full();
+    /// At the start of a term, adopts the stored schema, unless a configured file differs from it and loses
+    /// no data.
+    pub(super) async fn reconcile_schema(&self, term: &Term, deadline: Deadline) -> Result<(), SchemaError> {
+        let _guard = self.schema_lock.lock().await;
+        let current = self.schema.load_full();
         let found = stored(&self.storage).await?;
-        let number = found.as_ref().map_or(0, |(number, _)| *number);
-        if let Some((number, old)) = found
-            && (old == *ours.schema
-                || !ours.is_from_file
-                || !losses(&self.storage, &ours.schema, &old).await.is_empty())
+        let revision = found.as_ref().map_or(0, |(revision, _)| *revision);
+        if let Some((revision, old)) = found
+            && (old == *current.schema
+                || !current.is_from_file
+                || !losses(&self.storage, &current.schema, &old).await.is_empty())
         {
-            if old != *ours.schema {
-                tracing::warn!("another process has changed the schema since; what it wrote holds");
+            if old != *current.schema {
+                tracing::warn!("another process changed the schema; using the stored one");
             }
-            self.schema.store(Known::saved(number, Arc::new(old)));
+            self.schema.store(CurrentSchema::saved(revision, Arc::new(old)));
             return Ok(());
         }
-        let text = ours.schema.text();
-        let put = self.storage.schema_put(&term.epochs, number, &text, deadline).await;
-        if put.map_err(|failed| SchemaError::Store(failed.trouble))? {
-            self.schema.store(Known::saved(number + 1, ours.schema.clone()));
+        let text = current.schema.text();
+        let put = self.storage.put_schema(&term.epochs, revision, &text, deadline).await;
+        if put.map_err(|failed| SchemaError::Store(failed.error))? {
+            self.schema.store(CurrentSchema::saved(revision + 1, current.schema.clone()));
         }
         Ok(())
     }
 
-    pub(super) async fn schema_losses(&self, new: &Schema) -> Result<Vec<String>, Refusal> {
-        self.check()?;
+    pub(super) async fn schema_losses(&self, new: &Schema) -> Result<Vec<String>, GraphError> {
+        self.check_leader()?;
         Ok(losses(&self.storage, new, &self.schema.load_full().schema).await)
     }
 
-    /// Any reader may call this, so the lock of schema changes limits it to one scan at a time.
-    pub(super) async fn types_in_use(&self, deadline: Deadline) -> Result<TypesInUse, Refusal> {
-        self.check()?;
-        let locking = timeout(deadline.remaining(self.clock.now()), self.schema_changes.lock());
-        let _alone = locking.await.map_err(|_| Refusal::Late)?;
-        self.storage.types_in_use().await.map_err(|error| unwritten(0, error))
+    /// Any reader may call this, so it takes the schema lock to allow only one scan at a time.
+    pub(super) async fn types_in_use(&self, deadline: Deadline) -> Result<TypesInUse, GraphError> {
+        self.check_leader()?;
+        let locking = timeout(deadline.remaining(self.clock.now()), self.schema_lock.lock());
+        let _guard = locking.await.map_err(|_| GraphError::DeadlineExceeded)?;
+        self.storage.types_in_use().await.map_err(|error| write_error(0, error))
     }
 
-    pub(super) async fn schema_put(&self, new: Schema, deadline: Deadline) -> Result<(), Refusal> {
+    pub(super) async fn put_schema(&self, new: Schema, deadline: Deadline) -> Result<(), GraphError> {
         let term = self.term()?;
-        let _alone = self.schema_changes.lock().await;
-        let known = self.schema.load_full();
-        if *known.schema == new {
+        let _guard = self.schema_lock.lock().await;
+        let current = self.schema.load_full();
+        if *current.schema == new {
             return Ok(());
         }
-        let losses = losses(&self.storage, &new, &known.schema).await;
+        let losses = losses(&self.storage, &new, &current.schema).await;
         if !losses.is_empty() {
-            return Err(Refusal::Invalid(losses.join("; ")));
+            return Err(GraphError::Invalid(losses.join("; ")));
         }
-        match self.storage.schema_put(&term.epochs, known.number, &new.text(), deadline).await {
+        match self.storage.put_schema(&term.epochs, current.revision, &new.text(), deadline).await {
             Ok(true) => {
-                self.schema.store(Known::saved(known.number + 1, Arc::new(new)));
+                self.schema.store(CurrentSchema::saved(current.revision + 1, Arc::new(new)));
                 Ok(())
             }
-            // Only another leader can have been faster.
-            Ok(false) | Err(Failed { trouble: Trouble::Fenced, .. }) => {
-                self.end(&term);
-                Err(Refusal::Standby)
+            // Only another leader can have changed the revision.
+            Ok(false) | Err(ShardError { error: StorageError::Fenced, .. }) => {
+                self.end_term(&term);
+                Err(GraphError::Standby)
             }
-            Err(Failed { shard, trouble }) => Err(unwritten(shard, trouble)),
+            Err(ShardError { shard, error }) => Err(write_error(shard, error)),
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Writes: planned, and done by one batch, or by several where two databases are concerned.
+//! The leader's write path: plans a write and commits it in one batch, or in several if it spans two shards.
 
 use std::sync::Arc;
 
@@ -7,25 +7,27 @@ use seawall_policy::{Mono, Outcome};
 use tokio::sync::{MutexGuard, oneshot};
 
 use super::{Leader, Term};
-use crate::call::{AssocType, Command, Data, Home, Idempotency, Key, ObjectType, Refusal, Version, Write};
-use crate::degrade::{Pass, Way};
+use crate::call::{
+    AssocType, Data, GraphError, Idempotency, Key, ObjectType, Placement, Version, Write, WriteRequest,
+};
+use crate::degrade::{CallKind, CallPermit};
 use crate::id::{Id, LogicalShard};
-use crate::limits::UPDATE_TRIES_MAX;
-use crate::message::{Changeset, Fill, ObjectState, State};
-use crate::metrics::Writes;
-use crate::schema::{check_complete, check_size, merge};
-use crate::storage::{Failed, Planned, Trouble, birthplace};
+use crate::limits::UPDATE_ATTEMPTS_MAX;
+use crate::message::{Changeset, FillRequest, KeyState, ObjectState};
+use crate::metrics::WriteOutcome;
+use crate::schema::{check_required, check_size, merge};
+use crate::storage::{PlannedWrite, ShardError, StorageError, shard_for_key};
 
-/// Ids drawn for one new object. One in 2^47 is in use already by each object of its shard; two in a row mean that
-/// something is wrong.
-const DRAWS_MAX: u32 = 4;
-/// Writes between two databases under way at a time: as many as the store's queue takes. One more is told that there is
-/// too much to do.
-pub(super) const APART_MAX: usize = 4096;
-/// When a write to a database that takes none may be worth another try.
+/// Maximum random ids tried for a new object. Each object in the logical shard adds a collision chance of 1
+/// in 2^47, so two collisions in a row indicate a bug.
+const ID_ATTEMPTS_MAX: u32 = 4;
+/// Maximum concurrent cross-shard writes: the capacity of the store's queue. Further ones are rejected as
+/// overloaded.
+pub(super) const CROSS_SHARD_MAX: usize = 4096;
+/// Retry delay after a shard rejects a write.
 const WRITE_RETRY_MS: u64 = 1000;
 
-/// Some fields of an object that are to change.
+/// A partial update of an object.
 struct Update {
     id: Id,
     set: Data,
@@ -36,33 +38,37 @@ struct Update {
 impl Leader {
     pub(super) async fn write(
         self: &Arc<Leader>,
-        command: Command,
+        request: WriteRequest,
         deadline: Deadline,
-    ) -> Result<Changeset, Refusal> {
-        let answer = self.decide(command, deadline).await;
-        self.metrics.write(Writes::of(&answer));
-        answer
+    ) -> Result<Changeset, GraphError> {
+        let result = self.execute(request, deadline).await;
+        self.metrics.count_write(WriteOutcome::from_result(&result));
+        result
     }
 
-    async fn decide(self: &Arc<Leader>, command: Command, deadline: Deadline) -> Result<Changeset, Refusal> {
+    async fn execute(
+        self: &Arc<Leader>,
+        request: WriteRequest,
+        deadline: Deadline,
+    ) -> Result<Changeset, GraphError> {
         let term = self.term()?;
-        let Command { write, key } = command;
+        let WriteRequest { write, key } = request;
         let planned = match write {
-            Write::ObjectAdd { otype, data, home } => {
-                return self.add(&term, otype, &data, home, key, deadline).await;
+            Write::ObjectAdd { otype, data, placement } => {
+                return self.add(&term, otype, &data, placement, key, deadline).await;
             }
             Write::ObjectUpdate { id, set, unset, if_version } => {
                 let update = Update { id, set, unset, if_version };
                 return self.update(&term, &update, key, deadline).await;
             }
-            Write::ObjectDelete { id } => Planned::ObjectDelete { id },
+            Write::ObjectDelete { id } => PlannedWrite::ObjectDelete { id },
             Write::AssocAdd { id1, atype, id2, time, data } => {
-                Planned::AssocAdd { id1, atype, id2, time, data, inverse: self.inverse(atype)? }
+                PlannedWrite::AssocAdd { id1, atype, id2, time, data, inverse: self.inverse(atype)? }
             }
             Write::AssocDelete { id1, atype, id2 } => {
-                Planned::AssocDelete { id1, atype, id2, inverse: self.inverse(atype)? }
+                PlannedWrite::AssocDelete { id1, atype, id2, inverse: self.inverse(atype)? }
             }
-            Write::AssocChangeType { id1, from, id2, to } => Planned::AssocChangeType {
+            Write::AssocChangeType { id1, from, id2, to } => PlannedWrite::AssocChangeType {
                 id1,
                 from,
                 id2,
@@ -73,36 +79,36 @@ impl Leader {
         };
         match self.storage.pair(&planned) {
             None => self.commit(&term, &planned, key, deadline).await,
-            Some(_) => self.commit_apart(term, planned, key, deadline).await,
+            Some(_) => self.commit_cross_shard(term, planned, key, deadline).await,
         }
     }
 
-    /// In a task of its own: of a write that takes several steps none is left out because whoever asked has left.
-    async fn commit_apart(
+    /// Commits in a separate task, so that cancelling the caller cannot abandon a multi-step write halfway.
+    async fn commit_cross_shard(
         self: &Arc<Leader>,
         term: Arc<Term>,
-        planned: Planned,
+        planned: PlannedWrite,
         key: Option<Idempotency>,
         deadline: Deadline,
-    ) -> Result<Changeset, Refusal> {
-        let place = self.apart.clone().try_acquire_owned().map_err(|_| Refusal::Busy)?;
-        let (reply, answer) = oneshot::channel();
+    ) -> Result<Changeset, GraphError> {
+        let permit = self.cross_shard_permits.clone().try_acquire_owned().map_err(|_| GraphError::Busy)?;
+        let (sender, receiver) = oneshot::channel();
         let leader = self.clone();
         self.tasks.connection("graph-write", async move {
-            let done = leader.commit(&term, &planned, key, deadline).await;
-            drop(place);
-            // Whoever asked may have left.
-            drop(reply.send(done));
+            let result = leader.commit(&term, &planned, key, deadline).await;
+            drop(permit);
+            // The caller may have been cancelled.
+            drop(sender.send(result));
         });
-        // It panicked: nobody knows how far it got.
-        answer.await.unwrap_or(Err(Refusal::Unknown))
+        // The task panicked, so the outcome is unknown.
+        receiver.await.unwrap_or(Err(GraphError::OutcomeUnknown))
     }
 
-    fn inverse(&self, atype: AssocType) -> Result<Option<AssocType>, Refusal> {
-        let known = self.schema.load();
-        match known.schema.assoc_kind(atype) {
-            Some(_) => Ok(known.schema.inverse(atype)),
-            None => Err(Refusal::Invalid(format!("the schema has no association type {}", atype.0))),
+    fn inverse(&self, atype: AssocType) -> Result<Option<AssocType>, GraphError> {
+        let current = self.schema.load();
+        match current.schema.assoc_kind(atype) {
+            Some(_) => Ok(current.schema.inverse(atype)),
+            None => Err(GraphError::Invalid(format!("the schema has no association type {}", atype.0))),
         }
     }
 
@@ -111,40 +117,41 @@ impl Leader {
         term: &Term,
         otype: ObjectType,
         data: &Data,
-        home: Home,
+        placement: Placement,
         key: Option<Idempotency>,
         deadline: Deadline,
-    ) -> Result<Changeset, Refusal> {
-        let shard = match (home, key) {
-            (Home::Exactly(id), _) => {
-                let planned = Planned::ObjectAdd { id, otype, data: data.clone() };
+    ) -> Result<Changeset, GraphError> {
+        let shard = match (placement, key) {
+            (Placement::Exactly(id), _) => {
+                let planned = PlannedWrite::ObjectAdd { id, otype, data: data.clone() };
                 return self.commit(term, &planned, key, deadline).await;
             }
-            (Home::Near(id), _) => id.shard(),
-            // Whoever asks again must come to the same database, or there would be two objects.
-            (Home::Anywhere, Some(key)) => birthplace(&key),
-            (Home::Anywhere, None) => self.somewhere(term),
+            (Placement::Near(id), _) => id.shard(),
+            // A retry must reach the same shard, or it would create a second object.
+            (Placement::Anywhere, Some(key)) => shard_for_key(&key),
+            (Placement::Anywhere, None) => self.random_shard(term),
         };
-        let mut answer = Err(Refusal::Busy);
-        for _ in 0..DRAWS_MAX {
-            let id = Id::draw(shard, &mut term.rng());
-            answer =
-                self.commit(term, &Planned::ObjectAdd { id, otype, data: data.clone() }, key, deadline).await;
-            if !matches!(answer, Err(Refusal::Used(_))) {
+        let mut result = Err(GraphError::Busy);
+        for _ in 0..ID_ATTEMPTS_MAX {
+            let id = Id::random(shard, &mut term.rng());
+            result = self
+                .commit(term, &PlannedWrite::ObjectAdd { id, otype, data: data.clone() }, key, deadline)
+                .await;
+            if !matches!(result, Err(GraphError::IdUsed(_))) {
                 break;
             }
         }
-        answer
+        result
     }
 
-    /// Any logical shard, preferably of a database that takes writes.
-    fn somewhere(&self, term: &Term) -> LogicalShard {
-        let draw = || LogicalShard(term.rng().next_u64() as u16);
-        let takes_writes = |shard: &LogicalShard| {
+    /// A random logical shard, preferably on a writable database.
+    fn random_shard(&self, term: &Term) -> LogicalShard {
+        let random = || LogicalShard(term.rng().next_u64() as u16);
+        let is_writable = |shard: &LogicalShard| {
             let database = self.storage.shard_of(Id::new(*shard, 1));
-            self.ladders.may_write(database, self.clock.now()).is_ok()
+            self.degradation.check_writable(database, self.clock.now()).is_ok()
         };
-        (1..DRAWS_MAX).map(|_| draw()).find(takes_writes).unwrap_or_else(draw)
+        (1..ID_ATTEMPTS_MAX).map(|_| random()).find(is_writable).unwrap_or_else(random)
     }
 
     async fn update(
@@ -153,186 +160,193 @@ impl Leader {
         update: &Update,
         key: Option<Idempotency>,
         deadline: Deadline,
-    ) -> Result<Changeset, Refusal> {
+    ) -> Result<Changeset, GraphError> {
         let id = update.id;
-        let _alone = self.locks.take(&id, &*self.clock, deadline).await?;
-        // Memory first; after it was wrong, or says what would be a refusal, the store itself.
-        let mut is_sure = false;
-        for _ in 0..UPDATE_TRIES_MAX {
-            let state = self.current(id, is_sure, deadline).await?;
-            let planned = match self.replaced(update, &state)? {
+        let _guard = self.locks.lock(&id, &*self.clock, deadline).await?;
+        // Try the cached state first. If it proves outdated or implies an error, use a critical read.
+        let mut critical = false;
+        for _ in 0..UPDATE_ATTEMPTS_MAX {
+            let state = self.read_object(id, critical, deadline).await?;
+            let planned = match self.plan_update(update, &state)? {
                 Some(planned) => planned,
-                None if !is_sure => {
-                    is_sure = true;
+                None if !critical => {
+                    critical = true;
                     continue;
                 }
-                None if key.is_some() => hopeless(update, &state),
-                None if state.object.is_none() => return Err(Refusal::NoObject(id)),
-                None => return Err(Refusal::Changed { id, current: state.version }),
+                None if key.is_some() => idempotency_probe(update, &state),
+                None if state.object.is_none() => return Err(GraphError::NoObject(id)),
+                None => return Err(GraphError::VersionConflict { id, current: state.version }),
             };
             match self.commit(term, &planned, key, deadline).await {
-                Err(Refusal::Changed { .. }) if update.if_version.is_none() => is_sure = true,
-                Err(Refusal::NoObject(_) | Refusal::OtherType(_)) if !is_sure => is_sure = true,
-                answer => return answer,
+                Err(GraphError::VersionConflict { .. }) if update.if_version.is_none() => critical = true,
+                Err(GraphError::NoObject(_) | GraphError::WrongType(_)) if !critical => critical = true,
+                result => return result,
             }
         }
-        Err(Refusal::Busy)
+        Err(GraphError::Busy)
     }
 
-    /// The object as it is, from memory or surely from the store.
-    async fn current(&self, id: Id, is_sure: bool, deadline: Deadline) -> Result<ObjectState, Refusal> {
-        let fill = Fill { key: Key::Object(id), edges: 0, at_least: Version(0), critical: is_sure };
-        let filled = self.fill(fill, deadline).await?;
-        match filled.state {
-            State::Object(_) if filled.is_stale => {
+    /// Reads the object's state, from the store if `critical`.
+    async fn read_object(
+        &self,
+        id: Id,
+        critical: bool,
+        deadline: Deadline,
+    ) -> Result<ObjectState, GraphError> {
+        let fill = FillRequest { key: Key::Object(id), edges: 0, min_version: Version(0), critical };
+        let response = self.fill(fill, deadline).await?;
+        match response.state {
+            KeyState::Object(_) if response.is_stale => {
                 let shard = self.storage.shard_of(id);
-                Err(Refusal::ReadOnly { shard, retry_ms: WRITE_RETRY_MS })
+                Err(GraphError::ReadOnly { shard, retry_ms: WRITE_RETRY_MS })
             }
-            State::Object(state) => Ok(state),
-            State::List(_) => {
-                Err(Refusal::Broken("an object was asked for and a list was answered".to_owned()))
-            }
+            KeyState::Object(state) => Ok(state),
+            KeyState::List(_) => Err(GraphError::Internal("an object fill returned a list".to_owned())),
         }
     }
 
-    /// The whole new object; nothing if there is none, or not of the version that is asked for.
-    fn replaced(&self, update: &Update, state: &ObjectState) -> Result<Option<Planned>, Refusal> {
+    /// Plans the replacement with the merged fields; `None` if the object is absent or fails `if_version`.
+    fn plan_update(&self, update: &Update, state: &ObjectState) -> Result<Option<PlannedWrite>, GraphError> {
         let Some((otype, old)) = &state.object else { return Ok(None) };
-        if update.if_version.is_some_and(|wanted| wanted != state.version) {
+        if update.if_version.is_some_and(|expected| expected != state.version) {
             return Ok(None);
         }
         let data = merge(old, &update.set, &update.unset);
-        let known = self.schema.load();
-        let Some(kind) = known.schema.object_kind(*otype) else {
-            return Err(Refusal::Invalid(format!("the schema has no object type {}", otype.0)));
+        let current = self.schema.load();
+        let Some(kind) = current.schema.object_kind(*otype) else {
+            return Err(GraphError::Invalid(format!("the schema has no object type {}", otype.0)));
         };
-        check_complete(&kind.fields, &data).map_err(Refusal::Invalid)?;
-        check_size(kind.data_max, &data).map_err(Refusal::Invalid)?;
+        check_required(&kind.fields, &data).map_err(GraphError::Invalid)?;
+        check_size(kind.data_max, &data).map_err(GraphError::Invalid)?;
         let if_version = Some(state.version);
-        Ok(Some(Planned::ObjectReplace { id: update.id, otype: *otype, data, if_version }))
+        Ok(Some(PlannedWrite::ObjectReplace { id: update.id, otype: *otype, data, if_version }))
     }
 
-    /// Does what is planned, puts what came of it into memory, and only then answers.
+    /// Commits the write and applies its changeset to the cache before returning.
     pub(super) async fn commit(
         &self,
         term: &Term,
-        planned: &Planned,
+        planned: &PlannedWrite,
         key: Option<Idempotency>,
         deadline: Deadline,
-    ) -> Result<Changeset, Refusal> {
-        let _alone = self.alone(planned, deadline).await?;
+    ) -> Result<Changeset, GraphError> {
+        let _guard = self.lock_pair(planned, deadline).await?;
         let now = self.clock.now();
         let (first, second) = self.storage.shards_of(planned);
-        let passes = self.admit(first, second, now)?;
+        let permits = self.admit(first, second, now)?;
         let written = self.storage.write(&term.epochs, planned, key, deadline).await;
-        let then = self.clock.now();
-        self.metrics.store_write_seconds.observe(then.since(now).as_secs_f64());
-        report(passes, written.as_ref().err());
-        let set = written.map_err(|failed| self.refused(term, planned, failed))?;
-        self.remember(&set);
-        Ok(set)
+        let end = self.clock.now();
+        self.metrics.store_write_seconds.observe(end.since(now).as_secs_f64());
+        report_outcome(permits, written.as_ref().err());
+        let changeset = written.map_err(|failed| self.handle_failure(term, planned, failed))?;
+        self.apply_to_cache(&changeset);
+        Ok(changeset)
     }
 
-    /// The lock of the pair, where the write takes several steps.
-    async fn alone(
+    /// Takes the pair lock if the write spans two shards.
+    async fn lock_pair(
         &self,
-        planned: &Planned,
+        planned: &PlannedWrite,
         deadline: Deadline,
-    ) -> Result<Option<MutexGuard<'_, ()>>, Refusal> {
+    ) -> Result<Option<MutexGuard<'_, ()>>, GraphError> {
         match self.storage.pair(planned) {
-            Some(pair) => self.locks.take(&pair, &*self.clock, deadline).await.map(Some),
+            Some(pair) => self.locks.lock(&pair, &*self.clock, deadline).await.map(Some),
             None => Ok(None),
         }
     }
 
-    /// Leave to write to one database, or to both.
+    /// Gets write permits from the breakers of one or both shards.
     pub(super) fn admit(
         &self,
         first: u32,
         second: Option<u32>,
         now: Mono,
-    ) -> Result<Vec<(u32, Pass<'_>)>, Refusal> {
-        let mut passes = Vec::with_capacity(2);
+    ) -> Result<Vec<(u32, CallPermit<'_>)>, GraphError> {
+        let mut permits = Vec::with_capacity(2);
         let both = || std::iter::once(first).chain(second);
         for shard in both() {
-            self.ladders.may_write(shard, now)?;
+            self.degradation.check_writable(shard, now)?;
         }
         for shard in both() {
-            passes.push((shard, self.ladders.admit(shard, Way::Write, now)?));
+            permits.push((shard, self.degradation.admit(shard, CallKind::Write, now)?));
         }
-        Ok(passes)
+        Ok(permits)
     }
 
-    /// Puts what was written into memory.
-    pub(super) fn remember(&self, set: &Changeset) {
-        for changed in &set.changes {
-            self.cache.apply(&changed.change);
+    pub(super) fn apply_to_cache(&self, changeset: &Changeset) {
+        for record in &changeset.changes {
+            self.cache.apply(&record.change);
         }
     }
 
-    /// What a write that was not done means for who asked for it. Being fenced ends the term.
-    pub(super) fn refused(&self, term: &Term, planned: &Planned, failed: Failed) -> Refusal {
-        let Failed { shard, trouble } = failed;
+    /// Maps a failed write to the caller's error. Being fenced ends the term.
+    pub(super) fn handle_failure(
+        &self,
+        term: &Term,
+        planned: &PlannedWrite,
+        failed: ShardError,
+    ) -> GraphError {
+        let ShardError { shard, error } = failed;
         let id = planned.id();
-        match trouble {
-            Trouble::NoObject => Refusal::NoObject(id),
-            Trouble::OtherType => Refusal::OtherType(id),
-            Trouble::Changed { current } => Refusal::Changed { id, current },
-            Trouble::Used => Refusal::Used(id),
-            Trouble::KeyReused => Refusal::KeyReused,
-            Trouble::Fenced => {
-                tracing::warn!(shard, "another process leads now: a write was fenced");
-                self.end(term);
-                Refusal::Standby
+        match error {
+            StorageError::NoObject => GraphError::NoObject(id),
+            StorageError::WrongType => GraphError::WrongType(id),
+            StorageError::VersionConflict { current } => GraphError::VersionConflict { id, current },
+            StorageError::IdUsed => GraphError::IdUsed(id),
+            StorageError::KeyReused => GraphError::KeyReused,
+            StorageError::Fenced => {
+                tracing::warn!(shard, "write fenced; another process is the leader");
+                self.end_term(term);
+                GraphError::Standby
             }
-            trouble => unwritten(shard, trouble),
+            error => write_error(shard, error),
         }
     }
 }
 
-/// A replacement that can never happen, because no object has this version: it asks the store whether it knows the
-/// key, and answers with what was answered then.
-fn hopeless(update: &Update, state: &ObjectState) -> Planned {
+/// A replacement that always conflicts, because the object does not have this version. It probes the
+/// idempotency key: if the store knows the key, it returns the original result.
+fn idempotency_probe(update: &Update, state: &ObjectState) -> PlannedWrite {
     let otype = state.object.as_ref().map_or(ObjectType(0), |(otype, _)| *otype);
     let if_version = Some(update.if_version.filter(|_| state.object.is_some()).unwrap_or_default());
-    Planned::ObjectReplace { id: update.id, otype, data: Data::default(), if_version }
+    PlannedWrite::ObjectReplace { id: update.id, otype, data: Data::default(), if_version }
 }
 
-/// What a database that did not write means for who asked.
-pub(super) fn unwritten(shard: u32, trouble: Trouble) -> Refusal {
-    match trouble {
-        Trouble::Busy => Refusal::Busy,
-        Trouble::ReadOnly => Refusal::ReadOnly { shard, retry_ms: WRITE_RETRY_MS },
-        Trouble::Unknown => Refusal::Unknown,
-        Trouble::Late => Refusal::Late,
-        trouble => Refusal::Broken(trouble.to_string()),
+/// Maps a shard's write failure to the caller's error.
+pub(super) fn write_error(shard: u32, error: StorageError) -> GraphError {
+    match error {
+        StorageError::Busy => GraphError::Busy,
+        StorageError::ReadOnly => GraphError::ReadOnly { shard, retry_ms: WRITE_RETRY_MS },
+        StorageError::OutcomeUnknown => GraphError::OutcomeUnknown,
+        StorageError::Timeout => GraphError::DeadlineExceeded,
+        error => GraphError::Internal(error.to_string()),
     }
 }
 
-/// Tells the breakers how a write went: the database that failed, and those that did their part.
-pub(super) fn report(passes: Vec<(u32, Pass<'_>)>, failed: Option<&Failed>) {
-    for (shard, pass) in passes {
-        pass.report(match failed {
+/// Reports a write's outcome to the breakers. A failure counts only against the shard that failed.
+pub(super) fn report_outcome(permits: Vec<(u32, CallPermit<'_>)>, failed: Option<&ShardError>) {
+    for (shard, permit) in permits {
+        permit.report(match failed {
             None => Outcome::Success,
-            Some(failed) if failed.shard == shard => outcome(&failed.trouble),
+            Some(failed) if failed.shard == shard => outcome(&failed.error),
             Some(_) => Outcome::Abandoned,
         });
     }
 }
 
-/// How a write counts that was not done.
-fn outcome(trouble: &Trouble) -> Outcome {
-    match trouble {
-        Trouble::NoObject
-        | Trouble::OtherType
-        | Trouble::Changed { .. }
-        | Trouble::Used
-        | Trouble::KeyReused => Outcome::Success,
-        // It is well, and somebody else's.
-        Trouble::Fenced => Outcome::Abandoned,
-        // A caller with no time to spare must not open the breaker for everyone.
-        Trouble::Late => Outcome::Abandoned,
-        Trouble::Busy => Outcome::Overloaded,
-        Trouble::ReadOnly | Trouble::Unknown | Trouble::Broken(_) => Outcome::Failed,
+/// Classifies a failed write for the breaker.
+fn outcome(error: &StorageError) -> Outcome {
+    match error {
+        StorageError::NoObject
+        | StorageError::WrongType
+        | StorageError::VersionConflict { .. }
+        | StorageError::IdUsed
+        | StorageError::KeyReused => Outcome::Success,
+        // The shard is healthy, but another leader owns it.
+        StorageError::Fenced => Outcome::Abandoned,
+        // A caller with a short deadline must not open the breaker for all callers.
+        StorageError::Timeout => Outcome::Abandoned,
+        StorageError::Busy => Outcome::Overloaded,
+        StorageError::ReadOnly | StorageError::OutcomeUnknown | StorageError::Internal(_) => Outcome::Failed,
     }
 }

@@ -1,19 +1,19 @@
-//! What would be lost if one schema followed another.
+//! Schema compatibility: finds the stored data that a schema change would lose or misread.
 //!
-//! Stored bytes know numbers only. So a number must go on meaning what it meant, a type of a field must go on being that
-//! type, and what was accepted must go on being acceptable: otherwise somebody reads a name where a URL was written, or
-//! cannot change an object without mending what nobody broke. What may always change: new types, new fields that are
-//! not required, longer maxima, a field that is required no more, `range_max`.
+//! Stored data holds only numbers. A number must keep its meaning, a field must keep its type, and valid data
+//! must stay valid. Otherwise a client could read a URL as a name, or be unable to update an object without
+//! first fixing unrelated fields. Always allowed: new types, new optional fields, higher maximums, making a
+//! field optional, and `range_max`.
 //!
-//! A type or field is given up by *retiring* its number: what is stored of it is not shown any more, and the number is
-//! never given out again. That is said in the schema and kept there for ever, because only the schema remembers.
+//! A type or field is removed by *retiring* its number: its stored data is hidden, and the number is never
+//! reused. Retired numbers stay in the schema for ever, because nothing else records them.
 //!
 //! These rules protect stored data, so callers first restrict the old schema to the types that have some.
 
 use super::{Field, Inverse, Schema};
 
 pub(super) fn losses(old: &Schema, new: &Schema) -> Vec<String> {
-    let mut lost = Lost(Vec::new());
+    let mut losses = Losses(Vec::new());
     let objects = |schema: &Schema| {
         schema.objects.iter().map(|kind| (kind.otype.0, kind.name.to_string())).collect::<Vec<_>>()
     };
@@ -21,48 +21,53 @@ pub(super) fn losses(old: &Schema, new: &Schema) -> Vec<String> {
         schema.assocs.iter().map(|kind| (kind.atype.0, kind.name.to_string())).collect::<Vec<_>>()
     };
     let retired = (&*old.retired_objects, &*new.retired_objects);
-    lost.names("object", "retired.objects", retired, &objects(old), &objects(new));
+    losses.check_names("object", "retired.objects", retired, &objects(old), &objects(new));
     let retired = (&*old.retired_assocs, &*new.retired_assocs);
-    lost.names("association", "retired.associations", retired, &assocs(old), &assocs(new));
+    losses.check_names("association", "retired.associations", retired, &assocs(old), &assocs(new));
 
-    for was in &old.objects {
-        let Some(is) = new.object(&was.name).filter(|is| is.otype == was.otype) else { continue };
-        let key = format!("object.{}", was.name);
-        lost.shrunk(&key, "data_max", was.data_max, is.data_max);
-        lost.fields(&key, (&was.fields, &was.retired), (&is.fields, &is.retired));
+    for old_def in &old.objects {
+        let Some(new_def) = new.object(&old_def.name).filter(|new_def| new_def.otype == old_def.otype) else {
+            continue;
+        };
+        let key = format!("object.{}", old_def.name);
+        losses.check_not_lowered(&key, "data_max", old_def.data_max, new_def.data_max);
+        losses.check_fields(&key, (&old_def.fields, &old_def.retired), (&new_def.fields, &new_def.retired));
     }
-    for was in &old.assocs {
-        let Some(is) = new.assoc(&was.name).filter(|is| is.atype == was.atype) else { continue };
-        let key = format!("association.{}", was.name);
-        lost.shrunk(&key, "data_max", was.data_max, is.data_max);
-        lost.fields(&key, (&was.fields, &was.retired), (&is.fields, &is.retired));
-        if was.inverse != is.inverse {
-            let said = |schema: &Schema, inverse| match inverse {
+    for old_def in &old.assocs {
+        let Some(new_def) = new.assoc(&old_def.name).filter(|new_def| new_def.atype == old_def.atype) else {
+            continue;
+        };
+        let key = format!("association.{}", old_def.name);
+        losses.check_not_lowered(&key, "data_max", old_def.data_max, new_def.data_max);
+        losses.check_fields(&key, (&old_def.fields, &old_def.retired), (&new_def.fields, &new_def.retired));
+        if old_def.inverse != new_def.inverse {
+            let inverse_name = |schema: &Schema, inverse| match inverse {
                 Inverse::None => "none".to_owned(),
                 Inverse::Same => "same".to_owned(),
                 Inverse::Type(other) => {
                     schema.assoc_kind(other).map_or(String::new(), |kind| kind.name.to_string())
                 }
             };
-            lost.0.push(format!(
-                "{key}.inverse: it is \"{}\", and lists written so far would not fit \"{}\"; take a new type",
-                said(old, was.inverse),
-                said(new, is.inverse)
+            losses.0.push(format!(
+                "{key}.inverse: cannot change from \"{}\" to \"{}\", because stored lists would not \
+                     match; add a new type",
+                inverse_name(old, old_def.inverse),
+                inverse_name(new, new_def.inverse)
             ));
         }
     }
-    lost.0
+    losses.0
 }
 
-struct Lost(Vec<String>);
+struct Losses(Vec<String>);
 
-impl Lost {
-    /// Numbers and names of types or fields: each must be what it was, or retired for good.
-    fn names<N>(
+impl Losses {
+    /// Checks that each type or field keeps its number and name, or is permanently retired.
+    fn check_names<N>(
         &mut self,
         key: &str,
         retired_key: &str,
-        (were_retired, are_retired): (&[N], &[N]),
+        (old_retired, new_retired): (&[N], &[N]),
         old: &[(N, String)],
         new: &[(N, String)],
     ) where
@@ -73,64 +78,82 @@ impl Lost {
             let same_number = new.iter().find(|(other, _)| other == number);
             match (same_name, same_number) {
                 (_, Some((_, other))) if other != name => self.0.push(format!(
-                    "{key}.{other}: number {number} is `{name}` already; take a number that was never used"
+                    "{key}.{other}: number {number} already belongs to `{name}`; choose a number that \
+                         was never used"
                 )),
                 (Some(_), Some(_)) => {}
-                // Retired, and the name begins anew under another number: what is stored cannot be taken for it.
-                _ if are_retired.contains(number) => {}
+                // The number is retired. The name may be reused with a new number, which old data cannot
+                // match.
+                _ if new_retired.contains(number) => {}
                 (Some((other, _)), None) => self.0.push(format!(
-                    "{key}.{name}: it has number {number}, not {other}; leave the number, or add {number} to {retired_key}"
+                    "{key}.{name}: its number is {number}, not {other}; keep the number, or add \
+                         {number} to {retired_key}"
                 )),
                 _ => self.0.push(format!(
-                    "{key}.{name}: it is gone; to have what is stored of it not shown any more, add {number} to \
-                     {retired_key}"
+                    "{key}.{name}: removed without being retired; to hide its stored data, add \
+                         {number} to {retired_key}"
                 )),
             }
         }
-        for number in were_retired.iter().filter(|number| !are_retired.contains(number)) {
-            self.0.push(format!("{retired_key}: {number} is missing; a retired number is never used again"));
+        for number in old_retired.iter().filter(|number| !new_retired.contains(number)) {
+            self.0.push(format!("{retired_key}: {number} is missing; a retired number must stay retired"));
         }
     }
 
-    fn shrunk(&mut self, key: &str, what: &str, was: u32, is: u32) {
-        if is < was {
+    fn check_not_lowered(&mut self, key: &str, limit: &str, old: u32, new: u32) {
+        if new < old {
             self.0.push(format!(
-                "{key}.{what}: it is {was}, and what is stored may be as long; do not lower it"
+                "{key}.{limit}: cannot be lowered from {old}, because stored data may be that long"
             ));
         }
     }
 
-    fn fields(&mut self, key: &str, (old, were): (&[Field], &[u8]), (new, are): (&[Field], &[u8])) {
+    fn check_fields(
+        &mut self,
+        key: &str,
+        (old, old_retired): (&[Field], &[u8]),
+        (new, new_retired): (&[Field], &[u8]),
+    ) {
         let names = |fields: &[Field]| {
             fields.iter().map(|field| (field.number, field.name.to_string())).collect::<Vec<_>>()
         };
-        let of = format!("{key}.fields");
-        self.names(&of, &format!("{key}.retired"), (were, are), &names(old), &names(new));
+        let prefix = format!("{key}.fields");
+        self.check_names(
+            &prefix,
+            &format!("{key}.retired"),
+            (old_retired, new_retired),
+            &names(old),
+            &names(new),
+        );
         for field in new {
-            let key = format!("{of}.{}", field.name);
-            let was = old.iter().find(|was| was.number == field.number && was.name == field.name);
-            let Some(was) = was else {
+            let key = format!("{prefix}.{}", field.name);
+            let old_def =
+                old.iter().find(|old_def| old_def.number == field.number && old_def.name == field.name);
+            let Some(old_def) = old_def else {
                 if field.required {
                     self.0.push(format!(
-                        "{key}.required: what is stored does not have it; a new field cannot be required"
+                        "{key}.required: a new field cannot be required, because stored data lacks it"
                     ));
                 }
                 continue;
             };
-            if was.holds != field.holds {
+            if old_def.field_type != field.field_type {
                 self.0.push(format!(
-                    "{key}.type: it is \"{}\", and what is stored could not be read as \"{}\"; retire number {} and \
-                     take a new field",
-                    was.holds.name(),
-                    field.holds.name(),
+                    "{key}.type: cannot change from \"{}\" to \"{}\", because stored data would be \
+                         misread; retire number {} and add a new field",
+                    old_def.field_type.name(),
+                    field.field_type.name(),
                     field.number
                 ));
                 continue;
             }
-            if field.required && !was.required {
-                self.0.push(format!("{key}.required: what is stored may not have it; leave it false"));
+            if field.required && !old_def.required {
+                self.0.push(format!(
+                    "{key}.required: an optional field cannot become required, because stored data may \
+                     lack it"
+                ));
             }
-            self.shrunk(&key, "max", was.max, field.max);
+            self.check_not_lowered(&key, "max", old_def.max, field.max);
         }
     }
 }
@@ -159,8 +182,8 @@ number = 3
 objects = [7]
 "#;
 
-    /// What would be lost if `from` became `to` in the schema above.
-    fn lost(changes: &[(&str, &str)]) -> Vec<String> {
+    /// The losses from applying these text replacements to the schema above.
+    fn losses_after(changes: &[(&str, &str)]) -> Vec<String> {
         let mut text = OLD.to_owned();
         for (from, to) in changes {
             assert!(text.contains(from), "{from}");
@@ -170,87 +193,103 @@ objects = [7]
     }
 
     #[test]
-    fn nothing_is_lost_by_growing() {
-        let nothing: [&str; 0] = [];
-        assert_eq!(lost(&[]), nothing);
-        assert_eq!(lost(&[("max = 100", "max = 200"), ("required = true, ", "")]), nothing);
+    fn additive_changes_are_compatible() {
+        let none: [&str; 0] = [];
+        assert_eq!(losses_after(&[]), none);
+        assert_eq!(losses_after(&[("max = 100", "max = 200"), ("required = true, ", "")]), none);
         assert_eq!(
-            lost(&[("[object.post]", "fields.new = { number = 3, type = \"bytes\" }\n[object.post]")]),
-            nothing
+            losses_after(&[(
+                "[object.post]",
+                "fields.new = { number = 3, type = \"bytes\" }\n[object.post]"
+            )]),
+            none
         );
         assert_eq!(
-            lost(&[(
+            losses_after(&[(
                 "[retired]",
                 "[object.page]\nnumber = 3\nfields.a = { number = 1, type = \"int\", required = true }\n[retired]"
             )]),
-            nothing
+            none
         );
-        assert_eq!(lost(&[("number = 3", "number = 3\nrange_max = 5")]), nothing);
+        assert_eq!(losses_after(&[("number = 3", "number = 3\nrange_max = 5")]), none);
     }
 
     #[test]
-    fn nothing_is_lost_by_retiring() {
-        let nothing: [&str; 0] = [];
+    fn retiring_a_number_is_compatible() {
+        let none: [&str; 0] = [];
         let age = "fields.age = { number = 2, type = \"int\" }\n";
-        assert_eq!(lost(&[(age, ""), ("[9]", "[9, 2]")]), nothing);
-        // The name begins anew.
+        assert_eq!(losses_after(&[(age, ""), ("[9]", "[9, 2]")]), none);
+        // The name is reused with a new number.
         assert_eq!(
-            lost(&[("number = 2, type = \"int\"", "number = 3, type = \"text\""), ("[9]", "[9, 2]")]),
-            nothing
+            losses_after(&[("number = 2, type = \"int\"", "number = 3, type = \"text\""), ("[9]", "[9, 2]")]),
+            none
         );
         assert_eq!(
-            lost(&[("[object.post]\nnumber = 2\n", ""), ("objects = [7]", "objects = [7, 2]")]),
-            nothing
+            losses_after(&[("[object.post]\nnumber = 2\n", ""), ("objects = [7]", "objects = [7, 2]")]),
+            none
         );
     }
 
     #[test]
-    fn each_loss_is_named_with_advice() {
-        for (changes, wanted) in [
+    fn each_loss_is_reported_with_a_fix() {
+        for (changes, expected) in [
             (
                 &[("fields.age = { number = 2, type = \"int\" }\n", "")][..],
-                "object.user.fields.age: it is gone",
+                "object.user.fields.age: removed without being retired",
             ),
             (
                 &[("[object.post]\nnumber = 2\n", "")],
-                "object.post: it is gone; to have what is stored of it not shown any more, add 2 to retired.objects",
+                "object.post: removed without being retired; to hide its stored data, add 2 to \
+                     retired.objects",
             ),
-            (&[("fields.age", "fields.years")], "object.user.fields.years: number 2 is `age` already"),
+            (
+                &[("fields.age", "fields.years")],
+                "object.user.fields.years: number 2 already belongs to `age`",
+            ),
             (
                 &[("age = { number = 2", "age = { number = 3")],
-                "object.user.fields.age: it has number 2, not 3",
+                "object.user.fields.age: its number is 2, not 3",
             ),
-            (&[("[object.post]", "[object.entry]")], "object.entry: number 2 is `post` already"),
-            (&[("type = \"int\"", "type = \"real\"")], "object.user.fields.age.type: it is \"int\""),
+            (&[("[object.post]", "[object.entry]")], "object.entry: number 2 already belongs to `post`"),
+            (
+                &[("type = \"int\"", "type = \"real\"")],
+                "object.user.fields.age.type: cannot change from \"int\"",
+            ),
             (
                 &[("type = \"int\"", "type = \"int\", required = true")],
-                "object.user.fields.age.required: what is stored may not",
+                "object.user.fields.age.required: an optional field cannot become required",
             ),
             (
                 &[(
                     "[object.post]",
                     "fields.b = { number = 3, type = \"int\", required = true }\n[object.post]",
                 )],
-                "object.user.fields.b.required: what is stored does not",
+                "object.user.fields.b.required: a new field cannot be required",
             ),
-            (&[("max = 100", "max = 99")], "object.user.fields.name.max: it is 100"),
-            (&[("[object.post]", "[object.post]\ndata_max = 1000")], "object.post.data_max: it is 65536"),
+            (&[("max = 100", "max = 99")], "object.user.fields.name.max: cannot be lowered from 100"),
+            (
+                &[("[object.post]", "[object.post]\ndata_max = 1000")],
+                "object.post.data_max: cannot be lowered from 65536",
+            ),
             (
                 &[("number = 3", "number = 3\ninverse = \"same\"")],
-                "association.blocks.inverse: it is \"none\"",
+                "association.blocks.inverse: cannot change from \"none\"",
             ),
             (&[("[9]", "[]")], "object.user.retired: 9 is missing"),
             (&[("objects = [7]", "objects = []")], "retired.objects: 7 is missing"),
         ] {
-            let told = lost(changes);
-            assert!(told.len() == 1 && told[0].starts_with(wanted), "{changes:?}: {told:#?}");
+            let losses = losses_after(changes);
+            assert!(losses.len() == 1 && losses[0].starts_with(expected), "{changes:?}: {losses:#?}");
         }
     }
 
     #[test]
-    fn a_retired_number_and_a_moved_inverse_are_seen_together() {
-        let told =
-            lost(&[("inverse = \"liked_by\"", ""), ("inverse = \"likes\"", ""), ("max = 100", "max = 9")]);
-        assert_eq!(told.len(), 3, "{told:#?}");
+    fn several_losses_are_reported_together() {
+        let losses = losses_after(&[
+            ("inverse = \"liked_by\"", ""),
+            ("inverse = \"likes\"", ""),
+            ("max = 100", "max = 9"),
+        ]);
+        assert_eq!(losses.len(), 3, "{losses:#?}");
     }
 }

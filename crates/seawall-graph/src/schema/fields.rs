@@ -1,16 +1,17 @@
-//! Fields to bytes and back.
+//! The binary encoding of field values.
 //!
 //! ```text
 //! number: u8 | length: varint | value
 //! ```
 //!
-//! One after the other, sorted by number, each at most once: equal fields are equal bytes. Whole numbers are zigzag
-//! varints, reals eight bytes (little-endian), booleans one, texts and bytes what they are. A field costs two bytes
-//! beside its value, and names are nowhere. The length stands before every value, so that whoever does not know a field
-//! can pass over it.
+//! Fields are sorted by number and appear at most once, so equal values have equal encodings. Integers are
+//! zigzag varints, reals are 8 little-endian bytes, booleans are 1 byte, and text and bytes are stored as
+//! they are. A field has 2 bytes of overhead, and names are not stored. The length prefix lets a reader skip
+//! unknown fields.
 //!
-//! Reading never fails and never panics: what ends too early or is out of order ends the walk, and a value that its type
-//! cannot have counts as none. Only our own damage could make such bytes; an answer with a field less is better than none.
+//! Decoding never fails or panics: it stops at a truncated or out-of-order field, and treats a value that is
+//! invalid for its type as absent. Only corruption produces such bytes, and a response without one field is
+//! better than an error.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -19,53 +20,53 @@ use serde_json::{Map, Number, Value};
 use super::{AssocKind, Field, FieldType};
 use crate::call::Data;
 
-/// Bytes of the longest varint.
+/// Maximum length of a varint.
 const VARINT_MAX: usize = 10;
 
-/// One decoded value; borrows from the encoded data.
+/// A decoded value, borrowed from the encoded data.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub enum FieldValue<'a> {
-    /// Of [`FieldType::Int`].
+    /// A [`FieldType::Int`] value.
     Int(i64),
-    /// Of [`FieldType::Real`].
+    /// A [`FieldType::Real`] value.
     Real(f64),
-    /// Of [`FieldType::Bool`].
+    /// A [`FieldType::Bool`] value.
     Bool(bool),
-    /// Of [`FieldType::Text`].
+    /// A [`FieldType::Text`] value.
     Text(&'a str),
-    /// Of [`FieldType::Bytes`].
+    /// A [`FieldType::Bytes`] value.
     Bytes(&'a [u8]),
 }
 
 impl FieldValue<'_> {
-    /// As JSON carries it: bytes as base64, everything else as itself.
+    /// Converts to JSON. Bytes become base64.
     #[must_use]
     pub fn to_json(&self) -> Value {
         match *self {
             FieldValue::Int(number) => Value::from(number),
             // Finite, or it would not have been encoded.
             FieldValue::Real(number) => Number::from_f64(number).map_or(Value::Null, Value::Number),
-            FieldValue::Bool(is) => Value::Bool(is),
+            FieldValue::Bool(flag) => Value::Bool(flag),
             FieldValue::Text(text) => Value::from(text),
             FieldValue::Bytes(bytes) => Value::from(STANDARD.encode(bytes)),
         }
     }
 
-    /// As RESP carries it, appended; [`encode_text`] reads it back.
+    /// Appends the text form that RESP uses and [`encode_text`] parses.
     pub fn write_text(&self, out: &mut Vec<u8>) {
         use std::io::Write;
-        // Writing to memory does not fail.
+        // Writing to a `Vec` cannot fail.
         let _ = match *self {
             FieldValue::Int(number) => write!(out, "{number}"),
             FieldValue::Real(number) => write!(out, "{number}"),
-            FieldValue::Bool(is) => write!(out, "{is}"),
+            FieldValue::Bool(flag) => write!(out, "{flag}"),
             FieldValue::Text(text) => out.write_all(text.as_bytes()),
             FieldValue::Bytes(bytes) => out.write_all(bytes),
         };
     }
 }
 
-/// Fields under way to bytes: put in any order.
+/// Collects fields in any order and encodes them.
 struct Encoder<'a> {
     fields: &'a [Field],
     /// Number and encoded value.
@@ -73,13 +74,13 @@ struct Encoder<'a> {
 }
 
 impl<'a> Encoder<'a> {
-    fn new(fields: &'a [Field], given: usize) -> Encoder<'a> {
-        Encoder { fields, values: Vec::with_capacity(given.min(fields.len())) }
+    fn new(fields: &'a [Field], count: usize) -> Encoder<'a> {
+        Encoder { fields, values: Vec::with_capacity(count.min(fields.len())) }
     }
 
-    /// The field that is meant.
+    /// Looks up a field by name, and rejects a duplicate.
     fn field(&self, name: &[u8]) -> Result<&'a Field, String> {
-        let field = named(self.fields, name)?;
+        let field = find_field(self.fields, name)?;
         match self.values.iter().any(|(number, _)| *number == field.number) {
             true => Err(format!("the field `{}` is given twice", field.name)),
             false => Ok(field),
@@ -91,20 +92,20 @@ impl<'a> Encoder<'a> {
         match value {
             FieldValue::Int(number) => varint(&mut bytes, zigzag(number)),
             FieldValue::Real(number) if number.is_finite() => bytes.extend_from_slice(&number.to_le_bytes()),
-            FieldValue::Real(_) => return Err(expected(field)),
-            FieldValue::Bool(is) => bytes.push(u8::from(is)),
+            FieldValue::Real(_) => return Err(type_error(field)),
+            FieldValue::Bool(flag) => bytes.push(u8::from(flag)),
             FieldValue::Text(text) => bytes.extend_from_slice(text.as_bytes()),
-            FieldValue::Bytes(given) => bytes.extend_from_slice(given),
+            FieldValue::Bytes(raw) => bytes.extend_from_slice(raw),
         }
-        if field.holds.has_max() && bytes.len() > field.max as usize {
+        if field.field_type.has_max() && bytes.len() > field.max as usize {
             let (name, max, len) = (&field.name, field.max, bytes.len());
-            return Err(format!("the field `{name}` takes at most {max} bytes, and {len} were given"));
+            return Err(format!("the field `{name}` takes at most {max} bytes, not {len}"));
         }
         self.values.push((field.number, bytes));
         Ok(())
     }
 
-    fn data(mut self) -> Data {
+    fn finish(mut self) -> Data {
         self.values.sort_unstable_by_key(|(number, _)| *number);
         let size = self.values.iter().map(|(_, value)| value.len() + 4).sum();
         let mut out = Vec::with_capacity(size);
@@ -115,26 +116,26 @@ impl<'a> Encoder<'a> {
     }
 }
 
-/// From text values, as RESP carries them: whole numbers and reals in decimal, `true` or `false` (also `1` or `0`),
-/// texts and bytes as they are.
+/// Encodes text values, as RESP carries them: numbers in decimal, booleans as `true`, `false`, `1` or `0`,
+/// and text and bytes as they are.
 ///
 /// # Errors
-/// A field that the type does not have, is given twice, or cannot hold the value; the words name it.
-pub fn encode_text(fields: &[Field], given: &[(&[u8], &[u8])]) -> Result<Data, String> {
-    let mut encoder = Encoder::new(fields, given.len());
-    for (name, value) in given {
+/// A field is unknown, repeated, or has an invalid value; the message names it.
+pub fn encode_text(fields: &[Field], values: &[(&[u8], &[u8])]) -> Result<Data, String> {
+    let mut encoder = Encoder::new(fields, values.len());
+    for (name, value) in values {
         let field = encoder.field(name)?;
-        let value = text_value(field.holds, value).ok_or_else(|| expected(field))?;
+        let value = text_value(field.field_type, value).ok_or_else(|| type_error(field))?;
         encoder.put(field, value)?;
     }
-    Ok(encoder.data())
+    Ok(encoder.finish())
 }
 
-fn text_value(holds: FieldType, value: &[u8]) -> Option<FieldValue<'_>> {
+fn text_value(field_type: FieldType, value: &[u8]) -> Option<FieldValue<'_>> {
     let text = || std::str::from_utf8(value).ok();
-    // `parse` would take a plus sign, and one number should be written in one way.
+    // `parse` accepts a plus sign, but a number should have only one spelling.
     let number = || text().filter(|text| !text.starts_with('+'));
-    Some(match holds {
+    Some(match field_type {
         FieldType::Int => FieldValue::Int(number()?.parse().ok()?),
         FieldType::Real => FieldValue::Real(number()?.parse().ok()?),
         FieldType::Bool => FieldValue::Bool(match value {
@@ -147,66 +148,66 @@ fn text_value(holds: FieldType, value: &[u8]) -> Option<FieldValue<'_>> {
     })
 }
 
-/// From JSON values: bytes as base64 strings; whole numbers also as strings, because many clients hold numbers as
-/// doubles.
+/// Encodes JSON values. Bytes are base64 strings. Integers may also be strings, because many clients hold
+/// numbers as doubles.
 ///
 /// # Errors
-/// As [`encode_text`]. `null` is refused: to take a field away is an update's `unset`.
-pub fn encode_json(fields: &[Field], given: &Map<String, Value>) -> Result<Data, String> {
-    let mut encoder = Encoder::new(fields, given.len());
-    for (name, value) in given {
+/// As [`encode_text`]. `null` is rejected: use an update's `unset` to remove a field.
+pub fn encode_json(fields: &[Field], values: &Map<String, Value>) -> Result<Data, String> {
+    let mut encoder = Encoder::new(fields, values.len());
+    for (name, value) in values {
         let field = encoder.field(name.as_bytes())?;
-        let wrong = || expected(field);
-        match (field.holds, value) {
+        let invalid = || type_error(field);
+        match (field.field_type, value) {
             (FieldType::Int, Value::Number(number)) => {
-                encoder.put(field, FieldValue::Int(number.as_i64().ok_or_else(wrong)?))?;
+                encoder.put(field, FieldValue::Int(number.as_i64().ok_or_else(invalid)?))?;
             }
             (FieldType::Int, Value::String(text)) => {
-                let value = text_value(FieldType::Int, text.as_bytes()).ok_or_else(wrong)?;
+                let value = text_value(FieldType::Int, text.as_bytes()).ok_or_else(invalid)?;
                 encoder.put(field, value)?;
             }
             (FieldType::Real, Value::Number(number)) => {
-                encoder.put(field, FieldValue::Real(number.as_f64().ok_or_else(wrong)?))?;
+                encoder.put(field, FieldValue::Real(number.as_f64().ok_or_else(invalid)?))?;
             }
-            (FieldType::Bool, Value::Bool(is)) => encoder.put(field, FieldValue::Bool(*is))?,
+            (FieldType::Bool, Value::Bool(flag)) => encoder.put(field, FieldValue::Bool(*flag))?,
             (FieldType::Text, Value::String(text)) => encoder.put(field, FieldValue::Text(text))?,
             (FieldType::Bytes, Value::String(text)) => {
-                let bytes = STANDARD.decode(text).map_err(|_| wrong())?;
+                let bytes = STANDARD.decode(text).map_err(|_| invalid())?;
                 encoder.put(field, FieldValue::Bytes(&bytes))?;
             }
-            _ => return Err(wrong()),
+            _ => return Err(invalid()),
         }
     }
-    Ok(encoder.data())
+    Ok(encoder.finish())
 }
 
-fn expected(field: &Field) -> String {
-    let what = match field.holds {
+fn type_error(field: &Field) -> String {
+    let description = match field.field_type {
         FieldType::Int => "a whole number of 64 bits",
-        FieldType::Real => "a number, not infinite",
+        FieldType::Real => "a finite number",
         FieldType::Bool => "true or false",
         FieldType::Text => "text in UTF-8",
         FieldType::Bytes => "bytes; in JSON a string in base64",
     };
-    format!("the field `{}` takes {what}", field.name)
+    format!("the field `{}` takes {description}", field.name)
 }
 
-fn named<'a>(fields: &'a [Field], name: &[u8]) -> Result<&'a Field, String> {
+fn find_field<'a>(fields: &'a [Field], name: &[u8]) -> Result<&'a Field, String> {
     fields.iter().find(|field| field.name.as_bytes() == name).ok_or_else(|| {
-        // What a stranger sent is not repeated at any length.
+        // Truncate client input before echoing it.
         let name = String::from_utf8_lossy(&name[..name.len().min(super::NAME_MAX)]);
         let known: Vec<&str> = fields.iter().map(|field| &*field.name).collect();
         match known.as_slice() {
             [] => format!("there is no field `{name}`; this type has none"),
-            known => format!("there is no field `{name}`; there are {}", known.join(", ")),
+            known => format!("there is no field `{name}`; known fields: {}", known.join(", ")),
         }
     })
 }
 
-/// The numbers of fields that an update takes away.
+/// Resolves the names of the fields that an update removes.
 ///
 /// # Errors
-/// A name that is no field, is required, or is given a value by the same update.
+/// A field is unknown, required, or also set by the update.
 pub fn unset<'n>(
     fields: &[Field],
     names: impl IntoIterator<Item = &'n [u8]>,
@@ -214,11 +215,11 @@ pub fn unset<'n>(
 ) -> Result<Vec<u8>, String> {
     let mut numbers = Vec::new();
     for name in names {
-        let field = named(fields, name)?;
+        let field = find_field(fields, name)?;
         if field.required {
             return Err(format!("the field `{}` is required and cannot be unset", field.name));
         }
-        if walk(set.bytes()).any(|(number, _)| number == field.number) {
+        if raw_fields(set.bytes()).any(|(number, _)| number == field.number) {
             return Err(format!("the field `{}` is both set and unset", field.name));
         }
         numbers.push(field.number);
@@ -228,44 +229,46 @@ pub fn unset<'n>(
     Ok(numbers)
 }
 
-/// All required fields are there.
+/// Checks that all required fields are present.
 ///
 /// # Errors
-/// Names the first that is not.
-pub fn check_complete(fields: &[Field], data: &Data) -> Result<(), String> {
-    let missing =
-        |field: &&Field| field.required && !walk(data.bytes()).any(|(number, _)| number == field.number);
+/// Names the first missing field.
+pub fn check_required(fields: &[Field], data: &Data) -> Result<(), String> {
+    let missing = |field: &&Field| {
+        field.required && !raw_fields(data.bytes()).any(|(number, _)| number == field.number)
+    };
     match fields.iter().find(missing) {
         Some(field) => Err(format!("the field `{}` is required", field.name)),
         None => Ok(()),
     }
 }
 
-/// The data is within its type's `data_max`.
+/// Checks the data against its type's `data_max`.
 ///
 /// # Errors
-/// Names both sizes.
+/// Gives both sizes.
 pub fn check_size(data_max: u32, data: &Data) -> Result<(), String> {
     let len = data.bytes().len();
     if len <= data_max as usize {
         return Ok(());
     }
-    Err(format!("the fields take {len} bytes together, and the type allows {data_max}"))
+    Err(format!("the fields total {len} bytes, but the type allows {data_max}"))
 }
 
 impl AssocKind {
-    /// Whether data of this type can be read as `other`'s: what changing an association's type asks for.
+    /// Checks that data of this type is valid for `other`, as changing an association's type requires.
     ///
     /// # Errors
-    /// Names the field that stands in the way.
-    pub fn can_become(&self, other: &AssocKind) -> Result<(), String> {
+    /// Names the incompatible field or limit.
+    pub fn check_convertible(&self, other: &AssocKind) -> Result<(), String> {
         let (from, to) = (&self.name, &other.name);
         for field in &self.fields {
             let same = other.fields.iter().find(|same| same.number == field.number);
-            let fits =
-                |same: &Field| same.name == field.name && same.holds == field.holds && same.max >= field.max;
+            let fits = |same: &Field| {
+                same.name == field.name && same.field_type == field.field_type && same.max >= field.max
+            };
             if !same.is_some_and(fits) {
-                return Err(format!("`{to}` has no field `{}` like that of `{from}`", field.name));
+                return Err(format!("`{to}` has no field `{}` compatible with that of `{from}`", field.name));
             }
         }
         for field in other.fields.iter().filter(|field| field.required) {
@@ -275,7 +278,7 @@ impl AssocKind {
         }
         if self.data_max > other.data_max {
             return Err(format!(
-                "`{to}` allows {} bytes of fields and `{from}` {}",
+                "`{to}` allows {} bytes of fields, but `{from}` allows {}",
                 other.data_max, self.data_max
             ));
         }
@@ -283,15 +286,15 @@ impl AssocKind {
     }
 }
 
-/// Walks encoded data: field numbers with their raw values, in order.
-pub fn walk(data: &[u8]) -> impl Iterator<Item = (u8, &[u8])> {
+/// Iterates over the field numbers and raw values of encoded data.
+pub fn raw_fields(data: &[u8]) -> impl Iterator<Item = (u8, &[u8])> {
     let mut rest = data;
     let mut last = 0;
     std::iter::from_fn(move || {
         let (&number, after) = rest.split_first()?;
         let (len, after) = read_varint(after)?;
         let (value, after) = after.split_at_checked(usize::try_from(len).ok()?)?;
-        // Also keeps number 0 out.
+        // This also rejects number 0.
         if number <= last {
             return None;
         }
@@ -301,10 +304,10 @@ pub fn walk(data: &[u8]) -> impl Iterator<Item = (u8, &[u8])> {
     .fuse()
 }
 
-/// Reads one raw value as its field says; nothing where the bytes are no such value.
+/// Decodes a raw value; `None` if it is invalid for the type.
 #[must_use]
-pub fn value(holds: FieldType, raw: &[u8]) -> Option<FieldValue<'_>> {
-    match holds {
+pub fn decode_value(field_type: FieldType, raw: &[u8]) -> Option<FieldValue<'_>> {
+    match field_type {
         FieldType::Int => match read_varint(raw)? {
             (number, []) => Some(FieldValue::Int(unzigzag(number))),
             _ => None,
@@ -323,22 +326,22 @@ pub fn value(holds: FieldType, raw: &[u8]) -> Option<FieldValue<'_>> {
     }
 }
 
-/// Fields of a type with their values, by number; what the schema knows no longer is left out. `fields` are sorted by
-/// number, as in [`ObjectKind`](super::ObjectKind).
+/// Decodes the fields that the schema still defines, in number order. `fields` must be sorted by number, as
+/// in [`ObjectKind`](super::ObjectKind).
 pub fn decode<'a>(fields: &'a [Field], data: &'a [u8]) -> impl Iterator<Item = (&'a Field, FieldValue<'a>)> {
     let mut fields = fields.iter().peekable();
-    walk(data).filter_map(move |(number, raw)| {
+    raw_fields(data).filter_map(move |(number, raw)| {
         while fields.next_if(|field| field.number < number).is_some() {}
         let field = fields.next_if(|field| field.number == number)?;
-        Some((field, value(field.holds, raw)?))
+        Some((field, decode_value(field.field_type, raw)?))
     })
 }
 
-/// `old` with the fields of `set` in place of its own, and without those of `unset`.
+/// `old` with the fields of `set` added or replaced, and those of `unset` removed.
 #[must_use]
 pub fn merge(old: &Data, set: &Data, unset: &[u8]) -> Data {
     let mut out = Vec::with_capacity(old.bytes().len() + set.bytes().len());
-    let (mut old, mut set) = (walk(old.bytes()).peekable(), walk(set.bytes()).peekable());
+    let (mut old, mut set) = (raw_fields(old.bytes()).peekable(), raw_fields(set.bytes()).peekable());
     loop {
         let (number, value) = match (old.peek(), set.peek()) {
             (Some((a, _)), Some((b, _))) if a == b => {
@@ -364,7 +367,7 @@ fn put(out: &mut Vec<u8>, number: u8, value: &[u8]) {
     out.extend_from_slice(value);
 }
 
-/// Seven bits a byte, lowest first; the highest bit says that more follow.
+/// Seven bits per byte, least significant first; the high bit means that more follow.
 fn varint(out: &mut Vec<u8>, mut number: u64) {
     while number >= 0x80 {
         out.push(number as u8 | 0x80);
@@ -394,7 +397,7 @@ fn read_varint(bytes: &[u8]) -> Option<(u64, &[u8])> {
     None
 }
 
-/// Small numbers of either sign become small ones without.
+/// Maps small signed numbers to small unsigned ones.
 fn zigzag(number: i64) -> u64 {
     ((number << 1) ^ (number >> 63)).cast_unsigned()
 }
@@ -414,7 +417,7 @@ mod tests {
     use super::*;
     use crate::schema::Schema;
 
-    /// One field of each type, and some numbers between that are nobody's.
+    /// One field of each type, with gaps between the numbers.
     fn fields() -> Vec<Field> {
         let text = "[object.a]\nnumber = 1\n\
             fields.age = { number = 2, type = \"int\" }\n\
@@ -429,17 +432,17 @@ mod tests {
         encode_json(&fields(), text.as_object().unwrap())
     }
 
-    fn shown(data: &Data) -> Value {
+    fn to_json(data: &Data) -> Value {
         Value::Object(
             decode(&fields(), data.bytes()).map(|(f, v)| (f.name.to_string(), v.to_json())).collect(),
         )
     }
 
     #[test]
-    fn fields_are_two_bytes_and_their_value_in_order_of_numbers() {
+    fn encoding_is_sorted_with_two_bytes_of_overhead() {
         let data =
             json(&json!({"name": "ab", "age": -3, "awake": true, "face": "/w==", "weight": 0.5})).unwrap();
-        let wanted = [
+        let expected = [
             &[2, 1, 5][..],
             &[3, 8, 0, 0, 0, 0, 0, 0, 0xE0, 0x3F],
             &[5, 1, 1],
@@ -447,40 +450,40 @@ mod tests {
             &[255, 1, 0xFF],
         ]
         .concat();
-        assert_eq!(data.bytes()[..], wanted);
+        assert_eq!(data.bytes()[..], expected);
         let same: [(&[u8], &[u8]); 5] =
             [(b"face", b"\xFF"), (b"awake", b"1"), (b"name", b"ab"), (b"age", b"-3"), (b"weight", b".5")];
         assert_eq!(encode_text(&fields(), &same), Ok(data));
     }
 
     #[test]
-    fn what_a_field_cannot_hold_is_refused_by_name() {
-        for (odd, words) in [
+    fn invalid_values_are_rejected_by_field_name() {
+        for (invalid, expected) in [
             (json!({"age": 1.5}), "`age` takes a whole number"),
             (json!({"age": 9_223_372_036_854_775_808_u64}), "`age` takes a whole number"),
             (json!({"age": "+5"}), "`age` takes a whole number"),
             (json!({"age": null}), "`age` takes a whole number"),
-            (json!({"weight": "1"}), "`weight` takes a number"),
+            (json!({"weight": "1"}), "`weight` takes a finite number"),
             (json!({"awake": 1}), "`awake` takes true or false"),
             (json!({"name": 5}), "`name` takes text"),
-            (json!({"name": "123456789012345678901"}), "`name` takes at most 20 bytes, and 21 were given"),
+            (json!({"name": "123456789012345678901"}), "`name` takes at most 20 bytes, not 21"),
             (json!({"face": "%"}), "`face` takes bytes"),
-            (json!({"nam": "x"}), "there is no field `nam`; there are age, weight, awake, name, face"),
+            (json!({"nam": "x"}), "there is no field `nam`; known fields: age, weight, awake, name, face"),
         ] {
-            let why = json(&odd).unwrap_err();
-            assert!(why.contains(words), "{odd}: {why}");
+            let error = json(&invalid).unwrap_err();
+            assert!(error.contains(expected), "{invalid}: {error}");
         }
-        for (name, odd, words) in [
+        for (name, invalid, expected) in [
             (&b"age"[..], &b"1e3"[..], "`age` takes a whole number"),
             (b"age", b"", "`age` takes a whole number"),
-            (b"weight", b"inf", "`weight` takes a number"),
-            (b"weight", b"NaN", "`weight` takes a number"),
+            (b"weight", b"inf", "`weight` takes a finite number"),
+            (b"weight", b"NaN", "`weight` takes a finite number"),
             (b"awake", b"yes", "`awake` takes true or false"),
             (b"name", b"\xFF", "`name` takes text"),
             (b"\xFF", b"", "there is no field"),
         ] {
-            let why = encode_text(&fields(), &[(name, odd)]).unwrap_err();
-            assert!(why.contains(words), "{odd:?}: {why}");
+            let error = encode_text(&fields(), &[(name, invalid)]).unwrap_err();
+            assert!(error.contains(expected), "{invalid:?}: {error}");
         }
         let twice = encode_text(&fields(), &[(b"age", b"1"), (b"age", b"1")]);
         assert_eq!(twice, Err("the field `age` is given twice".to_owned()));
@@ -488,31 +491,31 @@ mod tests {
     }
 
     #[test]
-    fn required_fields_must_be_there_and_stay_there() {
+    fn required_fields_cannot_be_omitted_or_unset() {
         let (without, with) = (json(&json!({"age": 1})).unwrap(), json(&json!({"name": ""})).unwrap());
-        assert_eq!(check_complete(&fields(), &without), Err("the field `name` is required".to_owned()));
-        assert_eq!(check_complete(&fields(), &with), Ok(()));
-        let take = |name: &'static str, set: &Data| unset(&fields(), [name.as_bytes()], set);
-        assert!(take("name", &without).unwrap_err().contains("required"));
-        assert!(take("age", &without).unwrap_err().contains("both set and unset"));
-        assert!(take("size", &without).unwrap_err().contains("no field `size`"));
-        assert_eq!(take("face", &without), Ok(vec![255]));
+        assert_eq!(check_required(&fields(), &without), Err("the field `name` is required".to_owned()));
+        assert_eq!(check_required(&fields(), &with), Ok(()));
+        let remove = |name: &'static str, set: &Data| unset(&fields(), [name.as_bytes()], set);
+        assert!(remove("name", &without).unwrap_err().contains("required"));
+        assert!(remove("age", &without).unwrap_err().contains("both set and unset"));
+        assert!(remove("size", &without).unwrap_err().contains("no field `size`"));
+        assert_eq!(remove("face", &without), Ok(vec![255]));
         assert_eq!(check_size(3, &without), Ok(()));
-        assert!(check_size(2, &without).unwrap_err().contains("take 3 bytes together"));
+        assert!(check_size(2, &without).unwrap_err().contains("total 3 bytes"));
     }
 
     #[test]
-    fn an_association_becomes_one_that_can_hold_what_it_holds() {
+    fn type_change_requires_compatible_fields() {
         let text = |b: &str| {
             format!(
                 "[association.a]\nnumber = 1\nfields.x = {{ number = 1, type = \"text\", max = 9 }}\n[association.b]\nnumber = 2\n{b}"
             )
         };
-        let becomes = |b: &str| {
+        let convert = |b: &str| {
             let schema = Schema::parse(&text(b)).unwrap();
-            schema.assoc("a").unwrap().can_become(schema.assoc("b").unwrap())
+            schema.assoc("a").unwrap().check_convertible(schema.assoc("b").unwrap())
         };
-        assert_eq!(becomes("fields.x = { number = 1, type = \"text\", max = 10 }"), Ok(()));
+        assert_eq!(convert("fields.x = { number = 1, type = \"text\", max = 10 }"), Ok(()));
         for b in [
             "",
             "fields.y = { number = 1, type = \"text\" }",
@@ -521,14 +524,14 @@ mod tests {
             "fields.x = { number = 1, type = \"text\", required = true }",
             "data_max = 100\nfields.x = { number = 1, type = \"text\" }",
         ] {
-            assert!(becomes(b).is_err(), "{b}");
+            assert!(convert(b).is_err(), "{b}");
         }
     }
 
     #[test]
-    fn a_field_that_is_gone_is_not_shown_and_not_lost() {
+    fn retired_field_is_hidden_but_preserved() {
         let (old, set) = (Data::from(vec![1, 1, 7, 4, 0, 9, 1, 1]), Data::from(vec![2, 1, 2]));
-        assert_eq!(shown(&old), json!({}));
+        assert_eq!(to_json(&old), json!({}));
         assert_eq!(merge(&old, &set, &[]).bytes()[..], [1, 1, 7, 2, 1, 2, 4, 0, 9, 1, 1]);
     }
 
@@ -536,7 +539,7 @@ mod tests {
         let one = prop_oneof![
             any::<i64>().prop_map(|n| ("age".to_owned(), json!(n))),
             (-1e300..1e300_f64).prop_map(|n| ("weight".to_owned(), json!(n))),
-            any::<bool>().prop_map(|is| ("awake".to_owned(), json!(is))),
+            any::<bool>().prop_map(|flag| ("awake".to_owned(), json!(flag))),
             "\\PC{0,5}".prop_map(|text| ("name".to_owned(), json!(text))),
             vec(any::<u8>(), 0..20).prop_map(|bytes| ("face".to_owned(), json!(STANDARD.encode(bytes)))),
         ];
@@ -549,9 +552,9 @@ mod tests {
 
     proptest! {
         #[test]
-        fn json_and_text_read_back_what_was_written(values in values()) {
+        fn json_and_text_values_round_trip(values in values()) {
             let data = encoded(&values);
-            prop_assert_eq!(&shown(&data), &json!(values));
+            prop_assert_eq!(&to_json(&data), &json!(values));
             let fields = fields();
             let texts: Vec<(&Field, Vec<u8>)> = decode(&fields, data.bytes())
                 .map(|(field, value)| {
@@ -560,39 +563,39 @@ mod tests {
                     (field, text)
                 })
                 .collect();
-            let given: Vec<(&[u8], &[u8])> =
+            let pairs: Vec<(&[u8], &[u8])> =
                 texts.iter().rev().map(|(field, text)| (field.name.as_bytes(), &text[..])).collect();
-            prop_assert_eq!(encode_text(&fields, &given), Ok(data));
+            prop_assert_eq!(encode_text(&fields, &pairs), Ok(data));
         }
 
         #[test]
-        fn merging_is_what_a_map_does(old in values(), set in values(), gone in vec(any::<prop::sample::Index>(), 0..3)) {
+        fn merge_matches_a_map(old in values(), set in values(), removed in vec(any::<prop::sample::Index>(), 0..3)) {
             let fields = fields();
-            let gone: Vec<&Field> = gone.iter().map(|at| at.get(&fields)).collect();
-            let numbers: Vec<u8> = gone.iter().map(|field| field.number).collect();
-            let mut wanted = old.clone();
-            wanted.extend(set.clone());
-            wanted.retain(|name, _| !gone.iter().any(|field| *field.name == **name));
-            prop_assert_eq!(merge(&encoded(&old), &encoded(&set), &numbers), encoded(&wanted));
+            let removed: Vec<&Field> = removed.iter().map(|at| at.get(&fields)).collect();
+            let numbers: Vec<u8> = removed.iter().map(|field| field.number).collect();
+            let mut expected = old.clone();
+            expected.extend(set.clone());
+            expected.retain(|name, _| !removed.iter().any(|field| *field.name == **name));
+            prop_assert_eq!(merge(&encoded(&old), &encoded(&set), &numbers), encoded(&expected));
         }
 
         #[test]
-        fn fuzz_foreign_bytes_are_walked_without_harm(bytes in vec(prop_oneof![0..12_u8, any::<u8>()], 0..60)) {
+        fn fuzz_arbitrary_bytes_decode_without_panic(bytes in vec(prop_oneof![0..12_u8, any::<u8>()], 0..60)) {
             let fields = fields();
-            let all: Vec<(u8, &[u8])> = walk(&bytes).collect();
-            prop_assert!(all.windows(2).all(|two| two[0].0 < two[1].0));
+            let all: Vec<(u8, &[u8])> = raw_fields(&bytes).collect();
+            prop_assert!(all.windows(2).all(|pair| pair[0].0 < pair[1].0));
             prop_assert!(decode(&fields, &bytes).count() <= all.len());
             let data = Data::from(bytes.clone());
             let merged = merge(&data, &Data::default(), &[]);
-            prop_assert_eq!(walk(merged.bytes()).collect::<Vec<_>>(), all);
+            prop_assert_eq!(raw_fields(merged.bytes()).collect::<Vec<_>>(), all);
             for field in &fields {
-                let _ = value(field.holds, &bytes);
+                let _ = decode_value(field.field_type, &bytes);
             }
-            let _ = check_complete(&fields, &data);
+            let _ = check_required(&fields, &data);
         }
 
         #[test]
-        fn numbers_of_any_size_survive(number in any::<i64>(), raw in any::<u64>()) {
+        fn varints_and_zigzag_round_trip(number in any::<i64>(), raw in any::<u64>()) {
             prop_assert_eq!(unzigzag(zigzag(number)), number);
             let mut bytes = Vec::new();
             varint(&mut bytes, raw);

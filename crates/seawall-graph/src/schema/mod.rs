@@ -1,16 +1,16 @@
-//! What kinds of objects and associations there are.
+//! The graph's schema: its object types, association types and their fields.
 //!
 //! ```toml
 //! [object.user]
-//! number = 1                                     # for life: what is stored says 1, never "user"
+//! number = 1                                     # permanent: rows store 1, never "user"
 //! fields.name = { number = 1, type = "text", required = true, max = 100 }
 //! fields.karma = { number = 3, type = "real" }
-//! retired = [2]                                  # field 2 is gone; what is stored of it is not shown
+//! retired = [2]                                  # field 2 was removed; its stored values are hidden
 //!
 //! [association.follows]
 //! number = 1
-//! inverse = "followed_by"                        # or "same", as for friends; none when left out
-//! range_max = 6000                               # most associations one range gives
+//! inverse = "followed_by"                        # or "same" for a symmetric type; default "none"
+//! range_max = 6000                               # maximum associations per range query
 //! fields.note = { number = 1, type = "text", max = 200 }
 //!
 //! [association.followed_by]
@@ -19,18 +19,18 @@
 //! fields.note = { number = 1, type = "text", max = 200 }
 //! ```
 //!
-//! [`parse`](Schema::parse) tells everything that is wrong at once ([`mod@self::parse`]), [`losses`](Schema::losses) what
-//! would be lost if one schema followed another ([`change`]), [`fields`] turns values into bytes and back.
+//! [`parse`](Schema::parse) reports all problems at once ([`mod@self::parse`]), [`losses`](Schema::losses)
+//! checks that a schema change is compatible ([`change`]), and [`fields`] encodes and decodes values.
 //!
 //! ## Why numbers
 //!
-//! Rows hold numbers: they are short, and a name can be corrected in the next database without touching a row. A number
-//! is never given a second meaning, so bytes written years ago are read as what they were, or not at all.
+//! Rows store numbers because they are short, and so that a name can be corrected in a new database without
+//! rewriting rows. A number is never reused, so old data is either read correctly or not at all.
 //!
 //! ## What is absent
 //!
-//! No type of the ends of an association, as in TAO: who may like what is the application's to say. No default values:
-//! a field that was not given is not there.
+//! As in TAO, an association type does not constrain the types of its two objects; that is up to the
+//! application. There are no default values: a field that was not set is absent.
 
 pub mod change;
 pub mod fields;
@@ -41,114 +41,115 @@ mod usage;
 use crate::call::{AssocType, ObjectType};
 
 pub use self::fields::{
-    FieldValue, check_complete, check_size, decode, encode_json, encode_text, merge, unset, value, walk,
+    FieldValue, check_required, check_size, decode, decode_value, encode_json, encode_text, merge,
+    raw_fields, unset,
 };
 pub use self::usage::TypesInUse;
 
-/// The schema where none is configured.
+/// The built-in schema, used if none is configured.
 const SOCIAL: &str = include_str!("social.toml");
 
-/// Object types a schema may have, and as many association types. Facebook is said to have had some thousand in all.
+/// Maximum object types, and maximum association types. Facebook reportedly had a few thousand in total.
 pub const TYPES_MAX: usize = 1024;
-/// Fields of one type.
+/// Maximum fields per type.
 pub const FIELDS_MAX: usize = 64;
-/// Encoded fields of one object, in bytes, unless its type says otherwise (TAO's mean object has 673). A type may allow
-/// up to [`OBJECT_DATA_MAX`](crate::limits::OBJECT_DATA_MAX).
+/// Default limit on an object's encoded fields, in bytes (TAO's mean is 673). A type may raise it up to
+/// [`OBJECT_DATA_MAX`](crate::limits::OBJECT_DATA_MAX).
 pub const OBJECT_DATA_DEFAULT: u32 = 64 << 10;
-/// Longest name of a type or field.
+/// Maximum length of a type or field name.
 pub const NAME_MAX: usize = 64;
-/// Longest schema, in bytes: a thousand types of a few lines each.
+/// Maximum size of a schema's text, in bytes: a thousand types of a few lines each.
 pub const TEXT_MAX: usize = 1 << 20;
 
-/// A checked schema. Equal schemas say the same, however they were written down.
+/// A validated schema. Equality ignores the formatting and order of the source text.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Schema {
     /// Sorted by number.
     objects: Vec<ObjectKind>,
     /// Sorted by number.
     assocs: Vec<AssocKind>,
-    /// Numbers of object types that are gone. Sorted.
+    /// Numbers of removed object types, sorted.
     retired_objects: Vec<u16>,
-    /// Numbers of association types that are gone. Sorted.
+    /// Numbers of removed association types, sorted.
     retired_assocs: Vec<u16>,
-    /// Places in `objects`, sorted by name.
+    /// Indices into `objects`, sorted by name.
     object_names: Vec<u16>,
-    /// Places in `assocs`, sorted by name.
+    /// Indices into `assocs`, sorted by name.
     assoc_names: Vec<u16>,
 }
 
-/// What a field holds.
+/// The type of a field's values.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FieldType {
-    /// A whole number of 64 bits with sign.
+    /// A signed 64-bit integer.
     Int,
-    /// A number of 64 bits with a fraction; neither infinite nor NaN, which JSON cannot say.
+    /// A finite 64-bit float. JSON cannot represent infinity or NaN.
     Real,
-    /// Yes or no.
+    /// A boolean.
     Bool,
-    /// UTF-8.
+    /// UTF-8 text.
     Text,
-    /// Anything; base64 in JSON.
+    /// Arbitrary bytes; base64 in JSON.
     Bytes,
 }
 
-/// A field of a type.
+/// A field of an object or association type.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Field {
-    /// Its name in stored data, never another's.
+    /// Identifies the field in stored data. Never reused.
     pub number: u8,
-    /// Its name in calls and answers.
+    /// Identifies the field in requests and responses.
     pub name: Box<str>,
-    /// What it holds.
-    pub holds: FieldType,
-    /// Whether an object or association without it is refused.
+    /// The type of its values.
+    pub field_type: FieldType,
+    /// Whether an object or association without it is rejected.
     pub required: bool,
-    /// Longest text or bytes, in bytes; 0 for what has a size of its own.
+    /// Maximum length of a text or bytes value, in bytes; 0 for the other types.
     pub max: u32,
 }
 
-/// A type of objects.
+/// The definition of an object type.
 #[derive(Debug, Clone, PartialEq)]
 pub struct ObjectKind {
-    /// Its number.
+    /// The type's number.
     pub otype: ObjectType,
-    /// Its name.
+    /// The type's name.
     pub name: Box<str>,
     /// Sorted by number.
     pub fields: Vec<Field>,
-    /// Numbers of fields that are gone. Sorted.
+    /// Numbers of removed fields, sorted.
     pub retired: Vec<u8>,
-    /// Most bytes of encoded fields.
+    /// Maximum size of the encoded fields, in bytes.
     pub data_max: u32,
 }
 
-/// What stands on the other end's list.
+/// The inverse of an association type, which is maintained in the list of `id2`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Inverse {
-    /// Nothing.
+    /// No inverse.
     None,
-    /// The same type: who is my friend has me for one.
+    /// The type is symmetric, like `friend`.
     Same,
     /// Another type, whose inverse is this one.
     Type(AssocType),
 }
 
-/// A type of associations.
+/// The definition of an association type.
 #[derive(Debug, Clone, PartialEq)]
 pub struct AssocKind {
-    /// Its number.
+    /// The type's number.
     pub atype: AssocType,
-    /// Its name.
+    /// The type's name.
     pub name: Box<str>,
-    /// Sorted by number. Equal to those of the inverse, which gets the same data.
+    /// Sorted by number. The inverse type has the same fields, because it stores the same data.
     pub fields: Vec<Field>,
-    /// Numbers of fields that are gone. Sorted.
+    /// Numbers of removed fields, sorted.
     pub retired: Vec<u8>,
-    /// Most bytes of encoded fields.
+    /// Maximum size of the encoded fields, in bytes.
     pub data_max: u32,
-    /// What the other end's list gets.
+    /// The inverse type.
     pub inverse: Inverse,
-    /// Most associations one range gives (TAO: typically 6,000).
+    /// Maximum associations per range query (typically 6,000 in TAO).
     pub range_max: u32,
 }
 
@@ -156,7 +157,7 @@ impl FieldType {
     const ALL: [FieldType; 5] =
         [FieldType::Int, FieldType::Real, FieldType::Bool, FieldType::Text, FieldType::Bytes];
 
-    /// As schema files have it.
+    /// The name used in schema files.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -168,11 +169,11 @@ impl FieldType {
         }
     }
 
-    fn named(name: &str) -> Option<FieldType> {
-        FieldType::ALL.into_iter().find(|holds| holds.name() == name)
+    fn from_name(name: &str) -> Option<FieldType> {
+        FieldType::ALL.into_iter().find(|field_type| field_type.name() == name)
     }
 
-    /// Whether its values have a length that can be bounded.
+    /// Whether values have a variable length, which `max` limits.
     #[must_use]
     pub fn has_max(self) -> bool {
         matches!(self, FieldType::Text | FieldType::Bytes)
@@ -180,27 +181,27 @@ impl FieldType {
 }
 
 impl Schema {
-    /// Reads a schema file (TOML).
+    /// Parses and validates a TOML schema.
     ///
     /// # Errors
-    /// Every problem at once, each with its line and advice.
+    /// All problems, each with its line and a fix.
     pub fn parse(text: &str) -> Result<Schema, Vec<String>> {
         parse::schema(text)
     }
 
-    /// The one that is used where none is configured: a small social network.
+    /// The default schema: a small social network.
     #[must_use]
     pub fn built_in() -> Schema {
         Schema::parse(SOCIAL).expect("the built-in schema is checked by a test")
     }
 
-    /// The canonical text, which `parse` reads back to an equal schema; kept in the store.
+    /// The canonical text, which is stored and which `parse` reads back to an equal schema.
     #[must_use]
     pub fn text(&self) -> String {
-        text::of(self)
+        text::render(self)
     }
 
-    /// What would be lost or misread if `self` followed `old`; empty when nothing would.
+    /// What would be lost or misread if `self` replaced `old`; empty if the change is compatible.
     #[must_use]
     pub fn losses(&self, old: &Schema) -> Vec<String> {
         change::losses(old, self)
@@ -216,35 +217,36 @@ impl Schema {
         self.losses(&in_use.restrict(old))
     }
 
-    /// The object type of this name.
+    /// Looks up an object type by name.
     #[must_use]
     pub fn object(&self, name: &str) -> Option<&ObjectKind> {
-        let places = &self.object_names;
-        let at = places.binary_search_by(|&place| (*self.objects[usize::from(place)].name).cmp(name)).ok()?;
-        self.objects.get(usize::from(places[at]))
+        let indices = &self.object_names;
+        let at =
+            indices.binary_search_by(|&index| (*self.objects[usize::from(index)].name).cmp(name)).ok()?;
+        self.objects.get(usize::from(indices[at]))
     }
 
-    /// The object type of this number.
+    /// Looks up an object type by number.
     #[must_use]
     pub fn object_kind(&self, otype: ObjectType) -> Option<&ObjectKind> {
         self.objects.binary_search_by_key(&otype, |kind| kind.otype).ok().map(|at| &self.objects[at])
     }
 
-    /// The association type of this name.
+    /// Looks up an association type by name.
     #[must_use]
     pub fn assoc(&self, name: &str) -> Option<&AssocKind> {
-        let places = &self.assoc_names;
-        let at = places.binary_search_by(|&place| (*self.assocs[usize::from(place)].name).cmp(name)).ok()?;
-        self.assocs.get(usize::from(places[at]))
+        let indices = &self.assoc_names;
+        let at = indices.binary_search_by(|&index| (*self.assocs[usize::from(index)].name).cmp(name)).ok()?;
+        self.assocs.get(usize::from(indices[at]))
     }
 
-    /// The association type of this number.
+    /// Looks up an association type by number.
     #[must_use]
     pub fn assoc_kind(&self, atype: AssocType) -> Option<&AssocKind> {
         self.assocs.binary_search_by_key(&atype, |kind| kind.atype).ok().map(|at| &self.assocs[at])
     }
 
-    /// The type of the other direction.
+    /// The inverse of an association type, if it has one.
     #[must_use]
     pub fn inverse(&self, atype: AssocType) -> Option<AssocType> {
         match self.assoc_kind(atype)?.inverse {
@@ -254,20 +256,20 @@ impl Schema {
         }
     }
 
-    /// All object types, by number.
+    /// All object types, sorted by number.
     #[must_use]
     pub fn objects(&self) -> &[ObjectKind] {
         &self.objects
     }
 
-    /// All association types, by number.
+    /// All association types, sorted by number.
     #[must_use]
     pub fn assocs(&self) -> &[AssocKind] {
         &self.assocs
     }
 
-    /// Sorts, and makes the indexes by name. `parse` has made sure that there are at most [`TYPES_MAX`].
-    fn of(
+    /// Sorts the types and builds the name indexes. `parse` ensures that there are at most [`TYPES_MAX`].
+    fn new(
         mut objects: Vec<ObjectKind>,
         mut assocs: Vec<AssocKind>,
         mut retired_objects: Vec<u16>,
@@ -278,9 +280,9 @@ impl Schema {
         retired_objects.sort_unstable();
         retired_assocs.sort_unstable();
         let mut object_names: Vec<u16> = (0..objects.len() as u16).collect();
-        object_names.sort_by_key(|&place| &objects[usize::from(place)].name);
+        object_names.sort_by_key(|&index| &objects[usize::from(index)].name);
         let mut assoc_names: Vec<u16> = (0..assocs.len() as u16).collect();
-        assoc_names.sort_by_key(|&place| &assocs[usize::from(place)].name);
+        assoc_names.sort_by_key(|&index| &assocs[usize::from(index)].name);
         Schema { objects, assocs, retired_objects, retired_assocs, object_names, assoc_names }
     }
 }
@@ -290,7 +292,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn types_are_found_by_name_and_number() {
+    fn types_are_looked_up_by_name_and_number() {
         let schema = Schema::built_in();
         for kind in schema.objects() {
             assert_eq!(schema.object(&kind.name), Some(kind));
@@ -305,7 +307,7 @@ mod tests {
     }
 
     #[test]
-    fn the_built_in_schema_is_a_small_social_network() {
+    fn built_in_schema_defines_a_social_network() {
         let schema = Schema::built_in();
         let number = |name: &str| schema.assoc(name).unwrap().atype;
         for (one, other) in [

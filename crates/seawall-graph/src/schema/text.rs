@@ -1,12 +1,12 @@
-//! A schema written down in the one way that all equal schemas share.
+//! Renders a schema as canonical TOML: equal schemas have the same text.
 
 use std::fmt::Write;
 
 use super::{Field, Inverse, OBJECT_DATA_DEFAULT, Schema};
 use crate::limits::{EDGE_DATA_MAX, RANGE_MAX};
 
-/// What is at its default is left out.
-pub(super) fn of(schema: &Schema) -> String {
+/// Default values are omitted.
+pub(super) fn render(schema: &Schema) -> String {
     let mut out = Text(String::new());
     if !schema.retired_objects.is_empty() || !schema.retired_assocs.is_empty() {
         out.line(format_args!("[retired]"));
@@ -14,15 +14,15 @@ pub(super) fn of(schema: &Schema) -> String {
         out.numbers("associations", &schema.retired_assocs);
     }
     for kind in schema.objects() {
-        out.head("object", &kind.name, kind.otype.0);
+        out.header("object", &kind.name, kind.otype.0);
         out.body(kind.data_max, OBJECT_DATA_DEFAULT, &kind.retired, &kind.fields);
     }
     for kind in schema.assocs() {
-        out.head("association", &kind.name, kind.atype.0);
+        out.header("association", &kind.name, kind.atype.0);
         match kind.inverse {
             Inverse::None => {}
             Inverse::Same => out.line(format_args!("inverse = \"same\"")),
-            // A checked schema has it.
+            // Validation guarantees that the inverse exists.
             Inverse::Type(other) => {
                 let name = schema.assoc_kind(other).map_or("", |other| &*other.name);
                 out.line(format_args!("inverse = \"{name}\""));
@@ -40,7 +40,7 @@ struct Text(String);
 
 impl Text {
     fn line(&mut self, line: std::fmt::Arguments<'_>) {
-        // Writing to memory does not fail.
+        // Writing to a `String` cannot fail.
         let _ = writeln!(self.0, "{line}");
     }
 
@@ -51,11 +51,11 @@ impl Text {
         }
     }
 
-    fn head(&mut self, what: &str, name: &str, number: u16) {
+    fn header(&mut self, section: &str, name: &str, number: u16) {
         if !self.0.is_empty() {
             self.0.push('\n');
         }
-        self.line(format_args!("[{what}.{name}]"));
+        self.line(format_args!("[{section}.{name}]"));
         self.line(format_args!("number = {number}"));
     }
 
@@ -64,13 +64,16 @@ impl Text {
             self.line(format_args!("data_max = {data_max}"));
         }
         self.numbers("retired", retired);
-        for Field { number, name, holds, required, max } in fields {
+        for Field { number, name, field_type, required, max } in fields {
             let required = if *required { ", required = true" } else { "" };
-            let max =
-                if holds.has_max() && *max != data_max { format!(", max = {max}") } else { String::new() };
-            let holds = holds.name();
+            let max = if field_type.has_max() && *max != data_max {
+                format!(", max = {max}")
+            } else {
+                String::new()
+            };
+            let field_type = field_type.name();
             self.line(format_args!(
-                "fields.{name} = {{ number = {number}, type = \"{holds}\"{required}{max} }}"
+                "fields.{name} = {{ number = {number}, type = \"{field_type}\"{required}{max} }}"
             ));
         }
     }
@@ -81,7 +84,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_written_reads_back_equal_and_is_written_the_same() {
+    fn canonical_text_round_trips() {
         let schema = Schema::built_in();
         let text = schema.text();
         assert_eq!(Schema::parse(&text).unwrap(), schema);
@@ -89,13 +92,13 @@ mod tests {
     }
 
     #[test]
-    fn equal_schemas_have_one_text() {
+    fn equal_schemas_render_the_same_text() {
         let long = "[association.likes]\nrange_max = 10\nnumber = 2\ndata_max = \"1KiB\"\nretired = [9, 3]\n\
                     fields.why = { type = \"text\", number = 1, required = false, max = 1024 }\n\
                     [object.user]\nnumber = 1\n[retired]\nassociations = [7]\nobjects = []\n";
-        let wanted = "[retired]\nassociations = [7]\n\n[object.user]\nnumber = 1\n\n[association.likes]\n\
+        let expected = "[retired]\nassociations = [7]\n\n[object.user]\nnumber = 1\n\n[association.likes]\n\
                       number = 2\nrange_max = 10\ndata_max = 1024\nretired = [3, 9]\n\
                       fields.why = { number = 1, type = \"text\" }\n";
-        assert_eq!(Schema::parse(long).unwrap().text(), wanted);
+        assert_eq!(Schema::parse(long).unwrap().text(), expected);
     }
 }

@@ -1,4 +1,4 @@
-//! Which types have stored data. Only those constrain a schema change.
+//! The types that have stored data. Only those constrain a schema change.
 
 use std::collections::BTreeSet;
 
@@ -25,7 +25,7 @@ impl TypesInUse {
         let used = |numbers: &[u16], in_use: &BTreeSet<u16>| {
             numbers.iter().copied().filter(|number| in_use.contains(number)).collect()
         };
-        Schema::of(
+        Schema::new(
             schema.objects.iter().filter(|kind| self.objects.contains(&kind.otype.0)).cloned().collect(),
             schema.assocs.iter().filter(is_used).cloned().collect(),
             used(&schema.retired_objects, &self.objects),

@@ -1,20 +1,22 @@
-//! The graph as rows. The only folder that knows tables, statements and events.
+//! Stores the graph in SQL shards. Only this module knows tables, statements and event encodings.
 //!
-//! `tables` are the rows, `plan` makes a write's statements (pure), `write` does it on one database, `across` on two,
-//! `read` asks, `news` is what followers hear, `reign` who leads and by which schema.
+//! `tables` has the migrations, `plan` turns a write into statements (pure), `write` commits on one shard,
+//! `cross_shard` on two, `read` has the queries, `events` encodes the change stream, and `metadata` holds the
+//! lease, schema and cursors.
 //!
-//! Every write is made in the name of whoever leads ([`OWNER_SCOPE`]): the store refuses it once another does.
+//! Every write carries the leader's epoch for [`OWNER_SCOPE`], so the store fences it once another leader has
+//! claimed.
 
-mod across;
-mod news;
+mod cross_shard;
+mod error;
+mod events;
+mod metadata;
 mod plan;
 mod read;
-mod reign;
 mod rows;
 mod tables;
 #[cfg(test)]
 mod tests;
-mod trouble;
 mod usage;
 mod write;
 
@@ -25,91 +27,91 @@ use std::time::Duration;
 use seawall_policy::deadline::Deadline;
 use seawall_policy::{Clock, Wall};
 use seawall_store::{
-    Batch, Epoch, Event, Fresh, Freshness, Idem, Op, Owned, Position, ReadError, Rows, Shard, ShardSet, Sql,
-    Value, Written,
+    Batch, Epoch, Event, Freshness, IdempotencyKey, Op, OwnerEpoch, Position, ReadError, ReadResponse, Rows,
+    Shard, ShardSet, Sql, Value, WriteOutcome,
 };
 use tokio::sync::watch;
 use tokio::time::timeout;
 
+pub use error::{ShardError, StorageError};
 pub use seawall_cluster::election::Lease;
 pub use tables::{OWNER_SCOPE, SCHEMA, SET};
-pub use trouble::{Failed, Trouble};
 
 use crate::call::{AssocType, Data, Idempotency, ObjectType, Time, Version};
 use crate::id::{Id, LogicalShard};
 use crate::message::Change;
-use trouble::{Committed, Stop};
+use error::{CommitError, Committed};
 
-/// How long a read may take before the store counts as failing. A point read takes microseconds; beyond a second an
-/// old answer from memory serves better.
-const READ_PATIENCE: Duration = Duration::from_secs(1);
-/// How long a batch may take. Leaves time, of the five seconds a request has, to settle what became of it.
-const WRITE_PATIENCE: Duration = Duration::from_secs(2);
+/// Timeout of a read, after which the store counts as failing. A point read takes microseconds; after a
+/// second, a stale cached result is more useful.
+const READ_TIMEOUT: Duration = Duration::from_secs(1);
+/// Timeout of one batch. It leaves part of a request's 5 s to resolve an unknown outcome.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// A write with everything storage needs to know besides: decided by the leader.
+/// A write as planned by the leader, with ids and inverse types resolved.
 #[derive(Debug, Clone, PartialEq)]
-pub enum Planned {
-    /// A new object.
+pub enum PlannedWrite {
+    /// Creates an object.
     ObjectAdd {
-        /// Its id, chosen by the leader. With an idempotency key it lives in [`birthplace`], unless the client says
-        /// where.
+        /// The id, chosen by the leader. With an idempotency key it is in [`shard_for_key`], unless the
+        /// client chose a placement.
         id: Id,
-        /// Its type.
+        /// The object's type.
         otype: ObjectType,
-        /// Its fields.
+        /// The encoded fields.
         data: Data,
     },
-    /// The whole new data of an object, if it still has this type and version.
+    /// Replaces an object's data, if it still has this type and version.
     ObjectReplace {
-        /// Which.
+        /// The object's id.
         id: Id,
-        /// The type it must have.
+        /// The expected type.
         otype: ObjectType,
-        /// All its fields.
+        /// All encoded fields.
         data: Data,
-        /// The version it must have; `None`: any.
+        /// The expected version; `None` matches any.
         if_version: Option<Version>,
     },
-    /// An object is gone.
+    /// Deletes an object.
     ObjectDelete {
-        /// Which.
+        /// The object's id.
         id: Id,
     },
-    /// An association and its inverse are there.
+    /// Adds or overwrites an association and its inverse.
     AssocAdd {
-        /// One end.
+        /// The source id.
         id1: Id,
-        /// Its type.
+        /// The association type.
         atype: AssocType,
-        /// The other end.
+        /// The destination id.
         id2: Id,
-        /// What both lists are sorted by.
+        /// The sort key in both lists.
         time: Time,
-        /// Its fields, on both sides.
+        /// The encoded fields, stored in both directions.
         data: Data,
-        /// The type of the other direction, if it has one.
+        /// The inverse type, if any.
         inverse: Option<AssocType>,
     },
-    /// An association and its inverse are gone.
+    /// Deletes an association and its inverse.
     AssocDelete {
-        /// One end.
+        /// The source id.
         id1: Id,
-        /// Its type.
+        /// The association type.
         atype: AssocType,
-        /// The other end.
+        /// The destination id.
         id2: Id,
-        /// The type of the other direction, if it has one.
+        /// The inverse type, if any.
         inverse: Option<AssocType>,
     },
-    /// An association and its inverse get other types.
+    /// Changes the type of an association and of its inverse.
     AssocChangeType {
-        /// One end.
+        /// The source id.
         id1: Id,
-        /// Its type until now.
+        /// The current type.
         from: AssocType,
-        /// The other end.
+        /// The destination id.
         id2: Id,
-        /// Its type from now on.
+        /// The new type.
         to: AssocType,
         /// The inverse of `from`, if it has one.
         inverse_from: Option<AssocType>,
@@ -118,99 +120,101 @@ pub enum Planned {
     },
 }
 
-/// News of one database.
+/// The result of reading a shard's change stream.
 #[derive(Debug, Clone, PartialEq)]
-pub enum News {
-    /// What happened, in the order of commits.
+pub enum ChangeBatch {
+    /// The next changes, in commit order.
     Changes {
-        /// Each with its place.
+        /// Each change with its position.
         changes: Vec<(Position, Change)>,
-        /// Everything up to here is in it: where to go on from. Not every position is one of a change.
+        /// The position to continue from; all changes up to it are included. Not every position holds a
+        /// change.
         up_to: Position,
     },
-    /// Some are gone: forget everything of this database.
+    /// Some changes are no longer retained. The reader must clear its cache of this shard.
     Missed {
-        /// Where to go on from.
+        /// The position to continue from.
         now: Position,
     },
 }
 
-/// Two ids whose associations are on two databases, the lower one first. Writes of one pair are done one after the
-/// other.
+/// Two ids on different shards, the lower one first. Writes of one pair are serialized.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Pair {
+pub struct IdPair {
     low: Id,
     high: Id,
 }
 
-/// A write between two databases that was begun and perhaps left behind.
+/// The durable record of a cross-shard write that has started but may not have finished.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Intent {
-    /// The database it is written down on.
+    /// The shard that stores the intent.
     pub shard: u32,
-    /// What is to be done.
-    pub planned: Planned,
-    /// Its own; the keys of its steps are made of it, so that each happens once whoever completes it.
-    pub number: [u8; 16],
-    /// When it was begun.
-    pub at: Wall,
+    /// The write to complete.
+    pub planned: PlannedWrite,
+    /// The intent's unique id. The steps' idempotency keys derive from it, so each step happens once,
+    /// whichever task runs it.
+    pub uid: [u8; 16],
+    /// When the write started.
+    pub started_at: Wall,
     fingerprint: u64,
-    /// Of a change of type: the association as it was found.
-    found: (Time, Data),
+    /// For a type change: the time and data of the existing association.
+    existing: (Time, Data),
 }
 
-/// The databases.
+/// The graph's shards.
 #[derive(Clone)]
 pub struct Storage {
     set: ShardSet,
     clock: Arc<dyn Clock>,
-    /// Writes between databases that came without a key, so that each gets one of its own.
-    drawn: Arc<AtomicU64>,
+    /// Counter for generating the keys of cross-shard writes that have no idempotency key.
+    key_counter: Arc<AtomicU64>,
 }
 
-/// Where an object with an idempotency key is born that may live anywhere. The key decides, so that a second try is
-/// asked on the database that knows of the first.
+/// The logical shard of a new object that has an idempotency key but no placement. It depends only on the
+/// key, so a retry reaches the shard that recorded the first attempt.
 #[must_use]
-pub fn birthplace(key: &Idempotency) -> LogicalShard {
+pub fn shard_for_key(key: &Idempotency) -> LogicalShard {
     LogicalShard(u16::from_be_bytes([key.key[0], key.key[1]]))
 }
 
-impl Pair {
-    fn of(a: Id, b: Id) -> Pair {
-        Pair { low: a.min(b), high: a.max(b) }
+impl IdPair {
+    fn new(a: Id, b: Id) -> IdPair {
+        IdPair { low: a.min(b), high: a.max(b) }
     }
 }
 
 impl Intent {
-    /// Whose it is.
+    /// The pair of ids that the write connects.
     #[must_use]
-    pub fn pair(&self) -> Pair {
-        let (a, b) = self.planned.ends();
-        Pair::of(a, b)
+    pub fn pair(&self) -> IdPair {
+        let (a, b) = self.planned.ids();
+        IdPair::new(a, b)
     }
 
     fn key(&self) -> Idempotency {
-        Idempotency { key: self.number, fingerprint: self.fingerprint }
+        Idempotency { key: self.uid, fingerprint: self.fingerprint }
     }
 }
 
-impl Planned {
-    /// The id it is asked of: what a refusal names.
+impl PlannedWrite {
+    /// The write's primary id, which errors name.
     #[must_use]
     pub fn id(&self) -> Id {
-        self.ends().0
+        self.ids().0
     }
 
-    /// The ids whose rows it may change; the same one twice if there is only one.
-    fn ends(&self) -> (Id, Id) {
+    /// The ids whose rows the write may change; the same id twice if there is only one.
+    fn ids(&self) -> (Id, Id) {
         match *self {
-            Planned::ObjectAdd { id, .. }
-            | Planned::ObjectReplace { id, .. }
-            | Planned::ObjectDelete { id } => (id, id),
-            Planned::AssocAdd { id1, id2, inverse, .. } | Planned::AssocDelete { id1, id2, inverse, .. } => {
+            PlannedWrite::ObjectAdd { id, .. }
+            | PlannedWrite::ObjectReplace { id, .. }
+            | PlannedWrite::ObjectDelete { id } => (id, id),
+            PlannedWrite::AssocAdd { id1, id2, inverse, .. }
+            | PlannedWrite::AssocDelete { id1, id2, inverse, .. } => {
                 (id1, if inverse.is_some() { id2 } else { id1 })
             }
-            Planned::AssocChangeType { id1, id2, inverse_from, inverse_to, .. } => {
+            PlannedWrite::AssocChangeType { id1, id2, inverse_from, inverse_to, .. } => {
                 (id1, if inverse_from.or(inverse_to).is_some() { id2 } else { id1 })
             }
         }
@@ -218,122 +222,133 @@ impl Planned {
 }
 
 impl Storage {
-    /// On a set that is open.
+    /// Wraps an open shard set.
     #[must_use]
     pub fn new(set: ShardSet, clock: Arc<dyn Clock>) -> Storage {
-        Storage { set, clock, drawn: Arc::default() }
+        Storage { set, clock, key_counter: Arc::default() }
     }
 
-    /// How many databases there are.
+    /// The number of shards.
     #[must_use]
     pub fn shards(&self) -> u32 {
         self.set.len()
     }
 
-    /// The database an id lives on.
+    /// The shard that stores an id.
     #[must_use]
     pub fn shard_of(&self, id: Id) -> u32 {
         self.set.index_of(id.hk())
     }
 
-    /// The databases a write is about: a second one only where its two sides lie apart.
+    /// The shards that a write touches. The second is set only for a cross-shard write.
     #[must_use]
-    pub fn shards_of(&self, planned: &Planned) -> (u32, Option<u32>) {
-        let (a, b) = planned.ends();
+    pub fn shards_of(&self, planned: &PlannedWrite) -> (u32, Option<u32>) {
+        let (a, b) = planned.ids();
         let (first, second) = (self.shard_of(a), self.shard_of(b));
         (first, Some(second).filter(|second| *second != first))
     }
 
-    /// The pair whose writes must wait for each other, if this one needs two databases. Whoever leads does one write
-    /// or repair of a pair at a time.
+    /// The pair to lock, if the write spans two shards. The leader runs one write or repair per pair at a
+    /// time.
     #[must_use]
-    pub fn pair(&self, planned: &Planned) -> Option<Pair> {
-        let (a, b) = planned.ends();
-        (self.shard_of(a) != self.shard_of(b)).then(|| Pair::of(a, b))
+    pub fn pair(&self, planned: &PlannedWrite) -> Option<IdPair> {
+        let (a, b) = planned.ids();
+        (self.shard_of(a) != self.shard_of(b)).then(|| IdPair::new(a, b))
     }
 
-    /// Wakes when something was committed on a database, by this process or another. The value is the newest position
-    /// known.
+    /// Notifies of commits on a shard by any process. The value is the latest known position.
     #[must_use]
-    pub fn changed(&self, shard: u32) -> watch::Receiver<Position> {
+    pub fn watch_position(&self, shard: u32) -> watch::Receiver<Position> {
         self.set.get(shard).changed()
     }
 
-    fn of(&self, id: Id) -> &Shard {
+    fn shard_for(&self, id: Id) -> &Shard {
         self.set.of(id.hk())
     }
 
-    /// A deadline for what is not asked for by a client, and for what was begun and must be finished.
-    fn soon(&self) -> Deadline {
-        Deadline::after(self.clock.now(), WRITE_PATIENCE)
+    /// A deadline for internal writes, and for steps that must finish once a write has started.
+    fn internal_deadline(&self) -> Deadline {
+        Deadline::after(self.clock.now(), WRITE_TIMEOUT)
     }
 
-    async fn read(&self, shard: &Shard, sql: &'static Sql, args: Vec<Value>) -> Result<Fresh<Rows>, Trouble> {
-        Ok(self.ask(shard, sql, args).await?)
-    }
-
-    async fn ask(
+    async fn read(
         &self,
         shard: &Shard,
         sql: &'static Sql,
         args: Vec<Value>,
-    ) -> Result<Fresh<Rows>, ReadError> {
-        let reading = shard.read(Freshness::Primary, sql, args);
-        timeout(READ_PATIENCE, reading).await.unwrap_or(Err(ReadError::Deadline))
+    ) -> Result<ReadResponse<Rows>, StorageError> {
+        Ok(self.read_raw(shard, sql, args).await?)
     }
 
-    /// Hands a batch over, and if its fate is unknown hands the same over once more to learn it, time permitting.
-    /// Only what may be repeated is: with a key, or where `is_once` because a second time would be a conflict. Also
-    /// says whether it was.
+    async fn read_raw(
+        &self,
+        shard: &Shard,
+        sql: &'static Sql,
+        args: Vec<Value>,
+    ) -> Result<ReadResponse<Rows>, ReadError> {
+        let reading = shard.read(Freshness::Primary, sql, args);
+        timeout(READ_TIMEOUT, reading).await.unwrap_or(Err(ReadError::Deadline))
+    }
+
+    /// Commits a batch. If the outcome is unknown and time remains, resubmits it once to resolve that,
+    /// provided it is safe: the batch has a key, or `conflicts_on_repeat` is set. Also returns whether it was
+    /// resubmitted.
     async fn commit(
         &self,
         shard: &Shard,
         deadline: Deadline,
-        is_once: bool,
-        mut make: impl FnMut() -> Batch,
-    ) -> (Result<Committed, Stop>, bool) {
-        let batch = make();
-        let may_repeat = is_once || batch.key.is_some();
-        let once = self.try_commit(shard, deadline, batch).await;
-        let is_unknown = matches!(once, Err(Stop::Trouble(Trouble::Unknown)));
+        conflicts_on_repeat: bool,
+        mut build: impl FnMut() -> Batch,
+    ) -> (Result<Committed, CommitError>, bool) {
+        let batch = build();
+        let may_repeat = conflicts_on_repeat || batch.key.is_some();
+        let first = self.try_commit(shard, deadline, batch).await;
+        let is_unknown = matches!(first, Err(CommitError::Storage(StorageError::OutcomeUnknown)));
         if !is_unknown || !may_repeat || deadline.is_past(self.clock.now()) {
-            return (once, false);
+            return (first, false);
         }
-        let again = match self.try_commit(shard, deadline, make()).await {
-            // These have seen what the first try did. All others leave its fate as unknown as it was.
-            known @ (Ok(_) | Err(Stop::Conflict | Stop::Trouble(Trouble::KeyReused))) => known,
-            Err(_) => Err(Stop::Trouble(Trouble::Unknown)),
+        let second = match self.try_commit(shard, deadline, build()).await {
+            // These results reflect the first attempt. After any other, its outcome is still unknown.
+            resolved @ (Ok(_)
+            | Err(CommitError::Conflict | CommitError::Storage(StorageError::KeyReused))) => resolved,
+            Err(_) => Err(CommitError::Storage(StorageError::OutcomeUnknown)),
         };
-        (again, true)
+        (second, true)
     }
 
-    async fn try_commit(&self, shard: &Shard, deadline: Deadline, batch: Batch) -> Result<Committed, Stop> {
+    async fn try_commit(
+        &self,
+        shard: &Shard,
+        deadline: Deadline,
+        batch: Batch,
+    ) -> Result<Committed, CommitError> {
         if deadline.is_past(self.clock.now()) {
-            return Err(Stop::Trouble(Trouble::Late));
+            return Err(CommitError::Storage(StorageError::Timeout));
         }
         // A caller with no time to spare must not make the shard look as if it failed.
-        let writing = shard.write_with_grace(batch, deadline.at, WRITE_PATIENCE);
-        // Giving up waiting does not undo it: that is exactly what unknown means.
-        match Committed::of(timeout(WRITE_PATIENCE, writing).await.unwrap_or(Written::Unknown)) {
-            Err(Stop::Trouble(Trouble::Busy)) if deadline.is_past(self.clock.now()) => {
-                Err(Stop::Trouble(Trouble::Late))
+        let writing = shard.write_with_grace(batch, deadline.at, WRITE_TIMEOUT);
+        // A timeout does not cancel the write, so its outcome is unknown.
+        match Committed::from_written(timeout(WRITE_TIMEOUT, writing).await.unwrap_or(WriteOutcome::Unknown))
+        {
+            Err(CommitError::Storage(StorageError::Busy)) if deadline.is_past(self.clock.now()) => {
+                Err(CommitError::Storage(StorageError::Timeout))
             }
             other => other,
         }
     }
 }
 
-/// A batch in the name of who leads.
+/// Builds a batch that is fenced by the leader's epoch.
 fn batch(
     epochs: &[Epoch],
     shard: &Shard,
     hk: i64,
     key: Option<Idempotency>,
     ops: Vec<Op>,
-    tell: Vec<Event>,
+    events: Vec<Event>,
 ) -> Batch {
     let epoch = epochs.get(shard.index() as usize).copied().unwrap_or_default();
-    let owned = Some(Owned { scope: OWNER_SCOPE.to_owned(), epoch });
-    let key = key.map(|key| Idem { hk, key: key.key, fingerprint: key.fingerprint });
-    Batch { hk, key, owned, ops, tell }
+    let owned = Some(OwnerEpoch { scope: OWNER_SCOPE.to_owned(), epoch });
+    let key = key.map(|key| IdempotencyKey { hk, key: key.key, fingerprint: key.fingerprint });
+    Batch { hk, key, owned, ops, tell: events }
 }

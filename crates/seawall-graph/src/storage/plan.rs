@@ -1,20 +1,21 @@
-//! A write to associations as statements. Pure: what is asked of the database and what is told of it stand beside
-//! each other here, and no database is needed to read or test them.
+//! Translates an association write into SQL statements and change events. Pure, so it can be tested without a
+//! database.
 //!
-//! Two statements for each edge: first the list, which counts while the edge is as it was, then the edge. The list's
-//! answer (version, count, step) is what the client hears, what followers hear, and all anybody needs to know.
+//! Each edge takes two statements: first the list row, whose count must be computed before the edge changes,
+//! then the edge row. The list statement returns (version, count, step), which is all that the client's
+//! result and the event need.
 
 use seawall_store::{Event, Op, Row, Sql, Value};
 
-use super::rows::{any, one, small, time_columns};
-use super::trouble::Committed;
-use super::{Planned, Trouble, news};
-use crate::call::{AssocType, Data, Done, Time, Version};
+use super::error::Committed;
+use super::rows::{any, int, one, time_columns};
+use super::{PlannedWrite, StorageError, events};
+use crate::call::{AssocType, Data, Time, Version, WriteResult};
 use crate::id::Id;
-use crate::message::{Change, Changed};
+use crate::message::{Change, ChangeRecord};
 use seawall_store::Position;
 
-/// A list that has no row has no edge, so what is inserted counts 1.
+/// A list without a row has no edges, so a newly inserted row has count 1.
 pub(super) const LIST_PUT: Sql = Sql {
     name: "count an association in",
     text: "INSERT INTO graph_lists (hk, id1, atype, count, version, step) VALUES ($1, $2, $3,
@@ -30,8 +31,8 @@ pub(super) const EDGE_PUT: Sql = Sql {
            ON CONFLICT (hk, id1, atype, id2) DO UPDATE SET
                time = excluded.time, micros = excluded.micros, data = excluded.data",
 };
-/// Touches nothing where the list never was.
-pub(super) const LIST_CUT: Sql = Sql {
+/// Touches no row if the list never existed.
+pub(super) const LIST_DELETE: Sql = Sql {
     name: "count an association out",
     text: "UPDATE graph_lists SET count = count - gone.n, version = version + 1, step = -gone.n
            FROM (SELECT COUNT(*) AS n FROM graph_assocs
@@ -39,171 +40,178 @@ pub(super) const LIST_CUT: Sql = Sql {
            WHERE hk = $1 AND id1 = $2 AND atype = $3
            RETURNING version, count, step",
 };
-pub(super) const EDGE_CUT: Sql = Sql {
+pub(super) const EDGE_DELETE: Sql = Sql {
     name: "cut an association",
     text: "DELETE FROM graph_assocs WHERE hk = $1 AND id1 = $2 AND atype = $3 AND id2 = $4",
 };
-/// Guards a batch that was made from what a read had found.
-pub(super) const EDGE_IS: Sql = Sql {
+/// Guards a batch that was built from an earlier read.
+pub(super) const EDGE_GUARD: Sql = Sql {
     name: "is an association still so",
     text:
         "SELECT id2 FROM graph_assocs
            WHERE hk = $1 AND id1 = $2 AND atype = $3 AND id2 = $4 AND time = $5 AND micros = $6 AND data = $7",
 };
 
-/// The place of an edge in a list.
+/// The primary key of an association.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub(super) struct Slot {
+pub(super) struct EdgeKey {
     pub(super) id1: Id,
     pub(super) atype: AssocType,
     pub(super) id2: Id,
 }
 
-impl Slot {
+impl EdgeKey {
     pub(super) fn args(self) -> Vec<Value> {
-        // Room for time and data, which most statements add.
+        // Reserve room for the time and data that most statements add.
         let mut args = Vec::with_capacity(7);
         args.extend([self.id1.hk().into(), self.id1.into(), self.atype.into(), self.id2.into()]);
         args
     }
 
-    /// Its guard: the edge is still what a read found.
-    pub(super) fn is(self, (time, data): &(Time, Data)) -> Op {
+    /// A guard that fails unless the edge still has this time and data.
+    pub(super) fn guard(self, (time, data): &(Time, Data)) -> Op {
         let mut args = self.args();
         args.extend(time_columns(*time));
         args.push(data.into());
-        one(&EDGE_IS, args)
+        one(&EDGE_GUARD, args)
     }
 }
 
-/// What a write does to edges. Every slot is in it once, however the two sides of a write fall together (an edge
-/// from an id to itself; a type whose inverse is the type it is changed to).
+/// The edges that a write puts and deletes. Each appears once, even if the two directions coincide (a
+/// self-edge, or a change to the type's own inverse).
 #[derive(Debug, Clone, PartialEq)]
-pub(super) struct Work {
-    /// These are there from now on, with this time and data.
-    pub(super) puts: Vec<Slot>,
-    /// These are not.
-    pub(super) cuts: Vec<Slot>,
+pub(super) struct EdgeOps {
+    /// Edges to write with `time` and `data`.
+    pub(super) puts: Vec<EdgeKey>,
+    /// Edges to delete.
+    pub(super) deletes: Vec<EdgeKey>,
     pub(super) time: Time,
     pub(super) data: Data,
 }
 
-impl Work {
-    /// What is to be done; `found` is the edge whose type is to be changed. `None`: it is about an object.
-    pub(super) fn of(planned: &Planned, found: &(Time, Data)) -> Option<Work> {
-        let slot = |id1: &Id, atype: &AssocType, id2: &Id| Slot { id1: *id1, atype: *atype, id2: *id2 };
+impl EdgeOps {
+    /// `existing` is the edge whose type changes, if any. Returns `None` for an object write.
+    pub(super) fn from_write(planned: &PlannedWrite, existing: &(Time, Data)) -> Option<EdgeOps> {
+        let edge = |id1: &Id, atype: &AssocType, id2: &Id| EdgeKey { id1: *id1, atype: *atype, id2: *id2 };
         let both = |id1, atype, id2, inverse: &Option<AssocType>| {
-            let mut slots = vec![slot(id1, atype, id2)];
-            slots.extend(inverse.as_ref().map(|inverse| slot(id2, inverse, id1)).filter(|s| *s != slots[0]));
-            slots
+            let mut edges = vec![edge(id1, atype, id2)];
+            edges.extend(inverse.as_ref().map(|inverse| edge(id2, inverse, id1)).filter(|s| *s != edges[0]));
+            edges
         };
-        let (puts, mut cuts, (time, data)) = match planned {
-            Planned::AssocAdd { id1, atype, id2, time, data, inverse } => {
+        let (puts, mut deletes, (time, data)) = match planned {
+            PlannedWrite::AssocAdd { id1, atype, id2, time, data, inverse } => {
                 (both(id1, atype, id2, inverse), Vec::new(), (*time, data.clone()))
             }
-            Planned::AssocDelete { id1, atype, id2, inverse } => {
+            PlannedWrite::AssocDelete { id1, atype, id2, inverse } => {
                 (Vec::new(), both(id1, atype, id2, inverse), (Time::from_seconds(0), Data::default()))
             }
-            Planned::AssocChangeType { id1, from, id2, to, inverse_from, inverse_to } => {
-                (both(id1, to, id2, inverse_to), both(id1, from, id2, inverse_from), found.clone())
+            PlannedWrite::AssocChangeType { id1, from, id2, to, inverse_from, inverse_to } => {
+                (both(id1, to, id2, inverse_to), both(id1, from, id2, inverse_from), existing.clone())
             }
-            Planned::ObjectAdd { .. } | Planned::ObjectReplace { .. } | Planned::ObjectDelete { .. } => {
+            PlannedWrite::ObjectAdd { .. }
+            | PlannedWrite::ObjectReplace { .. }
+            | PlannedWrite::ObjectDelete { .. } => {
                 return None;
             }
         };
-        cuts.retain(|slot| !puts.contains(slot));
-        Some(Work { puts, cuts, time, data })
+        deletes.retain(|edge| !puts.contains(edge));
+        Some(EdgeOps { puts, deletes, time, data })
     }
 
-    /// The part of it that is in reach of one batch, after `guards`.
-    pub(super) fn draft(&self, guards: Vec<Op>, is_here: impl Fn(Slot) -> bool) -> Draft {
-        let mut draft = Draft { ops: guards, tell: Vec::new(), lists: Vec::new() };
-        for slot in self.puts.iter().copied().filter(|s| is_here(*s)) {
-            let op = draft.list(&LIST_PUT, slot, Some((self.time, self.data.clone())));
-            let mut args = slot.args();
+    /// Builds one batch: `guards`, then the statements for the edges where `is_local` is true.
+    pub(super) fn draft(&self, guards: Vec<Op>, is_local: impl Fn(EdgeKey) -> bool) -> BatchDraft {
+        let mut draft = BatchDraft { ops: guards, events: Vec::new(), lists: Vec::new() };
+        for edge in self.puts.iter().copied().filter(|s| is_local(*s)) {
+            let op = draft.list(&LIST_PUT, edge, Some((self.time, self.data.clone())));
+            let mut args = edge.args();
             args.extend(time_columns(self.time));
             args.push((&self.data).into());
             draft.ops.push(one(&EDGE_PUT, args));
-            draft.tell.push(news::put(slot, self.time, &self.data, op));
+            draft.events.push(events::put(edge, self.time, &self.data, op));
         }
-        for slot in self.cuts.iter().copied().filter(|s| is_here(*s)) {
-            let op = draft.list(&LIST_CUT, slot, None);
-            draft.ops.push(any(&EDGE_CUT, slot.args()));
-            draft.tell.push(news::cut(slot, op));
+        for edge in self.deletes.iter().copied().filter(|s| is_local(*s)) {
+            let op = draft.list(&LIST_DELETE, edge, None);
+            draft.ops.push(any(&EDGE_DELETE, edge.args()));
+            draft.events.push(events::delete(edge, op));
         }
         draft
     }
 }
 
-/// Statements and news of one batch, and where its answers stand.
+/// One batch's statements and events, and where to find its results.
 #[derive(Debug)]
-pub(super) struct Draft {
+pub(super) struct BatchDraft {
     pub(super) ops: Vec<Op>,
-    pub(super) tell: Vec<Event>,
-    /// In the order of what is told.
-    pub(super) lists: Vec<Listed>,
+    pub(super) events: Vec<Event>,
+    /// In the same order as `events`.
+    pub(super) lists: Vec<ListUpdate>,
 }
 
-/// Where to find one of a batch's answers: the slot, its list's statement, and what the edge
-/// is from now on.
-pub(super) type Listed = (Slot, usize, Option<(Time, Data)>);
+/// One list update in a batch: the edge, the index of its list statement, and the edge's new value.
+pub(super) type ListUpdate = (EdgeKey, usize, Option<(Time, Data)>);
 
-impl Draft {
-    fn list(&mut self, sql: &'static Sql, slot: Slot, now: Option<(Time, Data)>) -> usize {
+impl BatchDraft {
+    fn list(&mut self, sql: &'static Sql, edge: EdgeKey, new: Option<(Time, Data)>) -> usize {
         let op = self.ops.len();
-        self.ops.push(any(sql, slot.args()));
-        self.lists.push((slot, op, now));
+        self.ops.push(any(sql, edge.args()));
+        self.lists.push((edge, op, new));
         op
     }
 }
 
-/// What a committed batch did to lists. Of one that was done before only the versions are told: what was written then
-/// need not be what is asked for now.
-pub(super) fn changes(lists: &[Listed], shard: u32, committed: &Committed) -> Result<Vec<Changed>, Trouble> {
+/// The list changes of a committed batch. A replayed batch reports only versions, because the original
+/// request's values may differ from this one's.
+pub(super) fn changes(
+    lists: &[ListUpdate],
+    shard: u32,
+    committed: &Committed,
+) -> Result<Vec<ChangeRecord>, StorageError> {
     let first = (committed.at.0 + 1).saturating_sub(lists.len() as u64);
     let mut changes = Vec::with_capacity(lists.len());
-    for ((slot, op, now), at) in lists.iter().zip(first..) {
-        let Some(row) = answer(committed, *op) else { continue };
-        let (version, count) = (Version(small(row, 0)?), small(row, 1)?);
-        let Slot { id1, atype, id2 } = *slot;
-        let change = if committed.again {
+    for ((edge, op, new), at) in lists.iter().zip(first..) {
+        let Some(row) = returned_row(committed, *op) else { continue };
+        let (version, count) = (Version(int(row, 0)?), int(row, 1)?);
+        let EdgeKey { id1, atype, id2 } = *edge;
+        let change = if committed.replayed {
             Change::List { id1, atype, version }
         } else {
-            Change::Edge { id1, atype, version, count, id2, now: now.clone() }
+            Change::Edge { id1, atype, version, count, id2, new: new.clone() }
         };
-        changes.push(Changed { shard, at: Position(at), change });
+        changes.push(ChangeRecord { shard, position: Position(at), change });
     }
     Ok(changes)
 }
 
-/// What a committed batch means to its client, if the client's own edge is in it.
-pub(super) fn done(
-    planned: &Planned,
-    lists: &[Listed],
+/// The client's result, if the batch contains the edge that the client named.
+pub(super) fn write_result(
+    planned: &PlannedWrite,
+    lists: &[ListUpdate],
     committed: &Committed,
-) -> Result<Option<Done>, Trouble> {
-    let (own, done): (Slot, fn(i64) -> Done) = match planned {
-        Planned::AssocAdd { id1, atype, id2, .. } => {
-            (Slot { id1: *id1, atype: *atype, id2: *id2 }, |step| Done::AssocAdded(step == 1))
+) -> Result<Option<WriteResult>, StorageError> {
+    let (target, to_result): (EdgeKey, fn(i64) -> WriteResult) = match planned {
+        PlannedWrite::AssocAdd { id1, atype, id2, .. } => {
+            (EdgeKey { id1: *id1, atype: *atype, id2: *id2 }, |step| WriteResult::AssocAdded(step == 1))
         }
-        Planned::AssocDelete { id1, atype, id2, .. } => {
-            (Slot { id1: *id1, atype: *atype, id2: *id2 }, |step| Done::AssocDeleted(step == -1))
+        PlannedWrite::AssocDelete { id1, atype, id2, .. } => {
+            (EdgeKey { id1: *id1, atype: *atype, id2: *id2 }, |step| WriteResult::AssocDeleted(step == -1))
         }
-        // Begun only where there was such an edge.
-        Planned::AssocChangeType { id1, to, id2, .. } => {
-            (Slot { id1: *id1, atype: *to, id2: *id2 }, |_| Done::AssocChanged(true))
+        // A type change starts only if the edge exists.
+        PlannedWrite::AssocChangeType { id1, to, id2, .. } => {
+            (EdgeKey { id1: *id1, atype: *to, id2: *id2 }, |_| WriteResult::AssocChanged(true))
         }
-        Planned::ObjectAdd { .. } | Planned::ObjectReplace { .. } | Planned::ObjectDelete { .. } => {
+        PlannedWrite::ObjectAdd { .. }
+        | PlannedWrite::ObjectReplace { .. }
+        | PlannedWrite::ObjectDelete { .. } => {
             return Ok(None);
         }
     };
-    let Some((_, op, _)) = lists.iter().find(|(slot, ..)| *slot == own) else { return Ok(None) };
-    // No row: the list never was.
-    let step = answer(committed, *op).map_or(Ok(0), |row| row.int(2))?;
-    Ok(Some(done(step)))
+    let Some((_, op, _)) = lists.iter().find(|(edge, ..)| *edge == target) else { return Ok(None) };
+    // No row means that the list never existed.
+    let step = returned_row(committed, *op).map_or(Ok(0), |row| row.int(2))?;
+    Ok(Some(to_result(step)))
 }
 
-fn answer(committed: &Committed, op: usize) -> Option<&Row> {
+fn returned_row(committed: &Committed, op: usize) -> Option<&Row> {
     committed.rows.get(op)?.first()
 }
 
@@ -220,9 +228,9 @@ mod tests {
         Id::try_from(number).unwrap()
     }
 
-    fn add(id1: u64, atype: AssocType, id2: u64, inverse: Option<AssocType>) -> Planned {
+    fn add(id1: u64, atype: AssocType, id2: u64, inverse: Option<AssocType>) -> PlannedWrite {
         let (id1, id2) = (id(id1), id(id2));
-        Planned::AssocAdd {
+        PlannedWrite::AssocAdd {
             id1,
             atype,
             id2,
@@ -232,26 +240,26 @@ mod tests {
         }
     }
 
-    fn retype(ends: [u64; 2], types: [AssocType; 2], inverses: [Option<AssocType>; 2]) -> Planned {
-        let ([id1, id2], [from, to], [inverse_from, inverse_to]) = (ends.map(id), types, inverses);
-        Planned::AssocChangeType { id1, from, id2, to, inverse_from, inverse_to }
+    fn retype(ids: [u64; 2], types: [AssocType; 2], inverses: [Option<AssocType>; 2]) -> PlannedWrite {
+        let ([id1, id2], [from, to], [inverse_from, inverse_to]) = (ids.map(id), types, inverses);
+        PlannedWrite::AssocChangeType { id1, from, id2, to, inverse_from, inverse_to }
     }
 
-    fn work(planned: &Planned) -> Work {
-        Work::of(planned, &(Time::from_seconds(5), Data::default())).unwrap()
+    fn edge_ops(planned: &PlannedWrite) -> EdgeOps {
+        EdgeOps::from_write(planned, &(Time::from_seconds(5), Data::default())).unwrap()
     }
 
-    fn slots(all: &[Slot]) -> Vec<(u64, u16, u64)> {
-        all.iter().map(|slot| (slot.id1.get(), slot.atype.0, slot.id2.get())).collect()
+    fn tuples(all: &[EdgeKey]) -> Vec<(u64, u16, u64)> {
+        all.iter().map(|edge| (edge.id1.get(), edge.atype.0, edge.id2.get())).collect()
     }
 
-    fn touched(planned: &Planned) -> [Vec<(u64, u16, u64)>; 2] {
-        let work = work(planned);
-        [slots(&work.puts), slots(&work.cuts)]
+    fn touched(planned: &PlannedWrite) -> [Vec<(u64, u16, u64)>; 2] {
+        let ops = edge_ops(planned);
+        [tuples(&ops.puts), tuples(&ops.deletes)]
     }
 
     #[test]
-    fn both_sides_of_a_write_are_touched_and_each_once() {
+    fn write_touches_each_direction_once() {
         assert_eq!(touched(&add(7, A, 8, None)), [vec![(7, 1, 8)], vec![]]);
         assert_eq!(touched(&add(7, A, 8, Some(B))), [vec![(7, 1, 8), (8, 2, 7)], vec![]]);
         assert_eq!(touched(&add(7, A, 7, Some(A))), [vec![(7, 1, 7)], vec![]]);
@@ -260,49 +268,52 @@ mod tests {
         assert_eq!(moved, [vec![(7, 3, 8), (8, 4, 7)], vec![(7, 1, 8), (8, 2, 7)]]);
     }
 
-    /// What is put is not cut, whichever of the two sides it belongs to.
+    /// An edge that is put is never also deleted, whichever direction it belongs to.
     #[test]
-    fn sides_that_fall_together_are_put() {
+    fn coinciding_edges_are_put_not_deleted() {
         let to_its_inverse = retype([7, 7], [A, B], [Some(B), Some(A)]);
         assert_eq!(touched(&to_its_inverse), [vec![(7, 2, 7), (7, 1, 7)], vec![]]);
-        let changed_places = retype([7, 8], [A, B], [Some(B), Some(A)]);
-        assert_eq!(touched(&changed_places), [vec![(7, 2, 8), (8, 1, 7)], vec![(7, 1, 8), (8, 2, 7)]]);
+        let swapped = retype([7, 8], [A, B], [Some(B), Some(A)]);
+        assert_eq!(touched(&swapped), [vec![(7, 2, 8), (8, 1, 7)], vec![(7, 1, 8), (8, 2, 7)]]);
     }
 
     #[test]
-    fn what_is_told_asks_for_the_numbers_of_its_own_list() {
+    fn each_event_refers_to_its_list_statement() {
         let planned = retype([7, 8], [A, C], [Some(B), Some(D)]);
-        let work = work(&planned);
-        let guard = work.puts[0].is(&(Time::from_seconds(5), Data::default()));
-        let draft = work.draft(vec![guard], |_| true);
-        assert_eq!((draft.ops.len(), draft.tell.len(), draft.lists.len()), (9, 4, 4));
-        for (event, (slot, op, _)) in draft.tell.iter().zip(&draft.lists) {
+        let ops = edge_ops(&planned);
+        let guard = ops.puts[0].guard(&(Time::from_seconds(5), Data::default()));
+        let draft = ops.draft(vec![guard], |_| true);
+        assert_eq!((draft.ops.len(), draft.events.len(), draft.lists.len()), (9, 4, 4));
+        for (event, (edge, op, _)) in draft.events.iter().zip(&draft.lists) {
             assert_eq!(event.numbers, Some(*op));
             let list = &draft.ops[*op];
-            assert!(list.sql.name == LIST_PUT.name || list.sql.name == LIST_CUT.name);
-            assert_eq!(list.args, slot.args());
+            assert!(list.sql.name == LIST_PUT.name || list.sql.name == LIST_DELETE.name);
+            assert_eq!(list.args, edge.args());
         }
-        let half = work.draft(Vec::new(), |slot| slot.id1 == id(8));
-        assert_eq!((half.ops.len(), half.tell.len()), (4, 2));
+        let half = ops.draft(Vec::new(), |edge| edge.id1 == id(8));
+        assert_eq!((half.ops.len(), half.events.len()), (4, 2));
     }
 
     #[test]
-    fn each_piece_of_news_has_its_own_position_and_what_touched_nothing_none() {
+    fn changes_get_their_positions_and_skip_untouched_lists() {
         let planned = add(7, A, 8, Some(B));
-        let lists = work(&planned).draft(Vec::new(), |_| true).lists;
+        let lists = edge_ops(&planned).draft(Vec::new(), |_| true).lists;
         let row = |numbers: [i64; 3]| vec![Row::from(numbers.map(Value::Int).to_vec())];
         let rows = vec![row([4, 2, 1]), Vec::new(), Vec::new(), Vec::new()];
-        let mut committed = Committed { at: Position(11), rows, again: false };
-        let told = changes(&lists, 3, &committed).unwrap();
-        assert_eq!(told.len(), 1, "the second list returned no row");
-        assert_eq!((told[0].shard, told[0].at, told[0].change.version()), (3, Position(10), Version(4)));
-        assert!(matches!(told[0].change, Change::Edge { count: 2, now: Some(_), .. }));
-        assert_eq!(done(&planned, &lists, &committed), Ok(Some(Done::AssocAdded(true))));
-        committed.again = true;
-        let told = changes(&lists, 3, &committed).unwrap();
-        assert!(matches!(told[0].change, Change::List { version: Version(4), .. }));
+        let mut committed = Committed { at: Position(11), rows, replayed: false };
+        let records = changes(&lists, 3, &committed).unwrap();
+        assert_eq!(records.len(), 1, "the second list returned no row");
+        assert_eq!(
+            (records[0].shard, records[0].position, records[0].change.version()),
+            (3, Position(10), Version(4))
+        );
+        assert!(matches!(records[0].change, Change::Edge { count: 2, new: Some(_), .. }));
+        assert_eq!(write_result(&planned, &lists, &committed), Ok(Some(WriteResult::AssocAdded(true))));
+        committed.replayed = true;
+        let records = changes(&lists, 3, &committed).unwrap();
+        assert!(matches!(records[0].change, Change::List { version: Version(4), .. }));
         committed.rows = vec![vec![Row::from(vec![Value::Null])]];
-        assert!(changes(&lists, 3, &committed).is_err(), "foreign rows are no numbers");
+        assert!(changes(&lists, 3, &committed).is_err(), "a malformed row is an error");
         committed.rows = Vec::new();
         assert_eq!(changes(&lists, 3, &committed), Ok(Vec::new()));
     }

@@ -1,8 +1,9 @@
-//! Between rows and values, and statements with what is expected of them.
+//! Conversions between graph types and SQL values, and constructors for statements with an expected row
+//! count.
 
 use seawall_store::{Expect, Op, Row, Sql, Value};
 
-use super::Trouble;
+use super::StorageError;
 use crate::call::{AssocType, Data, ObjectType, Time, Version};
 use crate::id::Id;
 
@@ -32,7 +33,7 @@ impl From<&Data> for Value {
 
 impl From<Version> for Value {
     fn from(version: Version) -> Value {
-        // No list gets there; a caller's number may, and then equals none.
+        // No stored version is this large, so a saturated version from a caller matches no row.
         Value::Int(i64::try_from(version.0).unwrap_or(i64::MAX))
     }
 }
@@ -47,25 +48,25 @@ pub(super) fn any(sql: &'static Sql, args: Vec<Value>) -> Op {
     Op { sql, args, expect: Expect::Any }
 }
 
-pub(super) fn id(row: &Row, column: usize) -> Result<Id, Trouble> {
+pub(super) fn id(row: &Row, column: usize) -> Result<Id, StorageError> {
     Ok(Id::try_from(row.int(column)?)?)
 }
 
-pub(super) fn otype(row: &Row, column: usize) -> Result<ObjectType, Trouble> {
-    small(row, column).map(ObjectType)
+pub(super) fn otype(row: &Row, column: usize) -> Result<ObjectType, StorageError> {
+    int(row, column).map(ObjectType)
 }
 
-pub(super) fn atype(row: &Row, column: usize) -> Result<AssocType, Trouble> {
-    small(row, column).map(AssocType)
+pub(super) fn atype(row: &Row, column: usize) -> Result<AssocType, StorageError> {
+    int(row, column).map(AssocType)
 }
 
-pub(super) fn opt_atype(row: &Row, column: usize) -> Result<Option<AssocType>, Trouble> {
+pub(super) fn opt_atype(row: &Row, column: usize) -> Result<Option<AssocType>, StorageError> {
     if row.is_null(column) { Ok(None) } else { atype(row, column).map(Some) }
 }
 
 /// Reads a column selected as `time * 1000000 + micros`.
-pub(super) fn time(row: &Row, column: usize) -> Result<Time, Trouble> {
-    small(row, column).map(Time::from_micros)
+pub(super) fn time(row: &Row, column: usize) -> Result<Time, StorageError> {
+    int(row, column).map(Time::from_micros)
 }
 
 /// The values of the columns `time` and `micros`.
@@ -73,16 +74,17 @@ pub(super) fn time_columns(time: Time) -> [Value; 2] {
     [time.seconds(), time.subsec_micros()].map(|part| Value::Int(part.into()))
 }
 
-pub(super) fn data(row: &Row, column: usize) -> Result<Data, Trouble> {
+pub(super) fn data(row: &Row, column: usize) -> Result<Data, StorageError> {
     Ok(Data::from(row.blob(column)?.to_vec()))
 }
 
-pub(super) fn version(row: &Row, column: usize) -> Result<Version, Trouble> {
-    small(row, column).map(Version)
+pub(super) fn version(row: &Row, column: usize) -> Result<Version, StorageError> {
+    int(row, column).map(Version)
 }
 
-/// A number that fits what it is read into.
-pub(super) fn small<T: TryFrom<i64>>(row: &Row, column: usize) -> Result<T, Trouble> {
+/// Reads an integer column, failing if the value does not fit `T`.
+pub(super) fn int<T: TryFrom<i64>>(row: &Row, column: usize) -> Result<T, StorageError> {
     let number = row.int(column)?;
-    T::try_from(number).map_err(|_| Trouble::Broken(format!("column {column} holds {number}")))
+    T::try_from(number)
+        .map_err(|_| StorageError::Internal(format!("column {column} is out of range: {number}")))
 }

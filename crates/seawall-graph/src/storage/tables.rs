@@ -1,17 +1,17 @@
-//! The tables.
+//! The graph's tables and migrations.
 //!
-//! Everything about an object has the hash key of its logical shard, and everything about a list that of its first
-//! end: co-located ids lie together, and moving a logical shard moves one range of each table.
+//! An object's row has the shard-key hash (`hk`) of its logical shard, and a list's rows have that of `id1`.
+//! Co-located ids are therefore adjacent, and moving a logical shard moves one range of each table.
 
 use seawall_store::Migration;
 
-/// The name of the set: files are `graph-0.db` and so on.
+/// The shard set's name; its files are `graph-0.db` and so on.
 pub const SET: &str = "graph";
 
-/// What whoever leads owns on each database.
+/// The ownership scope that the leader claims on each shard.
 pub const OWNER_SCOPE: &str = "graph";
 
-/// The steps.
+/// The migrations, in order.
 pub const SCHEMA: &[Migration] = &[Migration {
     version: 1,
     sql: "

@@ -1,68 +1,68 @@
-//! What only the inside can show: a write that stops between its steps, and the plans of the statements.
+//! Storage tests that need private access: writes interrupted between steps, and query plans.
 
 use seawall_net::clock::SystemClock;
-use seawall_store::{Files, Options, Plants};
+use seawall_store::{Failpoints, Files, Options};
 use tempfile::TempDir;
 
 use super::*;
-use crate::call::Done;
+use crate::call::WriteResult;
 use crate::id::LogicalShard;
 use crate::message::Changeset;
-use crate::message::Head;
+use crate::message::ListHead;
 
 const A: AssocType = AssocType(1);
 const B: AssocType = AssocType(2);
 const C: AssocType = AssocType(3);
 const D: AssocType = AssocType(4);
 
-struct Disk {
+struct Fixture {
     storage: Storage,
     epochs: Vec<Epoch>,
     set: ShardSet,
-    _data: TempDir,
+    _dir: TempDir,
 }
 
-impl Disk {
-    async fn new(shards: u32) -> Disk {
-        let data = tempfile::tempdir().unwrap();
+impl Fixture {
+    async fn new(shards: u32) -> Fixture {
+        let dir = tempfile::tempdir().unwrap();
         let clock: Arc<dyn Clock> = Arc::new(SystemClock::new());
         let options = Options {
-            data: data.path().to_owned(),
+            data: dir.path().to_owned(),
             clock: clock.clone(),
             seed: 1,
-            plants: Plants::default(),
+            plants: Failpoints::default(),
         };
         let set = Files::new(options).open(SET, shards, SCHEMA).unwrap();
         let storage = Storage::new(set.clone(), clock);
         let epochs = storage.claim().await.unwrap();
-        Disk { storage, epochs, set, _data: data }
+        Fixture { storage, epochs, set, _dir: dir }
     }
 
-    /// The n-th id on a database.
+    /// The n-th id on a shard.
     fn id(&self, shard: u32, n: u64) -> Id {
-        let lives_there = |id: &Id| self.storage.shard_of(*id) == shard;
-        (0..u16::MAX).map(|s| Id::new(LogicalShard(s), n)).find(lives_there).unwrap()
+        let is_on_shard = |id: &Id| self.storage.shard_of(*id) == shard;
+        (0..u16::MAX).map(|s| Id::new(LogicalShard(s), n)).find(is_on_shard).unwrap()
     }
 
-    fn later(&self) -> Deadline {
+    fn deadline(&self) -> Deadline {
         Deadline::after(self.storage.clock.now(), Duration::from_secs(60))
     }
 
-    async fn write(&self, planned: &Planned, key: Option<Idempotency>) -> Changeset {
-        self.storage.write(&self.epochs, planned, key, self.later()).await.unwrap()
+    async fn write(&self, planned: &PlannedWrite, key: Option<Idempotency>) -> Changeset {
+        self.storage.write(&self.epochs, planned, key, self.deadline()).await.unwrap()
     }
 
-    /// The first steps of a write, as far as a process got that was killed then.
-    async fn begin(&self, planned: &Planned, key: Option<Idempotency>, steps: u8) -> Intent {
+    /// Runs only the first `steps` steps of a write, as if the process then crashed.
+    async fn write_partially(&self, planned: &PlannedWrite, key: Option<Idempotency>, steps: u8) -> Intent {
         let pair = self.storage.pair(planned).unwrap();
         let found = match *planned {
-            Planned::AssocChangeType { id1, from, id2, .. } => {
-                self.storage.edge(plan::Slot { id1, atype: from, id2 }).await.unwrap().unwrap()
+            PlannedWrite::AssocChangeType { id1, from, id2, .. } => {
+                self.storage.edge(plan::EdgeKey { id1, atype: from, id2 }).await.unwrap().unwrap()
             }
             _ => (Time::from_seconds(0), Data::default()),
         };
-        let intent = self.storage.intent(pair, planned, found, key);
-        self.storage.intend(&self.epochs, &intent, self.later()).await.unwrap();
+        let intent = self.storage.new_intent(pair, planned, found, key);
+        self.storage.record_intent(&self.epochs, &intent, self.deadline()).await.unwrap();
         if steps > 1 {
             self.storage.high_step(&self.epochs, &intent).await.unwrap();
         }
@@ -72,13 +72,13 @@ impl Disk {
         intent
     }
 
-    async fn head(&self, id1: Id, atype: AssocType) -> Head {
+    async fn head(&self, id1: Id, atype: AssocType) -> ListHead {
         let head = self.storage.head(id1, atype, 100).await.unwrap().0;
-        assert_eq!(head.count, head.edges.len() as u64, "the count of {id1} {atype:?} is that of its edges");
+        assert_eq!(head.count, head.edges.len() as u64, "the count of {id1} {atype:?} matches its edges");
         head
     }
 
-    /// Both sides of an edge are there, or neither; the same time and data. Says which time.
+    /// Asserts that both directions of an edge match or are both absent, and returns the edge's time.
     async fn time(&self, id1: Id, atype: AssocType, id2: Id, inverse: AssocType) -> Option<u32> {
         let (out, back) = (self.head(id1, atype).await, self.head(id2, inverse).await);
         let (out, back) = (out.edges.find(id2), back.edges.find(id1));
@@ -99,194 +99,204 @@ fn key(n: u8) -> Option<Idempotency> {
     Some(Idempotency { key: [n; 16], fingerprint: n.into() })
 }
 
-fn add(id1: Id, id2: Id, time: u32) -> Planned {
+fn add(id1: Id, id2: Id, time: u32) -> PlannedWrite {
     let data = Data::from(time.to_le_bytes().to_vec());
-    Planned::AssocAdd { id1, atype: A, id2, time: Time::from_seconds(time), data, inverse: Some(B) }
+    PlannedWrite::AssocAdd { id1, atype: A, id2, time: Time::from_seconds(time), data, inverse: Some(B) }
 }
 
 /// The same edge, written from its other end.
-fn add_back(id1: Id, id2: Id, time: u32) -> Planned {
+fn add_inverse(id1: Id, id2: Id, time: u32) -> PlannedWrite {
     let data = Data::from(time.to_le_bytes().to_vec());
-    Planned::AssocAdd { id1, atype: B, id2, time: Time::from_seconds(time), data, inverse: Some(A) }
+    PlannedWrite::AssocAdd { id1, atype: B, id2, time: Time::from_seconds(time), data, inverse: Some(A) }
 }
 
-fn delete(id1: Id, id2: Id) -> Planned {
-    Planned::AssocDelete { id1, atype: A, id2, inverse: Some(B) }
+fn delete(id1: Id, id2: Id) -> PlannedWrite {
+    PlannedWrite::AssocDelete { id1, atype: A, id2, inverse: Some(B) }
 }
 
-fn retype(id1: Id, id2: Id) -> Planned {
-    Planned::AssocChangeType { id1, from: A, id2, to: C, inverse_from: Some(B), inverse_to: Some(D) }
+fn retype(id1: Id, id2: Id) -> PlannedWrite {
+    PlannedWrite::AssocChangeType { id1, from: A, id2, to: C, inverse_from: Some(B), inverse_to: Some(D) }
 }
 
-/// The lower id on either database, and the write from either end.
-fn ends(disk: &Disk) -> [(Id, Id); 2] {
-    let (x, y) = (disk.id(0, 1), disk.id(1, 1));
+/// A cross-shard pair in both orders, so that the write starts from either end.
+fn both_orders(fixture: &Fixture) -> [(Id, Id); 2] {
+    let (x, y) = (fixture.id(0, 1), fixture.id(1, 1));
     [(x, y), (y, x)]
 }
 
 #[tokio::test]
-async fn a_second_try_completes_what_a_crash_left_and_answers_as_the_first_would_have() {
+async fn retry_completes_interrupted_write_with_original_result() {
     for steps in 1..=3 {
-        for other_way in [0, 1] {
-            let disk = Disk::new(2).await;
-            let (id1, id2) = ends(&disk)[other_way];
-            disk.begin(&add(id1, id2, 7), key(1), steps).await;
-            // The clock went on, and the client had left the time to us.
-            let again = disk.write(&add(id1, id2, 8), key(1)).await;
-            assert_eq!((again.done, again.again), (Done::AssocAdded(true), true), "{steps} steps");
-            assert_eq!(again.changes.len(), 2);
-            assert_eq!(disk.time(id1, A, id2, B).await, Some(7), "what was written down counts");
-            assert_eq!((disk.head(id1, A).await.version, disk.intents().await), (Version(1), 0));
-            let third = disk.write(&add(id1, id2, 9), key(1)).await;
-            assert_eq!((third.done, third.again), (Done::AssocAdded(true), true));
-            assert_eq!(disk.head(id1, A).await.version, Version(1), "each step happened once");
+        for direction in [0, 1] {
+            let fixture = Fixture::new(2).await;
+            let (id1, id2) = both_orders(&fixture)[direction];
+            fixture.write_partially(&add(id1, id2, 7), key(1), steps).await;
+            // The retry gets a later server-assigned time.
+            let retry = fixture.write(&add(id1, id2, 8), key(1)).await;
+            assert_eq!(
+                (retry.result, retry.replayed),
+                (WriteResult::AssocAdded(true), true),
+                "{steps} steps"
+            );
+            assert_eq!(retry.changes.len(), 2);
+            assert_eq!(fixture.time(id1, A, id2, B).await, Some(7), "the recorded intent wins");
+            assert_eq!((fixture.head(id1, A).await.version, fixture.intents().await), (Version(1), 0));
+            let third = fixture.write(&add(id1, id2, 9), key(1)).await;
+            assert_eq!((third.result, third.replayed), (WriteResult::AssocAdded(true), true));
+            assert_eq!(fixture.head(id1, A).await.version, Version(1), "each step happened once");
         }
     }
 }
 
 #[tokio::test]
-async fn the_repair_scan_completes_every_kind_of_write_once() {
+async fn repair_completes_every_kind_of_write_once() {
     for steps in 1..=3 {
-        for other_way in [0, 1] {
-            for what in 0..3 {
-                let disk = Disk::new(2).await;
-                let (id1, id2) = ends(&disk)[other_way];
-                disk.write(&add(id1, id2, 5), None).await;
-                let planned = [add(id1, id2, 6), delete(id1, id2), retype(id1, id2)][what].clone();
-                disk.begin(&planned, None, steps).await;
+        for direction in [0, 1] {
+            for kind in 0..3 {
+                let fixture = Fixture::new(2).await;
+                let (id1, id2) = both_orders(&fixture)[direction];
+                fixture.write(&add(id1, id2, 5), None).await;
+                let planned = [add(id1, id2, 6), delete(id1, id2), retype(id1, id2)][kind].clone();
+                fixture.write_partially(&planned, None, steps).await;
                 let mut found = Vec::new();
                 for shard in 0..2 {
-                    found.extend(disk.storage.intents(shard, Wall(i64::MAX), 100).await.unwrap());
+                    found.extend(fixture.storage.intents(shard, Wall(i64::MAX), 100).await.unwrap());
                 }
                 assert_eq!(found.len(), usize::from(steps < 3));
                 for intent in &found {
-                    assert_eq!(intent.planned, planned, "it reads as it was written");
+                    assert_eq!(intent.planned, planned, "the intent round-trips");
                     for _ in 0..2 {
-                        disk.storage.repair(&disk.epochs, intent, disk.later()).await.unwrap();
+                        fixture.storage.repair(&fixture.epochs, intent, fixture.deadline()).await.unwrap();
                     }
                 }
-                assert_eq!(disk.intents().await, 0);
-                let (old, new) = (disk.time(id1, A, id2, B).await, disk.time(id1, C, id2, D).await);
-                assert_eq!((old, new), [(Some(6), None), (None, None), (None, Some(5))][what]);
-                assert_eq!(disk.head(id1, A).await.version, Version(2));
-                assert_eq!(disk.head(id2, B).await.version, Version(2));
+                assert_eq!(fixture.intents().await, 0);
+                let (old, new) = (fixture.time(id1, A, id2, B).await, fixture.time(id1, C, id2, D).await);
+                assert_eq!((old, new), [(Some(6), None), (None, None), (None, Some(5))][kind]);
+                assert_eq!(fixture.head(id1, A).await.version, Version(2));
+                assert_eq!(fixture.head(id2, B).await.version, Version(2));
             }
         }
     }
 }
 
 #[tokio::test]
-async fn an_intent_younger_than_asked_for_is_left_alone() {
-    let disk = Disk::new(2).await;
-    let (id1, id2) = ends(&disk)[0];
-    let intent = disk.begin(&add(id1, id2, 5), None, 1).await;
-    let before = |ms| Wall(intent.at.0 + ms);
-    let found = async |at, max| disk.storage.intents(intent.shard, at, max).await.unwrap().len();
+async fn intent_scan_skips_recent_intents() {
+    let fixture = Fixture::new(2).await;
+    let (id1, id2) = both_orders(&fixture)[0];
+    let intent = fixture.write_partially(&add(id1, id2, 5), None, 1).await;
+    let before = |ms| Wall(intent.started_at.0 + ms);
+    let found = async |at, max| fixture.storage.intents(intent.shard, at, max).await.unwrap().len();
     assert_eq!((found(before(0), 9).await, found(before(1), 9).await, found(before(1), 0).await), (0, 1, 0));
 }
 
-/// Whatever comes next for the same two ids, from whichever end, finds both sides the same.
+/// The next write of the pair, from either end, finds both sides consistent.
 #[tokio::test]
-async fn the_next_write_of_the_pair_first_completes_what_was_left() {
+async fn next_write_first_completes_the_pending_intent() {
     for steps in 1..=2 {
-        for other_way in [0, 1] {
+        for direction in [0, 1] {
             for next in 0..4 {
-                let disk = Disk::new(2).await;
-                let (id1, id2) = ends(&disk)[other_way];
-                disk.begin(&add(id1, id2, 5), key(1), steps).await;
-                let (planned, done, times) = match next {
-                    0 => (add(id1, id2, 6), Done::AssocAdded(false), (Some(6), None)),
-                    1 => (add_back(id2, id1, 6), Done::AssocAdded(false), (Some(6), None)),
-                    2 => (delete(id1, id2), Done::AssocDeleted(true), (None, None)),
-                    _ => (retype(id1, id2), Done::AssocChanged(true), (None, Some(5))),
+                let fixture = Fixture::new(2).await;
+                let (id1, id2) = both_orders(&fixture)[direction];
+                fixture.write_partially(&add(id1, id2, 5), key(1), steps).await;
+                let (planned, result, times) = match next {
+                    0 => (add(id1, id2, 6), WriteResult::AssocAdded(false), (Some(6), None)),
+                    1 => (add_inverse(id2, id1, 6), WriteResult::AssocAdded(false), (Some(6), None)),
+                    2 => (delete(id1, id2), WriteResult::AssocDeleted(true), (None, None)),
+                    _ => (retype(id1, id2), WriteResult::AssocChanged(true), (None, Some(5))),
                 };
-                assert_eq!(disk.write(&planned, None).await.done, done, "{steps} steps, then {next}");
-                let found = (disk.time(id1, A, id2, B).await, disk.time(id1, C, id2, D).await);
-                assert_eq!((found, disk.intents().await), (times, 0));
-                // The client of the first comes back at last, and changes nothing any more.
-                let late = disk.write(&add(id1, id2, 5), key(1)).await;
-                assert_eq!((late.done, late.again), (Done::AssocAdded(true), true));
-                assert_eq!(disk.time(id1, A, id2, B).await, times.0);
+                assert_eq!(fixture.write(&planned, None).await.result, result, "{steps} steps, then {next}");
+                let found = (fixture.time(id1, A, id2, B).await, fixture.time(id1, C, id2, D).await);
+                assert_eq!((found, fixture.intents().await), (times, 0));
+                // A late retry of the first write changes nothing.
+                let late_retry = fixture.write(&add(id1, id2, 5), key(1)).await;
+                assert_eq!((late_retry.result, late_retry.replayed), (WriteResult::AssocAdded(true), true));
+                assert_eq!(fixture.time(id1, A, id2, B).await, times.0);
             }
         }
     }
 }
 
 #[tokio::test]
-async fn a_change_of_type_that_broke_off_is_answered_as_it_would_have_been() {
+async fn interrupted_type_change_returns_original_result() {
     for steps in 1..=3 {
-        for other_way in [0, 1] {
-            let disk = Disk::new(2).await;
-            let (id1, id2) = ends(&disk)[other_way];
-            disk.write(&add(id1, id2, 5), None).await;
-            disk.begin(&retype(id1, id2), key(1), steps).await;
+        for direction in [0, 1] {
+            let fixture = Fixture::new(2).await;
+            let (id1, id2) = both_orders(&fixture)[direction];
+            fixture.write(&add(id1, id2, 5), None).await;
+            fixture.write_partially(&retype(id1, id2), key(1), steps).await;
             for _ in 0..2 {
-                let again = disk.write(&retype(id1, id2), key(1)).await;
-                assert_eq!((again.done, again.again), (Done::AssocChanged(true), true), "{steps} steps");
-                assert_eq!(again.changes.len(), 4);
+                let retry = fixture.write(&retype(id1, id2), key(1)).await;
+                assert_eq!(
+                    (retry.result, retry.replayed),
+                    (WriteResult::AssocChanged(true), true),
+                    "{steps} steps"
+                );
+                assert_eq!(retry.changes.len(), 4);
             }
-            assert_eq!(disk.time(id1, C, id2, D).await, Some(5));
-            assert_eq!(disk.time(id1, A, id2, B).await, None);
-            assert_eq!((disk.head(id1, C).await.version, disk.intents().await), (Version(1), 0));
+            assert_eq!(fixture.time(id1, C, id2, D).await, Some(5));
+            assert_eq!(fixture.time(id1, A, id2, B).await, None);
+            assert_eq!((fixture.head(id1, C).await.version, fixture.intents().await), (Version(1), 0));
         }
     }
 }
 
 #[tokio::test]
-async fn a_step_that_cannot_be_taken_leaves_the_write_unknown_and_its_intent_in_place() {
-    let disk = Disk::new(2).await;
-    let (id1, id2) = ends(&disk)[0];
-    let pair = Pair::of(id1, id2);
-    let mut epochs = disk.epochs.clone();
-    epochs[disk.storage.shard_of(pair.high) as usize] = Epoch(99);
-    let written = disk.storage.write(&epochs, &add(id1, id2, 5), key(1), disk.later()).await;
-    let high = disk.storage.shard_of(pair.high);
-    assert_eq!(written, Err(Failed { shard: high, trouble: Trouble::Unknown }));
-    assert_eq!(disk.intents().await, 1);
-    // Where it is the first step that is refused, nothing is begun.
-    let low = disk.storage.shard_of(pair.low);
-    let mut epochs = disk.epochs.clone();
+async fn failed_later_step_leaves_intent_and_unknown_outcome() {
+    let fixture = Fixture::new(2).await;
+    let (id1, id2) = both_orders(&fixture)[0];
+    let pair = IdPair::new(id1, id2);
+    let mut epochs = fixture.epochs.clone();
+    epochs[fixture.storage.shard_of(pair.high) as usize] = Epoch(99);
+    let written = fixture.storage.write(&epochs, &add(id1, id2, 5), key(1), fixture.deadline()).await;
+    let high = fixture.storage.shard_of(pair.high);
+    assert_eq!(written, Err(ShardError { shard: high, error: StorageError::OutcomeUnknown }));
+    assert_eq!(fixture.intents().await, 1);
+    // If the first step is rejected, no intent is recorded.
+    let low = fixture.storage.shard_of(pair.low);
+    let mut epochs = fixture.epochs.clone();
     epochs[low as usize] = Epoch(99);
-    let written = disk.storage.write(&epochs, &add(id1, disk.id(1, 2), 5), key(2), disk.later()).await;
-    assert_eq!(written, Err(Failed { shard: low, trouble: Trouble::Fenced }));
-    assert_eq!(disk.intents().await, 1);
-    assert_eq!(disk.write(&add(id1, id2, 5), key(1)).await.done, Done::AssocAdded(true));
-    assert_eq!(disk.time(id1, A, id2, B).await, Some(5));
+    let written =
+        fixture.storage.write(&epochs, &add(id1, fixture.id(1, 2), 5), key(2), fixture.deadline()).await;
+    assert_eq!(written, Err(ShardError { shard: low, error: StorageError::Fenced }));
+    assert_eq!(fixture.intents().await, 1);
+    assert_eq!(fixture.write(&add(id1, id2, 5), key(1)).await.result, WriteResult::AssocAdded(true));
+    assert_eq!(fixture.time(id1, A, id2, B).await, Some(5));
 }
 
 #[tokio::test]
-async fn what_an_intents_row_holds_is_looked_at_before_it_is_believed() {
-    const SPOIL: Sql = Sql { name: "spoil", text: "UPDATE graph_intents SET what = $1, id2 = $2" };
-    for (what, id2) in [(9, None), (1, Some(-5_i64)), (1, Some(12))] {
-        let disk = Disk::new(2).await;
-        let (x, y) = ends(&disk)[0];
-        let intent = disk.begin(&add(x, y, 5), None, 1).await;
-        let args = vec![Value::Int(what), Value::Int(id2.unwrap_or(y.to_sql()))];
-        let shard = disk.set.get(intent.shard);
-        let spoil = batch(&disk.epochs, shard, shard.hk_min(), None, vec![rows::one(&SPOIL, args)], vec![]);
-        disk.storage.commit(shard, disk.later(), false, || spoil.clone()).await.0.unwrap();
-        let found = disk.storage.intents(intent.shard, Wall(i64::MAX), 9).await;
-        assert!(matches!(found, Err(Trouble::Broken(_))), "{found:?}");
+async fn corrupt_intent_row_is_rejected() {
+    const CORRUPT: Sql = Sql { name: "spoil", text: "UPDATE graph_intents SET what = $1, id2 = $2" };
+    for (kind, id2) in [(9, None), (1, Some(-5_i64)), (1, Some(12))] {
+        let fixture = Fixture::new(2).await;
+        let (x, y) = both_orders(&fixture)[0];
+        let intent = fixture.write_partially(&add(x, y, 5), None, 1).await;
+        let args = vec![Value::Int(kind), Value::Int(id2.unwrap_or(y.to_sql()))];
+        let shard = fixture.set.get(intent.shard);
+        let corrupt =
+            batch(&fixture.epochs, shard, shard.hk_min(), None, vec![rows::one(&CORRUPT, args)], vec![]);
+        fixture.storage.commit(shard, fixture.deadline(), false, || corrupt.clone()).await.0.unwrap();
+        let found = fixture.storage.intents(intent.shard, Wall(i64::MAX), 9).await;
+        assert!(matches!(found, Err(StorageError::Internal(_))), "{found:?}");
     }
 }
 
-/// The leader does its work in tasks.
+/// The leader runs these futures in spawned tasks.
 #[tokio::test]
-async fn what_is_waited_for_can_be_waited_for_on_any_thread() {
+async fn storage_futures_are_send() {
     fn is_send(_: impl Send) {}
-    let disk = Disk::new(2).await;
-    let (id1, id2) = ends(&disk)[0];
+    let fixture = Fixture::new(2).await;
+    let (id1, id2) = both_orders(&fixture)[0];
     let planned = add(id1, id2, 5);
-    is_send(disk.storage.write(&disk.epochs, &planned, None, disk.later()));
-    let intent = disk.begin(&planned, None, 1).await;
-    is_send(disk.storage.repair(&disk.epochs, &intent, disk.later()));
-    is_send(disk.storage.schema_put(&disk.epochs, 0, "", disk.later()));
+    is_send(fixture.storage.write(&fixture.epochs, &planned, None, fixture.deadline()));
+    let intent = fixture.write_partially(&planned, None, 1).await;
+    is_send(fixture.storage.repair(&fixture.epochs, &intent, fixture.deadline()));
+    is_send(fixture.storage.put_schema(&fixture.epochs, 0, "", fixture.deadline()));
 }
 
-/// The engine itself says that no statement walks a table or sorts.
+/// `EXPLAIN QUERY PLAN` shows that no statement scans a table or sorts.
 #[tokio::test]
-async fn every_statement_uses_its_index() {
-    let disk = Disk::new(1).await;
+async fn every_statement_uses_an_index() {
+    let fixture = Fixture::new(1).await;
     let point = |table: &str| format!("SEARCH {table} USING INDEX sqlite_autoindex_{table}_1");
     let covering = |table: &str| format!("SEARCH {table} USING COVERING INDEX sqlite_autoindex_{table}_1");
     let (objects, assocs, lists) = (point("graph_objects"), point("graph_assocs"), point("graph_lists"));
@@ -307,23 +317,23 @@ async fn every_statement_uses_its_index() {
         (&read::EDGE, 4, vec![(&assocs, "id2=?")]),
         (&read::PAGE_OBJECTS, 3, vec![(&objects, "(hk,id)>(?,?)")]),
         (&read::PAGE_ASSOCS, 5, vec![(&assocs, "(hk,id1,atype,id2)>(?,?,?,?)")]),
-        (&read::NOTHING, 1, vec![("SEARCH graph_leader USING INTEGER PRIMARY KEY", "")]),
+        (&read::POSITION, 1, vec![("SEARCH graph_leader USING INTEGER PRIMARY KEY", "")]),
         (&plan::LIST_PUT, 4, vec![("SCALAR SUBQUERY", ""), (&counted, "id2=?")]),
         (&plan::EDGE_PUT, 7, vec![]),
         (
-            &plan::LIST_CUT,
+            &plan::LIST_DELETE,
             4,
             vec![("MATERIALIZE gone", ""), (&counted, "id2=?"), (&lists, "atype=?"), ("SCAN gone", "")],
         ),
-        (&plan::EDGE_CUT, 4, vec![(&assocs, "id2=?")]),
-        (&plan::EDGE_IS, 7, vec![("SEARCH graph_assocs USING INDEX graph_assocs_time", "id2=?")]),
+        (&plan::EDGE_DELETE, 4, vec![(&assocs, "id2=?")]),
+        (&plan::EDGE_GUARD, 7, vec![("SEARCH graph_assocs USING INDEX graph_assocs_time", "id2=?")]),
         (&write::OBJECT_ADD, 4, vec![]),
         (&write::OBJECT_REPLACE, 5, vec![(&objects, "(hk=? AND id=?)")]),
         (&write::OBJECT_DELETE, 2, vec![(&objects, "(hk=? AND id=?)")]),
-        (&across::INTENT_ADD, 16, vec![]),
-        (&across::INTENT_END, 4, vec![(&intents, "high=?")]),
-        (&across::INTENT, 3, vec![(&intents, "high=?")]),
-        (&across::INTENTS, 3, vec![(&intents, "hk>?")]),
+        (&cross_shard::INTENT_ADD, 16, vec![]),
+        (&cross_shard::INTENT_DELETE, 4, vec![(&intents, "high=?")]),
+        (&cross_shard::INTENT, 3, vec![(&intents, "high=?")]),
+        (&cross_shard::INTENTS, 3, vec![(&intents, "hk>?")]),
         (
             &read::HEAD,
             4,
@@ -333,18 +343,19 @@ async fn every_statement_uses_its_index() {
             ],
         ),
     ];
-    for (sql, args, wanted) in cases {
+    for (sql, args, expected) in cases {
         let text: &'static str = format!("EXPLAIN QUERY PLAN {}", sql.text).leak();
         let explain: &'static Sql = Box::leak(Box::new(Sql { name: sql.name, text }));
-        let shard = disk.set.get(0);
-        // As a write, because a read must not even explain one.
+        let shard = fixture.set.get(0);
+        // Run it as a write, because the read path rejects even the `EXPLAIN` of a write.
         let op = rows::any(explain, vec![Value::Int(1); args]);
-        let explain = batch(&disk.epochs, shard, shard.hk_min(), None, vec![op], Vec::new());
-        let explained = disk.storage.commit(shard, disk.later(), false, || explain.clone()).await.0.unwrap();
+        let explain = batch(&fixture.epochs, shard, shard.hk_min(), None, vec![op], Vec::new());
+        let explained =
+            fixture.storage.commit(shard, fixture.deadline(), false, || explain.clone()).await.0.unwrap();
         let found = &explained.rows[0];
         let found: Vec<&str> = found.iter().map(|row| row.text(3).unwrap()).collect();
-        assert_eq!(found.len(), wanted.len(), "{}: {found:#?}", sql.name);
-        for (step, (start, part)) in found.iter().zip(wanted) {
+        assert_eq!(found.len(), expected.len(), "{}: {found:#?}", sql.name);
+        for (step, (start, part)) in found.iter().zip(expected) {
             assert!(step.starts_with(start) && step.contains(part), "{}: {found:#?}", sql.name);
         }
     }

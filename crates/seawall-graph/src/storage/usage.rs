@@ -1,10 +1,11 @@
-//! Finds the types that have stored rows. No index leads by type, so these statements scan their tables; they run only
-//! for a schema change that drops or redefines something, and fail at the read timeout on a large graph.
+//! Finds the types that have stored rows. No index starts with the type, so these statements scan their
+//! tables. They run only for a schema change that drops or redefines something, and hit the read timeout on a
+//! large graph.
 
 use seawall_store::Sql;
 
-use super::rows::small;
-use super::{Storage, Trouble};
+use super::rows::int;
+use super::{Storage, StorageError};
 use crate::schema::TypesInUse;
 
 /// A deleted object keeps a row without data, which no schema can misread.
@@ -21,18 +22,18 @@ const ASSOC_TYPES: Sql = Sql {
 };
 
 impl Storage {
-    /// The types that have rows on any database.
+    /// The types that have rows on any shard.
     ///
     /// # Errors
-    /// See [`Trouble`].
-    pub async fn types_in_use(&self) -> Result<TypesInUse, Trouble> {
+    /// See [`StorageError`].
+    pub async fn types_in_use(&self) -> Result<TypesInUse, StorageError> {
         let mut in_use = TypesInUse::default();
         for shard in self.set.iter() {
             for (sql, numbers) in
                 [(&OBJECT_TYPES, &mut in_use.objects), (&ASSOC_TYPES, &mut in_use.associations)]
             {
                 for row in self.read(shard, sql, vec![shard.hk_min().into()]).await?.rows {
-                    numbers.insert(small(&row, 0)?);
+                    numbers.insert(int(&row, 0)?);
                 }
             }
         }

@@ -1,16 +1,16 @@
-//! Writes on one database: one batch each.
+//! Executes writes. A single-shard write is one batch.
 
 use seawall_policy::deadline::Deadline;
 use seawall_store::{Epoch, Op, Position, Shard, Sql, Value};
 
-use super::plan::{self, Slot, Work};
+use super::error::{CommitError, Committed, ShardError};
+use super::plan::{self, EdgeKey, EdgeOps};
 use super::rows::{any, id, one, version};
-use super::trouble::{Committed, Failed, Stop};
-use super::{Planned, Storage, Trouble, batch, news};
-use crate::call::{Data, Done, Idempotency, Time, Version};
+use super::{PlannedWrite, Storage, StorageError, batch, events};
+use crate::call::{Data, Idempotency, Time, Version, WriteResult};
 use crate::id::Id;
-use crate::limits::UPDATE_TRIES_MAX;
-use crate::message::{Change, Changed, Changeset, ObjectState};
+use crate::limits::UPDATE_ATTEMPTS_MAX;
+use crate::message::{Change, ChangeRecord, Changeset, ObjectState};
 
 pub(super) const OBJECT_ADD: Sql = Sql {
     name: "add an object",
@@ -30,188 +30,204 @@ pub(super) const OBJECT_DELETE: Sql = Sql {
 };
 
 impl Storage {
-    /// Does it, in the name of who leads (`epochs`, one for each database). Across databases: a durable intent, one
-    /// side, then the other side and the end of the intent. Where its fate is unknown it is written again with its
-    /// key, time permitting.
+    /// Executes a write under the leader's `epochs`, one per shard. A cross-shard write records an intent,
+    /// writes one side, then writes the other side and deletes the intent. A batch with an unknown outcome is
+    /// resubmitted if time remains.
     ///
     /// # Errors
-    /// See [`Failed`]. After all but [`Trouble::Unknown`] nothing was done.
+    /// See [`ShardError`]. Nothing was written unless the error is [`StorageError::OutcomeUnknown`].
     pub async fn write(
         &self,
         epochs: &[Epoch],
-        planned: &Planned,
+        planned: &PlannedWrite,
         key: Option<Idempotency>,
         deadline: Deadline,
-    ) -> Result<Changeset, Failed> {
-        if let Planned::AssocChangeType { id1, from, id2, to, .. } = *planned {
-            let slot = Slot { id1, atype: from, id2 };
+    ) -> Result<Changeset, ShardError> {
+        if let PlannedWrite::AssocChangeType { id1, from, id2, to, .. } = *planned {
+            let edge = EdgeKey { id1, atype: from, id2 };
             if from == to {
-                let found = self.edge(slot).await.map_err(Failed::on(self.shard_of(id1)))?.is_some();
-                return Ok(Changeset { done: Done::AssocChanged(found), changes: Vec::new(), again: false });
+                let found = self.edge(edge).await.map_err(ShardError::on(self.shard_of(id1)))?.is_some();
+                return Ok(Changeset {
+                    result: WriteResult::AssocChanged(found),
+                    changes: Vec::new(),
+                    replayed: false,
+                });
             }
-            return self.change_type(epochs, planned, slot, key, deadline).await;
+            return self.change_type(epochs, planned, edge, key, deadline).await;
         }
-        let none = (Time::from_seconds(0), Data::default());
-        match (Work::of(planned, &none), self.pair(planned)) {
+        let no_edge = (Time::from_seconds(0), Data::default());
+        match (EdgeOps::from_write(planned, &no_edge), self.pair(planned)) {
             (None, _) => self.write_object(epochs, planned, key, deadline).await,
-            (Some(_), Some(pair)) => self.across(epochs, pair, planned, none, key, deadline).await,
-            (Some(work), None) => {
-                let done = self.write_edges(epochs, planned, &work, Vec::new(), key, deadline).await;
-                done.map_err(Failed::on(self.shard_of(planned.id())))
+            (Some(_), Some(pair)) => {
+                self.write_cross_shard(epochs, pair, planned, no_edge, key, deadline).await
+            }
+            (Some(edge_ops), None) => {
+                let result = self.write_edges(epochs, planned, &edge_ops, Vec::new(), key, deadline).await;
+                result.map_err(ShardError::on(self.shard_of(planned.id())))
             }
         }
     }
 
-    /// The new type's edge is made of the old one's, so that is read first, and the batch holds only while it stays
-    /// the same.
+    /// The new edge copies the old one's time and data, so this reads the old edge first and guards the batch
+    /// on it.
     async fn change_type(
         &self,
         epochs: &[Epoch],
-        planned: &Planned,
-        old: Slot,
+        planned: &PlannedWrite,
+        old: EdgeKey,
         key: Option<Idempotency>,
         deadline: Deadline,
-    ) -> Result<Changeset, Failed> {
+    ) -> Result<Changeset, ShardError> {
         let pair = self.pair(planned);
-        let own = self.shard_of(old.id1);
-        for _ in 0..UPDATE_TRIES_MAX {
+        let shard = self.shard_of(old.id1);
+        for _ in 0..UPDATE_ATTEMPTS_MAX {
             if let Some(pair) = pair {
-                // One that was left behind may be about the very edge that is read next.
+                // An interrupted write may affect the edge that is read next.
                 self.complete_pending(epochs, pair).await?;
             }
-            let Some(found) = self.edge(old).await.map_err(Failed::on(own))? else {
-                return self.nothing_to_change(epochs, planned, key, deadline).await;
+            let Some(existing) = self.edge(old).await.map_err(ShardError::on(shard))? else {
+                return self.change_type_of_missing(epochs, planned, key, deadline).await;
             };
             if let Some(pair) = pair {
-                return self.across(epochs, pair, planned, found, key, deadline).await;
+                return self.write_cross_shard(epochs, pair, planned, existing, key, deadline).await;
             }
-            let Some(work) = Work::of(planned, &found) else { break };
-            match self.write_edges(epochs, planned, &work, vec![old.is(&found)], key, deadline).await {
-                Err(Stop::Conflict) => {}
-                other => return other.map_err(Failed::on(own)),
+            let Some(edge_ops) = EdgeOps::from_write(planned, &existing) else { break };
+            match self
+                .write_edges(epochs, planned, &edge_ops, vec![old.guard(&existing)], key, deadline)
+                .await
+            {
+                Err(CommitError::Conflict) => {}
+                other => return other.map_err(ShardError::on(shard)),
             }
         }
-        Err(Failed { shard: own, trouble: Trouble::Busy })
+        Err(ShardError { shard, error: StorageError::Busy })
     }
 
-    /// There is no such edge. With a key that is an answer to remember; and if the key is known already, the answer
-    /// from then is the one to give.
-    async fn nothing_to_change(
+    /// Handles a type change of a missing edge. With an idempotency key, stores that result, or replays the
+    /// original result if the key is known.
+    async fn change_type_of_missing(
         &self,
         epochs: &[Epoch],
-        planned: &Planned,
+        planned: &PlannedWrite,
         key: Option<Idempotency>,
         deadline: Deadline,
-    ) -> Result<Changeset, Failed> {
-        let nothing = |again| Changeset { done: Done::AssocChanged(false), changes: Vec::new(), again };
-        let Some(key) = key else { return Ok(nothing(false)) };
+    ) -> Result<Changeset, ShardError> {
+        let unchanged =
+            |replayed| Changeset { result: WriteResult::AssocChanged(false), changes: Vec::new(), replayed };
+        let Some(key) = key else { return Ok(unchanged(false)) };
         let pair = self.pair(planned);
-        let home = pair.map_or(planned.id(), |pair| pair.low);
-        let shard = self.of(home);
-        let make = || batch(epochs, shard, home.hk(), Some(key), Vec::new(), Vec::new());
+        let id = pair.map_or(planned.id(), |pair| pair.low);
+        let shard = self.shard_for(id);
+        let build = || batch(epochs, shard, id.hk(), Some(key), Vec::new(), Vec::new());
         let committed =
-            self.commit(shard, deadline, false, make).await.0.map_err(Failed::on(shard.index()))?;
+            self.commit(shard, deadline, false, build).await.0.map_err(ShardError::on(shard.index()))?;
         if committed.rows.is_empty() {
-            return Ok(nothing(committed.again));
+            return Ok(unchanged(committed.replayed));
         }
-        // What the edge was is not known any more, and not needed: only versions are told of what was done before.
+        // The edge's old value is gone, and not needed: a replay reports only versions.
         let unknown = (Time::from_seconds(0), Data::default());
         if let Some(pair) = pair {
-            let intent = self.intent(pair, planned, unknown, Some(key));
-            return self.repeated(epochs, &intent).await;
+            let intent = self.new_intent(pair, planned, unknown, Some(key));
+            return self.replay(epochs, &intent).await;
         }
-        let Some(work) = Work::of(planned, &unknown) else { return Ok(nothing(true)) };
-        // The guard's place in the batch, without which the answers would be looked for one too early.
-        let lists = work.draft(vec![any(&plan::EDGE_IS, Vec::new())], |_| true).lists;
-        answer(planned, &[(shard.index(), lists, committed)]).map_err(Failed::on(shard.index()))
+        let Some(edge_ops) = EdgeOps::from_write(planned, &unknown) else { return Ok(unchanged(true)) };
+        // A placeholder for the guard, so that statement indices match the original batch.
+        let lists = edge_ops.draft(vec![any(&plan::EDGE_GUARD, Vec::new())], |_| true).lists;
+        build_changeset(planned, &[(shard.index(), lists, committed)]).map_err(ShardError::on(shard.index()))
     }
 
     async fn write_edges(
         &self,
         epochs: &[Epoch],
-        planned: &Planned,
-        work: &Work,
+        planned: &PlannedWrite,
+        edge_ops: &EdgeOps,
         guards: Vec<Op>,
         key: Option<Idempotency>,
         deadline: Deadline,
-    ) -> Result<Changeset, Stop> {
-        let home = planned.id();
-        let shard = self.of(home);
+    ) -> Result<Changeset, CommitError> {
+        let id = planned.id();
+        let shard = self.shard_for(id);
         let mut lists = Vec::new();
-        let make = || {
-            let draft = work.draft(guards.clone(), |_| true);
+        let build = || {
+            let draft = edge_ops.draft(guards.clone(), |_| true);
             lists = draft.lists;
-            batch(epochs, shard, home.hk(), key, draft.ops, draft.tell)
+            batch(epochs, shard, id.hk(), key, draft.ops, draft.events)
         };
-        let committed = self.commit(shard, deadline, false, make).await.0?;
-        if committed.again && committed.rows.is_empty() {
-            // Asked before, when there was no edge whose type could be changed.
-            return Ok(Changeset { done: Done::AssocChanged(false), changes: Vec::new(), again: true });
+        let committed = self.commit(shard, deadline, false, build).await.0?;
+        if committed.replayed && committed.rows.is_empty() {
+            // A replay of a type change that found no edge.
+            return Ok(Changeset {
+                result: WriteResult::AssocChanged(false),
+                changes: Vec::new(),
+                replayed: true,
+            });
         }
-        answer(planned, &[(shard.index(), lists, committed)]).map_err(Stop::Trouble)
+        build_changeset(planned, &[(shard.index(), lists, committed)]).map_err(CommitError::Storage)
     }
 
     async fn write_object(
         &self,
         epochs: &[Epoch],
-        planned: &Planned,
+        planned: &PlannedWrite,
         key: Option<Idempotency>,
         deadline: Deadline,
-    ) -> Result<Changeset, Failed> {
+    ) -> Result<Changeset, ShardError> {
         let id = planned.id();
-        let shard = self.of(id);
-        // Repeated without a key these two meet their own work, and the row tells.
-        let is_once = match planned {
-            Planned::ObjectAdd { .. } => true,
-            Planned::ObjectReplace { if_version, .. } => if_version.is_some(),
+        let shard = self.shard_for(id);
+        // Even without a key these two are safe to resubmit: they conflict with their first attempt, and the
+        // row shows that.
+        let conflicts_on_repeat = match planned {
+            PlannedWrite::ObjectAdd { .. } => true,
+            PlannedWrite::ObjectReplace { if_version, .. } => if_version.is_some(),
             _ => false,
         };
-        let make = || {
-            let (ops, tell) = (vec![object_op(planned)], vec![news::object(id, 0)]);
-            batch(epochs, shard, id.hk(), key, ops, tell)
+        let build = || {
+            let (ops, events) = (vec![object_op(planned)], vec![events::object(id, 0)]);
+            batch(epochs, shard, id.hk(), key, ops, events)
         };
-        match self.commit(shard, deadline, is_once, make).await {
-            (Ok(committed), _) => object_done(planned, shard, &committed),
-            (Err(Stop::Conflict), repeated) => {
-                let found = self.object(id).await.map_err(Failed::on(shard.index()))?;
-                object_refused(planned, repeated && key.is_none(), shard, found)
+        match self.commit(shard, deadline, conflicts_on_repeat, build).await {
+            (Ok(committed), _) => object_committed(planned, shard, &committed),
+            (Err(CommitError::Conflict), repeated) => {
+                let found = self.object(id).await.map_err(ShardError::on(shard.index()))?;
+                resolve_conflict(planned, repeated && key.is_none(), shard, found)
             }
-            (Err(Stop::Trouble(trouble)), _) => Err(trouble),
+            (Err(CommitError::Storage(error)), _) => Err(error),
         }
-        .map_err(Failed::on(shard.index()))
+        .map_err(ShardError::on(shard.index()))
     }
 }
 
-/// What the client hears: its own edge's part from wherever that lies, and all that changed.
-pub(super) fn answer(
-    planned: &Planned,
-    parts: &[(u32, Vec<plan::Listed>, Committed)],
-) -> Result<Changeset, Trouble> {
-    let mut set = Changeset { done: Done::AssocChanged(false), changes: Vec::new(), again: false };
-    let mut is_answered = false;
+/// Builds the changeset from one or two committed batches: the result for the client's edge, and all changes.
+pub(super) fn build_changeset(
+    planned: &PlannedWrite,
+    parts: &[(u32, Vec<plan::ListUpdate>, Committed)],
+) -> Result<Changeset, StorageError> {
+    let mut changeset =
+        Changeset { result: WriteResult::AssocChanged(false), changes: Vec::new(), replayed: false };
+    let mut has_result = false;
     for (shard, lists, committed) in parts {
-        set.changes.extend(plan::changes(lists, *shard, committed)?);
-        set.again = committed.again;
-        if let Some(done) = plan::done(planned, lists, committed)? {
-            (set.done, is_answered) = (done, true);
+        changeset.changes.extend(plan::changes(lists, *shard, committed)?);
+        changeset.replayed = committed.replayed;
+        if let Some(result) = plan::write_result(planned, lists, committed)? {
+            (changeset.result, has_result) = (result, true);
         }
     }
-    if is_answered {
-        Ok(set)
+    if has_result {
+        Ok(changeset)
     } else {
-        Err(Trouble::Broken("no batch answers for the edge asked for".to_owned()))
+        Err(StorageError::Internal("no batch has a result for the requested edge".to_owned()))
     }
 }
 
-fn object_op(planned: &Planned) -> Op {
+fn object_op(planned: &PlannedWrite) -> Op {
     let id = planned.id();
     let mut args: Vec<Value> = vec![id.hk().into(), id.into()];
     match planned {
-        Planned::ObjectAdd { otype, data, .. } => {
+        PlannedWrite::ObjectAdd { otype, data, .. } => {
             args.extend([(*otype).into(), data.into()]);
             one(&OBJECT_ADD, args)
         }
-        Planned::ObjectReplace { otype, data, if_version, .. } => {
+        PlannedWrite::ObjectReplace { otype, data, if_version, .. } => {
             args.extend([(*otype).into(), data.into(), (*if_version).into()]);
             one(&OBJECT_REPLACE, args)
         }
@@ -219,10 +235,10 @@ fn object_op(planned: &Planned) -> Op {
     }
 }
 
-/// What the object is from now on, if it has this version.
-fn state_after(planned: &Planned, version: Version) -> ObjectState {
+/// The object's state after the write, at `version`.
+fn state_after(planned: &PlannedWrite, version: Version) -> ObjectState {
     let object = match planned {
-        Planned::ObjectAdd { otype, data, .. } | Planned::ObjectReplace { otype, data, .. } => {
+        PlannedWrite::ObjectAdd { otype, data, .. } | PlannedWrite::ObjectReplace { otype, data, .. } => {
             Some((*otype, data.clone()))
         }
         _ => None,
@@ -230,60 +246,70 @@ fn state_after(planned: &Planned, version: Version) -> ObjectState {
     ObjectState { version, object }
 }
 
-fn object_done(planned: &Planned, shard: &Shard, committed: &Committed) -> Result<Changeset, Trouble> {
+fn object_committed(
+    planned: &PlannedWrite,
+    shard: &Shard,
+    committed: &Committed,
+) -> Result<Changeset, StorageError> {
     let Some(row) = committed.rows.first().and_then(|rows| rows.first()) else {
-        let nothing =
-            Changeset { done: Done::ObjectDeleted(false), changes: Vec::new(), again: committed.again };
+        let unchanged = Changeset {
+            result: WriteResult::ObjectDeleted(false),
+            changes: Vec::new(),
+            replayed: committed.replayed,
+        };
         return match planned {
-            Planned::ObjectDelete { .. } => Ok(nothing),
-            _ => Err(Trouble::Broken("the statement returned no row".to_owned())),
+            PlannedWrite::ObjectDelete { .. } => Ok(unchanged),
+            _ => Err(StorageError::Internal("the statement returned no row".to_owned())),
         };
     };
-    // Of a repeated request the id is the first one's, whatever was drawn for the second.
+    // A replay returns the original id, not the one generated for the retry.
     let (version, id) = (version(row, 0)?, id(row, 1)?);
-    let now = (!committed.again).then(|| state_after(planned, version));
-    Ok(object_set(planned, shard, id, version, now, committed.at, committed.again))
+    let new = (!committed.replayed).then(|| state_after(planned, version));
+    Ok(object_changeset(planned, shard, id, version, new, committed.at, committed.replayed))
 }
 
-fn object_set(
-    planned: &Planned,
+fn object_changeset(
+    planned: &PlannedWrite,
     shard: &Shard,
     id: Id,
     version: Version,
-    now: Option<ObjectState>,
+    new: Option<ObjectState>,
     at: Position,
-    again: bool,
+    replayed: bool,
 ) -> Changeset {
-    let done = match planned {
-        Planned::ObjectAdd { .. } => Done::ObjectAdded(id),
-        Planned::ObjectReplace { .. } => Done::ObjectUpdated(version),
-        _ => Done::ObjectDeleted(true),
+    let result = match planned {
+        PlannedWrite::ObjectAdd { .. } => WriteResult::ObjectAdded(id),
+        PlannedWrite::ObjectReplace { .. } => WriteResult::ObjectUpdated(version),
+        _ => WriteResult::ObjectDeleted(true),
     };
-    let change = Change::Object { id, version, now };
-    Changeset { done, changes: vec![Changed { shard: shard.index(), at, change }], again }
+    let change = Change::Object { id, version, new };
+    Changeset { result, changes: vec![ChangeRecord { shard: shard.index(), position: at, change }], replayed }
 }
 
-/// The row met another state than expected: which one? It may be the first of two tries that had done it.
-fn object_refused(
-    planned: &Planned,
-    is_own_perhaps: bool,
+/// Explains a conflict from the object's current state. After a resubmission, the first attempt may have
+/// succeeded.
+fn resolve_conflict(
+    planned: &PlannedWrite,
+    was_resubmitted: bool,
     shard: &Shard,
     (state, at): (ObjectState, Position),
-) -> Result<Changeset, Trouble> {
+) -> Result<Changeset, StorageError> {
     let id = planned.id();
     let before = match planned {
-        Planned::ObjectReplace { if_version, .. } => *if_version,
+        PlannedWrite::ObjectReplace { if_version, .. } => *if_version,
         _ => Some(Version(0)),
     };
     let is_next = state.version.0.checked_sub(1).map(Version) == before;
-    if is_own_perhaps && is_next && state == state_after(planned, state.version) {
+    if was_resubmitted && is_next && state == state_after(planned, state.version) {
         let version = state.version;
-        return Ok(object_set(planned, shard, id, version, Some(state), at, false));
+        return Ok(object_changeset(planned, shard, id, version, Some(state), at, false));
     }
     match (planned, &state.object) {
-        (Planned::ObjectAdd { .. }, _) => Err(Trouble::Used),
-        (_, None) => Err(Trouble::NoObject),
-        (Planned::ObjectReplace { otype, .. }, Some((found, _))) if found != otype => Err(Trouble::OtherType),
-        _ => Err(Trouble::Changed { current: state.version }),
+        (PlannedWrite::ObjectAdd { .. }, _) => Err(StorageError::IdUsed),
+        (_, None) => Err(StorageError::NoObject),
+        (PlannedWrite::ObjectReplace { otype, .. }, Some((found, _))) if found != otype => {
+            Err(StorageError::WrongType)
+        }
+        _ => Err(StorageError::VersionConflict { current: state.version }),
     }
 }

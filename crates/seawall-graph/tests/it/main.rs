@@ -1,17 +1,17 @@
-//! The graph against a real store and real sockets.
+//! Integration tests of the graph, with a real store and real sockets.
 
-#![expect(clippy::unwrap_used, reason = "a test that cannot go on should say where")]
+#![expect(clippy::unwrap_used, reason = "a failed unwrap shows where the test stopped")]
 
 mod follower;
 mod http;
 mod leader;
-mod leader_trouble;
-mod lives;
-mod making;
+mod leader_failures;
 mod model;
-mod model_crowd;
-mod model_steps;
+mod model_concurrent;
+mod model_sequential;
 mod resp;
+mod restarts;
 mod schema_change;
 mod storage;
 mod storage_model;
+mod support;

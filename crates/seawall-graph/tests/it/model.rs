@@ -1,5 +1,5 @@
-//! The graph as anybody would write it down who had no disk, no clients and no time to save: every key with all the
-//! states it ever had. What the tests beside this file read must be one of them, and not one that is too old.
+//! A reference model of the graph that keeps every version of every key. In the model tests, each read must
+//! return one of these versions, and one that is recent enough.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -8,23 +8,23 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use seawall_graph::Config;
-use seawall_graph::call::{AssocType, Data, Done, Key, ObjectType, Time, Version, Write};
-use seawall_graph::follower::View;
+use seawall_graph::call::{AssocType, Data, Key, ObjectType, Time, Version, Write, WriteResult};
+use seawall_graph::follower::ReadOptions;
 use seawall_graph::id::Id;
 use seawall_graph::leader::Upstream;
 use seawall_graph::message::{Change, Changeset};
 use seawall_graph::metrics::Metrics;
 use seawall_graph::schema::Schema;
-use seawall_graph::service::{Parts, Service};
+use seawall_graph::service::{Service, ServiceDeps};
 use seawall_graph::ticket::Ticket;
 use seawall_net::host::Host;
 use seawall_policy::deadline::Deadline;
 use seawall_store::{Files, Options, Server};
 
-use crate::follower::Follows;
-use crate::making::{PATIENCE, config, eventually, files, host};
+use crate::follower::TestFollower;
+use crate::support::{TIMEOUT, config, eventually, files, host};
 
-/// What keeps the rows. Another engine is one more of these.
+/// The storage engine under test.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Engine<'a> {
     Sqlite,
@@ -33,12 +33,12 @@ pub(crate) enum Engine<'a> {
 }
 
 impl Engine<'_> {
-    fn files(self, data: &Path, host: &Host) -> Files {
+    fn files(self, dir: &Path, host: &Host) -> Files {
         match self {
-            Engine::Sqlite => files(data, host),
+            Engine::Sqlite => files(dir, host),
             Engine::Postgres(url) => {
-                let (data, clock) = (data.to_owned(), host.clock.clone());
-                let options = Options { data, clock, seed: 7, plants: Default::default() };
+                let (dir, clock) = (dir.to_owned(), host.clock.clone());
+                let options = Options { data: dir, clock, seed: 7, plants: Default::default() };
                 let servers = vec![Server::parse(url, None).unwrap()];
                 Files::on_servers(options, servers, Box::new(|_, _, _| Err("no registry".to_owned())))
             }
@@ -46,62 +46,63 @@ impl Engine<'_> {
     }
 }
 
-/// A leader, a follower that hears all news, and one that hears them only when it is told to.
-pub(crate) struct Graph {
+/// A leader and two followers. The second tails the change streams only after [`TestGraph::start_tailing`].
+pub(crate) struct TestGraph {
     pub(crate) upstream: Upstream,
-    pub(crate) follows: [Follows; 2],
+    pub(crate) followers: [TestFollower; 2],
     services: [Arc<Service>; 2],
-    is_awake: AtomicBool,
+    is_tailing: AtomicBool,
     host: Host,
 }
 
-impl Graph {
-    /// Memory so small that much of it is forgotten all the time.
+impl TestGraph {
+    /// Caches small enough to evict constantly.
     fn config(shards: u32) -> Config {
         Config { leader_cache: 1 << 20, follower_cache: 1 << 20, ..config(shards) }
     }
 
-    pub(crate) async fn start(engine: Engine<'_>, data: &Path, shards: u32) -> Graph {
+    pub(crate) async fn start(engine: Engine<'_>, dir: &Path, shards: u32) -> TestGraph {
         let host = host();
-        let config = Graph::config(shards);
-        let upstream = seawall_graph::lead(&config, &host, engine.files(data, &host)).await.unwrap();
-        let follows = [Follows::new(&upstream), Follows::deaf(&upstream, false, self::host())];
-        let services = follows.each_ref().map(|follows| {
-            Service::new(Parts {
-                follower: follows.follower.clone(),
+        let config = TestGraph::config(shards);
+        let upstream = seawall_graph::start_leader(&config, &host, engine.files(dir, &host)).await.unwrap();
+        let followers =
+            [TestFollower::new(&upstream), TestFollower::detached(&upstream, false, self::host())];
+        let services = followers.each_ref().map(|node| {
+            Service::new(ServiceDeps {
+                follower: node.follower.clone(),
                 upstream: upstream.clone(),
                 clock: host.clock.clone(),
                 metrics: Metrics::new(&host.metrics),
             })
         });
-        Graph { upstream, follows, services, is_awake: AtomicBool::new(false), host }
+        TestGraph { upstream, followers, services, is_tailing: AtomicBool::new(false), host }
     }
 
-    /// As an operator would end it: the next one may lead at once.
+    /// Stops gracefully, so the next leader can start immediately.
     pub(crate) async fn stop(self) {
-        for host in [&self.follows[0].host, &self.follows[1].host, &self.host] {
+        for host in [&self.followers[0].host, &self.followers[1].host, &self.host] {
             host.tasks.stop(Duration::ZERO);
         }
-        eventually("the end of leading", async || self.upstream.check().is_err()).await;
+        eventually("the leader has stepped down", async || self.upstream.check_leader().is_err()).await;
     }
 
-    /// The one that heard nothing hears again, beginning with nothing in memory.
-    pub(crate) fn wake(&self) {
-        if !self.is_awake.swap(true, Ordering::Relaxed) {
-            self.follows[1].listen(&self.upstream);
+    /// Makes the second follower tail the change streams, which clears its cache.
+    pub(crate) fn start_tailing(&self) {
+        if !self.is_tailing.swap(true, Ordering::Relaxed) {
+            self.followers[1].start_tailing(&self.upstream);
         }
     }
 
-    pub(crate) fn service(&self, at: usize) -> &Service {
-        &self.services[at]
+    pub(crate) fn service(&self, index: usize) -> &Service {
+        &self.services[index]
     }
 
     pub(crate) fn deadline(&self) -> Deadline {
-        Deadline::after(self.host.clock.now(), PATIENCE)
+        Deadline::after(self.host.clock.now(), TIMEOUT)
     }
 
-    pub(crate) fn view<'a>(&self, ticket: Option<&'a Ticket>, critical: bool) -> View<'a> {
-        View { ticket, critical, deadline: self.deadline() }
+    pub(crate) fn options<'a>(&self, ticket: Option<&'a Ticket>, critical: bool) -> ReadOptions<'a> {
+        ReadOptions { ticket, critical, deadline: self.deadline() }
     }
 
     pub(crate) fn wall(&self) -> seawall_policy::Wall {
@@ -109,10 +110,10 @@ impl Graph {
     }
 }
 
-/// A list as it was: newest first.
+/// One version of a list, newest first.
 pub(crate) type List = Vec<(Time, Id, Data)>;
 
-/// Every state of every key, by version; version 0 is before anything happened.
+/// Every state of every key, indexed by version. Version 0 is the initial, empty state.
 pub(crate) struct Model {
     schema: Schema,
     objects: BTreeMap<Id, Vec<Option<(ObjectType, Data)>>>,
@@ -124,12 +125,12 @@ impl Model {
         Model { schema: Schema::built_in(), objects: BTreeMap::new(), lists: BTreeMap::new() }
     }
 
-    /// All states of an object; the last one is true now.
+    /// All states of an object; the last is current.
     pub(crate) fn object(&self, id: Id) -> &[Option<(ObjectType, Data)>] {
         self.objects.get(&id).map_or(&[None], |states| states)
     }
 
-    /// All states of a list; the last one is true now.
+    /// All states of a list; the last is current.
     pub(crate) fn list(&self, id1: Id, atype: AssocType) -> &[List] {
         const NEVER: &[List] = &[Vec::new()];
         self.lists.get(&(id1, atype)).map_or(NEVER, |states| states)
@@ -148,60 +149,60 @@ impl Model {
         objects.chain(self.lists.keys().map(|(id1, atype)| Key::List(*id1, *atype))).collect()
     }
 
-    /// What a write of edges that was not refused does, and what is answered. (What objects become, the answer says.)
-    pub(crate) fn write(&mut self, write: &Write) -> Done {
+    /// Applies an accepted association write and returns its expected result. Objects use [`Model::set`].
+    pub(crate) fn write(&mut self, write: &Write) -> WriteResult {
         match write {
             Write::AssocAdd { id1, atype, id2, time, data } => {
-                let was = self.edge(*id1, *atype, *id2).is_some();
+                let existed = self.edge(*id1, *atype, *id2).is_some();
                 for (id1, atype, id2) in self.sides(*id1, *atype, *id2) {
                     self.put(id1, atype, id2, *time, data);
                 }
-                Done::AssocAdded(!was)
+                WriteResult::AssocAdded(!existed)
             }
             Write::AssocDelete { id1, atype, id2 } => {
-                let was = self.edge(*id1, *atype, *id2).is_some();
+                let existed = self.edge(*id1, *atype, *id2).is_some();
                 for (id1, atype, id2) in self.sides(*id1, *atype, *id2) {
-                    self.cut(id1, atype, id2);
+                    self.delete(id1, atype, id2);
                 }
-                Done::AssocDeleted(was)
+                WriteResult::AssocDeleted(existed)
             }
             Write::AssocChangeType { id1, from, id2, to } => {
                 let Some((time, data)) = self.edge(*id1, *from, *id2) else {
-                    return Done::AssocChanged(false);
+                    return WriteResult::AssocChanged(false);
                 };
                 let new = self.sides(*id1, *to, *id2);
                 for (id1, atype, id2) in self.sides(*id1, *from, *id2) {
                     if !new.contains(&(id1, atype, id2)) {
-                        self.cut(id1, atype, id2);
+                        self.delete(id1, atype, id2);
                     }
                 }
                 for (id1, atype, id2) in new {
                     self.put(id1, atype, id2, time, &data);
                 }
-                Done::AssocChanged(true)
+                WriteResult::AssocChanged(true)
             }
             Write::ObjectAdd { .. } | Write::ObjectUpdate { .. } | Write::ObjectDelete { .. } => {
-                unreachable!("objects are set")
+                unreachable!("object writes use `set`")
             }
         }
     }
 
-    /// The next state of an object.
+    /// Appends an object's next state.
     pub(crate) fn set(&mut self, id: Id, state: Option<(ObjectType, Data)>) -> Version {
         let states = self.objects.entry(id).or_insert_with(|| vec![None]);
         states.push(state);
         Version(states.len() as u64 - 1)
     }
 
-    /// The next state of a key, as a changeset has it. Nothing if it does not say.
-    pub(crate) fn hear(&mut self, change: &Change) -> Option<()> {
+    /// Applies a change event. Returns `None` if the event does not carry the new state.
+    pub(crate) fn apply(&mut self, change: &Change) -> Option<()> {
         match change {
-            Change::Object { id, now, .. } => _ = self.set(*id, now.as_ref()?.object.clone()),
-            Change::Edge { id1, atype, id2, now, .. } => match now {
+            Change::Object { id, new, .. } => _ = self.set(*id, new.as_ref()?.object.clone()),
+            Change::Edge { id1, atype, id2, new, .. } => match new {
                 Some((time, data)) => self.put(*id1, *atype, *id2, *time, data),
                 None => {
                     self.lists.entry((*id1, *atype)).or_insert_with(|| vec![Vec::new()]);
-                    self.cut(*id1, *atype, *id2);
+                    self.delete(*id1, *atype, *id2);
                 }
             },
             Change::List { .. } => return None,
@@ -209,22 +210,22 @@ impl Model {
         Some(())
     }
 
-    /// What a changeset tells must be where the keys stand.
-    pub(crate) fn check(&self, set: &Changeset) {
-        for changed in &set.changes {
-            let key = changed.change.key();
-            let is_last = set
+    /// Asserts that a changeset's final versions match the model.
+    pub(crate) fn check(&self, changeset: &Changeset) {
+        for record in &changeset.changes {
+            let key = record.change.key();
+            let is_last = changeset
                 .changes
                 .iter()
                 .filter(|other| other.change.key() == key)
-                .all(|other| other.change.version() <= changed.change.version());
+                .all(|other| other.change.version() <= record.change.version());
             if is_last {
-                assert_eq!(changed.change.version(), self.version(key), "{key:?} in {set:?}");
+                assert_eq!(record.change.version(), self.version(key), "{key:?} in {changeset:?}");
             }
         }
     }
 
-    /// An association and its inverse, once where they are the same.
+    /// An association and its inverse, deduplicated.
     fn sides(&self, id1: Id, atype: AssocType, id2: Id) -> Vec<(Id, AssocType, Id)> {
         let mut sides = vec![(id1, atype, id2)];
         sides.extend(self.schema.inverse(atype).map(|atype| (id2, atype, id1)));
@@ -246,7 +247,7 @@ impl Model {
         states.push(list);
     }
 
-    fn cut(&mut self, id1: Id, atype: AssocType, id2: Id) {
+    fn delete(&mut self, id1: Id, atype: AssocType, id2: Id) {
         if let Some(states) = self.lists.get_mut(&(id1, atype)) {
             let mut list = states.last().unwrap().clone();
             list.retain(|edge| edge.1 != id2);
@@ -255,28 +256,28 @@ impl Model {
     }
 }
 
-/// The versions a client must not be told anything older than: what it wrote.
+/// A client, with the versions it wrote: its reads must not return older ones.
 #[derive(Default, Clone)]
 pub(crate) struct Client {
     pub(crate) ticket: Ticket,
-    pub(crate) wrote: BTreeMap<Key, u64>,
+    pub(crate) written: BTreeMap<Key, u64>,
 }
 
 impl Client {
-    pub(crate) fn note(&mut self, set: &Changeset) {
-        for changed in &set.changes {
-            let version = self.wrote.entry(changed.change.key()).or_default();
-            *version = changed.change.version().0.max(*version);
+    pub(crate) fn record_write(&mut self, changeset: &Changeset) {
+        for record in &changeset.changes {
+            let version = self.written.entry(record.change.key()).or_default();
+            *version = record.change.version().0.max(*version);
         }
     }
 
     pub(crate) fn floor(&self, key: Key) -> usize {
-        self.wrote.get(&key).map_or(0, |version| *version as usize)
+        self.written.get(&key).map_or(0, |version| *version as usize)
     }
 }
 
-/// Seeds of a test: a few, or one that failed before (`SEAWALL_MODEL_SEED`).
+/// The seeds to run: `count` fixed ones, or the one in `SEAWALL_MODEL_SEED`.
 pub(crate) fn seeds(count: u64) -> Vec<u64> {
-    let named = std::env::var("SEAWALL_MODEL_SEED").ok().map(|seed| seed.parse().expect("a number"));
-    named.map_or_else(|| (1..=count).collect(), |seed: u64| vec![seed])
+    let from_env = std::env::var("SEAWALL_MODEL_SEED").ok().map(|seed| seed.parse().expect("a number"));
+    from_env.map_or_else(|| (1..=count).collect(), |seed: u64| vec![seed])
 }

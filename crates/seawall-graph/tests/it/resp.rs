@@ -1,4 +1,4 @@
-//! The graph over RESP, in bytes: every command, every option, every error.
+//! Wire-level tests of the RESP API: every command, option and error.
 
 use seawall_graph::Config;
 use seawall_policy::shed::{self, Shares, Step};
@@ -6,13 +6,13 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use crate::making::{PATIENCE, Process, config};
+use crate::support::{Process, TIMEOUT, config};
 
-/// A client that shows answers as `redis-cli` would, on one line.
+/// A client that formats each reply on one line, like `redis-cli`.
 struct Client(TcpStream);
 
 impl Client {
-    async fn to(process: &Process) -> Client {
+    async fn connect(process: &Process) -> Client {
         Client(TcpStream::connect(process.resp).await.unwrap())
     }
 
@@ -23,13 +23,14 @@ impl Client {
     async fn line(&mut self) -> String {
         let mut line = Vec::new();
         while !line.ends_with(b"\r\n") {
-            line.push(timeout(PATIENCE, self.0.read_u8()).await.expect("no answer").unwrap());
+            line.push(timeout(TIMEOUT, self.0.read_u8()).await.expect("no reply").unwrap());
         }
         String::from_utf8(line[..line.len() - 2].to_vec()).unwrap()
     }
 
-    /// The next answer: `[a, b]` for arrays, `{a, b}` for maps, numbers and text as they are, `null`.
-    async fn answer(&mut self) -> String {
+    /// Formats the next reply: `[a, b]` for an array, `{a, b}` for a map, `null`, and numbers and text as
+    /// they are.
+    async fn reply(&mut self) -> String {
         let line = self.line().await;
         let (kind, rest) = line.split_at(1);
         match kind {
@@ -44,7 +45,7 @@ impl Client {
                 let count = rest.parse::<usize>().unwrap() * if kind == "%" { 2 } else { 1 };
                 let mut all = Vec::new();
                 for _ in 0..count {
-                    all.push(Box::pin(self.answer()).await);
+                    all.push(Box::pin(self.reply()).await);
                 }
                 if kind == "%" { format!("{{{}}}", all.join(", ")) } else { format!("[{}]", all.join(", ")) }
             }
@@ -54,198 +55,202 @@ impl Client {
         }
     }
 
-    async fn ask(&mut self, line: &str) -> String {
+    async fn request(&mut self, line: &str) -> String {
         self.send(line).await;
-        self.answer().await
+        self.reply().await
     }
 
-    async fn says(&mut self, line: &str, wanted: &str) {
-        assert_eq!(self.ask(line).await, wanted, "{line}");
+    async fn assert_reply(&mut self, line: &str, expected: &str) {
+        assert_eq!(self.request(line).await, expected, "{line}");
     }
 
-    /// An answer that is an id.
+    /// Sends a command whose reply is an id.
     async fn id(&mut self, line: &str) -> String {
-        let told = self.ask(line).await;
-        let id = told.strip_prefix(':').unwrap_or_else(|| panic!("{line}: {told}"));
+        let reply = self.request(line).await;
+        let id = reply.strip_prefix(':').unwrap_or_else(|| panic!("{line}: {reply}"));
         id.parse::<i64>().unwrap();
         id.to_owned()
     }
 }
 
-async fn started(data: &std::path::Path) -> (Process, Client) {
-    let process = Process::start(config(2), data).await;
-    let client = Client::to(&process).await;
+async fn start(dir: &std::path::Path) -> (Process, Client) {
+    let process = Process::start(config(2), dir).await;
+    let client = Client::connect(&process).await;
     (process, client)
 }
 
 #[tokio::test]
-async fn objects_are_made_read_changed_and_deleted() {
+async fn object_commands_create_read_update_and_delete() {
     let dir = tempfile::tempdir().unwrap();
-    let (process, mut c) = started(dir.path()).await;
+    let (process, mut c) = start(dir.path()).await;
     let ann = c.id("OBJ.ADD user FIELDS name Ann created 77 private true").await;
-    let told = "[type, user, version, 1, name, Ann, created, 77, private, true]";
-    c.says(&format!("OBJ.GET {ann}"), told).await;
-    c.says(&format!("obj.get {ann} critical"), told).await;
-    c.says(&format!("OBJ.UPDATE {ann} IFVERSION 1 UNSET 1 created FIELDS about 'sea and wall'"), ":2").await;
-    c.says(
+    let expected = "[type, user, version, 1, name, Ann, created, 77, private, true]";
+    c.assert_reply(&format!("OBJ.GET {ann}"), expected).await;
+    c.assert_reply(&format!("obj.get {ann} critical"), expected).await;
+    c.assert_reply(
+        &format!("OBJ.UPDATE {ann} IFVERSION 1 UNSET 1 created FIELDS about 'sea and wall'"),
+        ":2",
+    )
+    .await;
+    c.assert_reply(
         &format!("OBJ.GET {ann}"),
         "[type, user, version, 2, name, Ann, about, sea and wall, private, true]",
     )
     .await;
     let bob = c.id(&format!("OBJ.ADD user KEY once NEAR {ann} FIELDS name Bob")).await;
-    c.says(&format!("OBJ.ADD user KEY once NEAR {ann} FIELDS name Bob"), &format!(":{bob}")).await;
+    c.assert_reply(&format!("OBJ.ADD user KEY once NEAR {ann} FIELDS name Bob"), &format!(":{bob}")).await;
     assert_eq!(bob.parse::<u64>().unwrap() >> 47, ann.parse::<u64>().unwrap() >> 47, "near");
-    c.says("OBJ.ADD user ID 5 FIELDS name Eve", ":5").await;
-    c.says(
+    c.assert_reply("OBJ.ADD user ID 5 FIELDS name Eve", ":5").await;
+    c.assert_reply(
         &format!("OBJ.MGET {bob} 6 5"),
         "[[type, user, version, 1, name, Bob], null, [type, user, version, 1, name, Eve]]",
     )
     .await;
-    c.says(&format!("OBJ.DELETE {bob}"), ":1").await;
-    c.says(&format!("OBJ.DELETE {bob}"), ":0").await;
-    c.says(&format!("OBJ.GET {bob}"), "null").await;
-    // The newer form tells numbers and booleans from text.
+    c.assert_reply(&format!("OBJ.DELETE {bob}"), ":1").await;
+    c.assert_reply(&format!("OBJ.DELETE {bob}"), ":0").await;
+    c.assert_reply(&format!("OBJ.GET {bob}"), "null").await;
+    // RESP3 has distinct types for numbers and booleans.
     c.send("HELLO 3").await;
-    c.answer().await;
-    c.says(&format!("OBJ.UPDATE {ann} UNSET 1 about FIELDS created 78"), ":3").await;
-    let told = "{type, user, version, :3, name, Ann, created, :78, private, #t}";
-    c.says(&format!("OBJ.GET {ann}"), told).await;
+    c.reply().await;
+    c.assert_reply(&format!("OBJ.UPDATE {ann} UNSET 1 about FIELDS created 78"), ":3").await;
+    let expected = "{type, user, version, :3, name, Ann, created, :78, private, #t}";
+    c.assert_reply(&format!("OBJ.GET {ann}"), expected).await;
     let place = c.id("OBJ.ADD place FIELDS name Here latitude 1.5").await;
-    c.says(&format!("OBJ.GET {place}"), "{type, place, version, :1, name, Here, latitude, ,1.5}").await;
+    c.assert_reply(&format!("OBJ.GET {place}"), "{type, place, version, :1, name, Here, latitude, ,1.5}")
+        .await;
     process.stop().await;
 }
 
 #[tokio::test]
-async fn associations_are_made_read_changed_and_deleted() {
+async fn association_commands_create_read_update_and_delete() {
     let dir = tempfile::tempdir().unwrap();
-    let (process, mut c) = started(dir.path()).await;
+    let (process, mut c) = start(dir.path()).await;
     for n in 1..=4 {
-        c.says(&format!("ASSOC.ADD 1 likes {n}0 TIME {n} FIELDS reaction r{n}"), ":1").await;
+        c.assert_reply(&format!("ASSOC.ADD 1 likes {n}0 TIME {n} FIELDS reaction r{n}"), ":1").await;
     }
-    c.says("ASSOC.ADD 1 likes 10 TIME 1 KEY k", ":0").await;
-    c.says("ASSOC.COUNT 1 likes", ":4").await;
-    c.says("ASSOC.COUNT 1 likes CRITICAL", ":4").await;
-    c.says("ASSOC.COUNT 10 liked_by", ":1").await;
-    c.says("ASSOC.MCOUNT liked_by 10 99 20 10", "[:1, :0, :1, :1]").await;
-    c.says("ASSOC.MCOUNT likes 1", "[:4]").await;
-    c.says("assoc.mcount likes 10 1 critical", "[:0, :4]").await;
-    c.says("ASSOC.RANGE 1 likes 0 2", "[:40, :4, :30, :3]").await;
-    c.says("ASSOC.RANGE 1 likes 3 10 WITHDATA", "[[:10, :1, []]]").await;
-    c.says("ASSOC.RANGE 1 likes 2 1 WITHDATA CRITICAL", "[[:20, :2, [reaction, r2]]]").await;
-    c.says("ASSOC.RANGE 9 likes 0 10", "[]").await;
-    c.says("ASSOC.TIMERANGE 1 likes 3 2 10", "[:30, :3, :20, :2]").await;
-    c.says("ASSOC.TIMERANGE 1 likes 3 0 1 WITHDATA", "[[:30, :3, [reaction, r3]]]").await;
-    c.says("ASSOC.GET 1 likes 40", "[[:40, :4, [reaction, r4]]]").await;
-    c.says("ASSOC.GET 1 likes 40 99 10 HIGH 3 LOW 1", "[[:10, :1, []]]").await;
-    c.says("ASSOC.GET 1 likes 99", "[]").await;
-    c.says("ASSOC.ADD 1 friend_requested 50 TIME 5", ":1").await;
-    c.says("ASSOC.CHANGETYPE 1 friend_requested 50 friend KEY yes", ":1").await;
-    c.says("ASSOC.CHANGETYPE 1 friend_requested 51 friend", ":0").await;
-    c.says("ASSOC.COUNT 1 friend_requested", ":0").await;
-    c.says("ASSOC.RANGE 50 friend 0 10", "[:1, :5]").await;
-    let same = "ERR the association is of the type `likes` already";
-    c.says("ASSOC.CHANGETYPE 1 likes 40 likes", same).await;
-    c.says("ASSOC.DELETE 1 likes 40", ":1").await;
-    c.says("ASSOC.DELETE 1 likes 40", ":0").await;
-    c.says("ASSOC.COUNT 40 liked_by", ":0").await;
-    // Without a time it is now, and a repeat with the same key is the same request a second later too.
-    c.says("ASSOC.ADD 2 friend 3 KEY now", ":1").await;
-    c.says("ASSOC.ADD 2 friend 3 KEY now", ":1").await;
-    let told = c.ask("ASSOC.RANGE 2 friend 0 1 WITHDATA").await;
-    c.says("ASSOC.RANGE 3 friend 0 1 WITHDATA", &told.replace("[[:3,", "[[:2,")).await;
+    c.assert_reply("ASSOC.ADD 1 likes 10 TIME 1 KEY k", ":0").await;
+    c.assert_reply("ASSOC.COUNT 1 likes", ":4").await;
+    c.assert_reply("ASSOC.COUNT 1 likes CRITICAL", ":4").await;
+    c.assert_reply("ASSOC.COUNT 10 liked_by", ":1").await;
+    c.assert_reply("ASSOC.MCOUNT liked_by 10 99 20 10", "[:1, :0, :1, :1]").await;
+    c.assert_reply("ASSOC.MCOUNT likes 1", "[:4]").await;
+    c.assert_reply("assoc.mcount likes 10 1 critical", "[:0, :4]").await;
+    c.assert_reply("ASSOC.RANGE 1 likes 0 2", "[:40, :4, :30, :3]").await;
+    c.assert_reply("ASSOC.RANGE 1 likes 3 10 WITHDATA", "[[:10, :1, []]]").await;
+    c.assert_reply("ASSOC.RANGE 1 likes 2 1 WITHDATA CRITICAL", "[[:20, :2, [reaction, r2]]]").await;
+    c.assert_reply("ASSOC.RANGE 9 likes 0 10", "[]").await;
+    c.assert_reply("ASSOC.TIMERANGE 1 likes 3 2 10", "[:30, :3, :20, :2]").await;
+    c.assert_reply("ASSOC.TIMERANGE 1 likes 3 0 1 WITHDATA", "[[:30, :3, [reaction, r3]]]").await;
+    c.assert_reply("ASSOC.GET 1 likes 40", "[[:40, :4, [reaction, r4]]]").await;
+    c.assert_reply("ASSOC.GET 1 likes 40 99 10 HIGH 3 LOW 1", "[[:10, :1, []]]").await;
+    c.assert_reply("ASSOC.GET 1 likes 99", "[]").await;
+    c.assert_reply("ASSOC.ADD 1 friend_requested 50 TIME 5", ":1").await;
+    c.assert_reply("ASSOC.CHANGETYPE 1 friend_requested 50 friend KEY yes", ":1").await;
+    c.assert_reply("ASSOC.CHANGETYPE 1 friend_requested 51 friend", ":0").await;
+    c.assert_reply("ASSOC.COUNT 1 friend_requested", ":0").await;
+    c.assert_reply("ASSOC.RANGE 50 friend 0 10", "[:1, :5]").await;
+    let same = "ERR the association already has type `likes`";
+    c.assert_reply("ASSOC.CHANGETYPE 1 likes 40 likes", same).await;
+    c.assert_reply("ASSOC.DELETE 1 likes 40", ":1").await;
+    c.assert_reply("ASSOC.DELETE 1 likes 40", ":0").await;
+    c.assert_reply("ASSOC.COUNT 40 liked_by", ":0").await;
+    // The time defaults to now, and a later retry with the same key is still the same request.
+    c.assert_reply("ASSOC.ADD 2 friend 3 KEY now", ":1").await;
+    c.assert_reply("ASSOC.ADD 2 friend 3 KEY now", ":1").await;
+    let reply = c.request("ASSOC.RANGE 2 friend 0 1 WITHDATA").await;
+    c.assert_reply("ASSOC.RANGE 3 friend 0 1 WITHDATA", &reply.replace("[[:3,", "[[:2,")).await;
     process.stop().await;
 }
 
 #[tokio::test]
-async fn a_pipeline_is_answered_in_order_whatever_waits() {
+async fn pipelined_replies_stay_in_order() {
     let dir = tempfile::tempdir().unwrap();
-    let (process, mut c) = started(dir.path()).await;
+    let (process, mut c) = start(dir.path()).await;
     let mut lines = Vec::new();
     for n in 1..=100 {
         lines.push(format!("OBJ.ADD user ID {n} FIELDS name n{n}"));
     }
     c.send(&lines.join("\r\n")).await;
     for n in 1..=100 {
-        assert_eq!(c.answer().await, format!(":{n}"));
+        assert_eq!(c.reply().await, format!(":{n}"));
     }
-    // Nothing of it is in a new process's memory.
+    // Restart, so that the caches are cold.
     process.stop().await;
-    let (process, mut c) = started(dir.path()).await;
+    let (process, mut c) = start(dir.path()).await;
     let lines: Vec<_> = (1..=100).map(|n| format!("OBJ.GET {n}\r\nPING p{n}")).collect();
     c.send(&lines.join("\r\n")).await;
     for n in 1..=100 {
-        assert_eq!(c.answer().await, format!("[type, user, version, 1, name, n{n}]"));
-        assert_eq!(c.answer().await, format!("p{n}"));
+        assert_eq!(c.reply().await, format!("[type, user, version, 1, name, n{n}]"));
+        assert_eq!(c.reply().await, format!("p{n}"));
     }
-    // A write between reads is seen by those behind it.
+    // A write in a pipeline is visible to the reads after it.
     c.send("OBJ.GET 1\r\nOBJ.UPDATE 1 FIELDS name new\r\nOBJ.GET 1").await;
-    for wanted in ["[type, user, version, 1, name, n1]", ":2", "[type, user, version, 2, name, new]"] {
-        assert_eq!(c.answer().await, wanted);
+    for expected in ["[type, user, version, 1, name, n1]", ":2", "[type, user, version, 2, name, new]"] {
+        assert_eq!(c.reply().await, expected);
     }
     process.stop().await;
 }
 
 #[tokio::test]
-async fn whoever_keeps_answers_is_told_what_has_changed_since() {
+async fn graph_changes_returns_keys_since_the_cursor() {
     let dir = tempfile::tempdir().unwrap();
-    let (process, mut c) = started(dir.path()).await;
-    // Until it has begun to follow the database, it knows nothing of what came before.
-    let place = loop {
-        let told = c.ask("GRAPH.CHANGES").await;
-        let place = told.trim_matches(['[', ']']).replace([':', ','], "");
-        let place =
-            place.strip_suffix(" null").expect("whoever asks for the first time knows nothing").to_owned();
+    let (process, mut c) = start(dir.path()).await;
+    // The change log is reset when tailing starts, so wait for a cursor that stays valid.
+    let cursor = loop {
+        let reply = c.request("GRAPH.CHANGES").await;
+        let cursor = reply.trim_matches(['[', ']']).replace([':', ','], "");
+        let cursor = cursor.strip_suffix(" null").expect("the first poll has no cursor").to_owned();
         tokio::time::sleep(std::time::Duration::from_millis(50)).await;
-        if c.ask(&format!("GRAPH.CHANGES {place}")).await == told.replace("null", "[]") {
-            break place;
+        if c.request(&format!("GRAPH.CHANGES {cursor}")).await == reply.replace("null", "[]") {
+            break cursor;
         }
     };
-    c.says("OBJ.ADD user ID 7 FIELDS name Ann", ":7").await;
-    c.says("ASSOC.ADD 7 likes 8", ":1").await;
-    // Some of it twice: once from who did it, and once with the news.
-    let told = c.ask(&format!("graph.changes {place}")).await;
+    c.assert_reply("OBJ.ADD user ID 7 FIELDS name Ann", ":7").await;
+    c.assert_reply("ASSOC.ADD 7 likes 8", ":1").await;
+    // A key may appear twice: from the changeset and from the change stream.
+    let reply = c.request(&format!("graph.changes {cursor}")).await;
     for change in [":7, null", ":7, likes", ":8, liked_by"] {
-        assert!(told.contains(change), "{told}");
+        assert!(reply.contains(change), "{reply}");
     }
-    let (life, _) = place.split_once(' ').unwrap();
+    let (incarnation, _) = cursor.split_once(' ').unwrap();
     assert!(
-        c.ask(&format!("GRAPH.CHANGES {life} 1000")).await.ends_with(", null]"),
-        "a place nobody was told"
+        c.request(&format!("GRAPH.CHANGES {incarnation} 1000")).await.ends_with(", null]"),
+        "a cursor that was never issued"
     );
     process.stop().await;
 }
 
 #[tokio::test]
-async fn a_ticket_carries_what_was_written_to_another_connection() {
+async fn ticket_transfers_writes_to_another_connection() {
     let dir = tempfile::tempdir().unwrap();
-    let (process, mut c) = started(dir.path()).await;
+    let (process, mut c) = start(dir.path()).await;
     let id = c.id("OBJ.ADD user FIELDS name Ann").await;
-    let ticket = c.ask("TICKET").await;
+    let ticket = c.request("TICKET").await;
     assert!(!ticket.is_empty() && !ticket.contains(' '), "{ticket}");
-    let mut other = Client::to(&process).await;
-    other.says(&format!("TICKET {ticket}"), "OK").await;
-    other.says(&format!("OBJ.GET {id}"), "[type, user, version, 1, name, Ann]").await;
-    other.says("TICKET what", "ERR this is not a ticket").await;
-    other.says("TICKET a b", "ERR wrong number of arguments for 'ticket' command").await;
-    other.says("RESET", "RESET").await;
-    assert_ne!(other.ask("TICKET").await, ticket);
-    c.says(&format!("GRAPH.VERSION SOURCE OBJ {id}"), ":1").await;
-    c.says(&format!("GRAPH.VERSION follower obj {id}"), ":1").await;
-    c.says("GRAPH.VERSION FOLLOWER LIST 77 likes", "null").await;
-    c.says("GRAPH.VERSION SOURCE LIST 77 likes", ":0").await;
-    assert!(c.ask("GRAPH.SCHEMA").await.contains("[object.user]"));
+    let mut other = Client::connect(&process).await;
+    other.assert_reply(&format!("TICKET {ticket}"), "OK").await;
+    other.assert_reply(&format!("OBJ.GET {id}"), "[type, user, version, 1, name, Ann]").await;
+    other.assert_reply("TICKET what", "ERR invalid ticket").await;
+    other.assert_reply("TICKET a b", "ERR wrong number of arguments for 'ticket' command").await;
+    other.assert_reply("RESET", "RESET").await;
+    assert_ne!(other.request("TICKET").await, ticket);
+    c.assert_reply(&format!("GRAPH.VERSION SOURCE OBJ {id}"), ":1").await;
+    c.assert_reply(&format!("GRAPH.VERSION follower obj {id}"), ":1").await;
+    c.assert_reply("GRAPH.VERSION FOLLOWER LIST 77 likes", "null").await;
+    c.assert_reply("GRAPH.VERSION SOURCE LIST 77 likes", ":0").await;
+    assert!(c.request("GRAPH.SCHEMA").await.contains("[object.user]"));
     process.stop().await;
 }
 
 #[tokio::test]
-async fn what_is_wrong_is_said_and_nothing_is_written() {
+async fn invalid_commands_are_rejected_and_write_nothing() {
     let dir = tempfile::tempdir().unwrap();
-    let (process, mut c) = started(dir.path()).await;
-    c.says("OBJ.ADD user ID 7 FIELDS name Ann", ":7").await;
+    let (process, mut c) = start(dir.path()).await;
+    c.assert_reply("OBJ.ADD user ID 7 FIELDS name Ann", ":7").await;
     let number = "ERR value is not an integer or out of range";
     let id = "ERR an id is a whole number from 1 to 9223372036854775807";
     let syntax = "ERR syntax error";
-    for (line, wanted) in [
+    for (line, expected) in [
         ("OBJ.GET", "ERR wrong number of arguments for 'obj.get' command"),
         ("OBJ.GET x", number),
         ("OBJ.GET 0", id),
@@ -265,7 +270,7 @@ async fn what_is_wrong_is_said_and_nothing_is_written() {
         ("OBJ.UPDATE 7 UNSET 2 name", syntax),
         ("OBJ.UPDATE 8 FIELDS name x", "NOTFOUND there is no object 8"),
         ("OBJ.DELETE 7 KEY", syntax),
-        // The last logical shard is ours like all others, and there is none beyond it.
+        // The largest id is valid, and anything above it is rejected.
         ("OBJ.UPDATE 9223372036854775807 FIELDS name x", "NOTFOUND there is no object 9223372036854775807"),
         ("OBJ.ADD user ID 9223372036854775808 FIELDS name x", number),
         ("OBJ.ADD user NEAR 9223372036854775808 FIELDS name x", number),
@@ -278,7 +283,7 @@ async fn what_is_wrong_is_said_and_nothing_is_written() {
         ("ASSOC.RANGE 7 likes 0", "ERR wrong number of arguments for 'assoc.range' command"),
         ("ASSOC.RANGE 7 loves 0 10", "ERR unknown association type 'loves'"),
         ("ASSOC.RANGE 7 likes -1 10", number),
-        ("ASSOC.RANGE 7 likes 0 6001", "ERR a range of 'likes' gives 6000 associations at most"),
+        ("ASSOC.RANGE 7 likes 0 6001", "ERR a range of 'likes' returns at most 6000 associations"),
         ("ASSOC.RANGE 7 likes 0 10 WHAT", syntax),
         ("ASSOC.TIMERANGE 7 likes 4294967296 0 10", number),
         ("ASSOC.GET 7 likes 1 HIGH", syntax),
@@ -286,16 +291,16 @@ async fn what_is_wrong_is_said_and_nothing_is_written() {
         ("ASSOC.ADD 7 likes 1 TIME 4294967296", number),
         ("ASSOC.ADD 7 likes 1 WHAT", syntax),
         ("ASSOC.CHANGETYPE 7 likes 1", "ERR wrong number of arguments for 'assoc.changetype' command"),
-        ("GRAPH.VERSION MOON OBJ 7", "ERR no place 'MOON'; use FOLLOWER, LEADER or SOURCE"),
+        ("GRAPH.VERSION MOON OBJ 7", "ERR unknown tier 'MOON'; use FOLLOWER, LEADER or SOURCE"),
         ("GRAPH.VERSION SOURCE WHAT 7", syntax),
         ("GRAPH.CHANGES 7", syntax),
         ("GRAPH.CHANGES 7 x", number),
         ("GRAPH.CHANGES 7 7 7", syntax),
         ("OBJ.NOSUCH 1", "ERR unknown command 'OBJ.NOSUCH', with args beginning with: '1' "),
     ] {
-        c.says(line, wanted).await;
+        c.assert_reply(line, expected).await;
     }
-    // Words of the schema: only that they are errors, and name the field.
+    // Schema errors: check only that they are errors and name the field.
     for (line, word) in [
         ("OBJ.ADD user FIELDS name x created soon", "created"),
         ("OBJ.ADD user FIELDS nobody x", "nobody"),
@@ -304,83 +309,85 @@ async fn what_is_wrong_is_said_and_nothing_is_written() {
         ("OBJ.UPDATE 7 FIELDS created x", "created"),
         ("ASSOC.ADD 7 likes 1 FIELDS what x", "what"),
     ] {
-        let told = c.ask(line).await;
-        assert!(told.starts_with("ERR ") && told.contains(word), "{line}: {told}");
+        let reply = c.request(line).await;
+        assert!(reply.starts_with("ERR ") && reply.contains(word), "{line}: {reply}");
     }
-    let many = c.ask(&format!("ASSOC.GET 7 likes{}", " 1".repeat(1001))).await;
+    let many = c.request(&format!("ASSOC.GET 7 likes{}", " 1".repeat(1001))).await;
     assert_eq!(many, "ERR more than 1000 ids");
-    let many = c.ask(&format!("OBJ.MGET{}", " 1".repeat(10_001))).await;
+    let many = c.request(&format!("OBJ.MGET{}", " 1".repeat(10_001))).await;
     assert_eq!(many, "ERR more than 10000 ids");
-    let many = c.ask(&format!("ASSOC.MCOUNT likes{}", " 1".repeat(10_001))).await;
+    let many = c.request(&format!("ASSOC.MCOUNT likes{}", " 1".repeat(10_001))).await;
     assert_eq!(many, "ERR more than 10000 ids");
-    c.says("OBJ.GET 7", "[type, user, version, 1, name, Ann]").await;
-    c.says("ASSOC.COUNT 7 likes", ":0").await;
-    let told = c.ask("OBJ.ADD user KEY k FIELDS name x").await;
-    assert!(told.starts_with(':'), "{told}");
-    let reused = "KEYREUSED the idempotency key was used before, for another request";
-    c.says("OBJ.ADD user KEY k FIELDS name y", reused).await;
+    c.assert_reply("OBJ.GET 7", "[type, user, version, 1, name, Ann]").await;
+    c.assert_reply("ASSOC.COUNT 7 likes", ":0").await;
+    let reply = c.request("OBJ.ADD user KEY k FIELDS name x").await;
+    assert!(reply.starts_with(':'), "{reply}");
+    let reused = "KEYREUSED the idempotency key was already used for a different request";
+    c.assert_reply("OBJ.ADD user KEY k FIELDS name y", reused).await;
     process.stop().await;
 }
 
 #[tokio::test]
-async fn who_stands_by_says_so() {
+async fn standby_replies_with_loading() {
     let dir = tempfile::tempdir().unwrap();
     let first = Process::start(config(1), dir.path()).await;
     let second = Process::start(Config { ..config(1) }, dir.path()).await;
-    let mut c = Client::to(&second).await;
+    let mut c = Client::connect(&second).await;
     for line in ["OBJ.GET 1", "ASSOC.RANGE 1 likes 0 10", "OBJ.ADD user FIELDS name x"] {
-        let told = c.ask(line).await;
-        assert!(told.starts_with("LOADING "), "{line}: {told}");
+        let reply = c.request(line).await;
+        assert!(reply.starts_with("LOADING "), "{line}: {reply}");
     }
-    c.says("PING", "PONG").await;
+    c.assert_reply("PING", "PONG").await;
     second.stop().await;
     first.stop().await;
 }
 
-/// Whoever loads a graph as fast as it can makes it busy, and must not be told of each write to send it again.
+/// A bulk loader overloads the server, and should not have to resend each write.
 #[tokio::test]
-async fn a_write_for_which_there_is_too_much_to_do_is_done_later() {
-    let data = tempfile::tempdir().unwrap();
+async fn shed_writes_are_delayed_instead_of_rejected() {
+    let dir = tempfile::tempdir().unwrap();
     let drop = Shares { p1: 1.0, p2: 1.0, p3: 1.0, p4: 1.0 };
     let busy = shed::Policy { steps: vec![Step { drop, ..Step::default() }], ..shed::Policy::default() };
-    let process = Process::start(Config { shed: busy, ..config(1) }, data.path()).await;
-    let mut client = Client::to(&process).await;
+    let process = Process::start(Config { shed: busy, ..config(1) }, dir.path()).await;
+    let mut client = Client::connect(&process).await;
     for name in ["ann", "bob", "cat"] {
         client.send(&format!("OBJ.ADD user FIELDS name {name}")).await;
     }
     for name in ["ann", "bob", "cat"] {
-        let id = client.answer().await;
+        let id = client.reply().await;
         let id = id.strip_prefix(':').unwrap_or_else(|| panic!("{name}: {id}"));
-        let mut other = Client::to(&process).await;
-        other.says(&format!("OBJ.GET {id}"), &format!("[type, user, version, 1, name, {name}]")).await;
+        let mut other = Client::connect(&process).await;
+        other
+            .assert_reply(&format!("OBJ.GET {id}"), &format!("[type, user, version, 1, name, {name}]"))
+            .await;
     }
     process.stop().await;
 }
 
-/// Ten thousand times the same is a short question, and its answer need not be.
+/// A short request that repeats one id 10,000 times can have a huge reply.
 #[tokio::test]
-async fn an_answer_that_would_be_too_long_is_an_error() {
-    let data = tempfile::tempdir().unwrap();
-    let (process, mut client) = started(data.path()).await;
+async fn oversized_reply_is_an_error() {
+    let dir = tempfile::tempdir().unwrap();
+    let (process, mut client) = start(dir.path()).await;
     let long = "x".repeat(2000);
     let id = client.id(&format!("OBJ.ADD user FIELDS name ann about {long} picture {long}")).await;
     let many = format!("*10001\r\n$8\r\nOBJ.MGET\r\n{}", format!("${}\r\n{id}\r\n", id.len()).repeat(10_000));
     for _ in 0..2 {
         client.0.write_all(many.as_bytes()).await.unwrap();
-        assert_eq!(client.answer().await, "ERR these objects have more than 16 MiB together; ask for fewer");
-        client.says("ASSOC.COUNT 1 follows", ":0").await;
+        assert_eq!(client.reply().await, "ERR these objects total more than 16 MiB; request fewer");
+        client.assert_reply("ASSOC.COUNT 1 follows", ":0").await;
     }
     process.stop().await;
 }
 
 #[tokio::test]
-async fn javascript_libraries_and_clients_that_opt_in_get_ids_as_strings() {
-    let data = tempfile::tempdir().unwrap();
-    let (process, mut c) = started(data.path()).await;
-    let place = c.ask("GRAPH.CHANGES").await;
-    let life = place.trim_start_matches("[:").split(',').next().unwrap().to_owned();
-    c.says("OBJ.ADD post ID 5 KEY k FIELDS author 7", ":5").await;
-    c.says("ASSOC.ADD 4 hides 5 TIME 9 FIELDS author 7", ":1").await;
+async fn javascript_and_opted_in_clients_get_string_ids() {
+    let dir = tempfile::tempdir().unwrap();
+    let (process, mut c) = start(dir.path()).await;
+    let cursor = c.request("GRAPH.CHANGES").await;
+    let incarnation = cursor.trim_start_matches("[:").split(',').next().unwrap().to_owned();
+    c.assert_reply("OBJ.ADD post ID 5 KEY k FIELDS author 7", ":5").await;
+    c.assert_reply("ASSOC.ADD 4 hides 5 TIME 9 FIELDS author 7", ":1").await;
     for (setup, mark) in [
         (&["CLIENT SETINFO LIB-NAME ioredis(bullmq_v5)"][..], ""),
         (&["CLIENT SETINFO LIB-NAME node-redis", "RESET"], ""),
@@ -389,12 +396,12 @@ async fn javascript_libraries_and_clients_that_opt_in_get_ids_as_strings() {
         (&["GRAPH.IDS INTEGER", "CLIENT SETINFO LIB-NAME ioredis"], ":"),
         (&["GRAPH.IDS STRING", "RESET"], ":"),
     ] {
-        let mut c = Client::to(&process).await;
+        let mut c = Client::connect(&process).await;
         for line in setup.iter().chain(&["HELLO 3"]) {
-            assert!(!c.ask(line).await.starts_with("ERR"), "{line}");
+            assert!(!c.request(line).await.starts_with("ERR"), "{line}");
         }
-        c.says("GRAPH.IDS", if mark.is_empty() { "string" } else { "integer" }).await;
-        // `@` stands for the integer marker, which strings lack. CRITICAL takes the path of a cache miss.
+        c.assert_reply("GRAPH.IDS", if mark.is_empty() { "string" } else { "integer" }).await;
+        // `@` stands for the integer marker, which strings lack. CRITICAL takes the cache-miss path.
         for (line, reply) in [
             ("OBJ.ADD post ID 5 KEY k FIELDS author 7", "@5"),
             ("OBJ.GET 5", "{type, post, version, :1, author, @7}"),
@@ -406,74 +413,76 @@ async fn javascript_libraries_and_clients_that_opt_in_get_ids_as_strings() {
             ("ASSOC.GET 4 hides 5", "[[@5, :9, {author, @7}]]"),
             ("ASSOC.COUNT 4 hides", ":1"),
         ] {
-            c.says(line, &reply.replace('@', mark)).await;
+            c.assert_reply(line, &reply.replace('@', mark)).await;
         }
-        let changes = c.ask("GRAPH.CHANGES").await;
+        let changes = c.request("GRAPH.CHANGES").await;
         let number =
-            changes.strip_prefix(&format!("[{mark}{life}, :")).expect(&changes).replace(", null]", "");
-        c.ask("ASSOC.ADD 4 mutes 6").await;
-        let changes = c.ask(&format!("GRAPH.CHANGES {life} {number}")).await;
+            changes.strip_prefix(&format!("[{mark}{incarnation}, :")).expect(&changes).replace(", null]", "");
+        c.request("ASSOC.ADD 4 mutes 6").await;
+        let changes = c.request(&format!("GRAPH.CHANGES {incarnation} {number}")).await;
         assert!(changes.contains(&format!("{mark}4, mutes")), "{changes}");
         assert_eq!(changes.contains(":4, mutes"), mark == ":", "{changes}");
     }
-    c.says("GRAPH.IDS float", "ERR syntax error").await;
+    c.assert_reply("GRAPH.IDS float", "ERR syntax error").await;
     process.stop().await;
 }
 
 #[tokio::test]
-async fn nothing_between_multi_and_its_end_is_run() {
-    let data = tempfile::tempdir().unwrap();
-    let (process, mut c) = started(data.path()).await;
+async fn commands_inside_multi_are_not_run() {
+    let dir = tempfile::tempdir().unwrap();
+    let (process, mut c) = start(dir.path()).await;
     for (end, reply) in [("EXEC", "EXECABORT "), ("DISCARD", "OK"), ("RESET", "RESET")] {
         // The first read waits for the store, so the block is parsed while a reply is outstanding.
         let block = "ASSOC.COUNT 1 likes CRITICAL\r\nMULTI\r\nASSOC.ADD 1 likes 2\r\nMULTI\r\nNOSUCH\r\nOBJ.ADD post ID 3";
         c.send(&format!("{block}\r\n{end}")).await;
-        let refused = "ERR transactions are not supported";
-        for start in [":0", "OK", refused, "ERR MULTI calls can not", "ERR unknown command", refused, reply] {
-            let answer = c.answer().await;
-            assert!(answer.starts_with(start), "{end}: {answer}");
+        let rejected = "ERR transactions are not supported";
+        for start in [":0", "OK", rejected, "ERR MULTI calls can not", "ERR unknown command", rejected, reply]
+        {
+            let actual = c.reply().await;
+            assert!(actual.starts_with(start), "{end}: {actual}");
         }
-        c.says("ASSOC.COUNT 1 likes CRITICAL", ":0").await;
-        c.says("OBJ.GET 3 CRITICAL", "null").await;
+        c.assert_reply("ASSOC.COUNT 1 likes CRITICAL", ":0").await;
+        c.assert_reply("OBJ.GET 3 CRITICAL", "null").await;
     }
-    c.says("EXEC", "ERR EXEC without MULTI").await;
-    c.says("DISCARD", "ERR DISCARD without MULTI").await;
-    c.says("ASSOC.ADD 1 likes 2", ":1").await;
+    c.assert_reply("EXEC", "ERR EXEC without MULTI").await;
+    c.assert_reply("DISCARD", "ERR DISCARD without MULTI").await;
+    c.assert_reply("ASSOC.ADD 1 likes 2", ":1").await;
     process.stop().await;
 }
 
 #[tokio::test]
-async fn associations_added_within_a_second_keep_their_order() {
-    let data = tempfile::tempdir().unwrap();
-    let (process, mut c) = started(data.path()).await;
-    // More than a cached head holds, with ids that fall, on both databases.
-    let ends: Vec<u64> = (1..=150).rev().map(|n| n << 47).collect();
-    c.send(&ends.iter().map(|end| format!("ASSOC.ADD {end} follows 1")).collect::<Vec<_>>().join("\r\n"))
+async fn associations_added_within_a_second_stay_ordered() {
+    let dir = tempfile::tempdir().unwrap();
+    let (process, mut c) = start(dir.path()).await;
+    // More edges than a cached head holds, with descending ids, on both shards.
+    let id1s: Vec<u64> = (1..=150).rev().map(|n| n << 47).collect();
+    c.send(&id1s.iter().map(|end| format!("ASSOC.ADD {end} follows 1")).collect::<Vec<_>>().join("\r\n"))
         .await;
-    for _ in &ends {
-        assert_eq!(c.answer().await, ":1");
+    for _ in &id1s {
+        assert_eq!(c.reply().await, ":1");
     }
-    let newest_first: Vec<u64> = ends.into_iter().rev().collect();
+    let newest_first: Vec<u64> = id1s.into_iter().rev().collect();
     let numbers = |reply: String| -> Vec<u64> {
         reply.trim_matches(['[', ']']).split(", ").map(|number| number[1..].parse().unwrap()).collect()
     };
     let ids = |reply: String| numbers(reply).into_iter().step_by(2).collect::<Vec<_>>();
-    assert_eq!(ids(c.ask("ASSOC.RANGE 1 followed_by 0 150").await), newest_first);
+    assert_eq!(ids(c.request("ASSOC.RANGE 1 followed_by 0 150").await), newest_first);
 
     process.stop().await;
-    let (process, mut c) = started(data.path()).await;
-    assert_eq!(ids(c.ask("ASSOC.TIMERANGE 1 followed_by 4294967295 0 150").await), newest_first);
-    let micros = numbers(c.ask("ASSOC.RANGE 1 followed_by 0 150 MICROS").await);
+    let (process, mut c) = start(dir.path()).await;
+    assert_eq!(ids(c.request("ASSOC.TIMERANGE 1 followed_by 4294967295 0 150").await), newest_first);
+    let micros = numbers(c.request("ASSOC.RANGE 1 followed_by 0 150 MICROS").await);
     for nth in [1, 140] {
         let (high, low) = (micros[2 * nth + 1], micros[2 * nth + 5]);
-        let part = c.ask(&format!("ASSOC.TIMERANGE 1 followed_by {high} {low} 150 MICROS CRITICAL")).await;
-        assert_eq!(ids(part), newest_first[nth..nth + 3]);
+        let slice =
+            c.request(&format!("ASSOC.TIMERANGE 1 followed_by {high} {low} 150 MICROS CRITICAL")).await;
+        assert_eq!(ids(slice), newest_first[nth..nth + 3]);
         // A bound in seconds includes all of its second.
         let (second, end) = (high / 1_000_000, newest_first[nth]);
-        let within = c.ask(&format!("ASSOC.TIMERANGE 1 followed_by {second} {second} 150")).await;
+        let within = c.request(&format!("ASSOC.TIMERANGE 1 followed_by {second} {second} 150")).await;
         assert!(ids(within).contains(&end));
         let edge = format!("[[:{end}, :{second}, []]]");
-        c.says(&format!("ASSOC.GET 1 followed_by {end} HIGH {second} LOW {second}"), &edge).await;
+        c.assert_reply(&format!("ASSOC.GET 1 followed_by {end} HIGH {second} LOW {second}"), &edge).await;
     }
     process.stop().await;
 }

@@ -1,19 +1,21 @@
-//! Random writes against a plain model in memory, on one database and on three; and a mirror that knows only the
-//! news must come to the same.
+//! Property tests of random association writes against an in-memory model, on one shard and on three. A
+//! mirror fed only by change events must reach the same state.
 
 use std::collections::{BTreeMap, HashMap};
 
 use proptest::prelude::*;
-use seawall_graph::call::{AssocType, Data, Done, Time};
+use seawall_graph::call::{AssocType, Data, Time, WriteResult};
 use seawall_graph::edges::Edges;
 use seawall_graph::id::Id;
 use seawall_graph::message::Change;
-use seawall_graph::storage::Planned;
+use seawall_graph::storage::PlannedWrite;
 
-use crate::storage::{Disk, FRIEND, LIKED_BY, LIKES, LOVED_BY, LOVES, READ, add, delete, inverse, retype};
+use crate::storage::{
+    FRIEND, LIKED_BY, LIKES, LOVED_BY, LOVES, READ, StorageFixture, add, delete, inverse, retype,
+};
 
 const TYPES: [AssocType; 6] = [LIKES, LIKED_BY, LOVES, LOVED_BY, FRIEND, READ];
-/// Ids in play: few, so that edges meet.
+/// Few ids, so that writes collide.
 const IDS: usize = 5;
 
 type Edge = (Id, AssocType, Id);
@@ -25,7 +27,7 @@ enum Step {
     Retype(usize, usize, usize, usize),
 }
 
-/// What must be true, kept the slow way.
+/// Naive reference implementation.
 #[derive(Default)]
 struct Model {
     edges: BTreeMap<Edge, (Time, Data)>,
@@ -39,72 +41,72 @@ impl Model {
         sides
     }
 
-    fn put(&mut self, edge: Edge, what: &(Time, Data)) {
+    fn put(&mut self, edge: Edge, value: &(Time, Data)) {
         *self.versions.entry((edge.0, edge.1)).or_default() += 1;
-        self.edges.insert(edge, what.clone());
+        self.edges.insert(edge, value.clone());
     }
 
-    fn cut(&mut self, edge: Edge) {
+    fn delete(&mut self, edge: Edge) {
         if let Some(version) = self.versions.get_mut(&(edge.0, edge.1)) {
             *version += 1;
         }
         self.edges.remove(&edge);
     }
 
-    fn apply(&mut self, planned: &Planned) -> Done {
+    fn apply(&mut self, planned: &PlannedWrite) -> WriteResult {
         match planned {
-            Planned::AssocAdd { id1, atype, id2, time, data, .. } => {
+            PlannedWrite::AssocAdd { id1, atype, id2, time, data, .. } => {
                 let edge = (*id1, *atype, *id2);
                 let is_new = !self.edges.contains_key(&edge);
                 Self::sides(edge).into_iter().for_each(|side| self.put(side, &(*time, data.clone())));
-                Done::AssocAdded(is_new)
+                WriteResult::AssocAdded(is_new)
             }
-            Planned::AssocDelete { id1, atype, id2, .. } => {
+            PlannedWrite::AssocDelete { id1, atype, id2, .. } => {
                 let edge = (*id1, *atype, *id2);
-                let was = self.edges.contains_key(&edge);
-                Self::sides(edge).into_iter().for_each(|side| self.cut(side));
-                Done::AssocDeleted(was)
+                let existed = self.edges.contains_key(&edge);
+                Self::sides(edge).into_iter().for_each(|side| self.delete(side));
+                WriteResult::AssocDeleted(existed)
             }
-            Planned::AssocChangeType { id1, from, id2, to, .. } => {
-                let Some(what) = self.edges.get(&(*id1, *from, *id2)).cloned() else {
-                    return Done::AssocChanged(false);
+            PlannedWrite::AssocChangeType { id1, from, id2, to, .. } => {
+                let Some(value) = self.edges.get(&(*id1, *from, *id2)).cloned() else {
+                    return WriteResult::AssocChanged(false);
                 };
                 if from == to {
-                    return Done::AssocChanged(true);
+                    return WriteResult::AssocChanged(true);
                 }
                 let new = Self::sides((*id1, *to, *id2));
                 for old in Self::sides((*id1, *from, *id2)) {
                     if !new.contains(&old) {
-                        self.cut(old);
+                        self.delete(old);
                     }
                 }
-                new.into_iter().for_each(|side| self.put(side, &what));
-                Done::AssocChanged(true)
+                new.into_iter().for_each(|side| self.put(side, &value));
+                WriteResult::AssocChanged(true)
             }
             _ => unreachable!("only associations here"),
         }
     }
 
     fn list(&self, id1: Id, atype: AssocType) -> Vec<(Time, Id, Data)> {
-        let own = self.edges.iter().filter(|(edge, _)| (edge.0, edge.1) == (id1, atype));
-        let mut list: Vec<_> = own.map(|(edge, (time, data))| (*time, edge.2, data.clone())).collect();
+        let matching = self.edges.iter().filter(|(edge, _)| (edge.0, edge.1) == (id1, atype));
+        let mut list: Vec<_> = matching.map(|(edge, (time, data))| (*time, edge.2, data.clone())).collect();
         list.sort_by_key(|(time, id2, _)| std::cmp::Reverse((*time, *id2)));
         list
     }
 }
 
-/// A cache that knows only what it is told.
+/// A cache that is updated only by change events.
 #[derive(Default)]
 struct Mirror(HashMap<(Id, AssocType), (u64, u64, Edges)>);
 
 impl Mirror {
-    fn hear(&mut self, change: &Change) {
-        let Change::Edge { id1, atype, version, count, id2, now } = change else {
-            panic!("first answers tell of edges: {change:?}");
+    fn apply(&mut self, change: &Change) {
+        let Change::Edge { id1, atype, version, count, id2, new } = change else {
+            panic!("expected an edge change: {change:?}");
         };
         let list = self.0.entry((*id1, *atype)).or_default();
-        assert_eq!(version.0, list.0 + 1, "each change of a list is told once, in order");
-        let edges = match now {
+        assert_eq!(version.0, list.0 + 1, "each change of a list appears once, in order");
+        let edges = match new {
             Some((time, data)) => {
                 list.2.with(seawall_graph::edges::EdgeRef { id2: *id2, time: *time, data: data.bytes() })
             }
@@ -126,39 +128,39 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
 }
 
 async fn run(shards: u32, steps: &[Step]) {
-    let disk = Disk::new(shards).await;
-    let ids: Vec<Id> = (0..IDS).map(|n| disk.id(n as u32 % shards, 1 + n as u64)).collect();
+    let fixture = StorageFixture::new(shards).await;
+    let ids: Vec<Id> = (0..IDS).map(|n| fixture.id(n as u32 % shards, 1 + n as u64)).collect();
     let mut model = Model::default();
-    let mut told = Mirror::default();
+    let mut from_changesets = Mirror::default();
     for step in steps {
         let planned = match *step {
             Step::Add(a, t, b, time) => add(ids[a], TYPES[t], ids[b], time),
             Step::Delete(a, t, b) => delete(ids[a], TYPES[t], ids[b]),
             Step::Retype(a, t, b, to) => retype(ids[a], TYPES[t], ids[b], TYPES[to]),
         };
-        let wanted = model.apply(&planned);
-        let set = disk.write(planned.clone()).await;
-        assert_eq!(set.done, wanted, "{planned:?}");
-        set.changes.iter().for_each(|changed| told.hear(&changed.change));
+        let expected = model.apply(&planned);
+        let changeset = fixture.write(planned.clone()).await;
+        assert_eq!(changeset.result, expected, "{planned:?}");
+        changeset.changes.iter().for_each(|record| from_changesets.apply(&record.change));
     }
-    let mut mirror = Mirror::default();
+    let mut from_stream = Mirror::default();
     for shard in 0..shards {
-        for (_, change) in disk.news(shard).await {
-            mirror.hear(&change);
+        for (_, change) in fixture.changes(shard).await {
+            from_stream.apply(&change);
         }
     }
     for id in &ids {
         for atype in TYPES {
-            let head = disk.head(*id, atype).await;
-            let wanted = model.list(*id, atype);
+            let head = fixture.head(*id, atype).await;
+            let expected = model.list(*id, atype);
             let found: Vec<_> = head.edges.iter().map(|e| (e.time, e.id2, e.to_edge().data)).collect();
-            assert_eq!(found, wanted, "{id} {atype:?}");
-            assert_eq!(head.count, wanted.len() as u64, "the count of {id} {atype:?}");
+            assert_eq!(found, expected, "{id} {atype:?}");
+            assert_eq!(head.count, expected.len() as u64, "the count of {id} {atype:?}");
             let version = model.versions.get(&(*id, atype)).copied().unwrap_or(0);
             assert_eq!(head.version.0, version, "the version of {id} {atype:?}");
-            let wanted = (version, head.count, head.edges);
-            for cache in [&told, &mirror] {
-                assert_eq!(cache.0.get(&(*id, atype)).cloned().unwrap_or_default(), wanted);
+            let expected = (version, head.count, head.edges);
+            for cache in [&from_changesets, &from_stream] {
+                assert_eq!(cache.0.get(&(*id, atype)).cloned().unwrap_or_default(), expected);
             }
         }
     }
@@ -173,12 +175,12 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(24))]
 
     #[test]
-    fn any_writes_on_one_database_are_what_a_plain_model_says(steps in steps()) {
+    fn single_shard_writes_match_the_model(steps in steps()) {
         runtime().block_on(run(1, &steps));
     }
 
     #[test]
-    fn any_writes_across_three_databases_are_what_a_plain_model_says(steps in steps()) {
+    fn cross_shard_writes_match_the_model(steps in steps()) {
         runtime().block_on(run(3, &steps));
     }
 }

@@ -1,24 +1,23 @@
-//! Keep-alive proxying of a small answer, against nginx with upstream keepalive: what a balancer
-//! costs when nothing goes wrong. Both pass the same origin, an nginx on the load's core.
+//! Balancer benchmark: keep-alive proxying of a small response, against nginx with upstream keepalive. It
+//! measures the cost of the happy path. Both sides proxy to the same origin, an nginx on the load core.
 
-use super::contest::{Contest, Sample, Side};
+use super::comparison::{Comparison, ExpectedResponse, Side};
 use super::wrk::Wrk;
-use super::{Options, Plant};
+use super::{InjectedFault, Options};
 use crate::LabError;
 use seawall_testkit::servers::nginx::{self, ORIGIN_BODY, Role};
 use seawall_testkit::servers::program::Cores;
 use seawall_testkit::servers::seawall::{Route, Seawall, Setup, System};
 
-/// The `Host` of every request, and of the one route.
+/// The `Host` of every request and of the only route.
 const HOST: &str = "bench.test";
-/// What is asked for.
 const PATH: &str = "/sixteen";
 
-pub(super) async fn prepare(options: &Options, cores: Cores) -> Result<Contest, LabError> {
+pub(super) async fn prepare(options: &Options, cores: Cores) -> Result<Comparison, LabError> {
     let origin = nginx::start(Role::Origin, cores.load).await?;
     let proxy = Role::Proxy { to: origin.address() };
-    let ours = if options.plants(Plant::Itself) {
-        Side::new("nginx proxy too", nginx::start(proxy, cores.server).await?)
+    let ours = if options.injects(InjectedFault::Itself) {
+        Side::new("second nginx proxy", nginx::start(proxy, cores.server).await?)
     } else {
         let setup = Setup {
             binary: options.seawall.clone(),
@@ -29,17 +28,17 @@ pub(super) async fn prepare(options: &Options, cores: Cores) -> Result<Contest, 
         };
         Side::new("seawall balancer", Seawall::start(&setup).await?.into_server())
     };
-    let theirs = Side::new("nginx proxy", nginx::start(proxy, cores.server).await?);
+    let baseline = Side::new("nginx proxy", nginx::start(proxy, cores.server).await?);
     let path = PATH.to_owned();
-    Ok(Contest {
+    Ok(Comparison {
         name: "balancer",
         operation: format!("a proxied GET of {} bytes", ORIGIN_BODY.len()),
         notes: Vec::new(),
         ours,
-        theirs,
+        baseline,
         load: Wrk::new(HOST, std::slice::from_ref(&path), cores.load)?,
         host: HOST,
-        samples: vec![Sample { path, status: 200, location: None, body: Some(ORIGIN_BODY) }],
-        others: vec![origin],
+        samples: vec![ExpectedResponse { path, status: 200, location: None, body: Some(ORIGIN_BODY) }],
+        shared_servers: vec![origin],
     })
 }

@@ -1,4 +1,4 @@
-//! What the kernel says a process has used.
+//! Reads CPU time and memory usage from `/proc`.
 
 use std::fs;
 use std::iter::Sum;
@@ -7,142 +7,143 @@ use std::time::Duration;
 
 use crate::LabError;
 
-/// One step of the times in `/proc/PID/stat`: USER_HZ is 100 on every Linux we run on.
-const STEP: Duration = Duration::from_millis(10);
+/// The unit of times in `/proc/PID/stat`. USER_HZ is 100 on every supported Linux.
+const TICK: Duration = Duration::from_millis(10);
 
-/// CPU time, in steps of 10 ms.
+/// CPU time, with a resolution of 10 ms.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Cpu {
-    /// In the program.
+pub struct CpuTime {
+    /// Time in user mode.
     pub user: Duration,
-    /// In the kernel on its behalf.
+    /// Time in kernel mode.
     pub system: Duration,
 }
 
-impl Cpu {
-    /// Both.
+impl CpuTime {
+    /// User plus system time.
     #[must_use]
     pub fn total(self) -> Duration {
         self.user + self.system
     }
 }
 
-impl Add for Cpu {
-    type Output = Cpu;
-    fn add(self, other: Cpu) -> Cpu {
-        Cpu { user: self.user + other.user, system: self.system + other.system }
+impl Add for CpuTime {
+    type Output = CpuTime;
+    fn add(self, other: CpuTime) -> CpuTime {
+        CpuTime { user: self.user + other.user, system: self.system + other.system }
     }
 }
 
-/// What was used since `earlier`. The kernel corrects how it splits a total now and then, so each part stops at 0.
-impl Sub for Cpu {
-    type Output = Cpu;
-    fn sub(self, earlier: Cpu) -> Cpu {
-        Cpu {
+/// The kernel occasionally corrects the user/system split of a total, so each part saturates at 0.
+impl Sub for CpuTime {
+    type Output = CpuTime;
+    fn sub(self, earlier: CpuTime) -> CpuTime {
+        CpuTime {
             user: self.user.saturating_sub(earlier.user),
             system: self.system.saturating_sub(earlier.system),
         }
     }
 }
 
-impl Sum for Cpu {
-    fn sum<I: Iterator<Item = Cpu>>(all: I) -> Cpu {
-        all.fold(Cpu::default(), Add::add)
+impl Sum for CpuTime {
+    fn sum<I: Iterator<Item = CpuTime>>(all: I) -> CpuTime {
+        all.fold(CpuTime::default(), Add::add)
     }
 }
 
-/// CPU time of all threads of a process since it started, those that ended included.
+/// Total CPU time of a process's threads, including those that have exited.
 ///
 /// # Errors
-/// When there is no such process.
-pub fn used(pid: u32) -> Result<Cpu, LabError> {
+/// If the process does not exist.
+pub fn process_time(pid: u32) -> Result<CpuTime, LabError> {
     let text = read(&pid.to_string(), "stat")?;
-    parse_stat(&text).ok_or(LabError::Unreadable { what: "/proc/PID/stat", found: text })
+    parse_stat(&text).ok_or(LabError::Parse { subject: "/proc/PID/stat", actual: text })
 }
 
-/// CPU time of a process, its children that have ended, and those that run: a database with a process for each
-/// connection. A child that ends between two looks is counted once in both ways.
+/// CPU time of a process plus its running and reaped children, for databases with a process per connection. A
+/// child that exits between two samples is counted once in each.
 ///
 /// # Errors
-/// When there is no such process.
-pub fn used_by_family(pid: u32) -> Result<Cpu, LabError> {
+/// If the process does not exist.
+pub fn process_tree_time(pid: u32) -> Result<CpuTime, LabError> {
     let text = read(&pid.to_string(), "stat")?;
-    let own = parse_family(&text).ok_or(LabError::Unreadable { what: "/proc/PID/stat", found: text })?;
-    let others = fs::read_dir("/proc").map_err(LabError::io("list processes"))?.flatten();
-    let living = others.filter_map(|entry| {
+    let own =
+        parse_with_children(&text).ok_or(LabError::Parse { subject: "/proc/PID/stat", actual: text })?;
+    let entries = fs::read_dir("/proc").map_err(LabError::io("list processes"))?.flatten();
+    let running_children = entries.filter_map(|entry| {
         entry.file_name().to_str()?.parse::<u32>().ok()?;
         let text = fs::read_to_string(entry.path().join("stat")).ok()?;
-        (parse_parent(&text)? == pid).then(|| parse_family(&text))?
+        (parse_parent(&text)? == pid).then(|| parse_with_children(&text))?
     });
-    Ok(own + living.sum())
+    Ok(own + running_children.sum())
 }
 
-/// CPU time of the children of this process that have ended and were waited for.
+/// CPU time of this process's children that have exited and been reaped.
 ///
 /// # Errors
-/// When the kernel does not say.
-pub fn used_by_ended_children() -> Result<Cpu, LabError> {
+/// If `/proc` cannot be read or parsed.
+pub fn reaped_children_time() -> Result<CpuTime, LabError> {
     let text = read("self", "stat")?;
-    let both = parse_family(&text).zip(parse_stat(&text));
-    let (family, own) = both.ok_or(LabError::Unreadable { what: "/proc/PID/stat", found: text })?;
-    Ok(family - own)
+    let both = parse_with_children(&text).zip(parse_stat(&text));
+    let (with_children, own) = both.ok_or(LabError::Parse { subject: "/proc/PID/stat", actual: text })?;
+    Ok(with_children - own)
 }
 
-/// CPU time of the calling thread since it started.
+/// Total CPU time of the calling thread.
 ///
 /// # Errors
-/// When the kernel does not say.
-pub fn used_by_this_thread() -> Result<Cpu, LabError> {
+/// If `/proc` cannot be read or parsed.
+pub fn current_thread_time() -> Result<CpuTime, LabError> {
     let text = read("thread-self", "stat")?;
-    parse_stat(&text).ok_or(LabError::Unreadable { what: "/proc/thread-self/stat", found: text })
+    parse_stat(&text).ok_or(LabError::Parse { subject: "/proc/thread-self/stat", actual: text })
 }
 
-/// The calling thread's number for the kernel; none where `/proc` does not say.
+/// The calling thread's kernel thread id, or `None` if `/proc` does not provide it.
 #[must_use]
-pub fn this_thread() -> Option<u32> {
-    let me = fs::read_link("/proc/thread-self").ok()?;
-    // The link leads to PID/task/TID.
-    me.file_name()?.to_str()?.parse().ok()
+pub fn current_thread_id() -> Option<u32> {
+    let link = fs::read_link("/proc/thread-self").ok()?;
+    // The link points to PID/task/TID.
+    link.file_name()?.to_str()?.parse().ok()
 }
 
-/// CPU time of one thread of this process since it started.
+/// Total CPU time of one thread of this process.
 ///
 /// # Errors
-/// When there is no such thread.
-pub fn used_by_thread(thread: u32) -> Result<Cpu, LabError> {
-    let text = read("self/task", &format!("{thread}/stat"))?;
-    parse_stat(&text).ok_or(LabError::Unreadable { what: "/proc/self/task/TID/stat", found: text })
+/// If the thread does not exist.
+pub fn thread_time(thread_id: u32) -> Result<CpuTime, LabError> {
+    let text = read("self/task", &format!("{thread_id}/stat"))?;
+    parse_stat(&text).ok_or(LabError::Parse { subject: "/proc/self/task/TID/stat", actual: text })
 }
 
-/// Memory of a process that is in RAM now, in bytes.
+/// Resident set size of a process, in bytes.
 ///
 /// # Errors
-/// When there is no such process.
-pub fn resident(pid: u32) -> Result<u64, LabError> {
+/// If the process does not exist.
+pub fn resident_bytes(pid: u32) -> Result<u64, LabError> {
     let text = read(&pid.to_string(), "status")?;
-    parse_resident(&text).ok_or(LabError::Unreadable { what: "/proc/PID/status", found: text })
+    parse_resident(&text).ok_or(LabError::Parse { subject: "/proc/PID/status", actual: text })
 }
 
-fn read(whose: &str, file: &str) -> Result<String, LabError> {
-    let path = format!("/proc/{whose}/{file}");
+fn read(process: &str, file: &str) -> Result<String, LabError> {
+    let path = format!("/proc/{process}/{file}");
     fs::read_to_string(&path).map_err(LabError::io(format!("read {path}")))
 }
 
-fn parse_stat(text: &str) -> Option<Cpu> {
-    // The program's name stands in parentheses and may hold blanks and parentheses itself.
+fn parse_stat(text: &str) -> Option<CpuTime> {
+    // The program name is in parentheses and may itself contain spaces and parentheses.
     let (_, rest) = text.rsplit_once(')')?;
     // utime and stime are fields 14 and 15; the first one here is field 3.
     let mut fields = rest.split_whitespace().skip(11);
-    let mut time = || Some(STEP * fields.next()?.parse::<u32>().ok()?);
-    Some(Cpu { user: time()?, system: time()? })
+    let mut time = || Some(TICK * fields.next()?.parse::<u32>().ok()?);
+    Some(CpuTime { user: time()?, system: time()? })
 }
 
-/// The same with what children used that have ended.
-fn parse_family(text: &str) -> Option<Cpu> {
+/// Like `parse_stat`, but adds the CPU time of reaped children.
+fn parse_with_children(text: &str) -> Option<CpuTime> {
     let (_, rest) = text.rsplit_once(')')?;
     let mut fields = rest.split_whitespace().skip(13);
-    let mut time = || Some(STEP * fields.next()?.parse::<u32>().ok()?);
-    Some(parse_stat(text)? + Cpu { user: time()?, system: time()? })
+    let mut time = || Some(TICK * fields.next()?.parse::<u32>().ok()?);
+    Some(parse_stat(text)? + CpuTime { user: time()?, system: time()? })
 }
 
 fn parse_parent(text: &str) -> Option<u32> {
@@ -163,46 +164,48 @@ mod tests {
         "19453 (nginx) S 19446 19446 23505 0 -1 4194560 619 0 1 0 8 38 0 0 20 0 1 0 242888 10952704";
 
     #[test]
-    fn times_are_read_whatever_the_program_is_called() {
-        let cpu = Cpu { user: Duration::from_millis(80), system: Duration::from_millis(380) };
+    fn parses_times_for_any_program_name() {
+        let cpu = CpuTime { user: Duration::from_millis(80), system: Duration::from_millis(380) };
         for name in ["nginx", "a b", "x) S 1 2 3 (y"] {
             assert_eq!(parse_stat(&STAT.replace("nginx", name)), Some(cpu), "{name}");
         }
         assert_eq!(cpu.total(), Duration::from_millis(460));
-        for cut in ["", "19453 (nginx", "19453 (nginx) S 1 2"] {
-            assert_eq!(parse_stat(cut), None, "{cut}");
+        for truncated in ["", "19453 (nginx", "19453 (nginx) S 1 2"] {
+            assert_eq!(parse_stat(truncated), None, "{truncated}");
         }
     }
 
     #[test]
-    fn a_family_is_told_by_its_parent_and_holds_those_who_ended() {
+    fn parses_parent_pid_and_reaped_children_time() {
         let text = STAT.replace("8 38 0 0", "8 38 2 3");
-        let cpu = Cpu { user: Duration::from_millis(100), system: Duration::from_millis(410) };
-        assert_eq!((parse_family(&text), parse_parent(&text)), (Some(cpu), Some(19446)));
-        used_by_family(std::process::id()).unwrap();
+        let cpu = CpuTime { user: Duration::from_millis(100), system: Duration::from_millis(410) };
+        assert_eq!((parse_with_children(&text), parse_parent(&text)), (Some(cpu), Some(19446)));
+        process_tree_time(std::process::id()).unwrap();
     }
 
     #[test]
-    fn memory_is_read_in_bytes() {
+    fn parses_resident_memory_as_bytes() {
         assert_eq!(parse_resident("VmHWM:\t  9000 kB\nVmRSS:\t    7040 kB\n"), Some(7040 * 1024));
         assert_eq!(parse_resident("Name:\tkthread\n"), None);
     }
 
     #[test]
-    fn our_own_figures_are_there() {
-        let me = std::process::id();
-        used(me).unwrap();
-        used_by_this_thread().unwrap();
-        used_by_ended_children().unwrap();
-        used_by_thread(this_thread().unwrap()).unwrap();
-        assert!(resident(me).unwrap() > 100_000);
-        assert!(used(u32::MAX).is_err());
+    fn reads_usage_of_current_process() {
+        let pid = std::process::id();
+        process_time(pid).unwrap();
+        current_thread_time().unwrap();
+        reaped_children_time().unwrap();
+        thread_time(current_thread_id().unwrap()).unwrap();
+        assert!(resident_bytes(pid).unwrap() > 100_000);
+        assert!(process_time(u32::MAX).is_err());
     }
 
     #[test]
-    fn a_part_that_was_corrected_downwards_counts_as_nothing() {
-        let of =
-            |user, system| Cpu { user: Duration::from_millis(user), system: Duration::from_millis(system) };
-        assert_eq!(of(100, 90) - of(60, 100), of(40, 0));
+    fn subtraction_saturates_each_part_at_zero() {
+        let cpu_time = |user, system| CpuTime {
+            user: Duration::from_millis(user),
+            system: Duration::from_millis(system),
+        };
+        assert_eq!(cpu_time(100, 90) - cpu_time(60, 100), cpu_time(40, 0));
     }
 }

@@ -1,34 +1,34 @@
-//! Redirects: thousands of links, asked for at random, against an nginx `map` of the same links.
+//! Links benchmark: random redirects over thousands of links, against an nginx `map` of the same links.
 //!
-//! The `map` is the cheapest redirect one can buy: a table in the memory of a web server. It cannot
-//! gain a link without a reload and counts no click; what those cost is what this bench shows.
+//! The `map` is the cheapest redirect available: a table in a web server's memory. It cannot add a link
+//! without a reload and counts no clicks, so this benchmark shows what those features cost.
 
 use std::collections::HashSet;
 
-use super::contest::{Contest, Sample, Side};
+use super::comparison::{Comparison, ExpectedResponse, Side};
 use super::wrk::Wrk;
-use super::{Options, Plant};
+use super::{InjectedFault, Options};
 use crate::LabError;
 use seawall_testkit::servers::nginx::{self, Role};
 use seawall_testkit::servers::program::Cores;
 use seawall_testkit::servers::seawall::{Seawall, Setup, System};
 
-/// Links of a full run: far more than fit any processor cache, few enough to create in seconds.
+/// Links in a full run: far more than fit in a CPU cache, but few enough to create in seconds.
 const LINKS: usize = 20_000;
-/// Links of a smoke run.
+/// Links in a smoke run.
 const LINKS_SMOKE: usize = 500;
-/// Links each side must resolve rightly before anything is measured.
+/// Links each side must resolve correctly before measuring.
 const SAMPLES: usize = 20;
-/// The `Host` of every request: the one short links begin with by default.
+/// The `Host` of every request: the default host of short links.
 const HOST: &str = "links.localhost";
 
-pub(super) async fn prepare(options: &Options, cores: Cores) -> Result<Contest, LabError> {
+pub(super) async fn prepare(options: &Options, cores: Cores) -> Result<Comparison, LabError> {
     let count = if options.full { LINKS } else { LINKS_SMOKE };
     let urls: Vec<String> = (0..count).map(|i| format!("https://example.org/articles/{i}/read")).collect();
-    let (ours, links) = if options.plants(Plant::Itself) {
+    let (ours, links) = if options.injects(InjectedFault::Itself) {
         let links: Vec<_> =
             urls.iter().enumerate().map(|(i, url)| (format!("/c{i:06}"), url.clone())).collect();
-        (Side::new("nginx map too", nginx::start(Role::Map { links: &links }, cores.server).await?), links)
+        (Side::new("second nginx map", nginx::start(Role::Map { links: &links }, cores.server).await?), links)
     } else {
         let setup = Setup {
             binary: options.seawall.clone(),
@@ -40,30 +40,28 @@ pub(super) async fn prepare(options: &Options, cores: Cores) -> Result<Contest, 
         let links = distinct(seawall.import(&urls).await?);
         (Side::new("seawall links", seawall.into_server()), links)
     };
-    let theirs = Side::new("nginx map", nginx::start(Role::Map { links: &links }, cores.server).await?);
+    let baseline = Side::new("nginx map", nginx::start(Role::Map { links: &links }, cores.server).await?);
     let paths: Vec<String> = links.iter().map(|(path, _)| path.clone()).collect();
     let step = (links.len() / SAMPLES).max(1);
-    Ok(Contest {
+    Ok(Comparison {
         name: "links",
         operation: format!("a redirect of one of {} links, chosen at random", links.len()),
-        notes: vec![
-            "the bar is for redirects with every click counted per link; this build counts them in total only",
-        ],
+        notes: vec!["the target assumes per-link click counts; this build counts only total clicks"],
         ours,
-        theirs,
+        baseline,
         load: Wrk::new(HOST, &paths, cores.load)?,
         host: HOST,
         samples: links.iter().step_by(step).map(sample).collect(),
-        others: Vec::new(),
+        shared_servers: Vec::new(),
     })
 }
 
-fn sample((path, url): &(String, String)) -> Sample {
-    Sample { path: path.clone(), status: 302, location: Some(url.clone()), body: None }
+fn sample((path, url): &(String, String)) -> ExpectedResponse {
+    ExpectedResponse { path: path.clone(), status: 302, location: Some(url.clone()), body: None }
 }
 
-/// Path and target of each link. nginx compares paths without regard to case, codes differ in it: of
-/// two that differ in nothing else (1 run in 400) one is left out, for both sides.
+/// Returns each link's path and URL. nginx matches paths case-insensitively but codes are case-sensitive, so
+/// if two codes differ only in case (1 run in 400), one is dropped for both sides.
 fn distinct(links: Vec<(String, String)>) -> Vec<(String, String)> {
     let mut seen = HashSet::new();
     links
@@ -78,7 +76,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn codes_that_differ_in_case_alone_are_asked_for_once() {
+    fn drops_codes_that_differ_only_in_case() {
         let links =
             ["aB7x3K", "q", "Ab7X3k"].map(|code| (code.to_owned(), "https://example.org/".to_owned()));
         let paths: Vec<_> = distinct(links.to_vec()).into_iter().map(|(path, _)| path).collect();

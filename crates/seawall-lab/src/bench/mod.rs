@@ -1,32 +1,31 @@
-//! Ours against an opponent: one run, the same load, in turns.
+//! Runs a Seawall system ("ours") and a baseline under the same load, in alternating rounds.
 //!
 //! ```text
-//! links.rs, balancer.rs   start both sides and say what a right answer is
-//! contest.rs              asks both for it, then plays the rounds: ours, theirs, ours, theirs …
-//! wrk.rs, cpu.rs          what a round yields: answers, and the CPU time they took
-//! judge.rs, bars.rs       whether that is good enough, or says anything at all
-//! report.rs               what is printed
+//! links.rs, balancer.rs       start both sides and define the expected responses
+//! comparison.rs               verifies the responses, then runs the rounds
+//! wrk.rs, cpu.rs              measure a round: requests served and CPU time used
+//! evaluation.rs, targets.rs   decide whether the result is conclusive and meets the target
+//! report.rs                   prints the results
 //! ```
 //!
-//! Six of them are of another kind, with rounds and a report of their own: [`Bench::Policy`] (`policy/`) measures
-//! functions and not servers, [`Bench::Chat`] (`chat/`) what one message costs that a thousand hear, [`Bench::Graph`]
-//! (`graph/`) rows and mixes against several opponents, [`Bench::Feed`] (`feed/`) home feeds, [`Bench::Registry`]
-//! (`registry/`) clusters, [`Bench::Store`] (`store/`) what everything is kept with. Bars and verdicts are the same.
+//! Six benchmarks have their own rounds and reports, and share the targets and verdicts: [`Bench::Policy`]
+//! (function calls, no servers), [`Bench::Chat`] (fan-out of one message to 1,000 subscribers),
+//! [`Bench::Graph`] (single operations and mixed workloads against several baselines), [`Bench::Feed`] (home
+//! feeds), [`Bench::Registry`] (clusters) and [`Bench::Store`] (the storage layer).
 //!
-//! # Is the bench itself right?
+//! # Validating the benchmarks
 //!
-//! Two plants answer that without believing anybody. [`Plant::Itself`] puts a second copy of the
-//! opponent in our place: the ratio must come out as 1. [`Plant::SlowServer`] puts one more hop
-//! before our side, whose work is then ours: with both, a bench that is green alone turns red.
+//! Two injected faults act as controls. [`InjectedFault::Itself`] replaces our side with a second copy of the
+//! baseline, so the ratio must be 1. [`InjectedFault::SlowServer`] adds a proxy hop whose CPU time counts as
+//! ours; with both faults, a benchmark that otherwise meets its target must miss it.
 
 mod balancer;
-pub mod bars;
 mod chat;
-pub mod contest;
+pub mod comparison;
 pub mod cpu;
+pub mod evaluation;
 mod feed;
 mod graph;
-pub mod judge;
 mod links;
 mod outcome;
 mod policy;
@@ -34,41 +33,42 @@ mod postgres;
 mod registry;
 mod report;
 pub mod store;
-mod wire;
+pub mod targets;
+mod transport;
 pub mod wrk;
 
 use std::path::PathBuf;
 use std::sync::mpsc::{Sender, channel};
 
-use bars::Bars;
-use judge::Verdict;
+use evaluation::Verdict;
+use targets::Targets;
 
 use crate::LabError;
-use seawall_testkit::servers::program::{Cores, tie_this_thread};
+use seawall_testkit::servers::program::{Cores, pin_current_thread};
 
-/// A bench.
+/// The available benchmarks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 pub enum Bench {
     /// Redirects of random codes, against an nginx `map`.
     Links,
     /// Keep-alive proxying, against nginx.
     Balancer,
-    /// The mechanisms on each request's path, against one `fetch_add` and against other crates.
+    /// Per-request resilience policies, against one `fetch_add` and against other crates.
     Policy,
-    /// Fan-out to logged-in sessions, against nats-server and nchan.
+    /// Fan-out to authenticated sessions, against nats-server and nchan.
     Chat,
-    /// Objects and associations, against Redis, PostgreSQL and the one before the other.
+    /// Objects and associations, against Redis, PostgreSQL and Redis as a cache for PostgreSQL.
     Graph,
     /// Home feeds and fan-out, against PostgreSQL.
     Feed,
-    /// Keys that three nodes agree on, against etcd.
+    /// Key-value operations on a three-node cluster, against etcd.
     Registry,
-    /// Durable rows, against pgbench; a shard that moves while it is written.
+    /// Durable writes, against pgbench; shard migration under write load.
     Store,
 }
 
 impl Bench {
-    /// Each of them.
+    /// Every benchmark.
     pub const ALL: &[Bench] = &[
         Bench::Links,
         Bench::Balancer,
@@ -81,91 +81,91 @@ impl Bench {
     ];
 }
 
-/// Something done to our side on purpose, to see that the bench notices.
+/// A fault injected into our side to check that the benchmark detects it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
-pub enum Plant {
-    /// A second copy of the opponent in our place: any ratio but 1 is the bench's own mistake.
+pub enum InjectedFault {
+    /// Replace our side with a second copy of the baseline; any ratio other than 1 is measurement error.
     Itself,
-    /// One more hop (an nginx proxy) before our side, whose CPU time counts as ours. No proxy of ours speaks RESP:
-    /// the graph's requests are sent twice and counted once, and so are the feed's and the registry's.
+    /// Add an nginx proxy in front of our side and count its CPU time as ours. The graph (no proxy speaks
+    /// RESP), feed and registry benchmarks instead send each request twice and count it once.
     SlowServer,
-    /// A lock before our breaker.
+    /// Add a lock in front of our circuit breaker.
     SlowBreaker,
 }
 
-/// How a bench is run.
+/// Benchmark options.
 #[derive(Debug, Clone)]
 pub struct Options {
-    /// The built binary.
+    /// Path to the `seawall` binary.
     pub seawall: PathBuf,
-    /// Rounds of each side.
+    /// Rounds per side.
     pub rounds: u32,
-    /// Seconds of a round.
+    /// Duration of a round, in seconds.
     pub seconds: u32,
-    /// Whether this is a run for figures: a full set-up, a warm-up, and a verdict. Otherwise only a
-    /// look at whether the bench works.
+    /// Whether to run with the full setup, a warm-up and a verdict. If false, this is a smoke run that only
+    /// checks that the benchmark works.
     pub full: bool,
-    /// Whether what is set up may be smaller: figures to work with, not to publish.
+    /// Whether to use a smaller setup. The results suit development, not publication.
     pub quick: bool,
-    /// What to do to our side.
-    pub plants: Vec<Plant>,
+    /// Faults to inject into our side.
+    pub faults: Vec<InjectedFault>,
 }
 
 impl Options {
-    fn plants(&self, plant: Plant) -> bool {
-        self.plants.contains(&plant)
+    fn injects(&self, fault: InjectedFault) -> bool {
+        self.faults.contains(&fault)
     }
 }
 
-/// Runs one bench; `say` is given every line of the report as soon as it is known, the summary last.
+/// Runs one benchmark, passing each report line to `print` as soon as it is ready. The summary comes last.
 ///
 /// # Errors
-/// When there is nothing to report: a program is missing, a server does not start or answers
-/// wrongly, requests fail.
-pub async fn run(bench: Bench, options: &Options, say: &mut dyn FnMut(&str)) -> Result<Verdict, LabError> {
-    let bars = Bars::read()?;
-    let cores = Cores::apart();
-    let (mut contest, bar) = match bench {
-        Bench::Links => (links::prepare(options, cores).await?, &bars.links),
-        Bench::Balancer => (balancer::prepare(options, cores).await?, &bars.balancer),
-        Bench::Policy => return policy::run(&bars.policy, options, cores, say),
-        Bench::Chat => return chat::run(&bars.chat, options, cores, say).await,
-        Bench::Graph => return graph::run(&bars.graph, options, cores, say),
-        Bench::Feed => return feed::run(&bars.feed, options, cores, say),
-        Bench::Registry => return registry::run(&bars.registry, options, cores, say),
-        Bench::Store => return store::run(&bars.store, options, cores, say),
+/// If a program is missing, a server does not start or responds incorrectly, or requests fail.
+pub async fn run(bench: Bench, options: &Options, print: &mut dyn FnMut(&str)) -> Result<Verdict, LabError> {
+    let targets = Targets::read()?;
+    let cores = Cores::separate();
+    let (mut comparison, target) = match bench {
+        Bench::Links => (links::prepare(options, cores).await?, &targets.links),
+        Bench::Balancer => (balancer::prepare(options, cores).await?, &targets.balancer),
+        Bench::Policy => return policy::run(&targets.policy, options, cores, print),
+        Bench::Chat => return chat::run(&targets.chat, options, cores, print).await,
+        Bench::Graph => return graph::run(&targets.graph, options, cores, print),
+        Bench::Feed => return feed::run(&targets.feed, options, cores, print),
+        Bench::Registry => return registry::run(&targets.registry, options, cores, print),
+        Bench::Store => return store::run(&targets.store, options, cores, print),
     };
-    if options.plants(Plant::SlowServer) {
-        contest.ours.behind_a_hop(cores).await?;
+    if options.injects(InjectedFault::SlowServer) {
+        comparison.ours.add_proxy_hop(cores).await?;
     }
-    report::head(&contest, options, cores, say);
-    contest.agree().await?;
-    let rounds = contest.play(options).await?;
+    report::header(&comparison, options, cores, print);
+    comparison.verify_responses().await?;
+    let rounds = comparison.run_rounds(options).await?;
     let pairs: Vec<_> = rounds
         .iter()
-        .map(|(ours, theirs)| judge::Pair { ours: ours.cost(), theirs: theirs.cost() })
+        .map(|(ours, baseline)| evaluation::RoundPair { ours: ours.cost(), baseline: baseline.cost() })
         .collect();
-    let judgement = judge::judge(bar, &pairs, options.full);
-    report::sides(&contest, &rounds, say)?;
-    report::verdict(&contest, bar, &judgement, say);
-    Ok(judgement.verdict)
+    let evaluation = evaluation::evaluate(target, &pairs, options.full);
+    report::sides(&comparison, &rounds, print)?;
+    report::verdict(&comparison, target, &evaluation, print);
+    Ok(evaluation.verdict)
 }
 
-/// Plays on a thread of its own, tied to the load's core, with all clients on it; says its lines as they come.
-fn on_the_loads_core<P: Future<Output = Result<Verdict, LabError>>>(
+/// Runs `workload` and all its clients on a dedicated thread pinned to the load core, and prints the lines it
+/// sends.
+fn run_on_load_core<P: Future<Output = Result<Verdict, LabError>>>(
     cores: Cores,
-    say: &mut dyn FnMut(&str),
-    play: impl FnOnce(Sender<String>) -> P + Send,
+    print: &mut dyn FnMut(&str),
+    workload: impl FnOnce(Sender<String>) -> P + Send,
 ) -> Result<Verdict, LabError> {
     std::thread::scope(|scope| {
-        let (lines, said) = channel();
-        let playing = scope.spawn(move || {
-            tie_this_thread(cores.load);
+        let (sender, receiver) = channel();
+        let worker = scope.spawn(move || {
+            pin_current_thread(cores.load);
             let mut runtime = tokio::runtime::Builder::new_current_thread();
             let runtime = runtime.enable_all().build().map_err(LabError::io("start a runtime"))?;
-            runtime.block_on(play(lines))
+            runtime.block_on(workload(sender))
         });
-        said.iter().for_each(|line: String| say(&line));
-        playing.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+        receiver.iter().for_each(|line: String| print(&line));
+        worker.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
     })
 }

@@ -1,29 +1,29 @@
-//! What a round of clients was like, and the row that says it.
+//! Measurements of one round of client load, and their report row.
 
 use std::time::Duration;
 
 use seawall_net::clock::SystemClock;
 use seawall_policy::Clock;
 
-use super::cpu::{self, Cpu};
-use super::judge::{Cost, Verdict, Why, median};
+use super::cpu::{self, CpuTime};
+use super::evaluation::{Cost, InconclusiveReason, Verdict, median};
 use crate::LabError;
 
-/// What a round was like.
+/// Measurements of one round.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Outcome {
     pub operations: u64,
-    pub took: Duration,
-    /// CPU time of the side meanwhile.
-    pub cpu: Cpu,
-    /// CPU time of the load meanwhile: at `took` it was the load that could do no more.
-    pub load: Duration,
-    /// Hits and misses of its cache meanwhile, where it has one.
-    pub hits: Option<(u64, u64)>,
-    /// Transactions that had to be begun again.
-    pub again: u64,
-    /// Sorted, nanoseconds.
-    pub delays: Vec<u32>,
+    pub elapsed: Duration,
+    /// CPU time the side used.
+    pub cpu: CpuTime,
+    /// CPU time the load generator used. If it equals `elapsed`, the load generator was the bottleneck.
+    pub load_cpu: Duration,
+    /// Cache hits and misses, if the side has a cache.
+    pub cache_stats: Option<(u64, u64)>,
+    /// Transactions that had to be retried.
+    pub retries: u64,
+    /// Sorted, in nanoseconds.
+    pub latencies: Vec<u32>,
 }
 
 impl Outcome {
@@ -31,90 +31,91 @@ impl Outcome {
         Cost { operations: self.operations, cpu: self.cpu.total() }
     }
 
-    /// Both as one round.
-    pub(super) fn and(mut self, other: Outcome) -> Outcome {
-        self.delays.extend(other.delays);
-        self.delays.sort_unstable();
-        let both = |(hits, misses), (more, others)| (hits + more, misses + others);
+    /// Combines two rounds into one.
+    pub(super) fn merge(mut self, other: Outcome) -> Outcome {
+        self.latencies.extend(other.latencies);
+        self.latencies.sort_unstable();
+        let add = |(hits, misses), (other_hits, other_misses)| (hits + other_hits, misses + other_misses);
         Outcome {
             operations: self.operations + other.operations,
-            took: self.took + other.took,
+            elapsed: self.elapsed + other.elapsed,
             cpu: self.cpu + other.cpu,
-            load: self.load + other.load,
-            hits: self.hits.into_iter().chain(other.hits).reduce(both),
-            again: self.again + other.again,
-            delays: self.delays,
+            load_cpu: self.load_cpu + other.load_cpu,
+            cache_stats: self.cache_stats.into_iter().chain(other.cache_stats).reduce(add),
+            retries: self.retries + other.retries,
+            latencies: self.latencies,
         }
     }
 
-    /// The delay that `share` of the operations did not exceed, in milliseconds.
-    pub(super) fn delay(&self, share: f64) -> f64 {
-        let last = self.delays.len().saturating_sub(1);
-        let at = (last as f64 * share).round() as usize;
-        self.delays.get(at).map_or(f64::NAN, |nanos| f64::from(*nanos) / 1e6)
+    /// The latency at `quantile` (0 to 1), in milliseconds.
+    pub(super) fn latency(&self, quantile: f64) -> f64 {
+        let last = self.latencies.len().saturating_sub(1);
+        let index = (last as f64 * quantile).round() as usize;
+        self.latencies.get(index).map_or(f64::NAN, |nanos| f64::from(*nanos) / 1e6)
     }
 }
 
-/// How things stood when a round began.
-pub(super) struct Begun {
-    at: u64,
-    cpu: Cpu,
-    load: Cpu,
+/// Clock and CPU readings at the start or end of a round.
+pub(super) struct UsageSnapshot {
+    nanos: u64,
+    cpu: CpuTime,
+    load_cpu: CpuTime,
 }
 
-impl Begun {
-    /// Now, with the CPU time that a side has used so far.
-    pub(super) fn now(clock: &SystemClock, cpu: Cpu) -> Result<Begun, LabError> {
-        Ok(Begun { at: clock.now().0, cpu, load: cpu::used_by_this_thread()? })
+impl UsageSnapshot {
+    /// Takes a snapshot. `cpu` is the side's CPU time so far.
+    pub(super) fn now(clock: &SystemClock, cpu: CpuTime) -> Result<UsageSnapshot, LabError> {
+        Ok(UsageSnapshot { nanos: clock.now().0, cpu, load_cpu: cpu::current_thread_time()? })
     }
 
-    /// What has become of it by the time of `after`.
+    /// The outcome of the round between this snapshot and `after`.
     pub(super) fn outcome(
         self,
-        after: &Begun,
+        after: &UsageSnapshot,
         side: &str,
-        mut delays: Vec<u32>,
+        mut latencies: Vec<u32>,
     ) -> Result<Outcome, LabError> {
-        delays.sort_unstable();
-        if delays.is_empty() {
-            let detail = "nothing was answered in a round".to_owned();
-            return Err(LabError::Load { side: side.to_owned(), errors: 0, detail });
+        latencies.sort_unstable();
+        if latencies.is_empty() {
+            let detail = "no request completed in the round".to_owned();
+            return Err(LabError::RequestsFailed { side: side.to_owned(), errors: 0, detail });
         }
         Ok(Outcome {
-            operations: delays.len() as u64,
-            took: Duration::from_nanos(after.at - self.at),
+            operations: latencies.len() as u64,
+            elapsed: Duration::from_nanos(after.nanos - self.nanos),
             cpu: after.cpu - self.cpu,
-            load: (after.load - self.load).total(),
-            delays,
+            load_cpu: (after.load_cpu - self.load_cpu).total(),
+            latencies,
             ..Outcome::default()
         })
     }
 }
 
-pub(super) fn word(verdict: Verdict) -> &'static str {
+pub(super) fn verdict_label(verdict: Verdict) -> &'static str {
     match verdict {
         Verdict::Met => "met",
         Verdict::Missed => "MISSED",
-        Verdict::NotMeasured(Why::Spread) => "NOT MEASURED (the rounds differ by more than 10 %)",
-        Verdict::NotMeasured(Why::FewRounds) => "NOT MEASURED (too few rounds)",
-        Verdict::NotMeasured(_) => "NOT MEASURED (a round with too little CPU time)",
-        Verdict::NotJudged => "not judged (smoke)",
+        Verdict::Inconclusive(InconclusiveReason::Spread) => {
+            "INCONCLUSIVE (the rounds differ by more than 10 %)"
+        }
+        Verdict::Inconclusive(InconclusiveReason::TooFewRounds) => "INCONCLUSIVE (too few rounds)",
+        Verdict::Inconclusive(_) => "INCONCLUSIVE (too little CPU time in a round)",
+        Verdict::NotEvaluated => "not evaluated (smoke)",
     }
 }
 
-/// What stands above the rows.
-pub(super) fn columns(name: &str) -> String {
+pub(super) fn header_row(name: &str) -> String {
     format!(
         "  {name:<34}{:>11}{:>10}{:>13}{:>11}{:>8}{:>8}{:>9}{:>9}{:>11}",
         "operations", "op/s", "op/CPU-s", "CPU µs/op", "user", "system", "p50 ms", "p99 ms", "load core"
     )
 }
 
-/// Sums for what adds up, medians of the rounds for what does not.
-pub(super) fn line(name: &str, outcomes: &[Outcome]) -> String {
-    let sum = |of: &dyn Fn(&Outcome) -> f64| outcomes.iter().map(of).sum::<f64>();
+/// Formats a row with totals for additive values and per-round medians for the rest.
+pub(super) fn result_row(name: &str, outcomes: &[Outcome]) -> String {
+    let sum = |field: &dyn Fn(&Outcome) -> f64| outcomes.iter().map(field).sum::<f64>();
     let operations = sum(&|outcome| outcome.operations as f64);
-    let seconds = sum(&|outcome| outcome.took.as_secs_f64());
+    let seconds = sum(&|outcome| outcome.elapsed.as_secs_f64());
     let cpu = sum(&|outcome| outcome.cpu.total().as_secs_f64());
     format!(
         "  {name:<34}{operations:>11.0}{:>10.0}{:>13.0}{:>11.2}{:>8.2}{:>8.2}{:>9.2}{:>9.2}{:>9.0} %",
@@ -123,15 +124,15 @@ pub(super) fn line(name: &str, outcomes: &[Outcome]) -> String {
         cpu * 1e6 / operations,
         sum(&|outcome| outcome.cpu.user.as_secs_f64()) * 1e6 / operations,
         sum(&|outcome| outcome.cpu.system.as_secs_f64()) * 1e6 / operations,
-        middle(outcomes.iter().map(|outcome| outcome.delay(0.5))),
-        middle(outcomes.iter().map(|outcome| outcome.delay(0.99))),
-        sum(&|outcome| outcome.load.as_secs_f64()) / seconds * 100.0,
+        median_of(outcomes.iter().map(|outcome| outcome.latency(0.5))),
+        median_of(outcomes.iter().map(|outcome| outcome.latency(0.99))),
+        sum(&|outcome| outcome.load_cpu.as_secs_f64()) / seconds * 100.0,
     )
 }
 
-/// The median of some figures.
-pub(super) fn middle(figures: impl Iterator<Item = f64>) -> f64 {
-    let mut figures: Vec<f64> = figures.collect();
-    figures.sort_by(f64::total_cmp);
-    median(&figures)
+/// The median of unsorted values.
+pub(super) fn median_of(values: impl Iterator<Item = f64>) -> f64 {
+    let mut values: Vec<f64> = values.collect();
+    values.sort_by(f64::total_cmp);
+    median(&values)
 }

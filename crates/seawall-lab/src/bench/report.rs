@@ -1,61 +1,64 @@
-//! What a bench prints: what was run, both sides, the verdict; a line to quote last.
+//! Prints the report of an HTTP benchmark: the setup, both sides' results, the verdict and a one-line
+//! summary.
 
-use super::bars::Bar;
-use super::contest::{Contest, Round, Side};
-use super::judge::{CPU_MIN, Judgement, ROUNDS_MIN, SPREAD_MAX, Verdict, Why, median};
+use super::comparison::{Comparison, Round, Side};
+use super::evaluation::{CPU_MIN, Evaluation, InconclusiveReason, ROUNDS_MIN, SPREAD_MAX, Verdict, median};
+use super::targets::Target;
 use super::wrk::CONNECTIONS;
-use super::{Options, Plant};
+use super::{InjectedFault, Options};
 use crate::LabError;
 use seawall_testkit::servers::program::Cores;
 
-/// Says what is about to run: it takes a while.
-pub(super) fn head(contest: &Contest, options: &Options, cores: Cores, say: &mut dyn FnMut(&str)) {
-    let Contest { name, operation, ours, theirs, notes, .. } = contest;
+/// Prints the setup before the run, which takes a while.
+pub(super) fn header(comparison: &Comparison, options: &Options, cores: Cores, print: &mut dyn FnMut(&str)) {
+    let Comparison { name, operation, ours, baseline, notes, .. } = comparison;
     let Options { rounds, seconds, .. } = options;
-    say(&format!("{name}: {} against {}; an operation is {operation}", ours.name, theirs.name));
-    say(&format!(
-        "  {rounds} rounds of {seconds} s of each side in turns; wrk, 1 thread, {CONNECTIONS} kept connections; {}",
+    print(&format!("{name}: {} against {}; one operation is {operation}", ours.name, baseline.name));
+    print(&format!(
+        "  {rounds} alternating rounds of {seconds} s per side; wrk, 1 thread, {CONNECTIONS} keep-alive connections; {}",
         match cores {
             Cores { server: Some(server), load: Some(load) } => {
                 format!("servers on core {server}, everything else on core {load}")
             }
-            _ => "NOT tied to cores (fewer than two, or no taskset): servers and load disturb each other"
+            _ => "NOT pinned to cores (fewer than two, or no taskset): servers and load generator interfere"
                 .to_owned(),
         }
     ));
-    for plant in &options.plants {
-        say(match plant {
-            Plant::Itself => "  planted: a second copy of the opponent in our place",
-            Plant::SlowServer => "  planted: one more hop before our side, counted as ours",
-            Plant::SlowBreaker => "  planted: nothing; this is not the bench of breakers",
+    for fault in &options.faults {
+        print(match fault {
+            InjectedFault::Itself => "  injected: our side is replaced by a second copy of the baseline",
+            InjectedFault::SlowServer => "  injected: an extra proxy hop, counted as ours",
+            InjectedFault::SlowBreaker => {
+                "  injected: nothing; slow-breaker applies only to the policy benchmark"
+            }
         });
     }
     for note in notes {
-        say(&format!("  note: {note}"));
+        print(&format!("  note: {note}"));
     }
 }
 
-/// Says what each side did and needed.
+/// Prints each side's throughput and resource usage.
 pub(super) fn sides(
-    contest: &Contest,
+    comparison: &Comparison,
     rounds: &[(Round, Round)],
-    say: &mut dyn FnMut(&str),
+    print: &mut dyn FnMut(&str),
 ) -> Result<(), LabError> {
-    say(&format!(
+    print(&format!(
         "  {:<18}{:>12}{:>10}{:>9}{:>11}{:>8}{:>8}{:>9}{:>9}{:>9}",
         "", "operations", "bytes/op", "op/s", "CPU µs/op", "user", "system", "p50 ms", "p99 ms", "RAM MiB"
     ));
-    let (ours, theirs): (Vec<Round>, Vec<Round>) = rounds.iter().copied().unzip();
-    say(&row(&contest.ours, &ours)?);
-    say(&row(&contest.theirs, &theirs)?);
+    let (ours, baseline): (Vec<Round>, Vec<Round>) = rounds.iter().copied().unzip();
+    print(&row(&comparison.ours, &ours)?);
+    print(&row(&comparison.baseline, &baseline)?);
     Ok(())
 }
 
-/// Sums for what adds up, medians of the rounds for what does not.
+/// Formats a row with totals for additive values and per-round medians for the rest.
 fn row(side: &Side, rounds: &[Round]) -> Result<String, LabError> {
-    let sum = |of: &dyn Fn(&Round) -> f64| rounds.iter().map(of).sum::<f64>();
-    let middle = |of: &dyn Fn(&Round) -> f64| {
-        let mut values: Vec<f64> = rounds.iter().map(of).collect();
+    let sum = |field: &dyn Fn(&Round) -> f64| rounds.iter().map(field).sum::<f64>();
+    let median_of = |field: &dyn Fn(&Round) -> f64| {
+        let mut values: Vec<f64> = rounds.iter().map(field).collect();
         values.sort_by(f64::total_cmp);
         median(&values)
     };
@@ -65,75 +68,85 @@ fn row(side: &Side, rounds: &[Round]) -> Result<String, LabError> {
         "  {:<18}{operations:>12}{:>10.0}{:>9.0}{:>11.2}{:>8.2}{:>8.2}{:>9.2}{:>9.2}{:>9.1}",
         side.name,
         sum(&|round| round.load.bytes as f64) / operations,
-        operations / sum(&|round| round.load.took.as_secs_f64()),
+        operations / sum(&|round| round.load.elapsed.as_secs_f64()),
         per_operation(sum(&|round| round.cpu.total().as_secs_f64() * 1e6)),
         per_operation(sum(&|round| round.cpu.user.as_secs_f64() * 1e6)),
         per_operation(sum(&|round| round.cpu.system.as_secs_f64() * 1e6)),
-        middle(&|round| round.load.p50.as_secs_f64() * 1e3),
-        middle(&|round| round.load.p99.as_secs_f64() * 1e3),
-        side.resident()? as f64 / f64::from(1 << 20),
+        median_of(&|round| round.load.p50.as_secs_f64() * 1e3),
+        median_of(&|round| round.load.p99.as_secs_f64() * 1e3),
+        side.resident_bytes()? as f64 / f64::from(1 << 20),
     ))
 }
 
-/// Says what follows from it, the line to quote last.
-pub(super) fn verdict(contest: &Contest, bar: &Bar, judgement: &Judgement, say: &mut dyn FnMut(&str)) {
-    let ratios: Vec<String> = judgement.ratios.iter().map(|ratio| format!("{ratio:.2}")).collect();
-    say(&format!("  {}, ours / theirs, by round: {}", bar.measure.words(), ratios.join(" ")));
-    if judgement.verdict == Verdict::Missed {
-        say(
-            "  crates/seawall-lab/bars.toml says where the bar comes from, docs/benchmarks.md why it is missed",
+/// Prints the per-round ratios and the summary line.
+pub(super) fn verdict(
+    comparison: &Comparison,
+    target: &Target,
+    evaluation: &Evaluation,
+    print: &mut dyn FnMut(&str),
+) {
+    let ratios: Vec<String> = evaluation.ratios.iter().map(|ratio| format!("{ratio:.2}")).collect();
+    print(&format!("  {}, ours / theirs, by round: {}", target.measure.label(), ratios.join(" ")));
+    if evaluation.verdict == Verdict::Missed {
+        print(
+            "  see crates/seawall-lab/targets.toml for the target's rationale and docs/benchmarks.md for known misses",
         );
     }
-    say(&summary(contest.name, contest.theirs.name, bar, judgement));
+    print(&summary(comparison.name, comparison.baseline.name, target, evaluation));
 }
 
-/// The line to quote.
-fn summary(name: &str, opponent: &str, bar: &Bar, judgement: &Judgement) -> String {
-    let Judgement { ratio, spread, verdict, .. } = judgement;
-    let word = match verdict {
+fn summary(name: &str, baseline: &str, target: &Target, evaluation: &Evaluation) -> String {
+    let Evaluation { ratio, spread, verdict, .. } = evaluation;
+    let label = match verdict {
         Verdict::Met => "met".to_owned(),
         Verdict::Missed => "MISSED".to_owned(),
-        Verdict::NotMeasured(why) => format!("NOT MEASURED ({})", reason(*why)),
-        Verdict::NotJudged => "not judged (smoke)".to_owned(),
+        Verdict::Inconclusive(cause) => format!("INCONCLUSIVE ({})", describe_reason(*cause)),
+        Verdict::NotEvaluated => "not evaluated (smoke)".to_owned(),
     };
-    let aim = bar.aim.map(|aim| format!(", aim {aim:.2}")).unwrap_or_default();
+    let goal = target.goal.map(|goal| format!(", goal {goal:.2}")).unwrap_or_default();
     format!(
-        "{name}: {word}: {ratio:.2} × {opponent} in {}, bar {} {:.2}{aim}, spread {:.1} %",
-        bar.measure.words(),
-        bar.measure.sign(),
-        bar.must,
+        "{name}: {label}: {ratio:.2} × {baseline} in {}, target {} {:.2}{goal}, spread {:.1} %",
+        target.measure.label(),
+        target.measure.comparison_sign(),
+        target.limit,
         spread * 100.0
     )
 }
 
-fn reason(why: Why) -> String {
-    match why {
-        Why::Spread => format!("the rounds differ by more than {:.0} %", SPREAD_MAX * 100.0),
-        Why::FewRounds => format!("fewer than {ROUNDS_MIN} rounds"),
-        Why::FewBursts => "too few bursts of a round count".to_owned(),
-        Why::LittleCpu => format!("a round with less than {} ms of CPU time", CPU_MIN.as_millis()),
+fn describe_reason(cause: InconclusiveReason) -> String {
+    match cause {
+        InconclusiveReason::Spread => format!("the rounds differ by more than {:.0} %", SPREAD_MAX * 100.0),
+        InconclusiveReason::TooFewRounds => format!("fewer than {ROUNDS_MIN} rounds"),
+        InconclusiveReason::TooFewBursts => "too few valid bursts in a round".to_owned(),
+        InconclusiveReason::TooLittleCpu => {
+            format!("a round with less than {} ms of CPU time", CPU_MIN.as_millis())
+        }
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::bars::Bars;
+    use super::super::targets::Targets;
     use super::*;
 
     fn line(verdict: Verdict) -> String {
-        let judgement = Judgement { ratios: vec![1.2], ratio: 1.2, spread: 0.031, verdict };
-        summary("balancer", "nginx proxy", &Bars::read().unwrap().balancer, &judgement)
+        let evaluation = Evaluation { ratios: vec![1.2], ratio: 1.2, spread: 0.031, verdict };
+        summary("balancer", "nginx proxy", &Targets::read().unwrap().balancer, &evaluation)
     }
 
     #[test]
-    fn the_line_to_quote_has_ratio_bar_and_verdict() {
+    fn summary_shows_ratio_target_and_verdict() {
         assert_eq!(
             line(Verdict::Missed),
-            "balancer: MISSED: 1.20 × nginx proxy in CPU per operation, bar ≤ 1.00, aim 0.87, spread 3.1 %"
+            "balancer: MISSED: 1.20 × nginx proxy in CPU per operation, target ≤ 1.00, goal 0.87, \
+                 spread 3.1 %"
         );
         assert!(line(Verdict::Met).starts_with("balancer: met: "));
-        assert!(line(Verdict::NotJudged).starts_with("balancer: not judged (smoke): "));
-        let unmeasured = line(Verdict::NotMeasured(Why::Spread));
-        assert!(unmeasured.contains("NOT MEASURED (the rounds differ by more than 10 %)"), "{unmeasured}");
+        assert!(line(Verdict::NotEvaluated).starts_with("balancer: not evaluated (smoke): "));
+        let inconclusive = line(Verdict::Inconclusive(InconclusiveReason::Spread));
+        assert!(
+            inconclusive.contains("INCONCLUSIVE (the rounds differ by more than 10 %)"),
+            "{inconclusive}"
+        );
     }
 }

@@ -1,9 +1,9 @@
-//! The load generator: Debian's `wrk`, one thread, a fixed number of kept connections, each asking
-//! again as soon as it is answered.
+//! HTTP load generator: Debian's `wrk` with one thread and a fixed number of keep-alive connections in a
+//! closed loop.
 //!
-//! It knows nothing of us, which is the point. A small script makes it print its own summary as one
-//! line for machines, and where there are many paths, choose one at random: the same sequence for
-//! each side and round.
+//! wrk is independent of Seawall, which is why it is used. A Lua script prints its summary as one
+//! machine-readable line and, given several paths, picks one at random. The sequence is the same for every
+//! side and round.
 
 use std::collections::HashMap;
 use std::fs;
@@ -20,13 +20,13 @@ use seawall_testkit::servers::program::{WRK, pinned};
 /// Connections kept open, each with one request at a time.
 pub const CONNECTIONS: u32 = 64;
 
-/// How much longer than asked for wrk may take to end: a hang guard.
-const END_WITHIN: Duration = Duration::from_secs(30);
+/// How long wrk may run past its duration; only guards against hangs.
+const EXIT_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// What begins the line for machines.
-const MARK: &str = "seawall-lab ";
+/// Prefix of the machine-readable summary line.
+const SUMMARY_PREFIX: &str = "seawall-lab ";
 
-const SUMMARY: &str = r#"
+const SUMMARY_SCRIPT: &str = r#"
 function done(summary, latency)
   local e = summary.errors
   io.write(string.format(
@@ -36,8 +36,8 @@ function done(summary, latency)
 end
 "#;
 
-/// Requests are put together once: afterwards a choice costs one random number.
-const CHOOSE: &str = r#"
+/// Builds all requests up front, so that picking one costs a single random number.
+const RANDOM_PATH_SCRIPT: &str = r#"
 local requests = {}
 function init(args)
   for path in io.lines(args[1]) do requests[#requests + 1] = wrk.format("GET", path) end
@@ -51,49 +51,49 @@ function request() return requests[math.random(#requests)] end
 pub struct Wrk {
     binary: PathBuf,
     host: String,
-    /// For a single path.
+    /// Used if there is only one path.
     path: String,
-    /// Whether the script chooses among many.
-    chooses: bool,
+    /// Whether the script picks among several paths.
+    random_paths: bool,
     core: Option<u32>,
-    folder: TempDir,
+    dir: TempDir,
     runs: u32,
 }
 
 /// wrk's own summary of a run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Summary {
-    /// Answers that came.
+    /// Responses received.
     pub requests: u64,
-    /// Bytes of those, with their heads.
+    /// Bytes received, including headers.
     pub bytes: u64,
-    /// How long it ran.
-    pub took: Duration,
+    /// Duration of the run.
+    pub elapsed: Duration,
     /// Median latency.
     pub p50: Duration,
     /// 99th percentile of latency.
     pub p99: Duration,
-    /// What failed.
+    /// Failed requests.
     pub errors: Errors,
 }
 
 /// Requests that failed, by kind.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Errors {
-    /// Connections not made.
+    /// Failed connection attempts.
     pub connect: u64,
     /// Connections broken while reading.
     pub read: u64,
     /// Connections broken while writing.
     pub write: u64,
-    /// Answers with a status above 399.
+    /// Responses with a status above 399.
     pub status: u64,
-    /// Answers that took longer than wrk's two seconds.
+    /// Responses slower than wrk's two-second timeout.
     pub timeout: u64,
 }
 
 impl Errors {
-    /// All of them.
+    /// The total number of failures.
     #[must_use]
     pub fn total(self) -> u64 {
         let Errors { connect, read, write, status, timeout } = self;
@@ -102,32 +102,36 @@ impl Errors {
 }
 
 impl Wrk {
-    /// Asks `host` for one of `paths`, at random where there are many.
+    /// Prepares to request `paths` from `host`, in random order if there are several.
     ///
     /// # Errors
-    /// When wrk is not installed, or its script cannot be written.
+    /// If wrk is not installed or its script cannot be written.
     pub fn new(host: &str, paths: &[String], core: Option<u32>) -> Result<Wrk, LabError> {
         let binary = WRK.find()?;
-        let folder = tempfile::Builder::new()
+        let dir = tempfile::Builder::new()
             .prefix("seawall-wrk-")
             .tempdir()
-            .map_err(LabError::io("make a temporary folder"))?;
-        let chooses = paths.len() > 1;
-        let script = if chooses { format!("{CHOOSE}{SUMMARY}") } else { SUMMARY.to_owned() };
+            .map_err(LabError::io("create a temporary directory"))?;
+        let random_paths = paths.len() > 1;
+        let script = if random_paths {
+            format!("{RANDOM_PATH_SCRIPT}{SUMMARY_SCRIPT}")
+        } else {
+            SUMMARY_SCRIPT.to_owned()
+        };
         let write = |name: &str, text: String| {
-            fs::write(folder.path().join(name), text).map_err(LabError::io(format!("write wrk's {name}")))
+            fs::write(dir.path().join(name), text).map_err(LabError::io(format!("write wrk's {name}")))
         };
         write("script.lua", script)?;
         write("paths", paths.join("\n"))?;
         let path = paths.first().cloned().unwrap_or_else(|| "/".to_owned());
-        Ok(Wrk { binary, host: host.to_owned(), path, chooses, core, folder, runs: 0 })
+        Ok(Wrk { binary, host: host.to_owned(), path, random_paths, core, dir, runs: 0 })
     }
 
-    /// Loads `to` for some whole seconds.
+    /// Sends load to `address` for `seconds`.
     ///
     /// # Errors
-    /// When wrk fails, or says something we cannot read.
-    pub async fn run(&mut self, to: SocketAddr, seconds: u32) -> Result<Summary, LabError> {
+    /// If wrk fails or its output cannot be parsed.
+    pub async fn run(&mut self, address: SocketAddr, seconds: u32) -> Result<Summary, LabError> {
         let name = format!("run-{}", self.runs);
         self.runs += 1;
         let mut args = vec![
@@ -137,35 +141,35 @@ impl Wrk {
             "--latency".into(),
             format!("--header=Host: {}", self.host).into(),
             "--script".into(),
-            self.folder.path().join("script.lua").into(),
-            format!("http://{to}{}", self.path).into(),
+            self.dir.path().join("script.lua").into(),
+            format!("http://{address}{}", self.path).into(),
         ];
-        if self.chooses {
-            args.extend(["--".into(), self.folder.path().join("paths").into()]);
+        if self.random_paths {
+            args.extend(["--".into(), self.dir.path().join("paths").into()]);
         }
         let (binary, args) = pinned(&self.binary, args, self.core);
-        let folder = self.folder.path().to_owned();
-        let spec = Spec { name: name.clone(), binary, args, env: Vec::new(), folder };
+        let dir = self.dir.path().to_owned();
+        let spec = Spec { name: name.clone(), binary, args, env: Vec::new(), dir };
         let mut process = Process::start(&spec)?;
         let duration = Duration::from_secs(u64::from(seconds));
-        // Looking whether it has ended takes CPU time, a little, from whom we measure.
+        // Sleep first: polling for the exit would take a little CPU time from the measured server.
         tokio::time::sleep(duration).await;
-        let status = process.ended(END_WITHIN).await?;
-        let output = |kind: &str| {
-            let path = self.folder.path().join(format!("{name}.{kind}"));
+        let status = process.wait_exit(EXIT_TIMEOUT).await?;
+        let read_output = |kind: &str| {
+            let path = self.dir.path().join(format!("{name}.{kind}"));
             fs::read_to_string(&path).map_err(LabError::io(format!("read {}", path.display())))
         };
-        let said = output("stdout")?;
+        let stdout = read_output("stdout")?;
         if !status.success() {
-            let output = said + &output("stderr")?;
-            return Err(LabError::Failed { name: "wrk".to_owned(), status, output });
+            let output = stdout + &read_output("stderr")?;
+            return Err(LabError::ProcessFailed { name: "wrk".to_owned(), status, output });
         }
-        parse(&said).ok_or(LabError::Unreadable { what: "wrk's summary", found: said })
+        parse(&stdout).ok_or(LabError::Parse { subject: "wrk's summary", actual: stdout })
     }
 }
 
 fn parse(text: &str) -> Option<Summary> {
-    let line = text.lines().find_map(|line| line.strip_prefix(MARK))?;
+    let line = text.lines().find_map(|line| line.strip_prefix(SUMMARY_PREFIX))?;
     let fields: HashMap<&str, u64> = line
         .split_whitespace()
         .filter_map(|field| field.split_once('='))
@@ -176,7 +180,7 @@ fn parse(text: &str) -> Option<Summary> {
     Some(Summary {
         requests: number("requests")?,
         bytes: number("bytes")?,
-        took: micros("micros")?,
+        elapsed: micros("micros")?,
         p50: micros("p50")?,
         p99: micros("p99")?,
         errors: Errors {
@@ -206,18 +210,18 @@ seawall-lab requests=81936 bytes=13437504 micros=1100398 p50=327 p99=11887 conne
 ";
 
     #[test]
-    fn the_summary_is_read() {
+    fn parses_summary_line() {
         let summary = parse(OUTPUT).unwrap();
         assert_eq!((summary.requests, summary.bytes), (81_936, 13_437_504));
-        assert_eq!(summary.took, Duration::from_micros(1_100_398));
+        assert_eq!(summary.elapsed, Duration::from_micros(1_100_398));
         assert_eq!((summary.p50.as_micros(), summary.p99.as_micros()), (327, 11_887));
         assert_eq!(summary.errors.total(), 7);
     }
 
     #[test]
-    fn half_a_summary_is_none() {
+    fn rejects_incomplete_summary() {
         assert_eq!(parse(""), None);
-        assert_eq!(parse(&OUTPUT.replace(MARK, "")), None);
+        assert_eq!(parse(&OUTPUT.replace(SUMMARY_PREFIX, "")), None);
         assert_eq!(parse(&OUTPUT.replace(" status=4", "")), None);
         assert_eq!(parse(&OUTPUT.replace("bytes=1", "bytes=many")), None);
     }

@@ -1,67 +1,68 @@
-//! `cargo xtask bench` runs this; see `docs/benchmarks.md`.
+//! The benchmark binary that `cargo xtask bench` runs. See `docs/benchmarks.md`.
 
-#![expect(clippy::print_stdout, clippy::print_stderr, reason = "a command-line tool speaks by printing")]
+#![expect(clippy::print_stdout, clippy::print_stderr, reason = "a command-line tool prints its output")]
 
 use std::error::Error;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::Parser;
-use seawall_lab::bench::judge::{ROUNDS_MIN, Verdict};
-use seawall_lab::bench::{self, Bench, Options, Plant};
+use seawall_lab::bench::evaluation::{ROUNDS_MIN, Verdict};
+use seawall_lab::bench::{self, Bench, InjectedFault, Options};
 
-/// A bar was missed.
-const MISSED: u8 = 3;
+/// Exit code for a missed target.
+const EXIT_MISSED: u8 = 3;
 
-/// Measures ours against an opponent, in turns, by the CPU time both need.
+/// Compares Seawall's CPU time with a baseline's, in alternating rounds.
 #[derive(Parser)]
 #[command(
     name = "bench",
-    after_help = "Exit codes: 0 ok or not measured, 1 failed, 2 usage, 3 a bar was missed."
+    after_help = "Exit codes: 0 ok or inconclusive, 1 failed, 2 usage, 3 a target was missed."
 )]
 struct Args {
-    /// What to measure
+    /// The benchmark to run
     #[arg(value_enum, required_unless_present_any = ["smoke", "writers"])]
     name: Option<Bench>,
-    /// Run every bench, or the one named, for a moment to see that it works; judges nothing
+    /// Briefly run every benchmark, or the named one, to check that it works; gives no verdict
     #[arg(long, conflicts_with_all = ["rounds", "seconds", "plant"])]
     smoke: bool,
-    /// Fewer and shorter rounds: figures to work with, not to publish
+    /// Use fewer and shorter rounds; the results are for development, not publication
     #[arg(long, conflicts_with_all = ["smoke", "rounds", "seconds"])]
     quick: bool,
-    /// The built binary; `policy` and `store` need none
+    /// Path to the `seawall` binary; not needed for `policy` and `store`
     #[arg(long, value_name = "PATH", required_if_eq_any([("name", "links"), ("name", "balancer"), ("name", "chat"), ("name", "graph"), ("name", "feed"), ("name", "registry"), ("smoke", "true")]))]
     seawall: Option<PathBuf>,
-    /// Rounds of each side
+    /// Rounds per side
     #[arg(long, value_name = "N", default_value_t = 6, value_parser = clap::value_parser!(u32).range(1..=1000))]
     rounds: u32,
-    /// Seconds of a round
+    /// Duration of a round, in seconds
     #[arg(long, value_name = "N", default_value_t = 2, value_parser = clap::value_parser!(u32).range(1..=60))]
     seconds: u32,
-    /// Be the writers that `store` measures, in this folder or database, until standard input ends
-    #[arg(long, hide = true, value_name = "PLACE")]
+    /// Run the writers of the `store` benchmark against this directory or database until standard input
+    /// closes
+    #[arg(long, hide = true, value_name = "LOCATION")]
     writers: Option<String>,
-    /// Do something to our side, so that the bench can be seen to notice
+    /// Inject a fault into our side to check that the benchmark detects it
     #[arg(long, value_enum, hide = true, value_name = "FAULT")]
-    plant: Vec<Plant>,
+    plant: Vec<InjectedFault>,
 }
 
 fn main() -> ExitCode {
     let args = Args::parse();
-    if let Some(place) = args.writers {
-        return match bench::store::write(&place).map(|work| serde_json::to_string(&work)) {
-            Ok(told) => {
-                println!("{}", told.unwrap_or_default());
+    if let Some(location) = args.writers {
+        return match bench::store::write(&location).map(|stats| serde_json::to_string(&stats)) {
+            Ok(json) => {
+                println!("{}", json.unwrap_or_default());
                 ExitCode::SUCCESS
             }
-            Err(error) => failed(&error),
+            Err(error) => report_error(&error),
         };
     }
     let benches = match args.name {
         Some(name) => vec![name],
         None => Bench::ALL.to_vec(),
     };
-    // wrk knows whole seconds only.
+    // wrk accepts only whole seconds.
     let (rounds, seconds) = match () {
         () if args.smoke => (1, 1),
         () if args.quick => (ROUNDS_MIN as u32, 1),
@@ -73,7 +74,7 @@ fn main() -> ExitCode {
         seconds,
         full: !args.smoke,
         quick: args.quick,
-        plants: args.plant,
+        faults: args.plant,
     };
     let outcome = seawall_drill::block_on(async {
         let mut verdicts = Vec::new();
@@ -83,15 +84,15 @@ fn main() -> ExitCode {
         Ok::<_, seawall_lab::LabError>(verdicts)
     });
     match outcome {
-        Ok(Ok(verdicts)) if verdicts.contains(&Verdict::Missed) => ExitCode::from(MISSED),
+        Ok(Ok(verdicts)) if verdicts.contains(&Verdict::Missed) => ExitCode::from(EXIT_MISSED),
         Ok(Ok(_)) => ExitCode::SUCCESS,
-        Ok(Err(error)) => failed(&error),
-        Err(error) => failed(&error),
+        Ok(Err(error)) => report_error(&error),
+        Err(error) => report_error(&error),
     }
 }
 
-/// One line with the whole chain of causes.
-fn failed(error: &dyn Error) -> ExitCode {
+/// Prints the error and its chain of causes on one line.
+fn report_error(error: &dyn Error) -> ExitCode {
     let mut text = format!("bench: {error}");
     let mut cause = error.source();
     while let Some(error) = cause {

@@ -1,17 +1,17 @@
-//! The benches from end to end, nginx against nginx where there are servers: that they count, not how
-//! fast anybody is.
+//! End-to-end smoke tests of the benchmarks, with baselines on both sides where servers are involved. They
+//! check the measuring, not performance.
 
-use seawall_lab::bench::judge::Verdict;
-use seawall_lab::bench::{Bench, Options, Plant, run};
+use seawall_lab::bench::evaluation::Verdict;
+use seawall_lab::bench::{Bench, InjectedFault, Options, run};
 
-async fn played(bench: Bench, plants: &[Plant]) -> (Verdict, Vec<String>) {
+async fn run_smoke(bench: Bench, faults: &[InjectedFault]) -> (Verdict, Vec<String>) {
     let options = Options {
         seawall: "never started here".into(),
         rounds: 1,
         seconds: 1,
         full: false,
         quick: false,
-        plants: plants.to_vec(),
+        faults: faults.to_vec(),
     };
     let mut lines = Vec::new();
     let verdict = run(bench, &options, &mut |line| lines.push(line.to_owned())).await.unwrap();
@@ -19,41 +19,41 @@ async fn played(bench: Bench, plants: &[Plant]) -> (Verdict, Vec<String>) {
 }
 
 #[tokio::test]
-async fn a_smoke_run_shows_both_sides_and_judges_neither() {
-    let (verdict, lines) = played(Bench::Links, &[Plant::Itself]).await;
-    assert_eq!(verdict, Verdict::NotJudged);
+async fn links_smoke_run_reports_both_sides() {
+    let (verdict, lines) = run_smoke(Bench::Links, &[InjectedFault::Itself]).await;
+    assert_eq!(verdict, Verdict::NotEvaluated);
     let text = lines.join("\n");
-    for part in ["nginx map too", "CPU µs/op", "RAM MiB", "one of 500 links"] {
+    for part in ["second nginx map", "CPU µs/op", "RAM MiB", "one of 500 links"] {
         assert!(text.contains(part), "{part} is missing:\n{text}");
     }
-    assert!(lines.last().unwrap().starts_with("links: not judged (smoke): "), "{text}");
+    assert!(lines.last().unwrap().starts_with("links: not evaluated (smoke): "), "{text}");
 }
 
 #[tokio::test]
-async fn a_planted_hop_is_said_and_its_work_is_counted_as_ours() {
-    let (_, lines) = played(Bench::Balancer, &[Plant::Itself, Plant::SlowServer]).await;
+async fn injected_hop_is_reported_and_counted_as_ours() {
+    let (_, lines) = run_smoke(Bench::Balancer, &[InjectedFault::Itself, InjectedFault::SlowServer]).await;
     let text = lines.join("\n");
-    assert!(text.contains("planted: one more hop"), "{text}");
-    // Two processes hold about twice the memory of one: both are looked at.
+    assert!(text.contains("injected: an extra proxy hop"), "{text}");
+    // Two processes use about twice the memory of one, which shows that both are counted.
     let memory = |side: &str| {
         let row = lines.iter().find(|line| line.trim_start().starts_with(side) && !line.contains("against"));
         row.unwrap().split_whitespace().last().unwrap().parse::<f64>().unwrap()
     };
-    assert!(memory("nginx proxy too") > 1.5 * memory("nginx proxy  "), "{text}");
+    assert!(memory("second nginx proxy") > 1.5 * memory("nginx proxy  "), "{text}");
 }
 
-/// Also that everybody lets in whom they must: otherwise this fails.
+/// Also checks every subject's admission decisions, since a wrong one fails the run.
 #[tokio::test]
-async fn a_smoke_run_of_the_policies_shows_everybody_and_judges_nobody() {
-    let (verdict, lines) = played(Bench::Policy, &[Plant::SlowBreaker]).await;
-    assert_eq!(verdict, Verdict::NotJudged);
+async fn policy_smoke_run_reports_every_subject() {
+    let (verdict, lines) = run_smoke(Bench::Policy, &[InjectedFault::SlowBreaker]).await;
+    assert_eq!(verdict, Verdict::NotEvaluated);
     let text = lines.join("\n");
     for part in [
-        "planted: a lock before our breaker",
+        "injected: a lock in front of our breaker",
         "breaker, closed",
-        "one reading of the coarse clock",
-        "rate limit, refused; coarse clock",
-        "rate limit, refused; precise clock",
+        "one read of the coarse clock",
+        "rate limit, rejected; coarse clock",
+        "rate limit, rejected; precise clock",
         "whole chain; precise clock, twice",
         "failsafe, success rate",
         "recloser",
@@ -65,17 +65,17 @@ async fn a_smoke_run_of_the_policies_shows_everybody_and_judges_nobody() {
         assert!(text.contains(part), "{part} is missing:\n{text}");
     }
     assert!(!text.contains("MISSED") && !text.contains("met"), "{text}");
-    assert!(lines.last().unwrap().starts_with("policy: not judged (smoke): "), "{text}");
+    assert!(lines.last().unwrap().starts_with("policy: not evaluated (smoke): "), "{text}");
 }
 
-/// Everybody but ourselves, from servers to stale reads.
+/// Covers all baselines, from starting the servers to counting stale reads.
 #[tokio::test]
-async fn a_smoke_run_of_the_graph_shows_rows_and_mixes_and_judges_neither() {
-    let (verdict, lines) = played(Bench::Graph, &[Plant::Itself]).await;
-    assert_eq!(verdict, Verdict::NotJudged);
+async fn graph_smoke_run_reports_microbenches_and_mixes() {
+    let (verdict, lines) = run_smoke(Bench::Graph, &[InjectedFault::Itself]).await;
+    assert_eq!(verdict, Verdict::NotEvaluated);
     let text = lines.join("\n");
     for part in [
-        "planted: in our place a second Redis",
+        "injected: our side is replaced by a second Redis",
         "ASSOC.RANGE 0 10 WITHDATA",
         "Redis 16 GET, pipelined",
         "PostgreSQL transaction",
@@ -85,17 +85,21 @@ async fn a_smoke_run_of_the_graph_shows_rows_and_mixes_and_judges_neither() {
     ] {
         assert!(text.contains(part), "{part} is missing:\n{text}");
     }
-    assert!(lines.last().unwrap().starts_with("graph: not judged (smoke): "), "{text}");
+    assert!(lines.last().unwrap().starts_with("graph: not evaluated (smoke): "), "{text}");
 }
 
-/// PostgreSQL in both places.
+/// PostgreSQL on both sides.
 #[tokio::test]
-async fn a_smoke_run_of_the_feed_shows_hits_and_misses_and_judges_neither() {
-    let (verdict, lines) = played(Bench::Feed, &[Plant::Itself]).await;
-    assert_eq!(verdict, Verdict::NotJudged);
+async fn feed_smoke_run_reports_hits_and_misses() {
+    let (verdict, lines) = run_smoke(Bench::Feed, &[InjectedFault::Itself]).await;
+    assert_eq!(verdict, Verdict::NotEvaluated);
     let text = lines.join("\n");
-    for part in ["planted: a second PostgreSQL in our place", "PostgreSQL too, hit", "PostgreSQL too, miss"] {
+    for part in [
+        "injected: our side is replaced by a second PostgreSQL",
+        "second PostgreSQL, hit",
+        "second PostgreSQL, miss",
+    ] {
         assert!(text.contains(part), "{part} is missing:\n{text}");
     }
-    assert!(lines.last().unwrap().starts_with("feed: not judged (smoke): "), "{text}");
+    assert!(lines.last().unwrap().starts_with("feed: not evaluated (smoke): "), "{text}");
 }

@@ -1,4 +1,4 @@
-//! Real servers and the bench's own machinery, in one binary.
+//! Integration tests of the benchmark harness against real servers, in one binary.
 
 #![expect(clippy::unwrap_used, reason = "tests")]
 

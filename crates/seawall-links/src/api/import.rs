@@ -1,4 +1,4 @@
-//! `POST /api/v1/import`: links that keep their codes and dates, a batch at a time.
+//! `POST /api/v1/import`: imports a batch of links, keeping their codes and creation times.
 
 use std::ops::RangeInclusive;
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Api, problem, problems};
 
-/// Most links of one request. With the longest URLs they still fit one transaction of the store.
+/// Maximum links per request. Even with maximum-length URLs they fit in one store transaction.
 pub const LINKS_MAX: usize = 100;
 /// Largest request body, in bytes.
 pub const BODY_MAX: usize = 1 << 20;
@@ -34,7 +34,7 @@ pub struct ImportRequest {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ImportLink {
-    /// Where it leads.
+    /// The target URL.
     pub url: String,
     /// Its code; derived from the URL when left out.
     pub code: Option<String>,
@@ -68,7 +68,7 @@ pub struct ImportResult {
 pub enum ImportStatus {
     /// It is new.
     Created,
-    /// Its code already led to its URL; the stored link is unchanged.
+    /// Its code already points to its URL; the stored link is unchanged.
     Existing,
     /// It was not stored.
     Rejected,
@@ -79,7 +79,7 @@ pub enum ImportStatus {
 pub struct ImportError {
     /// One of the codes in [`problems`].
     pub code: String,
-    /// For people.
+    /// A human-readable description.
     pub message: String,
 }
 

@@ -1,15 +1,15 @@
-//! The management API: parse, call the service, encode.
+//! The management API's handlers: parse the request, call the service, encode the response.
 //!
-//! | call | answer |
+//! | request | response |
 //! |---|---|
-//! | `POST /api/v1/links` [`CreateLink`], `Idempotency-Key` optional | 201 [`Link`]; repeated: the same, and `Idempotent-Replayed: true` |
+//! | `POST /api/v1/links` [`CreateLink`], `Idempotency-Key` optional | 201 [`Link`]; a replay adds `Idempotent-Replayed: true` |
 //! | `GET /api/v1/links?limit=&after=` | 200 [`ListPage`] |
 //! | `GET /api/v1/links/{code}` | 200 [`Link`] |
-//! | `DELETE /api/v1/links/{code}` | 204, also when it was deleted before |
+//! | `DELETE /api/v1/links/{code}` | 204, even if already deleted |
 //! | `POST /api/v1/import` [`import::ImportRequest`] | 200 [`import::ImportResponse`] |
 //! | `GET /api/v1/hot-links` | 200 [`HotLinks`] |
 //!
-//! Errors are in [`problems`].
+//! Errors are listed in [`problems`].
 
 pub mod import;
 pub mod problems;
@@ -27,26 +27,26 @@ use seawall_policy::deadline::Deadline;
 use serde::{Deserialize, Serialize};
 
 use crate::name::Name;
-use crate::service::{Ask, Service};
-use crate::storage::Stored;
+use crate::service::{Service, ShortenRequest};
+use crate::storage::StoredLink;
 
 pub(crate) use problems::problem;
 
-/// Links of a page unless the client asks for another number.
+/// Default page size.
 pub const LIMIT_DEFAULT: usize = 100;
-/// Most links of a page. A thousand links of the longest URLs are 8 MB, below what the store gives at once.
+/// Maximum page size. 1,000 links with maximum-length URLs are 8 MB, below the store's result size limit.
 pub const LIMIT_MAX: usize = 1000;
 
-/// Most hot links shown.
+/// Maximum number of hot links returned.
 const HOT_MAX: usize = 20;
 
-/// What to shorten.
+/// The request body of a create.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct CreateLink {
-    /// Where the link leads: absolute, http or https.
+    /// The target URL: absolute, http or https.
     pub url: String,
-    /// The name it should have, instead of a generated code.
+    /// The requested name, instead of a generated code.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub alias: Option<String>,
 }
@@ -56,50 +56,51 @@ pub struct CreateLink {
 pub struct Link {
     /// Its code or alias.
     pub code: String,
-    /// What to give to people.
+    /// The full short URL.
     pub short_url: String,
-    /// Where it leads, in parsed form: `HTTP://Example.org` was kept as `http://example.org/`.
+    /// The normalized target URL: `HTTP://Example.org` is stored as `http://example.org/`.
     pub url: String,
-    /// When it was made, as RFC 3339 in UTC with milliseconds.
+    /// Creation time, as RFC 3339 in UTC with milliseconds.
     pub created_at: String,
 }
 
-/// Some links, in an order that is stable and says nothing.
+/// One page of links, in an arbitrary but stable order.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ListPage {
     /// The links.
     pub links: Vec<Link>,
-    /// Where the next page begins: give it as `after`. Absent on the last page.
+    /// Cursor to pass as `after` for the next page. Absent on the last page.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next: Option<String>,
 }
 
-/// The links that this process was asked for most of late: the last million visits or so, older ones counting less.
+/// The links most visited through this process, over roughly the last million visits; older visits count
+/// less.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct HotLinks {
     /// Most visited first.
     pub links: Vec<HotLink>,
 }
 
-/// One of them.
+/// One frequently visited link.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct HotLink {
     /// Its code or alias.
     pub code: String,
-    /// Its share of all visits that memory answered, 0 to 1.
+    /// Its share of the visits served from the in-process cache, from 0 to 1.
     pub share: f64,
 }
 
-/// What every handler needs.
+/// State shared by the handlers.
 pub(crate) struct Api {
     pub(crate) service: Arc<Service>,
-    /// What short links begin with, without the last slash.
+    /// Base URL of short links, without a trailing slash.
     pub(crate) public_url: String,
     pub(crate) body_max: usize,
 }
 
 impl Api {
-    fn link(&self, link: Stored) -> Link {
+    fn link(&self, link: StoredLink) -> Link {
         Link {
             short_url: format!("{}/{}", self.public_url, link.name),
             code: link.name.to_string(),
@@ -124,11 +125,11 @@ pub(crate) async fn create(
     let (head, body) = request.into_parts();
     let key = idempotency::key(&head.headers)?;
     let bytes = body::read(&head.headers, body, api.body_max).await?;
-    let wanted = body::parse::<CreateLink>(&bytes)?;
-    let ask = Ask { url: &wanted.url, alias: wanted.alias.as_deref(), key };
-    let made = api.service.shorten(ask, deadline).await.map_err(problem)?;
-    let mut response = (StatusCode::CREATED, Json(api.link(made.link))).into_response();
-    if made.again {
+    let create = body::parse::<CreateLink>(&bytes)?;
+    let shorten_request = ShortenRequest { url: &create.url, alias: create.alias.as_deref(), key };
+    let shortened = api.service.shorten(shorten_request, deadline).await.map_err(problem)?;
+    let mut response = (StatusCode::CREATED, Json(api.link(shortened.link))).into_response();
+    if shortened.replayed {
         response.headers_mut().insert(idempotency::REPLAYED, HeaderValue::from_static("true"));
     }
     Ok(response)
@@ -155,7 +156,7 @@ pub(crate) async fn list(
     Ok(Json(ListPage { links: links.into_iter().map(|link| api.link(link)).collect(), next }))
 }
 
-pub(crate) async fn hot(State(api): State<Arc<Api>>) -> Json<HotLinks> {
+pub(crate) async fn hot_links(State(api): State<Arc<Api>>) -> Json<HotLinks> {
     let keys = api.service.cache.hot_keys(HOT_MAX);
     Json(HotLinks {
         links: keys.into_iter().map(|(code, share)| HotLink { code: code.to_string(), share }).collect(),
@@ -166,7 +167,7 @@ pub(crate) async fn show(
     State(api): State<Arc<Api>>,
     Path(code): Path<String>,
 ) -> Result<Json<Link>, Problem> {
-    let link = api.service.show(&code).await.map_err(problem)?;
+    let link = api.service.get(&code).await.map_err(problem)?;
     Ok(Json(api.link(link)))
 }
 
@@ -184,7 +185,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_the_command_line_sends_and_reads_round_trips() {
+    fn cli_request_and_response_bodies_round_trip() {
         let plain = CreateLink { url: "http://x/".to_owned(), alias: None };
         assert_eq!(serde_json::to_string(&plain).unwrap(), r#"{"url":"http://x/"}"#);
         let page: ListPage = serde_json::from_str(r#"{"links":[]}"#).unwrap();

@@ -1,4 +1,4 @@
-//! `POST /api/v1/import`.
+//! Tests of `POST /api/v1/import`.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -8,12 +8,12 @@ use seawall_links::{Config, open};
 use serde_json::{Value, json};
 use tempfile::tempdir;
 
-use crate::bytes::{all_codes, ask, code_for, get};
-use crate::making::{config, files, host, start, start_with};
+use crate::client::{all_codes, call, create_code, get};
+use crate::support::{config, files, host, start, start_with};
 
-/// For each link its status, or the error code if it was rejected; and its code.
+/// Returns each link's status (or error code, if rejected) and each link's code.
 async fn import(addr: SocketAddr, body: &Value) -> (Vec<String>, Vec<String>) {
-    let response = ask(addr, "POST", "/api/v1/import", "", &body.to_string()).await;
+    let response = call(addr, "POST", "/api/v1/import", "", &body.to_string()).await;
     assert_eq!(response.status, 200, "{}", response.text());
     let summarise = |result: &Value| {
         let status = result["error"]["code"].as_str().or(result["status"].as_str()).unwrap();
@@ -23,7 +23,7 @@ async fn import(addr: SocketAddr, body: &Value) -> (Vec<String>, Vec<String>) {
 }
 
 #[tokio::test]
-async fn an_import_keeps_codes_and_dates_and_can_be_repeated() {
+async fn import_keeps_codes_and_dates_and_is_idempotent() {
     let data = tempdir().unwrap();
     let p = start_with(Config { shards: 3, ..config() }, data.path()).await;
     let links = json!([
@@ -34,26 +34,26 @@ async fn an_import_keeps_codes_and_dates_and_can_be_repeated() {
         {"url": "https://example.org/", "code": "a/b"},
         {"url": "https://example.org/shop", "code": "shop"},
     ]);
-    let first = ["created", "created", "private_target", "bad_alias", "bad_alias", "created"];
+    let expected = ["created", "created", "private_target", "bad_alias", "bad_alias", "created"];
     assert_eq!(get(p.addr, "/z").await.status, 404, "now cached as unknown");
 
     let (statuses, planned) = import(p.addr, &json!({"links": links, "dry_run": true})).await;
-    assert_eq!(statuses, first);
+    assert_eq!(statuses, expected);
     assert!(all_codes(p.addr, 10).await.is_empty(), "a dry run writes nothing");
 
     let (statuses, codes) = import(p.addr, &json!({"links": links})).await;
-    assert_eq!(statuses, first);
+    assert_eq!(statuses, expected);
     assert_eq!(codes, planned);
     assert_eq!(get(p.addr, "/z").await.header("location"), Some("https://example.org/z"));
     assert_eq!(get(p.addr, "/api/v1/links/z").await.json()["created_at"], "2019-05-06T07:08:09.000Z");
 
-    assert_eq!(ask(p.addr, "DELETE", "/api/v1/links/shop", "", "").await.status, 204);
-    let (statuses, again) = import(p.addr, &json!({"links": links})).await;
+    assert_eq!(call(p.addr, "DELETE", "/api/v1/links/shop", "", "").await.status, 204);
+    let (statuses, repeated_codes) = import(p.addr, &json!({"links": links})).await;
     assert_eq!(
         statuses,
         ["existing", "existing", "private_target", "bad_alias", "bad_alias", "link_deleted"]
     );
-    assert_eq!(again[..2], codes[..2]);
+    assert_eq!(repeated_codes[..2], codes[..2]);
     let other = json!({"links": [{"url": "https://example.org/other", "code": "z"}]});
     assert_eq!(import(p.addr, &other).await.0, ["alias_taken"]);
     assert_eq!(all_codes(p.addr, 1).await.len(), 2);
@@ -61,7 +61,7 @@ async fn an_import_keeps_codes_and_dates_and_can_be_repeated() {
 }
 
 #[tokio::test]
-async fn a_url_whose_derived_code_is_taken_gets_the_next_one_every_time() {
+async fn taken_derived_code_falls_back_deterministically() {
     let data = tempdir().unwrap();
     let p = start(data.path()).await;
     let links = json!([{"url": "https://example.org/"}]);
@@ -89,14 +89,14 @@ async fn generated_codes_skip_a_run_of_imported_ones() {
         assert_eq!(import(p.addr, &json!({"links": batch})).await.0, ["created"; 100]);
     }
     for _ in 0..30 {
-        assert!(taken.insert(code_for(p.addr, "https://example.org/new").await));
+        assert!(taken.insert(create_code(p.addr, "https://example.org/new").await));
     }
     assert_eq!(all_codes(p.addr, 1000).await.len(), 530);
     p.stop().await;
 }
 
 #[tokio::test]
-async fn a_request_past_a_limit_stores_nothing() {
+async fn invalid_import_request_stores_nothing() {
     let data = tempdir().unwrap();
     let p = start(data.path()).await;
     let link = json!({"url": "https://example.org/"});
@@ -105,7 +105,7 @@ async fn a_request_past_a_limit_stores_nothing() {
         (json!([link, {"url": "https://example.org/", "created_at_ms": -1}]), "created_at_ms"),
         (json!([link, {"url": "https://example.org/", "title": "x"}]), "title"),
     ] {
-        let response = ask(p.addr, "POST", "/api/v1/import", "", &json!({"links": links}).to_string()).await;
+        let response = call(p.addr, "POST", "/api/v1/import", "", &json!({"links": links}).to_string()).await;
         assert_eq!((response.status, response.error_code().as_str()), (400, "bad_body"));
         assert!(response.text().contains(cause), "{}", response.text());
     }

@@ -1,4 +1,4 @@
-//! What the API promises, call by call.
+//! Tests of each API endpoint's contract.
 
 use std::collections::BTreeSet;
 
@@ -6,18 +6,18 @@ use seawall_links::{Config, storage};
 use seawall_store::{Freshness, Spread, Sql};
 use tempfile::tempdir;
 
-use crate::bytes::{all_codes, ask, code_for, get, shorten};
-use crate::making::{config, files, start, start_with};
+use crate::client::{all_codes, call, create_code, get, shorten};
+use crate::support::{config, files, start, start_with};
 
 const CODES: Sql = Sql { name: "all codes", text: "SELECT code FROM links" };
 
 #[tokio::test]
-async fn a_link_is_made_shown_followed_listed_and_deleted() {
+async fn link_can_be_created_read_followed_listed_and_deleted() {
     let data = tempdir().unwrap();
     let p = start(data.path()).await;
-    let made = shorten(p.addr, r#"{"url":"https://Example.org/a?b"}"#).await;
-    assert_eq!(made.status, 201);
-    let link = made.json();
+    let created = shorten(p.addr, r#"{"url":"https://Example.org/a?b"}"#).await;
+    assert_eq!(created.status, 201);
+    let link = created.json();
     let code = link["code"].as_str().unwrap();
     assert!(code.len() == 7 && code.bytes().all(|b| b.is_ascii_alphanumeric()), "{code}");
     assert_eq!(link["short_url"], format!("http://links.localhost:8080/{code}"));
@@ -28,15 +28,15 @@ async fn a_link_is_made_shown_followed_listed_and_deleted() {
     assert_eq!(get(p.addr, &path).await.json(), link);
     assert_eq!(get(p.addr, "/api/v1/links").await.json()["links"][0], link);
 
-    let followed = get(p.addr, &format!("/{code}?utm=x")).await;
-    assert_eq!(followed.status, 302);
-    assert_eq!(followed.header("location"), Some("https://example.org/a?b"));
-    assert_eq!(followed.header("cache-control"), Some("private, max-age=0, no-store"));
-    assert_eq!(followed.header("x-robots-tag"), Some("noindex"));
-    assert_eq!(followed.text(), "");
+    let redirect = get(p.addr, &format!("/{code}?utm=x")).await;
+    assert_eq!(redirect.status, 302);
+    assert_eq!(redirect.header("location"), Some("https://example.org/a?b"));
+    assert_eq!(redirect.header("cache-control"), Some("private, max-age=0, no-store"));
+    assert_eq!(redirect.header("x-robots-tag"), Some("noindex"));
+    assert_eq!(redirect.text(), "");
 
-    assert_eq!(ask(p.addr, "DELETE", &path, "", "").await.status, 204);
-    assert_eq!(ask(p.addr, "DELETE", &path, "", "").await.status, 204, "again is fine");
+    assert_eq!(call(p.addr, "DELETE", &path, "", "").await.status, 204);
+    assert_eq!(call(p.addr, "DELETE", &path, "", "").await.status, 204, "delete is idempotent");
     let gone = get(p.addr, &format!("/{code}")).await;
     assert_eq!((gone.status, gone.error_code().as_str()), (410, "link_deleted"));
     assert_eq!(get(p.addr, &path).await.status, 410);
@@ -45,35 +45,35 @@ async fn a_link_is_made_shown_followed_listed_and_deleted() {
 }
 
 #[tokio::test]
-async fn what_never_was_is_404_and_may_be_kept_for_ten_seconds() {
+async fn unknown_link_is_404_cacheable_for_ten_seconds() {
     let data = tempdir().unwrap();
     let p = start(data.path()).await;
     for path in ["/nothere", "/nothere", "/no%74here"] {
-        let answer = get(p.addr, path).await;
-        assert_eq!((answer.status, answer.error_code().as_str()), (404, "link_not_found"), "{path}");
-        assert_eq!(answer.header("cache-control"), Some("max-age=10"));
+        let response = get(p.addr, path).await;
+        assert_eq!((response.status, response.error_code().as_str()), (404, "link_not_found"), "{path}");
+        assert_eq!(response.header("cache-control"), Some("max-age=10"));
     }
     for path in ["/", "/a/b", "/api", "/api/v2/links", "/x", "/favicon.ico", "/robots.txt", "/nöt"] {
         assert_eq!(get(p.addr, path).await.status, 404, "{path}");
     }
     assert_eq!(get(p.addr, "/api/v1/links/nothere").await.error_code(), "link_not_found");
-    assert_eq!(ask(p.addr, "DELETE", "/api/v1/links/nothere", "", "").await.status, 404);
+    assert_eq!(call(p.addr, "DELETE", "/api/v1/links/nothere", "", "").await.status, 404);
     for (method, path) in [("POST", "/nothere"), ("PUT", "/api/v1/links"), ("PATCH", "/api/v1/links/abc")] {
-        let answer = ask(p.addr, method, path, "", "").await;
-        assert_eq!((answer.status, answer.error_code().as_str()), (405, "method_not_allowed"));
+        let response = call(p.addr, method, path, "", "").await;
+        assert_eq!((response.status, response.error_code().as_str()), (405, "method_not_allowed"));
     }
     p.stop().await;
 }
 
 #[tokio::test]
-async fn head_is_get_without_body_and_without_a_visit() {
+async fn head_has_no_body_and_counts_no_visit() {
     let data = tempdir().unwrap();
     let p = start(data.path()).await;
-    let code = code_for(p.addr, "https://example.org/").await;
-    let head = ask(p.addr, "HEAD", &format!("/{code}"), "", "").await;
+    let code = create_code(p.addr, "https://example.org/").await;
+    let head = call(p.addr, "HEAD", &format!("/{code}"), "", "").await;
     assert_eq!((head.status, head.header("location")), (302, Some("https://example.org/")));
-    let none = ask(p.addr, "HEAD", "/nothere", "", "").await;
-    assert_eq!((none.status, none.text()), (404, ""));
+    let missing = call(p.addr, "HEAD", "/nothere", "", "").await;
+    assert_eq!((missing.status, missing.text()), (404, ""));
     let hits = r#"seawall_links_redirects_total{outcome="found",tier="app"}"#;
     assert_eq!(p.metric(hits), 0);
     get(p.addr, &format!("/{code}")).await;
@@ -82,24 +82,24 @@ async fn head_is_get_without_body_and_without_a_visit() {
 }
 
 #[tokio::test]
-async fn an_alias_is_taken_once_and_never_given_out_again() {
+async fn alias_is_unique_and_never_reused() {
     let data = tempdir().unwrap();
     let p = start(data.path()).await;
-    assert_eq!(get(p.addr, "/launch-1").await.status, 404, "asked for before it is there");
+    assert_eq!(get(p.addr, "/launch-1").await.status, 404, "requested before it exists");
     let body = r#"{"url":"https://example.org/","alias":"launch-1"}"#;
-    let made = shorten(p.addr, body).await;
-    assert_eq!((made.status, made.json()["code"].as_str()), (201, Some("launch-1")));
+    let created = shorten(p.addr, body).await;
+    assert_eq!((created.status, created.json()["code"].as_str()), (201, Some("launch-1")));
     assert_eq!(get(p.addr, "/launch-1").await.status, 302);
     assert_eq!(get(p.addr, "/Launch-1").await.status, 404, "case matters");
-    let again = shorten(p.addr, body).await;
-    assert_eq!((again.status, again.error_code().as_str()), (409, "alias_taken"));
-    ask(p.addr, "DELETE", "/api/v1/links/launch-1", "", "").await;
+    let repeated = shorten(p.addr, body).await;
+    assert_eq!((repeated.status, repeated.error_code().as_str()), (409, "alias_taken"));
+    call(p.addr, "DELETE", "/api/v1/links/launch-1", "", "").await;
     assert_eq!(shorten(p.addr, body).await.status, 409);
     p.stop().await;
 }
 
 #[tokio::test]
-async fn a_key_makes_one_link_however_often_it_is_sent() {
+async fn idempotency_key_creates_exactly_one_link() {
     for shards in [1, 3] {
         let data = tempdir().unwrap();
         let config = Config { shards, ..config() };
@@ -107,13 +107,13 @@ async fn a_key_makes_one_link_however_often_it_is_sent() {
         for (i, alias) in [(0, ""), (1, ""), (2, ""), (3, r#","alias":"my-alias""#)] {
             let body = format!(r#"{{"url":"https://example.org/{i}"{alias}}}"#);
             let key = format!("Idempotency-Key: key {i}\r\n");
-            let post = async |addr, body: &str| ask(addr, "POST", "/api/v1/links", &key, body).await;
+            let post = async |addr, body: &str| call(addr, "POST", "/api/v1/links", &key, body).await;
             let first = post(a.addr, &body).await;
             assert_eq!((first.status, first.header("idempotent-replayed")), (201, None), "{first:?}");
             for addr in [a.addr, b.addr] {
-                let again = post(addr, &body).await;
-                assert_eq!((again.status, again.header("idempotent-replayed")), (201, Some("true")));
-                assert_eq!(again.json(), first.json());
+                let repeated = post(addr, &body).await;
+                assert_eq!((repeated.status, repeated.header("idempotent-replayed")), (201, Some("true")));
+                assert_eq!(repeated.json(), first.json());
             }
             let other = post(b.addr, &body.replace("example.org", "example.com")).await;
             assert_eq!((other.status, other.error_code().as_str()), (422, "idempotency_key_reused"));
@@ -126,43 +126,43 @@ async fn a_key_makes_one_link_however_often_it_is_sent() {
 }
 
 #[tokio::test]
-async fn the_list_shows_every_link_once_across_shards_whatever_the_page() {
+async fn pagination_lists_every_link_once_across_shards() {
     let data = tempdir().unwrap();
     let p = start_with(Config { shards: 3, ..config() }, data.path()).await;
-    let mut made = BTreeSet::new();
+    let mut created = BTreeSet::new();
     for i in 0..25 {
-        made.insert(code_for(p.addr, &format!("https://example.org/{i}")).await);
+        created.insert(create_code(p.addr, &format!("https://example.org/{i}")).await);
     }
     for limit in [1, 4, 5, 25, 1000] {
         let listed = all_codes(p.addr, limit).await;
         assert_eq!(listed.len(), 25, "limit {limit}");
-        assert_eq!(listed.into_iter().collect::<BTreeSet<_>>(), made);
+        assert_eq!(listed.into_iter().collect::<BTreeSet<_>>(), created);
     }
-    for odd in ["limit=0", "limit=1001", "limit=x", "limit=-1", "after=a%20b", "after=", "page=2"] {
-        let answer = get(p.addr, &format!("/api/v1/links?{odd}")).await;
-        assert_eq!((answer.status, answer.error_code().as_str()), (400, "bad_query"), "{odd}");
+    for query in ["limit=0", "limit=1001", "limit=x", "limit=-1", "after=a%20b", "after=", "page=2"] {
+        let response = get(p.addr, &format!("/api/v1/links?{query}")).await;
+        assert_eq!((response.status, response.error_code().as_str()), (400, "bad_query"), "{query}");
     }
     p.stop().await;
 }
 
 #[tokio::test]
-async fn links_are_where_the_documents_ring_puts_their_codes() {
+async fn ring_spread_places_links_by_crc32_ring() {
     let data = tempdir().unwrap();
     let ring = Config { shards: 4, spread: Spread::RingCrc32, ..config() };
     let p = start_with(ring, data.path()).await;
-    let mut made = BTreeSet::from(["aB7x3K".to_owned()]);
+    let mut created = BTreeSet::from(["aB7x3K".to_owned()]);
     assert_eq!(shorten(p.addr, r#"{"url":"https://example.org/","alias":"aB7x3K"}"#).await.status, 201);
     for i in 0..15 {
-        made.insert(code_for(p.addr, &format!("https://example.org/{i}")).await);
+        created.insert(create_code(p.addr, &format!("https://example.org/{i}")).await);
     }
     for limit in [1, 4, 16, 1000] {
         let listed = all_codes(p.addr, limit).await;
         assert_eq!(listed.len(), 16, "limit {limit}");
-        assert_eq!(listed.into_iter().collect::<BTreeSet<_>>(), made);
+        assert_eq!(listed.into_iter().collect::<BTreeSet<_>>(), created);
     }
     let set = files(data.path(), &p.host.clock, 3);
     let set = set.open_spread(storage::SET, Spread::RingCrc32, 4, storage::SCHEMA).unwrap();
-    let ring = seawall_policy::placement::presets::s2_links(4);
+    let ring = seawall_policy::placement::presets::links_ring(4);
     for shard in set.iter() {
         let codes = shard.read(Freshness::Primary, &CODES, vec![]).await.unwrap().rows;
         assert!(codes.iter().all(|row| ring.shard_of(row.text(0).unwrap().as_bytes()) == shard.index()));
@@ -172,39 +172,40 @@ async fn links_are_where_the_documents_ring_puts_their_codes() {
 }
 
 #[tokio::test]
-async fn the_first_redirect_asks_the_store_and_the_next_does_not() {
+async fn only_first_redirect_reads_the_store() {
     let data = tempdir().unwrap();
-    let maker = start(data.path()).await;
-    let code = code_for(maker.addr, "https://example.org/").await;
+    let creator = start(data.path()).await;
+    let code = create_code(creator.addr, "https://example.org/").await;
     let p = start(data.path()).await;
-    let of = |outcome: &str, tier: &str| {
+    let redirects = |outcome: &str, tier: &str| {
         p.metric(&format!(r#"seawall_links_redirects_total{{outcome="{outcome}",tier="{tier}"}}"#))
     };
     for _ in 0..3 {
         assert_eq!(get(p.addr, &format!("/{code}")).await.status, 302);
     }
-    assert_eq!((of("found", "source"), of("found", "app")), (1, 2));
+    assert_eq!((redirects("found", "source"), redirects("found", "app")), (1, 2));
     get(p.addr, "/nothere").await;
     get(p.addr, "/nothere").await;
-    assert_eq!((of("not_found", "source"), of("not_found", "app")), (1, 1));
+    assert_eq!((redirects("not_found", "source"), redirects("not_found", "app")), (1, 1));
     assert_eq!(get(p.addr, "/favicon.ico").await.status, 404);
-    assert_eq!(of("not_found", ""), 1, "nobody was asked");
+    assert_eq!(redirects("not_found", ""), 1, "no tier was consulted");
     p.stop().await;
-    maker.stop().await;
+    creator.stop().await;
 }
 
 #[tokio::test]
-async fn the_link_that_is_visited_most_is_shown_first() {
+async fn most_visited_link_is_listed_first() {
     let data = tempdir().unwrap();
     let p = start(data.path()).await;
-    let (hot, cold) = (code_for(p.addr, "https://a.org/").await, code_for(p.addr, "https://b.org/").await);
-    // One visit in 64 is noted.
+    let (hot, cold) =
+        (create_code(p.addr, "https://a.org/").await, create_code(p.addr, "https://b.org/").await);
+    // One visit in 64 is sampled.
     for _ in 0..200 {
         get(p.addr, &format!("/{hot}")).await;
     }
     get(p.addr, &format!("/{cold}")).await;
-    let shown = get(p.addr, "/api/v1/hot-links").await.json();
-    assert_eq!(shown["links"][0]["code"], hot.as_str(), "{shown}");
-    assert!(shown["links"][0]["share"].as_f64().unwrap() > 0.5, "{shown}");
+    let hot_links = get(p.addr, "/api/v1/hot-links").await.json();
+    assert_eq!(hot_links["links"][0]["code"], hot.as_str(), "{hot_links}");
+    assert!(hot_links["links"][0]["share"].as_f64().unwrap() > 0.5, "{hot_links}");
     p.stop().await;
 }

@@ -1,13 +1,13 @@
-//! The system over real sockets, and its fast path without any.
+//! Integration tests of the link service over real sockets, and of its fast path without them.
 
 #![expect(clippy::unwrap_used, reason = "tests")]
 
-mod bytes;
-mod exchange;
+mod client;
+mod fast_path;
 mod import;
+mod invalid_input;
 mod limits;
 mod links;
-mod lives;
-mod making;
-mod odd_input;
-mod store_trouble;
+mod restarts;
+mod store_failures;
+mod support;

@@ -1,4 +1,4 @@
-//! Nobody works for a caller who has left: a call that outlives its deadline is dropped and answered 504.
+//! Deadline enforcement: a request that outlives its deadline is cancelled and gets a 504.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -13,14 +13,14 @@ use tower::{Layer, Service};
 
 use crate::problem::Problem;
 
-/// Ends calls at the [`Deadline`] in their extensions; calls without one pass untouched.
+/// Cancels requests at the [`Deadline`] in their extensions. Requests without one pass through.
 #[derive(Clone)]
 pub struct DeadlineLayer {
     clock: Arc<dyn Clock>,
 }
 
 impl DeadlineLayer {
-    /// A layer on this clock.
+    /// Creates a layer that uses `clock`.
     #[must_use]
     pub fn new(clock: Arc<dyn Clock>) -> DeadlineLayer {
         DeadlineLayer { clock }
@@ -57,16 +57,16 @@ where
 
     fn call(&mut self, request: Request<B>) -> Self::Future {
         let deadline = request.extensions().get::<Deadline>().copied();
-        let left = deadline.map(|d| d.remaining(self.clock.now()));
+        let remaining = deadline.map(|d| d.remaining(self.clock.now()));
         let call = self.inner.call(request);
         Box::pin(async move {
-            let Some(left) = left else { return call.await };
-            match tokio::time::timeout(left, call).await {
-                Ok(answer) => answer,
+            let Some(remaining) = remaining else { return call.await };
+            match tokio::time::timeout(remaining, call).await {
+                Ok(result) => result,
                 Err(_) => Ok(Problem::new(
                     StatusCode::GATEWAY_TIMEOUT,
                     "deadline_exceeded",
-                    "the call took longer than its deadline",
+                    "deadline exceeded before the request completed",
                 )
                 .into_response()),
             }

@@ -1,5 +1,4 @@
-//! Tower layers for the stacks of management APIs. A layer asks a policy, then calls or refuses; it decides
-//! nothing itself.
+//! Tower layers for management APIs. Each layer consults a policy, then passes the request on or rejects it.
 
 pub mod deadline;
 pub mod rate;

@@ -1,18 +1,18 @@
-//! So many calls a second from each client, and no more: 429 with the moment to come back.
+//! Per-client rate limiting: requests above the limit get 429 with `Retry-After`.
 //!
-//! ## Who a client is
+//! ## Client identity
 //!
-//! Its address; for IPv6 the /64 that a single customer is given. Behind a proxy on this machine (our balancer)
-//! that address is the last one in `X-Forwarded-For`, the one the proxy itself added; whoever connects from
-//! elsewhere is taken at its own address and not at its word.
+//! A client is identified by its IP address, or for IPv6 by its /64, which is what one customer is assigned.
+//! Behind a local proxy (such as our balancer) the address is the last one in `X-Forwarded-For`, which the
+//! proxy itself added. That header is ignored for remote peers.
 //!
-//! Calls from this machine itself are not limited: they are the operator's own tools.
+//! Requests from this machine are not limited: they come from the operator's own tools.
 //!
-//! ## Which clock
+//! ## Clock
 //!
-//! The coarse one ([`Clock::coarse`]), which moves in steps of some milliseconds: nobody here has read the precise
-//! one, and a burst of two seconds does not notice. A limit whose burst is back within a tenth of a second would, so
-//! it reads the precise one.
+//! The layer uses [`Clock::coarse`], which advances in steps of a few milliseconds: no precise reading is at
+//! hand here, and a two-second burst is unaffected. A limit whose burst refills within 100 ms would be
+//! affected, so it uses the precise clock.
 
 use std::future::{Ready, ready};
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
@@ -38,10 +38,10 @@ const LIMIT: HeaderName = HeaderName::from_static("ratelimit-limit");
 const REMAINING: HeaderName = HeaderName::from_static("ratelimit-remaining");
 const RESET: HeaderName = HeaderName::from_static("ratelimit-reset");
 
-/// A burst that lasts as long as this is ten of the longest steps of the coarse clock.
-const COARSE_FROM: Duration = Duration::from_millis(100);
+/// Shortest burst duration for which the coarse clock is used: ten of its longest ticks.
+const COARSE_BURST_MIN: Duration = Duration::from_millis(100);
 
-/// Limits the calls of each client. All clones share one table.
+/// Rate-limits each client. All clones share one table.
 #[derive(Clone)]
 pub struct RateLimitLayer(Arc<Shared>);
 
@@ -49,23 +49,22 @@ struct Shared {
     limits: Keyed,
     burst: u32,
     clock: Arc<dyn Clock>,
-    /// Whether the coarse reading of the clock will do.
     is_coarse: bool,
-    refused: Counter,
+    rejected: Counter,
 }
 
 impl RateLimitLayer {
-    /// A table of limits; `what` is limited, and names the metric `<what>_rate_limited`.
+    /// Creates a limiter that counts rejections in the metric `<name>_rate_limited`.
     #[must_use]
-    pub fn new(what: &str, policy: &Policy, host: &Host) -> RateLimitLayer {
+    pub fn new(name: &str, policy: &Policy, host: &Host) -> RateLimitLayer {
         RateLimitLayer(Arc::new(Shared {
             limits: Keyed::new(policy, host.seed),
             burst: policy.burst,
             clock: host.clock.clone(),
             is_coarse: is_coarse(policy),
-            refused: host
+            rejected: host
                 .metrics
-                .counter(&format!("{what}_rate_limited"), "Calls refused because their client made too many"),
+                .counter(&format!("{name}_rate_limited"), "Requests rejected by the per-client rate limit"),
         }))
     }
 }
@@ -105,17 +104,16 @@ where
         let now = self.shared.now();
         match self.shared.limits.check(client, now) {
             Ok(()) => Limited::Called(self.inner.call(request)),
-            Err(used_up) => {
-                self.shared.refused.inc();
-                Limited::Refused(ready(Ok(self.shared.refusal(client, used_up.retry_at, now))))
+            Err(exceeded) => {
+                self.shared.rejected.inc();
+                Limited::Refused(ready(Ok(self.shared.rejection(client, exceeded.retry_at, now))))
             }
         }
     }
 }
 
-/// Whether the coarse reading of the clock will do for this limit.
 fn is_coarse(policy: &Policy) -> bool {
-    policy.burst_lasts() >= COARSE_FROM
+    policy.refill_time() >= COARSE_BURST_MIN
 }
 
 impl Shared {
@@ -123,8 +121,8 @@ impl Shared {
         if self.is_coarse { self.clock.coarse() } else { self.clock.now() }
     }
 
-    fn refusal(&self, client: u64, retry_at: Mono, now: Mono) -> Response {
-        let message = "this client makes too many of these calls; try again after the time in Retry-After";
+    fn rejection(&self, client: u64, retry_at: Mono, now: Mono) -> Response {
+        let message = "rate limit exceeded for this client; try again after the time in Retry-After";
         let mut response = Problem::new(StatusCode::TOO_MANY_REQUESTS, "rate_limited", message)
             .retry_in(retry_at.since(now))
             .into_response();
@@ -136,11 +134,11 @@ impl Shared {
     }
 }
 
-/// A named future, not a box: a call that is let in allocates nothing here.
+/// The future of [`RateLimitService`]. Not boxed, so an admitted request allocates nothing here.
 pub enum Limited<F, T> {
-    /// Let in.
+    /// The request was admitted.
     Called(F),
-    /// Refused.
+    /// The request was rejected.
     Refused(Ready<T>),
 }
 
@@ -149,16 +147,16 @@ impl<F: Future<Output = T> + Unpin, T> Future for Limited<F, T> {
     fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<T> {
         match self.get_mut() {
             Limited::Called(call) => Pin::new(call).poll(cx),
-            Limited::Refused(answer) => Pin::new(answer).poll(cx),
+            Limited::Refused(response) => Pin::new(response).poll(cx),
         }
     }
 }
 
-/// The hash of the client behind a connection from `peer`; `None` for this machine itself.
+/// The rate-limit key: a hash of the client's address. `None` for a client on this machine.
 #[must_use]
 pub fn client(peer: IpAddr, headers: &HeaderMap) -> Option<u64> {
     let address = if peer.to_canonical().is_loopback() {
-        // The last header and in it the last address: earlier ones are whatever the client sent.
+        // Use the last address of the last header: the client controls all earlier ones.
         let last = headers.get_all(X_FORWARDED_FOR).iter().next_back()?;
         last.to_str().ok()?.rsplit(',').next()?.trim().parse().ok()?
     } else {
@@ -190,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn a_limit_whose_burst_is_back_at_once_reads_the_precise_clock() {
+    fn short_burst_uses_the_precise_clock() {
         let limit = |rate: &str, burst| Policy { rate: rate.parse().unwrap(), burst, ..Policy::default() };
         assert!(is_coarse(&Policy::create_link()));
         assert!(is_coarse(&limit("1000/s", 100)));
@@ -199,23 +197,23 @@ mod tests {
     }
 
     #[test]
-    fn a_client_is_its_address_and_behind_our_own_proxy_the_one_the_proxy_saw() {
+    fn client_key_is_peer_or_last_forwarded_address() {
         let client = key_of("203.0.113.9", &[]);
         assert!(client.is_some());
         assert_eq!(key_of("127.0.0.1", &["203.0.113.9"]), client);
-        assert_eq!(key_of("::1", &["198.51.100.1, 203.0.113.9"]), client, "the last one is the proxy's");
+        assert_eq!(key_of("::1", &["198.51.100.1, 203.0.113.9"]), client, "the proxy added the last address");
         assert_eq!(key_of("127.0.0.1", &["198.51.100.1", "203.0.113.9"]), client);
         assert_eq!(key_of("::ffff:203.0.113.9", &[]), client);
         assert_ne!(key_of("203.0.113.10", &[]), client);
     }
 
     #[test]
-    fn a_stranger_is_not_taken_at_its_word() {
+    fn forwarded_header_from_remote_peer_is_ignored() {
         assert_eq!(key_of("203.0.113.9", &["127.0.0.1"]), key_of("203.0.113.9", &[]));
     }
 
     #[test]
-    fn the_machine_itself_is_not_limited() {
+    fn local_clients_are_not_limited() {
         for (peer, forwarded) in
             [("127.0.0.1", &[][..]), ("::1", &[]), ("127.0.0.1", &["127.0.0.1"]), ("127.0.0.1", &["::1"])]
         {
@@ -224,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn one_customer_has_one_limit_for_all_of_its_64_bits_of_addresses() {
+    fn ipv6_clients_share_a_limit_per_64_prefix() {
         let one = key_of("2001:db8:1:2::1", &[]);
         assert_eq!(key_of("2001:db8:1:2:ffff::9", &[]), one);
         assert_ne!(key_of("2001:db8:1:3::1", &[]), one);

@@ -1,19 +1,19 @@
-//! A client of the protocol: one connection that many callers share, each with a pipeline of commands at a time.
+//! A pipelining RESP client: many callers share one connection.
 //!
 //! ```text
-//! callers ─ Pipeline ─▶ writer: all that waits in one write ─▶ server ─▶ reader: cut where answers end ─▶ callers
+//! callers ─ Pipeline ─▶ writer: batches into one write ─▶ server ─▶ reader: splits the replies ─▶ callers
 //! ```
 //!
-//! ## Why our own
+//! ## Why a custom client
 //!
-//! A page of a feed is one pipeline whose answer has some 500 values. Clients that make a string of each spend more
-//! on that than the server on answering; here the answer is one piece of the read buffer, and the caller walks over it
-//! ([`Answers`]).
+//! A feed page is one pipeline whose replies hold about 500 values. A client that allocates a string for each
+//! spends more time than the server does. Here the replies are one slice of the read buffer, which the caller
+//! iterates over ([`Replies`]).
 //!
-//! ## What it does not do
+//! ## Limits
 //!
-//! No retry and no reconnecting: a connection that broke says so to everybody who waits, and is over. Answers come in
-//! the order of commands, so whoever must not wait for a slow one uses another connection.
+//! There is no retry or reconnect: a broken connection fails all pending pipelines and stays closed. Replies
+//! arrive in command order, so use a separate connection to avoid head-of-line blocking.
 
 use std::collections::VecDeque;
 use std::io;
@@ -29,20 +29,19 @@ use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
 
-use super::answer::{Answers, Scan};
 use super::number::{Digits, push_int};
+use super::parser::{Replies, ReplyScanner};
 use crate::tasks::Tasks;
 
-/// Pipelines of one connection that wait to be sent; whoever comes later waits for a place.
-const WAITING_MAX: usize = 1_024;
-/// Bytes sent together, as far as pipelines that wait come to so many.
+/// Pipelines queued for sending on one connection. Further callers wait.
+const QUEUE_MAX: usize = 1_024;
+/// The writer stops adding queued pipelines to a write once it reaches this size.
 const WRITE_MAX: usize = 64 << 10;
-/// What the read buffer has room for at least.
-const READ_ROOM: usize = 16 << 10;
-/// A peer that owes an answer and says nothing for so long, and at most once more as long, is gone.
-const SILENCE_MAX: Duration = Duration::from_secs(5);
-/// Longest answer to one pipeline.
-const ANSWER_MAX: usize = 64 << 20;
+const READ_CAPACITY: usize = 16 << 10;
+/// Read timeout while a reply is pending. A silent peer is detected after one to two of these periods.
+const READ_TIMEOUT: Duration = Duration::from_secs(5);
+/// Maximum size of the replies to one pipeline.
+const REPLY_MAX: usize = 64 << 20;
 
 /// Commands that are sent together.
 #[derive(Debug, Clone, Default)]
@@ -52,37 +51,38 @@ pub struct Pipeline {
 }
 
 impl Pipeline {
-    /// Nothing yet.
+    /// Creates an empty pipeline.
     #[must_use]
     pub fn new() -> Pipeline {
         Pipeline::default()
     }
 
-    /// Begins a command of `words` words, its name included; as many calls of the methods below must follow.
+    /// Starts a command with `arg_count` arguments, including its name. Exactly that many must be appended
+    /// next.
     #[inline]
-    pub fn command(&mut self, words: usize) -> &mut Pipeline {
+    pub fn command(&mut self, arg_count: usize) -> &mut Pipeline {
         self.commands += 1;
-        self.head(b'*', words);
+        self.push_header(b'*', arg_count);
         self
     }
 
-    /// A word.
+    /// Appends an argument.
     #[inline]
-    pub fn word(&mut self, word: impl AsRef<[u8]>) -> &mut Pipeline {
-        let word = word.as_ref();
-        self.head(b'$', word.len());
-        self.bytes.extend_from_slice(word);
+    pub fn arg(&mut self, arg: impl AsRef<[u8]>) -> &mut Pipeline {
+        let arg = arg.as_ref();
+        self.push_header(b'$', arg.len());
+        self.bytes.extend_from_slice(arg);
         self.bytes.extend_from_slice(b"\r\n");
         self
     }
 
-    /// A number.
+    /// Appends an integer argument.
     #[inline]
     pub fn number(&mut self, number: u64) -> &mut Pipeline {
-        self.word(Digits::of(number).text())
+        self.arg(Digits::of(number).text())
     }
 
-    /// Several numbers, a word each.
+    /// Appends one argument per integer.
     pub fn numbers(&mut self, numbers: impl IntoIterator<Item = u64>) -> &mut Pipeline {
         for number in numbers {
             self.number(number);
@@ -90,180 +90,188 @@ impl Pipeline {
         self
     }
 
-    /// How many commands there are.
+    /// The number of commands.
     #[must_use]
     pub fn len(&self) -> usize {
         self.commands
     }
 
-    /// Whether there is none.
+    /// Whether the pipeline has no commands.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.commands == 0
     }
 
-    fn head(&mut self, marker: u8, number: usize) {
+    fn push_header(&mut self, marker: u8, number: usize) {
         self.bytes.push(marker);
         push_int(&mut self.bytes, i64::try_from(number).unwrap_or(i64::MAX));
         self.bytes.extend_from_slice(b"\r\n");
     }
 }
 
-/// The answers to a pipeline, one for each command, in order.
+/// The replies to a pipeline, one per command, in order.
 #[derive(Debug, Clone)]
-pub struct Answered(Bytes);
+pub struct PipelineReplies(Bytes);
 
-impl Answered {
-    /// Walks over them.
+impl PipelineReplies {
+    /// Iterates over the reply values.
     #[must_use]
-    pub fn values(&self) -> Answers<'_> {
-        Answers::new(&self.0)
+    pub fn values(&self) -> Replies<'_> {
+        Replies::new(&self.0)
     }
 }
 
-/// No answer will come.
+/// The connection closed before the replies arrived.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum Lost {
+pub enum PipelineError {
     /// Nothing was sent.
     #[error("the connection was closed before anything was sent")]
     Unsent,
-    /// It was sent, or part of it: perhaps it was done.
-    #[error("the connection broke before the answer")]
+    /// Some or all of the pipeline may have been sent, so its outcome is unknown.
+    #[error("the connection failed before the reply arrived")]
     Unanswered,
 }
 
-struct Asked {
+struct QueuedPipeline {
     pipeline: Pipeline,
-    answer: oneshot::Sender<Answered>,
+    reply_tx: oneshot::Sender<PipelineReplies>,
 }
 
-/// Who waits for an answer, in order of sending.
-type Waiting = Arc<Mutex<VecDeque<(usize, oneshot::Sender<Answered>)>>>;
+/// The command count and reply channel of each sent pipeline, in send order.
+type PendingReplies = Arc<Mutex<VecDeque<(usize, oneshot::Sender<PipelineReplies>)>>>;
 
 /// An open connection. Cheap to clone; closed when the last clone is dropped.
 #[derive(Debug, Clone)]
 pub struct Connection {
-    asked: mpsc::Sender<Asked>,
-    is_over: Arc<AtomicBool>,
+    queue: mpsc::Sender<QueuedPipeline>,
+    is_closed: Arc<AtomicBool>,
 }
 
 impl Connection {
-    /// Opens one within `patience`.
+    /// Connects within `connect_timeout`.
     ///
     /// # Errors
-    /// What the operating system says, or that it took too long.
-    pub async fn open(to: SocketAddr, patience: Duration, tasks: &Tasks) -> io::Result<Connection> {
-        let stream = timeout(patience, TcpStream::connect(to)).await??;
-        // Pipelines are single writes; waiting to fill a segment only delays them.
+    /// The connection failed or timed out.
+    pub async fn open(addr: SocketAddr, connect_timeout: Duration, tasks: &Tasks) -> io::Result<Connection> {
+        let stream = timeout(connect_timeout, TcpStream::connect(addr)).await??;
+        // A pipeline is one write, so Nagle's algorithm would only delay it.
         stream.set_nodelay(true)?;
         let (read, write) = stream.into_split();
-        let (asked, asks) = mpsc::channel(WAITING_MAX);
-        let (waiting, is_over) = (Waiting::default(), Arc::new(AtomicBool::new(false)));
-        let (for_reader, over) = (waiting.clone(), is_over.clone());
-        tasks.connection("resp-client-write", write_all(write, asks, waiting, is_over.clone()));
+        let (queue, queue_rx) = mpsc::channel(QUEUE_MAX);
+        let (pending, is_closed) = (PendingReplies::default(), Arc::new(AtomicBool::new(false)));
+        let (reader_pending, reader_closed) = (pending.clone(), is_closed.clone());
+        tasks.connection("resp-client-write", write_loop(write, queue_rx, pending, is_closed.clone()));
         tasks.connection("resp-client-read", async move {
-            if let Err(error) = read_all(read, &for_reader, SILENCE_MAX).await {
-                tracing::debug!(%to, %error, "a connection to a RESP server ended");
+            if let Err(error) = read_loop(read, &reader_pending, READ_TIMEOUT).await {
+                tracing::debug!(%addr, %error, "connection to a RESP server closed");
             }
-            over.store(true, Ordering::Release);
-            // Dropped unanswered: that is how they hear of it.
-            lock(&for_reader).clear();
+            reader_closed.store(true, Ordering::Release);
+            // Dropping the senders fails the pending callers.
+            lock(&reader_pending).clear();
         });
-        Ok(Connection { asked, is_over })
+        Ok(Connection { queue, is_closed })
     }
 
-    /// Whether it has broken or was closed.
+    /// Whether the connection has failed or was closed.
     #[must_use]
-    pub fn is_over(&self) -> bool {
-        self.is_over.load(Ordering::Acquire)
+    pub fn is_closed(&self) -> bool {
+        self.is_closed.load(Ordering::Acquire)
     }
 
-    /// Sends commands and waits for all their answers. Given up half-way, they are done all the same.
+    /// Sends a pipeline and waits for all its replies. Once queued, the commands run even if this future is
+    /// dropped.
     ///
     /// # Errors
-    /// The connection is over.
-    pub async fn ask(&self, pipeline: Pipeline) -> Result<Answered, Lost> {
+    /// The connection is closed.
+    pub async fn send(&self, pipeline: Pipeline) -> Result<PipelineReplies, PipelineError> {
         if pipeline.is_empty() {
-            return Ok(Answered(Bytes::new()));
+            return Ok(PipelineReplies(Bytes::new()));
         }
-        if self.is_over() {
-            return Err(Lost::Unsent);
+        if self.is_closed() {
+            return Err(PipelineError::Unsent);
         }
-        let (answer, answered) = oneshot::channel();
-        self.asked.send(Asked { pipeline, answer }).await.map_err(|_| Lost::Unsent)?;
-        answered.await.map_err(|_| Lost::Unanswered)
+        let (reply_tx, reply_rx) = oneshot::channel();
+        self.queue.send(QueuedPipeline { pipeline, reply_tx }).await.map_err(|_| PipelineError::Unsent)?;
+        reply_rx.await.map_err(|_| PipelineError::Unanswered)
     }
 }
 
-/// Sends what callers hand in, together as far as it waits together.
-async fn write_all(
-    mut to: OwnedWriteHalf,
-    mut asks: mpsc::Receiver<Asked>,
-    waiting: Waiting,
-    is_over: Arc<AtomicBool>,
+/// Batches the queued pipelines into writes.
+async fn write_loop(
+    mut writer: OwnedWriteHalf,
+    mut queue_rx: mpsc::Receiver<QueuedPipeline>,
+    pending: PendingReplies,
+    is_closed: Arc<AtomicBool>,
 ) {
-    while let Some(first) = asks.recv().await {
-        // Whoever is ready to ask does so first: under load, many callers then share one write, one answer and the calls
-        // into the kernel for both.
+    while let Some(first) = queue_rx.recv().await {
+        // Let other ready callers enqueue first. Under load, many then share one write, one read and their
+        // system calls.
         tokio::task::yield_now().await;
         let mut next = Some(first);
         let mut bytes = Vec::new();
-        while let Some(Asked { pipeline, answer }) = next.take() {
-            // Before it is sent: its answer may be there before we come back.
-            lock(&waiting).push_back((pipeline.commands, answer));
+        while let Some(QueuedPipeline { pipeline, reply_tx }) = next.take() {
+            // Register before sending: the reply may arrive before the write returns.
+            lock(&pending).push_back((pipeline.commands, reply_tx));
             if bytes.is_empty() {
                 bytes = pipeline.bytes;
             } else {
                 bytes.extend_from_slice(&pipeline.bytes);
             }
             if bytes.len() < WRITE_MAX {
-                next = asks.try_recv().ok();
+                next = queue_rx.try_recv().ok();
             }
         }
-        // The reader says so when it is over; a waiter put there since would wait for ever.
-        if to.write_all(&bytes).await.is_err() || is_over.load(Ordering::Acquire) {
-            is_over.store(true, Ordering::Release);
-            lock(&waiting).clear();
+        // Once the reader has exited, a caller registered since then would wait forever.
+        if writer.write_all(&bytes).await.is_err() || is_closed.load(Ordering::Acquire) {
+            is_closed.store(true, Ordering::Release);
+            lock(&pending).clear();
             return;
         }
     }
 }
 
-/// Hands answers to those who wait, until the connection ends.
-async fn read_all(mut from: OwnedReadHalf, waiting: &Waiting, silence_max: Duration) -> io::Result<()> {
-    let wrong = |what: &'static str| io::Error::new(io::ErrorKind::InvalidData, what);
+/// Delivers replies to the pending callers until the connection ends.
+async fn read_loop(
+    mut reader: OwnedReadHalf,
+    pending: &PendingReplies,
+    read_timeout: Duration,
+) -> io::Result<()> {
+    let invalid_data = |message: &'static str| io::Error::new(io::ErrorKind::InvalidData, message);
     let mut bytes = BytesMut::new();
-    let mut next: Option<(Scan, oneshot::Sender<Answered>)> = None;
-    let mut is_late = false;
+    let mut next: Option<(ReplyScanner, oneshot::Sender<PipelineReplies>)> = None;
+    let mut is_overdue = false;
     loop {
-        bytes.reserve(READ_ROOM);
-        let read = match timeout(silence_max, from.read_buf(&mut bytes)).await {
+        bytes.reserve(READ_CAPACITY);
+        let read = match timeout(read_timeout, reader.read_buf(&mut bytes)).await {
             Ok(read) => read?,
-            // A peer that vanished without a word would be asked until TCP gives up, minutes later.
-            Err(_) if is_late => return Err(io::ErrorKind::TimedOut.into()),
+            // Without this, a vanished peer would go unnoticed until TCP gives up, minutes later.
+            Err(_) if is_overdue => return Err(io::ErrorKind::TimedOut.into()),
             Err(_) => {
-                // What is owed now may have been asked for a moment ago, after a long silence.
-                is_late = next.is_some() || !lock(waiting).is_empty();
+                // The pending request may have just been sent after a long idle period, so allow another full
+                // timeout.
+                is_overdue = next.is_some() || !lock(pending).is_empty();
                 continue;
             }
         };
-        is_late = false;
+        is_overdue = false;
         if read == 0 {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
         while !bytes.is_empty() {
             if next.is_none() {
-                next = lock(waiting).pop_front().map(|(commands, who)| (Scan::new(commands), who));
+                next = lock(pending)
+                    .pop_front()
+                    .map(|(commands, reply_tx)| (ReplyScanner::new(commands), reply_tx));
             }
-            let Some((scan, _)) = &mut next else { return Err(wrong("an answer that nobody asked for")) };
-            match scan.end(&bytes).map_err(|_| wrong("no RESP"))? {
-                None if bytes.len() > ANSWER_MAX => return Err(wrong("an answer without an end")),
+            let Some((scanner, _)) = &mut next else { return Err(invalid_data("unsolicited reply")) };
+            match scanner.end(&bytes).map_err(|_| invalid_data("malformed RESP reply"))? {
+                None if bytes.len() > REPLY_MAX => return Err(invalid_data("reply too large")),
                 None => break,
                 Some(end) => {
-                    let answered = Answered(bytes.split_to(end).freeze());
-                    if let Some((_, who)) = next.take() {
-                        // Whoever has left does not hear it.
-                        drop(who.send(answered));
+                    let replies = PipelineReplies(bytes.split_to(end).freeze());
+                    if let Some((_, reply_tx)) = next.take() {
+                        // The caller may have gone.
+                        drop(reply_tx.send(replies));
                     }
                 }
             }
@@ -275,45 +283,75 @@ fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
+#[doc(hidden)]
+#[deprecated = "use `PipelineReplies`"]
+pub type Answered = PipelineReplies;
+
+#[doc(hidden)]
+#[deprecated = "use `PipelineError`"]
+pub use self::PipelineError as Lost;
+
+#[doc(hidden)]
+impl Pipeline {
+    #[deprecated = "use `arg`"]
+    pub fn word(&mut self, arg: impl AsRef<[u8]>) -> &mut Pipeline {
+        self.arg(arg)
+    }
+}
+
+#[doc(hidden)]
+impl Connection {
+    #[deprecated = "use `is_closed`"]
+    pub fn is_over(&self) -> bool {
+        self.is_closed()
+    }
+
+    #[deprecated = "use `send`"]
+    pub async fn ask(&self, pipeline: Pipeline) -> Result<PipelineReplies, PipelineError> {
+        self.send(pipeline).await
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use tokio::net::TcpListener;
 
-    use super::super::answer::Value;
+    use super::super::parser::Value;
     use super::*;
 
     #[tokio::test]
-    async fn a_question_after_a_long_silence_has_time_and_a_peer_that_never_answers_is_gone() {
+    async fn read_timeout_ignores_idle_time_and_detects_silent_peer() {
         let listener = TcpListener::bind(("127.0.0.1", 0)).await.unwrap();
-        let (near, far) = tokio::join!(TcpStream::connect(listener.local_addr().unwrap()), listener.accept());
-        let ((read, _write), mut far) = (near.unwrap().into_split(), far.unwrap().0);
-        let (waiting, silence) = (Waiting::default(), Duration::from_millis(400));
-        let ask = || {
-            let (answer, answered) = oneshot::channel();
-            lock(&waiting).push_back((1, answer));
-            answered
+        let (client, server) =
+            tokio::join!(TcpStream::connect(listener.local_addr().unwrap()), listener.accept());
+        let ((read, _write), mut server) = (client.unwrap().into_split(), server.unwrap().0);
+        let (pending, read_timeout) = (PendingReplies::default(), Duration::from_millis(400));
+        let register = || {
+            let (reply_tx, reply_rx) = oneshot::channel();
+            lock(&pending).push_back((1, reply_tx));
+            reply_rx
         };
-        let mut reading = std::pin::pin!(read_all(read, &waiting, silence));
-        let asking = async {
-            tokio::time::sleep(silence * 3 / 4).await;
-            let answered = ask();
-            tokio::time::sleep(silence / 2).await;
-            far.write_all(b"+OK\r\n").await.unwrap();
-            answered.await.unwrap()
+        let mut reading = std::pin::pin!(read_loop(read, &pending, read_timeout));
+        let request = async {
+            tokio::time::sleep(read_timeout * 3 / 4).await;
+            let reply_rx = register();
+            tokio::time::sleep(read_timeout / 2).await;
+            server.write_all(b"+OK\r\n").await.unwrap();
+            reply_rx.await.unwrap()
         };
         tokio::select! {
             ended = &mut reading => panic!("{ended:?}"),
-            answered = asking => assert_eq!(answered.values().next(), Some(Value::Word(b"OK"))),
+            replies = request => assert_eq!(replies.values().next(), Some(Value::Word(b"OK"))),
         }
-        let _never = ask();
+        let _never = register();
         assert_eq!(reading.await.unwrap_err().kind(), io::ErrorKind::TimedOut);
     }
 
     #[test]
-    fn a_pipeline_is_commands_behind_one_another() {
+    fn pipeline_encodes_commands_in_order() {
         let mut pipeline = Pipeline::new();
-        pipeline.command(2).word("GET").word("a b");
-        pipeline.command(3).word("OBJ.MGET").numbers([42, 7]);
+        pipeline.command(2).arg("GET").arg("a b");
+        pipeline.command(3).arg("OBJ.MGET").numbers([42, 7]);
         assert_eq!(pipeline.len(), 2);
         let expected = b"*2\r\n$3\r\nGET\r\n$3\r\na b\r\n*3\r\n$8\r\nOBJ.MGET\r\n$2\r\n42\r\n$1\r\n7\r\n";
         assert_eq!(pipeline.bytes, expected);

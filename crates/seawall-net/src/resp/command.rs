@@ -1,73 +1,73 @@
-//! What is known of a command before it is run: for the check of its arguments, for the gate, and for those who ask
-//! with `COMMAND`.
+//! Static command metadata, for argument checks, admission control and `COMMAND` introspection.
 
 use seawall_policy::priority::Priority;
 
-/// A command, as it is documented and checked.
+/// A command's documentation and argument rules.
 #[derive(Debug, Clone, Copy)]
 pub struct Spec {
-    /// In lower case; a subcommand's with its command's in front, as `client|id`.
+    /// The lowercase name. A subcommand is prefixed with its command, as in `client|id`.
     pub name: &'static str,
-    /// One line for people.
+    /// A one-line description.
     pub summary: &'static str,
-    /// The version of what serves it that had it first.
+    /// The server version that introduced it.
     pub since: &'static str,
-    /// Commands that belong together.
+    /// The group of related commands.
     pub group: &'static str,
-    /// What it costs.
+    /// Its time complexity.
     pub complexity: &'static str,
-    /// Arguments with the name counted: exactly so many, or at least so many where it is negative.
+    /// The number of arguments, including the name. A negative value `-n` means at least `n`.
     pub arity: i32,
-    /// Redis's words for what it does: `readonly`, `write`, `fast` …
+    /// Redis command flags: `readonly`, `write`, `fast` …
     pub flags: &'static [&'static str],
-    /// First and last argument that is a key, and the step between; none where none is.
+    /// Positions of the first and last key, and the step between keys. `None` if it takes no keys.
     pub keys: Option<(i32, i32, i32)>,
-    /// For hints.
+    /// Argument descriptions, for hints in clients.
     pub arguments: &'static [Argument],
-    /// What its second word may be, where that decides.
+    /// Subcommands, selected by the second argument.
     pub subcommands: &'static [Spec],
-    /// How much it matters when there is too much to do.
+    /// Its priority for load shedding.
     pub priority: Priority,
-    /// How it stands to the commands before and after it.
+    /// How it is ordered relative to other commands on the connection.
     pub order: Order,
 }
 
-/// How a command stands to the others of its connection.
+/// How a command is ordered relative to other commands on its connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Order {
-    /// May be answered while earlier ones of this kind are still waiting for theirs.
+    /// May run concurrently with earlier commands of this kind.
     Free,
-    /// Begins when all before it are answered: it depends on what they change, or what it changes they must not see.
+    /// Starts only after all earlier commands have completed: it depends on their effects, or they must not
+    /// see its own.
     Alone,
-    /// The same, and changes what others see: at an exposed port, only for those who have shown a token.
+    /// Like `Alone`, and modifies shared data. On an exposed port it requires authentication.
     Write,
 }
 
 /// An argument of a command.
 #[derive(Debug, Clone, Copy)]
 pub struct Argument {
-    /// What it is called in hints.
+    /// The name shown in hints.
     pub name: &'static str,
-    /// What may stand there.
+    /// Its type.
     pub kind: Kind,
-    /// The word it is introduced by.
+    /// The keyword that precedes it.
     pub token: Option<&'static str>,
-    /// It may be left out.
+    /// Whether it may be omitted.
     pub is_optional: bool,
-    /// There may be several.
+    /// Whether it may be repeated.
     pub is_multiple: bool,
-    /// What it consists of.
+    /// The nested arguments of a `OneOf` or `Block`.
     pub parts: &'static [Argument],
 }
 
-/// What an argument may be.
+/// The type of an argument.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
-    /// A whole number.
+    /// An integer.
     Integer,
-    /// Any bytes.
+    /// A binary-safe string.
     Text,
-    /// Nothing but its token.
+    /// A keyword without a value.
     Token,
     /// One of its parts.
     OneOf,
@@ -76,7 +76,7 @@ pub enum Kind {
 }
 
 impl Spec {
-    /// A command without anything; for `..Spec::NONE`.
+    /// Default values, for `..Spec::NONE`.
     pub const NONE: Spec = Spec {
         name: "",
         summary: "",
@@ -92,35 +92,35 @@ impl Spec {
         order: Order::Free,
     };
 
-    /// Whether a command of so many words, its name included, has as many as it needs.
+    /// Whether `arg_count` arguments, including the name, satisfy the arity.
     #[inline]
     #[must_use]
-    pub fn takes(&self, words: usize) -> bool {
-        let words = i32::try_from(words).unwrap_or(i32::MAX);
-        if self.arity >= 0 { words == self.arity } else { words >= -self.arity }
+    pub fn accepts_arity(&self, arg_count: usize) -> bool {
+        let arg_count = i32::try_from(arg_count).unwrap_or(i32::MAX);
+        if self.arity >= 0 { arg_count == self.arity } else { arg_count >= -self.arity }
     }
 }
 
 impl Argument {
-    /// One that must be there.
+    /// A required argument.
     #[must_use]
     pub const fn new(name: &'static str, kind: Kind) -> Argument {
         Argument { name, kind, token: None, is_optional: false, is_multiple: false, parts: &[] }
     }
 
-    /// A word that may be there.
+    /// An optional keyword.
     #[must_use]
     pub const fn flag(name: &'static str, token: &'static str) -> Argument {
         Argument { token: Some(token), is_optional: true, ..Argument::new(name, Kind::Token) }
     }
 
-    /// One that may be there, behind its word.
+    /// An optional value, preceded by a keyword.
     #[must_use]
     pub const fn option(name: &'static str, token: &'static str, kind: Kind) -> Argument {
         Argument { token: Some(token), is_optional: true, ..Argument::new(name, kind) }
     }
 
-    /// Several of it.
+    /// Makes the argument repeatable.
     #[must_use]
     pub const fn many(self) -> Argument {
         Argument { is_multiple: true, ..self }
@@ -128,7 +128,7 @@ impl Argument {
 }
 
 impl Kind {
-    /// Redis's word for it.
+    /// The type's name in `COMMAND DOCS`.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
@@ -141,25 +141,39 @@ impl Kind {
     }
 }
 
-/// Whether these bytes are this word of lower case, in whatever case.
+/// Whether `bytes` equals `word`, ignoring ASCII case.
 #[inline]
 #[must_use]
 pub fn is_word(bytes: &[u8], word: &str) -> bool {
     bytes.eq_ignore_ascii_case(word.as_bytes())
 }
 
-/// The longest name there is.
+/// Maximum length of a command name.
 pub const NAME_MAX: usize = 32;
 
-/// A name in lower case, on the stack, to be matched against what is known; nothing known is longer than
+/// Lowercases `name` into `buffer`, for matching without allocation. `None` if it is longer than
 /// [`NAME_MAX`].
 #[inline]
 #[must_use]
-pub fn folded<'r>(name: &[u8], room: &'r mut [u8; NAME_MAX]) -> Option<&'r [u8]> {
-    let folded = room.get_mut(..name.len())?;
+pub fn fold_case<'r>(name: &[u8], buffer: &'r mut [u8; NAME_MAX]) -> Option<&'r [u8]> {
+    let folded = buffer.get_mut(..name.len())?;
     folded.copy_from_slice(name);
     folded.make_ascii_lowercase();
     Some(folded)
+}
+
+#[doc(hidden)]
+#[deprecated = "use `fold_case`"]
+pub fn folded<'r>(name: &[u8], buffer: &'r mut [u8; NAME_MAX]) -> Option<&'r [u8]> {
+    fold_case(name, buffer)
+}
+
+#[doc(hidden)]
+impl Spec {
+    #[deprecated = "use `accepts_arity`"]
+    pub fn takes(&self, arg_count: usize) -> bool {
+        self.accepts_arity(arg_count)
+    }
 }
 
 #[cfg(test)]
@@ -167,17 +181,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_arity_is_exact_or_a_minimum() {
+    fn arity_is_exact_or_a_minimum() {
         let exact = Spec { arity: 2, ..Spec::NONE };
-        assert!(exact.takes(2) && !exact.takes(1) && !exact.takes(3));
-        let least = Spec { arity: -2, ..Spec::NONE };
-        assert!(least.takes(2) && least.takes(100) && !least.takes(1));
+        assert!(exact.accepts_arity(2) && !exact.accepts_arity(1) && !exact.accepts_arity(3));
+        let minimum = Spec { arity: -2, ..Spec::NONE };
+        assert!(minimum.accepts_arity(2) && minimum.accepts_arity(100) && !minimum.accepts_arity(1));
     }
 
     #[test]
-    fn names_are_folded_without_a_copy_of_longer_ones() {
-        let mut room = [0; NAME_MAX];
-        assert_eq!(folded(b"OBJ.Get", &mut room), Some(&b"obj.get"[..]));
-        assert_eq!(folded(&[b'a'; NAME_MAX + 1], &mut room), None);
+    fn fold_case_lowercases_and_rejects_long_names() {
+        let mut buffer = [0; NAME_MAX];
+        assert_eq!(fold_case(b"OBJ.Get", &mut buffer), Some(&b"obj.get"[..]));
+        assert_eq!(fold_case(&[b'a'; NAME_MAX + 1], &mut buffer), None);
     }
 }

@@ -1,22 +1,24 @@
-//! One connection: reads what has arrived, answers all of it, sends the answers in one piece.
+//! Serves one RESP connection: reads the available input, runs every complete command, and sends the replies
+//! in one write.
 //!
-//! ## Whose memory
+//! ## Buffers
 //!
-//! Buffers belong to the thread. A connection has bytes of its own only while a command has arrived in part or answers
-//! were not taken, so ten thousand silent clients cost their state and nothing else, and a busy one finds the buffer
-//! in the processor's cache, wherever the last one left it.
+//! Buffers are thread-local. A connection owns bytes only while it has a partial command or unsent replies.
+//! So ten thousand idle clients cost only their state, and a busy client finds the buffer already in the CPU
+//! cache.
 //!
-//! ## Commands that wait
+//! ## Deferred commands
 //!
-//! What memory answers is told at once, and behind a command that waits it is answered at once: answers keep their order
-//! because what was waited for is put between them. Up to [`WAITING_MAX`] commands of a connection wait beside each other. One that
-//! changes something begins when all before it are answered, and those behind it begin when it is.
+//! A command that can be served from memory runs immediately, even behind a deferred one. Replies stay in
+//! order because deferred replies are spliced in at their offsets. Up to [`DEFERRED_MAX`] commands of a
+//! connection are deferred concurrently. A command that changes state starts after all earlier ones have
+//! completed, and later ones wait for it.
 //!
-//! ## Why answers are kept for a client that does not read
+//! ## Clients that do not read
 //!
-//! Clients send a pipeline of any length before they read the first answer. A server that stops reading until its
-//! answers are taken then waits for a client that waits for it. So we go on reading and keep the answers, up to
-//! `unsent_max`; who is beyond is cut off, as in Redis.
+//! A client may send a pipeline of any length before reading the first reply, so a server that stopped
+//! reading until its replies were consumed would deadlock. The server keeps reading and buffers replies up to
+//! `unsent_max`. Beyond that it disconnects the client, as Redis does.
 
 use std::cell::RefCell;
 use std::future::{Future, poll_fn};
@@ -27,47 +29,47 @@ use std::sync::atomic::Ordering;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use seawall_policy::admission::{Ask, Refusal};
+use seawall_policy::admission::{AdmissionRequest, Rejection};
 use seawall_policy::priority::Priority;
 use seawall_policy::shed::Decision;
 use tokio::time::{Instant, Sleep};
 
+use super::builtin::{Builtin, BuiltinContext, ConnectionAction, unknown_command, wrong_arity};
 use super::command::Order;
 use super::decoder::Decoder;
 use super::encoder::{Protocol, Reply};
-use super::server::{Commands, Cut, Next, Port};
-use super::session::{Card, Session};
-use super::standard::{After, Here, Standard, unknown, wrong_number};
+use super::join_all::JoinAll;
+use super::server::{Commands, DisconnectReason, Next, Port};
+use super::session::{ClientInfo, Session};
 use super::stream::Stream;
-use super::together::Together;
 use super::transaction::NOT_QUEUED;
 
-/// Bytes read at a time. A read that does not fill it tells that there is nothing more, which spares another.
-const READ: usize = 64 * 1024;
-/// Reads of one connection, or buffers full of answers, before the others have their turn.
+/// Bytes per read. A short read shows that the socket is drained, which saves a system call.
+const READ_SIZE: usize = 64 * 1024;
+/// Reads, or full reply buffers, that one connection may process before yielding to the others.
 const ROUNDS_MAX: u32 = 4;
-/// Once so much is answered it is sent, before more is.
-const ANSWERS: usize = 256 * 1024;
-/// A thread's buffer that a long answer made larger is given back.
-const ANSWERS_KEPT: usize = 1 << 20;
-/// Commands of one connection that wait at the same time.
-const WAITING_MAX: usize = 64;
-/// Waits of one connection before the others have their turn, also where what was waited for was there at once.
-const WAITS_MAX: u64 = 16;
-/// How long a write waits for which there is too much to do. An error would have nine of ten writes of a loader sent
-/// again, which is more to do; its connection is a queue with one place, and nothing behind it is read meanwhile. A
-/// hundred clients then write a thousand times a second at most, a tenth of what a core does.
-const BUSY_WRITE_WAIT: Duration = Duration::from_millis(100);
-/// Bytes for commands that arrive in part, kept for the next one.
-const UNREAD_KEPT: usize = 4096;
-/// How errors begin that are not the client's fault: what 503 and 504 are to HTTP.
-const FAILURES: [&[u8]; 4] = [b"-TRYAGAIN ", b"-LOADING ", b"-LATE ", b"-UNKNOWN "];
+/// Replies are sent once this many bytes have accumulated.
+const FLUSH_THRESHOLD: usize = 256 * 1024;
+/// The thread's output buffer shrinks to this capacity after a large reply.
+const OUTPUT_RETAINED: usize = 1 << 20;
+/// Maximum concurrent deferred commands per connection.
+const DEFERRED_MAX: usize = 64;
+/// Deferred batches after which a connection yields, even if they all completed immediately.
+const BATCHES_MAX: u64 = 16;
+/// Delay for a write that the shedder would reject. An error would make a bulk loader resend nine writes in
+/// ten, which adds load. A delay applies backpressure, because the connection reads nothing meanwhile. A
+/// hundred clients then write at most 1,000 times a second, a tenth of one core's capacity.
+const SHED_WRITE_DELAY: Duration = Duration::from_millis(100);
+/// Capacity of the partial-command buffer that is retained between commands.
+const UNREAD_RETAINED: usize = 4096;
+/// Prefixes of errors that are not the client's fault: the equivalents of HTTP 503 and 504.
+const SERVER_ERROR_PREFIXES: [&[u8]; 4] = [b"-TRYAGAIN ", b"-LOADING ", b"-LATE ", b"-UNKNOWN "];
 
 thread_local! {
-    static BUFFERS: RefCell<Buffers> = RefCell::new(Buffers { input: vec![0; READ], output: Vec::new() });
+    static BUFFERS: RefCell<Buffers> = RefCell::new(Buffers { input: vec![0; READ_SIZE], output: Vec::new() });
 }
 
-/// Used by one connection at a time, and never while it waits.
+/// Used by one connection at a time, and never across a wait.
 struct Buffers {
     input: Vec<u8>,
     output: Vec<u8>,
@@ -78,165 +80,159 @@ pub(super) struct Connection<C: Commands> {
     stream: Stream,
     decoder: Decoder,
     session: Session,
-    memory: C::Memory,
-    /// What has arrived and is not answered.
+    state: C::Memory,
     unread: Vec<u8>,
-    /// There may be a whole command in it.
-    is_due: bool,
-    /// Answers the client has not taken.
+    may_have_command: bool,
+    /// Replies that the socket has not accepted yet.
     unsent: Vec<u8>,
-    /// How many of these bytes it has taken.
+    /// Bytes of `unsent` already written.
     sent: usize,
-    /// Closed when all answers are taken.
-    is_ending: bool,
+    is_closing: bool,
     idle: Pin<Box<Sleep>>,
-    /// Something was answered since `idle` was set.
-    is_busy: bool,
+    /// There was activity since `idle` was last reset.
+    had_activity: bool,
     draining: Option<Pin<Box<dyn Future<Output = ()> + Send>>>,
-    /// `idle` and `draining` may have fired without being looked at.
-    is_unsettled: bool,
+    /// `idle` and `draining` may have fired without being polled.
+    must_poll_timers: bool,
 }
 
-/// What ends a turn.
 enum Turn<L> {
     Closed,
     Wait(Batch<L>),
 }
 
-/// What there is to wait for, and the answers around it.
+/// Deferred commands, and the immediate replies around them.
 struct Batch<L> {
-    answers: Vec<u8>,
-    /// Each with the place in `answers` where its own belongs.
-    waiting: Vec<(usize, Waiting<L>)>,
-    is_alone: bool,
+    replies: Vec<u8>,
+    /// Each with the offset in `replies` at which its reply belongs.
+    deferred: Vec<(usize, Deferred<L>)>,
+    is_exclusive: bool,
 }
 
-struct Waiting<L> {
-    later: L,
-    /// To be waited before it begins: there is much to do.
+struct Deferred<L> {
+    command: L,
+    /// Delay imposed by load shedding before the command starts.
     delay: Duration,
     protocol: Protocol,
 }
 
-enum Served<L> {
-    /// Nothing whole is left.
-    All,
-    /// There are enough answers to be sent first.
-    Enough,
-    /// The rest begins when this is answered.
+enum ServeOutcome<L> {
+    /// No complete command is left.
+    NeedInput,
+    /// The output buffer must be sent first.
+    Flush,
+    /// The remaining commands run after this batch completes.
     Wait(Batch<L>),
-    /// The connection is to be closed at once.
-    Cut,
+    Abort,
 }
 
 impl<C: Commands> Connection<C> {
-    pub(super) fn new(port: Arc<Port<C>>, stream: Stream, card: Arc<Card>) -> Connection<C> {
-        let is_known = port.is_open();
+    pub(super) fn new(port: Arc<Port<C>>, stream: Stream, client: Arc<ClientInfo>) -> Connection<C> {
+        let is_authenticated = port.is_auth_disabled();
         let mut decoder = Decoder::new(port.limits.request);
-        decoder.set_stranger(!is_known);
+        decoder.set_unauthenticated(!is_authenticated);
         Connection {
             idle: Box::pin(tokio::time::sleep(port.limits.idle_max)),
             draining: Some(Box::pin(port.draining())),
-            session: Session { card, protocol: Protocol::default(), is_known, in_multi: false },
+            session: Session { client, protocol: Protocol::default(), is_authenticated, in_multi: false },
             port,
             stream,
             decoder,
-            memory: C::Memory::default(),
+            state: C::Memory::default(),
             unread: Vec::new(),
-            is_due: false,
+            may_have_command: false,
             unsent: Vec::new(),
             sent: 0,
-            is_ending: false,
-            is_busy: false,
-            is_unsettled: true,
+            is_closing: false,
+            had_activity: false,
+            must_poll_timers: true,
         }
     }
 
-    /// Until either side ends it.
     pub(super) async fn run(mut self) {
-        for waits in 1_u64.. {
-            let turn = poll_fn(|cx| BUFFERS.with_borrow_mut(|buffers| self.turn(cx, buffers))).await;
+        for batches in 1_u64.. {
+            let turn = poll_fn(|cx| BUFFERS.with_borrow_mut(|buffers| self.poll_turn(cx, buffers))).await;
             let Ok(Turn::Wait(batch)) = turn else { return };
-            // Boxed, so that the many who do not wait do not carry the room for it.
-            let mut answers = Box::pin(self.wait(batch)).await;
-            self.is_unsettled = true;
-            self.is_busy = true;
-            if self.send(&mut answers).is_err() {
+            // Boxed, so that connections that never defer do not pay for this future's size.
+            let mut replies = Box::pin(self.run_batch(batch)).await;
+            self.must_poll_timers = true;
+            self.had_activity = true;
+            if self.send(&mut replies).is_err() {
                 return;
             }
-            if waits.is_multiple_of(WAITS_MAX) {
+            if batches.is_multiple_of(BATCHES_MAX) {
                 tokio::task::yield_now().await;
             }
         }
     }
 
-    /// As far as it goes without waiting.
-    fn turn(&mut self, cx: &mut Context<'_>, buffers: &mut Buffers) -> Poll<io::Result<Turn<C::Later>>> {
+    /// Makes as much progress as possible without waiting.
+    fn poll_turn(&mut self, cx: &mut Context<'_>, buffers: &mut Buffers) -> Poll<io::Result<Turn<C::Later>>> {
         let Buffers { input, output } = buffers;
-        // Another connection may have ended, or panicked, before all of its answers were sent.
+        // Another connection may have closed or panicked with replies still in the buffer.
         output.clear();
-        let mut has_worked = false;
+        let mut has_read = false;
         let mut rounds = 0;
         loop {
-            if self.is_ending {
-                // What stands behind the last command is not for us.
-                (self.is_due, self.unread) = (false, Vec::new());
+            if self.is_closing {
+                // Discard any input after the last command.
+                (self.may_have_command, self.unread) = (false, Vec::new());
             }
             if rounds == ROUNDS_MAX {
-                // Whoever else wakes us meanwhile wakes nobody.
-                self.is_unsettled = true;
+                // Other wake-ups will be merged into this one, so the timers must be polled next time.
+                self.must_poll_timers = true;
                 cx.waker().wake_by_ref();
                 return Poll::Pending;
             }
             rounds += 1;
-            let served = if self.is_due {
+            let outcome = if self.may_have_command {
                 let unread = std::mem::take(&mut self.unread);
-                self.serve_kept(unread, output)
+                self.serve_buffered(unread, output)
             } else {
                 if !self.unsent.is_empty() {
                     self.send(output)?;
                 }
-                if self.is_ending {
-                    if self.is_done() {
+                if self.is_closing {
+                    if self.can_close() {
                         return Poll::Ready(Ok(Turn::Closed));
                     }
-                    return self.pend(cx, has_worked);
+                    return self.poll_idle(cx, has_read);
                 }
-                let arrived = match self.stream.read(input)? {
-                    Poll::Pending => return self.pend(cx, has_worked),
+                let received = match self.stream.read(input)? {
+                    Poll::Pending => return self.poll_idle(cx, has_read),
                     Poll::Ready(bytes) => &input[..bytes],
                 };
-                if arrived.is_empty() {
+                if received.is_empty() {
                     return Poll::Ready(Ok(Turn::Closed));
                 }
-                has_worked = true;
+                has_read = true;
                 if self.unread.is_empty() {
-                    let (used, served) = self.serve(arrived, output);
-                    self.unread.extend_from_slice(&arrived[used..]);
-                    served
+                    let (consumed, outcome) = self.serve(received, output);
+                    self.unread.extend_from_slice(&received[consumed..]);
+                    outcome
                 } else {
                     let mut unread = std::mem::take(&mut self.unread);
-                    unread.extend_from_slice(arrived);
-                    self.serve_kept(unread, output)
+                    unread.extend_from_slice(received);
+                    self.serve_buffered(unread, output)
                 }
             };
-            self.is_due = false;
-            match served {
-                Served::All => self.send(output)?,
-                Served::Enough => {
-                    self.is_due = true;
+            self.may_have_command = false;
+            match outcome {
+                ServeOutcome::NeedInput => self.send(output)?,
+                ServeOutcome::Flush => {
+                    self.may_have_command = true;
                     self.send(output)?;
                 }
-                Served::Wait(mut batch) => {
-                    self.is_due = !self.unread.is_empty();
-                    // It may take a disk's time: what stands before it is told now.
-                    let first = batch.waiting.first().map_or(output.len(), |(place, _)| *place);
-                    batch.answers = output.split_off(first);
-                    batch.waiting.iter_mut().for_each(|(place, _)| *place -= first);
+                ServeOutcome::Wait(mut batch) => {
+                    self.may_have_command = !self.unread.is_empty();
+                    // A deferred command may wait for the disk, so send the replies before it now.
+                    let first = batch.deferred.first().map_or(output.len(), |(offset, _)| *offset);
+                    batch.replies = output.split_off(first);
+                    batch.deferred.iter_mut().for_each(|(offset, _)| *offset -= first);
                     self.send(output)?;
                     return Poll::Ready(Ok(Turn::Wait(batch)));
                 }
-                Served::Cut => {
+                ServeOutcome::Abort => {
                     output.clear();
                     return Poll::Ready(Ok(Turn::Closed));
                 }
@@ -244,54 +240,54 @@ impl<C: Commands> Connection<C> {
         }
     }
 
-    fn serve_kept(&mut self, mut unread: Vec<u8>, output: &mut Vec<u8>) -> Served<C::Later> {
-        let (used, served) = self.serve(&unread, output);
-        unread.drain(..used);
-        if unread.is_empty() && unread.capacity() > UNREAD_KEPT {
+    fn serve_buffered(&mut self, mut unread: Vec<u8>, output: &mut Vec<u8>) -> ServeOutcome<C::Later> {
+        let (consumed, outcome) = self.serve(&unread, output);
+        unread.drain(..consumed);
+        if unread.is_empty() && unread.capacity() > UNREAD_RETAINED {
             unread = Vec::new();
         }
         self.unread = unread;
-        served
+        outcome
     }
 
-    /// Answers all whole commands of `bytes` to the end of `output`, or says why it stopped before. How many bytes
-    /// are done with.
-    fn serve(&mut self, bytes: &[u8], output: &mut Vec<u8>) -> (usize, Served<C::Later>) {
-        let Connection { port, decoder, session, memory, is_ending, .. } = self;
-        // A tick earlier than it is: near enough for a deadline, and a tenth of the cost.
+    /// Runs the complete commands in `bytes` and appends their replies to `output`. Returns the number of
+    /// bytes consumed and the reason for stopping.
+    fn serve(&mut self, bytes: &[u8], output: &mut Vec<u8>) -> (usize, ServeOutcome<C::Later>) {
+        let Connection { port, decoder, session, state, is_closing, .. } = self;
+        // Up to a tick behind: precise enough for a deadline, at a tenth of the cost.
         let now = port.clock.coarse();
-        let moment = port.commands.moment(now, port.deadline(now));
-        let mut waiting = Vec::new();
-        let (mut used, mut commands) = (0, 0);
+        let batch_context = port.commands.moment(now, port.deadline(now));
+        let mut deferred = Vec::new();
+        let (mut consumed, mut commands) = (0, 0);
         let mut reply = Reply::new(output, session.protocol);
-        let (mut is_alone, mut is_cut, mut is_enough) = (false, false, false);
+        let (mut is_exclusive, mut is_aborted, mut must_flush) = (false, false, false);
         loop {
-            if reply.len() >= ANSWERS || waiting.len() >= WAITING_MAX {
-                is_enough = true;
+            if reply.len() >= FLUSH_THRESHOLD || deferred.len() >= DEFERRED_MAX {
+                must_flush = true;
                 break;
             }
-            let taken = match decoder.take(&bytes[used..]) {
-                Ok(taken) => taken,
-                Err(fault) => {
-                    port.counts.cut(Cut::Protocol);
-                    let mut words = b"ERR ".to_vec();
-                    fault.words(&mut words);
-                    reply.error(words);
-                    *is_ending = true;
+            let decoded = match decoder.decode(&bytes[consumed..]) {
+                Ok(decoded) => decoded,
+                Err(error) => {
+                    port.metrics.record_disconnect(DisconnectReason::Protocol);
+                    let mut message = b"ERR ".to_vec();
+                    error.write_message(&mut message);
+                    reply.error(message);
+                    *is_closing = true;
                     break;
                 }
             };
-            let Some(command) = taken.command else {
-                used += taken.bytes;
+            let Some(command) = decoded.command else {
+                consumed += decoded.bytes;
                 break;
             };
             let verb = match port.commands.find(command.name()) {
                 Some(verb) => Ok(verb),
-                None => match Standard::find(command.name()) {
-                    Some(standard) => Err(standard),
+                None => match Builtin::find(command.name()) {
+                    Some(builtin) => Err(builtin),
                     None => {
-                        unknown(&command, &mut reply);
-                        used += taken.bytes;
+                        unknown_command(&command, &mut reply);
+                        consumed += decoded.bytes;
                         commands += 1;
                         continue;
                     }
@@ -299,27 +295,27 @@ impl<C: Commands> Connection<C> {
             };
             let spec = match verb {
                 Ok(verb) => port.commands.spec(verb),
-                Err(standard) => standard.spec(),
+                Err(builtin) => builtin.spec(),
             };
-            if spec.order != Order::Free && !waiting.is_empty() {
-                // It will be read again when those before it are answered.
+            if spec.order != Order::Free && !deferred.is_empty() {
+                // It is decoded again once the earlier commands have completed.
                 break;
             }
-            used += taken.bytes;
+            consumed += decoded.bytes;
             commands += 1;
-            if !spec.takes(command.len()) {
-                wrong_number(spec.name, &mut reply);
+            if !spec.accepts_arity(command.len()) {
+                wrong_arity(spec.name, &mut reply);
                 continue;
             }
-            if session.in_multi && !verb.is_err_and(Standard::runs_in_multi) {
+            if session.in_multi && !verb.is_err_and(Builtin::runs_in_multi) {
                 reply.error(NOT_QUEUED);
                 continue;
             }
-            if spec.order == Order::Write && !session.is_known {
+            if spec.order == Order::Write && !session.is_authenticated {
                 reply.error("NOAUTH Authentication required.");
                 continue;
             }
-            // P0 is never shed, so it need not be asked.
+            // P0 is never shed, so skip the check.
             let decision = match spec.priority {
                 Priority::P0 => Decision::Admit,
                 priority => port.admission.decide(priority),
@@ -327,103 +323,105 @@ impl<C: Commands> Connection<C> {
             let delay = match decision {
                 Decision::Admit => Duration::ZERO,
                 Decision::Delay(delay) => delay,
-                Decision::Reject if spec.order == Order::Write => BUSY_WRITE_WAIT,
+                Decision::Reject if spec.order == Order::Write => SHED_WRITE_DELAY,
                 Decision::Reject => {
-                    drop(port.admission.refuse(Refusal::Shed, now));
-                    port.counts.failures.inc();
-                    refused(&mut reply);
+                    drop(port.admission.reject(Rejection::Shed, now));
+                    port.metrics.failures.inc();
+                    write_overloaded(&mut reply);
                     continue;
                 }
             };
             match verb {
-                Ok(verb) => match port.commands.answer(verb, &command, &moment, memory, &mut reply) {
+                Ok(verb) => match port.commands.answer(verb, &command, &batch_context, state, &mut reply) {
                     Next::Answered => {}
-                    Next::Later(later) => {
+                    Next::Later(command) => {
                         let protocol = session.protocol;
-                        waiting.push((reply.len(), Waiting { later, delay, protocol }));
+                        deferred.push((reply.len(), Deferred { command, delay, protocol }));
                         if spec.order != Order::Free {
-                            is_alone = true;
+                            is_exclusive = true;
                             break;
                         }
                     }
                 },
-                Err(standard) => {
-                    let mut here = Here { port: &**port, session, memory, now };
-                    match here.answer(standard, &command, &mut reply) {
-                        After::Stay => decoder.set_stranger(!session.is_known),
-                        After::Close => {
-                            *is_ending = true;
+                Err(builtin) => {
+                    let mut context = BuiltinContext { port: &**port, session, state, now };
+                    match context.execute(builtin, &command, &mut reply) {
+                        ConnectionAction::KeepOpen => decoder.set_unauthenticated(!session.is_authenticated),
+                        ConnectionAction::Close => {
+                            *is_closing = true;
                             break;
                         }
-                        After::Cut => {
-                            is_cut = true;
+                        ConnectionAction::Abort => {
+                            is_aborted = true;
                             break;
                         }
                     }
                 }
             }
         }
-        port.counts.commands.inc_by(commands);
-        let served = match () {
-            () if is_cut => Served::Cut,
-            () if !waiting.is_empty() => Served::Wait(Batch { answers: Vec::new(), waiting, is_alone }),
-            () if is_enough => Served::Enough,
-            () => Served::All,
+        port.metrics.commands.inc_by(commands);
+        let outcome = match () {
+            () if is_aborted => ServeOutcome::Abort,
+            () if !deferred.is_empty() => {
+                ServeOutcome::Wait(Batch { replies: Vec::new(), deferred, is_exclusive })
+            }
+            () if must_flush => ServeOutcome::Flush,
+            () => ServeOutcome::NeedInput,
         };
-        (used, served)
+        (consumed, outcome)
     }
 
-    /// Waits for a batch; the answers.
-    async fn wait(&mut self, batch: Batch<C::Later>) -> Vec<u8> {
-        let Batch { answers, waiting, is_alone } = batch;
+    /// Runs a deferred batch and returns all its replies in order.
+    async fn run_batch(&mut self, batch: Batch<C::Later>) -> Vec<u8> {
+        let Batch { replies, deferred, is_exclusive } = batch;
         let port = &self.port;
-        let (places, waiting): (Vec<_>, Vec<_>) = waiting.into_iter().unzip();
-        let mut waited = match (is_alone, waiting) {
-            (true, waiting) => {
-                let mut waited = Vec::with_capacity(1);
-                for Waiting { later, delay, protocol } in waiting {
-                    let answering = port.commands.wait_alone(later, &mut self.memory, protocol);
-                    waited.push(admitted(port, delay, answering).await);
+        let (offsets, deferred): (Vec<_>, Vec<_>) = deferred.into_iter().unzip();
+        let mut results = match (is_exclusive, deferred) {
+            (true, deferred) => {
+                let mut results = Vec::with_capacity(1);
+                for Deferred { command, delay, protocol } in deferred {
+                    let reply_future = port.commands.wait_alone(command, &mut self.state, protocol);
+                    results.push(with_permit(port, delay, reply_future).await);
                 }
-                waited
+                results
             }
-            (false, waiting) => {
-                let memory = &self.memory;
-                let each = waiting.into_iter().map(|Waiting { later, delay, protocol }| {
-                    admitted(port, delay, port.commands.wait(later, memory, protocol))
+            (false, deferred) => {
+                let state = &self.state;
+                let futures = deferred.into_iter().map(|Deferred { command, delay, protocol }| {
+                    with_permit(port, delay, port.commands.wait(command, state, protocol))
                 });
-                Together::new(each).await
+                JoinAll::new(futures).await
             }
         };
-        if let ([0], true, [_]) = (&places[..], answers.is_empty(), &waited[..]) {
-            return waited.swap_remove(0);
+        if let ([0], true, [_]) = (&offsets[..], replies.is_empty(), &results[..]) {
+            return results.swap_remove(0);
         }
-        let mut all = Vec::with_capacity(answers.len() + waited.iter().map(Vec::len).sum::<usize>());
+        let mut merged = Vec::with_capacity(replies.len() + results.iter().map(Vec::len).sum::<usize>());
         let mut from = 0;
-        for (place, waited) in places.into_iter().zip(waited) {
-            all.extend_from_slice(&answers[from..place]);
-            all.extend_from_slice(&waited);
-            from = place;
+        for (offset, result) in offsets.into_iter().zip(results) {
+            merged.extend_from_slice(&replies[from..offset]);
+            merged.extend_from_slice(&result);
+            from = offset;
         }
-        all.extend_from_slice(&answers[from..]);
-        all
+        merged.extend_from_slice(&replies[from..]);
+        merged
     }
 
-    /// Sends what the client takes of the answers, and keeps the rest.
+    /// Writes as much as the socket accepts and buffers the rest.
     fn send(&mut self, output: &mut Vec<u8>) -> io::Result<()> {
-        let mut at = 0;
+        let mut offset = 0;
         if self.unsent.is_empty() {
-            while at < output.len() {
-                match self.stream.write(&output[at..]) {
-                    Poll::Ready(written) => at += written?,
+            while offset < output.len() {
+                match self.stream.write(&output[offset..]) {
+                    Poll::Ready(written) => offset += written?,
                     Poll::Pending => break,
                 }
             }
         }
-        let kept = self.keep(&output[at..]);
+        let buffered = self.buffer_unsent(&output[offset..]);
         output.clear();
-        output.shrink_to(ANSWERS_KEPT);
-        kept?;
+        output.shrink_to(OUTPUT_RETAINED);
+        buffered?;
         while self.sent < self.unsent.len() {
             match self.stream.write(&self.unsent[self.sent..]) {
                 Poll::Ready(written) => {
@@ -439,66 +437,73 @@ impl<C: Commands> Connection<C> {
         Ok(())
     }
 
-    /// Keeps answers until the client takes them.
-    fn keep(&mut self, answers: &[u8]) -> io::Result<()> {
-        if answers.is_empty() {
+    fn buffer_unsent(&mut self, replies: &[u8]) -> io::Result<()> {
+        if replies.is_empty() {
             return Ok(());
         }
         let limits = &self.port.limits;
-        let own = self.unsent.len() - self.sent + answers.len();
-        let all = self.port.unsent.fetch_add(answers.len(), Ordering::Relaxed) + answers.len();
-        // What was sent makes room, once that is worth moving the rest.
+        let pending = self.unsent.len() - self.sent + replies.len();
+        let total = self.port.unsent.fetch_add(replies.len(), Ordering::Relaxed) + replies.len();
+        // Compact once more than half of the buffer has been sent.
         if self.sent > self.unsent.len() / 2 {
             self.unsent.drain(..self.sent);
             self.sent = 0;
         }
-        self.unsent.extend_from_slice(answers);
-        // A single answer, however long, is always taken: it exists already.
-        if own > limits.unsent_max.max(answers.len()) || all > limits.unsent_total_max.max(answers.len()) {
-            self.port.counts.cut(Cut::Unsent);
-            let id = self.session.card.id;
-            tracing::warn!(client = id, bytes = own, "a client does not take its answers and is cut off");
+        self.unsent.extend_from_slice(replies);
+        // Always accept a single reply of any size: it is already in memory.
+        if pending > limits.unsent_max.max(replies.len())
+            || total > limits.unsent_total_max.max(replies.len())
+        {
+            self.port.metrics.record_disconnect(DisconnectReason::Unsent);
+            let id = self.session.client.id;
+            tracing::warn!(
+                client = id,
+                bytes = pending,
+                "disconnecting a client that does not read its replies"
+            );
             return Err(io::ErrorKind::OutOfMemory.into());
         }
         Ok(())
     }
 
-    /// Whether it can be closed and nobody misses an answer; sends what a round holds back to find out. What has just
-    /// arrived is about to be heard of.
-    fn is_done(&self) -> bool {
+    /// Whether closing now would lose no reply. Flushes the round's buffered writes to find out. If input has
+    /// just arrived, its readiness event is still to come.
+    fn can_close(&self) -> bool {
         self.unsent.is_empty()
             && self.stream.flush().is_ready()
-            && (self.is_ending || self.stream.is_silent())
+            && (self.is_closing || self.stream.has_no_input())
     }
 
-    /// Nothing can be done now. Looks at what else could end the connection, but not where bytes woke us: on the way of
-    /// each request that would cost as much as the request. What else wakes us does so on its own.
-    fn pend(&mut self, cx: &mut Context<'_>, has_worked: bool) -> Poll<io::Result<Turn<C::Later>>> {
+    /// Called when no progress is possible. Polls the drain signal and the idle timer, except after a wake-up
+    /// for input: doing so on every request would cost as much as the request. Both wake the connection on
+    /// their own.
+    fn poll_idle(&mut self, cx: &mut Context<'_>, has_read: bool) -> Poll<io::Result<Turn<C::Later>>> {
         let closed = Poll::Ready(Ok(Turn::Closed));
-        if self.port.is_draining() && self.is_done() {
+        if self.port.is_draining() && self.can_close() {
             return closed;
         }
-        self.is_busy |= has_worked;
-        if has_worked && !self.is_unsettled {
+        self.had_activity |= has_read;
+        if has_read && !self.must_poll_timers {
             return Poll::Pending;
         }
-        self.is_unsettled = false;
+        self.must_poll_timers = false;
         if let Some(draining) = &mut self.draining
             && draining.as_mut().poll(cx).is_ready()
         {
             self.draining = None;
-            if self.is_done() {
+            if self.can_close() {
                 return closed;
             }
         }
         loop {
             ready!(self.idle.as_mut().poll(cx));
-            // What has arrived in this very moment is about to be heard of, if anybody still listens.
-            if !std::mem::take(&mut self.is_busy) && (self.is_ending || self.stream.is_silent()) {
-                self.port.counts.cut(Cut::Idle);
+            // If input has just arrived, its readiness event is still to come, unless the connection is
+            // closing.
+            if !std::mem::take(&mut self.had_activity) && (self.is_closing || self.stream.has_no_input()) {
+                self.port.metrics.record_disconnect(DisconnectReason::Idle);
                 return closed;
             }
-            // A far future that the clock cannot hold is far enough without it.
+            // A deadline that overflows the clock needs no timer.
             let Some(next) = Instant::now().checked_add(self.port.limits.idle_max) else {
                 return Poll::Pending;
             };
@@ -513,34 +518,34 @@ impl<C: Commands> Drop for Connection<C> {
     }
 }
 
-/// An answer that takes time, with a place at the gate for as long.
-async fn admitted<C: Commands>(
+/// Runs a deferred command while holding an admission permit.
+async fn with_permit<C: Commands>(
     port: &Port<C>,
     delay: Duration,
-    answering: impl Future<Output = Vec<u8>>,
+    reply_future: impl Future<Output = Vec<u8>>,
 ) -> Vec<u8> {
     if !delay.is_zero() {
         tokio::time::sleep(delay).await;
     }
     let now = port.clock.now();
-    // Whether it is shed was decided when it was read.
-    let answer = match port.admission.admit(&Ask::new(Priority::P0), now) {
-        Ok(_place) => answering.await,
-        Err(refusal) => {
-            drop(port.admission.refuse(refusal, now));
-            let mut answer = Vec::new();
-            refused(&mut Reply::new(&mut answer, Protocol::Two));
-            answer
+    // The shedding decision was made when the command was read.
+    let reply = match port.admission.admit(&AdmissionRequest::new(Priority::P0), now) {
+        Ok(_permit) => reply_future.await,
+        Err(rejection) => {
+            drop(port.admission.reject(rejection, now));
+            let mut reply = Vec::new();
+            write_overloaded(&mut Reply::new(&mut reply, Protocol::Two));
+            reply
         }
     };
-    port.counts.wait_seconds.observe((delay + port.clock.now().since(now)).as_secs_f64());
-    if FAILURES.iter().any(|word| answer.starts_with(word)) {
-        port.counts.failures.inc();
+    port.metrics.wait_seconds.observe((delay + port.clock.now().since(now)).as_secs_f64());
+    if SERVER_ERROR_PREFIXES.iter().any(|prefix| reply.starts_with(prefix)) {
+        port.metrics.failures.inc();
     }
-    answer
+    reply
 }
 
-/// The error for one who is left out: Redis's word for what is worth trying again.
-fn refused(reply: &mut Reply<'_>) {
-    reply.error("TRYAGAIN there is too much to do; retry in 1000 ms");
+/// Writes the overload error. `TRYAGAIN` is Redis's prefix for a retryable error.
+fn write_overloaded(reply: &mut Reply<'_>) {
+    reply.error("TRYAGAIN the server is overloaded; retry in 1000 ms");
 }

@@ -1,4 +1,4 @@
-//! From bytes to commands, whatever the pieces they arrive in.
+//! Incremental RESP command decoder. The input may be split at any byte.
 
 use std::fmt;
 use std::ops::Range;
@@ -6,27 +6,26 @@ use std::ops::Range;
 use super::inline;
 use super::number::parse_int;
 
-/// Longest line, as Redis has it: a command typed by hand, or the digits of a length.
+/// Maximum line length, as in Redis: an inline command or a length prefix.
 pub const LINE_MAX: usize = 64 * 1024;
-/// Arguments of one command, its name included. Redis takes 2^31; nothing of ours names more than 10,000 things.
+/// Maximum arguments per command, including its name. Redis allows 2^31; no Seawall command names more than
+/// 10,000 items.
 pub const ARGS_MAX: u32 = 65_536;
-/// Bytes of one command.
+/// Maximum size of a command, in bytes.
 pub const REQUEST_MAX: usize = 1 << 20;
-/// Arguments of a command of someone who has yet to say who they are, where that is asked for; Redis's number.
-const STRANGER_ARGS_MAX: i64 = 10;
-/// Longest argument of such a one; Redis's number.
-const STRANGER_BULK_MAX: i64 = 16_384;
-/// Places for arguments that are kept for the next command.
-const SPANS_KEPT: usize = 64;
-/// Bytes of a line that are kept for the next one.
-const LINE_KEPT: usize = 1024;
+/// Maximum arguments before authentication, where that is required. Same as Redis.
+const UNAUTHENTICATED_ARGS_MAX: i64 = 10;
+/// Maximum argument length before authentication. Same as Redis.
+const UNAUTHENTICATED_BULK_MAX: i64 = 16_384;
+const SPANS_RETAINED: usize = 64;
+const LINE_RETAINED: usize = 1024;
 
-/// What is taken from a client.
+/// Size limits for a command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Limits {
-    /// Arguments of one command, its name included. More is an invalid multibulk length.
+    /// Maximum arguments, including the name. Exceeding it is an "invalid multibulk length".
     pub args_max: u32,
-    /// Bytes of one command as they arrive. An argument that goes beyond has an invalid bulk length.
+    /// Maximum encoded size in bytes. An argument that exceeds it has an "invalid bulk length".
     pub request_max: usize,
 }
 
@@ -36,64 +35,65 @@ impl Default for Limits {
     }
 }
 
-/// What a client did that ends the connection. The words are Redis's, which client libraries know.
+/// A protocol violation that closes the connection. The messages are Redis's, which client libraries
+/// recognize.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Fault {
-    /// A line without an end.
+pub enum ProtocolError {
+    /// An inline command exceeds [`LINE_MAX`].
     LongLine,
-    /// A quote without an end.
+    /// An inline command has unbalanced quotes.
     Quotes,
-    /// The digits of a number of arguments without an end.
+    /// The argument count line exceeds [`LINE_MAX`].
     LongCount,
-    /// No number of arguments, or too many.
+    /// The argument count is invalid or too large.
     Count,
-    /// More arguments than a stranger may send.
+    /// Too many arguments for an unauthenticated client.
     StrangerCount,
-    /// Something else where an argument should begin.
+    /// An argument starts with this byte instead of `$`.
     Marker(u8),
-    /// The digits of an argument's length without an end.
+    /// An argument's length line exceeds [`LINE_MAX`].
     LongLength,
-    /// No length of an argument, or too long.
+    /// An argument's length is invalid or too large.
     Length,
-    /// An argument longer than a stranger may send.
+    /// An argument is too long for an unauthenticated client.
     StrangerLength,
 }
 
-impl Fault {
-    /// The error to be sent before the connection is closed, without its prefix; bytes, since it may quote one.
-    pub fn words(self, out: &mut Vec<u8>) {
-        let words = match self {
-            Fault::LongLine => "too big inline request",
-            Fault::Quotes => "unbalanced quotes in request",
-            Fault::LongCount => "too big mbulk count string",
-            Fault::Count => "invalid multibulk length",
-            Fault::StrangerCount => "unauthenticated multibulk length",
-            Fault::Marker(_) => "expected '$', got '",
-            Fault::LongLength => "too big bulk count string",
-            Fault::Length => "invalid bulk length",
-            Fault::StrangerLength => "unauthenticated bulk length",
+impl ProtocolError {
+    /// Appends the error message, without the `ERR` prefix. It is bytes because it may quote an arbitrary
+    /// input byte.
+    pub fn write_message(self, out: &mut Vec<u8>) {
+        let message = match self {
+            ProtocolError::LongLine => "too big inline request",
+            ProtocolError::Quotes => "unbalanced quotes in request",
+            ProtocolError::LongCount => "too big mbulk count string",
+            ProtocolError::Count => "invalid multibulk length",
+            ProtocolError::StrangerCount => "unauthenticated multibulk length",
+            ProtocolError::Marker(_) => "expected '$', got '",
+            ProtocolError::LongLength => "too big bulk count string",
+            ProtocolError::Length => "invalid bulk length",
+            ProtocolError::StrangerLength => "unauthenticated bulk length",
         };
         out.extend_from_slice(b"Protocol error: ");
-        out.extend_from_slice(words.as_bytes());
-        if let Fault::Marker(byte) = self {
-            // An error is one line.
+        out.extend_from_slice(message.as_bytes());
+        if let ProtocolError::Marker(byte) = self {
+            // An error reply must be a single line.
             out.push(if matches!(byte, b'\r' | b'\n') { b' ' } else { byte });
             out.push(b'\'');
         }
     }
 }
 
-impl fmt::Display for Fault {
+impl fmt::Display for ProtocolError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mut words = Vec::new();
-        self.words(&mut words);
-        f.write_str(&String::from_utf8_lossy(&words))
+        let mut message = Vec::new();
+        self.write_message(&mut message);
+        f.write_str(&String::from_utf8_lossy(&message))
     }
 }
 
-impl std::error::Error for Fault {}
+impl std::error::Error for ProtocolError {}
 
-/// Where an argument lies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Span {
     begin: u32,
@@ -101,7 +101,7 @@ pub(super) struct Span {
 }
 
 impl Span {
-    /// Commands are shorter than 4 GiB by far.
+    /// Commands are far smaller than 4 GiB, so the casts are lossless.
     pub(super) fn new(begin: usize, end: usize) -> Span {
         Span { begin: begin as u32, end: end as u32 }
     }
@@ -111,35 +111,34 @@ impl Span {
     }
 }
 
-/// The reading half of one connection. Holds no bytes of a command that has not arrived whole: who reads does.
+/// The decoding state of one connection. The caller buffers the bytes of a partial command.
 #[derive(Debug)]
 pub struct Decoder {
     limits: Limits,
-    is_stranger: bool,
-    /// The arguments that have arrived, from the first byte of the command.
+    is_unauthenticated: bool,
+    /// The arguments decoded so far, relative to the start of the command.
     spans: Vec<Span>,
-    /// Arguments that are still to come.
     missing: u32,
-    /// How far the command has been looked at.
-    at: usize,
-    /// Length of the argument that begins at `at`, once it is known.
+    /// How far the command has been parsed.
+    offset: usize,
+    /// Length of the argument that starts at `offset`, once known.
     bulk: Option<usize>,
-    /// Bytes behind `at` in which a line's end was looked for in vain.
+    /// Bytes after `offset` already searched for a line ending.
     searched: usize,
-    /// The words of a command typed by hand.
-    words: Vec<u8>,
+    /// The unescaped arguments of an inline command.
+    inline_args: Vec<u8>,
 }
 
-/// What [`Decoder::take`] found.
+/// The result of [`Decoder::decode`].
 #[derive(Debug)]
-pub struct Taken<'d> {
-    /// Bytes that are done with, the command's own included. What follows has to be shown again.
+pub struct Decoded<'d> {
+    /// Bytes consumed, including the command. Pass the rest to the next call.
     pub bytes: usize,
-    /// The next command, if all of it is there.
+    /// The next command, if it is complete.
     pub command: Option<Command<'d>>,
 }
 
-/// A command and its arguments, where they lie.
+/// A command and its arguments, borrowed from the input.
 #[derive(Debug, Clone, Copy)]
 pub struct Command<'d> {
     bytes: &'d [u8],
@@ -147,7 +146,7 @@ pub struct Command<'d> {
 }
 
 impl<'d> Command<'d> {
-    /// Its name and arguments: at least one.
+    /// The number of arguments, including the name: at least one.
     #[must_use]
     #[expect(clippy::len_without_is_empty, reason = "a command has a name")]
     pub fn len(&self) -> usize {
@@ -161,7 +160,7 @@ impl<'d> Command<'d> {
         self.spans.get(n).and_then(|span| self.bytes.get(span.range()))
     }
 
-    /// What it is called.
+    /// The command name.
     #[inline]
     #[must_use]
     pub fn name(&self) -> &'d [u8] {
@@ -175,9 +174,9 @@ impl<'d> Command<'d> {
     }
 }
 
-/// A length that was read, and where what follows it begins.
+/// A parsed length prefix, and the offset after its line.
 struct Length {
-    /// None where there is something that is no number.
+    /// `None` if it is not a valid integer.
     value: Option<i64>,
     end: usize,
 }
@@ -189,189 +188,242 @@ impl Default for Decoder {
 }
 
 impl Decoder {
-    /// For a new connection.
+    /// Creates a decoder for a new connection.
     #[must_use]
     pub fn new(limits: Limits) -> Decoder {
         Decoder {
             limits,
-            is_stranger: false,
+            is_unauthenticated: false,
             spans: Vec::new(),
             missing: 0,
-            at: 0,
+            offset: 0,
             bulk: None,
             searched: 0,
-            words: Vec::new(),
+            inline_args: Vec::new(),
         }
     }
 
-    /// Whether the client has yet to say who it is: it may send little until then.
-    pub fn set_stranger(&mut self, is_stranger: bool) {
-        self.is_stranger = is_stranger;
+    /// Sets whether the client has yet to authenticate. Until it does, tighter size limits apply.
+    pub fn set_unauthenticated(&mut self, is_unauthenticated: bool) {
+        self.is_unauthenticated = is_unauthenticated;
     }
 
-    /// Bytes held besides its own.
+    /// Heap memory held by the decoder, in bytes.
     #[must_use]
-    pub fn held(&self) -> usize {
-        self.spans.capacity() * size_of::<Span>() + self.words.capacity()
+    pub fn heap_size(&self) -> usize {
+        self.spans.capacity() * size_of::<Span>() + self.inline_args.capacity()
     }
 
-    /// The next command in `unread`: everything that has arrived and was not reported as taken. What is there of a
-    /// command that is not whole yet is looked at once, not again each time more arrives.
+    /// Decodes the next command from `unread`, which must hold all input not yet consumed. A partial command
+    /// is parsed only once, not again each time more input arrives.
     ///
     /// # Errors
-    /// [`Fault`]: nothing behind it can be read; the connection has to be closed.
+    /// [`ProtocolError`]: the rest of the input cannot be decoded, and the connection must be closed.
     #[inline]
-    pub fn take<'d>(&'d mut self, unread: &'d [u8]) -> Result<Taken<'d>, Fault> {
+    pub fn decode<'d>(&'d mut self, unread: &'d [u8]) -> Result<Decoded<'d>, ProtocolError> {
         let mut begin = 0;
         while let Some(first) = unread.get(begin) {
             let bytes = &unread[begin..];
-            if self.at == 0 && self.searched == 0 {
-                self.forget();
+            if self.offset == 0 && self.searched == 0 {
+                self.reset();
             }
-            let is_line = *first != b'*';
-            let end = if is_line { self.line(bytes)? } else { self.multi_bulk(bytes)? };
+            let is_inline = *first != b'*';
+            let end = if is_inline { self.parse_inline(bytes)? } else { self.parse_multibulk(bytes)? };
             let Some(end) = end else { break };
-            (self.at, self.searched) = (0, 0);
+            (self.offset, self.searched) = (0, 0);
             if !self.spans.is_empty() {
-                let bytes = if is_line { &self.words[..] } else { bytes };
-                return Ok(Taken {
+                let bytes = if is_inline { &self.inline_args[..] } else { bytes };
+                return Ok(Decoded {
                     bytes: begin + end,
                     command: Some(Command { bytes, spans: &self.spans }),
                 });
             }
-            // An empty line, or no arguments: Redis says nothing to that.
+            // Redis ignores empty lines and empty arrays.
             begin += end;
         }
-        if self.at == 0 && self.searched == 0 {
-            // Who is silent from now on keeps nothing of a large command.
-            self.forget();
+        if self.offset == 0 && self.searched == 0 {
+            // A connection that now goes idle should not retain a large command's memory.
+            self.reset();
         }
-        Ok(Taken { bytes: begin, command: None })
+        Ok(Decoded { bytes: begin, command: None })
     }
 
-    /// Nothing of the last command is kept, and little of its memory.
-    fn forget(&mut self) {
+    /// Clears the last command and releases excess capacity.
+    fn reset(&mut self) {
         self.spans.clear();
-        self.words.clear();
-        if self.spans.capacity() > SPANS_KEPT {
-            self.spans.shrink_to(SPANS_KEPT);
+        self.inline_args.clear();
+        if self.spans.capacity() > SPANS_RETAINED {
+            self.spans.shrink_to(SPANS_RETAINED);
         }
-        if self.words.capacity() > LINE_KEPT {
-            self.words.shrink_to(LINE_KEPT);
+        if self.inline_args.capacity() > LINE_RETAINED {
+            self.inline_args.shrink_to(LINE_RETAINED);
         }
     }
 
-    /// Where the line ends, once it has.
-    fn line(&mut self, bytes: &[u8]) -> Result<Option<usize>, Fault> {
-        let Some(feed) = self.search(bytes, b'\n', Fault::LongLine)? else { return Ok(None) };
-        let line = &bytes[..feed];
+    /// Parses an inline command. Returns its end offset once it is complete.
+    fn parse_inline(&mut self, bytes: &[u8]) -> Result<Option<usize>, ProtocolError> {
+        let Some(newline) = self.search(bytes, b'\n', ProtocolError::LongLine)? else { return Ok(None) };
+        let line = &bytes[..newline];
         let line = line.strip_suffix(b"\r").unwrap_or(line);
-        if !inline::split(line, &mut self.words, &mut self.spans) {
-            return Err(Fault::Quotes);
+        if !inline::split(line, &mut self.inline_args, &mut self.spans) {
+            return Err(ProtocolError::Quotes);
         }
-        Ok(Some(feed + 1))
+        Ok(Some(newline + 1))
     }
 
-    /// Where the command ends, once it has.
+    /// Parses a multibulk command. Returns its end offset once it is complete.
     #[inline]
-    fn multi_bulk(&mut self, bytes: &[u8]) -> Result<Option<usize>, Fault> {
-        if self.at == 0 {
-            let Some(count) = self.length(bytes, Fault::LongCount)? else { return Ok(None) };
+    fn parse_multibulk(&mut self, bytes: &[u8]) -> Result<Option<usize>, ProtocolError> {
+        if self.offset == 0 {
+            let Some(count) = self.parse_length(bytes, ProtocolError::LongCount)? else { return Ok(None) };
             match count.value {
                 Some(n)
-                    if n > STRANGER_ARGS_MAX && self.is_stranger && n <= i64::from(self.limits.args_max) =>
+                    if n > UNAUTHENTICATED_ARGS_MAX
+                        && self.is_unauthenticated
+                        && n <= i64::from(self.limits.args_max) =>
                 {
-                    return Err(Fault::StrangerCount);
+                    return Err(ProtocolError::StrangerCount);
                 }
                 Some(n) if n <= i64::from(self.limits.args_max) => self.missing = n.max(0) as u32,
-                _ => return Err(Fault::Count),
+                _ => return Err(ProtocolError::Count),
             }
-            self.at = count.end;
+            self.offset = count.end;
         }
         while self.missing > 0 {
             let length = match self.bulk {
                 Some(length) => length,
                 None => {
-                    let Some(length) = self.length(bytes, Fault::LongLength)? else { return Ok(None) };
-                    let length = self.check(bytes, &length)?;
+                    let Some(length) = self.parse_length(bytes, ProtocolError::LongLength)? else {
+                        return Ok(None);
+                    };
+                    let length = self.check_bulk_length(bytes, &length)?;
                     self.bulk = Some(length);
                     length
                 }
             };
-            // Two bytes follow that should be CR and LF; Redis does not look at them.
-            let end = self.at + length;
+            // The next two bytes should be CRLF, but Redis does not check them.
+            let end = self.offset + length;
             if bytes.len() < end + 2 {
                 return Ok(None);
             }
-            self.spans.push(Span::new(self.at, end));
-            self.at = end + 2;
+            self.spans.push(Span::new(self.offset, end));
+            self.offset = end + 2;
             self.bulk = None;
             self.missing -= 1;
         }
-        Ok(Some(self.at))
+        Ok(Some(self.offset))
     }
 
-    /// Whether an argument of this length is taken. Moves on to where it begins.
+    /// Validates an argument's marker and length, and advances to its first byte.
     #[inline]
-    fn check(&mut self, bytes: &[u8], length: &Length) -> Result<usize, Fault> {
-        match bytes.get(self.at) {
+    fn check_bulk_length(&mut self, bytes: &[u8], length: &Length) -> Result<usize, ProtocolError> {
+        match bytes.get(self.offset) {
             Some(b'$') => {}
-            other => return Err(Fault::Marker(other.copied().unwrap_or_default())),
+            other => return Err(ProtocolError::Marker(other.copied().unwrap_or_default())),
         }
-        let value = length.value.filter(|value| *value >= 0).ok_or(Fault::Length)?;
-        let room = self.limits.request_max.saturating_sub(length.end + 2);
-        let bytes = usize::try_from(value).ok().filter(|bytes| *bytes <= room).ok_or(Fault::Length)?;
-        if self.is_stranger && value > STRANGER_BULK_MAX {
-            return Err(Fault::StrangerLength);
+        let value = length.value.filter(|value| *value >= 0).ok_or(ProtocolError::Length)?;
+        let available = self.limits.request_max.saturating_sub(length.end + 2);
+        let bytes =
+            usize::try_from(value).ok().filter(|bytes| *bytes <= available).ok_or(ProtocolError::Length)?;
+        if self.is_unauthenticated && value > UNAUTHENTICATED_BULK_MAX {
+            return Err(ProtocolError::StrangerLength);
         }
-        self.at = length.end;
+        self.offset = length.end;
         Ok(bytes)
     }
 
-    /// Reads the number behind the byte at `at`, if its line has ended.
+    /// Parses the integer after the marker at `offset`, if its line is complete.
     #[inline]
-    fn length(&mut self, bytes: &[u8], endless: Fault) -> Result<Option<Length>, Fault> {
-        let line = &bytes[self.at..];
+    fn parse_length(
+        &mut self,
+        bytes: &[u8],
+        too_long: ProtocolError,
+    ) -> Result<Option<Length>, ProtocolError> {
+        let line = &bytes[self.offset..];
         // Nearly all lengths have one or two digits.
         match *line {
             [_, a @ b'0'..=b'9', b'\r', _, ..] => {
                 self.searched = 0;
-                return Ok(Some(Length { value: Some(i64::from(a - b'0')), end: self.at + 4 }));
+                return Ok(Some(Length { value: Some(i64::from(a - b'0')), end: self.offset + 4 }));
             }
             [_, a @ b'1'..=b'9', b @ b'0'..=b'9', b'\r', _, ..] => {
                 let value = i64::from(a - b'0') * 10 + i64::from(b - b'0');
                 self.searched = 0;
-                return Ok(Some(Length { value: Some(value), end: self.at + 5 }));
+                return Ok(Some(Length { value: Some(value), end: self.offset + 5 }));
             }
             _ => {}
         }
-        self.long_length(bytes, endless)
+        self.parse_long_length(bytes, too_long)
     }
 
-    fn long_length(&mut self, bytes: &[u8], endless: Fault) -> Result<Option<Length>, Fault> {
-        let line = &bytes[self.at..];
-        let Some(cr) = self.search(line, b'\r', endless)? else { return Ok(None) };
+    fn parse_long_length(
+        &mut self,
+        bytes: &[u8],
+        too_long: ProtocolError,
+    ) -> Result<Option<Length>, ProtocolError> {
+        let line = &bytes[self.offset..];
+        let Some(cr) = self.search(line, b'\r', too_long)? else { return Ok(None) };
         if line.len() < cr + 2 {
-            // One byte more, whatever it is.
+            // Wait for the byte after CR, whatever its value.
             return Ok(None);
         }
         self.searched = 0;
         let value = line.get(1..cr).and_then(parse_int);
-        Ok(Some(Length { value, end: self.at + cr + 2 }))
+        Ok(Some(Length { value, end: self.offset + cr + 2 }))
     }
 
-    /// Where `wanted` is, if not too far away. Redis looks for it with C's `strchr`: nothing is found behind a zero.
-    fn search(&mut self, line: &[u8], wanted: u8, endless: Fault) -> Result<Option<usize>, Fault> {
+    /// Finds `delimiter` within [`LINE_MAX`] bytes. Redis uses C's `strchr`, so the search stops at a NUL
+    /// byte.
+    fn search(
+        &mut self,
+        line: &[u8],
+        delimiter: u8,
+        too_long: ProtocolError,
+    ) -> Result<Option<usize>, ProtocolError> {
         let from = self.searched.min(line.len());
-        let found = line[from..].iter().position(|byte| *byte == wanted || *byte == 0);
+        let found = line[from..].iter().position(|byte| *byte == delimiter || *byte == 0);
         let stop = found.map_or(line.len(), |n| from + n);
-        if stop <= LINE_MAX && line.get(stop) == Some(&wanted) {
+        if stop <= LINE_MAX && line.get(stop) == Some(&delimiter) {
             return Ok(Some(stop));
         }
         if line.len() > LINE_MAX {
-            return Err(endless);
+            return Err(too_long);
         }
         self.searched = stop;
         Ok(None)
+    }
+}
+
+#[doc(hidden)]
+#[deprecated = "use `ProtocolError`"]
+pub use self::ProtocolError as Fault;
+
+#[doc(hidden)]
+#[deprecated = "use `Decoded`"]
+pub type Taken<'d> = Decoded<'d>;
+
+#[doc(hidden)]
+impl ProtocolError {
+    #[deprecated = "use `write_message`"]
+    pub fn words(self, out: &mut Vec<u8>) {
+        self.write_message(out)
+    }
+}
+
+#[doc(hidden)]
+impl Decoder {
+    #[deprecated = "use `set_unauthenticated`"]
+    pub fn set_stranger(&mut self, is_unauthenticated: bool) {
+        self.set_unauthenticated(is_unauthenticated)
+    }
+
+    #[deprecated = "use `heap_size`"]
+    pub fn held(&self) -> usize {
+        self.heap_size()
+    }
+
+    #[deprecated = "use `decode`"]
+    pub fn take<'d>(&'d mut self, unread: &'d [u8]) -> Result<Decoded<'d>, ProtocolError> {
+        self.decode(unread)
     }
 }

@@ -1,9 +1,9 @@
-//! `COMMAND`: what a client's tool shows and completes.
+//! The `COMMAND` family of replies, which client tools use for help and completion.
 
 use super::command::{Argument, Order, Spec};
 use super::encoder::Reply;
 
-/// One entry of plain `COMMAND` and of `COMMAND INFO`: ten values, as Redis 7 has them.
+/// Writes one entry of `COMMAND` or `COMMAND INFO`: ten values, as in Redis 7.
 fn info(spec: &Spec, reply: &mut Reply<'_>) {
     reply.array(10);
     reply.bulk(spec.name.as_bytes());
@@ -21,7 +21,7 @@ fn info(spec: &Spec, reply: &mut Reply<'_>) {
     for category in &categories {
         reply.simple(category);
     }
-    // Tips, and key specifications beyond first, last and step: none.
+    // No tips, and no key specifications beyond first, last and step.
     reply.array(0);
     reply.array(0);
     reply.array(spec.subcommands.len());
@@ -31,17 +31,17 @@ fn info(spec: &Spec, reply: &mut Reply<'_>) {
 }
 
 fn categories(spec: &Spec) -> Vec<&'static str> {
-    let is = |flag| spec.flags.contains(&flag);
+    let has_flag = |flag| spec.flags.contains(&flag);
     let kind = match spec.order {
         Order::Write => Some("@write"),
-        _ if is("readonly") => Some("@read"),
+        _ if has_flag("readonly") => Some("@read"),
         _ => None,
     };
     let group = (spec.group == "connection").then_some("@connection");
-    kind.into_iter().chain(group).chain([if is("fast") { "@fast" } else { "@slow" }]).collect()
+    kind.into_iter().chain(group).chain([if has_flag("fast") { "@fast" } else { "@slow" }]).collect()
 }
 
-/// What `COMMAND DOCS` says of one: its name, then a map.
+/// Writes one entry of `COMMAND DOCS`: the name, then a map.
 fn docs(spec: &Spec, reply: &mut Reply<'_>) {
     reply.bulk(spec.name.as_bytes());
     reply.map(4 + usize::from(!spec.arguments.is_empty()) + usize::from(!spec.subcommands.is_empty()));
@@ -74,7 +74,7 @@ fn arguments(list: &[Argument], reply: &mut Reply<'_>) {
         flags.extend(argument.is_optional.then_some("optional"));
         flags.extend(argument.is_multiple.then_some("multiple"));
         let extra = [argument.token.is_some(), !flags.is_empty(), !argument.parts.is_empty()];
-        reply.map(2 + extra.into_iter().filter(|is_there| *is_there).count());
+        reply.map(2 + extra.into_iter().filter(|is_present| *is_present).count());
         reply.bulk(b"name");
         reply.bulk(argument.name.as_bytes());
         reply.bulk(b"type");
@@ -97,7 +97,7 @@ fn arguments(list: &[Argument], reply: &mut Reply<'_>) {
     }
 }
 
-/// A name, or a command's and its subcommand's with a bar between.
+/// Finds a command by name, or a subcommand by `command|subcommand`.
 fn find<'t>(tables: &[&'t [Spec]], name: &[u8]) -> Option<&'t Spec> {
     let all = || tables.iter().flat_map(|table| table.iter());
     let subcommands = || all().flat_map(|spec| spec.subcommands);
@@ -121,17 +121,17 @@ pub(super) fn list(tables: &[&[Spec]], reply: &mut Reply<'_>) {
     tables.iter().flat_map(|table| table.iter()).for_each(|spec| reply.bulk(spec.name.as_bytes()));
 }
 
-/// `COMMAND INFO`, of the named ones; of all, if none is named.
+/// `COMMAND INFO` for the named commands, or for all if none is named.
 pub(super) fn infos<'n>(
     tables: &[&[Spec]],
     names: impl Iterator<Item = &'n [u8]> + Clone,
     reply: &mut Reply<'_>,
 ) {
-    let named = names.clone().count();
-    if named == 0 {
+    let name_count = names.clone().count();
+    if name_count == 0 {
         return all(tables, reply);
     }
-    reply.array(named);
+    reply.array(name_count);
     for name in names {
         match find(tables, name) {
             Some(spec) => info(spec, reply),
@@ -140,7 +140,7 @@ pub(super) fn infos<'n>(
     }
 }
 
-/// `COMMAND DOCS`, of the named ones; of all, if none is named. Names that are unknown are left out.
+/// `COMMAND DOCS` for the named commands, or for all if none is named. Unknown names are omitted.
 pub(super) fn docs_of<'n>(
     tables: &[&[Spec]],
     names: impl Iterator<Item = &'n [u8]> + Clone,

@@ -1,21 +1,21 @@
-//! Commands as a person types them into telnet: words on a line, in quotes where they hold blanks.
+//! Parses inline commands, as typed into telnet: space-separated arguments on one line, optionally quoted.
 
 use super::decoder::Span;
 
-/// The words of a line, one after the other in `words`, and where each lies there; false where a quote has no end, or
-/// is followed by something other than a blank. The rules are Redis's, its odd ones included: a quote may open inside
-/// a word, and a vertical tab parts words only where no word has begun.
-pub(super) fn split(line: &[u8], words: &mut Vec<u8>, spans: &mut Vec<Span>) -> bool {
+/// Splits `line`, appending the unescaped arguments to `args` and their ranges to `spans`. Returns false if a
+/// quote is unterminated or followed by anything but whitespace. Follows Redis's rules, including its quirks:
+/// a quote may open inside an argument, and a vertical tab is whitespace only outside an argument.
+pub(super) fn split(line: &[u8], args: &mut Vec<u8>, spans: &mut Vec<Span>) -> bool {
     let at = |n: usize| line.get(n).copied();
     let mut n = 0;
     loop {
-        while at(n).is_some_and(is_blank) {
+        while at(n).is_some_and(is_space) {
             n += 1;
         }
         if n >= line.len() {
             return true;
         }
-        let begin = words.len();
+        let begin = args.len();
         let mut quote = None;
         loop {
             let Some(byte) = at(n) else {
@@ -26,40 +26,40 @@ pub(super) fn split(line: &[u8], words: &mut Vec<u8>, spans: &mut Vec<Span>) -> 
             };
             n += 1;
             match (quote, byte) {
-                (Some(b'"'), b'\\') => n += escaped(&line[n..], words),
+                (Some(b'"'), b'\\') => n += unescape(&line[n..], args),
                 (Some(b'\''), b'\\') if at(n) == Some(b'\'') => {
-                    words.push(b'\'');
+                    args.push(b'\'');
                     n += 1;
                 }
                 (Some(open), byte) if open == byte => {
-                    if at(n).is_some_and(|next| !is_blank(next)) {
+                    if at(n).is_some_and(|next| !is_space(next)) {
                         return false;
                     }
                     break;
                 }
                 (None, b' ' | b'\n' | b'\r' | b'\t') => break,
                 (None, b'"' | b'\'') => quote = Some(byte),
-                (_, byte) => words.push(byte),
+                (_, byte) => args.push(byte),
             }
         }
-        spans.push(Span::new(begin, words.len()));
+        spans.push(Span::new(begin, args.len()));
     }
 }
 
-/// What stands behind a backslash between double quotes; how much of it was used.
-fn escaped(rest: &[u8], words: &mut Vec<u8>) -> usize {
+/// Decodes the escape after a backslash in double quotes. Returns the number of bytes consumed.
+fn unescape(rest: &[u8], args: &mut Vec<u8>) -> usize {
     if let [b'x', high, low, ..] = rest
         && let (Some(high), Some(low)) = (hex(*high), hex(*low))
     {
-        words.push(high << 4 | low);
+        args.push(high << 4 | low);
         return 3;
     }
     let Some(byte) = rest.first() else {
-        // A backslash at the very end is itself; the quote has no end then.
-        words.push(b'\\');
+        // A trailing backslash is literal, and the quote is then unterminated.
+        args.push(b'\\');
         return 0;
     };
-    words.push(match byte {
+    args.push(match byte {
         b'n' => b'\n',
         b'r' => b'\r',
         b't' => b'\t',
@@ -74,8 +74,8 @@ fn hex(byte: u8) -> Option<u8> {
     char::from(byte).to_digit(16).map(|digit| digit as u8)
 }
 
-/// What C's `isspace` says.
-fn is_blank(byte: u8) -> bool {
+/// Same as C's `isspace`.
+fn is_space(byte: u8) -> bool {
     matches!(byte, b' ' | b'\t' | b'\n' | b'\r' | 0x0b | 0x0c)
 }
 
@@ -83,15 +83,15 @@ fn is_blank(byte: u8) -> bool {
 mod tests {
     use super::*;
 
-    fn words(line: &[u8]) -> Option<Vec<Vec<u8>>> {
-        let (mut words, mut spans) = (Vec::new(), Vec::new());
-        split(line, &mut words, &mut spans)
-            .then(|| spans.iter().map(|span| words[span.range()].to_vec()).collect())
+    fn split_args(line: &[u8]) -> Option<Vec<Vec<u8>>> {
+        let (mut args, mut spans) = (Vec::new(), Vec::new());
+        split(line, &mut args, &mut spans)
+            .then(|| spans.iter().map(|span| args[span.range()].to_vec()).collect())
     }
 
     #[test]
-    fn words_are_parted_as_redis_parts_them() {
-        for (line, wanted) in [
+    fn inline_arguments_are_split_as_in_redis() {
+        for (line, expected) in [
             (&b"set a b"[..], Some(vec![&b"set"[..], b"a", b"b"])),
             (b"  set\t a  ", Some(vec![b"set", b"a"])),
             (b"", Some(vec![])),
@@ -109,8 +109,8 @@ mod tests {
             (br#""a\"#, None),
             (b"a'b'c", None),
         ] {
-            let wanted = wanted.map(|words| words.into_iter().map(<[u8]>::to_vec).collect());
-            assert_eq!(words(line), wanted, "{}", line.escape_ascii());
+            let expected = expected.map(|args| args.into_iter().map(<[u8]>::to_vec).collect());
+            assert_eq!(split_args(line), expected, "{}", line.escape_ascii());
         }
     }
 }

@@ -1,54 +1,62 @@
-//! Redis's protocol, both forms of it, so that any Redis client can talk to us.
+//! A server and client for the Redis protocol (RESP2 and RESP3), so that any Redis client can connect.
 //!
 //! ```text
-//! bytes ─ Decoder::take ─ Command ─ Commands::answer ─ Reply ─▶ bytes
-//!                                        │ not from memory
-//!                                        ▼
-//!                          Commands::wait, wait_alone ─▶ bytes
+//! bytes ─ Decoder::decode ─ Command ─ Commands::answer ─ Reply ─▶ bytes
+//!                                          │ deferred
+//!                                          ▼
+//!                            Commands::wait, wait_alone ─▶ bytes
 //! ```
 //!
-//! [`decoder`] and [`encoder`] know no socket; `connection` pumps them on one of the `lanes`, [`server`] accepts. What a command is
-//! ([`command`]) is written down once, for the check of its arguments and for tools that ask. [`client`] is the other
-//! side, for systems that ask one another.
+//! [`decoder`] and [`encoder`] do no I/O. [`server`] accepts connections, and `connection` drives each on an
+//! `event_loop`. [`command`] describes each command once, for both argument checks and introspection.
+//! [`client`] is for calls between systems.
 //!
-//! ## Why our own
+//! ## Why a custom implementation
 //!
-//! A cache is as fast as what stands before it. Redis needs 6 µs of processor for a GET, of which the kernel takes
-//! more than four; to be as cheap, a command may cost two system calls and no allocation. So one read takes whatever
-//! has arrived into a buffer of the thread's, arguments are looked at where they lie, all commands are answered into
-//! one buffer, and one write sends it. A silent connection has no buffers at all.
+//! A cache is only as fast as its protocol layer. Redis needs 6 µs of CPU for a GET, more than 4 of them in
+//! the kernel. To match that, a command may cost two system calls and no allocation. So one read fills a
+//! thread-local buffer, arguments are parsed in place, all replies go into one buffer, and one write sends
+//! it. An idle connection has no buffers.
 //!
-//! ## What is the same as in Redis
+//! ## Redis compatibility
 //!
-//! What is malformed, in which words that is said, and after which the connection is closed: compared with a real
-//! server case by case. Lengths are taken without looking at the two bytes that end an argument, lines end at a zero,
-//! and a protocol error is the last thing that is answered, as there.
+//! Tests compare with a real Redis server which input is malformed, the error text, and whether the
+//! connection closes. As in Redis, the two bytes after a bulk argument are not checked, a NUL byte ends the
+//! search for a line ending, and a protocol error is the last reply.
 //!
-//! ## What is absent
+//! ## Not supported
 //!
-//! No subscriptions, no blocking commands, one database. No transactions: nothing between `MULTI` and `EXEC` is run.
+//! Subscriptions, blocking commands, multiple databases and transactions: nothing between `MULTI` and `EXEC`
+//! is run.
 
-mod answer;
+mod builtin;
 pub mod client;
 pub mod command;
 mod connection;
 pub mod decoder;
 mod docs;
 pub mod encoder;
+mod event_loop;
 mod inline;
-mod lanes;
+mod join_all;
 pub mod number;
+mod parser;
 pub mod server;
 mod session;
-mod standard;
 mod stream;
-mod together;
 mod transaction;
 
-pub use answer::{Answers, Malformed, Value};
-pub use command::{Argument, Kind, NAME_MAX, Order, Spec, folded, is_word};
-pub use decoder::{Command, Decoder, Fault, Taken};
+pub use command::{Argument, Kind, NAME_MAX, Order, Spec, fold_case, is_word};
+pub use decoder::{Command, Decoded, Decoder, ProtocolError};
 pub use encoder::{Protocol, Reply};
 pub use number::parse_int;
+pub use parser::{Malformed, Replies, Value};
 pub use server::{Commands, Limits, Next, Server};
 pub use session::Session;
+
+#[allow(deprecated, reason = "re-exports the deprecated names")]
+pub use {
+    command::folded,
+    decoder::{Fault, Taken},
+    parser::Answers,
+};

@@ -1,9 +1,9 @@
-//! Whole numbers in text, read as strictly as Redis reads them and written without allocation.
+//! Decimal integers, parsed as strictly as in Redis and formatted without allocation.
 
-/// Longest number Redis looks at: a sign and 20 digits.
+/// Maximum length of an integer in Redis: a sign and 20 digits.
 const DIGITS_MAX: usize = 21;
 
-/// Reads a number as Redis does: no plus sign, no blank, no leading zero, nothing beyond 64 bits.
+/// Parses an `i64` as Redis does: no plus sign, whitespace, leading zero or overflow.
 #[must_use]
 pub fn parse_int(text: &[u8]) -> Option<i64> {
     if text.is_empty() || text.len() > DIGITS_MAX {
@@ -19,10 +19,10 @@ pub fn parse_int(text: &[u8]) -> Option<i64> {
     if !matches!(digits.first(), Some(b'1'..=b'9')) {
         return None;
     }
-    let (eights, rest) = digits.as_chunks::<8>();
+    let (chunks, rest) = digits.as_chunks::<8>();
     let mut value = 0_u64;
-    for digits in eights {
-        value = value.checked_mul(EIGHT)?.checked_add(read_eight(*digits)?)?;
+    for digits in chunks {
+        value = value.checked_mul(TEN_POW_8)?.checked_add(parse_eight(*digits)?)?;
     }
     for digit in rest {
         let digit = digit.wrapping_sub(b'0');
@@ -34,15 +34,15 @@ pub fn parse_int(text: &[u8]) -> Option<i64> {
     if is_negative { 0_i64.checked_sub_unsigned(value) } else { i64::try_from(value).ok() }
 }
 
-/// One more than eight digits can say. Ids have 19 digits, and one after the other they take longer than looking an
-/// object up; eight fit in a register, and all of them change at once.
-const EIGHT: u64 = 100_000_000;
+/// Digits are converted eight at a time in one register (SWAR). Ids have 19 digits, and converting them one
+/// by one takes longer than looking up the object.
+const TEN_POW_8: u64 = 100_000_000;
 
-/// What eight digits say. Neighbours are put together, then neighbours of those, then the two halves.
+/// Parses eight digits by combining adjacent digits, then adjacent pairs, then the two halves.
 #[inline]
-fn read_eight(digits: [u8; 8]) -> Option<u64> {
+fn parse_eight(digits: [u8; 8]) -> Option<u64> {
     let digits = u64::from_le_bytes(digits);
-    // A digit's upper half is 3, also when 6 is added: beyond 9 that carries.
+    // A digit's high nibble is 3, and stays 3 when 6 is added. Anything above 9 carries.
     let upper = digits & 0xF0F0_F0F0_F0F0_F0F0;
     let raised = digits.wrapping_add(0x0606_0606_0606_0606) & 0xF0F0_F0F0_F0F0_F0F0;
     if upper | raised >> 4 != 0x3333_3333_3333_3333 {
@@ -54,22 +54,24 @@ fn read_eight(digits: [u8; 8]) -> Option<u64> {
     Some(fours.wrapping_mul(1 + (10_000 << 32)) >> 32)
 }
 
-/// The eight digits of a number below [`EIGHT`], each in a byte of its own, the first one lowest: the same way back.
+/// The inverse of [`parse_eight`]: the eight digit values of a number below [`TEN_POW_8`], one per byte, most
+/// significant in the lowest byte.
 #[inline]
-fn eight(value: u64) -> u64 {
+fn split_eight(value: u64) -> u64 {
     let fours = (value / 10_000) | ((value % 10_000) << 32);
-    // A multiplication and a shift divide both halves by 100: true up to 9,999. Below the same by 10, up to 99.
+    // Multiply and shift to divide both halves by 100, exact up to 9,999. Likewise by 10 below, exact up to
+    // 99.
     let hundreds = ((fours * 10_486) >> 20) & 0x0000_007F_0000_007F;
     let pairs = hundreds | ((fours - 100 * hundreds) << 16);
     let tens = ((pairs * 103) >> 10) & 0x000F_000F_000F_000F;
     tens | ((pairs - 10 * tens) << 8)
 }
 
-/// Most digits there are, in whole eights: they are written eight at a time, also where fewer are meant.
-const ROOM: usize = 24;
+/// The maximum digit count rounded up to a multiple of eight, because digits are always written eight at a
+/// time.
+const BUFFER_LEN: usize = 24;
 
-/// 1, 10, 100 and so on.
-const POWERS: [u64; 20] = {
+const POWERS_OF_TEN: [u64; 20] = {
     let mut powers = [1; 20];
     let mut n = 1;
     while n < powers.len() {
@@ -79,57 +81,56 @@ const POWERS: [u64; 20] = {
     powers
 };
 
-/// How many digits a number has.
 #[inline]
-fn count(value: u64) -> usize {
-    // Zero has one, as 1 does; no other number has more for being odd.
+fn digit_count(value: u64) -> usize {
+    // Treat 0 as 1. Setting the low bit changes no other number's digit count.
     let value = value | 1;
-    // The logarithm of 2 is 1233/4096, near enough for 64 bits; it may be one too few.
-    let guess = ((value.ilog2() as usize + 1) * 1233) >> 12;
-    guess + usize::from(value >= POWERS[guess])
+    // log10(2) is about 1233/4096, close enough for 64 bits. The estimate may be one too low.
+    let estimate = ((value.ilog2() as usize + 1) * 1233) >> 12;
+    estimate + usize::from(value >= POWERS_OF_TEN[estimate])
 }
 
-/// Puts the digits of a number into `room`; how many there are. That is known long before what they are, so that
-/// what comes behind them need not wait, and nothing is read back that was just written.
+/// Writes the digits of `value` and returns their count. The count is computed first and independently, so
+/// that later writes need not wait for the digits and nothing just stored is read back.
 #[inline(always)]
-fn put(room: &mut [u8; ROOM], value: u64) -> usize {
-    let len = count(value);
-    let text = |value: u64| eight(value) | 0x3030_3030_3030_3030;
-    let (rest, last) = (value / EIGHT, value % EIGHT);
-    let begin = match len {
+fn write_digits(buffer: &mut [u8; BUFFER_LEN], value: u64) -> usize {
+    let len = digit_count(value);
+    let text = |value: u64| split_eight(value) | 0x3030_3030_3030_3030;
+    let (rest, last) = (value / TEN_POW_8, value % TEN_POW_8);
+    let leading = match len {
         0..=8 => last,
         9..=16 => rest,
-        _ => rest / EIGHT,
+        _ => rest / TEN_POW_8,
     };
-    // Without the zeros before the first digit.
-    room[..8].copy_from_slice(&(text(begin) >> (8 * (len.wrapping_neg() % 8))).to_le_bytes());
+    // Shift out the leading zeros.
+    buffer[..8].copy_from_slice(&(text(leading) >> (8 * (len.wrapping_neg() % 8))).to_le_bytes());
     if len > 16 {
-        room[len - 16..len - 8].copy_from_slice(&text(rest % EIGHT).to_le_bytes());
+        buffer[len - 16..len - 8].copy_from_slice(&text(rest % TEN_POW_8).to_le_bytes());
     }
     if len > 8 {
-        room[len - 8..len].copy_from_slice(&text(last).to_le_bytes());
+        buffer[len - 8..len].copy_from_slice(&text(last).to_le_bytes());
     }
     len
 }
 
-/// The digits of a number, on the stack.
+/// The decimal digits of a number, on the stack.
 #[derive(Debug, Clone, Copy)]
 pub struct Digits {
-    bytes: [u8; ROOM],
+    bytes: [u8; BUFFER_LEN],
     len: u8,
 }
 
 impl Digits {
-    /// Of this number.
+    /// Formats `value`.
     #[inline]
     #[must_use]
     pub fn of(value: u64) -> Digits {
-        let mut bytes = [0; ROOM];
-        let len = put(&mut bytes, value) as u8;
+        let mut bytes = [0; BUFFER_LEN];
+        let len = write_digits(&mut bytes, value) as u8;
         Digits { bytes, len }
     }
 
-    /// As text.
+    /// The digits as ASCII.
     #[inline]
     #[must_use]
     pub fn text(&self) -> &[u8] {
@@ -137,7 +138,7 @@ impl Digits {
     }
 }
 
-/// Writes a number.
+/// Appends `value` in decimal.
 #[inline]
 pub fn push_int(out: &mut Vec<u8>, value: i64) {
     if value < 0 {
@@ -146,13 +147,14 @@ pub fn push_int(out: &mut Vec<u8>, value: i64) {
     out.extend_from_slice(Digits::of(value.unsigned_abs()).text());
 }
 
-/// Writes a line of a marker and a number. Apart, so that who mostly writes short ones stays small enough to be inlined.
+/// Appends a marker, a number and CRLF. Not inlined, so that callers that mostly write short numbers stay
+/// small enough to inline.
 #[inline(never)]
 pub(super) fn push_line(out: &mut Vec<u8>, marker: u8, value: u64) {
     let begin = out.len() + 1;
-    out.extend_from_slice(&[marker; 1 + ROOM + 2]);
-    let room = out[begin..].first_chunk_mut().expect("it was just made");
-    let end = begin + put(room, value);
+    out.extend_from_slice(&[marker; 1 + BUFFER_LEN + 2]);
+    let buffer = out[begin..].first_chunk_mut().expect("the buffer was just extended");
+    let end = begin + write_digits(buffer, value);
     out[end..end + 2].copy_from_slice(b"\r\n");
     out.truncate(end + 2);
 }
@@ -163,7 +165,7 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn only_the_one_way_to_write_a_number_is_read() {
+    fn parse_int_accepts_only_canonical_form() {
         for (text, value) in [
             ("0", Some(0)),
             ("7", Some(7)),
@@ -188,7 +190,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_written_is_read(value: i64) {
+        fn integers_round_trip(value: i64) {
             let mut text = Vec::new();
             push_int(&mut text, value);
             prop_assert_eq!(text.clone(), value.to_string().into_bytes());

@@ -1,4 +1,5 @@
-//! One RESP port: accepts, bounds, drains. Connections are pumped on its lanes.
+//! The RESP server: accepts connections, enforces limits and drains on shutdown. Connections run on its event
+//! loops.
 
 use std::convert::Infallible;
 use std::fmt::Write;
@@ -20,93 +21,94 @@ use super::command::Spec;
 use super::connection::Connection;
 use super::decoder::{self, Command};
 use super::encoder::{Protocol, Reply};
-use super::lanes::Lanes;
-use super::session::Cards;
+use super::event_loop::EventLoops;
+use super::session::ClientList;
 use super::stream::Stream;
 use crate::admission::Admission;
 use crate::host::{Drained, End, Fault, Host};
-use crate::listeners::{Bound, Writes};
-use crate::load::{self, Waits};
+use crate::listeners::{Bound, WriteAccess};
+use crate::load::{self, WaitWindow};
 use crate::tasks::Tasks;
 use crate::telemetry::{Counter, Gauge, Histogram};
 
-/// What a system answers over RESP, besides what every port does.
+/// A system's RESP commands, in addition to the built-in ones.
 pub trait Commands: Send + Sync + 'static {
-    /// Which of its commands.
+    /// Identifies one of the system's commands.
     type Verb: Copy;
-    /// What a connection keeps for the system from one command to the next.
+    /// Per-connection state, kept between commands.
     type Memory: Default + Send + Sync;
-    /// What is looked up once for all commands that arrived together.
+    /// Context computed once for all commands that arrived together.
     type Moment;
-    /// A command that cannot be answered from memory, understood and on its own.
+    /// A parsed, owned command that cannot be served from memory and is deferred.
     type Later: Send;
 
-    /// Server and version, as `HELLO` and `INFO` tell them.
+    /// The server's name and version, for `HELLO` and `INFO`.
     fn name(&self) -> (&'static str, &'static str);
-    /// All of its commands, as `COMMAND` tells them.
+    /// All of the system's commands, for `COMMAND`.
     fn specs(&self) -> &'static [Spec];
-    /// Which command has this name, in whatever case.
+    /// Looks up a command by name, ignoring case.
     fn find(&self, name: &[u8]) -> Option<Self::Verb>;
-    /// What is known of one.
+    /// The metadata of a command.
     fn spec(&self, verb: Self::Verb) -> &'static Spec;
-    /// Some commands have arrived.
+    /// Builds the context for a batch of commands that has just arrived.
     fn moment(&self, now: Mono, deadline: Deadline) -> Self::Moment;
-    /// Answers from memory, or says what there is to wait for. The number of arguments was checked.
+    /// Replies from memory, or defers the command. Its arity has already been checked.
     fn answer(
         &self,
         verb: Self::Verb,
         command: &Command<'_>,
         moment: &Self::Moment,
-        memory: &mut Self::Memory,
+        state: &mut Self::Memory,
         reply: &mut Reply<'_>,
     ) -> Next<Self::Later>;
-    /// The encoded answer to a command whose order is [`Order::Free`](super::Order::Free), beside others.
+    /// Runs a deferred [`Order::Free`](super::Order::Free) command, concurrently with others, and returns the
+    /// encoded reply.
     fn wait<'a>(
         &'a self,
         later: Self::Later,
-        memory: &'a Self::Memory,
+        state: &'a Self::Memory,
         protocol: Protocol,
     ) -> impl Future<Output = Vec<u8>> + Send + 'a;
-    /// The encoded answer to any other command: nothing else of its connection goes on meanwhile.
+    /// Runs any other deferred command, with exclusive use of the connection, and returns the encoded reply.
     fn wait_alone<'a>(
         &'a self,
         later: Self::Later,
-        memory: &'a mut Self::Memory,
+        state: &'a mut Self::Memory,
         protocol: Protocol,
     ) -> impl Future<Output = Vec<u8>> + Send + 'a;
     /// Receives the name from `CLIENT SETINFO LIB-NAME`, and again after `RESET` (empty if none was set).
-    fn set_library(&self, _name: &str, _memory: &mut Self::Memory) {}
-    /// What `DBSIZE` says.
+    fn set_library(&self, _name: &str, _state: &mut Self::Memory) {}
+    /// The value of `DBSIZE`.
     fn size(&self) -> u64;
-    /// Sections of `INFO`: a name, and lines of `name:value` that end as RESP's do.
+    /// Extra `INFO` sections: a name, and CRLF-terminated `name:value` lines.
     fn sections(&self) -> Vec<(&'static str, String)>;
 }
 
-/// What came of asking for an answer.
+/// The result of [`Commands::answer`].
 #[derive(Debug)]
 pub enum Next<L> {
-    /// It was written.
+    /// The reply was written.
     Answered,
-    /// It takes time.
+    /// The command is deferred to [`Commands::wait`] or [`Commands::wait_alone`].
     Later(L),
 }
 
-/// What one port allows its clients.
+/// The limits of a RESP port.
 #[derive(Debug, Clone)]
 pub struct Limits {
-    /// Connections open at once; one more is told so and closed, as Redis does.
+    /// Maximum open connections. Further clients get an error and are disconnected, as in Redis.
     pub connections_max: usize,
-    /// Of one command.
+    /// Size limits for one command.
     pub request: decoder::Limits,
-    /// Bytes of answers that are kept for a client which does not take them; beyond, it is cut off. Redis's bound for
-    /// subscribers; for others it has none, and a client that sends a long pipeline before it reads needs some.
+    /// Maximum bytes of replies buffered for one client before it is disconnected. The default is Redis's
+    /// limit for subscribers. Redis has none for other clients, and a client that sends a long pipeline
+    /// before reading needs some buffering.
     pub unsent_max: usize,
-    /// The same for all clients of the port together.
+    /// Like `unsent_max`, summed over all clients of the port.
     pub unsent_total_max: usize,
-    /// A connection that says nothing for so long is closed. Redis never does that; its clients' pools
-    /// open another.
+    /// Idle timeout. Redis has none by default; client pools reconnect.
     pub idle_max: Duration,
-    /// How long a command may take.
+    /// The time limit for one command.
     pub deadline: Duration,
 }
 
@@ -123,101 +125,100 @@ impl Default for Limits {
     }
 }
 
-/// A peer that is not there any more is noticed by probes in this interval; Redis's `tcp-keepalive`.
+/// TCP keepalive time, for detecting dead peers. Same as Redis's `tcp-keepalive`.
 const KEEPALIVE: Duration = Duration::from_secs(300);
-/// A client that takes none of its answers for so long is cut off.
-const UNREAD_MAX: Duration = Duration::from_secs(60);
-/// After a stop is asked for, everyone is still served this long.
+/// `TCP_USER_TIMEOUT`: disconnects a client that accepts no data for this long.
+const SEND_TIMEOUT: Duration = Duration::from_secs(60);
+/// After a stop is requested, the port keeps serving normally for this long.
 const LAME_DUCK_MAX: Duration = Duration::from_secs(1);
-/// How often the drain looks whether the last connection has gone.
 const DRAIN_POLL: Duration = Duration::from_millis(10);
-/// How long one who is not let in is given to be told so.
-const GOODBYE_MAX: Duration = Duration::from_secs(1);
+/// Timeout for sending the error to a client over the connection limit.
+const REJECT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// One RESP port.
 pub struct Server<C> {
-    /// Answers.
+    /// The system's commands.
     pub commands: C,
-    /// The gate. What is answered from memory takes no place of it: it is done before anybody could be refused.
+    /// Admission control. A command served from memory takes no permit, because it completes immediately.
     pub admission: Arc<Admission>,
-    /// What clients are allowed.
+    /// The port's limits.
     pub limits: Limits,
 }
 
-/// What the connections of a port share.
+/// State shared by the connections of a port.
 pub(super) struct Port<C> {
     pub(super) commands: C,
     pub(super) admission: Arc<Admission>,
     pub(super) limits: Limits,
     pub(super) clock: Arc<dyn Clock>,
-    pub(super) cards: Cards,
-    pub(super) counts: Counts,
-    /// Bytes that clients have not taken, of all connections.
+    pub(super) clients: ClientList,
+    pub(super) metrics: PortMetrics,
+    /// Bytes of unsent replies, over all connections.
     pub(super) unsent: AtomicUsize,
-    writes: Writes,
+    writes: WriteAccess,
     tasks: Tasks,
-    since: Mono,
+    started_at: Mono,
     open: AtomicUsize,
     is_draining: AtomicBool,
     draining: watch::Sender<bool>,
 }
 
-/// What is counted of a port.
-pub(super) struct Counts {
+pub(super) struct PortMetrics {
     pub(super) commands: Counter,
     pub(super) failures: Counter,
     pub(super) wait_seconds: Histogram,
     connections: Counter,
     open: Gauge<i64, std::sync::atomic::AtomicI64>,
-    cut: [Counter; Cut::ALL.len()],
+    disconnects: [Counter; DisconnectReason::ALL.len()],
 }
 
-/// Why a connection was ended that its client would have gone on with.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Cut {
-    /// It sent what is no RESP.
+pub(super) enum DisconnectReason {
+    /// The client sent invalid RESP.
     Protocol,
-    /// It did not take its answers.
+    /// The client did not read its replies.
     Unsent,
-    /// It said nothing for long.
     Idle,
-    /// There were too many already.
     Full,
 }
 
-impl Cut {
+impl DisconnectReason {
     const ALL: [&str; 4] = ["protocol", "unsent", "idle", "full"];
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct Why {
+struct ReasonLabel {
     reason: &'static str,
 }
 
-impl Counts {
-    fn new(host: &Host) -> Counts {
+impl PortMetrics {
+    fn new(host: &Host) -> PortMetrics {
         let metrics = &host.metrics;
-        let cut = metrics.counters::<Why>("resp_cut", "RESP connections ended by us, by reason");
-        Counts {
+        let disconnects =
+            metrics.counters::<ReasonLabel>("resp_cut", "RESP connections closed by the server, by reason");
+        PortMetrics {
             commands: metrics.counter("resp_commands", "Commands read from RESP connections"),
-            failures: metrics.counter("resp_failures", "Commands that were shed, or waited in vain"),
-            wait_seconds: metrics.seconds("resp_wait_seconds", "Time of commands that memory did not answer"),
+            failures: metrics
+                .counter("resp_failures", "Commands that were shed or failed with a server error"),
+            wait_seconds: metrics
+                .seconds("resp_wait_seconds", "Latency of commands that could not be served from memory"),
             connections: metrics.counter("resp_connections", "RESP connections accepted"),
             open: metrics.metric("resp_open", "RESP connections open", Gauge::default),
-            cut: Cut::ALL.map(|reason| cut.get_or_create(&Why { reason }).clone()),
+            disconnects: DisconnectReason::ALL
+                .map(|reason| disconnects.get_or_create(&ReasonLabel { reason }).clone()),
         }
     }
 
-    pub(super) fn cut(&self, why: Cut) {
-        self.cut[why as usize].inc();
+    pub(super) fn record_disconnect(&self, reason: DisconnectReason) {
+        self.disconnects[reason as usize].inc();
     }
 }
 
 impl<C: Commands> Server<C> {
-    /// Accepts and serves until the system is asked to stop, then drains within the grace period.
+    /// Serves until the system is told to stop, then drains within the grace period.
     pub async fn serve(self, bound: Bound, host: &Host) -> Drained {
-        let lanes = match Lanes::start(host.workers, &host.tasks) {
-            Ok(lanes) => lanes,
+        let loops = match EventLoops::start(host.workers, &host.tasks) {
+            Ok(loops) => loops,
             Err(error) => {
                 host.tasks.finish(End::Failed(Fault::because("cannot serve RESP connections", error)));
                 return Drained { left: 0 };
@@ -228,24 +229,24 @@ impl<C: Commands> Server<C> {
             admission: self.admission,
             limits: self.limits,
             clock: host.clock.clone(),
-            cards: Cards::default(),
-            counts: Counts::new(host),
+            clients: ClientList::default(),
+            metrics: PortMetrics::new(host),
             unsent: AtomicUsize::new(0),
             writes: bound.writes,
             tasks: host.tasks.clone(),
-            since: host.clock.now(),
+            started_at: host.clock.now(),
             open: AtomicUsize::new(0),
             is_draining: AtomicBool::new(false),
             draining: watch::Sender::new(false),
         });
         let grace = tokio::select! {
-            never = accept(&port, &lanes, &bound.listener, bound.addr) => match never {},
-            never = weigh(&port, &lanes), if port.admission.is_shedding() => match never {},
+            never = accept(&port, &loops, &bound.listener, bound.addr) => match never {},
+            never = report_queue_wait(&port, &loops), if port.admission.is_shedding() => match never {},
             grace = host.tasks.stopping() => grace,
         };
         let lame_duck = LAME_DUCK_MAX.min(grace / 4);
-        // `accept` never ends: until the time is over, everyone is served as before, latecomers too.
-        drop(tokio::time::timeout(lame_duck, accept(&port, &lanes, &bound.listener, bound.addr)).await);
+        // `accept` never returns, so new and existing clients are served until the timeout.
+        drop(tokio::time::timeout(lame_duck, accept(&port, &loops, &bound.listener, bound.addr)).await);
         port.is_draining.store(true, Ordering::Release);
         port.draining.send_replace(true);
         let drained = async {
@@ -260,109 +261,114 @@ impl<C: Commands> Server<C> {
 
 async fn accept<C: Commands>(
     port: &Arc<Port<C>>,
-    lanes: &Lanes,
+    loops: &EventLoops,
     listener: &tokio::net::TcpListener,
     local: SocketAddr,
 ) -> Infallible {
     loop {
         match listener.accept().await {
-            Ok((stream, peer)) => match Place::take(port) {
-                Some(place) => {
-                    if let Err(error) = hand_over(place, stream, peer, local, lanes) {
-                        tracing::warn!(%error, "a RESP connection is closed before it began");
+            Ok((stream, peer)) => match ConnectionPermit::try_acquire(port) {
+                Some(permit) => {
+                    if let Err(error) = dispatch(permit, stream, peer, local, loops) {
+                        tracing::warn!(%error, "cannot set up a RESP connection; closing it");
                     }
                 }
                 None => {
-                    port.counts.cut(Cut::Full);
-                    port.tasks.connection("resp-full", refuse(stream));
+                    port.metrics.record_disconnect(DisconnectReason::Full);
+                    port.tasks.connection("resp-full", reject(stream));
                 }
             },
             Err(e) => {
-                // Out of file descriptors, mostly: going on at once would spin.
-                tracing::warn!(error = %e, "cannot accept a connection, waiting");
+                // Usually out of file descriptors. Retrying immediately would spin.
+                tracing::warn!(error = %e, "cannot accept a connection; backing off");
                 tokio::time::sleep(Duration::from_millis(100)).await;
             }
         }
     }
 }
 
-/// A lane with too much to do is as good a reason to shed as a runtime.
-async fn weigh<C: Commands>(port: &Port<C>, lanes: &Lanes) -> Infallible {
-    let mut waits = Waits::default();
+/// Reports the event loops' queueing delay, which triggers shedding just as the runtime's does.
+async fn report_queue_wait<C: Commands>(port: &Port<C>, loops: &EventLoops) -> Infallible {
+    let mut waits = WaitWindow::default();
     loop {
         tokio::time::sleep(load::TICK).await;
-        let begun = port.clock.now();
-        lanes.come_round().await;
-        port.admission.observe_beside(waits.add(port.clock.now().since(begun)));
+        let start = port.clock.now();
+        loops.probe().await;
+        port.admission.observe_external_wait(waits.add(port.clock.now().since(start)));
     }
 }
 
-/// In Redis's words, which clients tell from other errors.
-async fn refuse(mut stream: TcpStream) {
-    let telling = stream.write_all(b"-ERR max number of clients reached\r\n");
-    drop(tokio::time::timeout(GOODBYE_MAX, telling).await);
+/// Sends Redis's exact error text, which clients recognize.
+async fn reject(mut stream: TcpStream) {
+    let write = stream.write_all(b"-ERR max number of clients reached\r\n");
+    drop(tokio::time::timeout(REJECT_TIMEOUT, write).await);
 }
 
-/// From the runtime to a lane.
-fn hand_over<C: Commands>(
-    place: Place<C>,
+/// Moves a connection from the runtime to an event loop.
+fn dispatch<C: Commands>(
+    permit: ConnectionPermit<C>,
     stream: TcpStream,
     peer: SocketAddr,
     bound: SocketAddr,
-    lanes: &Lanes,
+    loops: &EventLoops,
 ) -> io::Result<()> {
     let stream = stream.into_std()?;
     drop(stream.set_nodelay(true));
     let socket = socket2::SockRef::from(&stream);
     let keepalive = socket2::TcpKeepalive::new().with_time(KEEPALIVE).with_interval(KEEPALIVE / 3);
     drop(socket.set_tcp_keepalive(&keepalive));
-    // Nothing else ends a peer that reads nothing while it has little to take.
-    drop(socket.set_tcp_user_timeout(Some(UNREAD_MAX)));
+    // Nothing else disconnects a peer that stops reading while below `unsent_max`.
+    drop(socket.set_tcp_user_timeout(Some(SEND_TIMEOUT)));
     let local = stream.local_addr().unwrap_or(bound);
-    let tasks = place.0.tasks.clone();
-    lanes.serve(stream, move |stream| tasks.contained("resp", connection(place, stream, peer, local)));
+    let tasks = permit.0.tasks.clone();
+    loops.serve(stream, move |stream| tasks.contained("resp", connection(permit, stream, peer, local)));
     Ok(())
 }
 
-async fn connection<C: Commands>(place: Place<C>, stream: Stream, peer: SocketAddr, local: SocketAddr) {
-    let card = place.0.cards.add(peer, local, place.0.clock.now());
-    let ended = Ended { port: place.0.clone(), id: card.id };
-    Connection::new(place.0.clone(), stream, card).run().await;
-    drop(ended);
+async fn connection<C: Commands>(
+    permit: ConnectionPermit<C>,
+    stream: Stream,
+    peer: SocketAddr,
+    local: SocketAddr,
+) {
+    let client = permit.0.clients.add(peer, local, permit.0.clock.now());
+    let guard = ClientGuard { port: permit.0.clone(), id: client.id };
+    Connection::new(permit.0.clone(), stream, client).run().await;
+    drop(guard);
 }
 
-/// Takes the connection out of the list, also one whose task is dropped.
-struct Ended<C> {
+/// Removes the connection from the client list, even if its task is dropped.
+struct ClientGuard<C> {
     port: Arc<Port<C>>,
     id: i64,
 }
 
-impl<C> Drop for Ended<C> {
+impl<C> Drop for ClientGuard<C> {
     fn drop(&mut self) {
-        self.port.cards.remove(self.id);
+        self.port.clients.remove(self.id);
     }
 }
 
-/// One of the port's connections.
-struct Place<C>(Arc<Port<C>>);
+/// One of the port's `connections_max` slots, released on drop.
+struct ConnectionPermit<C>(Arc<Port<C>>);
 
-impl<C: Commands> Place<C> {
-    fn take(port: &Arc<Port<C>>) -> Option<Place<C>> {
-        // Only the one accepting task adds.
+impl<C: Commands> ConnectionPermit<C> {
+    fn try_acquire(port: &Arc<Port<C>>) -> Option<ConnectionPermit<C>> {
+        // No race: only the accept task increments.
         if port.open() >= port.limits.connections_max {
             return None;
         }
         port.open.fetch_add(1, Ordering::Relaxed);
-        port.counts.connections.inc();
-        port.counts.open.inc();
-        Some(Place(port.clone()))
+        port.metrics.connections.inc();
+        port.metrics.open.inc();
+        Some(ConnectionPermit(port.clone()))
     }
 }
 
-impl<C> Drop for Place<C> {
+impl<C> Drop for ConnectionPermit<C> {
     fn drop(&mut self) {
         self.0.open.fetch_sub(1, Ordering::Relaxed);
-        self.0.counts.open.dec();
+        self.0.metrics.open.dec();
     }
 }
 
@@ -371,62 +377,58 @@ impl<C: Commands> Port<C> {
         self.open.load(Ordering::Relaxed)
     }
 
-    /// Whether connections are to end.
     pub(super) fn is_draining(&self) -> bool {
         self.is_draining.load(Ordering::Acquire)
     }
 
-    /// Returns once they are.
+    /// Completes when draining starts.
     pub(super) fn draining(&self) -> impl Future<Output = ()> + Send + use<C> {
         let mut draining = self.draining.subscribe();
         async move { drop(draining.wait_for(|draining| *draining).await) }
     }
 
-    /// Whether no token is asked for.
-    pub(super) fn is_open(&self) -> bool {
-        matches!(self.writes, Writes::Open)
+    pub(super) fn is_auth_disabled(&self) -> bool {
+        matches!(self.writes, WriteAccess::Open)
     }
 
-    /// Whether this token is good.
     pub(super) fn allows(&self, token: &[u8]) -> bool {
         self.writes.allows(Some(token))
     }
 
-    /// Until when a command that arrives now has to be answered.
     pub(super) fn deadline(&self, now: Mono) -> Deadline {
         Deadline::after(now, self.limits.deadline)
     }
 
-    /// What `INFO` tells, ours first.
+    /// The `INFO` sections, built-in ones first.
     pub(super) fn sections(&self, now: Mono) -> Vec<(&'static str, String)> {
         let (name, version) = self.commands.name();
         let mut server = String::new();
-        let up = now.since(self.since).as_secs();
-        // Tools read the version of Redis to know which commands there are.
+        let uptime = now.since(self.started_at).as_secs();
+        // Tools use the Redis version to decide which commands exist.
         let _ = write!(
             server,
             "redis_version:{REDIS_VERSION}\r\nserver_name:{name}\r\n{name}_version:{version}\r\nredis_mode:standalone\r\n\
-             os:{}\r\nprocess_id:{}\r\nuptime_in_seconds:{up}\r\nuptime_in_days:{}\r\n",
+             os:{}\r\nprocess_id:{}\r\nuptime_in_seconds:{uptime}\r\nuptime_in_days:{}\r\n",
             std::env::consts::OS,
             std::process::id(),
-            up / 86_400,
+            uptime / 86_400,
         );
         let clients = format!(
             "connected_clients:{}\r\nmaxclients:{}\r\nclient_unsent_bytes:{}\r\n",
-            self.cards.len(),
+            self.clients.len(),
             self.limits.connections_max,
             self.unsent.load(Ordering::Relaxed),
         );
         let stats = format!(
             "total_connections_received:{}\r\ntotal_commands_processed:{}\r\nrejected_connections:{}\r\n",
-            self.counts.connections.get(),
-            self.counts.commands.get(),
-            self.counts.cut[Cut::Full as usize].get(),
+            self.metrics.connections.get(),
+            self.metrics.commands.get(),
+            self.metrics.disconnects[DisconnectReason::Full as usize].get(),
         );
-        let own = [("Server", server), ("Clients", clients), ("Stats", stats)];
-        own.into_iter().chain(self.commands.sections()).collect()
+        let builtin = [("Server", server), ("Clients", clients), ("Stats", stats)];
+        builtin.into_iter().chain(self.commands.sections()).collect()
     }
 }
 
-/// The Redis whose behaviour is followed.
+/// The Redis version whose behaviour the server follows.
 const REDIS_VERSION: &str = "7.0.15";

@@ -1,4 +1,4 @@
-//! What is known of a connection: who it says it is, and which form of the protocol it speaks.
+//! Per-connection state, and the client list behind `CLIENT LIST`.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -9,54 +9,53 @@ use seawall_policy::Mono;
 
 use super::encoder::Protocol;
 
-/// Longest name a client may give itself, its library, or its library's version. Redis knows no limit.
+/// Maximum length of a client name, library name or library version. Redis has no limit.
 const NAME_MAX: usize = 256;
 
-/// A connection's own state.
+/// The state of one connection.
 #[derive(Debug)]
 pub struct Session {
-    /// What the others may read of it.
-    pub(super) card: Arc<Card>,
-    /// The form of the protocol it speaks.
+    /// Its entry in the client list, which other connections can read.
+    pub(super) client: Arc<ClientInfo>,
+    /// The protocol version in use.
     pub protocol: Protocol,
-    /// It has shown a token, or none is asked for.
-    pub(super) is_known: bool,
+    /// The client has presented a token, or none is required.
+    pub(super) is_authenticated: bool,
     /// Between `MULTI` and `EXEC` or `DISCARD`, where commands are rejected.
     pub(super) in_multi: bool,
 }
 
-/// What `CLIENT LIST` shows of a connection.
 #[derive(Debug)]
-pub(super) struct Card {
+pub(super) struct ClientInfo {
     pub(super) id: i64,
     peer: SocketAddr,
     local: SocketAddr,
-    since: Mono,
-    about: Mutex<About>,
+    connected_at: Mono,
+    attributes: Mutex<ClientAttributes>,
 }
 
 #[derive(Debug, Clone, Default)]
-pub(super) struct About {
+pub(super) struct ClientAttributes {
     pub(super) name: String,
     pub(super) library: String,
     pub(super) library_version: String,
     pub(super) protocol: Protocol,
 }
 
-impl Card {
-    pub(super) fn about(&self) -> About {
-        self.about.lock().unwrap_or_else(PoisonError::into_inner).clone()
+impl ClientInfo {
+    pub(super) fn attributes(&self) -> ClientAttributes {
+        self.attributes.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    pub(super) fn change(&self, change: impl FnOnce(&mut About)) {
-        change(&mut self.about.lock().unwrap_or_else(PoisonError::into_inner));
+    pub(super) fn update(&self, update: impl FnOnce(&mut ClientAttributes)) {
+        update(&mut self.attributes.lock().unwrap_or_else(PoisonError::into_inner));
     }
 
-    /// One line of `CLIENT LIST`: the fields of Redis's that mean something here.
-    pub(super) fn line(&self, now: Mono, out: &mut String) {
-        let About { name, library, library_version, protocol } = self.about();
-        let Card { id, peer, local, since, .. } = self;
-        let age = now.since(*since).as_secs();
+    /// Appends one line of `CLIENT LIST`, with those Redis fields that apply here.
+    pub(super) fn write_line(&self, now: Mono, out: &mut String) {
+        let ClientAttributes { name, library, library_version, protocol } = self.attributes();
+        let ClientInfo { id, peer, local, connected_at, .. } = self;
+        let age = now.since(*connected_at).as_secs();
         let resp = protocol.number();
         let _ = writeln!(
             out,
@@ -66,51 +65,58 @@ impl Card {
     }
 }
 
-/// A text that may stand in a line of `CLIENT LIST`: no blanks, no control characters.
-pub(super) fn plain(text: &[u8]) -> Option<String> {
-    let is_plain = text.len() <= NAME_MAX && text.iter().all(|byte| (b'!'..=b'~').contains(byte));
-    is_plain.then(|| String::from_utf8_lossy(text).into_owned())
+/// Accepts `text` if it is safe in a `CLIENT LIST` line: printable ASCII without spaces, up to [`NAME_MAX`]
+/// bytes.
+pub(super) fn parse_name(text: &[u8]) -> Option<String> {
+    let is_valid = text.len() <= NAME_MAX && text.iter().all(|byte| (b'!'..=b'~').contains(byte));
+    is_valid.then(|| String::from_utf8_lossy(text).into_owned())
 }
 
-/// All connections of a port, for `CLIENT LIST`. Touched when one comes, goes or renames itself.
+/// All connections of a port, for `CLIENT LIST`.
 #[derive(Debug, Default)]
-pub(super) struct Cards(Mutex<Open>);
+pub(super) struct ClientList(Mutex<ClientTable>);
 
 #[derive(Debug, Default)]
-struct Open {
-    last: i64,
-    cards: BTreeMap<i64, Arc<Card>>,
+struct ClientTable {
+    last_id: i64,
+    clients: BTreeMap<i64, Arc<ClientInfo>>,
 }
 
-impl Cards {
-    pub(super) fn add(&self, peer: SocketAddr, local: SocketAddr, since: Mono) -> Arc<Card> {
-        let mut open = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        open.last += 1;
-        let card = Arc::new(Card { id: open.last, peer, local, since, about: Mutex::default() });
-        open.cards.insert(card.id, card.clone());
-        card
+impl ClientList {
+    pub(super) fn add(&self, peer: SocketAddr, local: SocketAddr, connected_at: Mono) -> Arc<ClientInfo> {
+        let mut table = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        table.last_id += 1;
+        let client = Arc::new(ClientInfo {
+            id: table.last_id,
+            peer,
+            local,
+            connected_at,
+            attributes: Mutex::default(),
+        });
+        table.clients.insert(client.id, client.clone());
+        client
     }
 
     pub(super) fn remove(&self, id: i64) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).cards.remove(&id);
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).clients.remove(&id);
     }
 
     pub(super) fn len(&self) -> usize {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).cards.len()
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).clients.len()
     }
 
-    /// Those with these ids; all of them, if none is named.
+    /// Formats the clients with these ids, or all clients if `ids` is empty.
     pub(super) fn lines(&self, ids: &[i64], now: Mono) -> String {
-        // The lines are written without the lock: connections come and go meanwhile.
-        let cards: Vec<_> = {
-            let open = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        // Format outside the lock, so that connections can open and close meanwhile.
+        let clients: Vec<_> = {
+            let table = self.0.lock().unwrap_or_else(PoisonError::into_inner);
             match ids {
-                [] => open.cards.values().cloned().collect(),
-                ids => ids.iter().filter_map(|id| open.cards.get(id).cloned()).collect(),
+                [] => table.clients.values().cloned().collect(),
+                ids => ids.iter().filter_map(|id| table.clients.get(id).cloned()).collect(),
             }
         };
         let mut out = String::new();
-        cards.iter().for_each(|card| card.line(now, &mut out));
+        clients.iter().for_each(|client| client.write_line(now, &mut out));
         out
     }
 }

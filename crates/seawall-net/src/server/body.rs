@@ -1,4 +1,4 @@
-//! Bodies that carry something to be done when they are over, however they end.
+//! Body wrappers that hold permits, enforce timeouts and report completion, however the body ends.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -15,16 +15,16 @@ use hyper::body::Incoming;
 use seawall_policy::Clock;
 use tokio::time::{Sleep, sleep};
 
-use crate::admission::{Admitted, Place};
+use crate::admission::{AdmissionPermit, Admitted};
 use crate::exchange::{Exchange, Finish};
 
-/// A body that keeps a value until its last byte was taken or its client has left.
-struct Keeping<B, T> {
+/// A body that holds a value until it is fully consumed or the client disconnects.
+struct GuardedBody<B, T> {
     body: B,
-    _kept: T,
+    _guard: T,
 }
 
-impl<B: http_body::Body<Data = Bytes> + Unpin, T: Unpin> http_body::Body for Keeping<B, T> {
+impl<B: http_body::Body<Data = Bytes> + Unpin, T: Unpin> http_body::Body for GuardedBody<B, T> {
     type Data = Bytes;
     type Error = B::Error;
     fn poll_frame(
@@ -41,25 +41,25 @@ impl<B: http_body::Body<Data = Bytes> + Unpin, T: Unpin> http_body::Body for Kee
     }
 }
 
-/// The router's answer, holding its place among those in flight until its last piece was taken for sending.
-pub(super) fn guarded(body: Body, admitted: Admitted) -> Body {
-    Body::new(Keeping { body, _kept: admitted })
+/// Wraps a router's response body to hold the admission permit until its last frame is taken for sending.
+pub(super) fn with_permit(body: Body, admitted: Admitted) -> Body {
+    Body::new(GuardedBody { body, _guard: admitted })
 }
 
-/// A request's body, to arrive whole within `patience`.
-pub(super) fn arriving(body: Incoming, patience: Duration) -> Body {
+/// Wraps a request body that must arrive completely within `timeout`.
+pub(super) fn with_timeout(body: Incoming, timeout: Duration) -> Body {
     if body.is_end_stream() {
         return Body::empty();
     }
-    Body::new(Arriving { body, until: Box::pin(sleep(patience)) })
+    Body::new(TimeoutBody { body, timer: Box::pin(sleep(timeout)) })
 }
 
-struct Arriving {
+struct TimeoutBody {
     body: Incoming,
-    until: Pin<Box<Sleep>>,
+    timer: Pin<Box<Sleep>>,
 }
 
-impl http_body::Body for Arriving {
+impl http_body::Body for TimeoutBody {
     type Data = Bytes;
     type Error = BoxError;
 
@@ -70,7 +70,7 @@ impl http_body::Body for Arriving {
         if let Poll::Ready(frame) = Pin::new(&mut self.body).poll_frame(cx) {
             return Poll::Ready(frame.map(|f| f.map_err(Into::into)));
         }
-        std::task::ready!(self.until.as_mut().poll(cx));
+        std::task::ready!(self.timer.as_mut().poll(cx));
         Poll::Ready(Some(Err("the request body did not arrive in time".into())))
     }
 
@@ -83,7 +83,7 @@ impl http_body::Body for Arriving {
     }
 }
 
-/// How far a body has come that is sent on while it arrives.
+/// The state of a request body that is streamed to a backend.
 #[derive(Debug, Default)]
 pub(super) struct Progress(AtomicU8);
 
@@ -92,30 +92,27 @@ impl Progress {
     const WAITS_FOR_CLIENT: u8 = 2;
     const BROKEN: u8 = 3;
 
-    /// Whether the client broke the body off.
     pub(super) fn is_broken(&self) -> bool {
         self.0.load(Ordering::Acquire) == Progress::BROKEN
     }
 
-    /// Whether it is the client that everyone waits for.
     pub(super) fn waits_for_client(&self) -> bool {
         self.0.load(Ordering::Acquire) == Progress::WAITS_FOR_CLIENT
     }
 }
 
-/// A request body sent on while it arrives, that tells how far it has come.
-pub(super) struct Observed {
+pub(super) struct ProgressBody {
     body: Incoming,
     progress: Arc<Progress>,
 }
 
-impl Observed {
+impl ProgressBody {
     pub(super) fn body(body: Incoming, progress: Arc<Progress>) -> Body {
-        Body::new(Observed { body, progress })
+        Body::new(ProgressBody { body, progress })
     }
 }
 
-impl http_body::Body for Observed {
+impl http_body::Body for ProgressBody {
     type Data = Bytes;
     type Error = hyper::Error;
 
@@ -144,69 +141,73 @@ impl http_body::Body for Observed {
     }
 }
 
-/// What an exchange holds while it is being forwarded; reports its end exactly once.
-pub(super) struct Held<E: Exchange> {
+/// The state and permit of a request being forwarded. Calls [`Exchange::on_end`] exactly once.
+pub(super) struct ForwardGuard<E: Exchange> {
     exchange: Arc<E>,
     clock: Arc<dyn Clock>,
     held: Option<E::Held>,
-    _place: Place,
+    _permit: AdmissionPermit,
 }
 
-impl<E: Exchange> Held<E> {
-    pub(super) fn new(exchange: Arc<E>, clock: Arc<dyn Clock>, held: E::Held, place: Place) -> Held<E> {
-        Held { exchange, clock, held: Some(held), _place: place }
+impl<E: Exchange> ForwardGuard<E> {
+    pub(super) fn new(
+        exchange: Arc<E>,
+        clock: Arc<dyn Clock>,
+        held: E::Held,
+        permit: AdmissionPermit,
+    ) -> ForwardGuard<E> {
+        ForwardGuard { exchange, clock, held: Some(held), _permit: permit }
     }
 
-    /// The held value; there until [`Held::end`].
+    /// The exchange's state; `None` after [`ForwardGuard::end`].
     pub(super) fn get(&mut self) -> Option<&mut E::Held> {
         self.held.as_mut()
     }
 
-    pub(super) fn end(&mut self, how: Finish) {
+    pub(super) fn end(&mut self, finish: Finish) {
         if let Some(held) = self.held.take() {
-            self.exchange.on_end(held, how, self.clock.now());
+            self.exchange.on_end(held, finish, self.clock.now());
         }
     }
 }
 
-impl<E: Exchange> Drop for Held<E> {
+impl<E: Exchange> Drop for ForwardGuard<E> {
     fn drop(&mut self) {
         self.end(Finish::Abandoned);
     }
 }
 
-/// A backend that sends nothing of a begun answer for so long is given up.
+/// A response body is aborted if the backend sends nothing for this long.
 const STALL_MAX: Duration = Duration::from_secs(30);
 
-/// A backend's answer on its way to the client.
-pub(super) struct Passing<B, E: Exchange> {
+/// A backend's response body, streamed to the client.
+pub(super) struct ProxyBody<B, E: Exchange> {
     body: B,
     status: StatusCode,
-    held: Held<E>,
-    /// Made at the first wait, and started anew at each.
+    held: ForwardGuard<E>,
+    /// Started whenever the body is pending, and cleared by each frame.
     stall: Option<Pin<Box<Sleep>>>,
 }
 
-impl<B, E: Exchange> Passing<B, E>
+impl<B, E: Exchange> ProxyBody<B, E>
 where
     B: http_body::Body<Data = Bytes> + Send + Unpin + 'static,
     B::Error: Into<BoxError>,
 {
-    pub(super) fn body(body: B, status: StatusCode, held: Held<E>) -> Body {
-        let mut passing = Passing { body, status, held, stall: None };
-        if passing.body.is_end_stream() {
-            passing.held.end(Finish::Done(status));
+    pub(super) fn body(body: B, status: StatusCode, held: ForwardGuard<E>) -> Body {
+        let mut proxied = ProxyBody { body, status, held, stall: None };
+        if proxied.body.is_end_stream() {
+            proxied.held.end(Finish::Done(status));
         }
-        Body::new(passing)
+        Body::new(proxied)
     }
 
-    /// Ready when the backend has been silent for too long.
     fn poll_stall(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         self.stall.get_or_insert_with(|| Box::pin(sleep(STALL_MAX))).as_mut().poll(cx)
     }
 }
 
-impl<B, E: Exchange> http_body::Body for Passing<B, E>
+impl<B, E: Exchange> http_body::Body for ProxyBody<B, E>
 where
     B: http_body::Body<Data = Bytes> + Send + Unpin + 'static,
     B::Error: Into<BoxError>,
@@ -221,7 +222,7 @@ where
         let Poll::Ready(frame) = Pin::new(&mut self.body).poll_frame(cx) else {
             std::task::ready!(self.poll_stall(cx));
             self.held.end(Finish::Broken);
-            return Poll::Ready(Some(Err("the backend stopped in the middle of its answer".into())));
+            return Poll::Ready(Some(Err("the backend stalled in the middle of its response".into())));
         };
         self.stall = None;
         match &frame {
@@ -244,4 +245,4 @@ where
     }
 }
 
-impl<B: Unpin, E: Exchange> Unpin for Passing<B, E> {}
+impl<B: Unpin, E: Exchange> Unpin for ProxyBody<B, E> {}

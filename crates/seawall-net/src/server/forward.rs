@@ -1,7 +1,8 @@
-//! Passing a request on to a backend, and its answer back.
+//! Reverse proxying: forwards a request to a backend and relays the response.
 //!
-//! The exchange decides where to and whether to try again; this pumps. A small answer is read to its end
-//! before the client sees any of it, so that a backend that dies in the middle of one can still be replaced.
+//! The exchange chooses the backend and decides on retries; this module does the I/O. A small response is
+//! buffered completely before it is relayed, so that the request can still be retried if the backend dies in
+//! the middle of it.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -21,19 +22,19 @@ use seawall_policy::retry::{self, Attempt};
 use tokio::time::timeout;
 
 use super::Port;
-use super::body::{Held, Observed, Passing, Progress};
+use super::body::{ForwardGuard, Progress, ProgressBody, ProxyBody};
 use super::head;
-use crate::admission::Place;
-use crate::client::{Payload, Reply};
+use crate::admission::AdmissionPermit;
+use crate::client::{Payload, ResponseBody};
 use crate::exchange::{Exchange, Finish, Step, Target, Upstream};
 use crate::problem::Problem;
 
-/// Tries the engine makes for one request, whatever the exchange asks for.
-const TRIES_MAX: u32 = 8;
-/// Largest request body kept for another try.
-const KEEP_MAX: usize = 64 * 1024;
-/// Largest answer read to its end before the client sees any of it.
-const HOLD_MAX: u64 = 16 * 1024;
+/// Maximum attempts per request, regardless of what the exchange requests.
+const ATTEMPTS_MAX: u32 = 8;
+/// Largest request body buffered for retries.
+const REQUEST_BUFFER_MAX: usize = 64 * 1024;
+/// Largest response buffered before it is relayed.
+const RESPONSE_BUFFER_MAX: u64 = 16 * 1024;
 
 const KEEP_ALIVE: HeaderName = HeaderName::from_static("keep-alive");
 const PROXY_CONNECTION: HeaderName = HeaderName::from_static("proxy-connection");
@@ -41,10 +42,9 @@ const X_FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 const X_FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
 const X_FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
 
-/// A request body on its way to a backend.
-struct Outgoing {
+struct OutgoingBody {
     payload: Payload,
-    /// Of a body that is sent on while it arrives.
+    /// Only updated for a streamed body.
     progress: Arc<Progress>,
 }
 
@@ -56,71 +56,76 @@ impl<E: Exchange> Port<E> {
         deadline: Deadline,
         mut target: Target,
         held: E::Held,
-        place: Place,
+        permit: AdmissionPermit,
     ) -> Result<Response<Body>, Problem> {
         let exchange = &self.server.exchange;
-        let mut held = Held::new(exchange.clone(), self.clock.clone(), held, place);
+        let mut held = ForwardGuard::new(exchange.clone(), self.clock.clone(), held, permit);
         let (mut parts, body) = request.into_parts();
         rewrite(&mut parts, peer);
-        // A retry is told as one also to those further down, whichever try it is here.
-        let mut passed_on = head::attempt(&parts.headers)?;
-        let mut body = outgoing(body, target.keep_body, deadline.remaining(self.clock.now())).await?;
-        for attempt in 1..=TRIES_MAX {
-            let left = deadline.remaining(self.clock.now());
-            if left.is_zero() {
-                return Err(too_late());
+        // Continue the client's attempt count, so that backends see its retry as a retry.
+        let mut upstream_attempt = head::attempt(&parts.headers)?;
+        let mut body = prepare_body(body, target.keep_body, deadline.remaining(self.clock.now())).await?;
+        for attempt in 1..=ATTEMPTS_MAX {
+            let remaining = deadline.remaining(self.clock.now());
+            if remaining.is_zero() {
+                return Err(deadline_exceeded());
             }
-            stamp(&mut parts.headers, passed_on, left);
-            passed_on = passed_on.next();
-            let (connect, respond) = (target.connect.min(left), target.respond.min(left));
-            let sent =
-                self.client.send(target.addr, parts.clone(), &mut body.payload, connect, respond).await;
-            if let Err(e) = &sent {
-                // None of these is the backend's doing, so none of them is told to the exchange.
+            set_attempt_headers(&mut parts.headers, upstream_attempt, remaining);
+            upstream_attempt = upstream_attempt.next();
+            let (connect_timeout, response_timeout) =
+                (target.connect.min(remaining), target.respond.min(remaining));
+            let result = self
+                .client
+                .send(target.addr, parts.clone(), &mut body.payload, connect_timeout, response_timeout)
+                .await;
+            if let Err(e) = &result {
+                // These failures are not the backend's fault, so they are not reported to the exchange.
                 if body.progress.is_broken() {
-                    return Err(incomplete());
+                    return Err(incomplete_body());
                 }
                 if e.outcome == Outcome::Timeout && e.reached && body.progress.waits_for_client() {
-                    return Err(slow_body());
+                    return Err(body_timed_out());
                 }
                 let allowed = if e.reached { target.respond } else { target.connect };
-                if e.outcome == Outcome::Timeout && left < allowed {
-                    return Err(too_late());
+                if e.outcome == Outcome::Timeout && remaining < allowed {
+                    return Err(deadline_exceeded());
                 }
             }
             let replayable = body.payload.is_replayable();
             let now = self.clock.now();
-            let Some(kept) = held.get() else { break };
-            let step = match &sent {
-                Ok(answer) => {
-                    let (status, headers) = (answer.status(), answer.headers());
-                    exchange.on_upstream(kept, Upstream::Head { status, headers, replayable }, now)
+            let Some(state) = held.get() else { break };
+            let step = match &result {
+                Ok(response) => {
+                    let (status, headers) = (response.status(), response.headers());
+                    exchange.on_upstream(state, Upstream::Head { status, headers, replayable }, now)
                 }
                 Err(e) => {
-                    tracing::debug!(backend = %target.addr, attempt, error = %crate::host::chain(e), "try failed");
+                    tracing::debug!(backend = %target.addr, attempt, error = %crate::host::chain(e), "attempt failed");
                     let failed = Upstream::Failed { outcome: e.outcome, reached: e.reached, replayable };
-                    exchange.on_upstream(kept, failed, now)
+                    exchange.on_upstream(state, failed, now)
                 }
             };
-            let step = match (step, sent) {
-                (Step::Go, Ok(answer)) => match self.hold(answer, replayable, deadline).await {
-                    Ok(answer) => return Ok(finish(answer, held)),
-                    Err(Outcome::Timeout) => return Err(too_late()),
-                    // The head was good, the body was not, and the client has seen neither.
-                    Err(outcome) => {
-                        let Some(kept) = held.get() else { break };
-                        let failed = Upstream::Failed { outcome, reached: true, replayable };
-                        exchange.on_upstream(kept, failed, self.clock.now())
+            let step = match (step, result) {
+                (Step::Go, Ok(response)) => {
+                    match self.buffer_response(response, replayable, deadline).await {
+                        Ok(response) => return Ok(relay(response, held)),
+                        Err(Outcome::Timeout) => return Err(deadline_exceeded()),
+                        // The body failed after a valid head, and the client has seen neither.
+                        Err(outcome) => {
+                            let Some(state) = held.get() else { break };
+                            let failed = Upstream::Failed { outcome, reached: true, replayable };
+                            exchange.on_upstream(state, failed, self.clock.now())
+                        }
                     }
-                },
+                }
                 (step, _) => step,
             };
             match step {
-                // A body that is gone cannot be sent again, whatever was asked for.
+                // A consumed body cannot be resent, whatever the exchange requests.
                 Step::Retry(..) if !replayable => break,
-                Step::Retry(next, pause) => {
-                    if pause > Duration::ZERO {
-                        tokio::time::sleep(pause.min(deadline.remaining(self.clock.now()))).await;
+                Step::Retry(next, delay) => {
+                    if delay > Duration::ZERO {
+                        tokio::time::sleep(delay.min(deadline.remaining(self.clock.now()))).await;
                     }
                     target = next;
                 }
@@ -128,88 +133,92 @@ impl<E: Exchange> Port<E> {
                 Step::Go => break,
             }
         }
-        Err(Problem::new(StatusCode::BAD_GATEWAY, "bad_gateway", "no backend answered"))
+        Err(Problem::new(StatusCode::BAD_GATEWAY, "bad_gateway", "no backend responded"))
     }
 
-    /// Reads a small answer to its end, if another backend could still be asked instead.
-    async fn hold(
+    /// Buffers a small response if the request could still be retried.
+    async fn buffer_response(
         &self,
-        answer: Response<Reply>,
+        response: Response<ResponseBody>,
         replayable: bool,
         deadline: Deadline,
-    ) -> Result<Response<Answer>, Outcome> {
-        let small = answer.body().size_hint().upper().is_some_and(|n| n <= HOLD_MAX);
+    ) -> Result<Response<UpstreamBody>, Outcome> {
+        let small = response.body().size_hint().upper().is_some_and(|n| n <= RESPONSE_BUFFER_MAX);
         if !replayable || !small {
-            return Ok(answer.map(Answer::Stream));
+            return Ok(response.map(UpstreamBody::Stream));
         }
-        let (head, body) = answer.into_parts();
+        let (head, body) = response.into_parts();
         match timeout(deadline.remaining(self.clock.now()), body.collect()).await {
-            Ok(Ok(whole)) => Ok(Response::from_parts(head, Answer::Whole(whole.to_bytes()))),
+            Ok(Ok(collected)) => Ok(Response::from_parts(head, UpstreamBody::Buffered(collected.to_bytes()))),
             Ok(Err(_)) => Err(Outcome::Unreachable),
             Err(_) => Err(Outcome::Timeout),
         }
     }
 }
 
-enum Answer {
-    Whole(Bytes),
-    Stream(Reply),
+enum UpstreamBody {
+    Buffered(Bytes),
+    Stream(ResponseBody),
 }
 
-fn finish<E: Exchange>(answer: Response<Answer>, mut held: Held<E>) -> Response<Body> {
-    let (mut head, body) = answer.into_parts();
+fn relay<E: Exchange>(response: Response<UpstreamBody>, mut held: ForwardGuard<E>) -> Response<Body> {
+    let (mut head, body) = response.into_parts();
     strip_hop_by_hop(&mut head.headers);
     head.version = Version::HTTP_11;
     let status = head.status;
     let body = match body {
-        Answer::Whole(bytes) => {
+        UpstreamBody::Buffered(bytes) => {
             held.end(Finish::Done(status));
             Body::from(bytes)
         }
-        Answer::Stream(reply) => Passing::body(reply, status, held),
+        UpstreamBody::Stream(stream) => ProxyBody::body(stream, status, held),
     };
     Response::from_parts(head, body)
 }
 
-/// Reads the body into memory when it is wanted for later tries and small enough.
-async fn outgoing(body: Incoming, keep: bool, patience: Duration) -> Result<Outgoing, Problem> {
+/// Buffers the request body if `keep_body` is set and it is small enough. Otherwise streams it.
+async fn prepare_body(
+    body: Incoming,
+    keep_body: bool,
+    body_timeout: Duration,
+) -> Result<OutgoingBody, Problem> {
     let progress = Arc::new(Progress::default());
     if body.is_end_stream() {
-        return Ok(Outgoing { payload: Payload::Kept(Bytes::new()), progress });
+        return Ok(OutgoingBody { payload: Payload::Kept(Bytes::new()), progress });
     }
-    let fits = body.size_hint().upper().is_some_and(|n| n <= KEEP_MAX as u64);
-    if !keep || !fits {
-        let payload = Payload::Stream(Some(Observed::body(body, progress.clone())));
-        return Ok(Outgoing { payload, progress });
+    let fits = body.size_hint().upper().is_some_and(|n| n <= REQUEST_BUFFER_MAX as u64);
+    if !keep_body || !fits {
+        let payload = Payload::Stream(Some(ProgressBody::body(body, progress.clone())));
+        return Ok(OutgoingBody { payload, progress });
     }
-    match timeout(patience, Limited::new(body, KEEP_MAX).collect()).await {
-        Ok(Ok(whole)) => Ok(Outgoing { payload: Payload::Kept(whole.to_bytes()), progress }),
-        Ok(Err(_)) => Err(incomplete()),
-        Err(_) => Err(slow_body()),
+    match timeout(body_timeout, Limited::new(body, REQUEST_BUFFER_MAX).collect()).await {
+        Ok(Ok(collected)) => Ok(OutgoingBody { payload: Payload::Kept(collected.to_bytes()), progress }),
+        Ok(Err(_)) => Err(incomplete_body()),
+        Err(_) => Err(body_timed_out()),
     }
 }
 
-fn incomplete() -> Problem {
-    Problem::new(StatusCode::BAD_REQUEST, "incomplete_body", "the request body broke off")
+fn incomplete_body() -> Problem {
+    Problem::new(StatusCode::BAD_REQUEST, "incomplete_body", "the request body is incomplete")
 }
 
-fn slow_body() -> Problem {
+fn body_timed_out() -> Problem {
     Problem::new(StatusCode::REQUEST_TIMEOUT, "request_timeout", "the request body did not arrive in time")
 }
 
-fn too_late() -> Problem {
+fn deadline_exceeded() -> Problem {
     Problem::new(
         StatusCode::GATEWAY_TIMEOUT,
         "deadline_exceeded",
-        "the request took longer than its deadline",
+        "deadline exceeded before the request completed",
     )
 }
 
-/// Makes the head ours to send: origin form, no hop-by-hop headers, the client's address noted.
+/// Prepares the head for forwarding: origin-form target, no hop-by-hop headers, and `X-Forwarded-*` headers.
 fn rewrite(parts: &mut Parts, peer: SocketAddr) {
     if let Some(authority) = parts.uri.authority() {
-        // An absolute target's authority outranks the Host header (RFC 9112 §3.2.2); who the user is
-        // concerns nobody behind us.
+        // An absolute target's authority overrides the Host header (RFC 9112 §3.2.2). Its userinfo is not
+        // forwarded.
         let host = match authority.port() {
             Some(port) => format!("{}:{port}", authority.host()),
             None => authority.host().to_owned(),
@@ -225,9 +234,9 @@ fn rewrite(parts: &mut Parts, peer: SocketAddr) {
     strip_hop_by_hop(&mut parts.headers);
     parts.headers.remove(EXPECT);
     let headers = &mut parts.headers;
-    // Every proxy on the way added itself, in a line of its own or not: all of them are kept.
-    let so_far = headers.get_all(X_FORWARDED_FOR).iter().filter_map(|v| v.to_str().ok());
-    let chain: Vec<String> = so_far.map(str::to_owned).chain([peer.ip().to_string()]).collect();
+    // Earlier proxies may have used one header or several. Keep all their entries.
+    let existing = headers.get_all(X_FORWARDED_FOR).iter().filter_map(|v| v.to_str().ok());
+    let chain: Vec<String> = existing.map(str::to_owned).chain([peer.ip().to_string()]).collect();
     if let Ok(chain) = HeaderValue::from_str(&chain.join(", ")) {
         headers.insert(X_FORWARDED_FOR, chain);
     }
@@ -238,14 +247,13 @@ fn rewrite(parts: &mut Parts, peer: SocketAddr) {
     }
 }
 
-/// Tells the backend how often this was tried and how long anyone will wait.
-fn stamp(headers: &mut HeaderMap, attempt: Attempt, left: Duration) {
+fn set_attempt_headers(headers: &mut HeaderMap, attempt: Attempt, remaining: Duration) {
     headers.insert(retry::HEADER, HeaderValue::from_static(attempt.header_value()));
-    let ms = u64::try_from(left.as_millis()).unwrap_or(u64::MAX);
+    let ms = u64::try_from(remaining.as_millis()).unwrap_or(u64::MAX);
     headers.insert(HeaderName::from_static(deadline::HEADER), HeaderValue::from(ms));
 }
 
-/// Removes what concerns one connection only (RFC 9110 §7.6.1), including what `Connection` names.
+/// Removes hop-by-hop headers (RFC 9110 §7.6.1), including those that `Connection` names.
 fn strip_hop_by_hop(headers: &mut HeaderMap) {
     let named: Vec<HeaderName> = headers
         .get_all(CONNECTION)
@@ -253,7 +261,7 @@ fn strip_hop_by_hop(headers: &mut HeaderMap) {
         .filter_map(|v| v.to_str().ok())
         .flat_map(|v| v.split(','))
         .filter_map(|name| name.trim().parse().ok())
-        // What frames and addresses the message concerns the next connection too, whoever names it.
+        // The next hop needs the framing and routing headers, even if `Connection` names them.
         .filter(|name| *name != HOST && *name != CONTENT_LENGTH)
         .collect();
     for name in named {
@@ -269,7 +277,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_connection_names_goes_no_further() {
+    fn headers_named_by_connection_are_stripped() {
         let mut headers = HeaderMap::new();
         headers.insert(CONNECTION, HeaderValue::from_static("x-secret, keep-alive"));
         headers.insert("x-secret", HeaderValue::from_static("1"));
@@ -279,7 +287,7 @@ mod tests {
     }
 
     #[test]
-    fn an_absolute_target_outranks_the_host_header() {
+    fn absolute_target_overrides_the_host_header() {
         let request = Request::get("http://a.test/x?y=1").header(HOST, "b.test").body(()).unwrap();
         let (mut parts, ()) = request.into_parts();
         rewrite(&mut parts, SocketAddr::from(([127, 0, 0, 1], 9)));
@@ -289,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn a_client_cannot_forge_what_proxies_say() {
+    fn client_cannot_forge_forwarding_headers() {
         let request = Request::get("http://user:secret@a.test:81/")
             .header(X_FORWARDED_FOR, "203.0.113.9")
             .header(X_FORWARDED_FOR, "198.51.100.7")

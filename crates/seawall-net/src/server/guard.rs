@@ -1,4 +1,4 @@
-//! Who may write through an HTTP port.
+//! Write authorization for an HTTP port.
 
 use http::header::AUTHORIZATION;
 use http::{HeaderName, HeaderValue, Method, Request, StatusCode, Uri};
@@ -6,7 +6,7 @@ use hyper::body::Incoming;
 
 use crate::auth::Caller;
 use crate::exchange::Exchange;
-use crate::listeners::{Bound, Listeners, Writes};
+use crate::listeners::{Bound, Listeners, WriteAccess};
 use crate::problem::Problem;
 
 const CONSUL_TOKEN: HeaderName = HeaderName::from_static("x-consul-token");
@@ -15,10 +15,11 @@ pub(super) enum WriteGuard {
     /// The service behind the port authorises its own callers.
     None,
     /// An API that other machines can reach: every write needs a token.
-    Exposed(Writes),
+    Exposed(WriteAccess),
     /// An API on a loopback address: direct local callers need no token.
-    Loopback(Writes),
-    /// The same without a token file: only callers on this machine may write, through a proxy or not.
+    Loopback(WriteAccess),
+    /// A loopback API without a token file: only callers on this machine may write, directly or through a
+    /// proxy.
     LoopbackWithoutTokens,
 }
 
@@ -26,10 +27,10 @@ impl WriteGuard {
     pub(super) fn new(bound: &Bound, listeners: &Listeners) -> WriteGuard {
         let tokens = &listeners.exposure().tokens;
         match &bound.writes {
-            Writes::Token(_) => WriteGuard::Exposed(bound.writes.clone()),
-            Writes::Open if !listeners.is_api(bound.addr) => WriteGuard::None,
-            Writes::Open if tokens.is_empty() => WriteGuard::LoopbackWithoutTokens,
-            Writes::Open => WriteGuard::Loopback(Writes::Token(tokens.clone())),
+            WriteAccess::Token(_) => WriteGuard::Exposed(bound.writes.clone()),
+            WriteAccess::Open if !listeners.is_api(bound.addr) => WriteGuard::None,
+            WriteAccess::Open if tokens.is_empty() => WriteGuard::LoopbackWithoutTokens,
+            WriteAccess::Open => WriteGuard::Loopback(WriteAccess::Token(tokens.clone())),
         }
     }
 
@@ -38,8 +39,8 @@ impl WriteGuard {
         if matches!(*method, Method::GET | Method::HEAD | Method::OPTIONS) {
             return Ok(());
         }
-        // Either header: `Authorization` may be meant for a proxy on the way.
-        let has_token = |writes: &Writes| {
+        // Accept either header: `Authorization` may be meant for an intermediate proxy.
+        let has_token = |writes: &WriteAccess| {
             [AUTHORIZATION, CONSUL_TOKEN]
                 .iter()
                 .any(|name| writes.allows(headers.get(name).map(HeaderValue::as_bytes)))
@@ -48,8 +49,10 @@ impl WriteGuard {
         let message = match self {
             WriteGuard::None => return Ok(()),
             WriteGuard::Exposed(writes) | WriteGuard::Loopback(writes) if has_token(writes) => return Ok(()),
-            WriteGuard::Loopback(_) if Caller::of(headers) == Caller::Local => return Ok(()),
-            WriteGuard::LoopbackWithoutTokens if Caller::of(headers) != Caller::Remote => return Ok(()),
+            WriteGuard::Loopback(_) if Caller::from_headers(headers) == Caller::Local => return Ok(()),
+            WriteGuard::LoopbackWithoutTokens if Caller::from_headers(headers) != Caller::Remote => {
+                return Ok(());
+            }
             WriteGuard::LoopbackWithoutTokens
                 if exchange.is_public_without_tokens(method, request.uri().path()) =>
             {

@@ -1,4 +1,4 @@
-//! The head of a request: what is refused unseen, and the view an exchange gets.
+//! Validates a request head, parses its Seawall headers, and builds the [`Head`] for an exchange.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -14,10 +14,10 @@ use seawall_policy::retry::{self, Attempt};
 use crate::exchange::Head;
 use crate::problem::Problem;
 
-/// Longest request target; a longer one is answered 414.
+/// Maximum length of a request target; a longer one gets 414.
 const TARGET_MAX: usize = 16 * 1024;
 
-/// Refuses what no client of ours needs.
+/// Rejects malformed, oversized and unsupported requests.
 pub(super) fn check(request: &Request<Incoming>, headers_max: usize) -> Result<(), Problem> {
     let headers = request.headers();
     if headers.len() > headers_max {
@@ -31,13 +31,13 @@ pub(super) fn check(request: &Request<Incoming>, headers_max: usize) -> Result<(
         return Err(Problem::new(
             StatusCode::METHOD_NOT_ALLOWED,
             "method_not_allowed",
-            "CONNECT is not served",
+            "CONNECT is not supported",
         ));
     }
     let uri = request.uri();
     // An authority-form target (`GET example.org`) has no path.
     if uri.path().is_empty() || uri.path_and_query().is_none() {
-        return Err(bad("bad_target", "the request target must be a path"));
+        return Err(bad_request("bad_target", "the request target must be a path"));
     }
     if uri.path_and_query().is_some_and(|p| p.as_str().len() > TARGET_MAX) {
         return Err(Problem::new(
@@ -47,15 +47,14 @@ pub(super) fn check(request: &Request<Incoming>, headers_max: usize) -> Result<(
         ));
     }
     if headers.get_all(HOST).iter().count() > 1 {
-        return Err(bad("bad_host", "more than one Host header"));
+        return Err(bad_request("bad_host", "more than one Host header"));
     }
     if request.version() == http::Version::HTTP_11 && !headers.contains_key(HOST) {
-        return Err(bad("bad_host", "HTTP/1.1 requires a Host header"));
+        return Err(bad_request("bad_host", "HTTP/1.1 requires a Host header"));
     }
     Ok(())
 }
 
-/// The head as an exchange sees it.
 pub(super) fn view(
     request: &Request<Incoming>,
     peer: SocketAddr,
@@ -67,7 +66,7 @@ pub(super) fn view(
         None => match request.headers().get(HOST) {
             None => "",
             Some(value) => {
-                host_only(value.to_str().map_err(|_| bad("bad_host", "the Host header is not text"))?)
+                host_only(value.to_str().map_err(|_| bad_request("bad_host", "the Host header is not text"))?)
             }
         },
     };
@@ -83,7 +82,7 @@ pub(super) fn view(
     })
 }
 
-/// `name`, of `name:port` and of `[v6]:port`.
+/// Strips the port from `name:port` or `[v6]:port`.
 fn host_only(value: &str) -> &str {
     match value.rfind(':') {
         Some(colon) if !value[colon..].contains(']') => &value[..colon],
@@ -91,7 +90,7 @@ fn host_only(value: &str) -> &str {
     }
 }
 
-/// The client's own patience, or the port's limit where that is shorter.
+/// The client's deadline, capped by the port's limit.
 pub(super) fn deadline(request: &Request<Incoming>, now: Mono, limit: Duration) -> Result<Deadline, Problem> {
     type Parse = fn(&str, Mono) -> Result<Deadline, deadline::ParseError>;
     let mut strictest = Deadline::after(now, limit);
@@ -99,30 +98,29 @@ pub(super) fn deadline(request: &Request<Incoming>, now: Mono, limit: Duration) 
         [(deadline::HEADER, Deadline::parse), (deadline::GRPC_HEADER, Deadline::parse_grpc)];
     for (name, parse) in headers {
         let Some(value) = request.headers().get(name) else { continue };
-        let asked = parse(value.to_str().unwrap_or_default(), now);
-        let asked =
-            asked.map_err(|e| Problem::new(StatusCode::BAD_REQUEST, "bad_deadline", e.to_string()))?;
-        strictest = strictest.min(asked);
+        let requested = parse(value.to_str().unwrap_or_default(), now);
+        let requested =
+            requested.map_err(|e| Problem::new(StatusCode::BAD_REQUEST, "bad_deadline", e.to_string()))?;
+        strictest = strictest.min(requested);
     }
     Ok(strictest)
 }
 
-/// Which try of its client's a request is.
 pub(super) fn attempt(headers: &HeaderMap) -> Result<Attempt, Problem> {
     let Some(value) = headers.get(retry::HEADER) else { return Ok(Attempt::FIRST) };
     Attempt::parse(value.to_str().unwrap_or_default())
         .map_err(|e| Problem::new(StatusCode::BAD_REQUEST, "bad_attempt", e.to_string()))
 }
 
-/// The class the caller gives itself.
+/// The priority that the client requests.
 pub(super) fn priority(headers: &HeaderMap) -> Result<Option<Priority>, Problem> {
     let Some(value) = headers.get(priority::HEADER) else { return Ok(None) };
-    let read = value.to_str().ok().and_then(|v| Priority::parse(v).ok());
-    let wrong = || Problem::new(StatusCode::BAD_REQUEST, "bad_priority", priority::ParseError.to_string());
-    read.map(Some).ok_or_else(wrong)
+    let parsed = value.to_str().ok().and_then(|v| Priority::parse(v).ok());
+    let invalid = || Problem::new(StatusCode::BAD_REQUEST, "bad_priority", priority::ParseError.to_string());
+    parsed.map(Some).ok_or_else(invalid)
 }
 
-fn bad(code: &'static str, message: &'static str) -> Problem {
+fn bad_request(code: &'static str, message: &'static str) -> Problem {
     Problem::new(StatusCode::BAD_REQUEST, code, message)
 }
 
@@ -131,7 +129,7 @@ mod tests {
     use super::host_only;
 
     #[test]
-    fn a_port_is_no_part_of_the_host() {
+    fn host_only_strips_the_port() {
         for (value, host) in [
             ("links.localhost", "links.localhost"),
             ("links.localhost:8080", "links.localhost"),

@@ -1,16 +1,17 @@
-//! The engine under every HTTP port: reads heads, asks an [`Exchange`], moves the bytes.
+//! The HTTP server behind every port: reads request heads, calls an [`Exchange`], and moves the bytes. Built
+//! on hyper.
 //!
-//! It decides nothing about requests except what every port shares: limits, the system's own pages, who may
-//! write, and admission, in that order and for the fast path and the router alike. It is pumped by hyper.
+//! It applies only the checks that all ports share, in this order and for both the fast path and the router:
+//! limits, operational endpoints, write authorization, admission control.
 
 mod body;
 mod connected;
 mod forward;
 mod guard;
 mod head;
-mod served;
+mod metrics;
+mod parse_errors;
 mod upgrade;
-mod words;
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
@@ -29,16 +30,16 @@ use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
-use seawall_policy::admission::{Ask, Refusal};
+use seawall_policy::admission::{AdmissionRequest, Rejection};
 use seawall_policy::priority::{self, Priority};
 use seawall_policy::{Clock, Mono};
 use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tower::ServiceExt;
 
-use crate::admission::{Admission, Admitted, Place};
+use crate::admission::{Admission, AdmissionPermit, Admitted};
 use crate::client::Client;
-use crate::exchange::{Exchange, Next, Out};
+use crate::exchange::{Exchange, InlineResponse, Next};
 use crate::host::{Drained, Host};
 use crate::listeners::Bound;
 use crate::ops::Ops;
@@ -47,23 +48,23 @@ use crate::tasks::Tasks;
 pub use connected::Connected;
 use connected::Connections;
 use guard::WriteGuard;
-use served::{Served, Untimed};
-use upgrade::Handover;
-use words::Worded;
+use metrics::{RequestMetrics, Untimed};
+use parse_errors::ParseErrorStream;
+use upgrade::PendingUpgrade;
 
-/// What one port allows its clients.
+/// The limits of an HTTP port.
 #[derive(Debug, Clone)]
 pub struct Limits {
-    /// Connections open at once; more wait in the kernel's queue.
+    /// Maximum open connections. Further ones wait in the kernel's accept queue.
     pub connections_max: usize,
-    /// Headers of one request; more are answered 431.
+    /// Maximum headers per request; more get 431.
     pub headers_max: usize,
-    /// Time for a client to send a head, and for an idle connection to be kept.
+    /// Timeout for receiving a request head. Also the idle timeout of a connection.
     pub head_timeout: Duration,
-    /// How long any request may take, unless its client asks for less.
+    /// The time limit for a request, unless the client sets a shorter one.
     pub deadline: Duration,
-    /// Answer clients that have closed their sending half. Without it such a client counts as gone, and what
-    /// is done for it is dropped at once: right where answers wait for something to happen.
+    /// Whether to respond to clients that have shut down their sending side. If false, such a client counts
+    /// as disconnected and its request is cancelled immediately, which suits long polling.
     pub half_close: bool,
 }
 
@@ -79,28 +80,28 @@ impl Default for Limits {
     }
 }
 
-/// Headers hyper parses without allocating for them.
-const FREE_HEADERS_MAX: usize = 100;
-/// Bytes of a head that the parser buffers per connection; a longer one is answered 431.
+/// Number of headers that hyper parses without allocating.
+const INLINE_HEADERS_MAX: usize = 100;
+/// Maximum size of a request head; a larger one gets 431.
 const HEAD_BYTES_MAX: usize = 64 * 1024;
-/// After a stop is asked for, everyone is still served this long: balancers need a moment to notice.
+/// After a stop is requested, the port keeps serving normally for this long, so that load balancers can
+/// notice.
 const LAME_DUCK_MAX: Duration = Duration::from_secs(1);
-/// A client that takes none of its answer for so long is cut off.
-const UNREAD_MAX: Duration = Duration::from_secs(60);
-/// How often the drain looks whether the last connection has gone.
+/// `TCP_USER_TIMEOUT`: disconnects a client that accepts no data for this long.
+const SEND_TIMEOUT: Duration = Duration::from_secs(60);
 const DRAIN_POLL: Duration = Duration::from_millis(10);
 
 /// One HTTP port.
 pub struct Server<E> {
-    /// Decides.
+    /// The system's request callbacks.
     pub exchange: Arc<E>,
-    /// Answers what the exchange leaves to it.
+    /// The router for requests that the exchange passes on with [`Next::General`].
     pub general: Router,
-    /// The gate.
+    /// Admission control.
     pub admission: Arc<Admission>,
-    /// What clients are allowed.
+    /// The port's limits.
     pub limits: Limits,
-    /// The system's own pages; none on ports that carry other people's traffic.
+    /// The operational endpoints; `None` on ports that proxy other traffic.
     pub ops: Option<Ops>,
 }
 
@@ -108,24 +109,24 @@ struct Port<E> {
     server: Server<E>,
     clock: Arc<dyn Clock>,
     client: Client,
-    writes: WriteGuard,
+    write_guard: WriteGuard,
     tasks: Tasks,
     connections: Arc<Connections>,
-    served: Served,
-    /// True once connections are to end with what they are doing.
+    metrics: RequestMetrics,
+    /// True once connections should close after their current request.
     draining: watch::Sender<bool>,
 }
 
 impl<E: Exchange> Server<E> {
-    /// Accepts and serves until the system is asked to stop, then drains within the grace period.
+    /// Serves until the system is told to stop, then drains within the grace period.
     pub async fn serve(self, bound: Bound, host: &Host) -> Drained {
         let port = Arc::new(Port {
             connections: Connections::new(self.limits.connections_max),
-            served: Served::new(&host.metrics),
+            metrics: RequestMetrics::new(&host.metrics),
             server: self,
             clock: host.clock.clone(),
             client: Client::new(host.clock.clone(), host.tasks.clone()),
-            writes: WriteGuard::new(&bound, &host.listeners),
+            write_guard: WriteGuard::new(&bound, &host.listeners),
             tasks: host.tasks.clone(),
             draining: watch::Sender::new(false),
         });
@@ -135,7 +136,7 @@ impl<E: Exchange> Server<E> {
             grace = host.tasks.stopping() => grace,
         };
         let lame_duck = LAME_DUCK_MAX.min(grace / 4);
-        // `accept` never ends: until the time is over, everyone is served as before, latecomers too.
+        // `accept` never returns, so new and existing clients are served until the timeout.
         drop(tokio::time::timeout(lame_duck, accept(&port, &bound.listener)).await);
         port.draining.send_replace(true);
         let drained = async {
@@ -150,16 +151,17 @@ impl<E: Exchange> Server<E> {
 
 async fn accept<E: Exchange>(port: &Arc<Port<E>>, listener: &tokio::net::TcpListener) -> Infallible {
     loop {
-        // The place is taken before accepting: a full server leaves newcomers in the kernel's queue.
-        let place = port.connections.place().await;
+        // Acquire the permit before accepting, so that a full server leaves new connections in the kernel's
+        // queue.
+        let permit = port.connections.acquire().await;
         match listener.accept().await {
             Ok((stream, peer)) => {
-                let connected = Connected::new(&port.connections, place);
+                let connected = Connected::new(&port.connections, permit);
                 port.tasks.connection("http", connection(port.clone(), stream, peer, connected));
             }
             Err(e) => {
-                // Out of file descriptors, mostly: going on at once would spin.
-                tracing::warn!(error = %e, "cannot accept a connection, waiting");
+                // Usually out of file descriptors. Retrying immediately would spin.
+                tracing::warn!(error = %e, "cannot accept a connection; backing off");
                 tokio::time::sleep(Duration::from_millis(100)).await;
             }
         }
@@ -172,49 +174,49 @@ async fn connection<E: Exchange>(
     peer: SocketAddr,
     connected: Connected,
 ) {
-    let handover = Mutex::new(None);
-    if let Err(e) = speak_http(&port, stream, peer, &handover).await {
+    let upgrade = Mutex::new(None);
+    if let Err(e) = serve_http(&port, stream, peer, &upgrade).await {
         tracing::debug!(%peer, error = %e, "connection ended early");
     }
-    // Nothing of the port is kept by those who stay longer than it.
+    // An upgraded connection may outlive the port and must not keep it alive.
     drop(port);
-    let handover: Option<Handover> = handover.into_inner().unwrap_or_else(PoisonError::into_inner);
-    if let Some(handover) = handover {
-        handover.finish(peer, connected).await;
+    let upgrade: Option<PendingUpgrade> = upgrade.into_inner().unwrap_or_else(PoisonError::into_inner);
+    if let Some(upgrade) = upgrade {
+        upgrade.finish(peer, connected).await;
     }
 }
 
-/// Serves requests until the connection ends, or until one of them takes it over.
-async fn speak_http<E: Exchange>(
+/// Serves requests until the connection closes or is upgraded.
+async fn serve_http<E: Exchange>(
     port: &Arc<Port<E>>,
     stream: TcpStream,
     peer: SocketAddr,
-    handover: &Mutex<Option<Handover>>,
+    upgrade: &Mutex<Option<PendingUpgrade>>,
 ) -> hyper::Result<()> {
     drop(stream.set_nodelay(true));
-    // Nothing else ends a peer that reads nothing: its answer waits in our buffers, and its place with it.
-    drop(socket2::SockRef::from(&stream).set_tcp_user_timeout(Some(UNREAD_MAX)));
+    // Nothing else disconnects a peer that stops reading, whose response would hold buffers and a permit.
+    drop(socket2::SockRef::from(&stream).set_tcp_user_timeout(Some(SEND_TIMEOUT)));
     let limits = &port.server.limits;
-    let has_served = Arc::new(AtomicBool::new(false));
+    let has_request = Arc::new(AtomicBool::new(false));
     let service = service_fn(|request| {
-        has_served.store(true, Ordering::Release);
+        has_request.store(true, Ordering::Release);
         let port = port.clone();
-        async move { Ok::<_, Infallible>(port.answer(request, peer, handover).await) }
+        async move { Ok::<_, Infallible>(port.handle(request, peer, upgrade).await) }
     });
     let mut http = http1::Builder::new();
     http.timer(TokioTimer::new())
         .header_read_timeout(limits.head_timeout)
         .max_buf_size(HEAD_BYTES_MAX)
         .half_close(limits.half_close);
-    if limits.headers_max > FREE_HEADERS_MAX {
+    if limits.headers_max > INLINE_HEADERS_MAX {
         http.max_headers(limits.headers_max);
     }
-    let stream = TokioIo::new(Worded::new(stream, has_served.clone()));
+    let stream = TokioIo::new(ParseErrorStream::new(stream, has_request.clone()));
     let serving = http.serve_connection(stream, service).with_upgrades();
     let mut serving = std::pin::pin!(serving);
     let mut draining = port.draining.subscribe();
     tokio::select! {
-        ended = serving.as_mut() => ended,
+        result = serving.as_mut() => result,
         () = async { drop(draining.wait_for(|draining| *draining).await) } => {
             serving.as_mut().graceful_shutdown();
             serving.await
@@ -223,57 +225,59 @@ async fn speak_http<E: Exchange>(
 }
 
 impl<E: Exchange> Port<E> {
-    /// The column every request passes, outermost first.
-    async fn answer(
+    async fn handle(
         self: Arc<Self>,
         request: Request<Incoming>,
         peer: SocketAddr,
-        handover: &Mutex<Option<Handover>>,
+        upgrade: &Mutex<Option<PendingUpgrade>>,
     ) -> Response<Body> {
-        let begun = self.clock.now();
-        let mut response = match self.clone().pass(request, begun, peer, handover).await {
+        let start = self.clock.now();
+        let mut response = match self.clone().dispatch(request, start, peer, upgrade).await {
             Ok(response) => response,
             Err(problem) => problem.into_response(),
         };
         let is_timed = response.extensions().get::<Untimed>().is_none();
-        self.served.count(response.status(), is_timed.then(|| self.clock.now().since(begun)));
-        // A backend's own name passes.
+        self.metrics.record(response.status(), is_timed.then(|| self.clock.now().since(start)));
+        // Keep a backend's own `Server` header.
         response.headers_mut().entry(SERVER).or_insert(HeaderValue::from_static("seawall"));
         response
     }
 
-    async fn pass(
+    async fn dispatch(
         self: Arc<Self>,
         mut request: Request<Incoming>,
         now: Mono,
         peer: SocketAddr,
-        handover: &Mutex<Option<Handover>>,
+        upgrade: &Mutex<Option<PendingUpgrade>>,
     ) -> Result<Response<Body>, Problem> {
-        // Before anything is looked at: what no client of ours needs.
+        // First reject requests that no legitimate client sends.
         head::check(&request, self.server.limits.headers_max)?;
-        // Our own pages stay readable when everything else is shed.
-        if let Some(mut page) =
-            self.server.ops.as_ref().and_then(|o| o.answer(request.method(), request.uri().path()))
+        // The operational endpoints stay available when everything else is shed.
+        if let Some(mut response) =
+            self.server.ops.as_ref().and_then(|o| o.handle(request.method(), request.uri().path()))
         {
-            page.extensions_mut().insert(Untimed);
-            return Ok(page);
+            response.extensions_mut().insert(Untimed);
+            return Ok(response);
         }
-        // Before admission: a stranger must not take places from those who may.
-        self.writes.check(&request, &*self.server.exchange)?;
+        // Before admission, so that unauthenticated clients cannot take permits from authorized ones.
+        self.write_guard.check(&request, &*self.server.exchange)?;
         let deadline = head::deadline(&request, now, self.server.limits.deadline)?;
-        let asked = head::priority(request.headers())?;
+        let requested = head::priority(request.headers())?;
         let priority = {
             let head = head::view(&request, peer, deadline.at)?;
-            self.server.exchange.priority(&head).lowered_to(asked)
+            self.server.exchange.priority(&head).lowered_to(requested)
         };
-        let place = match self.admit(Ask { deadline: Some(deadline), ..Ask::new(priority) }, now).await {
-            Ok(place) => place,
+        let permit = match self
+            .admit(AdmissionRequest { deadline: Some(deadline), ..AdmissionRequest::new(priority) }, now)
+            .await
+        {
+            Ok(permit) => permit,
             Err(problem) => {
                 let head = head::view(&request, peer, deadline.at)?;
                 return Ok(self.server.exchange.refused(&head, problem));
             }
         };
-        let mut out = Out::default();
+        let mut out = InlineResponse::default();
         let next = {
             let head = head::view(&request, peer, deadline.at)?;
             self.server.exchange.on_head(&head, now, &mut out)
@@ -281,16 +285,17 @@ impl<E: Exchange> Port<E> {
         match next {
             Next::Replied => Ok(out.into()),
             Next::Refuse(problem) => Err(problem),
-            Next::Upgrade(then) => {
-                let agreed = Handover::agree(&mut request, then, place)?;
-                *handover.lock().unwrap_or_else(PoisonError::into_inner) = Some(agreed);
-                Ok(Out { status: StatusCode::SWITCHING_PROTOCOLS, body: Bytes::new(), ..out }.into())
+            Next::Upgrade(on_upgrade) => {
+                let pending = PendingUpgrade::accept(&mut request, on_upgrade, permit)?;
+                *upgrade.lock().unwrap_or_else(PoisonError::into_inner) = Some(pending);
+                Ok(InlineResponse { status: StatusCode::SWITCHING_PROTOCOLS, body: Bytes::new(), ..out }
+                    .into())
             }
             Next::General => {
-                let admitted = Admitted::new(place);
-                // A body that trickles in holds a place as long as one that was sent holds none.
-                let patience = deadline.remaining(now);
-                let mut request = request.map(|b| body::arriving(b, patience));
+                let admitted = Admitted::new(permit);
+                // A slowly sent body holds a permit, so bound it by the deadline.
+                let body_timeout = deadline.remaining(now);
+                let mut request = request.map(|b| body::with_timeout(b, body_timeout));
                 request.extensions_mut().insert(admitted.clone());
                 request.extensions_mut().insert(deadline);
                 request.extensions_mut().insert(ConnectInfo(peer));
@@ -298,31 +303,31 @@ impl<E: Exchange> Port<E> {
                 if admitted.is_released() {
                     response.extensions_mut().insert(Untimed);
                 }
-                Ok(response.map(|b| body::guarded(b, admitted)))
+                Ok(response.map(|b| body::with_permit(b, admitted)))
             }
             Next::Forward(target, held) => {
-                // Whoever works on its behalf should shed it as early as we do.
+                // Propagate the priority, so that backends shed the request as early as this server does.
                 if priority > Priority::P0 {
                     let value = HeaderValue::from_static(priority.as_str());
                     request.headers_mut().insert(priority::HEADER, value);
                 }
-                self.forward(request, peer, deadline, target, held, place).await
+                self.forward(request, peer, deadline, target, held, permit).await
             }
         }
     }
 
-    /// A place, at once or after the short wait that the shedder asks for. Who waits holds its connection and
-    /// nothing else, so `connections_max` bounds how many do.
-    async fn admit(&self, mut ask: Ask, now: Mono) -> Result<Place, Problem> {
+    /// Acquires a permit, immediately or after the short delay that the shedder imposes. A waiting request
+    /// holds only its connection, so `connections_max` bounds their number.
+    async fn admit(&self, mut request: AdmissionRequest, now: Mono) -> Result<AdmissionPermit, Problem> {
         let admission = &self.server.admission;
-        match admission.admit(&ask, now) {
-            Err(Refusal::Later(at)) if ask.deadline.is_none_or(|deadline| at < deadline.at) => {
+        match admission.admit(&request, now) {
+            Err(Rejection::Later(at)) if request.deadline.is_none_or(|deadline| at < deadline.at) => {
                 tokio::time::sleep(at.since(now)).await;
-                ask.waited = true;
+                request.waited = true;
                 let now = self.clock.now();
-                admission.admit(&ask, now).map_err(|refusal| admission.refuse(refusal, now))
+                admission.admit(&request, now).map_err(|rejection| admission.reject(rejection, now))
             }
-            told => told.map_err(|refusal| admission.refuse(refusal, now)),
+            result => result.map_err(|rejection| admission.reject(rejection, now)),
         }
     }
 }

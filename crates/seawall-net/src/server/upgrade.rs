@@ -1,4 +1,4 @@
-//! Handing a connection over to those who go on without HTTP.
+//! HTTP upgrades: hands a connection over to another protocol.
 
 use std::net::SocketAddr;
 
@@ -10,52 +10,53 @@ use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
 
 use super::Connected;
-use super::words::Worded;
-use crate::admission::Place;
+use super::parse_errors::ParseErrorStream;
+use crate::admission::AdmissionPermit;
 use crate::exchange::Upgraded;
 use crate::problem::Problem;
 
-/// What was agreed while a request was answered, to be done once its answer is sent.
-pub(super) struct Handover {
-    sent: OnUpgrade,
-    then: Box<dyn FnOnce(Upgraded) + Send>,
-    place: Place,
+/// An accepted upgrade, completed once the 101 response is sent.
+pub(super) struct PendingUpgrade {
+    upgraded: OnUpgrade,
+    on_upgrade: Box<dyn FnOnce(Upgraded) + Send>,
+    permit: AdmissionPermit,
 }
 
-impl Handover {
-    pub(super) fn agree(
+impl PendingUpgrade {
+    pub(super) fn accept(
         request: &mut Request<Incoming>,
-        then: Box<dyn FnOnce(Upgraded) + Send>,
-        place: Place,
-    ) -> Result<Handover, Problem> {
-        let bad = |message| Problem::new(StatusCode::BAD_REQUEST, "bad_upgrade", message);
-        // The parser offers an upgrade to those who ask for one over HTTP/1.1, and to nobody else.
+        on_upgrade: Box<dyn FnOnce(Upgraded) + Send>,
+        permit: AdmissionPermit,
+    ) -> Result<PendingUpgrade, Problem> {
+        let bad_upgrade = |message| Problem::new(StatusCode::BAD_REQUEST, "bad_upgrade", message);
+        // hyper provides `OnUpgrade` only for HTTP/1.1 upgrade requests.
         if request.extensions().get::<OnUpgrade>().is_none() {
-            return Err(bad("this wants HTTP/1.1 and an Upgrade header"));
+            return Err(bad_upgrade("an upgrade requires HTTP/1.1 and an Upgrade header"));
         }
-        // Else its bytes would be taken for the new protocol's.
+        // A body would be mistaken for data of the new protocol.
         if !request.body().is_end_stream() {
-            return Err(bad("a request for an upgrade has no body"));
+            return Err(bad_upgrade("an upgrade request must not have a body"));
         }
-        Ok(Handover { sent: hyper::upgrade::on(request), then, place })
+        Ok(PendingUpgrade { upgraded: hyper::upgrade::on(request), on_upgrade, permit })
     }
 
-    /// To be called when HTTP has ended on the connection. Does not wait: the answer has been sent or never will be.
+    /// Call after HTTP has finished on the connection. Does not wait: the response has been sent or never
+    /// will be.
     pub(super) async fn finish(self, peer: SocketAddr, connected: Connected) {
-        let sent = self.sent.await;
-        drop(self.place);
-        let parts = match sent.map(hyper::upgrade::Upgraded::downcast::<TokioIo<Worded>>) {
+        let upgraded = self.upgraded.await;
+        drop(self.permit);
+        let parts = match upgraded.map(hyper::upgrade::Upgraded::downcast::<TokioIo<ParseErrorStream>>) {
             Ok(Ok(parts)) => parts,
-            Ok(Err(_)) => unreachable!("the engine serves nothing but its own streams"),
+            Ok(Err(_)) => unreachable!("the server only serves its own stream type"),
             Err(e) => {
-                tracing::debug!(%peer, error = %e, "the client left before it was upgraded");
+                tracing::debug!(%peer, error = %e, "client disconnected before the upgrade");
                 return;
             }
         };
         let stream = parts.io.into_inner().into_stream();
-        // A copy, as even an empty piece would keep the parser's whole buffer.
+        // Copy, because even an empty slice would keep hyper's whole read buffer alive.
         let unread = Bytes::copy_from_slice(&parts.read_buf);
         drop(parts.read_buf);
-        (self.then)(Upgraded { stream, unread, peer, connected });
+        (self.on_upgrade)(Upgraded { stream, unread, peer, connected });
     }
 }

@@ -1,28 +1,28 @@
-//! From bytes to messages, whatever the pieces they arrive in.
+//! Incremental WebSocket message decoder. The input may be split at any byte.
 
 use std::ops::Range;
 
 use super::close;
-use super::frame::{self, Fault, Limits, Opcode, Read};
+use super::frame::{self, Limits, Opcode, ParsedHeader, ProtocolError};
 
-/// Longest message taken unless told otherwise: what Discord's gateway takes.
+/// The default maximum message size, the same as that of Discord's gateway.
 pub const MESSAGE_MAX: u32 = 4096;
 
-/// The reading half of one connection. Sixteen bytes as long as nothing has arrived in part.
+/// The decoding state of one connection: 16 bytes, unless a frame or message is incomplete.
 #[derive(Debug)]
 pub struct Decoder {
     partial: Option<Box<Partial>>,
     message_max: u32,
-    /// After a close frame or a fault, nothing is looked at any more.
-    is_over: bool,
+    /// Set after a close frame or an error. Further input is ignored.
+    is_closed: bool,
 }
 
-/// What has arrived of something that is not yet whole.
+/// Buffered parts of an incomplete frame or message.
 #[derive(Debug, Default)]
 struct Partial {
     /// The beginning of a frame, still masked.
     frame: Vec<u8>,
-    /// A message of which some fragments have arrived.
+    /// The fragments of a message received so far.
     message: Option<Message>,
 }
 
@@ -33,22 +33,22 @@ struct Message {
     bytes: Vec<u8>,
 }
 
-/// What a client sent.
+/// A message or control frame from the client.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Event<'e> {
-    /// A message of text.
+    /// A text message.
     Text(&'e str),
-    /// A message of bytes.
+    /// A binary message.
     Binary(&'e [u8]),
-    /// To be answered by a pong with the same payload.
+    /// A ping. Respond with a pong that has the same payload.
     Ping(&'e [u8]),
-    /// The answer to a ping, or a sign of life.
+    /// A response to a ping, or an unsolicited heartbeat.
     Pong(&'e [u8]),
-    /// The client's last frame, to be answered by our own.
+    /// The client's close frame. Respond with a close frame.
     Close {
-        /// Why, as a number. A frame without one is answered without one.
+        /// The status code. If there is none, respond without one.
         code: Option<u16>,
-        /// Why, in words.
+        /// The human-readable reason.
         reason: &'e str,
     },
 }
@@ -60,21 +60,21 @@ impl Default for Decoder {
 }
 
 impl Decoder {
-    /// A decoder for a new connection that takes messages of up to so many bytes.
+    /// Creates a decoder that accepts messages of up to `message_max` bytes.
     #[must_use]
     pub fn new(message_max: u32) -> Decoder {
-        Decoder { partial: None, message_max, is_over: false }
+        Decoder { partial: None, message_max, is_closed: false }
     }
 
-    /// Takes the bytes that have just been read. All events have to be taken before the next bytes are: what is left
-    /// in `bytes` when the last one has been taken is remembered, what a dropped [`Events`] has not reached is lost.
+    /// Decodes newly read bytes. Consume all events before feeding more: an incomplete frame is saved only
+    /// when [`Events`] reaches it, so dropping [`Events`] early loses input.
     pub fn feed<'d>(&'d mut self, bytes: &'d mut [u8]) -> Events<'d> {
-        Events { decoder: self, bytes, at: 0, held: Vec::new() }
+        Events { decoder: self, bytes, offset: 0, reassembled: Vec::new() }
     }
 
-    /// Bytes held for what has not arrived whole.
+    /// Heap memory held for incomplete frames and messages, in bytes.
     #[must_use]
-    pub fn held(&self) -> usize {
+    pub fn heap_size(&self) -> usize {
         let Some(partial) = &self.partial else { return 0 };
         let message = partial.message.as_ref().map_or(0, |message| message.bytes.capacity());
         size_of::<Partial>() + partial.frame.capacity() + message
@@ -82,68 +82,66 @@ impl Decoder {
 
     fn limits(&self) -> Limits {
         let message = self.partial.as_ref().and_then(|partial| partial.message.as_ref());
-        Limits { open: message.map(|message| message.bytes.len()), message_max: self.message_max }
+        Limits { partial_len: message.map(|message| message.bytes.len()), message_max: self.message_max }
     }
 
-    /// Gives the memory back once nothing is held.
-    fn settle(&mut self) {
+    fn free_if_empty(&mut self) {
         if self.partial.as_ref().is_some_and(|p| p.frame.is_empty() && p.message.is_none()) {
             self.partial = None;
         }
     }
 }
 
-/// The events in the bytes of one read, and after the last of them `None`.
+/// The events in the bytes of one read.
 #[derive(Debug)]
-#[must_use = "what is not taken is lost"]
+#[must_use = "unconsumed events are lost"]
 pub struct Events<'d> {
     decoder: &'d mut Decoder,
     bytes: &'d mut [u8],
-    /// How far they have been looked at.
-    at: usize,
-    /// What the last event was made of, when it did not come in one piece.
-    held: Vec<u8>,
+    offset: usize,
+    /// Backs the last event, if it was reassembled from pieces.
+    reassembled: Vec<u8>,
 }
 
-/// A payload that is whole and unmasked.
+/// A complete, unmasked payload.
 enum Payload {
-    /// In the reader's buffer.
-    Here(Range<usize>),
-    /// Put together from pieces, and where it begins in them.
-    Held(Vec<u8>, usize),
+    /// A range of the caller's buffer.
+    Borrowed(Range<usize>),
+    /// Reassembled bytes, and the offset at which the payload starts.
+    Owned(Vec<u8>, usize),
 }
 
-struct Whole {
-    /// None continues a message.
+struct Frame {
+    /// `None` for a continuation frame.
     opcode: Option<Opcode>,
-    is_last: bool,
+    is_final: bool,
     payload: Payload,
 }
 
 impl Events<'_> {
-    /// The next event, if there is a whole one. A fault is the last.
+    /// The next complete event, if any. Nothing follows an error.
     #[expect(
         clippy::should_implement_trait,
-        reason = "an event borrows from this, which no iterator's item may"
+        reason = "an event borrows from `self`, which `Iterator` does not allow"
     )]
-    pub fn next(&mut self) -> Option<Result<Event<'_>, Fault>> {
-        self.held = Vec::new();
-        if self.decoder.is_over {
+    pub fn next(&mut self) -> Option<Result<Event<'_>, ProtocolError>> {
+        self.reassembled = Vec::new();
+        if self.decoder.is_closed {
             return None;
         }
-        let (opcode, payload) = match self.message() {
+        let (opcode, payload) = match self.next_message() {
             Ok(None) => return None,
-            Ok(Some(whole)) => whole,
-            Err(fault) => {
+            Ok(Some(complete)) => complete,
+            Err(error) => {
                 self.decoder.end();
-                return Some(Err(fault));
+                return Some(Err(error));
             }
         };
         let payload = match payload {
-            Payload::Here(range) => &self.bytes[range],
-            Payload::Held(bytes, begin) => {
-                self.held = bytes;
-                &self.held[begin..]
+            Payload::Borrowed(range) => &self.bytes[range],
+            Payload::Owned(bytes, begin) => {
+                self.reassembled = bytes;
+                &self.reassembled[begin..]
             }
         };
         let event = event(opcode, payload);
@@ -153,15 +151,15 @@ impl Events<'_> {
         Some(event)
     }
 
-    /// The next whole message or control frame.
-    fn message(&mut self) -> Result<Option<(Opcode, Payload)>, Fault> {
-        while let Some(Whole { opcode, is_last, payload }) = self.frame()? {
+    /// The next complete message or control frame.
+    fn next_message(&mut self) -> Result<Option<(Opcode, Payload)>, ProtocolError> {
+        while let Some(Frame { opcode, is_final, payload }) = self.next_frame()? {
             match opcode {
-                Some(opcode) if is_last => return Ok(Some((opcode, payload))),
+                Some(opcode) if is_final => return Ok(Some((opcode, payload))),
                 Some(opcode) => {
                     let bytes = match payload {
-                        Payload::Here(range) => self.bytes[range].to_vec(),
-                        Payload::Held(mut bytes, begin) => {
+                        Payload::Borrowed(range) => self.bytes[range].to_vec(),
+                        Payload::Owned(mut bytes, begin) => {
                             bytes.drain(..begin);
                             bytes
                         }
@@ -170,17 +168,17 @@ impl Events<'_> {
                     partial.message = Some(Message { opcode, bytes });
                 }
                 None => {
-                    let piece = match &payload {
-                        Payload::Here(range) => &self.bytes[range.clone()],
-                        Payload::Held(bytes, begin) => &bytes[*begin..],
+                    let fragment = match &payload {
+                        Payload::Borrowed(range) => &self.bytes[range.clone()],
+                        Payload::Owned(bytes, begin) => &bytes[*begin..],
                     };
-                    // Without a message, `frame` has refused the continuation.
+                    // `next_frame` has already rejected a continuation without a message.
                     let Some(partial) = &mut self.decoder.partial else { continue };
                     let Some(message) = &mut partial.message else { continue };
-                    message.bytes.extend_from_slice(piece);
-                    if is_last && let Some(message) = partial.message.take() {
-                        self.decoder.settle();
-                        return Ok(Some((message.opcode, Payload::Held(message.bytes, 0))));
+                    message.bytes.extend_from_slice(fragment);
+                    if is_final && let Some(message) = partial.message.take() {
+                        self.decoder.free_if_empty();
+                        return Ok(Some((message.opcode, Payload::Owned(message.bytes, 0))));
                     }
                 }
             }
@@ -188,44 +186,44 @@ impl Events<'_> {
         Ok(None)
     }
 
-    /// The next whole frame. What there is of one that is not is remembered.
-    fn frame(&mut self) -> Result<Option<Whole>, Fault> {
+    /// The next complete frame. An incomplete one is saved for the next call.
+    fn next_frame(&mut self) -> Result<Option<Frame>, ProtocolError> {
         let limits = self.decoder.limits();
         if let Some(partial) = self.decoder.partial.as_mut().filter(|partial| !partial.frame.is_empty()) {
-            // Just what is missing, so that everything behind it can again be used where it lies.
+            // Copy only the missing bytes, so that later frames are decoded in place again.
             let head = loop {
-                let (wanted, head) = match frame::read(&partial.frame, limits)? {
-                    Read::Wants(wanted) => (wanted, None),
-                    Read::Head(head) => (head.total, Some(head)),
+                let (needed, head) = match frame::parse_header(&partial.frame, limits)? {
+                    ParsedHeader::Incomplete(needed) => (needed, None),
+                    ParsedHeader::Complete(head) => (head.frame_len, Some(head)),
                 };
-                let missing = wanted - partial.frame.len();
-                let taken = missing.min(self.bytes.len() - self.at);
-                partial.frame.extend_from_slice(&self.bytes[self.at..self.at + taken]);
-                self.at += taken;
+                let missing = needed - partial.frame.len();
+                let copied = missing.min(self.bytes.len() - self.offset);
+                partial.frame.extend_from_slice(&self.bytes[self.offset..self.offset + copied]);
+                self.offset += copied;
                 match head {
-                    _ if taken < missing => return Ok(None),
+                    _ if copied < missing => return Ok(None),
                     Some(head) => break head,
                     None => {}
                 }
             };
             let mut bytes = std::mem::take(&mut partial.frame);
-            frame::unmask(&mut bytes[head.bytes..], head.key);
-            self.decoder.settle();
-            let payload = Payload::Held(bytes, head.bytes);
-            return Ok(Some(Whole { opcode: head.opcode, is_last: head.is_last, payload }));
+            frame::unmask(&mut bytes[head.header_len..], head.key);
+            self.decoder.free_if_empty();
+            let payload = Payload::Owned(bytes, head.header_len);
+            return Ok(Some(Frame { opcode: head.opcode, is_final: head.is_final, payload }));
         }
-        let rest = &mut self.bytes[self.at..];
-        match frame::read(rest, limits)? {
-            Read::Head(head) if head.total <= rest.len() => {
-                frame::unmask(&mut rest[head.bytes..head.total], head.key);
-                let payload = Payload::Here(self.at + head.bytes..self.at + head.total);
-                self.at += head.total;
-                Ok(Some(Whole { opcode: head.opcode, is_last: head.is_last, payload }))
+        let rest = &mut self.bytes[self.offset..];
+        match frame::parse_header(rest, limits)? {
+            ParsedHeader::Complete(head) if head.frame_len <= rest.len() => {
+                frame::unmask(&mut rest[head.header_len..head.frame_len], head.key);
+                let payload = Payload::Borrowed(self.offset + head.header_len..self.offset + head.frame_len);
+                self.offset += head.frame_len;
+                Ok(Some(Frame { opcode: head.opcode, is_final: head.is_final, payload }))
             }
             _ if rest.is_empty() => Ok(None),
             _ => {
                 self.decoder.partial.get_or_insert_default().frame = rest.to_vec();
-                self.at = self.bytes.len();
+                self.offset = self.bytes.len();
                 Ok(None)
             }
         }
@@ -233,16 +231,16 @@ impl Events<'_> {
 }
 
 impl Decoder {
-    /// Nothing behind a close frame or a fault is looked at; sections 1.4 and 7.1.7.
+    /// Ignores all input after a close frame or an error; sections 1.4 and 7.1.7.
     fn end(&mut self) {
-        self.is_over = true;
+        self.is_closed = true;
         self.partial = None;
     }
 }
 
-fn event(opcode: Opcode, payload: &[u8]) -> Result<Event<'_>, Fault> {
+fn event(opcode: Opcode, payload: &[u8]) -> Result<Event<'_>, ProtocolError> {
     Ok(match opcode {
-        Opcode::Text => Event::Text(std::str::from_utf8(payload).map_err(|_| Fault::Text)?),
+        Opcode::Text => Event::Text(std::str::from_utf8(payload).map_err(|_| ProtocolError::Text)?),
         Opcode::Binary => Event::Binary(payload),
         Opcode::Ping => Event::Ping(payload),
         Opcode::Pong => Event::Pong(payload),
@@ -251,4 +249,12 @@ fn event(opcode: Opcode, payload: &[u8]) -> Result<Event<'_>, Fault> {
             Event::Close { code, reason }
         }
     })
+}
+
+#[doc(hidden)]
+impl Decoder {
+    #[deprecated = "use `heap_size`"]
+    pub fn held(&self) -> usize {
+        self.heap_size()
+    }
 }

@@ -1,20 +1,20 @@
-//! Frames: RFC 6455, section 5.2.
+//! WebSocket frame headers and masking: RFC 6455, section 5.2.
 
 /// Longest payload of a control frame; section 5.5.
 pub(super) const CONTROL_MAX: usize = 125;
 
-/// What a frame carries.
+/// The type of a frame.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Opcode {
-    /// A message of UTF-8.
+    /// A UTF-8 text message.
     Text,
-    /// A message of bytes.
+    /// A binary message.
     Binary,
-    /// The last frame of its sender.
+    /// The sender's last frame.
     Close,
-    /// Wants a pong with the same payload.
+    /// Requests a pong with the same payload.
     Ping,
-    /// Answers a ping, or is a sign of life.
+    /// A response to a ping, or an unsolicited heartbeat.
     Pong,
 }
 
@@ -30,31 +30,31 @@ impl Opcode {
     }
 }
 
-/// What a client did that ends the connection.
+/// A protocol violation that closes the connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum Fault {
-    /// A bit that only an extension may set, and none was agreed to.
+pub enum ProtocolError {
+    /// A reserved bit is set, but no extension was negotiated.
     #[error("a reserved bit is set")]
     Reserved,
-    /// An opcode that no version of the protocol has given a meaning.
+    /// An undefined opcode.
     #[error("the opcode {0} is unknown")]
     Opcode(u8),
-    /// A client must mask what it sends.
+    /// A client frame is not masked.
     #[error("a frame is not masked")]
     Unmasked,
-    /// A length written in more bytes than it takes, or above 2^63.
+    /// A length is not minimally encoded, or has its top bit set.
     #[error("a length is not written in the shortest form")]
     Length,
-    /// Control frames carry up to 125 bytes.
+    /// A control frame exceeds 125 bytes.
     #[error("a control frame is longer than 125 bytes")]
     LongControl,
-    /// Control frames come whole.
+    /// A control frame is fragmented.
     #[error("a control frame is fragmented")]
     FragmentedControl,
-    /// There is no message to continue.
-    #[error("a continuation continues nothing")]
+    /// A continuation frame arrived outside a fragmented message.
+    #[error("a continuation frame has no message to continue")]
     NothingToContinue,
-    /// A message began before the one before it ended.
+    /// A new message started before the previous one ended.
     #[error("a message begins inside another")]
     Interleaved,
     /// A close frame of one byte, or with a code that must not be sent.
@@ -63,35 +63,36 @@ pub enum Fault {
     /// Text that is not UTF-8.
     #[error("text is not UTF-8")]
     Text,
-    /// Within the protocol, but more than is taken here.
+    /// The message is valid, but exceeds the size limit.
     #[error("a message is longer than {max} bytes")]
     TooLong {
-        /// Bytes that are.
+        /// The limit, in bytes.
         max: u32,
     },
 }
 
-impl Fault {
-    /// What to close with; section 7.4.1. A protocol on top may have a code of its own for [`Fault::TooLong`].
+impl ProtocolError {
+    /// The close code for this error; section 7.4.1. An application protocol may use its own for
+    /// [`ProtocolError::TooLong`].
     #[must_use]
     pub fn close_code(self) -> u16 {
         match self {
-            Fault::Text => 1007,
-            Fault::TooLong { .. } => 1009,
-            Fault::Reserved
-            | Fault::Opcode(_)
-            | Fault::Unmasked
-            | Fault::Length
-            | Fault::LongControl
-            | Fault::FragmentedControl
-            | Fault::NothingToContinue
-            | Fault::Interleaved
-            | Fault::Close => 1002,
+            ProtocolError::Text => 1007,
+            ProtocolError::TooLong { .. } => 1009,
+            ProtocolError::Reserved
+            | ProtocolError::Opcode(_)
+            | ProtocolError::Unmasked
+            | ProtocolError::Length
+            | ProtocolError::LongControl
+            | ProtocolError::FragmentedControl
+            | ProtocolError::NothingToContinue
+            | ProtocolError::Interleaved
+            | ProtocolError::Close => 1002,
         }
     }
 }
 
-/// The head of a whole, unmasked frame, as a server sends it; exactly `len` bytes of payload belong behind it.
+/// Appends the header of a final, unmasked server frame. Exactly `len` bytes of payload must follow.
 pub fn header(opcode: Opcode, len: usize, out: &mut Vec<u8>) {
     out.push(0x80 | opcode.bits());
     match len {
@@ -107,82 +108,91 @@ pub fn header(opcode: Opcode, len: usize, out: &mut Vec<u8>) {
     }
 }
 
-/// What may come next on a connection, as far as earlier frames decide it.
+/// Constraints on the next frame, given the earlier ones.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Limits {
-    /// The bytes so far of the message that has begun, if one has.
-    pub(super) open: Option<usize>,
+    /// The size so far of the fragmented message in progress, if any.
+    pub(super) partial_len: Option<usize>,
     pub(super) message_max: u32,
 }
 
-/// The head of a client's frame.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct FrameHead {
-    /// None continues a message.
+pub(super) struct FrameHeader {
+    /// `None` for a continuation frame.
     pub(super) opcode: Option<Opcode>,
-    pub(super) is_last: bool,
+    pub(super) is_final: bool,
     pub(super) key: [u8; 4],
-    /// Bytes of the head itself.
-    pub(super) bytes: usize,
-    /// Bytes of head and payload.
-    pub(super) total: usize,
+    pub(super) header_len: usize,
+    /// Length of the header and payload.
+    pub(super) frame_len: usize,
 }
 
-/// A head, or how many bytes it takes to know more.
+/// A parsed header, or the total number of bytes needed to continue.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Read {
-    Wants(usize),
-    Head(FrameHead),
+pub(super) enum ParsedHeader {
+    Incomplete(usize),
+    Complete(FrameHeader),
 }
 
-/// Reads a head from the front of `bytes`. Judges each byte as soon as it is there and in order, so that what is
-/// wrong with a frame does not depend on the pieces it came in.
-pub(super) fn read(bytes: &[u8], limits: Limits) -> Result<Read, Fault> {
-    let Some(first) = bytes.first() else { return Ok(Read::Wants(2)) };
-    let (opcode, is_last) = read_first(*first, limits.open.is_some())?;
+/// Parses a header from the start of `bytes`. Validates each byte in order as soon as it is available, so
+/// that the error does not depend on how the input was split.
+pub(super) fn parse_header(bytes: &[u8], limits: Limits) -> Result<ParsedHeader, ProtocolError> {
+    let Some(first) = bytes.first() else { return Ok(ParsedHeader::Incomplete(2)) };
+    let (opcode, is_final) = parse_first_byte(*first, limits.partial_len.is_some())?;
     let is_control = matches!(opcode, Some(Opcode::Close | Opcode::Ping | Opcode::Pong));
-    let Some(second) = bytes.get(1) else { return Ok(Read::Wants(2)) };
+    let Some(second) = bytes.get(1) else { return Ok(ParsedHeader::Incomplete(2)) };
     if second & 0x80 == 0 {
-        return Err(Fault::Unmasked);
+        return Err(ProtocolError::Unmasked);
     }
-    let short = second & 0x7f;
-    if is_control && usize::from(short) > CONTROL_MAX {
-        return Err(Fault::LongControl);
+    let short_len = second & 0x7f;
+    if is_control && usize::from(short_len) > CONTROL_MAX {
+        return Err(ProtocolError::LongControl);
     }
-    let wide = match short {
+    let extended = match short_len {
         126 => 2,
         127 => 8,
         _ => 0,
     };
-    let Some(wide) = bytes.get(2..2 + wide) else { return Ok(Read::Wants(2 + wide)) };
-    let len = if wide.is_empty() {
-        u64::from(short)
-    } else {
-        wide.iter().fold(0, |len, byte| len << 8 | u64::from(*byte))
+    let Some(extended) = bytes.get(2..2 + extended) else {
+        return Ok(ParsedHeader::Incomplete(2 + extended));
     };
-    let is_shortest = match wide.len() {
+    let len = if extended.is_empty() {
+        u64::from(short_len)
+    } else {
+        extended.iter().fold(0, |len, byte| len << 8 | u64::from(*byte))
+    };
+    let is_shortest = match extended.len() {
         0 => true,
         2 => len > CONTROL_MAX as u64,
         _ => len > 0xffff && len >> 63 == 0,
     };
     if !is_shortest {
-        return Err(Fault::Length);
+        return Err(ProtocolError::Length);
     }
-    let left = u64::from(limits.message_max).saturating_sub(limits.open.unwrap_or_default() as u64);
-    if !is_control && len > left {
-        return Err(Fault::TooLong { max: limits.message_max });
+    let remaining =
+        u64::from(limits.message_max).saturating_sub(limits.partial_len.unwrap_or_default() as u64);
+    if !is_control && len > remaining {
+        return Err(ProtocolError::TooLong { max: limits.message_max });
     }
-    let begin = 2 + wide.len();
-    let Some(&[a, b, c, d]) = bytes.get(begin..begin + 4) else { return Ok(Read::Wants(begin + 4)) };
-    // No longer than `message_max`, which is 32 bits.
-    let total = begin + 4 + len as usize;
-    Ok(Read::Head(FrameHead { opcode, is_last, key: [a, b, c, d], bytes: begin + 4, total }))
+    let begin = 2 + extended.len();
+    let Some(&[a, b, c, d]) = bytes.get(begin..begin + 4) else {
+        return Ok(ParsedHeader::Incomplete(begin + 4));
+    };
+    // The cast is safe: `len` is at most `message_max`, a `u32`.
+    let frame_len = begin + 4 + len as usize;
+    Ok(ParsedHeader::Complete(FrameHeader {
+        opcode,
+        is_final,
+        key: [a, b, c, d],
+        header_len: begin + 4,
+        frame_len,
+    }))
 }
 
-fn read_first(byte: u8, is_open: bool) -> Result<(Option<Opcode>, bool), Fault> {
-    let is_last = byte & 0x80 != 0;
+fn parse_first_byte(byte: u8, in_message: bool) -> Result<(Option<Opcode>, bool), ProtocolError> {
+    let is_final = byte & 0x80 != 0;
     if byte & 0x70 != 0 {
-        return Err(Fault::Reserved);
+        return Err(ProtocolError::Reserved);
     }
     let opcode = match byte & 0x0f {
         0 => None,
@@ -191,23 +201,25 @@ fn read_first(byte: u8, is_open: bool) -> Result<(Option<Opcode>, bool), Fault> 
         8 => Some(Opcode::Close),
         9 => Some(Opcode::Ping),
         10 => Some(Opcode::Pong),
-        unknown => return Err(Fault::Opcode(unknown)),
+        unknown => return Err(ProtocolError::Opcode(unknown)),
     };
     match opcode {
-        None if !is_open => Err(Fault::NothingToContinue),
-        Some(Opcode::Text | Opcode::Binary) if is_open => Err(Fault::Interleaved),
-        Some(Opcode::Close | Opcode::Ping | Opcode::Pong) if !is_last => Err(Fault::FragmentedControl),
-        _ => Ok((opcode, is_last)),
+        None if !in_message => Err(ProtocolError::NothingToContinue),
+        Some(Opcode::Text | Opcode::Binary) if in_message => Err(ProtocolError::Interleaved),
+        Some(Opcode::Close | Opcode::Ping | Opcode::Pong) if !is_final => {
+            Err(ProtocolError::FragmentedControl)
+        }
+        _ => Ok((opcode, is_final)),
     }
 }
 
-/// Takes the mask off a payload, eight bytes at a time.
+/// Unmasks a payload in place, eight bytes at a time.
 pub(super) fn unmask(payload: &mut [u8], key: [u8; 4]) {
     let [a, b, c, d] = key;
-    let wide = u64::from_ne_bytes([a, b, c, d, a, b, c, d]);
-    let (eights, rest) = payload.as_chunks_mut::<8>();
-    for eight in eights {
-        *eight = (u64::from_ne_bytes(*eight) ^ wide).to_ne_bytes();
+    let wide_key = u64::from_ne_bytes([a, b, c, d, a, b, c, d]);
+    let (chunks, rest) = payload.as_chunks_mut::<8>();
+    for chunk in chunks {
+        *chunk = (u64::from_ne_bytes(*chunk) ^ wide_key).to_ne_bytes();
     }
     for (byte, key) in rest.iter_mut().zip(key.iter().cycle()) {
         *byte ^= key;
@@ -216,3 +228,7 @@ pub(super) fn unmask(payload: &mut [u8], key: [u8; 4]) {
 
 #[cfg(test)]
 mod tests;
+
+#[doc(hidden)]
+#[deprecated = "use `ProtocolError`"]
+pub use self::ProtocolError as Fault;

@@ -1,24 +1,25 @@
-//! The server's side of WebSocket, RFC 6455, without a socket.
+//! A sans-I/O WebSocket server codec (RFC 6455).
 //!
 //! ```text
 //! request head ─ accept ─ 101 ─ Next::Upgrade ─▶ Upgraded { stream, unread, … }
-//!                                                   │ bytes in a buffer of the reader's
+//!                                                   │ bytes in the caller's buffer
 //!                                                   ▼
-//!                           Decoder::feed ─ Events ─ Event | Fault
+//!                           Decoder::feed ─ Events ─ Event | ProtocolError
 //!                           header, close_frame ─▶ bytes to write
 //! ```
 //!
-//! ## Why our own
+//! ## Why a custom codec
 //!
-//! A gateway holds a hundred thousand connections, nearly all of them silent. A codec that owns its socket keeps
-//! buffers for each (tens of kilobytes with the usual ones) and wants every message written through it, while a
-//! gateway writes one encoded frame to thousands. Here a silent connection costs the sixteen bytes of its
-//! [`Decoder`]: the buffer is the reader's, on its stack, and only what arrives in pieces is ever kept.
+//! A gateway holds 100,000 connections, nearly all idle. A codec that owns its socket keeps buffers for each
+//! (typically tens of kilobytes) and must encode every message itself, whereas a gateway writes one encoded
+//! frame to thousands of connections. Here an idle connection costs the 16 bytes of its [`Decoder`]: the read
+//! buffer is on the caller's stack, and only partial frames and messages are stored.
 //!
-//! ## What it does not do
+//! ## Limits
 //!
-//! No extensions and no subprotocols are agreed to, and no message is sent in fragments. It answers nothing: who
-//! reads a [`Event::Ping`] sends the pong, who reads a [`Event::Close`] or a [`Fault`] sends the [`close_frame`].
+//! No extensions or subprotocols are negotiated, and outgoing messages are never fragmented. The codec sends
+//! nothing itself: the caller responds to an [`Event::Ping`] with a pong, and to an [`Event::Close`] or a
+//! [`ProtocolError`] with a [`close_frame`].
 
 mod close;
 mod decoder;
@@ -27,5 +28,8 @@ mod handshake;
 
 pub use close::close_frame;
 pub use decoder::{Decoder, Event, Events, MESSAGE_MAX};
-pub use frame::{Fault, Opcode, header};
+pub use frame::{Opcode, ProtocolError, header};
 pub use handshake::{accept, is_upgrade};
+
+#[allow(deprecated, reason = "re-exports the deprecated names")]
+pub use frame::Fault;

@@ -12,7 +12,7 @@ use tokio::net::{TcpListener, TcpStream};
 
 use crate::{HANG, host};
 
-/// A backend that treats each connection with `serve`, and counts them.
+/// Starts a backend that handles each connection with `serve`, and counts connections.
 pub(crate) async fn backend<F>(
     serve: impl Fn(TcpStream, usize) -> F + Send + Sync + 'static,
 ) -> (SocketAddr, Arc<AtomicUsize>)
@@ -24,23 +24,23 @@ where
     let accepted = Arc::new(AtomicUsize::new(0));
     let count = accepted.clone();
     let tasks = host().tasks;
-    let each = tasks.clone();
-    tasks.vital("backend", async move {
+    let spawner = tasks.clone();
+    tasks.critical("backend", async move {
         loop {
             let (stream, _) = listener.accept().await.unwrap();
-            each.connection("backend", serve(stream, count.fetch_add(1, Ordering::SeqCst)));
+            spawner.connection("backend", serve(stream, count.fetch_add(1, Ordering::SeqCst)));
         }
     });
     (addr, accepted)
 }
 
-/// Reads one head; false when the peer has gone.
-pub(crate) async fn head(stream: &mut TcpStream) -> bool {
-    let mut seen = Vec::new();
-    while !seen.ends_with(b"\r\n\r\n") {
+/// Reads one request head. Returns false if the peer has closed.
+pub(crate) async fn read_head(stream: &mut TcpStream) -> bool {
+    let mut received = Vec::new();
+    while !received.ends_with(b"\r\n\r\n") {
         let mut byte = [0];
         match stream.read(&mut byte).await {
-            Ok(1) => seen.push(byte[0]),
+            Ok(1) => received.push(byte[0]),
             _ => return false,
         }
     }
@@ -59,27 +59,27 @@ fn client() -> Client {
 }
 
 #[tokio::test]
-async fn a_connection_is_used_again_after_a_whole_answer() {
+async fn connection_is_reused_after_a_complete_response() {
     let (addr, accepted) = backend(|mut s, _| async move {
-        while head(&mut s).await {
+        while read_head(&mut s).await {
             s.write_all(OK).await.unwrap();
         }
     })
     .await;
     let client = client();
     for _ in 0..5 {
-        let answer = client.call(addr, request(), HANG, 100).await.unwrap();
-        assert_eq!(answer.body().as_ref(), b"ok");
+        let response = client.call(addr, request(), HANG, 100).await.unwrap();
+        assert_eq!(response.body().as_ref(), b"ok");
     }
     assert_eq!(accepted.load(Ordering::SeqCst), 1);
 }
 
 #[tokio::test]
-async fn a_pooled_connection_that_died_is_replaced_without_a_word() {
+async fn dead_pooled_connection_is_replaced_transparently() {
     let (addr, accepted) = backend(|mut s, _| async move {
-        head(&mut s).await;
+        read_head(&mut s).await;
         s.write_all(OK).await.unwrap();
-        // Closed without a warning, as a restarting server does.
+        // Close without notice, as a restarting server does.
     })
     .await;
     let client = client();
@@ -90,9 +90,9 @@ async fn a_pooled_connection_that_died_is_replaced_without_a_word() {
 }
 
 #[tokio::test]
-async fn a_fresh_connection_that_breaks_is_the_callers_to_judge() {
+async fn failure_on_a_new_connection_is_not_retried() {
     let (addr, accepted) = backend(|mut s, _| async move {
-        let _ = head(&mut s).await;
+        let _ = read_head(&mut s).await;
     })
     .await;
     let error = client().call(addr, request(), HANG, 100).await.unwrap_err();
@@ -101,16 +101,16 @@ async fn a_fresh_connection_that_breaks_is_the_callers_to_judge() {
 }
 
 #[tokio::test]
-async fn a_refused_connection_reached_nobody() {
+async fn refused_connection_is_reported_as_not_reached() {
     let addr = seawall_testkit::free_address().unwrap();
     let error = client().call(addr, request(), HANG, 100).await.unwrap_err();
     assert_eq!((error.outcome, error.reached), (Outcome::Unreachable, false));
 }
 
 #[tokio::test]
-async fn silence_is_a_timeout() {
+async fn silent_backend_times_out() {
     let (addr, _) = backend(|mut s, _| async move {
-        head(&mut s).await;
+        read_head(&mut s).await;
         std::future::pending::<()>().await;
     })
     .await;
@@ -119,9 +119,9 @@ async fn silence_is_a_timeout() {
 }
 
 #[tokio::test]
-async fn an_answer_longer_than_allowed_is_refused() {
+async fn oversized_response_is_an_error() {
     let (addr, _) = backend(|mut s, _| async move {
-        head(&mut s).await;
+        read_head(&mut s).await;
         s.write_all(OK).await.unwrap();
         std::future::pending::<()>().await;
     })
@@ -130,9 +130,9 @@ async fn an_answer_longer_than_allowed_is_refused() {
 }
 
 #[tokio::test]
-async fn a_connection_with_an_unread_answer_is_never_used_again() {
+async fn connection_with_unread_response_is_not_reused() {
     let (addr, accepted) = backend(|mut s, _| async move {
-        while head(&mut s).await {
+        while read_head(&mut s).await {
             s.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 4\r\n\r\nab").await.unwrap();
             tokio::time::sleep(Duration::from_millis(50)).await;
             s.write_all(b"cd").await.unwrap();
@@ -141,10 +141,10 @@ async fn a_connection_with_an_unread_answer_is_never_used_again() {
     .await;
     let client = client();
     let (head, _) = request().into_parts();
-    let mut kept = Payload::Kept(Bytes::new());
-    let answer = client.send(addr, head.clone(), &mut kept, HANG, HANG).await.unwrap();
-    drop(answer);
+    let mut payload = Payload::Kept(Bytes::new());
+    let response = client.send(addr, head.clone(), &mut payload, HANG, HANG).await.unwrap();
+    drop(response);
     tokio::time::sleep(Duration::from_millis(100)).await;
-    drop(client.send(addr, head, &mut kept, HANG, HANG).await.unwrap());
+    drop(client.send(addr, head, &mut payload, HANG, HANG).await.unwrap());
     assert_eq!(accepted.load(Ordering::SeqCst), 2);
 }

@@ -1,6 +1,6 @@
-//! The engine over real sockets, spoken to in bytes.
+//! Integration tests that talk to the servers over real sockets.
 
-#![expect(clippy::unwrap_used, reason = "a test that cannot go on should say where")]
+#![expect(clippy::unwrap_used, reason = "tests may panic")]
 
 mod admission;
 mod client;
@@ -20,7 +20,7 @@ use axum::routing::{get, post};
 use bytes::Bytes;
 use http::StatusCode;
 use seawall_net::admission::Admission;
-use seawall_net::exchange::{Exchange, Finish, Head, Next, Out, Step, Upstream};
+use seawall_net::exchange::{Exchange, Finish, Head, InlineResponse, Next, Step, Upstream};
 use seawall_net::host::{Drained, End, Host, State};
 use seawall_net::listeners::Purpose;
 use seawall_net::ops::Ops;
@@ -35,15 +35,16 @@ pub(crate) fn host() -> Host {
     seawall_testkit::host("test")
 }
 
-/// `/fast` from the exchange, everything else from the router. `/echo` matters little (P3), all else much (P0).
-pub(crate) struct Fast;
+/// Serves `/fast` from the exchange and everything else from the router. `/echo` has priority P3, the rest
+/// P0.
+pub(crate) struct FastPath;
 
-impl Exchange for Fast {
+impl Exchange for FastPath {
     type Held = std::convert::Infallible;
     fn priority(&self, head: &Head<'_>) -> Priority {
         if head.path == "/echo" { Priority::P3 } else { Priority::P0 }
     }
-    fn on_head(&self, head: &Head<'_>, _: Mono, out: &mut Out) -> Next<Self::Held> {
+    fn on_head(&self, head: &Head<'_>, _: Mono, out: &mut InlineResponse) -> Next<Self::Held> {
         if head.path != "/fast" {
             return Next::General;
         }
@@ -59,21 +60,24 @@ impl Exchange for Fast {
     }
 }
 
-pub(crate) struct Port {
+pub(crate) struct TestServer {
     pub(crate) addr: SocketAddr,
     pub(crate) host: Host,
 }
 
-impl Port {
-    /// A port with a fast path, a few slow ones, and these limits.
-    pub(crate) fn start(in_flight_max: usize, limits: Limits) -> Port {
-        Port::behind(limits, |host| Admission::new(in_flight_max, &host.metrics))
+impl TestServer {
+    /// Starts a server with a fast path, a few router routes, and these limits.
+    pub(crate) fn start(in_flight_max: usize, limits: Limits) -> TestServer {
+        TestServer::with_admission(limits, |host| Admission::new(in_flight_max, &host.metrics))
     }
 
-    /// The same behind another gate.
-    pub(crate) fn behind(limits: Limits, gate: impl FnOnce(&Host) -> Arc<Admission>) -> Port {
+    /// Like `start`, with custom admission control.
+    pub(crate) fn with_admission(
+        limits: Limits,
+        make_admission: impl FnOnce(&Host) -> Arc<Admission>,
+    ) -> TestServer {
         let host = host();
-        let admission = gate(&host);
+        let admission = make_admission(&host);
         let bound =
             host.listeners.tcp("test.listen", SocketAddr::from(([127, 0, 0, 1], 0)), Purpose::Api).unwrap();
         let addr = bound.addr;
@@ -85,31 +89,31 @@ impl Port {
                     "slow"
                 }),
             )
-            .route("/panic", get(async || -> &'static str { panic!("planted") }))
+            .route("/panic", get(async || -> &'static str { panic!("injected panic") }))
             .route("/echo", post(async |body: Bytes| body));
-        let (state, states) = watch::channel(State::Ready);
+        let (state, state_rx) = watch::channel(State::Ready);
         let server = Server {
-            exchange: Arc::new(Fast),
+            exchange: Arc::new(FastPath),
             general,
             admission,
             limits,
-            ops: Some(Ops::new("test", states, &host)),
+            ops: Some(Ops::new("test", state_rx, &host)),
         };
-        let serving = host.clone();
-        host.tasks.vital("http", async move {
-            let drained: Drained = server.serve(bound, &serving).await;
+        let server_host = host.clone();
+        host.tasks.critical("http", async move {
+            let drained: Drained = server.serve(bound, &server_host).await;
             drop(state);
-            serving.tasks.finish(End::Stopped(drained));
+            server_host.tasks.finish(End::Stopped(drained));
         });
-        Port { addr, host }
+        TestServer { addr, host }
     }
 
-    /// Sends bytes, closes the sending half, and returns all that comes back.
-    pub(crate) async fn say(&self, bytes: &[u8]) -> String {
+    /// Sends bytes, shuts down the sending side, and returns the whole response.
+    pub(crate) async fn send_raw(&self, bytes: &[u8]) -> String {
         String::from_utf8_lossy(&exchange(self.addr, bytes, true).await).into_owned()
     }
 
     pub(crate) async fn get(&self, path: &str) -> String {
-        self.say(&encode("GET", path, "Host: test\r\n", b"")).await
+        self.send_raw(&encode("GET", path, "Host: test\r\n", b"")).await
     }
 }

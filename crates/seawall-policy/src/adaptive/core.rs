@@ -1,154 +1,155 @@
-//! The limit's decisions, without threads.
+//! Single-threaded state machine of the adaptive limit.
 
 use std::time::Duration;
 
 use super::policy::Policy;
-use super::tally::{self, Tally};
+use super::stats::{self, WindowStats};
 use crate::{Mono, Outcome};
 
-/// Neither latency nor overload takes more than half of the limit in one window.
+/// Neither latency nor overload removes more than half of the limit in one window.
 const SHRINK_MAX: f64 = 0.5;
 
-/// A window lasts at least as long as this many calls one after the other: otherwise most of what it sees
-/// began under the limit before.
-const CALLS_A_WINDOW: f64 = 4.0;
+/// A window lasts at least this many baseline latencies. Otherwise most of its samples would have started
+/// under the previous limit.
+const CALLS_PER_WINDOW: f64 = 4.0;
 
-/// Latency at half the limit, as a share of the worst before: half if all servers are still busy, 10/11 if
-/// the limit was right (tolerance 1.1), 1 if there never was a queue. Below this the queue explains it.
-const FOLLOWED: f64 = 2.0 / 3.0;
+/// Threshold for latency at half the limit, as a fraction of the worst latency before. That fraction is 1/2
+/// if the callee is still saturated, 10/11 if the limit was right (tolerance 1.1), and 1 if there was no
+/// queue. Below the threshold, queueing explains the earlier latency.
+const QUEUEING_THRESHOLD: f64 = 2.0 / 3.0;
 
-/// One call, as its caller saw it.
+/// One completed call.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Sample {
-    /// How long it took.
+    /// The call's latency.
     pub took: Duration,
-    /// How many were inside as it ended, itself included.
+    /// Calls in flight when it ended, including itself.
     pub in_flight: usize,
-    /// How it ended.
+    /// The call's outcome.
     pub outcome: Outcome,
 }
 
-/// Decides; knows nothing of threads. Owned by [`Adaptive`](super::Adaptive), or by a loop.
+/// The single-threaded state machine. [`Adaptive`](super::Adaptive) is its thread-safe wrapper.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Core {
     policy: Policy,
-    /// What the limit is when it is not halved for a probe. Fractions add up to places.
+    /// The limit outside of probes. Fractional, so that small steps accumulate.
     limit: f64,
-    /// Mean latency of a calm callee in microseconds; none before the first window.
+    /// Mean unloaded latency in microseconds; `None` before the first window ends.
     baseline: Option<f64>,
     /// The highest limit and the worst latency since the baseline was last measured.
-    high: f64,
-    worst: f64,
+    highest_limit: f64,
+    worst_latency: f64,
     probing: bool,
     probe_at: Mono,
-    ends: Mono,
-    tally: Tally,
+    window_end: Mono,
+    stats: WindowStats,
 }
 
 impl Core {
-    /// The initial limit, and nothing known. The first window is as long as its answers take, the second is
-    /// a probe.
+    /// Starts at the initial limit with no baseline. The first window ends once it has enough samples, and
+    /// the second is a probe.
     #[must_use]
     pub fn new(policy: &Policy) -> Core {
-        let policy = policy.usable();
+        let policy = policy.clamped();
         Core {
             limit: policy.initial as f64,
             baseline: None,
-            high: policy.initial as f64,
-            worst: 0.0,
+            highest_limit: policy.initial as f64,
+            worst_latency: 0.0,
             probing: false,
             probe_at: Mono::default(),
-            ends: Mono::default(),
-            tally: Tally::default(),
+            window_end: Mono::default(),
+            stats: WindowStats::default(),
             policy,
         }
     }
 
-    /// Takes in one call that ended. Returns the limit when it has changed.
+    /// Records a completed call. Returns the new limit if it changed.
     pub fn step(&mut self, now: Mono, sample: Sample) -> Option<usize> {
-        self.tally.add(sample);
-        if !self.is_over(now, &self.tally) {
+        self.stats.add(sample);
+        if !self.is_window_over(now, &self.stats) {
             return None;
         }
-        let tally = std::mem::take(&mut self.tally);
-        self.turn(now, &tally)
+        let stats = std::mem::take(&mut self.stats);
+        self.end_window(now, &stats)
     }
 
-    /// How many may be inside now.
+    /// The current concurrency limit.
     #[must_use]
     pub fn limit(&self) -> usize {
         let limit = if self.probing { self.limit / 2.0 } else { self.limit };
         (limit as usize).clamp(self.policy.min, self.policy.max)
     }
 
-    /// When the window may end, if it has seen enough by then.
-    pub(super) fn ends(&self) -> Mono {
-        self.ends
+    /// The earliest time the window can end, given enough samples.
+    pub(super) fn window_end(&self) -> Mono {
+        self.window_end
     }
 
-    pub(super) fn is_over(&self, now: Mono, tally: &Tally) -> bool {
-        let enough = tally.judged() >= u64::from(self.policy.samples);
-        (now >= self.ends && enough) || tally::is_full(tally.answers)
+    pub(super) fn is_window_over(&self, now: Mono, stats: &WindowStats) -> bool {
+        let enough = stats.sample_count() >= u64::from(self.policy.samples);
+        (now >= self.window_end && enough) || stats::is_full(stats.successes)
     }
 
-    /// Judges a window and begins the next.
-    pub(super) fn turn(&mut self, now: Mono, tally: &Tally) -> Option<usize> {
+    /// Evaluates the finished window and starts the next.
+    pub(super) fn end_window(&mut self, now: Mono, stats: &WindowStats) -> Option<usize> {
         let before = self.limit();
-        if let Some(took) = tally.mean_us() {
-            self.learn(took, now);
+        if let Some(latency) = stats.mean_us() {
+            self.update_baseline(latency, now);
             if !self.probing {
-                self.adjust(took, tally.peak);
+                self.adjust(latency, stats.peak);
             }
         }
-        self.limit *= (1.0 - tally.overloaded_share()).max(SHRINK_MAX);
+        self.limit *= (1.0 - stats.overloaded_ratio()).max(SHRINK_MAX);
         self.limit = self.limit.clamp(self.policy.min as f64, self.policy.max as f64);
-        self.begin(now);
+        self.start_window(now);
         let after = self.limit();
         (before != after).then_some(after)
     }
 
-    /// Decides whether this window says what calm is.
-    fn learn(&mut self, took: f64, now: Mono) {
-        self.high = self.high.max(self.limit);
-        self.worst = self.worst.max(took);
+    /// Adopts this window's latency as the baseline if it reflects an unloaded callee.
+    fn update_baseline(&mut self, latency: f64, now: Mono) {
+        self.highest_limit = self.highest_limit.max(self.limit);
+        self.worst_latency = self.worst_latency.max(latency);
         let Some(baseline) = self.baseline else {
-            self.baseline = Some(took);
+            self.baseline = Some(latency);
             return;
         };
-        let held_down = self.probing || self.limit <= self.high / 2.0;
-        let believed = if took < baseline {
-            // A queue only ever adds. Yet while the limit is not held down only what is clearly faster: by
-            // chance every other window is a little.
-            held_down || took * self.policy.tolerance < baseline
+        let lowered = self.probing || self.limit <= self.highest_limit / 2.0;
+        let is_baseline = if latency < baseline {
+            // Queueing only adds latency, so a lower value is plausible. Outside a probe require a clear
+            // drop, because every other window is slightly faster by chance.
+            lowered || latency * self.policy.tolerance < baseline
         } else {
-            held_down && took > FOLLOWED * self.worst
+            lowered && latency > QUEUEING_THRESHOLD * self.worst_latency
         };
-        if believed {
-            self.baseline = Some(took);
+        if is_baseline {
+            self.baseline = Some(latency);
         }
-        if held_down {
-            (self.high, self.worst) = (self.limit, took);
+        if lowered {
+            (self.highest_limit, self.worst_latency) = (self.limit, latency);
             self.probe_at = now + self.policy.probe_every;
         }
     }
 
-    /// Moves the limit by what latency says.
-    fn adjust(&mut self, took: f64, peak: usize) {
-        let calm = self.baseline.unwrap_or(took);
-        let gradient = (self.policy.tolerance * calm / took).clamp(SHRINK_MAX, 1.0);
-        let used = peak >= self.limit();
+    /// Adjusts the limit from the window's mean latency.
+    fn adjust(&mut self, latency: f64, peak: usize) {
+        let baseline = self.baseline.unwrap_or(latency);
+        let gradient = (self.policy.tolerance * baseline / latency).clamp(SHRINK_MAX, 1.0);
+        let saturated = peak >= self.limit();
         let target = match gradient {
             shrink if shrink < 1.0 => self.limit * shrink,
-            _ if used => self.limit + self.limit.sqrt(),
+            _ if saturated => self.limit + self.limit.sqrt(),
             _ => return,
         };
         self.limit += self.policy.smoothing * (target - self.limit);
     }
 
-    /// The next window, a probe if one is due.
-    fn begin(&mut self, now: Mono) {
+    /// Starts the next window, as a probe if one is due.
+    fn start_window(&mut self, now: Mono) {
         self.probing = !self.probing && now >= self.probe_at;
-        let calls = self.baseline.map_or(0.0, |us| us * CALLS_A_WINDOW / 1e6);
-        self.ends = now + self.policy.window.max(Duration::from_secs_f64(calls));
+        let min_secs = self.baseline.map_or(0.0, |us| us * CALLS_PER_WINDOW / 1e6);
+        self.window_end = now + self.policy.window.max(Duration::from_secs_f64(min_secs));
     }
 }

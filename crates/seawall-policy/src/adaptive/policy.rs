@@ -1,49 +1,49 @@
-//! What an adaptive limit is told.
+//! Configuration of the adaptive limit.
 
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
 use crate::duration;
-use crate::inflight::PLACES_MAX;
+use crate::inflight::PERMITS_MAX;
 
-/// Most answers a window may wait for.
+/// Maximum value of [`Policy::samples`].
 pub const SAMPLES_MAX: u32 = 100_000;
 
-/// Probes are at least this many windows apart: each halves the limit for one.
-const WINDOWS_A_PROBE_MIN: u32 = 10;
+/// Minimum number of windows between probes, since each probe halves the limit for one window.
+const WINDOWS_PER_PROBE_MIN: u32 = 10;
 
 /// An adaptive limit's configuration.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Policy {
-    /// Never fewer places than this.
+    /// Lower bound of the limit.
     pub min: usize,
-    /// Never more.
+    /// Upper bound of the limit.
     pub max: usize,
-    /// How many to begin with. Better too few: what is learnt first is learnt at this load.
+    /// Initial limit. Prefer a low value, because the first baseline is measured at this load.
     pub initial: usize,
-    /// How much slower than calm a call may be, as a factor.
+    /// Acceptable latency, as a multiple of the baseline.
     pub tolerance: f64,
-    /// How far the limit moves towards what one window's latency says: 0.01 to 1, which is all the way.
+    /// Fraction of each latency-driven adjustment that is applied, 0.01 to 1.
     pub smoothing: f64,
-    /// How long latency is gathered before the limit moves. It lasts longer for a callee that needs more than
-    /// a quarter of it for one call.
+    /// How long samples are collected before each adjustment. Extended if one call takes more than a quarter
+    /// of it.
     #[serde(with = "duration")]
     pub window: Duration,
-    /// And how many answers that takes at least, up to [`SAMPLES_MAX`].
+    /// Minimum samples per window, up to [`SAMPLES_MAX`].
     pub samples: u32,
-    /// How often the limit is halved for one window, to learn what calm is.
+    /// How often the limit is halved for one window to measure the baseline.
     #[serde(with = "duration")]
     pub probe_every: Duration,
 }
 
 impl Default for Policy {
-    /// From 1 to 200 and first 20 places, as failsafe-go has it. A tolerance of 1.1 settles a tenth above the
-    /// knee, and half a growth step (3 places at a knee of 40); Envoy's 1.25 would be a quarter above. 100
-    /// answers know the mean of even a widely spread (exponential) latency to 10 %. A probe every 30 s is
-    /// twice as often as Envoy's, and costs less: half the places for half a second, not nearly all of them
-    /// for 50 answers.
+    /// A limit of 1 to 200 starting at 20, as in failsafe-go. A tolerance of 1.1 settles 10 % plus half a
+    /// growth step (3 permits at a knee of 40) above the knee; Envoy's 1.25 would be 25 % above. 100 samples
+    /// estimate the mean to within 10 % even for exponentially distributed latency. Probing every 30 s is
+    /// twice as often as Envoy but cheaper: half the permits for half a second, not nearly all of them for 50
+    /// responses.
     fn default() -> Policy {
         Policy {
             min: 1,
@@ -59,100 +59,99 @@ impl Default for Policy {
 }
 
 impl Policy {
-    /// Everything wrong with it, each with what to write instead; empty when all is well. A limit made from a
-    /// policy that fails this uses the nearest values that work.
+    /// Validates the policy. Returns one message, with a fix, per problem. A limit built from an invalid
+    /// policy uses the nearest valid values.
     #[must_use]
     pub fn check(&self) -> Vec<String> {
-        let mut wrong = Vec::new();
-        let mut must = |holds: bool, advice: String| {
-            if !holds {
-                wrong.push(advice);
+        let mut problems = Vec::new();
+        let mut require = |ok: bool, message: String| {
+            if !ok {
+                problems.push(message);
             }
         };
         let Policy { min, max, initial, tolerance, smoothing, samples, .. } = *self;
-        must(min >= 1, "min: use 1 or more; at 0 no call would ever find out that it is over".to_owned());
-        must(max <= PLACES_MAX, format!("max: use at most {PLACES_MAX}; it says {max}"));
-        must(max >= min.max(1), format!("max: use at least min ({}); it says {max}", min.max(1)));
-        must(
+        require(min >= 1, "min: use 1 or more; a limit of 0 could never detect recovery".to_owned());
+        require(max <= PERMITS_MAX, format!("max: use at most {PERMITS_MAX}; got {max}"));
+        require(max >= min.max(1), format!("max: use at least min ({}); got {max}", min.max(1)));
+        require(
             (min..=max.max(min)).contains(&initial),
-            format!("initial: use min ({min}) to max ({max}); it says {initial}"),
+            format!("initial: use min ({min}) to max ({max}); got {initial}"),
         );
-        must(
+        require(
             (1.01..=10.0).contains(&tolerance),
-            format!("tolerance: use 1.01 to 10, such as 1.1; it says {tolerance}"),
+            format!("tolerance: use 1.01 to 10, such as 1.1; got {tolerance}"),
         );
-        must(
+        require(
             (0.01..=1.0).contains(&smoothing),
-            format!("smoothing: use 0.01 (hardly moves) to 1 (moves all the way); it says {smoothing}"),
+            format!("smoothing: use 0.01 (heavy smoothing) to 1 (none); got {smoothing}"),
         );
-        must(!self.window.is_zero(), "window: use 500ms or so; in 0 there is nothing to judge by".to_owned());
-        must(
+        require(
+            !self.window.is_zero(),
+            "window: use about 500ms; a window of 0 collects no samples".to_owned(),
+        );
+        require(
             (1..=SAMPLES_MAX).contains(&samples),
-            format!("samples: use 1 to {SAMPLES_MAX}, such as 100; it says {samples}"),
+            format!("samples: use 1 to {SAMPLES_MAX}, such as 100; got {samples}"),
         );
-        let probes = self.window.saturating_mul(WINDOWS_A_PROBE_MIN);
-        let [probe_every, ten] = [self.probe_every, probes].map(duration::format);
-        must(
-            self.probe_every >= probes,
+        let probe_every_min = self.window.saturating_mul(WINDOWS_PER_PROBE_MIN);
+        let [probe_every, ten_windows] = [self.probe_every, probe_every_min].map(duration::format);
+        require(
+            self.probe_every >= probe_every_min,
             format!(
-                "probe_every: use at least ten windows ({ten}), for each probe halves the limit for one; \
-                 it says {probe_every}"
+                "probe_every: use at least ten windows ({ten_windows}), since each probe halves the \
+                     limit for one; got {probe_every}"
             ),
         );
-        wrong
+        problems
     }
 
-    /// What it does, in sentences.
+    /// Describes the policy in plain sentences.
     #[must_use]
     pub fn explain(&self) -> Vec<String> {
-        let usable = self.usable();
-        let Policy { min, max, initial, tolerance, smoothing, window, samples, probe_every } = usable;
+        let clamped = self.clamped();
+        let Policy { min, max, initial, tolerance, smoothing, window, samples, probe_every } = clamped;
         let [window, probe_every] = [window, probe_every].map(duration::format);
-        let slower = (tolerance - 1.0) * 100.0;
+        let excess_percent = (tolerance - 1.0) * 100.0;
         vec![
+            format!("Starts at {initial} concurrent calls and adapts the limit between {min} and {max}."),
             format!(
-                "Begins with {initial} calls at once and finds the right limit between {min} and {max} by \
-                 itself."
+                "Evaluates the mean latency of at least {samples} responses every {window}, or less \
+                     often if responses are few or slow."
             ),
             format!(
-                "Judges by the mean latency of at least {samples} answers, every {window} or, when answers \
-                 are few or slow, less often."
+                "While latency is at most {excess_percent:.0} % above the unloaded baseline and the \
+                     limit is being reached, the limit grows by its square root."
             ),
-            format!(
-                "While calls take at most {slower:.0} % longer than when the callee is calm, and every place \
-                 was taken at some moment, the limit grows by its square root."
-            ),
-            "While they take longer, it shrinks in proportion, by at most half.".to_owned(),
-            format!("Of either step it goes {:.0} % of the way.", smoothing * 100.0),
-            "Calls that time out or are told that the callee is too busy take their share off the limit, by \
-             at most half."
+            "At higher latency it shrinks in proportion, by at most half.".to_owned(),
+            format!("Each adjustment is smoothed to {:.0} % of its size.", smoothing * 100.0),
+            "The limit also shrinks by the fraction of calls that time out or report overload, by at \
+                 most half."
                 .to_owned(),
             format!(
-                "Every {probe_every} the limit is halved once for as long as judging takes, to learn how \
-                 long calls take when the callee is calm."
+                "Every {probe_every} the limit is halved for one window to measure the baseline latency."
             ),
         ]
     }
 
-    /// The same, with each value that does not work replaced by the nearest that does.
-    pub(super) fn usable(&self) -> Policy {
-        let min = self.min.clamp(1, PLACES_MAX);
-        let max = self.max.clamp(min, PLACES_MAX);
+    /// A copy with each invalid value replaced by the nearest valid one.
+    pub(super) fn clamped(&self) -> Policy {
+        let min = self.min.clamp(1, PERMITS_MAX);
+        let max = self.max.clamp(min, PERMITS_MAX);
         let window = self.window.max(Duration::from_nanos(1));
         Policy {
             min,
             max,
             initial: self.initial.clamp(min, max),
-            tolerance: within(self.tolerance, 1.01, 10.0),
-            smoothing: within(self.smoothing, 0.01, 1.0),
+            tolerance: clamp_or_min(self.tolerance, 1.01, 10.0),
+            smoothing: clamp_or_min(self.smoothing, 0.01, 1.0),
             window,
             samples: self.samples.clamp(1, SAMPLES_MAX),
-            probe_every: self.probe_every.max(window.saturating_mul(WINDOWS_A_PROBE_MIN)),
+            probe_every: self.probe_every.max(window.saturating_mul(WINDOWS_PER_PROBE_MIN)),
         }
     }
 }
 
-/// Unlike `clamp`, makes the least of what is not a number.
-fn within(value: f64, least: f64, most: f64) -> f64 {
-    value.max(least).min(most)
+/// Like `clamp`, but maps NaN to `min`.
+fn clamp_or_min(value: f64, min: f64, max: f64) -> f64 {
+    value.max(min).min(max)
 }

@@ -1,47 +1,47 @@
-//! The breaker's decisions, without threads.
+//! Single-threaded state machine of the circuit breaker.
 
 use std::time::Duration;
 
-use super::judge::{Judge, Verdict};
+use super::classifier::{CallClass, Classifier};
 use super::policy::Policy;
 use super::window::Window;
 use crate::{Mono, Outcome};
 
-/// Leave to make one call. Cannot be copied, so it cannot be reported twice.
+/// Permission for one call. Not `Clone`, so an outcome cannot be reported twice.
 ///
 /// Keep it in a guard whose `Drop` reports [`Outcome::Abandoned`]: see "Hold the permit in a guard" in
 /// [`super`].
 #[derive(Debug)]
-#[must_use = "hand it back with `report`, or a probe's place is not given back before `open.for` has passed"]
+#[must_use = "pass it to `report`, or a half-open probe slot leaks until `open.for` has passed"]
 pub struct Permit {
     pub(super) generation: u32,
-    /// When it was given, which is when the call began.
-    pub(super) at: Mono,
+    /// When the permit was issued, taken as the start of the call.
+    pub(super) issued_at: Mono,
 }
 
-/// Refused: from this moment on it is worth asking again. While probes are out that is when they would be
-/// written off; they will mostly have settled the matter long before.
+/// A rejection, with the time at which to retry. While probes are in flight this is when they expire; they
+/// usually finish much sooner.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("the circuit is open")]
 pub struct RetryAt(pub Mono);
 
 impl RetryAt {
-    /// Held open from outside: nobody here knows until when.
+    /// The breaker is held open externally, for an unknown time.
     pub const UNKNOWN: RetryAt = RetryAt(Mono(u64::MAX));
 }
 
-/// What a breaker does with those who ask.
+/// The state of a breaker.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum State {
-    /// Everyone may call.
+    /// All calls are admitted.
     Closed,
-    /// Nobody may, until this moment.
+    /// All calls are rejected.
     Open {
-        /// When the first probe may go; that of [`RetryAt::UNKNOWN`] while it is held open from outside.
+        /// When the first probe is admitted; the time in [`RetryAt::UNKNOWN`] while held open externally.
         until: Mono,
     },
-    /// A few may, to see how it goes. Also the state of an open breaker whose time is over and whom nobody
-    /// has asked yet.
+    /// A few probe calls are admitted. Also reported once the open period has ended, before the next call
+    /// arrives.
     HalfOpen,
 }
 
@@ -57,36 +57,36 @@ impl State {
     }
 }
 
-/// A change of state, worth one line in the log.
+/// A state change, for logging.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Transition {
-    /// What it was.
+    /// The previous state.
     pub from: State,
-    /// What it is.
+    /// The new state.
     pub to: State,
 }
 
-/// What happens to a breaker.
+/// An input to the state machine.
 #[derive(Debug)]
 pub enum Event {
-    /// Someone would like to call.
+    /// A caller requests a permit.
     Ask,
-    /// Someone called, and this came of it.
+    /// A call ended with this outcome.
     Report(Permit, Outcome),
-    /// Whether those outside hold it open: a health check, an operator. Said as often as they like; only a
-    /// change matters, and only under a policy with the rule [`Trip::External`](super::Trip::External).
+    /// Whether a health check or an operator holds the breaker open. Idempotent, and ignored unless the
+    /// policy has the rule [`Trip::External`](super::Trip::External).
     External(bool),
 }
 
-/// Decides; knows nothing of threads. Owned by [`Breaker`](super::Breaker), or by a loop.
+/// The single-threaded state machine. [`Breaker`](super::Breaker) is its thread-safe wrapper.
 #[derive(Debug, PartialEq)]
 pub struct Core {
     phase: Phase,
-    /// Grows by one at each change of phase; permits of another one are void.
+    /// Incremented on each phase change. Permits from another generation are ignored.
     generation: u32,
-    recent: Window,
-    judge: Judge,
-    /// How long it was open the last time; zero when it never was.
+    window: Window,
+    classifier: Classifier,
+    /// Length of the last open period; zero if the breaker has never opened.
     opened_for: Duration,
 }
 
@@ -98,9 +98,9 @@ enum Phase {
     Open {
         until: Mono,
     },
-    /// Open until those outside let go.
+    /// Held open externally until released.
     Held,
-    /// `taken` counts probes that are out and probes that succeeded; `latest` is when the last one went.
+    /// `taken` counts probes in flight and successful probes; `latest` is when the last one started.
     HalfOpen {
         taken: u32,
         succeeded: u32,
@@ -109,40 +109,40 @@ enum Phase {
 }
 
 impl Core {
-    /// Closed, with nothing counted.
+    /// Creates a closed breaker.
     #[must_use]
     pub fn new(policy: &Policy) -> Core {
         Core {
             phase: Phase::Closed { since: Mono::default() },
             generation: 0,
-            recent: Window::new(policy),
-            judge: Judge::new(policy),
+            window: Window::new(policy),
+            classifier: Classifier::new(policy),
             opened_for: Duration::ZERO,
         }
     }
 
-    /// Takes in one event. A permit is given only to [`Event::Ask`]; when there is none, ask
-    /// [`Core::retry_at`]. The policy must be the one it was made with.
+    /// Processes one event. Only [`Event::Ask`] can yield a permit; if it does not, see [`Core::retry_at`].
+    /// `policy` must be the one passed to [`Core::new`].
     pub fn step(&mut self, policy: &Policy, now: Mono, event: Event) -> (Option<Permit>, Option<Transition>) {
-        let before = self.told();
+        let before = self.last_state();
         let permit = match event {
-            Event::Ask => self.ask(policy, now),
-            // From before the last change of state: says nothing about the callee as it is now.
+            Event::Ask => self.admit(policy, now),
+            // The call started before the last state change, so its outcome is stale.
             Event::Report(permit, _) if permit.generation != self.generation => None,
             Event::Report(permit, outcome) => {
-                self.report(policy, now, outcome, now.0.saturating_sub(permit.at.0));
+                self.report(policy, now, outcome, now.0.saturating_sub(permit.issued_at.0));
                 None
             }
-            Event::External(bad) => {
-                self.external(now, bad);
+            Event::External(hold_open) => {
+                self.external(now, hold_open);
                 None
             }
         };
-        let after = self.told();
+        let after = self.last_state();
         (permit, (before != after).then_some(Transition { from: before, to: after }))
     }
 
-    fn ask(&mut self, policy: &Policy, now: Mono) -> Option<Permit> {
+    fn admit(&mut self, policy: &Policy, now: Mono) -> Option<Permit> {
         match &mut self.phase {
             Phase::Closed { .. } => {}
             Phase::Held => return None,
@@ -151,80 +151,81 @@ impl Core {
                 *taken += 1;
                 *latest = now;
             }
-            // All places out for a whole open time: whoever held them is gone. Their reports, should they
-            // come, are void.
+            // If all slots stay taken for a whole open period, assume that the permits leaked. Any later
+            // reports for them are stale.
             Phase::HalfOpen { latest, .. } if now < *latest + policy.open.for_ => return None,
             Phase::Open { .. } | Phase::HalfOpen { .. } => {
                 self.enter(Phase::HalfOpen { taken: 1, succeeded: 0, latest: now });
             }
         }
-        Some(Permit { generation: self.generation, at: now })
+        Some(Permit { generation: self.generation, issued_at: now })
     }
 
-    fn report(&mut self, policy: &Policy, now: Mono, outcome: Outcome, took: u64) {
-        match (&mut self.phase, self.judge.verdict(outcome, took)) {
-            (Phase::Closed { .. }, Verdict::Success) => {
+    fn report(&mut self, policy: &Policy, now: Mono, outcome: Outcome, latency_ns: u64) {
+        match (&mut self.phase, self.classifier.classify(outcome, latency_ns)) {
+            (Phase::Closed { .. }, CallClass::Success) => {
                 self.advance(now);
-                self.credit(1);
+                self.record_successes(1);
             }
-            (Phase::Closed { since }, Verdict::SlowSuccess) => {
+            (Phase::Closed { since }, CallClass::SlowSuccess) => {
                 let since = *since;
                 self.advance(now);
-                self.credit(1);
-                self.recent.took(policy, took);
-                if self.recent.trips_as_slow(policy) {
+                self.record_successes(1);
+                self.window.record_latency(policy, latency_ns);
+                if self.window.should_trip_slow(policy) {
                     self.trip(policy, now, since);
                 }
             }
-            (Phase::Closed { since }, Verdict::Failure) => {
+            (Phase::Closed { since }, CallClass::Failure) => {
                 let since = *since;
-                self.recent.failed(now);
-                self.recent.took(policy, took);
-                if self.recent.trips(policy, now) {
+                self.window.record_failure(now);
+                self.window.record_latency(policy, latency_ns);
+                if self.window.should_trip(policy, now) {
                     self.trip(policy, now, since);
                 }
             }
-            (Phase::HalfOpen { succeeded, .. }, Verdict::Success) => {
+            (Phase::HalfOpen { succeeded, .. }, CallClass::Success) => {
                 *succeeded += 1;
                 if *succeeded >= policy.close_after() {
                     self.enter(Phase::Closed { since: now });
-                    self.recent.clear(now);
+                    self.window.clear(now);
                 }
             }
-            (Phase::HalfOpen { .. }, Verdict::Failure | Verdict::SlowSuccess) => {
-                self.open(now, policy.longer(self.opened_for));
+            (Phase::HalfOpen { .. }, CallClass::Failure | CallClass::SlowSuccess) => {
+                self.open(now, policy.next_open_period(self.opened_for));
             }
-            (Phase::HalfOpen { taken, .. }, Verdict::Nothing) => *taken -= 1,
-            // Says nothing of the callee; and while open no permit is current.
-            (Phase::Closed { .. }, Verdict::Nothing) | (Phase::Open { .. } | Phase::Held, _) => {}
+            (Phase::HalfOpen { taken, .. }, CallClass::Ignored) => *taken -= 1,
+            // Ignored outcome. While open, no permit is of the current generation.
+            (Phase::Closed { .. }, CallClass::Ignored) | (Phase::Open { .. } | Phase::Held, _) => {}
         }
     }
 
-    fn external(&mut self, now: Mono, bad: bool) {
-        if !self.judge.external {
+    fn external(&mut self, now: Mono, hold_open: bool) {
+        if !self.classifier.external {
             return;
         }
-        match (self.phase, bad) {
+        match (self.phase, hold_open) {
             (Phase::Closed { .. } | Phase::Open { .. } | Phase::HalfOpen { .. }, true) => {
                 self.enter(Phase::Held);
             }
-            // To be tested, not closed: that someone outside is content again is no call that went well.
+            // Go half-open, not closed: no real call has succeeded yet.
             (Phase::Held, false) => self.enter(Phase::HalfOpen { taken: 0, succeeded: 0, latest: now }),
-            // As it was.
+            // No change.
             (Phase::Held, true)
             | (Phase::Closed { .. } | Phase::Open { .. } | Phase::HalfOpen { .. }, false) => {}
         }
     }
 
-    /// Opens what was closed since then: for longer, if that is not as long ago as it had been open before.
+    /// Opens a breaker that closed at `since`. The period grows if it stayed closed for less than the last
+    /// open period.
     fn trip(&mut self, policy: &Policy, now: Mono, since: Mono) {
         let repeated = now.since(since) < self.opened_for;
-        self.open(now, if repeated { policy.longer(self.opened_for) } else { policy.open.for_ });
+        self.open(now, if repeated { policy.next_open_period(self.opened_for) } else { policy.open.for_ });
     }
 
-    fn open(&mut self, now: Mono, time: Duration) {
-        self.opened_for = time;
-        self.enter(Phase::Open { until: now + time });
+    fn open(&mut self, now: Mono, period: Duration) {
+        self.opened_for = period;
+        self.enter(Phase::Open { until: now + period });
     }
 
     fn enter(&mut self, phase: Phase) {
@@ -232,7 +233,7 @@ impl Core {
         self.generation = self.generation.wrapping_add(1);
     }
 
-    /// From when on asking is not certain to be in vain.
+    /// The earliest time at which a call may be admitted.
     #[must_use]
     pub fn retry_at(&self, policy: &Policy) -> RetryAt {
         RetryAt(match self.phase {
@@ -243,17 +244,17 @@ impl Core {
         })
     }
 
-    /// What someone who asked now would meet.
+    /// The state that a call at `now` would find.
     #[must_use]
     pub fn state(&self, now: Mono) -> State {
-        match self.told() {
+        match self.last_state() {
             State::Open { until } if now >= until => State::HalfOpen,
             state => state,
         }
     }
 
-    /// The state that was decided last, whatever the time is now.
-    fn told(&self) -> State {
+    /// The state as of the last event, regardless of the time since.
+    fn last_state(&self) -> State {
         match self.phase {
             Phase::Closed { .. } => State::Closed,
             Phase::Open { until } => State::Open { until },
@@ -270,18 +271,18 @@ impl Core {
         matches!(self.phase, Phase::Closed { .. })
     }
 
-    /// Counts successes that came before the bucket now newest was full.
-    pub(super) fn credit(&mut self, successes: u64) {
-        self.recent.succeeded(successes);
+    /// Adds successes to the newest bucket.
+    pub(super) fn record_successes(&mut self, successes: u64) {
+        self.window.record_successes(successes);
     }
 
-    /// Moves the window on to `now`.
+    /// Advances the window to `now`.
     pub(super) fn advance(&mut self, now: Mono) {
-        self.recent.advance(now);
+        self.window.advance(now);
     }
 
-    /// When the window must be moved on again, in the clock's nanoseconds.
-    pub(super) fn bucket_ends(&self) -> u64 {
-        self.recent.bucket_ends()
+    /// When the window must next be advanced, in clock nanoseconds.
+    pub(super) fn bucket_end(&self) -> u64 {
+        self.window.bucket_end()
     }
 }

@@ -1,4 +1,4 @@
-//! A policy in sentences, with its own numbers and what they mean at a rate one can picture.
+//! Describes a breaker policy in plain sentences, with its numbers worked out for an example rate.
 
 use std::time::Duration;
 
@@ -7,75 +7,73 @@ use super::trip::Trip;
 use crate::duration;
 use crate::outcome::Class;
 
-/// Calls a second in the examples.
+/// Calls per second in the examples.
 const RATE: f64 = 1_000.0;
 
 impl Policy {
-    /// What it does, in full sentences for someone who has not read this code.
+    /// Describes the policy in plain sentences.
     #[must_use]
     pub fn explain(&self) -> Vec<String> {
-        let mut told = vec![explain_count(&self.count)];
+        let mut sentences = vec![explain_count(&self.count)];
         for rule in self.rules() {
-            told.extend(explain_rule(rule, self.window));
+            sentences.extend(explain_rule(rule, self.window));
         }
-        told.extend(explain_open(&self.open));
-        told.push(format!(
-            "After that time it is half-open: of those who ask it lets {} call, and refuses the others.",
+        sentences.extend(explain_open(&self.open));
+        sentences.push(format!(
+            "It then becomes half-open: it admits probe calls, at most {}, and rejects the rest.",
             self.admit()
         ));
-        told.push(match self.close_after() {
-            1 => "The first of these calls that succeeds closes it, and everyone may call again.".to_owned(),
-            n => format!("When {n} of these calls have succeeded it closes, and everyone may call again."),
+        sentences.push(match self.close_after() {
+            1 => "The first successful probe closes it.".to_owned(),
+            n => format!("It closes after {n} successful probes."),
         });
-        told.push("Any of them that fails opens it again.".to_owned());
-        if let Some(slow) = self.slow_rules().min() {
-            told.push(format!("One that takes {} or longer counts as failed.", time(slow)));
+        sentences.push("Any failed probe opens it again.".to_owned());
+        if let Some(slow) = self.slow_thresholds().min() {
+            sentences.push(format!("A probe that takes {} or longer counts as failed.", time(slow)));
         }
-        told.push(match self.shards {
-            0 | 1 => {
-                "Successes are counted in one place, which keeps it small: there may be one per instance."
-                    .to_owned()
-            }
-            n => format!("Successes are counted in {n} places, so that threads do not wait for each other."),
+        sentences.push(match self.shards {
+            0 | 1 => "Successes use a single counter, which is small enough for one breaker per instance."
+                .to_owned(),
+            n => format!("Successes use {n} counter shards to avoid contention between threads."),
         });
-        told
+        sentences
     }
 }
 
 fn explain_count(count: &[Class]) -> String {
     let meaning = |class| match class {
-        Class::Failed => "failed (it answered that it could not)",
-        Class::Timeout => "timeout (no answer in time)",
-        Class::Unreachable => "unreachable (no connection, or it broke)",
-        Class::Overloaded => "overloaded (it said it has too much to do)",
+        Class::Failed => "failed (server error)",
+        Class::Timeout => "timeout (no response in time)",
+        Class::Unreachable => "unreachable (connection failed or broke)",
+        Class::Overloaded => "overloaded (the callee reported overload)",
     };
     let list = |classes: Vec<Class>| classes.into_iter().map(meaning).collect::<Vec<_>>().join(", ");
-    let (counted, left_out): (Vec<_>, Vec<_>) =
+    let (counted, ignored): (Vec<_>, Vec<_>) =
         Class::ALL.into_iter().partition(|class| count.contains(class));
-    match (counted.is_empty(), left_out.is_empty()) {
-        (_, true) => format!("These ends of a call are failures: {}.", list(counted)),
-        (true, false) => "No end of a call is a failure.".to_owned(),
+    match (counted.is_empty(), ignored.is_empty()) {
+        (_, true) => format!("These outcomes count as failures: {}.", list(counted)),
+        (true, false) => "No outcome counts as a failure.".to_owned(),
         (false, false) => format!(
-            "These ends of a call are failures: {}; but {} is neither failure nor success.",
+            "These outcomes count as failures: {}; but {} is neither failure nor success.",
             list(counted),
-            list(left_out)
+            list(ignored)
         ),
     }
 }
 
 fn explain_rule(rule: &Trip, window: Duration) -> Vec<String> {
     let within = time(window);
-    let few = |min| {
+    let min_volume = |min| {
         let rate = rate(f64::from(min) / window.as_secs_f64());
-        format!("With fewer than {rate} this rule never has {min} outcomes in {within}.")
+        format!("Below {rate} this rule never reaches {min} outcomes in {within}.")
     };
     match *rule {
         Trip::Failures(n) => {
             let opens =
                 format!("It opens after {n} {} within {within}", if n == 1 { "failure" } else { "failures" });
             let share = f64::from(n) / (RATE * window.as_secs_f64());
-            let of_them = format!("at {} calls a second that is {} % of them", number(RATE), percent(share));
-            vec![if share <= 1.0 { format!("{opens}: {of_them}.") } else { format!("{opens}.") }]
+            let example = format!("at {} calls a second that is {} % of them", number(RATE), percent(share));
+            vec![if share <= 1.0 { format!("{opens}: {example}.") } else { format!("{opens}.") }]
         }
         Trip::Consecutive(n) => vec![
             format!("It opens after {n} failures in a row within {within}, with no success between them."),
@@ -89,18 +87,19 @@ fn explain_rule(rule: &Trip, window: Duration) -> Vec<String> {
                 "It opens when {} % of at least {min} outcomes within {within} are failures.",
                 percent(ratio)
             ),
-            few(min),
+            min_volume(min),
         ],
         Trip::Slow { slow, ratio, min } => vec![
             format!(
-                "It opens when {} % of at least {min} outcomes within {within} took {} or longer, good or bad.",
+                "It opens when {} % of at least {min} outcomes within {within} took {} or longer, \
+                     successful or not.",
                 percent(ratio),
                 time(slow)
             ),
-            few(min),
+            min_volume(min),
         ],
         Trip::External => vec![
-            "It is open for as long as a health check or an operator holds it open, and half-open after that."
+            "It stays open while a health check or an operator holds it open, then becomes half-open."
                 .to_owned(),
         ],
     }
@@ -108,15 +107,15 @@ fn explain_rule(rule: &Trip, window: Duration) -> Vec<String> {
 
 fn explain_open(open: &Open) -> Vec<String> {
     let [for_, max] = [open.for_, open.max].map(time);
-    let refused = format!("While it is open every call is refused at once, for {for_}");
+    let prefix = format!("While it is open, every call is rejected immediately, for {for_}");
     if open.growth <= 1.0 || open.max <= open.for_ {
-        return vec![format!("{refused} each time.")];
+        return vec![format!("{prefix} each time.")];
     }
     vec![
-        format!("{refused} the first time."),
+        format!("{prefix} the first time."),
         format!(
-            "When it opens again before it was closed for as long as it had been open, that time is {} times \
-             as long as the last, up to {max}.",
+            "If it trips again before it has been closed for as long as it was open, the open period \
+                 grows {} times, up to {max}.",
             number(open.growth)
         ),
     ]
@@ -126,7 +125,7 @@ fn percent(ratio: f64) -> String {
     number(100.0 * ratio)
 }
 
-/// So many calls a second, or a minute or an hour where that would be less than one.
+/// Formats a rate per second, or per minute or hour if it would be below one.
 fn rate(per_second: f64) -> String {
     let (rate, unit) = match per_second {
         r if r >= 1.0 => (r, "a second"),
@@ -138,7 +137,7 @@ fn rate(per_second: f64) -> String {
     format!("{rate} {calls} {unit}")
 }
 
-/// Three digits that say something, and thousands apart: `0.05`, `2.86`, `1,000`.
+/// Three significant digits with thousands separators: `0.05`, `2.86`, `1,000`.
 fn number(x: f64) -> String {
     let whole_digits = (x.log10().floor() as i32).clamp(-6, 9) + 1;
     let text = format!("{x:.*}", usize::try_from(3 - whole_digits).unwrap_or(0));
@@ -156,20 +155,20 @@ fn number(x: f64) -> String {
     }
 }
 
-/// `1 min 30 s` for what is written `1m30s`.
+/// Formats `1m30s` as `1 min 30 s`.
 fn time(time: Duration) -> String {
-    let mut told = String::new();
-    let written = duration::format(time);
-    let mut rest = written.as_str();
+    let mut text = String::new();
+    let formatted = duration::format(time);
+    let mut rest = formatted.as_str();
     while let Some(unit_at) = rest.find(|c: char| !c.is_ascii_digit()) {
         let (count, after) = rest.split_at(unit_at);
-        let unit_ends = after.find(|c: char| c.is_ascii_digit()).unwrap_or(after.len());
-        let (unit, after) = after.split_at(unit_ends);
+        let unit_end = after.find(|c: char| c.is_ascii_digit()).unwrap_or(after.len());
+        let (unit, after) = after.split_at(unit_end);
         let unit = if unit == "m" { "min" } else { unit };
-        told.push_str(&format!("{}{count} {unit}", if told.is_empty() { "" } else { " " }));
+        text.push_str(&format!("{}{count} {unit}", if text.is_empty() { "" } else { " " }));
         rest = after;
     }
-    told
+    text
 }
 
 #[cfg(test)]
@@ -177,78 +176,80 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_chat_documents_breaker_in_its_own_numbers() {
+    fn explains_the_failure_count_preset() {
         assert_eq!(
-            Policy::s0_chat().explain(),
+            Policy::failure_count().explain(),
             [
-                "These ends of a call are failures: failed (it answered that it could not), timeout (no \
-                 answer in time), unreachable (no connection, or it broke), overloaded (it said it has too \
-                 much to do).",
+                "These outcomes count as failures: failed (server error), timeout (no response in \
+                     time), unreachable (connection failed or broke), overloaded (the callee reported \
+                     overload).",
                 "It opens after 5 failures within 10 s: at 1,000 calls a second that is 0.05 % of them.",
-                "While it is open every call is refused at once, for 30 s the first time.",
-                "When it opens again before it was closed for as long as it had been open, that time is 2 \
-                 times as long as the last, up to 2 min.",
-                "After that time it is half-open: of those who ask it lets 3 call, and refuses the others.",
-                "The first of these calls that succeeds closes it, and everyone may call again.",
-                "Any of them that fails opens it again.",
-                "Successes are counted in 4 places, so that threads do not wait for each other.",
+                "While it is open, every call is rejected immediately, for 30 s the first time.",
+                "If it trips again before it has been closed for as long as it was open, the open \
+                     period grows 2 times, up to 2 min.",
+                "It then becomes half-open: it admits probe calls, at most 3, and rejects the rest.",
+                "The first successful probe closes it.",
+                "Any failed probe opens it again.",
+                "Successes use 4 counter shards to avoid contention between threads.",
             ]
         );
     }
 
     #[test]
-    fn a_ratio_says_below_which_rate_it_is_blind_and_a_row_how_rarely_it_comes_by_chance() {
-        let told = Policy::s4_registry().verbatim().explain();
+    fn explains_ratio_and_consecutive_rules() {
+        let sentences = Policy::ratio_or_consecutive().fixed_open().explain();
         assert_eq!(
-            told[1..6],
+            sentences[1..6],
             [
                 "It opens when 50 % of at least 10 outcomes within 10 s are failures.",
-                "With fewer than 1 call a second this rule never has 10 outcomes in 10 s.",
+                "Below 1 call a second this rule never reaches 10 outcomes in 10 s.",
                 "It opens after 5 failures in a row within 10 s, with no success between them.",
                 "When 1 % of the calls fail at random, that happens once in 10^10 calls.",
-                "While it is open every call is refused at once, for 30 s each time.",
+                "While it is open, every call is rejected immediately, for 30 s each time.",
             ]
         );
-        assert!(told[9].starts_with("Successes are counted in one place"), "{told:#?}");
-        let blind = Policy::s3_balancer().explain();
-        assert_eq!(blind[2], "With fewer than 2 calls a second this rule never has 20 outcomes in 10 s.");
+        assert!(sentences[9].starts_with("Successes use a single counter"), "{sentences:#?}");
+        let ratio_only = Policy::failure_ratio().explain();
+        assert_eq!(ratio_only[2], "Below 2 calls a second this rule never reaches 20 outcomes in 10 s.");
     }
 
     #[test]
-    fn the_feeds_breaker_says_what_is_neither_failure_nor_success() {
-        let told = Policy::s1_feed().explain();
+    fn explains_ignored_failure_classes() {
+        let sentences = Policy::failure_count_slow_close().explain();
         assert!(
-            told[0].ends_with(
-                "; but overloaded (it said it has too much to do) is neither failure nor success."
-            )
+            sentences[0]
+                .ends_with("; but overloaded (the callee reported overload) is neither failure nor success.")
         );
-        assert_eq!(told[5], "When 2 of these calls have succeeded it closes, and everyone may call again.");
+        assert_eq!(sentences[5], "It closes after 2 successful probes.");
     }
 
     #[test]
-    fn slow_and_external_rules_are_told_with_what_they_mean_half_open() {
+    fn explains_slow_and_external_rules() {
         let policy = Policy {
             window: Duration::from_secs(60),
             trip: vec![Trip::Slow { slow: Duration::from_millis(200), ratio: 0.25, min: 20 }, Trip::External],
             count: vec![],
             ..Policy::default()
         };
-        let told = policy.explain();
+        let sentences = policy.explain();
         assert_eq!(
-            told[..4],
+            sentences[..4],
             [
-                "No end of a call is a failure.",
-                "It opens when 25 % of at least 20 outcomes within 1 min took 200 ms or longer, good or bad.",
-                "With fewer than 20 calls a minute this rule never has 20 outcomes in 1 min.",
-                "It is open for as long as a health check or an operator holds it open, and half-open \
-                 after that.",
+                "No outcome counts as a failure.",
+                "It opens when 25 % of at least 20 outcomes within 1 min took 200 ms or longer, \
+                     successful or not.",
+                "Below 20 calls a minute this rule never reaches 20 outcomes in 1 min.",
+                "It stays open while a health check or an operator holds it open, then becomes half-open.",
             ]
         );
-        assert!(told.contains(&"One that takes 200 ms or longer counts as failed.".to_owned()), "{told:#?}");
+        assert!(
+            sentences.contains(&"A probe that takes 200 ms or longer counts as failed.".to_owned()),
+            "{sentences:#?}"
+        );
     }
 
     #[test]
-    fn a_policy_that_makes_no_sense_is_told_all_the_same() {
+    fn explains_an_invalid_policy_without_panicking() {
         let slow = Duration::ZERO;
         let policy = Policy {
             window: Duration::ZERO,
@@ -261,13 +262,13 @@ mod tests {
             open: Open { for_: Duration::MAX, growth: f64::NAN, max: Duration::ZERO },
             ..Policy::default()
         };
-        let told = policy.explain();
-        assert_eq!(told[1], "It opens after 4294967295 failures within 0 s.");
-        assert!(told.iter().all(|sentence| sentence.ends_with('.')), "{told:#?}");
+        let sentences = policy.explain();
+        assert_eq!(sentences[1], "It opens after 4294967295 failures within 0 s.");
+        assert!(sentences.iter().all(|sentence| sentence.ends_with('.')), "{sentences:#?}");
     }
 
     #[test]
-    fn numbers_and_times_read_as_people_write_them() {
+    fn formats_numbers_durations_and_rates() {
         for (x, text) in [
             (0.05, "0.05"),
             (0.1, "0.1"),

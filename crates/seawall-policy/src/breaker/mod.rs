@@ -1,84 +1,82 @@
-//! Circuit breaker: stop calling something that keeps failing, then test it gently.
+//! Circuit breaker: stops calling a dependency that keeps failing, then probes it.
 //!
 //! ```text
-//!            a trip rule is met                    `open.for` has passed, someone asks
+//!            a trip rule is met                    first call after `open.for`
 //! ┌────────┐ ──────────────────▶ ┌────────────────┐ ────────────────────▶ ┌───────────────┐
 //! │ closed │                     │ open: all calls│                       │ half-open:    │
-//! │ count  │                     │ refused at once│ ◀──────────────────── │ `admit` probes│
+//! │ count  │                     │ are rejected   │ ◀──────────────────── │ `admit` probes│
 //! └────────┘                     └────────────────┘  any probe fails      └───────────────┘
 //!      ▲                                                                          │
 //!      └──────────────────────────────────────────────────────────────────────────┘
 //!                               `close_after` probes succeeded
 //! ```
 //!
-//! ## Why five ways to trip
+//! ## Trip rules
 //!
-//! The chat and feed documents trip on a *count* (5 failures in 10 s); the balancer document trips on a
-//! *ratio* (50 % of at least 20 requests). A count reacts at once when traffic is thin, and trips too easily
-//! when it is heavy: 5 failures in 10 s are 0.05 % at 1,000 requests a second. A ratio is right at any rate
-//! above its minimum, and blind below it: at one request a second, 20 never come together within 10 s.
-//! *Consecutive* failures need neither: 5 in a row by chance, at a healthy 1 % of failures, happen once in
-//! 10^10 calls. A policy lists as many rules as it wants, up to [`RULES_MAX`].
+//! A failure *count* reacts at once under light traffic but trips too easily under heavy traffic: 5 failures
+//! in 10 s is 0.05 % at 1,000 requests/s. A *ratio* (50 % of at least 20 requests) works at any rate above
+//! its minimum volume and never trips below it, for example at one request per second with a 10 s window.
+//! *Consecutive* failures are independent of the rate: at a healthy 1 % failure rate, 5 in a row occur once
+//! in 10^10 calls. A policy can combine up to [`RULES_MAX`] rules.
 //!
-//! None of these sees a callee that answers everything, late. At 100 calls a second, 20 ms each keep 2 callers
-//! waiting; 2 s each keep 200, and not one has failed. So a *slow* rule asks for the share of calls that took
-//! as long as it says. And what is known elsewhere need not be found out again by callers' failures: an
-//! *external* rule lets a health check or an operator hold it open ([`Breaker::external`]).
+//! None of these detects a callee that succeeds slowly. At 100 calls/s, a latency of 20 ms keeps 2 callers
+//! waiting and 2 s keeps 200, without a single failure. A *slow* rule therefore trips on the fraction of slow
+//! calls. An *external* rule lets a health check or an operator hold the breaker open
+//! ([`Breaker::external`]), so that callers need not fail to discover a known outage.
 //!
-//! Every rule has a window. The link document's has none and never resets on success, so that the fifth error
-//! in the life of the process would trip it; here it is five in a row within 60 s.
+//! Failures only count within the window, so that rare errors cannot add up over the lifetime of the process.
 //!
-//! ## What counts
+//! ## What counts as a failure
 //!
-//! A failure is what `count` lists. What it leaves out, and what the caller gave up, is neither failure nor
-//! success: no rule sees it, however long it took. A slow success is a success to every rule but the slow
-//! ones, and a failure is slow only if it took that long: a refused connection is not.
+//! `count` lists the failure classes that count. Other failures and abandoned calls are ignored by every
+//! rule, whatever their latency. A slow success is a success to all but the slow rules. A failure is only
+//! slow if it reached the latency threshold, so a refused connection is not.
 //!
-//! Rules are looked at when a failure comes, and the slow rules also when a slow success does. A success in
-//! good time never trips it, also when it completes a rule's minimum: the next failure or slow call will.
+//! All rules are evaluated on a failure, and slow rules also on a slow success. A fast success never trips
+//! the breaker, even if it completes a rule's minimum volume; the next failure or slow call will.
 //!
-//! ## Why half-open is a reservation
+//! ## Half-open probes
 //!
-//! "Let a few through" written as a counter that is read and then incremented lets a herd through: all who
-//! ask in the same instant read the same zero. A place is taken under the lock that also decides, and the
-//! [`Permit`] is its receipt: `admit` places in all, given back only by an outcome that says nothing of the
-//! callee, such as [`Outcome::Abandoned`](crate::Outcome::Abandoned). A permit also names the *generation*
-//! (one per change of state) it was issued in: the success of a call begun before the trip says nothing about
-//! recovery and is ignored.
+//! Reading a probe counter and then incrementing it would admit a thundering herd, because concurrent callers
+//! all read zero. Instead, a probe slot is reserved under the lock and represented by a [`Permit`]. There are
+//! `admit` slots in total, and only an ignored outcome such as
+//! [`Outcome::Abandoned`](crate::Outcome::Abandoned) returns one. A permit also carries the *generation*
+//! (incremented on each state change) in which it was issued, so the success of a call started before the
+//! trip is not mistaken for recovery.
 //!
-//! Where there is a slow rule, a slow probe counts as failed (resilience4j judges its probes by it too): what
-//! was opened for being slow must not be closed by an answer that is.
+//! With a slow rule, a slow probe counts as failed, as in resilience4j: a slow response must not close a
+//! breaker that opened because of slowness.
 //!
 //! ## Hold the permit in a guard
 //!
-//! In async code any await may be the last. Whoever holds a permit keeps it in a value whose `Drop` reports
-//! `Abandoned`; that gives a probe's place back. (`Permit` has no `Drop` of its own: it would have to hold
-//! the breaker, and cost a reference count on every call.) Should one be lost all the same, the price is one
-//! open time and not the callee: when all places have been out for `open.for`, they are written off and a new
-//! round of probes begins.
+//! Async code can be cancelled at any await. Keep the permit in a value whose `Drop` reports `Abandoned`,
+//! which returns the probe slot. (`Permit` has no `Drop` itself, since holding the breaker would cost a
+//! reference count on every call.) A leaked permit costs only one open period: once all slots have been taken
+//! for `open.for`, they expire and a new round of probes starts.
 //!
-//! ## Why the open time grows
+//! ## Open period backoff
 //!
-//! A callee down for an hour is probed 120 times at a constant 30 s, each time with a user's request.
-//! Doubling up to four times makes it 32. Repeated means: the breaker did not stay closed for as long as it
-//! had been open. [`Policy::verbatim`] keeps the documents' constant time.
+//! With a constant 30 s, a callee that is down for an hour is probed 120 times, each time with a user's
+//! request. Doubling up to four times the initial period cuts that to 32. The period grows when the breaker
+//! trips again before it has been closed for as long as it was last open. [`Policy::fixed_open`] keeps it
+//! constant.
 //!
-//! ## What it does not do
+//! ## Limits
 //!
-//! It never sleeps and never looks at a clock of its own: every method takes `now`, or a clock that it asks when
-//! the moment decides something ([`Breaker::admit_by`]). It does not decide what to answer instead; that is the
-//! caller's degradation tier.
+//! The breaker never sleeps and has no clock of its own: every method takes `now`, or a closure that is
+//! called only if the time is needed ([`Breaker::admit_by`]). Choosing a fallback response is up to the
+//! caller's degradation policy.
 
+mod classifier;
 mod core;
 mod explain;
-mod judge;
 mod policy;
 mod presets;
-mod shell;
+mod shared;
 mod trip;
 mod window;
 
 pub use self::core::{Core, Event, Permit, RetryAt, State, Transition};
 pub use self::policy::{FAILURES_MAX, HalfOpen, Open, PRESETS, Policy, RULES_MAX, preset};
-pub use self::shell::Breaker;
+pub use self::shared::Breaker;
 pub use self::trip::{OUTCOMES_MAX, Trip};

@@ -1,4 +1,4 @@
-//! The documents' breakers, number by number. A test in `tests/it/breaker.rs` holds each of them.
+//! Circuit breaker presets. Each is pinned by a test in `tests/it/breaker.rs`.
 
 use std::time::Duration;
 
@@ -7,19 +7,18 @@ use super::trip::Trip;
 use crate::outcome::Class;
 
 impl Open {
-    /// Doubles on repeated trips up to four times: enough to spare a callee that is down for long, and short
-    /// enough that nobody waits for minutes after it is back. The documents name no growth.
+    /// Doubles on repeated trips, up to four times the initial period: enough to spare a callee during a long
+    /// outage, without delaying recovery by many minutes.
     fn doubling(seconds: u64) -> Open {
         Open { for_: Duration::from_secs(seconds), growth: 2.0, max: Duration::from_secs(4 * seconds) }
     }
 }
 
 impl Policy {
-    /// Chat (S0, Circuit Breaker Pattern), in front of a database: 5 failures in 10 s open for 30 s. 3 probes
-    /// are admitted as its configuration says (its diagram has one), and as in its code the first success
-    /// closes.
+    /// For a database: 5 failures in 10 s open the breaker for 30 s. It then admits 3 probes, and the first
+    /// success closes it.
     #[must_use]
-    pub fn s0_chat() -> Policy {
+    pub fn failure_count() -> Policy {
         Policy {
             window: Duration::from_secs(10),
             trip: vec![Trip::Failures(5)],
@@ -30,28 +29,24 @@ impl Policy {
         }
     }
 
-    /// Feed (S1, Circuit Breaker Implementation), in front of the ranking service: as chat, but two successes
-    /// in a row close it. The document's code never counts them; its parameters do.
+    /// Like [`Policy::failure_count`], but it takes two successful probes to close. Used for the feed's
+    /// ranking service.
     ///
-    /// That code catches `TimeoutException` and `ServiceException`: no answer in time, and a service that
-    /// fails or is not there (what a caller sees of a dead one is an exception too, and were it not counted,
-    /// a dead one would be called for ever). "Too busy" is not among them: the document's retries answer
-    /// RESOURCE_EXHAUSTED by waiting, and a service that refuses a tenth of its calls to save the rest would
-    /// be refused all of them.
+    /// Overload responses do not count. Retries handle them by backing off, and a service that sheds a tenth
+    /// of its calls to protect the rest would otherwise lose all of them.
     #[must_use]
-    pub fn s1_feed() -> Policy {
+    pub fn failure_count_slow_close() -> Policy {
         Policy {
             count: vec![Class::Timeout, Class::Failed, Class::Unreachable],
             half_open: HalfOpen { admit: 3, close_after: 2 },
-            ..Policy::s0_chat()
+            ..Policy::failure_count()
         }
     }
 
-    /// Links (S2, Circuit Breaker Pattern), in front of the shared cache: 5 in a row open for 60 s. The window
-    /// of 60 s and the single probe are ours: the document counts for ever, and lets everyone through when
-    /// half-open.
+    /// For a shared cache: 5 consecutive failures within 60 s open the breaker for 60 s, followed by one
+    /// probe.
     #[must_use]
-    pub fn s2_links() -> Policy {
+    pub fn consecutive_failures() -> Policy {
         Policy {
             window: Duration::from_secs(60),
             trip: vec![Trip::Consecutive(5)],
@@ -62,12 +57,11 @@ impl Policy {
         }
     }
 
-    /// Balancer (S3, Circuit Breaker Pattern), one per backend: half of at least 20 requests failed, in a
-    /// window of 10 s that the document leaves open. 3 of 5 probes close it: the same 50 % rule, where its
-    /// diagram closes on the first. "Too busy" is not counted: a backend that sheds half of its searches is up,
-    /// and answers all that matters more.
+    /// For each backend of a load balancer: opens when half of at least 20 requests in 10 s fail. The same 50
+    /// % rule closes it, with 3 of 5 probes. Overload responses do not count: a backend that sheds half of
+    /// its searches is still up and serves higher-priority requests.
     #[must_use]
-    pub fn s3_balancer() -> Policy {
+    pub fn failure_ratio() -> Policy {
         Policy {
             window: Duration::from_secs(10),
             trip: vec![Trip::Ratio { ratio: 0.5, min: 20 }],
@@ -78,11 +72,10 @@ impl Policy {
         }
     }
 
-    /// Registry client (S4, Client Circuit Breaker Integration), one per instance. The document says "high
-    /// failure rate"; a single caller sees so little of one instance that 10 requests must do, or 5 failures
-    /// in a row.
+    /// For each instance behind a discovery client. One caller sends an instance little traffic, so it opens
+    /// when half of only 10 requests fail, or after 5 consecutive failures.
     #[must_use]
-    pub fn s4_registry() -> Policy {
+    pub fn ratio_or_consecutive() -> Policy {
         Policy {
             window: Duration::from_secs(10),
             trip: vec![Trip::Ratio { ratio: 0.5, min: 10 }, Trip::Consecutive(5)],
@@ -93,11 +86,44 @@ impl Policy {
         }
     }
 
-    /// The same with the document's constant open time.
+    /// The same policy with a constant open period.
     #[must_use]
-    pub fn verbatim(mut self) -> Policy {
+    pub fn fixed_open(mut self) -> Policy {
         self.open.growth = 1.0;
         self.open.max = self.open.for_;
         self
+    }
+}
+
+#[doc(hidden)]
+impl Policy {
+    #[deprecated = "use `failure_count`"]
+    pub fn s0_chat() -> Policy {
+        Self::failure_count()
+    }
+
+    #[deprecated = "use `failure_count_slow_close`"]
+    pub fn s1_feed() -> Policy {
+        Self::failure_count_slow_close()
+    }
+
+    #[deprecated = "use `consecutive_failures`"]
+    pub fn s2_links() -> Policy {
+        Self::consecutive_failures()
+    }
+
+    #[deprecated = "use `failure_ratio`"]
+    pub fn s3_balancer() -> Policy {
+        Self::failure_ratio()
+    }
+
+    #[deprecated = "use `ratio_or_consecutive`"]
+    pub fn s4_registry() -> Policy {
+        Self::ratio_or_consecutive()
+    }
+
+    #[deprecated = "use `fixed_open`"]
+    pub fn verbatim(self) -> Policy {
+        self.fixed_open()
     }
 }

@@ -1,4 +1,4 @@
-//! The rules to trip by, as they are written in a file and as they are checked.
+//! Trip rules: their configuration syntax and validation.
 
 use std::time::Duration;
 
@@ -7,83 +7,88 @@ use serde::{Deserialize, Serialize};
 use super::policy::FAILURES_MAX;
 use crate::duration;
 
-/// Most outcomes a ratio or slow rule may wait for: in a window of 10 s they take 100,000 calls a second.
+/// Largest minimum volume of a ratio or slow rule. In a 10 s window it needs 100,000 calls per second.
 pub const OUTCOMES_MAX: u32 = 1_000_000;
 
-/// Smallest share that may trip: one in a thousand. Of so few failures a count rule says more.
+/// Smallest allowed ratio. For rarer failures, a count rule is more useful.
 const RATIO_MIN: f64 = 0.001;
 
-/// A rule to trip by.
+/// A condition that opens the breaker.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 #[serde(try_from = "TripKeys", into = "TripKeys")]
 pub enum Trip {
     /// `{ failures = 5 }`: this many failures in the window.
     Failures(u32),
-    /// `{ ratio = 0.5, min = 20 }`: failures are this share of the outcomes in the window, of which there are
-    /// at least `min`.
+    /// `{ ratio = 0.5, min = 20 }`: this fraction of at least `min` outcomes in the window are failures.
     Ratio {
-        /// 0.001 to 1; met when reached.
+        /// Inclusive threshold, 0.001 to 1.
         ratio: f64,
-        /// Fewer outcomes prove nothing.
+        /// Minimum number of outcomes in the window.
         min: u32,
     },
     /// `{ consecutive = 5 }`: this many failures in the window with no success between them.
     Consecutive(u32),
-    /// `{ slow = "200ms", ratio = 0.5, min = 20 }`: this share of the outcomes in the window, of which there
-    /// are at least `min`, took at least this long. A success that is slow stays a success to the other
-    /// rules, and a failure is slow only if it took that long.
+    /// `{ slow = "200ms", ratio = 0.5, min = 20 }`: this fraction of at least `min` outcomes in the window
+    /// took `slow` or longer, whether they succeeded or failed. Other rules still see a slow success as a
+    /// success.
     Slow {
-        /// From being admitted to being reported.
+        /// Latency threshold, measured from admission to report.
         slow: Duration,
-        /// 0.001 to 1; met when reached.
+        /// Inclusive threshold, 0.001 to 1.
         ratio: f64,
-        /// Fewer outcomes prove nothing.
+        /// Minimum number of outcomes in the window.
         min: u32,
     },
-    /// `{ external = true }`: held open from outside, by a health check or an operator, with
+    /// `{ external = true }`: a health check or an operator holds the breaker open with
     /// [`Breaker::external`](super::Breaker::external).
     External,
 }
 
 impl Trip {
-    /// Tells everything wrong with it, as the rule at `place`.
-    pub(super) fn check(&self, place: usize, must: &mut impl FnMut(bool, String)) {
+    /// Validates the rule. `index` is its position in the policy, for messages.
+    pub(super) fn check(&self, index: usize, require: &mut impl FnMut(bool, String)) {
         match *self {
             Trip::Failures(n) | Trip::Consecutive(n) => {
-                let advice = format!(
-                    "trip[{place}]: use 1 to {FAILURES_MAX} failures, or a ratio for more; it says {n}"
-                );
-                must((1..=FAILURES_MAX).contains(&n), advice);
+                let message =
+                    format!("trip[{index}]: use 1 to {FAILURES_MAX} failures, or a ratio for more; got {n}");
+                require((1..=FAILURES_MAX).contains(&n), message);
             }
-            Trip::Ratio { ratio, min } => check_share(place, ratio, min, "failure", must),
+            Trip::Ratio { ratio, min } => check_ratio(index, ratio, min, "failure", require),
             Trip::Slow { slow, ratio, min } => {
-                must(!slow.is_zero(), format!("trip[{place}].slow: use 200ms or so; every call takes 0s"));
-                check_share(place, ratio, min, "slow call", must);
+                require(
+                    !slow.is_zero(),
+                    format!("trip[{index}].slow: use 200ms or similar; with 0 every call is slow"),
+                );
+                check_ratio(index, ratio, min, "slow call", require);
             }
             Trip::External => {}
         }
     }
 }
 
-/// One alone of `what` must not suffice: at `ratio` 0.5 it would be half of 2.
-fn check_share(place: usize, ratio: f64, min: u32, what: &str, must: &mut impl FnMut(bool, String)) {
-    let is_share = (RATIO_MIN..=1.0).contains(&ratio);
-    must(is_share, format!("trip[{place}].ratio: use {RATIO_MIN} to 1, such as 0.5; it says {ratio}"));
-    let least = if is_share { (1.0 / ratio) as u32 + 1 } else { 2 };
-    must(
-        min >= least,
+/// `min` must be high enough that one call cannot trip the rule, as 1 of 2 would at `ratio` 0.5.
+fn check_ratio(index: usize, ratio: f64, min: u32, kind: &str, require: &mut impl FnMut(bool, String)) {
+    let is_valid = (RATIO_MIN..=1.0).contains(&ratio);
+    require(is_valid, format!("trip[{index}].ratio: use {RATIO_MIN} to 1, such as 0.5; got {ratio}"));
+    let min_allowed = if is_valid { (1.0 / ratio) as u32 + 1 } else { 2 };
+    require(
+        min >= min_allowed,
         format!(
-            "trip[{place}].min: use {least} or more, such as {}; of {min} outcomes a single {what} would do",
-            10 * least
+            "trip[{index}].min: use {min_allowed} or more, such as {}; out of {min} outcomes a single \
+                 {kind} would trip the breaker",
+            10 * min_allowed
         ),
     );
-    must(
+    require(
         min <= OUTCOMES_MAX,
-        format!("trip[{place}].min: use at most {OUTCOMES_MAX}, such as 20; {min} never come together"),
+        format!(
+            "trip[{index}].min: use at most {OUTCOMES_MAX}, such as 20; a window will never hold {min} \
+             outcomes"
+        ),
     );
 }
 
-/// A rule as it is written: which keys there are says which rule it is.
+/// A rule's serialized form. The keys present determine the kind of rule.
 #[derive(Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct TripKeys {
@@ -92,7 +97,7 @@ struct TripKeys {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     consecutive: Option<u32>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    slow: Option<Text>,
+    slow: Option<DurationText>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     ratio: Option<f64>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -101,10 +106,10 @@ struct TripKeys {
     external: Option<bool>,
 }
 
-/// A duration as it is written.
+/// A duration serialized as text.
 #[derive(Serialize, Deserialize)]
 #[serde(transparent)]
-struct Text(#[serde(with = "duration")] Duration);
+struct DurationText(#[serde(with = "duration")] Duration);
 
 impl TryFrom<TripKeys> for Trip {
     type Error = &'static str;
@@ -115,7 +120,7 @@ impl TryFrom<TripKeys> for Trip {
             (Some(n), None, None, None, None, None) => Ok(Trip::Failures(n)),
             (None, Some(n), None, None, None, None) => Ok(Trip::Consecutive(n)),
             (None, None, None, Some(ratio), Some(min), None) => Ok(Trip::Ratio { ratio, min }),
-            (None, None, Some(Text(slow)), Some(ratio), Some(min), None) => {
+            (None, None, Some(DurationText(slow)), Some(ratio), Some(min), None) => {
                 Ok(Trip::Slow { slow, ratio, min })
             }
             (None, None, None, None, None, Some(true)) => Ok(Trip::External),
@@ -127,15 +132,15 @@ impl TryFrom<TripKeys> for Trip {
 
 impl From<Trip> for TripKeys {
     fn from(rule: Trip) -> TripKeys {
-        let none = TripKeys::default();
+        let empty = TripKeys::default();
         match rule {
-            Trip::Failures(n) => TripKeys { failures: Some(n), ..none },
-            Trip::Consecutive(n) => TripKeys { consecutive: Some(n), ..none },
-            Trip::Ratio { ratio, min } => TripKeys { ratio: Some(ratio), min: Some(min), ..none },
+            Trip::Failures(n) => TripKeys { failures: Some(n), ..empty },
+            Trip::Consecutive(n) => TripKeys { consecutive: Some(n), ..empty },
+            Trip::Ratio { ratio, min } => TripKeys { ratio: Some(ratio), min: Some(min), ..empty },
             Trip::Slow { slow, ratio, min } => {
-                TripKeys { slow: Some(Text(slow)), ratio: Some(ratio), min: Some(min), ..none }
+                TripKeys { slow: Some(DurationText(slow)), ratio: Some(ratio), min: Some(min), ..empty }
             }
-            Trip::External => TripKeys { external: Some(true), ..none },
+            Trip::External => TripKeys { external: Some(true), ..empty },
         }
     }
 }
@@ -150,13 +155,13 @@ mod tests {
     }
 
     fn problems(rule: Trip) -> Vec<String> {
-        let mut wrong = Vec::new();
-        rule.check(0, &mut |holds, advice| wrong.extend((!holds).then_some(advice)));
-        wrong
+        let mut messages = Vec::new();
+        rule.check(0, &mut |ok, message| messages.extend((!ok).then_some(message)));
+        messages
     }
 
     #[test]
-    fn each_rule_reads_as_it_is_documented_and_is_written_the_same_way() {
+    fn every_rule_round_trips_through_toml_and_json() {
         let text = "trip = [ { failures = 5 }, { consecutive = 5 }, { ratio = 0.5, min = 20 }, \
                     { slow = '200ms', ratio = 0.5, min = 20 }, { external = true } ]";
         let slow = Duration::from_millis(200);
@@ -176,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn a_rule_that_is_two_rules_or_none_is_refused_with_the_right_form() {
+    fn ambiguous_or_incomplete_rule_is_rejected() {
         for rule in [
             "{}",
             "{ failures = 5, consecutive = 5 }",
@@ -197,26 +202,32 @@ mod tests {
     }
 
     #[test]
-    fn a_share_that_one_call_alone_would_reach_is_no_share() {
-        for (ratio, least) in [(0.5, 3), (1.0, 2), (0.1, 11), (0.4, 3), (0.001, 1_001)] {
-            assert_eq!(problems(Trip::Ratio { ratio, min: least }), [""; 0], "{ratio}");
-            let said = problems(Trip::Ratio { ratio, min: least - 1 });
-            assert!(said[0].starts_with(&format!("trip[0].min: use {least} or more")), "{said:?}");
+    fn rejects_ratio_that_one_call_could_reach() {
+        for (ratio, min_allowed) in [(0.5, 3), (1.0, 2), (0.1, 11), (0.4, 3), (0.001, 1_001)] {
+            assert_eq!(problems(Trip::Ratio { ratio, min: min_allowed }), [""; 0], "{ratio}");
+            let messages = problems(Trip::Ratio { ratio, min: min_allowed - 1 });
+            assert!(
+                messages[0].starts_with(&format!("trip[0].min: use {min_allowed} or more")),
+                "{messages:?}"
+            );
         }
         let slow = Duration::from_millis(200);
-        let said = problems(Trip::Slow { slow, ratio: 0.5, min: 1 });
-        assert!(said[0].contains("of 1 outcomes a single slow call"), "{said:?}");
+        let messages = problems(Trip::Slow { slow, ratio: 0.5, min: 1 });
+        assert!(messages[0].contains("of 1 outcomes a single slow call"), "{messages:?}");
     }
 
     #[test]
-    fn what_can_never_be_met_is_told() {
+    fn rejects_out_of_range_thresholds() {
         for ratio in [0.0, 0.000_9, 1.01, f64::NAN, f64::INFINITY, -0.5] {
-            let said = problems(Trip::Ratio { ratio, min: 20 });
-            assert!(matches!(said.as_slice(), [one] if one.contains(".ratio: use 0.001 to 1")), "{said:?}");
+            let messages = problems(Trip::Ratio { ratio, min: 20 });
+            assert!(
+                matches!(messages.as_slice(), [one] if one.contains(".ratio: use 0.001 to 1")),
+                "{messages:?}"
+            );
         }
-        let said = problems(Trip::Ratio { ratio: 0.5, min: OUTCOMES_MAX + 1 });
-        assert!(said[0].contains("use at most 1000000"), "{said:?}");
-        let said = problems(Trip::Slow { slow: Duration::ZERO, ratio: 0.5, min: 20 });
-        assert!(said[0].starts_with("trip[0].slow: use 200ms"), "{said:?}");
+        let messages = problems(Trip::Ratio { ratio: 0.5, min: OUTCOMES_MAX + 1 });
+        assert!(messages[0].contains("use at most 1000000"), "{messages:?}");
+        let messages = problems(Trip::Slow { slow: Duration::ZERO, ratio: 0.5, min: 20 });
+        assert!(messages[0].starts_with("trip[0].slow: use 200ms"), "{messages:?}");
     }
 }

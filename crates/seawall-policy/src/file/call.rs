@@ -1,4 +1,4 @@
-//! A callee as its caller sees it: which policies hold for calls to it, and what it calls itself.
+//! Call policies: the timeouts, policies and fallback that apply to calls to one callee.
 
 use std::time::Duration;
 
@@ -6,62 +6,61 @@ use serde::{Deserialize, Serialize};
 
 use crate::duration;
 
-/// `[policy.call.NAME]`: joins the policies of calls to one callee, by their names.
+/// `[policy.call.NAME]`: combines, by name, the policies for calls to one callee.
 ///
-/// The default has a deadline of 1 s (what the schema of all five documents' policies starts from) and nothing
-/// else.
+/// The default has a deadline of 1 s and nothing else.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Call {
-    /// How long the caller waits in all, every try included.
+    /// Total time the caller waits, across all attempts.
     #[serde(with = "duration")]
     pub deadline: Duration,
-    /// How long one try may take; without it, until the deadline.
+    /// Timeout of one attempt. Defaults to the deadline.
     #[serde(with = "optional", skip_serializing_if = "Option::is_none")]
     pub timeout: Option<Duration>,
-    /// Whether each of these calls may safely happen twice: reads, and writes with an idempotency key.
+    /// Whether the calls are safe to repeat: reads, and writes with an idempotency key.
     pub idempotent: bool,
-    /// The breaker in front of it.
+    /// Name of the circuit breaker policy.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub breaker: Option<String>,
-    /// Which tries are repeated.
+    /// Name of the retry policy.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub retry: Option<String>,
-    /// What retries and hedges may cost together.
+    /// Name of the budget shared by retries and hedges.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub budget: Option<String>,
-    /// When a second try is sent beside the first.
+    /// Name of the hedge policy.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub hedge: Option<String>,
-    /// How many calls may be under way.
+    /// Name of the bulkhead that limits concurrent calls.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub bulkhead: Option<String>,
-    /// What is answered when it cannot.
+    /// What the caller does when the callee is unavailable.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub fallback: Option<Fallback>,
-    /// The calls that this callee makes to answer one of these.
+    /// Names of the calls that the callee makes to serve one of these.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub calls: Vec<String>,
 }
 
-/// What replaces an answer.
+/// What to use when the callee is unavailable.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(
     untagged,
-    expecting = "use a word for what you answer yourself, such as \"chronological\", or another callee with its own \
-                 limit: { to = \"db\", bulkhead = \"db-fallback\" }"
+    expecting = "use a word for a local fallback, such as \"chronological\", or another callee with its own limit: \
+         { to = \"db\", bulkhead = \"db-fallback\" }"
 )]
 pub enum Fallback {
-    /// `"chronological"`: the caller's own, at nobody else's expense.
+    /// `"chronological"`: a local fallback, which puts no load on another service.
     Own(String),
-    /// `{ to = "db", bulkhead = "db-fallback" }`: another call, with how many of those may be under way.
-    Elsewhere(Elsewhere),
+    /// `{ to = "db", bulkhead = "db-fallback" }`: a call to another callee, with a concurrency limit.
+    Elsewhere(FallbackTarget),
 }
 
-/// Another callee that is asked instead.
+/// Another callee that is called as a fallback.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Elsewhere {
+pub struct FallbackTarget {
     /// The name of a call.
     pub to: String,
     /// The name of a bulkhead.
@@ -87,87 +86,94 @@ impl Default for Call {
 }
 
 impl Call {
-    /// How long the first try may take.
+    /// Timeout of the first attempt.
     #[must_use]
-    pub fn try_timeout(&self) -> Duration {
+    pub fn attempt_timeout(&self) -> Duration {
         self.timeout.unwrap_or(self.deadline)
     }
 
-    /// The call that replaces this one, if another callee does.
+    /// The fallback, if it is a call to another callee.
     #[must_use]
-    pub fn fallback_to(&self) -> Option<&Elsewhere> {
+    pub fn fallback_to(&self) -> Option<&FallbackTarget> {
         match &self.fallback {
-            Some(Fallback::Elsewhere(elsewhere)) => Some(elsewhere),
+            Some(Fallback::Elsewhere(target)) => Some(target),
             Some(Fallback::Own(_)) | None => None,
         }
     }
 
-    /// Everything wrong with it alone, each with what to write instead; empty when all is well. What does not
-    /// go together with other tables is found when a whole file is [parsed](super::parse).
+    /// Validates this table alone and returns one message per problem. Conflicts with other tables are
+    /// detected when the whole file is [parsed](super::parse).
     #[must_use]
     pub fn check(&self) -> Vec<String> {
-        let mut wrong = Vec::new();
+        let mut problems = Vec::new();
         if self.deadline.is_zero() {
-            wrong.push("deadline: use 1s or so; in 0 nothing is answered".to_owned());
+            problems.push("deadline: must be greater than 0, such as 1s".to_owned());
         }
         if let Some(timeout) = self.timeout
             && (timeout.is_zero() || timeout > self.deadline)
         {
             let [timeout, deadline] = [timeout, self.deadline].map(duration::format);
-            wrong.push(format!(
-                "timeout: use more than 0 and at most the deadline ({deadline}); it says {timeout}"
+            problems.push(format!(
+                "timeout: must be greater than 0 and at most the deadline ({deadline}), got {timeout}"
             ));
         }
-        let twice = self.calls.iter().enumerate().find(|(i, name)| self.calls[..*i].contains(name));
-        if let Some((i, name)) = twice {
-            wrong.push(format!("calls[{i}]: use each name once; {name} stands there twice"));
+        let duplicate = self.calls.iter().enumerate().find(|(i, name)| self.calls[..*i].contains(name));
+        if let Some((i, name)) = duplicate {
+            problems.push(format!("calls[{i}]: {name} is listed twice"));
         }
-        wrong
+        problems
     }
 
-    /// What it says, in sentences.
+    /// Describes the policy in plain sentences.
     #[must_use]
     pub fn explain(&self) -> Vec<String> {
-        let mut said = Vec::new();
+        let mut sentences = Vec::new();
         let deadline = duration::format(self.deadline);
-        said.push(match self.timeout {
+        sentences.push(match self.timeout {
             Some(timeout) => {
                 let timeout = duration::format(timeout);
-                format!("A call is given up after {deadline} in all, and a single try after {timeout}.")
+                format!("A call times out after {deadline} in total, and a single attempt after {timeout}.")
             }
-            None => format!("A call is given up after {deadline} in all; a single try may take as long."),
+            None => format!("A call times out after {deadline} in total; a single attempt may take as long."),
         });
         if self.idempotent {
-            said.push("Each of these calls may safely happen twice.".to_owned());
+            sentences.push("The calls are idempotent.".to_owned());
         }
         let named = [
-            ("The breaker in front of it is", &self.breaker),
-            ("What is tried again says the retry policy", &self.retry),
-            ("Retries and hedges are paid from the budget", &self.budget),
-            ("When a second try is sent beside the first says the hedge policy", &self.hedge),
-            ("How many calls may be under way at once says the bulkhead", &self.bulkhead),
+            ("The circuit breaker is", &self.breaker),
+            ("The retry policy is", &self.retry),
+            ("The budget for retries and hedges is", &self.budget),
+            ("The hedge policy is", &self.hedge),
+            ("The bulkhead is", &self.bulkhead),
         ];
-        for (role, name) in named {
-            said.extend(name.as_ref().map(|name| format!("{role} {name}.")));
+        for (label, name) in named {
+            sentences.extend(name.as_ref().map(|name| format!("{label} {name}.")));
         }
         match &self.fallback {
-            Some(Fallback::Own(word)) => said.push(format!("When it cannot answer, callers get: {word}.")),
-            Some(Fallback::Elsewhere(Elsewhere { to, bulkhead: Some(bulkhead) })) => {
-                said.push(format!("When it cannot answer, {to} is asked, within the bulkhead {bulkhead}."));
+            Some(Fallback::Own(word)) => {
+                sentences.push(format!("When the callee is unavailable, the fallback is {word}."))
             }
-            Some(Fallback::Elsewhere(Elsewhere { to, bulkhead: None })) => {
-                said.push(format!("When it cannot answer, {to} is asked, without limit."));
+            Some(Fallback::Elsewhere(FallbackTarget { to, bulkhead: Some(bulkhead) })) => {
+                sentences.push(format!(
+                    "When the callee is unavailable, calls fall back to {to}, limited by the bulkhead \
+                     {bulkhead}."
+                ));
+            }
+            Some(Fallback::Elsewhere(FallbackTarget { to, bulkhead: None })) => {
+                sentences.push(format!(
+                    "When the callee is unavailable, calls fall back to {to}, without a limit."
+                ));
             }
             None => {}
         }
         if !self.calls.is_empty() {
-            said.push(format!("To answer, it calls {}.", self.calls.join(", ")));
+            sentences.push(format!("The callee calls {}.", self.calls.join(", ")));
         }
-        said
+        sentences
     }
 }
 
-/// A duration or none, as [`duration`] writes them.
+/// Serde adapter for an optional duration in the format of [`duration`].
 mod optional {
     use std::time::Duration;
 
@@ -175,15 +181,32 @@ mod optional {
 
     use crate::duration;
 
-    pub(super) fn serialize<S: Serializer>(value: &Option<Duration>, to: S) -> Result<S::Ok, S::Error> {
+    pub(super) fn serialize<S: Serializer>(
+        value: &Option<Duration>,
+        serializer: S,
+    ) -> Result<S::Ok, S::Error> {
         match value {
-            Some(value) => duration::serialize(value, to),
-            None => to.serialize_none(),
+            Some(value) => duration::serialize(value, serializer),
+            None => serializer.serialize_none(),
         }
     }
 
-    pub(super) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Duration>, D::Error> {
-        let text = Option::<String>::deserialize(from)?;
+    pub(super) fn deserialize<'de, D: Deserializer<'de>>(
+        deserializer: D,
+    ) -> Result<Option<Duration>, D::Error> {
+        let text = Option::<String>::deserialize(deserializer)?;
         text.map(|text| duration::parse(&text).map_err(serde::de::Error::custom)).transpose()
+    }
+}
+
+#[doc(hidden)]
+#[deprecated = "use `FallbackTarget`"]
+pub type Elsewhere = FallbackTarget;
+
+#[doc(hidden)]
+impl Call {
+    #[deprecated = "use `attempt_timeout`"]
+    pub fn try_timeout(&self) -> Duration {
+        self.attempt_timeout()
     }
 }

@@ -1,4 +1,4 @@
-//! The kinds of policy a file may hold. A new kind is a line in [`KINDS`].
+//! The kinds of policy a file may contain. To add one, add a line to [`KINDS`].
 
 use std::any::{Any, TypeId};
 use std::fmt;
@@ -11,56 +11,53 @@ use toml::de::{DeTable, Deserializer};
 
 use super::call::Call;
 use crate::retry::{self, BudgetPolicy, hedge};
-use crate::{adaptive, breaker, inflight, ladder, rate, shed};
+use crate::{adaptive, breaker, degradation, inflight, rate, shed};
 
-/// A policy whose type is known to its [`Kind`] only.
+/// A type-erased policy. Its [`Kind`] knows the concrete type.
 pub(super) type Policy = Arc<dyn Any + Send + Sync>;
 
-/// All of them, in the order they are listed.
+/// All kinds, in listing order.
 #[rustfmt::skip]
 pub(super) static KINDS: &[&dyn Kind] = &[
-    &Typed::of("policy.call", &[], |_| None, Call::check, Call::explain),
-    &Typed::of("policy.breaker", breaker::PRESETS, breaker::preset, breaker::Policy::check, breaker::Policy::explain),
-    &Typed::of("policy.retry", retry::PRESETS, retry::preset, retry::Policy::check, retry::Policy::explain),
-    &Typed::of("policy.budget", &[], |_| None, BudgetPolicy::check, BudgetPolicy::explain),
-    &Typed::of("policy.hedge", &[], |_| None, hedge::Policy::check, hedge::Policy::explain),
-    &Typed::of("policy.bulkhead", inflight::PRESETS, inflight::preset, inflight::Policy::check, inflight::Policy::explain),
-    &Typed::of("policy.rate", rate::PRESETS, rate::preset, rate::Policy::check, rate::Policy::explain),
-    &Typed::of("policy.shed", shed::PRESETS, shed::preset, shed::Policy::check, shed::Policy::explain),
-    &Typed::of("policy.adaptive", &[], |_| None, adaptive::Policy::check, adaptive::Policy::explain),
-    &Typed::of("ladder", ladder::PRESETS, ladder::preset, ladder::Policy::check, ladder::Policy::explain),
+    &TypedKind::new("policy.call", &[], |_| None, Call::check, Call::explain),
+    &TypedKind::new("policy.breaker", breaker::PRESETS, breaker::preset, breaker::Policy::check, breaker::Policy::explain),
+    &TypedKind::new("policy.retry", retry::PRESETS, retry::preset, retry::Policy::check, retry::Policy::explain),
+    &TypedKind::new("policy.budget", &[], |_| None, BudgetPolicy::check, BudgetPolicy::explain),
+    &TypedKind::new("policy.hedge", &[], |_| None, hedge::Policy::check, hedge::Policy::explain),
+    &TypedKind::new("policy.bulkhead", inflight::PRESETS, inflight::preset, inflight::Policy::check, inflight::Policy::explain),
+    &TypedKind::new("policy.rate", rate::PRESETS, rate::preset, rate::Policy::check, rate::Policy::explain),
+    &TypedKind::new("policy.shed", shed::PRESETS, shed::preset, shed::Policy::check, shed::Policy::explain),
+    &TypedKind::new("policy.adaptive", &[], |_| None, adaptive::Policy::check, adaptive::Policy::explain),
+    &TypedKind::new("ladder", degradation::PRESETS, degradation::preset, degradation::Policy::check, degradation::Policy::explain),
 ];
 
-/// What can be done with a kind of policy without knowing its type.
+/// Type-erased operations on one kind of policy.
 pub(super) trait Kind: Sync {
-    /// Where its tables lie: `policy.breaker`.
+    /// The TOML path of its tables, such as `policy.breaker`.
     fn section(&self) -> &'static str;
 
-    /// The names of its presets.
     fn presets(&self) -> &'static [&'static str];
 
-    /// A preset.
     fn preset(&self, name: &str) -> Option<Policy>;
 
-    /// What holds where a table says nothing.
+    /// The base values for a table without `preset`.
     fn default(&self) -> Policy;
 
-    /// Reads one; the error's span is that of the key or value that does not fit.
+    /// Deserializes a policy. The error's span points to the invalid key or value.
     fn read(&self, table: Spanned<DeTable<'_>>) -> Result<Policy, toml::de::Error>;
 
-    /// Everything wrong with it, each as `key: advice`.
+    /// Validates a policy. Each problem has the form `key: message`.
     fn check(&self, policy: &Policy) -> Vec<String>;
 
-    /// In sentences.
+    /// Describes a policy in plain sentences.
     fn explain(&self, policy: &Policy) -> Vec<String>;
 
-    /// As TOML.
-    fn text(&self, policy: &Policy) -> String;
+    fn to_toml(&self, policy: &Policy) -> String;
 
-    /// Its Rust type.
+    /// The concrete policy type.
     fn type_id(&self) -> TypeId;
 
-    /// What it is called: the last part of its section.
+    /// The last component of the section, such as `breaker`.
     fn name(&self) -> &'static str {
         self.section().rsplit('.').next().unwrap_or_default()
     }
@@ -72,13 +69,12 @@ impl fmt::Debug for dyn Kind {
     }
 }
 
-/// The kind of this name.
 pub(super) fn find(name: &str) -> Option<&'static dyn Kind> {
     KINDS.iter().copied().find(|kind| kind.name() == name)
 }
 
-/// A kind whose policies are `P`.
-struct Typed<P> {
+/// A [`Kind`] with the policy type `P`.
+struct TypedKind<P> {
     section: &'static str,
     presets: &'static [&'static str],
     preset: fn(&str) -> Option<P>,
@@ -86,30 +82,30 @@ struct Typed<P> {
     explain: fn(&P) -> Vec<String>,
 }
 
-impl<P> Typed<P> {
-    const fn of(
+impl<P> TypedKind<P> {
+    const fn new(
         section: &'static str,
         presets: &'static [&'static str],
         preset: fn(&str) -> Option<P>,
         check: fn(&P) -> Vec<String>,
         explain: fn(&P) -> Vec<String>,
-    ) -> Typed<P> {
-        Typed { section, presets, preset, check, explain }
+    ) -> TypedKind<P> {
+        TypedKind { section, presets, preset, check, explain }
     }
 }
 
-impl<P> Typed<P> {
-    fn of_this(policy: &Policy) -> &P
+impl<P> TypedKind<P> {
+    fn downcast(policy: &Policy) -> &P
     where
         P: 'static,
     {
-        // A set files each policy under its own kind, and nobody else makes one.
-        let Some(policy) = policy.downcast_ref() else { unreachable!("a policy under another kind's name") };
+        // Only `Set` stores policies, always under their own kind.
+        let Some(policy) = policy.downcast_ref() else { unreachable!("policy stored under the wrong kind") };
         policy
     }
 }
 
-impl<P: Default + Serialize + DeserializeOwned + Send + Sync + 'static> Kind for Typed<P> {
+impl<P: Default + Serialize + DeserializeOwned + Send + Sync + 'static> Kind for TypedKind<P> {
     fn section(&self) -> &'static str {
         self.section
     }
@@ -131,16 +127,16 @@ impl<P: Default + Serialize + DeserializeOwned + Send + Sync + 'static> Kind for
     }
 
     fn check(&self, policy: &Policy) -> Vec<String> {
-        (self.check)(Typed::of_this(policy))
+        (self.check)(TypedKind::downcast(policy))
     }
 
     fn explain(&self, policy: &Policy) -> Vec<String> {
-        (self.explain)(Typed::of_this(policy))
+        (self.explain)(TypedKind::downcast(policy))
     }
 
-    fn text(&self, policy: &Policy) -> String {
-        // Every policy type is a table of plain values, which TOML can always hold.
-        toml::to_string(Typed::<P>::of_this(policy)).unwrap_or_default()
+    fn to_toml(&self, policy: &Policy) -> String {
+        // Cannot fail: every policy type is a table of plain values.
+        toml::to_string(TypedKind::<P>::downcast(policy)).unwrap_or_default()
     }
 
     fn type_id(&self) -> TypeId {

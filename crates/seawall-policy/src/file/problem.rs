@@ -1,33 +1,33 @@
-//! What is wrong with a file, in the form that compilers use, so that an editor can jump to it.
+//! Diagnostics for policy files, in the `FILE:LINE:` format that editors can jump to.
 
 use std::fmt;
 
-/// How bad it is. `mod.rs` argues what is which.
+/// The severity of a [`Problem`]. The [module documentation](super) explains the distinction.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Severity {
-    /// The file is refused.
+    /// The file is rejected.
     Error,
-    /// The file is taken, and someone should know.
+    /// The file is accepted, but the problem should be reported.
     Warning,
 }
 
-/// One thing wrong, with its place and advice.
+/// An error or warning with its location.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Problem {
-    /// The name the file was given to [`parse`](super::parse) under.
+    /// The file name passed to [`parse`](super::parse).
     pub file: String,
-    /// From 1. Where the key is not in the file (it comes from a preset or a default), its table's line.
+    /// 1-based. For a key that comes from a preset or default, the line of its table.
     pub line: usize,
-    /// The whole key, such as `policy.breaker.x.open.for`; empty where the text is no TOML.
+    /// The full key, such as `policy.breaker.x.open.for`; empty if the text is not valid TOML.
     pub key: String,
-    /// What to write instead, and why.
+    /// What is wrong and how to fix it.
     pub message: String,
-    /// Whether the file is refused for it.
+    /// Whether the problem rejects the file.
     pub severity: Severity,
 }
 
 impl fmt::Display for Problem {
-    /// `FILE:LINE: key: advice`, with `warning: ` before the key of a warning.
+    /// `FILE:LINE: key: message`, with `warning: ` before the key of a warning.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Problem { file, line, key, message, severity } = self;
         write!(f, "{file}:{line}: ")?;
@@ -41,7 +41,7 @@ impl fmt::Display for Problem {
     }
 }
 
-/// Something wrong with a key, before its line is looked up.
+/// A [`Problem`] before its line is looked up.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Finding {
     pub(super) key: String,

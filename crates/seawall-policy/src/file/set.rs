@@ -1,4 +1,4 @@
-//! Policies by name: the presets, and those of one file.
+//! Looks up policies by name among the presets and the policies of one file.
 
 use std::any::TypeId;
 use std::collections::BTreeMap;
@@ -8,16 +8,16 @@ use toml::de::DeTable;
 
 use super::call::Call;
 use super::kind::{self, KINDS, Kind, Policy};
-use super::nearest::nearest;
 use super::problem::Finding;
-use super::worst;
+use super::suggest::nearest;
+use super::worst_case;
 
-/// The policies of one file, and every preset. The default is the presets alone.
+/// The policies of one file, plus all presets. The default contains only the presets.
 #[derive(Clone, Default)]
 pub struct Set {
-    /// By kind and name.
-    own: BTreeMap<(&'static str, String), Policy>,
-    /// What was found when the file was read.
+    /// Keyed by kind and name.
+    defined: BTreeMap<(&'static str, String), Policy>,
+    /// Warnings from parsing the file.
     warnings: Vec<Finding>,
 }
 
@@ -31,8 +31,8 @@ pub struct Entry {
 }
 
 impl Entry {
-    /// A policy that stands somewhere else than in a file of policies, such as in a system's section. None when
-    /// there is no such kind, or the table does not fit it.
+    /// Builds an entry for a policy defined outside a policy file, such as in a system's configuration
+    /// section. Returns `None` if the kind is unknown or the table is invalid.
     #[must_use]
     pub fn of(kind: &str, name: &str, table: &toml::Table) -> Option<Entry> {
         let kind = kind::find(kind)?;
@@ -47,38 +47,38 @@ impl Entry {
         self.kind.name()
     }
 
-    /// What it is called within its kind.
+    /// The name, unique within its kind.
     #[must_use]
     pub fn name(&self) -> &str {
         &self.name
     }
 
-    /// `breaker.s2-links`: no other policy is called so.
+    /// The unique name including the kind, such as `breaker.failure-ratio`.
     #[must_use]
     pub fn full_name(&self) -> String {
         format!("{}.{}", self.kind(), self.name)
     }
 
-    /// Whether it is built in and stands in no file.
+    /// Whether this is a built-in preset.
     #[must_use]
     pub fn is_preset(&self) -> bool {
         self.is_preset
     }
 
-    /// Every key with its value, presets and defaults included, as TOML.
+    /// The policy as TOML, including values from presets and defaults.
     #[must_use]
     pub fn text(&self) -> String {
-        self.kind.text(&self.policy)
+        self.kind.to_toml(&self.policy)
     }
 
-    /// The same as a table.
+    /// Like [`Entry::text`], as a table.
     #[must_use]
     pub fn table(&self) -> toml::Table {
-        // What was just written can be read back.
+        // Cannot fail: the text was just serialized.
         self.text().parse().unwrap_or_default()
     }
 
-    /// What it says by itself, in sentences. [`Set::explain`] also looks at what it is joined with.
+    /// Describes the policy in plain sentences. [`Set::explain`] also covers the policies it refers to.
     #[must_use]
     pub fn explain(&self) -> Vec<String> {
         self.kind.explain(&self.policy)
@@ -87,42 +87,42 @@ impl Entry {
 
 impl Set {
     pub(super) fn insert(&mut self, kind: &'static dyn Kind, name: &str, policy: Policy) {
-        self.own.insert((kind.name(), name.to_owned()), policy);
+        self.defined.insert((kind.name(), name.to_owned()), policy);
     }
 
-    pub(super) fn warn(&mut self, warnings: Vec<Finding>) {
+    pub(super) fn set_warnings(&mut self, warnings: Vec<Finding>) {
         self.warnings = warnings;
     }
 
-    /// The policy of this type and name, from the file or among the presets.
+    /// Looks up a policy by type and name, in the file and then in the presets.
     #[must_use]
     pub fn get<P: Clone + 'static>(&self, name: &str) -> Option<P> {
         let kind = KINDS.iter().find(|kind| kind.type_id() == TypeId::of::<P>())?;
-        let own = self.own.get(&(kind.name(), name.to_owned())).cloned();
-        own.or_else(|| kind.preset(name))?.downcast_ref().cloned()
+        let defined = self.defined.get(&(kind.name(), name.to_owned())).cloned();
+        defined.or_else(|| kind.preset(name))?.downcast_ref().cloned()
     }
 
-    /// The policy of this kind and name, from the file or among the presets.
+    /// Looks up a policy by kind and name, in the file and then in the presets.
     #[must_use]
     pub fn entry(&self, kind: &str, name: &str) -> Option<Entry> {
         let kind = kind::find(kind)?;
-        let own = self.own.get(&(kind.name(), name.to_owned())).cloned();
-        let (is_preset, policy) = match own {
+        let defined = self.defined.get(&(kind.name(), name.to_owned())).cloned();
+        let (is_preset, policy) = match defined {
             Some(policy) => (false, policy),
             None => (true, kind.preset(name)?),
         };
         Some(Entry { kind, name: name.to_owned(), is_preset, policy })
     }
 
-    /// Those of the file by kind and name, then the presets.
+    /// The file's policies, sorted by kind and name, then the presets.
     pub fn entries(&self) -> impl Iterator<Item = Entry> {
-        let own = KINDS.iter().flat_map(|kind| self.own_of(*kind));
+        let defined = KINDS.iter().flat_map(|kind| self.defined_entries(*kind));
         let presets = KINDS.iter().flat_map(|kind| kind.presets().iter().map(|name| (kind.name(), *name)));
-        own.chain(presets.filter_map(|(kind, name)| self.entry(kind, name)))
+        defined.chain(presets.filter_map(|(kind, name)| self.entry(kind, name)))
     }
 
-    fn own_of(&self, kind: &'static dyn Kind) -> impl Iterator<Item = Entry> {
-        let all = self.own.iter().filter(move |((of, _), _)| *of == kind.name());
+    fn defined_entries(&self, kind: &'static dyn Kind) -> impl Iterator<Item = Entry> {
+        let all = self.defined.iter().filter(move |((kind_name, _), _)| *kind_name == kind.name());
         all.map(move |((_, name), policy)| Entry {
             kind,
             name: name.clone(),
@@ -131,15 +131,15 @@ impl Set {
         })
     }
 
-    /// Those of the file of type `P`.
-    pub(super) fn own<P: Clone + 'static>(&self) -> impl Iterator<Item = (String, P)> {
+    /// The file's policies of type `P`.
+    pub(super) fn defined<P: Clone + 'static>(&self) -> impl Iterator<Item = (String, P)> {
         let kind = KINDS.iter().find(|kind| kind.type_id() == TypeId::of::<P>());
-        let entries = kind.into_iter().flat_map(|kind| self.own_of(*kind));
+        let entries = kind.into_iter().flat_map(|kind| self.defined_entries(*kind));
         entries.filter_map(|entry| Some((entry.name, entry.policy.downcast_ref::<P>()?.clone())))
     }
 
-    /// Everything called `name`: `s2-links` may be a breaker and a retry policy; `breaker.s2-links` is one, and
-    /// so is `policy.breaker.s2-links`. None when nothing is.
+    /// All policies called `name`. A bare name may match several kinds; `breaker.NAME` and
+    /// `policy.breaker.NAME` match at most one.
     #[must_use]
     pub fn find(&self, name: &str) -> Vec<Entry> {
         let name = name.strip_prefix("policy.").unwrap_or(name);
@@ -149,7 +149,7 @@ impl Set {
         }
     }
 
-    /// Names of policies that may have been meant by one that is unknown, best first.
+    /// Suggests policy names similar to an unknown one, best first.
     #[must_use]
     pub fn nearest(&self, name: &str) -> Vec<String> {
         let entries: Vec<Entry> = self.entries().collect();
@@ -162,41 +162,41 @@ impl Set {
         names.into_iter().map(str::to_owned).collect()
     }
 
-    /// The names of one kind: from the file, then the presets.
+    /// All names of one kind: the file's, then the presets.
     pub(super) fn names(&self, kind: &str) -> Vec<String> {
         self.entries().filter(|entry| entry.kind() == kind).map(|entry| entry.name).collect()
     }
 
-    /// Everything called `name`, in sentences; none when nothing is. When it is several things, each begins with
-    /// its full name.
+    /// Describes every policy called `name`, or returns `None` if there is none. With several matches, each
+    /// description starts with the full name.
     #[must_use]
     pub fn explain(&self, name: &str) -> Option<Vec<String>> {
         let found = self.find(name);
         let is_several = found.len() > 1;
-        let mut said = Vec::new();
+        let mut sentences = Vec::new();
         for entry in &found {
             if is_several {
-                said.push(format!("{}:", entry.full_name()));
+                sentences.push(format!("{}:", entry.full_name()));
             }
-            said.extend(self.explain_entry(entry));
+            sentences.extend(self.explain_entry(entry));
         }
-        (!found.is_empty()).then_some(said)
+        (!found.is_empty()).then_some(sentences)
     }
 
-    /// What a policy says, what follows from what it is joined with, and the warnings that concern it.
+    /// Describes a policy, its combined effect with the policies it refers to, and its warnings.
     #[must_use]
     pub fn explain_entry(&self, entry: &Entry) -> Vec<String> {
-        let mut said = entry.explain();
+        let mut sentences = entry.explain();
         if let Some(call) = entry.policy.downcast_ref::<Call>() {
-            said.extend(worst::explain(self, &entry.name, call));
+            sentences.extend(worst_case::explain(self, &entry.name, call));
         }
-        let of_this = format!("{}.{}", entry.kind.section(), entry.name);
+        let prefix = format!("{}.{}", entry.kind.section(), entry.name);
         let concerns = |key: &str| {
-            key.strip_prefix(&of_this).is_some_and(|rest| rest.is_empty() || rest.starts_with(['.', '[']))
+            key.strip_prefix(&prefix).is_some_and(|rest| rest.is_empty() || rest.starts_with(['.', '[']))
         };
-        let warnings = self.warnings.iter().filter(|found| !entry.is_preset && concerns(&found.key));
-        said.extend(warnings.map(|Finding { key, message, .. }| format!("Warning: {key}: {message}.")));
-        said
+        let warnings = self.warnings.iter().filter(|finding| !entry.is_preset && concerns(&finding.key));
+        sentences.extend(warnings.map(|Finding { key, message, .. }| format!("Warning: {key}: {message}.")));
+        sentences
     }
 }
 
@@ -206,12 +206,12 @@ impl fmt::Debug for Set {
     }
 }
 
-/// Two sets are equal when they say the same under the same names.
+/// Two sets are equal if they define the same values under the same names.
 impl PartialEq for Set {
     fn eq(&self, other: &Set) -> bool {
-        let written = |set: &Set| -> Vec<_> {
+        let contents = |set: &Set| -> Vec<_> {
             set.entries().filter(|e| !e.is_preset).map(|e| (e.full_name(), e.text())).collect()
         };
-        written(self) == written(other)
+        contents(self) == contents(other)
     }
 }

@@ -1,186 +1,207 @@
-//! Places, and who holds them.
+//! A non-blocking counting semaphore and its permits.
 
 use std::sync::Arc;
 
 use crate::sync::{AtomicU64, AtomicUsize, Ordering};
 
-/// A number of places. Clones share the same places.
+/// A concurrency limit. Clones share the same permits.
 #[derive(Debug, Clone)]
 pub struct Limit {
-    house: Arc<House>,
+    shared: Arc<Shared>,
 }
 
-/// In this order: the words that change with every call are together on one cache line. The owners' count, which
-/// an owned place changes as well, is on the line before, with whatever the heap has there; what is only read lies
-/// apart.
+/// Field order matters: the words written on every call share one cache line. The `Arc` reference count,
+/// which owned permits also write, is on the previous line, and the read-mostly fields are padded away.
 #[derive(Debug)]
 #[repr(C, align(64))]
-struct House {
-    inside: AtomicUsize,
-    /// Nothing to do with places: see [`Limit::lend`].
-    lent: AtomicU64,
+struct Shared {
+    in_flight: AtomicUsize,
+    /// Unrelated to permits: see [`Limit::claim_spare`].
+    spare: AtomicU64,
     /// Two cache lines, because x86 fetches them in pairs.
-    _apart: [u64; 16],
+    _padding: [u64; 16],
     max: AtomicUsize,
-    /// Whether (1) or not (0) the last one to ask was refused. A hint: it decides what is tried first.
+    /// 1 if the last acquisition was rejected, else 0. Only a hint that selects the fast path.
     was_full: AtomicUsize,
-    /// Whether (1) or not (0) `lent` has had a user.
-    is_lent: AtomicUsize,
+    /// 1 once `spare` has been claimed, else 0.
+    is_spare_claimed: AtomicUsize,
 }
 
-/// One place, held until dropped. Owned: it keeps the limit alive.
+/// A permit that keeps its limit alive. Released on drop.
 #[derive(Debug)]
-#[must_use = "the place is given back when this is dropped"]
-pub struct Place {
-    house: Arc<House>,
+#[must_use = "dropping the permit releases it"]
+pub struct OwnedPermit {
+    shared: Arc<Shared>,
 }
 
-/// One place, held until dropped. Borrowed: half the cost of a [`Place`].
+/// A permit that borrows its limit, at half the cost of an [`OwnedPermit`]. Released on drop.
 #[derive(Debug)]
-#[must_use = "the place is given back when this is dropped"]
-pub struct Inside<'a> {
-    house: &'a House,
+#[must_use = "dropping the permit releases it"]
+pub struct BorrowedPermit<'a> {
+    shared: &'a Shared,
 }
 
-/// The word beside a limit's count, as its only user holds it.
+/// Exclusive handle to the spare atomic on a limit's cache line.
 #[derive(Debug)]
-pub(crate) struct Lent {
-    house: Arc<House>,
+pub(crate) struct SpareWord {
+    shared: Arc<Shared>,
 }
 
-impl Lent {
+impl SpareWord {
     #[inline]
     pub(crate) fn word(&self) -> &AtomicU64 {
-        &self.house.lent
+        &self.shared.spare
     }
 }
 
-/// All places are taken. Answer at once, with 503 or its like.
+/// All permits are in use. Respond immediately with 503 or equivalent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("all {max} places are taken")]
+#[error("concurrency limit of {max} reached")]
 pub struct Full {
-    /// How many there are.
+    /// The limit.
     pub max: usize,
 }
 
 impl Limit {
-    /// A house with `max` places; 0 refuses everyone.
+    /// Creates a limit with `max` permits; 0 rejects every call.
     #[must_use]
     pub fn new(max: usize) -> Limit {
-        let [inside, max, was_full, is_lent] = [0, max, 0, 0].map(AtomicUsize::new);
-        let lent = AtomicU64::new(0);
-        Limit { house: Arc::new(House { inside, lent, _apart: [0; 16], max, was_full, is_lent }) }
+        let [in_flight, max, was_full, is_spare_claimed] = [0, max, 0, 0].map(AtomicUsize::new);
+        let spare = AtomicU64::new(0);
+        Limit {
+            shared: Arc::new(Shared { in_flight, spare, _padding: [0; 16], max, was_full, is_spare_claimed }),
+        }
     }
 
-    /// Takes a place if there is one, for as long as this limit is borrowed. Never waits, never allocates.
+    /// Acquires a permit that borrows this limit. Never blocks or allocates.
     ///
     /// # Errors
-    /// [`Full`] when every place is taken.
+    /// [`Full`] if all permits are in use.
     #[inline]
-    pub fn enter(&self) -> Result<Inside<'_>, Full> {
-        self.house.enter()?;
-        Ok(Inside { house: &self.house })
+    pub fn try_acquire(&self) -> Result<BorrowedPermit<'_>, Full> {
+        self.shared.try_acquire()?;
+        Ok(BorrowedPermit { shared: &self.shared })
     }
 
-    /// Takes a place if there is one, for as long as its holder likes. Never waits, never allocates.
+    /// Acquires an owned permit. Never blocks or allocates.
     ///
     /// # Errors
-    /// [`Full`] when every place is taken.
+    /// [`Full`] if all permits are in use.
     #[inline]
-    pub fn admit(&self) -> Result<Place, Full> {
-        self.house.enter()?;
-        Ok(Place { house: Arc::clone(&self.house) })
+    pub fn try_acquire_owned(&self) -> Result<OwnedPermit, Full> {
+        self.shared.try_acquire()?;
+        Ok(OwnedPermit { shared: Arc::clone(&self.shared) })
     }
 
-    /// [`Limit::enter`] without a guard, for who has a guard of its own.
+    /// [`Limit::try_acquire`] without a guard, for callers that have their own.
     #[inline]
-    pub(crate) fn take(&self) -> Result<(), Full> {
-        self.house.enter()
+    pub(crate) fn acquire_raw(&self) -> Result<(), Full> {
+        self.shared.try_acquire()
     }
 
-    /// Gives back what [`Limit::take`] took.
+    /// Releases a permit from [`Limit::acquire_raw`].
     #[inline]
-    pub(crate) fn leave(&self) {
-        self.house.leave();
+    pub(crate) fn release(&self) {
+        self.shared.release();
     }
 
-    /// A word on the cache line of the count, for whoever else writes at every admission: a core that has
-    /// fetched the line for one of them has it for both. There is one, lent for good; `None`
-    /// when it has a user.
-    pub(crate) fn lend(&self) -> Option<Lent> {
-        let is_free = self.house.is_lent.swap(1, Ordering::Relaxed) == 0;
-        is_free.then(|| Lent { house: Arc::clone(&self.house) })
+    /// Claims a spare atomic on the same cache line as the in-flight count, for other state that is written
+    /// on every admission, so that one fetch serves both. Returns `None` if it was ever claimed before.
+    pub(crate) fn claim_spare(&self) -> Option<SpareWord> {
+        let is_free = self.shared.is_spare_claimed.swap(1, Ordering::Relaxed) == 0;
+        is_free.then(|| SpareWord { shared: Arc::clone(&self.shared) })
     }
 
-    /// The share of the places that is taken: 1.0 is all of them.
+    /// The fraction of permits in use; 1.0 means all.
     #[must_use]
     #[inline]
     pub fn ratio(&self) -> f64 {
         self.in_flight() as f64 / self.max().max(1) as f64
     }
 
-    /// Changes how many places there are, while it is in use. Whoever is inside stays: after a cut nobody
-    /// else is admitted until enough have left.
+    /// Changes the limit. Existing permits stay valid: after a reduction, calls are rejected until enough of
+    /// them are released.
     pub fn set_max(&self, max: usize) {
-        self.house.max.store(max, Ordering::Relaxed);
+        self.shared.max.store(max, Ordering::Relaxed);
     }
 
-    /// Places taken now; after a cut possibly more than there are. May count a refusal in progress, never
-    /// misses a holder.
+    /// Permits in use, which can exceed the limit after a reduction. May briefly include a call being
+    /// rejected, but never misses a holder.
     #[must_use]
     pub fn in_flight(&self) -> usize {
-        self.house.inside.load(Ordering::Relaxed)
+        self.shared.in_flight.load(Ordering::Relaxed)
     }
 
-    /// How many places there are.
+    /// The current limit.
     #[must_use]
     pub fn max(&self) -> usize {
-        self.house.max.load(Ordering::Relaxed)
+        self.shared.max.load(Ordering::Relaxed)
     }
 }
 
-impl House {
-    /// Add, and take back if it was one too many: two adds cost less than a compare-and-swap loop, and the
-    /// price is only that a place freed this very instant may be refused once more. All relaxed: the count
-    /// guards nothing but itself.
+impl Shared {
+    /// Increments, and undoes that if over the limit. Two adds are cheaper than a compare-and-swap loop; the
+    /// only cost is a possible spurious rejection just as a permit is released. Relaxed, because the count
+    /// guards no other memory.
     ///
-    /// While the house is full, look first: a refusal is then three loads, and those who leave do not have to
-    /// fight the refused for the cache line. Otherwise do not, for between a look and an add another thread
-    /// may take the line away, and it must be fetched twice (with two threads 35 ns instead of 25).
+    /// While saturated, load first: a rejection then costs three loads and does not contend with releases for
+    /// the cache line. Otherwise skip the load, because another thread could take the line between the load
+    /// and the add, forcing a second fetch (35 ns instead of 25 with two threads).
     #[inline]
-    fn enter(&self) -> Result<(), Full> {
+    fn try_acquire(&self) -> Result<(), Full> {
         let max = self.max.load(Ordering::Relaxed);
         if self.was_full.load(Ordering::Relaxed) != 0 {
-            if self.inside.load(Ordering::Relaxed) >= max {
+            if self.in_flight.load(Ordering::Relaxed) >= max {
                 return Err(Full { max });
             }
             self.was_full.store(0, Ordering::Relaxed);
         }
-        if self.inside.fetch_add(1, Ordering::Relaxed) < max {
+        if self.in_flight.fetch_add(1, Ordering::Relaxed) < max {
             return Ok(());
         }
-        self.leave();
+        self.release();
         self.was_full.store(1, Ordering::Relaxed);
         Err(Full { max })
     }
 
     #[inline]
-    fn leave(&self) {
-        self.inside.fetch_sub(1, Ordering::Relaxed);
+    fn release(&self) {
+        self.in_flight.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
-impl Drop for Place {
+impl Drop for OwnedPermit {
     #[inline]
     fn drop(&mut self) {
-        self.house.leave();
+        self.shared.release();
     }
 }
 
-impl Drop for Inside<'_> {
+impl Drop for BorrowedPermit<'_> {
     #[inline]
     fn drop(&mut self) {
-        self.house.leave();
+        self.shared.release();
+    }
+}
+
+#[doc(hidden)]
+#[deprecated = "use `OwnedPermit`"]
+pub type Place = OwnedPermit;
+
+#[doc(hidden)]
+#[deprecated = "use `BorrowedPermit`"]
+pub type Inside<'a> = BorrowedPermit<'a>;
+
+#[doc(hidden)]
+impl Limit {
+    #[deprecated = "use `try_acquire`"]
+    pub fn enter(&self) -> Result<BorrowedPermit<'_>, Full> {
+        self.try_acquire()
+    }
+
+    #[deprecated = "use `try_acquire_owned`"]
+    pub fn admit(&self) -> Result<OwnedPermit, Full> {
+        self.try_acquire_owned()
     }
 }
 
@@ -189,62 +210,63 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_places_refuse_everyone() {
-        assert!(Limit::new(0).admit().is_err());
-        assert!(Limit::new(0).enter().is_err());
+    fn zero_limit_rejects_every_call() {
+        assert!(Limit::new(0).try_acquire_owned().is_err());
+        assert!(Limit::new(0).try_acquire().is_err());
     }
 
     #[test]
-    fn a_panic_gives_the_place_back() {
+    fn panic_releases_the_permit() {
         let limit = Limit::new(1);
         for owned in [true, false] {
-            let inside = limit.clone();
-            let ended = std::panic::catch_unwind(move || {
-                let _place = owned.then(|| inside.admit().unwrap());
-                let _inside = (!owned).then(|| inside.enter().unwrap());
+            let clone = limit.clone();
+            let result = std::panic::catch_unwind(move || {
+                let _owned = owned.then(|| clone.try_acquire_owned().unwrap());
+                let _borrowed = (!owned).then(|| clone.try_acquire().unwrap());
                 std::panic::resume_unwind(Box::new("planned"));
             });
-            assert!(ended.is_err());
+            assert!(result.is_err());
             assert_eq!(limit.in_flight(), 0);
         }
     }
 
     #[test]
-    fn both_kinds_of_place_are_places_in_one_house() {
+    fn owned_and_borrowed_permits_share_one_limit() {
         let limit = Limit::new(2);
-        let (owned, borrowed) = (limit.admit().unwrap(), limit.enter().unwrap());
+        let (owned, borrowed) = (limit.try_acquire_owned().unwrap(), limit.try_acquire().unwrap());
         assert_eq!(limit.in_flight(), 2);
         assert_eq!(
-            (limit.admit().err(), limit.enter().err()),
+            (limit.try_acquire_owned().err(), limit.try_acquire().err()),
             (Some(Full { max: 2 }), Some(Full { max: 2 }))
         );
         drop(owned);
-        assert!(limit.enter().is_ok());
+        assert!(limit.try_acquire().is_ok());
         drop(borrowed);
         assert_eq!(limit.in_flight(), 0);
     }
 
     #[test]
-    fn the_word_beside_the_count_has_one_user_and_changes_no_place() {
+    fn spare_word_is_exclusive_and_shares_the_cache_line() {
         let limit = Limit::new(1);
-        let lent = limit.clone().lend().unwrap();
-        assert!(limit.lend().is_none());
-        lent.word().store(u64::MAX, Ordering::Relaxed);
-        let _inside = limit.enter().unwrap();
-        assert!(limit.enter().is_err());
-        assert_eq!((limit.in_flight(), lent.word().load(Ordering::Relaxed)), (1, u64::MAX));
-        let [count, word] = [(&raw const limit.house.inside).addr(), std::ptr::from_ref(lent.word()).addr()];
+        let spare = limit.clone().claim_spare().unwrap();
+        assert!(limit.claim_spare().is_none());
+        spare.word().store(u64::MAX, Ordering::Relaxed);
+        let _borrowed = limit.try_acquire().unwrap();
+        assert!(limit.try_acquire().is_err());
+        assert_eq!((limit.in_flight(), spare.word().load(Ordering::Relaxed)), (1, u64::MAX));
+        let [count, word] =
+            [(&raw const limit.shared.in_flight).addr(), std::ptr::from_ref(spare.word()).addr()];
         assert_eq!(count / 64, word / 64, "one cache line");
     }
 
     #[test]
-    fn a_place_outlives_the_limit_it_came_from() {
+    fn owned_permit_outlives_its_limit_handle() {
         let limit = Limit::new(1);
         let clone = limit.clone();
-        let place = limit.admit().unwrap();
+        let permit = limit.try_acquire_owned().unwrap();
         drop(limit);
-        assert!(clone.enter().is_err());
-        drop(place);
-        assert!(clone.enter().is_ok());
+        assert!(clone.try_acquire().is_err());
+        drop(permit);
+        assert!(clone.try_acquire().is_ok());
     }
 }

@@ -1,27 +1,29 @@
-//! How many may be inside at once.
+//! Concurrency limits and bulkheads.
 //!
-//! Little's law says what a limit means: in flight = rate × time, so 1,024 places at 10 ms each carry 100,000
-//! requests a second, and when the callee slows to 1 s the same 1,024 places carry 1,000 and the rest hear
-//! "no" at once instead of queueing for answers nobody awaits. There is no queue here: a queue in front of a
-//! full house adds delay and no capacity.
+//! By Little's law, in flight = rate × latency. So 1,024 permits at 10 ms each allow 100,000 requests per
+//! second. If the callee slows to 1 s they allow 1,000, and the rest are rejected immediately. There is no
+//! queue, because queueing in front of a saturated callee adds latency and no capacity.
 //!
-//! A place gives itself back when dropped, whatever ended the call: return, error, panic, or a future that
-//! was never polled again. There are two kinds. [`Inside`] borrows the limit and costs an add and a subtract;
-//! it is for a call that stays where it began. [`Place`] is owned, so it can travel with the request through
-//! tasks and threads, and costs as much again, for it counts itself among the limit's owners.
+//! A permit is released on drop, whether the call returned, failed, panicked or was cancelled.
+//! [`BorrowedPermit`] borrows the limit and costs one add and one subtract. [`OwnedPermit`] can move between
+//! tasks and threads, and costs twice as much because it also updates a reference count.
 //!
 //! ## Bulkheads
 //!
-//! A ship is divided so that one leak fills one compartment. The balancer document (S3, Bulkhead Pattern)
-//! gives each service its own threads and connections, so that service A, when it hangs, holds its own 100
-//! threads and none of B's. We have no thread for each request; what counts is the calls that are under way,
-//! and the number means the same. A [`Bulkhead`] is two limits: one for calls, one for connections.
+//! A bulkhead gives each callee its own limits, so that a hung service holds only its own permits and none of
+//! another's. A [`Bulkhead`] is two limits: one for calls in flight and one for connections.
 
 mod limit;
 mod policy;
 mod presets;
 
-pub(crate) use self::limit::Lent;
-pub use self::limit::{Full, Inside, Limit, Place};
-pub use self::policy::{Bulkhead, PLACES_MAX, Policy};
+pub(crate) use self::limit::SpareWord;
+pub use self::limit::{BorrowedPermit, Full, Limit, OwnedPermit};
+pub use self::policy::{Bulkhead, PERMITS_MAX, Policy};
 pub use self::presets::{PRESETS, preset};
+
+#[allow(deprecated, reason = "re-exports the deprecated names")]
+pub use {
+    self::limit::{Inside, Place},
+    self::policy::PLACES_MAX,
+};

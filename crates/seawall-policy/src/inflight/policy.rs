@@ -1,70 +1,67 @@
-//! What a bulkhead is told, and the two limits it is.
+//! Bulkheads and their configuration.
 
 use serde::{Deserialize, Serialize};
 
 use super::limit::Limit;
 
-/// Most places a policy may ask for. At 10 ms each they would carry 100 million requests a second.
-pub const PLACES_MAX: usize = 1_000_000;
+/// Largest configurable limit. At 10 ms per call it would allow 100 million requests per second.
+pub const PERMITS_MAX: usize = 1_000_000;
 
-/// A bulkhead's configuration. The default is [`Policy::s3_service_a`].
+/// A bulkhead's configuration. The default is [`Policy::in_flight_100`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Policy {
-    /// Calls under way at once, 1 to [`PLACES_MAX`]. The document calls them threads.
+    /// Maximum concurrent calls, 1 to [`PERMITS_MAX`].
     pub in_flight: usize,
-    /// Connections open at once, idle ones included, 1 to [`PLACES_MAX`].
+    /// Maximum open connections, including idle ones, 1 to [`PERMITS_MAX`].
     pub connections: usize,
 }
 
 impl Default for Policy {
     fn default() -> Policy {
-        Policy::s3_service_a()
+        Policy::in_flight_100()
     }
 }
 
 impl Policy {
-    /// Everything wrong with it, each with what to write instead; empty when all is well. A bulkhead made
-    /// from a policy that fails this uses the nearest values that work.
+    /// Validates the policy. Returns one message, with a fix, per problem. A bulkhead built from an invalid
+    /// policy uses the nearest valid values.
     #[must_use]
     pub fn check(&self) -> Vec<String> {
-        let places = [("in_flight", self.in_flight), ("connections", self.connections)];
-        let outside = places.into_iter().filter(|(_, places)| usable(*places) != *places);
-        outside
-            .map(|(key, places)| match places {
-                0 => format!("{key}: use 1 or more, such as 100; 0 refuses everyone"),
-                _ => format!("{key}: use at most {PLACES_MAX}, for more is no limit; it says {places}"),
+        let limits = [("in_flight", self.in_flight), ("connections", self.connections)];
+        let invalid = limits.into_iter().filter(|(_, limit)| clamp_limit(*limit) != *limit);
+        invalid
+            .map(|(key, limit)| match limit {
+                0 => format!("{key}: use 1 or more, such as 100; 0 rejects every call"),
+                _ => format!("{key}: use at most {PERMITS_MAX}; got {limit}"),
             })
             .collect()
     }
 
-    /// What it does, in sentences.
+    /// Describes the policy in plain sentences.
     #[must_use]
     pub fn explain(&self) -> Vec<String> {
-        let [in_flight, connections] = [self.in_flight, self.connections].map(usable);
+        let [in_flight, connections] = [self.in_flight, self.connections].map(clamp_limit);
         vec![
             format!(
-                "At most {in_flight} calls are under way at once; one more is refused at once, for there is \
-                 no queue."
+                "At most {in_flight} calls are in flight at once; further calls are rejected \
+                     immediately, not queued."
             ),
             format!(
-                "While a call takes 10ms that is up to {} calls a second, and while it takes 1s up to \
-                 {in_flight}.",
+                "That allows up to {} calls a second at 10ms latency, and up to {in_flight} at 1s.",
                 in_flight * 100
             ),
             format!("At most {connections} connections are open at once, idle ones included."),
-            "Nobody else's calls or connections are counted here, so one slow callee takes nothing from the \
-             others."
-                .to_owned(),
+            "Each callee has its own limits, so a slow callee does not starve the others.".to_owned(),
         ]
     }
 }
 
-fn usable(places: usize) -> usize {
-    places.clamp(1, PLACES_MAX)
+fn clamp_limit(limit: usize) -> usize {
+    limit.clamp(1, PERMITS_MAX)
 }
 
-/// A compartment of its own for one callee: so many calls, and so many connections.
+/// Isolates one callee by limiting its concurrent calls and connections.
 #[derive(Debug, Clone)]
 pub struct Bulkhead {
     calls: Limit,
@@ -72,22 +69,26 @@ pub struct Bulkhead {
 }
 
 impl Bulkhead {
-    /// Empty. Clones share the same places.
+    /// Creates a bulkhead. Clones share the same permits.
     #[must_use]
     pub fn new(policy: &Policy) -> Bulkhead {
-        let [calls, connections] = [policy.in_flight, policy.connections].map(usable).map(Limit::new);
+        let [calls, connections] = [policy.in_flight, policy.connections].map(clamp_limit).map(Limit::new);
         Bulkhead { calls, connections }
     }
 
-    /// A place here for each call, from its first byte to its last.
+    /// The call limit. Hold a permit from a call's first byte to its last.
     #[must_use]
     pub fn calls(&self) -> &Limit {
         &self.calls
     }
 
-    /// A place here for each connection, from before it is opened until after it is closed.
+    /// The connection limit. Hold a permit from before connecting until after closing.
     #[must_use]
     pub fn connections(&self) -> &Limit {
         &self.connections
     }
 }
+
+#[doc(hidden)]
+#[deprecated = "use `PERMITS_MAX`"]
+pub const PLACES_MAX: usize = PERMITS_MAX;

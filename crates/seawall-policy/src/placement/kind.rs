@@ -1,4 +1,4 @@
-//! The kinds of placement by name, and what each would do with a number of members.
+//! Names the placement algorithms and compares them under a membership change.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -12,55 +12,55 @@ use super::rendezvous::Rendezvous;
 use super::report::{Change, View, sample};
 use super::ring::{Bound, POINTS_DEFAULT, Ring};
 
-/// Most members that are compared: as many as a ring holds at its default number of points.
+/// Maximum members in a comparison: the capacity of a ring with the default number of points.
 pub const MEMBERS_MAX: u32 = 256;
 
-/// Most keys in a comparison's sample.
+/// Maximum number of sample keys in a comparison.
 pub const KEYS_MAX: u64 = 1_000_000;
 
-/// A way of placing keys on members.
+/// A placement algorithm.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Kind {
     /// A [`Ring`] with its default points.
     Ring,
-    /// The same, and nobody above the default [`Bound`].
+    /// A [`Ring`] with the default load [`Bound`].
     RingBounded,
     /// [`Rendezvous`].
     Rendezvous,
     /// [`Maglev`] with its default size.
     Maglev,
-    /// The link document's [ring](super::ring_crc32).
+    /// The [CRC-32 ring](super::ring_crc32).
     RingCrc32,
-    /// The remainder of the hash: what not to do, to compare with.
+    /// `hash % n`. Only a baseline for comparison.
     Modulo,
 }
 
-/// Not the name of a [`Kind`].
+/// Error for an unknown [`Kind`] name.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{name:?} is no kind of placement; use one of {}", names())]
+#[error("unknown placement {name:?}; use one of {}", names())]
 pub struct KindError {
-    /// What it says instead.
+    /// The invalid name.
     pub name: String,
 }
 
-/// A comparison nobody should wait for.
+/// Error for a comparison parameter that is zero or too large.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("{what}: use 1 to {max}; it says {found}")]
+#[error("{what}: must be 1 to {max}, got {found}")]
 pub struct OutOfRange {
-    /// Which number.
+    /// The parameter's name.
     pub what: &'static str,
-    /// The most it may be.
+    /// The maximum value.
     pub max: u64,
-    /// What it is.
+    /// The given value.
     pub found: u64,
 }
 
-/// How one kind spreads before and after a change of members, and what the change moves.
+/// The key distribution before and after a membership change, and the keys that move.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize)]
 pub struct Comparison {
-    /// Of which kind.
+    /// The algorithm.
     pub kind: Kind,
-    /// Keys in the sample.
+    /// Number of sample keys.
     pub keys: u64,
     /// Shares before and after, and movement.
     #[serde(flatten)]
@@ -68,7 +68,7 @@ pub struct Comparison {
 }
 
 impl Kind {
-    /// All of them.
+    /// All algorithms.
     pub const ALL: [Kind; 6] =
         [Kind::Ring, Kind::RingBounded, Kind::Rendezvous, Kind::Maglev, Kind::RingCrc32, Kind::Modulo];
 
@@ -102,8 +102,8 @@ impl FromStr for Kind {
 }
 
 impl Serialize for Kind {
-    fn serialize<S: serde::Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
-        to.serialize_str(self.as_str())
+    fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_str(self.as_str())
     }
 }
 
@@ -111,7 +111,7 @@ fn names() -> String {
     Kind::ALL.map(Kind::as_str).join(", ")
 }
 
-/// Members in a comparison are called `node-0`, `node-1` and so on.
+/// A member in a comparison, named `node-0`, `node-1` and so on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Node(u32);
 
@@ -121,29 +121,29 @@ impl fmt::Display for Node {
     }
 }
 
-/// What `kind` does with a sample of `keys` when the first `before` members become the first `after`.
+/// Measures `kind` on a sample of `keys` when the member count changes from `before` to `after`.
 ///
 /// # Errors
-/// When a number is 0, or above [`MEMBERS_MAX`] or [`KEYS_MAX`].
+/// If a number is 0, or above [`MEMBERS_MAX`] or [`KEYS_MAX`].
 pub fn compare(kind: Kind, before: u32, after: u32, keys: u64) -> Result<Comparison, OutOfRange> {
-    let within = |what, found: u64, max: u64| {
-        if (1..=max).contains(&found) { Ok(()) } else { Err(OutOfRange { what, max, found }) }
+    let check_range = |parameter, found: u64, max: u64| {
+        if (1..=max).contains(&found) { Ok(()) } else { Err(OutOfRange { what: parameter, max, found }) }
     };
-    within("members before", before.into(), MEMBERS_MAX.into())?;
-    within("members after", after.into(), MEMBERS_MAX.into())?;
-    within("keys", keys, KEYS_MAX)?;
+    check_range("members before", before.into(), MEMBERS_MAX.into())?;
+    check_range("members after", after.into(), MEMBERS_MAX.into())?;
+    check_range("keys", keys, KEYS_MAX)?;
     let members: Vec<Node> = (0..before.max(after)).map(Node).collect();
     let view = |n: u32| {
         let members = &members[..n as usize];
-        View { members, place: place(kind, members, keys) }
+        View { members, place: locator(kind, members, keys) }
     };
     Ok(Comparison { kind, keys, change: Change::measure(&view(before), &view(after), keys) })
 }
 
-/// Where a kind puts the keys of the sample, given its members.
-fn place(kind: Kind, members: &[Node], keys: u64) -> Box<dyn Fn(u64) -> Option<Node>> {
-    let weighed: Vec<(Node, u32)> = members.iter().map(|member| (*member, 1)).collect();
-    let ring = || Ring::new(&weighed, POINTS_DEFAULT);
+/// Builds the function that maps a sample key's hash to its member.
+fn locator(kind: Kind, members: &[Node], keys: u64) -> Box<dyn Fn(u64) -> Option<Node>> {
+    let weighted: Vec<(Node, u32)> = members.iter().map(|member| (*member, 1)).collect();
+    let ring = || Ring::new(&weighted, POINTS_DEFAULT);
     let n = members.len() as u32;
     match kind {
         Kind::Ring => {
@@ -151,28 +151,28 @@ fn place(kind: Kind, members: &[Node], keys: u64) -> Box<dyn Fn(u64) -> Option<N
             Box::new(move |hash| ring.owner(hash).copied())
         }
         Kind::RingBounded => {
-            let placed = assigned(&ring(), keys);
-            Box::new(move |hash| placed.get(&hash).copied())
+            let owners = assign_bounded(&ring(), keys);
+            Box::new(move |hash| owners.get(&hash).copied())
         }
         Kind::Rendezvous => {
-            let members = Rendezvous::new(&weighed);
+            let members = Rendezvous::new(&weighted);
             Box::new(move |hash| members.owner(hash).copied())
         }
         Kind::Maglev => {
-            let table = Maglev::new(&weighed, maglev::SIZE_DEFAULT);
+            let table = Maglev::new(&weighted, maglev::SIZE_DEFAULT);
             Box::new(move |hash| table.lookup(hash).copied())
         }
         Kind::RingCrc32 => {
-            let ring = presets::s2_links(n);
-            // The sample has hashes and no text; half of one is as good a checksum as any.
+            let ring = presets::links_ring(n);
+            // The sample has only hashes, so use the upper half in place of a checksum.
             Box::new(move |hash| Some(Node(ring.shard_at((hash >> 32) as u32))))
         }
         Kind::Modulo => Box::new(move |hash| Some(Node((hash % u64::from(n)) as u32))),
     }
 }
 
-/// The whole sample placed at once.
-fn assigned(ring: &Ring<Node>, keys: u64) -> HashMap<u64, Node> {
+/// Assigns the whole sample with bounded load.
+fn assign_bounded(ring: &Ring<Node>, keys: u64) -> HashMap<u64, Node> {
     let hashes: Vec<u64> = sample(keys).collect();
     let owners = ring.assign(&hashes, Bound::default()).into_iter().flatten().copied();
     hashes.iter().copied().zip(owners).collect()
@@ -190,17 +190,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_kind_reads_back_from_its_name_and_others_are_told_which_there_are() {
+    fn kind_names_round_trip_and_errors_list_them() {
         assert!(Kind::ALL.into_iter().all(|kind| kind.to_string().parse() == Ok(kind)));
-        let wrong = "rng".parse::<Kind>().unwrap_err().to_string();
+        let error = "rng".parse::<Kind>().unwrap_err().to_string();
         assert_eq!(
-            wrong,
-            "\"rng\" is no kind of placement; use one of ring, ring-bounded, rendezvous, maglev, ring-crc32, modulo"
+            error,
+            "unknown placement \"rng\"; use one of ring, ring-bounded, rendezvous, maglev, ring-crc32, \
+                 modulo"
         );
     }
 
     #[test]
-    fn a_comparison_is_four_lines_and_one_object() {
+    fn comparison_formats_as_text_and_json() {
         let report = compare(Kind::Modulo, 1, 2, 4).unwrap();
         let text = report.to_string();
         assert!(
@@ -212,10 +213,10 @@ mod tests {
     }
 
     #[test]
-    fn numbers_out_of_range_are_named_with_what_to_use() {
-        let refused = |before, after, keys| compare(Kind::Ring, before, after, keys).unwrap_err().to_string();
-        assert_eq!(refused(0, 1, 1), "members before: use 1 to 256; it says 0");
-        assert_eq!(refused(1, 257, 1), "members after: use 1 to 256; it says 257");
-        assert_eq!(refused(1, 1, 1_000_001), "keys: use 1 to 1000000; it says 1000001");
+    fn out_of_range_errors_give_the_valid_range() {
+        let error = |before, after, keys| compare(Kind::Ring, before, after, keys).unwrap_err().to_string();
+        assert_eq!(error(0, 1, 1), "members before: must be 1 to 256, got 0");
+        assert_eq!(error(1, 257, 1), "members after: must be 1 to 256, got 257");
+        assert_eq!(error(1, 1, 1_000_001), "keys: must be 1 to 1000000, got 1000001");
     }
 }

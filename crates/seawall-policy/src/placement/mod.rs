@@ -1,23 +1,22 @@
-//! Where a key lives, and which of several to ask.
+//! Maps keys to shards and nodes (range sharding, consistent hashing), and picks backends.
 //!
-//! | what is placed | by | because |
+//! | to place | use | because |
 //! |---|---|---|
-//! | data in shards | [`ranges`] of the [`hash`] | one interval of the primary key can be scanned, split, moved |
-//! | owners, caches | a [`ring`] | adding the eleventh of anything moves 1/11 of the keys and no others |
-//! | the same, when some keys are hot | a ring with [bounded](ring::Bound) load | a full member is passed over |
-//! | the same, among a few | [`rendezvous`] | no table at all, exact shares, exact weights |
-//! | flows | [`maglev`] | every table entry counts the same; a look-up is one read |
-//! | links as their document has it | [`ring_crc32`] | data placed by it stays where it is |
-//! | a set of shards, by either | [`spread`] | hash and shard go together |
-//! | stateless calls | [`p2c`] | two random choices, the less busy of them: no shared state, no herd |
+//! | data in shards | [`ranges`] of the [`hash`] | a primary-key range can be scanned, split and moved |
+//! | owners, caches | a [`ring`] | adding an eleventh member moves only 1/11 of the keys |
+//! | the same, with hot keys | a ring with [bounded](ring::Bound) load | a full member is skipped |
+//! | the same, with few members | [`rendezvous`] | no table, exact shares, exact weights |
+//! | flows | [`maglev`] | equal table entries; a lookup is one read |
+//! | existing CRC-32 sharded links | [`ring_crc32`] | data placed by it stays where it is |
+//! | shards, by ranges or CRC-32 | [`spread`] | returns hash and shard together |
+//! | stateless calls | [`p2c`] | the less busy of two random choices: no shared state, no herding |
 //!
-//! What each of them costs is no matter of opinion: [`report`] measures how evenly a placement spreads and what
-//! a change of members moves, and [`compare`] does both for each [`Kind`], modulo included.
+//! [`report`] measures how evenly a placement distributes keys and how many move when membership changes.
+//! [`compare`] does both for each [`Kind`], including modulo.
 //!
-//! Everything here must come to the same answer on every node, so it depends on bytes only: not on the order
-//! of configuration, not on pointers, not on the standard library's hasher, whose result is no promise, and
-//! not on the machine's mathematics library. Look-ups allocate nothing, except for those that answer with a
-//! list.
+//! Every node must compute the same result, so placement depends only on bytes: not on configuration order,
+//! pointers, the standard library's unstable hasher, or the platform's math library. Lookups do not allocate
+//! unless they return a list.
 
 pub mod hash;
 mod kind;

@@ -1,15 +1,25 @@
-//! The documents' numbers of placement.
+//! Placement presets.
 
 use super::ring_crc32::RingCrc32;
 
-/// Links (S2, Write Scaling (Sharding)): virtual nodes of each shard, "for even distribution".
-pub const S2_POINTS: u32 = 100;
+/// Virtual nodes per shard in the link shortener's CRC-32 ring. Changing this moves stored data.
+pub const LINKS_POINTS: u32 = 100;
 
-/// Links (S2, Write Scaling (Sharding)): its ring of so many shards, exactly as its code builds it.
+/// The link shortener's CRC-32 ring with the given number of shards.
 ///
 /// # Panics
-/// When `shards` is 0 or more than [`SHARDS_MAX`](super::ring_crc32::SHARDS_MAX).
+/// If `shards` is 0 or above [`SHARDS_MAX`](super::ring_crc32::SHARDS_MAX).
 #[must_use]
+pub fn links_ring(shards: u32) -> RingCrc32 {
+    RingCrc32::new(shards, LINKS_POINTS)
+}
+
+#[doc(hidden)]
+#[deprecated = "use `LINKS_POINTS`"]
+pub const S2_POINTS: u32 = LINKS_POINTS;
+
+#[doc(hidden)]
+#[deprecated = "use `links_ring`"]
 pub fn s2_links(shards: u32) -> RingCrc32 {
-    RingCrc32::new(shards, S2_POINTS)
+    links_ring(shards)
 }

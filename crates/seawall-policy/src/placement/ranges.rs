@@ -1,16 +1,16 @@
-//! Shards as ranges of the hash: shard `i` of `n` holds the `i`-th of `n` equal slices.
+//! Hash-range sharding: shard `i` of `n` holds the `i`-th of `n` equal ranges of the hash space.
 //!
-//! The alternative, `hash % n`, spreads as evenly but scatters a shard's keys over the whole table: to move
-//! or split one, every row must be read. With ranges a shard is `WHERE hk BETWEEN ? AND ?`, splitting one is
-//! choosing a number in the middle of it, and keys of the other shards are not touched.
+//! `hash % n` is just as even but scatters a shard's keys over the whole table, so moving or splitting a
+//! shard reads every row. With ranges a shard is `WHERE hk BETWEEN ? AND ?`, and a split picks a midpoint
+//! without touching other shards.
 
-use super::hash::ordered;
+use super::hash::to_signed;
 
-/// Most shards of one set. At a few GiB a shard this is beyond any single installation, and the table is 512
-/// KiB.
+/// Maximum number of shards in a set. At a few GiB per shard this exceeds any single installation; the table
+/// takes 512 KiB.
 pub const SHARDS_MAX: u32 = 65_536;
 
-/// A division of all 2^64 hashes into consecutive ranges.
+/// A partition of all 2^64 hashes into consecutive ranges.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Ranges {
     /// The first hash of each range, ascending; the first is `i64::MIN`.
@@ -18,35 +18,35 @@ pub struct Ranges {
 }
 
 impl Ranges {
-    /// `n` ranges that differ by at most one hash in size.
+    /// Creates `n` ranges that differ in size by at most one hash.
     ///
     /// # Panics
-    /// When `n` is 0 or more than [`SHARDS_MAX`]: configuration is checked before it comes here.
+    /// If `n` is 0 or above [`SHARDS_MAX`]. Callers validate configuration first.
     #[must_use]
     pub fn even(n: u32) -> Ranges {
         assert!((1..=SHARDS_MAX).contains(&n), "a shard set has 1 to {SHARDS_MAX} shards, not {n}");
-        let start = |i: u32| ordered(((u128::from(i) << 64) / u128::from(n)) as u64);
+        let start = |i: u32| to_signed(((u128::from(i) << 64) / u128::from(n)) as u64);
         Ranges { starts: (0..n).map(start).collect() }
     }
 
-    /// How many ranges there are.
+    /// The number of ranges.
     #[must_use]
     pub fn count(&self) -> u32 {
         self.starts.len() as u32
     }
 
-    /// The range that holds `hk`.
+    /// The index of the range that contains the shard-key hash `hk`.
     #[must_use]
     #[inline]
     pub fn shard_of(&self, hk: i64) -> u32 {
-        // The first start is the least i64, so at least one start is not above `hk`.
+        // The first start is `i64::MIN`, so the partition point is at least 1.
         (self.starts.partition_point(|start| *start <= hk) - 1) as u32
     }
 
-    /// The first and the last hash of range `i`, both inclusive.
+    /// The first and last hash of range `i`, both inclusive.
     ///
     /// # Panics
-    /// When there is no range `i`.
+    /// If `i` is out of range.
     #[must_use]
     pub fn bounds(&self, i: u32) -> (i64, i64) {
         let i = i as usize;
@@ -60,25 +60,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_shard_holds_everything() {
+    fn single_shard_covers_all_hashes() {
         assert_eq!(Ranges::even(1).bounds(0), (i64::MIN, i64::MAX));
     }
 
     #[test]
-    fn four_shards_are_the_four_quarters() {
+    fn four_shards_split_hashes_into_quarters() {
         let four = Ranges::even(4);
         assert_eq!(four.bounds(1), (i64::MIN / 2, -1));
         assert_eq!([i64::MIN, -1, 0, i64::MAX].map(|hk| four.shard_of(hk)), [0, 1, 2, 3]);
     }
 
     #[test]
-    fn a_hundred_thousand_codes_spread_within_two_per_cent_over_four_shards() {
+    fn keys_spread_within_two_percent_over_four_shards() {
         let four = Ranges::even(4);
-        let mut held = [0u32; 4];
+        let mut counts = [0u32; 4];
         for code in 0..100_000u32 {
-            held[four.shard_of(hk(format!("code-{code}").as_bytes())) as usize] += 1;
+            counts[four.shard_of(hk(format!("code-{code}").as_bytes())) as usize] += 1;
         }
-        assert!(held.iter().all(|n| (24_500..25_500).contains(n)), "{held:?}");
+        assert!(counts.iter().all(|n| (24_500..25_500).contains(n)), "{counts:?}");
     }
 
     proptest::proptest! {
@@ -96,7 +96,7 @@ mod tests {
         }
 
         #[test]
-        fn every_hash_lies_within_the_bounds_of_its_shard(n in 1u32..2_000, hk: i64) {
+        fn every_hash_is_within_its_shard_bounds(n in 1u32..2_000, hk: i64) {
             let ranges = Ranges::even(n);
             let (first, last) = ranges.bounds(ranges.shard_of(hk));
             proptest::prop_assert!((first..=last).contains(&hk));

@@ -1,112 +1,110 @@
-//! Highest random weight: every member draws a number for the key, the highest owns it (Thaler and
-//! Ravishankar 1998).
+//! Rendezvous (highest random weight) hashing: each member gets a pseudo-random score for the key, and the
+//! highest owns it (Thaler and Ravishankar 1998).
 //!
-//! A ring spends thousands of points a member to come close to even shares; here they are even to within
-//! chance, weights are exact, nothing is stored but the members, and losing one moves its keys to the others
-//! in proportion to their weights. The price is that each look-up asks every member: some 4 ns each, and 15 with
-//! unequal weights, where a ring takes 10 ns in all. So this is for a handful, and for the few look-ups where
-//! exact shares matter more than time.
+//! A ring needs thousands of points per member to approach even shares. Here shares are statistically even,
+//! weights are exact, only the members are stored, and a lost member's keys go to the others in proportion to
+//! their weights. But every lookup scores every member: about 4 ns each, or 15 ns with unequal weights,
+//! against 10 ns in total for a ring. Use it for a handful of members, or where exact shares matter more than
+//! speed.
 //!
 //! ## Weights
 //!
-//! A member with weight w and a draw u between 0 and 1 scores w / −ln u; the highest score wins with
-//! probability w / Σw, and changing one weight moves keys to or from that member only (Schindelhauer and
-//! Schomaker 2005). Multiplying the draw by the weight, as is often done, gives a member of twice the weight
-//! three times the keys of another.
+//! A member with weight w and a hash u between 0 and 1 scores w / −ln u. It wins with probability w / Σw, and
+//! changing its weight moves keys only to or from it (Schindelhauer and Schomaker 2005). The common shortcut
+//! of multiplying u by the weight gives a member with twice the weight three times the keys.
 //!
-//! `f64::ln` comes from the machine's mathematics library, and two of them may differ in the last bit: rarely,
-//! but then two nodes disagree about an owner for as long as both run. The logarithm here uses only addition,
-//! multiplication and division, whose results IEEE 754 fixes to the bit and Rust never fuses. An integer
-//! logarithm would do as well, and needs a table or 40 squarings for the same 13 digits.
+//! `f64::ln` comes from the platform's math library and may differ in the last bit, which would make two
+//! nodes disagree permanently about an owner. The logarithm here uses only addition, multiplication and
+//! division, which IEEE 754 specifies exactly and Rust never fuses. An integer logarithm would also work, but
+//! needs a table or 40 squarings for the same 13 digits.
 
 use std::cmp::Ordering;
 use std::f64::consts::{LN_2, SQRT_2};
 use std::fmt::Display;
 
 use super::hash;
-use super::ring::by_name;
+use super::ring::sorted_by_name;
 
-/// Members, each with its name's hash and its weight. Immutable: build a new one when members change.
+/// An immutable rendezvous hash over weighted members. Build a new one when membership changes.
 #[derive(Debug, Clone)]
 pub struct Rendezvous<T> {
     members: Box<[T]>,
-    /// One for each member.
-    names: Box<[u64]>,
-    /// One for each member; empty when all weights are alike, and then the draws alone decide.
+    name_hashes: Box<[u64]>,
+    /// One per member; empty if all weights are equal, in which case the hashes alone decide.
     weights: Box<[f64]>,
 }
 
 impl<T: Clone + Display> Rendezvous<T> {
-    /// `members` with their weights: weight 2 owns twice as much as weight 1, weight 0 owns nothing.
+    /// Creates a placement in which shares are proportional to weight; weight 0 owns nothing.
     ///
-    /// A member draws by what it displays as, so every node that knows the same names comes to the same
-    /// owner, in whichever order it learnt them. No two may display alike: one of them would own nothing.
+    /// Scores derive from a member's `Display` output, so the same names give the same owners in any order.
+    /// Names must be unique: a duplicate would own nothing.
     #[must_use]
     pub fn new(members: &[(T, u32)]) -> Rendezvous<T> {
-        let mut named = by_name(members);
+        let mut named = sorted_by_name(members);
         named.retain(|(_, _, weight)| *weight > 0);
-        let alike = named.windows(2).all(|two| two[0].2 == two[1].2);
-        let weighed = if alike { &[] } else { &named[..] };
+        let equal_weights = named.windows(2).all(|pair| pair[0].2 == pair[1].2);
+        let weighted = if equal_weights { &[] } else { &named[..] };
         Rendezvous {
             members: named.iter().map(|(_, member, _)| (*member).clone()).collect(),
-            names: named.iter().map(|(name, _, _)| hash::of(name.as_bytes())).collect(),
-            weights: weighed.iter().map(|(_, _, weight)| f64::from(*weight)).collect(),
+            name_hashes: named.iter().map(|(name, _, _)| hash::of(name.as_bytes())).collect(),
+            weights: weighted.iter().map(|(_, _, weight)| f64::from(*weight)).collect(),
         }
     }
 }
 
 impl<T> Rendezvous<T> {
-    /// Who owns the key with this hash (see [`hash::of`]); `None` when nobody has any weight.
+    /// The owner of the key with this hash (see [`hash::of`]), or `None` if no member has weight.
     #[must_use]
     #[inline]
     pub fn owner(&self, key_hash: u64) -> Option<&T> {
-        let draw = |m: &usize| self.draw(key_hash, *m);
+        let rank = |m: &usize| self.rank(key_hash, *m);
         let best =
-            (0..self.members.len()).map(|m| (m, draw(&m))).reduce(|a, b| if b.1.beats(&a.1) { b } else { a });
+            (0..self.members.len()).map(|m| (m, rank(&m))).reduce(|a, b| if b.1.beats(&a.1) { b } else { a });
         best.map(|(m, _)| &self.members[m])
     }
 
-    /// The owner and those who would own the key if it were not there, in that order: at most `n`, each once.
+    /// Up to `n` distinct members in failover order, starting with the owner.
     #[must_use]
     pub fn owners(&self, key_hash: u64, n: usize) -> Vec<&T> {
-        let mut line: Vec<_> = (0..self.members.len()).map(|m| (m, self.draw(key_hash, m))).collect();
-        // Stable, so that equals stay in the order of their names, as in `owner`.
-        line.sort_by(|a, b| b.1.order(&a.1));
-        line.into_iter().take(n).map(|(m, _)| &self.members[m]).collect()
+        let mut ranked: Vec<_> = (0..self.members.len()).map(|m| (m, self.rank(key_hash, m))).collect();
+        // A stable sort breaks ties by name, as `owner` does.
+        ranked.sort_by(|a, b| b.1.compare(&a.1));
+        ranked.into_iter().take(n).map(|(m, _)| &self.members[m]).collect()
     }
 
-    /// The members that have any weight, by name.
+    /// The members with non-zero weight, sorted by name.
     #[must_use]
     pub fn members(&self) -> &[T] {
         &self.members
     }
 
-    fn draw(&self, key_hash: u64, member: usize) -> Draw {
-        let draw = hash::draw(self.names[member], key_hash);
-        let score = self.weights.get(member).map_or(0.0, |weight| weight / cost(draw));
-        Draw { score, draw }
+    fn rank(&self, key_hash: u64, member: usize) -> Rank {
+        let draw = hash::for_member(self.name_hashes[member], key_hash);
+        let score = self.weights.get(member).map_or(0.0, |weight| weight / neg_ln(draw));
+        Rank { score, draw }
     }
 }
 
-/// What a member drew for a key. Where all weights are alike all scores are 0.
-struct Draw {
+/// A member's rank for one key. With equal weights every score is 0.
+struct Rank {
     score: f64,
     draw: u64,
 }
 
-impl Draw {
-    fn order(&self, other: &Draw) -> Ordering {
+impl Rank {
+    fn compare(&self, other: &Rank) -> Ordering {
         self.score.total_cmp(&other.score).then(self.draw.cmp(&other.draw))
     }
 
-    fn beats(&self, other: &Draw) -> bool {
-        self.order(other) == Ordering::Greater
+    fn beats(&self, other: &Rank) -> bool {
+        self.compare(other) == Ordering::Greater
     }
 }
 
-/// −ln of the draw as a number between 0 and 1 (to 13 digits); never below 2^-64.
-fn cost(draw: u64) -> f64 {
-    // draw = 2^exponent × mantissa, the mantissa between √½ and √2, where the series is short.
+/// −ln(draw / 2^64) to 13 digits, at least 2^-64.
+fn neg_ln(draw: u64) -> f64 {
+    // draw = 2^exponent × mantissa, with the mantissa between √½ and √2, where the series converges fast.
     let zeros = (draw | 1).leading_zeros();
     let mantissa = ((draw | 1) << zeros) as f64 / 2f64.powi(63);
     let (mantissa, halvings) = if mantissa > SQRT_2 {
@@ -130,12 +128,12 @@ mod tests {
         (0..KEYS).map(|i| hash::of(&i.to_be_bytes()))
     }
 
-    fn share(of: &Rendezvous<&str>, member: &str) -> f64 {
-        keys().filter(|k| of.owner(*k) == Some(&member)).count() as f64 / KEYS as f64
+    fn share(placement: &Rendezvous<&str>, member: &str) -> f64 {
+        keys().filter(|k| placement.owner(*k) == Some(&member)).count() as f64 / KEYS as f64
     }
 
     #[test]
-    fn weights_two_one_and_none_get_two_thirds_one_third_and_nothing() {
+    fn shares_are_proportional_to_weight() {
         let members = Rendezvous::new(&[("a", 2), ("b", 1), ("c", 0)]);
         // Three standard deviations of a sample of 100,000.
         assert!((share(&members, "a") - 2.0 / 3.0).abs() < 0.0045, "{}", share(&members, "a"));
@@ -143,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn a_changed_weight_moves_keys_to_or_from_that_member_only() {
+    fn weight_change_moves_only_that_members_keys() {
         let before = Rendezvous::new(&[("a", 2), ("b", 1), ("c", 3)]);
         let after = Rendezvous::new(&[("a", 2), ("b", 5), ("c", 3)]);
         for key in keys() {
@@ -153,32 +151,31 @@ mod tests {
     }
 
     #[test]
-    fn equal_weights_give_the_owners_that_no_weights_give() {
+    fn weighted_and_unweighted_paths_agree() {
         let even = Rendezvous::new(&[("a", 1), ("b", 1), ("c", 1)]);
-        // The fourth has next to nothing, so that the others are compared by their scores.
+        // The negligible fourth weight forces the weighted code path.
         let scored = Rendezvous::new(&[("a", u32::MAX), ("b", u32::MAX), ("c", u32::MAX), ("d", 1)]);
         assert!(keys().all(|k| even.owner(k) == scored.owner(k)));
     }
 
     #[test]
-    fn the_logarithm_agrees_with_the_mathematics_library_to_eleven_digits() {
+    fn logarithm_matches_the_math_library() {
         let mut rng = crate::Rng::new(1);
         let draws = (0..100_000).map(|i| rng.next_u64() >> (i % 64));
         for draw in draws.chain([0, 1, 2, 3, 1 << 63, (1 << 63) + 1, (1 << 62) * 3]) {
             let exact = -(((draw | 1) as f64) / 2f64.powi(64)).ln();
             assert!(
-                (cost(draw) - exact).abs() <= 1e-13 * exact.max(1.0),
+                (neg_ln(draw) - exact).abs() <= 1e-13 * exact.max(1.0),
                 "{draw}: {} for {exact}",
-                cost(draw)
+                neg_ln(draw)
             );
         }
     }
 
     #[test]
-    fn the_logarithm_has_the_same_bits_everywhere() {
-        // Computed by this code and by another language. A platform that finds others would disagree about
-        // owners with the rest.
-        let bits = [1, 12_345, 1 << 40, u64::MAX / 3, u64::MAX - 1].map(|draw| cost(draw).to_bits());
+    fn logarithm_is_bit_exact_across_platforms() {
+        // Cross-checked in another language. A platform with different bits would disagree about owners.
+        let bits = [1, 12_345, 1 << 40, u64::MAX / 3, u64::MAX - 1].map(|draw| neg_ln(draw).to_bits());
         let expected = [
             4_631_440_132_077_664_751,
             4_630_114_243_298_898_869,
@@ -190,19 +187,19 @@ mod tests {
     }
 
     #[test]
-    fn the_first_of_the_line_is_the_owner_and_the_second_its_heir() {
+    fn second_owner_takes_over_when_first_is_removed() {
         let five = Rendezvous::new(&["a", "b", "c", "d", "e"].map(|name| (name, 1)));
         let four = Rendezvous::new(&["e", "d", "b", "a"].map(|name| (name, 1)));
         for key in keys().take(10_000) {
-            let line = five.owners(key, 2);
-            assert_eq!(five.owner(key), Some(line[0]));
-            assert_eq!(four.owner(key), Some(if *line[0] == "c" { line[1] } else { line[0] }));
+            let ranked = five.owners(key, 2);
+            assert_eq!(five.owner(key), Some(ranked[0]));
+            assert_eq!(four.owner(key), Some(if *ranked[0] == "c" { ranked[1] } else { ranked[0] }));
         }
     }
 
     #[test]
-    fn nobody_owns_what_there_is_nobody_for() {
-        let nobody = Rendezvous::<String>::new(&[]);
-        assert!(nobody.owner(1).is_none() && nobody.owners(1, 3).is_empty());
+    fn empty_placement_has_no_owner() {
+        let empty = Rendezvous::<String>::new(&[]);
+        assert!(empty.owner(1).is_none() && empty.owners(1, 3).is_empty());
     }
 }

@@ -1,8 +1,7 @@
-//! What a placement is like, in numbers: how evenly it spreads, and what a change of members moves.
+//! Measures a placement: how evenly it distributes keys, and how many move when membership changes.
 //!
-//! Anything that turns a hash into a member can be measured, by asking it about a sample of keys. The sample
-//! is the same every time: the hashes of the numbers from 0 on. With n keys a member, chance alone moves a
-//! share by about 1/√n of it; at 100,000 keys and ten members that is 1 %.
+//! Any function from hash to member can be measured on a fixed sample, the hashes of 0, 1, 2 and so on. With
+//! n keys per member, sampling error is about 1/√n of a share: 1 % for 100,000 keys on ten members.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -11,49 +10,49 @@ use serde::Serialize;
 
 use super::hash;
 
-/// The hashes of the first so many keys of the sample.
+/// The hashes of the first `keys` sample keys.
 pub fn sample(keys: u64) -> impl Iterator<Item = u64> {
     (0..keys).map(|i| hash::of(&i.to_be_bytes()))
 }
 
-/// A placement to be measured: its members, which are taken to have equal weights, and where a hash goes.
+/// A placement to measure. Members are assumed to have equal weights.
 #[derive(Debug, Clone, Copy)]
 pub struct View<'a, M, F> {
-    /// All that should get a share, also those that get none.
+    /// All members that should get a share, including any that get none.
     pub members: &'a [M],
-    /// The member for a hash.
+    /// Maps a hash to its member.
     pub place: F,
 }
 
-/// How evenly members share.
+/// Statistics of the load distribution across members.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize)]
 pub struct Imbalance {
-    /// How many share.
+    /// Number of members.
     pub members: usize,
-    /// What each would have: keys, or a part of the circle.
+    /// Mean load per member, in keys or as a fraction of the ring.
     pub mean: f64,
-    /// What the busiest has, in means.
+    /// The highest load divided by the mean.
     pub max_over_mean: f64,
-    /// What the idlest has, in means.
+    /// The lowest load divided by the mean.
     pub min_over_mean: f64,
-    /// The standard deviation of all, in means.
+    /// The standard deviation divided by the mean.
     pub deviation_over_mean: f64,
 }
 
 impl Imbalance {
-    /// Of what each member has: shares of a circle as well as counts. All 0 when there is nothing.
+    /// Computes the statistics from each member's share or key count. All are 0 if there is no load.
     #[must_use]
     pub fn of(loads: &[f64]) -> Imbalance {
         let members = loads.len();
         let mean = loads.iter().sum::<f64>() / members.max(1) as f64;
         if mean <= 0.0 {
-            let none = 0.0;
+            let zero = 0.0;
             return Imbalance {
                 members,
                 mean,
-                max_over_mean: none,
-                min_over_mean: none,
-                deviation_over_mean: none,
+                max_over_mean: zero,
+                min_over_mean: zero,
+                deviation_over_mean: zero,
             };
         }
         let squares: f64 = loads.iter().map(|load| (load - mean) * (load - mean)).sum();
@@ -66,11 +65,11 @@ impl Imbalance {
         }
     }
 
-    /// Of a sample of `keys`.
+    /// Measures a placement on a sample of `keys` keys.
     pub fn measure<M: Ord>(view: &View<'_, M, impl Fn(u64) -> Option<M>>, keys: u64) -> Imbalance {
-        let mut tally = Tally::new(view.members);
-        sample(keys).for_each(|key| tally.count((view.place)(key).as_ref()));
-        Imbalance::of(&tally.loads)
+        let mut counts = KeyCounts::new(view.members);
+        sample(keys).for_each(|key| counts.count((view.place)(key).as_ref()));
+        Imbalance::of(&counts.loads)
     }
 }
 
@@ -80,23 +79,23 @@ impl fmt::Display for Imbalance {
         let members = if *members == 1 { "1 member".to_owned() } else { format!("{members} members") };
         write!(
             f,
-            "{members}: the busiest has {max_over_mean:.3} times the mean, the idlest {min_over_mean:.3}, \
-             standard deviation {:.2} %",
+            "{members}: the busiest has {max_over_mean:.3} times the mean, the least busy \
+                 {min_over_mean:.3}, standard deviation {:.2} %",
             100.0 * deviation_over_mean
         )
     }
 }
 
-/// What a change of members moves. All are parts of 1.
+/// The keys moved by a membership change, as fractions of all keys.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize)]
 pub struct Movement {
-    /// Keys that changed their member.
+    /// Keys that moved to another member.
     pub moved: f64,
-    /// Keys that had to: k/n when k of n leave, k/(n+k) when k join n.
+    /// The minimum that must move: k/n when k of n members leave, k/(n+k) when k join n.
     pub due: f64,
-    /// What moved beyond that.
+    /// Movement beyond the minimum.
     pub excess: f64,
-    /// Keys that changed from one to another although both were there before and after.
+    /// Keys that moved between two members present both before and after.
     pub between_survivors: f64,
 }
 
@@ -105,7 +104,8 @@ impl fmt::Display for Movement {
         let Movement { moved, due, excess, between_survivors } = self;
         write!(
             f,
-            "{:.2} % of the keys move where {:.2} % are due ({:+.2} %), {:.2} % between members that stay",
+            "{:.2} % of the keys move where the minimum is {:.2} % ({:+.2} %), {:.2} % between members \
+                 that stay",
             100.0 * moved,
             100.0 * due,
             100.0 * excess,
@@ -114,25 +114,25 @@ impl fmt::Display for Movement {
     }
 }
 
-/// A change of members: what they had, what they have, and what it took.
+/// The effect of a membership change.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize)]
 pub struct Change {
-    /// How evenly they shared.
+    /// The distribution before the change.
     pub before: Imbalance,
-    /// How evenly they share.
+    /// The distribution after the change.
     pub after: Imbalance,
-    /// What changed hands.
+    /// The keys that moved.
     pub movement: Movement,
 }
 
 impl Change {
-    /// Of a sample of `keys`, each placed once by either.
+    /// Compares two placements on a sample of `keys` keys.
     pub fn measure<M: Ord>(
         before: &View<'_, M, impl Fn(u64) -> Option<M>>,
         after: &View<'_, M, impl Fn(u64) -> Option<M>>,
         keys: u64,
     ) -> Change {
-        let (mut old, mut new) = (Tally::new(before.members), Tally::new(after.members));
+        let (mut old, mut new) = (KeyCounts::new(before.members), KeyCounts::new(after.members));
         let (mut moved, mut between) = (0u64, 0u64);
         for key in sample(keys) {
             let (from, to) = ((before.place)(key), (after.place)(key));
@@ -145,13 +145,13 @@ impl Change {
                     u64::from([&from, &to].into_iter().all(|member| member.as_ref().is_some_and(stays)));
             }
         }
-        let part = |count: u64| count as f64 / keys.max(1) as f64;
+        let fraction = |count: u64| count as f64 / keys.max(1) as f64;
         let survivors = old.index.keys().filter(|member| new.index.contains_key(*member)).count();
-        let (moved, due) = (part(moved), due(old.loads.len(), new.loads.len(), survivors));
+        let (moved, due) = (fraction(moved), min_movement(old.loads.len(), new.loads.len(), survivors));
         Change {
             before: Imbalance::of(&old.loads),
             after: Imbalance::of(&new.loads),
-            movement: Movement { moved, due, excess: moved - due, between_survivors: part(between) },
+            movement: Movement { moved, due, excess: moved - due, between_survivors: fraction(between) },
         }
     }
 }
@@ -163,19 +163,19 @@ impl fmt::Display for Change {
     }
 }
 
-/// Keys of each member.
-struct Tally<'a, M> {
+/// Key counts per member.
+struct KeyCounts<'a, M> {
     index: BTreeMap<&'a M, usize>,
     loads: Vec<f64>,
 }
 
-impl<M: Ord> Tally<'_, M> {
-    fn new(members: &[M]) -> Tally<'_, M> {
+impl<M: Ord> KeyCounts<'_, M> {
+    fn new(members: &[M]) -> KeyCounts<'_, M> {
         let index = members.iter().enumerate().map(|(i, member)| (member, i)).collect();
-        Tally { index, loads: vec![0.0; members.len()] }
+        KeyCounts { index, loads: vec![0.0; members.len()] }
     }
 
-    /// A key for nobody counts for nobody.
+    /// Ignores keys without a known member.
     fn count(&mut self, member: Option<&M>) {
         if let Some(at) = member.and_then(|member| self.index.get(member)) {
             self.loads[*at] += 1.0;
@@ -183,11 +183,11 @@ impl<M: Ord> Tally<'_, M> {
     }
 }
 
-/// The least that can move between even placements: a survivor keeps the smaller of its two shares.
-fn due(before: usize, after: usize, survivors: usize) -> f64 {
+/// The minimum movement between even placements: a surviving member keeps the smaller of its two shares.
+fn min_movement(before: usize, after: usize, survivors: usize) -> f64 {
     match before.max(after) {
         0 => 0.0,
-        most => 1.0 - survivors as f64 / most as f64,
+        max_members => 1.0 - survivors as f64 / max_members as f64,
     }
 }
 
@@ -196,30 +196,35 @@ mod tests {
     use super::*;
 
     #[test]
-    fn two_three_and_seven_of_twelve() {
+    fn imbalance_of_known_loads() {
         let uneven = Imbalance::of(&[2.0, 3.0, 7.0]);
         assert_eq!((uneven.mean, uneven.max_over_mean, uneven.min_over_mean), (4.0, 1.75, 0.5));
         assert!((uneven.deviation_over_mean - (14.0f64 / 3.0).sqrt() / 4.0).abs() < 1e-12);
         assert_eq!(
             uneven.to_string(),
-            "3 members: the busiest has 1.750 times the mean, the idlest 0.500, standard deviation 54.01 %"
+            "3 members: the busiest has 1.750 times the mean, the least busy 0.500, standard deviation \
+                 54.01 %"
         );
     }
 
     #[test]
-    fn what_is_due_is_k_of_n_leaving_and_k_of_n_plus_k_joining() {
-        for (due, parts) in [(due(10, 7, 7), 0.3), (due(7, 10, 7), 0.3), (due(10, 11, 10), 1.0 / 11.0)] {
-            assert!((due - parts).abs() < 1e-12, "{due}");
+    fn minimum_movement_for_leaves_and_joins() {
+        for (actual, expected) in [
+            (min_movement(10, 7, 7), 0.3),
+            (min_movement(7, 10, 7), 0.3),
+            (min_movement(10, 11, 10), 1.0 / 11.0),
+        ] {
+            assert!((actual - expected).abs() < 1e-12, "{actual}");
         }
-        assert!((due(10, 10, 9) - 0.1).abs() < 1e-12, "one replaced by another");
-        assert_eq!([due(0, 0, 0), due(0, 5, 0), due(5, 5, 5)], [0.0, 1.0, 0.0]);
+        assert!((min_movement(10, 10, 9) - 0.1).abs() < 1e-12, "one replaced by another");
+        assert_eq!([min_movement(0, 0, 0), min_movement(0, 5, 0), min_movement(5, 5, 5)], [0.0, 1.0, 0.0]);
     }
 
     #[test]
-    fn a_swap_between_two_that_stay_is_seen() {
+    fn detects_movement_between_surviving_members() {
         let (all, fewer) = (["a", "b", "c"], ["a", "b"]);
         let before = View { members: &all, place: |hash: u64| Some(all[(hash % 3) as usize]) };
-        // "a" and "b" trade places, and "c" goes to "a".
+        // "a" and "b" swap keys, and those of "c" go to "a".
         let after = View { members: &fewer, place: |hash: u64| Some(["b", "a", "a"][(hash % 3) as usize]) };
         let movement = Change::measure(&before, &after, 30_000).movement;
         assert!(movement.moved == 1.0 && (movement.between_survivors - 2.0 / 3.0).abs() < 0.01);
@@ -227,14 +232,14 @@ mod tests {
         assert!(
             movement
                 .to_string()
-                .starts_with("100.00 % of the keys move where 33.33 % are due (+66.67 %), 66.")
+                .starts_with("100.00 % of the keys move where the minimum is 33.33 % (+66.67 %), 66.")
         );
     }
 
     #[test]
-    fn nobody_and_nothing_are_zero_and_not_a_division_by_it() {
-        let nobody: View<'_, u32, _> = View { members: &[], place: |_: u64| None };
-        assert_eq!(Imbalance::measure(&nobody, 10).max_over_mean, 0.0);
-        assert_eq!(Change::measure(&nobody, &nobody, 0).movement.moved, 0.0);
+    fn empty_input_does_not_divide_by_zero() {
+        let empty: View<'_, u32, _> = View { members: &[], place: |_: u64| None };
+        assert_eq!(Imbalance::measure(&empty, 10).max_over_mean, 0.0);
+        assert_eq!(Change::measure(&empty, &empty, 0).movement.moved, 0.0);
     }
 }

@@ -1,20 +1,19 @@
-//! The link document's own ring (S2, Write Scaling (Sharding)), for data already placed by it.
+//! A CRC-32 consistent-hash ring, for compatibility with link data already placed by it.
 //!
-//! Shard `i` stands at the CRC32 of `shard-i-vnode-0`, `shard-i-vnode-1` and so on, 100 of them. A key belongs
-//! to the first point at or after its own CRC32, and past the last to the first. The document walks the whole
-//! list for that; here it is a binary search with the same answers. Its one worked example is wrong: `aB7x3K`
-//! of 4 shards lies on shard 0, not 2.
+//! The points of shard `i` are the CRC-32 of `shard-i-vnode-0`, `shard-i-vnode-1` and so on, usually 100 of
+//! them. A key belongs to the first point at or after its own CRC-32, wrapping around. For example, with 4
+//! shards `aB7x3K` is on shard 0.
 //!
-//! The busiest of 4, 8 and 16 shards has 1.23, 1.40 and 1.45 times the mean, and 10 → 11 moves 12.1 % where
-//! 9.1 % are due. For anything new use a [`ring`](super::ring).
+//! The busiest of 4, 8 and 16 shards has 1.23, 1.40 and 1.45 times the mean, and going from 10 to 11 shards
+//! moves 12.1 % of the keys where the minimum is 9.1 %. For new data use a [`ring`](super::ring).
 
-/// Most shards: the document goes to 16. Ours would be some 800 KiB at its 100 points each.
+/// Maximum number of shards: about 800 KiB at 100 points each.
 pub const SHARDS_MAX: u32 = 1_024;
 
-/// Most points of a shard.
+/// Maximum points per shard.
 pub const POINTS_MAX: u32 = 1_024;
 
-/// Shards on a circle of 2^32 checksums.
+/// Shards on a ring of 2^32 checksums.
 #[derive(Debug, Clone)]
 pub struct RingCrc32 {
     /// Checksum and shard, ascending.
@@ -22,12 +21,11 @@ pub struct RingCrc32 {
 }
 
 impl RingCrc32 {
-    /// A ring of `shards`, numbered from 0, with so many points each. The document's number of points is in
-    /// [`presets::s2_links`](super::presets::s2_links).
+    /// Creates a ring with shards numbered from 0. [`presets::links_ring`](super::presets::links_ring) uses
+    /// the standard number of points.
     ///
     /// # Panics
-    /// When either is 0 or more than [`SHARDS_MAX`] and [`POINTS_MAX`]: configuration is checked before it
-    /// comes here.
+    /// If an argument is 0 or above [`SHARDS_MAX`] or [`POINTS_MAX`]. Callers validate configuration first.
     #[must_use]
     pub fn new(shards: u32, points_per_shard: u32) -> RingCrc32 {
         assert!((1..=SHARDS_MAX).contains(&shards), "this ring has 1 to {SHARDS_MAX} shards, not {shards}");
@@ -38,7 +36,7 @@ impl RingCrc32 {
         let mut points: Vec<(u32, u32)> = (0..shards)
             .flat_map(|shard| (0..points_per_shard).map(move |vnode| (point(shard, vnode), shard)))
             .collect();
-        // By checksum alone and stable, like the document's sort: of two that collide the lower shard wins.
+        // A stable sort by checksum alone, so the lower shard wins a collision.
         points.sort_by_key(|(at, _)| *at);
         RingCrc32 { points: points.into() }
     }
@@ -55,11 +53,11 @@ impl RingCrc32 {
     #[inline]
     pub fn shard_at(&self, crc32: u32) -> u32 {
         let at = self.points.partition_point(|(point, _)| *point < crc32);
-        // There is at least one point, so past the last there is a first.
+        // Wrap around; there is always at least one point.
         self.points.get(at).unwrap_or(&self.points[0]).1
     }
 
-    /// The points, ascending: checksum and shard.
+    /// The `(checksum, shard)` points, ascending.
     #[must_use]
     pub fn points(&self) -> &[(u32, u32)] {
         &self.points
@@ -75,13 +73,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_checksum_is_the_one_of_zlib() {
-        // The check value every description of CRC-32/ISO-HDLC gives.
+    fn checksum_matches_zlib_crc32() {
+        // The standard check value of CRC-32/ISO-HDLC.
         assert_eq!(crc32fast::hash(b"123456789"), 0xCBF4_3926);
     }
 
     #[test]
-    fn of_two_points_that_collide_the_lower_shard_comes_first() {
+    fn lower_shard_wins_a_point_collision() {
         let mut ring = RingCrc32 { points: [(7, 1), (7, 2), (9, 0)].into() };
         assert_eq!([7, 8, 9, 10].map(|crc| ring.shard_at(crc)), [1, 0, 0, 1]);
         ring.points[1].0 = 8;

@@ -1,67 +1,68 @@
-//! The rule, without threads.
+//! The GCRA arithmetic and a single-threaded rate limiter.
 
 use super::policy::Policy;
 use crate::Mono;
 
-/// Refused: too many came. Answer with 429 and `Retry-After`.
+/// The rate limit is exceeded. Respond with 429 and `Retry-After`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("the rate limit is exhausted")]
 pub struct Exhausted {
-    /// From this moment on the same request is admitted, if nobody else asks before; the end of time
-    /// (`u64::MAX`) for more at once than the burst, which never is.
+    /// When the same request would be admitted if no others arrive first. `u64::MAX` for a batch larger than
+    /// the burst, which is never admitted.
     pub retry_at: Mono,
 }
 
-/// What an admission leaves, as of that very admission: two calls at once are never told the same number.
+/// The quota left after an admission. Concurrent admissions never get the same `remaining`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Left {
-    /// How many more would be admitted at once.
+pub struct Quota {
+    /// How many more requests would be admitted immediately.
     pub remaining: u32,
-    /// From this moment on the whole burst is there again, if nobody else asks before.
+    /// When the full burst is available again if no more requests arrive.
     pub full_at: Mono,
 }
 
-/// The rule itself: two numbers, and what a TAT becomes.
+/// The GCRA parameters and TAT update rule.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Gcra {
-    /// Nanoseconds each request moves the TAT on.
+    /// Nanoseconds by which each request advances the TAT.
     interval: u64,
     /// Nanoseconds the TAT may run ahead of the clock.
-    reach: u64,
+    tolerance: u64,
 }
 
 impl Gcra {
     pub(super) fn new(policy: &Policy) -> Gcra {
         let interval = policy.rate.interval_ns();
-        Gcra { interval, reach: interval.saturating_mul(u64::from(policy.burst())) }
+        Gcra { interval, tolerance: interval.saturating_mul(u64::from(policy.burst())) }
     }
 
-    /// The TAT after admitting `n` more, always later than `tat` when `n` is not 0. A clock that seems to
-    /// step back only makes it stricter.
+    /// The TAT after admitting `n` requests; always later than `tat` if `n` is not 0. A clock that appears to
+    /// go backwards only makes the limit stricter.
     #[inline]
     pub(super) fn next(self, tat: u64, now: Mono, n: u32) -> Result<u64, Exhausted> {
         let cost = self.interval.saturating_mul(u64::from(n));
         let next = tat.max(now.0).saturating_add(cost);
-        if next <= now.0.saturating_add(self.reach) {
+        if next <= now.0.saturating_add(self.tolerance) {
             return Ok(next);
         }
-        let never = cost > self.reach;
-        Err(Exhausted { retry_at: Mono(if never { u64::MAX } else { next - self.reach }) })
+        let exceeds_burst = cost > self.tolerance;
+        Err(Exhausted { retry_at: Mono(if exceeds_burst { u64::MAX } else { next - self.tolerance }) })
     }
 
     pub(super) fn remaining(self, tat: u64, now: Mono) -> u32 {
         let ahead = tat.saturating_sub(now.0);
-        u32::try_from(self.reach.saturating_sub(ahead) / self.interval).unwrap_or(u32::MAX)
+        u32::try_from(self.tolerance.saturating_sub(ahead) / self.interval).unwrap_or(u32::MAX)
     }
 
-    pub(super) fn left(self, tat: u64, now: Mono) -> Left {
-        Left { remaining: self.remaining(tat, now), full_at: Mono(tat.max(now.0)) }
+    pub(super) fn quota(self, tat: u64, now: Mono) -> Quota {
+        Quota { remaining: self.remaining(tat, now), full_at: Mono(tat.max(now.0)) }
     }
 
-    /// What an admission at `now` leaves. Threads read the clock a moment before they get here, so the one before may
-    /// have been admitted at a later `now`: a 64th of an interval is forgiven, or both would be told the same number.
-    pub(super) fn admitted(self, tat: u64, now: Mono) -> Left {
-        self.left(tat, Mono(now.0.saturating_add(self.interval / 64)))
+    /// The quota left after an admission at `now`. Threads read the clock slightly before they get here, so
+    /// the previous admission may have used a later `now`. A slack of 1/64 interval keeps the two from
+    /// reporting the same number.
+    pub(super) fn quota_after_admission(self, tat: u64, now: Mono) -> Quota {
+        self.quota(tat, Mono(now.0.saturating_add(self.interval / 64)))
     }
 
     pub(super) fn reset(tat: u64, now: Mono) -> u64 {
@@ -69,7 +70,7 @@ impl Gcra {
     }
 }
 
-/// Decides; knows nothing of threads. Owned by a loop; [`Limiter`](super::Limiter) is the same for threads.
+/// Single-threaded rate limiter. [`Limiter`](super::Limiter) is the thread-safe equivalent.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Core {
     gcra: Gcra,
@@ -77,24 +78,24 @@ pub struct Core {
 }
 
 impl Core {
-    /// Nothing admitted yet: the whole burst is there.
+    /// Starts with the full burst available.
     #[must_use]
     pub fn new(policy: &Policy) -> Core {
         Core { gcra: Gcra::new(policy), tat: 0 }
     }
 
-    /// Admits one request, or says when to come again.
+    /// Admits one request.
     ///
     /// # Errors
-    /// [`Exhausted`] when too many came.
+    /// [`Exhausted`], with the retry time, if the limit is exceeded.
     pub fn check(&mut self, now: Mono) -> Result<(), Exhausted> {
         self.check_n(1, now)
     }
 
-    /// Admits `n` requests together, or none of them. None at all are always admitted.
+    /// Admits all `n` requests or none. Always succeeds if `n` is 0.
     ///
     /// # Errors
-    /// [`Exhausted`] when too many came, and always when `n` is more than the burst.
+    /// [`Exhausted`] if the limit is exceeded, and always if `n` exceeds the burst.
     pub fn check_n(&mut self, n: u32, now: Mono) -> Result<(), Exhausted> {
         if n > 0 {
             self.tat = self.gcra.next(self.tat, now, n)?;
@@ -102,15 +103,19 @@ impl Core {
         Ok(())
     }
 
-    /// How many would be admitted at once now: the `r` of a `RateLimit` header.
+    /// How many requests would be admitted immediately: the `r` of a `RateLimit` header.
     #[must_use]
     pub fn remaining(&self, now: Mono) -> u32 {
         self.gcra.remaining(self.tat, now)
     }
 
-    /// Seconds until the whole burst is there again, rounded up: the `t` of a `RateLimit` header.
+    /// Seconds until the full burst is available, rounded up: the `t` of a `RateLimit` header.
     #[must_use]
     pub fn reset(&self, now: Mono) -> u64 {
         Gcra::reset(self.tat, now)
     }
 }
+
+#[doc(hidden)]
+#[deprecated = "use `Quota`"]
+pub type Left = Quota;

@@ -1,66 +1,64 @@
-//! A limit for each key, in a table of fixed size.
+//! Per-key rate limiter in a fixed-size, set-associative table.
 //!
 //! ```text
-//! set   keys  │ 7f3a… │ 02c1… │   0   │ … │   eight of them, one cache line
-//!       tats  │ 12.31 │ 12.05 │   0   │ … │   what each has used, the next line
+//! set   keys  │ 7f3a… │ 02c1… │   0   │ … │   eight keys, one cache line
+//!       tats  │ 12.31 │ 12.05 │   0   │ … │   their TATs, the next line
 //! ```
 //!
-//! A key's hash names one set, and within it the key may hold any of eight slots. Whoever finds its key there
-//! does what [`Limiter`](super::Limiter) does, without a lock: a load to be refused, a compare-and-swap to be
-//! admitted. Only a key that is not there takes a lock (one of 64, by set), so that two threads bringing the
-//! same key cannot give it two slots and so twice its limit.
+//! A key's hash selects a set, and the key can occupy any of its eight slots. A hit is lock-free, like
+//! [`Limiter`](super::Limiter): a load to reject, a compare-and-swap to admit. Only a miss takes a lock (one
+//! of 64, by set), so that two threads inserting the same key cannot give it two slots and twice its limit.
 //!
-//! ## Who is forgotten
+//! ## Eviction
 //!
-//! The newcomer takes the slot with the oldest TAT, **and its TAT with it**. One in the past is worth
-//! nothing, so nothing is lost; this is nearly always so. Only when all eight still owe something does the
-//! newcomer begin with another's debt, the smallest of the eight, and the one displaced is forgiven
-//! ([`Keyed::forgotten`] counts these; if it grows steadily, `keys_max` is too small). A newcomer too deep in
-//! another's debt is refused and displaces nobody.
+//! A new key takes the slot with the oldest TAT **and inherits that TAT**. It is nearly always in the past,
+//! so nothing is lost. Only if all eight TATs are in the future does the new key start with the smallest of
+//! their debts, while the evicted key's debt is forgiven. [`Keyed::evictions`] counts these cases; if it
+//! grows steadily, `keys_max` is too small. If the inherited debt is too large, the request is rejected and
+//! nothing is evicted.
 //!
-//! Why not begin afresh? Nine keys taking turns in one set would then never be limited at all. As it is, a
-//! single key may get more than its limit by being displaced, yet all keys of a set together never get more
-//! than eight limits, and the table never more than it has slots, however many keys there are.
+//! If new keys started with a full burst, nine keys taking turns in one set would never be limited. With
+//! inheritance, one key can exceed its limit by being evicted, but a set never admits more than eight limits,
+//! nor the table more than one limit per slot.
 //!
-//! ## Why the race between the two words is harmless
+//! ## Race between key and TAT
 //!
-//! A slot changes hands in three steps, under the lock: TAT to `MOVING`, the key, the new TAT. A thread that
-//! came for the old key reads key, TAT, key: if it sees the new TAT it also sees the new key, and looks
-//! again; if it sees the old TAT, its compare-and-swap fails once the slot has begun to move. It cannot
-//! succeed by accident later, for a slot's TAT only ever grows, whoever holds it.
+//! A slot is reassigned under the lock in three steps: TAT to `MOVING`, new key, new TAT. A thread looking
+//! for the old key reads key, TAT, key. If it sees the new TAT, it also sees the new key and retries. If it
+//! sees the old TAT, its compare-and-swap fails once reassignment has started. There is no ABA problem,
+//! because a slot's TAT only grows, across all of its keys.
 
-use super::core::{Exhausted, Gcra, Left};
+use super::core::{Exhausted, Gcra, Quota};
 use super::policy::{KEYS_MAX, Policy};
 use crate::sync::{AtomicU64, Mutex, Ordering, lock};
 use crate::{Mono, Rng};
 
-/// Slots in a set: as many keys as one cache line holds. With half of all slots in use, chance puts more than
-/// eight keys into 2 % of the sets. Under loom two, which are enough for all that can happen between a few
-/// threads.
+/// Slots per set: the keys that fit in one cache line. At 50 % occupancy, 2 % of the sets get more than eight
+/// keys. Under loom, two slots are enough to cover all races.
 const WAYS: usize = if cfg!(loom) { 2 } else { 8 };
 
-/// Locks for all sets together: more than there are threads to hold them.
+/// Number of lock stripes, chosen to exceed the number of threads.
 const LOCKS_MAX: usize = 64;
 
-/// A slot nobody has. A key that hashes to this is counted as 1.
-const NOBODY: u64 = 0;
+/// Marks an empty slot. A key that hashes to this is stored as 1.
+const EMPTY: u64 = 0;
 
-/// The TAT of a slot that is changing hands.
+/// The TAT of a slot that is being reassigned.
 const MOVING: u64 = u64::MAX;
 
-/// A rate limit for each of many keys. See [`super`] for what it decides.
+/// A rate limit per key. See [`super`] for the algorithm.
 #[derive(Debug)]
 pub struct Keyed {
     gcra: Gcra,
     seed: u64,
-    /// What of a key's hash counts: all of it, or nothing where all share one limit.
+    /// Applied to key hashes: all ones, or zero if all keys share one limit.
     mask: u64,
     sets: Box<[Set]>,
     locks: Box<[Mutex<()>]>,
-    forgotten: AtomicU64,
+    evictions: AtomicU64,
 }
 
-/// Two cache lines, because x86 fetches them in pairs.
+/// Aligned to two cache lines, because x86 fetches them in pairs.
 #[derive(Debug)]
 #[repr(align(128))]
 struct Set {
@@ -69,10 +67,10 @@ struct Set {
 }
 
 impl Keyed {
-    /// An empty table for `keys_max` keys, rounded down to whole sets of eight, though at least one; all memory it
-    /// will ever use, 16 bytes a key, is taken here. With a `keys_max` of 0 all keys share one limit.
+    /// Creates a table for `keys_max` keys, rounded down to whole sets of eight (at least one set). All
+    /// memory, 16 bytes per key, is allocated here. If `keys_max` is 0, all keys share one limit.
     ///
-    /// `seed` is any number the clients do not know: with it nobody can choose addresses that share a set.
+    /// Keep `seed` secret from clients, so that they cannot choose addresses that collide in one set.
     #[must_use]
     pub fn new(policy: &Policy, seed: u64) -> Keyed {
         let sets = (policy.keys_max.min(KEYS_MAX) as usize / WAYS).max(1);
@@ -82,25 +80,25 @@ impl Keyed {
             mask: if policy.keys_max == 0 { 0 } else { u64::MAX },
             sets: (0..sets).map(|_| Set::new()).collect(),
             locks: (0..sets.min(LOCKS_MAX)).map(|_| Mutex::new(())).collect(),
-            forgotten: AtomicU64::new(0),
+            evictions: AtomicU64::new(0),
         }
     }
 
-    /// Admits one request of the key with this hash, or says when to come again. All 64 bits should depend on
-    /// the key, as those of [`placement::hash::of`](crate::placement::hash::of) do; two keys with one hash
-    /// share a limit. A client with IPv6 owns a whole /64: hash that, not the address.
+    /// Admits one request for the key with this hash. All 64 bits should depend on the key, as with
+    /// [`placement::hash::of`](crate::placement::hash::of); keys with equal hashes share a limit. An IPv6
+    /// client owns a whole /64, so hash the prefix, not the address.
     ///
     /// # Errors
-    /// [`Exhausted`] when too many came.
+    /// [`Exhausted`], with the retry time, if the limit is exceeded.
     #[inline]
     pub fn check(&self, key_hash: u64, now: Mono) -> Result<(), Exhausted> {
         self.check_n(key_hash, 1, now)
     }
 
-    /// Admits `n` requests of this key together, or none of them. None at all are always admitted.
+    /// Admits all `n` requests for this key or none. Always succeeds if `n` is 0.
     ///
     /// # Errors
-    /// [`Exhausted`] when too many came, and always when `n` is more than the burst.
+    /// [`Exhausted`] if the limit is exceeded, and always if `n` exceeds the burst.
     #[inline]
     pub fn check_n(&self, key_hash: u64, n: u32, now: Mono) -> Result<(), Exhausted> {
         if n == 0 {
@@ -109,51 +107,51 @@ impl Keyed {
         self.charge(key_hash, n, now).map(|_| ())
     }
 
-    /// Admits one request of this key and says what it leaves, or when to come again.
+    /// Admits one request for this key and returns the remaining quota.
     ///
     /// # Errors
-    /// [`Exhausted`] when too many came.
+    /// [`Exhausted`], with the retry time, if the limit is exceeded.
     #[inline]
-    pub fn take(&self, key_hash: u64, now: Mono) -> Result<Left, Exhausted> {
-        self.charge(key_hash, 1, now).map(|tat| self.gcra.admitted(tat, now))
+    pub fn take(&self, key_hash: u64, now: Mono) -> Result<Quota, Exhausted> {
+        self.charge(key_hash, 1, now).map(|tat| self.gcra.quota_after_admission(tat, now))
     }
 
-    /// What this key has left, without asking for anything.
+    /// This key's remaining quota, without consuming any.
     #[must_use]
-    pub fn left(&self, key_hash: u64, now: Mono) -> Left {
-        self.gcra.left(self.tat(key_hash), now)
+    pub fn quota(&self, key_hash: u64, now: Mono) -> Quota {
+        self.gcra.quota(self.tat(key_hash), now)
     }
 
-    /// The key's TAT after `n` more.
+    /// Charges `n` requests and returns the key's new TAT.
     #[inline]
     fn charge(&self, key_hash: u64, n: u32, now: Mono) -> Result<u64, Exhausted> {
         let key = self.key(key_hash);
         let (index, set) = self.set(key);
         match set.charge(self.gcra, key, n, now) {
-            Some(answer) => answer,
-            None => self.bring(index, key, n, now),
+            Some(result) => result,
+            None => self.insert(index, key, n, now),
         }
     }
 
-    /// How many requests of this key would be admitted at once now: the `r` of a `RateLimit` header.
+    /// How many requests for this key would be admitted immediately: the `r` of a `RateLimit` header.
     #[must_use]
     pub fn remaining(&self, key_hash: u64, now: Mono) -> u32 {
         self.gcra.remaining(self.tat(key_hash), now)
     }
 
-    /// Seconds until this key's whole burst is there again, rounded up: the `t` of a `RateLimit` header.
+    /// Seconds until this key's full burst is available, rounded up: the `t` of a `RateLimit` header.
     #[must_use]
     pub fn reset(&self, key_hash: u64, now: Mono) -> u64 {
         Gcra::reset(self.tat(key_hash), now)
     }
 
-    /// How often a key was displaced while it still owed something, since the start.
+    /// Total number of keys evicted while their TAT was still in the future.
     #[must_use]
-    pub fn forgotten(&self) -> u64 {
-        self.forgotten.load(Ordering::Relaxed)
+    pub fn evictions(&self) -> u64 {
+        self.evictions.load(Ordering::Relaxed)
     }
 
-    /// What the key has used; nothing if it is not there, or is just being brought.
+    /// The key's TAT, or 0 if the key is absent or being inserted.
     fn tat(&self, key_hash: u64) -> u64 {
         let key = self.key(key_hash);
         self.set(key).1.find(key).map_or(0, |(_, tat)| tat)
@@ -163,7 +161,7 @@ impl Keyed {
     #[inline]
     fn key(&self, key_hash: u64) -> u64 {
         match Rng::new((key_hash & self.mask) ^ self.seed).next_u64() {
-            NOBODY => 1,
+            EMPTY => 1,
             key => key,
         }
     }
@@ -174,16 +172,16 @@ impl Keyed {
         (index, &self.sets[index])
     }
 
-    /// Gives a key that is not there the slot that is missed least, and admits it there.
+    /// Inserts a missing key into the slot with the oldest TAT and charges it.
     #[cold]
-    fn bring(&self, index: usize, key: u64, n: u32, now: Mono) -> Result<u64, Exhausted> {
+    fn insert(&self, index: usize, key: u64, n: u32, now: Mono) -> Result<u64, Exhausted> {
         let set = &self.sets[index];
-        let _nobody_else_moves_here = lock(&self.locks[index % self.locks.len()]);
-        // Another thread may have brought it while we waited.
-        if let Some(answer) = set.charge(self.gcra, key, n, now) {
-            return answer;
+        let _guard = lock(&self.locks[index % self.locks.len()]);
+        // Another thread may have inserted it while we waited for the lock.
+        if let Some(result) = set.charge(self.gcra, key, n, now) {
+            return result;
         }
-        // A second turn means that the slot's holder was admitted meanwhile, and it is no longer the oldest.
+        // Repeats if the slot's current key was charged concurrently, since it may no longer be the oldest.
         loop {
             let (way, tat) = set.oldest();
             let next = self.gcra.next(tat, now, n)?;
@@ -191,7 +189,7 @@ impl Keyed {
                 continue;
             }
             if tat > now.0 {
-                self.forgotten.fetch_add(1, Ordering::Relaxed);
+                self.evictions.fetch_add(1, Ordering::Relaxed);
             }
             set.keys[way].store(key, Ordering::Release);
             set.tats[way].store(next, Ordering::Release);
@@ -203,28 +201,29 @@ impl Keyed {
 impl Set {
     fn new() -> Set {
         Set {
-            keys: std::array::from_fn(|_| AtomicU64::new(NOBODY)),
+            keys: std::array::from_fn(|_| AtomicU64::new(EMPTY)),
             tats: std::array::from_fn(|_| AtomicU64::new(0)),
         }
     }
 
-    /// The key's slot and TAT, read so that they belong together; none while the slot changes hands.
+    /// A consistent read of the key's slot and TAT. `None` if the key is absent or its slot is being
+    /// reassigned.
     #[inline]
     fn find(&self, key: u64) -> Option<(usize, u64)> {
-        let way = self.keys.iter().position(|held| held.load(Ordering::Acquire) == key)?;
+        let way = self.keys.iter().position(|stored| stored.load(Ordering::Acquire) == key)?;
         let tat = self.tats[way].load(Ordering::Acquire);
         (tat != MOVING && self.keys[way].load(Ordering::Relaxed) == key).then_some((way, tat))
     }
 
-    /// Admits or refuses a key that is there.
+    /// Admits or rejects a key in this set. `None` if the key is absent.
     #[inline]
     fn charge(&self, gcra: Gcra, key: u64, n: u32, now: Mono) -> Option<Result<u64, Exhausted>> {
-        // Each further turn is another thread's admission, as in `Limiter`, or the loss of the slot.
+        // Repeats only if another thread was admitted, as in `Limiter`, or the slot was reassigned.
         loop {
             let (way, tat) = self.find(key)?;
             let next = match gcra.next(tat, now, n) {
                 Ok(next) => next,
-                refused => return Some(refused),
+                rejected => return Some(rejected),
             };
             let swap = self.tats[way].compare_exchange_weak(tat, next, Ordering::Relaxed, Ordering::Relaxed);
             if swap.is_ok() {
@@ -237,5 +236,18 @@ impl Set {
     fn oldest(&self) -> (usize, u64) {
         let tats = self.tats.iter().map(|tat| tat.load(Ordering::Relaxed));
         tats.enumerate().min_by_key(|(_, tat)| *tat).unwrap_or((0, MOVING))
+    }
+}
+
+#[doc(hidden)]
+impl Keyed {
+    #[deprecated = "use `quota`"]
+    pub fn left(&self, key_hash: u64, now: Mono) -> Quota {
+        self.quota(key_hash, now)
+    }
+
+    #[deprecated = "use `evictions`"]
+    pub fn forgotten(&self) -> u64 {
+        self.evictions()
     }
 }

@@ -1,76 +1,75 @@
-//! One limit for all threads: a load and a compare-and-swap to admit, a load to refuse.
+//! Lock-free rate limiter: a load and a compare-and-swap to admit, a load to reject.
 
 use super::core::{Exhausted, Gcra};
 use super::policy::Policy;
 use crate::Mono;
-use crate::inflight::{Lent, Limit};
+use crate::inflight::{Limit, SpareWord};
 use crate::sync::{AtomicU64, Ordering, spin_loop};
 
-/// Turns of the processor's own waiting loop (0.4 µs in all) for who lost the word to another: as long as the other
-/// takes for several admissions. Two threads that look again at once take the line from each other before either has
-/// made use of it, 35 ns an admission; this way each keeps it for a while, 11 ns. Under loom one is as good as many.
-const PAUSES: u32 = if cfg!(loom) { 1 } else { 16 };
+/// Spin iterations (0.4 µs in total) after a failed compare-and-swap, enough for the winner to admit several
+/// requests. Retrying immediately bounces the cache line between two threads and costs 35 ns per admission;
+/// with this backoff it is 11 ns. One iteration is enough under loom.
+const BACKOFF_SPINS: u32 = if cfg!(loom) { 1 } else { 16 };
 
-/// Rate limit shared by threads. See [`super`] for what it decides.
+/// Rate limiter shared by threads. See [`super`] for the algorithm.
 #[derive(Debug)]
 pub struct Limiter {
-    tat: Word,
+    tat: TatCell,
     gcra: Gcra,
 }
 
-/// The word that every admission writes, on two cache lines of its own (x86 fetches them in pairs): what lies beside
-/// it is read by every thread, and would be fetched anew after each write.
+/// Gives the TAT two cache lines of its own (x86 fetches them in pairs). Otherwise each admission would
+/// invalidate the neighbouring fields, which every thread reads.
 #[derive(Debug)]
 #[repr(align(128))]
-struct Line(AtomicU64);
+struct CachePadded(AtomicU64);
 
-/// Where the TAT is kept.
+/// Where the TAT is stored.
 #[derive(Debug)]
-enum Word {
-    Own(Line),
-    /// Beside another word that the same callers write; see [`Limiter::beside`].
-    Beside(Lent),
+enum TatCell {
+    Owned(CachePadded),
+    /// On a concurrency limit's cache line; see [`Limiter::colocate_with`].
+    Colocated(SpareWord),
 }
 
-impl Word {
+impl TatCell {
     #[inline]
     fn get(&self) -> &AtomicU64 {
         match self {
-            Word::Own(line) => &line.0,
-            Word::Beside(lent) => lent.word(),
+            TatCell::Owned(padded) => &padded.0,
+            TatCell::Colocated(spare) => spare.word(),
         }
     }
 }
 
 impl Limiter {
-    /// Nothing admitted yet: the whole burst is there.
+    /// Starts with the full burst available.
     #[must_use]
     pub fn new(policy: &Policy) -> Limiter {
-        Limiter { tat: Word::Own(Line(AtomicU64::new(0))), gcra: Gcra::new(policy) }
+        Limiter { tat: TatCell::Owned(CachePadded(AtomicU64::new(0))), gcra: Gcra::new(policy) }
     }
 
-    /// The same limit, its word on the cache line of the places that everyone who is admitted here takes next:
-    /// the line then changes cores once for both, where two would change twice. Stays where it is if another
-    /// limit is there already.
-    pub(crate) fn beside(self, places: &Limit) -> Limiter {
-        let Some(lent) = places.lend() else { return self };
-        lent.word().store(self.tat.get().load(Ordering::Relaxed), Ordering::Relaxed);
-        Limiter { tat: Word::Beside(lent), gcra: self.gcra }
+    /// Moves the TAT onto the cache line of `limit`, which admitted requests write next, so that one line
+    /// moves between cores instead of two. Does nothing if another limiter is already there.
+    pub(crate) fn colocate_with(self, limit: &Limit) -> Limiter {
+        let Some(spare) = limit.claim_spare() else { return self };
+        spare.word().store(self.tat.get().load(Ordering::Relaxed), Ordering::Relaxed);
+        Limiter { tat: TatCell::Colocated(spare), gcra: self.gcra }
     }
 
-    /// Admits one request, or says when to come again.
+    /// Admits one request.
     ///
     /// # Errors
-    /// [`Exhausted`] when too many came.
+    /// [`Exhausted`], with the retry time, if the limit is exceeded.
     #[inline]
     pub fn check(&self, now: Mono) -> Result<(), Exhausted> {
         self.check_n(1, now)
     }
 
-    /// Admits `n` requests together, or none of them. None at all are always admitted.
+    /// Admits all `n` requests or none. Always succeeds if `n` is 0.
     ///
     /// # Errors
-    /// [`Exhausted`] when too many came, and always when `n` is more than the burst.
+    /// [`Exhausted`] if the limit is exceeded, and always if `n` exceeds the burst.
     #[inline]
     pub fn check_n(&self, n: u32, now: Mono) -> Result<(), Exhausted> {
         if n == 0 {
@@ -78,27 +77,27 @@ impl Limiter {
         }
         let word = self.tat.get();
         let mut tat = word.load(Ordering::Relaxed);
-        // Each turn of this loop is another thread's admission, of which there are no more than the burst
-        // before everyone is refused. Relaxed: the word is all there is to know.
+        // Each retry means that another thread was admitted, so the burst bounds this loop. Relaxed, because
+        // the TAT is the only shared state.
         loop {
             let next = self.gcra.next(tat, now, n)?;
             match word.compare_exchange_weak(tat, next, Ordering::Relaxed, Ordering::Relaxed) {
                 Ok(_) => return Ok(()),
                 Err(_) => {
-                    (0..PAUSES).for_each(|_| spin_loop());
+                    (0..BACKOFF_SPINS).for_each(|_| spin_loop());
                     tat = word.load(Ordering::Relaxed);
                 }
             }
         }
     }
 
-    /// How many would be admitted at once now: the `r` of a `RateLimit` header.
+    /// How many requests would be admitted immediately: the `r` of a `RateLimit` header.
     #[must_use]
     pub fn remaining(&self, now: Mono) -> u32 {
         self.gcra.remaining(self.tat.get().load(Ordering::Relaxed), now)
     }
 
-    /// Seconds until the whole burst is there again, rounded up: the `t` of a `RateLimit` header.
+    /// Seconds until the full burst is available, rounded up: the `t` of a `RateLimit` header.
     #[must_use]
     pub fn reset(&self, now: Mono) -> u64 {
         Gcra::reset(self.tat.get().load(Ordering::Relaxed), now)

@@ -1,28 +1,28 @@
-//! Rate limit: so many requests a second for each, and no more.
+//! Rate limiting with the generic cell rate algorithm (GCRA), globally or per key.
 //!
-//! ## Why a moment and not a bucket of tokens
+//! ## GCRA instead of a token bucket
 //!
-//! A token bucket holds a count and when it was last filled: two numbers that must change together, so a lock
-//! or a timer that fills. The generic cell rate algorithm (GCRA) holds one: the *theoretical arrival time*
-//! (TAT), when the next request would be due if all had come evenly spaced. Each request moves it on by one
-//! interval (50 ms at 20 a second); it may run ahead of the clock by `burst` intervals, and whoever would
-//! push it further is refused. It decides exactly as a bucket of `burst` tokens does, is one atomic word,
-//! and a refusal is a load and a comparison: under attack the refused cost next to nothing.
+//! A token bucket stores a count and a refill time, which must change together and so need a lock or a refill
+//! timer. GCRA stores one number, the *theoretical arrival time* (TAT): when the next request would be due if
+//! all were evenly spaced. Each request advances it by one interval (50 ms at 20/s), and a request that would
+//! push it more than `burst` intervals ahead of the clock is rejected. This behaves exactly like a bucket of
+//! `burst` tokens but fits in one atomic word. A rejection is a load and a comparison, so floods cost almost
+//! nothing.
 //!
-//! An interval is a whole number of nanoseconds, rounded up. So a limit never admits more than it says: at
-//! most `burst + rate × t` in any time `t`. It may admit less, at the fastest rate by 0.1 %.
+//! The interval is rounded up to whole nanoseconds, so at most `burst + rate × t` requests are admitted in
+//! any time `t`. Rounding lowers the rate by up to 0.1 %, at the highest rate.
 //!
-//! ## Why one word makes a table simple
+//! ## Per-key limits in fixed memory
 //!
-//! [`Keyed`] limits each key (a client's address, a token) by itself, and nobody knows how many keys there
-//! will be. A TAT that lies in the past says the same as none at all: the full burst is there. So a table of
-//! fixed size can forget whoever has been quiet, without a timer and without loss: at 20 a second and a burst
-//! of 40 that is everyone who has been silent for 2 s, and mostly far sooner.
+//! [`Keyed`] limits each of an unknown number of keys (client addresses, tokens). A TAT in the past is
+//! equivalent to no entry: the full burst is available. A fixed-size table can therefore evict idle keys
+//! without a timer and without losing state. At 20/s with a burst of 40, a key is evictable after at most 2 s
+//! of inactivity.
 //!
-//! ## What it does not do
+//! ## Limits
 //!
-//! It never waits: the refused hear when to come again ([`Exhausted`]) and decide themselves. It counts what
-//! this process admits; three processes with the same policy admit three times as much.
+//! The limiter never waits: a rejection carries the retry time ([`Exhausted`]). Limits are per process, so
+//! three processes with the same policy admit three times as much.
 
 mod core;
 mod keyed;
@@ -31,9 +31,12 @@ mod notation;
 mod policy;
 mod presets;
 
-pub use self::core::{Core, Exhausted, Left};
+pub use self::core::{Core, Exhausted, Quota};
 pub use self::keyed::Keyed;
 pub use self::limiter::Limiter;
 pub use self::notation::{ParseError, Per, Rate};
 pub use self::policy::{BURST_MAX, KEYS_MAX, Policy};
 pub use self::presets::{PRESETS, preset};
+
+#[allow(deprecated, reason = "re-exports the deprecated names")]
+pub use self::core::Left;

@@ -1,4 +1,4 @@
-//! What a rate limit is told.
+//! Rate limit configuration.
 
 use std::time::Duration;
 
@@ -7,25 +7,25 @@ use serde::{Deserialize, Serialize};
 use super::notation::Rate;
 use crate::duration;
 
-/// Most that may come at once: a second's worth of the fastest rate.
+/// Largest burst: one second at the highest rate.
 pub const BURST_MAX: u32 = 1_000_000;
 
-/// Most keys a table may remember, which then takes 256 MiB.
+/// Largest key table, which takes 256 MiB.
 pub const KEYS_MAX: u32 = 16_777_216;
 
-/// Memory a key takes in the table, in bytes.
+/// Bytes per key in the table.
 const KEY_BYTES: u64 = 16;
 
 /// A rate limit's configuration. The default is [`Policy::create_link`].
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Policy {
-    /// How many in the long run.
+    /// The sustained rate.
     pub rate: Rate,
-    /// How many at once after a pause, 1 to [`BURST_MAX`].
+    /// Requests admitted at once after an idle period, 1 to [`BURST_MAX`].
     pub burst: u32,
-    /// How many keys (client addresses, tokens) are limited each by itself, up to [`KEYS_MAX`]; 0 is one
-    /// limit for all together.
+    /// How many keys (client addresses, tokens) are limited individually, up to [`KEYS_MAX`]. 0 means one
+    /// shared limit.
     pub keys_max: u32,
 }
 
@@ -36,62 +36,70 @@ impl Default for Policy {
 }
 
 impl Policy {
-    /// Everything wrong with it, each with what to write instead; empty when all is well. A limit made from a
-    /// policy that fails this uses the nearest values that work.
+    /// Validates the policy. Returns one message, with a fix, per problem. A limiter built from an invalid
+    /// policy uses the nearest valid values.
     #[must_use]
     pub fn check(&self) -> Vec<String> {
-        let mut wrong = Vec::new();
+        let mut problems = Vec::new();
         if self.burst != self.burst() {
-            wrong.push(format!(
-                "burst: use 1 (evenly spaced) to {BURST_MAX}, such as twice the rate; it says {}",
+            problems.push(format!(
+                "burst: use 1 (evenly spaced) to {BURST_MAX}, such as twice the rate; got {}",
                 self.burst
             ));
         }
         if self.keys_max > KEYS_MAX {
-            wrong.push(format!(
-                "keys_max: use 0 (one limit for all) to {KEYS_MAX}, such as 65536; it says {}",
+            problems.push(format!(
+                "keys_max: use 0 (one limit for all) to {KEYS_MAX}, such as 65536; got {}",
                 self.keys_max
             ));
         }
-        wrong
+        problems
     }
 
-    /// What it does, in sentences.
+    /// Describes the policy in plain sentences.
     #[must_use]
     pub fn explain(&self) -> Vec<String> {
         let (rate, burst) = (self.rate, self.burst());
         let interval = Duration::from_nanos(rate.interval_ns());
         let mut sentences = vec![
             format!(
-                "Admits {} requests {} in the long run, which is one every {}.",
+                "Admits a sustained {} requests {}, which is one every {}.",
                 rate.count(),
                 rate.per().words(),
                 duration::format(interval)
             ),
             format!(
-                "After a pause {burst} may come at once; {} later as many may come again.",
+                "After an idle period it admits a burst of {burst}, which refills in {}.",
                 duration::format(interval * burst)
             ),
-            "Whoever is refused is told at what moment to come again; nobody is kept waiting.".to_owned(),
+            "Excess requests are rejected with a retry time, not queued.".to_owned(),
         ];
         sentences.push(match self.keys_max.min(KEYS_MAX) {
             0 => "All callers share this one limit.".to_owned(),
             keys => format!(
-                "Each key, such as a client's address, has its own limit; {keys} keys are remembered in \
-                 {} KiB, and who has been quiet longest is forgotten first.",
+                "Each key, such as a client's address, has its own limit; {keys} keys are tracked in \
+                     {} KiB, and the longest idle is evicted first.",
                 (u64::from(keys) * KEY_BYTES).div_ceil(1024)
             ),
         });
         sentences
     }
 
-    /// How long a whole burst takes to come back. Over times much longer than this the limit is its rate.
+    /// Time to refill the full burst. Over much longer periods, only the sustained rate matters.
     #[must_use]
-    pub fn burst_lasts(&self) -> Duration {
+    pub fn refill_time(&self) -> Duration {
         Duration::from_nanos(self.rate.interval_ns()) * self.burst()
     }
 
     pub(super) fn burst(&self) -> u32 {
         self.burst.clamp(1, BURST_MAX)
+    }
+}
+
+#[doc(hidden)]
+impl Policy {
+    #[deprecated = "use `refill_time`"]
+    pub fn burst_lasts(&self) -> Duration {
+        self.refill_time()
     }
 }

@@ -1,38 +1,45 @@
-//! The rate limits the documents ask for. None of them gives a number; these are ours.
+//! Rate limit presets.
 
 use super::notation::{Per, Rate};
 use super::policy::Policy;
 
-/// The names [`preset`] knows.
+/// Names accepted by [`preset`].
 pub const PRESETS: &[&str] = &["s2-create-link", "s0-reconnect"];
 
-/// The policy of that name, if there is one.
+/// Looks up a preset by name.
 #[must_use]
 pub fn preset(name: &str) -> Option<Policy> {
     match name {
         "s2-create-link" => Some(Policy::create_link()),
-        "s0-reconnect" => Some(Policy::s0_reconnect()),
+        "s0-reconnect" => Some(Policy::reconnect()),
         _ => None,
     }
 }
 
 impl Policy {
-    /// Links (S2), Security: "rate limiting (prevent abuse)", without a number. All the document's users
-    /// together create 18 links a second, and 1,800 after growing a hundredfold. 20 a second is more than one
-    /// of them needs, and keeps each at 2 % of the thousand writes a database takes. A burst of 40 lets
-    /// a page of links be imported at once. A client is forgotten after at most 2 s of silence, so 65,536
-    /// hold everyone at 18 times those 1,800, were each link to come from another client.
+    /// Per-client limit on creating links, against abuse. Sized for 18 links per second from all users
+    /// together, and 1,800 after hundredfold growth. 20/s is more than one client needs and only 2 % of a
+    /// database's 1,000 writes per second. A burst of 40 allows importing a page of links. A key is evictable
+    /// after at most 2 s, so 65,536 keys suffice for 18 times that 1,800, even if every link comes from a
+    /// different client.
     #[must_use]
     pub fn create_link() -> Policy {
         Policy { rate: Rate::new(20, Per::Second), burst: 40, keys_max: 65_536 }
     }
 
-    /// Chat (S0), Load Shedding: reconnecting is "always allowed", and a gateway that dies sends back 80,000
-    /// clients at once. At 2,000 a second they are all back after 40 s, within the document's minute for a
-    /// gateway's failure. The burst is a tenth of a second's worth: enough for those whom one tick of a timer
-    /// brings together, and little enough that the worst second carries 2,200 and not twice the rate.
+    /// Smooths reconnect storms. A failed chat gateway sends back 80,000 clients at once; at 2,000/s they
+    /// reconnect in 40 s, within the one-minute recovery target. The burst is 100 ms worth: enough for
+    /// clients woken by the same timer tick, while the worst second admits 2,200 instead of twice the rate.
     #[must_use]
-    pub fn s0_reconnect() -> Policy {
+    pub fn reconnect() -> Policy {
         Policy { rate: Rate::new(2_000, Per::Second), burst: 200, keys_max: 0 }
+    }
+}
+
+#[doc(hidden)]
+impl Policy {
+    #[deprecated = "use `reconnect`"]
+    pub fn s0_reconnect() -> Policy {
+        Self::reconnect()
     }
 }

@@ -1,4 +1,4 @@
-//! What a breaker would have done: when it opens, whom it refuses, what that spares and what it costs.
+//! Replays a circuit breaker: when it opens, and which failing and successful calls it rejects.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -7,161 +7,171 @@ use std::time::Duration;
 use serde::Serialize;
 
 use super::Record;
-use super::flight::{Crowded, Flight};
-use super::tally::{Change, Gate, Tally, ms};
+use super::in_flight::{InFlight, TooManyInFlight};
+use super::stats::{AdmissionStats, Change, Tally, ms};
 use crate::breaker::{Core, Event, Permit, Policy, State, Transition};
 use crate::{Mono, Outcome, duration};
 
-/// One breaker, or one for each key of the trace, as the balancer has one for each backend.
+/// Replays one breaker per record key, as the balancer has one per backend.
 #[derive(Debug)]
 pub struct Replay {
     policy: Policy,
-    each: Vec<One>,
-    places: HashMap<Option<Arc<str>>, usize>,
-    flight: Flight<Call>,
+    instances: Vec<Instance>,
+    index_by_key: HashMap<Option<Arc<str>>, usize>,
+    in_flight: InFlight<Call>,
     report: Report,
 }
 
 #[derive(Debug)]
-struct One {
+struct Instance {
     key: Option<Arc<str>>,
     core: Core,
-    /// Since when it has not been closed.
-    since: Option<Mono>,
-    /// How often it has been tested, and the probes of this time.
+    /// When it left the closed state; `None` while closed.
+    opened_at: Option<Mono>,
+    /// Number of half-open rounds so far. The probe counts are for the current round.
     round: u64,
     probes: u32,
-    good_probes: u32,
+    successful_probes: u32,
 }
 
 #[derive(Debug)]
 struct Call {
-    place: usize,
+    index: usize,
     permit: Permit,
     outcome: Outcome,
-    /// In which round it is a probe.
-    probe_of: Option<u64>,
+    /// The half-open round, if this call is a probe.
+    probe_round: Option<u64>,
 }
 
-/// What a breaker would have done.
+/// The result of a breaker replay.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
 pub struct Report {
-    /// Whom it would have let through.
+    /// Admitted and rejected calls.
     #[serde(flatten)]
-    pub gate: Gate,
-    /// Of those, the ones sent to test a callee that had failed.
+    pub gate: AdmissionStats,
+    /// The admitted calls that were half-open probes.
     pub probes: Tally,
-    /// How often one opened that was closed.
+    /// Number of transitions from closed to open.
     pub trips: u64,
-    /// How long breakers were not closed, all together.
+    /// Time spent open or half-open, summed over all breakers.
     #[serde(rename = "not_closed_ms", serialize_with = "ms")]
     pub not_closed: Duration,
-    /// Breakers that were not closed at the end of the trace.
+    /// Number of breakers not closed at the end of the trace.
     pub left_open: u64,
-    /// Breakers there were.
+    /// Number of breakers.
     pub breakers: u64,
 }
 
 impl Replay {
-    /// Closed, at the begin of a trace.
+    /// Starts with all breakers closed.
     #[must_use]
     pub fn new(policy: Policy) -> Replay {
         Replay {
             policy,
-            each: Vec::new(),
-            places: HashMap::new(),
-            flight: Flight::new(),
+            instances: Vec::new(),
+            index_by_key: HashMap::new(),
+            in_flight: InFlight::new(),
             report: Report::default(),
         }
     }
 
-    /// The next call of the trace, in the order in which they began.
+    /// Processes the next record. Records must be in order of start time.
     ///
     /// # Errors
-    /// [`Crowded`].
-    pub fn step(&mut self, record: &Record) -> Result<(), Crowded> {
-        // Whoever ends in the moment in which another begins has ended: calls without a latency come in turn.
-        self.end(Some(record.at));
-        let place = self.place(record.key.as_ref());
-        let one = &mut self.each[place];
-        let (permit, change) = one.core.step(&self.policy, record.at, Event::Ask);
+    /// [`TooManyInFlight`].
+    pub fn step(&mut self, record: &Record) -> Result<(), TooManyInFlight> {
+        // Completions come before starts at the same instant, so zero-latency calls run sequentially.
+        self.complete_until(Some(record.at));
+        let index = self.index_of(record.key.as_ref());
+        let instance = &mut self.instances[index];
+        let (permit, change) = instance.core.step(&self.policy, record.at, Event::Ask);
         if let Some(change) = change {
-            (one.round, one.probes, one.good_probes) = (one.round + 1, 0, 0);
-            let why = "its time was over, and a call tests the callee".to_owned();
-            self.changed(place, record.at, change, why);
+            (instance.round, instance.probes, instance.successful_probes) = (instance.round + 1, 0, 0);
+            let reason = "the open time elapsed; sending a probe".to_owned();
+            self.record_transition(index, record.at, change, reason);
         }
         self.report.gate.add(record, permit.is_some());
         let Some(permit) = permit else { return Ok(()) };
-        let one = &mut self.each[place];
-        let probe_of = one.since.is_some().then_some(one.round);
-        if probe_of.is_some() {
-            one.probes += 1;
+        let instance = &mut self.instances[index];
+        let probe_round = instance.opened_at.is_some().then_some(instance.round);
+        if probe_round.is_some() {
+            instance.probes += 1;
             self.report.probes.add(record.outcome, record.took);
         }
-        let call = Call { place, permit, outcome: record.outcome, probe_of };
-        self.flight.begin(record.at + record.took, call)
+        let call = Call { index, permit, outcome: record.outcome, probe_round };
+        self.in_flight.push(record.at + record.took, call)
     }
 
-    /// What it would have done, once all that was begun has ended.
+    /// Completes all in-flight calls and returns the report.
     #[must_use]
     pub fn finish(mut self) -> Report {
-        self.end(None);
+        self.complete_until(None);
         let end = Mono::default() + self.report.gate.trace.lasted;
-        for since in self.each.iter().filter_map(|one| one.since) {
-            self.report.not_closed += end.since(since);
+        for opened_at in self.instances.iter().filter_map(|instance| instance.opened_at) {
+            self.report.not_closed += end.since(opened_at);
             self.report.left_open += 1;
         }
-        self.report.breakers = self.each.len() as u64;
+        self.report.breakers = self.instances.len() as u64;
         self.report
     }
 
-    fn end(&mut self, until: Option<Mono>) {
-        while let Some((at, Call { place, permit, outcome, probe_of })) = self.flight.end(until) {
-            let one = &mut self.each[place];
-            let (_, change) = one.core.step(&self.policy, at, Event::Report(permit, outcome));
-            if probe_of == Some(one.round) && outcome == Outcome::Success {
-                one.good_probes += 1;
+    fn complete_until(&mut self, until: Option<Mono>) {
+        while let Some((at, Call { index, permit, outcome, probe_round })) = self.in_flight.pop_ended(until) {
+            let instance = &mut self.instances[index];
+            let (_, change) = instance.core.step(&self.policy, at, Event::Report(permit, outcome));
+            if probe_round == Some(instance.round) && outcome == Outcome::Success {
+                instance.successful_probes += 1;
             }
             let Some(change) = change else { continue };
-            let why = match (change.from, change.to) {
-                (_, State::Closed) if one.probes == 1 => "the probe succeeded".to_owned(),
-                (_, State::Closed) => format!("{} of {} probes succeeded", one.good_probes, one.probes),
+            let reason = match (change.from, change.to) {
+                (_, State::Closed) if instance.probes == 1 => "the probe succeeded".to_owned(),
+                (_, State::Closed) => {
+                    format!("{} of {} probes succeeded", instance.successful_probes, instance.probes)
+                }
                 (State::HalfOpen, _) => format!("a probe ended as {}", outcome.as_str()),
                 (_, _) => format!("a call ended as {} and met {}", outcome.as_str(), rules(&self.policy)),
             };
-            self.changed(place, at, change, why);
+            self.record_transition(index, at, change, reason);
         }
     }
 
-    fn changed(&mut self, place: usize, at: Mono, change: Transition, why: String) {
-        let one = &mut self.each[place];
-        let why = match change.to {
+    fn record_transition(&mut self, index: usize, at: Mono, change: Transition, reason: String) {
+        let instance = &mut self.instances[index];
+        let reason = match change.to {
             State::Closed => {
-                self.report.not_closed += one.since.take().map(|since| at.since(since)).unwrap_or_default();
-                why
+                self.report.not_closed +=
+                    instance.opened_at.take().map(|opened_at| at.since(opened_at)).unwrap_or_default();
+                reason
             }
             State::Open { until } => {
                 self.report.trips += u64::from(change.from == State::Closed);
-                one.since.get_or_insert(at);
-                format!("{why}; refuses for {}", duration::format(until.since(at)))
+                instance.opened_at.get_or_insert(at);
+                format!("{reason}; rejects calls for {}", duration::format(until.since(at)))
             }
-            State::HalfOpen => why,
+            State::HalfOpen => reason,
         };
         let (from, to) = (change.from.as_str(), change.to.as_str());
-        self.report.gate.changes.add(Change { at, key: one.key.clone(), from, to, why });
+        self.report.gate.changes.add(Change { at, key: instance.key.clone(), from, to, why: reason });
     }
 
-    fn place(&mut self, key: Option<&Arc<str>>) -> usize {
+    fn index_of(&mut self, key: Option<&Arc<str>>) -> usize {
         let key = key.cloned();
-        *self.places.entry(key.clone()).or_insert_with(|| {
+        *self.index_by_key.entry(key.clone()).or_insert_with(|| {
             let core = Core::new(&self.policy);
-            self.each.push(One { key, core, since: None, round: 0, probes: 0, good_probes: 0 });
-            self.each.len() - 1
+            self.instances.push(Instance {
+                key,
+                core,
+                opened_at: None,
+                round: 0,
+                probes: 0,
+                successful_probes: 0,
+            });
+            self.instances.len() - 1
         })
     }
 }
 
-/// The rules as they are written in a file.
+/// Formats the trip rules as in a policy file.
 fn rules(policy: &Policy) -> String {
     let rule = |rule| toml::to_string(rule).unwrap_or_default().trim_end().replace('\n', ", ");
     let rules: Vec<String> = policy.trip.iter().map(|trip| format!("{{ {} }}", rule(trip))).collect();

@@ -1,11 +1,11 @@
-//! Whom a bulkhead would have refused.
+//! Replays a bulkhead: which calls it would have rejected.
 //!
-//! A call is in flight from its begin until its latency has passed. Those that were refused never are, which
-//! is all that a bulkhead does: so here even an open-loop trace shows most of the effect, but for the calls
-//! that would have been quicker with fewer beside them.
+//! A call is in flight from its start until its latency has passed, unless it is rejected. That is all a
+//! bulkhead does, so an open-loop replay shows most of its effect. It misses only that calls may be faster at
+//! lower concurrency.
 //!
-//! A call that is under way takes a place of each kind, as a route of the balancer has it, so the smaller number of
-//! the policy holds. Idle connections, which take places too, are not in a trace.
+//! As on a balancer route, each call takes both a call permit and a connection permit, so the smaller limit
+//! applies. Idle connections also hold permits, but do not appear in a trace.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -13,88 +13,88 @@ use std::sync::Arc;
 use serde::Serialize;
 
 use super::Record;
-use super::flight::{Crowded, Flight};
-use super::refusals::Refusals;
-use super::tally::Gate;
+use super::in_flight::{InFlight, TooManyInFlight};
+use super::rejections::Rejections;
+use super::stats::AdmissionStats;
 use crate::inflight::{Bulkhead, Policy};
 
-/// One bulkhead, or one for each key of the trace.
+/// Replays one bulkhead per record key.
 #[derive(Debug)]
 pub struct Replay {
-    places: usize,
-    each: HashMap<Option<Arc<str>>, One>,
+    limit: usize,
+    instances: HashMap<Option<Arc<str>>, Instance>,
     report: Report,
 }
 
 #[derive(Debug)]
-struct One {
-    let_in: Flight<()>,
-    all: Flight<()>,
-    refusals: Refusals,
+struct Instance {
+    admitted: InFlight<()>,
+    all: InFlight<()>,
+    rejections: Rejections,
 }
 
-/// What a bulkhead would have done.
+/// The result of a bulkhead replay.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
 pub struct Report {
-    /// Whom it would have let in.
+    /// Admitted and rejected calls.
     #[serde(flatten)]
-    pub gate: Gate,
-    /// Places it has.
+    pub gate: AdmissionStats,
+    /// The concurrency limit.
     pub places: u64,
-    /// Most that were in flight at once without it; of one key, where there are several.
+    /// Peak concurrency of any one key without the bulkhead.
     pub wanted: u64,
-    /// And with it.
+    /// Peak concurrency of any one key with the bulkhead.
     pub taken: u64,
-    /// Bulkheads there were.
+    /// Number of bulkheads.
     pub bulkheads: u64,
 }
 
 impl Replay {
-    /// Empty.
+    /// Starts with no calls in flight.
     #[must_use]
     pub fn new(policy: Policy) -> Replay {
         let bulkhead = Bulkhead::new(&policy);
-        let places = bulkhead.calls().max().min(bulkhead.connections().max());
-        let report = Report { places: places as u64, ..Report::default() };
-        Replay { places, each: HashMap::new(), report }
+        let limit = bulkhead.calls().max().min(bulkhead.connections().max());
+        let report = Report { places: limit as u64, ..Report::default() };
+        Replay { limit, instances: HashMap::new(), report }
     }
 
-    /// The next call of the trace, in the order in which they began.
+    /// Processes the next record. Records must be in order of start time.
     ///
     /// # Errors
-    /// [`Crowded`].
-    pub fn step(&mut self, record: &Record) -> Result<(), Crowded> {
+    /// [`TooManyInFlight`].
+    pub fn step(&mut self, record: &Record) -> Result<(), TooManyInFlight> {
         let key = record.key.as_ref();
-        let one = self.each.entry(key.cloned()).or_insert_with(|| One {
-            let_in: Flight::new(),
-            all: Flight::new(),
-            refusals: Refusals::default(),
+        let instance = self.instances.entry(key.cloned()).or_insert_with(|| Instance {
+            admitted: InFlight::new(),
+            all: InFlight::new(),
+            rejections: Rejections::default(),
         });
-        let ends = record.at + record.took;
-        one.all.end_until(record.at);
-        one.all.begin(ends, ())?;
-        one.let_in.end_until(record.at);
-        let places = self.places;
-        let refused = one.let_in.len() >= places;
-        if !refused {
-            one.let_in.begin(ends, ())?;
+        let ends_at = record.at + record.took;
+        instance.all.drop_ended(record.at);
+        instance.all.push(ends_at, ())?;
+        instance.admitted.drop_ended(record.at);
+        let limit = self.limit;
+        let rejected = instance.admitted.len() >= limit;
+        if !rejected {
+            instance.admitted.push(ends_at, ())?;
         }
-        self.report.wanted = self.report.wanted.max(one.all.len() as u64);
-        self.report.taken = self.report.taken.max(one.let_in.len() as u64);
-        self.report.gate.add(record, !refused);
-        let why = || format!("all {places} places were taken");
-        one.refusals.decided(record.at, refused, key, &mut self.report.gate.changes, why);
+        self.report.wanted = self.report.wanted.max(instance.all.len() as u64);
+        self.report.taken = self.report.taken.max(instance.admitted.len() as u64);
+        self.report.gate.add(record, !rejected);
+        let reason = || format!("all {limit} permits were in use");
+        instance.rejections.record(record.at, rejected, key, &mut self.report.gate.changes, reason);
         Ok(())
     }
 
-    /// What it would have done.
+    /// Ends the replay and returns its report.
     #[must_use]
     pub fn finish(mut self) -> Report {
-        for (key, one) in &mut self.each {
-            one.refusals.end(key.as_ref(), &mut self.report.gate.changes);
+        for (key, instance) in &mut self.instances {
+            instance.rejections.end(key.as_ref(), &mut self.report.gate.changes);
         }
         self.report.gate.changes.sort();
-        self.report.bulkheads = self.each.len() as u64;
+        self.report.bulkheads = self.instances.len() as u64;
         self.report
     }
 }

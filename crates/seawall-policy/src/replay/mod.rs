@@ -1,33 +1,33 @@
-//! What a policy would have done with traffic that has been: a trace in, transitions and refusals out.
+//! Replays a recorded trace through a policy and reports what the policy would have done.
 //!
-//! A policy is a guess about one's own failures, and the cheapest place to be wrong is yesterday's log. Since
-//! a policy here is a pure machine that is told the time, a day of 1,000 calls a second passes through it in
-//! a minute, and through two of them for comparison in little more. [`trace::Reader`] turns lines into
-//! [`Record`]s, [`Replay`] takes them, [`Report`] tells: in words with [`Report::text`], or as JSON.
+//! Yesterday's log is the cheapest place to test a policy. Policies take the time as an argument, so a day at
+//! 1,000 calls/s replays in a minute, and comparing two policies takes little longer. [`trace::Reader`]
+//! parses lines into [`Record`]s, [`Replay`] consumes them, and the resulting [`Report`] is printed with
+//! [`Report::text`] or serialized as JSON.
 //!
-//! | policy | what the replay tells |
+//! | policy | report |
 //! |---|---|
-//! | [`breaker`] | each change of state and its cause; who was refused, and whether in vain; probes |
-//! | [`retry`] | failures mended, and why the others were not; what the callee had to bear; delays |
-//! | [`rate`], [`bulkhead`], [`shed`] | times of refusing; who was refused, and whether in vain |
-//! | [`ladder`] | rungs entered and left, as far as the trace tells their signals |
+//! | [`breaker`] | state changes and their causes; rejected calls and whether they would have succeeded; probes |
+//! | [`retry`] | recovered failures, and why the others were not; extra load; added latency |
+//! | [`rate`], [`bulkhead`], [`shed`] | periods of rejection; rejected calls and whether they would have succeeded |
+//! | [`degradation`] | levels entered and left, for the signals that a trace provides |
 //!
-//! ## What a trace cannot tell
+//! ## Limitations
 //!
-//! A trace is *open-loop*: what is refused in a replay changes nothing that follows in it. In life a callee
-//! that is spared may recover sooner, callers that were refused may ask again, and retries add to the load
-//! that made calls fail. So a replay is exact about what the policy would have done to this traffic, and
-//! silent about what that would have done to the callee. Every report says so.
+//! A replay is *open-loop*: its decisions do not affect later records. In production, a protected callee may
+//! recover sooner, rejected callers may retry, and retries add to the load that caused the failures. A replay
+//! shows exactly what the policy would have done to this traffic, but not the effect on the callee. Every
+//! report says so.
 
 pub mod breaker;
 pub mod bulkhead;
-mod flight;
-pub mod ladder;
+pub mod degradation;
+mod in_flight;
 pub mod rate;
-mod refusals;
+mod rejections;
 pub mod retry;
 pub mod shed;
-mod tally;
+mod stats;
 mod text;
 pub mod trace;
 
@@ -36,31 +36,31 @@ use std::time::Duration;
 
 use serde::Serialize;
 
-pub use self::flight::{Crowded, IN_FLIGHT_MAX};
-pub use self::tally::{CHANGES_MAX, Change, Changes, Gate, Span, Tally};
+pub use self::in_flight::{IN_FLIGHT_MAX, TooManyInFlight};
+pub use self::stats::{AdmissionStats, CHANGES_MAX, Change, Changes, Tally, TraceSummary};
 use crate::priority::Priority;
 use crate::{Mono, Outcome};
 
-/// One call of a trace.
+/// One call in a trace.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Record {
-    /// When it began, from the begin of the first one on.
+    /// Start time, relative to the start of the first call.
     pub at: Mono,
-    /// What came of it.
+    /// The call's outcome.
     pub outcome: Outcome,
-    /// How long that took.
+    /// The call's latency.
     pub took: Duration,
-    /// Tries it had in all; this tells of the last one.
+    /// Total number of attempts. The record describes the last one.
     pub tries: u32,
-    /// Whether it may happen twice.
+    /// Whether the call is safe to repeat.
     pub idempotent: bool,
-    /// How much it matters.
+    /// The call's priority class.
     pub priority: Priority,
-    /// Whom it belongs to, where the trace was asked to tell calls apart.
+    /// The value of the grouping field, if the trace is read with one.
     pub key: Option<Arc<str>>,
 }
 
-/// A policy on its way through a trace.
+/// A replay in progress.
 #[derive(Debug)]
 pub enum Replay {
     /// See [`breaker`].
@@ -73,11 +73,11 @@ pub enum Replay {
     Bulkhead(Box<bulkhead::Replay>),
     /// See [`shed`].
     Shed(Box<shed::Replay>),
-    /// See [`ladder`].
-    Ladder(Box<ladder::Replay>),
+    /// See [`degradation`].
+    Ladder(Box<degradation::Replay>),
 }
 
-/// What it would have done.
+/// The result of a replay.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 #[serde(tag = "kind", rename_all = "lowercase")]
 pub enum Report {
@@ -91,52 +91,52 @@ pub enum Report {
     Bulkhead(bulkhead::Report),
     /// A shedder.
     Shed(shed::Report),
-    /// A ladder.
-    Ladder(ladder::Report),
+    /// A degradation policy.
+    Ladder(degradation::Report),
 }
 
 impl Replay {
-    /// A breaker, one for each key where the records have any.
+    /// Replays a circuit breaker, with one instance per record key.
     #[must_use]
     pub fn breaker(policy: crate::breaker::Policy) -> Replay {
         Replay::Breaker(Box::new(breaker::Replay::new(policy)))
     }
 
-    /// A retry policy with the budget its callers share; `seed` is that of the jitter.
+    /// Replays a retry policy with one shared budget. `seed` seeds the jitter.
     #[must_use]
     pub fn retry(policy: crate::retry::Policy, budget: crate::retry::BudgetPolicy, seed: u64) -> Replay {
         Replay::Retry(Box::new(retry::Replay::new(policy, budget, seed)))
     }
 
-    /// A rate limit, one for each key where the policy and the records have any.
+    /// Replays a rate limit, with one instance per record key if the policy is keyed.
     #[must_use]
     pub fn rate(policy: crate::rate::Policy) -> Replay {
         Replay::Rate(Box::new(rate::Replay::new(policy)))
     }
 
-    /// A bulkhead, one for each key where the records have any.
+    /// Replays a bulkhead, with one instance per record key.
     #[must_use]
     pub fn bulkhead(policy: crate::inflight::Policy) -> Replay {
         Replay::Bulkhead(Box::new(bulkhead::Replay::new(policy)))
     }
 
-    /// A shedder in front of a service that may have `capacity` requests in flight.
+    /// Replays a load shedder for a service that allows `capacity` requests in flight.
     #[must_use]
     pub fn shed(policy: &crate::shed::Policy, capacity: u32) -> Replay {
         Replay::Shed(Box::new(shed::Replay::new(policy, capacity)))
     }
 
-    /// A ladder; without a `capacity` nothing is known of the load.
+    /// Replays a degradation policy. Without `capacity`, the `load` signal is unknown.
     #[must_use]
-    pub fn ladder(policy: crate::ladder::Policy, capacity: Option<u32>) -> Replay {
-        Replay::Ladder(Box::new(ladder::Replay::new(policy, capacity)))
+    pub fn degradation(policy: crate::degradation::Policy, capacity: Option<u32>) -> Replay {
+        Replay::Ladder(Box::new(degradation::Replay::new(policy, capacity)))
     }
 
-    /// The next call of the trace, in the order in which they began.
+    /// Processes the next record. Records must be in order of start time.
     ///
     /// # Errors
-    /// [`Crowded`], and then nothing that follows means anything.
-    pub fn step(&mut self, record: &Record) -> Result<(), Crowded> {
+    /// [`TooManyInFlight`], after which the replay's results are invalid.
+    pub fn step(&mut self, record: &Record) -> Result<(), TooManyInFlight> {
         match self {
             Replay::Breaker(replay) => replay.step(record),
             Replay::Retry(replay) => replay.step(record),
@@ -150,7 +150,7 @@ impl Replay {
         }
     }
 
-    /// The trace is over.
+    /// Ends the replay and returns its report.
     #[must_use]
     pub fn finish(self) -> Report {
         match self {
@@ -163,3 +163,21 @@ impl Replay {
         }
     }
 }
+
+#[doc(hidden)]
+#[deprecated = "use `degradation`"]
+pub use self::degradation as ladder;
+
+#[doc(hidden)]
+impl Replay {
+    #[deprecated = "use `degradation`"]
+    pub fn ladder(policy: crate::degradation::Policy, capacity: Option<u32>) -> Replay {
+        Self::degradation(policy, capacity)
+    }
+}
+
+#[allow(deprecated, reason = "re-exports the deprecated names")]
+pub use {
+    self::in_flight::Crowded,
+    self::stats::{Gate, Span},
+};

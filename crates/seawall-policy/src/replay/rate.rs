@@ -1,4 +1,4 @@
-//! Whom a rate limit would have refused.
+//! Replays a rate limit: which calls it would have rejected.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -7,80 +7,81 @@ use std::time::Duration;
 use serde::Serialize;
 
 use super::Record;
-use super::refusals::Refusals;
-use super::tally::Gate;
+use super::rejections::Rejections;
+use super::stats::AdmissionStats;
 use crate::Mono;
 use crate::rate::{Core, Policy};
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// One limit for all; or one for each key of the trace, if the policy has keys.
+/// Replays one shared limit, or one per record key if the policy is keyed.
 #[derive(Debug)]
 pub struct Replay {
     policy: Policy,
-    each: HashMap<Option<Arc<str>>, One>,
+    instances: HashMap<Option<Arc<str>>, Instance>,
     second: (u64, u64),
     report: Report,
 }
 
 #[derive(Debug)]
-struct One {
+struct Instance {
     core: Core,
-    refusals: Refusals,
-    was_refused: bool,
+    rejections: Rejections,
+    was_rejected: bool,
 }
 
-/// What a rate limit would have done.
+/// The result of a rate limit replay.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
 pub struct Report {
-    /// Whom it would have let through.
+    /// Admitted and rejected calls.
     #[serde(flatten)]
-    pub gate: Gate,
-    /// Most calls that began within one second of the clock, all keys together.
+    pub gate: AdmissionStats,
+    /// The most calls started in one whole second, across all keys.
     pub busiest_second: u64,
-    /// Keys there were, where each has a limit of its own.
+    /// Number of keys, if each has its own limit.
     pub keys: u64,
-    /// Keys of which it refused a call.
+    /// Number of keys with at least one rejected call.
     pub keys_refused: u64,
-    /// The policy limits each key by itself, and the trace was not asked to tell calls apart.
+    /// Whether the policy is keyed but the trace was read without a grouping field.
     pub wants_keys: bool,
 }
 
 impl Replay {
-    /// The whole burst is there.
+    /// Starts with the full burst available.
     #[must_use]
     pub fn new(policy: Policy) -> Replay {
-        Replay { policy, each: HashMap::new(), second: (0, 0), report: Report::default() }
+        Replay { policy, instances: HashMap::new(), second: (0, 0), report: Report::default() }
     }
 
-    /// The next call of the trace, in the order in which they began.
+    /// Processes the next record. Records must be in order of start time.
     pub fn step(&mut self, record: &Record) {
         let is_keyed = self.policy.keys_max > 0;
         self.report.wants_keys = is_keyed && record.key.is_none();
         let key = record.key.as_ref().filter(|_| is_keyed);
-        let one = self.each.entry(key.cloned()).or_insert_with(|| One {
+        let instance = self.instances.entry(key.cloned()).or_insert_with(|| Instance {
             core: Core::new(&self.policy),
-            refusals: Refusals::default(),
-            was_refused: false,
+            rejections: Rejections::default(),
+            was_rejected: false,
         });
-        let refused = one.core.check(record.at).is_err();
-        one.was_refused |= refused;
-        self.report.gate.add(record, !refused);
+        let rejected = instance.core.check(record.at).is_err();
+        instance.was_rejected |= rejected;
+        self.report.gate.add(record, !rejected);
         let Policy { rate, burst, .. } = &self.policy;
-        let why = || format!("more than {rate} with a burst of {burst}");
-        one.refusals.decided(record.at, refused, key, &mut self.report.gate.changes, why);
+        let reason = || format!("more than {rate} with a burst of {burst}");
+        instance.rejections.record(record.at, rejected, key, &mut self.report.gate.changes, reason);
         self.count_second(record.at);
     }
 
-    /// What it would have done.
+    /// Ends the replay and returns its report.
     #[must_use]
     pub fn finish(mut self) -> Report {
-        for (key, one) in &mut self.each {
-            one.refusals.end(key.as_ref(), &mut self.report.gate.changes);
+        for (key, instance) in &mut self.instances {
+            instance.rejections.end(key.as_ref(), &mut self.report.gate.changes);
         }
         self.report.gate.changes.sort();
-        self.report.keys = self.each.keys().flatten().count() as u64;
-        self.report.keys_refused = self.each.values().filter(|one| one.was_refused).count() as u64;
+        self.report.keys = self.instances.keys().flatten().count() as u64;
+        self.report.keys_refused =
+            self.instances.values().filter(|instance| instance.was_rejected).count() as u64;
         self.report
     }
 

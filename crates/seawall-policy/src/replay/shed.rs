@@ -1,9 +1,8 @@
-//! Whom a shedder would have refused.
+//! Replays a load shedder: which calls it would have rejected.
 //!
-//! Of the three signals that are load, a trace tells one: requests in flight, over how many there may be,
-//! which the caller must say. Time in queues and the processor are not in it, so a shedder would have refused
-//! at least as many. The class of each call is a column named `priority`; where it is missing a call is P0,
-//! which is never shed.
+//! Of the three load signals, a trace provides only requests in flight, relative to a capacity given by the
+//! caller. Queue delay and CPU usage are missing, so a real shedder would reject at least as many. A call's
+//! class comes from the `priority` column and defaults to P0, which is never shed.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,90 +11,91 @@ use std::time::Duration;
 use serde::Serialize;
 
 use super::Record;
-use super::flight::{Crowded, Flight};
-use super::refusals::Refusals;
-use super::tally::{Gate, Tally, ms};
+use super::in_flight::{InFlight, TooManyInFlight};
+use super::rejections::Rejections;
+use super::stats::{AdmissionStats, Tally, ms};
 use crate::Wall;
 use crate::placement::hash;
 use crate::priority::Priority;
 use crate::shed::{Core, Decision, Policy};
 
-/// A shedder in front of one service.
+/// Replays a load shedder for one service.
 #[derive(Debug)]
 pub struct Replay {
     core: Core,
     capacity: u32,
-    flight: Flight<()>,
-    each: [Each; 5],
+    in_flight: InFlight<()>,
+    classes: [ClassState; 5],
     report: Report,
 }
 
 #[derive(Debug)]
-struct Each {
+struct ClassState {
     name: Arc<str>,
-    refusals: Refusals,
+    rejections: Rejections,
 }
 
-/// Of one class of calls.
+/// The results for one priority class.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
 pub struct Class {
-    /// What was let in.
+    /// Admitted calls.
     pub served: Tally,
-    /// What was refused.
+    /// Rejected calls.
     pub refused: Tally,
 }
 
-/// What a shedder would have done.
+/// The result of a shedder replay.
 #[derive(Debug, Clone, Default, PartialEq, Serialize)]
 pub struct Report {
-    /// Whom it would have let in.
+    /// Admitted and rejected calls.
     #[serde(flatten)]
-    pub gate: Gate,
-    /// The same for each class that came, by its name.
+    pub gate: AdmissionStats,
+    /// The same per priority class in the trace, by name.
     pub classes: BTreeMap<&'static str, Class>,
-    /// Calls let in late.
+    /// Number of calls admitted after a delay.
     pub delayed: u64,
-    /// How long these waited, all together.
+    /// Total delay of those calls.
     #[serde(rename = "delayed_for_ms", serialize_with = "ms")]
     pub delayed_for: Duration,
-    /// The highest load there was, with it.
+    /// Peak load with the shedder in place.
     pub load: f64,
 }
 
 impl Replay {
-    /// In front of a service that may have `capacity` requests in flight.
+    /// Starts a replay for a service that allows `capacity` requests in flight.
     #[must_use]
     pub fn new(policy: &Policy, capacity: u32) -> Replay {
-        let each = |class: Priority| Each { name: class.as_str().into(), refusals: Refusals::default() };
+        let new_class =
+            |class: Priority| ClassState { name: class.as_str().into(), rejections: Rejections::default() };
         Replay {
             core: Core::new(policy),
             capacity: capacity.max(1),
-            flight: Flight::new(),
-            each: Priority::ALL.map(each),
+            in_flight: InFlight::new(),
+            classes: Priority::ALL.map(new_class),
             report: Report::default(),
         }
     }
 
-    /// The next call of the trace, in the order in which they began.
+    /// Processes the next record. Records must be in order of start time.
     ///
     /// # Errors
-    /// [`Crowded`].
-    pub fn step(&mut self, record: &Record) -> Result<(), Crowded> {
-        self.flight.end_until(record.at);
-        let load = self.flight.len() as f64 / f64::from(self.capacity);
+    /// [`TooManyInFlight`].
+    pub fn step(&mut self, record: &Record) -> Result<(), TooManyInFlight> {
+        self.in_flight.drop_ended(record.at);
+        let load = self.in_flight.len() as f64 / f64::from(self.capacity);
         self.report.load = self.report.load.max(load);
-        // Cohorts change by the hour, whichever hour the trace began in.
+        // Cohorts rotate hourly, counted from the start of the trace.
         self.core.at(Wall(i64::try_from(record.at.0 / 1_000_000).unwrap_or(i64::MAX)));
-        let who = record.key.as_ref().map(|key| hash::hk(key.as_bytes()).cast_unsigned());
-        let decision = self.core.decide(load, record.priority, who);
-        let refused = decision == Decision::Reject;
-        self.report.gate.add(record, !refused);
+        let caller_hash = record.key.as_ref().map(|key| hash::hk(key.as_bytes()).cast_unsigned());
+        let decision = self.core.decide(load, record.priority, caller_hash);
+        let rejected = decision == Decision::Reject;
+        self.report.gate.add(record, !rejected);
         let class = self.report.classes.entry(record.priority.as_str()).or_default();
-        let of = if refused { &mut class.refused } else { &mut class.served };
-        of.add(record.outcome, record.took);
-        let Each { name, refusals } = &mut self.each[record.priority as usize];
-        let why = || format!("a load of {:.0} %", 100.0 * load);
-        refusals.decided(record.at, refused, Some(name), &mut self.report.gate.changes, why);
+        let tally = if rejected { &mut class.refused } else { &mut class.served };
+        tally.add(record.outcome, record.took);
+        let ClassState { name, rejections } = &mut self.classes[record.priority as usize];
+        let reason = || format!("a load of {:.0} %", 100.0 * load);
+        rejections.record(record.at, rejected, Some(name), &mut self.report.gate.changes, reason);
         let delay = match decision {
             Decision::Reject => return Ok(()),
             Decision::Admit => Duration::ZERO,
@@ -103,15 +103,15 @@ impl Replay {
         };
         self.report.delayed += u64::from(!delay.is_zero());
         self.report.delayed_for += delay;
-        // Who waits holds a connection and no place; when it is let in, it takes as long as it took.
-        self.flight.begin(record.at + delay + record.took, ())
+        // A delayed call ends after its delay plus its recorded latency.
+        self.in_flight.push(record.at + delay + record.took, ())
     }
 
-    /// What it would have done.
+    /// Ends the replay and returns its report.
     #[must_use]
     pub fn finish(mut self) -> Report {
-        for Each { name, refusals } in &mut self.each {
-            refusals.end(Some(name), &mut self.report.gate.changes);
+        for ClassState { name, rejections } in &mut self.classes {
+            rejections.end(Some(name), &mut self.report.gate.changes);
         }
         self.report.gate.changes.sort();
         self.report

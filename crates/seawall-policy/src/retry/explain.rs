@@ -1,44 +1,49 @@
-//! A retry policy in sentences.
+//! Describes a retry policy in plain sentences.
 
 use super::policy::{Class, Jitter, Policy};
 use crate::duration::format;
 
 impl Policy {
-    /// What it means, in sentences.
+    /// Describes the policy in plain sentences.
     #[must_use]
     pub fn explain(&self) -> Vec<String> {
-        let tries = self.amplification();
-        if tries == 1 {
-            return vec!["A call is tried once and never again.".to_owned()];
+        let attempts = self.amplification();
+        if attempts == 1 {
+            return vec!["A call is attempted once and never retried.".to_owned()];
         }
-        let waits: Vec<String> = (1..tries).map(|attempt| format(self.backoff.wait(attempt))).collect();
-        let mut told = vec![format!("A call is tried at most {tries} times in all.")];
-        if (1..tries).all(|attempt| self.backoff.wait(attempt).is_zero()) {
-            told.push("The next try begins at once.".to_owned());
+        let delays: Vec<String> = (1..attempts).map(|attempt| format(self.backoff.delay(attempt))).collect();
+        let mut sentences = vec![format!("A call is attempted at most {attempts} times in total.")];
+        if (1..attempts).all(|attempt| self.backoff.delay(attempt).is_zero()) {
+            sentences.push("Retries start immediately.".to_owned());
         } else {
-            told.push(format!("Between the tries there are waits of {}.", list(&waits, "and")));
-            told.push(self.jitter.explain());
+            sentences.push(format!("The delays between attempts are {}.", list(&delays, "and")));
+            sentences.push(self.jitter.explain());
         }
         let on: Vec<String> = self.on.iter().map(|class| class.explain().to_owned()).collect();
-        told.push(format!("It is tried again when the callee {}.", list(&on, "or")));
+        sentences.push(format!("It is retried when the callee {}.", list(&on, "or")));
         if self.on.contains(&Class::Overloaded) {
-            told.push(
-                "A callee that is too busy is not asked again, only another one, at double cost.".to_owned(),
+            sentences.push(
+                "After an overload response, the retry goes only to another callee, at double cost."
+                    .to_owned(),
             );
         }
-        told.push(if self.idempotent_only {
-            "Only calls that may safely happen twice are tried again.".to_owned()
+        sentences.push(if self.idempotent_only {
+            "Only idempotent calls are retried.".to_owned()
         } else {
-            "Calls that must not happen twice are tried again, too.".to_owned()
+            "Non-idempotent calls are retried too.".to_owned()
         });
-        told.push(format!("No try begins later than {} after the first.", format(self.within)));
+        sentences.push(format!("No attempt starts later than {} after the first.", format(self.within)));
         if self.timeout_growth > 1.0 {
-            told.push(format!("Each try may take {} times as long as the one before.", self.timeout_growth));
+            sentences
+                .push(format!("Each attempt's timeout is {} times the previous one.", self.timeout_growth));
         }
-        let below =
-            if self.below_a_retry { "it retries, too: the layers multiply." } else { "it does not retry." };
-        told.push(format!("While it serves a request that is itself a retry, {below}"));
-        told
+        let nested = if self.below_a_retry {
+            "it still retries, so retries multiply across layers."
+        } else {
+            "it does not retry."
+        };
+        sentences.push(format!("While it serves a request that is itself a retry, {nested}"));
+        sentences
     }
 }
 
@@ -47,10 +52,9 @@ impl Jitter {
         let percent = |ratio: f64| (ratio.clamp(0.0, 1.0) * 10_000.0).round() / 100.0;
         match self {
             Jitter::Full => {
-                "Each is drawn from nothing to the whole, so that those who failed together return apart."
-                    .to_owned()
+                "Each delay is randomized between zero and its full length, to spread out retries.".to_owned()
             }
-            Jitter::None => "All who failed together return together: the waits are not spread.".to_owned(),
+            Jitter::None => "There is no jitter, so clients that fail together retry together.".to_owned(),
             Jitter::Symmetric { ratio } => format!("Each is up to {} % longer or shorter.", percent(ratio)),
             Jitter::Additive { ratio } => format!("Each is up to {} % longer.", percent(ratio)),
         }
@@ -60,19 +64,19 @@ impl Jitter {
 impl Class {
     fn explain(self) -> &'static str {
         match self {
-            Class::Failed => "answers that it could not",
-            Class::Timeout => "does not answer in time",
+            Class::Failed => "returns a server error",
+            Class::Timeout => "times out",
             Class::Unreachable => "cannot be reached",
-            Class::Overloaded => "says it is too busy",
+            Class::Overloaded => "reports overload",
         }
     }
 }
 
 /// "a", "a or b", "a, b or c".
-fn list(words: &[String], before_last: &str) -> String {
+fn list(words: &[String], conjunction: &str) -> String {
     match words {
         [] => "nothing".to_owned(),
         [word] => word.clone(),
-        [words @ .., last] => format!("{} {before_last} {last}", words.join(", ")),
+        [words @ .., last] => format!("{} {conjunction} {last}", words.join(", ")),
     }
 }

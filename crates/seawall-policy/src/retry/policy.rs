@@ -1,4 +1,4 @@
-//! What to retry, and how long to wait.
+//! Retry policy: which failures to retry, and the backoff between attempts.
 
 use std::time::Duration;
 
@@ -8,130 +8,129 @@ use super::attempt::Attempt;
 pub use crate::outcome::Class;
 use crate::{Outcome, Rng, duration};
 
-/// Most tries a policy may ask for. The documents ask for 4 at most.
+/// Most attempts a policy may allow. The presets use at most 4.
 pub const ATTEMPTS_MAX: u32 = 10;
 
-/// What a retry or a hedge costs the budget.
+/// Budget cost of a retry or a hedge.
 pub const COST: u32 = 1;
-/// And a retry after the callee said that it is too busy: on top of the try itself, it keeps busy whoever is
-/// left.
+/// Budget cost of a retry after an overload response. Higher, because it shifts load onto the remaining
+/// callees.
 const COST_OVERLOADED: u32 = 2;
 
-/// A retry configuration. The default: three tries, 100 ms doubling to 5 s with full jitter, after anything
-/// that went wrong, and only what may safely happen twice.
+/// A retry configuration. The default is three attempts for idempotent calls, on any failure, with a backoff
+/// of 100 ms doubling to 5 s and full jitter.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Policy {
-    /// Tries in all, the first one included; 1 never retries.
+    /// Total attempts, including the first; 1 disables retries.
     pub attempts: u32,
-    /// How long to wait between them.
+    /// The delay between attempts.
     pub backoff: Backoff,
-    /// How the waits are spread.
+    /// How delays are randomized.
     pub jitter: Jitter,
-    /// Which outcomes are worth another try.
+    /// The failure classes to retry.
     pub on: Vec<Class>,
-    /// Whether only calls that may happen twice are tried again.
+    /// Whether only idempotent calls are retried.
     pub idempotent_only: bool,
-    /// No try begins later than this after the first. The documents name no such limit, without which retries
-    /// outlive their caller.
+    /// No attempt starts later than this after the first. Without this limit, retries can outlive their
+    /// caller.
     #[serde(with = "duration")]
     pub within: Duration,
-    /// Each try's time-out is this many times the one before.
+    /// Each attempt's timeout is this many times the previous one.
     pub timeout_growth: f64,
-    /// Whether to retry also while serving what is itself a retry: then tries multiply from layer to layer.
-    /// See [`Policy::retries_below`].
+    /// Whether to retry while serving a request that is itself a retry, which multiplies attempts across
+    /// layers. See [`Policy::retries_below`].
     pub below_a_retry: bool,
 }
 
-/// Waits between tries: a schedule, or else exponential.
+/// Delays between attempts: an explicit schedule, or exponential backoff.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Backoff {
-    /// The waits one by one, the last one repeated. When empty, the other three hold.
+    /// Explicit delays, of which the last repeats. If empty, the other three fields apply.
     #[serde(with = "duration::list")]
     pub schedule: Vec<Duration>,
-    /// The first wait; 0 retries at once.
+    /// The first delay; 0 retries immediately.
     #[serde(with = "duration")]
     pub base: Duration,
-    /// Each wait is this many times the one before.
+    /// Each delay is this many times the previous one.
     pub factor: f64,
-    /// No wait is longer, before jitter.
+    /// The longest delay, before jitter.
     #[serde(with = "duration")]
     pub max: Duration,
 }
 
-/// How a wait is spread, lest those who failed together return together.
+/// How a delay is randomized, so that clients that fail together do not retry together.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 #[serde(tag = "kind", rename_all = "lowercase", deny_unknown_fields)]
 pub enum Jitter {
-    /// Anything from nothing to the whole wait.
+    /// Uniform between zero and the full delay.
     Full,
-    /// The wait itself.
+    /// No jitter.
     None,
-    /// The wait, give or take this share of it.
+    /// The delay plus or minus up to this fraction of it.
     Symmetric {
         /// 0 to 1.
         ratio: f64,
     },
-    /// The wait and up to this share of it more.
+    /// The delay plus up to this fraction of it.
     Additive {
         /// 0 to 1.
         ratio: f64,
     },
 }
 
-/// A try that has ended, as the decision about the next one needs it.
+/// A finished attempt: the input to the retry decision.
 #[derive(Debug, Clone, Copy)]
-pub struct Tried {
-    /// Which it was, from 1.
+pub struct AttemptResult {
+    /// The attempt number, starting at 1.
     pub attempt: u32,
-    /// What became of it.
+    /// The attempt's outcome.
     pub outcome: Outcome,
-    /// The call may safely happen twice, by its nature or by an idempotency key.
+    /// Whether the call is safe to repeat, inherently or through an idempotency key.
     pub idempotent: bool,
-    /// Since the first try began.
+    /// Time since the first attempt started.
     pub elapsed: Duration,
-    /// Before the answer is of no use; [`Duration::MAX`] without a deadline.
+    /// Time until the deadline; [`Duration::MAX`] without one.
     pub deadline_left: Duration,
-    /// How long the callee asked to be left alone (`Retry-After`). The next try begins later than that, or,
-    /// if nobody would wait so long, not at all. `None` when the next try goes to a callee that it does not
-    /// hold for.
+    /// The callee's `Retry-After`. The next attempt waits at least this long, or is skipped if that would
+    /// pass the deadline. Use `None` if the next attempt goes to a callee that it does not apply to.
     pub retry_after: Option<Duration>,
 }
 
-/// What to do now.
+/// The retry decision.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Next {
-    /// Take what there is.
+    /// Do not retry; return the last result.
     Stop(Reason),
-    /// Try again after this long, if the budget allows `cost`; another callee is better where there is one.
+    /// Retry if the budget allows, preferably on another callee.
     Again {
-        /// How long to wait.
+        /// The delay before the retry.
         after: Duration,
-        /// What it costs.
+        /// The amount to withdraw from the budget.
         cost: u32,
     },
-    /// The same, but only at another callee; where there is none, stop.
+    /// Retry if the budget allows, but only on another callee. Stop if there is none.
     Elsewhere {
-        /// How long to wait.
+        /// The delay before the retry.
         after: Duration,
-        /// What it costs.
+        /// The amount to withdraw from the budget.
         cost: u32,
     },
 }
 
-/// Why there is no further try.
+/// Why a call is not retried.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Reason {
-    /// It succeeded, or the caller gave up.
+    /// The call succeeded or was abandoned.
     Done,
-    /// Not among the classes this policy retries.
+    /// The policy does not retry this failure class.
     Class,
-    /// It may have happened, and must not happen twice.
+    /// The call is not idempotent and may have taken effect.
     NotIdempotent,
-    /// All tries are used.
+    /// All attempts are used.
     Attempts,
-    /// The next try would begin when nobody waits any more.
+    /// The next attempt would start after the deadline or the policy's `within`.
     Deadline,
 }
 
@@ -176,8 +175,8 @@ impl Default for Backoff {
 }
 
 impl Backoff {
-    /// The wait after `attempt` tries, from 1, before jitter.
-    pub(crate) fn wait(&self, attempt: u32) -> Duration {
+    /// The delay after attempt number `attempt` (from 1), before jitter.
+    pub(crate) fn delay(&self, attempt: u32) -> Duration {
         let retry = attempt.max(1) - 1;
         if let Some(last) = self.schedule.last() {
             return *self.schedule.get(retry as usize).unwrap_or(last);
@@ -188,22 +187,20 @@ impl Backoff {
 }
 
 impl Jitter {
-    fn spread(self, wait: Duration, rng: &mut Rng) -> Duration {
+    fn apply(self, delay: Duration, rng: &mut Rng) -> Duration {
         let factor = match self {
-            Jitter::None => return wait,
+            Jitter::None => return delay,
             Jitter::Full => rng.unit(),
             Jitter::Symmetric { ratio } => 1.0 + ratio.clamp(0.0, 1.0) * (2.0 * rng.unit() - 1.0),
             Jitter::Additive { ratio } => 1.0 + ratio.clamp(0.0, 1.0) * rng.unit(),
         };
-        Duration::try_from_secs_f64(wait.as_secs_f64() * factor).unwrap_or(wait)
+        Duration::try_from_secs_f64(delay.as_secs_f64() * factor).unwrap_or(delay)
     }
 }
 
 impl Policy {
-    /// What to do after `attempt` tries (from 1), of which the last ended with `outcome`, `elapsed` after the
-    /// first began and `deadline_left` before the answer is of no use ([`Duration::MAX`] without a deadline).
-    ///
-    /// `idempotent`: the call may safely happen twice, by its nature or by an idempotency key.
+    /// Decides whether to retry after attempt number `attempt` (from 1) ended with `outcome`. See
+    /// [`AttemptResult`] for the parameters.
     #[must_use]
     pub fn next(
         &self,
@@ -214,27 +211,28 @@ impl Policy {
         deadline_left: Duration,
         rng: &mut Rng,
     ) -> Next {
-        let tried = Tried { attempt, outcome, idempotent, elapsed, deadline_left, retry_after: None };
-        self.next_after(&tried, rng)
+        let result =
+            AttemptResult { attempt, outcome, idempotent, elapsed, deadline_left, retry_after: None };
+        self.next_after(&result, rng)
     }
 
-    /// What to do now that a try has ended.
+    /// Decides whether and when to retry after an attempt.
     #[must_use]
-    pub fn next_after(&self, tried: &Tried, rng: &mut Rng) -> Next {
-        let Some(class) = Class::of(tried.outcome) else { return Next::Stop(Reason::Done) };
+    pub fn next_after(&self, result: &AttemptResult, rng: &mut Rng) -> Next {
+        let Some(class) = Class::of(result.outcome) else { return Next::Stop(Reason::Done) };
         if !self.on.contains(&class) {
             return Next::Stop(Reason::Class);
         }
-        if self.idempotent_only && !tried.idempotent {
+        if self.idempotent_only && !result.idempotent {
             return Next::Stop(Reason::NotIdempotent);
         }
-        if tried.attempt >= self.amplification() {
+        if result.attempt >= self.amplification() {
             return Next::Stop(Reason::Attempts);
         }
-        let wait = self.jitter.spread(self.backoff.wait(tried.attempt), rng);
-        // Added, for all who were told the same second would otherwise return in it together.
-        let after = tried.retry_after.unwrap_or(Duration::ZERO).saturating_add(wait);
-        if after >= tried.deadline_left || tried.elapsed.saturating_add(after) >= self.within {
+        let delay = self.jitter.apply(self.backoff.delay(result.attempt), rng);
+        // Add the backoff to `Retry-After`, or all clients given the same value would retry together.
+        let after = result.retry_after.unwrap_or(Duration::ZERO).saturating_add(delay);
+        if after >= result.deadline_left || result.elapsed.saturating_add(after) >= self.within {
             return Next::Stop(Reason::Deadline);
         }
         match class {
@@ -243,71 +241,78 @@ impl Policy {
         }
     }
 
-    /// Whether a request that arrived as `serving` may be retried towards this policy's callee. Not if it
-    /// is a retry already, unless `below_a_retry`: whoever sent it tries again by itself.
+    /// Whether calls may be retried while serving a request that arrived as attempt `serving`. False if that
+    /// request is a retry and `below_a_retry` is off, since its sender is already retrying.
     #[must_use]
     pub fn retries_below(&self, serving: Attempt) -> bool {
         self.below_a_retry || !serving.is_retry()
     }
 
-    /// Calls that one call becomes at worst. How layers multiply is told by
+    /// Worst-case number of calls per original call. For several layers, see
     /// [`amplification`](super::amplification()).
     #[must_use]
     pub fn amplification(&self) -> u32 {
         self.attempts.clamp(1, ATTEMPTS_MAX)
     }
 
-    /// The time-out of try `attempt` (from 1) when the first one's is `first`. Still to be cut at the
-    /// deadline.
+    /// The timeout of attempt number `attempt` (from 1), given the first attempt's. The caller must still cap
+    /// it at the deadline.
     #[must_use]
     pub fn timeout(&self, attempt: u32, first: Duration) -> Duration {
         let factor = self.timeout_growth.clamp(1.0, 10.0).powf(f64::from(attempt.clamp(1, ATTEMPTS_MAX) - 1));
         Duration::try_from_secs_f64(first.as_secs_f64() * factor).unwrap_or(Duration::MAX)
     }
 
-    /// Everything wrong with it, each with what to write instead; empty when all is well.
+    /// Validates the policy. Returns one message, with a fix, per problem.
     #[must_use]
     pub fn check(&self) -> Vec<String> {
-        let mut wrong = Vec::new();
+        let mut problems = Vec::new();
         if !(1..=ATTEMPTS_MAX).contains(&self.attempts) {
-            wrong.push(format!("attempts: use 1 (no retry) to {ATTEMPTS_MAX}; it says {}", self.attempts));
+            problems.push(format!("attempts: use 1 (no retry) to {ATTEMPTS_MAX}; got {}", self.attempts));
         }
         let Backoff { schedule, base, factor, max } = &self.backoff;
-        let waits_max = ATTEMPTS_MAX as usize - 1;
-        if schedule.len() > waits_max {
-            let says = schedule.len();
-            wrong.push(format!(
-                "backoff.schedule: use at most {waits_max} waits, as many as can be retries; it says {says}"
+        let delays_max = ATTEMPTS_MAX as usize - 1;
+        if schedule.len() > delays_max {
+            let len = schedule.len();
+            problems.push(format!(
+                "backoff.schedule: use at most {delays_max} delays, one per possible retry; got {len}"
             ));
         }
         if schedule.is_empty() && max < base {
             let [base, max] = [*base, *max].map(duration::format);
-            wrong.push(format!("backoff.max: use at least backoff.base, {base}; it says {max}"));
+            problems.push(format!("backoff.max: use at least backoff.base, {base}; got {max}"));
         }
         if !(1.0..=10.0).contains(factor) {
-            wrong.push(format!("backoff.factor: use 1 (constant) to 10; it says {factor}"));
+            problems.push(format!("backoff.factor: use 1 (constant) to 10; got {factor}"));
         }
         if let Jitter::Symmetric { ratio } | Jitter::Additive { ratio } = self.jitter
             && !(0.0..=1.0).contains(&ratio)
         {
-            wrong.push(format!("jitter.ratio: use 0 to 1, or kind = \"full\"; it says {ratio}"));
+            problems.push(format!("jitter.ratio: use 0 to 1, or kind = \"full\"; got {ratio}"));
         }
         if self.attempts > 1 && self.on.is_empty() {
-            wrong
-                .push("on: use what to retry, such as [\"timeout\"], or attempts = 1; it says []".to_owned());
+            problems.push(
+                "on: use at least one failure class, such as [\"timeout\"], or attempts = 1; got []"
+                    .to_owned(),
+            );
         }
-        let waits: Duration = (1..self.attempts.min(ATTEMPTS_MAX))
-            .map(|n| self.backoff.wait(n))
+        let total_delay: Duration = (1..self.attempts.min(ATTEMPTS_MAX))
+            .map(|n| self.backoff.delay(n))
             .fold(Duration::ZERO, Duration::saturating_add);
-        if waits >= self.within {
-            let [waits, within] = [waits, self.within].map(duration::format);
-            wrong.push(format!(
-                "within: use more than the waits together, {waits}; it says {within}: no last try"
+        if total_delay >= self.within {
+            let [total_delay, within] = [total_delay, self.within].map(duration::format);
+            problems.push(format!(
+                "within: use more than the total delay, {total_delay}; got {within}, so the last \
+                     attempt would not start"
             ));
         }
         if !(1.0..=10.0).contains(&self.timeout_growth) {
-            wrong.push(format!("timeout_growth: use 1 (constant) to 10; it says {}", self.timeout_growth));
+            problems.push(format!("timeout_growth: use 1 (constant) to 10; got {}", self.timeout_growth));
         }
-        wrong
+        problems
     }
 }
+
+#[doc(hidden)]
+#[deprecated = "use `AttemptResult`"]
+pub type Tried = AttemptResult;

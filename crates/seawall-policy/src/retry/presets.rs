@@ -1,14 +1,13 @@
-//! The documents' retry rules. Each number stands in a document unless it says otherwise; the budget, which
-//! no document has, is [`BudgetPolicy`](super::BudgetPolicy)'s default.
+//! Retry presets, meant for use with the default [`BudgetPolicy`](super::BudgetPolicy).
 //!
-//! The `…_verbatim` variants have their document's own jitter. S3's retries after a refused connection or a
-//! timeout have no wait, hence no jitter, and no variant.
+//! All use full jitter, except the `…_low_jitter` and `…_no_jitter` variants. `connect_failure` and
+//! `timeout_once` retry without a delay, so they have no such variant.
 
 use std::time::Duration;
 
 use super::policy::{Backoff, Class, Jitter, Policy};
 
-/// The names [`preset`] knows.
+/// Names accepted by [`preset`].
 pub const PRESETS: &[&str] = &[
     "s1-read",
     "s1-read-verbatim",
@@ -22,40 +21,38 @@ pub const PRESETS: &[&str] = &[
     "s4-discovery-verbatim",
 ];
 
-/// A document's policy by its name; `None` if there is none of that name.
+/// Looks up a preset by name.
 #[must_use]
 pub fn preset(name: &str) -> Option<Policy> {
     Some(match name {
-        "s1-read" => Policy::s1_read(),
-        "s1-read-verbatim" => Policy::s1_read_verbatim(),
-        "s1-write" => Policy::s1_write(),
-        "s1-write-verbatim" => Policy::s1_write_verbatim(),
-        "s3-request" => Policy::s3_request(),
-        "s3-request-verbatim" => Policy::s3_request_verbatim(),
-        "s3-connect" => Policy::s3_connect(),
-        "s3-timeout" => Policy::s3_timeout(),
-        "s4-discovery" => Policy::s4_discovery(),
-        "s4-discovery-verbatim" => Policy::s4_discovery_verbatim(),
+        "s1-read" => Policy::fast_read(),
+        "s1-read-verbatim" => Policy::fast_read_low_jitter(),
+        "s1-write" => Policy::idempotent_write(),
+        "s1-write-verbatim" => Policy::idempotent_write_low_jitter(),
+        "s3-request" => Policy::server_error(),
+        "s3-request-verbatim" => Policy::server_error_low_jitter(),
+        "s3-connect" => Policy::connect_failure(),
+        "s3-timeout" => Policy::timeout_once(),
+        "s4-discovery" => Policy::discovery(),
+        "s4-discovery-verbatim" => Policy::discovery_no_jitter(),
         _ => return None,
     })
 }
 
-/// Twice as long each time: S1's `backoff_multiplier`, S3's `2 ^ attempt`.
 fn doubling(base_ms: u64, max_ms: u64) -> Backoff {
     let [base, max] = [base_ms, max_ms].map(Duration::from_millis);
     Backoff { schedule: Vec::new(), base, factor: 2.0, max }
 }
 
-/// No wait at all.
-fn at_once() -> Backoff {
+fn no_delay() -> Backoff {
     Backoff { base: Duration::ZERO, max: Duration::ZERO, ..Backoff::default() }
 }
 
 impl Policy {
-    /// Feed (S1), Retry Strategy, TAO Read: 3 retries from 10 ms, at most 100 ms (which 10 + 20 + 40 never
-    /// reaches).
+    /// For low-latency reads: 3 retries, after 10, 20 and 40 ms. The 100 ms cap only matters with more
+    /// attempts.
     #[must_use]
-    pub fn s1_read() -> Policy {
+    pub fn fast_read() -> Policy {
         Policy {
             attempts: 4,
             backoff: doubling(10, 100),
@@ -64,10 +61,10 @@ impl Policy {
         }
     }
 
-    /// Feed (S1), Retry Strategy, Post Write: 2 retries from 50 ms, at most 200 ms (which 50 + 100 never
-    /// reaches), and only with an idempotency key. It names no multiplier; it is the reads'.
+    /// For writes with an idempotency key: 2 retries, after 50 and 100 ms. The 200 ms cap only matters with
+    /// more attempts.
     #[must_use]
-    pub fn s1_write() -> Policy {
+    pub fn idempotent_write() -> Policy {
         Policy {
             attempts: 3,
             backoff: doubling(50, 200),
@@ -76,10 +73,10 @@ impl Policy {
         }
     }
 
-    /// Balancer (S3), Retry Strategy, 502, 503 and 504 from a backend: "1-2 retries", so 2, from 100 ms, at
-    /// most 5 s, idempotent only.
+    /// For 502, 503 and 504 from a backend: 2 retries of idempotent requests, with a backoff from 100 ms,
+    /// capped at 5 s.
     #[must_use]
-    pub fn s3_request() -> Policy {
+    pub fn server_error() -> Policy {
         Policy {
             attempts: 3,
             backoff: doubling(100, 5_000),
@@ -88,37 +85,35 @@ impl Policy {
         }
     }
 
-    /// Balancer (S3), Retry Strategy, connection refused: "2-3 retries, immediate", so 3. Also for what must
-    /// not happen twice, so ask it only while nothing has been sent.
+    /// For a refused connection: 3 immediate retries. It also retries non-idempotent calls, so use it only
+    /// while nothing has been sent.
     #[must_use]
-    pub fn s3_connect() -> Policy {
+    pub fn connect_failure() -> Policy {
         Policy {
             attempts: 4,
-            backoff: at_once(),
+            backoff: no_delay(),
             on: vec![Class::Unreachable],
             idempotent_only: false,
             ..Policy::default()
         }
     }
 
-    /// Balancer (S3), Retry Strategy, no answer in time: "1 retry, increase timeout". By how much is ours:
-    /// half as much again, and 2 tries fit into 2.5 time-outs.
+    /// For a timeout: one immediate retry with a 50 % longer timeout, so both attempts fit into 2.5 timeouts.
     #[must_use]
-    pub fn s3_timeout() -> Policy {
+    pub fn timeout_once() -> Policy {
         Policy {
             attempts: 2,
-            backoff: at_once(),
+            backoff: no_delay(),
             on: vec![Class::Timeout],
             timeout_growth: 1.5,
             ..Policy::default()
         }
     }
 
-    /// Registry client (S4), Client Failover Strategy: 3 tries. The document's loop runs four times over
-    /// three waits and sleeps after the last; with three tries its third wait, 2 s, is used by nobody who
-    /// does not ask for a fourth.
+    /// For a discovery client failing over: 3 attempts, with delays of 100 and 500 ms. The third delay, 2 s,
+    /// only applies if `attempts` is raised.
     #[must_use]
-    pub fn s4_discovery() -> Policy {
+    pub fn discovery() -> Policy {
         Policy {
             attempts: 3,
             backoff: Backoff {
@@ -130,27 +125,80 @@ impl Policy {
         }
     }
 
-    /// [`Policy::s1_read`] with the document's jitter, ±20 %.
+    /// [`Policy::fast_read`] with ±20 % jitter.
     #[must_use]
+    pub fn fast_read_low_jitter() -> Policy {
+        Policy { jitter: Jitter::Symmetric { ratio: 0.2 }, ..Policy::fast_read() }
+    }
+
+    /// [`Policy::idempotent_write`] with ±20 % jitter.
+    #[must_use]
+    pub fn idempotent_write_low_jitter() -> Policy {
+        Policy { jitter: Jitter::Symmetric { ratio: 0.2 }, ..Policy::idempotent_write() }
+    }
+
+    /// [`Policy::server_error`] with up to 10 % added jitter.
+    #[must_use]
+    pub fn server_error_low_jitter() -> Policy {
+        Policy { jitter: Jitter::Additive { ratio: 0.1 }, ..Policy::server_error() }
+    }
+
+    /// [`Policy::discovery`] without jitter.
+    #[must_use]
+    pub fn discovery_no_jitter() -> Policy {
+        Policy { jitter: Jitter::None, ..Policy::discovery() }
+    }
+}
+
+#[doc(hidden)]
+impl Policy {
+    #[deprecated = "use `fast_read`"]
+    pub fn s1_read() -> Policy {
+        Self::fast_read()
+    }
+
+    #[deprecated = "use `idempotent_write`"]
+    pub fn s1_write() -> Policy {
+        Self::idempotent_write()
+    }
+
+    #[deprecated = "use `server_error`"]
+    pub fn s3_request() -> Policy {
+        Self::server_error()
+    }
+
+    #[deprecated = "use `connect_failure`"]
+    pub fn s3_connect() -> Policy {
+        Self::connect_failure()
+    }
+
+    #[deprecated = "use `timeout_once`"]
+    pub fn s3_timeout() -> Policy {
+        Self::timeout_once()
+    }
+
+    #[deprecated = "use `discovery`"]
+    pub fn s4_discovery() -> Policy {
+        Self::discovery()
+    }
+
+    #[deprecated = "use `fast_read_low_jitter`"]
     pub fn s1_read_verbatim() -> Policy {
-        Policy { jitter: Jitter::Symmetric { ratio: 0.2 }, ..Policy::s1_read() }
+        Self::fast_read_low_jitter()
     }
 
-    /// [`Policy::s1_write`] with the document's jitter, ±20 %: its loop is the same for all operations.
-    #[must_use]
+    #[deprecated = "use `idempotent_write_low_jitter`"]
     pub fn s1_write_verbatim() -> Policy {
-        Policy { jitter: Jitter::Symmetric { ratio: 0.2 }, ..Policy::s1_write() }
+        Self::idempotent_write_low_jitter()
     }
 
-    /// [`Policy::s3_request`] with the document's jitter, up to 10 % more.
-    #[must_use]
+    #[deprecated = "use `server_error_low_jitter`"]
     pub fn s3_request_verbatim() -> Policy {
-        Policy { jitter: Jitter::Additive { ratio: 0.1 }, ..Policy::s3_request() }
+        Self::server_error_low_jitter()
     }
 
-    /// [`Policy::s4_discovery`] without jitter, as the document has it.
-    #[must_use]
+    #[deprecated = "use `discovery_no_jitter`"]
     pub fn s4_discovery_verbatim() -> Policy {
-        Policy { jitter: Jitter::None, ..Policy::s4_discovery() }
+        Self::discovery_no_jitter()
     }
 }

@@ -1,46 +1,43 @@
-//! Load shedding: with too much to do, do what matters.
+//! Priority-based load shedding.
 //!
-//! A service at its limit that treats everyone alike fails everyone alike: each request waits behind all
-//! others, and most answers come when nobody wants them any more. The chat document (S0, Load Shedding
-//! Strategy) gives up the least important first:
+//! An overloaded service that treats all requests alike fails all of them: each one queues behind the others,
+//! and most responses arrive too late. The shedder drops the least important requests first:
 //!
 //! | load | P0 messages | P1 presence | P2 typing | P3 search | P4 analytics |
 //! |---|---|---|---|---|---|
-//! | below 70 % | in | in | in | in | in |
-//! | below 85 % | in | in | in | in | half |
-//! | below 95 % | in | in | 250 ms late | out | out |
-//! | 95 % and more | in | one in ten | out | out | out |
+//! | below 70 % | admit | admit | admit | admit | admit |
+//! | below 85 % | admit | admit | admit | admit | admit 50 % |
+//! | below 95 % | admit | admit | delay 250 ms | reject | reject |
+//! | 95 % and more | admit | admit 10 % | reject | reject | reject |
 //!
-//! That is [`Policy::s0_chat`], step by step. The steps have no memory and no dwell: they act on the load of this
-//! instant, in both directions. What should change slowly and visibly (search switched off, with a banner) is
-//! the [ladder](crate::ladder)'s.
+//! This table is [`Policy::priority_default`]. The steps have no hysteresis or dwell time and follow the
+//! instantaneous load. For slow, user-visible changes (disabling search with a banner), use
+//! [degradation](crate::degradation).
 //!
-//! ## What load is
+//! ## Load
 //!
-//! The document divides by "current capacity" and does not say of what. Here it is the highest of three, each
-//! 1.0 when there is no more: requests in flight over their limit, time in queues over 20 ms (WeChat's figure
-//! for an overloaded service, measured there over years), and the processor. The first is known at each
-//! request; the others are published now and then ([`Shedder::observe`]).
+//! Load is the highest of three ratios, each 1.0 at capacity: requests in flight over their limit, queueing
+//! time over 20 ms (WeChat's overload threshold, from years of production use), and CPU utilization. The
+//! first is read on each request; the others are published periodically ([`Shedder::observe`]).
 //!
-//! ## Who is in the share that stays
+//! ## Sampling or cohorts
 //!
-//! "Half of P4" can be every second request, or every request of half of the users. For analytics the first is
-//! right: all series get thinner and none ends. For what people do it is wrong: an action of five requests
-//! that each pass with 50 % succeeds with 3 %, so nearly everyone fails and retries. [`Choose::Cohort`] puts
-//! users into 128 cohorts (Uber's number: steps of 0.8 %) by hash, drawn anew each hour so that it is not
-//! always the same people.
+//! Shedding half of a class can mean every second request, or all requests of half the users. The first suits
+//! analytics: every series gets thinner and none stops. It is wrong for interactive work: an action of five
+//! requests that each pass with 50 % succeeds 3 % of the time, so nearly every user fails and retries.
+//! [`Choose::Cohort`] hashes users into 128 cohorts (as Uber does, for steps of 0.8 %) and reshuffles them
+//! hourly so that the same users are not always shed.
 //!
-//! ## Reconnecting
+//! ## Reconnects
 //!
-//! The document always lets reconnecting clients in, and asks last, when they have already been refused. Here
-//! it is asked first. But "always" lets in 80,000 at once when a gateway dies, so they are smoothed: so many a
-//! second, and each of the others is told its own moment to come back ([`Shedder::reconnect`]).
+//! Reconnecting clients are never shed. But a failed gateway sends back 80,000 at once, so they are
+//! rate-limited, and each rejected client gets its own retry time ([`Shedder::reconnect`]).
 
 mod policy;
 mod presets;
 mod reconnect;
-mod shell;
+mod shedder;
 
 pub use self::policy::{COHORTS, Choose, Delay, Policy, STEPS_MAX, Shares, Step};
 pub use self::presets::{PRESETS, preset};
-pub use self::shell::{Core, Decision, Load, Shedder};
+pub use self::shedder::{Core, Decision, Load, Shedder};

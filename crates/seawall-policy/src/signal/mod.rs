@@ -1,23 +1,22 @@
-//! What a [`ladder`](crate::ladder) looks at: small estimators that know when they know nothing.
+//! Sliding-window estimators that provide signals for [`degradation`](crate::degradation) policies.
 //!
 //! | signal | value | unknown |
 //! |---|---|---|
-//! | [`Share`] | part of all: errors, cache hits | below a number of events in its window |
-//! | [`Latency`] | a quantile of call times, in seconds | below a number of calls in its window |
-//! | [`Rate`] | events a second | until a whole window has passed |
-//! | [`Spike`] | the rate, as a multiple of what is usual at this hour | until three days are known |
+//! | [`Share`] | a ratio, such as errors or cache hits | below a minimum number of events in the window |
+//! | [`Latency`] | a latency quantile, in seconds | below a minimum number of calls in the window |
+//! | [`Rate`] | events per second | until a full window has passed |
+//! | [`Spike`] | the rate as a multiple of the usual rate at this hour | until there are three days of history |
 //!
-//! ## Why each has a minimum
+//! ## Minimum sample sizes
 //!
-//! A share of few events is an accident: of 10 look-ups after a restart, 6 misses are "below 50 %", and at 1 %
-//! of errors 1 call in 100 fails in any quiet second. So every estimator says `None` below its minimum, and a
-//! ladder that hears `None` stays where it is.
+//! A ratio of few events is noise: 6 misses in the first 10 lookups after a restart are "below 50 %", and one
+//! failure in a quiet second of 100 calls is already 1 %. Each estimator therefore returns `None` below its
+//! minimum, which leaves the degradation level unchanged.
 //!
-//! ## What they cost
+//! ## Cost
 //!
-//! Nothing on a request's path. Requests raise counters that exist anyway; the loop that steps the ladder
-//! hands over how far these have moved since its last round. Memory is fixed: ten buckets a window, whatever
-//! the rate, so a window is exact to a tenth.
+//! Nothing runs on the request path. Requests increment existing counters, and the loop that steps the policy
+//! passes in the deltas. Memory is fixed at ten buckets per window, so a window is accurate to a tenth.
 
 mod buckets;
 mod latency;

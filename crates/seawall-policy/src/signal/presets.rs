@@ -1,8 +1,8 @@
-//! The windows and minimums behind the signals of the documents' ladders. Tests in `tests/it/signal.rs` hold
-//! each number.
+//! Windows and minimum sample sizes for the signals of the degradation presets. Tests in `tests/it/signal.rs`
+//! pin every number.
 //!
-//! The documents have triggers without a window or a minimum. Those of the feed are the least that make a
-//! trigger mean something: its cache begins every life below 50 %, and one failed call of 99 is above 1 %.
+//! The feed's minimums are the smallest that make its thresholds meaningful: a cold cache always starts below
+//! 50 %, and one failure in 99 calls is above 1 %.
 
 use std::time::Duration;
 
@@ -10,33 +10,61 @@ use super::{Latency, Share, Spike};
 use crate::Mono;
 
 impl Share {
-    /// `hit(feed-cache)` of the feed (S1, Graceful Degradation Levels, level 2): of at least 1,000 look-ups in
-    /// 30 s.
+    /// The feed's `hit(feed-cache)` (level 2): at least 1,000 lookups in 30 s.
     #[must_use]
-    pub fn s1_feed_cache() -> Share {
+    pub fn feed_cache_hits() -> Share {
         Share::new(Duration::from_secs(30), 1_000)
     }
 
-    /// `errors(shard)` and `errors(graph)` of the feed (S1, level 3): of at least 200 calls in 10 s.
+    /// The feed's `errors(shard)` and `errors(graph)` (level 3): at least 200 calls in 10 s.
     #[must_use]
-    pub fn s1_graph() -> Share {
+    pub fn graph_errors() -> Share {
         Share::new(Duration::from_secs(10), 200)
     }
 }
 
 impl Latency {
-    /// `p95(ranking)` of the feed (S1, level 1), over the 10 s for which it must last.
+    /// The feed's `p95(ranking)` (level 1), over the 10 s for which its condition must hold.
     #[must_use]
-    pub fn s1_ranking() -> Latency {
+    pub fn ranking_p95() -> Latency {
         Latency::new(Duration::from_secs(10), 0.95)
     }
 }
 
 impl Spike {
-    /// `spike(requests)` of the balancer (S3, Disaster Scenarios and Response): over a minute, and from 10 a
-    /// second on; a service that small can take what a larger one must be protected from.
+    /// The balancer's `spike(requests)`, over one minute. The baseline is at least 10 requests/s, because a
+    /// smaller service can absorb a relative spike.
     #[must_use]
-    pub fn s3_requests(now: Mono) -> Spike {
+    pub fn balancer_requests(now: Mono) -> Spike {
         Spike::new(Duration::from_secs(60), 600, now)
+    }
+}
+
+#[doc(hidden)]
+impl Share {
+    #[deprecated = "use `feed_cache_hits`"]
+    pub fn s1_feed_cache() -> Share {
+        Self::feed_cache_hits()
+    }
+
+    #[deprecated = "use `graph_errors`"]
+    pub fn s1_graph() -> Share {
+        Self::graph_errors()
+    }
+}
+
+#[doc(hidden)]
+impl Latency {
+    #[deprecated = "use `ranking_p95`"]
+    pub fn s1_ranking() -> Latency {
+        Self::ranking_p95()
+    }
+}
+
+#[doc(hidden)]
+impl Spike {
+    #[deprecated = "use `balancer_requests`"]
+    pub fn s3_requests(now: Mono) -> Spike {
+        Self::balancer_requests(now)
     }
 }

@@ -1,12 +1,12 @@
-//! Events a second.
+//! The event rate signal.
 
 use std::time::Duration;
 
 use super::buckets::Buckets;
 use crate::Mono;
 
-/// How many events a second there were in the last window. None at all is a rate of zero and well known; what
-/// is not known is a window that has not passed yet.
+/// Events per second over a sliding window. No events is a known rate of zero; the rate is unknown only until
+/// the first window has passed.
 #[derive(Debug, Clone)]
 pub struct Rate {
     counts: Buckets<1>,
@@ -14,18 +14,18 @@ pub struct Rate {
 }
 
 impl Rate {
-    /// Judges by the last `window`, the first of which begins now.
+    /// Creates a rate whose first `window` starts at `now`.
     #[must_use]
     pub fn new(window: Duration, now: Mono) -> Rate {
         Rate { counts: Buckets::new(window), known_from: now + window }
     }
 
-    /// What has happened since the last time.
+    /// Adds the events since the previous call.
     pub fn add(&mut self, now: Mono, events: u64) {
         self.counts.add(now, [events]);
     }
 
-    /// Events a second; `None` until a whole window has passed.
+    /// Events per second, or `None` until a full window has passed.
     #[must_use]
     pub fn at(&self, now: Mono) -> Option<f64> {
         let ([events], time) = self.counts.sums(now);

@@ -1,11 +1,11 @@
-//! Part of all.
+//! The ratio signal.
 
 use std::time::Duration;
 
 use super::buckets::Buckets;
 use crate::Mono;
 
-/// The share of events of one kind among all of the last window: errors of calls, hits of look-ups.
+/// A ratio of events over a sliding window, such as failed calls or cache hits.
 #[derive(Debug, Clone)]
 pub struct Share {
     counts: Buckets<2>,
@@ -13,21 +13,21 @@ pub struct Share {
 }
 
 impl Share {
-    /// Judges by the last `window`, if there were at least `min` events in it (at least one).
+    /// Creates a ratio over `window` that needs at least `min` events (and at least one).
     #[must_use]
     pub fn new(window: Duration, min: u64) -> Share {
         Share { counts: Buckets::new(window), min: min.max(1) }
     }
 
-    /// What has happened since the last time: `part` of `all`.
-    pub fn add(&mut self, now: Mono, part: u64, all: u64) {
-        self.counts.add(now, [part.min(all), all]);
+    /// Adds the events since the previous call: `part` out of `total`.
+    pub fn add(&mut self, now: Mono, part: u64, total: u64) {
+        self.counts.add(now, [part.min(total), total]);
     }
 
-    /// 0 to 1; `None` below the minimum.
+    /// The ratio from 0 to 1, or `None` with too few events.
     #[must_use]
     pub fn at(&self, now: Mono) -> Option<f64> {
-        let ([part, all], _) = self.counts.sums(now);
-        (all >= self.min).then(|| part as f64 / all as f64)
+        let ([part, total], _) = self.counts.sums(now);
+        (total >= self.min).then(|| part as f64 / total as f64)
     }
 }

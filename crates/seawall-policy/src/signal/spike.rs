@@ -1,27 +1,25 @@
-//! More traffic than this hour ever sees: the balancer document's "traffic spike detection".
+//! Traffic spike detection: compares the current rate with the same hour on previous days.
 //!
-//! A threshold on the rate itself is either deaf by night or alarmed at noon: between 4 in the morning and the
-//! evening's peak lies a factor of five and more. So the rate of the moment is compared with what the same
-//! hour saw on the days before, and its *median* is what counts as usual: of seven days three may be anything
-//! (an outage, an earlier attack, a holiday) without moving it beyond what the others saw.
+//! A fixed threshold either misses spikes at night or fires at noon, since traffic varies by a factor of five
+//! or more over a day. The baseline is instead the *median* rate of this hour on previous days, so three
+//! outliers in seven days (an outage, an earlier attack, a holiday) cannot move it outside the range of the
+//! others.
 //!
-//! ## Why the hour of the day and not of the week
+//! ## Why hour of day instead of hour of week
 //!
-//! An hour of the week comes once a week: three known ones take three weeks, and an operator who changes
-//! machines monthly would never have them. The hour of the day is known after three days. The price is the
-//! weekend: where a working day brings f times a Sunday's traffic, a Monday stands at f as long as two of three
-//! known days are a weekend's, and at 1 once all seven are known. A threshold must be above that f; the
-//! documents' presets use 4.
+//! Three samples of an hour of the week take three weeks, so an operator who replaces machines monthly would
+//! hardly ever have them. The hour of the day is known after three days. The cost is the weekend: if a
+//! working day has f times a Sunday's traffic, Monday reads as f while two of the three known days are a
+//! weekend, and as 1 once all seven are known. The threshold must be above f; the presets use 4.
 //!
-//! ## What is left out of the history
+//! ## Excluded from the history
 //!
-//! Hours of which less than half was seen; time in which nobody counted for over a minute (a paused process),
-//! with its events; whatever a wall clock counts as the future, until it is. Hours are UTC, which has no
-//! summer time: people's hour then moves by one against it, which is a slope of the day and no spike. The day
-//! itself is not in its own comparison, so a flood that lasts is a spike for as long as it lasts, up to the
-//! fourth day.
+//! Hours observed for less than half their length, gaps of over a minute (a paused process) with their
+//! events, and hours that are in the future according to the wall clock. Hours are UTC, so daylight saving
+//! time shifts the daily curve by one hour, which is too small to be a spike. The current day is not part of
+//! its own baseline, so a sustained flood reads as a spike up to its fourth day.
 //!
-//! History is lost with the process unless its owner keeps [`Spike::hours`] and hands them to
+//! History is lost on restart unless the caller saves [`Spike::hours`] and restores them with
 //! [`Spike::learn`].
 
 use std::time::Duration;
@@ -29,108 +27,111 @@ use std::time::Duration;
 use super::rate::Rate;
 use crate::{Mono, Wall};
 
-/// Days of history that are kept; each weekday once.
+/// Days of history kept: each weekday once.
 pub const DAYS_KEPT: usize = 7;
-/// Days that must be known of an hour before it can be judged: the least whose median one odd day cannot move.
+/// Days of history needed for an hour: the fewest whose median resists one outlier.
 pub const DAYS_MIN: usize = 3;
-/// Hours of a day.
+/// Hours per day.
 pub const HOURS: usize = 24;
 
 const HOUR_MS: i64 = 3_600_000;
-/// An hour counts when at least this much of it was seen.
-const SEEN_MIN: Duration = Duration::from_secs(1_800);
-/// Counted less often than this, it is not known which hour the events belong to.
+/// Minimum observed time for an hour to be recorded.
+const OBSERVED_MIN: Duration = Duration::from_secs(1_800);
+/// Events after a longer gap are dropped, because their hour is unknown.
 const GAP_MAX: Duration = Duration::from_secs(60);
 
-/// What one hour saw.
+/// The average rate of one hour.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Hour {
     /// Hours since 1970-01-01T00:00:00Z.
     pub number: i64,
-    /// Events a second, on average.
+    /// Average events per second.
     pub rate: f64,
 }
 
-/// The rate of the moment as a multiple of the usual one.
+/// The current rate as a multiple of the usual rate.
 #[derive(Debug, Clone)]
 pub struct Spike {
     rate: Rate,
-    /// What counts as usual at least, lest one request at night be a hundredfold.
+    /// Minimum baseline, so that a single request at night is not a 100× spike.
     floor: f64,
-    /// Of each hour of the day the last days, a ring by the day's number.
-    known: Box<[[Option<Hour>; DAYS_KEPT]; HOURS]>,
-    open: Open,
-    counted: Mono,
+    /// Indexed by hour of day, then by day number modulo `DAYS_KEPT`.
+    history: Box<[[Option<Hour>; DAYS_KEPT]; HOURS]>,
+    current: CurrentHour,
+    last_update: Mono,
 }
 
-/// The hour that is being counted.
 #[derive(Debug, Clone, Copy, Default)]
-struct Open {
+struct CurrentHour {
     number: i64,
     events: u64,
-    seen: Duration,
+    observed: Duration,
 }
 
 impl Spike {
-    /// The rate of the moment is that of the last `window`. Fewer than `min` events in it are never a spike.
+    /// Measures the current rate over `window`. Fewer than `min` events per window are never a spike.
     #[must_use]
     pub fn new(window: Duration, min: u64, now: Mono) -> Spike {
         Spike {
             rate: Rate::new(window, now),
             floor: min.max(1) as f64 / window.as_secs_f64().max(f64::MIN_POSITIVE),
-            known: Box::new([[None; DAYS_KEPT]; HOURS]),
-            open: Open::default(),
-            counted: now,
+            history: Box::new([[None; DAYS_KEPT]; HOURS]),
+            current: CurrentHour::default(),
+            last_update: now,
         }
     }
 
-    /// What has happened since the last time. Call it each second or so, also when that is nothing.
+    /// Adds the events since the previous call. Call it about once a second, even with no events.
     pub fn add(&mut self, now: Mono, wall: Wall, events: u64) {
         self.rate.add(now, events);
-        let passed = now.since(self.counted);
-        self.counted = self.counted.max(now);
+        let elapsed = now.since(self.last_update);
+        self.last_update = self.last_update.max(now);
         let number = wall.0.div_euclid(HOUR_MS);
-        // A clock put back by minutes must not end an hour twice, one put back by days must not wait for it.
-        if number > self.open.number || number < self.open.number - 1 {
-            let past = std::mem::replace(&mut self.open, Open { number, ..Open::default() });
-            if past.seen >= SEEN_MIN {
-                self.learn(Hour { number: past.number, rate: past.events as f64 / past.seen.as_secs_f64() });
+        // A clock set back by minutes must not end an hour twice; one set back by days must not stall.
+        if number > self.current.number || number < self.current.number - 1 {
+            let finished =
+                std::mem::replace(&mut self.current, CurrentHour { number, ..CurrentHour::default() });
+            if finished.observed >= OBSERVED_MIN {
+                self.learn(Hour {
+                    number: finished.number,
+                    rate: finished.events as f64 / finished.observed.as_secs_f64(),
+                });
             }
         }
-        if passed <= GAP_MAX {
-            self.open.events = self.open.events.saturating_add(events);
-            self.open.seen += passed;
+        if elapsed <= GAP_MAX {
+            self.current.events = self.current.events.saturating_add(events);
+            self.current.observed += elapsed;
         }
     }
 
-    /// How many times the usual rate there is now: 4.2. `None` until a window has passed and three of the days
-    /// before are known of this hour.
+    /// The current rate divided by the baseline, such as 4.2. `None` until a window has passed and this hour
+    /// has three days of history.
     #[must_use]
     pub fn at(&self, now: Mono, wall: Wall) -> Option<f64> {
         let rate = self.rate.at(now)?;
         let number = wall.0.div_euclid(HOUR_MS);
-        let (mut rates, mut known) = ([0.0; DAYS_KEPT], 0);
-        for hour in self.known[hour_of_day(number)].iter().flatten() {
-            // Neither today nor what a clock once took for the future.
+        let (mut rates, mut count) = ([0.0; DAYS_KEPT], 0);
+        for hour in self.history[hour_of_day(number)].iter().flatten() {
+            // Skip today, and future hours recorded with a wrong clock.
             let days = number.saturating_sub(hour.number) / HOURS as i64;
             if (1..=DAYS_KEPT as i64).contains(&days) {
-                rates[known] = hour.rate;
-                known += 1;
+                rates[count] = hour.rate;
+                count += 1;
             }
         }
-        (known >= DAYS_MIN).then(|| rate / median(&mut rates[..known]).max(self.floor))
+        (count >= DAYS_MIN).then(|| rate / median(&mut rates[..count]).max(self.floor))
     }
 
-    /// What is known, for keeping: at most a week.
+    /// The history, at most a week, for saving across restarts.
     pub fn hours(&self) -> impl Iterator<Item = Hour> {
-        self.known.iter().flatten().flatten().copied()
+        self.history.iter().flatten().flatten().copied()
     }
 
-    /// Takes in an hour that was kept, or measured elsewhere. What is no rate is ignored.
+    /// Adds a saved or externally measured hour to the history. Ignores negative and non-finite rates.
     pub fn learn(&mut self, hour: Hour) {
         if hour.rate.is_finite() && hour.rate >= 0.0 {
             let day = hour.number.div_euclid(HOURS as i64).rem_euclid(DAYS_KEPT as i64);
-            self.known[hour_of_day(hour.number)][day as usize] = Some(hour);
+            self.history[hour_of_day(hour.number)][day as usize] = Some(hour);
         }
     }
 }
@@ -139,7 +140,7 @@ fn hour_of_day(number: i64) -> usize {
     number.rem_euclid(HOURS as i64) as usize
 }
 
-/// Of an even number the mean of the middle two: where they are two camps, neither alone is usual.
+/// For an even count, the mean of the middle two, so that neither of two clusters alone sets the baseline.
 fn median(rates: &mut [f64]) -> f64 {
     rates.sort_by(f64::total_cmp);
     let middle = rates.len() / 2;

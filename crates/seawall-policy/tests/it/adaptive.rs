@@ -1,5 +1,5 @@
-//! A limit that finds itself, against a simulated callee: so many servers, 10 ms a call on average
-//! (exponential), a queue in front of them, and more callers than it can serve.
+//! Tests the adaptive limit against a simulated callee: several servers behind one queue, exponential service
+//! times with a mean of 10 ms, and more load than it can serve.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -8,7 +8,7 @@ use std::time::Duration;
 use proptest::collection::vec;
 use proptest::prelude::*;
 use seawall_policy::adaptive::{Adaptive, Core, Policy, SAMPLES_MAX, Sample};
-use seawall_policy::inflight::{Inside, Limit};
+use seawall_policy::inflight::{BorrowedPermit, Limit};
 use seawall_policy::{Mono, Outcome, Rng};
 
 const CALL_NS: f64 = 10e6;
@@ -22,51 +22,51 @@ const fn seconds(seconds: u64) -> Duration {
     Duration::from_secs(seconds)
 }
 
-/// What stands before the callee.
+/// The limit in front of the callee.
 #[derive(Clone, Copy)]
-enum Gate<'a> {
-    Finding(&'a Adaptive),
+enum Limiter<'a> {
+    Adaptive(&'a Adaptive),
     Fixed(&'a Limit),
 }
 
-impl<'a> Gate<'a> {
-    fn enter(self) -> Option<Inside<'a>> {
+impl<'a> Limiter<'a> {
+    fn try_acquire(self) -> Option<BorrowedPermit<'a>> {
         match self {
-            Gate::Finding(adaptive) => adaptive.enter().ok(),
-            Gate::Fixed(limit) => limit.enter().ok(),
+            Limiter::Adaptive(adaptive) => adaptive.try_acquire().ok(),
+            Limiter::Fixed(limit) => limit.try_acquire().ok(),
         }
     }
 }
 
-/// A callee with one queue and several servers, and the calls that are with it.
-struct World<'a> {
-    gate: Gate<'a>,
+/// Simulates a callee with one queue and several servers.
+struct Simulation<'a> {
+    limiter: Limiter<'a>,
     now: u64,
-    /// Calls a second that would like to come.
-    wanted: f64,
-    /// Nanoseconds of a call, on average.
+    /// Offered load in calls per second.
+    arrival_rate: f64,
+    /// Mean service time.
     call_ns: f64,
-    /// When each server will have done what it was given.
+    /// When each server finishes its assigned work.
     servers: Vec<u64>,
     rng: Rng,
-    ends: BinaryHeap<Reverse<(u64, u64, usize)>>,
-    inside: Vec<Option<Inside<'a>>>,
-    /// Latencies in nanoseconds since the last run began.
-    took: Vec<u64>,
+    completions: BinaryHeap<Reverse<(u64, u64, usize)>>,
+    permits: Vec<Option<BorrowedPermit<'a>>>,
+    /// Latencies in nanoseconds since the last `run` started.
+    latencies: Vec<u64>,
 }
 
-impl<'a> World<'a> {
-    fn new(gate: Gate<'a>, servers: usize, wanted: f64) -> World<'a> {
-        World {
-            gate,
+impl<'a> Simulation<'a> {
+    fn new(limiter: Limiter<'a>, servers: usize, arrival_rate: f64) -> Simulation<'a> {
+        Simulation {
+            limiter,
             now: 0,
-            wanted,
+            arrival_rate,
             call_ns: CALL_NS,
             servers: vec![0; servers],
             rng: Rng::new(SEED),
-            ends: BinaryHeap::new(),
-            inside: Vec::new(),
-            took: Vec::new(),
+            completions: BinaryHeap::new(),
+            permits: Vec::new(),
+            latencies: Vec::new(),
         }
     }
 
@@ -74,71 +74,71 @@ impl<'a> World<'a> {
         (-mean * (1.0 - self.rng.unit()).ln()) as u64
     }
 
-    /// Lets so much time pass.
+    /// Advances the simulation by `time`.
     fn run(&mut self, time: Duration) {
         let until = self.now + time.as_nanos() as u64;
-        let mut next = self.now + self.exponential(1e9 / self.wanted);
-        self.took.clear();
+        let mut next = self.now + self.exponential(1e9 / self.arrival_rate);
+        self.latencies.clear();
         while self.now < until {
-            match self.ends.peek() {
-                Some(Reverse((end, ..))) if *end <= next => self.end(),
+            match self.completions.peek() {
+                Some(Reverse((end, ..))) if *end <= next => self.complete(),
                 _ => {
                     self.now = next;
                     self.arrive();
-                    next = self.now + self.exponential(1e9 / self.wanted);
+                    next = self.now + self.exponential(1e9 / self.arrival_rate);
                 }
             }
         }
     }
 
     fn arrive(&mut self) {
-        let Some(place) = self.gate.enter() else { return };
+        let Some(permit) = self.limiter.try_acquire() else { return };
         let work = self.exponential(self.call_ns);
         let soonest = self.servers.iter_mut().min().expect("a server");
         *soonest = self.now.max(*soonest) + work;
         let end = *soonest;
-        let seat = self.inside.iter().position(Option::is_none).unwrap_or(self.inside.len());
-        self.inside.resize_with(self.inside.len().max(seat + 1), || None);
-        self.inside[seat] = Some(place);
-        self.ends.push(Reverse((end, self.now, seat)));
+        let slot = self.permits.iter().position(Option::is_none).unwrap_or(self.permits.len());
+        self.permits.resize_with(self.permits.len().max(slot + 1), || None);
+        self.permits[slot] = Some(permit);
+        self.completions.push(Reverse((end, self.now, slot)));
     }
 
-    fn end(&mut self) {
-        let Reverse((end, began, seat)) = self.ends.pop().expect("a call");
+    fn complete(&mut self) {
+        let Reverse((end, started, slot)) = self.completions.pop().expect("a call");
         self.now = end;
-        self.took.push(end - began);
-        if let Gate::Finding(adaptive) = self.gate {
-            adaptive.report(Mono(began), Outcome::Success, Mono(end));
+        self.latencies.push(end - started);
+        if let Limiter::Adaptive(adaptive) = self.limiter {
+            adaptive.report(Mono(started), Outcome::Success, Mono(end));
         }
-        self.inside[seat] = None;
+        self.permits[slot] = None;
     }
 
-    /// The callee loses servers, or gets more.
-    fn servers(&mut self, servers: usize) {
-        self.servers.resize(servers, self.now);
+    /// Changes the number of servers.
+    fn set_servers(&mut self, set_servers: usize) {
+        self.servers.resize(set_servers, self.now);
     }
 
-    /// The mean limit over so many seconds, looked at ten times a second.
+    /// The mean limit over `seconds`, sampled ten times a second.
     fn mean_limit(&mut self, seconds: u64) -> f64 {
-        let Gate::Finding(adaptive) = self.gate else { unreachable!("a fixed limit has no mean") };
-        let looks = seconds * 10;
-        let sum: usize = (0..looks)
+        let Limiter::Adaptive(adaptive) = self.limiter else { unreachable!("a fixed limit has no mean") };
+        let samples = seconds * 10;
+        let sum: usize = (0..samples)
             .map(|_| {
                 self.run(ms(100));
                 adaptive.limit().max()
             })
             .sum();
-        sum as f64 / looks as f64
+        sum as f64 / samples as f64
     }
 
     fn p99(&mut self) -> Duration {
-        let rank = self.took.len() * 99 / 100;
-        Duration::from_nanos(*self.took.select_nth_unstable(rank).1)
+        let rank = self.latencies.len() * 99 / 100;
+        Duration::from_nanos(*self.latencies.select_nth_unstable(rank).1)
     }
 }
 
-/// 1.5 times what so many servers can do.
-fn too_many(servers: usize) -> f64 {
+/// 1.5 times the capacity of `servers`.
+fn overload_rate(servers: usize) -> f64 {
     servers as f64 * 150.0
 }
 
@@ -147,192 +147,197 @@ fn assert_near(limit: f64, knee: usize) {
 }
 
 #[test]
-fn the_limit_settles_within_30_percent_of_the_knee_of_20_40_and_80_servers() {
+fn limit_settles_within_30_percent_of_the_knee() {
     for servers in [20, 40, 80] {
         let adaptive = Adaptive::new(&Policy::default());
-        let mut world = World::new(Gate::Finding(&adaptive), servers, too_many(servers));
-        world.run(seconds(20));
-        assert_near(world.mean_limit(20), servers);
+        let mut sim = Simulation::new(Limiter::Adaptive(&adaptive), servers, overload_rate(servers));
+        sim.run(seconds(20));
+        assert_near(sim.mean_limit(20), servers);
     }
 }
 
 #[test]
-fn half_the_servers_halve_the_limit_within_4_s_and_it_recovers_within_6() {
+fn limit_follows_capacity_down_and_back_up() {
     let adaptive = Adaptive::new(&Policy::default());
-    let mut world = World::new(Gate::Finding(&adaptive), 40, too_many(40));
-    world.run(seconds(20));
-    world.servers(20);
-    world.run(seconds(4));
-    assert_near(world.mean_limit(5), 20);
-    world.servers(40);
-    world.run(seconds(6));
-    assert_near(world.mean_limit(5), 40);
+    let mut sim = Simulation::new(Limiter::Adaptive(&adaptive), 40, overload_rate(40));
+    sim.run(seconds(20));
+    sim.set_servers(20);
+    sim.run(seconds(4));
+    assert_near(sim.mean_limit(5), 20);
+    sim.set_servers(40);
+    sim.run(seconds(6));
+    assert_near(sim.mean_limit(5), 40);
 }
 
 #[test]
-fn an_eighth_of_the_servers_is_found_without_mistaking_the_queue_for_a_slower_callee() {
+fn large_capacity_drop_is_not_mistaken_for_slowdown() {
     let adaptive = Adaptive::new(&Policy::default());
-    let mut world = World::new(Gate::Finding(&adaptive), 40, too_many(40));
-    world.run(seconds(20));
-    world.servers(5);
-    world.run(seconds(10));
-    let limit = world.mean_limit(20);
+    let mut sim = Simulation::new(Limiter::Adaptive(&adaptive), 40, overload_rate(40));
+    sim.run(seconds(20));
+    sim.set_servers(5);
+    sim.run(seconds(10));
+    let limit = sim.mean_limit(20);
     assert!((4.0..=8.0).contains(&limit), "{limit} for a knee of 5");
 }
 
 #[test]
-fn a_callee_that_takes_20_ms_for_what_took_10_keeps_its_limit_and_never_loses_two_thirds() {
+fn slower_callee_with_same_capacity_keeps_its_limit() {
     let adaptive = Adaptive::new(&Policy::default());
-    let mut world = World::new(Gate::Finding(&adaptive), 40, too_many(40));
-    world.run(seconds(20));
-    world.call_ns *= 2.0;
-    let mut least = usize::MAX;
+    let mut sim = Simulation::new(Limiter::Adaptive(&adaptive), 40, overload_rate(40));
+    sim.run(seconds(20));
+    sim.call_ns *= 2.0;
+    let mut lowest = usize::MAX;
     for _ in 0..100 {
-        world.run(ms(100));
-        least = least.min(adaptive.limit().max());
+        sim.run(ms(100));
+        lowest = lowest.min(adaptive.limit().max());
     }
-    assert!(least > 13, "fell to {least}");
-    assert_near(world.mean_limit(10), 40);
-    // And what is learnt can be unlearnt: half the time, the same knee.
-    world.call_ns /= 2.0;
-    world.run(seconds(40));
-    assert_near(world.mean_limit(10), 40);
+    assert!(lowest > 13, "fell to {lowest}");
+    assert_near(sim.mean_limit(10), 40);
+    // The baseline also adapts back down: half the service time, the same knee.
+    sim.call_ns /= 2.0;
+    sim.run(seconds(40));
+    assert_near(sim.mean_limit(10), 40);
 }
 
 #[test]
-fn p99_is_less_than_half_of_that_behind_a_fixed_limit_of_400_and_nearly_as_much_gets_done() {
+fn halves_p99_of_fixed_limit_at_similar_throughput() {
     let (adaptive, fixed) = (Adaptive::new(&Policy::default()), Limit::new(400));
-    let mut measured = [Gate::Finding(&adaptive), Gate::Fixed(&fixed)].map(|gate| {
-        let mut world = World::new(gate, 40, too_many(40));
-        world.run(seconds(20));
-        world.run(seconds(20));
-        (world.p99(), world.took.len())
+    let mut measured = [Limiter::Adaptive(&adaptive), Limiter::Fixed(&fixed)].map(|limiter| {
+        let mut sim = Simulation::new(limiter, 40, overload_rate(40));
+        sim.run(seconds(20));
+        sim.run(seconds(20));
+        (sim.p99(), sim.latencies.len())
     });
-    let [(found, done), (queued, most)] = &mut measured;
-    // 400 inside for 40 servers wait 100 ms on average; 46 ms is the p99 of the work alone.
-    assert!(*found * 2 < *queued, "{found:?} against {queued:?}");
-    assert!(*done * 100 >= *most * 97, "{done} of {most}");
+    let [(adaptive_p99, adaptive_calls), (fixed_p99, fixed_calls)] = &mut measured;
+    // 400 calls in flight on 40 servers take 100 ms on average; the service time alone has a p99 of 46 ms.
+    assert!(*adaptive_p99 * 2 < *fixed_p99, "{adaptive_p99:?} against {fixed_p99:?}");
+    assert!(*adaptive_calls * 100 >= *fixed_calls * 97, "{adaptive_calls} of {fixed_calls}");
 }
 
 #[test]
-fn two_calls_at_a_time_for_ten_minutes_are_no_reason_to_allow_more_than_20() {
+fn limit_does_not_grow_under_light_load() {
     let adaptive = Adaptive::new(&Policy::default());
-    let mut world = World::new(Gate::Finding(&adaptive), 40, 200.0);
+    let mut sim = Simulation::new(Limiter::Adaptive(&adaptive), 40, 200.0);
     for _ in 0..600 {
-        world.run(seconds(1));
+        sim.run(seconds(1));
         assert!(adaptive.limit().max() <= 20);
     }
 }
 
 #[test]
-fn a_queue_that_stays_for_ten_minutes_is_not_taken_for_calm() {
+fn standing_queue_does_not_raise_the_baseline() {
     let adaptive = Adaptive::new(&Policy::default());
-    let mut world = World::new(Gate::Finding(&adaptive), 20, too_many(20));
-    world.run(seconds(600));
-    let limit = world.mean_limit(20);
+    let mut sim = Simulation::new(Limiter::Adaptive(&adaptive), 20, overload_rate(20));
+    sim.run(seconds(600));
+    let limit = sim.mean_limit(20);
     assert!((20.0..30.0).contains(&limit), "drifted to {limit}");
 }
 
 #[test]
-fn a_seed_replays() {
+fn simulation_is_deterministic() {
     let run = || {
         let adaptive = Adaptive::new(&Policy::default());
-        let mut world = World::new(Gate::Finding(&adaptive), 20, too_many(20));
-        (0..50).map(|_| (world.run(ms(100)), adaptive.limit().max()).1).collect::<Vec<_>>()
+        let mut sim = Simulation::new(Limiter::Adaptive(&adaptive), 20, overload_rate(20));
+        (0..50).map(|_| (sim.run(ms(100)), adaptive.limit().max()).1).collect::<Vec<_>>()
     };
     assert_eq!(run(), run());
 }
 
-/// A core in windows of 100 answers and 1 s, at whose end it says what it decided.
-struct Windows {
+/// Drives a core in windows of 100 samples and 1 s.
+struct WindowDriver {
     core: Core,
     now: Mono,
 }
 
-impl Windows {
-    /// Knows that 10 ms are calm, and has just been probed.
-    fn calm(initial: usize) -> Windows {
+impl WindowDriver {
+    /// A core with a 10 ms baseline that has just finished a probe.
+    fn with_baseline(initial: usize) -> WindowDriver {
         let policy = Policy { initial, window: seconds(1), smoothing: 1.0, ..Policy::default() };
         assert_eq!(policy.check(), Vec::<String>::new());
-        let mut windows = Windows { core: Core::new(&policy), now: Mono(0) };
-        windows.window(1, &[(100, ms(10), Outcome::Success)]);
-        assert_eq!(windows.core.limit(), initial / 2, "the second window is a probe");
-        assert_eq!(windows.window(1, &[(100, ms(10), Outcome::Success)]), initial);
-        windows
+        let mut driver = WindowDriver { core: Core::new(&policy), now: Mono(0) };
+        driver.window(1, &[(100, ms(10), Outcome::Success)]);
+        assert_eq!(driver.core.limit(), initial / 2, "the second window is a probe");
+        assert_eq!(driver.window(1, &[(100, ms(10), Outcome::Success)]), initial);
+        driver
     }
 
-    /// So many calls of each kind in a window, and so many of them inside at once. Returns the limit.
+    /// Runs one window of `(count, latency, outcome)` calls at the given concurrency. Returns the limit.
     fn window(&mut self, in_flight: usize, calls: &[(usize, Duration, Outcome)]) -> usize {
-        let mut decided = None;
-        for (count, took, outcome) in calls {
+        let mut changed = None;
+        for (count, latency, outcome) in calls {
             for _ in 0..*count {
-                assert_eq!(decided, None, "in the middle of a window");
+                assert_eq!(changed, None, "the limit changed in the middle of a window");
                 self.now = self.now + ms(10);
-                decided = self.core.step(self.now, Sample { took: *took, in_flight, outcome: *outcome });
+                changed = self.core.step(self.now, Sample { took: *latency, in_flight, outcome: *outcome });
             }
         }
-        assert!(decided.is_none_or(|limit| limit == self.core.limit()));
+        assert!(changed.is_none_or(|limit| limit == self.core.limit()));
         self.core.limit()
     }
 }
 
 #[test]
-fn a_full_house_without_a_queue_grows_by_the_square_root_of_the_limit() {
-    assert_eq!(Windows::calm(100).window(100, &[(100, ms(11), Outcome::Success)]), 110);
+fn saturated_limit_grows_by_its_square_root() {
+    assert_eq!(WindowDriver::with_baseline(100).window(100, &[(100, ms(11), Outcome::Success)]), 110);
 }
 
 #[test]
-fn a_house_with_one_place_free_does_not_grow() {
-    assert_eq!(Windows::calm(100).window(99, &[(100, ms(10), Outcome::Success)]), 100);
+fn unsaturated_limit_does_not_grow() {
+    assert_eq!(WindowDriver::with_baseline(100).window(99, &[(100, ms(10), Outcome::Success)]), 100);
 }
 
 #[test]
-fn latency_above_the_tolerance_shrinks_the_limit_in_proportion_and_by_at_most_half() {
-    // 1.1 × 10 ms are calm: 22 ms are twice, 13.75 ms are a quarter above.
-    assert_eq!(Windows::calm(100).window(1, &[(100, Duration::from_micros(13_750), Outcome::Success)]), 80);
-    assert_eq!(Windows::calm(100).window(1, &[(100, ms(22), Outcome::Success)]), 50);
-    assert_eq!(Windows::calm(100).window(1, &[(100, ms(500), Outcome::Success)]), 50);
+fn high_latency_shrinks_limit_by_at_most_half() {
+    // The tolerated latency is 1.1 × 10 ms: 22 ms is twice that, and 13.75 ms is 25 % above it.
+    assert_eq!(
+        WindowDriver::with_baseline(100).window(1, &[(100, Duration::from_micros(13_750), Outcome::Success)]),
+        80
+    );
+    assert_eq!(WindowDriver::with_baseline(100).window(1, &[(100, ms(22), Outcome::Success)]), 50);
+    assert_eq!(WindowDriver::with_baseline(100).window(1, &[(100, ms(500), Outcome::Success)]), 50);
 }
 
 #[test]
-fn calls_that_met_overload_take_their_share_off_the_limit_and_at_most_half() {
+fn overload_shrinks_limit_by_at_most_half() {
     for overload in [Outcome::Overloaded, Outcome::Timeout] {
-        let share =
-            |n| Windows::calm(100).window(1, &[(100 - n, ms(10), Outcome::Success), (n, ms(1), overload)]);
-        assert_eq!([share(1), share(20), share(90), share(100)], [99, 80, 50, 50]);
+        let limit_after = |n| {
+            WindowDriver::with_baseline(100)
+                .window(1, &[(100 - n, ms(10), Outcome::Success), (n, ms(1), overload)])
+        };
+        assert_eq!([limit_after(1), limit_after(20), limit_after(90), limit_after(100)], [99, 80, 50, 50]);
     }
 }
 
 #[test]
-fn a_dead_callee_is_left_with_one_place_and_has_20_again_10_windows_after_its_return() {
-    let mut windows = Windows::calm(20);
+fn limit_falls_to_one_and_recovers_after_outage() {
+    let mut driver = WindowDriver::with_baseline(20);
     let limits: Vec<usize> =
-        (0..6).map(|_| windows.window(20, &[(100, seconds(1), Outcome::Timeout)])).collect();
+        (0..6).map(|_| driver.window(20, &[(100, seconds(1), Outcome::Timeout)])).collect();
     assert_eq!(limits, [10, 5, 2, 1, 1, 1]);
-    let back = (1..).find(|_| windows.window(20, &[(100, ms(10), Outcome::Success)]) >= 20);
-    assert!(back.is_some_and(|windows| windows <= 10), "{back:?}");
+    let recovery = (1..).find(|_| driver.window(20, &[(100, ms(10), Outcome::Success)]) >= 20);
+    assert!(recovery.is_some_and(|windows| windows <= 10), "{recovery:?}");
 }
 
 #[test]
-fn errors_and_calls_given_up_are_no_evidence_however_fast() {
+fn errors_and_abandoned_calls_are_ignored() {
     for outcome in [Outcome::Failed, Outcome::Unreachable, Outcome::Abandoned] {
-        let mut windows = Windows::calm(100);
-        assert_eq!(windows.window(100, &[(1_000, ms(0), outcome)]), 100);
-        assert_eq!(windows.window(100, &[(100, ms(22), Outcome::Success)]), 50);
+        let mut driver = WindowDriver::with_baseline(100);
+        assert_eq!(driver.window(100, &[(1_000, ms(0), outcome)]), 100);
+        assert_eq!(driver.window(100, &[(100, ms(22), Outcome::Success)]), 50);
     }
 }
 
 #[test]
-fn every_30_s_the_limit_is_halved_for_one_window() {
-    let mut windows = Windows::calm(100);
-    let limits: Vec<usize> = (0..64).map(|_| windows.window(1, &[(100, ms(10), Outcome::Success)])).collect();
+fn probe_halves_the_limit_every_30_seconds() {
+    let mut driver = WindowDriver::with_baseline(100);
+    let limits: Vec<usize> = (0..64).map(|_| driver.window(1, &[(100, ms(10), Outcome::Success)])).collect();
     let halved: Vec<usize> = (0..64).filter(|second| limits[*second] == 50).collect();
     assert_eq!(halved, [29, 60]);
     assert!(limits.iter().all(|limit| [50, 100].contains(limit)));
 }
 
 #[test]
-fn a_slow_callee_is_judged_by_windows_of_four_calls_and_not_of_half_a_second() {
+fn window_lasts_at_least_four_call_latencies() {
     let mut core = Core::new(&Policy { samples: 1, ..Policy::default() });
     let sample = Sample { took: seconds(2), in_flight: 20, outcome: Outcome::Success };
     assert_eq!(
@@ -345,25 +350,25 @@ fn a_slow_callee_is_judged_by_windows_of_four_calls_and_not_of_half_a_second() {
 }
 
 #[test]
-fn an_hours_window_ends_when_it_has_seen_524_288_answers() {
+fn window_ends_early_at_the_sample_cap() {
     let hour = seconds(3_600);
     let policy = Policy { samples: 1, window: hour, probe_every: hour * 10, ..Policy::default() };
-    let (mut core, shell) = (Core::new(&policy), Adaptive::new(&policy));
+    let (mut core, shared) = (Core::new(&policy), Adaptive::new(&policy));
     let sample = Sample { took: seconds(3_600), in_flight: 0, outcome: Outcome::Success };
     let decisions: Vec<usize> = (0..600_000)
         .filter(|_| {
-            let decided = core.step(Mono(0) + hour, sample);
-            assert_eq!(shell.report(Mono(0), Outcome::Success, Mono(0) + hour), decided);
-            decided.is_some()
+            let changed = core.step(Mono(0) + hour, sample);
+            assert_eq!(shared.report(Mono(0), Outcome::Success, Mono(0) + hour), changed);
+            changed.is_some()
         })
         .collect();
-    // The first answer of all ends a window too, and begins a probe.
+    // The very first sample also ends a window, and starts a probe.
     assert_eq!(decisions, [0, 524_288]);
 }
 
 #[test]
-fn a_policy_says_everything_that_is_wrong_with_it_and_explains_itself() {
-    let silly = Policy {
+fn policy_reports_problems_and_explains_itself() {
+    let invalid = Policy {
         min: 0,
         max: 0,
         initial: 7,
@@ -374,12 +379,12 @@ fn a_policy_says_everything_that_is_wrong_with_it_and_explains_itself() {
         probe_every: Duration::ZERO,
     };
     let keys: Vec<String> =
-        silly.check().iter().map(|advice| advice.split(':').next().unwrap().to_owned()).collect();
+        invalid.check().iter().map(|message| message.split(':').next().unwrap().to_owned()).collect();
     assert_eq!(keys, ["min", "max", "initial", "tolerance", "smoothing", "window", "samples"]);
-    // It works all the same, with one place.
-    assert_eq!(Adaptive::new(&silly).limit().max(), 1);
-    let often = Policy { probe_every: seconds(4), ..Policy::default() };
-    assert!(often.check()[0].contains("at least ten windows (5s)"), "{:?}", often.check());
+    // The invalid policy still works, with a limit of 1.
+    assert_eq!(Adaptive::new(&invalid).limit().max(), 1);
+    let frequent = Policy { probe_every: seconds(4), ..Policy::default() };
+    assert!(frequent.check()[0].contains("at least ten windows (5s)"), "{:?}", frequent.check());
     assert!(
         Policy { max: usize::MAX, ..Policy::default() }.check()[0].starts_with("max: use at most 1000000")
     );
@@ -387,11 +392,11 @@ fn a_policy_says_everything_that_is_wrong_with_it_and_explains_itself() {
     assert_eq!(Policy::default().check(), Vec::<String>::new());
     let text = Policy::default().explain().join("\n");
     for fact in [
-        "20 calls at once",
+        "20 concurrent calls",
         "between 1 and 200",
-        "100 answers, every 500ms",
-        "10 % longer",
-        "goes 50 % of the way",
+        "100 responses every 500ms",
+        "10 % above",
+        "smoothed to 50 %",
         "Every 30s",
     ] {
         assert!(text.contains(fact), "{fact} in {text}");
@@ -399,7 +404,7 @@ fn a_policy_says_everything_that_is_wrong_with_it_and_explains_itself() {
 }
 
 #[test]
-fn a_policy_reads_as_it_is_written() {
+fn policy_round_trips_through_toml() {
     let policy: Policy = toml::from_str("max = 400\ntolerance = 1.25\nwindow = '250ms'").unwrap();
     assert_eq!(policy, Policy { max: 400, tolerance: 1.25, window: ms(250), ..Policy::default() });
     assert_eq!(toml::from_str::<Policy>(&toml::to_string(&policy).unwrap()).unwrap(), policy);
@@ -417,9 +422,9 @@ fn outcome() -> impl Strategy<Value = Outcome> {
 }
 
 fn policy() -> impl Strategy<Value = Policy> {
-    let places = (1usize..50, 0usize..100)
+    let bounds = (1usize..50, 0usize..100)
         .prop_flat_map(|(min, more)| (Just(min), Just(min + more), min..=min + more));
-    (places, 1.01f64..3.0, 0.01f64..=1.0, 1u64..100, 1u32..10, 10u32..40).prop_map(
+    (bounds, 1.01f64..3.0, 0.01f64..=1.0, 1u64..100, 1u32..10, 10u32..40).prop_map(
         |((min, max, initial), tolerance, smoothing, window, samples, probes)| Policy {
             min,
             max,
@@ -435,22 +440,22 @@ fn policy() -> impl Strategy<Value = Policy> {
 
 proptest! {
     #[test]
-    fn single_threaded_the_shell_equals_its_core_and_neither_leaves_min_to_max(
+    fn wrapper_matches_core_and_stays_within_bounds(
         policy in policy(),
         calls in vec((0u64..30, any::<u32>(), 0usize..30, outcome()), 1..400),
     ) {
         prop_assert_eq!(policy.check(), Vec::<String>::new());
-        let (shell, mut core) = (Adaptive::new(&policy), Core::new(&policy));
-        let mut inside = Vec::new();
+        let (shared, mut core) = (Adaptive::new(&policy), Core::new(&policy));
+        let mut permits = Vec::new();
         let mut now = Mono(7_000_000_000);
-        for (passes, took, wanted, outcome) in calls {
-            now = now + ms(passes);
-            inside.extend((inside.len()..wanted).map_while(|_| shell.enter().ok()));
-            inside.truncate(wanted);
-            let started = Mono(now.0.saturating_sub(u64::from(took)));
-            let sample = Sample { took: now - started, in_flight: inside.len(), outcome };
-            prop_assert_eq!(shell.report(started, outcome, now), core.step(now, sample));
-            prop_assert_eq!(shell.limit().max(), core.limit());
+        for (elapsed, latency, in_flight, outcome) in calls {
+            now = now + ms(elapsed);
+            permits.extend((permits.len()..in_flight).map_while(|_| shared.try_acquire().ok()));
+            permits.truncate(in_flight);
+            let started = Mono(now.0.saturating_sub(u64::from(latency)));
+            let sample = Sample { took: now - started, in_flight: permits.len(), outcome };
+            prop_assert_eq!(shared.report(started, outcome, now), core.step(now, sample));
+            prop_assert_eq!(shared.limit().max(), core.limit());
             prop_assert!((policy.min..=policy.max).contains(&core.limit()));
         }
     }

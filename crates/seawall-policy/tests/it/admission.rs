@@ -1,10 +1,10 @@
-//! The whole chain: which reason refuses first, and that nothing taken is ever kept.
+//! Tests the admission chain: the order of its checks, and that permits are always released.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use seawall_policy::adaptive::{self, Adaptive};
-use seawall_policy::admission::{Ask, Chain, Parts, Places, Refusal};
+use seawall_policy::admission::{AdmissionRequest, Chain, ConcurrencyLimit, Parts, Rejection};
 use seawall_policy::breaker::{self, Breaker, State};
 use seawall_policy::deadline::Deadline;
 use seawall_policy::inflight::Limit;
@@ -17,185 +17,214 @@ const fn at(seconds: u64) -> Mono {
     Mono(seconds * 1_000_000_000)
 }
 
-/// Ten places, one a second with two at once, a breaker that opens after 5 failures in 10 s, S0's steps.
+/// 10 permits, 1,000 requests/s with a burst of 20, a breaker that opens after 5 failures in 10 s, and the
+/// default shedder.
 fn chain() -> Chain {
     Chain::new(Parts {
-        shed: Some(Shedder::new(shed::Policy::s0_chat())),
+        shed: Some(Shedder::new(shed::Policy::priority_default())),
         rate: Some(Limiter::new(&rate::Policy {
             rate: Rate::new(1_000, Per::Second),
             burst: 20,
             ..rate::Policy::default()
         })),
-        places: Places::Fixed(Limit::new(10)),
-        breaker: Some(Breaker::new(breaker::Policy::s0_chat())),
+        places: ConcurrencyLimit::Fixed(Limit::new(10)),
+        breaker: Some(Breaker::new(breaker::Policy::failure_count())),
     })
 }
 
-fn refused(chain: &Chain, ask: &Ask, now: Mono) -> Option<Refusal> {
-    chain.admit(ask, now).map(drop).err()
+fn rejection(chain: &Chain, request: &AdmissionRequest, now: Mono) -> Option<Rejection> {
+    chain.admit(request, now).map(drop).err()
 }
 
 #[test]
-fn nobody_works_for_a_caller_who_has_left() {
+fn expired_deadline_is_rejected() {
     let chain = chain();
     let deadline = Some(Deadline::after(at(1), Duration::from_secs(1)));
-    let ask = Ask { deadline, ..Ask::new(P0) };
-    assert_eq!(refused(&chain, &ask, at(1)), None);
-    assert_eq!(refused(&chain, &ask, at(2)), Some(Refusal::Expired));
+    let request = AdmissionRequest { deadline, ..AdmissionRequest::new(P0) };
+    assert_eq!(rejection(&chain, &request, at(1)), None);
+    assert_eq!(rejection(&chain, &request, at(2)), Some(Rejection::Expired));
 }
 
 #[test]
-fn the_eleventh_of_ten_is_refused_and_the_places_come_back() {
-    let chain = Chain::new(Parts { places: Places::Fixed(Limit::new(10)), ..Parts::default() });
+fn concurrency_limit_rejects_and_releases_permits() {
+    let chain = Chain::new(Parts { places: ConcurrencyLimit::Fixed(Limit::new(10)), ..Parts::default() });
     for _ in 0..3 {
-        let inside: Vec<_> = (0..10).map(|_| chain.admit(&Ask::new(P0), at(1)).unwrap()).collect();
-        assert_eq!(refused(&chain, &Ask::new(P0), at(1)), Some(Refusal::Full { max: 10 }));
-        drop(inside);
+        let guards: Vec<_> =
+            (0..10).map(|_| chain.admit(&AdmissionRequest::new(P0), at(1)).unwrap()).collect();
+        assert_eq!(rejection(&chain, &AdmissionRequest::new(P0), at(1)), Some(Rejection::Full { max: 10 }));
+        drop(guards);
     }
 }
 
-/// A full house whose calls are as quick as ever asks for more places, also where it ends with the last one inside.
+/// A saturated limit with steady latency must grow, even if only the first report sees it saturated.
 #[test]
-fn an_adaptive_number_of_places_grows_with_a_full_house() {
+fn adaptive_limit_grows_while_saturated() {
     let adaptive = Box::new(Adaptive::new(&adaptive::Policy::default()));
-    let chain = Chain::new(Parts { places: Places::Adaptive(adaptive), ..Parts::default() });
+    let chain = Chain::new(Parts { places: ConcurrencyLimit::Adaptive(adaptive), ..Parts::default() });
     let mut now = at(1);
     for _ in 0..1_000 {
-        let mut inside = Vec::new();
-        while let Ok(pass) = chain.admit(&Ask::new(P0), now) {
-            inside.push(pass);
+        let mut guards = Vec::new();
+        while let Ok(guard) = chain.admit(&AdmissionRequest::new(P0), now) {
+            guards.push(guard);
         }
         now = now + Duration::from_millis(10);
-        for pass in inside {
-            pass.report(Outcome::Success, now);
+        for guard in guards {
+            guard.report(Outcome::Success, now);
         }
     }
-    let Places::Adaptive(adaptive) = &chain.parts().places else { panic!() };
-    assert!(adaptive.limit().max() > 60, "{} places after a thousand full houses", adaptive.limit().max());
+    let ConcurrencyLimit::Adaptive(adaptive) = &chain.parts().places else { panic!() };
+    assert!(
+        adaptive.limit().max() > 60,
+        "limit is {} after a thousand saturated rounds",
+        adaptive.limit().max()
+    );
 }
 
 #[test]
-fn places_taken_are_load_and_typing_waits_while_search_is_refused_at_nine_of_ten() {
+fn high_in_flight_delays_p2_and_sheds_p3() {
     let chain = chain();
-    let _inside: Vec<_> = (0..9).map(|_| chain.admit(&Ask::new(P0), at(1)).unwrap()).collect();
-    assert_eq!(refused(&chain, &Ask::new(P3), at(1)), Some(Refusal::Shed));
+    let _guards: Vec<_> = (0..9).map(|_| chain.admit(&AdmissionRequest::new(P0), at(1)).unwrap()).collect();
+    assert_eq!(rejection(&chain, &AdmissionRequest::new(P3), at(1)), Some(Rejection::Shed));
     let later = at(1) + Duration::from_millis(250);
-    assert_eq!(refused(&chain, &Ask::new(P2), at(1)), Some(Refusal::Later(later)));
-    assert_eq!(refused(&chain, &Ask { waited: true, ..Ask::new(P2) }, later), None);
+    assert_eq!(rejection(&chain, &AdmissionRequest::new(P2), at(1)), Some(Rejection::Later(later)));
+    assert_eq!(
+        rejection(&chain, &AdmissionRequest { waited: true, ..AdmissionRequest::new(P2) }, later),
+        None
+    );
 }
 
 #[test]
-fn a_client_that_reconnects_is_not_shed() {
+fn reconnecting_client_is_not_shed() {
     let chain = chain();
     chain.parts().shed.as_ref().unwrap().observe(Load { cpu: 1.0, ..Load::default() }, Wall(0));
-    assert_eq!(refused(&chain, &Ask::new(P4), at(1)), Some(Refusal::Shed));
-    assert_eq!(refused(&chain, &Ask { reconnect: true, ..Ask::new(P4) }, at(1)), None);
+    assert_eq!(rejection(&chain, &AdmissionRequest::new(P4), at(1)), Some(Rejection::Shed));
+    assert_eq!(
+        rejection(&chain, &AdmissionRequest { reconnect: true, ..AdmissionRequest::new(P4) }, at(1)),
+        None
+    );
 }
 
 #[test]
-fn an_open_breaker_refuses_and_takes_no_place() {
+fn open_breaker_rejects_without_holding_a_permit() {
     let chain = chain();
     for _ in 0..5 {
-        chain.admit(&Ask::new(P0), at(1)).unwrap().report(Outcome::Failed, at(1));
+        chain.admit(&AdmissionRequest::new(P0), at(1)).unwrap().report(Outcome::Failed, at(1));
     }
     for _ in 0..15 {
-        assert_eq!(refused(&chain, &Ask::new(P0), at(1)), Some(Refusal::Open(at(31))));
+        assert_eq!(rejection(&chain, &AdmissionRequest::new(P0), at(1)), Some(Rejection::Open(at(31))));
     }
-    let Places::Fixed(limit) = &chain.parts().places else { panic!() };
+    let ConcurrencyLimit::Fixed(limit) = &chain.parts().places else { panic!() };
     assert_eq!(limit.in_flight(), 0);
 }
 
 #[test]
-fn a_pass_that_is_dropped_gives_back_its_place_and_its_probe() {
+fn dropped_guard_releases_permit_and_probe() {
     let chain = chain();
     for _ in 0..5 {
-        chain.admit(&Ask::new(P0), at(1)).unwrap().report(Outcome::Failed, at(1));
+        chain.admit(&AdmissionRequest::new(P0), at(1)).unwrap().report(Outcome::Failed, at(1));
     }
     for second in 31..40 {
-        let probes: Vec<_> = (0..3).map(|_| chain.admit(&Ask::new(P0), at(second)).unwrap()).collect();
-        assert!(matches!(refused(&chain, &Ask::new(P0), at(second)), Some(Refusal::Open(_))));
+        let probes: Vec<_> =
+            (0..3).map(|_| chain.admit(&AdmissionRequest::new(P0), at(second)).unwrap()).collect();
+        assert!(matches!(
+            rejection(&chain, &AdmissionRequest::new(P0), at(second)),
+            Some(Rejection::Open(_))
+        ));
         drop(probes);
     }
-    let change = chain.admit(&Ask::new(P0), at(40)).unwrap().report(Outcome::Success, at(40)).unwrap();
+    let change =
+        chain.admit(&AdmissionRequest::new(P0), at(40)).unwrap().report(Outcome::Success, at(40)).unwrap();
     assert_eq!(change.to, State::Closed);
 }
 
 #[test]
-fn a_burst_of_twenty_is_let_in_and_the_rest_is_told_when_to_come_back() {
+fn requests_beyond_the_burst_get_a_retry_time() {
     let chain = chain();
-    let told: Vec<_> = (0..25).map(|_| refused(&chain, &Ask::new(P0), at(1))).collect();
-    assert_eq!(told.iter().filter(|t| t.is_none()).count(), 20);
-    let Some(Refusal::Limited(retry_at)) = told[24] else { panic!("{told:?}") };
+    let rejections: Vec<_> = (0..25).map(|_| rejection(&chain, &AdmissionRequest::new(P0), at(1))).collect();
+    assert_eq!(rejections.iter().filter(|t| t.is_none()).count(), 20);
+    let Some(Rejection::Limited(retry_at)) = rejections[24] else { panic!("{rejections:?}") };
     assert!(retry_at > at(1) && retry_at <= at(1) + Duration::from_millis(1), "{retry_at:?}");
-    assert_eq!(told[24].unwrap().retry_at(), Some(retry_at));
+    assert_eq!(rejections[24].unwrap().retry_at(), Some(retry_at));
 }
 
 #[test]
-fn what_was_let_in_and_refused_is_counted_by_reason() {
+fn counts_admissions_and_rejections_by_reason() {
     let chain = chain();
-    let inside: Vec<_> = (0..9).map(|_| chain.admit(&Ask::new(P0), at(1)).unwrap()).collect();
-    let _ = refused(&chain, &Ask::new(P3), at(1));
-    let _ = refused(&chain, &Ask::new(P2), at(1));
-    let _ = refused(&chain, &Ask { deadline: Some(Deadline { at: at(0) }), ..Ask::new(P0) }, at(1));
-    drop(inside);
+    let guards: Vec<_> = (0..9).map(|_| chain.admit(&AdmissionRequest::new(P0), at(1)).unwrap()).collect();
+    let _ = rejection(&chain, &AdmissionRequest::new(P3), at(1));
+    let _ = rejection(&chain, &AdmissionRequest::new(P2), at(1));
+    let _ = rejection(
+        &chain,
+        &AdmissionRequest { deadline: Some(Deadline { at: at(0) }), ..AdmissionRequest::new(P0) },
+        at(1),
+    );
+    drop(guards);
     let counts = chain.counts();
     assert_eq!((counts.admitted, counts.refused), (9, [1, 1, 1, 0, 0, 0]));
-    assert_eq!(Refusal::NAMES.len(), counts.refused.len());
+    assert_eq!(Rejection::NAMES.len(), counts.refused.len());
 }
 
 #[test]
-fn a_pass_can_travel_with_its_request() {
+fn guard_can_move_to_another_thread() {
     let chain = Arc::new(chain());
-    let pass = Chain::admit_to(Arc::clone(&chain), &Ask::new(P0), at(1)).unwrap();
-    std::thread::spawn(move || pass.report(Outcome::Success, at(2))).join().unwrap();
-    let Places::Fixed(limit) = &chain.parts().places else { panic!() };
+    let guard = Chain::admit_to(Arc::clone(&chain), &AdmissionRequest::new(P0), at(1)).unwrap();
+    std::thread::spawn(move || guard.report(Outcome::Success, at(2))).join().unwrap();
+    let ConcurrencyLimit::Fixed(limit) = &chain.parts().places else { panic!() };
     assert_eq!(limit.in_flight(), 0);
 }
 
 #[test]
-fn a_chain_of_nothing_lets_everyone_in() {
+fn empty_chain_admits_every_request() {
     let chain = Chain::new(Parts::default());
-    assert!((0..1_000).all(|_| refused(&chain, &Ask::new(P4), at(1)).is_none()));
+    assert!((0..1_000).all(|_| rejection(&chain, &AdmissionRequest::new(P4), at(1)).is_none()));
 }
 
 #[test]
-fn a_request_through_the_whole_chain_allocates_nothing() {
+fn admission_does_not_allocate() {
     let chain = chain();
-    let ask = Ask { deadline: Some(Deadline { at: at(1_000) }), who: Some(7), ..Ask::new(P2) };
-    let counted = allocation_counter::measure(|| {
+    let request = AdmissionRequest {
+        deadline: Some(Deadline { at: at(1_000) }),
+        who: Some(7),
+        ..AdmissionRequest::new(P2)
+    };
+    let allocations = allocation_counter::measure(|| {
         for second in 1..100 {
-            if let Ok(pass) = chain.admit(&ask, at(second)) {
-                pass.report(if second % 7 == 0 { Outcome::Failed } else { Outcome::Success }, at(second));
+            if let Ok(guard) = chain.admit(&request, at(second)) {
+                guard.report(if second % 7 == 0 { Outcome::Failed } else { Outcome::Success }, at(second));
             }
         }
     });
-    assert_eq!(counted.count_total, 0);
+    assert_eq!(allocations.count_total, 0);
 }
 
 #[test]
-fn a_rate_limit_brings_what_it_has_let_in_when_it_joins_a_chain() {
+fn rate_limiter_keeps_its_state_in_a_chain() {
     let policy = rate::Policy { rate: Rate::new(1, Per::Second), burst: 3, ..rate::Policy::default() };
     let rate = Limiter::new(&policy);
     rate.check_n(2, at(5)).unwrap();
-    let chain =
-        Chain::new(Parts { rate: Some(rate), places: Places::Fixed(Limit::new(10)), ..Parts::default() });
+    let chain = Chain::new(Parts {
+        rate: Some(rate),
+        places: ConcurrencyLimit::Fixed(Limit::new(10)),
+        ..Parts::default()
+    });
     assert_eq!(chain.parts().rate.as_ref().unwrap().remaining(at(5)), 1);
-    assert_eq!(refused(&chain, &Ask::new(P0), at(5)), None);
-    assert_eq!(refused(&chain, &Ask::new(P0), at(5)), Some(Refusal::Limited(at(6))));
+    assert_eq!(rejection(&chain, &AdmissionRequest::new(P0), at(5)), None);
+    assert_eq!(rejection(&chain, &AdmissionRequest::new(P0), at(5)), Some(Rejection::Limited(at(6))));
 }
 
 #[test]
-fn two_chains_may_share_places_and_have_rate_limits_of_their_own() {
-    let places = Limit::new(10);
+fn chains_sharing_a_limit_keep_separate_rate_limits() {
+    let limit = Limit::new(10);
     let chain = |burst| {
         let policy = rate::Policy { rate: Rate::new(1, Per::Second), burst, ..rate::Policy::default() };
         let rate = Some(Limiter::new(&policy));
-        Chain::new(Parts { rate, places: Places::Fixed(places.clone()), ..Parts::default() })
+        Chain::new(Parts { rate, places: ConcurrencyLimit::Fixed(limit.clone()), ..Parts::default() })
     };
     for (chain, burst) in [(chain(2), 2), (chain(5), 5)] {
-        let passes: Vec<_> = (0..9).filter_map(|_| chain.admit(&Ask::new(P0), at(5)).ok()).collect();
-        assert_eq!(passes.len(), burst);
-        assert_eq!(places.in_flight(), burst);
+        let guards: Vec<_> =
+            (0..9).filter_map(|_| chain.admit(&AdmissionRequest::new(P0), at(5)).ok()).collect();
+        assert_eq!(guards.len(), burst);
+        assert_eq!(limit.in_flight(), burst);
     }
-    assert_eq!(places.in_flight(), 0);
+    assert_eq!(limit.in_flight(), 0);
 }

@@ -1,5 +1,5 @@
-//! Three breakers, one history: the core, the shell, and a model that keeps everything and looks through it
-//! each time.
+//! Property tests that run one random history through the breaker's core, its thread-safe wrapper and a
+//! reference model.
 
 use std::time::Duration;
 
@@ -10,108 +10,110 @@ use seawall_policy::breaker::{Breaker, Core, Event, HalfOpen, Open, Permit, Poli
 use seawall_policy::outcome::Class;
 use seawall_policy::{Mono, Outcome};
 
-/// What the documents say, with no thought for cost: every outcome since the last change of state, in a list.
+/// Naive reference model: keeps every outcome since the last state change in a list.
 struct Model {
     policy: Policy,
-    state: Naive,
-    round: u32,
-    seen: Vec<Seen>,
+    state: ModelState,
+    generation: u32,
+    calls: Vec<Call>,
     latest: u64,
     opened_for: Duration,
 }
 
-enum Naive {
+enum ModelState {
     Closed(Mono),
     Open(Mono),
     Held,
-    Half { out: u32, succeeded: u32 },
+    HalfOpen { in_flight: u32, succeeded: u32 },
 }
 
-struct Seen {
+struct Call {
     at: Mono,
     failed: bool,
-    took: Duration,
+    latency: Duration,
 }
 
-/// When it was given, and in which round.
+/// The model's permit: when and in which generation it was issued.
 #[derive(Clone, Copy)]
-struct Given {
+struct ModelPermit {
     at: Mono,
-    round: u32,
+    generation: u32,
 }
 
 impl Model {
     fn new(policy: Policy) -> Model {
-        let state = Naive::Closed(Mono(0));
-        Model { policy, state, round: 0, seen: vec![], latest: 0, opened_for: Duration::ZERO }
+        let state = ModelState::Closed(Mono(0));
+        Model { policy, state, generation: 0, calls: vec![], latest: 0, opened_for: Duration::ZERO }
     }
 
     fn name(&self) -> &'static str {
         match self.state {
-            Naive::Closed(_) => "closed",
-            Naive::Open(_) | Naive::Held => "open",
-            Naive::Half { .. } => "half-open",
+            ModelState::Closed(_) => "closed",
+            ModelState::Open(_) | ModelState::Held => "open",
+            ModelState::HalfOpen { .. } => "half-open",
         }
     }
 
-    fn ask(&mut self, now: Mono) -> Option<Given> {
+    fn admit(&mut self, now: Mono) -> Option<ModelPermit> {
         let HalfOpen { admit, .. } = self.policy.half_open;
-        let renew = match &mut self.state {
-            Naive::Closed(_) => return Some(Given { at: now, round: self.round }),
-            Naive::Held => return None,
-            Naive::Open(until) if now < *until => return None,
-            Naive::Open(_) => true,
-            Naive::Half { out, succeeded } if *out + *succeeded < admit => {
-                *out += 1;
+        let new_round = match &mut self.state {
+            ModelState::Closed(_) => return Some(ModelPermit { at: now, generation: self.generation }),
+            ModelState::Held => return None,
+            ModelState::Open(until) if now < *until => return None,
+            ModelState::Open(_) => true,
+            ModelState::HalfOpen { in_flight, succeeded } if *in_flight + *succeeded < admit => {
+                *in_flight += 1;
                 false
             }
-            Naive::Half { .. } if now < Mono(self.latest) + self.policy.open.for_ => return None,
-            Naive::Half { .. } => true,
+            ModelState::HalfOpen { .. } if now < Mono(self.latest) + self.policy.open.for_ => return None,
+            ModelState::HalfOpen { .. } => true,
         };
         self.latest = now.0;
-        if renew {
-            self.enter(Naive::Half { out: 1, succeeded: 0 });
+        if new_round {
+            self.enter(ModelState::HalfOpen { in_flight: 1, succeeded: 0 });
         }
-        Some(Given { at: now, round: self.round })
+        Some(ModelPermit { at: now, generation: self.generation })
     }
 
-    fn report(&mut self, given: Given, outcome: Outcome, now: Mono) {
+    fn report(&mut self, model_permit: ModelPermit, outcome: Outcome, now: Mono) {
         let counted = Class::of(outcome).is_some_and(|class| self.policy.count.contains(&class));
-        if given.round != self.round {
+        if model_permit.generation != self.generation {
             return;
         }
-        let took = now.since(given.at);
+        let latency = now.since(model_permit.at);
         let slow =
-            self.policy.trip.iter().any(|rule| matches!(rule, Trip::Slow { slow, .. } if took >= *slow));
-        let half_open = matches!(self.state, Naive::Half { .. });
+            self.policy.trip.iter().any(|rule| matches!(rule, Trip::Slow { slow, .. } if latency >= *slow));
+        let half_open = matches!(self.state, ModelState::HalfOpen { .. });
         match &mut self.state {
-            Naive::Half { out, .. } if !counted && outcome != Outcome::Success => *out -= 1,
-            Naive::Half { .. } if counted || slow => self.open(now, true),
-            Naive::Half { out, succeeded } => {
-                *out -= 1;
+            ModelState::HalfOpen { in_flight, .. } if !counted && outcome != Outcome::Success => {
+                *in_flight -= 1
+            }
+            ModelState::HalfOpen { .. } if counted || slow => self.open(now, true),
+            ModelState::HalfOpen { in_flight, succeeded } => {
+                *in_flight -= 1;
                 *succeeded += 1;
                 if *succeeded == self.policy.half_open.close_after {
-                    self.enter(Naive::Closed(now));
+                    self.enter(ModelState::Closed(now));
                 }
             }
-            Naive::Closed(since) if counted || outcome == Outcome::Success => {
+            ModelState::Closed(since) if counted || outcome == Outcome::Success => {
                 let repeated = now.since(*since) < self.opened_for;
-                self.seen.push(Seen { at: now, failed: counted, took });
-                let asked = |rule: &&Trip| counted || slow && matches!(rule, Trip::Slow { .. });
-                if self.policy.trip.iter().filter(asked).any(|rule| self.met(rule, now)) {
+                self.calls.push(Call { at: now, failed: counted, latency });
+                let applies = |rule: &&Trip| counted || slow && matches!(rule, Trip::Slow { .. });
+                if self.policy.trip.iter().filter(applies).any(|rule| self.is_met(rule, now)) {
                     self.open(now, repeated);
                 }
             }
-            Naive::Closed(_) | Naive::Open(_) | Naive::Held => assert!(!half_open),
+            ModelState::Closed(_) | ModelState::Open(_) | ModelState::Held => assert!(!half_open),
         }
     }
 
-    fn external(&mut self, bad: bool) {
-        let listens = self.policy.trip.contains(&Trip::External);
-        match (&self.state, bad) {
-            (Naive::Held, true) => {}
-            (Naive::Held, false) => self.enter(Naive::Half { out: 0, succeeded: 0 }),
-            (_, true) if listens => self.enter(Naive::Held),
+    fn external(&mut self, hold_open: bool) {
+        let has_external_rule = self.policy.trip.contains(&Trip::External);
+        match (&self.state, hold_open) {
+            (ModelState::Held, true) => {}
+            (ModelState::Held, false) => self.enter(ModelState::HalfOpen { in_flight: 0, succeeded: 0 }),
+            (_, true) if has_external_rule => self.enter(ModelState::Held),
             (_, _) => {}
         }
     }
@@ -120,34 +122,36 @@ impl Model {
         let Open { for_, growth, max } = self.policy.open;
         let again = repeated && !self.opened_for.is_zero();
         self.opened_for = if again { self.opened_for.mul_f64(growth).min(max) } else { for_ };
-        self.enter(Naive::Open(now + self.opened_for));
+        self.enter(ModelState::Open(now + self.opened_for));
     }
 
-    fn enter(&mut self, state: Naive) {
+    fn enter(&mut self, state: ModelState) {
         self.state = state;
-        self.round += 1;
-        self.seen.clear();
+        self.generation += 1;
+        self.calls.clear();
     }
 
-    fn met(&self, rule: &Trip, now: Mono) -> bool {
+    fn is_met(&self, rule: &Trip, now: Mono) -> bool {
         let in_window = |at: Mono| now.since(at) < self.policy.window;
         let bucket = |at: Mono| at.0 / (self.policy.window.as_nanos() as u64 / 10);
-        let recent = || self.seen.iter().filter(|seen| bucket(seen.at) + 10 > bucket(now));
-        let share = |part: usize, ratio, min| {
+        let recent = || self.calls.iter().filter(|call| bucket(call.at) + 10 > bucket(now));
+        let reaches_ratio = |part: usize, ratio, min| {
             let all = recent().count();
             all >= min as usize && part as f64 >= ratio * all as f64
         };
         match *rule {
             Trip::Failures(n) => {
-                self.seen.iter().filter(|seen| seen.failed && in_window(seen.at)).count() >= n as usize
+                self.calls.iter().filter(|call| call.failed && in_window(call.at)).count() >= n as usize
             }
             Trip::Consecutive(n) => {
-                let row = self.seen.iter().rev().take_while(|seen| seen.failed && in_window(seen.at));
-                row.count() >= n as usize
+                let streak = self.calls.iter().rev().take_while(|call| call.failed && in_window(call.at));
+                streak.count() >= n as usize
             }
-            Trip::Ratio { ratio, min } => share(recent().filter(|seen| seen.failed).count(), ratio, min),
+            Trip::Ratio { ratio, min } => {
+                reaches_ratio(recent().filter(|call| call.failed).count(), ratio, min)
+            }
             Trip::Slow { slow, ratio, min } => {
-                share(recent().filter(|seen| seen.took >= slow).count(), ratio, min)
+                reaches_ratio(recent().filter(|call| call.latency >= slow).count(), ratio, min)
             }
             Trip::External => false,
         }
@@ -155,14 +159,14 @@ impl Model {
 }
 
 fn rule() -> impl Strategy<Value = Trip> {
-    // A share, and a minimum of which one alone is less than that.
-    let share =
+    // A ratio, and a minimum volume high enough that one call cannot reach it.
+    let threshold =
         || (1u32..=10, 1u32..12).prop_map(|(tenths, more)| (f64::from(tenths) / 10.0, 10 / tenths + more));
     prop_oneof![
         2 => (1u32..6).prop_map(Trip::Failures),
         2 => (1u32..6).prop_map(Trip::Consecutive),
-        2 => share().prop_map(|(ratio, min)| Trip::Ratio { ratio, min }),
-        3 => (1u64..1_500, share())
+        2 => threshold().prop_map(|(ratio, min)| Trip::Ratio { ratio, min }),
+        3 => (1u64..1_500, threshold())
             .prop_map(|(ms, (ratio, min))| Trip::Slow { slow: Duration::from_millis(ms), ratio, min }),
         1 => Just(Trip::External),
     ]
@@ -190,15 +194,15 @@ fn policy() -> impl Strategy<Value = Policy> {
 }
 
 #[derive(Debug, Clone, Copy)]
-enum Act {
-    Ask,
-    /// The n-th permit still out.
+enum Action {
+    Admit,
+    /// Reports the n-th outstanding permit.
     Report(usize, Outcome),
     External(bool),
 }
 
-/// What is done, and how many milliseconds pass before.
-fn history() -> impl Strategy<Value = Vec<(u64, Act)>> {
+/// Actions, each with the milliseconds that pass before it.
+fn history() -> impl Strategy<Value = Vec<(u64, Action)>> {
     let outcome = prop_oneof![
         8 => Just(Outcome::Success),
         6 => Just(Outcome::Failed),
@@ -207,139 +211,140 @@ fn history() -> impl Strategy<Value = Vec<(u64, Act)>> {
         1 => Just(Outcome::Overloaded),
         2 => Just(Outcome::Abandoned),
     ];
-    let passes = prop_oneof![5 => Just(0u64), 4 => 1u64..700, 1 => 700u64..30_000];
-    let act = prop_oneof![
-        20 => Just(Act::Ask),
-        20 => (0usize..4, outcome).prop_map(|(which, outcome)| Act::Report(which, outcome)),
-        1 => any::<bool>().prop_map(Act::External),
+    let elapsed = prop_oneof![5 => Just(0u64), 4 => 1u64..700, 1 => 700u64..30_000];
+    let action = prop_oneof![
+        20 => Just(Action::Admit),
+        20 => (0usize..4, outcome).prop_map(|(index, outcome)| Action::Report(index, outcome)),
+        1 => any::<bool>().prop_map(Action::External),
     ];
-    vec((passes, act), 1..300)
+    vec((elapsed, action), 1..300)
 }
 
 proptest! {
-    // Enough for half-open rounds, write-offs and repeated trips to meet in one history; about a second.
+    // Enough cases for half-open rounds, expired probes and repeated trips to occur in one history. Takes
+    // about a second.
     #![proptest_config(ProptestConfig::with_cases(2_000))]
 
     #[test]
-    fn the_core_equals_a_model_that_remembers_everything(policy in policy(), history in history()) {
+    fn core_matches_reference_model(policy in policy(), history in history()) {
         let (mut core, mut model) = (Core::new(&policy), Model::new(policy.clone()));
-        let mut out: Vec<(Permit, Given)> = vec![];
+        let mut permits: Vec<(Permit, ModelPermit)> = vec![];
         let mut now = Mono(0);
-        for (passes, act) in history {
-            now = now + Duration::from_millis(passes);
+        for (elapsed, action) in history {
+            now = now + Duration::from_millis(elapsed);
             let before = model.name();
-            let change = match act {
-                Act::Ask => {
+            let change = match action {
+                Action::Admit => {
                     let (permit, change) = core.step(&policy, now, Event::Ask);
-                    let given = model.ask(now);
-                    prop_assert_eq!(permit.is_some(), given.is_some(), "asked at {:?}, {}", now, model.name());
-                    out.extend(permit.zip(given));
+                    let model_permit = model.admit(now);
+                    prop_assert_eq!(permit.is_some(), model_permit.is_some(), "admission at {:?}, {}", now, model.name());
+                    permits.extend(permit.zip(model_permit));
                     change
                 }
-                Act::Report(which, outcome) if which < out.len() => {
-                    let (permit, given) = out.remove(which);
-                    model.report(given, outcome, now);
+                Action::Report(index, outcome) if index < permits.len() => {
+                    let (permit, model_permit) = permits.remove(index);
+                    model.report(model_permit, outcome, now);
                     core.step(&policy, now, Event::Report(permit, outcome)).1
                 }
-                Act::Report(..) => None,
-                Act::External(bad) => {
-                    model.external(bad);
-                    core.step(&policy, now, Event::External(bad)).1
+                Action::Report(..) => None,
+                Action::External(hold_open) => {
+                    model.external(hold_open);
+                    core.step(&policy, now, Event::External(hold_open)).1
                 }
             };
-            // An open one that is held from now on is another open one: its time is another.
+            // Holding an already open breaker is a transition too, because `until` changes. Ignore it here.
             let other = change.filter(|c| c.from.as_str() != c.to.as_str());
             let names = (before != model.name()).then_some((before, model.name()));
             prop_assert_eq!(other.map(|c| (c.from.as_str(), c.to.as_str())), names);
             match model.state {
-                Naive::Open(until) => prop_assert_eq!(core.retry_at(&policy), RetryAt(until)),
-                Naive::Held => prop_assert_eq!(core.retry_at(&policy), RetryAt::UNKNOWN),
-                Naive::Closed(_) | Naive::Half { .. } => {}
+                ModelState::Open(until) => prop_assert_eq!(core.retry_at(&policy), RetryAt(until)),
+                ModelState::Held => prop_assert_eq!(core.retry_at(&policy), RetryAt::UNKNOWN),
+                ModelState::Closed(_) | ModelState::HalfOpen { .. } => {}
             }
         }
     }
 
     #[test]
-    fn single_threaded_the_shell_equals_its_core(policy in policy(), history in history(), back in 0u64..400) {
+    fn wrapper_matches_core_on_one_thread(policy in policy(), history in history(), skew in 0u64..400) {
         prop_assert_eq!(policy.check(), Vec::<String>::new());
-        let (shell, lazy, mut core) =
+        let (shared, lazy, mut core) =
             (Breaker::new(policy.clone()), Breaker::new(policy.clone()), Core::new(&policy));
-        let mut out: Vec<[Permit; 3]> = vec![];
+        let mut permits: Vec<[Permit; 3]> = vec![];
         let mut time = Mono(1_000_000_000_000);
-        for (i, (passes, act)) in history.into_iter().enumerate() {
-            time = time + Duration::from_millis(passes);
-            // Threads read the clock before they get their turn: now and then time runs a little backwards.
-            let now = Mono(time.0 - if i % 3 == 0 { back * 1_000_000 } else { 0 });
-            match act {
-                Act::Ask => {
-                    let (asked, wanted) = (shell.admit(now), core.step(&policy, now, Event::Ask).0);
-                    match (asked, lazy.admit_by(|| now), wanted) {
-                        (Ok(a), Ok(b), Some(c)) => out.push([a, b, c]),
+        for (i, (elapsed, action)) in history.into_iter().enumerate() {
+            time = time + Duration::from_millis(elapsed);
+            // Threads read the clock before they get the lock, so time sometimes runs slightly backwards.
+            let now = Mono(time.0 - if i % 3 == 0 { skew * 1_000_000 } else { 0 });
+            match action {
+                Action::Admit => {
+                    let (actual, expected) = (shared.admit(now), core.step(&policy, now, Event::Ask).0);
+                    match (actual, lazy.admit_by(|| now), expected) {
+                        (Ok(a), Ok(b), Some(c)) => permits.push([a, b, c]),
                         (Err(a), Err(b), None) => prop_assert_eq!([a, b], [core.retry_at(&policy); 2]),
                         other => prop_assert!(false, "{:?} at {:?}", other, now),
                     }
                 }
-                Act::Report(which, outcome) if which < out.len() => {
-                    let [a, b, c] = out.remove(which);
+                Action::Report(index, outcome) if index < permits.len() => {
+                    let [a, b, c] = permits.remove(index);
                     let change = core.step(&policy, now, Event::Report(c, outcome)).1;
-                    prop_assert_eq!(shell.report(a, outcome, now), change);
+                    prop_assert_eq!(shared.report(a, outcome, now), change);
                     prop_assert_eq!(lazy.report_by(b, outcome, || now), change);
                 }
-                Act::Report(..) => {}
-                Act::External(bad) => {
-                    let change = core.step(&policy, now, Event::External(bad)).1;
-                    prop_assert_eq!(shell.external(bad, now), change);
-                    prop_assert_eq!(lazy.external(bad, now), change);
+                Action::Report(..) => {}
+                Action::External(hold_open) => {
+                    let change = core.step(&policy, now, Event::External(hold_open)).1;
+                    prop_assert_eq!(shared.external(hold_open, now), change);
+                    prop_assert_eq!(lazy.external(hold_open, now), change);
                 }
             }
-            prop_assert_eq!([shell.state(now), lazy.state(now)], [core.state(now); 2]);
+            prop_assert_eq!([shared.state(now), lazy.state(now)], [core.state(now); 2]);
         }
     }
 
     #[test]
-    fn half_open_never_has_more_probes_out_than_it_admits(
+    fn half_open_never_exceeds_its_probe_limit(
         mut policy in policy(),
-        acts in vec((0u64..500, 0u8..10), 1..200),
+        actions in vec((0u64..500, 0u8..10), 1..200),
     ) {
         policy.trip.push(Trip::External);
-        let shell = Breaker::new(policy.clone());
+        let shared = Breaker::new(policy.clone());
         let flap = |now| {
-            shell.external(true, now);
-            shell.external(false, now);
+            shared.external(true, now);
+            shared.external(false, now);
         };
         flap(Mono(0));
         let admit = policy.half_open.admit as usize;
-        let (mut now, mut out, mut succeeded) = (Mono(0), Vec::<Permit>::new(), 0);
-        let written_off = now + policy.open.for_;
-        for (passes, act) in acts {
-            now = now + Duration::from_millis(passes);
-            if now >= written_off {
+        let (mut now, mut permits, mut succeeded) = (Mono(0), Vec::<Permit>::new(), 0);
+        let expires_at = now + policy.open.for_;
+        for (elapsed, action) in actions {
+            now = now + Duration::from_millis(elapsed);
+            if now >= expires_at {
                 break;
             }
-            match (act, out.pop()) {
-                // From outside a new round is begun; permits of the last one are void.
+            match (action, permits.pop()) {
+                // An external hold and release starts a new round, which makes earlier permits stale.
                 (0, last) => {
                     flap(now);
-                    out.extend(last);
-                    for void in out.drain(..) {
-                        prop_assert_eq!(shell.report(void, Outcome::Abandoned, now), None);
+                    permits.extend(last);
+                    for stale in permits.drain(..) {
+                        prop_assert_eq!(shared.report(stale, Outcome::Abandoned, now), None);
                     }
                     succeeded = 0;
                 }
                 (1, Some(last)) => {
-                    shell.report(last, Outcome::Success, now);
+                    shared.report(last, Outcome::Success, now);
                     succeeded += 1;
                 }
-                (2 | 3, Some(last)) => prop_assert_eq!(shell.report(last, Outcome::Abandoned, now), None),
+                (2 | 3, Some(last)) => prop_assert_eq!(shared.report(last, Outcome::Abandoned, now), None),
                 (_, last) => {
-                    out.extend(last);
-                    out.extend(shell.admit(now).ok());
+                    permits.extend(last);
+                    permits.extend(shared.admit(now).ok());
                 }
             }
-            if shell.state(now) != State::HalfOpen {
+            if shared.state(now) != State::HalfOpen {
                 break;
             }
-            prop_assert!(out.len() + succeeded <= admit, "{out:?} and {succeeded} of {admit}");
+            prop_assert!(permits.len() + succeeded <= admit, "{permits:?} and {succeeded} of {admit}");
         }
     }
 }

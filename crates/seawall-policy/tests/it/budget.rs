@@ -1,4 +1,4 @@
-//! The one budget of retries and hedges: 20 % and 10 a second over 10 s, never exceeded.
+//! Tests the budget shared by retries and hedges: by default 20 % plus 10 per second over 10 s.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -12,20 +12,20 @@ const fn at_ms(ms: u64) -> Mono {
     Mono(ms * 1_000_000)
 }
 
-/// No retries but those the calls pay for.
+/// A budget funded only by calls.
 fn by_ratio(ratio: f64) -> BudgetPolicy {
     BudgetPolicy { ratio, per_second: 0, min_concurrency: 0, ..BudgetPolicy::default() }
 }
 
-/// How many of so many withdrawals are granted.
-fn granted(budget: &Budget, now: Mono, cost: u32, asked: u32) -> usize {
-    (0..asked).filter(|_| budget.withdraw(now, cost)).count()
+/// How many of `requested` withdrawals are granted.
+fn granted(budget: &Budget, now: Mono, cost: u32, requested: u32) -> usize {
+    (0..requested).filter(|_| budget.withdraw(now, cost)).count()
 }
 
-/// A callee that is dead, called at this rate for a minute with up to four tries each: calls a second it
-/// sees.
+/// Calls per second that a dead callee sees when it is called at this rate for a minute, with up to four
+/// attempts each.
 fn calls_on_a_dead_callee(per_second: u64, budget: Option<&Budget>) -> u64 {
-    let (policy, mut rng, mut calls) = (Policy::s1_read(), Rng::new(1), 0);
+    let (policy, mut rng, mut calls) = (Policy::fast_read(), Rng::new(1), 0);
     for request in 0..60 * per_second {
         let mut now = at_ms(request * 1_000 / per_second);
         if let Some(budget) = budget {
@@ -45,20 +45,21 @@ fn calls_on_a_dead_callee(per_second: u64, budget: Option<&Budget>) -> u64 {
 }
 
 #[test]
-fn a_thousand_requests_a_second_to_a_dead_callee_are_1210_calls_not_4000() {
+fn budget_limits_retries_to_a_dead_callee() {
     assert_eq!(calls_on_a_dead_callee(1_000, None), 4_000);
     let calls = calls_on_a_dead_callee(1_000, Some(&Budget::new(BudgetPolicy::default())));
-    // The floor of a whole window may be spent in the first second, so a minute has a little more.
+    // A whole window's reserve can be spent in the first second, so the one-minute average is slightly
+    // higher.
     assert!((1_190..=1_215).contains(&calls), "{calls}");
 }
 
 #[test]
-fn two_requests_a_second_may_use_all_their_retries() {
+fn light_traffic_can_use_all_its_retries() {
     assert_eq!(calls_on_a_dead_callee(2, Some(&Budget::new(BudgetPolicy::default()))), 2 * 4);
 }
 
 #[test]
-fn ten_a_second_over_ten_seconds_and_three_are_there_before_anyone_has_called() {
+fn reserve_is_available_before_any_call() {
     let budget = Budget::new(BudgetPolicy::default());
     assert_eq!(granted(&budget, at_ms(0), 1, 1_000), 103);
     assert!(!budget.withdraw(at_ms(9_999), 1));
@@ -66,37 +67,43 @@ fn ten_a_second_over_ten_seconds_and_three_are_there_before_anyone_has_called() 
 }
 
 #[test]
-fn twenty_percent_of_ten_thousand_calls_are_two_thousand_retries() {
+fn ratio_funds_retries_in_proportion_to_calls() {
     let budget = Budget::new(by_ratio(0.2));
     (0..10_000).for_each(|_| budget.deposit(at_ms(5)));
     assert_eq!(granted(&budget, at_ms(5), 1, 10_000), 2_000);
 }
 
 #[test]
-fn overload_is_charged_double() {
-    let busy =
-        Policy::s1_read().next(1, Outcome::Overloaded, true, Duration::ZERO, Duration::MAX, &mut Rng::new(1));
+fn retry_after_overload_costs_double() {
+    let busy = Policy::fast_read().next(
+        1,
+        Outcome::Overloaded,
+        true,
+        Duration::ZERO,
+        Duration::MAX,
+        &mut Rng::new(1),
+    );
     let Next::Elsewhere { cost, .. } = busy else { panic!("{busy:?}") };
     let budget = Budget::new(BudgetPolicy::default());
     (0..10_000).for_each(|_| budget.deposit(at_ms(5)));
     assert_eq!(granted(&budget, at_ms(5), cost, 10_000), 2_103 / 2);
-    assert!(budget.withdraw(at_ms(5), 1), "the odd one");
+    assert!(budget.withdraw(at_ms(5), 1), "one unit should be left over");
 }
 
 #[test]
-fn with_three_calls_in_flight_and_no_others_each_can_be_retried() {
+fn min_concurrency_lets_a_few_calls_retry() {
     let budget = Budget::new(BudgetPolicy { min_concurrency: 3, ..by_ratio(0.2) });
     for second in [0, 10, 20] {
         (0..3).for_each(|_| budget.deposit(at_ms(second * 1_000)));
         assert_eq!(granted(&budget, at_ms(second * 1_000 + 500), 1, 10), 3, "at {second} s");
     }
-    let none = Budget::new(by_ratio(0.2));
-    (0..3).for_each(|_| none.deposit(at_ms(0)));
-    assert_eq!(granted(&none, at_ms(500), 1, 10), 0);
+    let no_reserve = Budget::new(by_ratio(0.2));
+    (0..3).for_each(|_| no_reserve.deposit(at_ms(0)));
+    assert_eq!(granted(&no_reserve, at_ms(500), 1, 10), 0);
 }
 
 #[test]
-fn hedges_draw_on_what_retries_have_left() {
+fn hedges_and_retries_share_the_balance() {
     let budget = Budget::new(by_ratio(0.2));
     (0..100).for_each(|_| budget.deposit(at_ms(5)));
     let (retries, hedges) = (granted(&budget, at_ms(6), 1, 15), granted(&budget, at_ms(6), 1, 15));
@@ -104,23 +111,23 @@ fn hedges_draw_on_what_retries_have_left() {
 }
 
 #[test]
-fn calls_pay_for_retries_of_their_own_ten_seconds_only() {
+fn credit_and_debt_expire_with_their_bucket() {
     let budget = Budget::new(by_ratio(0.5));
     (0..10).for_each(|_| budget.deposit(at_ms(999)));
     assert_eq!(granted(&budget, at_ms(9_999), 1, 3), 3);
-    // The bucket of the calls leaves, and what they have not paid for is lost.
+    // The calls' bucket expires, and their unspent credit with it.
     assert_eq!(granted(&budget, at_ms(10_000), 1, 3), 0);
-    // Three retries outlive their calls: the next six calls make up for them.
+    // Three retries outlive the calls that paid for them, so the next six calls repay that debt.
     (0..6).for_each(|_| budget.deposit(at_ms(10_000)));
     assert_eq!(granted(&budget, at_ms(10_000), 1, 3), 0);
     (0..4).for_each(|_| budget.deposit(at_ms(10_000)));
     assert_eq!(granted(&budget, at_ms(10_000), 1, 3), 2);
-    // Until the three leave in turn.
+    // The credit returns when those three retries expire.
     assert_eq!(granted(&budget, at_ms(19_000), 1, 9), 3);
 }
 
 #[test]
-fn a_silence_longer_than_the_window_forgets_debts_and_savings() {
+fn long_idle_period_resets_the_balance() {
     let policy = BudgetPolicy { min_concurrency: 2, ..by_ratio(1.0) };
     let budget = Budget::new(policy);
     (0..50).for_each(|_| budget.deposit(at_ms(3_000)));
@@ -130,7 +137,7 @@ fn a_silence_longer_than_the_window_forgets_debts_and_savings() {
 }
 
 #[test]
-fn a_ratio_of_hundredths_is_exact_and_one_of_thirds_errs_towards_fewer_retries() {
+fn ratio_is_exact_or_rounded_down() {
     for percent in 0..=100u32 {
         let budget = Budget::new(by_ratio(f64::from(percent) / 100.0));
         (0..100).for_each(|_| budget.deposit(at_ms(0)));
@@ -142,72 +149,72 @@ fn a_ratio_of_hundredths_is_exact_and_one_of_thirds_errs_towards_fewer_retries()
 }
 
 #[test]
-fn the_default_is_20_percent_and_10_a_second_over_10_seconds_and_three() {
+fn default_policy_is_valid_and_round_trips() {
     let default = BudgetPolicy::default();
     assert_eq!((default.ratio, default.per_second, default.min_concurrency), (0.2, 10, 3));
     assert_eq!(default.window, Duration::from_secs(10));
     assert_eq!(default.check(), Vec::<String>::new());
-    let written = "ratio = 0.2\nper_second = 10\nwindow = \"10s\"\nmin_concurrency = 3\n";
-    assert_eq!(toml::to_string(&default).unwrap(), written);
-    assert_eq!(toml::from_str::<BudgetPolicy>(written).unwrap(), default);
+    let text = "ratio = 0.2\nper_second = 10\nwindow = \"10s\"\nmin_concurrency = 3\n";
+    assert_eq!(toml::to_string(&default).unwrap(), text);
+    assert_eq!(toml::from_str::<BudgetPolicy>(text).unwrap(), default);
     assert!(toml::from_str::<BudgetPolicy>("hedge_shares = true").is_err());
 }
 
 #[test]
-fn all_that_is_wrong_is_told_at_once_with_advice() {
+fn check_reports_all_problems_with_hints() {
     let policy =
         BudgetPolicy { ratio: 20.0, per_second: 1_000_001, window: Duration::ZERO, min_concurrency: 1_001 };
-    let wrong = policy.check();
-    assert_eq!(wrong.len(), 4, "{wrong:#?}");
-    assert!(wrong.iter().all(|line| line.contains(": use") && line.contains("it says")), "{wrong:#?}");
+    let problems = policy.check();
+    assert_eq!(problems.len(), 4, "{problems:#?}");
+    assert!(problems.iter().all(|line| line.contains(": use") && line.contains("; got")), "{problems:#?}");
     let long = BudgetPolicy { window: Duration::from_secs(3_601), ..BudgetPolicy::default() };
     assert_eq!(long.check().len(), 1);
     assert!(long.check()[0].starts_with("window: use 1h or less"), "{:?}", long.check());
 }
 
 #[test]
-fn a_budget_of_nonsense_uses_the_nearest_values_that_work() {
-    let all = BudgetPolicy {
+fn invalid_policy_uses_nearest_valid_values() {
+    let too_large = BudgetPolicy {
         ratio: f64::INFINITY,
         per_second: u32::MAX,
         window: Duration::MAX,
         min_concurrency: u32::MAX,
     };
-    let budget = Budget::new(all);
-    // A million a second for an hour, and a thousand; then one for each call.
+    let budget = Budget::new(too_large);
+    // A million per second for an hour, plus a thousand; then one per call.
     assert!(budget.withdraw(at_ms(0), 3_600_001_000));
     assert!(!budget.withdraw(at_ms(0), 1));
     budget.deposit(at_ms(0));
     assert!(budget.withdraw(at_ms(0), 1) && !budget.withdraw(at_ms(0), 1));
     assert!(!budget.withdraw(at_ms(1), u32::MAX));
 
-    let nothing = BudgetPolicy { window: Duration::ZERO, ..by_ratio(f64::NAN) };
-    let budget = Budget::new(nothing);
+    let too_small = BudgetPolicy { window: Duration::ZERO, ..by_ratio(f64::NAN) };
+    let budget = Budget::new(too_small);
     budget.deposit(at_ms(0));
     assert!(!budget.withdraw(at_ms(0), 1));
     assert!(budget.withdraw(Mono(u64::MAX), 0));
 }
 
 #[test]
-fn a_budget_explains_itself_with_its_own_numbers() {
+fn policy_explains_itself() {
     assert_eq!(
         BudgetPolicy::default().explain(),
         [
-            "Retries and hedges (copies of slow calls) draw on one budget, weighed over 10s.",
+            "Retries and hedges (duplicates of slow calls) share one budget over a window of 10s.",
             "In 10s they may be 20 % of the calls.",
-            "Another 10 a second, 100 in 10s, are there however few the calls.",
-            "Another 3 are there in any 10s, for few calls and no others.",
-            "What there is for 10s may be spent at once.",
+            "Another 10 a second, 100 in 10s, are allowed regardless of call volume.",
+            "Another 3 are allowed in any 10s, for callers with little traffic.",
+            "The whole budget for 10s may be spent at once.",
             "A callee that is down and called 1000 times a second sees about 1210 calls a second.",
-            "A retry elsewhere after the answer \"too busy\" costs double.",
-            "When the budget is spent there are no retries, and callers get the failure there is.",
+            "A retry on another callee after an overload response costs double.",
+            "When the budget is exhausted, callers get the original failure without a retry.",
         ]
     );
 }
 
-/// No turn within the ten seconds, so nothing of what four threads do may be lost or found.
+/// No bucket rotates, so the total granted to four threads must be exact.
 #[test]
-fn four_threads_spend_what_is_there_and_not_one_more() {
+fn concurrent_withdrawals_spend_exactly_the_balance() {
     let budget = Budget::new(BudgetPolicy { per_second: 100, ..BudgetPolicy::default() });
     let granted = AtomicU64::new(0);
     std::thread::scope(|s| {
@@ -226,10 +233,10 @@ fn four_threads_spend_what_is_there_and_not_one_more() {
     assert_eq!(granted.into_inner() + self::granted(&budget, at_ms(5), 1, 10_000) as u64, 4_000 + 1_003);
 }
 
-/// Buckets turn while four threads spend all they get. Whichever bucket an addition falls into: what ten
-/// buckets grant is within the calls of the same ten, and a minute is six times ten.
+/// Buckets rotate while four threads spend all they can. Wherever an update lands, any ten buckets grant no
+/// more than their calls allow, and a minute is six such windows.
 #[test]
-fn four_threads_across_sixty_turns_overspend_nothing() {
+fn concurrent_rotations_never_overspend() {
     let budget = Budget::new(BudgetPolicy::default());
     let (clock, granted) = (AtomicU64::new(0), AtomicU64::new(0));
     std::thread::scope(|s| {
@@ -249,7 +256,7 @@ fn four_threads_across_sixty_turns_overspend_nothing() {
 }
 
 #[test]
-fn depositing_withdrawing_turning_and_refusing_allocate_nothing() {
+fn budget_operations_do_not_allocate() {
     let budget = Budget::new(BudgetPolicy::default());
     let info = allocation_counter::measure(|| {
         for ms in 0..20_000 {
@@ -260,10 +267,10 @@ fn depositing_withdrawing_turning_and_refusing_allocate_nothing() {
     assert_eq!(info.count_total, 0);
 }
 
-/// What happens, with milliseconds passing before: a call, or a withdrawal of that cost.
+/// Events, each with the milliseconds that pass before it: a call (`None`) or a withdrawal of that cost.
 fn history() -> impl Strategy<Value = Vec<(u64, Option<u32>)>> {
-    let passes = prop_oneof![6 => Just(0u64), 3 => 1u64..900, 1 => 900u64..12_000];
-    vec((passes, prop_oneof![2 => Just(None), 3 => (1u32..3).prop_map(Some)]), 1..400)
+    let elapsed = prop_oneof![6 => Just(0u64), 3 => 1u64..900, 1 => 900u64..12_000];
+    vec((elapsed, prop_oneof![2 => Just(None), 3 => (1u32..3).prop_map(Some)]), 1..400)
 }
 
 /// A policy, and its ratio in hundredths.
@@ -280,24 +287,25 @@ fn budget() -> impl Strategy<Value = (BudgetPolicy, u64)> {
 }
 
 proptest! {
-    // Enough for debts, idle windows and turns to meet in one history; half a second each.
+    // Enough cases for debts, idle windows and rotations to occur in one history. Takes half a second per
+    // test.
     #![proptest_config(ProptestConfig::with_cases(1_000))]
 
-    /// Weighed anew from the whole history at every withdrawal, in hundredths of a call.
+    /// The model recomputes the allowance from the whole history at each withdrawal, in hundredths of a call.
     #[test]
-    fn the_budget_is_never_exceeded_and_never_refused_without_cause(
+    fn budget_matches_reference_model(
         (policy, hundredths) in budget(),
         history in history(),
     ) {
         let budget = Budget::new(policy);
         let seconds = policy.window.as_secs();
-        let always = 100 * (u64::from(policy.per_second) * seconds + u64::from(policy.min_concurrency));
+        let reserve = 100 * (u64::from(policy.per_second) * seconds + u64::from(policy.min_concurrency));
         let bucket = |ms: u64| ms / (seconds * 100);
         let (mut now, mut calls, mut spent) = (0u64, vec![], vec![]);
-        for (passes, act) in history {
-            now += passes;
+        for (elapsed, action) in history {
+            now += elapsed;
             let recent = |ms: u64| bucket(ms) + 10 > bucket(now);
-            match act {
+            match action {
                 None => {
                     budget.deposit(at_ms(now));
                     calls.push(now);
@@ -306,7 +314,7 @@ proptest! {
                     let calls = calls.iter().filter(|ms| recent(**ms)).count() as u64;
                     let recent = spent.iter().filter(|(ms, _)| recent(*ms));
                     let spent_now = recent.map(|(_, cost)| cost).sum::<u32>();
-                    let fits = 100 * u64::from(spent_now + cost) <= hundredths * calls + always;
+                    let fits = 100 * u64::from(spent_now + cost) <= hundredths * calls + reserve;
                     prop_assert_eq!(budget.withdraw(at_ms(now), cost), fits);
                     if fits {
                         spent.push((now, cost));
@@ -317,22 +325,22 @@ proptest! {
     }
 
     #[test]
-    fn single_threaded_the_shell_equals_its_core(
+    fn wrapper_matches_core_on_one_thread(
         (policy, _) in budget(),
         history in history(),
-        back in 0u64..3_000,
+        skew in 0u64..3_000,
     ) {
-        let (shell, mut core) = (Budget::new(policy), Core::new(policy));
+        let (shared, mut core) = (Budget::new(policy), Core::new(policy));
         let mut time = 100_000;
-        for (i, (passes, act)) in history.into_iter().enumerate() {
-            time += passes;
-            let now = at_ms(if i % 3 == 0 { time - back } else { time });
-            match act {
+        for (i, (elapsed, action)) in history.into_iter().enumerate() {
+            time += elapsed;
+            let now = at_ms(if i % 3 == 0 { time - skew } else { time });
+            match action {
                 None => {
-                    shell.deposit(now);
+                    shared.deposit(now);
                     core.deposit(now);
                 }
-                Some(cost) => prop_assert_eq!(shell.withdraw(now, cost), core.withdraw(now, cost)),
+                Some(cost) => prop_assert_eq!(shared.withdraw(now, cost), core.withdraw(now, cost)),
             }
         }
     }

@@ -1,42 +1,42 @@
-//! Policy files: what is read, what is refused and at which line, and the contradictions of the documents.
+//! Policy files: parsing, error locations, and conflicts between policies.
 
-mod contradictions;
-mod explained;
+mod conflicts;
+mod explain;
 
 use std::time::Duration;
 
 use proptest::prelude::*;
 use seawall_policy::file::{self, Call, Fallback, Loaded, Problem, Severity};
 use seawall_policy::retry::{self, BudgetPolicy};
-use seawall_policy::{breaker, ladder};
+use seawall_policy::{breaker, degradation};
 
 fn load(text: &str) -> Result<Loaded, Vec<Problem>> {
     file::parse(text, "policies.toml")
 }
 
-fn refused(text: &str) -> Vec<String> {
-    let problems = load(text).expect_err("it was taken");
+fn errors(text: &str) -> Vec<String> {
+    let problems = load(text).expect_err("the file was accepted");
     assert!(problems.iter().any(|p| p.severity == Severity::Error), "{problems:#?}");
     problems.iter().map(ToString::to_string).collect()
 }
 
 fn warnings(text: &str) -> Vec<String> {
-    let loaded = load(text).unwrap_or_else(|problems| panic!("it was refused: {problems:#?}"));
+    let loaded = load(text).unwrap_or_else(|problems| panic!("the file was rejected: {problems:#?}"));
     assert!(loaded.warnings.iter().all(|p| p.severity == Severity::Warning));
     loaded.warnings.iter().map(ToString::to_string).collect()
 }
 
-/// One problem, which begins and goes on like this.
-fn assert_one(problems: &[String], begins: &str, parts: &[&str]) {
-    let [problem] = problems else { panic!("not one problem: {problems:#?}") };
-    assert!(problem.starts_with(begins), "{problem}");
+/// Asserts that there is exactly one problem, with this prefix and these substrings.
+fn assert_one(problems: &[String], prefix: &str, parts: &[&str]) {
+    let [problem] = problems else { panic!("expected exactly one problem: {problems:#?}") };
+    assert!(problem.starts_with(prefix), "{problem}");
     for part in parts {
         assert!(problem.contains(part), "{part:?} is missing: {problem}");
     }
 }
 
-/// The five documents' calls as they are meant, from the corrected presets.
-const CORRECTED: &str = "\
+/// A conflict-free file that uses the presets of all five systems.
+const ALL_SYSTEMS: &str = "\
 [policy.budget.edge]
 [policy.bulkhead.db-fallback]
 preset = 's3-service-b'
@@ -92,10 +92,10 @@ preset = 's0-chat'
 [policy.adaptive.any]
 ";
 
-// What is read.
+// Valid files.
 
 #[test]
-fn a_table_begins_from_its_preset_and_overrides_single_keys_also_nested_ones() {
+fn tables_override_nested_keys_of_their_preset() {
     let text = "
 [policy.breaker.mine]
 preset = 's2-links'
@@ -122,7 +122,7 @@ admit = 7
 }
 
 #[test]
-fn another_kind_of_jitter_replaces_the_presets_with_all_its_keys() {
+fn different_jitter_kind_replaces_the_whole_table() {
     let text = "
 [policy.retry.full]
 preset = 's1-read-verbatim'
@@ -142,7 +142,7 @@ jitter = { kind = 'additive', ratio = 0.1 }
 }
 
 #[test]
-fn a_call_joins_policies_of_the_file_and_presets_by_name() {
+fn calls_refer_to_policies_and_presets_by_name() {
     let text = "
 [policy.budget.edge]
 [policy.bulkhead.db-fallback]
@@ -171,7 +171,7 @@ calls = ['redis']
 }
 
 #[test]
-fn a_ladder_is_written_rung_by_rung_or_begins_from_its_preset() {
+fn degradation_policy_loads_from_levels_or_preset() {
     let text = "
 [ladder.feed]
 preset = 's1-feed'
@@ -183,12 +183,12 @@ exit = 'load < 60% for 30s'
 effects = ['search=off']
 ";
     let set = load(text).unwrap().set;
-    assert_eq!(set.get::<ladder::Policy>("feed"), ladder::preset("s1-feed"));
-    assert_eq!(set.get::<ladder::Policy>("mine").unwrap().rung[0].name, "slow");
+    assert_eq!(set.get::<degradation::Policy>("feed"), degradation::preset("s1-feed"));
+    assert_eq!(set.get::<degradation::Policy>("mine").unwrap().rung[0].name, "slow");
 }
 
 #[test]
-fn every_preset_of_every_kind_passes_and_is_written_as_it_is_read() {
+fn every_preset_is_valid_and_round_trips() {
     let presets = file::Set::default();
     let mut count = 0;
     for entry in presets.entries() {
@@ -198,25 +198,25 @@ fn every_preset_of_every_kind_passes_and_is_written_as_it_is_read() {
         assert_eq!(warnings(&text), Vec::<String>::new(), "{kind} {name}");
         let mine = load(&text).unwrap().set.entry(kind, "mine").unwrap();
         assert_eq!(mine.table(), entry.table(), "{kind} {name}");
-        let mut whole = toml::Table::new();
+        let mut document = toml::Table::new();
         let tables = toml::Table::from_iter([("mine".to_owned(), toml::Value::Table(entry.table()))]);
-        whole.insert(kind.to_owned(), toml::Value::Table(tables));
+        document.insert(kind.to_owned(), toml::Value::Table(tables));
         if kind != "ladder" {
-            whole = toml::Table::from_iter([("policy".to_owned(), toml::Value::Table(whole))]);
+            document = toml::Table::from_iter([("policy".to_owned(), toml::Value::Table(document))]);
         }
-        let written = toml::to_string(&whole).unwrap();
-        // Only here the third wait of the registry's client is complained about: it now stands in a file.
-        let is_s4 = kind == "retry" && name.starts_with("s4-discovery");
-        assert_eq!(warnings(&written).len(), usize::from(is_s4), "{written}");
+        let written = toml::to_string(&document).unwrap();
+        // The discovery preset's unused third delay is reported once it is written in a file.
+        let is_discovery = kind == "retry" && name.starts_with("s4-discovery");
+        assert_eq!(warnings(&written).len(), usize::from(is_discovery), "{written}");
         count += 1;
     }
     assert!(count >= 30, "{count}");
 }
 
-// What is refused.
+// Invalid files.
 
 #[test]
-fn every_unknown_key_and_every_wrong_type_is_told_with_its_line() {
+fn unknown_keys_and_wrong_types_report_their_line() {
     let text = "\
 [policy.breaker.x]
 colour = 1
@@ -233,11 +233,11 @@ on = [ 'failed', 'tmeout',
 jitter = { kind = 'sometimes' }
 backoff.base = 5
 ";
-    let problems = refused(text);
-    let about: Vec<&str> = problems.iter().map(|p| p.split(": ").next().unwrap()).collect();
+    let problems = errors(text);
+    let locations: Vec<&str> = problems.iter().map(|p| p.split(": ").next().unwrap()).collect();
     let keys: Vec<&str> = problems.iter().map(|p| p.split(": ").nth(1).unwrap()).collect();
     assert_eq!(
-        about
+        locations
             .iter()
             .zip(&keys)
             .map(|(a, k)| format!("{} {k}", &a["policies.toml:".len()..]))
@@ -266,16 +266,16 @@ backoff.base = 5
 }
 
 #[test]
-fn a_duration_without_a_unit_is_refused_with_advice() {
+fn duration_without_unit_is_rejected_with_a_hint() {
     assert_one(
-        &refused("[policy.breaker.x]\nopen = { for = '30' }\n"),
+        &errors("[policy.breaker.x]\nopen = { for = '30' }\n"),
         "policies.toml:2: policy.breaker.x.open.for: ",
         &["\"30\" is not a duration", "\"30s\""],
     );
 }
 
 #[test]
-fn what_a_policys_own_check_finds_is_told_at_the_line_of_its_key() {
+fn validation_errors_report_the_line_of_their_key() {
     let text = "\
 [policy.breaker.x]
 window = '10s'
@@ -291,7 +291,7 @@ attempts = 11
 [policy.budget.z]
 ratio = 1.5
 ";
-    let problems = refused(text);
+    let problems = errors(text);
     assert_eq!(problems.len(), 3, "{problems:#?}");
     assert!(problems[0].starts_with("policies.toml:6: policy.breaker.x.open.growth: use 1 (constant)"));
     assert!(problems[1].starts_with("policies.toml:10: policy.retry.y.attempts: use 1 (no retry) to 10"));
@@ -299,27 +299,27 @@ ratio = 1.5
 }
 
 #[test]
-fn a_key_that_is_not_in_the_file_is_told_at_its_table() {
-    // 2m is the default's, and the file only says `for`.
+fn error_in_inherited_key_reports_its_table() {
+    // `max` is the default of 2m; the file sets only `for`.
     assert_one(
-        &refused("\n\n[policy.breaker.x.open]\nfor = '5m'\n"),
+        &errors("\n\n[policy.breaker.x.open]\nfor = '5m'\n"),
         "policies.toml:3: policy.breaker.x.open.max: use at least open.for (5m)",
         &[],
     );
 }
 
 #[test]
-fn a_wrong_type_does_not_hide_what_is_wrong_elsewhere_in_its_table() {
+fn type_error_does_not_hide_other_errors() {
     let text = "[policy.breaker.x]\nwindow = 10\nopen = { for = '0s' }\n";
-    let problems = refused(text);
+    let problems = errors(text);
     assert_eq!(problems.len(), 2, "{problems:#?}");
     assert!(problems[1].starts_with("policies.toml:3: policy.breaker.x.open.for: use 30s"));
 }
 
 #[test]
-fn what_was_taken_out_is_not_missed() {
+fn invalid_key_causes_no_follow_up_errors() {
     let text = "[policy.breaker.x]\ntrip = [ { failures = 'five' } ]\nopen = { for = '5m', max = 5 }\n";
-    let problems = refused(text);
+    let problems = errors(text);
     assert_eq!(problems.len(), 2, "{problems:#?}");
     assert!(problems[0].starts_with("policies.toml:2: policy.breaker.x.trip[0].failures: "), "{problems:#?}");
     assert!(
@@ -329,14 +329,14 @@ fn what_was_taken_out_is_not_missed() {
 }
 
 #[test]
-fn a_text_that_is_no_toml_is_one_problem_with_its_line() {
-    assert_one(&refused("[policy.breaker.x]\n\nwindow = \n"), "policies.toml:3: ", &[]);
-    assert_one(&refused("[policy.budget.x]\n[policy.budget.x]\n"), "policies.toml:2: duplicate key", &[]);
-    assert_one(&refused("x"), "policies.toml:1: ", &[]);
+fn syntax_error_is_one_problem_with_its_line() {
+    assert_one(&errors("[policy.breaker.x]\n\nwindow = \n"), "policies.toml:3: ", &[]);
+    assert_one(&errors("[policy.budget.x]\n[policy.budget.x]\n"), "policies.toml:2: duplicate key", &[]);
+    assert_one(&errors("x"), "policies.toml:1: ", &[]);
 }
 
 #[test]
-fn names_of_nothing_are_told_with_the_nearest() {
+fn unknown_names_get_suggestions() {
     let text = "\
 [policy.breaker.ranking]
 [policy.call.a]
@@ -352,25 +352,26 @@ fallback = { to = 'redis', bulkhead = 'zzz' }
 preset = 's2-linsk'
 [policy.braker.x]
 ";
-    let problems = refused(text);
+    let problems = errors(text);
     for (line, part) in [
         (
             3,
-            "policy.call.a.breaker: use the name of a breaker policy, or write [policy.breaker.rankin]; there is none; did you mean ranking?",
+            "policy.call.a.breaker: unknown breaker policy; use an existing name or define \
+                 [policy.breaker.rankin]; did you mean ranking?",
         ),
         (4, "did you mean s1-read"),
-        (5, "[policy.budget.edge]; there is none"),
+        (5, "unknown budget policy; use an existing name or define [policy.budget.edge]"),
         (6, "[policy.hedge.none]"),
         (7, "did you mean s3-service-a, s3-service-b or s3-service-c?"),
-        (8, "policy.call.a.calls[0]: use the name of a call"),
+        (8, "policy.call.a.calls[0]: unknown call; use an existing name"),
         (9, "policy.call.a.fallback.to"),
         (9, "policy.call.a.fallback.bulkhead"),
-        (12, "policy.breaker.from.preset: use one of s2-links; there is none called \"s2-linsk\""),
+        (12, "policy.breaker.from.preset: unknown preset \"s2-linsk\"; use one of s2-links"),
         (13, "policy.braker: use one of call, breaker"),
     ] {
-        let place = format!("policies.toml:{line}: ");
+        let prefix = format!("policies.toml:{line}: ");
         assert!(
-            problems.iter().any(|p| p.starts_with(&place) && p.contains(part)),
+            problems.iter().any(|p| p.starts_with(&prefix) && p.contains(part)),
             "{line} {part}: {problems:#?}"
         );
     }
@@ -378,42 +379,45 @@ preset = 's2-linsk'
 }
 
 #[test]
-fn a_policy_that_cannot_be_read_is_not_also_a_name_of_nothing() {
+fn reference_to_invalid_policy_is_not_reported() {
     let text = "[policy.breaker.x]\nwindow = 1\n[policy.call.a]\nbreaker = 'x'\n";
-    assert_one(&refused(text), "policies.toml:2: policy.breaker.x.window: ", &[]);
+    assert_one(&errors(text), "policies.toml:2: policy.breaker.x.window: ", &[]);
 }
 
 #[test]
-fn names_are_short_and_plain_and_never_a_presets() {
+fn invalid_and_reserved_names_are_rejected() {
     let long = "x".repeat(65);
     let text = format!(
         "[policy.budget.'a b']\n[policy.budget.{long}]\n[policy.breaker.s2-links]\n[policy.budget.Edge]\n"
     );
-    let problems = refused(&text);
+    let problems = errors(&text);
     assert_eq!(problems.len(), 4, "{problems:#?}");
-    assert!(problems[2].starts_with("policies.toml:3: policy.breaker.s2-links: use another name"));
+    assert!(
+        problems[2]
+            .starts_with("policies.toml:3: policy.breaker.s2-links: this name is reserved for a preset")
+    );
     assert!(problems[3].contains("1 to 64 characters a-z, 0-9 and -"));
 }
 
 #[test]
-fn what_is_no_table_is_told_as_such() {
-    for (text, begins) in [
+fn misplaced_values_and_tables_are_rejected() {
+    for (text, prefix) in [
         ("policy = 1", "policies.toml:1: policy: use tables"),
         ("policy.breaker = 1", "policies.toml:1: policy.breaker: use a table with a name"),
         ("policy.breaker.x = 's2-links'", "policies.toml:1: policy.breaker.x: use a table"),
         ("ladder = []", "policies.toml:1: ladder: use a table with a name"),
         ("[[policy.breaker.x]]", "policies.toml:1: policy.breaker.x: use a table"),
-        ("[balancer]\nlisten = 1", "policies.toml:1: balancer: use [policy.KIND.NAME]"),
+        ("[balancer]\nlisten = 1", "policies.toml:1: balancer: unknown table; use [policy.KIND.NAME]"),
         ("[policy.breaker.x]\npreset = 7", "policies.toml:2: policy.breaker.x.preset: use one of"),
-        ("[policy.call.x]\npreset = 'a'", "policies.toml:2: policy.call.x.preset: use none"),
+        ("[policy.call.x]\npreset = 'a'", "policies.toml:2: policy.call.x.preset: remove this key"),
         ("[policy.call.x]\nfallback = 7", "policies.toml:2: policy.call.x.fallback: use a word"),
     ] {
-        assert_one(&refused(text), begins, &[]);
+        assert_one(&errors(text), prefix, &[]);
     }
 }
 
 #[test]
-fn the_other_tables_of_a_configuration_file_are_somebody_elses() {
+fn parse_within_ignores_other_tables() {
     let text = "[balancer]\nlisten = 1\n[policy.breaker.x]\nwindow = 1\n";
     let problems = file::parse_within(text, "seawall.toml").unwrap_err();
     assert_eq!(problems.len(), 1);
@@ -421,20 +425,24 @@ fn the_other_tables_of_a_configuration_file_are_somebody_elses() {
 }
 
 #[test]
-fn everything_has_an_end() {
+fn size_limits_are_enforced() {
     let many: String = (0..=file::POLICIES_MAX).map(|n| format!("[policy.budget.b{n}]\n")).collect();
-    assert_one(&refused(&many), "policies.toml:1001: policy.budget.b1000: use at most 1000 policies", &[]);
-    assert_one(&refused(&" ".repeat(file::TEXT_MAX + 1)), "policies.toml:1: use at most 1048576 bytes", &[]);
+    assert_one(&errors(&many), "policies.toml:1001: policy.budget.b1000: use at most 1000 policies", &[]);
+    assert_one(
+        &errors(&" ".repeat(file::TEXT_MAX + 1)),
+        "policies.toml:1: the file must be at most 1048576 bytes",
+        &[],
+    );
     let long: String = (0..=file::VALUES_MAX).map(|n| format!("k{n} = 1\n")).collect();
     assert_one(
-        &refused(&format!("[policy.budget.b]\n{long}")),
+        &errors(&format!("[policy.budget.b]\n{long}")),
         "policies.toml:1: policy.budget.b: use at most 1000 values",
         &[],
     );
-    let wrong: String = (0..1_000).map(|n| format!("k{n} = 1\n")).collect();
-    let problems = refused(&format!("[policy.budget.b]\n{wrong}"));
+    let unknown_keys: String = (0..1_000).map(|n| format!("k{n} = 1\n")).collect();
+    let problems = errors(&format!("[policy.budget.b]\n{unknown_keys}"));
     assert_eq!(problems.len(), file::PROBLEMS_MAX + 1);
-    assert!(problems[file::PROBLEMS_MAX].ends_with("there is more; mend these first"));
+    assert!(problems[file::PROBLEMS_MAX].ends_with("too many problems to list; fix these first"));
     for deep in [format!("policy{}", ".a".repeat(100_000)), format!("a = {}", "[".repeat(100_000))] {
         assert!(load(&deep).is_err());
     }
@@ -442,15 +450,15 @@ fn everything_has_an_end() {
         (0..20).map(|n| format!("[policy.call.c{n}]\ncalls = ['c{}']\n", n + 1)).collect::<String>()
             + "[policy.call.c20]\n";
     assert_one(
-        &refused(&chain),
-        "policies.toml:2: policy.call.c0.calls: use at most 16 calls",
+        &errors(&chain),
+        "policies.toml:2: policy.call.c0.calls: use at most 16 nested calls",
         &["there are 21"],
     );
 }
 
-// What may come.
+// Arbitrary input.
 
-/// Lines that are nearly right.
+/// Generates almost valid policy files.
 fn lines() -> impl Strategy<Value = String> {
     const NAME: &str = "(a|b|edge|s2-links|x y|\\.)";
     const KINDS: &str = "(call|breaker|retry|budget|hedge|shed|bulkhead|rate|adaptive|defaults)";
@@ -458,7 +466,7 @@ fn lines() -> impl Strategy<Value = String> {
                        open\\.for|attempts|on|jitter|backoff|rung|level|enter|exit|rate|burst|steps|idempotent)";
     const VALUE: &str = "('[a-z0-9.% >()-]{0,12}'|'(a|b|edge|s1-read|s2-links|50ms|10s|0s|1h)'|[0-9]{1,20}|-?[0-9]\\.[0-9]|\
                          true|\\['a', 'b'\\]|\\[1, \\{\\}\\]|\\{ to = 'a', kind = 'full', for = '1s' \\}|\\[)";
-    let matching = |pattern: String| proptest::string::string_regex(&pattern).expect("a pattern of ours");
+    let matching = |pattern: String| proptest::string::string_regex(&pattern).expect("valid regex");
     let line = prop_oneof![
         matching(format!("\\[policy\\.{KINDS}\\.{NAME}\\]")),
         matching(format!("\\[\\[?ladder\\.{NAME}(\\.rung)?\\]?\\]")),
@@ -472,7 +480,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(256))]
 
     #[test]
-    fn any_text_is_taken_or_refused_and_every_problem_lies_within_it(text in lines()) {
+    fn problem_lines_are_always_within_the_text(text in lines()) {
         let last = text.matches('\n').count() + 1;
         let problems = match load(&text) {
             Ok(loaded) => {
@@ -493,13 +501,13 @@ proptest! {
     }
 
     #[test]
-    fn any_characters_at_all_are_taken_or_refused(text in "\\PC{0,200}") {
+    fn arbitrary_text_does_not_panic(text in "\\PC{0,200}") {
         drop(load(&text));
     }
 }
 #[test]
-fn a_number_that_is_none_is_told_at_its_key_and_nothing_panics() {
-    for (key, written) in [
+fn non_finite_numbers_are_rejected_at_their_key() {
+    for (key, snippet) in [
         ("policy.retry.x.jitter.ratio", "[policy.retry.x.jitter]\nkind = 'symmetric'\nratio ="),
         ("policy.retry.x.timeout_growth", "[policy.retry.x]\ntimeout_growth ="),
         ("policy.retry.x.backoff.factor", "[policy.retry.x.backoff]\nfactor ="),
@@ -513,10 +521,10 @@ fn a_number_that_is_none_is_told_at_its_key_and_nothing_panics() {
             kind => format!("[policy.call.y]\n{kind} = 'x'\ntimeout = '100ms'\nidempotent = true\n"),
         };
         for number in ["nan", "inf", "-inf", "-nan"] {
-            let told = refused(&format!("{written} {number}\n{call}"));
+            let problems = errors(&format!("{snippet} {number}\n{call}"));
             assert!(
-                told.iter().any(|line| line.contains(&format!(" {key}: use "))),
-                "{key} {number}: {told:?}"
+                problems.iter().any(|line| line.contains(&format!(" {key}: use "))),
+                "{key} {number}: {problems:?}"
             );
         }
     }

@@ -1,4 +1,5 @@
-//! The policies from outside: the documents' numbers as sentences, and properties over random histories.
+//! Integration tests of the policies: example-based tests of the presets, and property tests over random
+//! histories.
 #![cfg(not(loom))]
 
 mod adaptive;
@@ -6,9 +7,9 @@ mod admission;
 mod breaker;
 mod breaker_properties;
 mod budget;
+mod degradation;
 mod file;
 mod hedge;
-mod ladder;
 mod limits;
 mod memory;
 mod placement;

@@ -1,4 +1,4 @@
-//! What breakers take of the memory: little each, and nothing at all per call.
+//! Tests that breakers are small and never allocate per call.
 
 use std::sync::Arc;
 
@@ -10,40 +10,43 @@ const fn at(seconds: u64) -> Mono {
     Mono(seconds * 1_000_000_000)
 }
 
-/// One call of a second's length, if it is admitted.
-fn call(b: &Breaker, begun: Mono, outcome: Outcome) -> bool {
-    let Ok(permit) = b.admit(begun) else { return false };
-    b.report(permit, outcome, Mono(begun.0 + 1_000_000_000));
+/// Makes one call that takes a second. Returns whether it was admitted.
+fn call(b: &Breaker, started: Mono, outcome: Outcome) -> bool {
+    let Ok(permit) = b.admit(started) else { return false };
+    b.report(permit, outcome, Mono(started.0 + 1_000_000_000));
     true
 }
 
-/// One breaker per instance, as many as the registry document's largest cluster has instances.
+/// One breaker per instance, for the largest cluster that the registry is sized for.
 #[test]
-fn fifty_thousand_breakers_take_at_most_thirty_two_mebibytes() {
+fn fifty_thousand_breakers_fit_in_32_mib() {
     const INSTANCES: usize = 50_000;
     const MAX: u64 = 32 << 20;
-    for policy in [Policy::s4_registry(), Policy::s3_balancer()] {
+    for policy in [Policy::ratio_or_consecutive(), Policy::failure_ratio()] {
         let policy = Arc::new(policy);
-        let mut kept: Vec<Breaker> = Vec::new();
-        let taken = measure(|| {
-            kept = (0..INSTANCES).map(|_| Breaker::new(Arc::clone(&policy))).collect();
-            for breaker in &kept {
-                // Opened, refused and tested: whatever is made only when needed is there now.
+        let mut breakers: Vec<Breaker> = Vec::new();
+        let allocations = measure(|| {
+            breakers = (0..INSTANCES).map(|_| Breaker::new(Arc::clone(&policy))).collect();
+            for breaker in &breakers {
+                // Open, reject and probe, to trigger any lazy allocation.
                 assert!(!(0..100).all(|_| call(breaker, at(1), Outcome::Failed)), "never opens");
                 assert!(call(breaker, at(40), Outcome::Success));
             }
         });
         assert_eq!(Arc::strong_count(&policy), 1 + INSTANCES, "they share one policy");
-        println!("{} bytes each", taken.bytes_max / INSTANCES as u64);
-        assert!(taken.bytes_max <= MAX, "{} bytes each", taken.bytes_max / INSTANCES as u64);
-        assert_eq!(taken.bytes_current as u64, taken.bytes_max, "nothing but the breakers");
+        println!("{} bytes each", allocations.bytes_max / INSTANCES as u64);
+        assert!(allocations.bytes_max <= MAX, "{} bytes each", allocations.bytes_max / INSTANCES as u64);
+        assert_eq!(
+            allocations.bytes_current as u64, allocations.bytes_max,
+            "there should be no temporary allocations"
+        );
     }
 }
 
 #[test]
-fn no_call_on_any_path_allocates() {
+fn breaker_never_allocates_per_call() {
     let slow = std::time::Duration::from_secs(1);
-    let mut policy = Policy::s0_chat();
+    let mut policy = Policy::failure_count();
     policy.trip.extend([
         Trip::Ratio { ratio: 1.0, min: 1_000 },
         Trip::Slow { slow, ratio: 1.0, min: 1_000 },
@@ -52,7 +55,7 @@ fn no_call_on_any_path_allocates() {
     let b = Breaker::new(policy);
     let state_is = |now: Mono, state: &str| assert_eq!(b.state(now).as_str(), state);
     let fast = |now: Mono, outcome: Outcome| b.admit(now).map(|permit| b.report(permit, outcome, now));
-    let taken = measure(|| {
+    let allocations = measure(|| {
         assert!(fast(at(1), Outcome::Success).is_ok());
         assert!(fast(at(15), Outcome::Success).is_ok(), "a new bucket");
         assert!(call(&b, at(15), Outcome::Success), "slow");
@@ -73,5 +76,5 @@ fn no_call_on_any_path_allocates() {
         assert!(b.external(true, at(107)).is_some() && b.external(false, at(108)).is_some());
         assert_eq!(b.state(at(108)), State::HalfOpen);
     });
-    assert_eq!((taken.count_total, taken.bytes_total), (0, 0));
+    assert_eq!((allocations.count_total, allocations.bytes_total), (0, 0));
 }

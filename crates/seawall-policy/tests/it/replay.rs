@@ -1,6 +1,6 @@
-//! What a replay says of traffic that has been, and what it refuses to read.
+//! Trace replay: reports and trace parsing.
 
-mod gates;
+mod admission;
 mod retries;
 mod traces;
 
@@ -14,12 +14,12 @@ fn ms(ms: u64) -> Duration {
     Duration::from_millis(ms)
 }
 
-/// A call that began after so many milliseconds and took so many.
-fn call(at: u64, outcome: Outcome, took: u64) -> Record {
+/// A call with its start time and latency in milliseconds.
+fn call(at: u64, outcome: Outcome, latency: u64) -> Record {
     Record {
         at: Mono::default() + ms(at),
         outcome,
-        took: ms(took),
+        took: ms(latency),
         tries: 1,
         idempotent: true,
         priority: Priority::P0,
@@ -27,38 +27,39 @@ fn call(at: u64, outcome: Outcome, took: u64) -> Record {
     }
 }
 
-fn of(key: &str, record: Record) -> Record {
+fn with_key(key: &str, record: Record) -> Record {
     Record { key: Some(key.into()), ..record }
 }
 
 fn run(mut replay: Replay, calls: impl IntoIterator<Item = Record>) -> Report {
-    calls.into_iter().for_each(|record| replay.step(&record).expect("room for all that are in flight"));
+    calls.into_iter().for_each(|record| replay.step(&record).expect("within the in-flight limit"));
     replay.finish()
 }
 
-/// Each change as `14100 closed→open`, in milliseconds.
-fn told(changes: &[Change]) -> Vec<String> {
-    let one = |c: &Change| format!("{} {}→{}", c.at.since(Mono::default()).as_millis(), c.from, c.to);
-    changes.iter().map(one).collect()
+/// Formats each change as `14100 closed→open`, in milliseconds.
+fn summarize(changes: &[Change]) -> Vec<String> {
+    let format_change =
+        |c: &Change| format!("{} {}→{}", c.at.since(Mono::default()).as_millis(), c.from, c.to);
+    changes.iter().map(format_change).collect()
 }
 
 #[test]
-fn a_report_is_the_same_in_words_and_as_json() {
+fn text_and_json_reports_agree() {
     let calls = (0..40).map(|s| call(s * 1_000, if s < 10 { Outcome::Failed } else { Outcome::Success }, 20));
-    let report = run(Replay::breaker(seawall_policy::breaker::Policy::s0_chat()), calls);
+    let report = run(Replay::breaker(seawall_policy::breaker::Policy::failure_count()), calls);
     let text = report.text(None, 10);
     for line in [
         "Trace: 40 calls in 39.0 s.",
-        "+0:04.020  closed → open       a call ended as failed and met { failures = 5 } in 10s; refuses for 30s",
-        "+0:35.000  open → half-open    its time was over, and a call tests the callee",
+        "+0:04.020  closed → open       a call ended as failed and met { failures = 5 } in 10s; rejects calls for 30s",
+        "+0:35.000  open → half-open    the open time elapsed; sending a probe",
         "+0:35.020  half-open → closed  the probe succeeded",
         "It spared the callee 30 calls, 5 of which would have failed; 25 would have succeeded and are lost.",
-        "It opened once and was not closed for 31.0 s; 1 call tested the callee, of which 1 succeeded.",
-        "A trace is open-loop",
+        "It opened once and was not closed for 31.0 s; 1 probe was sent, of which 1 succeeded.",
+        "A replay is open-loop",
     ] {
         assert!(text.contains(line), "{line}\nis not in\n{text}");
     }
-    assert!(report.text(None, 1).contains("  and 2 changes more\n"));
+    assert!(report.text(None, 1).contains("  and 2 more changes\n"));
     let json = serde_json::to_value(&report).unwrap();
     assert_eq!((&json["kind"], &json["trips"]), (&"breaker".into(), &1.into()));
     assert_eq!((&json["refused"]["calls"], &json["refused"]["failed"]), (&30.into(), &5.into()));
@@ -67,9 +68,9 @@ fn a_report_is_the_same_in_words_and_as_json() {
 }
 
 #[test]
-fn a_date_stands_beside_each_change_when_the_trace_has_one() {
+fn changes_show_dates_when_the_trace_has_them() {
     let calls = (0..5).map(|s| call(s * 1_000, Outcome::Failed, 0));
-    let report = run(Replay::breaker(seawall_policy::breaker::Policy::s0_chat()), calls);
+    let report = run(Replay::breaker(seawall_policy::breaker::Policy::failure_count()), calls);
     let text = report.text(Some(seawall_policy::Wall(1_795_201_387_250)), 10);
     assert!(text.contains("from 2026-11-20T19:03:07.250Z."), "{text}");
     assert!(text.contains("+0:04.000  2026-11-20T19:03:11.250Z  closed → open"), "{text}");

@@ -1,4 +1,4 @@
-//! The chat document's load shedding, line by line.
+//! Tests the load shedder and each step of its default preset.
 
 use std::time::Duration;
 
@@ -9,11 +9,11 @@ use seawall_policy::{Mono, Wall};
 
 const HOUR: i64 = 3_600_000;
 
-/// The share of 10,000 requests of a class that is let in, late or not.
+/// The fraction of 10,000 requests of a class that is admitted, with or without a delay.
 fn admitted(load: f64, class: Priority) -> f64 {
-    let mut core = Core::new(&Policy::s0_chat());
-    let let_in = (0..10_000).filter(|_| core.decide(load, class, None) != Decision::Reject).count();
-    let_in as f64 / 10_000.0
+    let mut core = Core::new(&Policy::priority_default());
+    let accepted = (0..10_000).filter(|_| core.decide(load, class, None) != Decision::Reject).count();
+    accepted as f64 / 10_000.0
 }
 
 fn admitted_of_each(load: f64) -> [f64; 5] {
@@ -21,14 +21,14 @@ fn admitted_of_each(load: f64) -> [f64; 5] {
 }
 
 #[test]
-fn below_seventy_per_cent_everything_is_allowed() {
+fn admits_everything_below_70_percent() {
     assert_eq!(admitted_of_each(0.0), [1.0; 5]);
     assert_eq!(admitted_of_each(0.6999), [1.0; 5]);
     assert!(admitted(0.70, P4) < 1.0);
 }
 
 #[test]
-fn below_eighty_five_per_cent_half_of_analytics_is_rejected() {
+fn sheds_half_of_p4_below_85_percent() {
     for load in [0.70, 0.8499] {
         assert_eq!(admitted_of_each(load), [1.0, 1.0, 1.0, 1.0, 0.5]);
     }
@@ -36,7 +36,7 @@ fn below_eighty_five_per_cent_half_of_analytics_is_rejected() {
 }
 
 #[test]
-fn below_ninety_five_per_cent_search_and_analytics_are_rejected() {
+fn sheds_p3_and_p4_below_95_percent() {
     for load in [0.85, 0.9499] {
         assert_eq!(admitted_of_each(load), [1.0, 1.0, 1.0, 0.0, 0.0]);
     }
@@ -44,12 +44,15 @@ fn below_ninety_five_per_cent_search_and_analytics_are_rejected() {
 }
 
 #[test]
-fn below_ninety_five_per_cent_typing_is_delayed_by_250_ms_and_nothing_else_is() {
-    let mut core = Core::new(&Policy::s0_chat());
+fn delays_only_p2_below_95_percent() {
+    let mut core = Core::new(&Policy::priority_default());
     for load in [0.85, 0.9499] {
-        let told = Priority::ALL.map(|class| core.decide(load, class, None));
-        let late = Decision::Delay(Duration::from_millis(250));
-        assert_eq!(told, [Decision::Admit, Decision::Admit, late, Decision::Reject, Decision::Reject]);
+        let decisions = Priority::ALL.map(|class| core.decide(load, class, None));
+        let delayed = Decision::Delay(Duration::from_millis(250));
+        assert_eq!(
+            decisions,
+            [Decision::Admit, Decision::Admit, delayed, Decision::Reject, Decision::Reject]
+        );
     }
     for load in [0.0, 0.70, 0.8499] {
         assert_eq!(core.decide(load, P2, None), Decision::Admit);
@@ -57,15 +60,15 @@ fn below_ninety_five_per_cent_typing_is_delayed_by_250_ms_and_nothing_else_is() 
 }
 
 #[test]
-fn from_ninety_five_per_cent_typing_search_and_analytics_are_rejected_and_one_presence_update_in_ten_stays() {
+fn admits_only_p0_and_some_p1_from_95_percent() {
     for load in [0.95, 1.0, 7.0, f64::INFINITY] {
         assert_eq!(admitted_of_each(load), [1.0, 0.1, 0.0, 0.0, 0.0]);
     }
 }
 
 #[test]
-fn messages_are_let_in_at_any_load() {
-    let shedder = Shedder::new(Policy::s0_chat());
+fn p0_is_admitted_at_any_load() {
+    let shedder = Shedder::new(Policy::priority_default());
     for load in [0.0, 0.69, 0.84, 0.94, 0.95, 1.0, 100.0] {
         assert_eq!(admitted(load, P0), 1.0);
         assert_eq!(shedder.decide(P0, None, load), Decision::Admit);
@@ -73,23 +76,24 @@ fn messages_are_let_in_at_any_load() {
 }
 
 #[test]
-fn the_tenth_that_stays_is_spread_evenly_and_has_no_runs() {
-    let mut core = Core::new(&Policy::s0_chat());
-    let let_in: Vec<usize> = (0..10_000).filter(|_| core.decide(1.0, P1, None) == Decision::Admit).collect();
-    let gaps: Vec<usize> = let_in.windows(2).map(|pair| pair[1] - pair[0]).collect();
+fn sampled_admissions_are_evenly_spaced() {
+    let mut core = Core::new(&Policy::priority_default());
+    let accepted: Vec<usize> =
+        (0..10_000).filter(|_| core.decide(1.0, P1, None) == Decision::Admit).collect();
+    let gaps: Vec<usize> = accepted.windows(2).map(|pair| pair[1] - pair[0]).collect();
     assert!(gaps.iter().all(|gap| (5..=15).contains(gap)), "{:?}", gaps.iter().max());
 }
 
 #[test]
-fn a_step_ends_as_soon_as_the_load_falls() {
-    let mut core = Core::new(&Policy::s0_chat());
+fn shedding_stops_as_soon_as_load_falls() {
+    let mut core = Core::new(&Policy::priority_default());
     assert_eq!(core.decide(0.99, P3, None), Decision::Reject);
     assert_eq!(core.decide(0.69, P3, None), Decision::Admit);
 }
 
 #[test]
-fn load_is_the_highest_of_requests_in_flight_queue_wait_over_20_ms_and_processor() {
-    let policy = Policy::s0_chat();
+fn load_is_the_highest_of_three_signals() {
+    let policy = Policy::priority_default();
     let load = |in_flight, wait_ms, cpu| {
         policy.load(Load { in_flight, queue_wait: Duration::from_millis(wait_ms), cpu })
     };
@@ -101,8 +105,8 @@ fn load_is_the_highest_of_requests_in_flight_queue_wait_over_20_ms_and_processor
 }
 
 #[test]
-fn what_was_observed_holds_until_the_next_time_and_requests_in_flight_at_once() {
-    let shedder = Shedder::new(Policy::s0_chat());
+fn decision_uses_published_load_and_current_in_flight() {
+    let shedder = Shedder::new(Policy::priority_default());
     assert_eq!(shedder.decide(P3, None, 0.0), Decision::Admit);
     shedder.observe(Load { cpu: 0.9, ..Load::default() }, Wall(0));
     assert_eq!(shedder.decide(P3, None, 0.0), Decision::Reject);
@@ -113,89 +117,97 @@ fn what_was_observed_holds_until_the_next_time_and_requests_in_flight_at_once() 
 }
 
 #[test]
-fn reconnecting_clients_are_let_in_at_any_load_but_only_2_000_a_second() {
-    let shedder = Shedder::new(Policy::s0_chat());
+fn reconnects_are_smoothed_to_2000_per_second() {
+    let shedder = Shedder::new(Policy::priority_default());
     shedder.observe(Load { cpu: 1.0, ..Load::default() }, Wall(0));
-    // A gateway died: all of its 80,000 come back at once, and then exactly when they are told to.
+    // A gateway failed: its 80,000 clients reconnect at once, and then retry exactly at their assigned times.
     let second = 1_000_000_000;
     let mut waiting: Vec<u64> = vec![second; 80_000];
-    let (mut let_in, mut asked) = (Vec::new(), 0);
+    let (mut accepted, mut attempts) = (Vec::new(), 0);
     while !waiting.is_empty() {
-        asked += waiting.len();
+        attempts += waiting.len();
         waiting.retain_mut(|at| match shedder.reconnect(Mono(*at)) {
             Ok(()) => {
-                let_in.push(*at);
+                accepted.push(*at);
                 false
             }
-            Err(used_up) => {
-                assert!(used_up.retry_at.0 > *at);
-                *at = used_up.retry_at.0;
+            Err(exhausted) => {
+                assert!(exhausted.retry_at.0 > *at);
+                *at = exhausted.retry_at.0;
                 true
             }
         });
         waiting.sort_unstable();
     }
-    let at_once = let_in.iter().filter(|at| **at == second).count();
-    assert_eq!(at_once, 200);
+    let immediate = accepted.iter().filter(|at| **at == second).count();
+    assert_eq!(immediate, 200);
     let worst =
-        (1..60).map(|s| let_in.iter().filter(|at| (s * second..(s + 1) * second).contains(*at)).count());
+        (1..60).map(|s| accepted.iter().filter(|at| (s * second..(s + 1) * second).contains(*at)).count());
     assert!(worst.max().unwrap() <= 2_200);
-    let last = let_in.iter().max().unwrap() - second;
-    assert!(last >= 39 * second && last <= 41 * second, "the last after {} s", last / second);
-    assert!(asked < 2 * 80_000 + 2_000, "nearly everyone came twice, not more: {asked}");
+    let last = accepted.iter().max().unwrap() - second;
+    assert!(
+        last >= 39 * second && last <= 41 * second,
+        "the last client was admitted after {} s",
+        last / second
+    );
+    assert!(attempts < 2 * 80_000 + 2_000, "clients should need about two attempts each: {attempts}");
 }
 
 #[test]
-fn an_hour_long_half_of_the_callers_stay_and_the_next_hour_other_ones() {
-    let policy = Policy { choose: Choose::Cohort, ..Policy::s0_chat() };
+fn cohorts_are_stable_and_rotate_hourly() {
+    let policy = Policy { choose: Choose::Cohort, ..Policy::priority_default() };
     let mut core = Core::new(&policy);
-    let mut in_at = |hour: i64| -> Vec<u64> {
+    let mut admitted_in_hour = |hour: i64| -> Vec<u64> {
         core.at(Wall(hour * HOUR));
         let first: Vec<u64> =
-            (0..10_000).filter(|who| core.decide(0.8, P4, Some(*who)) == Decision::Admit).collect();
-        let again = (0..10_000).filter(|who| core.decide(0.8, P4, Some(*who)) == Decision::Admit);
-        assert!(again.eq(first.iter().copied()), "whoever is in stays in");
+            (0..10_000).filter(|caller| core.decide(0.8, P4, Some(*caller)) == Decision::Admit).collect();
+        let again = (0..10_000).filter(|caller| core.decide(0.8, P4, Some(*caller)) == Decision::Admit);
+        assert!(again.eq(first.iter().copied()), "an admitted caller stays admitted within the hour");
         first
     };
-    let (one, two) = (in_at(1), in_at(2));
-    for stay in [&one, &two] {
-        assert!((4_700..5_300).contains(&stay.len()), "{}", stay.len());
+    let (one, two) = (admitted_in_hour(1), admitted_in_hour(2));
+    for callers in [&one, &two] {
+        assert!((4_700..5_300).contains(&callers.len()), "{}", callers.len());
     }
-    let both = one.iter().filter(|who| two.binary_search(who).is_ok()).count();
-    assert!((2_300..2_700).contains(&both), "{both} were in twice: chance is 2,500");
+    let both = one.iter().filter(|caller| two.binary_search(caller).is_ok()).count();
+    assert!(
+        (2_300..2_700).contains(&both),
+        "{both} callers were admitted in both hours; about 2,500 expected"
+    );
 }
 
 #[test]
-fn cohorts_are_one_hundred_and_twenty_eight() {
+fn callers_are_split_into_128_cohorts() {
     assert_eq!(COHORTS, 128);
-    // A share below one cohort drops nobody; one cohort is 1/128 of the callers.
-    let dropped = |share: f64| {
-        let step = Step { below: None, drop: Shares { p4: share, ..Shares::default() }, ..Step::default() };
-        let policy = Policy { steps: vec![step], choose: Choose::Cohort, ..Policy::s0_chat() };
+    // One cohort is 1/128 of the callers.
+    let dropped = |fraction: f64| {
+        let step =
+            Step { below: None, drop: Shares { p4: fraction, ..Shares::default() }, ..Step::default() };
+        let policy = Policy { steps: vec![step], choose: Choose::Cohort, ..Policy::priority_default() };
         let mut core = Core::new(&policy);
-        (0..100_000).filter(|who| core.decide(0.0, P4, Some(*who)) == Decision::Reject).count()
+        (0..100_000).filter(|caller| core.decide(0.0, P4, Some(*caller)) == Decision::Reject).count()
     };
     assert!((600..970).contains(&dropped(1.0 / 128.0)), "{}", dropped(1.0 / 128.0));
     assert_eq!(dropped(1.0), 100_000);
 }
 
 #[test]
-fn a_caller_without_a_name_is_sampled_also_where_cohorts_are_chosen() {
-    let mut core = Core::new(&Policy { choose: Choose::Cohort, ..Policy::s0_chat() });
-    let let_in = (0..1_000).filter(|_| core.decide(0.8, P4, None) == Decision::Admit).count();
-    assert!((495..=505).contains(&let_in), "{let_in}");
+fn anonymous_callers_fall_back_to_sampling() {
+    let mut core = Core::new(&Policy { choose: Choose::Cohort, ..Policy::priority_default() });
+    let accepted = (0..1_000).filter(|_| core.decide(0.8, P4, None) == Decision::Admit).count();
+    assert!((495..=505).contains(&accepted), "{accepted}");
 }
 
 #[test]
-fn the_chat_documents_reconnects_are_smoothed_to_its_own_rate() {
-    assert_eq!(Policy::s0_chat().reconnect, seawall_policy::rate::Policy::s0_reconnect());
-    assert_eq!(shed::preset("s0-chat"), Some(Policy::s0_chat()));
+fn default_preset_uses_the_reconnect_rate_limit() {
+    assert_eq!(Policy::priority_default().reconnect, seawall_policy::rate::Policy::reconnect());
+    assert_eq!(shed::preset("s0-chat"), Some(Policy::priority_default()));
     assert!(shed::PRESETS.iter().all(|name| shed::preset(name).is_some()));
     assert_eq!(shed::preset("s9"), None);
 }
 
 #[test]
-fn the_schema_reads_as_it_is_documented() {
+fn parses_the_documented_schema() {
     let policy: Policy = toml::from_str(
         "choose = 'sample'
          queue_wait_max = '20ms'
@@ -207,7 +219,7 @@ fn the_schema_reads_as_it_is_documented() {
          ]",
     )
     .unwrap();
-    assert_eq!(policy, Policy::s0_chat());
+    assert_eq!(policy, Policy::priority_default());
     assert_eq!(policy.check(), Vec::<String>::new());
     let text = toml::to_string(&policy).unwrap();
     assert_eq!(toml::from_str::<Policy>(&text).unwrap(), policy, "{text}");
@@ -215,63 +227,65 @@ fn the_schema_reads_as_it_is_documented() {
 }
 
 #[test]
-fn steps_that_let_more_in_under_more_load_are_refused_with_their_numbers() {
+fn check_rejects_inconsistent_steps() {
     let drop = |p3, p4| Shares { p3, p4, ..Shares::default() };
     let step = |below, drop| Step { below, drop, ..Step::default() };
-    let policy = |steps| Policy { steps, ..Policy::s0_chat() };
-    let wrong = policy(vec![
+    let policy = |steps| Policy { steps, ..Policy::priority_default() };
+    let problems = policy(vec![
         step(Some(0.9), drop(0.0, 0.5)),
         step(Some(0.8), drop(0.0, 0.2)),
         step(None, drop(0.0, 1.0)),
     ])
     .check();
     assert!(
-        wrong.iter().any(|w| w.contains("steps[1].below") && w.contains("0.9") && w.contains("0.8")),
-        "{wrong:?}"
+        problems.iter().any(|w| w.contains("steps[1].below") && w.contains("0.9") && w.contains("0.8")),
+        "{problems:?}"
     );
-    assert!(wrong.iter().any(|w| w.contains("steps[1].drop.p4") && w.contains("0.5")), "{wrong:?}");
-    let wrong = policy(vec![step(None, drop(0.5, 0.2))]).check();
-    assert!(wrong[0].contains("steps[0].drop.p4"), "what matters less goes first: {wrong:?}");
+    assert!(problems.iter().any(|w| w.contains("steps[1].drop.p4") && w.contains("0.5")), "{problems:?}");
+    let problems = policy(vec![step(None, drop(0.5, 0.2))]).check();
+    assert!(problems[0].contains("steps[0].drop.p4"), "lower priorities must be shed first: {problems:?}");
     assert!(policy(vec![]).check()[0].contains("steps"));
-    assert!(policy(vec![step(Some(0.5), drop(0.0, 0.0))]).check()[0].contains("above 0.5 nothing is said"));
-    let wrong = policy(vec![step(None, drop(0.0, 1.5))]).check();
-    assert!(wrong[0].contains("1.5"), "{wrong:?}");
+    assert!(
+        policy(vec![step(Some(0.5), drop(0.0, 0.0))]).check()[0].contains("above 0.5 would have no step")
+    );
+    let problems = policy(vec![step(None, drop(0.0, 1.5))]).check();
+    assert!(problems[0].contains("1.5"), "{problems:?}");
 }
 
 #[test]
-fn it_explains_itself_with_its_numbers() {
-    let told = Policy::s0_chat().explain().join("\n");
-    for words in [
+fn policy_explains_itself() {
+    let text = Policy::priority_default().explain().join("\n");
+    for fragment in [
         "20ms",
-        "Below a load of 70 % everything is let in.",
-        "50 % of P4 is refused",
-        "P2 waits 250ms, P3 is refused",
-        "90 % of P1 is refused",
+        "Below a load of 70 % all requests are admitted.",
+        "50 % of P4 is rejected",
+        "P2 is delayed by 250ms, P3 is rejected",
+        "90 % of P1 is rejected",
     ] {
-        assert!(told.contains(words), "{words}: {told}");
+        assert!(text.contains(fragment), "{fragment}: {text}");
     }
 }
 
 proptest! {
     #[test]
-    fn threads_aside_the_shared_form_decides_as_the_core(
-        asks in proptest::collection::vec((0.0..1.5f64, 0usize..5, proptest::option::of(0u64..50)), 1..300),
+    fn shedder_matches_core_on_one_thread(
+        requests in proptest::collection::vec((0.0..1.5f64, 0usize..5, proptest::option::of(0u64..50)), 1..300),
         by_cohort: bool,
         hours in 0i64..1_000_000,
     ) {
         let choose = if by_cohort { Choose::Cohort } else { Choose::Sample };
-        let policy = Policy { choose, ..Policy::s0_chat() };
+        let policy = Policy { choose, ..Policy::priority_default() };
         let (mut core, shedder) = (Core::new(&policy), Shedder::new(policy));
         core.at(Wall(hours * HOUR));
         shedder.observe(Load::default(), Wall(hours * HOUR));
-        for (load, class, who) in asks {
+        for (load, class, caller) in requests {
             let class = Priority::ALL[class];
-            prop_assert_eq!(shedder.decide(class, who, load), core.decide(load, class, who));
+            prop_assert_eq!(shedder.decide(class, caller, load), core.decide(load, class, caller));
         }
     }
 
     #[test]
-    fn more_load_never_lets_more_in(low in 0.0..1.2f64, more in 0.0..1.2f64, class in 0usize..5) {
+    fn higher_load_never_admits_more(low in 0.0..1.2f64, more in 0.0..1.2f64, class in 0usize..5) {
         let class = Priority::ALL[class];
         prop_assert!(admitted(low, class) >= admitted(low + more, class));
     }

@@ -1,4 +1,4 @@
-//! Windows: each answer lies in one, and each is judged once.
+//! Loom models of the adaptive limit: each sample lands in one window, and each window is evaluated once.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ const fn at(seconds: u64) -> Mono {
     Mono(seconds * 1_000_000_000)
 }
 
-/// Windows of one second and as many answers as it says, in which the limit goes all the way.
+/// One-second windows that need `samples` samples, with no smoothing.
 fn adaptive(samples: u32) -> Arc<Adaptive> {
     Arc::new(Adaptive::new(&Policy {
         min: 1,
@@ -25,63 +25,66 @@ fn adaptive(samples: u32) -> Arc<Adaptive> {
     }))
 }
 
-/// Reports from two threads at once; returns what they were told.
-fn both(adaptive: &Arc<Adaptive>, outcome: Outcome, now: Mono) -> [Option<usize>; 2] {
+/// Reports from two threads concurrently and returns both results.
+fn report_twice(adaptive: &Arc<Adaptive>, outcome: Outcome, now: Mono) -> [Option<usize>; 2] {
     let there = {
         let adaptive = Arc::clone(adaptive);
         thread::spawn(move || adaptive.report(at(0), outcome, now))
     };
     let here = adaptive.report(at(0), outcome, now);
-    [here, there.join().expect("it does not panic")]
+    [here, there.join().expect("the thread should not panic")]
 }
 
 #[test]
-fn a_window_that_two_reports_end_is_judged_once() {
+fn window_is_evaluated_once_under_concurrent_reports() {
     loom::model(|| {
         let adaptive = adaptive(1);
-        let told = both(&adaptive, Outcome::Overloaded, at(1));
+        let told = report_twice(&adaptive, Outcome::Overloaded, at(1));
         let changes: Vec<usize> = told.into_iter().flatten().collect();
-        // The first halves 16 to 8, and the window after it, of which nobody has heard yet, is a probe: 4.
+        // The first report halves 16 to 8, and the next window is a probe, which gives 4.
         assert_eq!(changes, [4]);
         assert_eq!(adaptive.limit().max(), 4);
     });
 }
 
 #[test]
-fn no_answer_is_lost_and_none_counts_twice() {
+fn samples_are_neither_lost_nor_duplicated() {
     loom::model(|| {
         let adaptive = adaptive(3);
-        assert!(both(&adaptive, Outcome::Success, at(1)).iter().all(Option::is_none), "two are too few");
+        assert!(
+            report_twice(&adaptive, Outcome::Success, at(1)).iter().all(Option::is_none),
+            "two are too few"
+        );
         assert_eq!(adaptive.limit().max(), 16);
         assert_eq!(adaptive.report(at(0), Outcome::Success, at(1)), Some(8), "the second window is a probe");
-        // It has to find three of its own; calls take a second, so it lasts four.
-        assert!(both(&adaptive, Outcome::Success, at(5)).iter().all(Option::is_none));
-        // One of exactly three: a third of 16 is taken off.
+        // The new window needs three samples of its own. Calls take a second, so it lasts four seconds.
+        assert!(report_twice(&adaptive, Outcome::Success, at(5)).iter().all(Option::is_none));
+        // One of exactly three samples is an overload, so 16 shrinks by a third.
         assert_eq!(adaptive.report(at(0), Outcome::Overloaded, at(5)), Some(10));
         assert_eq!(adaptive.limit().max(), 10);
     });
 }
 
 #[test]
-fn an_answer_that_comes_while_a_window_is_being_judged_lies_in_it_or_in_the_next() {
+fn racing_sample_lands_in_current_or_next_window() {
     loom::model(|| {
         let adaptive = adaptive(2);
         assert_eq!(adaptive.report(at(0), Outcome::Overloaded, at(1)), None);
-        // Either one ends the window.
-        both(&adaptive, Outcome::Success, at(1));
+        // Either report can end the window.
+        report_twice(&adaptive, Outcome::Success, at(1));
         let next = adaptive.report(at(0), Outcome::Success, at(10));
         match adaptive.limit().max() {
-            // Judged with one of them, half of what was seen, and halved again to probe. The other one and
-            // this were enough for the next window, after which nobody probes.
+            // The window ended with one of them: half its samples were overloads, and the probe halved the
+            // limit again. The other report and this one completed the probe window.
             8 => assert_eq!(next, Some(8)),
-            // Judged with both, and the next window has seen only this.
+            // The window ended with both, so the next window has only this report.
             limit => assert_eq!((limit, next), (5, None)),
         }
     });
 }
 
 #[test]
-fn who_asks_while_the_limit_changes_sees_the_old_one_or_the_new() {
+fn reader_sees_old_or_new_limit() {
     loom::model(|| {
         let adaptive = adaptive(1);
         let there = {

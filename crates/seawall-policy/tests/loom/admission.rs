@@ -1,4 +1,4 @@
-//! The chain joins protocols that are modelled singly elsewhere; here: what one takes another's refusal gives back.
+//! Loom models of the admission chain: a rejection by one check releases what earlier checks acquired.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ const fn at(seconds: u64) -> Mono {
     Mono(seconds * 1_000_000_000)
 }
 
-/// One place, and a breaker that opens at the first failure, with one probe.
+/// A chain with `permits` permits and a breaker that opens on the first failure and admits one probe.
 fn chain(places: usize) -> Arc<Chain> {
     let ten = Duration::from_secs(10);
     let policy = Policy {
@@ -34,12 +34,12 @@ fn chain(places: usize) -> Arc<Chain> {
 }
 
 fn in_flight(chain: &Chain) -> usize {
-    let Places::Fixed(limit) = &chain.parts().places else { unreachable!("made above") };
+    let Places::Fixed(limit) = &chain.parts().places else { unreachable!("the chain has a fixed limit") };
     limit.in_flight()
 }
 
 #[test]
-fn one_place_has_one_holder_and_is_free_afterwards() {
+fn single_permit_is_exclusive_and_released() {
     loom::model(|| {
         let chain = chain(1);
         let there = {
@@ -60,13 +60,13 @@ fn one_place_has_one_holder_and_is_free_afterwards() {
 }
 
 #[test]
-fn who_is_refused_by_the_breaker_leaves_no_place_taken_and_the_probe_comes_back() {
+fn breaker_rejection_releases_permit_and_probe() {
     loom::model(|| {
         let chain = chain(2);
         let _ = chain.admit(&Ask::new(P0), at(0)).unwrap().report(Outcome::Failed, at(0));
         let there = {
             let chain = Arc::clone(&chain);
-            // Gives up: the probe and the place go back.
+            // Abandons the call, which releases the probe and the permit.
             thread::spawn(move || chain.admit(&Ask::new(P0), at(10)).map(drop).is_ok())
         };
         let here = chain.admit(&Ask::new(P0), at(10)).map(drop).is_ok();
@@ -78,7 +78,7 @@ fn who_is_refused_by_the_breaker_leaves_no_place_taken_and_the_probe_comes_back(
 }
 
 #[test]
-fn of_two_who_ask_for_the_last_of_a_rate_one_gets_it_and_the_places_beside_it_are_all_free() {
+fn last_rate_token_goes_to_one_caller() {
     loom::model(|| {
         let policy = rate::Policy { rate: Rate::new(1, Per::Second), burst: 1, keys_max: 0 };
         let chain = Arc::new(Chain::new(Parts {

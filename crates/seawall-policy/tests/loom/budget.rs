@@ -1,4 +1,4 @@
-//! The budget's balance, its turns, and what the hedge publishes.
+//! Loom models of the retry budget's balance and bucket rotation, and of publishing the hedge delay.
 
 use std::time::Duration;
 
@@ -12,14 +12,14 @@ const fn at(seconds: u64) -> Mono {
     Mono(seconds * 1_000_000_000)
 }
 
-/// A window of ten seconds, one a bucket.
+/// A ten-second window, so one bucket per second.
 fn budget(ratio: f64, min_concurrency: u32) -> Arc<Budget> {
     let window = Duration::from_secs(10);
     Arc::new(Budget::new(BudgetPolicy { ratio, per_second: 0, window, min_concurrency }))
 }
 
-/// Runs both at once, and returns what they returned.
-fn both<A: 'static, B>(
+/// Runs both closures concurrently and returns their results.
+fn race<A: 'static, B>(
     budget: &Arc<Budget>,
     a: impl FnOnce(&Budget) -> A + 'static,
     b: impl FnOnce(&Budget) -> B,
@@ -32,102 +32,102 @@ fn both<A: 'static, B>(
     (there.join().unwrap(), b)
 }
 
-/// Takes all there is.
-fn left(budget: &Budget, now: Mono) -> u32 {
+/// Withdraws the whole balance and returns the amount.
+fn drain(budget: &Budget, now: Mono) -> u32 {
     (0..100).take_while(|_| budget.withdraw(now, 1)).count() as u32
 }
 
 #[test]
-fn of_two_who_ask_for_the_last_one_gets_it_and_nothing_is_lost() {
+fn last_unit_goes_to_one_of_two_callers() {
     loom::model(|| {
         let budget = budget(0.0, 1);
-        let (a, b) = both(&budget, |b| b.withdraw(at(0), 1), |b| b.withdraw(at(0), 1));
+        let (a, b) = race(&budget, |b| b.withdraw(at(0), 1), |b| b.withdraw(at(0), 1));
         assert!(a != b, "one wins: {a} {b}");
-        assert_eq!(left(&budget, at(9)), 0);
-        assert_eq!(left(&budget, at(10)), 1, "what was spent comes back, and no more than that");
+        assert_eq!(drain(&budget, at(9)), 0);
+        assert_eq!(drain(&budget, at(10)), 1, "exactly the amount spent comes back");
     });
 }
 
 #[test]
-fn one_who_asks_for_too_much_leaves_everything_there() {
+fn rejected_withdrawal_is_refunded() {
     loom::model(|| {
         let budget = budget(0.0, 1);
-        let (double, single) = both(&budget, |b| b.withdraw(at(0), 2), |b| b.withdraw(at(0), 1));
+        let (double, single) = race(&budget, |b| b.withdraw(at(0), 2), |b| b.withdraw(at(0), 1));
         assert!(!double);
-        // The single one may have met the moment in which the double one had taken and not yet given back.
-        assert_eq!(left(&budget, at(0)), u32::from(!single));
-        assert_eq!(left(&budget, at(10)), 1);
+        // The single withdrawal may have run between the double one's subtraction and its refund.
+        assert_eq!(drain(&budget, at(0)), u32::from(!single));
+        assert_eq!(drain(&budget, at(10)), 1);
     });
 }
 
 #[test]
-fn a_withdrawal_while_a_call_turns_the_bucket_spends_nothing_that_has_left() {
+fn withdrawal_during_rotation_spends_no_expired_credit() {
     loom::model(|| {
         let budget = budget(1.0, 0);
-        // Two calls whose credit ends at 10 s; the third comes then, and turns.
+        // The credit of two calls expires at 10 s, when a third call arrives and rotates the bucket.
         (0..2).for_each(|_| budget.deposit(at(0)));
-        let (spent, ()) = both(&budget, |b| u32::from(b.withdraw(at(10), 1)), |b| b.deposit(at(10)));
-        assert_eq!(spent + left(&budget, at(10)), 1, "the third call's own");
-        assert_eq!(left(&budget, at(19)), 0);
-        assert_eq!(left(&budget, at(30)), 0);
+        let (spent, ()) = race(&budget, |b| u32::from(b.withdraw(at(10), 1)), |b| b.deposit(at(10)));
+        assert_eq!(spent + drain(&budget, at(10)), 1, "only the third call's credit is left");
+        assert_eq!(drain(&budget, at(19)), 0);
+        assert_eq!(drain(&budget, at(30)), 0);
     });
 }
 
 #[test]
-fn a_withdrawal_from_the_old_bucket_while_it_is_turned_is_on_one_side_or_the_other() {
+fn withdrawal_racing_with_rotation_lands_in_one_bucket() {
     loom::model(|| {
         let budget = budget(1.0, 1);
-        let (spent, ()) = both(&budget, |b| u32::from(b.withdraw(at(0), 1)), |b| b.deposit(at(1)));
+        let (spent, ()) = race(&budget, |b| u32::from(b.withdraw(at(0), 1)), |b| b.deposit(at(1)));
         assert_eq!(spent, 1, "there was one from the start");
-        assert_eq!(left(&budget, at(1)), 1);
-        // In the first bucket or the second: never before the tenth second, and at the eleventh in any
-        // case, and the credit of the call leaves at the eleventh, too.
-        assert!(left(&budget, at(10)) <= 1);
-        left(&budget, at(11));
-        assert_eq!(left(&budget, at(30)), 1);
+        assert_eq!(drain(&budget, at(1)), 1);
+        // The withdrawal is in the first or second bucket, so it expires at 10 s or 11 s. The call's credit
+        // expires at 11 s.
+        assert!(drain(&budget, at(10)) <= 1);
+        drain(&budget, at(11));
+        assert_eq!(drain(&budget, at(30)), 1);
     });
 }
 
-/// What a refused withdrawal took and gave back must not lie in two buckets: when the first has left, the
-/// second would have one too many.
+/// A rejected withdrawal and its refund must not land in different buckets, or the balance would be too high
+/// once the first expires.
 #[test]
-fn a_refused_withdrawal_across_a_turn_never_leaves_too_much() {
+fn refund_across_rotation_never_inflates_the_balance() {
     loom::model(|| {
         let budget = budget(1.0, 0);
-        let (refused, ()) = both(&budget, |b| !b.withdraw(at(0), 1), |b| b.deposit(at(1)));
-        // The first bucket leaves at 10 s, the second with the call's credit at 11 s.
+        let (refused, ()) = race(&budget, |b| !b.withdraw(at(0), 1), |b| b.deposit(at(1)));
+        // The first bucket expires at 10 s, and the second, with the call's credit, at 11 s.
         let one = u32::from(refused);
-        assert!(left(&budget, at(10)) <= one);
-        assert_eq!(left(&budget, at(11)), 0);
-        assert_eq!(left(&budget, at(30)), 0);
+        assert!(drain(&budget, at(10)) <= one);
+        assert_eq!(drain(&budget, at(11)), 0);
+        assert_eq!(drain(&budget, at(30)), 0);
     });
 }
 
 #[test]
-fn a_refused_withdrawal_while_a_silence_ends_never_leaves_too_much() {
+fn refund_after_idle_period_never_inflates_the_balance() {
     loom::model(|| {
         let budget = budget(1.0, 0);
-        both(&budget, |b| assert!(!b.withdraw(at(0), 2)), |b| b.deposit(at(60)));
-        assert!(left(&budget, at(60)) <= 1);
-        assert_eq!(left(&budget, at(100)), 0);
+        race(&budget, |b| assert!(!b.withdraw(at(0), 2)), |b| b.deposit(at(60)));
+        assert!(drain(&budget, at(60)) <= 1);
+        assert_eq!(drain(&budget, at(100)), 0);
     });
 }
 
 #[test]
-fn two_who_end_a_silence_at_once_both_find_the_beginning() {
+fn concurrent_callers_after_idle_see_the_initial_balance() {
     loom::model(|| {
         let budget = budget(1.0, 2);
         (0..3).for_each(|_| budget.deposit(at(0)));
-        assert_eq!(left(&budget, at(0)), 5);
-        let (a, b) = both(&budget, |b| b.withdraw(at(60), 1), |b| b.withdraw(at(60), 1));
+        assert_eq!(drain(&budget, at(0)), 5);
+        let (a, b) = race(&budget, |b| b.withdraw(at(60), 1), |b| b.withdraw(at(60), 1));
         assert!(a && b);
-        assert_eq!(left(&budget, at(60)), 0);
-        assert_eq!(left(&budget, at(70)), 2);
+        assert_eq!(drain(&budget, at(60)), 0);
+        assert_eq!(drain(&budget, at(70)), 2);
     });
 }
 
 #[test]
-fn a_wait_asked_for_while_it_is_published_is_none_or_the_right_one() {
+fn hedge_delay_is_none_or_correct_during_publication() {
     loom::model(|| {
         let hedge = Arc::new(Hedge::new(hedge::Policy::default()));
         let took = Duration::from_millis(10);

@@ -1,5 +1,8 @@
-//! Every interleaving of a few threads on the atomic shells. Run with
-//! `RUSTFLAGS="--cfg loom" cargo test -p seawall-policy --test loom --release --target-dir target/loom`.
+//! Loom models that check the thread-safe wrappers under every interleaving of a few threads. Run with:
+//!
+//! ```text
+//! RUSTFLAGS="--cfg loom" cargo test -p seawall-policy --test loom --release --target-dir target/loom
+//! ```
 #![cfg(loom)]
 
 mod adaptive;

@@ -1,4 +1,5 @@
-//! Sampling: each request draws its own number. Appointments: each client gets its own.
+//! Loom models of the shedder: each request gets its own sample index, and each rejected reconnect its own
+//! slot.
 
 use loom::sync::Arc;
 use loom::thread;
@@ -8,7 +9,7 @@ use seawall_policy::rate;
 use seawall_policy::shed::{Core, Decision, Policy, Shedder};
 
 #[test]
-fn two_at_once_draw_the_first_two_numbers_and_the_next_one_the_third() {
+fn concurrent_requests_get_distinct_sample_indexes() {
     loom::model(|| {
         let policy = Policy::s0_chat();
         let mut core = Core::new(&policy);
@@ -27,7 +28,7 @@ fn two_at_once_draw_the_first_two_numbers_and_the_next_one_the_third() {
 }
 
 #[test]
-fn two_who_are_refused_at_once_are_asked_to_come_at_different_moments() {
+fn concurrent_reconnects_get_distinct_retry_times() {
     loom::model(|| {
         let reconnect = rate::Policy { rate: "1000/s".parse().unwrap(), burst: 1, keys_max: 0 };
         let shedder = Arc::new(Shedder::new(Policy { reconnect, ..Policy::s0_chat() }));

@@ -1,35 +1,35 @@
-//! Who is in the cluster, in Consul's words.
+//! Cluster membership in Consul's JSON formats.
 
 use seawall_consensus::entry::Member;
 use seawall_consensus::node::Status;
 use serde_json::{Value, json};
 
 use super::encode::VERSION;
-use crate::servers::Listing;
+use crate::servers::ServerRecord;
 use crate::service::Registry;
 
-/// Member states, as Serf numbers them.
+/// Serf's member status codes.
 const ALIVE: u8 = 1;
 const FAILED: u8 = 4;
 
-/// The address of `/v1/status/leader`; empty without one.
+/// `/v1/status/leader`: the leader's address, or empty.
 pub(super) fn leader(cluster: &Status) -> &str {
     let leader = cluster.leader.and_then(|id| cluster.members.get(id));
     leader.map_or("", |member| member.address.as_str())
 }
 
-/// The addresses of `/v1/status/peers`.
+/// `/v1/status/peers`: the voters' addresses.
 pub(super) fn peers(cluster: &Status) -> Vec<&str> {
     cluster.members.0.iter().map(|member| member.address.as_str()).collect()
 }
 
 /// `/v1/operator/raft/configuration`.
 pub(super) fn configuration(registry: &Registry) -> Value {
-    let (cluster, listings) = (registry.cluster(), registry.listings());
+    let (cluster, records) = (registry.cluster(), registry.server_records());
     let server = |member: &Member| {
         json!({
             "ID": member.id.to_string(),
-            "Node": name(&member.name, &member.address, listing(&listings, member)),
+            "Node": display_name(&member.name, &member.address, find_record(&records, member)),
             "Address": member.address,
             "Leader": cluster.leader == Some(member.id),
             "ProtocolVersion": "3",
@@ -39,44 +39,51 @@ pub(super) fn configuration(registry: &Registry) -> Value {
     json!({ "Servers": cluster.members.0.iter().map(server).collect::<Vec<_>>(), "Index": registry.index() })
 }
 
-/// `/v1/agent/members`: the voters, then the servers without a vote. A voter has failed if the leader says so, or if
-/// this server has no connection to it, which it knows also without a leader.
+/// `/v1/agent/members`: voters, then learners. A voter is failed if the leader has marked it so, or if this
+/// server cannot reach it, which also works without a leader.
 pub(super) fn members(registry: &Registry) -> Vec<Value> {
-    let (cluster, listings, datacenter) = (registry.cluster(), registry.listings(), &registry.me.datacenter);
+    let (cluster, records, datacenter) =
+        (registry.cluster(), registry.server_records(), &registry.me.datacenter);
     let voters = cluster.members.0.iter().map(|member| {
-        let listing = listing(&listings, member);
+        let record = find_record(&records, member);
         let is_alive = member.id == cluster.me
-            || (!cluster.unreachable.contains(&member.id) && listing.is_none_or(|listing| listing.is_alive));
-        let name = name(&member.name, &member.address, listing);
-        describe(&member.id.to_string(), name, &member.address, datacenter, is_alive)
+            || (!cluster.unreachable.contains(&member.id) && record.is_none_or(|record| record.is_alive));
+        let name = display_name(&member.name, &member.address, record);
+        member_json(&member.id.to_string(), name, &member.address, datacenter, is_alive)
     });
     let is_voter = |id: &str| cluster.members.0.iter().any(|member| member.id.to_string() == id);
-    let others = listings.iter().filter(|listing| !is_voter(&listing.server.id)).map(|listing| {
-        let server = &listing.server;
-        let name = name(&server.member_name, &server.peer_address, Some(listing));
-        describe(&server.id, name, &server.peer_address, datacenter, listing.is_alive)
+    let learners = records.iter().filter(|record| !is_voter(&record.server.id)).map(|record| {
+        let server = &record.server;
+        let name = display_name(&server.member_name, &server.peer_address, Some(record));
+        member_json(&server.id, name, &server.peer_address, datacenter, record.is_alive)
     });
-    voters.chain(others).collect()
+    voters.chain(learners).collect()
 }
 
 /// This server as a member.
 pub(super) fn member(registry: &Registry) -> Value {
-    let (me, listings) = (&registry.me, registry.listings());
-    let listing = listings.iter().find(|listing| listing.server.id == me.id);
-    describe(&me.id, name(&me.member_name, &me.peer_address, listing), &me.peer_address, &me.datacenter, true)
+    let (me, records) = (&registry.me, registry.server_records());
+    let record = records.iter().find(|record| record.server.id == me.id);
+    member_json(
+        &me.id,
+        display_name(&me.member_name, &me.peer_address, record),
+        &me.peer_address,
+        &me.datacenter,
+        true,
+    )
 }
 
-fn listing<'a>(listings: &'a [Listing], member: &Member) -> Option<&'a Listing> {
+fn find_record<'a>(records: &'a [ServerRecord], member: &Member) -> Option<&'a ServerRecord> {
     let id = member.id.to_string();
-    listings.iter().find(|listing| listing.server.id == id)
+    records.iter().find(|record| record.server.id == id)
 }
 
 /// `registry.cluster.name` if it is set, and otherwise the name of the server's node.
-fn name<'a>(member_name: &'a str, address: &str, listing: Option<&'a Listing>) -> &'a str {
-    listing.filter(|_| member_name == address).map_or(member_name, |listing| &listing.node)
+fn display_name<'a>(member_name: &'a str, address: &str, record: Option<&'a ServerRecord>) -> &'a str {
+    record.filter(|_| member_name == address).map_or(member_name, |record| &record.node)
 }
 
-fn describe(id: &str, name: &str, address: &str, datacenter: &str, is_alive: bool) -> Value {
+fn member_json(id: &str, name: &str, address: &str, datacenter: &str, is_alive: bool) -> Value {
     let (host, port) = address.rsplit_once(':').unwrap_or((address, ""));
     json!({
         "Name": name,

@@ -1,9 +1,8 @@
-//! Answers as Consul writes them: field names, order and empty values of its own JSON.
+//! Encodes responses in Consul's JSON: the same field names, order and empty values.
 //!
-//! Lists are `[]` and maps `{}` where Consul sometimes says `null`: every client reads the former, not every
-//! one the latter. Only `/catalog/node` keeps its `null` for a node that does not exist, and an empty key its
-//! `null` value, since clients ask for exactly that; the rest of a session and of a transaction's answer that is
-//! not there is `null` as well.
+//! Lists are `[]` and maps `{}` where Consul sometimes writes `null`, because not every client handles
+//! `null`. It is kept where clients test for it: an unknown node in `/catalog/node` and an empty key's value.
+//! Absent parts of a session or a transaction response are `null` too.
 
 use std::collections::BTreeMap;
 
@@ -16,13 +15,13 @@ use serde::Serialize;
 use super::session;
 use crate::machine::catalog::InstanceView;
 use crate::machine::{Address, Check, Entry, Node, Service, Shared, Status};
-use crate::read::{View, worst};
-use crate::servers::{Server, node_id};
+use crate::result::{ReadResult, worst_status};
+use crate::servers::{ServerInfo, node_id};
 
-/// The Consul version clients are told: those that look want one whose API they know.
+/// The Consul version reported to clients, some of which check for a known API version.
 pub(super) const VERSION: &str = "1.15.4";
 
-/// A body with what its status and type must be.
+/// An encoded response body and its status.
 #[derive(Debug, Clone)]
 pub struct Encoded {
     /// 200, or 404 for keys that do not exist.
@@ -31,58 +30,58 @@ pub struct Encoded {
     pub body: Bytes,
 }
 
-/// Writes a value as JSON.
+/// Encodes a value as JSON.
 #[must_use]
 pub fn json<T: Serialize + ?Sized>(value: &T, pretty: bool) -> Bytes {
-    let written = if pretty { serde_json::to_vec_pretty(value) } else { serde_json::to_vec(value) };
-    Bytes::from(written.expect("answers have text keys only, so they are always JSON"))
+    let result = if pretty { serde_json::to_vec_pretty(value) } else { serde_json::to_vec(value) };
+    Bytes::from(result.expect("responses have only string keys, so they always serialize"))
 }
 
-/// Writes the content of a read.
+/// Encodes a query result.
 #[must_use]
-pub fn view(view: &View, pretty: bool) -> Encoded {
+pub fn read_result(read_result: &ReadResult, pretty: bool) -> Encoded {
     let found = |body| Encoded { status: StatusCode::OK, body };
     let missing = || Encoded { status: StatusCode::NOT_FOUND, body: Bytes::new() };
-    match view {
-        View::Nodes(nodes) => found(json(&list(nodes, |n| node(n)), pretty)),
-        View::Names(names) => found(json(names, pretty)),
-        View::CatalogService(instances) => found(json(&list(instances, catalog_service), pretty)),
-        View::CatalogNode(None) => found(json(&(), pretty)),
-        View::CatalogNode(Some((n, services))) => {
+    match read_result {
+        ReadResult::Nodes(nodes) => found(json(&list(nodes, |n| node(n)), pretty)),
+        ReadResult::Names(names) => found(json(names, pretty)),
+        ReadResult::CatalogService(instances) => found(json(&list(instances, catalog_service), pretty)),
+        ReadResult::CatalogNode(None) => found(json(&(), pretty)),
+        ReadResult::CatalogNode(Some((n, services))) => {
             let services = services.iter().map(|s| (s.id.as_str(), service(s))).collect();
             found(json(&CatalogNode { node: node(n), services }, pretty))
         }
-        View::HealthService(instances) => found(json(&list(instances, health_service), pretty)),
-        View::Checks(checks) => found(json(&list(checks, |c| check(c)), pretty)),
-        View::Entries(entries) if entries.is_empty() => missing(),
-        View::Entries(entries) => found(json(&list(entries, |(key, e)| entry(key, e)), pretty)),
-        // Below the root there is always a list, be it an empty one.
-        View::Keys(prefix, keys) if keys.is_empty() && !prefix.is_empty() => missing(),
-        View::Keys(_, keys) => found(json(keys, pretty)),
-        View::Sessions(sessions) => found(session::list(sessions, pretty)),
+        ReadResult::HealthService(instances) => found(json(&list(instances, health_service), pretty)),
+        ReadResult::Checks(checks) => found(json(&list(checks, |c| check(c)), pretty)),
+        ReadResult::Entries(entries) if entries.is_empty() => missing(),
+        ReadResult::Entries(entries) => found(json(&list(entries, |(key, e)| entry(key, e)), pretty)),
+        // The root prefix always returns a list, even an empty one.
+        ReadResult::Keys(prefix, keys) if keys.is_empty() && !prefix.is_empty() => missing(),
+        ReadResult::Keys(_, keys) => found(json(keys, pretty)),
+        ReadResult::Sessions(sessions) => found(session::list(sessions, pretty)),
     }
 }
 
-/// The first value, as it was written.
+/// The first entry's raw value.
 #[must_use]
-pub fn raw(view: &View) -> Option<Bytes> {
-    match view {
-        View::Entries(entries) => entries.first().map(|(_, e)| Bytes::copy_from_slice(&e.value)),
+pub fn raw(result: &ReadResult) -> Option<Bytes> {
+    match result {
+        ReadResult::Entries(entries) => entries.first().map(|(_, e)| Bytes::copy_from_slice(&e.value)),
         _ => None,
     }
 }
 
 /// `/v1/agent/services`.
 #[must_use]
-pub fn agent_services(services: &[Shared<Service>], me: &Server, pretty: bool) -> Bytes {
+pub fn agent_services(services: &[Shared<Service>], me: &ServerInfo, pretty: bool) -> Bytes {
     let all: BTreeMap<&str, _> =
         services.iter().map(|s| (s.id.as_str(), agent_service(s, me, None))).collect();
     json(&all, pretty)
 }
 
-/// `/v1/agent/service/:id`, with the hash that says whether it has changed.
+/// `/v1/agent/service/:id`, with its content hash for blocking queries.
 #[must_use]
-pub fn agent_service_hashed(service: &Service, me: &Server, pretty: bool) -> (String, Bytes) {
+pub fn agent_service_hashed(service: &Service, me: &ServerInfo, pretty: bool) -> (String, Bytes) {
     let plain = json(&agent_service(service, me, None), false);
     let hash = format!("{:016x}", xxhash_rust::xxh3::xxh3_64(&plain));
     let body = json(&agent_service(service, me, Some(&hash)), pretty);
@@ -96,27 +95,30 @@ pub fn agent_checks(checks: &[Shared<Check>], pretty: bool) -> Bytes {
     json(&all, pretty)
 }
 
-/// Status, word and body of one instance's health.
+/// The HTTP status, status text and body of one instance's health.
 #[must_use]
-pub fn agent_health(instance: &InstanceView, me: &Server) -> (StatusCode, &'static str, serde_json::Value) {
+pub fn agent_health(
+    instance: &InstanceView,
+    me: &ServerInfo,
+) -> (StatusCode, &'static str, serde_json::Value) {
     let in_maintenance = instance.checks.iter().any(|c| c.id.starts_with("_service_maintenance:"));
-    let (status, word) = match worst(&instance.checks) {
+    let (status, status_text) = match worst_status(&instance.checks) {
         _ if in_maintenance => (StatusCode::SERVICE_UNAVAILABLE, "maintenance"),
         Status::Passing => (StatusCode::OK, "passing"),
         Status::Warning => (StatusCode::TOO_MANY_REQUESTS, "warning"),
         Status::Critical => (StatusCode::SERVICE_UNAVAILABLE, "critical"),
     };
     let body = serde_json::json!({
-        "AggregatedStatus": word,
+        "AggregatedStatus": status_text,
         "Service": agent_service(&instance.service, me, None),
         "Checks": list(&instance.checks, |c| check(c)),
     });
-    (status, word, body)
+    (status, status_text, body)
 }
 
 /// `/v1/agent/self`.
 #[must_use]
-pub fn agent_self(me: &Server, node: &str, member: serde_json::Value) -> serde_json::Value {
+pub fn agent_self(me: &ServerInfo, node: &str, member: serde_json::Value) -> serde_json::Value {
     serde_json::json!({
         "Config": {
             "Datacenter": me.datacenter,
@@ -126,7 +128,7 @@ pub fn agent_self(me: &Server, node: &str, member: serde_json::Value) -> serde_j
             "Server": true,
             "Revision": "seawall",
             "Version": VERSION,
-            // Patroni asks for it when its own time to live was refused.
+            // Patroni reads this when its requested TTL is rejected.
             "SessionTTLMin": session::TTL_MIN.as_nanos() as u64,
         },
         "Member": member,
@@ -134,8 +136,8 @@ pub fn agent_self(me: &Server, node: &str, member: serde_json::Value) -> serde_j
     })
 }
 
-fn list<'a, T, J>(items: &'a [T], shape: impl Fn(&'a T) -> J) -> Vec<J> {
-    items.iter().map(shape).collect()
+fn list<'a, T, J>(items: &'a [T], to_json: impl Fn(&'a T) -> J) -> Vec<J> {
+    items.iter().map(to_json).collect()
 }
 
 #[derive(Serialize)]
@@ -175,8 +177,8 @@ struct AddressJson<'a> {
 type Tagged<'a> = BTreeMap<&'a str, AddressJson<'a>>;
 
 fn tagged(addresses: &BTreeMap<String, Address>) -> Tagged<'_> {
-    let each = addresses.iter();
-    each.map(|(name, a)| (name.as_str(), AddressJson { address: &a.address, port: a.port })).collect()
+    let entries = addresses.iter();
+    entries.map(|(name, a)| (name.as_str(), AddressJson { address: &a.address, port: a.port })).collect()
 }
 
 #[derive(Serialize)]
@@ -190,17 +192,17 @@ fn weights(s: &Service) -> WeightsJson {
     WeightsJson { passing: s.weights.passing, warning: s.weights.warning }
 }
 
-/// What Consul says of a proxy where there is none.
+/// Consul's `Proxy` value for a service without a proxy.
 #[derive(Serialize, Default)]
 #[serde(rename_all = "PascalCase")]
 struct ProxyJson {
     mode: &'static str,
-    mesh_gateway: Nothing,
-    expose: Nothing,
+    mesh_gateway: EmptyObject,
+    expose: EmptyObject,
 }
 
 #[derive(Serialize, Default)]
-struct Nothing {}
+struct EmptyObject {}
 
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
@@ -220,7 +222,7 @@ pub(super) struct ServiceJson<'a> {
     weights: WeightsJson,
     enable_tag_override: bool,
     proxy: ProxyJson,
-    connect: Nothing,
+    connect: EmptyObject,
     peer_name: &'static str,
     create_index: u64,
     modify_index: u64,
@@ -240,7 +242,7 @@ pub(super) fn service(s: &Service) -> ServiceJson<'_> {
         weights: weights(s),
         enable_tag_override: s.enable_tag_override,
         proxy: ProxyJson::default(),
-        connect: Nothing {},
+        connect: EmptyObject {},
         peer_name: "",
         create_index: s.created,
         modify_index: s.modified,
@@ -293,7 +295,7 @@ struct CatalogServiceJson<'a> {
     service_socket_path: &'a str,
     service_enable_tag_override: bool,
     service_proxy: ProxyJson,
-    service_connect: Nothing,
+    service_connect: EmptyObject,
     create_index: u64,
     modify_index: u64,
 }
@@ -319,7 +321,7 @@ fn catalog_service(i: &InstanceView) -> CatalogServiceJson<'_> {
         service_socket_path: &s.socket_path,
         service_enable_tag_override: s.enable_tag_override,
         service_proxy: ProxyJson::default(),
-        service_connect: Nothing {},
+        service_connect: EmptyObject {},
         create_index: s.created,
         modify_index: s.modified,
     }
@@ -347,7 +349,7 @@ struct AgentServiceJson<'a> {
     datacenter: &'a str,
 }
 
-fn agent_service<'a>(s: &'a Service, me: &'a Server, hash: Option<&'a str>) -> AgentServiceJson<'a> {
+fn agent_service<'a>(s: &'a Service, me: &'a ServerInfo, hash: Option<&'a str>) -> AgentServiceJson<'a> {
     AgentServiceJson {
         kind: &s.kind,
         id: &s.id,

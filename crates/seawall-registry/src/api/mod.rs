@@ -1,8 +1,8 @@
-//! Consul's HTTP API: parse, call, encode.
+//! Consul's HTTP API: parse, execute, encode.
 //!
-//! [`mod@parse`] turns bytes into a [`Call`] without looking at any state, [`Registry`] carries it out,
-//! [`encode`] writes Consul's JSON. This file is the thread through the three, with the headers every answer
-//! bears. Reads that have to wait for nobody are answered where they arrive ([`Exchange`]), all else by the router.
+//! [`mod@parse`] turns a request into a [`Call`] without reading any state, [`Registry`] executes it, and
+//! [`encode`] writes Consul's JSON. This file connects the three and adds the response headers. Reads that
+//! need no waiting take the fast path ([`Exchange`]); everything else goes through the router.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -15,31 +15,31 @@ use bytes::Bytes;
 use http::header::{ALLOW, CONTENT_TYPE};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode};
 use seawall_net::admission::Admitted;
-use seawall_net::body::{BodyError, whole};
-use seawall_net::exchange::{Exchange, Finish, Head, Next, Out, Step, Upstream};
+use seawall_net::body::{BodyError, read_limited};
+use seawall_net::exchange::{Exchange, Finish, Head, InlineResponse, Next, Step, Upstream};
 use seawall_policy::Mono;
 use seawall_policy::inflight::Limit;
 
-pub mod answers;
 pub mod bodies;
 mod cluster;
 pub mod encode;
+pub mod error;
 pub mod fields;
 pub mod parse;
 pub mod query;
-pub mod refusal;
+pub mod response_cache;
 pub mod route;
 pub mod session;
 pub mod transaction;
 
-use answers::Answers;
-use parse::{Call, Request, Rules, parse, too_large};
-use refusal::Refusal;
+use error::ApiError;
+use parse::{Call, ParseOptions, Request, parse, too_large};
+use response_cache::ResponseCache;
 
 use crate::machine::Topic;
 use crate::machine::transaction::Operation;
-use crate::read::Read;
-use crate::service::{Denied, Registry};
+use crate::result::ReadQuery;
+use crate::service::{Registry, RegistryError};
 
 const INDEX: HeaderName = HeaderName::from_static("x-consul-index");
 const LAST_CONTACT: HeaderName = HeaderName::from_static("x-consul-lastcontact");
@@ -51,35 +51,37 @@ const NOSNIFF: HeaderName = HeaderName::from_static("x-content-type-options");
 const CSP: HeaderName = HeaderName::from_static("content-security-policy");
 const JSON: &str = "application/json";
 const TEXT: &str = "text/plain; charset=utf-8";
-/// How long a client may take to send its body.
-const BODY_PATIENCE: Duration = Duration::from_secs(10);
-/// The same for a backup: the largest at 2 MB a second.
-const BACKUP_PATIENCE: Duration = Duration::from_secs(600);
-/// Backups read or restored at a time: each is in memory as a whole, and may have a gibibyte.
+/// Timeout for receiving a request body.
+const BODY_TIMEOUT: Duration = Duration::from_secs(10);
+/// Timeout for receiving a backup: enough for the largest at 2 MB/s.
+const BACKUP_TIMEOUT: Duration = Duration::from_secs(600);
+/// Concurrent snapshot downloads and restores. Each is held in memory and may be 1 GiB.
 const BACKUPS_MAX: usize = 1;
 
-/// Answers every request of the port, and is all each of them needs.
+/// The HTTP handler and the state shared by all requests.
 pub struct Api {
     registry: Arc<Registry>,
-    rules: Rules,
-    answers: Answers,
-    /// Backups being read or restored.
+    options: ParseOptions,
+    responses: ResponseCache,
+    /// Limits concurrent snapshot downloads and restores.
     backups: Limit,
 }
 
 impl Exchange for Api {
     type Held = Infallible;
 
-    fn on_head(&self, head: &Head<'_>, _: Mono, out: &mut Out) -> Next<Infallible> {
+    fn on_head(&self, head: &Head<'_>, _: Mono, out: &mut InlineResponse) -> Next<Infallible> {
         let query = head.query.unwrap_or_default();
-        // Looked at before it is parsed: what goes to the router is parsed there.
-        let may_wait = query.contains("index=") || !(query.contains("stale") || self.registry.knows_all());
+        // A cheap check before parsing, so requests bound for the router are not parsed twice.
+        let may_wait =
+            query.contains("index=") || !(query.contains("stale") || self.registry.is_sole_voter());
         if head.method != Method::GET || may_wait {
             return Next::General;
         }
-        match parse("GET", head.path, query, Vec::new(), &self.rules) {
+        match parse("GET", head.path, query, Vec::new(), &self.options) {
             Ok(Request { call: Call::Read { read, watch: None, consistency, raw }, pretty })
-                if (consistency == "stale" && self.registry.has_state()) || self.registry.knows_all() =>
+                if (consistency == "stale" && self.registry.can_serve_stale())
+                    || self.registry.is_sole_voter() =>
             {
                 *out = self.read(&read, consistency, raw, pretty);
                 Next::Replied
@@ -97,87 +99,100 @@ impl Exchange for Api {
     }
 }
 
-async fn answer(State(api): State<Arc<Api>>, request: axum::extract::Request) -> Response<Body> {
+async fn handle(State(api): State<Arc<Api>>, request: axum::extract::Request) -> Response<Body> {
     let (parts, body) = request.into_parts();
     let method = parts.method.as_str();
     let (path, query) = (parts.uri.path(), parts.uri.query().unwrap_or_default());
     if parts.method == Method::OPTIONS {
-        // No endpoint takes it, so routing always refuses, and a 405 lists the methods.
+        // No endpoint accepts OPTIONS, so routing always fails, and a 405 lists the allowed methods.
         let mut response =
-            route::route(method, path).err().map(|refusal| refuse(&refusal)).unwrap_or_default();
+            route::route(method, path).err().map(|error| error_response(&error)).unwrap_or_default();
         if let Some(allow) = response.headers.remove(ALLOW) {
-            response = Out::default();
+            response = InlineResponse::default();
             response.headers.insert(ALLOW, allow);
         }
         return response.into();
     }
-    let (_place, patience) = match path == route::SNAPSHOT {
-        true => match api.backups.admit() {
-            Ok(place) => (Some(place), BACKUP_PATIENCE),
+    let (_permit, timeout) = match path == route::SNAPSHOT {
+        true => match api.backups.try_acquire_owned() {
+            Ok(permit) => (Some(permit), BACKUP_TIMEOUT),
             Err(_) => {
-                let text = "Another backup is being read or restored at this node; try again when it is done";
-                return refuse(&Refusal::new(StatusCode::TOO_MANY_REQUESTS, text)).into();
+                let message =
+                    "Another snapshot or restore is in progress on this node; try again when it is done";
+                return error_response(&ApiError::new(StatusCode::TOO_MANY_REQUESTS, message)).into();
             }
         },
-        false => (None, BODY_PATIENCE),
+        false => (None, BODY_TIMEOUT),
     };
-    let body = match receive(body, &parts.headers, api.rules.body_max(path), patience).await {
+    let body = match read_body(body, &parts.headers, api.options.body_max(path), timeout).await {
         Ok(body) => body,
-        // Who sends too much to the wrong place should hear of the place.
-        Err(refusal) => return refuse(&route::route(method, path).err().unwrap_or(refusal)).into(),
+        // A routing error takes precedence over a body error.
+        Err(error) => return error_response(&route::route(method, path).err().unwrap_or(error)).into(),
     };
-    let done = match parse(method, path, query, body, &api.rules) {
-        Ok(request) => api.call(request, parts.extensions.get::<Admitted>()).await,
-        Err(refusal) => Err(refusal),
+    let result = match parse(method, path, query, body, &api.options) {
+        Ok(request) => api.execute(request, parts.extensions.get::<Admitted>()).await,
+        Err(error) => Err(error),
     };
-    done.unwrap_or_else(|refusal| refuse(&refusal)).into()
+    result.unwrap_or_else(|error| error_response(&error)).into()
 }
 
 impl Api {
-    /// The API of a registry.
-    pub fn new(registry: Arc<Registry>, rules: Rules) -> Arc<Api> {
-        Arc::new(Api { registry, rules, answers: Answers::default(), backups: Limit::new(BACKUPS_MAX) })
+    /// Creates the API for a registry.
+    pub fn new(registry: Arc<Registry>, options: ParseOptions) -> Arc<Api> {
+        Arc::new(Api {
+            registry,
+            options,
+            responses: ResponseCache::default(),
+            backups: Limit::new(BACKUPS_MAX),
+        })
     }
 
-    /// What answers all that [`Exchange::on_head`] does not.
+    /// The router for requests that [`Exchange::on_head`] does not handle.
     pub fn router(self: Arc<Api>) -> Router {
-        // One entry: Consul's prefixes ("everything after /v1/kv/ is the key") are no path patterns.
-        Router::new().fallback(answer).with_state(self)
+        // A single fallback: Consul's prefix routes (everything after `/v1/kv/` is the key) are not path
+        // patterns.
+        Router::new().fallback(handle).with_state(self)
     }
 
-    async fn call(&self, request: Request, place: Option<&Admitted>) -> Result<Out, Refusal> {
+    async fn execute(&self, request: Request, permit: Option<&Admitted>) -> Result<InlineResponse, ApiError> {
         let (registry, me, pretty) = (&self.registry, &self.registry.me, request.pretty);
-        let said = |done: bool| Ok(json(encode::json(&done, pretty)));
+        let bool_response = |success: bool| Ok(json(encode::json(&success, pretty)));
         match request.call {
             Call::RegisterService { service, checks, replace } => {
                 registry.register_service(service, checks, replace).await?;
             }
             Call::DeregisterService(id) => registry.deregister_service(&id).await?,
-            Call::Maintain { id, enable, reason } => registry.maintain(&id, enable, &reason).await?,
+            Call::SetMaintenance { id, enable, reason } => {
+                registry.set_maintenance(&id, enable, &reason).await?
+            }
             Call::RegisterCheck(check) => registry.register_check(check).await?,
             Call::DeregisterCheck(id) => registry.deregister_check(&id).await?,
-            Call::Report { id, status, output } => registry.report(&id, status, output).await?,
+            Call::UpdateCheck { id, status, output } => registry.update_check(&id, status, output).await?,
             Call::CatalogRegister(registration) => {
-                return said(registry.register(registration).await.map(|()| true)?);
+                return bool_response(registry.register(registration).await.map(|()| true)?);
             }
             Call::CatalogDeregister(command) => {
-                return said(registry.deregister(command).await.map(|()| true)?);
+                return bool_response(registry.deregister(command).await.map(|()| true)?);
             }
             Call::Put { key, value, flags, cas } => {
-                return said(registry.put(key, value, flags, cas).await?);
+                return bool_response(registry.put(key, value, flags, cas).await?);
             }
             Call::Acquire { key, value, flags, session } => {
-                return said(registry.acquire(key, value, flags, session).await?);
+                return bool_response(registry.acquire(key, value, flags, session).await?);
             }
             Call::Release { key, value, flags, session } => {
-                return said(registry.release(key, value, flags, session).await?);
+                return bool_response(registry.release(key, value, flags, session).await?);
             }
-            Call::Delete { key, cas } => return said(registry.delete(key, cas).await?),
-            Call::DeleteTree(prefix) => return said(registry.delete_tree(prefix).await.map(|()| true)?),
+            Call::Delete { key, cas } => return bool_response(registry.delete(key, cas).await?),
+            Call::DeleteTree(prefix) => {
+                return bool_response(registry.delete_tree(prefix).await.map(|()| true)?);
+            }
             Call::CreateSession(spec) => {
                 return Ok(json(session::created(&registry.create_session(spec).await?, pretty)));
             }
-            Call::DestroySession(id) => return said(registry.destroy_session(id).await.map(|()| true)?),
+            Call::DestroySession(id) => {
+                return bool_response(registry.destroy_session(id).await.map(|()| true)?);
+            }
             Call::RenewSession(id) => {
                 return Ok(json(session::list(&[registry.renew_session(&id).await?], pretty)));
             }
@@ -188,20 +203,20 @@ impl Api {
                 let configuration = cluster::configuration(registry);
                 return Ok(json(encode::json(&configuration, pretty)));
             }
-            Call::RemoveMember(which) => {
-                let which = which.unwrap_or_else(|| registry.cluster().me.to_string());
-                registry.remove_member(&which).await?;
+            Call::RemoveMember(peer) => {
+                let peer = peer.unwrap_or_else(|| registry.cluster().me.to_string());
+                registry.remove_member(&peer).await?;
             }
-            Call::HandOver(to) => {
-                registry.hand_over(to).await?;
+            Call::TransferLeadership(to) => {
+                registry.transfer_leadership(to).await?;
                 return Ok(json(encode::json(&serde_json::json!({ "Success": true }), pretty)));
             }
             Call::Join(address) => registry.join(&address)?,
             Call::Snapshot { consistency } => {
                 self.prepare_read(consistency).await?;
-                // Before the state: whoever waits beyond this index misses nothing that came after.
+                // Read the index first, so a blocking query on it misses no later change.
                 let index = registry.index();
-                let backup = typed("application/octet-stream", registry.snapshot().await?);
+                let backup = with_content_type("application/octet-stream", registry.snapshot().await?);
                 return Ok(self.read_headers(backup, index, consistency));
             }
             Call::Restore(backup) => registry.restore(backup).await?,
@@ -225,7 +240,7 @@ impl Api {
             Call::Peers => return Ok(json(encode::json(&cluster::peers(&registry.cluster()), pretty))),
             Call::AgentService { id, hash, wait } => {
                 registry.catch_up().await?;
-                return self.agent_service(&id, hash.as_deref(), wait, pretty, place).await;
+                return self.agent_service(&id, hash.as_deref(), wait, pretty, permit).await;
             }
             Call::AgentHealthByName { name, as_text } => {
                 registry.catch_up().await?;
@@ -239,22 +254,23 @@ impl Api {
                 self.prepare_read(consistency).await?;
                 if let Some((index, wait)) = watch {
                     let is_stale = consistency == "stale";
-                    // The client has seen a later state than this server has: a short wait beats going back in time.
+                    // The client has seen a newer state than this server has; wait briefly rather than return
+                    // older data.
                     if is_stale && index > registry.index() {
                         drop(registry.catch_up().await);
                     }
-                    self.wait(&read.topic(), index, wait, !is_stale, place).await?;
+                    self.wait(&read.topic(), index, wait, !is_stale, permit).await?;
                 }
                 return Ok(self.read(&read, consistency, raw, pretty));
             }
         }
-        Ok(Out::default())
+        Ok(InlineResponse::default())
     }
 
-    /// Returns once this server's state is as current as the client asked.
-    async fn prepare_read(&self, consistency: &str) -> Result<(), Denied> {
+    /// Waits until this server's state satisfies the requested consistency mode.
+    async fn prepare_read(&self, consistency: &str) -> Result<(), RegistryError> {
         match consistency {
-            "stale" if self.registry.has_state() => Ok(()),
+            "stale" if self.registry.can_serve_stale() => Ok(()),
             "stale" => self.registry.catch_up_briefly().await,
             _ => self.registry.catch_up().await,
         }
@@ -265,67 +281,75 @@ impl Api {
         operations: Vec<Operation>,
         consistency: &'static str,
         pretty: bool,
-    ) -> Result<Out, Refusal> {
+    ) -> Result<InlineResponse, ApiError> {
         self.prepare_read(consistency).await?;
-        // Before the transaction: whoever waits beyond this index misses nothing that came after.
+        // Read the index first, so a blocking query on it misses no later change.
         let index = self.registry.index();
         let (status, body) = transaction::result(&self.registry.transact(operations).await?, pretty);
-        Ok(self.read_headers(Out { status, ..json(body) }, index, consistency))
+        Ok(self.read_headers(InlineResponse { status, ..json(body) }, index, consistency))
     }
 
-    /// Waits until the topic is beyond `index`, or for `wait` and a little more. With `needs_leader` it fails
-    /// when the leader stays lost, because a server that is cut off cannot know that nothing has changed.
+    /// Waits until the topic's index exceeds `index`, or for `wait` plus jitter. With `needs_leader` it fails
+    /// when the leader is lost, because a partitioned server cannot know that nothing has changed.
     async fn wait(
         &self,
         topic: &Topic,
         index: u64,
         wait: Duration,
         needs_leader: bool,
-        place: Option<&Admitted>,
-    ) -> Result<(), Refusal> {
+        permit: Option<&Admitted>,
+    ) -> Result<(), ApiError> {
         let registry = &self.registry;
-        // An index from a future we do not know, as after a restored backup: the client must learn the new one.
-        let still = || {
-            let (now, newest) = registry.index_of(topic);
-            now <= index && index <= newest
+        // An index ahead of ours (after a restore, say) returns at once, so the client learns the new one.
+        let is_unchanged = || {
+            let (current, newest) = registry.index_of(topic);
+            current <= index && index <= newest
         };
-        if !still() {
+        if !is_unchanged() {
             return Ok(());
         }
-        // From here on this is a watcher, and counted as one.
-        if let Some(place) = place {
-            place.release();
+        // From here on the request counts against the watcher limit instead.
+        if let Some(permit) = permit {
+            permit.release();
         }
-        let full = |_| {
-            let text = "Too many clients are waiting for changes; try again, or ask another registry node";
-            Refusal::new(StatusCode::SERVICE_UNAVAILABLE, text)
+        let too_many = |_| {
+            let message = "Too many clients are waiting for changes; try again, or use another registry node";
+            ApiError::new(StatusCode::SERVICE_UNAVAILABLE, message)
         };
-        registry.wait_while(topic, registry.jittered(wait), needs_leader, still).await.map_err(full)?;
+        registry
+            .wait_while(topic, registry.jittered(wait), needs_leader, is_unchanged)
+            .await
+            .map_err(too_many)?;
         if needs_leader && registry.has_lost_leader() {
             registry.catch_up_briefly().await?;
         }
         Ok(())
     }
 
-    fn read(&self, read: &Read, consistency: &'static str, raw: bool, pretty: bool) -> Out {
+    fn read(&self, read: &ReadQuery, consistency: &'static str, raw: bool, pretty: bool) -> InlineResponse {
         let (index, response) = if raw {
-            let (index, view) = self.registry.look(read);
+            let (index, view) = self.registry.evaluate(read);
             (index, raw_value(encode::raw(&view)))
         } else {
-            let (index, answer) = self.answers.get(&self.registry, read, pretty);
-            (index, Out { status: answer.status, ..json(answer.body) })
+            let (index, encoded) = self.responses.get(&self.registry, read, pretty);
+            (index, InlineResponse { status: encoded.status, ..json(encoded.body) })
         };
         self.read_headers(response, index, consistency)
     }
 
-    /// What Consul's clients look for on everything that was read.
-    fn read_headers(&self, mut response: Out, index: u64, consistency: &'static str) -> Out {
-        let (headers, is_led) = (&mut response.headers, self.registry.has_leader());
+    /// Adds the headers that Consul's clients expect on every read.
+    fn read_headers(
+        &self,
+        mut response: InlineResponse,
+        index: u64,
+        consistency: &'static str,
+    ) -> InlineResponse {
+        let (headers, has_leader) = (&mut response.headers, self.registry.has_leader());
         headers.insert(INDEX, HeaderValue::from(index));
-        // Whoever asked a majority just now is not old at all.
+        // A read that just passed the read barrier is not stale.
         let contact = if consistency == "stale" { self.registry.last_contact_ms() } else { 0 };
         headers.insert(LAST_CONTACT, HeaderValue::from(contact));
-        headers.insert(KNOWN_LEADER, HeaderValue::from_static(if is_led { "true" } else { "false" }));
+        headers.insert(KNOWN_LEADER, HeaderValue::from_static(if has_leader { "true" } else { "false" }));
         headers.insert(CONSISTENCY, HeaderValue::from_static(consistency));
         response
     }
@@ -333,31 +357,31 @@ impl Api {
     async fn agent_service(
         &self,
         id: &str,
-        known: Option<&str>,
+        known_hash: Option<&str>,
         wait: Duration,
         pretty: bool,
-        place: Option<&Admitted>,
-    ) -> Result<Out, Refusal> {
+        permit: Option<&Admitted>,
+    ) -> Result<InlineResponse, ApiError> {
         let registry = &self.registry;
-        let end = registry.now() + registry.jittered(wait);
-        let mut name = None;
+        let deadline = registry.now() + registry.jittered(wait);
+        let mut watched = None;
         let (hash, body) = loop {
-            // The index before the service, so that no change falls between. The service's index grows with
-            // every change of it, and of its checks as well: hence the loop.
-            let index = name.as_ref().map(|name| registry.index_of(name).0);
-            let unknown = || Refusal::new(StatusCode::NOT_FOUND, format!("unknown service ID: {id}"));
+            // Read the index before the service, so no change is missed. The index also grows when the
+            // service's checks change, hence the loop.
+            let index = watched.as_ref().map(|watched| registry.index_of(watched).0);
+            let unknown = || ApiError::new(StatusCode::NOT_FOUND, format!("unknown service ID: {id}"));
             let service = registry.agent_service(id).ok_or_else(unknown)?.service;
             let (hash, body) = encode::agent_service_hashed(&service, &registry.me, pretty);
-            let left = end.since(registry.now());
-            if known != Some(hash.as_str()) || left.is_zero() || registry.is_stopping() {
+            let remaining = deadline.since(registry.now());
+            if known_hash != Some(hash.as_str()) || remaining.is_zero() || registry.is_stopping() {
                 break (hash, body);
             }
             let topic = Topic::Service(service.name.clone());
             match index {
-                Some(index) if name.as_ref() == Some(&topic) => {
-                    self.wait(&topic, index, left, true, place).await?
+                Some(index) if watched.as_ref() == Some(&topic) => {
+                    self.wait(&topic, index, remaining, true, permit).await?
                 }
-                _ => name = Some(topic),
+                _ => watched = Some(topic),
             }
         };
         let mut response = json(body);
@@ -367,36 +391,37 @@ impl Api {
         Ok(response)
     }
 
-    fn health_by_name(&self, name: &str, as_text: bool, pretty: bool) -> Out {
+    fn health_by_name(&self, name: &str, as_text: bool, pretty: bool) -> InlineResponse {
         let me = &self.registry.me;
-        let ids = self.registry.agent_services();
-        let of_name =
-            ids.iter().filter(|s| s.name == name).filter_map(|s| self.registry.agent_service(&s.id));
-        let each: Vec<_> = of_name.map(|instance| encode::agent_health(&instance, me)).collect();
-        let absent = (StatusCode::NOT_FOUND, format!("ServiceName {name} Not Found"));
-        let worst = each.iter().max_by_key(|(status, ..)| severity(*status));
-        let (status, word) = worst.map_or(absent, |(status, word, _)| (*status, (*word).to_owned()));
-        let bodies: Vec<_> = each.into_iter().map(|(.., body)| body).collect();
-        health(status, word, as_text, encode::json(&bodies, pretty))
+        let services = self.registry.agent_services();
+        let instances =
+            services.iter().filter(|s| s.name == name).filter_map(|s| self.registry.agent_service(&s.id));
+        let results: Vec<_> = instances.map(|instance| encode::agent_health(&instance, me)).collect();
+        let not_found = (StatusCode::NOT_FOUND, format!("ServiceName {name} Not Found"));
+        let worst = results.iter().max_by_key(|(status, ..)| severity(*status));
+        let (status, status_text) =
+            worst.map_or(not_found, |(status, status_text, _)| (*status, (*status_text).to_owned()));
+        let bodies: Vec<_> = results.into_iter().map(|(.., body)| body).collect();
+        health_response(status, status_text, as_text, encode::json(&bodies, pretty))
     }
 
-    fn health_by_id(&self, id: &str, as_text: bool, pretty: bool) -> Out {
-        let (status, word, body) = match self.registry.agent_service(id) {
+    fn health_by_id(&self, id: &str, as_text: bool, pretty: bool) -> InlineResponse {
+        let (status, status_text, body) = match self.registry.agent_service(id) {
             Some(instance) => {
-                let (status, word, body) = encode::agent_health(&instance, &self.registry.me);
-                (status, word.to_owned(), body)
+                let (status, status_text, body) = encode::agent_health(&instance, &self.registry.me);
+                (status, status_text.to_owned(), body)
             }
             None => {
-                let nothing =
+                let empty =
                     serde_json::json!({"AggregatedStatus": "critical", "Service": null, "Checks": []});
-                (StatusCode::NOT_FOUND, format!("ServiceId {id} not found"), nothing)
+                (StatusCode::NOT_FOUND, format!("ServiceId {id} not found"), empty)
             }
         };
-        health(status, word, as_text, encode::json(&body, pretty))
+        health_response(status, status_text, as_text, encode::json(&body, pretty))
     }
 }
 
-/// 200 before 429 before 503: the order of health, not of numbers.
+/// Orders status codes by health: 200, then 429, then the rest.
 fn severity(status: StatusCode) -> u8 {
     match status {
         StatusCode::OK => 0,
@@ -405,56 +430,60 @@ fn severity(status: StatusCode) -> u8 {
     }
 }
 
-fn health(status: StatusCode, word: String, as_text: bool, body: Bytes) -> Out {
-    let reason = HeaderValue::from_str(&word);
-    let mut response = Out { status, ..if as_text { typed(TEXT, word.into()) } else { json(body) } };
+fn health_response(status: StatusCode, status_text: String, as_text: bool, body: Bytes) -> InlineResponse {
+    let reason = HeaderValue::from_str(&status_text);
+    let mut response = InlineResponse {
+        status,
+        ..if as_text { with_content_type(TEXT, status_text.into()) } else { json(body) }
+    };
     if let Ok(reason) = reason {
         response.headers.insert(REASON, reason);
     }
     response
 }
 
-fn typed(kind: &'static str, body: Bytes) -> Out {
-    let mut response = Out { body, ..Out::default() };
-    response.header(CONTENT_TYPE, HeaderValue::from_static(kind));
+fn with_content_type(content_type: &'static str, body: Bytes) -> InlineResponse {
+    let mut response = InlineResponse { body, ..InlineResponse::default() };
+    response.header(CONTENT_TYPE, HeaderValue::from_static(content_type));
     response
 }
 
-/// A JSON answer; without a type where there is no body.
-fn json(body: Bytes) -> Out {
-    if body.is_empty() { Out::default() } else { typed(JSON, body) }
+/// A JSON response; an empty body gets no content type.
+fn json(body: Bytes) -> InlineResponse {
+    if body.is_empty() { InlineResponse::default() } else { with_content_type(JSON, body) }
 }
 
-/// A value as it was written. It may be a web page of anyone's: browsers must neither guess nor run it.
-fn raw_value(value: Option<Bytes>) -> Out {
+/// A raw KV value. It may be untrusted HTML, so browsers must not sniff or execute it.
+fn raw_value(value: Option<Bytes>) -> InlineResponse {
     let Some(value) = value else {
-        return Out { status: StatusCode::NOT_FOUND, ..Out::default() };
+        return InlineResponse { status: StatusCode::NOT_FOUND, ..InlineResponse::default() };
     };
-    let mut response = typed("text/plain", value);
+    let mut response = with_content_type("text/plain", value);
     response.headers.insert(NOSNIFF, HeaderValue::from_static("nosniff"));
     response.headers.insert(CSP, HeaderValue::from_static("sandbox"));
     response
 }
 
-fn refuse(refusal: &Refusal) -> Out {
-    let mut response = Out { status: refusal.status, ..typed(TEXT, refusal.text.clone().into()) };
-    if let Some(allow) = refusal.allow.and_then(|methods| format!("OPTIONS,{methods}").try_into().ok()) {
+fn error_response(error: &ApiError) -> InlineResponse {
+    let mut response =
+        InlineResponse { status: error.status, ..with_content_type(TEXT, error.message.clone().into()) };
+    if let Some(allow) = error.allow.and_then(|methods| format!("OPTIONS,{methods}").try_into().ok()) {
         response.headers.insert(ALLOW, allow);
     }
     response
 }
 
-/// All of the body, if it is at most `max` bytes and comes in time.
-async fn receive(
+/// Reads the whole body, up to `max` bytes and within `timeout`.
+async fn read_body(
     body: Body,
     headers: &HeaderMap,
     max: usize,
-    patience: Duration,
-) -> Result<Vec<u8>, Refusal> {
-    match tokio::time::timeout(patience, whole(headers, body, max)).await {
+    timeout: Duration,
+) -> Result<Vec<u8>, ApiError> {
+    match tokio::time::timeout(timeout, read_limited(headers, body, max)).await {
         Ok(Ok(bytes)) => Ok(bytes.into()),
         Ok(Err(BodyError::TooLarge)) => Err(too_large(max)),
-        Ok(Err(BodyError::Broken)) => Err(Refusal::bad("The request body broke off")),
-        Err(_) => Err(Refusal::new(StatusCode::REQUEST_TIMEOUT, "The request body did not arrive in time")),
+        Ok(Err(BodyError::Broken)) => Err(ApiError::bad_request("The request body is incomplete")),
+        Err(_) => Err(ApiError::new(StatusCode::REQUEST_TIMEOUT, "The request body did not arrive in time")),
     }
 }

@@ -1,4 +1,4 @@
-//! From method, path, query and body to a [`Call`]: a pure function of bytes.
+//! Parses a request's method, path, query and body into a [`Call`], without reading any state.
 
 use std::time::Duration;
 
@@ -6,53 +6,53 @@ use http::StatusCode;
 use seawall_consensus::SNAPSHOT_BYTES_MAX;
 
 use super::bodies;
-use super::query::{Query, boolean};
-use super::refusal::Refusal;
+use super::error::ApiError;
+use super::query::{Query, parse_bool};
 use super::route::{Endpoint, SNAPSHOT, route};
 use super::{session, transaction};
 use crate::machine::transaction::Operation;
 use crate::machine::{CheckSpec, Command, Registration, ServiceSpec, SessionSpec, Status};
-use crate::read::{Instances, Read};
+use crate::result::{InstanceFilter, ReadQuery};
 
-/// Bytes of a key: far beyond what clients use, and bounded because a write looks at every beginning of it.
+/// Maximum key length in bytes. Bounded because a write looks up watchers under every prefix of the key.
 pub const KEY_MAX: usize = 2048;
-/// Bytes of a body that is not a key's value.
+/// Maximum size of a body other than a KV value or a snapshot.
 pub const BODY_MAX: usize = 512 * 1024;
 
-/// Where a node listens to its peers unless it is told otherwise.
+/// The default Raft peer port.
 const PEER_PORT: u16 = 8300;
 
-/// What parsing depends on besides the request.
+/// The configuration that parsing depends on.
 #[derive(Debug, Clone)]
-pub struct Rules {
-    /// The only datacenter there is a path to.
+pub struct ParseOptions {
+    /// The local datacenter, the only one served.
     pub datacenter: String,
-    /// Bytes of a key's value.
+    /// Maximum size of a KV value, in bytes.
     pub kv_value_max: usize,
 }
 
-impl Rules {
-    /// Refuses any datacenter but ours; none named is ours.
+impl ParseOptions {
+    /// Rejects any other datacenter; an empty name means the local one.
     ///
     /// # Errors
-    /// 500, as Consul.
-    pub fn datacenter(&self, named: &str) -> Result<(), Refusal> {
-        if named.is_empty() || named == self.datacenter {
+    /// 500, as in Consul.
+    pub fn check_datacenter(&self, name: &str) -> Result<(), ApiError> {
+        if name.is_empty() || name == self.datacenter {
             return Ok(());
         }
-        Err(Refusal::new(StatusCode::INTERNAL_SERVER_ERROR, "No path to datacenter"))
+        Err(ApiError::new(StatusCode::INTERNAL_SERVER_ERROR, "No path to datacenter"))
     }
 
-    /// The longest body a request to `path` may have.
+    /// The maximum body size for a request to `path`.
     #[must_use]
     pub fn body_max(&self, path: &str) -> usize {
         if path == SNAPSHOT { SNAPSHOT_BYTES_MAX as usize } else { self.kv_value_max.max(BODY_MAX) }
     }
 }
 
-/// What a client wants.
+/// A parsed API operation.
 #[derive(Debug, PartialEq)]
-#[expect(missing_docs, reason = "each is an operation of the service or one read, named alike")]
+#[expect(missing_docs, reason = "each variant is named after the service operation or query it runs")]
 pub enum Call {
     RegisterService {
         service: ServiceSpec,
@@ -60,14 +60,14 @@ pub enum Call {
         replace: bool,
     },
     DeregisterService(String),
-    Maintain {
+    SetMaintenance {
         id: String,
         enable: bool,
         reason: String,
     },
     RegisterCheck(CheckSpec),
     DeregisterCheck(String),
-    Report {
+    UpdateCheck {
         id: String,
         status: Status,
         output: String,
@@ -93,7 +93,7 @@ pub enum Call {
     Leader,
     Peers,
     Read {
-        read: Read,
+        read: ReadQuery,
         watch: Option<(u64, Duration)>,
         consistency: &'static str,
         raw: bool,
@@ -127,9 +127,9 @@ pub enum Call {
     DestroySession(String),
     RenewSession(String),
     RaftConfiguration,
-    /// By id, name or address; nothing: this node.
+    /// By id, name or address; `None` means this node.
     RemoveMember(Option<String>),
-    HandOver(Option<String>),
+    TransferLeadership(Option<String>),
     /// `host:port`.
     Join(String),
     Snapshot {
@@ -142,71 +142,73 @@ pub enum Call {
     },
 }
 
-/// A call and how its answer is to be written.
+/// A parsed request: the operation and its output format.
 #[derive(Debug, PartialEq)]
 pub struct Request {
     /// The call.
     pub call: Call,
-    /// Indented.
+    /// Whether to indent the JSON (`?pretty`).
     pub pretty: bool,
 }
 
-/// Reads a request.
+/// Parses a request.
 ///
 /// # Errors
-/// The refusal to answer with.
+/// The error response to send.
 pub fn parse(
     method: &str,
     path: &str,
     query: &str,
     body: Vec<u8>,
-    rules: &Rules,
-) -> Result<Request, Refusal> {
+    options: &ParseOptions,
+) -> Result<Request, ApiError> {
     let (endpoint, rest) = route(method, path)?;
     let query = Query::parse(query)?;
-    // An agent answers for itself, whatever datacenter its client is configured for.
+    // Agent endpoints are local, whatever datacenter the client is configured for.
     if !path.starts_with("/v1/agent/") && endpoint != Endpoint::Datacenters {
-        rules.datacenter(query.text("dc").unwrap_or_default())?;
+        options.check_datacenter(query.non_empty("dc").unwrap_or_default())?;
     }
     for name in ["ns", "partition", "peer", "sameness-group"] {
-        if query.text(name).is_some_and(|value| value != "default") {
-            return Err(Refusal::bad(format!("Invalid query parameter: {name:?} is not supported")));
+        if query.non_empty(name).is_some_and(|value| value != "default") {
+            return Err(ApiError::bad_request(format!("Invalid query parameter: {name:?} is not supported")));
         }
     }
-    if query.text("filter").is_some() {
-        return Err(Refusal::bad("?filter is not supported yet; leave it out and filter the answer"));
+    if query.non_empty("filter").is_some() {
+        return Err(ApiError::bad_request(
+            "?filter is not supported yet; omit it and filter the response in the client",
+        ));
     }
     if !matches!(endpoint, Endpoint::Kv | Endpoint::Snapshot) && body.len() > BODY_MAX {
         return Err(too_large(BODY_MAX));
     }
     let call = match endpoint {
-        Endpoint::Kv => kv(method, rest, &query, body, rules)?,
+        Endpoint::Kv => parse_kv(method, rest, &query, body, options)?,
         Endpoint::Snapshot if method == "PUT" => Call::Restore(body),
         Endpoint::Snapshot => Call::Snapshot { consistency: consistency(&query)? },
         _ => match method {
-            "PUT" | "POST" => write(endpoint, rest, &query, &body, rules)?,
-            _ => read(endpoint, rest, &query)?,
+            "PUT" | "POST" => parse_write(endpoint, rest, &query, &body, options)?,
+            _ => parse_read(endpoint, rest, &query)?,
         },
     };
     Ok(Request { call, pretty: query.flag("pretty") })
 }
 
-/// The answer to a body of more than `max` bytes.
+/// The error for a body larger than `max` bytes.
 #[must_use]
-pub fn too_large(max: usize) -> Refusal {
-    let text = format!("Request body too large, max size: {max} bytes");
-    Refusal::new(StatusCode::PAYLOAD_TOO_LARGE, text)
+pub fn too_large(max: usize) -> ApiError {
+    let message = format!("Request body too large, max size: {max} bytes");
+    ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, message)
 }
 
-fn write(
+fn parse_write(
     endpoint: Endpoint,
     rest: String,
     query: &Query,
     body: &[u8],
-    rules: &Rules,
-) -> Result<Call, Refusal> {
-    let note = || bodies::cut_output(query.text("note").unwrap_or_default().to_owned());
-    let report = |id, status| Call::Report { id, status, output: note() };
+    options: &ParseOptions,
+) -> Result<Call, ApiError> {
+    let note = || bodies::truncate_output(query.non_empty("note").unwrap_or_default().to_owned());
+    let update = |id, status| Call::UpdateCheck { id, status, output: note() };
     Ok(match endpoint {
         Endpoint::AgentRegister => {
             let (service, checks) = bodies::service_register(body)?;
@@ -215,37 +217,38 @@ fn write(
         Endpoint::AgentDeregister => Call::DeregisterService(rest),
         Endpoint::AgentMaintenance => {
             if rest.is_empty() {
-                return Err(Refusal::bad("Missing service ID"));
+                return Err(ApiError::bad_request("Missing service ID"));
             }
-            let enable = query.get("enable").ok_or_else(|| Refusal::bad("Missing value for enable"))?;
-            let wrong = || Refusal::bad(format!("Invalid value for enable: {enable:?}"));
-            let enable = boolean(enable).ok_or_else(wrong)?;
-            let reason = bodies::cut_output(query.text("reason").unwrap_or_default().to_owned());
-            Call::Maintain { id: rest, enable, reason }
+            let enable =
+                query.get("enable").ok_or_else(|| ApiError::bad_request("Missing value for enable"))?;
+            let invalid = || ApiError::bad_request(format!("Invalid value for enable: {enable:?}"));
+            let enable = parse_bool(enable).ok_or_else(invalid)?;
+            let reason = bodies::truncate_output(query.non_empty("reason").unwrap_or_default().to_owned());
+            Call::SetMaintenance { id: rest, enable, reason }
         }
         Endpoint::CheckRegister => Call::RegisterCheck(bodies::check_register(body)?),
         Endpoint::CheckDeregister => Call::DeregisterCheck(rest),
-        Endpoint::CheckPass => report(rest, Status::Passing),
-        Endpoint::CheckWarn => report(rest, Status::Warning),
-        Endpoint::CheckFail => report(rest, Status::Critical),
+        Endpoint::CheckPass => update(rest, Status::Passing),
+        Endpoint::CheckWarn => update(rest, Status::Warning),
+        Endpoint::CheckFail => update(rest, Status::Critical),
         Endpoint::CheckUpdate => {
             let (status, output) = bodies::check_update(body)?;
-            Call::Report { id: rest, status, output }
+            Call::UpdateCheck { id: rest, status, output }
         }
-        Endpoint::CatalogRegister => Call::CatalogRegister(bodies::catalog_register(body, rules)?),
+        Endpoint::CatalogRegister => Call::CatalogRegister(bodies::catalog_register(body, options)?),
         Endpoint::SessionCreate => Call::CreateSession(session::create(body)?),
         Endpoint::Leave => Call::RemoveMember(None),
-        Endpoint::ForceLeave => Call::RemoveMember(Some(named("node name", rest)?)),
-        Endpoint::Join => Call::Join(peer(named("address", rest)?)),
-        Endpoint::RaftTransfer => Call::HandOver(query.text("id").map(str::to_owned)),
-        Endpoint::SessionDestroy => Call::DestroySession(named("session", rest)?),
-        Endpoint::SessionRenew => Call::RenewSession(named("session", rest)?),
+        Endpoint::ForceLeave => Call::RemoveMember(Some(required("node name", rest)?)),
+        Endpoint::Join => Call::Join(with_default_port(required("address", rest)?)),
+        Endpoint::RaftTransfer => Call::TransferLeadership(query.non_empty("id").map(str::to_owned)),
+        Endpoint::SessionDestroy => Call::DestroySession(required("session", rest)?),
+        Endpoint::SessionRenew => Call::RenewSession(required("session", rest)?),
         Endpoint::Transaction => Call::Transact {
-            operations: transaction::operations(body, rules)?,
+            operations: transaction::operations(body, options)?,
             consistency: consistency(query)?,
         },
         _ => {
-            let (node, service, check) = bodies::catalog_deregister(body, rules)?;
+            let (node, service, check) = bodies::catalog_deregister(body, options)?;
             Call::CatalogDeregister(match (service, check) {
                 (id, _) if !id.is_empty() => Command::DeregisterService { node, id },
                 (_, id) if !id.is_empty() => Command::DeregisterCheck { node, id },
@@ -255,9 +258,9 @@ fn write(
     })
 }
 
-fn read(endpoint: Endpoint, rest: String, query: &Query) -> Result<Call, Refusal> {
+fn parse_read(endpoint: Endpoint, rest: String, query: &Query) -> Result<Call, ApiError> {
     let as_text = query.get("format") == Some("text");
-    let instances = |name: String, passing| Instances {
+    let instances = |name: String, passing| InstanceFilter {
         name,
         tags: query.all("tag"),
         passing,
@@ -273,95 +276,107 @@ fn read(endpoint: Endpoint, rest: String, query: &Query) -> Result<Call, Refusal
         Endpoint::Peers => return Ok(Call::Peers),
         Endpoint::RaftConfiguration => return Ok(Call::RaftConfiguration),
         Endpoint::RaftPeer => {
-            if query.text("id").is_some() && query.text("address").is_some() {
-                return Err(Refusal::bad("Bad request: Must specify only one of ?id or ?address"));
+            if query.non_empty("id").is_some() && query.non_empty("address").is_some() {
+                return Err(ApiError::bad_request("Bad request: Must specify only one of ?id or ?address"));
             }
-            let which = query.text("id").or_else(|| query.text("address"));
-            let which = which
-                .ok_or_else(|| Refusal::bad("Must specify either ?id with the server's ID or ?address"))?;
-            return Ok(Call::RemoveMember(Some(which.to_owned())));
+            let peer = query.non_empty("id").or_else(|| query.non_empty("address"));
+            let peer = peer.ok_or_else(|| {
+                ApiError::bad_request("Must specify either ?id with the server's ID or ?address")
+            })?;
+            return Ok(Call::RemoveMember(Some(peer.to_owned())));
         }
         Endpoint::AgentHealthByName => {
-            return Ok(Call::AgentHealthByName { name: named("service Name", rest)?, as_text });
+            return Ok(Call::AgentHealthByName { name: required("service Name", rest)?, as_text });
         }
         Endpoint::AgentHealthById => {
-            return Ok(Call::AgentHealthById { id: named("service ID", rest)?, as_text });
+            return Ok(Call::AgentHealthById { id: required("service ID", rest)?, as_text });
         }
         Endpoint::AgentService => {
-            let hash = query.text("hash").map(str::to_owned);
+            let hash = query.non_empty("hash").map(str::to_owned);
             return Ok(Call::AgentService { id: rest, hash, wait: query.wait()? });
         }
-        Endpoint::Nodes => Read::Nodes(query.node_meta()),
-        Endpoint::Services => Read::Services(query.node_meta()),
-        Endpoint::CatalogService => Read::CatalogService(instances(named("service name", rest)?, false)),
-        Endpoint::CatalogNode => Read::CatalogNode(named("node name", rest)?),
+        Endpoint::Nodes => ReadQuery::Nodes(query.node_meta()),
+        Endpoint::Services => ReadQuery::Services(query.node_meta()),
+        Endpoint::CatalogService => {
+            ReadQuery::CatalogService(instances(required("service name", rest)?, false))
+        }
+        Endpoint::CatalogNode => ReadQuery::CatalogNode(required("node name", rest)?),
         Endpoint::HealthService => {
             let passing = query.passing()?;
-            Read::HealthService(instances(named("service name", rest)?, passing))
+            ReadQuery::HealthService(instances(required("service name", rest)?, passing))
         }
-        Endpoint::HealthChecks => Read::ServiceChecks(named("service name", rest)?, query.node_meta()),
-        Endpoint::HealthNode => Read::NodeChecks(named("node name", rest)?),
-        Endpoint::SessionInfo => Read::Session(named("session", rest)?),
-        Endpoint::SessionNode => Read::SessionsOn(named("node name", rest)?),
-        Endpoint::SessionList => Read::Sessions,
-        Endpoint::HealthState if rest == "unknown" => Read::NoChecks,
-        _ => Read::ChecksIn(check_state(&named("check state", rest)?)?, query.node_meta()),
+        Endpoint::HealthChecks => {
+            ReadQuery::ServiceChecks(required("service name", rest)?, query.node_meta())
+        }
+        Endpoint::HealthNode => ReadQuery::NodeChecks(required("node name", rest)?),
+        Endpoint::SessionInfo => ReadQuery::Session(required("session", rest)?),
+        Endpoint::SessionNode => ReadQuery::SessionsOn(required("node name", rest)?),
+        Endpoint::SessionList => ReadQuery::Sessions,
+        Endpoint::HealthState if rest == "unknown" => ReadQuery::NoChecks,
+        _ => ReadQuery::ChecksIn(check_state(&required("check state", rest)?)?, query.node_meta()),
     };
-    watched(read, query, false)
+    read_call(read, query, false)
 }
 
-/// An address with its port; Consul's for servers where none is named.
-fn peer(address: String) -> String {
+/// Appends the default peer port if the address has none.
+fn with_default_port(address: String) -> String {
     let has_port =
         address.rsplit_once(':').is_some_and(|(host, _)| !host.contains(':') || host.ends_with(']'));
     if has_port { address } else { format!("{address}:{PEER_PORT}") }
 }
 
-fn named(what: &str, name: String) -> Result<String, Refusal> {
-    if name.is_empty() { Err(Refusal::bad(format!("Missing {what}"))) } else { Ok(name) }
+fn required(field: &str, name: String) -> Result<String, ApiError> {
+    if name.is_empty() { Err(ApiError::bad_request(format!("Missing {field}"))) } else { Ok(name) }
 }
 
-fn check_state(word: &str) -> Result<Option<Status>, Refusal> {
-    match word {
+fn check_state(state: &str) -> Result<Option<Status>, ApiError> {
+    match state {
         "any" => Ok(None),
-        word => {
-            let wrong = || Refusal::bad(format!("Invalid check state: {word:?}"));
-            Status::parse(word).map(Some).ok_or_else(wrong)
+        state => {
+            let invalid = || ApiError::bad_request(format!("Invalid check state: {state:?}"));
+            Status::parse(state).map(Some).ok_or_else(invalid)
         }
     }
 }
 
-fn kv(method: &str, key: String, query: &Query, value: Vec<u8>, rules: &Rules) -> Result<Call, Refusal> {
+fn parse_kv(
+    method: &str,
+    key: String,
+    query: &Query,
+    value: Vec<u8>,
+    options: &ParseOptions,
+) -> Result<Call, ApiError> {
     if key.len() > KEY_MAX {
-        return Err(Refusal::bad(format!(
-            "The key is {} bytes long; at most {KEY_MAX} are taken",
+        return Err(ApiError::bad_request(format!(
+            "The key is {} bytes long; the maximum is {KEY_MAX}",
             key.len()
         )));
     }
     let recurse = query.flag("recurse");
-    // There and empty is no "unconditionally": a script whose index came out empty must not overwrite.
-    let invalid_cas = || Refusal::bad("Invalid cas");
+    // An empty `cas` is an error: a script with an unset index must not overwrite unconditionally.
+    let invalid_cas = || ApiError::bad_request("Invalid cas");
     let cas = query.get("cas").map(|text| text.parse::<u64>().map_err(|_| invalid_cas())).transpose()?;
-    let no_key = || Refusal::bad("Missing key name");
+    let no_key = || ApiError::bad_request("Missing key name");
     let conditions =
         ["cas", "acquire", "release"].into_iter().filter(|name| query.get(name).is_some()).count();
-    let conflicting =
-        || Refusal::bad("Conflicting flags: only one of cas, acquire, release and recurse is taken");
+    let conflicting = || {
+        ApiError::bad_request("Conflicting flags: only one of cas, acquire, release and recurse is allowed")
+    };
     match method {
         "GET" => {
             let read = if query.flag("keys") {
-                // Consul reads the misspelt name too, and older clients send it.
-                let separator = query.text("separator").or_else(|| query.text("seperator"));
-                Read::Keys(key, separator.unwrap_or_default().to_owned())
+                // Consul also accepts the misspelling, and older clients send it.
+                let separator = query.non_empty("separator").or_else(|| query.non_empty("seperator"));
+                ReadQuery::Keys(key, separator.unwrap_or_default().to_owned())
             } else if recurse {
-                Read::Tree(key)
+                ReadQuery::Tree(key)
             } else if key.is_empty() {
                 return Err(no_key());
             } else {
-                Read::Key(key)
+                ReadQuery::Key(key)
             };
-            let raw = query.flag("raw") && matches!(read, Read::Key(_));
-            watched(read, query, raw)
+            let raw = query.flag("raw") && matches!(read, ReadQuery::Key(_));
+            read_call(read, query, raw)
         }
         "PUT" => {
             if key.is_empty() {
@@ -370,13 +385,13 @@ fn kv(method: &str, key: String, query: &Query, value: Vec<u8>, rules: &Rules) -
             if conditions > 1 {
                 return Err(conflicting());
             }
-            if value.len() > rules.kv_value_max {
-                return Err(too_large(rules.kv_value_max));
+            if value.len() > options.kv_value_max {
+                return Err(too_large(options.kv_value_max));
             }
             let flags =
-                query.number("flags", "Invalid flags: a whole number of 64 bits is wanted")?.unwrap_or(0);
-            // There and empty is no plain write either.
-            let session = |name| query.get(name).map(|id| named("session", id.to_owned())).transpose();
+                query.number("flags", "Invalid flags: expected an unsigned 64-bit integer")?.unwrap_or(0);
+            // An empty session is an error too, not a plain write.
+            let session = |name| query.get(name).map(|id| required("session", id.to_owned())).transpose();
             Ok(match (session("acquire")?, session("release")?) {
                 (Some(session), _) => Call::Acquire { key, value, flags, session },
                 (_, Some(session)) => Call::Release { key, value, flags, session },
@@ -390,24 +405,24 @@ fn kv(method: &str, key: String, query: &Query, value: Vec<u8>, rules: &Rules) -
     }
 }
 
-fn watched(read: Read, query: &Query, raw: bool) -> Result<Call, Refusal> {
+fn read_call(read: ReadQuery, query: &Query, raw: bool) -> Result<Call, ApiError> {
     let consistency = consistency(query)?;
     Ok(Call::Read { read, watch: query.blocking()?, consistency, raw })
 }
 
-fn consistency(query: &Query) -> Result<&'static str, Refusal> {
+fn consistency(query: &Query) -> Result<&'static str, ApiError> {
     let (stale, consistent) = (query.flag("stale"), query.flag("consistent"));
     if stale && consistent {
-        return Err(Refusal::bad("Cannot specify ?stale with ?consistent, conflicting semantics."));
+        return Err(ApiError::bad_request("Cannot specify ?stale with ?consistent, conflicting semantics."));
     }
     if consistent && query.flag("cached") {
-        return Err(Refusal::bad("Cannot specify ?cached with ?consistent, conflicting semantics."));
+        return Err(ApiError::bad_request("Cannot specify ?cached with ?consistent, conflicting semantics."));
     }
-    let max_stale = query.text("max_stale");
+    let max_stale = query.non_empty("max_stale");
     if let Some(text) = max_stale.filter(|text| seawall_policy::duration::parse(text).is_err()) {
-        return Err(Refusal::bad(format!("Invalid max_stale value {text:?}")));
+        return Err(ApiError::bad_request(format!("Invalid max_stale value {text:?}")));
     }
-    // A read through the leader meets every bound on staleness.
+    // A read through the leader satisfies any `max_stale`.
     Ok(match (stale && max_stale.is_none(), consistent) {
         (true, _) => "stale",
         (_, true) => "consistent",

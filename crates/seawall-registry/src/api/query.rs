@@ -1,16 +1,16 @@
-//! The part behind the question mark.
+//! Parses the URL query string.
 
 use std::time::Duration;
 
 use percent_encoding::percent_decode_str;
 
-use super::refusal::Refusal;
+use super::error::ApiError;
 
-/// Parameters of one request; more are refused.
+/// Maximum parameters per request.
 const PARAMETERS_MAX: usize = 64;
-/// Wait of a blocking query that names none (Consul's default).
+/// Default wait of a blocking query (as in Consul).
 pub const WAIT_DEFAULT: Duration = Duration::from_secs(5 * 60);
-/// Longest wait of a blocking query; longer ones are cut (Consul's cap).
+/// Longer waits are capped to this (as in Consul).
 pub const WAIT_MAX: Duration = Duration::from_secs(10 * 60);
 
 /// The parameters, decoded, in order.
@@ -18,16 +18,16 @@ pub const WAIT_MAX: Duration = Duration::from_secs(10 * 60);
 pub struct Query(Vec<(String, String)>);
 
 impl Query {
-    /// Takes a query string apart.
+    /// Parses a query string.
     ///
     /// # Errors
-    /// Broken percent encoding, and more parameters than anyone needs.
-    pub fn parse(text: &str) -> Result<Query, Refusal> {
+    /// 400 for invalid percent encoding or too many parameters.
+    pub fn parse(text: &str) -> Result<Query, ApiError> {
         let mut pairs = Vec::new();
         for part in text.split('&').filter(|part| !part.is_empty()) {
             if pairs.len() == PARAMETERS_MAX {
-                return Err(Refusal::bad(format!(
-                    "Too many query parameters; at most {PARAMETERS_MAX} are taken"
+                return Err(ApiError::bad_request(format!(
+                    "Too many query parameters; the maximum is {PARAMETERS_MAX}"
                 )));
             }
             let (name, value) = part.split_once('=').unwrap_or((part, ""));
@@ -36,65 +36,70 @@ impl Query {
         Ok(Query(pairs))
     }
 
-    /// The first value of a parameter; present without a value is an empty one.
+    /// The first value of a parameter; empty if it is present without a value.
     #[must_use]
     pub fn get(&self, name: &str) -> Option<&str> {
         self.0.iter().find(|(n, _)| n == name).map(|(_, value)| value.as_str())
     }
 
-    /// The first value, if it has one.
+    /// The first value of a parameter, unless it is empty.
     #[must_use]
-    pub fn text(&self, name: &str) -> Option<&str> {
+    pub fn non_empty(&self, name: &str) -> Option<&str> {
         self.get(name).filter(|value| !value.is_empty())
     }
 
     /// Every non-empty value of a parameter that may be repeated.
     #[must_use]
     pub fn all(&self, name: &str) -> Vec<String> {
-        let of_name = self.0.iter().filter(|(n, value)| n == name && !value.is_empty());
-        of_name.map(|(_, value)| value.clone()).collect()
+        let matching = self.0.iter().filter(|(n, value)| n == name && !value.is_empty());
+        matching.map(|(_, value)| value.clone()).collect()
     }
 
-    /// A switch: on if it is there with any value but false.
+    /// A boolean flag: true if present with any value but false.
     #[must_use]
     pub fn flag(&self, name: &str) -> bool {
-        self.get(name).is_some_and(|value| boolean(value) != Some(false))
+        self.get(name).is_some_and(|value| parse_bool(value) != Some(false))
     }
 
-    /// The switch `passing`, whose value Consul checks.
+    /// The `passing` flag, whose value Consul validates.
     ///
     /// # Errors
-    /// A value that is no boolean.
-    pub fn passing(&self) -> Result<bool, Refusal> {
-        match self.text("passing") {
-            Some(value) if boolean(value).is_none() => Err(Refusal::bad("Invalid value for ?passing")),
+    /// 400 if the value is not a boolean.
+    pub fn passing(&self) -> Result<bool, ApiError> {
+        match self.non_empty("passing") {
+            Some(value) if parse_bool(value).is_none() => {
+                Err(ApiError::bad_request("Invalid value for ?passing"))
+            }
             _ => Ok(self.flag("passing")),
         }
     }
 
-    /// A number, if it is there and not empty.
+    /// A number, if present and not empty.
     ///
     /// # Errors
-    /// Anything but a whole number of 64 bits, answered with `text`.
-    pub fn number(&self, name: &str, text: &str) -> Result<Option<u64>, Refusal> {
-        self.text(name).map(|value| value.parse().map_err(|_| Refusal::bad(text))).transpose()
+    /// 400 with `message` if it is not an unsigned 64-bit integer.
+    pub fn number(&self, name: &str, message: &str) -> Result<Option<u64>, ApiError> {
+        self.non_empty(name)
+            .map(|value| value.parse().map_err(|_| ApiError::bad_request(message)))
+            .transpose()
     }
 
-    /// How long to wait at most.
+    /// The maximum wait of a blocking query.
     ///
     /// # Errors
-    /// A wait that is no duration.
-    pub fn wait(&self) -> Result<Duration, Refusal> {
-        let Some(text) = self.text("wait") else { return Ok(WAIT_DEFAULT) };
-        let wait = seawall_policy::duration::parse(text).map_err(|_| Refusal::bad("Invalid wait time"))?;
+    /// 400 if `wait` is not a duration.
+    pub fn wait(&self) -> Result<Duration, ApiError> {
+        let Some(text) = self.non_empty("wait") else { return Ok(WAIT_DEFAULT) };
+        let wait =
+            seawall_policy::duration::parse(text).map_err(|_| ApiError::bad_request("Invalid wait time"))?;
         Ok(if wait.is_zero() { WAIT_DEFAULT } else { wait.min(WAIT_MAX) })
     }
 
-    /// The index to wait beyond and the time to do so, if the client wants to wait at all.
+    /// The index and wait, if this is a blocking query.
     ///
     /// # Errors
-    /// An index that is no number, a wait that is no duration; both are checked even where one is not used.
-    pub fn blocking(&self) -> Result<Option<(u64, Duration)>, Refusal> {
+    /// 400 for an invalid `index` or `wait`; both are validated even if unused.
+    pub fn blocking(&self) -> Result<Option<(u64, Duration)>, ApiError> {
         let wait = self.wait()?;
         let index = self.number("index", "Invalid index")?.unwrap_or(0);
         Ok((index > 0).then_some((index, wait)))
@@ -113,9 +118,9 @@ impl Query {
     }
 }
 
-/// What Go's ParseBool takes for a boolean.
+/// Parses a boolean like Go's `ParseBool`.
 #[must_use]
-pub fn boolean(text: &str) -> Option<bool> {
+pub fn parse_bool(text: &str) -> Option<bool> {
     match text {
         "1" | "t" | "T" | "true" | "True" | "TRUE" => Some(true),
         "0" | "f" | "F" | "false" | "False" | "FALSE" => Some(false),
@@ -123,23 +128,23 @@ pub fn boolean(text: &str) -> Option<bool> {
     }
 }
 
-/// Undoes percent encoding; in a query a plus is a space.
+/// Percent-decodes `text`. With `plus_is_space`, as in a query string, `+` becomes a space.
 ///
 /// # Errors
-/// A percent sign without two hexadecimal digits, and bytes that are no text.
-pub fn decode(text: &str, plus: bool) -> Result<String, Refusal> {
+/// 400 for a `%` without two hex digits, or invalid UTF-8.
+pub fn decode(text: &str, plus_is_space: bool) -> Result<String, ApiError> {
     let bytes = text.as_bytes();
     for (at, _) in bytes.iter().enumerate().filter(|(_, byte)| **byte == b'%') {
         let digits = bytes.get(at + 1..at + 3).unwrap_or_default();
         if digits.len() < 2 || !digits.iter().all(u8::is_ascii_hexdigit) {
-            let shown = String::from_utf8_lossy(&bytes[at..(at + 3).min(bytes.len())]).into_owned();
-            return Err(Refusal::bad(format!("Invalid URL escape {shown:?}")));
+            let escape = String::from_utf8_lossy(&bytes[at..(at + 3).min(bytes.len())]).into_owned();
+            return Err(ApiError::bad_request(format!("Invalid URL escape {escape:?}")));
         }
     }
-    let spaced = if plus { text.replace('+', " ") } else { text.to_owned() };
+    let spaced = if plus_is_space { text.replace('+', " ") } else { text.to_owned() };
     match percent_decode_str(&spaced).decode_utf8() {
         Ok(decoded) => Ok(decoded.into_owned()),
-        Err(_) => Err(Refusal::bad("The URL does not decode to UTF-8 text")),
+        Err(_) => Err(ApiError::bad_request("The URL does not decode to UTF-8 text")),
     }
 }
 
@@ -152,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn a_switch_is_on_when_it_is_there() {
+    fn flag_is_true_when_present() {
         for (text, on) in [("passing", true), ("passing=1", true), ("passing=true", true), ("a=b", false)] {
             assert_eq!(query(text).passing(), Ok(on), "{text}");
         }
@@ -170,7 +175,7 @@ mod tests {
             assert_eq!(query(text).wait().unwrap().as_secs(), seconds, "{text}");
         }
         for text in ["wait=5", "wait=soon", "wait=-1s"] {
-            assert_eq!(query(text).wait().unwrap_err().text, "Invalid wait time", "{text}");
+            assert_eq!(query(text).wait().unwrap_err().message, "Invalid wait time", "{text}");
         }
     }
 
@@ -179,12 +184,12 @@ mod tests {
         assert_eq!(query("index=0&wait=30s").blocking(), Ok(None));
         assert_eq!(query("index=7&wait=30s").blocking(), Ok(Some((7, Duration::from_secs(30)))));
         for text in ["index=x", "index=-1", "index=99999999999999999999"] {
-            assert_eq!(query(text).blocking().unwrap_err().text, "Invalid index", "{text}");
+            assert_eq!(query(text).blocking().unwrap_err().message, "Invalid index", "{text}");
         }
     }
 
     #[test]
-    fn a_plus_is_a_space_and_pairs_keep_their_order() {
+    fn plus_decodes_to_space_and_order_is_kept() {
         let q = query("tag=a+b&tag=c%2Bd&node-meta=zone:a&tag=");
         assert_eq!(q.all("tag"), ["a b", "c+d"]);
         assert_eq!(q.node_meta(), [("zone".into(), "a".into())]);

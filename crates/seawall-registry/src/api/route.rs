@@ -1,10 +1,10 @@
-//! Paths and the methods they take.
+//! The routing table: paths and their allowed methods.
 
+use super::error::ApiError;
 use super::query::decode;
-use super::refusal::Refusal;
 use http::StatusCode;
 
-/// An endpoint. Those that end in a name or id carry what follows the prefix.
+/// An API endpoint. For prefix routes, [`route`] also returns the rest of the path.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[expect(missing_docs, reason = "each is named by its path in the table below")]
 pub enum Endpoint {
@@ -56,10 +56,10 @@ pub enum Endpoint {
 
 use Endpoint::*;
 
-/// Where backups are read and restored; the one path that takes bodies of any size.
+/// The backup and restore path, which has its own, much larger body limit.
 pub const SNAPSHOT: &str = "/v1/snapshot";
 
-/// Whole paths, and (with a final slash) prefixes. Exact matches win, then the first prefix.
+/// Exact paths, and prefixes (with a trailing slash). An exact match wins, then the first matching prefix.
 const TABLE: &[(&str, &str, Endpoint)] = &[
     ("/v1/agent/services", "GET", AgentServices),
     ("/v1/agent/checks", "GET", AgentChecks),
@@ -107,21 +107,22 @@ const TABLE: &[(&str, &str, Endpoint)] = &[
     (SNAPSHOT, "GET,PUT", Snapshot),
 ];
 
-/// The endpoint at `path`, with what follows its prefix, decoded.
+/// Finds the endpoint for `path` and decodes the rest of the path.
 ///
 /// # Errors
-/// 404 for a path of no endpoint, 405 for another method, 400 for broken percent encoding.
-pub fn route(method: &str, path: &str) -> Result<(Endpoint, String), Refusal> {
-    let exact = TABLE.iter().find(|(at, ..)| *at == path);
-    let found = exact.or_else(|| TABLE.iter().find(|(at, ..)| at.ends_with('/') && path.starts_with(at)));
-    let Some((at, methods, endpoint)) = found else {
-        let text = "Invalid URL path: not a recognized HTTP API endpoint";
-        return Err(Refusal::new(StatusCode::NOT_FOUND, text));
+/// 404 for an unknown path, 405 for another method, 400 for invalid percent encoding.
+pub fn route(method: &str, path: &str) -> Result<(Endpoint, String), ApiError> {
+    let exact = TABLE.iter().find(|(pattern, ..)| *pattern == path);
+    let found = exact
+        .or_else(|| TABLE.iter().find(|(pattern, ..)| pattern.ends_with('/') && path.starts_with(pattern)));
+    let Some((pattern, methods, endpoint)) = found else {
+        let message = "Invalid URL path: not a recognized HTTP API endpoint";
+        return Err(ApiError::new(StatusCode::NOT_FOUND, message));
     };
     if !methods.split(',').any(|m| m == method) {
-        return Err(Refusal::method(method, methods));
+        return Err(ApiError::method(method, methods));
     }
-    Ok((*endpoint, decode(&path[at.len()..], false)?))
+    Ok((*endpoint, decode(&path[pattern.len()..], false)?))
 }
 
 #[cfg(test)]
@@ -129,7 +130,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_follows_a_prefix_is_decoded_and_may_hold_slashes() {
+    fn path_suffix_is_decoded_and_may_contain_slashes() {
         for (path, rest) in [
             ("/v1/agent/service/deregister/service%3Aweb2", "service:web2"),
             ("/v1/kv//a/b", "/a/b"),
@@ -142,23 +143,23 @@ mod tests {
     }
 
     #[test]
-    fn register_is_no_service_id() {
+    fn register_path_is_not_a_service_id() {
         assert_eq!(route("PUT", "/v1/agent/service/register").unwrap().0, AgentRegister);
         assert_eq!(route("GET", "/v1/agent/service/web").unwrap(), (AgentService, "web".into()));
-        let wrong = route("GET", "/v1/agent/service/register").unwrap_err();
-        assert_eq!((wrong.status.as_u16(), wrong.allow), (405, Some("PUT")));
-        assert_eq!(wrong.text, "method GET not allowed");
+        let error = route("GET", "/v1/agent/service/register").unwrap_err();
+        assert_eq!((error.status.as_u16(), error.allow), (405, Some("PUT")));
+        assert_eq!(error.message, "method GET not allowed");
     }
 
     #[test]
-    fn what_is_not_there_yet_is_not_found() {
+    fn unimplemented_paths_return_404() {
         for path in ["/", "/v1/kv", "/v1/session", "/v1/operator/autopilot/state", "/v2/kv/a"] {
             assert_eq!(route("PUT", path).unwrap_err().status.as_u16(), 404, "{path}");
         }
     }
 
     #[test]
-    fn broken_percent_encoding_is_refused() {
+    fn invalid_percent_encoding_is_rejected() {
         for path in ["/v1/kv/%", "/v1/kv/%4", "/v1/kv/%zz", "/v1/kv/%ff"] {
             assert_eq!(route("GET", path).unwrap_err().status.as_u16(), 400, "{path}");
         }

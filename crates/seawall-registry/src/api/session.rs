@@ -1,4 +1,4 @@
-//! Sessions as Consul's clients describe them, and as it shows them.
+//! Parses and encodes sessions in Consul's format.
 
 use std::time::Duration;
 
@@ -6,51 +6,53 @@ use bytes::Bytes;
 use http::StatusCode;
 use serde::Serialize;
 
-use super::bodies::{CHECKS_MAX, named};
+use super::bodies::{CHECKS_MAX, limit_len};
 use super::encode::json;
+use super::error::ApiError;
 use super::fields::{Fields, Result};
-use super::refusal::Refusal;
 use crate::machine::{Behavior, Session, SessionSpec, Shared};
 use crate::service::OWN_CHECK;
 
-/// Shortest time to live (Consul's default).
+/// Minimum session TTL (Consul's default).
 pub const TTL_MIN: Duration = Duration::from_secs(10);
-/// Longest time to live (Consul's).
+/// Maximum session TTL (as in Consul).
 pub const TTL_MAX: Duration = Duration::from_secs(24 * 60 * 60);
-/// Lock delay of who names none (Consul's).
-const LOCK_DELAY: Duration = Duration::from_secs(15);
-/// Longer ones are cut (Consul's limit).
+/// Default lock delay (as in Consul).
+const LOCK_DELAY_DEFAULT: Duration = Duration::from_secs(15);
+/// Longer lock delays are capped to this (as in Consul).
 const LOCK_DELAY_MAX: Duration = Duration::from_secs(60);
-/// A lock delay without a unit is in nanoseconds; one below this was meant in seconds (Consul's guess).
+/// A unitless lock delay is in nanoseconds, but values below this are read as seconds (as in Consul).
 const LOCK_DELAY_SECONDS: Duration = Duration::from_nanos(1000);
 
-/// The body of `/v1/session/create`, which may be absent. Id and node are left to the registry.
+/// Parses the optional body of `/v1/session/create`. The registry fills in the id and the default node.
 ///
 /// # Errors
-/// 400 with what is wrong; 500 for a time to live or behavior that is not allowed, as Consul.
+/// 400 for an invalid body; 500 for an invalid TTL or behavior, as in Consul.
 pub fn create(body: &[u8]) -> Result<SessionSpec> {
     let mut fields = if body.is_empty() { Fields::default() } else { Fields::parse(body)? };
-    let (ttl, ttl_ms) = ttl(named("TTL", fields.text("ttl")?)?)?;
+    let (ttl, ttl_ms) = ttl(limit_len("TTL", fields.string("ttl")?)?)?;
     // An empty list means "no checks"; `Checks` is the older name.
-    let given = match fields.texts_given("nodechecks")? {
+    let requested = match fields.optional_strings("nodechecks")? {
         Some(checks) => Some(checks),
-        None => fields.texts_given("checks")?,
+        None => fields.optional_strings("checks")?,
     };
-    let node_checks = given.unwrap_or_else(|| vec![OWN_CHECK.to_owned()]);
+    let node_checks = requested.unwrap_or_else(|| vec![OWN_CHECK.to_owned()]);
     let service_checks = fields
         .objects("servicechecks")?
         .into_iter()
-        .map(|mut check| check.text("id"))
+        .map(|mut check| check.string("id"))
         .collect::<Result<Vec<_>>>()?;
     if node_checks.len() + service_checks.len() > CHECKS_MAX {
-        return Err(Refusal::bad(format!("More than {CHECKS_MAX} checks; a session takes no more")));
+        return Err(ApiError::bad_request(format!(
+            "Too many checks for a session; the maximum is {CHECKS_MAX}"
+        )));
     }
     Ok(SessionSpec {
         id: String::new(),
-        name: named("Name", fields.text("name")?)?,
-        node: named("Node", fields.text("node")?)?,
+        name: limit_len("Name", fields.string("name")?)?,
+        node: limit_len("Node", fields.string("node")?)?,
         lock_delay_ns: lock_delay(fields.duration("lockdelay")?),
-        behavior: behavior(&fields.text("behavior")?)?,
+        behavior: behavior(&fields.string("behavior")?)?,
         ttl,
         ttl_ms,
         node_checks,
@@ -62,49 +64,49 @@ fn ttl(text: String) -> Result<(String, Option<u64>)> {
     if text.is_empty() {
         return Ok((text, None));
     }
-    let refused = |why: String| Refusal::new(StatusCode::INTERNAL_SERVER_ERROR, why);
+    let invalid = |reason: String| ApiError::new(StatusCode::INTERNAL_SERVER_ERROR, reason);
     let ttl = seawall_policy::duration::parse(&text)
-        .map_err(|why| refused(format!("Session TTL '{text}' invalid: {why}")))?;
+        .map_err(|reason| invalid(format!("Session TTL '{text}' invalid: {reason}")))?;
     if ttl.is_zero() {
         return Ok((text, None));
     }
     if !(TTL_MIN..=TTL_MAX).contains(&ttl) {
         let ns = ttl.as_nanos();
-        return Err(refused(format!("Invalid Session TTL '{ns}', must be between [10s=24h0m0s]")));
+        return Err(invalid(format!("Invalid Session TTL '{ns}', must be between [10s=24h0m0s]")));
     }
     Ok((text, Some(ttl.as_millis() as u64)))
 }
 
-fn lock_delay(given: Option<Duration>) -> u64 {
-    let delay = match given {
-        None => LOCK_DELAY,
+fn lock_delay(requested: Option<Duration>) -> u64 {
+    let delay = match requested {
+        None => LOCK_DELAY_DEFAULT,
         Some(delay) if delay < LOCK_DELAY_SECONDS => Duration::from_secs(delay.as_nanos() as u64),
         Some(delay) => delay,
     };
     delay.min(LOCK_DELAY_MAX).as_nanos() as u64
 }
 
-fn behavior(word: &str) -> Result<Behavior> {
-    match word {
+fn behavior(value: &str) -> Result<Behavior> {
+    match value {
         "" | "release" => Ok(Behavior::Release),
         "delete" => Ok(Behavior::Delete),
         other => {
             let text = format!("Invalid Behavior setting '{other}'");
-            Err(Refusal::new(StatusCode::INTERNAL_SERVER_ERROR, text))
+            Err(ApiError::new(StatusCode::INTERNAL_SERVER_ERROR, text))
         }
     }
 }
 
-/// The answer to a new session.
+/// The response to a session creation.
 #[must_use]
 pub fn created(id: &str, pretty: bool) -> Bytes {
     json(&serde_json::json!({ "ID": id }), pretty)
 }
 
-/// Sessions as a list.
+/// Encodes a list of sessions.
 #[must_use]
 pub fn list(sessions: &[Shared<Session>], pretty: bool) -> Bytes {
-    json(&sessions.iter().map(|session| shown(session)).collect::<Vec<_>>(), pretty)
+    json(&sessions.iter().map(|session| session_json(session)).collect::<Vec<_>>(), pretty)
 }
 
 #[derive(Serialize)]
@@ -132,7 +134,7 @@ struct ServiceCheckJson<'a> {
     namespace: &'static str,
 }
 
-fn shown(session: &Session) -> SessionJson<'_> {
+fn session_json(session: &Session) -> SessionJson<'_> {
     let spec = &session.spec;
     let checks = spec.service_checks.iter().map(|id| ServiceCheckJson { id, namespace: "" });
     SessionJson {
@@ -154,7 +156,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_body_may_be_absent_and_empty_checks_mean_none() {
+    fn body_is_optional_and_empty_checks_mean_none() {
         let spec = create(b"").unwrap();
         assert_eq!((spec.lock_delay_ns, spec.ttl_ms, spec.node_checks.len()), (15_000_000_000, None, 1));
         for (body, checks) in [
@@ -168,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn lock_delays_are_durations_nanoseconds_or_a_few_seconds() {
+    fn lock_delay_accepts_durations_nanoseconds_and_seconds() {
         for (value, ms) in [
             (r#""15s""#, 15_000),
             (r#""0.001s""#, 1),
@@ -183,17 +185,17 @@ mod tests {
     }
 
     #[test]
-    fn a_time_to_live_is_kept_as_it_was_written() {
+    fn ttl_is_validated_and_kept_verbatim() {
         let spec = create(br#"{"ttl":"15.0s"}"#).unwrap();
         assert_eq!((spec.ttl.as_str(), spec.ttl_ms), ("15.0s", Some(15_000)));
         assert_eq!(create(br#"{"TTL":"0s"}"#).unwrap().ttl_ms, None);
-        for (ttl, says) in [
+        for (ttl, expected) in [
             ("9s", "Invalid Session TTL '9000000000', must be between [10s=24h0m0s]"),
             ("24h1s", "Invalid Session TTL '86401000000000', must be between [10s=24h0m0s]"),
             ("soon", "Session TTL 'soon' invalid"),
         ] {
-            let refusal = create(format!(r#"{{"TTL":"{ttl}"}}"#).as_bytes()).unwrap_err();
-            assert!(refusal.status == 500 && refusal.text.starts_with(says), "{refusal:?}");
+            let error = create(format!(r#"{{"TTL":"{ttl}"}}"#).as_bytes()).unwrap_err();
+            assert!(error.status == 500 && error.message.starts_with(expected), "{error:?}");
         }
     }
 }

@@ -1,152 +1,153 @@
-//! `/v1/txn`: a list of operations, and what came of them.
+//! Parses `/v1/txn` requests and encodes their results.
 
 use bytes::Bytes;
 use http::StatusCode;
 use serde::Serialize;
 
-use super::bodies::{catalog_check, catalog_service, named, node};
+use super::bodies::{catalog_check, catalog_service, limit_len, node};
 use super::encode::{self, CheckJson, EntryJson, NodeJson, ServiceJson, json};
+use super::error::ApiError;
 use super::fields::{Fields, Result};
-use super::parse::{KEY_MAX, Rules};
-use super::refusal::Refusal;
-use crate::machine::transaction::{Ask, Change, Operation, Outcome, Record};
-use crate::service::Transacted;
+use super::parse::{KEY_MAX, ParseOptions};
+use crate::machine::transaction::{Operation, Outcome, ReadOp, Record, WriteOp};
+use crate::service::TransactionResult;
 
-/// Operations in one transaction (Consul's limit).
+/// Maximum operations per transaction (Consul's limit).
 pub const OPERATIONS_MAX: usize = 128;
 
-/// The body of `/v1/txn`.
+/// Parses the body of `/v1/txn`.
 ///
 /// # Errors
-/// 400 with what is wrong, 413 for too many operations and too long values.
-pub fn operations(body: &[u8], rules: &Rules) -> Result<Vec<Operation>> {
+/// 400 for an invalid body, 413 for too many operations or an oversized value.
+pub fn operations(body: &[u8], options: &ParseOptions) -> Result<Vec<Operation>> {
     let bodies = Fields::parse_list(body)?;
     if bodies.len() > OPERATIONS_MAX {
-        let text = format!("Transaction contains too many operations ({} > {OPERATIONS_MAX})", bodies.len());
-        return Err(Refusal::new(StatusCode::PAYLOAD_TOO_LARGE, text));
+        let message =
+            format!("Transaction contains too many operations ({} > {OPERATIONS_MAX})", bodies.len());
+        return Err(ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, message));
     }
-    bodies.into_iter().map(|body| operation(body, rules)).collect()
+    bodies.into_iter().map(|body| operation(body, options)).collect()
 }
 
-fn operation(mut fields: Fields, rules: &Rules) -> Result<Operation> {
+fn operation(mut fields: Fields, options: &ParseOptions) -> Result<Operation> {
     if let Some(body) = fields.object("kv")? {
-        return key_operation(body, rules);
+        return key_operation(body, options);
     }
     if let Some(mut body) = fields.object("node")? {
-        let verb = body.text("verb")?;
-        let mut about = body.object("node")?.unwrap_or_default();
-        let cas = modified(&mut about)?;
-        let spec = node(&mut about, "meta", rules)?;
-        about.finish(&[])?;
+        let verb = body.string("verb")?;
+        let mut record = body.object("node")?.unwrap_or_default();
+        let cas = modify_index(&mut record)?;
+        let spec = node(&mut record, "meta", options)?;
+        record.finish(&[])?;
         body.finish(&[])?;
         if spec.name.is_empty() {
-            return Err(Refusal::bad("Must provide node"));
+            return Err(ApiError::bad_request("Must provide node"));
         }
-        if spec.address.is_empty() && sets(&verb) {
-            return Err(Refusal::bad("Must provide address"));
+        if spec.address.is_empty() && is_set_verb(&verb) {
+            return Err(ApiError::bad_request("Must provide address"));
         }
-        return on_record(&verb, "Node", Record::Node(spec), cas);
+        return record_operation(&verb, "Node", Record::Node(spec), cas);
     }
     if let Some(mut body) = fields.object("service")? {
-        let (verb, node) = (body.text("verb")?, named("Node", body.text("node")?)?);
-        let mut about = body.object("service")?.unwrap_or_default();
-        let cas = modified(&mut about)?;
-        let spec = catalog_service(&mut about)?;
+        let (verb, node) = (body.string("verb")?, limit_len("Node", body.string("node")?)?);
+        let mut record = body.object("service")?.unwrap_or_default();
+        let cas = modify_index(&mut record)?;
+        let spec = catalog_service(&mut record)?;
         body.finish(&[])?;
         if node.is_empty() || spec.id.is_empty() {
-            return Err(Refusal::bad("Must provide node and service ID"));
+            return Err(ApiError::bad_request("Must provide node and service ID"));
         }
-        if spec.name.is_empty() && sets(&verb) {
-            return Err(Refusal::bad("Must provide service name (Service.Service)"));
+        if spec.name.is_empty() && is_set_verb(&verb) {
+            return Err(ApiError::bad_request("Must provide service name (Service.Service)"));
         }
-        return on_record(&verb, "Service", Record::Service { node, spec }, cas);
+        return record_operation(&verb, "Service", Record::Service { node, spec }, cas);
     }
     if let Some(mut body) = fields.object("check")? {
-        let verb = body.text("verb")?;
-        let mut about = body.object("check")?.unwrap_or_default();
-        let (cas, node) = (modified(&mut about)?, named("Node", about.text("node")?)?);
+        let verb = body.string("verb")?;
+        let mut record = body.object("check")?.unwrap_or_default();
+        let (cas, node) = (modify_index(&mut record)?, limit_len("Node", record.string("node")?)?);
         if node.is_empty() {
-            return Err(Refusal::bad("Must provide node"));
+            return Err(ApiError::bad_request("Must provide node"));
         }
-        let spec = catalog_check(&mut about)?;
+        let spec = catalog_check(&mut record)?;
         body.finish(&[])?;
-        return on_record(&verb, "Check", Record::Check { node, spec }, cas);
+        return record_operation(&verb, "Check", Record::Check { node, spec }, cas);
     }
-    Err(Refusal::bad("A transaction's operation is one of KV, Node, Service and Check"))
+    Err(ApiError::bad_request("A transaction operation must be one of KV, Node, Service and Check"))
 }
 
-fn modified(fields: &mut Fields) -> Result<u64> {
+fn modify_index(fields: &mut Fields) -> Result<u64> {
     Ok(fields.number("modifyindex", u64::MAX)?.unwrap_or(0))
 }
 
-fn sets(verb: &str) -> bool {
+fn is_set_verb(verb: &str) -> bool {
     matches!(verb, "set" | "cas")
 }
 
-fn unknown(what: &str, verb: &str) -> Refusal {
-    Refusal::bad(format!("unknown {what} verb {verb:?}"))
+fn unknown_verb(kind: &str, verb: &str) -> ApiError {
+    ApiError::bad_request(format!("unknown {kind} verb {verb:?}"))
 }
 
-fn on_record(verb: &str, what: &str, record: Record, modified: u64) -> Result<Operation> {
+fn record_operation(verb: &str, kind: &str, record: Record, modified: u64) -> Result<Operation> {
     let record = Box::new(record);
-    Ok(Operation::Change(match verb {
-        "get" => return Ok(Operation::Ask(Ask::Record(record))),
-        "set" => Change::Set { record, cas: None },
-        "cas" => Change::Set { record, cas: Some(modified) },
-        "delete" => Change::Remove { record, cas: None },
-        "delete-cas" => Change::Remove { record, cas: Some(modified) },
-        other => return Err(unknown(what, other)),
+    Ok(Operation::Write(match verb {
+        "get" => return Ok(Operation::Read(ReadOp::Record(record))),
+        "set" => WriteOp::Set { record, cas: None },
+        "cas" => WriteOp::Set { record, cas: Some(modified) },
+        "delete" => WriteOp::Remove { record, cas: None },
+        "delete-cas" => WriteOp::Remove { record, cas: Some(modified) },
+        other => return Err(unknown_verb(kind, other)),
     }))
 }
 
-fn key_operation(mut body: Fields, rules: &Rules) -> Result<Operation> {
-    let (verb, key) = (body.text("verb")?, body.text("key")?);
+fn key_operation(mut body: Fields, options: &ParseOptions) -> Result<Operation> {
+    let (verb, key) = (body.string("verb")?, body.string("key")?);
     if key.is_empty() && !matches!(verb.as_str(), "get-tree" | "delete-tree") {
-        return Err(Refusal::bad("Must provide key"));
+        return Err(ApiError::bad_request("Must provide key"));
     }
     if key.len() > KEY_MAX {
-        let text = format!("The key is {} bytes long; at most {KEY_MAX} are taken", key.len());
-        return Err(Refusal::bad(text));
+        let message = format!("The key is {} bytes long; the maximum is {KEY_MAX}", key.len());
+        return Err(ApiError::bad_request(message));
     }
     let (value, flags) = (body.bytes("value")?, body.number("flags", u64::MAX)?.unwrap_or(0));
-    if value.len() > rules.kv_value_max {
-        let text =
-            format!("Value for key {key:?} is too large ({} > {} bytes)", value.len(), rules.kv_value_max);
-        return Err(Refusal::new(StatusCode::PAYLOAD_TOO_LARGE, text));
+    if value.len() > options.kv_value_max {
+        let message =
+            format!("Value for key {key:?} is too large ({} > {} bytes)", value.len(), options.kv_value_max);
+        return Err(ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, message));
     }
     let modified = body.number("index", u64::MAX)?.unwrap_or(0);
-    let session = body.text("session")?;
+    let session = body.string("session")?;
     body.finish(&["lockindex"])?;
     if session.is_empty() && matches!(verb.as_str(), "lock" | "unlock") {
-        return Err(Refusal::bad("Missing session"));
+        return Err(ApiError::bad_request("Missing session"));
     }
-    let ask = match verb.as_str() {
-        "get" => Ask::Key { key },
-        "get-or-empty" => Ask::KeyOrEmpty { key },
-        "get-tree" => Ask::Tree { prefix: key },
-        "check-index" => Ask::Modified { key, modified },
-        "check-session" => Ask::Held { key, session },
-        "check-not-exists" => Ask::Absent { key },
-        _ => return key_change(&verb, (key, value, flags), modified, session).map(Operation::Change),
+    let read = match verb.as_str() {
+        "get" => ReadOp::Key { key },
+        "get-or-empty" => ReadOp::KeyOrEmpty { key },
+        "get-tree" => ReadOp::Tree { prefix: key },
+        "check-index" => ReadOp::Modified { key, modified },
+        "check-session" => ReadOp::Held { key, session },
+        "check-not-exists" => ReadOp::Absent { key },
+        _ => return key_write(&verb, (key, value, flags), modified, session).map(Operation::Write),
     };
-    Ok(Operation::Ask(ask))
+    Ok(Operation::Read(read))
 }
 
-fn key_change(
+fn key_write(
     verb: &str,
     (key, value, flags): (String, Vec<u8>, u64),
     modified: u64,
     session: String,
-) -> Result<Change> {
+) -> Result<WriteOp> {
     Ok(match verb {
-        "set" => Change::Put { key, value, flags, cas: None },
-        "cas" => Change::Put { key, value, flags, cas: Some(modified) },
-        "lock" => Change::Lock { key, value, flags, session, take: true },
-        "unlock" => Change::Lock { key, value, flags, session, take: false },
-        "delete" => Change::Delete { key, cas: None },
-        "delete-cas" => Change::Delete { key, cas: Some(modified) },
-        "delete-tree" => Change::DeleteTree { prefix: key },
-        other => return Err(unknown("KV", other)),
+        "set" => WriteOp::Put { key, value, flags, cas: None },
+        "cas" => WriteOp::Put { key, value, flags, cas: Some(modified) },
+        "lock" => WriteOp::Lock { key, value, flags, session, acquire: true },
+        "unlock" => WriteOp::Lock { key, value, flags, session, acquire: false },
+        "delete" => WriteOp::Delete { key, cas: None },
+        "delete-cas" => WriteOp::Delete { key, cas: Some(modified) },
+        "delete-tree" => WriteOp::DeleteTree { prefix: key },
+        other => return Err(unknown_verb("KV", other)),
     })
 }
 
@@ -173,10 +174,10 @@ struct FailureJson<'a> {
     what: &'a str,
 }
 
-/// Status and body of the answer: 200 with results, or 409 with errors.
+/// Encodes the response: 200 with results, or 409 with errors.
 #[must_use]
-pub fn result(result: &Transacted, pretty: bool) -> (StatusCode, Bytes) {
-    let (status, shown) = match result {
+pub fn result(result: &TransactionResult, pretty: bool) -> (StatusCode, Bytes) {
+    let (status, body) = match result {
         Ok(outcomes) => {
             let results = outcomes.iter().map(|outcome| match outcome {
                 Outcome::Key(key, entry) => OutcomeJson::Key(encode::entry(key, entry)),
@@ -187,9 +188,9 @@ pub fn result(result: &Transacted, pretty: bool) -> (StatusCode, Bytes) {
             (StatusCode::OK, ResultJson { results: Some(results.collect()), errors: None })
         }
         Err(failures) => {
-            let errors = failures.iter().map(|f| FailureJson { op_index: f.operation, what: &f.what });
+            let errors = failures.iter().map(|f| FailureJson { op_index: f.operation, what: &f.message });
             (StatusCode::CONFLICT, ResultJson { results: None, errors: Some(errors.collect()) })
         }
     };
-    (status, json(&shown, pretty))
+    (status, json(&body, pretty))
 }

@@ -1,22 +1,22 @@
-//! How long a session lives without a word from its owner, and how long a lock rests that was lost.
+//! Session TTLs and lock delays.
 //!
-//! ## Twice the time to live
+//! ## Twice the TTL
 //!
-//! A session ends when nothing was heard for *twice* its TTL. Consul promises at least the TTL and does the same,
-//! and clients count on it: Patroni, which wants its leader to be replaced after 30 s, asks for 15.
+//! A session expires after *twice* its TTL without a renewal. Consul guarantees at least the TTL and does the
+//! same, and clients rely on it: Patroni asks for 15 s to get a failover after 30 s.
 //!
-//! ## Renewing against expiring
+//! ## Renewal racing with expiry
 //!
-//! A renewal is no command: it only moves a deadline here. Both renewals and expiries are decided under this
-//! table's lock, which is held until an expiry has its place in the log. So either the renewal came first and
-//! there is no expiry, or the expiry is on its way and the owner is told that the session is gone, even should the
-//! disk refuse it for a while: no renewal is acknowledged behind the expiry it was to prevent.
+//! A renewal is not a command; it only moves a deadline here. Renewals and expiries are both decided under
+//! the leases' mutex, which is held until an expiry is submitted to the log. So either the renewal comes
+//! first and there is no expiry, or the expiry is in flight and the client is told that the session is gone,
+//! even if the commit is delayed. A renewal is never acknowledged after the expiry it was meant to prevent.
 //!
 //! ## Lock delay
 //!
-//! Every server notes when a lock is lost, so that a new leader knows of it; the leader decides who may take one.
-//! A lock whose holder is about to be ended already counts as resting, or a rival who asks every millisecond would
-//! have his command ordered right behind the end and never wait at all.
+//! Every server records lost locks, so a new leader knows of them; the leader decides on acquisitions. A lock
+//! whose holder is expiring already counts as delayed. Otherwise a client polling every millisecond could get
+//! its command ordered right after the expiry and skip the delay.
 
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
@@ -24,59 +24,59 @@ use std::time::Duration;
 use seawall_policy::Mono;
 use seawall_policy::lease::Table;
 
-use super::{EXPIRE_AGAIN, PAUSE_MAX};
+use super::{EXPIRY_RETRY_INTERVAL, PAUSE_MAX};
 use crate::machine::{Command, Effects, Machine, Session};
 
-/// A session ends after this many TTLs without a renewal (Consul's).
-pub const TTLS: u32 = 2;
-/// Locks that rest at once; of more than that, the latest may be taken at once.
-pub const RESTING_MAX: usize = 100_000;
+/// A session expires after this many TTLs without a renewal (as in Consul).
+pub const TTL_MULTIPLIER: u32 = 2;
+/// Maximum concurrent lock delays. Beyond it, newly lost locks get no delay.
+pub const LOCK_DELAYS_MAX: usize = 100_000;
 
-/// The deadlines of every session.
-pub struct Sessions {
+/// The TTL deadlines of all sessions, and the active lock delays.
+pub struct SessionLeases {
     table: Table<String>,
-    /// Expired, but not yet gone: when to propose their end again.
-    ending: BTreeMap<String, Mono>,
-    /// Until when nobody may take a key's lock.
-    resting: HashMap<String, Mono>,
+    /// Expired but not yet destroyed, with the time to propose the destruction again.
+    expiring: BTreeMap<String, Mono>,
+    /// When each key's lock delay ends.
+    lock_delays: HashMap<String, Mono>,
 }
 
-impl Sessions {
-    /// Deadlines for everyone in `machine`, as after a restart: each a full time from now.
+impl SessionLeases {
+    /// Gives every session in `machine` a full TTL from `now`.
     #[must_use]
-    pub fn new(machine: &Machine, now: Mono) -> Sessions {
+    pub fn new(machine: &Machine, now: Mono) -> SessionLeases {
         let table = Table::new(PAUSE_MAX);
-        let mut sessions = Sessions { table, ending: BTreeMap::new(), resting: HashMap::new() };
+        let mut sessions = SessionLeases { table, expiring: BTreeMap::new(), lock_delays: HashMap::new() };
         for session in machine.sessions() {
             sessions.grant(session, now);
         }
         sessions
     }
 
-    pub(super) fn follow(&mut self, machine: &Machine, effects: &Effects, now: Mono) {
+    pub(super) fn on_applied(&mut self, machine: &Machine, effects: &Effects, now: Mono) {
         for id in &effects.sessions {
             match machine.session(id) {
                 Some(session) => self.grant(session, now),
                 None => {
                     self.table.remove(id);
-                    self.ending.remove(id);
+                    self.expiring.remove(id);
                 }
             }
         }
-        for (key, delay) in effects.lost.iter().filter(|(_, delay)| **delay > 0) {
-            if self.resting.len() >= RESTING_MAX {
-                // Only who leads looks at them otherwise.
-                self.resting.retain(|_, until| now < *until);
+        for (key, delay) in effects.lock_delays.iter().filter(|(_, delay)| **delay > 0) {
+            if self.lock_delays.len() >= LOCK_DELAYS_MAX {
+                // Otherwise only the leader prunes them.
+                self.lock_delays.retain(|_, until| now < *until);
             }
-            if self.resting.len() < RESTING_MAX {
-                self.resting.insert(key.clone(), now + Duration::from_nanos(*delay));
+            if self.lock_delays.len() < LOCK_DELAYS_MAX {
+                self.lock_delays.insert(key.clone(), now + Duration::from_nanos(*delay));
             }
         }
     }
 
-    pub(super) fn take_charge(&mut self, machine: &Machine, now: Mono) {
+    pub(super) fn reset_all(&mut self, machine: &Machine, now: Mono) {
         self.table.refresh_all(now);
-        for id in std::mem::take(&mut self.ending).into_keys() {
+        for id in std::mem::take(&mut self.expiring).into_keys() {
             if let Some(session) = machine.session(&id) {
                 self.grant(session, now);
             }
@@ -85,49 +85,49 @@ impl Sessions {
 
     fn grant(&mut self, session: &Session, now: Mono) {
         if let Some(ms) = session.spec.ttl_ms {
-            self.table.grant(session.spec.id.clone(), Duration::from_millis(ms) * TTLS, now);
+            self.table.grant(session.spec.id.clone(), Duration::from_millis(ms) * TTL_MULTIPLIER, now);
         }
     }
 
-    /// A session's owner was heard from. False when it is too late.
+    /// Renews a session. Returns false if it has already expired.
     pub fn renew(&mut self, session: &Session, now: Mono) -> bool {
-        if self.ending.contains_key(&session.spec.id) {
+        if self.expiring.contains_key(&session.spec.id) {
             return false;
         }
         if !self.table.renew(&session.spec.id, now) {
-            // Applied a moment ago, and not yet followed here; or it has no deadline at all.
+            // Just created and not yet tracked here, or it has no TTL.
             self.grant(session, now);
         }
         true
     }
 
-    /// Whether `session` must wait before it may take this key's lock.
+    /// Whether a lock delay keeps `session` from acquiring `key`.
     #[must_use]
-    pub fn is_resting(&self, machine: &Machine, key: &str, session: &str, now: Mono) -> bool {
+    pub fn is_lock_delayed(&self, machine: &Machine, key: &str, session: &str, now: Mono) -> bool {
         if machine.session(session).is_none() {
-            // It should hear that, and not that it must wait.
+            // An unknown session should get that error, not a lock delay.
             return false;
         }
         match machine.key(key).and_then(|entry| entry.session.clone()) {
-            Some(holder) => holder != session && self.ending.contains_key(&holder),
-            None => self.resting.get(key).is_some_and(|until| now < *until),
+            Some(holder) => holder != session && self.expiring.contains_key(&holder),
+            None => self.lock_delays.get(key).is_some_and(|until| now < *until),
         }
     }
 
     pub(super) fn due(&mut self, machine: &Machine, now: Mono) -> Vec<Command> {
-        self.resting.retain(|_, until| now < *until);
-        self.ending.extend(self.table.expired(now).into_iter().map(|id| (id, now)));
-        self.ending.retain(|id, _| machine.session(id).is_some());
+        self.lock_delays.retain(|_, until| now < *until);
+        self.expiring.extend(self.table.expired(now).into_iter().map(|id| (id, now)));
+        self.expiring.retain(|id, _| machine.session(id).is_some());
         let mut commands = Vec::new();
-        for (id, again_at) in self.ending.iter_mut().filter(|(_, again_at)| **again_at <= now) {
-            *again_at = now + EXPIRE_AGAIN;
+        for (id, retry_at) in self.expiring.iter_mut().filter(|(_, retry_at)| **retry_at <= now) {
+            *retry_at = now + EXPIRY_RETRY_INTERVAL;
             commands.push(Command::DestroySession { id: id.clone() });
         }
         commands
     }
 
-    pub(super) fn postpone(&mut self, id: String, now: Mono) {
-        self.ending.insert(id, now);
+    pub(super) fn requeue(&mut self, id: String, now: Mono) {
+        self.expiring.insert(id, now);
     }
 }
 
@@ -152,26 +152,30 @@ mod tests {
         machine
     }
 
-    fn ticks(sessions: &mut Sessions, machine: &Machine, ms: std::ops::Range<u64>) -> Vec<(u64, Command)> {
+    fn ticks(
+        sessions: &mut SessionLeases,
+        machine: &Machine,
+        ms: std::ops::Range<u64>,
+    ) -> Vec<(u64, Command)> {
         let tick = |ms| sessions.due(machine, at(ms)).into_iter().map(move |c| (ms, c)).collect::<Vec<_>>();
         ms.step_by(100).flat_map(tick).collect()
     }
 
-    fn end() -> Command {
+    fn destroy() -> Command {
         Command::DestroySession { id: "s".into() }
     }
 
     #[test]
-    fn a_session_not_heard_from_ends_after_twice_its_ttl() {
+    fn session_expires_after_twice_its_ttl() {
         let m = machine();
-        let mut sessions = Sessions::new(&m, at(0));
-        assert_eq!(ticks(&mut sessions, &m, 0..20_100), [(20_000, end())]);
+        let mut sessions = SessionLeases::new(&m, at(0));
+        assert_eq!(ticks(&mut sessions, &m, 0..20_100), [(20_000, destroy())]);
     }
 
     #[test]
-    fn who_renews_in_time_lives_on_and_nothing_is_written() {
+    fn timely_renewals_produce_no_commands() {
         let m = machine();
-        let mut sessions = Sessions::new(&m, at(0));
+        let mut sessions = SessionLeases::new(&m, at(0));
         for s in 0..20 {
             assert_eq!(ticks(&mut sessions, &m, s * 15_000..(s + 1) * 15_000), []);
             assert!(sessions.renew(m.session("s").unwrap(), at((s + 1) * 15_000)));
@@ -179,45 +183,52 @@ mod tests {
     }
 
     #[test]
-    fn who_renews_after_the_end_was_ordered_is_told_so_even_if_the_disk_refused_it() {
+    fn renewal_fails_once_expiry_is_proposed() {
         let mut m = machine();
-        let mut sessions = Sessions::new(&m, at(0));
+        let mut sessions = SessionLeases::new(&m, at(0));
         assert_eq!(ticks(&mut sessions, &m, 0..20_100).len(), 1);
         assert!(!sessions.renew(m.session("s").unwrap(), at(20_100)));
-        assert_eq!(ticks(&mut sessions, &m, 20_100..30_100), [(30_000, end())], "it comes again");
-        sessions.postpone("s".into(), at(30_050));
+        assert_eq!(
+            ticks(&mut sessions, &m, 20_100..30_100),
+            [(30_000, destroy())],
+            "the expiry is proposed again"
+        );
+        sessions.requeue("s".into(), at(30_050));
         assert_eq!(
             ticks(&mut sessions, &m, 30_100..30_200),
-            [(30_100, end())],
-            "at once, if there was no room"
+            [(30_100, destroy())],
+            "a requeued expiry is due immediately"
         );
-        let (_, fx) = m.apply(6, &end());
-        sessions.follow(&m, &fx, at(30_200));
+        let (_, effects) = m.apply(6, &destroy());
+        sessions.on_applied(&m, &effects, at(30_200));
         assert_eq!(ticks(&mut sessions, &m, 30_200..60_000), []);
     }
 
     #[test]
-    fn a_registry_that_slept_ends_nobody() {
+    fn process_pause_expires_no_sessions() {
         let m = machine();
-        let mut sessions = Sessions::new(&m, at(0));
+        let mut sessions = SessionLeases::new(&m, at(0));
         assert_eq!(ticks(&mut sessions, &m, 0..5_000), []);
         assert_eq!(sessions.due(&m, at(120_000)), []);
-        assert_eq!(ticks(&mut sessions, &m, 120_100..141_000)[0].0, 140_000, "a full fresh time");
+        assert_eq!(ticks(&mut sessions, &m, 120_100..141_000)[0].0, 140_000, "the TTL restarts in full");
     }
 
     #[test]
-    fn a_lost_lock_rests_for_its_delay() {
+    fn lost_lock_is_blocked_for_its_delay() {
         let mut m = machine();
-        let mut sessions = Sessions::new(&m, at(0));
-        assert!(!sessions.is_resting(&m, "lock", "other", at(0)), "held is not resting");
+        let mut sessions = SessionLeases::new(&m, at(0));
+        assert!(!sessions.is_lock_delayed(&m, "lock", "other", at(0)), "a held lock has no delay");
         assert_eq!(ticks(&mut sessions, &m, 0..20_100).len(), 1);
-        assert!(sessions.is_resting(&m, "lock", "other", at(20_000)), "its holder is about to end");
-        let (_, fx) = m.apply(6, &end());
-        sessions.follow(&m, &fx, at(20_100));
-        assert!(sessions.is_resting(&m, "lock", "other", at(35_000)));
-        assert!(!sessions.is_resting(&m, "lock", "s", at(35_000)), "who is gone has nothing to wait for");
-        assert!(!sessions.is_resting(&m, "lock", "other", at(35_100)));
+        assert!(sessions.is_lock_delayed(&m, "lock", "other", at(20_000)), "its holder is expiring");
+        let (_, effects) = m.apply(6, &destroy());
+        sessions.on_applied(&m, &effects, at(20_100));
+        assert!(sessions.is_lock_delayed(&m, "lock", "other", at(35_000)));
+        assert!(
+            !sessions.is_lock_delayed(&m, "lock", "s", at(35_000)),
+            "a destroyed session is not subject to the delay"
+        );
+        assert!(!sessions.is_lock_delayed(&m, "lock", "other", at(35_100)));
         assert_eq!(ticks(&mut sessions, &m, 35_100..35_200), []);
-        assert!(sessions.resting.is_empty());
+        assert!(sessions.lock_delays.is_empty());
     }
 }

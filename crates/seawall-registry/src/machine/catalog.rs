@@ -1,8 +1,8 @@
-//! Nodes, the services on them, and the checks of both.
+//! The catalog: nodes, their services, and the checks of both.
 //!
-//! Everything hangs on its node, as in Consul; a second map from service name to instances answers the
-//! question asked a thousand times as often. Each instance lists its own checks: where many services share
-//! one node, gathering an instance's checks must not walk all of the node's.
+//! Records are stored under their node, as in Consul. A second index from service name to instances serves
+//! the far more frequent lookup by name. Each instance lists its own checks, so reading it does not scan all
+//! checks of a node with many services.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,17 +11,18 @@ use serde::{Deserialize, Serialize};
 use super::command::{CheckSpec, NodeSpec, Registration, Reply, ServiceSpec};
 use super::map::{Map, Set};
 use super::model::{Check, Node, Service, Shared, Status};
-use super::{Effects, Machine, Touch};
+use super::{ChangedTopic, Effects, Machine};
 
-/// A node with what runs on it.
+/// A node with its services and checks.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Placed {
+pub(super) struct NodeEntry {
     pub(super) node: Shared<Node>,
     pub(super) index: u64,
     services: Map<Instance>,
     checks: Map<Shared<Check>>,
-    /// Ids of the checks that judge the node itself.
-    own: Set<String>,
+    /// Ids of the node-level checks.
+    #[serde(rename = "own")]
+    node_checks: Set<String>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -30,54 +31,54 @@ struct Instance {
     checks: BTreeSet<String>,
 }
 
-/// A service name: where it runs, and which tags its instances carry how often.
+/// The index entry of a service name: its instances, and how many carry each tag.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Named {
+pub(super) struct ServiceEntry {
     pub(super) index: u64,
     /// Node and service id.
     members: Set<(String, String)>,
     tags: BTreeMap<String, u32>,
 }
 
-/// One instance with what decides over its use.
+/// An instance with its node and the checks that determine its health.
 #[derive(Debug, Clone)]
 pub struct InstanceView {
-    /// Where it runs.
+    /// The node it runs on.
     pub node: Shared<Node>,
     /// The instance.
     pub service: Shared<Service>,
-    /// The node's checks, then its own.
+    /// The node's checks, then the instance's.
     pub checks: Vec<Shared<Check>>,
 }
 
-/// Reading.
+/// Queries.
 impl Machine {
     /// All nodes, by name.
     pub fn nodes(&self) -> impl Iterator<Item = &Shared<Node>> {
-        self.nodes.values().map(|placed| &placed.node)
+        self.nodes.values().map(|entry| &entry.node)
     }
 
     /// One node.
     #[must_use]
     pub fn node(&self, name: &str) -> Option<&Shared<Node>> {
-        self.nodes.get(name).map(|placed| &placed.node)
+        self.nodes.get(name).map(|entry| &entry.node)
     }
 
     /// The node with this name, or else one whose name differs only in case.
     #[must_use]
     pub fn node_ignoring_case(&self, name: &str) -> Option<&Shared<Node>> {
-        self.node(name).or_else(|| self.nodes.ignoring_case(name).next().map(|placed| &placed.node))
+        self.node(name).or_else(|| self.nodes.ignoring_case(name).next().map(|entry| &entry.node))
     }
 
     /// The nodes with an instance whose id and name are both `service`.
     pub fn nodes_with(&self, service: &str) -> impl Iterator<Item = &str> {
-        let members = self.names.get(service).into_iter().flat_map(|named| named.members.iter());
+        let members = self.names.get(service).into_iter().flat_map(|entry| entry.members.iter());
         members.filter(move |(_, id)| id == service).map(|(node, _)| node.as_str())
     }
 
     /// The services of a node, by id.
     pub fn services_on(&self, node: &str) -> impl Iterator<Item = &Shared<Service>> {
-        self.nodes.get(node).into_iter().flat_map(|placed| placed.services.values().map(|i| &i.service))
+        self.nodes.get(node).into_iter().flat_map(|entry| entry.services.values().map(|i| &i.service))
     }
 
     /// One service of a node.
@@ -88,7 +89,7 @@ impl Machine {
 
     /// The checks of a node and of the services on it, by id.
     pub fn checks_on(&self, node: &str) -> impl Iterator<Item = &Shared<Check>> {
-        self.nodes.get(node).into_iter().flat_map(|placed| placed.checks.values())
+        self.nodes.get(node).into_iter().flat_map(|entry| entry.checks.values())
     }
 
     /// One check.
@@ -97,124 +98,143 @@ impl Machine {
         self.nodes.get(node)?.checks.get(id)
     }
 
-    /// Every check there is, by node and id.
+    /// All checks, by node and id.
     pub fn checks(&self) -> impl Iterator<Item = &Shared<Check>> {
-        self.nodes.values().flat_map(|placed| placed.checks.values())
+        self.nodes.values().flat_map(|entry| entry.checks.values())
     }
 
     /// The service names with their tags.
     pub fn names(&self) -> impl Iterator<Item = (&String, impl Iterator<Item = &String>)> {
-        self.names.iter().map(|(name, named)| (name, named.tags.keys()))
+        self.names.iter().map(|(name, entry)| (name, entry.tags.keys()))
     }
 
-    /// The instances of a service, whatever the case of its name; by spelling, node and id.
+    /// The instances of a service, matching its name case-insensitively; ordered by name, node and id.
     pub fn instances_of(&self, name: &str) -> impl Iterator<Item = InstanceView> {
-        let members = self.names.ignoring_case(name).flat_map(|named| named.members.iter());
+        let members = self.names.ignoring_case(name).flat_map(|entry| entry.members.iter());
         members.filter_map(|(node, id)| self.instance(node, id))
     }
 
     /// One instance with its node and checks.
     #[must_use]
     pub fn instance(&self, node: &str, id: &str) -> Option<InstanceView> {
-        let placed = self.nodes.get(node)?;
-        let instance = placed.services.get(id)?;
-        let checks = placed.own.iter().chain(&instance.checks);
+        let entry = self.nodes.get(node)?;
+        let instance = entry.services.get(id)?;
+        let checks = entry.node_checks.iter().chain(&instance.checks);
         Some(InstanceView {
-            node: placed.node.clone(),
+            node: entry.node.clone(),
             service: instance.service.clone(),
-            checks: checks.filter_map(|check| placed.checks.get(check)).cloned().collect(),
+            checks: checks.filter_map(|check| entry.checks.get(check)).cloned().collect(),
         })
     }
 }
 
-/// Changing.
+/// Mutations.
 impl Machine {
-    pub(super) fn register(&mut self, index: u64, r: &Registration, fx: &mut Effects) -> Reply {
-        let node = &r.node.name;
-        // Asked before anything changes: a registration happens as a whole or not at all.
-        let lost = r.checks.iter().find(|check| {
-            let named = r.service.as_ref().is_some_and(|service| service.id == check.service_id);
-            !check.service_id.is_empty() && !named && self.service(node, &check.service_id).is_none()
+    pub(super) fn register(
+        &mut self,
+        index: u64,
+        registration: &Registration,
+        effects: &mut Effects,
+    ) -> Reply {
+        let node = &registration.node.name;
+        // Validate before changing anything: a registration is atomic.
+        let orphan = registration.checks.iter().find(|check| {
+            let is_included =
+                registration.service.as_ref().is_some_and(|service| service.id == check.service_id);
+            !check.service_id.is_empty() && !is_included && self.service(node, &check.service_id).is_none()
         });
-        if let Some(check) = lost {
+        if let Some(check) = orphan {
             return Reply::NoService(check.service_id.clone());
         }
-        self.put_node(index, &r.node, r.skip_node_update, fx);
-        if let Some(service) = &r.service {
-            self.put_service(index, node, service, fx);
-            if r.replace_checks {
-                let named: BTreeSet<&str> = r.checks.iter().map(|check| check.id.as_str()).collect();
-                let placed = self.nodes.get(node).and_then(|placed| placed.services.get(&service.id));
-                let old = placed.map(|instance| instance.checks.clone()).unwrap_or_default();
-                for id in old.iter().filter(|id| !named.contains(id.as_str())) {
-                    self.remove_check(index, node, id, fx);
+        self.put_node(index, &registration.node, registration.skip_node_update, effects);
+        if let Some(service) = &registration.service {
+            self.put_service(index, node, service, effects);
+            if registration.replace_checks {
+                let listed_ids: BTreeSet<&str> =
+                    registration.checks.iter().map(|check| check.id.as_str()).collect();
+                let entry = self.nodes.get(node).and_then(|entry| entry.services.get(&service.id));
+                let old = entry.map(|instance| instance.checks.clone()).unwrap_or_default();
+                for id in old.iter().filter(|id| !listed_ids.contains(id.as_str())) {
+                    self.remove_check(index, node, id, effects);
                 }
             }
         }
-        for check in &r.checks {
-            self.put_check(index, node, check, fx);
+        for check in &registration.checks {
+            self.put_check(index, node, check, effects);
         }
         Reply::Done
     }
 
-    pub(super) fn deregister_node(&mut self, index: u64, node: &str, fx: &mut Effects) -> Reply {
-        let Some(placed) = self.nodes.get(node) else { return Reply::NoNode };
-        let services: Vec<String> = placed.services.iter().map(|(id, _)| id.clone()).collect();
-        let checks: Vec<String> = placed.own.iter().cloned().collect();
+    pub(super) fn deregister_node(&mut self, index: u64, node: &str, effects: &mut Effects) -> Reply {
+        let Some(entry) = self.nodes.get(node) else { return Reply::NoNode };
+        let services: Vec<String> = entry.services.iter().map(|(id, _)| id.clone()).collect();
+        let checks: Vec<String> = entry.node_checks.iter().cloned().collect();
         for id in &services {
-            self.deregister_service(index, node, id, fx);
+            self.deregister_service(index, node, id, effects);
         }
         for id in &checks {
-            self.remove_check(index, node, id, fx);
+            self.remove_check(index, node, id, effects);
         }
-        self.end_sessions_on(index, node, fx);
+        self.invalidate_node_sessions(index, node, effects);
         self.nodes.remove(node);
-        self.nodes_gone.bury(node, index);
-        self.touch_node(index, node, fx);
-        self.touch_nodes(index, fx);
+        self.node_tombstones.insert(node, index);
+        self.touch_node(index, node, effects);
+        self.touch_nodes(index, effects);
         Reply::Done
     }
 
-    pub(super) fn deregister_service(&mut self, index: u64, node: &str, id: &str, fx: &mut Effects) -> Reply {
-        let Some(placed) = self.nodes.get_mut(node) else { return Reply::NoNode };
-        let Some(instance) = placed.services.get(id) else { return Reply::NoService(id.to_owned()) };
+    pub(super) fn deregister_service(
+        &mut self,
+        index: u64,
+        node: &str,
+        id: &str,
+        effects: &mut Effects,
+    ) -> Reply {
+        let Some(entry) = self.nodes.get_mut(node) else { return Reply::NoNode };
+        let Some(instance) = entry.services.get(id) else { return Reply::NoService(id.to_owned()) };
         let checks = instance.checks.clone();
         for check in &checks {
-            self.remove_check(index, node, check, fx);
+            self.remove_check(index, node, check, effects);
         }
-        if let Some(instance) = self.nodes.get_mut(node).and_then(|placed| placed.services.remove(id)) {
+        if let Some(instance) = self.nodes.get_mut(node).and_then(|entry| entry.services.remove(id)) {
             self.instances -= 1;
-            self.detach(index, node, &instance.service, fx);
-            self.touch_node(index, node, fx);
-            self.touch_instances(index, fx);
+            self.detach(index, node, &instance.service, effects);
+            self.touch_node(index, node, effects);
+            self.touch_instances(index, effects);
         }
         Reply::Done
     }
 
-    pub(super) fn deregister_check(&mut self, index: u64, node: &str, id: &str, fx: &mut Effects) -> Reply {
+    pub(super) fn deregister_check(
+        &mut self,
+        index: u64,
+        node: &str,
+        id: &str,
+        effects: &mut Effects,
+    ) -> Reply {
         if self.check(node, id).is_none() {
             return Reply::NoCheck;
         }
-        self.remove_check(index, node, id, fx);
+        self.remove_check(index, node, id, effects);
         Reply::Done
     }
 
-    pub(super) fn report(
+    pub(super) fn update_check(
         &mut self,
         index: u64,
         (node, id): (&str, &str),
         status: Status,
         output: &str,
-        fx: &mut Effects,
+        effects: &mut Effects,
     ) -> Reply {
         let Some(old) = self.check(node, id) else { return Reply::NoCheck };
         let check = Check { status, output: output.to_owned(), ..Check::clone(old) };
-        self.set_check(index, check, fx);
+        self.set_check(index, check, effects);
         Reply::Done
     }
 
-    pub(super) fn put_node(&mut self, index: u64, spec: &NodeSpec, skip: bool, fx: &mut Effects) {
-        let old = self.nodes.get(&spec.name).map(|placed| placed.node.clone());
+    pub(super) fn put_node(&mut self, index: u64, spec: &NodeSpec, skip_update: bool, effects: &mut Effects) {
+        let old = self.nodes.get(&spec.name).map(|entry| entry.node.clone());
         let mut node = Node {
             name: spec.name.clone(),
             id: spec.id.clone(),
@@ -226,38 +246,38 @@ impl Machine {
             modified: index,
         };
         let Some(old) = old else {
-            self.nodes_gone.open(&node.name);
+            self.node_tombstones.remove(&node.name);
             let name = node.name.clone();
-            let placed = Placed {
+            let entry = NodeEntry {
                 node: Shared::new(node),
                 index,
                 services: Map::default(),
                 checks: Map::default(),
-                own: Set::default(),
+                node_checks: Set::default(),
             };
-            self.nodes.insert(name.clone(), placed);
-            self.touch_node(index, &name, fx);
-            self.touch_nodes(index, fx);
+            self.nodes.insert(name.clone(), entry);
+            self.touch_node(index, &name, effects);
+            self.touch_nodes(index, effects);
             return;
         };
         if node.id.is_empty() {
             node.id.clone_from(&old.id);
         }
         (node.created, node.modified) = (old.created, old.modified);
-        if skip || node == *old {
+        if skip_update || node == *old {
             return;
         }
         node.modified = index;
         let name = node.name.clone();
-        if let Some(placed) = self.nodes.get_mut(&name) {
-            placed.node = Shared::new(node);
+        if let Some(entry) = self.nodes.get_mut(&name) {
+            entry.node = Shared::new(node);
         }
-        self.touch_node(index, &name, fx);
-        self.touch_nodes(index, fx);
-        self.touch_services_on(index, &name, fx);
+        self.touch_node(index, &name, effects);
+        self.touch_nodes(index, effects);
+        self.touch_services_on(index, &name, effects);
     }
 
-    pub(super) fn put_service(&mut self, index: u64, node: &str, spec: &ServiceSpec, fx: &mut Effects) {
+    pub(super) fn put_service(&mut self, index: u64, node: &str, spec: &ServiceSpec, effects: &mut Effects) {
         let old = self.service(node, &spec.id).cloned();
         let mut service = Service {
             id: spec.id.clone(),
@@ -279,42 +299,42 @@ impl Machine {
         }
         service.modified = index;
         let service = Shared::new(service);
-        let Some(placed) = self.nodes.get_mut(node) else { return };
-        let checks = placed.services.remove(&spec.id).map(|old| old.checks).unwrap_or_default();
+        let Some(entry) = self.nodes.get_mut(node) else { return };
+        let checks = entry.services.remove(&spec.id).map(|old| old.checks).unwrap_or_default();
         let instance = Instance { service: service.clone(), checks: checks.clone() };
-        placed.services.insert(spec.id.clone(), instance);
+        entry.services.insert(spec.id.clone(), instance);
         match &old {
             None => {
                 self.instances += 1;
-                self.attach(index, node, &service, fx);
+                self.attach(index, node, &service, effects);
             }
-            Some(old) if old.name == service.name => self.retag(index, node, old, &service, fx),
+            Some(old) if old.name == service.name => self.retag(index, node, old, &service, effects),
             Some(old) => {
-                self.detach(index, node, old, fx);
-                self.attach(index, node, &service, fx);
+                self.detach(index, node, old, effects);
+                self.attach(index, node, &service, effects);
             }
         }
-        self.touch_node(index, node, fx);
-        self.touch_instances(index, fx);
+        self.touch_node(index, node, effects);
+        self.touch_instances(index, effects);
         // Checks repeat their service's name and tags.
         for id in &checks {
             if let Some(old) = self.check(node, id) {
                 let check = Check::clone(old);
-                self.set_check(index, check, fx);
+                self.set_check(index, check, effects);
             }
         }
     }
 
-    pub(super) fn put_check(&mut self, index: u64, node: &str, spec: &CheckSpec, fx: &mut Effects) {
+    pub(super) fn put_check(&mut self, index: u64, node: &str, spec: &CheckSpec, effects: &mut Effects) {
         let old = self.check(node, &spec.id).cloned();
-        let kept = old.as_ref().filter(|_| spec.keep);
+        let preserved = old.as_ref().filter(|_| spec.keep_status);
         let check = Check {
             node: node.to_owned(),
             id: spec.id.clone(),
             name: spec.name.clone(),
-            status: kept.map_or(spec.status, |old| old.status),
+            status: preserved.map_or(spec.status, |old| old.status),
             notes: spec.notes.clone(),
-            output: kept.map_or_else(|| spec.output.clone(), |old| old.output.clone()),
+            output: preserved.map_or_else(|| spec.output.clone(), |old| old.output.clone()),
             service_id: spec.service_id.clone(),
             service_name: String::new(),
             service_tags: Vec::new(),
@@ -326,146 +346,147 @@ impl Machine {
             modified: 0,
         };
         if old.is_some_and(|old| old.service_id != check.service_id) {
-            // It moves to another service; whom it guards stays guarded.
-            self.take_check(index, node, &spec.id, fx);
+            // The check moves to another service; sessions that depend on it stay valid.
+            self.unlink_check(index, node, &spec.id, effects);
         }
-        self.set_check(index, check, fx);
+        self.set_check(index, check, effects);
     }
 
-    /// Stores a check if it differs from what is there, with its service's present name and tags.
-    fn set_check(&mut self, index: u64, mut check: Check, fx: &mut Effects) {
+    /// Stores a check, with its service's current name and tags, if it changed.
+    fn set_check(&mut self, index: u64, mut check: Check, effects: &mut Effects) {
         let (node, id) = (check.node.clone(), check.id.clone());
-        fx.checks.insert((node.clone(), id.clone()));
-        let Some(placed) = self.nodes.get_mut(&node) else { return };
-        if let Some(instance) = placed.services.get_mut(&check.service_id) {
+        effects.checks.insert((node.clone(), id.clone()));
+        let Some(entry) = self.nodes.get_mut(&node) else { return };
+        if let Some(instance) = entry.services.get_mut(&check.service_id) {
             check.service_name.clone_from(&instance.service.name);
             check.service_tags.clone_from(&instance.service.tags);
             instance.checks.insert(id.clone());
         } else {
-            placed.own.insert(id.clone());
+            entry.node_checks.insert(id.clone());
         }
-        let old = placed.checks.get(&id);
+        let old = entry.checks.get(&id);
         (check.created, check.modified) = old.map_or((index, index), |old| (old.created, old.modified));
         if old.is_some_and(|old| **old == check) {
             return;
         }
         check.modified = index;
         let check = Shared::new(check);
-        if placed.checks.insert(id, check.clone()).is_none() {
+        if entry.checks.insert(id, check.clone()).is_none() {
             self.checks_count += 1;
         }
-        self.touch_check(index, &check, fx);
+        self.touch_check(index, &check, effects);
         if check.status == Status::Critical {
-            self.end_guarded(index, &check.node, &check.id, fx);
+            self.invalidate_check_sessions(index, &check.node, &check.id, effects);
         }
     }
 
-    fn remove_check(&mut self, index: u64, node: &str, id: &str, fx: &mut Effects) {
-        self.take_check(index, node, id, fx);
-        self.end_guarded(index, node, id, fx);
+    fn remove_check(&mut self, index: u64, node: &str, id: &str, effects: &mut Effects) {
+        self.unlink_check(index, node, id, effects);
+        self.invalidate_check_sessions(index, node, id, effects);
     }
 
-    fn take_check(&mut self, index: u64, node: &str, id: &str, fx: &mut Effects) {
-        let Some(placed) = self.nodes.get_mut(node) else { return };
-        let Some(check) = placed.checks.remove(id) else { return };
+    fn unlink_check(&mut self, index: u64, node: &str, id: &str, effects: &mut Effects) {
+        let Some(entry) = self.nodes.get_mut(node) else { return };
+        let Some(check) = entry.checks.remove(id) else { return };
         self.checks_count -= 1;
-        placed.own.remove(&id.to_owned());
-        if let Some(instance) = placed.services.get_mut(&check.service_id) {
+        entry.node_checks.remove(&id.to_owned());
+        if let Some(instance) = entry.services.get_mut(&check.service_id) {
             instance.checks.remove(id);
         }
-        fx.checks.insert((node.to_owned(), id.to_owned()));
-        self.touch_check(index, &check, fx);
+        effects.checks.insert((node.to_owned(), id.to_owned()));
+        self.touch_check(index, &check, effects);
     }
 
-    fn attach(&mut self, index: u64, node: &str, service: &Service, fx: &mut Effects) {
-        self.names_gone.open(&service.name);
-        let known = self.names.get(&service.name).is_some();
-        let empty = || Named { index, members: Set::default(), tags: BTreeMap::new() };
-        let named = self.names.get_or_insert_with(&service.name, empty);
-        named.members.insert((node.to_owned(), service.id.clone()));
-        let mut changed = !known;
+    fn attach(&mut self, index: u64, node: &str, service: &Service, effects: &mut Effects) {
+        self.name_tombstones.remove(&service.name);
+        let exists = self.names.get(&service.name).is_some();
+        let empty = || ServiceEntry { index, members: Set::default(), tags: BTreeMap::new() };
+        let entry = self.names.get_or_insert_with(&service.name, empty);
+        entry.members.insert((node.to_owned(), service.id.clone()));
+        let mut changed = !exists;
         for tag in &service.tags {
-            let count = named.tags.entry(tag.clone()).or_insert(0);
+            let count = entry.tags.entry(tag.clone()).or_insert(0);
             changed |= *count == 0;
             *count += 1;
         }
-        self.touch_name(index, &service.name, changed, fx);
+        self.touch_name(index, &service.name, changed, effects);
     }
 
-    fn detach(&mut self, index: u64, node: &str, service: &Service, fx: &mut Effects) {
-        let Some(named) = self.names.get_mut(&service.name) else { return };
-        named.members.remove(&(node.to_owned(), service.id.clone()));
-        let mut changed = untag(&mut named.tags, &service.tags);
-        if named.members.is_empty() {
+    fn detach(&mut self, index: u64, node: &str, service: &Service, effects: &mut Effects) {
+        let Some(entry) = self.names.get_mut(&service.name) else { return };
+        entry.members.remove(&(node.to_owned(), service.id.clone()));
+        let mut changed = untag(&mut entry.tags, &service.tags);
+        if entry.members.is_empty() {
             self.names.remove(&service.name);
-            self.names_gone.bury(&service.name, index);
+            self.name_tombstones.insert(&service.name, index);
             changed = true;
         }
-        self.touch_name(index, &service.name, changed, fx);
+        self.touch_name(index, &service.name, changed, effects);
     }
 
-    /// A service that keeps its name: what both have in common was never gone.
-    fn retag(&mut self, index: u64, node: &str, old: &Service, new: &Service, fx: &mut Effects) {
-        self.attach(index, node, new, fx);
-        if let Some(named) = self.names.get_mut(&new.name) {
-            let changed = untag(&mut named.tags, &old.tags);
-            self.touch_name(index, &new.name, changed, fx);
+    /// Updates the tags of a service that keeps its name. Adding before removing keeps unchanged tags from
+    /// counting as changes.
+    fn retag(&mut self, index: u64, node: &str, old: &Service, new: &Service, effects: &mut Effects) {
+        self.attach(index, node, new, effects);
+        if let Some(entry) = self.names.get_mut(&new.name) {
+            let changed = untag(&mut entry.tags, &old.tags);
+            self.touch_name(index, &new.name, changed, effects);
         }
     }
 
-    fn touch_nodes(&mut self, index: u64, fx: &mut Effects) {
+    fn touch_nodes(&mut self, index: u64, effects: &mut Effects) {
         self.nodes_index = index;
-        fx.touch(Touch::Nodes);
-        self.touch_instances(index, fx);
-        // Lists of checks can be narrowed by what their nodes say of themselves.
+        effects.touch(ChangedTopic::Nodes);
+        self.touch_instances(index, effects);
+        // Check queries can filter on node metadata.
         self.checks_index = index;
-        fx.touch(Touch::Checks);
+        effects.touch(ChangedTopic::Checks);
     }
 
-    fn touch_instances(&mut self, index: u64, fx: &mut Effects) {
+    fn touch_instances(&mut self, index: u64, effects: &mut Effects) {
         self.instances_index = index;
-        fx.touch(Touch::Instances);
+        effects.touch(ChangedTopic::Instances);
     }
 
-    fn touch_node(&mut self, index: u64, node: &str, fx: &mut Effects) {
-        if let Some(placed) = self.nodes.get_mut(node) {
-            placed.index = index;
+    fn touch_node(&mut self, index: u64, node: &str, effects: &mut Effects) {
+        if let Some(entry) = self.nodes.get_mut(node) {
+            entry.index = index;
         }
-        fx.touch(Touch::Node(node.to_owned()));
+        effects.touch(ChangedTopic::Node(node.to_owned()));
     }
 
-    fn touch_name(&mut self, index: u64, name: &str, list_changed: bool, fx: &mut Effects) {
-        if let Some(named) = self.names.get_mut(name) {
-            named.index = index;
+    fn touch_name(&mut self, index: u64, name: &str, list_changed: bool, effects: &mut Effects) {
+        if let Some(entry) = self.names.get_mut(name) {
+            entry.index = index;
         }
-        fx.touch(Touch::Service(name.to_owned()));
+        effects.touch(ChangedTopic::Service(name.to_owned()));
         if list_changed {
             self.services_index = index;
-            fx.touch(Touch::Services);
+            effects.touch(ChangedTopic::Services);
         }
     }
 
-    /// What judges or describes a node concerns every service on it.
-    fn touch_services_on(&mut self, index: u64, node: &str, fx: &mut Effects) {
+    /// A change to a node or its checks affects every service on it.
+    fn touch_services_on(&mut self, index: u64, node: &str, effects: &mut Effects) {
         let names: BTreeSet<String> = self.services_on(node).map(|service| service.name.clone()).collect();
         for name in &names {
-            self.touch_name(index, name, false, fx);
+            self.touch_name(index, name, false, effects);
         }
     }
 
-    fn touch_check(&mut self, index: u64, check: &Check, fx: &mut Effects) {
+    fn touch_check(&mut self, index: u64, check: &Check, effects: &mut Effects) {
         self.checks_index = index;
-        fx.touch(Touch::Checks);
-        self.touch_node(index, &check.node, fx);
+        effects.touch(ChangedTopic::Checks);
+        self.touch_node(index, &check.node, effects);
         if check.service_id.is_empty() {
-            self.touch_services_on(index, &check.node, fx);
+            self.touch_services_on(index, &check.node, effects);
         } else {
-            self.touch_name(index, &check.service_name, false, fx);
+            self.touch_name(index, &check.service_name, false, effects);
         }
     }
 }
 
-/// Takes one of each tag away; true when a tag is carried by nobody any more.
+/// Decrements each tag's count; returns true if any reached zero.
 fn untag(counts: &mut BTreeMap<String, u32>, tags: &[String]) -> bool {
     let mut changed = false;
     for tag in tags {

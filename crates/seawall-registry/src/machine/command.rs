@@ -1,9 +1,9 @@
-//! Everything that can change the registry, as data.
+//! The commands in the Raft log: every possible change to the registry.
 //!
-//! A command carries whatever its effect depends on: ids, defaults, decisions made from a clock. Applying the
-//! same commands in the same order therefore gives the same state on every machine and in every year, which is
-//! what lets a log replace locks between nodes. These types are written to disk: fields may be added with a
-//! default, never renamed; see `storage` for the format's version.
+//! A command carries everything its effect depends on (ids, defaults, decisions based on a clock), so
+//! applying the same commands in the same order gives the same state on any node at any time. These types are
+//! persisted: fields may be added with a default, but serialized names must not change. See `storage` for the
+//! format version.
 
 use std::collections::BTreeMap;
 
@@ -12,124 +12,126 @@ use serde::{Deserialize, Serialize};
 use super::model::{Address, Behavior, Status, Weights, plain_bytes};
 use super::transaction::{Failure, Operation, Outcome};
 
-/// One change, in the order of the log.
+/// One change to the state.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum Command {
-    /// A node, perhaps with a service and checks, all or nothing.
+    /// Atomically registers a node, with an optional service and checks.
     Register(Box<Registration>),
-    /// A node with everything on it.
+    /// Removes a node with everything on it.
     DeregisterNode {
-        /// Its name.
+        /// The node's name.
         node: String,
     },
-    /// A service with its checks.
+    /// Removes a service with its checks.
     DeregisterService {
-        /// Where it runs.
+        /// The node's name.
         node: String,
-        /// Its id there.
+        /// The service's id.
         id: String,
     },
-    /// A single check.
+    /// Removes a check.
     DeregisterCheck {
-        /// Where it runs.
+        /// The node's name.
         node: String,
-        /// Its id there.
+        /// The check's id.
         id: String,
     },
-    /// A check turned out differently.
-    Report {
-        /// Where it runs.
+    /// Sets a check's status and output.
+    #[serde(rename = "Report")]
+    UpdateCheck {
+        /// The node's name.
         node: String,
-        /// Its id there.
+        /// The check's id.
         id: String,
-        /// How it turned out.
+        /// The new status.
         status: Status,
-        /// What there is to say.
+        /// The new output.
         output: String,
     },
-    /// A service whose check stayed critical too long is deregistered, unless it recovered in the meantime.
+    /// Deregisters a service whose check stayed critical too long, unless it has recovered since.
     Reap {
-        /// Where it runs.
+        /// The node's name.
         node: String,
-        /// The service.
+        /// The service's id.
         service: String,
         /// The check that stayed critical.
         check: String,
-        /// The check's `modified` when this was decided: another one means that it recovered since.
+        /// The check's modify index when this was decided; a different one means that it has changed since.
         modified: u64,
     },
-    /// A key is written.
+    /// Writes a key.
     Put {
-        /// Which.
+        /// The key.
         key: String,
-        /// Any bytes.
+        /// The value.
         #[serde(with = "plain_bytes")]
         value: Vec<u8>,
-        /// The client's number.
+        /// Opaque client flags.
         flags: u64,
-        /// Only if the key's `modified` is this; 0: only if there is no such key.
+        /// Write only if the key's modify index equals this; 0 means only if the key is absent.
         cas: Option<u64>,
     },
-    /// A key is deleted.
+    /// Deletes a key.
     Delete {
-        /// Which.
+        /// The key.
         key: String,
-        /// Only if the key's `modified` is this.
+        /// Delete only if the key's modify index equals this.
         cas: Option<u64>,
     },
-    /// All keys with a prefix are deleted.
+    /// Deletes all keys with a prefix.
     DeleteTree {
         /// The prefix; empty means all keys.
         prefix: String,
     },
-    /// A session begins.
+    /// Creates a session.
     CreateSession(Box<SessionSpec>),
-    /// A session ends, because its owner says so or was not heard from.
+    /// Destroys a session, on request or because its TTL expired.
     DestroySession {
-        /// Its id.
+        /// The session's id.
         id: String,
     },
-    /// A key is written by a session that holds its lock or takes it, if it is free.
+    /// Writes a key and acquires its lock, if the lock is free or already held by this session.
     Acquire {
-        /// Which key.
+        /// The key.
         key: String,
-        /// Any bytes.
+        /// The value.
         #[serde(with = "plain_bytes")]
         value: Vec<u8>,
-        /// The client's number.
+        /// Opaque client flags.
         flags: u64,
         /// The session's id.
         session: String,
     },
-    /// A key is written by the session that holds its lock, and the lock is given back.
+    /// Writes a key and releases its lock, if this session holds it.
     Release {
-        /// Which key.
+        /// The key.
         key: String,
-        /// Any bytes.
+        /// The value.
         #[serde(with = "plain_bytes")]
         value: Vec<u8>,
-        /// The client's number.
+        /// Opaque client flags.
         flags: u64,
         /// The session's id.
         session: String,
     },
-    /// Several operations, all or none.
+    /// Applies several operations atomically.
     Transaction(Vec<Operation>),
-    /// A part of a state that is to take the place of this one.
+    /// One chunk of a backup being restored.
     RestorePart {
-        /// Names the restore.
+        /// Identifies the restore.
         id: String,
-        /// How many parts came before.
-        at: u64,
-        /// Some of the state's bytes.
+        /// The chunk's sequence number, from 0.
+        #[serde(rename = "at")]
+        sequence: u64,
+        /// The chunk's data.
         #[serde(with = "plain_bytes")]
         bytes: Vec<u8>,
     },
-    /// All parts are here: from now on they are the state.
+    /// Replaces the state with the received chunks.
     Restore {
-        /// Names the restore.
+        /// Identifies the restore.
         id: String,
-        /// How many there are.
+        /// The total number of chunks.
         parts: u64,
     },
 }
@@ -139,7 +141,7 @@ pub enum Command {
 pub struct Registration {
     /// The node to create or update.
     pub node: NodeSpec,
-    /// Leave an existing node as it is.
+    /// Leave an existing node unchanged.
     pub skip_node_update: bool,
     /// The service to create or replace.
     pub service: Option<ServiceSpec>,
@@ -149,7 +151,7 @@ pub struct Registration {
     pub replace_checks: bool,
 }
 
-/// A node as its owner describes it; the fields are those of [`Node`](super::Node).
+/// A node registration; the fields are those of [`Node`](super::Node).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[expect(missing_docs, reason = "documented at Node")]
 pub struct NodeSpec {
@@ -161,7 +163,7 @@ pub struct NodeSpec {
     pub meta: BTreeMap<String, String>,
 }
 
-/// A service as its owner describes it; the fields are those of [`Service`](super::Service).
+/// A service registration; the fields are those of [`Service`](super::Service).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[expect(missing_docs, reason = "documented at Service")]
 pub struct ServiceSpec {
@@ -178,7 +180,7 @@ pub struct ServiceSpec {
     pub kind: String,
 }
 
-/// A check as its owner describes it; most fields are those of [`Check`](super::Check).
+/// A check registration; most fields are those of [`Check`](super::Check).
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[expect(missing_docs, reason = "documented at Check")]
 pub struct CheckSpec {
@@ -192,58 +194,60 @@ pub struct CheckSpec {
     pub ttl_ms: Option<u64>,
     pub deregister_after_ms: Option<u64>,
     pub definition: serde_json::Value,
-    /// An existing check keeps its status and output: registering a service again says nothing of its health.
-    pub keep: bool,
+    /// Keep an existing check's status and output: re-registering a service says nothing about its health.
+    #[serde(rename = "keep")]
+    pub keep_status: bool,
 }
 
-/// A session as its owner describes it.
+/// The parameters of a session.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SessionSpec {
-    /// A UUID, made by whoever proposes the session.
+    /// A UUID, generated by the proposing server.
     pub id: String,
-    /// For people.
+    /// A human-readable name.
     pub name: String,
-    /// The node it lives on; it ends with it.
+    /// The session's node; deregistering it invalidates the session.
     pub node: String,
-    /// Nanoseconds for which nobody else gets a lock that the session lost.
+    /// For how many nanoseconds a lock lost by this session cannot be acquired.
     pub lock_delay_ns: u64,
-    /// What becomes of the keys it holds when it ends.
+    /// What happens to its locked keys when the session is invalidated.
     pub behavior: Behavior,
-    /// The time to live as its owner wrote it, since that is how it is shown; empty without one.
+    /// The TTL as the client wrote it, which the API returns verbatim; empty if none.
     pub ttl: String,
-    /// The same in milliseconds.
+    /// The TTL in milliseconds.
     pub ttl_ms: Option<u64>,
-    /// Checks of the node and
+    /// Node checks. The session is invalidated if one turns critical or is removed.
     pub node_checks: Vec<String>,
-    /// of its services: the session ends when one of them turns critical or is gone.
+    /// Service checks, with the same effect.
     pub service_checks: Vec<String>,
 }
 
 impl SessionSpec {
-    /// Every check that guards it.
+    /// All checks the session depends on.
     pub fn checks(&self) -> impl Iterator<Item = &String> {
         self.node_checks.iter().chain(&self.service_checks)
     }
 }
 
-/// What a command led to.
+/// The result of applying a command.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Reply {
-    /// It was done (or there was nothing left to do).
+    /// Applied, or already in the requested state.
     Done,
-    /// The condition of a `cas` did not hold, or a lock is another's; nothing changed.
-    Differs,
+    /// A `cas` index did not match, or another session holds the lock; nothing changed.
+    #[serde(rename = "Differs")]
+    Conflict,
     /// There is no such node.
     NoNode,
-    /// There is no such service on the node; the id is named because a registration may mention several.
+    /// There is no such service on the node. The id is included because a registration may refer to several.
     NoService(String),
     /// There is no such check on the node.
     NoCheck,
-    /// It cannot be done, in Consul's words, which some clients compare; nothing changed.
+    /// The command is invalid; nothing changed. The message is Consul's, which some clients match on.
     Invalid(String),
-    /// What a transaction shows, or every reason why none of it was done.
+    /// A transaction's results, or all the errors that rolled it back.
     Transaction(Result<Vec<Outcome>, Vec<Failure>>),
-    /// A state that was to be restored has a format this build does not know. The node it was given to could read it: to go
-    /// on without it would be to differ from the others.
+    /// This build cannot decode a restored state that the proposing node could. Continuing without it would
+    /// diverge from the other replicas.
     Unreadable(String),
 }

@@ -1,14 +1,14 @@
-//! Keys and values, and who holds their locks.
+//! The KV store and its locks.
 //!
-//! A lock is a key that names a session. `acquire` and `release` look at it; a plain write does not, and leaves
-//! the lock with its holder: locks are an agreement among those who ask for them.
+//! A lock is a key that names a session. Locks are advisory: `acquire` and `release` check the holder, while
+//! a plain write succeeds and leaves the holder unchanged.
 //!
 //! ## The fencing token
 //!
-//! Whoever was stopped for a minute may still believe that it holds a lock. So what a lock protects must be told
-//! who is the later holder: `lock_index` grows by one each time the lock is taken, and stays when its holder
-//! writes again. Deleting a key forgets the number (Consul's clients expect the first holder of a new key to have
-//! 1), but the key that follows has a later `created`: compared as a pair, `(created, lock_index)` never falls.
+//! A client paused for a minute may still believe that it holds a lock, so the protected resource must be
+//! able to tell which holder is newer. `lock_index` grows by one on each acquisition and stays the same when
+//! the holder writes again. Deleting a key resets it (Consul's clients expect 1 for a new key's first
+//! holder), but the next key has a later `created`, so the pair `(created, lock_index)` never decreases.
 
 #[cfg(test)]
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,25 +16,26 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use super::command::Reply;
-use super::graves::Graves;
 use super::map::{Map, Set};
 use super::model::{Behavior, Entry, Shared};
-use super::{Effects, Touch};
+use super::tombstones::Tombstones;
+use super::{ChangedTopic, Effects};
 
 /// All keys, in order, so that a prefix is a range.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Kv {
     entries: Map<Shared<Entry>>,
-    graves: Graves,
+    #[serde(rename = "graves")]
+    tombstones: Tombstones,
     bytes: u64,
-    /// The keys whose locks a session holds, by session.
+    /// The locked keys of each session.
     #[serde(default)]
     held: Map<Set<String>>,
 }
 
 impl Kv {
     pub(super) fn new() -> Kv {
-        Kv { entries: Map::default(), graves: Graves::new(), bytes: 0, held: Map::default() }
+        Kv { entries: Map::default(), tombstones: Tombstones::new(), bytes: 0, held: Map::default() }
     }
 
     /// Bytes of all keys and values.
@@ -58,12 +59,12 @@ impl Kv {
     }
 
     pub(super) fn index(&self, key: &str) -> u64 {
-        self.entries.get(key).map_or_else(|| self.graves.index(key), |entry| entry.modified)
+        self.entries.get(key).map_or_else(|| self.tombstones.index(key), |entry| entry.modified)
     }
 
     pub(super) fn index_under(&self, prefix: &str) -> u64 {
         let newest = self.under(prefix).map(|(_, entry)| entry.modified).max().unwrap_or(0);
-        newest.max(self.graves.index_under(prefix))
+        newest.max(self.tombstones.index_under(prefix))
     }
 
     pub(super) fn put(
@@ -71,85 +72,85 @@ impl Kv {
         index: u64,
         (key, value, flags): (&str, &[u8], u64),
         cas: Option<u64>,
-        fx: &mut Effects,
+        effects: &mut Effects,
     ) -> Reply {
         let old = self.entries.get(key);
         if cas.is_some_and(|expected| expected != old.map_or(0, |entry| entry.modified)) {
-            return Reply::Differs;
+            return Reply::Conflict;
         }
         let lock = old.map_or((0, None), |old| (old.lock_index, old.session.clone()));
-        self.store(index, (key, value, flags), lock, fx);
+        self.store(index, (key, value, flags), lock, effects);
         Reply::Done
     }
 
-    /// Writes a key and takes its lock, or keeps it. Whether there is such a session is the caller's to know.
+    /// Writes a key and acquires or keeps its lock. The caller checks that the session exists.
     pub(super) fn acquire(
         &mut self,
         index: u64,
         (key, value, flags): (&str, &[u8], u64),
         session: &str,
-        fx: &mut Effects,
+        effects: &mut Effects,
     ) -> Reply {
         let old = self.entries.get(key);
-        let taken = old.map_or(0, |old| old.lock_index);
-        let taken = match old.and_then(|old| old.session.as_deref()) {
-            Some(holder) if holder == session => taken,
-            Some(_) => return Reply::Differs,
-            None => taken + 1,
+        let lock_index = old.map_or(0, |old| old.lock_index);
+        let lock_index = match old.and_then(|old| old.session.as_deref()) {
+            Some(holder) if holder == session => lock_index,
+            Some(_) => return Reply::Conflict,
+            None => lock_index + 1,
         };
-        self.store(index, (key, value, flags), (taken, Some(session.to_owned())), fx);
+        self.store(index, (key, value, flags), (lock_index, Some(session.to_owned())), effects);
         Reply::Done
     }
 
-    /// Writes a key and gives its lock back; only for who holds it.
+    /// Writes a key and releases its lock, if `session` holds it.
     pub(super) fn release(
         &mut self,
         index: u64,
         (key, value, flags): (&str, &[u8], u64),
         session: &str,
-        fx: &mut Effects,
+        effects: &mut Effects,
     ) -> Reply {
         let old = self.entries.get(key).filter(|old| old.session.as_deref() == Some(session));
-        let Some(taken) = old.map(|old| old.lock_index) else { return Reply::Differs };
-        self.store(index, (key, value, flags), (taken, None), fx);
+        let Some(lock_index) = old.map(|old| old.lock_index) else { return Reply::Conflict };
+        self.store(index, (key, value, flags), (lock_index, None), effects);
         Reply::Done
     }
 
-    /// Takes every lock from a session that ended; the keys.
-    pub(super) fn lose(
+    /// Releases or deletes all keys locked by an invalidated session, and returns them.
+    pub(super) fn invalidate_locks(
         &mut self,
         index: u64,
         session: &str,
         behavior: Behavior,
-        fx: &mut Effects,
+        effects: &mut Effects,
     ) -> Vec<String> {
         let keys: Vec<String> = self.held.get(session).into_iter().flat_map(Set::iter).cloned().collect();
         for key in &keys {
             match (behavior, self.entries.get(key).cloned()) {
                 (Behavior::Release, Some(old)) => {
-                    self.store(index, (key, &old.value, old.flags), (old.lock_index, None), fx);
+                    self.store(index, (key, &old.value, old.flags), (old.lock_index, None), effects);
                 }
-                _ => drop(self.delete(index, key, None, fx)),
+                _ => drop(self.delete(index, key, None, effects)),
             }
         }
         keys
     }
 
-    pub(super) fn delete(&mut self, index: u64, key: &str, cas: Option<u64>, fx: &mut Effects) -> Reply {
+    pub(super) fn delete(&mut self, index: u64, key: &str, cas: Option<u64>, effects: &mut Effects) -> Reply {
         let Some(old) = self.entries.get(key) else { return Reply::Done };
         if cas.is_some_and(|expected| expected != old.modified) {
-            return Reply::Differs;
+            return Reply::Conflict;
         }
-        self.forget(key);
-        self.graves.bury(key, index);
-        fx.touch(Touch::Key(key.to_owned()));
+        self.remove_entry(key);
+        self.tombstones.insert(key, index);
+        effects.touch(ChangedTopic::Key(key.to_owned()));
         Reply::Done
     }
 
-    pub(super) fn delete_tree(&mut self, index: u64, prefix: &str, fx: &mut Effects) -> Reply {
+    pub(super) fn delete_tree(&mut self, index: u64, prefix: &str, effects: &mut Effects) -> Reply {
         let keys: Vec<String> = self.under(prefix).map(|(key, _)| key.clone()).collect();
         for key in keys {
-            self.delete(index, &key, None, fx);
+            self.delete(index, &key, None, effects);
         }
         Reply::Done
     }
@@ -159,27 +160,27 @@ impl Kv {
         index: u64,
         (key, value, flags): (&str, &[u8], u64),
         (lock_index, session): (u64, Option<String>),
-        fx: &mut Effects,
+        effects: &mut Effects,
     ) {
         let old = self.entries.get(key);
-        // Writing what is already there changes nothing, not even the index, and wakes nobody.
+        // An identical write does not change the index or wake watchers.
         let is_same = |old: &Entry| old.flags == flags && old.value == value && old.session == session;
         if old.is_some_and(|old| is_same(old)) {
             return;
         }
         let created = old.map_or(index, |entry| entry.created);
-        self.forget(key);
-        self.graves.open(key);
+        self.remove_entry(key);
+        self.tombstones.remove(key);
         self.bytes += (key.len() + value.len()) as u64;
         if let Some(session) = &session {
             self.held.get_or_insert_with(session, Set::default).insert(key.to_owned());
         }
         let entry = Entry { value: value.to_vec(), flags, created, modified: index, lock_index, session };
         self.entries.insert(key.to_owned(), Shared::new(entry));
-        fx.touch(Touch::Key(key.to_owned()));
+        effects.touch(ChangedTopic::Key(key.to_owned()));
     }
 
-    fn forget(&mut self, key: &str) {
+    fn remove_entry(&mut self, key: &str) {
         let Some(old) = self.entries.remove(key) else { return };
         self.bytes -= (key.len() + old.value.len()) as u64;
         let Some(session) = &old.session else { return };
@@ -190,7 +191,7 @@ impl Kv {
         }
     }
 
-    /// The locks as the sessions know them and as the keys do, for tests that compare the two.
+    /// The locks according to the session index and according to the entries, for tests to compare.
     #[cfg(test)]
     pub(super) fn locks(&self) -> [BTreeMap<String, BTreeSet<String>>; 2] {
         let mut by_keys = BTreeMap::<String, BTreeSet<String>>::new();

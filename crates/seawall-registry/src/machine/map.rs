@@ -1,8 +1,8 @@
-//! Maps and sets that are copied at once.
+//! Copy-on-write ordered maps and sets with O(1) clones.
 //!
-//! Two want the state as it is now while it goes on changing: a snapshot, which another thread writes down, and a
-//! transaction, which takes everything back if it fails. A copy shares all that neither side changes later, so both cost
-//! the same with ten keys and with two million, and the log need not wait.
+//! Snapshots (written on another thread) and transactions (rolled back on failure) both need a copy of the
+//! state while it keeps changing. Clones share all unmodified data, so they cost the same for ten keys as for
+//! two million and do not stall the log.
 
 use std::ops::Bound;
 
@@ -10,15 +10,15 @@ use immutable_chunkmap::map::Map as SharedMap;
 use immutable_chunkmap::set::Set as SharedSet;
 use serde::{Deserialize, Serialize};
 
-/// Entries that lie side by side. A change copies so many if another copy still shares them.
+/// Entries per chunk. A write copies one chunk if a clone still shares it.
 const CHUNK: usize = 64;
 
-/// Values by name, in the order of names.
+/// An ordered map with string keys.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent, bound(serialize = "V: Serialize", deserialize = "V: Deserialize<'de>"))]
 pub(super) struct Map<V: Clone>(SharedMap<String, V, CHUNK>);
 
-/// Names or the like, in order.
+/// An ordered set.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent, bound(serialize = "K: Serialize", deserialize = "K: Deserialize<'de>"))]
 pub(super) struct Set<K: Ord + Clone>(SharedSet<K, CHUNK>);
@@ -42,7 +42,6 @@ impl<V: Clone> Map<V> {
         self.0.get_mut_cow(name)
     }
 
-    /// What is there, or what is put there now.
     pub(super) fn get_or_insert_with(&mut self, name: &str, new: impl FnOnce() -> V) -> &mut V {
         self.0.get_or_insert_cow(name.to_owned(), new)
     }
@@ -63,8 +62,8 @@ impl<V: Clone> Map<V> {
         self.iter().map(|(_, value)| value)
     }
 
-    /// The values of all names that equal `name` but for ASCII case. It seeks from one possible spelling to the next,
-    /// which takes a few lookups and needs no second index.
+    /// The values of all keys that equal `name` ignoring ASCII case. Seeks from one possible spelling to the
+    /// next, which takes a few lookups and needs no second index.
     pub(super) fn ignoring_case(&self, name: &str) -> impl Iterator<Item = &V> {
         let mut from = Some(name.to_ascii_uppercase());
         std::iter::from_fn(move || {
@@ -79,7 +78,7 @@ impl<V: Clone> Map<V> {
         })
     }
 
-    /// All whose names begin with `prefix`.
+    /// All entries whose keys start with `prefix`.
     pub(super) fn under<'a>(&'a self, prefix: &'a str) -> impl Iterator<Item = (&'a String, &'a V)> {
         let from = self.0.range::<str, _>((Bound::Included(prefix), Bound::Unbounded));
         from.take_while(move |(name, _)| name.starts_with(prefix))
@@ -112,7 +111,7 @@ impl<K: Ord + Clone> Set<K> {
         self.0.insert_cow(item);
     }
 
-    /// False when it was not there.
+    /// Returns false if the item was absent.
     pub(super) fn remove(&mut self, item: &K) -> bool {
         self.0.remove_cow(item)
     }
@@ -134,16 +133,16 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_lookup_ignoring_case_finds_what_a_scan_finds(
+        fn case_insensitive_lookup_matches_a_scan(
             names in prop::collection::btree_set("[aAbB_é0]{0,3}", 0..60),
-            wanted in "[aAbB_é0]{0,3}",
+            needle in "[aAbB_é0]{0,3}",
         ) {
             let mut map = Map::default();
             for name in &names {
                 map.insert(name.clone(), name.clone());
             }
-            let scanned: Vec<_> = names.iter().filter(|name| name.eq_ignore_ascii_case(&wanted)).collect();
-            prop_assert_eq!(map.ignoring_case(&wanted).collect::<Vec<_>>(), scanned);
+            let scanned: Vec<_> = names.iter().filter(|name| name.eq_ignore_ascii_case(&needle)).collect();
+            prop_assert_eq!(map.ignoring_case(&needle).collect::<Vec<_>>(), scanned);
         }
     }
 }

@@ -1,24 +1,21 @@
-//! The registry's state: a machine that turns commands into nodes, services, checks, keys and sessions.
+//! The replicated state machine: applies commands to nodes, services, checks, keys and sessions.
 //!
-//! ## What it promises
+//! ## Determinism
 //!
-//! The same commands at the same indexes give the same state, byte for byte ([`Machine::fingerprint`]), and
-//! that is all there is to it: no clock, no randomness, no I/O. Who puts the commands in order is not its
-//! business (see [`storage`](crate::storage)).
+//! The same commands at the same indexes give the same state, byte for byte ([`Machine::fingerprint`]). There
+//! is no clock, randomness or I/O. Ordering the commands is the job of [`storage`](crate::storage).
 //!
 //! ## Indexes
 //!
-//! Consul's oldest complaint is that any write wakes every watcher. Here each thing one can ask for has an
-//! index of its own, named by a [`Topic`]: the last command that changed the answer. The rule that makes
-//! watching safe is one sentence, and a property test holds it: *when an answer changes, its topic's index
-//! grows*. The reverse may fail now and then (see `graves`): a watcher may wake for nothing, never sleep
-//! through something.
+//! A long-standing problem in Consul is that any write wakes every watcher. Here each [`Topic`] has its own
+//! index: that of the last command that changed it. A property test checks the invariant that makes blocking
+//! queries safe: *when a query's result changes, its topic's index grows*. The converse does not always hold
+//! (see `tombstones`): a watcher may wake spuriously, but never misses a change.
 //!
-//! ## What is absent
+//! ## Heartbeats
 //!
-//! Heartbeats. A hundred thousand instances reporting every ten seconds would be ten thousand commands a
-//! second that change nothing; deadlines are kept in memory beside the machine, and only the moment a check
-//! turns becomes a command.
+//! They are not commands. 100,000 instances reporting every ten seconds would be 10,000 no-op commands a
+//! second. Deadlines are kept in memory outside the machine, and only a check's change becomes a command.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -26,47 +23,52 @@ use serde::{Deserialize, Serialize};
 
 pub mod catalog;
 pub mod command;
-pub mod graves;
-mod incoming;
 mod kv;
 mod map;
 pub mod model;
+mod restore;
 pub mod session;
+pub mod tombstones;
 pub mod transaction;
 
 pub use command::{CheckSpec, Command, NodeSpec, Registration, Reply, ServiceSpec, SessionSpec};
 pub use model::{Address, Behavior, Check, Entry, Node, Service, Session, Shared, Status, Weights};
 
-use catalog::{Named, Placed};
-use graves::Graves;
-use incoming::Incoming;
+use catalog::{NodeEntry, ServiceEntry};
 use kv::Kv;
 use map::Map;
+use restore::PendingRestore;
 use session::Sessions;
+use tombstones::Tombstones;
 
-/// The index of an empty registry: a client that was told 0 would not wait.
+/// The index of an empty registry. Not 0, because a query with index 0 does not block.
 pub const INDEX_EMPTY: u64 = 1;
 
-/// Everything the registry knows.
+/// The registry's replicated state.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Machine {
     index: u64,
-    /// No answer has a lower index: clients of a registry that was restored may know of later ones than it does.
+    /// Lower bound of every reported index: after a restore, clients may have seen later indexes than the
+    /// backup has.
     #[serde(default)]
     floor: u64,
-    /// How far indexes are ahead of the log's, since a backup was restored that knew of later ones.
+    /// Offset of our indexes from the log's, added by restoring a backup with later indexes.
     #[serde(default)]
-    ahead: u64,
-    /// A backup that is being restored.
+    #[serde(rename = "ahead")]
+    index_offset: u64,
+    /// The restore in progress, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    incoming: Option<Incoming>,
-    nodes: Map<Placed>,
-    names: Map<Named>,
+    #[serde(rename = "incoming")]
+    pending_restore: Option<PendingRestore>,
+    nodes: Map<NodeEntry>,
+    names: Map<ServiceEntry>,
     kv: Kv,
     #[serde(default)]
     sessions: Sessions,
-    nodes_gone: Graves,
-    names_gone: Graves,
+    #[serde(rename = "nodes_gone")]
+    node_tombstones: Tombstones,
+    #[serde(rename = "names_gone")]
+    name_tombstones: Tombstones,
     /// Last change of any node.
     nodes_index: u64,
     /// Last change of the set of service names and their tags.
@@ -79,7 +81,7 @@ pub struct Machine {
     checks_count: usize,
 }
 
-/// Something a client can ask for and wait on. Names of nodes and services match in any ASCII case.
+/// Something a client can query and watch. Node and service names match ignoring ASCII case.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum Topic {
     /// The list of nodes.
@@ -106,10 +108,10 @@ pub enum Topic {
     Session(String),
 }
 
-/// What a command changed, in the terms watchers wait in.
+/// A topic that a command changed.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 #[expect(missing_docs, reason = "documented at Topic")]
-pub enum Touch {
+pub enum ChangedTopic {
     Nodes,
     Node(String),
     Services,
@@ -122,39 +124,39 @@ pub enum Touch {
     Session(String),
 }
 
-/// What must follow a command outside the machine: watchers to wake, deadlines to set.
+/// A command's side effects outside the machine: watchers to wake and leases to update.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Effects {
-    /// What changed.
-    pub touched: BTreeSet<Touch>,
-    /// Checks registered, reported on or removed, by node and id.
+    /// The topics that changed.
+    pub changed: BTreeSet<ChangedTopic>,
+    /// Checks registered, updated or removed, by node and id.
     pub checks: BTreeSet<(String, String)>,
-    /// Sessions that began or ended.
+    /// Sessions created or destroyed.
     pub sessions: BTreeSet<String>,
-    /// Keys whose locks were lost with their session, and for how many nanoseconds they rest.
-    pub lost: BTreeMap<String, u64>,
-    /// Another state took the place of this one: nothing is as it was.
-    pub everything: bool,
+    /// Keys whose locks were lost with their session, and their lock delay in nanoseconds.
+    pub lock_delays: BTreeMap<String, u64>,
+    /// The whole state was replaced by a restore.
+    pub restored: bool,
 }
 
 impl Effects {
-    fn touch(&mut self, touch: Touch) {
-        self.touched.insert(touch);
+    fn touch(&mut self, touch: ChangedTopic) {
+        self.changed.insert(touch);
     }
 
-    /// Whether deadlines follow from them.
+    /// Whether any lease must be updated.
     #[must_use]
-    pub fn concern_time(&self) -> bool {
-        !(self.checks.is_empty() && self.sessions.is_empty() && self.lost.is_empty())
+    pub fn affect_leases(&self) -> bool {
+        !(self.checks.is_empty() && self.sessions.is_empty() && self.lock_delays.is_empty())
     }
 
     /// Adds the effects of a later command.
     pub fn merge(&mut self, later: Effects) {
-        self.touched.extend(later.touched);
+        self.changed.extend(later.changed);
         self.checks.extend(later.checks);
         self.sessions.extend(later.sessions);
-        self.lost.extend(later.lost);
-        self.everything |= later.everything;
+        self.lock_delays.extend(later.lock_delays);
+        self.restored |= later.restored;
     }
 }
 
@@ -171,14 +173,14 @@ impl Machine {
         Machine {
             index: INDEX_EMPTY,
             floor: 0,
-            ahead: 0,
-            incoming: None,
+            index_offset: 0,
+            pending_restore: None,
             nodes: Map::default(),
             names: Map::default(),
             kv: Kv::new(),
             sessions: Sessions::default(),
-            nodes_gone: Graves::new(),
-            names_gone: Graves::new(),
+            node_tombstones: Tombstones::new(),
+            name_tombstones: Tombstones::new(),
             nodes_index: INDEX_EMPTY,
             services_index: INDEX_EMPTY,
             instances_index: INDEX_EMPTY,
@@ -188,72 +190,78 @@ impl Machine {
         }
     }
 
-    /// Applies the command at `place` in the log, which must be later than every one before.
+    /// Applies the command at `log_index`, which must exceed all earlier ones.
     ///
     /// # Panics
-    /// When `place` was already applied: the log is broken, and going on would spread it.
-    pub fn apply(&mut self, place: u64, command: &Command) -> (Reply, Effects) {
-        let index = place + self.ahead;
+    /// If `log_index` was already applied: the log is corrupt, and continuing would spread the damage.
+    pub fn apply(&mut self, log_index: u64, command: &Command) -> (Reply, Effects) {
+        let index = log_index + self.index_offset;
         assert!(index > self.index, "command {index} after {}: the log must be in order", self.index);
         self.index = index;
-        self.forget_silent(index);
-        let mut fx = Effects::default();
+        self.drop_abandoned_restore(index);
+        let mut effects = Effects::default();
         let reply = match command {
-            Command::Register(registration) => self.register(index, registration, &mut fx),
-            Command::DeregisterNode { node } => self.deregister_node(index, node, &mut fx),
-            Command::DeregisterService { node, id } => self.deregister_service(index, node, id, &mut fx),
-            Command::DeregisterCheck { node, id } => self.deregister_check(index, node, id, &mut fx),
-            Command::Report { node, id, status, output } => {
-                self.report(index, (node, id), *status, output, &mut fx)
+            Command::Register(registration) => self.register(index, registration, &mut effects),
+            Command::DeregisterNode { node } => self.deregister_node(index, node, &mut effects),
+            Command::DeregisterService { node, id } => self.deregister_service(index, node, id, &mut effects),
+            Command::DeregisterCheck { node, id } => self.deregister_check(index, node, id, &mut effects),
+            Command::UpdateCheck { node, id, status, output } => {
+                self.update_check(index, (node, id), *status, output, &mut effects)
             }
             Command::Reap { node, service, check, modified } => {
-                let still = self.check(node, check).is_some_and(|c| {
+                let is_still_critical = self.check(node, check).is_some_and(|c| {
                     c.modified == *modified && c.status == Status::Critical && c.service_id == *service
                 });
-                if still { self.deregister_service(index, node, service, &mut fx) } else { Reply::Differs }
+                if is_still_critical {
+                    self.deregister_service(index, node, service, &mut effects)
+                } else {
+                    Reply::Conflict
+                }
             }
             Command::Put { key, value, flags, cas } => {
-                self.kv.put(index, (key, value, *flags), *cas, &mut fx)
+                self.kv.put(index, (key, value, *flags), *cas, &mut effects)
             }
-            Command::Delete { key, cas } => self.kv.delete(index, key, *cas, &mut fx),
-            Command::DeleteTree { prefix } => self.kv.delete_tree(index, prefix, &mut fx),
-            Command::CreateSession(spec) => self.create_session(index, spec, &mut fx),
+            Command::Delete { key, cas } => self.kv.delete(index, key, *cas, &mut effects),
+            Command::DeleteTree { prefix } => self.kv.delete_tree(index, prefix, &mut effects),
+            Command::CreateSession(spec) => self.create_session(index, spec, &mut effects),
             Command::DestroySession { id } => {
-                self.end_session(index, id, &mut fx);
+                self.invalidate_session(index, id, &mut effects);
                 Reply::Done
             }
             Command::Acquire { key, value, flags, session } => {
-                self.lock(index, (key, value, *flags), (session, true), &mut fx)
+                self.lock(index, (key, value, *flags), (session, true), &mut effects)
             }
             Command::Release { key, value, flags, session } => {
-                self.lock(index, (key, value, *flags), (session, false), &mut fx)
+                self.lock(index, (key, value, *flags), (session, false), &mut effects)
             }
-            Command::Transaction(operations) => Reply::Transaction(self.transact(index, operations, &mut fx)),
-            Command::RestorePart { id, at, bytes } => self.take_part(index, id, *at, bytes),
-            Command::Restore { id, parts } => self.become_incoming(index, id, *parts, &mut fx),
+            Command::Transaction(operations) => {
+                Reply::Transaction(self.transact(index, operations, &mut effects))
+            }
+            Command::RestorePart { id, sequence: at, bytes } => self.add_restore_chunk(index, id, *at, bytes),
+            Command::Restore { id, parts } => self.finish_restore(index, id, *parts, &mut effects),
         };
-        (reply, fx)
+        (reply, effects)
     }
 
-    /// The last command applied.
+    /// The index of the last applied command.
     #[must_use]
     pub fn index(&self) -> u64 {
         self.index
     }
 
-    /// The last command that changed what `topic` names.
+    /// The index of the last command that changed `topic`.
     #[must_use]
     pub fn index_of(&self, topic: &Topic) -> u64 {
         let changed = match topic {
             Topic::Nodes => self.nodes_index,
             Topic::Node(name) => self
-                .nodes_gone
-                .index_ignoring_case(name, self.nodes.ignoring_case(name).map(|placed| placed.index)),
+                .node_tombstones
+                .index_ignoring_case(name, self.nodes.ignoring_case(name).map(|entry| entry.index)),
             Topic::Services => self.services_index,
             Topic::Instances => self.instances_index,
             Topic::Service(name) => self
-                .names_gone
-                .index_ignoring_case(name, self.names.ignoring_case(name).map(|named| named.index)),
+                .name_tombstones
+                .index_ignoring_case(name, self.names.ignoring_case(name).map(|entry| entry.index)),
             Topic::Checks => self.checks_index,
             Topic::Key(key) => self.kv.index(key),
             Topic::Prefix(prefix) => self.kv.index_under(prefix),
@@ -264,50 +272,50 @@ impl Machine {
         changed.max(self.floor)
     }
 
-    /// Where the last command stood in the log.
+    /// The Raft log index of the last applied command.
     #[must_use]
-    pub fn place(&self) -> u64 {
-        self.index - self.ahead
+    pub fn log_index(&self) -> u64 {
+        self.index - self.index_offset
     }
 
-    /// Goes on from `place` in the log, and lets everybody who watches anything look again.
-    pub fn skip_to(&mut self, place: u64) {
-        let index = place + self.ahead;
+    /// Continues from `log_index` and raises every topic's index, so all blocking queries return.
+    pub fn skip_to(&mut self, log_index: u64) {
+        let index = log_index + self.index_offset;
         (self.index, self.floor) = (index, index);
     }
 
     /// Hash of the whole state: equal on every replica that has applied the same commands.
     #[must_use]
     pub fn fingerprint(&self) -> u64 {
-        // Every map is ordered, so the text is one and the same; writing into memory cannot fail.
+        // All maps are ordered, so the JSON is deterministic; writing to memory cannot fail.
         xxhash_rust::xxh3::xxh3_64(&serde_json::to_vec(self).unwrap_or_default())
     }
 
-    /// Service instances there are.
+    /// Number of service instances.
     #[must_use]
-    pub fn instances(&self) -> usize {
+    pub fn instances_count(&self) -> usize {
         self.instances
     }
 
-    /// Nodes there are.
+    /// Number of nodes.
     #[must_use]
     pub fn nodes_count(&self) -> usize {
         self.nodes.len()
     }
 
-    /// Sessions there are.
+    /// Number of sessions.
     #[must_use]
     pub fn sessions_count(&self) -> usize {
         self.sessions.len()
     }
 
-    /// Checks there are.
+    /// Number of checks.
     #[must_use]
     pub fn checks_count(&self) -> usize {
         self.checks_count
     }
 
-    /// Keys there are, and the bytes they take with their values.
+    /// Number of keys, and the total bytes of keys and values.
     #[must_use]
     pub fn kv_size(&self) -> (usize, u64) {
         (self.kv.len(), self.kv.bytes())

@@ -1,7 +1,7 @@
-//! What the registry knows: nodes, services, checks, keys, sessions.
+//! The stored records: nodes, services, checks, keys and sessions.
 //!
-//! Records are shared, not copied: a reader takes references under a short lock and writes its JSON after
-//! letting go of it, so a list of ten thousand instances being encoded delays no registration.
+//! Records are reference-counted. A reader clones references under a short lock and encodes JSON after
+//! releasing it, so encoding ten thousand instances delays no registration.
 
 use std::collections::BTreeMap;
 use std::ops::Deref;
@@ -11,12 +11,12 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::command::SessionSpec;
 
-/// A record that readers may keep while the machine moves on.
+/// An immutable record that readers may keep while the state changes.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Shared<T>(Arc<T>);
 
 impl<T> Shared<T> {
-    /// A record from now on never changed, only replaced.
+    /// Wraps a record, which can then only be replaced.
     pub fn new(record: T) -> Shared<T> {
         Shared(Arc::new(record))
     }
@@ -36,31 +36,31 @@ impl<T> Deref for Shared<T> {
 }
 
 impl<T: Serialize> Serialize for Shared<T> {
-    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
-        self.0.serialize(to)
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        self.0.serialize(serializer)
     }
 }
 
 impl<'de, T: Deserialize<'de>> Deserialize<'de> for Shared<T> {
-    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Shared<T>, D::Error> {
-        T::deserialize(from).map(Shared::new)
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Shared<T>, D::Error> {
+        T::deserialize(deserializer).map(Shared::new)
     }
 }
 
-/// How a check last turned out. The order is the order of severity.
+/// A check's status, ordered by severity.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Status {
-    /// Fit for traffic.
+    /// Healthy.
     Passing,
-    /// Answers, with a worry; `?passing` leaves it out, DNS will not.
+    /// Degraded; `?passing` excludes it, unlike Consul's DNS.
     Warning,
-    /// Not to be used.
+    /// Unhealthy.
     Critical,
 }
 
 impl Status {
-    /// The word used in every answer.
+    /// The status as the API spells it.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
@@ -70,27 +70,27 @@ impl Status {
         }
     }
 
-    /// The status a word names, in lower case as Consul wants it.
+    /// Parses a status; lower case only, as in Consul.
     #[must_use]
-    pub fn parse(word: &str) -> Option<Status> {
-        [Status::Passing, Status::Warning, Status::Critical].into_iter().find(|s| s.as_str() == word)
+    pub fn parse(text: &str) -> Option<Status> {
+        [Status::Passing, Status::Warning, Status::Critical].into_iter().find(|s| s.as_str() == text)
     }
 }
 
-/// A machine (or what stands for one) on which services run.
+/// A physical or logical host on which services run.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Node {
     /// Its name, unique in the datacenter.
     pub name: String,
-    /// A UUID, or empty when whoever registered the node gave none.
+    /// A UUID, or empty if the registration had none.
     pub id: String,
-    /// Used for services that name no address of their own.
+    /// Also used for services without their own address.
     pub address: String,
     /// The datacenter it was registered in.
     pub datacenter: String,
     /// Addresses by name (`lan`, `wan`, …).
     pub tagged: BTreeMap<String, String>,
-    /// Whatever its owner wants to say of it.
+    /// User-defined metadata.
     pub meta: BTreeMap<String, String>,
     /// Index of the command that created it.
     pub created: u64,
@@ -107,7 +107,7 @@ pub struct Address {
     pub port: u16,
 }
 
-/// How much traffic an instance wants, by its health.
+/// An instance's load-balancing weight, by health status.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Weights {
     /// While every check passes.
@@ -123,21 +123,21 @@ pub struct Service {
     pub id: String,
     /// What clients look up.
     pub name: String,
-    /// Words to select instances by.
+    /// Tags to filter instances by.
     pub tags: Vec<String>,
-    /// Empty means: the node's.
+    /// Empty means the node's address.
     pub address: String,
     /// Port; 0 where none was given.
     pub port: u16,
     /// A Unix socket instead of address and port.
     pub socket_path: String,
-    /// Whatever its owner wants to say of it.
+    /// User-defined metadata.
     pub meta: BTreeMap<String, String>,
     /// Further addresses by name (`lan_ipv4`, …).
     pub tagged: BTreeMap<String, Address>,
     /// Its share of the traffic.
     pub weights: Weights,
-    /// Whether tags may be changed in the catalogue behind the owner's back.
+    /// Consul's flag that allows tags to be changed through the catalog API.
     pub enable_tag_override: bool,
     /// Consul's service kind; empty for an ordinary service.
     pub kind: String,
@@ -154,27 +154,27 @@ pub struct Check {
     pub node: String,
     /// Unique on its node.
     pub id: String,
-    /// For people.
+    /// A human-readable name.
     pub name: String,
-    /// How it last turned out.
+    /// The current status.
     pub status: Status,
-    /// For people.
+    /// Human-readable notes.
     pub notes: String,
-    /// What the last report said.
+    /// The output of the last update.
     pub output: String,
-    /// The service it judges, or empty.
+    /// The id of its service, or empty for a node check.
     pub service_id: String,
     /// That service's name.
     pub service_name: String,
     /// That service's tags.
     pub service_tags: Vec<String>,
-    /// `ttl`, `maintenance`, or what an outside checker called it.
+    /// `ttl`, `maintenance`, or the type given by an external monitor.
     pub kind: String,
-    /// Milliseconds within which its owner must report, if it is a TTL check.
+    /// The TTL in milliseconds, for a TTL check.
     pub ttl_ms: Option<u64>,
-    /// Milliseconds of being critical after which its service is deregistered.
+    /// Its service is deregistered after this many milliseconds in critical state.
     pub deregister_after_ms: Option<u64>,
-    /// An outside checker's instructions, kept as they came.
+    /// An external check's definition, stored verbatim.
     pub definition: serde_json::Value,
     /// Index of the command that created it.
     pub created: u64,
@@ -185,16 +185,16 @@ pub struct Check {
 /// A key's value.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Entry {
-    /// Any bytes.
+    /// The value.
     #[serde(with = "plain_bytes")]
     pub value: Vec<u8>,
-    /// A number that means something to the client only.
+    /// Opaque client flags.
     pub flags: u64,
     /// Index of the command that created it.
     pub created: u64,
     /// Index of the command that last changed it; what `cas` compares.
     pub modified: u64,
-    /// How often its lock was taken since the key was created.
+    /// Number of times the lock was acquired since the key was created.
     #[serde(default)]
     pub lock_index: u64,
     /// The session that holds its lock.
@@ -202,45 +202,45 @@ pub struct Entry {
     pub session: Option<String>,
 }
 
-/// What becomes of the keys a session holds when it ends.
+/// What happens to a session's locked keys when it is invalidated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Behavior {
-    /// They stay, and are free.
+    /// The locks are released and the keys stay.
     Release,
-    /// They are deleted.
+    /// The keys are deleted.
     Delete,
 }
 
-/// Someone who may hold locks for as long as he is there.
+/// A client's session, which may hold locks until it is invalidated.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Session {
-    /// What its owner asked for.
+    /// The parameters it was created with.
     pub spec: SessionSpec,
     /// Index of the command that created it. It never changes afterwards.
     pub created: u64,
 }
 
-/// Bytes as they are; in JSON, which has none, as base64.
+/// Serializes bytes natively, or as base64 in JSON.
 pub(super) mod plain_bytes {
     use base64::Engine as _;
     use base64::engine::general_purpose::STANDARD;
     use bytes::Bytes;
     use serde::{Deserialize, Deserializer, Serializer};
 
-    pub(crate) fn serialize<S: Serializer>(bytes: &[u8], to: S) -> Result<S::Ok, S::Error> {
-        if to.is_human_readable() {
-            to.serialize_str(&STANDARD.encode(bytes))
+    pub(crate) fn serialize<S: Serializer>(bytes: &[u8], serializer: S) -> Result<S::Ok, S::Error> {
+        if serializer.is_human_readable() {
+            serializer.serialize_str(&STANDARD.encode(bytes))
         } else {
-            to.serialize_bytes(bytes)
+            serializer.serialize_bytes(bytes)
         }
     }
 
-    pub(crate) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<u8>, D::Error> {
-        if from.is_human_readable() {
-            STANDARD.decode(String::deserialize(from)?).map_err(serde::de::Error::custom)
+    pub(crate) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<u8>, D::Error> {
+        if deserializer.is_human_readable() {
+            STANDARD.decode(String::deserialize(deserializer)?).map_err(serde::de::Error::custom)
         } else {
-            Bytes::deserialize(from).map(Vec::from)
+            Bytes::deserialize(deserializer).map(Vec::from)
         }
     }
 }

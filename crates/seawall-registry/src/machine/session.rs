@@ -1,44 +1,46 @@
-//! Sessions: whoever may hold locks, for as long as he is there.
+//! Sessions and the locks they hold.
 //!
-//! A session lives on a node and is guarded by checks. It ends when its owner says so, when its time to live runs
-//! out, when its node or one of its checks is deregistered, and when one of them turns critical. What it held is
-//! then released or deleted in the same command: there is no moment in which a lock belongs to nobody that exists.
+//! A session belongs to a node and depends on checks. It is invalidated when the client destroys it, its TTL
+//! expires, its node or one of its checks is deregistered, or one of its checks turns critical. The same
+//! command releases or deletes its keys, so a lock is never held by a missing session.
 //!
 //! ## Time
 //!
-//! There is none here. That a session's time ran out is decided in [`leases`](crate::leases) and arrives as
-//! [`Command::DestroySession`](super::Command::DestroySession). A lock that was lost rests for the session's *lock
-//! delay*, so that a holder who does not know yet may notice; that, too, is decided beside the machine, by the
-//! leader. With the time in the commands instead, two leaders with different clocks would
-//! disagree about the past, and a clock set back would keep a lock from everyone. As it is, clocks decide how
-//! polite we are and nothing else: a key names at most one session, whatever they say.
+//! The state machine has no clock. TTL expiry is decided in [`leases`](crate::leases) and arrives as
+//! [`Command::DestroySession`](super::Command::DestroySession). The leader also enforces the *lock delay*
+//! outside the machine; it gives the former holder time to notice the loss. With timestamps in commands,
+//! leaders with different clocks would disagree about the past, and a clock set back could block a lock for
+//! everyone. As it is, safety does not depend on clocks: a key names at most one session.
 
 use serde::{Deserialize, Serialize};
 
 use super::command::{Reply, SessionSpec};
-use super::graves::Graves;
 use super::map::{Map, Set};
 use super::model::{Session, Shared, Status};
-use super::{Effects, INDEX_EMPTY, Machine, Touch};
+use super::tombstones::Tombstones;
+use super::{ChangedTopic, Effects, INDEX_EMPTY, Machine};
 
-/// All sessions, and where they live.
+/// All sessions, indexed by id and by node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Sessions {
     by_id: Map<Shared<Session>>,
-    by_node: Map<OnNode>,
-    ids_gone: Graves,
-    nodes_gone: Graves,
+    by_node: Map<NodeSessions>,
+    #[serde(rename = "ids_gone")]
+    id_tombstones: Tombstones,
+    #[serde(rename = "nodes_gone")]
+    node_tombstones: Tombstones,
     /// Last change of any session.
     pub(super) index: u64,
 }
 
 /// The sessions on one node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-struct OnNode {
+struct NodeSessions {
     index: u64,
     ids: Set<String>,
-    /// By the check that guards them.
-    guarded: Map<Set<String>>,
+    /// Session ids by the check they depend on.
+    #[serde(rename = "guarded")]
+    by_check: Map<Set<String>>,
 }
 
 impl Default for Sessions {
@@ -46,8 +48,8 @@ impl Default for Sessions {
         Sessions {
             by_id: Map::default(),
             by_node: Map::default(),
-            ids_gone: Graves::new(),
-            nodes_gone: Graves::new(),
+            id_tombstones: Tombstones::new(),
+            node_tombstones: Tombstones::new(),
             index: INDEX_EMPTY,
         }
     }
@@ -59,23 +61,24 @@ impl Sessions {
     }
 
     pub(super) fn index_on(&self, node: &str) -> u64 {
-        self.nodes_gone.index_ignoring_case(node, self.by_node.ignoring_case(node).map(|there| there.index))
+        self.node_tombstones
+            .index_ignoring_case(node, self.by_node.ignoring_case(node).map(|on_node| on_node.index))
     }
 
     pub(super) fn index_of(&self, id: &str) -> u64 {
-        self.by_id.get(id).map_or_else(|| self.ids_gone.index(id), |session| session.created)
+        self.by_id.get(id).map_or_else(|| self.id_tombstones.index(id), |session| session.created)
     }
 
     fn insert(&mut self, index: u64, spec: SessionSpec) {
         let (id, node) = (spec.id.clone(), spec.node.clone());
-        self.ids_gone.open(&id);
-        self.nodes_gone.open(&node);
-        let empty = || OnNode { index, ids: Set::default(), guarded: Map::default() };
-        let there = self.by_node.get_or_insert_with(&node, empty);
-        there.index = index;
-        there.ids.insert(id.clone());
+        self.id_tombstones.remove(&id);
+        self.node_tombstones.remove(&node);
+        let empty = || NodeSessions { index, ids: Set::default(), by_check: Map::default() };
+        let on_node = self.by_node.get_or_insert_with(&node, empty);
+        on_node.index = index;
+        on_node.ids.insert(id.clone());
         for check in spec.checks() {
-            there.guarded.get_or_insert_with(check, Set::default).insert(id.clone());
+            on_node.by_check.get_or_insert_with(check, Set::default).insert(id.clone());
         }
         self.index = index;
         self.by_id.insert(id, Shared::new(Session { spec, created: index }));
@@ -84,26 +87,26 @@ impl Sessions {
     fn remove(&mut self, index: u64, id: &str) -> Option<Shared<Session>> {
         let session = self.by_id.remove(id)?;
         self.index = index;
-        self.ids_gone.bury(id, index);
+        self.id_tombstones.insert(id, index);
         let node = &session.spec.node;
-        let there = self.by_node.get_mut(node)?;
-        there.index = index;
+        let on_node = self.by_node.get_mut(node)?;
+        on_node.index = index;
         let id = id.to_owned();
-        there.ids.remove(&id);
+        on_node.ids.remove(&id);
         for check in session.spec.checks() {
-            if there.guarded.get_mut(check).is_some_and(|ids| ids.remove(&id) && ids.is_empty()) {
-                there.guarded.remove(check);
+            if on_node.by_check.get_mut(check).is_some_and(|ids| ids.remove(&id) && ids.is_empty()) {
+                on_node.by_check.remove(check);
             }
         }
-        if there.ids.is_empty() {
+        if on_node.ids.is_empty() {
             self.by_node.remove(node);
-            self.nodes_gone.bury(node, index);
+            self.node_tombstones.insert(node, index);
         }
         Some(session)
     }
 }
 
-/// Reading.
+/// Queries.
 impl Machine {
     /// Every session, by id.
     pub fn sessions(&self) -> impl Iterator<Item = &Shared<Session>> {
@@ -112,13 +115,13 @@ impl Machine {
 
     /// The sessions on a node, by id.
     pub fn sessions_on(&self, node: &str) -> impl Iterator<Item = &Shared<Session>> {
-        let ids = self.sessions.by_node.get(node).into_iter().flat_map(|there| there.ids.iter());
+        let ids = self.sessions.by_node.get(node).into_iter().flat_map(|on_node| on_node.ids.iter());
         ids.filter_map(|id| self.sessions.by_id.get(id))
     }
 
-    /// The sessions on the nodes with this name in any case.
+    /// The sessions on a node, matching its name case-insensitively.
     pub fn sessions_ignoring_case(&self, node: &str) -> impl Iterator<Item = &Shared<Session>> {
-        let ids = self.sessions.by_node.ignoring_case(node).flat_map(|there| there.ids.iter());
+        let ids = self.sessions.by_node.ignoring_case(node).flat_map(|on_node| on_node.ids.iter());
         ids.filter_map(|id| self.sessions.by_id.get(id))
     }
 
@@ -129,11 +132,11 @@ impl Machine {
     }
 }
 
-/// Changing.
+/// Mutations.
 impl Machine {
-    pub(super) fn create_session(&mut self, index: u64, spec: &SessionSpec, fx: &mut Effects) -> Reply {
+    pub(super) fn create_session(&mut self, index: u64, spec: &SessionSpec, effects: &mut Effects) -> Reply {
         if self.session(&spec.id).is_some() {
-            return Reply::Invalid(format!("session {:?} exists already", spec.id));
+            return Reply::Invalid(format!("session {:?} already exists", spec.id));
         }
         if self.node(&spec.node).is_none() {
             return Reply::Invalid("Missing node registration".to_owned());
@@ -148,60 +151,66 @@ impl Machine {
             }
         }
         self.sessions.insert(index, spec.clone());
-        touch(&spec.id, &spec.node, fx);
+        touch(&spec.id, &spec.node, effects);
         Reply::Done
     }
 
-    /// Ends a session, if there is one.
-    pub(super) fn end_session(&mut self, index: u64, id: &str, fx: &mut Effects) {
+    /// Invalidates a session, if it exists.
+    pub(super) fn invalidate_session(&mut self, index: u64, id: &str, effects: &mut Effects) {
         let Some(session) = self.sessions.remove(index, id) else { return };
         let spec = &session.spec;
-        for key in self.kv.lose(index, id, spec.behavior, fx) {
-            fx.lost.insert(key, spec.lock_delay_ns);
+        for key in self.kv.invalidate_locks(index, id, spec.behavior, effects) {
+            effects.lock_delays.insert(key, spec.lock_delay_ns);
         }
-        touch(id, &spec.node, fx);
+        touch(id, &spec.node, effects);
     }
 
-    /// A check turned critical or is gone: whom it guards ends.
-    pub(super) fn end_guarded(&mut self, index: u64, node: &str, check: &str, fx: &mut Effects) {
-        let guarded = self.sessions.by_node.get(node).and_then(|there| there.guarded.get(check));
-        for id in guarded.cloned().unwrap_or_default().iter() {
-            self.end_session(index, id, fx);
+    /// Invalidates the sessions that depend on a check that turned critical or was removed.
+    pub(super) fn invalidate_check_sessions(
+        &mut self,
+        index: u64,
+        node: &str,
+        check: &str,
+        effects: &mut Effects,
+    ) {
+        let ids = self.sessions.by_node.get(node).and_then(|on_node| on_node.by_check.get(check));
+        for id in ids.cloned().unwrap_or_default().iter() {
+            self.invalidate_session(index, id, effects);
         }
     }
 
-    /// A node is gone with all who lived on it.
-    pub(super) fn end_sessions_on(&mut self, index: u64, node: &str, fx: &mut Effects) {
-        let ids = self.sessions.by_node.get(node).map(|there| there.ids.clone());
+    /// Invalidates all sessions on a deregistered node.
+    pub(super) fn invalidate_node_sessions(&mut self, index: u64, node: &str, effects: &mut Effects) {
+        let ids = self.sessions.by_node.get(node).map(|on_node| on_node.ids.clone());
         for id in ids.unwrap_or_default().iter() {
-            self.end_session(index, id, fx);
+            self.invalidate_session(index, id, effects);
         }
     }
 
-    /// Takes a key's lock, or gives it back.
+    /// Acquires or releases a key's lock.
     pub(super) fn lock(
         &mut self,
         index: u64,
         entry: (&str, &[u8], u64),
-        (session, take): (&str, bool),
-        fx: &mut Effects,
+        (session, acquire): (&str, bool),
+        effects: &mut Effects,
     ) -> Reply {
-        if !take {
-            return self.kv.release(index, entry, session, fx);
+        if !acquire {
+            return self.kv.release(index, entry, session, effects);
         }
         if self.session(session).is_none() {
-            // Patroni looks for these words.
+            // Patroni matches on this message.
             return Reply::Invalid(format!("invalid session {session:?}"));
         }
-        self.kv.acquire(index, entry, session, fx)
+        self.kv.acquire(index, entry, session, effects)
     }
 }
 
-fn touch(id: &str, node: &str, fx: &mut Effects) {
-    fx.sessions.insert(id.to_owned());
-    fx.touch(Touch::Sessions);
-    fx.touch(Touch::SessionsOn(node.to_owned()));
-    fx.touch(Touch::Session(id.to_owned()));
+fn touch(id: &str, node: &str, effects: &mut Effects) {
+    effects.sessions.insert(id.to_owned());
+    effects.touch(ChangedTopic::Sessions);
+    effects.touch(ChangedTopic::SessionsOn(node.to_owned()));
+    effects.touch(ChangedTopic::Session(id.to_owned()));
 }
 
 #[cfg(test)]
@@ -210,8 +219,8 @@ mod tests {
     use super::*;
     use crate::machine::{Behavior, Command};
 
-    /// Applies commands in a row; what the last one led to.
-    fn after(m: &mut Machine, commands: impl IntoIterator<Item = Command>) -> (Reply, Effects) {
+    /// Applies commands in order and returns the last result.
+    fn apply_all(m: &mut Machine, commands: impl IntoIterator<Item = Command>) -> (Reply, Effects) {
         let apply = |command| m.apply(m.index() + 1, &command);
         commands.into_iter().map(apply).last().expect("a command")
     }
@@ -229,85 +238,88 @@ mod tests {
         m
     }
 
-    fn guarded(id: &str) -> SessionSpec {
+    fn session_with_checks(id: &str) -> SessionSpec {
         let (node_checks, service_checks) = (vec!["alive".into()], vec!["web:up".into()]);
         SessionSpec { node_checks, service_checks, lock_delay_ns: 7, ..session(id) }
     }
 
     #[test]
-    fn a_session_needs_its_node_and_healthy_checks() {
+    fn session_requires_its_node_and_healthy_checks() {
         let mut m = machine();
         let on = |node: &str, check: &str| SessionSpec {
             node: node.into(),
             node_checks: vec![check.into()],
             ..session("s")
         };
-        let sick = register(node("n1"), None, vec![check("sick", "")]);
-        after(&mut m, [sick]);
-        for (spec, why) in [
+        let critical = register(node("n1"), None, vec![check("sick", "")]);
+        apply_all(&mut m, [critical]);
+        for (spec, expected) in [
             (on("n2", "alive"), "Missing node registration"),
             (on("n1", "nope"), "Missing check 'nope' registration"),
             (on("n1", "sick"), "Check 'sick' is in critical state"),
         ] {
-            assert_eq!(after(&mut m, [create(spec)]).0, Reply::Invalid(why.into()));
+            assert_eq!(apply_all(&mut m, [create(spec)]).0, Reply::Invalid(expected.into()));
         }
-        assert_eq!(after(&mut m, [create(on("n1", "alive"))]).0, Reply::Done);
-        assert!(matches!(after(&mut m, [create(on("n1", "alive"))]).0, Reply::Invalid(_)), "the same id");
+        assert_eq!(apply_all(&mut m, [create(on("n1", "alive"))]).0, Reply::Done);
+        assert!(
+            matches!(apply_all(&mut m, [create(on("n1", "alive"))]).0, Reply::Invalid(_)),
+            "duplicate id"
+        );
     }
 
     #[test]
-    fn whatever_ends_a_session_frees_its_locks_in_the_same_command() {
-        let report = |id: &str, status| Command::Report {
+    fn every_invalidation_releases_locks_atomically() {
+        let report = |id: &str, status| Command::UpdateCheck {
             node: "n1".into(),
             id: id.into(),
             status,
             output: String::new(),
         };
-        let mut moved = register(node("n1"), Some(web("web")), vec![]);
-        if let Command::Register(registration) = &mut moved {
+        let mut replace_checks = register(node("n1"), Some(web("web")), vec![]);
+        if let Command::Register(registration) = &mut replace_checks {
             registration.replace_checks = true;
         }
-        for end in [
+        for command in [
             Command::DestroySession { id: "s".into() },
             report("alive", Status::Critical),
             report("web:up", Status::Critical),
             Command::DeregisterCheck { node: "n1".into(), id: "alive".into() },
             Command::DeregisterService { node: "n1".into(), id: "web".into() },
             Command::DeregisterNode { node: "n1".into() },
-            moved,
+            replace_checks,
         ] {
             let mut m = machine();
-            let warned = report("alive", Status::Warning);
-            after(&mut m, [create(guarded("s")), acquire("lock", "s"), warned]);
-            assert_eq!(m.key("lock").unwrap().session.as_deref(), Some("s"), "a warning ends nobody");
-            let (_, fx) = after(&mut m, [end.clone()]);
-            assert_eq!((m.sessions_count(), &m.key("lock").unwrap().session), (0, &None), "{end:?}");
-            assert_eq!(fx.lost, [("lock".to_owned(), 7)].into(), "{end:?}");
-            assert!(fx.touched.contains(&Touch::Key("lock".into())));
+            let warning = report("alive", Status::Warning);
+            apply_all(&mut m, [create(session_with_checks("s")), acquire("lock", "s"), warning]);
+            assert_eq!(m.key("lock").unwrap().session.as_deref(), Some("s"), "a warning does not invalidate");
+            let (_, effects) = apply_all(&mut m, [command.clone()]);
+            assert_eq!((m.sessions_count(), &m.key("lock").unwrap().session), (0, &None), "{command:?}");
+            assert_eq!(effects.lock_delays, [("lock".to_owned(), 7)].into(), "{command:?}");
+            assert!(effects.changed.contains(&ChangedTopic::Key("lock".into())));
         }
     }
 
     #[test]
-    fn a_check_that_moves_to_another_service_goes_on_guarding() {
+    fn moving_a_check_keeps_its_sessions() {
         let mut m = machine();
         let passing = super::super::CheckSpec { status: Status::Passing, ..check("web:up", "") };
-        after(&mut m, [create(guarded("s")), register(node("n1"), None, vec![passing])]);
+        apply_all(&mut m, [create(session_with_checks("s")), register(node("n1"), None, vec![passing])]);
         assert!(m.session("s").is_some());
     }
 
     #[test]
-    fn a_session_that_deletes_takes_its_keys_along_and_no_others() {
+    fn delete_behavior_removes_only_locked_keys() {
         let mut m = machine();
         let put = Command::Put { key: "plain".into(), value: vec![1], flags: 0, cas: None };
         let spec = SessionSpec { behavior: Behavior::Delete, ..session("s") };
-        after(&mut m, [create(spec), put, acquire("a", "s"), acquire("b", "s")]);
-        let (_, fx) = after(&mut m, [Command::DestroySession { id: "s".into() }]);
+        apply_all(&mut m, [create(spec), put, acquire("a", "s"), acquire("b", "s")]);
+        let (_, effects) = apply_all(&mut m, [Command::DestroySession { id: "s".into() }]);
         assert_eq!(m.keys("").map(|(key, _)| key.as_str()).collect::<Vec<_>>(), ["plain"]);
-        assert_eq!(fx.lost.len(), 2, "also a deleted key rests");
+        assert_eq!(effects.lock_delays.len(), 2, "deleted keys get a lock delay too");
     }
 
     #[test]
-    fn the_fencing_token_grows_when_a_lock_changes_hands_and_only_then() {
+    fn fencing_token_grows_only_on_new_acquisition() {
         let mut m = machine();
         let release = |id: &str| Command::Release {
             key: "lock".into(),
@@ -316,20 +328,20 @@ mod tests {
             session: id.into(),
         };
         let put = |value: u8| Command::Put { key: "lock".into(), value: vec![value], flags: 0, cas: None };
-        after(&mut m, [create(session("a")), create(session("b"))]);
+        apply_all(&mut m, [create(session("a")), create(session("b"))]);
         for (command, reply, token, holder) in [
             (acquire("lock", "a"), Reply::Done, 1, Some("a")),
-            (acquire("lock", "b"), Reply::Differs, 1, Some("a")),
+            (acquire("lock", "b"), Reply::Conflict, 1, Some("a")),
             (put(1), Reply::Done, 1, Some("a")),
             (acquire("lock", "a"), Reply::Done, 1, Some("a")),
-            (release("b"), Reply::Differs, 1, Some("a")),
+            (release("b"), Reply::Conflict, 1, Some("a")),
             (release("a"), Reply::Done, 1, None),
-            (release("a"), Reply::Differs, 1, None),
+            (release("a"), Reply::Conflict, 1, None),
             (put(2), Reply::Done, 1, None),
             (acquire("lock", "b"), Reply::Done, 2, Some("b")),
             (acquire("lock", "nobody"), Reply::Invalid("invalid session \"nobody\"".into()), 2, Some("b")),
         ] {
-            assert_eq!(after(&mut m, [command.clone()]).0, reply, "{command:?}");
+            assert_eq!(apply_all(&mut m, [command.clone()]).0, reply, "{command:?}");
             let entry = m.key("lock").unwrap();
             assert_eq!((entry.lock_index, entry.session.as_deref()), (token, holder), "{command:?}");
         }

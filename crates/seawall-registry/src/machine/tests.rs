@@ -1,11 +1,11 @@
-//! The machine's promises: replay, indexes, all-or-nothing.
+//! Tests of the state machine's invariants: determinism, indexes and atomicity.
 
 use proptest::prelude::*;
 use serde_json::json;
 
-use super::transaction::{Ask, Change, Operation, Record};
+use super::transaction::{Operation, ReadOp, Record, WriteOp};
 use super::*;
-use crate::read::{Instances, Read, look};
+use crate::result::{InstanceFilter, ReadQuery, evaluate};
 
 pub(crate) fn node(name: &str) -> NodeSpec {
     NodeSpec {
@@ -46,7 +46,7 @@ pub(crate) fn check(id: &str, service: &str) -> CheckSpec {
         ttl_ms: None,
         deregister_after_ms: None,
         definition: json!({}),
-        keep: true,
+        keep_status: true,
     }
 }
 
@@ -78,11 +78,11 @@ fn service_topic() -> Topic {
 }
 
 fn report(id: &str, status: Status) -> Command {
-    Command::Report { node: "n1".into(), id: id.into(), status, output: String::new() }
+    Command::UpdateCheck { node: "n1".into(), id: id.into(), status, output: String::new() }
 }
 
 #[test]
-fn a_service_that_never_was_has_the_lowest_index_and_each_change_raises_it() {
+fn service_index_starts_at_one_and_grows() {
     let mut m = Machine::new();
     assert_eq!(m.index_of(&service_topic()), 1);
     let steps = [
@@ -92,14 +92,14 @@ fn a_service_that_never_was_has_the_lowest_index_and_each_change_raises_it() {
         Command::DeregisterService { node: "n1".into(), id: "web".into() },
     ];
     for (index, command) in (2..).zip(&steps) {
-        let (_, fx) = m.apply(index, command);
+        let (_, effects) = m.apply(index, command);
         assert_eq!(m.index_of(&service_topic()), index);
-        assert!(fx.touched.contains(&Touch::Service("web".into())));
+        assert!(effects.changed.contains(&ChangedTopic::Service("web".into())));
     }
 }
 
 #[test]
-fn a_write_elsewhere_leaves_the_index_alone() {
+fn unrelated_write_leaves_the_index_unchanged() {
     let mut m = Machine::new();
     m.apply(2, &register(node("n1"), Some(web("web")), vec![]));
     let other = ServiceSpec { name: "db".into(), ..web("db") };
@@ -109,29 +109,29 @@ fn a_write_elsewhere_leaves_the_index_alone() {
 }
 
 #[test]
-fn registering_the_same_again_changes_nothing_and_keeps_its_health() {
+fn identical_registration_changes_nothing_and_keeps_status() {
     let mut m = Machine::new();
-    let again = register(node("n1"), Some(web("web")), vec![check("c", "web")]);
-    m.apply(2, &again);
+    let registration = register(node("n1"), Some(web("web")), vec![check("c", "web")]);
+    m.apply(2, &registration);
     m.apply(3, &report("c", Status::Passing));
-    let (_, fx) = m.apply(4, &again);
+    let (_, effects) = m.apply(4, &registration);
     assert_eq!(m.check("n1", "c").unwrap().status, Status::Passing);
     assert_eq!(m.index_of(&service_topic()), 3);
-    assert!(fx.touched.is_empty());
-    assert!(fx.checks.contains(&("n1".into(), "c".into())), "its lease starts afresh all the same");
+    assert!(effects.changed.is_empty());
+    assert!(effects.checks.contains(&("n1".into(), "c".into())), "its lease is still reset");
 }
 
 #[test]
-fn a_registration_with_a_lost_check_does_nothing_at_all() {
+fn registration_with_orphan_check_changes_nothing() {
     let mut m = Machine::new();
     let before = m.clone();
-    let (reply, fx) = m.apply(2, &register(node("n1"), None, vec![check("a", ""), check("b", "nope")]));
-    assert_eq!((reply, fx), (Reply::NoService("nope".into()), Effects::default()));
+    let (reply, effects) = m.apply(2, &register(node("n1"), None, vec![check("a", ""), check("b", "nope")]));
+    assert_eq!((reply, effects), (Reply::NoService("nope".into()), Effects::default()));
     assert_eq!(m, Machine { index: 2, ..before });
 }
 
 #[test]
-fn the_list_of_services_changes_with_names_and_tags_only() {
+fn service_list_index_tracks_only_names_and_tags() {
     let mut m = Machine::new();
     let tagged = |id: &str, tags: &[&str]| ServiceSpec {
         tags: tags.iter().map(|t| (*t).to_owned()).collect(),
@@ -151,49 +151,53 @@ fn the_list_of_services_changes_with_names_and_tags_only() {
 }
 
 #[test]
-fn a_renamed_service_leaves_its_old_name() {
+fn renamed_service_is_removed_from_old_name() {
     let mut m = Machine::new();
     m.apply(2, &register(node("n1"), Some(web("x")), vec![check("c", "x")]));
     let renamed = ServiceSpec { name: "shop".into(), tags: vec!["t".into()], ..web("x") };
     m.apply(3, &register(node("n1"), Some(renamed), vec![]));
-    assert_eq!((m.instances_of("web").count(), m.instances_of("shop").count(), m.instances()), (0, 1, 1));
+    assert_eq!(
+        (m.instances_of("web").count(), m.instances_of("shop").count(), m.instances_count()),
+        (0, 1, 1)
+    );
     assert_eq!(m.index_of(&service_topic()), 3);
     let check = m.check("n1", "c").unwrap();
     assert_eq!((check.service_name.as_str(), check.service_tags.len()), ("shop", 1));
 }
 
 #[test]
-fn replacing_checks_removes_those_not_named() {
+fn replace_checks_removes_unlisted_checks() {
     let mut m = Machine::new();
     m.apply(2, &register(node("n1"), Some(web("web")), vec![check("a", "web"), check("b", "web")]));
-    let Command::Register(mut again) = register(node("n1"), Some(web("web")), vec![check("b", "web")]) else {
+    let Command::Register(mut registration) = register(node("n1"), Some(web("web")), vec![check("b", "web")])
+    else {
         unreachable!()
     };
-    again.replace_checks = true;
-    m.apply(3, &Command::Register(again));
+    registration.replace_checks = true;
+    m.apply(3, &Command::Register(registration));
     assert!(m.check("n1", "a").is_none() && m.check("n1", "b").is_some());
 }
 
 #[test]
-fn a_node_takes_everything_with_it() {
+fn deregistering_node_removes_its_services_and_checks() {
     let mut m = Machine::new();
     m.apply(2, &register(node("n1"), Some(web("web")), vec![check("a", "web"), check("n", "")]));
     m.apply(3, &Command::DeregisterNode { node: "n1".into() });
-    assert_eq!((m.instances(), m.checks().count(), m.nodes().count()), (0, 0, 0));
+    assert_eq!((m.instances_count(), m.checks().count(), m.nodes().count()), (0, 0, 0));
     assert_eq!(m.index_of(&Topic::Node("n1".into())), 3);
     assert_eq!(m.apply(4, &Command::DeregisterNode { node: "n1".into() }).0, Reply::NoNode);
 }
 
 #[test]
-fn cas_compares_the_index_of_the_last_change() {
+fn cas_compares_the_modify_index() {
     let mut m = Machine::new();
     let put = |value: u8, cas| Command::Put { key: "k".into(), value: vec![value], flags: 0, cas };
     let steps = [
-        (put(1, Some(5)), Reply::Differs),
+        (put(1, Some(5)), Reply::Conflict),
         (put(1, Some(0)), Reply::Done),
-        (put(2, Some(0)), Reply::Differs),
+        (put(2, Some(0)), Reply::Conflict),
         (put(2, Some(3)), Reply::Done),
-        (Command::Delete { key: "k".into(), cas: Some(3) }, Reply::Differs),
+        (Command::Delete { key: "k".into(), cas: Some(3) }, Reply::Conflict),
         (Command::Delete { key: "k".into(), cas: Some(5) }, Reply::Done),
         (Command::Delete { key: "k".into(), cas: Some(5) }, Reply::Done),
     ];
@@ -204,36 +208,36 @@ fn cas_compares_the_index_of_the_last_change() {
 }
 
 #[test]
-fn a_state_read_back_is_the_state_that_was_written() {
+fn state_round_trips_through_serialization() {
     let mut m = Machine::new();
     m.apply(2, &register(node("n1"), Some(web("web")), vec![check("a", "web")]));
     m.apply(3, &Command::Put { key: "k".into(), value: vec![0, 255], flags: 7, cas: None });
     m.apply(4, &Command::Delete { key: "k".into(), cas: None });
-    let back: Machine = serde_json::from_slice(&serde_json::to_vec(&m).unwrap()).unwrap();
-    assert_eq!((back.fingerprint(), &back), (m.fingerprint(), &m));
+    let decoded: Machine = serde_json::from_slice(&serde_json::to_vec(&m).unwrap()).unwrap();
+    assert_eq!((decoded.fingerprint(), &decoded), (m.fingerprint(), &m));
 }
 
 #[test]
-fn a_state_written_before_there_were_sessions_is_read_and_goes_on() {
+fn state_without_sessions_field_is_still_usable() {
     let text = include_str!("../../tests/golden/state-before-sessions.json");
     let mut m: Machine = serde_json::from_str(text).unwrap();
     assert_eq!((m.index(), m.key("k").unwrap().flags, m.key("k").unwrap().lock_index), (7, 7, 0));
     assert_eq!((m.index_of(&Topic::Key("gone".into())), m.index_of(&Topic::Sessions)), (5, 1));
     m.apply(8, &Command::CreateSession(Box::new(session("s"))));
     assert_eq!(m.apply(9, &acquire("k", "s")).0, Reply::Done);
-    let back: Machine = serde_json::from_slice(&serde_json::to_vec(&m).unwrap()).unwrap();
-    assert_eq!((back.fingerprint(), &back), (m.fingerprint(), &m));
+    let decoded: Machine = serde_json::from_slice(&serde_json::to_vec(&m).unwrap()).unwrap();
+    assert_eq!((decoded.fingerprint(), &decoded), (m.fingerprint(), &m));
 }
 
 fn small() -> std::ops::Range<u8> {
     0..3
 }
 
-fn a_status() -> impl Strategy<Value = Status> + Clone {
+fn arb_status() -> impl Strategy<Value = Status> + Clone {
     prop_oneof![Just(Status::Passing), Just(Status::Warning), Just(Status::Critical)]
 }
 
-fn a_service() -> impl Strategy<Value = ServiceSpec> {
+fn arb_service() -> impl Strategy<Value = ServiceSpec> {
     let service = (small(), small(), proptest::collection::vec(small(), 0..3), small());
     service.prop_map(|(id, name, tags, port)| ServiceSpec {
         name: format!("s{name}"),
@@ -243,14 +247,14 @@ fn a_service() -> impl Strategy<Value = ServiceSpec> {
     })
 }
 
-fn a_check() -> impl Strategy<Value = CheckSpec> {
-    (small(), 0..4u8, a_status(), any::<bool>()).prop_map(|(id, service, status, keep)| {
+fn arb_check() -> impl Strategy<Value = CheckSpec> {
+    (small(), 0..4u8, arb_status(), any::<bool>()).prop_map(|(id, service, status, keep_status)| {
         let service = if service == 3 { String::new() } else { format!("i{service}") };
-        CheckSpec { status, keep, ..check(&format!("c{id}"), &service) }
+        CheckSpec { status, keep_status, ..check(&format!("c{id}"), &service) }
     })
 }
 
-fn a_node() -> impl Strategy<Value = NodeSpec> {
+fn arb_node() -> impl Strategy<Value = NodeSpec> {
     (small(), small(), small()).prop_map(|(name, address, zone)| NodeSpec {
         address: format!("10.0.0.{address}"),
         meta: [("zone".to_owned(), zone.to_string())].into(),
@@ -258,120 +262,123 @@ fn a_node() -> impl Strategy<Value = NodeSpec> {
     })
 }
 
-fn a_key() -> impl Strategy<Value = String> {
+fn arb_key() -> impl Strategy<Value = String> {
     (small(), small()).prop_map(|(a, b)| format!("k{a}/{b}"))
 }
 
-fn a_session() -> impl Strategy<Value = SessionSpec> {
-    let guards = proptest::collection::vec(small(), 0..2);
-    (small(), small(), any::<bool>(), guards).prop_map(|(id, node, deletes, guards)| SessionSpec {
+fn arb_session() -> impl Strategy<Value = SessionSpec> {
+    let checks = proptest::collection::vec(small(), 0..2);
+    (small(), small(), any::<bool>(), checks).prop_map(|(id, node, deletes, checks)| SessionSpec {
         node: format!("n{node}"),
         behavior: if deletes { Behavior::Delete } else { Behavior::Release },
-        node_checks: guards.iter().map(|c| format!("c{c}")).collect(),
+        node_checks: checks.iter().map(|c| format!("c{c}")).collect(),
         ..session(&format!("session{id}"))
     })
 }
 
-fn a_record() -> impl Strategy<Value = Box<Record>> {
-    let on = || small().prop_map(|n| format!("n{n}"));
+fn arb_record() -> impl Strategy<Value = Box<Record>> {
+    let node_name = || small().prop_map(|n| format!("n{n}"));
     prop_oneof![
-        a_node().prop_map(Record::Node),
-        (on(), a_service()).prop_map(|(node, spec)| Record::Service { node, spec }),
-        (on(), a_check()).prop_map(|(node, spec)| Record::Check { node, spec }),
+        arb_node().prop_map(Record::Node),
+        (node_name(), arb_service()).prop_map(|(node, spec)| Record::Service { node, spec }),
+        (node_name(), arb_check()).prop_map(|(node, spec)| Record::Check { node, spec }),
     ]
     .prop_map(Box::new)
 }
 
-fn operation() -> impl Strategy<Value = Operation> {
+fn arb_operation() -> impl Strategy<Value = Operation> {
     let cas = || proptest::option::weighted(0.2, 0..40u64);
-    let held = || (a_key(), small(), small()).prop_map(|(key, s, v)| (key, format!("session{s}"), vec![v]));
-    let change = prop_oneof![
-        3 => (a_key(), small(), cas()).prop_map(|(key, v, cas)| Change::Put { key, value: vec![v], flags: 1, cas }),
-        3 => (held(), any::<bool>()).prop_map(|((key, session, value), take)| Change::Lock {
-            key, value, flags: 0, session, take,
+    let lock_args =
+        || (arb_key(), small(), small()).prop_map(|(key, s, v)| (key, format!("session{s}"), vec![v]));
+    let write = prop_oneof![
+        3 => (arb_key(), small(), cas()).prop_map(|(key, v, cas)| WriteOp::Put { key, value: vec![v], flags: 1, cas }),
+        3 => (lock_args(), any::<bool>()).prop_map(|((key, session, value), acquire)| WriteOp::Lock {
+            key, value, flags: 0, session, acquire,
         }),
-        1 => (a_key(), cas()).prop_map(|(key, cas)| Change::Delete { key, cas }),
-        1 => small().prop_map(|a| Change::DeleteTree { prefix: format!("k{a}/") }),
-        4 => (a_record(), cas()).prop_map(|(record, cas)| Change::Set { record, cas }),
-        2 => (a_record(), cas()).prop_map(|(record, cas)| Change::Remove { record, cas }),
+        1 => (arb_key(), cas()).prop_map(|(key, cas)| WriteOp::Delete { key, cas }),
+        1 => small().prop_map(|a| WriteOp::DeleteTree { prefix: format!("k{a}/") }),
+        4 => (arb_record(), cas()).prop_map(|(record, cas)| WriteOp::Set { record, cas }),
+        2 => (arb_record(), cas()).prop_map(|(record, cas)| WriteOp::Remove { record, cas }),
     ];
-    let ask = prop_oneof![
-        a_key().prop_map(|key| Ask::KeyOrEmpty { key }),
-        small().prop_map(|a| Ask::Tree { prefix: format!("k{a}/") }),
-        a_key().prop_map(|key| Ask::Absent { key }),
-        a_record().prop_map(Ask::Record),
+    let read = prop_oneof![
+        arb_key().prop_map(|key| ReadOp::KeyOrEmpty { key }),
+        small().prop_map(|a| ReadOp::Tree { prefix: format!("k{a}/") }),
+        arb_key().prop_map(|key| ReadOp::Absent { key }),
+        arb_record().prop_map(ReadOp::Record),
     ];
-    prop_oneof![5 => change.prop_map(Operation::Change), 1 => ask.prop_map(Operation::Ask)]
+    prop_oneof![5 => write.prop_map(Operation::Write), 1 => read.prop_map(Operation::Read)]
 }
 
-fn transaction() -> impl Strategy<Value = Vec<Operation>> {
-    proptest::collection::vec(operation(), 1..5)
+fn arb_transaction() -> impl Strategy<Value = Vec<Operation>> {
+    proptest::collection::vec(arb_operation(), 1..5)
 }
 
-/// Commands over few names, so that they meet.
-fn command() -> impl Strategy<Value = Command> {
-    let checks = proptest::collection::vec(a_check(), 0..3);
-    let registration = (a_node(), any::<bool>(), proptest::option::of(a_service()), checks, any::<bool>());
+/// Commands over a small set of names, so they collide often.
+fn arb_command() -> impl Strategy<Value = Command> {
+    let checks = proptest::collection::vec(arb_check(), 0..3);
+    let registration =
+        (arb_node(), any::<bool>(), proptest::option::of(arb_service()), checks, any::<bool>());
     let register = registration.prop_map(|(node, skip_node_update, service, checks, replace_checks)| {
         Command::Register(Box::new(Registration { node, skip_node_update, service, checks, replace_checks }))
     });
-    let key = a_key;
-    let locks = || (a_key(), small(), small()).prop_map(|(key, s, v)| (key, format!("session{s}"), vec![v]));
+    let key = arb_key;
+    let locks =
+        || (arb_key(), small(), small()).prop_map(|(key, s, v)| (key, format!("session{s}"), vec![v]));
     let cas = || proptest::option::of(0..40u64);
-    let on = || small().prop_map(|n| format!("n{n}"));
+    let node_name = || small().prop_map(|n| format!("n{n}"));
     prop_oneof![
         4 => register,
-        1 => on().prop_map(|node| Command::DeregisterNode { node }),
-        1 => (on(), small()).prop_map(|(node, i)| Command::DeregisterService { node, id: format!("i{i}") }),
-        1 => (on(), small()).prop_map(|(node, c)| Command::DeregisterCheck { node, id: format!("c{c}") }),
-        3 => (on(), small(), a_status(), small()).prop_map(|(node, c, status, o)| Command::Report {
+        1 => node_name().prop_map(|node| Command::DeregisterNode { node }),
+        1 => (node_name(), small()).prop_map(|(node, i)| Command::DeregisterService { node, id: format!("i{i}") }),
+        1 => (node_name(), small()).prop_map(|(node, c)| Command::DeregisterCheck { node, id: format!("c{c}") }),
+        3 => (node_name(), small(), arb_status(), small()).prop_map(|(node, c, status, o)| Command::UpdateCheck {
             node, id: format!("c{c}"), status, output: o.to_string(),
         }),
-        1 => (on(), small(), small(), 0..40u64).prop_map(|(node, i, c, modified)| Command::Reap {
+        1 => (node_name(), small(), small(), 0..40u64).prop_map(|(node, i, c, modified)| Command::Reap {
             node, service: format!("i{i}"), check: format!("c{c}"), modified,
         }),
         2 => (key(), small(), cas()).prop_map(|(key, v, cas)| Command::Put { key, value: vec![v], flags: 0, cas }),
         1 => (key(), cas()).prop_map(|(key, cas)| Command::Delete { key, cas }),
         1 => small().prop_map(|a| Command::DeleteTree { prefix: format!("k{a}/") }),
-        4 => a_session().prop_map(|spec| Command::CreateSession(Box::new(spec))),
+        4 => arb_session().prop_map(|spec| Command::CreateSession(Box::new(spec))),
         1 => small().prop_map(|s| Command::DestroySession { id: format!("session{s}") }),
         4 => locks().prop_map(|(key, session, value)| Command::Acquire { key, value, flags: 0, session }),
         1 => locks().prop_map(|(key, session, value)| Command::Release { key, value, flags: 0, session }),
-        2 => transaction().prop_map(Command::Transaction),
+        2 => arb_transaction().prop_map(Command::Transaction),
     ]
 }
 
-/// Every question there is about those few names.
-fn questions() -> Vec<Read> {
+/// Queries of every kind over those names.
+fn queries() -> Vec<ReadQuery> {
     let mut all = vec![
-        Read::Nodes(vec![]),
-        Read::Services(vec![]),
-        Read::Services(vec![("zone".into(), "1".into())]),
-        Read::ChecksIn(None, vec![]),
-        Read::ChecksIn(Some(Status::Critical), vec![("zone".into(), "1".into())]),
-        Read::Tree(String::new()),
-        Read::Keys("k".into(), "/".into()),
-        Read::Sessions,
+        ReadQuery::Nodes(vec![]),
+        ReadQuery::Services(vec![]),
+        ReadQuery::Services(vec![("zone".into(), "1".into())]),
+        ReadQuery::ChecksIn(None, vec![]),
+        ReadQuery::ChecksIn(Some(Status::Critical), vec![("zone".into(), "1".into())]),
+        ReadQuery::Tree(String::new()),
+        ReadQuery::Keys("k".into(), "/".into()),
+        ReadQuery::Sessions,
     ];
     for i in 0..3 {
-        let of = |passing| Instances {
+        let filter = |passing| InstanceFilter {
             name: format!("s{i}"),
             tags: vec!["t1".into()],
             passing,
             node_meta: vec![],
         };
         all.extend([
-            Read::CatalogService(Instances { tags: vec![], ..of(false) }),
-            Read::HealthService(of(false)),
-            Read::HealthService(Instances { tags: vec![], ..of(true) }),
-            Read::ServiceChecks(format!("s{i}"), vec![("zone".into(), "2".into())]),
-            Read::CatalogNode(format!("n{i}")),
-            Read::NodeChecks(format!("n{i}")),
-            Read::Tree(format!("k{i}/")),
-            Read::SessionsOn(format!("n{i}")),
-            Read::Session(format!("session{i}")),
+            ReadQuery::CatalogService(InstanceFilter { tags: vec![], ..filter(false) }),
+            ReadQuery::HealthService(filter(false)),
+            ReadQuery::HealthService(InstanceFilter { tags: vec![], ..filter(true) }),
+            ReadQuery::ServiceChecks(format!("s{i}"), vec![("zone".into(), "2".into())]),
+            ReadQuery::CatalogNode(format!("n{i}")),
+            ReadQuery::NodeChecks(format!("n{i}")),
+            ReadQuery::Tree(format!("k{i}/")),
+            ReadQuery::SessionsOn(format!("n{i}")),
+            ReadQuery::Session(format!("session{i}")),
         ]);
-        all.extend((0..3).map(|j| Read::Key(format!("k{i}/{j}"))));
+        all.extend((0..3).map(|j| ReadQuery::Key(format!("k{i}/{j}"))));
     }
     all
 }
@@ -379,28 +386,28 @@ fn questions() -> Vec<Read> {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
-    /// What watching rests on, and what replicas rest on.
+    /// The invariant that blocking queries depend on.
     #[test]
-    fn when_an_answer_changes_its_index_grows_and_whoever_waits_is_woken(
-        commands in proptest::collection::vec(command(), 1..60)
+    fn changed_result_raises_index_and_wakes_watchers(
+        commands in proptest::collection::vec(arb_command(), 1..60)
     ) {
-        let questions = questions();
+        let queries = queries();
         let mut m = Machine::new();
-        let hub = crate::watch::Hub::new(usize::MAX / 2, false);
-        let answers = |m: &Machine| -> Vec<(u64, String)> {
-            questions.iter().map(|q| (m.index_of(&q.topic()), format!("{:?}", look(m, q)))).collect()
+        let hub = crate::watch::WatchHub::new(usize::MAX / 2, false);
+        let results = |m: &Machine| -> Vec<(u64, String)> {
+            queries.iter().map(|q| (m.index_of(&q.topic()), format!("{:?}", evaluate(m, q)))).collect()
         };
-        let mut before = answers(&m);
+        let mut before = results(&m);
         for (index, command) in (2..).zip(&commands) {
-            let watchers: Vec<_> = questions.iter().map(|q| hub.listen(&q.topic()).unwrap()).collect();
-            let (_, fx) = m.apply(index, command);
-            hub.wake(&fx.touched, index);
-            let after = answers(&m);
-            for (((old, new), question), watcher) in before.iter().zip(&after).zip(&questions).zip(&watchers) {
-                prop_assert!(new.0 >= old.0, "the index of {:?} fell from {} to {}", question, old.0, new.0);
+            let watchers: Vec<_> = queries.iter().map(|q| hub.subscribe(&q.topic()).unwrap()).collect();
+            let (_, effects) = m.apply(index, command);
+            hub.wake(&effects.changed, index);
+            let after = results(&m);
+            for (((old, new), query), watcher) in before.iter().zip(&after).zip(&queries).zip(&watchers) {
+                prop_assert!(new.0 >= old.0, "the index of {:?} fell from {} to {}", query, old.0, new.0);
                 if old.1 != new.1 {
-                    prop_assert_eq!(new.0, index, "{:?} changed by {:?}", question, command);
-                    prop_assert!(watcher.is_woken(), "{:?} not woken by {:?}", question, command);
+                    prop_assert_eq!(new.0, index, "{:?} changed by {:?}", query, command);
+                    prop_assert!(watcher.has_changed(), "{:?} not woken by {:?}", query, command);
                 }
             }
             before = after;
@@ -408,11 +415,11 @@ proptest! {
     }
 
     #[test]
-    fn the_same_commands_give_the_same_state(commands in proptest::collection::vec(command(), 1..80)) {
+    fn replay_is_deterministic(commands in proptest::collection::vec(arb_command(), 1..80)) {
         let replay = || {
             let mut m = Machine::new();
             for (index, command) in (2..).zip(&commands) {
-                // Through the bytes of the log, as after a restart.
+                // Round-trip through serialization, as after a restart.
                 let bytes = serde_json::to_vec(command).unwrap();
                 m.apply(index, &serde_json::from_slice(&bytes).unwrap());
             }
@@ -420,15 +427,15 @@ proptest! {
         };
         let (one, two) = (replay(), replay());
         prop_assert_eq!(one.fingerprint(), two.fingerprint());
-        prop_assert_eq!(one.instances(), instances_counted(&one));
+        prop_assert_eq!(one.instances_count(), count_instances(&one));
         prop_assert_eq!(one.checks_count(), one.checks().count());
         let keys: u64 = one.keys("").map(|(k, e)| (k.len() + e.value.len()) as u64).sum();
         prop_assert_eq!(one.kv_size().1, keys);
     }
 
     #[test]
-    fn a_lock_has_a_living_holder_and_a_session_has_healthy_guards(
-        commands in proptest::collection::vec(command(), 1..80)
+    fn lock_holders_exist_and_session_checks_are_healthy(
+        commands in proptest::collection::vec(arb_command(), 1..80)
     ) {
         let mut m = Machine::new();
         let mut tokens = BTreeMap::new();
@@ -440,8 +447,8 @@ proptest! {
             for session in m.sessions() {
                 prop_assert!(m.node(&session.spec.node).is_some());
                 let status = |id| m.check(&session.spec.node, id).map(|check| check.status);
-                let is_well = session.spec.checks().all(|id| status(id).is_some_and(|s| s != Status::Critical));
-                prop_assert!(is_well, "{:?} after {:?}", session, command);
+                let is_healthy = session.spec.checks().all(|id| status(id).is_some_and(|s| s != Status::Critical));
+                prop_assert!(is_healthy, "{:?} after {:?}", session, command);
             }
             for (key, entry) in m.keys("") {
                 let token = (entry.created, entry.lock_index);
@@ -455,26 +462,26 @@ proptest! {
     }
 
     #[test]
-    fn a_transaction_that_fails_leaves_nothing_behind(
-        commands in proptest::collection::vec(command(), 0..40),
-        mut operations in transaction(),
+    fn failed_transaction_changes_nothing(
+        commands in proptest::collection::vec(arb_command(), 0..40),
+        mut operations in arb_transaction(),
     ) {
         let mut m = Machine::new();
         for (index, command) in (2..).zip(&commands) {
             m.apply(index, command);
         }
         let before = m.clone();
-        operations.push(Operation::Ask(Ask::Key { key: "never".into() }));
-        let (reply, fx) = m.apply(1000, &Command::Transaction(operations));
+        operations.push(Operation::Read(ReadOp::Key { key: "never".into() }));
+        let (reply, effects) = m.apply(1000, &Command::Transaction(operations));
         prop_assert!(matches!(reply, Reply::Transaction(Err(_))));
-        prop_assert_eq!(fx, Effects::default());
+        prop_assert_eq!(effects, Effects::default());
         let unchanged = Machine { index: 1000, ..before };
         prop_assert_eq!(m.fingerprint(), unchanged.fingerprint());
         prop_assert_eq!(m, unchanged);
     }
 }
 
-/// Instances counted the slow way.
-fn instances_counted(m: &Machine) -> usize {
+/// Counts instances by scanning.
+fn count_instances(m: &Machine) -> usize {
     m.nodes().map(|n| m.services_on(&n.name).count()).sum()
 }

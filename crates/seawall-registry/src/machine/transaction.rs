@@ -1,8 +1,7 @@
-//! Transactions: several operations, all or none.
+//! Atomic transactions over keys and catalog records.
 //!
-//! Each operation sees what those before it did, and all are looked at even after one has failed, so that the
-//! client hears every reason at once. If there is one, everything is as it was. The words of
-//! the reasons are Consul's.
+//! Each operation sees the effects of earlier ones. All are evaluated even after a failure, so the client
+//! gets every error at once; any error rolls the transaction back. The error messages are Consul's.
 
 use std::fmt;
 
@@ -12,45 +11,47 @@ use super::command::{CheckSpec, NodeSpec, Reply, ServiceSpec};
 use super::model::{Check, Entry, Node, Service, Shared, plain_bytes};
 use super::{Effects, Machine};
 
-/// Bytes of keys and values one transaction shows. Without a bound, a body of five kilobytes could ask for all
-/// keys 128 times; who wants large trees reads them with `?recurse`, one at a time.
-pub const SHOWN_BYTES_MAX: usize = 8 << 20;
-/// What an entry takes in an answer besides its key and value.
+/// Maximum bytes of keys and values that a transaction returns. Without it, a 5 KB body could request all
+/// keys 128 times. Read large trees with `?recurse` instead.
+pub const RESULT_BYTES_MAX: usize = 8 << 20;
+/// An entry's size in a response, besides its key and value.
 const ENTRY_BYTES: usize = 128;
 
 /// One operation.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum Operation {
-    /// Changes nothing.
-    Ask(Ask),
-    /// Changes something.
-    Change(Change),
+    /// A read or precondition.
+    #[serde(rename = "Ask")]
+    Read(ReadOp),
+    /// A write.
+    #[serde(rename = "Change")]
+    Write(WriteOp),
 }
 
-/// What a transaction can look at. All but the two that say otherwise fail when it is not so.
+/// A read or precondition. Unless noted, it fails if the record is missing or the condition is false.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-#[expect(missing_docs, reason = "the fields are those of the commands named alike")]
-pub enum Ask {
-    /// A key with its value.
+#[expect(missing_docs, reason = "the fields match the commands of the same name")]
+pub enum ReadOp {
+    /// Gets a key with its value.
     Key { key: String },
-    /// The same, or an empty entry; never fails.
+    /// Gets a key, or an empty entry; never fails.
     KeyOrEmpty { key: String },
-    /// All keys with a prefix; never fails for want of one.
+    /// Gets all keys with a prefix; an empty result is not a failure.
     Tree { prefix: String },
-    /// That the key was last changed then.
+    /// Requires this modify index.
     Modified { key: String, modified: u64 },
-    /// That this session holds the key's lock; an empty one: that nobody does.
+    /// Requires this session to hold the lock; an empty session requires it to be free.
     Held { key: String, session: String },
-    /// That there is no such key.
+    /// Requires the key not to exist.
     Absent { key: String },
-    /// A node, service or check.
+    /// Gets a node, service or check.
     Record(Box<Record>),
 }
 
-/// What a transaction can do.
+/// A write in a transaction.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-#[expect(missing_docs, reason = "the fields are those of the commands named alike")]
-pub enum Change {
+#[expect(missing_docs, reason = "the fields match the commands of the same name")]
+pub enum WriteOp {
     /// Writes a key.
     Put {
         key: String,
@@ -59,26 +60,27 @@ pub enum Change {
         flags: u64,
         cas: Option<u64>,
     },
-    /// Writes a key and takes its lock, or gives it back.
+    /// Writes a key and acquires or releases its lock.
     Lock {
         key: String,
         #[serde(with = "plain_bytes")]
         value: Vec<u8>,
         flags: u64,
         session: String,
-        take: bool,
+        #[serde(rename = "take")]
+        acquire: bool,
     },
     /// Deletes a key.
     Delete { key: String, cas: Option<u64> },
     /// Deletes all keys with a prefix.
     DeleteTree { prefix: String },
-    /// Registers a node, service or check; with `cas` only if it was last changed then, 0: only if there is none.
+    /// Registers a node, service or check. With `cas`, only at that modify index; 0 means only if absent.
     Set { record: Box<Record>, cas: Option<u64> },
-    /// Deregisters it; with `cas` only if it was last changed then.
+    /// Deregisters a record. With `cas`, only at that modify index.
     Remove { record: Box<Record>, cas: Option<u64> },
 }
 
-/// Something in the catalogue. Where it is only named, the rest of its description is not looked at.
+/// A catalog record. Reads and deletes use only its identifying fields.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[expect(missing_docs, reason = "described by the specs they hold")]
 pub enum Record {
@@ -87,7 +89,7 @@ pub enum Record {
     Check { node: String, spec: CheckSpec },
 }
 
-/// Something a transaction shows.
+/// One result of a transaction.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[expect(missing_docs, reason = "each is the record it is named after")]
 pub enum Outcome {
@@ -97,16 +99,17 @@ pub enum Outcome {
     Check(Shared<Check>),
 }
 
-/// Why a transaction was not done.
+/// The error of one operation.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Failure {
-    /// Which operation, from 0.
+    /// The operation's position, from 0.
     pub operation: u32,
-    /// In Consul's words.
-    pub what: String,
+    /// Consul's error message.
+    #[serde(rename = "what")]
+    pub message: String,
 }
 
-type Shown = Result<Vec<Outcome>, String>;
+type OpResult = Result<Vec<Outcome>, String>;
 
 impl fmt::Display for Record {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -146,85 +149,88 @@ impl Outcome {
     }
 }
 
-/// What came of the operations so far.
+/// Accumulates the results and errors of the operations.
 #[derive(Default)]
-struct Tally {
-    shown: Vec<Outcome>,
-    failed: Vec<Failure>,
+struct Results {
+    outcomes: Vec<Outcome>,
+    failures: Vec<Failure>,
     bytes: usize,
 }
 
-impl Tally {
-    fn add(&mut self, operation: u32, shown: Shown) {
-        let bytes = shown.iter().flatten().map(Outcome::bytes).sum::<usize>();
+impl Results {
+    fn add(&mut self, operation: u32, result: OpResult) {
+        let bytes = result.iter().flatten().map(Outcome::bytes).sum::<usize>();
         self.bytes += bytes;
-        match shown {
-            Ok(_) if self.bytes > SHOWN_BYTES_MAX => {
-                self.failed.push(Failure { operation, what: too_much() });
+        match result {
+            Ok(_) if self.bytes > RESULT_BYTES_MAX => {
+                self.failures.push(Failure { operation, message: too_large_message() });
                 self.bytes -= bytes;
             }
-            Ok(more) => self.shown.extend(more),
-            Err(what) => self.failed.push(Failure { operation, what }),
+            Ok(outcomes) => self.outcomes.extend(outcomes),
+            Err(message) => self.failures.push(Failure { operation, message }),
         }
     }
 
     fn result(self) -> Result<Vec<Outcome>, Vec<Failure>> {
-        if self.failed.is_empty() { Ok(self.shown) } else { Err(self.failed) }
+        if self.failures.is_empty() { Ok(self.outcomes) } else { Err(self.failures) }
     }
 }
 
-fn too_much() -> String {
-    format!("the results take more than {SHOWN_BYTES_MAX} bytes; read large trees with ?recurse")
+fn too_large_message() -> String {
+    format!("the results exceed {RESULT_BYTES_MAX} bytes; read large trees with ?recurse")
 }
 
 impl Machine {
-    /// Carries out a transaction that changes nothing.
+    /// Runs a read-only transaction.
     ///
     /// # Errors
-    /// Every reason why it fails.
-    pub fn ask<'a>(&self, asks: impl IntoIterator<Item = &'a Ask>) -> Result<Vec<Outcome>, Vec<Failure>> {
-        let mut tally = Tally::default();
-        for (at, ask) in (0..).zip(asks) {
-            tally.add(at, self.answer(ask));
+    /// The errors of all failed operations.
+    pub fn transact_read_only<'a>(
+        &self,
+        reads: impl IntoIterator<Item = &'a ReadOp>,
+    ) -> Result<Vec<Outcome>, Vec<Failure>> {
+        let mut results = Results::default();
+        for (position, read) in (0..).zip(reads) {
+            results.add(position, self.eval_read(read));
         }
-        tally.result()
+        results.result()
     }
 
     pub(super) fn transact(
         &mut self,
         index: u64,
         operations: &[Operation],
-        fx: &mut Effects,
+        effects: &mut Effects,
     ) -> Result<Vec<Outcome>, Vec<Failure>> {
         let before = self.clone();
-        let mut tally = Tally::default();
-        for (at, operation) in (0..).zip(operations) {
-            let shown = match operation {
-                Operation::Ask(ask) => self.answer(ask),
-                Operation::Change(change) => self.change(index, change, fx),
+        let mut results = Results::default();
+        for (position, operation) in (0..).zip(operations) {
+            let result = match operation {
+                Operation::Read(read) => self.eval_read(read),
+                Operation::Write(write) => self.change(index, write, effects),
             };
-            tally.add(at, shown);
+            results.add(position, result);
         }
-        let result = tally.result();
+        let result = results.result();
         if result.is_err() {
             *self = before;
-            *fx = Effects::default();
+            *effects = Effects::default();
         }
         result
     }
 
-    fn answer(&self, ask: &Ask) -> Shown {
-        let shown = |key: &str, entry: &Shared<Entry>| Outcome::Key(key.to_owned(), entry.clone());
-        match ask {
-            Ask::Key { key } => match self.kv.get(key) {
-                Some(entry) => Ok(vec![shown(key, entry)]),
+    fn eval_read(&self, read: &ReadOp) -> OpResult {
+        let with_value = |key: &str, entry: &Shared<Entry>| Outcome::Key(key.to_owned(), entry.clone());
+        match read {
+            ReadOp::Key { key } => match self.kv.get(key) {
+                Some(entry) => Ok(vec![with_value(key, entry)]),
                 None => Err(format!("key {key:?} doesn't exist")),
             },
-            Ask::KeyOrEmpty { key } => {
-                Ok(vec![self.kv.get(key).map_or_else(|| no_entry(key), |entry| shown(key, entry))])
+            ReadOp::KeyOrEmpty { key } => {
+                Ok(vec![self.kv.get(key).map_or_else(|| empty_entry(key), |entry| with_value(key, entry))])
             }
-            Ask::Tree { prefix } => self.tree(prefix),
-            Ask::Modified { key, modified } => match self.kv.get(key) {
+            ReadOp::Tree { prefix } => self.tree(prefix),
+            ReadOp::Modified { key, modified } => match self.kv.get(key) {
                 None => Err(format!("failed to check index, key {key:?} doesn't exist")),
                 Some(entry) if entry.modified != *modified => Err(format!(
                     "failed index check for key {key:?}, current modify index {} != {modified}",
@@ -232,7 +238,7 @@ impl Machine {
                 )),
                 Some(entry) => Ok(vec![without_value(key, entry)]),
             },
-            Ask::Held { key, session } => match self.kv.get(key) {
+            ReadOp::Held { key, session } => match self.kv.get(key) {
                 None => Err(format!("failed to check session, key {key:?} doesn't exist")),
                 Some(entry) => match entry.session.as_deref().unwrap_or_default() {
                     holder if holder == session => Ok(vec![without_value(key, entry)]),
@@ -241,111 +247,111 @@ impl Machine {
                     )),
                 },
             },
-            Ask::Absent { key } if self.kv.get(key).is_some() => Err(format!("key {key:?} exists")),
-            Ask::Absent { .. } => Ok(Vec::new()),
-            Ask::Record(record) => match record.find(self) {
+            ReadOp::Absent { key } if self.kv.get(key).is_some() => Err(format!("key {key:?} exists")),
+            ReadOp::Absent { .. } => Ok(Vec::new()),
+            ReadOp::Record(record) => match record.find(self) {
                 Some(found) => Ok(vec![found]),
                 None => Err(format!("{record} doesn't exist")),
             },
         }
     }
 
-    fn tree(&self, prefix: &str) -> Shown {
-        let (mut shown, mut bytes) = (Vec::new(), 0);
+    fn tree(&self, prefix: &str) -> OpResult {
+        let (mut outcomes, mut bytes) = (Vec::new(), 0);
         for (key, entry) in self.kv.under(prefix) {
             let outcome = Outcome::Key(key.clone(), entry.clone());
             bytes += outcome.bytes();
-            if bytes > SHOWN_BYTES_MAX {
-                return Err(too_much());
+            if bytes > RESULT_BYTES_MAX {
+                return Err(too_large_message());
             }
-            shown.push(outcome);
+            outcomes.push(outcome);
         }
-        Ok(shown)
+        Ok(outcomes)
     }
 
-    fn change(&mut self, index: u64, change: &Change, fx: &mut Effects) -> Shown {
+    fn change(&mut self, index: u64, change: &WriteOp, effects: &mut Effects) -> OpResult {
         match change {
-            Change::Put { key, value, flags, cas } => {
-                match self.kv.put(index, (key, value, *flags), *cas, fx) {
-                    Reply::Differs => Err(format!("failed to set key {key:?}, index is stale")),
-                    _ => Ok(self.written(key)),
+            WriteOp::Put { key, value, flags, cas } => {
+                match self.kv.put(index, (key, value, *flags), *cas, effects) {
+                    Reply::Conflict => Err(format!("failed to set key {key:?}, index is stale")),
+                    _ => Ok(self.write_result(key)),
                 }
             }
-            Change::Lock { key, value, flags, session, take } => {
-                match self.lock(index, (key, value, *flags), (session, *take), fx) {
-                    Reply::Invalid(what) => Err(what),
-                    Reply::Differs if *take => {
+            WriteOp::Lock { key, value, flags, session, acquire } => {
+                match self.lock(index, (key, value, *flags), (session, *acquire), effects) {
+                    Reply::Invalid(message) => Err(message),
+                    Reply::Conflict if *acquire => {
                         Err(format!("failed to lock key {key:?}, lock is already held"))
                     }
-                    Reply::Differs => Err(format!(
+                    Reply::Conflict => Err(format!(
                         "failed to unlock key {key:?}, lock isn't held, or is held by another session"
                     )),
-                    _ => Ok(self.written(key)),
+                    _ => Ok(self.write_result(key)),
                 }
             }
-            Change::Delete { key, cas } => match self.kv.delete(index, key, *cas, fx) {
-                Reply::Differs => Err(format!("failed to delete key {key:?}, index is stale")),
+            WriteOp::Delete { key, cas } => match self.kv.delete(index, key, *cas, effects) {
+                Reply::Conflict => Err(format!("failed to delete key {key:?}, index is stale")),
                 _ => Ok(Vec::new()),
             },
-            Change::DeleteTree { prefix } => {
-                self.kv.delete_tree(index, prefix, fx);
+            WriteOp::DeleteTree { prefix } => {
+                self.kv.delete_tree(index, prefix, effects);
                 Ok(Vec::new())
             }
-            Change::Set { record, cas } => {
+            WriteOp::Set { record, cas } => {
                 let modified = record.find(self).map_or(0, |found| found.modified());
                 if cas.is_some_and(|expected| expected != modified) {
                     return Err(format!("failed to set {record}, index is stale"));
                 }
-                self.set(index, record, fx)?;
+                self.set(index, record, effects)?;
                 Ok(record.find(self).into_iter().collect())
             }
-            Change::Remove { record, cas } => {
+            WriteOp::Remove { record, cas } => {
                 let modified = record.find(self).map(|found| found.modified());
                 if cas.is_some() && *cas != modified {
                     return Err(format!("failed to delete {record}, index is stale"));
                 }
-                // What is not there is gone already.
+                // Deleting a missing record succeeds.
                 match &**record {
-                    Record::Node(spec) => self.deregister_node(index, &spec.name, fx),
-                    Record::Service { node, spec } => self.deregister_service(index, node, &spec.id, fx),
-                    Record::Check { node, spec } => self.deregister_check(index, node, &spec.id, fx),
+                    Record::Node(spec) => self.deregister_node(index, &spec.name, effects),
+                    Record::Service { node, spec } => self.deregister_service(index, node, &spec.id, effects),
+                    Record::Check { node, spec } => self.deregister_check(index, node, &spec.id, effects),
                 };
                 Ok(Vec::new())
             }
         }
     }
 
-    fn set(&mut self, index: u64, record: &Record, fx: &mut Effects) -> Result<(), String> {
+    fn set(&mut self, index: u64, record: &Record, effects: &mut Effects) -> Result<(), String> {
         match record {
-            Record::Node(spec) => self.put_node(index, spec, false, fx),
+            Record::Node(spec) => self.put_node(index, spec, false, effects),
             Record::Service { node, .. } | Record::Check { node, .. } if self.node(node).is_none() => {
                 return Err("Missing node registration".to_owned());
             }
-            Record::Service { node, spec } => self.put_service(index, node, spec, fx),
+            Record::Service { node, spec } => self.put_service(index, node, spec, effects),
             Record::Check { node, spec } => {
                 if !spec.service_id.is_empty() && self.service(node, &spec.service_id).is_none() {
                     return Err("Missing service registration".to_owned());
                 }
-                self.put_check(index, node, spec, fx);
+                self.put_check(index, node, spec, effects);
             }
         }
         Ok(())
     }
 
-    fn written(&self, key: &str) -> Vec<Outcome> {
+    fn write_result(&self, key: &str) -> Vec<Outcome> {
         self.kv.get(key).map(|entry| without_value(key, entry)).into_iter().collect()
     }
 }
 
-/// Only who asks for a value is shown it.
+/// Only explicit reads return the value.
 fn without_value(key: &str, entry: &Entry) -> Outcome {
     let bare = Entry { value: Vec::new(), session: entry.session.clone(), ..*entry };
     Outcome::Key(key.to_owned(), Shared::new(bare))
 }
 
-fn no_entry(key: &str) -> Outcome {
-    let none = Entry { value: Vec::new(), flags: 0, created: 0, modified: 0, lock_index: 0, session: None };
-    Outcome::Key(key.to_owned(), Shared::new(none))
+fn empty_entry(key: &str) -> Outcome {
+    let empty = Entry { value: Vec::new(), flags: 0, created: 0, modified: 0, lock_index: 0, session: None };
+    Outcome::Key(key.to_owned(), Shared::new(empty))
 }
 
 #[cfg(test)]
@@ -355,7 +361,7 @@ mod tests {
     use crate::machine::Command;
 
     fn put(key: &str, value: usize, cas: Option<u64>) -> Operation {
-        Operation::Change(Change::Put { key: key.into(), value: vec![b'x'; value], flags: 0, cas })
+        Operation::Write(WriteOp::Put { key: key.into(), value: vec![b'x'; value], flags: 0, cas })
     }
 
     fn transact(m: &mut Machine, operations: Vec<Operation>) -> Result<Vec<Outcome>, Vec<Failure>> {
@@ -375,38 +381,38 @@ mod tests {
     }
 
     #[test]
-    fn each_operation_sees_what_those_before_it_did() {
+    fn operations_see_earlier_writes() {
         let mut m = machine();
         let operations = vec![
             put("a", 1, Some(0)),
-            Operation::Ask(Ask::Modified { key: "a".into(), modified: 6 }),
+            Operation::Read(ReadOp::Modified { key: "a".into(), modified: 6 }),
             put("a", 2, Some(6)),
-            Operation::Ask(Ask::Key { key: "a".into() }),
-            Operation::Change(Change::Delete { key: "a".into(), cas: None }),
-            Operation::Ask(Ask::Absent { key: "a".into() }),
+            Operation::Read(ReadOp::Key { key: "a".into() }),
+            Operation::Write(WriteOp::Delete { key: "a".into(), cas: None }),
+            Operation::Read(ReadOp::Absent { key: "a".into() }),
         ];
-        let shown = transact(&mut m, operations).unwrap();
-        let lens: Vec<_> = shown
+        let outcomes = transact(&mut m, operations).unwrap();
+        let lens: Vec<_> = outcomes
             .iter()
             .map(|outcome| match outcome {
                 Outcome::Key(_, entry) => entry.value.len(),
                 other => panic!("{other:?}"),
             })
             .collect();
-        assert_eq!(lens, [0, 0, 0, 2], "only a get shows the value");
+        assert_eq!(lens, [0, 0, 0, 2], "only a get returns the value");
         assert!(m.key("a").is_none());
     }
 
     #[test]
-    fn every_reason_is_told_in_consuls_words() {
+    fn all_failures_are_reported_with_consul_messages() {
         let mut m = machine();
-        let lock = |session: &str, take| {
+        let lock = |session: &str, acquire| {
             let (key, session) = ("held".into(), session.into());
-            Operation::Change(Change::Lock { key, value: vec![], flags: 0, session, take })
+            Operation::Write(WriteOp::Lock { key, value: vec![], flags: 0, session, acquire })
         };
         let spec = check("c", "web");
         let on = |node: &str| Box::new(Record::Check { node: node.into(), spec: spec.clone() });
-        let nowhere = Box::new(Record::Service { node: "n9".into(), spec: web("web") });
+        let on_missing_node = Box::new(Record::Service { node: "n9".into(), spec: web("web") });
         let key = || "held".to_owned();
         let cases = [
             (put("held", 1, Some(1)), r#"failed to set key "held", index is stale"#),
@@ -416,63 +422,74 @@ mod tests {
                 lock("rival", false),
                 r#"failed to unlock key "held", lock isn't held, or is held by another session"#,
             ),
-            (Operation::Ask(Ask::Key { key: "x".into() }), r#"key "x" doesn't exist"#),
-            (Operation::Ask(Ask::Absent { key: key() }), r#"key "held" exists"#),
+            (Operation::Read(ReadOp::Key { key: "x".into() }), r#"key "x" doesn't exist"#),
+            (Operation::Read(ReadOp::Absent { key: key() }), r#"key "held" exists"#),
             (
-                Operation::Ask(Ask::Modified { key: key(), modified: 1 }),
+                Operation::Read(ReadOp::Modified { key: key(), modified: 1 }),
                 r#"failed index check for key "held", current modify index 5 != 1"#,
             ),
             (
-                Operation::Ask(Ask::Held { key: key(), session: "rival".into() }),
+                Operation::Read(ReadOp::Held { key: key(), session: "rival".into() }),
                 r#"failed session check for key "held", current session "s" != "rival""#,
             ),
             (
-                Operation::Change(Change::Delete { key: key(), cas: Some(1) }),
+                Operation::Write(WriteOp::Delete { key: key(), cas: Some(1) }),
                 r#"failed to delete key "held", index is stale"#,
             ),
-            (Operation::Ask(Ask::Record(on("n2"))), r#"check "c" on node "n2" doesn't exist"#),
+            (Operation::Read(ReadOp::Record(on("n2"))), r#"check "c" on node "n2" doesn't exist"#),
             (
-                Operation::Change(Change::Set { record: on("n1"), cas: Some(9) }),
+                Operation::Write(WriteOp::Set { record: on("n1"), cas: Some(9) }),
                 r#"failed to set check "c" on node "n1", index is stale"#,
             ),
             (
-                Operation::Change(Change::Remove { record: on("n2"), cas: Some(0) }),
+                Operation::Write(WriteOp::Remove { record: on("n2"), cas: Some(0) }),
                 r#"failed to delete check "c" on node "n2", index is stale"#,
             ),
-            (Operation::Change(Change::Set { record: nowhere, cas: None }), "Missing node registration"),
+            (
+                Operation::Write(WriteOp::Set { record: on_missing_node, cas: None }),
+                "Missing node registration",
+            ),
         ];
-        let (operations, words): (Vec<_>, Vec<_>) = cases.into_iter().unzip();
-        let failed = transact(&mut m, operations).unwrap_err();
-        let told: Vec<_> = failed.iter().map(|failure| failure.what.as_str()).collect();
-        assert_eq!(told, words);
-        assert_eq!(failed.last().map(|failure| failure.operation), Some(12));
+        let (operations, expected): (Vec<_>, Vec<_>) = cases.into_iter().unzip();
+        let failures = transact(&mut m, operations).unwrap_err();
+        let actual: Vec<_> = failures.iter().map(|failure| failure.message.as_str()).collect();
+        assert_eq!(actual, expected);
+        assert_eq!(failures.last().map(|failure| failure.operation), Some(12));
     }
 
     #[test]
-    fn a_check_that_turns_critical_frees_the_lock_for_the_next_operation() {
+    fn critical_check_frees_lock_for_next_operation() {
         let mut m = machine();
-        let well = CheckSpec { status: super::super::Status::Passing, keep: false, ..check("c", "web") };
-        m.apply(6, &register(node("n1"), None, vec![well]));
+        let passing =
+            CheckSpec { status: super::super::Status::Passing, keep_status: false, ..check("c", "web") };
+        m.apply(6, &register(node("n1"), None, vec![passing]));
         let guarded = super::super::SessionSpec { node_checks: vec!["c".into()], ..session("guarded") };
         m.apply(7, &Command::CreateSession(Box::new(guarded)));
         m.apply(8, &acquire("lock", "guarded"));
-        let sick = Record::Check { node: "n1".into(), spec: CheckSpec { keep: false, ..check("c", "web") } };
-        let lock =
-            Change::Lock { key: "lock".into(), value: vec![], flags: 0, session: "rival".into(), take: true };
-        let set = Change::Set { record: Box::new(sick), cas: None };
-        assert!(transact(&mut m, vec![Operation::Change(set), Operation::Change(lock)]).is_ok());
+        let critical =
+            Record::Check { node: "n1".into(), spec: CheckSpec { keep_status: false, ..check("c", "web") } };
+        let lock = WriteOp::Lock {
+            key: "lock".into(),
+            value: vec![],
+            flags: 0,
+            session: "rival".into(),
+            acquire: true,
+        };
+        let set = WriteOp::Set { record: Box::new(critical), cas: None };
+        assert!(transact(&mut m, vec![Operation::Write(set), Operation::Write(lock)]).is_ok());
         assert_eq!(m.key("lock").unwrap().session.as_deref(), Some("rival"));
     }
 
     #[test]
-    fn what_one_transaction_shows_is_bounded() {
+    fn result_size_is_bounded() {
         let mut m = machine();
         for n in 0..5 {
-            transact(&mut m, vec![put(&format!("t/{n}"), SHOWN_BYTES_MAX / 8, None)]).unwrap();
+            transact(&mut m, vec![put(&format!("t/{n}"), RESULT_BYTES_MAX / 8, None)]).unwrap();
         }
-        let tree = || Ask::Tree { prefix: "t/".into() };
-        assert_eq!(m.ask(&[tree()]).unwrap().len(), 5);
-        let failed = m.ask(&[tree(), tree(), Ask::Key { key: "t/0".into() }]).unwrap_err();
-        assert_eq!(failed.iter().map(|failure| failure.operation).collect::<Vec<_>>(), [1]);
+        let tree = || ReadOp::Tree { prefix: "t/".into() };
+        assert_eq!(m.transact_read_only(&[tree()]).unwrap().len(), 5);
+        let failures =
+            m.transact_read_only(&[tree(), tree(), ReadOp::Key { key: "t/0".into() }]).unwrap_err();
+        assert_eq!(failures.iter().map(|failure| failure.operation).collect::<Vec<_>>(), [1]);
     }
 }

@@ -1,22 +1,22 @@
 //! The operations under `/v1/agent`: services and checks of the server that receives the request.
 //!
-//! Where servers share `registry.node_name` (see [`servers`]), a service that names its `Address` is on the shared
-//! node and outlives any server. One without means "this machine" and is on the server's own node. A node check
-//! judges both kinds, so it is on both nodes.
+//! Where servers share `registry.node_name` (see [`servers`]), a service with an `Address` is on the shared
+//! node and outlives any server. One without means "this machine" and is on the server's own node. A node
+//! check applies to both kinds, so it is on both nodes.
 
 use std::collections::BTreeMap;
 
-use super::{Denied, OWN_CHECK, OWN_SERVICE, Registry};
-use crate::cluster::Errand;
-use crate::leases::Beat;
+use super::{OWN_CHECK, OWN_SERVICE, Registry, RegistryError};
+use crate::cluster::ForwardedRequest;
+use crate::leases::HeartbeatOutcome;
 use crate::machine::catalog::InstanceView;
 use crate::machine::{
     Check, CheckSpec, Command, Machine, Registration, Reply, Service, ServiceSpec, SessionSpec, Shared,
     Status,
 };
-use crate::servers::{self, Listing};
+use crate::servers::{self, ServerRecord};
 
-/// Consul's words for a maintenance mode that came without any.
+/// Consul's default maintenance reason.
 const MAINTENANCE_REASON: &str =
     "Maintenance mode is enabled for this service, but no reason was provided. This is a default message.";
 
@@ -53,24 +53,25 @@ impl Scope<'_> {
         [node].into_iter().chain(has_copy.then(|| self.shared.to_owned())).collect()
     }
 
-    /// Servers on one machine also answer for each other's services, unless the id is just the service's name. Servers on
-    /// other machines never do, because the same id there is another instance.
+    /// Servers on one machine also resolve each other's services, unless the id is just the service's name.
+    /// Servers on other machines never do, because the same id there is another instance.
     fn find(self, machine: &Machine, is_unique: &dyn Fn(&str) -> Option<bool>) -> Option<String> {
         if let Some(node) = [self.own, self.shared].into_iter().find(|node| is_unique(node).is_some()) {
             return Some(node.to_owned());
         }
         let address = &machine.node(self.own)?.address;
-        let is_neighbour =
-            |peer: &Listing| peer.server.node_name == self.shared && peer.server.address == *address;
-        let neighbours = servers::listings(machine).into_iter().filter(is_neighbour);
-        neighbours.map(|peer| peer.node).find(|node| is_unique(node) == Some(true))
+        let is_same_host =
+            |peer: &ServerRecord| peer.server.node_name == self.shared && peer.server.address == *address;
+        let same_host = servers::server_records(machine).into_iter().filter(is_same_host);
+        same_host.map(|peer| peer.node).find(|node| is_unique(node) == Some(true))
     }
 }
 
-fn guards_a_session(machine: &Machine, node: &str, service: &str) -> bool {
-    let is_its = |check: &String| machine.check(node, check).is_some_and(|check| check.service_id == service);
+fn has_dependent_session(machine: &Machine, node: &str, service: &str) -> bool {
+    let is_service_check =
+        |check: &String| machine.check(node, check).is_some_and(|check| check.service_id == service);
     machine.service(node, service).is_some()
-        && machine.sessions_on(node).any(|session| session.spec.checks().any(is_its))
+        && machine.sessions_on(node).any(|session| session.spec.checks().any(is_service_check))
 }
 
 impl Registry {
@@ -85,32 +86,34 @@ impl Registry {
         self.scope(&self.state.machine()).own.to_owned()
     }
 
-    /// The same, after making sure that the server is listed. A leader of release 0.1.0 lists none.
-    async fn listed_node(&self) -> Result<String, Denied> {
+    /// Like [`Registry::own_node`], but first ensures that this server is in the catalog. A 0.1.0 leader does
+    /// not register servers.
+    async fn registered_node(&self) -> Result<String, RegistryError> {
         if servers::node_of(&self.state.machine(), &self.me.id).is_none() {
             self.catch_up().await?;
-            if self.announce().await.is_ok() {
+            if self.send_heartbeat().await.is_ok() {
                 self.catch_up().await?;
             }
         }
         Ok(self.own_node())
     }
 
-    /// Finds a node in this server's state. "Nowhere" is only believed after catching up with the leader.
+    /// Finds a node in the local state. Any result but this server's own node is confirmed after catching up
+    /// with the leader.
     async fn locate(
         &self,
         find: &(dyn Fn(Scope<'_>, &Machine) -> Option<String> + Sync),
-    ) -> Result<Option<String>, Denied> {
-        let look = |is_current: bool| {
+    ) -> Result<Option<String>, RegistryError> {
+        let lookup = |is_current: bool| {
             let machine = self.state.machine();
             let scope = self.scope(&machine);
             find(scope, &machine).filter(|node| is_current || node == scope.own)
         };
-        if let Some(node) = look(false) {
+        if let Some(node) = lookup(false) {
             return Ok(Some(node));
         }
         self.catch_up().await?;
-        Ok(look(true))
+        Ok(lookup(true))
     }
 
     fn registration(&self, node: &str, service: Option<ServiceSpec>, checks: Vec<CheckSpec>) -> Registration {
@@ -126,43 +129,44 @@ impl Registry {
     /// Registers a service.
     ///
     /// # Errors
-    /// See [`Denied`].
+    /// See [`RegistryError`].
     pub async fn register_service(
         &self,
         service: ServiceSpec,
         checks: Vec<CheckSpec>,
         replace_checks: bool,
-    ) -> Result<(), Denied> {
-        let (id, own, shared) = (service.id.clone(), self.listed_node().await?, self.me.node_name.clone());
+    ) -> Result<(), RegistryError> {
+        let (id, own, shared) =
+            (service.id.clone(), self.registered_node().await?, self.me.node_name.clone());
         let (mut node, mut other) = if service.address.is_empty() { (own, shared) } else { (shared, own) };
-        if node != other && guards_a_session(&self.state.machine(), &other, &id) {
-            // Moving it would end the session and free its locks.
+        if node != other && has_dependent_session(&self.state.machine(), &other, &id) {
+            // Moving it would invalidate the session and release its locks.
             std::mem::swap(&mut node, &mut other);
         }
         self.register(Registration { replace_checks, ..self.registration(&node, Some(service), checks) })
             .await?;
         if node != other && self.state.machine().service(&other, &id).is_some() {
-            // It has gained or lost its address.
+            // The service gained or lost its address, so it moved between nodes.
             self.propose(Command::DeregisterService { node: other, id }).await?;
         }
         Ok(())
     }
 
-    /// Registers a check: with its service, or as a node check.
+    /// Registers a service check or a node check.
     ///
     /// # Errors
-    /// See [`Denied`].
-    pub async fn register_check(&self, check: CheckSpec) -> Result<(), Denied> {
+    /// See [`RegistryError`].
+    pub async fn register_check(&self, check: CheckSpec) -> Result<(), RegistryError> {
         let (service, shared) = (&check.service_id, &self.me.node_name);
         let node = if service.is_empty() {
-            let own = self.listed_node().await?;
+            let own = self.registered_node().await?;
             if own != *shared {
                 self.register(self.registration(shared, None, vec![check.clone()])).await?;
             }
             own
         } else {
             let node = self.locate(&|scope, machine| scope.service(machine, service)).await?;
-            node.ok_or_else(|| Denied::Orphan(service.clone()))?
+            node.ok_or_else(|| RegistryError::OrphanCheck(service.clone()))?
         };
         self.register(self.registration(&node, None, vec![check])).await
     }
@@ -170,9 +174,9 @@ impl Registry {
     /// Deregisters a service.
     ///
     /// # Errors
-    /// See [`Denied`].
-    pub async fn deregister_service(&self, id: &str) -> Result<(), Denied> {
-        let unknown = || Denied::NoService(id.to_owned());
+    /// See [`RegistryError`].
+    pub async fn deregister_service(&self, id: &str) -> Result<(), RegistryError> {
+        let unknown = || RegistryError::NoService(id.to_owned());
         let node = self.locate(&|scope, machine| scope.service(machine, id)).await?.ok_or_else(unknown)?;
         match self.propose(Command::DeregisterService { node, id: id.to_owned() }).await? {
             Reply::Done => Ok(()),
@@ -183,14 +187,14 @@ impl Registry {
     /// Deregisters a check.
     ///
     /// # Errors
-    /// See [`Denied`].
-    pub async fn deregister_check(&self, id: &str) -> Result<(), Denied> {
+    /// See [`RegistryError`].
+    pub async fn deregister_check(&self, id: &str) -> Result<(), RegistryError> {
         self.catch_up().await?;
         let nodes = {
             let machine = self.state.machine();
             self.scope(&machine).check_nodes(&machine, id)
         };
-        let mut result = Err(Denied::NoCheck(id.to_owned()));
+        let mut result = Err(RegistryError::NoCheck(id.to_owned()));
         for node in nodes {
             if self.propose(Command::DeregisterCheck { node, id: id.to_owned() }).await? == Reply::Done {
                 result = Ok(());
@@ -199,30 +203,38 @@ impl Registry {
         result
     }
 
-    /// The node for a session: the first that has all its checks, of the one it names, the shared one and this server's.
-    pub(super) async fn session_node(&self, spec: &SessionSpec) -> Result<String, Denied> {
+    /// Picks a session's node: the first of the requested node, the shared node and this server's that has
+    /// all its checks.
+    pub(super) async fn session_node(&self, spec: &SessionSpec) -> Result<String, RegistryError> {
         let shared = &self.me.node_name;
-        let named =
-            if spec.node.is_empty() { shared.clone() } else { self.stored_spelling(spec.node.clone()) };
-        let Some(guard) = spec.checks().find(|check| *check != OWN_CHECK) else { return Ok(named) };
+        let requested =
+            if spec.node.is_empty() { shared.clone() } else { self.canonical_node_name(spec.node.clone()) };
+        let Some(first_check) = spec.checks().find(|check| *check != OWN_CHECK) else { return Ok(requested) };
         self.catch_up().await?;
         let machine = self.state.machine();
         let scope = self.scope(&machine);
-        if named != *shared && named != scope.own {
-            return Ok(named);
+        if requested != *shared && requested != scope.own {
+            return Ok(requested);
         }
-        let candidates = [Some(named.clone()), Some(shared.clone()), scope.check(&machine, guard)];
+        let candidates = [Some(requested.clone()), Some(shared.clone()), scope.check(&machine, first_check)];
         let has_all = |node: &String| spec.checks().all(|check| machine.check(node, check).is_some());
-        Ok(candidates.into_iter().flatten().find(has_all).unwrap_or(named))
+        Ok(candidates.into_iter().flatten().find(has_all).unwrap_or(requested))
     }
 
-    /// Switches a service's maintenance mode, which is a critical check of its own. The first reason stays.
+    /// Enables or disables a service's maintenance mode, which is an extra critical check. Enabling it again
+    /// keeps the first reason.
     ///
     /// # Errors
-    /// See [`Denied`].
-    pub async fn maintain(&self, service: &str, enable: bool, reason: &str) -> Result<(), Denied> {
+    /// See [`RegistryError`].
+    pub async fn set_maintenance(
+        &self,
+        service: &str,
+        enable: bool,
+        reason: &str,
+    ) -> Result<(), RegistryError> {
         self.catch_up().await?;
-        let instance = self.agent_service(service).ok_or_else(|| Denied::NoService(service.to_owned()))?;
+        let instance =
+            self.agent_service(service).ok_or_else(|| RegistryError::NoService(service.to_owned()))?;
         let (node, id) = (instance.node.name.clone(), format!("_service_maintenance:{service}"));
         if enable == instance.checks.iter().any(|check| check.id == id) {
             return Ok(());
@@ -241,33 +253,34 @@ impl Registry {
             ttl_ms: None,
             deregister_after_ms: None,
             definition: serde_json::json!({}),
-            keep: false,
+            keep_status: false,
         };
         self.register(self.registration(&node, None, vec![check])).await
     }
 
-    /// Takes the report of a check's owner: a heartbeat.
+    /// Updates a TTL check; this is the client's heartbeat.
     ///
     /// # Errors
-    /// See [`Denied`].
-    pub async fn report(&self, id: &str, status: Status, output: String) -> Result<(), Denied> {
+    /// See [`RegistryError`].
+    pub async fn update_check(&self, id: &str, status: Status, output: String) -> Result<(), RegistryError> {
         let (node, server) = (self.me.node_name.clone(), self.me.id.clone());
-        self.send(Errand::Report { node, server, id: id.to_owned(), status, output }).await
+        self.run_on_leader(ForwardedRequest::Report { node, server, id: id.to_owned(), status, output }).await
     }
 
-    /// The same, at the leader. `server` is the Raft id of the server that received it, `shared` its node name.
-    pub(crate) async fn take_report(
+    /// Handles a check update on the leader. `server` is the Raft id of the server that received it, `shared`
+    /// its node name.
+    pub(crate) async fn handle_check_update(
         &self,
         (server, shared): (&str, &str),
         id: &str,
         status: Status,
         output: String,
-    ) -> Result<(), Denied> {
-        let unknown = || Denied::NoCheck(id.to_owned());
+    ) -> Result<(), RegistryError> {
+        let unknown = || RegistryError::NoCheck(id.to_owned());
         let mut pending = Vec::new();
         {
-            // Held across the decision and its place in the log, so that an expiry decided at the same
-            // moment is ordered either before this report or not at all.
+            // Hold the lock until the command is submitted, so a concurrent expiry is ordered before this
+            // update or not at all.
             let mut leases = self.state.leases();
             let machine = self.state.machine();
             let scope = Scope { own: servers::node_of(&machine, server).unwrap_or(shared), shared };
@@ -278,17 +291,17 @@ impl Registry {
             for node in nodes {
                 let check = machine.check(&node, id).ok_or_else(unknown)?;
                 if check.ttl_ms.is_none() {
-                    return Err(Denied::NotTtl(id.to_owned()));
+                    return Err(RegistryError::NotTtl(id.to_owned()));
                 }
-                if leases.beat(check, status, &output, self.clock.now()) == Beat::Report {
+                if leases.heartbeat(check, status, &output, self.clock.now()) == HeartbeatOutcome::Changed {
                     let (id, output) = (id.to_owned(), output.clone());
-                    pending.push(self.log.submit(&Command::Report { node, id, status, output })?);
+                    pending.push(self.log.submit(&Command::UpdateCheck { node, id, status, output })?);
                 }
             }
         }
         self.metrics.heartbeats.inc_by(u64::from(pending.is_empty()));
-        for report in pending {
-            if report.done().await? == Reply::NoCheck {
+        for proposal in pending {
+            if proposal.applied().await? == Reply::NoCheck {
                 return Err(unknown());
             }
         }

@@ -1,25 +1,27 @@
-//! Taking locks. The leader decides, because only it can know that no session has lost the lock a moment ago.
+//! Lock acquisition with lock delay. It runs on the leader, the only node that knows whether the lock was
+//! just lost.
 //!
-//! It orders one acquisition per key at a time, and only while the key is free and its lock delay is over. So no other
-//! session can take the lock and lose it between the decision and its place in the log.
+//! The leader proposes one acquisition per key at a time, and only while the key is free and its lock delay
+//! is over. So no other session can acquire and lose the lock between the check and the command's position in
+//! the log.
 
 use tokio::sync::Mutex;
 
-use super::{Denied, Registry};
-use crate::cluster::Errand;
-use crate::machine::transaction::{Change, Failure, Operation};
+use super::{Registry, RegistryError};
+use crate::cluster::ForwardedRequest;
+use crate::machine::transaction::{Failure, Operation, WriteOp};
 use crate::machine::{Command, Reply};
-use crate::storage::{Log, Pending, Refused};
+use crate::storage::{Proposal, RaftError, RaftLog};
 
-/// Keys with different hashes are acquired in parallel, up to this many.
+/// Number of mutexes; keys on different stripes are acquired in parallel.
 pub(super) const STRIPES: usize = 256;
-/// Leaders that one request tries.
+/// How many leaders one request tries.
 const ATTEMPTS_MAX: usize = 3;
 
 /// One mutex per group of keys.
 pub(super) type Stripes = [Mutex<()>; STRIPES];
 
-/// A lock that a command takes.
+/// A lock that a command acquires.
 pub(super) struct Acquisition<'a> {
     /// Its position in a transaction.
     operation: u32,
@@ -32,8 +34,8 @@ pub(super) fn acquisitions(command: &Command) -> Vec<Acquisition<'_>> {
         Command::Acquire { key, session, .. } => vec![Acquisition { operation: 0, key, session }],
         Command::Transaction(operations) => (0..)
             .zip(operations)
-            .filter_map(|(operation, what)| match what {
-                Operation::Change(Change::Lock { key, session, take: true, .. }) => {
+            .filter_map(|(operation, op)| match op {
+                Operation::Write(WriteOp::Lock { key, session, acquire: true, .. }) => {
                     Some(Acquisition { operation, key, session })
                 }
                 _ => None,
@@ -44,82 +46,85 @@ pub(super) fn acquisitions(command: &Command) -> Vec<Acquisition<'_>> {
 }
 
 impl Registry {
-    /// Has the leader carry out a command that takes locks.
-    pub(super) async fn lock_at_leader(&self, command: Command) -> Result<Reply, Denied> {
+    /// Runs a lock-acquiring command on the leader.
+    pub(super) async fn lock_at_leader(&self, command: Command) -> Result<Reply, RegistryError> {
         for _ in 0..ATTEMPTS_MAX {
-            let result = if self.takes_charge() {
-                self.take_locks(&command, Log::decide).await
+            let result = if self.sync_leadership() {
+                self.acquire_locks(&command, RaftLog::submit_as_leader).await
             } else {
-                match self.call_leader(&Errand::Lock(Box::new(command.clone()))).await? {
+                match self.call_leader(&ForwardedRequest::Lock(Box::new(command.clone()))).await? {
                     Ok(Some(reply)) => {
-                        // So that a stale read at this server shows the write.
+                        // Catch up, so a stale read on this server sees the write.
                         if is_success(&reply) {
                             drop(self.catch_up_briefly().await);
                         }
                         Ok(reply)
                     }
-                    // A leader of release 0.1.0 does not know this request, and has done nothing.
-                    Ok(None) | Err(Denied::Refused(Refused::Unsettled)) => {
+                    // A 0.1.0 leader does not know this request and has done nothing.
+                    Ok(None) | Err(RegistryError::Raft(RaftError::OutcomeUnknown)) => {
                         self.catch_up().await?;
-                        self.take_locks(&command, Log::submit).await
+                        self.acquire_locks(&command, RaftLog::submit).await
                     }
-                    Err(denied) => Err(denied),
+                    Err(error) => Err(error),
                 }
             };
-            if result != Err(Denied::Refused(Refused::NoLeader)) {
+            if result != Err(RegistryError::Raft(RaftError::NoLeader)) {
                 return result;
             }
             self.catch_up().await?;
         }
-        Err(Refused::NoLeader.into())
+        Err(RaftError::NoLeader.into())
     }
 
-    /// The same, for another server. `Unsettled` becomes plain text: to the caller it would mean "not supported".
-    pub(crate) async fn take_locks_for_peer(&self, command: &Command) -> Result<Reply, Denied> {
-        self.take_locks(command, Log::decide).await.map_err(|denied| match denied {
-            Denied::Refused(unknown @ Refused::Unsettled) => Denied::Invalid(unknown.to_string()),
+    /// Handles a forwarded acquisition. `OutcomeUnknown` becomes a plain message, because the caller would
+    /// read it as "not supported".
+    pub(crate) async fn handle_forwarded_lock(&self, command: &Command) -> Result<Reply, RegistryError> {
+        self.acquire_locks(command, RaftLog::submit_as_leader).await.map_err(|error| match error {
+            RegistryError::Raft(unknown @ RaftError::OutcomeUnknown) => {
+                RegistryError::Invalid(unknown.to_string())
+            }
             other => other,
         })
     }
 
-    async fn take_locks(
+    async fn acquire_locks(
         &self,
         command: &Command,
-        submit: fn(&Log, &Command) -> Result<Pending, Refused>,
-    ) -> Result<Reply, Denied> {
+        submit: fn(&RaftLog, &Command) -> Result<Proposal, RaftError>,
+    ) -> Result<Reply, RegistryError> {
         let stripe =
             |lock: &Acquisition<'_>| xxhash_rust::xxh3::xxh3_64(lock.key.as_bytes()) as usize % STRIPES;
-        // In one order, so that two transactions cannot wait for each other.
+        // Lock in sorted order, so two transactions cannot deadlock.
         let stripes: std::collections::BTreeSet<usize> = acquisitions(command).iter().map(stripe).collect();
         let mut guards = Vec::new();
         for stripe in stripes {
             guards.push(self.lock_stripes[stripe].lock().await);
         }
-        if self.lock_refusal(command).is_some() {
-            // A refusal does not go through the log, so it must rest on the current state.
+        if self.lock_rejection(command).is_some() {
+            // A rejection bypasses the log, so confirm it against the latest state.
             self.catch_up().await?;
-            if let Some(refusal) = self.lock_refusal(command) {
-                return Ok(refusal);
+            if let Some(rejection) = self.lock_rejection(command) {
+                return Ok(rejection);
             }
         }
-        Ok(submit(&self.log, command)?.done().await?)
+        Ok(submit(&self.log, command)?.applied().await?)
     }
 
-    /// The command's reply if it cannot have its locks now.
-    fn lock_refusal(&self, command: &Command) -> Option<Reply> {
+    /// The command's reply if it cannot acquire its locks now.
+    fn lock_rejection(&self, command: &Command) -> Option<Reply> {
         let (leases, now) = (self.state.leases(), self.clock.now());
         let (machine, locks) = (self.state.machine(), acquisitions(command));
         let delayed: Vec<Failure> = locks
             .iter()
-            .filter(|lock| leases.sessions.is_resting(&machine, lock.key, lock.session, now))
+            .filter(|lock| leases.sessions.is_lock_delayed(&machine, lock.key, lock.session, now))
             .map(|lock| Failure {
                 operation: lock.operation,
-                what: format!("failed to lock key {:?} due to lock delay", lock.key),
+                message: format!("failed to lock key {:?} due to lock delay", lock.key),
             })
             .collect();
         if !delayed.is_empty() && !self.ignores_lock_delay {
             let is_transaction = matches!(command, Command::Transaction(_));
-            return Some(if is_transaction { Reply::Transaction(Err(delayed)) } else { Reply::Differs });
+            return Some(if is_transaction { Reply::Transaction(Err(delayed)) } else { Reply::Conflict });
         }
         let is_available = |lock: &Acquisition<'_>| {
             let holder = machine.key(lock.key).and_then(|entry| entry.session.clone());
@@ -131,7 +136,7 @@ impl Registry {
         // A dry run on a copy gives every reason, and lets a transaction free a lock and then take it.
         let mut copy = machine.clone();
         drop((machine, leases));
-        Some(copy.apply(copy.place() + 1, command).0).filter(|reply| !is_success(reply))
+        Some(copy.apply(copy.log_index() + 1, command).0).filter(|reply| !is_success(reply))
     }
 }
 

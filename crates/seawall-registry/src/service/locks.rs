@@ -1,113 +1,115 @@
-//! The registry's operations on sessions, locks and transactions.
+//! Session, lock and transaction operations.
 
 use std::sync::PoisonError;
 
-use crate::cluster::Errand;
+use crate::cluster::ForwardedRequest;
 
 use super::lock_delay::acquisitions;
-use super::{Denied, More, OWN_CHECK, OWN_SERVICE, Registry, full};
-use crate::machine::transaction::{Ask, Change, Failure, Operation, Outcome, Record};
+use super::{CatalogGrowth, OWN_CHECK, OWN_SERVICE, Registry, RegistryError, capacity_error};
+use crate::machine::transaction::{Failure, Operation, Outcome, ReadOp, Record, WriteOp};
 use crate::machine::{Command, Reply, Session, SessionSpec, Shared};
 use crate::uuid;
 
-/// What a transaction shows, or every reason why none of it was done.
-pub type Transacted = Result<Vec<Outcome>, Vec<Failure>>;
+/// A transaction's results, or all the errors that rolled it back.
+pub type TransactionResult = Result<Vec<Outcome>, Vec<Failure>>;
 
 impl Registry {
-    /// Begins a session; its id.
+    /// Creates a session and returns its id.
     ///
     /// # Errors
-    /// See [`Denied`]; [`Denied::Invalid`] when its node or a check is missing, or a check is critical.
-    pub async fn create_session(&self, mut spec: SessionSpec) -> Result<String, Denied> {
-        let max = self.bounds.instances_max;
+    /// See [`RegistryError`]; [`RegistryError::Invalid`] if its node or a check is missing, or a check is
+    /// critical.
+    pub async fn create_session(&self, mut spec: SessionSpec) -> Result<String, RegistryError> {
+        let max = self.limits.instances_max;
         if self.state.machine().sessions_count() >= max {
-            return Err(full("sessions", max));
+            return Err(capacity_error("sessions", max));
         }
         let id = uuid(&mut self.rng.lock().unwrap_or_else(PoisonError::into_inner));
         spec.id.clone_from(&id);
         spec.node = self.session_node(&spec).await?;
         match self.propose(Command::CreateSession(Box::new(spec))).await? {
-            Reply::Invalid(why) => Err(Denied::Invalid(why)),
+            Reply::Invalid(reason) => Err(RegistryError::Invalid(reason)),
             _ => Ok(id),
         }
     }
 
-    /// Ends a session; one that is not there has ended already.
+    /// Destroys a session. Succeeds if it does not exist.
     ///
     /// # Errors
-    /// See [`Denied`].
-    pub async fn destroy_session(&self, id: String) -> Result<(), Denied> {
+    /// See [`RegistryError`].
+    pub async fn destroy_session(&self, id: String) -> Result<(), RegistryError> {
         self.propose(Command::DestroySession { id }).await.map(drop)
     }
 
-    /// Takes a sign of life of a session's owner.
+    /// Renews a session's TTL.
     ///
     /// # Errors
-    /// [`Denied::NoSession`] when it has ended, or is about to.
-    pub async fn renew_session(&self, id: &str) -> Result<Shared<Session>, Denied> {
-        self.send(Errand::RenewSession { id: id.to_owned() }).await?;
+    /// [`RegistryError::NoSession`] if it was destroyed or has expired.
+    pub async fn renew_session(&self, id: &str) -> Result<Shared<Session>, RegistryError> {
+        self.run_on_leader(ForwardedRequest::RenewSession { id: id.to_owned() }).await?;
         let session = || self.state.machine().session(id).cloned();
         let mut found = session();
         if found.is_none() {
-            // The leader knows it: this node is behind.
+            // The leader renewed it, so this node is lagging.
             self.catch_up().await?;
             found = session();
         }
-        found.ok_or_else(|| Denied::NoSession(id.to_owned()))
+        found.ok_or_else(|| RegistryError::NoSession(id.to_owned()))
     }
 
-    /// The same, at the leader.
-    pub(crate) fn take_renewal(&self, id: &str) -> Result<(), Denied> {
-        // Held across the decision, like a check's report: an expiry is ordered under the same lock.
+    /// Handles a session renewal on the leader.
+    pub(crate) fn handle_renewal(&self, id: &str) -> Result<(), RegistryError> {
+        // Hold the lock while deciding: expiries are submitted under the same lock.
         let mut leases = self.state.leases();
         let session = self.state.machine().session(id).cloned();
         let is_alive = session.is_some_and(|session| leases.sessions.renew(&session, self.clock.now()));
-        if is_alive { Ok(()) } else { Err(Denied::NoSession(id.to_owned())) }
+        if is_alive { Ok(()) } else { Err(RegistryError::NoSession(id.to_owned())) }
     }
 
-    /// Writes a key and takes its lock for a session, or keeps it. False when another one holds it, or it rests.
+    /// Writes a key and acquires or keeps its lock. Returns false if another session holds it or a lock delay
+    /// is active.
     ///
     /// # Errors
-    /// See [`Denied`]; [`Denied::Invalid`] without such a session.
+    /// See [`RegistryError`]; [`RegistryError::Invalid`] if the session does not exist.
     pub async fn acquire(
         &self,
         key: String,
         value: Vec<u8>,
         flags: u64,
         session: String,
-    ) -> Result<bool, Denied> {
-        self.check_kv_room([(key.as_str(), value.len())])?;
-        locked(self.lock_at_leader(Command::Acquire { key, value, flags, session }).await?)
+    ) -> Result<bool, RegistryError> {
+        self.check_kv_capacity([(key.as_str(), value.len())])?;
+        lock_result(self.lock_at_leader(Command::Acquire { key, value, flags, session }).await?)
     }
 
-    /// Writes a key and gives its lock back. False when the session does not hold it.
+    /// Writes a key and releases its lock. Returns false if the session does not hold it.
     ///
     /// # Errors
-    /// See [`Denied`].
+    /// See [`RegistryError`].
     pub async fn release(
         &self,
         key: String,
         value: Vec<u8>,
         flags: u64,
         session: String,
-    ) -> Result<bool, Denied> {
-        self.check_kv_room([(key.as_str(), value.len())])?;
-        locked(self.propose(Command::Release { key, value, flags, session }).await?)
+    ) -> Result<bool, RegistryError> {
+        self.check_kv_capacity([(key.as_str(), value.len())])?;
+        lock_result(self.propose(Command::Release { key, value, flags, session }).await?)
     }
 
-    /// Carries out several operations, all or none. One that changes nothing does not go through the log.
+    /// Runs several operations atomically. A read-only transaction bypasses the log.
     ///
     /// # Errors
-    /// See [`Denied`].
-    pub async fn transact(&self, operations: Vec<Operation>) -> Result<Transacted, Denied> {
-        let asks = operations.iter().map(|operation| match operation {
-            Operation::Ask(ask) => Some(ask),
-            Operation::Change(_) => None,
+    /// See [`RegistryError`].
+    pub async fn transact(&self, operations: Vec<Operation>) -> Result<TransactionResult, RegistryError> {
+        let reads = operations.iter().map(|operation| match operation {
+            Operation::Read(read) => Some(read),
+            Operation::Write(_) => None,
         });
-        if let Some(asks) = asks.collect::<Option<Vec<&Ask>>>() {
-            return Ok(self.state.machine().ask(asks));
+        if let Some(reads) = reads.collect::<Option<Vec<&ReadOp>>>() {
+            return Ok(self.state.machine().transact_read_only(reads));
         }
-        self.check_changes(&operations)?;
+        self.validate_writes(&operations)?;
         let command = Command::Transaction(operations);
         let reply = match acquisitions(&command).is_empty() {
             true => self.propose(command).await?,
@@ -115,66 +117,62 @@ impl Registry {
         };
         match reply {
             Reply::Transaction(result) => Ok(result),
-            other => unreachable!("a transaction is answered as one, not with {other:?}"),
+            other => unreachable!("unexpected reply to a transaction: {other:?}"),
         }
     }
 
-    /// Refuses what is the registry's own, and what there is no room for.
-    fn check_changes(&self, operations: &[Operation]) -> Result<(), Denied> {
-        let changes = || {
+    /// Rejects writes to the registry's own records, and writes beyond the capacity limits.
+    fn validate_writes(&self, operations: &[Operation]) -> Result<(), RegistryError> {
+        let writes = || {
             operations.iter().filter_map(|operation| match operation {
-                Operation::Change(change) => Some(change),
-                Operation::Ask(_) => None,
+                Operation::Write(write) => Some(write),
+                Operation::Read(_) => None,
             })
         };
-        self.check_kv_room(changes().filter_map(|change| match change {
-            Change::Put { key, value, .. } | Change::Lock { key, value, .. } => {
+        self.check_kv_capacity(writes().filter_map(|write| match write {
+            WriteOp::Put { key, value, .. } | WriteOp::Lock { key, value, .. } => {
                 Some((key.as_str(), value.len()))
             }
             _ => None,
         }))?;
-        let (machine, mut more) = (self.state.machine(), More::default());
-        for change in changes() {
-            let (record, is_set) = match change {
-                Change::Set { record, .. } => (&**record, true),
-                Change::Remove { record, .. } => (&**record, false),
+        let (machine, mut added) = (self.state.machine(), CatalogGrowth::default());
+        for write in writes() {
+            let (record, is_set) = match write {
+                WriteOp::Set { record, .. } => (&**record, true),
+                WriteOp::Remove { record, .. } => (&**record, false),
                 _ => continue,
             };
-            let (is_own, count, is_there) = match record {
+            let (is_reserved, count, exists) = match record {
                 Record::Node(spec) => (
                     self.is_registry_node(&machine, &spec.name),
-                    &mut more.nodes,
+                    &mut added.nodes,
                     machine.node(&spec.name).is_some(),
                 ),
                 Record::Service { node, spec } => {
-                    let is_there = machine.service(node, &spec.id).is_some();
+                    let exists = machine.service(node, &spec.id).is_some();
                     (
                         self.is_registry_node(&machine, node) && spec.id == OWN_SERVICE,
-                        &mut more.instances,
-                        is_there,
+                        &mut added.instances,
+                        exists,
                     )
                 }
                 Record::Check { node, spec } => {
-                    let is_there = machine.check(node, &spec.id).is_some();
-                    (
-                        self.is_registry_node(&machine, node) && spec.id == OWN_CHECK,
-                        &mut more.checks,
-                        is_there,
-                    )
+                    let exists = machine.check(node, &spec.id).is_some();
+                    (self.is_registry_node(&machine, node) && spec.id == OWN_CHECK, &mut added.checks, exists)
                 }
             };
-            if is_own {
-                return Err(Denied::Own);
+            if is_reserved {
+                return Err(RegistryError::Reserved);
             }
-            *count += usize::from(is_set && !is_there);
+            *count += usize::from(is_set && !exists);
         }
-        self.check_more(&machine, &more)
+        self.check_growth(&machine, &added)
     }
 }
 
-fn locked(reply: Reply) -> Result<bool, Denied> {
+fn lock_result(reply: Reply) -> Result<bool, RegistryError> {
     match reply {
-        Reply::Invalid(why) => Err(Denied::Invalid(why)),
+        Reply::Invalid(reason) => Err(RegistryError::Invalid(reason)),
         reply => Ok(reply == Reply::Done),
     }
 }

@@ -1,13 +1,13 @@
-//! What is wrong with a request is told in words, and changes nothing.
+//! Invalid requests get a descriptive error and change nothing.
 
 use seawall_registry::Config;
 
 use crate::harness::{registry, registry_with};
 
 #[tokio::test]
-async fn wrong_parameters_are_named() {
+async fn invalid_parameters_get_descriptive_errors() {
     let r = registry().await;
-    for (method, path, status, text) in [
+    for (method, path, status, expected) in [
         ("GET", "/v1/health/service/web?index=x", 400, "Invalid index"),
         ("GET", "/v1/health/service/web?index=-1", 400, "Invalid index"),
         ("GET", "/v1/health/service/web?index=1&wait=5", 400, "Invalid wait time"),
@@ -24,7 +24,7 @@ async fn wrong_parameters_are_named() {
             "GET",
             "/v1/catalog/services?filter=a",
             400,
-            "?filter is not supported yet; leave it out and filter the answer",
+            "?filter is not supported yet; omit it and filter the response in the client",
         ),
         ("GET", "/v1/health/service/", 400, "Missing service name"),
         ("GET", "/v1/catalog/node/", 400, "Missing node name"),
@@ -36,12 +36,12 @@ async fn wrong_parameters_are_named() {
         ("PUT", "/v1/kv/a?cas=x", 400, "Invalid cas"),
         ("PUT", "/v1/kv/a?cas=", 400, "Invalid cas"),
         ("DELETE", "/v1/kv/a?cas", 400, "Invalid cas"),
-        ("PUT", "/v1/kv/a?flags=-1", 400, "Invalid flags: a whole number of 64 bits is wanted"),
+        ("PUT", "/v1/kv/a?flags=-1", 400, "Invalid flags: expected an unsigned 64-bit integer"),
         (
             "PUT",
             "/v1/kv/a?cas=1&acquire=x",
             400,
-            "Conflicting flags: only one of cas, acquire, release and recurse is taken",
+            "Conflicting flags: only one of cas, acquire, release and recurse is allowed",
         ),
         ("PUT", "/v1/kv/a?acquire=x", 500, "invalid session \"x\""),
         ("PUT", "/v1/kv/a?acquire=", 400, "Missing session"),
@@ -56,37 +56,37 @@ async fn wrong_parameters_are_named() {
         ("DELETE", "/v1/catalog/nodes", 405, "method DELETE not allowed"),
         ("GET", "/v1/nothing", 404, "Invalid URL path: not a recognized HTTP API endpoint"),
     ] {
-        let answer = r.call(method, path, b"").await;
-        assert_eq!((answer.status, answer.text()), (status, text), "{method} {path}");
-        assert_eq!(answer.header("Content-Type"), Some("text/plain; charset=utf-8"), "{path}");
+        let response = r.call(method, path, b"").await;
+        assert_eq!((response.status, response.text()), (status, expected), "{method} {path}");
+        assert_eq!(response.header("Content-Type"), Some("text/plain; charset=utf-8"), "{path}");
     }
-    let wrong = r.call("POST", "/v1/kv/a", b"").await;
-    assert_eq!((wrong.status, wrong.header("Allow")), (405, Some("OPTIONS,GET,PUT,DELETE")));
+    let response = r.call("POST", "/v1/kv/a", b"").await;
+    assert_eq!((response.status, response.header("Allow")), (405, Some("OPTIONS,GET,PUT,DELETE")));
     assert_eq!(r.get("/v1/catalog/nodes?dc=dc1&token=any&near=_agent&ns=default").await.status, 200);
 }
 
 #[tokio::test]
-async fn wrong_bodies_are_named() {
+async fn invalid_bodies_get_descriptive_errors() {
     let r = registry().await;
     let long = format!(r#"{{"Name":"{}"}}"#, "x".repeat(2049));
     let deep = "[".repeat(100_000);
     let many = format!(r#"{{"Name":"a","Tags":[{}"t"]}}"#, r#""t","#.repeat(32_768));
     let meta = format!(r#"{{"Name":"a","Meta":{{"k":"{}"}}}}"#, "x".repeat(513));
     let service = "/v1/agent/service/register";
-    for (path, body, says) in [
+    for (path, body, expected) in [
         (service, "", "Request decode failed: EOF"),
         (service, "{", "Request decode failed: EOF"),
         (service, "[]", "expected an object, got a list"),
         (service, "{}", "Missing service name"),
-        (service, r#"{"Name":7}"#, "field \"Name\": expected text, got 7"),
+        (service, r#"{"Name":7}"#, "field \"Name\": expected a string, got 7"),
         (
             service,
             r#"{"Name":"a","Port":"80"}"#,
-            "field \"Port\": expected a whole number from 0 to 65535, got the text \"80\"",
+            "field \"Port\": expected an integer from 0 to 65535, got the string \"80\"",
         ),
         (service, r#"{"Name":"a","Port":65536}"#, "got 65536"),
-        (service, r#"{"Name":"a","tags":"v1"}"#, "field \"tags\": expected a list of texts"),
-        (service, r#"{"Name":"a","Meta":{"k":1}}"#, "field \"Meta\": expected an object of texts"),
+        (service, r#"{"Name":"a","tags":"v1"}"#, "field \"tags\": expected a list of strings"),
+        (service, r#"{"Name":"a","Meta":{"k":1}}"#, "field \"Meta\": expected an object of strings"),
         (service, r#"{"Name":"a","Weights":{"Passing":0}}"#, "Passing must be greater than 0"),
         (service, r#"{"Name":"a","Check":{"TTL":"0s"}}"#, "TTL must be > 0 for TTL checks"),
         (
@@ -101,10 +101,10 @@ async fn wrong_bodies_are_named() {
         (service, r#"{"Name":"a","Check":{"script_args":["sh"]}}"#, "would run a program"),
         (service, r#"{"Name":"a","Check":{"TTL":"1s","Status":"fine"}}"#, "Status for checks must"),
         (service, r#"{"Name":"x","ID":"consul"}"#, "describes the registry itself"),
-        (service, &long, "Service name is 2049 bytes long; at most 2048 are taken"),
+        (service, &long, "Service name is 2049 bytes long; the maximum is 2048"),
         (service, &deep, "Request decode failed: recursion limit exceeded"),
-        (service, &many, "Tags take at most 65536 bytes together"),
-        (service, &meta, "meta takes keys of at most 128 bytes and values of at most 512"),
+        (service, &many, "Tags may total at most 65536 bytes"),
+        (service, &meta, "meta allows keys of at most 128 bytes and values of at most 512"),
         ("/v1/agent/check/register", r#"{"TTL":"1s"}"#, "Missing check name"),
         ("/v1/agent/check/register", r#"{"Name":"a"}"#, "TTL must be > 0 for TTL checks"),
         ("/v1/agent/check/update/x", r#"{"Status":"ok"}"#, "Invalid check status: 'ok'"),
@@ -128,11 +128,11 @@ async fn wrong_bodies_are_named() {
         ("/v1/catalog/deregister", r#"{"ServiceID":"a"}"#, "Must provide node"),
         ("/v1/catalog/deregister", r#"{"Node":"registry-1"}"#, "the registry itself"),
     ] {
-        let answer = r.put(path, body).await;
-        assert_eq!(answer.status, 400, "{path} {body:.80}: {}", answer.text());
-        assert!(answer.text().contains(says), "{path} {body:.80}: {}", answer.text());
+        let response = r.put(path, body).await;
+        assert_eq!(response.status, 400, "{path} {body:.80}: {}", response.text());
+        assert!(response.text().contains(expected), "{path} {body:.80}: {}", response.text());
     }
-    for (path, body, says) in [
+    for (path, body, expected) in [
         (
             "/v1/catalog/register",
             r#"{"Node":"a","Address":"b","Datacenter":"mars"}"#,
@@ -142,40 +142,43 @@ async fn wrong_bodies_are_named() {
         ("/v1/session/create", r#"{"Checks":["a"]}"#, "Missing check 'a' registration"),
         ("/v1/session/create", r#"{"Behavior":"keep"}"#, "Invalid Behavior setting 'keep'"),
     ] {
-        let answer = r.put(path, body).await;
-        assert_eq!((answer.status, answer.text()), (500, says), "{path} {body}");
+        let response = r.put(path, body).await;
+        assert_eq!((response.status, response.text()), (500, expected), "{path} {body}");
     }
     assert_eq!(r.get("/v1/catalog/services").await.text(), r#"{"consul":[]}"#, "nothing was stored");
     assert_eq!(r.get("/v1/agent/checks").await.text(), "{}");
 }
 
 #[tokio::test]
-async fn bounds_are_told_in_words() {
+async fn capacity_limits_get_descriptive_errors() {
     let config = Config { instances_max: 2, kv_value_max: 10, kv_total_max: 150, ..Config::default() };
     let r = registry_with(config).await;
-    r.done("/v1/agent/service/register", r#"{"Name":"a"}"#).await;
-    let more = r.put("/v1/agent/service/register", r#"{"Name":"b"}"#).await;
-    assert_eq!((more.status, more.text()), (503, "the registry holds 2 instances and takes no more"));
-    r.done("/v1/agent/service/register", r#"{"Name":"a","Port":1}"#).await;
-    r.done("/v1/catalog/register", r#"{"Node":"n2","Address":"a"}"#).await;
+    r.put_ok("/v1/agent/service/register", r#"{"Name":"a"}"#).await;
+    let over_limit = r.put("/v1/agent/service/register", r#"{"Name":"b"}"#).await;
+    assert_eq!(
+        (over_limit.status, over_limit.text()),
+        (503, "the registry has reached its limit of 2 instances")
+    );
+    r.put_ok("/v1/agent/service/register", r#"{"Name":"a","Port":1}"#).await;
+    r.put_ok("/v1/catalog/register", r#"{"Node":"n2","Address":"a"}"#).await;
     let node = r.put("/v1/catalog/register", r#"{"Node":"n3","Address":"a"}"#).await;
-    assert_eq!((node.status, node.text()), (503, "the registry holds 2 nodes and takes no more"));
+    assert_eq!((node.status, node.text()), (503, "the registry has reached its limit of 2 nodes"));
     let eight: Vec<_> = (0..8).map(|n| format!(r#"{{"Name":"c{n}"}}"#)).collect();
     let body = format!(r#"{{"Node":"n2","Address":"a","Checks":[{}]}}"#, eight.join(","));
     let checks = r.put("/v1/catalog/register", &body).await;
-    assert_eq!((checks.status, checks.text()), (503, "the registry holds 8 checks and takes no more"));
+    assert_eq!((checks.status, checks.text()), (503, "the registry has reached its limit of 8 checks"));
     assert_eq!(r.put("/v1/kv/k", "12345678901").await.status, 413);
-    r.done("/v1/kv/k", "1234567890").await;
-    assert_eq!(r.put("/v1/kv/l", "").await.status, 503, "a key costs something without a value too");
-    r.done("/v1/kv/k", "0987654321").await;
+    r.put_ok("/v1/kv/k", "1234567890").await;
+    assert_eq!(r.put("/v1/kv/l", "").await.status, 503, "an empty value still counts against the limit");
+    r.put_ok("/v1/kv/k", "0987654321").await;
     let key = r.get(&format!("/v1/kv/{}", "k".repeat(2049))).await;
-    assert_eq!((key.status, key.text()), (400, "The key is 2049 bytes long; at most 2048 are taken"));
+    assert_eq!((key.status, key.text()), (400, "The key is 2049 bytes long; the maximum is 2048"));
     let body = format!(r#"{{"Name":"a","Meta":{{"k":"{}"}}}}"#, "x".repeat(512 * 1024));
     assert_eq!(r.put("/v1/agent/service/register", &body).await.status, 413);
 }
 
 #[tokio::test]
-async fn a_chunked_body_is_bounded_as_well() {
+async fn size_limit_applies_to_chunked_bodies() {
     let r = registry().await;
     let mut request =
         b"PUT /v1/kv/a HTTP/1.1\r\nHost: r\r\nConnection: close\r\nTransfer-Encoding: chunked\r\n\r\n"
@@ -191,7 +194,7 @@ async fn a_chunked_body_is_bounded_as_well() {
 }
 
 #[tokio::test]
-async fn its_own_pages_are_there() {
+async fn operational_endpoints_are_served() {
     let r = registry().await;
     assert_eq!(r.get("/-/healthy").await.status, 200);
     assert_eq!(r.get("/-/ready").await.status, 200);

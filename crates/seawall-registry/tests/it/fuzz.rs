@@ -1,12 +1,12 @@
-//! Whatever arrives, parsing ends in a call or a refusal.
+//! Fuzzes the request parser: any input yields a call or an error, never a panic.
 
 use proptest::prelude::*;
 use seawall_registry::api::bodies;
-use seawall_registry::api::parse::{Rules, parse};
+use seawall_registry::api::parse::{ParseOptions, parse};
 use serde_json::{Value, json};
 
-fn rules() -> Rules {
-    Rules { datacenter: "dc1".into(), kv_value_max: 64 }
+fn options() -> ParseOptions {
+    ParseOptions { datacenter: "dc1".into(), kv_value_max: 64 }
 }
 
 const PATHS: [&str; 17] = [
@@ -29,7 +29,7 @@ const PATHS: [&str; 17] = [
     "/",
 ];
 
-/// Bodies with the right field names and any values.
+/// Bodies with valid field names and arbitrary values.
 fn body() -> impl Strategy<Value = Value> {
     let leaf = prop_oneof![
         Just(Value::Null),
@@ -81,58 +81,58 @@ fn body() -> impl Strategy<Value = Value> {
 
 proptest! {
     #[test]
-    fn fuzz_any_bytes_are_parsed_or_refused(
+    fn fuzz_arbitrary_bytes_parse_or_fail(
         method in prop_oneof![Just("GET"), Just("PUT"), Just("DELETE"), Just("POST"), Just("é")],
         path in prop_oneof![proptest::sample::select(&PATHS[..]).prop_map(str::to_owned), "/v1/kv/[%0-9a-fz/é+]{0,12}", ".{0,20}"],
         query in "[a-z=&%0-9+.:?-]{0,40}",
         body in proptest::collection::vec(any::<u8>(), 0..80),
     ) {
-        if let Err(refusal) = parse(method, &path, &query, body, &rules()) {
-            prop_assert!(!refusal.text.is_empty());
-            prop_assert!(refusal.status.as_u16() >= 400);
+        if let Err(error) = parse(method, &path, &query, body, &options()) {
+            prop_assert!(!error.message.is_empty());
+            prop_assert!(error.status.as_u16() >= 400);
         }
     }
 
     #[test]
-    fn fuzz_any_json_is_a_registration_or_a_refusal(path in proptest::sample::select(&PATHS[..]), body in body()) {
+    fn fuzz_arbitrary_json_bodies_parse_or_fail(path in proptest::sample::select(&PATHS[..]), body in body()) {
         let bytes = body.to_string().into_bytes();
-        drop(parse("PUT", path, "enable=1", bytes, &rules()));
+        drop(parse("PUT", path, "enable=1", bytes, &options()));
     }
 
     #[test]
-    fn fuzz_any_operations_are_a_transaction_or_a_refusal(
+    fn fuzz_arbitrary_transactions_parse_or_fail(
         kinds in proptest::collection::vec(proptest::sample::select(&["KV", "node", "Service", "Check"][..]), 0..4),
         verb in proptest::sample::select(&["get", "set", "cas", "delete", "delete-cas", "lock", "unlock", "get-tree",
             "check-index", "check-session", "check-not-exists", "get-or-empty", "delete-tree", "?"][..]),
-        about in body(),
+        record in body(),
     ) {
         let operation = |kind: &&str| {
-            let mut inside = json!({"Key": "k", "Session": "s", "Node": about, "Service": about, "Check": about});
-            inside["Verb"] = verb.into();
+            let mut inner = json!({"Key": "k", "Session": "s", "Node": record, "Service": record, "Check": record});
+            inner["Verb"] = verb.into();
             if *kind == "Service" {
-                inside["Node"] = "n".into();
+                inner["Node"] = "n".into();
             }
             let mut operation = json!({});
-            operation[*kind] = inside;
+            operation[*kind] = inner;
             operation
         };
         let bytes = json!(kinds.iter().map(operation).collect::<Vec<_>>()).to_string().into_bytes();
-        drop(parse("PUT", "/v1/txn", "", bytes, &rules()));
+        drop(parse("PUT", "/v1/txn", "", bytes, &options()));
     }
 
     #[test]
-    fn fuzz_known_parameters_take_any_value(
+    fn fuzz_known_parameters_with_arbitrary_values(
         name in proptest::sample::select(&["index", "wait", "cas", "flags", "passing", "recurse", "keys", "separator",
             "raw", "tag", "node-meta", "stale", "dc", "pretty", "hash", "acquire"][..]),
         value in "[0-9a-zµ%.-]{0,24}",
         path in proptest::sample::select(&PATHS[..]),
     ) {
-        drop(parse("GET", path, &format!("{name}={value}"), Vec::new(), &rules()));
+        drop(parse("GET", path, &format!("{name}={value}"), Vec::new(), &options()));
     }
 
     #[test]
-    fn fuzz_an_output_is_cut_between_characters(text in ".{0,200}", times in 1..60usize) {
-        let cut = bodies::cut_output(text.repeat(times));
-        prop_assert!(cut.len() <= bodies::OUTPUT_MAX + 64);
+    fn fuzz_output_is_truncated_at_char_boundary(text in ".{0,200}", times in 1..60usize) {
+        let truncated = bodies::truncate_output(text.repeat(times));
+        prop_assert!(truncated.len() <= bodies::OUTPUT_MAX + 64);
     }
 }

@@ -1,10 +1,10 @@
-//! Keys: shapes, conditions, listing.
+//! The KV API: response format, CAS and listing.
 
 use serde_json::json;
 
-use crate::harness::{Registry, registry};
+use crate::harness::{TestRegistry, registry};
 
-async fn fill(keys: &[&str]) -> Registry {
+async fn registry_with_keys(keys: &[&str]) -> TestRegistry {
     let r = registry().await;
     for key in keys {
         assert_eq!(r.put(&format!("/v1/kv/{key}"), "v").await.text(), "true");
@@ -13,14 +13,14 @@ async fn fill(keys: &[&str]) -> Registry {
 }
 
 #[tokio::test]
-async fn a_key_is_consuls_document() {
+async fn key_response_matches_consul_format() {
     let r = registry().await;
-    r.done("/v1/kv/a/b?flags=18446744073709551615", "hello").await;
+    r.put_ok("/v1/kv/a/b?flags=18446744073709551615", "hello").await;
     assert_eq!(
         r.get("/v1/kv/a/b").await.text(),
         r#"[{"LockIndex":0,"Key":"a/b","Flags":18446744073709551615,"Value":"aGVsbG8=","CreateIndex":4,"ModifyIndex":4}]"#
     );
-    r.done("/v1/kv/a/b", "").await;
+    r.put_ok("/v1/kv/a/b", "").await;
     assert_eq!(
         r.get("/v1/kv/a/b").await.text(),
         r#"[{"LockIndex":0,"Key":"a/b","Flags":0,"Value":null,"CreateIndex":4,"ModifyIndex":5}]"#
@@ -28,13 +28,13 @@ async fn a_key_is_consuls_document() {
 }
 
 #[tokio::test]
-async fn a_missing_key_is_404_with_an_empty_body() {
-    let answer = registry().await.get("/v1/kv/nope").await;
-    assert_eq!((answer.status, answer.text()), (404, ""));
+async fn missing_key_returns_404_with_empty_body() {
+    let response = registry().await.get("/v1/kv/nope").await;
+    assert_eq!((response.status, response.text()), (404, ""));
 }
 
 #[tokio::test]
-async fn raw_gives_the_bytes_and_forbids_guessing() {
+async fn raw_returns_bytes_and_forbids_sniffing() {
     let r = registry().await;
     let bytes = [0, 159, 255, b'<'];
     assert_eq!(r.call("PUT", "/v1/kv/page", &bytes).await.text(), "true");
@@ -43,28 +43,28 @@ async fn raw_gives_the_bytes_and_forbids_guessing() {
     assert_eq!(raw.header("Content-Type"), Some("text/plain"));
     assert_eq!(raw.header("X-Content-Type-Options"), Some("nosniff"));
     assert_eq!(raw.header("Content-Security-Policy"), Some("sandbox"));
-    // Of a list there is no raw form.
+    // `?raw` is ignored for lists.
     assert_eq!(r.get("/v1/kv/?keys&raw").await.json(), json!(["page"]));
     assert_eq!(r.get("/v1/kv/?recurse&raw").await.json()[0]["Key"], "page");
 }
 
 #[tokio::test]
-async fn cas_creates_once_and_replaces_what_it_saw() {
+async fn cas_succeeds_only_with_current_index() {
     let r = registry().await;
     assert_eq!(r.put("/v1/kv/k?cas=0", "1").await.text(), "true");
     assert_eq!(r.put("/v1/kv/k?cas=0", "2").await.text(), "false");
-    let seen = r.get("/v1/kv/k").await.json()[0]["ModifyIndex"].as_u64().unwrap();
-    assert_eq!(r.put(&format!("/v1/kv/k?cas={seen}"), "2").await.text(), "true");
-    assert_eq!(r.put(&format!("/v1/kv/k?cas={seen}"), "3").await.text(), "false");
-    assert_eq!(r.call("DELETE", &format!("/v1/kv/k?cas={seen}"), b"").await.text(), "false");
+    let index = r.get("/v1/kv/k").await.json()[0]["ModifyIndex"].as_u64().unwrap();
+    assert_eq!(r.put(&format!("/v1/kv/k?cas={index}"), "2").await.text(), "true");
+    assert_eq!(r.put(&format!("/v1/kv/k?cas={index}"), "3").await.text(), "false");
+    assert_eq!(r.call("DELETE", &format!("/v1/kv/k?cas={index}"), b"").await.text(), "false");
     assert_eq!(r.get("/v1/kv/k?raw").await.text(), "2");
     assert_eq!(r.call("DELETE", "/v1/kv/k", b"").await.text(), "true");
     assert_eq!(r.call("DELETE", "/v1/kv/k", b"").await.text(), "true");
 }
 
 #[tokio::test]
-async fn lists_of_keys_are_cut_at_the_separator() {
-    let r = fill(&["web/b/c", "web/a", "web/b/d", "db"]).await;
+async fn key_listing_is_truncated_at_the_separator() {
+    let r = registry_with_keys(&["web/b/c", "web/a", "web/b/d", "db"]).await;
     for (query, keys) in [
         ("?keys", json!(["db", "web/a", "web/b/c", "web/b/d"])),
         ("web/?keys&separator=/", json!(["web/a", "web/b/"])),
@@ -81,24 +81,24 @@ async fn lists_of_keys_are_cut_at_the_separator() {
 }
 
 #[tokio::test]
-async fn odd_keys_are_kept_as_they_are() {
+async fn unusual_keys_are_stored_verbatim() {
     let r = registry().await;
     for (path, key) in
         [("/lead", "/lead"), ("a%20b%2Fc", "a b/c"), ("%C3%A9", "é"), ("a//b", "a//b"), ("..", "..")]
     {
-        r.done(&format!("/v1/kv/{path}"), "1").await;
+        r.put_ok(&format!("/v1/kv/{path}"), "1").await;
         assert_eq!(r.get(&format!("/v1/kv/{path}")).await.json()[0]["Key"], key);
     }
 }
 
 #[tokio::test]
-async fn a_whole_value_fits_and_one_byte_more_does_not() {
+async fn value_size_limit_is_exact() {
     let r = registry().await;
     let value = vec![b'x'; 512 * 1024];
     assert_eq!(r.call("PUT", "/v1/kv/big", &value).await.text(), "true");
     assert_eq!(r.get("/v1/kv/big?raw").await.body, value);
-    let more = r.call("PUT", "/v1/kv/big", &vec![b'x'; 512 * 1024 + 1]).await;
-    assert_eq!((more.status, more.text()), (413, "Request body too large, max size: 524288 bytes"));
-    let much = r.call("PUT", "/v1/kv/big", &vec![b'x'; 3 << 20]).await;
-    assert_eq!(much.status, 413, "and is still heard");
+    let oversized = r.call("PUT", "/v1/kv/big", &vec![b'x'; 512 * 1024 + 1]).await;
+    assert_eq!((oversized.status, oversized.text()), (413, "Request body too large, max size: 524288 bytes"));
+    let huge = r.call("PUT", "/v1/kv/big", &vec![b'x'; 3 << 20]).await;
+    assert_eq!(huge.status, 413, "the client still receives the error");
 }

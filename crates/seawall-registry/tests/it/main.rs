@@ -1,4 +1,4 @@
-//! The registry over real sockets, spoken to in bytes.
+//! Integration tests that drive the registry over real sockets.
 
 #![expect(clippy::unwrap_used, reason = "tests")]
 
@@ -12,8 +12,8 @@ mod durable;
 mod fuzz;
 mod harness;
 mod kv;
+mod learners;
 mod locks;
-mod replicas;
+mod response_format;
 mod servers;
-mod shapes;
 mod transactions;

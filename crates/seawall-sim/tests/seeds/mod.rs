@@ -1,4 +1,4 @@
-//! What must hold for every seed.
+//! The assertions for one seed.
 
 use seawall_sim::{Options, run};
 
@@ -7,6 +7,9 @@ pub(crate) const IN_EVERY_RUN: u64 = 10;
 
 pub(crate) fn check(seed: u64) {
     let report = run(Options::new(seed));
-    assert!(report.wrong.is_none(), "{report}");
-    assert!(report.faults > 3 && report.answered > 100, "too little happened to prove anything: {report}");
+    assert!(report.violation.is_none(), "{report}");
+    assert!(
+        report.faults > 3 && report.completed > 100,
+        "too few faults or requests for a meaningful run: {report}"
+    );
 }

@@ -1,7 +1,7 @@
-//! Hears of what was done to a shard, by this process and others, and has a tier forget it.
+//! Follows a shard's change stream and invalidates one cache tier.
 //!
-//! Commits wake it within milliseconds; once a second it looks even if nobody woke it. Each tier is told by a follower of
-//! its own: a Redis that is slow or away must not keep this process from hearing.
+//! Commits wake the follower within milliseconds, and it also polls once a second. Each tier has its own
+//! follower, so that a slow or unreachable Redis does not delay in-process invalidation.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,124 +9,124 @@ use std::time::Duration;
 use seawall_net::tasks::Tasks;
 
 use super::Cache;
-use super::shared::Shared;
+use super::shared::SharedCache;
 use crate::changes::ChangesError;
 use crate::shard::Shard;
 use crate::types::{Event, Position};
 
-/// Changes taken at a time.
-const NEWS_MAX: usize = 1000;
-/// A look without being woken, in case a wake-up was lost.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
-/// Pause after a failed look.
+/// Events read per poll.
+const EVENTS_MAX: usize = 1000;
+/// Polling interval, in case a wake-up is lost.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// Pause after a failed poll.
 const FAILED_PAUSE: Duration = Duration::from_millis(200);
 
-/// Who is told.
-pub(super) enum Ear {
-    /// The tier in this process, and whoever wants to know whether news arrive.
-    Near(Box<dyn Fn(bool) + Send + Sync>),
-    /// The tier that all share.
-    Shared(Arc<Shared>),
+/// The tier that a follower invalidates.
+pub(super) enum Subscriber {
+    /// The in-process tier, with a callback that reports whether the change stream is readable.
+    Local(Box<dyn Fn(bool) + Send + Sync>),
+    /// The Redis tier.
+    Shared(Arc<SharedCache>),
 }
 
 /// One shard's follower for one tier.
 pub(super) struct Follower<E> {
     pub(super) cache: Arc<Cache<E>>,
     pub(super) shard: Shard,
-    /// Everything up to here was told.
+    /// All events up to this position have been applied.
     pub(super) from: Position,
-    pub(super) ear: Ear,
+    pub(super) subscriber: Subscriber,
 }
 
-/// Nobody could be asked, or told.
-struct Failed;
+/// The change stream could not be read, or the tier could not be updated.
+struct PollError;
 
 impl<E: Send + Sync + 'static> Follower<E> {
-    /// Follows until the system is asked to stop.
+    /// Runs until shutdown.
     pub(super) async fn run(mut self, tasks: Tasks) {
         let mut changed = self.shard.changed();
         loop {
-            let looked = self.look().await;
-            if let Ear::Near(told) = &self.ear {
-                told(looked.is_ok());
+            let result = self.poll().await;
+            if let Subscriber::Local(on_poll) = &self.subscriber {
+                on_poll(result.is_ok());
             }
-            let is_well = match looked {
+            let is_healthy = match result {
                 Ok(true) => continue,
                 Ok(false) => true,
-                Err(Failed) => false,
+                Err(PollError) => false,
             };
             tokio::select! {
-                // After a failure it waits its time: commits of others must not make it spin.
-                _ = changed.changed(), if is_well => {}
-                awake = tasks.sleep(if is_well { LOOK_EVERY } else { FAILED_PAUSE }) => if !awake { return },
+                // After a failure, wait out the pause so that commits do not make the loop spin.
+                _ = changed.changed(), if is_healthy => {}
+                awake = tasks.sleep(if is_healthy { POLL_INTERVAL } else { FAILED_PAUSE }) => if !awake { return },
             }
         }
     }
 
-    /// Passes on what is new. Says whether there may be more.
-    async fn look(&mut self) -> Result<bool, Failed> {
-        // Committed before the question. Not every commit is told of: where nothing is new, the tier has heard of everything
-        // up to here all the same, and must know, or this process would not believe it.
-        let known = self.cache.near.floor(self.shard.index());
-        match self.shard.changes(self.from, NEWS_MAX).await {
-            Ok(news) => {
-                let to = news.last().map_or(known.max(self.from), |(at, _)| *at);
-                self.from = self.hear(to, &news).await?;
-                Ok(!news.is_empty() || self.from < to)
+    /// Applies new events. Returns whether there may be more.
+    async fn poll(&mut self) -> Result<bool, PollError> {
+        // This position was committed before the poll. Not every commit has events, so even an empty poll
+        // must advance the tier's floor to it, or this process would not trust the tier.
+        let local_floor = self.cache.local.floor(self.shard.index());
+        match self.shard.changes(self.from, EVENTS_MAX).await {
+            Ok(events) => {
+                let to = events.last().map_or(local_floor.max(self.from), |(at, _)| *at);
+                self.from = self.apply(to, &events).await?;
+                Ok(!events.is_empty() || self.from < to)
             }
             Err(ChangesError::TooOld { oldest }) => {
-                self.miss(oldest).await?;
+                self.handle_gap(oldest).await?;
                 tracing::warn!(
                     shard = self.shard.index(),
                     from = self.from.0,
                     oldest = oldest.0,
-                    "news missed"
+                    "missed change events"
                 );
                 self.from = oldest;
                 Ok(true)
             }
             Err(ChangesError::Read(error)) => {
                 tracing::debug!(shard = self.shard.index(), %error, "cannot follow the changes");
-                Err(Failed)
+                Err(PollError)
             }
         }
     }
 
-    /// Tells what happened up to `to`. Says from where on to go on: from before that, where the tier has lost what it was
-    /// told.
-    async fn hear(&self, to: Position, news: &[(Position, Event)]) -> Result<Position, Failed> {
+    /// Applies the events up to `to`. Returns the position to resume from, which is earlier if the tier has
+    /// lost invalidations.
+    async fn apply(&self, to: Position, events: &[(Position, Event)]) -> Result<Position, PollError> {
         let (cache, shard) = (&self.cache, self.shard.index());
-        match &self.ear {
-            Ear::Near(_) => {
-                for (at, event) in news {
+        match &self.subscriber {
+            Subscriber::Local(_) => {
+                for (at, event) in events {
                     if let Some(key) = key(event) {
-                        cache.forget(shard, key, *at);
+                        cache.invalidate(shard, key, *at);
                     }
                 }
-                cache.metrics.entries.set(cache.near.len() as i64);
+                cache.metrics.entries.set(cache.local.len() as i64);
                 Ok(to)
             }
-            Ear::Shared(shared) => {
-                let changed: Vec<&str> = news.iter().filter_map(|(_, event)| key(event)).collect();
-                shared.hear(shard, (self.from, to), false, &changed).await.map_err(|_| Failed)
+            Subscriber::Shared(shared) => {
+                let changed: Vec<&str> = events.iter().filter_map(|(_, event)| key(event)).collect();
+                shared.invalidate(shard, (self.from, to), false, &changed).await.map_err(|_| PollError)
             }
         }
     }
 
-    /// What happened before `oldest` will never be told.
-    async fn miss(&self, oldest: Position) -> Result<(), Failed> {
+    /// Handles a gap: the events before `oldest` have been deleted.
+    async fn handle_gap(&self, oldest: Position) -> Result<(), PollError> {
         let shard = self.shard.index();
-        match &self.ear {
-            Ear::Near(_) => self.cache.forget_all(shard, oldest),
-            Ear::Shared(shared) => {
-                shared.hear(shard, (oldest, oldest), true, &[]).await.map_err(|_| Failed)?;
+        match &self.subscriber {
+            Subscriber::Local(_) => self.cache.invalidate_all(shard, oldest),
+            Subscriber::Shared(shared) => {
+                shared.invalidate(shard, (oldest, oldest), true, &[]).await.map_err(|_| PollError)?;
             }
         }
         Ok(())
     }
 }
 
-/// Keys of a cache are text; an event about anything else is not about an entry.
+/// Cache keys are text, so an event with a non-UTF-8 key concerns no entry.
 fn key(event: &Event) -> Option<&str> {
     std::str::from_utf8(&event.key).ok()
 }

@@ -1,25 +1,25 @@
-//! What the tiers count besides the hits in memory, which their user counts with its own answers.
+//! Cache metrics. In-process hits are not included: the caller counts them with its own responses.
 
 use prometheus_client::encoding::{EncodeLabelSet, EncodeLabelValue, LabelValueEncoder};
 use seawall_net::telemetry::{Counter, Family, Gauge, Histogram, Scope};
 
-/// What became of a call to Redis.
+/// The outcome of a Redis call.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub(super) enum Call {
-    /// It answered.
-    Answered,
-    /// No answer in time, or an error.
+pub(super) enum CallOutcome {
+    /// Redis replied.
+    Succeeded,
+    /// A timeout or an error.
     Failed,
-    /// Not made: no connection, no place, or left alone.
-    Passed,
+    /// Skipped: no connection, no permit, or the breaker is open.
+    Skipped,
 }
 
-impl EncodeLabelValue for Call {
+impl EncodeLabelValue for CallOutcome {
     fn encode(&self, encoder: &mut LabelValueEncoder) -> std::fmt::Result {
         let label = match self {
-            Call::Answered => "answered",
-            Call::Failed => "failed",
-            Call::Passed => "passed",
+            CallOutcome::Succeeded => "answered",
+            CallOutcome::Failed => "failed",
+            CallOutcome::Skipped => "passed",
         };
         label.encode(encoder)
     }
@@ -27,10 +27,10 @@ impl EncodeLabelValue for Call {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct Labels {
-    outcome: Call,
+    outcome: CallOutcome,
 }
 
-/// Handles, made once per start.
+/// Metric handles, created once per incarnation.
 #[derive(Clone)]
 pub(super) struct Metrics {
     pub(super) entries: Gauge,
@@ -45,18 +45,18 @@ pub(super) struct Metrics {
 impl Metrics {
     pub(super) fn new(scope: &Scope) -> Metrics {
         Metrics {
-            entries: scope.gauge("cache_entries", "Entries held in memory"),
-            entries_max: scope.gauge("cache_entries_max", "Entries there is room for"),
-            evictions: scope.counter("cache_evictions", "Entries pushed out by others"),
-            joined: scope.counter("cache_joined", "Requests that waited for what another had asked already"),
-            renewed: scope.counter("cache_renewed", "Entries asked for anew before their time was over"),
-            redis_seconds: scope.seconds("cache_redis_seconds", "Time a call to the shared cache took"),
+            entries: scope.gauge("cache_entries", "Entries in the in-process cache"),
+            entries_max: scope.gauge("cache_entries_max", "Capacity of the in-process cache"),
+            evictions: scope.counter("cache_evictions", "Entries evicted for capacity"),
+            joined: scope.counter("cache_joined", "Requests that joined an in-flight load"),
+            renewed: scope.counter("cache_renewed", "Entries refreshed before they expired"),
+            redis_seconds: scope.seconds("cache_redis_seconds", "Duration of calls to the shared cache"),
             redis_calls: scope
-                .counters("cache_redis_calls", "Calls to the shared cache, made or passed over"),
+                .counters("cache_redis_calls", "Calls to the shared cache, including skipped ones"),
         }
     }
 
-    pub(super) fn call(&self, outcome: Call) {
+    pub(super) fn record_call(&self, outcome: CallOutcome) {
         self.redis_calls.get_or_create(&Labels { outcome }).inc();
     }
 }

@@ -1,29 +1,28 @@
-//! Answers kept close: in this process, then on Redis for all processes, then the source itself.
+//! A read-through cache with two tiers, in-process and Redis, in front of a source.
 //!
 //! ```text
-//! Cache::get      memory, and nothing else: one look-up, no waiting        near
-//! Cache::fetch    memory missed: once for all who ask for the same         flight
-//!                   what all processes share                               shared
-//!                   the source, behind its user's own guard
-//!                   what was known last, however old
-//! Cache::follow   has both tiers forget what was changed                   follow
+//! Cache::get      in-process lookup only; never waits                      local
+//! Cache::fetch    after a miss, coalesced per key                          flight
+//!                   Redis, shared by all processes                         shared
+//!                   the source, behind the caller's admission control
+//!                   the last known value, however stale
+//! Cache::follow   invalidates both tiers from the change stream            follow
 //! ```
 //!
-//! The tiers are those of the links document (S2): application 5 minutes, Redis 24 hours, and the source. Their times are
-//! backstops. What keeps them true is the change stream of the store: each answer carries the position it was read at, and
-//! no tier takes one in that is older than what it was told.
+//! The TTLs (typically 5 minutes in-process and 24 hours in Redis) are only backstops. The store's change
+//! stream keeps the tiers correct: each value carries the position it was read at, and no tier accepts a
+//! value older than the invalidations it has applied.
 //!
 //! ## What is absent
 //!
-//! No guard in front of the source: who asks it knows what it can bear, and passes a question that is guarded already.
-//! Keys are text and values bytes; what they mean is the user's. A change of a value must be told in the change stream
-//! with the key of its entry; only coming into being may go untold, and is then noticed when "there is nothing" has had
-//! its time.
+//! No admission control for the source: the caller knows its capacity and passes a loader that is already
+//! limited. Keys are text and values are opaque bytes. Every change to a value must publish an event with the
+//! entry's key. Only creation may omit the event; it becomes visible when the negative entry expires.
 
 mod flight;
 mod follow;
+mod local;
 mod metrics;
-mod near;
 mod shared;
 
 use std::fmt;
@@ -43,23 +42,23 @@ use seawall_policy::{Clock, Mono};
 use crate::files::ShardSet;
 use crate::shard::Shard;
 use crate::types::Position;
-use flight::{Flight, Flights, Joined};
-use follow::{Ear, Follower};
+use flight::{Flight, Flights, JoinResult};
+use follow::{Follower, Subscriber};
+use local::LocalCache;
 use metrics::Metrics;
-use near::Near;
-use shared::Shared;
+use shared::SharedCache;
 
 pub use shared::Config as Redis;
 
-/// Keys whose requests are counted: whatever has more than one in 64 of them is among these.
+/// Number of hot keys tracked. Any key with more than 1/64 of the requests is among them.
 pub const HOTTEST_MAX: usize = 64;
 
-/// Where an answer came from. Each has a share of all requests, and the shares add up to one.
+/// The tier that served a request. Each request counts for exactly one tier.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Tier {
-    /// This process's memory.
+    /// The in-process cache.
     App,
-    /// What all processes share.
+    /// The Redis cache, shared by all processes.
     Redis,
     /// The database.
     Source,
@@ -76,34 +75,34 @@ impl EncodeLabelValue for Tier {
     }
 }
 
-/// What was found out about a key.
+/// The result of a lookup.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Answer {
-    /// Its value, or that it has none.
+pub struct Lookup {
+    /// The value, or `None` if the key does not exist.
     pub value: Option<Bytes>,
-    /// Who said so.
+    /// The tier that served it.
     pub tier: Tier,
-    /// The source could not be asked, and this is what was known last.
+    /// The source failed, and this is the last known value.
     pub is_stale: bool,
 }
 
-/// Whoever asked the source for others as well ended without an answer: a panic, or the system stops.
+/// The task that was loading the key ended without a result, because of a panic or shutdown.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("the question was given up")]
-pub struct GivenUp;
+#[error("the cache load was aborted")]
+pub struct LoadAborted;
 
-/// The size of the tiers and their times.
+/// Sizes and TTLs of the tiers.
 #[derive(Debug, Clone)]
 pub struct Settings {
-    /// Entries in memory.
+    /// Capacity of the in-process cache.
     pub entries_max: usize,
-    /// How long memory answers without asking.
+    /// TTL of in-process entries.
     pub ttl: Duration,
-    /// How long "there is nothing" is believed, which anybody can ask for in any number.
+    /// TTL of negative entries, of which any client can create any number.
     pub absent_ttl: Duration,
     /// The shared tier.
     pub redis: Redis,
-    /// Whose entries these are. Two installations on one Redis must not have the same.
+    /// Prefix of the Redis keys. Must differ between installations that share a Redis.
     pub name: String,
 }
 
@@ -111,19 +110,19 @@ pub struct Settings {
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum CacheError {
-    /// The address of Redis makes no sense.
+    /// The Redis URL is invalid.
     #[error("redis.url: {0}")]
     Url(&'static str),
-    /// The file with its password cannot be read.
+    /// The Redis password file cannot be read.
     #[error("redis.password_file: cannot read it")]
     Password(#[source] io::Error),
 }
 
-/// The tiers. `E` is what the source says when it has no answer.
+/// The tiered cache. `E` is the source's error type.
 pub struct Cache<E> {
-    near: Near,
-    shared: Option<Arc<Shared>>,
-    flights: Flights<Result<Answer, E>>,
+    local: LocalCache,
+    shared: Option<Arc<SharedCache>>,
+    flights: Flights<Result<Lookup, E>>,
     hottest: Mutex<Hottest<Arc<str>>>,
     absent_ttl: Duration,
     clock: Arc<dyn Clock>,
@@ -131,8 +130,8 @@ pub struct Cache<E> {
     metrics: Metrics,
 }
 
-impl<E: Clone + From<GivenUp> + Send + Sync + 'static> Cache<E> {
-    /// Empty tiers in front of these shards. Reads a file where the configuration names one.
+impl<E: Clone + From<LoadAborted> + Send + Sync + 'static> Cache<E> {
+    /// Creates an empty cache in front of `shards`. Reads the Redis password file, if one is configured.
     ///
     /// # Errors
     /// See [`CacheError`].
@@ -143,16 +142,23 @@ impl<E: Clone + From<GivenUp> + Send + Sync + 'static> Cache<E> {
         let mut shared = None;
         if !redis.url.is_empty() {
             let password = password(&redis)?;
-            // Another epoch is another database, whose positions may repeat those of the one before.
+            // A new epoch means a different database, whose positions may repeat those of the previous one.
             let name = |shard: &Shard| format!("{name}:{}.{}", shard.index(), shard.epoch().0);
             let names = shards.iter().map(name).collect();
-            let tier = Shared::new(&redis, password, names, host.clock.clone(), metrics.clone());
+            let tier = SharedCache::new(&redis, password, names, host.clock.clone(), metrics.clone());
             let tier = Arc::new(tier.map_err(CacheError::Url)?);
-            host.tasks.vital("cache-redis", tier.clone().keep_connected(host.tasks.clone()));
+            host.tasks.critical("cache-redis", tier.clone().keep_connected(host.tasks.clone()));
             shared = Some(tier);
         }
         Ok(Arc::new(Cache {
-            near: Near::new(entries_max, shards.len(), ttl, absent_ttl, host.seed, metrics.evictions.clone()),
+            local: LocalCache::new(
+                entries_max,
+                shards.len(),
+                ttl,
+                absent_ttl,
+                host.seed,
+                metrics.evictions.clone(),
+            ),
             shared,
             flights: Flights::new(),
             hottest: Mutex::new(Hottest::new(HOTTEST_MAX)),
@@ -163,154 +169,155 @@ impl<E: Clone + From<GivenUp> + Send + Sync + 'static> Cache<E> {
         }))
     }
 
-    /// Has both tiers hear of changes of this shard after `from`, and forget what memory knows from before. `told` hears
-    /// after each look whether news arrive.
+    /// Clears the in-process cache, then invalidates both tiers from the shard's changes after `from`. After
+    /// each poll, `on_poll` is called with whether the change stream is readable.
     pub fn follow(
         self: &Arc<Cache<E>>,
         shard: &Shard,
         from: Position,
-        told: impl Fn(bool) + Send + Sync + 'static,
+        on_poll: impl Fn(bool) + Send + Sync + 'static,
     ) {
-        // News from before will not reach us.
-        self.forget_all(shard.index(), from);
-        let mut ears = vec![Ear::Near(Box::new(told))];
-        ears.extend(self.shared.clone().map(Ear::Shared));
-        for ear in ears {
-            let follower = Follower { cache: self.clone(), shard: shard.clone(), from, ear };
-            self.tasks.vital("cache-follow", follower.run(self.tasks.clone()));
+        // Earlier invalidations will never arrive.
+        self.invalidate_all(shard.index(), from);
+        let mut subscribers = vec![Subscriber::Local(Box::new(on_poll))];
+        subscribers.extend(self.shared.clone().map(Subscriber::Shared));
+        for subscriber in subscribers {
+            let follower = Follower { cache: self.clone(), shard: shard.clone(), from, subscriber };
+            self.tasks.critical("cache-follow", follower.run(self.tasks.clone()));
         }
     }
 
-    /// What memory answers with at this moment. An ageing answer is as good; see [`Cache::renew`].
+    /// Looks up `key` in the in-process cache. An entry close to expiry is still valid; see [`Cache::renew`].
     #[inline]
     #[must_use]
     pub fn get(&self, key: &str, now: Mono) -> Option<(Option<Bytes>, Age)> {
-        self.near.get(key, now)
+        self.local.get(key, now)
     }
 
-    /// Asks anew for an ageing entry, in the background and once for all who found it so.
-    pub fn renew<A, F>(self: &Arc<Cache<E>>, shard: u32, key: &Arc<str>, ask: A)
+    /// Refreshes an entry that is close to expiry in the background, once for all callers that noticed.
+    pub fn renew<A, F>(self: &Arc<Cache<E>>, shard: u32, key: &Arc<str>, load: A)
     where
         A: FnOnce() -> F,
         F: Future<Output = Result<(Option<Bytes>, Position), E>> + Send + 'static,
     {
-        if self.near.is_to_renew(shard, key, self.clock.now())
-            && let Joined::First(flight) = self.flights.join(key, self.near.floor(shard))
+        if self.local.claim_refresh(shard, key, self.clock.now())
+            && let JoinResult::First(flight) = self.flights.join(key, self.local.floor(shard))
         {
             self.metrics.renewed.inc();
-            self.take_off(flight, shard, key, true, ask());
+            self.spawn_load(flight, shard, key, true, load());
         }
     }
 
-    /// The answer of the nearest tier that has one, asked once for all who want it at the same time. `ask` asks the
-    /// source; where it fails, the answer is what was known last. Without `is_told` (news do not arrive) nothing that was
-    /// kept is believed as long as the source answers.
+    /// Returns the value from the nearest tier that has it, coalescing concurrent requests for the key.
+    /// `load` reads the source; if it fails, the last known value is returned. If `is_following` is false
+    /// (invalidations are not arriving), cached values are used only when the source fails.
     ///
     /// # Errors
-    /// What the source says, when no tier knows anything.
+    /// The source's error, if no tier has a value.
     pub async fn fetch<F>(
         self: &Arc<Cache<E>>,
         shard: u32,
         key: &Arc<str>,
-        is_told: bool,
-        ask: F,
-    ) -> Result<Answer, E>
+        is_following: bool,
+        load: F,
+    ) -> Result<Lookup, E>
     where
         F: Future<Output = Result<(Option<Bytes>, Position), E>> + Send + 'static,
     {
-        let waiting = match self.flights.join(key, self.near.floor(shard)) {
-            Joined::First(flight) => {
-                let waiting = flight.waiting();
-                self.take_off(flight, shard, key, is_told, ask);
-                waiting
+        let waiter = match self.flights.join(key, self.local.floor(shard)) {
+            JoinResult::First(flight) => {
+                let waiter = flight.waiter();
+                self.spawn_load(flight, shard, key, is_following, load);
+                waiter
             }
-            Joined::Waiting(waiting) => {
+            JoinResult::Waiting(waiter) => {
                 self.metrics.joined.inc();
-                waiting
+                waiter
             }
         };
-        waiting.answer().await.unwrap_or_else(|| Err(GivenUp.into()))
+        waiter.wait().await.unwrap_or_else(|| Err(LoadAborted.into()))
     }
 
-    /// Asks in a task of its own: whoever wanted to know may leave.
-    fn take_off<F>(
+    /// Loads in a separate task, because the first caller may be cancelled.
+    fn spawn_load<F>(
         self: &Arc<Cache<E>>,
-        flight: Flight<Result<Answer, E>>,
+        flight: Flight<Result<Lookup, E>>,
         shard: u32,
         key: &Arc<str>,
-        is_told: bool,
-        ask: F,
+        is_following: bool,
+        load: F,
     ) where
         F: Future<Output = Result<(Option<Bytes>, Position), E>> + Send + 'static,
     {
         let (cache, key) = (self.clone(), key.clone());
         self.tasks.connection("cache-fetch", async move {
-            if let Some(answer) = cache.ask_shared(shard, &key, is_told).await {
-                return flight.land(Ok(answer));
+            if let Some(lookup) = cache.get_shared(shard, &key, is_following).await {
+                return flight.complete(Ok(lookup));
             }
-            match ask.await {
+            match load.await {
                 Ok((value, at)) => {
-                    cache.remember(shard, &key, value.clone(), at);
-                    flight.land(Ok(Answer { value: value.clone(), tier: Tier::Source, is_stale: false }));
-                    // After those who wait: it is for others.
+                    cache.insert(shard, &key, value.clone(), at);
+                    flight.complete(Ok(Lookup { value: value.clone(), tier: Tier::Source, is_stale: false }));
+                    // Fill Redis after waking the waiters: it only benefits other processes.
                     if let Some(shared) = &cache.shared {
                         shared.fill(shard, &key, value.as_ref(), at, cache.absent_ttl).await;
                     }
                 }
-                Err(error) => flight.land(cache.last(shard, &key).await.ok_or(error)),
+                Err(error) => flight.complete(cache.get_stale(shard, &key).await.ok_or(error)),
             }
         });
     }
 
-    async fn ask_shared(&self, shard: u32, key: &Arc<str>, is_told: bool) -> Option<Answer> {
-        let shared = self.shared.as_ref().filter(|_| is_told)?;
-        let (value, at) = shared.find(shard, key, self.near.floor(shard)).await?;
-        // That there is nothing has its time there; kept here as well, it would be believed for twice as long.
+    async fn get_shared(&self, shard: u32, key: &Arc<str>, is_following: bool) -> Option<Lookup> {
+        let shared = self.shared.as_ref().filter(|_| is_following)?;
+        let (value, at) = shared.find(shard, key, self.local.floor(shard)).await?;
+        // A negative entry already has its TTL in Redis; caching it here too would double that.
         if value.is_some() {
-            self.remember(shard, key, value.clone(), at);
+            self.insert(shard, key, value.clone(), at);
         }
-        Some(Answer { value, tier: Tier::Redis, is_stale: false })
+        Some(Lookup { value, tier: Tier::Redis, is_stale: false })
     }
 
-    /// Better than nothing.
-    async fn last(&self, shard: u32, key: &str) -> Option<Answer> {
-        // Told in any case: other processes may be waiting for what we were to find out.
+    /// The last known value from either tier, for when the source fails.
+    async fn get_stale(&self, shard: u32, key: &str) -> Option<Lookup> {
+        // Always release the load marker: other processes may be waiting for this load.
         let shared = match &self.shared {
-            Some(shared) => shared.give_up(shard, key, self.near.floor(shard)).await,
+            Some(shared) => shared.abort_load(shard, key, self.local.floor(shard)).await,
             None => None,
         };
-        let app = self.near.last(key).map(|value| (value, Tier::App));
+        let app = self.local.get_stale(key).map(|value| (value, Tier::App));
         let (value, tier) = app.or(shared.map(|value| (value, Tier::Redis)))?;
-        Some(Answer { value: Some(value), tier, is_stale: true })
+        Some(Lookup { value: Some(value), tier, is_stale: true })
     }
 
-    /// Remembers what was read at, or committed as, position `at` of the shard. False when something newer is known
-    /// already, or may be.
-    pub fn remember(&self, shard: u32, key: &Arc<str>, value: Option<Bytes>, at: Position) -> bool {
-        self.near.remember(shard, key, value, at, self.clock.now())
+    /// Caches a value that was read or committed at position `at`. Returns false if a newer value is known or
+    /// may exist.
+    pub fn insert(&self, shard: u32, key: &Arc<str>, value: Option<Bytes>, at: Position) -> bool {
+        self.local.insert(shard, key, value, at, self.clock.now())
     }
 }
 
 impl<E> Cache<E> {
-    /// The key was changed at position `at`: this process forgets what it read before.
-    pub fn forget(&self, shard: u32, key: &str, at: Position) {
-        self.near.forget(shard, key, at);
-        // Afterwards: a question begun in between would still believe a Redis that has not heard of the change, and whoever
-        // asks once this has returned must not join it.
-        self.flights.part(key, at);
+    /// Invalidates in-process values of `key` that were read before position `at`.
+    pub fn invalidate(&self, shard: u32, key: &str, at: Position) {
+        self.local.invalidate(shard, key, at);
+        // Detach second: a load started between the two steps could still trust a Redis that has not seen the
+        // change, and callers that arrive after this returns must not join it.
+        self.flights.detach(key, at);
     }
 
-    fn forget_all(&self, shard: u32, at: Position) {
-        self.near.forget_all(shard, at);
-        self.flights.part_all();
+    fn invalidate_all(&self, shard: u32, at: Position) {
+        self.local.invalidate_all(shard, at);
+        self.flights.detach_all();
     }
 
-    /// The key was asked for. Meant for a sample of all requests: it takes a lock and may look at every count.
-    pub fn note(&self, key: &str) {
-        self.hottest().note(&key.into());
+    /// Records a request for hot-key tracking. Call it for a sample of requests only: it takes a lock and may
+    /// scan all counters.
+    pub fn record_access(&self, key: &str) {
+        self.hottest().record(&key.into());
     }
 
-    /// The keys that were asked for most of late, each with its share of what was noted; at most [`HOTTEST_MAX`].
+    /// The most requested recent keys, each with its share of the recorded requests; at most [`HOTTEST_MAX`].
     #[must_use]
     pub fn hot_keys(&self, max: usize) -> Vec<(Arc<str>, f64)> {
         self.hottest().top(max)
@@ -320,19 +327,20 @@ impl<E> Cache<E> {
         self.hottest.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The newest position of the shard that this process was told of: what the source says must not be from before.
+    /// The newest position of the shard that this process has applied an invalidation for. Reads from the
+    /// source must be at least this fresh.
     #[must_use]
-    pub fn heard(&self, shard: u32) -> Position {
-        self.near.floor(shard)
+    pub fn invalidated_up_to(&self, shard: u32) -> Position {
+        self.local.floor(shard)
     }
 
-    /// Entries in memory.
+    /// The number of in-process entries.
     #[must_use]
     pub fn len(&self) -> usize {
-        self.near.len()
+        self.local.len()
     }
 
-    /// Whether memory is empty.
+    /// Whether the in-process cache is empty.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len() == 0
@@ -345,4 +353,38 @@ fn password(redis: &Redis) -> Result<Option<String>, CacheError> {
     }
     let text = fs::read_to_string(&redis.password_file).map_err(CacheError::Password)?;
     Ok(Some(text.trim_end().to_owned()))
+}
+
+#[doc(hidden)]
+#[deprecated = "use `Lookup`"]
+pub type Answer = Lookup;
+
+#[doc(hidden)]
+#[deprecated = "use `LoadAborted`"]
+pub use self::LoadAborted as GivenUp;
+
+#[doc(hidden)]
+impl<E: Clone + From<LoadAborted> + Send + Sync + 'static> Cache<E> {
+    #[deprecated = "use `insert`"]
+    pub fn remember(&self, shard: u32, key: &Arc<str>, value: Option<Bytes>, at: Position) -> bool {
+        self.insert(shard, key, value, at)
+    }
+}
+
+#[doc(hidden)]
+impl<E> Cache<E> {
+    #[deprecated = "use `invalidate`"]
+    pub fn forget(&self, shard: u32, key: &str, at: Position) {
+        self.invalidate(shard, key, at)
+    }
+
+    #[deprecated = "use `record_access`"]
+    pub fn note(&self, key: &str) {
+        self.record_access(key)
+    }
+
+    #[deprecated = "use `invalidated_up_to`"]
+    pub fn heard(&self, shard: u32) -> Position {
+        self.invalidated_up_to(shard)
+    }
 }

@@ -1,37 +1,36 @@
-//! What can go wrong, and what to do about it.
+//! Errors of the log, with recovery advice.
 
 use std::io;
 use std::path::PathBuf;
 
 use crate::limits;
 
-/// The way on. A member that merely lost its log must not vote as the one that had acknowledged it.
-const ADVICE: &str = "a member of a cluster goes on by removing the folder and joining again as a new member, a \
-                      single node by restoring a backup";
+/// Recovery advice. A member that lost its log must not vote under the identity that acknowledged it.
+const ADVICE: &str = "on a cluster member, remove the directory and rejoin as a new member; on a single node, restore a backup";
 
-/// Something durable has changed or gone. Never repaired here: whoever acknowledged what was in it must not
-/// go on as if it had not.
+/// Durable data is corrupt or missing. Never repaired here, because the node may have acknowledged it and
+/// must not continue as if it had not.
 #[derive(Debug, thiserror::Error)]
 #[error("{} is damaged at byte {offset}, record {index}; {}", path.display(), ADVICE)]
 pub struct Damaged {
     /// The file.
     pub path: PathBuf,
-    /// Where the record begins, or should.
+    /// The offset at which the record starts, or should start.
     pub offset: u64,
     /// The first record that cannot be read.
     pub index: u64,
 }
 
-/// Why a log, or a file replaced as a whole, could not be opened.
+/// Why a log or an atomically replaced file could not be opened.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum OpenError {
-    /// The disk refused.
+    /// An I/O error.
     #[error("cannot read or write {}", path.display())]
     Disk {
-        /// The file or folder.
+        /// The file or directory.
         path: PathBuf,
-        /// What the system said.
+        /// The underlying error.
         #[source]
         source: io::Error,
     },
@@ -48,47 +47,50 @@ pub enum OpenError {
         /// The highest format this build reads.
         known: u16,
     },
-    /// A file that is durable from its first moment on is not as it was written.
+    /// A file that was created atomically is corrupt.
     #[error("{} is damaged; {}", path.display(), ADVICE)]
     Unreadable {
         /// The file.
         path: PathBuf,
     },
-    /// A record that was durable is not as it was written, or gone.
+    /// A durable record is corrupt or missing.
     #[error(transparent)]
     Damaged(#[from] Damaged),
 }
 
-/// Why a log did not do what it was asked.
+/// Why a log operation failed.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
-    /// The disk refused. After a refused write or sync nobody knows what it kept, and the log is
-    /// [`Error::Closed`] from then on.
+    /// An I/O error. After a failed write or sync the state on disk is unknown, and all further calls return
+    /// [`Error::Closed`].
     #[error("cannot read or write {}", path.display())]
     Disk {
-        /// The file or folder.
+        /// The file or directory.
         path: PathBuf,
-        /// What the system said.
+        /// The underlying error.
         #[source]
         source: io::Error,
     },
     /// A write or sync failed earlier.
-    #[error("the log is closed since a write failed; open it again")]
+    #[error("the log is closed because a write failed; open it again")]
     Closed,
-    /// Nothing was written.
-    #[error("a record has {bytes} bytes; the most is {}", limits::RECORD_BYTES_MAX)]
+    /// A record exceeds the size limit. Nothing was written.
+    #[error("a record has {bytes} bytes; the limit is {}", limits::RECORD_BYTES_MAX)]
     RecordTooLarge {
         /// Its length.
         bytes: usize,
     },
-    /// Nothing was written.
-    #[error("more than {} bytes of records at once; add them in parts", limits::APPEND_BYTES_MAX)]
+    /// The append exceeds the size limit. Nothing was written.
+    #[error(
+        "cannot append more than {} bytes at once; split the records into several appends",
+        limits::APPEND_BYTES_MAX
+    )]
     AppendTooLarge,
-    /// The log begins later.
+    /// The requested record is before the start of the log.
     #[error("the log begins at record {first}")]
     Gone {
-        /// The first record there is.
+        /// The index of the oldest record.
         first: u64,
     },
     /// A record can no longer be read.

@@ -1,77 +1,77 @@
-//! A segmented write-ahead log: records of bytes under consecutive numbers, durable when [`Log::sync`] says so.
+//! A segmented write-ahead log of consecutively numbered records, durable after [`Log::sync`].
 //!
-//! Made for a Raft log and knowing nothing of Raft: one thread owns it, calls block, and there is no clock.
+//! Designed for a Raft log but independent of Raft: one thread owns it, calls block, and it uses no clock.
 //!
-//! ## On the disk
+//! ## On-disk format
 //!
 //! ```text
 //! 00000000000000000007.log
 //! ┌──────────────────────────────────────────────────────────────────────────────┐
-//! │ heading, 32 bytes: magic · format · fresh? · sequence 7 · first record · sum │
+//! │ header, 32 bytes: magic · format · reset? · sequence 7 · first record · CRC  │
 //! ├──────────────────────────────────────────────────────────────────────────────┤
-//! │ record: sum · "rec\n" · length · sum of body · index · synced │ body, padded  │
-//! │ record: …                                                     │ to 32 bytes   │
+//! │ record: CRC · "rec\n" · length · body CRC · index · synced    │ body, padded │
+//! │ record: …                                                     │ to 32 bytes  │
 //! └──────────────────────────────────────────────────────────────────────────────┘
 //! ```
 //!
-//! - **first record**, **sequence**: a file is only ever written at its end, so nothing old can shine through.
-//!   Cutting the tail off means beginning a new segment at the cut: whatever older files hold from there on
-//!   counts for nothing, from the moment the new file's name is durable. The same step ends every recovery.
-//! - **fresh**: older files count for nothing at all ([`Log::reset`]).
-//! - **synced**: each record says up to where the log was durable when it was written. A record missing below
-//!   that is a loss; above it is a write that nobody was told of.
-//! - **sums** are CRC32C, which finds any three flipped bits in records of any size we allow (the CRC32 of zip
-//!   only up to 11 KB), at the speed of memory. A header's covers the file and place it lies in, so that a
-//!   stale or misplaced sector is not taken for a record.
-//! - **32 bytes** divide a sector: a header is written as a whole or not at all.
-//! - Bodies are veiled (XOR), so that **zeros mean "never written"**.
+//! - **first record**, **sequence**: files are append-only, so stale data cannot reappear. Truncating the
+//!   tail starts a new segment at the cut; once its name is durable, older files' records from that index on
+//!   are ignored. Every recovery ends with the same step.
+//! - **reset**: all older files are ignored ([`Log::reset`]).
+//! - **synced**: each record stores the index up to which the log was durable when it was written. A missing
+//!   record below that index is data loss; one above it was never acknowledged.
+//! - **CRCs** are CRC32C, which runs at memory speed and detects any three flipped bits at every allowed
+//!   record size (zip's CRC32 only up to 11 KB). A record header's CRC also covers its file and offset, so a
+//!   stale or misplaced sector is not mistaken for a record.
+//! - **32 bytes** divide a sector, so a header is written atomically.
+//! - Bodies are XOR-masked, so that **zeros mean "never written"**.
 //!
-//! ## A torn write, or a damaged disk?
+//! ## Torn write or corruption?
 //!
-//! Both look like a wrong checksum at the end of the log, and must not be confused: one is cut off, the other
-//! may have been acknowledged, and a node that forgets it can undo what a cluster agreed on. A crash leaves
-//! whole sectors out, and those read as zeros or lie behind the end of the file. So a bad record is a torn
-//! write only if it is in the newest segment, lacks a sector, and no record says that it was durable. Anything
-//! else refuses to open, with file, byte and record.
+//! Both appear as a bad checksum at the end of the log, but they must not be confused. A torn write is
+//! truncated. A corrupt record may have been acknowledged, and a node that forgets it can undo what the
+//! cluster committed. A crash omits whole sectors, which read as zeros or lie past the end of the file. A bad
+//! record therefore counts as a torn write only if it is in the newest segment, lacks a sector, and no record
+//! marks it as durable. Otherwise opening fails with the file, offset and record index.
 //!
 //! ## Why opening writes
 //!
-//! Records after the last known sync can be read after a kill, and after a failed sync too: Linux keeps such
-//! pages and counts them as written, so the next sync succeeds without them. The only cure is to write them
-//! anew. They go into a new segment before [`Log::open`] returns, and so everything it shows is durable.
+//! Records after the last known sync remain readable after a kill, and even after a failed sync: Linux keeps
+//! such pages but marks them clean, so the next sync succeeds without writing them. The only fix is to
+//! rewrite them. [`Log::open`] copies them into a new segment, so everything it exposes is durable.
 //!
-//! ## What it does not do
+//! ## Limits
 //!
-//! It cannot tell a file whose end the disk lost *after* a sync from one that was never that long: Raft's other
-//! members can. Nothing is compressed, encrypted or written twice. There is no compaction but [`Log::cut_before`],
-//! in whole segments.
+//! The log cannot distinguish a file whose tail the disk lost *after* a sync from one that was never that
+//! long; other Raft members can. It has no compression, encryption or redundancy. The only compaction is
+//! [`Log::cut_before`], in whole segments.
 
+pub mod atomic_file;
 pub mod disk;
 mod error;
-mod newest;
 mod recovery;
 mod segment;
 mod segments;
-pub mod whole;
+mod tail_cache;
 
 use std::io;
 
 use bytes::Bytes;
 
-pub use disk::{Disk, Folder, Memory};
+pub use disk::{Directory, Disk, MemoryDisk};
 pub use error::{Damaged, Error, OpenError};
 
 use crate::limits;
 use disk::File;
-use newest::Newest;
 use segment::UNIT;
 use segments::Segments;
+use tail_cache::TailCache;
 
-/// How a log is kept.
+/// Log settings.
 #[derive(Debug, Clone, Copy)]
 pub struct Options {
-    /// A segment is full at this size, at most [`limits::SEGMENT_BYTES_MAX`]. Small ones free space sooner
-    /// after a snapshot; beginning one takes three syncs.
+    /// Size at which a segment rolls over, at most [`limits::SEGMENT_BYTES_MAX`]. Small segments free space
+    /// sooner after a snapshot, but starting one takes three syncs.
     pub segment_bytes: u64,
     /// Bytes of the newest records kept in memory.
     pub newest_bytes_max: usize,
@@ -87,17 +87,17 @@ impl Default for Options {
 #[derive(Debug)]
 pub struct Log<D: Disk> {
     segments: Segments<D>,
-    /// The newest segment's.
+    /// The newest segment's file.
     file: D::File,
     options: Options,
-    newest: Newest,
-    /// Records below are durable.
+    newest: TailCache,
+    /// Records below this index are durable.
     synced: u64,
-    /// A write or sync failed: nobody knows what the disk has.
+    /// A write or sync failed, so the state on disk is unknown.
     is_closed: bool,
 }
 
-/// Records as they will lie on the disk, and what to remember of them.
+/// Encoded records, with their boundaries and bodies for the in-memory index and cache.
 #[derive(Default)]
 struct Batch {
     bytes: Vec<u8>,
@@ -106,17 +106,17 @@ struct Batch {
 }
 
 impl<D: Disk> Log<D> {
-    /// Reads and checks all there is; a disk without a log gets one whose first record will be 1. All the
-    /// log then has is durable, even records whose sync had failed or never come.
+    /// Opens and verifies the log, or creates one whose first index is 1. On return all records are durable,
+    /// even those whose sync failed or never ran.
     pub fn open(disk: D, options: Options) -> Result<Log<D>, OpenError> {
         let segments = recovery::recover(disk)?;
         let file = segments.open_newest();
         let file = file.map_err(|source| OpenError::Disk { path: segments.disk.path(""), source })?;
         let synced = segments.next();
-        Ok(Log { segments, file, options, newest: Newest::default(), synced, is_closed: false })
+        Ok(Log { segments, file, options, newest: TailCache::default(), synced, is_closed: false })
     }
 
-    /// The index of the oldest record; that of the next one while there is none.
+    /// The index of the oldest record, or of the next record if the log is empty.
     #[must_use]
     pub fn first(&self) -> u64 {
         self.segments.first()
@@ -142,17 +142,17 @@ impl<D: Disk> Log<D> {
 
     /// Adds records in one write. They can be read at once, and are durable after the next [`Log::sync`].
     pub fn append<R: AsRef<[u8]>>(&mut self, records: impl IntoIterator<Item = R>) -> Result<(), Error> {
-        self.check()?;
+        self.ensure_open()?;
         if self.segments.newest().end() >= self.options.segment_bytes.min(limits::SEGMENT_BYTES_MAX) {
             self.sync()?;
-            self.begin(self.next())?;
+            self.start_segment(self.next())?;
         }
         let batch = self.encode(records)?;
         if batch.records.is_empty() {
             return Ok(());
         }
         let written = self.file.write_at(&batch.bytes, self.segments.newest().end());
-        self.judge(written)?;
+        self.close_on_error(written)?;
         self.segments.extend(&batch.bounds);
         for record in batch.records {
             self.newest.push(record, self.options.newest_bytes_max);
@@ -162,14 +162,14 @@ impl<D: Disk> Log<D> {
 
     fn encode<R: AsRef<[u8]>>(&self, records: impl IntoIterator<Item = R>) -> Result<Batch, Error> {
         let newest = self.segments.newest();
-        let (sequence, end) = (newest.heading.sequence, newest.end());
+        let (sequence, end) = (newest.header.sequence, newest.end());
         let mut batch = Batch::default();
         for (index, record) in (self.next()..).zip(records) {
             let record = record.as_ref();
             if record.len() > limits::RECORD_BYTES_MAX {
                 return Err(Error::RecordTooLarge { bytes: record.len() });
             }
-            segment::put(&mut batch.bytes, end, sequence, index, self.synced, record);
+            segment::encode_record(&mut batch.bytes, end, sequence, index, self.synced, record);
             if batch.bytes.len() > limits::APPEND_BYTES_MAX {
                 return Err(Error::AppendTooLarge);
             }
@@ -181,19 +181,20 @@ impl<D: Disk> Log<D> {
 
     /// Makes all records durable, in one sync however many they are.
     pub fn sync(&mut self) -> Result<(), Error> {
-        self.check()?;
+        self.ensure_open()?;
         if self.synced < self.next() {
             let synced = self.file.sync();
-            self.judge(synced)?;
+            self.close_on_error(synced)?;
             self.synced = self.next();
         }
         Ok(())
     }
 
-    /// Records from `from` on: none from [`Log::next`] on, else at least one. More only while there are no
-    /// more than `records_max`, with no more than `bytes_max` bytes, and often fewer than that: ask again.
+    /// Reads records starting at `from`: none if `from` is at or past [`Log::next`], otherwise at least one.
+    /// Further records are bounded by `records_max` and `bytes_max`. Often returns fewer than the limits
+    /// allow; call again for more.
     pub fn read(&self, from: u64, records_max: usize, bytes_max: usize) -> Result<Vec<Bytes>, Error> {
-        self.check()?;
+        self.ensure_open()?;
         if from < self.first() {
             return Err(Error::Gone { first: self.first() });
         }
@@ -212,9 +213,9 @@ impl<D: Disk> Log<D> {
         }
     }
 
-    /// Drops all records after `last`, durably: they are gone for good before others take their places.
+    /// Durably removes all records after `last`, before any new record can reuse their indexes.
     pub fn cut_after(&mut self, last: u64) -> Result<(), Error> {
-        self.check()?;
+        self.ensure_open()?;
         let next = last.saturating_add(1);
         if next < self.first() {
             return Err(Error::Gone { first: self.first() });
@@ -222,55 +223,62 @@ impl<D: Disk> Log<D> {
         if next >= self.next() {
             return Ok(());
         }
-        // What stays must be whole before a newer segment stands on it.
+        // The remaining records must be durable before a newer segment builds on them.
         self.sync()?;
         self.newest.cut(self.next() - next);
-        self.begin(next)
+        self.start_segment(next)
     }
 
-    /// Drops segments that only have records before `first`, which a snapshot has made superfluous. Others
-    /// stay as they are, and so does the newest one.
+    /// Removes segments that hold only records before `first`, once a snapshot covers them. The newest
+    /// segment is always kept.
     pub fn cut_before(&mut self, first: u64) -> Result<(), Error> {
-        self.check()?;
+        self.ensure_open()?;
         loop {
             let removed = self.segments.remove_oldest_before(first);
-            if !self.judge(removed)? {
+            if !self.close_on_error(removed)? {
                 return Ok(());
             }
         }
     }
 
-    /// Drops all records and goes on with `next`, after a snapshot from elsewhere was installed. A crash
-    /// leaves the old log or the new one.
+    /// Removes all records and continues at `next`, after a snapshot was installed. A crash leaves either the
+    /// old or the new log.
     pub fn reset(&mut self, next: u64) -> Result<(), Error> {
-        self.check()?;
-        let begun = self.segments.begin_anew(next);
-        self.newest = Newest::default();
-        self.begun(begun)
+        self.ensure_open()?;
+        let result = self.segments.reset(next);
+        self.newest = TailCache::default();
+        self.switch_to_new_segment(result)
     }
 
-    fn begin(&mut self, first: u64) -> Result<(), Error> {
-        let begun = self.segments.begin(first, &[]);
-        self.begun(begun)
+    fn start_segment(&mut self, first: u64) -> Result<(), Error> {
+        let result = self.segments.begin(first, &[]);
+        self.switch_to_new_segment(result)
     }
 
-    fn begun(&mut self, begun: io::Result<()>) -> Result<(), Error> {
-        let file = begun.and_then(|()| self.segments.open_newest());
-        self.file = self.judge(file)?;
+    fn switch_to_new_segment(&mut self, result: io::Result<()>) -> Result<(), Error> {
+        let file = result.and_then(|()| self.segments.open_newest());
+        self.file = self.close_on_error(file)?;
         self.synced = self.next();
         Ok(())
     }
 
-    fn check(&self) -> Result<(), Error> {
+    fn ensure_open(&self) -> Result<(), Error> {
         if self.is_closed { Err(Error::Closed) } else { Ok(()) }
     }
 
-    /// After any failure to write the log stays closed.
-    fn judge<T>(&mut self, done: io::Result<T>) -> Result<T, Error> {
-        self.is_closed |= done.is_err();
-        done.map_err(|source| Error::Disk {
+    /// Closes the log on any write error.
+    fn close_on_error<T>(&mut self, result: io::Result<T>) -> Result<T, Error> {
+        self.is_closed |= result.is_err();
+        result.map_err(|source| Error::Disk {
             path: self.segments.disk.path(&self.segments.newest().name()),
             source,
         })
     }
 }
+
+#[doc(hidden)]
+#[deprecated = "use `atomic_file`"]
+pub use self::atomic_file as whole;
+
+#[allow(deprecated, reason = "re-exports the deprecated names")]
+pub use disk::{Folder, Memory};

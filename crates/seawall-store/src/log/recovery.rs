@@ -1,5 +1,5 @@
-//! Opening a log after whatever happened: which files count, how far they reach, and making sure that what
-//! is there stays there. The header of [`log`](super) says why that takes writing.
+//! Crash recovery: determines which segments are live and where they end, and makes their contents durable.
+//! The [`log`](super) module explains why this requires writing.
 
 use std::io;
 
@@ -7,36 +7,36 @@ use bytes::Bytes;
 
 use super::disk::{Disk, File};
 use super::error::{Damaged, OpenError};
-use super::segment::{self, Contents, FORMAT, Heading, UNIT, Unreadable};
+use super::segment::{self, Contents, FORMAT, HeaderError, SegmentHeader, UNIT};
 use super::segments::{Segment, Segments, name, remove, sequence};
 use crate::limits;
 
-/// What a new log begins with, so that 0 can stand for "no record".
-const FIRST: u64 = 1;
+/// The first index of a new log, so that 0 can mean "no record".
+const FIRST_INDEX: u64 = 1;
 
-/// Longer than any segment is.
+/// Upper bound on a segment's size.
 const FILE_BYTES_MAX: u64 = limits::SEGMENT_BYTES_MAX + limits::APPEND_BYTES_MAX as u64;
 
-/// The segments of a log. All that is in them is durable.
+/// Recovers the log's segments. All their records are durable on return.
 pub(super) fn recover<D: Disk>(disk: D) -> Result<Segments<D>, OpenError> {
-    let folder = disk.path("");
-    let failed = |source| OpenError::Disk { path: folder.clone(), source };
-    // A name given just before a kill can be seen, and a power cut might still take it.
-    disk.sync().map_err(failed)?;
-    let (living, dead) = sort(headings(&disk)?);
-    let (mut found, mut unsure_from) = (Vec::new(), None);
-    for (i, heading) in living.iter().enumerate() {
-        let until = living.get(i + 1).map(|newer| newer.first);
-        let (bytes, contents) = read(&disk, heading, until)?;
-        found.push(Segment { heading: *heading, bounds: contents.bounds, bytes });
-        unsure_from = contents.unsure_from;
+    let dir = disk.path("");
+    let disk_error = |source| OpenError::Disk { path: dir.clone(), source };
+    // A rename just before a kill is visible, but could still be lost to a power failure.
+    disk.sync().map_err(disk_error)?;
+    let (live, obsolete) = partition_live(read_headers(&disk)?);
+    let (mut found, mut unsynced_from) = (Vec::new(), None);
+    for (i, header) in live.iter().enumerate() {
+        let until = live.get(i + 1).map(|newer| newer.first);
+        let (bytes, contents) = read(&disk, header, until)?;
+        found.push(Segment { header: *header, bounds: contents.bounds, bytes });
+        unsynced_from = contents.unsynced_from;
     }
-    remove(&disk, dead.iter().map(|heading| name(heading.sequence))).map_err(failed)?;
-    let mut segments = Segments::new(disk, found, FIRST).map_err(failed)?;
-    if let Some(synced) = unsure_from {
+    remove(&disk, obsolete.iter().map(|header| name(header.sequence))).map_err(disk_error)?;
+    let mut segments = Segments::new(disk, found, FIRST_INDEX).map_err(disk_error)?;
+    if let Some(synced) = unsynced_from {
         let records = unsynced(&segments, synced)?;
-        tracing::info!(log = %folder.display(), synced, records = records.len(), "writing anew what no sync confirmed");
-        segments.begin(synced, &records).map_err(failed)?;
+        tracing::info!(log = %dir.display(), synced, records = records.len(), "rewriting records that were not confirmed by a sync");
+        segments.begin(synced, &records).map_err(disk_error)?;
     }
     Ok(segments)
 }
@@ -54,57 +54,57 @@ fn unsynced<D: Disk>(segments: &Segments<D>, synced: u64) -> Result<Vec<Bytes>, 
     }
 }
 
-/// The headings of all segments there are.
-fn headings<D: Disk>(disk: &D) -> Result<Vec<Heading>, OpenError> {
+/// Reads the headers of all segments.
+fn read_headers<D: Disk>(disk: &D) -> Result<Vec<SegmentHeader>, OpenError> {
     let names = disk.list().map_err(|source| OpenError::Disk { path: disk.path(""), source })?;
-    let mut headings = Vec::new();
+    let mut headers = Vec::new();
     for name in names {
         let Some(sequence) = sequence(&name) else { continue };
         let path = disk.path(&name);
-        let found = match heading(disk, &name) {
+        let found = match read_header(disk, &name) {
             Ok(found) => found,
-            Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Err(Unreadable::Damaged),
+            Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Err(HeaderError::Damaged),
             Err(source) => return Err(OpenError::Disk { path, source }),
         };
         match found {
-            Ok(heading) if heading.sequence == sequence => headings.push(heading),
-            Ok(_) | Err(Unreadable::Damaged) => return Err(OpenError::Unreadable { path }),
-            Err(Unreadable::TooNew(found)) => return Err(OpenError::TooNew { path, found, known: FORMAT }),
+            Ok(header) if header.sequence == sequence => headers.push(header),
+            Ok(_) | Err(HeaderError::Damaged) => return Err(OpenError::Unreadable { path }),
+            Err(HeaderError::TooNew(found)) => return Err(OpenError::TooNew { path, found, known: FORMAT }),
         }
     }
-    Ok(headings)
+    Ok(headers)
 }
 
-fn heading<D: Disk>(disk: &D, name: &str) -> io::Result<Result<Heading, Unreadable>> {
+fn read_header<D: Disk>(disk: &D, name: &str) -> io::Result<Result<SegmentHeader, HeaderError>> {
     let mut bytes = [0; UNIT];
     disk.open(name)?.read_at(&mut bytes, 0)?;
-    Ok(Heading::decode(&bytes))
+    Ok(SegmentHeader::decode(&bytes))
 }
 
-/// Those that hold records of the log, oldest first, and those that a crash kept from being removed.
-fn sort(mut headings: Vec<Heading>) -> (Vec<Heading>, Vec<Heading>) {
-    headings.sort_unstable_by_key(|heading| heading.sequence);
-    let (mut living, mut dead): (Vec<Heading>, Vec<Heading>) = Default::default();
+/// Splits segments into live ones, oldest first, and obsolete ones that a crash left behind.
+fn partition_live(mut headers: Vec<SegmentHeader>) -> (Vec<SegmentHeader>, Vec<SegmentHeader>) {
+    headers.sort_unstable_by_key(|header| header.sequence);
+    let (mut live, mut obsolete): (Vec<SegmentHeader>, Vec<SegmentHeader>) = Default::default();
     let mut is_complete = false;
-    for heading in headings.into_iter().rev() {
-        let is_replaced = living.last().is_some_and(|newer| newer.first <= heading.first);
-        let side = if is_complete || is_replaced { &mut dead } else { &mut living };
-        side.push(heading);
-        is_complete |= heading.is_fresh;
+    for header in headers.into_iter().rev() {
+        let is_replaced = live.last().is_some_and(|newer| newer.first <= header.first);
+        let side = if is_complete || is_replaced { &mut obsolete } else { &mut live };
+        side.push(header);
+        is_complete |= header.is_reset;
     }
-    living.reverse();
-    (living, dead)
+    live.reverse();
+    (live, obsolete)
 }
 
-/// A file's length and its records.
-fn read<D: Disk>(disk: &D, heading: &Heading, until: Option<u64>) -> Result<(u64, Contents), OpenError> {
-    let name = name(heading.sequence);
+/// Returns a segment's file size and contents.
+fn read<D: Disk>(disk: &D, header: &SegmentHeader, until: Option<u64>) -> Result<(u64, Contents), OpenError> {
+    let name = name(header.sequence);
     let path = disk.path(&name);
     let bytes = match load(disk, &name) {
         Ok(bytes) => bytes,
         Err(source) => return Err(OpenError::Disk { path, source }),
     };
-    match segment::read(&bytes, heading, until) {
+    match segment::read(&bytes, header, until) {
         Ok(contents) => Ok((bytes.len() as u64, contents)),
         Err(damage) => Err(Damaged { path, offset: damage.offset, index: damage.index }.into()),
     }
@@ -114,7 +114,7 @@ fn load<D: Disk>(disk: &D, name: &str) -> io::Result<Vec<u8>> {
     let file = disk.open(name)?;
     let size = file.size()?;
     if size > FILE_BYTES_MAX {
-        return Err(io::Error::new(io::ErrorKind::FileTooLarge, "longer than any segment"));
+        return Err(io::Error::new(io::ErrorKind::FileTooLarge, "file exceeds the maximum segment size"));
     }
     let mut bytes = vec![0; size as usize];
     file.read_at(&mut bytes, 0)?;

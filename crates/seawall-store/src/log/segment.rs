@@ -1,50 +1,50 @@
-//! The bytes of one segment: written by [`Heading::encode`] and [`put`], judged by [`read`].
+//! The on-disk format of a segment: written by [`SegmentHeader::encode`] and [`encode_record`], validated by
+//! [`read`].
 
 use bytes::Bytes;
 
 use super::disk::SECTOR;
 use crate::limits;
 
-/// Every heading and record begins at a multiple of this, so neither kind of header ever lies in two
-/// sectors: a header is there as a whole or not at all.
+/// Alignment of all headers and records. A header never spans two sectors, so it is written atomically.
 pub(super) const UNIT: usize = 32;
 
-/// Written into every heading; a higher one is refused.
+/// Stored in every segment header; higher versions are rejected.
 pub(super) const FORMAT: u16 = 1;
 
 const MAGIC: [u8; 8] = *b"seawall\n";
 
-/// In every record's header, which is therefore never all zeros.
-const RECORD: [u8; 4] = *b"rec\n";
+/// Part of every record header, so that a header is never all zeros.
+const RECORD_MAGIC: [u8; 4] = *b"rec\n";
 
-/// Bodies lie on the disk XORed with this. Zeros are common in what callers write; on the disk they mean
-/// "never written", and a sector of them tells a torn write from a damaged one.
-const VEIL: u8 = 0x9D;
+/// Bodies are XORed with this on disk. Zeros are common in payloads, but on disk they must mean "never
+/// written": a zeroed sector distinguishes a torn write from corruption.
+const BODY_MASK: u8 = 0x9D;
 
 /// The first [`UNIT`] bytes of a file. Their layout stays the same in every format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Heading {
-    /// Rises with every segment made, and is never used again.
+pub(super) struct SegmentHeader {
+    /// Increases with every segment and is never reused.
     pub(super) sequence: u64,
-    /// The index of the first record. Older segments count for nothing from here on.
+    /// The index of the first record. Older segments are ignored from this index on.
     pub(super) first: u64,
-    /// Older segments count for nothing at all.
-    pub(super) is_fresh: bool,
+    /// Whether all older segments are ignored.
+    pub(super) is_reset: bool,
 }
 
-/// What is wrong with a heading.
+/// Why a segment header cannot be read.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Unreadable {
+pub(super) enum HeaderError {
     TooNew(u16),
     Damaged,
 }
 
-impl Heading {
+impl SegmentHeader {
     pub(super) fn encode(&self) -> [u8; UNIT] {
         let mut bytes = [0; UNIT];
         bytes[..8].copy_from_slice(&MAGIC);
         bytes[8..10].copy_from_slice(&FORMAT.to_le_bytes());
-        bytes[10] = self.is_fresh.into();
+        bytes[10] = self.is_reset.into();
         bytes[12..20].copy_from_slice(&self.sequence.to_le_bytes());
         bytes[20..28].copy_from_slice(&self.first.to_le_bytes());
         let checksum = crc32c::crc32c(&bytes[..28]);
@@ -52,27 +52,34 @@ impl Heading {
         bytes
     }
 
-    pub(super) fn decode(bytes: &[u8; UNIT]) -> Result<Heading, Unreadable> {
+    pub(super) fn decode(bytes: &[u8; UNIT]) -> Result<SegmentHeader, HeaderError> {
         if bytes[..8] != MAGIC || crc32c::crc32c(&bytes[..28]) != u32_at(bytes, 28) {
-            return Err(Unreadable::Damaged);
+            return Err(HeaderError::Damaged);
         }
         let format = u16::from_le_bytes([bytes[8], bytes[9]]);
         if format > FORMAT {
-            return Err(Unreadable::TooNew(format));
+            return Err(HeaderError::TooNew(format));
         }
-        Ok(Heading { sequence: u64_at(bytes, 12), first: u64_at(bytes, 20), is_fresh: bytes[10] == 1 })
+        Ok(SegmentHeader { sequence: u64_at(bytes, 12), first: u64_at(bytes, 20), is_reset: bytes[10] == 1 })
     }
 }
 
-/// Adds a record to `bytes`, which will lie in the segment from `offset` on.
-pub(super) fn put(bytes: &mut Vec<u8>, offset: u64, sequence: u64, index: u64, synced: u64, body: &[u8]) {
+/// Appends a record to `bytes`, which will be written to the segment at `offset`.
+pub(super) fn encode_record(
+    bytes: &mut Vec<u8>,
+    offset: u64,
+    sequence: u64,
+    index: u64,
+    synced: u64,
+    body: &[u8],
+) {
     let at = bytes.len();
     bytes.resize(at + UNIT, 0);
-    bytes.extend(body.iter().map(|byte| byte ^ VEIL));
-    bytes.resize(at + UNIT + body.len().next_multiple_of(UNIT), VEIL);
+    bytes.extend(body.iter().map(|byte| byte ^ BODY_MASK));
+    bytes.resize(at + UNIT + body.len().next_multiple_of(UNIT), BODY_MASK);
     let checksum = crc32c::crc32c(&bytes[at + UNIT..]);
     let header = &mut bytes[at..at + UNIT];
-    header[4..8].copy_from_slice(&RECORD);
+    header[4..8].copy_from_slice(&RECORD_MAGIC);
     header[8..12].copy_from_slice(&(body.len() as u32).to_le_bytes());
     header[12..16].copy_from_slice(&checksum.to_le_bytes());
     header[16..24].copy_from_slice(&index.to_le_bytes());
@@ -81,14 +88,14 @@ pub(super) fn put(bytes: &mut Vec<u8>, offset: u64, sequence: u64, index: u64, s
     header[..4].copy_from_slice(&checksum.to_le_bytes());
 }
 
-/// Covers where the record lies, so that bytes of another file or place are never taken for it.
+/// Also covers the record's position, so that data from another file or offset is never mistaken for it.
 fn header_checksum(header: &[u8], sequence: u64, offset: u64) -> u32 {
     let checksum = crc32c::crc32c(&header[4..UNIT]);
     let checksum = crc32c::crc32c_append(checksum, &sequence.to_le_bytes());
     crc32c::crc32c_append(checksum, &offset.to_le_bytes())
 }
 
-/// A record that is not what was written, though once it was durable.
+/// The location of a corrupt record that was once durable.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Damage {
     pub(super) offset: u64,
@@ -96,124 +103,129 @@ pub(super) struct Damage {
 }
 
 #[derive(Debug)]
-struct Header {
+struct RecordHeader {
     len: usize,
     checksum: u32,
     index: u64,
     synced: u64,
 }
 
-/// What is at a place where a record may be.
-enum Met {
-    /// A record, and where the next one begins.
-    Record(Header, usize),
-    /// Nothing, or a record that a crash kept from being written in full.
+/// The result of parsing at a record boundary.
+enum Parsed {
+    /// A record, and the offset of the next one.
+    Record(RecordHeader, usize),
+    /// No record, or a torn write.
     Unwritten,
-    /// Something that no crash leaves behind.
+    /// Corruption that a crash cannot cause.
     Damaged,
 }
 
-/// Bytes of a segment, and where in it they lie.
-struct Piece<'a> {
+/// A range of a segment's bytes, with its position.
+struct SegmentSlice<'a> {
     bytes: &'a [u8],
     sequence: u64,
     offset: u64,
 }
 
-impl Piece<'_> {
-    /// None unless every bit is as it was written, for this place.
-    fn header(&self, at: usize) -> Option<Header> {
+impl SegmentSlice<'_> {
+    /// Parses a record header, if it is intact and belongs at this position.
+    fn header(&self, at: usize) -> Option<RecordHeader> {
         let bytes = self.bytes.get(at..at + UNIT)?;
         let len = u32_at(bytes, 8) as usize;
-        let is_whole = bytes[4..8] == RECORD
+        let is_valid = bytes[4..8] == RECORD_MAGIC
             && len <= limits::RECORD_BYTES_MAX
             && header_checksum(bytes, self.sequence, self.offset + at as u64) == u32_at(bytes, 0);
         let checksum = u32_at(bytes, 12);
-        is_whole.then(|| Header { len, checksum, index: u64_at(bytes, 16), synced: u64_at(bytes, 24) })
+        is_valid.then(|| RecordHeader { len, checksum, index: u64_at(bytes, 16), synced: u64_at(bytes, 24) })
     }
 
-    fn meet(&self, at: usize, index: u64) -> Met {
-        if self.bytes.get(at..at + UNIT).is_none_or(is_blank) {
-            return Met::Unwritten;
+    fn parse_record(&self, at: usize, index: u64) -> Parsed {
+        if self.bytes.get(at..at + UNIT).is_none_or(is_zeroed) {
+            return Parsed::Unwritten;
         }
-        // The last index of all is never given, so there is always a next one.
-        let is_expected = |header: &Header| header.index == index && index < u64::MAX;
-        let Some(header) = self.header(at).filter(is_expected) else { return Met::Damaged };
+        // `u64::MAX` is never used as an index, so there is always a next one.
+        let is_expected = |header: &RecordHeader| header.index == index && index < u64::MAX;
+        let Some(header) = self.header(at).filter(is_expected) else { return Parsed::Damaged };
         let begin = at + UNIT;
         let end = begin + header.len.next_multiple_of(UNIT);
         match self.bytes.get(begin..end) {
-            None => Met::Unwritten,
-            Some(body) if crc32c::crc32c(body) == header.checksum => Met::Record(header, end),
-            Some(body) if lacks_a_sector(body, self.offset as usize + begin) => Met::Unwritten,
-            Some(_) => Met::Damaged,
+            None => Parsed::Unwritten,
+            Some(body) if crc32c::crc32c(body) == header.checksum => Parsed::Record(header, end),
+            Some(body) if lacks_a_sector(body, self.offset as usize + begin) => Parsed::Unwritten,
+            Some(_) => Parsed::Damaged,
         }
     }
 
-    /// Whether a record after `at` says that the one missing there was durable. Others may well follow a
-    /// gap: until a sync ends, sectors reach the disk in any order.
-    fn is_missed(&self, at: usize, index: u64) -> bool {
+    /// Whether a record after `at` marks the missing record `index` as durable. A later record alone proves
+    /// nothing: until a sync completes, sectors reach the disk in any order.
+    fn was_synced(&self, at: usize, index: u64) -> bool {
         let later = (at..self.bytes.len()).step_by(UNIT).skip(1);
         later.filter_map(|at| self.header(at)).any(|header| header.synced > index)
     }
 }
 
-fn is_blank(bytes: &[u8]) -> bool {
+fn is_zeroed(bytes: &[u8]) -> bool {
     bytes.iter().all(|byte| *byte == 0)
 }
 
-/// Whether the part of `body` that lies in some sector was never written.
+/// Whether the part of `body` in any one sector was never written.
 fn lacks_a_sector(body: &[u8], offset: usize) -> bool {
     let (first, rest) = body.split_at(body.len().min(SECTOR - offset % SECTOR));
-    !first.is_empty() && is_blank(first) || rest.chunks(SECTOR).any(is_blank)
+    !first.is_empty() && is_zeroed(first) || rest.chunks(SECTOR).any(is_zeroed)
 }
 
-/// The records of a segment, as far as they count.
+/// The valid records of a segment.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Contents {
-    /// Where each record begins and where the last one ends, in units.
+    /// The start of each record and the end of the last, in multiples of [`UNIT`].
     pub(super) bounds: Vec<u32>,
-    /// Whatever the file has from this record on may not be durable, or is left over from a crash.
-    pub(super) unsure_from: Option<u64>,
+    /// Records from this index on may not be durable, or may be left over from a crash.
+    pub(super) unsynced_from: Option<u64>,
 }
 
-/// Reads all of a file: up to the record `until`, with which the next segment begins, or as far as records
-/// reach in the newest one.
-pub(super) fn read(bytes: &[u8], heading: &Heading, until: Option<u64>) -> Result<Contents, Damage> {
-    let file = Piece { bytes, sequence: heading.sequence, offset: 0 };
-    let (mut at, mut index, mut synced) = (UNIT, heading.first, heading.first);
+/// Validates a whole segment: up to record `until`, where the next segment starts, or to the last record of
+/// the newest segment.
+pub(super) fn read(
+    bytes: &[u8],
+    segment_header: &SegmentHeader,
+    until: Option<u64>,
+) -> Result<Contents, Damage> {
+    let file = SegmentSlice { bytes, sequence: segment_header.sequence, offset: 0 };
+    let (mut at, mut index, mut synced) = (UNIT, segment_header.first, segment_header.first);
     let mut bounds = vec![1];
     while until != Some(index) {
-        match file.meet(at, index) {
-            Met::Record(header, end) => {
+        match file.parse_record(at, index) {
+            Parsed::Record(header, end) => {
                 (at, index, synced) = (end, index + 1, synced.max(header.synced));
                 bounds.push((at / UNIT) as u32);
             }
-            // Older segments were durable to their end before there was a next one.
-            Met::Unwritten if until.is_none() && synced <= index && !file.is_missed(at, index) => break,
-            Met::Unwritten | Met::Damaged => return Err(Damage { offset: at as u64, index }),
+            // Only the newest segment can have a torn tail: older ones were fully synced before it was
+            // created.
+            Parsed::Unwritten if until.is_none() && synced <= index && !file.was_synced(at, index) => break,
+            Parsed::Unwritten | Parsed::Damaged => return Err(Damage { offset: at as u64, index }),
         }
     }
-    let is_settled = until.is_some() || synced == index && at == bytes.len();
-    Ok(Contents { bounds, unsure_from: (!is_settled).then_some(synced) })
+    let is_durable = until.is_some() || synced == index && at == bytes.len();
+    Ok(Contents { bounds, unsynced_from: (!is_durable).then_some(synced) })
 }
 
-/// The records that `bytes` consist of; the first is `index` and lies in the file at `offset`.
+/// Decodes the records in `bytes`. The first has index `index` and is at `offset` in the file.
 pub(super) fn records(
     mut bytes: Vec<u8>,
     sequence: u64,
     offset: u64,
     mut index: u64,
 ) -> Result<Vec<Bytes>, Damage> {
-    let piece = Piece { bytes: &bytes, sequence, offset };
+    let slice = SegmentSlice { bytes: &bytes, sequence, offset };
     let (mut at, mut bodies) = (0, Vec::new());
     while at < bytes.len() {
-        let Met::Record(header, end) = piece.meet(at, index) else {
+        let Parsed::Record(header, end) = slice.parse_record(at, index) else {
             return Err(Damage { offset: offset + at as u64, index });
         };
         bodies.push(at + UNIT..at + UNIT + header.len);
         (at, index) = (end, index + 1);
     }
-    bytes.iter_mut().for_each(|byte| *byte ^= VEIL);
+    bytes.iter_mut().for_each(|byte| *byte ^= BODY_MASK);
     let bytes = Bytes::from(bytes);
     Ok(bodies.into_iter().map(|body| bytes.slice(body)).collect())
 }
@@ -232,18 +244,18 @@ mod tests {
     use proptest::collection::vec;
     use proptest::prelude::*;
 
-    fn heading() -> impl Strategy<Value = Heading> {
+    fn any_segment_header() -> impl Strategy<Value = SegmentHeader> {
         let first = prop_oneof![1_u64..5, (u64::MAX - 3)..=u64::MAX];
-        (0_u64..2, first, any::<bool>()).prop_map(|(sequence, first, is_fresh)| Heading {
+        (0_u64..2, first, any::<bool>()).prop_map(|(sequence, first, is_reset)| SegmentHeader {
             sequence,
             first,
-            is_fresh,
+            is_reset,
         })
     }
 
     #[derive(Debug, Clone)]
     enum Part {
-        /// With valid checksums, and perhaps in the wrong place.
+        /// A record with valid checksums, possibly at the wrong position.
         Record {
             sequence: u64,
             shift: u64,
@@ -271,48 +283,48 @@ mod tests {
 
     proptest! {
         #[test]
-        fn fuzz_any_file_is_read_as_far_as_it_is_whole_or_refused(
-            heading in heading(),
+        fn fuzz_segment_is_read_consistently_or_rejected(
+            segment_header in any_segment_header(),
             parts in vec(part(), 0..9),
             until in proptest::option::of(0_u64..9),
         ) {
-            let mut bytes = heading.encode().to_vec();
-            prop_assert_eq!(Heading::decode(&heading.encode()), Ok(heading));
+            let mut bytes = segment_header.encode().to_vec();
+            prop_assert_eq!(SegmentHeader::decode(&segment_header.encode()), Ok(segment_header));
             for (i, part) in parts.into_iter().enumerate() {
                 match part {
                     Part::Record { sequence, shift, skip, synced, body } => {
-                        let index = heading.first.wrapping_add(i as u64).wrapping_add(skip);
-                        put(&mut bytes, shift / 2, sequence, index, heading.first.saturating_add(synced), &body);
+                        let index = segment_header.first.wrapping_add(i as u64).wrapping_add(skip);
+                        encode_record(&mut bytes, shift / 2, sequence, index, segment_header.first.saturating_add(synced), &body);
                     }
                     Part::Bytes(more) => bytes.extend(more),
                     Part::Zeros(count) => bytes.resize(bytes.len() + count, 0),
                     Part::Cut(count) => bytes.truncate(bytes.len().saturating_sub(count).max(UNIT)),
                 }
             }
-            let until = until.map(|records| heading.first.saturating_add(records));
-            if let Ok(contents) = read(&bytes, &heading, until) {
-                let next = heading.first + (contents.bounds.len() as u64 - 1);
+            let until = until.map(|records| segment_header.first.saturating_add(records));
+            if let Ok(contents) = read(&bytes, &segment_header, until) {
+                let next = segment_header.first + (contents.bounds.len() as u64 - 1);
                 prop_assert!(until.is_none_or(|until| until == next));
-                prop_assert!(contents.unsure_from.is_none_or(|from| (heading.first..=next).contains(&from)));
+                prop_assert!(contents.unsynced_from.is_none_or(|from| (segment_header.first..=next).contains(&from)));
                 let end = contents.bounds[contents.bounds.len() - 1] as usize * UNIT;
-                let records = records(bytes[UNIT..end].to_vec(), heading.sequence, UNIT as u64, heading.first);
+                let records = records(bytes[UNIT..end].to_vec(), segment_header.sequence, UNIT as u64, segment_header.first);
                 prop_assert_eq!(records.map(|records| records.len()), Ok(contents.bounds.len() - 1));
             }
         }
 
         #[test]
-        fn fuzz_any_heading_is_read_or_refused(bytes: [u8; UNIT]) {
-            prop_assert_eq!(Heading::decode(&bytes), Err(Unreadable::Damaged));
+        fn fuzz_random_segment_header_is_rejected(bytes: [u8; UNIT]) {
+            prop_assert_eq!(SegmentHeader::decode(&bytes), Err(HeaderError::Damaged));
         }
     }
 
     #[test]
-    fn a_newer_format_is_told_from_a_damaged_one() {
-        let mut bytes = Heading { sequence: 1, first: 1, is_fresh: true }.encode();
+    fn distinguishes_newer_format_from_corruption() {
+        let mut bytes = SegmentHeader { sequence: 1, first: 1, is_reset: true }.encode();
         bytes[8] = FORMAT as u8 + 1;
-        assert_eq!(Heading::decode(&bytes), Err(Unreadable::Damaged));
+        assert_eq!(SegmentHeader::decode(&bytes), Err(HeaderError::Damaged));
         let checksum = crc32c::crc32c(&bytes[..28]);
         bytes[28..].copy_from_slice(&checksum.to_le_bytes());
-        assert_eq!(Heading::decode(&bytes), Err(Unreadable::TooNew(FORMAT + 1)));
+        assert_eq!(SegmentHeader::decode(&bytes), Err(HeaderError::TooNew(FORMAT + 1)));
     }
 }

@@ -1,30 +1,31 @@
-//! The files of a log as they are known in memory, and the two ways in which they change: a new one begins,
-//! the oldest goes.
+//! The in-memory index of a log's segments, and the two operations on it: starting a new segment and removing
+//! the oldest.
 
 use std::io;
 
 use bytes::Bytes;
 
-use super::disk::{Disk, File, publish};
-use super::segment::{self, Damage, Heading, UNIT};
+use super::disk::{Disk, File, create_atomically};
+use super::segment::{self, Damage, SegmentHeader, UNIT};
 
-/// A segment's name until it has all that it begins with.
-const DRAFT: &str = "log.new";
+/// A segment's temporary name until its initial contents are durable.
+const TEMP_NAME: &str = "log.new";
 
-/// One file.
+/// One segment file.
 #[derive(Debug)]
 pub(super) struct Segment {
-    pub(super) heading: Heading,
-    /// Where each record begins and where the last one ends, in units: 4 bytes of memory for each record.
+    pub(super) header: SegmentHeader,
+    /// The start of each record and the end of the last, in multiples of [`UNIT`]. Costs 4 bytes of memory
+    /// per record.
     pub(super) bounds: Vec<u32>,
-    /// The file's length. What lies behind the last record counts for nothing.
+    /// The file size. Bytes after the last record are ignored.
     pub(super) bytes: u64,
 }
 
 impl Segment {
     /// The index after its last record.
     pub(super) fn next(&self) -> u64 {
-        self.heading.first + (self.bounds.len() as u64 - 1)
+        self.header.first + (self.bounds.len() as u64 - 1)
     }
 
     /// Where its last record ends.
@@ -33,15 +34,15 @@ impl Segment {
     }
 
     pub(super) fn name(&self) -> String {
-        name(self.heading.sequence)
+        name(self.header.sequence)
     }
 
     /// Where a record begins.
     fn offset(&self, index: u64) -> u64 {
-        u64::from(self.bounds[(index - self.heading.first) as usize]) * UNIT as u64
+        u64::from(self.bounds[(index - self.header.first) as usize]) * UNIT as u64
     }
 
-    /// Reads records from the disk: one, and then no more than the bounds allow.
+    /// Reads at least one record from disk, then as many as the limits allow.
     pub(super) fn read<D: Disk>(
         &self,
         disk: &D,
@@ -55,7 +56,7 @@ impl Segment {
         let until = (from + 2..=last).take_while(fits).last().unwrap_or(from + 1);
         let mut bytes = vec![0; (self.offset(until) - begin) as usize];
         disk.open(&self.name())?.read_at(&mut bytes, begin)?;
-        Ok(segment::records(bytes, self.heading.sequence, begin, from))
+        Ok(segment::records(bytes, self.header.sequence, begin, from))
     }
 }
 
@@ -63,13 +64,13 @@ pub(super) fn name(sequence: u64) -> String {
     format!("{sequence:020}.log")
 }
 
-/// The other way round; none for files that are no segments.
+/// Parses a segment's file name. Returns `None` for other files.
 pub(super) fn sequence(file: &str) -> Option<u64> {
     let sequence = file.strip_suffix(".log")?.parse().ok()?;
     (name(sequence) == file).then_some(sequence)
 }
 
-/// All files of a log. There is always one.
+/// All segments of a log; never empty.
 #[derive(Debug)]
 pub(super) struct Segments<D> {
     pub(super) disk: D,
@@ -78,11 +79,11 @@ pub(super) struct Segments<D> {
 }
 
 impl<D: Disk> Segments<D> {
-    /// What was found on the disk, oldest first, or else a new and empty log.
+    /// Takes the segments found on disk, oldest first, or creates an empty log if there are none.
     pub(super) fn new(disk: D, mut found: Vec<Segment>, first: u64) -> io::Result<Segments<D>> {
         let newest = match found.pop() {
             Some(newest) => newest,
-            None => publish_segment(&disk, Heading { sequence: 1, first, is_fresh: true }, &[])?,
+            None => publish_segment(&disk, SegmentHeader { sequence: 1, first, is_reset: true }, &[])?,
         };
         Ok(Segments { disk, older: found, newest })
     }
@@ -96,7 +97,7 @@ impl<D: Disk> Segments<D> {
     }
 
     pub(super) fn first(&self) -> u64 {
-        self.older.first().unwrap_or(&self.newest).heading.first
+        self.older.first().unwrap_or(&self.newest).header.first
     }
 
     pub(super) fn next(&self) -> u64 {
@@ -107,44 +108,44 @@ impl<D: Disk> Segments<D> {
         self.older.iter().chain([&self.newest]).map(|segment| segment.bytes).sum()
     }
 
-    /// The segment that has a record.
+    /// The segment that contains record `index`.
     pub(super) fn of(&self, index: u64) -> &Segment {
         let newer = self.older.partition_point(|segment| segment.next() <= index);
         self.older.get(newer).unwrap_or(&self.newest)
     }
 
-    /// Records were added to the newest segment; `bounds` says where each ends.
+    /// Registers records appended to the newest segment; `bounds` has the end of each.
     pub(super) fn extend(&mut self, bounds: &[u32]) {
         self.newest.bounds.extend(bounds);
         self.newest.bytes = self.newest.end();
     }
 
-    /// Makes a segment that begins with `records`, the first of which is `first`. Once its name is durable,
-    /// older ones count for nothing from there on; those that had nothing else are removed.
+    /// Starts a segment with `records`, beginning at index `first`. Once its name is durable, older segments
+    /// are ignored from that index on, and those left without records are removed.
     pub(super) fn begin(&mut self, first: u64, records: &[Bytes]) -> io::Result<()> {
-        let is_fresh = first <= self.first();
-        self.replace(Heading { sequence: self.newest.heading.sequence + 1, first, is_fresh }, records)
+        let is_reset = first <= self.first();
+        self.replace(SegmentHeader { sequence: self.newest.header.sequence + 1, first, is_reset }, records)
     }
 
-    /// Makes an empty segment beside which all others count for nothing, and removes them.
-    pub(super) fn begin_anew(&mut self, first: u64) -> io::Result<()> {
-        let sequence = self.newest.heading.sequence + 1;
-        self.replace(Heading { sequence, first, is_fresh: true }, &[])
+    /// Starts an empty segment that supersedes all others, and removes them.
+    pub(super) fn reset(&mut self, first: u64) -> io::Result<()> {
+        let sequence = self.newest.header.sequence + 1;
+        self.replace(SegmentHeader { sequence, first, is_reset: true }, &[])
     }
 
-    fn replace(&mut self, heading: Heading, records: &[Bytes]) -> io::Result<()> {
-        let newest = publish_segment(&self.disk, heading, records)?;
+    fn replace(&mut self, header: SegmentHeader, records: &[Bytes]) -> io::Result<()> {
+        let newest = publish_segment(&self.disk, header, records)?;
         self.older.push(std::mem::replace(&mut self.newest, newest));
-        let is_replaced = |segment: &Segment| heading.is_fresh || heading.first <= segment.heading.first;
-        let dead: Vec<_> = self.older.extract_if(.., |segment| is_replaced(segment)).collect();
+        let is_replaced = |segment: &Segment| header.is_reset || header.first <= segment.header.first;
+        let obsolete: Vec<_> = self.older.extract_if(.., |segment| is_replaced(segment)).collect();
         if let Some(last) = self.older.last_mut() {
-            last.bounds.truncate((heading.first - last.heading.first) as usize + 1);
+            last.bounds.truncate((header.first - last.header.first) as usize + 1);
         }
-        remove(&self.disk, dead.iter().map(Segment::name))
+        remove(&self.disk, obsolete.iter().map(Segment::name))
     }
 
-    /// Removes the oldest segment if it has only records before `first` and is not the only one. Durable at
-    /// once: a gap between two that are left would look like a loss.
+    /// Removes the oldest segment if it has only records before `first` and is not the only one. Syncs after
+    /// each removal, because a gap between segments would look like data loss.
     pub(super) fn remove_oldest_before(&mut self, first: u64) -> io::Result<bool> {
         if self.older.first().is_none_or(|oldest| oldest.next() > first) {
             return Ok(false);
@@ -155,20 +156,20 @@ impl<D: Disk> Segments<D> {
     }
 }
 
-fn publish_segment<D: Disk>(disk: &D, heading: Heading, records: &[Bytes]) -> io::Result<Segment> {
-    // True of all of them from the moment the file has its name, which it gets after its sync.
-    let synced = heading.first + records.len() as u64;
-    let mut bytes = heading.encode().to_vec();
+fn publish_segment<D: Disk>(disk: &D, header: SegmentHeader, records: &[Bytes]) -> io::Result<Segment> {
+    // All these records are durable by the time the file has its name: the rename follows the sync.
+    let synced = header.first + records.len() as u64;
+    let mut bytes = header.encode().to_vec();
     let mut bounds = vec![1];
-    for (index, record) in (heading.first..).zip(records) {
-        segment::put(&mut bytes, 0, heading.sequence, index, synced, record);
+    for (index, record) in (header.first..).zip(records) {
+        segment::encode_record(&mut bytes, 0, header.sequence, index, synced, record);
         bounds.push((bytes.len() / UNIT) as u32);
     }
-    publish(disk, DRAFT, &name(heading.sequence), |file| file.write_at(&bytes, 0))?;
-    Ok(Segment { heading, bounds, bytes: bytes.len() as u64 })
+    create_atomically(disk, TEMP_NAME, &name(header.sequence), |file| file.write_at(&bytes, 0))?;
+    Ok(Segment { header, bounds, bytes: bytes.len() as u64 })
 }
 
-/// Makes sure that files are gone and stay gone; until then any of them may come back.
+/// Removes files durably. Until the sync, a crash may bring any of them back.
 pub(super) fn remove<D: Disk>(disk: &D, names: impl IntoIterator<Item = String>) -> io::Result<()> {
     let mut count = 0;
     for name in names {

@@ -1,88 +1,89 @@
-//! Why a move ends early, and what to do then.
+//! Errors of shard moves, with advice.
 
 use std::path::PathBuf;
 
 use crate::error::OpenError;
 use crate::limits;
 use crate::sql::postgres::ServerError;
-use crate::sql::schema::Trouble;
+use crate::sql::schema::PrepareError;
 
-/// Why a move or a comparison ended. Where nothing else is said the shard is still where it was, and the same move goes on from there.
+/// Why a move or verification failed. Unless stated otherwise, the shard has not moved and repeating the
+/// command resumes the move.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum MoveError {
     /// Nothing to move.
-    #[error("{} has no shards to move; name the folder that `seawall up` was given with --data", path.display())]
+    #[error("{} has no shards to move; use the directory that `seawall up` was given with --data", path.display())]
     Nothing {
-        /// The folder.
+        /// The directory.
         path: PathBuf,
     },
-    /// The other place cannot be used.
+    /// The other location cannot be used.
     #[error("cannot use {to}: {why}")]
     Place {
         /// Its URL.
         to: String,
-        /// What is wrong with it.
+        /// The reason.
         why: String,
     },
-    /// One side cannot be used, or is not what it should be.
+    /// One side cannot be opened, or is not the expected shard.
     #[error(transparent)]
     Open(#[from] OpenError),
-    /// The server did not do a step.
+    /// A step failed on the server.
     #[error(transparent)]
     Server(#[from] ServerError),
-    /// The file did not.
-    #[error("the file failed; {}", crate::sql::sqlite::advice(.0))]
+    /// A step failed on the file.
+    #[error("SQLite error; {}", crate::sql::sqlite::advice(.0))]
     File(#[from] rusqlite::Error),
-    /// A value no portable table has.
+    /// A value is not of a portable type.
     #[error("{} has a value that cannot be read: {what}", path.display())]
     Unreadable {
         /// The file.
         path: PathBuf,
-        /// What is wrong with it.
+        /// The reason.
         what: String,
     },
-    /// The store's own tables are not as it left them.
-    #[error("`{asked}` gives no numbers; restore the shard from a backup")]
+    /// The store's internal tables are corrupt.
+    #[error("`{asked}` did not return the expected integers; restore the shard from a backup")]
     Strange {
-        /// The question.
+        /// The query.
         asked: String,
     },
-    /// It moves, or has moved, to another place.
-    #[error("{shard} is moving to {to}, or has moved there; go on with that, or take it back with --cancel")]
+    /// The shard is moving, or has moved, to a different location.
+    #[error("{shard} is moving to {to}, or has moved there; continue that move, or cancel it with --cancel")]
     Elsewhere {
         /// The file.
         shard: String,
-        /// The other place.
+        /// The other location.
         to: String,
     },
-    /// Somebody else is at it.
-    #[error("{shard} is being moved by another process; wait for it, or end it")]
+    /// Another process is moving the shard.
+    #[error("{shard} is being moved by another process; wait for it, or stop it")]
     Another {
         /// The shard.
         shard: String,
     },
-    /// Some shards of a set have moved.
-    #[error("{moved} has moved already, and {left} has not; move on, or bring all back with --rollback")]
+    /// Only some shards of a set have moved.
+    #[error("{moved} has already moved, but {left} has not; continue the move, or undo it with --rollback")]
     HalfWay {
-        /// One that has moved.
+        /// A shard that has moved.
         moved: String,
-        /// One of the same set that has not.
+        /// A shard of the same set that has not.
         left: String,
     },
-    /// What comes after the switch was asked for before it.
-    #[error("{shard} is in its file; move it first")]
+    /// A step that follows the switchover was requested before it.
+    #[error("{shard} is still in its file; move it first")]
     NotMoved {
         /// The shard.
         shard: String,
     },
-    /// The way back was given up.
-    #[error("the move of {shard} was completed, and its file holds nothing to go back to")]
+    /// The move was completed and cannot be rolled back.
+    #[error("the move of {shard} was completed, and its file has no data to roll back to")]
     Completed {
         /// The shard.
         shard: String,
     },
-    /// Whoever has not come through the file would not find back to it.
+    /// A process connects to the database directly, and could not follow the shard back to its file.
     #[error(
         "{shard} is used by a process whose store.url names the database; start it without store.url first"
     )]
@@ -90,15 +91,16 @@ pub enum MoveError {
         /// The shard.
         shard: String,
     },
-    /// The database lacks what the file has.
+    /// The database lacks commits that the file has.
     #[error("{shard} is older in the database than in its file, which is kept; was a backup restored there?")]
     Older {
         /// The shard.
         shard: String,
     },
-    /// A row arrived changed, or not at all.
+    /// A copied row differs or is missing.
     #[error(
-        "{shard} stays where it is: {row} is not the same on both sides; look who else writes there, and the same command copies it anew"
+        "{shard} was not moved: {row} differs between source and target; check for other writers on \
+             the target, then repeat the command to copy it again"
     )]
     Differs {
         /// The shard.
@@ -106,46 +108,48 @@ pub enum MoveError {
         /// The row.
         row: String,
     },
-    /// The set's tables were changed while it moved.
-    #[error("{shard} was brought up to date while it moved; the same command begins anew")]
+    /// The schema was migrated during the move.
+    #[error("{shard} was migrated during the move; repeat the command to start over")]
     Migrated {
         /// The shard.
         shard: String,
     },
-    /// Writers went on where they were.
+    /// The switchover timed out, and writers continued on the source.
     #[error(
-        "the database took more than {:?} for the last changes of {shard}; try again when it has less to do",
+        "the database took more than {:?} to apply the last changes of {shard}; try again under lower \
+             load",
         limits::SWITCH_TIME_MAX
     )]
     Slow {
         /// The shard.
         shard: String,
     },
-    /// The shard is elsewhere, and only its name is not right yet. Whoever follows it sets that right too.
-    #[error("{shard} has moved, but the last step is left; the same command does it")]
+    /// The shard has moved, but its tables are not activated yet. Any process that follows it also finishes
+    /// this step.
+    #[error("{shard} has moved, but the last step is unfinished; repeat the command to finish it")]
     Unfinished {
         /// The shard.
         shard: String,
-        /// What was in the way.
+        /// Why the step failed.
         #[source]
         source: Box<MoveError>,
     },
-    /// Writers were always faster.
-    #[error("{shard} changes faster than the changes can be taken over; try again when there is less to do")]
+    /// The move could not catch up with the writers.
+    #[error("{shard} changes faster than the changes can be applied; try again under lower load")]
     Behind {
         /// The shard.
         shard: String,
     },
-    /// Whoever was told of the progress wanted no more.
-    #[error("broken off; the same command goes on with it")]
+    /// The progress callback stopped the move.
+    #[error("move interrupted; repeat the command to resume it")]
     Stopped,
 }
 
-impl From<Trouble> for MoveError {
-    fn from(trouble: Trouble) -> MoveError {
-        match trouble {
-            Trouble::Engine(error) => error.into(),
-            Trouble::Verdict(verdict) => verdict.into(),
+impl From<PrepareError> for MoveError {
+    fn from(failure: PrepareError) -> MoveError {
+        match failure {
+            PrepareError::Engine(error) => error.into(),
+            PrepareError::Fatal(error) => error.into(),
         }
     }
 }

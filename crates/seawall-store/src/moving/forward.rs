@@ -1,18 +1,19 @@
-//! The address that a shard leaves behind when it moves.
+//! The forwarding address that a moved shard leaves in its file.
 //!
-//! It stands in the file from the very transaction on that gives the shard's tables other names. Whoever works on the file,
-//! in this process or another, then meets an error, finds the address, and goes on where the shard is now. So reads need
-//! not ask first, and none can be answered from what was left behind.
+//! The address is written in the transaction that renames the shard's tables. Any process that uses the file
+//! then gets an error, finds the address, and continues at the new location. Reads therefore need no check
+//! beforehand, and can never be served from the old rows.
 //!
-//! ## One place at a time
+//! ## One active location at a time
 //!
-//! Every read and every write begins at the table `sw_shard`, and at most one side has a table of that name. A switch takes
-//! it from the source first, and gives it to the target in a second transaction. Whoever finds it on neither side does that
-//! second step ([`settle`]), so nobody waits for a move that was killed in between.
+//! Every read and write starts with the table `sw_shard`, and at most one side has a table of that name. A
+//! switchover renames it away on the source, then activates it on the target in a second transaction. A
+//! process that finds it on neither side performs that second step itself ([`finish_switchover`]), so a move
+//! killed in between blocks no clients.
 //!
-//! Switches are numbered. The target gets the number with the last changes, the source when it is left, and the second step
-//! is done only where both agree. So neither a process that slept through two switches nor an old copy of a file puts rows
-//! into use that are not the newest.
+//! Switchovers are numbered. The target gets the number with the last changes, the source gets it when it is
+//! deactivated, and the second step requires both to match. Neither a process that missed two switchovers nor
+//! an old copy of a file can therefore activate stale rows.
 
 use std::fs;
 use std::path::Path;
@@ -24,99 +25,107 @@ use seawall_policy::Clock;
 use super::file;
 use super::table::Table;
 use crate::error::OpenError;
-use crate::files::patiently;
+use crate::files::retry_while_locked;
 use crate::shard::Core;
-use crate::sql::postgres::{self, Place, Server};
-use crate::sql::schema::{Said, Trouble, said, transaction};
+use crate::sql::postgres::{self, SchemaLocation, Server};
+use crate::sql::schema::{PrepareError, ShardMeta, read_meta, transaction};
 use crate::sql::sqlite;
 
-/// The URL, without a password.
+/// Metadata key: the new location's URL, without a password.
 pub(crate) const URL: &str = "moved_to";
-/// The file that has the password, if there is one.
+/// Metadata key: the password file, if any.
 pub(crate) const PASSWORD_FILE: &str = "moved_password_file";
-/// The number of the last switch.
+/// Metadata key: the number of the last switchover.
 pub(crate) const SWITCH: &str = "switch";
-/// What the names of tables begin with that are out of use.
-pub(super) const LEFT: &str = "moved_";
+/// Name prefix of deactivated tables.
+pub(super) const INACTIVE_PREFIX: &str = "moved_";
 
-/// Where the shard of a file has gone; `None` as long as it is there.
-pub(crate) fn of(connection: &Connection) -> Result<Option<Place>, Trouble> {
-    // Asked before every group of writes; the rest is read only once.
+/// The location that a file's shard has moved to, or `None` if it is still in the file.
+pub(crate) fn moved_to(connection: &Connection) -> Result<Option<SchemaLocation>, PrepareError> {
+    // Runs before every group commit, so check one key first and read the rest only after a move.
     let has_moved = connection.prepare_cached("SELECT 1 FROM sw_meta WHERE name = $1")?.exists([URL])?;
-    if has_moved { Ok(read(&said(connection)?)?) } else { Ok(None) }
+    if has_moved { Ok(from_meta(&read_meta(connection)?)?) } else { Ok(None) }
 }
 
-/// The same from what the file says of itself.
-pub(crate) fn read(said: &Said) -> Result<Option<Place>, OpenError> {
-    let Some(url) = said.0.get(URL) else { return Ok(None) };
-    let schema = format!("{}_{}", said.0.get("set").map_or("", String::as_str), said.number("shard"));
-    match server(url, said.0.get(PASSWORD_FILE).map(Path::new)) {
-        Ok(server) => Ok(Some(Place { server, schema })),
-        Err(why) => Err(OpenError::Moved { shard: schema, to: url.clone(), why }),
+/// Like [`moved_to`], from metadata that is already loaded.
+pub(crate) fn from_meta(meta: &ShardMeta) -> Result<Option<SchemaLocation>, OpenError> {
+    let Some(url) = meta.0.get(URL) else { return Ok(None) };
+    let schema = format!("{}_{}", meta.0.get("set").map_or("", String::as_str), meta.number("shard"));
+    match server(url, meta.0.get(PASSWORD_FILE).map(Path::new)) {
+        Ok(server) => Ok(Some(SchemaLocation { server, schema })),
+        Err(reason) => Err(OpenError::Moved { shard: schema, to: url.clone(), why: reason }),
     }
 }
 
-/// Does the last step of a switch between a file and the place it names, if one is left. True: the shard is at that place.
-pub(crate) fn settle(path: &Path, place: &Place, clock: &Arc<dyn Clock>) -> Result<bool, OpenError> {
-    let said = said_by(path)?;
-    if !said.0.contains_key(URL) {
+/// Finishes an interrupted switchover between a file and `location`, if there is one. Returns true if the
+/// shard is at `location`.
+pub(crate) fn finish_switchover(
+    path: &Path,
+    location: &SchemaLocation,
+    clock: &Arc<dyn Clock>,
+) -> Result<bool, OpenError> {
+    let meta = read_file_meta(path)?;
+    if !meta.0.contains_key(URL) {
         return Ok(false);
     }
-    match postgres::settle(place, clock, said.number("id"), said.number(SWITCH))? {
+    match postgres::finish_switchover(location, clock, meta.number("id"), meta.number(SWITCH))? {
         None => Ok(true),
-        Some(switch) => come_back(path, switch).map(|()| false),
+        Some(switch) => reactivate(path, switch).map(|()| false),
     }
 }
 
-/// Whether whoever came to `place` through a file should begin at the file again. `is_out_of_use`: the
-/// server has said that it has no such shard.
-pub(crate) fn leads_back(core: &Core, place: &Place, is_out_of_use: bool) -> bool {
+/// Whether a connection that was forwarded to `location` should return to the file. `is_inactive` means that
+/// the server reported no such shard.
+pub(crate) fn should_return_to_file(core: &Core, location: &SchemaLocation, is_inactive: bool) -> bool {
     let Some(path) = &core.file else { return false };
-    let leads_back = || match read(&said_by(path)?)? {
-        Some(named) if named.to_string() == place.to_string() => match is_out_of_use {
-            true => settle(path, place, &core.clock).map(|_| true),
+    let check = || match from_meta(&read_file_meta(path)?)? {
+        Some(forwarded) if forwarded.to_string() == location.to_string() => match is_inactive {
+            true => finish_switchover(path, location, &core.clock).map(|_| true),
             false => Ok(false),
         },
         _ => Ok(true),
     };
-    leads_back().unwrap_or_else(|error: OpenError| {
-        core.failed(&error);
+    check().unwrap_or_else(|error: OpenError| {
+        core.record_write_failure(&error);
         false
     })
 }
 
-fn said_by(path: &Path) -> Result<Said, OpenError> {
-    patiently(path, 0, || Ok(said(&sqlite::connect(path, false)?)?))
+fn read_file_meta(path: &Path) -> Result<ShardMeta, OpenError> {
+    retry_while_locked(path, 0, || Ok(read_meta(&sqlite::connect(path, false)?)?))
 }
 
-/// Puts a file's tables out of use.
-pub(super) fn hide(connection: &Connection, tables: &[Table]) -> rusqlite::Result<()> {
+/// Deactivates a file's tables by renaming them.
+pub(super) fn deactivate(connection: &Connection, tables: &[Table]) -> rusqlite::Result<()> {
     let mut names = tables.iter().map(|table| table.name.as_str()).chain(["sw_shard"]);
     names.try_for_each(|name| {
-        connection.execute_batch(&format!("ALTER TABLE \"{name}\" RENAME TO \"{LEFT}{name}\""))
+        connection.execute_batch(&format!("ALTER TABLE \"{name}\" RENAME TO \"{INACTIVE_PREFIX}{name}\""))
     })
 }
 
-/// What a table is called while it is in use.
-pub(super) fn in_use(table: &Table) -> &str {
-    table.name.strip_prefix(LEFT).unwrap_or(&table.name)
+/// A table's name while it is active.
+pub(super) fn active_name(table: &Table) -> &str {
+    table.name.strip_prefix(INACTIVE_PREFIX).unwrap_or(&table.name)
 }
 
-/// Puts a file's tables into use again, after the server has left the shard by this switch. Another may have been faster.
-pub(super) fn come_back(path: &Path, switch: i64) -> Result<(), OpenError> {
-    patiently(path, 0, || {
+/// Reactivates a file's tables after the server gave up the shard in switchover `switch`. Does nothing if
+/// another process already did.
+pub(super) fn reactivate(path: &Path, switch: i64) -> Result<(), OpenError> {
+    retry_while_locked(path, 0, || {
         let connection = sqlite::connect(path, false)?;
         sqlite::configure(&connection)?;
         transaction(&connection, || {
-            let said = said(&connection)?;
-            if !said.0.contains_key(URL) {
+            let meta = read_meta(&connection)?;
+            if !meta.0.contains_key(URL) {
                 return Ok(());
             }
-            if said.number(SWITCH) != switch {
+            if meta.number(SWITCH) != switch {
                 return Err(OpenError::OtherFile { path: path.to_owned() }.into());
             }
-            for name in file::tables(&connection, path)?.iter().map(in_use).chain(["sw_shard"]) {
-                connection.execute_batch(&format!("ALTER TABLE \"{LEFT}{name}\" RENAME TO \"{name}\""))?;
+            for name in file::tables(&connection, path)?.iter().map(active_name).chain(["sw_shard"]) {
+                connection.execute_batch(&format!(
+                    "ALTER TABLE \"{INACTIVE_PREFIX}{name}\" RENAME TO \"{name}\""
+                ))?;
             }
             connection.execute("DELETE FROM sw_meta WHERE name IN ($1, $2)", [URL, PASSWORD_FILE])?;
             Ok(())
@@ -124,16 +133,16 @@ pub(super) fn come_back(path: &Path, switch: i64) -> Result<(), OpenError> {
     })
 }
 
-/// The server that a URL names, with the password of a file.
+/// Parses a server URL, with the password from a file.
 pub(super) fn server(url: &str, password_file: Option<&Path>) -> Result<Server, String> {
     let password = password_file.map(password).transpose()?;
     Server::parse(url, password.as_deref()).map_err(|error| error.to_string())
 }
 
-/// The first line that says something.
+/// Reads the first non-empty line.
 fn password(file: &Path) -> Result<String, String> {
     let name = file.display();
     let text = fs::read_to_string(file).map_err(|error| format!("cannot read {name}: {error}"))?;
     let line = text.lines().map(str::trim).find(|line| !line.is_empty());
-    line.map(str::to_owned).ok_or_else(|| format!("{name} holds no password"))
+    line.map(str::to_owned).ok_or_else(|| format!("{name} contains no password"))
 }

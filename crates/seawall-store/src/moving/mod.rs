@@ -1,37 +1,39 @@
-//! Taking shards to another database while they are read and written, and back.
+//! Online shard migration: moves live shards from SQLite files to PostgreSQL, and back.
 //!
 //! ```text
-//! tables made ──► copied ──► compared ──► switched ──► soaking ──► completed
-//!      └────────────┴────────────┘           └────────────┘
-//!        cancel: the copy goes                 roll back: the same three steps the other way
+//! tables created ──► copied ──► compared ──► switched ──► soaking ──► completed
+//!       └──────────────┴───────────┘            └────────────┘
+//!        cancel: drops the copy                  roll back: the same three steps in reverse
 //! ```
 //!
-//! Triggers at the source note which rows anybody changes. The copy goes through each table in the order of its keys, and
-//! in between takes over what was changed behind it. Then both sides are compared row by row. For the switch the source is
-//! locked, so that writers wait; the last changes are taken over; and one transaction of the source puts the shard out of use
-//! there and leaves the new address. Whoever works on it follows (`forward`).
+//! Triggers on the source record the key of every changed row in a change log. The copy scans each table in
+//! key order, and between pages applies changes to the rows already copied. Both sides are then compared row
+//! by row. The switchover locks the source, which blocks writers, applies the last changes, and in one source
+//! transaction deactivates the shard and records its new address. Readers and writers follow that address
+//! (`forward`).
 //!
-//! From then on the server notes changes and the file keeps its rows, so the way back begins with nearly all of it copied.
+//! From then on the server captures changes and the file keeps its rows, so a rollback has little to copy.
 //!
-//! ## What may go wrong
+//! ## Failures
 //!
-//! Everything before that transaction can be broken off at any point, and nobody notices: the lock ends with the process
-//! that holds it, and writers go on where they were. The next try goes on behind the greatest key that has arrived, so
-//! no step is written down anywhere. After that transaction there is one truth, and it is elsewhere.
+//! Everything before that transaction can be interrupted without affecting clients: the lock is released with
+//! the process that holds it, and writers continue on the source. The next attempt resumes after the greatest
+//! copied key, so no progress needs to be recorded. After that transaction, only the target is authoritative.
 //!
-//! The copy is no shard to anybody until all of it is there, and the places for all shards are made before the first one
-//! moves. So a process that is told too early to use the new database refuses, instead of beginning there anew.
+//! The copy cannot be opened as a shard until it is complete, and the schemas of all shards are created
+//! before the first one moves. A process that is pointed at the new database too early therefore fails to
+//! start instead of creating empty shards.
 
-mod back;
 mod error;
 mod file;
 pub(crate) mod forward;
+mod rollback;
 mod shard;
 pub(crate) mod source;
 pub(crate) mod table;
 mod throttle;
+pub(crate) mod transfer;
 mod verify;
-pub(crate) mod way;
 
 use std::ops::ControlFlow;
 use std::path::PathBuf;
@@ -42,230 +44,259 @@ use std::time::Duration;
 use seawall_policy::Clock;
 use seawall_policy::placement::spread::Spread;
 
-use self::shard::Shard;
+use self::shard::MovingShard;
 use self::source::Source;
 use crate::files::Migration;
 use crate::limits;
-use crate::sql::postgres::{self, Visit};
-use crate::sql::schema::Said;
+use crate::sql::postgres::{self, BulkConnection};
+use crate::sql::schema::ShardMeta;
 
 pub use error::MoveError;
-pub use verify::{Sum, Verified, verify};
+pub use verify::{TableChecksum, VerifyReport, verify};
 
-/// A move of all shards that a data folder has of some sets. All its steps block, and must not be called from async code.
+/// A move of all shards of the given sets in a data directory. All methods block, and must not be called from
+/// async code.
 pub struct Move {
-    /// The data folder.
+    /// The data directory.
     pub from: PathBuf,
     /// The PostgreSQL database they move to.
     pub to: String,
-    /// The file with the password for it, as every process that uses the shards finds it.
+    /// The database's password file, at a path that every process using the shards can read.
     pub password_file: Option<PathBuf>,
-    /// The sets and their tables. Those that the folder does not have are passed over.
+    /// The sets and their migrations. Sets that are not in the directory are skipped.
     pub sets: Vec<(&'static str, &'static [Migration])>,
-    /// Deadlines and pauses.
+    /// The clock for deadlines and pauses.
     pub clock: Arc<dyn Clock>,
-    /// For jitter, and for the ids of sets that have none.
+    /// Seed for jitter, and for the ids of sets that have none.
     pub seed: u64,
-    /// Faults for drills; none by default.
-    pub plants: MovePlants,
+    /// Failpoints for drills; none by default.
+    pub plants: MoveFailpoints,
 }
 
-/// Faults planted on purpose, so that a test or drill can be seen to find them.
+/// Deliberate faults, used to show that a test or drill detects them.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct MovePlants {
-    /// What changed since the last look is left behind at the switch.
+pub struct MoveFailpoints {
+    /// Drop the last changes at the switchover.
     pub leave_changes: bool,
 }
 
-/// How far a shard is.
+/// The progress of one shard.
 #[derive(Debug, Clone, Copy)]
 pub struct Progress<'a> {
-    /// Its name: `links-0`.
+    /// The shard's name: `links-0`.
     pub shard: &'a str,
-    /// What is being done.
+    /// The current phase.
     pub phase: Phase,
     /// Rows done in this phase.
     pub rows: u64,
-    /// Rows there are, when they were last counted.
+    /// Total rows, as last counted.
     pub of: u64,
 }
 
-/// What is done with a shard.
+/// The phase of a shard's move.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Phase {
-    /// Its rows are copied.
+    /// Rows are being copied.
     Copying,
-    /// Both sides are compared.
+    /// Both sides are being compared.
     Comparing,
-    /// Only what changed meanwhile is left, and writers are to wait for it.
+    /// Only recent changes remain, and writers are about to be blocked for them.
     Switching,
-    /// It has moved, and what changes is taken back to its file.
+    /// The shard has moved, and changes are streamed back to its file.
     Streaming,
 }
 
-/// What became of a shard.
+/// The result of moving one shard.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Moved {
-    /// Its name.
+pub struct MoveReport {
+    /// The shard's name.
     pub shard: String,
-    /// Rows copied and compared; none if an earlier try had moved it.
+    /// Rows copied and compared; 0 if an earlier attempt had moved the shard.
     pub rows: u64,
-    /// How long writers waited.
+    /// How long writers were blocked.
     pub pause: Duration,
 }
 
-/// Told of all progress; may have the move end.
-type Tell<'t> = dyn FnMut(&Progress<'_>) -> ControlFlow<()> + 't;
+/// Receives progress reports, and can stop the move.
+type OnProgress<'t> = dyn FnMut(&Progress<'_>) -> ControlFlow<()> + 't;
 
 impl Move {
     /// Moves all shards, one after another.
     ///
     /// # Errors
-    /// See [`MoveError`]; shards that moved before it stay moved.
+    /// See [`MoveError`]. Shards that moved before the error stay moved.
     pub fn run(
         &self,
-        mut tell: impl FnMut(&Progress<'_>) -> ControlFlow<()>,
-    ) -> Result<Vec<Moved>, MoveError> {
+        mut on_progress: impl FnMut(&Progress<'_>) -> ControlFlow<()>,
+    ) -> Result<Vec<MoveReport>, MoveError> {
         let mut address = vec![(forward::URL, self.to.clone())];
         address.extend(
             self.password_file.iter().map(|file| (forward::PASSWORD_FILE, file.display().to_string())),
         );
-        self.go(Some(&address), &mut tell)
+        self.move_all(Some(&address), &mut on_progress)
     }
 
-    /// Does all but the switch. Changes are noted from then on, so [`Move::run`] need not copy again.
+    /// Does everything except the switchover. Changes are captured from then on, so [`Move::run`] need not
+    /// copy again.
     ///
     /// # Errors
     /// See [`MoveError`].
     pub fn prepare(
         &self,
-        mut tell: impl FnMut(&Progress<'_>) -> ControlFlow<()>,
-    ) -> Result<Vec<Moved>, MoveError> {
-        self.go(None, &mut tell)
+        mut on_progress: impl FnMut(&Progress<'_>) -> ControlFlow<()>,
+    ) -> Result<Vec<MoveReport>, MoveError> {
+        self.move_all(None, &mut on_progress)
     }
 
-    fn go(&self, address: Option<&[(&str, String)]>, tell: &mut Tell<'_>) -> Result<Vec<Moved>, MoveError> {
-        let shards = self.settled()?;
+    fn move_all(
+        &self,
+        address: Option<&[(&str, String)]>,
+        on_progress: &mut OnProgress<'_>,
+    ) -> Result<Vec<MoveReport>, MoveError> {
+        let shards = self.recovered_shards()?;
         for shard in shards.iter().filter(|shard| !shard.has_moved) {
-            shard.way()?;
+            shard.transfer()?;
         }
-        let go = |shard: &Shard<'_>| {
-            if shard.has_moved { Ok(shard.untouched()) } else { shard.way()?.go(address, tell) }
+        let move_one = |shard: &MovingShard<'_>| {
+            if shard.has_moved {
+                Ok(shard.unchanged_report())
+            } else {
+                shard.transfer()?.run(address, on_progress)
+            }
         };
-        shards.iter().map(go).collect()
+        shards.iter().map(move_one).collect()
     }
 
-    /// For so long, takes what changes on the server back to the files, so that a rollback has little left to do.
+    /// Streams changes from the server back to the files for `time`, so that a rollback has little left to
+    /// do.
     ///
     /// # Errors
-    /// See [`MoveError`]; all shards must have moved.
+    /// See [`MoveError`]. All shards must have moved.
     pub fn soak(
         &self,
         time: Duration,
-        mut tell: impl FnMut(&Progress<'_>) -> ControlFlow<()>,
+        mut on_progress: impl FnMut(&Progress<'_>) -> ControlFlow<()>,
     ) -> Result<(), MoveError> {
-        let shards = self.settled()?;
-        have_moved(&shards)?;
-        can_come_back(&shards)?;
-        let mut ways = shards.iter().map(Shard::way_back).collect::<Result<Vec<_>, _>>()?;
-        ways.iter_mut().try_for_each(|way| way.copy(&mut tell))?;
+        let shards = self.recovered_shards()?;
+        ensure_moved(&shards)?;
+        ensure_not_completed(&shards)?;
+        let mut transfers =
+            shards.iter().map(MovingShard::rollback_transfer).collect::<Result<Vec<_>, _>>()?;
+        transfers.iter_mut().try_for_each(|transfer| transfer.copy(&mut on_progress))?;
         let end = self.clock.now() + time;
         while self.clock.now() < end {
-            let left = ways.iter_mut().map(|way| way.stream(&mut tell)).sum::<Result<u64, _>>()?;
-            if left <= limits::SWITCH_CHANGES_MAX {
+            let backlog = transfers
+                .iter_mut()
+                .map(|transfer| transfer.stream(&mut on_progress))
+                .sum::<Result<u64, _>>()?;
+            if backlog <= limits::SWITCH_CHANGES_MAX {
                 thread::sleep(limits::SOAK_PAUSE);
             }
         }
         Ok(())
     }
 
-    /// Brings the shards that have moved back into their files, with all that was written since. The server keeps its rows
-    /// until [`Move::cancel`] or the next move.
+    /// Moves shards back into their files, including everything written since the move. The server keeps its
+    /// rows until [`Move::cancel`] or the next move.
     ///
     /// # Errors
-    /// See [`MoveError`]; shards that came back before it stay there.
+    /// See [`MoveError`]. Shards that moved back before the error stay in their files.
     pub fn roll_back(
         &self,
-        mut tell: impl FnMut(&Progress<'_>) -> ControlFlow<()>,
-    ) -> Result<Vec<Moved>, MoveError> {
-        let shards = self.settled()?;
-        can_come_back(&shards)?;
+        mut on_progress: impl FnMut(&Progress<'_>) -> ControlFlow<()>,
+    ) -> Result<Vec<MoveReport>, MoveError> {
+        let shards = self.recovered_shards()?;
+        ensure_not_completed(&shards)?;
         for shard in shards.iter().filter(|shard| shard.has_moved) {
-            if Visit::new(&shard.place, &self.clock)?.is_named()? {
+            if BulkConnection::new(&shard.location, &self.clock)?.is_used_directly()? {
                 return Err(MoveError::Named { shard: shard.name.clone() });
             }
         }
-        let folder = std::path::absolute(&self.from).unwrap_or_else(|_| self.from.clone());
-        let address = [(forward::URL, format!("sqlite://{}", folder.display()))];
-        let go = |shard: &Shard<'_>| match shard.has_moved {
-            true => shard.way_back()?.go(Some(&address), &mut tell),
-            false => Ok(shard.untouched()),
+        let dir = std::path::absolute(&self.from).unwrap_or_else(|_| self.from.clone());
+        let address = [(forward::URL, format!("sqlite://{}", dir.display()))];
+        let move_back = |shard: &MovingShard<'_>| match shard.has_moved {
+            true => shard.rollback_transfer()?.run(Some(&address), &mut on_progress),
+            false => Ok(shard.unchanged_report()),
         };
-        shards.iter().map(go).collect()
+        shards.iter().map(move_back).collect()
     }
 
-    /// Gives up the way back: the server notes changes no longer, and the files keep nothing but the address.
+    /// Makes the move final: the server stops capturing changes, and the files keep only the forwarding
+    /// address.
     ///
     /// # Errors
-    /// See [`MoveError`]; all shards must have moved.
+    /// See [`MoveError`]. All shards must have moved.
     pub fn complete(&self) -> Result<(), MoveError> {
-        let shards = self.settled()?;
-        have_moved(&shards)?;
-        shards.iter().try_for_each(Shard::complete)
+        let shards = self.recovered_shards()?;
+        ensure_moved(&shards)?;
+        shards.iter().try_for_each(MovingShard::complete)
     }
 
-    /// Takes back what has not moved yet, and deletes its copy. Not possible where other shards of the same set have moved:
-    /// whoever looked for all of them in one place would miss some.
+    /// Cancels the move of shards that have not switched yet, and deletes their copies. Fails if other shards
+    /// of the same set have moved, because the set would be split between two locations.
     ///
     /// # Errors
     /// See [`MoveError`].
     pub fn cancel(&self) -> Result<(), MoveError> {
         let shards = self.shards()?;
         for shard in shards.iter().filter(|shard| !shard.has_moved) {
-            let is_sibling = |other: &&Shard<'_>| other.has_moved && other.identity.set == shard.identity.set;
+            let is_sibling =
+                |other: &&MovingShard<'_>| other.has_moved && other.identity.set == shard.identity.set;
             if let Some(moved) = shards.iter().find(is_sibling) {
                 return Err(MoveError::HalfWay { moved: moved.name.clone(), left: shard.name.clone() });
             }
         }
         let mut copies = Vec::new();
         for shard in shards.iter().filter(|shard| !shard.has_moved) {
-            let mut file = shard.file()?;
-            file.is_noted(&self.to)?;
-            file.stop_noting()?;
-            // It may have left just before.
-            if !file.said()?.0.contains_key(forward::URL) {
+            let mut file = shard.lock_file()?;
+            file.is_capturing(&self.to)?;
+            file.stop_capture()?;
+            // The shard may have switched just now.
+            if !file.meta()?.0.contains_key(forward::URL) {
                 copies.push((shard, file));
             }
         }
-        // Last: a database that is gone for good keeps no file from moving elsewhere.
+        // Drop the copies last, so that a permanently lost database does not stop a file from moving
+        // elsewhere.
         copies
             .iter()
-            .try_for_each(|(shard, _held)| Ok(postgres::withdraw(&shard.place, &self.clock, shard.id)?))
+            .try_for_each(|(shard, _lock)| Ok(postgres::drop_copy(&shard.location, &self.clock, shard.id)?))
     }
 
-    /// The shards, after the last step of any switch that was broken off.
-    fn settled(&self) -> Result<Vec<Shard<'_>>, MoveError> {
+    /// Lists the shards, after finishing any interrupted switchover.
+    fn recovered_shards(&self) -> Result<Vec<MovingShard<'_>>, MoveError> {
         let mut shards = self.shards()?;
         for shard in shards.iter_mut().filter(|shard| shard.has_moved) {
-            shard.has_moved = forward::settle(&shard.path, &shard.place, &self.clock)?;
+            shard.has_moved = forward::finish_switchover(&shard.path, &shard.location, &self.clock)?;
         }
         Ok(shards)
     }
 }
 
-fn have_moved(shards: &[Shard<'_>]) -> Result<(), MoveError> {
-    let stayed = shards.iter().find(|shard| !shard.has_moved);
-    stayed.map_or(Ok(()), |shard| Err(MoveError::NotMoved { shard: shard.name.clone() }))
+fn ensure_moved(shards: &[MovingShard<'_>]) -> Result<(), MoveError> {
+    let unmoved = shards.iter().find(|shard| !shard.has_moved);
+    unmoved.map_or(Ok(()), |shard| Err(MoveError::NotMoved { shard: shard.name.clone() }))
 }
 
-fn can_come_back(shards: &[Shard<'_>]) -> Result<(), MoveError> {
+fn ensure_not_completed(shards: &[MovingShard<'_>]) -> Result<(), MoveError> {
     let completed = shards.iter().find(|shard| shard.is_completed);
     completed.map_or(Ok(()), |shard| Err(MoveError::Completed { shard: shard.name.clone() }))
 }
 
-/// How a shard says that its set's keys are spread.
-fn spread(said: &Said) -> Spread {
-    let is = |spread: &Spread| said.0.get("spread").is_some_and(|found| found == spread.as_str());
-    // Those made before there was a choice do not say.
-    [Spread::Ranges, Spread::RingCrc32].into_iter().find(is).unwrap_or_default()
+/// The key distribution recorded in a shard's metadata.
+fn spread(meta: &ShardMeta) -> Spread {
+    let is_recorded = |spread: &Spread| meta.0.get("spread").is_some_and(|found| found == spread.as_str());
+    // Older shards do not record it.
+    [Spread::Ranges, Spread::RingCrc32].into_iter().find(is_recorded).unwrap_or_default()
 }
+
+#[doc(hidden)]
+#[deprecated = "use `MoveFailpoints`"]
+pub type MovePlants = MoveFailpoints;
+
+#[doc(hidden)]
+#[deprecated = "use `MoveReport`"]
+pub type Moved = MoveReport;
+
+#[allow(deprecated, reason = "re-exports the deprecated names")]
+pub use verify::{Sum, Verified};

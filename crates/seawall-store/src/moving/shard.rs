@@ -1,4 +1,4 @@
-//! A shard of a move: finding out where it stands, and making both sides ready for rows.
+//! One shard of a move: determines its state and prepares source and target.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -6,21 +6,21 @@ use std::time::Duration;
 use seawall_net::auth::redact;
 use seawall_policy::Rng;
 
-use super::back::{COMPLETED, Left};
-use super::file::File;
+use super::file::SqliteSource;
+use super::rollback::{COMPLETED, SqliteTarget};
 use super::source::Source;
-use super::way::Way;
-use super::{Move, MoveError, Moved, forward, spread};
+use super::transfer::Transfer;
+use super::{Move, MoveError, MoveReport, forward, spread};
 use crate::error::OpenError;
 use crate::files::Migration;
-use crate::sql::postgres::{self, Arrival, Departure, Place, Visit};
-use crate::sql::schema::{Identity, Said};
+use crate::sql::postgres::{self, BulkConnection, PostgresSource, PostgresTarget, SchemaLocation};
+use crate::sql::schema::{Identity, ShardMeta};
 
-pub(super) struct Shard<'m> {
+pub(super) struct MovingShard<'m> {
     pub(super) job: &'m Move,
     pub(super) name: String,
     pub(super) path: PathBuf,
-    pub(super) place: Place,
+    pub(super) location: SchemaLocation,
     pub(super) identity: Identity,
     pub(super) id: i64,
     migrations: &'static [Migration],
@@ -29,42 +29,43 @@ pub(super) struct Shard<'m> {
 }
 
 impl Move {
-    /// The shards of the folder, as its files have them.
-    pub(super) fn shards(&self) -> Result<Vec<Shard<'_>>, MoveError> {
+    /// Lists the directory's shards, with the state recorded in their files.
+    pub(super) fn shards(&self) -> Result<Vec<MovingShard<'_>>, MoveError> {
         let server = forward::server(&self.to, self.password_file.as_deref());
-        let server = server.map_err(|why| MoveError::Place { to: redact(&self.to), why })?;
+        let server = server.map_err(|reason| MoveError::Place { to: redact(&self.to), why: reason })?;
         let mut shards = Vec::new();
         for (set, migrations) in &self.sets {
             let path = |index: u32| self.from.join(format!("{set}-{index}.db"));
             if !path(0).exists() {
                 continue;
             }
-            let first = File::open(&path(0), self.seed)?.said()?;
+            let first = SqliteSource::open(&path(0), self.seed)?.meta()?;
             let count = u32::try_from(first.number("shards")).unwrap_or(0);
-            let all = (0..count).map(|index| File::open(&path(index), self.seed)?.said());
-            let all = all.collect::<Result<Vec<Said>, MoveError>>()?;
-            // As many bits as every reader of JSON takes; the same for all shards, whichever was begun with.
-            let drawn = (Rng::new(self.seed).next_u64() >> 11).cast_signed();
-            let id = all.iter().map(|said| said.number("id")).find(|id| *id >= 0).unwrap_or(drawn);
-            for (index, said) in (0..count).zip(&all) {
-                let spread = spread(said);
+            let metas = (0..count).map(|index| SqliteSource::open(&path(index), self.seed)?.meta());
+            let metas = metas.collect::<Result<Vec<ShardMeta>, MoveError>>()?;
+            // 53 bits, which every JSON parser reads exactly. If any shard already has an id, all use that
+            // one.
+            let new_id = (Rng::new(self.seed).next_u64() >> 11).cast_signed();
+            let id = metas.iter().map(|meta| meta.number("id")).find(|id| *id >= 0).unwrap_or(new_id);
+            for (index, meta) in (0..count).zip(&metas) {
+                let spread = spread(meta);
                 let identity = Identity { set, index, shards: count, spread };
-                said.check(&path(index).display().to_string(), &identity, migrations)?;
-                let moved_to = said.0.get(forward::URL);
+                meta.check(&path(index).display().to_string(), &identity, migrations)?;
+                let moved_to = meta.0.get(forward::URL);
                 if let Some(to) = moved_to.filter(|to| **to != self.to) {
                     let shard = path(index).display().to_string();
                     return Err(MoveError::Elsewhere { shard, to: to.clone() });
                 }
-                shards.push(Shard {
+                shards.push(MovingShard {
                     job: self,
                     name: format!("{set}-{index}"),
                     path: path(index),
-                    place: Place { server: server.clone(), schema: format!("{set}_{index}") },
+                    location: SchemaLocation { server: server.clone(), schema: format!("{set}_{index}") },
                     identity,
                     id,
                     migrations,
                     has_moved: moved_to.is_some(),
-                    is_completed: said.0.contains_key(COMPLETED),
+                    is_completed: meta.0.contains_key(COMPLETED),
                 });
             }
         }
@@ -75,87 +76,93 @@ impl Move {
     }
 }
 
-impl Shard<'_> {
-    /// Its file, which no other move has meanwhile.
-    pub(super) fn file(&self) -> Result<File, MoveError> {
-        File::hold(&self.path, self.job.seed)
+impl MovingShard<'_> {
+    /// Opens the shard's file, excluding other moves.
+    pub(super) fn lock_file(&self) -> Result<SqliteSource, MoveError> {
+        SqliteSource::open_exclusive(&self.path, self.job.seed)
     }
 
-    /// What became of one that is where it should be already.
-    pub(super) fn untouched(&self) -> Moved {
-        Moved { shard: self.name.clone(), rows: 0, pause: Duration::ZERO }
+    /// The report for a shard that is already at its destination.
+    pub(super) fn unchanged_report(&self) -> MoveReport {
+        MoveReport { shard: self.name.clone(), rows: 0, pause: Duration::ZERO }
     }
 
-    /// From its file to the server.
-    pub(super) fn way(&self) -> Result<Way<'_, File, Arrival>, MoveError> {
-        // Before anything is begun: an address that is wrong leaves no trace.
-        let (visit, mut file) = self.hold()?;
-        let schema = file.said()?.number("schema");
-        if !file.is_noted(&self.job.to)? {
-            // What was copied while nobody noted changes is worth nothing.
-            postgres::withdraw(&self.place, &self.job.clock, self.id)?;
-            file.begin(&self.job.to, self.id, schema)?;
+    /// Prepares the transfer from the file to the server.
+    pub(super) fn transfer(&self) -> Result<Transfer<'_, SqliteSource, PostgresTarget>, MoveError> {
+        // Connect first, so that a wrong address leaves no trace.
+        let (connection, mut file) = self.lock_both()?;
+        let schema = file.meta()?.number("schema");
+        if !file.is_capturing(&self.job.to)? {
+            // Rows copied without change capture may be stale.
+            postgres::drop_copy(&self.location, &self.job.clock, self.id)?;
+            file.start_capture(&self.job.to, self.id, schema)?;
         }
-        let opened = Arrival::open(visit, &self.identity, self.id, self.up_to(schema), &file.tables);
-        if matches!(opened, Err(OpenError::Occupied { .. })) {
-            // It moves to another place, if anywhere.
-            file.stop_noting()?;
+        let target = PostgresTarget::open(
+            connection,
+            &self.identity,
+            self.id,
+            self.migrations_up_to(schema),
+            &file.tables,
+        );
+        if matches!(target, Err(OpenError::Occupied { .. })) {
+            // This target is unusable, so leave the file free to move elsewhere.
+            file.stop_capture()?;
         }
-        Way::new(self, file, opened?, schema)
+        Transfer::new(self, file, target?, schema)
     }
 
-    /// From the server to its file.
-    pub(super) fn way_back(&self) -> Result<Way<'_, Departure, Left>, MoveError> {
-        let (mut there, mut left) = self.both()?;
-        let said = there.said()?;
-        said.check(&self.place.to_string(), &self.identity, self.migrations)?;
-        let schema = said.number("schema");
-        if schema != left.0.said()?.number("schema") || !there.is_noted()? {
-            // In this order, so that wherever it is broken off, no notes are taken for all of them.
-            there.stop_noting()?;
-            left.renew(self.up_to(schema))?;
-            there.begin(left.tables())?;
+    /// Prepares the transfer from the server back to the file.
+    pub(super) fn rollback_transfer(&self) -> Result<Transfer<'_, PostgresSource, SqliteTarget>, MoveError> {
+        let (mut source, mut target) = self.open_rollback_sides()?;
+        let meta = source.meta()?;
+        meta.check(&self.location.to_string(), &self.identity, self.migrations)?;
+        let schema = meta.number("schema");
+        if schema != target.0.meta()?.number("schema") || !source.is_capturing()? {
+            // In this order, so that an interruption never leaves a partial change log that looks complete.
+            source.stop_capture()?;
+            target.recreate_tables(self.migrations_up_to(schema))?;
+            source.start_capture(target.tables())?;
         }
-        Way::new(self, there, left, schema)
+        Transfer::new(self, source, target, schema)
     }
 
-    /// Gives up the way back.
+    /// Makes the move final.
     pub(super) fn complete(&self) -> Result<(), MoveError> {
         if !self.is_completed {
-            let (mut there, mut left) = self.both()?;
-            there.stop_noting()?;
-            left.empty()?;
+            let (mut source, mut target) = self.open_rollback_sides()?;
+            source.stop_capture()?;
+            target.clear()?;
         }
-        Left(self.file()?).shrink()
+        SqliteTarget(self.lock_file()?).shrink()
     }
 
-    /// Both sides of a shard that has moved, if the server's may stand for the file's.
-    fn both(&self) -> Result<(Departure, Left), MoveError> {
-        let (visit, file) = self.hold()?;
-        let left = Left(file);
-        let there = Departure::open(visit, &self.job.clock, left.tables())?;
-        let [seq] = left.0.row("SELECT seq FROM moved_sw_shard")?;
-        match there.head()?.seq < seq {
+    /// Opens both sides of a moved shard, and checks that the server's copy is not older than the file's.
+    fn open_rollback_sides(&self) -> Result<(PostgresSource, SqliteTarget), MoveError> {
+        let (connection, file) = self.lock_both()?;
+        let target = SqliteTarget(file);
+        let source = PostgresSource::open(connection, &self.job.clock, target.tables())?;
+        let [seq] = target.0.query_ints("SELECT seq FROM moved_sw_shard")?;
+        match source.switchover_state()?.seq < seq {
             true => Err(MoveError::Older { shard: self.name.clone() }),
-            false => Ok((there, left)),
+            false => Ok((source, target)),
         }
     }
 
-    /// Keeps other moves out, of either side, for as long as these last.
-    fn hold(&self) -> Result<(Visit, File), MoveError> {
-        let mut visit = Visit::new(&self.place, &self.job.clock)?;
-        let (file, is_held) = (self.file()?, visit.hold()?);
-        let said = file.said()?;
-        // Another may also have moved it since we looked.
-        if !is_held || said.0.contains_key(forward::URL) != self.has_moved {
+    /// Locks both sides against other moves, until the returned values are dropped.
+    fn lock_both(&self) -> Result<(BulkConnection, SqliteSource), MoveError> {
+        let mut connection = BulkConnection::new(&self.location, &self.job.clock)?;
+        let (file, is_locked) = (self.lock_file()?, connection.try_lock_move()?);
+        let meta = file.meta()?;
+        // Another process may also have moved the shard since it was listed.
+        if !is_locked || meta.0.contains_key(forward::URL) != self.has_moved {
             return Err(MoveError::Another { shard: self.name.clone() });
         }
-        said.check(&self.path.display().to_string(), &self.identity, self.migrations)?;
-        Ok((visit, file))
+        meta.check(&self.path.display().to_string(), &self.identity, self.migrations)?;
+        Ok((connection, file))
     }
 
-    /// The migrations that lead to a version.
-    fn up_to(&self, schema: i64) -> &'static [Migration] {
+    /// The migrations up to version `schema`.
+    fn migrations_up_to(&self, schema: i64) -> &'static [Migration] {
         &self.migrations[..self.migrations.partition_point(|m| i64::from(m.version) <= schema)]
     }
 }

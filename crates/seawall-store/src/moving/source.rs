@@ -1,53 +1,54 @@
-//! The side that a shard moves out of, while others go on working on it.
+//! The source of a move, which stays in use while it is copied.
 //!
-//! Triggers note the key of every row that anybody changes. They belong to the database, so no process that writes to it need
-//! know of the move. What is asked about rows and notes is the same text for both engines.
+//! Triggers record the key of every changed row in a per-table change log. They live in the database, so
+//! writing processes need not know about the move. The queries for rows and change logs are the same on both
+//! engines.
 
 use super::table::Table;
 use super::{MoveError, forward};
 use crate::limits;
-use crate::sql::own;
-use crate::sql::schema::Said;
+use crate::sql::schema::ShardMeta;
+use crate::sql::statements;
 use crate::value::{Row, Rows, Value};
 
 /// How much of a table has been copied.
 #[derive(Debug, Clone)]
-pub(crate) enum Reach {
+pub(crate) enum CopyProgress {
     Nothing,
     UpTo(Row),
     All,
 }
 
-/// Some rows in the order of their keys.
+/// A page of rows in key order.
 pub(crate) struct Page {
     pub(crate) rows: Rows,
-    /// There were no more behind them.
+    /// No rows follow this page.
     pub(crate) is_last: bool,
 }
 
-/// Rows that were changed, as they are now.
-pub(crate) struct Changed {
-    /// The last note that was read, and whether there were no others.
+/// A batch of changed rows, with their current values.
+pub(crate) struct ChangeBatch {
+    /// The last change log entry read, and whether the log had no further entries.
     pub(crate) last: i64,
     pub(crate) is_all: bool,
     pub(crate) keys: Rows,
-    /// Of these keys those that are there.
+    /// The rows of those keys that still exist.
     pub(crate) rows: Rows,
 }
 
-/// What goes over last: a shard's own row, and the number of this switch.
+/// What is transferred last: the `sw_shard` row and the switchover number.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Head {
+pub(crate) struct SwitchoverState {
     pub(crate) epoch: i64,
     pub(crate) seq: i64,
     pub(crate) trimmed: i64,
     pub(crate) switch: i64,
 }
 
-impl Head {
-    /// Statements that write it where the shard is not in use yet, and says of itself what stands in `meta`.
-    pub(crate) fn write(&self, meta: &str) -> String {
-        let Head { epoch, seq, trimmed, switch } = self;
+impl SwitchoverState {
+    /// SQL that stores it on the still inactive target, whose metadata table is `meta`.
+    pub(crate) fn to_sql(&self, meta: &str) -> String {
+        let SwitchoverState { epoch, seq, trimmed, switch } = self;
         format!(
             "UPDATE moved_sw_shard SET epoch = {epoch}, seq = {seq}, trimmed = {trimmed};
              INSERT INTO {meta} VALUES ('{}', '{switch}') ON CONFLICT (name) DO UPDATE SET value = excluded.value",
@@ -56,52 +57,52 @@ impl Head {
     }
 }
 
-/// A file or a schema whose changes are noted.
+/// A file or schema whose changes are captured.
 pub(crate) trait Source {
     fn tables(&self) -> &[Table];
 
-    /// What a question gives: at most so many rows, and no more once they have `room` bytes.
-    fn rows(&self, text: &str, args: &[Value], most: usize, room: usize) -> Result<Page, MoveError>;
+    /// Runs a query. Returns at most `rows_max` rows, and stops once they reach `bytes_max` bytes.
+    fn rows(&self, text: &str, args: &[Value], rows_max: usize, bytes_max: usize) -> Result<Page, MoveError>;
 
-    /// The changes of each table that are noted and were not taken over, roughly.
-    fn left(&self) -> Result<Vec<u64>, MoveError>;
+    /// The approximate number of captured but unapplied changes per table.
+    fn pending_changes(&self) -> Result<Vec<u64>, MoveError>;
 
-    /// Takes away notes that were worked off, inside of a transaction. False if others were lost: then it must all begin anew.
-    fn forget(&self, done: &[(usize, Changed)]) -> Result<bool, MoveError>;
+    /// Removes applied entries from the change logs, inside a transaction. Returns false if entries were
+    /// lost, in which case the move must start over.
+    fn trim_log(&self, applied: &[(usize, ChangeBatch)]) -> Result<bool, MoveError>;
 
-    /// One moment for all that is read inside.
+    /// Runs `work` in one read snapshot.
     fn snapshot<T>(&self, work: impl FnOnce() -> Result<T, MoveError>) -> Result<T, MoveError>;
 
-    /// Nobody else writes until the work is done, and all of it is undone if it fails.
+    /// Runs `work` with other writers blocked, and rolls back if it fails.
     fn transaction<T>(&mut self, work: impl FnOnce(&Self) -> Result<T, MoveError>) -> Result<T, MoveError>;
 
-    /// Whether commits must wait for the disk. Without it a power cut may undo the last ones.
+    /// Sets whether commits wait for the disk. If they do not, a power failure may undo the last ones.
     fn sync_commits(&self, _sync: bool) -> Result<(), MoveError> {
         Ok(())
     }
 
-    /// The shard is elsewhere once this is committed, and says this of itself here. Its rows stay.
-    fn leave(&self, address: &[(&str, String)]) -> Result<(), MoveError>;
+    /// Deactivates the shard and records its forwarding address, effective on commit. The rows stay.
+    fn deactivate(&self, address: &[(&str, String)]) -> Result<(), MoveError>;
 
-    /// Changes are noted no longer.
-    fn stop_noting(&mut self) -> Result<(), MoveError>;
+    fn stop_capture(&mut self) -> Result<(), MoveError>;
 
-    /// [`Source::forget`] in a transaction of its own.
-    fn forget_now(&mut self, done: &[(usize, Changed)]) -> Result<bool, MoveError> {
-        self.transaction(|source| source.forget(done))
+    /// [`Source::trim_log`] in its own transaction.
+    fn commit_trim(&mut self, applied: &[(usize, ChangeBatch)]) -> Result<bool, MoveError> {
+        self.transaction(|source| source.trim_log(applied))
     }
 
-    fn said(&self) -> Result<Said, MoveError> {
-        Ok(Said::of(&self.rows(own::SAID.text, &[], usize::MAX, usize::MAX)?.rows))
+    fn meta(&self) -> Result<ShardMeta, MoveError> {
+        Ok(ShardMeta::from_rows(&self.rows(statements::READ_META.text, &[], usize::MAX, usize::MAX)?.rows))
     }
 
-    fn head(&self) -> Result<Head, MoveError> {
-        let [epoch, seq, trimmed] = self.row("SELECT epoch, seq, trimmed FROM sw_shard")?;
-        Ok(Head { epoch, seq, trimmed, switch: self.said()?.number(forward::SWITCH).max(0) + 1 })
+    fn switchover_state(&self) -> Result<SwitchoverState, MoveError> {
+        let [epoch, seq, trimmed] = self.query_ints("SELECT epoch, seq, trimmed FROM sw_shard")?;
+        Ok(SwitchoverState { epoch, seq, trimmed, switch: self.meta()?.number(forward::SWITCH).max(0) + 1 })
     }
 
-    /// The numbers of a question that gives one row of them.
-    fn row<const N: usize>(&self, text: &str) -> Result<[i64; N], MoveError> {
+    /// Runs a query that returns one row of integers.
+    fn query_ints<const N: usize>(&self, text: &str) -> Result<[i64; N], MoveError> {
         let row = self.rows(text, &[], 1, usize::MAX)?.rows.pop();
         let numbers = row.and_then(|row| (0..N).map(|at| row.int(at).ok()).collect::<Option<Vec<i64>>>());
         numbers
@@ -109,81 +110,93 @@ pub(crate) trait Source {
             .ok_or_else(|| MoveError::Strange { asked: text.to_owned() })
     }
 
-    /// Changes that are noted and were not taken over, of all tables together.
+    /// Captured but unapplied changes across all tables.
     fn backlog(&self) -> Result<u64, MoveError> {
-        Ok(self.left()?.iter().sum())
+        Ok(self.pending_changes()?.iter().sum())
     }
 
-    /// The rows of each table.
-    fn counts(&self) -> Result<Vec<u64>, MoveError> {
-        self.numbers(|table| format!("SELECT count(*) FROM \"{}\"", table.name))
+    /// The row count of each table.
+    fn row_counts(&self) -> Result<Vec<u64>, MoveError> {
+        self.query_per_table(|table| format!("SELECT count(*) FROM \"{}\"", table.name))
     }
 
-    /// What a statement that gives one number gives for each table.
-    fn numbers(&self, text: impl Fn(&Table) -> String) -> Result<Vec<u64>, MoveError> {
-        let number = |table| self.row(&text(table)).map(|[number]| number.cast_unsigned());
+    /// Runs a query that returns one number for each table.
+    fn query_per_table(&self, text: impl Fn(&Table) -> String) -> Result<Vec<u64>, MoveError> {
+        let number = |table| self.query_ints(&text(table)).map(|[number]| number.cast_unsigned());
         self.tables().iter().map(number).collect()
     }
 
-    /// Some rows behind a key, up to another.
+    /// A page of rows with keys in `(after, up_to]`.
     fn page(&self, table: usize, after: Option<&Row>, up_to: Option<&Row>) -> Result<Page, MoveError> {
-        let text = self.tables()[table].part(after.is_some(), up_to.is_some());
+        let text = self.tables()[table].select_range(after.is_some(), up_to.is_some());
         let args: Vec<Value> = [after, up_to].into_iter().flatten().flat_map(Row::values).cloned().collect();
         self.rows(&text, &args, limits::MOVE_ROWS_MAX, limits::MOVE_BYTES_MAX)
     }
 
     /// The greatest key of a table.
-    fn last(&self, table: usize) -> Result<Option<Row>, MoveError> {
-        Ok(self.rows(&self.tables()[table].last(), &[], 1, usize::MAX)?.rows.pop())
+    fn last_key(&self, table: usize) -> Result<Option<Row>, MoveError> {
+        Ok(self.rows(&self.tables()[table].select_last_key(), &[], 1, usize::MAX)?.rows.pop())
     }
 
-    /// The first changes that are noted of a table, as far as it was copied; none if there are none. Together with it one
-    /// snapshot, if the caller has begun one.
-    fn changed(&self, table: usize, reach: &Reach, most: usize) -> Result<Option<Changed>, MoveError> {
+    /// The oldest captured changes of a table, limited to the copied key range, or `None` if there are none.
+    /// Consistent only if the caller has started a snapshot.
+    fn read_changes(
+        &self,
+        table: usize,
+        progress: &CopyProgress,
+        rows_max: usize,
+    ) -> Result<Option<ChangeBatch>, MoveError> {
         let table = &self.tables()[table];
-        let (log, keys) = (notes(table), table.keys(""));
-        let first = format!("SELECT n FROM \"{log}\" ORDER BY n LIMIT {most}");
-        let [last, count] = self.row(&format!("SELECT coalesce(max(n), 0), count(*) FROM ({first}) AS f"))?;
+        let (log, keys) = (change_log_name(table), table.keys(""));
+        let first = format!("SELECT n FROM \"{log}\" ORDER BY n LIMIT {rows_max}");
+        let [last, count] =
+            self.query_ints(&format!("SELECT coalesce(max(n), 0), count(*) FROM ({first}) AS f"))?;
         if count == 0 {
             return Ok(None);
         }
-        let is_all = (count as usize) < most;
+        let is_all = (count as usize) < rows_max;
         let mut args = vec![Value::Int(last)];
-        let mut noted = format!("SELECT DISTINCT {keys} FROM \"{log}\" WHERE n <= $1");
-        match reach {
-            // What is not copied yet will be, as it is then.
-            Reach::Nothing => {
-                return Ok(Some(Changed { last, is_all, keys: Rows::new(), rows: Rows::new() }));
+        let mut changed_keys = format!("SELECT DISTINCT {keys} FROM \"{log}\" WHERE n <= $1");
+        match progress {
+            // Rows not copied yet will be copied with their latest values.
+            CopyProgress::Nothing => {
+                return Ok(Some(ChangeBatch { last, is_all, keys: Rows::new(), rows: Rows::new() }));
             }
-            Reach::UpTo(key) => {
-                noted = format!("{noted} AND ({keys}) <= ({})", table.places(2));
+            CopyProgress::UpTo(key) => {
+                changed_keys = format!("{changed_keys} AND ({keys}) <= ({})", table.placeholders(2));
                 args.extend_from_slice(key.values());
             }
-            Reach::All => {}
+            CopyProgress::All => {}
         }
-        // Joined, so that the whole key finds each row: an IN would use its first column alone, while writers wait.
-        let is_it = table.key.iter().map(|at| format!("t.\"{0}\" = c.\"{0}\"", table.columns[*at]));
-        let there = format!(
-            "SELECT {} FROM ({noted}) AS c CROSS JOIN \"{}\" AS t WHERE {}",
+        // A join finds each row by its full key. IN would use only the first column, while writers may be
+        // blocked.
+        let join_terms = table.key.iter().map(|at| format!("t.\"{0}\" = c.\"{0}\"", table.columns[*at]));
+        let changed_rows = format!(
+            "SELECT {} FROM ({changed_keys}) AS c CROSS JOIN \"{}\" AS t WHERE {}",
             table.columns("t."),
             table.name,
-            is_it.collect::<Vec<_>>().join(" AND ")
+            join_terms.collect::<Vec<_>>().join(" AND ")
         );
         let all = |text: &str| self.rows(text, &args, usize::MAX, usize::MAX);
-        Ok(Some(Changed { last, is_all, keys: all(&noted)?.rows, rows: all(&there)?.rows }))
+        Ok(Some(ChangeBatch { last, is_all, keys: all(&changed_keys)?.rows, rows: all(&changed_rows)?.rows }))
     }
 
-    /// The keys behind one, up to another, of rows that were changed and not taken over yet; each as often as it was.
-    fn noted(&self, table: usize, after: Option<&Row>, up_to: Option<&Row>) -> Result<Rows, MoveError> {
+    /// The keys in `(after, up_to]` with unapplied changes, once per change.
+    fn pending_keys(
+        &self,
+        table: usize,
+        after: Option<&Row>,
+        up_to: Option<&Row>,
+    ) -> Result<Rows, MoveError> {
         let table = &self.tables()[table];
         let bounds = table.bounds(after.is_some(), up_to.is_some());
-        let text = format!("SELECT {} FROM \"{}\" {bounds}", table.keys(""), notes(table));
+        let text = format!("SELECT {} FROM \"{}\" {bounds}", table.keys(""), change_log_name(table));
         let args: Vec<Value> = [after, up_to].into_iter().flatten().flat_map(Row::values).cloned().collect();
         Ok(self.rows(&text, &args, usize::MAX, usize::MAX)?.rows)
     }
 }
 
-/// Where the changes of a table are noted: a rising number `n`, and the key.
-pub(crate) fn notes(table: &Table) -> String {
+/// The name of a table's change log, which has an increasing number `n` and the key.
+pub(crate) fn change_log_name(table: &Table) -> String {
     format!("sw_touched_{}", table.name)
 }

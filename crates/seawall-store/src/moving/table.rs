@@ -1,4 +1,4 @@
-//! A table as a move sees it: rows in the order of their key, and the questions about them that both engines understand.
+//! Table metadata for moves, and key-ordered queries that work on both engines.
 
 use std::collections::HashMap;
 
@@ -12,13 +12,13 @@ use crate::value::{Row, Value};
 pub(crate) struct Table {
     pub(crate) name: String,
     pub(crate) columns: Vec<String>,
-    /// The columns of the primary key, in its order.
+    /// Indexes of the primary key columns, in key order.
     pub(crate) key: Vec<usize>,
 }
 
 impl Table {
-    /// All tables of a file but those that a move treats by themselves: what the shard says of itself, its head, and what
-    /// moves keep there. The error is a table without a key.
+    /// All tables of a file except those that a move handles separately: `sw_meta`, `sw_shard` and the change
+    /// logs. The inner error names a table without a primary key.
     pub(crate) fn all(connection: &Connection) -> rusqlite::Result<Result<Vec<Table>, String>> {
         const ALL: &str = "SELECT name FROM sqlite_schema WHERE type = 'table' AND name NOT LIKE 'sqlite\\_%' ESCAPE '\\'
              AND name NOT IN ('sw_meta', 'sw_shard', 'moved_sw_shard') AND name NOT LIKE 'sw\\_touched\\_%' ESCAPE '\\' ORDER BY name";
@@ -46,84 +46,86 @@ impl Table {
         Row::from(self.key.iter().map(|at| row.values()[*at].clone()).collect::<Vec<_>>())
     }
 
-    /// The first row that is on one side only, or not the same on both, as a person finds it again; rows whose key is `excused`
-    /// may be.
-    pub(crate) fn differing(
+    /// Describes the first row that is missing on one side or differs, ignoring rows whose key is
+    /// `is_ignored`.
+    pub(crate) fn first_difference(
         &self,
         ours: &[Row],
         theirs: &[Row],
-        excused: impl Fn(&Row) -> bool,
+        is_ignored: impl Fn(&Row) -> bool,
     ) -> Option<String> {
-        let mut left: HashMap<Vec<u8>, &Row> =
-            theirs.iter().map(|row| (bytes(&self.key_of(row)), row)).collect();
-        let is_odd = |row: &&Row| {
+        let mut unmatched: HashMap<Vec<u8>, &Row> =
+            theirs.iter().map(|row| (row_bytes(&self.key_of(row)), row)).collect();
+        let differs = |row: &&Row| {
             let key = self.key_of(row);
-            left.remove(&bytes(&key)) != Some(*row) && !excused(&key)
+            unmatched.remove(&row_bytes(&key)) != Some(*row) && !is_ignored(&key)
         };
-        let odd = ours.iter().find(is_odd);
-        let odd = odd.or_else(|| left.into_values().find(|row| !excused(&self.key_of(row))));
-        odd.map(|row| format!("{} with the key {:?}", self.name, self.key_of(row).values()))
+        let different = ours.iter().find(differs);
+        let different =
+            different.or_else(|| unmatched.into_values().find(|row| !is_ignored(&self.key_of(row))));
+        different.map(|row| format!("{} with the key {:?}", self.name, self.key_of(row).values()))
     }
 
-    /// The columns, each behind `of`: `t."hk", t."code"`.
-    pub(crate) fn columns(&self, of: &str) -> String {
-        list(&self.columns, |name| format!("{of}\"{name}\""))
+    /// The column list, each with `prefix`: `t."hk", t."code"`.
+    pub(crate) fn columns(&self, prefix: &str) -> String {
+        list(&self.columns, |name| format!("{prefix}\"{name}\""))
     }
 
-    /// The same of the key's.
-    pub(crate) fn keys(&self, of: &str) -> String {
-        list(&self.key, |at| format!("{of}\"{}\"", self.columns[*at]))
+    /// The same for the key columns.
+    pub(crate) fn keys(&self, prefix: &str) -> String {
+        list(&self.key, |at| format!("{prefix}\"{}\"", self.columns[*at]))
     }
 
-    /// Placeholders for a key, from `$first` on.
-    pub(crate) fn places(&self, first: usize) -> String {
+    /// Placeholders for a key, starting at `$first`.
+    pub(crate) fn placeholders(&self, first: usize) -> String {
         list(&self.key, |at| {
             let number = self.key.iter().position(|other| other == at).unwrap_or(0);
             format!("${}", first + number)
         })
     }
 
-    /// Rows in the order of their key: those behind one key, up to another, or all. The keys are the arguments.
-    pub(crate) fn part(&self, is_after: bool, is_up_to: bool) -> String {
+    /// A query for rows in key order, with optional exclusive lower and inclusive upper bounds. The bounding
+    /// keys are its arguments.
+    pub(crate) fn select_range(&self, is_after: bool, is_up_to: bool) -> String {
         let (columns, keys, bounds) = (self.columns(""), self.keys(""), self.bounds(is_after, is_up_to));
         format!("SELECT {columns} FROM \"{}\" {bounds} ORDER BY {keys}", self.name)
     }
 
-    /// The WHERE of such a part.
+    /// The WHERE clause of that query.
     pub(crate) fn bounds(&self, is_after: bool, is_up_to: bool) -> String {
         let keys = self.keys("");
-        let after = is_after.then(|| format!("({keys}) > ({})", self.places(1)));
+        let after = is_after.then(|| format!("({keys}) > ({})", self.placeholders(1)));
         let second = if is_after { self.key.len() + 1 } else { 1 };
-        let up_to = is_up_to.then(|| format!("({keys}) <= ({})", self.places(second)));
+        let up_to = is_up_to.then(|| format!("({keys}) <= ({})", self.placeholders(second)));
         let bounds: Vec<String> = after.into_iter().chain(up_to).collect();
         if bounds.is_empty() { String::new() } else { format!("WHERE {}", bounds.join(" AND ")) }
     }
 
-    /// The greatest key.
-    pub(crate) fn last(&self) -> String {
+    /// A query for the greatest key.
+    pub(crate) fn select_last_key(&self) -> String {
         let backwards = list(&self.key, |at| format!("\"{}\" DESC", self.columns[*at]));
         format!("SELECT {} FROM \"{}\" ORDER BY {backwards} LIMIT 1", self.keys(""), self.name)
     }
 }
 
-/// A row to be looked up by.
-pub(crate) fn bytes(row: &Row) -> Vec<u8> {
+/// Encodes a row for use as a map key or hash input.
+pub(crate) fn row_bytes(row: &Row) -> Vec<u8> {
     let mut bytes = Vec::new();
     codec::encode_row(&mut bytes, row);
     bytes
 }
 
-/// A row as every engine has it: SQLite has no booleans.
-pub(crate) fn plain(row: &Row) -> Row {
+/// Normalizes a row across engines: SQLite has no booleans.
+pub(crate) fn normalize(row: &Row) -> Row {
     let value = |value: &Value| match value {
-        Value::Bool(is) => Value::Int(i64::from(*is)),
+        Value::Bool(flag) => Value::Int(i64::from(*flag)),
         other => other.clone(),
     };
     Row::from(row.values().iter().map(value).collect::<Vec<_>>())
 }
 
-fn list<T>(of: &[T], text: impl Fn(&T) -> String) -> String {
-    of.iter().map(text).collect::<Vec<_>>().join(", ")
+fn list<T>(items: &[T], text: impl Fn(&T) -> String) -> String {
+    items.iter().map(text).collect::<Vec<_>>().join(", ")
 }
 
 #[cfg(test)]
@@ -137,20 +139,20 @@ mod tests {
     }
 
     #[test]
-    fn a_table_is_read_by_its_key_in_the_keys_order() {
-        let made = tables(
+    fn range_query_uses_primary_key_order() {
+        let result = tables(
             "CREATE TABLE t (b TEXT, x BLOB, a INTEGER, PRIMARY KEY (a, b)); CREATE TABLE sw_meta (n)",
         );
-        let table = &made.unwrap()[0];
+        let table = &result.unwrap()[0];
         assert_eq!(
-            table.part(true, true),
+            table.select_range(true, true),
             r#"SELECT "b", "x", "a" FROM "t" WHERE ("a", "b") > ($1, $2) AND ("a", "b") <= ($3, $4) ORDER BY "a", "b""#
         );
-        assert_eq!(table.part(false, false), r#"SELECT "b", "x", "a" FROM "t"  ORDER BY "a", "b""#);
+        assert_eq!(table.select_range(false, false), r#"SELECT "b", "x", "a" FROM "t"  ORDER BY "a", "b""#);
     }
 
     #[test]
-    fn a_table_without_a_key_is_named() {
+    fn table_without_primary_key_is_reported() {
         assert_eq!(tables("CREATE TABLE t (a INTEGER)").unwrap_err(), "t");
     }
 }

@@ -1,47 +1,51 @@
-//! How much time writers get between the steps of a move that they would outrun.
+//! Adaptive write throttling: how much time writers get between the steps of a move that they would otherwise
+//! outpace.
 //!
-//! No fixed share does: the same writers add more in it when their batches are large, or the target is slow.
+//! No fixed share works, because the same writers add more when their batches are large or the target is
+//! slow.
 
 use std::time::Duration;
 
-/// Writers get at most this part of the time that they waited.
-const PART_MIN: u32 = 2;
-/// And at least this one: of a step of 100 ms, about as long as they take to find the lock free.
-const PART_MAX: u32 = 64;
+/// Writers get at most their blocked time divided by this.
+const DIVISOR_MIN: u32 = 2;
+/// Writers get at least their blocked time divided by this. For a 100 ms step, that is about the time they
+/// need to find the lock free.
+const DIVISOR_MAX: u32 = 64;
 
-/// Halves the writers' time while they add more than half of what a step moves, and doubles it while twice as much would do.
+/// Halves the writers' time while they add more than half of what a step moves, and doubles it while they add
+/// at most a quarter.
 pub(super) struct Throttle {
-    part: u32,
-    /// The backlog when they were last let go.
-    left: Option<u64>,
+    divisor: u32,
+    /// The backlog when writers were last released.
+    last_backlog: Option<u64>,
     /// Rows that the last step moved.
     moved: u64,
 }
 
 impl Default for Throttle {
     fn default() -> Throttle {
-        Throttle { part: PART_MIN, left: None, moved: 0 }
+        Throttle { divisor: DIVISOR_MIN, last_backlog: None, moved: 0 }
     }
 }
 
 impl Throttle {
-    /// Writers wait from now on, and have brought the backlog to this.
-    pub(super) fn hold(&mut self, backlog: u64) {
-        match self.left.map(|left| backlog.saturating_sub(left)) {
-            Some(added) if added > self.moved / 2 => self.part = (self.part * 2).min(PART_MAX),
-            Some(added) if added <= self.moved / 4 => self.part = (self.part / 2).max(PART_MIN),
+    /// Called when writers are blocked, with the current backlog.
+    pub(super) fn on_block(&mut self, backlog: u64) {
+        match self.last_backlog.map(|last_backlog| backlog.saturating_sub(last_backlog)) {
+            Some(added) if added > self.moved / 2 => self.divisor = (self.divisor * 2).min(DIVISOR_MAX),
+            Some(added) if added <= self.moved / 4 => self.divisor = (self.divisor / 2).max(DIVISOR_MIN),
             _ => {}
         }
     }
 
-    /// They go on, after so many rows were moved and this backlog is left.
-    pub(super) fn release(&mut self, moved: u64, backlog: u64) {
-        (self.moved, self.left) = (moved, Some(backlog));
+    /// Called when writers are released, with the rows moved and the remaining backlog.
+    pub(super) fn on_release(&mut self, moved: u64, backlog: u64) {
+        (self.moved, self.last_backlog) = (moved, Some(backlog));
     }
 
-    /// How long they have to themselves after they waited so long.
-    pub(super) fn rest(&self, waited: Duration) -> Duration {
-        waited / self.part
+    /// How long writers may run after being blocked for `blocked`.
+    pub(super) fn writer_time(&self, blocked: Duration) -> Duration {
+        blocked / self.divisor
     }
 }
 
@@ -52,20 +56,20 @@ mod tests {
 
     const STEP: Duration = Duration::from_millis(128);
 
-    /// Steps until a backlog of 25 steps is worked off beside writers who add so many changes a millisecond.
+    /// The steps needed to drain a backlog of 25 steps while writers add `rate` changes per millisecond.
     fn steps(throttle: &mut Throttle, rate: u64, moved: u64) -> Option<u64> {
         let mut backlog = 25 * moved;
         (1..limits::CATCH_UP_STEPS_MAX).find(|_| {
-            backlog += rate * throttle.rest(STEP).as_millis() as u64;
-            throttle.hold(backlog);
+            backlog += rate * throttle.writer_time(STEP).as_millis() as u64;
+            throttle.on_block(backlog);
             backlog = backlog.saturating_sub(moved);
-            throttle.release(moved, backlog);
+            throttle.on_release(moved, backlog);
             backlog == 0
         })
     }
 
     #[test]
-    fn slow_and_fast_writers_are_caught_up_with() {
+    fn catches_up_with_slow_and_fast_writers() {
         for (rate, moved) in [(0, 2000), (30, 2000), (125, 2000), (500, 2000), (12, 500)] {
             let steps = steps(&mut Throttle::default(), rate, moved);
             assert!(steps.is_some_and(|steps| steps < 150), "{rate}: {steps:?}");
@@ -73,11 +77,11 @@ mod tests {
     }
 
     #[test]
-    fn writers_who_calm_down_get_their_time_back() {
+    fn writers_regain_time_when_their_rate_drops() {
         let mut throttle = Throttle::default();
         steps(&mut throttle, 500, 2000);
-        assert_eq!(throttle.rest(STEP), STEP / PART_MAX);
+        assert_eq!(throttle.writer_time(STEP), STEP / DIVISOR_MAX);
         steps(&mut throttle, 10, 2000);
-        assert_eq!(throttle.rest(STEP), STEP / PART_MIN);
+        assert_eq!(throttle.writer_time(STEP), STEP / DIVISOR_MIN);
     }
 }

@@ -1,7 +1,8 @@
-//! Reading all that a place holds: whether it can be read, belongs there, and is the same as elsewhere.
+//! Verifies a data directory or database: that every row is readable and in the right shard, with a checksum
+//! per table.
 //!
-//! Each table gets a sum over its rows that does not depend on the engine or on the order in which they lie. So two places
-//! hold the same when their sums are the same, without a connection between them.
+//! The checksum depends on neither the engine nor the row order, so two locations can be compared without a
+//! connection between them.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -12,145 +13,147 @@ use seawall_policy::Clock;
 use seawall_policy::placement::hash;
 use seawall_policy::placement::spread::Shards;
 
-use super::file::File;
+use super::file::SqliteSource;
 use super::source::Source;
-use super::table::{Table, bytes, plain};
+use super::table::{Table, normalize, row_bytes};
 use super::{MoveError, forward, spread};
 use crate::files::Migration;
 use crate::limits;
-use crate::sql::postgres::{self, Place, Visit};
-use crate::sql::schema::{Said, TABLES};
-use crate::sql::{dialect, own, sqlite};
+use crate::sql::postgres::{self, BulkConnection, SchemaLocation};
+use crate::sql::schema::{ShardMeta, TABLES};
+use crate::sql::{dialect, sqlite, statements};
 use crate::value::{Row, Rows};
 
-/// What one table holds.
+/// The row count and checksum of one table.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Sum {
+pub struct TableChecksum {
     /// The shard: `links-0`.
     pub shard: String,
     /// The table.
     pub table: String,
-    /// Its rows.
+    /// The number of rows.
     pub rows: u64,
-    /// The sum of their hashes.
+    /// The sum of the row hashes.
     pub sum: u64,
 }
 
-/// What a place holds.
+/// The result of [`verify`].
 #[derive(Debug, Default)]
-pub struct Verified {
+pub struct VerifyReport {
     /// Each table of each shard.
-    pub tables: Vec<Sum>,
-    /// What is wrong there, in words; at most a line for each table and each damage that SQLite reports.
+    pub tables: Vec<TableChecksum>,
+    /// The problems found: at most one line per table, plus one per SQLite integrity error.
     pub wrong: Vec<String>,
 }
 
-/// Reads everything that a data folder (`sqlite://DIR`) or a database (`postgres://…`) has of some sets, each shard as of one
-/// moment. Blocks; must not be called from async code.
+/// Reads all shards of the given sets in a data directory (`sqlite://DIR`) or a database (`postgres://…`),
+/// each in one snapshot. Blocks; must not be called from async code.
 ///
 /// # Errors
-/// A place that cannot be read at all.
+/// If the location cannot be read at all.
 pub fn verify(
-    place: &str,
+    location: &str,
     password_file: Option<&Path>,
     sets: &[(&'static str, &'static [Migration])],
     clock: &Arc<dyn Clock>,
-) -> Result<Verified, MoveError> {
-    let mut all = Verified::default();
-    match place.strip_prefix("sqlite://") {
-        Some(folder) => {
-            let folder = PathBuf::from(folder);
+) -> Result<VerifyReport, MoveError> {
+    let mut report = VerifyReport::default();
+    match location.strip_prefix("sqlite://") {
+        Some(dir) => {
+            let dir = PathBuf::from(dir);
             for (set, _) in sets {
                 let shard = |index: i64| format!("{set}-{index}");
-                let path = |index: i64| folder.join(format!("{}.db", shard(index)));
-                let mut there = 0;
+                let path = |index: i64| dir.join(format!("{}.db", shard(index)));
+                let mut shard_count = 0;
                 for index in (0..limits::SHARDS_MAX.into()).filter(|index| path(*index).exists()) {
-                    match file(&mut all, &shard(index), &path(index)) {
-                        // That is a finding, and the other files are still to be looked at.
+                    match verify_file(&mut report, &shard(index), &path(index)) {
+                        // Corruption is a finding; continue with the other files.
                         Err(MoveError::File(error))
                             if error.sqlite_error_code() == Some(ErrorCode::DatabaseCorrupt) =>
                         {
-                            all.wrong.push(format!("{}: {}", shard(index), sqlite::advised(&error)));
+                            report.wrong.push(format!("{}: {}", shard(index), sqlite::with_advice(&error)));
                         }
-                        shards => there = there.max(shards?),
+                        shards => shard_count = shard_count.max(shards?),
                     }
                 }
-                // A database may have only some of them, a folder has all.
-                let missing = (0..there).filter(|index| !path(*index).exists());
-                all.wrong.extend(missing.map(|index| format!("{} is missing", shard(index))));
+                // A database may hold a subset of the shards, but a directory must hold all.
+                let missing = (0..shard_count).filter(|index| !path(*index).exists());
+                report.wrong.extend(missing.map(|index| format!("{} is missing", shard(index))));
             }
         }
         None => {
-            let server = forward::server(place, password_file);
-            let server = server.map_err(|why| MoveError::Place { to: redact(place), why })?;
+            let server = forward::server(location, password_file);
+            let server = server.map_err(|reason| MoveError::Place { to: redact(location), why: reason })?;
             for (set, migrations) in sets {
                 let mut shards = postgres::shards(&server, clock, set)?;
                 shards.sort_unstable();
                 for index in shards {
-                    let place = Place { server: server.clone(), schema: format!("{set}_{index}") };
-                    schema(&mut all, &format!("{set}-{index}"), &place, migrations, clock)?;
+                    let location =
+                        SchemaLocation { server: server.clone(), schema: format!("{set}_{index}") };
+                    verify_schema(&mut report, &format!("{set}-{index}"), &location, migrations, clock)?;
                 }
             }
         }
     }
-    let is_nothing = all.tables.is_empty() && all.wrong.is_empty();
-    if is_nothing { Err(MoveError::Nothing { path: place.into() }) } else { Ok(all) }
+    let is_empty = report.tables.is_empty() && report.wrong.is_empty();
+    if is_empty { Err(MoveError::Nothing { path: location.into() }) } else { Ok(report) }
 }
 
-/// Gives how many shards the set has, as this one says.
-fn file(all: &mut Verified, shard: &str, path: &Path) -> Result<i64, MoveError> {
-    let source = File::open(path, 0)?;
-    all.wrong.extend(source.damage()?.into_iter().map(|line| format!("{shard}: {line}")));
-    let said = source.said()?;
+/// Verifies one file, and returns the set's shard count as recorded in it.
+fn verify_file(report: &mut VerifyReport, shard: &str, path: &Path) -> Result<i64, MoveError> {
+    let source = SqliteSource::open(path, 0)?;
+    report.wrong.extend(source.integrity_errors()?.into_iter().map(|line| format!("{shard}: {line}")));
+    let meta = source.meta()?;
     source.snapshot(|| {
-        all.add(shard, &said, &source.tables, |table, after| Ok(source.page(table, after, None)?.rows))
+        report.add(shard, &meta, &source.tables, |table, after| Ok(source.page(table, after, None)?.rows))
     })?;
-    Ok(said.number("shards"))
+    Ok(meta.number("shards"))
 }
 
-fn schema(
-    all: &mut Verified,
+fn verify_schema(
+    report: &mut VerifyReport,
     shard: &str,
-    place: &Place,
+    location: &SchemaLocation,
     migrations: &[Migration],
     clock: &Arc<dyn Clock>,
 ) -> Result<(), MoveError> {
-    let tables = made_by(migrations)?;
-    let mut visit = Visit::new(place, clock)?;
-    visit.define("BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY")?;
-    let said = Said::of(&visit.ask(own::SAID.text, &[])?);
-    all.add(shard, &said, &tables, |table, after| {
-        let (text, args) = (tables[table].part(after.is_some(), false), after.map_or(&[][..], Row::values));
-        Ok(visit.page(&text, args, limits::MOVE_ROWS_MAX, limits::MOVE_BYTES_MAX)?.rows)
+    let tables = tables_of(migrations)?;
+    let mut connection = BulkConnection::new(location, clock)?;
+    connection.execute("BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY")?;
+    let meta = ShardMeta::from_rows(&connection.query(statements::READ_META.text, &[])?);
+    report.add(shard, &meta, &tables, |table, after| {
+        let (text, args) =
+            (tables[table].select_range(after.is_some(), false), after.map_or(&[][..], Row::values));
+        Ok(connection.page(&text, args, limits::MOVE_ROWS_MAX, limits::MOVE_BYTES_MAX)?.rows)
     })
 }
 
-/// The tables that migrations lead to.
-fn made_by(migrations: &[Migration]) -> Result<Vec<Table>, MoveError> {
+/// The tables that `migrations` create.
+fn tables_of(migrations: &[Migration]) -> Result<Vec<Table>, MoveError> {
     let connection = Connection::open_in_memory()?;
     for sql in [TABLES].into_iter().chain(migrations.iter().map(|migration| migration.sql)) {
         connection.execute_batch(&dialect::sqlite(sql))?;
     }
-    Ok(Table::all(&connection)?.expect("tables of ours have keys"))
+    Ok(Table::all(&connection)?.expect("all our tables have a primary key"))
 }
 
-impl Verified {
-    /// Adds all tables of a shard, whose rows `page` gives in the order of their keys.
+impl VerifyReport {
+    /// Adds all tables of a shard. `page` returns their rows in key order.
     fn add(
         &mut self,
         shard: &str,
-        said: &Said,
+        meta: &ShardMeta,
         tables: &[Table],
         mut page: impl FnMut(usize, Option<&Row>) -> Result<Rows, MoveError>,
     ) -> Result<(), MoveError> {
-        let count = u32::try_from(said.number("shards")).unwrap_or(1).clamp(1, limits::SHARDS_MAX);
-        let (placed, index) = (Shards::new(spread(said), count), said.number("shard"));
+        let count = u32::try_from(meta.number("shards")).unwrap_or(1).clamp(1, limits::SHARDS_MAX);
+        let (placement, index) = (Shards::new(spread(meta), count), meta.number("shard"));
         for (number, table) in tables.iter().enumerate() {
-            // A shard that has moved has left its tables under other names.
-            let name = forward::in_use(table).to_owned();
-            let mut sum = Sum { shard: shard.to_owned(), table: name, rows: 0, sum: 0 };
+            // A moved shard's tables remain under their inactive names.
+            let name = forward::active_name(table).to_owned();
+            let mut sum = TableChecksum { shard: shard.to_owned(), table: name, rows: 0, sum: 0 };
             let hk = table.columns.iter().position(|column| column == "hk");
-            let mut strays = 0_u64;
+            let mut misplaced = 0_u64;
             let mut after: Option<Row> = None;
             loop {
                 let rows = page(number, after.as_ref())?;
@@ -158,16 +161,24 @@ impl Verified {
                 after = Some(table.key_of(end));
                 for row in &rows {
                     sum.rows += 1;
-                    sum.sum = sum.sum.wrapping_add(hash::of(&bytes(&plain(row))));
-                    let is_stray = |hk: i64| i64::from(placed.shard_of(hk)) != index;
-                    strays += u64::from(hk.and_then(|at| row.int(at).ok()).is_some_and(is_stray));
+                    sum.sum = sum.sum.wrapping_add(hash::of(&row_bytes(&normalize(row))));
+                    let is_misplaced = |hk: i64| i64::from(placement.shard_of(hk)) != index;
+                    misplaced += u64::from(hk.and_then(|at| row.int(at).ok()).is_some_and(is_misplaced));
                 }
             }
-            if strays > 0 {
-                self.wrong.push(format!("{shard}: {strays} rows of {} belong to other shards", sum.table));
+            if misplaced > 0 {
+                self.wrong.push(format!("{shard}: {misplaced} rows of {} belong to other shards", sum.table));
             }
             self.tables.push(sum);
         }
         Ok(())
     }
 }
+
+#[doc(hidden)]
+#[deprecated = "use `TableChecksum`"]
+pub type Sum = TableChecksum;
+
+#[doc(hidden)]
+#[deprecated = "use `VerifyReport`"]
+pub type Verified = VerifyReport;

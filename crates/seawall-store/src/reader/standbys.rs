@@ -1,14 +1,15 @@
-//! Reads that need not be the newest, answered by the nearest standby of a server.
+//! Serves reads that tolerate staleness from the nearest PostgreSQL standby.
 //!
-//! A standby says up to which position it has everything. That is enough for whoever reads his own writes. How old an
-//! answer is, is judged by looks at the primary ([`Looks`]): no clock of a server is trusted, and a standby that has
-//! lost its primary cannot take its own silence for news.
+//! A standby reports the position it has replayed, which is enough for read-your-writes. Staleness is
+//! measured against samples of the primary's position ([`PositionSamples`]), so no server clock is trusted,
+//! and a standby that has lost its primary does not appear up to date.
 //!
-//! After a failover a standby may have commits that the new primary never had, under positions that mean something else
-//! there. It is asked again once it follows the new one's history: each promotion begins a timeline.
+//! After a failover a standby may have commits that the new primary never had, at positions that mean
+//! something else there. It is used again once it follows the new primary's timeline (each promotion starts
+//! one).
 //!
-//! Whatever a standby cannot answer, or not as fresh as asked, goes on to the readers of the primary. Nobody waits for a
-//! connection to be made.
+//! Reads that a standby cannot serve, or not freshly enough, go to the primary's readers. No read waits for a
+//! standby connection.
 
 use std::collections::VecDeque;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -18,21 +19,21 @@ use std::time::Duration;
 
 use seawall_policy::Mono;
 
-use super::{Ask, IDLE, ReadError, What};
+use super::{IDLE_TIMEOUT, ReadError, ReadKind, ReadRequest};
 use crate::limits;
-use crate::queue::{Queue, Taken};
+use crate::queue::{Queue, TakeResult};
 use crate::shard::Core;
-use crate::sql::postgres::Reading;
+use crate::sql::postgres::ReadConnection;
 use crate::types::{Freshness, Position};
 
-/// What the standbys of a shard share.
+/// State shared by a shard's standby readers.
 pub(crate) struct Standbys {
-    reads: Queue<Ask>,
-    /// Threads that have a standby to ask.
+    reads: Queue<ReadRequest>,
+    /// The number of threads connected to a usable standby.
     ready: AtomicUsize,
-    /// The primary's; 0 until one was asked.
+    /// The primary's timeline; 0 until it has been queried.
     pub(crate) timeline: AtomicI64,
-    pub(crate) looks: Looks,
+    pub(crate) samples: PositionSamples,
 }
 
 impl Standbys {
@@ -41,16 +42,16 @@ impl Standbys {
             reads: Queue::new(limits::STANDBY_QUEUE_MAX, usize::MAX),
             ready: AtomicUsize::new(0),
             timeline: AtomicI64::new(0),
-            looks: Looks::default(),
+            samples: PositionSamples::default(),
         }
     }
 
-    /// Leaves a question to a standby.
+    /// Queues a read for a standby.
     ///
     /// # Errors
-    /// The question, when none is ready for it.
-    pub(super) fn ask(&self, ask: Ask) -> Result<(), Ask> {
-        if self.ready.load(Ordering::Acquire) == 0 { Err(ask) } else { self.reads.push(ask, 0) }
+    /// Returns the request if no standby is ready or the queue is full.
+    pub(super) fn submit(&self, request: ReadRequest) -> Result<(), ReadRequest> {
+        if self.ready.load(Ordering::Acquire) == 0 { Err(request) } else { self.reads.push(request, 0) }
     }
 
     pub(crate) fn close(&self) {
@@ -58,42 +59,42 @@ impl Standbys {
     }
 }
 
-/// When the primary was at which position: for each, the last moment at which it was still the newest.
+/// Samples of the primary's position: for each position, the last time it was still the newest.
 #[derive(Default)]
-pub(crate) struct Looks(Mutex<VecDeque<(Mono, Position)>>);
+pub(crate) struct PositionSamples(Mutex<VecDeque<(Mono, Position)>>);
 
-impl Looks {
-    /// A look that began at that moment found this position.
-    pub(crate) fn note(&self, begun: Mono, newest: Position) {
-        let mut looks = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        match looks.back_mut() {
-            Some(last) if last.1 == newest => last.0 = begun,
+impl PositionSamples {
+    /// Records that a poll started at `started` found position `newest`.
+    pub(crate) fn record(&self, started: Mono, newest: Position) {
+        let mut samples = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        match samples.back_mut() {
+            Some(last) if last.1 == newest => last.0 = started,
             last => {
-                // After a failover that lost something, positions begin to mean something else.
+                // After a failover that lost commits, positions are reused and older samples are invalid.
                 if last.is_some_and(|last| last.1 > newest) {
-                    looks.clear();
+                    samples.clear();
                 }
-                if looks.len() == limits::LOOKS_MAX {
-                    looks.pop_front();
+                if samples.len() == limits::POSITION_SAMPLES_MAX {
+                    samples.pop_front();
                 }
-                looks.push_back((begun, newest));
+                samples.push_back((started, newest));
             }
         }
     }
 
-    /// Whether nobody looks at the moment.
-    pub(crate) fn are_old(&self, now: Mono) -> bool {
-        let looks = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        looks.back().is_none_or(|(begun, _)| now.since(*begun) > 2 * limits::WATCH_EVERY)
+    /// Whether polling has stopped.
+    pub(crate) fn are_stale(&self, now: Mono) -> bool {
+        let samples = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        samples.back().is_none_or(|(started, _)| now.since(*started) > 2 * limits::WATCH_EVERY)
     }
 
-    /// How long ago an answer from this position had everything. An error says how long at least, if even that is known:
-    /// nobody remembers more.
-    fn behind(&self, at: Position, now: Mono) -> Result<Duration, Option<Duration>> {
-        let looks = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        match looks.iter().rev().find(|(_, position)| *position <= at) {
-            Some((begun, _)) => Ok(now.since(*begun)),
-            None => Err(looks.front().map(|(begun, _)| now.since(*begun))),
+    /// How long ago position `at` was last up to date. If it is older than all samples, the error has a lower
+    /// bound, if one is known.
+    fn lag(&self, at: Position, now: Mono) -> Result<Duration, Option<Duration>> {
+        let samples = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        match samples.iter().rev().find(|(_, position)| *position <= at) {
+            Some((started, _)) => Ok(now.since(*started)),
+            None => Err(samples.front().map(|(started, _)| now.since(*started))),
         }
     }
 }
@@ -101,19 +102,19 @@ impl Looks {
 /// A thread with a connection to the nearest standby.
 pub(crate) struct StandbyReader {
     core: Arc<Core>,
-    reading: Reading,
-    /// The standby's timeline, while it is asked.
+    connection: ReadConnection,
+    /// The standby's timeline, while the standby is in use.
     ready: Option<i64>,
-    /// When to connect anew.
+    /// When to reconnect.
     connect_at: Mono,
-    /// How far it was behind, and until when that is taken for granted.
-    behind: (Duration, Mono),
+    /// The last measured lag, and until when it is assumed to hold.
+    lag: (Duration, Mono),
 }
 
 impl StandbyReader {
-    pub(crate) fn new(core: &Arc<Core>, reading: Reading) -> StandbyReader {
-        let behind = (Duration::ZERO, Mono(0));
-        StandbyReader { core: core.clone(), reading, ready: None, connect_at: Mono(0), behind }
+    pub(crate) fn new(core: &Arc<Core>, connection: ReadConnection) -> StandbyReader {
+        let lag = (Duration::ZERO, Mono(0));
+        StandbyReader { core: core.clone(), connection, ready: None, connect_at: Mono(0), lag }
     }
 
     pub(crate) fn run(mut self) {
@@ -123,106 +124,110 @@ impl StandbyReader {
             if core.clock.now() >= self.connect_at {
                 self.connect(standbys);
             }
-            // Without a standby, only what nobody else would take: the primary may be gone.
+            // Without a standby, take requests only if no other thread would: the primary may be down.
             if self.ready.is_none() && standbys.ready.load(Ordering::Acquire) > 0 {
                 if standbys.reads.closes_within(self.connect_at.since(core.clock.now())) {
                     return;
                 }
                 continue;
             }
-            let patience = if self.ready.is_some() { IDLE } else { limits::STANDBY_PAUSE };
-            let asks = match standbys.reads.take(1, usize::MAX, patience) {
-                Taken::Items(asks) => asks,
-                Taken::Nothing => continue,
-                Taken::Closed => return,
+            let timeout = if self.ready.is_some() { IDLE_TIMEOUT } else { limits::STANDBY_PAUSE };
+            let requests = match standbys.reads.take(1, usize::MAX, timeout) {
+                TakeResult::Items(requests) => requests,
+                TakeResult::TimedOut => continue,
+                TakeResult::Closed => return,
             };
-            let round = AssertUnwindSafe(|| asks.into_iter().for_each(|ask| self.answer(ask, standbys)));
+            let round =
+                AssertUnwindSafe(|| requests.into_iter().for_each(|request| self.handle(request, standbys)));
             if catch_unwind(round).is_err() {
-                tracing::error!(shard = core.name, "a reader panicked; it goes on with the next question");
+                tracing::error!(shard = core.name, "reader panicked; continuing with the next request");
             }
         }
     }
 
-    /// With no question in hand: it may take seconds.
+    /// May take seconds, so it must not be called while holding a request.
     fn connect(&mut self, standbys: &Standbys) {
-        self.leave(standbys);
-        // Nobody would take these while we connect.
+        self.disconnect(standbys);
+        // No thread would serve these while this one connects.
         if standbys.ready.load(Ordering::Acquire) == 0 {
-            standbys.reads.take_all().into_iter().for_each(|ask| self.pass_on(ask));
+            standbys.reads.take_all().into_iter().for_each(|request| self.send_to_primary(request));
         }
-        let timeline = self.reading.standbys_timeline(self.core.clock.now() + limits::CONNECT_TIME_MAX);
+        let timeline = self.connection.standby_timeline(self.core.clock.now() + limits::CONNECT_TIME_MAX);
         let now = self.core.clock.now();
         match timeline {
             Ok(timeline) if timeline == standbys.timeline.load(Ordering::Acquire) => {
                 self.ready = Some(timeline);
                 let others = standbys.ready.fetch_add(1, Ordering::AcqRel) as u32;
-                // Those who connected together do not leave together.
+                // Stagger the reconnects of threads that connected together.
                 self.connect_at = now + (limits::STANDBY_KEPT_MAX - limits::STANDBY_PAUSE * others);
             }
             _ => self.connect_at = now + limits::STANDBY_PAUSE,
         }
     }
 
-    /// Asks this standby no more, until it is connected to anew.
-    fn leave(&mut self, standbys: &Standbys) {
+    /// Stops using this standby until the next connect.
+    fn disconnect(&mut self, standbys: &Standbys) {
         if self.ready.take().is_some() {
             standbys.ready.fetch_sub(1, Ordering::AcqRel);
         }
-        self.reading.disconnect();
+        self.connection.disconnect();
         self.connect_at = self.core.clock.now() + limits::STANDBY_PAUSE;
     }
 
-    fn answer(&mut self, ask: Ask, standbys: &Standbys) {
-        if ask.is_abandoned() {
+    fn handle(&mut self, request: ReadRequest, standbys: &Standbys) {
+        if request.is_abandoned() {
             return;
         }
         if self.ready != Some(standbys.timeline.load(Ordering::Acquire)) {
-            // Leaving at each question would put off connecting.
+            // Disconnecting on every request would keep postponing the reconnect.
             if self.ready.is_some() {
-                self.leave(standbys);
+                self.disconnect(standbys);
             }
             // Another thread may have become ready while this one waited.
-            return standbys.ask(ask).unwrap_or_else(|ask| self.pass_on(ask));
+            return standbys.submit(request).unwrap_or_else(|request| self.send_to_primary(request));
         }
-        let begun = self.core.clock.now();
-        let What::Rows { freshness, sql, args, .. } = &ask.what else { return self.pass_on(ask) };
-        let is_too_old = matches!(freshness, Freshness::Within(most) if self.behind.0 > *most);
-        if is_too_old && begun < self.behind.1 {
-            return self.pass_on(ask);
+        let started = self.core.clock.now();
+        let ReadKind::Rows { freshness, sql, args, .. } = &request.kind else {
+            return self.send_to_primary(request);
+        };
+        let is_too_old = matches!(freshness, Freshness::Within(lag_max) if self.lag.0 > *lag_max);
+        if is_too_old && started < self.lag.1 {
+            return self.send_to_primary(request);
         }
-        let fresh = match self.reading.rows(ask.deadline.min(begun + limits::STANDBY_TIME_MAX), sql, args) {
-            Ok(fresh) => fresh,
-            Err(error) => {
-                // The others are the question's own fault, or a table that has not arrived here yet.
-                if !matches!(error, ReadError::Invalid(_) | ReadError::TooMany) {
-                    self.leave(standbys);
+        let response =
+            match self.connection.rows(request.deadline.min(started + limits::STANDBY_TIME_MAX), sql, args) {
+                Ok(response) => response,
+                Err(error) => {
+                    // These two are caused by the request itself, or by a table that has not been replicated yet.
+                    if !matches!(error, ReadError::Invalid(_) | ReadError::TooMany) {
+                        self.disconnect(standbys);
+                    }
+                    return self.send_to_primary(request);
                 }
-                return self.pass_on(ask);
-            }
-        };
-        let behind = standbys.looks.behind(fresh.at, begun);
-        if let Ok(behind) | Err(Some(behind)) = behind {
-            self.core.metrics.standby_lag_seconds.observe(behind.as_secs_f64());
+            };
+        let lag = standbys.samples.lag(response.at, started);
+        if let Ok(lag) | Err(Some(lag)) = lag {
+            self.core.metrics.standby_lag_seconds.observe(lag.as_secs_f64());
         }
-        self.behind = (behind.unwrap_or(Duration::MAX), begun + limits::STANDBY_PAUSE);
-        let is_as_asked = match *freshness {
-            Freshness::Within(most) => self.behind.0 <= most,
-            other => fresh.at >= other.at_least(),
+        self.lag = (lag.unwrap_or(Duration::MAX), started + limits::STANDBY_PAUSE);
+        let is_fresh_enough = match *freshness {
+            Freshness::Within(lag_max) => self.lag.0 <= lag_max,
+            other => response.at >= other.at_least(),
         };
-        if !is_as_asked {
-            return self.pass_on(ask);
+        if !is_fresh_enough {
+            return self.send_to_primary(request);
         }
         self.core.metrics.standby_reads.inc();
-        if let What::Rows { reply, .. } = ask.what {
-            // Whoever stopped waiting needs no answer.
-            let _ = reply.send(Ok(fresh));
+        if let ReadKind::Rows { reply, .. } = request.kind {
+            // The send fails only if the caller has stopped waiting.
+            let _ = reply.send(Ok(response));
         }
     }
 
-    /// To the readers of the primary.
-    fn pass_on(&self, ask: Ask) {
-        if let Err(ask) = self.core.reads.push(ask, 0) {
-            ask.refuse(ReadError::Busy);
+    /// Passes the request to the primary's readers.
+    fn send_to_primary(&self, request: ReadRequest) {
+        if let Err(request) = self.core.reads.push(request, 0) {
+            request.reject(ReadError::Busy);
         }
     }
 }
@@ -238,32 +243,32 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_is_as_old_as_the_last_moment_at_which_nothing_was_newer() {
-        let looks = Looks::default();
-        assert_eq!(looks.behind(Position(9), NOW), Err(None));
+    fn lag_is_time_since_position_was_last_newest() {
+        let samples = PositionSamples::default();
+        assert_eq!(samples.lag(Position(9), NOW), Err(None));
         for (moment, position) in [(10, 5), (20, 5), (30, 7), (40, 7), (50, 8)] {
-            looks.note(Mono(moment), Position(position));
+            samples.record(Mono(moment), Position(position));
         }
-        for (at, behind) in [(5, 80), (6, 80), (7, 60), (8, 50), (9, 50)] {
-            assert_eq!(looks.behind(Position(at), NOW), Ok(nanos(behind)), "{at}");
+        for (at, lag) in [(5, 80), (6, 80), (7, 60), (8, 50), (9, 50)] {
+            assert_eq!(samples.lag(Position(at), NOW), Ok(nanos(lag)), "{at}");
         }
-        assert_eq!(looks.behind(Position(4), NOW), Err(Some(nanos(80))), "at least");
+        assert_eq!(samples.lag(Position(4), NOW), Err(Some(nanos(80))), "at least");
     }
 
     #[test]
-    fn positions_that_went_back_say_nothing_of_those_before() {
-        let looks = Looks::default();
-        looks.note(Mono(10), Position(5));
-        looks.note(Mono(20), Position(9));
-        looks.note(Mono(30), Position(7));
-        assert_eq!(looks.behind(Position(6), NOW), Err(Some(nanos(70))));
-        assert_eq!(looks.behind(Position(7), NOW), Ok(nanos(70)));
+    fn position_going_backwards_clears_samples() {
+        let samples = PositionSamples::default();
+        samples.record(Mono(10), Position(5));
+        samples.record(Mono(20), Position(9));
+        samples.record(Mono(30), Position(7));
+        assert_eq!(samples.lag(Position(6), NOW), Err(Some(nanos(70))));
+        assert_eq!(samples.lag(Position(7), NOW), Ok(nanos(70)));
     }
 
     #[test]
-    fn however_long_it_writes_only_so_much_is_remembered() {
-        let looks = Looks::default();
-        (0..10 * limits::LOOKS_MAX as u64).for_each(|n| looks.note(Mono(n), Position(n)));
-        assert_eq!(looks.0.lock().unwrap().len(), limits::LOOKS_MAX);
+    fn sample_count_is_bounded() {
+        let samples = PositionSamples::default();
+        (0..10 * limits::POSITION_SAMPLES_MAX as u64).for_each(|n| samples.record(Mono(n), Position(n)));
+        assert_eq!(samples.0.lock().unwrap().len(), limits::POSITION_SAMPLES_MAX);
     }
 }

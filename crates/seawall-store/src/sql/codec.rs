@@ -1,16 +1,16 @@
-//! Rows as bytes, for the answers kept with idempotency keys.
+//! Binary encoding of rows, for the results stored with idempotency keys.
 //!
-//! Format 1: a byte 1, then per statement a count of rows, per row a count of values, per value a tag
-//! and its content. Counts and lengths are u32, numbers 8 bytes, everything little-endian.
+//! Format 1: the byte 1, then a row count per statement, a value count per row, and a tag and content per
+//! value. Counts and lengths are u32, numbers are 8 bytes, all little-endian.
 
 use crate::value::{Row, Rows, Value};
 
 const FORMAT: u8 = 1;
 
-pub(crate) fn encode(all: &[Rows]) -> Vec<u8> {
+pub(crate) fn encode(results: &[Rows]) -> Vec<u8> {
     let mut out = vec![FORMAT];
-    count(&mut out, all.len());
-    for rows in all {
+    count(&mut out, results.len());
+    for rows in results {
         count(&mut out, rows.len());
         for row in rows {
             encode_row(&mut out, row);
@@ -19,7 +19,7 @@ pub(crate) fn encode(all: &[Rows]) -> Vec<u8> {
     out
 }
 
-/// One row: the same bytes for the same values.
+/// Encodes one row. Equal values give equal bytes.
 pub(crate) fn encode_row(out: &mut Vec<u8>, row: &Row) {
     count(out, row.values().len());
     for value in row.values() {
@@ -51,53 +51,53 @@ fn encode_value(out: &mut Vec<u8>, value: &Value) {
 }
 
 fn count(out: &mut Vec<u8>, n: usize) {
-    let n = u32::try_from(n).expect("an answer is bounded far below 4 GiB");
+    let n = u32::try_from(n).expect("results are limited to far less than 4 GiB");
     out.extend_from_slice(&n.to_le_bytes());
 }
 
-/// `None` for bytes this build did not write and does not know.
+/// Returns `None` for malformed input or an unknown format.
 pub(crate) fn decode(bytes: &[u8]) -> Option<Vec<Rows>> {
-    let mut from = bytes.strip_prefix(&[FORMAT])?;
-    let from = &mut from;
-    let mut all = Vec::new();
-    for _ in 0..take_count(from)? {
+    let mut input = bytes.strip_prefix(&[FORMAT])?;
+    let input = &mut input;
+    let mut results = Vec::new();
+    for _ in 0..take_count(input)? {
         let mut rows = Vec::new();
-        for _ in 0..take_count(from)? {
-            let values = (0..take_count(from)?).map(|_| decode_value(from)).collect::<Option<Vec<_>>>()?;
+        for _ in 0..take_count(input)? {
+            let values = (0..take_count(input)?).map(|_| decode_value(input)).collect::<Option<Vec<_>>>()?;
             rows.push(Row::from(values));
         }
-        all.push(rows);
+        results.push(rows);
     }
-    from.is_empty().then_some(all)
+    input.is_empty().then_some(results)
 }
 
-fn decode_value(from: &mut &[u8]) -> Option<Value> {
-    let tag = take(from, 1)?[0];
+fn decode_value(input: &mut &[u8]) -> Option<Value> {
+    let tag = take(input, 1)?[0];
     Some(match tag {
         0 => Value::Null,
-        1 => Value::Int(i64::from_le_bytes(take(from, 8)?.try_into().ok()?)),
-        2 => Value::Real(f64::from_le_bytes(take(from, 8)?.try_into().ok()?)),
+        1 => Value::Int(i64::from_le_bytes(take(input, 8)?.try_into().ok()?)),
+        2 => Value::Real(f64::from_le_bytes(take(input, 8)?.try_into().ok()?)),
         3 => {
-            let len = take_count(from)?;
-            Value::Text(String::from_utf8(take(from, len)?.to_vec()).ok()?)
+            let len = take_count(input)?;
+            Value::Text(String::from_utf8(take(input, len)?.to_vec()).ok()?)
         }
         4 => {
-            let len = take_count(from)?;
-            Value::Blob(take(from, len)?.to_vec())
+            let len = take_count(input)?;
+            Value::Blob(take(input, len)?.to_vec())
         }
-        5 => Value::Bool(take(from, 1)?[0] == 1),
+        5 => Value::Bool(take(input, 1)?[0] == 1),
         _ => return None,
     })
 }
 
-fn take<'a>(from: &mut &'a [u8], n: usize) -> Option<&'a [u8]> {
-    let (taken, rest) = from.split_at_checked(n)?;
-    *from = rest;
+fn take<'a>(input: &mut &'a [u8], n: usize) -> Option<&'a [u8]> {
+    let (taken, rest) = input.split_at_checked(n)?;
+    *input = rest;
     Some(taken)
 }
 
-fn take_count(from: &mut &[u8]) -> Option<usize> {
-    Some(u32::from_le_bytes(take(from, 4)?.try_into().ok()?) as usize)
+fn take_count(input: &mut &[u8]) -> Option<usize> {
+    Some(u32::from_le_bytes(take(input, 4)?.try_into().ok()?) as usize)
 }
 
 #[cfg(test)]
@@ -118,19 +118,19 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_goes_in_comes_out(
-            all in proptest::collection::vec(
+        fn encode_decode_round_trip(
+            results in proptest::collection::vec(
                 proptest::collection::vec(proptest::collection::vec(value(), 0..4).prop_map(Row::from), 0..4),
                 0..4,
             )
         ) {
-            prop_assert_eq!(decode(&encode(&all)), Some(all));
+            prop_assert_eq!(decode(&encode(&results)), Some(results));
         }
 
         #[test]
-        fn foreign_bytes_are_refused_without_a_panic(bytes in proptest::collection::vec(0u8..6, 0..60)) {
-            if let Some(all) = decode(&bytes) {
-                prop_assert_eq!(encode(&all), bytes);
+        fn arbitrary_bytes_never_panic(bytes in proptest::collection::vec(0u8..6, 0..60)) {
+            if let Some(results) = decode(&bytes) {
+                prop_assert_eq!(encode(&results), bytes);
             }
         }
     }

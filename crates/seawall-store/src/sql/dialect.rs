@@ -1,17 +1,17 @@
-//! From the portable table definitions to each engine's.
+//! Translates portable table definitions into each engine's dialect.
 //!
-//! Systems write BIGINT, DOUBLE PRECISION, TEXT, BYTEA (or BLOB) and BOOLEAN. SQLite would accept nearly
-//! any word there and then store anything in any column; STRICT tables check, but know only their own
-//! five words. So the types are translated and STRICT is added to every table.
+//! Systems use BIGINT, DOUBLE PRECISION, TEXT, BYTEA (or BLOB) and BOOLEAN. SQLite accepts almost any type
+//! name and then stores anything in any column. STRICT tables check types but know only five names, so the
+//! types are translated and every table is made STRICT.
 //!
-//! PostgreSQL knows these types, but sorts text by the rules of a language, which differ between machines; SQLite
-//! sorts by bytes. So every column of text is told to.
+//! PostgreSQL knows these types, but sorts text by a locale that differs between machines, while SQLite sorts
+//! by bytes. Every text column therefore gets `COLLATE "C"`.
 //!
 //! Statements that read or change rows need no translation.
 
-/// What a piece of SQL text is, as far as translating needs to know.
+/// The token kinds that translation distinguishes.
 #[derive(Clone, Copy, PartialEq)]
-enum Piece {
+enum Token {
     Word,
     /// A quoted string or name, or a comment: copied as it is.
     Opaque,
@@ -23,12 +23,12 @@ pub(crate) fn sqlite(portable: &str) -> String {
     let mut out = String::with_capacity(portable.len() + 64);
     let mut statement: Vec<String> = Vec::new();
     let mut double_at = None;
-    for (piece, text) in pieces(portable) {
-        if piece == Piece::Opaque {
+    for (token, text) in tokenize(portable) {
+        if token == Token::Opaque {
             out.push_str(text);
             continue;
         }
-        if piece == Piece::Word {
+        if token == Token::Word {
             let word = text.to_ascii_uppercase();
             match (word.as_str(), double_at.take()) {
                 ("BIGINT" | "BOOLEAN", _) => out.push_str("INTEGER"),
@@ -44,11 +44,11 @@ pub(crate) fn sqlite(portable: &str) -> String {
             continue;
         }
         if text == ";" {
-            end(&mut out, &mut statement);
+            end_statement(&mut out, &mut statement);
         }
         out.push_str(text);
     }
-    end(&mut out, &mut statement);
+    end_statement(&mut out, &mut statement);
     out
 }
 
@@ -56,31 +56,31 @@ pub(crate) fn sqlite(portable: &str) -> String {
 pub(crate) fn postgres(portable: &str) -> String {
     let mut out = String::with_capacity(portable.len() + 64);
     let mut statement: Vec<String> = Vec::new();
-    // A type stands behind a name, a name behind a comma or a parenthesis: a column may be called text.
-    let mut is_behind_word = false;
-    for (piece, text) in pieces(portable) {
-        let word = if piece == Piece::Word { text.to_ascii_uppercase() } else { String::new() };
+    // A type follows a name, while a name follows a comma or parenthesis. This allows a column named `text`.
+    let mut follows_word = false;
+    for (token, text) in tokenize(portable) {
+        let word = if token == Token::Word { text.to_ascii_uppercase() } else { String::new() };
         let is_table = statement.get(1).is_some_and(|second| second == "TABLE");
         match word.as_str() {
-            "TEXT" if is_table && is_behind_word => out.push_str("TEXT COLLATE \"C\""),
-            "BLOB" if is_table && is_behind_word => out.push_str("BYTEA"),
+            "TEXT" if is_table && follows_word => out.push_str("TEXT COLLATE \"C\""),
+            "BLOB" if is_table && follows_word => out.push_str("BYTEA"),
             _ => out.push_str(text),
         }
-        match piece {
-            Piece::Word => {
+        match token {
+            Token::Word => {
                 statement.push(word);
-                is_behind_word = true;
+                follows_word = true;
             }
-            Piece::Opaque => is_behind_word |= text.starts_with('"'),
-            Piece::Other if text == ";" => statement.clear(),
-            Piece::Other => is_behind_word &= text.trim().is_empty(),
+            Token::Opaque => follows_word |= text.starts_with('"'),
+            Token::Other if text == ";" => statement.clear(),
+            Token::Other => follows_word &= text.trim().is_empty(),
         }
     }
     out
 }
 
-/// At the end of a statement: a table that is not yet STRICT becomes so.
-fn end(out: &mut String, statement: &mut Vec<String>) {
+/// Ends a statement, making a table STRICT if it is not already.
+fn end_statement(out: &mut String, statement: &mut Vec<String>) {
     let is_table =
         statement.first().is_some_and(|w| w == "CREATE") && statement.contains(&"TABLE".to_owned());
     if is_table && !statement.contains(&"STRICT".to_owned()) {
@@ -90,21 +90,21 @@ fn end(out: &mut String, statement: &mut Vec<String>) {
     statement.clear();
 }
 
-fn pieces(text: &str) -> impl Iterator<Item = (Piece, &str)> {
+fn tokenize(text: &str) -> impl Iterator<Item = (Token, &str)> {
     let mut rest = text;
     std::iter::from_fn(move || {
         let first = rest.chars().next()?;
         let is_word = |c: char| c.is_alphanumeric() || c == '_';
-        let (piece, len) = match first {
-            '\'' | '"' => (Piece::Opaque, rest[1..].find(first).map_or(rest.len(), |i| i + 2)),
-            '-' if rest.starts_with("--") => (Piece::Opaque, rest.find('\n').unwrap_or(rest.len())),
-            '/' if rest.starts_with("/*") => (Piece::Opaque, rest.find("*/").map_or(rest.len(), |i| i + 2)),
-            c if is_word(c) => (Piece::Word, rest.find(|c| !is_word(c)).unwrap_or(rest.len())),
-            c => (Piece::Other, c.len_utf8()),
+        let (token, len) = match first {
+            '\'' | '"' => (Token::Opaque, rest[1..].find(first).map_or(rest.len(), |i| i + 2)),
+            '-' if rest.starts_with("--") => (Token::Opaque, rest.find('\n').unwrap_or(rest.len())),
+            '/' if rest.starts_with("/*") => (Token::Opaque, rest.find("*/").map_or(rest.len(), |i| i + 2)),
+            c if is_word(c) => (Token::Word, rest.find(|c| !is_word(c)).unwrap_or(rest.len())),
+            c => (Token::Other, c.len_utf8()),
         };
         let (text, after) = rest.split_at(len);
         rest = after;
-        Some((piece, text))
+        Some((token, text))
     })
 }
 
@@ -113,7 +113,7 @@ mod tests {
     use super::{postgres, sqlite};
 
     #[test]
-    fn portable_types_become_sqlites_and_tables_strict() {
+    fn sqlite_translates_types_and_adds_strict() {
         assert_eq!(
             sqlite("CREATE TABLE t (a BIGINT NOT NULL, b Double  Precision, c BYTEA, d boolean, e TEXT);"),
             "CREATE TABLE t (a INTEGER NOT NULL, b REAL, c BLOB, d INTEGER, e TEXT)\nSTRICT;"
@@ -121,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn every_table_of_several_and_no_index_becomes_strict() {
+    fn sqlite_adds_strict_to_every_table_but_no_index() {
         assert_eq!(
             sqlite("CREATE TABLE a (x BIGINT); CREATE INDEX i ON a (x);\ncreate table b (y TEXT) -- last"),
             "CREATE TABLE a (x INTEGER)\nSTRICT; CREATE INDEX i ON a (x);\ncreate table b (y TEXT) -- last\nSTRICT"
@@ -129,14 +129,14 @@ mod tests {
     }
 
     #[test]
-    fn what_is_quoted_or_commented_stays() {
+    fn quoted_text_and_comments_are_unchanged() {
         let same = "INSERT INTO t VALUES ('BIGINT; it''s', \"BYTEA\") /* BOOLEAN; */ -- BIGINT;\n";
         assert_eq!(sqlite(same), same);
         assert_eq!(sqlite("CREATE TABLE t (a ANY) STRICT"), "CREATE TABLE t (a ANY) STRICT");
     }
 
     #[test]
-    fn postgresql_sorts_text_by_bytes_and_calls_blobs_bytea() {
+    fn postgres_adds_byte_collation_and_translates_blob() {
         assert_eq!(
             postgres(
                 "CREATE TABLE t (a TEXT NOT NULL, -- of text\n text TEXT, b BLOB); ALTER TABLE t ADD c text"

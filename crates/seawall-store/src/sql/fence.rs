@@ -1,46 +1,49 @@
-//! The two epochs, and the one place a shard's order of commits comes from.
+//! Fencing with shard and owner epochs, and the allocation of commit positions.
 //!
-//! `UPDATE sw_shard … WHERE epoch = e` is fence, sequence and commit order in one statement: it runs
-//! first in every transaction, so whoever holds the row decides who comes next, and a writer of an
-//! older reign finds no row. The owner's epoch is checked per batch in the same transaction: a lease
-//! alone only says who should write, the epoch in the data decides whose write lands.
+//! `UPDATE sw_shard … WHERE epoch = e` checks the fence, allocates positions and orders commits in one
+//! statement. It runs first in every transaction, so the row lock serializes writers, and a writer with an
+//! older epoch matches no row. The owner's epoch is checked per batch in the same transaction: a lease only
+//! says which process should write, while the stored epoch decides whose write commits.
 
 use rusqlite::{Connection, OptionalExtension, params};
 
-use super::own;
-use crate::types::{Epoch, Expect, Op, Owned, Position, Sql};
+use super::statements;
+use crate::types::{Epoch, Expect, Op, OwnerEpoch, Position, Sql};
 use crate::value::Value;
 
-/// Takes `n` positions for a writer of `epoch`. The inner error is the epoch that may write.
+/// Allocates `n` positions for a writer at `epoch`. The inner error is the current epoch.
 pub(crate) fn advance(connection: &Connection, epoch: Epoch, n: u64) -> rusqlite::Result<Result<u64, Epoch>> {
-    let taken = connection
-        .prepare_cached(own::ADVANCE.text)?
+    let last_seq = connection
+        .prepare_cached(statements::ADVANCE.text)?
         .query_row(params![n as i64, epoch.to_sql()], |row| row.get::<_, i64>(0))
         .optional()?;
-    match taken {
+    match last_seq {
         Some(seq) => Ok(Ok(seq as u64)),
         None => shard_epoch(connection).map(Err),
     }
 }
 
-/// The epoch that may write to this shard.
+/// The shard's current epoch.
 pub(crate) fn shard_epoch(connection: &Connection) -> rusqlite::Result<Epoch> {
     connection
-        .prepare_cached(own::EPOCH.text)?
+        .prepare_cached(statements::EPOCH.text)?
         .query_row([], |row| row.get::<_, i64>(0))
         .map(|epoch| Epoch(epoch as u64))
 }
 
-/// Whether the owner still speaks for its scope. The error is the epoch that does; 0 if nobody has
-/// ever claimed it.
-pub(crate) fn check_owner(connection: &Connection, owned: &Owned) -> rusqlite::Result<Result<(), Epoch>> {
+/// Checks that the owner still holds its scope. The inner error is the current epoch, or 0 if the scope was
+/// never claimed.
+pub(crate) fn check_owner(
+    connection: &Connection,
+    owner: &OwnerEpoch,
+) -> rusqlite::Result<Result<(), Epoch>> {
     let current = connection
-        .prepare_cached(own::OWNER.text)?
-        .query_row([&owned.scope], |row| row.get::<_, i64>(0))
+        .prepare_cached(statements::OWNER_EPOCH.text)?
+        .query_row([&owner.scope], |row| row.get::<_, i64>(0))
         .optional()?
         .map(|epoch| Epoch(epoch as u64));
     Ok(match current {
-        Some(epoch) if epoch == owned.epoch => Ok(()),
+        Some(epoch) if epoch == owner.epoch => Ok(()),
         other => Err(other.unwrap_or_default()),
     })
 }
@@ -51,7 +54,7 @@ const CLAIM: Sql = Sql {
            ON CONFLICT (scope) DO UPDATE SET epoch = sw_owner.epoch + 1 RETURNING epoch",
 };
 
-/// Takes a scope over: returns its next epoch.
+/// A statement that claims a scope and returns its new epoch.
 pub(crate) fn claim(scope: &str) -> Op {
     op(&CLAIM, vec![scope.into()])
 }
@@ -62,16 +65,16 @@ const FENCE: Sql = Sql {
            ON CONFLICT (scope) DO UPDATE SET epoch = $2 WHERE sw_owner.epoch <= $2 RETURNING epoch",
 };
 
-/// Raises an owner's epoch, never lowers it: touches no row where a higher one stands.
+/// A statement that raises an owner's epoch. It matches no row if the current epoch is higher.
 pub(crate) fn fence_owner(scope: &str, to: Epoch) -> Op {
     op(&FENCE, vec![scope.into(), to.to_sql().into()])
 }
 
-/// Raises the shard's epoch, never lowers it. A transaction of its own, because a batch that shares one
-/// with it would be committed after the fence it did not pass. The inner error is a higher epoch.
+/// Raises the shard's epoch, but never lowers it. Needs its own transaction, or a batch sharing it would
+/// commit after a fence that it never passed. The inner error is the higher current epoch.
 pub(crate) fn fence_shard(connection: &Connection, to: Epoch) -> rusqlite::Result<Result<Position, Epoch>> {
     let raised = connection
-        .prepare_cached(own::RAISE.text)?
+        .prepare_cached(statements::RAISE_EPOCH.text)?
         .query_row([to.to_sql()], |row| row.get::<_, i64>(0))
         .optional()?;
     match raised {

@@ -1,44 +1,43 @@
-//! One batch inside a group's transaction.
+//! Applies one batch inside a group's SQLite transaction.
 //!
-//! A SAVEPOINT around each batch undoes a broken one alone. Order: the idempotency key first, because a
-//! retry of something that is done deserves its answer even if its owner has been fenced since; then the
-//! owner's epoch; then the statements; then what to tell. Nothing here is answered: that is the
-//! writer's, after COMMIT.
+//! A SAVEPOINT around each batch lets a failing one roll back alone. The idempotency key is checked first, so
+//! that a retry of a committed batch gets its result even if its owner has since been fenced. The owner's
+//! epoch, the statements and the events follow. The writer sends the replies, after COMMIT.
 
 use std::borrow::Cow;
 
 use rusqlite::{Connection, OptionalExtension, params};
 use seawall_policy::Wall;
 
-use super::{Room, codec, fence, own, sqlite};
-use crate::types::{Batch, Event, Expect, Idem, Position, Why, Written};
+use super::{ResultBudget, codec, fence, sqlite, statements};
+use crate::types::{Batch, Event, Expect, IdempotencyKey, Position, RejectReason, WriteOutcome};
 use crate::value::{Rows, Value};
 
-/// Why the whole transaction cannot go on.
+/// An error that aborts the whole transaction.
 #[derive(Debug)]
-pub(crate) struct Broken(pub(crate) rusqlite::Error);
+pub(crate) struct TransactionError(pub(crate) rusqlite::Error);
 
-impl From<rusqlite::Error> for Broken {
-    fn from(error: rusqlite::Error) -> Broken {
-        Broken(error)
+impl From<rusqlite::Error> for TransactionError {
+    fn from(error: rusqlite::Error) -> TransactionError {
+        TransactionError(error)
     }
 }
 
-/// How one batch failed: by itself, or taking the transaction with it.
-enum Stop {
-    Why(Why),
-    Broken(Broken),
+/// How a batch failed: alone, or aborting the transaction.
+enum BatchError {
+    Rejected(RejectReason),
+    Aborted(TransactionError),
 }
 
-impl From<rusqlite::Error> for Stop {
-    fn from(error: rusqlite::Error) -> Stop {
-        Stop::Broken(Broken(error))
+impl From<rusqlite::Error> for BatchError {
+    fn from(error: rusqlite::Error) -> BatchError {
+        BatchError::Aborted(TransactionError(error))
     }
 }
 
-impl From<Why> for Stop {
-    fn from(why: Why) -> Stop {
-        Stop::Why(why)
+impl From<RejectReason> for BatchError {
+    fn from(reason: RejectReason) -> BatchError {
+        BatchError::Rejected(reason)
     }
 }
 
@@ -49,24 +48,24 @@ pub(crate) fn apply(
     before: Position,
     at: Position,
     wall: Wall,
-) -> Result<Written, Broken> {
-    if let Some(idem) = &batch.key
-        && let Some(answer) = known(connection, idem)?
+) -> Result<WriteOutcome, TransactionError> {
+    if let Some(idempotency_key) = &batch.key
+        && let Some(outcome) = find_stored_outcome(connection, idempotency_key)?
     {
-        return Ok(answer);
+        return Ok(outcome);
     }
     connection.prepare_cached("SAVEPOINT batch")?.execute([])?;
     match attempt(connection, batch, before, at, wall) {
         Ok(rows) => {
             connection.prepare_cached("RELEASE batch")?.execute([])?;
-            Ok(Written::Committed { at, rows, again: false })
+            Ok(WriteOutcome::Committed { at, rows, again: false })
         }
-        Err(Stop::Why(why)) => {
+        Err(BatchError::Rejected(reason)) => {
             connection.prepare_cached("ROLLBACK TO batch")?.execute([])?;
             connection.prepare_cached("RELEASE batch")?.execute([])?;
-            Ok(Written::Rejected(why))
+            Ok(WriteOutcome::Rejected(reason))
         }
-        Err(Stop::Broken(broken)) => Err(broken),
+        Err(BatchError::Aborted(error)) => Err(error),
     }
 }
 
@@ -76,52 +75,52 @@ fn attempt(
     before: Position,
     at: Position,
     wall: Wall,
-) -> Result<Vec<Rows>, Stop> {
-    if let Some(owned) = &batch.owned
-        && let Err(current) = fence::check_owner(connection, owned)?
+) -> Result<Vec<Rows>, BatchError> {
+    if let Some(owner) = &batch.owned
+        && let Err(current) = fence::check_owner(connection, owner)?
     {
-        return Err(Why::Fenced { current }.into());
+        return Err(RejectReason::Fenced { current }.into());
     }
-    let mut room = Room::new();
-    let mut answer = Vec::with_capacity(batch.ops.len());
+    let mut budget = ResultBudget::new();
+    let mut results = Vec::with_capacity(batch.ops.len());
     for (index, op) in batch.ops.iter().enumerate() {
-        let (rows, touched) = match sqlite::run(connection, op.sql, &op.args, &mut room) {
-            Ok(done) => done,
-            Err(sqlite::Failure::Conflict) => return Err(Why::Conflict { op: index }.into()),
-            Err(sqlite::Failure::TooMany) => return Err(Why::TooLarge.into()),
-            Err(sqlite::Failure::Invalid(what)) => return Err(Why::Invalid(what).into()),
+        let (rows, row_count) = match sqlite::run(connection, op.sql, &op.args, &mut budget) {
+            Ok(result) => result,
+            Err(sqlite::Failure::Conflict) => return Err(RejectReason::Conflict { op: index }.into()),
+            Err(sqlite::Failure::TooMany) => return Err(RejectReason::TooLarge.into()),
+            Err(sqlite::Failure::Invalid(message)) => return Err(RejectReason::Invalid(message).into()),
             Err(sqlite::Failure::Engine(error)) => return Err(error.into()),
         };
-        if matches!(op.expect, Expect::Rows(n) if n != touched) {
-            return Err(Why::Conflict { op: index }.into());
+        if matches!(op.expect, Expect::Rows(n) if n != row_count) {
+            return Err(RejectReason::Conflict { op: index }.into());
         }
-        answer.push(rows);
+        results.push(rows);
     }
-    tell(connection, batch, &answer, before, wall)?;
-    if let Some(idem) = &batch.key {
-        remember(connection, idem, at, &answer, wall)?;
+    insert_events(connection, batch, &results, before, wall)?;
+    if let Some(idempotency_key) = &batch.key {
+        store_result(connection, idempotency_key, at, &results, wall)?;
     }
-    Ok(answer)
+    Ok(results)
 }
 
-fn tell(
+fn insert_events(
     connection: &Connection,
     batch: &Batch,
-    answer: &[Rows],
+    results: &[Rows],
     before: Position,
     wall: Wall,
 ) -> rusqlite::Result<()> {
-    let mut insert = connection.prepare_cached(own::TELL.text)?;
+    let mut insert = connection.prepare_cached(statements::INSERT_EVENT.text)?;
     for (seq, event) in (before.0 + 1..).zip(&batch.tell) {
-        let body = numbered(event, answer);
+        let body = event_body(event, results);
         insert.execute(params![seq as i64, batch.hk, wall.0, event.topic, event.key, body])?;
     }
     Ok(())
 }
 
-/// The body of an event with the numbers it asked for.
-pub(crate) fn numbered<'a>(event: &'a Event, answer: &[Rows]) -> Cow<'a, [u8]> {
-    let Some(row) = event.numbers.and_then(|op| answer.get(op)?.first()) else {
+/// The event's body, with the requested `numbers` appended.
+pub(crate) fn event_body<'a>(event: &'a Event, results: &[Rows]) -> Cow<'a, [u8]> {
+    let Some(row) = event.numbers.and_then(|op| results.get(op)?.first()) else {
         return Cow::Borrowed(&event.body);
     };
     let mut body = event.body.clone();
@@ -133,43 +132,53 @@ pub(crate) fn numbered<'a>(event: &'a Event, answer: &[Rows]) -> Cow<'a, [u8]> {
     Cow::Owned(body)
 }
 
-/// The answer of an earlier try, if there was one.
-fn known(connection: &Connection, idem: &Idem) -> rusqlite::Result<Option<Written>> {
+/// The stored outcome of an earlier attempt, if any.
+fn find_stored_outcome(
+    connection: &Connection,
+    idempotency_key: &IdempotencyKey,
+) -> rusqlite::Result<Option<WriteOutcome>> {
     let found = connection
-        .prepare_cached(own::KNOWN.text)?
-        .query_row(params![idem.hk, idem.key.as_slice()], |row| {
+        .prepare_cached(statements::FIND_KEY.text)?
+        .query_row(params![idempotency_key.hk, idempotency_key.key.as_slice()], |row| {
             Ok((row.get::<_, i64>(0)?, row.get::<_, i64>(1)?, row.get::<_, Vec<u8>>(2)?))
         })
         .optional()?;
-    Ok(found.map(|(fingerprint, seq, answer)| recall(idem, fingerprint, seq, &answer)))
+    Ok(found.map(|(fingerprint, seq, encoded)| replay(idempotency_key, fingerprint, seq, &encoded)))
 }
 
-/// What a batch hears whose key was seen before, from what was kept with it.
-pub(crate) fn recall(idem: &Idem, fingerprint: i64, seq: i64, answer: &[u8]) -> Written {
-    if fingerprint as u64 != idem.fingerprint {
-        return Written::Rejected(Why::KeyReused);
+/// The outcome for a batch whose idempotency key is already stored.
+pub(crate) fn replay(
+    idempotency_key: &IdempotencyKey,
+    fingerprint: i64,
+    seq: i64,
+    encoded: &[u8],
+) -> WriteOutcome {
+    if fingerprint as u64 != idempotency_key.fingerprint {
+        return WriteOutcome::Rejected(RejectReason::KeyReused);
     }
-    match codec::decode(answer) {
-        Some(rows) => Written::Committed { at: Position(seq as u64), rows, again: true },
-        None => Written::Rejected(Why::Invalid("the stored answer cannot be read".to_owned())),
+    match codec::decode(encoded) {
+        Some(rows) => WriteOutcome::Committed { at: Position(seq as u64), rows, again: true },
+        None => WriteOutcome::Rejected(RejectReason::Invalid(
+            "cannot decode the result stored with the idempotency key".to_owned(),
+        )),
     }
 }
 
-fn remember(
+fn store_result(
     connection: &Connection,
-    idem: &Idem,
+    idempotency_key: &IdempotencyKey,
     at: Position,
-    answer: &[Rows],
+    results: &[Rows],
     wall: Wall,
 ) -> rusqlite::Result<()> {
     connection
-        .prepare_cached(own::REMEMBER.text)?
+        .prepare_cached(statements::INSERT_KEY.text)?
         .execute(params![
-            idem.hk,
-            idem.key.as_slice(),
-            idem.fingerprint as i64,
+            idempotency_key.hk,
+            idempotency_key.key.as_slice(),
+            idempotency_key.fingerprint as i64,
             at.to_sql(),
-            codec::encode(answer),
+            codec::encode(results),
             wall.0
         ])
         .map(drop)

@@ -1,49 +1,49 @@
-//! The two SQL engines. What each does in its own way is in `sqlite` (with `group`) and `postgres`, the few words in
-//! which their table definitions differ in `dialect`, what is said to both in `own`, `fence` and `schema`.
+//! The two SQL engines. Engine-specific code is in `sqlite` (with `group`) and `postgres`, DDL translation in
+//! `dialect`, and shared statements in `statements`, `fence` and `schema`.
 
 pub(crate) mod codec;
 pub(crate) mod dialect;
 pub(crate) mod fence;
 pub(crate) mod group;
-pub(crate) mod own;
 pub(crate) mod postgres;
 pub(crate) mod schema;
 pub(crate) mod sqlite;
+pub(crate) mod statements;
 
 use crate::limits;
 use crate::types::Sql;
 use crate::value::{Row, Value};
 
-/// Why a statement did not work.
+/// Why a statement failed.
 #[derive(Debug)]
 pub(crate) enum Failure<E> {
-    /// A uniqueness rule: the data is in another state than the caller thought.
+    /// A uniqueness violation: the data is not in the state that the caller expected.
     Conflict,
-    /// More rows than a caller may take at once.
+    /// The result exceeds the row or byte limit.
     TooMany,
-    /// Wrong whenever and wherever it runs.
+    /// The statement is invalid and can never succeed.
     Invalid(String),
-    /// The engine could not; says nothing about the statement.
+    /// The engine failed; the statement may be fine.
     Engine(E),
 }
 
-/// How much a caller may still get back.
-pub(crate) struct Room {
+/// The rows and bytes that a result may still use.
+pub(crate) struct ResultBudget {
     rows: usize,
     bytes: usize,
 }
 
-impl Room {
-    pub(crate) fn new() -> Room {
-        Room { rows: limits::ROWS_MAX, bytes: limits::ROWS_BYTES_MAX }
+impl ResultBudget {
+    pub(crate) fn new() -> ResultBudget {
+        ResultBudget { rows: limits::ROWS_MAX, bytes: limits::ROWS_BYTES_MAX }
     }
 
-    /// Whether there was room for another row.
+    /// Charges a row to the budget. Returns false if it does not fit.
     pub(crate) fn take(&mut self, row: &Row) -> bool {
         let bytes = row.values().iter().map(Value::size).sum::<usize>();
         match (self.rows.checked_sub(1), self.bytes.checked_sub(bytes)) {
             (Some(rows), Some(bytes)) => {
-                *self = Room { rows, bytes };
+                *self = ResultBudget { rows, bytes };
                 true
             }
             _ => false,
@@ -51,15 +51,15 @@ impl Room {
     }
 }
 
-/// A mistake in the program, with the statement's name.
-pub(crate) fn invalid<E>(sql: &Sql, what: &str) -> Failure<E> {
-    Failure::Invalid(format!("statement {}: {what}", sql.name))
+/// A programming error, prefixed with the statement's name.
+pub(crate) fn invalid<E>(sql: &Sql, message: &str) -> Failure<E> {
+    Failure::Invalid(format!("statement {}: {message}", sql.name))
 }
 
-/// The same failure, with the statement's name where it is a mistake in the program.
-pub(crate) fn named<E>(sql: &Sql, failure: Failure<E>) -> Failure<E> {
+/// Adds the statement's name to a failure that is a programming error.
+pub(crate) fn with_statement_name<E>(sql: &Sql, failure: Failure<E>) -> Failure<E> {
     match failure {
-        Failure::Invalid(what) => invalid(sql, &what),
+        Failure::Invalid(message) => invalid(sql, &message),
         other => other,
     }
 }

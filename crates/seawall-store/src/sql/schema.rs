@@ -1,8 +1,8 @@
-//! The store's own tables, what a file says about itself, and bringing it up to date.
+//! The store's internal tables, shard metadata, and SQLite schema migration.
 //!
-//! A file carries SQLite's `application_id` (it is one of ours), `user_version` (the format of the
-//! tables here) and in `sw_meta` which shard of which set it is and how far its set's migrations went.
-//! All of this is looked at before anything is changed: a file that is not ours stays untouched.
+//! A file carries SQLite's `application_id` (marking it as Seawall's), `user_version` (the format of the
+//! internal tables), and in `sw_meta` its set, shard index and schema version. All of these are checked
+//! before any change, so a foreign file stays untouched.
 
 use std::collections::HashMap;
 use std::path::Path;
@@ -10,8 +10,8 @@ use std::path::Path;
 use rusqlite::{Connection, params};
 use seawall_policy::placement::spread::Spread;
 
-use super::postgres::Place;
-use super::{dialect, own};
+use super::postgres::SchemaLocation;
+use super::{dialect, statements};
 use crate::error::OpenError;
 use crate::files::Migration;
 use crate::moving::forward;
@@ -70,8 +70,8 @@ pub(crate) struct Identity {
 }
 
 impl Identity {
-    /// What a new shard says about itself.
-    pub(crate) fn said(&self) -> [(&'static str, String); 5] {
+    /// The initial metadata of a new shard.
+    pub(crate) fn initial_meta(&self) -> [(&'static str, String); 5] {
         [
             ("set", self.set.to_owned()),
             ("shard", self.index.to_string()),
@@ -82,108 +82,108 @@ impl Identity {
     }
 }
 
-/// What a shard says about itself.
-pub(crate) struct Said(pub(crate) HashMap<String, String>);
+/// A shard's metadata: the contents of `sw_meta`.
+pub(crate) struct ShardMeta(pub(crate) HashMap<String, String>);
 
-impl Said {
-    /// From rows of names and values.
-    pub(crate) fn of(rows: &[Row]) -> Said {
+impl ShardMeta {
+    /// Builds it from name and value rows.
+    pub(crate) fn from_rows(rows: &[Row]) -> ShardMeta {
         let pair = |row: &Row| Some((row.text(0).ok()?.to_owned(), row.text(1).ok()?.to_owned()));
-        Said(rows.iter().filter_map(pair).collect())
+        ShardMeta(rows.iter().filter_map(pair).collect())
     }
 
-    /// -1 for what is not there or no number, so that it equals nothing we ask for.
+    /// Returns -1 for a missing or non-numeric entry, which matches no expected value.
     pub(crate) fn number(&self, name: &str) -> i64 {
         self.0.get(name).and_then(|text| text.parse().ok()).unwrap_or(-1)
     }
 
-    /// Whether it is the shard we look for, and not newer than we know.
+    /// Checks that this is the expected shard, and that its schema is not newer than this build's.
     pub(crate) fn check(
         &self,
-        place: &str,
+        location: &str,
         identity: &Identity,
         migrations: &[Migration],
     ) -> Result<(), OpenError> {
-        let place = || place.to_owned();
+        let location = || location.to_owned();
         let (set, index) = (self.0.get("set").cloned().unwrap_or_default(), self.number("shard"));
         if set != identity.set || index != i64::from(identity.index) {
-            return Err(OpenError::OtherShard { place: place(), set, index });
+            return Err(OpenError::OtherShard { place: location(), set, index });
         }
-        let (found, asked) = (self.number("shards"), identity.shards);
-        if found != i64::from(asked) {
-            return Err(OpenError::Shards { place: place(), found, asked });
+        let (found, expected) = (self.number("shards"), identity.shards);
+        if found != i64::from(expected) {
+            return Err(OpenError::Shards { place: location(), found, asked: expected });
         }
-        // Shards made before there was a choice do not say.
+        // Older shards do not record the distribution.
         let found = self.0.get("spread").map_or(Spread::Ranges.as_str(), String::as_str);
         if found != identity.spread.as_str() {
-            let (found, asked) = (found.to_owned(), identity.spread.as_str());
-            return Err(OpenError::Spread { place: place(), found, asked });
+            let (found, expected) = (found.to_owned(), identity.spread.as_str());
+            return Err(OpenError::Spread { place: location(), found, asked: expected });
         }
-        let known = migrations.last().map_or(0, |m| m.version);
-        newer(&place(), "schema", self.number("schema"), known)
+        let supported = migrations.last().map_or(0, |m| m.version);
+        check_version(&location(), "schema", self.number("schema"), supported)
     }
 }
 
-/// What was found at a path.
+/// What a file contains.
 #[derive(PartialEq)]
-pub(crate) enum Found {
-    /// Nothing yet: a file of no pages.
-    Fresh,
-    /// One of ours.
-    Ours,
+pub(crate) enum FileKind {
+    /// An empty database.
+    Empty,
+    /// A Seawall shard.
+    Shard,
 }
 
-/// Looks at a file without changing it.
-pub(crate) fn inspect(connection: &Connection, path: &Path) -> Result<Found, Trouble> {
+/// Classifies a file without changing it.
+pub(crate) fn inspect(connection: &Connection, path: &Path) -> Result<FileKind, PrepareError> {
     let pragma = |name: &str| connection.pragma_query_value(None, name, |row| row.get::<_, i64>(0));
-    // Reading the list of tables is what finds a file that is no database, or a broken one.
+    // Reading the table list is what detects a corrupt file or one that is not a database.
     let tables: i64 = connection.query_row("SELECT count(*) FROM sqlite_master", [], |row| row.get(0))?;
     let id = pragma("application_id")?;
     if id == 0 && tables == 0 {
-        return Ok(Found::Fresh);
+        return Ok(FileKind::Empty);
     }
     if id != i64::from(APPLICATION_ID) {
         return Err(OpenError::NotOurs { place: path.display().to_string() }.into());
     }
-    newer(&path.display().to_string(), "format", pragma("user_version")?, FORMAT)?;
-    Ok(Found::Ours)
+    check_version(&path.display().to_string(), "format", pragma("user_version")?, FORMAT)?;
+    Ok(FileKind::Shard)
 }
 
-/// Makes our tables in a fresh file, checks an old one, and applies the migrations it lacks. The caller
-/// holds no transaction; each step here is one, so that a crash leaves a whole version behind. A shard that has moved
-/// stays as it left; the answer is where it is now, and the id of its set.
-pub(crate) fn bring_up(
+/// Creates the internal tables in an empty file, or validates an existing one, then applies missing
+/// migrations. The caller must not hold a transaction; each step is its own, so a crash leaves a complete
+/// version. A moved shard is left unchanged, and its new location and set id are returned.
+pub(crate) fn migrate(
     connection: &Connection,
     path: &Path,
     identity: &Identity,
     migrations: &[Migration],
-) -> Result<Option<(Place, i64)>, Trouble> {
-    let place = path.display().to_string();
+) -> Result<Option<(SchemaLocation, i64)>, PrepareError> {
+    let location = path.display().to_string();
     let moved = transaction(connection, || {
-        // Another process may have been faster.
-        if inspect(connection, path)? == Found::Fresh {
+        // Another process may have created the tables first.
+        if inspect(connection, path)? == FileKind::Empty {
             create(connection, identity)?;
         }
-        let said = said(connection)?;
-        said.check(&place, identity, migrations)?;
-        Ok(forward::read(&said)?.map(|place| (place, said.number("id"))))
+        let meta = read_meta(connection)?;
+        meta.check(&location, identity, migrations)?;
+        Ok(forward::from_meta(&meta)?.map(|location| (location, meta.number("id"))))
     })?;
     if moved.is_some() {
         return Ok(moved);
     }
     for migration in migrations {
         transaction(connection, || {
-            if said(connection)?.number("schema") < i64::from(migration.version) {
+            if read_meta(connection)?.number("schema") < i64::from(migration.version) {
                 connection
                     .execute_batch(&dialect::sqlite(migration.sql))
                     .and_then(|()| set_meta(connection, "schema", &migration.version.to_string()))
                     .map_err(|source| {
                         // A full disk is not the migration's fault.
                         if super::sqlite::is_read_only(&source) {
-                            return Trouble::Engine(source);
+                            return PrepareError::Engine(source);
                         }
-                        let (place, version) = (place.clone(), migration.version);
-                        OpenError::Migration { place, version, source: source.into() }.into()
+                        let (location, version) = (location.clone(), migration.version);
+                        OpenError::Migration { place: location, version, source: source.into() }.into()
                     })?;
             }
             Ok(())
@@ -192,9 +192,9 @@ pub(crate) fn bring_up(
     Ok(None)
 }
 
-fn create(connection: &Connection, identity: &Identity) -> Result<(), Trouble> {
+fn create(connection: &Connection, identity: &Identity) -> Result<(), PrepareError> {
     connection.execute_batch(&dialect::sqlite(TABLES))?;
-    for (name, value) in identity.said() {
+    for (name, value) in identity.initial_meta() {
         set_meta(connection, name, &value)?;
     }
     connection.pragma_update(None, "application_id", APPLICATION_ID)?;
@@ -202,44 +202,49 @@ fn create(connection: &Connection, identity: &Identity) -> Result<(), Trouble> {
     Ok(())
 }
 
-/// Refuses what a newer build wrote.
-pub(crate) fn newer(place: &str, what: &'static str, found: i64, known: u32) -> Result<(), OpenError> {
-    if found > i64::from(known) {
-        return Err(OpenError::TooNew { place: place.to_owned(), what, found, known });
+/// Rejects a version written by a newer build.
+pub(crate) fn check_version(
+    location: &str,
+    kind: &'static str,
+    found: i64,
+    supported: u32,
+) -> Result<(), OpenError> {
+    if found > i64::from(supported) {
+        return Err(OpenError::TooNew { place: location.to_owned(), what: kind, found, known: supported });
     }
     Ok(())
 }
 
-pub(crate) fn said(connection: &Connection) -> rusqlite::Result<Said> {
-    let mut all = connection.prepare(own::SAID.text)?;
-    let pairs = all.query_map([], |row| Ok((row.get(0)?, row.get(1)?)))?;
-    pairs.collect::<rusqlite::Result<_>>().map(Said)
+pub(crate) fn read_meta(connection: &Connection) -> rusqlite::Result<ShardMeta> {
+    let mut statement = connection.prepare(statements::READ_META.text)?;
+    let pairs = statement.query_map([], |row| Ok((row.get(0)?, row.get(1)?)))?;
+    pairs.collect::<rusqlite::Result<_>>().map(ShardMeta)
 }
 
 pub(crate) fn set_meta(connection: &Connection, name: &str, value: &str) -> rusqlite::Result<()> {
-    connection.execute(own::SAY.text, params![name, value]).map(drop)
+    connection.execute(statements::SET_META.text, params![name, value]).map(drop)
 }
 
 pub(crate) fn transaction<T>(
     connection: &Connection,
-    work: impl FnOnce() -> Result<T, Trouble>,
-) -> Result<T, Trouble> {
+    work: impl FnOnce() -> Result<T, PrepareError>,
+) -> Result<T, PrepareError> {
     connection.execute_batch("BEGIN IMMEDIATE")?;
-    let done = work().and_then(|done| {
+    let result = work().and_then(|result| {
         connection.execute_batch("COMMIT")?;
-        Ok(done)
+        Ok(result)
     });
-    if done.is_err() && !connection.is_autocommit() {
-        // The first error is the one to tell; a rollback that fails too changes nothing on disk.
+    if result.is_err() && !connection.is_autocommit() {
+        // Report the first error; a failed rollback changes nothing on disk.
         let _ = connection.execute_batch("ROLLBACK");
     }
-    done
+    result
 }
 
-/// An error of the engine, which may mean "try again", or a verdict on the file.
+/// An engine error, which may be retryable, or a final error about the file.
 #[derive(Debug, thiserror::Error)]
 #[error(transparent)]
-pub(crate) enum Trouble {
+pub(crate) enum PrepareError {
     Engine(#[from] rusqlite::Error),
-    Verdict(#[from] OpenError),
+    Fatal(#[from] OpenError),
 }

@@ -1,170 +1,189 @@
-//! What every engine must do, written against [`Engine`] alone: SQLite does it at the end of this file, PostgreSQL in
-//! `postgres`.
+//! Behaviour required of every engine, written against [`Engine`] only. It runs on SQLite at the end of this
+//! file, and on PostgreSQL in `postgres`.
 
 use std::time::Duration;
 
 use seawall_policy::Clock;
 use seawall_store::{
-    ChangesError, ClaimError, Epoch, Expect, Freshness, Owned, Position, ReadError, Scope, Shard, Sql, Value,
-    Why, Written, limits,
+    ChangesError, ClaimError, Epoch, Expect, Freshness, OwnerEpoch, Position, ReadError, RejectReason, Scope,
+    Shard, Sql, Value, WriteOutcome, limits,
 };
 
 use crate::support::{
-    Case, Engine, HK, INSERT, ITEMS, all, at, batch, count, counted, each, grouped, insert, items, keyed,
-    one, op, rows, telling,
+    Case, Engine, HK, INSERT, ITEMS, batch, committed_at, count, counter_value, insert, items, join_all, one,
+    op, rows, run_cases, with_events, with_key, write_as_group,
 };
 
-fn fenced(current: u64) -> Written {
-    Written::Rejected(Why::Fenced { current: Epoch(current) })
+fn fenced(current: u64) -> WriteOutcome {
+    WriteOutcome::Rejected(RejectReason::Fenced { current: Epoch(current) })
 }
 
-async fn an_old_shard_epoch_is_fenced_and_a_new_handle_is_not(e: &Engine) {
-    let (one, two) = (e.elsewhere(), e.elsewhere());
+async fn shard_fence_rejects_old_handles_only(e: &Engine) {
+    let (one, two) = (e.other_process(), e.other_process());
     assert_eq!(one.get(0).epoch(), Epoch(1));
-    at(&e.write(insert(1)).await);
-    at(&one.get(0).fence(Scope::Shard, Epoch(5)).await);
+    committed_at(&e.write(insert(1)).await);
+    committed_at(&one.get(0).fence(Scope::Shard, Epoch(5)).await);
     for old in [&e.set, &one, &two] {
-        assert_eq!(old.get(0).write(insert(2), e.later()).await, fenced(5));
+        assert_eq!(old.get(0).write(insert(2), e.deadline()).await, fenced(5));
         assert_eq!(
             old.get(0).claim("guild").await,
-            Err(ClaimError::Rejected(Why::Fenced { current: Epoch(5) }))
+            Err(ClaimError::Rejected(RejectReason::Fenced { current: Epoch(5) }))
         );
     }
-    let new = e.elsewhere();
+    let new = e.other_process();
     assert_eq!(new.get(0).epoch(), Epoch(5));
-    at(&new.get(0).write(insert(3), e.later()).await);
-    // Opening again in the process of an old handle helps the new handle, not the old one.
+    committed_at(&new.get(0).write(insert(3), e.deadline()).await);
+    // Reopening in the same process gives a working handle, but the old one stays fenced.
     let reopened = e.files.open("test", 1, crate::support::TABLES).unwrap();
-    at(&reopened.get(0).write(insert(4), e.later()).await);
+    committed_at(&reopened.get(0).write(insert(4), e.deadline()).await);
     assert_eq!(e.write(insert(5)).await, fenced(5));
     assert_eq!(e.items().await, [1, 3, 4]);
 }
 
-async fn a_fence_never_goes_back(e: &Engine) {
+async fn fence_never_lowers_the_epoch(e: &Engine) {
     let shard = e.shard();
     for scope in [Scope::Owner("guild".to_owned()), Scope::Shard] {
-        at(&shard.fence(scope.clone(), Epoch(9)).await);
-        let new = e.elsewhere();
+        committed_at(&shard.fence(scope.clone(), Epoch(9)).await);
+        let new = e.other_process();
         assert_eq!(new.get(0).fence(scope.clone(), Epoch(8)).await, fenced(9));
-        at(&new.get(0).fence(scope, Epoch(9)).await);
+        committed_at(&new.get(0).fence(scope, Epoch(9)).await);
     }
 }
 
-async fn an_old_and_a_new_handle_in_one_group_are_told_apart(e: &Engine) {
-    at(&e.elsewhere().get(0).fence(Scope::Shard, Epoch(2)).await);
+async fn group_rejects_old_handle_and_commits_new(e: &Engine) {
+    committed_at(&e.other_process().get(0).fence(Scope::Shard, Epoch(2)).await);
     let new = e.files.open("test", 1, crate::support::TABLES).unwrap();
     let (old, new) = (e.shard(), new.get(0));
     let write = |shard: &Shard, id| {
         let shard = shard.clone();
-        let later = e.later();
-        async move { shard.write(insert(id), later).await }
+        let deadline = e.deadline();
+        async move { shard.write(insert(id), deadline).await }
     };
-    let done = all([write(old, 1), write(new, 2), write(old, 3), write(new, 4)]).await;
-    assert_eq!((&done[0], &done[2]), (&fenced(2), &fenced(2)));
-    assert!(at(&done[1]) < at(&done[3]));
+    let outcomes = join_all([write(old, 1), write(new, 2), write(old, 3), write(new, 4)]).await;
+    assert_eq!((&outcomes[0], &outcomes[2]), (&fenced(2), &fenced(2)));
+    assert!(committed_at(&outcomes[1]) < committed_at(&outcomes[3]));
     assert_eq!(e.items().await, [2, 4]);
 }
 
-async fn an_old_owner_is_fenced_even_in_a_group_with_others(e: &Engine) {
-    let owned = |epoch| Some(Owned { scope: "guild".to_owned(), epoch });
-    let by = |epoch, id| seawall_store::Batch { owned: owned(epoch), ..insert(id) };
-    assert_eq!(e.write(by(Epoch(1), 0)).await, fenced(0), "nobody has claimed it");
+async fn old_owner_is_fenced_within_a_group(e: &Engine) {
+    let owned = |epoch| Some(OwnerEpoch { scope: "guild".to_owned(), epoch });
+    let owned_insert = |epoch, id| seawall_store::Batch { owned: owned(epoch), ..insert(id) };
+    assert_eq!(e.write(owned_insert(Epoch(1), 0)).await, fenced(0), "the scope was never claimed");
     let old = e.shard().claim("guild").await.unwrap();
-    at(&e.write(by(old, 1)).await);
-    let new = e.elsewhere().get(0).claim("guild").await.unwrap();
+    committed_at(&e.write(owned_insert(old, 1)).await);
+    let new = e.other_process().get(0).claim("guild").await.unwrap();
     assert_eq!((old, new), (Epoch(1), Epoch(2)));
-    let done = grouped(e, vec![by(new, 2), by(old, 3), insert(4), by(old, 5), by(new, 6)]).await;
-    assert_eq!((&done[1], &done[3]), (&fenced(2), &fenced(2)));
+    let outcomes = write_as_group(
+        e,
+        vec![
+            owned_insert(new, 2),
+            owned_insert(old, 3),
+            insert(4),
+            owned_insert(old, 5),
+            owned_insert(new, 6),
+        ],
+    )
+    .await;
+    assert_eq!((&outcomes[1], &outcomes[3]), (&fenced(2), &fenced(2)));
     assert_eq!(e.items().await, [1, 2, 4, 6]);
-    // Another scope is another owner.
+    // Each scope has its own epoch.
     assert_eq!(e.shard().claim("other").await, Ok(Epoch(1)));
 }
 
-async fn a_retry_is_answered_as_the_first_time(e: &Engine) {
-    let first = keyed(telling(batch(vec![count(), count()]), &["a"]), 1, 10);
-    let done = e.write(first.clone()).await;
-    let position = at(&done);
-    assert_eq!(rows(done), [one(1), one(2)]);
-    for set in [e.set.clone(), e.elsewhere()] {
-        let again = set.get(0).write(first.clone(), e.later()).await;
+async fn retry_returns_the_original_result(e: &Engine) {
+    let first = with_key(with_events(batch(vec![count(), count()]), &["a"]), 1, 10);
+    let outcome = e.write(first.clone()).await;
+    let position = committed_at(&outcome);
+    assert_eq!(rows(outcome), [one(1), one(2)]);
+    for set in [e.set.clone(), e.other_process()] {
+        let again = set.get(0).write(first.clone(), e.deadline()).await;
         let rows = vec![one(1), one(2)];
-        assert_eq!(again, Written::Committed { at: position, rows, again: true });
+        assert_eq!(again, WriteOutcome::Committed { at: position, rows, again: true });
     }
-    assert_eq!(counted(e.shard(), "c").await, 2);
+    assert_eq!(counter_value(e.shard(), "c").await, 2);
     assert_eq!(e.events(Position(0)).await.len(), 1);
 }
 
-async fn a_key_used_for_something_else_is_rejected(e: &Engine) {
-    at(&e.write(keyed(insert(1), 1, 10)).await);
-    assert_eq!(e.write(keyed(insert(2), 1, 11)).await, Written::Rejected(Why::KeyReused));
+async fn key_reuse_is_rejected(e: &Engine) {
+    committed_at(&e.write(with_key(insert(1), 1, 10)).await);
+    assert_eq!(e.write(with_key(insert(2), 1, 11)).await, WriteOutcome::Rejected(RejectReason::KeyReused));
     assert_eq!(e.items().await, [1]);
 }
 
-async fn a_rejected_batch_leaves_its_key_free(e: &Engine) {
-    at(&e.write(insert(1)).await);
-    assert_eq!(e.write(keyed(insert(1), 1, 10)).await, Written::Rejected(Why::Conflict { op: 0 }));
-    at(&e.write(keyed(insert(2), 1, 11)).await);
+async fn rejected_batch_does_not_consume_key(e: &Engine) {
+    committed_at(&e.write(insert(1)).await);
+    assert_eq!(
+        e.write(with_key(insert(1), 1, 10)).await,
+        WriteOutcome::Rejected(RejectReason::Conflict { op: 0 })
+    );
+    committed_at(&e.write(with_key(insert(2), 1, 11)).await);
 }
 
-async fn twins_in_one_group_are_done_once(e: &Engine) {
-    let twin = || keyed(batch(vec![count()]), 1, 10);
-    let done = grouped(e, vec![twin(), twin(), twin()]).await;
-    let agains: Vec<bool> =
-        done.iter().map(|w| matches!(w, Written::Committed { again: true, .. })).collect();
-    assert_eq!(agains, [false, true, true]);
-    assert!(done.iter().all(|w| at(w) == at(&done[0])));
-    assert_eq!(counted(e.shard(), "c").await, 1);
+async fn duplicates_in_one_group_commit_once(e: &Engine) {
+    let duplicate = || with_key(batch(vec![count()]), 1, 10);
+    let outcomes = write_as_group(e, vec![duplicate(), duplicate(), duplicate()]).await;
+    let replayed: Vec<bool> =
+        outcomes.iter().map(|w| matches!(w, WriteOutcome::Committed { again: true, .. })).collect();
+    assert_eq!(replayed, [false, true, true]);
+    assert!(outcomes.iter().all(|w| committed_at(w) == committed_at(&outcomes[0])));
+    assert_eq!(counter_value(e.shard(), "c").await, 1);
 }
 
-async fn a_fenced_owner_still_hears_of_what_it_did(e: &Engine) {
+async fn fenced_owner_can_still_replay_result(e: &Engine) {
     let epoch = e.shard().claim("guild").await.unwrap();
-    let owned = Some(Owned { scope: "guild".to_owned(), epoch });
-    let first = seawall_store::Batch { owned, ..keyed(insert(1), 1, 10) };
-    at(&e.write(first.clone()).await);
+    let owned = Some(OwnerEpoch { scope: "guild".to_owned(), epoch });
+    let first = seawall_store::Batch { owned, ..with_key(insert(1), 1, 10) };
+    committed_at(&e.write(first.clone()).await);
     e.shard().claim("guild").await.unwrap();
-    assert!(matches!(e.write(first).await, Written::Committed { again: true, .. }));
+    assert!(matches!(e.write(first).await, WriteOutcome::Committed { again: true, .. }));
 }
 
-async fn a_conflict_undoes_its_batch_alone(e: &Engine) {
-    let clash = telling(batch(vec![count(), insert(1).ops.remove(0), count()]), &["never"]);
-    let done = grouped(e, vec![telling(insert(1), &["one"]), clash, telling(insert(2), &["two"])]).await;
-    assert_eq!(done[1], Written::Rejected(Why::Conflict { op: 1 }));
+async fn conflict_rolls_back_only_its_batch(e: &Engine) {
+    let conflicting = with_events(batch(vec![count(), insert(1).ops.remove(0), count()]), &["never"]);
+    let outcomes = write_as_group(
+        e,
+        vec![with_events(insert(1), &["one"]), conflicting, with_events(insert(2), &["two"])],
+    )
+    .await;
+    assert_eq!(outcomes[1], WriteOutcome::Rejected(RejectReason::Conflict { op: 1 }));
     assert_eq!(e.items().await, [1, 2]);
-    assert_eq!(counted(e.shard(), "c").await, 0);
-    let told: Vec<String> = e.events(Position(0)).await.into_iter().map(|(_, topic)| topic).collect();
-    assert_eq!(told, ["one", "two"]);
+    assert_eq!(counter_value(e.shard(), "c").await, 0);
+    let topics: Vec<String> = e.events(Position(0)).await.into_iter().map(|(_, topic)| topic).collect();
+    assert_eq!(topics, ["one", "two"]);
 }
 
-async fn an_expectation_counts_rows_touched_or_returned(e: &Engine) {
+async fn expect_counts_changed_or_returned_rows(e: &Engine) {
     const TOUCH: Sql = Sql { name: "touch", text: "UPDATE item SET body = $2 WHERE hk = $1" };
     const TAKE: Sql = Sql { name: "take", text: "DELETE FROM item WHERE hk = $1 RETURNING id" };
-    at(&e.write(insert(1)).await);
-    at(&e.write(insert(2)).await);
+    committed_at(&e.write(insert(1)).await);
+    committed_at(&e.write(insert(2)).await);
     let expecting =
         |sql, args, n| batch(vec![seawall_store::Op { expect: Expect::Rows(n), ..op(sql, args) }]);
-    let conflict = Written::Rejected(Why::Conflict { op: 0 });
+    let conflict = WriteOutcome::Rejected(RejectReason::Conflict { op: 0 });
     assert_eq!(e.write(expecting(&TOUCH, vec![HK.into(), "x".into()], 1)).await, conflict);
-    at(&e.write(expecting(&TOUCH, vec![HK.into(), "y".into()], 2)).await);
+    committed_at(&e.write(expecting(&TOUCH, vec![HK.into(), "y".into()], 2)).await);
     assert_eq!(e.write(expecting(&TAKE, vec![HK.into()], 3)).await, conflict);
     assert_eq!(rows(e.write(expecting(&TAKE, vec![HK.into()], 2)).await)[0].len(), 2);
 }
 
-async fn a_batch_that_cannot_work_says_why(e: &Engine) {
+async fn invalid_batch_reports_the_reason(e: &Engine) {
     let wrong = batch(vec![op(&INSERT, vec![HK.into(), "not a number".into(), "x".into()])]);
-    let Written::Rejected(Why::Invalid(why)) = e.write(wrong).await else { panic!("a type was not checked") };
-    assert!(why.starts_with("statement insert an item: "), "{why}");
+    let WriteOutcome::Rejected(RejectReason::Invalid(reason)) = e.write(wrong).await else {
+        panic!("a type was not checked")
+    };
+    assert!(reason.starts_with("statement insert an item: "), "{reason}");
     let short = batch(vec![op(&INSERT, vec![HK.into()])]);
-    assert!(matches!(e.write(short).await, Written::Rejected(Why::Invalid(_))));
-    at(&e.write(insert(1)).await);
+    assert!(matches!(e.write(short).await, WriteOutcome::Rejected(RejectReason::Invalid(_))));
+    committed_at(&e.write(insert(1)).await);
 }
 
-async fn changes_come_in_the_order_of_commits(e: &Engine) {
-    let other = e.elsewhere();
+async fn changes_arrive_in_commit_order(e: &Engine) {
+    let other = e.other_process();
     let mut positions = Vec::new();
     for i in 0..20 {
         let shard = if i % 3 == 0 { other.get(0) } else { e.shard() };
-        let done = shard.write(telling(insert(i), &["a", "b"]), e.later()).await;
-        positions.push(at(&done));
+        let outcome = shard.write(with_events(insert(i), &["a", "b"]), e.deadline()).await;
+        positions.push(committed_at(&outcome));
     }
     assert!(positions.is_sorted_by(|a, b| a < b));
     let mut seen = Vec::new();
@@ -182,53 +201,53 @@ async fn changes_come_in_the_order_of_commits(e: &Engine) {
     assert_eq!(ends, positions, "a batch's position is that of its last event");
 }
 
-async fn a_watcher_wakes_on_own_and_on_others_commits(e: &Engine) {
+async fn watcher_wakes_on_local_and_remote_commits(e: &Engine) {
     let mut watch = e.shard().changed();
-    let mine = at(&e.write(insert(1)).await);
+    let mine = committed_at(&e.write(insert(1)).await);
     let woken = tokio::time::timeout(Duration::from_secs(10), watch.wait_for(|p| *p >= mine)).await;
     assert!(woken.unwrap().is_ok());
-    let theirs = at(&e.elsewhere().get(0).write(insert(2), e.later()).await);
+    let theirs = committed_at(&e.other_process().get(0).write(insert(2), e.deadline()).await);
     assert!(theirs > mine);
     let woken = tokio::time::timeout(Duration::from_secs(10), watch.wait_for(|p| *p >= theirs)).await;
     assert!(woken.unwrap().is_ok());
 }
 
-async fn saving_a_cursor_wakes_nobody(e: &Engine) {
-    at(&e.write(insert(1)).await);
+async fn saving_cursor_does_not_wake_watchers(e: &Engine) {
+    committed_at(&e.write(insert(1)).await);
     let watch = e.shard().changed();
-    at(&e.shard().cursor_save("follower", Position(1)).await);
+    committed_at(&e.shard().cursor_save("follower", Position(1)).await);
     tokio::time::sleep(Duration::from_millis(60)).await;
     assert!(!watch.has_changed().unwrap());
 }
 
-async fn a_position_that_was_answered_can_be_read_anywhere(e: &Engine) {
-    let position = at(&e.write(insert(1)).await);
-    let fresh =
+async fn committed_position_is_readable_everywhere(e: &Engine) {
+    let position = committed_at(&e.write(insert(1)).await);
+    let levels =
         [Freshness::Primary, Freshness::AtLeast(position), Freshness::Within(Duration::ZERO), Freshness::Any];
-    for set in [e.set.clone(), e.elsewhere()] {
-        for freshness in fresh {
+    for set in [e.set.clone(), e.other_process()] {
+        for freshness in levels {
             let found = set.get(0).read(freshness, &ITEMS, vec![]).await.unwrap();
             assert_eq!((found.rows.len(), found.at), (1, position), "{freshness:?}");
         }
     }
 }
 
-async fn a_read_waits_for_a_position_that_is_being_committed(e: &Engine) {
-    let position = at(&e.write(insert(1)).await);
+async fn read_waits_for_uncommitted_position(e: &Engine) {
+    let position = committed_at(&e.write(insert(1)).await);
     let next = Position(position.0 + 1);
     let write = async {
         tokio::time::sleep(Duration::from_millis(20)).await;
         e.write(insert(2)).await
     };
-    let (found, done) = tokio::join!(e.shard().read(Freshness::AtLeast(next), &ITEMS, vec![]), write);
-    assert_eq!((found.unwrap().rows.len(), at(&done)), (2, next));
+    let (found, outcome) = tokio::join!(e.shard().read(Freshness::AtLeast(next), &ITEMS, vec![]), write);
+    assert_eq!((found.unwrap().rows.len(), committed_at(&outcome)), (2, next));
     let never = Freshness::AtLeast(Position(next.0 + 1));
-    let turn = async { e.clock.advance(Duration::from_secs(6)) };
-    let (found, ()) = tokio::join!(e.shard().read(never, &ITEMS, vec![]), turn);
+    let advance_clock = async { e.clock.advance(Duration::from_secs(6)) };
+    let (found, ()) = tokio::join!(e.shard().read(never, &ITEMS, vec![]), advance_clock);
     assert_eq!(found, Err(ReadError::Deadline));
 }
 
-async fn portable_values_come_back_as_they_went_in(e: &Engine) {
+async fn portable_values_round_trip(e: &Engine) {
     const ADD: Sql = Sql {
         name: "add a sample",
         text: "INSERT INTO sample (hk, id, whole, fraction, text, bytes, flag) VALUES ($1, $2, $3, $4, $5, $6, $7)",
@@ -237,7 +256,7 @@ async fn portable_values_come_back_as_they_went_in(e: &Engine) {
         name: "samples",
         text: "SELECT whole, fraction, text, bytes, flag FROM sample WHERE hk = $1 ORDER BY text, id",
     };
-    // Text sorts by its bytes, whatever language the machine speaks.
+    // Text sorts by bytes, whatever the machine's locale.
     let texts = ["", "B", "a", "b c", "bc", "ä", "日本"];
     let whole = [i64::MIN, -1, 0, 1, i64::MAX, 42, 7];
     let fraction = [f64::MIN, -0.1, 0.0, 1e-300, f64::MAX, f64::INFINITY, 0.5];
@@ -251,7 +270,7 @@ async fn portable_values_come_back_as_they_went_in(e: &Engine) {
             vec![id as u8; id].into(),
             (id % 2 == 0).into(),
         ];
-        at(&e.write(batch(vec![op(&ADD, args)])).await);
+        committed_at(&e.write(batch(vec![op(&ADD, args)])).await);
     }
     let found = e.shard().read(Freshness::Primary, &ALL, vec![HK.into()]).await.unwrap().rows;
     assert_eq!(found.len(), texts.len());
@@ -260,43 +279,47 @@ async fn portable_values_come_back_as_they_went_in(e: &Engine) {
         assert_eq!((row.int(0), row.real(1)), (Ok(whole[id]), Ok(fraction[id])));
         assert_eq!((row.blob(3), row.bool(4)), (Ok(&vec![id as u8; id][..]), Ok(id % 2 == 0)));
     }
-    // The same statements with nothing in them, and an integer where a fraction stands.
+    // The same statements with NULLs, and an integer in a floating-point column.
     let nothing =
         || vec![HK.into(), Value::Int(100), Value::Null, Value::Int(3), "z".into(), Value::Null, Value::Null];
-    at(&e.write(batch(vec![op(&ADD, nothing())])).await);
+    committed_at(&e.write(batch(vec![op(&ADD, nothing())])).await);
     let found = e.shard().read(Freshness::Primary, &ALL, vec![HK.into()]).await.unwrap().rows;
     let row = found.iter().find(|row| row.text(2) == Ok("z")).unwrap();
     assert_eq!((row.opt_int(0), row.real(1), row.opt_blob(3)), (Ok(None), Ok(3.0), Ok(None)));
     assert!(row.is_null(4));
 }
 
-async fn a_read_gives_at_most_so_many_rows(e: &Engine) {
+async fn read_is_bounded_by_row_limit(e: &Engine) {
     const MANY: Sql = Sql {
         name: "many",
         text: "WITH RECURSIVE n (i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n) SELECT i FROM n LIMIT $1",
     };
-    let ask = |n: usize| e.shard().read(Freshness::Any, &MANY, vec![Value::Int(n as i64)]);
-    assert_eq!(ask(limits::ROWS_MAX).await.unwrap().rows.len(), limits::ROWS_MAX);
-    // Nobody waits for the rest, which would take minutes.
+    let read = |n: usize| e.shard().read(Freshness::Any, &MANY, vec![Value::Int(n as i64)]);
+    assert_eq!(read(limits::ROWS_MAX).await.unwrap().rows.len(), limits::ROWS_MAX);
+    // The read must not wait for the remaining rows, which would take minutes.
     for more in [limits::ROWS_MAX + 1, 1_000_000_000] {
-        assert_eq!(ask(more).await, Err(ReadError::TooMany));
+        assert_eq!(read(more).await, Err(ReadError::TooMany));
     }
-    assert_eq!(ask(1).await.unwrap().rows.len(), 1);
+    assert_eq!(read(1).await.unwrap().rows.len(), 1);
 }
 
-async fn a_read_cannot_write(e: &Engine) {
+async fn read_cannot_write(e: &Engine) {
     const DELETE: Sql = Sql { name: "delete", text: "DELETE FROM item" };
-    at(&e.write(insert(1)).await);
-    let refused = e.shard().read(Freshness::Primary, &DELETE, vec![]).await;
-    assert_eq!(refused, Err(ReadError::Invalid("statement delete: a read must not write".to_owned())));
+    committed_at(&e.write(insert(1)).await);
+    let rejected = e.shard().read(Freshness::Primary, &DELETE, vec![]).await;
+    assert_eq!(rejected, Err(ReadError::Invalid("statement delete: a read must not write".to_owned())));
     assert_eq!(e.items().await, [1]);
 }
 
-/// Housekeeping runs behind a write; this waits until it has.
-async fn until(e: &Engine, from: Position, is_there: impl Fn(&Result<usize, ChangesError>) -> bool) {
+/// Waits for housekeeping, which runs after a write.
+async fn wait_for_changes(
+    e: &Engine,
+    from: Position,
+    is_expected: impl Fn(&Result<usize, ChangesError>) -> bool,
+) {
     for _ in 0..500 {
         let found = e.shard().changes(from, 10).await.map(|events| events.len());
-        if is_there(&found) {
+        if is_expected(&found) {
             return;
         }
         tokio::time::sleep(Duration::from_millis(10)).await;
@@ -304,118 +327,106 @@ async fn until(e: &Engine, from: Position, is_there: impl Fn(&Result<usize, Chan
     panic!("not within 5 s");
 }
 
-async fn events_wait_for_a_registered_cursor_but_not_for_ever(e: &Engine) {
-    let first = at(&e.write(telling(insert(1), &["one"])).await);
-    at(&e.shard().cursor_save("follower", Position(0)).await);
+async fn cursor_retains_events_up_to_seven_days(e: &Engine) {
+    let first = committed_at(&e.write(with_events(insert(1), &["one"])).await);
+    committed_at(&e.shard().cursor_save("follower", Position(0)).await);
     e.clock.advance(Duration::from_secs(6 * 24 * 3600));
-    let second = at(&e.write(telling(insert(2), &["two"])).await);
+    let second = committed_at(&e.write(with_events(insert(2), &["two"])).await);
     tokio::time::sleep(Duration::from_millis(100)).await;
     assert_eq!(e.events(Position(0)).await.len(), 2, "six days are within seven");
     e.clock.advance(Duration::from_secs(25 * 3600));
-    at(&e.write(insert(3)).await);
-    until(e, Position(0), |found| *found == Err(ChangesError::TooOld { oldest: first })).await;
+    committed_at(&e.write(insert(3)).await);
+    wait_for_changes(e, Position(0), |found| *found == Err(ChangesError::TooOld { oldest: first })).await;
     assert_eq!(e.events(first).await, [(second, "two".to_owned())]);
     assert_eq!(e.shard().cursor("follower").await, Ok(Some(Position(0))));
     assert_eq!(e.shard().cursor("stranger").await, Ok(None));
 }
 
-async fn events_every_cursor_has_passed_go_soon(e: &Engine) {
-    let first = at(&e.write(telling(insert(1), &["one"])).await);
-    let second = at(&e.write(telling(insert(2), &["two"])).await);
-    at(&e.shard().cursor_save("fast", second).await);
-    at(&e.shard().cursor_save("slow", first).await);
+async fn consumed_events_are_deleted_soon(e: &Engine) {
+    let first = committed_at(&e.write(with_events(insert(1), &["one"])).await);
+    let second = committed_at(&e.write(with_events(insert(2), &["two"])).await);
+    committed_at(&e.shard().cursor_save("fast", second).await);
+    committed_at(&e.shard().cursor_save("slow", first).await);
     e.clock.advance(Duration::from_secs(120));
-    at(&e.write(insert(3)).await);
-    until(e, Position(0), |found| *found == Err(ChangesError::TooOld { oldest: first })).await;
-    assert_eq!(e.events(first).await.len(), 1, "the slow one has not seen it");
-    at(&e.shard().cursor_save("slow", second).await);
+    committed_at(&e.write(insert(3)).await);
+    wait_for_changes(e, Position(0), |found| *found == Err(ChangesError::TooOld { oldest: first })).await;
+    assert_eq!(e.events(first).await.len(), 1, "the slow cursor has not passed it");
+    committed_at(&e.shard().cursor_save("slow", second).await);
     e.clock.advance(Duration::from_secs(2));
-    at(&e.write(insert(4)).await);
-    until(e, first, |found| *found == Err(ChangesError::TooOld { oldest: second })).await;
+    committed_at(&e.write(insert(4)).await);
+    wait_for_changes(e, first, |found| *found == Err(ChangesError::TooOld { oldest: second })).await;
 }
 
-async fn a_key_is_forgotten_after_a_day(e: &Engine) {
-    let count_once = || keyed(batch(vec![count()]), 1, 10);
-    at(&e.write(count_once()).await);
+async fn idempotency_key_expires_after_a_day(e: &Engine) {
+    let count_once = || with_key(batch(vec![count()]), 1, 10);
+    committed_at(&e.write(count_once()).await);
     e.clock.advance(Duration::from_secs(23 * 3600));
-    assert!(matches!(e.write(count_once()).await, Written::Committed { again: true, .. }));
+    assert!(matches!(e.write(count_once()).await, WriteOutcome::Committed { again: true, .. }));
     e.clock.advance(Duration::from_secs(2 * 3600));
     for _ in 0..500 {
-        if matches!(e.write(count_once()).await, Written::Committed { again: false, .. }) {
+        if matches!(e.write(count_once()).await, WriteOutcome::Committed { again: false, .. }) {
             assert_eq!(items(e.shard()).await.len(), 0);
-            return assert_eq!(counted(e.shard(), "c").await, 2);
+            return assert_eq!(counter_value(e.shard(), "c").await, 2);
         }
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
-    panic!("the key was not forgotten");
+    panic!("the key did not expire");
 }
 
-async fn what_was_rejected_at_its_deadline_is_never_done(e: &Engine) {
-    at(&e.write(insert(-2)).await);
-    // Deadlines all around the time that a commit takes.
+async fn batch_rejected_at_deadline_never_commits(e: &Engine) {
+    committed_at(&e.write(insert(-2)).await);
+    // Deadlines spread around the duration of a commit.
     let lane = async |lane: i64| {
-        let mut fates = Vec::new();
+        let mut outcomes = Vec::new();
         for id in (lane..2000).step_by(8) {
             let deadline = e.clock.now() + Duration::from_micros(id as u64 * 7 % 3000);
-            fates.push((id, e.shard().write(insert(id), deadline).await));
+            outcomes.push((id, e.shard().write(insert(id), deadline).await));
         }
-        fates
+        outcomes
     };
-    let fates = all((0..8).map(lane)).await;
-    at(&e.write(insert(-1)).await);
+    let outcomes = join_all((0..8).map(lane)).await;
+    committed_at(&e.write(insert(-1)).await);
     let items = e.items().await;
-    for (id, fate) in fates.into_iter().flatten().filter(|(_, fate)| *fate != Written::Unknown) {
-        assert_eq!(items.contains(&id), matches!(fate, Written::Committed { .. }), "{id}: {fate:?}");
+    for (id, outcome) in
+        outcomes.into_iter().flatten().filter(|(_, outcome)| *outcome != WriteOutcome::Unknown)
+    {
+        assert_eq!(
+            items.contains(&id),
+            matches!(outcome, WriteOutcome::Committed { .. }),
+            "{id}: {outcome:?}"
+        );
     }
 }
 
-/// All of them. Each gets a fresh shard.
+/// All cases. Each gets a fresh shard.
 pub(crate) const CASES: &[(&str, Case<Engine>)] = &[
-    ("an_old_shard_epoch_is_fenced_and_a_new_handle_is_not", |e| {
-        Box::pin(an_old_shard_epoch_is_fenced_and_a_new_handle_is_not(e))
-    }),
-    ("a_fence_never_goes_back", |e| Box::pin(a_fence_never_goes_back(e))),
-    ("an_old_and_a_new_handle_in_one_group_are_told_apart", |e| {
-        Box::pin(an_old_and_a_new_handle_in_one_group_are_told_apart(e))
-    }),
-    ("an_old_owner_is_fenced_even_in_a_group_with_others", |e| {
-        Box::pin(an_old_owner_is_fenced_even_in_a_group_with_others(e))
-    }),
-    ("a_retry_is_answered_as_the_first_time", |e| Box::pin(a_retry_is_answered_as_the_first_time(e))),
-    ("a_key_used_for_something_else_is_rejected", |e| Box::pin(a_key_used_for_something_else_is_rejected(e))),
-    ("a_rejected_batch_leaves_its_key_free", |e| Box::pin(a_rejected_batch_leaves_its_key_free(e))),
-    ("twins_in_one_group_are_done_once", |e| Box::pin(twins_in_one_group_are_done_once(e))),
-    ("a_fenced_owner_still_hears_of_what_it_did", |e| Box::pin(a_fenced_owner_still_hears_of_what_it_did(e))),
-    ("a_conflict_undoes_its_batch_alone", |e| Box::pin(a_conflict_undoes_its_batch_alone(e))),
-    ("an_expectation_counts_rows_touched_or_returned", |e| {
-        Box::pin(an_expectation_counts_rows_touched_or_returned(e))
-    }),
-    ("a_batch_that_cannot_work_says_why", |e| Box::pin(a_batch_that_cannot_work_says_why(e))),
-    ("changes_come_in_the_order_of_commits", |e| Box::pin(changes_come_in_the_order_of_commits(e))),
-    ("a_watcher_wakes_on_own_and_on_others_commits", |e| {
-        Box::pin(a_watcher_wakes_on_own_and_on_others_commits(e))
-    }),
-    ("saving_a_cursor_wakes_nobody", |e| Box::pin(saving_a_cursor_wakes_nobody(e))),
-    ("a_position_that_was_answered_can_be_read_anywhere", |e| {
-        Box::pin(a_position_that_was_answered_can_be_read_anywhere(e))
-    }),
-    ("a_read_waits_for_a_position_that_is_being_committed", |e| {
-        Box::pin(a_read_waits_for_a_position_that_is_being_committed(e))
-    }),
-    ("portable_values_come_back_as_they_went_in", |e| Box::pin(portable_values_come_back_as_they_went_in(e))),
-    ("a_read_gives_at_most_so_many_rows", |e| Box::pin(a_read_gives_at_most_so_many_rows(e))),
-    ("a_read_cannot_write", |e| Box::pin(a_read_cannot_write(e))),
-    ("events_wait_for_a_registered_cursor_but_not_for_ever", |e| {
-        Box::pin(events_wait_for_a_registered_cursor_but_not_for_ever(e))
-    }),
-    ("events_every_cursor_has_passed_go_soon", |e| Box::pin(events_every_cursor_has_passed_go_soon(e))),
-    ("what_was_rejected_at_its_deadline_is_never_done", |e| {
-        Box::pin(what_was_rejected_at_its_deadline_is_never_done(e))
-    }),
-    ("a_key_is_forgotten_after_a_day", |e| Box::pin(a_key_is_forgotten_after_a_day(e))),
+    ("shard_fence_rejects_old_handles_only", |e| Box::pin(shard_fence_rejects_old_handles_only(e))),
+    ("fence_never_lowers_the_epoch", |e| Box::pin(fence_never_lowers_the_epoch(e))),
+    ("group_rejects_old_handle_and_commits_new", |e| Box::pin(group_rejects_old_handle_and_commits_new(e))),
+    ("old_owner_is_fenced_within_a_group", |e| Box::pin(old_owner_is_fenced_within_a_group(e))),
+    ("retry_returns_the_original_result", |e| Box::pin(retry_returns_the_original_result(e))),
+    ("key_reuse_is_rejected", |e| Box::pin(key_reuse_is_rejected(e))),
+    ("rejected_batch_does_not_consume_key", |e| Box::pin(rejected_batch_does_not_consume_key(e))),
+    ("duplicates_in_one_group_commit_once", |e| Box::pin(duplicates_in_one_group_commit_once(e))),
+    ("fenced_owner_can_still_replay_result", |e| Box::pin(fenced_owner_can_still_replay_result(e))),
+    ("conflict_rolls_back_only_its_batch", |e| Box::pin(conflict_rolls_back_only_its_batch(e))),
+    ("expect_counts_changed_or_returned_rows", |e| Box::pin(expect_counts_changed_or_returned_rows(e))),
+    ("invalid_batch_reports_the_reason", |e| Box::pin(invalid_batch_reports_the_reason(e))),
+    ("changes_arrive_in_commit_order", |e| Box::pin(changes_arrive_in_commit_order(e))),
+    ("watcher_wakes_on_local_and_remote_commits", |e| Box::pin(watcher_wakes_on_local_and_remote_commits(e))),
+    ("saving_cursor_does_not_wake_watchers", |e| Box::pin(saving_cursor_does_not_wake_watchers(e))),
+    ("committed_position_is_readable_everywhere", |e| Box::pin(committed_position_is_readable_everywhere(e))),
+    ("read_waits_for_uncommitted_position", |e| Box::pin(read_waits_for_uncommitted_position(e))),
+    ("portable_values_round_trip", |e| Box::pin(portable_values_round_trip(e))),
+    ("read_is_bounded_by_row_limit", |e| Box::pin(read_is_bounded_by_row_limit(e))),
+    ("read_cannot_write", |e| Box::pin(read_cannot_write(e))),
+    ("cursor_retains_events_up_to_seven_days", |e| Box::pin(cursor_retains_events_up_to_seven_days(e))),
+    ("consumed_events_are_deleted_soon", |e| Box::pin(consumed_events_are_deleted_soon(e))),
+    ("batch_rejected_at_deadline_never_commits", |e| Box::pin(batch_rejected_at_deadline_never_commits(e))),
+    ("idempotency_key_expires_after_a_day", |e| Box::pin(idempotency_key_expires_after_a_day(e))),
 ];
 
 #[test]
-fn sqlite_does_all_of_it() {
-    each(CASES, |_| Engine::new(1));
+fn sqlite_passes_conformance_suite() {
+    run_cases(CASES, |_| Engine::new(1));
 }

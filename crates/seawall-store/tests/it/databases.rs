@@ -1,4 +1,4 @@
-//! Several databases: where shards go, and that none is ever looked for in the wrong one.
+//! Shard placement across several databases, and the guards against opening the wrong one.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -7,54 +7,59 @@ use std::time::Duration;
 
 use seawall_policy::Clock;
 use seawall_store::{
-    Epoch, Files, Maps, OpenError, Options, Plants, Scope, Server, ShardMap, ShardSet, Written,
+    Epoch, Failpoints, Files, OpenError, Options, Scope, Server, ShardMap, ShardMapStore, ShardSet,
+    WriteOutcome,
 };
 use seawall_testkit::servers::postgres::Cluster;
 
-use crate::postgres::{database, quick, runtime, together};
-use crate::support::{Client, INSERT, TABLES, TestClock, batch, items, nobody, op};
+use crate::postgres::{database, fast_server, multi_host_url, runtime};
+use crate::support::{Client, INSERT, TABLES, TestClock, batch, items, no_registry, op};
 
-/// Remembers maps as a registry does.
+/// An in-memory shard map store that behaves like a registry.
 #[derive(Default)]
-struct Memory(Arc<Mutex<HashMap<String, ShardMap>>>);
+struct FakeRegistry(Arc<Mutex<HashMap<String, ShardMap>>>);
 
-impl Memory {
-    fn maps(&self) -> Box<Maps> {
+impl FakeRegistry {
+    fn maps(&self) -> Box<ShardMapStore> {
         let all = self.0.clone();
-        Box::new(move |set, news, _| {
+        Box::new(move |set, update, _| {
             let mut all = all.lock().unwrap();
-            if let Some(news) = news {
-                all.entry(set.to_owned()).or_insert_with(|| news.clone()).join(news);
+            if let Some(update) = update {
+                all.entry(set.to_owned()).or_insert_with(|| update.clone()).merge(update);
             }
             Ok(all.get(set).cloned())
         })
     }
 }
 
-/// Opens the set as a process on a machine of its own would.
-fn open(urls: &[&str], maps: Box<Maps>, shards: u32) -> Result<ShardSet, OpenError> {
+/// Opens the set like a process on its own machine.
+fn open(urls: &[&str], maps: Box<ShardMapStore>, shards: u32) -> Result<ShardSet, OpenError> {
     static SEED: AtomicU64 = AtomicU64::new(1);
     let data = tempfile::tempdir().unwrap();
     let seed = SEED.fetch_add(1, Ordering::Relaxed);
-    let options =
-        Options { data: data.path().to_owned(), clock: TestClock::new(), seed, plants: Plants::default() };
+    let options = Options {
+        data: data.path().to_owned(),
+        clock: TestClock::new(),
+        seed,
+        plants: Failpoints::default(),
+    };
     let databases = urls.iter().map(|url| Server::parse(url, None).unwrap()).collect();
     Files::on_servers(options, databases, maps).open("test", shards, TABLES)
 }
 
-fn refused(opened: Result<ShardSet, OpenError>) -> String {
-    opened.map(drop).unwrap_err().to_string()
+fn error_message(result: Result<ShardSet, OpenError>) -> String {
+    result.map(drop).unwrap_err().to_string()
 }
 
-/// An item in each shard, with the shard's number.
+/// Inserts one item per shard, with the shard's index as its id.
 fn fill(set: &ShardSet) {
-    let later = TestClock::new().now() + Duration::from_secs(60);
+    let deadline = TestClock::new().now() + Duration::from_secs(60);
     for shard in set.iter() {
         let args = vec![shard.hk_min().into(), i64::from(shard.index()).into(), "x".into()];
         let mut insert = batch(vec![op(&INSERT, args)]);
         insert.hk = shard.hk_min();
-        let written = runtime().block_on(shard.write(insert, later));
-        assert!(matches!(written, Written::Committed { .. }), "{written:?}");
+        let outcome = runtime().block_on(shard.write(insert, deadline));
+        assert!(matches!(outcome, WriteOutcome::Committed { .. }), "{outcome:?}");
     }
 }
 
@@ -68,78 +73,81 @@ fn shards_in(url: &str) -> i64 {
     Client::new(url).number(count).unwrap()
 }
 
-/// Databases of one server: what matters here is that they are several.
+/// Three databases on one server, which is enough for these tests.
 fn databases(server: &Cluster) -> [String; 3] {
     ["a", "b", "c"].map(|name| database(server, name))
 }
 
 #[test]
-fn shards_are_spread_evenly_and_found_again_in_any_order_of_the_urls() {
-    let server = quick();
+fn shards_spread_evenly_and_reopen_in_any_url_order() {
+    let server = fast_server();
     let [a, b, _] = &databases(&server);
-    let memory = Memory::default();
-    fill(&open(&[a, b], memory.maps(), 4).unwrap());
+    let registry = FakeRegistry::default();
+    fill(&open(&[a, b], registry.maps(), 4).unwrap());
     assert_eq!([shards_in(a), shards_in(b)], [2, 2]);
-    assert!(has_all(&open(&[b, a], memory.maps(), 4).unwrap()));
-    assert!(has_all(&open(&[b, a], nobody(), 4).unwrap()), "the databases say enough where all is there");
+    assert!(has_all(&open(&[b, a], registry.maps(), 4).unwrap()));
+    assert!(has_all(&open(&[b, a], no_registry(), 4).unwrap()), "no map is needed if all shards are found");
     assert_eq!([shards_in(a), shards_in(b)], [2, 2]);
 }
 
 #[test]
-fn a_shard_that_is_elsewhere_is_not_begun_anew() {
-    let server = quick();
+fn shard_in_another_database_is_not_recreated() {
+    let server = fast_server();
     let [a, b, c] = &databases(&server);
-    let memory = Memory::default();
-    fill(&open(&[a, b], memory.maps(), 2).unwrap());
-    let told = refused(open(&[a, c], memory.maps(), 2));
-    assert!(told.starts_with("test_1 belongs to ") && told.contains("/b, and no database"), "{told}");
-    let told = refused(open(&[c], memory.maps(), 2));
-    assert!(told.starts_with("test_0 belongs to "), "{told}");
-    let told = refused(open(&[a, c], Memory::default().maps(), 2));
-    assert!(told.starts_with("shards of test are missing"), "{told}");
-    let told = refused(open(&[a, b], memory.maps(), 4));
-    assert!(told.contains("was created as one of 2 shards, not 4"), "{told}");
+    let registry = FakeRegistry::default();
+    fill(&open(&[a, b], registry.maps(), 2).unwrap());
+    let message = error_message(open(&[a, c], registry.maps(), 2));
+    assert!(
+        message.starts_with("test_1 belongs to ") && message.contains("/b, and no database"),
+        "{message}"
+    );
+    let message = error_message(open(&[c], registry.maps(), 2));
+    assert!(message.starts_with("test_0 belongs to "), "{message}");
+    let message = error_message(open(&[a, c], FakeRegistry::default().maps(), 2));
+    assert!(message.starts_with("shards of test are missing"), "{message}");
+    let message = error_message(open(&[a, b], registry.maps(), 4));
+    assert!(message.contains("was created as one of 2 shards, not 4"), "{message}");
     assert_eq!([shards_in(a), shards_in(b), shards_in(c)], [1, 1, 0]);
 }
 
 #[test]
-fn who_knows_one_of_two_databases_and_no_map_makes_no_empty_twins() {
-    let server = quick();
+fn partial_url_list_without_map_creates_no_shards() {
+    let server = fast_server();
     let [a, b, _] = &databases(&server);
-    fill(&open(&[a, b], Memory::default().maps(), 2).unwrap());
+    fill(&open(&[a, b], FakeRegistry::default().maps(), 2).unwrap());
     for one in [a, b] {
-        let told = refused(open(&[one], nobody(), 2));
-        assert!(told.starts_with("shards of test are missing"), "{told}");
+        let message = error_message(open(&[one], no_registry(), 2));
+        assert!(message.starts_with("shards of test are missing"), "{message}");
         assert_eq!(shards_in(one), 1);
     }
 }
 
 #[test]
-fn a_first_start_on_one_database_that_broke_off_goes_on_without_a_map() {
-    let server = quick();
-    drop(open(&[&server.url()], nobody(), 2).unwrap());
-    // As if it had been killed between the two.
+fn interrupted_first_start_resumes_without_a_map() {
+    let server = fast_server();
+    drop(open(&[&server.url()], no_registry(), 2).unwrap());
+    // Simulate a kill between creating the two shards.
     Client::new(&server.url()).run("DROP SCHEMA test_1 CASCADE").unwrap();
-    fill(&open(&[&server.url()], nobody(), 2).unwrap());
+    fill(&open(&[&server.url()], no_registry(), 2).unwrap());
 }
 
 #[test]
-fn several_databases_need_somebody_who_remembers() {
-    let server = quick();
+fn several_databases_require_a_registry() {
+    let server = fast_server();
     let [a, b, _] = &databases(&server);
-    let told = refused(open(&[a, b], nobody(), 2));
-    assert!(told.starts_with("cannot spread test") && told.contains("(nobody answers)"), "{told}");
+    let message = error_message(open(&[a, b], no_registry(), 2));
+    assert!(message.starts_with("cannot spread test") && message.contains("(no registry)"), "{message}");
     assert_eq!([shards_in(a), shards_in(b)], [0, 0]);
 }
 
 #[test]
-fn who_starts_together_agrees_whatever_the_order_of_the_urls() {
-    let server = quick();
+fn concurrent_starts_agree_despite_url_order() {
+    let server = fast_server();
     let [a, b, _] = &databases(&server);
-    let memory = Memory::default();
+    let registry = FakeRegistry::default();
     std::thread::scope(|scope| {
         for urls in [[a, b], [b, a], [a, b], [b, a]] {
-            let maps = memory.maps();
+            let maps = registry.maps();
             scope.spawn(move || open(&urls.map(String::as_str), maps, 4).unwrap());
         }
     });
@@ -147,38 +155,41 @@ fn who_starts_together_agrees_whatever_the_order_of_the_urls() {
 }
 
 #[test]
-fn a_database_with_another_address_is_known_by_what_it_holds() {
-    let server = quick();
-    let memory = Memory::default();
-    fill(&open(&[&server.url()], memory.maps(), 2).unwrap());
-    let renamed = together(&[&server, &server]);
-    // A second database changes nothing for a set that is there.
+fn renamed_database_is_recognized_by_its_contents() {
+    let server = fast_server();
+    let registry = FakeRegistry::default();
+    fill(&open(&[&server.url()], registry.maps(), 2).unwrap());
+    let renamed = multi_host_url(&[&server, &server]);
+    // Adding a database does not affect an existing set.
     let second = database(&server, "second");
-    assert!(has_all(&open(&[&second, &renamed], memory.maps(), 2).unwrap()));
+    assert!(has_all(&open(&[&second, &renamed], registry.maps(), 2).unwrap()));
     assert_eq!(shards_in(&second), 0);
 }
 
 #[test]
-fn tables_of_another_installation_are_left_alone() {
-    let server = quick();
+fn another_installations_tables_are_rejected() {
+    let server = fast_server();
     let [ours, theirs, _] = &databases(&server);
-    let memory = Memory::default();
-    fill(&open(&[ours], memory.maps(), 1).unwrap());
-    fill(&open(&[theirs], nobody(), 1).unwrap());
-    let told = refused(open(&[theirs], memory.maps(), 1));
-    assert!(told.contains("/b is not the shard that was in ") && told.contains("/a, but"), "{told}");
+    let registry = FakeRegistry::default();
+    fill(&open(&[ours], registry.maps(), 1).unwrap());
+    fill(&open(&[theirs], no_registry(), 1).unwrap());
+    let message = error_message(open(&[theirs], registry.maps(), 1));
+    assert!(
+        message.contains("/b is not the shard that was in ") && message.contains("/a; it belongs"),
+        "{message}"
+    );
 }
 
 #[test]
-fn a_database_that_somebody_took_over_from_is_refused() {
-    let server = quick();
-    let memory = Memory::default();
-    let set = open(&[&server.url()], memory.maps(), 1).unwrap();
+fn database_with_stale_epoch_is_rejected() {
+    let server = fast_server();
+    let registry = FakeRegistry::default();
+    let set = open(&[&server.url()], registry.maps(), 1).unwrap();
     let fenced = runtime().block_on(set.get(0).fence(Scope::Shard, Epoch(5)));
-    assert!(matches!(fenced, Written::Committed { .. }), "{fenced:?}");
-    assert_eq!(open(&[&server.url()], memory.maps(), 1).unwrap().get(0).epoch(), Epoch(5));
-    // What a backup from before would say.
+    assert!(matches!(fenced, WriteOutcome::Committed { .. }), "{fenced:?}");
+    assert_eq!(open(&[&server.url()], registry.maps(), 1).unwrap().get(0).epoch(), Epoch(5));
+    // Simulate restoring an older backup.
     Client::new(&server.url()).run("UPDATE test_0.sw_shard SET epoch = 4").unwrap();
-    let told = refused(open(&[&server.url()], memory.maps(), 1));
-    assert!(told.contains("is an old copy: its epoch is 4, and 5 was seen before"), "{told}");
+    let message = error_message(open(&[&server.url()], registry.maps(), 1));
+    assert!(message.contains("is an old copy: its epoch is 4, but 5 was seen before"), "{message}");
 }

@@ -1,5 +1,5 @@
-//! Disks that are full, read-only or damaged: nothing is acknowledged, somebody is told what to do, and once that is done
-//! all goes on by itself.
+//! Full, read-only and corrupt disks: writes are not acknowledged, the error gives the fix, and the store
+//! recovers by itself afterwards.
 
 use std::fs::File;
 use std::os::unix::fs::FileExt;
@@ -8,51 +8,54 @@ use std::sync::{Arc, OnceLock};
 use rusqlite::Connection;
 use seawall_policy::Clock;
 use seawall_store::moving::verify;
-use seawall_store::{Freshness, Migration, Plants, Sql, Why, Written, limits};
+use seawall_store::{Failpoints, Freshness, Migration, RejectReason, Sql, WriteOutcome, limits};
 use seawall_testkit::servers::postgres::Cluster;
 
-use crate::support::{Client, Engine, HK, INSERT, ITEMS, TABLES, at, batch, files, insert, items, op};
+use crate::support::{
+    Client, Engine, HK, INSERT, ITEMS, TABLES, batch, committed_at, files, insert, items, op,
+};
 
-const REFUSED: Written = Written::Rejected(Why::ReadOnly);
+const READ_ONLY: WriteOutcome = WriteOutcome::Rejected(RejectReason::ReadOnly);
 
-/// What the process logs, on whatever thread.
-struct Log(File);
+/// Captures the process's log output from all threads.
+struct LogCapture(File);
 
-impl Log {
-    fn begin() -> &'static Log {
-        static LOG: OnceLock<Log> = OnceLock::new();
+impl LogCapture {
+    fn start() -> &'static LogCapture {
+        static LOG: OnceLock<LogCapture> = OnceLock::new();
         LOG.get_or_init(|| {
             let file = tempfile::tempfile().unwrap();
             tracing_subscriber::fmt().with_writer(file.try_clone().unwrap()).init();
-            Log(file)
+            LogCapture(file)
         })
     }
 
-    fn has(&self, words: &str) {
+    fn assert_contains(&self, expected: &str) {
         let mut all = vec![0; self.0.metadata().unwrap().len() as usize];
         self.0.read_exact_at(&mut all, 0).unwrap();
         let all = String::from_utf8_lossy(&all);
-        assert!(all.contains(words), "{all}");
+        assert!(all.contains(expected), "{all}");
     }
 }
 
-/// Why another process cannot start on the same folder.
-fn refusal(e: &Engine, schema: &'static [Migration]) -> String {
-    files(e.data(), &e.clock, Plants::default()).open("test", 1, schema).unwrap_err().to_string()
+/// The error that another process gets when it opens the same directory.
+fn open_error(e: &Engine, schema: &'static [Migration]) -> String {
+    files(e.data(), &e.clock, Failpoints::default()).open("test", 1, schema).unwrap_err().to_string()
 }
 
-/// The bytes of an open shard. Kept as long as the shard is: closing any handle of a file ends all locks of the process.
-struct Raw {
+/// Raw access to an open shard's file. Must live as long as the shard: closing any descriptor of a file
+/// releases all of the process's locks on it.
+struct RawFile {
     file: File,
     connection: Connection,
 }
 
-impl Raw {
-    fn of(e: &Engine) -> Raw {
+impl RawFile {
+    fn open(e: &Engine) -> RawFile {
         let path = e.data().join("test-0.db");
         let file = File::options().read(true).write(true).open(&path).unwrap();
-        let raw = Raw { file, connection: Connection::open(path).unwrap() };
-        raw.settle();
+        let raw = RawFile { file, connection: Connection::open(path).unwrap() };
+        raw.checkpoint();
         raw
     }
 
@@ -60,12 +63,12 @@ impl Raw {
         self.connection.query_row(text, [], |row| row.get(0)).unwrap()
     }
 
-    /// Puts all pages into the file itself, and makes every connection read them anew.
-    fn settle(&self) {
+    /// Checkpoints all pages into the database file, and makes every connection reread them.
+    fn checkpoint(&self) {
         assert_eq!(self.number("PRAGMA wal_checkpoint(TRUNCATE)"), 0);
     }
 
-    /// Gives the byte that was there.
+    /// Overwrites one byte and returns its old value.
     fn replace(&self, at: u64, byte: u8) -> u8 {
         let mut old = [0];
         self.file.read_exact_at(&mut old, at).unwrap();
@@ -75,71 +78,72 @@ impl Raw {
 }
 
 #[tokio::test]
-async fn a_file_that_cannot_grow_refuses_writes_until_it_can() {
+async fn full_disk_rejects_writes_until_space_is_free() {
     const FULL: Sql = Sql { name: "grow no more", text: "PRAGMA max_page_count = 1" };
     const MORE: &[Migration] = &[
         TABLES[0],
         Migration { version: 2, sql: "PRAGMA max_page_count = 1; CREATE TABLE more (hk BIGINT)" },
     ];
-    let (log, e) = (Log::begin(), Engine::new(1));
+    let (log, e) = (LogCapture::start(), Engine::new(1));
     let large = || op(&INSERT, vec![HK.into(), 2.into(), "x".repeat(500_000).into()]);
-    at(&e.write(insert(1)).await);
-    assert_eq!(e.write(batch(vec![op(&FULL, vec![]), large()])).await, REFUSED);
+    committed_at(&e.write(insert(1)).await);
+    assert_eq!(e.write(batch(vec![op(&FULL, vec![]), large()])).await, READ_ONLY);
     assert_eq!(e.items().await, [1]);
-    // The limit has ended with the connection that failed.
-    at(&e.write(batch(vec![large()])).await);
+    // The limit was dropped with the failed connection.
+    committed_at(&e.write(batch(vec![large()])).await);
     assert_eq!(e.items().await, [1, 2]);
-    log.has("database or disk is full; make room on the disk");
-    let said = refusal(&e, MORE);
-    assert!(said.ends_with("test-0.db; make room on the disk"), "{said}");
+    log.assert_contains("database or disk is full; free space on the disk");
+    let message = open_error(&e, MORE);
+    assert!(message.ends_with("test-0.db; free space on the disk"), "{message}");
 }
 
 #[tokio::test]
-async fn a_read_only_file_refuses_writes_until_it_is_writable() {
-    // Permissions do not stop root. A version above 2 in this byte of the header stops everybody.
+async fn read_only_file_rejects_writes_until_writable() {
+    // Permissions do not stop root, but a write version above 2 in this header byte stops every writer.
     const WRITE_VERSION: u64 = 18;
-    let (log, e) = (Log::begin(), Engine::new(1));
-    at(&e.write(insert(1)).await);
-    let raw = Raw::of(&e);
+    let (log, e) = (LogCapture::start(), Engine::new(1));
+    committed_at(&e.write(insert(1)).await);
+    let raw = RawFile::open(&e);
     let writable = raw.replace(WRITE_VERSION, 3);
-    raw.settle();
-    assert_eq!(e.write(insert(2)).await, REFUSED);
+    raw.checkpoint();
+    assert_eq!(e.write(insert(2)).await, READ_ONLY);
     assert_eq!(e.items().await, [1]);
-    assert_eq!(items(e.elsewhere().get(0)).await, [1], "who starts now can read too");
+    assert_eq!(items(e.other_process().get(0)).await, [1], "a newly started process can read too");
     raw.replace(WRITE_VERSION, writable);
-    at(&e.write(insert(3)).await);
+    committed_at(&e.write(insert(3)).await);
     assert_eq!(e.items().await, [1, 3]);
-    log.has("that its disk is mounted for writing");
+    log.assert_contains("that its disk is mounted for writing");
 }
 
 #[tokio::test]
-async fn a_damaged_page_is_an_error_and_a_finding_until_it_is_mended() {
+async fn corrupt_page_is_reported_until_repaired() {
     const ADVICE: &str = "restore the file from a backup";
     let e = Engine::new(1);
-    at(&e.write(insert(1)).await);
-    let (place, clock): (_, Arc<dyn Clock>) = (format!("sqlite://{}", e.data().display()), e.clock.clone());
-    let findings = || verify(&place, None, &[("test", TABLES)], &clock).unwrap().wrong;
-    let raw = Raw::of(&e);
-    // A page begins with its kind.
+    committed_at(&e.write(insert(1)).await);
+    let (location, clock): (_, Arc<dyn Clock>) =
+        (format!("sqlite://{}", e.data().display()), e.clock.clone());
+    let findings = || verify(&location, None, &[("test", TABLES)], &clock).unwrap().wrong;
+    let raw = RawFile::open(&e);
+    // A page's first byte is its type.
     let page = "SELECT (rootpage - 1) * page_size FROM sqlite_schema, pragma_page_size WHERE name = 'item'";
     let page = raw.number(page) as u64;
     let kind = raw.replace(page, 0x5a);
-    raw.settle();
-    assert_eq!(e.write(insert(2)).await, Written::Unknown);
+    raw.checkpoint();
+    assert_eq!(e.write(insert(2)).await, WriteOutcome::Unknown);
     for _ in 0..2 * limits::READERS {
-        let said = e.shard().read(Freshness::Primary, &ITEMS, vec![]).await.unwrap_err().to_string();
-        assert!(said.ends_with(ADVICE), "{said}");
+        let message = e.shard().read(Freshness::Primary, &ITEMS, vec![]).await.unwrap_err().to_string();
+        assert!(message.ends_with(ADVICE), "{message}");
     }
     let found = findings();
     assert!(found.iter().any(|line| line.starts_with("test-0: ") && line.ends_with(ADVICE)), "{found:?}");
     raw.replace(page, kind);
     assert_eq!(e.items().await, [1]);
-    at(&e.write(insert(2)).await);
+    committed_at(&e.write(insert(2)).await);
     assert_eq!(findings(), [""; 0]);
 }
 
 #[tokio::test]
-async fn a_server_whose_disk_is_full_or_damaged_says_so_and_goes_on_when_it_is_mended() {
+async fn postgres_reports_disk_faults_and_recovers() {
     const DAMAGED: Sql = Sql { name: "meet a damaged page", text: "SELECT damaged()" };
     const FAULTS: &str = "
         SET search_path = test_0;
@@ -147,15 +151,16 @@ async fn a_server_whose_disk_is_full_or_damaged_says_so_and_goes_on_when_it_is_m
         CREATE FUNCTION no_room() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RAISE disk_full; END';
         CREATE TRIGGER no_room BEFORE INSERT ON item EXECUTE FUNCTION no_room()";
     let server = Cluster::start_new(&["fsync=off"]).await.unwrap();
-    let (log, e, admin) = (Log::begin(), Engine::on(Some(server.url()), 1), Client::new(&server.url()));
-    at(&e.write(insert(1)).await);
+    let (log, e, admin) =
+        (LogCapture::start(), Engine::on(Some(server.url()), 1), Client::new(&server.url()));
+    committed_at(&e.write(insert(1)).await);
     admin.run(FAULTS).unwrap();
-    assert_eq!(e.write(insert(2)).await, REFUSED);
-    log.has("make room on the server's disk");
-    let said = e.shard().read(Freshness::Primary, &DAMAGED, vec![]).await.unwrap_err().to_string();
-    assert!(said.ends_with("restore the database from a backup"), "{said}");
+    assert_eq!(e.write(insert(2)).await, READ_ONLY);
+    log.assert_contains("free space on the server's disk");
+    let message = e.shard().read(Freshness::Primary, &DAMAGED, vec![]).await.unwrap_err().to_string();
+    assert!(message.ends_with("restore the database from a backup"), "{message}");
     assert_eq!(e.items().await, [1]);
     admin.run("DROP TRIGGER no_room ON item").unwrap();
-    at(&e.write(insert(3)).await);
+    committed_at(&e.write(insert(3)).await);
     assert_eq!(e.items().await, [1, 3]);
 }

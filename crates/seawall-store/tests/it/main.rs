@@ -1,7 +1,6 @@
-//! The store from outside: what every engine must do (`conformance`), what systems will ask of it (`stories`), what can
-//! only go wrong with a server (`postgres`), with its `standbys` or with several (`databases`), what keeps answers close
-//! (`cache`), how files are opened, how batches are grouped and bounded, and what several processes, a kill -9 and a failing
-//! disk do to it.
+//! Integration tests of the store: behaviour required of every engine (`conformance`), the systems' use cases
+//! (`use_cases`), PostgreSQL failures (`postgres`), `standbys`, several `databases`, the `cache`, opening
+//! files, group commit and limits, and the effects of concurrent processes, kill -9 and failing disks.
 
 #![expect(clippy::unwrap_used, reason = "tests")]
 
@@ -14,9 +13,9 @@ mod files;
 mod grouping;
 mod log;
 mod moving;
-mod moving_back;
 mod postgres;
 mod processes;
+mod rollback;
 mod standbys;
-mod stories;
 mod support;
+mod use_cases;

@@ -1,29 +1,30 @@
-//! Moving shards to a server: while they are written to, broken off anywhere, and followed by whoever has them open.
+//! Moving shards to PostgreSQL: under writes, interrupted at any step, and followed by open handles.
 
 use std::ops::ControlFlow;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use seawall_policy::Clock;
-use seawall_store::moving::{Move, MoveError, MovePlants, Phase, verify};
-use seawall_store::{Epoch, Freshness, Migration, OpenError, Plants, Position, Shard, Sql, Written};
+use seawall_store::moving::{Move, MoveError, MoveFailpoints, Phase, verify};
+use seawall_store::{Epoch, Failpoints, Freshness, Migration, OpenError, Position, Shard, Sql, WriteOutcome};
 use seawall_testkit::servers::postgres::Cluster;
 
-use crate::postgres::{database, quick, runtime};
+use crate::postgres::{database, fast_server, runtime};
 use crate::support::{
-    Client, Engine, TABLES, at, batch, count, counted, files_on, insert, items, keyed, op, rows, telling,
+    Client, Engine, TABLES, batch, committed_at, count, counter_value, files_on, insert, items, op, rows,
+    with_events, with_key,
 };
 
-/// Ends writers, also when the test fails: they would go on for ever, and it would hang.
-pub(crate) struct Over<'a>(pub(crate) &'a AtomicBool);
+/// Stops the writers on drop, so that a failing test does not hang.
+pub(crate) struct StopOnDrop<'a>(pub(crate) &'a AtomicBool);
 
-impl Drop for Over<'_> {
+impl Drop for StopOnDrop<'_> {
     fn drop(&mut self) {
         self.0.store(true, Ordering::Relaxed);
     }
 }
 
-/// A move of everything an engine has.
+/// A move of all of an engine's shards.
 pub(crate) fn job(e: &Engine, to: &str) -> Move {
     Move {
         from: e.data().to_owned(),
@@ -32,20 +33,21 @@ pub(crate) fn job(e: &Engine, to: &str) -> Move {
         sets: vec![("test", TABLES)],
         clock: e.clock.clone(),
         seed: 11,
-        plants: MovePlants::default(),
+        plants: MoveFailpoints::default(),
     }
 }
 
-pub(crate) fn go(job: &Move) -> Result<u64, MoveError> {
+pub(crate) fn run_move(job: &Move) -> Result<u64, MoveError> {
     job.run(|_| ControlFlow::Continue(())).map(|moved| moved.iter().map(|moved| moved.rows).sum())
 }
 
-/// Counts up under a key of its own, again and again until it is known to be done.
-async fn count_for_sure(e: &Engine, shard: &Shard, key: u64) {
+/// Increments the counter with idempotency key `key`, retrying until it commits.
+async fn increment_until_committed(e: &Engine, shard: &Shard, key: u64) {
     for _ in 0..100 {
-        let written =
-            shard.write(keyed(telling(batch(vec![count()]), &["counted"]), key, key), e.later()).await;
-        if matches!(written, Written::Committed { .. }) {
+        let outcome = shard
+            .write(with_key(with_events(batch(vec![count()]), &["counted"]), key, key), e.deadline())
+            .await;
+        if matches!(outcome, WriteOutcome::Committed { .. }) {
             return;
         }
     }
@@ -53,24 +55,24 @@ async fn count_for_sure(e: &Engine, shard: &Shard, key: u64) {
 }
 
 #[test]
-fn a_shard_moves_while_it_is_written_and_nothing_is_lost_or_done_twice() {
-    let server = quick();
+fn move_under_writes_loses_and_duplicates_nothing() {
+    let server = fast_server();
     let (e, to) = (Engine::new(1), database(&server, "moved"));
     runtime().block_on(async {
         for id in 0..2000 {
-            at(&e.write(insert(id)).await);
+            committed_at(&e.write(insert(id)).await);
         }
     });
-    let other = e.elsewhere();
-    let is_over = AtomicBool::new(false);
-    let written = std::thread::scope(|scope| {
+    let other = e.other_process();
+    let stop = AtomicBool::new(false);
+    let counts = std::thread::scope(|scope| {
         let writers = [(&e.set, 0), (&other, 1 << 32)].map(|(set, from)| {
-            let (e, is_over) = (&e, &is_over);
+            let (e, stop) = (&e, &stop);
             scope.spawn(move || {
                 runtime().block_on(async {
                     let mut done = 0;
-                    while !is_over.load(Ordering::Relaxed) {
-                        count_for_sure(e, set.get(0), from + done).await;
+                    while !stop.load(Ordering::Relaxed) {
+                        increment_until_committed(e, set.get(0), from + done).await;
                         done += 1;
                         assert_eq!(items(set.get(0)).await.len(), 2000);
                     }
@@ -78,56 +80,57 @@ fn a_shard_moves_while_it_is_written_and_nothing_is_lost_or_done_twice() {
                 })
             })
         });
-        let over = Over(&is_over);
-        assert!(go(&job(&e, &to)).unwrap() >= 2000);
-        // They go on there.
+        let stop_guard = StopOnDrop(&stop);
+        assert!(run_move(&job(&e, &to)).unwrap() >= 2000);
+        // Let the writers continue on the server.
         std::thread::sleep(Duration::from_millis(200));
-        drop(over);
+        drop(stop_guard);
         writers.map(|writer| writer.join().unwrap())
     });
-    assert!(written.iter().all(|done| *done > 10), "{written:?}");
-    let all = written.iter().sum::<u64>() as i64;
+    assert!(counts.iter().all(|done| *done > 10), "{counts:?}");
+    let all = counts.iter().sum::<u64>() as i64;
     runtime().block_on(async {
-        for set in [&e.set, &other, &e.elsewhere()] {
-            assert_eq!(counted(set.get(0), "c").await, all);
+        for set in [&e.set, &other, &e.other_process()] {
+            assert_eq!(counter_value(set.get(0), "c").await, all);
             assert_eq!(set.get(0).epoch(), Epoch(1));
         }
-        // What was answered before the move is answered again after it, and events have no gap.
-        let again = e.write(keyed(telling(batch(vec![count()]), &["counted"]), 0, 0)).await;
-        assert!(matches!(again, Written::Committed { again: true, .. }), "{again:?}");
-        let mut told = 0;
+        // Results from before the move are still replayed, and the event stream has no gap.
+        let again = e.write(with_key(with_events(batch(vec![count()]), &["counted"]), 0, 0)).await;
+        assert!(matches!(again, WriteOutcome::Committed { again: true, .. }), "{again:?}");
+        let mut event_count = 0;
         let mut from = Position(0);
         while let Some((last, _)) = e.shard().changes(from, 1000).await.unwrap().last() {
-            told += e.shard().changes(from, 1000).await.unwrap().len() as i64;
+            event_count += e.shard().changes(from, 1000).await.unwrap().len() as i64;
             from = *last;
         }
-        assert_eq!(told, all);
+        assert_eq!(event_count, all);
     });
-    let there = Client::new(&to);
-    assert_eq!(there.number("SELECT n FROM test_0.counter"), Some(all));
-    assert_eq!(there.number("SELECT count(*) FROM test_0.item"), Some(2000));
+    let server_client = Client::new(&to);
+    assert_eq!(server_client.number("SELECT n FROM test_0.counter"), Some(all));
+    assert_eq!(server_client.number("SELECT count(*) FROM test_0.item"), Some(2000));
 }
 
 #[test]
-fn whoever_watched_a_file_hears_of_commits_on_the_server() {
-    let server = quick();
+fn watcher_follows_shard_to_the_server() {
+    let server = fast_server();
     let (e, to) = (Engine::new(1), database(&server, "watched"));
-    runtime().block_on(async { at(&e.write(insert(1)).await) });
+    runtime().block_on(async { committed_at(&e.write(insert(1)).await) });
     let mut changed = e.shard().changed();
-    go(&job(&e, &to)).unwrap();
-    let elsewhere = e.elsewhere();
+    run_move(&job(&e, &to)).unwrap();
+    let elsewhere = e.other_process();
     runtime().block_on(async {
-        let told = at(&elsewhere.get(0).write(insert(2), e.later()).await);
-        let heard = changed.wait_for(|newest| *newest >= told);
-        tokio::time::timeout(Duration::from_secs(10), heard).await.unwrap().unwrap();
-        let read = e.shard().read(Freshness::AtLeast(told), &crate::support::ITEMS, vec![]).await.unwrap();
+        let position = committed_at(&elsewhere.get(0).write(insert(2), e.deadline()).await);
+        let notified = changed.wait_for(|newest| *newest >= position);
+        tokio::time::timeout(Duration::from_secs(10), notified).await.unwrap().unwrap();
+        let read =
+            e.shard().read(Freshness::AtLeast(position), &crate::support::ITEMS, vec![]).await.unwrap();
         assert_eq!(read.rows.len(), 2);
     });
 }
 
 #[test]
-fn all_kinds_of_values_arrive_as_they_were() {
-    let server = quick();
+fn all_value_types_survive_a_move() {
+    let server = fast_server();
     let (e, to) = (Engine::new(3), database(&server, "values"));
     const SAMPLE: Sql =
         Sql { name: "a sample", text: "INSERT INTO sample VALUES ($1, $2, $3, $4, $5, $6, $7)" };
@@ -154,14 +157,14 @@ fn all_kinds_of_values_arrive_as_they_were() {
                 null,
             ];
             let batch = seawall_store::Batch { hk, ..batch(vec![op(&SAMPLE, full), op(&SAMPLE, empty)]) };
-            at(&shard.write(batch, e.later()).await);
+            committed_at(&shard.write(batch, e.deadline()).await);
         }
     });
     let (sets, clock): (_, std::sync::Arc<dyn Clock>) = ([("test", TABLES)], e.clock.clone());
-    let sums = |place: &str| verify(place, None, &sets, &clock).unwrap();
-    let folder = format!("sqlite://{}", e.data().display());
-    let before = sums(&folder);
-    // A row that is changed meanwhile takes another way than one that is copied.
+    let sums = |location: &str| verify(location, None, &sets, &clock).unwrap();
+    let dir = format!("sqlite://{}", e.data().display());
+    let before = sums(&dir);
+    // A row changed during the move takes a different code path from a copied one.
     const TOUCH: Sql = Sql { name: "touch samples", text: "UPDATE sample SET id = id WHERE hk = $1" };
     job(&e, &to)
         .run(|progress| {
@@ -174,75 +177,76 @@ fn all_kinds_of_values_arrive_as_they_were() {
         .unwrap();
     let after = sums(&to);
     assert_eq!(before.tables, after.tables);
-    assert_eq!(sums(&folder).tables, after.tables, "what was left behind is still there");
+    assert_eq!(sums(&dir).tables, after.tables, "the file still has its rows");
     assert!(before.wrong.is_empty() && after.wrong.is_empty(), "{:?} {:?}", before.wrong, after.wrong);
     Client::new(&to).run("UPDATE test_1.sample SET flag = NOT flag WHERE flag IS NOT NULL").unwrap();
-    assert_ne!(sums(&to).tables, after.tables, "one flag is another one");
+    assert_ne!(sums(&to).tables, after.tables, "one flag differs");
     Client::new(&to).run("UPDATE test_1.sample SET hk = 0 - hk").unwrap();
     assert_eq!(sums(&to).wrong.len(), 1, "rows of another shard");
 }
 
 #[test]
-fn a_move_broken_off_anywhere_goes_on_and_until_it_ends_nobody_takes_half_of_it() {
-    let server = quick();
+fn interrupted_move_resumes_and_hides_partial_copy() {
+    let server = fast_server();
     let (e, to) = (Engine::new(2), database(&server, "broken"));
-    let first = |shard: &Shard, id| {
+    let insert_into = |shard: &Shard, id| {
         let batch = seawall_store::Batch {
             hk: shard.hk_min(),
             ..batch(vec![op(&crate::support::INSERT, vec![shard.hk_min().into(), id, "x".into()])])
         };
-        runtime().block_on(shard.write(batch, e.later()))
+        runtime().block_on(shard.write(batch, e.deadline()))
     };
     const CHANGE: Sql =
         Sql { name: "change an item", text: "UPDATE item SET body = $2 WHERE hk = $1 AND id = 0" };
     const BODY: Sql = Sql { name: "its text", text: "SELECT body FROM item WHERE id = 0" };
     for id in 0..20 {
         for shard in e.set.iter() {
-            at(&first(shard, id.into()));
+            committed_at(&insert_into(shard, id.into()));
         }
     }
     let job = job(&e, &to);
     let mut steps = 0;
     let mut id = 100_i64;
     loop {
-        // Each try gets one step further.
-        let mut left = steps;
-        let done = job.run(|_| {
-            left -= 1;
-            if left < 0 { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+        // Each attempt gets one step further.
+        let mut steps_left = steps;
+        let result = job.run(|_| {
+            steps_left -= 1;
+            if steps_left < 0 { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
         });
         for shard in e.set.iter() {
-            at(&first(shard, id.into()));
+            committed_at(&insert_into(shard, id.into()));
         }
-        // Already copied by now, in most tries.
+        // In most attempts this row has already been copied.
         let change = op(&CHANGE, vec![e.shard().hk_min().into(), id.to_string().into()]);
-        runtime().block_on(async { at(&e.write(batch(vec![change])).await) });
+        runtime().block_on(async { committed_at(&e.write(batch(vec![change])).await) });
         id += 1;
-        match done {
+        match result {
             Err(MoveError::Stopped) => {}
-            done => break drop(done.unwrap()),
+            result => break drop(result.unwrap()),
         }
-        let early = files_on(Some(&to), e.data(), &e.clock, Plants::default()).open("test", 2, TABLES);
+        let early = files_on(Some(&to), e.data(), &e.clock, Failpoints::default()).open("test", 2, TABLES);
         assert!(matches!(early, Err(OpenError::Arriving { .. })), "{early:?}");
         steps += 1;
     }
     assert!(steps >= 4, "{steps} steps");
-    let moved = files_on(Some(&to), e.data(), &e.clock, Plants::default()).open("test", 2, TABLES).unwrap();
-    for shard in moved.iter().chain(e.set.iter()).chain(e.elsewhere().iter()) {
+    let moved =
+        files_on(Some(&to), e.data(), &e.clock, Failpoints::default()).open("test", 2, TABLES).unwrap();
+    for shard in moved.iter().chain(e.set.iter()).chain(e.other_process().iter()) {
         let found = runtime().block_on(items(shard));
         assert_eq!(found, (0..20).chain(100..id).collect::<Vec<i64>>());
     }
     let body = runtime().block_on(moved.get(0).read(Freshness::Primary, &BODY, vec![])).unwrap();
     assert_eq!(body.rows[0].text(0).unwrap(), (id - 1).to_string());
-    assert_eq!(go(&job).unwrap(), 0, "once more does nothing");
+    assert_eq!(run_move(&job).unwrap(), 0, "repeating the move does nothing");
 }
 
 #[test]
-fn a_move_taken_back_leaves_nothing_behind() {
-    let server = quick();
+fn cancelled_move_leaves_nothing_behind() {
+    let server = fast_server();
     let (e, to) = (Engine::new(1), database(&server, "back"));
-    runtime().block_on(async { at(&e.write(insert(1)).await) });
-    let (job, before) = (job(&e, &to), e.elsewhere());
+    runtime().block_on(async { committed_at(&e.write(insert(1)).await) });
+    let (job, before) = (job(&e, &to), e.other_process());
     let mut steps = 1;
     let stopped = job.run(|_| {
         steps -= 1;
@@ -250,29 +254,32 @@ fn a_move_taken_back_leaves_nothing_behind() {
     });
     assert!(matches!(stopped, Err(MoveError::Stopped)));
     let other = Move { to: to.replace("back", "postgres"), ..self::job(&e, &to) };
-    assert!(matches!(go(&other), Err(MoveError::Elsewhere { .. })), "it moves to one place at a time");
+    assert!(
+        matches!(run_move(&other), Err(MoveError::Elsewhere { .. })),
+        "a shard moves to one target at a time"
+    );
     job.cancel().unwrap();
     job.cancel().unwrap();
-    let there = Client::new(&to);
-    assert_eq!(there.number("SELECT count(*) FROM pg_namespace WHERE nspname = 'test_0'"), Some(0));
-    let left = rusqlite::Connection::open(e.data().join("test-0.db")).unwrap();
-    let left: i64 = left
+    let server_client = Client::new(&to);
+    assert_eq!(server_client.number("SELECT count(*) FROM pg_namespace WHERE nspname = 'test_0'"), Some(0));
+    let connection = rusqlite::Connection::open(e.data().join("test-0.db")).unwrap();
+    let capture_objects: i64 = connection
         .query_row(
             "SELECT count(*) FROM sqlite_schema WHERE name LIKE 'sw\\_touch%' ESCAPE '\\'",
             [],
             |row| row.get(0),
         )
         .unwrap();
-    assert_eq!(left, 0);
+    assert_eq!(capture_objects, 0);
     runtime().block_on(async {
-        at(&before.get(0).write(insert(2), e.later()).await);
+        committed_at(&before.get(0).write(insert(2), e.deadline()).await);
         assert_eq!(e.items().await, [1, 2]);
     });
-    // The place is free again, and only one moves anything there.
+    // The target is free again, and only one move may use it at a time.
     let mut is_first = true;
     let second = other.run(|_| {
         if std::mem::take(&mut is_first) {
-            let another = go(&Move { to: other.to.clone(), ..self::job(&e, &to) });
+            let another = run_move(&Move { to: other.to.clone(), ..self::job(&e, &to) });
             assert!(matches!(another, Err(MoveError::Another { .. })), "{another:?}");
         }
         ControlFlow::Continue(())
@@ -281,77 +288,77 @@ fn a_move_taken_back_leaves_nothing_behind() {
 }
 
 #[test]
-fn a_shard_that_another_has_moved_meanwhile_stays_there() {
-    let server = quick();
+fn shard_moved_by_another_process_is_not_overwritten() {
+    let server = fast_server();
     let (e, to) = (Engine::new(1), database(&server, "meanwhile"));
-    let second = files_on(None, e.data(), &e.clock, Plants::default()).open("second", 1, TABLES).unwrap();
-    runtime().block_on(async { at(&second.get(0).write(insert(1), e.later()).await) });
-    let there = Client::new(&to);
-    let of = |sets: &[&'static str]| Move {
+    let second = files_on(None, e.data(), &e.clock, Failpoints::default()).open("second", 1, TABLES).unwrap();
+    runtime().block_on(async { committed_at(&second.get(0).write(insert(1), e.deadline()).await) });
+    let server_client = Client::new(&to);
+    let move_of = |sets: &[&'static str]| Move {
         sets: sets.iter().map(|set| (*set, TABLES)).collect(),
         ..job(&e, &to)
     };
     let mut is_first = true;
-    let late = of(&["test", "second"]).run(|_| {
+    let result = move_of(&["test", "second"]).run(|_| {
         if std::mem::take(&mut is_first) {
-            go(&of(&["second"])).unwrap();
-            // As if it had been killed before its last step.
-            there.run("ALTER TABLE second_0.sw_meta RENAME TO sw_arriving").unwrap();
-            there.run("ALTER TABLE second_0.sw_shard RENAME TO moved_sw_shard").unwrap();
+            run_move(&move_of(&["second"])).unwrap();
+            // Simulate a kill before the move's last step.
+            server_client.run("ALTER TABLE second_0.sw_meta RENAME TO sw_arriving").unwrap();
+            server_client.run("ALTER TABLE second_0.sw_shard RENAME TO moved_sw_shard").unwrap();
         }
         ControlFlow::Continue(())
     });
-    assert!(matches!(late, Err(MoveError::Another { .. })), "{late:?}");
-    assert_eq!(there.number("SELECT count(*) FROM second_0.item"), Some(1));
-    go(&of(&["test", "second"])).unwrap();
+    assert!(matches!(result, Err(MoveError::Another { .. })), "{result:?}");
+    assert_eq!(server_client.number("SELECT count(*) FROM second_0.item"), Some(1));
+    run_move(&move_of(&["test", "second"])).unwrap();
     assert_eq!(runtime().block_on(items(second.get(0))), [1]);
 }
 
 #[test]
-fn rows_that_are_added_faster_than_they_are_copied_do_not_keep_a_shard() {
+fn copy_finishes_despite_faster_inserts() {
     const ROWS: i64 = 1000;
-    let server = quick();
+    let server = fast_server();
     let (e, to) = (Engine::new(1), database(&server, "chased"));
-    let is_over = AtomicBool::new(false);
-    let written = std::thread::scope(|scope| {
+    let stop = AtomicBool::new(false);
+    let row_count = std::thread::scope(|scope| {
         let writer = scope.spawn(|| {
             runtime().block_on(async {
                 let mut done = 0;
-                while !is_over.load(Ordering::Relaxed) {
+                while !stop.load(Ordering::Relaxed) {
                     let rows = (done..done + ROWS).flat_map(|id| insert(id).ops);
-                    at(&e.write(batch(rows.collect())).await);
+                    committed_at(&e.write(batch(rows.collect())).await);
                     done += ROWS;
                 }
                 done
             })
         });
-        let _over = Over(&is_over);
+        let _stop_guard = StopOnDrop(&stop);
         let end = e.clock.now() + Duration::from_secs(60);
         let moved = job(&e, &to).run(|progress| {
-            // All are copied, though more came all the time.
-            is_over.fetch_or(progress.phase == Phase::Comparing, Ordering::Relaxed);
+            // The copy finished although rows kept arriving.
+            stop.fetch_or(progress.phase == Phase::Comparing, Ordering::Relaxed);
             if e.clock.now() < end { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
         });
         moved.unwrap();
         writer.join().unwrap()
     });
-    assert_eq!(Client::new(&to).number("SELECT count(*) FROM test_0.item"), Some(written));
+    assert_eq!(Client::new(&to).number("SELECT count(*) FROM test_0.item"), Some(row_count));
 }
 
 #[test]
-fn a_move_is_taken_back_also_when_its_database_is_gone() {
-    let mut server: Cluster = quick();
+fn move_can_be_cancelled_when_database_is_down() {
+    let mut server: Cluster = fast_server();
     let (e, gone, other) = (Engine::new(2), database(&server, "gone"), database(&server, "instead"));
     let job = job(&e, &gone);
     assert!(matches!(job.run(|_| ControlFlow::Break(())), Err(MoveError::Stopped)));
     runtime().block_on(server.crash()).unwrap();
     job.cancel().unwrap_err();
     runtime().block_on(server.start()).unwrap();
-    go(&self::job(&e, &other)).unwrap();
+    run_move(&self::job(&e, &other)).unwrap();
 }
 
 #[test]
-fn a_file_that_is_missing_is_named() {
+fn verify_reports_missing_file() {
     let e = Engine::new(3);
     std::fs::remove_file(e.data().join("test-1.db")).unwrap();
     let clock: std::sync::Arc<dyn Clock> = e.clock.clone();
@@ -361,95 +368,95 @@ fn a_file_that_is_missing_is_named() {
 }
 
 #[test]
-fn a_place_with_tables_is_not_written_over() {
-    let server = quick();
+fn non_empty_target_is_not_overwritten() {
+    let server = fast_server();
     let (e, to) = (Engine::new(1), database(&server, "taken"));
     Client::new(&to).run("CREATE SCHEMA test_0; CREATE TABLE test_0.mine ()").unwrap();
-    let refused = go(&job(&e, &to)).unwrap_err();
-    assert!(matches!(refused, MoveError::Open(OpenError::Occupied { .. })), "{refused}");
-    // It may move to another place instead.
+    let rejected = run_move(&job(&e, &to)).unwrap_err();
+    assert!(matches!(rejected, MoveError::Open(OpenError::Occupied { .. })), "{rejected}");
+    // The shard can still move to another database.
     let elsewhere = job(&e, &database(&server, "free"));
     assert!(matches!(elsewhere.run(|_| ControlFlow::Break(())), Err(MoveError::Stopped)));
     elsewhere.cancel().unwrap();
     Client::new(&to).run("DROP SCHEMA test_0 CASCADE").unwrap();
-    go(&job(&e, &to)).unwrap();
-    // A database that has lost it is no place to begin anew.
+    run_move(&job(&e, &to)).unwrap();
+    // A database that has lost the shard must not get a new, empty one.
     Client::new(&to).run("DROP SCHEMA test_0 CASCADE").unwrap();
-    let lost = files_on(None, e.data(), &e.clock, Plants::default()).open("test", 1, TABLES);
+    let lost = files_on(None, e.data(), &e.clock, Failpoints::default()).open("test", 1, TABLES);
     assert!(matches!(lost, Err(OpenError::Missing { .. })), "{lost:?}");
 }
 
 #[test]
-fn a_namesake_where_a_shard_had_moved_to_is_left_as_it_is() {
+fn other_set_at_forwarding_address_is_untouched() {
     const NEWER: &[Migration] =
         &[TABLES[0], Migration { version: 2, sql: "ALTER TABLE item ADD COLUMN size BIGINT" }];
-    let server = quick();
+    let server = fast_server();
     let (e, to) = (Engine::new(1), database(&server, "namesake"));
-    go(&job(&e, &to)).unwrap();
+    run_move(&job(&e, &to)).unwrap();
     Client::new(&to).run("DROP SCHEMA test_0 CASCADE").unwrap();
-    let _namesake = Engine::on(Some(to.clone()), 1);
-    let taken = files_on(None, e.data(), &e.clock, Plants::default()).open("test", 1, NEWER);
-    assert!(matches!(taken, Err(OpenError::OtherSet { .. })), "{taken:?}");
+    let _same_name = Engine::on(Some(to.clone()), 1);
+    let result = files_on(None, e.data(), &e.clock, Failpoints::default()).open("test", 1, NEWER);
+    assert!(matches!(result, Err(OpenError::OtherSet { .. })), "{result:?}");
     let schema = "SELECT value::int8 FROM test_0.sw_meta WHERE name = 'schema'";
     assert_eq!(Client::new(&to).number(schema), Some(1));
 }
 
 #[test]
-fn a_row_that_arrived_changed_keeps_the_shard_where_it_is() {
-    let server = quick();
+fn differing_copy_prevents_the_switchover() {
+    let server = fast_server();
     let (e, to) = (Engine::new(1), database(&server, "changed"));
-    runtime().block_on(async { at(&e.write(insert(7)).await) });
-    let there = Client::new(&to);
-    let refused = job(&e, &to).run(|progress| {
+    runtime().block_on(async { committed_at(&e.write(insert(7)).await) });
+    let server_client = Client::new(&to);
+    let rejected = job(&e, &to).run(|progress| {
         if progress.phase == Phase::Copying && progress.rows == progress.of {
-            there.run("UPDATE test_0.item SET body = 'another'").unwrap();
+            server_client.run("UPDATE test_0.item SET body = 'another'").unwrap();
         }
         ControlFlow::Continue(())
     });
-    let refused = refused.unwrap_err().to_string();
+    let rejected = rejected.unwrap_err().to_string();
     assert!(
-        refused.contains("stays where it is: item with the key") && refused.contains("Int(7)"),
-        "{refused}"
+        rejected.contains("was not moved: item with the key") && rejected.contains("Int(7)"),
+        "{rejected}"
     );
-    runtime().block_on(async { at(&e.write(insert(8)).await) });
-    go(&job(&e, &to)).unwrap();
-    assert_eq!(runtime().block_on(e.items()), [7, 8], "the next copy is a new one");
+    runtime().block_on(async { committed_at(&e.write(insert(8)).await) });
+    run_move(&job(&e, &to)).unwrap();
+    assert_eq!(runtime().block_on(e.items()), [7, 8], "the next attempt makes a new copy");
 }
 
 #[test]
-fn writers_go_on_in_the_file_when_the_server_dies_at_the_switch() {
-    let mut server: Cluster = quick();
+fn writers_stay_on_file_if_server_dies_at_switchover() {
+    let mut server: Cluster = fast_server();
     let (e, to) = (Engine::new(1), database(&server, "dead"));
-    runtime().block_on(async { at(&e.write(insert(1)).await) });
-    let broken = job(&e, &to).run(|progress| {
+    runtime().block_on(async { committed_at(&e.write(insert(1)).await) });
+    let result = job(&e, &to).run(|progress| {
         if progress.phase == Phase::Switching {
             runtime().block_on(server.crash()).unwrap();
         }
         ControlFlow::Continue(())
     });
-    assert!(matches!(broken, Err(MoveError::Server(_) | MoveError::Open(_))), "{broken:?}");
+    assert!(matches!(result, Err(MoveError::Server(_) | MoveError::Open(_))), "{result:?}");
     runtime().block_on(async {
-        at(&e.write(insert(2)).await);
+        committed_at(&e.write(insert(2)).await);
         server.start().await.unwrap();
     });
-    go(&job(&e, &to)).unwrap();
+    run_move(&job(&e, &to)).unwrap();
     assert_eq!(runtime().block_on(e.items()), [1, 2]);
 }
 
 #[test]
-fn changes_left_behind_at_the_switch_are_seen() {
-    let server = quick();
+fn leave_changes_failpoint_loses_last_changes() {
+    let server = fast_server();
     let (e, to) = (Engine::new(1), database(&server, "planted"));
-    runtime().block_on(async { at(&e.write(insert(1)).await) });
-    let plants = MovePlants { leave_changes: true };
-    let planted = Move { plants, ..job(&e, &to) };
-    planted
+    runtime().block_on(async { committed_at(&e.write(insert(1)).await) });
+    let failpoints = MoveFailpoints { leave_changes: true };
+    let faulty = Move { plants: failpoints, ..job(&e, &to) };
+    faulty
         .run(|progress| {
             if progress.phase == Phase::Switching {
-                runtime().block_on(async { at(&e.write(insert(2)).await) });
+                runtime().block_on(async { committed_at(&e.write(insert(2)).await) });
             }
             ControlFlow::Continue(())
         })
         .unwrap();
-    assert_eq!(runtime().block_on(e.items()), [1], "the fault does what it says");
+    assert_eq!(runtime().block_on(e.items()), [1], "the failpoint loses the last change");
 }

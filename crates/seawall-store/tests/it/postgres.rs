@@ -1,32 +1,34 @@
-//! PostgreSQL as the second engine: the same behaviour, and what can only go wrong with a server.
+//! The PostgreSQL engine: the shared suites, and failures specific to a server.
 
 use std::cell::Cell;
 use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
 use seawall_policy::Clock;
-use seawall_store::{Batch, Files, Migration, OpenError, Options, Plants, Server, Why, Written, limits};
+use seawall_store::{
+    Batch, Failpoints, Files, Migration, OpenError, Options, RejectReason, Server, WriteOutcome, limits,
+};
 use seawall_testkit::servers::postgres::Cluster;
 use seawall_testkit::wait::eventually;
 use tokio::runtime::Runtime;
 use tokio::time::timeout;
 
 use crate::support::{
-    Client, Engine, Held, TABLES, TestClock, all, at, batch, count, counted, each, files_on, insert, keyed,
-    nobody, tried,
+    Client, Engine, TABLES, TestClock, WriteLock, batch, committed_at, count, counter_value, files_on,
+    insert, join_all, no_registry, run_cases, with_key, write_and_wait,
 };
-use crate::{conformance, grouping, stories};
+use crate::{conformance, grouping, use_cases};
 
 pub(crate) fn runtime() -> Runtime {
     tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap()
 }
 
-/// A server without the wait for the disk, where nothing crashes.
-pub(crate) fn quick() -> Cluster {
+/// A server with fsync off, for tests that need no crash durability.
+pub(crate) fn fast_server() -> Cluster {
     runtime().block_on(Cluster::start_new(&["fsync=off"])).unwrap()
 }
 
-/// A new database of a server.
+/// Creates a database and returns its URL.
 pub(crate) fn database(server: &Cluster, name: &str) -> String {
     Client::new(&server.url()).run(&format!("CREATE DATABASE {name}")).unwrap();
     server.url().replace("/postgres", &format!("/{name}"))
@@ -39,135 +41,135 @@ fn address(server: &Cluster) -> String {
     rest.split('/').next().unwrap().to_owned()
 }
 
-/// A URL that names several servers.
-pub(crate) fn together(servers: &[&Cluster]) -> String {
+/// A URL that lists several servers.
+pub(crate) fn multi_host_url(servers: &[&Cluster]) -> String {
     let addresses: Vec<_> = servers.iter().map(|server| address(server)).collect();
     servers[0].url().replace(&addresses[0], &addresses.join(","))
 }
 
 #[test]
-fn postgresql_does_all_that_sqlite_does() {
-    let server = quick();
+fn postgres_passes_conformance_suite() {
+    let server = fast_server();
     let name = |number: usize| database(&server, &format!("case_{number}"));
-    each(conformance::CASES, |number| Engine::on(Some(name(number)), 1));
+    run_cases(conformance::CASES, |number| Engine::on(Some(name(number)), 1));
 }
 
 #[test]
-fn postgresql_tells_the_four_stories() {
-    let server = quick();
+fn postgres_supports_all_use_cases() {
+    let server = fast_server();
     let name = |number: usize| database(&server, &format!("story_{number}"));
-    each(stories::STORIES, |number| stories::World::on(Some(&name(number))));
+    run_cases(use_cases::USE_CASES, |number| use_cases::Fixture::on(Some(&name(number))));
 }
 
 #[test]
-fn postgresql_does_in_a_group_what_sqlite_does_singly() {
-    let server = quick();
+fn postgres_groups_match_single_sqlite_writes() {
+    let server = fast_server();
     let name = |number: usize| database(&server, &format!("group_{number}"));
-    grouping::groups_do_what_their_batches_do_alone(|number| Engine::on(Some(name(number)), 1));
+    grouping::assert_groups_match_single_writes(|number| Engine::on(Some(name(number)), 1));
 }
 
-/// Counts up once, whatever happens.
-pub(crate) fn once(key: u64) -> Batch {
-    keyed(batch(vec![count()]), key, key)
+/// An idempotent increment of the counter.
+pub(crate) fn increment(key: u64) -> Batch {
+    with_key(batch(vec![count()]), key, key)
 }
 
-/// Writes with so much patience.
-async fn write_within(e: &Engine, batch: Batch, patience: Duration) -> Written {
-    e.shard().write(batch, e.clock.now() + patience).await
+/// Writes with the given timeout.
+async fn write_within(e: &Engine, batch: Batch, timeout: Duration) -> WriteOutcome {
+    e.shard().write(batch, e.clock.now() + timeout).await
 }
 
 /// A primary whose commits wait for a standby.
-pub(crate) struct Pair {
+pub(crate) struct SyncPair {
     pub(crate) primary: Cluster,
     pub(crate) standby: Cluster,
     admin: Client,
 }
 
-impl Pair {
-    pub(crate) async fn start() -> Pair {
+impl SyncPair {
+    pub(crate) async fn start() -> SyncPair {
         let primary = Cluster::start_new(&[]).await.unwrap();
         let standby = primary.start_standby("s1", &[]).await.unwrap();
         let admin = Client::new(&primary.url());
         admin.run("ALTER SYSTEM SET synchronous_standby_names = 's1'").unwrap();
         admin.run("SELECT pg_reload_conf()").unwrap();
-        let pair = Pair { primary, standby, admin };
-        pair.until("SELECT count(*) FROM pg_stat_replication WHERE sync_state = 'sync'").await;
+        let pair = SyncPair { primary, standby, admin };
+        pair.wait_until("SELECT count(*) FROM pg_stat_replication WHERE sync_state = 'sync'").await;
         pair
     }
 
-    /// Waits until a question is answered with a number above 0.
-    async fn until(&self, question: &str) {
+    /// Waits until `query` returns a number above 0.
+    async fn wait_until(&self, query: &str) {
         for _ in 0..1000 {
-            if self.admin.number(question).is_some_and(|n| n > 0) {
+            if self.admin.number(query).is_some_and(|n| n > 0) {
                 return;
             }
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
-        panic!("not within 10 s: {question}");
+        panic!("not within 10 s: {query}");
     }
 
-    /// Tells whoever waits for the standby to stop waiting, as an operator might.
+    /// Cancels the commits that wait for the standby, as an operator might.
     async fn cancel_commits(&self) {
-        self.until("SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'SyncRep'").await;
+        self.wait_until("SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'SyncRep'").await;
         let cancel = "SELECT pg_cancel_backend(pid) FROM pg_stat_activity WHERE wait_event = 'SyncRep'";
         self.admin.run(cancel).unwrap();
     }
 }
 
 #[tokio::test]
-async fn a_commit_told_not_to_wait_for_its_standby_is_unknown_until_the_standby_has_it() {
-    let mut pair = Pair::start().await;
+async fn cancelled_commit_is_unknown_until_replicated() {
+    let mut pair = SyncPair::start().await;
     let e = Engine::on(Some(pair.primary.url()), 1);
-    at(&e.write(once(1)).await);
+    committed_at(&e.write(increment(1)).await);
     pair.standby.crash().await.unwrap();
-    // The trap: the server says that all went well.
+    // The pitfall: the server reports success.
     let other = Client::new(&pair.primary.url());
-    let told = other.start("CREATE TABLE nobody_else_has_it ()");
+    let result = other.start("CREATE TABLE nobody_else_has_it ()");
     pair.cancel_commits().await;
-    assert!(told.recv().unwrap().is_ok());
+    assert!(result.recv().unwrap().is_ok());
 
-    let (written, ()) = tokio::join!(e.write(once(2)), async {
-        pair.until("SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'SyncRep'").await;
-        // Who queues behind it waits as long as he wants to, not as long as that commit does.
-        let queued = write_within(&e, once(3), Duration::from_millis(50)).await;
-        assert_eq!(queued, Written::Rejected(Why::Busy));
+    let (outcome, ()) = tokio::join!(e.write(increment(2)), async {
+        pair.wait_until("SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'SyncRep'").await;
+        // A queued write returns at its own deadline, not when the stuck commit ends.
+        let queued = write_within(&e, increment(3), Duration::from_millis(50)).await;
+        assert_eq!(queued, WriteOutcome::Rejected(RejectReason::Busy));
         pair.cancel_commits().await;
     });
-    assert_eq!(written, Written::Unknown);
-    // It stands on this server now, and whoever asks again is still not told that it is safe.
-    assert_eq!(write_within(&e, once(2), Duration::from_secs(2)).await, Written::Unknown);
+    assert_eq!(outcome, WriteOutcome::Unknown);
+    // The primary has it now, but a retry must still not report it as durable.
+    assert_eq!(write_within(&e, increment(2), Duration::from_secs(2)).await, WriteOutcome::Unknown);
     pair.standby.start().await.unwrap();
-    assert!(matches!(e.write(once(2)).await, Written::Committed { again: true, .. }));
-    assert_eq!(counted(e.shard(), "c").await, 2);
+    assert!(matches!(e.write(increment(2)).await, WriteOutcome::Committed { again: true, .. }));
+    assert_eq!(counter_value(e.shard(), "c").await, 2);
 }
 
 #[tokio::test]
-async fn a_commit_whose_standby_is_gone_ends_by_its_deadline_and_not_by_the_servers() {
-    let mut pair = Pair::start().await;
+async fn commit_without_standby_returns_at_its_deadline() {
+    let mut pair = SyncPair::start().await;
     let e = Engine::on(Some(pair.primary.url()), 1);
-    at(&e.write(once(1)).await);
+    committed_at(&e.write(increment(1)).await);
     pair.standby.crash().await.unwrap();
-    // The trap: no time-out of the server's bounds the wait.
+    // The pitfall: no server timeout bounds this wait.
     let other = Client::new(&pair.primary.url());
     other.run("SET statement_timeout = 100").unwrap();
-    let told = other.start("CREATE TABLE nobody_else_has_it ()");
+    let result = other.start("CREATE TABLE nobody_else_has_it ()");
 
-    let begun = e.clock.now();
-    assert_eq!(write_within(&e, once(2), Duration::from_secs(2)).await, Written::Unknown);
-    let took = e.clock.now().since(begun);
+    let started = e.clock.now();
+    assert_eq!(write_within(&e, increment(2), Duration::from_secs(2)).await, WriteOutcome::Unknown);
+    let took = e.clock.now().since(started);
     assert!((2..4).contains(&took.as_secs()), "{took:?}");
-    assert!(told.try_recv().is_err(), "the server has stopped waiting by itself");
+    assert!(result.try_recv().is_err(), "the server stopped waiting by itself");
     pair.standby.start().await.unwrap();
-    assert!(matches!(e.write(once(2)).await, Written::Committed { again: true, .. }));
-    assert_eq!(counted(e.shard(), "c").await, 2);
+    assert!(matches!(e.write(increment(2)).await, WriteOutcome::Committed { again: true, .. }));
+    assert_eq!(counter_value(e.shard(), "c").await, 2);
 }
 
 #[tokio::test]
-async fn a_transaction_that_failed_is_not_taken_for_committed() {
-    let pair = Pair::start().await;
+async fn failed_transaction_is_not_reported_as_committed() {
+    let pair = SyncPair::start().await;
     let e = Engine::on(Some(pair.primary.url()), 1);
-    at(&e.write(insert(1)).await);
-    // The trap: COMMIT is answered with ROLLBACK, which no driver calls an error.
+    committed_at(&e.write(insert(1)).await);
+    // The pitfall: the server turns the COMMIT into a ROLLBACK, which no driver reports as an error.
     pair.admin.run("BEGIN").unwrap();
     let item = "INSERT INTO test_0.item VALUES (0, 0, '')";
     pair.admin.run(item).unwrap();
@@ -175,70 +177,74 @@ async fn a_transaction_that_failed_is_not_taken_for_committed() {
     assert!(pair.admin.run("COMMIT").is_ok());
     assert_eq!(e.items().await, [1]);
 
-    let clash = keyed(insert(1), 7, 7);
-    let done = crate::support::grouped(&e, vec![insert(2), clash.clone(), insert(3)]).await;
-    assert_eq!(done[1], Written::Rejected(Why::Conflict { op: 0 }));
-    at(&done[0]);
-    at(&done[2]);
+    let conflicting = with_key(insert(1), 7, 7);
+    let outcomes = crate::support::write_as_group(&e, vec![insert(2), conflicting.clone(), insert(3)]).await;
+    assert_eq!(outcomes[1], WriteOutcome::Rejected(RejectReason::Conflict { op: 0 }));
+    committed_at(&outcomes[0]);
+    committed_at(&outcomes[2]);
     assert_eq!(e.items().await, [1, 2, 3]);
-    assert_eq!(e.write(clash).await, Written::Rejected(Why::Conflict { op: 0 }), "its key was left free");
+    assert_eq!(
+        e.write(conflicting).await,
+        WriteOutcome::Rejected(RejectReason::Conflict { op: 0 }),
+        "its key was not consumed"
+    );
 }
 
 #[tokio::test]
-async fn after_a_failover_the_same_key_settles_what_the_old_primary_left_open() {
-    let mut pair = Pair::start().await;
-    let url = together(&[&pair.primary, &pair.standby]);
+async fn retry_after_failover_resolves_unknown_outcome() {
+    let mut pair = SyncPair::start().await;
+    let url = multi_host_url(&[&pair.primary, &pair.standby]);
     let e = Engine::on(Some(url), 1);
-    at(&e.write(once(1)).await);
+    committed_at(&e.write(increment(1)).await);
     pair.standby.crash().await.unwrap();
     let crash = async {
-        pair.until("SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'SyncRep'").await;
+        pair.wait_until("SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'SyncRep'").await;
         pair.primary.crash().await.unwrap();
     };
-    let (written, ()) = tokio::join!(e.write(once(2)), crash);
-    assert_eq!(written, Written::Unknown);
+    let (outcome, ()) = tokio::join!(e.write(increment(2)), crash);
+    assert_eq!(outcome, WriteOutcome::Unknown);
     pair.standby.start().await.unwrap();
-    // Nobody takes writes yet: they wait.
+    // There is no primary yet, so writes wait.
     let promote = async {
         tokio::time::sleep(Duration::from_millis(300)).await;
         Client::new(&pair.standby.url()).run("SELECT pg_promote()").unwrap();
     };
-    let (written, ()) = tokio::join!(e.write(once(2)), promote);
-    assert!(matches!(written, Written::Committed { again: false, .. }), "{written:?}");
-    assert!(matches!(e.write(once(1)).await, Written::Committed { again: true, .. }));
-    assert_eq!(counted(e.shard(), "c").await, 2);
+    let (outcome, ()) = tokio::join!(e.write(increment(2)), promote);
+    assert!(matches!(outcome, WriteOutcome::Committed { again: false, .. }), "{outcome:?}");
+    assert!(matches!(e.write(increment(1)).await, WriteOutcome::Committed { again: true, .. }));
+    assert_eq!(counter_value(e.shard(), "c").await, 2);
 }
 
-/// Writes with one key until it is known what became of it.
-async fn settled(e: &Engine, key: u64) {
+/// Retries a write with the same key until it commits.
+async fn write_until_committed(e: &Engine, key: u64) {
     loop {
-        match e.write(once(key)).await {
-            Written::Committed { .. } => return,
-            Written::Unknown => {}
+        match e.write(increment(key)).await {
+            WriteOutcome::Committed { .. } => return,
+            WriteOutcome::Unknown => {}
             other => panic!("{other:?}"),
         }
     }
 }
 
-/// Counts up from several sides while the server crashes again and again. Gives how often that was acknowledged, and how
-/// often it happened.
-async fn count_through_crashes(plants: Plants) -> (i64, i64) {
+/// Increments concurrently while the server crashes repeatedly. Returns the number of acknowledged increments
+/// and the counter's value.
+async fn count_through_crashes(failpoints: Failpoints) -> (i64, i64) {
     const LANES: u64 = 8;
     let mut server = Cluster::start_new(&[]).await.unwrap();
-    let e = Engine::with(Some(server.url()), 1, plants);
-    let (acknowledged, is_over) = (Cell::new(0), Cell::new(false));
+    let e = Engine::with(Some(server.url()), 1, failpoints);
+    let (acknowledged, stop) = (Cell::new(0), Cell::new(false));
     let lane = async |lane: u64| {
         for key in (lane..).step_by(LANES as usize) {
-            if is_over.get() {
+            if stop.get() {
                 return;
             }
-            settled(&e, key).await;
+            write_until_committed(&e, key).await;
             acknowledged.set(acknowledged.get() + 1);
         }
     };
     let crashes = async {
         for _ in 0..5 {
-            // Just after an answer, when the next commits are under way.
+            // Crash just after a reply, when the next commits are in flight.
             let before = acknowledged.get();
             while acknowledged.get() < before + 2 * LANES as i64 {
                 tokio::time::sleep(Duration::from_millis(1)).await;
@@ -246,121 +252,130 @@ async fn count_through_crashes(plants: Plants) -> (i64, i64) {
             server.crash().await.unwrap();
             server.start().await.unwrap();
         }
-        is_over.set(true);
+        stop.set(true);
     };
-    tokio::join!(all((0..LANES).map(lane)), crashes);
-    (acknowledged.get(), counted(e.shard(), "c").await)
+    tokio::join!(join_all((0..LANES).map(lane)), crashes);
+    (acknowledged.get(), counter_value(e.shard(), "c").await)
 }
 
 #[tokio::test]
-async fn what_was_acknowledged_outlives_crashes_of_the_server_and_happened_once() {
-    let (acknowledged, counted) = count_through_crashes(Plants::default()).await;
+async fn acknowledged_writes_survive_server_crashes_exactly_once() {
+    let (acknowledged, counted) = count_through_crashes(Failpoints::default()).await;
     assert_eq!(counted, acknowledged);
 }
 
 #[tokio::test]
-async fn an_answer_before_the_commit_is_found_out_by_the_same_crashes() {
-    let (acknowledged, counted) = count_through_crashes(Plants { ack_before_commit: true }).await;
+async fn server_crashes_expose_ack_before_commit() {
+    let (acknowledged, counted) = count_through_crashes(Failpoints { ack_before_commit: true }).await;
     assert!(counted < acknowledged, "{counted} of {acknowledged}");
 }
 
 #[tokio::test]
-async fn a_frozen_server_is_given_up_at_the_deadline_and_used_again_when_it_goes_on() {
+async fn frozen_server_times_out_and_is_used_again() {
     let mut server = Cluster::start_new(&["fsync=off"]).await.unwrap();
     let e = Engine::on(Some(server.url()), 1);
-    at(&e.write(once(1)).await);
-    // `Busy` means that the writer never took the batch, as when the freeze catches it in its periodic upkeep. That
-    // says nothing about a transaction under way, so the round is repeated.
+    committed_at(&e.write(increment(1)).await);
+    // `Busy` means that the writer never took the batch, for example because the freeze caught it in
+    // housekeeping. That does not test an open transaction, so repeat the round.
     eventually("the writer takes a batch while the server is frozen", async || {
         server.freeze(true).unwrap();
-        let begun = e.clock.now();
-        let written = tried(e.shard(), once(2), begun + Duration::from_secs(1)).await;
-        let took = e.clock.now().since(begun);
+        let started = e.clock.now();
+        let outcome = write_and_wait(e.shard(), increment(2), started + Duration::from_secs(1)).await;
+        let took = e.clock.now().since(started);
         server.freeze(false).unwrap();
         assert!(took < Duration::from_secs(4), "{took:?}");
-        if written == Written::Rejected(Why::Busy) {
-            at(&e.write(batch(Vec::new())).await);
+        if outcome == WriteOutcome::Rejected(RejectReason::Busy) {
+            committed_at(&e.write(batch(Vec::new())).await);
             return false;
         }
         // The writer gives up at the deadline too, and knows that it sent no COMMIT.
-        assert_eq!(written, Written::Rejected(Why::ReadOnly));
+        assert_eq!(outcome, WriteOutcome::Rejected(RejectReason::ReadOnly));
         true
     })
     .await;
-    at(&e.write(once(3)).await);
-    assert_eq!(counted(e.shard(), "c").await, 2);
+    committed_at(&e.write(increment(3)).await);
+    assert_eq!(counter_value(e.shard(), "c").await, 2);
 }
 
 #[tokio::test]
-async fn a_deadline_shorter_than_a_groups_time_is_kept_and_the_key_settles_it() {
+async fn deadline_shorter_than_group_time_is_honoured() {
     let mut server = Cluster::start_new(&["fsync=off"]).await.unwrap();
     let e = Engine::on(Some(server.url()), 1);
-    at(&e.write(once(1)).await);
+    committed_at(&e.write(increment(1)).await);
     server.freeze(true).unwrap();
-    let begun = e.clock.now();
-    let written = write_within(&e, once(2), Duration::from_millis(50)).await;
-    let took = e.clock.now().since(begun);
+    let started = e.clock.now();
+    let outcome = write_within(&e, increment(2), Duration::from_millis(50)).await;
+    let took = e.clock.now().since(started);
     server.freeze(false).unwrap();
     assert!(took < limits::GROUP_TIME_MIN, "{took:?}");
-    assert!(matches!(written, Written::Unknown | Written::Rejected(Why::Busy)), "{written:?}");
-    settled(&e, 2).await;
-    assert_eq!(counted(e.shard(), "c").await, 2);
+    assert!(
+        matches!(outcome, WriteOutcome::Unknown | WriteOutcome::Rejected(RejectReason::Busy)),
+        "{outcome:?}"
+    );
+    write_until_committed(&e, 2).await;
+    assert_eq!(counter_value(e.shard(), "c").await, 2);
 }
 
 #[tokio::test]
-async fn a_batch_does_not_wait_as_long_as_its_twin_before_it() {
+async fn duplicate_batch_times_out_at_its_own_deadline() {
     let server = Cluster::start_new(&["fsync=off"]).await.unwrap();
     let e = Engine::on(Some(server.url()), 1);
-    let (other, held) = (Client::new(&server.url()), Held::new(&e));
+    let (other, lock) = (Client::new(&server.url()), WriteLock::new(&e));
     other.run("BEGIN; LOCK TABLE test_0.counter").unwrap();
     let soon = || tokio::time::sleep(Duration::from_millis(50));
-    // Both gather behind an empty batch, and are one group. Then the first waits for the table.
-    let patient = async {
+    // Both queue behind an empty batch and form one group. The first then waits for the table lock.
+    let long_deadline = async {
         soon().await;
-        e.write(once(1)).await
+        e.write(increment(1)).await
     };
-    let hurried = async {
+    let short_deadline = async {
         soon().await;
-        let twin = timeout(limits::STATEMENT_TIME_MAX, write_within(&e, once(1), Duration::from_millis(300)));
-        let (written, ()) = tokio::join!(twin, async {
+        let duplicate =
+            timeout(limits::STATEMENT_TIME_MAX, write_within(&e, increment(1), Duration::from_millis(300)));
+        let (outcome, ()) = tokio::join!(duplicate, async {
             soon().await;
-            held.release();
+            lock.release();
         });
         other.run("ROLLBACK").unwrap();
-        written
+        outcome
     };
-    let (_, patient, hurried) = tokio::join!(biased; e.write(batch(vec![])), patient, hurried);
-    assert_eq!(hurried, Ok(Written::Rejected(Why::Busy)));
-    at(&patient);
+    let (_, long_deadline, short_deadline) =
+        tokio::join!(biased; e.write(batch(vec![])), long_deadline, short_deadline);
+    assert_eq!(short_deadline, Ok(WriteOutcome::Rejected(RejectReason::Busy)));
+    committed_at(&long_deadline);
 }
 
-/// What somebody reads who starts with this URL.
-fn refusal(url: &str, password: Option<&str>) -> String {
+/// The error message for opening a set with this URL.
+fn open_error(url: &str, password: Option<&str>) -> String {
     let server = match Server::parse(url, password) {
         Ok(server) => server,
         Err(error) => return error.to_string(),
     };
     let data = tempfile::tempdir().unwrap();
-    let options =
-        Options { data: data.path().to_owned(), clock: TestClock::new(), seed: 7, plants: Plants::default() };
-    let files = Files::on_servers(options, vec![server], nobody());
+    let options = Options {
+        data: data.path().to_owned(),
+        clock: TestClock::new(),
+        seed: 7,
+        plants: Failpoints::default(),
+    };
+    let files = Files::on_servers(options, vec![server], no_registry());
     files.open("test", 1, TABLES).map(drop).unwrap_err().to_string()
 }
 
 #[test]
-fn a_url_that_cannot_be_used_says_why() {
-    for (url, why) in [
+fn invalid_url_reports_the_reason() {
+    for (url, expected) in [
         ("mysql://x@localhost/x", "use postgres://USER@HOST:PORT/DATABASE"),
-        ("postgres://x:secret@localhost/x", "put the password into store.password_file"),
-        ("postgres://x@localhost/x?sslmode=require", "does not speak to PostgreSQL"),
-        ("postgres://x@db.example:5432/x", "db.example is another machine and nothing would be encrypted"),
+        ("postgres://x:secret@localhost/x", "put the password in store.password_file"),
+        ("postgres://x@localhost/x?sslmode=require", "does not support for PostgreSQL"),
+        ("postgres://x@db.example:5432/x", "db.example is another machine and traffic would be unencrypted"),
         (
             "postgres://x@localhost/x?target_session_attrs=read-only",
             "target_session_attrs can only be read-write",
         ),
     ] {
-        let said = refusal(url, None);
-        assert!(said.contains(why), "{said}");
+        let message = open_error(url, None);
+        assert!(message.contains(expected), "{message}");
     }
     let url = "postgres://x@db.example:5433,[::1]:5434/x?sslmode=disable";
     let private = Server::parse(url, Some("secret")).unwrap();
@@ -369,14 +384,12 @@ fn a_url_that_cannot_be_used_says_why() {
 }
 
 #[test]
-fn a_server_that_cannot_be_used_says_what_to_do() {
+fn unusable_server_reports_the_fix() {
     let runtime = runtime();
-    let server = quick();
+    let server = fast_server();
     let admin = Client::new(&server.url());
     server
-        .set_access(
-            "host all guest all scram-sha-256\nhost all all all trust\nhost replication all all trust\n",
-        )
+        .set_hba("host all guest all scram-sha-256\nhost all all all trust\nhost replication all all trust\n")
         .unwrap();
     for text in ["SELECT pg_reload_conf()", "CREATE ROLE guest LOGIN PASSWORD 'right'"] {
         admin.run(text).unwrap();
@@ -384,43 +397,47 @@ fn a_server_that_cannot_be_used_says_what_to_do() {
     let standby = runtime.block_on(server.start_standby("s", &["fsync=off"])).unwrap();
     let guest = server.url().replace("bench@", "guest@");
     let address = address(&server);
-    for (url, password, why) in [
-        (guest.clone(), Some("wrong"), "it refuses the user or the password"),
-        (guest.clone(), None, "it wants a password"),
-        (guest, Some("right"), "the user may not make schemas there"),
+    for (url, password, expected) in [
+        (guest.clone(), Some("wrong"), "it rejected the user or the password"),
+        (guest.clone(), None, "it requires a password"),
+        (guest, Some("right"), "the user may not create schemas there"),
         (
             server.url().replace("/postgres", "/nowhere"),
             None,
-            "it has no such database; make it with createdb",
+            "it has no such database; create it with createdb",
         ),
-        (standby.url(), None, "it is read-only; name the primary in store.url too"),
-        (server.url().replace(&address, "127.0.0.1:1"), None, "no answer; is it running"),
+        (standby.url(), None, "it is read-only; add the primary to store.url"),
+        (server.url().replace(&address, "127.0.0.1:1"), None, "no response; is it running"),
     ] {
-        let said = refusal(&url, password);
-        assert!(said.starts_with("cannot use PostgreSQL at 127.0.0.1:") && said.contains(why), "{said}");
+        let message = open_error(&url, password);
+        assert!(
+            message.starts_with("cannot use PostgreSQL at 127.0.0.1:") && message.contains(expected),
+            "{message}"
+        );
     }
-    // The primary is found behind its standby.
-    drop(Engine::on(Some(together(&[&standby, &server])), 1));
+    // The primary is found even if its standby is listed first.
+    drop(Engine::on(Some(multi_host_url(&[&standby, &server])), 1));
 }
 
 #[test]
-fn a_server_that_restarts_is_waited_for_and_then_said_to() {
+fn restarting_server_is_awaited_then_reported() {
     const POSTMASTER: &str = "SELECT split_part(pg_read_file('postmaster.pid'), chr(10), 1)::int8";
-    let (mut server, clock) = (quick(), TestClock::new());
-    // Asked to stop so, it lets nobody in and waits for this client.
-    let staying = Client::new(&server.url());
-    kill_process(Pid::from_raw(staying.number(POSTMASTER).unwrap() as i32).unwrap(), Signal::TERM).unwrap();
-    let begun = clock.now();
-    let said = refusal(&server.url(), None);
-    assert!(said.contains("it is starting or stopping; try again in a moment"), "{said}");
-    assert!(clock.now().since(begun) >= limits::OPEN_TIME_MAX);
+    let (mut server, clock) = (fast_server(), TestClock::new());
+    // After SIGTERM the server accepts no connections and waits for this client.
+    let open_client = Client::new(&server.url());
+    kill_process(Pid::from_raw(open_client.number(POSTMASTER).unwrap() as i32).unwrap(), Signal::TERM)
+        .unwrap();
+    let started = clock.now();
+    let message = open_error(&server.url(), None);
+    assert!(message.contains("it is starting or stopping; try again in a moment"), "{message}");
+    assert!(clock.now().since(started) >= limits::OPEN_TIME_MAX);
     runtime().block_on(server.crash()).unwrap();
     runtime().block_on(server.start()).unwrap();
     drop(Engine::on(Some(server.url()), 1));
 }
 
 #[test]
-fn a_schema_that_is_not_as_we_left_it_is_refused_and_left_alone() {
+fn foreign_or_newer_schema_is_rejected_and_untouched() {
     const BROKEN: &[Migration] = &[
         TABLES[0],
         Migration {
@@ -428,56 +445,56 @@ fn a_schema_that_is_not_as_we_left_it_is_refused_and_left_alone() {
             sql: "CREATE TABLE more (hk BIGINT NOT NULL); CREATE TABLE item (hk BIGINT NOT NULL)",
         },
     ];
-    let server = quick();
+    let server = fast_server();
     let admin = Client::new(&server.url());
-    let place = format!("schema test_0 of {}/postgres", address(&server));
+    let location = format!("schema test_0 of {}/postgres", address(&server));
     admin.run("CREATE SCHEMA test_0; CREATE TABLE test_0.diary (day TEXT)").unwrap();
     assert_eq!(
-        refusal(&server.url(), None),
-        format!("{place} has tables but is not one of Seawall's; move it away")
+        open_error(&server.url(), None),
+        format!("{location} has tables but is not a Seawall database; move it away")
     );
     admin.run("DROP TABLE test_0.diary").unwrap();
     let e = Engine::on(Some(server.url()), 1);
     for _ in 0..2 {
         let data = tempfile::tempdir().unwrap();
-        let files = files_on(Some(&server.url()), data.path(), &e.clock, Plants::default());
+        let files = files_on(Some(&server.url()), data.path(), &e.clock, Failpoints::default());
         let error = files.open("test", 1, BROKEN).map(drop).unwrap_err();
         assert!(matches!(error, OpenError::Migration { version: 2, .. }), "{error}");
     }
     let advice = "start the newer build, or restore a backup from before the upgrade";
     admin.run("UPDATE test_0.sw_meta SET value = '7' WHERE name = 'schema'").unwrap();
     assert_eq!(
-        refusal(&server.url(), None),
-        format!("{place} has schema 7, this build knows up to 1; {advice}")
+        open_error(&server.url(), None),
+        format!("{location} has schema 7, this build supports up to 1; {advice}")
     );
     admin.run("UPDATE test_0.sw_meta SET value = '2' WHERE name = 'format'").unwrap();
     assert_eq!(
-        refusal(&server.url(), None),
-        format!("{place} has format 2, this build knows up to 1; {advice}")
+        open_error(&server.url(), None),
+        format!("{location} has format 2, this build supports up to 1; {advice}")
     );
 }
 
 #[tokio::test]
-async fn a_migration_runs_once_and_keeps_the_rows_while_the_older_build_goes_on() {
+async fn migration_runs_once_while_older_build_keeps_writing() {
     const NEXT: &[Migration] = &[
         TABLES[0],
         Migration { version: 2, sql: "ALTER TABLE item ADD COLUMN size BIGINT; UPDATE item SET size = 7" },
     ];
     let server = Cluster::start_new(&["fsync=off"]).await.unwrap();
     let e = Engine::on(Some(server.url()), 1);
-    at(&e.write(insert(1)).await);
+    committed_at(&e.write(insert(1)).await);
     for id in [2, 3] {
-        let files = files_on(Some(&server.url()), e.data(), &e.clock, Plants::default());
-        at(&files.open("test", 1, NEXT).unwrap().get(0).write(insert(id), e.later()).await);
+        let files = files_on(Some(&server.url()), e.data(), &e.clock, Failpoints::default());
+        committed_at(&files.open("test", 1, NEXT).unwrap().get(0).write(insert(id), e.deadline()).await);
     }
-    at(&e.write(insert(4)).await);
+    committed_at(&e.write(insert(4)).await);
     assert_eq!(e.items().await, [1, 2, 3, 4]);
     assert_eq!(Client::new(&server.url()).number("SELECT sum(size)::int8 FROM test_0.item"), Some(7));
 }
 
 #[test]
-fn several_processes_that_start_together_make_the_tables_once() {
-    let server = quick();
+fn concurrent_starts_create_tables_once() {
+    let server = fast_server();
     let openers: Vec<_> = (0..4)
         .map(|_| {
             let url = server.url();

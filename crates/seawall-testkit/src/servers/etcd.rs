@@ -1,6 +1,6 @@
-//! etcd, as it comes with Debian: a new cluster on this machine, durable as by default (what is written is synced).
+//! Starts a local cluster of Debian's etcd, with its default durability (writes are synced).
 //!
-//! No TLS, and no history thrown away while a bench lasts: an opponent is shown at its best.
+//! TLS and compaction are off, so that the benchmark baseline runs at its best.
 
 use std::ffi::OsString;
 use std::net::SocketAddr;
@@ -9,33 +9,33 @@ use std::path::Path;
 use seawall_drill::fault::process::free_ports;
 
 use super::program::{ETCD, pinned};
-use super::{Server, folder, free_address};
+use super::{Server, free_address, temp_dir};
 use crate::ServerError;
 
-/// Starts `nodes` of them, tied to `core` if one is given. They accept connections when this returns, and answer once they
-/// have found each other.
+/// Starts `nodes` members, pinned to `core` if given. They accept connections when this returns, and serve
+/// requests once they have elected a leader.
 ///
 /// # Errors
-/// When it is not installed, or does not get ready; then with its own words.
+/// When etcd is not installed or does not become ready. The error includes its output.
 pub async fn start(nodes: usize, core: Option<u32>) -> Result<Vec<Server>, ServerError> {
     let binary = ETCD.find()?;
     let ports = free_ports(nodes).map_err(ServerError::io("find free ports"))?;
     let mut servers = Vec::new();
     for me in 0..nodes {
-        let (folder, address) = (folder()?, free_address()?);
-        let command = pinned(&binary, arguments(me, &ports, address, folder.path()), core);
-        servers.push(Server::start_listening("etcd", command, folder, address, &[address]).await?);
+        let (dir, address) = (temp_dir()?, free_address()?);
+        let command = pinned(&binary, arguments(me, &ports, address, dir.path()), core);
+        servers.push(Server::start_listening("etcd", command, dir, address, &[address]).await?);
     }
     Ok(servers)
 }
 
-/// Of the node that reaches the others at `ports[me]`.
-fn arguments(me: usize, ports: &[u16], clients: SocketAddr, folder: &Path) -> Vec<OsString> {
+/// The arguments of the member whose peer port is `ports[me]`.
+fn arguments(me: usize, ports: &[u16], clients: SocketAddr, dir: &Path) -> Vec<OsString> {
     let peer = |port: &u16| format!("http://127.0.0.1:{port}");
     let all: Vec<String> = ports.iter().enumerate().map(|(i, port)| format!("n{i}={}", peer(port))).collect();
-    let given = [
+    let flags = [
         ("name", format!("n{me}")),
-        ("data-dir", folder.join("data").display().to_string()),
+        ("data-dir", dir.join("data").display().to_string()),
         ("listen-client-urls", format!("http://{clients}")),
         ("advertise-client-urls", format!("http://{clients}")),
         ("listen-peer-urls", peer(&ports[me])),
@@ -44,7 +44,7 @@ fn arguments(me: usize, ports: &[u16], clients: SocketAddr, folder: &Path) -> Ve
         ("logger", "zap".to_owned()),
         ("log-level", "error".to_owned()),
     ];
-    given.into_iter().map(|(name, value)| format!("--{name}={value}").into()).collect()
+    flags.into_iter().map(|(name, value)| format!("--{name}={value}").into()).collect()
 }
 
 #[cfg(test)]
@@ -52,15 +52,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_node_is_told_of_all_and_listens_at_its_own_place() {
+    fn each_member_gets_its_own_port_and_all_peers() {
         let arguments = arguments(1, &[1, 2], "127.0.0.1:9".parse().unwrap(), Path::new("/f"));
-        for wanted in [
+        for expected in [
             "--name=n1",
             "--listen-peer-urls=http://127.0.0.1:2",
             "--initial-cluster=n0=http://127.0.0.1:1,n1=http://127.0.0.1:2",
             "--data-dir=/f/data",
         ] {
-            assert!(arguments.contains(&wanted.into()), "{arguments:?}");
+            assert!(arguments.contains(&expected.into()), "{arguments:?}");
         }
     }
 }

@@ -1,8 +1,7 @@
-//! Equal memory for two sides: a control group each, with the same limit.
+//! Memory limits with cgroups, so that both sides of a benchmark get the same amount.
 //!
-//! What the kernel caches of a side's files counts too, so neither gets a larger cache by leaving it to the kernel.
-//! Either version of control groups, whichever manages memory, where we may make one; in most containers we may not, and
-//! whoever compares says so.
+//! The page cache counts towards the limit, so neither side gains by relying on it. Both cgroup v1 and v2
+//! work. Most containers do not allow creating a cgroup; the benchmark report must then say so.
 
 use std::ffi::OsString;
 use std::fs;
@@ -10,71 +9,70 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// Where control groups are.
-const ROOT: &str = "/sys/fs/cgroup";
-/// Looks at a group whose processes are just ending, before it is left behind.
-const LOOKS_MAX: u32 = 100;
-/// How long between them.
-const LOOK_EVERY: Duration = Duration::from_millis(20);
+const CGROUP_ROOT: &str = "/sys/fs/cgroup";
+/// Attempts to remove a cgroup whose processes are still exiting.
+const REMOVE_ATTEMPTS_MAX: u32 = 100;
+const REMOVE_INTERVAL: Duration = Duration::from_millis(20);
 
-/// A limit on the memory of some processes together; dropping it takes it away, once they have ended.
+/// A cgroup with a memory limit. Dropping it removes the cgroup once its processes have exited.
 #[derive(Debug)]
-pub struct Group {
-    folder: PathBuf,
+pub struct Cgroup {
+    dir: PathBuf,
 }
 
-impl Group {
-    /// Makes one; none where we may not.
+impl Cgroup {
+    /// Creates a cgroup limited to `bytes`; `None` if that is not permitted.
     #[must_use]
-    pub fn make(name: &str, bytes: u64) -> Option<Group> {
-        let (parent, limit) = place(&fs::read_to_string("/proc/self/cgroup").ok()?);
-        let folder = parent.join(format!("seawall-test-{name}-{}", std::process::id()));
-        fs::create_dir(&folder).ok()?;
-        // Dropped and so removed again where memory is not handed down to groups.
-        let group = Group { folder };
-        let mut limit = fs::OpenOptions::new().write(true).open(group.folder.join(limit)).ok()?;
+    pub fn create(name: &str, bytes: u64) -> Option<Cgroup> {
+        let (parent, limit) = locate(&fs::read_to_string("/proc/self/cgroup").ok()?);
+        let dir = parent.join(format!("seawall-test-{name}-{}", std::process::id()));
+        fs::create_dir(&dir).ok()?;
+        // If the memory controller is not delegated, dropping this removes the directory again.
+        let group = Cgroup { dir };
+        let mut limit = fs::OpenOptions::new().write(true).open(group.dir.join(limit)).ok()?;
         limit.write_all(bytes.to_string().as_bytes()).ok()?;
         Some(group)
     }
 
-    /// Where it is; see `within`.
+    /// The cgroup's directory; see `in_cgroup`.
     #[must_use]
-    pub fn folder(&self) -> &Path {
-        &self.folder
+    pub fn dir(&self) -> &Path {
+        &self.dir
     }
 }
 
-impl Drop for Group {
+impl Drop for Cgroup {
     fn drop(&mut self) {
-        // The kernel refuses while a process has not quite ended.
-        for _ in 0..LOOKS_MAX {
-            if fs::remove_dir(&self.folder).is_ok() {
+        // Removal fails while a process is still exiting.
+        for _ in 0..REMOVE_ATTEMPTS_MAX {
+            if fs::remove_dir(&self.dir).is_ok() {
                 return;
             }
-            std::thread::sleep(LOOK_EVERY);
+            std::thread::sleep(REMOVE_INTERVAL);
         }
     }
 }
 
-/// Where a group is made, and the file that holds its limit, by what `/proc/self/cgroup` says. In version 1 that is within
-/// our own group; version 2 hands no memory down from a group that has processes.
-fn place(memberships: &str) -> (PathBuf, &'static str) {
+/// The parent directory and the limit file for a new cgroup, given `/proc/self/cgroup`. In v1 the parent is
+/// our own cgroup. In v2 it is the root, because a cgroup with processes cannot delegate the memory
+/// controller.
+fn locate(memberships: &str) -> (PathBuf, &'static str) {
     match memberships.lines().find_map(|line| line.split_once(":memory:/")) {
-        Some((_, own)) => (Path::new(ROOT).join("memory").join(own), "memory.limit_in_bytes"),
-        None => (ROOT.into(), "memory.max"),
+        Some((_, own)) => (Path::new(CGROUP_ROOT).join("memory").join(own), "memory.limit_in_bytes"),
+        None => (CGROUP_ROOT.into(), "memory.max"),
     }
 }
 
-/// The command that runs another inside `group`: a shell enters it first and replaces itself, so that everything is
-/// counted from the first byte and the process id stays.
-pub(crate) fn within(
+/// Wraps a command to run inside `group`. A shell joins the cgroup and then execs, so all memory is counted
+/// and the process id stays the same.
+pub(crate) fn in_cgroup(
     group: Option<&Path>,
     (binary, args): (PathBuf, Vec<OsString>),
 ) -> (PathBuf, Vec<OsString>) {
     let Some(group) = group else { return (binary, args) };
     let enter = "echo $$ > \"$0\" && exec \"$@\"";
-    let own = ["-c".into(), enter.into(), group.join("cgroup.procs").into(), binary.into()];
-    ("/bin/sh".into(), own.into_iter().chain(args).collect())
+    let prefix = ["-c".into(), enter.into(), group.join("cgroup.procs").into(), binary.into()];
+    ("/bin/sh".into(), prefix.into_iter().chain(args).collect())
 }
 
 #[cfg(test)]
@@ -82,32 +80,32 @@ mod tests {
     use super::*;
 
     #[test]
-    fn without_a_group_a_command_stays_as_it_is() {
+    fn command_is_wrapped_only_with_a_cgroup() {
         let command = (PathBuf::from("/bin/true"), vec!["x".into()]);
-        assert_eq!(within(None, command.clone()), command);
-        let (shell, args) = within(Some(Path::new("/g")), command);
+        assert_eq!(in_cgroup(None, command.clone()), command);
+        let (shell, args) = in_cgroup(Some(Path::new("/g")), command);
         assert_eq!(shell, Path::new("/bin/sh"));
         assert_eq!(args[2..], ["/g/cgroup.procs", "/bin/true", "x"]);
     }
 
     #[test]
-    fn a_group_is_made_in_the_version_that_manages_memory() {
-        let first = ("/sys/fs/cgroup/memory/a/b".into(), "memory.limit_in_bytes");
-        assert_eq!(place("5:pids:/\n4:memory:/a/b\n0::/\n"), first);
-        assert_eq!(place("0::/user.slice\n"), ("/sys/fs/cgroup".into(), "memory.max"));
+    fn cgroup_location_follows_the_memory_controller() {
+        let v1 = ("/sys/fs/cgroup/memory/a/b".into(), "memory.limit_in_bytes");
+        assert_eq!(locate("5:pids:/\n4:memory:/a/b\n0::/\n"), v1);
+        assert_eq!(locate("0::/user.slice\n"), ("/sys/fs/cgroup".into(), "memory.max"));
     }
 
-    /// Skips itself where no group can be made, as in most containers.
+    /// Passes without checking where no cgroup can be created, as in most containers.
     #[test]
-    fn a_group_holds_who_is_started_within() {
-        let Some(group) = Group::make("test", 64 << 20) else { return };
+    fn wrapped_command_runs_inside_the_cgroup() {
+        let Some(group) = Cgroup::create("test", 64 << 20) else { return };
         let (shell, args) =
-            within(Some(group.folder()), ("/bin/cat".into(), vec!["/proc/self/cgroup".into()]));
-        let said = std::process::Command::new(shell).args(args).output().unwrap();
-        let said = String::from_utf8(said.stdout).unwrap();
-        assert!(said.contains("seawall-test-test-"), "{said}");
-        let folder = group.folder().to_owned();
+            in_cgroup(Some(group.dir()), ("/bin/cat".into(), vec!["/proc/self/cgroup".into()]));
+        let output = std::process::Command::new(shell).args(args).output().unwrap();
+        let output = String::from_utf8(output.stdout).unwrap();
+        assert!(output.contains("seawall-test-test-"), "{output}");
+        let dir = group.dir().to_owned();
         drop(group);
-        assert!(!folder.exists());
+        assert!(!dir.exists());
     }
 }

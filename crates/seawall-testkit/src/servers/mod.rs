@@ -1,4 +1,4 @@
-//! Programs started for a test or a bench, each in a folder and on ports of its own.
+//! Starts servers for tests and benchmarks, each with its own temporary directory and ports.
 
 pub mod etcd;
 pub mod memory;
@@ -23,56 +23,55 @@ use tokio::net::TcpStream;
 
 use crate::ServerError;
 
-/// How long a server may take until it answers. No target, a hang guard: nginx sorts a million map
-/// entries for 13 s before it listens, and nothing else here takes a second.
-const READY_WITHIN: Duration = Duration::from_secs(60);
-/// How long a server that is asked to end may take before it is killed.
-const STOP_WITHIN: Duration = Duration::from_secs(5);
-/// How often a program without a page to ask is tried.
-const LOOK_EVERY: Duration = Duration::from_millis(20);
+/// Only catches a hang. nginx sorts a million map entries for 13 s before it listens; everything else starts
+/// within a second.
+const READY_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long a graceful stop may take before the server is killed.
+const STOP_TIMEOUT: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// A running server. Dropping it kills the process and removes its folder.
+/// A running server. Dropping it kills the process and removes its directory.
 #[derive(Debug)]
 pub struct Server {
-    // Dropped in this order: nobody writes into the folder any more when it is removed.
+    // Field order matters: the process must exit before its directory is removed.
     process: Process,
     address: SocketAddr,
-    _folder: TempDir,
-    stop: Stop,
+    _dir: TempDir,
+    stop: StopMode,
 }
 
-/// How a server is ended.
+/// How a server is stopped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Stop {
-    /// Killed: it leaves nothing behind but its folder.
-    Killed,
-    /// Asked first: a database that is killed leaves shared memory behind.
-    Asked,
+enum StopMode {
+    /// Kill it; it leaves only its directory behind.
+    Kill,
+    /// Signal it first, because a killed database leaks shared memory.
+    Graceful,
 }
 
 impl Drop for Server {
     fn drop(&mut self) {
-        if self.stop == Stop::Asked {
+        if self.stop == StopMode::Graceful {
             stop(&mut self.process);
         }
     }
 }
 
-/// Asks a process to end and waits for it. Who does not is killed when it is dropped.
+/// Signals a process to quit and waits for it. If it keeps running, it is killed on drop.
 fn stop(process: &mut Process) {
-    // Refused, it has ended already.
-    let asked = process.quit();
-    let looks = STOP_WITHIN.as_millis() / LOOK_EVERY.as_millis();
-    for _ in 0..looks {
-        if asked.is_err() || process.alive().is_err() {
+    // An error means that it has already exited.
+    let signalled = process.quit();
+    let polls = STOP_TIMEOUT.as_millis() / POLL_INTERVAL.as_millis();
+    for _ in 0..polls {
+        if signalled.is_err() || process.check_alive().is_err() {
             return;
         }
-        std::thread::sleep(LOOK_EVERY);
+        std::thread::sleep(POLL_INTERVAL);
     }
 }
 
 impl Server {
-    /// Where it answers clients.
+    /// The address for clients.
     #[must_use]
     pub fn address(&self) -> SocketAddr {
         self.address
@@ -84,58 +83,57 @@ impl Server {
         self.process.pid()
     }
 
-    /// Starts `program` in `folder` and waits until `GET /-/ready` at `ready` answers 200.
+    /// Starts the command in `dir` and waits until `GET /-/ready` returns 200 at every `ready` address.
     async fn start(
         name: &str,
         (binary, args): (PathBuf, Vec<OsString>),
-        folder: TempDir,
+        dir: TempDir,
         address: SocketAddr,
         ready: &[SocketAddr],
     ) -> Result<Server, ServerError> {
-        let spec =
-            Spec { name: name.to_owned(), binary, args, env: Vec::new(), folder: folder.path().to_owned() };
+        let spec = Spec { name: name.to_owned(), binary, args, env: Vec::new(), dir: dir.path().to_owned() };
         let mut process = Process::start(&spec)?;
         for ready in ready {
-            process.ready(*ready, READY_WITHIN).await?;
+            process.wait_ready(*ready, READY_TIMEOUT).await?;
         }
-        Ok(Server { process, address, _folder: folder, stop: Stop::Killed })
+        Ok(Server { process, address, _dir: dir, stop: StopMode::Kill })
     }
 
-    /// The same for a program that has no such page: ready is when it accepts connections everywhere.
+    /// Like [`Server::start`], for a program without a readiness endpoint: waits until it accepts
+    /// connections.
     async fn start_listening(
         name: &str,
         (binary, args): (PathBuf, Vec<OsString>),
-        folder: TempDir,
+        dir: TempDir,
         address: SocketAddr,
         accepting: &[SocketAddr],
     ) -> Result<Server, ServerError> {
-        let spec =
-            Spec { name: name.to_owned(), binary, args, env: Vec::new(), folder: folder.path().to_owned() };
+        let spec = Spec { name: name.to_owned(), binary, args, env: Vec::new(), dir: dir.path().to_owned() };
         let mut process = Process::start(&spec)?;
         for address in accepting {
             let connecting = async {
                 while TcpStream::connect(address).await.is_err() {
-                    process.alive()?;
-                    tokio::time::sleep(LOOK_EVERY).await;
+                    process.check_alive()?;
+                    tokio::time::sleep(POLL_INTERVAL).await;
                 }
                 Ok::<_, ServerError>(())
             };
-            let Ok(connected) = tokio::time::timeout(READY_WITHIN, connecting).await else {
-                let what = format!("connect to {name} at {address}");
-                return Err(ServerError::Io { what, source: ErrorKind::TimedOut.into() });
+            let Ok(connected) = tokio::time::timeout(READY_TIMEOUT, connecting).await else {
+                let operation = format!("connect to {name} at {address}");
+                return Err(ServerError::Io { operation, source: ErrorKind::TimedOut.into() });
             };
             connected?;
         }
-        Ok(Server { process, address, _folder: folder, stop: Stop::Killed })
+        Ok(Server { process, address, _dir: dir, stop: StopMode::Kill })
     }
 }
 
-/// A new folder, removed with the server it is given to.
-fn folder() -> Result<TempDir, ServerError> {
+/// Creates a temporary directory for one server.
+fn temp_dir() -> Result<TempDir, ServerError> {
     tempfile::Builder::new()
         .prefix("seawall-test-")
         .tempdir()
-        .map_err(ServerError::io("make a temporary folder"))
+        .map_err(ServerError::io("create a temporary directory"))
 }
 
 fn write(path: &Path, text: &str) -> Result<(), ServerError> {

@@ -1,27 +1,27 @@
-//! nats-server, as it comes with Debian, with its WebSocket listener.
+//! Starts Debian's nats-server with a WebSocket listener.
 //!
-//! No TLS, no compression, no authentication, no log: an opponent is shown at its best. What it may keep for a
-//! listener that is behind stays at its default of 64 MiB, so it cuts nobody off here.
+//! TLS, compression, authentication and logging are off, so that the benchmark baseline runs at its best. The
+//! buffer for a slow subscriber keeps its default of 64 MiB, so none is disconnected here.
 
 use std::net::SocketAddr;
 
 use super::program::{NATS, pinned};
-use super::{Server, folder, free_address, write};
+use super::{Server, free_address, temp_dir, write};
 use crate::ServerError;
 
-/// Starts it on free ports, tied to `core` if one is given. The server's address is that of WebSockets; the other
-/// one is for ordinary clients.
+/// Starts it on free ports, pinned to `core` if given. The server's address is the WebSocket listener; the
+/// second address is for NATS clients.
 ///
 /// # Errors
-/// When it is not installed, or does not get ready; then with its own words.
+/// When it is not installed or does not become ready. The error includes its output.
 pub async fn start(core: Option<u32>) -> Result<(Server, SocketAddr), ServerError> {
     let binary = NATS.find()?;
     let (websocket, clients) = (free_address()?, free_address()?);
-    let folder = folder()?;
-    let file = folder.path().join("nats.conf");
+    let dir = temp_dir()?;
+    let file = dir.path().join("nats.conf");
     write(&file, &configuration(websocket, clients))?;
     let command = pinned(&binary, vec!["-c".into(), file.into()], core);
-    let server = Server::start_listening("nats", command, folder, websocket, &[websocket, clients]).await?;
+    let server = Server::start_listening("nats", command, dir, websocket, &[websocket, clients]).await?;
     Ok((server, clients))
 }
 
@@ -38,7 +38,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn websockets_have_a_listener_of_their_own_without_tls() {
+    fn websocket_listener_is_separate_and_has_no_tls() {
         let text = configuration("127.0.0.1:81".parse().unwrap(), "127.0.0.1:82".parse().unwrap());
         assert!(
             text.contains("listen: \"127.0.0.1:82\"") && text.contains("port: 81, no_tls: true"),

@@ -1,51 +1,51 @@
-//! nginx with the nchan module, as it comes with Debian: one channel, listeners at `/sub`, publishers at `/pub`.
+//! Starts Debian's nginx with the nchan module: one channel, subscribers at `/sub` and publishers at `/pub`.
 //!
-//! One process as in [`super::nginx`]. Messages stay in nchan's memory for a while, so that a listener that is
-//! behind misses none; nothing is logged.
+//! It runs as one process, as in [`super::nginx`], with access logs off. nchan buffers messages in memory, so
+//! a slow subscriber misses none.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use super::program::{NCHAN, NGINX, pinned};
-use super::{Server, folder, free_address, write};
+use super::{Server, free_address, temp_dir, write};
 use crate::ServerError;
 
 /// Where Debian keeps nginx's modules.
 const MODULES: &str = "/usr/lib/nginx/modules";
 
-/// Starts it on a free port, tied to `core` if one is given.
+/// Starts it on a free port, pinned to `core` if given.
 ///
 /// # Errors
-/// When it is not installed, or does not get ready; then with its own words.
+/// When it is not installed or does not become ready. The error includes its output.
 pub async fn start(core: Option<u32>) -> Result<Server, ServerError> {
     let binary = NGINX.find()?;
     let module = NCHAN.find_among([PathBuf::from(MODULES)])?;
     let address = free_address()?;
-    let folder = folder()?;
-    let file = folder.path().join("nginx.conf");
-    write(&file, &configuration(&module, address, folder.path()))?;
-    let args = ["-e".into(), "stderr".into(), "-p".into(), folder.path().into(), "-c".into(), file.into()];
-    Server::start("nchan", pinned(&binary, args.to_vec(), core), folder, address, &[address]).await
+    let dir = temp_dir()?;
+    let file = dir.path().join("nginx.conf");
+    write(&file, &configuration(&module, address, dir.path()))?;
+    let args = ["-e".into(), "stderr".into(), "-p".into(), dir.path().into(), "-c".into(), file.into()];
+    Server::start("nchan", pinned(&binary, args.to_vec(), core), dir, address, &[address]).await
 }
 
-fn configuration(module: &Path, address: SocketAddr, folder: &Path) -> String {
-    let (module, folder) = (module.display(), folder.display());
+fn configuration(module: &Path, address: SocketAddr, dir: &Path) -> String {
+    let (module, dir) = (module.display(), dir.display());
     format!(
         "load_module {module};
 daemon off;
 master_process off;
-pid {folder}/pid;
+pid {dir}/pid;
 error_log stderr error;
 events {{ worker_connections 32768; }}
 http {{
   access_log off;
   keepalive_requests 1000000000;
   keepalive_timeout 1h;
-  client_body_temp_path {folder}/body;
-  proxy_temp_path {folder}/proxy;
-  fastcgi_temp_path {folder}/fastcgi;
-  uwsgi_temp_path {folder}/uwsgi;
-  scgi_temp_path {folder}/scgi;
+  client_body_temp_path {dir}/body;
+  proxy_temp_path {dir}/proxy;
+  fastcgi_temp_path {dir}/fastcgi;
+  uwsgi_temp_path {dir}/uwsgi;
+  scgi_temp_path {dir}/scgi;
   nchan_shared_memory_size 256M;
   nchan_message_buffer_length 4096;
   nchan_message_timeout 1m;
@@ -65,7 +65,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn publishers_and_listeners_meet_in_one_channel() {
+    fn publishers_and_subscribers_share_one_channel() {
         let module = Path::new("/m/nchan.so");
         let text = configuration(module, "127.0.0.1:80".parse().unwrap(), Path::new("/tmp/x"));
         assert!(text.starts_with("load_module /m/nchan.so;"), "{text}");

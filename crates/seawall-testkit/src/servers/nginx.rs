@@ -1,18 +1,18 @@
-//! nginx, as it comes with Debian, in the roles we need.
+//! Starts Debian's nginx as a redirector, origin, proxy or cache.
 //!
-//! One process, in the foreground, with no master: that process is the one worker, so its CPU time
-//! is all of nginx's, and killing it leaves nothing behind. Logs are off and connections are never
-//! closed for having served many requests: an opponent is shown at its best.
+//! It runs in the foreground as a single worker with no master, so that process accounts for all CPU time and
+//! killing it leaves nothing behind. Access logs and the keep-alive request limit are off, so that the
+//! benchmark baseline runs at its best.
 
 use std::fmt::Write;
 use std::net::SocketAddr;
 use std::path::Path;
 
 use super::program::{NGINX, pinned};
-use super::{Server, folder, free_address, write};
+use super::{Server, free_address, temp_dir, write};
 use crate::ServerError;
 
-/// What the origin answers: 16 bytes, so that a round measures requests and not copying.
+/// The origin's response body: 16 bytes, so that a benchmark measures requests, not copying.
 pub const ORIGIN_BODY: &str = "sixteen bytes ok";
 
 /// Connections kept open to an upstream.
@@ -21,25 +21,26 @@ const UPSTREAM_KEEPALIVE: usize = 512;
 /// What this nginx does.
 #[derive(Debug, Clone, Copy)]
 pub enum Role<'a> {
-    /// Answers everything with `301` to one place: the least a redirect can cost.
+    /// Responds to everything with a `301` to one URL: the cheapest possible redirect.
     Redirect {
-        /// Where to.
+        /// The redirect target.
         to: &'a str,
     },
-    /// Answers each path with `302` to its target. nginx compares paths without regard to case: no two may differ
-    /// in that alone.
+    /// Responds to each path with a `302` to its target. nginx ignores case here, so paths must differ in
+    /// more than case.
     Map {
         /// Path (with its `/`) and target.
         links: &'a [(String, String)],
     },
-    /// Answers everything with [`ORIGIN_BODY`].
+    /// Responds to everything with [`ORIGIN_BODY`].
     Origin,
-    /// Passes everything on to one upstream, over kept connections.
+    /// Proxies everything to one upstream over keep-alive connections.
     Proxy {
         /// The upstream.
         to: SocketAddr,
     },
-    /// A shared cache before one upstream, as a CDN is: keeps what `Cache-Control` lets it, and says `X-Cache: HIT` of that.
+    /// A shared cache in front of one upstream, like a CDN. It honours `Cache-Control` and marks hits with
+    /// `X-Cache: HIT`.
     Cdn {
         /// The upstream.
         to: SocketAddr,
@@ -51,24 +52,24 @@ pub enum Role<'a> {
     },
 }
 
-/// Starts nginx on a free port, tied to `core` if one is given; returns when it answers.
+/// Starts nginx on a free port, pinned to `core` if given, and waits until it is ready.
 ///
 /// # Errors
-/// When it is not installed, or does not get ready; then with its own words.
+/// When it is not installed or does not become ready. The error includes its output.
 pub async fn start(role: Role<'_>, core: Option<u32>) -> Result<Server, ServerError> {
     let binary = NGINX.find()?;
     let address = free_address()?;
-    let folder = folder()?;
-    let file = folder.path().join("nginx.conf");
-    write(&file, &configuration(role, address, folder.path()))?;
-    // -e: what goes wrong before the configuration is read is also said where we see it.
-    let args = ["-e".into(), "stderr".into(), "-p".into(), folder.path().into(), "-c".into(), file.into()];
-    Server::start("nginx", pinned(&binary, args.to_vec(), core), folder, address, &[address]).await
+    let dir = temp_dir()?;
+    let file = dir.path().join("nginx.conf");
+    write(&file, &configuration(role, address, dir.path()))?;
+    // `-e` also sends errors from before the configuration is read to stderr.
+    let args = ["-e".into(), "stderr".into(), "-p".into(), dir.path().into(), "-c".into(), file.into()];
+    Server::start("nginx", pinned(&binary, args.to_vec(), core), dir, address, &[address]).await
 }
 
-fn configuration(role: Role<'_>, address: SocketAddr, folder: &Path) -> String {
-    let folder = folder.display();
-    // Two for each listener behind a tunnel.
+fn configuration(role: Role<'_>, address: SocketAddr, dir: &Path) -> String {
+    let dir = dir.display();
+    // Each tunnelled client uses two connections.
     let connections = if matches!(role, Role::Tunnel { .. }) { 32_768 } else { 1024 };
     let (http, location) = match role {
         Role::Redirect { to } => (String::new(), format!("return 301 {to};")),
@@ -78,11 +79,11 @@ fn configuration(role: Role<'_>, address: SocketAddr, folder: &Path) -> String {
             format!(
                 "upstream backend {{ server {to}; keepalive {UPSTREAM_KEEPALIVE}; keepalive_requests 1000000000; }}"
             ),
-            // HTTP/1.1 and no Connection header are what nginx needs to keep connections at all.
+            // nginx reuses upstream connections only with HTTP/1.1 and no Connection header.
             "proxy_pass http://backend; proxy_http_version 1.1; proxy_set_header Connection \"\";".to_owned(),
         ),
         Role::Cdn { to } => (
-            format!("proxy_cache_path {folder}/cache keys_zone=cdn:1m;"),
+            format!("proxy_cache_path {dir}/cache keys_zone=cdn:1m;"),
             format!(
                 "proxy_pass http://{to}; proxy_cache cdn; add_header X-Cache $upstream_cache_status always;"
             ),
@@ -100,17 +101,17 @@ fn configuration(role: Role<'_>, address: SocketAddr, folder: &Path) -> String {
     format!(
         "daemon off;
 master_process off;
-pid {folder}/pid;
+pid {dir}/pid;
 error_log stderr error;
 events {{ worker_connections {connections}; }}
 http {{
   access_log off;
   keepalive_requests 1000000000;
-  client_body_temp_path {folder}/body;
-  proxy_temp_path {folder}/proxy;
-  fastcgi_temp_path {folder}/fastcgi;
-  uwsgi_temp_path {folder}/uwsgi;
-  scgi_temp_path {folder}/scgi;
+  client_body_temp_path {dir}/body;
+  proxy_temp_path {dir}/proxy;
+  fastcgi_temp_path {dir}/fastcgi;
+  uwsgi_temp_path {dir}/uwsgi;
+  scgi_temp_path {dir}/scgi;
   {http}
   server {{
     listen {address};
@@ -143,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn a_map_holds_every_path_once() {
+    fn map_contains_every_path_once() {
         let links: Vec<_> =
             (0..2_000).map(|i| (format!("/c{i}"), format!("https://example.org/{i}"))).collect();
         let text = text(Role::Map { links: &links });
@@ -153,14 +154,14 @@ mod tests {
     }
 
     #[test]
-    fn a_proxy_keeps_its_connections_on_both_sides() {
+    fn proxy_uses_keep_alive_on_both_sides() {
         let text = text(Role::Proxy { to: "127.0.0.1:81".parse().unwrap() });
         assert_eq!(text.matches("keepalive_requests 1000000000;").count(), 2);
         assert!(text.contains("keepalive 512;") && text.contains("proxy_http_version 1.1;"));
     }
 
     #[test]
-    fn the_origin_answers_sixteen_bytes() {
+    fn origin_body_is_sixteen_bytes() {
         assert_eq!(ORIGIN_BODY.len(), 16);
     }
 }

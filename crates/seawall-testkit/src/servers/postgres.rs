@@ -1,8 +1,9 @@
-//! PostgreSQL, as it comes with Debian: a new cluster, durable as by default (`fsync` and synchronous commits on).
+//! Starts a new cluster of Debian's PostgreSQL, with its default durability (`fsync` and synchronous commit
+//! on).
 //!
-//! It refuses to run as root; then it runs as Debian's `postgres` (or `nobody`, where there is none), and the folder
-//! is given to that user. Clients come by TCP, as to everybody else, and need no password: it listens on 127.0.0.1
-//! alone, for as long as a bench lasts.
+//! PostgreSQL refuses to run as root, so under root it runs as `postgres` (or else `nobody`), which then owns
+//! the directory. Clients connect by TCP, as to the other servers, and need no password: it listens only on
+//! 127.0.0.1 and only during the test.
 
 use std::ffi::OsString;
 use std::fs;
@@ -17,40 +18,38 @@ use rustix::process::{Pid, Signal, getuid, kill_process};
 use seawall_drill::fault::process::{Process, Spec};
 use tempfile::TempDir;
 
-use super::memory::within;
-use super::program::{BASEBACKUP, INITDB, POSTGRES, PSQL, Program, SETPRIV, pinned, postgres_folders};
-use super::{LOOK_EVERY, READY_WITHIN, STOP_WITHIN, Server, Stop, folder, free_address, stop};
+use super::memory::in_cgroup;
+use super::program::{BASEBACKUP, INITDB, POSTGRES, PSQL, Program, SETPRIV, pinned, postgres_bin_dirs};
+use super::{POLL_INTERVAL, READY_TIMEOUT, STOP_TIMEOUT, Server, StopMode, free_address, stop, temp_dir};
 use crate::ServerError;
 
-/// The user clients name; the cluster knows no other.
+/// The cluster's only database user.
 pub const USER: &str = "bench";
-/// Hang guard for making a cluster or copying one, which takes a second or two.
-const MAKE_WITHIN: Duration = Duration::from_secs(60);
-/// Whose rights it may have instead of root's.
+/// Only catches a hang: creating or copying a cluster takes a second or two.
+const CREATE_TIMEOUT: Duration = Duration::from_secs(60);
+/// System users to run as instead of root, in order of preference.
 const USERS: [&str; 2] = ["postgres", "nobody"];
 
-/// Starts a new cluster on a free port, tied to `core` if one is given; its processes together are held to `group`,
-/// if there is one.
+/// Starts a new cluster on a free port, pinned to `core` and inside the cgroup `group` if given.
 ///
 /// # Errors
-/// When it is not installed, or does not get ready; then with its own words.
+/// When it is not installed or does not become ready. The error includes its output.
 pub async fn start(core: Option<u32>, group: Option<&Path>) -> Result<Server, ServerError> {
-    let binary = POSTGRES.find_among(postgres_folders())?;
-    let (folder, user) = own_folder()?;
-    let data = folder.path().join("data");
-    copy_template(folder.path(), &data, user).await?;
+    let binary = POSTGRES.find_among(postgres_bin_dirs())?;
+    let (dir, user) = owned_temp_dir()?;
+    let data = dir.path().join("data");
+    copy_template(dir.path(), &data, user).await?;
     let address = free_address()?;
-    let args = arguments(folder.path(), &data, address, &[]);
+    let args = arguments(dir.path(), &data, address, &[]);
     let command = as_user(user, pinned(&binary, args, core))?;
     let accepting = &[address];
     let mut server =
-        Server::start_listening("postgres", within(group, command), folder, address, accepting).await?;
-    server.stop = Stop::Asked;
-    until_ready(&data, &mut server.process).await.map(|()| server)
+        Server::start_listening("postgres", in_cgroup(group, command), dir, address, accepting).await?;
+    server.stop = StopMode::Graceful;
+    wait_until_ready(&data, &mut server.process).await.map(|()| server)
 }
 
-/// A cluster that may be stopped, started again and copied, for tests of what others do meanwhile. Dropping it ends it
-/// and removes its folder.
+/// A cluster that tests can crash, restart and replicate. Dropping it stops it and removes its directory.
 #[derive(Debug)]
 pub struct Cluster {
     /// None while it is stopped.
@@ -59,82 +58,82 @@ pub struct Cluster {
     settings: Vec<String>,
     address: SocketAddr,
     user: Option<(u32, u32)>,
-    folder: TempDir,
+    dir: TempDir,
 }
 
 impl Cluster {
-    /// Makes and starts one, with `name=value` settings on top of the defaults.
+    /// Creates and starts a cluster, with `name=value` settings on top of the defaults.
     ///
     /// # Errors
     /// As for [`start`].
     pub async fn start_new(settings: &[&str]) -> Result<Cluster, ServerError> {
-        let (folder, user) = own_folder()?;
-        let data = folder.path().join("data");
-        copy_template(folder.path(), &data, user).await?;
-        Cluster::begin(folder, user, settings).await
+        let (dir, user) = owned_temp_dir()?;
+        let data = dir.path().join("data");
+        copy_template(dir.path(), &data, user).await?;
+        Cluster::launch(dir, user, settings).await
     }
 
-    /// Makes a standby that follows this one and calls itself `name`, and starts it.
+    /// Creates and starts a standby of this cluster, with the application name `name`.
     ///
     /// # Errors
     /// As for [`start`].
     pub async fn start_standby(&self, name: &str, settings: &[&str]) -> Result<Cluster, ServerError> {
-        let (folder, user) = own_folder()?;
-        let data = folder.path().join("data");
+        let (dir, user) = owned_temp_dir()?;
+        let data = dir.path().join("data");
         let primary =
             format!("host=127.0.0.1 port={} user={USER} application_name={name}", self.address.port());
         let args =
             ["--checkpoint=fast", "--write-recovery-conf", "--no-sync", "--dbname"].map(OsString::from);
         let args = args.into_iter().chain([primary.into(), "--pgdata".into(), data.into()]).collect();
-        run(BASEBACKUP, folder.path(), user, args).await?;
-        Cluster::begin(folder, user, settings).await
+        run(BASEBACKUP, dir.path(), user, args).await?;
+        Cluster::launch(dir, user, settings).await
     }
 
-    async fn begin(
-        folder: TempDir,
+    async fn launch(
+        dir: TempDir,
         user: Option<(u32, u32)>,
         settings: &[&str],
     ) -> Result<Cluster, ServerError> {
-        let (data, address) = (folder.path().join("data"), free_address()?);
+        let (data, address) = (dir.path().join("data"), free_address()?);
         let settings = settings.iter().map(|&s| s.to_owned()).collect();
-        let mut cluster = Cluster { process: None, data, settings, address, user, folder };
+        let mut cluster = Cluster { process: None, data, settings, address, user, dir };
         cluster.start().await?;
         Ok(cluster)
     }
 
-    /// Starts it again where it was.
+    /// Restarts it with the same data and port.
     ///
     /// # Errors
-    /// When it does not get ready.
+    /// When it does not become ready.
     pub async fn start(&mut self) -> Result<(), ServerError> {
-        let binary = POSTGRES.find_among(postgres_folders())?;
-        let args = arguments(self.folder.path(), &self.data, self.address, &self.settings);
+        let binary = POSTGRES.find_among(postgres_bin_dirs())?;
+        let args = arguments(self.dir.path(), &self.data, self.address, &self.settings);
         let (binary, args) = as_user(self.user, (binary, args))?;
-        let folder = self.folder.path().to_owned();
-        let spec = Spec { name: "postgres".to_owned(), binary, args, env: Vec::new(), folder };
+        let dir = self.dir.path().to_owned();
+        let spec = Spec { name: "postgres".to_owned(), binary, args, env: Vec::new(), dir };
         let process = self.process.insert(Process::start(&spec)?);
-        until_ready(&self.data, process).await
+        wait_until_ready(&self.data, process).await
     }
 
-    /// Ends it at once, as a crash would: what was not committed is gone, and nobody is told.
+    /// Stops it immediately, like a crash: uncommitted work is lost and there is no clean shutdown.
     ///
     /// # Errors
-    /// When it does not end.
+    /// When it does not exit.
     pub async fn crash(&mut self) -> Result<(), ServerError> {
         let Some(mut process) = self.process.take() else { return Ok(()) };
         process.quit()?;
-        process.ended(STOP_WITHIN).await?;
+        process.wait_exit(STOP_TIMEOUT).await?;
         Ok(())
     }
 
-    /// Stops all its processes where they are, or lets them go on: it accepts connections and answers nothing.
+    /// Pauses or resumes all its processes. While frozen, it accepts connections but never responds.
     ///
     /// # Errors
     /// When it is not running.
     pub fn freeze(&mut self, frozen: bool) -> Result<(), ServerError> {
         let Some(process) = &mut self.process else { return Ok(()) };
         let pid = process.pid();
-        // First the one that makes the others.
+        // The postmaster first, so that it forks no new children.
         if frozen {
             process.pause()?
         } else {
@@ -144,13 +143,13 @@ impl Cluster {
         let children = children.map_err(ServerError::io("list the processes of PostgreSQL"))?;
         let signal = if frozen { Signal::STOP } else { Signal::CONT };
         for child in children.split_whitespace().filter_map(|pid| Pid::from_raw(pid.parse().ok()?)) {
-            // One that has just ended needs no signal.
+            // The child may have just exited.
             let _ = kill_process(child, signal);
         }
         Ok(())
     }
 
-    /// As clients write it down: a database that every cluster has.
+    /// The connection URL of the default `postgres` database.
     #[must_use]
     pub fn url(&self) -> String {
         format!("postgres://{USER}@{}/postgres", self.address)
@@ -161,18 +160,19 @@ impl Cluster {
     /// # Errors
     /// When `psql` is not installed or a statement fails.
     pub fn psql(&self, script: &[u8]) -> Result<String, ServerError> {
-        let file = self.folder.path().join("script.sql");
+        let file = self.dir.path().join("script.sql");
         fs::write(&file, script).map_err(ServerError::io("write an SQL script"))?;
-        let mut psql = Command::new(PSQL.find_among(postgres_folders())?);
+        let mut psql = Command::new(PSQL.find_among(postgres_bin_dirs())?);
         psql.args(["--no-psqlrc", "--quiet", "--tuples-only", "--no-align", "--set=ON_ERROR_STOP=1"]);
         output_of(psql.arg("--file").arg(file).arg(self.url()))
     }
 
-    /// Whose passwords it asks for from its next start on, such as `host all guest 127.0.0.1/32 scram-sha-256`.
+    /// Replaces `pg_hba.conf` for the next start, with lines such as `host all guest 127.0.0.1/32
+    /// scram-sha-256`.
     ///
     /// # Errors
-    /// When its file cannot be written.
-    pub fn set_access(&self, lines: &str) -> Result<(), ServerError> {
+    /// When the file cannot be written.
+    pub fn set_hba(&self, lines: &str) -> Result<(), ServerError> {
         super::write(&self.data.join("pg_hba.conf"), lines)
     }
 }
@@ -185,23 +185,24 @@ impl Drop for Cluster {
     }
 }
 
-/// A new folder that belongs to whoever the server runs as.
-fn own_folder() -> Result<(TempDir, Option<(u32, u32)>), ServerError> {
-    let (folder, user) = (folder()?, other_user()?);
+/// Creates a temporary directory owned by the user that the server runs as.
+fn owned_temp_dir() -> Result<(TempDir, Option<(u32, u32)>), ServerError> {
+    let (dir, user) = (temp_dir()?, unprivileged_user()?);
     if let Some((uid, gid)) = user {
-        chown(folder.path(), Some(uid), Some(gid)).map_err(ServerError::io("give a folder to PostgreSQL"))?;
+        chown(dir.path(), Some(uid), Some(gid))
+            .map_err(ServerError::io("change the owner of the PostgreSQL directory"))?;
     }
-    Ok((folder, user))
+    Ok((dir, user))
 }
 
 /// Fills `data` with an empty cluster. `initdb` costs far more CPU than a copy, so its first result is kept
 /// as a template beside the running executable, where `cargo clean` removes it.
-async fn copy_template(folder: &Path, data: &Path, user: Option<(u32, u32)>) -> Result<(), ServerError> {
+async fn copy_template(dir: &Path, data: &Path, user: Option<(u32, u32)>) -> Result<(), ServerError> {
     let template = template_path(user)?;
     if template.exists() {
         return copy(&template, data);
     }
-    initdb(folder, data, user).await?;
+    initdb(dir, data, user).await?;
     // Concurrent tests may all get here. The first rename wins, and no test sees half a template.
     // Beside a read-only executable there is no template, and every cluster runs `initdb`.
     let Some(Ok(staging)) = template.parent().map(tempfile::tempdir_in) else { return Ok(()) };
@@ -213,7 +214,7 @@ async fn copy_template(folder: &Path, data: &Path, user: Option<(u32, u32)>) -> 
 
 /// The name changes with the installed server and with the user that owns the files.
 fn template_path(user: Option<(u32, u32)>) -> Result<PathBuf, ServerError> {
-    let server = fs::metadata(POSTGRES.find_among(postgres_folders())?);
+    let server = fs::metadata(POSTGRES.find_among(postgres_bin_dirs())?);
     let installed = server.map_err(ServerError::io("read the date of the PostgreSQL binary"))?.mtime();
     let uid = user.map_or_else(|| getuid().as_raw(), |(uid, _)| uid);
     let executable = std::env::current_exe().map_err(ServerError::io("find the running executable"))?;
@@ -236,92 +237,92 @@ fn output_of(command: &mut Command) -> Result<String, ServerError> {
     Err(ServerError::Failed { name, status, output: String::from_utf8_lossy(&stderr).into_owned() })
 }
 
-async fn initdb(folder: &Path, data: &Path, user: Option<(u32, u32)>) -> Result<(), ServerError> {
-    let make = ["--no-sync", "--no-instructions", "--auth=trust", "--encoding=UTF8", "--locale=C"];
-    let mut args: Vec<OsString> = make.into_iter().map(Into::into).collect();
+async fn initdb(dir: &Path, data: &Path, user: Option<(u32, u32)>) -> Result<(), ServerError> {
+    let flags = ["--no-sync", "--no-instructions", "--auth=trust", "--encoding=UTF8", "--locale=C"];
+    let mut args: Vec<OsString> = flags.into_iter().map(Into::into).collect();
     args.extend(["--username".into(), USER.into(), "--pgdata".into(), data.into()]);
-    run(INITDB, folder, user, args).await
+    run(INITDB, dir, user, args).await
 }
 
-/// Runs a program of PostgreSQL's to its end.
+/// Runs a PostgreSQL tool to completion.
 async fn run(
     program: Program,
-    folder: &Path,
+    dir: &Path,
     user: Option<(u32, u32)>,
     args: Vec<OsString>,
 ) -> Result<(), ServerError> {
-    let (binary, args) = as_user(user, (program.find_among(postgres_folders())?, args))?;
-    let (name, folder) = (program.name.to_owned(), folder.to_owned());
-    let spec = Spec { name: name.clone(), binary, args, env: Vec::new(), folder: folder.clone() };
-    let status = Process::start(&spec)?.ended(MAKE_WITHIN).await?;
+    let (binary, args) = as_user(user, (program.find_among(postgres_bin_dirs())?, args))?;
+    let (name, dir) = (program.name.to_owned(), dir.to_owned());
+    let spec = Spec { name: name.clone(), binary, args, env: Vec::new(), dir: dir.clone() };
+    let status = Process::start(&spec)?.wait_exit(CREATE_TIMEOUT).await?;
     if !status.success() {
-        let path = folder.join(format!("{name}.stderr"));
-        let output = fs::read_to_string(&path).map_err(ServerError::io("read what a program said"))?;
+        let path = dir.join(format!("{name}.stderr"));
+        let output = fs::read_to_string(&path).map_err(ServerError::io("read a program's standard error"))?;
         return Err(ServerError::Failed { name, status, output });
     }
     Ok(())
 }
 
-fn arguments(folder: &Path, data: &Path, address: SocketAddr, settings: &[String]) -> Vec<OsString> {
-    let own = [
+fn arguments(dir: &Path, data: &Path, address: SocketAddr, settings: &[String]) -> Vec<OsString> {
+    let defaults = [
         "listen_addresses=127.0.0.1".to_owned(),
         format!("port={}", address.port()),
-        format!("unix_socket_directories={}", folder.display()),
+        format!("unix_socket_directories={}", dir.display()),
         "max_connections=200".to_owned(),
     ];
-    let settings = own.iter().chain(settings).flat_map(|setting| ["-c".into(), setting.into()]);
+    let settings = defaults.iter().chain(settings).flat_map(|setting| ["-c".into(), setting.into()]);
     ["-D".into(), data.into()].into_iter().chain(settings).collect()
 }
 
-/// Waits until it serves: it accepts connections before it can, and says the rest in a file.
-async fn until_ready(data: &Path, process: &mut Process) -> Result<(), ServerError> {
+/// Waits until the server is ready. It accepts connections earlier, so this polls its pid file.
+async fn wait_until_ready(data: &Path, process: &mut Process) -> Result<(), ServerError> {
     let starting = async {
         while !is_ready(data) {
-            process.alive()?;
-            tokio::time::sleep(LOOK_EVERY).await;
+            process.check_alive()?;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         Ok::<_, ServerError>(())
     };
-    tokio::time::timeout(READY_WITHIN, starting).await.unwrap_or_else(|_| {
-        let what = "wait for PostgreSQL to serve".to_owned();
-        Err(ServerError::Io { what, source: ErrorKind::TimedOut.into() })
+    tokio::time::timeout(READY_TIMEOUT, starting).await.unwrap_or_else(|_| {
+        let operation = "wait for PostgreSQL to become ready".to_owned();
+        Err(ServerError::Io { operation, source: ErrorKind::TimedOut.into() })
     })
 }
 
-/// Whether the server of this folder serves: the eighth line of its file says so.
+/// The eighth line of `postmaster.pid` holds the server's status.
 fn is_ready(data: &Path) -> bool {
     let text = fs::read_to_string(data.join("postmaster.pid")).unwrap_or_default();
     text.lines().nth(7).is_some_and(|status| status.trim() == "ready")
 }
 
-/// User and group that it may run as, where we are root.
-fn other_user() -> Result<Option<(u32, u32)>, ServerError> {
-    let me = fs::metadata("/proc/self").map_err(ServerError::io("ask who we are"))?;
+/// The uid and gid to run as if this process is root.
+fn unprivileged_user() -> Result<Option<(u32, u32)>, ServerError> {
+    let me = fs::metadata("/proc/self").map_err(ServerError::io("read the current user id"))?;
     if me.uid() != 0 {
         return Ok(None);
     }
-    let list = fs::read_to_string("/etc/passwd").map_err(ServerError::io("read /etc/passwd"))?;
-    let found = USERS.iter().find_map(|name| user_in(&list, name));
-    found.map(Some).ok_or(ServerError::Unreadable { what: "the user postgres or nobody", found: list })
+    let passwd = fs::read_to_string("/etc/passwd").map_err(ServerError::io("read /etc/passwd"))?;
+    let found = USERS.iter().find_map(|name| find_user(&passwd, name));
+    found.map(Some).ok_or(ServerError::Unreadable { expected: "the user postgres or nobody", found: passwd })
 }
 
 /// User and group of `name` in the text of `/etc/passwd`.
-fn user_in(list: &str, name: &str) -> Option<(u32, u32)> {
-    let line = list.lines().find(|line| line.split(':').next() == Some(name))?;
+fn find_user(passwd: &str, name: &str) -> Option<(u32, u32)> {
+    let line = passwd.lines().find(|line| line.split(':').next() == Some(name))?;
     let mut fields = line.split(':').skip(2);
     let mut number = || fields.next()?.parse().ok();
     Some((number()?, number()?))
 }
 
-/// The command that runs another as `user`; it replaces itself, so the process id stays.
+/// Wraps a command to run as `user`. `setpriv` execs, so the process id stays the same.
 fn as_user(
     user: Option<(u32, u32)>,
     (binary, args): (PathBuf, Vec<OsString>),
 ) -> Result<(PathBuf, Vec<OsString>), ServerError> {
     let Some((uid, gid)) = user else { return Ok((binary, args)) };
-    let own = [format!("--reuid={uid}"), format!("--regid={gid}"), "--clear-groups".to_owned()];
-    let own = own.into_iter().map(OsString::from).chain([binary.into()]);
-    Ok((SETPRIV.find()?, own.chain(args).collect()))
+    let prefix = [format!("--reuid={uid}"), format!("--regid={gid}"), "--clear-groups".to_owned()];
+    let prefix = prefix.into_iter().map(OsString::from).chain([binary.into()]);
+    Ok((SETPRIV.find()?, prefix.chain(args).collect()))
 }
 
 #[cfg(test)]
@@ -329,10 +330,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_user_is_found_by_the_whole_name() {
-        let list =
+    fn user_lookup_matches_the_whole_name() {
+        let passwd =
             "root:x:0:0:root:/:/bin/sh\npostgresql:x:7:8::/:\npostgres:x:101:104:PostgreSQL:/var:/bin/sh\n";
-        assert_eq!(user_in(list, "postgres"), Some((101, 104)));
-        assert_eq!(user_in(list, "nobody"), None);
+        assert_eq!(find_user(passwd, "postgres"), Some((101, 104)));
+        assert_eq!(find_user(passwd, "nobody"), None);
     }
 }

@@ -1,4 +1,4 @@
-//! Finding the programs of others, and tying a process to one core.
+//! Locates third-party programs and pins processes to CPU cores.
 
 use std::ffi::OsString;
 use std::fs;
@@ -7,80 +7,79 @@ use std::process::Command;
 
 use crate::ServerError;
 
-/// A program of somebody else, and Debian's package that holds it.
+/// A third-party program and the Debian package that contains it.
 #[derive(Debug, Clone, Copy)]
 pub struct Program {
     /// Its file name.
     pub name: &'static str,
-    /// What to install.
+    /// The Debian package.
     pub package: &'static str,
 }
 
-/// The web server we measure ourselves against.
+/// The web server used as a benchmark baseline.
 pub const NGINX: Program = Program { name: "nginx", package: "nginx-light" };
-/// Publish and subscribe, with WebSockets.
+/// A publish/subscribe server with WebSocket support.
 pub const NATS: Program = Program { name: "nats-server", package: "nats-server" };
-/// A module of nginx that does the same; not a program, but a file of Debian all the same.
+/// A publish/subscribe module for nginx. It is a library, but is located like a program.
 pub const NCHAN: Program = Program { name: "ngx_nchan_module.so", package: "libnginx-mod-nchan" };
 /// A cache that speaks RESP.
 pub const REDIS: Program = Program { name: "redis-server", package: "redis-server" };
-/// Its command line.
+/// The Redis command-line client.
 pub const REDIS_CLI: Program = Program { name: "redis-cli", package: "redis-tools" };
 /// The database.
 pub const POSTGRES: Program = Program { name: "postgres", package: "postgresql" };
-/// A store of keys whose nodes agree.
+/// A key-value store replicated with Raft.
 pub const ETCD: Program = Program { name: "etcd", package: "etcd-server" };
-/// Makes a database's folder.
+/// Creates a PostgreSQL data directory.
 pub(crate) const INITDB: Program = Program { name: "initdb", package: "postgresql" };
 /// PostgreSQL's command-line client.
 pub(crate) const PSQL: Program = Program { name: "psql", package: "postgresql" };
-/// Copies a running database's folder.
+/// Copies the data directory of a running PostgreSQL server.
 pub(crate) const BASEBACKUP: Program = Program { name: "pg_basebackup", package: "postgresql" };
-/// Runs a program as somebody else. Part of every Debian.
+/// Runs a program as another user. Always installed on Debian.
 pub(crate) const SETPRIV: Program = Program { name: "setpriv", package: "util-linux" };
 /// The load generator.
 pub const WRK: Program = Program { name: "wrk", package: "wrk" };
-/// Ties a process to a core. Part of every Debian, and done without where it is missing.
+/// Pins a process to a core. Always installed on Debian; pinning is skipped without it.
 const TASKSET: Program = Program { name: "taskset", package: "util-linux" };
 
 impl Program {
-    /// Where it is.
+    /// Finds the program in `PATH` or the `sbin` directories.
     ///
     /// # Errors
     /// [`ServerError::NotInstalled`], with the package to install.
     pub fn find(self) -> Result<PathBuf, ServerError> {
         let path = std::env::var_os("PATH").unwrap_or_default();
-        // Debian keeps servers in sbin, which is not in everybody's PATH.
-        let folders = std::env::split_paths(&path).chain(["/usr/sbin".into(), "/sbin".into()]);
-        self.find_among(folders)
+        // Debian installs servers in sbin, which is not in every user's PATH.
+        let dirs = std::env::split_paths(&path).chain(["/usr/sbin".into(), "/sbin".into()]);
+        self.find_among(dirs)
     }
 
-    /// Which of `folders` has it.
+    /// Finds the program in the first of `dirs` that has it.
     ///
     /// # Errors
     /// [`ServerError::NotInstalled`], with the package to install.
-    pub fn find_among(self, folders: impl IntoIterator<Item = PathBuf>) -> Result<PathBuf, ServerError> {
-        folders
-            .into_iter()
-            .map(|folder| folder.join(self.name))
+    pub fn find_among(self, dirs: impl IntoIterator<Item = PathBuf>) -> Result<PathBuf, ServerError> {
+        dirs.into_iter()
+            .map(|dir| dir.join(self.name))
             .find(|path| path.is_file())
             .ok_or(ServerError::NotInstalled { program: self.name, package: self.package })
     }
 }
 
-/// Which core servers and load run on, so that neither takes the other's time.
+/// Separate cores for the server and the load, so that they do not compete for CPU.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Cores {
-    /// The core of the server that is measured; none means wherever the kernel likes.
+    /// The core of the server under test; `None` leaves it unpinned.
     pub server: Option<u32>,
     /// The core of everything else: load generator and origin.
     pub load: Option<u32>,
 }
 
 impl Cores {
-    /// The first two cores this process may use; none where there are fewer, or no `taskset`.
+    /// The first two cores this process may use. No pinning if there are fewer, or without `taskset`.
     #[must_use]
-    pub fn apart() -> Cores {
+    pub fn separate() -> Cores {
         let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
         match (cores_allowed(&status).as_slice(), TASKSET.find()) {
             ([server, load, ..], Ok(_)) => Cores { server: Some(*server), load: Some(*load) },
@@ -88,47 +87,48 @@ impl Cores {
         }
     }
 
-    /// As a report says it.
+    /// Describes the pinning for a report.
     #[must_use]
-    pub fn words(self) -> String {
+    pub fn describe(self) -> String {
         match self {
             Cores { server: Some(server), load: Some(load) } => {
                 format!("servers on core {server}, load on core {load}")
             }
-            _ => "NOT tied to cores (fewer than two, or no taskset): servers and load disturb each other"
+            _ => "NOT pinned to cores (fewer than two, or no taskset): servers and load compete for CPU"
                 .to_owned(),
         }
     }
 }
 
-/// Where Debian keeps the programs of PostgreSQL, the newest version first.
-pub fn postgres_folders() -> Vec<PathBuf> {
+/// The directories of Debian's PostgreSQL binaries, newest version first.
+pub fn postgres_bin_dirs() -> Vec<PathBuf> {
     let versions = fs::read_dir("/usr/lib/postgresql").into_iter().flatten().flatten();
-    let mut folders: Vec<PathBuf> = versions.map(|version| version.path().join("bin")).collect();
-    folders.sort();
-    folders.reverse();
-    folders
+    let mut dirs: Vec<PathBuf> = versions.map(|version| version.path().join("bin")).collect();
+    dirs.sort();
+    dirs.reverse();
+    dirs
 }
 
-/// The command that runs `binary` on `core`: `taskset` replaces itself by it, so the process id stays.
+/// Wraps a command to run on `core`. `taskset` execs, so the process id stays the same.
 pub fn pinned(binary: &Path, args: Vec<OsString>, core: Option<u32>) -> (PathBuf, Vec<OsString>) {
     match (core, TASKSET.find()) {
         (Some(core), Ok(taskset)) => {
-            let own = ["-c".into(), core.to_string().into(), binary.as_os_str().to_owned()];
-            (taskset, own.into_iter().chain(args).collect())
+            let prefix = ["-c".into(), core.to_string().into(), binary.as_os_str().to_owned()];
+            (taskset, prefix.into_iter().chain(args).collect())
         }
         _ => (binary.to_owned(), args),
     }
 }
 
-/// Ties the calling thread to `core`; without one, or where it cannot be done, it stays where the kernel
-/// puts it, and whoever measures sees that in the spread.
-pub fn tie_this_thread(core: Option<u32>) {
-    let (Some(core), Ok(taskset), Ok(me)) = (core, TASKSET.find(), fs::read_link("/proc/thread-self")) else {
+/// Pins the calling thread to `core`, if given and possible. Otherwise measurements show more variance.
+pub fn pin_current_thread(core: Option<u32>) {
+    let (Some(core), Ok(taskset), Ok(thread_path)) =
+        (core, TASKSET.find(), fs::read_link("/proc/thread-self"))
+    else {
         return;
     };
     // The link leads to PID/task/TID.
-    let Some(thread) = me.file_name() else { return };
+    let Some(thread) = thread_path.file_name() else { return };
     let _ = Command::new(taskset).args(["-p", "-c", &core.to_string()]).arg(thread).output();
 }
 
@@ -150,7 +150,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_missing_program_is_named_with_the_package_to_install() {
+    fn missing_program_error_names_its_package() {
         let error = NGINX.find_among(["/no/such/folder".into()]).unwrap_err().to_string();
         assert_eq!(error, "nginx is not installed; on Debian: apt-get install nginx-light");
         let shell = Program { name: "sh", package: "dash" };
@@ -158,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn allowed_cores_are_read_as_the_kernel_writes_them() {
+    fn parses_the_kernel_cpu_list_format() {
         for (list, cores) in [
             ("0-1", &[0, 1][..]),
             ("0-2,7,10-11", &[0, 1, 2, 7, 10, 11]),
@@ -172,13 +172,13 @@ mod tests {
     }
 
     #[test]
-    fn without_a_core_the_program_is_run_as_it_is() {
+    fn command_is_unchanged_without_a_core() {
         let (program, args) = pinned(Path::new("/bin/true"), vec!["x".into()], None);
         assert_eq!((program, args), ("/bin/true".into(), vec!["x".into()]));
     }
 
     #[test]
-    fn a_core_is_given_to_taskset_before_the_program() {
+    fn pinned_command_runs_through_taskset() {
         let (program, args) = pinned(Path::new("/bin/true"), vec!["x".into()], Some(1));
         assert!(program.ends_with("taskset"));
         assert_eq!(args, ["-c", "1", "/bin/true", "x"]);

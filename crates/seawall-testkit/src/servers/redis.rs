@@ -1,21 +1,22 @@
-//! redis-server, as it comes with Debian: a cache, with nothing on disk.
+//! Starts Debian's redis-server as an in-memory cache.
 //!
-//! No snapshots, no append-only file: what a cache loses it is given again, and an opponent is shown at its best.
+//! Snapshots and the append-only file are off: a cache can be refilled, and the benchmark baseline runs at
+//! its best.
 
 pub mod nodes;
 
 use std::path::Path;
 
-use super::memory::within;
+use super::memory::in_cgroup;
 use super::program::{REDIS, pinned};
-use super::{Server, folder, free_address};
+use super::{Server, free_address, temp_dir};
 use crate::ServerError;
 
-/// Starts it on a free port, tied to `core` if one is given. With `memory_max` (bytes) it forgets what was used least
-/// recently; its whole process is held to `group`, if there is one.
+/// Starts it on a free port, pinned to `core` and inside the cgroup `group` if given. Above `memory_max`
+/// bytes it evicts the least recently used keys.
 ///
 /// # Errors
-/// When it is not installed, or does not get ready; then with its own words.
+/// When it is not installed or does not become ready. The error includes its output.
 pub async fn start(
     core: Option<u32>,
     memory_max: Option<u64>,
@@ -23,9 +24,9 @@ pub async fn start(
 ) -> Result<Server, ServerError> {
     let binary = REDIS.find()?;
     let address = free_address()?;
-    let folder = folder()?;
+    let data_dir = temp_dir()?;
     let port = address.port().to_string();
-    let dir = folder.path().display().to_string();
+    let dir = data_dir.path().display().to_string();
     let mut args: Vec<String> = ["--bind", "127.0.0.1", "--port", &port, "--dir", &dir]
         .into_iter()
         .chain(["--save", "", "--appendonly", "no", "--maxclients", "1000"])
@@ -36,5 +37,5 @@ pub async fn start(
         args.extend(limit.map(str::to_owned));
     }
     let command = pinned(&binary, args.into_iter().map(Into::into).collect(), core);
-    Server::start_listening("redis", within(group, command), folder, address, &[address]).await
+    Server::start_listening("redis", in_cgroup(group, command), data_dir, address, &[address]).await
 }

@@ -1,7 +1,7 @@
-//! Our own binary, started as a user would start it: `seawall up SYSTEM… --config FILE --data DIR`.
+//! Starts the `seawall` binary as a user would: `seawall up SYSTEM… --config FILE --data DIR`.
 //!
-//! What this crate takes for granted about the binary (commands, keys, ports that answer
-//! `/-/ready`) stands in this file and nowhere else.
+//! All of this crate's assumptions about the binary (commands, configuration keys, readiness ports) are in
+//! this file.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -18,13 +18,13 @@ use http_body_util::Full;
 use seawall_drill::Client;
 use seawall_drill::fault::process::{Process, Spec, free_ports};
 
-use super::memory::within;
+use super::memory::in_cgroup;
 use super::program::pinned;
-use super::{LOOK_EVERY, READY_WITHIN, Server, folder, write};
+use super::{POLL_INTERVAL, READY_TIMEOUT, Server, temp_dir, write};
 use crate::ServerError;
 
-/// Hang guard for `seawall links import`: twenty thousand take seconds.
-const IMPORT_WITHIN: Duration = Duration::from_secs(300);
+/// Only catches a hang: importing 20,000 links takes seconds.
+const IMPORT_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// A system of the binary.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -56,12 +56,12 @@ impl System {
     }
 }
 
-/// A host the balancer answers for.
+/// A balancer route.
 #[derive(Debug, Clone)]
 pub struct Route {
     /// The `Host` of requests.
     pub host: String,
-    /// Who answers them.
+    /// The backends that serve them.
     pub backends: Vec<SocketAddr>,
 }
 
@@ -74,15 +74,15 @@ pub struct Setup {
     pub systems: Vec<System>,
     /// The balancer's routes.
     pub routes: Vec<Route>,
-    /// What else is configured, as `--set KEY=VALUE`.
+    /// Further settings, passed as `--set KEY=VALUE`.
     pub settings: Vec<(&'static str, &'static str)>,
-    /// The graph's schema, where it is not the built-in one.
+    /// A graph schema to use instead of the built-in one.
     pub schema: Option<&'static str>,
-    /// Where the registry's nodes reach each other, this one first; empty: it decides alone.
+    /// The peer addresses of the registry cluster, this node's first. Empty for a single node.
     pub peers: Vec<SocketAddr>,
-    /// What its memory is limited to.
+    /// The cgroup that limits its memory.
     pub group: Option<PathBuf>,
-    /// The core to tie it to.
+    /// The core to pin it to.
     pub core: Option<u32>,
 }
 
@@ -95,23 +95,23 @@ pub struct Seawall {
 }
 
 impl Seawall {
-    /// Starts it on free ports with an empty data folder; returns when every system is ready.
+    /// Starts it on free ports with an empty data directory, and waits until every system is ready.
     ///
     /// # Errors
-    /// When the binary is missing, or does not get ready; then with its own words.
+    /// When the binary is missing or does not become ready. The error includes its output.
     ///
     /// # Panics
-    /// When no system is named.
+    /// When `setup` lists no system.
     pub async fn start(setup: &Setup) -> Result<Seawall, ServerError> {
-        let first = *setup.systems.first().expect("a caller names what it wants started");
+        let first = *setup.systems.first().expect("setup must list at least one system");
         let binary = fs::canonicalize(&setup.binary)
             .map_err(|_| ServerError::NotBuilt { path: setup.binary.clone() })?;
-        let folder = folder()?;
+        let dir = temp_dir()?;
         let ports = Ports::find()?;
-        let file = folder.path().join("seawall.toml");
+        let file = dir.path().join("seawall.toml");
         let mut text = ports.configuration(&setup.routes, &setup.peers);
         if let Some(schema) = setup.schema {
-            let path = folder.path().join("schema.toml");
+            let path = dir.path().join("schema.toml");
             write(&path, schema)?;
             text = text.replace("[graph]", &format!("[graph]\nschema = \"{}\"", path.display()));
         }
@@ -120,18 +120,18 @@ impl Seawall {
         let mut args = vec!["up".into()];
         args.extend(setup.systems.iter().map(|system| system.name().into()));
         args.extend(["--config".into(), file.into()]);
-        args.extend(["--data".into(), folder.path().join("data").into()]);
+        args.extend(["--data".into(), dir.path().join("data").into()]);
         for (key, value) in &setup.settings {
             args.extend(["--set".into(), format!("{key}={value}").into()]);
         }
         let ready: Vec<_> = setup.systems.iter().map(|system| ports.ready(*system)).collect();
-        let command = within(setup.group.as_deref(), pinned(&binary, args, setup.core));
-        let server = Server::start("seawall", command, folder, ports.clients(first), &ready).await?;
+        let command = in_cgroup(setup.group.as_deref(), pinned(&binary, args, setup.core));
+        let server = Server::start("seawall", command, dir, ports.clients(first), &ready).await?;
         let addresses = setup.systems.iter().map(|system| (*system, ports.clients(*system))).collect();
         Ok(Seawall { server, addresses, binary })
     }
 
-    /// Starts `nodes` of them whose registries are one; returns when each knows all.
+    /// Starts `nodes` processes that form one registry cluster, and waits until each lists all peers.
     ///
     /// # Errors
     /// As for [`Seawall::start`].
@@ -139,38 +139,39 @@ impl Seawall {
         let ports = free_ports(nodes).map_err(ServerError::io("find free ports"))?;
         let peers: Vec<_> =
             ports.into_iter().map(|port| SocketAddr::from((Ipv4Addr::LOCALHOST, port))).collect();
-        // Together: none is ready before it has found the others.
+        // Start them concurrently: none becomes ready until it has found the others.
         let starting = (0..nodes).map(|me| {
             let mut setup = Setup { peers: peers.clone(), ..setup.clone() };
             setup.peers.swap(0, me);
             async move {
                 let seawall = Seawall::start(&setup).await?;
-                seawall.knows(nodes).await?;
+                seawall.wait_for_peers(nodes).await?;
                 Ok::<_, ServerError>(seawall)
             }
         });
         try_join_all(starting).await
     }
 
-    /// Returns once its registry has so many peers, itself included.
-    async fn knows(&self, peers: usize) -> Result<(), ServerError> {
+    /// Waits until the registry lists `peers` peers, including itself.
+    async fn wait_for_peers(&self, peers: usize) -> Result<(), ServerError> {
         let address = self.server.address();
-        let asking = async {
+        let polling = async {
             loop {
                 let request = Request::get("/v1/status/peers").header("host", "localhost");
                 if let Ok(request) = request.body(Full::<Bytes>::default())
-                    && let Ok(answer) = Client::new(address, READY_WITHIN).send(request, READY_WITHIN).await
-                    && let Ok(found) = serde_json::from_slice::<Vec<String>>(answer.body())
+                    && let Ok(response) =
+                        Client::new(address, READY_TIMEOUT).send(request, READY_TIMEOUT).await
+                    && let Ok(found) = serde_json::from_slice::<Vec<String>>(response.body())
                     && found.len() == peers
                 {
                     return;
                 }
-                tokio::time::sleep(LOOK_EVERY).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
         };
-        let waited = tokio::time::timeout(READY_WITHIN, asking).await;
-        let what = || format!("wait until the registry at {address} has {peers} peers");
-        waited.map_err(|_| ServerError::Io { what: what(), source: ErrorKind::TimedOut.into() })
+        let waited = tokio::time::timeout(READY_TIMEOUT, polling).await;
+        let operation = || format!("wait until the registry at {address} has {peers} peers");
+        waited.map_err(|_| ServerError::Io { operation: operation(), source: ErrorKind::TimedOut.into() })
     }
 
     /// Where clients reach `system`; none when it was not started.
@@ -179,7 +180,7 @@ impl Seawall {
         self.addresses.get(&system).copied()
     }
 
-    /// The process, for whoever no longer cares that it is ours.
+    /// Converts it to a generic server handle.
     #[must_use]
     pub fn into_server(self) -> Server {
         self.server
@@ -191,11 +192,11 @@ impl Seawall {
     /// When one of them is rejected, or links was not started.
     pub async fn import(&self, urls: &[String]) -> Result<Vec<(String, String)>, ServerError> {
         let to = self.address(System::Links).ok_or(ServerError::Unreadable {
-            what: "the address of links, which was not started",
+            expected: "the address of links, which was not started",
             found: String::new(),
         })?;
-        let folder = folder()?;
-        let (file, map) = (folder.path().join("urls"), folder.path().join("map"));
+        let dir = temp_dir()?;
+        let (file, map) = (dir.path().join("urls"), dir.path().join("map"));
         write(&file, &urls.join("\n"))?;
         let mut args = vec!["links".into(), "--server".into(), to.to_string().into()];
         args.extend(["import".into(), file.into(), "--map".into(), map.clone().into()]);
@@ -204,11 +205,11 @@ impl Seawall {
             binary: self.binary.clone(),
             args,
             env: Vec::new(),
-            folder: folder.path().to_owned(),
+            dir: dir.path().to_owned(),
         };
-        let status = Process::start(&spec)?.ended(IMPORT_WITHIN).await?;
+        let status = Process::start(&spec)?.wait_exit(IMPORT_TIMEOUT).await?;
         if !status.success() {
-            let output = read(&folder.path().join("import.stderr"))?;
+            let output = read(&dir.path().join("import.stderr"))?;
             return Err(ServerError::Failed { name: "seawall links import".to_owned(), status, output });
         }
         parse_map(&read(&map)?)
@@ -224,7 +225,7 @@ fn parse_map(text: &str) -> Result<Vec<(String, String)>, ServerError> {
     text.lines()
         .map(|line| {
             pair(line).ok_or_else(|| ServerError::Unreadable {
-                what: "a line `code<TAB>url` of the import's map",
+                expected: "a line `code<TAB>url` of the import's map",
                 found: line.to_owned(),
             })
         })
@@ -273,7 +274,8 @@ impl Ports {
         }
     }
 
-    /// Who answers `/-/ready`: the balancer's own port carries other people's paths, the graph's speaks RESP.
+    /// The address that serves `/-/ready`. The balancer's client port proxies all paths, and the graph's
+    /// speaks RESP.
     fn ready(&self, system: System) -> SocketAddr {
         match system {
             System::Balancer => self.admin,
@@ -282,8 +284,8 @@ impl Ports {
         }
     }
 
-    /// Every address is given, also of systems not started: nothing here may ever meet a Seawall
-    /// that a developer runs on the usual ports.
+    /// Sets every address, even for systems that are not started, so that a test never connects to a
+    /// developer's Seawall on the default ports.
     fn configuration(&self, routes: &[Route], peers: &[SocketAddr]) -> String {
         let Ports { registry, balancer, admin, links, chat, graph, resp, feed, ranker } = self;
         let mut peers = peers.iter().map(|peer| format!("\"{peer}\""));
@@ -314,7 +316,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_configuration_is_toml_with_every_address() {
+    fn configuration_is_valid_toml_with_every_address() {
         let ports = Ports::find().unwrap();
         let backends = vec!["127.0.0.1:1".parse().unwrap(), "127.0.0.1:2".parse().unwrap()];
         let route = Route { host: "bench.test".to_owned(), backends: backends.clone() };
@@ -331,7 +333,7 @@ mod tests {
     }
 
     #[test]
-    fn the_map_of_an_import_is_read_and_anything_else_refused() {
+    fn import_map_parses_and_rejects_malformed_lines() {
         let links = parse_map("aB7x3K\thttps://example.org/a\nq\thttps://example.org/b\n").unwrap();
         assert_eq!(links[1], ("q".to_owned(), "https://example.org/b".to_owned()));
         assert!(parse_map("no tab here\n").is_err());

@@ -1,4 +1,4 @@
-//! The servers of the test kit, started for real.
+//! Tests that start the test kit's servers.
 
 #![expect(clippy::unwrap_used, reason = "tests")]
 

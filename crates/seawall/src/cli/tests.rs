@@ -1,4 +1,5 @@
-//! The command line of the release still parses. `tests/compat/README.md` describes the list that this reads.
+//! Checks that the released command line still parses. `tests/compat/README.md` describes the snapshot used
+//! here.
 
 use clap::{Arg, Command, CommandFactory};
 
@@ -48,30 +49,34 @@ fn spellings(arg: &Arg) -> Vec<String> {
         .collect()
 }
 
-/// What a released script would trip over: a fact that is gone, or a new requirement of a released command.
-fn breaks(mut cli: Command) -> Vec<String> {
+/// Returns the breaking changes: removed facts, and new required arguments on released commands.
+fn breaking_changes(mut cli: Command) -> Vec<String> {
     cli.build();
     let (current, released) = (facts(&cli, "seawall"), RELEASED.lines().collect::<Vec<_>>());
     let is_requirement = |line: &str| line.ends_with(" is required");
-    let gone =
+    let removed =
         released.iter().filter(|line| !is_requirement(line) && !current.iter().any(|now| now == *line));
     let is_released_command =
         |line: &str| line.split(':').next().is_some_and(|path| released.contains(&path));
-    let demanded = current.iter().filter(|line| {
+    let newly_required = current.iter().filter(|line| {
         is_requirement(line) && is_released_command(line) && !released.contains(&line.as_str())
     });
-    gone.map(|line| format!("gone: {line}")).chain(demanded.map(|line| format!("new: {line}"))).collect()
+    removed
+        .map(|line| format!("gone: {line}"))
+        .chain(newly_required.map(|line| format!("new: {line}")))
+        .collect()
 }
 
 #[test]
-fn every_released_command_and_flag_is_still_accepted() {
-    assert_eq!(breaks(Cli::command()), [""; 0]);
+fn released_commands_and_flags_are_still_accepted() {
+    assert_eq!(breaking_changes(Cli::command()), [""; 0]);
 }
 
 #[test]
-fn a_renamed_flag_is_a_break_unless_it_keeps_an_alias() {
-    let with_data =
-        |change: fn(Arg) -> Arg| breaks(Cli::command().mut_subcommand("up", |up| up.mut_arg("data", change)));
+fn renamed_flag_without_alias_is_breaking() {
+    let with_data = |change: fn(Arg) -> Arg| {
+        breaking_changes(Cli::command().mut_subcommand("up", |up| up.mut_arg("data", change)))
+    };
     assert_eq!(with_data(|arg| arg.long("data-dir")), ["gone: seawall up: --data VALUE"]);
     assert_eq!(with_data(|arg| arg.long("data-dir").alias("data")), [""; 0]);
     assert_eq!(

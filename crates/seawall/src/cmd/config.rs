@@ -10,15 +10,15 @@ use crate::config::{self, Config};
 use crate::exit::Failure;
 
 pub(crate) fn check(source: &ConfigSource, json: bool) -> Result<ExitCode, Failure> {
-    let checked = Config::load(source.file.as_deref(), &source.set);
+    let result = Config::load(source.file.as_deref(), &source.set);
     if !json {
-        for warning in &checked?.warnings {
+        for warning in &result?.warnings {
             println!("{warning}");
         }
-        println!("the configuration is good");
+        println!("the configuration is valid");
         return Ok(ExitCode::SUCCESS);
     }
-    let (problems, warnings) = match checked {
+    let (problems, warnings) = match result {
         Ok(config) => (Vec::new(), config.warnings),
         Err(Failure::Config(problems)) => (problems, Vec::new()),
         Err(other) => return Err(other),
@@ -38,10 +38,10 @@ pub(crate) fn show(source: &ConfigSource, json: bool) -> Result<ExitCode, Failur
 }
 
 pub(crate) fn explain(key: &str, source: &ConfigSource, json: bool) -> Result<ExitCode, Failure> {
-    let now = table(&Config::load(source.file.as_deref(), &source.set)?)?;
+    let current = table(&Config::load(source.file.as_deref(), &source.set)?)?;
     let default = table(&Config::default())?;
-    let (Some(value), Some(default)) = (look_up(&now, key), look_up(&default, key)) else {
-        return Err(Failure::Usage(format!("there is no key {key}; `seawall config show` lists them all")));
+    let (Some(value), Some(default)) = (look_up(&current, key), look_up(&default, key)) else {
+        return Err(Failure::Usage(format!("unknown key {key}; `seawall config show` lists all keys")));
     };
     let meaning = config::comment(key).unwrap_or_default();
     if json {
@@ -53,14 +53,13 @@ pub(crate) fn explain(key: &str, source: &ConfigSource, json: bool) -> Result<Ex
 }
 
 fn table_text(config: &Config) -> Result<String, Failure> {
-    toml::to_string(config)
-        .map_err(|e| Failure::Internal(format!("the configuration cannot be printed: {e}")))
+    toml::to_string(config).map_err(|e| Failure::Internal(format!("cannot serialize the configuration: {e}")))
 }
 
 fn table(config: &Config) -> Result<Table, Failure> {
     table_text(config)?
         .parse()
-        .map_err(|e| Failure::Internal(format!("the configuration cannot be read back: {e}")))
+        .map_err(|e| Failure::Internal(format!("cannot parse the serialized configuration: {e}")))
 }
 
 fn look_up<'a>(table: &'a Table, key: &str) -> Option<&'a Value> {

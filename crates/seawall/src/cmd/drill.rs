@@ -16,52 +16,52 @@ use crate::exit::{Failure, TARGET_MISSED};
 
 #[derive(Subcommand)]
 pub(crate) enum Verb {
-    /// List the drills, with what each promises
+    /// List the drills and the guarantee that each one checks
     List {
-        /// As JSON
+        /// Print JSON
         #[arg(long)]
         json: bool,
     },
-    /// Run one: start a fleet in a temporary folder, break it, measure as a client would
+    /// Run one drill: start a fleet in a temporary directory, inject faults, and measure as a client
     ///
-    /// Exits 3 when a target was missed.
+    /// Exits 3 if a target is missed.
     #[command(
         after_help = "  seawall drill run links-process-kill\n  seawall drill run links-process-kill --without retry"
     )]
     Run {
-        /// The drill; see `seawall drill list`
+        /// Drill name; see `seawall drill list`
         name: String,
-        /// Switch a mechanism off, to see that the drill notices
-        #[arg(long, value_name = "MECHANISM", value_parser = mechanism)]
+        /// Disable a mechanism, to verify that the drill then fails
+        #[arg(long, value_name = "MECHANISM", value_parser = parse_mechanism)]
         without: Vec<Mechanism>,
-        /// Plant a bug, to see that the drill notices
+        /// Inject a bug, to verify that the drill then fails
         #[arg(long, value_name = "FAULT")]
         plant: Option<String>,
-        /// How many kills, where a drill makes more than one
+        /// Number of kills, for drills that kill repeatedly
         #[arg(long)]
         kills: Option<u32>,
         #[command(flatten)]
-        how: How,
+        how: RunArgs,
     },
-    /// Run them all, each also with its protection switched off, which must turn it red
+    /// Run every drill, then its negative controls (protection disabled), which must fail
     Matrix {
         #[command(flatten)]
-        how: How,
+        how: RunArgs,
     },
 }
 
 #[derive(Args)]
-pub(crate) struct How {
-    /// Fewer processes and shorter phases; the targets stay the same
+pub(crate) struct RunArgs {
+    /// Use fewer processes and shorter phases, with the same targets
     #[arg(long)]
     quick: bool,
-    /// Of everything random; drawn and printed when left out
+    /// Random seed (default: chosen at random and printed)
     #[arg(long)]
     seed: Option<u64>,
-    /// Keep data and output of the processes here
+    /// Keep the processes' data and output in this directory
     #[arg(long, value_name = "DIR")]
     keep: Option<PathBuf>,
-    /// As JSON
+    /// Print JSON
     #[arg(long)]
     json: bool,
 }
@@ -75,7 +75,7 @@ pub(crate) fn run(verb: Verb) -> Result<ExitCode, Failure> {
         }
         Verb::Run { name, without, plant, kills, how } => {
             let scenario = scenario::find(&name).map_err(failure)?;
-            let options = Options { without, plant, kills, ..options(&how)? };
+            let options = Options { without, failpoint: plant, kills, ..options(&how)? };
             let report = scenario.run(&options, clock).map_err(failure)?;
             print!("{}", if how.json { report.json() + "\n" } else { report.table() });
             Ok(exit(report.verdict.exit_code()))
@@ -89,7 +89,7 @@ pub(crate) fn run(verb: Verb) -> Result<ExitCode, Failure> {
 }
 
 fn exit(code: u8) -> ExitCode {
-    debug_assert!([0, 1, TARGET_MISSED].contains(&code), "drills end with 0, 1 or {TARGET_MISSED}");
+    debug_assert!([0, 1, TARGET_MISSED].contains(&code), "drills exit with 0, 1 or {TARGET_MISSED}");
     ExitCode::from(code)
 }
 
@@ -98,51 +98,51 @@ fn list(as_json: bool) {
     for s in scenario::list() {
         let controls: Vec<String> = s.controls.iter().map(|c| c.control.to_string()).collect();
         if as_json {
-            println!("{}", json!({"name": s.name, "title": s.title, "row": s.row, "controls": controls}));
+            println!("{}", json!({"name": s.name, "title": s.title, "row": s.promise, "controls": controls}));
         } else {
             println!(
-                "{:<width$} {}\n{:<width$} {}; must turn red {}",
+                "{:<width$} {}\n{:<width$} {}; must fail {}",
                 s.name,
                 s.title,
                 "",
-                s.row,
+                s.promise,
                 controls.join(", ")
             );
         }
     }
 }
 
-fn options(how: &How) -> Result<Options, Failure> {
+fn options(args: &RunArgs) -> Result<Options, Failure> {
     let binary = std::env::current_exe().map_err(|e| {
-        Failure::Failed(format!("cannot find this program's own file to start a fleet from: {e}"))
+        Failure::Failed(format!("cannot locate the seawall executable to start a fleet: {e}"))
     })?;
     Ok(Options {
         binary,
-        seed: match how.seed {
+        seed: match args.seed {
             Some(seed) => seed,
-            None => draw()?,
+            None => random_seed()?,
         },
-        quick: how.quick,
+        quick: args.quick,
         without: Vec::new(),
-        plant: None,
+        failpoint: None,
         kills: None,
-        keep: how.keep.clone(),
+        keep: args.keep.clone(),
     })
 }
 
-/// A seed of few digits, easy to type again.
-fn draw() -> Result<u64, Failure> {
+/// Returns a 32-bit seed, short enough to retype.
+fn random_seed() -> Result<u64, Failure> {
     let bytes = seawall_net::random::bytes().map_err(|e| Failure::Failed(e.to_string()))?;
     Ok(u64::from(u32::from_ne_bytes(bytes)))
 }
 
-fn mechanism(name: &str) -> Result<Mechanism, String> {
+fn parse_mechanism(name: &str) -> Result<Mechanism, String> {
     name.parse().map_err(|e: DrillError| e.to_string())
 }
 
 fn failure(error: DrillError) -> Failure {
     match error {
-        DrillError::Usage(why) => Failure::Usage(why),
+        DrillError::Usage(message) => Failure::Usage(message),
         other => Failure::Failed(chain(&other)),
     }
 }

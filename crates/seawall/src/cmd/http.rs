@@ -1,4 +1,5 @@
-//! A client for commands: a runtime, a connection pool, and answers as values or one clear line.
+//! HTTP client for commands: sets up a runtime and connection pool, decodes JSON responses, and turns errors
+//! into one-line messages.
 
 use std::future::Future;
 use std::net::SocketAddr;
@@ -18,16 +19,16 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::runtime::Builder;
 
-use crate::cmd::terminal::{self, plain};
+use crate::cmd::terminal::{self, escape};
 use crate::exit::Failure;
 
-/// Longest answer a command reads, unless it asks for more.
+/// Default limit on the size of a response body.
 const BODY_MAX: usize = 16 * 1024 * 1024;
 
-/// Runs a command that talks to servers.
+/// Runs an async command on a single-threaded runtime. `timeout` applies to each request.
 pub(super) fn block_on<T>(
-    patience: Duration,
-    command: impl AsyncFnOnce(Server) -> Result<T, Failure>,
+    timeout: Duration,
+    command: impl AsyncFnOnce(HttpClient) -> Result<T, Failure>,
 ) -> Result<T, Failure> {
     let runtime = Builder::new_current_thread()
         .enable_all()
@@ -35,59 +36,64 @@ pub(super) fn block_on<T>(
         .map_err(|e| Failure::Failed(format!("cannot start a runtime: {e}")))?;
     let tasks = Tasks::new(runtime.handle().clone());
     let client = Client::new(Arc::new(SystemClock::new()), tasks);
-    runtime.block_on(command(Server { client, patience, body_max: BODY_MAX }))
+    runtime.block_on(command(HttpClient { client, timeout, body_max: BODY_MAX }))
 }
 
-/// Any server, spoken to by address.
+/// An HTTP client with a timeout and a response size limit.
 #[derive(Clone)]
-pub(super) struct Server {
+pub(super) struct HttpClient {
     client: Client,
-    patience: Duration,
+    timeout: Duration,
     body_max: usize,
 }
 
-impl Server {
-    /// Sends a request; any status is an answer.
+impl HttpClient {
+    /// Sends a request and returns the response, whatever its status.
     pub(super) fn call(
         &self,
         addr: SocketAddr,
         request: Request<Bytes>,
     ) -> impl Future<Output = Result<Response<Bytes>, Failure>> {
-        let (client, patience, body_max) = (self.client.clone(), self.patience, self.body_max);
+        let (client, timeout, body_max) = (self.client.clone(), self.timeout, self.body_max);
         async move {
             client
-                .call(addr, request, patience, body_max)
+                .call(addr, request, timeout, body_max)
                 .await
                 .map_err(|e| Failure::Failed(format!("{addr}: {}; is `seawall up` running?", chain(&e))))
         }
     }
 }
 
-/// One server that speaks JSON, who speaks to it, and for whom answers are printed.
+/// A client for one server's JSON API, with its token and the output format.
 #[derive(Clone)]
-pub(super) struct Peer {
-    server: Server,
+pub(super) struct ApiClient {
+    http: HttpClient,
     pub(super) addr: SocketAddr,
     token: Option<HeaderValue>,
     pub(super) json: bool,
 }
 
-impl Peer {
-    pub(super) fn new(server: Server, addr: SocketAddr, token: Option<HeaderValue>, json: bool) -> Peer {
-        Peer { server, addr, token, json }
+impl ApiClient {
+    pub(super) fn new(
+        http: HttpClient,
+        addr: SocketAddr,
+        token: Option<HeaderValue>,
+        json: bool,
+    ) -> ApiClient {
+        ApiClient { http, addr, token, json }
     }
 
-    /// The same server, spoken to by somebody else.
-    pub(super) fn heard_from(&self, token: Option<HeaderValue>) -> Peer {
-        Peer { token, ..self.clone() }
+    /// Returns a copy that authenticates with `token`.
+    pub(super) fn with_token(&self, token: Option<HeaderValue>) -> ApiClient {
+        ApiClient { token, ..self.clone() }
     }
 
-    /// The same server for calls that take longer and have larger answers.
-    pub(super) fn patient(&self, patience: Duration, body_max: usize) -> Peer {
-        Peer { server: Server { patience, body_max, ..self.server.clone() }, ..self.clone() }
+    /// Returns a copy with a different timeout and response size limit.
+    pub(super) fn with_limits(&self, timeout: Duration, body_max: usize) -> ApiClient {
+        ApiClient { http: HttpClient { timeout, body_max, ..self.http.clone() }, ..self.clone() }
     }
 
-    /// Any answer, good or bad.
+    /// Sends a request and returns the response, whatever its status. `key` is the idempotency key.
     pub(super) async fn send(
         &self,
         method: Method,
@@ -102,17 +108,17 @@ impl Peer {
         if let Some(key) = key {
             request = request.header(idempotency::KEY, key);
         }
-        let (kind, body) = body.unzip();
-        if let Some(kind) = kind {
-            request = request.header(CONTENT_TYPE, kind);
+        let (content_type, body) = body.unzip();
+        if let Some(content_type) = content_type {
+            request = request.header(CONTENT_TYPE, content_type);
         }
         let request = request.body(body.unwrap_or_default());
-        let request = request.map_err(|e| Failure::Usage(format!("this cannot be asked for: {e}")))?;
-        self.server.call(self.addr, request).await
+        let request = request.map_err(|e| Failure::Usage(format!("invalid request: {e}")))?;
+        self.http.call(self.addr, request).await
     }
 
-    /// The answer to a call with JSON; what the server refuses is an error.
-    pub(super) async fn ask(
+    /// Sends a JSON request. A non-2xx status is an error.
+    pub(super) async fn send_json(
         &self,
         method: Method,
         path: &str,
@@ -126,11 +132,11 @@ impl Peer {
             }
             None => None,
         };
-        let answer = self.send(method, path, key, body).await?;
-        if answer.status().is_success() { Ok(answer) } else { Err(refused(&answer)) }
+        let response = self.send(method, path, key, body).await?;
+        if response.status().is_success() { Ok(response) } else { Err(response_error(&response)) }
     }
 
-    /// A call with JSON both ways.
+    /// Sends a JSON request and decodes the JSON response.
     pub(super) async fn call<T: DeserializeOwned>(
         &self,
         method: Method,
@@ -138,65 +144,65 @@ impl Peer {
         key: Option<&str>,
         body: Option<&impl Serialize>,
     ) -> Result<T, Failure> {
-        read(&self.ask(method, path, key, body).await?)
+        decode(&self.send_json(method, path, key, body).await?)
     }
 
     pub(super) async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, Failure> {
         self.call(Method::GET, path, None, None::<&()>).await
     }
 
-    /// An answer as JSON, or in the words of `text`.
+    /// Prints `response` as JSON with `--json`, otherwise as formatted by `text`.
     pub(super) fn print<T: Serialize>(
         &self,
-        answer: &T,
+        response: &T,
         text: impl FnOnce() -> String,
     ) -> Result<(), Failure> {
         let line = if self.json {
-            let value = serde_json::to_value(answer).map_err(|e| Failure::Internal(e.to_string()))?;
+            let value = serde_json::to_value(response).map_err(|e| Failure::Internal(e.to_string()))?;
             terminal::json(&value)
         } else {
             text()
         };
-        terminal::line(&line).map(drop)
+        terminal::print_line(&line).map(drop)
     }
 }
 
-/// An answer that was asked for; anything else is what the server complains of.
-pub(super) fn read<T: DeserializeOwned>(answer: &Response<Bytes>) -> Result<T, Failure> {
-    if !answer.status().is_success() {
-        return Err(refused(answer));
+/// Decodes a successful response, or returns the server's error.
+pub(super) fn decode<T: DeserializeOwned>(response: &Response<Bytes>) -> Result<T, Failure> {
+    if !response.status().is_success() {
+        return Err(response_error(response));
     }
-    serde_json::from_slice(answer.body()).map_err(|e| Failure::Failed(format!("unreadable answer: {e}")))
+    serde_json::from_slice(response.body()).map_err(|e| Failure::Failed(format!("invalid response: {e}")))
 }
 
-pub(super) fn refused(answer: &Response<Bytes>) -> Failure {
-    Failure::Failed(plain(&complaint(answer)))
+pub(super) fn response_error(response: &Response<Bytes>) -> Failure {
+    Failure::Failed(escape(&error_message(response)))
 }
 
-/// A token as calls carry it.
-pub(super) fn bearer(token: &str, from: &str) -> Result<HeaderValue, Failure> {
+/// Builds the `Authorization` header. `origin` names the token's source in errors.
+pub(super) fn bearer(token: &str, origin: &str) -> Result<HeaderValue, Failure> {
     let token = token.trim();
-    let is_one = !token.is_empty() && token.bytes().all(|b| b.is_ascii_graphic());
-    let value = HeaderValue::try_from(format!("Bearer {token}")).ok().filter(|_| is_one);
-    let mut value = value.ok_or_else(|| Failure::Failed(format!("{from} holds no token")))?;
+    let is_valid = !token.is_empty() && token.bytes().all(|b| b.is_ascii_graphic());
+    let value = HeaderValue::try_from(format!("Bearer {token}")).ok().filter(|_| is_valid);
+    let mut value = value.ok_or_else(|| Failure::Failed(format!("{origin} contains no valid token")))?;
     value.set_sensitive(true);
     Ok(value)
 }
 
-/// The token in the first line of a file that is not empty.
-pub(super) fn bearer_in(file: &Path) -> Result<HeaderValue, Failure> {
+/// Builds the `Authorization` header from the first non-empty line of `file`.
+pub(super) fn bearer_from_file(file: &Path) -> Result<HeaderValue, Failure> {
     let name = file.display().to_string();
     let text = crate::input::read_to_string(file)
         .map_err(|e| Failure::Failed(format!("cannot read {name}: {e}")))?;
     bearer(text.lines().find(|line| !line.trim().is_empty()).unwrap_or_default(), &name)
 }
 
-/// The sentence of a JSON error, or the status.
-pub(super) fn complaint(answer: &Response<Bytes>) -> String {
-    let body: Option<serde_json::Value> = serde_json::from_slice(answer.body()).ok();
+/// Returns the message of a JSON error response, or else the status.
+pub(super) fn error_message(response: &Response<Bytes>) -> String {
+    let body: Option<serde_json::Value> = serde_json::from_slice(response.body()).ok();
     let message = body.as_ref().and_then(|b| b["error"]["message"].as_str());
     match message {
-        Some(message) => format!("{} ({})", message, answer.status().as_u16()),
-        None => format!("the server answered {}", answer.status()),
+        Some(message) => format!("{} ({})", message, response.status().as_u16()),
+        None => format!("the server responded with {}", response.status()),
     }
 }

@@ -1,6 +1,7 @@
-//! Client commands: each speaks HTTP to a running system and knows none of its insides. Only [`store`] works on the data
-//! itself.
+//! Client subcommands. They use the systems' HTTP APIs and do not depend on their internals. Only [`store`]
+//! accesses stored data directly.
 
+mod backoff;
 pub(crate) mod chat;
 pub(crate) mod config;
 pub(crate) mod drill;
@@ -12,7 +13,6 @@ pub(crate) mod links;
 pub(crate) mod load;
 pub(crate) mod policy;
 pub(crate) mod registry;
-mod resend;
 pub(crate) mod status;
 pub(crate) mod store;
 mod terminal;

@@ -1,4 +1,4 @@
-//! `seawall status`: asks each system's own pages how it is.
+//! `seawall status`: queries each system's readiness endpoint.
 
 use std::net::SocketAddr;
 use std::process::ExitCode;
@@ -10,64 +10,71 @@ use http::header::HOST;
 use seawall_net::ops::Ready;
 use serde_json::json;
 
-use super::http::{Server, block_on};
+use super::http::{HttpClient, block_on};
 use crate::cli::ConfigSource;
 use crate::config::Config;
 use crate::exit::Failure;
 use crate::up::System;
 
-/// A system that takes longer than this to say how it is, is not well.
-const PATIENCE: Duration = Duration::from_secs(2);
+/// A system that takes longer to respond is considered unhealthy.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(crate) fn run(systems: &[System], source: &ConfigSource, json: bool) -> Result<ExitCode, Failure> {
     let config = Config::load(source.file.as_deref(), &source.set)?;
     let systems = if systems.is_empty() { &System::ALL[..] } else { systems };
-    let rows = block_on(PATIENCE, async |server| {
+    let rows = block_on(REQUEST_TIMEOUT, async |http| {
         let mut rows = Vec::new();
         for system in systems {
-            let addr = system.pages(&config);
-            rows.push((*system, addr, ask(&server, addr).await));
+            let addr = system.ops_addr(&config);
+            rows.push((*system, addr, fetch_readiness(&http, addr).await));
         }
         Ok(rows)
     })?;
-    let all_ready = rows.iter().all(|(_, _, answer)| answer.as_ref().is_ok_and(|r| r.ready));
+    let all_ready = rows.iter().all(|(_, _, result)| result.as_ref().is_ok_and(|r| r.ready));
     if json {
         let rows: Vec<_> = rows
             .iter()
-            .map(|(system, addr, answer)| match answer {
+            .map(|(system, addr, result)| match result {
                 Ok(ready) => {
                     json!({"system": system.name(), "address": addr, "answers": true, "ready": ready})
                 }
-                Err(why) => json!({"system": system.name(), "address": addr, "answers": false, "error": why}),
+                Err(error) => {
+                    json!({"system": system.name(), "address": addr, "answers": false, "error": error})
+                }
             })
             .collect();
         println!("{}", json!({ "systems": rows }));
     } else {
         println!("{:<10} {:<22} {:>8}  state", "system", "address", "restarts");
-        for (system, addr, answer) in &rows {
-            print_row(*system, *addr, answer);
+        for (system, addr, result) in &rows {
+            print_row(*system, *addr, result);
         }
     }
     Ok(if all_ready { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-fn print_row(system: System, addr: SocketAddr, answer: &Result<Ready, String>) {
+fn print_row(system: System, addr: SocketAddr, result: &Result<Ready, String>) {
     let (system, addr) = (system.name(), addr.to_string());
-    match answer {
-        Err(why) => println!("{system:<10} {addr:<22} {:>8}  no answer: {why}", "-"),
+    match result {
+        Err(error) => println!("{system:<10} {addr:<22} {:>8}  no response: {error}", "-"),
         Ok(ready) => {
-            let last =
-                ready.life.last_end.as_ref().map(|why| format!(" (last run {why})")).unwrap_or_default();
+            let last = ready
+                .life
+                .last_end
+                .as_ref()
+                .map(|reason| format!(" (last run {reason})"))
+                .unwrap_or_default();
             println!("{system:<10} {addr:<22} {:>8}  {}{last}", ready.life.restarts, ready.state);
         }
     }
 }
 
-async fn ask(server: &Server, addr: SocketAddr) -> Result<Ready, String> {
+async fn fetch_readiness(http: &HttpClient, addr: SocketAddr) -> Result<Ready, String> {
     let request = Request::get("/-/ready")
         .header(HOST, addr.to_string())
         .body(Bytes::new())
         .map_err(|e| e.to_string())?;
-    let answer = server.call(addr, request).await.map_err(|e| e.to_string())?;
-    serde_json::from_slice(answer.body()).map_err(|_| "something else listens there".into())
+    let response = http.call(addr, request).await.map_err(|e| e.to_string())?;
+    serde_json::from_slice(response.body())
+        .map_err(|_| "unexpected response; another program is listening on this address".into())
 }

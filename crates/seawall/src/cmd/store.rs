@@ -1,6 +1,6 @@
-//! `seawall store move|verify`: taking what the systems keep to another database, and reading all of it.
+//! `seawall store move|verify`: migrates stored data to another database and verifies its integrity.
 //!
-//! Speaks to files and databases, not to running systems: those find out by themselves where their data is.
+//! Works directly on files and databases. Running systems detect the new location by themselves.
 
 use std::fs;
 use std::io::IsTerminal;
@@ -16,76 +16,81 @@ use seawall_net::clock::SystemClock;
 use seawall_net::host::chain;
 use seawall_policy::{Clock, duration};
 use seawall_store::Migration;
-use seawall_store::moving::{Move, MoveError, MovePlants, Moved, Phase, Progress, Sum, Verified, verify};
+use seawall_store::moving::{
+    Move, MoveError, MoveFailpoints, MoveReport, Phase, Progress, TableChecksum, VerifyReport, verify,
+};
 use serde_json::{Value, json};
 
-use super::terminal::{json as json_line, line};
+use super::terminal::{json as json_line, print_line};
 use crate::exit::Failure;
-use crate::up::seed;
+use crate::up::random_seed;
 
 #[derive(Subcommand)]
 pub(crate) enum Verb {
-    /// Take the data of links, chat, graph and feed from a data folder to PostgreSQL, while they run
+    /// Migrate links, chat, graph and feed from a data directory to PostgreSQL while they run
     ///
-    /// Copies, compares both sides, and switches one shard after another; writes wait for a moment each time. Running
-    /// processes follow by themselves. Broken off, the same command goes on where it was. Until `--complete`, `--rollback`
-    /// brings everything back. After it, let `store.url` name the database.
+    /// Copies the data, compares both sides, and switches one shard at a time, pausing writes briefly for
+    /// each. Running processes follow automatically. If interrupted, run the same command again to resume.
+    /// `--rollback` undoes the move at any time before `--complete`. After `--complete`, set `store.url` to
+    /// the database.
     #[command(
         after_help = "  seawall store move --from sqlite://./seawall-data --to postgres://seawall@127.0.0.1/seawall"
     )]
     Move(MoveArgs),
-    /// Read everything a place holds and say whether all of it is whole; with two places, whether they hold the same
+    /// Read all data in a store and check its integrity; given two stores, also compare them
     ///
-    /// Exits 1 when something is wrong. The sums of two places can be compared only while nobody writes.
+    /// Exits 1 if a problem is found. The checksums of two stores are comparable only while there are no
+    /// writes.
     #[command(after_help = "  seawall store verify sqlite://./seawall-data")]
     Verify(VerifyArgs),
 }
 
 #[derive(Args)]
 pub(crate) struct MoveArgs {
-    /// The data folder, as `seawall up --data` has it
+    /// Source data directory, as passed to `seawall up --data`
     #[arg(long, value_name = "sqlite://DIR")]
     from: String,
-    /// The database; it must exist, and have no tables of these systems
+    /// Target database; it must exist and contain no tables of these systems
     #[arg(long, value_name = "postgres://USER@HOST:PORT/DATABASE")]
     to: String,
-    /// The password for it; running systems read the same file
+    /// File containing the database password; running systems read the same file
     #[arg(long, value_name = "FILE")]
     password_file: Option<PathBuf>,
-    /// Copy and compare, but do not switch; the same command without it does the rest
+    /// Copy and compare, but do not switch; run again without this flag to finish
     #[arg(long, group = "step")]
     no_switch: bool,
-    /// After the switch, keep the files up to date for so long, so that a rollback has little to copy
+    /// After the switch, keep the files up to date for this long, so that a rollback has little to copy
     #[arg(long, group = "step", value_name = "TIME", value_parser = duration::parse)]
     soak: Option<Duration>,
-    /// Delete the database's copy of what has not been switched yet, or was rolled back
+    /// Delete the database's copy of shards that are not yet switched or were rolled back
     #[arg(long, group = "step")]
     cancel: bool,
-    /// Bring what was switched back into the files, with all that was written since
+    /// Move switched shards back to the files, including all writes since the switch
     #[arg(long, group = "step")]
     rollback: bool,
-    /// Give up the way back: delete the rows in the files, and stop noting changes in the database
+    /// Make the move permanent: delete the rows in the files and stop tracking changes in the database
     #[arg(long, group = "step")]
     complete: bool,
-    /// What became of each shard, as JSON
+    /// Print the result for each shard as JSON
     #[arg(long, conflicts_with_all = ["cancel", "complete"])]
     json: bool,
 }
 
 #[derive(Args)]
 pub(crate) struct VerifyArgs {
-    /// A data folder or a database, or two of them
+    /// One or two stores, each a data directory or a database
     #[arg(value_name = "URL", num_args = 1..=2, required = true)]
     places: Vec<String>,
-    /// The password for databases
+    /// File containing the database password
     #[arg(long, value_name = "FILE")]
     password_file: Option<PathBuf>,
-    /// As JSON
+    /// Print JSON
     #[arg(long)]
     json: bool,
 }
 
-/// What can be on a database; the registry and the balancer always use the folder.
+/// The shard sets that can be stored in a database. The registry and the balancer always use the data
+/// directory.
 const SETS: [(&str, &[Migration]); 4] = [
     (seawall_links::storage::SET, seawall_links::storage::SCHEMA),
     (seawall_chat::storage::SET, seawall_chat::storage::SCHEMA),
@@ -96,8 +101,8 @@ const SETS: [(&str, &[Migration]); 4] = [
 pub(crate) fn run(verb: Verb) -> Result<ExitCode, Failure> {
     let clock: Arc<dyn Clock> = Arc::new(SystemClock::new());
     match verb {
-        Verb::Move(args) => take(args, clock),
-        Verb::Verify(args) => read(&args, &clock),
+        Verb::Move(args) => run_move(args, clock),
+        Verb::Verify(args) => run_verify(&args, &clock),
     }
 }
 
@@ -105,125 +110,143 @@ fn failed(error: &MoveError) -> Failure {
     Failure::Failed(chain(error))
 }
 
-fn take(args: MoveArgs, clock: Arc<dyn Clock>) -> Result<ExitCode, Failure> {
+fn run_move(args: MoveArgs, clock: Arc<dyn Clock>) -> Result<ExitCode, Failure> {
     let Some(from) = args.from.strip_prefix("sqlite://") else {
-        return Err(Failure::Usage("--from is a data folder: sqlite://DIR".to_owned()));
+        return Err(Failure::Usage("--from must be a data directory, written as sqlite://DIR".to_owned()));
     };
-    // Whoever follows may have been started elsewhere.
-    let whole = |file: &Path| {
+    // Use an absolute path: running systems may have a different working directory.
+    let absolute = |file: &Path| {
         fs::canonicalize(file).map_err(|e| Failure::Failed(format!("cannot read {}: {e}", file.display())))
     };
     let job = Move {
         from: from.into(),
         to: args.to,
-        password_file: args.password_file.as_deref().map(whole).transpose()?,
+        password_file: args.password_file.as_deref().map(absolute).transpose()?,
         sets: SETS.to_vec(),
         clock,
-        seed: seed().map_err(Failure::Failed)?,
-        plants: MovePlants::default(),
+        seed: random_seed().map_err(Failure::Failed)?,
+        plants: MoveFailpoints::default(),
     };
-    let bar = bar();
-    let tell = |progress: &Progress<'_>| {
-        show(&bar, progress);
+    let bar = progress_bar();
+    let on_progress = |progress: &Progress<'_>| {
+        update_progress(&bar, progress);
         ControlFlow::Continue(())
     };
-    let (shards, became, next) = if args.cancel {
-        (job.cancel().map(|()| Vec::new()), "cancelled", "Taken back: what is in the files stays there.")
+    let (shards, outcome, hint) = if args.cancel {
+        (
+            job.cancel().map(|()| Vec::new()),
+            "cancelled",
+            "Move cancelled. The data in the files is unchanged.",
+        )
     } else if args.complete {
         (
             job.complete().map(|()| Vec::new()),
             "completed",
-            "The move is complete. Let store.url name the database.",
+            "The move is complete. Set store.url to the database.",
         )
     } else if args.rollback {
         (
-            job.roll_back(tell),
+            job.roll_back(on_progress),
             "returned",
             "Running systems use the files again. --cancel deletes the database's copy.",
         )
     } else if args.no_switch {
-        (job.prepare(tell), "ready", "Nothing was switched. Go on without --no-switch, or --cancel.")
+        (
+            job.prepare(on_progress),
+            "ready",
+            "Nothing was switched. Run again without --no-switch to continue, or with --cancel.",
+        )
     } else {
-        let next = "Running systems use the database. Next: --complete and store.url, or --rollback.";
-        (job.run(tell), "moved", next)
+        let hint = "Running systems use the database. Next, run with --complete and set store.url, or undo with \
+             --rollback.";
+        (job.run(on_progress), "moved", hint)
     };
     bar.finish_and_clear();
     let shards = shards.map_err(|error| failed(&error))?;
     if args.json {
-        let shard = |moved: &Moved| json!({ "shard": moved.shard, "rows": moved.rows, "pause_ms": moved.pause.as_secs_f64() * 1e3 });
-        line(&json_line(&json!({ became: shards.iter().map(shard).collect::<Vec<Value>>() })))?;
+        let shard = |moved: &MoveReport| json!({ "shard": moved.shard, "rows": moved.rows, "pause_ms": moved.pause.as_secs_f64() * 1e3 });
+        print_line(&json_line(&json!({ outcome: shards.iter().map(shard).collect::<Vec<Value>>() })))?;
     } else {
-        for Moved { shard, rows, pause } in &shards {
-            line(&format!(
-                "{shard} {became}: {rows} rows, writes waited {:.0} ms",
+        for MoveReport { shard, rows, pause } in &shards {
+            print_line(&format!(
+                "{shard} {outcome}: {rows} rows, writes waited {:.0} ms",
                 pause.as_secs_f64() * 1e3
             ))?;
         }
-        line(next)?;
+        print_line(hint)?;
     }
     if let Some(time) = args.soak {
         bar.reset();
-        let soaked = job.soak(time, tell);
+        let soaked = job.soak(time, on_progress);
         bar.finish_and_clear();
         soaked.map_err(|error| failed(&error))?;
     }
     Ok(ExitCode::SUCCESS)
 }
 
-fn bar() -> ProgressBar {
+fn progress_bar() -> ProgressBar {
     let bar = ProgressBar::new(0);
     if !std::io::stderr().is_terminal() {
         bar.set_draw_target(ProgressDrawTarget::hidden());
     }
     let style = ProgressStyle::with_template("{prefix} {bar:30} {human_pos} of {human_len} rows {msg}");
-    bar.with_style(style.expect("the template is right"))
+    bar.with_style(style.expect("the template is valid"))
 }
 
-fn show(bar: &ProgressBar, progress: &Progress<'_>) {
-    let what = match progress.phase {
+fn update_progress(bar: &ProgressBar, progress: &Progress<'_>) {
+    let label = match progress.phase {
         Phase::Copying => "copied",
         Phase::Comparing => "compared",
         Phase::Switching => "left to switch",
         Phase::Streaming => "not in the file yet",
     };
     bar.set_prefix(progress.shard.to_owned());
-    bar.set_message(what);
+    bar.set_message(label);
     bar.set_length(progress.of);
     bar.set_position(progress.rows);
 }
 
-fn read(args: &VerifyArgs, clock: &Arc<dyn Clock>) -> Result<ExitCode, Failure> {
-    let read = |place: &String| verify(place, args.password_file.as_deref(), &SETS, clock);
-    let found = args.places.iter().map(read).collect::<Result<Vec<Verified>, _>>().map_err(|e| failed(&e))?;
-    let mut wrong: Vec<String> = found.iter().flat_map(|place| place.wrong.clone()).collect();
-    if let [one, other] = &found[..] {
-        wrong.extend(differences(one, other));
+fn run_verify(args: &VerifyArgs, clock: &Arc<dyn Clock>) -> Result<ExitCode, Failure> {
+    let verify_store = |store: &String| verify(store, args.password_file.as_deref(), &SETS, clock);
+    let results = args
+        .places
+        .iter()
+        .map(verify_store)
+        .collect::<Result<Vec<VerifyReport>, _>>()
+        .map_err(|e| failed(&e))?;
+    let mut problems: Vec<String> = results.iter().flat_map(|store| store.wrong.clone()).collect();
+    if let [left, right] = &results[..] {
+        problems.extend(differences(left, right));
     }
-    let tables = &found[0].tables;
+    let tables = &results[0].tables;
     if args.json {
-        let table = |sum: &Sum| json!({ "shard": sum.shard, "table": sum.table, "rows": sum.rows, "sum": format!("{:016x}", sum.sum) });
-        line(&json_line(
-            &json!({ "tables": tables.iter().map(table).collect::<Vec<Value>>(), "wrong": wrong }),
+        let table = |sum: &TableChecksum| json!({ "shard": sum.shard, "table": sum.table, "rows": sum.rows, "sum": format!("{:016x}", sum.sum) });
+        print_line(&json_line(
+            &json!({ "tables": tables.iter().map(table).collect::<Vec<Value>>(), "wrong": problems }),
         ))?;
     } else {
-        for Sum { shard, table, rows, sum } in tables {
-            line(&format!("{shard:10} {table:24} {rows:>12} rows  {sum:016x}"))?;
+        for TableChecksum { shard, table, rows, sum } in tables {
+            print_line(&format!("{shard:10} {table:24} {rows:>12} rows  {sum:016x}"))?;
         }
-        wrong.iter().try_for_each(|what| line(what).map(drop))?;
-        if wrong.is_empty() {
-            line(if found.len() == 2 { "both are whole and hold the same" } else { "all of it is whole" })?;
+        problems.iter().try_for_each(|problem| print_line(problem).map(drop))?;
+        if problems.is_empty() {
+            print_line(if results.len() == 2 {
+                "both stores are intact and identical"
+            } else {
+                "all data is intact"
+            })?;
         }
     }
-    Ok(if wrong.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    Ok(if problems.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-/// Tables that are not the same in two places.
-fn differences(one: &Verified, other: &Verified) -> Vec<String> {
-    let named = |of: &Verified| -> Vec<(String, Sum)> {
-        of.tables.iter().map(|sum| (format!("{} {}", sum.shard, sum.table), sum.clone())).collect()
+/// Returns one message per table that differs between the two stores.
+fn differences(left: &VerifyReport, right: &VerifyReport) -> Vec<String> {
+    let named = |store: &VerifyReport| -> Vec<(String, TableChecksum)> {
+        store.tables.iter().map(|sum| (format!("{} {}", sum.shard, sum.table), sum.clone())).collect()
     };
-    let (one, other) = (named(one), named(other));
-    let in_both = one.iter().filter(|named| !other.contains(named));
-    let only_there = other.iter().filter(|(name, _)| !one.iter().any(|(known, _)| known == name));
-    in_both.chain(only_there).map(|(name, _)| format!("{name} is not the same in both places")).collect()
+    let (left, right) = (named(left), named(right));
+    let changed = left.iter().filter(|named| !right.contains(named));
+    let only_in_right = right.iter().filter(|(name, _)| !left.iter().any(|(known, _)| known == name));
+    changed.chain(only_in_right).map(|(name, _)| format!("{name} differs between the two stores")).collect()
 }

@@ -1,8 +1,8 @@
-//! Policies in the configuration file, and their names in the sections of systems.
+//! Resolves policy names in the systems' configuration sections.
 //!
-//! `[balancer.retry]` holds a policy's keys; `[balancer] retry = "mine"` names one instead, from the file's own
-//! `[policy.retry.mine]` or among the presets. A name is replaced by the keys it stands for before the section
-//! is read, so that systems know nothing of names.
+//! `[balancer.retry]` defines a policy inline; `[balancer] retry = "mine"` refers to the file's
+//! `[policy.retry.mine]` or to a preset. Each name is expanded to its keys before the section is
+//! deserialized, so systems never see names.
 
 use std::path::Path;
 
@@ -11,8 +11,8 @@ use toml::{Table, Value};
 
 use crate::exit::Failure;
 
-/// Where systems keep policies, and of which kind.
-pub(crate) const USES: [(&str, &str); 21] = [
+/// The configuration keys that hold a policy, each with the policy's kind.
+pub(crate) const POLICY_KEYS: [(&str, &str); 21] = [
     ("balancer.breaker", "breaker"),
     ("balancer.retry", "retry"),
     ("balancer.retry_connect", "retry"),
@@ -36,82 +36,84 @@ pub(crate) const USES: [(&str, &str); 21] = [
     ("feed.write_rate", "rate"),
 ];
 
-/// The same in each table of a list.
-const USES_IN_LISTS: [(&str, &str, &str); 2] =
+/// Policy keys inside arrays of tables, as (array, key, kind).
+const POLICY_KEYS_IN_ARRAYS: [(&str, &str, &str); 2] =
     [("balancer.route", "bulkhead", "bulkhead"), ("balancer.route", "rate", "rate")];
 
-/// The tables that hold policies and belong to no system.
+/// The top-level tables that define policies.
 pub(crate) const SECTIONS: [&str; 2] = ["policy", "ladder"];
 
-/// The policies of a file of nothing else.
+/// Reads a file that contains only policies.
 ///
 /// # Errors
-/// Everything wrong with it, each with its line.
+/// All problems in the file, each with its line number.
 pub(crate) fn read(path: &Path) -> Result<Loaded, Failure> {
     let text = crate::input::read_to_string(path)
         .map_err(|e| Failure::Config(vec![format!("cannot read {}: {e}", path.display())]))?;
-    file::parse(&text, &path.display().to_string()).map_err(|problems| Failure::Config(lines(&problems)))
+    file::parse(&text, &path.display().to_string())
+        .map_err(|problems| Failure::Config(format_problems(&problems)))
 }
 
-/// One line for each.
-pub(super) fn lines(problems: &[file::Problem]) -> Vec<String> {
+/// Formats each problem as one line.
+pub(super) fn format_problems(problems: &[file::Problem]) -> Vec<String> {
     problems.iter().map(ToString::to_string).collect()
 }
 
-/// Puts a policy's keys wherever its name stands. What is unknown is taken out and told; `written` are the
-/// file's policies as they stand there, of which a bad one is no unknown name.
-pub(super) fn resolve(table: &mut Table, policies: &file::Set, written: &Table) -> Vec<String> {
-    let mut wrong = Vec::new();
-    for (key, kind) in USES {
-        if let Some((section, last)) = key.rsplit_once('.')
+/// Expands each policy name to the policy's keys. Unknown names are removed and returned as problems.
+/// `defined` holds the file's raw policies, so that an invalid policy is not also reported as unknown.
+pub(super) fn resolve(table: &mut Table, policies: &file::Set, defined: &Table) -> Vec<String> {
+    let mut problems = Vec::new();
+    for (key, kind) in POLICY_KEYS {
+        if let Some((section, field)) = key.rsplit_once('.')
             && let Some(section) = find_mut(table, section)
         {
-            wrong.extend(resolve_one(section, last, key, kind, policies, written));
+            problems.extend(resolve_one(section, field, key, kind, policies, defined));
         }
     }
-    for (list, last, kind) in USES_IN_LISTS {
+    for (list, field, kind) in POLICY_KEYS_IN_ARRAYS {
         let Some((section, name)) = list.rsplit_once('.') else { continue };
         let found = find_mut(table, section).and_then(|section| section.get_mut(name)?.as_array_mut());
         for (i, item) in found.into_iter().flatten().enumerate() {
             if let Some(item) = item.as_table_mut() {
-                let key = format!("{list}[{i}].{last}");
-                wrong.extend(resolve_one(item, last, &key, kind, policies, written));
+                let key = format!("{list}[{i}].{field}");
+                problems.extend(resolve_one(item, field, &key, kind, policies, defined));
             }
         }
     }
-    wrong
+    problems
 }
 
-/// Replaces the name at `last` of a section; `key` is where that is, for the message.
+/// Expands the name at `section[field]`. `key` is the full path, for the error message.
 fn resolve_one(
     section: &mut Table,
-    last: &str,
+    field: &str,
     key: &str,
     kind: &str,
     policies: &file::Set,
-    written: &Table,
+    defined: &Table,
 ) -> Option<String> {
-    let name = section.get(last)?.as_str()?.to_owned();
+    let name = section.get(field)?.as_str()?.to_owned();
     if let Some(policy) = policies.entry(kind, &name) {
-        section.insert(last.to_owned(), Value::Table(policy.table()));
+        section.insert(field.to_owned(), Value::Table(policy.table()));
         return None;
     }
-    section.remove(last);
-    if written.get(kind).is_some_and(|kind| kind.get(&name).is_some()) {
+    section.remove(field);
+    if defined.get(kind).is_some_and(|kind| kind.get(&name).is_some()) {
         return None;
     }
-    let near = policies.nearest(&format!("{kind}.{name}"));
-    let near: Vec<&str> = near.iter().filter_map(|full| full.strip_prefix(kind)?.strip_prefix('.')).collect();
-    let meant =
-        if near.is_empty() { String::new() } else { format!("; did you mean {}?", near.join(" or ")) };
+    let similar = policies.nearest(&format!("{kind}.{name}"));
+    let similar: Vec<&str> =
+        similar.iter().filter_map(|full| full.strip_prefix(kind)?.strip_prefix('.')).collect();
+    let suggestion =
+        if similar.is_empty() { String::new() } else { format!("; did you mean {}?", similar.join(" or ")) };
     Some(format!(
-        "{key}: use the keys of a {kind} policy or the name of one; there is none called {name:?}{meant} \
-         (`seawall policy explain` lists them)"
+        "{key}: unknown {kind} policy {name:?}{suggestion} (define it inline, or run `seawall policy \
+             explain` to list the names)"
     ))
 }
 
 fn find_mut<'t>(table: &'t mut Table, path: &str) -> Option<&'t mut Table> {
-    path.split('.').try_fold(table, |at, part| at.get_mut(part)?.as_table_mut())
+    path.split('.').try_fold(table, |current, part| current.get_mut(part)?.as_table_mut())
 }
 
 #[cfg(test)]
@@ -120,41 +122,45 @@ mod tests {
     use crate::config::Config;
 
     #[test]
-    fn every_use_is_a_section_that_holds_a_policy_of_its_kind() {
+    fn every_policy_key_holds_a_policy_of_its_kind() {
         let default = Table::try_from(Config::default()).unwrap();
-        for (key, kind) in USES {
-            let policy = key.split('.').try_fold(&default, |at, part| at.get(part)?.as_table()).unwrap();
+        for (key, kind) in POLICY_KEYS {
+            let policy =
+                key.split('.').try_fold(&default, |current, part| current.get(part)?.as_table()).unwrap();
             let table = |name: &str, inner: Table| Table::from_iter([(name.to_owned(), Value::Table(inner))]);
             let of_kind = table(kind, table("used", policy.clone()));
-            // Ladders stand by themselves in a file, everything else below [policy].
-            let whole = if kind == "ladder" { of_kind } else { table("policy", of_kind) };
-            let text = toml::to_string(&whole);
+            // Degradation policies have their own top-level table; all other kinds are under `[policy]`.
+            let root = if kind == "ladder" { of_kind } else { table("policy", of_kind) };
+            let text = toml::to_string(&root);
             assert!(file::parse(&text.unwrap(), key).unwrap().set.entry(kind, "used").is_some(), "{key}");
         }
     }
 
     #[test]
-    fn a_name_becomes_the_keys_it_stands_for_and_an_unknown_one_is_told() {
+    fn names_are_expanded_and_unknown_names_reported() {
         let mut table: Table =
             "[balancer]\nbreaker = 's3-balancer-verbatim'\nretry = 's3-requst'\nretry_budget = { ratio = 0.1 }\n"
                 .parse()
                 .unwrap();
-        let wrong = resolve(&mut table, &file::Set::default(), &Table::new());
-        assert_eq!(wrong.len(), 1, "{wrong:#?}");
-        assert!(wrong[0].starts_with("balancer.retry: ") && wrong[0].contains("s3-request"), "{wrong:#?}");
+        let problems = resolve(&mut table, &file::Set::default(), &Table::new());
+        assert_eq!(problems.len(), 1, "{problems:#?}");
+        assert!(
+            problems[0].starts_with("balancer.retry: ") && problems[0].contains("s3-request"),
+            "{problems:#?}"
+        );
         let balancer = table["balancer"].as_table().unwrap();
         assert_eq!(balancer["breaker"]["open"]["growth"].as_float(), Some(1.0));
         assert!(!balancer.contains_key("retry") && balancer["retry_budget"]["ratio"].as_float() == Some(0.1));
     }
 
     #[test]
-    fn a_route_names_its_bulkhead_and_its_rate() {
+    fn route_refers_to_bulkhead_and_rate_by_name() {
         let mut table: Table =
             "[[balancer.route]]\nhost = 'a.test'\n[[balancer.route]]\nhost = 'b.test'\nbulkhead = 's3-service-b'\nrate = 'fast'\n"
                 .parse()
                 .unwrap();
-        let wrong = resolve(&mut table, &file::Set::default(), &Table::new());
-        assert!(wrong.len() == 1 && wrong[0].starts_with("balancer.route[1].rate: "), "{wrong:#?}");
+        let problems = resolve(&mut table, &file::Set::default(), &Table::new());
+        assert!(problems.len() == 1 && problems[0].starts_with("balancer.route[1].rate: "), "{problems:#?}");
         assert_eq!(table["balancer"]["route"][1]["bulkhead"]["in_flight"].as_integer(), Some(50));
     }
 }

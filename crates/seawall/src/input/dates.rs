@@ -1,8 +1,8 @@
-//! Date spellings.
+//! Parses dates in common formats.
 //!
-//! A date is a calendar day, then optionally a time of day, then optionally an offset:
+//! A date is a calendar day, optionally followed by a time of day and then an offset:
 //!
-//! | part | spellings |
+//! | part | formats |
 //! |---|---|
 //! | day | `2024-03-01`, `2024/03/01`, `1.3.2024`, `01/03/2024`, `1 Mar 2024`, `Fri, March 1st, 2024`, `1-Mar-24` |
 //! | time | `9:30`, `09:30:00.250`, `9:30 PM` |
@@ -40,17 +40,17 @@ pub(crate) enum DateOrder {
 }
 
 /// A date as written, before the order of its parts is known.
-pub(super) struct Spelled {
+pub(super) struct ParsedDate {
     /// The calendar day under each order that gives a valid one.
-    pub(super) readings: Vec<(DateOrder, Date)>,
-    /// Whether the spelling alone fixes the order, whatever the rest of the file uses.
+    pub(super) candidates: Vec<(DateOrder, Date)>,
+    /// Whether the format alone determines the order, regardless of the rest of the file.
     pub(super) is_explicit: bool,
     time: Time,
     pub(super) offset: Option<Offset>,
 }
 
-impl Spelled {
-    pub(super) fn parse(text: &str) -> Option<Spelled> {
+impl ParsedDate {
+    pub(super) fn parse(text: &str) -> Option<ParsedDate> {
         let text = text.to_ascii_lowercase();
         let (day, time, offset) = match text.find(':') {
             None => (text.as_str(), Time::midnight(), None),
@@ -63,23 +63,23 @@ impl Spelled {
                 (day.strip_suffix('t').unwrap_or(day), time, offset)
             }
         };
-        let (readings, is_explicit) = readings(day)?;
-        (!readings.is_empty()).then_some(Spelled { readings, is_explicit, time, offset })
+        let (candidates, is_explicit) = candidate_dates(day)?;
+        (!candidates.is_empty()).then_some(ParsedDate { candidates, is_explicit, time, offset })
     }
 
-    /// Whether all readings are the same day.
+    /// Whether all candidates are the same day.
     pub(super) fn is_unambiguous(&self) -> bool {
-        self.readings.windows(2).all(|pair| pair[0].1 == pair[1].1)
+        self.candidates.windows(2).all(|pair| pair[0].1 == pair[1].1)
     }
 
-    pub(super) fn on(&self, date: Date) -> DateTime {
+    pub(super) fn with_date(&self, date: Date) -> DateTime {
         DateTime::from_parts(date, self.time)
     }
 }
 
-fn readings(day: &str) -> Option<(Vec<(DateOrder, Date)>, bool)> {
+fn candidate_dates(day: &str) -> Option<(Vec<(DateOrder, Date)>, bool)> {
     use DateOrder::{Dmy, Mdy, Ymd};
-    let is_word_of =
+    let find_by_prefix =
         |names: &[&str], word: &str| names.iter().position(|name| word.len() >= 3 && name.starts_with(word));
     let (mut parts, mut month_at) = (Vec::new(), None);
     for word in day.split(|c: char| c.is_whitespace() || "-/.,:".contains(c)).filter(|word| !word.is_empty())
@@ -87,10 +87,10 @@ fn readings(day: &str) -> Option<(Vec<(DateOrder, Date)>, bool)> {
         let digits = word.trim_end_matches(|c: char| c.is_ascii_alphabetic());
         if !digits.is_empty() && ["", "st", "nd", "rd", "th"].contains(&&word[digits.len()..]) {
             parts.push((number::<i16>(digits)?, digits.len()));
-        } else if let Some(month) = is_word_of(&MONTHS, word) {
+        } else if let Some(month) = find_by_prefix(&MONTHS, word) {
             month_at = Some(parts.len());
             parts.push((month as i16 + 1, 2));
-        } else if word != "at" && is_word_of(&WEEKDAYS, word).is_none() {
+        } else if word != "at" && find_by_prefix(&WEEKDAYS, word).is_none() {
             return None;
         }
     }
@@ -143,7 +143,8 @@ fn time_and_offset(text: &str) -> Option<(Time, Option<Offset>)> {
     Some((Time::new(hour, minute, second, nanos).ok()?, offset))
 }
 
-/// An offset from UTC in lower case. Abbreviations such as `cst` name several zones, so only UTC's are accepted.
+/// Parses a lowercase UTC offset. Abbreviations such as `cst` are ambiguous, so only those for UTC are
+/// accepted.
 pub(super) fn offset(text: &str) -> Option<Offset> {
     let text = ["z", "utc", "gmt"].iter().find_map(|utc| text.strip_prefix(utc)).unwrap_or(text).trim();
     // A name may follow the digits: `+0100 (cet)`, `+0000 utc`, `+01:00[europe/paris]`.
@@ -164,7 +165,7 @@ pub(super) fn offset(text: &str) -> Option<Offset> {
     Offset::from_seconds(sign * seconds).ok().filter(|_| hours < 24 && minutes < 60)
 }
 
-/// Digits only: no sign.
+/// Parses digits only, without a sign.
 fn number<T: std::str::FromStr>(digits: &str) -> Option<T> {
     digits.parse().ok().filter(|_| digits.bytes().all(|byte| byte.is_ascii_digit()))
 }

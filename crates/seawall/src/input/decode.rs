@@ -1,26 +1,27 @@
-//! Turns bytes in the encodings that people save into UTF-8.
+//! Detects the text encoding and converts the input to UTF-8.
 //!
-//! A byte order mark decides first, then the user's choice, then the zero bytes of UTF-16. Otherwise the first
-//! non-ASCII bytes decide between UTF-8 and Windows-1252. Any bytes are valid Windows-1252, so that guess is checked as
-//! the file goes on: Western text has no long runs of non-ASCII letters, as Cyrillic or Chinese text does, and no UTF-8.
+//! The precedence is: a byte order mark, `--encoding`, then the zero bytes of UTF-16. Otherwise the first
+//! non-ASCII bytes decide between UTF-8 and Windows-1252. Any byte sequence is valid Windows-1252, so that
+//! guess is checked continuously: Western text has no long runs of non-ASCII letters, unlike Cyrillic or
+//! Chinese text, and no UTF-8 sequences.
 
 use std::io::{self, BufRead, Read};
 
 use encoding_rs::{Decoder, DecoderResult, Encoding, UTF_8, UTF_16BE, UTF_16LE, WINDOWS_1252};
 
-/// The cause to give for text that fails UTF-8 validation after decoding.
+/// Error message for text that fails UTF-8 validation after decoding.
 pub(super) const UNDECODABLE: &str = "not valid in the file's encoding, or not UTF-8, UTF-16 or Windows-1252";
 
 /// Bytes read at a time.
 const CHUNK: usize = 32 * 1024;
 /// Bytes that are examined to choose the encoding.
-const HEAD: u64 = 16;
+const SNIFF_BYTES: u64 = 16;
 /// Longest run of non-ASCII bytes that is plausible in Windows-1252.
 const WESTERN_RUN_MAX: usize = 3;
-/// Written in place of what cannot be decoded. It never occurs in UTF-8.
+/// Replaces undecodable input. This byte never occurs in UTF-8.
 const INVALID: u8 = 0xff;
 
-/// Files that are often passed by mistake: how they begin, and what to say.
+/// Magic numbers of file types that are often passed by mistake, each with its error message.
 const NOT_TEXT: [(&[u8], &str); 5] = [
     (b"PK\x03\x04", "it is a spreadsheet workbook or a ZIP archive; save it as CSV"),
     (b"\xd0\xcf\x11\xe0", "it is an Excel workbook; save it as CSV"),
@@ -29,8 +30,8 @@ const NOT_TEXT: [(&[u8], &str); 5] = [
     (b"\0\0\xfe\xff", "it is UTF-32; save it as UTF-8"),
 ];
 
-/// UTF-8 without a byte order mark. What cannot be decoded comes out as invalid UTF-8, so that the caller, which
-/// validates each line, can name the line.
+/// A reader that yields UTF-8 without a byte order mark. Undecodable input becomes invalid UTF-8, so that the
+/// caller, which validates each line, can report the line number.
 pub(super) struct Decoded {
     input: Box<dyn Read>,
     mode: Mode,
@@ -58,15 +59,15 @@ impl Decoded {
         on_guess: Box<dyn Fn()>,
     ) -> io::Result<Decoded> {
         let mut raw = Vec::new();
-        input.by_ref().take(HEAD).read_to_end(&mut raw)?;
-        if let Some((_, what)) = NOT_TEXT.iter().find(|(magic, _)| raw.starts_with(magic)) {
-            return Err(io::Error::new(io::ErrorKind::InvalidData, *what));
+        input.by_ref().take(SNIFF_BYTES).read_to_end(&mut raw)?;
+        if let Some((_, message)) = NOT_TEXT.iter().find(|(magic, _)| raw.starts_with(magic)) {
+            return Err(io::Error::new(io::ErrorKind::InvalidData, *message));
         }
-        let marked = Encoding::for_bom(&raw).map(|(encoding, length)| {
+        let from_bom = Encoding::for_bom(&raw).map(|(encoding, length)| {
             raw.drain(..length);
             encoding
         });
-        let mode = match marked.or(chosen).or_else(|| unmarked_utf16(&raw)) {
+        let mode = match from_bom.or(chosen).or_else(|| unmarked_utf16(&raw)) {
             None => Mode::Undecided,
             Some(encoding) if encoding == UTF_8 => Mode::Utf8,
             Some(encoding) => Mode::Known(encoding.new_decoder_without_bom_handling()),
@@ -75,10 +76,10 @@ impl Decoded {
     }
 
     fn refill(&mut self) -> io::Result<()> {
-        let kept = self.raw.len();
-        self.raw.resize(kept + CHUNK, 0);
-        let read = self.input.read(&mut self.raw[kept..]);
-        self.raw.truncate(kept + read.as_ref().map_or(0, |read| *read));
+        let buffered = self.raw.len();
+        self.raw.resize(buffered + CHUNK, 0);
+        let read = self.input.read(&mut self.raw[buffered..]);
+        self.raw.truncate(buffered + read.as_ref().map_or(0, |read| *read));
         self.has_ended = read? == 0;
         self.decoded.clear();
         self.consumed = 0;

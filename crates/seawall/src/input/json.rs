@@ -1,7 +1,7 @@
-//! JSON records, streamed: one per line, the elements of an array, or a list inside an API response.
+//! Streams JSON records: one per line, the elements of an array, or a list inside an API response.
 //!
-//! `serde_json` parses each record. This module only finds where records begin and end, which `serde_json` cannot do
-//! inside a document without holding all of it.
+//! `serde_json` parses each record. This module only finds the record boundaries, which `serde_json` cannot
+//! do inside a document without buffering all of it.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -124,7 +124,7 @@ impl<'a> JsonRecords<'a> {
     pub(super) fn next(&mut self) -> Result<Option<Record>, Error> {
         let Some((line, text)) = self.values.next()? else { return Ok(None) };
         let malformed = |error: serde_json::Error| {
-            // Its position counts within the record, not the file.
+            // The error's position is relative to the record, not the file, so remove it.
             let error = error.to_string();
             let cause = error.rsplit_once(" at line ").map_or(error.as_str(), |(cause, _)| cause);
             Error::record(line, format!("not one JSON object: {cause}"))
@@ -185,7 +185,7 @@ struct Document<'a> {
     is_key: &'a dyn Fn(&str) -> bool,
     open: Vec<Container>,
     records: u64,
-    /// How many records the responses say there are on all pages together.
+    /// The total number of records on all pages, as reported by the responses.
     total: u64,
 }
 

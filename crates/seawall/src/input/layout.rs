@@ -1,4 +1,4 @@
-//! Finds out from the first lines whether a file is JSON or a table, and where the table's header is.
+//! Detects from the first lines whether a file is JSON or a table, and locates the table's header.
 
 use std::rc::Rc;
 
@@ -7,18 +7,18 @@ use super::lines::Lines;
 use super::table::{Splitter, Table};
 use super::{Error, ErrorKind, Header, LINE_MAX, Record, Source, normalize, quote};
 
-/// Lines with content that are searched for the header.
+/// Maximum non-empty lines searched for the header.
 const PREAMBLE_MAX: usize = 50;
-/// The same including blank lines and comments, once there has been any content.
+/// Maximum lines searched including blank lines and comments, once any content has been seen.
 const PREAMBLE_LINES_MAX: u64 = 10_000;
 /// Field separators, in order of preference. A space stands for any run of white space.
 const SEPARATORS: [u8; 5] = [b'\t', b';', b',', b'|', b' '];
 
-/// What a command knows about its files.
+/// A command's description of its input files.
 pub(crate) struct Schema<'a> {
     /// Whether the command reads a column with this normalized name.
     pub(crate) is_column: &'a dyn Fn(&str) -> bool,
-    /// Whether a cell is a value that no header has, such as a URL or a number.
+    /// Whether a cell is a data value that cannot be a column name, such as a URL or a number.
     pub(crate) is_value: fn(&str) -> bool,
     /// Whether fields may be separated by spaces.
     pub(crate) allows_spaces: bool,
@@ -56,7 +56,7 @@ impl TableLayout {
 
 /// The first lines of a file that have content.
 pub(crate) struct Preamble {
-    /// Each with its number.
+    /// Each line with its line number.
     pub(crate) lines: Vec<(u64, String)>,
     separators: Vec<u8>,
 }
@@ -68,13 +68,14 @@ impl Layout {
         }
         let preamble = Preamble::read(source, schema)?;
         let mut splitters: Vec<_> = preamble.separators.iter().map(|s| Splitter::new(*s)).collect();
-        // Title rows come before the header, and may name a column by chance: the line that names most wins.
+        // Title rows precede the header and may contain a column name by chance, so pick the line with the
+        // most known names.
         let mut best: Option<((usize, usize), u8, Header)> = None;
         let mut row_width = None;
         for (number, text) in &preamble.lines {
             let splits: Vec<_> = splitters.iter_mut().map(|s| (s.separator, s.split_line(text))).collect();
             let values = |cells: &[String]| cells.iter().filter(|cell| (schema.is_value)(cell)).count();
-            // A title may hold a value too. A row has nothing else, or follows a header.
+            // A title may contain a value too. A data row contains only values, or follows a header.
             let is_row = |(separator, cells): &(u8, Vec<String>)| match (&best, values(cells)) {
                 (_, 0) => false,
                 (Some((_, chosen, _)), _) if chosen == separator => true,
@@ -114,8 +115,8 @@ impl Layout {
         }))
     }
 
-    /// The layout of a file whose columns the user has named by position. Every line is a row, except a first line
-    /// without any value, which is taken for a header.
+    /// Returns the layout for columns named by position. Every line is a row, except that a first line
+    /// without any value is treated as a header.
     pub(crate) fn named(source: &Source, schema: &Schema<'_>, names: &[String]) -> Result<Layout, Error> {
         let preamble = Preamble::rows(source, &Schema { allows_spaces: true, ..*schema })?;
         let Some((number, text)) = preamble.lines.first() else { return Ok(Layout::Empty) };

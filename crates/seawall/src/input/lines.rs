@@ -1,18 +1,18 @@
-//! Numbered lines of bounded length, ended by LF, CRLF or CR.
+//! Splits text into numbered lines of bounded length, terminated by LF, CRLF or CR.
 
 use std::io::BufRead;
 
 use super::decode::UNDECODABLE;
 use super::{Error, Source};
 
-/// What a spreadsheet writes into a cell whose formula failed. A row that begins with one is not a comment.
+/// Spreadsheet formula errors. A row that starts with one is not a comment.
 const CELL_ERRORS: [&str; 7] = ["#N/A", "#REF!", "#VALUE!", "#DIV/0!", "#NAME?", "#NUM!", "#NULL!"];
 
 /// One pass over the lines of a source.
 pub(crate) struct Lines {
     input: Box<dyn BufRead>,
     max: usize,
-    /// Line ends passed so far.
+    /// Line terminators seen so far.
     ends: u64,
     /// The last byte was a CR, so an LF that follows belongs to it.
     after_cr: bool,
@@ -21,7 +21,7 @@ pub(crate) struct Lines {
     buffer: Vec<u8>,
 }
 
-/// A line without its end.
+/// A line without its terminator.
 pub(crate) struct Line<'a> {
     /// Counted from 1.
     pub(crate) number: u64,
@@ -31,7 +31,7 @@ pub(crate) struct Line<'a> {
 }
 
 impl<'a> Line<'a> {
-    /// Its text. A byte order mark is dropped here too: files get concatenated.
+    /// Returns the text. Also strips a byte order mark, which concatenated files have on later lines.
     pub(crate) fn text(&self) -> Result<&'a str, Error> {
         Ok(utf8(self.bytes, self.number)?.trim_start_matches('\u{feff}'))
     }

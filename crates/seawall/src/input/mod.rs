@@ -1,4 +1,4 @@
-//! The reader for files that people save: from editors, spreadsheets and other programs' exports.
+//! Reads user-supplied data files, as saved by editors, spreadsheets and other programs' exports.
 //!
 //! | module | from | to |
 //! |---|---|---|
@@ -7,11 +7,11 @@
 //! | [`lines`] | UTF-8 | numbered lines of bounded length |
 //! | [`layout`] | the first lines | JSON or a table; the separator and the header |
 //! | [`table`], [`json`] | lines | [`Record`]s |
-//! | [`values`], [`dates`], [`numbers`] | cells | instants and numbers |
+//! | [`values`], [`dates`], [`numbers`] | cells | timestamps and numbers |
 //!
-//! Everything streams. Where a file can be read in two ways the reader does not choose: it returns an [`Error`] that
-//! names the line, the cause and the option that settles it. Commands that write therefore read their input twice,
-//! once to check it and once to act.
+//! All stages stream. The reader does not guess when a file is ambiguous: it returns an [`Error`] with the
+//! line, the cause and the option that resolves it. Commands that write therefore read their input twice,
+//! once to validate it and once to act.
 
 mod dates;
 mod decode;
@@ -32,13 +32,13 @@ pub(crate) use self::source::{Source, read_to_string};
 
 /// Longest line or record, in bytes, unless a command sets another limit.
 pub(crate) const LINE_MAX: usize = 64 * 1024;
-/// Characters of a value that a message quotes.
+/// Maximum characters of a value quoted in a message.
 const QUOTED_MAX: usize = 80;
 
-/// Why input cannot be read.
+/// An error in reading the input.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Error {
-    /// Counted from 1; `None` when the whole file is concerned.
+    /// 1-based; `None` if the error concerns the whole file.
     pub(crate) line: Option<u64>,
     pub(crate) kind: ErrorKind,
     /// The cause and the fix.
@@ -48,11 +48,11 @@ pub(crate) struct Error {
 /// Whether reading can continue after an [`Error`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ErrorKind {
-    /// It cannot.
+    /// Reading cannot continue.
     Fatal,
     /// One record is malformed; the next can be read.
     Record,
-    /// A line is past the limit. Continuing reads the rest of it, which may never end.
+    /// A line exceeds the limit. Continuing has to skip the rest of it, which may be endless.
     TooLong,
 }
 
@@ -88,11 +88,11 @@ impl fmt::Display for Error {
 /// Column names, or the keys of a JSON object.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Header {
-    /// Where they stand.
+    /// The header's line number.
     pub(crate) line: u64,
-    /// As written.
+    /// The names as written.
     pub(crate) names: Vec<String>,
-    /// The same after [`normalize`].
+    /// The names after [`normalize`].
     pub(crate) keys: Vec<String>,
 }
 
@@ -102,18 +102,19 @@ impl Header {
     }
 
     /// The columns that have one of these normalized names.
-    pub(crate) fn all(&self, keys: &[&str]) -> Vec<usize> {
+    pub(crate) fn find_all(&self, keys: &[&str]) -> Vec<usize> {
         (0..self.keys.len()).filter(|index| keys.contains(&self.keys[*index].as_str())).collect()
     }
 
-    /// The column that has one of these normalized names. Two are an error that ends with `fix`.
-    pub(crate) fn one(&self, keys: &[&str], what: &str, fix: &str) -> Result<Option<usize>, Error> {
-        match self.all(keys)[..] {
+    /// Finds the column that has one of these normalized names. Multiple matches are an error, which ends
+    /// with `fix`.
+    pub(crate) fn find_unique(&self, keys: &[&str], role: &str, fix: &str) -> Result<Option<usize>, Error> {
+        match self.find_all(keys)[..] {
             [] => Ok(None),
             [index] => Ok(Some(index)),
             [first, second, ..] => {
                 let (first, second) = (quote(&self.names[first]), quote(&self.names[second]));
-                Err(Error::fatal(self.line, format!("both {first} and {second} could be {what}; {fix}")))
+                Err(Error::fatal(self.line, format!("both {first} and {second} could be {role}; {fix}")))
             }
         }
     }
@@ -122,7 +123,7 @@ impl Header {
 /// A row of a table or a JSON object.
 #[derive(Debug)]
 pub(crate) struct Record {
-    /// Where it begins.
+    /// The line on which the record starts.
     pub(crate) line: u64,
     /// Shared by consecutive records that have the same names.
     pub(crate) header: Rc<Header>,
@@ -137,7 +138,7 @@ impl Record {
     }
 }
 
-/// What a command derives from a header, kept until a record has another one.
+/// Caches a value derived from a header, until a record has a different header.
 pub(crate) struct PerHeader<T>(Option<(Rc<Header>, T)>);
 
 impl<T> PerHeader<T> {
@@ -150,7 +151,7 @@ impl<T> PerHeader<T> {
         header: &Rc<Header>,
         derive: impl FnOnce(&Header) -> Result<T, Error>,
     ) -> Result<&T, Error> {
-        let entry = match self.0.take().filter(|(known, _)| Rc::ptr_eq(known, header)) {
+        let entry = match self.0.take().filter(|(cached, _)| Rc::ptr_eq(cached, header)) {
             Some(entry) => entry,
             None => (header.clone(), derive(header)?),
         };
@@ -158,12 +159,13 @@ impl<T> PerHeader<T> {
     }
 }
 
-/// A name without case, spaces and punctuation: `Long URL`, `long_url` and `longUrl` are all `longurl`.
+/// Lowercases a name and removes spaces and punctuation: `Long URL`, `long_url` and `longUrl` all become
+/// `longurl`.
 pub(crate) fn normalize(name: &str) -> String {
     name.chars().filter(|c| c.is_alphanumeric()).flat_map(char::to_lowercase).collect()
 }
 
-/// A value for a message: quoted, shortened, and with control characters escaped.
+/// Formats a value for a message: quoted, truncated, and with control characters escaped.
 pub(crate) fn quote(value: &str) -> String {
     match value.char_indices().nth(QUOTED_MAX) {
         Some((end, _)) => format!("{:?}...", &value[..end]),

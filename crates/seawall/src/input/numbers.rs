@@ -1,4 +1,4 @@
-//! Number spellings: decimal point or comma, and groups of thousands.
+//! Parses numbers with a decimal point or comma and with thousands separators.
 
 use clap::ValueEnum;
 
@@ -14,7 +14,7 @@ pub(crate) enum Decimal {
     Comma,
 }
 
-/// The number as Rust parses it, if the text is one under this convention.
+/// Converts `text` to Rust's number syntax, if it is a number under this convention.
 pub(super) fn canonical(text: &str, decimal: Decimal) -> Option<String> {
     let (point, group) = match decimal {
         Decimal::Point => ('.', ','),
@@ -52,7 +52,7 @@ pub(super) fn integer(canonical: &str) -> Option<(u64, bool)> {
     let (whole, fraction) = mantissa.split_once('.').unwrap_or((mantissa, ""));
     let length = whole.len().checked_add_signed(exponent.parse().ok()?)?;
     let digits = format!("{whole}{fraction}");
-    // Spreadsheets write six significant digits, so shorter numbers are whole.
+    // Spreadsheets write six significant digits, so shorter numbers are exact.
     if length > digits.len() && length > 6 {
         return None;
     }

@@ -1,4 +1,4 @@
-//! A file or standard input that can be read more than once.
+//! A rewindable input: a file, or standard input spooled to memory or disk.
 
 use std::cell::{Cell, RefCell};
 use std::fs::File;
@@ -17,22 +17,22 @@ use crate::exit::Failure;
 
 /// Bytes of a pipe that are kept in memory; more go to a temporary file.
 const SPOOL_MEMORY_MAX: usize = 4 << 20;
-/// Bytes of a pipe that are kept at all.
+/// Maximum bytes spooled from a pipe.
 const SPOOL_MAX: u64 = 16 << 30;
 /// Largest file that is read whole: configuration, tokens, a schema, a model.
-const WHOLE_MAX: u64 = 64 << 20;
+const SMALL_FILE_MAX: u64 = 64 << 20;
 /// Notes kept for one input.
 const NOTES_MAX: usize = 20;
 
-/// The option that every command with an input file has.
+/// The `--encoding` option, shared by all commands that read an input file.
 #[derive(Args, Default)]
 pub(crate) struct EncodingArg {
-    /// The file's encoding, such as windows-1251; UTF-8, UTF-16 and Windows-1252 are detected
-    #[arg(long, value_name = "NAME", value_parser = encoding)]
+    /// File encoding, such as windows-1251; UTF-8, UTF-16 and Windows-1252 are detected automatically
+    #[arg(long, value_name = "NAME", value_parser = parse_encoding)]
     pub(crate) encoding: Option<&'static Encoding>,
 }
 
-fn encoding(label: &str) -> Result<&'static Encoding, &'static str> {
+fn parse_encoding(label: &str) -> Result<&'static Encoding, &'static str> {
     Encoding::for_label_no_replacement(label.as_bytes())
         .ok_or("use a name such as utf-8, windows-1252, windows-1251, shift_jis or gbk")
 }
@@ -76,9 +76,9 @@ impl Source {
         })
     }
 
-    /// These bytes, as if from a pipe.
+    /// Creates a source that reads `bytes` as if from a pipe.
     #[cfg(test)]
-    pub(crate) fn of(bytes: &[u8]) -> Source {
+    pub(crate) fn from_bytes(bytes: &[u8]) -> Source {
         Source::pipe("test", Box::new(io::Cursor::new(bytes.to_vec())), &EncodingArg::default())
     }
 
@@ -109,11 +109,11 @@ impl Source {
         &self.0.progress
     }
 
-    /// The text from its beginning, as [`Decoded`] describes it.
+    /// Starts a pass over the text; see [`Decoded`].
     pub(super) fn text(&self) -> Result<Box<dyn BufRead>, Error> {
         self.0.progress.reset_eta();
         let source = self.clone();
-        let on_guess = move || source.note("not UTF-8, so read as Windows-1252; --encoding chooses another");
+        let on_guess = move || source.note("not UTF-8, so read as Windows-1252; use --encoding to override");
         let pass = Pass { source: self.clone(), position: 0 };
         Ok(Box::new(Decoded::new(Box::new(pass), self.0.encoding, Box::new(on_guess))?))
     }
@@ -123,7 +123,7 @@ impl Source {
         self.0.is_last_pass.set(true);
     }
 
-    /// Records something that was assumed or left out. Repeated notes count once.
+    /// Records an assumption or a skipped item for the user. Duplicates are ignored.
     pub(crate) fn note(&self, note: &str) {
         let mut notes = self.0.notes.borrow_mut();
         if notes.len() < NOTES_MAX && !notes.iter().any(|known| known == note) {
@@ -138,7 +138,7 @@ impl Source {
         }
     }
 
-    /// An error of this input as the command's failure.
+    /// Converts an input error to a `Failure` that names this input.
     pub(crate) fn failure(&self, error: &Error) -> Failure {
         Failure::Failed(match error.line {
             Some(_) => format!("{}: {error}", self.0.name),
@@ -147,7 +147,7 @@ impl Source {
     }
 }
 
-/// One reading of a [`Source`] from its beginning.
+/// One pass over a [`Source`] from its beginning.
 struct Pass {
     source: Source,
     position: u64,
@@ -193,7 +193,7 @@ fn append(spool: &mut SpooledTempFile, spooled: &mut u64, bytes: &[u8]) -> io::R
     Ok(())
 }
 
-/// A progress bar on a terminal, nothing elsewhere. It is cleared when dropped.
+/// Creates a progress bar that is hidden unless standard error is a terminal, and is cleared when dropped.
 pub(crate) fn progress_bar(length: Option<u64>, template: &str) -> ProgressBar {
     let target = match io::stderr().is_terminal() {
         true => ProgressDrawTarget::stderr(),
@@ -203,13 +203,13 @@ pub(crate) fn progress_bar(length: Option<u64>, template: &str) -> ProgressBar {
     ProgressBar::with_draw_target(length, target).with_style(style).with_finish(ProgressFinish::AndClear)
 }
 
-/// A small text file as a whole: decoded, without its byte order mark, and with lines that `str::lines` finds.
+/// Reads and decodes a small text file. Strips the byte order mark and converts CR-only line endings to LF.
 pub(crate) fn read_to_string(path: &Path) -> io::Result<String> {
     let invalid = |message: String| io::Error::new(io::ErrorKind::InvalidData, message);
     let mut bytes = Vec::new();
     let text = Decoded::new(Box::new(File::open(path)?), None, Box::new(|| ()))?;
-    if text.take(WHOLE_MAX + 1).read_to_end(&mut bytes)? as u64 > WHOLE_MAX {
-        return Err(invalid(format!("larger than {} MiB", WHOLE_MAX >> 20)));
+    if text.take(SMALL_FILE_MAX + 1).read_to_end(&mut bytes)? as u64 > SMALL_FILE_MAX {
+        return Err(invalid(format!("larger than {} MiB", SMALL_FILE_MAX >> 20)));
     }
     let text = String::from_utf8(bytes).map_err(|_| invalid(format!("{UNDECODABLE}; save it as UTF-8")))?;
     Ok(if text.contains('\n') { text } else { text.replace('\r', "\n") })

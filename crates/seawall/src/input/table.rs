@@ -1,7 +1,7 @@
-//! Rows of delimited text (RFC 4180, with any separator).
+//! Reads rows of delimited text (RFC 4180, with any separator).
 //!
-//! `csv_core` splits the fields. It is given one line at a time, so that line numbers, line ends and the length limit
-//! are the same as for every other format.
+//! `csv_core` splits the fields. It is fed one line at a time, so that line numbers, line endings and the
+//! length limit work as in every other format.
 
 use std::borrow::Cow;
 
@@ -27,7 +27,7 @@ impl Splitter {
         Splitter { separator, csv, bytes: Vec::new(), ends: Vec::new() }
     }
 
-    /// The fields of one line by itself; an open quote ends with the line.
+    /// Splits a single line. An open quote is closed at the end of the line.
     pub(super) fn split_line(&mut self, line: &str) -> Vec<String> {
         let fields = self.push(line).or_else(|| self.push("\"")).unwrap_or_default();
         self.reset();
@@ -80,7 +80,7 @@ fn words(line: &str) -> Vec<String> {
     line.split_whitespace().map(str::to_owned).collect()
 }
 
-/// People write `a, "b, c"`, but CSV honours a quote only directly after the separator.
+/// Users write `a, "b, c"`, but CSV honours a quote only directly after the separator.
 fn without_space_before_quotes(line: &str, separator: char) -> Cow<'_, str> {
     if memchr::memchr(b'"', line.as_bytes()).is_none() || !line.contains(" \"") {
         return Cow::Borrowed(line);
@@ -115,7 +115,7 @@ impl Table {
         let header = self.layout.header.clone();
         let width = header.names.len();
         while let Some((line, mut cells, is_terminated)) = self.next_fields()? {
-            // A repeated header is where two files were concatenated.
+            // A repeated header comes from concatenating two files.
             if cells.iter().all(String::is_empty) || cells == header.names {
                 continue;
             }
@@ -197,7 +197,7 @@ impl Table {
     }
 }
 
-/// Whether a row is a spreadsheet's sum: a label, and otherwise only numbers and at least one gap.
+/// Whether a row is a spreadsheet's totals row: a label, then only numbers and at least one empty cell.
 fn is_total(cells: &[String]) -> bool {
     let mut filled = cells.iter().filter(|cell| !cell.is_empty());
     let is_label = |cell: &String| {

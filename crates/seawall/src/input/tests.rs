@@ -1,4 +1,4 @@
-//! The reader from bytes to values.
+//! Tests of the input reader, from bytes to values.
 
 use std::io::{self, Read};
 
@@ -20,7 +20,7 @@ fn read(source: &Source) -> Result<Vec<String>, String> {
         let (mut records, mut rows) =
             (Layout::detect(source, &SCHEMA)?.records(source, &SCHEMA)?, Vec::new());
         while let Some(record) = records.next()? {
-            let cell = |key| record.get(record.header.all(&[key]).first().copied()).unwrap_or_default();
+            let cell = |key| record.get(record.header.find_all(&[key]).first().copied()).unwrap_or_default();
             rows.push(format!("{} {} {}", record.line, cell("id"), cell("fullname")));
         }
         Ok(rows)
@@ -38,23 +38,24 @@ impl Read for Trickle {
 }
 
 #[test]
-fn every_encoding_and_line_end_gives_the_same_records() {
+fn all_encodings_and_line_endings_give_same_records() {
     for end in ["\n", "\r\n", "\r"] {
         let text = ["id,full_name", "1,\"Zoë", "€\"", "", "2,café"].join(end);
-        let marked = format!("\u{feff}{text}");
+        let with_bom = format!("\u{feff}{text}");
         let utf16 =
             |text: &str, order: fn(u16) -> [u8; 2]| text.encode_utf16().flat_map(order).collect::<Vec<_>>();
         for bytes in [
             text.clone().into_bytes(),
-            marked.clone().into_bytes(),
-            utf16(&marked, u16::to_le_bytes),
-            utf16(&marked, u16::to_be_bytes),
+            with_bom.clone().into_bytes(),
+            utf16(&with_bom, u16::to_le_bytes),
+            utf16(&with_bom, u16::to_be_bytes),
             utf16(&text, u16::to_le_bytes),
             utf16(&text, u16::to_be_bytes),
             encoding_rs::WINDOWS_1252.encode(&text).0.into_owned(),
         ] {
             let trickle = Box::new(Trickle(io::Cursor::new(bytes.clone())));
-            for source in [Source::of(&bytes), Source::pipe("test", trickle, &EncodingArg::default())] {
+            for source in [Source::from_bytes(&bytes), Source::pipe("test", trickle, &EncodingArg::default())]
+            {
                 assert_eq!(read(&source).unwrap(), ["2 1 Zoë\n€", "5 2 café"], "{}", bytes.escape_ascii());
             }
         }
@@ -62,16 +63,16 @@ fn every_encoding_and_line_end_gives_the_same_records() {
 }
 
 #[test]
-fn another_encoding_is_refused_until_it_is_named() {
+fn other_encodings_require_the_encoding_option() {
     let bytes = encoding_rs::WINDOWS_1251.encode("id,full_name\n1,Мария\n").0.into_owned();
-    let error = read(&Source::of(&bytes)).unwrap_err();
+    let error = read(&Source::from_bytes(&bytes)).unwrap_err();
     assert!(error.starts_with("line 2: ") && error.contains("--encoding"), "{error}");
     let named = EncodingArg { encoding: Some(encoding_rs::WINDOWS_1251) };
     assert_eq!(read(&Source::pipe("test", Box::new(io::Cursor::new(bytes)), &named)).unwrap(), ["2 1 Мария"]);
 }
 
 #[test]
-fn tables_and_json_in_any_layout_give_the_same_cells() {
+fn all_table_and_json_layouts_give_same_cells() {
     for text in [
         "id,full_name\n1,\"A, b\"\n2,\n",
         "ID;Full Name\n1;A, b\n2\n",
@@ -89,14 +90,15 @@ fn tables_and_json_in_any_layout_give_the_same_cells() {
         r#"{"shortUrls":{"data":[{"id":1,"full_name":"A, b"},{"id":2}],"pagination":{"page":1}}}"#,
         r#"{"links":{"link_1":{"id":1,"full_name":"A, b"},"link_2":{"id":2}},"stats":{"n":2}}"#,
     ] {
-        let rows = read(&Source::of(text.as_bytes())).unwrap_or_else(|error| panic!("{error}\n{text}"));
+        let rows =
+            read(&Source::from_bytes(text.as_bytes())).unwrap_or_else(|error| panic!("{error}\n{text}"));
         let cells: Vec<_> = rows.iter().map(|row| row.split_once(' ').unwrap().1).collect();
         assert_eq!(cells, ["1 A, b", "2 "], "{text}");
     }
 }
 
 #[test]
-fn damage_is_reported_with_its_line_and_cause() {
+fn malformed_input_reports_line_and_cause() {
     for (bytes, expected) in [
         (&b"id,full_name\n1,a\n2,b,c\n"[..], "line 3: 3 fields, where 2 are expected"),
         (b"id,full_name\n1,a\n2;b\n", "line 3: 1 fields"),
@@ -109,12 +111,12 @@ fn damage_is_reported_with_its_line_and_cause() {
         (b"[{\"id\":1},\n{\"id\":2}", "line 2: the JSON ends before its closing bracket"),
         (b"PK\x03\x04 and so on", "it is a spreadsheet workbook"),
     ] {
-        let error = read(&Source::of(bytes)).unwrap_err();
+        let error = read(&Source::from_bytes(bytes)).unwrap_err();
         assert!(error.starts_with(expected), "{error}");
     }
 }
 
-/// Input that a reader should have stopped before.
+/// A reader that fails if the code under test reads this far.
 struct Unreachable;
 
 impl Read for Unreachable {
@@ -124,7 +126,7 @@ impl Read for Unreachable {
 }
 
 #[test]
-fn an_endless_line_is_refused_at_the_limit() {
+fn endless_line_is_rejected_at_the_limit() {
     for (start, filler) in [
         ("", b'x'),
         ("", b' '),
@@ -142,27 +144,27 @@ fn an_endless_line_is_refused_at_the_limit() {
 }
 
 #[test]
-fn a_json_document_on_one_line_may_be_longer_than_a_record() {
+fn one_line_json_document_may_exceed_record_limit() {
     let text = format!("{{\"data\":[{}{{\"id\":1}}]}}", "{\"id\":1},".repeat(10_000));
-    assert_eq!(read(&Source::of(text.as_bytes())).unwrap().len(), 10_001);
+    assert_eq!(read(&Source::from_bytes(text.as_bytes())).unwrap().len(), 10_001);
 }
 
-/// The conventions of a file that has these cells in one column.
+/// Infers the conventions of a file that has these cells in one column.
 fn survey(cells: &[&str], args: &ValueArgs) -> Values {
-    let source = Source::of(format!("id;x\n{};\n", cells.join(";\n")).as_bytes());
+    let source = Source::from_bytes(format!("id;x\n{};\n", cells.join(";\n")).as_bytes());
     let layout = Layout::detect(&source, &SCHEMA).unwrap();
-    Values::survey(&source, &layout, layout.records(&source, &SCHEMA).unwrap(), args, &|_| Ok(vec![0]))
+    Values::infer(&source, &layout, layout.records(&source, &SCHEMA).unwrap(), args, &|_| Ok(vec![0]))
         .unwrap()
 }
 
-/// The first of the cells as an instant.
+/// Parses the first cell as a timestamp.
 fn instant(cells: &[&str], args: &ValueArgs) -> Result<String, String> {
     let at = survey(cells, args).instant(2, cells[0]).map_err(|error| error.to_string())?;
     at.map(|at| at.to_string()).ok_or_else(|| "no date".to_owned())
 }
 
 #[test]
-fn common_date_spellings_give_the_same_instant() {
+fn common_date_formats_give_the_same_instant() {
     for date in [
         "2024-03-21T21:30:00Z",
         "2024-03-21 21:30",
@@ -198,22 +200,22 @@ fn common_date_spellings_give_the_same_instant() {
 }
 
 #[test]
-fn day_and_month_are_settled_by_the_file_or_an_option_and_never_guessed() {
-    let none = ValueArgs::default();
-    let error = instant(&["01/02/2024", "03/04/2024"], &none).unwrap_err();
+fn date_order_is_inferred_or_given_never_guessed() {
+    let defaults = ValueArgs::default();
+    let error = instant(&["01/02/2024", "03/04/2024"], &defaults).unwrap_err();
     assert!(error.contains("2024-02-01 (--date-order dmy) or 2024-01-02 (--date-order mdy)"), "{error}");
-    assert!(instant(&["24/03/01"], &none).unwrap_err().contains("--date-order ymd"));
-    let late = [vec!["01/02/2024"; 1_500], vec!["13/02/2024"]].concat();
-    assert_eq!(instant(&late, &none).unwrap(), "2024-02-01T00:00:00Z");
-    assert_eq!(instant(&["01/02/2024", "02/13/2024"], &none).unwrap(), "2024-01-02T00:00:00Z");
+    assert!(instant(&["24/03/01"], &defaults).unwrap_err().contains("--date-order ymd"));
+    let late_evidence = [vec!["01/02/2024"; 1_500], vec!["13/02/2024"]].concat();
+    assert_eq!(instant(&late_evidence, &defaults).unwrap(), "2024-02-01T00:00:00Z");
+    assert_eq!(instant(&["01/02/2024", "02/13/2024"], &defaults).unwrap(), "2024-01-02T00:00:00Z");
     let args = ValueArgs { date_order: Some(DateOrder::Mdy), ..ValueArgs::default() };
     assert_eq!(instant(&["01/02/2024"], &args).unwrap(), "2024-01-02T00:00:00Z");
-    let mixed = survey(&["13/02/2024", "02/13/2024"], &none).instant(3, "02/13/2024").unwrap_err();
+    let mixed = survey(&["13/02/2024", "02/13/2024"], &defaults).instant(3, "02/13/2024").unwrap_err();
     assert!(mixed.message.contains("not in the order of the file's other dates"), "{mixed}");
 }
 
 #[test]
-fn the_decimal_mark_is_settled_by_the_file_or_an_option_and_never_guessed() {
+fn decimal_mark_is_inferred_or_given_never_guessed() {
     let number = |cells: &[&str], decimal| {
         let values = survey(cells, &ValueArgs { decimal, ..ValueArgs::default() });
         values.number(2, cells[0]).map(|number| number.unwrap().parse::<f64>().unwrap())
@@ -231,14 +233,14 @@ fn the_decimal_mark_is_settled_by_the_file_or_an_option_and_never_guessed() {
 
 proptest! {
     #[test]
-    fn quoted_cells_come_back_unchanged(name in "[a-z][a-zé€ ,;|\t\"\n#]{0,12}[a-z]", separator in "[,;\t|]") {
+    fn quoted_cells_round_trip(name in "[a-z][a-zé€ ,;|\t\"\n#]{0,12}[a-z]", separator in "[,;\t|]") {
         let text = format!("id{separator}full_name\n1{separator}\"{}\"\n", name.replace('"', "\"\""));
-        prop_assert_eq!(read(&Source::of(text.as_bytes())), Ok(vec![format!("2 1 {name}")]));
+        prop_assert_eq!(read(&Source::from_bytes(text.as_bytes())), Ok(vec![format!("2 1 {name}")]));
     }
 
     #[test]
-    fn any_input_is_read_or_refused_with_a_line(text in "(id,x\n|\\{|\\[\\{|\\{\"data\":)[]\\[{}\",:;\n\r\\\\ 1aé#]{0,40}") {
-        if let Err(error) = read(&Source::of(text.as_bytes())) {
+    fn arbitrary_input_parses_or_reports_a_line(text in "(id,x\n|\\{|\\[\\{|\\{\"data\":)[]\\[{}\",:;\n\r\\\\ 1aé#]{0,40}") {
+        if let Err(error) = read(&Source::from_bytes(text.as_bytes())) {
             prop_assert!(error.starts_with("line "), "{error}");
         }
     }

@@ -1,7 +1,8 @@
-//! Reads cells as instants and numbers, by the conventions of the file that they are in.
+//! Parses cells as timestamps and numbers, using the conventions of their file.
 //!
-//! `01/02/2024` and `1,234` each have two readings. Another cell of the file often settles it (`13/02/2024`, `12,5`),
-//! so [`Values::survey`] looks ahead before any cell is read. If nothing does, the user has to.
+//! `01/02/2024` and `1,234` are ambiguous. Another cell in the file often resolves this (`13/02/2024`,
+//! `12,5`), so [`Values::infer`] scans ahead before any cell is parsed. Otherwise the user must pass an
+//! option.
 
 use std::borrow::Cow;
 
@@ -10,74 +11,76 @@ use jiff::Timestamp;
 use jiff::civil::{Date, DateTime, Time};
 use jiff::tz::{Offset, TimeZone};
 
-use super::dates::{self, DateOrder, Spelled};
+use super::dates::{self, DateOrder, ParsedDate};
 use super::layout::{Layout, Records};
 use super::numbers::{self, Decimal};
 use super::{Error, ErrorKind, Header, PerHeader, Source, quote};
 
-/// Records that are surveyed at least. The survey goes on while a cell is still ambiguous.
-const SURVEY_MIN: usize = 1_000;
-/// Seconds since 1970 that a bare number may stand for in a finer unit: the years 1990 to 2100.
+/// Minimum number of records to scan. The scan continues while a cell is still ambiguous.
+const SCAN_RECORDS_MIN: usize = 1_000;
+/// The range of Unix times used to detect a number's unit: the years 1990 to 2100.
 const PLAUSIBLE_SECONDS: std::ops::Range<u64> = 631_152_000..4_102_444_800;
 /// Days from the spreadsheets' day 0, 1899-12-30, to 1970-01-01.
 const SERIAL_1970: f64 = 25_569.0;
 /// The spreadsheets' day number of 2100-01-01.
 const SERIAL_2100: f64 = 73_051.0;
 
-/// Options that settle how values are read.
+/// Options that resolve ambiguous values.
 #[derive(Args, Default)]
 pub(crate) struct ValueArgs {
-    /// How to read a date such as 01/02/2024, when no other date in the file shows it
+    /// Order of an ambiguous date such as 01/02/2024, if the file's other dates do not determine it
     #[arg(long, value_name = "ORDER")]
     pub(super) date_order: Option<DateOrder>,
-    /// The zone of times that name none, such as Europe/Paris or +02:00; UTC when left out
-    #[arg(long, value_name = "ZONE", value_parser = time_zone, allow_hyphen_values = true)]
+    /// Time zone for times without an offset, such as Europe/Paris or +02:00 (default: UTC)
+    #[arg(long, value_name = "ZONE", value_parser = parse_time_zone, allow_hyphen_values = true)]
     pub(super) time_zone: Option<TimeZone>,
-    /// How to read a number such as 1,234, when no other number in the file shows it
+    /// Decimal mark of an ambiguous number such as 1,234, if the file's other numbers do not determine it
     #[arg(long, value_name = "MARK")]
     pub(super) decimal: Option<Decimal>,
 }
 
-fn time_zone(text: &str) -> Result<TimeZone, &'static str> {
+fn parse_time_zone(text: &str) -> Result<TimeZone, &'static str> {
     let fixed = dates::offset(&text.to_ascii_lowercase()).map(TimeZone::fixed);
     fixed
         .or_else(|| TimeZone::get(text).ok())
         .ok_or("use an offset such as +02:00, or a name from this machine's tzdata such as Europe/Paris")
 }
 
-/// The columns of a header that hold dates or numbers.
-pub(crate) type Typed<'a> = &'a dyn Fn(&Header) -> Result<Vec<usize>, Error>;
+/// Returns the columns of a header that hold dates or numbers.
+pub(crate) type TypedColumns<'a> = &'a dyn Fn(&Header) -> Result<Vec<usize>, Error>;
 
-/// The conventions of one file.
+/// A value parser with the date and number conventions of one file.
 pub(crate) struct Values {
     source: Source,
     zone: Option<TimeZone>,
     order: Option<DateOrder>,
     decimal: Option<Decimal>,
-    /// Whether `1.234` may be a thousand and more. Files with decimal commas are separated by semicolons.
-    doubts_points: bool,
+    /// Whether the point in `1.234` may be a thousands separator. Files with decimal commas use semicolons as
+    /// separators.
+    points_are_ambiguous: bool,
 }
 
 impl Values {
     /// Takes the conventions from the options, or else from the cells of the `typed` columns.
-    pub(crate) fn survey(
+    pub(crate) fn infer(
         source: &Source,
         layout: &Layout,
         mut records: Records<'_>,
         args: &ValueArgs,
-        typed: Typed<'_>,
+        typed: TypedColumns<'_>,
     ) -> Result<Values, Error> {
         let mut values = Values {
             source: source.clone(),
             zone: args.time_zone.clone(),
             order: args.date_order,
             decimal: args.decimal,
-            doubts_points: matches!(layout, Layout::Table(table) if table.separator == b';'),
+            points_are_ambiguous: matches!(layout, Layout::Table(table) if table.separator == b';'),
         };
         let (mut columns, mut needs_order, mut needs_decimal) = (PerHeader::new(), false, false);
         for count in 0.. {
-            let is_open = needs_order && values.order.is_none() || needs_decimal && values.decimal.is_none();
-            if count >= SURVEY_MIN && !is_open {
+            let is_ambiguous =
+                needs_order && values.order.is_none() || needs_decimal && values.decimal.is_none();
+            if count >= SCAN_RECORDS_MIN && !is_ambiguous {
                 break;
             }
             // Errors are reported by the pass that reads the values.
@@ -88,38 +91,38 @@ impl Values {
             };
             let Ok(columns) = columns.get(&record.header, typed) else { continue };
             for cell in columns.iter().filter_map(|column| record.get(Some(*column))) {
-                match Spelled::parse(cell) {
+                match ParsedDate::parse(cell) {
                     Some(date) => needs_order |= values.observe_date(cell, &date),
                     None => needs_decimal |= values.observe_number(split_unit(cell).0),
                 }
             }
         }
         if matches!(layout, Layout::Json(_)) {
-            // JSON numbers have a point, whatever the strings next to them have.
+            // JSON numbers always use a point, regardless of the strings next to them.
             values.decimal = args.decimal;
         }
         Ok(values)
     }
 
-    /// Learns from a date; true if it is ambiguous by itself.
-    fn observe_date(&mut self, text: &str, date: &Spelled) -> bool {
-        if let ([(order, _)], false) = (&date.readings[..], date.is_explicit || is_dotted(text)) {
+    /// Infers the date order from a date. Returns true if the date alone is ambiguous.
+    fn observe_date(&mut self, text: &str, date: &ParsedDate) -> bool {
+        if let ([(order, _)], false) = (&date.candidates[..], date.is_explicit || is_dotted(text)) {
             self.order.get_or_insert(*order);
         }
         !date.is_unambiguous() && !is_dotted(text)
     }
 
-    /// Learns from a number; true if it is ambiguous by itself.
+    /// Infers the decimal mark from a number. Returns true if the number alone is ambiguous.
     fn observe_number(&mut self, text: &str) -> bool {
         match [Decimal::Point, Decimal::Comma].map(|decimal| numbers::canonical(text, decimal)) {
             [Some(_), None] => _ = self.decimal.get_or_insert(Decimal::Point),
             [None, Some(_)] => _ = self.decimal.get_or_insert(Decimal::Comma),
-            [point, comma] => return point != comma && (self.doubts_points || text.contains(',')),
+            [point, comma] => return point != comma && (self.points_are_ambiguous || text.contains(',')),
         }
         false
     }
 
-    /// A number as Rust parses it; `None` if the cell is no number.
+    /// Converts a cell to Rust's number syntax; `None` if it is not a number.
     pub(crate) fn number<'a>(&self, line: u64, text: &'a str) -> Result<Option<Cow<'a, str>>, Error> {
         if !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit()) {
             return Ok(Some(Cow::Borrowed(text)));
@@ -131,7 +134,7 @@ impl Values {
         let number = match (point, numbers::canonical(text, Decimal::Comma)) {
             (Some(point), Some(comma)) if point != comma => match self.decimal {
                 Some(_) => Some(comma),
-                None if !self.doubts_points && !text.contains(',') => Some(point),
+                None if !self.points_are_ambiguous && !text.contains(',') => Some(point),
                 None => {
                     let text = quote(text);
                     let message = format!(
@@ -145,12 +148,12 @@ impl Values {
         Ok(number.map(Cow::Owned))
     }
 
-    /// A whole number from 0 up; `None` if the cell is something else.
-    pub(crate) fn whole(&self, line: u64, text: &str) -> Result<Option<u64>, Error> {
+    /// Parses a non-negative integer; `None` if the cell is anything else.
+    pub(crate) fn whole_number(&self, line: u64, text: &str) -> Result<Option<u64>, Error> {
         Ok(self.integer(line, text)?.filter(|(_, has_fraction)| !has_fraction).map(|(whole, _)| whole))
     }
 
-    /// The integer part of a number from 0 up, and whether it has a fraction too.
+    /// Returns the integer part of a non-negative number, and whether it has a fraction.
     pub(crate) fn integer(&self, line: u64, text: &str) -> Result<Option<(u64, bool)>, Error> {
         if let Ok(whole) = text.parse() {
             return Ok(Some((whole, false)));
@@ -165,20 +168,20 @@ impl Values {
         Ok(integer)
     }
 
-    /// A date in words or parts; `None` if the cell is something else.
+    /// Parses a calendar date; `None` if the cell is anything else.
     pub(crate) fn date(&self, line: u64, text: &str) -> Result<Option<Timestamp>, Error> {
-        let Some(spelled) = Spelled::parse(text) else { return Ok(None) };
-        let order = self.order.or(is_dotted(text).then_some(DateOrder::Dmy)).filter(|_| !spelled.is_explicit);
+        let Some(parsed) = ParsedDate::parse(text) else { return Ok(None) };
+        let order = self.order.or(is_dotted(text).then_some(DateOrder::Dmy)).filter(|_| !parsed.is_explicit);
         let chosen = match order {
-            Some(order) => spelled.readings.iter().find(|(read_as, _)| *read_as == order),
-            None => spelled.readings.first().filter(|_| spelled.is_unambiguous()),
+            Some(order) => parsed.candidates.iter().find(|(read_as, _)| *read_as == order),
+            None => parsed.candidates.first().filter(|_| parsed.is_unambiguous()),
         };
         let Some((_, date)) = chosen else {
             let text = quote(text);
             let option = |(order, date): &(DateOrder, Date)| {
                 format!("{date} (--date-order {})", format!("{order:?}").to_lowercase())
             };
-            let options = spelled.readings.iter().map(option).collect::<Vec<_>>().join(" or ");
+            let options = parsed.candidates.iter().map(option).collect::<Vec<_>>().join(" or ");
             let message = match order {
                 None => format!("{text} could be {options}; pass the option that applies"),
                 Some(_) => {
@@ -187,10 +190,11 @@ impl Values {
             };
             return Err(Error::fatal(line, message));
         };
-        Ok(self.in_zone(spelled.on(*date), spelled.offset))
+        Ok(self.in_zone(parsed.with_date(*date), parsed.offset))
     }
 
-    /// A date in any spelling, also as a number: Unix time, `20240301`, or a spreadsheet's day number.
+    /// Parses a date in any format, including numeric ones: Unix time, `20240301`, or a spreadsheet's day
+    /// number.
     pub(crate) fn instant(&self, line: u64, text: &str) -> Result<Option<Timestamp>, Error> {
         if let Some(date) = self.date(line, text)? {
             return Ok(Some(date));
@@ -212,7 +216,7 @@ impl Values {
             _ if PLAUSIBLE_SECONDS.contains(&whole) => {
                 Timestamp::from_microsecond((number * 1e6).round() as i64).ok()
             }
-            _ => self.fine_unix_time(whole),
+            _ => self.subsecond_unix_time(whole),
         })
     }
 
@@ -224,8 +228,8 @@ impl Values {
         }
     }
 
-    /// Unix time in milli-, micro- or nanoseconds, told apart by its size.
-    pub(crate) fn fine_unix_time(&self, number: u64) -> Option<Timestamp> {
+    /// Parses Unix time in milli-, micro- or nanoseconds, inferring the unit from its magnitude.
+    pub(crate) fn subsecond_unix_time(&self, number: u64) -> Option<Timestamp> {
         let units = [(1_000, "milliseconds"), (1_000_000, "microseconds"), (1_000_000_000, "nanoseconds")];
         let (per_second, unit) =
             units.into_iter().find(|(per, _)| PLAUSIBLE_SECONDS.contains(&(number / per)))?;
@@ -238,14 +242,14 @@ impl Values {
             (Some(offset), _) => offset.to_timestamp(local).ok(),
             (None, Some(zone)) => zone.to_timestamp(local).ok(),
             (None, None) => {
-                self.source.note("times without an offset are read as UTC; --time-zone chooses another zone");
+                self.source.note("times without an offset are read as UTC; use --time-zone to override");
                 Offset::UTC.to_timestamp(local).ok()
             }
         }
     }
 }
 
-/// Whether a date is written like `1.3.2024`, which is day first wherever it is used.
+/// Whether a date is written like `1.3.2024`, a format that always puts the day first.
 fn is_dotted(text: &str) -> bool {
     text.trim_start_matches(|c: char| c.is_ascii_digit()).starts_with('.')
 }

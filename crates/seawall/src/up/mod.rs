@@ -1,13 +1,13 @@
-//! `seawall up`: starts systems, each on a thread and runtime of its own, and keeps them up.
+//! `seawall up`: starts and supervises the systems, each on its own thread and runtime.
 //!
 //! ```text
 //! main thread                        one thread per system
 //! ───────────                        ─────────────────────
-//! configuration, log, data folder
-//! bound sockets, files, clock  ───►  loop { build runtime, start, wait for the end,
-//! signals, ready table         ◄───         shut the runtime down, ask `Restart` }
+//! configuration, log, data directory
+//! bound sockets, files, clock  ───►  loop { build runtime, start, wait for exit,
+//! signals, ready table         ◄───         shut down the runtime, back off }
 //! ```
-//! What outlives a restart stays on the left; everything with a runtime type in it dies with the right.
+//! State that survives a restart lives on the left; anything tied to a runtime is dropped on the right.
 
 mod data;
 mod limits;
@@ -23,7 +23,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use seawall_net::clock::SystemClock;
-use seawall_net::host::{Endpoint, Plants};
+use seawall_net::host::{Endpoint, Failpoints};
 use seawall_net::listeners::Listeners;
 use seawall_policy::Clock;
 use tokio::signal::unix::{Signal, SignalKind, signal};
@@ -31,55 +31,56 @@ use tokio::sync::{mpsc, watch};
 
 use crate::config::Config;
 use crate::exit::Failure;
-pub(crate) use data::seed;
-use supervise::{Event, Shared, Thread};
+pub(crate) use data::random_seed;
+use supervise::{Event, Shared, SystemThread};
 pub(crate) use system::System;
 
-/// Events waiting to be read by the main thread; a system sends two in a normal life.
+/// Capacity of the main thread's event queue. A system normally sends two events.
 const EVENTS_MAX: usize = 64;
 
-/// What is left to a system whose turn to stop comes when the time is over: enough to close idle connections.
+/// Minimum drain time for a system that is stopped after `up.drain` has elapsed; enough to close idle
+/// connections.
 const GRACE_MIN: Duration = Duration::from_millis(500);
 
-/// What the command line said.
+/// The arguments of `seawall up`.
 pub(crate) struct Up {
-    /// None means all.
+    /// Empty means all.
     pub(crate) systems: Vec<System>,
     /// The file named by `--config`.
     pub(crate) file: Option<PathBuf>,
     /// Each `--set`.
     pub(crate) set: Vec<String>,
-    /// The data folder.
+    /// The data directory.
     pub(crate) data: PathBuf,
-    /// Faults to plant.
-    pub(crate) plants: Vec<String>,
-    /// The ready table as JSON.
+    /// Failpoints to enable.
+    pub(crate) failpoints: Vec<String>,
+    /// Print the ready table as JSON.
     pub(crate) json: bool,
 }
 
 impl Up {
-    /// Runs until told to stop.
+    /// Runs until a shutdown signal arrives.
     pub(crate) fn run(self) -> Result<ExitCode, Failure> {
         let config = Config::load(self.file.as_deref(), &self.set)?;
-        logging::start(&config.log)?;
-        warn_of(&config);
+        logging::init(&config.log)?;
+        log_warnings(&config);
         limits::raise_open_files();
-        let plants = Plants::new(&self.plants).map_err(Failure::Usage)?;
-        for plant in &self.plants {
-            tracing::warn!(plant, "a fault was planted on purpose; this is no normal service");
+        let failpoints = Failpoints::new(&self.failpoints).map_err(Failure::Usage)?;
+        for plant in &self.failpoints {
+            tracing::warn!(plant, "failpoint enabled; do not use this process in production");
         }
         data::prepare(&self.data).map_err(Failure::Failed)?;
         let clock: Arc<dyn Clock> = Arc::new(SystemClock::new());
-        let seed = data::seed().map_err(Failure::Failed)?;
+        let seed = data::random_seed().map_err(Failure::Failed)?;
         let discovery = data::discovery(&config, &self.data).map_err(Failure::Failed)?;
-        let places = data::places(&self.data, clock.clone(), seed, &plants, &config.store, &discovery);
+        let storage = data::storage(&self.data, clock.clone(), seed, &failpoints, &config.store, &discovery);
         let shared = Arc::new(Shared {
-            places: places.map_err(Failure::Failed)?,
+            storage: storage.map_err(Failure::Failed)?,
             listeners: Listeners::new(config.exposure()?),
             discovery,
             clock,
             seed,
-            plants,
+            failpoints,
             workers: config.up.workers,
         });
         let mut systems = if self.systems.is_empty() { System::ALL.to_vec() } else { self.systems.clone() };
@@ -89,10 +90,10 @@ impl Up {
             .enable_all()
             .build()
             .map_err(|e| Failure::Failed(format!("cannot start a runtime: {e}")))?;
-        runtime.block_on(self.oversee(systems, config, shared))
+        runtime.block_on(self.supervise_all(systems, config, shared))
     }
 
-    async fn oversee(
+    async fn supervise_all(
         &self,
         systems: Vec<System>,
         config: Config,
@@ -100,15 +101,18 @@ impl Up {
     ) -> Result<ExitCode, Failure> {
         let (drain, clock) = (config.up.drain, shared.clock.clone());
         let mut signals = Signals::listen()?;
-        let (send, mut events) = mpsc::channel(EVENTS_MAX);
-        let live = watch::Sender::new(Arc::new(config));
+        let (events_tx, mut events) = mpsc::channel(EVENTS_MAX);
+        let live_config = watch::Sender::new(Arc::new(config));
         let mut threads = BTreeMap::new();
         for system in &systems {
-            let thread = Thread::start(*system, shared.clone(), live.subscribe(), send.clone())
-                .map_err(|e| Failure::Failed(format!("cannot start a thread for {}: {e}", system.name())))?;
+            let thread =
+                SystemThread::start(*system, shared.clone(), live_config.subscribe(), events_tx.clone())
+                    .map_err(|e| {
+                        Failure::Failed(format!("cannot start a thread for {}: {e}", system.name()))
+                    })?;
             threads.insert(*system, thread);
         }
-        drop(send);
+        drop(events_tx);
 
         let mut ready: BTreeMap<System, Vec<Endpoint>> = BTreeMap::new();
         let mut outcome = Ok(ExitCode::SUCCESS);
@@ -121,84 +125,92 @@ impl Up {
                             table::print(&ready, self.json);
                         }
                     }
-                    Some(Event::CouldNotStart(system, why)) => {
-                        // Its thread is gone; the others are stopped below, and nobody waits for it there.
+                    Some(Event::StartFailed(system, error)) => {
+                        // Its thread has exited, so `stop_all` must not wait for it.
                         threads.remove(&system);
-                        outcome = Err(Failure::Failed(why));
+                        outcome = Err(Failure::Failed(error));
                         break;
                     }
-                    Some(Event::Ended(system)) => {
+                    Some(Event::Stopped(system)) => {
                         threads.remove(&system);
                         if threads.is_empty() { break }
                     }
                     Some(Event::Stuck(system)) => {
                         return Err(Failure::Internal(format!(
-                            "{} did not end within {:?}; ending the process so that a service manager can start it afresh",
+                            "{} did not shut down within {:?}; exiting so that a service manager can \
+                                 restart the process",
                             system.name(), supervise::SHUTDOWN_MAX)));
                     }
                     None => break,
                 },
                 signal = signals.next() => match signal {
-                    Told::Stop => break,
-                    Told::Reload => self.reload(&live),
+                    SignalAction::Stop => break,
+                    SignalAction::Reload => self.reload(&live_config),
                 },
             }
         }
         tokio::select! {
             stopped = stop_all(&mut threads, &mut events, drain, &*clock) => stopped?,
-            () = signals.again() => {
-                return Err(Failure::Failed("told to stop a second time, ended without draining".into()));
+            () = signals.next_stop() => {
+                return Err(Failure::Failed("received a second shutdown signal; exiting without draining".into()));
             }
         }
         outcome
     }
 
-    /// Reads the file again. A bad one is refused whole and the last good one kept.
-    fn reload(&self, live: &watch::Sender<Arc<Config>>) {
+    /// Reloads the configuration. An invalid one is rejected entirely, and the last valid one stays in
+    /// effect.
+    fn reload(&self, live_config: &watch::Sender<Arc<Config>>) {
         match Config::load(self.file.as_deref(), &self.set) {
             Ok(config) => {
-                warn_of(&config);
+                log_warnings(&config);
                 tracing::info!(
-                    "configuration read again; the balancer's routes and policies apply now, all else at the next start"
+                    "configuration reloaded; the balancer's routes and policies apply now, all other \
+                         keys at the next start"
                 );
-                live.send_replace(Arc::new(config));
+                live_config.send_replace(Arc::new(config));
             }
-            Err(bad) => tracing::error!(problems = %bad, "configuration refused, keeping the last good one"),
+            Err(error) => {
+                tracing::error!(problems = %error, "configuration rejected, keeping the last valid one")
+            }
         }
     }
 }
 
-/// What is taken as it is and should be known.
-fn warn_of(config: &Config) {
+/// Logs warnings about policies that are valid but suspicious.
+fn log_warnings(config: &Config) {
     for problem in &config.warnings {
-        tracing::warn!(problem, "a policy may not do what it seems to say");
+        tracing::warn!(problem, "policy may not behave as intended");
     }
 }
 
-/// Stops what serves others last: the systems, then the balancer before them, then the registry. All of them
-/// together have `drain`, and the later ones at least a moment.
+/// Stops dependencies last: first the applications, then the balancer in front of them, then the registry.
+/// All of them share the `drain` period, and each gets at least `GRACE_MIN`.
 async fn stop_all(
-    threads: &mut BTreeMap<System, Thread>,
+    threads: &mut BTreeMap<System, SystemThread>,
     events: &mut mpsc::Receiver<Event>,
     drain: Duration,
     clock: &dyn Clock,
 ) -> Result<(), Failure> {
-    let begun = clock.now();
-    for wave in System::STOP_ORDER {
-        let grace = drain.saturating_sub(clock.now() - begun).max(GRACE_MIN);
-        for system in *wave {
+    let started_at = clock.now();
+    for group in System::STOP_ORDER {
+        let grace = drain.saturating_sub(clock.now() - started_at).max(GRACE_MIN);
+        for system in *group {
             if let Some(thread) = threads.get(system) {
                 thread.stop(grace);
             }
         }
-        while wave.iter().any(|s| threads.contains_key(s)) {
-            // The supervisor itself bounds each run's end, so an event always comes.
+        while group.iter().any(|s| threads.contains_key(s)) {
+            // The supervisor enforces a shutdown deadline, so an event always arrives.
             match events.recv().await {
-                Some(Event::Ended(system) | Event::CouldNotStart(system, _)) => {
+                Some(Event::Stopped(system) | Event::StartFailed(system, _)) => {
                     threads.remove(&system);
                 }
                 Some(Event::Stuck(system)) => {
-                    return Err(Failure::Internal(format!("{} did not end when asked to", system.name())));
+                    return Err(Failure::Internal(format!(
+                        "{} did not shut down when requested",
+                        system.name()
+                    )));
                 }
                 Some(Event::Started(..)) => {}
                 None => return Ok(()),
@@ -208,8 +220,8 @@ async fn stop_all(
     Ok(())
 }
 
-/// What the operator asked for by signal.
-enum Told {
+/// The action that a signal requests.
+enum SignalAction {
     Stop,
     Reload,
 }
@@ -231,16 +243,16 @@ impl Signals {
         })
     }
 
-    /// Returns when a stop is asked for, whatever else is.
-    async fn again(&mut self) {
-        while let Told::Reload = self.next().await {}
+    /// Waits for a shutdown signal, ignoring SIGHUP.
+    async fn next_stop(&mut self) {
+        while let SignalAction::Reload = self.next().await {}
     }
 
-    async fn next(&mut self) -> Told {
+    async fn next(&mut self) -> SignalAction {
         tokio::select! {
-            _ = self.terminate.recv() => Told::Stop,
-            _ = self.interrupt.recv() => Told::Stop,
-            _ = self.hangup.recv() => Told::Reload,
+            _ = self.terminate.recv() => SignalAction::Stop,
+            _ = self.interrupt.recv() => SignalAction::Stop,
+            _ = self.hangup.recv() => SignalAction::Reload,
         }
     }
 }

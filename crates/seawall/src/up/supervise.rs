@@ -1,14 +1,14 @@
-//! One system's thread: run it, and when it ends without having been asked to, run it again.
+//! Supervises one system on its own thread, restarting it after a failure or panic.
 //!
-//! A panic costs the panicking system a second, and the others nothing: its sockets stay bound, so the
-//! kernel queues what arrives meanwhile, and its files stay open, so no lock is lost.
+//! A panic costs the affected system about a second and does not affect the others. Its sockets stay bound,
+//! so the kernel queues new connections, and its files stay open, so no lock is lost.
 
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::time::Duration;
 
-use seawall_net::host::{Drained, End, Endpoint, Host, Life, Plants, Running, chain};
+use seawall_net::host::{Drained, End, Endpoint, Failpoints, Host, RestartHistory, Running, chain};
 use seawall_net::listeners::Listeners;
 use seawall_net::process;
 use seawall_net::tasks::{Tasks, panic_text};
@@ -18,61 +18,69 @@ use tokio::runtime::{Builder, Runtime};
 use tokio::sync::{mpsc, watch};
 
 use super::System;
-use super::data::Places;
+use super::data::Storage;
 use crate::config::Config;
 
-/// A runtime that does not end within this is stuck, and the process with it.
+/// If a runtime takes longer than this to shut down, it is considered stuck and the process exits.
 pub(super) const SHUTDOWN_MAX: Duration = Duration::from_secs(2);
 
-/// What every system of the process is lent.
+/// Resources shared by all systems in the process.
 pub(super) struct Shared {
     pub(super) clock: Arc<dyn Clock>,
     pub(super) listeners: Listeners,
-    pub(super) places: Places,
+    pub(super) storage: Storage,
     pub(super) discovery: seawall_cluster::Settings,
     pub(super) seed: u64,
-    pub(super) plants: Plants,
+    pub(super) failpoints: Failpoints,
     pub(super) workers: usize,
 }
 
-/// What the main thread hears.
+/// An event from a supervisor to the main thread.
 pub(super) enum Event {
-    /// It accepts connections.
+    /// The system is accepting connections.
     Started(System, Vec<Endpoint>),
-    /// Its very first start failed, or its place was taken: nothing to keep up.
-    CouldNotStart(System, String),
-    /// It stopped as asked.
-    Ended(System),
-    /// It cannot be ended.
+    /// The first start failed, or another process has taken over. The system is not restarted.
+    StartFailed(System, String),
+    /// The system stopped on request.
+    Stopped(System),
+    /// The system's runtime did not shut down in time.
     Stuck(System),
 }
 
-/// A system's thread, seen from the main thread.
-pub(super) struct Thread {
+/// The main thread's handle to a system's thread.
+pub(super) struct SystemThread {
     stop: watch::Sender<Option<Duration>>,
 }
 
-impl Thread {
+impl SystemThread {
     pub(super) fn start(
         system: System,
         shared: Arc<Shared>,
-        live: watch::Receiver<Arc<Config>>,
+        live_config: watch::Receiver<Arc<Config>>,
         events: mpsc::Sender<Event>,
-    ) -> io::Result<Thread> {
+    ) -> io::Result<SystemThread> {
         let (stop, stopped) = watch::channel(None);
         let metrics = Scope::new(system.name());
-        metrics.show(process::metrics());
-        if system.keeps_files() {
+        metrics.attach(process::metrics());
+        if system.stores_data() {
             let mut store = Registry::default();
-            shared.places.of(system).metrics().register(&mut store);
-            metrics.show(store);
+            shared.storage.for_system(system).metrics().register(&mut store);
+            metrics.attach(store);
         }
-        let supervisor = Supervisor { system, shared, live, events, stopped, life: Life::default(), metrics };
+        let supervisor = Supervisor {
+            system,
+            shared,
+            live_config,
+            events,
+            stopped,
+            history: RestartHistory::default(),
+            metrics,
+        };
         std::thread::Builder::new().name(system.name().into()).spawn(move || supervisor.run())?;
-        Ok(Thread { stop })
+        Ok(SystemThread { stop })
     }
 
-    /// Asks the system to drain within `grace` and not come back.
+    /// Tells the system to drain within `grace` and not restart.
     pub(super) fn stop(&self, grace: Duration) {
         self.stop.send_replace(Some(grace));
     }
@@ -81,10 +89,10 @@ impl Thread {
 struct Supervisor {
     system: System,
     shared: Arc<Shared>,
-    live: watch::Receiver<Arc<Config>>,
+    live_config: watch::Receiver<Arc<Config>>,
     events: mpsc::Sender<Event>,
     stopped: watch::Receiver<Option<Duration>>,
-    life: Life,
+    history: RestartHistory,
     metrics: Scope,
 }
 
@@ -97,34 +105,34 @@ impl Supervisor {
                 Ok(runtime) => runtime,
                 Err(e) => {
                     return self
-                        .tell(Event::CouldNotStart(self.system, format!("cannot start a runtime: {e}")));
+                        .notify(Event::StartFailed(self.system, format!("cannot start a runtime: {e}")));
                 }
             };
-            let end = self.one_life(&runtime, &mut restart, &mut has_started);
+            let end = self.run_once(&runtime, &mut restart, &mut has_started);
             if !self.shut_down(runtime) {
-                return self.tell(Event::Stuck(self.system));
+                return self.notify(Event::Stuck(self.system));
             }
             let why = match end {
                 End::Stopped(Drained { left }) => {
                     tracing::info!(system = self.system.name(), connections_cut = left, "stopped");
-                    return self.tell(Event::Ended(self.system));
+                    return self.notify(Event::Stopped(self.system));
                 }
                 End::Failed(fault) if !has_started || fault.is_final() => {
-                    return self.tell(Event::CouldNotStart(self.system, chain(&fault)));
+                    return self.notify(Event::StartFailed(self.system, chain(&fault)));
                 }
                 End::Failed(fault) => format!("failed: {}", chain(&fault)),
                 End::Panicked { task, message } => format!("panicked in {task}: {message}"),
             };
             let pause = restart.ended(self.shared.clock.now());
-            self.life.note(why.clone());
+            self.history.record_restart(why.clone());
             tracing::error!(
                 system = self.system.name(),
                 why,
                 ?pause,
-                "ended, starting again after the pause"
+                "system failed, restarting after a pause"
             );
-            if !self.pause(pause) {
-                return self.tell(Event::Ended(self.system));
+            if !self.wait_before_restart(pause) {
+                return self.notify(Event::Stopped(self.system));
             }
         }
     }
@@ -137,7 +145,7 @@ impl Supervisor {
             .build()
     }
 
-    fn one_life(&self, runtime: &Runtime, restart: &mut restart::Core, has_started: &mut bool) -> End {
+    fn run_once(&self, runtime: &Runtime, restart: &mut restart::Core, has_started: &mut bool) -> End {
         let tasks = Tasks::new(runtime.handle().clone());
         let host = Host {
             clock: self.shared.clock.clone(),
@@ -145,15 +153,15 @@ impl Supervisor {
             metrics: self.metrics.clone(),
             tasks: tasks.clone(),
             workers: self.shared.workers,
-            seed: self.shared.seed ^ self.life.record().restarts.rotate_left(32),
-            life: self.life.clone(),
-            plants: self.shared.plants.clone(),
+            seed: self.shared.seed ^ self.history.record().restarts.rotate_left(32),
+            life: self.history.clone(),
+            plants: self.shared.failpoints.clone(),
         };
         let mut stopped = self.stopped.clone();
         let start = async {
             tokio::select! {
-                started = self.system.start(host, &self.shared, self.live.clone()) => Some(started),
-                // A start that hangs (a disk, mostly) must not keep the process from stopping.
+                started = self.system.start(host, &self.shared, self.live_config.clone()) => Some(started),
+                // A hung start (usually on disk I/O) must not block shutdown.
                 _ = stopped.wait_for(Option::is_some) => None,
             }
         };
@@ -164,22 +172,22 @@ impl Supervisor {
             Ok(Some(Ok(running))) => {
                 *has_started = true;
                 restart.started(self.shared.clock.now());
-                self.tell(Event::Started(self.system, running.endpoints.clone()));
-                runtime.block_on(self.until_end(&running))
+                self.notify(Event::Started(self.system, running.endpoints.clone()));
+                runtime.block_on(self.wait_for_exit(&running))
             }
         }
     }
 
-    async fn until_end(&self, running: &Running) -> End {
+    async fn wait_for_exit(&self, running: &Running) -> End {
         let mut stopped = self.stopped.clone();
         let ended = running.ended();
         let mut ended = std::pin::pin!(ended);
         let grace = tokio::select! {
             end = ended.as_mut() => return end,
-            asked = stopped.wait_for(Option::is_some) => asked.ok().and_then(|g| *g).unwrap_or_default(),
+            request = stopped.wait_for(Option::is_some) => request.ok().and_then(|g| *g).unwrap_or_default(),
         };
         running.stop(grace);
-        // A moment beyond the grace period, to say what was left.
+        // Allow one extra second for the system to report the connections it closed.
         match tokio::time::timeout(grace + Duration::from_secs(1), ended).await {
             Ok(End::Stopped(drained)) => End::Stopped(drained),
             Ok(End::Failed(fault)) => {
@@ -190,15 +198,15 @@ impl Supervisor {
         }
     }
 
-    /// True when the runtime ended in time.
+    /// Returns true if the runtime shut down in time.
     fn shut_down(&self, runtime: Runtime) -> bool {
-        let begun = self.shared.clock.now();
+        let started_at = self.shared.clock.now();
         runtime.shutdown_timeout(SHUTDOWN_MAX);
-        self.shared.clock.now() - begun < SHUTDOWN_MAX
+        self.shared.clock.now() - started_at < SHUTDOWN_MAX
     }
 
-    /// False when a stop was asked for meanwhile.
-    fn pause(&self, time: Duration) -> bool {
+    /// Sleeps before a restart. Returns false if a stop is requested meanwhile.
+    fn wait_before_restart(&self, time: Duration) -> bool {
         let Ok(runtime) = Builder::new_current_thread().enable_time().build() else { return false };
         let mut stopped = self.stopped.clone();
         runtime.block_on(async {
@@ -209,8 +217,8 @@ impl Supervisor {
         })
     }
 
-    fn tell(&self, event: Event) {
-        // The main thread is gone only when the process ends.
+    fn notify(&self, event: Event) {
+        // Sending fails only if the main thread is gone, in which case the process is exiting.
         drop(self.events.blocking_send(event));
     }
 }

@@ -1,4 +1,4 @@
-//! The systems this binary can run.
+//! The systems that this binary can run.
 
 use std::sync::Arc;
 
@@ -10,38 +10,37 @@ use tokio::sync::watch;
 use super::supervise::Shared;
 use crate::config::Config;
 
-/// A system, in the order the ready table shows them.
+/// A system. The ready table lists them in this order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
 pub(crate) enum System {
-    /// Service discovery and KV: Consul's API.
+    /// Service discovery and key-value store with the Consul API.
     Registry,
-    /// The L7 balancer.
+    /// L7 load balancer.
     Balancer,
-    /// The URL shortener.
+    /// URL shortener.
     Links,
-    /// Chat: Discord's gateway and REST.
+    /// Chat with the Discord gateway and REST APIs.
     Chat,
-    /// The graph: objects and associations, over RESP and HTTP.
+    /// Graph store of objects and associations, over RESP and HTTP.
     Graph,
-    /// The feed: post, follow, and a ranked home feed.
+    /// Social feed with posts, follows and a ranked home feed.
     Feed,
 }
 
 impl System {
-    /// All of them.
     pub(crate) const ALL: [System; 6] =
         [System::Registry, System::Balancer, System::Links, System::Chat, System::Graph, System::Feed];
 
-    /// In which order they are asked to stop.
+    /// Shutdown order. Systems in the same group stop concurrently.
     pub(super) const STOP_ORDER: &[&[System]] = &[
         &[System::Links, System::Chat, System::Feed],
-        // After who asks it.
+        // After its clients.
         &[System::Graph],
         &[System::Balancer],
         &[System::Registry],
     ];
 
-    /// As on the command line, in metrics and logs.
+    /// The name used on the command line, in metrics and in logs.
     pub(crate) fn name(self) -> &'static str {
         match self {
             System::Registry => "registry",
@@ -53,13 +52,13 @@ impl System {
         }
     }
 
-    /// Whether it keeps data of its own in the data folder.
-    pub(super) fn keeps_files(self) -> bool {
+    /// Whether the system stores its own data in the data directory.
+    pub(super) fn stores_data(self) -> bool {
         !matches!(self, System::Balancer)
     }
 
-    /// Where its own pages are.
-    pub(crate) fn pages(self, config: &Config) -> std::net::SocketAddr {
+    /// The address of the system's operational endpoints, such as `/-/ready`.
+    pub(crate) fn ops_addr(self, config: &Config) -> std::net::SocketAddr {
         match self {
             System::Registry => config.registry.listen,
             System::Balancer => config.balancer.admin.listen,
@@ -74,59 +73,66 @@ impl System {
         self,
         host: Host,
         shared: &Shared,
-        live: watch::Receiver<Arc<Config>>,
+        live_config: watch::Receiver<Arc<Config>>,
     ) -> Result<Running, Fault> {
-        let now = live.borrow().clone();
+        let current = live_config.borrow().clone();
         match self {
             System::Registry => {
-                let deps = deps(self, host, shared, live, |c| c.registry.clone());
-                seawall_registry::start(now.registry.clone(), deps).await.map_err(|e| Fault::new(chain(&e)))
+                let deps = deps(self, host, shared, live_config, |c| c.registry.clone());
+                seawall_registry::start(current.registry.clone(), deps)
+                    .await
+                    .map_err(|e| Fault::new(chain(&e)))
             }
             System::Balancer => {
-                let deps = deps(self, host, shared, live, |c| c.balancer.clone());
-                seawall_balancer::start(now.balancer.clone(), deps).await
+                let deps = deps(self, host, shared, live_config, |c| c.balancer.clone());
+                seawall_balancer::start(current.balancer.clone(), deps).await
             }
             System::Links => {
-                let deps = deps(self, host, shared, live, |c| c.links.clone());
-                seawall_links::start(now.links.clone(), deps).await
+                let deps = deps(self, host, shared, live_config, |c| c.links.clone());
+                seawall_links::start(current.links.clone(), deps).await
             }
             System::Chat => {
-                let deps = deps(self, host, shared, live, |c| c.chat.clone());
-                seawall_chat::start(now.chat.clone(), deps).await
+                let deps = deps(self, host, shared, live_config, |c| c.chat.clone());
+                seawall_chat::start(current.chat.clone(), deps).await
             }
             System::Graph => {
-                let deps = deps(self, host, shared, live, |c| c.graph.clone());
-                seawall_graph::start(now.graph.clone(), deps).await
+                let deps = deps(self, host, shared, live_config, |c| c.graph.clone());
+                seawall_graph::start(current.graph.clone(), deps).await
             }
             System::Feed => {
-                let deps = deps(self, host, shared, live, |c| c.feed.clone());
-                seawall_feed::start(now.feed.clone(), deps).await
+                let deps = deps(self, host, shared, live_config, |c| c.feed.clone());
+                seawall_feed::start(current.feed.clone(), deps).await
             }
         }
     }
 }
 
-/// A system's dependencies; it sees its own section of the live configuration only.
+/// Builds a system's dependencies. The system sees only its own section of the live configuration.
 fn deps<C: PartialEq + Send + Sync + 'static>(
     system: System,
     host: Host,
     shared: &Shared,
-    mut live: watch::Receiver<Arc<Config>>,
+    mut live_config: watch::Receiver<Arc<Config>>,
     section: impl Fn(&Config) -> C + Send + 'static,
 ) -> Deps<C> {
-    let first = Arc::new(section(&live.borrow_and_update()));
-    let (send, config) = watch::channel(first);
-    host.tasks.vital("config", async move {
-        while live.changed().await.is_ok() {
-            let next = section(&live.borrow_and_update());
-            send.send_if_modified(|now| {
-                let changed = **now != next;
+    let initial = Arc::new(section(&live_config.borrow_and_update()));
+    let (config_tx, config) = watch::channel(initial);
+    host.tasks.critical("config", async move {
+        while live_config.changed().await.is_ok() {
+            let next = section(&live_config.borrow_and_update());
+            config_tx.send_if_modified(|current| {
+                let changed = **current != next;
                 if changed {
-                    *now = Arc::new(next);
+                    *current = Arc::new(next);
                 }
                 changed
             });
         }
     });
-    Deps { host, files: shared.places.of(system).clone(), discovery: shared.discovery.clone(), config }
+    Deps {
+        host,
+        files: shared.storage.for_system(system).clone(),
+        discovery: shared.discovery.clone(),
+        config,
+    }
 }

@@ -1,4 +1,4 @@
-//! The ready table: what runs, where, and one command to try.
+//! Prints the ready table at startup: each endpoint, its address and an example command.
 
 use std::collections::BTreeMap;
 
@@ -20,11 +20,11 @@ pub(super) fn print(ready: &BTreeMap<System, Vec<Endpoint>>, json: bool) {
             [system.name().to_owned(), e.what.to_owned(), e.addr.to_string(), e.try_it.clone()]
         })
         .collect();
-    let head = ["system", "serves", "address", "try"].map(str::to_owned);
-    let width = |column: usize| rows.iter().chain([&head]).map(|r| r[column].len()).max().unwrap_or(0);
+    let header = ["system", "serves", "address", "try"].map(str::to_owned);
+    let width = |column: usize| rows.iter().chain([&header]).map(|r| r[column].len()).max().unwrap_or(0);
     let (a, b, c) = (width(0), width(1), width(2));
-    for [system, what, addr, try_it] in std::iter::once(&head).chain(&rows) {
-        println!("{system:<a$}  {what:<b$}  {addr:<c$}  {try_it}");
+    for [system, role, addr, try_it] in std::iter::once(&header).chain(&rows) {
+        println!("{system:<a$}  {role:<b$}  {addr:<c$}  {try_it}");
     }
 }
 

@@ -1,16 +1,16 @@
-//! Who may write, who may read the files, and what output reveals.
+//! Access control: write authorization, file permissions, and password redaction in output.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
-use crate::fleet::{Site, eventually, request, seawall};
+use crate::harness::{Site, eventually, request, seawall};
 
 const JSON: &str = "Content-Type: application/json";
 const LINK: &[u8] = br#"{"url":"https://example.com/pricing"}"#;
 
 #[test]
-fn writes_through_a_proxy_need_the_token_on_every_port() {
+fn proxied_writes_require_token_on_every_port() {
     let dir = tempfile::tempdir().unwrap();
     let site = Site::new(dir.path());
     let tokens = dir.path().join("tokens");
@@ -46,17 +46,17 @@ fn writes_through_a_proxy_need_the_token_on_every_port() {
 }
 
 #[test]
-fn without_tokens_other_machines_may_only_create_links() {
+fn without_tokens_remote_clients_may_only_create_links() {
     let dir = tempfile::tempdir().unwrap();
     let site = Site::new(dir.path());
     let mut up = site.up(&["registry", "balancer", "links"]);
-    up.ready(&[site.registry, site.admin, site.links]);
-    site.until_routed();
+    up.wait_ready(&[site.registry, site.admin, site.links]);
+    site.wait_until_routed();
     let code = site.shorten("https://example.com/");
     for header in ["X-Forwarded-For: 192.0.2.1", "Origin: https://other.example"] {
         let path = format!("/api/v1/links/{code}");
-        let refused = request(site.balancer, "DELETE", &path, "links.localhost", &[header], b"");
-        assert!(refused.status == 401 && refused.text().contains("exposure.token_file"), "{header}");
+        let response = request(site.balancer, "DELETE", &path, "links.localhost", &[header], b"");
+        assert!(response.status == 401 && response.text().contains("exposure.token_file"), "{header}");
     }
     assert!(site.follow(&code).is_some());
     let post = |path| {
@@ -78,7 +78,7 @@ fn accessible_to_others(path: &Path) -> Vec<PathBuf> {
 }
 
 #[test]
-fn the_data_directory_is_private_also_after_an_upgrade() {
+fn data_directory_is_private_even_after_upgrade() {
     let dir = tempfile::tempdir().unwrap();
     let (site, data) = (Site::new(dir.path()), dir.path().join("data"));
     let open_up = || {
@@ -93,7 +93,7 @@ fn the_data_directory_is_private_also_after_an_upgrade() {
 
     open_up();
     let mut up = site.up(&["registry"]);
-    up.ready(&[site.registry]);
+    up.wait_ready(&[site.registry]);
     assert_eq!(accessible_to_others(&data), Vec::<PathBuf>::new());
     drop(up);
 
@@ -106,7 +106,7 @@ fn the_data_directory_is_private_also_after_an_upgrade() {
 }
 
 #[test]
-fn no_error_repeats_a_password() {
+fn errors_redact_passwords() {
     let url = "postgres://app:hunter2@127.0.0.1:1/db";
     for args in [
         &["store", "verify", url][..],
@@ -122,7 +122,7 @@ fn no_error_repeats_a_password() {
 }
 
 #[test]
-fn every_key_that_a_message_or_document_names_exists() {
+fn config_keys_in_messages_and_docs_exist() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
     let config: serde_json::Value =
         serde_json::from_slice(&seawall(&["config", "show", "--json"]).stdout).unwrap();
@@ -195,7 +195,8 @@ fn looks_like_a_key(word: &str, config: &serde_json::Value) -> bool {
         })
 }
 
-/// Any name is accepted below a list, an empty table or a preset's name, whose keys the defaults do not show.
+/// Accepts any name below a list, an empty table or a preset name, because the defaults do not show those
+/// keys.
 fn exists(key: &str, config: &serde_json::Value) -> bool {
     let step = |value: &'_ serde_json::Value, name: &str| match value.as_object() {
         Some(table) if !table.is_empty() => table.get(name).cloned(),

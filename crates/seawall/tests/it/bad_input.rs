@@ -3,10 +3,10 @@ use std::net::TcpListener;
 
 use seawall_testkit::http::blocking::send;
 
-use crate::fleet::{Site, request, seawall};
+use crate::harness::{Site, request, seawall};
 
 #[test]
-fn bad_requests_get_a_clear_answer_and_store_nothing() {
+fn bad_requests_get_clear_errors_and_store_nothing() {
     let dir = tempfile::tempdir().unwrap();
     let site = Site::new(dir.path());
     let up = site.up_all(&[]);
@@ -14,7 +14,7 @@ fn bad_requests_get_a_clear_answer_and_store_nothing() {
     let api = "/api/v1/links";
     let post = |body: &[u8]| request(site.balancer, "POST", api, "links.localhost", &[], body);
     assert_eq!(post(taken.as_bytes()).status, 201);
-    let before = count(&site);
+    let before = link_count(&site);
     let large = format!(r#"{{"url":"https://example.org/{}"}}"#, "x".repeat(1 << 20));
     for (body, status, code) in [
         ("{", 400, "bad_json"),
@@ -31,63 +31,66 @@ fn bad_requests_get_a_clear_answer_and_store_nothing() {
         (taken, 409, "alias_taken"),
         (&large, 413, "body_too_large"),
     ] {
-        let answer = post(body.as_bytes());
-        let shown = &body[..body.len().min(80)];
+        let response = post(body.as_bytes());
+        let preview = &body[..body.len().min(80)];
         assert_eq!(
-            (answer.status, answer.json()["error"]["code"].as_str()),
+            (response.status, response.json()["error"]["code"].as_str()),
             (status, Some(code)),
-            "{shown}: {}",
-            answer.text()
+            "{preview}: {}",
+            response.text()
         );
-        assert!(answer.json()["error"]["message"].as_str().unwrap().len() > 10, "{shown}");
+        assert!(response.json()["error"]["message"].as_str().unwrap().len() > 10, "{preview}");
     }
     let mut headers = format!("GET /{api} HTTP/1.1\r\nHost: links.localhost\r\n");
     for i in 0..10_000 {
         headers.push_str(&format!("X-{i}: y\r\n"));
     }
     for addr in [site.links, site.balancer, site.registry] {
-        let answer = send(addr, format!("{headers}\r\n").as_bytes(), true);
-        assert_eq!((answer.status, answer.json()["error"]["code"].as_str()), (431, Some("head_too_large")));
-    }
-    let half =
-        format!("POST {api} HTTP/1.1\r\nHost: links.localhost\r\nContent-Length: 40\r\n\r\n{{\"url\":");
-    for addr in [site.links, site.balancer] {
-        let answer = send(addr, half.as_bytes(), true);
+        let response = send(addr, format!("{headers}\r\n").as_bytes(), true);
         assert_eq!(
-            (answer.status, answer.json()["error"]["code"].as_str()),
-            (400, Some("incomplete_body")),
-            "{}",
-            answer.text()
+            (response.status, response.json()["error"]["code"].as_str()),
+            (431, Some("head_too_large"))
         );
     }
-    assert_eq!(count(&site), before, "something was stored");
+    let truncated =
+        format!("POST {api} HTTP/1.1\r\nHost: links.localhost\r\nContent-Length: 40\r\n\r\n{{\"url\":");
+    for addr in [site.links, site.balancer] {
+        let response = send(addr, truncated.as_bytes(), true);
+        assert_eq!(
+            (response.status, response.json()["error"]["code"].as_str()),
+            (400, Some("incomplete_body")),
+            "{}",
+            response.text()
+        );
+    }
+    assert_eq!(link_count(&site), before, "something was stored");
     let rss_kib = resident_kib(up.process.pid());
     assert!(rss_kib < 300 * 1024, "{rss_kib} KiB resident after bad input");
 }
 
 #[test]
-fn a_taken_port_says_by_whom_and_what_to_do() {
+fn port_in_use_error_names_owner_and_fix() {
     let dir = tempfile::tempdir().unwrap();
     let site = Site::new(dir.path());
     let _up = site.up_all(&[]);
-    let second = Site { folder: dir.path().join("second"), ..site.clone() };
-    fs::create_dir(&second.folder).unwrap();
-    let mut refused = second.up(&["links"]);
-    assert_eq!(refused.ended(), Some(1));
-    let said = refused.log();
-    let line = said.lines().find(|l| l.starts_with("seawall: ")).unwrap();
+    let second = Site { dir: dir.path().join("second"), ..site.clone() };
+    fs::create_dir(&second.dir).unwrap();
+    let mut failed = second.up(&["links"]);
+    assert_eq!(failed.wait_exit(), Some(1));
+    let stderr = failed.log();
+    let line = stderr.lines().find(|l| l.starts_with("seawall: ")).unwrap();
     assert!(line.contains("another seawall") && line.contains("--set links.listen="), "{line}");
 
     let holder = TcpListener::bind("127.0.0.1:0").unwrap();
-    let foreign = Site { links: holder.local_addr().unwrap(), folder: dir.path().join("third"), ..site };
-    fs::create_dir(&foreign.folder).unwrap();
-    let mut refused = foreign.up(&["links"]);
-    assert_eq!(refused.ended(), Some(1));
-    assert!(refused.log().contains("another process"), "{}", refused.log());
+    let foreign = Site { links: holder.local_addr().unwrap(), dir: dir.path().join("third"), ..site };
+    fs::create_dir(&foreign.dir).unwrap();
+    let mut failed = foreign.up(&["links"]);
+    assert_eq!(failed.wait_exit(), Some(1));
+    assert!(failed.log().contains("another process"), "{}", failed.log());
 }
 
 #[test]
-fn a_bad_data_folder_costs_one_line_and_exit_1() {
+fn bad_data_directory_exits_1_with_one_line() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("file");
     fs::write(&file, "").unwrap();
@@ -97,21 +100,21 @@ fn a_bad_data_folder_costs_one_line_and_exit_1() {
     for (data, word) in [(file.join("below"), "--data DIR"), (newer, "newer seawall")] {
         let output =
             seawall(&["up", "links", "--data", data.to_str().unwrap(), "--set", "links.listen=127.0.0.1:0"]);
-        let said = String::from_utf8_lossy(&output.stderr);
-        assert_eq!(output.status.code(), Some(1), "{said}");
-        let lines: Vec<&str> = said.lines().filter(|l| l.starts_with("seawall: ")).collect();
-        assert!(lines.len() == 1 && lines[0].contains(word), "{said}");
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        assert_eq!(output.status.code(), Some(1), "{stderr}");
+        let lines: Vec<&str> = stderr.lines().filter(|l| l.starts_with("seawall: ")).collect();
+        assert!(lines.len() == 1 && lines[0].contains(word), "{stderr}");
     }
 }
 
 #[test]
-fn a_newer_store_file_is_refused_in_one_line() {
+fn newer_store_file_is_rejected_in_one_line() {
     let dir = tempfile::tempdir().unwrap();
     let site = Site::new(dir.path());
     let mut up = site.up(&["links"]);
-    up.ready(&[site.links]);
+    up.wait_ready(&[site.links]);
     up.process.terminate().unwrap();
-    assert_eq!(up.ended(), Some(0));
+    assert_eq!(up.wait_exit(), Some(0));
     drop(up);
     // The file format's version is SQLite's user_version, at bytes 60 to 63 of the header (big endian).
     let file = fs::read_dir(dir.path().join("data"))
@@ -122,17 +125,17 @@ fn a_newer_store_file_is_refused_in_one_line() {
     let mut bytes = fs::read(&file).unwrap();
     bytes[60..64].copy_from_slice(&99_u32.to_be_bytes());
     fs::write(&file, bytes).unwrap();
-    let mut refused = site.up(&["links"]);
-    assert_eq!(refused.ended(), Some(1), "{}", refused.log());
-    let said = refused.log();
+    let mut failed = site.up(&["links"]);
+    assert_eq!(failed.wait_exit(), Some(1), "{}", failed.log());
+    let stderr = failed.log();
     assert!(
-        said.lines().any(|l| l.starts_with("seawall: ") && l.contains("99") && l.contains("newer")),
-        "{said}"
+        stderr.lines().any(|l| l.starts_with("seawall: ") && l.contains("99") && l.contains("newer")),
+        "{stderr}"
     );
 }
 
 #[test]
-fn an_exposed_address_needs_consent() {
+fn non_loopback_address_requires_opt_in() {
     let dir = tempfile::tempdir().unwrap();
     let data = dir.path().to_str().unwrap();
     let output = seawall(&["up", "links", "--data", data, "--set", "links.listen=192.0.2.1:7010"]);
@@ -151,7 +154,7 @@ fn an_exposed_address_needs_consent() {
     assert!(String::from_utf8_lossy(&output.stderr).contains("exposure.token_file"));
 }
 
-fn count(site: &Site) -> usize {
+fn link_count(site: &Site) -> usize {
     let page = request(site.links, "GET", "/api/v1/links?limit=1000", "x", &[], b"");
     page.json()["links"].as_array().unwrap().len()
 }

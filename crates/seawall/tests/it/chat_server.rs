@@ -1,4 +1,4 @@
-//! A chat server for tests of what speaks to it: started as a user starts it, spoken to by our own command line.
+//! Fixture that starts `seawall up chat` and drives it through the `seawall chat` CLI.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -6,27 +6,27 @@ use std::process::{Command, Output, Stdio};
 
 use serde_json::Value;
 
-use crate::fleet::{CHAT_UNSHED, Site, Up, binary};
+use crate::harness::{CHAT_NO_SHEDDING, Site, UpProcess, binary};
 
 /// A running `seawall up chat`.
-pub(crate) struct Chat {
+pub(crate) struct ChatServer {
     pub(crate) addr: SocketAddr,
-    _up: Up,
+    _up: UpProcess,
 }
 
-impl Chat {
-    pub(crate) fn start(folder: &Path) -> Chat {
-        Chat::start_with(folder, &[])
+impl ChatServer {
+    pub(crate) fn start(dir: &Path) -> ChatServer {
+        ChatServer::start_with(dir, &[])
     }
 
-    pub(crate) fn start_with(folder: &Path, args: &[&str]) -> Chat {
-        let site = Site::new(folder);
-        let mut up = site.up(&[&CHAT_UNSHED, args].concat());
-        up.ready(&[site.chat]);
-        Chat { addr: site.chat, _up: up }
+    pub(crate) fn start_with(dir: &Path, args: &[&str]) -> ChatServer {
+        let site = Site::new(dir);
+        let mut up = site.up(&[&CHAT_NO_SHEDDING, args].concat());
+        up.wait_ready(&[site.chat]);
+        ChatServer { addr: site.chat, _up: up }
     }
 
-    /// `seawall chat ARGS`, speaking with a token where one is given.
+    /// Builds `seawall chat ARGS`, authenticated with `token` if given.
     pub(crate) fn command(&self, token: Option<&str>, args: &[&str]) -> Command {
         let mut command = Command::new(binary());
         command.args(["chat", "--addr", &self.addr.to_string()]).args(args).stdin(Stdio::null());
@@ -41,22 +41,22 @@ impl Chat {
         self.command(token, args).output().unwrap()
     }
 
-    /// What a command prints as JSON; each line of it.
+    /// Runs a command with `--json` and parses each output line.
     pub(crate) fn json(&self, token: Option<&str>, args: &[&str]) -> Vec<Value> {
         let output = self.run(token, &[&["--json"], args].concat());
         assert!(output.status.success(), "{args:?}: {}", String::from_utf8_lossy(&output.stderr));
         String::from_utf8(output.stdout).unwrap().lines().map(|l| serde_json::from_str(l).unwrap()).collect()
     }
 
-    /// A new user's token.
+    /// Creates a user and returns the token.
     pub(crate) fn user(&self, name: &str) -> String {
         string(&self.json(None, &["user", "create", name])[0]["token"])
     }
 
-    /// A new guild of a user's: its id and that of its channel.
+    /// Creates a guild and returns its id and the id of its channel.
     pub(crate) fn guild(&self, name: &str, owner: &str) -> (String, String) {
-        let made = &self.json(None, &["guild", "create", name, "--owner", owner])[0];
-        (string(&made["id"]), string(&made["channels"][0]["id"]))
+        let guild = &self.json(None, &["guild", "create", name, "--owner", owner])[0];
+        (string(&guild["id"]), string(&guild["channels"][0]["id"]))
     }
 
     /// The gateway session of a user; panics when there is not exactly one.
@@ -69,5 +69,5 @@ impl Chat {
 }
 
 pub(crate) fn string(value: &Value) -> String {
-    value.as_str().unwrap_or_else(|| panic!("no text: {value}")).to_owned()
+    value.as_str().unwrap_or_else(|| panic!("not a string: {value}")).to_owned()
 }

@@ -1,17 +1,17 @@
-//! Clients written for Consul, unchanged, against our registry.
+//! Runs unmodified Consul clients against the registry.
 
-use crate::fleet::Site;
+use crate::harness::Site;
 use crate::python;
 
-/// As published.
+/// The release from PyPI, unmodified.
 const PACKAGE: &str = "py-consul==1.8.0";
 
 #[test]
-fn a_stock_python_client_registers_watches_and_keeps_keys() {
+fn py_consul_registers_watches_and_stores_keys() {
     let dir = tempfile::tempdir().unwrap();
     let site = Site::new(dir.path());
     let mut up = site.up(&["registry"]);
-    up.ready(&[site.registry]);
-    let said = python::run("py_consul.py", PACKAGE, &[&site.registry.port().to_string()]);
-    assert_eq!(said, "all is as a Consul client expects");
+    up.wait_ready(&[site.registry]);
+    let output = python::run("py_consul.py", PACKAGE, &[&site.registry.port().to_string()]);
+    assert_eq!(output, "all is as a Consul client expects");
 }

@@ -1,26 +1,26 @@
-//! Clients written for Discord, unchanged, against our chat.
+//! Runs unmodified Discord clients against chat.
 
-use crate::chat_server::{Chat, string};
-use crate::fleet::{CHAT_UNSHED, Site};
+use crate::chat_server::{ChatServer, string};
+use crate::harness::{CHAT_NO_SHEDDING, Site};
 use crate::python;
 
-/// As published.
+/// The release from PyPI, unmodified.
 const PACKAGE: &str = "discord.py==2.7.1";
 
 #[test]
-fn discord_py_talks_is_cut_off_four_ways_and_misses_nothing() {
+fn discord_py_misses_nothing_across_four_disconnect_modes() {
     let dir = tempfile::tempdir().unwrap();
     let site = Site::new(dir.path());
-    let mut up = site.up(&CHAT_UNSHED);
-    up.ready(&[site.chat]);
-    let said = python::run("discord_py.py", PACKAGE, &[&site.chat.to_string()]);
-    assert_eq!(said, "all is as a Discord client expects");
+    let mut up = site.up(&CHAT_NO_SHEDDING);
+    up.wait_ready(&[site.chat]);
+    let output = python::run("discord_py.py", PACKAGE, &[&site.chat.to_string()]);
+    assert_eq!(output, "all is as a Discord client expects");
 }
 
 #[test]
 fn hikari_logs_in_and_parses_every_response_and_event() {
     let dir = tempfile::tempdir().unwrap();
-    let chat = Chat::start(dir.path());
+    let chat = ChatServer::start(dir.path());
     let token = string(&chat.json(None, &["bot", "create", "tested"])[0]["token"]);
     let member = string(&chat.json(None, &["user", "create", "member"])[0]["user"]["id"]);
     let (guild, _) = chat.guild("the guild", "tested");

@@ -1,4 +1,4 @@
-//! The discovery client against a real registry: live, gone, and never there.
+//! Tests the discovery client against a real registry that is running, killed, or never reachable.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -10,7 +10,7 @@ use seawall_cluster::{Discovery, Freshness, Registration, Settings, Snapshot};
 use seawall_net::host::Host;
 use tokio::time::timeout;
 
-use crate::fleet::{HANG, Site};
+use crate::harness::{HANG, Site};
 
 fn host() -> Host {
     Host { seed: 7, ..seawall_testkit::host("test") }
@@ -33,73 +33,77 @@ fn registration(id: &str, port: u16) -> Registration {
     }
 }
 
-async fn until(
+async fn wait_until(
     watch: &mut tokio::sync::watch::Receiver<Snapshot>,
-    what: &str,
-    holds: impl Fn(&Snapshot) -> bool,
+    description: &str,
+    condition: impl Fn(&Snapshot) -> bool,
 ) -> Snapshot {
-    if let Ok(snapshot) = timeout(HANG, watch.wait_for(holds)).await {
+    if let Ok(snapshot) = timeout(HANG, watch.wait_for(condition)).await {
         return snapshot.unwrap().clone();
     }
-    panic!("waited until {what}; it is {:?}", *watch.borrow())
+    panic!("timed out waiting until {description}; last snapshot: {:?}", *watch.borrow())
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn instances_come_go_and_outlive_the_registry() {
+async fn watch_tracks_instances_and_survives_registry_restart() {
     let dir = tempfile::tempdir().unwrap();
     let site = Site::new(dir.path());
     let cache = dir.path().join("cache");
     let mut up = tokio::task::block_in_place(|| {
         let mut up = site.up(&["registry"]);
-        std::thread::scope(|s| s.spawn(|| up.ready(&[site.registry])).join().unwrap());
+        std::thread::scope(|s| s.spawn(|| up.wait_ready(&[site.registry])).join().unwrap());
         up
     });
 
     let watcher = host();
     let discovery = Discovery::start(settings(site.registry, &cache, |_| {}), &watcher);
     let mut web = discovery.watch("web");
-    let empty = until(&mut web, "the registry has spoken", |s| s.freshness == Freshness::Fresh).await;
-    assert!(empty.instances.is_empty(), "nobody offers it, and that is known");
+    let empty = wait_until(&mut web, "the registry responds", |s| s.freshness == Freshness::Fresh).await;
+    assert!(empty.instances.is_empty(), "the service is known to have no instances");
 
     let (one, two) = (host(), host());
     Discovery::start(settings(site.registry, &cache, |_| {}), &one).register(registration("web-1", 7001));
     Discovery::start(settings(site.registry, &cache, |_| {}), &two).register(registration("web-2", 7002));
-    let both = until(&mut web, "both are there", |s| s.instances.len() == 2).await;
+    let both = wait_until(&mut web, "both instances are listed", |s| s.instances.len() == 2).await;
     assert_eq!(both.instances[0].id, "web-1");
     assert_eq!((both.instances[1].addr.port(), both.instances[1].meta["zone"].as_str()), (7002, "a"));
 
-    // One leaves properly: known at once, long before its TTL.
+    // A graceful shutdown deregisters at once, long before the TTL.
     two.tasks.stop(Duration::from_secs(2));
-    until(&mut web, "one has left", |s| s.instances.len() == 1).await;
+    wait_until(&mut web, "one has left", |s| s.instances.len() == 1).await;
 
-    // The registry dies: the list stays, marked.
+    // When the registry dies, the list is kept and marked as cached.
     up.process.kill().unwrap();
-    let kept =
-        until(&mut web, "the loss is marked", |s| matches!(s.freshness, Freshness::Cached { .. })).await;
-    assert_eq!(kept.instances.len(), 1);
+    let cached = wait_until(&mut web, "the list is marked as cached", |s| {
+        matches!(s.freshness, Freshness::Cached { .. })
+    })
+    .await;
+    assert_eq!(cached.instances.len(), 1);
 
-    // A process that starts now finds it on disk.
-    let late = host();
-    let mut cold = Discovery::start(settings(site.registry, &cache, |_| {}), &late).watch("web");
+    // A process that starts now reads the list from disk.
+    let new_host = host();
+    let mut cold = Discovery::start(settings(site.registry, &cache, |_| {}), &new_host).watch("web");
     let found =
-        until(&mut cold, "the file was read", |s| matches!(s.freshness, Freshness::Cached { .. })).await;
+        wait_until(&mut cold, "the cache file is read", |s| matches!(s.freshness, Freshness::Cached { .. }))
+            .await;
     assert_eq!(found.instances.len(), 1);
 
-    // The registry comes back with its data; the survivor keeps passing and everyone is fresh again.
+    // The registry restarts with its data: the surviving instance keeps passing and the list is fresh again.
     drop(up);
-    let mut again = tokio::task::block_in_place(|| site.up(&["registry"]));
-    let back =
-        until(&mut web, "it is fresh again", |s| s.freshness == Freshness::Fresh && s.instances.len() == 1)
-            .await;
-    assert_eq!(back.instances[0].id, "web-1");
-    again.process.kill().unwrap();
+    let mut restarted = tokio::task::block_in_place(|| site.up(&["registry"]));
+    let recovered = wait_until(&mut web, "the list is fresh again", |s| {
+        s.freshness == Freshness::Fresh && s.instances.len() == 1
+    })
+    .await;
+    assert_eq!(recovered.instances[0].id, "web-1");
+    restarted.process.kill().unwrap();
 }
 
 #[tokio::test]
-async fn without_registry_and_cache_the_static_list_holds_and_nothing_is_told_from_none() {
+async fn without_registry_or_cache_services_are_static_or_unknown() {
     let dir = tempfile::tempdir().unwrap();
-    let nobody = Site::new(dir.path()).registry;
-    let fixed = settings(nobody, dir.path(), |c| {
+    let unreachable = Site::new(dir.path()).registry;
+    let fixed = settings(unreachable, dir.path(), |c| {
         c.fixed.insert("web".into(), vec![SocketAddr::from(([127, 0, 0, 1], 9))]);
     });
     let host = host();
@@ -110,9 +114,9 @@ async fn without_registry_and_cache_the_static_list_holds_and_nothing_is_told_fr
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn fail_closed_drops_a_list_that_grew_too_old_and_fail_open_keeps_it() {
+async fn fail_closed_drops_expired_list_and_fail_open_keeps_it() {
     let dir = tempfile::tempdir().unwrap();
-    let nobody = Site::new(dir.path()).registry;
+    let unreachable = Site::new(dir.path()).registry;
     let cache = dir.path().join("cache");
     std::fs::create_dir(&cache).unwrap();
     let instance = r#"{"id":"web-1","addr":"127.0.0.1:7001","weight":1,"tags":[],"meta":{}}"#;
@@ -122,22 +126,25 @@ async fn fail_closed_drops_a_list_that_grew_too_old_and_fail_open_keeps_it() {
     )
     .unwrap();
     let host = host();
-    let watch =
-        |when| Discovery::start(settings(nobody, &cache, |c| c.when_unreachable = when), &host).watch("web");
+    let watch = |mode| {
+        Discovery::start(settings(unreachable, &cache, |c| c.when_unreachable = mode), &host).watch("web")
+    };
     let mut closed = watch(WhenUnreachable::FailClosed);
     let mut open = watch(WhenUnreachable::FailOpen);
-    until(&mut open, "the old list is kept", |s| s.instances.len() == 1).await;
-    until(&mut closed, "the old list was read", |s| {
+    wait_until(&mut open, "the old list is kept", |s| s.instances.len() == 1).await;
+    wait_until(&mut closed, "the old list was read", |s| {
         s.instances.len() == 1 || s.freshness == Freshness::Expired
     })
     .await;
-    until(&mut closed, "it is dropped", |s| s.freshness == Freshness::Expired && s.instances.is_empty())
-        .await;
+    wait_until(&mut closed, "the old list is dropped", |s| {
+        s.freshness == Freshness::Expired && s.instances.is_empty()
+    })
+    .await;
     assert_eq!(open.borrow().instances.len(), 1);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_registry_that_forgot_everything_is_told_again() {
+async fn instance_registers_again_after_registry_loses_its_data() {
     let dir = tempfile::tempdir().unwrap();
     let site = Site::new(dir.path());
     let start = || tokio::task::block_in_place(|| site.up(&["registry"]));
@@ -146,14 +153,17 @@ async fn a_registry_that_forgot_everything_is_told_again() {
     let cache = dir.path().join("cache");
     Discovery::start(settings(site.registry, &cache, |_| {}), &member).register(registration("web-1", 7001));
     let mut web = Discovery::start(settings(site.registry, &cache, |_| {}), &watcher).watch("web");
-    until(&mut web, "it is registered", |s| s.instances.len() == 1).await;
+    wait_until(&mut web, "the instance is registered", |s| s.instances.len() == 1).await;
 
     up.process.kill().unwrap();
-    until(&mut web, "the loss is marked", |s| matches!(s.freshness, Freshness::Cached { .. })).await;
+    wait_until(&mut web, "the list is marked as cached", |s| matches!(s.freshness, Freshness::Cached { .. }))
+        .await;
     drop(up);
     std::fs::remove_dir_all(dir.path().join("data")).unwrap();
-    let mut again = start();
-    until(&mut web, "it is registered again", |s| s.freshness == Freshness::Fresh && s.instances.len() == 1)
-        .await;
-    again.process.kill().unwrap();
+    let mut restarted = start();
+    wait_until(&mut web, "the instance is registered again", |s| {
+        s.freshness == Freshness::Fresh && s.instances.len() == 1
+    })
+    .await;
+    restarted.process.kill().unwrap();
 }

@@ -1,4 +1,4 @@
-//! The feed's pages: in real browser windows, and for who has no JavaScript.
+//! Tests the feed's web pages, in a real browser and without JavaScript.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -7,59 +7,59 @@ use std::time::Duration;
 use seawall_testkit::http::Response;
 use serde_json::json;
 
-use crate::fleet::{Site, Up, eventually, request};
+use crate::harness::{Site, UpProcess, eventually, request};
 use crate::webdriver::{Driver, ENTER, Window};
 
-/// What the posts of a page say, in its order.
-const SAID: &str = ".post .text";
+/// Selects the text of a page's posts, in order.
+const POSTS: &str = ".post .text";
 
-fn start(folder: &Path) -> (Site, Up) {
-    let site = Site::new(folder);
+fn start(dir: &Path) -> (Site, UpProcess) {
+    let site = Site::new(dir);
     let mut up = site.up(&["registry", "graph", "feed", "--set", "feed.shed.steps=[{}]"]);
-    up.ready(&[site.registry, site.graph, site.feed]);
+    up.wait_ready(&[site.registry, site.graph, site.feed]);
     (site, up)
 }
 
-/// Somebody with a browser that knows forms and cookies and nothing else.
-struct Plain {
+/// A client that supports only forms and cookies.
+struct FormClient {
     feed: SocketAddr,
     cookie: String,
 }
 
-impl Plain {
-    /// Signs up; the page they see then.
-    fn new(feed: SocketAddr, handle: &str) -> (Plain, Response) {
-        let mut plain = Plain { feed, cookie: String::new() };
-        let page = plain.send("/signup", &[("handle", handle), ("name", handle)], &[]);
+impl FormClient {
+    /// Signs up and returns the client with the welcome page.
+    fn new(feed: SocketAddr, handle: &str) -> (FormClient, Response) {
+        let mut client = FormClient { feed, cookie: String::new() };
+        let page = client.send("/signup", &[("handle", handle), ("name", handle)], &[]);
         assert_eq!(page.status, 201, "{}", page.text());
         let cookie = page.header("set-cookie").unwrap();
         assert!(cookie.ends_with("; HttpOnly; SameSite=Lax"), "{cookie}");
-        plain.cookie = format!("Cookie: {}", cookie.split(';').next().unwrap());
-        (plain, page)
+        client.cookie = format!("Cookie: {}", cookie.split(';').next().unwrap());
+        (client, page)
     }
 
-    fn get(&self, path: &str, more: &[&str]) -> Response {
-        let headers = [&[&*self.cookie][..], more].concat();
+    fn get(&self, path: &str, extra_headers: &[&str]) -> Response {
+        let headers = [&[&*self.cookie][..], extra_headers].concat();
         let headers: Vec<&str> = headers.into_iter().filter(|header| !header.is_empty()).collect();
         request(self.feed, "GET", path, "feed.example", &headers, b"")
     }
 
-    fn send(&self, path: &str, fields: &[(&str, &str)], more: &[&str]) -> Response {
+    fn send(&self, path: &str, fields: &[(&str, &str)], extra_headers: &[&str]) -> Response {
         let body = url::form_urlencoded::Serializer::new(String::new()).extend_pairs(fields).finish();
-        let kind = "Content-Type: application/x-www-form-urlencoded";
-        let headers = [&[kind, &*self.cookie][..], more].concat();
+        let content_type = "Content-Type: application/x-www-form-urlencoded";
+        let headers = [&[content_type, &*self.cookie][..], extra_headers].concat();
         let headers: Vec<&str> = headers.into_iter().filter(|header| !header.is_empty()).collect();
         request(self.feed, "POST", path, "feed.example", &headers, body.as_bytes())
     }
 
-    /// Presses a button, and is sent to where it leads.
-    fn does(&self, path: &str, fields: &[(&str, &str)]) -> String {
-        let answer = self.send(path, fields, &[]);
-        assert_eq!(answer.status, 303, "{path}: {}", answer.text());
-        answer.header("location").unwrap().to_owned()
+    /// Submits a form and returns the redirect target.
+    fn submit(&self, path: &str, fields: &[(&str, &str)]) -> String {
+        let response = self.send(path, fields, &[]);
+        assert_eq!(response.status, 303, "{path}: {}", response.text());
+        response.header("location").unwrap().to_owned()
     }
 
-    /// The post that a page shows first.
+    /// The id of the first post on a page.
     fn first_post(&self, path: &str) -> String {
         let page = self.get(path, &[]).into_text();
         let id = page.split("class=\"post\" id=\"p").nth(1).and_then(|rest| rest.split('"').next());
@@ -68,168 +68,170 @@ impl Plain {
 }
 
 fn sign_up(window: &Window<'_>, feed: SocketAddr, handle: &str, name: &str) -> String {
-    window.go(&format!("http://{feed}/"));
-    window.write("#signup [name=handle]", handle);
-    window.write("#signup [name=name]", name);
+    window.navigate(&format!("http://{feed}/"));
+    window.type_text("#signup [name=handle]", handle);
+    window.type_text("#signup [name=name]", name);
     window.click("#signup button");
-    window.shows("h1", &format!("Welcome, {name}"));
+    window.wait_for_text("h1", &format!("Welcome, {name}"));
     let token = window.texts("#token")[0].clone();
     window.click(".sheet a.button");
     token
 }
 
-fn say(window: &Window<'_>, text: &str) {
-    window.write(".compose textarea", text);
+fn compose(window: &Window<'_>, text: &str) {
+    window.type_text(".compose textarea", text);
     window.click(".compose button");
 }
 
 #[test]
-fn two_people_meet_in_two_browsers() {
+fn two_users_interact_from_two_browsers() {
     let dir = tempfile::tempdir().unwrap();
     let (site, _up) = start(dir.path());
     let driver = Driver::start(dir.path());
     let ada = driver.open(1280, 800);
     let token = sign_up(&ada, site.feed, "ada", "Ada");
-    ada.shows(".empty", "There is nothing here yet");
-    say(&ada, "hello\nworld");
-    ada.shows(SAID, "hello\nworld");
+    ada.wait_for_text(".empty", "There is nothing here yet");
+    compose(&ada, "hello\nworld");
+    ada.wait_for_text(POSTS, "hello\nworld");
 
     let bob = driver.open(390, 844);
     sign_up(&bob, site.feed, "bob", "Bob");
-    bob.write(".find input", &format!("@Ada{}", ENTER));
-    bob.shows("h1", "Ada");
+    bob.type_text(".find input", &format!("@Ada{}", ENTER));
+    bob.wait_for_text("h1", "Ada");
     bob.click(".towards .button");
-    bob.shows(".towards", "Unfollow");
+    bob.wait_for_text(".towards", "Unfollow");
     bob.click(".brand");
-    bob.shows(SAID, "hello\nworld");
+    bob.wait_for_text(POSTS, "hello\nworld");
 
-    // What comes while he looks is announced, and there when he asks.
+    // A post that arrives while the page is open is announced, and shown on click.
     eventually("the hint appears", || {
-        // Again, because what came in the second in which he looked is no news.
-        say(&ada, "something new");
+        // Post on each attempt: a post from the same second as the page load does not count as new.
+        compose(&ada, "something new");
         std::thread::sleep(Duration::from_millis(500));
         bob.script("return !document.querySelector('#new').hidden") == true
     });
-    bob.shows("#new", "new post");
+    bob.wait_for_text("#new", "new post");
     bob.click("#new");
-    bob.shows(SAID, "something new");
+    bob.wait_for_text(POSTS, "something new");
 
-    // Whoever looks elsewhere keeps no connection, and is told when they come back.
-    let looks = |is: bool| {
-        let hidden =
-            format!("Object.defineProperty(document, 'hidden', {{value: {}, configurable: true}})", !is);
+    // A hidden tab closes its connection and catches up when it becomes visible.
+    let set_visible = |is_visible: bool| {
+        let hidden = format!(
+            "Object.defineProperty(document, 'hidden', {{value: {}, configurable: true}})",
+            !is_visible
+        );
         bob.script(&format!("{hidden}; document.dispatchEvent(new Event('visibilitychange'))"));
     };
-    eventually("he has a place to come back to", || bob.script("return last !== ''") == true);
+    eventually("the page has a last event id", || bob.script("return last !== ''") == true);
     std::thread::sleep(Duration::from_millis(1_100));
-    looks(false);
-    say(&ada, "while nobody looked");
-    ada.shows(SAID, "while nobody looked");
+    set_visible(false);
+    compose(&ada, "while nobody looked");
+    ada.wait_for_text(POSTS, "while nobody looked");
     assert_eq!(bob.script("return document.querySelector('#new').hidden"), true);
-    looks(true);
-    bob.shows("#new", "1 new post");
+    set_visible(true);
+    bob.wait_for_text("#new", "1 new post");
     bob.click("#new");
-    bob.shows(SAID, "while nobody looked");
+    bob.wait_for_text(POSTS, "while nobody looked");
 
-    // One click, another one to change one's mind, and words.
+    // React, undo, react differently, then comment.
     bob.click("[name=reaction][value=like]");
-    bob.shows(".post .chosen", "👍 1");
+    bob.wait_for_text(".post .chosen", "👍 1");
     bob.click(".post .chosen");
-    eventually("it is taken back", || bob.texts(".post .chosen").is_empty());
+    eventually("the reaction is removed", || bob.texts(".post .chosen").is_empty());
     bob.click(".react summary");
     bob.click(".menu [value=love]");
-    bob.shows(".post .chosen", "❤️ 1");
+    bob.wait_for_text(".post .chosen", "❤️ 1");
     bob.click(".post .when");
-    say(&bob, "well said");
-    bob.shows(".comment .text", "well said");
+    compose(&bob, "well said");
+    bob.wait_for_text(".comment .text", "well said");
     ada.click("#notices");
-    eventually("ada is told", || {
+    eventually("ada is notified", || {
         ada.reload();
-        let told = ada.texts(".one").join(" ");
-        ["follows you", "reacted to", "commented on"].iter().all(|what| told.contains(what))
+        let notifications = ada.texts(".one").join(" ");
+        ["follows you", "reacted to", "commented on"].iter().all(|text| notifications.contains(text))
     });
 
-    // The way out, and in again.
-    ada.go(&format!("http://{}/@me", site.feed));
+    // Log out and in again.
+    ada.navigate(&format!("http://{}/@me", site.feed));
     ada.click("form[action='/logout'] button");
-    ada.write("#login [name=token]", "wrong");
+    ada.type_text("#login [name=token]", "wrong");
     ada.click("#login button");
-    ada.shows(".wrong", "not valid");
-    ada.write("#login [name=token]", &token);
+    ada.wait_for_text(".wrong", "not valid");
+    ada.type_text("#login [name=token]", &token);
     ada.click("#login button");
-    ada.shows(SAID, "hello\nworld");
-    assert_eq!(ada.script("return document.cookie"), "", "scripts cannot read it");
+    ada.wait_for_text(POSTS, "hello\nworld");
+    assert_eq!(ada.script("return document.cookie"), "", "scripts cannot read the cookie");
 }
 
 #[test]
-fn what_others_write_is_text_and_never_a_page() {
+fn user_content_is_rendered_as_text_not_html() {
     const SCRIPT: &str = "<script>window.owned = true</script>";
     const IMAGE: &str = "\"><img src=x onerror=\"window.owned = true\">";
     const AREA: &str = "</textarea></title><img src=x onerror=\"window.owned = true\">";
     let dir = tempfile::tempdir().unwrap();
     let (site, _up) = start(dir.path());
-    let (mallory, _) = Plain::new(site.feed, "mallory");
+    let (mallory, _) = FormClient::new(site.feed, "mallory");
     let about = format!("{AREA}{SCRIPT}");
-    mallory.does("/me", &[("name", IMAGE), ("about", &about)]);
+    mallory.submit("/me", &[("name", IMAGE), ("about", &about)]);
     let url = "https://example.org/\"><img/src=x/onerror=window.owned=true>";
-    mallory.does("/post", &[("text", SCRIPT), ("url", url)]);
+    mallory.submit("/post", &[("text", SCRIPT), ("url", url)]);
     let post = mallory.first_post("/@me");
-    mallory.does(&format!("/post/{post}/comment"), &[("text", IMAGE)]);
+    mallory.submit(&format!("/post/{post}/comment"), &[("text", IMAGE)]);
 
     let driver = Driver::start(dir.path());
     let ada = driver.open(1280, 800);
     sign_up(&ada, site.feed, "ada", AREA);
-    let is_harmless = |what: &str| {
+    let assert_no_injection = |page: &str| {
         let bad = "return document.querySelectorAll('main img, main script, body > img').length";
-        assert_eq!(ada.script(bad), 0, "{what}");
-        assert_eq!(ada.script("return window.owned === undefined"), true, "{what}");
+        assert_eq!(ada.script(bad), 0, "{page}");
+        assert_eq!(ada.script("return window.owned === undefined"), true, "{page}");
     };
-    is_harmless("home");
-    ada.go(&format!("http://{}/@mallory", site.feed));
-    ada.shows(".person h1", IMAGE);
-    ada.shows(".person .text", &about);
-    is_harmless("a person");
+    assert_no_injection("home");
+    ada.navigate(&format!("http://{}/@mallory", site.feed));
+    ada.wait_for_text(".person h1", IMAGE);
+    ada.wait_for_text(".person .text", &about);
+    assert_no_injection("a profile");
     ada.click(".towards .button");
     ada.click(".brand");
-    ada.shows(SAID, SCRIPT);
+    ada.wait_for_text(POSTS, SCRIPT);
     let hrefs = ada.script("return [...document.querySelectorAll('.link')].map(a => a.href)");
     assert_eq!(hrefs, json!(["https://example.org/%22%3E%3Cimg/src=x/onerror=window.owned=true%3E"]));
-    is_harmless("home with posts");
+    assert_no_injection("home with posts");
     ada.click(".post .when");
-    ada.shows(".comment .text", IMAGE);
-    is_harmless("a post");
-    // What was refused is shown again, in a field.
+    ada.wait_for_text(".comment .text", IMAGE);
+    assert_no_injection("a post");
+    // Rejected input is echoed back in the form field.
     ada.script("document.querySelector('.compose textarea').maxLength = 1e6");
     ada.script(&format!(
         "document.querySelector('.compose textarea').value = {} + 'x'.repeat(2000)",
         json!(AREA)
     ));
     ada.click(".compose button");
-    ada.shows("#trouble", "at most 2000 characters");
+    ada.wait_for_text("#trouble", "at most 2000 characters");
     assert!(ada.texts("textarea")[0].starts_with(AREA));
-    is_harmless("a refusal");
-    ada.go(&format!("http://{}/@me", site.feed));
-    ada.shows(".person h1", AREA);
-    is_harmless("oneself");
+    assert_no_injection("an error page");
+    ada.navigate(&format!("http://{}/@me", site.feed));
+    ada.wait_for_text(".person h1", AREA);
+    assert_no_injection("the user's own profile");
 }
 
 #[test]
 fn everything_works_without_javascript() {
     let dir = tempfile::tempdir().unwrap();
     let (site, _up) = start(dir.path());
-    let (ada, welcome) = Plain::new(site.feed, "ada");
+    let (ada, welcome) = FormClient::new(site.feed, "ada");
     let token = ada.cookie.split('=').nth(1).unwrap();
     assert!(welcome.text().contains(token) && welcome.header("cache-control") == Some("no-store"));
-    let (bob, _) = Plain::new(site.feed, "bob");
+    let (bob, _) = FormClient::new(site.feed, "bob");
 
-    assert_eq!(ada.does("/post", &[("text", "one\r\ntwo"), ("url", "")]), "/");
+    assert_eq!(ada.submit("/post", &[("text", "one\r\ntwo"), ("url", "")]), "/");
     let post = ada.first_post("/");
     assert!(ada.get("/", &[]).text().contains(">one\ntwo<"));
     let referer = ["Referer: http://feed.example/@ada?after=5-1"];
     let followed = bob.send("/@ada/follow", &[], &referer);
     assert_eq!(followed.header("location"), Some("/@ada?after=5-1"));
     assert_eq!(bob.first_post("/?order=latest"), post);
-    for (deed, fields, leads_to) in [
+    for (action, fields, location) in [
         ("react", &[("reaction", "wow")][..], format!("/#p{post}")),
         ("share", &[], format!("/#p{post}")),
         ("comment", &[("text", "hm")], format!("/post/{post}#comments")),
@@ -237,60 +239,60 @@ fn everything_works_without_javascript() {
         ("hide", &[], format!("/?hidden={post}")),
         ("unhide", &[], format!("/post/{post}")),
     ] {
-        assert_eq!(bob.does(&format!("/post/{post}/{deed}"), fields), leads_to, "{deed}");
+        assert_eq!(bob.submit(&format!("/post/{post}/{action}"), fields), location, "{action}");
     }
     let page = bob.get(&format!("/post/{post}"), &[]).into_text();
     assert!(page.contains(">hm<") && page.contains("name=\"comment\""), "{page}");
     assert!(bob.get(&format!("/post/{post}/why"), &[]).text().contains("You follow its author."));
     assert!(bob.get("/@ada/followers", &[]).text().contains("@bob"));
-    eventually("ada is told", || ada.get("/notices", &[]).text().contains("commented on"));
+    eventually("ada is notified", || ada.get("/notices", &[]).text().contains("commented on"));
 
-    // Refusals are pages, and what was written is not lost.
-    let refused = bob.send(&format!("/post/{post}/delete"), &[], &[]);
-    assert_eq!(refused.status, 403);
-    assert!(refused.text().contains("Only its author may change this."), "{}", refused.text());
-    let refused = bob.send("/post", &[("text", "look"), ("url", "javascript:alert(1)")], &[]);
-    assert!(refused.status == 400 && refused.text().contains("\nlook</textarea>"), "{}", refused.text());
+    // Errors are HTML pages that preserve the user's input.
+    let rejected = bob.send(&format!("/post/{post}/delete"), &[], &[]);
+    assert_eq!(rejected.status, 403);
+    assert!(rejected.text().contains("Only its author may change this."), "{}", rejected.text());
+    let rejected = bob.send("/post", &[("text", "look"), ("url", "javascript:alert(1)")], &[]);
+    assert!(rejected.status == 400 && rejected.text().contains("\nlook</textarea>"), "{}", rejected.text());
     let browser = ["Accept: text/html,application/xhtml+xml"];
     for path in ["/@nobody_here", "/post/5", "/nothing", "/find?handle=%20"] {
         let missing = bob.get(path, &browser);
         assert!(missing.status == 404 && missing.text().contains("There is nothing here"), "{path}");
     }
 
-    // Strangers may read; what is for users sends them to the door.
-    let stranger = Plain { feed: site.feed, cookie: String::new() };
-    assert!(stranger.get("/@ada", &[]).text().contains("one\ntwo"));
+    // Unauthenticated clients may read public pages; the others redirect to the login page.
+    let anonymous = FormClient { feed: site.feed, cookie: String::new() };
+    assert!(anonymous.get("/@ada", &[]).text().contains("one\ntwo"));
     for path in ["/", "/notices"] {
-        assert_eq!(stranger.get(path, &[]).header("location"), Some("/login"), "{path}");
+        assert_eq!(anonymous.get(path, &[]).header("location"), Some("/login"), "{path}");
     }
-    assert_eq!(stranger.does("/post", &[("text", "x")]), "/login");
-    assert_eq!(ada.does(&format!("/post/{post}/delete"), &[]), "/");
+    assert_eq!(anonymous.submit("/post", &[("text", "x")]), "/login");
+    assert_eq!(ada.submit(&format!("/post/{post}/delete"), &[]), "/");
     assert!(!bob.get("/", &[]).text().contains("one\ntwo"));
-    let left = ada.send("/logout", &[], &[]);
-    assert!(left.header("set-cookie").unwrap().starts_with("seawall_feed=; Path=/; Max-Age=0"));
+    let logout = ada.send("/logout", &[], &[]);
+    assert!(logout.header("set-cookie").unwrap().starts_with("seawall_feed=; Path=/; Max-Age=0"));
 }
 
 #[test]
-fn forms_of_other_sites_are_refused_and_pages_are_kept_and_guarded() {
+fn cross_site_forms_are_rejected_and_headers_are_set() {
     let dir = tempfile::tempdir().unwrap();
     let (site, _up) = start(dir.path());
-    let (ada, _) = Plain::new(site.feed, "ada");
+    let (ada, _) = FormClient::new(site.feed, "ada");
     let spam = [("text", "spam")];
     for foreign in ["Origin: https://evil.example", "Origin: null", "Sec-Fetch-Site: cross-site"] {
-        let refused = ada.send("/post", &spam, &[foreign]);
+        let rejected = ada.send("/post", &spam, &[foreign]);
         assert!(
-            refused.status == 403 && refused.text().contains("not ours"),
+            rejected.status == 403 && rejected.text().contains("not ours"),
             "{foreign}: {}",
-            refused.text()
+            rejected.text()
         );
         assert_eq!(ada.send("/logout", &[], &[foreign]).status, 403, "{foreign}");
     }
     assert!(!ada.get("/", &[]).text().contains("spam"));
     assert_eq!(ada.send("/post", &[("text", "mine")], &["Origin: https://feed.example"]).status, 303);
 
-    // Sent twice, as by a nervous finger: the second is the first.
+    // A double submit creates one post.
     let once = [("text", "twice"), ("once", "0123456789abcdef")];
-    assert_eq!((ada.does("/post", &once), ada.does("/post", &once)), ("/".to_owned(), "/".to_owned()));
+    assert_eq!((ada.submit("/post", &once), ada.submit("/post", &once)), ("/".to_owned(), "/".to_owned()));
     assert_eq!(ada.get("/@me", &[]).text().matches(">twice<").count(), 1);
 
     let page = ada.get("/@ada", &[]);
@@ -298,46 +300,48 @@ fn forms_of_other_sites_are_refused_and_pages_are_kept_and_guarded() {
     assert!(policy.starts_with("default-src 'none'; script-src 'self'; style-src 'self';"), "{policy}");
     assert_eq!(page.header("x-content-type-options"), Some("nosniff"));
     assert!(page.header("cache-control").unwrap().starts_with("private, no-cache"));
-    let known = format!("If-None-Match: {}", page.header("etag").unwrap());
-    assert_eq!(ada.get("/@ada", &[&known]).status, 304);
+    let if_none_match = format!("If-None-Match: {}", page.header("etag").unwrap());
+    assert_eq!(ada.get("/@ada", &[&if_none_match]).status, 304);
     let style = ada.get("/assets/page.css", &[]);
     assert_eq!(style.header("cache-control"), Some("public, max-age=86400"));
-    let known = format!("If-None-Match: {}", style.header("etag").unwrap());
-    assert_eq!(ada.get("/assets/page.css", &[&known]).status, 304);
+    let if_none_match = format!("If-None-Match: {}", style.header("etag").unwrap());
+    assert_eq!(ada.get("/assets/page.css", &[&if_none_match]).status, 304);
     assert_eq!(ada.get("/assets/mod.rs", &[]).status, 404);
 }
 
 #[test]
-fn while_a_part_of_the_graph_takes_no_writes_people_read_on_and_are_told() {
+fn read_only_graph_shard_keeps_reads_and_shows_banner() {
     let dir = tempfile::tempdir().unwrap();
     let site = Site::new(dir.path());
     let mut up =
         site.up(&["registry", "graph", "feed", "--set", "graph.shards=4", "--set", "feed.shed.steps=[{}]"]);
-    up.ready(&[site.registry, site.graph, site.feed]);
-    let (ada, _) = Plain::new(site.feed, "ada");
-    ada.does("/post", &[("text", "hello")]);
-    for (level, words) in [("1", Some("less personal")), ("2", Some("not personal")), ("null", None)] {
+    up.wait_ready(&[site.registry, site.graph, site.feed]);
+    let (ada, _) = FormClient::new(site.feed, "ada");
+    ada.submit("/post", &[("text", "hello")]);
+    for (level, expected) in
+        [("1", Some("less personalized")), ("2", Some("not personalized")), ("null", None)]
+    {
         let pin = format!(r#"{{"level":{level}}}"#);
         request(site.feed, "PUT", "/api/v1/operator/ladder", "localhost", &[], pin.as_bytes());
         let page = ada.get("/", &[]).into_text();
         let banner = page.lines().find(|line| line.contains("class=\"banner\""));
-        assert_eq!(banner.is_some(), words.is_some(), "{page}");
-        assert!(banner.zip(words).is_none_or(|(banner, words)| banner.contains(words)), "{page}");
+        assert_eq!(banner.is_some(), expected.is_some(), "{page}");
+        assert!(banner.zip(expected).is_none_or(|(banner, expected)| banner.contains(expected)), "{page}");
     }
-    // One database of four is more than the fifth that a feed goes on with.
+    // One shard of four exceeds the 20% that the feed tolerates.
     let pinned = request(site.graph, "PUT", "/v1/shards/3/ladder", "localhost", &[], br#"{"level":3}"#);
     assert!((200..300).contains(&pinned.status), "{}", pinned.text());
-    eventually("they are told", || ada.get("/", &[]).text().contains("connectivity issues"));
+    eventually("the banner appears", || ada.get("/", &[]).text().contains("connectivity issues"));
     assert!(ada.get("/", &[]).text().contains(">hello<"));
-    let refused = ada.send("/post", &[("text", "not lost")], &[]);
-    assert!(refused.status == 503 && refused.text().contains("not lost</textarea>"), "{}", refused.text());
+    let rejected = ada.send("/post", &[("text", "not lost")], &[]);
+    assert!(rejected.status == 503 && rejected.text().contains("not lost</textarea>"), "{}", rejected.text());
 }
 
 #[test]
-fn who_is_shed_is_told_as_they_asked() {
+fn shed_response_is_html_or_json_as_requested() {
     let dir = tempfile::tempdir().unwrap();
     let site = Site::new(dir.path());
-    // Whatever matters less than reading is left out, at any load.
+    // Shed everything of lower priority than reads, at any load.
     let mut up = site.up(&[
         "registry",
         "graph",
@@ -345,11 +349,11 @@ fn who_is_shed_is_told_as_they_asked() {
         "--set",
         "feed.shed.steps=[{drop={p1=1.0,p2=1.0,p3=1.0,p4=1.0}}]",
     ]);
-    up.ready(&[site.registry, site.graph, site.feed]);
+    up.wait_ready(&[site.registry, site.graph, site.feed]);
     let post = |path: &str, accept: &str| {
-        let answer = request(site.feed, "POST", path, "localhost", &[accept], b"handle=ada");
-        assert!(answer.status == 503 && answer.header("retry-after").is_some(), "{}", answer.text());
-        answer
+        let response = request(site.feed, "POST", path, "localhost", &[accept], b"handle=ada");
+        assert!(response.status == 503 && response.header("retry-after").is_some(), "{}", response.text());
+        response
     };
     let browser = "Accept: text/html,application/xhtml+xml";
     assert!(post("/signup", browser).text().contains("<h1>Not right now</h1>"));
@@ -359,12 +363,12 @@ fn who_is_shed_is_told_as_they_asked() {
 }
 
 #[test]
-fn a_feed_that_cannot_serve_yet_says_so_on_a_page() {
+fn feed_that_is_not_ready_serves_error_page() {
     let dir = tempfile::tempdir().unwrap();
     let site = Site::new(dir.path());
     let _up = site.up(&["feed"]);
-    let nobody = Plain { feed: site.feed, cookie: String::new() };
-    eventually("it answers", || nobody.get("/", &[]).status == 503);
-    let page = nobody.get("/", &[]);
+    let anonymous = FormClient { feed: site.feed, cookie: String::new() };
+    eventually("the feed responds", || anonymous.get("/", &[]).status == 503);
+    let page = anonymous.get("/", &[]);
     assert!(page.header("retry-after").is_some() && page.text().contains("Not right now"), "{}", page.text());
 }

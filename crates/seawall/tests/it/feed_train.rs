@@ -1,24 +1,24 @@
-//! `seawall feed train`, and the model it makes in a running feed.
+//! Tests `seawall feed train` and loads the trained model into a running feed.
 
 use std::fmt::Write;
 use std::process::Command;
 
 use seawall_policy::Rng;
 
-use crate::fleet::{Site, binary};
+use crate::harness::{Site, binary};
 
-/// Sixty people. Each turns to one of two favourites in `habit` of a hundred cases, else to whoever turned to them last or
-/// to somebody at random; without habits always to somebody at random.
-fn record(habit: u64) -> String {
+/// Generates an interaction log of 60 users. Each picks one of two favourites `habit` percent of the time,
+/// and otherwise the user that last contacted them or a random user. With `habit` 0 every target is random.
+fn interaction_log(habit: u64) -> String {
     let (mut rng, mut text) = (Rng::new(7), "# source target time\n".to_owned());
     let mut last = vec![0; 60];
     for time in 0..24_000_u64 {
         let from = rng.below(60);
         let favourite = (from + 1 + 7 * rng.below(2)) % 60;
-        let stranger = rng.below(60);
+        let random_user = rng.below(60);
         let to = match rng.below(100) {
             draw if draw < habit => favourite,
-            draw if habit == 0 || draw < habit + 20 => stranger,
+            draw if habit == 0 || draw < habit + 20 => random_user,
             _ => last[from as usize],
         };
         if to != from {
@@ -30,7 +30,7 @@ fn record(habit: u64) -> String {
 }
 
 #[test]
-fn a_model_is_learnt_published_and_given_up_again() {
+fn model_is_trained_published_and_rolled_back() {
     let dir = tempfile::tempdir().unwrap();
     let path = |name: &str| dir.path().join(name).display().to_string();
     let (file, model) = (path("record.txt"), path("model.json"));
@@ -39,23 +39,23 @@ fn a_model_is_learnt_published_and_given_up_again() {
         Command::new(binary()).args(args).output().unwrap()
     };
     std::fs::write(&file, "1 2 1700000000\n1 x 1700000001\n").unwrap();
-    let wrong = train();
-    let said = String::from_utf8_lossy(&wrong.stderr).into_owned();
-    assert!(wrong.status.code() == Some(1) && said.contains("line 2"), "{said}");
+    let malformed = train();
+    let stderr = String::from_utf8_lossy(&malformed.stderr).into_owned();
+    assert!(malformed.status.code() == Some(1) && stderr.contains("line 2"), "{stderr}");
 
-    std::fs::write(&file, record(0)).unwrap();
-    let refused = train();
-    assert_eq!(refused.status.code(), Some(3), "there is nothing to learn from chance: {refused:?}");
+    std::fs::write(&file, interaction_log(0)).unwrap();
+    let rejected = train();
+    assert_eq!(rejected.status.code(), Some(3), "random data must not produce a model: {rejected:?}");
     assert!(!std::fs::exists(&model).unwrap());
 
-    std::fs::write(&file, record(70)).unwrap();
-    let learnt = train();
-    let said = String::from_utf8_lossy(&learnt.stdout).into_owned();
-    assert!(learnt.status.success() && said.contains("chronological"), "{learnt:?}");
+    std::fs::write(&file, interaction_log(70)).unwrap();
+    let trained = train();
+    let stdout = String::from_utf8_lossy(&trained.stdout).into_owned();
+    assert!(trained.status.success() && stdout.contains("chronological"), "{trained:?}");
 
     let site = Site::new(dir.path());
     let mut up = site.up(&["registry", "graph", "feed"]);
-    up.ready(&[site.graph, site.feed]);
+    up.wait_ready(&[site.graph, site.feed]);
     let server = site.feed.to_string();
     let run = |args: &[&str]| {
         let output = Command::new(binary()).args(["feed", "--server", &server]).args(args).output().unwrap();

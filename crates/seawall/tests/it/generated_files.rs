@@ -1,8 +1,8 @@
-//! Shell completions and man pages.
+//! Tests the generated shell completions and man pages.
 
 use std::process::Command;
 
-use crate::fleet::seawall;
+use crate::harness::seawall;
 
 #[test]
 fn bash_completes_commands_and_flags() {
@@ -19,7 +19,7 @@ fn bash_completes_commands_and_flags() {
 }
 
 #[test]
-fn other_shells_get_a_script_and_an_unknown_shell_is_a_usage_error() {
+fn zsh_and_fish_are_supported_and_unknown_shell_fails() {
     for (shell, marker) in [("zsh", "#compdef seawall"), ("fish", "complete -c seawall")] {
         let output = seawall(&["completions", shell]);
         assert!(
@@ -46,7 +46,7 @@ fn each_command_has_a_man_page() {
         assert!(roff.contains(".SH SYNOPSIS") && roff.contains(text), "{page}: {roff}");
     }
 
-    let refused = seawall(&["man", man1.join("seawall.1").to_str().unwrap()]);
-    assert_eq!(refused.status.code(), Some(1));
-    assert!(String::from_utf8_lossy(&refused.stderr).contains("cannot write man pages"), "{refused:?}");
+    let failed = seawall(&["man", man1.join("seawall.1").to_str().unwrap()]);
+    assert_eq!(failed.status.code(), Some(1));
+    assert!(String::from_utf8_lossy(&failed.stderr).contains("cannot write man pages"), "{failed:?}");
 }

@@ -1,4 +1,4 @@
-//! `seawall graph`, command by command, and an audit that must find what was planted.
+//! Tests each `seawall graph` subcommand, including an audit that must detect an injected fault.
 
 use std::io::Write;
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
@@ -8,25 +8,26 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use serde_json::{Value, json};
 
-use crate::fleet::{Site, Up, binary, eventually, request};
+use crate::harness::{Site, UpProcess, binary, eventually, request};
 
 /// A running `seawall up graph`.
-struct Graph {
+struct GraphServer {
     addr: SocketAddr,
-    _up: Up,
+    _up: UpProcess,
 }
 
-impl Graph {
-    /// With two databases, so that writes go between them.
-    fn start(folder: &Path, args: &[&str]) -> Graph {
-        Graph::at(&Site::new(folder), args)
+impl GraphServer {
+    /// Uses two shards, so that some writes cross shards.
+    fn start(dir: &Path, args: &[&str]) -> GraphServer {
+        GraphServer::start_in(&Site::new(dir), args)
     }
 
-    fn at(site: &Site, args: &[&str]) -> Graph {
-        let all = [&["graph", "--set", "graph.shards=2", "--set", "graph.shed.steps=[{}]"], args].concat();
-        let mut up = site.up(&all);
-        up.ready(&[site.graph]);
-        Graph { addr: site.graph, _up: up }
+    fn start_in(site: &Site, args: &[&str]) -> GraphServer {
+        let all_args =
+            [&["graph", "--set", "graph.shards=2", "--set", "graph.shed.steps=[{}]"], args].concat();
+        let mut up = site.up(&all_args);
+        up.wait_ready(&[site.graph]);
+        GraphServer { addr: site.graph, _up: up }
     }
 
     fn command(&self, args: &[&str]) -> Command {
@@ -39,65 +40,69 @@ impl Graph {
         self.command(args).output().unwrap()
     }
 
-    /// What a command prints that must succeed.
-    fn told(&self, args: &[&str]) -> String {
-        printed(&self.run(args))
+    /// Runs a command that must succeed and returns its stdout.
+    fn run_ok(&self, args: &[&str]) -> String {
+        stdout_of(&self.run(args))
     }
 
-    /// The same as JSON, each line of it.
+    /// Runs a command with `--json` and parses each output line.
     fn json(&self, args: &[&str]) -> Vec<Value> {
-        let told = self.told(&[&["--json"], args].concat());
-        told.lines().map(|line| serde_json::from_str(line).unwrap()).collect()
+        let stdout = self.run_ok(&[&["--json"], args].concat());
+        stdout.lines().map(|line| serde_json::from_str(line).unwrap()).collect()
     }
 
     fn user(&self, name: &str) -> String {
-        self.told(&["obj", "add", "user", &format!("name={name}")])
+        self.run_ok(&["obj", "add", "user", &format!("name={name}")])
     }
 
-    /// All metrics together whose lines begin so.
-    fn metric(&self, begin: &str) -> u64 {
+    /// Sums all series whose lines start with `prefix`.
+    fn metric(&self, prefix: &str) -> u64 {
         let page = request(self.addr, "GET", "/metrics", "x", &[], b"").into_text();
         let values =
-            page.lines().filter(|line| line.starts_with(begin)).filter_map(|line| line.rsplit_once(' '));
+            page.lines().filter(|line| line.starts_with(prefix)).filter_map(|line| line.rsplit_once(' '));
         values.filter_map(|(_, value)| value.parse::<u64>().ok()).sum()
     }
 
     fn get(&self, path: &str) -> Value {
-        let answer = request(self.addr, "GET", path, "x", &[], b"");
-        assert_eq!(answer.status, 200, "{path}: {}", answer.text());
-        answer.json()
+        let response = request(self.addr, "GET", path, "x", &[], b"");
+        assert_eq!(response.status, 200, "{path}: {}", response.text());
+        response.json()
     }
 }
 
-fn printed(output: &Output) -> String {
+fn stdout_of(output: &Output) -> String {
     assert!(output.status.success(), "{output:?}");
     String::from_utf8_lossy(&output.stdout).trim().to_owned()
 }
 
-/// Exit code and the one line of a command that failed.
-fn said(output: &Output) -> (Option<i32>, String) {
+fn code_and_stderr(output: &Output) -> (Option<i32>, String) {
     (output.status.code(), String::from_utf8_lossy(&output.stderr).trim().to_owned())
 }
 
 #[test]
-fn objects_are_made_read_changed_and_deleted() {
+fn objects_are_created_read_updated_and_deleted() {
     let dir = tempfile::tempdir().unwrap();
-    let graph = Graph::start(dir.path(), &[]);
-    let ada = graph.told(&["obj", "add", "user", "name=Ada\u{1b}[2J", "created=1766102400", "--key", "k1"]);
-    let again = graph.told(&["obj", "add", "user", "name=Ada\u{1b}[2J", "created=1766102400", "--key", "k1"]);
-    assert_eq!(again, ada, "the same key makes one object");
-    assert_eq!(said(&graph.run(&["obj", "add", "user", "name=Bob", "--key", "k1"])).0, Some(1));
-    let near = graph.told(&["obj", "add", "post", "--near", &ada, "text=The gate is closed"]);
-    assert_eq!(near.parse::<u64>().unwrap() >> 47, ada.parse::<u64>().unwrap() >> 47, "they live together");
+    let graph = GraphServer::start(dir.path(), &[]);
+    let ada = graph.run_ok(&["obj", "add", "user", "name=Ada\u{1b}[2J", "created=1766102400", "--key", "k1"]);
+    let again =
+        graph.run_ok(&["obj", "add", "user", "name=Ada\u{1b}[2J", "created=1766102400", "--key", "k1"]);
+    assert_eq!(again, ada, "the same key creates one object");
+    assert_eq!(code_and_stderr(&graph.run(&["obj", "add", "user", "name=Bob", "--key", "k1"])).0, Some(1));
+    let near = graph.run_ok(&["obj", "add", "post", "--near", &ada, "text=The gate is closed"]);
+    assert_eq!(
+        near.parse::<u64>().unwrap() >> 47,
+        ada.parse::<u64>().unwrap() >> 47,
+        "both are on the same shard"
+    );
 
     assert_eq!(
-        graph.told(&["obj", "get", &ada]),
+        graph.run_ok(&["obj", "get", &ada]),
         format!("{ada}  user v1  created=1766102400  name=Ada\\u{{1b}}[2J")
     );
-    assert_eq!(graph.told(&["obj", "update", &ada, "name=Ada", "private=true", "--if-version", "1"]), "2");
-    let changed = said(&graph.run(&["obj", "update", &ada, "name=Eve", "--if-version", "1"]));
-    assert!(changed.0 == Some(1) && changed.1.contains("has version 2"), "{changed:?}");
-    assert_eq!(graph.told(&["obj", "update", &ada, "--unset", "created"]), "3");
+    assert_eq!(graph.run_ok(&["obj", "update", &ada, "name=Ada", "private=true", "--if-version", "1"]), "2");
+    let conflict = code_and_stderr(&graph.run(&["obj", "update", &ada, "name=Eve", "--if-version", "1"]));
+    assert!(conflict.0 == Some(1) && conflict.1.contains("has version 2"), "{conflict:?}");
+    assert_eq!(graph.run_ok(&["obj", "update", &ada, "--unset", "created"]), "3");
     let both = graph.json(&["obj", "get", &near, &ada]);
     assert_eq!(both[0]["fields"], json!({"text": "The gate is closed"}));
     assert_eq!(
@@ -105,11 +110,11 @@ fn objects_are_made_read_changed_and_deleted() {
         json!({"id": ada, "type": "user", "version": 3, "fields": {"name": "Ada", "private": true}})
     );
 
-    assert_eq!(graph.told(&["obj", "delete", &ada]), "deleted");
-    assert_eq!(graph.told(&["obj", "delete", &ada]), "there was none");
-    let gone = said(&graph.run(&["obj", "get", &ada]));
-    assert_eq!(gone, (Some(1), format!("seawall: there is no object {ada}")));
-    for (odd, code, words) in [
+    assert_eq!(graph.run_ok(&["obj", "delete", &ada]), "deleted");
+    assert_eq!(graph.run_ok(&["obj", "delete", &ada]), "not found");
+    let gone = code_and_stderr(&graph.run(&["obj", "get", &ada]));
+    assert_eq!(gone, (Some(1), format!("seawall: object {ada} not found")));
+    for (args, code, expected) in [
         (&["obj", "add", "usr"][..], 1, "there is no object type `usr`"),
         (&["obj", "add", "user"], 1, "the field `name` is required"),
         (&["obj", "add", "user", "name=A", "created=soon"], 2, "`created` takes a whole number"),
@@ -119,133 +124,138 @@ fn objects_are_made_read_changed_and_deleted() {
         (&["obj", "update", &ada, "name=A"], 1, "there is no object"),
         (&["obj", "add", "user", "name=A", "--id", &ada], 1, "was used before"),
     ] {
-        let told = said(&graph.run(odd));
-        assert!(told.0 == Some(code) && told.1.contains(words), "{odd:?}: {told:?}");
+        let failure = code_and_stderr(&graph.run(args));
+        assert!(failure.0 == Some(code) && failure.1.contains(expected), "{args:?}: {failure:?}");
     }
 }
 
 #[test]
-fn associations_come_in_pairs_and_lists_are_newest_first() {
+fn associations_have_inverses_and_list_newest_first() {
     let dir = tempfile::tempdir().unwrap();
-    let graph = Graph::start(dir.path(), &[]);
+    let graph = GraphServer::start(dir.path(), &[]);
     let users: Vec<String> = (0..6).map(|n| graph.user(&format!("u{n}"))).collect();
     let me = &users[0];
     for (n, other) in users[1..].iter().enumerate() {
         let time = format!("{}", 100 + n);
         assert_eq!(
-            graph.told(&["assoc", "add", me, "follows", other, "--time", &time, "notify=true"]),
+            graph.run_ok(&["assoc", "add", me, "follows", other, "--time", &time, "notify=true"]),
             "added"
         );
     }
     let last = &users[5];
     assert_eq!(
-        graph.told(&["assoc", "add", me, "follows", last, "--time", "104", "notify=false"]),
+        graph.run_ok(&["assoc", "add", me, "follows", last, "--time", "104", "notify=false"]),
         "overwritten"
     );
-    assert_eq!(graph.told(&["assoc", "count", me, "follows"]), "5");
-    assert_eq!(graph.told(&["assoc", "count", last, "followed_by"]), "1");
-    let newest = graph.told(&["assoc", "range", me, "follows", "--limit", "2", "--data"]);
+    assert_eq!(graph.run_ok(&["assoc", "count", me, "follows"]), "5");
+    assert_eq!(graph.run_ok(&["assoc", "count", last, "followed_by"]), "1");
+    let newest = graph.run_ok(&["assoc", "range", me, "follows", "--limit", "2", "--data"]);
     assert_eq!(newest, format!("{last}  104  notify=false\n{}  103  notify=true", users[4]));
-    let rest = graph.told(&["assoc", "range", me, "follows", "--pos", "4"]);
+    let rest = graph.run_ok(&["assoc", "range", me, "follows", "--pos", "4"]);
     assert_eq!(rest, format!("{}  100", users[1]));
-    let between = graph.told(&["assoc", "time-range", me, "follows", "--high", "102", "--low", "101"]);
+    let between = graph.run_ok(&["assoc", "time-range", me, "follows", "--high", "102", "--low", "101"]);
     assert_eq!(between, format!("{}  102\n{}  101", users[3], users[2]));
     let points = graph.json(&["assoc", "get", me, "follows", &users[1], me, last, "--low", "101"]);
     assert_eq!(points, [json!({"id2": last, "time": 104, "fields": {"notify": false}})]);
 
-    assert_eq!(graph.told(&["assoc", "add", me, "friend_requested", last]), "added");
-    assert_eq!(graph.told(&["assoc", "retype", me, "friend_requested", last, "friend"]), "changed");
-    assert_eq!(graph.told(&["assoc", "retype", me, "friend_requested", last, "friend"]), "there was none");
-    for (of, atype, count) in [
+    assert_eq!(graph.run_ok(&["assoc", "add", me, "friend_requested", last]), "added");
+    assert_eq!(graph.run_ok(&["assoc", "retype", me, "friend_requested", last, "friend"]), "changed");
+    assert_eq!(graph.run_ok(&["assoc", "retype", me, "friend_requested", last, "friend"]), "not found");
+    for (id, atype, count) in [
         (me, "friend", "1"),
         (last, "friend", "1"),
         (me, "friend_requested", "0"),
         (last, "friend_requested_by", "0"),
     ] {
-        assert_eq!(graph.told(&["assoc", "count", of, atype]), count, "{of} {atype}");
+        assert_eq!(graph.run_ok(&["assoc", "count", id, atype]), count, "{id} {atype}");
     }
-    assert_eq!(graph.told(&["assoc", "delete", last, "followed_by", me]), "deleted");
-    assert_eq!(graph.told(&["assoc", "delete", me, "follows", last]), "there was none");
-    assert_eq!(graph.told(&["assoc", "count", me, "follows"]), "4");
-    for (odd, code, words) in [
+    assert_eq!(graph.run_ok(&["assoc", "delete", last, "followed_by", me]), "deleted");
+    assert_eq!(graph.run_ok(&["assoc", "delete", me, "follows", last]), "not found");
+    assert_eq!(graph.run_ok(&["assoc", "count", me, "follows"]), "4");
+    for (args, code, expected) in [
         (&["assoc", "count", me, "likes2"][..], 1, "there is no association type `likes2`"),
         (&["assoc", "range", me, "follows", "--limit", "6001"], 1, "use 1 to 6000"),
         (&["assoc", "retype", me, "follows", &users[1], "friend"], 1, "has no field `notify`"),
         (&["assoc", "add", me, "follows", last, "--time", "4294967296"], 2, "--time"),
     ] {
-        let told = said(&graph.run(odd));
-        assert!(told.0 == Some(code) && told.1.contains(words), "{odd:?}: {told:?}");
+        let failure = code_and_stderr(&graph.run(args));
+        assert!(failure.0 == Some(code) && failure.1.contains(expected), "{args:?}: {failure:?}");
     }
 }
 
 #[test]
-fn a_schema_is_shown_checked_and_put_in_place_unless_it_would_lose_something() {
+fn schema_is_shown_checked_and_applied_unless_destructive() {
     let dir = tempfile::tempdir().unwrap();
-    let graph = Graph::start(dir.path(), &[]);
+    let graph = GraphServer::start(dir.path(), &[]);
     let file = dir.path().join("graph.toml");
     let path = file.to_str().unwrap();
-    let shown = graph.told(&["schema", "show"]);
+    let shown = graph.run_ok(&["schema", "show"]);
     assert!(shown.contains("[association.follows]"), "{shown}");
     std::fs::write(
         &file,
         format!("{shown}\n[object.recipe]\nnumber = 40\nfields.title = {{ number = 1, type = \"text\" }}\n"),
     )
     .unwrap();
-    assert_eq!(graph.told(&["schema", "check", path]), "good");
-    assert_eq!(graph.told(&["schema", "apply", path]), "applied");
-    assert!(graph.told(&["obj", "add", "recipe", "title=Soup"]).parse::<u64>().is_ok());
+    assert_eq!(graph.run_ok(&["schema", "check", path]), "good");
+    assert_eq!(graph.run_ok(&["schema", "apply", path]), "applied");
+    assert!(graph.run_ok(&["obj", "add", "recipe", "title=Soup"]).parse::<u64>().is_ok());
 
-    // The one it was in the beginning has no recipes.
+    // The original schema lacks `recipe`, so applying it would lose data.
     std::fs::write(&file, &shown).unwrap();
     for verb in ["check", "apply"] {
-        let told = said(&graph.run(&["schema", verb, path]));
-        assert!(told.0 == Some(1) && told.1.contains("object.recipe: it is gone"), "{told:?}");
+        let failure = code_and_stderr(&graph.run(&["schema", verb, path]));
+        assert!(
+            failure.0 == Some(1) && failure.1.contains("object.recipe: removed without being retired"),
+            "{failure:?}"
+        );
     }
-    assert_eq!(graph.told(&["schema", "check", path, "--alone"]), "good");
+    assert_eq!(graph.run_ok(&["schema", "check", path, "--alone"]), "good");
     std::fs::write(&file, "[object.a]\nnumber = 0\n[object.B]\nnumber = 1\n").unwrap();
-    let told = said(&graph.run(&["schema", "check", path]));
+    let failure = code_and_stderr(&graph.run(&["schema", "check", path]));
     assert!(
-        told.0 == Some(1) && told.1.lines().count() == 2 && told.1.contains("line 2: object.a.number"),
-        "{told:?}"
+        failure.0 == Some(1)
+            && failure.1.lines().count() == 2
+            && failure.1.contains("line 2: object.a.number"),
+        "{failure:?}"
     );
-    let told = graph.run(&["schema", "check", path, "--json"]);
-    let told: Value = serde_json::from_slice(&told.stdout).unwrap();
-    assert_eq!((&told["good"], told["problems"].as_array().unwrap().len()), (&json!(false), 2));
+    let output = graph.run(&["schema", "check", path, "--json"]);
+    let report: Value = serde_json::from_slice(&output.stdout).unwrap();
+    assert_eq!((&report["good"], report["problems"].as_array().unwrap().len()), (&json!(false), 2));
 }
 
 #[test]
-fn an_own_schema_replaces_the_built_in_one_on_an_empty_graph() {
+fn custom_schema_replaces_built_in_on_empty_graph() {
     let dir = tempfile::tempdir().unwrap();
-    let graph = Graph::start(dir.path(), &[]);
+    let graph = GraphServer::start(dir.path(), &[]);
     let file = dir.path().join("books.toml");
     let path = file.to_str().unwrap();
     let books = "[object.book]\nnumber = 1\nfields.title = { number = 1, type = \"text\", max = 200 }\n";
     std::fs::write(&file, books).unwrap();
 
-    // Only the type that has an object stands in the way, and only until that is deleted.
+    // Only a type that has objects blocks the change, and only until they are deleted.
     let ada = graph.user("Ada");
     for verb in ["check", "apply"] {
-        let (code, problems) = said(&graph.run(&["schema", verb, path]));
+        let (code, problems) = code_and_stderr(&graph.run(&["schema", verb, path]));
         assert!(
             code == Some(1) && problems.lines().count() == 1 && problems.contains("`user`"),
             "{problems}"
         );
     }
-    graph.told(&["obj", "delete", &ada]);
-    assert_eq!(graph.told(&["schema", "check", path]), "good");
-    assert_eq!(graph.told(&["schema", "apply", path]), "applied");
-    let book = graph.told(&["obj", "add", "book", "title=Emma"]);
+    graph.run_ok(&["obj", "delete", &ada]);
+    assert_eq!(graph.run_ok(&["schema", "check", path]), "good");
+    assert_eq!(graph.run_ok(&["schema", "apply", path]), "applied");
+    let book = graph.run_ok(&["obj", "add", "book", "title=Emma"]);
     assert_eq!(graph.json(&["obj", "get", &book])[0]["type"], "book");
 }
 
 #[test]
 fn ids_in_fields_are_printed_as_strings_on_request() {
     let dir = tempfile::tempdir().unwrap();
-    let graph = Graph::start(dir.path(), &[]);
+    let graph = GraphServer::start(dir.path(), &[]);
     let author = "9007199254740993";
     let field = format!("author={author}");
-    graph.told(&["obj", "add", "post", "--id", "5", &field]);
-    graph.told(&["assoc", "add", "4", "hides", "5", &field]);
+    graph.run_ok(&["obj", "add", "post", "--id", "5", &field]);
+    graph.run_ok(&["assoc", "add", "4", "hides", "5", &field]);
     for read in
         ["obj get 5", "assoc get 4 hides 5", "assoc range 4 hides --data", "assoc time-range 4 hides --data"]
     {
@@ -257,12 +267,12 @@ fn ids_in_fields_are_printed_as_strings_on_request() {
 }
 
 #[test]
-fn a_graph_is_carried_elsewhere_and_twice_is_once() {
+fn export_round_trips_and_import_is_idempotent() {
     let (one, two) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-    let (from, to) = (Graph::start(one.path(), &[]), Graph::start(two.path(), &[]));
+    let (from, to) = (GraphServer::start(one.path(), &[]), GraphServer::start(two.path(), &[]));
     let users: Vec<String> = (0..30).map(|n| from.user(&format!("u{n}"))).collect();
     for n in 0..29 {
-        from.told(&[
+        from.run_ok(&[
             "assoc",
             "add",
             &users[n],
@@ -273,24 +283,24 @@ fn a_graph_is_carried_elsewhere_and_twice_is_once() {
             "notify=true",
         ]);
     }
-    from.told(&["assoc", "add", &users[3], "friend", &users[2], "--time", "7"]);
-    from.told(&["assoc", "add", &users[3], "friend", &users[3], "--time", "8"]);
-    from.told(&["obj", "delete", &users[29]]);
+    from.run_ok(&["assoc", "add", &users[3], "friend", &users[2], "--time", "7"]);
+    from.run_ok(&["assoc", "add", &users[3], "friend", &users[3], "--time", "8"]);
+    from.run_ok(&["obj", "delete", &users[29]]);
     let file = one.path().join("graph.ndjson");
     let path = file.to_str().unwrap();
     let export = from.run(&["export", path]);
-    assert_eq!(said(&export), (Some(0), "exported 29 objects, 31 associations".to_owned()));
+    assert_eq!(code_and_stderr(&export), (Some(0), "exported 29 objects, 31 associations".to_owned()));
     let text = std::fs::read_to_string(&file).unwrap();
     assert_eq!(text.lines().count(), 61);
     assert_eq!(text.lines().last(), Some(r#"{"end":{"objects":29,"associations":31}}"#));
-    assert_eq!(printed(&from.run(&["export"])), text.trim(), "a file or standard output");
+    assert_eq!(stdout_of(&from.run(&["export"])), text.trim(), "a file or standard output");
 
     let first = &to.json(&["import", path])[0];
     assert_eq!(
         first,
         &json!({"objects": 29, "present": 0, "associations": 31, "overwritten": 0, "rejected": 0})
     );
-    // From standard input, and again.
+    // Import again, from standard input.
     let mut piped = to.command(&["import", "-", "--json"]);
     let mut piped = piped.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
     piped.stdin.take().unwrap().write_all(text.as_bytes()).unwrap();
@@ -299,30 +309,34 @@ fn a_graph_is_carried_elsewhere_and_twice_is_once() {
         again,
         json!({"objects": 0, "present": 29, "associations": 0, "overwritten": 31, "rejected": 0})
     );
-    assert_eq!(printed(&to.run(&["export"])), text.trim(), "what was carried is what there was");
+    assert_eq!(stdout_of(&to.run(&["export"])), text.trim(), "the copy equals the original");
     assert_eq!(
-        to.told(&["assoc", "range", &users[3], "friend"]),
+        to.run_ok(&["assoc", "range", &users[3], "friend"]),
         format!("{}  8\n{}  7", users[3], users[2])
     );
 
-    // A deleted object does not come back, and what is wrong with a line is said with its number.
-    to.told(&["obj", "delete", &users[0]]);
+    // A deleted object is not restored, and each error names its line.
+    to.run_ok(&["obj", "delete", &users[0]]);
     let lines: Vec<&str> =
         text.lines().filter(|line| line.contains(&users[0]) && line.contains("object")).collect();
     std::fs::write(&file, format!("\n{}\n{{\"object\":5}}\nnonsense\n", lines[0])).unwrap();
     let bad = to.run(&["import", path]);
-    let told = said(&bad);
-    assert_eq!(told.0, Some(1));
-    for words in ["line 2: the id", "(id_used)", "line 3: ", "(bad_body)", "line 4: not JSON", "(bad_json)"] {
-        assert!(told.1.contains(words), "{words}: {}", told.1);
+    let failure = code_and_stderr(&bad);
+    assert_eq!(failure.0, Some(1));
+    for expected in
+        ["line 2: the id", "(id_used)", "line 3: ", "(bad_body)", "line 4: not JSON", "(bad_json)"]
+    {
+        assert!(failure.1.contains(expected), "{expected}: {}", failure.1);
     }
 }
 
-/// Refused as a whole while there is no place for it, then line by line while the databases take no writes.
+/// The import is first rejected whole, while no permit is free, then line by line, while the shards are
+/// read-only.
 #[test]
-fn an_import_that_is_refused_for_now_is_sent_again_and_loses_nothing() {
+fn import_retries_temporary_rejections_and_loses_nothing() {
     let dir = tempfile::tempdir().unwrap();
-    let graph = Graph::start(dir.path(), &["--set", "graph.in_flight_max=1", "--set", "graph.deadline=60s"]);
+    let graph =
+        GraphServer::start(dir.path(), &["--set", "graph.in_flight_max=1", "--set", "graph.deadline=60s"]);
     let id = |n: u64| (n << 47) + 1;
     let mut text: String = (1..=40)
         .map(|n| {
@@ -339,50 +353,51 @@ fn an_import_that_is_refused_for_now_is_sent_again_and_loses_nothing() {
     }
     let file = dir.path().join("graph.ndjson");
     std::fs::write(&file, &text).unwrap();
-    let keep_at = |level: &str| {
+    let pin_level = |level: &str| {
         for shard in 0..2 {
             let (path, body) = (format!("/v1/shards/{shard}/ladder"), format!(r#"{{"level":{level}}}"#));
-            eventually("the only place is free", || {
+            eventually("the only permit is free", || {
                 request(graph.addr, "PUT", &path, "x", &["Content-Type: application/json"], body.as_bytes())
                     .status
                     == 200
             });
         }
     };
-    keep_at("3");
+    pin_level("3");
 
     let mut other = TcpStream::connect(graph.addr).unwrap();
     other.write_all(b"POST /v1/import HTTP/1.1\r\nHost: x\r\nContent-Length: 9\r\n\r\n").unwrap();
-    eventually("the only place is taken", || {
+    eventually("the only permit is taken", || {
         request(graph.addr, "GET", "/v1/schema", "x", &[], b"").status == 503
     });
-    let refused = graph.metric("seawall_graph_requests_refused_total{");
+    let rejected_before = graph.metric("seawall_graph_requests_refused_total{");
     let mut import = graph.command(&["import", file.to_str().unwrap(), "--json"]);
     let import = import.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
-    eventually("the whole is refused", || graph.metric("seawall_graph_requests_refused_total{") > refused);
+    eventually("the whole request is rejected", || {
+        graph.metric("seawall_graph_requests_refused_total{") > rejected_before
+    });
     drop(other);
-    let unwritten = "seawall_graph_writes_total{outcome=\"unavailable\"}";
-    eventually("all lines are refused", || graph.metric(unwritten) >= 79);
-    keep_at("null");
+    let unavailable_writes = "seawall_graph_writes_total{outcome=\"unavailable\"}";
+    eventually("all lines are rejected", || graph.metric(unavailable_writes) >= 79);
+    pin_level("null");
 
-    let told: Value = serde_json::from_str(&printed(&import.wait_with_output().unwrap())).unwrap();
+    let summary: Value = serde_json::from_str(&stdout_of(&import.wait_with_output().unwrap())).unwrap();
     assert_eq!(
-        told,
+        summary,
         json!({"objects": 40, "present": 0, "associations": 39, "overwritten": 0, "rejected": 0})
     );
-    let mut export: Vec<String> = graph.told(&["export"]).lines().map(str::to_owned).collect();
+    let mut export: Vec<String> = graph.run_ok(&["export"]).lines().map(str::to_owned).collect();
     assert_eq!(export.pop().unwrap(), r#"{"end":{"objects":40,"associations":39}}"#);
-    let mut wanted: Vec<&str> = text.lines().collect();
+    let mut expected: Vec<&str> = text.lines().collect();
     export.sort_unstable();
-    wanted.sort_unstable();
+    expected.sort_unstable();
     let read = |line: &str| serde_json::from_str::<Value>(line).unwrap();
-    assert!(export.iter().map(|line| read(line)).eq(wanted.into_iter().map(read)), "{export:#?}");
+    assert!(export.iter().map(|line| read(line)).eq(expected.into_iter().map(read)), "{export:#?}");
 }
 
-/// An address of IPv6 that stands for 127.0.0.1 is none of those that only this machine can reach, as far as anybody
-/// can tell by looking at it.
+/// The IPv4-mapped form of 127.0.0.1 is not classified as loopback, so the graph counts as exposed.
 #[test]
-fn an_exposed_graph_takes_writes_from_who_has_a_token_in_a_file() {
+fn exposed_graph_requires_token_for_writes() {
     let dir = tempfile::tempdir().unwrap();
     let file = |name: &str, text: &str| {
         let path = dir.path().join(name);
@@ -393,30 +408,30 @@ fn an_exposed_graph_takes_writes_from_who_has_a_token_in_a_file() {
     let mut site = Site::new(dir.path());
     site.graph = SocketAddr::from((Ipv4Addr::LOCALHOST.to_ipv6_mapped(), site.graph.port()));
     let exposure = format!("exposure.token_file={tokens}");
-    let graph = Graph::at(&site, &["--set", "exposure.insecure=true", "--set", &exposure]);
+    let graph = GraphServer::start_in(&site, &["--set", "exposure.insecure=true", "--set", &exposure]);
 
     let add = ["obj", "add", "user", "name=Ada"];
-    let with = |token: &str| graph.run(&[&["--token-file", token], &add[..]].concat());
-    for refused in [graph.run(&add), with(&file("wrong", "a-new-toke\n"))] {
-        let told = said(&refused);
-        assert!(told.0 == Some(1) && told.1.contains("(401)"), "{told:?}");
+    let add_with_token = |token: &str| graph.run(&[&["--token-file", token], &add[..]].concat());
+    for rejected in [graph.run(&add), add_with_token(&file("wrong", "a-new-toke\n"))] {
+        let failure = code_and_stderr(&rejected);
+        assert!(failure.0 == Some(1) && failure.1.contains("(401)"), "{failure:?}");
     }
-    let ours = file("ours", "\n  a-new-token  \n");
-    let ada = printed(&with(&ours));
-    assert!(graph.told(&["--token-file", &ours, "obj", "get", &ada]).contains("name=Ada"));
-    let told = said(&with(&file("empty", "\n")));
-    assert!(told.0 == Some(1) && told.1.contains("holds no token"), "{told:?}");
-    let told = said(&with("/nowhere"));
-    assert!(told.0 == Some(1) && told.1.contains("cannot read /nowhere"), "{told:?}");
+    let valid = file("ours", "\n  a-new-token  \n");
+    let ada = stdout_of(&add_with_token(&valid));
+    assert!(graph.run_ok(&["--token-file", &valid, "obj", "get", &ada]).contains("name=Ada"));
+    let failure = code_and_stderr(&add_with_token(&file("empty", "\n")));
+    assert!(failure.0 == Some(1) && failure.1.contains("contains no valid token"), "{failure:?}");
+    let failure = code_and_stderr(&add_with_token("/nowhere"));
+    assert!(failure.0 == Some(1) && failure.1.contains("cannot read /nowhere"), "{failure:?}");
 }
 
-/// Changes objects and lists, and reads them so that memory holds them, until told to stop.
-fn keep_busy(graph: &Graph, stop: &AtomicBool) {
+/// Updates objects and lists, and reads them to keep them cached, until `stop` is set.
+fn keep_busy(graph: &GraphServer, stop: &AtomicBool) {
     let call = |method: &str, path: &str, body: &str| {
-        let answer =
+        let response =
             request(graph.addr, method, path, "x", &["Content-Type: application/json"], body.as_bytes());
-        assert!((200..300).contains(&answer.status), "{method} {path}: {}", answer.text());
-        answer.json()
+        assert!((200..300).contains(&response.status), "{method} {path}: {}", response.text());
+        response.json()
     };
     let ids: Vec<String> = (0..24)
         .map(|_| {
@@ -439,7 +454,7 @@ fn keep_busy(graph: &Graph, stop: &AtomicBool) {
     }
 }
 
-fn audit(graph: &Graph) -> (Option<i32>, Value) {
+fn audit(graph: &GraphServer) -> (Option<i32>, Value) {
     let stop = AtomicBool::new(false);
     std::thread::scope(|scope| {
         scope.spawn(|| keep_busy(graph, &stop));
@@ -452,31 +467,34 @@ fn audit(graph: &Graph) -> (Option<i32>, Value) {
 }
 
 #[test]
-fn an_audit_finds_nothing_where_all_caches_hear_of_everything() {
+fn audit_passes_when_caches_get_every_invalidation() {
     let dir = tempfile::tempdir().unwrap();
-    let graph = Graph::start(dir.path(), &[]);
+    let graph = GraphServer::start(dir.path(), &[]);
     let (code, report) = audit(&graph);
     assert_eq!(code, Some(0), "{report:#}");
     assert!(report["changes"].as_u64() > Some(20) && report["sampled"].as_u64() > Some(20), "{report:#}");
     let verdict = &report["verdicts"][1];
     assert_eq!((&verdict["after_seconds"], &verdict["inconsistent"]), (&json!(10), &json!(0)), "{report:#}");
     assert!(verdict["checked"].as_u64() > Some(20) && verdict["nines"].as_f64() > Some(0.5), "{report:#}");
-    // And says so where there was nothing to look at.
-    let idle = graph.told(&["audit", "--seconds", "1"]);
-    assert!(idle.contains("nothing changed meanwhile") && idle.contains("too few to tell"), "{idle}");
+    // An audit of an idle graph reports that it had nothing to check.
+    let idle = graph.run_ok(&["audit", "--seconds", "1"]);
+    assert!(idle.contains("no changes occurred") && idle.contains("too few samples"), "{idle}");
 }
 
 #[test]
-fn an_audit_finds_a_planted_cache_that_does_not_hear_of_everything() {
+fn audit_detects_injected_dropped_invalidations() {
     let dir = tempfile::tempdir().unwrap();
-    let graph = Graph::start(dir.path(), &["--plant", "drop-invalidation"]);
+    let graph = GraphServer::start(dir.path(), &["--plant", "drop-invalidation"]);
     let (code, report) = audit(&graph);
     assert_eq!(code, Some(3), "{report:#}");
-    let of = |place: &str| {
-        let looks = report["looks"].as_array().unwrap().iter().filter(|look| look["place"] == place);
-        looks.map(|look| look["inconsistent"].as_u64().unwrap()).sum::<u64>()
+    let inconsistent_in = |tier: &str| {
+        let checks = report["looks"].as_array().unwrap().iter().filter(|check| check["place"] == tier);
+        checks.map(|check| check["inconsistent"].as_u64().unwrap()).sum::<u64>()
     };
-    assert!(of("follower") > 0 && of("leader") == 0 && of("source") == 0, "{report:#}");
+    assert!(
+        inconsistent_in("follower") > 0 && inconsistent_in("leader") == 0 && inconsistent_in("source") == 0,
+        "{report:#}"
+    );
     let found = report["found"][0].as_str().unwrap();
     assert!(found.starts_with("follower has version ") && found.contains(" was committed "), "{found}");
 }

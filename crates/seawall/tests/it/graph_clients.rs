@@ -1,25 +1,25 @@
-//! Clients written for Redis, unchanged, against our graph.
+//! Runs unmodified Redis clients against the graph.
 
 use std::net::SocketAddr;
 use std::process::{Command, Stdio};
 
-use crate::fleet::{Site, Up};
+use crate::harness::{Site, UpProcess};
 use crate::{node, python};
 
-/// As published.
+/// The release from PyPI, unmodified.
 const PACKAGE: &str = "redis==8.1.0";
 
-/// A graph that leaves nothing out, however busy the machine is that runs the tests.
-const UNSHED: [&str; 3] = ["graph", "--set", "graph.shed.steps=[{}]"];
+/// Arguments for a graph without load shedding, so a busy machine cannot fail the tests.
+const GRAPH_NO_SHEDDING: [&str; 3] = ["graph", "--set", "graph.shed.steps=[{}]"];
 
-fn started(site: &Site) -> Up {
-    let mut up = site.up(&UNSHED);
-    up.ready(&[site.graph]);
+fn start_graph(site: &Site) -> UpProcess {
+    let mut up = site.up(&GRAPH_NO_SHEDDING);
+    up.wait_ready(&[site.graph]);
     up
 }
 
-/// Runs a program of Redis's against the port, and returns what it printed.
-fn tool(program: &str, addr: SocketAddr, args: &[&str]) -> String {
+/// Runs a Redis tool against the port and returns its stdout.
+fn run_tool(program: &str, addr: SocketAddr, args: &[&str]) -> String {
     let port = addr.port().to_string();
     let output = Command::new(program)
         .args(["-h", "127.0.0.1", "-p", &port])
@@ -27,67 +27,67 @@ fn tool(program: &str, addr: SocketAddr, args: &[&str]) -> String {
         .stdin(Stdio::null())
         .output()
         .unwrap_or_else(|e| panic!("{program}: {e}; apt-get install redis-tools"));
-    let said = String::from_utf8_lossy(&output.stdout).trim().to_owned();
-    let complaints = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success() && complaints.is_empty(), "{said}\n{complaints}");
-    said
+    let stdout = String::from_utf8_lossy(&output.stdout).trim().to_owned();
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success() && stderr.is_empty(), "{stdout}\n{stderr}");
+    stdout
 }
 
 fn cli(addr: SocketAddr, args: &[&str]) -> String {
-    tool("redis-cli", addr, args)
+    run_tool("redis-cli", addr, args)
 }
 
 #[test]
 fn redis_cli_reads_writes_and_shows_help() {
     let dir = tempfile::tempdir().unwrap();
     let site = Site::new(dir.path());
-    let _up = started(&site);
-    let at = site.graph_resp;
-    assert_eq!(cli(at, &["ping"]), "PONG");
-    assert_eq!(cli(at, &["obj.add", "user", "ID", "7", "FIELDS", "name", "Ann Sea", "created", "5"]), "7");
-    assert_eq!(cli(at, &["obj.get", "7"]), "type\nuser\nversion\n1\nname\nAnn Sea\ncreated\n5");
+    let _up = start_graph(&site);
+    let addr = site.graph_resp;
+    assert_eq!(cli(addr, &["ping"]), "PONG");
+    assert_eq!(cli(addr, &["obj.add", "user", "ID", "7", "FIELDS", "name", "Ann Sea", "created", "5"]), "7");
+    assert_eq!(cli(addr, &["obj.get", "7"]), "type\nuser\nversion\n1\nname\nAnn Sea\ncreated\n5");
     assert_eq!(
-        cli(at, &["-3", "--json", "obj.get", "7"]),
+        cli(addr, &["-3", "--json", "obj.get", "7"]),
         r#"{"type":"user","version":1,"name":"Ann Sea","created":5}"#
     );
-    assert_eq!(cli(at, &["assoc.add", "7", "likes", "8", "TIME", "9", "FIELDS", "reaction", "wow"]), "1");
-    assert_eq!(cli(at, &["-3", "assoc.range", "7", "likes", "0", "10"]), "8\n9");
+    assert_eq!(cli(addr, &["assoc.add", "7", "likes", "8", "TIME", "9", "FIELDS", "reaction", "wow"]), "1");
+    assert_eq!(cli(addr, &["-3", "assoc.range", "7", "likes", "0", "10"]), "8\n9");
     assert_eq!(
-        cli(at, &["-3", "--json", "assoc.range", "7", "likes", "0", "10", "WITHDATA"]),
+        cli(addr, &["-3", "--json", "assoc.range", "7", "likes", "0", "10", "WITHDATA"]),
         r#"[[8,9,{"reaction":"wow"}]]"#
     );
-    assert_eq!(cli(at, &["obj.get", "8"]), "");
-    assert_eq!(cli(at, &["obj.get", "x"]), "ERR value is not an integer or out of range");
-    // `-e` makes errors of answers errors of the program.
+    assert_eq!(cli(addr, &["obj.get", "8"]), "");
+    assert_eq!(cli(addr, &["obj.get", "x"]), "ERR value is not an integer or out of range");
+    // `-e` turns an error reply into a failing exit code.
     let failed =
-        Command::new("redis-cli").args(["-e", "-p", &at.port().to_string(), "obj.get", "x"]).output();
+        Command::new("redis-cli").args(["-e", "-p", &addr.port().to_string(), "obj.get", "x"]).output();
     assert!(!failed.unwrap().status.success());
-    let help = cli(at, &["help", "assoc.range"]);
+    let help = cli(addr, &["help", "assoc.range"]);
     assert!(
         help.contains("ASSOC.RANGE") && help.contains("id1 type pos limit [WITHDATA] [CRITICAL]"),
         "{help}"
     );
-    assert!(help.contains("Associations of a list, newest first"), "{help}");
-    let help = cli(at, &["help", "obj.update"]);
+    assert!(help.contains("Returns a list's associations from a position, newest first"), "{help}");
+    let help = cli(addr, &["help", "obj.update"]);
     assert!(help.contains("id [IFVERSION version] [KEY idempotency-key]"), "{help}");
-    assert!(cli(at, &["info", "server"]).contains("server_name:seawall"));
-    assert_eq!(cli(at, &["-r", "3", "assoc.count", "7", "likes"]), "1\n1\n1");
+    assert!(cli(addr, &["info", "server"]).contains("server_name:seawall"));
+    assert_eq!(cli(addr, &["-r", "3", "assoc.count", "7", "likes"]), "1\n1\n1");
 }
 
 #[test]
-fn redis_py_finds_everything_a_redis_client_expects() {
+fn redis_py_works_unmodified() {
     let dir = tempfile::tempdir().unwrap();
     let site = Site::new(dir.path());
-    let _up = started(&site);
-    let said = python::run("redis_py.py", PACKAGE, &[&site.graph_resp.port().to_string()]);
-    assert_eq!(said, "all is as a Redis client expects");
+    let _up = start_graph(&site);
+    let output = python::run("redis_py.py", PACKAGE, &[&site.graph_resp.port().to_string()]);
+    assert_eq!(output, "all is as a Redis client expects");
 }
 
 #[test]
-fn javascript_clients_get_exact_ids_and_write_nothing_in_a_transaction() {
+fn javascript_clients_get_exact_ids_and_transactions_write_nothing() {
     let dir = tempfile::tempdir().unwrap();
     let site = Site::new(dir.path());
-    let _up = started(&site);
+    let _up = start_graph(&site);
     let port = site.graph_resp.port().to_string();
     // ioredis 5 speaks RESP2, and ioredis 6 RESP3.
     for (name, version) in
@@ -98,13 +98,13 @@ fn javascript_clients_get_exact_ids_and_write_nothing_in_a_transaction() {
 }
 
 #[test]
-fn redis_benchmark_measures_commands_of_ours() {
+fn redis_benchmark_runs_graph_commands() {
     let dir = tempfile::tempdir().unwrap();
     let site = Site::new(dir.path());
-    let _up = started(&site);
-    let at = site.graph_resp;
-    cli(at, &["obj.add", "user", "ID", "7", "FIELDS", "name", "Ann"]);
-    for (args, wanted) in [
+    let _up = start_graph(&site);
+    let addr = site.graph_resp;
+    cli(addr, &["obj.add", "user", "ID", "7", "FIELDS", "name", "Ann"]);
+    for (args, expected) in [
         (&["-q", "-c", "20", "-n", "2000", "obj.get", "7"][..], "obj.get 7: "),
         (&["-q", "-c", "20", "-n", "2000", "-3", "obj.get", "7"], "obj.get 7: "),
         (&["-q", "-c", "20", "-n", "4000", "-P", "16", "obj.mget", "7", "8", "7"], "obj.mget 7 8 7: "),
@@ -118,13 +118,14 @@ fn redis_benchmark_measures_commands_of_ours() {
         ),
         (&["-q", "-c", "20", "-n", "2000", "-t", "ping"], "PING_MBULK: "),
     ] {
-        let said = tool("redis-benchmark", at, args);
-        let last = said.rsplit(['\r', '\n']).next().unwrap_or_default();
-        assert!(said.contains(wanted) && last.contains("requests per second"), "{args:?}: {said}");
+        let output = run_tool("redis-benchmark", addr, args);
+        let last = output.rsplit(['\r', '\n']).next().unwrap_or_default();
+        assert!(output.contains(expected) && last.contains("requests per second"), "{args:?}: {output}");
     }
-    let count: u64 = cli(at, &["assoc.count", "7", "likes"]).parse().unwrap();
+    let count: u64 = cli(addr, &["assoc.count", "7", "likes"]).parse().unwrap();
     assert!((1..=500).contains(&count), "{count}");
-    let info = cli(at, &["info", "stats"]);
-    let done = info.lines().find_map(|line| line.trim().strip_prefix("total_commands_processed:")).unwrap();
-    assert!(done.parse::<u64>().unwrap() > 10_000, "{info}");
+    let info = cli(addr, &["info", "stats"]);
+    let processed =
+        info.lines().find_map(|line| line.trim().strip_prefix("total_commands_processed:")).unwrap();
+    assert!(processed.parse::<u64>().unwrap() > 10_000, "{info}");
 }

@@ -1,17 +1,17 @@
-//! kill -9 of the graph at seeded random moments.
+//! Crash test: kills the graph with SIGKILL at seeded random times.
 
 use std::sync::Arc;
 
 use seawall_drill::scenario::{Verdict, graph_process_kill};
 use seawall_net::clock::SystemClock;
 
-use crate::fleet::quick_drill;
+use crate::harness::quick_drill;
 
-/// Kills in every run; `xtask soak graph-kills` makes more.
+/// Kills per run; `xtask soak graph-kills` runs more.
 const KILLS: u32 = 8;
 
 #[test]
-fn after_eight_kills_the_graph_is_what_was_acknowledged_and_whole() {
+fn graph_keeps_acknowledged_writes_after_eight_kills() {
     let report =
         graph_process_kill::run(&quick_drill(20_260_103), KILLS, Arc::new(SystemClock::new())).unwrap();
     assert_eq!(report.verdict, Verdict::Pass, "{}", report.table());

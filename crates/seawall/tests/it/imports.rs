@@ -1,4 +1,4 @@
-//! Files as people save them, through every command that reads one.
+//! Runs every command that reads a file on the formats and encodings that real tools save.
 
 use std::fs;
 use std::io::Write;
@@ -8,13 +8,13 @@ use seawall_testkit::servers::postgres::Cluster;
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::fleet::{Site, Up, binary, request};
+use crate::harness::{Site, UpProcess, binary, request};
 
 /// One running system and a directory for files.
 struct System {
     name: &'static str,
     site: Site,
-    _up: Up,
+    _up: UpProcess,
     dir: TempDir,
 }
 
@@ -27,7 +27,7 @@ impl System {
         let dir = tempfile::tempdir().unwrap();
         let site = Site::new(dir.path());
         let mut up = site.up(&[&[name, "--set", &format!("{name}.shed.steps=[{{}}]")], args].concat());
-        up.ready(&[if name == "links" { site.links } else { site.graph }]);
+        up.wait_ready(&[if name == "links" { site.links } else { site.graph }]);
         System { name, site, _up: up, dir }
     }
 
@@ -72,7 +72,7 @@ fn stdout(output: &Output) -> String {
 }
 
 #[track_caller]
-fn assert_says(output: &Output, code: i32, parts: &[&str]) {
+fn assert_exit(output: &Output, code: i32, parts: &[&str]) {
     let stderr = String::from_utf8_lossy(&output.stderr);
     assert!(
         output.status.code() == Some(code) && parts.iter().all(|part| stderr.contains(part)),
@@ -93,7 +93,7 @@ fn utf16(text: &str) -> Vec<u8> {
 }
 
 #[test]
-fn exports_of_other_shorteners_keep_their_codes_and_dates() {
+fn exports_of_other_shorteners_keep_codes_and_dates() {
     let links = System::start("links");
     let exports: [(&str, &[&str]); 11] = [
         (
@@ -170,7 +170,7 @@ fn exports_of_other_shorteners_keep_their_codes_and_dates() {
 }
 
 #[test]
-fn export_then_import_into_an_empty_system_gives_the_same_links() {
+fn export_round_trips_into_empty_system() {
     // From SQLite to PostgreSQL, so that both engines import.
     let postgres = seawall_drill::block_on(Cluster::start_new(&[])).unwrap().unwrap();
     let from = System::start("links");
@@ -195,7 +195,7 @@ fn export_then_import_into_an_empty_system_gives_the_same_links() {
 }
 
 #[test]
-fn a_list_of_urls_is_read_whole_in_any_encoding() {
+fn url_list_is_imported_in_any_encoding() {
     let links = System::start("links");
     let list = "https://a.org/first\r\n# a comment\r\nhttps://a.org/café\r\nhttps://a.org/?q=a,b\r\n\"https://a.org/x,y\"\r\n";
     let windows_1252: Vec<u8> = list.chars().map(|c| c as u8).collect();
@@ -215,17 +215,17 @@ fn a_list_of_urls_is_read_whole_in_any_encoding() {
         assert!(list.lines().all(|url| links.urls().contains(&url.to_owned())), "{list}");
     }
     let rare_comma = links.import("https://a.org/1\nhttps://a.org/2,x\nhttps://a.org/3\n", &[]);
-    assert_says(&rare_comma, 0, &["line 2", "is read as one URL"]);
+    assert_exit(&rare_comma, 0, &["line 2", "is read as one URL"]);
 }
 
 #[test]
-fn an_ambiguous_file_creates_nothing_and_names_the_line_the_cause_and_the_fix() {
+fn ambiguous_file_imports_nothing_and_explains_the_fix() {
     let links = System::start("links");
     let good: String = (0..300).map(|n| format!("https://a.org/{n},g{n},2024-01-01\n")).collect();
-    let late_date = format!("url,code,date\n{good}https://a.org/d,d,01/02/2024\n");
+    let ambiguous_date = format!("url,code,date\n{good}https://a.org/d,d,01/02/2024\n");
     let long_line = format!("url,code,date\n{good}https://a.org/{}\n", "x".repeat(70_000));
     let cases: [(&str, &[&str], &[&str]); 13] = [
-        (&late_date, &["line 302", "01/02/2024", "--date-order dmy"], &["--date-order", "dmy"]),
+        (&ambiguous_date, &["line 302", "01/02/2024", "--date-order dmy"], &["--date-order", "dmy"]),
         (&long_line, &["line 302", "longer than 65536 bytes"], &[]),
         (
             "url,target\nhttps://a.org/no,https://a.org/t\n",
@@ -248,7 +248,7 @@ fn an_ambiguous_file_creates_nothing_and_names_the_line_the_cause_and_the_fix() 
         ("url,date\nhttps://a.org/1,soon\n", &["line 2", "\"soon\"", "--date-column -"], &[]),
     ];
     for (file, message, _) in cases {
-        assert_says(&links.import(file, &[]), 1, &[message, &["nothing was imported"]].concat());
+        assert_exit(&links.import(file, &[]), 1, &[message, &["nothing was imported"]].concat());
     }
     assert_eq!(links.export(), "");
     for (file, _, fix) in cases.into_iter().filter(|(_, _, fix)| !fix.is_empty()) {
@@ -263,53 +263,57 @@ fn an_ambiguous_file_creates_nothing_and_names_the_line_the_cause_and_the_fix() 
 }
 
 #[test]
-fn a_rejected_link_is_reported_and_the_others_are_imported() {
+fn rejected_links_are_reported_and_others_imported() {
     let links = System::start("links");
     stdout(&links.import("url,code\nhttps://a.org/old,taken\n", &[]));
     let file = "url,code,password,clicks\nhttps://a.org/new,taken,,1\nftp://a.org/,ftp,,1\nhttps://a.org/s,secret,true,1\n\
                 https://a.org/,admin,,1\n,empty,,1\nhttps://a.org/ok,ok,false,1\n";
     let output = links.import(file, &[]);
     let lines = ["line 2: ", "alias_taken", "line 3: ", "line 4: ", "has a password", "line 5: ", "line 6: "];
-    assert_says(&output, 1, &[&lines[..], &["not imported: \"password\", \"clicks\""]].concat());
+    assert_exit(&output, 1, &[&lines[..], &["not imported: \"password\", \"clicks\""]].concat());
     assert_eq!(output.stdout, b"imported 1, rejected 5\n");
     assert_eq!(links.urls(), ["https://a.org/ok", "https://a.org/old"]);
     links.import(file, &["--ignore-restrictions"]);
     assert_eq!(links.follow("secret").as_deref(), Some("https://a.org/s"));
 
     let input = links.dir.path().join("input");
-    assert_says(&links.import(file, &["--map", input.to_str().unwrap()]), 2, &["would overwrite"]);
+    assert_exit(&links.import(file, &["--map", input.to_str().unwrap()]), 2, &["would overwrite"]);
     assert_eq!(fs::read_to_string(input).unwrap(), file);
 }
 
 #[test]
-fn graph_import_reads_saved_files_and_says_when_an_export_is_incomplete() {
+fn graph_import_reads_saved_files_and_detects_truncation() {
     let graph = System::start("graph");
     let user = |id: u32| format!(r#"{{"object":{{"id":"{id}","type":"user","fields":{{"name":"Zoë"}}}}}}"#);
     let end = r#"{"end":{"objects":2,"associations":0}}"#;
     let empty = graph.export();
-    let lost = format!("{}\n{end}\n", user(1));
-    assert_says(&graph.import(&lost, &[]), 1, &["line 2", "incomplete", "2 objects", "--allow-incomplete"]);
-    assert_says(
+    let incomplete = format!("{}\n{end}\n", user(1));
+    assert_exit(
+        &graph.import(&incomplete, &[]),
+        1,
+        &["line 2", "incomplete", "2 objects", "--allow-incomplete"],
+    );
+    assert_exit(
         &graph.import(format!("{}\n{{\"next\":\"x\"}}\n", user(1)), &[]),
         1,
         &["line 2", "incomplete"],
     );
     assert_eq!(graph.export(), empty);
-    assert_says(&graph.import(&lost, &["--allow-incomplete"]), 0, &["incomplete"]);
-    assert_says(
+    assert_exit(&graph.import(&incomplete, &["--allow-incomplete"]), 0, &["incomplete"]);
+    assert_exit(
         &graph.import(format!("\u{feff}{}\n", user(2)), &[]),
         0,
         &["if this file is an export, it is incomplete"],
     );
 
-    let whole = graph.import(utf16(&format!("{}\r{}\r{end}\r", user(3), user(4))), &[]);
-    assert!(whole.status.success() && whole.stderr.is_empty(), "{whole:?}");
+    let complete = graph.import(utf16(&format!("{}\r{}\r{end}\r", user(3), user(4))), &[]);
+    assert!(complete.status.success() && complete.stderr.is_empty(), "{complete:?}");
     stdout(&graph.import(format!("[\n{},\n{}\n]", user(5).replace(',', ",\n  "), user(6)), &[]));
     assert_eq!(graph.export().matches("\"Zoë\"").count(), 6);
 }
 
 #[test]
-fn a_saved_trace_replays_like_a_clean_one() {
+fn spreadsheet_trace_replays_like_clean_trace() {
     let replay = |trace: &[u8]| piped(&["policy", "replay", "s0-chat", "--json", "--trace", "-"], trace);
     let clean =
         stdout(&replay(b"time,outcome,latency_ms\n1700000000,success,12.5\n1700000001,failed,1500\n"));
@@ -322,33 +326,33 @@ fn a_saved_trace_replays_like_a_clean_one() {
     ] {
         assert_eq!(stdout(&replay(&trace)), clean, "{}", trace.escape_ascii());
     }
-    assert_says(
+    assert_exit(
         &replay(b"time,outcome,latency_ms\n01/02/2024 10:00,success,1\n"),
         1,
         &[":2: ", "--date-order"],
     );
-    assert_says(&replay(b"time,outcome,latency_ms\n45352.39,success,1\n"), 0, &["spreadsheet day numbers"]);
-    assert_says(&replay(b"time;outcome;latency_ms\n1;success;1,234\n"), 1, &[":2: ", "--decimal"]);
+    assert_exit(&replay(b"time,outcome,latency_ms\n45352.39,success,1\n"), 0, &["spreadsheet day numbers"]);
+    assert_exit(&replay(b"time;outcome;latency_ms\n1;success;1,234\n"), 1, &[":2: ", "--decimal"]);
 }
 
 #[test]
-fn feed_train_reads_a_table_with_commas() {
+fn feed_train_reads_csv() {
     let output = piped(
         &["feed", "train", "--interactions", "-"],
         "source,target,time\n7,8,1600000000\n8,7,1600000060\n",
     );
-    assert_says(&output, 1, &["2 interactions read"]);
+    assert_exit(&output, 1, &["2 interactions read"]);
 }
 
 #[test]
-fn configuration_and_token_files_may_be_saved_by_windows_editors() {
+fn config_and_token_files_accept_windows_encodings() {
     let dir = tempfile::tempdir().unwrap();
     let site = Site::new(dir.path());
     let path = |name: &str| dir.path().join(name).display().to_string();
     fs::write(path("seawall.toml"), utf16("[links]\r\npublic_url = \"https://s.test\"\r\n")).unwrap();
     fs::write(path("token"), "\u{feff}a-token\r\n").unwrap();
     let mut up = site.up(&["links", "--config", &path("seawall.toml")]);
-    up.ready(&[site.links]);
+    up.wait_ready(&[site.links]);
     let output =
         site.run(&["links", "--token-file", &path("token"), "shorten", "https://a.org/", "--alias", "abc"]);
     assert_eq!(stdout(&output), "https://s.test/abc\n");

@@ -1,4 +1,5 @@
-//! The links document's four tiers, all real: nginx as the CDN, a process's memory, Redis, and the store.
+//! Tests the four tiers that serve a redirect, all real: nginx as the CDN, the in-process cache, Redis, and
+//! the store.
 
 use std::net::SocketAddr;
 
@@ -7,17 +8,17 @@ use seawall_testkit::http::Response;
 use seawall_testkit::servers::nginx::{self, Role};
 use seawall_testkit::servers::redis::nodes::Node;
 
-use crate::fleet::{Site, Up, eventually, request};
+use crate::harness::{Site, UpProcess, eventually, request};
 
-fn links(site: &Site, settings: &[&str]) -> Up {
+fn start_links(site: &Site, settings: &[&str]) -> UpProcess {
     let args: Vec<&str> = settings.iter().flat_map(|setting| ["--set", setting]).collect();
     let mut up = site.up(&[&["links"], &args[..]].concat());
-    up.ready(&[site.links]);
+    up.wait_ready(&[site.links]);
     up
 }
 
-fn ask(at: SocketAddr, method: &str, path: &str) -> Response {
-    request(at, method, path, "localhost", &[], b"")
+fn send(addr: SocketAddr, method: &str, path: &str) -> Response {
+    request(addr, method, path, "localhost", &[], b"")
 }
 
 fn shorten(site: &Site, alias: &str) {
@@ -26,65 +27,67 @@ fn shorten(site: &Site, alias: &str) {
 }
 
 fn metric(site: &Site, name: &str) -> u64 {
-    let page = ask(site.links, "GET", "/metrics").into_text();
+    let page = send(site.links, "GET", "/metrics").into_text();
     page.lines().find_map(|line| line.strip_prefix(name)?.trim().parse().ok()).unwrap_or(0)
 }
 
-fn answered_by(site: &Site, tier: &str) -> u64 {
+fn served_by(site: &Site, tier: &str) -> u64 {
     metric(site, &format!(r#"seawall_links_redirects_total{{outcome="found",tier="{tier}"}}"#))
 }
 
 #[test]
-fn a_cdn_answers_redirects_only_when_it_is_allowed_to_and_hears_of_no_deletion() {
-    for (ttl, cache, reached_us, after_deletion) in [("0s", "MISS", 3, 410), ("1h", "HIT", 1, 302)] {
-        let folder = tempfile::tempdir().unwrap();
-        let site = Site::new(folder.path());
-        let _up = links(&site, &[&format!("links.cdn_ttl={ttl}")]);
+fn cdn_caches_only_with_ttl_and_misses_deletions() {
+    for (ttl, cache, origin_requests, after_deletion) in [("0s", "MISS", 3, 410), ("1h", "HIT", 1, 302)] {
+        let dir = tempfile::tempdir().unwrap();
+        let site = Site::new(dir.path());
+        let _up = start_links(&site, &[&format!("links.cdn_ttl={ttl}")]);
         let cdn = block_on(nginx::start(Role::Cdn { to: site.links }, None)).unwrap().unwrap();
         shorten(&site, "spring");
-        let [_, _, third] = [(); 3].map(|()| ask(cdn.address(), "GET", "/spring"));
+        let [_, _, third] = [(); 3].map(|()| send(cdn.address(), "GET", "/spring"));
         assert_eq!(
             (third.header("location"), third.header("x-cache")),
             (Some("https://example.org/"), Some(cache))
         );
-        assert_eq!(answered_by(&site, "app") + answered_by(&site, "source"), reached_us);
-        assert_eq!(ask(cdn.address(), "GET", "/api/v1/links/spring").status, 200);
-        assert_eq!(ask(cdn.address(), "DELETE", "/api/v1/links/spring").status, 204);
-        assert_eq!(ask(cdn.address(), "GET", "/api/v1/links/spring").status, 410);
-        assert_eq!(ask(cdn.address(), "GET", "/spring").status, after_deletion);
+        assert_eq!(served_by(&site, "app") + served_by(&site, "source"), origin_requests);
+        assert_eq!(send(cdn.address(), "GET", "/api/v1/links/spring").status, 200);
+        assert_eq!(send(cdn.address(), "DELETE", "/api/v1/links/spring").status, 204);
+        assert_eq!(send(cdn.address(), "GET", "/api/v1/links/spring").status, 410);
+        assert_eq!(send(cdn.address(), "GET", "/spring").status, after_deletion);
     }
 }
 
 #[test]
-fn every_visit_is_counted_for_the_one_tier_that_answered_it() {
-    let folder = tempfile::tempdir().unwrap();
-    let (site, redis) = (Site::new(folder.path()), block_on(Node::start()).unwrap().unwrap());
-    let _up =
-        links(&site, &[&format!("links.redis.url=redis://{}", redis.address()), "links.cache_ttl=100ms"]);
+fn each_redirect_is_counted_for_exactly_one_tier() {
+    let dir = tempfile::tempdir().unwrap();
+    let (site, redis) = (Site::new(dir.path()), block_on(Node::start()).unwrap().unwrap());
+    let _up = start_links(
+        &site,
+        &[&format!("links.redis.url=redis://{}", redis.address()), "links.cache_ttl=100ms"],
+    );
     shorten(&site, "spring");
     let (tiers, mut visits) = (["app", "redis", "source"], 0);
-    eventually("each tier has answered", || {
-        // Now and then nobody comes for longer than memory lasts.
+    eventually("each tier has served a redirect", || {
+        // Pause for longer than the in-process cache's TTL.
         std::thread::sleep(std::time::Duration::from_millis(150));
         for _ in 0..2 {
-            assert_eq!(ask(site.links, "GET", "/spring").status, 302);
+            assert_eq!(send(site.links, "GET", "/spring").status, 302);
             visits += 1;
         }
-        tiers.iter().all(|tier| answered_by(&site, tier) > 0)
+        tiers.iter().all(|tier| served_by(&site, tier) > 0)
     });
-    assert_eq!(tiers.map(|tier| answered_by(&site, tier)).iter().sum::<u64>(), visits);
+    assert_eq!(tiers.map(|tier| served_by(&site, tier)).iter().sum::<u64>(), visits);
     assert_eq!(metric(&site, "seawall_links_cache_entries_max "), 100_000);
     eventually("the entry is counted", || metric(&site, "seawall_links_cache_entries ") == 1);
 }
 
 #[test]
-fn a_link_that_is_visited_all_the_time_is_renewed_before_it_is_over() {
-    let folder = tempfile::tempdir().unwrap();
-    let site = Site::new(folder.path());
-    let _up = links(&site, &["links.cache_ttl=1s"]);
+fn hot_link_is_refreshed_before_it_expires() {
+    let dir = tempfile::tempdir().unwrap();
+    let site = Site::new(dir.path());
+    let _up = start_links(&site, &["links.cache_ttl=1s"]);
     shorten(&site, "spring");
-    eventually("it was renewed", || {
-        assert_eq!(ask(site.links, "GET", "/spring").status, 302);
+    eventually("the entry is refreshed", || {
+        assert_eq!(send(site.links, "GET", "/spring").status, 302);
         metric(&site, "seawall_links_cache_renewed_total ") > 0
     });
 }

@@ -1,13 +1,13 @@
-//! `seawall load` against a live system.
+//! Runs `seawall load` against a live system.
 
-use crate::fleet::{Site, seawall};
+use crate::harness::{Site, seawall};
 
 #[test]
-fn load_starts_what_it_was_told_to_and_counts_every_answer() {
+fn load_sends_requested_rate_and_counts_every_response() {
     let dir = tempfile::tempdir().unwrap();
     let site = Site::new(dir.path());
     let mut up = site.up(&["registry"]);
-    up.ready(&[site.registry]);
+    up.wait_ready(&[site.registry]);
     let url = format!("http://{}/v1/status/leader", site.registry);
     let output = seawall(&["load", "--rate", "100", "--for", "1s", "--seed", "3", "--json", &url]);
     assert!(output.status.success(), "{output:?}");

@@ -1,6 +1,6 @@
-//! The built binary, from outside: as an operator starts it and as a client sees it.
+//! End-to-end tests of the `seawall` binary, run as an operator or a client would use it.
 
-#![expect(clippy::unwrap_used, reason = "a test that cannot go on should say where")]
+#![expect(clippy::unwrap_used, reason = "a failed unwrap reports where the test stopped")]
 #![expect(clippy::disallowed_methods, reason = "tests wait on the real clock")]
 
 mod access;
@@ -20,24 +20,24 @@ mod feed;
 mod feed_changes;
 mod feed_cli;
 mod feed_crash;
+mod feed_delivery;
 mod feed_page;
-mod feed_reach;
 mod feed_train;
-mod fleet;
 mod generated_files;
 mod graph_cli;
 mod graph_clients;
 mod graph_crash;
+mod harness;
 mod imports;
 mod lifecycle;
 mod links_tiers;
 mod load;
 mod node;
-mod on_postgres;
 mod panic;
 mod policy;
 mod policy_placement;
 mod policy_replay;
+mod postgres;
 mod python;
 mod real_input;
 mod real_peers;

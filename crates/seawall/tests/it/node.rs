@@ -1,19 +1,19 @@
-//! JavaScript clients as they are published on npm, apart from the machine's own packages.
+//! Runs JavaScript clients from npm, isolated from the machine's own packages.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// A directory with one package and its dependencies, kept in the build directory so that it is fetched once.
+/// Installs one package and its dependencies under the build directory, so that it is fetched only once.
 fn install(package: &str) -> PathBuf {
-    let home = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("npm-{package}"));
-    if !home.join("complete").exists() {
-        std::fs::create_dir_all(&home).unwrap();
+    let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("npm-{package}"));
+    if !dir.join("complete").exists() {
+        std::fs::create_dir_all(&dir).unwrap();
         let install = ["install", "--no-audit", "--no-fund", "--ignore-scripts", package, "--prefix"];
-        let output = Command::new("npm").args(install).arg(&home).output().unwrap();
+        let output = Command::new("npm").args(install).arg(&dir).output().unwrap();
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-        std::fs::write(home.join("complete"), "").unwrap();
+        std::fs::write(dir.join("complete"), "").unwrap();
     }
-    home
+    dir
 }
 
 /// Runs `tests/clients/SCRIPT` with `package` (`NAME@VERSION`) available to `require`, and returns what it printed.
@@ -21,7 +21,7 @@ pub(crate) fn run(script: &str, package: &str, args: &[&str]) -> String {
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/clients").join(script);
     let modules = install(package).join("node_modules");
     let output = Command::new("node").arg(script).args(args).env("NODE_PATH", modules).output().unwrap();
-    let printed = String::from_utf8_lossy(&output.stdout);
-    assert!(output.status.success(), "{package}: {printed}\n{}", String::from_utf8_lossy(&output.stderr));
-    printed.trim().to_owned()
+    let stdout = String::from_utf8_lossy(&output.stdout);
+    assert!(output.status.success(), "{package}: {stdout}\n{}", String::from_utf8_lossy(&output.stderr));
+    stdout.trim().to_owned()
 }

@@ -1,4 +1,4 @@
-//! `seawall policy explain`, and policies in the configuration file.
+//! Tests `seawall policy explain` and policies in the configuration file.
 
 use std::fs;
 use std::io::{BufRead, BufReader, Write};
@@ -8,22 +8,22 @@ use std::process::{Command, Output};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use crate::fleet::{Site, binary, eventually, request, seawall};
+use crate::harness::{Site, binary, eventually, request, seawall};
 
-fn said(output: &Output) -> String {
+fn stdout_of(output: &Output) -> String {
     assert_eq!(output.status.code(), Some(0), "{}", String::from_utf8_lossy(&output.stderr));
     String::from_utf8_lossy(&output.stdout).into_owned()
 }
 
-fn written(folder: &Path, text: &str) -> PathBuf {
-    let file = folder.join("policies.toml");
+fn write_config(dir: &Path, text: &str) -> PathBuf {
+    let file = dir.join("policies.toml");
     fs::write(&file, text).unwrap();
     file
 }
 
 #[test]
-fn a_preset_is_explained_in_sentences_and_all_its_keys() {
-    let text = said(&seawall(&["policy", "explain", "breaker.s2-links"]));
+fn explain_prints_preset_as_sentences_and_keys() {
+    let text = stdout_of(&seawall(&["policy", "explain", "breaker.s2-links"]));
     assert!(text.starts_with("breaker.s2-links (breaker, preset)\n  "), "{text}");
     let (sentences, keys) = text.split_once("\n\n").unwrap();
     assert!(sentences.lines().skip(1).all(|line| line.ends_with('.')), "{sentences}");
@@ -33,8 +33,8 @@ fn a_preset_is_explained_in_sentences_and_all_its_keys() {
 }
 
 #[test]
-fn without_a_name_all_are_listed_one_line_each() {
-    let text = said(&seawall(&["policy", "explain"]));
+fn explain_without_name_lists_one_policy_per_line() {
+    let text = stdout_of(&seawall(&["policy", "explain"]));
     for name in [
         "balancer.breaker ",
         "breaker.s0-chat-verbatim ",
@@ -45,46 +45,49 @@ fn without_a_name_all_are_listed_one_line_each() {
         assert_eq!(text.lines().filter(|line| line.starts_with(name)).count(), 1, "{name}\n{text}");
     }
     let all: serde_json::Value =
-        serde_json::from_str(&said(&seawall(&["policy", "explain", "--json"]))).unwrap();
+        serde_json::from_str(&stdout_of(&seawall(&["policy", "explain", "--json"]))).unwrap();
     assert_eq!(all["policies"].as_array().unwrap().len(), text.lines().count());
     assert_eq!(all["policies"][0]["from"], "in use");
 }
 
 #[test]
-fn a_policy_of_ones_own_is_explained_resolved() {
+fn explain_resolves_custom_policy() {
     let dir = tempfile::tempdir().unwrap();
-    let file = written(
+    let file = write_config(
         dir.path(),
         "[policy.breaker.mine]\npreset = 's2-links'\nopen = { for = '90s' }\n\
          [policy.budget.edge]\n[policy.call.cache]\ntimeout = '50ms'\nretry = 's1-read'\nbudget = 'edge'\nbreaker = 'mine'\n",
     );
     let file = file.to_str().unwrap();
-    let text = said(&seawall(&["policy", "explain", "mine", "--policies", file]));
+    let text = stdout_of(&seawall(&["policy", "explain", "mine", "--policies", file]));
     assert!(text.starts_with("breaker.mine (breaker, file)\n") && text.contains("for = \"1m30s\""), "{text}");
     assert!(text.contains("consecutive = 5"), "{text}");
-    let text = said(&seawall(&["policy", "explain", "cache", "--policies", file]));
-    assert!(text.contains("a dead callee sees 1210 calls a second until the breaker opens."), "{text}");
-    let json = said(&seawall(&["policy", "explain", "mine", "--policies", file, "--json"]));
+    let text = stdout_of(&seawall(&["policy", "explain", "cache", "--policies", file]));
+    assert!(
+        text.contains("a failed callee receives 1210 calls per second until the breaker opens."),
+        "{text}"
+    );
+    let json = stdout_of(&seawall(&["policy", "explain", "mine", "--policies", file, "--json"]));
     let json: serde_json::Value = serde_json::from_str(&json).unwrap();
     assert_eq!(json["policies"][0]["policy"]["open"]["for"], "1m30s");
     assert!(json["policies"][0]["sentences"].as_array().unwrap().len() > 2);
 }
 
 #[test]
-fn a_name_of_nothing_is_a_usage_error_with_the_nearest() {
+fn unknown_name_is_usage_error_with_suggestion() {
     let output = seawall(&["policy", "explain", "s2-lnks"]);
-    let why = String::from_utf8_lossy(&output.stderr).into_owned();
-    assert_eq!(output.status.code(), Some(2), "{why}");
-    assert!(why.contains("there is no policy called s2-lnks, did you mean s2-links"), "{why}");
+    let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
+    assert_eq!(output.status.code(), Some(2), "{stderr}");
+    assert!(stderr.contains("unknown policy s2-lnks, did you mean s2-links"), "{stderr}");
     let output = seawall(&["policy", "explain", "log"]);
     assert_eq!(output.status.code(), Some(2));
-    assert!(String::from_utf8_lossy(&output.stderr).contains("no policy stands in the section [log]"));
+    assert!(String::from_utf8_lossy(&output.stderr).contains("section [log] has no policies"));
 }
 
 #[test]
-fn a_file_of_policies_is_explained_wherever_one_stands_whatever_seawall_toml_says() {
+fn policies_file_is_explained_regardless_of_seawall_toml() {
     let dir = tempfile::tempdir().unwrap();
-    written(dir.path(), "[policy.breaker.mine]\npreset = 's2-links'\n");
+    write_config(dir.path(), "[policy.breaker.mine]\npreset = 's2-links'\n");
     let explain = |args: &[&str]| {
         let args = ["policy", "explain"].iter().chain(args).copied();
         Command::new(binary()).args(args).current_dir(dir.path()).output().unwrap()
@@ -93,21 +96,24 @@ fn a_file_of_policies_is_explained_wherever_one_stands_whatever_seawall_toml_say
         if let Some(text) = config {
             fs::write(dir.path().join("seawall.toml"), text).unwrap();
         }
-        let text = said(&explain(&["mine", "--policies", "policies.toml"]));
+        let text = stdout_of(&explain(&["mine", "--policies", "policies.toml"]));
         assert!(text.starts_with("breaker.mine (breaker, file)\n"), "{config:?}: {text}");
-        let all = said(&explain(&["--policies", "policies.toml"]));
+        let all = stdout_of(&explain(&["--policies", "policies.toml"]));
         assert!(all.lines().any(|line| line.starts_with("breaker.mine ")), "{config:?}: {all}");
         assert!(!all.contains(" in use "), "{config:?}: {all}");
     }
-    assert_eq!(explain(&["mine"]).status.code(), Some(78), "without one, the configuration is what is meant");
-    for (args, why) in [
-        (&["balancer", "--policies", "policies.toml"][..], "what balancer uses stands in the configuration"),
+    assert_eq!(explain(&["mine"]).status.code(), Some(78), "without --policies, seawall.toml is used");
+    for (args, expected) in [
+        (
+            &["balancer", "--policies", "policies.toml"][..],
+            "the policies that balancer uses are in the configuration",
+        ),
         (&["mine", "--policies", "policies.toml", "--config", "seawall.toml"], "cannot be used with"),
         (&["mine", "--policies", "policies.toml", "--set", "up.workers=2"], "cannot be used with"),
     ] {
         let output = explain(args);
-        let told = String::from_utf8_lossy(&output.stderr).into_owned();
-        assert!(output.status.code() == Some(2) && told.contains(why), "{args:?}: {told}");
+        let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
+        assert!(output.status.code() == Some(2) && stderr.contains(expected), "{args:?}: {stderr}");
     }
 }
 
@@ -140,9 +146,9 @@ const PROBLEMS: [(u32, &str); 5] = [
 ];
 
 #[test]
-fn a_bad_file_costs_every_problem_with_its_line_and_exit_78() {
+fn invalid_file_reports_every_problem_and_exits_78() {
     let dir = tempfile::tempdir().unwrap();
-    let file = written(dir.path(), BAD);
+    let file = write_config(dir.path(), BAD);
     let file = file.to_str().unwrap();
     let data = dir.path().join("data");
     for args in [
@@ -152,34 +158,37 @@ fn a_bad_file_costs_every_problem_with_its_line_and_exit_78() {
         &["up", "links", "--config", file, "--data", data.to_str().unwrap()],
     ] {
         let output = seawall(args);
-        let why = String::from_utf8_lossy(&output.stderr).into_owned();
-        assert_eq!(output.status.code(), Some(78), "{args:?}\n{why}");
-        assert!(why.contains("the configuration has 5 problems"), "{args:?}\n{why}");
+        let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
+        assert_eq!(output.status.code(), Some(78), "{args:?}\n{stderr}");
+        assert!(stderr.contains("the configuration has 5 problems"), "{args:?}\n{stderr}");
         for (line, key) in PROBLEMS {
-            let place = format!("\n  {file}:{line}: {key}: ");
-            assert!(why.contains(&place), "{args:?}: {place:?} is missing:\n{why}");
+            let location = format!("\n  {file}:{line}: {key}: ");
+            assert!(stderr.contains(&location), "{args:?}: {location:?} is missing:\n{stderr}");
         }
     }
     assert!(!data.exists(), "nothing starts");
 }
 
 #[test]
-fn a_file_that_is_no_toml_is_one_problem_with_its_line() {
+fn toml_syntax_error_is_one_problem_with_line() {
     let dir = tempfile::tempdir().unwrap();
-    let file = written(dir.path(), "[policy.breaker.x]\n\nwindow =\n");
+    let file = write_config(dir.path(), "[policy.breaker.x]\n\nwindow =\n");
     let file = file.to_str().unwrap();
     for args in [["policy", "explain", "--policies", file], ["config", "check", "--config", file]] {
         let output = seawall(&args);
-        let why = String::from_utf8_lossy(&output.stderr).into_owned();
-        assert_eq!(output.status.code(), Some(78), "{why}");
-        assert!(why.contains("has 1 problem\n") && why.contains(&format!("\n  {file}:3: ")), "{why}");
+        let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
+        assert_eq!(output.status.code(), Some(78), "{stderr}");
+        assert!(
+            stderr.contains("has 1 problem\n") && stderr.contains(&format!("\n  {file}:3: ")),
+            "{stderr}"
+        );
     }
 }
 
 #[test]
-fn what_is_wrong_with_policies_and_with_sections_is_told_together() {
+fn policy_and_section_errors_are_reported_together() {
     let dir = tempfile::tempdir().unwrap();
-    let file = written(
+    let file = write_config(
         dir.path(),
         "[policy.retry.mine]\nattempts = 'x'\n[balancer]\nretry = 'mine'\nbreaker = 'none'\ncolour = 1\n",
     );
@@ -191,31 +200,31 @@ fn what_is_wrong_with_policies_and_with_sections_is_told_together() {
         "--set",
         "policy.retry.mine.attempts=1",
     ]);
-    let why = String::from_utf8_lossy(&output.stderr).into_owned();
-    assert_eq!(output.status.code(), Some(78), "{why}");
+    let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
+    assert_eq!(output.status.code(), Some(78), "{stderr}");
     for part in [
         "policies.toml:2: policy.retry.mine.attempts: ",
-        "balancer.breaker: use the keys of a breaker policy or the name of one; there is none called \"none\"",
+        "balancer.breaker: unknown breaker policy \"none\"",
         "balancer.colour: ",
-        "--set policy.retry.mine.attempts=1: write policies into a file",
+        "--set policy.retry.mine.attempts=1: policies cannot be defined with --set",
     ] {
-        assert!(why.contains(part), "{part:?} is missing:\n{why}");
+        assert!(stderr.contains(part), "{part:?} is missing:\n{stderr}");
     }
-    assert!(why.contains("has 4 problems"), "{why}");
+    assert!(stderr.contains("has 4 problems"), "{stderr}");
 }
 
 #[test]
-fn a_warning_is_told_and_stops_nothing() {
+fn warning_is_reported_and_is_not_fatal() {
     let dir = tempfile::tempdir().unwrap();
-    let file = written(dir.path(), "[policy.breaker.quick]\nopen = { for = '2s' }\n");
+    let file = write_config(dir.path(), "[policy.breaker.quick]\nopen = { for = '2s' }\n");
     let file = file.to_str().unwrap();
     let warning = format!("{file}:2: warning: policy.breaker.quick.open.for: use at least the window (10s)");
-    let text = said(&seawall(&["config", "check", "--config", file]));
-    assert!(text.starts_with(&warning) && text.ends_with("the configuration is good\n"), "{text}");
+    let text = stdout_of(&seawall(&["config", "check", "--config", file]));
+    assert!(text.starts_with(&warning) && text.ends_with("the configuration is valid\n"), "{text}");
     let json: serde_json::Value =
-        serde_json::from_str(&said(&seawall(&["config", "check", "--json", "--config", file]))).unwrap();
+        serde_json::from_str(&stdout_of(&seawall(&["config", "check", "--json", "--config", file]))).unwrap();
     assert_eq!((&json["good"], json["warnings"].as_array().unwrap().len()), (&true.into(), 1));
-    let text = said(&seawall(&["policy", "explain", "quick", "--config", file]));
+    let text = stdout_of(&seawall(&["policy", "explain", "quick", "--config", file]));
     assert!(text.contains("Warning: policy.breaker.quick.open.for: use at least the window"), "{text}");
 }
 
@@ -230,29 +239,30 @@ retry = 'mine'
 ";
 
 #[test]
-fn a_section_may_name_a_policy_and_a_setting_may_change_one_key_of_it() {
+fn section_names_policy_and_set_overrides_one_key() {
     let dir = tempfile::tempdir().unwrap();
-    let file = written(dir.path(), NAMED);
+    let file = write_config(dir.path(), NAMED);
     let file = file.to_str().unwrap();
-    let shown = said(&seawall(&["config", "show", "--config", file, "--set", "balancer.breaker.window=20s"]));
+    let shown =
+        stdout_of(&seawall(&["config", "show", "--config", file, "--set", "balancer.breaker.window=20s"]));
     let config: toml::Table = shown.parse().unwrap();
     let balancer = &config["balancer"];
-    assert_eq!(balancer["breaker"]["open"]["growth"].as_float(), Some(1.0), "the verbatim preset");
+    assert_eq!(balancer["breaker"]["open"]["growth"].as_float(), Some(1.0), "from the fixed-open preset");
     assert_eq!(balancer["breaker"]["window"].as_str(), Some("20s"));
     assert_eq!(balancer["retry"]["attempts"].as_integer(), Some(2));
-    assert_eq!(balancer["retry"]["on"].as_array().unwrap().len(), 2, "of s3-request");
+    assert_eq!(balancer["retry"]["on"].as_array().unwrap().len(), 2, "from the retry preset");
     assert_eq!(config["policy"]["retry"]["mine"]["preset"].as_str(), Some("s3-request"), "as written");
-    let again = written(dir.path(), &shown);
-    assert_eq!(said(&seawall(&["config", "show", "--config", again.to_str().unwrap()])), shown);
-    let set = said(&seawall(&["config", "show", "--set", "balancer.retry=s3-connect"]));
+    let again = write_config(dir.path(), &shown);
+    assert_eq!(stdout_of(&seawall(&["config", "show", "--config", again.to_str().unwrap()])), shown);
+    let set = stdout_of(&seawall(&["config", "show", "--set", "balancer.retry=s3-connect"]));
     assert_eq!(set.parse::<toml::Table>().unwrap()["balancer"]["retry"]["attempts"].as_integer(), Some(4));
 }
 
 #[test]
-fn a_systems_policies_are_explained_as_they_are_in_use() {
+fn explain_shows_policies_a_system_uses() {
     let dir = tempfile::tempdir().unwrap();
-    let file = written(dir.path(), NAMED);
-    let text = said(&seawall(&["policy", "explain", "balancer", "--config", file.to_str().unwrap()]));
+    let file = write_config(dir.path(), NAMED);
+    let text = stdout_of(&seawall(&["policy", "explain", "balancer", "--config", file.to_str().unwrap()]));
     for part in [
         "balancer.breaker (breaker, in use)",
         "balancer.retry (retry, in use)",
@@ -260,16 +270,17 @@ fn a_systems_policies_are_explained_as_they_are_in_use() {
     ] {
         assert!(text.contains(part), "{part:?} is missing:\n{text}");
     }
-    assert!(text.contains("A call is tried at most 2 times in all."), "{text}");
-    let one = said(&seawall(&["policy", "explain", "balancer.retry"]));
+    assert!(text.contains("A call is attempted at most 2 times in total."), "{text}");
+    let one = stdout_of(&seawall(&["policy", "explain", "balancer.retry"]));
     assert!(one.starts_with("balancer.retry (retry, in use)\n") && one.contains("at most 3 times"), "{one}");
 }
 
-/// A backend that is healthy and fails every request; how many of them it had.
+/// Starts a backend that passes health checks and fails every other request. Returns its address and request
+/// count.
 fn failing_backend() -> (SocketAddr, Arc<AtomicUsize>) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let (addr, asked) = (listener.local_addr().unwrap(), Arc::new(AtomicUsize::new(0)));
-    let count = asked.clone();
+    let (addr, requests) = (listener.local_addr().unwrap(), Arc::new(AtomicUsize::new(0)));
+    let count = requests.clone();
     std::thread::spawn(move || {
         for peer in listener.incoming() {
             let mut peer = peer.unwrap();
@@ -282,26 +293,26 @@ fn failing_backend() -> (SocketAddr, Arc<AtomicUsize>) {
             drop(write!(peer, "HTTP/1.1 {status}\r\nContent-Length: 0\r\nConnection: close\r\n\r\n"));
         }
     });
-    (addr, asked)
+    (addr, requests)
 }
 
 #[test]
-fn a_balancer_tries_as_often_as_the_policy_it_names() {
+fn balancer_makes_as_many_attempts_as_named_policy() {
     let backends: Vec<_> = (0..4).map(|_| failing_backend()).collect();
-    let asked = || backends.iter().map(|(_, asked)| asked.swap(0, Ordering::Relaxed)).sum::<usize>();
+    let requests = || backends.iter().map(|(_, requests)| requests.swap(0, Ordering::Relaxed)).sum::<usize>();
     let addresses: Vec<String> = backends.iter().map(|(addr, _)| format!("'{addr}'")).collect();
     let route = format!("[[balancer.route]]\nhost = 'x.test'\nbackends = [{}]\n", addresses.join(", "));
-    for (policies, tries) in [(NAMED, 2), ("", 3)] {
+    for (policies, attempts) in [(NAMED, 2), ("", 3)] {
         let dir = tempfile::tempdir().unwrap();
         let site = Site::new(dir.path());
-        let file = written(dir.path(), &format!("{policies}{route}"));
+        let file = write_config(dir.path(), &format!("{policies}{route}"));
         let mut up = site.up(&["balancer", "--config", file.to_str().unwrap()]);
-        up.ready(&[site.admin]);
+        up.wait_ready(&[site.admin]);
         eventually("every backend is checked", || {
             let pools = request(site.admin, "GET", "/backends", "x", &[], b"").json();
             pools.to_string().matches("\"health\":\"up\"").count() == backends.len()
         });
-        let answer = request(site.balancer, "GET", "/", "x.test", &[], b"");
-        assert_eq!((answer.status, asked()), (502, tries), "{}", answer.text());
+        let response = request(site.balancer, "GET", "/", "x.test", &[], b"");
+        assert_eq!((response.status, requests()), (502, attempts), "{}", response.text());
     }
 }

@@ -1,4 +1,4 @@
-//! `seawall policy replay`, as an operator who has a log and a doubt.
+//! Tests `seawall policy replay`, which runs a recorded trace through a policy.
 
 use std::fs;
 use std::io::Write;
@@ -9,9 +9,9 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use crate::fleet::{Site, binary, eventually, request, seawall};
+use crate::harness::{Site, binary, eventually, request, seawall};
 
-/// One call a second for three minutes; for one of them the callee answers nobody.
+/// The trace has one call per second for three minutes. Every call in this minute times out.
 const OUTAGE: std::ops::Range<u32> = 60..120;
 
 fn outcome(second: u32) -> (&'static str, u32) {
@@ -28,8 +28,8 @@ fn csv(dir: &Path) -> PathBuf {
 
 fn json_lines(dir: &Path) -> PathBuf {
     let row = |s: u32| {
-        let (outcome, took) = outcome(s);
-        format!("{{\"level\":\"info\",\"took\":\"{took}ms\",\"outcome\":\"{outcome}\",\"ts\":{s}.0}}\n")
+        let (outcome, latency) = outcome(s);
+        format!("{{\"level\":\"info\",\"took\":\"{latency}ms\",\"outcome\":\"{outcome}\",\"ts\":{s}.0}}\n")
     };
     let file = dir.join("calls.json");
     fs::write(&file, (0..180).map(row).collect::<String>()).unwrap();
@@ -45,49 +45,27 @@ fn replay(args: &[&str], trace: &Path) -> Output {
     seawall(&args)
 }
 
-fn good(output: &Output) -> String {
+fn stdout_of(output: &Output) -> String {
     assert_eq!(output.status.code(), Some(0), "{}", String::from_utf8_lossy(&output.stderr));
     String::from_utf8(output.stdout.clone()).unwrap()
 }
 
-fn refused(output: &Output, code: i32) -> String {
-    let said = String::from_utf8_lossy(&output.stderr).into_owned();
-    assert_eq!((output.status.code(), output.stdout.as_slice()), (Some(code), &b""[..]), "{said}");
-    said
+fn stderr_of(output: &Output, code: i32) -> String {
+    let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
+    assert_eq!((output.status.code(), output.stdout.as_slice()), (Some(code), &b""[..]), "{stderr}");
+    stderr
 }
 
 #[test]
-fn a_minute_of_outage_through_the_chat_breaker() {
+fn replays_one_minute_outage_through_breaker() {
     let dir = tempfile::tempdir().unwrap();
-    let said = good(&replay(&["s0-chat"], &csv(dir.path())));
-    let expected = "\
-breaker.s0-chat (there is shed.s0-chat and ladder.s0-chat as well)
-Trace: 180 calls in 2 min 59 s.
-
-   +1:04.250  closed → open       a call ended as timeout and met { failures = 5 } in 10s; refuses for 30s
-   +1:35.000  open → half-open    its time was over, and a call tests the callee
-   +1:35.250  half-open → open    a probe ended as timeout; refuses for 1m
-   +2:36.000  open → half-open    its time was over, and a call tests the callee
-   +2:36.020  half-open → closed  the probe succeeded
-
-                                  without it             with it
-  succeeded                      120  66.7 %          84  46.7 %
-  failed                          60  33.3 %           6   3.3 %
-  given up by caller               0                   0
-  refused at once                  0                  90  50.0 %
-  waited on average                  96.7 ms             35.3 ms
-  waited at most                    250.0 ms            250.0 ms
-
-It spared the callee 90 calls, 54 of which would have failed; 36 would have succeeded and are lost.
-Who was refused heard it at once, and not after 158.0 ms on average and 250.0 ms at most.
-It opened once and was not closed for 91.8 s; 2 calls tested the callee, of which 1 succeeded.
-A trace is open-loop: what is refused or repeated here changes nothing that follows in it.
-";
-    assert_eq!(said, expected);
+    let stdout = stdout_of(&replay(&["s0-chat"], &csv(dir.path())));
+    let expected = "breaker.s0-chat (also available: shed.s0-chat and ladder.s0-chat)\nTrace: 180 calls in 2 min 59 s.\n\n   +1:04.250  closed → open       a call ended as timeout and met { failures = 5 } in 10s; rejects calls for 30s\n   +1:35.000  open → half-open    the open time elapsed; sending a probe\n   +1:35.250  half-open → open    a probe ended as timeout; rejects calls for 1m\n   +2:36.000  open → half-open    the open time elapsed; sending a probe\n   +2:36.020  half-open → closed  the probe succeeded\n\n                                  without it             with it\n  succeeded                      120  66.7 %          84  46.7 %\n  failed                          60  33.3 %           6   3.3 %\n  abandoned by caller              0                   0\n  rejected                         0                  90  50.0 %\n  mean latency                       96.7 ms             35.3 ms\n  max latency                       250.0 ms            250.0 ms\n\nIt spared the callee 90 calls, 54 of which would have failed; 36 would have succeeded and are lost.\nRejected calls returned immediately instead of after 158.0 ms on average and 250.0 ms at most.\nIt opened once and was not closed for 91.8 s; 2 probes were sent, of which 1 succeeded.\nA replay is open-loop: rejections and retries do not affect later calls in the trace.\n";
+    assert_eq!(stdout, expected);
 }
 
 #[test]
-fn csv_json_lines_and_a_pipe_give_the_same_answer_to_the_byte() {
+fn csv_json_lines_and_stdin_give_identical_output() {
     let dir = tempfile::tempdir().unwrap();
     let (csv, json) = (csv(dir.path()), json_lines(dir.path()));
     for policy in [
@@ -98,10 +76,10 @@ fn csv_json_lines_and_a_pipe_give_the_same_answer_to_the_byte() {
         "rate.s2-create-link",
         "ladder.s1-feed",
     ] {
-        for how in [&["--verbose"][..], &["--json"]] {
-            let args: Vec<&str> = [policy].into_iter().chain(how.iter().copied()).collect();
-            let answer = good(&replay(&args, &csv));
-            assert_eq!(good(&replay(&args, &json)), answer, "{args:?}");
+        for flags in [&["--verbose"][..], &["--json"]] {
+            let args: Vec<&str> = [policy].into_iter().chain(flags.iter().copied()).collect();
+            let expected = stdout_of(&replay(&args, &csv));
+            assert_eq!(stdout_of(&replay(&args, &json)), expected, "{args:?}");
             let mut piped = Command::new(binary())
                 .args(["policy", "replay", "--trace", "-"])
                 .args(&args)
@@ -110,20 +88,21 @@ fn csv_json_lines_and_a_pipe_give_the_same_answer_to_the_byte() {
                 .spawn()
                 .unwrap();
             piped.stdin.take().unwrap().write_all(&fs::read(&csv).unwrap()).unwrap();
-            assert_eq!(good(&piped.wait_with_output().unwrap()), answer, "{args:?}");
+            assert_eq!(stdout_of(&piped.wait_with_output().unwrap()), expected, "{args:?}");
         }
     }
 }
 
 #[test]
-fn programs_get_json() {
+fn json_flag_prints_structured_report() {
     let dir = tempfile::tempdir().unwrap();
-    let said: Value = serde_json::from_str(&good(&replay(&["s0-chat", "--json"], &csv(dir.path())))).unwrap();
+    let json: Value =
+        serde_json::from_str(&stdout_of(&replay(&["s0-chat", "--json"], &csv(dir.path())))).unwrap();
     assert_eq!(
-        (&said["policy"], &said["start"], &said["bad_lines"]),
+        (&json["policy"], &json["start"], &json["bad_lines"]),
         (&"breaker.s0-chat".into(), &Value::Null, &0.into())
     );
-    let report = &said["report"];
+    let report = &json["report"];
     assert_eq!(
         (&report["kind"], &report["trips"], &report["refused"]["calls"]),
         (&"breaker".into(), &1.into(), &90.into())
@@ -132,31 +111,34 @@ fn programs_get_json() {
 }
 
 #[test]
-fn a_policy_of_a_file_is_replayed_by_its_name() {
+fn policy_from_file_is_replayed_by_name() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("policies.toml");
     fs::write(&file, "[policy.breaker.mine]\npreset = 's0-chat'\ntrip = [{ consecutive = 3 }]\n[policy.budget.none]\nratio = 0.0\nper_second = 0\nmin_concurrency = 0\n")
         .unwrap();
     let file = file.to_str().unwrap();
-    let said = good(&replay(&["mine", "--policies", file], &csv(dir.path())));
+    let stdout = stdout_of(&replay(&["mine", "--policies", file], &csv(dir.path())));
     assert!(
-        said.contains("+1:02.250  closed → open       a call ended as timeout and met { consecutive = 3 }"),
-        "{said}"
+        stdout.contains("+1:02.250  closed → open       a call ended as timeout and met { consecutive = 3 }"),
+        "{stdout}"
     );
     let args = ["s1-read", "--policies", file, "--budget", "none", "--json"];
-    let said: Value = serde_json::from_str(&good(&replay(&args, &csv(dir.path())))).unwrap();
+    let json: Value = serde_json::from_str(&stdout_of(&replay(&args, &csv(dir.path())))).unwrap();
     assert_eq!(
-        (&said["report"]["load"]["retries"], &said["report"]["given_up"]["budget"]),
+        (&json["report"]["load"]["retries"], &json["report"]["given_up"]["budget"]),
         (&0.into(), &60.into())
     );
 
     fs::write(file, "[policy.breaker.mine]\nwindow = '0s'\ncolour = 1\n").unwrap();
-    let said = refused(&replay(&["mine", "--policies", file], &csv(dir.path())), 78);
-    assert!(said.contains("policies.toml:2: policy.breaker.mine.window") && said.contains(":3:"), "{said}");
+    let stderr = stderr_of(&replay(&["mine", "--policies", file], &csv(dir.path())), 78);
+    assert!(
+        stderr.contains("policies.toml:2: policy.breaker.mine.window") && stderr.contains(":3:"),
+        "{stderr}"
+    );
 }
 
 #[test]
-fn every_bad_line_is_told_with_its_place_and_nothing_is_concluded_from_the_rest() {
+fn bad_lines_are_reported_and_abort_the_replay() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("calls.csv");
     let long = "1".repeat(100_000);
@@ -167,57 +149,54 @@ fn every_bad_line_is_told_with_its_place_and_nothing_is_concluded_from_the_rest(
         ),
     )
     .unwrap();
-    let said = refused(&replay(&["s0-chat"], &file), 1);
+    let stderr = stderr_of(&replay(&["s0-chat"], &file), 1);
     for part in [
-        "calls.csv:3: time: use RFC 3339 such as 2026-11-20T14:03:07.250Z, or seconds; it says \"soon\"",
-        "calls.csv:4: outcome: use success,",
+        "calls.csv:3: time: use RFC 3339 such as 2026-11-20T14:03:07.250Z, or seconds; got \"soon\"",
+        "calls.csv:4: outcome: expected success,",
         "calls.csv:5: longer than 65536 bytes",
-        "3 lines could not be read; mend the trace, or go on without with --skip-bad",
+        "3 lines could not be read; fix the trace, or pass --skip-bad to skip them",
     ] {
-        assert!(said.contains(part), "{part}\nis not in\n{said}");
+        assert!(stderr.contains(part), "{part}\nis not in\n{stderr}");
     }
     let output = replay(&["s0-chat", "--skip-bad"], &file);
-    let answer = good(&output);
-    assert!(
-        answer.contains("3 lines could not be read and are missing here.\nTrace: 2 calls in 3.0 s."),
-        "{answer}"
-    );
+    let stdout = stdout_of(&output);
+    assert!(stdout.contains("Skipped 3 lines that could not be read.\nTrace: 2 calls in 3.0 s."), "{stdout}");
     assert!(String::from_utf8_lossy(&output.stderr).contains("calls.csv:4:"));
 
     fs::write(&file, "time,outcome,latency_ms\n".to_owned() + &"x\n".repeat(1_000)).unwrap();
-    let said = refused(&replay(&["s0-chat"], &file), 1);
-    assert_eq!(said.lines().count(), 20 + 2, "{said}");
-    assert!(said.contains("and 980 lines more"), "{said}");
+    let stderr = stderr_of(&replay(&["s0-chat"], &file), 1);
+    assert_eq!(stderr.lines().count(), 20 + 2, "{stderr}");
+    assert!(stderr.contains("and 980 lines more"), "{stderr}");
 }
 
 #[test]
-fn what_cannot_be_asked_is_refused_with_advice() {
+fn invalid_arguments_and_traces_get_advice() {
     let dir = tempfile::tempdir().unwrap();
     let calls = csv(dir.path());
     for (args, advice) in [
         (&["s0-cat"][..], "did you mean"),
         (&["shed.s0-chat"], "--capacity"),
-        (&["s0-chat", "--capacity", "5"], "--capacity says nothing to a breaker"),
-        (&["s1-read", "--by", "outcome"], "--by says nothing to a retry"),
-        (&["s1-read", "--budget", "mine"], "there is no budget called mine"),
+        (&["s0-chat", "--capacity", "5"], "--capacity does not apply to a breaker policy"),
+        (&["s1-read", "--by", "outcome"], "--by does not apply to a retry policy"),
+        (&["s1-read", "--budget", "mine"], "unknown budget mine"),
     ] {
-        let said = refused(&replay(args, &calls), 2);
-        assert!(said.contains(advice), "{args:?}: {said}");
+        let stderr = stderr_of(&replay(args, &calls), 2);
+        assert!(stderr.contains(advice), "{args:?}: {stderr}");
     }
     for (text, advice) in [
         ("1,success,5\n", "calls.csv:1: no column is named time, ts or at"),
-        ("# nothing\n", "holds no call"),
-        ("time,outcome,latency_ms\n", "holds no call"),
+        ("# nothing\n", "contains no calls"),
+        ("time,outcome,latency_ms\n", "contains no calls"),
     ] {
         fs::write(&calls, text).unwrap();
-        assert!(refused(&replay(&["s0-chat"], &calls), 1).contains(advice), "{advice}");
+        assert!(stderr_of(&replay(&["s0-chat"], &calls), 1).contains(advice), "{advice}");
     }
-    assert!(refused(&replay(&["s0-chat"], &dir.path().join("none")), 1).contains("cannot read"));
-    assert!(refused(&replay(&["s0-chat"], dir.path()), 1).contains("cannot read"));
+    assert!(stderr_of(&replay(&["s0-chat"], &dir.path().join("none")), 1).contains("cannot read"));
+    assert!(stderr_of(&replay(&["s0-chat"], dir.path()), 1).contains("cannot read"));
 }
 
-/// A backend that is always ready and fails whatever else it is asked.
-fn failing() -> std::net::SocketAddr {
+/// Starts a backend that passes health checks and fails every other request.
+fn failing_backend() -> std::net::SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let addr = listener.local_addr().unwrap();
     std::thread::spawn(move || {
@@ -227,50 +206,51 @@ fn failing() -> std::net::SocketAddr {
             let mut head = [0; 4_096];
             let n = stream.read(&mut head).unwrap_or(0);
             let status = if head[..n].starts_with(b"GET /-/ready") { "200 OK" } else { "500 Oh" };
-            let answer = format!("HTTP/1.1 {status}\r\ncontent-length: 0\r\nconnection: close\r\n\r\n");
-            drop(stream.write_all(answer.as_bytes()));
+            let response = format!("HTTP/1.1 {status}\r\ncontent-length: 0\r\nconnection: close\r\n\r\n");
+            drop(stream.write_all(response.as_bytes()));
         }
     });
     addr
 }
 
 #[test]
-fn the_access_log_of_a_balancer_tells_what_its_breaker_did() {
+fn balancer_access_log_replays_its_breaker_trip() {
     let dir = tempfile::tempdir().unwrap();
     let site = Site::new(dir.path());
     let log = dir.path().join("access.log");
     let file = dir.path().join("seawall.toml");
-    let backend = failing();
+    let backend = failing_backend();
     let route = format!("[[balancer.route]]\nhost = \"one.test\"\nbackends = [\"{backend}\"]\n");
     fs::write(&file, format!("[balancer.access_log]\npath = \"{}\"\n{route}", log.display())).unwrap();
     let mut up = site.up(&["balancer", "--config", file.to_str().unwrap()]);
-    up.ready(&[site.admin]);
-    let ask = |host: &str, path: &str| request(site.balancer, "GET", path, host, &[], b"").status;
-    eventually("the backend is asked", || ask("one.test", "/first") == 500);
+    up.wait_ready(&[site.admin]);
+    let get = |host: &str, path: &str| request(site.balancer, "GET", path, host, &[], b"").status;
+    eventually("the backend receives requests", || get("one.test", "/first") == 500);
     while !up.log().contains("breaker changed state") {
-        assert_eq!(ask("one.test", "/a?token=secret"), 500);
+        assert_eq!(get("one.test", "/a?token=secret"), 500);
     }
-    assert_eq!(ask("nobody.test", "/"), 404);
-    // Written in the order in which requests ended, and the last one has.
+    assert_eq!(get("nobody.test", "/"), 404);
+    // Lines are written in completion order, so the last request's line implies all the others.
     eventually("the log is written", || {
         fs::read_to_string(&log).is_ok_and(|text| text.contains("nobody.test"))
     });
 
-    let said: Value =
-        serde_json::from_str(&good(&replay(&["s3-balancer", "--by", "backend", "--json"], &log))).unwrap();
-    let report = &said["report"];
+    let json: Value =
+        serde_json::from_str(&stdout_of(&replay(&["s3-balancer", "--by", "backend", "--json"], &log)))
+            .unwrap();
+    let report = &json["report"];
     let calls = report["trace"]["calls"]["calls"].as_u64().unwrap();
-    assert_eq!((report["kind"].as_str(), report["trips"].as_u64()), (Some("breaker"), Some(1)), "{said}");
-    assert_eq!(report["trace"]["calls"]["failed"].as_u64(), Some(calls), "{said}");
+    assert_eq!((report["kind"].as_str(), report["trips"].as_u64()), (Some("breaker"), Some(1)), "{json}");
+    assert_eq!(report["trace"]["calls"]["failed"].as_u64(), Some(calls), "{json}");
     let change = &report["changes"]["first"][0];
     assert_eq!((change["from"].as_str(), change["to"].as_str()), (Some("closed"), Some("open")));
     assert_eq!(change["key"].as_str(), Some(backend.to_string().as_str()));
-    // The twentieth failure opened it, here as there: what came after is what it would have refused.
-    assert_eq!(report["served"]["calls"].as_u64(), Some(20), "{said}");
-    assert!(said["refused_lines"].as_u64().unwrap() >= 1 && said["start"].is_string(), "{said}");
+    // The 20th failure opens the breaker in the replay too, which rejects all later calls.
+    assert_eq!(report["served"]["calls"].as_u64(), Some(20), "{json}");
+    assert!(json["refused_lines"].as_u64().unwrap() >= 1 && json["start"].is_string(), "{json}");
     assert!(!fs::read_to_string(&log).unwrap().contains("secret"));
 
-    let text = good(&replay(&["s3-balancer", "--by", "backend"], &log));
+    let text = stdout_of(&replay(&["s3-balancer", "--by", "backend"], &log));
     assert!(
         text.contains("closed → open       a call ended as failed and met { ratio = 0.5, min = 20 } in 10s"),
         "{text}"
@@ -278,17 +258,17 @@ fn the_access_log_of_a_balancer_tells_what_its_breaker_did() {
 }
 
 #[test]
-fn a_log_that_cannot_be_opened_stops_the_start_and_says_why() {
+fn unwritable_access_log_fails_start_up_with_reason() {
     let dir = tempfile::tempdir().unwrap();
     let site = Site::new(dir.path());
     let mut up = site.up(&["balancer", "--set", "balancer.access_log.path=/nowhere/access.log"]);
-    assert_eq!(up.ended(), Some(1));
+    assert_eq!(up.wait_exit(), Some(1));
     let log = up.log();
     assert!(log.contains("balancer.access_log.path: cannot write to /nowhere/access.log"), "{log}");
 }
 
 #[test]
-fn a_long_trace_is_read_in_bounded_memory() {
+fn long_trace_is_read_in_bounded_memory() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("calls.csv");
     let mut out = std::io::BufWriter::new(fs::File::create(&file).unwrap());
@@ -298,7 +278,7 @@ fn a_long_trace_is_read_in_bounded_memory() {
     }
     drop(out);
     let mut child = Command::new("sh")
-        // 128 MiB of address space for what is otherwise a file of any length.
+        // Limit the address space to 128 MiB, which must suffice for a trace of any length.
         .args(["-c", "ulimit -v 131072; exec \"$0\" policy replay s0-chat --trace \"$1\""])
         .arg(binary())
         .arg(&file)
@@ -306,10 +286,10 @@ fn a_long_trace_is_read_in_bounded_memory() {
         .stderr(Stdio::piped())
         .spawn()
         .unwrap();
-    let begun = std::time::Instant::now();
+    let start = std::time::Instant::now();
     while child.try_wait().unwrap().is_none() {
-        assert!(begun.elapsed() < crate::fleet::HANG);
+        assert!(start.elapsed() < crate::harness::HANG);
         std::thread::sleep(Duration::from_millis(20));
     }
-    assert!(good(&child.wait_with_output().unwrap()).contains("Trace: 300,000 calls"));
+    assert!(stdout_of(&child.wait_with_output().unwrap()).contains("Trace: 300,000 calls"));
 }

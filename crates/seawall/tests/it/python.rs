@@ -1,13 +1,13 @@
-//! Python clients as they are published, apart from the machine's own packages.
+//! Runs Python clients from PyPI, isolated from the machine's own packages.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// A folder with a package and what it needs; kept in the build folder so that it is fetched once.
-pub(crate) fn packages(package: &str) -> PathBuf {
-    let home = Path::new(env!("CARGO_TARGET_TMPDIR")).join(package);
-    if !home.join("complete").exists() {
-        let install = [
+/// Installs one package and its dependencies under the build directory, so that it is fetched only once.
+pub(crate) fn install(package: &str) -> PathBuf {
+    let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join(package);
+    if !dir.join("complete").exists() {
+        let args = [
             "-m",
             "pip",
             "install",
@@ -17,24 +17,24 @@ pub(crate) fn packages(package: &str) -> PathBuf {
             package,
             "--target",
         ];
-        let output = Command::new("python3").args(install).arg(&home).output().unwrap();
+        let output = Command::new("python3").args(args).arg(&dir).output().unwrap();
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-        std::fs::write(home.join("complete"), "").unwrap();
+        std::fs::write(dir.join("complete"), "").unwrap();
     }
-    home
+    dir
 }
 
-/// Runs `tests/clients/NAME` with a package at hand; what it printed. It must end well.
+/// Runs `tests/clients/SCRIPT` with `package` importable and returns its stdout. The script must succeed.
 pub(crate) fn run(script: &str, package: &str, args: &[&str]) -> String {
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/clients").join(script);
     let output = Command::new("python3")
         .arg(script)
         .args(args)
-        .env("PYTHONPATH", packages(package))
+        .env("PYTHONPATH", install(package))
         .env("PYTHONDONTWRITEBYTECODE", "1")
         .output()
         .unwrap();
-    let said = String::from_utf8_lossy(&output.stdout);
-    assert!(output.status.success(), "{said}\n{}", String::from_utf8_lossy(&output.stderr));
-    said.trim().to_owned()
+    let stdout = String::from_utf8_lossy(&output.stdout);
+    assert!(output.status.success(), "{stdout}\n{}", String::from_utf8_lossy(&output.stderr));
+    stdout.trim().to_owned()
 }

@@ -1,4 +1,4 @@
-//! Ten thousand URLs that people wrote, found on this machine: import, resolve, restart, resolve again.
+//! Imports 10,000 real URLs found on this machine, resolves them, restarts, and resolves them again.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -7,15 +7,15 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use crate::fleet::{Site, binary};
+use crate::harness::{Site, binary};
 
-/// Fewer than this, and the test says so instead of passing on little.
+/// With fewer URLs the test fails instead of passing on a small sample.
 const URLS_MIN: usize = 10_000;
-/// Enough; more would only take longer.
+/// More URLs would only take longer.
 const URLS_MAX: usize = 12_000;
-/// Largest file looked into.
+/// Size of the largest file searched.
 const FILE_BYTES_MAX: u64 = 2 << 20;
-/// Time to look for URLs; a machine full of documentation has enough in a fraction of it.
+/// Time limit for the search. A machine with documentation installed needs a fraction of it.
 const SEARCH_MAX: Duration = Duration::from_secs(120);
 
 #[test]
@@ -36,16 +36,16 @@ fn ten_thousand_real_urls_survive_import_and_restart() {
     let map = dir.path().join("map.tsv");
     let import = ["links", "import", list.to_str().unwrap(), "--map", map.to_str().unwrap(), "--json"];
     let output = site.run(&import);
-    let said = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "{said}");
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "{stderr}");
     let summary: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
-    // What the shortener refuses on purpose (addresses inside a network, other schemes) is left out beforehand.
-    assert_eq!(summary["imported"].as_u64().unwrap() as usize, urls.len(), "{summary} {said}");
+    // URLs that the shortener rejects by design (private addresses, other schemes) were filtered out.
+    assert_eq!(summary["imported"].as_u64().unwrap() as usize, urls.len(), "{summary} {stderr}");
     let links = read_map(&map);
-    assert_eq!(links.len(), urls.len(), "a code was given twice");
+    assert_eq!(links.len(), urls.len(), "a code was assigned twice");
 
     resolve_all(&site, &links);
-    // Importing again within a day gives every URL the code it has.
+    // Importing again within a day returns the existing codes.
     let repeated = site.run(&import);
     assert!(repeated.status.success(), "{repeated:?}");
     assert_eq!(read_map(&map), links);
@@ -53,13 +53,13 @@ fn ten_thousand_real_urls_survive_import_and_restart() {
     assert_eq!(exported.stdout.iter().filter(|b| **b == b'\n').count(), links.len());
 
     drop(up);
-    let again = site.up_all(&[]);
+    let restarted = site.up_all(&[]);
     resolve_all(&site, &links);
-    drop(again);
+    drop(restarted);
 }
 
 #[test]
-fn an_import_shows_a_progress_bar_on_a_terminal_and_none_elsewhere() {
+fn import_shows_progress_bar_only_on_terminal() {
     let dir = tempfile::tempdir().unwrap();
     let site = Site::new(dir.path());
     let _up = site.up_all(&[]);
@@ -82,7 +82,7 @@ fn read_map(file: &Path) -> BTreeMap<String, String> {
     text.lines().map(|l| l.split_once('\t').map(|(c, u)| (c.to_owned(), u.to_owned())).unwrap()).collect()
 }
 
-/// Asks curl for every code through the balancer, on one connection, as any client would.
+/// Resolves every code with curl through the balancer, on one connection.
 fn resolve_all(site: &Site, links: &BTreeMap<String, String>) {
     let config: String = links
         .keys()
@@ -111,35 +111,36 @@ fn resolve_all(site: &Site, links: &BTreeMap<String, String>) {
     let mut resolved = 0;
     for line in output.lines() {
         let mut parts = line.splitn(3, ' ');
-        let (status, asked, led) = (parts.next().unwrap(), parts.next().unwrap(), parts.next().unwrap());
-        let code = asked.rsplit('/').next().unwrap();
+        let (status, requested, target) =
+            (parts.next().unwrap(), parts.next().unwrap(), parts.next().unwrap());
+        let code = requested.rsplit('/').next().unwrap();
         assert_eq!(status, "302", "{line}");
-        assert_eq!(led, links[code], "{line}");
+        assert_eq!(target, links[code], "{line}");
         resolved += 1;
     }
     assert_eq!(resolved, links.len());
 }
 
-/// Distinct web addresses in the documentation and sources installed here.
+/// Collects distinct URLs from the documentation and sources installed on this machine.
 fn urls() -> BTreeSet<String> {
     let mut found = BTreeSet::new();
-    let begun = Instant::now();
-    let mut folders: Vec<PathBuf> =
+    let start = Instant::now();
+    let mut dirs: Vec<PathBuf> =
         ["/usr/share/doc", "/usr/share/perl", "/usr/share/perl5", "/usr/lib/python3", "/usr/lib/python3.11"]
             .map(PathBuf::from)
             .into();
     let cargo = std::env::var_os("CARGO_HOME").map(PathBuf::from);
     let cargo = cargo.or_else(|| std::env::var_os("HOME").map(|home| PathBuf::from(home).join(".cargo")));
-    folders.extend(cargo.map(|c| c.join("registry").join("src")));
-    while let Some(folder) = folders.pop() {
-        let Ok(entries) = fs::read_dir(&folder) else { continue };
+    dirs.extend(cargo.map(|c| c.join("registry").join("src")));
+    while let Some(dir) = dirs.pop() {
+        let Ok(entries) = fs::read_dir(&dir) else { continue };
         for entry in entries.flatten() {
-            if found.len() >= URLS_MAX || begun.elapsed() > SEARCH_MAX {
+            if found.len() >= URLS_MAX || start.elapsed() > SEARCH_MAX {
                 return found;
             }
             let Ok(kind) = entry.file_type() else { continue };
             if kind.is_dir() {
-                folders.push(entry.path());
+                dirs.push(entry.path());
             } else if kind.is_file() && entry.metadata().is_ok_and(|m| m.len() <= FILE_BYTES_MAX) {
                 collect(&entry.path(), &mut found);
             }
@@ -150,7 +151,7 @@ fn urls() -> BTreeSet<String> {
 
 fn collect(file: &Path, found: &mut BTreeSet<String>) {
     let Ok(bytes) = fs::read(file) else { return };
-    // Compressed and binary files hold nothing that people wrote.
+    // Skip compressed and binary files.
     if bytes.contains(&0) {
         return;
     }
@@ -160,14 +161,14 @@ fn collect(file: &Path, found: &mut BTreeSet<String>) {
         let end = rest
             .find(|c: char| !c.is_ascii_graphic() || "\"'<>()[]{}\\`|^,*#$".contains(c))
             .unwrap_or(rest.len());
-        if let Some(url) = plain(rest[..end].trim_end_matches(['.', ':', ';', '!', '?'])) {
+        if let Some(url) = accepted_url(rest[..end].trim_end_matches(['.', ':', ';', '!', '?'])) {
             found.insert(url);
         }
     }
 }
 
-/// The address as the shortener will keep it; none for what it refuses on purpose.
-fn plain(text: &str) -> Option<String> {
+/// Returns the URL if the shortener would accept it and store it unchanged.
+fn accepted_url(text: &str) -> Option<String> {
     let url = url::Url::parse(text).ok()?;
     let host = url.host_str()?;
     let public = matches!(url.host()?, url::Host::Domain(d) if d.contains('.') && !d.ends_with("localhost") && !d.ends_with('.'));

@@ -1,4 +1,4 @@
-//! The balancer between programs that others wrote: curl in front, nginx behind.
+//! Tests the balancer between third-party programs: curl as the client and nginx as the backend.
 
 use std::fs;
 use std::net::SocketAddr;
@@ -7,7 +7,7 @@ use std::process::Command;
 use seawall_testkit::servers::Server;
 use seawall_testkit::servers::nginx::{self, ORIGIN_BODY, Role};
 
-use crate::fleet::{Site, eventually, request};
+use crate::harness::{Site, eventually, request};
 
 fn curl(args: &[&str]) -> String {
     let output = Command::new("curl").args(["-sS", "-H", "Host: origin.test"]).args(args).output().unwrap();
@@ -19,15 +19,15 @@ fn origin() -> Server {
     seawall_drill::block_on(nginx::start(Role::Origin, None)).unwrap().unwrap()
 }
 
-fn balanced(site: &Site, backends: &[SocketAddr]) -> crate::fleet::Up {
+fn start_balancer(site: &Site, backends: &[SocketAddr]) -> crate::harness::UpProcess {
     let backends: Vec<String> = backends.iter().map(|b| format!("\"{b}\"")).collect();
-    let file = site.folder.join("seawall.toml");
+    let file = site.dir.join("seawall.toml");
     let probe =
         "[balancer.probe]\nkind = \"tcp\"\ninterval = \"200ms\"\ntimeout = \"200ms\"\nrise = 1\nfall = 2\n";
     let route = format!("[[balancer.route]]\nhost = \"origin.test\"\nbackends = [{}]\n", backends.join(", "));
     fs::write(&file, format!("{probe}{route}")).unwrap();
     let mut up = site.up(&["balancer", "--config", file.to_str().unwrap()]);
-    up.ready(&[site.admin]);
+    up.wait_ready(&[site.admin]);
     eventually("the backends are up", || {
         request(site.balancer, "GET", "/", "origin.test", &[], b"").status == 200
     });
@@ -35,11 +35,11 @@ fn balanced(site: &Site, backends: &[SocketAddr]) -> crate::fleet::Up {
 }
 
 #[test]
-fn curl_and_nginx_meet_through_the_balancer() {
+fn balancer_proxies_curl_to_nginx() {
     let dir = tempfile::tempdir().unwrap();
     let site = Site::new(dir.path());
     let nginx = origin();
-    let _up = balanced(&site, &[nginx.address()]);
+    let _up = start_balancer(&site, &[nginx.address()]);
     let url = format!("http://{}/page", site.balancer);
     assert_eq!(curl(&[&url]), ORIGIN_BODY);
     let head = curl(&["-I", &url]);
@@ -53,16 +53,19 @@ fn curl_and_nginx_meet_through_the_balancer() {
 }
 
 #[test]
-fn an_origin_that_dies_costs_a_client_nothing_while_another_lives() {
+fn backend_failure_is_hidden_while_another_is_up() {
     let dir = tempfile::tempdir().unwrap();
     let site = Site::new(dir.path());
     let (first, second) = (origin(), origin());
-    let _up = balanced(&site, &[first.address(), second.address()]);
-    let ask = || request(site.balancer, "GET", "/", "origin.test", &[], b"").status;
-    assert!((0..50).all(|_| ask() == 200));
+    let _up = start_balancer(&site, &[first.address(), second.address()]);
+    let get = || request(site.balancer, "GET", "/", "origin.test", &[], b"").status;
+    assert!((0..50).all(|_| get() == 200));
     drop(first);
-    assert!((0..200).all(|_| ask() == 200));
+    assert!((0..200).all(|_| get() == 200));
     drop(second);
-    let answer = request(site.balancer, "GET", "/", "origin.test", &[], b"");
-    assert!(matches!(answer.status, 502 | 503) && answer.json()["error"]["code"].is_string(), "{answer:?}");
+    let response = request(site.balancer, "GET", "/", "origin.test", &[], b"");
+    assert!(
+        matches!(response.status, 502 | 503) && response.json()["error"]["code"].is_string(),
+        "{response:?}"
+    );
 }

@@ -1,4 +1,4 @@
-//! `seawall store`: what the systems keep goes to a server and back while they run, whoever is killed meanwhile.
+//! Tests `seawall store`: moves data to PostgreSQL and back while the systems run and processes are killed.
 
 use std::process::{Child, Command, Output, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -7,166 +7,171 @@ use std::time::Duration;
 use seawall_testkit::servers::postgres::Cluster;
 use serde_json::{Value, json};
 
-use crate::fleet::{Site, binary, eventually, request, seawall};
+use crate::harness::{Site, binary, eventually, request, seawall};
 
-/// Makes a link with this alias, however often it takes; an answer that was lost is found out by asking again.
-fn surely_make(site: &Site, alias: &str) {
+/// Creates a link, retrying until it exists. A 409 means that an earlier attempt succeeded but its response
+/// was lost.
+fn ensure_link(site: &Site, alias: &str) {
     let body = json!({ "url": format!("https://example.com/{alias}"), "alias": alias }).to_string();
-    eventually("the link is made", || {
+    eventually("the link is created", || {
         let json = ["Content-Type: application/json"];
-        let made = request(site.links, "POST", "/api/v1/links", "localhost", &json, body.as_bytes());
-        matches!(made.status, 201 | 409)
+        let response = request(site.links, "POST", "/api/v1/links", "localhost", &json, body.as_bytes());
+        matches!(response.status, 201 | 409)
     });
 }
 
-fn leads(site: &Site, alias: &str) -> bool {
-    let answer = request(site.links, "GET", &format!("/api/v1/links/{alias}"), "localhost", &[], b"");
-    answer.status == 200 && answer.json()["url"] == format!("https://example.com/{alias}")
+fn resolves(site: &Site, alias: &str) -> bool {
+    let response = request(site.links, "GET", &format!("/api/v1/links/{alias}"), "localhost", &[], b"");
+    response.status == 200 && response.json()["url"] == format!("https://example.com/{alias}")
 }
 
-fn start_move(from: &str, to: &str, more: &[&str]) -> Child {
+fn start_move(from: &str, to: &str, extra_args: &[&str]) -> Child {
     let args = ["store", "move", "--from", from, "--to", to];
     let mut command = Command::new(binary());
-    command.args(args).args(more).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap()
+    command.args(args).args(extra_args).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap()
 }
 
-/// Ends the makers, also when the test fails: they would go on for ever, and it would hang.
-struct Over<'a>(&'a AtomicBool);
+/// Stops the writer threads on drop, so that a failing test does not hang.
+struct StopOnDrop<'a>(&'a AtomicBool);
 
-impl Drop for Over<'_> {
+impl Drop for StopOnDrop<'_> {
     fn drop(&mut self) {
         self.0.store(true, Ordering::Relaxed);
     }
 }
 
-fn told(output: &Output) -> String {
+fn stdout_of(output: &Output) -> String {
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     String::from_utf8_lossy(&output.stdout).into_owned()
 }
 
 #[test]
-fn data_moves_while_it_is_used_and_kill_9_of_anybody_loses_nothing() {
+fn live_move_loses_nothing_when_processes_are_killed() {
     let server = seawall_drill::block_on(Cluster::start_new(&[])).unwrap().unwrap();
-    let folder = tempfile::tempdir().unwrap();
-    let site = Site::new(folder.path());
+    let dir = tempfile::tempdir().unwrap();
+    let site = Site::new(dir.path());
     let systems = ["registry", "links", "graph"];
     let mut up = site.up(&systems);
-    up.ready(&[site.registry, site.links, site.graph]);
-    let graph =
-        |args: &[&str]| told(&seawall(&[&["graph", "--server", &site.graph.to_string()], args].concat()));
+    up.wait_ready(&[site.registry, site.links, site.graph]);
+    let graph = |args: &[&str]| {
+        stdout_of(&seawall(&[&["graph", "--server", &site.graph.to_string()], args].concat()))
+    };
     let ada = graph(&["obj", "add", "user", "name=ada"]).trim().to_owned();
 
-    let from = format!("sqlite://{}", folder.path().join("data").display());
-    let is_over = AtomicBool::new(false);
-    let made = std::thread::scope(|scope| {
-        let makers = [0, 1].map(|maker| {
-            let (site, is_over) = (&site, &is_over);
+    let from = format!("sqlite://{}", dir.path().join("data").display());
+    let stop = AtomicBool::new(false);
+    let created = std::thread::scope(|scope| {
+        let writers = [0, 1].map(|writer| {
+            let (site, stop) = (&site, &stop);
             scope.spawn(move || {
-                let aliases = (0..).map(|n| format!("made-{maker}-{n}"));
-                let aliases = aliases.take_while(|_| !is_over.load(Ordering::Relaxed));
-                aliases.inspect(|alias| surely_make(site, alias)).collect::<Vec<String>>()
+                let aliases = (0..).map(|n| format!("made-{writer}-{n}"));
+                let aliases = aliases.take_while(|_| !stop.load(Ordering::Relaxed));
+                aliases.inspect(|alias| ensure_link(site, alias)).collect::<Vec<String>>()
             })
         });
-        let over = Over(&is_over);
+        let stop_guard = StopOnDrop(&stop);
         let steps: [(&[&str], &str); 4] = [
             (&["--no-switch", "--json"], "ready"),
             (&["--soak", "300ms", "--json"], "moved"),
             (&["--rollback", "--json"], "returned"),
             (&["--json"], "moved"),
         ];
-        for (step, became) in steps {
+        for (step, state) in steps {
             for wait_ms in [60, 150, 400] {
-                let mut moving = start_move(&from, &server.url(), step);
+                let mut mover = start_move(&from, &server.url(), step);
                 std::thread::sleep(Duration::from_millis(wait_ms));
-                // It may have been faster.
-                let _ = moving.kill();
-                moving.wait().unwrap();
+                // The move may already have finished.
+                let _ = mover.kill();
+                mover.wait().unwrap();
             }
             let done = start_move(&from, &server.url(), step).wait_with_output().unwrap();
-            let done: Value = serde_json::from_str(&told(&done)).unwrap();
-            assert_eq!(done[became].as_array().unwrap().len(), 2, "{done}");
+            let done: Value = serde_json::from_str(&stdout_of(&done)).unwrap();
+            assert_eq!(done[state].as_array().unwrap().len(), 2, "{done}");
         }
-        told(&start_move(&from, &server.url(), &["--complete"]).wait_with_output().unwrap());
-        // Once with the process that followed, once with one that finds the new address when it starts.
+        stdout_of(&start_move(&from, &server.url(), &["--complete"]).wait_with_output().unwrap());
+        // Write through the process that followed the move, then through one that finds the new address at
+        // start-up.
         std::thread::sleep(Duration::from_millis(300));
         up.process.kill().unwrap();
         up = site.up(&systems);
-        up.ready(&[site.links, site.graph]);
+        up.wait_ready(&[site.links, site.graph]);
         std::thread::sleep(Duration::from_millis(300));
-        drop(over);
-        makers.map(|maker| maker.join().unwrap()).concat()
+        drop(stop_guard);
+        writers.map(|writer| writer.join().unwrap()).concat()
     });
-    assert!(made.len() > 20, "{} links", made.len());
-    assert!(up.log().contains("the shard has moved there"), "{}", up.log());
-    assert!(made.iter().all(|alias| leads(&site, alias)));
+    assert!(created.len() > 20, "{} links", created.len());
+    assert!(up.log().contains("shard has moved; complete the move"), "{}", up.log());
+    assert!(created.iter().all(|alias| resolves(&site, alias)));
     drop(up);
 
     let url = format!("store.url={}", server.url());
     let mut up = site.up(&[&systems[..], &["--set", &url]].concat());
-    up.ready(&[site.links, site.graph]);
-    assert!(made.iter().all(|alias| leads(&site, alias)));
+    up.wait_ready(&[site.links, site.graph]);
+    assert!(created.iter().all(|alias| resolves(&site, alias)));
     assert!(graph(&["obj", "get", &ada]).contains("ada"));
 }
 
 #[test]
-fn two_places_are_read_and_compared() {
+fn verify_checks_and_compares_two_stores() {
     let server = seawall_drill::block_on(Cluster::start_new(&["fsync=off"])).unwrap().unwrap();
-    let folder = tempfile::tempdir().unwrap();
-    let site = Site::new(folder.path());
+    let dir = tempfile::tempdir().unwrap();
+    let site = Site::new(dir.path());
     let mut up = site.up(&["links"]);
-    up.ready(&[site.links]);
-    (0..5).for_each(|n| surely_make(&site, &format!("link-{n}")));
+    up.wait_ready(&[site.links]);
+    (0..5).for_each(|n| ensure_link(&site, &format!("link-{n}")));
     drop(up);
-    let (from, to) = (format!("sqlite://{}", folder.path().join("data").display()), server.url());
-    let whole = told(&seawall(&["store", "verify", &from]));
+    let (from, to) = (format!("sqlite://{}", dir.path().join("data").display()), server.url());
+    let verified = stdout_of(&seawall(&["store", "verify", &from]));
     assert!(
-        whole.contains("links ") && whole.contains(" 5 rows") && whole.ends_with("all of it is whole\n"),
-        "{whole}"
+        verified.contains("links ")
+            && verified.contains(" 5 rows")
+            && verified.ends_with("all data is intact\n"),
+        "{verified}"
     );
 
-    let moved = told(&start_move(&from, &to, &[]).wait_with_output().unwrap());
+    let moved = stdout_of(&start_move(&from, &to, &[]).wait_with_output().unwrap());
     assert!(moved.starts_with("links-0 moved: ") && moved.contains("store.url"), "{moved}");
-    let same = told(&seawall(&["store", "verify", &from, &to]));
-    assert!(same.ends_with("both are whole and hold the same\n"), "{same}");
+    let same = stdout_of(&seawall(&["store", "verify", &from, &to]));
+    assert!(same.ends_with("both stores are intact and identical\n"), "{same}");
 
     let mut up = site.up(&["links"]);
-    up.ready(&[site.links]);
-    surely_make(&site, "one-more");
+    up.wait_ready(&[site.links]);
+    ensure_link(&site, "one-more");
     drop(up);
     let other = seawall(&["store", "verify", &from, &to]);
     assert_eq!(other.status.code(), Some(1));
     let other = String::from_utf8_lossy(&other.stdout).into_owned();
-    assert!(other.contains("links-0 links is not the same in both places"), "{other}");
+    assert!(other.contains("links-0 links differs between the two stores"), "{other}");
 
     let step = |step: &[&str]| start_move(&from, &to, step).wait_with_output().unwrap();
-    let refused = |with: &str| String::from_utf8_lossy(&step(&[with]).stderr).into_owned();
-    told(&step(&["--soak", "1ms"]));
-    told(&seawall(&["store", "verify", &from, &to]));
-    assert!(told(&step(&["--rollback"])).starts_with("links-0 returned: "));
-    told(&step(&["--no-switch"]));
-    assert!(refused("--complete").contains("links-0 is in its file; move it first"));
-    told(&step(&[]));
+    let stderr_of = |flag: &str| String::from_utf8_lossy(&step(&[flag]).stderr).into_owned();
+    stdout_of(&step(&["--soak", "1ms"]));
+    stdout_of(&seawall(&["store", "verify", &from, &to]));
+    assert!(stdout_of(&step(&["--rollback"])).starts_with("links-0 returned: "));
+    stdout_of(&step(&["--no-switch"]));
+    assert!(stderr_of("--complete").contains("links-0 is still in its file; move it first"));
+    stdout_of(&step(&[]));
     assert_eq!(step(&["--rollback", "--complete"]).status.code(), Some(2));
-    told(&step(&["--complete"]));
-    assert!(refused("--rollback").contains("was completed"));
+    stdout_of(&step(&["--complete"]));
+    assert!(stderr_of("--rollback").contains("was completed"));
 }
 
 #[test]
-fn a_place_that_makes_no_sense_is_one_clear_line() {
-    let folder = tempfile::tempdir().unwrap();
-    let from = format!("sqlite://{}", folder.path().display());
+fn invalid_store_url_is_reported_in_one_line() {
+    let dir = tempfile::tempdir().unwrap();
+    let from = format!("sqlite://{}", dir.path().display());
     for (args, code, line) in [
         (
             ["--from", "./data", "--to", "postgres://x@127.0.0.1/x"],
             2,
-            "--from is a data folder: sqlite://DIR",
+            "--from must be a data directory, written as sqlite://DIR",
         ),
         (["--from", &from, "--to", "postgres://x@127.0.0.1:1/x"], 1, "has no shards to move"),
         (["--from", &from, "--to", "mysql://x"], 1, "cannot use mysql://x: use postgres://"),
     ] {
-        let said = seawall(&[&["store", "move"], &args[..]].concat());
-        assert_eq!(said.status.code(), Some(code));
-        let said = String::from_utf8_lossy(&said.stderr).into_owned();
-        assert!(said.contains(line) && said.trim_end().lines().count() == 1, "{said}");
+        let output = seawall(&[&["store", "move"], &args[..]].concat());
+        assert_eq!(output.status.code(), Some(code));
+        let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
+        assert!(stderr.contains(line) && stderr.trim_end().lines().count() == 1, "{stderr}");
     }
 }

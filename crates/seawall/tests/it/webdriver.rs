@@ -1,4 +1,4 @@
-//! A browser moved by WebDriver, in as few words as our pages need.
+//! A minimal WebDriver client for testing the web pages in headless Chrome.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -8,11 +8,11 @@ use seawall_testkit::http::blocking::Connection;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::fleet::{HANG, eventually};
+use crate::harness::{HANG, eventually};
 
-/// The Enter key, as WebDriver writes it.
+/// WebDriver's code for the Enter key.
 pub(crate) const ENTER: &str = "\u{E007}";
-/// The name under which an element's id is answered (WebDriver, section 12).
+/// The JSON key of an element id in responses (WebDriver, section 12).
 const ELEMENT: &str = "element-6066-11e4-a52e-4f735466cecf";
 
 /// A running chromedriver. Its windows must be closed before it is.
@@ -22,14 +22,14 @@ pub(crate) struct Driver {
 }
 
 impl Driver {
-    pub(crate) fn start(folder: &Path) -> Driver {
+    pub(crate) fn start(dir: &Path) -> Driver {
         let port = free_ports(1).unwrap()[0];
         let spec = Spec {
             name: "chromedriver".into(),
             binary: "chromedriver".into(),
             args: vec![format!("--port={port}").into()],
             env: Vec::new(),
-            folder: folder.to_owned(),
+            dir: dir.to_owned(),
         };
         let process = Process::start(&spec).unwrap();
         let driver = Driver { _process: process, addr: ([127, 0, 0, 1], port).into() };
@@ -37,7 +37,7 @@ impl Driver {
         driver
     }
 
-    /// A headless window of this size, with a profile of its own.
+    /// Opens a headless window of this size with its own profile.
     pub(crate) fn open(&self, width: u32, height: u32) -> Window<'_> {
         let profile = tempfile::tempdir().unwrap();
         let args = [
@@ -48,18 +48,18 @@ impl Driver {
             format!("--window-size={width},{height}"),
             format!("--user-data-dir={}", profile.path().display()),
         ];
-        let wanted = json!({"capabilities": {"alwaysMatch": {"goog:chromeOptions": {"args": args}}}});
-        let made = self.call("POST", "/session", &wanted);
-        let id = made["sessionId"].as_str().unwrap_or_else(|| panic!("no browser: {made}")).to_owned();
+        let capabilities = json!({"capabilities": {"alwaysMatch": {"goog:chromeOptions": {"args": args}}}});
+        let session = self.call("POST", "/session", &capabilities);
+        let id = session["sessionId"].as_str().unwrap_or_else(|| panic!("no browser: {session}")).to_owned();
         Window { driver: self, id, _profile: profile }
     }
 
-    /// The value of the answer; an error is a value too.
+    /// Returns the response's `value`, which also carries WebDriver errors.
     fn call(&self, method: &str, path: &str, body: &Value) -> Value {
         self.exchange(method, path, body).unwrap_or_default()["value"].clone()
     }
 
-    /// chromedriver keeps its connections open whatever it is asked, so the end of an answer is counted.
+    /// chromedriver ignores `Connection: close`, so the response is read by its length.
     fn exchange(&self, method: &str, path: &str, body: &Value) -> std::io::Result<Value> {
         let body = if body.is_null() { String::new() } else { body.to_string() };
         let headers = "Content-Type: application/json\r\n";
@@ -67,7 +67,7 @@ impl Driver {
     }
 }
 
-/// One browser window. Dropped, it is closed as a person closes it.
+/// A browser window, closed normally on drop.
 pub(crate) struct Window<'a> {
     driver: &'a Driver,
     id: String,
@@ -75,7 +75,7 @@ pub(crate) struct Window<'a> {
 }
 
 impl Window<'_> {
-    pub(crate) fn go(&self, url: &str) {
+    pub(crate) fn navigate(&self, url: &str) {
         self.call("POST", "/url", &json!({ "url": url }));
     }
 
@@ -83,8 +83,8 @@ impl Window<'_> {
         self.call("POST", "/refresh", &json!({}));
     }
 
-    /// Types into the element that the selector finds.
-    pub(crate) fn write(&self, selector: &str, text: &str) {
+    /// Types into the element that matches `selector`.
+    pub(crate) fn type_text(&self, selector: &str, text: &str) {
         let element = self.find(selector);
         self.call("POST", &format!("/element/{element}/value"), &json!({ "text": text }));
     }
@@ -94,12 +94,12 @@ impl Window<'_> {
         self.call("POST", &format!("/element/{element}/click"), &json!({}));
     }
 
-    /// What a function body returns.
+    /// Runs a JavaScript function body and returns its result.
     pub(crate) fn script(&self, script: &str) -> Value {
         self.call("POST", "/execute/sync", &json!({"script": script, "args": []}))
     }
 
-    /// The texts of all elements that the selector finds, hidden ones too.
+    /// The texts of all matching elements, including hidden ones.
     pub(crate) fn texts(&self, selector: &str) -> Vec<String> {
         let selector = json!(selector);
         let found = self
@@ -107,18 +107,18 @@ impl Window<'_> {
         found.as_array().into_iter().flatten().filter_map(|t| t.as_str().map(str::to_owned)).collect()
     }
 
-    /// Waits until an element's text holds `wanted`.
-    pub(crate) fn shows(&self, selector: &str, wanted: &str) {
-        eventually(&format!("{selector} shows {wanted:?}"), || {
-            self.texts(selector).iter().any(|text| text.contains(wanted))
+    /// Waits until a matching element's text contains `expected`.
+    pub(crate) fn wait_for_text(&self, selector: &str, expected: &str) {
+        eventually(&format!("{selector} shows {expected:?}"), || {
+            self.texts(selector).iter().any(|text| text.contains(expected))
         });
     }
 
     fn find(&self, selector: &str) -> String {
-        let wanted = json!({"using": "css selector", "value": selector});
+        let locator = json!({"using": "css selector", "value": selector});
         let mut id = None;
-        eventually(&format!("there is {selector}"), || {
-            let found = self.driver.call("POST", &format!("/session/{}/element", self.id), &wanted);
+        eventually(&format!("{selector} exists"), || {
+            let found = self.driver.call("POST", &format!("/session/{}/element", self.id), &locator);
             id = found[ELEMENT].as_str().map(str::to_owned);
             id.is_some()
         });
@@ -127,14 +127,14 @@ impl Window<'_> {
 
     fn call(&self, method: &str, path: &str, body: &Value) -> Value {
         let value = self.driver.call(method, &format!("/session/{}{path}", self.id), body);
-        assert!(value["error"].is_null(), "{path}: {value} (waits end after {HANG:?})");
+        assert!(value["error"].is_null(), "{path}: {value} (waits time out after {HANG:?})");
         value
     }
 }
 
 impl Drop for Window<'_> {
     fn drop(&mut self) {
-        // Also when a test has failed: a browser outlives a driver that is killed.
+        // Close even after a failed test: the browser would outlive a killed driver.
         self.driver.call("DELETE", &format!("/session/{}", self.id), &Value::Null);
     }
 }

@@ -1,8 +1,8 @@
-//! Which numbers a file of presets holds, and what to put in their place.
+//! Finds the numeric literals in a presets file and generates replacements for them.
 //!
-//! A scanner, not a parser: comments, attributes and tests are passed by, and a digit that follows a
-//! letter is part of a name. In strings it is the other way round, for `"p95(ranking) > 100ms"` holds two
-//! numbers of its document; only what names the document itself (`"s1-feed"`) holds none.
+//! This is a scanner, not a parser. It skips comments, attributes and tests, and treats a digit after a
+//! letter as part of an identifier. In strings such digits do count, because `"p95(ranking) > 100ms"` holds
+//! two preset values. The exception is a lone `s` followed by one digit.
 
 use std::ops::Range;
 
@@ -11,28 +11,28 @@ use crate::tidy::source::{code, code_and_comments};
 /// A number in the text of a file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Number {
-    /// In characters.
-    at: Range<usize>,
-    /// From 1.
+    /// In characters, not bytes.
+    range: Range<usize>,
+    /// One-based.
     pub line: usize,
-    /// As it stands there.
+    /// The original literal.
     pub old: String,
-    /// What to put there instead, the first that compiles.
-    pub tries: Vec<String>,
+    /// Replacement values. The first that compiles is used.
+    pub replacements: Vec<String>,
 }
 
 impl Number {
     /// `text` with `new` in place of this number.
     pub(super) fn replaced(&self, text: &str, new: &str) -> String {
-        let before = text.chars().take(self.at.start);
-        before.chain(new.chars()).chain(text.chars().skip(self.at.end)).collect()
+        let before = text.chars().take(self.range.start);
+        before.chain(new.chars()).chain(text.chars().skip(self.range.end)).collect()
     }
 }
 
 /// Every number in `text`, in order.
 pub(super) fn find(text: &str) -> Vec<Number> {
     let source = Source::new(text);
-    let mut found = Vec::new();
+    let mut numbers = Vec::new();
     let mut at = 0;
     while at < source.end {
         let Some(literal) = source.literal(at) else {
@@ -40,9 +40,9 @@ pub(super) fn find(text: &str) -> Vec<Number> {
             continue;
         };
         at += literal.len();
-        found.extend(source.number(at - literal.len(), literal));
+        numbers.extend(source.number(at - literal.len(), literal));
     }
-    found
+    numbers
 }
 
 struct Source {
@@ -57,43 +57,44 @@ enum Kind {
     Code,
     String,
     /// A comment or an attribute.
-    Aside,
+    Ignored,
 }
 
 impl Source {
     fn new(text: &str) -> Source {
-        let bare: Vec<char> = code(text).chars().collect();
+        let code_only: Vec<char> = code(text).chars().collect();
         let commented: Vec<char> = code_and_comments(text).chars().collect();
         let text: Vec<char> = text.chars().collect();
-        // What neither view blanks is code, what both do is a string, and a comment is in one of them.
-        let kind = |((all, bare), commented): ((&char, &char), &char)| {
-            if all == bare {
+        // A character that neither view blanks is code, one that both blank is in a string, and the rest is
+        // comment.
+        let kind = |((all, code_only), commented): ((&char, &char), &char)| {
+            if all == code_only {
                 Kind::Code
             } else if all == commented {
-                Kind::Aside
+                Kind::Ignored
             } else {
                 Kind::String
             }
         };
-        let mut kinds: Vec<Kind> = text.iter().zip(&bare).zip(&commented).map(kind).collect();
-        let bare: String = bare.iter().map(|c| if c.is_ascii() { *c } else { '?' }).collect();
-        for (start, _) in bare.match_indices("#[").chain(bare.match_indices("#![")) {
-            kinds[start..attribute_end(&bare, start)].fill(Kind::Aside);
+        let mut kinds: Vec<Kind> = text.iter().zip(&code_only).zip(&commented).map(kind).collect();
+        let code_only: String = code_only.iter().map(|c| if c.is_ascii() { *c } else { '?' }).collect();
+        for (start, _) in code_only.match_indices("#[").chain(code_only.match_indices("#![")) {
+            kinds[start..attribute_end(&code_only, start)].fill(Kind::Ignored);
         }
-        let end = bare.find("#[cfg(test)]").unwrap_or(text.len());
+        let end = code_only.find("#[cfg(test)]").unwrap_or(text.len());
         Source { text, kinds, end }
     }
 
-    /// The literal that begins at `at`: all digits, and what makes them a fraction or of another base.
+    /// The literal starting at `at`, including a fraction or a radix prefix.
     fn literal(&self, at: usize) -> Option<String> {
         let kind = self.kinds[at];
         let digit = |at: usize| self.text.get(at).is_some_and(char::is_ascii_digit);
-        if kind == Kind::Aside || !digit(at) || self.is_inside_a_name(at) {
+        if kind == Kind::Ignored || !digit(at) || self.is_in_identifier(at) {
             return None;
         }
         let mut end = at;
-        let based = self.text[at] == '0' && matches!(self.text.get(at + 1), Some('x' | 'o' | 'b'));
-        if based && kind == Kind::Code {
+        let has_radix = self.text[at] == '0' && matches!(self.text.get(at + 1), Some('x' | 'o' | 'b'));
+        if has_radix && kind == Kind::Code {
             end += 2;
             while self.text.get(end).is_some_and(|c| c.is_ascii_hexdigit() || *c == '_') {
                 end += 1;
@@ -111,34 +112,34 @@ impl Source {
     fn digits_end(&self, from: usize) -> usize {
         let is_part = |c: &char| c.is_ascii_digit() || *c == '_';
         let all = self.text[from..].iter().take_while(|c| is_part(c)).count();
-        // In `2.0_f64` the last one belongs to the type.
+        // In `2.0_f64` the trailing underscore belongs to the type suffix.
         from + all - self.text[from..from + all].iter().rev().take_while(|c| **c == '_').count()
     }
 
-    fn is_inside_a_name(&self, at: usize) -> bool {
+    fn is_in_identifier(&self, at: usize) -> bool {
         let before = |n: usize| at.checked_sub(n).map(|i| self.text[i]);
         let is_name = |c: char| c.is_alphanumeric() || c == '_';
         let Some(last) = before(1) else { return false };
         match self.kinds[at] {
             // `pair.0` names a field; `0..5` ends with a number.
             Kind::Code if last == '.' => before(2).is_some_and(|c| is_name(c) || c == ')' || c == ']'),
-            // The documents are S0 to S4.
+            // A lone `s` followed by one digit is a name, not a value.
             Kind::String if matches!(last, 's' | 'S') => {
                 !before(2).is_some_and(is_name) && !self.text.get(at + 1).is_some_and(char::is_ascii_digit)
             }
             Kind::String => false,
-            Kind::Code | Kind::Aside => is_name(last),
+            Kind::Code | Kind::Ignored => is_name(last),
         }
     }
 
     fn number(&self, start: usize, literal: String) -> Option<Number> {
         let line = 1 + self.text[..start].iter().filter(|c| **c == '\n').count();
-        let tries = tries(&literal)?;
-        Some(Number { at: start..start + literal.len(), line, old: literal, tries })
+        let replacements = replacements(&literal)?;
+        Some(Number { range: start..start + literal.len(), line, old: literal, replacements })
     }
 }
 
-/// Past the `]` that closes the attribute at `start`.
+/// The offset just past the `]` that closes the attribute at `start`.
 fn attribute_end(code: &str, start: usize) -> usize {
     let mut depth = 0_usize;
     for (at, c) in code[start..].char_indices() {
@@ -152,15 +153,15 @@ fn attribute_end(code: &str, start: usize) -> usize {
     code.len()
 }
 
-/// One more, one less, twice as much: in the last place that is written, so that a test which only looks
-/// roughly is found out.
-fn tries(literal: &str) -> Option<Vec<String>> {
+/// The value plus one, minus one and doubled. The step is in the last written digit, which exposes tests that
+/// compare only roughly.
+fn replacements(literal: &str) -> Option<Vec<String>> {
     let plain = literal.replace('_', "");
-    let mut tries = match plain.split_once('.') {
-        Some((_, places)) => {
-            let (value, step) = (plain.parse::<f64>().ok()?, 0.1_f64.powi(places.len() as i32));
+    let mut replacements = match plain.split_once('.') {
+        Some((_, decimals)) => {
+            let (value, step) = (plain.parse::<f64>().ok()?, 0.1_f64.powi(decimals.len() as i32));
             let all = [value + step, (value - step).max(0.0), value * 2.0];
-            all.map(|value| format!("{value:.*}", places.len())).to_vec()
+            all.map(|value| format!("{value:.*}", decimals.len())).to_vec()
         }
         None => {
             let base = match plain.get(..2) {
@@ -176,24 +177,23 @@ fn tries(literal: &str) -> Option<Vec<String>> {
         }
     };
     let mut seen = vec![plain];
-    tries.retain(|new| {
+    replacements.retain(|new| {
         let is_new = !seen.contains(new);
         seen.push(new.clone());
         is_new
     });
-    Some(tries)
+    Some(replacements)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    /// What is found, with its line and what comes in its place first.
-    fn found(text: &str) -> Vec<(usize, String, String)> {
-        find(text).into_iter().map(|n| (n.line, n.old, n.tries[0].clone())).collect()
+    /// Each number found, with its line and its first replacement.
+    fn first_replacements(text: &str) -> Vec<(usize, String, String)> {
+        find(text).into_iter().map(|n| (n.line, n.old, n.replacements[0].clone())).collect()
     }
 
-    /// The numbers alone.
     fn numbers(text: &str) -> Vec<String> {
         find(text).into_iter().map(|n| n.old).collect()
     }
@@ -218,8 +218,8 @@ mod tests {
 "#;
 
     #[test]
-    fn numbers_are_found_in_code_and_strings_and_nowhere_else() {
-        let lines: Vec<_> = found(FILE).into_iter().map(|(line, old, _)| (line, old)).collect();
+    fn finds_numbers_only_in_code_and_strings() {
+        let lines: Vec<_> = first_replacements(FILE).into_iter().map(|(line, old, _)| (line, old)).collect();
         let expected = [
             (7, "5"),
             (7, "0.5"),
@@ -240,20 +240,20 @@ mod tests {
     }
 
     #[test]
-    fn the_place_of_a_number_is_taken_by_another_and_by_nothing_else() {
+    fn replacement_changes_only_the_number() {
         let text = "// ±1\nf(5, \"±100ms\")\n";
-        let all: Vec<_> = find(text).iter().map(|n| n.replaced(text, &n.tries[0])).collect();
+        let all: Vec<_> = find(text).iter().map(|n| n.replaced(text, &n.replacements[0])).collect();
         assert_eq!(all, ["// ±1\nf(6, \"±100ms\")\n", "// ±1\nf(5, \"±101ms\")\n"]);
         assert!(FILE.contains("Failures(5), 0.5"));
         let numbers = find(FILE);
-        assert!(numbers[1].replaced(FILE, &numbers[1].tries[0]).contains("Failures(5), 0.6"));
+        assert!(numbers[1].replaced(FILE, &numbers[1].replacements[0]).contains("Failures(5), 0.6"));
         for number in numbers {
-            assert!(number.tries.iter().all(|new| number.replaced(FILE, new) != FILE), "{number:?}");
+            assert!(number.replacements.iter().all(|new| number.replaced(FILE, new) != FILE), "{number:?}");
         }
     }
 
     #[test]
-    fn names_fields_ranges_and_calls_are_told_apart() {
+    fn distinguishes_identifiers_fields_ranges_and_calls() {
         for (text, expected) in [
             ("let p4 = x.0 + f().1 + a[0].1;", &["0"][..]),
             ("0..5; 1..=2; 3.max(4)", &["0", "5", "1", "2", "3", "4"]),
@@ -267,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_tried_differs_in_the_last_place() {
+    fn replacements_differ_in_last_digit() {
         for (old, new) in [
             ("5", &["6", "4", "10"][..]),
             ("0", &["1"]),
@@ -280,7 +280,7 @@ mod tests {
             ("2.0", &["2.1", "1.9", "4.0"]),
             ("0.0", &["0.1"]),
         ] {
-            assert_eq!(tries(old).unwrap(), new, "{old}");
+            assert_eq!(replacements(old).unwrap(), new, "{old}");
         }
     }
 }

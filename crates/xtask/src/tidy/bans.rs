@@ -1,34 +1,39 @@
-//! What may be written only in its one place. Clippy bans some of this too, precisely; here it is
-//! plain text, and sees what an `expect` above the line would hide from Clippy.
+//! Bans constructs outside the crates that own them. Clippy bans some of these more precisely; this text
+//! search also finds uses that an `expect` attribute hides from Clippy.
 
 use super::source::{code, is_test_file, shipped};
 use super::tree::{Problem, Tree, crate_of};
 
-/// Tools that run beside the product: they measure real time and start real processes.
+/// Development tools, which may measure real time and start real processes.
 const TOOLS: &[&str] = &["xtask", "seawall-lab", "seawall-testkit"];
 
-/// Tasks are spawned through `Tasks`: a panic must end the system or close its connection, and a
-/// bare spawn swallows it.
+/// Tasks must be spawned through `Tasks`. A panic must stop the system or close its connection, and a bare
+/// spawn swallows it.
 pub(crate) fn spawning(tree: &Tree) -> Vec<Problem> {
     let words = ["tokio::spawn", "task::spawn", "task::spawn_blocking", "task::spawn_local"];
-    outside(tree, &["seawall-net"], &words, "spawn through seawall_net's Tasks, or nobody sees it panic")
+    banned_outside(
+        tree,
+        &["seawall-net"],
+        &words,
+        "spawn through seawall_net's Tasks so that panics are detected",
+    )
 }
 
-/// Time is an argument, or a drill of a week would take a week.
+/// Time must be passed as an argument; otherwise a drill that simulates a week would take a week.
 pub(crate) fn clocks(tree: &Tree) -> Vec<Problem> {
     let words = ["Instant::now", "SystemTime::now"];
-    outside(tree, &["seawall-net"], &words, "time is an argument: take `now`, or ask the Clock")
+    banned_outside(tree, &["seawall-net"], &words, "take `now` as an argument, or read it from the Clock")
 }
 
-/// A loop that counts its own attempts and asks no policy has no budget and no jitter.
+/// A loop that counts its own attempts without a retry policy has no budget and no jitter.
 pub(crate) fn retry_loops(tree: &Tree) -> Vec<Problem> {
     const COUNTERS: &[&str] = &["attempt", "attempts", "tries", "retries"];
-    // Whoever asks the policy, or carries out what an `Exchange` decided by it, has to count for it.
-    const ASKING: &[&str] = &["retry::", "Step::Retry"];
+    // Code that consults the policy, or executes an `Exchange`'s decision, has to count attempts for it.
+    const POLICY_MARKERS: &[&str] = &["retry::", "Step::Retry"];
     let mut problems = Vec::new();
-    for (path, text) in product(tree, &["seawall-policy", "seawall-drill"]) {
+    for (path, text) in product_files(tree, &["seawall-policy", "seawall-drill"]) {
         let text = shipped(text);
-        if ASKING.iter().any(|asking| text.contains(asking)) {
+        if POLICY_MARKERS.iter().any(|marker| text.contains(marker)) {
             continue;
         }
         for (number, line) in numbered(&text) {
@@ -39,7 +44,7 @@ pub(crate) fn retry_loops(tree: &Tree) -> Vec<Problem> {
                 problems.push(Problem::at(
                     path,
                     number,
-                    "a retry loop made by hand: ask seawall_policy::retry",
+                    "hand-written retry loop: use seawall_policy::retry",
                 ));
             }
         }
@@ -47,38 +52,42 @@ pub(crate) fn retry_loops(tree: &Tree) -> Vec<Problem> {
     problems
 }
 
-/// An ignored test is a skip nobody listed.
+/// An ignored test is an unlisted skip.
 pub(crate) fn ignored_tests(tree: &Tree) -> Vec<Problem> {
     let mut problems = Vec::new();
-    for (path, text) in tree.named(".rs") {
+    for (path, text) in tree.with_suffix(".rs") {
         for (number, line) in numbered(&code(text)) {
             if line.trim_start().starts_with("#[ignore") {
-                problems.push(Problem::at(path, number, "an ignored test: let it skip itself and say why"));
+                problems.push(Problem::at(
+                    path,
+                    number,
+                    "ignored test: make it skip itself with a reason instead",
+                ));
             }
         }
     }
     problems
 }
 
-fn outside(tree: &Tree, homes: &[&str], words: &[&str], instead: &str) -> Vec<Problem> {
+fn banned_outside(tree: &Tree, allowed_crates: &[&str], words: &[&str], advice: &str) -> Vec<Problem> {
     let mut problems = Vec::new();
-    for (path, text) in product(tree, homes) {
+    for (path, text) in product_files(tree, allowed_crates) {
         for (number, line) in numbered(&shipped(text)) {
             if let Some(word) = words.iter().find(|word| has_word(line, word)) {
-                problems.push(Problem::at(path, number, format!("`{word}` here: {instead}")));
+                problems.push(Problem::at(path, number, format!("`{word}` is not allowed here: {advice}")));
             }
         }
     }
     problems
 }
 
-/// Rust files that are shipped, except in `homes`. Examples show how others use a crate: they bring their own clock
-/// and tasks.
-fn product<'a>(tree: &'a Tree, homes: &'a [&str]) -> impl Iterator<Item = (&'a str, &'a str)> {
-    tree.named(".rs").filter(move |(path, _)| {
+/// The shipped Rust files outside `allowed_crates`. Examples are exempt, because external users bring their
+/// own clock and tasks.
+fn product_files<'a>(tree: &'a Tree, allowed_crates: &'a [&str]) -> impl Iterator<Item = (&'a str, &'a str)> {
+    tree.with_suffix(".rs").filter(move |(path, _)| {
         let krate = crate_of(path).unwrap_or_default();
         let is_example = path.contains("/examples/");
-        !is_test_file(path) && !is_example && !homes.contains(&krate) && !TOOLS.contains(&krate)
+        !is_test_file(path) && !is_example && !allowed_crates.contains(&krate) && !TOOLS.contains(&krate)
     })
 }
 
@@ -86,7 +95,7 @@ pub(crate) fn numbered(text: &str) -> impl Iterator<Item = (usize, &str)> {
     text.lines().enumerate().map(|(i, line)| (i + 1, line))
 }
 
-/// Whether `word` stands there and is no part of a longer name.
+/// Whether `line` contains `word` other than as part of a longer identifier.
 pub(crate) fn has_word(line: &str, word: &str) -> bool {
     let is_name = |c: char| c.is_alphanumeric() || c == '_';
     line.match_indices(word).any(|(at, _)| {
@@ -100,60 +109,62 @@ pub(crate) fn has_word(line: &str, word: &str) -> bool {
 mod tests {
     use super::*;
 
-    fn at(path: &str, text: &str) -> Tree {
-        Tree::of(&[(path, text)])
+    fn tree_with(path: &str, text: &str) -> Tree {
+        Tree::from_files(&[(path, text)])
     }
 
     const LINKS: &str = "crates/seawall-links/src/service.rs";
 
     #[test]
-    fn a_bare_spawn_is_found_outside_net() {
+    fn detects_bare_spawn_outside_net() {
         for line in ["tokio::spawn(f());", "use tokio::task::spawn_blocking;", "    task::spawn(f());"] {
-            assert_eq!(spawning(&at(LINKS, line)).len(), 1, "{line}");
-            assert_eq!(spawning(&at("crates/seawall-net/src/tasks.rs", line)), []);
+            assert_eq!(spawning(&tree_with(LINKS, line)).len(), 1, "{line}");
+            assert_eq!(spawning(&tree_with("crates/seawall-net/src/tasks.rs", line)), []);
         }
-        assert_eq!(spawning(&at(LINKS, "std::thread::spawn(f);\n// like tokio::spawn\n")), []);
+        assert_eq!(spawning(&tree_with(LINKS, "std::thread::spawn(f);\n// like tokio::spawn\n")), []);
     }
 
     #[test]
-    fn a_clock_is_found_outside_net_tools_and_tests() {
+    fn detects_clock_reads_outside_net_tools_and_tests() {
         let line = "let now = Instant::now();";
-        assert_eq!(clocks(&at(LINKS, line)).len(), 1);
-        assert_eq!(clocks(&at(LINKS, "std::time::SystemTime::now()")).len(), 1);
-        for free in [
+        assert_eq!(clocks(&tree_with(LINKS, line)).len(), 1);
+        assert_eq!(clocks(&tree_with(LINKS, "std::time::SystemTime::now()")).len(), 1);
+        for allowed in [
             "crates/seawall-net/src/clock.rs",
             "crates/seawall-lab/src/lib.rs",
             "crates/seawall-links/tests/it/main.rs",
             "crates/seawall-policy/examples/breaker.rs",
         ] {
-            assert_eq!(clocks(&at(free, line)), [], "{free}");
+            assert_eq!(clocks(&tree_with(allowed, line)), [], "{allowed}");
         }
         let tested = format!("#[cfg(test)]\nmod tests {{\n    fn f() {{ {line} }}\n}}\n");
-        assert_eq!(clocks(&at(LINKS, &tested)), []);
+        assert_eq!(clocks(&tree_with(LINKS, &tested)), []);
     }
 
     #[test]
-    fn a_retry_loop_made_by_hand_is_found() {
+    fn detects_hand_written_retry_loop() {
         for line in ["attempt += 1;", "for attempt in 0..3 {", "self.retries += 1;"] {
-            assert_eq!(retry_loops(&at(LINKS, line)).len(), 1, "{line}");
+            assert_eq!(retry_loops(&tree_with(LINKS, line)).len(), 1, "{line}");
         }
-        for asks in ["use seawall_policy::retry::Policy;", "Step::Retry(target) => (),"] {
-            assert_eq!(retry_loops(&at(LINKS, &format!("{asks}\nattempt += 1;\n"))), []);
+        for marker in ["use seawall_policy::retry::Policy;", "Step::Retry(target) => (),"] {
+            assert_eq!(retry_loops(&tree_with(LINKS, &format!("{marker}\nattempt += 1;\n"))), []);
         }
-        assert_eq!(retry_loops(&at("crates/seawall-drill/src/load.rs", "attempts += 1;")), []);
-        assert_eq!(retry_loops(&at(LINKS, "entries += 1; // attempt += 1")), []);
+        assert_eq!(retry_loops(&tree_with("crates/seawall-drill/src/load.rs", "attempts += 1;")), []);
+        assert_eq!(retry_loops(&tree_with(LINKS, "entries += 1; // attempt += 1")), []);
     }
 
     #[test]
-    fn an_ignored_test_is_found_with_its_line() {
-        let found =
-            ignored_tests(&at("crates/a/tests/it/main.rs", "#[test]\n#[ignore = \"slow\"]\nfn f() {}\n"));
-        assert_eq!(found.len(), 1);
-        assert!(found[0].to_string().starts_with("crates/a/tests/it/main.rs:2:"));
+    fn reports_ignored_test_with_line_number() {
+        let problems = ignored_tests(&tree_with(
+            "crates/a/tests/it/main.rs",
+            "#[test]\n#[ignore = \"slow\"]\nfn f() {}\n",
+        ));
+        assert_eq!(problems.len(), 1);
+        assert!(problems[0].to_string().starts_with("crates/a/tests/it/main.rs:2:"));
     }
 
     #[test]
-    fn a_part_of_a_longer_name_is_no_hit() {
+    fn has_word_ignores_longer_identifiers() {
         assert!(has_word("x = Instant::now()", "Instant::now"));
         assert!(!has_word("MyInstant::now()", "Instant::now"));
         assert!(!has_word("Instant::nowhere()", "Instant::now"));

@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use super::house::SYSTEMS;
+use super::conventions::SYSTEMS;
 use super::tree::Problem;
 use crate::run::{self, Failure};
 
@@ -22,7 +22,7 @@ pub(super) fn unified() -> Result<Vec<Problem>, Failure> {
 /// A line `NAME VERSION|FEATURES` for each dependency of the selection and its tests.
 fn resolved(selection: &[&str]) -> Result<String, Failure> {
     let options = ["tree", "--locked", "--prefix=none", "--edges=normal,build,dev", "--format={p}|{f}"];
-    Ok(run::read(run::cargo(options).args(selection))?.replace(" (*)", ""))
+    Ok(run::capture(run::cargo(options).args(selection))?.replace(" (*)", ""))
 }
 
 fn differences(one: &str, workspace: &str) -> Vec<Problem> {
@@ -31,11 +31,11 @@ fn differences(one: &str, workspace: &str) -> Vec<Problem> {
         one.lines().filter(|line| !workspace.contains(line)).filter_map(|line| line.split_once('|'));
     differing
         .map(|(package, _)| {
-            let wanted = workspace.iter().filter_map(|line| line.strip_prefix(package)?.strip_prefix('|'));
-            let wanted = wanted.collect::<Vec<_>>().join(" or ");
-            Problem::of(
+            let expected = workspace.iter().filter_map(|line| line.strip_prefix(package)?.strip_prefix('|'));
+            let expected = expected.collect::<Vec<_>>().join(" or ");
+            Problem::in_file(
                 "crates/seawall-testkit/Cargo.toml",
-                format!("depend on {package} with the features {wanted}"),
+                format!("depend on {package} with the features {expected}"),
             )
         })
         .collect()
@@ -46,15 +46,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_dependency_with_fewer_features_than_in_the_workspace_is_found() {
+    fn detects_dependency_with_fewer_features_than_workspace() {
         let workspace = "a v1.0.0|io,std\nb v2.0.0|\nc v1.0.0|std\n";
         assert_eq!(differences("a v1.0.0|io,std\nb v2.0.0|\n", workspace), []);
-        let found = differences("a v1.0.0|std\nb v2.0.0|\n", workspace);
-        assert_eq!(found.len(), 1);
+        let problems = differences("a v1.0.0|std\nb v2.0.0|\n", workspace);
+        assert_eq!(problems.len(), 1);
         assert!(
-            found[0].to_string().ends_with("depend on a v1.0.0 with the features io,std"),
+            problems[0].to_string().ends_with("depend on a v1.0.0 with the features io,std"),
             "{}",
-            found[0]
+            problems[0]
         );
     }
 }

@@ -41,7 +41,8 @@ pub(crate) fn rows(tree: &Tree) -> Vec<Problem> {
         before = cells;
     }
     if judged == 0 {
-        problems.push(Problem::of(FILE, "no table with the columns `Test` and `State`, or none with a row"));
+        problems
+            .push(Problem::in_file(FILE, "no table with the columns `Test` and `State`, or none with a row"));
     }
     problems
 }
@@ -89,7 +90,7 @@ fn exists(tree: &Tree, name: &str) -> bool {
     let krate = path.split("::").next().unwrap_or_default().replace('_', "-");
     let home = format!("crates/{krate}/");
     let signature = format!("fn {function}");
-    tree.named(".rs").any(|(path, text)| {
+    tree.with_suffix(".rs").any(|(path, text)| {
         // The quick look first: blanking comments is needed once in a hundred files.
         path.starts_with(&home) && text.contains(&signature) && has_word(&code(text), &signature)
     })
@@ -101,7 +102,7 @@ mod tests {
 
     fn found(row: &str) -> Vec<String> {
         let map = format!("# Map\n\n| Rule | Code | Test | State |\n|---|:--|---|---|\n{row}\n");
-        let tree = Tree::of(&[
+        let tree = Tree::from_files(&[
             (FILE, &map),
             ("crates/seawall-policy/src/ring.rs", "#[test]\nfn a_key_has_one_owner() {}\n// fn gone() {}\n"),
             ("crates/seawall-links/testdata/resume/cut.txt", ""),
@@ -145,7 +146,7 @@ mod tests {
 
     #[test]
     fn a_map_without_rows_is_found() {
-        assert_eq!(rows(&Tree::of(&[])).len(), 1);
+        assert_eq!(rows(&Tree::from_files(&[])).len(), 1);
         assert_eq!(found("").len(), 1);
     }
 }

@@ -1,5 +1,5 @@
-//! What we depend on, from `cargo metadata`: licences, crates the design avoids, and the oldest
-//! compiler that builds it all. (cargo-deny knows more, and wants a database from the network.)
+//! Dependency checks based on `cargo metadata`: licences, banned crates and the minimum Rust version.
+//! cargo-deny checks more, but needs a database from the network.
 
 use std::collections::BTreeSet;
 
@@ -8,7 +8,8 @@ use serde::Deserialize;
 use super::tree::Problem;
 use crate::run::{self, Failure};
 
-/// No copyleft, not even per file. `A OR B` passes when one of them is here, `A AND B` when both.
+/// Allowed licences: no copyleft, not even file-level. `A OR B` passes if either is listed, `A AND B` if both
+/// are.
 const LICENCES: &[&str] = &[
     "0BSD",
     "Apache-2.0",
@@ -25,52 +26,103 @@ const LICENCES: &[&str] = &[
     "Zlib",
 ];
 
-/// A crate the design decided against.
-struct Avoided {
+/// A crate that the project must not use.
+struct Banned {
     name: &'static str,
-    /// Also `name-…`.
-    family: bool,
-    why: &'static str,
-    /// Whether it may come along: as an opponent in the lab, or below a crate that needs it.
-    nowhere: bool,
+    /// Whether the ban also covers `name-…`.
+    includes_prefixed: bool,
+    reason: &'static str,
+    /// Whether the ban covers the whole dependency graph. If not, the crate may be a baseline in the lab or
+    /// an indirect dependency.
+    transitive: bool,
 }
 
-const AVOIDED: &[Avoided] = &[
-    Avoided { name: "pingora", family: true, why: "the data path is ours to explain", nowhere: true },
-    Avoided { name: "sozu", family: true, why: "AGPL", nowhere: true },
-    Avoided { name: "rocksdb", family: false, why: "data lies in SQL engines one can open", nowhere: true },
-    Avoided {
+const BANNED: &[Banned] = &[
+    Banned {
+        name: "pingora",
+        includes_prefixed: true,
+        reason: "the data path is implemented in this project",
+        transitive: true,
+    },
+    Banned { name: "sozu", includes_prefixed: true, reason: "AGPL", transitive: true },
+    Banned {
+        name: "rocksdb",
+        includes_prefixed: false,
+        reason: "data is stored in SQL engines that users can inspect",
+        transitive: true,
+    },
+    Banned {
         name: "librocksdb-sys",
-        family: false,
-        why: "data lies in SQL engines one can open",
-        nowhere: true,
+        includes_prefixed: false,
+        reason: "data is stored in SQL engines that users can inspect",
+        transitive: true,
     },
-    Avoided { name: "sled", family: false, why: "data lies in SQL engines one can open", nowhere: true },
-    Avoided { name: "monoio", family: true, why: "one runtime, tokio", nowhere: true },
-    Avoided { name: "io-uring", family: false, why: "forbidden in many containers", nowhere: true },
-    Avoided { name: "tokio-uring", family: false, why: "forbidden in many containers", nowhere: true },
-    Avoided { name: "sqlx", family: true, why: "a write is data here, never a closure", nowhere: true },
-    Avoided { name: "moka", family: false, why: "quick_cache on hot paths", nowhere: false },
-    Avoided {
+    Banned {
+        name: "sled",
+        includes_prefixed: false,
+        reason: "data is stored in SQL engines that users can inspect",
+        transitive: true,
+    },
+    Banned { name: "monoio", includes_prefixed: true, reason: "one runtime, tokio", transitive: true },
+    Banned {
+        name: "io-uring",
+        includes_prefixed: false,
+        reason: "forbidden in many containers",
+        transitive: true,
+    },
+    Banned {
+        name: "tokio-uring",
+        includes_prefixed: false,
+        reason: "forbidden in many containers",
+        transitive: true,
+    },
+    Banned {
+        name: "sqlx",
+        includes_prefixed: true,
+        reason: "writes are plain data, never closures",
+        transitive: true,
+    },
+    Banned { name: "moka", includes_prefixed: false, reason: "quick_cache on hot paths", transitive: false },
+    Banned {
         name: "tokio-tungstenite",
-        family: false,
-        why: "the server has its own RFC 6455",
-        nowhere: false,
+        includes_prefixed: false,
+        reason: "the server has its own RFC 6455",
+        transitive: false,
     },
-    Avoided { name: "tonic", family: true, why: "h2 carries gRPC", nowhere: false },
-    Avoided { name: "failsafe", family: false, why: "a bench opponent only", nowhere: false },
-    Avoided { name: "recloser", family: false, why: "a bench opponent only", nowhere: false },
-    Avoided { name: "tower-resilience", family: true, why: "a bench opponent only", nowhere: false },
-    Avoided { name: "governor", family: false, why: "a bench opponent only", nowhere: false },
+    Banned { name: "tonic", includes_prefixed: true, reason: "h2 carries gRPC", transitive: false },
+    Banned {
+        name: "failsafe",
+        includes_prefixed: false,
+        reason: "benchmark baseline only",
+        transitive: false,
+    },
+    Banned {
+        name: "recloser",
+        includes_prefixed: false,
+        reason: "benchmark baseline only",
+        transitive: false,
+    },
+    Banned {
+        name: "tower-resilience",
+        includes_prefixed: true,
+        reason: "benchmark baseline only",
+        transitive: false,
+    },
+    Banned {
+        name: "governor",
+        includes_prefixed: false,
+        reason: "benchmark baseline only",
+        transitive: false,
+    },
 ];
 
-/// Avoided in servers, welcome as an independent peer: in tests, and where we are a client ourselves.
-const PEERS: &[&str] = &["tokio-tungstenite"];
+/// Banned in servers, but allowed as an independent implementation in tests and client code.
+const CLIENT_ONLY: &[&str] = &["tokio-tungstenite"];
 
-/// Who speaks to servers as a client.
+/// Crates that act as clients.
 const CLIENTS: &[&str] = &["seawall", "seawall-drill", LAB];
 
-/// Where an opponent may be named.
+/// The crate that may depend on benchmark baselines.
 const LAB: &str = "seawall-lab";
 
 #[derive(Debug, Deserialize)]
@@ -86,44 +138,44 @@ struct Package {
     version: String,
     license: Option<String>,
     rust_version: Option<String>,
-    dependencies: Vec<Named>,
+    dependencies: Vec<Dependency>,
 }
 
 #[derive(Debug, Deserialize)]
-struct Named {
+struct Dependency {
     name: String,
-    /// `dev` or `build`; none for what is shipped.
+    /// `dev` or `build`; `None` for a normal dependency.
     kind: Option<String>,
 }
 
-impl Named {
-    fn is_peer_of(&self, package: &str) -> bool {
-        let as_a_client = self.kind.as_deref() == Some("dev") || CLIENTS.contains(&package);
-        as_a_client && PEERS.contains(&self.name.as_str())
+impl Dependency {
+    fn is_allowed_client_use(&self, package: &str) -> bool {
+        let is_client = self.kind.as_deref() == Some("dev") || CLIENTS.contains(&package);
+        is_client && CLIENT_ONLY.contains(&self.name.as_str())
     }
 }
 
 impl Metadata {
-    /// Linux only, like the product: what other platforms would pull in is never compiled.
+    /// Reads the graph for Linux only, like the product. Other platforms' dependencies are never compiled.
     pub(crate) fn read() -> Result<Metadata, Failure> {
         let platform = format!("{}-unknown-linux-gnu", std::env::consts::ARCH);
         let args = ["metadata", "--locked", "--format-version", "1", "--filter-platform", &platform];
-        let text = run::read(&mut run::cargo(args))?;
+        let text = run::capture(&mut run::cargo(args))?;
         serde_json::from_str(&text).map_err(|e| Failure::new(format!("cargo metadata: {e}")))
     }
 
-    fn ours(&self) -> impl Iterator<Item = &Package> {
+    fn members(&self) -> impl Iterator<Item = &Package> {
         self.packages.iter().filter(|package| self.workspace_members.contains(&package.id))
     }
 
-    fn others(&self) -> impl Iterator<Item = &Package> {
+    fn third_party(&self) -> impl Iterator<Item = &Package> {
         self.packages.iter().filter(|package| !self.workspace_members.contains(&package.id))
     }
 }
 
 impl Package {
-    fn problem(&self, what: String) -> Problem {
-        Problem::of(&format!("{} {}", self.name, self.version), what)
+    fn problem(&self, message: String) -> Problem {
+        Problem::in_file(&format!("{} {}", self.name, self.version), message)
     }
 }
 
@@ -131,9 +183,9 @@ pub(crate) fn licences(metadata: &Metadata) -> Vec<Problem> {
     let mut problems = Vec::new();
     for package in &metadata.packages {
         match package.license.as_deref() {
-            None => problems.push(package.problem("names no licence".to_owned())),
-            Some(licence) if !accepted(licence) => {
-                problems.push(package.problem(format!("licence `{licence}` is not on our list")));
+            None => problems.push(package.problem("declares no licence".to_owned())),
+            Some(licence) if !is_allowed_licence(licence) => {
+                problems.push(package.problem(format!("licence `{licence}` is not allowed")));
             }
             Some(_) => (),
         }
@@ -141,49 +193,50 @@ pub(crate) fn licences(metadata: &Metadata) -> Vec<Problem> {
     problems
 }
 
-/// Avoided crates: some must be nowhere below us, some must only not be chosen by ourselves.
-pub(crate) fn avoided(metadata: &Metadata) -> Vec<Problem> {
+/// Reports banned crates: some anywhere in the graph, others only as direct dependencies.
+pub(crate) fn banned(metadata: &Metadata) -> Vec<Problem> {
     let mut problems = Vec::new();
-    for package in metadata.others() {
-        if let Some(Avoided { why, .. }) = find(&package.name).filter(|avoided| avoided.nowhere) {
-            problems.push(package.problem(format!("the design avoids it: {why}")));
+    for package in metadata.third_party() {
+        if let Some(Banned { reason, .. }) = find(&package.name).filter(|banned| banned.transitive) {
+            problems.push(package.problem(format!("banned crate: {reason}")));
         }
     }
-    for package in metadata.ours().filter(|package| package.name != LAB) {
-        for Named { name, .. } in package.dependencies.iter().filter(|named| !named.is_peer_of(&package.name))
+    for package in metadata.members().filter(|package| package.name != LAB) {
+        for Dependency { name, .. } in
+            package.dependencies.iter().filter(|dependency| !dependency.is_allowed_client_use(&package.name))
         {
-            if let Some(Avoided { why, .. }) = find(name).filter(|avoided| !avoided.nowhere) {
-                problems.push(package.problem(format!("depends on {name}, which the design avoids: {why}")));
+            if let Some(Banned { reason, .. }) = find(name).filter(|banned| !banned.transitive) {
+                problems.push(package.problem(format!("depends on banned crate {name}: {reason}")));
             }
         }
     }
     problems
 }
 
-fn find(name: &str) -> Option<&'static Avoided> {
-    AVOIDED.iter().find(|avoided| {
-        let rest = name.strip_prefix(avoided.name);
-        rest.is_some_and(|rest| rest.is_empty() || avoided.family && rest.starts_with('-'))
+fn find(name: &str) -> Option<&'static Banned> {
+    BANNED.iter().find(|banned| {
+        let rest = name.strip_prefix(banned.name);
+        rest.is_some_and(|rest| rest.is_empty() || banned.includes_prefixed && rest.starts_with('-'))
     })
 }
 
-/// The compiler we state is the newest any dependency asks for: not older, or it would not build;
-/// not newer without need.
+/// Our `rust-version` must equal the highest that any dependency requires. A lower one would not build, and a
+/// higher one is unnecessary.
 pub(crate) fn rust_version(metadata: &Metadata) -> Vec<Problem> {
     let newest = metadata
-        .others()
+        .third_party()
         .filter_map(|package| Some((version(package.rust_version.as_deref()?), package)))
         .max_by_key(|(version, _)| *version);
     let Some((needed, package)) = newest else { return Vec::new() };
-    let stated = metadata.ours().filter_map(|package| package.rust_version.as_deref());
+    let stated = metadata.members().filter_map(|package| package.rust_version.as_deref());
     let wrong: BTreeSet<_> = stated.filter(|stated| version(stated) != needed).collect();
-    let tell = |stated: &str| {
-        let asked = package.rust_version.as_deref().unwrap_or_default();
-        let what =
-            format!("rust-version is {stated}, and {} {} asks for {asked}", package.name, package.version);
-        Problem::of("Cargo.toml", what)
+    let problem = |stated: &str| {
+        let required = package.rust_version.as_deref().unwrap_or_default();
+        let message =
+            format!("rust-version is {stated}, but {} {} requires {required}", package.name, package.version);
+        Problem::in_file("Cargo.toml", message)
     };
-    wrong.into_iter().map(tell).collect()
+    wrong.into_iter().map(problem).collect()
 }
 
 /// `1.89` and `1.89.0` are the same.
@@ -192,8 +245,8 @@ fn version(text: &str) -> [u32; 3] {
     std::array::from_fn(|_| parts.next().unwrap_or(0))
 }
 
-/// An SPDX expression against our list.
-fn accepted(expression: &str) -> bool {
+/// Evaluates an SPDX expression against the allowed licences.
+fn is_allowed_licence(expression: &str) -> bool {
     // The old form `MIT/Apache-2.0` means OR.
     let spaced = expression.replace('/', " OR ").replace('(', " ( ").replace(')', " ) ");
     let words: Vec<&str> = spaced.split_whitespace().collect();
@@ -205,22 +258,22 @@ fn any_of(rest: &mut &[&str]) -> bool {
     let mut ok = all_of(rest);
     while let ["OR", tail @ ..] = *rest {
         *rest = tail;
-        // Read the other side in any case: it has to be passed by.
+        // Do not short-circuit: the right-hand side must be consumed.
         ok |= all_of(rest);
     }
     ok
 }
 
 fn all_of(rest: &mut &[&str]) -> bool {
-    let mut ok = one(rest);
+    let mut ok = term(rest);
     while let ["AND", tail @ ..] = *rest {
         *rest = tail;
-        ok &= one(rest);
+        ok &= term(rest);
     }
     ok
 }
 
-fn one(rest: &mut &[&str]) -> bool {
+fn term(rest: &mut &[&str]) -> bool {
     match *rest {
         ["(", tail @ ..] => {
             *rest = tail;
@@ -254,13 +307,13 @@ mod tests {
             rust_version: rust.map(str::to_owned),
             dependencies: dependencies
                 .iter()
-                .map(|name| Named { name: (*name).to_owned(), kind: None })
+                .map(|name| Dependency { name: (*name).to_owned(), kind: None })
                 .collect(),
         }
     }
 
-    /// One crate of ours, one of others'.
-    fn tree(ours: Package, other: Package) -> Metadata {
+    /// A graph of one workspace crate and one third-party crate.
+    fn metadata_with(ours: Package, other: Package) -> Metadata {
         Metadata { workspace_members: BTreeSet::from([ours.id.clone()]), packages: vec![ours, other] }
     }
 
@@ -269,7 +322,7 @@ mod tests {
     }
 
     #[test]
-    fn licences_are_read_as_the_expressions_they_are() {
+    fn evaluates_spdx_licence_expressions() {
         for good in [
             "MIT",
             "MIT/Apache-2.0",
@@ -278,53 +331,59 @@ mod tests {
             "Apache-2.0 WITH LLVM-exception OR Apache-2.0 OR MIT",
             "(MIT OR Apache-2.0) AND Unicode-3.0",
         ] {
-            assert!(accepted(good), "{good}");
+            assert!(is_allowed_licence(good), "{good}");
         }
         for bad in ["GPL-3.0-only", "MIT AND MPL-2.0", "AGPL-3.0", "Unlicense", "MIT AND (", "", "MIT MIT"] {
-            assert!(!accepted(bad), "{bad}");
+            assert!(!is_allowed_licence(bad), "{bad}");
         }
     }
 
     #[test]
-    fn a_copyleft_dependency_is_found_and_one_without_a_licence() {
+    fn detects_copyleft_and_missing_licences() {
         for licence in [Some("MPL-2.0"), None] {
-            let found = licences(&tree(ours(&[]), package("x", licence, None, &[])));
-            assert_eq!(found.len(), 1);
+            let problems = licences(&metadata_with(ours(&[]), package("x", licence, None, &[])));
+            assert_eq!(problems.len(), 1);
         }
     }
 
     #[test]
-    fn a_crate_the_design_avoids_is_found_however_deep() {
+    fn detects_banned_crate_at_any_depth() {
         for name in ["pingora-core", "sqlx", "sled"] {
-            assert_eq!(avoided(&tree(ours(&[]), package(name, Some("MIT"), None, &[]))).len(), 1, "{name}");
+            assert_eq!(
+                banned(&metadata_with(ours(&[]), package(name, Some("MIT"), None, &[]))).len(),
+                1,
+                "{name}"
+            );
         }
-        assert_eq!(avoided(&tree(ours(&[]), package("sledgehammer", Some("MIT"), None, &[]))), []);
+        assert_eq!(banned(&metadata_with(ours(&[]), package("sledgehammer", Some("MIT"), None, &[]))), []);
     }
 
     #[test]
-    fn an_opponent_may_be_chosen_by_the_lab_only() {
+    fn only_lab_may_depend_on_baselines() {
         let governor = || package("governor", Some("MIT"), None, &[]);
-        assert_eq!(avoided(&tree(ours(&["governor"]), governor())).len(), 1);
+        assert_eq!(banned(&metadata_with(ours(&["governor"]), governor())).len(), 1);
         let lab = package(LAB, Some("MIT"), Some("1.89"), &["governor"]);
-        assert_eq!(avoided(&tree(lab, governor())), []);
+        assert_eq!(banned(&metadata_with(lab, governor())), []);
     }
 
     #[test]
-    fn a_peer_may_be_chosen_by_tests_and_clients_only() {
-        let found = |ours: &str, name: &str, kind: Option<&str>| {
+    fn client_only_crates_are_limited_to_tests_and_clients() {
+        let problem_count = |ours: &str, name: &str, kind: Option<&str>| {
             let mut ours = package(ours, None, None, &[name]);
             ours.dependencies[0].kind = kind.map(str::to_owned);
-            avoided(&tree(ours, package(name, Some("MIT"), None, &[]))).len()
+            banned(&metadata_with(ours, package(name, Some("MIT"), None, &[]))).len()
         };
-        assert_eq!(found("seawall-net", "tokio-tungstenite", Some("dev")), 0);
-        assert_eq!(found("seawall-net", "tokio-tungstenite", None), 1);
-        assert_eq!(found("seawall-drill", "tokio-tungstenite", None), 0);
-        assert_eq!(found("seawall-net", "governor", Some("dev")), 1);
+        assert_eq!(problem_count("seawall-net", "tokio-tungstenite", Some("dev")), 0);
+        assert_eq!(problem_count("seawall-net", "tokio-tungstenite", None), 1);
+        assert_eq!(problem_count("seawall-drill", "tokio-tungstenite", None), 0);
+        assert_eq!(problem_count("seawall-net", "governor", Some("dev")), 1);
     }
 
     #[test]
-    fn the_stated_compiler_is_exactly_the_newest_needed() {
-        let check = |asked| rust_version(&tree(ours(&[]), package("x", Some("MIT"), Some(asked), &[]))).len();
+    fn rust_version_must_equal_highest_required() {
+        let check = |required| {
+            rust_version(&metadata_with(ours(&[]), package("x", Some("MIT"), Some(required), &[]))).len()
+        };
         assert_eq!((check("1.89.0"), check("1.90"), check("1.70")), (0, 1, 1));
     }
 }

@@ -1,16 +1,16 @@
-//! The rules of the house that a compiler does not know, each a small function over the tree.
+//! `cargo xtask tidy`: repository rules that the compiler cannot check, each a small function over the source
+//! tree.
 //!
-//! A rule that is only written down is kept until the first hurry. Every one here has a test that
-//! plants what it forbids and sees it found. All problems are printed, not the first: whoever runs
-//! this wants one round of mending.
+//! Each rule has a test that shows it detects a violation. All problems are printed, so that they can be
+//! fixed in one pass.
 
 use crate::run::Failure;
 use metadata::Metadata;
 use tree::{Problem, Tree};
 
 mod bans;
+mod conventions;
 mod features;
-mod house;
 mod layers;
 mod map;
 mod metadata;
@@ -31,20 +31,20 @@ const RULES: &[Rule] = &[
     bans::clocks,
     bans::retry_loops,
     bans::ignored_tests,
-    house::system_files,
-    house::long_files,
-    house::unfinished,
-    house::machine_paths,
-    house::registry_hosts,
-    house::lock_sources,
-    house::ci_script,
-    house::readme_test_command,
+    conventions::system_files,
+    conventions::long_files,
+    conventions::unfinished,
+    conventions::machine_paths,
+    conventions::registry_hosts,
+    conventions::lock_sources,
+    conventions::ci_script,
+    conventions::readme_test_command,
     map::rows,
     crate::docs::dead_links,
 ];
 
-/// Rules about what we depend on, as Cargo resolves it.
-const GRAPH_RULES: &[GraphRule] = &[metadata::licences, metadata::avoided, metadata::rust_version];
+/// Rules about the dependency graph, as resolved by Cargo.
+const GRAPH_RULES: &[GraphRule] = &[metadata::licences, metadata::banned, metadata::rust_version];
 
 pub(crate) fn run(args: &[String]) -> Result<(), Failure> {
     if let Some(arg) = args.first() {
@@ -61,5 +61,5 @@ pub(crate) fn run(args: &[String]) -> Result<(), Failure> {
     }
     let rules = RULES.len() + GRAPH_RULES.len() + 1;
     println!("tidy: {rules} rules, {} files, {} problems", tree.len(), problems.len());
-    if problems.is_empty() { Ok(()) } else { Err(Failure::new("the house is not tidy")) }
+    if problems.is_empty() { Ok(()) } else { Err(Failure::new("tidy found problems")) }
 }

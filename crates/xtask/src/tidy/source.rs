@@ -1,20 +1,20 @@
-//! Rust text with what a rule must not see blanked out: a comment *about* `tokio::spawn`, or a
-//! string that holds a forbidden word, is no offence. Lines keep their numbers.
+//! Blanks out comments and string contents in Rust source, so that rules do not match a comment about
+//! `tokio::spawn` or a string containing a banned word. Line numbers are preserved.
 //!
-//! This is a scanner for comments and literals, not a parser. It is right about everything rustfmt
-//! leaves behind, and costs no dependency.
+//! This is a scanner for comments and literals, not a parser. It handles all rustfmt-formatted code and needs
+//! no dependency.
 
-/// Code alone: comments and the insides of strings become blanks.
+/// Code only: comments and string contents become spaces.
 pub(crate) fn code(text: &str) -> String {
     blank(text, false)
 }
 
-/// Code and comments; only the insides of strings become blanks.
+/// Code and comments: only string contents become spaces.
 pub(crate) fn code_and_comments(text: &str) -> String {
     blank(text, true)
 }
 
-/// Code that is shipped: [`code`] without what stands under `#[cfg(test)]`.
+/// Shipped code: [`code`] without items under `#[cfg(test)]`.
 pub(crate) fn shipped(text: &str) -> String {
     let mut code = code(text);
     let mut from = 0;
@@ -34,7 +34,7 @@ pub(crate) fn is_test_file(path: &str) -> bool {
     path.contains("/tests/") || path.ends_with("/tests.rs") || path.contains("/benches/")
 }
 
-/// Past the item that begins at `start`: its closing brace, or its semicolon.
+/// The offset just past the closing brace or semicolon of the item at `start`.
 fn item_end(code: &str, start: usize) -> usize {
     let mut depth = 0_usize;
     for (at, c) in code[start..].char_indices() {
@@ -49,7 +49,7 @@ fn item_end(code: &str, start: usize) -> usize {
     code.len()
 }
 
-/// Characters to pass by before the next decision, and whether they are kept.
+/// A run of characters, and whether to keep or blank it.
 struct Token {
     len: usize,
     keep: bool,
@@ -106,7 +106,7 @@ fn block_comment(rest: &[char]) -> usize {
     rest.len()
 }
 
-/// The length of `"…"` or `'…'`, quotes included, or up to the end where it never closes.
+/// The length of `"…"` or `'…'` including quotes, or of the remaining text if it is unterminated.
 fn quoted(rest: &[char], quote: char) -> usize {
     let mut at = 1;
     while at < rest.len() {
@@ -119,7 +119,7 @@ fn quoted(rest: &[char], quote: char) -> usize {
     rest.len()
 }
 
-/// The length of `r"…"`, `br#"…"#`, `b"…"`, `b'…'`, if that is what stands here.
+/// The length of a prefixed literal (`r"…"`, `br#"…"#`, `b"…"`, `b'…'`), if `rest` starts with one.
 fn literal_prefix(rest: &[char]) -> Option<usize> {
     let letters = rest.iter().take(2).take_while(|c| matches!(c, 'r' | 'b' | 'c')).count();
     let hashes = rest[letters..].iter().take_while(|c| **c == '#').count();
@@ -144,7 +144,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn comments_and_strings_are_blank_and_lines_keep_their_numbers() {
+    fn blanks_comments_and_strings_preserving_lines() {
         let text = "let a = \"x\\\"y\"; // z\n/* z /* z */\nz */ let b = r#\"x\"y\"#;\nlet c = b\"x\";\n";
         let code = code(text);
         assert_eq!(code.lines().count(), text.lines().count());
@@ -153,12 +153,12 @@ mod tests {
     }
 
     #[test]
-    fn a_comment_may_be_kept() {
+    fn comments_can_be_kept() {
         assert_eq!(code_and_comments("f(\"x\"); // x").trim_end(), "f(   ); // x");
     }
 
     #[test]
-    fn lifetimes_are_no_characters_and_a_quote_in_quotes_opens_nothing() {
+    fn distinguishes_lifetimes_from_char_literals() {
         let text = "fn f<'a>(x: &'a str) { g('\"', '\\'', 'z'); h(x) }";
         let code = code(text);
         assert!(code.contains("<'a>(x: &'a str)") && code.contains("h(x)"), "{code}");
@@ -166,13 +166,13 @@ mod tests {
     }
 
     #[test]
-    fn a_name_that_ends_in_r_or_b_opens_no_literal() {
+    fn identifier_ending_in_r_or_b_is_not_literal() {
         assert_eq!(code("ptr(a)"), "ptr(a)");
         assert_eq!(code("r#type"), "r#type");
     }
 
     #[test]
-    fn what_stands_under_cfg_test_is_not_shipped() {
+    fn cfg_test_items_are_not_shipped() {
         let text = "fn a() {}\n#[cfg(test)]\nmod tests {\n    fn b() { c() }\n}\n#[cfg(test)]\nmod more;\nfn d() {}\n";
         let shipped = shipped(text);
         assert!(shipped.contains("fn a()") && shipped.contains("fn d()"), "{shipped}");

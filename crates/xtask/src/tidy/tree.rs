@@ -1,4 +1,5 @@
-//! The repository as text in memory, so that a rule is a function and its test a few strings.
+//! The repository's files in memory, so that each rule is a pure function that can be tested with a few
+//! strings.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -6,43 +7,43 @@ use std::path::Path;
 
 use crate::run::Failure;
 
-/// Folders that are no part of the project, wherever they lie.
-const PASSED_OVER: &[&str] = &[".git", "target", "seawall-data"];
+/// Directories skipped at any depth.
+const IGNORED_DIRS: &[&str] = &[".git", "target", "seawall-data"];
 
-/// Path from the top, with `/`, to content.
+/// Maps `/`-separated paths, relative to the repository root, to file contents.
 #[derive(Debug, Default)]
 pub(crate) struct Tree(BTreeMap<String, String>);
 
-/// Something to mend, and where.
+/// A rule violation and its location.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Problem {
     path: String,
-    /// From 1; 0 is the whole file.
+    /// One-based; 0 means the whole file.
     line: usize,
-    what: String,
+    message: String,
 }
 
 impl Problem {
-    pub(crate) fn at(path: &str, line: usize, what: impl Into<String>) -> Problem {
-        Problem { path: path.to_owned(), line, what: what.into() }
+    pub(crate) fn at(path: &str, line: usize, message: impl Into<String>) -> Problem {
+        Problem { path: path.to_owned(), line, message: message.into() }
     }
 
-    pub(crate) fn of(path: &str, what: impl Into<String>) -> Problem {
-        Problem::at(path, 0, what)
+    pub(crate) fn in_file(path: &str, message: impl Into<String>) -> Problem {
+        Problem::at(path, 0, message)
     }
 }
 
 impl fmt::Display for Problem {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.line {
-            0 => write!(f, "{}: {}", self.path, self.what),
-            line => write!(f, "{}:{line}: {}", self.path, self.what),
+            0 => write!(f, "{}: {}", self.path, self.message),
+            line => write!(f, "{}:{line}: {}", self.path, self.message),
         }
     }
 }
 
 impl Tree {
-    /// Reads the current directory. Walks rather than asking git, so that it works in an archive.
+    /// Reads the current directory. Does not use git, so that it also works in a source archive.
     pub(crate) fn read() -> Result<Tree, Failure> {
         let mut tree = Tree::default();
         tree.walk(Path::new("."), "").map_err(|e| Failure::new(format!("cannot read the tree: {e}")))?;
@@ -55,10 +56,10 @@ impl Tree {
             let name = entry.file_name().to_string_lossy().into_owned();
             let path = format!("{prefix}{name}");
             let kind = entry.file_type()?;
-            if kind.is_dir() && !PASSED_OVER.contains(&name.as_str()) {
+            if kind.is_dir() && !IGNORED_DIRS.contains(&name.as_str()) {
                 self.walk(&entry.path(), &format!("{path}/"))?;
             } else if kind.is_file() {
-                // Pictures and the like exist, and say nothing a rule could read.
+                // Binary files are recorded with empty content.
                 let text = String::from_utf8(std::fs::read(entry.path())?).unwrap_or_default();
                 self.0.insert(path, text);
             }
@@ -67,7 +68,7 @@ impl Tree {
     }
 
     #[cfg(test)]
-    pub(crate) fn of(files: &[(&str, &str)]) -> Tree {
+    pub(crate) fn from_files(files: &[(&str, &str)]) -> Tree {
         Tree(files.iter().map(|(path, text)| ((*path).to_owned(), (*text).to_owned())).collect())
     }
 
@@ -75,15 +76,15 @@ impl Tree {
         self.0.len()
     }
 
-    /// A file, or a folder that holds one.
+    /// Whether `path` is a file or a non-empty directory.
     pub(crate) fn has(&self, path: &str) -> bool {
-        let folder = format!("{}/", path.trim_end_matches('/'));
+        let dir = format!("{}/", path.trim_end_matches('/'));
         path.is_empty()
             || self.0.contains_key(path)
-            || self.0.range(folder.clone()..).next().is_some_and(|(first, _)| first.starts_with(&folder))
+            || self.0.range(dir.clone()..).next().is_some_and(|(first, _)| first.starts_with(&dir))
     }
 
-    /// The content; empty where there is no such file.
+    /// The file's content, or an empty string if it does not exist.
     pub(crate) fn text(&self, path: &str) -> &str {
         self.0.get(path).map_or("", String::as_str)
     }
@@ -92,9 +93,8 @@ impl Tree {
         self.0.iter().map(|(path, text)| (path.as_str(), text.as_str()))
     }
 
-    /// Files whose path ends so.
-    pub(crate) fn named<'a>(&'a self, ending: &'a str) -> impl Iterator<Item = (&'a str, &'a str)> {
-        self.files().filter(move |(path, _)| path.ends_with(ending))
+    pub(crate) fn with_suffix<'a>(&'a self, suffix: &'a str) -> impl Iterator<Item = (&'a str, &'a str)> {
+        self.files().filter(move |(path, _)| path.ends_with(suffix))
     }
 
     /// Directory name and manifest of each crate.
@@ -106,7 +106,7 @@ impl Tree {
     }
 }
 
-/// The crate a path lies in, by directory name.
+/// The directory name of the crate that contains `path`.
 pub(crate) fn crate_of(path: &str) -> Option<&str> {
     path.strip_prefix("crates/")?.split('/').next()
 }
@@ -116,22 +116,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_folder_is_there_when_a_file_in_it_is() {
-        let tree = Tree::of(&[("docs/why.md", ""), ("docs-old.md", "")]);
+    fn directory_exists_if_it_contains_a_file() {
+        let tree = Tree::from_files(&[("docs/why.md", ""), ("docs-old.md", "")]);
         assert!(tree.has("docs") && tree.has("docs/") && tree.has("docs/why.md"));
         assert!(!tree.has("doc") && !tree.has("docs/how.md"));
     }
 
     #[test]
-    fn a_manifest_further_down_is_none_of_the_crates() {
-        let tree =
-            Tree::of(&[("crates/a/Cargo.toml", "A"), ("crates/a/fuzz/Cargo.toml", "F"), ("Cargo.toml", "T")]);
+    fn nested_manifests_are_not_crates() {
+        let tree = Tree::from_files(&[
+            ("crates/a/Cargo.toml", "A"),
+            ("crates/a/fuzz/Cargo.toml", "F"),
+            ("Cargo.toml", "T"),
+        ]);
         assert_eq!(tree.manifests().collect::<Vec<_>>(), [("a", "A")]);
     }
 
     #[test]
-    fn problems_read_like_a_compiler_s() {
+    fn problems_use_compiler_location_format() {
         assert_eq!(Problem::at("a.rs", 3, "why").to_string(), "a.rs:3: why");
-        assert_eq!(Problem::of("a.rs", "why").to_string(), "a.rs: why");
+        assert_eq!(Problem::in_file("a.rs", "why").to_string(), "a.rs: why");
     }
 }

@@ -1,14 +1,14 @@
-//! Records and segments as bytes.
+//! The on-disk format of segments and records.
 //!
 //! ```text
-//! segment: "SWCHAT-J" | version: u32 le | head | record*
-//! record:  len: u32 le | crc of the payload: u32 le | crc of the eight bytes before: u32 le | payload
+//! segment: "SWCHAT-J" | version: u32 le | header | record*
+//! record:  len: u32 le | crc of the payload: u32 le | crc of the preceding eight bytes: u32 le | payload
 //! payload: (len: varint | entry)*
 //! ```
-//! A record is a batch: what was decided together is found together or not at all.
+//! A record holds one batch, which is read entirely or not at all.
 //!
-//! The length has a check of its own: if it were wrong, a damaged record in the middle would look like one that
-//! ends early at the end, and what follows it would be lost without a word.
+//! The length has its own checksum. Otherwise a corrupt length in the middle would look like a torn last
+//! record, and everything after it would be lost silently.
 
 use std::path::{Path, PathBuf};
 
@@ -16,132 +16,131 @@ use bytes::Bytes;
 use seawall_store::Position;
 
 use super::super::entry::Entry;
-use super::super::wire::{Malformed, Reading, put_number, put_positions, put_text};
-use super::Trouble;
+use super::super::wire::{DecodeError, Decoder, put_positions, put_text, put_varint};
+use super::JournalError;
 
 /// The format this build writes, and the newest it reads.
 pub const VERSION: u32 = 1;
-/// The longest record. A batch is some hundred events of a few kilobytes; this is far above, and still fits memory.
+/// Maximum record size. Far above a typical batch (a few hundred events of a few kilobytes), yet small enough
+/// for memory.
 pub const RECORD_MAX: usize = 64 << 20;
 
 pub(super) const MAGIC: [u8; 8] = *b"SWCHAT-J";
 /// Magic number and version.
-pub(super) const PREAMBLE: usize = 12;
-/// What stands before a payload.
-pub(super) const RECORD_HEAD: usize = 12;
+pub(super) const PREAMBLE_LEN: usize = 12;
+pub(super) const RECORD_HEADER_LEN: usize = 12;
 
 const EXTENSION: &str = "journal";
 pub(super) const LOCK: &str = "lock";
 
-/// What a segment says of itself first.
+/// The first record of a segment.
 #[derive(Debug, Clone, PartialEq)]
-pub(super) struct Head {
-    /// Whose journal it is.
+pub(super) struct SegmentHeader {
+    /// The id of the gateway that wrote it.
     pub(super) gateway: String,
-    /// In which life of the machine it was written.
-    pub(super) boot: String,
-    /// Its place among the segments.
+    /// The kernel's boot id at the time.
+    pub(super) boot_id: String,
+    /// The segment number.
     pub(super) index: u64,
-    /// The last numbered entry before it.
+    /// The LSN of the last numbered entry before this segment.
     pub(super) after: u64,
-    /// How far into each shard's change stream the entries before it go.
+    /// The change stream positions that the earlier segments cover.
     pub(super) positions: Box<[Position]>,
 }
 
-impl Head {
+impl SegmentHeader {
     pub(super) fn encode(&self, out: &mut Vec<u8>) {
         put_text(out, &self.gateway);
-        put_text(out, &self.boot);
-        put_number(out, self.index);
-        put_number(out, self.after);
+        put_text(out, &self.boot_id);
+        put_varint(out, self.index);
+        put_varint(out, self.after);
         put_positions(out, &self.positions);
     }
 
-    pub(super) fn decode(bytes: &Bytes) -> Result<Head, Malformed> {
-        let mut from = Reading::new(bytes);
-        let head = Head {
-            gateway: text(&from.text()?)?,
-            boot: text(&from.text()?)?,
-            index: from.number()?,
-            after: from.number()?,
-            positions: from.positions()?,
+    pub(super) fn decode(bytes: &Bytes) -> Result<SegmentHeader, DecodeError> {
+        let mut decoder = Decoder::new(bytes);
+        let header = SegmentHeader {
+            gateway: text(&decoder.text()?)?,
+            boot_id: text(&decoder.text()?)?,
+            index: decoder.varint()?,
+            after: decoder.varint()?,
+            positions: decoder.positions()?,
         };
-        from.end()?;
-        Ok(head)
+        decoder.expect_end()?;
+        Ok(header)
     }
 }
 
-fn text(bytes: &[u8]) -> Result<String, Malformed> {
-    String::from_utf8(bytes.to_vec()).map_err(|_| Malformed)
+fn text(bytes: &[u8]) -> Result<String, DecodeError> {
+    String::from_utf8(bytes.to_vec()).map_err(|_| DecodeError)
 }
 
-/// The beginning of a file, before its head.
+/// Appends the magic number and version.
 pub(super) fn put_preamble(out: &mut Vec<u8>) {
     out.extend_from_slice(&MAGIC);
     out.extend_from_slice(&VERSION.to_le_bytes());
 }
 
-/// Appends a record whose payload `put` writes. One that is too long leaves `out` as it was.
-pub(super) fn put_record(out: &mut Vec<u8>, put: impl FnOnce(&mut Vec<u8>)) -> Result<(), Trouble> {
+/// Appends a record whose payload `put` writes. An oversized record leaves `out` unchanged.
+pub(super) fn put_record(out: &mut Vec<u8>, put: impl FnOnce(&mut Vec<u8>)) -> Result<(), JournalError> {
     let start = out.len();
-    out.extend_from_slice(&[0; RECORD_HEAD]);
+    out.extend_from_slice(&[0; RECORD_HEADER_LEN]);
     put(out);
-    let len = out.len() - start - RECORD_HEAD;
+    let len = out.len() - start - RECORD_HEADER_LEN;
     if len > RECORD_MAX {
         out.truncate(start);
-        return Err(Trouble::TooLong { bytes: len });
+        return Err(JournalError::TooLarge { bytes: len });
     }
-    let (head, payload) = out[start..].split_at_mut(RECORD_HEAD);
-    let (words, check) = head.split_at_mut(8);
-    let (size, sum) = words.split_at_mut(4);
+    let (header, payload) = out[start..].split_at_mut(RECORD_HEADER_LEN);
+    let (fields, header_crc) = header.split_at_mut(8);
+    let (size, payload_crc) = fields.split_at_mut(4);
     size.copy_from_slice(&(len as u32).to_le_bytes());
-    sum.copy_from_slice(&crc32fast::hash(payload).to_le_bytes());
-    check.copy_from_slice(&crc32fast::hash(words).to_le_bytes());
+    payload_crc.copy_from_slice(&crc32fast::hash(payload).to_le_bytes());
+    header_crc.copy_from_slice(&crc32fast::hash(fields).to_le_bytes());
     Ok(())
 }
 
-/// Appends an entry to a payload, its length in front.
+/// Appends a length-prefixed entry to a payload.
 pub(super) fn put_entry(out: &mut Vec<u8>, entry: &Entry) {
     let start = out.len();
     entry.encode(out);
     let mut len = Vec::with_capacity(5);
-    put_number(&mut len, (out.len() - start) as u64);
+    put_varint(&mut len, (out.len() - start) as u64);
     out.splice(start..start, len);
 }
 
-/// The entries of a payload.
-pub(super) fn entries(payload: &Bytes) -> Result<Vec<Entry>, Malformed> {
-    let mut from = Reading::new(payload);
+/// Decodes the entries of a payload.
+pub(super) fn decode_entries(payload: &Bytes) -> Result<Vec<Entry>, DecodeError> {
+    let mut decoder = Decoder::new(payload);
     let mut entries = Vec::new();
-    while from.end().is_err() {
-        entries.push(Entry::decode(&from.bytes()?)?);
+    while decoder.expect_end().is_err() {
+        entries.push(Entry::decode(&decoder.bytes()?)?);
     }
     Ok(entries)
 }
 
-/// What stands before a payload, read.
+/// A decoded record header.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct RecordHead {
+pub(super) struct RecordHeader {
     pub(super) len: usize,
     pub(super) crc: u32,
 }
 
-impl RecordHead {
-    /// None where the check of the length fails or the length is above the bound.
-    pub(super) fn decode(bytes: [u8; RECORD_HEAD]) -> Option<RecordHead> {
+impl RecordHeader {
+    /// Returns `None` if the header's checksum is wrong or the length exceeds the limit.
+    pub(super) fn decode(bytes: [u8; RECORD_HEADER_LEN]) -> Option<RecordHeader> {
         let [a, b, c, d, e, f, g, h, i, j, k, l] = bytes;
         let len = usize::try_from(u32::from_le_bytes([a, b, c, d])).ok()?;
-        let is_sound = crc32fast::hash(&bytes[..8]) == u32::from_le_bytes([i, j, k, l]);
-        (is_sound && len <= RECORD_MAX).then_some(RecordHead { len, crc: u32::from_le_bytes([e, f, g, h]) })
+        let is_valid = crc32fast::hash(&bytes[..8]) == u32::from_le_bytes([i, j, k, l]);
+        (is_valid && len <= RECORD_MAX).then_some(RecordHeader { len, crc: u32::from_le_bytes([e, f, g, h]) })
     }
 }
 
-/// The file of a segment.
-pub(super) fn file(folder: &Path, index: u64) -> PathBuf {
-    folder.join(format!("{index:08}.{EXTENSION}"))
+pub(super) fn segment_path(dir: &Path, index: u64) -> PathBuf {
+    dir.join(format!("{index:08}.{EXTENSION}"))
 }
 
-/// The place of a segment by its file's name; none for other files.
+/// Parses the segment number from a file name. Returns `None` for other files.
 pub(super) fn index_of(path: &Path) -> Option<u64> {
     if path.extension()? != EXTENSION {
         return None;

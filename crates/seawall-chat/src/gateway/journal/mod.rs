@@ -1,30 +1,29 @@
-//! The journal: what a gateway is about to dispatch, on disk before it is on any socket.
+//! The gateway's write-ahead journal: every entry is written here before it is sent to any client.
 //!
 //! ```text
-//! <root>/gateway-<id>/lock             held while the gateway lives
-//!                     00000001.journal  head | marks of all sessions | entries …
+//! <root>/gateway-<id>/lock              held while the gateway runs
+//!                     00000001.journal  header | checkpoints of all sessions | entries …
 //!                     00000002.journal  …
 //! ```
 //!
-//! ## What it promises
+//! ## Guarantees
 //!
-//! A client that heard number `s` can be told `s + 1` by another process, because the entries that gave both are
-//! here. They are written with one `write` for each batch and never synced: a process that is killed leaves its page
-//! cache behind, and that is the crash this is for. A machine that goes down takes part of it along; therefore
-//! each segment names the boot it was written in, and after another boot nobody may read it. History has every message.
+//! Another process can send `s + 1` to a client that received sequence number `s`, because the entries behind
+//! both are here. Each batch takes one `write` and is never synced: the journal protects against a process
+//! crash, which leaves the page cache intact. A machine crash can lose part of it, so each segment records
+//! the boot id and is rejected after a reboot. Messages remain available from the history.
 //!
-//! ## Torn and broken
+//! ## Torn writes and corruption
 //!
-//! What is appended to one file by one process survives as a prefix. A record that ends early at the very end
-//! is a batch that was being written when the process died: nobody was sent it, and it is passed over. Anything
-//! else that does not add up (a check sum, a hole in the numbers, a segment missing in the middle) means that the
-//! numbers of a replay would be guesses, and the whole journal is refused.
+//! After a crash, a prefix of the appended bytes survives. A truncated last record is a batch that was being
+//! written and was never sent, so it is ignored. Any other inconsistency (a bad checksum, a gap in LSNs, a
+//! missing segment) would make replayed sequence numbers unreliable, so the whole journal is rejected.
 //!
 //! ## Segments
 //!
-//! Each begins with the mark of every session, so a reader needs the newest segments only: from the lowest place
-//! that those marks name. A segment that no mark needs any longer is kept for [`Options::keep`] all the same: its
-//! reader may be at work.
+//! Each segment starts with a checkpoint of every session, so a reader needs only the segments from the
+//! lowest checkpointed LSN on. A segment that no checkpoint needs is still kept for [`Options::retention`],
+//! because a reader may be using it.
 
 mod format;
 mod reader;
@@ -35,90 +34,90 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 pub use format::{RECORD_MAX, VERSION};
-pub use reader::{Entries, Load, Reader};
+pub use reader::{Entries, LoadedJournal, Reader};
 pub use sweep::sweep;
 pub use writer::{Options, Writer};
 
 /// Why a journal cannot be written or read.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
-pub enum Trouble {
-    /// The folder cannot be made, listed or locked.
-    #[error("cannot use the journal folder {}", folder.display())]
-    Folder {
-        /// Which.
-        folder: PathBuf,
-        /// What the system said.
+pub enum JournalError {
+    /// The directory cannot be created, listed or locked.
+    #[error("cannot use the journal directory {}", dir.display())]
+    Directory {
+        /// The journal directory.
+        dir: PathBuf,
+        /// The I/O error.
         #[source]
         source: io::Error,
     },
-    /// Another process writes there.
-    #[error("the journal in {} belongs to a living process", folder.display())]
+    /// Another process is writing this journal.
+    #[error("the journal in {} is locked by a running process", dir.display())]
     Locked {
-        /// Which.
-        folder: PathBuf,
+        /// The journal directory.
+        dir: PathBuf,
     },
-    /// A segment cannot be read or written: a full disk, a failing one.
+    /// A segment cannot be read or written, for example on a full or failing disk.
     #[error("cannot use the journal segment {}", file.display())]
     Segment {
-        /// Which.
+        /// The segment file.
         file: PathBuf,
-        /// What the system said.
+        /// The I/O error.
         #[source]
         source: io::Error,
     },
-    /// A batch above [`RECORD_MAX`]; nothing of it was written.
-    #[error("a batch of {bytes} bytes; a journal takes up to {RECORD_MAX}")]
-    TooLong {
-        /// How long it is.
+    /// A batch exceeds [`RECORD_MAX`]. Nothing was written.
+    #[error("batch of {bytes} bytes exceeds the journal's limit of {RECORD_MAX}")]
+    TooLarge {
+        /// The size of the batch.
         bytes: usize,
     },
     /// Written by a newer build.
     #[error("{} has format {found}; this build reads up to {VERSION}", file.display())]
     TooNew {
-        /// Which.
+        /// The segment file.
         file: PathBuf,
-        /// Its version.
+        /// The segment's format version.
         found: u32,
     },
-    /// Written before the machine was started last: its end may be missing.
+    /// Written before the last reboot, so its tail may be missing.
     #[error("{} was written before the last boot", file.display())]
     OtherBoot {
-        /// Which.
+        /// The segment file.
         file: PathBuf,
     },
-    /// Something in it does not add up.
-    #[error("{} is damaged at byte {at}: {what}", file.display())]
-    Damaged {
-        /// Which.
+    /// The segment is corrupt.
+    #[error("{} is corrupt at byte {offset}: {reason}", file.display())]
+    Corrupt {
+        /// The segment file.
         file: PathBuf,
-        /// Where.
-        at: u64,
-        /// What.
-        what: &'static str,
+        /// The byte offset.
+        offset: u64,
+        /// The check that failed.
+        reason: &'static str,
     },
-    /// What is asked for is not here any more.
-    #[error("the journal in {} begins after entry {after}", folder.display())]
+    /// The requested entries have been deleted.
+    #[error("the journal in {} begins after entry {after}", dir.display())]
     TooOld {
-        /// Which.
-        folder: PathBuf,
-        /// After which entry was asked.
+        /// The journal directory.
+        dir: PathBuf,
+        /// The requested LSN.
         after: u64,
     },
 }
 
-/// The folder of a gateway's journal below `root`.
+/// The directory of a gateway's journal under `root`.
 #[must_use]
-pub fn folder(root: &Path, gateway: &str) -> PathBuf {
-    root.join(format!("{FOLDER_PREFIX}{gateway}"))
+pub fn dir(root: &Path, gateway: &str) -> PathBuf {
+    root.join(format!("{DIR_PREFIX}{gateway}"))
 }
 
-const FOLDER_PREFIX: &str = "gateway-";
+const DIR_PREFIX: &str = "gateway-";
 
-/// What the kernel calls the time since the machine was started.
+/// Reads the kernel's boot id, which changes at each reboot.
 ///
 /// # Errors
-/// There is no /proc.
+/// /proc is not available.
 pub fn boot_id() -> io::Result<String> {
     std::fs::read_to_string("/proc/sys/kernel/random/boot_id").map(|id| id.trim().to_owned())
 }

@@ -1,4 +1,4 @@
-//! Reading: another gateway's journal or one's own, from any place that a mark names.
+//! Reads a journal, this gateway's or another's, from any checkpointed LSN.
 
 use std::collections::{HashMap, VecDeque};
 use std::fs::{self, File};
@@ -9,336 +9,349 @@ use std::sync::Arc;
 use bytes::Bytes;
 use seawall_store::Position;
 
-use super::super::entry::{Entry, Mark, SessionId, What};
+use super::super::entry::{Checkpoint, Entry, EntryBody, SessionId};
 use super::super::frame::Slot;
 use super::super::ring::Batch;
-use super::Trouble;
-use super::format::{self, Head, MAGIC, PREAMBLE, RECORD_HEAD, RecordHead, VERSION};
-use super::sweep::is_held;
+use super::JournalError;
+use super::format::{self, MAGIC, PREAMBLE_LEN, RECORD_HEADER_LEN, RecordHeader, SegmentHeader, VERSION};
+use super::sweep::is_locked;
 
 /// A journal on disk.
 #[derive(Debug)]
 pub struct Reader {
-    folder: PathBuf,
-    /// In order, without a hole.
-    segments: Vec<(PathBuf, Head)>,
+    dir: PathBuf,
+    /// In order, without gaps.
+    segments: Vec<(PathBuf, SegmentHeader)>,
 }
 
-/// All of a journal that its sessions can need.
+/// The part of a journal that its sessions may need, in memory.
 #[derive(Debug)]
-pub struct Load {
-    /// The newest mark of every session that can still come back.
-    pub marks: HashMap<SessionId, Mark>,
-    /// Every entry after the lowest of them.
+pub struct LoadedJournal {
+    /// The newest checkpoint of every resumable session.
+    pub checkpoints: HashMap<SessionId, Checkpoint>,
+    /// Every entry after the lowest checkpoint.
     pub batch: Batch,
-    /// How far into each shard's change stream its entries go.
+    /// The change stream positions that the entries cover.
     pub positions: Box<[Position]>,
 }
 
 impl Reader {
-    /// Looks at the heads of a journal's segments. `boot`: the machine's life now.
+    /// Reads the segment headers of a journal. `boot_id` is the current boot id.
     ///
     /// # Errors
-    /// It is not there, of another boot, of a newer build, or damaged.
-    pub fn open(folder: &Path, boot: &str) -> Result<Reader, Trouble> {
-        let trouble = |source| Trouble::Folder { folder: folder.to_owned(), source };
+    /// The journal is missing, corrupt, or from another boot or a newer build.
+    pub fn open(dir: &Path, boot_id: &str) -> Result<Reader, JournalError> {
+        let dir_error = |source| JournalError::Directory { dir: dir.to_owned(), source };
         let mut indices = Vec::new();
-        for entry in fs::read_dir(folder).map_err(trouble)? {
-            indices.extend(format::index_of(&entry.map_err(trouble)?.path()));
+        for entry in fs::read_dir(dir).map_err(dir_error)? {
+            indices.extend(format::index_of(&entry.map_err(dir_error)?.path()));
         }
         indices.sort_unstable();
         let newest = indices.last().copied();
         let mut segments = Vec::new();
         for index in indices {
-            let file = format::file(folder, index);
-            let mut source = match Source::open(&file) {
-                // Its owner has thrown it away since we looked.
-                Err(Trouble::Segment { source, .. })
+            let file = format::segment_path(dir, index);
+            let mut segment = match SegmentReader::open(&file) {
+                // The writer deleted the segment after the directory was listed.
+                Err(JournalError::Segment { source, .. })
                     if segments.is_empty() && source.kind() == io::ErrorKind::NotFound =>
                 {
                     continue;
                 }
-                source => source?,
+                result => result?,
             };
-            let Some(head) = source.head()? else {
+            let Some(header) = segment.read_header()? else {
                 if Some(index) == newest {
                     break;
                 }
-                return Err(source.damaged("it has no head"));
+                return Err(segment.corrupt("missing segment header"));
             };
-            if head.boot != boot {
-                return Err(Trouble::OtherBoot { file });
+            if header.boot_id != boot_id {
+                return Err(JournalError::OtherBoot { file });
             }
-            let follows = segments.last().is_none_or(|(_, last): &(_, Head)| last.index + 1 == index);
-            if head.index != index || !follows {
-                return Err(source.damaged("a segment is missing"));
+            let is_consecutive =
+                segments.last().is_none_or(|(_, last): &(_, SegmentHeader)| last.index + 1 == index);
+            if header.index != index || !is_consecutive {
+                return Err(segment.corrupt("a segment is missing"));
             }
-            segments.push((file, head));
+            segments.push((file, header));
         }
-        Ok(Reader { folder: folder.to_owned(), segments })
+        Ok(Reader { dir: dir.to_owned(), segments })
     }
 
-    /// Whether the process that writes it lives.
+    /// Whether the journal's writer is still running.
     ///
     /// # Errors
-    /// Its lock cannot be asked.
-    pub fn is_live(&self) -> Result<bool, Trouble> {
-        is_held(&self.folder).map_err(|source| Trouble::Folder { folder: self.folder.clone(), source })
+    /// The lock cannot be checked.
+    pub fn is_live(&self) -> Result<bool, JournalError> {
+        is_locked(&self.dir).map_err(|source| JournalError::Directory { dir: self.dir.clone(), source })
     }
 
-    /// The numbered entries after `after` with the notes between them, to the journal's end. Of a journal that is
-    /// still written: to the end of the segments there were; go on with another reader, or with the ring.
+    /// Iterates over the numbered entries after LSN `after`, and the metadata between them. For a live
+    /// journal it stops at the end of the segments that existed at `open`; continue with a new reader or the
+    /// ring.
     ///
     /// # Errors
-    /// The journal begins later. What is wrong further on comes as the last item.
-    pub fn entries(&self, after: u64) -> Result<Entries, Trouble> {
-        let from = self.segments.iter().rposition(|(_, head)| head.after <= after);
+    /// The journal starts later. Errors further on are yielded as the last item.
+    pub fn entries(&self, after: u64) -> Result<Entries, JournalError> {
+        let from = self.segments.iter().rposition(|(_, header)| header.after <= after);
         let Some(from) = from else {
-            return Err(Trouble::TooOld { folder: self.folder.clone(), after });
+            return Err(JournalError::TooOld { dir: self.dir.clone(), after });
         };
-        Ok(self.entries_of(from, after))
+        Ok(self.entries_from(from, after))
     }
 
-    fn entries_of(&self, from: usize, after: u64) -> Entries {
+    fn entries_from(&self, from: usize, after: u64) -> Entries {
         let segments: VecDeque<_> = self.segments.iter().skip(from).cloned().collect();
-        let at = segments.front().map_or(after, |(_, head)| head.after);
-        Entries { segments, source: None, batch: Vec::new().into_iter(), after, at, has_ended: false }
+        let lsn = segments.front().map_or(after, |(_, header)| header.after);
+        Entries { segments, segment: None, batch: Vec::new().into_iter(), after, lsn, has_ended: false }
     }
 
-    /// Reads once what all its sessions need; after a crash they come back together. Payloads of more than `bytes_max`
-    /// are too many to keep: then the newest are, and sessions that need others begin anew.
+    /// Loads what all the journal's sessions need, since they reconnect together after a crash. If the
+    /// payloads exceed `bytes_max`, only the newest are kept, and sessions that need older ones must identify
+    /// again.
     ///
     /// # Errors
-    /// It cannot be read or is damaged.
-    pub fn load(&self, bytes_max: usize) -> Result<Load, Trouble> {
-        self.fill(self.notes()?, bytes_max)
+    /// The journal cannot be read or is corrupt.
+    pub fn load(&self, bytes_max: usize) -> Result<LoadedJournal, JournalError> {
+        self.load_entries(self.read_metadata()?, bytes_max)
     }
 
-    /// Who can come back, and from where on: which entries are needed.
-    pub(super) fn notes(&self) -> Result<Notes, Trouble> {
-        // The last segment may lack marks: its beginning may be torn. The one before has them all, because a writer
-        // goes on only when a beginning is whole.
+    /// First pass: finds the resumable sessions and their checkpoints, which determine the entries to load.
+    pub(super) fn read_metadata(&self) -> Result<Metadata, JournalError> {
+        // The last segment may lack checkpoints if its start is torn. The previous one has them all, because
+        // the writer moves on only after a complete start.
         let from = self.segments.len().saturating_sub(2);
-        let positions = self.segments.last().map(|(_, head)| head.positions.clone()).unwrap_or_default();
-        let mut notes = Notes { marks: HashMap::new(), positions, head: 0 };
-        for entry in self.entries_of(from, 0) {
-            notes.take(entry?);
+        let positions = self.segments.last().map(|(_, header)| header.positions.clone()).unwrap_or_default();
+        let mut metadata = Metadata { checkpoints: HashMap::new(), positions, head: 0 };
+        for entry in self.entries_from(from, 0) {
+            metadata.apply(entry?);
         }
-        Ok(notes)
+        Ok(metadata)
     }
 
-    /// The entries themselves. A journal that is still written has grown since the notes were taken: what came after
-    /// them counts too, or its entries would be taken for something that is not in it.
-    pub(super) fn fill(&self, mut notes: Notes, bytes_max: usize) -> Result<Load, Trouble> {
-        let known = notes.head;
-        let mut after = notes.marks.values().map(|mark| mark.fold.lsn).min().unwrap_or(known);
+    /// Second pass: loads the entries. A live journal may have grown since the first pass, so newer metadata
+    /// is applied too. Otherwise the new entries would be read again from the change stream.
+    pub(super) fn load_entries(
+        &self,
+        mut metadata: Metadata,
+        bytes_max: usize,
+    ) -> Result<LoadedJournal, JournalError> {
+        let scanned_lsn = metadata.head;
+        let mut after = metadata
+            .checkpoints
+            .values()
+            .map(|checkpoint| checkpoint.cursor.lsn)
+            .min()
+            .unwrap_or(scanned_lsn);
         let (mut slots, mut bytes) = (VecDeque::new(), 0);
-        if !notes.marks.is_empty() {
+        if !metadata.checkpoints.is_empty() {
             for entry in self.entries(after)? {
                 let entry = entry?;
-                if !entry.what.is_numbered() {
-                    // Older ones would bring back what has changed since.
-                    if entry.lsn >= known {
-                        notes.take(entry);
+                if !entry.body.is_numbered() {
+                    // Older metadata would undo later changes.
+                    if entry.lsn >= scanned_lsn {
+                        metadata.apply(entry);
                     }
                     continue;
                 }
-                bytes += payload(&entry);
+                bytes += payload_len(&entry);
                 slots.push_back(Arc::new(Slot::new(entry)));
                 while bytes > bytes_max
                     && let Some(oldest) = slots.pop_front()
                 {
-                    bytes -= payload(oldest.entry());
+                    bytes -= payload_len(oldest.entry());
                     after += 1;
                 }
             }
         }
-        let Notes { mut marks, positions, .. } = notes;
-        let before = marks.len();
-        marks.retain(|_, mark| mark.fold.lsn >= after);
-        if marks.len() < before {
-            let (folder, sessions) = (self.folder.display(), before - marks.len());
-            tracing::warn!(%folder, sessions, "journal holds more than is kept in memory, sessions begin anew");
+        let Metadata { mut checkpoints, positions, .. } = metadata;
+        let before = checkpoints.len();
+        checkpoints.retain(|_, checkpoint| checkpoint.cursor.lsn >= after);
+        if checkpoints.len() < before {
+            let (dir, sessions) = (self.dir.display(), before - checkpoints.len());
+            tracing::warn!(%dir, sessions, "journal exceeds the memory limit, some sessions must identify again");
         }
-        Ok(Load { marks, batch: Batch::new(after, Vec::from(slots).into()), positions })
+        Ok(LoadedJournal { checkpoints, batch: Batch::new(after, Vec::from(slots).into()), positions })
     }
 }
 
-/// What the notes of a journal say.
+/// The state accumulated from a journal's metadata entries.
 #[derive(Debug)]
-pub(super) struct Notes {
-    marks: HashMap<SessionId, Mark>,
+pub(super) struct Metadata {
+    checkpoints: HashMap<SessionId, Checkpoint>,
     positions: Box<[Position]>,
-    /// The last numbered entry there was.
+    /// The LSN of the last numbered entry read.
     head: u64,
 }
 
-impl Notes {
-    fn take(&mut self, entry: Entry) {
+impl Metadata {
+    fn apply(&mut self, entry: Entry) {
         self.head = entry.lsn;
-        match entry.what {
-            What::Session(mark) => {
-                self.marks.insert(mark.fold.session, *mark);
+        match entry.body {
+            EntryBody::Checkpoint(checkpoint) => {
+                self.checkpoints.insert(checkpoint.cursor.session, *checkpoint);
             }
-            What::Gone { session } => {
-                self.marks.remove(&session);
+            EntryBody::SessionEnded { session } => {
+                self.checkpoints.remove(&session);
             }
-            What::Reached { positions } => self.positions = positions,
-            What::Dispatch { .. } | What::View { .. } => {}
+            EntryBody::Progress { positions } => self.positions = positions,
+            EntryBody::Dispatch { .. } | EntryBody::View { .. } => {}
         }
     }
 }
 
-/// Bytes an entry takes in memory, besides some for its head.
-fn payload(entry: &Entry) -> usize {
-    match &entry.what {
-        What::Dispatch { d, .. } => d.len(),
+/// An entry's size in memory, excluding its header.
+fn payload_len(entry: &Entry) -> usize {
+    match &entry.body {
+        EntryBody::Dispatch { d, .. } => d.len(),
         _ => 0,
     }
 }
 
-/// Entries of a journal, batch after batch. Ends after the first error.
+/// An iterator over a journal's entries. It ends after the first error.
 #[derive(Debug)]
 pub struct Entries {
-    segments: VecDeque<(PathBuf, Head)>,
-    source: Option<Source>,
+    segments: VecDeque<(PathBuf, SegmentHeader)>,
+    segment: Option<SegmentReader>,
     batch: std::vec::IntoIter<Entry>,
-    /// Numbered entries up to here are not wanted.
+    /// Numbered entries up to this LSN are skipped.
     after: u64,
-    /// The last numbered entry that was read.
-    at: u64,
+    /// The LSN of the last numbered entry read.
+    lsn: u64,
     has_ended: bool,
 }
 
 impl Iterator for Entries {
-    type Item = Result<Entry, Trouble>;
+    type Item = Result<Entry, JournalError>;
 
-    fn next(&mut self) -> Option<Result<Entry, Trouble>> {
+    fn next(&mut self) -> Option<Result<Entry, JournalError>> {
         if self.has_ended {
             return None;
         }
-        let next = self.step().transpose();
+        let next = self.next_entry().transpose();
         self.has_ended = !matches!(next, Some(Ok(_)));
         next
     }
 }
 
 impl Entries {
-    fn step(&mut self) -> Result<Option<Entry>, Trouble> {
+    fn next_entry(&mut self) -> Result<Option<Entry>, JournalError> {
         loop {
             for entry in self.batch.by_ref() {
-                self.at += u64::from(entry.what.is_numbered());
-                if entry.lsn != self.at {
-                    return Err(self.damaged("an entry is missing"));
+                self.lsn += u64::from(entry.body.is_numbered());
+                if entry.lsn != self.lsn {
+                    return Err(self.corrupt("an entry is missing"));
                 }
-                if entry.lsn > self.after || !entry.what.is_numbered() {
+                if entry.lsn > self.after || !entry.body.is_numbered() {
                     return Ok(Some(entry));
                 }
             }
-            if !self.fill()? {
+            if !self.next_batch()? {
                 return Ok(None);
             }
         }
     }
 
-    /// Gets the next batch; false where there is none.
-    fn fill(&mut self) -> Result<bool, Trouble> {
+    /// Reads the next batch. Returns false at the end of the journal.
+    fn next_batch(&mut self) -> Result<bool, JournalError> {
         let is_last = self.segments.is_empty();
-        if let Some(source) = &mut self.source {
-            match source.record()? {
+        if let Some(segment) = &mut self.segment {
+            match segment.read_record()? {
                 Some(payload) => {
-                    let entries = format::entries(&payload);
-                    let entries = entries.map_err(|_| source.damaged("a batch cannot be read"))?;
+                    let entries = format::decode_entries(&payload);
+                    let entries = entries.map_err(|_| segment.corrupt("malformed batch"))?;
                     self.batch = entries.into_iter();
                     return Ok(true);
                 }
-                None if !is_last && source.is_torn => {
-                    return Err(source.damaged("it ends early, and another segment follows"));
+                None if !is_last && segment.is_torn => {
+                    return Err(segment.corrupt("truncated record before the last segment"));
                 }
                 None => {}
             }
         }
-        let Some((file, head)) = self.segments.pop_front() else { return Ok(false) };
-        let mut source = Source::open(&file)?;
-        source.head()?;
-        if head.after != self.at {
-            return Err(source.damaged("entries are missing before it"));
+        let Some((file, header)) = self.segments.pop_front() else { return Ok(false) };
+        let mut segment = SegmentReader::open(&file)?;
+        segment.read_header()?;
+        if header.after != self.lsn {
+            return Err(segment.corrupt("entries are missing before this segment"));
         }
-        self.source = Some(source);
+        self.segment = Some(segment);
         Ok(true)
     }
 
-    fn damaged(&self, what: &'static str) -> Trouble {
-        let (file, at) = self.source.as_ref().map(|s| (s.file.clone(), s.at)).unwrap_or_default();
-        Trouble::Damaged { file, at, what }
+    fn corrupt(&self, reason: &'static str) -> JournalError {
+        let (file, offset) = self.segment.as_ref().map(|s| (s.file.clone(), s.offset)).unwrap_or_default();
+        JournalError::Corrupt { file, offset, reason }
     }
 }
 
-/// One segment being read.
+/// Reads one segment file.
 #[derive(Debug)]
-struct Source {
+struct SegmentReader {
     file: PathBuf,
-    from: BufReader<File>,
-    at: u64,
-    /// It ends inside a record.
+    reader: BufReader<File>,
+    offset: u64,
+    /// The file ends inside a record.
     is_torn: bool,
 }
 
-impl Source {
-    fn open(file: &Path) -> Result<Source, Trouble> {
-        let from = File::open(file).map_err(|source| Trouble::Segment { file: file.to_owned(), source })?;
-        Ok(Source { file: file.to_owned(), from: BufReader::new(from), at: 0, is_torn: false })
+impl SegmentReader {
+    fn open(file: &Path) -> Result<SegmentReader, JournalError> {
+        let reader =
+            File::open(file).map_err(|source| JournalError::Segment { file: file.to_owned(), source })?;
+        Ok(SegmentReader { file: file.to_owned(), reader: BufReader::new(reader), offset: 0, is_torn: false })
     }
 
-    fn damaged(&self, what: &'static str) -> Trouble {
-        Trouble::Damaged { file: self.file.clone(), at: self.at, what }
+    fn corrupt(&self, reason: &'static str) -> JournalError {
+        JournalError::Corrupt { file: self.file.clone(), offset: self.offset, reason }
     }
 
-    /// Up to `len` bytes; fewer only at the end.
-    fn take(&mut self, len: usize) -> Result<Vec<u8>, Trouble> {
+    /// Reads `len` bytes, or fewer at the end of the file.
+    fn read_bytes(&mut self, len: usize) -> Result<Vec<u8>, JournalError> {
         let mut bytes = Vec::new();
-        let read = self.from.by_ref().take(len as u64).read_to_end(&mut bytes);
-        read.map_err(|source| Trouble::Segment { file: self.file.clone(), source })?;
+        let read = self.reader.by_ref().take(len as u64).read_to_end(&mut bytes);
+        read.map_err(|source| JournalError::Segment { file: self.file.clone(), source })?;
         self.is_torn = bytes.len() < len;
         Ok(bytes)
     }
 
-    /// None where the file ends before its head does.
-    fn head(&mut self) -> Result<Option<Head>, Trouble> {
-        let preamble = self.take(PREAMBLE)?;
+    /// Reads the segment header. Returns `None` if it is truncated.
+    fn read_header(&mut self) -> Result<Option<SegmentHeader>, JournalError> {
+        let preamble = self.read_bytes(PREAMBLE_LEN)?;
         let (magic, version) = preamble.split_at(preamble.len().min(MAGIC.len()));
         if !MAGIC.starts_with(magic) {
-            return Err(self.damaged("it is no journal"));
+            return Err(self.corrupt("bad magic number"));
         }
         let Ok(version) = <[u8; 4]>::try_from(version) else { return Ok(None) };
         match u32::from_le_bytes(version) {
             VERSION => {}
-            found if found > VERSION => return Err(Trouble::TooNew { file: self.file.clone(), found }),
-            _ => return Err(self.damaged("there never was such a format")),
+            found if found > VERSION => return Err(JournalError::TooNew { file: self.file.clone(), found }),
+            _ => return Err(self.corrupt("invalid format version")),
         }
-        self.at = PREAMBLE as u64;
-        let Some(payload) = self.record()? else { return Ok(None) };
-        Head::decode(&payload).map(Some).map_err(|_| self.damaged("its head cannot be read"))
+        self.offset = PREAMBLE_LEN as u64;
+        let Some(payload) = self.read_record()? else { return Ok(None) };
+        SegmentHeader::decode(&payload).map(Some).map_err(|_| self.corrupt("malformed segment header"))
     }
 
-    /// The next payload; none at the end, also where it comes early.
-    fn record(&mut self) -> Result<Option<Bytes>, Trouble> {
-        let head = self.take(RECORD_HEAD)?;
-        let Ok(bytes) = <[u8; RECORD_HEAD]>::try_from(head.as_slice()) else {
-            self.is_torn = !head.is_empty();
+    /// Reads the next record's payload. Returns `None` at the end of the file or at a torn record.
+    fn read_record(&mut self) -> Result<Option<Bytes>, JournalError> {
+        let header = self.read_bytes(RECORD_HEADER_LEN)?;
+        let Ok(bytes) = <[u8; RECORD_HEADER_LEN]>::try_from(header.as_slice()) else {
+            self.is_torn = !header.is_empty();
             return Ok(None);
         };
-        let Some(RecordHead { len, crc }) = RecordHead::decode(bytes) else {
-            return Err(self.damaged("a length is wrong"));
+        let Some(RecordHeader { len, crc }) = RecordHeader::decode(bytes) else {
+            return Err(self.corrupt("invalid record length"));
         };
-        let payload = self.take(len)?;
+        let payload = self.read_bytes(len)?;
         if self.is_torn {
             return Ok(None);
         }
         if crc32fast::hash(&payload) != crc {
-            return Err(self.damaged("a check sum is wrong"));
+            return Err(self.corrupt("checksum mismatch"));
         }
-        self.at += (RECORD_HEAD + len) as u64;
+        self.offset += (RECORD_HEADER_LEN + len) as u64;
         Ok(Some(payload.into()))
     }
 }

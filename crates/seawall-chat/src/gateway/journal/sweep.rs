@@ -1,4 +1,4 @@
-//! Journals that dead gateways left behind.
+//! Deletes the journals of dead gateways.
 
 use std::fs::{self, File, TryLockError};
 use std::io;
@@ -7,39 +7,38 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use seawall_policy::Wall;
 
-use super::FOLDER_PREFIX;
+use super::DIR_PREFIX;
 use super::format::LOCK;
 
-/// Removes the journals below `root` whose gateway is dead and which nobody has written to for `keep`: no session
-/// in them can still be resumed. Gives back what it removed.
+/// Removes the journals under `root` whose gateway is dead and that have not been written for `retention`,
+/// since none of their sessions can be resumed. Returns the removed directories.
 ///
 /// # Errors
-/// `root` cannot be read. A journal that cannot be removed is told of and left for the next time.
-pub fn sweep(root: &Path, now: Wall, keep: Duration) -> io::Result<Vec<PathBuf>> {
+/// `root` cannot be read. A journal that cannot be removed is logged and left for the next sweep.
+pub fn sweep(root: &Path, now: Wall, retention: Duration) -> io::Result<Vec<PathBuf>> {
     let mut removed = Vec::new();
     for entry in fs::read_dir(root)? {
-        let folder = entry?.path();
-        let is_journal =
-            folder.file_name().and_then(|n| n.to_str()).is_some_and(|n| n.starts_with(FOLDER_PREFIX));
+        let dir = entry?.path();
+        let is_journal = dir.file_name().and_then(|n| n.to_str()).is_some_and(|n| n.starts_with(DIR_PREFIX));
         if !is_journal {
             continue;
         }
-        match is_over(&folder, now, keep)
-            .and_then(|is_over| if is_over { fs::remove_dir_all(&folder).map(|()| true) } else { Ok(false) })
-        {
-            Ok(true) => removed.push(folder),
+        match is_expired(&dir, now, retention).and_then(|is_expired| {
+            if is_expired { fs::remove_dir_all(&dir).map(|()| true) } else { Ok(false) }
+        }) {
+            Ok(true) => removed.push(dir),
             Ok(false) => {}
             Err(error) => {
-                tracing::warn!(folder = %folder.display(), %error, "old journal cannot be removed");
+                tracing::warn!(folder = %dir.display(), %error, "cannot remove old journal");
             }
         }
     }
     Ok(removed)
 }
 
-/// Whether somebody holds the folder's lock. Asking holds it for a moment, shared.
-pub(super) fn is_held(folder: &Path) -> io::Result<bool> {
-    let lock = match File::open(folder.join(LOCK)) {
+/// Whether a process holds the directory's lock. The check briefly takes a shared lock.
+pub(super) fn is_locked(dir: &Path) -> io::Result<bool> {
+    let lock = match File::open(dir.join(LOCK)) {
         Ok(lock) => lock,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
         Err(error) => return Err(error),
@@ -51,14 +50,14 @@ pub(super) fn is_held(folder: &Path) -> io::Result<bool> {
     }
 }
 
-fn is_over(folder: &Path, now: Wall, keep: Duration) -> io::Result<bool> {
-    if is_held(folder)? {
+fn is_expired(dir: &Path, now: Wall, retention: Duration) -> io::Result<bool> {
+    if is_locked(dir)? {
         return Ok(false);
     }
-    let mut newest = fs::metadata(folder)?.modified()?;
-    for entry in fs::read_dir(folder)? {
+    let mut newest = fs::metadata(dir)?.modified()?;
+    for entry in fs::read_dir(dir)? {
         newest = newest.max(entry?.metadata()?.modified()?);
     }
     let now = UNIX_EPOCH + Duration::from_millis(u64::try_from(now.0).unwrap_or(0));
-    Ok(now.duration_since(newest).is_ok_and(|age| age >= keep))
+    Ok(now.duration_since(newest).is_ok_and(|age| age >= retention))
 }

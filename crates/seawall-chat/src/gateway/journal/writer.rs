@@ -1,4 +1,4 @@
-//! Writing: batches, segments, and what is thrown away.
+//! Appends batches to the journal, rolls segments and deletes expired ones.
 
 use std::collections::VecDeque;
 use std::fs::{self, DirBuilder, File, OpenOptions, TryLockError};
@@ -10,49 +10,49 @@ use std::time::Duration;
 use seawall_policy::Mono;
 use seawall_store::Position;
 
-use super::super::entry::{Entry, Mark, What};
-use super::format::{self, Head, LOCK, put_entry, put_preamble, put_record};
-use super::{Trouble, folder};
+use super::super::entry::{Checkpoint, Entry, EntryBody};
+use super::format::{self, LOCK, SegmentHeader, put_entry, put_preamble, put_record};
+use super::{JournalError, dir};
 
-/// Where and how.
+/// The location and limits of a journal.
 #[derive(Debug, Clone)]
 pub struct Options {
-    /// The folder of all gateways' journals of this data folder.
+    /// The directory that holds the journals of all gateways.
     pub root: PathBuf,
-    /// This gateway's name: a few letters and digits, never used before.
+    /// This gateway's id: a few letters and digits, never reused.
     pub gateway: String,
-    /// The machine's life; [`super::boot_id`].
-    pub boot: String,
-    /// A new segment is due after this long, so that marks stay young. 60 s.
+    /// The kernel's boot id, from [`super::boot_id`].
+    pub boot_id: String,
+    /// Age at which a segment is rolled, which keeps checkpoints recent. The gateway uses 60 s.
     pub segment_age: Duration,
-    /// A new segment is due after this many bytes. 64 MiB.
+    /// Size at which a segment is rolled. The gateway uses 64 MiB.
     pub segment_bytes: u64,
-    /// How long a segment stays that no mark needs any longer. 10 min, more than a session's life without a client.
-    pub keep: Duration,
-    /// A planted fault: entries are not written.
-    pub is_mute: bool,
+    /// How long a segment is kept after no checkpoint needs it. At least 10 min, longer than the session TTL.
+    pub retention: Duration,
+    /// The `no-journal` failpoint: entries are not written.
+    pub skip_writes: bool,
 }
 
-/// Bytes of marks in one record, one mark more or less: a thousand of sessions with hundreds of guilds.
-const MARKS_BYTES: usize = 4 << 20;
+/// Approximate bytes of checkpoints per record: about a thousand sessions with hundreds of guilds each.
+const CHECKPOINT_RECORD_BYTES: usize = 4 << 20;
 
-/// A gateway's own journal. Blocking: its caller writes one batch at a time.
+/// Writes this gateway's journal with blocking I/O, one batch at a time.
 #[derive(Debug)]
 pub struct Writer {
     options: Options,
-    folder: PathBuf,
-    /// The lock ends with it.
+    dir: PathBuf,
+    /// Closing this file releases the directory lock.
     _lock: File,
-    open: Segment,
-    /// Older ones, oldest first.
-    closed: VecDeque<Closed>,
-    /// The last numbered entry.
+    active: Segment,
+    /// Closed segments, oldest first.
+    closed: VecDeque<ClosedSegment>,
+    /// The LSN of the last numbered entry.
     head: u64,
-    /// How far into each shard's change stream the entries in it go.
-    reached: Box<[Position]>,
-    /// What is about to be written; its room is used again.
+    /// The change stream positions that the written entries cover.
+    positions: Box<[Position]>,
+    /// A reusable buffer for the next record.
     scratch: Vec<u8>,
-    /// The last attempt failed, and was told of.
+    /// The last write failed, and the error has been logged.
     is_failing: bool,
 }
 
@@ -60,236 +60,260 @@ pub struct Writer {
 struct Segment {
     index: u64,
     file: File,
-    /// Bytes that are whole.
+    /// The length up to the end of the last complete record.
     len: u64,
-    since: Mono,
+    created_at: Mono,
 }
 
 #[derive(Debug)]
-struct Closed {
+struct ClosedSegment {
     index: u64,
-    /// Its last numbered entry.
-    last: u64,
-    /// Since when no mark of the newest segment needs it.
+    /// The LSN of the segment's last numbered entry.
+    last_lsn: u64,
+    /// Since when no checkpoint in the newest segment has needed it.
     idle_since: Option<Mono>,
 }
 
 impl Writer {
-    /// Begins a journal in a folder of its own, after entry 0.
+    /// Creates an empty journal in its own directory.
     ///
     /// # Errors
-    /// The folder cannot be written, or somebody holds it.
-    pub fn create(options: Options, now: Mono, positions: &[Position]) -> Result<Writer, Trouble> {
-        let folder = folder(&options.root, &options.gateway);
-        let lock = lock(&folder)?;
+    /// The directory cannot be written or is locked.
+    pub fn create(options: Options, now: Mono, positions: &[Position]) -> Result<Writer, JournalError> {
+        let dir = dir(&options.root, &options.gateway);
+        let lock = lock(&dir)?;
         let scratch = Vec::new();
-        let head = Head {
+        let header = SegmentHeader {
             gateway: options.gateway.clone(),
-            boot: options.boot.clone(),
+            boot_id: options.boot_id.clone(),
             index: 1,
             after: 0,
             positions: positions.into(),
         };
         let mut bytes = Vec::new();
-        put_head(&mut bytes, &head)?;
-        let open = begin(&folder, &head, &bytes, now)?;
+        put_header(&mut bytes, &header)?;
+        let active = create_segment(&dir, &header, &bytes, now)?;
         let closed = VecDeque::new();
-        let reached = positions.into();
+        let positions = positions.into();
         Ok(Writer {
             options,
-            folder,
+            dir,
             _lock: lock,
-            open,
+            active,
             closed,
             head: 0,
-            reached,
+            positions,
             scratch,
             is_failing: false,
         })
     }
 
-    /// The last numbered entry in it.
+    /// The LSN of the last numbered entry.
     #[must_use]
     pub fn head(&self) -> u64 {
         self.head
     }
 
-    /// Where it is.
+    /// The journal's directory.
     #[must_use]
-    pub fn folder(&self) -> &Path {
-        &self.folder
+    pub fn dir(&self) -> &Path {
+        &self.dir
     }
 
-    /// Writes entries as one batch, which a reader finds whole or not at all. Numbered ones go on from
-    /// [`Writer::head`]. A batch with durable entries, or with changes of view that come from them, ends with
-    /// [`What::Reached`]: by it a reader knows where in the change stream to go on.
+    /// Writes entries as one atomic batch. Numbered entries must continue from [`Writer::head`]. A batch with
+    /// durable events, or view changes caused by them, must end with [`EntryBody::Progress`], which tells a
+    /// reader where to continue in the change stream.
     ///
     /// # Errors
-    /// None of them is in the journal, and none may be dispatched. Trying again later is right: the disk may have room.
-    pub fn append<'a>(&mut self, entries: impl IntoIterator<Item = &'a Entry>) -> Result<(), Trouble> {
+    /// Nothing was written, so none of the entries may be dispatched. Retry later: disk space may have been
+    /// freed.
+    pub fn append<'a>(&mut self, entries: impl IntoIterator<Item = &'a Entry>) -> Result<(), JournalError> {
         self.scratch.clear();
-        let (mut head, mut reached) = (self.head, None);
+        let (mut head, mut progress) = (self.head, None);
         put_record(&mut self.scratch, |out| {
             for entry in entries {
-                head += u64::from(entry.what.is_numbered());
-                if let What::Reached { positions } = &entry.what {
-                    reached = Some(positions);
+                head += u64::from(entry.body.is_numbered());
+                if let EntryBody::Progress { positions } = &entry.body {
+                    progress = Some(positions);
                 }
-                assert_eq!(entry.lsn, head, "numbered entries follow each other, notes stay");
+                assert_eq!(
+                    entry.lsn, head,
+                    "numbered entries must be consecutive, and metadata must repeat the last LSN"
+                );
                 put_entry(out, entry);
             }
         })?;
         let written = self.write();
-        self.tell(&written);
+        self.log_transition(&written);
         written?;
         self.head = head;
-        if let Some(positions) = reached {
-            self.reached.clone_from(positions);
+        if let Some(positions) = progress {
+            self.positions.clone_from(positions);
         }
         Ok(())
     }
 
-    /// Writes the scratch buffer behind what is whole.
-    fn write(&mut self) -> Result<(), Trouble> {
-        if self.options.is_mute {
+    /// Writes the scratch buffer after the last complete record.
+    fn write(&mut self) -> Result<(), JournalError> {
+        if self.options.skip_writes {
             return Ok(());
         }
-        let Segment { file, len, index, .. } = &mut self.open;
+        let Segment { file, len, index, .. } = &mut self.active;
         let written = (|| {
             if self.is_failing {
-                // The attempt before may have left a part.
+                // The previous attempt may have left a partial record.
                 file.set_len(*len)?;
                 file.seek(SeekFrom::Start(*len))?;
             }
             file.write_all(&self.scratch)
         })();
-        written.map_err(|source| Trouble::Segment { file: format::file(&self.folder, *index), source })?;
+        written.map_err(|source| JournalError::Segment {
+            file: format::segment_path(&self.dir, *index),
+            source,
+        })?;
         *len += self.scratch.len() as u64;
         Ok(())
     }
 
-    /// Says once that writing fails, and once that it does not any more.
-    fn tell<T>(&mut self, result: &Result<T, Trouble>) {
+    /// Logs once when writes start failing, and once when they recover.
+    fn log_transition<T>(&mut self, result: &Result<T, JournalError>) {
         match result {
-            Err(trouble) if !self.is_failing => {
-                let source = std::error::Error::source(trouble).map(ToString::to_string);
-                tracing::error!(%trouble, source, "journal cannot be written, dispatching nothing meanwhile");
+            Err(error) if !self.is_failing => {
+                let source = std::error::Error::source(error).map(ToString::to_string);
+                tracing::error!(%error, source, "cannot write journal, dispatch is paused");
             }
-            Ok(_) if self.is_failing => tracing::info!("journal can be written again"),
+            Ok(_) if self.is_failing => tracing::info!("journal writes recovered"),
             _ => {}
         }
         self.is_failing = result.is_err();
     }
 
-    /// Whether the segment is old or long enough for [`Writer::roll`].
+    /// Whether the segment is old or large enough for [`Writer::roll`].
     #[must_use]
     pub fn is_due(&self, now: Mono) -> bool {
-        now.since(self.open.since) >= self.options.segment_age || self.open.len >= self.options.segment_bytes
+        now.since(self.active.created_at) >= self.options.segment_age
+            || self.active.len >= self.options.segment_bytes
     }
 
-    /// Begins a new segment with the marks of all sessions that could come back, and throws away what none of them
-    /// needs and nobody has for a while.
+    /// Starts a new segment with the checkpoints of all resumable sessions, and deletes segments that have
+    /// been unneeded for the retention time.
     ///
     /// # Errors
-    /// The old segment goes on; entries can be appended to it if there is room.
-    pub fn roll<'a>(&mut self, now: Mono, marks: impl IntoIterator<Item = &'a Mark>) -> Result<(), Trouble> {
-        let head = Head {
+    /// The current segment stays open, and can still be appended to if there is space.
+    pub fn roll<'a>(
+        &mut self,
+        now: Mono,
+        checkpoints: impl IntoIterator<Item = &'a Checkpoint>,
+    ) -> Result<(), JournalError> {
+        let header = SegmentHeader {
             gateway: self.options.gateway.clone(),
-            boot: self.options.boot.clone(),
-            index: self.open.index + 1,
+            boot_id: self.options.boot_id.clone(),
+            index: self.active.index + 1,
             after: self.head,
-            // Of what is in it, and not of what is about to be: a reader passes over everything up to there.
-            positions: self.reached.clone(),
+            // Use the written positions, not pending ones: a reader skips all events up to these.
+            positions: self.positions.clone(),
         };
-        // A replay from the lowest mark needs every entry after it.
+        // A replay from the lowest checkpoint needs every entry after it.
         let mut floor = self.head;
         let mut bytes = Vec::new();
-        put_head(&mut bytes, &head)?;
-        let mut marks = marks.into_iter().peekable();
-        while marks.peek().is_some() {
+        put_header(&mut bytes, &header)?;
+        let mut checkpoints = checkpoints.into_iter().peekable();
+        while checkpoints.peek().is_some() {
             put_record(&mut bytes, |out| {
                 let start = out.len();
-                while out.len() - start < MARKS_BYTES
-                    && let Some(mark) = marks.next()
+                while out.len() - start < CHECKPOINT_RECORD_BYTES
+                    && let Some(checkpoint) = checkpoints.next()
                 {
-                    floor = floor.min(mark.fold.lsn);
-                    put_entry(out, &Entry { lsn: self.head, what: What::Session(Box::new(mark.clone())) });
+                    floor = floor.min(checkpoint.cursor.lsn);
+                    put_entry(
+                        out,
+                        &Entry { lsn: self.head, body: EntryBody::Checkpoint(Box::new(checkpoint.clone())) },
+                    );
                 }
             })?;
         }
         if self.is_failing {
-            // A part at the end of a segment that is not the last would be damage.
-            let Segment { file, len, index, .. } = &self.open;
-            let trouble = |source| Trouble::Segment { file: format::file(&self.folder, *index), source };
-            file.set_len(*len).map_err(trouble)?;
+            // A partial record in any segment but the last would count as corruption.
+            let Segment { file, len, index, .. } = &self.active;
+            let io_error =
+                |source| JournalError::Segment { file: format::segment_path(&self.dir, *index), source };
+            file.set_len(*len).map_err(io_error)?;
         }
-        let begun = begin(&self.folder, &head, &bytes, now);
-        self.tell(&begun);
-        let before = std::mem::replace(&mut self.open, begun?);
-        self.closed.push_back(Closed { index: before.index, last: self.head, idle_since: None });
-        self.throw_away(now, floor);
+        let created = create_segment(&self.dir, &header, &bytes, now);
+        self.log_transition(&created);
+        let previous = std::mem::replace(&mut self.active, created?);
+        self.closed.push_back(ClosedSegment { index: previous.index, last_lsn: self.head, idle_since: None });
+        self.delete_expired(now, floor);
         Ok(())
     }
 
-    /// Only from the oldest on, so that what is left has no hole.
-    fn throw_away(&mut self, now: Mono, floor: u64) {
+    /// Deletes only from the oldest segment on, so that no gap appears.
+    fn delete_expired(&mut self, now: Mono, floor: u64) {
         for closed in &mut self.closed {
-            if closed.last <= floor {
+            if closed.last_lsn <= floor {
                 closed.idle_since.get_or_insert(now);
             } else {
                 closed.idle_since = None;
             }
         }
-        let keep = self.options.keep;
-        let is_over = |c: &Closed| c.idle_since.is_some_and(|since| now.since(since) >= keep);
-        while self.closed.front().is_some_and(is_over) {
+        let retention = self.options.retention;
+        let is_expired = |c: &ClosedSegment| c.idle_since.is_some_and(|since| now.since(since) >= retention);
+        while self.closed.front().is_some_and(is_expired) {
             let Some(oldest) = self.closed.pop_front() else { break };
-            let file = format::file(&self.folder, oldest.index);
+            let file = format::segment_path(&self.dir, oldest.index);
             if let Err(error) = fs::remove_file(&file) {
-                tracing::warn!(file = %file.display(), %error, "old journal segment cannot be removed");
+                tracing::warn!(file = %file.display(), %error, "cannot remove old journal segment");
             }
         }
     }
 }
 
-fn lock(folder: &Path) -> Result<File, Trouble> {
-    let trouble = |source| Trouble::Folder { folder: folder.to_owned(), source };
-    // What was said in private stays with whoever runs the gateway.
-    DirBuilder::new().recursive(true).mode(0o700).create(folder).map_err(trouble)?;
-    let file = OpenOptions::new().write(true).create(true).truncate(false).open(folder.join(LOCK));
-    let file = file.map_err(trouble)?;
+fn lock(dir: &Path) -> Result<File, JournalError> {
+    let io_error = |source| JournalError::Directory { dir: dir.to_owned(), source };
+    // The journal contains private messages, so restrict it to the owning user.
+    DirBuilder::new().recursive(true).mode(0o700).create(dir).map_err(io_error)?;
+    let file = OpenOptions::new().write(true).create(true).truncate(false).open(dir.join(LOCK));
+    let file = file.map_err(io_error)?;
     match file.try_lock() {
         Ok(()) => Ok(file),
-        Err(TryLockError::WouldBlock) => Err(Trouble::Locked { folder: folder.to_owned() }),
-        Err(TryLockError::Error(source)) => Err(trouble(source)),
+        Err(TryLockError::WouldBlock) => Err(JournalError::Locked { dir: dir.to_owned() }),
+        Err(TryLockError::Error(source)) => Err(io_error(source)),
     }
 }
 
-fn put_head(out: &mut Vec<u8>, head: &Head) -> Result<(), Trouble> {
+fn put_header(out: &mut Vec<u8>, header: &SegmentHeader) -> Result<(), JournalError> {
     put_preamble(out);
-    put_record(out, |out| head.encode(out))
+    put_record(out, |out| header.encode(out))
 }
 
-/// A new file, written at once. What is left of an attempt that failed goes.
-fn begin(folder: &Path, head: &Head, bytes: &[u8], since: Mono) -> Result<Segment, Trouble> {
-    let path = format::file(folder, head.index);
+/// Creates a segment file in one write, replacing the leftovers of a failed attempt.
+fn create_segment(
+    dir: &Path,
+    header: &SegmentHeader,
+    bytes: &[u8],
+    created_at: Mono,
+) -> Result<Segment, JournalError> {
+    let path = format::segment_path(dir, header.index);
     let opened = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&path);
-    let begun = opened.and_then(|mut file| {
-        // Half a beginning would be damage as soon as it is not the last segment.
+    let created = opened.and_then(|mut file| {
+        // A partial start would count as corruption once another segment follows.
         file.write_all(bytes).inspect_err(|_| drop(fs::remove_file(&path))).map(|()| file)
     });
-    match begun {
-        Ok(file) => Ok(Segment { index: head.index, file, len: bytes.len() as u64, since }),
-        Err(source) => Err(Trouble::Segment { file: path, source }),
+    match created {
+        Ok(file) => Ok(Segment { index: header.index, file, len: bytes.len() as u64, created_at }),
+        Err(source) => Err(JournalError::Segment { file: path, source }),
     }
 }
 
 #[cfg(test)]
 impl Writer {
-    /// Every write fails, as on a full disk, or does not any more.
-    pub(super) fn break_file(&mut self, is_broken: bool) {
-        let path =
-            if is_broken { PathBuf::from("/dev/full") } else { format::file(&self.folder, self.open.index) };
-        self.open.file = OpenOptions::new().write(true).open(path).expect("it is there");
+    /// Makes all writes fail as on a full disk, or restores them.
+    pub(super) fn set_disk_full(&mut self, is_full: bool) {
+        let path = if is_full {
+            PathBuf::from("/dev/full")
+        } else {
+            format::segment_path(&self.dir, self.active.index)
+        };
+        self.active.file = OpenOptions::new().write(true).open(path).expect("the file exists");
     }
 }

@@ -2,91 +2,96 @@ use bytes::Bytes;
 use seawall_policy::Clock;
 
 use super::*;
+use crate::gateway::fixture::{Fixture, append, connect, identify, try_resume};
 use crate::gateway::journal::RECORD_MAX;
-use crate::gateway::scene::{Scene, connected, identified, put, resumed};
-use crate::gateway::session::State;
+use crate::gateway::session::SessionState;
 
 #[tokio::test]
-async fn who_resumes_where_its_session_is_cannot_lose_it_to_an_earlier_attempt_elsewhere() {
-    let scene = Scene::new().await;
-    let (hub, other, ann) = (scene.hub().await, scene.hub().await, scene.person(5).await);
-    let (link, _peer) = connected().await;
-    let session = identified(&hub, &link, &ann).await;
-    // Another gateway has read where the session is, and the journal there.
-    let seen = scene.record(&session).await;
-    let (link, _peer) = connected().await;
-    assert!(resumed(&hub, &link, &ann, &session, 1).await);
-    let from = (seen.gateway.as_str(), seen.generation);
-    assert!(!scene.storage.session_take(&seen.id, from, &other.gateway).await.unwrap(), "too late");
-    // What is in the journal since then says the same as the record: a later attempt moves it.
-    let (link, _peer) = connected().await;
-    assert!(resumed(&other, &link, &ann, &session, 2).await);
-    assert_eq!(scene.record(&session).await.gateway, other.gateway);
+async fn local_resume_defeats_an_earlier_takeover_attempt() {
+    let fixture = Fixture::new().await;
+    let (hub, other, ann) = (fixture.hub().await, fixture.hub().await, fixture.create_user(5).await);
+    let (conn, _client) = connect().await;
+    let session = identify(&hub, &conn, &ann).await;
+    // Another gateway has already read the session's record and journal.
+    let stale = fixture.record(&session).await;
+    let (conn, _client) = connect().await;
+    assert!(try_resume(&hub, &conn, &ann, &session, 1).await);
+    let expected = (stale.gateway.as_str(), stale.generation);
+    assert!(
+        !fixture.storage.session_take_over(&stale.id, expected, &other.gateway).await.unwrap(),
+        "the stale claim fails"
+    );
+    // The journal's new checkpoint matches the record, so a later takeover succeeds.
+    let (conn, _client) = connect().await;
+    assert!(try_resume(&other, &conn, &ann, &session, 2).await);
+    assert_eq!(fixture.record(&session).await.gateway, other.gateway);
 }
 
 #[tokio::test]
-async fn two_attempts_at_one_session_leave_it_to_the_first() {
-    let scene = Scene::new().await;
-    let (old, hub, ann) = (scene.hub().await, scene.hub().await, scene.person(5).await);
-    let (link, _peer) = connected().await;
-    let session = identified(&old, &link, &ann).await;
-    let seen = scene.record(&session).await;
-    let (link, _peer) = connected().await;
-    assert!(resumed(&hub, &link, &ann, &session, 1).await);
-    let (late, _peer) = connected().await;
-    // It has looked before the first was done.
-    let second = hub.go_on(&late, session.id, 1, &seen).await;
-    assert!(matches!(second, Err(Refusal::Close(Close::Again(_)))));
-    let here = hub.session(session.id).expect("it is still there");
-    assert!(here.lock().link.as_ref().is_some_and(|own| Arc::ptr_eq(own, &link)));
+async fn first_of_two_concurrent_resumes_wins() {
+    let fixture = Fixture::new().await;
+    let (old, hub, ann) = (fixture.hub().await, fixture.hub().await, fixture.create_user(5).await);
+    let (conn, _client) = connect().await;
+    let session = identify(&old, &conn, &ann).await;
+    let stale = fixture.record(&session).await;
+    let (conn, _client) = connect().await;
+    assert!(try_resume(&hub, &conn, &ann, &session, 1).await);
+    let (second_conn, _client) = connect().await;
+    // The second attempt read the record before the first one finished.
+    let second = hub.resume_or_adopt(&second_conn, session.id, 1, &stale).await;
+    assert!(matches!(second, Err(ResumeError::Close(CloseReason::Reconnect(_)))));
+    let local = hub.session(session.id).expect("the session is still registered");
+    assert!(local.lock().conn.as_ref().is_some_and(|current| Arc::ptr_eq(current, &conn)));
 }
 
 #[tokio::test]
-async fn a_session_that_ended_while_it_was_taken_over_gets_no_connection() {
-    let scene = Scene::new().await;
-    let (hub, ann) = (scene.hub().await, scene.person(5).await);
-    let (link, _peer) = connected().await;
-    let session = identified(&hub, &link, &ann).await;
-    hub.end(&session);
-    let fold = session.lock().fold.clone();
-    let (late, _peer) = connected().await;
-    let attached = hub.attach(&mut hub.order(), &late, &session, fold, 1, true);
-    assert!(matches!(attached, Err(Refusal::Invalid(_))));
-    assert!(session.lock().link.is_none());
+async fn session_ended_during_takeover_cannot_be_attached() {
+    let fixture = Fixture::new().await;
+    let (hub, ann) = (fixture.hub().await, fixture.create_user(5).await);
+    let (conn, _client) = connect().await;
+    let session = identify(&hub, &conn, &ann).await;
+    hub.end_session(&session);
+    let cursor = session.lock().cursor.clone();
+    let (second_conn, _client) = connect().await;
+    let attached = hub.attach(&mut hub.state(), &second_conn, &session, cursor, 1, true);
+    assert!(matches!(attached, Err(ResumeError::Invalid(_))));
+    assert!(session.lock().conn.is_none());
 }
 
 #[tokio::test]
-async fn a_client_that_never_says_what_it_has_does_not_keep_the_journal() {
-    let scene = Scene::new().await;
-    let (hub, ann, ben) = (scene.hub().await, scene.person(5).await, scene.person(6).await);
-    let ((mute, _peer), (link, _other)) = (connected().await, connected().await);
-    let (mute, says) = (identified(&hub, &mute, &ann).await, identified(&hub, &link, &ben).await);
-    let tell = |session: &Session| put(&hub, vec![to_session(session.id, Kind::MessageCreate, "{}")]);
-    tell(&mute);
-    tell(&says);
+async fn client_without_acks_does_not_pin_the_journal() {
+    let fixture = Fixture::new().await;
+    let (hub, ann, ben) = (fixture.hub().await, fixture.create_user(5).await, fixture.create_user(6).await);
+    let ((silent, _client), (conn, _other)) = (connect().await, connect().await);
+    let (silent, acking) = (identify(&hub, &silent, &ann).await, identify(&hub, &conn, &ben).await);
+    let dispatch =
+        |session: &Session| append(&hub, vec![to_session(session.id, EventKind::MessageCreate, "{}")]);
+    dispatch(&silent);
+    dispatch(&acking);
     hub.flush().await;
-    scene.clock.advance_monotonic(hub.marks_kept());
+    fixture.clock.advance_monotonic(hub.checkpoint_max_age());
     {
-        let State { acks, fold, .. } = &mut *says.lock();
-        acks.acked(fold.s, fold, scene.clock.now());
+        let SessionState { acks, cursor, .. } = &mut *acking.lock();
+        acks.ack(cursor.seq, cursor, fixture.clock.now());
     }
-    tell(&says);
+    dispatch(&acking);
     hub.flush().await;
-    hub.roll(scene.clock.now());
-    assert_eq!((mute.mark().fold.s, says.mark().fold.s), (2, 2));
-    let (link, _peer) = connected().await;
-    assert!(!resumed(&hub, &link, &ann, &mute, 1).await, "nobody knows what it has missed");
-    assert!(resumed(&hub, &link, &ben, &says, 2).await);
-    let folder = journal::folder(&hub.journals, &hub.gateway);
-    let load = Reader::open(&folder, &hub.boot).unwrap().load(1 << 20).unwrap();
-    assert_eq!(load.marks.values().map(|mark| mark.fold.lsn).min(), Some(2));
+    hub.roll_journal(fixture.clock.now());
+    assert_eq!((silent.checkpoint().cursor.seq, acking.checkpoint().cursor.seq), (2, 2));
+    let (conn, _client) = connect().await;
+    assert!(!try_resume(&hub, &conn, &ann, &silent, 1).await, "its acknowledged state has expired");
+    assert!(try_resume(&hub, &conn, &ben, &acking, 2).await);
+    let dir = journal::dir(&hub.journal_root, &hub.gateway);
+    let loaded = Reader::open(&dir, &hub.boot_id).unwrap().load(1 << 20).unwrap();
+    assert_eq!(loaded.checkpoints.values().map(|checkpoint| checkpoint.cursor.lsn).min(), Some(2));
 }
 
 #[tokio::test]
-async fn more_than_a_journal_ever_takes_is_too_much_to_resume() {
-    let scene = Scene::new().await;
-    let (hub, session) = (scene.hub().await, SessionId([7; 16]));
-    let long = to_session(session, Kind::GuildCreate, Bytes::from(vec![b' '; RECORD_MAX / 2]));
-    let refused = hub.append(&mut hub.order(), vec![long.clone(), long]).expect_err("too long");
-    assert!(matches!(not_taken(refused), Refusal::Invalid(Resume::TooFar)));
+async fn replay_larger_than_a_record_is_too_far_behind() {
+    let fixture = Fixture::new().await;
+    let (hub, session) = (fixture.hub().await, SessionId([7; 16]));
+    let large = to_session(session, EventKind::GuildCreate, Bytes::from(vec![b' '; RECORD_MAX / 2]));
+    let failure =
+        hub.append(&mut hub.state(), vec![large.clone(), large]).expect_err("the batch is too large");
+    assert!(matches!(append_failed(failure), ResumeError::Invalid(ResumeOutcome::TooFarBehind)));
 }

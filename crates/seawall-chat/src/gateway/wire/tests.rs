@@ -12,12 +12,12 @@ fn session() -> impl Strategy<Value = SessionId> {
     any::<[u8; 16]>().prop_map(SessionId)
 }
 
-fn to() -> impl Strategy<Value = To> {
+fn recipients() -> impl Strategy<Value = Recipients> {
     prop_oneof![
-        any::<u64>().prop_map(|g| To::Guild(Id(g))),
-        any::<(u64, u64)>().prop_map(|(g, c)| To::Channel { guild: Id(g), channel: Id(c) }),
-        ids().prop_map(To::Users),
-        session().prop_map(To::Session),
+        any::<u64>().prop_map(|g| Recipients::Guild(Id(g))),
+        any::<(u64, u64)>().prop_map(|(g, c)| Recipients::Channel { guild: Id(g), channel: Id(c) }),
+        ids().prop_map(Recipients::Users),
+        session().prop_map(Recipients::Session),
     ]
 }
 
@@ -25,24 +25,26 @@ fn positions() -> impl Strategy<Value = Vec<Position>> {
     vec(any::<u64>().prop_map(Position), 0..4)
 }
 
-fn mark() -> impl Strategy<Value = Mark> {
-    let part = (any::<u32>(), 1..u32::MAX).prop_filter_map("a part", |(id, of)| Part::new(id % of, of));
+fn checkpoint() -> impl Strategy<Value = Checkpoint> {
+    let client_shard = (any::<u32>(), 1..u32::MAX)
+        .prop_filter_map("a valid client shard", |(id, count)| ClientShard::new(id % count, count));
     let view = vec((any::<u64>().prop_map(Id), ids().prop_map(Arc::from)), 0..4).prop_map(View::new);
     let rest = (any::<u64>(), any::<u64>(), any::<u64>(), view, option::of(positions().prop_map(Arc::from)));
-    (any::<[u8; 32]>(), any::<u64>(), session(), any::<u64>(), part, rest).prop_map(
-        |(token_hash, generation, session, user, part, (intents, s, lsn, view, skip))| {
-            let fold = Fold { session, user: Id(user), intents, part, s, lsn, view, skip };
-            Mark { token_hash, generation, fold }
+    (any::<[u8; 32]>(), any::<u64>(), session(), any::<u64>(), client_shard, rest).prop_map(
+        |(token_hash, generation, session, user, client_shard, (intents, seq, lsn, view, skip))| {
+            let cursor =
+                SessionCursor { session, user: Id(user), intents, client_shard, seq, lsn, view, skip };
+            Checkpoint { token_hash, generation, cursor }
         },
     )
 }
 
-fn what() -> impl Strategy<Value = What> {
+fn body() -> impl Strategy<Value = EntryBody> {
     let origin = option::of((any::<u32>(), any::<u64>().prop_map(Position)));
     let author = option::of(any::<u64>().prop_map(Id));
     prop_oneof![
-        (origin, to(), 0..KINDS.len(), author, ids(), "\\PC{0,40}").prop_map(
-            |(origin, to, t, author, mentions, d)| What::Dispatch {
+        (origin, recipients(), 0..KINDS.len(), author, ids(), "\\PC{0,40}").prop_map(
+            |(origin, to, t, author, mentions, d)| EntryBody::Dispatch {
                 origin,
                 to,
                 t: KINDS[t],
@@ -51,14 +53,14 @@ fn what() -> impl Strategy<Value = What> {
                 d: d.into(),
             }
         ),
-        (any::<(u64, u64)>(), option::of(ids())).prop_map(|((user, guild), hidden)| What::View {
+        (any::<(u64, u64)>(), option::of(ids())).prop_map(|((user, guild), hidden)| EntryBody::View {
             user: Id(user),
             guild: Id(guild),
             hidden: hidden.map(Arc::from),
         }),
-        mark().prop_map(|mark| What::Session(Box::new(mark))),
-        session().prop_map(|session| What::Gone { session }),
-        positions().prop_map(|p| What::Reached { positions: p.into() }),
+        checkpoint().prop_map(|checkpoint| EntryBody::Checkpoint(Box::new(checkpoint))),
+        session().prop_map(|session| EntryBody::SessionEnded { session }),
+        positions().prop_map(|p| EntryBody::Progress { positions: p.into() }),
     ]
 }
 
@@ -70,29 +72,29 @@ fn encoded(entry: &Entry) -> Bytes {
 
 proptest! {
     #[test]
-    fn fuzz_entries_come_back(lsn in any::<u64>(), what in what()) {
-        let entry = Entry { lsn, what };
+    fn fuzz_entries_round_trip(lsn in any::<u64>(), body in body()) {
+        let entry = Entry { lsn, body };
         let bytes = encoded(&entry);
         prop_assert_eq!(Entry::decode(&bytes), Ok(entry));
         for len in 0..bytes.len() {
-            prop_assert_eq!(Entry::decode(&bytes.slice(..len)), Err(Malformed));
+            prop_assert_eq!(Entry::decode(&bytes.slice(..len)), Err(DecodeError));
         }
     }
 
-    /// A changed byte gives another entry or none, and never a panic.
+    /// A corrupted byte yields another entry or an error, never a panic.
     #[test]
-    fn fuzz_changed_bytes(what in what(), at in any::<prop::sample::Index>(), byte in any::<u8>()) {
-        let mut bytes = encoded(&Entry { lsn: 1, what }).to_vec();
+    fn fuzz_corrupted_entry_never_panics(body in body(), at in any::<prop::sample::Index>(), byte in any::<u8>()) {
+        let mut bytes = encoded(&Entry { lsn: 1, body }).to_vec();
         let at = at.index(bytes.len());
         bytes[at] = byte;
-        // Read as something, it is written as something that reads the same.
+        // Anything that decodes must round-trip.
         if let Ok(entry) = Entry::decode(&bytes.into()) {
             prop_assert_eq!(Entry::decode(&encoded(&entry)), Ok(entry));
         }
     }
 
     #[test]
-    fn fuzz_any_bytes(bytes in vec(any::<u8>(), 0..200)) {
+    fn fuzz_arbitrary_bytes_never_panic(bytes in vec(any::<u8>(), 0..200)) {
         if let Ok(entry) = Entry::decode(&bytes.into()) {
             prop_assert_eq!(Entry::decode(&encoded(&entry)), Ok(entry));
         }
@@ -100,16 +102,16 @@ proptest! {
 }
 
 #[test]
-fn a_length_that_the_bytes_could_not_hold_allocates_nothing() {
+fn impossible_length_is_rejected_without_allocating() {
     // GUILD_MEMBERS_CHUNK to 2^63 users.
     let mut bytes = vec![1, DISPATCH, 0, TO_USERS];
-    put_number(&mut bytes, 1 << 63);
-    assert_eq!(Entry::decode(&bytes.into()), Err(Malformed));
+    put_varint(&mut bytes, 1 << 63);
+    assert_eq!(Entry::decode(&bytes.into()), Err(DecodeError));
 }
 
-/// The bytes are on disks: a kind's byte never changes.
+/// The codes are stored on disk, so they must never change.
 #[test]
-fn kinds_keep_their_bytes() {
+fn event_kind_codes_are_stable() {
     for (at, kind) in KINDS.iter().enumerate() {
         assert_eq!(usize::from(code(*kind)), at);
     }
@@ -126,16 +128,16 @@ fn kinds_keep_their_bytes() {
 }
 
 #[test]
-fn one_entry_byte_for_byte() {
-    let what = What::Dispatch {
+fn dispatch_encoding_matches_golden_bytes() {
+    let body = EntryBody::Dispatch {
         origin: Some((0, Position(300))),
-        to: To::Guild(Id(2)),
-        t: Kind::TypingStart,
+        to: Recipients::Guild(Id(2)),
+        t: EventKind::TypingStart,
         author: Some(Id(3)),
         mentions: Box::default(),
         d: Bytes::from_static(b"{}"),
     };
-    let bytes = encoded(&Entry { lsn: 129, what });
+    let bytes = encoded(&Entry { lsn: 129, body });
     assert_eq!(
         &*bytes,
         [

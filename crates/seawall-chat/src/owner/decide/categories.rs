@@ -5,13 +5,13 @@
 
 use std::collections::BTreeMap;
 
-use super::channels::updated;
-use super::{Context, Plan, guild_rights, need_in_channel, need_in_guild};
+use super::channels::plan_updates;
+use super::{Context, Plan, guild_permissions, require_in_channel, require_in_guild};
 use crate::command::{ChannelMove, Patch};
+use crate::error::ApiError;
 use crate::id::Id;
 use crate::model::{Channel, Overwrite};
 use crate::permissions::Permissions;
-use crate::refusal::Refusal;
 use crate::state::GuildState;
 
 /// Channels in one category (Discord's limit).
@@ -45,16 +45,16 @@ pub(super) fn set_parent(
     state: &GuildState,
     channel: &mut Channel,
     parent: Option<Id>,
-) -> Result<(), Refusal> {
+) -> Result<(), ApiError> {
     if let Some(parent) = parent.filter(|_| parent != channel.parent_id) {
         let is_category = state.channels.get(&parent).is_some_and(|c| c.kind == Channel::CATEGORY);
         if !is_category || channel.kind == Channel::CATEGORY {
-            let what = "Category does not exist, or this channel cannot be in one";
-            return Err(Refusal::field("parent_id", "CHANNEL_PARENT_INVALID", what));
+            let message = "Category does not exist, or this channel cannot be in one";
+            return Err(ApiError::field("parent_id", "CHANNEL_PARENT_INVALID", message));
         }
         if state.channels.values().filter(|c| c.parent_id == Some(parent)).count() >= CHILDREN_MAX {
-            let what = format!("Maximum number of channels in category reached ({CHILDREN_MAX})");
-            return Err(Refusal::field("parent_id", "CHANNEL_PARENT_MAX_CHANNELS", what));
+            let message = format!("Maximum number of channels in category reached ({CHILDREN_MAX})");
+            return Err(ApiError::field("parent_id", "CHANNEL_PARENT_MAX_CHANNELS", message));
         }
     }
     channel.parent_id = parent;
@@ -74,18 +74,18 @@ pub(super) fn parent_after(channel: &Channel, parent: &Patch<Id>) -> Option<Id> 
 ///
 /// # Errors
 /// An unknown channel, a missing permission, an invalid parent, or more than one change of parent.
-pub fn arrange(state: &GuildState, cx: &mut Context<'_>, moves: &[ChannelMove]) -> Result<Plan, Refusal> {
-    let rights = guild_rights(state, cx.caller())?;
+pub fn arrange(state: &GuildState, cx: &mut Context<'_>, moves: &[ChannelMove]) -> Result<Plan, ApiError> {
+    let permissions = guild_permissions(state, cx.caller())?;
     let is_reparented = |entry: &&ChannelMove| {
         state.channels.get(&entry.id).is_some_and(|c| parent_after(c, &entry.parent_id) != c.parent_id)
     };
     if moves.iter().filter(is_reparented).count() > 1 {
-        return Err(Refusal::SeveralParents);
+        return Err(ApiError::SeveralParents);
     }
-    let manages = |channel| need_in_channel(state, cx.caller(), channel, Permissions::MANAGE_CHANNELS);
+    let manages = |channel| require_in_channel(state, cx.caller(), channel, Permissions::MANAGE_CHANNELS);
     let mut next = BTreeMap::new();
     for entry in moves {
-        let found = state.channels.get(&entry.id).ok_or(Refusal::UnknownChannel)?;
+        let found = state.channels.get(&entry.id).ok_or(ApiError::UnknownChannel)?;
         let channel = next.entry(entry.id).or_insert_with(|| found.clone());
         if is_reparented(&entry) {
             let parent = parent_after(found, &entry.parent_id);
@@ -93,18 +93,18 @@ pub fn arrange(state: &GuildState, cx: &mut Context<'_>, moves: &[ChannelMove]) 
             set_parent(state, channel, parent)?;
             match parent {
                 Some(parent) => manages(parent)?.1,
-                None => need_in_guild(state, cx.caller(), Permissions::MANAGE_CHANNELS)?,
+                None => require_in_guild(state, cx.caller(), Permissions::MANAGE_CHANNELS)?,
             };
-        } else if !rights.has(Permissions::MANAGE_CHANNELS)
+        } else if !permissions.has(Permissions::MANAGE_CHANNELS)
             && found.parent_id.is_none_or(|id| manages(id).is_err())
         {
-            return Err(Refusal::MissingPermissions);
+            return Err(ApiError::MissingPermissions);
         }
         if entry.lock_permissions {
-            need_in_channel(state, cx.caller(), entry.id, Permissions::MANAGE_ROLES)?;
+            require_in_channel(state, cx.caller(), entry.id, Permissions::MANAGE_ROLES)?;
             sync(state, channel);
         }
         channel.position = entry.position.unwrap_or(channel.position);
     }
-    Ok(updated(state, cx, next.into_values().collect(), &()))
+    Ok(plan_updates(state, cx, next.into_values().collect(), &()))
 }

@@ -1,19 +1,19 @@
-//! Guilds as a whole.
+//! Creating, updating and deleting guilds.
 
 use serde_json::json;
 
-use super::{Context, Hint, Plan, Row, event, guild_rights, need_in_guild};
+use super::{Context, LookupRow, Plan, RowChange, event, guild_permissions, require_in_guild};
 use crate::command::Patch;
-use crate::event::{Audience, Kind};
+use crate::error::ApiError;
+use crate::event::{Audience, EventKind};
 use crate::id::Id;
 use crate::model::{Channel, Guild, Member, Role, User, iso};
 use crate::owner::decide::members::member_json;
 use crate::permissions::Permissions;
-use crate::refusal::Refusal;
 use crate::state::GuildState;
 
-/// A new guild with `@everyone`, a channel `general`, and its owner as its only member. Gateways make GUILD_CREATE
-/// of the event that tells of the owner's joining, as for everyone who joins.
+/// Creates a guild with `@everyone`, a channel `general`, and its owner as the only member. Gateways derive
+/// GUILD_CREATE from the owner's member-add event, as for any new member.
 #[must_use]
 pub fn create(cx: &mut Context<'_>, name: String, owner: User) -> Plan {
     let id = (cx.ids)();
@@ -45,67 +45,67 @@ pub fn create(cx: &mut Context<'_>, name: String, owner: User) -> Plan {
         members: [(owner, member.clone())].into(),
     };
     let rows = vec![
-        Row::GuildNew(guild),
-        Row::Role(id, everyone),
-        Row::Channel(id, channel.clone()),
-        Row::Member(id, member.clone()),
+        RowChange::GuildCreated(guild),
+        RowChange::Role(id, everyone),
+        RowChange::Channel(id, channel.clone()),
+        RowChange::Member(id, member.clone()),
     ];
-    let told = event(Kind::MemberAdd, Audience::Guild(id), Some(owner), &member_json(id, &member));
-    let mut plan = Plan::new(rows, vec![told], &state.guild_create(owner, &[&member], &[], false));
-    plan.hints = vec![Hint::Channel(channel.id, id), Hint::Guild(owner, id)];
+    let dispatch = event(EventKind::MemberAdd, Audience::Guild(id), Some(owner), &member_json(id, &member));
+    let mut plan = Plan::new(rows, vec![dispatch], &state.guild_create(owner, &[&member], &[], false));
+    plan.lookups = vec![LookupRow::Channel(channel.id, id), LookupRow::Guild(owner, id)];
     plan
 }
 
-/// What is wished for a guild.
+/// Changes to a guild's settings.
 #[derive(Debug, Default)]
-pub struct Change {
+pub struct GuildChanges {
     /// New name.
     pub name: Option<String>,
     /// New description.
     pub description: Patch<String>,
-    /// New channel for news of members.
+    /// New channel for system messages about members.
     pub system_channel_id: Patch<Id>,
     /// New owner.
     pub owner_id: Option<Id>,
 }
 
-/// Changes a guild.
+/// Updates a guild.
 ///
 /// # Errors
-/// Not allowed, or the channel or the new owner is not there.
-pub fn update(state: &GuildState, cx: &mut Context<'_>, change: Change) -> Result<Plan, Refusal> {
-    need_in_guild(state, cx.caller(), Permissions::MANAGE_GUILD)?;
+/// A missing permission, or the channel or the new owner does not exist.
+pub fn update(state: &GuildState, cx: &mut Context<'_>, changes: GuildChanges) -> Result<Plan, ApiError> {
+    require_in_guild(state, cx.caller(), Permissions::MANAGE_GUILD)?;
     let mut next = state.clone_settings();
-    if let Some(owner) = change.owner_id.filter(|owner| *owner != state.guild.owner_id) {
-        if cx.actor.is_some_and(|actor| actor != state.guild.owner_id) {
-            return Err(Refusal::MissingPermissions);
+    if let Some(owner) = changes.owner_id.filter(|owner| *owner != state.guild.owner_id) {
+        if cx.requester.is_some_and(|requester| requester != state.guild.owner_id) {
+            return Err(ApiError::MissingPermissions);
         }
         if !state.members.contains_key(&owner) {
-            return Err(Refusal::UnknownMember);
+            return Err(ApiError::UnknownMember);
         }
         next.guild.owner_id = owner;
     }
-    if let Some(name) = change.name {
+    if let Some(name) = changes.name {
         next.guild.name = name;
     }
-    patch(&mut next.guild.description, change.description);
-    if let Patch::Set(channel) = change.system_channel_id {
+    patch(&mut next.guild.description, changes.description);
+    if let Patch::Set(channel) = changes.system_channel_id {
         let is_text = state.channels.get(&channel).is_some_and(|c| c.kind == Channel::TEXT);
         if !is_text {
-            let what = "Must be a text channel of this guild.";
-            return Err(Refusal::field("system_channel_id", "CHANNEL_TYPE_INVALID", what));
+            let message = "Must be a text channel of this guild.";
+            return Err(ApiError::field("system_channel_id", "CHANNEL_TYPE_INVALID", message));
         }
     }
-    patch(&mut next.guild.system_channel_id, change.system_channel_id);
+    patch(&mut next.guild.system_channel_id, changes.system_channel_id);
     if next.guild == state.guild {
-        return Ok(Plan::nothing(&next.guild_json()));
+        return Ok(Plan::no_op(&next.guild_json()));
     }
-    let shown = next.guild_json();
-    let told = event(Kind::GuildUpdate, Audience::Guild(next.guild.id), cx.actor, &shown);
-    Ok(Plan::new(vec![Row::Guild(next.guild)], vec![told], &shown))
+    let payload = next.guild_json();
+    let dispatch = event(EventKind::GuildUpdate, Audience::Guild(next.guild.id), cx.requester, &payload);
+    Ok(Plan::new(vec![RowChange::Guild(next.guild)], vec![dispatch], &payload))
 }
 
-/// What becomes of an optional field.
+/// Applies a patch to a nullable field.
 pub(super) fn patch<T>(field: &mut Option<T>, patch: Patch<T>) {
     match patch {
         Patch::Keep => {}
@@ -117,22 +117,22 @@ pub(super) fn patch<T>(field: &mut Option<T>, patch: Patch<T>) {
 /// Deletes a guild.
 ///
 /// # Errors
-/// Not its owner.
-pub fn delete(state: &GuildState, cx: &mut Context<'_>) -> Result<Plan, Refusal> {
-    guild_rights(state, cx.caller())?;
+/// The caller is not the guild owner.
+pub fn delete(state: &GuildState, cx: &mut Context<'_>) -> Result<Plan, ApiError> {
+    guild_permissions(state, cx.caller())?;
     let id = state.guild.id;
-    if cx.actor.is_some_and(|actor| actor != state.guild.owner_id) {
-        return Err(Refusal::MissingPermissions);
+    if cx.requester.is_some_and(|requester| requester != state.guild.owner_id) {
+        return Err(ApiError::MissingPermissions);
     }
-    let told = event(Kind::GuildDelete, Audience::Guild(id), cx.actor, &json!({ "id": id }));
-    let mut plan = Plan::new(vec![Row::GuildGone(id)], vec![told], &());
-    plan.stale = state.members.keys().map(|user| Hint::Guild(*user, id)).collect();
-    plan.stale.extend(state.channels.keys().map(|channel| Hint::Channel(*channel, id)));
+    let dispatch = event(EventKind::GuildDelete, Audience::Guild(id), cx.requester, &json!({ "id": id }));
+    let mut plan = Plan::new(vec![RowChange::GuildDeleted(id)], vec![dispatch], &());
+    plan.stale_lookups = state.members.keys().map(|user| LookupRow::Guild(*user, id)).collect();
+    plan.stale_lookups.extend(state.channels.keys().map(|channel| LookupRow::Channel(*channel, id)));
     Ok(plan)
 }
 
 impl GuildState {
-    /// What [`GuildState::guild_json`] needs, without members and channels, of which there may be many.
+    /// Clones what [`GuildState::guild_json`] needs, omitting the possibly many members and channels.
     fn clone_settings(&self) -> GuildState {
         GuildState {
             guild: self.guild.clone(),
@@ -142,7 +142,7 @@ impl GuildState {
         }
     }
 
-    /// The guild as it would be shown with these settings.
+    /// The guild object with these settings.
     pub(super) fn guild_json_with(&self, guild: Guild) -> serde_json::Value {
         GuildState { guild, ..self.clone_settings() }.guild_json()
     }

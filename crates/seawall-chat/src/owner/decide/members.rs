@@ -1,35 +1,36 @@
-//! Who is in a guild, under which name, with which roles, and who may not come back.
+//! Guild members: joining, leaving, nicknames, roles and bans.
 
 use serde_json::{Value, json};
 
 use super::guilds::patch;
 use super::roles::check_below;
 use super::{
-    Context, Hint, Plan, Row, event, extended, guild_rights, need_in_guild, ranks_above, timeouts, too_many,
+    Context, LookupRow, Plan, RowChange, event, extended, guild_permissions, ranks_above, require_in_guild,
+    timeouts, too_many,
 };
 use crate::command::Patch;
-use crate::event::{Audience, Event, Kind};
+use crate::error::ApiError;
+use crate::event::{Audience, Event, EventKind};
 use crate::id::Id;
 use crate::model::{Ban, Member, User, iso};
 use crate::permissions::Permissions;
-use crate::refusal::Refusal;
 use crate::state::GuildState;
 
-/// A member as its events show it.
+/// The member object of member events.
 #[must_use]
 pub fn member_json(guild: Id, member: &Member) -> Value {
     extended(member, json!({ "guild_id": guild, "avatar": null, "banner": null }))
 }
 
-/// A member as messages and reactions carry it: whoever reads them knows the user already.
+/// The partial member object of messages, whose recipients already have the user.
 #[must_use]
 pub fn without_user(member: &Member) -> Value {
-    let mut shown = extended(member, json!({}));
-    if let Value::Object(fields) = &mut shown {
+    let mut payload = extended(member, json!({}));
+    if let Value::Object(fields) = &mut payload {
         fields.remove("user");
         fields.remove("pending");
     }
-    shown
+    payload
 }
 
 /// A user that is about to join a guild.
@@ -43,27 +44,27 @@ pub struct Joiner {
     pub timeout: Option<String>,
 }
 
-/// Adds a user without asking it: the operator's right. Who is in already stays as it is.
+/// Adds a user without an invite (operator only). An existing member is unchanged.
 ///
 /// # Errors
-/// Not the operator, or too many.
-pub fn add(state: &GuildState, cx: &mut Context<'_>, joiner: Joiner) -> Result<Plan, Refusal> {
-    guild_rights(state, cx.caller())?;
-    if cx.actor.is_some() {
-        return Err(Refusal::MissingPermissions);
+/// The caller is not the operator, or too many members or guilds.
+pub fn add(state: &GuildState, cx: &mut Context<'_>, joiner: Joiner) -> Result<Plan, ApiError> {
+    guild_permissions(state, cx.caller())?;
+    if cx.requester.is_some() {
+        return Err(ApiError::MissingPermissions);
     }
     join(state, cx, joiner)
 }
 
-/// A user becomes a member.
+/// Makes a user a member.
 ///
 /// # Errors
 /// Too many members, or too many guilds.
-pub(super) fn join(state: &GuildState, cx: &mut Context<'_>, joiner: Joiner) -> Result<Plan, Refusal> {
+pub(super) fn join(state: &GuildState, cx: &mut Context<'_>, joiner: Joiner) -> Result<Plan, ApiError> {
     let Joiner { user, guilds, timeout } = joiner;
     let guild = state.guild.id;
     if let Some(member) = state.members.get(&user.id) {
-        return Ok(Plan::nothing(member));
+        return Ok(Plan::no_op(member));
     }
     if guilds >= cx.limits.guilds_max {
         return Err(too_many("guilds", cx.limits.guilds_max));
@@ -73,16 +74,17 @@ pub(super) fn join(state: &GuildState, cx: &mut Context<'_>, joiner: Joiner) -> 
     }
     let member = Member { communication_disabled_until: timeout, ..Member::new(user, iso(cx.now)) };
     let id = member.user.id;
-    let told = event(Kind::MemberAdd, Audience::Guild(guild), Some(id), &member_json(guild, &member));
-    let mut plan = Plan::new(vec![Row::Member(guild, member.clone())], vec![told], &member);
-    plan.hints = vec![Hint::Guild(id, guild)];
+    let dispatch =
+        event(EventKind::MemberAdd, Audience::Guild(guild), Some(id), &member_json(guild, &member));
+    let mut plan = Plan::new(vec![RowChange::Member(guild, member.clone())], vec![dispatch], &member);
+    plan.lookups = vec![LookupRow::Guild(id, guild)];
     Ok(plan)
 }
 
-/// Changes a member's nick, roles or timeout.
+/// Updates a member's nickname, roles or timeout.
 ///
 /// # Errors
-/// Not allowed, not below the one who asks, or no such member or role.
+/// A missing permission, a member or role that does not rank below the caller, or an unknown member or role.
 pub fn update(
     state: &GuildState,
     cx: &mut Context<'_>,
@@ -90,16 +92,16 @@ pub fn update(
     nick: Patch<String>,
     roles: Option<Vec<Id>>,
     timeout: Patch<String>,
-) -> Result<Plan, Refusal> {
-    let rights = guild_rights(state, cx.caller())?;
-    let found = state.members.get(&user).ok_or(Refusal::UnknownMember)?;
+) -> Result<Plan, ApiError> {
+    let permissions = guild_permissions(state, cx.caller())?;
+    let found = state.members.get(&user).ok_or(ApiError::UnknownMember)?;
     let mut member = found.clone();
     if nick != Patch::Keep {
-        let is_self = cx.actor == Some(user);
+        let is_self = cx.requester == Some(user);
         let needed = if is_self { Permissions::CHANGE_NICK } else { Permissions::MANAGE_NICKS };
-        let is_allowed = rights.has(needed) || is_self && rights.has(Permissions::MANAGE_NICKS);
-        if !is_allowed || !is_self && !ranks_above(state, cx.actor, user) {
-            return Err(Refusal::MissingPermissions);
+        let is_allowed = permissions.has(needed) || is_self && permissions.has(Permissions::MANAGE_NICKS);
+        if !is_allowed || !is_self && !ranks_above(state, cx.requester, user) {
+            return Err(ApiError::MissingPermissions);
         }
         patch(&mut member.nick, nick);
         member.nick = member.nick.filter(|nick| !nick.is_empty());
@@ -112,137 +114,156 @@ pub fn update(
         let touched = roles.iter().filter(|r| !found.roles.contains(r));
         let touched = touched.chain(found.roles.iter().filter(|r| !roles.contains(r)));
         for role in touched {
-            check_gift(state, cx.actor, rights, *role)?;
+            check_assignable(state, cx.requester, permissions, *role)?;
         }
         member.roles = roles;
     }
     timeouts::set(state, cx, &mut member, timeout)?;
-    Ok(changed(state, cx, found, member))
+    Ok(plan_update(state, cx, found, member))
 }
 
-/// Gives a role or takes it.
+/// Adds or removes a member's role.
 ///
 /// # Errors
-/// Not allowed, the role is not below the one who asks, or no such member or role.
+/// A missing permission, a role that does not rank below the caller, or an unknown member or role.
 pub fn set_role(
     state: &GuildState,
     cx: &mut Context<'_>,
     user: Id,
     role: Id,
     has: bool,
-) -> Result<Plan, Refusal> {
-    let rights = guild_rights(state, cx.caller())?;
-    check_gift(state, cx.actor, rights, role)?;
-    let found = state.members.get(&user).ok_or(Refusal::UnknownMember)?;
+) -> Result<Plan, ApiError> {
+    let permissions = guild_permissions(state, cx.caller())?;
+    check_assignable(state, cx.requester, permissions, role)?;
+    let found = state.members.get(&user).ok_or(ApiError::UnknownMember)?;
     let mut member = found.clone();
     member.roles.retain(|r| *r != role);
     if has {
         member.roles.push(role);
         member.roles.sort_unstable();
     }
-    Ok(super::channels::silent(changed(state, cx, found, member)))
+    Ok(super::channels::without_reply(plan_update(state, cx, found, member)))
 }
 
-fn check_gift(state: &GuildState, actor: Option<Id>, rights: Permissions, role: Id) -> Result<(), Refusal> {
-    if !rights.has(Permissions::MANAGE_ROLES) {
-        return Err(Refusal::MissingPermissions);
+fn check_assignable(
+    state: &GuildState,
+    requester: Option<Id>,
+    permissions: Permissions,
+    role: Id,
+) -> Result<(), ApiError> {
+    if !permissions.has(Permissions::MANAGE_ROLES) {
+        return Err(ApiError::MissingPermissions);
     }
-    let found = state.roles.get(&role).ok_or(Refusal::UnknownRole)?;
-    // Everyone has it, and nobody loses it.
+    let found = state.roles.get(&role).ok_or(ApiError::UnknownRole)?;
+    // `@everyone` cannot be assigned or removed.
     if role == state.guild.id {
-        return Err(Refusal::UnknownRole);
+        return Err(ApiError::UnknownRole);
     }
-    check_below(state, actor, found)
+    check_below(state, requester, found)
 }
 
-fn changed(state: &GuildState, cx: &Context<'_>, before: &Member, member: Member) -> Plan {
+fn plan_update(state: &GuildState, cx: &Context<'_>, before: &Member, member: Member) -> Plan {
     if *before == member {
-        return Plan::nothing(&member);
+        return Plan::no_op(&member);
     }
-    let told = updated(state.guild.id, cx.actor, &member);
-    let mut rows = vec![Row::Member(state.guild.id, member.clone())];
+    let dispatch = update_event(state.guild.id, cx.requester, &member);
+    let mut rows = vec![RowChange::Member(state.guild.id, member.clone())];
     if before.communication_disabled_until != member.communication_disabled_until {
-        rows.push(Row::Timeout(state.guild.id, member.user.id, member.communication_disabled_until.clone()));
+        rows.push(RowChange::Timeout(
+            state.guild.id,
+            member.user.id,
+            member.communication_disabled_until.clone(),
+        ));
     }
-    Plan::new(rows, vec![told], &member)
+    Plan::new(rows, vec![dispatch], &member)
 }
 
-fn updated(guild: Id, author: Option<Id>, member: &Member) -> Event {
-    let event = event(Kind::MemberUpdate, Audience::Guild(guild), author, &member_json(guild, member));
+fn update_event(guild: Id, author: Option<Id>, member: &Member) -> Event {
+    let event = event(EventKind::MemberUpdate, Audience::Guild(guild), author, &member_json(guild, member));
     Event { mentions: vec![member.user.id], ..event }
 }
 
-/// A member's user has another profile.
+/// Updates a member's copy of its user profile.
 ///
 /// # Errors
-/// It is no member any more.
-pub fn profile(state: &GuildState, cx: &mut Context<'_>, user: User) -> Result<Plan, Refusal> {
-    let found = state.members.get(&user.id).ok_or(Refusal::UnknownMember)?;
+/// The user is no longer a member.
+pub fn update_profile(state: &GuildState, cx: &mut Context<'_>, user: User) -> Result<Plan, ApiError> {
+    let found = state.members.get(&user.id).ok_or(ApiError::UnknownMember)?;
     let member = Member { user, ..found.clone() };
-    Ok(changed(state, cx, found, member))
+    Ok(plan_update(state, cx, found, member))
 }
 
-/// Removes a member, or lets it leave. The owner cannot leave what is its own.
+/// Kicks a member, or lets the caller leave. The guild owner cannot leave.
 ///
 /// # Errors
-/// Not allowed, not below the one who asks, or no such member.
-pub fn remove(state: &GuildState, cx: &mut Context<'_>, user: Id) -> Result<Plan, Refusal> {
-    let is_self = cx.actor == Some(user);
+/// A missing permission, a member that does not rank below the caller, or an unknown member.
+pub fn remove(state: &GuildState, cx: &mut Context<'_>, user: Id) -> Result<Plan, ApiError> {
+    let is_self = cx.requester == Some(user);
     let needed = if is_self { Permissions::NONE } else { Permissions::KICK_MEMBERS };
-    need_in_guild(state, cx.caller(), needed)?;
-    let found = state.members.get(&user).ok_or(Refusal::UnknownMember)?;
-    if state.guild.owner_id == user || !is_self && !ranks_above(state, cx.actor, user) {
-        return Err(Refusal::MissingPermissions);
+    require_in_guild(state, cx.caller(), needed)?;
+    let found = state.members.get(&user).ok_or(ApiError::UnknownMember)?;
+    if state.guild.owner_id == user || !is_self && !ranks_above(state, cx.requester, user) {
+        return Err(ApiError::MissingPermissions);
     }
-    let mut plan = Plan::new(vec![Row::MemberGone(state.guild.id, user)], vec![gone(state, cx, found)], &());
-    plan.stale = vec![Hint::Guild(user, state.guild.id)];
+    let mut plan = Plan::new(
+        vec![RowChange::MemberRemoved(state.guild.id, user)],
+        vec![remove_event(state, cx, found)],
+        &(),
+    );
+    plan.stale_lookups = vec![LookupRow::Guild(user, state.guild.id)];
     Ok(plan)
 }
 
-fn gone(state: &GuildState, cx: &Context<'_>, member: &Member) -> Event {
+fn remove_event(state: &GuildState, cx: &Context<'_>, member: &Member) -> Event {
     let guild = state.guild.id;
     let d = json!({ "guild_id": guild, "user": member.user });
-    event(Kind::MemberRemove, Audience::Guild(guild), cx.actor, &d)
+    event(EventKind::MemberRemove, Audience::Guild(guild), cx.requester, &d)
 }
 
-/// Bans a user, whether it is a member or not. What it said lately goes, as far as `said` (channel, message) lists it.
+/// Bans a user, member or not, and deletes the (channel, message) pairs in `recent`.
 ///
 /// # Errors
-/// Not allowed, or not below the one who asks.
-pub fn ban(state: &GuildState, cx: &mut Context<'_>, ban: Ban, said: &[(Id, Id)]) -> Result<Plan, Refusal> {
-    need_in_guild(state, cx.caller(), Permissions::BAN_MEMBERS)?;
+/// A missing permission, or a user that does not rank below the caller.
+pub fn ban(
+    state: &GuildState,
+    cx: &mut Context<'_>,
+    ban: Ban,
+    recent: &[(Id, Id)],
+) -> Result<Plan, ApiError> {
+    require_in_guild(state, cx.caller(), Permissions::BAN_MEMBERS)?;
     let (guild, id) = (state.guild.id, ban.user.id);
-    if state.guild.owner_id == id || cx.actor == Some(id) || !ranks_above(state, cx.actor, id) {
-        return Err(Refusal::MissingPermissions);
+    if state.guild.owner_id == id || cx.requester == Some(id) || !ranks_above(state, cx.requester, id) {
+        return Err(ApiError::MissingPermissions);
     }
     let d = json!({ "guild_id": guild, "user": ban.user });
-    let mut rows = vec![Row::Ban(guild, ban)];
-    let mut events = vec![event(Kind::BanAdd, Audience::Guild(guild), cx.actor, &d)];
+    let mut rows = vec![RowChange::Ban(guild, ban)];
+    let mut events = vec![event(EventKind::BanAdd, Audience::Guild(guild), cx.requester, &d)];
     let mut stale = Vec::new();
     if let Some(member) = state.members.get(&id) {
-        rows.push(Row::MemberGone(guild, id));
-        events.push(gone(state, cx, member));
-        stale.push(Hint::Guild(id, guild));
+        rows.push(RowChange::MemberRemoved(guild, id));
+        events.push(remove_event(state, cx, member));
+        stale.push(LookupRow::Guild(id, guild));
     }
     for channel in state.channels.keys() {
-        let ids = said.iter().filter(|(c, _)| c == channel).map(|(_, message)| *message).collect::<Vec<_>>();
+        let ids =
+            recent.iter().filter(|(c, _)| c == channel).map(|(_, message)| *message).collect::<Vec<_>>();
         if !ids.is_empty() {
-            events.push(super::messages::bulk_gone(guild, *channel, cx.actor, &ids));
+            events.push(super::messages::bulk_delete_event(guild, *channel, cx.requester, &ids));
         }
-        rows.extend(ids.into_iter().map(|message| Row::MessageGone(*channel, message)));
+        rows.extend(ids.into_iter().map(|message| RowChange::MessageDeleted(*channel, message)));
     }
-    Ok(Plan { stale, ..Plan::new(rows, events, &()) })
+    Ok(Plan { stale_lookups: stale, ..Plan::new(rows, events, &()) })
 }
 
-/// Takes a ban back.
+/// Removes a ban.
 ///
 /// # Errors
-/// Not allowed, or not banned.
-pub fn unban(state: &GuildState, cx: &mut Context<'_>, banned: Option<User>) -> Result<Plan, Refusal> {
-    need_in_guild(state, cx.caller(), Permissions::BAN_MEMBERS)?;
-    let user = banned.ok_or(Refusal::UnknownBan)?;
+/// A missing permission, or the user is not banned.
+pub fn unban(state: &GuildState, cx: &mut Context<'_>, banned: Option<User>) -> Result<Plan, ApiError> {
+    require_in_guild(state, cx.caller(), Permissions::BAN_MEMBERS)?;
+    let user = banned.ok_or(ApiError::UnknownBan)?;
     let guild = state.guild.id;
     let d = json!({ "guild_id": guild, "user": user });
-    let told = event(Kind::BanRemove, Audience::Guild(guild), cx.actor, &d);
-    Ok(Plan::new(vec![Row::BanGone(guild, user.id)], vec![told], &()))
+    let dispatch = event(EventKind::BanRemove, Audience::Guild(guild), cx.requester, &d);
+    Ok(Plan::new(vec![RowChange::BanRemoved(guild, user.id)], vec![dispatch], &()))
 }

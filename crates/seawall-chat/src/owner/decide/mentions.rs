@@ -1,16 +1,16 @@
-//! Whom a text calls: `<@id>`, `<@!id>`, `<@&id>`, `@everyone`, `@here`, as far as `allowed_mentions` lets it.
+//! Parses mentions (`<@id>`, `<@!id>`, `<@&id>`, `@everyone`, `@here`) and `allowed_mentions`.
 
 use serde::Deserialize;
 use serde_json::Value;
 
 use crate::id::Id;
 
-/// Everyone a text may call at once; more are not called.
+/// Maximum user mentions, and role mentions, per message; further ones are ignored.
 const MENTIONS_MAX: usize = 100;
 
-/// Whom a text names, each once, in order.
+/// The mentions in a text, deduplicated, in order.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Named {
+pub struct Mentions {
     /// Users.
     pub users: Vec<Id>,
     /// Roles.
@@ -19,11 +19,11 @@ pub struct Named {
     pub everyone: bool,
 }
 
-/// Looks for them.
+/// Extracts the mentions from a text.
 #[must_use]
-pub fn named(text: &str) -> Named {
+pub fn parse_mentions(text: &str) -> Mentions {
     let mut found =
-        Named { everyone: text.contains("@everyone") || text.contains("@here"), ..Named::default() };
+        Mentions { everyone: text.contains("@everyone") || text.contains("@here"), ..Mentions::default() };
     for part in text.split("<@").skip(1) {
         let Some((inside, _)) = part.split_once('>') else { continue };
         let (list, digits) = match inside.strip_prefix('&') {
@@ -40,56 +40,56 @@ pub fn named(text: &str) -> Named {
     found
 }
 
-/// Discord's `allowed_mentions`, read leniently: what is malformed allows nothing.
+/// Discord's `allowed_mentions`. A malformed value allows nothing.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Deserialize)]
 #[serde(default)]
-pub struct Allowed {
+pub struct AllowedMentions {
     parse: Vec<String>,
     users: Vec<Id>,
     roles: Vec<Id>,
     replied_user: bool,
 }
 
-impl Allowed {
-    /// As it came with a message; absent, everything is allowed.
+impl AllowedMentions {
+    /// Parses the request field; if it is absent, everything is allowed.
     #[must_use]
-    pub fn of(value: Option<&Value>) -> Allowed {
+    pub fn from_json(value: Option<&Value>) -> AllowedMentions {
         match value {
-            None | Some(Value::Null) => Allowed {
+            None | Some(Value::Null) => AllowedMentions {
                 parse: ["users", "roles", "everyone"].map(str::to_owned).to_vec(),
                 replied_user: true,
-                ..Allowed::default()
+                ..AllowedMentions::default()
             },
             Some(value) => serde_json::from_value(value.clone()).unwrap_or_default(),
         }
     }
 
-    /// Whether a user may be called.
+    /// Whether a user may be mentioned.
     #[must_use]
     pub fn user(&self, id: Id) -> bool {
-        self.any("users") || self.users.contains(&id)
+        self.allows_all("users") || self.users.contains(&id)
     }
 
-    /// Whether a role may be called.
+    /// Whether a role may be mentioned.
     #[must_use]
     pub fn role(&self, id: Id) -> bool {
-        self.any("roles") || self.roles.contains(&id)
+        self.allows_all("roles") || self.roles.contains(&id)
     }
 
-    /// Whether everyone may be called.
+    /// Whether `@everyone` and `@here` are allowed.
     #[must_use]
     pub fn everyone(&self) -> bool {
-        self.any("everyone")
+        self.allows_all("everyone")
     }
 
-    /// Whether the author of what is answered is called.
+    /// Whether a reply mentions the original message's author.
     #[must_use]
     pub fn replied(&self) -> bool {
         self.replied_user
     }
 
-    fn any(&self, what: &str) -> bool {
-        self.parse.iter().any(|p| p == what)
+    fn allows_all(&self, kind: &str) -> bool {
+        self.parse.iter().any(|p| p == kind)
     }
 }
 
@@ -100,26 +100,26 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_found_once_and_in_order() {
-        let found = named("<@2> <@!1> <@2> <@&9> <@x> <@ <@&> <@+3> hi");
-        assert_eq!(found, Named { users: vec![Id(2), Id(1)], roles: vec![Id(9)], everyone: false });
-        assert!(named("so @here").everyone);
+    fn mentions_are_deduplicated_in_order() {
+        let found = parse_mentions("<@2> <@!1> <@2> <@&9> <@x> <@ <@&> <@+3> hi");
+        assert_eq!(found, Mentions { users: vec![Id(2), Id(1)], roles: vec![Id(9)], everyone: false });
+        assert!(parse_mentions("so @here").everyone);
     }
 
     #[test]
-    fn a_wall_of_names_calls_a_hundred() {
+    fn mentions_are_capped_at_one_hundred() {
         let text = (0..500).map(|i| format!("<@{i}>")).collect::<String>();
-        assert_eq!(named(&text).users.len(), MENTIONS_MAX);
+        assert_eq!(parse_mentions(&text).users.len(), MENTIONS_MAX);
     }
 
     #[test]
-    fn allowed_mentions_absent_allow_all_and_given_allow_what_they_list() {
-        let all = Allowed::of(None);
+    fn allowed_mentions_default_to_all_otherwise_only_listed() {
+        let all = AllowedMentions::from_json(None);
         assert!(all.user(Id(1)) && all.role(Id(1)) && all.everyone() && all.replied());
-        let none = Allowed::of(Some(&json!({ "parse": [] })));
+        let none = AllowedMentions::from_json(Some(&json!({ "parse": [] })));
         assert!(!none.user(Id(1)) && !none.role(Id(1)) && !none.everyone() && !none.replied());
-        let one = Allowed::of(Some(&json!({ "users": ["7"], "replied_user": true })));
+        let one = AllowedMentions::from_json(Some(&json!({ "users": ["7"], "replied_user": true })));
         assert!(one.user(Id(7)) && !one.user(Id(8)) && one.replied());
-        assert_eq!(Allowed::of(Some(&json!(3))), Allowed::default());
+        assert_eq!(AllowedMentions::from_json(Some(&json!(3))), AllowedMentions::default());
     }
 }

@@ -1,61 +1,66 @@
-//! Messages, in guilds and between two.
+//! Messages in guild channels and DMs: create, edit, delete, pin, and the typing indicator.
 
 use serde_json::{Value, json};
 
 use seawall_policy::Wall;
 
 use super::members::without_user;
-use super::mentions::{Allowed, named};
-use super::{Caller, Context, Plan, Row, channel_rights, event, extended, raw, timeouts};
+use super::mentions::{AllowedMentions, parse_mentions};
+use super::{Caller, Context, Plan, RowChange, channel_permissions, event, extended, raw, timeouts};
 use crate::command::MessageFields;
-use crate::event::{Audience, Event, Kind};
+use crate::error::{ApiError, BulkDeleteError};
+use crate::event::{Audience, Event, EventKind};
 use crate::id::Id;
-use crate::model::{Channel, Message, Reference, User, iso};
+use crate::model::{Channel, Message, MessageReference, User, iso};
 use crate::owner::limits::BULK_DELETE_AGE_MAX;
 use crate::permissions::Permissions;
-use crate::refusal::{BulkDelete, Refusal};
 use crate::rich;
 use crate::state::GuildState;
 
-/// Where something is said.
+/// A reference to the channel that a message is in.
 #[derive(Clone, Copy)]
-pub enum Room<'a> {
-    /// In a channel of a guild.
+pub enum ChannelRef<'a> {
+    /// A guild channel.
     Guild(&'a GuildState, Id),
-    /// Between the recipients of a direct message.
+    /// A DM.
     Direct(&'a Channel),
 }
 
-impl<'a> Room<'a> {
-    /// The channel and what the one who asks may in it. Between two, both may the same.
+impl<'a> ChannelRef<'a> {
+    /// The channel and the caller's permissions in it. Both users of a DM have the same permissions.
     ///
     /// # Errors
-    /// Not there, or not to be seen by the one who asks.
-    pub fn rights(self, caller: Caller) -> Result<(&'a Channel, Permissions), Refusal> {
+    /// The channel does not exist or is hidden from the caller.
+    pub fn permissions(self, caller: Caller) -> Result<(&'a Channel, Permissions), ApiError> {
         match self {
-            Room::Guild(state, channel) => channel_rights(state, caller, channel),
-            Room::Direct(channel) => {
-                let is_in = caller.user.is_none_or(|user| channel.recipients.iter().any(|r| r.id == user));
-                let rights = Permissions::EVERYONE.without(Permissions::MANAGE_MESSAGES);
-                if is_in { Ok((channel, rights)) } else { Err(Refusal::UnknownChannel) }
+            ChannelRef::Guild(state, channel) => channel_permissions(state, caller, channel),
+            ChannelRef::Direct(channel) => {
+                let is_recipient =
+                    caller.user.is_none_or(|user| channel.recipients.iter().any(|r| r.id == user));
+                let permissions = Permissions::EVERYONE.without(Permissions::MANAGE_MESSAGES);
+                if is_recipient { Ok((channel, permissions)) } else { Err(ApiError::UnknownChannel) }
             }
         }
     }
 
-    /// As [`Room::rights`], and some of them are needed.
+    /// Like [`ChannelRef::permissions`], and requires `needed`.
     ///
     /// # Errors
-    /// As there, or not allowed.
-    pub fn need(self, caller: Caller, needed: Permissions) -> Result<(&'a Channel, Permissions), Refusal> {
-        let (channel, rights) = self.rights(caller)?;
-        if rights.has(needed) { Ok((channel, rights)) } else { Err(Refusal::MissingPermissions) }
+    /// As for [`ChannelRef::permissions`], or the caller lacks a permission.
+    pub fn require(
+        self,
+        caller: Caller,
+        needed: Permissions,
+    ) -> Result<(&'a Channel, Permissions), ApiError> {
+        let (channel, permissions) = self.permissions(caller)?;
+        if permissions.has(needed) { Ok((channel, permissions)) } else { Err(ApiError::MissingPermissions) }
     }
 
-    /// Refuses a caller that is timed out in the room's guild.
-    pub(super) fn forbid_timed_out(self, cx: &Context<'_>) -> Result<(), Refusal> {
+    /// Rejects a caller that is timed out in the channel's guild.
+    pub(super) fn forbid_timed_out(self, cx: &Context<'_>) -> Result<(), ApiError> {
         match self {
-            Room::Guild(state, _) => timeouts::forbid(state, cx),
-            Room::Direct(_) => Ok(()),
+            ChannelRef::Guild(state, _) => timeouts::forbid(state, cx),
+            ChannelRef::Direct(_) => Ok(()),
         }
     }
 
@@ -63,42 +68,42 @@ impl<'a> Room<'a> {
     #[must_use]
     pub fn channel(self) -> Id {
         match self {
-            Room::Guild(_, channel) => channel,
-            Room::Direct(channel) => channel.id,
+            ChannelRef::Guild(_, channel) => channel,
+            ChannelRef::Direct(channel) => channel.id,
         }
     }
 
-    /// Its guild.
+    /// The channel's guild, if any.
     #[must_use]
     pub fn guild(self) -> Option<Id> {
         match self {
-            Room::Guild(state, _) => Some(state.guild.id),
-            Room::Direct(_) => None,
+            ChannelRef::Guild(state, _) => Some(state.guild.id),
+            ChannelRef::Direct(_) => None,
         }
     }
 
-    /// Who hears of what happens in it.
+    /// The recipients of the channel's events.
     #[must_use]
     pub fn audience(self) -> Audience {
         match self {
-            Room::Guild(state, channel) => Audience::Channel { guild: state.guild.id, channel },
-            Room::Direct(channel) => Audience::Users(channel.recipients.iter().map(|r| r.id).collect()),
+            ChannelRef::Guild(state, channel) => Audience::Channel { guild: state.guild.id, channel },
+            ChannelRef::Direct(channel) => Audience::Users(channel.recipients.iter().map(|r| r.id).collect()),
         }
     }
 
-    /// A user in it.
+    /// Looks up a guild member or DM recipient.
     #[must_use]
-    pub fn person(self, user: Id) -> Option<&'a User> {
+    pub fn find_user(self, user: Id) -> Option<&'a User> {
         match self {
-            Room::Guild(state, _) => state.members.get(&user).map(|m| &m.user),
-            Room::Direct(channel) => channel.recipients.iter().find(|r| r.id == user),
+            ChannelRef::Guild(state, _) => state.members.get(&user).map(|m| &m.user),
+            ChannelRef::Direct(channel) => channel.recipients.iter().find(|r| r.id == user),
         }
     }
 
-    /// A payload with what says where: `guild_id`, and the member who does it.
+    /// Adds `guild_id` and the acting `member` to a payload, in guild channels.
     #[must_use]
-    pub fn placed(self, mut d: Value, member: Option<Id>) -> Value {
-        if let (Room::Guild(state, _), Value::Object(fields)) = (self, &mut d) {
+    pub fn with_guild_fields(self, mut d: Value, member: Option<Id>) -> Value {
+        if let (ChannelRef::Guild(state, _), Value::Object(fields)) = (self, &mut d) {
             fields.insert("guild_id".to_owned(), json!(state.guild.id));
             if let Some(member) = member.and_then(|user| state.members.get(&user)) {
                 fields.insert("member".to_owned(), without_user(member));
@@ -108,56 +113,56 @@ impl<'a> Room<'a> {
     }
 }
 
-/// What is known of the message that is answered.
+/// The result of looking up the message being replied to.
 #[derive(Debug, Clone, PartialEq)]
-pub enum Answered {
-    /// Nothing is answered.
-    Nothing,
-    /// This.
-    Message(Box<Message>),
-    /// Something that is gone.
-    Gone,
+pub enum ReplyTarget {
+    /// The new message is not a reply.
+    NotAReply,
+    /// The referenced message.
+    Found(Box<Message>),
+    /// The referenced message does not exist.
+    Missing,
 }
 
-/// Says something. `wait` is how many seconds are left of the slow mode for the one who asks.
+/// Creates a message. `wait` is the caller's remaining slow-mode time in seconds.
 ///
 /// # Errors
-/// Not seen, not allowed, too soon, or a message of nothing.
+/// A hidden channel, a missing permission, slow mode, or an empty message.
 pub fn create(
-    room: Room<'_>,
+    channel_ref: ChannelRef<'_>,
     cx: &mut Context<'_>,
     fields: MessageFields,
-    answered: Answered,
+    reply_target: ReplyTarget,
     wait: Option<f64>,
-) -> Result<Plan, Refusal> {
+) -> Result<Plan, ApiError> {
     let author = cx.user()?;
-    let (channel, rights) = room.need(cx.caller(), Permissions::SEND_MESSAGES)?;
+    let (channel, permissions) = channel_ref.require(cx.caller(), Permissions::SEND_MESSAGES)?;
     if ![Channel::TEXT, Channel::DM].contains(&channel.kind) {
-        return Err(Refusal::WrongChannelType);
+        return Err(ApiError::WrongChannelType);
     }
     if fields.content.is_empty() && fields.embeds.is_empty() && fields.components.is_empty() {
-        return Err(Refusal::EmptyMessage);
+        return Err(ApiError::EmptyMessage);
     }
-    if !fields.embeds.is_empty() && !rights.has(Permissions::EMBED_LINKS) {
-        return Err(Refusal::MissingPermissions);
+    if !fields.embeds.is_empty() && !permissions.has(Permissions::EMBED_LINKS) {
+        return Err(ApiError::MissingPermissions);
     }
-    if fields.reply_to.is_some() && !rights.has(Permissions::READ_HISTORY) {
-        return Err(Refusal::MissingPermissions);
+    if fields.reply_to.is_some() && !permissions.has(Permissions::READ_HISTORY) {
+        return Err(ApiError::MissingPermissions);
     }
     let bypass =
         Permissions::BYPASS_SLOWMODE.with(Permissions::MANAGE_MESSAGES).with(Permissions::MANAGE_CHANNELS);
-    let user = room.person(author).cloned().ok_or(Refusal::UnknownChannel)?;
-    if let Some(retry_after) = wait.filter(|_| !user.bot && !rights.has_any(bypass)) {
-        return Err(Refusal::SlowMode { retry_after });
+    let user = channel_ref.find_user(author).cloned().ok_or(ApiError::UnknownChannel)?;
+    if let Some(retry_after) = wait.filter(|_| !user.bot && !permissions.has_any(bypass)) {
+        return Err(ApiError::SlowMode { retry_after });
     }
-    let referenced = match answered {
-        Answered::Nothing => None,
-        Answered::Message(message) => Some(message),
-        Answered::Gone if fields.fail_if_not_exists => {
+    let referenced = match reply_target {
+        ReplyTarget::NotAReply => None,
+        ReplyTarget::Found(message) => Some(message),
+        ReplyTarget::Missing if fields.fail_if_not_exists => {
             let path = "message_reference";
-            return Err(Refusal::field(path, "REPLIES_UNKNOWN_MESSAGE", "Unknown message"));
+            return Err(ApiError::field(path, "REPLIES_UNKNOWN_MESSAGE", "Unknown message"));
         }
-        Answered::Gone => None,
+        ReplyTarget::Missing => None,
     };
     let mut message = Message {
         id: (cx.ids)(),
@@ -175,7 +180,7 @@ pub fn create(
         components: fields.components,
         reactions: Vec::new(),
         pinned: false,
-        kind: Message::PLAIN,
+        kind: Message::DEFAULT,
         flags: fields.flags,
         nonce: fields.nonce,
         message_reference: None,
@@ -183,64 +188,75 @@ pub fn create(
     };
     rich::check_layout(&message)?;
     if let Some(mut referenced) = referenced {
-        // One step back, not the whole conversation.
+        // Include one level of the reply chain only.
         referenced.referenced_message = None;
         message.kind = Message::REPLY;
-        message.message_reference = Some(Reference {
+        message.message_reference = Some(MessageReference {
             kind: 0,
             message_id: Some(referenced.id),
             channel_id: Some(channel.id),
-            guild_id: room.guild(),
+            guild_id: channel_ref.guild(),
         });
         message.referenced_message = Some(referenced);
     }
-    call(room, rights, &Allowed::of(fields.allowed_mentions.as_ref()), &mut message);
-    let told = said(room, Kind::MessageCreate, &message);
+    resolve_mentions(
+        channel_ref,
+        permissions,
+        &AllowedMentions::from_json(fields.allowed_mentions.as_ref()),
+        &mut message,
+    );
+    let dispatch = message_event(channel_ref, EventKind::MessageCreate, &message);
     let reply = raw(&message);
-    Ok(Plan { reply, ..Plan::new(vec![Row::Message(Box::new(message))], vec![told], &()) })
+    Ok(Plan { reply, ..Plan::new(vec![RowChange::Message(Box::new(message))], vec![dispatch], &()) })
 }
 
-/// Fills in whom a message calls.
-fn call(room: Room<'_>, rights: Permissions, allowed: &Allowed, message: &mut Message) {
+/// Fills in a message's mention fields.
+fn resolve_mentions(
+    channel_ref: ChannelRef<'_>,
+    permissions: Permissions,
+    allowed: &AllowedMentions,
+    message: &mut Message,
+) {
     let mut text = message.content.clone();
-    rich::texts(&message.components, &mut text);
-    let names = named(&text);
-    let may_call_all = rights.has(Permissions::MENTION_EVERYONE);
-    message.mention_everyone = names.everyone && may_call_all && allowed.everyone();
-    let users = names.users.iter().filter(|id| allowed.user(**id));
-    message.mentions = users.filter_map(|id| room.person(*id)).cloned().collect();
+    rich::collect_text(&message.components, &mut text);
+    let mentions = parse_mentions(&text);
+    let may_mention_all = permissions.has(Permissions::MENTION_EVERYONE);
+    message.mention_everyone = mentions.everyone && may_mention_all && allowed.everyone();
+    let users = mentions.users.iter().filter(|id| allowed.user(**id));
+    message.mentions = users.filter_map(|id| channel_ref.find_user(*id)).cloned().collect();
     if let Some(referenced) = message.referenced_message.as_ref().filter(|_| allowed.replied())
         && !message.mentions.iter().any(|user| user.id == referenced.author.id)
     {
         message.mentions.push(referenced.author.clone());
     }
-    message.mention_roles = match room {
-        Room::Guild(state, _) => {
-            let is_called = |id: &&Id| {
+    message.mention_roles = match channel_ref {
+        ChannelRef::Guild(state, _) => {
+            let is_mentioned = |id: &&Id| {
                 let role = state.roles.get(id).filter(|r| r.id != state.guild.id);
-                allowed.role(**id) && role.is_some_and(|r| r.mentionable || may_call_all)
+                allowed.role(**id) && role.is_some_and(|r| r.mentionable || may_mention_all)
             };
-            names.roles.iter().filter(is_called).copied().collect()
+            mentions.roles.iter().filter(is_mentioned).copied().collect()
         }
-        Room::Direct(_) => Vec::new(),
+        ChannelRef::Direct(_) => Vec::new(),
     };
 }
 
-/// The event of a new or changed message.
-fn said(room: Room<'_>, t: Kind, message: &Message) -> Event {
-    let kind = match room {
-        Room::Guild(state, channel) => state.channels.get(&channel).map_or(Channel::TEXT, |c| c.kind),
-        Room::Direct(_) => Channel::DM,
+/// The event for a new or edited message.
+fn message_event(channel_ref: ChannelRef<'_>, t: EventKind, message: &Message) -> Event {
+    let kind = match channel_ref {
+        ChannelRef::Guild(state, channel) => state.channels.get(&channel).map_or(Channel::TEXT, |c| c.kind),
+        ChannelRef::Direct(_) => Channel::DM,
     };
-    let d = room.placed(extended(message, json!({ "channel_type": kind })), Some(message.author.id));
-    let mut told = event(t, room.audience(), Some(message.author.id), &d);
-    told.mentions = message.mentions.iter().map(|u| u.id).collect();
-    told
+    let d = channel_ref
+        .with_guild_fields(extended(message, json!({ "channel_type": kind })), Some(message.author.id));
+    let mut dispatch = event(t, channel_ref.audience(), Some(message.author.id), &d);
+    dispatch.mentions = message.mentions.iter().map(|u| u.id).collect();
+    dispatch
 }
 
-/// What is wished of a message that exists.
+/// Changes to a message.
 #[derive(Debug, Default)]
-pub struct Change {
+pub struct MessageChanges {
     /// New text.
     pub content: Option<String>,
     /// New embeds.
@@ -253,185 +269,200 @@ pub struct Change {
     pub allowed_mentions: Option<Value>,
 }
 
-/// Changes a message: one's own; of others' the flags only.
+/// Edits the caller's own message, or only the flags of another user's.
 ///
 /// # Errors
-/// Not seen, not one's own, not there, or nothing would be left.
+/// A hidden channel, another user's message, an unknown message, or an empty result.
 pub fn update(
-    room: Room<'_>,
+    channel_ref: ChannelRef<'_>,
     cx: &mut Context<'_>,
     found: Option<Message>,
-    change: Change,
-) -> Result<Plan, Refusal> {
-    let (_, rights) = room.rights(cx.caller())?;
-    room.forbid_timed_out(cx)?;
-    let before = found.ok_or(Refusal::UnknownMessage)?;
-    let is_own = cx.actor.is_none_or(|actor| actor == before.author.id);
-    let is_only_flags = change.content.is_none() && change.embeds.is_none() && change.components.is_none();
-    let may_flag = is_only_flags && rights.has(Permissions::MANAGE_MESSAGES);
+    changes: MessageChanges,
+) -> Result<Plan, ApiError> {
+    let (_, permissions) = channel_ref.permissions(cx.caller())?;
+    channel_ref.forbid_timed_out(cx)?;
+    let before = found.ok_or(ApiError::UnknownMessage)?;
+    let is_own = cx.requester.is_none_or(|requester| requester == before.author.id);
+    let is_only_flags = changes.content.is_none() && changes.embeds.is_none() && changes.components.is_none();
+    let may_flag = is_only_flags && permissions.has(Permissions::MANAGE_MESSAGES);
     if !is_own && !may_flag {
-        return Err(Refusal::NotAuthor);
+        return Err(ApiError::NotAuthor);
     }
     if is_own
-        && change.embeds.as_ref().is_some_and(|e| !e.is_empty())
-        && !rights.has(Permissions::EMBED_LINKS)
+        && changes.embeds.as_ref().is_some_and(|e| !e.is_empty())
+        && !permissions.has(Permissions::EMBED_LINKS)
     {
-        return Err(Refusal::MissingPermissions);
+        return Err(ApiError::MissingPermissions);
     }
     let mut message = before.clone();
-    if let Some(flags) = change.flags {
+    if let Some(flags) = changes.flags {
         // SUPPRESS_EMBEDS can be set and cleared, COMPONENTS_V2 only set. Discord ignores changes to the others.
         let settable = Message::SUPPRESS_EMBEDS | if is_own { Message::COMPONENTS_V2 } else { 0 };
         message.flags = before.flags & !Message::SUPPRESS_EMBEDS | flags & settable;
     }
     let is_v2 = message.flags & Message::COMPONENTS_V2 != 0;
-    let has_new_text = if is_v2 { change.components.is_some() } else { change.content.is_some() };
-    message.content = change.content.unwrap_or(message.content);
-    message.embeds = change.embeds.unwrap_or(message.embeds);
-    message.components = change.components.unwrap_or(message.components);
+    let has_new_text = if is_v2 { changes.components.is_some() } else { changes.content.is_some() };
+    message.content = changes.content.unwrap_or(message.content);
+    message.embeds = changes.embeds.unwrap_or(message.embeds);
+    message.components = changes.components.unwrap_or(message.components);
     if message.content.is_empty() && message.embeds.is_empty() && message.components.is_empty() {
-        return Err(Refusal::EmptyMessage);
+        return Err(ApiError::EmptyMessage);
     }
     rich::check_layout(&message)?;
     if has_new_text {
-        call(room, rights, &Allowed::of(change.allowed_mentions.as_ref()), &mut message);
+        resolve_mentions(
+            channel_ref,
+            permissions,
+            &AllowedMentions::from_json(changes.allowed_mentions.as_ref()),
+            &mut message,
+        );
     }
     if message == before {
-        return Ok(Plan::nothing(&message));
+        return Ok(Plan::no_op(&message));
     }
     if !is_only_flags {
         message.edited_timestamp = Some(iso(cx.now));
     }
-    Ok(rewritten(room, message))
+    Ok(plan_edit(channel_ref, message))
 }
 
-/// Keeps a changed message and tells of it as everyone sees it: without anyone's own reactions marked.
-fn rewritten(room: Room<'_>, message: Message) -> Plan {
+/// Stores an edited message. Its event is shared by all recipients, so no reaction has `me` set.
+fn plan_edit(channel_ref: ChannelRef<'_>, message: Message) -> Plan {
     let reply = raw(&message);
-    let told = said(room, Kind::MessageUpdate, &neutral(message.clone()));
-    Plan { reply, ..Plan::new(vec![Row::MessageChanged(Box::new(message))], vec![told], &()) }
+    let dispatch =
+        message_event(channel_ref, EventKind::MessageUpdate, &without_own_reactions(message.clone()));
+    Plan { reply, ..Plan::new(vec![RowChange::MessageEdited(Box::new(message))], vec![dispatch], &()) }
 }
 
-fn neutral(mut message: Message) -> Message {
+fn without_own_reactions(mut message: Message) -> Message {
     for reaction in &mut message.reactions {
         reaction.me = false;
     }
     message
 }
 
-/// Deletes a message: one's own, or others' where that is allowed.
+/// Deletes the caller's own message, or with MANAGE_MESSAGES another user's.
 ///
 /// # Errors
-/// Not seen, not allowed, or not there.
-pub fn delete(room: Room<'_>, cx: &mut Context<'_>, found: Option<&Message>) -> Result<Plan, Refusal> {
-    let (channel, rights) = room.rights(cx.caller())?;
-    let message = found.ok_or(Refusal::UnknownMessage)?;
-    let is_own = cx.actor.is_none_or(|actor| actor == message.author.id);
-    if !is_own && !rights.has(Permissions::MANAGE_MESSAGES) {
-        return Err(Refusal::MissingPermissions);
+/// A hidden channel, a missing permission, or an unknown message.
+pub fn delete(
+    channel_ref: ChannelRef<'_>,
+    cx: &mut Context<'_>,
+    found: Option<&Message>,
+) -> Result<Plan, ApiError> {
+    let (channel, permissions) = channel_ref.permissions(cx.caller())?;
+    let message = found.ok_or(ApiError::UnknownMessage)?;
+    let is_own = cx.requester.is_none_or(|requester| requester == message.author.id);
+    if !is_own && !permissions.has(Permissions::MANAGE_MESSAGES) {
+        return Err(ApiError::MissingPermissions);
     }
-    let d = room.placed(json!({ "id": message.id, "channel_id": channel.id }), None);
-    let told = event(Kind::MessageDelete, room.audience(), cx.actor, &d);
-    Ok(Plan::new(vec![Row::MessageGone(channel.id, message.id)], vec![told], &()))
+    let d = channel_ref.with_guild_fields(json!({ "id": message.id, "channel_id": channel.id }), None);
+    let dispatch = event(EventKind::MessageDelete, channel_ref.audience(), cx.requester, &d);
+    Ok(Plan::new(vec![RowChange::MessageDeleted(channel.id, message.id)], vec![dispatch], &()))
 }
 
-/// Whether so many messages of a guild's channel, and so old ones, may be deleted at once.
+/// Validates a bulk delete.
 ///
 /// # Errors
-/// They may not.
-pub fn check_many(room: Room<'_>, now: Wall, messages: &[Id]) -> Result<(), Refusal> {
-    if room.guild().is_none() {
-        return Err(Refusal::WrongChannelType);
+/// The channel is a DM, or the messages are too few, too many or too old.
+pub fn check_bulk_delete(channel_ref: ChannelRef<'_>, now: Wall, messages: &[Id]) -> Result<(), ApiError> {
+    if channel_ref.guild().is_none() {
+        return Err(ApiError::WrongChannelType);
     }
-    let different = messages.iter().collect::<std::collections::BTreeSet<_>>();
-    if !(2..=100).contains(&different.len()) {
-        return Err(Refusal::BulkDelete(BulkDelete::Count));
+    let distinct = messages.iter().collect::<std::collections::BTreeSet<_>>();
+    if !(2..=100).contains(&distinct.len()) {
+        return Err(ApiError::BulkDelete(BulkDeleteError::Count));
     }
     let age_max = i64::try_from(BULK_DELETE_AGE_MAX.as_millis()).unwrap_or(i64::MAX);
     let oldest = Id::at(Wall(now.0.saturating_sub(age_max)));
-    match different.first() {
-        Some(first) if **first < oldest => Err(Refusal::BulkDelete(BulkDelete::TooOld)),
+    match distinct.first() {
+        Some(first) if **first < oldest => Err(ApiError::BulkDelete(BulkDeleteError::TooOld)),
         _ => Ok(()),
     }
 }
 
-/// Deletes many messages of a guild's channel: those of them that are there.
+/// Bulk-deletes the `existing` messages of a guild channel.
 ///
 /// # Errors
-/// Not seen or not allowed.
-pub fn delete_many(room: Room<'_>, cx: &mut Context<'_>, mut there: Vec<Id>) -> Result<Plan, Refusal> {
-    let (channel, _) = room.need(cx.caller(), Permissions::MANAGE_MESSAGES)?;
-    let guild = room.guild().ok_or(Refusal::WrongChannelType)?;
-    there.sort_unstable();
-    there.dedup();
-    if there.is_empty() {
-        return Ok(Plan::nothing(&()));
+/// A hidden channel or a missing permission.
+pub fn bulk_delete(
+    channel_ref: ChannelRef<'_>,
+    cx: &mut Context<'_>,
+    mut existing: Vec<Id>,
+) -> Result<Plan, ApiError> {
+    let (channel, _) = channel_ref.require(cx.caller(), Permissions::MANAGE_MESSAGES)?;
+    let guild = channel_ref.guild().ok_or(ApiError::WrongChannelType)?;
+    existing.sort_unstable();
+    existing.dedup();
+    if existing.is_empty() {
+        return Ok(Plan::no_op(&()));
     }
-    let told = bulk_gone(guild, channel.id, cx.actor, &there);
-    let rows = there.into_iter().map(|id| Row::MessageGone(channel.id, id)).collect();
-    Ok(Plan::new(rows, vec![told], &()))
+    let dispatch = bulk_delete_event(guild, channel.id, cx.requester, &existing);
+    let rows = existing.into_iter().map(|id| RowChange::MessageDeleted(channel.id, id)).collect();
+    Ok(Plan::new(rows, vec![dispatch], &()))
 }
 
-/// The event that tells of messages that are gone.
-pub(super) fn bulk_gone(guild: Id, channel: Id, author: Option<Id>, ids: &[Id]) -> Event {
+pub(super) fn bulk_delete_event(guild: Id, channel: Id, author: Option<Id>, ids: &[Id]) -> Event {
     let d = json!({ "ids": ids, "channel_id": channel, "guild_id": guild });
-    event(Kind::MessageDeleteBulk, Audience::Channel { guild, channel }, author, &d)
+    event(EventKind::MessageDeleteBulk, Audience::Channel { guild, channel }, author, &d)
 }
 
-/// Pins a message or takes the pin out. `pins` are the channel's pins, the latest first.
+/// Pins or unpins a message. `pins` are the channel's pins, latest first.
 ///
 /// # Errors
-/// Not seen, not allowed, not there, or too many.
+/// A hidden channel, a missing permission, an unknown message, or too many pins.
 pub fn pin(
-    room: Room<'_>,
+    channel_ref: ChannelRef<'_>,
     cx: &mut Context<'_>,
     found: Option<Message>,
     is_pinned: bool,
     pins: &[(Wall, Message)],
-) -> Result<Plan, Refusal> {
-    let (channel, rights) = room.rights(cx.caller())?;
+) -> Result<Plan, ApiError> {
+    let (channel, permissions) = channel_ref.permissions(cx.caller())?;
     // MANAGE_MESSAGES counts too: stored roles were set up when it was the permission for pins.
-    if room.guild().is_some() && !rights.has_any(Permissions::PIN_MESSAGES.with(Permissions::MANAGE_MESSAGES))
+    if channel_ref.guild().is_some()
+        && !permissions.has_any(Permissions::PIN_MESSAGES.with(Permissions::MANAGE_MESSAGES))
     {
-        return Err(Refusal::MissingPermissions);
+        return Err(ApiError::MissingPermissions);
     }
-    let mut message = found.ok_or(Refusal::UnknownMessage)?;
+    let mut message = found.ok_or(ApiError::UnknownMessage)?;
     if message.pinned == is_pinned {
-        return Ok(Plan::nothing(&()));
+        return Ok(Plan::no_op(&()));
     }
     if is_pinned && pins.len() >= cx.limits.pins_max {
-        return Err(Refusal::TooManyPins);
+        return Err(ApiError::TooManyPins);
     }
     message.pinned = is_pinned;
     let remaining = pins.iter().find(|(_, pin)| pin.id != message.id).map(|(at, _)| *at);
     let last = if is_pinned { Some(cx.now) } else { remaining }.map(iso);
-    let d = room.placed(json!({ "channel_id": channel.id, "last_pin_timestamp": last }), None);
-    let rows = vec![Row::Pin(channel.id, message.id, is_pinned.then_some(cx.now))];
+    let d =
+        channel_ref.with_guild_fields(json!({ "channel_id": channel.id, "last_pin_timestamp": last }), None);
+    let rows = vec![RowChange::Pin(channel.id, message.id, is_pinned.then_some(cx.now))];
     let events = vec![
-        event(Kind::ChannelPinsUpdate, room.audience(), cx.actor, &d),
-        said(room, Kind::MessageUpdate, &neutral(message)),
+        event(EventKind::ChannelPinsUpdate, channel_ref.audience(), cx.requester, &d),
+        message_event(channel_ref, EventKind::MessageUpdate, &without_own_reactions(message)),
     ];
     Ok(Plan::new(rows, events, &()))
 }
 
-/// Somebody begins to write. Nothing is kept.
+/// Triggers the typing indicator. Nothing is stored.
 ///
 /// # Errors
-/// Not seen, or not allowed to write.
-pub fn typing(room: Room<'_>, cx: &mut Context<'_>) -> Result<Plan, Refusal> {
+/// A hidden channel, or no permission to send messages.
+pub fn typing(channel_ref: ChannelRef<'_>, cx: &mut Context<'_>) -> Result<Plan, ApiError> {
     let user = cx.user()?;
-    let (channel, _) = room.need(cx.caller(), Permissions::SEND_MESSAGES)?;
+    let (channel, _) = channel_ref.require(cx.caller(), Permissions::SEND_MESSAGES)?;
     let seconds = cx.now.0.div_euclid(1000);
     let d = json!({ "channel_id": channel.id, "user_id": user, "timestamp": seconds });
-    let member = match room {
-        // The whole member: clients that do not know it yet show it by this.
-        Room::Guild(state, _) => state.members.get(&user),
-        Room::Direct(_) => None,
+    let member = match channel_ref {
+        // The full member, for clients that have not cached it yet.
+        ChannelRef::Guild(state, _) => state.members.get(&user),
+        ChannelRef::Direct(_) => None,
     };
-    let mut d = room.placed(d, None);
+    let mut d = channel_ref.with_guild_fields(d, None);
     if let (Some(member), Value::Object(fields)) = (member, &mut d) {
         fields.insert("member".to_owned(), json!(member));
     }
-    let told = event(Kind::TypingStart, room.audience(), Some(user), &d);
-    Ok(Plan::new(Vec::new(), vec![told], &()))
+    let dispatch = event(EventKind::TypingStart, channel_ref.audience(), Some(user), &d);
+    Ok(Plan::new(Vec::new(), vec![dispatch], &()))
 }

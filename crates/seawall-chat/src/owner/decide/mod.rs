@@ -1,12 +1,12 @@
-//! What is to be done about a wish: pure, so that every rule is a table of cases.
+//! Command validation and planning as pure functions, so that every rule is a table of cases.
 //!
-//! Each function takes what is known (the guild, and rows read beforehand) and the wish, and gives a [`Plan`] or a
-//! [`Refusal`]. The order of questions is always the same: may the one who asks know of the thing at all (else it
-//! does not exist), may it do this to it, and only then: does the wish make sense.
+//! Each function takes the guild state, rows read beforehand and the command, and returns a [`Plan`] or an
+//! [`ApiError`]. Checks always run in the same order: may the caller know that the resource exists (if not,
+//! it is reported as unknown), does the caller have permission, and only then, is the command valid.
 //!
 //! ## What is absent
 //!
-//! No read, no write, no clock. Ids and random codes are drawn by the caller.
+//! No I/O and no clock. The caller supplies ids and random codes.
 
 pub mod categories;
 pub mod channels;
@@ -26,112 +26,112 @@ use serde_json::value::RawValue;
 
 use seawall_policy::Wall;
 
-use crate::event::{Audience, Event, Kind};
+use crate::error::ApiError;
+use crate::event::{Audience, Event, EventKind};
 use crate::id::Id;
 use crate::model::{Ban, Channel, Guild, Invite, Member, Message, Role, User};
 use crate::owner::limits::Limits;
 use crate::permissions::Permissions;
-use crate::refusal::Refusal;
 use crate::state::GuildState;
 
-/// What is kept of a decision. All rows of a plan live in one shard and are written together.
+/// A row change. All rows of a plan are in one shard and commit together.
 #[derive(Debug, Clone, PartialEq)]
-pub enum Row {
+pub enum RowChange {
     /// A new guild's settings.
-    GuildNew(Guild),
+    GuildCreated(Guild),
     /// A guild's changed settings.
     Guild(Guild),
-    /// A guild with everything in it goes.
-    GuildGone(Id),
+    /// Deletes a guild and everything in it.
+    GuildDeleted(Id),
     /// A role.
     Role(Id, Role),
-    /// A role goes.
-    RoleGone(Id, Id),
+    /// Deletes a role.
+    RoleDeleted(Id, Id),
     /// A channel.
     Channel(Id, Channel),
-    /// A channel goes, with its messages.
-    ChannelGone(Id, Id),
+    /// Deletes a channel and its messages.
+    ChannelDeleted(Id, Id),
     /// A member.
     Member(Id, Member),
-    /// A member goes.
-    MemberGone(Id, Id),
+    /// Removes a member.
+    MemberRemoved(Id, Id),
     /// A timeout is set or removed: guild, user, its end.
     Timeout(Id, Id, Option<String>),
     /// A ban.
     Ban(Id, Ban),
-    /// A ban goes.
-    BanGone(Id, Id),
+    /// Removes a ban.
+    BanRemoved(Id, Id),
     /// A new invite.
     Invite(Invite),
-    /// An invite has one use less.
+    /// Counts one use of an invite.
     InviteUsed(Id, String),
-    /// An invite goes.
-    InviteGone(Id, String),
+    /// Deletes an invite.
+    InviteDeleted(Id, String),
     /// A new message.
     Message(Box<Message>),
-    /// A message with other content.
-    MessageChanged(Box<Message>),
-    /// A message goes, with its reactions.
-    MessageGone(Id, Id),
-    /// A message is pinned or not: channel, message, since when.
+    /// An edited message.
+    MessageEdited(Box<Message>),
+    /// Deletes a message and its reactions.
+    MessageDeleted(Id, Id),
+    /// Pins or unpins a message: channel, message, pin time.
     Pin(Id, Id, Option<Wall>),
-    /// A reaction: channel, message, emoji, user, when.
+    /// A reaction: channel, message, emoji, user, time.
     Reaction(Id, Id, String, Id, Wall),
-    /// A direct message's people have other profiles.
+    /// Updates the profiles of a DM's recipients.
     Recipients(Id, Vec<User>),
-    /// Reactions go: channel, message, emoji or all, user or everyone.
-    ReactionGone(Id, Id, Option<String>, Option<Id>),
+    /// Removes reactions: channel, message, emoji (or all), user (or all).
+    ReactionRemoved(Id, Id, Option<String>, Option<Id>),
 }
 
-/// A row on another shard that only helps to find something. Written before the plan's rows; harmless when left over.
+/// A secondary index entry on another shard. Written before the plan's rows; a stale one is harmless.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Hint {
-    /// Which guild a channel belongs to.
+pub enum LookupRow {
+    /// Maps a channel to its guild.
     Channel(Id, Id),
-    /// A user is in a guild.
+    /// Maps a user to one of its guilds.
     Guild(Id, Id),
-    /// Which guild an invite leads to.
+    /// Maps an invite code to its guild.
     Invite(String, Id),
 }
 
-/// What is done if it can be written.
+/// The effects of an accepted command.
 #[derive(Debug)]
 pub struct Plan {
-    /// What is kept. Nothing: there is nothing to write, and the events are ephemeral.
-    pub rows: Vec<Row>,
-    /// Who must hear what.
+    /// Rows to write. If empty, nothing is written and the events are ephemeral.
+    pub rows: Vec<RowChange>,
+    /// Events to publish.
     pub events: Vec<Event>,
-    /// What is answered.
+    /// The response body.
     pub reply: Box<RawValue>,
-    /// What must be found later.
-    pub hints: Vec<Hint>,
-    /// What need not be found any more; taken away after the commit.
-    pub stale: Vec<Hint>,
+    /// Lookup rows to write first.
+    pub lookups: Vec<LookupRow>,
+    /// Lookup rows to delete after the commit.
+    pub stale_lookups: Vec<LookupRow>,
 }
 
 impl Plan {
-    /// Rows and events with this answer.
+    /// A plan without lookup rows.
     #[must_use]
-    pub fn new(rows: Vec<Row>, events: Vec<Event>, reply: &impl Serialize) -> Plan {
-        Plan { rows, events, reply: raw(reply), hints: Vec::new(), stale: Vec::new() }
+    pub fn new(rows: Vec<RowChange>, events: Vec<Event>, reply: &impl Serialize) -> Plan {
+        Plan { rows, events, reply: raw(reply), lookups: Vec::new(), stale_lookups: Vec::new() }
     }
 
-    /// Nothing is to be done; it is as wished already.
+    /// A plan that changes nothing, because the state is already as requested.
     #[must_use]
-    pub fn nothing(reply: &impl Serialize) -> Plan {
+    pub fn no_op(reply: &impl Serialize) -> Plan {
         Plan::new(Vec::new(), Vec::new(), reply)
     }
 }
 
-/// What every decision may look at besides its subject.
+/// Inputs common to all decisions.
 pub struct Context<'a> {
-    /// Who asks; `None` is the operator.
-    pub actor: Option<Id>,
-    /// When.
+    /// The requesting user; `None` is the operator.
+    pub requester: Option<Id>,
+    /// The current time.
     pub now: Wall,
-    /// The bounds.
+    /// Resource limits.
     pub limits: &'a Limits,
-    /// The next fresh id.
+    /// Generates a new id.
     pub ids: &'a mut dyn FnMut() -> Id,
 }
 
@@ -148,106 +148,110 @@ impl Context<'_> {
     /// The caller, for permission checks.
     #[must_use]
     pub fn caller(&self) -> Caller {
-        Caller { user: self.actor, now: self.now }
+        Caller { user: self.requester, now: self.now }
     }
 
-    /// Who asks, where only a user can.
+    /// The requester, for commands that need a user.
     ///
     /// # Errors
-    /// The operator is no user.
-    pub fn user(&self) -> Result<Id, Refusal> {
-        self.actor.ok_or(Refusal::Unauthorized)
+    /// The requester is the operator.
+    pub fn user(&self) -> Result<Id, ApiError> {
+        self.requester.ok_or(ApiError::Unauthorized)
     }
 }
 
-/// What the one who asks may in the guild.
+/// The caller's permissions in the guild.
 ///
 /// # Errors
-/// It is no member: to it there is no such guild.
-pub fn guild_rights(state: &GuildState, caller: Caller) -> Result<Permissions, Refusal> {
+/// The caller is not a member; the guild is reported as unknown.
+pub fn guild_permissions(state: &GuildState, caller: Caller) -> Result<Permissions, ApiError> {
     let Some(user) = caller.user else { return Ok(Permissions::ALL) };
     if !state.members.contains_key(&user) {
-        return Err(Refusal::UnknownGuild);
+        return Err(ApiError::UnknownGuild);
     }
     Ok(state.permissions(user, caller.now))
 }
 
-/// As [`guild_rights`], and some of them are needed.
+/// Like [`guild_permissions`], and requires `needed`.
 ///
 /// # Errors
-/// Not a member, or not allowed.
-pub fn need_in_guild(
+/// The caller is not a member or lacks a permission.
+pub fn require_in_guild(
     state: &GuildState,
     caller: Caller,
     needed: Permissions,
-) -> Result<Permissions, Refusal> {
-    let rights = guild_rights(state, caller)?;
-    if rights.has(needed) { Ok(rights) } else { Err(Refusal::MissingPermissions) }
+) -> Result<Permissions, ApiError> {
+    let permissions = guild_permissions(state, caller)?;
+    if permissions.has(needed) { Ok(permissions) } else { Err(ApiError::MissingPermissions) }
 }
 
-/// A channel and what the one who asks may in it.
+/// A channel and the caller's permissions in it.
 ///
 /// # Errors
-/// There is none, or the one who asks is not in its guild, or it cannot see it.
-pub fn channel_rights(
+/// The channel does not exist, or the caller is not a member or cannot view it.
+pub fn channel_permissions(
     state: &GuildState,
     caller: Caller,
     channel: Id,
-) -> Result<(&Channel, Permissions), Refusal> {
-    let found = state.channels.get(&channel).ok_or(Refusal::UnknownChannel)?;
+) -> Result<(&Channel, Permissions), ApiError> {
+    let found = state.channels.get(&channel).ok_or(ApiError::UnknownChannel)?;
     let Some(user) = caller.user else { return Ok((found, Permissions::ALL)) };
     if !state.members.contains_key(&user) {
-        return Err(Refusal::UnknownChannel);
+        return Err(ApiError::UnknownChannel);
     }
-    let rights = state.permissions_in(user, channel, caller.now);
-    if rights.has(Permissions::VIEW_CHANNEL) { Ok((found, rights)) } else { Err(Refusal::MissingAccess) }
+    let permissions = state.permissions_in(user, channel, caller.now);
+    if permissions.has(Permissions::VIEW_CHANNEL) {
+        Ok((found, permissions))
+    } else {
+        Err(ApiError::MissingAccess)
+    }
 }
 
-/// As [`channel_rights`], and some of them are needed.
+/// Like [`channel_permissions`], and requires `needed`.
 ///
 /// # Errors
-/// As there, or not allowed.
-pub fn need_in_channel(
+/// As for [`channel_permissions`], or the caller lacks a permission.
+pub fn require_in_channel(
     state: &GuildState,
     caller: Caller,
     channel: Id,
     needed: Permissions,
-) -> Result<(&Channel, Permissions), Refusal> {
-    let (found, rights) = channel_rights(state, caller, channel)?;
-    if rights.has(needed) { Ok((found, rights)) } else { Err(Refusal::MissingPermissions) }
+) -> Result<(&Channel, Permissions), ApiError> {
+    let (found, permissions) = channel_permissions(state, caller, channel)?;
+    if permissions.has(needed) { Ok((found, permissions)) } else { Err(ApiError::MissingPermissions) }
 }
 
-/// Whether the one who asks ranks above a member. The operator ranks above all, the owner above all but it.
+/// Whether the requester outranks a member. The operator ranks highest, then the guild owner.
 #[must_use]
-pub fn ranks_above(state: &GuildState, actor: Option<Id>, member: Id) -> bool {
-    actor.is_none_or(|actor| state.rank(actor) > state.rank(member))
+pub fn ranks_above(state: &GuildState, requester: Option<Id>, member: Id) -> bool {
+    requester.is_none_or(|requester| state.rank(requester) > state.rank(member))
 }
 
-/// An event, its payload written once for everyone.
+/// Builds an event, serializing its payload once for all recipients.
 #[must_use]
-pub fn event(t: Kind, to: Audience, author: Option<Id>, d: &impl Serialize) -> Event {
+pub fn event(t: EventKind, to: Audience, author: Option<Id>, d: &impl Serialize) -> Event {
     Event { t, to, author, mentions: Vec::new(), d: raw(d) }
 }
 
-/// JSON as it goes out.
+/// Serializes a value to raw JSON.
 #[must_use]
 pub fn raw(value: &impl Serialize) -> Box<RawValue> {
-    // Our own types: strings, numbers, and maps with string keys. Nothing in them cannot be written.
+    // Cannot fail: our types hold only strings, numbers and maps with string keys.
     serde_json::value::to_raw_value(value).unwrap_or_else(|_| RawValue::NULL.to_owned())
 }
 
-/// A value with more fields.
+/// Serializes `value` and adds the fields of `extra`.
 #[must_use]
-pub fn extended(value: &impl Serialize, more: Value) -> Value {
-    let mut whole = serde_json::to_value(value).unwrap_or_default();
-    if let (Value::Object(whole), Value::Object(more)) = (&mut whole, more) {
-        whole.extend(more);
+pub fn extended(value: &impl Serialize, extra: Value) -> Value {
+    let mut object = serde_json::to_value(value).unwrap_or_default();
+    if let (Value::Object(object), Value::Object(extra)) = (&mut object, extra) {
+        object.extend(extra);
     }
-    whole
+    object
 }
 
-/// A limit was met.
+/// The error for a resource limit.
 #[must_use]
-pub fn too_many(what: &str, max: usize) -> Refusal {
-    Refusal::TooMany { what: what.to_owned(), max: max as u64 }
+pub fn too_many(resource: &str, max: usize) -> ApiError {
+    ApiError::TooMany { what: resource.to_owned(), max: max as u64 }
 }

@@ -1,93 +1,93 @@
-//! Reactions. Only Unicode emoji: guilds have none of their own.
+//! Adding and removing reactions. Unicode emoji only: there are no custom emoji.
 
 use serde_json::{Value, json};
 
-use super::messages::Room;
-use super::{Context, Plan, Row, event};
-use crate::event::Kind;
+use super::messages::ChannelRef;
+use super::{Context, Plan, RowChange, event};
+use crate::error::ApiError;
+use crate::event::EventKind;
 use crate::id::Id;
 use crate::model::{Emoji, Message};
 use crate::permissions::Permissions;
-use crate::refusal::Refusal;
 
-fn reaction_json(room: Room<'_>, message: Id, emoji: Option<&str>) -> Value {
-    let mut d = json!({ "channel_id": room.channel(), "message_id": message });
+fn reaction_json(channel_ref: ChannelRef<'_>, message: Id, emoji: Option<&str>) -> Value {
+    let mut d = json!({ "channel_id": channel_ref.channel(), "message_id": message });
     if let (Some(name), Value::Object(fields)) = (emoji, &mut d) {
         fields.insert("emoji".to_owned(), json!(Emoji { id: None, name: name.to_owned() }));
     }
-    room.placed(d, None)
+    channel_ref.with_guild_fields(d, None)
 }
 
-/// Adds one's own reaction. `found` is as the one who asks sees it.
+/// Adds the caller's reaction. `found` must be read from the caller's point of view.
 ///
 /// # Errors
-/// Not seen, not allowed, not there, no emoji, or too many different ones.
+/// A hidden channel, a missing permission, an unknown message or emoji, or too many distinct emoji.
 pub fn add(
-    room: Room<'_>,
+    channel_ref: ChannelRef<'_>,
     cx: &mut Context<'_>,
     found: Option<&Message>,
     emoji: String,
-) -> Result<Plan, Refusal> {
+) -> Result<Plan, ApiError> {
     let user = cx.user()?;
-    let (channel, rights) = room.need(cx.caller(), Permissions::READ_HISTORY)?;
-    room.forbid_timed_out(cx)?;
-    let message = found.ok_or(Refusal::UnknownMessage)?;
-    if !Emoji::is_one(&emoji) {
-        return Err(Refusal::UnknownEmoji);
+    let (channel, permissions) = channel_ref.require(cx.caller(), Permissions::READ_HISTORY)?;
+    channel_ref.forbid_timed_out(cx)?;
+    let message = found.ok_or(ApiError::UnknownMessage)?;
+    if !Emoji::is_valid(&emoji) {
+        return Err(ApiError::UnknownEmoji);
     }
     match message.reactions.iter().find(|r| r.emoji.name == emoji) {
-        Some(there) if there.me => return Ok(Plan::nothing(&())),
+        Some(existing) if existing.me => return Ok(Plan::no_op(&())),
         Some(_) => {}
-        None if !rights.has(Permissions::ADD_REACTIONS) => return Err(Refusal::MissingPermissions),
-        None if message.reactions.len() >= cx.limits.emoji_max => return Err(Refusal::TooManyReactions),
+        None if !permissions.has(Permissions::ADD_REACTIONS) => return Err(ApiError::MissingPermissions),
+        None if message.reactions.len() >= cx.limits.emoji_max => return Err(ApiError::TooManyReactions),
         None => {}
     }
-    let mut d = reaction_json(room, message.id, Some(&emoji));
+    let mut d = reaction_json(channel_ref, message.id, Some(&emoji));
     if let Value::Object(fields) = &mut d {
         fields.insert("user_id".to_owned(), json!(user));
         fields.insert("message_author_id".to_owned(), json!(message.author.id));
         fields.insert("burst".to_owned(), json!(false));
         fields.insert("type".to_owned(), json!(0));
-        if let Room::Guild(state, _) = room {
+        if let ChannelRef::Guild(state, _) = channel_ref {
             fields.insert("member".to_owned(), json!(state.members.get(&user)));
         }
     }
-    let told = event(Kind::ReactionAdd, room.audience(), Some(user), &d);
-    let row = Row::Reaction(channel.id, message.id, emoji, user, cx.now);
-    Ok(Plan::new(vec![row], vec![told], &()))
+    let dispatch = event(EventKind::ReactionAdd, channel_ref.audience(), Some(user), &d);
+    let row = RowChange::Reaction(channel.id, message.id, emoji, user, cx.now);
+    Ok(Plan::new(vec![row], vec![dispatch], &()))
 }
 
-/// Takes reactions away. `found` is as the one sees it whose reaction goes.
+/// Removes reactions. `found` must be read from the point of view of the user whose reaction is removed.
 ///
 /// # Errors
-/// Not seen, not allowed, not there.
+/// A hidden channel, a missing permission, or an unknown message.
 pub fn remove(
-    room: Room<'_>,
+    channel_ref: ChannelRef<'_>,
     cx: &mut Context<'_>,
     found: Option<&Message>,
     emoji: Option<String>,
     user: Option<Id>,
-) -> Result<Plan, Refusal> {
-    let (channel, rights) = room.need(cx.caller(), Permissions::READ_HISTORY)?;
-    let is_own = cx.actor.is_none() || emoji.is_some() && user.is_some() && user == cx.actor;
-    if !is_own && !rights.has(Permissions::MANAGE_MESSAGES) {
-        return Err(Refusal::MissingPermissions);
+) -> Result<Plan, ApiError> {
+    let (channel, permissions) = channel_ref.require(cx.caller(), Permissions::READ_HISTORY)?;
+    let is_own = cx.requester.is_none() || emoji.is_some() && user.is_some() && user == cx.requester;
+    if !is_own && !permissions.has(Permissions::MANAGE_MESSAGES) {
+        return Err(ApiError::MissingPermissions);
     }
-    let message = found.ok_or(Refusal::UnknownMessage)?;
-    let is_there = match &emoji {
+    let message = found.ok_or(ApiError::UnknownMessage)?;
+    let exists = match &emoji {
         Some(emoji) => {
-            let there = message.reactions.iter().find(|r| r.emoji.name == *emoji);
-            there.is_some_and(|r| user.is_none() || r.me)
+            let existing = message.reactions.iter().find(|r| r.emoji.name == *emoji);
+            existing.is_some_and(|r| user.is_none() || r.me)
         }
         None => !message.reactions.is_empty(),
     };
-    if !is_there {
+    if !exists {
         return match emoji {
-            Some(emoji) if !Emoji::is_one(&emoji) => Err(Refusal::UnknownEmoji),
-            _ => Ok(Plan::nothing(&())),
+            Some(emoji) if !Emoji::is_valid(&emoji) => Err(ApiError::UnknownEmoji),
+            _ => Ok(Plan::no_op(&())),
         };
     }
-    let mut d = reaction_json(room, message.id, emoji.as_deref());
+    let mut d = reaction_json(channel_ref, message.id, emoji.as_deref());
     let t = match (&emoji, user) {
         (Some(_), Some(user)) => {
             if let Value::Object(fields) = &mut d {
@@ -95,13 +95,13 @@ pub fn remove(
                 fields.insert("burst".to_owned(), json!(false));
                 fields.insert("type".to_owned(), json!(0));
             }
-            Kind::ReactionRemove
+            EventKind::ReactionRemove
         }
-        (Some(_), None) => Kind::ReactionRemoveEmoji,
-        (None, _) => Kind::ReactionRemoveAll,
+        (Some(_), None) => EventKind::ReactionRemoveEmoji,
+        (None, _) => EventKind::ReactionRemoveAll,
     };
-    let told = event(t, room.audience(), user.or(cx.actor), &d);
-    let whose = user.filter(|_| emoji.is_some());
-    let row = Row::ReactionGone(channel.id, message.id, emoji, whose);
-    Ok(Plan::new(vec![row], vec![told], &()))
+    let dispatch = event(t, channel_ref.audience(), user.or(cx.requester), &d);
+    let reactor = user.filter(|_| emoji.is_some());
+    let row = RowChange::ReactionRemoved(channel.id, message.id, emoji, reactor);
+    Ok(Plan::new(vec![row], vec![dispatch], &()))
 }

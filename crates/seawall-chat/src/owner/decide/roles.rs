@@ -1,26 +1,26 @@
-//! Roles: made, changed and given only by who ranks above them, with no more than it may itself.
+//! Role management. A caller can manage only roles below its highest one, and grant only permissions it has.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use serde_json::json;
 
-use super::{Context, Plan, Row, event, need_in_guild, too_many};
+use super::{Context, Plan, RowChange, event, require_in_guild, too_many};
 use crate::command::RoleFields;
-use crate::event::{Audience, Kind};
+use crate::error::ApiError;
+use crate::event::{Audience, EventKind};
 use crate::form::UNSUPPORTED;
 use crate::id::Id;
 use crate::model::Role;
 use crate::permissions::Permissions;
-use crate::refusal::Refusal;
 use crate::state::{GuildState, role_json, role_rank};
 
-/// A new role, just above `@everyone`.
+/// Creates a role just above `@everyone`.
 ///
 /// # Errors
-/// Not allowed, too many, or more than the one who asks may.
-pub fn create(state: &GuildState, cx: &mut Context<'_>, fields: RoleFields) -> Result<Plan, Refusal> {
-    let rights = need_in_guild(state, cx.caller(), Permissions::MANAGE_ROLES)?;
+/// A missing permission, too many roles, or permissions that the caller lacks.
+pub fn create(state: &GuildState, cx: &mut Context<'_>, fields: RoleFields) -> Result<Plan, ApiError> {
+    let permissions = require_in_guild(state, cx.caller(), Permissions::MANAGE_ROLES)?;
     if state.roles.len() >= cx.limits.roles_max {
         return Err(too_many("guild roles", cx.limits.roles_max));
     }
@@ -32,117 +32,126 @@ pub fn create(state: &GuildState, cx: &mut Context<'_>, fields: RoleFields) -> R
         color: 0,
         hoist: false,
         position: 1,
-        // By default what everyone may, as far as the one who asks may it.
-        permissions: Permissions(everyone.0 & rights.0),
+        // Defaults to the permissions of `@everyone` that the caller also has.
+        permissions: Permissions(everyone.0 & permissions.0),
         mentionable: false,
     };
-    if fields.permissions.is_some_and(|asked| !rights.has(asked)) {
-        return Err(Refusal::MissingPermissions);
+    if fields.permissions.is_some_and(|requested| !permissions.has(requested)) {
+        return Err(ApiError::MissingPermissions);
     }
-    set(&mut role, fields);
+    apply_fields(&mut role, fields);
     check_position(state, cx, &role)?;
     let d = json!({ "guild_id": guild, "role": role_json(&role) });
-    let told = event(Kind::RoleCreate, Audience::Guild(guild), cx.actor, &d);
-    let shown = role_json(&role);
-    Ok(Plan::new(vec![Row::Role(guild, role)], vec![told], &shown))
+    let dispatch = event(EventKind::RoleCreate, Audience::Guild(guild), cx.requester, &d);
+    let payload = role_json(&role);
+    Ok(Plan::new(vec![RowChange::Role(guild, role)], vec![dispatch], &payload))
 }
 
-/// Changes a role. `@everyone` keeps its name and position.
+/// Updates a role. `@everyone` keeps its name and position.
 ///
 /// # Errors
-/// Not allowed, not below the one who asks, or no such role.
-pub fn update(state: &GuildState, cx: &mut Context<'_>, id: Id, fields: RoleFields) -> Result<Plan, Refusal> {
-    let rights = need_in_guild(state, cx.caller(), Permissions::MANAGE_ROLES)?;
-    let found = state.roles.get(&id).ok_or(Refusal::UnknownRole)?;
+/// A missing permission, a role that does not rank below the caller, or an unknown role.
+pub fn update(
+    state: &GuildState,
+    cx: &mut Context<'_>,
+    id: Id,
+    fields: RoleFields,
+) -> Result<Plan, ApiError> {
+    let permissions = require_in_guild(state, cx.caller(), Permissions::MANAGE_ROLES)?;
+    let found = state.roles.get(&id).ok_or(ApiError::UnknownRole)?;
     let guild = state.guild.id;
     let mut role = found.clone();
-    set(&mut role, fields);
+    apply_fields(&mut role, fields);
     check_change(state, cx, found, &role)?;
-    if !rights.has(Permissions(role.permissions.0 ^ found.permissions.0)) {
-        return Err(Refusal::MissingPermissions);
+    if !permissions.has(Permissions(role.permissions.0 ^ found.permissions.0)) {
+        return Err(ApiError::MissingPermissions);
     }
-    let shown = role_json(&role);
+    let payload = role_json(&role);
     if role == *found {
-        return Ok(Plan::nothing(&shown));
+        return Ok(Plan::no_op(&payload));
     }
-    let d = json!({ "guild_id": guild, "role": shown });
-    let told = event(Kind::RoleUpdate, Audience::Guild(guild), cx.actor, &d);
-    Ok(Plan::new(vec![Row::Role(guild, role)], vec![told], &shown))
+    let d = json!({ "guild_id": guild, "role": payload });
+    let dispatch = event(EventKind::RoleUpdate, Audience::Guild(guild), cx.requester, &d);
+    Ok(Plan::new(vec![RowChange::Role(guild, role)], vec![dispatch], &payload))
 }
 
 /// Reorders roles in one commit. An entry that changes nothing may name any role: libraries send the whole list.
 ///
 /// # Errors
 /// A missing permission, an unknown role, or a role that is not below the caller's highest, before or after.
-pub fn arrange(state: &GuildState, cx: &mut Context<'_>, positions: Vec<(Id, i64)>) -> Result<Plan, Refusal> {
-    need_in_guild(state, cx.caller(), Permissions::MANAGE_ROLES)?;
+pub fn arrange(
+    state: &GuildState,
+    cx: &mut Context<'_>,
+    positions: Vec<(Id, i64)>,
+) -> Result<Plan, ApiError> {
+    require_in_guild(state, cx.caller(), Permissions::MANAGE_ROLES)?;
     let guild = state.guild.id;
-    let mut plan = Plan::nothing(&());
+    let mut plan = Plan::no_op(&());
     for (id, position) in BTreeMap::from_iter(positions) {
-        let found = state.roles.get(&id).ok_or(Refusal::UnknownRole)?;
+        let found = state.roles.get(&id).ok_or(ApiError::UnknownRole)?;
         if position == found.position {
             continue;
         }
         let role = Role { position, ..found.clone() };
         check_change(state, cx, found, &role)?;
         let d = json!({ "guild_id": guild, "role": role_json(&role) });
-        plan.events.push(event(Kind::RoleUpdate, Audience::Guild(guild), cx.actor, &d));
-        plan.rows.push(Row::Role(guild, role));
+        plan.events.push(event(EventKind::RoleUpdate, Audience::Guild(guild), cx.requester, &d));
+        plan.rows.push(RowChange::Role(guild, role));
     }
     Ok(plan)
 }
 
 /// The rules of the role hierarchy for a change from `before` to `after`.
-fn check_change(state: &GuildState, cx: &Context<'_>, before: &Role, after: &Role) -> Result<(), Refusal> {
+fn check_change(state: &GuildState, cx: &Context<'_>, before: &Role, after: &Role) -> Result<(), ApiError> {
     let is_moved = after.position != before.position;
     if before.id != state.guild.id {
-        check_below(state, cx.actor, before)?;
+        check_below(state, cx.requester, before)?;
         return if is_moved { check_position(state, cx, after) } else { Ok(()) };
     }
     if is_moved || after.name != before.name {
         let field = if is_moved { "position" } else { "name" };
-        return Err(Refusal::field(field, UNSUPPORTED, "This cannot be changed for @everyone."));
+        return Err(ApiError::field(field, UNSUPPORTED, "This cannot be changed for @everyone."));
     }
     Ok(())
 }
 
-/// Deletes a role. Members and channels that name it forget it when they hear of it.
+/// Deletes a role. Applying the event removes it from members and overwrites.
 ///
 /// # Errors
-/// Not allowed, not below the one who asks, `@everyone`, or no such role.
-pub fn delete(state: &GuildState, cx: &mut Context<'_>, id: Id) -> Result<Plan, Refusal> {
-    need_in_guild(state, cx.caller(), Permissions::MANAGE_ROLES)?;
-    let found = state.roles.get(&id).ok_or(Refusal::UnknownRole)?;
+/// A missing permission, a role that does not rank below the caller, `@everyone`, or an unknown role.
+pub fn delete(state: &GuildState, cx: &mut Context<'_>, id: Id) -> Result<Plan, ApiError> {
+    require_in_guild(state, cx.caller(), Permissions::MANAGE_ROLES)?;
+    let found = state.roles.get(&id).ok_or(ApiError::UnknownRole)?;
     let guild = state.guild.id;
     if id == guild {
-        return Err(Refusal::MissingPermissions);
+        return Err(ApiError::MissingPermissions);
     }
-    check_below(state, cx.actor, found)?;
+    check_below(state, cx.requester, found)?;
     let d = json!({ "guild_id": guild, "role_id": id });
-    let told = event(Kind::RoleDelete, Audience::Guild(guild), cx.actor, &d);
-    Ok(Plan::new(vec![Row::RoleGone(guild, id)], vec![told], &()))
+    let dispatch = event(EventKind::RoleDelete, Audience::Guild(guild), cx.requester, &d);
+    Ok(Plan::new(vec![RowChange::RoleDeleted(guild, id)], vec![dispatch], &()))
 }
 
-/// Only what ranks below one's own highest role is one's to manage.
+/// Checks that a role ranks below the requester's highest role.
 ///
 /// # Errors
 /// It does not.
-pub fn check_below(state: &GuildState, actor: Option<Id>, role: &Role) -> Result<(), Refusal> {
-    let is_below = actor.is_none_or(|actor| role_rank(role) < state.rank(actor));
-    if is_below { Ok(()) } else { Err(Refusal::MissingPermissions) }
+pub fn check_below(state: &GuildState, requester: Option<Id>, role: &Role) -> Result<(), ApiError> {
+    let is_below = requester.is_none_or(|requester| role_rank(role) < state.rank(requester));
+    if is_below { Ok(()) } else { Err(ApiError::MissingPermissions) }
 }
 
-fn check_position(state: &GuildState, cx: &Context<'_>, role: &Role) -> Result<(), Refusal> {
+fn check_position(state: &GuildState, cx: &Context<'_>, role: &Role) -> Result<(), ApiError> {
     if role.position < 1 {
-        return Err(Refusal::field("position", "NUMBER_TYPE_MIN", "Value should be 1 or more."));
+        return Err(ApiError::field("position", "NUMBER_TYPE_MIN", "Value should be 1 or more."));
     }
-    // Compared as the newest of its position: a tie with one's own highest role would be decided by age.
+    // Compares the full rank: at the position of the caller's highest role, the older id wins.
     let rank = (role.position, Reverse(role.id));
-    let is_below = cx.actor.is_none_or(|actor| rank < state.rank(actor));
-    if is_below { Ok(()) } else { Err(Refusal::MissingPermissions) }
+    let is_below = cx.requester.is_none_or(|requester| rank < state.rank(requester));
+    if is_below { Ok(()) } else { Err(ApiError::MissingPermissions) }
 }
 
-fn set(role: &mut Role, fields: RoleFields) {
+fn apply_fields(role: &mut Role, fields: RoleFields) {
     role.name = fields.name.unwrap_or_else(|| std::mem::take(&mut role.name));
     role.color = fields.color.unwrap_or(role.color);
     role.hoist = fields.hoist.unwrap_or(role.hoist);

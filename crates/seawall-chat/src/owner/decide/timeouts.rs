@@ -2,12 +2,12 @@
 //!
 //! A timeout is stored apart from the member, so leaving the guild and joining again does not end it.
 
-use super::{Context, need_in_guild, ranks_above};
+use super::{Context, ranks_above, require_in_guild};
 use crate::command::Patch;
+use crate::error::ApiError;
 use crate::id::Id;
 use crate::model::Member;
 use crate::permissions::Permissions;
-use crate::refusal::Refusal;
 use crate::state::GuildState;
 
 /// Sets or removes a member's timeout.
@@ -16,23 +16,24 @@ pub(super) fn set(
     cx: &Context<'_>,
     member: &mut Member,
     until: Patch<String>,
-) -> Result<(), Refusal> {
+) -> Result<(), ApiError> {
     let until = match until {
         Patch::Set(until) => Some(until),
         Patch::Clear if member.communication_disabled_until.is_some() => None,
         Patch::Clear | Patch::Keep => return Ok(()),
     };
-    need_in_guild(state, cx.caller(), Permissions::MODERATE_MEMBERS)?;
+    require_in_guild(state, cx.caller(), Permissions::MODERATE_MEMBERS)?;
     let is_exempt = state.permissions(member.user.id, cx.now).has(Permissions::ADMINISTRATOR);
-    if is_exempt && until.is_some() || !ranks_above(state, cx.actor, member.user.id) {
-        return Err(Refusal::MissingPermissions);
+    if is_exempt && until.is_some() || !ranks_above(state, cx.requester, member.user.id) {
+        return Err(ApiError::MissingPermissions);
     }
     member.communication_disabled_until = until;
     Ok(())
 }
 
-/// Refuses a timed-out member an action that needs no permission of its own: an edit, or joining a reaction.
-pub(super) fn forbid(state: &GuildState, cx: &Context<'_>) -> Result<(), Refusal> {
+/// Rejects a timed-out member's action that needs no permission of its own: editing, or adding to an existing
+/// reaction.
+pub(super) fn forbid(state: &GuildState, cx: &Context<'_>) -> Result<(), ApiError> {
     let is_timed_out = |user: Id| state.is_timed_out(user, cx.now);
-    if cx.actor.is_some_and(is_timed_out) { Err(Refusal::MissingPermissions) } else { Ok(()) }
+    if cx.requester.is_some_and(is_timed_out) { Err(ApiError::MissingPermissions) } else { Ok(()) }
 }

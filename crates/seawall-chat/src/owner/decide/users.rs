@@ -1,21 +1,21 @@
-//! Users and their direct messages.
+//! Users and their DM channels.
 
 use crate::command::Patch;
-use crate::event::{Audience, Event, Kind};
+use crate::error::ApiError;
+use crate::event::{Audience, Event, EventKind};
 use crate::id::Id;
 use crate::model::{Channel, User};
-use crate::refusal::Refusal;
-use crate::state::self_json;
+use crate::state::current_user_json;
 
 use super::event;
 use super::guilds::patch;
 
-/// Only the operator makes users and hands out tokens.
+/// Only the operator may create users and issue tokens.
 ///
 /// # Errors
-/// Somebody else asks.
-pub fn need_operator(actor: Option<Id>) -> Result<(), Refusal> {
-    if actor.is_none() { Ok(()) } else { Err(Refusal::MissingPermissions) }
+/// The requester is a user.
+pub fn require_operator(requester: Option<Id>) -> Result<(), ApiError> {
+    if requester.is_none() { Ok(()) } else { Err(ApiError::MissingPermissions) }
 }
 
 /// A new user.
@@ -33,13 +33,13 @@ pub fn create(id: Id, username: String, global_name: Option<String>, bot: bool) 
     }
 }
 
-/// The name is somebody else's.
+/// The error for a username that is already taken.
 #[must_use]
-pub fn taken() -> Refusal {
-    Refusal::field("username", "USERNAME_ALREADY_TAKEN", "This username is already taken.")
+pub fn username_taken() -> ApiError {
+    ApiError::field("username", "USERNAME_ALREADY_TAKEN", "This username is already taken.")
 }
 
-/// A user with another profile.
+/// Applies profile changes to a user.
 #[must_use]
 pub fn update(before: &User, username: Option<String>, global_name: Patch<String>) -> User {
     let mut user = before.clone();
@@ -48,40 +48,41 @@ pub fn update(before: &User, username: Option<String>, global_name: Patch<String
     user
 }
 
-/// The event of a changed profile, for the user itself.
+/// The USER_UPDATE event, sent to that user only.
 #[must_use]
-pub fn updated(user: &User) -> Event {
-    event(Kind::UserUpdate, Audience::Users(vec![user.id]), Some(user.id), &self_json(user))
+pub fn update_event(user: &User) -> Event {
+    event(EventKind::UserUpdate, Audience::Users(vec![user.id]), Some(user.id), &current_user_json(user))
 }
 
-/// Whether two may talk alone.
+/// Checks that two users may open a DM.
 ///
 /// # Errors
-/// They are one, or both are programs.
-pub fn check_pair(actor: &User, other: &User) -> Result<(), Refusal> {
-    let is_refused = actor.id == other.id || actor.bot && other.bot;
-    if is_refused { Err(Refusal::CannotMessageUser) } else { Ok(()) }
+/// They are the same user, or both are bots.
+pub fn check_can_dm(requester: &User, other: &User) -> Result<(), ApiError> {
+    let is_rejected = requester.id == other.id || requester.bot && other.bot;
+    if is_rejected { Err(ApiError::CannotMessageUser) } else { Ok(()) }
 }
 
-/// A new direct message of two.
+/// A new DM channel.
 #[must_use]
-pub fn direct(id: Id, a: User, b: User) -> Channel {
+pub fn new_direct(id: Id, a: User, b: User) -> Channel {
     Channel { recipients: vec![a, b], ..Channel::new(id, Channel::DM, None) }
 }
 
-/// A direct message as one of the two sees it: without itself.
+/// A DM from one user's point of view: without that user among the recipients.
 #[must_use]
-pub fn seen_by(channel: &Channel, user: Id) -> Channel {
-    let mut seen = channel.clone();
-    seen.recipients.retain(|r| r.id != user);
-    seen
+pub fn direct_for(channel: &Channel, user: Id) -> Channel {
+    let mut view = channel.clone();
+    view.recipients.retain(|r| r.id != user);
+    view
 }
 
 /// The events of a new direct message, one for each recipient that is not a bot. Discord sends bots CHANNEL_CREATE
 /// for guild channels only, and libraries rely on that.
 #[must_use]
-pub fn opened(channel: &Channel) -> Vec<Event> {
-    let of =
-        |user: Id| event(Kind::ChannelCreate, Audience::Users(vec![user]), None, &seen_by(channel, user));
-    channel.recipients.iter().filter(|r| !r.bot).map(|r| of(r.id)).collect()
+pub fn direct_created_events(channel: &Channel) -> Vec<Event> {
+    let event_for = |user: Id| {
+        event(EventKind::ChannelCreate, Audience::Users(vec![user]), None, &direct_for(channel, user))
+    };
+    channel.recipients.iter().filter(|r| !r.bot).map(|r| event_for(r.id)).collect()
 }

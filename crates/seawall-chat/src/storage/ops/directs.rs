@@ -1,14 +1,14 @@
-//! Direct messages, and where channels live.
+//! Statements for DMs and channel locations.
 
 use seawall_store::{Op, Sql};
 
 use crate::id::Id;
 use crate::model::User;
-use crate::storage::rows::{any, one, to_json};
-use crate::storage::{Home, hk_channel, hk_direct, hk_user};
+use crate::storage::rows::{expect_any, expect_one, to_json};
+use crate::storage::{ChannelLocation, hk_channel, hk_direct, hk_user};
 
-const HOME: Sql = Sql {
-    name: "note where a channel lives",
+const LOCATION: Sql = Sql {
+    name: "put a channel's location",
     text: "INSERT INTO chat_homes (hk, channel_id, guild_id) VALUES ($1, $2, $3)
            ON CONFLICT (hk, channel_id) DO NOTHING",
 };
@@ -29,28 +29,28 @@ const PUT: Sql = Sql {
            ON CONFLICT (hk, channel_id) DO UPDATE SET recipients = $3",
 };
 
-/// Where a channel lives. Written before the channel, on the channel's own key.
+/// Records a channel's location; written before the channel. Shard key: the channel.
 #[must_use]
-pub fn home_put(channel: Id, home: Home) -> Op {
-    any(&HOME, vec![hk_channel(channel).into(), channel.into(), home.guild().into()])
+pub fn location_put(channel: Id, location: ChannelLocation) -> Op {
+    expect_any(&LOCATION, vec![hk_channel(channel).into(), channel.into(), location.guild().into()])
 }
 
-/// The channel of two users, as `user` finds it; `open` shows it to that user (and never hides it). Returns the
-/// channel that counts: that of the first claim. To be asked first of the older user (the smaller id), whose row
-/// decides, then with what that gave of the younger. On `user`'s key.
+/// Claims `channel` as `user`'s DM with `other`, and returns the channel of the first claim. `open` opens the
+/// DM for `user`; false never closes it. Run it first for the older user (the smaller id), whose row is
+/// authoritative, then with its result for the younger. Shard key: `user`.
 #[must_use]
 pub fn direct_claim(user: Id, other: Id, channel: Id, open: bool) -> Op {
-    one(&CLAIM, vec![hk_user(user).into(), user.into(), other.into(), channel.into(), open.into()])
+    expect_one(&CLAIM, vec![hk_user(user).into(), user.into(), other.into(), channel.into(), open.into()])
 }
 
-/// Shows a direct message to `user` no longer. On the user's key.
+/// Closes a DM for `user`. Shard key: `user`.
 #[must_use]
 pub fn direct_close(user: Id, other: Id) -> Op {
-    any(&CLOSE, vec![hk_user(user).into(), user.into(), other.into(), false.into()])
+    expect_any(&CLOSE, vec![hk_user(user).into(), user.into(), other.into(), false.into()])
 }
 
-/// A direct message and everyone in it, or their changed profiles. On the direct message's key.
+/// Inserts a DM or updates its recipients' profiles. Shard key: the DM.
 #[must_use]
 pub fn direct_put(channel: Id, recipients: &[User]) -> Op {
-    one(&PUT, vec![hk_direct(channel).into(), channel.into(), to_json(recipients)])
+    expect_one(&PUT, vec![hk_direct(channel).into(), channel.into(), to_json(recipients)])
 }

@@ -1,11 +1,11 @@
-//! Guilds and what lives in them. All on the guild's key.
+//! Statements for guilds and their roles, channels, members and bans. Shard key: the guild.
 
 use seawall_store::{Op, Sql, Value};
 
 use crate::id::Id;
 use crate::model::{Ban, Channel, Guild, Member, Role};
 use crate::storage::hk_guild;
-use crate::storage::rows::{any, one, to_json};
+use crate::storage::rows::{expect_any, expect_one, to_json};
 
 const INSERT: Sql = Sql {
     name: "insert a guild",
@@ -85,16 +85,16 @@ const BAN_DELETE: Sql = Sql {
     text: "DELETE FROM chat_bans WHERE hk = $1 AND guild_id = $2 AND user_id = $3",
 };
 
-/// A new guild, without what lives in it. Returns its id.
+/// Inserts a guild's settings. Returns its id.
 #[must_use]
 pub fn guild_insert(guild: &Guild) -> Op {
-    one(&INSERT, settings(guild))
+    expect_one(&INSERT, settings(guild))
 }
 
-/// A guild's changed settings.
+/// Updates a guild's settings.
 #[must_use]
 pub fn guild_update(guild: &Guild) -> Op {
-    one(&UPDATE, settings(guild))
+    expect_one(&UPDATE, settings(guild))
 }
 
 fn settings(guild: &Guild) -> Vec<Value> {
@@ -109,20 +109,20 @@ fn settings(guild: &Guild) -> Vec<Value> {
     ]
 }
 
-/// Deletes a guild and all that lives in it but its messages, which nobody can reach then and which
-/// [`Storage::sweep_channel`](crate::storage::Storage::sweep_channel) takes away.
+/// Deletes a guild and everything in it except its messages, which become unreachable and are deleted by
+/// [`Storage::sweep_channel`](crate::storage::Storage::sweep_channel).
 #[must_use]
 pub fn guild_delete(guild: Id) -> Vec<Op> {
-    let of = || vec![hk_guild(guild).into(), guild.into()];
+    let args = || vec![hk_guild(guild).into(), guild.into()];
     let all =
         [&DELETE_ROLES, &DELETE_CHANNELS, &DELETE_MEMBERS, &DELETE_BANS, &DELETE_INVITES, &DELETE_TIMEOUTS];
-    std::iter::once(one(&DELETE, of())).chain(all.map(|sql| any(sql, of()))).collect()
+    std::iter::once(expect_one(&DELETE, args())).chain(all.map(|sql| expect_any(sql, args()))).collect()
 }
 
-/// A role, new or changed. Returns its id.
+/// Upserts a role. Returns its id.
 #[must_use]
 pub fn role_put(guild: Id, role: &Role) -> Op {
-    let mut args = within(guild, role.id);
+    let mut args = key_args(guild, role.id);
     args.extend([
         role.name.as_str().into(),
         i64::from(role.color).into(),
@@ -131,20 +131,20 @@ pub fn role_put(guild: Id, role: &Role) -> Op {
         role.permissions.0.cast_signed().into(),
         role.mentionable.into(),
     ]);
-    one(&ROLE_PUT, args)
+    expect_one(&ROLE_PUT, args)
 }
 
-/// Deletes a role. Members and overwrites that name it may stay as they are: what names a role that is gone is left
-/// out when the guild is read.
+/// Deletes a role. References from members and overwrites remain and are filtered out when the guild is
+/// loaded.
 #[must_use]
 pub fn role_delete(guild: Id, role: Id) -> Op {
-    one(&ROLE_DELETE, within(guild, role))
+    expect_one(&ROLE_DELETE, key_args(guild, role))
 }
 
-/// A channel, new or changed. Returns its id. Where it lives is written before.
+/// Upserts a channel, whose location must already be written. Returns its id.
 #[must_use]
 pub fn channel_put(guild: Id, channel: &Channel) -> Op {
-    let mut args = within(guild, channel.id);
+    let mut args = key_args(guild, channel.id);
     args.extend([
         i64::from(channel.kind).into(),
         channel.name.clone().into(),
@@ -155,19 +155,19 @@ pub fn channel_put(guild: Id, channel: &Channel) -> Op {
         i64::from(channel.rate_limit_per_user).into(),
         to_json(&channel.permission_overwrites),
     ]);
-    one(&CHANNEL_PUT, args)
+    expect_one(&CHANNEL_PUT, args)
 }
 
-/// Deletes a channel; its messages as for [`guild_delete`].
+/// Deletes a channel. Its messages are swept as for [`guild_delete`].
 #[must_use]
 pub fn channel_delete(guild: Id, channel: Id) -> Op {
-    one(&CHANNEL_DELETE, within(guild, channel))
+    expect_one(&CHANNEL_DELETE, key_args(guild, channel))
 }
 
-/// A member, new or changed, with a copy of its profile.
+/// Upserts a member, with a copy of its profile.
 #[must_use]
 pub fn member_put(guild: Id, member: &Member) -> Op {
-    let mut args = within(guild, member.user.id);
+    let mut args = key_args(guild, member.user.id);
     args.extend([
         to_json(&member.user),
         member.nick.clone().into(),
@@ -175,38 +175,38 @@ pub fn member_put(guild: Id, member: &Member) -> Op {
         member.joined_at.as_str().into(),
         member.flags.cast_signed().into(),
     ]);
-    one(&MEMBER_PUT, args)
+    expect_one(&MEMBER_PUT, args)
 }
 
-/// A member leaves.
+/// Removes a member.
 #[must_use]
 pub fn member_delete(guild: Id, user: Id) -> Op {
-    one(&MEMBER_DELETE, within(guild, user))
+    expect_one(&MEMBER_DELETE, key_args(guild, user))
 }
 
 /// Sets the end of a user's timeout, or removes the timeout.
 #[must_use]
 pub fn timeout_set(guild: Id, user: Id, until: Option<&str>) -> Op {
-    let mut args = within(guild, user);
-    let Some(until) = until else { return any(&TIMEOUT_DELETE, args) };
+    let mut args = key_args(guild, user);
+    let Some(until) = until else { return expect_any(&TIMEOUT_DELETE, args) };
     args.push(until.into());
-    one(&TIMEOUT_PUT, args)
+    expect_one(&TIMEOUT_PUT, args)
 }
 
-/// A ban, with a copy of the profile.
+/// Upserts a ban, with a copy of the user's profile.
 #[must_use]
 pub fn ban_put(guild: Id, ban: &Ban) -> Op {
-    let mut args = within(guild, ban.user.id);
+    let mut args = key_args(guild, ban.user.id);
     args.extend([to_json(&ban.user), ban.reason.clone().into()]);
-    one(&BAN_PUT, args)
+    expect_one(&BAN_PUT, args)
 }
 
-/// Takes a ban back; a conflict where there is none.
+/// Removes a ban; conflicts if there is none.
 #[must_use]
 pub fn ban_delete(guild: Id, user: Id) -> Op {
-    one(&BAN_DELETE, within(guild, user))
+    expect_one(&BAN_DELETE, key_args(guild, user))
 }
 
-fn within(guild: Id, id: Id) -> Vec<Value> {
+fn key_args(guild: Id, id: Id) -> Vec<Value> {
     vec![hk_guild(guild).into(), guild.into(), id.into()]
 }

@@ -1,4 +1,4 @@
-//! Invites and the hint that finds them by code.
+//! Statements for invites and their lookup rows.
 
 use std::time::Duration;
 
@@ -7,17 +7,17 @@ use seawall_store::{Op, Sql};
 
 use crate::id::Id;
 use crate::model::Invite;
-use crate::storage::rows::{any, one, to_json};
+use crate::storage::rows::{expect_any, expect_one, to_json};
 use crate::storage::{hk_guild, hk_invite};
 
-const HINT_PUT: Sql = Sql {
-    name: "note where an invite leads",
+const LOOKUP_PUT: Sql = Sql {
+    name: "put an invite's lookup row",
     text: "INSERT INTO chat_invite_codes (hk, code, guild_id) VALUES ($1, $2, $3)
            ON CONFLICT (hk, code) DO UPDATE SET guild_id = $3 WHERE chat_invite_codes.guild_id = $3
            RETURNING guild_id",
 };
-const HINT_DELETE: Sql = Sql {
-    name: "forget where an invite leads",
+const LOOKUP_DELETE: Sql = Sql {
+    name: "delete an invite's lookup row",
     text: "DELETE FROM chat_invite_codes WHERE hk = $1 AND code = $2",
 };
 const PUT: Sql = Sql {
@@ -38,26 +38,26 @@ const DELETE: Sql = Sql {
     text: "DELETE FROM chat_invites WHERE hk = $1 AND guild_id = $2 AND code = $3",
 };
 
-const CLEAR: Sql = Sql {
-    name: "clear invites that are over",
+const DELETE_EXPIRED: Sql = Sql {
+    name: "delete expired invites",
     text: "DELETE FROM chat_invites WHERE hk = $1 AND guild_id = $2
                AND (expires_at <= $3 OR (max_uses > 0 AND uses >= max_uses))
            RETURNING code",
 };
 
-/// Where a code leads; a conflict where it leads to another guild. Written before the invite, on the code's key.
+/// Maps a code to its guild; conflicts if it maps to another. Written before the invite. Shard key: the code.
 #[must_use]
-pub fn invite_hint_put(code: &str, guild: Id) -> Op {
-    one(&HINT_PUT, vec![hk_invite(code).into(), code.into(), guild.into()])
+pub fn invite_lookup_put(code: &str, guild: Id) -> Op {
+    expect_one(&LOOKUP_PUT, vec![hk_invite(code).into(), code.into(), guild.into()])
 }
 
-/// The code leads nowhere. On the code's key, after the invite.
+/// Deletes a code's lookup row, after the invite. Shard key: the code.
 #[must_use]
-pub fn invite_hint_delete(code: &str) -> Op {
-    any(&HINT_DELETE, vec![hk_invite(code).into(), code.into()])
+pub fn invite_lookup_delete(code: &str) -> Op {
+    expect_any(&LOOKUP_DELETE, vec![hk_invite(code).into(), code.into()])
 }
 
-/// A new invite, made now. On the guild's key.
+/// Inserts an invite created at `now`. Shard key: the guild.
 #[must_use]
 pub fn invite_put(invite: &Invite, now: Wall) -> Op {
     let age = Duration::from_secs(u64::from(invite.max_age));
@@ -75,25 +75,25 @@ pub fn invite_put(invite: &Invite, now: Wall) -> Op {
         i64::from(invite.uses).into(),
         invite.temporary.into(),
     ];
-    one(&PUT, args)
+    expect_one(&PUT, args)
 }
 
-/// Uses an invite up by one; a conflict where its time or its uses are over. On the guild's key, in one batch with
-/// the new member.
+/// Counts one use; conflicts if the invite has expired or is used up. Batched with the new member. Shard key:
+/// the guild.
 #[must_use]
 pub fn invite_use(guild: Id, code: &str, now: Wall) -> Op {
-    one(&USE, vec![hk_guild(guild).into(), guild.into(), code.into(), now.0.into()])
+    expect_one(&USE, vec![hk_guild(guild).into(), guild.into(), code.into(), now.0.into()])
 }
 
-/// Takes an invite back; a conflict where there is none. On the guild's key.
+/// Deletes an invite; conflicts if there is none. Shard key: the guild.
 #[must_use]
 pub fn invite_delete(guild: Id, code: &str) -> Op {
-    one(&DELETE, vec![hk_guild(guild).into(), guild.into(), code.into()])
+    expect_one(&DELETE, vec![hk_guild(guild).into(), guild.into(), code.into()])
 }
 
-/// Takes the invites of a guild away that are over, and returns their codes, so that their hints can go too. On the
-/// guild's key; in the batch of each new invite, so that they do not pile up.
+/// Deletes a guild's expired and used-up invites, and returns their codes so that their lookup rows can be
+/// deleted too. Meant for the batch of each new invite, so that they do not accumulate. Shard key: the guild.
 #[must_use]
-pub fn invites_clear(guild: Id, now: Wall) -> Op {
-    any(&CLEAR, vec![hk_guild(guild).into(), guild.into(), now.0.into()])
+pub fn invites_delete_expired(guild: Id, now: Wall) -> Op {
+    expect_any(&DELETE_EXPIRED, vec![hk_guild(guild).into(), guild.into(), now.0.into()])
 }

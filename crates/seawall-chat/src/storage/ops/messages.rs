@@ -1,12 +1,12 @@
-//! Messages and reactions. All on the key of the channel's home.
+//! Statements for messages and reactions. Shard key: the channel's guild, or the DM.
 
 use seawall_policy::Wall;
 use seawall_store::{Op, Sql, Value};
 
 use crate::id::Id;
 use crate::model::Message;
-use crate::storage::Home;
-use crate::storage::rows::{any, one, to_json, to_list};
+use crate::storage::ChannelLocation;
+use crate::storage::rows::{expect_any, expect_one, to_json, to_list};
 
 const INSERT: Sql = Sql {
     name: "insert a message",
@@ -47,11 +47,12 @@ const UNREACT_ALL: Sql = Sql {
     text: "DELETE FROM chat_reactions WHERE hk = $1 AND channel_id = $2 AND message_id = $3",
 };
 
-/// A new message, with a copy of its author. Returns its id. What it answers is in the same channel.
+/// Inserts a message, with a copy of its author, and returns its id. A referenced message must be in the same
+/// channel.
 #[must_use]
-pub fn message_insert(home: Home, message: &Message) -> Op {
+pub fn message_insert(location: ChannelLocation, message: &Message) -> Op {
     let reply_to = message.message_reference.as_ref().and_then(|r| r.message_id);
-    let mut args = said(home, message.channel_id, message.id);
+    let mut args = key_args(location, message.channel_id, message.id);
     args.extend([
         message.author.id.into(),
         to_json(&message.author),
@@ -67,13 +68,13 @@ pub fn message_insert(home: Home, message: &Message) -> Op {
         to_list(&message.embeds),
         to_list(&message.components),
     ]);
-    one(&INSERT, args)
+    expect_one(&INSERT, args)
 }
 
-/// A changed message; a conflict where it is gone.
+/// Updates a message; conflicts if it does not exist.
 #[must_use]
-pub fn message_update(home: Home, message: &Message) -> Op {
-    let mut args = said(home, message.channel_id, message.id);
+pub fn message_update(location: ChannelLocation, message: &Message) -> Op {
+    let mut args = key_args(location, message.channel_id, message.id);
     args.extend([
         message.content.as_str().into(),
         message.edited_timestamp.clone().into(),
@@ -84,54 +85,64 @@ pub fn message_update(home: Home, message: &Message) -> Op {
         to_list(&message.embeds),
         to_list(&message.components),
     ]);
-    one(&UPDATE, args)
+    expect_one(&UPDATE, args)
 }
 
-/// Deletes a message and its reactions: two statements, the first a conflict where it is gone. Several messages are
-/// deleted by putting theirs one after the other.
+/// Deletes a message and its reactions; the first statement conflicts if it does not exist. For a bulk
+/// delete, concatenate the statements.
 #[must_use]
-pub fn message_delete(home: Home, channel: Id, message: Id) -> [Op; 2] {
-    [one(&DELETE, said(home, channel, message)), reactions_remove_all(home, channel, message)]
+pub fn message_delete(location: ChannelLocation, channel: Id, message: Id) -> [Op; 2] {
+    [
+        expect_one(&DELETE, key_args(location, channel, message)),
+        reactions_remove_all(location, channel, message),
+    ]
 }
 
-/// Pins a message (at this moment) or unpins it; a conflict where it is gone.
+/// Pins or unpins a message; conflicts if it does not exist.
 #[must_use]
-pub fn message_pin(home: Home, channel: Id, message: Id, pinned_at: Option<Wall>) -> Op {
-    let mut args = said(home, channel, message);
+pub fn message_pin(location: ChannelLocation, channel: Id, message: Id, pinned_at: Option<Wall>) -> Op {
+    let mut args = key_args(location, channel, message);
     args.push(pinned_at.map(|at| at.0).into());
-    one(&PIN, args)
+    expect_one(&PIN, args)
 }
 
-/// A reaction; a conflict where the user has reacted so before. That the message exists is for the caller to know.
+/// Adds a reaction; conflicts on a duplicate. The caller must check that the message exists.
 #[must_use]
-pub fn reaction_add(home: Home, channel: Id, message: Id, emoji: &str, user: Id, now: Wall) -> Op {
-    let mut args = said(home, channel, message);
+pub fn reaction_add(
+    location: ChannelLocation,
+    channel: Id,
+    message: Id,
+    emoji: &str,
+    user: Id,
+    now: Wall,
+) -> Op {
+    let mut args = key_args(location, channel, message);
     args.extend([emoji.into(), user.into(), now.0.into()]);
-    one(&REACT, args)
+    expect_one(&REACT, args)
 }
 
-/// Takes one user's reaction away; a conflict where there is none.
+/// Removes one user's reaction; conflicts if there is none.
 #[must_use]
-pub fn reaction_remove(home: Home, channel: Id, message: Id, emoji: &str, user: Id) -> Op {
-    let mut args = said(home, channel, message);
+pub fn reaction_remove(location: ChannelLocation, channel: Id, message: Id, emoji: &str, user: Id) -> Op {
+    let mut args = key_args(location, channel, message);
     args.extend([emoji.into(), user.into()]);
-    one(&UNREACT, args)
+    expect_one(&UNREACT, args)
 }
 
-/// Takes all reactions with one emoji away.
+/// Removes all reactions with one emoji.
 #[must_use]
-pub fn reactions_remove_emoji(home: Home, channel: Id, message: Id, emoji: &str) -> Op {
-    let mut args = said(home, channel, message);
+pub fn reactions_remove_emoji(location: ChannelLocation, channel: Id, message: Id, emoji: &str) -> Op {
+    let mut args = key_args(location, channel, message);
     args.push(emoji.into());
-    any(&UNREACT_EMOJI, args)
+    expect_any(&UNREACT_EMOJI, args)
 }
 
-/// Takes all reactions of a message away.
+/// Removes all reactions of a message.
 #[must_use]
-pub fn reactions_remove_all(home: Home, channel: Id, message: Id) -> Op {
-    any(&UNREACT_ALL, said(home, channel, message))
+pub fn reactions_remove_all(location: ChannelLocation, channel: Id, message: Id) -> Op {
+    expect_any(&UNREACT_ALL, key_args(location, channel, message))
 }
 
-fn said(home: Home, channel: Id, message: Id) -> Vec<Value> {
-    vec![home.hk(channel).into(), channel.into(), message.into()]
+fn key_args(location: ChannelLocation, channel: Id, message: Id) -> Vec<Value> {
+    vec![location.hk(channel).into(), channel.into(), message.into()]
 }

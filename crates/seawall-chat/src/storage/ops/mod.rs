@@ -1,7 +1,7 @@
-//! Writes as data: each function makes the statement that changes one thing, with what must be true of it.
+//! Writes as data: each function builds the statement for one change, with its expected row count.
 //!
-//! All statements of one batch must live on one shard; the comment of each says on whose hash key. `RETURNING`
-//! gives back the id of what was made, so that a repetition with the same key learns which one it was.
+//! All statements of a batch must be on one shard; each doc comment names the shard key. `RETURNING` yields
+//! the id of a created row, so that a retry with the same idempotency key gets the original id.
 
 mod directs;
 mod guilds;
@@ -9,13 +9,13 @@ mod invites;
 mod messages;
 mod users;
 
-pub use directs::{direct_claim, direct_close, direct_put, home_put};
+pub use directs::{direct_claim, direct_close, direct_put, location_put};
 pub use guilds::{
     ban_delete, ban_put, channel_delete, channel_put, guild_delete, guild_insert, guild_update,
     member_delete, member_put, role_delete, role_put, timeout_set,
 };
 pub use invites::{
-    invite_delete, invite_hint_delete, invite_hint_put, invite_put, invite_use, invites_clear,
+    invite_delete, invite_lookup_delete, invite_lookup_put, invite_put, invite_use, invites_delete_expired,
 };
 pub use messages::{
     message_delete, message_insert, message_pin, message_update, reaction_add, reaction_remove,
@@ -30,10 +30,10 @@ use seawall_store::Rows;
 
 use crate::id::Id;
 
-/// The id that a statement of a batch returned: of what it made, or of what an earlier try with the same key had
-/// made. `None` where that statement returns none.
+/// The id that statement `op` returned, in this attempt or in an earlier one with the same key. `None` if it
+/// returns no id.
 #[must_use]
-pub fn made(rows: &[Rows], op: usize) -> Option<Id> {
+pub fn returned_id(rows: &[Rows], op: usize) -> Option<Id> {
     let id = rows.get(op)?.first()?.int(0).ok()?;
     Some(Id(id.cast_unsigned()))
 }

@@ -1,12 +1,12 @@
-//! Users, names, tokens, and the hint of their guilds.
+//! Statements for users, usernames, tokens and guild lookup rows.
 
 use seawall_policy::Wall;
 use seawall_store::{Op, Sql};
 
 use crate::id::Id;
 use crate::model::User;
-use crate::storage::rows::{any, one};
-use crate::storage::{folded, hk_name, hk_user};
+use crate::storage::rows::{expect_any, expect_one};
+use crate::storage::{fold_case, hk_name, hk_user};
 
 const INSERT: Sql = Sql {
     name: "insert a user",
@@ -38,16 +38,16 @@ const TOKEN: Sql = Sql {
 const REVOKE: Sql =
     Sql { name: "revoke tokens", text: "DELETE FROM chat_tokens WHERE hk = $1 AND user_id = $2" };
 const GUILD_PUT: Sql = Sql {
-    name: "note a guild of a user",
+    name: "put a user's guild lookup row",
     text: "INSERT INTO chat_user_guilds (hk, user_id, guild_id) VALUES ($1, $2, $3)
            ON CONFLICT (hk, user_id, guild_id) DO NOTHING",
 };
 const GUILD_DELETE: Sql = Sql {
-    name: "forget a guild of a user",
+    name: "delete a user's guild lookup row",
     text: "DELETE FROM chat_user_guilds WHERE hk = $1 AND user_id = $2 AND guild_id = $3",
 };
 
-/// A new user. On the user's key, after its name was claimed. Returns its id.
+/// Inserts a user whose name is already claimed, and returns its id. Shard key: the user.
 #[must_use]
 pub fn user_insert(user: &User, now: Wall) -> Op {
     let args = vec![
@@ -60,10 +60,10 @@ pub fn user_insert(user: &User, now: Wall) -> Op {
         user.flags.cast_signed().into(),
         now.0.into(),
     ];
-    one(&INSERT, args)
+    expect_one(&INSERT, args)
 }
 
-/// A changed profile. On the user's key. A new name is claimed before, the old one released after.
+/// Updates a profile. Claim a new name before, and release the old one after. Shard key: the user.
 #[must_use]
 pub fn user_update(user: &User) -> Op {
     let args = vec![
@@ -74,47 +74,50 @@ pub fn user_update(user: &User) -> Op {
         user.avatar.clone().into(),
         user.flags.cast_signed().into(),
     ];
-    one(&UPDATE, args)
+    expect_one(&UPDATE, args)
 }
 
-/// Claims a name; a conflict when another user has it. Claiming it twice is harmless. On the name's key.
+/// Claims a name; conflicts if another user holds it. Idempotent. Shard key: the name.
 #[must_use]
 pub fn name_claim(username: &str, user: Id) -> Op {
-    one(&CLAIM, vec![hk_name(username).into(), folded(username).into(), user.into()])
+    expect_one(&CLAIM, vec![hk_name(username).into(), fold_case(username).into(), user.into()])
 }
 
-/// Takes a name from a user that was never made. On the name's key.
+/// Takes over a name from a user that was never created. Shard key: the name.
 #[must_use]
 pub fn name_take_over(username: &str, from: Id, user: Id) -> Op {
-    one(&TAKE_OVER, vec![hk_name(username).into(), folded(username).into(), from.into(), user.into()])
+    expect_one(
+        &TAKE_OVER,
+        vec![hk_name(username).into(), fold_case(username).into(), from.into(), user.into()],
+    )
 }
 
-/// Gives a name back, if it is this user's. On the name's key.
+/// Releases a name if `user` holds it. Shard key: the name.
 #[must_use]
 pub fn name_release(username: &str, user: Id) -> Op {
-    any(&RELEASE, vec![hk_name(username).into(), folded(username).into(), user.into()])
+    expect_any(&RELEASE, vec![hk_name(username).into(), fold_case(username).into(), user.into()])
 }
 
-/// A token that is good from now on; only its [hash](crate::storage::token_hash). On the user's key.
+/// Adds a valid token, as its [hash](crate::storage::token_hash). Shard key: the user.
 #[must_use]
 pub fn token_put(user: Id, hash: [u8; 32], now: Wall) -> Op {
-    one(&TOKEN, vec![hk_user(user).into(), user.into(), hash.into(), now.0.into()])
+    expect_one(&TOKEN, vec![hk_user(user).into(), user.into(), hash.into(), now.0.into()])
 }
 
-/// No token of a user is good any longer. On the user's key.
+/// Revokes all tokens of a user. Shard key: the user.
 #[must_use]
 pub fn tokens_revoke(user: Id) -> Op {
-    any(&REVOKE, vec![hk_user(user).into(), user.into()])
+    expect_any(&REVOKE, vec![hk_user(user).into(), user.into()])
 }
 
-/// The hint that a user may be in a guild; written before it becomes a member. On the user's key.
+/// Adds a guild lookup row; written before the user becomes a member. Shard key: the user.
 #[must_use]
 pub fn user_guild_put(user: Id, guild: Id) -> Op {
-    any(&GUILD_PUT, vec![hk_user(user).into(), user.into(), guild.into()])
+    expect_any(&GUILD_PUT, vec![hk_user(user).into(), user.into(), guild.into()])
 }
 
-/// Takes that hint away; after it has left. On the user's key.
+/// Deletes that lookup row after the user has left. Shard key: the user.
 #[must_use]
 pub fn user_guild_delete(user: Id, guild: Id) -> Op {
-    any(&GUILD_DELETE, vec![hk_user(user).into(), user.into(), guild.into()])
+    expect_any(&GUILD_DELETE, vec![hk_user(user).into(), user.into(), guild.into()])
 }

@@ -1,17 +1,17 @@
-//! What clients could say to a gateway: payloads with every field as it should be, missing, something else, or there
-//! twice; and good ones with some bytes changed. Each knows what may come of it.
+//! Generators of client payloads: grammar-based ones, whose fields are valid, missing, replaced or
+//! duplicated, and valid ones with mutated bytes. Each carries its allowed outcomes.
 
 use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::sample::{Index, select};
 
-/// A payload longer than this cannot be one (Discord's limit).
+/// Maximum payload size (Discord's limit).
 const PAYLOAD_MAX: usize = 4096;
-/// Close codes for payloads that come of what is in them, and WebSocket's own for text that is none.
+/// The close codes that a payload's content can cause, and WebSocket's code for invalid UTF-8.
 const ALL_CODES: &[u16] = &[1007, 4001, 4002, 4003, 4004, 4005, 4010, 4013, 4014];
 
-/// What each op's `d` is made of, as libraries write it. What is between @ is put in when it is said.
-const SAID: &[(u64, &[(&str, &str)])] = &[
+/// The fields of each opcode's `d`, as libraries send them. `@NAME@` placeholders are filled in at send time.
+const OPCODE_FIELDS: &[(u64, &[(&str, &str)])] = &[
     (1, &[]),
     (
         2,
@@ -62,92 +62,94 @@ const SAID: &[(u64, &[(&str, &str)])] = &[
     (43, &[("guild_id", r#""@GUILD@""#), ("fields", r#"["status"]"#)]),
 ];
 
-/// Opcodes that are numbers, but none a client sends.
-const UNKNOWN: &[&str] = &["0", "5", "7", "9", "10", "11", "12", "99", "4294967298", "18446744073709551615"];
-/// What is no opcode at all.
-const NO_OPS: &[&str] =
+/// Numeric opcodes that clients may not send.
+const UNKNOWN_OPCODES: &[&str] =
+    &["0", "5", "7", "9", "10", "11", "12", "99", "4294967298", "18446744073709551615"];
+/// Values that are not opcodes.
+const INVALID_OPCODES: &[&str] =
     &["\"1\"", "-1", "1.5", "1e0", "null", "[2]", "{}", "true", "18446744073709551616", "1e999"];
 
-/// What is put between the bytes of a good payload.
-const PIECES: &[&[u8]] =
+/// Fragments to insert into a valid payload.
+const FRAGMENTS: &[&[u8]] =
     &[b"null", b"\"", b"{", b"]", b",", b":", b"\\", b"-1", b"1e9", b"\0", b"\xff", b"\xed\xa0\x80"];
 
-/// What may come of a payload: one of these codes, nothing, or a session.
+/// The allowed outcomes of a payload: closing with one of `codes`, no change of state, or a new session.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Fate {
+pub(super) struct Outcomes {
     pub(super) codes: &'static [u16],
-    pub(super) stays: bool,
-    pub(super) enters: bool,
+    pub(super) may_continue: bool,
+    pub(super) may_open_session: bool,
 }
 
-const HEARD: Fate = Fate { codes: &[], stays: true, enters: false };
-const ENTERS: Fate = Fate { codes: &[], stays: false, enters: true };
+const ACCEPTED: Outcomes = Outcomes { codes: &[], may_continue: true, may_open_session: false };
+const OPENS_SESSION: Outcomes = Outcomes { codes: &[], may_continue: false, may_open_session: true };
 
-const fn ends(codes: &'static [u16]) -> Fate {
-    Fate { codes, stays: false, enters: false }
+const fn closes(codes: &'static [u16]) -> Outcomes {
+    Outcomes { codes, may_continue: false, may_open_session: false }
 }
 
-/// Where somebody puts their own words for a field's.
+/// How one field is changed.
 #[derive(Debug, Clone)]
-enum Twist {
+enum FieldEdit {
     Keep,
     Drop,
-    Instead(String),
-    Twice(String),
+    Replace(String),
+    Duplicate(String),
 }
 
-/// What a payload's `d` is.
+/// The shape of a payload's `d`.
 #[derive(Debug, Clone)]
-enum D {
+enum DataShape {
     Fields,
     Missing,
-    Instead(String),
+    Replace(String),
 }
 
-/// A payload, what may come of it before there is a session, and while there is one.
+/// A payload and its allowed outcomes without and with a session.
 #[derive(Debug, Clone)]
-pub(super) struct Said {
+pub(super) struct Payload {
     text: Vec<u8>,
-    before: Fate,
-    within: Fate,
-    /// A heartbeat, which is answered wherever it is said.
-    pub(super) is_beat: bool,
+    without_session: Outcomes,
+    with_session: Outcomes,
+    /// A valid heartbeat, which is acknowledged in either state.
+    pub(super) is_heartbeat: bool,
 }
 
-/// A message on its way: which kind of frames, and how they are cut.
+/// A WebSocket message: its payload, frame type and fragmentation.
 #[derive(Debug, Clone)]
-pub(super) struct Sent {
-    pub(super) said: Said,
+pub(super) struct ClientMessage {
+    pub(super) case: Payload,
     is_binary: bool,
     cuts: Vec<Index>,
     has_pings: bool,
     mask: [u8; 4],
 }
 
-impl Sent {
-    pub(super) fn wants_a_session(&self) -> bool {
-        self.said.text.windows(9).any(|part| part == b"@SESSION@")
+impl ClientMessage {
+    pub(super) fn needs_session(&self) -> bool {
+        self.case.text.windows(9).any(|part| part == b"@SESSION@")
     }
 
-    /// The payload, with what is only known while the server runs.
+    /// The payload with its placeholders filled in.
     pub(super) fn payload(&self, names: &[(&str, &str)]) -> Vec<u8> {
-        match String::from_utf8(self.said.text.clone()) {
-            Ok(text) => names.iter().fold(text, |text, (name, is)| text.replace(name, is)).into_bytes(),
+        match String::from_utf8(self.case.text.clone()) {
+            Ok(text) => names.iter().fold(text, |text, (name, value)| text.replace(name, value)).into_bytes(),
             Err(other) => other.into_bytes(),
         }
     }
 
-    /// What may come of it.
-    pub(super) fn fate(&self, payload: &[u8], is_within: bool) -> Fate {
-        match self.fault(payload) {
-            Some(code) => ends(code),
-            None if is_within => self.said.within,
-            None => self.said.before,
+    /// The allowed outcomes of sending `payload`.
+    pub(super) fn outcomes(&self, payload: &[u8], has_session: bool) -> Outcomes {
+        match self.message_error(payload) {
+            Some(code) => closes(code),
+            None if has_session => self.case.with_session,
+            None => self.case.without_session,
         }
     }
 
-    /// What is wrong with it as a message, whatever it says. Found before what came earlier is obeyed.
-    pub(super) fn fault(&self, payload: &[u8]) -> Option<&'static [u16]> {
+    /// The close codes if the message is invalid regardless of its JSON. The server detects this before
+    /// handling earlier payloads.
+    pub(super) fn message_error(&self, payload: &[u8]) -> Option<&'static [u16]> {
         let is_text = std::str::from_utf8(payload).is_ok();
         match () {
             () if self.is_binary && !is_text => Some(&[4002]),
@@ -158,7 +160,7 @@ impl Sent {
         }
     }
 
-    /// Its frames.
+    /// Appends the message's frames.
     pub(super) fn frames(&self, payload: &[u8], out: &mut Vec<u8>) {
         let mut ends: Vec<usize> = self.cuts.iter().map(|cut| cut.index(payload.len() + 1)).collect();
         ends.sort_unstable();
@@ -175,7 +177,7 @@ impl Sent {
     }
 }
 
-/// A client's frame.
+/// Appends a masked client frame.
 pub(super) fn frame(is_last: bool, opcode: u8, mask: [u8; 4], payload: &[u8], out: &mut Vec<u8>) {
     out.push(u8::from(is_last) << 7 | opcode);
     match u16::try_from(payload.len()).unwrap() {
@@ -189,7 +191,7 @@ pub(super) fn frame(is_last: bool, opcode: u8, mask: [u8; 4], payload: &[u8], ou
     out.extend(payload.iter().zip(mask.iter().cycle()).map(|(byte, mask)| byte ^ mask));
 }
 
-/// JSON of any shape, as text: a tree could not hold all of it.
+/// Arbitrary JSON as text, since a `Value` cannot represent all of it.
 fn json() -> impl Strategy<Value = String> {
     let text = prop_oneof![
         6 => ".{0,12}".prop_map(|text| serde_json::to_string(&text).unwrap()),
@@ -216,7 +218,7 @@ fn json() -> impl Strategy<Value = String> {
         4 => text,
         1 => deep,
     ];
-    // Names repeat: an object may have one twice.
+    // Few names, so that objects get duplicate keys.
     let name = select(&["name", "type", "status", "activities", "state", "url", "id", "0", "é", ""][..]);
     leaf.prop_recursive(3, 12, 4, move |inner| {
         let pair = (name.clone(), inner.clone()).prop_map(|(name, value)| format!(" \"{name}\" :{value}"));
@@ -227,159 +229,173 @@ fn json() -> impl Strategy<Value = String> {
     })
 }
 
-/// A payload of the grammar.
-fn spoken() -> impl Strategy<Value = Said> {
+/// A grammar-based payload.
+fn generated() -> impl Strategy<Value = Payload> {
     let op = prop_oneof![
-        12 => select(SAID).prop_map(|(op, fields)| (op.to_string(), Some(op), fields)),
-        1 => select(UNKNOWN).prop_map(|op| (op.to_owned(), None, SAID[1].1)),
-        1 => select(NO_OPS).prop_map(|op| (op.to_owned(), None, SAID[1].1)),
+        12 => select(OPCODE_FIELDS).prop_map(|(op, fields)| (op.to_string(), Some(op), fields)),
+        1 => select(UNKNOWN_OPCODES).prop_map(|op| (op.to_owned(), None, OPCODE_FIELDS[1].1)),
+        1 => select(INVALID_OPCODES).prop_map(|op| (op.to_owned(), None, OPCODE_FIELDS[1].1)),
     ];
-    let twist = prop_oneof![
-        20 => Just(Twist::Keep),
-        1 => Just(Twist::Drop),
-        2 => json().prop_map(Twist::Instead),
-        1 => json().prop_map(Twist::Twice),
+    let edit = prop_oneof![
+        20 => Just(FieldEdit::Keep),
+        1 => Just(FieldEdit::Drop),
+        2 => json().prop_map(FieldEdit::Replace),
+        1 => json().prop_map(FieldEdit::Duplicate),
     ];
-    let d = prop_oneof![8 => Just(D::Fields), 1 => Just(D::Missing), 2 => json().prop_map(D::Instead)];
-    let more = vec((select(&["s", "t", "x", "op"][..]), json()), 0..2);
-    (op, vec(twist, 8), d, more, any::<bool>()).prop_map(|((word, op, fields), twists, d, more, is_first)| {
-        let is_kept = twists.iter().take(fields.len()).all(|twist| matches!(twist, Twist::Keep));
-        let mut all = vec![format!("\"op\": {word}")];
-        let written = match &d {
-            D::Missing => None,
-            D::Instead(text) => Some(text.clone()),
-            D::Fields if op == Some(1) => Some("null".to_owned()),
-            D::Fields => Some(object(fields, &twists)),
-        };
-        all.extend(written.map(|d| format!("\"d\":{d}")));
-        if is_first {
-            all.reverse();
-        }
-        all.extend(more.iter().map(|(name, value)| format!("\"{name}\":{value}")));
-        let is_double = more.iter().any(|(name, _)| *name == "op");
-        let (before, within) = match op {
-            _ if is_double => (ends(&[4002]), ends(&[4002])),
-            Some(op) => (before(op, &d, is_kept), within(op, &d)),
-            None if UNKNOWN.contains(&word.as_str()) => (ends(&[4001]), ends(&[4001])),
-            None => (ends(&[4002]), ends(&[4002])),
-        };
-        let is_beat = op == Some(1) && before.stays && before.codes.is_empty();
-        Said { text: format!("{{{}}}", all.join(",")).into_bytes(), before, within, is_beat }
-    })
+    let d = prop_oneof![8 => Just(DataShape::Fields), 1 => Just(DataShape::Missing), 2 => json().prop_map(DataShape::Replace)];
+    let extra = vec((select(&["s", "t", "x", "op"][..]), json()), 0..2);
+    (op, vec(edit, 8), d, extra, any::<bool>()).prop_map(
+        |((op_text, op, fields), edits, d, extra, is_first)| {
+            let is_unchanged = edits.iter().take(fields.len()).all(|edit| matches!(edit, FieldEdit::Keep));
+            let mut all = vec![format!("\"op\": {op_text}")];
+            let written = match &d {
+                DataShape::Missing => None,
+                DataShape::Replace(text) => Some(text.clone()),
+                DataShape::Fields if op == Some(1) => Some("null".to_owned()),
+                DataShape::Fields => Some(object(fields, &edits)),
+            };
+            all.extend(written.map(|d| format!("\"d\":{d}")));
+            if is_first {
+                all.reverse();
+            }
+            all.extend(extra.iter().map(|(name, value)| format!("\"{name}\":{value}")));
+            let has_duplicate_op = extra.iter().any(|(name, _)| *name == "op");
+            let (without_session, with_session) = match op {
+                _ if has_duplicate_op => (closes(&[4002]), closes(&[4002])),
+                Some(op) => (without_session(op, &d, is_unchanged), with_session(op, &d)),
+                None if UNKNOWN_OPCODES.contains(&op_text.as_str()) => (closes(&[4001]), closes(&[4001])),
+                None => (closes(&[4002]), closes(&[4002])),
+            };
+            let is_heartbeat =
+                op == Some(1) && without_session.may_continue && without_session.codes.is_empty();
+            Payload {
+                text: format!("{{{}}}", all.join(",")).into_bytes(),
+                without_session,
+                with_session,
+                is_heartbeat,
+            }
+        },
+    )
 }
 
-fn object(fields: &[(&str, &str)], twists: &[Twist]) -> String {
+fn object(fields: &[(&str, &str)], edits: &[FieldEdit]) -> String {
     let mut pairs = Vec::new();
-    for ((name, value), twist) in fields.iter().zip(twists) {
-        match twist {
-            Twist::Keep => pairs.push(format!("\"{name}\":{value}")),
-            Twist::Drop => {}
-            Twist::Instead(other) => pairs.push(format!("\"{name}\":{other}")),
-            Twist::Twice(other) => pairs.extend([value, &other.as_str()].map(|v| format!("\"{name}\":{v}"))),
+    for ((name, value), edit) in fields.iter().zip(edits) {
+        match edit {
+            FieldEdit::Keep => pairs.push(format!("\"{name}\":{value}")),
+            FieldEdit::Drop => {}
+            FieldEdit::Replace(other) => pairs.push(format!("\"{name}\":{other}")),
+            FieldEdit::Duplicate(other) => {
+                pairs.extend([value, &other.as_str()].map(|v| format!("\"{name}\":{v}")))
+            }
         }
     }
     format!("{{{}}}", pairs.join(","))
 }
 
-fn before(op: u64, d: &D, is_kept: bool) -> Fate {
+fn without_session(op: u64, d: &DataShape, is_unchanged: bool) -> Outcomes {
     match op {
-        1 => beat(d),
-        2 if is_kept && matches!(d, D::Fields) => ENTERS,
-        2 => Fate { codes: &[4002, 4004, 4010, 4013], stays: false, enters: true },
-        // A session that is not known is no reason to go.
-        6 => Fate { codes: &[4002, 4004], stays: true, enters: true },
-        _ => ends(&[4003]),
+        1 => heartbeat_outcomes(d),
+        2 if is_unchanged && matches!(d, DataShape::Fields) => OPENS_SESSION,
+        2 => Outcomes { codes: &[4002, 4004, 4010, 4013], may_continue: false, may_open_session: true },
+        // An unknown session does not close the connection.
+        6 => Outcomes { codes: &[4002, 4004], may_continue: true, may_open_session: true },
+        _ => closes(&[4003]),
     }
 }
 
-fn within(op: u64, d: &D) -> Fate {
+fn with_session(op: u64, d: &DataShape) -> Outcomes {
     match op {
-        1 => beat(d),
-        2 | 6 => ends(&[4005]),
-        3 | 8 => Fate { codes: &[4002], ..HEARD },
-        // Voice and soundboards: allowed, whatever is in them.
-        _ => HEARD,
+        1 => heartbeat_outcomes(d),
+        2 | 6 => closes(&[4005]),
+        3 | 8 => Outcomes { codes: &[4002], ..ACCEPTED },
+        // Voice and soundboard opcodes are accepted with any content.
+        _ => ACCEPTED,
     }
 }
 
-fn beat(d: &D) -> Fate {
+fn heartbeat_outcomes(d: &DataShape) -> Outcomes {
     match d {
-        D::Fields | D::Missing => HEARD,
-        D::Instead(d) if d == "null" || d.parse::<u64>().is_ok() => HEARD,
-        // A number that is none of ours, or none at all.
-        D::Instead(d) if d.starts_with(|c: char| c == '-' || c.is_ascii_digit()) => {
-            Fate { codes: &[4002], ..HEARD }
+        DataShape::Fields | DataShape::Missing => ACCEPTED,
+        DataShape::Replace(d) if d == "null" || d.parse::<u64>().is_ok() => ACCEPTED,
+        // An out-of-range or malformed number.
+        DataShape::Replace(d) if d.starts_with(|c: char| c == '-' || c.is_ascii_digit()) => {
+            Outcomes { codes: &[4002], ..ACCEPTED }
         }
-        D::Instead(_) => ends(&[4002]),
+        DataShape::Replace(_) => closes(&[4002]),
     }
 }
 
-/// A change of some bytes.
+/// A byte-level mutation.
 #[derive(Debug, Clone)]
-enum Change {
-    Put(u8),
-    Cut(usize),
-    Again(usize),
+enum Mutation {
+    Overwrite(u8),
+    Delete(usize),
+    Repeat(usize),
     Insert(&'static [u8]),
 }
 
-/// A good payload with some bytes changed. What comes of it is not for us to know.
-fn changed() -> impl Strategy<Value = Said> {
-    let change = prop_oneof![
-        any::<u8>().prop_map(Change::Put),
-        prop::char::range('!', '~').prop_map(|c| Change::Put(c as u8)),
-        (1..40_usize).prop_map(Change::Cut),
-        (1..40_usize).prop_map(Change::Again),
-        select(PIECES).prop_map(Change::Insert),
+/// A valid payload with mutated bytes. Any outcome is allowed.
+fn mutated() -> impl Strategy<Value = Payload> {
+    let mutation = prop_oneof![
+        any::<u8>().prop_map(Mutation::Overwrite),
+        prop::char::range('!', '~').prop_map(|c| Mutation::Overwrite(c as u8)),
+        (1..40_usize).prop_map(Mutation::Delete),
+        (1..40_usize).prop_map(Mutation::Repeat),
+        select(FRAGMENTS).prop_map(Mutation::Insert),
     ];
-    (select(SAID), vec((any::<Index>(), change), 1..4)).prop_map(|((op, fields), changes)| {
-        let d = object(fields, &vec![Twist::Keep; fields.len()]);
+    (select(OPCODE_FIELDS), vec((any::<Index>(), mutation), 1..4)).prop_map(|((op, fields), mutations)| {
+        let d = object(fields, &vec![FieldEdit::Keep; fields.len()]);
         let mut text = format!("{{\"op\":{op},\"d\":{d},\"s\":null,\"t\":null}}").into_bytes();
-        for (at, change) in changes {
+        for (at, mutation) in mutations {
             let at = at.index(text.len() + 1);
             let upto = |count: usize| at..(at + count).min(text.len());
-            match change {
-                Change::Put(byte) if at < text.len() => text[at] = byte,
-                Change::Put(byte) => text.push(byte),
-                Change::Cut(count) => drop(text.drain(upto(count))),
-                Change::Again(count) => {
+            match mutation {
+                Mutation::Overwrite(byte) if at < text.len() => text[at] = byte,
+                Mutation::Overwrite(byte) => text.push(byte),
+                Mutation::Delete(count) => drop(text.drain(upto(count))),
+                Mutation::Repeat(count) => {
                     let part = text[upto(count)].to_vec();
                     text.splice(at..at, part);
                 }
-                Change::Insert(bytes) => drop(text.splice(at..at, bytes.iter().copied())),
+                Mutation::Insert(bytes) => drop(text.splice(at..at, bytes.iter().copied())),
             }
         }
-        let any = Fate { codes: ALL_CODES, stays: true, enters: true };
-        Said { text, before: any, within: any, is_beat: false }
+        let any = Outcomes { codes: ALL_CODES, may_continue: true, may_open_session: true };
+        Payload { text, without_session: any, with_session: any, is_heartbeat: false }
     })
 }
 
-fn sent(said: impl Strategy<Value = Said>) -> impl Strategy<Value = Sent> {
+fn message(case: impl Strategy<Value = Payload>) -> impl Strategy<Value = ClientMessage> {
     let cuts = prop_oneof![3 => Just(Vec::new()), 1 => vec(any::<Index>(), 0..4)];
     let is_binary = prop::bool::weighted(0.02);
-    (said, is_binary, cuts, prop::bool::weighted(0.1), any::<[u8; 4]>())
-        .prop_map(|(said, is_binary, cuts, has_pings, mask)| Sent { said, is_binary, cuts, has_pings, mask })
+    (case, is_binary, cuts, prop::bool::weighted(0.1), any::<[u8; 4]>()).prop_map(
+        |(case, is_binary, cuts, has_pings, mask)| ClientMessage { case, is_binary, cuts, has_pings, mask },
+    )
 }
 
-/// A conversation: what is said before a session is opened, as it should be, and after; or no session is.
-fn talk<S: Strategy<Value = Said>>(said: fn() -> S) -> impl Strategy<Value = Vec<Sent>> {
-    let login = sent(Just(SAID[1].1).prop_map(|fields| Said {
-        text: format!("{{\"op\":2,\"d\":{}}}", object(fields, &vec![Twist::Keep; fields.len()])).into_bytes(),
-        before: ENTERS,
-        within: ends(&[4005]),
-        is_beat: false,
+/// A conversation: a few payloads, usually a valid IDENTIFY, then more payloads.
+fn conversation<S: Strategy<Value = Payload>>(case: fn() -> S) -> impl Strategy<Value = Vec<ClientMessage>> {
+    let login = message(Just(OPCODE_FIELDS[1].1).prop_map(|fields| {
+        Payload {
+            text: format!("{{\"op\":2,\"d\":{}}}", object(fields, &vec![FieldEdit::Keep; fields.len()]))
+                .into_bytes(),
+            without_session: OPENS_SESSION,
+            with_session: closes(&[4005]),
+            is_heartbeat: false,
+        }
     }));
     let login = prop_oneof![1 => Just(None), 3 => login.prop_map(Some)];
-    (vec(sent(said()), 0..2), login, vec(sent(said()), 0..5))
+    (vec(message(case()), 0..2), login, vec(message(case()), 0..5))
         .prop_map(|(before, login, after)| before.into_iter().chain(login).chain(after).collect())
 }
 
-/// Conversations of the grammar.
-pub(super) fn spoken_talks() -> impl Strategy<Value = Vec<Sent>> {
-    talk(spoken)
+/// Conversations of grammar-based payloads.
+pub(super) fn generated_conversations() -> impl Strategy<Value = Vec<ClientMessage>> {
+    conversation(generated)
 }
 
-/// Conversations of changed payloads.
-pub(super) fn changed_talks() -> impl Strategy<Value = Vec<Sent>> {
-    talk(changed)
+/// Conversations of mutated payloads.
+pub(super) fn mutated_conversations() -> impl Strategy<Value = Vec<ClientMessage>> {
+    conversation(mutated)
 }

@@ -1,61 +1,61 @@
-//! What a check says, in words a person can follow without the whole history.
+//! Results of a linearizability check, with a short explanation of each violation.
 //!
-//! A violation names the first answer that no order explains, what could have been there at the time, and the few
-//! calls that settle this: those that changed something meanwhile, and where the values in question come from.
+//! A violation shows the first response that no order explains, the states possible at that time, and the few
+//! related calls: concurrent writes, and the calls that wrote or last read the values involved.
 
 use std::collections::BTreeSet;
 use std::fmt;
 
-use super::search::{Found, search};
+use super::search::{SearchResult, search};
 use super::{Call, Model, Outcome};
 
-/// Calls shown with one violation; the latest are the nearest to it.
-const CONCERNED_MAX: usize = 12;
+/// Related calls shown per violation. The latest are kept, as they are closest to it.
+const RELATED_MAX: usize = 12;
 
-/// States shown with one violation.
+/// States shown per violation.
 const STATES_MAX: usize = 6;
 
-/// What became of a history.
+/// The result of checking a history.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Checked {
-    /// Keys looked at.
+pub struct CheckResult {
+    /// Number of keys checked.
     pub keys: usize,
-    /// Their calls.
+    /// Number of calls.
     pub calls: usize,
-    /// Of those, without an answer.
+    /// Number of calls with an unknown outcome.
     pub unknown: usize,
-    /// Keys whose answers contradict each other.
+    /// Keys that are not linearizable.
     pub violations: Vec<Violation>,
-    /// Keys about which nothing can be said.
+    /// Keys whose search hit the step limit.
     pub undecided: Vec<Undecided>,
 }
 
-/// A key whose answers cannot have come from one machine.
+/// A key whose history is not linearizable.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Violation {
     /// The key.
     pub key: String,
-    /// The first call whose answer no order explains.
+    /// The first call whose response no order explains.
     pub unexplained: String,
-    /// All that could have been there while it was under way.
+    /// All states possible while that call was in flight.
     pub states: Vec<String>,
-    /// The calls that settle this, as they began.
-    pub concerned: Vec<String>,
+    /// The related calls, in invocation order.
+    pub related: Vec<String>,
 }
 
-/// A key that would take too long.
+/// A key whose search hit the step limit.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Undecided {
     /// The key.
     pub key: String,
-    /// Its calls.
+    /// Number of calls on the key.
     pub calls: usize,
-    /// Positions looked at before giving up.
+    /// Configurations visited before giving up.
     pub steps: usize,
 }
 
-impl Checked {
-    /// True when every key was decided and none is wrong.
+impl CheckResult {
+    /// Whether every key was decided and none has a violation.
     #[must_use]
     pub fn is_linearizable(&self) -> bool {
         self.violations.is_empty() && self.undecided.is_empty()
@@ -66,57 +66,59 @@ impl Checked {
         self.calls += calls.len();
         self.unknown += calls.iter().filter(|call| matches!(call.outcome, Outcome::Unknown)).count();
         match search(calls, steps_max) {
-            Found::Order => {}
-            Found::Undecided => {
+            SearchResult::Linearizable => {}
+            SearchResult::Undecided => {
                 self.undecided.push(Undecided { key: key.to_owned(), calls: calls.len(), steps: steps_max });
             }
-            Found::Nothing { unexplained, states } => {
+            SearchResult::Violation { unexplained, states } => {
                 let mut subjects: BTreeSet<u64> = states.iter().filter_map(M::subject_of).collect();
                 subjects.extend(unexplained.subject());
-                let concerned = concerned(calls, unexplained, &subjects);
+                let related = related_calls(calls, unexplained, &subjects);
                 let states: BTreeSet<String> = states.iter().map(ToString::to_string).collect();
                 self.violations.push(Violation {
                     key: key.to_owned(),
                     unexplained: unexplained.to_string(),
                     states: states.into_iter().collect(),
-                    concerned: concerned.into_iter().map(ToString::to_string).collect(),
+                    related: related.into_iter().map(ToString::to_string).collect(),
                 });
             }
         }
     }
 }
 
-/// The changes that overlap the call or made what it is about, and for each of these values who last saw it before.
-fn concerned<'a, M: Model>(
+/// Selects the writes that overlap the call or involve one of `subjects`, and the last earlier read of each
+/// subject.
+fn related_calls<'a, M: Model>(
     calls: &'a [Call<M>],
     unexplained: &Call<M>,
     subjects: &BTreeSet<u64>,
 ) -> Vec<&'a Call<M>> {
-    let is_about = |call: &Call<M>| call.subject().is_some_and(|subject| subjects.contains(&subject));
+    let involves_subject = |call: &Call<M>| call.subject().is_some_and(|subject| subjects.contains(&subject));
     let before = calls.iter().filter(|call| {
         let is_other = !std::ptr::eq(*call, unexplained) && !matches!(call.outcome, Outcome::Failed);
-        is_other && call.from <= unexplained.to
+        is_other && call.start <= unexplained.end
     });
-    let (looks, changes): (Vec<_>, Vec<_>) = before.partition(|call| call.only_looks());
-    let mut concerned: Vec<&Call<M>> =
-        changes.into_iter().filter(|c| is_about(c) || c.is_open_at(unexplained.from)).collect();
+    let (reads, writes): (Vec<_>, Vec<_>) = before.partition(|call| call.is_read_only());
+    let mut related: Vec<&Call<M>> =
+        writes.into_iter().filter(|c| involves_subject(c) || c.is_open_at(unexplained.start)).collect();
     for subject in subjects {
-        let saw = looks.iter().filter(|c| c.subject() == Some(*subject) && !c.is_open_at(unexplained.from));
-        concerned.extend(saw.max_by_key(|call| call.to));
+        let earlier_reads =
+            reads.iter().filter(|c| c.subject() == Some(*subject) && !c.is_open_at(unexplained.start));
+        related.extend(earlier_reads.max_by_key(|call| call.end));
     }
-    concerned.sort_by_key(|call| call.from);
-    concerned.split_off(concerned.len().saturating_sub(CONCERNED_MAX))
+    related.sort_by_key(|call| call.start);
+    related.split_off(related.len().saturating_sub(RELATED_MAX))
 }
 
 impl<M: Model> fmt::Display for Call<M> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Call { client, operation, from, to, .. } = self;
+        let Call { client, operation, start, end, .. } = self;
         match &self.outcome {
-            Outcome::Answered(answer) => {
-                write!(f, "client {client}, {from} to {to}: {operation} -> {answer}")
+            Outcome::Completed(response) => {
+                write!(f, "client {client}, {start} to {end}: {operation} -> {response}")
             }
-            Outcome::Failed => write!(f, "client {client}, {from} to {to}: {operation} -> failed"),
-            Outcome::Unknown => write!(f, "client {client}, {from}, never answered: {operation}"),
+            Outcome::Failed => write!(f, "client {client}, {start} to {end}: {operation} -> failed"),
+            Outcome::Unknown => write!(f, "client {client}, {start}, outcome unknown: {operation}"),
         }
     }
 }
@@ -128,8 +130,8 @@ impl fmt::Display for Violation {
         let more = self.states.len().saturating_sub(STATES_MAX);
         let states = self.states[..self.states.len() - more].join(", or ");
         let more = if more > 0 { format!(", or {more} others") } else { String::new() };
-        writeln!(f, "  There could only be {states}{more}, because of")?;
-        self.concerned.iter().try_for_each(|call| writeln!(f, "    {call}"))
+        writeln!(f, "  Possible states: {states}{more}. Related calls:")?;
+        self.related.iter().try_for_each(|call| writeln!(f, "    {call}"))
     }
 }
 
@@ -139,11 +141,11 @@ impl fmt::Display for Undecided {
     }
 }
 
-impl fmt::Display for Checked {
+impl fmt::Display for CheckResult {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(
             f,
-            "{} calls on {} keys, {} without an answer; keys violated: {}, undecided: {}",
+            "{} calls on {} keys, {} with unknown outcome; keys violated: {}, undecided: {}",
             self.calls,
             self.keys,
             self.unknown,

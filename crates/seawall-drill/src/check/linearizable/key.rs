@@ -1,11 +1,12 @@
-//! A key of the registry, as Consul documents it: a value, an index that grows with every change, and a lock.
+//! Sequential model of a registry key as Consul documents it: a value, an index that increases with every
+//! change, and a lock.
 //!
-//! A write's answer does not say which index the value got; only a read tells. So the state may know no more than
-//! "above 17", and learns the rest from the first answer that says. A check-and-set by an index that nobody read
-//! cannot be judged any better than that.
+//! Only reads reveal a value's index; a write's response does not. The state may therefore hold just a lower
+//! bound ("above 17") until a response reveals the exact index. A check-and-set on an index that was never
+//! read can only be checked against that bound.
 //!
-//! Values should be unique in a history, or little is proved: a stale 7 looks like a fresh 7. Where they are, a read
-//! also tells which index its value was written at, and so the order of all writes that anybody saw.
+//! Values should be unique within a history, because a stale 7 looks like a fresh 7. With unique values, a
+//! read also reveals the index of the write, and thus the order of all observed writes.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -15,160 +16,161 @@ use super::{Call, Model};
 /// The model of one key.
 #[derive(Debug, Clone, Default)]
 pub struct Key {
-    /// Every value that was read, with the index it was written at if that is certain.
-    seen: HashMap<u64, Option<u64>>,
+    /// Every value that was read, with the index of its write if that is certain.
+    observed: HashMap<u64, Option<u64>>,
 }
 
-/// What a key can be asked.
+/// An operation on a key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Operation {
     /// `GET ?consistent`
     Read,
-    /// `PUT`. Locks do not hinder it.
+    /// `PUT`. Ignores locks.
     Write {
-        /// What is written.
+        /// The value to write.
         value: u64,
     },
     /// `PUT ?cas=`
     Cas {
-        /// What is written.
+        /// The value to write.
         value: u64,
-        /// Only over this index; 0: only where nothing is.
+        /// The expected index; 0 means that the key must not exist.
         index: u64,
     },
     /// `DELETE`
     Delete,
     /// `DELETE ?cas=`
     DeleteCas {
-        /// Only what has this index.
+        /// The expected index.
         index: u64,
     },
     /// `PUT ?acquire=`
     Acquire {
-        /// What is written.
+        /// The value to write.
         value: u64,
-        /// For whom.
+        /// The acquiring session.
         session: u64,
     },
     /// `PUT ?release=`
     Release {
-        /// What is written.
+        /// The value to write.
         value: u64,
-        /// Whose lock.
+        /// The releasing session.
         session: u64,
     },
-    /// The end of a session, which frees the key if it holds it (behaviour "release"). A session that can end by
-    /// itself has one of [`super::Outcome::Unknown`] from its beginning, on each key it may lock.
-    End {
-        /// Which.
+    /// A session ends, releasing the key if it holds it (behaviour "release"). For a session that can expire,
+    /// record this with [`super::Outcome::Unknown`] from the session's start, on each key that it may lock.
+    EndSession {
+        /// The session that ends.
         session: u64,
     },
 }
 
-/// What a key can say.
+/// The response to an [`Operation`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub enum Answer {
+pub enum KeyResponse {
     /// `true`
     Done,
     /// `false`: nothing was changed.
-    Refused,
-    /// What a read found.
-    Seen(Option<Seen>),
+    Rejected,
+    /// The result of a read.
+    Value(Option<KeyValue>),
 }
 
-/// A key as a read shows it.
+/// A key as returned by a read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub struct Seen {
+pub struct KeyValue {
     /// The value.
     pub value: u64,
     /// `ModifyIndex`
     pub index: u64,
-    /// `LockIndex`: how often it was acquired.
-    pub locks: u64,
-    /// `Session`: who holds it.
+    /// `LockIndex`: the number of acquisitions.
+    pub lock_index: u64,
+    /// `Session`: the lock holder.
     pub session: Option<u64>,
 }
 
-/// What is known of a key.
+/// What is known about a key.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
 pub struct State {
     entry: Option<Entry>,
-    /// Of the last change, or below it.
+    /// Index of the last change, or an exclusive lower bound unless `is_exact`.
     index: u64,
     is_exact: bool,
-    /// A holder's session ended. For a while (`LockDelay`) nobody gets the lock although it is free.
+    /// The holder's session ended, so the free lock cannot be acquired during `LockDelay`.
     is_delayed: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 struct Entry {
     value: u64,
-    locks: u64,
+    lock_index: u64,
     session: Option<u64>,
 }
 
 impl State {
-    /// After a change to `entry`. To write what is there already is none, not even of the index.
-    fn change(self, entry: Option<Entry>) -> State {
+    /// Sets the entry. Writing an identical entry changes nothing, not even the index.
+    fn with_entry(self, entry: Option<Entry>) -> State {
         if entry == self.entry { self } else { State { entry, is_exact: false, ..self } }
     }
 
-    /// The same with its index known, if it can be this one.
-    fn at(self, index: u64) -> Option<State> {
-        let can_be = if self.is_exact { index == self.index } else { index > self.index };
-        can_be.then_some(State { index, is_exact: true, ..self })
+    /// Pins the index to `index`, if that is consistent with this state.
+    fn with_index(self, index: u64) -> Option<State> {
+        let is_consistent = if self.is_exact { index == self.index } else { index > self.index };
+        is_consistent.then_some(State { index, is_exact: true, ..self })
     }
 
     fn write(self, value: u64) -> State {
-        let Entry { locks, session, .. } = self.entry.unwrap_or(Entry { value, locks: 0, session: None });
-        self.change(Some(Entry { value, locks, session }))
+        let Entry { lock_index, session, .. } =
+            self.entry.unwrap_or(Entry { value, lock_index: 0, session: None });
+        self.with_entry(Some(Entry { value, lock_index, session }))
     }
 
     fn session(&self) -> Option<u64> {
         self.entry.and_then(|entry| entry.session)
     }
 
-    fn shows(self, seen: Option<Seen>) -> Option<State> {
-        match (self.entry, seen) {
+    fn observe(self, observed: Option<KeyValue>) -> Option<State> {
+        match (self.entry, observed) {
             (None, None) => Some(self),
-            (Some(entry), Some(Seen { value, index, locks, session })) => {
-                (entry == Entry { value, locks, session }).then(|| self.at(index))?
+            (Some(entry), Some(KeyValue { value, index, lock_index, session })) => {
+                (entry == Entry { value, lock_index, session }).then(|| self.with_index(index))?
             }
             _ => None,
         }
     }
 
-    /// After the operation had its effect; none where it is refused.
-    fn done(self, operation: Operation) -> Option<State> {
+    /// The state after the operation succeeds, or `None` if it would be rejected.
+    fn apply_success(self, operation: Operation) -> Option<State> {
         match operation {
             Operation::Read => Some(self),
             Operation::Write { value } => Some(self.write(value)),
             Operation::Cas { value, index: 0 } => self.entry.is_none().then(|| self.write(value)),
             Operation::Cas { value, index } => {
                 self.entry?;
-                Some(self.at(index)?.write(value))
+                Some(self.with_index(index)?.write(value))
             }
-            Operation::Delete => Some(self.change(None)),
-            // To delete what is not there is done already, whatever the index.
+            Operation::Delete => Some(self.with_entry(None)),
+            // Deleting a missing key succeeds for any index.
             Operation::DeleteCas { .. } if self.entry.is_none() => Some(self),
-            Operation::DeleteCas { index } => Some(self.at(index)?.change(None)),
+            Operation::DeleteCas { index } => Some(self.with_index(index)?.with_entry(None)),
             Operation::Acquire { value, session } => {
-                let locks = self.entry.map_or(0, |entry| entry.locks);
-                let locks = match self.session() {
-                    None => locks + 1,
-                    Some(holder) if holder == session => locks,
+                let lock_index = self.entry.map_or(0, |entry| entry.lock_index);
+                let lock_index = match self.session() {
+                    None => lock_index + 1,
+                    Some(holder) if holder == session => lock_index,
                     Some(_) => return None,
                 };
-                let held = self.change(Some(Entry { value, locks, session: Some(session) }));
+                let held = self.with_entry(Some(Entry { value, lock_index, session: Some(session) }));
                 Some(State { is_delayed: false, ..held })
             }
             Operation::Release { value, session } => {
                 let entry = self.entry.filter(|entry| entry.session == Some(session))?;
-                Some(self.change(Some(Entry { value, session: None, ..entry })))
+                Some(self.with_entry(Some(Entry { value, session: None, ..entry })))
             }
-            Operation::End { session } => match self.entry {
+            Operation::EndSession { session } => match self.entry {
                 Some(entry) if entry.session == Some(session) => {
-                    let free = self.change(Some(Entry { session: None, ..entry }));
+                    let free = self.with_entry(Some(Entry { session: None, ..entry }));
                     Some(State { is_delayed: true, ..free })
                 }
                 _ => Some(self),
@@ -176,11 +178,13 @@ impl State {
         }
     }
 
-    /// Whether the operation can have been answered `false`.
-    fn can_refuse(&self, operation: Operation) -> bool {
+    /// Whether the operation can return `false` in this state.
+    fn can_reject(&self, operation: Operation) -> bool {
         let is_surely_at = |index| self.is_exact && self.index == index;
         match operation {
-            Operation::Read | Operation::Write { .. } | Operation::Delete | Operation::End { .. } => false,
+            Operation::Read | Operation::Write { .. } | Operation::Delete | Operation::EndSession { .. } => {
+                false
+            }
             Operation::Cas { index: 0, .. } => self.entry.is_some(),
             Operation::Cas { index, .. } => self.entry.is_none() || !is_surely_at(index),
             Operation::DeleteCas { index } => self.entry.is_some() && !is_surely_at(index),
@@ -193,7 +197,7 @@ impl State {
 }
 
 impl Operation {
-    /// What it writes.
+    /// The value that the operation writes.
     fn value(&self) -> Option<u64> {
         match *self {
             Operation::Write { value }
@@ -204,8 +208,8 @@ impl Operation {
         }
     }
 
-    /// The same with another value, where it writes one.
-    fn with(self, value: u64) -> Operation {
+    /// Replaces the written value, if there is one.
+    fn with_value(self, value: u64) -> Operation {
         match self {
             Operation::Write { .. } => Operation::Write { value },
             Operation::Cas { index, .. } => Operation::Cas { value, index },
@@ -217,61 +221,63 @@ impl Operation {
 }
 
 impl Key {
-    /// Whether the operation writes something that nobody read.
-    fn is_unseen(&self, operation: &Operation) -> bool {
-        operation.value().is_some_and(|value| !self.seen.contains_key(&value))
+    /// Whether the operation writes a value that was never read.
+    fn is_unobserved(&self, operation: &Operation) -> bool {
+        operation.value().is_some_and(|value| !self.observed.contains_key(&value))
     }
 }
 
 impl Model for Key {
     type Operation = Operation;
-    type Answer = Answer;
+    type Response = KeyResponse;
     type State = State;
 
-    fn of(calls: &[Call<Key>]) -> Key {
+    fn from_calls(calls: &[Call<Key>]) -> Key {
         let mut writers: HashMap<u64, u32> = HashMap::new();
         for value in calls.iter().filter_map(|call| call.operation.value()) {
             *writers.entry(value).or_default() += 1;
         }
-        let mut seen = HashMap::new();
+        let mut observed = HashMap::new();
         for call in calls {
-            if let Some(Answer::Seen(Some(Seen { value, index, locks, session }))) = call.answer() {
-                // The end of a session gives a value a second index.
-                let is_first = *locks == 0 || session.is_some();
+            if let Some(KeyResponse::Value(Some(KeyValue { value, index, lock_index, session }))) =
+                call.response()
+            {
+                // When a session ends, the same value gets a second index.
+                let is_first = *lock_index == 0 || session.is_some();
                 let is_certain = is_first && writers.get(value) == Some(&1);
-                let known: &mut Option<u64> = seen.entry(*value).or_default();
+                let known: &mut Option<u64> = observed.entry(*value).or_default();
                 *known = known.or(is_certain.then_some(*index));
             }
         }
-        Key { seen }
+        Key { observed }
     }
 
-    fn apply(&self, state: &State, operation: &Operation, answer: Option<&Answer>) -> Option<State> {
-        match answer {
-            None | Some(Answer::Done) => {
-                let next = state.done(*operation)?;
+    fn apply(&self, state: &State, operation: &Operation, response: Option<&KeyResponse>) -> Option<State> {
+        match response {
+            None | Some(KeyResponse::Done) => {
+                let next = state.apply_success(*operation)?;
                 let written = operation.value().filter(|_| next.entry != state.entry);
-                match written.and_then(|value| *self.seen.get(&value)?) {
-                    Some(index) => next.at(index),
+                match written.and_then(|value| *self.observed.get(&value)?) {
+                    Some(index) => next.with_index(index),
                     None => Some(next),
                 }
             }
-            Some(Answer::Refused) => state.can_refuse(*operation).then_some(*state),
-            Some(Answer::Seen(seen)) => state.shows(*seen),
+            Some(KeyResponse::Rejected) => state.can_reject(*operation).then_some(*state),
+            Some(KeyResponse::Value(observed)) => state.observe(*observed),
         }
     }
 
-    fn are_alike(&self, one: &Operation, other: &Operation) -> bool {
-        one == other || (self.is_unseen(one) && self.is_unseen(other) && one.with(0) == other.with(0))
+    fn are_equivalent(&self, a: &Operation, b: &Operation) -> bool {
+        a == b || (self.is_unobserved(a) && self.is_unobserved(b) && a.with_value(0) == b.with_value(0))
     }
 
-    fn only_looks(operation: &Operation, answer: Option<&Answer>) -> bool {
-        *operation == Operation::Read || answer == Some(&Answer::Refused)
+    fn is_read_only(operation: &Operation, response: Option<&KeyResponse>) -> bool {
+        *operation == Operation::Read || response == Some(&KeyResponse::Rejected)
     }
 
-    fn subject(operation: &Operation, answer: Option<&Answer>) -> Option<u64> {
-        match answer {
-            Some(Answer::Seen(seen)) => seen.map(|seen| seen.value),
+    fn subject(operation: &Operation, response: Option<&KeyResponse>) -> Option<u64> {
+        match response {
+            Some(KeyResponse::Value(observed)) => observed.map(|observed| observed.value),
             _ => operation.value(),
         }
     }
@@ -291,19 +297,19 @@ impl fmt::Display for Operation {
             Operation::DeleteCas { index } => write!(f, "delete index {index}"),
             Operation::Acquire { value, session } => write!(f, "acquire for session {session} with {value}"),
             Operation::Release { value, session } => write!(f, "release by session {session} with {value}"),
-            Operation::End { session } => write!(f, "end of session {session}"),
+            Operation::EndSession { session } => write!(f, "end of session {session}"),
         }
     }
 }
 
-impl fmt::Display for Answer {
+impl fmt::Display for KeyResponse {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Answer::Done => write!(f, "done"),
-            Answer::Refused => write!(f, "refused"),
-            Answer::Seen(None) => write!(f, "nothing"),
-            Answer::Seen(Some(Seen { value, index, locks, session })) => {
-                write!(f, "{value} (index {index}{})", lock(*locks, *session))
+            KeyResponse::Done => write!(f, "done"),
+            KeyResponse::Rejected => write!(f, "rejected"),
+            KeyResponse::Value(None) => write!(f, "nothing"),
+            KeyResponse::Value(Some(KeyValue { value, index, lock_index, session })) => {
+                write!(f, "{value} (index {index}{})", describe_lock(*lock_index, *session))
             }
         }
     }
@@ -311,17 +317,17 @@ impl fmt::Display for Answer {
 
 impl fmt::Display for State {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Some(Entry { value, locks, session }) = self.entry else { return write!(f, "nothing") };
+        let Some(Entry { value, lock_index, session }) = self.entry else { return write!(f, "nothing") };
         let above = if self.is_exact { "" } else { "above " };
-        write!(f, "{value} (index {above}{}{})", self.index, lock(locks, session))
+        write!(f, "{value} (index {above}{}{})", self.index, describe_lock(lock_index, session))
     }
 }
 
-/// What is to be said of a lock that was ever taken.
-fn lock(locks: u64, session: Option<u64>) -> String {
-    match (locks, session) {
+/// Describes the lock; empty if it was never acquired.
+fn describe_lock(lock_index: u64, session: Option<u64>) -> String {
+    match (lock_index, session) {
         (0, None) => String::new(),
-        (_, None) => format!(", lock {locks} free"),
-        (_, Some(session)) => format!(", lock {locks} held by session {session}"),
+        (_, None) => format!(", lock {lock_index} free"),
+        (_, Some(session)) => format!(", lock {lock_index} held by session {session}"),
     }
 }

@@ -1,7 +1,8 @@
-//! A lock with a fencing index: at most one holder, and every new one gets a higher index.
+//! Sequential model of a lock with a fencing token: at most one holder, and each new holder gets a higher
+//! token.
 //!
-//! For whoever is told the index when it gets the lock. Of the registry's keys only a read tells it, and
-//! [`super::key`] judges both.
+//! Use it when acquiring returns the token. For registry keys only a read reveals it, and [`super::key`]
+//! models both the value and the lock.
 
 use std::fmt;
 
@@ -11,97 +12,99 @@ use super::{Call, Model};
 #[derive(Debug, Clone, Copy)]
 pub struct Lock;
 
-/// What a lock can be asked.
+/// An operation on a lock.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Operation {
-    /// Give it to this holder.
+    /// Acquires the lock.
     Acquire {
-        /// Who.
+        /// The acquiring client.
         holder: u64,
     },
-    /// The holder gives it back.
+    /// Releases the lock.
     Release {
-        /// Who.
+        /// The releasing client.
         holder: u64,
     },
-    /// The holder's lease ended: free if it held the lock, nothing otherwise. A lease that can end by itself has one
-    /// of [`super::Outcome::Unknown`] from its beginning.
-    End {
-        /// Whose.
+    /// A lease ends, releasing the lock if its owner holds it. For a lease that can expire, record this with
+    /// [`super::Outcome::Unknown`] from the lease's start.
+    EndLease {
+        /// The lease's owner.
         holder: u64,
     },
 }
 
-/// What a lock can say.
+/// The response to an [`Operation`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub enum Answer {
-    /// Acquired, with this fencing index.
+pub enum LockResponse {
+    /// The lock was acquired.
     Granted {
-        /// Higher than any before, or the same when the holder had it already.
+        /// The fencing token: higher than all earlier ones, or unchanged if the client already held the lock.
         fence: u64,
     },
-    /// Released, or the lease is ended.
+    /// The lock was released or the lease ended.
     Done,
-    /// Held by another, or not held by who would release it.
-    Refused,
+    /// Another client holds the lock, or the releasing client does not.
+    Rejected,
 }
 
-/// What is known of a lock.
+/// What is known about a lock.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
 pub struct State {
     holder: Option<u64>,
-    /// Of the last grant, or below it.
+    /// Token of the last grant, or an exclusive lower bound unless `is_exact`.
     fence: u64,
     is_exact: bool,
 }
 
 impl Model for Lock {
     type Operation = Operation;
-    type Answer = Answer;
+    type Response = LockResponse;
     type State = State;
 
-    fn of(_calls: &[Call<Lock>]) -> Lock {
+    fn from_calls(_calls: &[Call<Lock>]) -> Lock {
         Lock
     }
 
-    fn apply(&self, state: &State, operation: &Operation, answer: Option<&Answer>) -> Option<State> {
-        let holds = |who| state.holder == Some(who);
+    fn apply(&self, state: &State, operation: &Operation, response: Option<&LockResponse>) -> Option<State> {
+        let holds = |client| state.holder == Some(client);
         let free = State { holder: None, ..*state };
-        match (*operation, answer.copied()) {
-            (Operation::Acquire { holder }, Some(Answer::Granted { fence })) => {
-                let fits = match state.holder {
+        match (*operation, response.copied()) {
+            (Operation::Acquire { holder }, Some(LockResponse::Granted { fence })) => {
+                let is_valid = match state.holder {
                     Some(_) if !holds(holder) => false,
                     Some(_) if state.is_exact => fence == state.fence,
                     _ => fence > state.fence,
                 };
-                fits.then_some(State { holder: Some(holder), fence, is_exact: true })
+                is_valid.then_some(State { holder: Some(holder), fence, is_exact: true })
             }
             (Operation::Acquire { holder }, None) => match state.holder {
                 None => Some(State { holder: Some(holder), is_exact: false, ..*state }),
                 Some(_) => holds(holder).then_some(*state),
             },
-            (Operation::Acquire { holder }, Some(Answer::Refused)) => {
+            (Operation::Acquire { holder }, Some(LockResponse::Rejected)) => {
                 (state.holder.is_some() && !holds(holder)).then_some(*state)
             }
-            (Operation::Release { holder }, None | Some(Answer::Done)) => holds(holder).then_some(free),
-            (Operation::Release { holder }, Some(Answer::Refused)) => (!holds(holder)).then_some(*state),
-            (Operation::End { holder }, None | Some(Answer::Done)) => {
+            (Operation::Release { holder }, None | Some(LockResponse::Done)) => holds(holder).then_some(free),
+            (Operation::Release { holder }, Some(LockResponse::Rejected)) => {
+                (!holds(holder)).then_some(*state)
+            }
+            (Operation::EndLease { holder }, None | Some(LockResponse::Done)) => {
                 Some(if holds(holder) { free } else { *state })
             }
             _ => None,
         }
     }
 
-    fn are_alike(&self, one: &Operation, other: &Operation) -> bool {
-        one == other
+    fn are_equivalent(&self, a: &Operation, b: &Operation) -> bool {
+        a == b
     }
 
-    fn only_looks(_operation: &Operation, answer: Option<&Answer>) -> bool {
-        answer == Some(&Answer::Refused)
+    fn is_read_only(_operation: &Operation, response: Option<&LockResponse>) -> bool {
+        response == Some(&LockResponse::Rejected)
     }
 
-    fn subject(operation: &Operation, _answer: Option<&Answer>) -> Option<u64> {
-        let (Operation::Acquire { holder } | Operation::Release { holder } | Operation::End { holder }) =
+    fn subject(operation: &Operation, _response: Option<&LockResponse>) -> Option<u64> {
+        let (Operation::Acquire { holder } | Operation::Release { holder } | Operation::EndLease { holder }) =
             *operation;
         Some(holder)
     }
@@ -116,17 +119,17 @@ impl fmt::Display for Operation {
         match self {
             Operation::Acquire { holder } => write!(f, "acquire for {holder}"),
             Operation::Release { holder } => write!(f, "release by {holder}"),
-            Operation::End { holder } => write!(f, "end of {holder}'s lease"),
+            Operation::EndLease { holder } => write!(f, "end of {holder}'s lease"),
         }
     }
 }
 
-impl fmt::Display for Answer {
+impl fmt::Display for LockResponse {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Answer::Granted { fence } => write!(f, "granted, fence {fence}"),
-            Answer::Done => write!(f, "done"),
-            Answer::Refused => write!(f, "refused"),
+            LockResponse::Granted { fence } => write!(f, "granted, fence {fence}"),
+            LockResponse::Done => write!(f, "done"),
+            LockResponse::Rejected => write!(f, "rejected"),
         }
     }
 }

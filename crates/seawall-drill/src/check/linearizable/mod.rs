@@ -1,41 +1,42 @@
-//! Could all these answers have come from one machine that did one thing at a time?
+//! A linearizability checker for a [`History`] of calls recorded by clients.
 //!
-//! That is linearizability: every call seems to take effect at one moment between its beginning and its answer. It is
-//! what `?consistent` promises, and the one promise that covers lost writes, stale reads and two holders of a lock
-//! alike. This module decides it for a [`History`] recorded by clients.
+//! A history is linearizable if every call appears to take effect atomically between its invocation and its
+//! response. `?consistent` guarantees this, and it rules out lost writes, stale reads and two holders of one
+//! lock.
 //!
 //! ```
-//! use seawall_drill::check::linearizable::key::{Answer, Key, Operation};
+//! use seawall_drill::check::linearizable::key::{Key, KeyResponse, Operation};
 //! use seawall_drill::check::linearizable::{Call, History, Outcome};
 //!
 //! let mut history = History::<Key>::default();
 //! let write = Operation::Write { value: 7 };
-//! history.push("k", Call { client: 0, operation: write, outcome: Outcome::Answered(Answer::Done), from: 0, to: 10 });
-//! let stale = Outcome::Answered(Answer::Seen(None));
-//! history.push("k", Call { client: 1, operation: Operation::Read, outcome: stale, from: 20, to: 30 });
-//! let checked = history.check();
-//! assert!(!checked.is_linearizable());
-//! println!("{checked}");
+//! let done = Outcome::Completed(KeyResponse::Done);
+//! history.push("k", Call { client: 0, operation: write, outcome: done, start: 0, end: 10 });
+//! let stale = Outcome::Completed(KeyResponse::Value(None));
+//! history.push("k", Call { client: 1, operation: Operation::Read, outcome: stale, start: 20, end: 30 });
+//! let result = history.check();
+//! assert!(!result.is_linearizable());
+//! println!("{result}");
 //! ```
 //!
-//! ## How
+//! ## Algorithm
 //!
-//! Keys are independent, so each is decided alone (Herlihy and Wing's locality, "P-compositionality"): 200,000 calls
-//! over 300 keys are 300 searches of 700. Each search is Wing and Gong's with Lowe's two improvements: what was
-//! tried is remembered, as the set of calls that have taken effect with the state they led to, and a call takes
-//! effect only when an answer is due that needs it. The search keeps its own stack, so a long history cannot
-//! overflow the thread's.
+//! Keys are independent, so each is checked separately (Herlihy and Wing's locality, "P-compositionality"):
+//! 200,000 calls over 300 keys are 300 searches of 700. Each search is Wing and Gong's with Lowe's two
+//! improvements: it memoizes visited configurations (the set of linearized calls and the resulting state),
+//! and it linearizes a call just in time, when a response requires it. The search uses an explicit stack, so
+//! a long history cannot overflow the thread's.
 //!
-//! ## Calls without an answer
+//! ## Calls with an unknown outcome
 //!
-//! They may take effect at any time after they began, or never. Each doubles what would have to be tried, and a run
-//! with faults has thousands. So they are tried last, of several alike only one, and none where the next call would
-//! wipe out what it did.
+//! Such a call may take effect at any time after its invocation, or never. Each doubles the search space, and
+//! a run with faults has thousands. So the search tries them last, tries only one of several equivalent
+//! calls, and skips any whose effect the next call would overwrite.
 //!
-//! ## What it knows of time
+//! ## Time
 //!
-//! Numbers: nanoseconds, or the steps of a simulation. Two calls that touch (`to` of one is `from` of the other) are
-//! taken as overlapping, which can hide a violation and never invents one.
+//! Timestamps are plain numbers: nanoseconds or simulation steps. Two calls that touch (one's `end` is the
+//! other's `start`) count as concurrent, which can hide a violation but never produces a false one.
 
 mod explain;
 pub mod key;
@@ -48,95 +49,97 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::hash::Hash;
 
-pub use explain::{Checked, Undecided, Violation};
+pub use explain::{CheckResult, Undecided, Violation};
 
-/// Positions looked at for one key before the answer is "undecided". Each takes some 200 bytes and a microsecond, so
-/// the worst key costs 400 MB and some seconds; a key of an ordinary history needs about two for each call.
+/// Configurations visited per key before it is reported as undecided. Each costs about 200 bytes and a
+/// microsecond, so the worst case is 400 MB and a few seconds. An ordinary history needs about two per call.
 pub const STEPS_MAX: usize = 2_000_000;
 
-/// What a thing does when one call comes at a time.
+/// The sequential specification of an object.
 pub trait Model: Sized {
-    /// What it can be asked.
+    /// An operation on the object.
     type Operation: Clone + fmt::Debug + fmt::Display;
-    /// What it can say.
-    type Answer: Clone + fmt::Debug + fmt::Display;
-    /// What it remembers; begins as the default.
+    /// The result of an operation.
+    type Response: Clone + fmt::Debug + fmt::Display;
+    /// The object's state; the initial state is the default.
     type State: Clone + Default + Eq + Hash + fmt::Display;
 
-    /// The model for these calls of one key. What some of them tell about others may be used to rule orders out early.
-    fn of(calls: &[Call<Self>]) -> Self;
+    /// Builds the model for one key's calls. It may use facts from them to prune orders early.
+    fn from_calls(calls: &[Call<Self>]) -> Self;
 
-    /// The state after `operation`, or none where it cannot have given that answer in `state`. Without an answer: the
-    /// state if the operation has its effect, none where it has none.
+    /// Returns the state after `operation`, or `None` if it cannot have produced `response` in `state`.
+    /// Without a response, returns the state after it succeeds, or `None` if it cannot succeed.
     fn apply(
         &self,
         state: &Self::State,
         operation: &Self::Operation,
-        answer: Option<&Self::Answer>,
+        response: Option<&Self::Response>,
     ) -> Option<Self::State>;
 
-    /// Whether either could stand for the other if neither was answered: nobody could tell them apart.
-    fn are_alike(&self, one: &Self::Operation, other: &Self::Operation) -> bool;
+    /// Whether two operations with unknown outcomes are interchangeable, because no observation distinguishes
+    /// them.
+    fn are_equivalent(&self, a: &Self::Operation, b: &Self::Operation) -> bool;
 
-    /// Whether this call changes nothing in any state. Unanswered, it then says nothing either and is left out.
-    fn only_looks(operation: &Self::Operation, answer: Option<&Self::Answer>) -> bool;
+    /// Whether the call never changes the state. Such a call is ignored if its outcome is unknown.
+    fn is_read_only(operation: &Self::Operation, response: Option<&Self::Response>) -> bool;
 
-    /// The value or holder that this call set or saw: what ties calls together when a violation is explained.
-    fn subject(operation: &Self::Operation, answer: Option<&Self::Answer>) -> Option<u64>;
+    /// The value or holder that the call wrote or read. Used to find related calls when explaining a
+    /// violation.
+    fn subject(operation: &Self::Operation, response: Option<&Self::Response>) -> Option<u64>;
 
-    /// The same of a state.
+    /// The value or holder in `state`.
     fn subject_of(state: &Self::State) -> Option<u64>;
 }
 
-/// How a call ended, as its client knows it.
+/// The outcome of a call, as its client saw it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Outcome<A> {
-    /// With this answer.
-    Answered(A),
-    /// It did not happen, for certain. "I think not" is [`Outcome::Unknown`].
+    /// It returned this response.
+    Completed(A),
+    /// It definitely had no effect. If that is not certain, use [`Outcome::Unknown`].
     Failed,
-    /// It may take effect at any time after it began, or never.
+    /// It may take effect at any time after its invocation, or never.
     Unknown,
 }
 
-/// One call of one client.
+/// One call by one client.
 #[derive(Debug, Clone)]
 pub struct Call<M: Model> {
-    /// Who; only shown.
+    /// The client's id, for display only.
     pub client: u64,
-    /// What was asked.
+    /// The requested operation.
     pub operation: M::Operation,
-    /// What came of it.
-    pub outcome: Outcome<M::Answer>,
-    /// Before it was sent.
-    pub from: u64,
-    /// After the answer had come; without meaning for a call that was not answered.
-    pub to: u64,
+    /// How the call ended.
+    pub outcome: Outcome<M::Response>,
+    /// Timestamp taken before the request was sent.
+    pub start: u64,
+    /// Timestamp taken after the response arrived; meaningless without a response.
+    pub end: u64,
 }
 
 impl<M: Model> Call<M> {
-    fn answer(&self) -> Option<&M::Answer> {
+    fn response(&self) -> Option<&M::Response> {
         match &self.outcome {
-            Outcome::Answered(answer) => Some(answer),
+            Outcome::Completed(response) => Some(response),
             Outcome::Failed | Outcome::Unknown => None,
         }
     }
 
-    fn only_looks(&self) -> bool {
-        M::only_looks(&self.operation, self.answer())
+    fn is_read_only(&self) -> bool {
+        M::is_read_only(&self.operation, self.response())
     }
 
     fn subject(&self) -> Option<u64> {
-        M::subject(&self.operation, self.answer())
+        M::subject(&self.operation, self.response())
     }
 
-    /// Whether it may still have taken effect at that time or later.
+    /// Whether the call completed at or after `time`.
     fn is_open_at(&self, time: u64) -> bool {
-        self.answer().is_some() && self.to >= time
+        self.response().is_some() && self.end >= time
     }
 }
 
-/// Calls by the key they went to, in any order.
+/// Calls grouped by key, in any order.
 #[derive(Debug, Clone)]
 pub struct History<M: Model> {
     keys: BTreeMap<String, Vec<Call<M>>>,
@@ -149,9 +152,9 @@ impl<M: Model> Default for History<M> {
 }
 
 impl<M: Model> History<M> {
-    /// Adds a call. One that ends before it begins is taken to end when it begins.
+    /// Adds a call, clamping its `end` to at least its `start`.
     pub fn push(&mut self, key: &str, mut call: Call<M>) {
-        call.to = call.to.max(call.from);
+        call.end = call.end.max(call.start);
         match self.keys.get_mut(key) {
             Some(calls) => calls.push(call),
             None => {
@@ -160,7 +163,7 @@ impl<M: Model> History<M> {
         }
     }
 
-    /// Adds what another client recorded.
+    /// Adds another client's history.
     pub fn merge(&mut self, other: History<M>) {
         for (key, calls) in other.keys {
             self.keys.entry(key).or_default().extend(calls);
@@ -172,19 +175,19 @@ impl<M: Model> History<M> {
         self.keys.iter().map(|(key, calls)| (key.as_str(), calls.as_slice()))
     }
 
-    /// Decides every key, with [`STEPS_MAX`] for each.
+    /// Checks every key, with a limit of [`STEPS_MAX`] each.
     #[must_use]
-    pub fn check(&self) -> Checked {
+    pub fn check(&self) -> CheckResult {
         self.check_within(STEPS_MAX)
     }
 
-    /// Decides every key, looking at no more than `steps_max` positions for each.
+    /// Checks every key, visiting at most `steps_max` configurations each.
     #[must_use]
-    pub fn check_within(&self, steps_max: usize) -> Checked {
-        let mut checked = Checked::default();
+    pub fn check_within(&self, steps_max: usize) -> CheckResult {
+        let mut result = CheckResult::default();
         for (key, calls) in self.keys() {
-            checked.add(key, calls, steps_max);
+            result.add(key, calls, steps_max);
         }
-        checked
+        result
     }
 }

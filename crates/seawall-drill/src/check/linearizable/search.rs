@@ -1,80 +1,80 @@
-//! The search for one order of one key's calls that explains every answer.
+//! Backtracking search for a linearization of one key's calls.
 //!
-//! It goes through the answers in the order they came. At each, the call must have taken effect; if it has not, it
-//! takes effect now, perhaps after others that had begun. A position is how many answers are explained, the state,
-//! and which calls took effect ahead of their answer. Where a position leads nowhere, the search goes back to the
-//! last choice. A position seen before is not looked at again.
+//! The search visits responses in arrival order. At each one the call must have taken effect; if it has not,
+//! it is linearized now, possibly after other pending calls. A configuration consists of the number of
+//! explained responses, the state, and the calls linearized ahead of their response. The search backtracks at
+//! a dead end and never visits a configuration twice.
 
 use std::collections::HashSet;
 
 use super::{Call, Model, Outcome};
 
-/// What the search came to.
-pub(super) enum Found<'a, M: Model> {
-    /// An order that explains everything.
-    Order,
-    /// There is none.
-    Nothing {
-        /// The first call whose answer no order explains, given all answers before it.
+pub(super) enum SearchResult<'a, M: Model> {
+    Linearizable,
+    Violation {
+        /// The first call whose response no order explains, given all earlier responses.
         unexplained: &'a Call<M>,
-        /// All states there could have been while it was under way.
+        /// All states possible while that call was in flight.
         states: HashSet<M::State>,
     },
-    /// Too many orders to try.
+    /// The step limit was reached.
     Undecided,
 }
 
-/// The calls of one key in the orders the search needs them.
+/// One key's calls, indexed for the search.
 struct Search<'a, M: Model> {
     model: M,
-    /// Without those that say nothing.
+    /// In invocation order, without failed calls and reads with an unknown outcome.
     calls: Vec<&'a Call<M>>,
-    /// Answered calls as their answers came.
-    answers: Vec<usize>,
-    /// For each answer, the answered calls that may have to take effect before it: begun, and not answered earlier.
-    open: Vec<Vec<usize>>,
-    /// Unanswered calls as they began, each with the last one before it that is alike: that one goes first.
-    unanswered: Vec<(usize, Option<usize>)>,
+    /// Completed calls in response order.
+    completed: Vec<usize>,
+    /// For each response, the completed calls that may have to be linearized first: started, and not
+    /// completed earlier.
+    pending: Vec<Vec<usize>>,
+    /// Calls with an unknown outcome in invocation order, each with the previous equivalent call, which must
+    /// go first.
+    unknown: Vec<(usize, Option<usize>)>,
 }
 
 #[derive(Clone, PartialEq, Eq, Hash)]
-struct Position<S> {
-    /// Answers explained.
+struct Configuration<S> {
+    /// Number of responses explained.
     explained: usize,
     state: S,
-    /// Calls that took effect and whose answer has not come; sorted. Those never answered stay.
+    /// Sorted calls that are linearized but whose response is still to come. Calls with an unknown outcome
+    /// stay forever.
     ahead: Vec<usize>,
 }
 
-/// A position with choices left.
-struct Choice<S> {
-    at: Position<S>,
-    /// How many of its candidates were tried.
+/// A configuration with candidates left to try.
+struct ChoicePoint<S> {
+    config: Configuration<S>,
+    /// Number of candidates already tried.
     tried: usize,
-    /// The state before an unanswered call took effect, as long as nothing has noticed that it did.
-    unnoticed: Option<S>,
+    /// The state before a call with an unknown outcome was linearized, until some call observes its effect.
+    unobserved: Option<S>,
 }
 
-/// Looks for an order, at no more than `steps_max` positions.
-pub(super) fn search<M: Model>(calls: &[Call<M>], steps_max: usize) -> Found<'_, M> {
+/// Searches for a linearization, visiting at most `steps_max` configurations.
+pub(super) fn search<M: Model>(calls: &[Call<M>], steps_max: usize) -> SearchResult<'_, M> {
     let search = Search::new(calls);
-    let start = Position { explained: 0, state: M::State::default(), ahead: Vec::new() };
-    let mut seen = HashSet::new();
+    let start = Configuration { explained: 0, state: M::State::default(), ahead: Vec::new() };
+    let mut visited = HashSet::new();
     let mut path = Vec::new();
-    let mut next = Some(Choice { at: search.settle(start), tried: 0, unnoticed: None });
+    let mut next = Some(ChoicePoint { config: search.advance(start), tried: 0, unobserved: None });
     loop {
         if let Some(choice) = next.take() {
-            if choice.at.explained == search.answers.len() {
-                return Found::Order;
+            if choice.config.explained == search.completed.len() {
+                return SearchResult::Linearizable;
             }
-            if seen.len() >= steps_max {
-                return Found::Undecided;
+            if visited.len() >= steps_max {
+                return SearchResult::Undecided;
             }
-            if seen.insert(choice.at.clone()) {
+            if visited.insert(choice.config.clone()) {
                 path.push(choice);
             }
         }
-        let Some(choice) = path.last_mut() else { return search.nothing(seen) };
+        let Some(choice) = path.last_mut() else { return search.violation(visited) };
         next = search.choose(choice);
         if next.is_none() {
             path.pop();
@@ -84,106 +84,109 @@ pub(super) fn search<M: Model>(calls: &[Call<M>], steps_max: usize) -> Found<'_,
 
 impl<'a, M: Model> Search<'a, M> {
     fn new(calls: &'a [Call<M>]) -> Search<'a, M> {
-        let model = M::of(calls);
-        let says_something = |call: &&Call<M>| match call.outcome {
-            Outcome::Answered(_) => true,
+        let model = M::from_calls(calls);
+        let is_relevant = |call: &&Call<M>| match call.outcome {
+            Outcome::Completed(_) => true,
             Outcome::Failed => false,
-            Outcome::Unknown => !call.only_looks(),
+            Outcome::Unknown => !call.is_read_only(),
         };
-        let mut calls: Vec<&Call<M>> = calls.iter().filter(says_something).collect();
-        calls.sort_by_key(|call| call.from);
-        let (mut answers, unanswered): (Vec<usize>, Vec<usize>) =
-            (0..calls.len()).partition(|&call| calls[call].answer().is_some());
-        answers.sort_by_key(|&call| calls[call].to);
+        let mut calls: Vec<&Call<M>> = calls.iter().filter(is_relevant).collect();
+        calls.sort_by_key(|call| call.start);
+        let (mut completed, unknown): (Vec<usize>, Vec<usize>) =
+            (0..calls.len()).partition(|&call| calls[call].response().is_some());
+        completed.sort_by_key(|&call| calls[call].end);
 
-        let mut open = Vec::with_capacity(answers.len());
-        let mut begun = answers.clone();
-        begun.sort_unstable();
-        let mut begun = begun.into_iter().peekable();
-        let mut now_open: Vec<usize> = Vec::new();
-        for &answer in &answers {
-            while let Some(call) = begun.next_if(|&call| calls[call].from <= calls[answer].to) {
-                now_open.push(call);
+        let mut pending = Vec::with_capacity(completed.len());
+        let mut started = completed.clone();
+        started.sort_unstable();
+        let mut started = started.into_iter().peekable();
+        let mut in_flight: Vec<usize> = Vec::new();
+        for &returning in &completed {
+            while let Some(call) = started.next_if(|&call| calls[call].start <= calls[returning].end) {
+                in_flight.push(call);
             }
-            // Whoever only looks goes first: where it fits it costs nothing. Then the one whose answer is due.
-            let mut candidates = now_open.clone();
-            candidates.sort_by_key(|&call| (!calls[call].only_looks(), call != answer));
-            open.push(candidates);
-            now_open.retain(|&call| call != answer);
+            // Try read-only calls first, since a matching one costs nothing; then the call whose response is
+            // due.
+            let mut candidates = in_flight.clone();
+            candidates.sort_by_key(|&call| (!calls[call].is_read_only(), call != returning));
+            pending.push(candidates);
+            in_flight.retain(|&call| call != returning);
         }
-        let is_alike =
-            |one: usize, other: usize| model.are_alike(&calls[one].operation, &calls[other].operation);
-        let unanswered = unanswered.iter().enumerate().map(|(place, &call)| {
-            (call, unanswered[..place].iter().rev().copied().find(|&before| is_alike(before, call)))
+        let is_equivalent =
+            |a: usize, b: usize| model.are_equivalent(&calls[a].operation, &calls[b].operation);
+        let unknown = unknown.iter().enumerate().map(|(index, &call)| {
+            (call, unknown[..index].iter().rev().copied().find(|&before| is_equivalent(before, call)))
         });
-        let unanswered = unanswered.collect();
-        Search { model, calls, answers, open, unanswered }
+        let unknown = unknown.collect();
+        Search { model, calls, completed, pending, unknown }
     }
 
     fn apply(&self, state: &M::State, call: usize) -> Option<M::State> {
         let call = self.calls[call];
-        self.model.apply(state, &call.operation, call.answer())
+        self.model.apply(state, &call.operation, call.response())
     }
 
-    /// Lets take effect what only looks and fits, and goes on past every answer that is explained by now.
-    fn settle(&self, mut at: Position<M::State>) -> Position<M::State> {
-        while let Some(&answer) = self.answers.get(at.explained) {
-            let open = &self.open[at.explained];
-            for &call in open.iter().take_while(|&&call| self.calls[call].only_looks()) {
-                if let Err(place) = at.ahead.binary_search(&call)
-                    && self.apply(&at.state, call).as_ref() == Some(&at.state)
+    /// Linearizes the read-only calls that match the state, and skips every response that is now explained.
+    fn advance(&self, mut config: Configuration<M::State>) -> Configuration<M::State> {
+        while let Some(&returning) = self.completed.get(config.explained) {
+            let pending = &self.pending[config.explained];
+            for &call in pending.iter().take_while(|&&call| self.calls[call].is_read_only()) {
+                if let Err(index) = config.ahead.binary_search(&call)
+                    && self.apply(&config.state, call).as_ref() == Some(&config.state)
                 {
-                    at.ahead.insert(place, call);
+                    config.ahead.insert(index, call);
                 }
             }
-            let Ok(place) = at.ahead.binary_search(&answer) else { break };
-            at.ahead.remove(place);
-            at.explained += 1;
+            let Ok(index) = config.ahead.binary_search(&returning) else { break };
+            config.ahead.remove(index);
+            config.explained += 1;
         }
-        at
+        config
     }
 
-    /// The next position that one more call leads to.
-    fn choose(&self, choice: &mut Choice<M::State>) -> Option<Choice<M::State>> {
-        let Choice { at, tried, unnoticed } = choice;
-        let open = &self.open[at.explained];
-        let due = self.calls[self.answers[at.explained]].to;
+    /// Linearizes the next candidate and returns the resulting configuration.
+    fn choose(&self, choice: &mut ChoicePoint<M::State>) -> Option<ChoicePoint<M::State>> {
+        let ChoicePoint { config, tried, unobserved } = choice;
+        let pending = &self.pending[config.explained];
+        let due = self.calls[self.completed[config.explained]].end;
         loop {
-            let answered = open.get(*tried).map(|&call| (call, None));
-            let (call, alike) = answered.or_else(|| {
-                let call = self.unanswered.get(*tried - open.len()).copied();
-                call.filter(|&(call, _)| self.calls[call].from <= due)
+            let completed = pending.get(*tried).map(|&call| (call, None));
+            let (call, equivalent) = completed.or_else(|| {
+                let call = self.unknown.get(*tried - pending.len()).copied();
+                call.filter(|&(call, _)| self.calls[call].start <= due)
             })?;
             *tried += 1;
-            let is_ahead = |call| at.ahead.binary_search(&call).is_ok();
-            if alike.is_some_and(|before| !is_ahead(before)) {
+            let is_ahead = |call| config.ahead.binary_search(&call).is_ok();
+            if equivalent.is_some_and(|before| !is_ahead(before)) {
                 continue;
             }
-            let Err(place) = at.ahead.binary_search(&call) else { continue };
-            let Some(state) = self.apply(&at.state, call) else { continue };
-            // The same without the unanswered call before it, so that needs not have taken effect.
-            let is_wiped_out = |before| self.apply(before, call).as_ref() == Some(&state);
-            let is_idle = answered.is_none() && state == at.state;
-            if is_idle || unnoticed.as_ref().is_some_and(is_wiped_out) {
+            let Err(index) = config.ahead.binary_search(&call) else { continue };
+            let Some(state) = self.apply(&config.state, call) else { continue };
+            // If the state would be the same without the preceding unknown call, that call need not take
+            // effect.
+            let is_overwritten = |before| self.apply(before, call).as_ref() == Some(&state);
+            let is_noop = completed.is_none() && state == config.state;
+            if is_noop || unobserved.as_ref().is_some_and(is_overwritten) {
                 continue;
             }
-            let mut ahead = at.ahead.clone();
-            ahead.insert(place, call);
-            let taken = ahead.len();
-            let next = self.settle(Position { explained: at.explained, state, ahead });
-            let is_unnoticed =
-                answered.is_none() && next.explained == at.explained && next.ahead.len() == taken;
-            let unnoticed = is_unnoticed.then(|| at.state.clone());
-            return Some(Choice { at: next, tried: 0, unnoticed });
+            let mut ahead = config.ahead.clone();
+            ahead.insert(index, call);
+            let ahead_len = ahead.len();
+            let next = self.advance(Configuration { explained: config.explained, state, ahead });
+            let is_unobserved =
+                completed.is_none() && next.explained == config.explained && next.ahead.len() == ahead_len;
+            let unobserved = is_unobserved.then(|| config.state.clone());
+            return Some(ChoicePoint { config: next, tried: 0, unobserved });
         }
     }
 
-    /// No position is left: says how far the search got, and what it knew there.
-    fn nothing(&self, seen: HashSet<Position<M::State>>) -> Found<'a, M> {
-        let furthest = seen.iter().map(|at| at.explained).max().unwrap_or(0);
-        let unexplained = self.calls[self.answers[furthest]];
-        let began = self.answers.partition_point(|&answer| self.calls[answer].to < unexplained.from);
-        let under_way = seen.into_iter().filter(|at| at.explained >= began);
-        Found::Nothing { unexplained, states: under_way.map(|at| at.state).collect() }
+    /// Builds the result of an exhausted search: the furthest response reached and the states possible there.
+    fn violation(&self, visited: HashSet<Configuration<M::State>>) -> SearchResult<'a, M> {
+        let furthest = visited.iter().map(|config| config.explained).max().unwrap_or(0);
+        let unexplained = self.calls[self.completed[furthest]];
+        let first_concurrent =
+            self.completed.partition_point(|&returning| self.calls[returning].end < unexplained.start);
+        let concurrent = visited.into_iter().filter(|config| config.explained >= first_concurrent);
+        SearchResult::Violation { unexplained, states: concurrent.map(|config| config.state).collect() }
     }
 }

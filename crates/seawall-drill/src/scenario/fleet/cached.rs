@@ -1,5 +1,5 @@
-//! Links with a Redis between its memory and a store that can do little at a time: S2's tiers, with its times shortened so
-//! that seconds show what a day would.
+//! A links process with Redis between its in-process cache and a slow store. The TTLs are shortened so that
+//! seconds show what would otherwise take a day.
 
 use std::io::ErrorKind;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -9,65 +9,67 @@ use bytes::Bytes;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use super::{DrillError, LOOK_EVERY, Member, READY_WITHIN, Stage, SwitchedOff, spec, wire};
+use super::{DisableArgs, DrillError, Member, POLL_INTERVAL, READY_TIMEOUT, RunContext, spec, wire};
 use crate::client::Client;
 use crate::fault::process::{Process, Spec, free_ports};
 
-/// Reads of the store at a time: as many as the planted store does at once.
-pub(in crate::scenario) const PLACES: usize = 4;
+/// Concurrent store reads allowed: the capacity of the slowed store.
+pub(in crate::scenario) const STORE_PERMITS: usize = 4;
 
-/// Memory answers for a fifth of a second and Redis for 2 s: with a hundred links and 600 visits a second, one visit in 12
-/// reaches the store. S2 has a twentieth; with so few, some calm seconds would have none, and nothing to compare with.
+/// With TTLs of 200 ms in process and 2 s in Redis, 100 links and 600 requests per second, one request in 12
+/// reaches the store. With a more typical one in 20, some baseline seconds would have no store reads to
+/// compare with.
 const SET: &[&str] = &["links.cache_ttl=200ms", "links.redis.ttl=2s", "links.store_in_flight_max=4"];
 
-/// The store answers four reads at a time, each in 20 ms.
-const PLANT: &str = "slow-store";
+/// Limits the store to four concurrent reads of 20 ms each.
+const FAILPOINT: &str = "slow-store";
 
-/// How long a page or a command of Redis may take.
-const LOOK_WITHIN: Duration = Duration::from_secs(2);
+/// Timeout for a metrics request or a Redis command.
+const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Both processes.
-pub(in crate::scenario) struct Cached {
+/// The links and Redis processes.
+pub(in crate::scenario) struct CachedLinks {
     links: Member,
     redis: Process,
-    redis_at: SocketAddr,
+    redis_addr: SocketAddr,
 }
 
-impl Cached {
-    /// Starts them; returns when links serves.
-    pub(in crate::scenario) async fn start(stage: &Stage) -> Result<Cached, DrillError> {
+impl CachedLinks {
+    /// Starts both processes and waits until links is ready.
+    pub(in crate::scenario) async fn start(ctx: &RunContext) -> Result<CachedLinks, DrillError> {
         let ports = free_ports(3).map_err(DrillError::setup("find free ports"))?;
-        let [redis_at, links, registry] =
+        let [redis_addr, links, registry] =
             [0, 1, 2].map(|i| SocketAddr::from((Ipv4Addr::LOCALHOST, ports[i])));
-        let redis = start_redis(stage, redis_at).await?;
-        // Nobody listens where the registry should be.
+        let redis = start_redis(ctx, redis_addr).await?;
+        // No registry listens at this address.
         let config = format!(
             "[discovery]\nregistry = [\"{registry}\"]\n\n[links]\nlisten = \"{links}\"\n\n\
-             [links.redis]\nurl = \"redis://{redis_at}\"\n"
+             [links.redis]\nurl = \"redis://{redis_addr}\"\n"
         );
-        let off = SwitchedOff::new(&stage.options.without);
-        let mut spec = spec(stage, "links", &["links"], "links-data", &config, &[SET, &off.links].concat())?;
-        spec.args.extend(["--plant".into(), PLANT.into()]);
+        let disabled = DisableArgs::new(&ctx.options.without);
+        let mut spec =
+            spec(ctx, "links", &["links"], "links-data", &config, &[SET, &disabled.links].concat())?;
+        spec.args.extend(["--plant".into(), FAILPOINT.into()]);
         let mut links = Member::start(links, spec)?;
-        links.ready().await?;
-        Ok(Cached { links, redis, redis_at })
+        links.wait_ready().await?;
+        Ok(CachedLinks { links, redis, redis_addr })
     }
 
-    /// Where clients go.
+    /// The address that clients connect to.
     pub(in crate::scenario) fn address(&self) -> SocketAddr {
         self.links.address
     }
 
-    /// Redis forgets everything and goes on.
+    /// Empties Redis with FLUSHALL.
     pub(in crate::scenario) async fn flush_redis(&self) -> Result<(), DrillError> {
         let flushing = async {
-            let mut stream = TcpStream::connect(self.redis_at).await?;
+            let mut stream = TcpStream::connect(self.redis_addr).await?;
             stream.write_all(b"FLUSHALL\r\n").await?;
-            let mut answer = [0; 5];
-            stream.read_exact(&mut answer).await?;
-            if &answer == b"+OK\r\n" { Ok(()) } else { Err(ErrorKind::InvalidData.into()) }
+            let mut reply = [0; 5];
+            stream.read_exact(&mut reply).await?;
+            if &reply == b"+OK\r\n" { Ok(()) } else { Err(ErrorKind::InvalidData.into()) }
         };
-        let flushed = tokio::time::timeout(LOOK_WITHIN, flushing).await;
+        let flushed = tokio::time::timeout(QUERY_TIMEOUT, flushing).await;
         flushed.unwrap_or_else(|_| Err(ErrorKind::TimedOut.into())).map_err(DrillError::setup("flush Redis"))
     }
 
@@ -76,20 +78,20 @@ impl Cached {
         Ok(self.redis.kill()?)
     }
 
-    /// Seconds that reads of the store have taken so far, all together.
-    pub(in crate::scenario) async fn seconds_read(&self) -> Option<f64> {
-        let mut client = Client::new(self.links.address, LOOK_WITHIN);
+    /// Total seconds spent in store reads so far.
+    pub(in crate::scenario) async fn store_read_seconds(&self) -> Option<f64> {
+        let mut client = Client::new(self.links.address, QUERY_TIMEOUT);
         let request = wire::get("/metrics", &self.links.address.to_string());
-        seconds_read(client.send(request, LOOK_WITHIN).await.ok()?.body())
+        parse_read_seconds(client.send(request, QUERY_TIMEOUT).await.ok()?.body())
     }
 }
 
-fn seconds_read(page: &Bytes) -> Option<f64> {
+fn parse_read_seconds(page: &Bytes) -> Option<f64> {
     let line = |line: &str| line.strip_prefix("seawall_links_store_read_seconds_sum ")?.parse().ok();
     std::str::from_utf8(page).ok()?.lines().find_map(line)
 }
 
-async fn start_redis(stage: &Stage, address: SocketAddr) -> Result<Process, DrillError> {
+async fn start_redis(ctx: &RunContext, address: SocketAddr) -> Result<Process, DrillError> {
     let port = address.port().to_string();
     let args = ["--bind", "127.0.0.1", "--port", &port, "--save", "", "--appendonly", "no"];
     let mut process = Process::start(&Spec {
@@ -98,20 +100,20 @@ async fn start_redis(stage: &Stage, address: SocketAddr) -> Result<Process, Dril
         binary: "redis-server".into(),
         args: args.map(Into::into).into(),
         env: Vec::new(),
-        folder: stage.folder.clone(),
+        dir: ctx.dir.clone(),
     })?;
     let connecting = async {
         while TcpStream::connect(address).await.is_err() {
-            process.alive()?;
-            tokio::time::sleep(LOOK_EVERY).await;
+            process.check_alive()?;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         Ok(())
     };
-    match tokio::time::timeout(READY_WITHIN, connecting).await {
+    match tokio::time::timeout(READY_TIMEOUT, connecting).await {
         Ok(connected) => connected.map(|()| process),
         Err(_) => Err(DrillError::NotServing {
-            what: "redis accepts no connections".to_owned(),
-            within: READY_WITHIN,
+            problem: "Redis did not accept connections".to_owned(),
+            timeout: READY_TIMEOUT,
         }),
     }
 }
@@ -121,15 +123,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_time_of_reads_is_found_on_the_page() {
+    fn parses_store_read_time_from_metrics() {
         let page =
             "# TYPE x\nseawall_links_store_read_seconds_sum 1.25\nseawall_links_store_read_seconds_count 9\n";
-        assert_eq!(seconds_read(&page.into()), Some(1.25));
-        assert_eq!(seconds_read(&"".into()), None);
+        assert_eq!(parse_read_seconds(&page.into()), Some(1.25));
+        assert_eq!(parse_read_seconds(&"".into()), None);
     }
 
     #[test]
-    fn the_places_are_those_that_links_is_started_with() {
-        assert!(SET.contains(&format!("links.store_in_flight_max={PLACES}").as_str()));
+    fn permits_match_the_links_configuration() {
+        assert!(SET.contains(&format!("links.store_in_flight_max={STORE_PERMITS}").as_str()));
     }
 }

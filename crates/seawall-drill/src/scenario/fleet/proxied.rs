@@ -1,137 +1,143 @@
-//! A graph and a feed that find each other without a registry, and a proxy between the feed and its ranker: whatever the
-//! feed can lose can be taken from it one at a time.
+//! A graph and a feed with static discovery, and a proxy between the feed and its ranker, so that each
+//! dependency of the feed can fail separately.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
 
+use seawall_policy::degradation::{Level, Policy};
 use seawall_policy::duration;
-use seawall_policy::ladder::{Policy, Rung};
 
-use super::{DrillError, FEED_SET, Mechanism, Member, READY_WITHIN, Stage, spec};
-use crate::fault::damage::Damage;
+use super::{DrillError, FEED_SET, Mechanism, Member, READY_TIMEOUT, RunContext, spec};
+use crate::fault::corruption::Corruption;
 use crate::fault::process::free_ports;
 use crate::fault::proxy::Proxy;
 
-/// Of a quick run, which has no time for the preset's windows. Grace outlasts the 30 s for which a cold cache is counted.
+/// Shorter than the preset's windows, for quick runs. The grace period outlasts the 30 s window of the cache
+/// hit rate.
 const DWELL_QUICK: Duration = Duration::from_secs(1);
 const GRACE_QUICK: Duration = Duration::from_secs(35);
 const RANK_TIMEOUT_QUICK: &str = "feed.rank_timeout=2s";
 const BREAKER_QUICK: &str = "graph.store_breaker.open.for=1s";
 
-/// The smallest cache there is, with room for some sixty full feeds; and feeds that are ranked again every other second,
-/// so that a ranker that is slow is noticed by few readers.
-const TIGHT: &[&str] = &["feed.cache=1MiB", "feed.fresh_for=2s"];
+/// The minimum cache size, about 60 full feeds. Feeds are re-ranked every 2 s, so that a few readers are
+/// enough to reveal a slow ranker.
+const SMALL_CACHE_SET: &[&str] = &["feed.cache=1MiB", "feed.fresh_for=2s"];
 
 /// The two processes and the proxy.
-pub(in crate::scenario) struct Proxied {
+pub(in crate::scenario) struct ProxiedFeed {
     graph: Member,
     feed: Member,
-    /// The second of the graph's two databases; the first has its lease as well.
+    /// The second of the graph's two databases; the first also holds its lease.
     shard: PathBuf,
     /// Between the feed and its ranker.
     pub(in crate::scenario) ranker: Proxy,
 }
 
-impl Proxied {
-    /// Starts them; returns when the feed serves, at the address that is returned.
-    pub(in crate::scenario) async fn start(stage: &Stage) -> Result<(Proxied, SocketAddr), DrillError> {
+impl ProxiedFeed {
+    /// Starts the processes and returns the feed's address once it is ready.
+    pub(in crate::scenario) async fn start(
+        ctx: &RunContext,
+    ) -> Result<(ProxiedFeed, SocketAddr), DrillError> {
         let ports = free_ports(5).map_err(DrillError::setup("find free ports"))?;
-        let [registry, http, resp, feed, own] =
+        let [registry, http, resp, feed, ranker_listen] =
             [0, 1, 2, 3, 4].map(|i| SocketAddr::from((Ipv4Addr::LOCALHOST, ports[i])));
-        let ranker = Proxy::start(own, stage.seed, stage.clock.clone()).await;
+        let ranker = Proxy::start(ranker_listen, ctx.seed, ctx.clock.clone()).await;
         let ranker = ranker.map_err(DrillError::setup("start a proxy"))?;
-        // Nobody listens where the registry should be.
+        // No registry listens at this address.
         let config = format!(
             "[discovery]\nregistry = [\"{registry}\"]\n\n[discovery.static]\ngraph = [\"{http}\"]\n\
              graph-resp = [\"{resp}\"]\nfeed-ranker = [\"{}\"]\n\n[graph]\nlisten = \"{http}\"\n\
-             resp_listen = \"{resp}\"\nshards = 2\n\n[feed]\nlisten = \"{feed}\"\nranker_listen = \"{own}\"\n{}",
+             resp_listen = \"{resp}\"\nshards = 2\n\n[feed]\nlisten = \"{feed}\"\nranker_listen = \"{ranker_listen}\"\n{}",
             ranker.address(),
-            ladder(stage)
+            degradation_config(ctx)
         );
-        let quick: &[&str] = if stage.options.quick { &[RANK_TIMEOUT_QUICK] } else { &[] };
-        let feed_set = [FEED_SET, TIGHT, quick].concat();
-        let graph_set: &[&str] = if stage.options.quick { &[BREAKER_QUICK] } else { &[] };
+        let quick: &[&str] = if ctx.options.quick { &[RANK_TIMEOUT_QUICK] } else { &[] };
+        let feed_set = [FEED_SET, SMALL_CACHE_SET, quick].concat();
+        let graph_set: &[&str] = if ctx.options.quick { &[BREAKER_QUICK] } else { &[] };
         let mut graph =
-            Member::start(http, spec(stage, "graph", &["graph"], "graph-data", &config, graph_set)?)?;
-        graph.ready().await?;
-        let mut member =
-            Member::start(feed, spec(stage, "feed", &["feed"], "feed-data", &config, &feed_set)?)?;
-        member.ready().await?;
-        let shard = stage.folder.join("graph-data/graph-1.db");
-        Ok((Proxied { graph, feed: member, shard, ranker }, feed))
+            Member::start(http, spec(ctx, "graph", &["graph"], "graph-data", &config, graph_set)?)?;
+        graph.wait_ready().await?;
+        let mut member = Member::start(feed, spec(ctx, "feed", &["feed"], "feed-data", &config, &feed_set)?)?;
+        member.wait_ready().await?;
+        let shard = ctx.dir.join("graph-data/graph-1.db");
+        Ok((ProxiedFeed { graph, feed: member, shard, ranker }, feed))
     }
 
-    /// Ends the feed and starts it again, with nothing in memory; returns when it is ready.
+    /// Restarts the feed with an empty cache and waits until it is ready.
     pub(in crate::scenario) async fn restart_feed(&mut self) -> Result<(), DrillError> {
         self.feed.process.terminate()?;
-        self.feed.process.ended(READY_WITHIN).await?;
-        self.feed.start_again().await?;
-        self.feed.ready().await
+        self.feed.process.wait_exit(READY_TIMEOUT).await?;
+        self.feed.respawn().await?;
+        self.feed.wait_ready().await
     }
 
-    /// One of the graph's databases cannot be read any more.
-    pub(in crate::scenario) fn damage_shard(&mut self) -> Result<Damage, DrillError> {
-        Damage::to(&self.shard, &mut self.graph.process).map_err(DrillError::setup("damage a database"))
+    /// Makes one of the graph's databases unreadable.
+    pub(in crate::scenario) fn corrupt_shard(&mut self) -> Result<Corruption, DrillError> {
+        Corruption::inject(&self.shard, &mut self.graph.process)
+            .map_err(DrillError::setup("corrupt a database"))
     }
 
-    /// It can again.
-    pub(in crate::scenario) fn mend_shard(&mut self, damage: Damage) -> Result<(), DrillError> {
-        damage.mend(&mut self.graph.process).map_err(DrillError::setup("mend a database"))
+    pub(in crate::scenario) fn restore_shard(&mut self, corruption: Corruption) -> Result<(), DrillError> {
+        corruption.restore(&mut self.graph.process).map_err(DrillError::setup("restore a database"))
     }
 }
 
-/// The feed's ladder as a part of its configuration; nothing where it is the preset.
-fn ladder(stage: &Stage) -> String {
-    let without = |mechanism| stage.options.without.contains(&mechanism);
-    let mut policy = Policy::s1_feed();
-    if stage.options.quick {
-        quicken(&mut policy);
+/// The feed's degradation policy as TOML; empty if it equals the preset.
+fn degradation_config(ctx: &RunContext) -> String {
+    let without = |mechanism| ctx.options.without.contains(&mechanism);
+    let mut policy = Policy::feed_dependencies();
+    if ctx.options.quick {
+        shorten_windows(&mut policy);
     }
-    for rung in &mut policy.rung {
+    for level in &mut policy.rung {
         if without(Mechanism::Grace) {
-            rung.grace = Duration::ZERO;
+            level.grace = Duration::ZERO;
         }
-        if without(Mechanism::Ladder) {
-            *rung = Rung { enter: None, exit: None, grace: Duration::ZERO, manual: true, ..rung.clone() };
+        if without(Mechanism::Degradation) {
+            *level = Level { enter: None, exit: None, grace: Duration::ZERO, manual: true, ..level.clone() };
         }
     }
-    if policy == Policy::s1_feed() { String::new() } else { policy.rung.iter().map(text).collect() }
+    if policy == Policy::feed_dependencies() {
+        String::new()
+    } else {
+        policy.rung.iter().map(level_toml).collect()
+    }
 }
 
-/// The same levels for the same reasons, in seconds instead of minutes. A ranker counts as slow later, as the machine may
-/// be busy with others' work.
-fn quicken(policy: &mut Policy) {
+/// Keeps the levels and their triggers, with windows of seconds instead of minutes. The ranker's latency
+/// threshold is higher, because the machine may be busy with other work.
+fn shorten_windows(policy: &mut Policy) {
     let conditions = [
         ("p95(ranking) > 500ms for 2s or breaker(ranking) != closed", "p95(ranking) < 400ms for 2s"),
         ("hit(feed-cache) < 50%", "hit(feed-cache) > 60%"),
         ("degraded(shards) > 20%", "degraded(shards) < 10% for 2s"),
     ];
     policy.rung.truncate(conditions.len());
-    for (rung, (enter, exit)) in policy.rung.iter_mut().zip(conditions) {
-        (rung.enter, rung.exit, rung.dwell) = (enter.parse().ok(), exit.parse().ok(), DWELL_QUICK);
-        if !rung.grace.is_zero() {
-            rung.grace = GRACE_QUICK;
+    for (level, (enter, exit)) in policy.rung.iter_mut().zip(conditions) {
+        (level.enter, level.exit, level.dwell) = (enter.parse().ok(), exit.parse().ok(), DWELL_QUICK);
+        if !level.grace.is_zero() {
+            level.grace = GRACE_QUICK;
         }
     }
 }
 
-/// A rung as the configuration file has it.
-fn text(rung: &Rung) -> String {
+/// Formats one level as TOML.
+fn level_toml(level: &Level) -> String {
     let condition = |key: &str, condition: &Option<_>| match condition {
         Some(condition) => format!("{key} = \"{condition}\"\n"),
         None => String::new(),
     };
     format!(
         "\n[[feed.ladder.rung]]\nlevel = {}\nname = \"{}\"\n{}{}dwell = \"{}\"\ngrace = \"{}\"\nmanual = {}\neffects = {:?}\n",
-        rung.level,
-        rung.name,
-        condition("enter", &rung.enter),
-        condition("exit", &rung.exit),
-        duration::format(rung.dwell),
-        duration::format(rung.grace),
-        rung.manual,
-        rung.effects,
+        level.level,
+        level.name,
+        condition("enter", &level.enter),
+        condition("exit", &level.exit),
+        duration::format(level.dwell),
+        duration::format(level.grace),
+        level.manual,
+        level.effects,
     )
 }
 
@@ -140,9 +146,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_quick_ladder_has_the_presets_levels_and_is_a_good_one() {
-        let (preset, mut quick) = (Policy::s1_feed(), Policy::s1_feed());
-        quicken(&mut quick);
+    fn quick_policy_is_valid_and_matches_preset_levels() {
+        let (preset, mut quick) = (Policy::feed_dependencies(), Policy::feed_dependencies());
+        shorten_windows(&mut quick);
         assert_eq!(quick.check(), [] as [&str; 0]);
         for (quick, preset) in quick.rung.iter().zip(&preset.rung) {
             assert_eq!((quick.level, &quick.effects), (preset.level, &preset.effects));

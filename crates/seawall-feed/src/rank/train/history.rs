@@ -1,138 +1,136 @@
-//! What everybody knew at the time: goes through a record once and asks, before each interaction, whom it would go to.
+//! Replays an interaction log and builds a ranking query before each interaction, using only data known at
+//! that time.
 
 use std::collections::{BTreeMap, HashMap};
 
 use seawall_policy::Rng;
 
-use super::record::Interaction;
-use crate::rank::features::{Evidence, Features};
-use crate::rank::tally::Tally;
+use super::interaction::Interaction;
+use crate::rank::decay::DecayedCounts;
+use crate::rank::features::{CandidateSignals, Features};
 
-/// Fewest candidates of a question: among fewer, chance is right too often.
+/// Minimum candidates per query. With fewer, random order is right too often.
 const CANDIDATES_MIN: usize = 5;
-/// Most: the one they turn to, and others by lot. With those they had to do with last instead, nobody would ever turn to
-/// an old friend again, and every ranker would be judged on the easier part of its questions.
+/// Maximum candidates: the chosen contact plus a random sample of the others. Taking the most recent contacts
+/// instead would exclude returns to old friends and evaluate only the easier queries.
 const CANDIDATES_MAX: usize = 50;
-/// One seed for the lots, so that a record always gives the same questions.
+/// Fixed seed, so that a log always yields the same queries.
 const SEED: u64 = 2;
 
-/// To whom does somebody turn next?
+/// A ranking query: which contact does a user interact with next?
 #[derive(Debug, Clone, PartialEq)]
-pub(super) struct Question {
-    /// Who.
+pub(super) struct Query {
+    /// The acting user.
     pub(super) reader: u64,
-    /// When, in seconds since 1970.
+    /// Time of the interaction, in Unix seconds.
     pub(super) now: u32,
-    /// Whom they had to do with, as seen at that time.
-    pub(super) candidates: Vec<Evidence>,
-    /// To whom they turned.
+    /// The user's contacts, with their signals at that time.
+    pub(super) candidates: Vec<CandidateSignals>,
+    /// Index of the contact they chose.
     pub(super) chosen: usize,
 }
 
-impl Question {
+impl Query {
     pub(super) fn features(&self) -> Features {
-        Features::of(&self.candidates, self.now)
+        Features::extract(&self.candidates, self.now)
     }
 }
 
-/// All that has happened so far.
+/// The state accumulated from the interactions replayed so far.
 pub(super) struct History {
-    people: HashMap<u64, Person>,
-    luck: Rng,
+    users: HashMap<u64, UserHistory>,
+    rng: Rng,
 }
 
 #[derive(Default)]
-struct Person {
-    /// In the order of their names, so that a record always gives the same questions.
+struct UserHistory {
+    /// Sorted by id, so that a log always yields the same queries.
     contacts: BTreeMap<u64, Contact>,
-    /// What they did towards anybody.
-    done: Tally,
-    /// How many people turned to them.
-    known_to: u32,
+    /// All interactions sent.
+    sent: DecayedCounts,
+    /// Number of distinct users that have interacted with this one.
+    sender_count: u32,
 }
 
 #[derive(Default)]
 struct Contact {
-    given: Tally,
-    received: Tally,
+    given: DecayedCounts,
+    received: DecayedCounts,
 }
 
 impl History {
-    /// Nothing has happened yet.
     pub(super) fn new() -> History {
-        History { people: HashMap::new(), luck: Rng::new(SEED) }
+        History { users: HashMap::new(), rng: Rng::new(SEED) }
     }
 
-    /// Which interactions of a record answer a question, by their places in it.
-    pub(super) fn answers(record: &[Interaction]) -> Vec<usize> {
+    /// Returns the indices of the interactions that yield a query.
+    pub(super) fn query_indices(log: &[Interaction]) -> Vec<usize> {
         let mut history = History::new();
-        let mut answers = Vec::new();
-        for (place, next) in record.iter().enumerate() {
+        let mut indices = Vec::new();
+        for (index, next) in log.iter().enumerate() {
             if history.contacts(next).is_some() {
-                answers.push(place);
+                indices.push(index);
             }
-            history.add(next);
+            history.record(next);
         }
-        answers
+        indices
     }
 
-    /// Lets all this happen, and hands over the question before each.
-    pub(super) fn replay(&mut self, record: &[Interaction], mut asked: impl FnMut(Question)) {
-        for next in record {
-            if let Some(question) = self.ask(next) {
-                asked(question);
+    /// Applies each interaction, first passing its query (if any) to `on_query`.
+    pub(super) fn replay(&mut self, log: &[Interaction], mut on_query: impl FnMut(Query)) {
+        for next in log {
+            if let Some(query) = self.build_query(next) {
+                on_query(query);
             }
-            self.add(next);
+            self.record(next);
         }
     }
 
-    /// Whom somebody may turn to next, if it is a question: there is a choice, and it falls on somebody they know.
+    /// Returns the sender's contacts, if there are enough of them and they include the recipient.
     fn contacts(&self, next: &Interaction) -> Option<&BTreeMap<u64, Contact>> {
-        let contacts = &self.people.get(&next.from)?.contacts;
+        let contacts = &self.users.get(&next.from)?.contacts;
         (contacts.len() >= CANDIDATES_MIN && contacts.contains_key(&next.to)).then_some(contacts)
     }
 
-    /// The question to which an interaction is the answer, if it is one to learn from.
-    fn ask(&mut self, next: &Interaction) -> Option<Question> {
-        let mut people: Vec<u64> =
-            self.contacts(next)?.keys().copied().filter(|who| *who != next.to).collect();
-        let others = people.len().min(CANDIDATES_MAX - 1);
-        if people.len() > others {
-            for place in 0..others {
-                let left = (people.len() - place) as u64;
-                people.swap(place, place + self.luck.below(left) as usize);
+    /// Builds the query for an interaction, if it yields one.
+    fn build_query(&mut self, next: &Interaction) -> Option<Query> {
+        let mut sample: Vec<u64> = self.contacts(next)?.keys().copied().filter(|id| *id != next.to).collect();
+        let others = sample.len().min(CANDIDATES_MAX - 1);
+        if sample.len() > others {
+            for index in 0..others {
+                let remaining = (sample.len() - index) as u64;
+                sample.swap(index, index + self.rng.below(remaining) as usize);
             }
-            people.truncate(others);
+            sample.truncate(others);
         }
-        people.push(next.to);
+        sample.push(next.to);
         let contacts = self.contacts(next)?;
-        let candidates = people.iter().map(|who| self.evidence(*who, &contacts[who], next.at)).collect();
-        Some(Question { reader: next.from, now: next.at, candidates, chosen: others })
+        let candidates = sample.iter().map(|id| self.signals(*id, &contacts[id], next.at)).collect();
+        Some(Query { reader: next.from, now: next.at, candidates, chosen: others })
     }
 
-    /// What stands for a post: that somebody turned to the reader (see [`rank`](crate::rank)).
-    fn evidence(&self, who: u64, contact: &Contact, now: u32) -> Evidence {
+    /// The contact's last interaction with the reader stands in for a post (see [`rank`](crate::rank)).
+    fn signals(&self, id: u64, contact: &Contact, now: u32) -> CandidateSignals {
         let (author_posts, author_followers) =
-            self.people.get(&who).map_or((0.0, 0), |person| (person.done.at(now)[1], person.known_to));
-        Evidence {
+            self.users.get(&id).map_or((0.0, 0), |user| (user.sent.at(now)[1], user.sender_count));
+        CandidateSignals {
             given: contact.given,
             received: contact.received,
             posted: contact.received.last,
             author_posts,
             author_followers,
-            ..Evidence::default()
+            ..CandidateSignals::default()
         }
     }
 
-    /// It has happened.
-    fn add(&mut self, &Interaction { from, to, at }: &Interaction) {
-        let sender = self.people.entry(from).or_default();
-        sender.done = sender.done.add(at, 1.0);
+    fn record(&mut self, &Interaction { from, to, at }: &Interaction) {
+        let sender = self.users.entry(from).or_default();
+        sender.sent = sender.sent.add(at, 1.0);
         let contact = sender.contacts.entry(to).or_default();
         let is_first = contact.given.last == 0;
         contact.given = contact.given.add(at, 1.0);
-        let receiver = self.people.entry(to).or_default();
-        receiver.known_to += u32::from(is_first);
+        let receiver = self.users.entry(to).or_default();
+        receiver.sender_count += u32::from(is_first);
         let contact = receiver.contacts.entry(from).or_default();
         contact.received = contact.received.add(at, 1.0);
     }

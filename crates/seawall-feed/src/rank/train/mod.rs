@@ -1,67 +1,67 @@
-//! Finds a model's weights in a record of interactions, and says honestly whether they are worth using.
+//! Trains a ranking model on an interaction log and evaluates whether it beats chronological order.
 //!
-//! A record is cut by time, never by lot: a model is always asked about what came after all it has seen.
+//! The log is split by time, never at random, so a model is always evaluated on data later than its training
+//! data.
 //!
 //! ```text
-//! |<------------- learn ------------->|<-- held out -->|<-------- test -------->|
+//! |<------------- train ------------->|<-- held out -->|<-------- test -------->|
 //! 0                                  56 %             70 %                   100 %
 //! ```
 //!
-//! These are shares of the questions, not of the interactions: in the beginning, when people hardly know each other, there
-//! is little to ask.
+//! The percentages count queries, not interactions: early in a log, users have few contacts and produce few
+//! queries.
 //!
-//! Weights are found in the first part. Held-out questions decide whether they are any good: a model that is not better
-//! there than chronological order, beyond doubt, is refused. Only then it learns from both parts, and is what is
-//! published. The last part is looked at only when somebody says that they have finished ([`train`]'s `is_final`): who
-//! looks at it, changes something and looks again has no test any more.
+//! Weights are fitted on the first part. A model that is not significantly better than chronological order on
+//! the held-out part is rejected. An accepted model is refitted on both parts and published. The test part is
+//! evaluated only on request ([`train`]'s `is_final`), because tuning against it would invalidate it.
 //!
-//! On CollegeMsg (SNAP: 59,835 messages between 1,899 students) the test part says, in MRR: 0.796 for the model, 0.762
-//! for chronological order, 0.500 for whom one writes to most, 0.160 for chance.
+//! On CollegeMsg (SNAP: 59,835 messages between 1,899 students), test MRR is 0.796 for the model, 0.762 for
+//! chronological order, 0.500 for most frequent contact and 0.160 for random order.
 
+mod evaluate;
 mod fit;
 mod history;
-mod measure;
-mod record;
+mod interaction;
 
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use self::fit::{Lists, fit};
+use self::evaluate::Evaluator;
+use self::fit::{TrainingLists, fit};
 use self::history::History;
-use self::measure::Referee;
-use super::model::{Model, Trained};
+use super::model::{Model, TrainingInfo};
 
-pub use measure::{Comparison, Estimate, Measured, Ranker};
-pub use record::{INTERACTIONS_MAX, Interaction};
+pub use evaluate::{Comparison, Estimate, Ranker, RankerMetrics};
+pub use interaction::{INTERACTIONS_MAX, Interaction};
 
-/// Most interactions that are learnt from in each of the first two parts, the newest: their lists take 250 MB at worst,
-/// and weights this few do not get better with more.
-const LEARN_MAX: usize = 50_000;
-/// Fewest people by whose questions a model is judged: drawing from a handful says nothing about others.
-const PEOPLE_MIN: u64 = 20;
+/// Only this many of the newest interactions in each of the first two parts are trained on. Their lists take
+/// up to 250 MB, and so few weights do not improve with more data.
+const TRAIN_MAX: usize = 50_000;
+/// Minimum users in an evaluation. A bootstrap over fewer does not generalise.
+const USERS_MIN: u64 = 20;
 
-/// What came of a training.
+/// The evaluation report of a training run.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Report {
-    /// Interactions in the record.
+pub struct TrainingReport {
+    /// Number of interactions in the log.
     pub interactions: u64,
-    /// On questions that decided whether the model is published.
+    /// Results on the held-out part, which decide acceptance.
     pub held_out: Comparison,
-    /// On the last part of the record, if it was looked at.
+    /// Results on the test part, if it was evaluated.
     pub test: Option<Comparison>,
 }
 
-impl Report {
-    /// Whether the model may be used: it is better than chronological order, beyond doubt.
+impl TrainingReport {
+    /// Whether the model is significantly better than chronological order.
     #[must_use]
     pub fn is_accepted(&self) -> bool {
         self.held_out.gain.low > 0.0
     }
 }
 
-/// Tables for people, and what was decided.
-impl fmt::Display for Report {
+/// Prints the result tables and the decision.
+impl fmt::Display for TrainingReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "{} interactions", self.interactions)?;
         write!(f, "\nheld out: {}", self.held_out)?;
@@ -69,81 +69,84 @@ impl fmt::Display for Report {
             write!(f, "\ntest: {test}")?;
         }
         f.write_str(if self.is_accepted() {
-            "\naccepted: better than chronological order, beyond doubt\n"
+            "\naccepted: significantly better than chronological order\n"
         } else {
-            "\nREFUSED: not better than chronological order beyond doubt; there is no model to publish\n"
+            "\nREFUSED: not significantly better than chronological order; there is no model to publish\n"
         })
     }
 }
 
 /// A report, and the model if it was accepted.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Training {
-    /// How it did.
-    pub report: Report,
-    /// Nothing where the report says that it is refused.
+pub struct TrainingResult {
+    /// The evaluation results.
+    pub report: TrainingReport,
+    /// `None` if the model was rejected.
     pub model: Option<Model>,
 }
 
-/// Nothing can be said of so short a record.
+/// The log has too few users to evaluate a model.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "the record has questions of {people} people in its held-out part; {PEOPLE_MIN} are needed to tell skill from luck"
+    "the held-out part of the log has queries from {users} users; the evaluation needs at least \
+         {USERS_MIN}"
 )]
-pub struct TooFew {
-    /// So many there are.
-    pub people: u64,
+pub struct TooFewUsers {
+    /// The number of users found.
+    pub users: u64,
 }
 
-/// Learns from a record in the order of time.
+/// Trains a model on a log sorted by time.
 ///
-/// `is_final` looks at the last part of the record too.
+/// With `is_final`, also evaluates it on the test part.
 ///
 /// # Errors
-/// The record is too short to judge a model by.
-pub fn train(record: &[Interaction], is_final: bool) -> Result<Training, TooFew> {
-    let answers = History::answers(record);
-    let cut = |percent: usize| answers.get(answers.len() * percent / 100).copied().unwrap_or(record.len());
-    let (known, test) = record.split_at(cut(70));
-    let (learn, held_out) = known.split_at(cut(56));
+/// The log has too few users to evaluate a model.
+pub fn train(log: &[Interaction], is_final: bool) -> Result<TrainingResult, TooFewUsers> {
+    let query_indices = History::query_indices(log);
+    let split_index =
+        |percent: usize| query_indices.get(query_indices.len() * percent / 100).copied().unwrap_or(log.len());
+    let (development, test) = log.split_at(split_index(70));
+    let (training, held_out) = development.split_at(split_index(56));
     let built_in = Model::built_in();
     let mut history = History::new();
-    let mut lists = Lists::default();
+    let mut lists = TrainingLists::default();
 
-    let (early, late) = newest(learn);
-    history.replay(early, |_| {});
-    history.replay(late, |question| lists.push(&question.features(), question.chosen));
-    let tried = Model::new(fit(&lists, built_in.weights()), None);
+    let (older, recent) = split_newest(training);
+    history.replay(older, |_| {});
+    history.replay(recent, |query| lists.push(&query.features(), query.chosen));
+    let candidate = Model::new(fit(&lists, built_in.weights()), None);
 
-    let mut referee = Referee::new(&tried);
-    let (early, late) = newest(held_out);
-    history.replay(early, |question| referee.judge(&question));
-    history.replay(late, |question| {
-        referee.judge(&question);
-        lists.push(&question.features(), question.chosen);
+    let mut evaluator = Evaluator::new(&candidate);
+    let (older, recent) = split_newest(held_out);
+    history.replay(older, |query| evaluator.add_query(&query));
+    history.replay(recent, |query| {
+        evaluator.add_query(&query);
+        lists.push(&query.features(), query.chosen);
     });
-    let mut report = Report { interactions: record.len() as u64, held_out: referee.compare()?, test: None };
+    let mut report =
+        TrainingReport { interactions: log.len() as u64, held_out: evaluator.compare()?, test: None };
     if !report.is_accepted() {
-        return Ok(Training { report, model: None });
+        return Ok(TrainingResult { report, model: None });
     }
 
     let at = |interaction: Option<&Interaction>| interaction.map_or(0, |interaction| interaction.at);
-    let trained = Trained {
-        from: at(known.first()),
-        to: at(known.last()),
+    let info = TrainingInfo {
+        from: at(development.first()),
+        to: at(development.last()),
         queries: lists.len() as u64,
         gain: report.held_out.gain,
     };
-    let model = Model::new(fit(&lists, built_in.weights()), Some(trained));
+    let model = Model::new(fit(&lists, built_in.weights()), Some(info));
     if is_final {
-        let mut referee = Referee::new(&model);
-        history.replay(test, |question| referee.judge(&question));
-        report.test = Some(referee.compare()?);
+        let mut evaluator = Evaluator::new(&model);
+        history.replay(test, |query| evaluator.add_query(&query));
+        report.test = Some(evaluator.compare()?);
     }
-    Ok(Training { report, model: Some(model) })
+    Ok(TrainingResult { report, model: Some(model) })
 }
 
-/// What happened before, and the newest [`LEARN_MAX`].
-fn newest(record: &[Interaction]) -> (&[Interaction], &[Interaction]) {
-    record.split_at(record.len().saturating_sub(LEARN_MAX))
+/// Splits off the newest [`TRAIN_MAX`] interactions, returning `(older, newest)`.
+fn split_newest(log: &[Interaction]) -> (&[Interaction], &[Interaction]) {
+    log.split_at(log.len().saturating_sub(TRAIN_MAX))
 }

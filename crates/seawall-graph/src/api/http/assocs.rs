@@ -1,4 +1,4 @@
-//! Associations and their lists.
+//! HTTP handlers for associations and association lists.
 
 use std::sync::Arc;
 
@@ -10,24 +10,27 @@ use seawall_net::body;
 use seawall_net::problem::Problem;
 use serde::Deserialize;
 
-use super::objects::odd;
+use super::objects::unexpected_result;
 use super::problems::{bad_query, invalid, problem};
-use super::wire::{Assoc, Assocs, Count, Counts, Deleted, GetCounts, Put, PutAssoc, Retype, Retyped, WireId};
+use super::wire::{
+    Assoc, Assocs, Count, Counts, Deleted, GetCounts, PutAssoc, PutAssocResult, Retype, Retyped, WireId,
+};
 use super::{
-    Api, Consistency, Writing, answered, assoc_type, encoded, ids, many, named, parts, query, reading, shown,
+    Api, Consistency, WriteContext, assoc_type, encode_fields, fields_to_json, multi_get_ids, parse_ids,
+    parse_query, parse_segment, read_context, read_response, request_parts,
 };
 use crate::api::ids::IdFormat;
-use crate::call::{Done, Time, Write};
-use crate::follower::{Answer, Part};
-use crate::limits::POINTS_MAX;
+use crate::call::{Time, Write, WriteResult};
+use crate::follower::{EdgeSlice, ReadResult};
+use crate::limits::POINT_QUERY_MAX;
 use crate::schema::AssocKind;
 
-/// Associations of a range unless the client asks for another number.
+/// Default `limit` of a range query.
 const LIMIT_DEFAULT: u32 = 50;
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct HowRange {
+struct RangeParams {
     #[serde(default)]
     ids: IdFormat,
     pos: Option<u32>,
@@ -40,7 +43,7 @@ struct HowRange {
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct HowPoints {
+struct PointParams {
     #[serde(default)]
     ids: IdFormat,
     high: Option<u32>,
@@ -50,72 +53,79 @@ struct HowPoints {
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct HowCount {
+struct CountParams {
     consistency: Option<Consistency>,
 }
 
-/// By place, or where `high` or `low` is given, by time.
+/// TAO's `assoc_range`, or `assoc_time_range` if `high` or `low` is given.
 pub(super) async fn range(
     State(api): State<Arc<Api>>,
     Path((id1, atype)): Path<(String, String)>,
     request: Request,
 ) -> Result<Response, Problem> {
-    let (id1, mut parts) = (named(&id1)?, parts(request));
-    let how: HowRange = query(&mut parts, &api).await?;
-    let reading = reading(&parts, &api, how.consistency.as_ref())?;
+    let (id1, mut parts) = (parse_segment(&id1)?, request_parts(request));
+    let params: RangeParams = parse_query(&mut parts, &api).await?;
+    let context = read_context(&parts, &api, params.consistency.as_ref())?;
     let schema = api.service.schema();
     let kind = assoc_type(&schema, &atype)?;
-    let limit = how.limit.unwrap_or(LIMIT_DEFAULT.min(kind.range_max));
+    let limit = params.limit.unwrap_or(LIMIT_DEFAULT.min(kind.range_max));
     if !(1..=kind.range_max).contains(&limit) {
         return Err(invalid(format!("limit: use 1 to {} for `{}`, not {limit}", kind.range_max, kind.name)));
     }
-    let (follower, view) = (api.service.follower(), reading.view());
-    let is_by_time = how.high.is_some() || how.low.is_some();
-    let answer = match how.pos {
+    let (follower, options) = (api.service.follower(), context.options());
+    let is_by_time = params.high.is_some() || params.low.is_some();
+    let result = match params.pos {
         Some(_) if is_by_time => {
-            return Err(bad_query("pos: a range is by place or by time; leave out pos, or high and low"));
+            return Err(bad_query(
+                "pos: cannot be combined with high or low; a range is by position or by time",
+            ));
         }
         None if is_by_time => {
-            let (high, low) = times(how.high, how.low)?;
-            follower.time_range(id1, kind.atype, high, low, limit, &view).await
+            let (high, low) = time_bounds(params.high, params.low)?;
+            follower.time_range(id1, kind.atype, high, low, limit, &options).await
         }
-        pos => follower.range(id1, kind.atype, pos.unwrap_or(0), limit, &view).await,
+        pos => follower.range(id1, kind.atype, pos.unwrap_or(0), limit, &options).await,
     };
-    Ok(list(answer.map_err(problem)?, kind, how.data.unwrap_or(false), how.ids))
+    Ok(list_response(result.map_err(problem)?, kind, params.data.unwrap_or(false), params.ids))
 }
 
-pub(super) async fn points(
+pub(super) async fn get(
     State(api): State<Arc<Api>>,
     Path((id1, atype, id2s)): Path<(String, String, String)>,
     request: Request,
 ) -> Result<Response, Problem> {
-    let (id1, id2s, mut parts) = (named(&id1)?, ids(&id2s)?, parts(request));
-    let how: HowPoints = query(&mut parts, &api).await?;
-    let reading = reading(&parts, &api, how.consistency.as_ref())?;
+    let (id1, id2s, mut parts) = (parse_segment(&id1)?, parse_ids(&id2s)?, request_parts(request));
+    let params: PointParams = parse_query(&mut parts, &api).await?;
+    let context = read_context(&parts, &api, params.consistency.as_ref())?;
     let schema = api.service.schema();
     let kind = assoc_type(&schema, &atype)?;
-    if id2s.len() > POINTS_MAX {
-        return Err(invalid(format!("id2: use at most {POINTS_MAX} ids, not {}", id2s.len())));
+    if id2s.len() > POINT_QUERY_MAX {
+        return Err(invalid(format!("id2: use at most {POINT_QUERY_MAX} ids, not {}", id2s.len())));
     }
-    let (high, low) = times(how.high, how.low)?;
-    let answer = api.service.follower().points(id1, kind.atype, &id2s, high, low, &reading.view()).await;
-    Ok(list(answer.map_err(problem)?, kind, true, how.ids))
+    let (high, low) = time_bounds(params.high, params.low)?;
+    let result = api.service.follower().points(id1, kind.atype, &id2s, high, low, &context.options()).await;
+    Ok(list_response(result.map_err(problem)?, kind, true, params.ids))
 }
 
-fn times(high: Option<u32>, low: Option<u32>) -> Result<(Time, Time), Problem> {
+fn time_bounds(high: Option<u32>, low: Option<u32>) -> Result<(Time, Time), Problem> {
     let (high, low) = (high.unwrap_or(u32::MAX), low.unwrap_or(0));
     if high < low {
-        return Err(bad_query(format!("high: {high} is below low, {low}")));
+        return Err(bad_query(format!("high: {high} is less than low ({low})")));
     }
     Ok((Time::from_seconds(high).end_of_second(), Time::from_seconds(low)))
 }
 
-fn list(answer: Answer<Part>, kind: &AssocKind, data: bool, format: IdFormat) -> Response {
-    answered(answer, |part| {
-        let associations = part.iter().map(|edge| Assoc {
+fn list_response(
+    result: ReadResult<EdgeSlice>,
+    kind: &AssocKind,
+    with_data: bool,
+    format: IdFormat,
+) -> Response {
+    read_response(result, |slice| {
+        let associations = slice.iter().map(|edge| Assoc {
             id2: WireId(edge.id2),
             time: edge.time.seconds(),
-            fields: data.then(|| shown(&kind.fields, edge.data, format)),
+            fields: with_data.then(|| fields_to_json(&kind.fields, edge.data, format)),
         });
         Json(Assocs { associations: associations.collect() }).into_response()
     })
@@ -126,23 +136,23 @@ pub(super) async fn count(
     Path((id1, atype)): Path<(String, String)>,
     request: Request,
 ) -> Result<Response, Problem> {
-    let (id1, mut parts) = (named(&id1)?, parts(request));
-    let how: HowCount = query(&mut parts, &api).await?;
-    let reading = reading(&parts, &api, how.consistency.as_ref())?;
+    let (id1, mut parts) = (parse_segment(&id1)?, request_parts(request));
+    let params: CountParams = parse_query(&mut parts, &api).await?;
+    let context = read_context(&parts, &api, params.consistency.as_ref())?;
     let atype = assoc_type(&api.service.schema(), &atype)?.atype;
-    let answer = api.service.follower().count(id1, atype, &reading.view()).await.map_err(problem)?;
-    Ok(answered(answer, |count| Json(Count { count }).into_response()))
+    let result = api.service.follower().count(id1, atype, &context.options()).await.map_err(problem)?;
+    Ok(read_response(result, |count| Json(Count { count }).into_response()))
 }
 
 pub(super) async fn counts(State(api): State<Arc<Api>>, request: Request) -> Result<Response, Problem> {
     let (mut parts, body) = request.into_parts();
-    let how: HowCount = query(&mut parts, &api).await?;
-    let reading = reading(&parts, &api, how.consistency.as_ref())?;
-    let wanted: GetCounts = body::parse(&body::read(&parts.headers, body, api.body_max).await?)?;
-    let atype = assoc_type(&api.service.schema(), &wanted.atype)?.atype;
-    let id1s = many(wanted.ids)?;
-    let answer = api.service.follower().counts(&id1s, atype, &reading.view()).await.map_err(problem)?;
-    Ok(answered(answer, |counts| Json(Counts { counts }).into_response()))
+    let params: CountParams = parse_query(&mut parts, &api).await?;
+    let context = read_context(&parts, &api, params.consistency.as_ref())?;
+    let input: GetCounts = body::parse(&body::read(&parts.headers, body, api.body_max).await?)?;
+    let atype = assoc_type(&api.service.schema(), &input.atype)?.atype;
+    let id1s = multi_get_ids(input.ids)?;
+    let result = api.service.follower().counts(&id1s, atype, &context.options()).await.map_err(problem)?;
+    Ok(read_response(result, |counts| Json(Counts { counts }).into_response()))
 }
 
 pub(super) async fn add(
@@ -150,23 +160,23 @@ pub(super) async fn add(
     Path((id1, atype, id2)): Path<(String, String, String)>,
     request: Request,
 ) -> Result<Response, Problem> {
-    let (id1, id2) = (named(&id1)?, named(&id2)?);
+    let (id1, id2) = (parse_segment(&id1)?, parse_segment(&id2)?);
     let (parts, body) = request.into_parts();
-    let mut writing = Writing::of(&parts, &api)?;
+    let mut context = WriteContext::from_request(&parts, &api)?;
     let bytes = body::read(&parts.headers, body, api.body_max).await?;
-    // All of it has a default, so nothing need be said.
-    let wanted: PutAssoc = if bytes.is_empty() { PutAssoc::default() } else { body::parse(&bytes)? };
-    let schema = writing.schema.clone();
+    // Every field has a default, so the body may be empty.
+    let input: PutAssoc = if bytes.is_empty() { PutAssoc::default() } else { body::parse(&bytes)? };
+    let schema = context.schema.clone();
     let kind = assoc_type(&schema, &atype)?;
-    let data = encoded(&kind.fields, &wanted.fields)?;
-    let at = |time| Write::AssocAdd { id1, atype: kind.atype, id2, time, data: data.clone() };
-    // A try again comes at another time and is the same request all the same.
-    let key = writing.idempotency(&at(Time::from_seconds(wanted.time.unwrap_or(0))))?;
-    let write = at(wanted.time.map_or_else(|| api.service.next_time(), Time::from_seconds));
-    let (done, written) = writing.write_as(&api, write, key).await?;
-    let Done::AssocAdded(added) = done.done else { return Err(odd()) };
+    let data = encode_fields(&kind.fields, &input.fields)?;
+    let write_at = |time| Write::AssocAdd { id1, atype: kind.atype, id2, time, data: data.clone() };
+    // A retry is assigned a later time but must count as the same request.
+    let key = context.idempotency(&write_at(Time::from_seconds(input.time.unwrap_or(0))))?;
+    let write = write_at(input.time.map_or_else(|| api.service.next_time(), Time::from_seconds));
+    let (changeset, headers) = context.write_with_key(&api, write, key).await?;
+    let WriteResult::AssocAdded(added) = changeset.result else { return Err(unexpected_result()) };
     let status = if added { StatusCode::CREATED } else { StatusCode::OK };
-    Ok(written.onto((status, Json(Put { added }))))
+    Ok(headers.add_to((status, Json(PutAssocResult { added }))))
 }
 
 pub(super) async fn delete(
@@ -174,12 +184,12 @@ pub(super) async fn delete(
     Path((id1, atype, id2)): Path<(String, String, String)>,
     request: Request,
 ) -> Result<Response, Problem> {
-    let (id1, id2, parts) = (named(&id1)?, named(&id2)?, parts(request));
-    let writing = Writing::of(&parts, &api)?;
+    let (id1, id2, parts) = (parse_segment(&id1)?, parse_segment(&id2)?, request_parts(request));
+    let context = WriteContext::from_request(&parts, &api)?;
     let atype = assoc_type(&api.service.schema(), &atype)?.atype;
-    let (done, written) = writing.write(&api, Write::AssocDelete { id1, atype, id2 }).await?;
-    let Done::AssocDeleted(deleted) = done.done else { return Err(odd()) };
-    Ok(written.onto(Json(Deleted { deleted })))
+    let (changeset, headers) = context.write(&api, Write::AssocDelete { id1, atype, id2 }).await?;
+    let WriteResult::AssocDeleted(deleted) = changeset.result else { return Err(unexpected_result()) };
+    Ok(headers.add_to(Json(Deleted { deleted })))
 }
 
 pub(super) async fn retype(
@@ -187,14 +197,14 @@ pub(super) async fn retype(
     Path((id1, atype, id2)): Path<(String, String, String)>,
     request: Request,
 ) -> Result<Response, Problem> {
-    let (id1, id2) = (named(&id1)?, named(&id2)?);
+    let (id1, id2) = (parse_segment(&id1)?, parse_segment(&id2)?);
     let (parts, body) = request.into_parts();
-    let writing = Writing::of(&parts, &api)?;
+    let context = WriteContext::from_request(&parts, &api)?;
     let bytes = body::read(&parts.headers, body, api.body_max).await?;
-    let wanted: Retype = body::parse(&bytes)?;
-    let schema = writing.schema.clone();
-    let (from, to) = (assoc_type(&schema, &atype)?.atype, assoc_type(&schema, &wanted.to)?.atype);
-    let (done, written) = writing.write(&api, Write::AssocChangeType { id1, from, id2, to }).await?;
-    let Done::AssocChanged(changed) = done.done else { return Err(odd()) };
-    Ok(written.onto(Json(Retyped { changed })))
+    let input: Retype = body::parse(&bytes)?;
+    let schema = context.schema.clone();
+    let (from, to) = (assoc_type(&schema, &atype)?.atype, assoc_type(&schema, &input.to)?.atype);
+    let (changeset, headers) = context.write(&api, Write::AssocChangeType { id1, from, id2, to }).await?;
+    let WriteResult::AssocChanged(changed) = changeset.result else { return Err(unexpected_result()) };
+    Ok(headers.add_to(Json(Retyped { changed })))
 }

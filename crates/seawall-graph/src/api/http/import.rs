@@ -1,11 +1,11 @@
-//! Lines of JSON into a graph, as an export makes them.
+//! Imports newline-delimited JSON in the format that an export writes.
 //!
-//! Doing it twice is harmless: ids are kept, an object that is there already is left as it is and counted as present,
-//! an association is there once however often it is added. So whoever was interrupted begins again.
+//! An import is idempotent, so an interrupted one can be restarted: ids are preserved, an existing object is
+//! left unchanged and counted as present, and an existing association is overwritten.
 //!
-//! Lines are done many at a time, because one by one each would wait for a commit of its own. Two lines about the same
-//! object or pair of ids are done in their order. A line that is wrong costs itself alone. When the deadline is over, the
-//! lines left are counted as rejected and may be sent again.
+//! Lines are applied concurrently so that they share commits. Lines for the same object or pair of ids are
+//! applied in order. An invalid line does not affect the others. After the deadline, the remaining lines are
+//! counted as rejected and can be sent again.
 
 use std::collections::HashSet;
 use std::future::poll_fn;
@@ -22,222 +22,233 @@ use seawall_net::body;
 use seawall_net::problem::Problem;
 use seawall_policy::deadline::Deadline;
 
-use super::problems::{bad_request, invalid, may_come_back, problem};
-use super::wire::{AssocLine, Imported, Line, LineProblem, ObjectLine, WireId};
-use super::{Api, assoc_type, deadline, encoded, object_type};
-use crate::call::{Done, Home, Refusal, Time, Write};
-use crate::follower::View;
+use super::problems::{bad_request, invalid, is_retryable, problem};
+use super::wire::{AssocLine, ImportSummary, Line, LineProblem, ObjectLine, WireId};
+use super::{Api, assoc_type, deadline, encode_fields, object_type};
+use crate::call::{GraphError, Placement, Time, Write, WriteResult};
+use crate::follower::ReadOptions;
 use crate::id::Id;
 use crate::schema::Schema;
 use crate::ticket::Ticket;
 
-/// Lines under way at a time: enough to fill a group of commits.
-const UNDER_WAY_MAX: usize = 128;
-/// Problems told in full; all are counted. As many as any client of ours sends lines at a time.
+/// Maximum lines in flight: enough to fill a group commit.
+const IN_FLIGHT_MAX: usize = 128;
+/// Maximum problems reported in detail; all are counted. Our own clients send at most this many lines per
+/// request.
 const PROBLEMS_MAX: usize = 2000;
 
-pub(super) async fn import(State(api): State<Arc<Api>>, request: Request) -> Result<Json<Imported>, Problem> {
+pub(super) async fn import(
+    State(api): State<Arc<Api>>,
+    request: Request,
+) -> Result<Json<ImportSummary>, Problem> {
     let (parts, body) = request.into_parts();
     let until = deadline(&parts, &api);
-    let mut lines =
-        Lines { body, left: BytesMut::new(), searched: 0, has_ended: false, read: 0, line_max: api.body_max };
-    let mut told = Imported::default();
-    let mut under_way = FuturesUnordered::new();
-    // What the lines under way are about.
-    let mut busy: HashSet<(Id, Id)> = HashSet::new();
+    let mut lines = Lines {
+        body,
+        buffer: BytesMut::new(),
+        searched: 0,
+        has_ended: false,
+        line_count: 0,
+        line_max: api.body_max,
+    };
+    let mut summary = ImportSummary::default();
+    let mut in_flight = FuturesUnordered::new();
+    // The objects and id pairs that have a line in flight.
+    let mut busy_keys: HashSet<(Id, Id)> = HashSet::new();
     loop {
-        // What is under way goes on while the next line is awaited.
+        // Keep polling the writes in flight while waiting for the next line.
         let next = tokio::select! {
             biased;
-            Some(done) = under_way.next(), if !under_way.is_empty() => {
-                note(&mut told, &mut busy, done);
+            Some(result) = in_flight.next(), if !in_flight.is_empty() => {
+                record_result(&mut summary, &mut busy_keys, result);
                 continue;
             }
             next = lines.next() => next?,
         };
         let Some((number, line)) = next else { break };
-        let wanted = match body::parse::<Line>(&line) {
-            Ok(wanted) => wanted,
-            Err(wrong) => {
-                reject(&mut told, number, wrong, false);
+        let parsed = match body::parse::<Line>(&line) {
+            Ok(parsed) => parsed,
+            Err(error) => {
+                reject(&mut summary, number, error, false);
                 continue;
             }
         };
-        let about = match &wanted {
+        let key = match &parsed {
             Line::Object(ObjectLine { id: WireId(id), .. }) => (*id, *id),
             Line::Association(AssocLine { id1: WireId(id1), id2: WireId(id2), .. }) => {
                 (*id1.min(id2), *id1.max(id2))
             }
             Line::Next(_) | Line::End(_) => continue,
         };
-        while under_way.len() >= UNDER_WAY_MAX || busy.contains(&about) {
-            let Some(done) = under_way.next().await else { break };
-            note(&mut told, &mut busy, done);
+        while in_flight.len() >= IN_FLIGHT_MAX || busy_keys.contains(&key) {
+            let Some(result) = in_flight.next().await else { break };
+            record_result(&mut summary, &mut busy_keys, result);
         }
-        busy.insert(about);
+        busy_keys.insert(key);
         let api = &api;
-        under_way.push(async move { (number, about, one(api, wanted, until).await) });
+        in_flight.push(async move { (number, key, import_line(api, parsed, until).await) });
     }
-    while let Some(done) = under_way.next().await {
-        note(&mut told, &mut busy, done);
+    while let Some(result) = in_flight.next().await {
+        record_result(&mut summary, &mut busy_keys, result);
     }
-    told.problems.sort_by_key(|problem| problem.line);
-    Ok(Json(told))
+    summary.problems.sort_by_key(|problem| problem.line);
+    Ok(Json(summary))
 }
 
-/// What became of a line.
-enum Became {
-    Object,
+/// The outcome of an accepted line.
+enum LineOutcome {
+    Created,
     Present,
     Added,
     Overwritten,
 }
 
-/// Why a line was not done, and whether it may be done another time.
-type Rejected = (Problem, bool);
+/// Why a line was rejected, and whether it can be retried.
+type Rejection = (Problem, bool);
 
-fn note(
-    told: &mut Imported,
-    busy: &mut HashSet<(Id, Id)>,
-    (line, about, done): (u64, (Id, Id), Result<Became, Rejected>),
+fn record_result(
+    summary: &mut ImportSummary,
+    busy_keys: &mut HashSet<(Id, Id)>,
+    (line, key, result): (u64, (Id, Id), Result<LineOutcome, Rejection>),
 ) {
-    busy.remove(&about);
-    match done {
-        Ok(Became::Object) => told.objects += 1,
-        Ok(Became::Present) => told.present += 1,
-        Ok(Became::Added) => told.associations += 1,
-        Ok(Became::Overwritten) => told.overwritten += 1,
-        Err((wrong, again)) => reject(told, line, wrong, again),
+    busy_keys.remove(&key);
+    match result {
+        Ok(LineOutcome::Created) => summary.objects += 1,
+        Ok(LineOutcome::Present) => summary.present += 1,
+        Ok(LineOutcome::Added) => summary.associations += 1,
+        Ok(LineOutcome::Overwritten) => summary.overwritten += 1,
+        Err((error, retryable)) => reject(summary, line, error, retryable),
     }
 }
 
-fn reject(told: &mut Imported, line: u64, wrong: Problem, again: bool) {
-    told.rejected += 1;
-    if told.problems.len() < PROBLEMS_MAX {
-        let (code, message) = (wrong.code.to_owned(), wrong.message);
-        told.problems.push(LineProblem { line, code, message, again });
+fn reject(summary: &mut ImportSummary, line: u64, error: Problem, retryable: bool) {
+    summary.rejected += 1;
+    if summary.problems.len() < PROBLEMS_MAX {
+        let (code, message) = (error.code.to_owned(), error.message);
+        summary.problems.push(LineProblem { line, code, message, retryable });
     }
 }
 
-async fn one(api: &Api, line: Line, until: Deadline) -> Result<Became, Rejected> {
+async fn import_line(api: &Api, line: Line, deadline: Deadline) -> Result<LineOutcome, Rejection> {
     let schema = api.service.schema();
     let (write, id) = match line {
-        Line::Object(line) => (object(&schema, &line).map_err(wrong)?, Some(line.id.0)),
-        Line::Association(line) => (assoc(&schema, &line).map_err(wrong)?, None),
-        // The caller passes over these.
-        Line::Next(_) | Line::End(_) => return Ok(Became::Present),
+        Line::Object(line) => (object_write(&schema, &line).map_err(permanent)?, Some(line.id.0)),
+        Line::Association(line) => (assoc_write(&schema, &line).map_err(permanent)?, None),
+        // The caller skips these.
+        Line::Next(_) | Line::End(_) => return Ok(LineOutcome::Present),
     };
-    // Nobody reads with it.
+    // No read uses this ticket.
     let mut ticket = Ticket::default();
-    match (api.service.write_encoded(&schema, write, None, &mut ticket, until).await, id) {
-        (Err(Refusal::Used(_)), Some(id)) => present(api, id, until).await,
-        (Err(refusal), _) => Err(refused(refusal)),
-        (Ok(set), _) => Ok(match set.done {
-            Done::AssocAdded(true) => Became::Added,
-            Done::AssocAdded(false) => Became::Overwritten,
-            _ => Became::Object,
+    match (api.service.write_encoded(&schema, write, None, &mut ticket, deadline).await, id) {
+        (Err(GraphError::IdUsed(_)), Some(id)) => check_present(api, id, deadline).await,
+        (Err(error), _) => Err(rejection(error)),
+        (Ok(changeset), _) => Ok(match changeset.result {
+            WriteResult::AssocAdded(true) => LineOutcome::Added,
+            WriteResult::AssocAdded(false) => LineOutcome::Overwritten,
+            _ => LineOutcome::Created,
         }),
     }
 }
 
-fn wrong(problem: Problem) -> Rejected {
+fn permanent(problem: Problem) -> Rejection {
     (problem, false)
 }
 
-fn refused(refusal: Refusal) -> Rejected {
-    let again = may_come_back(&refusal);
-    (problem(refusal), again)
+fn rejection(error: GraphError) -> Rejection {
+    let retryable = is_retryable(&error);
+    (problem(error), retryable)
 }
 
-/// The id was used before: by this object, or by one that was deleted since, which an import does not bring back.
-async fn present(api: &Api, id: Id, until: Deadline) -> Result<Became, Rejected> {
-    let view = View { ticket: None, critical: true, deadline: until };
-    let state = api.service.follower().object(id, &view).await.map_err(refused)?.value;
+/// Handles an id that is already used: the object exists, or it was deleted, and an import does not restore
+/// it.
+async fn check_present(api: &Api, id: Id, deadline: Deadline) -> Result<LineOutcome, Rejection> {
+    let options = ReadOptions { ticket: None, critical: true, deadline };
+    let state = api.service.follower().object(id, &options).await.map_err(rejection)?.value;
     match state.object {
-        Some(_) => Ok(Became::Present),
-        None => Err(refused(Refusal::Used(id))),
+        Some(_) => Ok(LineOutcome::Present),
+        None => Err(rejection(GraphError::IdUsed(id))),
     }
 }
 
-fn object(schema: &Schema, line: &ObjectLine) -> Result<Write, Problem> {
+fn object_write(schema: &Schema, line: &ObjectLine) -> Result<Write, Problem> {
     let kind = object_type(schema, &line.otype)?;
-    let data = encoded(&kind.fields, &line.fields)?;
-    Ok(Write::ObjectAdd { otype: kind.otype, data, home: Home::Exactly(line.id.0) })
+    let data = encode_fields(&kind.fields, &line.fields)?;
+    Ok(Write::ObjectAdd { otype: kind.otype, data, placement: Placement::Exactly(line.id.0) })
 }
 
-fn assoc(schema: &Schema, line: &AssocLine) -> Result<Write, Problem> {
+fn assoc_write(schema: &Schema, line: &AssocLine) -> Result<Write, Problem> {
     let kind = assoc_type(schema, &line.atype)?;
-    let data = encoded(&kind.fields, &line.fields)?;
+    let data = encode_fields(&kind.fields, &line.fields)?;
     let (id1, id2) = (line.id1.0, line.id2.0);
     let time = Time::from_parts(line.time, line.micros.unwrap_or(0));
     let time = time.ok_or_else(|| invalid("micros: use 0 to 999999"))?;
     Ok(Write::AssocAdd { id1, atype: kind.atype, id2, time, data })
 }
 
-/// The lines of a body as they arrive, blank ones left out.
+/// Splits a streaming body into lines, skipping blank ones.
 struct Lines {
     body: Body,
-    left: BytesMut,
-    /// Bytes of `left` in which there is no line's end: a long line in many pieces is looked at once.
+    buffer: BytesMut,
+    /// Bytes of `buffer` known to hold no newline, so a line that arrives in many chunks is scanned once.
     searched: usize,
     has_ended: bool,
     /// Lines read, blank ones included.
-    read: u64,
+    line_count: u64,
     line_max: usize,
 }
 
 impl Lines {
-    /// Loses nothing when it is dropped half-way.
+    /// Cancel-safe.
     async fn next(&mut self) -> Result<Option<(u64, Bytes)>, Problem> {
         loop {
-            let line = match self.left[self.searched..].iter().position(|byte| *byte == b'\n') {
+            let line = match self.buffer[self.searched..].iter().position(|byte| *byte == b'\n') {
                 Some(end) => {
-                    let line = self.left.split_to(self.searched + end).freeze();
+                    let line = self.buffer.split_to(self.searched + end).freeze();
                     self.searched = 0;
-                    self.left.advance(1);
+                    self.buffer.advance(1);
                     line
                 }
-                None if self.has_ended && self.left.is_empty() => return Ok(None),
+                None if self.has_ended && self.buffer.is_empty() => return Ok(None),
                 None if self.has_ended => {
                     self.searched = 0;
-                    self.left.split().freeze()
+                    self.buffer.split().freeze()
                 }
                 None => {
-                    self.searched = self.left.len();
-                    self.check(self.searched)?;
-                    self.more().await?;
+                    self.searched = self.buffer.len();
+                    self.check_len(self.searched)?;
+                    self.read_frame().await?;
                     continue;
                 }
             };
-            self.check(line.len())?;
-            self.read += 1;
+            self.check_len(line.len())?;
+            self.line_count += 1;
             if !line.trim_ascii().is_empty() {
-                return Ok(Some((self.read, line)));
+                return Ok(Some((self.line_count, line)));
             }
         }
     }
 
-    fn check(&self, len: usize) -> Result<(), Problem> {
+    fn check_len(&self, len: usize) -> Result<(), Problem> {
         if len <= self.line_max {
             return Ok(());
         }
-        let message = format!("line {} has more than {} bytes", self.read + 1, self.line_max);
+        let message = format!("line {} has more than {} bytes", self.line_count + 1, self.line_max);
         Err(bad_request("line_too_long", message))
     }
 
-    async fn more(&mut self) -> Result<(), Problem> {
+    async fn read_frame(&mut self) -> Result<(), Problem> {
         let frame = poll_fn(|cx| Pin::new(&mut self.body).poll_frame(cx)).await;
         match frame {
             None => self.has_ended = true,
             Some(Ok(frame)) => {
                 if let Ok(data) = frame.into_data() {
-                    self.left.extend_from_slice(&data);
+                    self.buffer.extend_from_slice(&data);
                 }
             }
             Some(Err(error)) => {
-                tracing::debug!(%error, "an import broke off");
-                let message =
-                    "the body broke off before its end; what came before was done, send all of it again";
+                tracing::debug!(%error, "import body ended early");
+                let message = "the body ended early; the lines before that were imported, and it is safe to \
+                         resend all of them";
                 return Err(bad_request("incomplete_body", message));
             }
         }
@@ -253,15 +264,15 @@ mod tests {
 
     use super::*;
 
-    fn of(body: Body, line_max: usize) -> Lines {
-        Lines { body, left: BytesMut::new(), searched: 0, has_ended: false, read: 0, line_max }
+    fn new_lines(body: Body, line_max: usize) -> Lines {
+        Lines { body, buffer: BytesMut::new(), searched: 0, has_ended: false, line_count: 0, line_max }
     }
 
-    async fn lines(pieces: &[&'static [u8]], line_max: usize) -> Result<Vec<(u64, Bytes)>, &'static str> {
+    async fn lines(chunks: &[&'static [u8]], line_max: usize) -> Result<Vec<(u64, Bytes)>, &'static str> {
         let body = Body::from_stream(stream::iter(
-            pieces.iter().map(|piece| Ok::<_, std::io::Error>(Bytes::from_static(piece))).collect::<Vec<_>>(),
+            chunks.iter().map(|chunk| Ok::<_, std::io::Error>(Bytes::from_static(chunk))).collect::<Vec<_>>(),
         ));
-        let mut lines = of(body, line_max);
+        let mut lines = new_lines(body, line_max);
         let mut all = Vec::new();
         while let Some(line) = lines.next().await.map_err(|p| p.code)? {
             all.push(line);
@@ -270,25 +281,25 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn lines_are_found_however_they_arrive() {
-        let wanted = vec![(1, Bytes::from_static(b"ab")), (4, Bytes::from_static(b"c\r"))];
-        assert_eq!(lines(&[b"ab\n\n  \nc\r\n"], 10).await, Ok(wanted.clone()));
-        assert_eq!(lines(&[b"a", b"b", b"\n\n", b"  \nc", b"\r"], 10).await, Ok(wanted));
+    async fn lines_are_split_across_any_chunk_boundaries() {
+        let expected = vec![(1, Bytes::from_static(b"ab")), (4, Bytes::from_static(b"c\r"))];
+        assert_eq!(lines(&[b"ab\n\n  \nc\r\n"], 10).await, Ok(expected.clone()));
+        assert_eq!(lines(&[b"a", b"b", b"\n\n", b"  \nc", b"\r"], 10).await, Ok(expected));
         assert_eq!(lines(&[], 10).await, Ok(vec![]));
     }
 
     #[tokio::test]
-    async fn what_was_looked_at_of_a_line_is_not_looked_at_again() {
-        let pieces = [&b"a\nbc"[..], b"def"].map(|piece| Ok::<_, std::io::Error>(Bytes::from_static(piece)));
-        let mut lines = of(Body::from_stream(stream::iter(pieces).chain(stream::pending())), 10);
+    async fn partial_line_is_not_scanned_twice() {
+        let chunks = [&b"a\nbc"[..], b"def"].map(|chunk| Ok::<_, std::io::Error>(Bytes::from_static(chunk)));
+        let mut lines = new_lines(Body::from_stream(stream::iter(chunks).chain(stream::pending())), 10);
         assert_eq!(lines.next().await.unwrap(), Some((1, Bytes::from_static(b"a"))));
         let next = std::pin::pin!(lines.next()).poll(&mut Context::from_waker(Waker::noop()));
-        assert!(next.is_pending(), "its end has not arrived");
-        assert_eq!((lines.searched, &lines.left[..]), (5, &b"bcdef"[..]));
+        assert!(next.is_pending(), "the line is incomplete");
+        assert_eq!((lines.searched, &lines.buffer[..]), (5, &b"bcdef"[..]));
     }
 
     #[tokio::test]
-    async fn no_line_may_be_longer_than_allowed() {
+    async fn overlong_line_is_rejected() {
         assert!(lines(&[b"1234567890\n1234567890"], 10).await.is_ok());
         assert_eq!(lines(&[b"12345678901\n"], 10).await, Err("line_too_long"));
         assert_eq!(lines(&[b"1\n", b"123456", b"78901"], 10).await, Err("line_too_long"));

@@ -1,18 +1,18 @@
-//! The HTTP API: parse, call the service, encode. What each call takes and gives is in `openapi.json`, which is served
-//! at `/openapi.json` and compared with the routes below by a test.
+//! The HTTP API: handlers parse a request, call the service and encode the response. `openapi.json` describes
+//! every endpoint; it is served at `/openapi.json`, and a test compares it with the routes below.
 //!
 //! | header | meaning |
 //! |---|---|
-//! | `Idempotency-Key` | a write sent again with the same key is done once (24 h) |
-//! | `Seawall-Ticket` | in the answer to a write: what it changed. Sent with later calls: read at least this |
-//! | `Seawall-Stale: true` | the shard could not be asked; this is what memory had |
+//! | `Idempotency-Key` | a write repeated with the same key within 24 h is applied once |
+//! | `Seawall-Ticket` | returned by a write; send it with later requests to read that write |
+//! | `Seawall-Stale: true` | the shard was unavailable, so the response came from the cache and may be stale |
 //!
-//! Errors are in [`problems`], what goes over the wire in [`wire`].
+//! Errors are in [`problems`], request and response bodies in [`wire`].
 
+mod admin;
 mod assocs;
 mod export;
 mod import;
-mod inside;
 mod objects;
 pub mod problems;
 pub mod wire;
@@ -42,33 +42,33 @@ use self::wire::{Fields, WireId};
 use super::ids::IdFormat;
 use crate::call::{Data, Idempotency, Write};
 use crate::config::Config;
-use crate::follower::{Answer, View};
+use crate::follower::{ReadOptions, ReadResult};
 use crate::id::Id;
-use crate::limits::MANY_MAX;
+use crate::limits::MULTI_GET_MAX;
 use crate::message::Changeset;
 use crate::schema::{AssocKind, Field, FieldValue, ObjectKind, Schema, decode};
 use crate::service::Service;
 use crate::ticket::Ticket;
 
-/// Describes every call for programs.
+/// The OpenAPI description of every endpoint.
 const OPENAPI: &str = include_str!("openapi.json");
 
-/// The header of an idempotency key.
+/// The header that carries an idempotency key.
 pub const IDEMPOTENCY_KEY: HeaderName = idempotency::KEY;
-/// The header of a ticket.
+/// The header that carries a ticket.
 pub const TICKET: HeaderName = HeaderName::from_static("seawall-ticket");
-/// The header of an answer that may be old.
+/// The header that marks a response as possibly stale.
 pub const STALE: HeaderName = HeaderName::from_static("seawall-stale");
 
-/// What every handler needs.
+/// State shared by all handlers.
 pub(crate) struct Api {
     service: Arc<Service>,
-    /// Largest body, and longest line of an import.
+    /// Maximum size of a body, and of one line of an import.
     body_max: usize,
 }
 
-/// How much a call matters. A read has a person waiting for it; a writer can try again; whole graphs and looks inside
-/// can wait for a better moment.
+/// A request's load-shedding priority. Reads come first because a user is waiting; writes can be retried;
+/// bulk transfers and inspection can wait.
 #[must_use]
 pub fn priority(method: &Method, path: &str) -> Priority {
     let is_read = matches!(*method, Method::GET | Method::HEAD);
@@ -81,17 +81,18 @@ pub fn priority(method: &Method, path: &str) -> Priority {
     }
 }
 
-/// The API. No layer cuts a call off at its deadline: who does the work keeps it, and says whether it was begun.
+/// Builds the router. It has no timeout layer: the leader enforces the deadline and reports whether a write
+/// was started.
 pub(crate) fn router(service: Arc<Service>, config: &Config) -> Router {
     let body_max = usize::try_from(config.body_max).unwrap_or(usize::MAX);
     routes()
         .router
-        .fallback(async || problems::no_page())
-        .method_not_allowed_fallback(async || problems::wrong_method())
+        .fallback(async || problems::not_found())
+        .method_not_allowed_fallback(async || problems::method_not_allowed())
         .with_state(Arc::new(Api { service, body_max }))
 }
 
-/// All calls, and the list of them.
+/// The router, and a list of its routes for tests.
 #[derive(Default)]
 struct Routes {
     router: Router<Arc<Api>>,
@@ -105,14 +106,14 @@ impl Routes {
         H: Handler<T, Arc<Api>>,
         T: 'static,
     {
-        self.router = self.router.route(path, on(filter(method), handler));
+        self.router = self.router.route(path, on(method_filter(method), handler));
         #[cfg(test)]
         self.list.push((method, path));
         self
     }
 }
 
-fn filter(method: &str) -> MethodFilter {
+fn method_filter(method: &str) -> MethodFilter {
     match method {
         "get" => MethodFilter::GET,
         "put" => MethodFilter::PUT,
@@ -125,56 +126,56 @@ fn filter(method: &str) -> MethodFilter {
 fn routes() -> Routes {
     Routes::default()
         .with("post", "/v1/objects", objects::add)
-        .with("post", "/v1/objects/get", objects::many)
-        .with("get", "/v1/objects/{id}", objects::show)
+        .with("post", "/v1/objects/get", objects::multi_get)
+        .with("get", "/v1/objects/{id}", objects::get)
         .with("patch", "/v1/objects/{id}", objects::update)
         .with("delete", "/v1/objects/{id}", objects::delete)
         .with("post", "/v1/assocs/counts", assocs::counts)
         .with("get", "/v1/assocs/{id1}/{type}", assocs::range)
         .with("get", "/v1/assocs/{id1}/{type}/count", assocs::count)
-        .with("get", "/v1/assocs/{id1}/{type}/{id2}", assocs::points)
+        .with("get", "/v1/assocs/{id1}/{type}/{id2}", assocs::get)
         .with("put", "/v1/assocs/{id1}/{type}/{id2}", assocs::add)
         .with("delete", "/v1/assocs/{id1}/{type}/{id2}", assocs::delete)
         .with("post", "/v1/assocs/{id1}/{type}/{id2}/retype", assocs::retype)
-        .with("get", "/v1/schema", inside::schema)
-        .with("put", "/v1/schema", inside::schema_put)
-        .with("get", "/v1/schema/usage", inside::schema_usage)
-        .with("get", "/v1/versions/objects/{id}", inside::object_version)
-        .with("get", "/v1/versions/lists/{id1}/{type}", inside::list_version)
-        .with("get", "/v1/changes", inside::changes)
-        .with("get", "/v1/shards", inside::shards)
-        .with("put", "/v1/shards/{shard}/ladder", inside::pin)
+        .with("get", "/v1/schema", admin::schema)
+        .with("put", "/v1/schema", admin::put_schema)
+        .with("get", "/v1/schema/usage", admin::schema_usage)
+        .with("get", "/v1/versions/objects/{id}", admin::object_version)
+        .with("get", "/v1/versions/lists/{id1}/{type}", admin::list_version)
+        .with("get", "/v1/changes", admin::changes)
+        .with("get", "/v1/shards", admin::shards)
+        .with("put", "/v1/shards/{shard}/ladder", admin::pin)
         .with("get", "/v1/export", export::export)
         .with("post", "/v1/import", import::import)
         .with("get", "/openapi.json", async || ([(CONTENT_TYPE, "application/json")], OPENAPI))
 }
 
-/// How a read is to be answered: from the query and the headers.
-struct Reading {
+/// A read's options, from the query string and headers.
+struct ReadContext {
     ticket: Option<Ticket>,
     critical: bool,
     deadline: Deadline,
 }
 
-impl Reading {
-    fn view(&self) -> View<'_> {
-        View { ticket: self.ticket.as_ref(), critical: self.critical, deadline: self.deadline }
+impl ReadContext {
+    fn options(&self) -> ReadOptions<'_> {
+        ReadOptions { ticket: self.ticket.as_ref(), critical: self.critical, deadline: self.deadline }
     }
 }
 
-/// How a write is to be done: from the headers.
-struct Writing {
+/// A write's options, from the headers.
+struct WriteContext {
     key: Option<Vec<u8>>,
-    /// What the client wrote before; what it writes now is noted here.
+    /// The client's earlier writes; this write is added to it.
     ticket: Ticket,
     deadline: Deadline,
-    /// The schema when the request began; the write is refused if an incompatible one replaces it.
+    /// The schema when the request began. The write is rejected if an incompatible one replaces it.
     schema: Arc<Schema>,
 }
 
-impl Writing {
-    fn of(parts: &Parts, api: &Api) -> Result<Writing, Problem> {
-        Ok(Writing {
+impl WriteContext {
+    fn from_request(parts: &Parts, api: &Api) -> Result<WriteContext, Problem> {
+        Ok(WriteContext {
             key: idempotency_key(&parts.headers)?,
             ticket: ticket(&parts.headers)?.unwrap_or_default(),
             deadline: deadline(parts, api),
@@ -182,61 +183,61 @@ impl Writing {
         })
     }
 
-    /// The client's key for this write.
+    /// Hashes the client's idempotency key, if any, with this write.
     fn idempotency(&self, write: &Write) -> Result<Option<Idempotency>, Problem> {
         let key = self.key.as_deref();
         key.map(|key| Service::idempotency(key, write)).transpose().map_err(problem)
     }
 
-    async fn write(mut self, api: &Api, write: Write) -> Result<(Changeset, Written), Problem> {
+    async fn write(mut self, api: &Api, write: Write) -> Result<(Changeset, WriteHeaders), Problem> {
         let key = self.idempotency(&write)?;
-        self.write_as(api, write, key).await
+        self.write_with_key(api, write, key).await
     }
 
-    async fn write_as(
+    async fn write_with_key(
         &mut self,
         api: &Api,
         write: Write,
         key: Option<Idempotency>,
-    ) -> Result<(Changeset, Written), Problem> {
-        let writing = api.service.write_encoded(&self.schema, write, key, &mut self.ticket, self.deadline);
-        let done = writing.await.map_err(problem)?;
-        let written = Written { ticket: self.ticket.text(), again: done.again };
-        Ok((done, written))
+    ) -> Result<(Changeset, WriteHeaders), Problem> {
+        let future = api.service.write_encoded(&self.schema, write, key, &mut self.ticket, self.deadline);
+        let changeset = future.await.map_err(problem)?;
+        let headers = WriteHeaders { ticket: self.ticket.text(), replayed: changeset.replayed };
+        Ok((changeset, headers))
     }
 }
 
-/// What an answer to a write says besides.
-struct Written {
+/// The headers of a write's response.
+struct WriteHeaders {
     ticket: String,
-    again: bool,
+    replayed: bool,
 }
 
-impl Written {
-    fn onto(self, answer: impl IntoResponse) -> Response {
-        let mut response = answer.into_response();
+impl WriteHeaders {
+    fn add_to(self, body: impl IntoResponse) -> Response {
+        let mut response = body.into_response();
         let headers = response.headers_mut();
-        // base64url always fits a header.
+        // base64url is always a valid header value.
         if let Ok(ticket) = HeaderValue::try_from(self.ticket) {
             headers.insert(TICKET, ticket);
         }
-        if self.again {
+        if self.replayed {
             headers.insert(idempotency::REPLAYED, HeaderValue::from_static("true"));
         }
         response
     }
 }
 
-/// An answer to a read, marked if it may be old.
-fn answered<T>(answer: Answer<T>, encode: impl FnOnce(T) -> Response) -> Response {
-    let mut response = encode(answer.value);
-    if answer.is_stale {
+/// Encodes a read's result, and marks the response if it may be stale.
+fn read_response<T>(result: ReadResult<T>, encode: impl FnOnce(T) -> Response) -> Response {
+    let mut response = encode(result.value);
+    if result.is_stale {
         response.headers_mut().insert(STALE, HeaderValue::from_static("true"));
     }
     response
 }
 
-/// The parameters of a read besides those of its own.
+/// The `consistency` query parameter of every read.
 #[derive(Deserialize)]
 #[serde(rename_all = "lowercase")]
 enum Consistency {
@@ -244,37 +245,36 @@ enum Consistency {
     Critical,
 }
 
-fn reading(parts: &Parts, api: &Api, consistency: Option<&Consistency>) -> Result<Reading, Problem> {
-    Ok(Reading {
+fn read_context(parts: &Parts, api: &Api, consistency: Option<&Consistency>) -> Result<ReadContext, Problem> {
+    Ok(ReadContext {
         ticket: ticket(&parts.headers)?,
         critical: matches!(consistency, Some(Consistency::Critical)),
         deadline: deadline(parts, api),
     })
 }
 
-/// The port has put it there; without one, as in a test of the router alone, there is an hour.
+/// The deadline set by the server, or one hour if there is none, as in a test of the router alone.
 fn deadline(parts: &Parts, api: &Api) -> Deadline {
     let hour = || {
-        let most = std::time::Duration::from_millis(seawall_policy::deadline::REMAINING_MS_MAX);
-        Deadline::after(api.service.clock().now(), most)
+        let longest = std::time::Duration::from_millis(seawall_policy::deadline::REMAINING_MS_MAX);
+        Deadline::after(api.service.clock().now(), longest)
     };
     parts.extensions.get::<Deadline>().copied().unwrap_or_else(hour)
 }
 
-/// The query as what is expected here.
-async fn query<Q: DeserializeOwned>(parts: &mut Parts, api: &Arc<Api>) -> Result<Q, Problem> {
-    let read: Result<Query<Q>, QueryRejection> = Query::from_request_parts(parts, api).await;
-    read.map(|Query(query)| query).map_err(|e| bad_query(e.body_text()))
+async fn parse_query<Q: DeserializeOwned>(parts: &mut Parts, api: &Arc<Api>) -> Result<Q, Problem> {
+    let result: Result<Query<Q>, QueryRejection> = Query::from_request_parts(parts, api).await;
+    result.map(|Query(query)| query).map_err(|e| bad_query(e.body_text()))
 }
 
-/// The parts of a request that has no body of interest.
-fn parts(request: Request) -> Parts {
+/// Discards the body.
+fn request_parts(request: Request) -> Parts {
     request.into_parts().0
 }
 
-/// One part of a path as what it should be.
-fn named<T: FromStr<Err: Display>>(text: &str) -> Result<T, Problem> {
-    text.parse().map_err(|why| bad_request("bad_id", format!("{text:?}: {why}")))
+/// Parses one path segment.
+fn parse_segment<T: FromStr<Err: Display>>(text: &str) -> Result<T, Problem> {
+    text.parse().map_err(|error| bad_request("bad_id", format!("{text:?}: {error}")))
 }
 
 fn idempotency_key(headers: &HeaderMap) -> Result<Option<Vec<u8>>, Problem> {
@@ -285,34 +285,37 @@ fn ticket(headers: &HeaderMap) -> Result<Option<Ticket>, Problem> {
     let Some(text) = headers.get(TICKET) else { return Ok(None) };
     let ticket = text.to_str().ok().and_then(|text| Ticket::parse(text).ok());
     ticket.map(Some).ok_or_else(|| {
-        bad_request("bad_ticket", "Seawall-Ticket: send it back as it came in an answer, or not at all")
+        bad_request(
+            "bad_ticket",
+            "Seawall-Ticket: invalid ticket; send it unchanged from a response, or omit it",
+        )
     })
 }
 
 fn object_type<'s>(schema: &'s Schema, name: &str) -> Result<&'s ObjectKind, Problem> {
     let known = || schema.objects().iter().map(|kind| &*kind.name).collect::<Vec<_>>().join(", ");
-    schema
-        .object(name)
-        .ok_or_else(|| invalid(format!("there is no object type `{}`; there are {}", cut(name), known())))
+    schema.object(name).ok_or_else(|| {
+        invalid(format!("there is no object type `{}`; known types: {}", truncate(name), known()))
+    })
 }
 
 fn assoc_type<'s>(schema: &'s Schema, name: &str) -> Result<&'s AssocKind, Problem> {
     let known = || schema.assocs().iter().map(|kind| &*kind.name).collect::<Vec<_>>().join(", ");
     schema.assoc(name).ok_or_else(|| {
-        invalid(format!("there is no association type `{}`; there are {}", cut(name), known()))
+        invalid(format!("there is no association type `{}`; known types: {}", truncate(name), known()))
     })
 }
 
-/// What a stranger sent is not repeated at any length.
-fn cut(name: &str) -> String {
+/// Truncates client input before it is echoed in an error.
+fn truncate(name: &str) -> String {
     name.chars().take(crate::schema::NAME_MAX).collect()
 }
 
-fn encoded(fields: &[Field], given: &Fields) -> Result<Data, Problem> {
-    crate::schema::encode_json(fields, given).map_err(invalid)
+fn encode_fields(fields: &[Field], values: &Fields) -> Result<Data, Problem> {
+    crate::schema::encode_json(fields, values).map_err(invalid)
 }
 
-fn shown(fields: &[Field], data: &[u8], ids: IdFormat) -> Fields {
+fn fields_to_json(fields: &[Field], data: &[u8], ids: IdFormat) -> Fields {
     let json = |value: FieldValue<'_>| match value {
         FieldValue::Int(number) if ids == IdFormat::String => number.to_string().into(),
         value => value.to_json(),
@@ -320,17 +323,17 @@ fn shown(fields: &[Field], data: &[u8], ids: IdFormat) -> Fields {
     decode(fields, data).map(|(field, value)| (field.name.to_string(), json(value))).collect()
 }
 
-/// The ids of a body, if they are not too many for one call.
-fn many(ids: Vec<WireId>) -> Result<Vec<Id>, Problem> {
-    if ids.len() > MANY_MAX {
-        return Err(invalid(format!("ids: use at most {MANY_MAX}, not {}", ids.len())));
+/// Checks the number of ids in a multi-get body.
+fn multi_get_ids(ids: Vec<WireId>) -> Result<Vec<Id>, Problem> {
+    if ids.len() > MULTI_GET_MAX {
+        return Err(invalid(format!("ids: use at most {MULTI_GET_MAX}, not {}", ids.len())));
     }
     Ok(ids.into_iter().map(|WireId(id)| id).collect())
 }
 
-/// The ids of a path, with commas between.
-fn ids(text: &str) -> Result<Vec<Id>, Problem> {
-    text.split(',').map(named).collect()
+/// Parses a comma-separated path segment.
+fn parse_ids(text: &str) -> Result<Vec<Id>, Problem> {
+    text.split(',').map(parse_segment).collect()
 }
 
 #[cfg(test)]
@@ -342,25 +345,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_route_is_described_and_every_description_has_a_route() {
+    fn routes_match_the_openapi_document() {
         let document: Value = serde_json::from_str(OPENAPI).unwrap();
         let paths = document["paths"].as_object().unwrap();
         let described: BTreeSet<(&str, &str)> = paths
             .iter()
-            .flat_map(|(path, calls)| {
-                let methods = calls.as_object().unwrap().keys().filter(|key| *key != "parameters");
+            .flat_map(|(path, operations)| {
+                let methods = operations.as_object().unwrap().keys().filter(|key| *key != "parameters");
                 methods.map(move |method| (method.as_str(), path.as_str()))
             })
             .collect();
         let routes = routes();
         assert_eq!(described, routes.list.iter().copied().collect());
         for (method, _) in routes.list {
-            assert_eq!(filter(method) == MethodFilter::POST, method == "post", "{method}");
+            assert_eq!(method_filter(method) == MethodFilter::POST, method == "post", "{method}");
         }
     }
 
     #[test]
-    fn the_document_refers_to_what_it_has_and_describes_every_part() {
+    fn openapi_references_resolve_and_operations_are_complete() {
         let document: Value = serde_json::from_str(OPENAPI).unwrap();
         let mut refs = Vec::new();
         references(&document, &mut refs);
@@ -370,12 +373,12 @@ mod tests {
         }
         let paths = document["paths"].as_object().unwrap();
         let mut ids = BTreeSet::new();
-        for (path, calls) in paths {
+        for (path, operations) in paths {
             let in_path: BTreeSet<&str> =
                 path.split('/').filter_map(|part| part.strip_prefix('{')?.strip_suffix('}')).collect();
-            for (method, call) in calls.as_object().unwrap() {
+            for (method, operation) in operations.as_object().unwrap() {
                 if method == "parameters" {
-                    let named: BTreeSet<&str> = call
+                    let declared: BTreeSet<&str> = operation
                         .as_array()
                         .unwrap()
                         .iter()
@@ -386,13 +389,16 @@ mod tests {
                             None => p["name"].as_str().unwrap(),
                         })
                         .collect();
-                    assert_eq!(named, in_path, "{path}");
+                    assert_eq!(declared, in_path, "{path}");
                     continue;
                 }
-                assert!(call["summary"].is_string() && call["responses"].is_object(), "{method} {path}");
-                assert!(ids.insert(call["operationId"].as_str().unwrap()), "{method} {path}");
+                assert!(
+                    operation["summary"].is_string() && operation["responses"].is_object(),
+                    "{method} {path}"
+                );
+                assert!(ids.insert(operation["operationId"].as_str().unwrap()), "{method} {path}");
             }
-            assert!(in_path.is_empty() || calls["parameters"].is_array(), "{path}");
+            assert!(in_path.is_empty() || operations["parameters"].is_array(), "{path}");
         }
     }
 
@@ -408,7 +414,7 @@ mod tests {
     }
 
     #[test]
-    fn reads_matter_most_and_whole_graphs_least() {
+    fn reads_have_highest_priority_and_bulk_lowest() {
         for (method, path, priority) in [
             (Method::GET, "/v1/objects/5", Priority::P0),
             (Method::POST, "/v1/objects/get", Priority::P0),
@@ -425,7 +431,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_is_one_to_255_printable_characters_sent_once() {
+    fn idempotency_key_header_is_validated() {
         let key = |values: &[&[u8]]| {
             let mut headers = HeaderMap::new();
             for value in values {
@@ -435,8 +441,8 @@ mod tests {
         };
         assert_eq!(key(&[]), Ok(None));
         assert_eq!(key(&[b"a b~"]), Ok(Some(b"a b~".to_vec())));
-        for odd in [&[&b""[..]][..], &[&[b'k'; 256]], &[b"a\tb"], &["ä".as_bytes()], &[b"a", b"a"]] {
-            assert_eq!(key(odd), Err("bad_idempotency_key"), "{odd:?}");
+        for invalid in [&[&b""[..]][..], &[&[b'k'; 256]], &[b"a\tb"], &["ä".as_bytes()], &[b"a", b"a"]] {
+            assert_eq!(key(invalid), Err("bad_idempotency_key"), "{invalid:?}");
         }
     }
 }

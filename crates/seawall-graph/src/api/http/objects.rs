@@ -1,4 +1,4 @@
-//! Objects.
+//! HTTP handlers for objects.
 
 use std::sync::Arc;
 
@@ -11,19 +11,20 @@ use seawall_net::problem::Problem;
 use serde::Deserialize;
 
 use super::problems::{invalid, problem};
-use super::wire::{Deleted, GetObjects, Made, NewObject, Object, Objects, UpdateObject, Updated, WireId};
+use super::wire::{Created, Deleted, GetObjects, NewObject, Object, Objects, UpdateObject, Updated, WireId};
 use super::{
-    Api, Consistency, Reading, Writing, answered, encoded, named, object_type, parts, query, reading, shown,
+    Api, Consistency, ReadContext, WriteContext, encode_fields, fields_to_json, object_type, parse_query,
+    parse_segment, read_context, read_response, request_parts,
 };
 use crate::api::ids::IdFormat;
-use crate::call::{Done, Home, Refusal, Version, Write};
+use crate::call::{GraphError, Placement, Version, Write, WriteResult};
 use crate::id::Id;
 use crate::message::{Change, Changeset, ObjectState};
 use crate::schema::{ObjectKind, Schema, unset};
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct HowRead {
+struct ReadParams {
     #[serde(default)]
     ids: IdFormat,
     consistency: Option<Consistency>,
@@ -31,50 +32,51 @@ struct HowRead {
 
 pub(super) async fn add(State(api): State<Arc<Api>>, request: Request) -> Result<Response, Problem> {
     let (parts, body) = request.into_parts();
-    let writing = Writing::of(&parts, &api)?;
+    let context = WriteContext::from_request(&parts, &api)?;
     let bytes = body::read(&parts.headers, body, api.body_max).await?;
-    let wanted: NewObject = body::parse(&bytes)?;
-    let schema = writing.schema.clone();
-    let kind = object_type(&schema, &wanted.otype)?;
-    let home = match (wanted.near, wanted.id) {
-        (None, None) => Home::Anywhere,
-        (Some(WireId(near)), None) => Home::Near(near),
-        (None, Some(WireId(id))) => Home::Exactly(id),
-        (Some(_), Some(_)) => return Err(invalid("near and id: an object has one place; send one of them")),
+    let input: NewObject = body::parse(&bytes)?;
+    let schema = context.schema.clone();
+    let kind = object_type(&schema, &input.otype)?;
+    let placement = match (input.near, input.id) {
+        (None, None) => Placement::Anywhere,
+        (Some(WireId(near)), None) => Placement::Near(near),
+        (None, Some(WireId(id))) => Placement::Exactly(id),
+        (Some(_), Some(_)) => return Err(invalid("near and id cannot be combined; send only one")),
     };
-    let data = encoded(&kind.fields, &wanted.fields)?;
-    let (done, written) = writing.write(&api, Write::ObjectAdd { otype: kind.otype, data, home }).await?;
-    let Done::ObjectAdded(id) = done.done else { return Err(odd()) };
-    let made = Made { id: WireId(id), version: version_of(&done, id).unwrap_or(Version(1)).0 };
-    Ok(written.onto((StatusCode::CREATED, Json(made))))
+    let data = encode_fields(&kind.fields, &input.fields)?;
+    let (changeset, headers) =
+        context.write(&api, Write::ObjectAdd { otype: kind.otype, data, placement }).await?;
+    let WriteResult::ObjectAdded(id) = changeset.result else { return Err(unexpected_result()) };
+    let created = Created { id: WireId(id), version: version_of(&changeset, id).unwrap_or(Version(1)).0 };
+    Ok(headers.add_to((StatusCode::CREATED, Json(created))))
 }
 
-pub(super) async fn show(
+pub(super) async fn get(
     State(api): State<Arc<Api>>,
     Path(id): Path<String>,
     request: Request,
 ) -> Result<Response, Problem> {
-    let (id, mut parts) = (named(&id)?, parts(request));
-    let how: HowRead = query(&mut parts, &api).await?;
-    let reading = reading(&parts, &api, how.consistency.as_ref())?;
-    let answer = api.service.follower().object(id, &reading.view()).await.map_err(problem)?;
-    let object = object(&api.service.schema(), id, &answer.value, how.ids);
-    let object = object.ok_or_else(|| problem(Refusal::NoObject(id)))?;
-    Ok(answered(answer, |_| Json(object).into_response()))
+    let (id, mut parts) = (parse_segment(&id)?, request_parts(request));
+    let params: ReadParams = parse_query(&mut parts, &api).await?;
+    let context = read_context(&parts, &api, params.consistency.as_ref())?;
+    let result = api.service.follower().object(id, &context.options()).await.map_err(problem)?;
+    let object = to_wire(&api.service.schema(), id, &result.value, params.ids);
+    let object = object.ok_or_else(|| problem(GraphError::NoObject(id)))?;
+    Ok(read_response(result, |_| Json(object).into_response()))
 }
 
-pub(super) async fn many(State(api): State<Arc<Api>>, request: Request) -> Result<Response, Problem> {
+pub(super) async fn multi_get(State(api): State<Arc<Api>>, request: Request) -> Result<Response, Problem> {
     let (mut parts, body) = request.into_parts();
-    let how: HowRead = query(&mut parts, &api).await?;
-    let reading = reading(&parts, &api, how.consistency.as_ref())?;
+    let params: ReadParams = parse_query(&mut parts, &api).await?;
+    let context = read_context(&parts, &api, params.consistency.as_ref())?;
     let bytes = body::read(&parts.headers, body, api.body_max).await?;
-    let wanted: GetObjects = body::parse(&bytes)?;
-    let ids = super::many(wanted.ids)?;
-    let answer = api.service.follower().objects(&ids, &reading.view()).await.map_err(problem)?;
+    let input: GetObjects = body::parse(&bytes)?;
+    let ids = super::multi_get_ids(input.ids)?;
+    let result = api.service.follower().objects(&ids, &context.options()).await.map_err(problem)?;
     let schema = api.service.schema();
-    Ok(answered(answer, |states| {
+    Ok(read_response(result, |states| {
         let objects =
-            ids.iter().zip(&states).map(|(id, state)| object(&schema, *id, state, how.ids)).collect();
+            ids.iter().zip(&states).map(|(id, state)| to_wire(&schema, *id, state, params.ids)).collect();
         Json(Objects { objects }).into_response()
     }))
 }
@@ -84,38 +86,38 @@ pub(super) async fn update(
     Path(id): Path<String>,
     request: Request,
 ) -> Result<Response, Problem> {
-    let id = named(&id)?;
+    let id = parse_segment(&id)?;
     let (parts, body) = request.into_parts();
-    let writing = Writing::of(&parts, &api)?;
+    let context = WriteContext::from_request(&parts, &api)?;
     let bytes = body::read(&parts.headers, body, api.body_max).await?;
-    let wanted: UpdateObject = body::parse(&bytes)?;
-    let schema = writing.schema.clone();
-    let kind = kind_of(&api, &schema, id, &writing).await?;
-    let set = encoded(&kind.fields, &wanted.set)?;
-    let names = wanted.unset.iter().map(String::as_bytes);
+    let input: UpdateObject = body::parse(&bytes)?;
+    let schema = context.schema.clone();
+    let kind = kind_of(&api, &schema, id, &context).await?;
+    let set = encode_fields(&kind.fields, &input.set)?;
+    let names = input.unset.iter().map(String::as_bytes);
     let unset = unset(&kind.fields, names, &set).map_err(invalid)?;
-    let write = Write::ObjectUpdate { id, set, unset, if_version: wanted.if_version.map(Version) };
-    let (done, written) = writing.write(&api, write).await?;
-    let Done::ObjectUpdated(version) = done.done else { return Err(odd()) };
-    Ok(written.onto(Json(Updated { version: version.0 })))
+    let write = Write::ObjectUpdate { id, set, unset, if_version: input.if_version.map(Version) };
+    let (changeset, headers) = context.write(&api, write).await?;
+    let WriteResult::ObjectUpdated(version) = changeset.result else { return Err(unexpected_result()) };
+    Ok(headers.add_to(Json(Updated { version: version.0 })))
 }
 
-/// The type of an object, whose fields are to be read. It never changes, so what memory says is right; where memory
-/// knows of no object, the source is asked, because it may have been made a moment ago.
+/// Looks up an object's type. It never changes, so a cached one is correct. A cached absence is confirmed
+/// with a critical read, because the object may have just been created.
 async fn kind_of<'s>(
     api: &Api,
     schema: &'s Schema,
     id: Id,
-    writing: &Writing,
+    context: &WriteContext,
 ) -> Result<&'s ObjectKind, Problem> {
     for critical in [false, true] {
-        let reading = Reading { ticket: None, critical, deadline: writing.deadline };
-        let state = api.service.follower().object(id, &reading.view()).await.map_err(problem)?.value;
+        let read_context = ReadContext { ticket: None, critical, deadline: context.deadline };
+        let state = api.service.follower().object(id, &read_context.options()).await.map_err(problem)?.value;
         if let Some((otype, _)) = state.object {
-            return schema.object_kind(otype).ok_or_else(|| problem(Refusal::NoObject(id)));
+            return schema.object_kind(otype).ok_or_else(|| problem(GraphError::NoObject(id)));
         }
     }
-    Err(problem(Refusal::NoObject(id)))
+    Err(problem(GraphError::NoObject(id)))
 }
 
 pub(super) async fn delete(
@@ -123,33 +125,33 @@ pub(super) async fn delete(
     Path(id): Path<String>,
     request: Request,
 ) -> Result<Response, Problem> {
-    let (id, parts) = (named(&id)?, parts(request));
-    let writing = Writing::of(&parts, &api)?;
-    let (done, written) = writing.write(&api, Write::ObjectDelete { id }).await?;
-    let Done::ObjectDeleted(deleted) = done.done else { return Err(odd()) };
-    Ok(written.onto(Json(Deleted { deleted })))
+    let (id, parts) = (parse_segment(&id)?, request_parts(request));
+    let context = WriteContext::from_request(&parts, &api)?;
+    let (changeset, headers) = context.write(&api, Write::ObjectDelete { id }).await?;
+    let WriteResult::ObjectDeleted(deleted) = changeset.result else { return Err(unexpected_result()) };
+    Ok(headers.add_to(Json(Deleted { deleted })))
 }
 
-/// As clients see it; nothing where there is none, or its type was retired.
-fn object(schema: &Schema, id: Id, state: &ObjectState, ids: IdFormat) -> Option<Object> {
+/// The wire form of an object; `None` if it does not exist or its type was retired.
+fn to_wire(schema: &Schema, id: Id, state: &ObjectState, ids: IdFormat) -> Option<Object> {
     let (otype, data) = state.object.as_ref()?;
     let kind = schema.object_kind(*otype)?;
     Some(Object {
         id: WireId(id),
         otype: kind.name.to_string(),
         version: state.version.0,
-        fields: shown(&kind.fields, data.bytes(), ids),
+        fields: fields_to_json(&kind.fields, data.bytes(), ids),
     })
 }
 
-fn version_of(done: &Changeset, id: Id) -> Option<Version> {
-    done.changes.iter().find_map(|changed| match &changed.change {
-        Change::Object { id: of, version, .. } if *of == id => Some(*version),
+fn version_of(changeset: &Changeset, id: Id) -> Option<Version> {
+    changeset.changes.iter().find_map(|record| match &record.change {
+        Change::Object { id: changed_id, version, .. } if *changed_id == id => Some(*version),
         _ => None,
     })
 }
 
-/// A write was answered with what belongs to another one.
-pub(super) fn odd() -> Problem {
-    problem(Refusal::Broken("a write was answered with what nobody asked".to_owned()))
+/// The error for a write result of the wrong variant, which is a bug.
+pub(super) fn unexpected_result() -> Problem {
+    problem(GraphError::Internal("the write returned a result of the wrong kind".to_owned()))
 }

@@ -1,92 +1,94 @@
-//! Every error a client of the HTTP API can get, in one place. What refuses a call is the same over RESP.
+//! Every error that the HTTP API returns. RESP reports the same [`GraphError`]s.
 //!
 //! | status | code | meaning |
 //! |---|---|---|
-//! | 400 | `invalid` | a name the schema does not have, a field or limit out of bounds; the message says which |
-//! | 400 | `bad_id` | no id, in the path |
+//! | 400 | `invalid` | a name is not in the schema, or a field or limit is out of bounds; see the message |
+//! | 400 | `bad_id` | invalid id in the path |
 //! | 400 | `bad_json` | the body is not JSON |
-//! | 400 | `bad_body` | JSON, but with an unknown, missing, repeated or wrongly typed field; the message names it |
-//! | 400 | `incomplete_body` | the body broke off |
-//! | 400 | `bad_query` | a parameter is wrong or unknown |
+//! | 400 | `bad_body` | an unknown, missing, repeated or wrongly typed JSON field; the message names it |
+//! | 400 | `incomplete_body` | the body ended early |
+//! | 400 | `bad_query` | invalid or unknown query parameter |
 //! | 400 | `bad_idempotency_key` | not 1 to 255 printable ASCII characters, or sent twice |
-//! | 400 | `bad_ticket` | `Seawall-Ticket` holds no ticket |
-//! | 400 | `bad_schema` | the schema is not right, or would lose data; the message says all of it |
-//! | 400 | `line_too_long` | a line of an import has more than `body_max` bytes |
-//! | 404 | `no_object` | there is no such object |
-//! | 404 | `not_found` | no such page |
-//! | 405 | `method_not_allowed` | the page is there, the method is not |
-//! | 409 | `changed` | the object has another version than `if_version` |
-//! | 409 | `id_used` | an object with this id was made before, though it may be deleted |
-//! | 409 | `other_type` | the object has another type than the fields are of |
-//! | 410 | `changes_gone` | these changes are not kept any more; begin again without `after` |
-//! | 413 | `body_too_large` | more than `body_max` bytes |
-//! | 422 | `idempotency_key_reused` | the key was used for another request within a day |
-//! | 500 | `store_failed` | our fault; the log says more |
-//! | 503 | `read_only` | this shard takes no writes at the moment; reads go on; come back after `Retry-After` |
-//! | 503 | `unavailable` | neither memory nor the store can answer; come back after `Retry-After` |
-//! | 503 | `overloaded` | too much to do; come back after `Retry-After` |
-//! | 503 | `standby` | another process leads this graph |
-//! | 503 | `unknown_outcome` | perhaps done; send the same again with the same Idempotency-Key |
-//! | 504 | `deadline_exceeded` | the time was over first |
+//! | 400 | `bad_ticket` | `Seawall-Ticket` is not a valid ticket |
+//! | 400 | `bad_schema` | the schema is invalid or would lose data; the message lists every problem |
+//! | 400 | `line_too_long` | an import line exceeds `body_max` bytes |
+//! | 404 | `no_object` | the object does not exist |
+//! | 404 | `not_found` | unknown path |
+//! | 405 | `method_not_allowed` | the path does not support the method |
+//! | 409 | `changed` | the object's version differs from `if_version` |
+//! | 409 | `id_used` | an object with this id was already created, though it may be deleted |
+//! | 409 | `other_type` | the fields belong to a different object type |
+//! | 410 | `changes_gone` | these changes are no longer retained; start again without `after` |
+//! | 413 | `body_too_large` | the body exceeds `body_max` bytes |
+//! | 422 | `idempotency_key_reused` | the key was used for a different request in the last day |
+//! | 500 | `store_failed` | internal error; the log has details |
+//! | 503 | `read_only` | the shard is rejecting writes but serving reads; retry after `Retry-After` |
+//! | 503 | `unavailable` | neither the cache nor the store can serve the read; retry after `Retry-After` |
+//! | 503 | `overloaded` | retry after `Retry-After` |
+//! | 503 | `standby` | another process is the leader |
+//! | 503 | `unknown_outcome` | the write may have been committed; retry with the same Idempotency-Key |
+//! | 504 | `deadline_exceeded` | the deadline passed before the request completed |
 //!
-//! The port itself adds `shed` (503), `head_too_large` (431), `token_required` (401) and a few for malformed heads
-//! (`seawall_net::server`).
+//! The server adds `shed` (503), `head_too_large` (431), `token_required` (401) and a few codes for malformed
+//! request heads (`seawall_net::server`).
 
 use std::time::Duration;
 
 use http::StatusCode;
 use seawall_net::problem::Problem;
 
-use crate::call::Refusal;
+use crate::call::GraphError;
 
-/// When whoever was refused because another process leads may look again: a lease lasts that long.
+/// `Retry-After` of a standby process: the duration of a lease.
 const STANDBY_RETRY: Duration = Duration::from_secs(3);
-/// When whoever came while there was too much to do, or whose answer was lost, may come back.
+/// `Retry-After` for overload and for an unknown outcome.
 const BUSY_RETRY: Duration = Duration::from_secs(1);
 
-/// A refusal as clients of HTTP see it.
-pub(super) fn problem(refusal: Refusal) -> Problem {
-    let status = match &refusal {
-        Refusal::Invalid(_) => StatusCode::BAD_REQUEST,
-        Refusal::NoObject(_) => StatusCode::NOT_FOUND,
-        Refusal::OtherType(_) | Refusal::Changed { .. } | Refusal::Used(_) => StatusCode::CONFLICT,
-        Refusal::KeyReused => StatusCode::UNPROCESSABLE_ENTITY,
-        Refusal::ReadOnly { .. }
-        | Refusal::Unavailable { .. }
-        | Refusal::Busy
-        | Refusal::Unknown
-        | Refusal::Standby => StatusCode::SERVICE_UNAVAILABLE,
-        Refusal::Late => StatusCode::GATEWAY_TIMEOUT,
-        Refusal::Broken(_) => StatusCode::INTERNAL_SERVER_ERROR,
+/// Converts an error to its HTTP response.
+pub(super) fn problem(error: GraphError) -> Problem {
+    let status = match &error {
+        GraphError::Invalid(_) => StatusCode::BAD_REQUEST,
+        GraphError::NoObject(_) => StatusCode::NOT_FOUND,
+        GraphError::WrongType(_) | GraphError::VersionConflict { .. } | GraphError::IdUsed(_) => {
+            StatusCode::CONFLICT
+        }
+        GraphError::KeyReused => StatusCode::UNPROCESSABLE_ENTITY,
+        GraphError::ReadOnly { .. }
+        | GraphError::Unavailable { .. }
+        | GraphError::Busy
+        | GraphError::OutcomeUnknown
+        | GraphError::Standby => StatusCode::SERVICE_UNAVAILABLE,
+        GraphError::DeadlineExceeded => StatusCode::GATEWAY_TIMEOUT,
+        GraphError::Internal(_) => StatusCode::INTERNAL_SERVER_ERROR,
     };
-    let message = match &refusal {
-        Refusal::Broken(why) => {
-            tracing::error!(why, "a request failed through our own fault");
-            "something is wrong on our side; it was logged".to_owned()
+    let message = match &error {
+        GraphError::Internal(reason) => {
+            tracing::error!(reason, "request failed with an internal error");
+            "internal error; see the server log".to_owned()
         }
         other => other.to_string(),
     };
-    let problem = Problem::new(status, refusal.code(), message);
-    match refusal {
-        Refusal::ReadOnly { retry_ms, .. } | Refusal::Unavailable { retry_ms, .. } => {
+    let problem = Problem::new(status, error.code(), message);
+    match error {
+        GraphError::ReadOnly { retry_ms, .. } | GraphError::Unavailable { retry_ms, .. } => {
             problem.retry_in(Duration::from_millis(retry_ms))
         }
-        Refusal::Busy | Refusal::Unknown => problem.retry_in(BUSY_RETRY),
-        Refusal::Standby => problem.retry_in(STANDBY_RETRY),
+        GraphError::Busy | GraphError::OutcomeUnknown => problem.retry_in(BUSY_RETRY),
+        GraphError::Standby => problem.retry_in(STANDBY_RETRY),
         _ => problem,
     }
 }
 
-/// Whether the same may be done another time.
-pub(super) fn may_come_back(refusal: &Refusal) -> bool {
+/// Whether the same request may succeed later.
+pub(super) fn is_retryable(error: &GraphError) -> bool {
     matches!(
-        refusal,
-        Refusal::ReadOnly { .. }
-            | Refusal::Unavailable { .. }
-            | Refusal::Busy
-            | Refusal::Unknown
-            | Refusal::Standby
-            | Refusal::Late
+        error,
+        GraphError::ReadOnly { .. }
+            | GraphError::Unavailable { .. }
+            | GraphError::Busy
+            | GraphError::OutcomeUnknown
+            | GraphError::Standby
+            | GraphError::DeadlineExceeded
     )
 }
 
@@ -99,16 +101,20 @@ pub(super) fn bad_query(message: impl Into<String>) -> Problem {
 }
 
 pub(super) fn invalid(message: impl Into<String>) -> Problem {
-    problem(Refusal::Invalid(message.into()))
+    problem(GraphError::Invalid(message.into()))
 }
 
-pub(super) fn no_page() -> Problem {
-    let message = "there is no such page; /openapi.json describes those there are";
+pub(super) fn not_found() -> Problem {
+    let message = "unknown path; /openapi.json lists the endpoints";
     Problem::new(StatusCode::NOT_FOUND, "not_found", message)
 }
 
-pub(super) fn wrong_method() -> Problem {
-    Problem::new(StatusCode::METHOD_NOT_ALLOWED, "method_not_allowed", "this page does not take this method")
+pub(super) fn method_not_allowed() -> Problem {
+    Problem::new(
+        StatusCode::METHOD_NOT_ALLOWED,
+        "method_not_allowed",
+        "this path does not support this method",
+    )
 }
 
 #[cfg(test)]
@@ -117,33 +123,33 @@ mod tests {
     use crate::call::Version;
     use crate::id::Id;
 
-    fn all() -> Vec<Refusal> {
+    fn all_errors() -> Vec<GraphError> {
         let id = Id::try_from(5_u64).unwrap();
         vec![
-            Refusal::Invalid("x".to_owned()),
-            Refusal::NoObject(id),
-            Refusal::OtherType(id),
-            Refusal::Changed { id, current: Version(3) },
-            Refusal::Used(id),
-            Refusal::KeyReused,
-            Refusal::ReadOnly { shard: 0, retry_ms: 59_001 },
-            Refusal::Unavailable { shard: 0, retry_ms: 1 },
-            Refusal::Busy,
-            Refusal::Late,
-            Refusal::Unknown,
-            Refusal::Standby,
-            Refusal::Broken("a page of it".to_owned()),
+            GraphError::Invalid("x".to_owned()),
+            GraphError::NoObject(id),
+            GraphError::WrongType(id),
+            GraphError::VersionConflict { id, current: Version(3) },
+            GraphError::IdUsed(id),
+            GraphError::KeyReused,
+            GraphError::ReadOnly { shard: 0, retry_ms: 59_001 },
+            GraphError::Unavailable { shard: 0, retry_ms: 1 },
+            GraphError::Busy,
+            GraphError::DeadlineExceeded,
+            GraphError::OutcomeUnknown,
+            GraphError::Standby,
+            GraphError::Internal("a page of it".to_owned()),
         ]
     }
 
     #[test]
-    fn the_tables_list_every_code() {
+    fn error_tables_list_every_code() {
         let table = include_str!("problems.rs").split_once("\nuse ").unwrap().0;
-        let page = include_str!("../../../../../docs/graph.md");
-        let told = all().into_iter().map(|refusal| (problem(refusal.clone()), refusal));
-        for (told, refusal) in told {
-            let row = format!("| {} | `{}` |", told.status.as_u16(), refusal.code());
-            assert!(table.contains(&row) && page.contains(&row), "{row}");
+        let manual = include_str!("../../../../../docs/graph.md");
+        let cases = all_errors().into_iter().map(|error| (problem(error.clone()), error));
+        for (response, error) in cases {
+            let row = format!("| {} | `{}` |", response.status.as_u16(), error.code());
+            assert!(table.contains(&row) && manual.contains(&row), "{row}");
         }
         let body = include_str!("../../../../seawall-net/src/body.rs");
         let sources = [
@@ -151,7 +157,7 @@ mod tests {
             include_str!("mod.rs"),
             include_str!("objects.rs"),
             include_str!("assocs.rs"),
-            include_str!("inside.rs"),
+            include_str!("admin.rs"),
             include_str!("import.rs"),
             include_str!("export.rs"),
             body,
@@ -161,29 +167,29 @@ mod tests {
         let is_code = |text: &&str| {
             ["bad_", "incomplete_", "body_too", "not_found", "method_not", "line_too", "changes_gone"]
                 .iter()
-                .any(|begin| text.starts_with(begin))
+                .any(|prefix| text.starts_with(prefix))
                 && text.bytes().all(|b| b.is_ascii_lowercase() || b == b'_')
         };
         let codes: Vec<_> = used.split('"').filter(is_code).collect();
         assert!(codes.len() > 8, "{codes:?}");
         for code in codes {
             let row = format!("| `{code}` |");
-            assert!(table.contains(&row) && page.contains(&row), "{code}");
+            assert!(table.contains(&row) && manual.contains(&row), "{code}");
         }
     }
 
     #[test]
-    fn whoever_may_come_back_is_told_when_and_nobody_else() {
-        for refusal in all() {
-            let told = problem(refusal.clone());
-            let is_late = refusal == Refusal::Late;
-            assert_eq!(told.retry_after.is_some(), may_come_back(&refusal) && !is_late, "{refusal:?}");
+    fn only_retryable_errors_set_retry_after() {
+        for error in all_errors() {
+            let response = problem(error.clone());
+            let is_deadline = error == GraphError::DeadlineExceeded;
+            assert_eq!(response.retry_after.is_some(), is_retryable(&error) && !is_deadline, "{error:?}");
         }
-        assert_eq!(problem(Refusal::ReadOnly { shard: 0, retry_ms: 59_001 }).retry_after, Some(60));
+        assert_eq!(problem(GraphError::ReadOnly { shard: 0, retry_ms: 59_001 }).retry_after, Some(60));
     }
 
     #[test]
-    fn our_own_faults_are_logged_and_not_told() {
-        assert!(!problem(Refusal::Broken("a page of it".to_owned())).message.contains("page"));
+    fn internal_error_details_are_not_exposed() {
+        assert!(!problem(GraphError::Internal("a page of it".to_owned())).message.contains("page"));
     }
 }

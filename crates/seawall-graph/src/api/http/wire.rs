@@ -1,7 +1,7 @@
-//! What goes over HTTP, as JSON. The command line reads and writes the same types.
+//! JSON request and response bodies of the HTTP API. The CLI uses the same types.
 //!
-//! Ids are written as strings of decimal digits, because many a client holds numbers as doubles, which count to 2^53
-//! only. Both are read.
+//! Ids are serialized as decimal strings, because many clients hold numbers as doubles, which are exact only
+//! up to 2^53. Both strings and numbers are accepted.
 
 use std::fmt;
 
@@ -11,20 +11,20 @@ use serde_json::{Map, Value};
 
 use crate::id::Id;
 
-/// An id: a string when written, a string or number when read.
+/// An id that serializes as a string and deserializes from a string or number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct WireId(pub Id);
 
 impl Serialize for WireId {
-    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
-        to.collect_str(&self.0)
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_str(&self.0)
     }
 }
 
 impl<'de> Deserialize<'de> for WireId {
-    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<WireId, D::Error> {
-        struct Either;
-        impl Visitor<'_> for Either {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<WireId, D::Error> {
+        struct IdVisitor;
+        impl Visitor<'_> for IdVisitor {
             type Value = WireId;
 
             fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -39,209 +39,209 @@ impl<'de> Deserialize<'de> for WireId {
                 Id::try_from(number).map(WireId).map_err(E::custom)
             }
         }
-        from.deserialize_any(Either)
+        deserializer.deserialize_any(IdVisitor)
     }
 }
 
 /// Fields by name. Bytes are base64.
 pub type Fields = Map<String, Value>;
 
-/// Asks for a new object.
+/// Request to create an object.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct NewObject {
-    /// The name of its type.
+    /// The object type's name.
     #[serde(rename = "type")]
     pub otype: String,
-    /// Its fields.
+    /// The object's fields.
     #[serde(default, skip_serializing_if = "Map::is_empty")]
     pub fields: Fields,
-    /// An id it is to lie beside.
+    /// Create the object in the same logical shard as this id.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub near: Option<WireId>,
-    /// The id it had elsewhere.
+    /// Create the object with exactly this id, as in an import.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub id: Option<WireId>,
 }
 
-/// An object was made.
+/// Response to [`NewObject`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Made {
-    /// Its name for life.
+pub struct Created {
+    /// The new object's id.
     pub id: WireId,
-    /// 1, unless it was made by an earlier try and changed since.
+    /// 1, unless an earlier attempt created the object and it has changed since.
     pub version: u64,
 }
 
 /// An object.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Object {
-    /// Its name for life.
+    /// The object's id.
     pub id: WireId,
-    /// The name of its type.
+    /// The object type's name.
     #[serde(rename = "type")]
     pub otype: String,
-    /// How often it was changed, its making included.
+    /// The number of changes, including its creation.
     pub version: u64,
-    /// Its fields.
+    /// The object's fields.
     pub fields: Fields,
 }
 
-/// Asks for a change of an object.
+/// Request to update an object.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct UpdateObject {
-    /// Fields that get a value.
+    /// Fields to set.
     #[serde(default, skip_serializing_if = "Map::is_empty")]
     pub set: Fields,
-    /// Names of fields that lose theirs.
+    /// Names of the fields to remove.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unset: Vec<String>,
-    /// Only if the object has this version.
+    /// Update only if the object has this version.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub if_version: Option<u64>,
 }
 
-/// An object has this version now.
+/// Response to [`UpdateObject`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Updated {
-    /// The version.
+    /// The new version.
     pub version: u64,
 }
 
-/// Something is gone.
+/// Response to a delete.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Deleted {
-    /// Whether it was there.
+    /// Whether the object or association existed.
     pub deleted: bool,
 }
 
-/// Asks for many objects.
+/// Request to read several objects.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct GetObjects {
-    /// Which; at most [`MANY_MAX`](crate::limits::MANY_MAX).
+    /// At most [`MULTI_GET_MAX`](crate::limits::MULTI_GET_MAX) ids.
     pub ids: Vec<WireId>,
 }
 
-/// Many objects.
+/// Response to [`GetObjects`].
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Objects {
-    /// In the order asked for; null for what is not there.
+    /// In request order; null for an object that does not exist.
     pub objects: Vec<Option<Object>>,
 }
 
-/// Asks for an association to be there.
+/// Request to add or overwrite an association.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct PutAssoc {
-    /// What both lists are sorted by: seconds since 1970; now when left out.
+    /// The sort key in both lists, in seconds since 1970. Defaults to now.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub time: Option<u32>,
-    /// Its fields, on both sides.
+    /// The fields, stored in both directions.
     #[serde(default, skip_serializing_if = "Map::is_empty")]
     pub fields: Fields,
 }
 
-/// An association is there.
+/// Response to [`PutAssoc`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Put {
-    /// Whether it is new, and not an old one overwritten.
+pub struct PutAssocResult {
+    /// `true` if the association is new, `false` if it overwrote one.
     pub added: bool,
 }
 
-/// Asks for an association to become one of another type.
+/// Request to change an association's type.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Retype {
-    /// The name of the type it gets.
+    /// The new type's name.
     pub to: String,
 }
 
-/// An association is of another type now.
+/// Response to [`Retype`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Retyped {
-    /// Whether there was such an association.
+    /// Whether the association existed.
     pub changed: bool,
 }
 
-/// An association, seen from its list.
+/// An element of an association list.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Assoc {
-    /// The other end.
+    /// The destination id.
     pub id2: WireId,
-    /// What the list is sorted by.
+    /// The list's sort key.
     pub time: u32,
-    /// Its fields, where they were asked for.
+    /// The fields, if requested.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fields: Option<Fields>,
 }
 
-/// Part of a list, newest first.
+/// Part of an association list.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Assocs {
-    /// Its associations.
+    /// Newest first.
     pub associations: Vec<Assoc>,
 }
 
-/// How long a list is.
+/// The length of an association list.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Count {
-    /// Associations in it.
+    /// The number of associations.
     pub count: u64,
 }
 
-/// Asks how long several lists are.
+/// Request for the lengths of several lists.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct GetCounts {
-    /// The name of the type they all have.
+    /// The association type's name.
     #[serde(rename = "type")]
     pub atype: String,
-    /// Whose; at most [`MANY_MAX`](crate::limits::MANY_MAX).
+    /// The source ids, at most [`MULTI_GET_MAX`](crate::limits::MULTI_GET_MAX).
     pub ids: Vec<WireId>,
 }
 
-/// How long several lists are.
+/// Response to [`GetCounts`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Counts {
-    /// In the order asked for.
+    /// In request order.
     pub counts: Vec<u64>,
 }
 
-/// The version of a key in one place.
+/// A key's version in one tier.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct VersionThere {
-    /// 0 where there never was anything; null where that memory does not hold the key.
+pub struct TierVersion {
+    /// 0 if the key never existed; null if that cache does not hold it.
     pub version: Option<u64>,
 }
 
-/// What changed: the name of an object or list.
+/// Identifies an object or an association list.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum WireKey {
     /// An object.
     Object(WireId),
-    /// A list: whose, and the name of its type.
+    /// A list: the source id and the association type's name.
     List(WireId, String),
 }
 
-/// One change, in the order of commits of its database.
+/// One entry of a shard's change stream.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Change {
-    /// What changed.
+    /// The key that changed.
     #[serde(flatten)]
     pub key: WireKey,
-    /// The version it has since.
+    /// The key's new version.
     pub version: u64,
 }
 
-/// Some changes of one database.
+/// A page of a shard's change stream.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Changes {
     /// The changes, oldest first.
     pub changes: Vec<Change>,
-    /// Where to go on: give it as `after`.
+    /// Pass it as `after` to continue.
     pub next: u64,
 }
 
@@ -251,87 +251,88 @@ pub struct Changes {
 pub enum Line {
     /// An object.
     Object(ObjectLine),
-    /// An association, from one of its ends; its inverse comes of itself.
+    /// One direction of an association. An import recreates the inverse.
     Association(AssocLine),
-    /// An export goes on: give it as `after`. Passed over by an import.
+    /// The export has more data: pass this as `after`. An import skips it.
     Next(String),
-    /// An export is complete; without this line, it broke off. Passed over by an import.
-    End(End),
+    /// The export is complete; without this line it was truncated. An import skips it.
+    End(ExportTotals),
 }
 
-/// An object, as it is carried from one graph to another.
+/// An exported object.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ObjectLine {
-    /// Its name for life, kept.
+    /// The object's id, which an import preserves.
     pub id: WireId,
-    /// The name of its type.
+    /// The object type's name.
     #[serde(rename = "type")]
     pub otype: String,
-    /// Its fields.
+    /// The object's fields.
     #[serde(default, skip_serializing_if = "Map::is_empty")]
     pub fields: Fields,
 }
 
-/// An association, as it is carried from one graph to another.
+/// An exported association.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct AssocLine {
-    /// One end.
+    /// The source id.
     pub id1: WireId,
-    /// The name of its type.
+    /// The association type's name.
     #[serde(rename = "type")]
     pub atype: String,
-    /// The other end.
+    /// The destination id.
     pub id2: WireId,
-    /// What both lists are sorted by.
+    /// The sort key in both lists.
     pub time: u32,
-    /// Microseconds within that second, where the server assigned the time. They keep the order of a list.
+    /// Microseconds within that second, if the server assigned the time. They preserve the list's order.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub micros: Option<u32>,
-    /// Its fields.
+    /// The association's fields.
     #[serde(default, skip_serializing_if = "Map::is_empty")]
     pub fields: Fields,
 }
 
-/// What an export held.
+/// The totals on the last line of an export.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub struct End {
-    /// Objects of this answer.
+pub struct ExportTotals {
+    /// Objects in this response.
     pub objects: u64,
-    /// Associations of this answer.
+    /// Associations in this response.
     pub associations: u64,
 }
 
-/// What became of an import.
+/// Response to an import.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub struct Imported {
-    /// Objects made.
+pub struct ImportSummary {
+    /// Objects created.
     pub objects: u64,
-    /// Objects that were there already, and were left as they are.
+    /// Objects that already existed and were left unchanged.
     pub present: u64,
     /// Associations added.
     pub associations: u64,
-    /// Associations that were there already, and were overwritten.
+    /// Associations that already existed and were overwritten.
     pub overwritten: u64,
-    /// Lines that were not done.
+    /// Lines rejected.
     pub rejected: u64,
-    /// The first of these, with what was wrong.
+    /// Details of the first rejected lines.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub problems: Vec<LineProblem>,
 }
 
-/// A line that was not done.
+/// A rejected import line.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LineProblem {
-    /// Which, from 1.
+    /// The line number, from 1.
     pub line: u64,
-    /// For programs.
+    /// The machine-readable error code.
     pub code: String,
-    /// For people.
+    /// The human-readable message.
     pub message: String,
-    /// Whether the same line may be done another time.
-    pub again: bool,
+    /// Whether the line can be retried.
+    #[serde(rename = "again")]
+    pub retryable: bool,
 }
 
 #[cfg(test)]
@@ -341,18 +342,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ids_are_strings_and_read_as_either() {
-        let made: Made = serde_json::from_value(json!({"id": 5, "version": 1})).unwrap();
-        assert_eq!(serde_json::to_value(&made).unwrap(), json!({"id": "5", "version": 1}));
-        let most = i64::MAX.to_string();
-        assert!(serde_json::from_value::<WireId>(json!(most)).is_ok());
-        for odd in [json!("05"), json!(0), json!(-1), json!(1.5), json!(null), json!("9223372036854775808")] {
-            assert!(serde_json::from_value::<WireId>(odd.clone()).is_err(), "{odd}");
+    fn ids_serialize_as_strings_and_parse_from_either() {
+        let created: Created = serde_json::from_value(json!({"id": 5, "version": 1})).unwrap();
+        assert_eq!(serde_json::to_value(&created).unwrap(), json!({"id": "5", "version": 1}));
+        let max = i64::MAX.to_string();
+        assert!(serde_json::from_value::<WireId>(json!(max)).is_ok());
+        for invalid in
+            [json!("05"), json!(0), json!(-1), json!(1.5), json!(null), json!("9223372036854775808")]
+        {
+            assert!(serde_json::from_value::<WireId>(invalid.clone()).is_err(), "{invalid}");
         }
     }
 
     #[test]
-    fn lines_say_what_they_are() {
+    fn lines_are_tagged_by_kind() {
         let line = |text: &str| serde_json::from_str::<Line>(text);
         for text in [
             r#"{"object":{"id":"5","type":"user","fields":{"name":"Ada"}}}"#,
@@ -362,13 +365,14 @@ mod tests {
         ] {
             assert_eq!(serde_json::to_string(&line(text).unwrap()).unwrap(), text);
         }
-        for odd in ["{}", r#"{"object":{"id":"5"}}"#, r#"{"objekt":{}}"#, r#"{"next":"a","end":{}}"#, "5"] {
-            assert!(line(odd).is_err(), "{odd}");
+        for invalid in ["{}", r#"{"object":{"id":"5"}}"#, r#"{"objekt":{}}"#, r#"{"next":"a","end":{}}"#, "5"]
+        {
+            assert!(line(invalid).is_err(), "{invalid}");
         }
     }
 
     #[test]
-    fn a_change_names_its_key() {
+    fn change_serializes_with_its_key() {
         let id = WireId(Id::try_from(5_u64).unwrap());
         let list = Change { key: WireKey::List(id, "follows".to_owned()), version: 3 };
         assert_eq!(serde_json::to_value(&list).unwrap(), json!({"list": ["5", "follows"], "version": 3}));

@@ -1,13 +1,13 @@
-//! Objects and associations as answers.
+//! Encodes objects and associations as RESP replies.
 
 use seawall_net::resp::{Protocol, Reply};
 
 use super::parse::TimeUnit;
 use crate::api::ids::IdFormat;
 use crate::call::{AssocType, Key, ObjectType, Time, Version};
-use crate::follower::{Part, Since};
+use crate::follower::{EdgeSlice, RecentChanges};
 use crate::message::ObjectState;
-use crate::schema::{Field, FieldType, FieldValue, Schema, value, walk};
+use crate::schema::{Field, FieldType, FieldValue, Schema, decode_value, raw_fields};
 
 /// What a reply depends on besides its data and the protocol version.
 #[derive(Clone, Copy)]
@@ -44,7 +44,7 @@ pub(super) fn object(state: &ObjectState, format: Format<'_>, reply: &mut Reply<
     fields(state.version, object, format, reply);
 }
 
-/// An object as a map: its type, its version, then its fields by name; nothing where there is none.
+/// An object as a map of its type, its version and its fields by name; null if it does not exist.
 pub(super) fn fields(
     version: Version,
     object: Option<(ObjectType, &[u8])>,
@@ -54,24 +54,24 @@ pub(super) fn fields(
     let Some((otype, data)) = object else { return reply.null() };
     let kind = schema.object_kind(otype);
     let fields = kind.map_or(&[][..], |kind| &kind.fields);
-    reply.map(2 + known(fields, data).count());
-    // `bulk`, made ready: every object has them.
+    reply.map(2 + known_fields(fields, data).count());
+    // Pre-encoded bulk strings, because every object has these keys.
     reply.raw(b"$4\r\ntype\r\n");
     match kind {
         Some(kind) => reply.bulk(kind.name.as_bytes()),
-        // A type taken out of the schema; what is stored of it is still there.
+        // The type was removed from the schema, but its stored objects remain.
         None => reply.bulk_int(i64::from(otype.0)),
     }
     reply.raw(b"$7\r\nversion\r\n");
     int(i64::try_from(version.0).unwrap_or(i64::MAX), reply);
-    known(fields, data).for_each(|(field, raw)| pair(field, raw, ids, reply));
+    known_fields(fields, data).for_each(|(field, raw)| field_entry(field, raw, ids, reply));
 }
 
-/// The fields there are that the schema knows, each with its encoded value.
-fn known<'a>(fields: &'a [Field], data: &'a [u8]) -> impl Iterator<Item = (&'a Field, &'a [u8])> {
+/// The stored fields that the schema defines, each with its encoded value.
+fn known_fields<'a>(fields: &'a [Field], data: &'a [u8]) -> impl Iterator<Item = (&'a Field, &'a [u8])> {
     let mut fields = fields.iter();
     let mut next = fields.next();
-    walk(data).filter_map(move |(number, raw)| {
+    raw_fields(data).filter_map(move |(number, raw)| {
         // Both are sorted by number.
         while next.is_some_and(|field| field.number < number) {
             next = fields.next();
@@ -80,13 +80,13 @@ fn known<'a>(fields: &'a [Field], data: &'a [u8]) -> impl Iterator<Item = (&'a F
     })
 }
 
-/// What has changed: the place to ask from next time, then what changed, each as an id and the name of its list, which
-/// is nothing for the object itself.
-pub(super) fn since(since: &Since, Format { schema, ids }: Format<'_>, reply: &mut Reply<'_>) {
+/// The `GRAPH.CHANGES` reply: the next cursor, then each changed key as an id and a list name (null for an
+/// object).
+pub(super) fn changes(changes: &RecentChanges, Format { schema, ids }: Format<'_>, reply: &mut Reply<'_>) {
     reply.array(3);
-    id(since.at.life.cast_signed(), ids, reply);
-    count(since.at.number, reply);
-    let Some(keys) = &since.keys else { return reply.null() };
+    id(changes.cursor.incarnation.cast_signed(), ids, reply);
+    count(changes.cursor.sequence, reply);
+    let Some(keys) = &changes.keys else { return reply.null() };
     reply.array(2 * keys.len());
     for key in keys {
         id(key.id().to_sql(), ids, reply);
@@ -100,18 +100,19 @@ pub(super) fn since(since: &Since, Format { schema, ids }: Format<'_>, reply: &m
     }
 }
 
-/// Associations: end and time of each in turn; with data, each as end, time and a map of its fields.
-pub(super) fn part(
-    part: &Part,
+/// Associations as a flat array of `id2` and time. With data, each is an array of `id2`, time and a field
+/// map.
+pub(super) fn edges(
+    slice: &EdgeSlice,
     atype: AssocType,
     with_data: bool,
     unit: TimeUnit,
     Format { schema, ids }: Format<'_>,
     reply: &mut Reply<'_>,
 ) {
-    let edges = part.iter();
+    let edges = slice.iter();
     if !with_data {
-        reply.array(2 * part.len);
+        reply.array(2 * slice.len);
         edges.for_each(|edge| {
             id(edge.id2.to_sql(), ids, reply);
             time(edge.time, unit, reply);
@@ -119,37 +120,37 @@ pub(super) fn part(
         return;
     }
     let fields = schema.assoc_kind(atype).map_or(&[][..], |kind| &kind.fields);
-    reply.array(part.len);
+    reply.array(slice.len);
     edges.for_each(|edge| {
         reply.array(3);
         id(edge.id2.to_sql(), ids, reply);
         time(edge.time, unit, reply);
-        reply.map(known(fields, edge.data).count());
-        known(fields, edge.data).for_each(|(field, raw)| pair(field, raw, ids, reply));
+        reply.map(known_fields(fields, edge.data).count());
+        known_fields(fields, edge.data).for_each(|(field, raw)| field_entry(field, raw, ids, reply));
     });
 }
 
 #[inline]
-fn pair(field: &Field, raw: &[u8], ids: IdFormat, reply: &mut Reply<'_>) {
+fn field_entry(field: &Field, raw: &[u8], ids: IdFormat, reply: &mut Reply<'_>) {
     reply.bulk(field.name.as_bytes());
-    // Bytes are bytes here: that text is UTF-8 was checked when it was written.
-    if matches!(field.holds, FieldType::Text | FieldType::Bytes) {
+    // Text was validated as UTF-8 when it was written.
+    if matches!(field.field_type, FieldType::Text | FieldType::Bytes) {
         return reply.bulk(raw);
     }
-    match value(field.holds, raw) {
+    match decode_value(field.field_type, raw) {
         Some(FieldValue::Int(number)) if ids == IdFormat::String => reply.bulk_int(number),
         Some(FieldValue::Int(number)) => int(number, reply),
         Some(FieldValue::Real(number)) => reply.double(number),
-        Some(FieldValue::Bool(is)) if reply.protocol() == Protocol::Three => reply.boolean(is),
-        // What a write takes, so that what is read can be written.
-        Some(FieldValue::Bool(is)) => reply.bulk(if is { b"true" } else { b"false" }),
+        Some(FieldValue::Bool(flag)) if reply.protocol() == Protocol::Three => reply.boolean(flag),
+        // Use the form that writes accept, so values round-trip.
+        Some(FieldValue::Bool(flag)) => reply.bulk(if flag { b"true" } else { b"false" }),
         Some(FieldValue::Text(text)) => reply.bulk(text.as_bytes()),
         Some(FieldValue::Bytes(bytes)) => reply.bulk(bytes),
         None => reply.null(),
     }
 }
 
-/// Among values of a map: text in the older form, as HGETALL has it.
+/// An integer map value. RESP2 sends it as a string, as `HGETALL` does.
 fn int(number: i64, reply: &mut Reply<'_>) {
     match reply.protocol() {
         Protocol::Two => reply.bulk_int(number),

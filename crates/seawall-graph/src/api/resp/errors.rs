@@ -1,36 +1,36 @@
-//! Refusals as Redis clients see them: a word in capitals that programs tell them by, then words for people.
+//! Encodes errors for RESP: an uppercase prefix for programs, then a human-readable message.
 
 use seawall_net::resp::Reply;
 
-use crate::call::Refusal;
+use crate::call::GraphError;
 
-/// Where nobody says when to try again, in milliseconds.
+/// Retry delay in milliseconds for an error that carries none.
 const RETRY_MS: u64 = 1000;
 
-/// Something else stands where an option's word or its value should.
+/// An option name or value is missing or unexpected.
 pub(super) const SYNTAX: &str = "ERR syntax error";
-/// No number, or one that is too small or too large.
+/// An argument is not an integer, or is out of range.
 pub(super) const NOT_A_NUMBER: &str = "ERR value is not an integer or out of range";
 
-/// The error for a refusal.
-pub(super) fn refuse(refusal: &Refusal, reply: &mut Reply<'_>) {
-    let word = match refusal {
-        Refusal::Invalid(_) | Refusal::Broken(_) => "ERR",
-        Refusal::NoObject(_) => "NOTFOUND",
-        Refusal::OtherType(_) => "WRONGTYPE",
-        Refusal::Changed { .. } => "CHANGED",
-        Refusal::Used(_) => "USED",
-        Refusal::KeyReused => "KEYREUSED",
-        Refusal::ReadOnly { .. } | Refusal::Unavailable { .. } | Refusal::Busy => "TRYAGAIN",
-        Refusal::Late => "LATE",
-        Refusal::Unknown => "UNKNOWN",
-        Refusal::Standby => "LOADING",
+/// Writes `error` as a RESP error.
+pub(super) fn reply_error(error: &GraphError, reply: &mut Reply<'_>) {
+    let prefix = match error {
+        GraphError::Invalid(_) | GraphError::Internal(_) => "ERR",
+        GraphError::NoObject(_) => "NOTFOUND",
+        GraphError::WrongType(_) => "WRONGTYPE",
+        GraphError::VersionConflict { .. } => "CHANGED",
+        GraphError::IdUsed(_) => "USED",
+        GraphError::KeyReused => "KEYREUSED",
+        GraphError::ReadOnly { .. } | GraphError::Unavailable { .. } | GraphError::Busy => "TRYAGAIN",
+        GraphError::DeadlineExceeded => "LATE",
+        GraphError::OutcomeUnknown => "UNKNOWN",
+        GraphError::Standby => "LOADING",
     };
-    match refusal {
-        Refusal::ReadOnly { retry_ms, .. } | Refusal::Unavailable { retry_ms, .. } => {
-            reply.error(format!("{word} {refusal}; retry in {retry_ms} ms"));
+    match error {
+        GraphError::ReadOnly { retry_ms, .. } | GraphError::Unavailable { retry_ms, .. } => {
+            reply.error(format!("{prefix} {error}; retry in {retry_ms} ms"));
         }
-        Refusal::Busy => reply.error(format!("{word} {refusal}; retry in {RETRY_MS} ms")),
-        _ => reply.error(format!("{word} {refusal}")),
+        GraphError::Busy => reply.error(format!("{prefix} {error}; retry in {RETRY_MS} ms")),
+        _ => reply.error(format!("{prefix} {error}")),
     }
 }

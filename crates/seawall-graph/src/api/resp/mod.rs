@@ -1,21 +1,21 @@
-//! The graph for Redis clients.
+//! The RESP API, for Redis clients.
 //!
 //! ```text
-//! seawall_net::resp ── Command ──▶ table: which one ──▶ parse: a Read or a Change
+//! seawall_net::resp ── Command ──▶ table: look up ──▶ parse: ReadCommand or WriteCommand
 //!        ▲                                                   │
-//!        └──── Reply ── encode ◀── memory, at once ◀── read ─┤
-//!                                                            └─ change: one after the other
+//!        └──── Reply ── encode ◀──── cache hit ◀──── read ───┤
+//!                                                            └─ write: one at a time, in order
 //! ```
 //!
-//! A read that memory answers costs no task and no allocation. One that it does not answer becomes a [`Later`], and so
-//! does every change.
+//! A read that hits the cache needs no task and no allocation. A miss becomes a [`Deferred`] command, as does
+//! every write.
 
-mod change;
 mod encode;
 mod errors;
 mod parse;
 mod read;
 mod table;
+mod write;
 
 use std::sync::Arc;
 
@@ -31,21 +31,21 @@ use crate::schema::Schema;
 use crate::service::Service;
 use crate::ticket::Ticket;
 
-use self::change::Change;
 use self::encode::Format;
-use self::errors::{SYNTAX, refuse};
-use self::parse::Words;
-use self::read::Read;
+use self::errors::{SYNTAX, reply_error};
+use self::parse::Args;
+use self::read::ReadCommand;
 pub use self::table::{SPECS, Verb};
+use self::write::WriteCommand;
 
-/// The graph's commands.
-pub struct Graph {
+/// Implements the graph's RESP commands.
+pub struct GraphCommands {
     service: Arc<Service>,
 }
 
-/// The port on which they are served. The gate is the one HTTP has.
+/// Builds the RESP server. It shares `admission` with the HTTP server.
 #[must_use]
-pub fn server(service: Arc<Service>, admission: Arc<Admission>, config: &Config) -> Server<Graph> {
+pub fn server(service: Arc<Service>, admission: Arc<Admission>, config: &Config) -> Server<GraphCommands> {
     let request_max = usize::try_from(config.body_max).unwrap_or(usize::MAX);
     let limits = Limits {
         connections_max: config.connections_max,
@@ -53,21 +53,22 @@ pub fn server(service: Arc<Service>, admission: Arc<Admission>, config: &Config)
         deadline: config.deadline,
         ..Limits::default()
     };
-    Server { commands: Graph { service }, admission, limits }
+    Server { commands: GraphCommands { service }, admission, limits }
 }
 
-/// The graph's state for one connection.
+/// Per-connection state.
 #[derive(Default)]
-pub struct Client {
+pub struct Session {
     /// What the connection wrote, so that it reads its own writes.
     ticket: Ticket,
     /// Derived from the library's name.
     library_ids: IdFormat,
-    /// Set by `GRAPH.IDS`. It wins, because some libraries announce themselves after their first commands.
+    /// Set by `GRAPH.IDS`. It takes precedence, because some libraries announce themselves after their first
+    /// commands.
     chosen_ids: Option<IdFormat>,
 }
 
-impl Client {
+impl Session {
     #[inline]
     fn ids(&self) -> IdFormat {
         self.chosen_ids.unwrap_or(self.library_ids)
@@ -75,36 +76,36 @@ impl Client {
 
     /// `GRAPH.IDS [STRING | INTEGER]`.
     fn choose_ids(&mut self, command: &Command<'_>, reply: &mut Reply<'_>) {
-        let mut words = Words::of(command);
-        self.chosen_ids = Some(match words.left() {
+        let mut args = Args::new(command);
+        self.chosen_ids = Some(match args.remaining() {
             0 => return reply.simple(if self.ids() == IdFormat::String { "string" } else { "integer" }),
-            1 if words.skip("string") => IdFormat::String,
-            1 if words.skip("integer") => IdFormat::Integer,
+            1 if args.accept("string") => IdFormat::String,
+            1 if args.accept("integer") => IdFormat::Integer,
             _ => return reply.error(SYNTAX),
         });
         reply.ok();
     }
 }
 
-/// What is the same for all commands that arrived together.
-pub struct Moment {
+/// State shared by the commands of one pipelined batch.
+pub struct BatchContext {
     schema: Arc<Schema>,
     deadline: Deadline,
 }
 
-/// A command that takes time.
-pub enum Later {
-    /// Asks.
-    Read(Read, Deadline),
-    /// Changes something. The schema is the one it was parsed with.
-    Change(Change, Arc<Schema>, Deadline),
+/// A command that cannot complete synchronously.
+pub enum Deferred {
+    /// A read that missed or bypasses the cache.
+    Read(ReadCommand, Deadline),
+    /// A write, with the schema it was parsed with.
+    Write(WriteCommand, Arc<Schema>, Deadline),
 }
 
-impl Commands for Graph {
+impl Commands for GraphCommands {
     type Verb = Verb;
-    type Memory = Client;
-    type Moment = Moment;
-    type Later = Later;
+    type Memory = Session;
+    type Moment = BatchContext;
+    type Later = Deferred;
 
     fn name(&self) -> (&'static str, &'static str) {
         ("seawall", env!("CARGO_PKG_VERSION"))
@@ -124,27 +125,27 @@ impl Commands for Graph {
         verb.spec()
     }
 
-    fn moment(&self, _now: Mono, deadline: Deadline) -> Moment {
-        Moment { schema: self.service.schema(), deadline }
+    fn moment(&self, _now: Mono, deadline: Deadline) -> BatchContext {
+        BatchContext { schema: self.service.schema(), deadline }
     }
 
     fn answer(
         &self,
         verb: Verb,
         command: &Command<'_>,
-        moment: &Moment,
-        client: &mut Client,
+        batch: &BatchContext,
+        session: &mut Session,
         reply: &mut Reply<'_>,
-    ) -> Next<Later> {
-        let Moment { schema, deadline } = moment;
-        let format = Format { schema, ids: client.ids() };
-        let asked = match verb {
+    ) -> Next<Deferred> {
+        let BatchContext { schema, deadline } = batch;
+        let format = Format { schema, ids: session.ids() };
+        let parsed = match verb {
             Verb::Ticket => {
-                self.ticket(command, &mut client.ticket, reply);
+                self.ticket(command, &mut session.ticket, reply);
                 return Next::Answered;
             }
             Verb::GraphIds => {
-                client.choose_ids(command, reply);
+                session.choose_ids(command, reply);
                 return Next::Answered;
             }
             Verb::GraphChanges => {
@@ -155,57 +156,62 @@ impl Commands for Graph {
                 reply.bulk(schema.text().as_bytes());
                 return Next::Answered;
             }
-            // The two that are asked most are answered without being made into a value first.
-            Verb::ObjGet if command.len() == 2 => Read::object(command),
-            _ if verb.is_read() => Read::parse(verb, command, schema),
+            // Fast path for the most frequent command: `OBJ.GET` without options.
+            Verb::ObjGet if command.len() == 2 => ReadCommand::object(command),
+            _ if verb.is_read() => ReadCommand::parse(verb, command, schema),
             _ => {
-                return match Change::parse(verb, command, schema, &self.service) {
-                    Ok(change) => Next::Later(Later::Change(change, schema.clone(), *deadline)),
-                    Err(words) => {
-                        reply.error(words);
+                return match WriteCommand::parse(verb, command, schema, &self.service) {
+                    Ok(write) => Next::Later(Deferred::Write(write, schema.clone(), *deadline)),
+                    Err(message) => {
+                        reply.error(message);
                         Next::Answered
                     }
                 };
             }
         };
-        let read = match asked {
+        let read = match parsed {
             Ok(read) => read,
-            Err(words) => {
-                reply.error(words);
+            Err(message) => {
+                reply.error(message);
                 return Next::Answered;
             }
         };
-        if self.answer_now(&read, format, &client.ticket, *deadline, reply) {
+        if self.try_read_cached(&read, format, &session.ticket, *deadline, reply) {
             Next::Answered
         } else {
-            Next::Later(Later::Read(read, *deadline))
+            Next::Later(Deferred::Read(read, *deadline))
         }
     }
 
-    async fn wait<'a>(&'a self, later: Later, client: &'a Client, protocol: Protocol) -> Vec<u8> {
-        let mut answer = Vec::new();
-        let mut reply = Reply::new(&mut answer, protocol);
-        match later {
-            Later::Read(read, deadline) => self.read(&read, client, deadline, &mut reply).await,
-            Later::Change(..) => reply.error("ERR a change has to wait for what is before it"),
+    async fn wait<'a>(&'a self, deferred: Deferred, session: &'a Session, protocol: Protocol) -> Vec<u8> {
+        let mut output = Vec::new();
+        let mut reply = Reply::new(&mut output, protocol);
+        match deferred {
+            Deferred::Read(read, deadline) => self.read(&read, session, deadline, &mut reply).await,
+            Deferred::Write(..) => reply.error("ERR a write must wait for the commands before it"),
         }
-        answer
+        output
     }
 
-    async fn wait_alone<'a>(&'a self, later: Later, client: &'a mut Client, protocol: Protocol) -> Vec<u8> {
-        let mut answer = Vec::new();
-        let mut reply = Reply::new(&mut answer, protocol);
-        match later {
-            Later::Read(read, deadline) => self.read(&read, client, deadline, &mut reply).await,
-            Later::Change(change, schema, deadline) => {
-                self.change(change, &schema, client, deadline, &mut reply).await;
+    async fn wait_alone<'a>(
+        &'a self,
+        deferred: Deferred,
+        session: &'a mut Session,
+        protocol: Protocol,
+    ) -> Vec<u8> {
+        let mut output = Vec::new();
+        let mut reply = Reply::new(&mut output, protocol);
+        match deferred {
+            Deferred::Read(read, deadline) => self.read(&read, session, deadline, &mut reply).await,
+            Deferred::Write(write, schema, deadline) => {
+                self.write(write, &schema, session, deadline, &mut reply).await;
             }
         }
-        answer
+        output
     }
 
-    fn set_library(&self, name: &str, client: &mut Client) {
-        client.library_ids = IdFormat::for_library(name);
+    fn set_library(&self, name: &str, session: &mut Session) {
+        session.library_ids = IdFormat::for_library(name);
     }
 
     fn size(&self) -> u64 {
@@ -223,22 +229,22 @@ impl Commands for Graph {
     }
 }
 
-impl Graph {
-    /// `GRAPH.CHANGES`: where the follower stands, and what it was told since the client last asked.
+impl GraphCommands {
+    /// `GRAPH.CHANGES`: the follower's current cursor, and the keys that changed since the client's cursor.
     fn changes(&self, command: &Command<'_>, format: Format<'_>, reply: &mut Reply<'_>) {
-        let mut words = Words::of(command);
-        let from = match words.left() {
+        let mut args = Args::new(command);
+        let from = match args.remaining() {
             0 => Ok(None),
-            _ => words.place().and_then(|place| words.end().map(|()| Some(place))),
+            _ => args.cursor().and_then(|cursor| args.finish().map(|()| Some(cursor))),
         };
         match from.map(|from| self.service.follower().changed_since(from)) {
-            Ok(Ok(since)) => encode::since(&since, format, reply),
-            Ok(Err(refusal)) => refuse(&refusal, reply),
-            Err(words) => reply.error(words),
+            Ok(Ok(changes)) => encode::changes(&changes, format, reply),
+            Ok(Err(error)) => reply_error(&error, reply),
+            Err(message) => reply.error(message),
         }
     }
 
-    /// `TICKET`: what this connection knows it wrote; with a text, what another knows as well.
+    /// `TICKET`: returns this connection's ticket, or merges the given ticket into it.
     fn ticket(&self, command: &Command<'_>, ticket: &mut Ticket, reply: &mut Reply<'_>) {
         match command.get(1) {
             _ if command.len() > 2 => reply.error("ERR wrong number of arguments for 'ticket' command"),
@@ -248,7 +254,7 @@ impl Graph {
                     ticket.merge(&other, self.service.clock().wall());
                     reply.ok();
                 }
-                _ => reply.error("ERR this is not a ticket"),
+                _ => reply.error("ERR invalid ticket"),
             },
         }
     }

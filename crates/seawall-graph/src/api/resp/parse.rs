@@ -1,17 +1,17 @@
-//! Words of a command, read from left to right.
+//! Parses a command's arguments from left to right.
 
 use seawall_net::resp::{Command, is_word, parse_int};
 
 use super::errors::{NOT_A_NUMBER, SYNTAX};
 use crate::call::Time;
-use crate::follower::Told;
+use crate::follower::ChangeCursor;
 use crate::id::Id;
 use crate::schema::{AssocKind, Schema};
 
-/// The whole error, with its prefix.
-pub(super) type Wrong = String;
+/// A complete RESP error message, including its prefix.
+pub(super) type ParseError = String;
 
-/// Names with values.
+/// Field names with their values.
 pub(super) type Pairs<'c> = Vec<(&'c [u8], &'c [u8])>;
 
 /// The unit of the times in a read and its reply.
@@ -25,7 +25,7 @@ pub(super) enum TimeUnit {
 
 impl TimeUnit {
     /// The earliest time that an inclusive lower bound admits.
-    pub(super) fn low(self, bound: u64) -> Result<Time, Wrong> {
+    pub(super) fn low(self, bound: u64) -> Result<Time, ParseError> {
         match self {
             TimeUnit::Seconds => {
                 u32::try_from(bound).map(Time::from_seconds).map_err(|_| NOT_A_NUMBER.to_owned())
@@ -35,83 +35,79 @@ impl TimeUnit {
     }
 
     /// The latest time that an inclusive upper bound admits.
-    pub(super) fn high(self, bound: u64) -> Result<Time, Wrong> {
+    pub(super) fn high(self, bound: u64) -> Result<Time, ParseError> {
         self.low(bound).map(|time| if self == TimeUnit::Seconds { time.end_of_second() } else { time })
     }
 }
 
-/// The words of a command that are left.
+/// The remaining arguments of a command.
 #[derive(Clone)]
-pub(super) struct Words<'c> {
+pub(super) struct Args<'c> {
     command: Command<'c>,
-    at: usize,
+    index: usize,
 }
 
-impl<'c> Words<'c> {
-    /// Those behind the name.
-    pub(super) fn of(command: &Command<'c>) -> Words<'c> {
-        Words { command: *command, at: 1 }
+impl<'c> Args<'c> {
+    /// Starts after the command name.
+    pub(super) fn new(command: &Command<'c>) -> Args<'c> {
+        Args { command: *command, index: 1 }
     }
 
-    /// How many are left.
-    pub(super) fn left(&self) -> usize {
-        self.command.len() - self.at
+    pub(super) fn remaining(&self) -> usize {
+        self.command.len() - self.index
     }
 
     fn peek(&self) -> Option<&'c [u8]> {
-        self.command.get(self.at)
+        self.command.get(self.index)
     }
 
-    /// The next one, if there is one.
     pub(super) fn next(&mut self) -> Option<&'c [u8]> {
         let word = self.peek()?;
-        self.at += 1;
+        self.index += 1;
         Some(word)
     }
 
-    /// The next one; a syntax error if there is none.
-    pub(super) fn word(&mut self) -> Result<&'c [u8], Wrong> {
+    /// The next argument; a syntax error if there is none.
+    pub(super) fn required(&mut self) -> Result<&'c [u8], ParseError> {
         self.next().ok_or_else(|| SYNTAX.to_owned())
     }
 
-    /// Passes over the next one if it is this word, in whatever case.
-    pub(super) fn skip(&mut self, word: &str) -> bool {
+    /// Consumes the next argument if it equals `word`, ignoring case.
+    pub(super) fn accept(&mut self, word: &str) -> bool {
         let is_next = self.peek().is_some_and(|next| is_word(next, word));
-        self.at += usize::from(is_next);
+        self.index += usize::from(is_next);
         is_next
     }
 
-    /// Whether the next one begins as a number does.
+    /// Whether the next argument starts like a number.
     pub(super) fn is_number(&self) -> bool {
         self.peek().is_some_and(|word| matches!(word.first(), Some(b'0'..=b'9' | b'-')))
     }
 
-    /// A whole number within these bounds.
-    pub(super) fn number(&mut self, min: i64, max: i64) -> Result<i64, Wrong> {
-        let number = parse_int(self.word()?).filter(|number| (min..=max).contains(number));
+    /// An integer from `min` to `max`.
+    pub(super) fn number(&mut self, min: i64, max: i64) -> Result<i64, ParseError> {
+        let number = parse_int(self.required()?).filter(|number| (min..=max).contains(number));
         number.ok_or_else(|| NOT_A_NUMBER.to_owned())
     }
 
-    /// A number from 0 on.
-    pub(super) fn small(&mut self) -> Result<u32, Wrong> {
+    pub(super) fn next_u32(&mut self) -> Result<u32, ParseError> {
         self.number(0, i64::from(u32::MAX)).map(|number| number as u32)
     }
 
-    /// A place in what a follower was told: its life, and a number.
-    pub(super) fn place(&mut self) -> Result<Told, Wrong> {
+    /// A `GRAPH.CHANGES` cursor: the follower's incarnation and a sequence number.
+    pub(super) fn cursor(&mut self) -> Result<ChangeCursor, ParseError> {
         let mut number = || self.number(0, i64::MAX).map(|number| number as u64);
-        Ok(Told { life: number()?, number: number()? })
+        Ok(ChangeCursor { incarnation: number()?, sequence: number()? })
     }
 
-    /// An id.
-    pub(super) fn id(&mut self) -> Result<Id, Wrong> {
-        let number = parse_int(self.word()?).ok_or_else(|| NOT_A_NUMBER.to_owned())?;
+    pub(super) fn id(&mut self) -> Result<Id, ParseError> {
+        let number = parse_int(self.required()?).ok_or_else(|| NOT_A_NUMBER.to_owned())?;
         Id::try_from(number).map_err(|e| format!("ERR {e}"))
     }
 
-    /// One id or more, up to what is no number.
-    pub(super) fn ids(&mut self, max: usize) -> Result<Vec<Id>, Wrong> {
-        let mut ids = Vec::with_capacity(self.left().min(max));
+    /// One or more ids, up to the first non-numeric argument.
+    pub(super) fn ids(&mut self, max: usize) -> Result<Vec<Id>, ParseError> {
+        let mut ids = Vec::with_capacity(self.remaining().min(max));
         ids.push(self.id()?);
         while self.is_number() {
             if ids.len() == max {
@@ -122,40 +118,40 @@ impl<'c> Words<'c> {
         Ok(ids)
     }
 
-    /// A bound of a range of times, in a unit that a later option may choose.
-    pub(super) fn bound(&mut self) -> Result<u64, Wrong> {
+    /// A time range bound, in a unit that a later option may choose.
+    pub(super) fn time_bound(&mut self) -> Result<u64, ParseError> {
         self.number(0, Time::MAX.as_micros().cast_signed()).map(i64::unsigned_abs)
     }
 
-    /// An association type by its name.
-    pub(super) fn assoc<'s>(&mut self, schema: &'s Schema) -> Result<&'s AssocKind, Wrong> {
-        let name = self.word()?;
+    /// An association type, by name.
+    pub(super) fn assoc<'s>(&mut self, schema: &'s Schema) -> Result<&'s AssocKind, ParseError> {
+        let name = self.required()?;
         let known = std::str::from_utf8(name).ok().and_then(|name| schema.assoc(name));
-        known.ok_or_else(|| format!("ERR unknown association type '{}'", shown(name)))
+        known.ok_or_else(|| format!("ERR unknown association type '{}'", echo(name)))
     }
 
-    /// Name value pairs to the end.
-    pub(super) fn pairs(&mut self) -> Result<Pairs<'c>, Wrong> {
-        if self.left() == 0 || self.left() % 2 == 1 {
+    /// All remaining arguments as name-value pairs.
+    pub(super) fn pairs(&mut self) -> Result<Pairs<'c>, ParseError> {
+        if self.remaining() == 0 || self.remaining() % 2 == 1 {
             return Err(SYNTAX.to_owned());
         }
-        let mut pairs = Vec::with_capacity(self.left() / 2);
+        let mut pairs = Vec::with_capacity(self.remaining() / 2);
         while let (Some(name), Some(value)) = (self.next(), self.next()) {
             pairs.push((name, value));
         }
         Ok(pairs)
     }
 
-    /// Nothing may be left.
-    pub(super) fn end(&self) -> Result<(), Wrong> {
-        if self.left() == 0 { Ok(()) } else { Err(SYNTAX.to_owned()) }
+    /// Fails if any argument remains.
+    pub(super) fn finish(&self) -> Result<(), ParseError> {
+        if self.remaining() == 0 { Ok(()) } else { Err(SYNTAX.to_owned()) }
     }
 }
 
-/// How much of what a client sent an error repeats; Redis's number.
-const SHOWN_MAX: usize = 128;
+/// Maximum bytes of client input echoed in an error, as in Redis.
+const ECHO_MAX: usize = 128;
 
-/// What a client sent, for an error.
-pub(super) fn shown(word: &[u8]) -> String {
-    String::from_utf8_lossy(&word[..word.len().min(SHOWN_MAX)]).into_owned()
+/// Truncates client input for an error message.
+pub(super) fn echo(word: &[u8]) -> String {
+    String::from_utf8_lossy(&word[..word.len().min(ECHO_MAX)]).into_owned()
 }

@@ -1,216 +1,231 @@
-//! Reads: what is asked, from memory at once or by waiting.
+//! RESP read commands: parsed, then served synchronously from the cache or asynchronously on a miss.
 
 use seawall_net::resp::{Command, Reply};
 use seawall_policy::deadline::Deadline;
 
 use super::encode::Format;
-use super::errors::{SYNTAX, refuse};
-use super::parse::{TimeUnit, Words, Wrong, shown};
+use super::errors::{SYNTAX, reply_error};
+use super::parse::{Args, ParseError, TimeUnit, echo};
 use super::table::Verb;
-use super::{Client, Graph, encode};
-use crate::call::{AssocType, Key, Refusal, Time};
-use crate::follower::View;
+use super::{GraphCommands, Session, encode};
+use crate::call::{AssocType, GraphError, Key, Time};
+use crate::follower::ReadOptions;
 use crate::id::Id;
-use crate::limits::{MANY_BYTES_MAX, MANY_MAX, POINTS_MAX};
+use crate::limits::{MULTI_GET_BYTES_MAX, MULTI_GET_MAX, POINT_QUERY_MAX};
 use crate::schema::{AssocKind, Schema};
-use crate::service::Place;
+use crate::service::Tier;
 use crate::ticket::Ticket;
 
-/// A read, understood.
+/// A parsed read command.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Read {
-    pub(super) what: What,
-    /// The source itself has to be asked.
+pub struct ReadCommand {
+    pub(super) query: Query,
+    /// Bypass the caches and read the store.
     pub(super) is_critical: bool,
     unit: TimeUnit,
 }
 
-/// The options that end a read, in any order.
+/// A read's trailing options, in any order.
 #[derive(Default)]
-struct Options {
+struct TrailingOptions {
     is_critical: bool,
     with_data: bool,
     unit: TimeUnit,
 }
 
-impl Options {
-    fn of_range(words: &mut Words<'_>) -> Options {
-        let mut options = Options::default();
+impl TrailingOptions {
+    fn parse_range(args: &mut Args<'_>) -> TrailingOptions {
+        let mut options = TrailingOptions::default();
         loop {
             match () {
-                () if words.skip("withdata") => options.with_data = true,
-                () if words.skip("critical") => options.is_critical = true,
-                () if words.skip("micros") => options.unit = TimeUnit::Micros,
+                () if args.accept("withdata") => options.with_data = true,
+                () if args.accept("critical") => options.is_critical = true,
+                () if args.accept("micros") => options.unit = TimeUnit::Micros,
                 () => return options,
             }
         }
     }
 }
 
-/// What is asked for.
 #[derive(Debug, Clone, PartialEq)]
-pub(super) enum What {
+pub(super) enum Query {
     Object(Id),
     Objects(Vec<Id>),
     Count { id1: Id, atype: AssocType },
     Counts { id1s: Vec<Id>, atype: AssocType },
     Range { id1: Id, atype: AssocType, pos: u32, limit: u32, with_data: bool },
     TimeRange { id1: Id, atype: AssocType, high: Time, low: Time, limit: u32, with_data: bool },
-    Points { id1: Id, atype: AssocType, id2s: Ends, high: Time, low: Time },
-    Version(Place, Key),
+    Points { id1: Id, atype: AssocType, id2s: Id2s, high: Time, low: Time },
+    Version(Tier, Key),
 }
 
-/// The ends a point read names: nearly always one, and that takes no allocation.
+/// The `id2`s of a point query. There is nearly always one, which needs no allocation.
 #[derive(Debug, Clone, PartialEq)]
-pub(super) enum Ends {
+pub(super) enum Id2s {
     One([Id; 1]),
     Many(Vec<Id>),
 }
 
-impl Ends {
-    fn all(&self) -> &[Id] {
+impl Id2s {
+    fn as_slice(&self) -> &[Id] {
         match self {
-            Ends::One(one) => one,
-            Ends::Many(many) => many,
+            Id2s::One(one) => one,
+            Id2s::Many(many) => many,
         }
     }
 }
 
-impl Read {
+impl ReadCommand {
     /// `OBJ.GET id`.
     #[inline]
-    pub(super) fn object(command: &Command<'_>) -> Result<Read, Wrong> {
-        let id = Words::of(command).id()?;
-        Ok(Read { what: What::Object(id), is_critical: false, unit: TimeUnit::Seconds })
+    pub(super) fn object(command: &Command<'_>) -> Result<ReadCommand, ParseError> {
+        let id = Args::new(command).id()?;
+        Ok(ReadCommand { query: Query::Object(id), is_critical: false, unit: TimeUnit::Seconds })
     }
 
-    /// Any of those for which [`Verb::is_read`] holds.
-    pub(super) fn parse(verb: Verb, command: &Command<'_>, schema: &Schema) -> Result<Read, Wrong> {
-        let mut words = Words::of(command);
-        let mut options = Options::default();
-        let what = match verb {
-            Verb::ObjGet => What::Object(words.id()?),
+    /// Parses any command for which [`Verb::is_read`] is true.
+    pub(super) fn parse(
+        verb: Verb,
+        command: &Command<'_>,
+        schema: &Schema,
+    ) -> Result<ReadCommand, ParseError> {
+        let mut args = Args::new(command);
+        let mut options = TrailingOptions::default();
+        let query = match verb {
+            Verb::ObjGet => Query::Object(args.id()?),
             Verb::ObjMGet => {
-                if words.left() > MANY_MAX {
-                    return Err(format!("ERR more than {MANY_MAX} ids"));
+                if args.remaining() > MULTI_GET_MAX {
+                    return Err(format!("ERR more than {MULTI_GET_MAX} ids"));
                 }
-                let mut ids = Vec::with_capacity(words.left());
-                while words.left() > 0 {
-                    ids.push(words.id()?);
+                let mut ids = Vec::with_capacity(args.remaining());
+                while args.remaining() > 0 {
+                    ids.push(args.id()?);
                 }
-                What::Objects(ids)
+                Query::Objects(ids)
             }
             Verb::AssocCount => {
-                let (id1, kind) = (words.id()?, words.assoc(schema)?);
-                What::Count { id1, atype: kind.atype }
+                let (id1, kind) = (args.id()?, args.assoc(schema)?);
+                Query::Count { id1, atype: kind.atype }
             }
             Verb::AssocMCount => {
-                let kind = words.assoc(schema)?;
-                What::Counts { id1s: words.ids(MANY_MAX)?, atype: kind.atype }
+                let kind = args.assoc(schema)?;
+                Query::Counts { id1s: args.ids(MULTI_GET_MAX)?, atype: kind.atype }
             }
             Verb::AssocRange => {
-                let (id1, kind, pos) = (words.id()?, words.assoc(schema)?, words.small()?);
-                let limit = limit(&mut words, kind)?;
-                options = Options::of_range(&mut words);
-                What::Range { id1, atype: kind.atype, pos, limit, with_data: options.with_data }
+                let (id1, kind, pos) = (args.id()?, args.assoc(schema)?, args.next_u32()?);
+                let limit = limit(&mut args, kind)?;
+                options = TrailingOptions::parse_range(&mut args);
+                Query::Range { id1, atype: kind.atype, pos, limit, with_data: options.with_data }
             }
             Verb::AssocTimeRange => {
-                let (id1, kind) = (words.id()?, words.assoc(schema)?);
-                let (high, low) = (words.bound()?, words.bound()?);
-                let limit = limit(&mut words, kind)?;
-                options = Options::of_range(&mut words);
+                let (id1, kind) = (args.id()?, args.assoc(schema)?);
+                let (high, low) = (args.time_bound()?, args.time_bound()?);
+                let limit = limit(&mut args, kind)?;
+                options = TrailingOptions::parse_range(&mut args);
                 let (high, low) = (options.unit.high(high)?, options.unit.low(low)?);
-                What::TimeRange { id1, atype: kind.atype, high, low, limit, with_data: options.with_data }
+                Query::TimeRange { id1, atype: kind.atype, high, low, limit, with_data: options.with_data }
             }
-            Verb::AssocGet => return Read::points(words, schema),
-            Verb::GraphVersion => version(&mut words, schema)?,
+            Verb::AssocGet => return ReadCommand::points(args, schema),
+            Verb::GraphVersion => version(&mut args, schema)?,
             _ => return Err(SYNTAX.to_owned()),
         };
-        // A multi-get ends with its ids.
-        let is_critical = options.is_critical || words.skip("critical");
-        words.end()?;
-        Ok(Read { what, is_critical, unit: options.unit })
+        // A multi-get has no options: it consumed every argument as an id.
+        let is_critical = options.is_critical || args.accept("critical");
+        args.finish()?;
+        Ok(ReadCommand { query, is_critical, unit: options.unit })
     }
 
-    fn points(mut words: Words<'_>, schema: &Schema) -> Result<Read, Wrong> {
-        let (id1, kind) = (words.id()?, words.assoc(schema)?);
-        let all = words.clone();
-        let first = words.id()?;
-        let id2s = if words.is_number() {
-            words = all;
-            Ends::Many(words.ids(POINTS_MAX)?)
+    fn points(mut args: Args<'_>, schema: &Schema) -> Result<ReadCommand, ParseError> {
+        let (id1, kind) = (args.id()?, args.assoc(schema)?);
+        let checkpoint = args.clone();
+        let first = args.id()?;
+        let id2s = if args.is_number() {
+            args = checkpoint;
+            Id2s::Many(args.ids(POINT_QUERY_MAX)?)
         } else {
-            Ends::One([first])
+            Id2s::One([first])
         };
         let (mut high, mut low, mut is_critical, mut unit) = (None, 0, false, TimeUnit::Seconds);
-        while words.left() > 0 {
+        while args.remaining() > 0 {
             match () {
-                () if words.skip("high") => high = Some(words.bound()?),
-                () if words.skip("low") => low = words.bound()?,
-                () if words.skip("critical") => is_critical = true,
-                () if words.skip("micros") => unit = TimeUnit::Micros,
+                () if args.accept("high") => high = Some(args.time_bound()?),
+                () if args.accept("low") => low = args.time_bound()?,
+                () if args.accept("critical") => is_critical = true,
+                () if args.accept("micros") => unit = TimeUnit::Micros,
                 () => return Err(SYNTAX.to_owned()),
             }
         }
         let (high, low) = (high.map_or(Ok(Time::MAX), |high| unit.high(high))?, unit.low(low)?);
-        Ok(Read { what: What::Points { id1, atype: kind.atype, id2s, high, low }, is_critical, unit })
+        Ok(ReadCommand {
+            query: Query::Points { id1, atype: kind.atype, id2s, high, low },
+            is_critical,
+            unit,
+        })
     }
 }
 
-/// How many associations at most; above the type's cap is an error rather than a surprise.
-fn limit(words: &mut Words<'_>, kind: &AssocKind) -> Result<u32, Wrong> {
-    let limit = words.small()?;
+/// Parses `limit`. A value above the type's limit is an error instead of being clamped silently.
+fn limit(args: &mut Args<'_>, kind: &AssocKind) -> Result<u32, ParseError> {
+    let limit = args.next_u32()?;
     if limit > kind.range_max {
-        return Err(format!("ERR a range of '{}' gives {} associations at most", kind.name, kind.range_max));
+        return Err(format!(
+            "ERR a range of '{}' returns at most {} associations",
+            kind.name, kind.range_max
+        ));
     }
     Ok(limit)
 }
 
-fn version(words: &mut Words<'_>, schema: &Schema) -> Result<What, Wrong> {
-    let place = match () {
-        () if words.skip("follower") => Place::Follower,
-        () if words.skip("leader") => Place::Leader,
-        () if words.skip("source") => Place::Source,
-        () => return Err(format!("ERR no place '{}'; use FOLLOWER, LEADER or SOURCE", shown(words.word()?))),
+fn version(args: &mut Args<'_>, schema: &Schema) -> Result<Query, ParseError> {
+    let tier = match () {
+        () if args.accept("follower") => Tier::Follower,
+        () if args.accept("leader") => Tier::Leader,
+        () if args.accept("source") => Tier::Source,
+        () => {
+            return Err(format!(
+                "ERR unknown tier '{}'; use FOLLOWER, LEADER or SOURCE",
+                echo(args.required()?)
+            ));
+        }
     };
     let key = match () {
-        () if words.skip("obj") => Key::Object(words.id()?),
-        () if words.skip("list") => Key::List(words.id()?, words.assoc(schema)?.atype),
+        () if args.accept("obj") => Key::Object(args.id()?),
+        () if args.accept("list") => Key::List(args.id()?, args.assoc(schema)?.atype),
         () => return Err(SYNTAX.to_owned()),
     };
-    Ok(What::Version(place, key))
+    Ok(Query::Version(tier, key))
 }
 
-/// An array with what `each` writes for every id, or nothing at all where one is not in memory or all together are too
-/// much: then who waits for them says so.
-fn all_now(
+/// Writes an array with `each`'s output for every id. On a cache miss or an oversized reply it writes
+/// nothing, and the asynchronous path serves the request or reports the error.
+fn encode_all_cached(
     len: usize,
     mut ids: impl Iterator<Item = Id>,
     reply: &mut Reply<'_>,
     each: impl Fn(Id, &mut Reply<'_>) -> Option<()>,
 ) -> Option<()> {
-    let begin = reply.len();
+    let start = reply.len();
     reply.array(len);
-    let all = ids.try_for_each(|id| {
+    let result = ids.try_for_each(|id| {
         each(id, reply)?;
-        (reply.len() - begin <= MANY_BYTES_MAX).then_some(())
+        (reply.len() - start <= MULTI_GET_BYTES_MAX).then_some(())
     });
-    if all.is_none() {
-        reply.cut_back(begin);
+    if result.is_none() {
+        reply.truncate(start);
     }
-    all
+    result
 }
 
-impl Graph {
-    fn view<'t>(read: &Read, ticket: &'t Ticket, deadline: Deadline) -> View<'t> {
-        View { ticket: (!ticket.is_empty()).then_some(ticket), critical: read.is_critical, deadline }
+impl GraphCommands {
+    fn read_options<'t>(read: &ReadCommand, ticket: &'t Ticket, deadline: Deadline) -> ReadOptions<'t> {
+        ReadOptions { ticket: (!ticket.is_empty()).then_some(ticket), critical: read.is_critical, deadline }
     }
 
-    /// Answers from memory; false where it cannot, and then nothing was written.
+    /// Serves the read from the cache. Returns `false`, with nothing written, if it cannot.
     #[inline]
-    pub(super) fn answer_now(
+    pub(super) fn try_read_cached(
         &self,
-        read: &Read,
+        read: &ReadCommand,
         format: Format<'_>,
         ticket: &Ticket,
         deadline: Deadline,
@@ -220,84 +235,113 @@ impl Graph {
             return false;
         }
         let follower = self.service.follower();
-        let view = Graph::view(read, ticket, deadline);
-        let found = match &read.what {
-            What::Object(id) => follower
-                .show_now(*id, &view, |version, object| encode::fields(version, object, format, reply)),
-            What::Objects(ids) => all_now(ids.len(), follower.prefetched(ids), reply, |id, reply| {
-                follower.show_now(id, &view, |version, object| encode::fields(version, object, format, reply))
+        let options = GraphCommands::read_options(read, ticket, deadline);
+        let found = match &read.query {
+            Query::Object(id) => follower.with_cached_object(*id, &options, |version, object| {
+                encode::fields(version, object, format, reply)
             }),
-            What::Count { id1, atype } => {
-                follower.count_now(*id1, *atype, &view).map(|count| encode::count(count, reply))
+            Query::Objects(ids) => {
+                encode_all_cached(ids.len(), follower.prefetched(ids), reply, |id, reply| {
+                    follower.with_cached_object(id, &options, |version, object| {
+                        encode::fields(version, object, format, reply)
+                    })
+                })
             }
-            What::Counts { id1s, atype } => all_now(id1s.len(), id1s.iter().copied(), reply, |id1, reply| {
-                follower.count_now(id1, *atype, &view).map(|count| encode::count(count, reply))
-            }),
-            What::Range { id1, atype, pos, limit, with_data } => follower
-                .range_now(*id1, *atype, *pos, *limit, &view)
-                .map(|part| encode::part(&part, *atype, *with_data, read.unit, format, reply)),
-            What::TimeRange { id1, atype, high, low, limit, with_data } => follower
-                .time_range_now(*id1, *atype, *high, *low, *limit, &view)
-                .map(|part| encode::part(&part, *atype, *with_data, read.unit, format, reply)),
-            What::Points { id1, atype, id2s, high, low } => follower
-                .points_now(*id1, *atype, id2s.all(), *high, *low, &view)
-                .map(|part| encode::part(&part, *atype, true, read.unit, format, reply)),
-            What::Version(..) => None,
+            Query::Count { id1, atype } => {
+                follower.cached_count(*id1, *atype, &options).map(|count| encode::count(count, reply))
+            }
+            Query::Counts { id1s, atype } => {
+                encode_all_cached(id1s.len(), id1s.iter().copied(), reply, |id1, reply| {
+                    follower.cached_count(id1, *atype, &options).map(|count| encode::count(count, reply))
+                })
+            }
+            Query::Range { id1, atype, pos, limit, with_data } => follower
+                .cached_range(*id1, *atype, *pos, *limit, &options)
+                .map(|slice| encode::edges(&slice, *atype, *with_data, read.unit, format, reply)),
+            Query::TimeRange { id1, atype, high, low, limit, with_data } => follower
+                .cached_time_range(*id1, *atype, *high, *low, *limit, &options)
+                .map(|slice| encode::edges(&slice, *atype, *with_data, read.unit, format, reply)),
+            Query::Points { id1, atype, id2s, high, low } => follower
+                .cached_points(*id1, *atype, id2s.as_slice(), *high, *low, &options)
+                .map(|slice| encode::edges(&slice, *atype, true, read.unit, format, reply)),
+            Query::Version(..) => None,
         };
         found.is_some()
     }
 
-    /// Answers, however long it takes.
-    pub(super) async fn read(&self, read: &Read, client: &Client, deadline: Deadline, reply: &mut Reply<'_>) {
-        if let Err(refusal) = self.try_read(read, client, deadline, reply).await {
-            refuse(&refusal, reply);
+    /// Serves the read, waiting for the leader if necessary.
+    pub(super) async fn read(
+        &self,
+        read: &ReadCommand,
+        session: &Session,
+        deadline: Deadline,
+        reply: &mut Reply<'_>,
+    ) {
+        if let Err(error) = self.try_read(read, session, deadline, reply).await {
+            reply_error(&error, reply);
         }
     }
 
     async fn try_read(
         &self,
-        read: &Read,
-        client: &Client,
+        read: &ReadCommand,
+        session: &Session,
         deadline: Deadline,
         reply: &mut Reply<'_>,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), GraphError> {
         let follower = self.service.follower();
-        let view = Graph::view(read, &client.ticket, deadline);
-        let ids = client.ids();
-        // The schema is asked for behind the data, which may be younger than the one the command was read with.
+        let options = GraphCommands::read_options(read, &session.ticket, deadline);
+        let ids = session.ids();
+        // Load the schema after the data, which may be newer than the schema that the command was parsed
+        // with.
         let schema = || self.service.schema();
-        match &read.what {
-            What::Object(id) => {
-                let state = follower.object(*id, &view).await?.value;
+        match &read.query {
+            Query::Object(id) => {
+                let state = follower.object(*id, &options).await?.value;
                 encode::object(&state, Format { schema: &schema(), ids }, reply);
             }
-            What::Objects(wanted) => {
-                let states = follower.objects(wanted, &view).await?.value;
+            Query::Objects(object_ids) => {
+                let states = follower.objects(object_ids, &options).await?.value;
                 let schema = schema();
                 reply.array(states.len());
                 states.iter().for_each(|state| encode::object(state, Format { schema: &schema, ids }, reply));
             }
-            What::Count { id1, atype } => {
-                encode::count(follower.count(*id1, *atype, &view).await?.value, reply);
+            Query::Count { id1, atype } => {
+                encode::count(follower.count(*id1, *atype, &options).await?.value, reply);
             }
-            What::Counts { id1s, atype } => {
-                let counts = follower.counts(id1s, *atype, &view).await?.value;
+            Query::Counts { id1s, atype } => {
+                let counts = follower.counts(id1s, *atype, &options).await?.value;
                 reply.array(counts.len());
                 counts.iter().for_each(|count| encode::count(*count, reply));
             }
-            What::Range { id1, atype, pos, limit, with_data } => {
-                let part = follower.range(*id1, *atype, *pos, *limit, &view).await?.value;
-                encode::part(&part, *atype, *with_data, read.unit, Format { schema: &schema(), ids }, reply);
+            Query::Range { id1, atype, pos, limit, with_data } => {
+                let slice = follower.range(*id1, *atype, *pos, *limit, &options).await?.value;
+                encode::edges(
+                    &slice,
+                    *atype,
+                    *with_data,
+                    read.unit,
+                    Format { schema: &schema(), ids },
+                    reply,
+                );
             }
-            What::TimeRange { id1, atype, high, low, limit, with_data } => {
-                let part = follower.time_range(*id1, *atype, *high, *low, *limit, &view).await?.value;
-                encode::part(&part, *atype, *with_data, read.unit, Format { schema: &schema(), ids }, reply);
+            Query::TimeRange { id1, atype, high, low, limit, with_data } => {
+                let slice = follower.time_range(*id1, *atype, *high, *low, *limit, &options).await?.value;
+                encode::edges(
+                    &slice,
+                    *atype,
+                    *with_data,
+                    read.unit,
+                    Format { schema: &schema(), ids },
+                    reply,
+                );
             }
-            What::Points { id1, atype, id2s, high, low } => {
-                let part = follower.points(*id1, *atype, id2s.all(), *high, *low, &view).await?.value;
-                encode::part(&part, *atype, true, read.unit, Format { schema: &schema(), ids }, reply);
+            Query::Points { id1, atype, id2s, high, low } => {
+                let slice =
+                    follower.points(*id1, *atype, id2s.as_slice(), *high, *low, &options).await?.value;
+                encode::edges(&slice, *atype, true, read.unit, Format { schema: &schema(), ids }, reply);
             }
-            What::Version(place, key) => match self.service.version(*place, *key, deadline).await? {
+            Query::Version(tier, key) => match self.service.version(*tier, *key, deadline).await? {
                 Some(version) => encode::count(version.0, reply),
                 None => reply.null(),
             },

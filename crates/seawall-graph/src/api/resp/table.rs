@@ -1,9 +1,9 @@
-//! The graph's commands: their names, and what tools are told of them.
+//! The command table: names, and the metadata that `COMMAND` reports to tools.
 
-use seawall_net::resp::{Argument, Kind, NAME_MAX, Order, Spec, folded};
+use seawall_net::resp::{Argument, Kind, NAME_MAX, Order, Spec, fold_case};
 use seawall_policy::priority::Priority;
 
-/// Which command.
+/// Identifies a command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Verb {
     /// `OBJ.GET`
@@ -45,12 +45,12 @@ pub enum Verb {
 }
 
 impl Verb {
-    /// By its name, in whatever case.
+    /// Looks up a command by name, ignoring case.
     #[inline]
     #[must_use]
     pub fn find(name: &[u8]) -> Option<Verb> {
-        let mut room = [0; NAME_MAX];
-        Some(match folded(name, &mut room)? {
+        let mut buffer = [0; NAME_MAX];
+        Some(match fold_case(name, &mut buffer)? {
             b"obj.get" => Verb::ObjGet,
             b"assoc.range" => Verb::AssocRange,
             b"assoc.get" => Verb::AssocGet,
@@ -73,14 +73,14 @@ impl Verb {
         })
     }
 
-    /// What is known of it.
+    /// The command's metadata.
     #[inline]
     #[must_use]
     pub fn spec(self) -> &'static Spec {
         &SPECS[self as usize]
     }
 
-    /// Whether it asks for something that may be in memory or not.
+    /// Whether the command reads graph data, and so may miss the cache.
     #[must_use]
     pub(super) fn is_read(self) -> bool {
         match self {
@@ -143,7 +143,7 @@ const UNSET: Argument = Argument {
     ],
     ..Argument::new("unset", Kind::Block)
 };
-const HOME: Argument = Argument {
+const PLACEMENT: Argument = Argument {
     is_optional: true,
     parts: &[
         Argument { token: Some("NEAR"), ..Argument::new("near", Kind::Integer) },
@@ -151,7 +151,7 @@ const HOME: Argument = Argument {
     ],
     ..Argument::new("home", Kind::OneOf)
 };
-const PLACE: Argument = Argument {
+const TIER: Argument = Argument {
     parts: &[
         Argument { token: Some("FOLLOWER"), ..Argument::new("follower", Kind::Token) },
         Argument { token: Some("LEADER"), ..Argument::new("leader", Kind::Token) },
@@ -159,7 +159,7 @@ const PLACE: Argument = Argument {
     ],
     ..Argument::new("place", Kind::OneOf)
 };
-const WHAT: Argument = Argument {
+const TARGET: Argument = Argument {
     parts: &[
         Argument { token: Some("OBJ"), parts: &[ID], ..Argument::new("object", Kind::Block) },
         Argument { token: Some("LIST"), parts: &[ID1, TYPE], ..Argument::new("list", Kind::Block) },
@@ -171,14 +171,14 @@ const WHAT: Argument = Argument {
 pub const SPECS: &[Spec] = &[
     Spec {
         name: "obj.get",
-        summary: "An object: its type, its version and its fields",
+        summary: "Returns an object's type, version and fields",
         arity: -2,
         arguments: &[ID, CRITICAL],
         ..READ
     },
     Spec {
         name: "obj.mget",
-        summary: "Several objects, in the order asked for",
+        summary: "Returns several objects, in request order",
         complexity: "O(N) where N is the number of ids",
         arity: -2,
         keys: Some((1, -1, 1)),
@@ -187,29 +187,29 @@ pub const SPECS: &[Spec] = &[
     },
     Spec {
         name: "obj.add",
-        summary: "Makes an object; its id",
+        summary: "Creates an object and returns its id",
         arity: -2,
         keys: None,
-        arguments: &[TYPE, HOME, KEY, FIELDS],
+        arguments: &[TYPE, PLACEMENT, KEY, FIELDS],
         ..WRITE
     },
     Spec {
         name: "obj.update",
-        summary: "Gives fields of an object a value, or takes it away; its version",
+        summary: "Sets or removes fields of an object and returns its new version",
         arity: -2,
         arguments: &[ID, Argument::option("version", "IFVERSION", Kind::Integer), KEY, UNSET, FIELDS],
         ..WRITE
     },
     Spec {
         name: "obj.delete",
-        summary: "Deletes an object; its associations stay",
+        summary: "Deletes an object, but not its associations",
         arity: -2,
         arguments: &[ID, KEY],
         ..WRITE
     },
     Spec {
         name: "assoc.range",
-        summary: "Associations of a list, newest first, from a position on",
+        summary: "Returns a list's associations from a position, newest first",
         complexity: "O(N) where N is the limit",
         arity: -5,
         arguments: &[ID1, TYPE, Argument::new("pos", Kind::Integer), LIMIT, WITH_DATA, CRITICAL, MICROS],
@@ -217,7 +217,7 @@ pub const SPECS: &[Spec] = &[
     },
     Spec {
         name: "assoc.timerange",
-        summary: "Associations of a list within two times, newest first",
+        summary: "Returns a list's associations in a time range, newest first",
         complexity: "O(log(M)+N) where M is the list's length and N the limit",
         arity: -6,
         arguments: &[
@@ -234,8 +234,8 @@ pub const SPECS: &[Spec] = &[
     },
     Spec {
         name: "assoc.get",
-        summary: "Those of the named associations that there are, with their fields",
-        complexity: "O(N) where N is the number of ends named",
+        summary: "Returns the given associations that exist, with their fields",
+        complexity: "O(N) where N is the number of id2s",
         arity: -4,
         arguments: &[
             ID1,
@@ -250,17 +250,17 @@ pub const SPECS: &[Spec] = &[
     },
     Spec {
         name: "assoc.count",
-        summary: "How many associations a list has",
+        summary: "Returns the number of associations in a list",
         arity: -3,
         arguments: &[ID1, TYPE, CRITICAL],
         ..READ
     },
     Spec {
         name: "assoc.mcount",
-        summary: "How many associations each of several lists has, in the order asked for",
+        summary: "Returns the number of associations in each of several lists, in request order",
         complexity: "O(N) where N is the number of ids",
         arity: -3,
-        // An option may stand behind the ids, which then reach not to the end.
+        // An option may follow the ids, so the keys do not always extend to the last argument.
         flags: &["readonly", "fast", "movablekeys"],
         keys: None,
         arguments: &[TYPE, ID1.many(), CRITICAL],
@@ -268,7 +268,7 @@ pub const SPECS: &[Spec] = &[
     },
     Spec {
         name: "assoc.add",
-        summary: "Makes an association and its inverse, or overwrites them",
+        summary: "Adds or overwrites an association and its inverse",
         arity: -4,
         arguments: &[ID1, TYPE, ID2, Argument::option("time", "TIME", Kind::Integer), KEY, FIELDS],
         ..WRITE
@@ -282,14 +282,14 @@ pub const SPECS: &[Spec] = &[
     },
     Spec {
         name: "assoc.changetype",
-        summary: "Makes an association, and its inverse, one of another type",
+        summary: "Changes the type of an association and its inverse",
         arity: -5,
         arguments: &[ID1, TYPE, ID2, Argument::new("newtype", Kind::Text), KEY],
         ..WRITE
     },
     Spec {
         name: "ticket",
-        summary: "What this connection wrote, to be read elsewhere; or takes over what another wrote",
+        summary: "Returns this connection's read-your-writes ticket, or merges another ticket into it",
         arity: -1,
         group: "graph",
         flags: &["fast"],
@@ -299,8 +299,8 @@ pub const SPECS: &[Spec] = &[
     },
     Spec {
         name: "graph.changes",
-        summary: "What has changed since a place that an earlier answer named, for clients that keep answers",
-        complexity: "O(N) where N is the number of changes since",
+        summary: "Returns the keys that changed since a cursor, for clients that cache replies",
+        complexity: "O(N) where N is the number of changes since the cursor",
         arity: -1,
         keys: None,
         arguments: &[Argument {
@@ -312,15 +312,15 @@ pub const SPECS: &[Spec] = &[
     },
     Spec {
         name: "graph.version",
-        summary: "The version one place knows of an object or a list",
+        summary: "Returns the version of an object or list in the follower, the leader or the store",
         arity: -4,
         keys: Some((3, 3, 1)),
         flags: &["readonly"],
-        arguments: &[PLACE, WHAT],
+        arguments: &[TIER, TARGET],
         priority: Priority::P3,
         ..READ
     },
-    Spec { name: "graph.schema", summary: "The schema as TOML", keys: None, ..READ },
+    Spec { name: "graph.schema", summary: "Returns the schema as TOML", keys: None, ..READ },
     Spec {
         name: "graph.ids",
         summary: "Shows or sets whether this connection receives ids as integers or as strings",
@@ -345,7 +345,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_command_is_found_in_its_place_of_the_table() {
+    fn every_command_resolves_to_its_spec() {
         for spec in SPECS {
             let found = Verb::find(spec.name.to_uppercase().as_bytes()).unwrap();
             assert_eq!(found.spec().name, spec.name);

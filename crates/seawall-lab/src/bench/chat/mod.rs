@@ -1,233 +1,264 @@
-//! One message, a thousand listeners: logged-in sessions with the journal on, against nats-server and nchan.
+//! Chat benchmark: fan-out of one message to 1,000 authenticated sessions with the journal on, against
+//! nats-server and nchan.
 //!
 //! ```text
-//! side.rs        who is measured: started, filled with users, and let go
-//! enter.rs       how a listener gets in
-//! publisher.rs   how messages do
-//! walk.rs        what arrives is counted by the heads of frames alone
-//! crowd.rs       all of them on one thread
-//! play.rs        a round at the ceiling, a round at a fixed rate
-//! ring.rs        the bare ring: what a delivery costs without sessions, journal and store
-//! report.rs      what is printed
+//! side.rs        starts each measured server and creates its users
+//! handshake.rs   connects a subscriber
+//! publisher.rs   sends messages
+//! scanner.rs     counts received messages from frame headers alone
+//! clients.rs     drives all connections on one thread
+//! rounds.rs      runs a round at saturation or at a fixed rate
+//! ring.rs        the bare ring: the cost of a delivery without sessions, journal or store
+//! report.rs      prints the results
 //! ```
 //!
 //! # What is compared
 //!
-//! Whoever listens to chat is sent a MESSAGE_CREATE, several times as long as what was said. So that nobody wins by
-//! saying less, the others' payloads are padded until a message has as many bytes on the wire as ours. A message
-//! enters us by the same door as any bot's, and is on disk before anybody hears of it; what that costs is part of our
-//! CPU time, and also measured apart, with nobody listening.
+//! A chat subscriber receives a MESSAGE_CREATE several times as long as the message content. The baselines'
+//! payloads are padded to the same size on the wire, so that no side wins by sending less. Our messages go
+//! through the regular bot API and are on disk before delivery. That cost is part of our CPU time, and is
+//! also measured separately with no subscribers.
 //!
-//! # At the ceiling
+//! # At saturation
 //!
-//! Below saturation a server that coalesces uses its whole core at any rate, so CPU time per delivery says nothing
-//! there. At the ceiling, [`play::WINDOW`] messages are on their way: the next one leaves when *every* listener has
-//! the one so many before it. Nobody can fall behind, so everybody gets everything, and the slowest sets the pace.
-//! Below it, rates are fixed and delays are measured, from the moment a message was due.
+//! A server that coalesces writes uses its whole core at any rate, so CPU time per delivery is meaningful
+//! only at saturation. There, [`rounds::WINDOW`] messages are in flight: the next is sent once *every*
+//! subscriber has the oldest. No subscriber can fall behind, so all receive everything and the slowest sets
+//! the pace. Below saturation, rates are fixed and latency is measured from each message's scheduled send
+//! time.
 
-mod crowd;
-mod enter;
-mod play;
+mod clients;
+mod handshake;
 mod publisher;
 mod report;
 mod ring;
+mod rounds;
+mod scanner;
 mod side;
-mod walk;
 
 use std::time::Duration;
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use super::Options;
-use super::bars::ChatBars;
-use super::judge::Verdict;
+use super::evaluation::Verdict;
+use super::targets::ChatTargets;
 use crate::LabError;
-use crowd::Crowd;
-use play::{Outcome, WINDOW};
-use publisher::CONTENT;
-use seawall_testkit::servers::program::{Cores, tie_this_thread};
-use side::{Side, Who};
+use clients::ClientPool;
+use publisher::CONTENT_LEN;
+use rounds::{Outcome, WINDOW};
+use seawall_testkit::servers::program::{Cores, pin_current_thread};
+use side::{Side, SideKind};
 
-/// Listeners.
-const LISTENERS: usize = 1_000;
-/// Listeners of a smoke run.
-const LISTENERS_SMOKE: usize = 20;
-/// Listeners that only wait, and as many in a smoke run.
+/// Subscribers in a full run.
+const SUBSCRIBERS: usize = 1_000;
+/// Subscribers in a smoke run.
+const SUBSCRIBERS_SMOKE: usize = 20;
+/// Idle subscribers for the memory measurement, in a full run and in a smoke run.
 const IDLE: usize = 8_000;
 const IDLE_SMOKE: usize = 50;
-/// How long nothing happens before idle memory is looked at.
+/// Quiet period before idle memory is measured.
 const SETTLE: Duration = Duration::from_secs(2);
-/// Messages a second at which delays are measured, and the one of a smoke run.
+/// Messages per second at which latency is measured, in a full run and in a smoke run.
 const RATES: &[u32] = &[50, 200, 800];
 const RATES_SMOKE: &[u32] = &[50];
-/// Messages that show how many bytes one has on the wire.
+/// Messages sent to measure the size of one on the wire.
 const PROBES: u32 = 50;
-/// Patience for each of them.
-const PROBE_WITHIN: Duration = Duration::from_secs(10);
-/// Bytes of a message on the wire where ours is not there to be measured.
+/// Timeout for each probe.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Assumed message size on the wire when our side is replaced by a baseline.
 const WIRE_BYTES: u64 = 800;
-/// Descriptors besides those of listeners.
-const DESCRIPTORS: u64 = 1_000;
-/// Rounds of the others with the content alone, which nobody is judged by.
-const SHORT_ROUNDS: u32 = 2;
+/// File descriptors kept for uses other than subscribers.
+const RESERVED_FDS: u64 = 1_000;
+/// Rounds for the informational measurements: unpadded baselines, and sends without subscribers.
+const EXTRA_ROUNDS: u32 = 2;
 
-/// In the order in which they play.
-const SIDES: [Who; 4] = [Who::Ours, Who::Nats, Who::Nchan, Who::Ring];
+/// In the order in which they run.
+const SIDES: [SideKind; 4] = [SideKind::Ours, SideKind::Nats, SideKind::Nchan, SideKind::Ring];
 
-/// Everything measured.
+/// All measurements.
 #[derive(Debug, Default)]
-struct Figures {
+struct Results {
     names: Vec<&'static str>,
-    /// Bytes of a message on the wire.
-    wire: u64,
-    /// Per side: memory of an idle listener in bytes, and how many there were.
+    /// Size of a message on the wire.
+    wire_bytes: u64,
+    /// Per side: bytes of memory per idle subscriber, and the number of subscribers.
     idle: Vec<(f64, usize)>,
-    /// Per side and round, at the ceiling.
-    ceiling: Vec<Vec<Outcome>>,
-    /// Per side, with the content alone.
-    short: Vec<Vec<Outcome>>,
-    /// Durable sends that nobody hears.
-    unheard: Vec<Outcome>,
+    /// Per side and round, at saturation.
+    saturated: Vec<Vec<Outcome>>,
+    /// Per side, without padding.
+    unpadded: Vec<Vec<Outcome>>,
+    /// Durable sends to a channel without subscribers.
+    no_subscribers: Vec<Outcome>,
     /// Per rate and side.
-    steady: Vec<(u32, Vec<Outcome>)>,
+    fixed_rate: Vec<(u32, Vec<Outcome>)>,
 }
 
-/// Runs it; the last line said is the one to quote.
+/// Runs the benchmark. The last line printed is the summary.
 ///
 /// # Errors
-/// When a program is missing or does not start, or somebody was not sent what was said.
+/// If a program is missing or does not start, or a subscriber misses a message.
 pub(super) async fn run(
-    bars: &ChatBars,
+    targets: &ChatTargets,
     options: &Options,
     cores: Cores,
-    say: &mut dyn FnMut(&str),
+    print: &mut dyn FnMut(&str),
 ) -> Result<Verdict, LabError> {
-    let listeners = if options.full { LISTENERS } else { LISTENERS_SMOKE };
-    report::head(options, listeners, cores, say);
-    let mut figures = Figures::default();
-    let idle = idle_listeners(options);
-    for who in [Who::Ours, Who::Nats, Who::Nchan] {
-        let side = Side::start(who, options, cores).await?;
-        figures.idle.push((on_a_thread(cores, || memory(&side, idle))?, idle));
+    let subscribers = if options.full { SUBSCRIBERS } else { SUBSCRIBERS_SMOKE };
+    report::header(options, subscribers, cores, print);
+    let mut results = Results::default();
+    let idle = idle_subscriber_count(options);
+    for kind in [SideKind::Ours, SideKind::Nats, SideKind::Nchan] {
+        let side = Side::start(kind, options, cores).await?;
+        results.idle.push((on_load_core(cores, || memory_per_idle_subscriber(&side, idle))?, idle));
     }
     let mut sides = Vec::new();
-    for who in SIDES {
-        sides.push(Side::start(who, options, cores).await?);
+    for kind in SIDES {
+        sides.push(Side::start(kind, options, cores).await?);
     }
-    figures.names = sides.iter().map(|side| side.name).collect();
-    report::servers(&sides, say);
-    on_a_thread(cores, || measure(&sides, listeners, options, &mut figures))?;
-    Ok(report::all(bars, &figures, options, say))
+    results.names = sides.iter().map(|side| side.name).collect();
+    report::servers(&sides, print);
+    on_load_core(cores, || measure(&sides, subscribers, options, &mut results))?;
+    Ok(report::all(targets, &results, options, print))
 }
 
-/// Runs `work` on a thread of its own, tied to the load's core.
-fn on_a_thread<T: Send>(
+/// Runs `work` on a dedicated thread pinned to the load core.
+fn on_load_core<T: Send>(
     cores: Cores,
     work: impl FnOnce() -> Result<T, LabError> + Send,
 ) -> Result<T, LabError> {
     std::thread::scope(|scope| {
-        let working = scope.spawn(|| {
-            tie_this_thread(cores.load);
+        let worker = scope.spawn(|| {
+            pin_current_thread(cores.load);
             work()
         });
-        working.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+        worker.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
     })
 }
 
-/// How many may only wait: each needs a descriptor here and one in the server, which inherits our limit.
-fn idle_listeners(options: &Options) -> usize {
+/// The number of idle subscribers the file descriptor limit allows. Each needs one descriptor here and one in
+/// the server, which inherits our limit.
+fn idle_subscriber_count(options: &Options) -> usize {
     if !options.full {
         return IDLE_SMOKE;
     }
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
-    // Refused, it stays as it is.
+    // If this fails, the limit stays unchanged.
     let _ = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum });
-    let allowed = maximum.or(current).unwrap_or(u64::MAX).saturating_sub(DESCRIPTORS);
+    let allowed = maximum.or(current).unwrap_or(u64::MAX).saturating_sub(RESERVED_FDS);
     IDLE.min(usize::try_from(allowed).unwrap_or(usize::MAX))
 }
 
-/// Memory that one more idle listener takes, in bytes.
-fn memory(side: &Side, count: usize) -> Result<f64, LabError> {
-    let before = side.resident()?;
-    let mut crowd = side.gather(count)?;
-    crowd.rest(SETTLE)?;
-    Ok((side.resident()? as f64 - before as f64) / count as f64)
+/// Additional memory per idle subscriber, in bytes.
+fn memory_per_idle_subscriber(side: &Side, count: usize) -> Result<f64, LabError> {
+    let before = side.resident_bytes()?;
+    let mut pool = side.connect_clients(count)?;
+    pool.poll_for(SETTLE)?;
+    Ok((side.resident_bytes()? as f64 - before as f64) / count as f64)
 }
 
 fn measure(
     sides: &[Side],
-    listeners: usize,
+    subscribers: usize,
     options: &Options,
-    figures: &mut Figures,
+    results: &mut Results,
 ) -> Result<(), LabError> {
-    let time = Duration::from_secs(options.seconds.into());
-    let mut crowds = sides.iter().map(|side| side.gather(listeners)).collect::<Result<Vec<_>, _>>()?;
-    let lengths = even_out(sides, &mut crowds, figures)?;
-    figures.ceiling = vec![Vec::new(); sides.len()];
+    let duration = Duration::from_secs(options.seconds.into());
+    let mut pools =
+        sides.iter().map(|side| side.connect_clients(subscribers)).collect::<Result<Vec<_>, _>>()?;
+    let lengths = calibrate_padding(sides, &mut pools, results)?;
+    results.saturated = vec![Vec::new(); sides.len()];
     for _ in 0..options.rounds {
         for (i, side) in sides.iter().enumerate() {
-            let what = (WINDOW, lengths[i]);
-            beat(&mut crowds)?;
-            figures.ceiling[i].push(play::ceiling(&mut crowds[i], &|| side.used(), what, time)?);
+            let params = (WINDOW, lengths[i]);
+            send_heartbeats(&mut pools)?;
+            results.saturated[i].push(rounds::run_saturated(
+                &mut pools[i],
+                &|| side.cpu_time(),
+                params,
+                duration,
+            )?);
         }
     }
-    figures.short = vec![Vec::new(); sides.len()];
+    results.unpadded = vec![Vec::new(); sides.len()];
     for (i, side) in sides.iter().enumerate().skip(1) {
-        for _ in 0..options.rounds.min(SHORT_ROUNDS) {
-            let what = (WINDOW, CONTENT);
-            beat(&mut crowds)?;
-            figures.short[i].push(play::ceiling(&mut crowds[i], &|| side.used(), what, time)?);
+        for _ in 0..options.rounds.min(EXTRA_ROUNDS) {
+            let params = (WINDOW, CONTENT_LEN);
+            send_heartbeats(&mut pools)?;
+            results.unpadded[i].push(rounds::run_saturated(
+                &mut pools[i],
+                &|| side.cpu_time(),
+                params,
+                duration,
+            )?);
         }
     }
-    if let Some(unheard) = sides[0].unheard() {
-        let mut crowd = unheard?;
-        for _ in 0..options.rounds.min(SHORT_ROUNDS) {
-            let what = (WINDOW, CONTENT);
-            beat(&mut crowds)?;
-            figures.unheard.push(play::ceiling(&mut crowd, &|| sides[0].used(), what, time)?);
+    if let Some(no_subscribers) = sides[0].publisher_only() {
+        let mut pool = no_subscribers?;
+        for _ in 0..options.rounds.min(EXTRA_ROUNDS) {
+            let params = (WINDOW, CONTENT_LEN);
+            send_heartbeats(&mut pools)?;
+            results.no_subscribers.push(rounds::run_saturated(
+                &mut pool,
+                &|| sides[0].cpu_time(),
+                params,
+                duration,
+            )?);
         }
     }
     for rate in if options.full { RATES } else { RATES_SMOKE } {
         let mut outcomes = Vec::new();
         for (i, side) in sides.iter().enumerate() {
-            beat(&mut crowds)?;
-            outcomes.push(play::steady(&mut crowds[i], &|| side.used(), (*rate, lengths[i]), time)?);
+            send_heartbeats(&mut pools)?;
+            outcomes.push(rounds::run_fixed_rate(
+                &mut pools[i],
+                &|| side.cpu_time(),
+                (*rate, lengths[i]),
+                duration,
+            )?);
         }
-        figures.steady.push((*rate, outcomes));
+        results.fixed_rate.push((*rate, outcomes));
     }
     Ok(())
 }
 
-/// Whoever has to says that it is still there, also while others play.
-fn beat(crowds: &mut [Crowd]) -> Result<(), LabError> {
-    crowds.iter_mut().try_for_each(Crowd::beat)
+/// Keeps every side's sessions alive, including while other sides run.
+fn send_heartbeats(pools: &mut [ClientPool]) -> Result<(), LabError> {
+    pools.iter_mut().try_for_each(ClientPool::send_heartbeats)
 }
 
-/// How long a content makes a message of each side as long on the wire as ours. Found out by sending some: one at a
-/// time, so that nobody packs two together.
-fn even_out(sides: &[Side], crowds: &mut [Crowd], figures: &mut Figures) -> Result<Vec<usize>, LabError> {
-    let mut wire = Vec::new();
-    for (side, crowd) in sides.iter().zip(crowds.iter_mut()) {
-        crowd.begin()?;
+/// Finds, per side, the content length that makes a message as large on the wire as ours. Probes are sent one
+/// at a time so that no server coalesces them.
+fn calibrate_padding(
+    sides: &[Side],
+    pools: &mut [ClientPool],
+    results: &mut Results,
+) -> Result<Vec<usize>, LabError> {
+    let mut wire_sizes = Vec::new();
+    for (side, pool) in sides.iter().zip(pools.iter_mut()) {
+        pool.start_round()?;
         for sent in 1..=PROBES {
-            crowd.send(crowd.now(), CONTENT)?;
-            let late = crowd.after(PROBE_WITHIN);
-            while crowd.heard.low < sent || !crowd.publisher.is_idle() {
-                if crowd.now() > late {
-                    let found = format!("{} deliveries of {sent} messages", crowd.heard.deliveries);
-                    return Err(publisher::odd(
-                        "a message at every listener of a side",
-                        &format!("{}: {found}", side.name),
+            pool.send(pool.now(), CONTENT_LEN)?;
+            let deadline = pool.deadline_after(PROBE_TIMEOUT);
+            while pool.stats.fully_delivered < sent || !pool.publisher.is_idle() {
+                if pool.now() > deadline {
+                    let actual = format!("{} deliveries of {sent} messages", pool.stats.deliveries);
+                    return Err(publisher::parse_error(
+                        "a probe message, which every subscriber must receive",
+                        &format!("{}: {actual}", side.name),
                     ));
                 }
-                crowd.turn(Duration::from_millis(20))?;
+                pool.poll(Duration::from_millis(20))?;
             }
         }
-        wire.push(crowd.heard.bytes / crowd.heard.deliveries.max(1));
+        wire_sizes.push(pool.stats.bytes / pool.stats.deliveries.max(1));
     }
     let is_ours = sides[0].is_durable();
-    figures.wire = if is_ours { wire[0] } else { WIRE_BYTES };
-    Ok(wire.iter().map(|bytes| CONTENT + figures.wire.saturating_sub(*bytes) as usize).collect())
+    results.wire_bytes = if is_ours { wire_sizes[0] } else { WIRE_BYTES };
+    Ok(wire_sizes
+        .iter()
+        .map(|bytes| CONTENT_LEN + results.wire_bytes.saturating_sub(*bytes) as usize)
+        .collect())
 }
 
 #[cfg(test)]
@@ -235,16 +266,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_smoke_run_needs_no_more_descriptors_than_there_are() {
+    fn idle_subscriber_count_stays_within_limits() {
         let options = |full| Options {
             seawall: "none".into(),
             rounds: 1,
             seconds: 1,
             full,
             quick: false,
-            plants: Vec::new(),
+            faults: Vec::new(),
         };
-        assert_eq!(idle_listeners(&options(false)), IDLE_SMOKE);
-        assert!(idle_listeners(&options(true)) <= IDLE);
+        assert_eq!(idle_subscriber_count(&options(false)), IDLE_SMOKE);
+        assert!(idle_subscriber_count(&options(true)) <= IDLE);
     }
 }

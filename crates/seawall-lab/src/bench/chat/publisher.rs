@@ -1,93 +1,96 @@
-//! Who sends the messages: durable sends over kept connections, a POST to nchan, a PUB to NATS. Never waits.
+//! Non-blocking publisher: sends durable chat messages over keep-alive connections, POSTs to nchan, or PUBs
+//! to NATS.
 
 use std::collections::VecDeque;
 use std::io::{ErrorKind, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 
-use super::walk::{DIGITS, MARK};
+use super::scanner::{STAMP_DIGITS, STAMP_PREFIX};
 use crate::LabError;
 
-/// Characters of a message's content.
-pub(super) const CONTENT: usize = 200;
-/// Longest answer to a request that is kept together.
-const ANSWER_MAX: usize = 64 * 1024;
+/// Length of a message's content, in characters.
+pub(super) const CONTENT_LEN: usize = 200;
+/// Largest response that is buffered.
+const RESPONSE_MAX: usize = 64 * 1024;
 
-/// A message's text: when it was sent, as which, and nothing more until it is `length` long.
+/// Builds a message's content: its send time and number, padded to `length`.
 pub(super) fn content(nanos: u64, number: u32, length: usize) -> Vec<u8> {
-    let mut text = MARK.to_vec();
+    let mut text = STAMP_PREFIX.to_vec();
     // Writing to a Vec does not fail.
-    let _ = write!(text, "{nanos:0n$}:{number:0m$}:", n = DIGITS[0], m = DIGITS[1]);
+    let _ = write!(text, "{nanos:0n$}:{number:0m$}:", n = STAMP_DIGITS[0], m = STAMP_DIGITS[1]);
     text.resize(text.len().max(length), b'x');
     text
 }
 
-/// How a message enters a server.
+/// Where and how messages are published.
 #[derive(Debug, Clone)]
-pub(super) enum Entrance {
-    /// `POST` of a JSON message, over as many connections as messages may be unanswered.
+pub(super) enum PublishEndpoint {
+    /// `POST` of a JSON message, with one connection per in-flight message.
     Chat { address: SocketAddr, channel: String, token: String, connections: usize },
     /// `POST` of the text.
     Nchan { address: SocketAddr, connections: usize },
     /// `PUB` on one connection.
     Nats { address: SocketAddr },
-    /// A length and the text, on one connection.
+    /// Length-prefixed text on one connection.
     Ring { address: SocketAddr },
 }
 
-/// Sends messages; counts what was taken.
+/// Sends messages and counts acknowledgements.
 #[derive(Debug)]
 pub(super) struct Publisher {
-    entrance: Entrance,
-    lines: Vec<Line>,
+    endpoint: PublishEndpoint,
+    connections: Vec<Connection>,
     free: Vec<usize>,
-    waiting: VecDeque<Vec<u8>>,
-    answered: u64,
+    queued: VecDeque<Vec<u8>>,
+    acked: u64,
 }
 
-/// One connection.
 #[derive(Debug)]
-struct Line {
-    /// None when the server has closed it, as servers do with connections that say nothing for a while.
+struct Connection {
+    /// `None` after the server has closed it, as servers do with idle connections.
     stream: Option<TcpStream>,
     out: Vec<u8>,
-    answer: Vec<u8>,
+    response: Vec<u8>,
 }
 
 impl Publisher {
-    /// Makes one that is not connected yet.
-    pub(super) fn new(entrance: Entrance) -> Publisher {
-        let count = match &entrance {
-            Entrance::Chat { connections, .. } | Entrance::Nchan { connections, .. } => *connections,
-            Entrance::Nats { .. } | Entrance::Ring { .. } => 1,
+    /// Creates an unconnected publisher.
+    pub(super) fn new(endpoint: PublishEndpoint) -> Publisher {
+        let count = match &endpoint {
+            PublishEndpoint::Chat { connections, .. } | PublishEndpoint::Nchan { connections, .. } => {
+                *connections
+            }
+            PublishEndpoint::Nats { .. } | PublishEndpoint::Ring { .. } => 1,
         };
-        let lines = (0..count).map(|_| Line { stream: None, out: Vec::new(), answer: Vec::new() }).collect();
-        Publisher { entrance, lines, free: Vec::new(), waiting: VecDeque::new(), answered: 0 }
+        let connections =
+            (0..count).map(|_| Connection { stream: None, out: Vec::new(), response: Vec::new() }).collect();
+        Publisher { endpoint, connections, free: Vec::new(), queued: VecDeque::new(), acked: 0 }
     }
 
-    /// Connects whatever is not connected; the new connections are shown to `watch` by their numbers.
+    /// Opens any missing connections and passes each to `register` with its index.
     pub(super) fn connect(
         &mut self,
-        mut watch: impl FnMut(usize, &TcpStream) -> Result<(), LabError>,
+        mut register: impl FnMut(usize, &TcpStream) -> Result<(), LabError>,
     ) -> Result<(), LabError> {
-        let address = match &self.entrance {
-            Entrance::Chat { address, .. }
-            | Entrance::Nchan { address, .. }
-            | Entrance::Nats { address }
-            | Entrance::Ring { address } => *address,
+        let address = match &self.endpoint {
+            PublishEndpoint::Chat { address, .. }
+            | PublishEndpoint::Nchan { address, .. }
+            | PublishEndpoint::Nats { address }
+            | PublishEndpoint::Ring { address } => *address,
         };
-        for line in 0..self.lines.len() {
-            if self.lines[line].stream.is_some() {
+        for index in 0..self.connections.len() {
+            if self.connections[index].stream.is_some() {
                 continue;
             }
-            let stream = TcpStream::connect(address).map_err(failed("connect a publisher"))?;
-            stream.set_nodelay(true).map_err(failed("set TCP_NODELAY"))?;
-            stream.set_nonblocking(true).map_err(failed("stop waiting on a socket"))?;
-            watch(line, &stream)?;
-            self.lines[line].stream = Some(stream);
-            self.free.push(line);
-            if let Entrance::Nats { .. } = self.entrance {
-                self.lines[line].out = b"CONNECT {\"verbose\":false,\"pedantic\":false}\r\n".to_vec();
-                self.push_out(line)?;
+            let stream = TcpStream::connect(address).map_err(io_error("connect a publisher"))?;
+            stream.set_nodelay(true).map_err(io_error("set TCP_NODELAY"))?;
+            stream.set_nonblocking(true).map_err(io_error("make a socket non-blocking"))?;
+            register(index, &stream)?;
+            self.connections[index].stream = Some(stream);
+            self.free.push(index);
+            if let PublishEndpoint::Nats { .. } = self.endpoint {
+                self.connections[index].out = b"CONNECT {\"verbose\":false,\"pedantic\":false}\r\n".to_vec();
+                self.flush(index)?;
             }
         }
         Ok(())
@@ -96,29 +99,29 @@ impl Publisher {
     /// Sends a message, at once or as soon as a connection is free.
     pub(super) fn send(&mut self, nanos: u64, number: u32, length: usize) -> Result<(), LabError> {
         let text = content(nanos, number, length);
-        match &self.entrance {
-            Entrance::Nats { .. } => {
-                let out = &mut self.lines[0].out;
+        match &self.endpoint {
+            PublishEndpoint::Nats { .. } => {
+                let out = &mut self.connections[0].out;
                 out.extend_from_slice(format!("PUB m {}\r\n", text.len()).as_bytes());
                 out.extend_from_slice(&text);
                 out.extend_from_slice(b"\r\n");
-                self.answered += 1;
-                self.push_out(0)
+                self.acked += 1;
+                self.flush(0)
             }
-            Entrance::Ring { .. } => {
-                let out = &mut self.lines[0].out;
+            PublishEndpoint::Ring { .. } => {
+                let out = &mut self.connections[0].out;
                 out.extend_from_slice(&u32::try_from(text.len()).unwrap_or(u32::MAX).to_be_bytes());
                 out.extend_from_slice(&text);
-                self.answered += 1;
-                self.push_out(0)
+                self.acked += 1;
+                self.flush(0)
             }
-            Entrance::Chat { channel, token, .. } => {
+            PublishEndpoint::Chat { channel, token, .. } => {
                 let path = format!("/api/v10/channels/{channel}/messages");
                 let auth = format!("Authorization: Bot {token}\r\nContent-Type: application/json\r\n");
                 let body = [b"{\"content\":\"", &text[..], b"\"}"].concat();
                 self.post(&path, &auth, &body)
             }
-            Entrance::Nchan { .. } => self.post("/pub", "", &text),
+            PublishEndpoint::Nchan { .. } => self.post("/pub", "", &text),
         }
     }
 
@@ -126,152 +129,157 @@ impl Publisher {
         let length = body.len();
         let head =
             format!("POST {path} HTTP/1.1\r\nHost: bench\r\n{headers}Content-Length: {length}\r\n\r\n");
-        self.waiting.push_back([head.as_bytes(), body].concat());
-        self.hand_out()
+        self.queued.push_back([head.as_bytes(), body].concat());
+        self.dispatch_queued()
     }
 
-    fn hand_out(&mut self) -> Result<(), LabError> {
-        while !self.waiting.is_empty()
-            && let Some(line) = self.free.pop()
+    fn dispatch_queued(&mut self) -> Result<(), LabError> {
+        while !self.queued.is_empty()
+            && let Some(index) = self.free.pop()
         {
-            self.lines[line].out = self.waiting.pop_front().unwrap_or_default();
-            self.push_out(line)?;
+            self.connections[index].out = self.queued.pop_front().unwrap_or_default();
+            self.flush(index)?;
         }
         Ok(())
     }
 
-    /// Messages the server has said it has; of servers that say nothing, all that were sent.
-    pub(super) fn answered(&self) -> u64 {
-        self.answered
+    /// Messages the server has acknowledged. For servers without acknowledgements, all sent messages.
+    pub(super) fn acked(&self) -> u64 {
+        self.acked
     }
 
-    /// Whether everything sent has left us and was answered.
+    /// Whether every message has been written and acknowledged.
     pub(super) fn is_idle(&self) -> bool {
-        self.waiting.is_empty()
-            && self.lines.iter().all(|line| line.out.is_empty())
-            && (!self.is_asking() || self.free.len() == self.connected())
+        self.queued.is_empty()
+            && self.connections.iter().all(|connection| connection.out.is_empty())
+            && (!self.is_http() || self.free.len() == self.connected())
     }
 
     fn connected(&self) -> usize {
-        self.lines.iter().filter(|line| line.stream.is_some()).count()
+        self.connections.iter().filter(|connection| connection.stream.is_some()).count()
     }
 
-    fn is_asking(&self) -> bool {
-        matches!(self.entrance, Entrance::Chat { .. } | Entrance::Nchan { .. })
+    fn is_http(&self) -> bool {
+        matches!(self.endpoint, PublishEndpoint::Chat { .. } | PublishEndpoint::Nchan { .. })
     }
 
-    /// Whether bytes wait for room in a socket.
-    pub(super) fn is_stuck(&self) -> bool {
-        self.lines.iter().any(|line| !line.out.is_empty())
+    pub(super) fn has_unsent_bytes(&self) -> bool {
+        self.connections.iter().any(|connection| !connection.out.is_empty())
     }
 
-    /// Tries again what a full socket did not take.
-    pub(super) fn push_on(&mut self) -> Result<(), LabError> {
-        for line in 0..self.lines.len() {
-            self.push_out(line)?;
+    /// Retries the writes that hit a full socket.
+    pub(super) fn flush_all(&mut self) -> Result<(), LabError> {
+        for index in 0..self.connections.len() {
+            self.flush(index)?;
         }
         Ok(())
     }
 
-    fn push_out(&mut self, line: usize) -> Result<(), LabError> {
-        let Line { stream: Some(stream), out, .. } = &mut self.lines[line] else { return Ok(()) };
+    fn flush(&mut self, index: usize) -> Result<(), LabError> {
+        let Connection { stream: Some(stream), out, .. } = &mut self.connections[index] else {
+            return Ok(());
+        };
         while !out.is_empty() {
             match stream.write(out) {
-                Ok(taken) => drop(out.drain(..taken)),
+                Ok(written) => drop(out.drain(..written)),
                 Err(error) if error.kind() == ErrorKind::WouldBlock => break,
-                Err(error) => return Err(failed("send a message")(error)),
+                Err(error) => return Err(io_error("send a message")(error)),
             }
         }
         Ok(())
     }
 
-    /// Reads what `line` was answered.
-    pub(super) fn hear(&mut self, line: usize, buffer: &mut [u8]) -> Result<(), LabError> {
-        let is_asking = self.is_asking();
-        let Line { stream: there, out, answer } = &mut self.lines[line];
-        let Some(stream) = there else { return Ok(()) };
+    /// Reads the server's response on connection `index`.
+    pub(super) fn read_response(&mut self, index: usize, buffer: &mut [u8]) -> Result<(), LabError> {
+        let is_http = self.is_http();
+        let Connection { stream: slot, out, response } = &mut self.connections[index];
+        let Some(stream) = slot else { return Ok(()) };
         let count = match stream.read(buffer) {
-            Ok(0) if is_asking && self.free.contains(&line) => {
-                *there = None;
-                self.free.retain(|free| *free != line);
+            Ok(0) if is_http && self.free.contains(&index) => {
+                *slot = None;
+                self.free.retain(|free| *free != index);
                 return Ok(());
             }
-            Ok(0) => return Err(failed("send on")(ErrorKind::ConnectionAborted.into())),
+            Ok(0) => {
+                return Err(io_error("keep the publisher connection open")(
+                    ErrorKind::ConnectionAborted.into(),
+                ));
+            }
             Ok(count) => count,
             Err(error) if error.kind() == ErrorKind::WouldBlock => return Ok(()),
-            Err(error) => return Err(failed("read what a message was answered")(error)),
+            Err(error) => return Err(io_error("read a publish response")(error)),
         };
-        answer.extend_from_slice(&buffer[..count]);
-        if !is_asking {
-            let text = String::from_utf8_lossy(answer);
+        response.extend_from_slice(&buffer[..count]);
+        if !is_http {
+            let text = String::from_utf8_lossy(response);
             if text.contains("-ERR") {
-                return Err(odd("NATS's word to a publisher", &text));
+                return Err(parse_error("the NATS reply to a publish", &text));
             }
             if text.contains("PING\r\n") {
                 out.extend_from_slice(b"PONG\r\n");
             }
-            answer.clear();
-            return self.push_out(line);
+            response.clear();
+            return self.flush(index);
         }
-        match answer_end(answer)? {
+        match response_end(response)? {
             None => Ok(()),
-            Some(end) if end == answer.len() => {
-                answer.clear();
-                self.answered += 1;
-                self.free.push(line);
-                self.hand_out()
+            Some(end) if end == response.len() => {
+                response.clear();
+                self.acked += 1;
+                self.free.push(index);
+                self.dispatch_queued()
             }
-            Some(_) => Err(odd("an answer to a message", "more than one")),
+            Some(_) => Err(parse_error("a publish response", "more than one response")),
         }
     }
 }
 
-/// Where a good answer ends; none while it is not all there.
-fn answer_end(answer: &[u8]) -> Result<Option<usize>, LabError> {
-    let Some(head) = answer.windows(4).position(|part| part == b"\r\n\r\n") else { return Ok(None) };
-    let text = String::from_utf8_lossy(&answer[..head]).to_ascii_lowercase();
+/// The length of a successful response, or `None` while it is incomplete.
+fn response_end(response: &[u8]) -> Result<Option<usize>, LabError> {
+    let Some(head_len) = response.windows(4).position(|part| part == b"\r\n\r\n") else { return Ok(None) };
+    let text = String::from_utf8_lossy(&response[..head_len]).to_ascii_lowercase();
     let length = text
         .split("\r\n")
         .find_map(|line| line.strip_prefix("content-length:"))
         .and_then(|length| length.trim().parse::<usize>().ok());
     let status = text.split(' ').nth(1).unwrap_or_default();
-    let Some(end) = length.map(|length| head + 4 + length).filter(|end| *end <= ANSWER_MAX) else {
-        return Err(odd("an answer to a message, with its length", &text));
+    let Some(end) = length.map(|length| head_len + 4 + length).filter(|end| *end <= RESPONSE_MAX) else {
+        return Err(parse_error("the length of a publish response", &text));
     };
     if !status.starts_with('2') {
-        return Err(odd("a good answer to a message", &String::from_utf8_lossy(answer)));
+        return Err(parse_error("a publish response (expected 2xx)", &String::from_utf8_lossy(response)));
     }
-    Ok((answer.len() >= end).then_some(end))
+    Ok((response.len() >= end).then_some(end))
 }
 
-pub(super) fn failed(what: &'static str) -> impl FnOnce(std::io::Error) -> LabError {
-    LabError::io(what)
+pub(super) fn io_error(operation: &'static str) -> impl FnOnce(std::io::Error) -> LabError {
+    LabError::io(operation)
 }
 
-pub(super) fn odd(what: &'static str, found: &str) -> LabError {
-    LabError::Unreadable { what, found: found.to_owned() }
+pub(super) fn parse_error(subject: &'static str, actual: &str) -> LabError {
+    LabError::Parse { subject, actual: actual.to_owned() }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::walk::{Stamp, stamp};
+    use super::super::scanner::{Stamp, stamp};
     use super::*;
 
     #[test]
-    fn a_message_says_when_it_was_sent_and_is_as_long_as_it_should_be() {
-        let text = content(1_234, 56, CONTENT);
-        assert_eq!((text.len(), stamp(&text)), (CONTENT, Some(Stamp { nanos: 1_234, number: 56 })));
+    fn content_has_stamp_and_requested_length() {
+        let text = content(1_234, 56, CONTENT_LEN);
+        assert_eq!((text.len(), stamp(&text)), (CONTENT_LEN, Some(Stamp { nanos: 1_234, number: 56 })));
         assert!(text.iter().all(u8::is_ascii_graphic));
     }
 
     #[test]
-    fn an_answer_ends_where_its_length_says_and_a_refusal_is_an_error() {
+    fn response_end_requires_length_and_success_status() {
         let good = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\n{}";
         for cut in 0..good.len() {
-            assert_eq!(answer_end(&good[..cut]).unwrap(), None);
+            assert_eq!(response_end(&good[..cut]).unwrap(), None);
         }
-        assert_eq!(answer_end(good).unwrap(), Some(good.len()));
-        assert!(answer_end(b"HTTP/1.1 429 Too Many\r\ncontent-length: 0\r\n\r\n").is_err());
-        assert!(answer_end(b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n").is_err());
+        assert_eq!(response_end(good).unwrap(), Some(good.len()));
+        assert!(response_end(b"HTTP/1.1 429 Too Many\r\ncontent-length: 0\r\n\r\n").is_err());
+        assert!(response_end(b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n").is_err());
     }
 }

@@ -1,90 +1,94 @@
-//! What is printed: idle memory, the ceiling, what of ours are the sends, delays, and a line to quote.
+//! Prints the chat report: saturation, the cost of durable sends, latency, idle memory and a one-line
+//! summary.
 
-use super::play::{Outcome, WINDOW};
-use super::publisher::CONTENT;
+use super::publisher::CONTENT_LEN;
+use super::rounds::{Outcome, WINDOW};
 use super::side::{SETTINGS, Side};
-use super::{Figures, LISTENERS, RATES};
-use crate::bench::bars::{Bar, ChatBars, ToCome};
-use crate::bench::judge::{self, Judgement, Pair, Verdict, Why, median};
-use crate::bench::{Options, Plant};
+use super::{RATES, Results, SUBSCRIBERS};
+use crate::bench::evaluation::{self, Evaluation, InconclusiveReason, RoundPair, Verdict, median};
+use crate::bench::targets::{ChatTargets, RatioGoal, Target};
+use crate::bench::{InjectedFault, Options};
 use seawall_testkit::servers::program::Cores;
 
-/// Says what is about to run: it takes a while.
-pub(super) fn head(options: &Options, listeners: usize, cores: Cores, say: &mut dyn FnMut(&str)) {
-    say(&format!(
-        "chat: one message to {listeners} listeners, logged-in sessions with the journal on, against nats-server and nchan"
+/// Prints the setup before the run, which takes a while.
+pub(super) fn header(options: &Options, subscribers: usize, cores: Cores, print: &mut dyn FnMut(&str)) {
+    print(&format!(
+        "chat: one message to {subscribers} subscribers (authenticated sessions, journal on), against \
+             nats-server and nchan"
     ));
     let Options { rounds, seconds, .. } = options;
-    say(&format!(
-        "  {rounds} rounds of {seconds} s of each side in turns; 1 thread of load; {}",
-        cores.words()
+    print(&format!(
+        "  {rounds} alternating rounds of {seconds} s per side; 1 load thread; {}",
+        cores.describe()
     ));
     let settings: Vec<String> = SETTINGS.iter().map(|(key, value)| format!("{key}={value}")).collect();
-    say(&format!("  ours is configured with --set {}", settings.join(" --set ")));
-    for plant in &options.plants {
-        say(match plant {
-            Plant::Itself => "  planted: a second nats-server in our place",
-            Plant::SlowServer => "  planted: one more hop before our side, counted as ours",
-            Plant::SlowBreaker => "  planted: nothing; this is not the bench of breakers",
+    print(&format!("  ours is configured with --set {}", settings.join(" --set ")));
+    for fault in &options.faults {
+        print(match fault {
+            InjectedFault::Itself => "  injected: our side is replaced by a second nats-server",
+            InjectedFault::SlowServer => "  injected: an extra proxy hop, counted as ours",
+            InjectedFault::SlowBreaker => {
+                "  injected: nothing; slow-breaker applies only to the policy benchmark"
+            }
         });
     }
 }
 
-/// Says who runs as which process.
-pub(super) fn servers(sides: &[Side], say: &mut dyn FnMut(&str)) {
+/// Prints each side's process id.
+pub(super) fn servers(sides: &[Side], print: &mut dyn FnMut(&str)) {
     let list: Vec<String> =
         sides.iter().filter_map(|side| Some(format!("{} {}", side.name, side.pid()?))).collect();
-    say(&format!("  processes: {}", list.join(", ")));
+    print(&format!("  processes: {}", list.join(", ")));
 }
 
-/// Says everything that was measured; returns what it comes to.
+/// Prints all results and returns the verdict.
 pub(super) fn all(
-    bars: &ChatBars,
-    figures: &Figures,
+    targets: &ChatTargets,
+    results: &Results,
     options: &Options,
-    say: &mut dyn FnMut(&str),
+    print: &mut dyn FnMut(&str),
 ) -> Verdict {
-    ceiling(figures, say);
-    sends(figures, say);
-    delays(figures, say);
-    idle(bars, figures, say);
-    let against = |opponent: usize| compare(&bars.fan_out, figures, opponent, options.full);
-    let (nats, nchan) = (against(1), against(2));
-    for (judgement, opponent) in [(&nats, 1), (&nchan, 2), (&against(3), 3)] {
-        let ratios: Vec<String> = judgement.ratios.iter().map(|ratio| format!("{ratio:.2}")).collect();
-        say(&format!(
+    saturation(results, print);
+    send_cost(results, print);
+    latencies(results, print);
+    idle_memory(targets, results, print);
+    let compare_with = |baseline: usize| compare(&targets.fan_out, results, baseline, options.full);
+    let (nats, nchan) = (compare_with(1), compare_with(2));
+    for (evaluation, baseline) in [(&nats, 1), (&nchan, 2), (&compare_with(3), 3)] {
+        let ratios: Vec<String> = evaluation.ratios.iter().map(|ratio| format!("{ratio:.2}")).collect();
+        print(&format!(
             "  {}, ours / {}, by round: {}",
-            bars.fan_out.measure.words(),
-            figures.names[opponent],
+            targets.fan_out.measure.label(),
+            results.names[baseline],
             ratios.join(" ")
         ));
     }
-    say(&summary(bars, figures, &nats, &nchan));
-    // A bar to come is missed by nobody.
+    print(&summary(targets, results, &nats, &nchan));
+    // Chat has only an unenforced goal, which cannot be missed.
     match nats.verdict {
-        Verdict::NotMeasured(why) => Verdict::NotMeasured(why),
-        _ => Verdict::NotJudged,
+        Verdict::Inconclusive(reason) => Verdict::Inconclusive(reason),
+        _ => Verdict::NotEvaluated,
     }
 }
 
-/// Ours against the side at `opponent`, round by round, by the CPU time of a delivery.
-fn compare(to_come: &ToCome, figures: &Figures, opponent: usize, asked: bool) -> Judgement {
-    let ToCome { what, measure, aim, source } = to_come.clone();
-    let bar = Bar { what, measure, must: aim, aim: None, source };
-    let pairs: Vec<Pair> = figures.ceiling[0]
+/// Compares our CPU time per delivery with that of the side at index `baseline`, round by round.
+fn compare(ratio_goal: &RatioGoal, results: &Results, baseline: usize, enforce: bool) -> Evaluation {
+    let RatioGoal { description, measure, goal, rationale } = ratio_goal.clone();
+    let target = Target { description, measure, limit: goal, goal: None, rationale };
+    let pairs: Vec<RoundPair> = results.saturated[0]
         .iter()
-        .zip(&figures.ceiling[opponent])
-        .map(|(ours, theirs)| Pair { ours: ours.cost(), theirs: theirs.cost() })
+        .zip(&results.saturated[baseline])
+        .map(|(ours, baseline)| RoundPair { ours: ours.cost(), baseline: baseline.cost() })
         .collect();
-    judge::judge(&bar, &pairs, asked)
+    evaluation::evaluate(&target, &pairs, enforce)
 }
 
-fn ceiling(figures: &Figures, say: &mut dyn FnMut(&str)) {
-    say(&format!(
-        "  at the ceiling, {WINDOW} messages on their way; {} bytes of a message on the wire, all padded to ours of {CONTENT} characters:",
-        figures.wire
+fn saturation(results: &Results, print: &mut dyn FnMut(&str)) {
+    print(&format!(
+        "  at saturation, {WINDOW} messages in flight; {} bytes per message on the wire, all padded to match our {CONTENT_LEN}-character message:",
+        results.wire_bytes
     ));
-    say(&format!(
+    print(&format!(
         "  {:<24}{:>9}{:>12}{:>9}{:>13}{:>12}{:>8}{:>8}{:>11}{:>8}{:>11}{:>9}",
         "",
         "msg/s",
@@ -99,22 +103,22 @@ fn ceiling(figures: &Figures, say: &mut dyn FnMut(&str)) {
         "load core",
         "p50 ms"
     ));
-    for (name, outcomes) in figures.names.iter().zip(&figures.ceiling) {
-        say(&row(name, outcomes));
+    for (name, outcomes) in results.names.iter().zip(&results.saturated) {
+        print(&row(name, outcomes));
     }
     for (name, outcomes) in
-        figures.names.iter().zip(&figures.short).filter(|(_, outcomes)| !outcomes.is_empty())
+        results.names.iter().zip(&results.unpadded).filter(|(_, outcomes)| !outcomes.is_empty())
     {
-        say(&row(&format!("{name}, {CONTENT} bytes"), outcomes));
+        print(&row(&format!("{name}, {CONTENT_LEN} bytes"), outcomes));
     }
 }
 
-/// Sums for what adds up, medians of the rounds for what does not.
+/// Formats a row with totals for additive values and per-round medians for the rest.
 fn row(name: &str, outcomes: &[Outcome]) -> String {
-    let sum = |of: &dyn Fn(&Outcome) -> f64| outcomes.iter().map(of).sum::<f64>();
-    let seconds = sum(&|outcome| outcome.took.as_secs_f64());
+    let sum = |field: &dyn Fn(&Outcome) -> f64| outcomes.iter().map(field).sum::<f64>();
+    let seconds = sum(&|outcome| outcome.elapsed.as_secs_f64());
     let deliveries = sum(&|outcome| outcome.deliveries as f64);
-    let micros = |of: &dyn Fn(&Outcome) -> f64| sum(of) * 1e6 / deliveries;
+    let micros = |field: &dyn Fn(&Outcome) -> f64| sum(field) * 1e6 / deliveries;
     let percent = |share: f64| format!("{:.1} %", share * 100.0);
     format!(
         "  {name:<24}{:>9.0}{deliveries:>12.0}{:>9.0}{:>13.0}{:>12.3}{:>8.3}{:>8.3}{:>11}{:>8}{:>11}{:>9.1}",
@@ -126,82 +130,85 @@ fn row(name: &str, outcomes: &[Outcome]) -> String {
         micros(&|outcome| outcome.cpu.system.as_secs_f64()),
         percent(outcomes.iter().map(|outcome| outcome.delivered).fold(1.0, f64::min)),
         percent(sum(&|outcome| outcome.cpu.total().as_secs_f64()) / seconds),
-        percent(middle(outcomes.iter().map(Outcome::load_share))),
-        middle(outcomes.iter().map(|outcome| outcome.delay(0.5))),
+        percent(median_of(outcomes.iter().map(Outcome::load_share))),
+        median_of(outcomes.iter().map(|outcome| outcome.latency(0.5))),
     )
 }
 
-/// What the durable sends are of our figures.
-fn sends(figures: &Figures, say: &mut dyn FnMut(&str)) {
+/// Prints the share of our CPU time spent on durable sends.
+fn send_cost(results: &Results, print: &mut dyn FnMut(&str)) {
     let per_message = |outcomes: &[Outcome]| {
         let messages: u64 = outcomes.iter().map(|outcome| outcome.messages).sum();
         let cpu: f64 = outcomes.iter().map(|outcome| outcome.cpu.total().as_secs_f64()).sum();
         cpu * 1e6 / messages as f64
     };
-    let Some(first) = figures.unheard.first() else { return };
-    let (alone, whole) = (per_message(&figures.unheard), per_message(&figures.ceiling[0]));
-    let deliveries: u64 = figures.ceiling[0].iter().map(|outcome| outcome.deliveries).sum();
-    let messages: u64 = figures.ceiling[0].iter().map(|outcome| outcome.messages).sum();
-    say(&format!(
-        "  durable sends that nobody hears: {alone:.1} µs of CPU each at {:.0}/s; of the {whole:.1} µs a message costs that everybody hears they are {:.1} %; without them a delivery takes {:.3} µs",
-        first.messages as f64 / first.took.as_secs_f64(),
-        alone / whole * 100.0,
-        (whole - alone) * messages as f64 / deliveries as f64,
+    let Some(first) = results.no_subscribers.first() else { return };
+    let (send_only, with_fan_out) =
+        (per_message(&results.no_subscribers), per_message(&results.saturated[0]));
+    let deliveries: u64 = results.saturated[0].iter().map(|outcome| outcome.deliveries).sum();
+    let messages: u64 = results.saturated[0].iter().map(|outcome| outcome.messages).sum();
+    print(&format!(
+        "  durable sends without subscribers: {send_only:.1} µs of CPU each at {:.0}/s; with fan-out a message costs {with_fan_out:.1} µs, of which the send is {:.1} %; excluding sends, a delivery takes {:.3} µs",
+        first.messages as f64 / first.elapsed.as_secs_f64(),
+        send_only / with_fan_out * 100.0,
+        (with_fan_out - send_only) * messages as f64 / deliveries as f64,
     ));
 }
 
-fn delays(figures: &Figures, say: &mut dyn FnMut(&str)) {
-    say(&format!(
-        "  at fixed rates, ms from when a message was due; at {LISTENERS} listeners {} messages a second are offered",
+fn latencies(results: &Results, print: &mut dyn FnMut(&str)) {
+    print(&format!(
+        "  latency in ms from the scheduled send time, at fixed rates; {SUBSCRIBERS} subscribers are offered {} messages per second",
         RATES.iter().map(u32::to_string).collect::<Vec<_>>().join(", ")
     ));
-    say(&format!(
+    print(&format!(
         "  {:<24}{:>8}{:>10}{:>10}{:>11}{:>8}{:>11}",
         "", "msg/s", "p50", "p99", "delivered", "core", "load core"
     ));
-    for (rate, outcomes) in &figures.steady {
-        for (name, outcome) in figures.names.iter().zip(outcomes) {
-            say(&format!(
+    for (rate, outcomes) in &results.fixed_rate {
+        for (name, outcome) in results.names.iter().zip(outcomes) {
+            print(&format!(
                 "  {name:<24}{rate:>8}{:>10.2}{:>10.2}{:>9.1} %{:>6.0} %{:>9.0} %",
-                outcome.delay(0.5),
-                outcome.delay(0.99),
+                outcome.latency(0.5),
+                outcome.latency(0.99),
                 outcome.delivered * 100.0,
-                outcome.cpu.total().as_secs_f64() / outcome.took.as_secs_f64() * 100.0,
+                outcome.cpu.total().as_secs_f64() / outcome.elapsed.as_secs_f64() * 100.0,
                 outcome.load_share() * 100.0,
             ));
         }
     }
 }
 
-fn idle(bars: &ChatBars, figures: &Figures, say: &mut dyn FnMut(&str)) {
-    let cells: Vec<String> = figures
+fn idle_memory(targets: &ChatTargets, results: &Results, print: &mut dyn FnMut(&str)) {
+    let cells: Vec<String> = results
         .names
         .iter()
-        .zip(&figures.idle)
+        .zip(&results.idle)
         .map(|(name, (bytes, _))| format!("{name} {:.2} KiB", bytes / 1024.0))
         .collect();
-    let count = figures.idle.first().map_or(0, |(_, count)| *count);
-    say(&format!(
-        "  memory of an idle listener, of {count}: {}; coming bar ≤ {:.2} KiB",
+    let count = results.idle.first().map_or(0, |(_, count)| *count);
+    print(&format!(
+        "  memory per idle subscriber, of {count}: {}; goal ≤ {:.2} KiB",
         cells.join(", "),
-        bars.idle_kib.aim
+        targets.idle_kib.goal
     ));
 }
 
-/// The line to quote.
-fn summary(bars: &ChatBars, figures: &Figures, nats: &Judgement, nchan: &Judgement) -> String {
-    let aim = bars.fan_out.aim;
-    let word = match nats.verdict {
-        Verdict::Met => "at the coming bar".to_owned(),
-        Verdict::Missed => format!("below the coming bar, {:.2} × to go", aim / nats.ratio),
-        Verdict::NotMeasured(Why::Spread) => "NOT MEASURED (the rounds differ by more than 10 %)".to_owned(),
-        Verdict::NotMeasured(Why::FewRounds) => "NOT MEASURED (too few rounds)".to_owned(),
-        Verdict::NotMeasured(_) => "NOT MEASURED (a round with too little CPU time)".to_owned(),
-        Verdict::NotJudged => "not judged (smoke)".to_owned(),
+fn summary(targets: &ChatTargets, results: &Results, nats: &Evaluation, nchan: &Evaluation) -> String {
+    let goal = targets.fan_out.goal;
+    let label = match nats.verdict {
+        Verdict::Met => "goal met".to_owned(),
+        Verdict::Missed => format!("below goal, {:.2} × to go", goal / nats.ratio),
+        Verdict::Inconclusive(InconclusiveReason::Spread) => {
+            "INCONCLUSIVE (the rounds differ by more than 10 %)".to_owned()
+        }
+        Verdict::Inconclusive(InconclusiveReason::TooFewRounds) => "INCONCLUSIVE (too few rounds)".to_owned(),
+        Verdict::Inconclusive(_) => "INCONCLUSIVE (too little CPU time in a round)".to_owned(),
+        Verdict::NotEvaluated => "not evaluated (smoke)".to_owned(),
     };
-    let per_second = |side: usize| middle(figures.ceiling[side].iter().map(Outcome::per_second));
+    let per_second = |side: usize| median_of(results.saturated[side].iter().map(Outcome::per_second));
     format!(
-        "chat: {word}: {:.2} × nats-server in deliveries per CPU-second (coming bar ≥ {aim:.2}, spread {:.1} %), {:.2} × in deliveries per second; nchan {:.2} × and {:.2} ×",
+        "chat: {label}: {:.2} × nats-server in deliveries per CPU-second (goal ≥ {goal:.2}, spread \
+             {:.1} %), {:.2} × in deliveries per second; nchan {:.2} × and {:.2} ×",
         nats.ratio,
         nats.spread * 100.0,
         per_second(0) / per_second(1),
@@ -210,10 +217,10 @@ fn summary(bars: &ChatBars, figures: &Figures, nats: &Judgement, nchan: &Judgeme
     )
 }
 
-fn middle(figures: impl Iterator<Item = f64>) -> f64 {
-    let mut figures: Vec<f64> = figures.collect();
-    figures.sort_by(f64::total_cmp);
-    median(&figures)
+fn median_of(values: impl Iterator<Item = f64>) -> f64 {
+    let mut values: Vec<f64> = values.collect();
+    values.sort_by(f64::total_cmp);
+    median(&values)
 }
 
 #[cfg(test)]
@@ -221,77 +228,78 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::bench::bars::Bars;
-    use crate::bench::cpu::Cpu;
+    use crate::bench::cpu::CpuTime;
+    use crate::bench::targets::Targets;
 
-    /// Rounds of a second and a whole core, in which ours delivers this share of what nats-server does.
-    fn figures(shares: &[f64]) -> Figures {
+    /// One-second rounds on a full core, in which ours delivers each of `shares` times as much as
+    /// nats-server.
+    fn sample_results(shares: &[f64]) -> Results {
         let second = Duration::from_secs(1);
         let outcome = |deliveries: f64| Outcome {
             messages: 1_000,
             deliveries: deliveries as u64,
-            took: second,
-            cpu: Cpu { user: second, system: Duration::ZERO },
+            elapsed: second,
+            cpu: CpuTime { user: second, system: Duration::ZERO },
             delivered: 1.0,
             ..Outcome::default()
         };
         let ours = shares.iter().map(|share| outcome(1e6 * share)).collect();
-        let theirs = |deliveries: f64| vec![outcome(deliveries); shares.len()];
-        Figures {
+        let baseline = |deliveries: f64| vec![outcome(deliveries); shares.len()];
+        Results {
             names: vec!["seawall chat", "nats-server", "nchan", "bare ring"],
-            ceiling: vec![ours, theirs(1e6), theirs(5e5), theirs(3e6)],
+            saturated: vec![ours, baseline(1e6), baseline(5e5), baseline(3e6)],
             idle: vec![(1536.0, 8_000), (25_000.0, 8_000), (10_240.0, 8_000)],
-            ..Figures::default()
+            ..Results::default()
         }
     }
 
-    fn said(figures: &Figures, full: bool) -> (Verdict, Vec<String>) {
+    fn render(results: &Results, full: bool) -> (Verdict, Vec<String>) {
         let options =
-            Options { seawall: "none".into(), rounds: 3, seconds: 1, full, quick: false, plants: Vec::new() };
+            Options { seawall: "none".into(), rounds: 3, seconds: 1, full, quick: false, faults: Vec::new() };
         let mut lines = Vec::new();
         let verdict =
-            all(&Bars::read().unwrap().chat, figures, &options, &mut |line| lines.push(line.to_owned()));
+            all(&Targets::read().unwrap().chat, results, &options, &mut |line| lines.push(line.to_owned()));
         (verdict, lines)
     }
 
     #[test]
-    fn a_bar_to_come_is_stated_and_missed_by_nobody() {
-        let (verdict, lines) = said(&figures(&[1.0, 1.0, 1.04]), true);
-        assert_eq!(verdict, Verdict::NotJudged);
+    fn goal_is_reported_but_not_enforced() {
+        let (verdict, lines) = render(&sample_results(&[1.0, 1.0, 1.04]), true);
+        assert_eq!(verdict, Verdict::NotEvaluated);
         assert_eq!(
             lines.last().unwrap(),
-            "chat: below the coming bar, 1.30 × to go: 1.00 × nats-server in deliveries per CPU-second (coming bar ≥ 1.30, \
-             spread 4.0 %), 1.00 × in deliveries per second; nchan 2.00 × and 2.00 ×"
+            "chat: below goal, 1.30 × to go: 1.00 × nats-server in deliveries per CPU-second (goal ≥ \
+                 1.30, spread 4.0 %), 1.00 × in deliveries per second; nchan 2.00 × and 2.00 ×"
         );
         let text = lines.join("\n");
         assert!(text.contains("of 8000: seawall chat 1.50 KiB"), "{text}");
         assert!(text.contains("ours / nats-server, by round: 1.00 1.00 1.04"), "{text}");
-        let (verdict, lines) = said(&figures(&[1.4, 1.4, 1.4]), true);
+        let (verdict, lines) = render(&sample_results(&[1.4, 1.4, 1.4]), true);
         assert!(
-            verdict == Verdict::NotJudged
-                && lines.last().unwrap().starts_with("chat: at the coming bar: 1.40")
+            verdict == Verdict::NotEvaluated && lines.last().unwrap().starts_with("chat: goal met: 1.40")
         );
     }
 
     #[test]
-    fn rounds_that_disagree_and_smoke_say_nothing() {
-        let (verdict, lines) = said(&figures(&[1.0, 1.2, 1.4]), true);
-        assert_eq!(verdict, Verdict::NotMeasured(Why::Spread));
-        assert!(lines.last().unwrap().starts_with("chat: NOT MEASURED (the rounds differ"), "{lines:?}");
-        let (verdict, lines) = said(&figures(&[1.0]), false);
-        assert_eq!(verdict, Verdict::NotJudged);
-        assert!(lines.last().unwrap().starts_with("chat: not judged (smoke): "), "{lines:?}");
+    fn noisy_rounds_and_smoke_runs_give_no_verdict() {
+        let (verdict, lines) = render(&sample_results(&[1.0, 1.2, 1.4]), true);
+        assert_eq!(verdict, Verdict::Inconclusive(InconclusiveReason::Spread));
+        assert!(lines.last().unwrap().starts_with("chat: INCONCLUSIVE (the rounds differ"), "{lines:?}");
+        let (verdict, lines) = render(&sample_results(&[1.0]), false);
+        assert_eq!(verdict, Verdict::NotEvaluated);
+        assert!(lines.last().unwrap().starts_with("chat: not evaluated (smoke): "), "{lines:?}");
     }
 
     #[test]
-    fn what_the_sends_cost_is_taken_off_a_delivery() {
-        let mut figures = figures(&[1.0]);
-        // 1,000 messages and a million deliveries in a second; 100 µs of each message are its send.
-        let cpu = Cpu { user: Duration::from_millis(100), system: Duration::ZERO };
-        let unheard = Outcome { messages: 1_000, took: Duration::from_secs(1), cpu, ..Outcome::default() };
-        figures.unheard = vec![unheard];
-        let text = said(&figures, false).1.join("\n");
+    fn send_cost_is_subtracted_from_delivery_cost() {
+        let mut results = sample_results(&[1.0]);
+        // 1,000 messages and a million deliveries per second; the send takes 100 µs of each message.
+        let cpu = CpuTime { user: Duration::from_millis(100), system: Duration::ZERO };
+        let no_subscribers =
+            Outcome { messages: 1_000, elapsed: Duration::from_secs(1), cpu, ..Outcome::default() };
+        results.no_subscribers = vec![no_subscribers];
+        let text = render(&results, false).1.join("\n");
         assert!(text.contains("100.0 µs of CPU each at 1000/s"), "{text}");
-        assert!(text.contains("they are 10.0 %; without them a delivery takes 0.900 µs"), "{text}");
+        assert!(text.contains("the send is 10.0 %; excluding sends, a delivery takes 0.900 µs"), "{text}");
     }
 }

@@ -1,7 +1,9 @@
-//! The bare ring: the gateway's frames, its ring and a cursor per listener, and nothing else.
+//! The bare ring: a reference server with only the gateway's frame encoding, its ring buffer and a cursor per
+//! subscriber.
 //!
-//! No sessions, no visibility, no journal, no store: what is left of a delivery when only the bytes count. It runs
-//! on a thread of this process, tied to the server's core, whose CPU time the kernel counts by itself.
+//! It has no sessions, visibility checks, journal or store, so it shows the cost of moving the bytes alone.
+//! It runs on a thread of this process pinned to the server core; the kernel accounts for that thread's CPU
+//! time separately.
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
@@ -13,97 +15,96 @@ use std::time::Duration;
 use rustix::buffer::spare_capacity;
 use rustix::event::{Timespec, epoll};
 use rustix::fd::OwnedFd;
-use seawall_chat::event::Kind;
-use seawall_chat::gateway::entry::{Entry, To, What};
+use seawall_chat::event::EventKind;
+use seawall_chat::gateway::entry::{Entry, EntryBody, Recipients};
 use seawall_chat::gateway::frame::{Codec, Compression, Slot, write_dispatch};
 use seawall_chat::gateway::ring::{Batch, Ring};
 use seawall_chat::id::Id;
 
-use super::publisher::failed;
+use super::publisher::io_error;
 use crate::LabError;
 use crate::bench::cpu;
-use seawall_testkit::servers::program::tie_this_thread;
+use seawall_testkit::servers::program::pin_current_thread;
 
-/// As in the service.
+/// Same as in the chat service.
 const ENTRIES_MAX: usize = 65_536;
 const BYTES_MAX: usize = 64 << 20;
-/// Written at once, as in the service.
+/// Bytes per write, as in the chat service.
 const WRITE_BYTES: usize = 32 * 1024;
-/// Entries taken from the ring at once, as in the service.
-const LOOK_MAX: usize = 1024;
-/// Read at once.
+/// Entries read from the ring at once, as in the chat service.
+const BATCH_ENTRIES_MAX: usize = 1024;
+/// Bytes per read.
 const READ_BYTES: usize = 256 * 1024;
-/// Events taken at once.
+/// Events per `epoll_wait`.
 const EVENTS: usize = 256;
-/// The listening sockets; connections follow.
-const LISTENERS: u64 = u64::MAX - 1;
-const PUBLISHERS: u64 = u64::MAX;
+/// Epoll tokens of the two listening sockets. A connection's token is its index.
+const SUBSCRIBER_TOKEN: u64 = u64::MAX - 1;
+const PUBLISHER_TOKEN: u64 = u64::MAX;
 
-/// The running server. Dropping it ends its thread.
+/// The running server. Dropping it stops its thread.
 #[derive(Debug)]
 pub(super) struct RingServer {
-    /// Where listeners connect.
-    pub listeners: SocketAddr,
-    /// Where the publisher does.
+    /// Where subscribers connect.
+    pub subscribers: SocketAddr,
+    /// Where the publisher connects.
     pub publishers: SocketAddr,
-    thread: Arc<AtomicU32>,
+    thread_id: Arc<AtomicU32>,
     stopping: Arc<AtomicBool>,
-    running: Option<JoinHandle<()>>,
+    handle: Option<JoinHandle<()>>,
 }
 
 impl RingServer {
-    /// Starts it.
     pub(super) fn start(core: Option<u32>) -> Result<RingServer, LabError> {
         let mut server = Server::new()?;
-        let address = |socket: &TcpListener| socket.local_addr().map_err(failed("ask for an address"));
-        let (listeners, publishers) = (address(&server.listeners)?, address(&server.publishers)?);
-        let (thread, stopping) = (Arc::new(AtomicU32::new(0)), Arc::new(AtomicBool::new(false)));
-        let (me, stop) = (thread.clone(), stopping.clone());
-        let running = std::thread::Builder::new()
+        let address = |socket: &TcpListener| socket.local_addr().map_err(io_error("get the local address"));
+        let (subscribers, publishers) = (address(&server.subscribers)?, address(&server.publishers)?);
+        let (thread_id, stopping) = (Arc::new(AtomicU32::new(0)), Arc::new(AtomicBool::new(false)));
+        let (id_slot, stop) = (thread_id.clone(), stopping.clone());
+        let handle = std::thread::Builder::new()
             .name("ring".to_owned())
             .spawn(move || {
-                tie_this_thread(core);
-                me.store(cpu::this_thread().unwrap_or(0), Ordering::Release);
+                pin_current_thread(core);
+                id_slot.store(cpu::current_thread_id().unwrap_or(0), Ordering::Release);
                 while !stop.load(Ordering::Relaxed) {
-                    // Whoever listens finds the connections closed, and says so.
-                    if server.turn().is_err() {
+                    // The subscribers see their connections close and report the error.
+                    if server.poll().is_err() {
                         return;
                     }
                 }
             })
-            .map_err(failed("start a thread"))?;
-        Ok(RingServer { listeners, publishers, thread, stopping, running: Some(running) })
+            .map_err(io_error("start a thread"))?;
+        Ok(RingServer { subscribers, publishers, thread_id, stopping, handle: Some(handle) })
     }
 
-    /// Its thread's number for the kernel; none before it runs.
-    pub(super) fn thread(&self) -> Option<u32> {
-        Some(self.thread.load(Ordering::Acquire)).filter(|thread| *thread != 0)
+    /// The server's kernel thread id, or `None` before the thread has started.
+    pub(super) fn thread_id(&self) -> Option<u32> {
+        Some(self.thread_id.load(Ordering::Acquire)).filter(|thread_id| *thread_id != 0)
     }
 }
 
 impl Drop for RingServer {
     fn drop(&mut self) {
         self.stopping.store(true, Ordering::Relaxed);
-        if let Some(running) = self.running.take() {
-            let _ = running.join();
+        if let Some(handle) = self.handle.take() {
+            let _ = handle.join();
         }
     }
 }
 
-/// One listener.
+/// One subscriber.
 struct Peer {
     stream: TcpStream,
     is_open: bool,
-    /// The last entry it was sent.
-    at: u64,
-    /// What a full socket did not take.
-    rest: Vec<u8>,
+    /// The last entry sent to it.
+    cursor: u64,
+    /// Bytes left over from a write to a full socket.
+    unsent: Vec<u8>,
     codec: Codec,
 }
 
 struct Server {
     epoll: OwnedFd,
-    listeners: TcpListener,
+    subscribers: TcpListener,
     publishers: TcpListener,
     peers: Vec<Peer>,
     publisher: Option<TcpStream>,
@@ -121,9 +122,9 @@ impl Server {
         };
         let server = Server {
             epoll: epoll::create(epoll::CreateFlags::CLOEXEC)
-                .map_err(|e| failed("make an epoll")(e.into()))?,
-            listeners: bind().map_err(failed("listen"))?,
-            publishers: bind().map_err(failed("listen"))?,
+                .map_err(|e| io_error("create an epoll instance")(e.into()))?,
+            subscribers: bind().map_err(io_error("listen"))?,
+            publishers: bind().map_err(io_error("listen"))?,
             peers: Vec::new(),
             publisher: None,
             incoming: Vec::new(),
@@ -131,26 +132,28 @@ impl Server {
             scratch: Vec::with_capacity(2 * WRITE_BYTES),
             ring: Ring::new(0, ENTRIES_MAX, BYTES_MAX),
         };
-        for (socket, name) in [(&server.listeners, LISTENERS), (&server.publishers, PUBLISHERS)] {
-            epoll::add(&server.epoll, socket, epoll::EventData::new_u64(name), epoll::EventFlags::IN)
-                .map_err(|e| failed("watch a socket")(e.into()))?;
+        for (socket, token) in
+            [(&server.subscribers, SUBSCRIBER_TOKEN), (&server.publishers, PUBLISHER_TOKEN)]
+        {
+            epoll::add(&server.epoll, socket, epoll::EventData::new_u64(token), epoll::EventFlags::IN)
+                .map_err(|e| io_error("register a socket with epoll")(e.into()))?;
         }
         Ok(server)
     }
 
-    /// Waits for something, and does it.
-    fn turn(&mut self) -> std::io::Result<()> {
-        let wait = Timespec { tv_sec: 0, tv_nsec: Duration::from_millis(50).as_nanos() as i64 };
+    /// Waits for socket events and handles them.
+    fn poll(&mut self) -> std::io::Result<()> {
+        let timeout = Timespec { tv_sec: 0, tv_nsec: Duration::from_millis(50).as_nanos() as i64 };
         let mut events = Vec::<epoll::Event>::with_capacity(EVENTS);
-        epoll::wait(&self.epoll, spare_capacity(&mut events), Some(&wait))?;
+        epoll::wait(&self.epoll, spare_capacity(&mut events), Some(&timeout))?;
         let before = self.ring.head();
         for event in events {
-            // Copied: an event is a packed struct.
-            let (name, flags) = (event.data.u64(), event.flags);
-            match name {
-                LISTENERS => self.accept()?,
-                PUBLISHERS => self.hear()?,
-                peer if flags.contains(epoll::EventFlags::OUT) => self.go_on(peer as usize)?,
+            // Copy the fields, because the event is a packed struct.
+            let (token, flags) = (event.data.u64(), event.flags);
+            match token {
+                SUBSCRIBER_TOKEN => self.accept()?,
+                PUBLISHER_TOKEN => self.read_published()?,
+                peer if flags.contains(epoll::EventFlags::OUT) => self.resume_write(peer as usize)?,
                 peer => self.upgrade(peer as usize),
             }
         }
@@ -161,44 +164,51 @@ impl Server {
     }
 
     fn accept(&mut self) -> std::io::Result<()> {
-        while let Some((stream, _)) = taken(self.listeners.accept())? {
+        while let Some((stream, _)) = unless_would_block(self.subscribers.accept())? {
             stream.set_nonblocking(true)?;
             stream.set_nodelay(true)?;
-            let name = epoll::EventData::new_u64(self.peers.len() as u64);
-            epoll::add(&self.epoll, &stream, name, epoll::EventFlags::IN)?;
+            let token = epoll::EventData::new_u64(self.peers.len() as u64);
+            epoll::add(&self.epoll, &stream, token, epoll::EventFlags::IN)?;
             let codec = Codec::new(Compression::None);
-            self.peers.push(Peer { stream, is_open: false, at: 0, rest: Vec::new(), codec });
+            self.peers.push(Peer { stream, is_open: false, cursor: 0, unsent: Vec::new(), codec });
         }
         Ok(())
     }
 
-    /// Any request is good enough. The answer's key is that of the one key our own listeners send.
+    /// Accepts any request as a WebSocket upgrade. The accept key matches the fixed key that our subscribers
+    /// send.
     fn upgrade(&mut self, peer: usize) {
         let Some(peer) = self.peers.get_mut(peer) else { return };
         let count = peer.stream.read(&mut self.buffer).unwrap_or(0);
         if count == 0 {
-            // Gone: level-triggered, it would be told for ever.
+            // Closed. Deregister it, or level-triggered epoll would report it forever.
             let _ = epoll::delete(&self.epoll, &peer.stream);
             peer.is_open = false;
         } else if !peer.is_open {
-            let answer = b"HTTP/1.1 101 Switching Protocols\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n\
+            let response =
+                b"HTTP/1.1 101 Switching Protocols\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n\
                 Sec-WebSocket-Accept: s3pPLMBiTxaQ9kYGzzhZRbK+xOo=\r\n\r\n";
-            peer.is_open = peer.stream.write_all(answer).is_ok();
-            peer.at = self.ring.head();
+            peer.is_open = peer.stream.write_all(response).is_ok();
+            peer.cursor = self.ring.head();
         }
     }
 
-    /// Takes what is published: each text becomes an entry.
-    fn hear(&mut self) -> std::io::Result<()> {
+    /// Reads published messages and appends each to the ring.
+    fn read_published(&mut self) -> std::io::Result<()> {
         if self.publisher.is_none() {
-            let Some((stream, _)) = taken(self.publishers.accept())? else { return Ok(()) };
+            let Some((stream, _)) = unless_would_block(self.publishers.accept())? else { return Ok(()) };
             stream.set_nonblocking(true)?;
-            // The same name: from now on this is what speaks under it.
-            epoll::add(&self.epoll, &stream, epoll::EventData::new_u64(PUBLISHERS), epoll::EventFlags::IN)?;
+            // The connection shares its listening socket's token.
+            epoll::add(
+                &self.epoll,
+                &stream,
+                epoll::EventData::new_u64(PUBLISHER_TOKEN),
+                epoll::EventFlags::IN,
+            )?;
             self.publisher = Some(stream);
         }
         let Some(stream) = &mut self.publisher else { return Ok(()) };
-        match taken(stream.read(&mut self.buffer).map(|count| (count, ())))? {
+        match unless_would_block(stream.read(&mut self.buffer).map(|count| (count, ())))? {
             Some((0, ())) => {
                 epoll::delete(&self.epoll, &*stream)?;
                 self.publisher = None;
@@ -210,79 +220,82 @@ impl Server {
             let length = u32::from_be_bytes(*length) as usize;
             let Some(text) = rest.get(..length) else { break };
             let d = [b"{\"content\":\"", text, b"\"}"].concat().into();
-            let (to, author, mentions) = (To::Guild(Id(1)), None, Box::default());
-            let what = What::Dispatch { origin: None, to, t: Kind::MessageCreate, author, mentions, d };
-            let slot = Slot::new(Entry { lsn: self.ring.head() + 1, what });
+            let (to, author, mentions) = (Recipients::Guild(Id(1)), None, Box::default());
+            let payload =
+                EntryBody::Dispatch { origin: None, to, t: EventKind::MessageCreate, author, mentions, d };
+            let slot = Slot::new(Entry { lsn: self.ring.head() + 1, body: payload });
             self.ring.push([Arc::new(slot)]);
             self.incoming.drain(..4 + length);
         }
         Ok(())
     }
 
-    /// Sends everybody what is new.
+    /// Sends new entries to every subscriber.
     fn flush(&mut self, before: u64) -> std::io::Result<()> {
-        let newest = self.ring.after(before, LOOK_MAX).ok();
+        let newest = self.ring.after(before, BATCH_ENTRIES_MAX).ok();
         for peer in 0..self.peers.len() {
             self.flush_one(peer, newest.as_ref())?;
         }
         Ok(())
     }
 
-    fn flush_one(&mut self, name: usize, newest: Option<&Batch>) -> std::io::Result<()> {
+    fn flush_one(&mut self, token: usize, newest: Option<&Batch>) -> std::io::Result<()> {
         let Server { peers, ring, scratch, epoll, .. } = self;
-        let peer = &mut peers[name];
-        while peer.is_open && peer.rest.is_empty() && peer.at < ring.head() {
+        let peer = &mut peers[token];
+        while peer.is_open && peer.unsent.is_empty() && peer.cursor < ring.head() {
             scratch.clear();
-            let found;
-            let slots = match newest.and_then(|batch| batch.after(peer.at)).filter(|slots| !slots.is_empty())
-            {
-                Some(slots) => slots,
-                None => {
-                    found = ring.after(peer.at, LOOK_MAX).map_err(|_| std::io::Error::other("fell off"))?;
-                    found.after(peer.at).unwrap_or_default()
-                }
-            };
+            let fetched;
+            let slots =
+                match newest.and_then(|batch| batch.after(peer.cursor)).filter(|slots| !slots.is_empty()) {
+                    Some(slots) => slots,
+                    None => {
+                        fetched = ring
+                            .after(peer.cursor, BATCH_ENTRIES_MAX)
+                            .map_err(|_| std::io::Error::other("subscriber fell behind the ring"))?;
+                        fetched.after(peer.cursor).unwrap_or_default()
+                    }
+                };
             for slot in slots {
-                peer.at += 1;
-                write_dispatch(scratch, slot, peer.at, true, &mut peer.codec);
+                peer.cursor += 1;
+                write_dispatch(scratch, slot, peer.cursor, true, &mut peer.codec);
                 if scratch.len() >= WRITE_BYTES {
                     break;
                 }
             }
-            let count =
-                taken(peer.stream.write(scratch).map(|count| (count, ())))?.map_or(0, |(count, ())| count);
+            let count = unless_would_block(peer.stream.write(scratch).map(|count| (count, ())))?
+                .map_or(0, |(count, ())| count);
             if count < scratch.len() {
-                peer.rest = scratch[count..].to_vec();
-                watch(epoll, peer, name, epoll::EventFlags::IN | epoll::EventFlags::OUT)?;
+                peer.unsent = scratch[count..].to_vec();
+                set_interest(epoll, peer, token, epoll::EventFlags::IN | epoll::EventFlags::OUT)?;
             }
         }
         Ok(())
     }
 
-    /// A socket has room again.
-    fn go_on(&mut self, name: usize) -> std::io::Result<()> {
-        let Some(peer) = self.peers.get_mut(name) else { return Ok(()) };
-        let count =
-            taken(peer.stream.write(&peer.rest).map(|count| (count, ())))?.map_or(0, |(count, ())| count);
-        peer.rest.drain(..count);
-        if peer.rest.is_empty() {
-            peer.rest = Vec::new();
-            watch(&self.epoll, peer, name, epoll::EventFlags::IN)?;
-            self.flush_one(name, None)?;
+    /// Continues writing to a socket that has become writable.
+    fn resume_write(&mut self, token: usize) -> std::io::Result<()> {
+        let Some(peer) = self.peers.get_mut(token) else { return Ok(()) };
+        let count = unless_would_block(peer.stream.write(&peer.unsent).map(|count| (count, ())))?
+            .map_or(0, |(count, ())| count);
+        peer.unsent.drain(..count);
+        if peer.unsent.is_empty() {
+            peer.unsent = Vec::new();
+            set_interest(&self.epoll, peer, token, epoll::EventFlags::IN)?;
+            self.flush_one(token, None)?;
         }
         Ok(())
     }
 }
 
-fn watch(epoll: &OwnedFd, peer: &Peer, name: usize, flags: epoll::EventFlags) -> std::io::Result<()> {
-    epoll::modify(epoll, &peer.stream, epoll::EventData::new_u64(name as u64), flags)?;
+fn set_interest(epoll: &OwnedFd, peer: &Peer, token: usize, flags: epoll::EventFlags) -> std::io::Result<()> {
+    epoll::modify(epoll, &peer.stream, epoll::EventData::new_u64(token as u64), flags)?;
     Ok(())
 }
 
-/// What a socket that is never waited for had, if anything.
-fn taken<T, U>(outcome: std::io::Result<(T, U)>) -> std::io::Result<Option<(T, U)>> {
-    match outcome {
-        Ok(taken) => Ok(Some(taken)),
+/// Maps `WouldBlock` and `Interrupted` from a non-blocking socket to `None`.
+fn unless_would_block<T, U>(result: std::io::Result<(T, U)>) -> std::io::Result<Option<(T, U)>> {
+    match result {
+        Ok(value) => Ok(Some(value)),
         Err(error) if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted) => Ok(None),
         Err(error) => Err(error),
     }

@@ -1,4 +1,4 @@
-//! Who is measured: how each is started, how listeners get in, and how messages do.
+//! Starts each side of the chat benchmark and defines how clients subscribe and publish to it.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -9,28 +9,28 @@ use http_body_util::Full;
 use seawall_drill::Client;
 use serde_json::{Value, json};
 
-use super::crowd::Crowd;
-use super::enter::Way;
-use super::play::WINDOW;
-use super::publisher::{Entrance, odd};
+use super::clients::ClientPool;
+use super::handshake::SubscribeProtocol;
+use super::publisher::{PublishEndpoint, parse_error};
 use super::ring::RingServer;
-use super::walk::Walker;
+use super::rounds::WINDOW;
+use super::scanner::Scanner;
 use crate::LabError;
-use crate::bench::cpu::{self, Cpu};
-use crate::bench::{Options, Plant};
+use crate::bench::cpu::{self, CpuTime};
+use crate::bench::{InjectedFault, Options};
 use seawall_testkit::servers::program::Cores;
 use seawall_testkit::servers::seawall::{Seawall, Setup, System};
 use seawall_testkit::servers::{Server, nats, nchan, nginx};
 
-/// Bots whose sessions listen, in turns. A token with many sessions is what a bot of many shards looks like.
+/// Bot users that the sessions are spread over. Many sessions per token is typical of a sharded bot.
 const BOTS: usize = 8;
-/// Patience for one call that sets something up.
-const CALL_WITHIN: Duration = Duration::from_secs(10);
-/// What counts as a message of ours: acknowledgements of heartbeats are shorter.
+/// Timeout for one setup request.
+const CALL_TIMEOUT: Duration = Duration::from_secs(10);
+/// Smallest frame that counts as a message. Heartbeat acknowledgements are shorter.
 const MESSAGE_MIN: u64 = 200;
 
-/// What the configuration must allow for a bench: one user opens a thousand sessions at once, and one token sends
-/// thousands of messages a second.
+/// Raised limits for the benchmark: users open a thousand sessions at once, and one token sends thousands of
+/// messages per second.
 pub(super) const SETTINGS: &[(&str, &str)] = &[
     ("chat.identify_max", "1000000"),
     ("chat.rates.global.rate", "1000000/s"),
@@ -39,59 +39,57 @@ pub(super) const SETTINGS: &[(&str, &str)] = &[
     ("chat.rates.messages.burst", "65535"),
 ];
 
-/// Who.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Who {
+pub(super) enum SideKind {
     Ours,
     Nats,
     Nchan,
     Ring,
 }
 
-/// One side, running.
+/// One running side.
 #[derive(Debug)]
 pub(super) struct Side {
     pub name: &'static str,
-    way: Way,
-    entrance: Entrance,
-    /// Where messages enter that nobody listens to.
-    quiet: Option<Entrance>,
-    walker: Walker,
+    protocol: SubscribeProtocol,
+    endpoint: PublishEndpoint,
+    /// A channel without subscribers.
+    unsubscribed_endpoint: Option<PublishEndpoint>,
+    scanner: Scanner,
     servers: Vec<Server>,
     ring: Option<RingServer>,
 }
 
 impl Side {
-    /// Starts it.
-    pub(super) async fn start(who: Who, options: &Options, cores: Cores) -> Result<Side, LabError> {
-        let is_slowed = who == Who::Ours && options.plants(Plant::SlowServer);
-        match who {
-            Who::Ours if options.plants(Plant::Itself) => {
-                nats_server("nats-server too", is_slowed, cores).await
+    pub(super) async fn start(kind: SideKind, options: &Options, cores: Cores) -> Result<Side, LabError> {
+        let is_slowed = kind == SideKind::Ours && options.injects(InjectedFault::SlowServer);
+        match kind {
+            SideKind::Ours if options.injects(InjectedFault::Itself) => {
+                nats_server("second nats-server", is_slowed, cores).await
             }
-            Who::Ours => seawall(options, is_slowed, cores).await,
-            Who::Nats => nats_server("nats-server", false, cores).await,
-            Who::Nchan => {
+            SideKind::Ours => seawall(options, is_slowed, cores).await,
+            SideKind::Nats => nats_server("nats-server", false, cores).await,
+            SideKind::Nchan => {
                 let server = nchan::start(cores.server).await?;
                 let address = server.address();
                 Ok(Side {
                     name: "nchan",
-                    way: Way::Path { address, path: "/sub" },
-                    entrance: Entrance::Nchan { address, connections: WINDOW as usize },
-                    quiet: None,
-                    walker: Walker::frames(MESSAGE_MIN),
+                    protocol: SubscribeProtocol::Path { address, path: "/sub" },
+                    endpoint: PublishEndpoint::Nchan { address, connections: WINDOW as usize },
+                    unsubscribed_endpoint: None,
+                    scanner: Scanner::frames(MESSAGE_MIN),
                     servers: vec![server],
                     ring: None,
                 })
             }
-            Who::Ring => {
+            SideKind::Ring => {
                 let ring = RingServer::start(cores.server)?;
                 Ok(Side {
                     name: "bare ring",
-                    way: Way::Path { address: ring.listeners, path: "/" },
-                    entrance: Entrance::Ring { address: ring.publishers },
-                    quiet: None,
-                    walker: Walker::frames(MESSAGE_MIN),
+                    protocol: SubscribeProtocol::Path { address: ring.subscribers, path: "/" },
+                    endpoint: PublishEndpoint::Ring { address: ring.publishers },
+                    unsubscribed_endpoint: None,
+                    scanner: Scanner::frames(MESSAGE_MIN),
                     servers: Vec::new(),
                     ring: Some(ring),
                 })
@@ -99,36 +97,40 @@ impl Side {
         }
     }
 
-    /// Lets `count` listeners in, and the publisher.
-    pub(super) fn gather(&self, count: usize) -> Result<Crowd, LabError> {
-        Crowd::gather(&self.way, count, &self.walker, self.entrance.clone())
+    /// Connects `count` subscribers and creates the publisher.
+    pub(super) fn connect_clients(&self, count: usize) -> Result<ClientPool, LabError> {
+        ClientPool::connect(&self.protocol, count, &self.scanner, self.endpoint.clone())
     }
 
-    /// Nobody listens, to messages that are written all the same; none where messages are not kept.
-    pub(super) fn unheard(&self) -> Option<Result<Crowd, LabError>> {
-        self.quiet.clone().map(|quiet| Crowd::gather(&self.way, 0, &self.walker, quiet))
+    /// A pool that publishes durable messages without subscribers, or `None` if the side does not persist
+    /// messages.
+    pub(super) fn publisher_only(&self) -> Option<Result<ClientPool, LabError>> {
+        self.unsubscribed_endpoint
+            .clone()
+            .map(|endpoint| ClientPool::connect(&self.protocol, 0, &self.scanner, endpoint))
     }
 
-    /// Whether what it is told is on disk before anybody hears of it: ours.
+    /// Whether messages are on disk before delivery, which is true only of our side.
     pub(super) fn is_durable(&self) -> bool {
-        self.quiet.is_some()
+        self.unsubscribed_endpoint.is_some()
     }
 
     /// CPU time so far.
-    pub(super) fn used(&self) -> Result<Cpu, LabError> {
-        let servers: Cpu = self.servers.iter().map(|server| cpu::used(server.pid())).sum::<Result<_, _>>()?;
-        match self.ring.as_ref().and_then(RingServer::thread) {
-            Some(thread) => Ok(servers + cpu::used_by_thread(thread)?),
+    pub(super) fn cpu_time(&self) -> Result<CpuTime, LabError> {
+        let servers: CpuTime =
+            self.servers.iter().map(|server| cpu::process_time(server.pid())).sum::<Result<_, _>>()?;
+        match self.ring.as_ref().and_then(RingServer::thread_id) {
+            Some(thread) => Ok(servers + cpu::thread_time(thread)?),
             None => Ok(servers),
         }
     }
 
-    /// Memory of its processes, in bytes.
-    pub(super) fn resident(&self) -> Result<u64, LabError> {
-        self.servers.iter().map(|server| cpu::resident(server.pid())).sum()
+    /// Resident memory of the side's processes, in bytes.
+    pub(super) fn resident_bytes(&self) -> Result<u64, LabError> {
+        self.servers.iter().map(|server| cpu::resident_bytes(server.pid())).sum()
     }
 
-    /// Its process, for whoever wants to look into it while it runs.
+    /// The main process id, for attaching a profiler during the run.
     pub(super) fn pid(&self) -> Option<u32> {
         self.servers.first().map(Server::pid)
     }
@@ -139,21 +141,25 @@ async fn nats_server(name: &'static str, is_slowed: bool, cores: Cores) -> Resul
     let mut address = server.address();
     let mut servers = vec![server];
     if is_slowed {
-        address = slow_down(address, &mut servers, cores).await?;
+        address = add_proxy_hop(address, &mut servers, cores).await?;
     }
     Ok(Side {
         name,
-        way: Way::Subject { address },
-        entrance: Entrance::Nats { address: clients },
-        quiet: None,
-        walker: Walker::nats(),
+        protocol: SubscribeProtocol::Subject { address },
+        endpoint: PublishEndpoint::Nats { address: clients },
+        unsubscribed_endpoint: None,
+        scanner: Scanner::nats(),
         servers,
         ring: None,
     })
 }
 
-/// Puts a hop before a side, whose work counts as its own.
-async fn slow_down(to: SocketAddr, servers: &mut Vec<Server>, cores: Cores) -> Result<SocketAddr, LabError> {
+/// Puts a proxy in front of a side and counts the proxy's resource usage towards it.
+async fn add_proxy_hop(
+    to: SocketAddr,
+    servers: &mut Vec<Server>,
+    cores: Cores,
+) -> Result<SocketAddr, LabError> {
     let hop = nginx::start(nginx::Role::Tunnel { to }, cores.server).await?;
     let address = hop.address();
     servers.push(hop);
@@ -170,11 +176,11 @@ async fn seawall(options: &Options, is_slowed: bool, cores: Cores) -> Result<Sid
     };
     let mut servers = vec![Seawall::start(&setup).await?.into_server()];
     let mut address = servers[0].address();
-    let place = Place::make(address).await?;
+    let fixture = Fixture::create(address).await?;
     if is_slowed {
-        address = slow_down(address, &mut servers, cores).await?;
+        address = add_proxy_hop(address, &mut servers, cores).await?;
     }
-    let entrance = |channel: &str, token: &str| Entrance::Chat {
+    let endpoint = |channel: &str, token: &str| PublishEndpoint::Chat {
         address,
         channel: channel.to_owned(),
         token: token.to_owned(),
@@ -182,54 +188,57 @@ async fn seawall(options: &Options, is_slowed: bool, cores: Cores) -> Result<Sid
     };
     Ok(Side {
         name: "seawall chat",
-        entrance: entrance(&place.channel, &place.tokens[0]),
-        quiet: Some(entrance(&place.quiet.0, &place.quiet.1)),
-        way: Way::Session { address, tokens: place.tokens },
-        walker: Walker::frames(MESSAGE_MIN),
+        endpoint: endpoint(&fixture.channel, &fixture.tokens[0]),
+        unsubscribed_endpoint: Some(endpoint(&fixture.quiet.0, &fixture.quiet.1)),
+        protocol: SubscribeProtocol::Session { address, tokens: fixture.tokens },
+        scanner: Scanner::frames(MESSAGE_MIN),
         servers,
         ring: None,
     })
 }
 
-/// A guild with bots in it, and another one with nobody who listens.
-struct Place {
+/// A guild of bots, and a second guild without subscribers.
+struct Fixture {
     tokens: Vec<String>,
     channel: String,
-    /// Channel, and the token of its only member.
+    /// The second guild's channel and the token of its only member.
     quiet: (String, String),
 }
 
-impl Place {
-    async fn make(address: SocketAddr) -> Result<Place, LabError> {
-        let mut operator = Operator(Client::new(address, CALL_WITHIN));
+impl Fixture {
+    async fn create(address: SocketAddr) -> Result<Fixture, LabError> {
+        let mut admin = AdminClient(Client::new(address, CALL_TIMEOUT));
         let (mut ids, mut tokens) = (Vec::new(), Vec::new());
         for i in 0..=BOTS {
             let user = json!({ "username": format!("load{i}"), "bot": true });
-            let made = operator.call("POST", "/api/admin/users", &user).await?;
-            ids.push(text(&made["user"]["id"])?);
-            tokens.push(text(&made["token"])?);
+            let created = admin.call("POST", "/api/admin/users", &user).await?;
+            ids.push(json_string(&created["user"]["id"])?);
+            tokens.push(json_string(&created["token"])?);
         }
-        // The last one is alone.
-        let (alone, token) = (ids.pop().unwrap_or_default(), tokens.pop().unwrap_or_default());
-        let quiet = operator.guild("quiet", &alone).await?.1;
-        let (guild, channel) = operator.guild("loud", &ids[0]).await?;
+        // The last user is the quiet guild's only member.
+        let (quiet_owner, token) = (ids.pop().unwrap_or_default(), tokens.pop().unwrap_or_default());
+        let quiet = admin.create_guild("quiet", &quiet_owner).await?.1;
+        let (guild, channel) = admin.create_guild("loud", &ids[0]).await?;
         for id in &ids[1..] {
-            operator.call("PUT", &format!("/api/admin/guilds/{guild}/members/{id}"), &json!({})).await?;
+            admin.call("PUT", &format!("/api/admin/guilds/{guild}/members/{id}"), &json!({})).await?;
         }
-        Ok(Place { tokens, channel, quiet: (quiet, token) })
+        Ok(Fixture { tokens, channel, quiet: (quiet, token) })
     }
 }
 
-struct Operator(Client);
+struct AdminClient(Client);
 
-impl Operator {
-    /// Makes a guild; its id, and that of its first text channel.
-    async fn guild(&mut self, name: &str, owner: &str) -> Result<(String, String), LabError> {
-        let made =
+impl AdminClient {
+    /// Creates a guild and returns its id and that of its first text channel.
+    async fn create_guild(&mut self, name: &str, owner: &str) -> Result<(String, String), LabError> {
+        let created =
             self.call("POST", "/api/admin/guilds", &json!({ "name": name, "owner_id": owner })).await?;
-        let channels = made["channels"].as_array().map(Vec::as_slice).unwrap_or_default();
+        let channels = created["channels"].as_array().map(Vec::as_slice).unwrap_or_default();
         let channel = channels.iter().find(|channel| channel["type"] == 0);
-        Ok((text(&made["id"])?, text(&channel.map(|channel| channel["id"].clone()).unwrap_or_default())?))
+        Ok((
+            json_string(&created["id"])?,
+            json_string(&channel.map(|channel| channel["id"].clone()).unwrap_or_default())?,
+        ))
     }
 
     async fn call(&mut self, method: &str, path: &str, body: &Value) -> Result<Value, LabError> {
@@ -239,17 +248,23 @@ impl Operator {
             .header("host", "localhost")
             .header("content-type", "application/json")
             .body(Full::new(Bytes::from(body.to_string())))
-            .map_err(|error| odd("a request", &error.to_string()))?;
-        let answer = self.0.send(request, CALL_WITHIN).await;
-        let answer = answer.map_err(|error| odd("an answer to the operator", &error.to_string()))?;
-        let said = String::from_utf8_lossy(answer.body());
-        if !answer.status().is_success() {
-            return Err(odd("a good answer to the operator", &format!("{path}: {} {said}", answer.status())));
+            .map_err(|error| parse_error("a request", &error.to_string()))?;
+        let response = self.0.send(request, CALL_TIMEOUT).await;
+        let response = response.map_err(|error| parse_error("an admin API response", &error.to_string()))?;
+        let text = String::from_utf8_lossy(response.body());
+        if !response.status().is_success() {
+            return Err(parse_error(
+                "an admin API response (expected 2xx)",
+                &format!("{path}: {} {text}", response.status()),
+            ));
         }
-        Ok(serde_json::from_str(&said).unwrap_or_default())
+        Ok(serde_json::from_str(&text).unwrap_or_default())
     }
 }
 
-fn text(value: &Value) -> Result<String, LabError> {
-    value.as_str().map(str::to_owned).ok_or_else(|| odd("a text in an operator's answer", &value.to_string()))
+fn json_string(value: &Value) -> Result<String, LabError> {
+    value
+        .as_str()
+        .map(str::to_owned)
+        .ok_or_else(|| parse_error("a string in an admin API response", &value.to_string()))
 }

@@ -1,25 +1,26 @@
-//! Home feeds, against the same feed from PostgreSQL alone.
+//! Feed benchmark: home feeds, against the same feed served from PostgreSQL alone.
 //!
 //! ```text
-//! world.rs      users, whom they follow, what they posted, from one seed
-//! ours.rs       registry, graph and feed: filled, and asked
-//! postgres.rs   the same for PostgreSQL
-//! report.rs     what is printed
+//! dataset.rs    users, follows and posts, generated from one seed
+//! seawall.rs    loads and queries the registry, graph and feed
+//! postgres.rs   loads and queries PostgreSQL
+//! report.rs     prints the results
 //! ```
 //!
-//! A round goes over all readers, again and again until its time is over; where feeds are to be made, all are forgotten
-//! before each time. So every round has the same mix of short and long feeds, and [`Feed::metric`] says whether pages came
-//! about as they should.
+//! A round makes full passes over all readers until its time is up. A cache-miss round clears the cache
+//! before each pass. Every round therefore has the same mix of short and long feeds, and [`Feed::metric`]
+//! confirms that pages were hits or misses as intended.
 //!
-//! What ranking costs is a difference: feeds made with the ranker, less the same made at level 2, which does not ask it.
+//! The cost of ranking is a difference: feeds built with the ranker, minus the same feeds built at
+//! degradation level 2, which skips it.
 //!
-//! [`Plant::Itself`] puts a second PostgreSQL in our place; [`Plant::SlowServer`] sends each request of ours twice and
-//! counts it once.
+//! [`InjectedFault::Itself`] replaces our side with a second PostgreSQL. [`InjectedFault::SlowServer`] sends
+//! each of our requests twice and counts it once.
 
-mod ours;
+mod dataset;
 mod postgres;
 mod report;
-mod world;
+mod seawall;
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -30,65 +31,65 @@ use futures_util::future::try_join_all;
 use seawall_net::clock::SystemClock;
 use seawall_policy::Clock;
 
-use super::bars::FeedBars;
-use super::cpu::{self, Cpu};
-use super::judge::Verdict;
-use super::outcome::{Begun, Outcome};
+use super::cpu::{self, CpuTime};
+use super::evaluation::Verdict;
+use super::outcome::{Outcome, UsageSnapshot};
 use super::postgres::Connection;
-use super::wire::Wire;
-use super::{Options, Plant, on_the_loads_core};
+use super::targets::FeedTargets;
+use super::transport::Transport;
+use super::{InjectedFault, Options, run_on_load_core};
 use crate::LabError;
-use ours::{Feed, Order};
+use dataset::{Dataset, Scale};
+use seawall::{Feed, Order};
 use seawall_testkit::servers::program::Cores;
 use seawall_testkit::servers::{Server, postgres as database};
-use world::{Scale, World};
 
-/// Posts of a page.
-const PAGE: usize = 20;
-/// Clients, each with one thing under way.
+/// Posts per page.
+const PAGE_SIZE: usize = 20;
+/// Concurrent clients, each with one request in flight.
 const CLIENTS: usize = 64;
-/// Readers whom all others follow while fan-out is measured.
+/// Readers that all other readers follow during the fan-out measurement.
 const AUTHORS: usize = 16;
-/// Level 2 looks at half as many posts: readers with more are left out where it is compared with level 0.
-const HALF: usize = 250;
+/// Level 2 considers half as many posts, so readers with more are excluded when it is compared with level 0.
+const LEVEL_2_CANDIDATES_MAX: usize = 250;
 
-/// How much a run does.
+/// Dataset size and round duration.
 #[derive(Debug, Clone, Copy)]
-struct Size {
+struct RunSize {
     scale: Scale,
-    time: Duration,
+    duration: Duration,
 }
 
-impl Size {
-    fn of(options: &Options) -> Size {
-        let time = Duration::from_secs(options.seconds.into());
-        let (users, readers, time) = match () {
+impl RunSize {
+    fn from_options(options: &Options) -> RunSize {
+        let duration = Duration::from_secs(options.seconds.into());
+        let (users, readers, duration) = match () {
             () if !options.full => (400, 8, Duration::from_millis(100)),
-            () if options.quick => (10_000, 300, time),
-            () => (100_000, 400, time),
+            () if options.quick => (10_000, 300, duration),
+            () => (100_000, 400, duration),
         };
-        Size { scale: Scale { users, readers }, time }
+        RunSize { scale: Scale { users, readers }, duration }
     }
 }
 
-/// How pages come about.
+/// Whether pages are served from the cache.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Way {
-    /// The feed is in memory.
+enum CacheMode {
+    /// The feed is cached.
     Hit,
-    /// It is made first.
+    /// The feed is built first.
     Miss(Order),
 }
 
 #[derive(Debug)]
-enum Running {
+enum Backend {
     Ours(Rc<Feed>),
     Database(Server),
 }
 
 #[derive(Debug)]
 enum Client {
-    Ours(Rc<Feed>, Wire),
+    Ours(Rc<Feed>, Transport),
     Database(Connection),
 }
 
@@ -96,227 +97,238 @@ enum Client {
 struct Side {
     name: &'static str,
     clients: Vec<Client>,
-    running: Running,
+    backend: Backend,
     /// Every request is sent twice, and counted once.
     is_slowed: bool,
 }
 
-/// What was found beside hits and misses. Nobody else has it, so it is compared with nothing.
+/// Measurements specific to our side, which have no baseline.
 #[derive(Debug)]
-struct Inside {
-    /// Bytes of a feed in memory.
+struct Internals {
+    /// Bytes per cached feed.
     feed_bytes: f64,
-    /// CPU microseconds that the ranker costs for one post it looks at.
-    ranking: f64,
-    /// Of each round: posts, deliveries, and the CPU time of both.
+    /// CPU microseconds of ranking per candidate post.
+    ranking_micros: f64,
+    /// Per round: posts, deliveries, and the CPU time of both.
     fan_out: Vec<(u64, u64, Duration)>,
 }
 
-/// Rounds, each side's.
+/// The rounds of both sides.
 #[derive(Debug, Default)]
-struct Figures {
+struct Results {
     hits: Vec<Outcome>,
     misses: Vec<Outcome>,
-    theirs: Vec<Outcome>,
+    baseline: Vec<Outcome>,
 }
 
-/// Runs it; the last line said is the one to quote.
+/// Runs the benchmark. The last line printed is the summary.
 ///
 /// # Errors
-/// When a program is missing or does not start, or somebody answers wrongly.
+/// If a program is missing or does not start, or a side responds incorrectly.
 pub(super) fn run(
-    bars: &FeedBars,
+    targets: &FeedTargets,
     options: &Options,
     cores: Cores,
-    say: &mut dyn FnMut(&str),
+    print: &mut dyn FnMut(&str),
 ) -> Result<Verdict, LabError> {
-    on_the_loads_core(cores, say, |lines| play(bars, options, cores, lines))
+    run_on_load_core(cores, print, |lines| run_rounds(targets, options, cores, lines))
 }
 
-async fn play(
-    bars: &FeedBars,
+async fn run_rounds(
+    targets: &FeedTargets,
     options: &Options,
     cores: Cores,
     lines: Sender<String>,
 ) -> Result<Verdict, LabError> {
-    // Nobody listening any more means the thread that says them is gone; then this one ends with it.
-    let say = &mut |line: String| drop(lines.send(line));
-    let (size, clock) = (Size::of(options), SystemClock::new());
-    let world = World::make(size.scale, clock.wall().0 / 1_000);
-    report::head(&world, options, size, cores, say);
-    let mut theirs = Side::database("PostgreSQL", &world, cores).await?;
-    let mut ours = if options.plants(Plant::Itself) {
-        Side::database("PostgreSQL too", &world, cores).await?
+    // A send fails only if the printing thread is gone, in which case this thread ends too.
+    let print = &mut |line: String| drop(lines.send(line));
+    let (size, clock) = (RunSize::from_options(options), SystemClock::new());
+    let dataset = Dataset::generate(size.scale, clock.wall().0 / 1_000);
+    report::header(&dataset, options, size, cores, print);
+    let mut baseline = Side::database("PostgreSQL", &dataset, cores).await?;
+    let mut ours = if options.injects(InjectedFault::Itself) {
+        Side::database("second PostgreSQL", &dataset, cores).await?
     } else {
-        Side::ours(&world, options, cores).await?
+        Side::ours(&dataset, options, cores).await?
     };
-    ours.is_slowed = options.plants(Plant::SlowServer);
+    ours.is_slowed = options.injects(InjectedFault::SlowServer);
 
-    let table = Table { world: &world, clock: &clock, time: size.time };
-    let all: Vec<usize> = (0..world.readers.len()).collect();
-    let mut figures = Figures::default();
+    let runner = Runner { dataset: &dataset, clock: &clock, duration: size.duration };
+    let all_readers: Vec<usize> = (0..dataset.readers.len()).collect();
+    let mut results = Results::default();
     for round in 0..options.rounds + u32::from(options.full) {
-        let hits = table.round(&mut ours, Way::Hit, &all).await?;
-        let misses = table.round(&mut ours, Way::Miss(Order::Ranked), &all).await?;
-        let other = table.round(&mut theirs, Way::Hit, &all).await?;
-        // The first one of a run for figures warms up.
+        let hits = runner.round(&mut ours, CacheMode::Hit, &all_readers).await?;
+        let misses = runner.round(&mut ours, CacheMode::Miss(Order::Ranked), &all_readers).await?;
+        let baseline_round = runner.round(&mut baseline, CacheMode::Hit, &all_readers).await?;
+        // In a full run, the first round is a warm-up.
         if round > 0 || !options.full {
-            figures.hits.push(hits);
-            figures.misses.push(misses);
-            figures.theirs.push(other);
+            results.hits.push(hits);
+            results.misses.push(misses);
+            results.baseline.push(baseline_round);
         }
     }
-    let judged = report::pages(bars, &figures, (ours.name, theirs.name), options, say);
-    if let Running::Ours(feed) = &ours.running {
+    let evaluations = report::pages(targets, &results, (ours.name, baseline.name), options, print);
+    if let Backend::Ours(feed) = &ours.backend {
         let feed = feed.clone();
-        report::inside(&table.inside(&mut ours, &feed, options.rounds).await?, say);
+        report::internals(&runner.measure_internals(&mut ours, &feed, options.rounds).await?, print);
     }
-    Ok(report::summary(bars, &judged, say))
+    Ok(report::summary(targets, &evaluations, print))
 }
 
 impl Side {
-    async fn ours(world: &World, options: &Options, cores: Cores) -> Result<Side, LabError> {
-        let feed = Rc::new(Feed::start(world, options, cores).await?);
-        feed.pin(0).await?;
-        feed.look_round().await?;
+    async fn ours(dataset: &Dataset, options: &Options, cores: Cores) -> Result<Side, LabError> {
+        let feed = Rc::new(Feed::start(dataset, options, cores).await?);
+        feed.pin_level(0).await?;
+        feed.warm_cache().await?;
         let mut clients = Vec::new();
         for _ in 0..CLIENTS {
             clients.push(Client::Ours(feed.clone(), feed.connect().await?));
         }
-        Ok(Side { name: "seawall feed", clients, running: Running::Ours(feed), is_slowed: false })
+        Ok(Side { name: "seawall feed", clients, backend: Backend::Ours(feed), is_slowed: false })
     }
 
-    async fn database(name: &'static str, world: &World, cores: Cores) -> Result<Side, LabError> {
+    async fn database(name: &'static str, dataset: &Dataset, cores: Cores) -> Result<Side, LabError> {
         let server = database::start(cores.server, None).await?;
-        postgres::load(server.address(), world).await?;
+        postgres::load(server.address(), dataset).await?;
         let mut clients = Vec::new();
         for _ in 0..CLIENTS {
             clients.push(Client::Database(postgres::connect(server.address()).await?));
         }
-        Ok(Side { name, clients, running: Running::Database(server), is_slowed: false })
+        Ok(Side { name, clients, backend: Backend::Database(server), is_slowed: false })
     }
 
-    fn used(&self) -> Result<Cpu, LabError> {
-        cpu::used_by_family(match &self.running {
-            Running::Ours(feed) => feed.server.pid(),
-            Running::Database(server) => server.pid(),
+    fn cpu_time(&self) -> Result<CpuTime, LabError> {
+        cpu::process_tree_time(match &self.backend {
+            Backend::Ours(feed) => feed.server.pid(),
+            Backend::Database(server) => server.pid(),
         })
     }
 }
 
-struct Table<'a> {
-    world: &'a World,
+struct Runner<'a> {
+    dataset: &'a Dataset,
     clock: &'a SystemClock,
-    time: Duration,
+    duration: Duration,
 }
 
-impl Table<'_> {
-    fn over(&self) -> u64 {
-        self.clock.now().0 + self.time.as_nanos() as u64
+impl Runner<'_> {
+    fn deadline(&self) -> u64 {
+        self.clock.now().0 + self.duration.as_nanos() as u64
     }
 
-    /// Pages for `readers`, all of them again and again.
-    async fn round(&self, side: &mut Side, way: Way, readers: &[usize]) -> Result<Outcome, LabError> {
-        let feed = match &side.running {
-            Running::Ours(feed) => Some(feed.clone()),
-            Running::Database(_) => None,
+    /// Requests a page for each of `readers`, in repeated passes.
+    async fn round(&self, side: &mut Side, mode: CacheMode, readers: &[usize]) -> Result<Outcome, LabError> {
+        let feed = match &side.backend {
+            Backend::Ours(feed) => Some(feed.clone()),
+            Backend::Database(_) => None,
         };
-        let made = async || match &feed {
+        let feeds_built = async || match &feed {
             Some(feed) => feed.metric(r#"seawall_feed_homes_total{how="made"}"#).await,
             None => Ok(0),
         };
-        let (made_before, delays) = (made().await?, RefCell::new(Vec::new()));
-        let (order, times) = (way.order(), if side.is_slowed { 2 } else { 1 });
-        let begun = Begun::now(self.clock, side.used()?)?;
-        let over = self.over();
-        while self.clock.now().0 < over {
-            if let (Some(feed), Way::Miss(_)) = (&feed, way) {
-                feed.forget().await?;
+        let (built_before, latencies) = (feeds_built().await?, RefCell::new(Vec::new()));
+        let (order, repeats) = (mode.order(), if side.is_slowed { 2 } else { 1 });
+        let start = UsageSnapshot::now(self.clock, side.cpu_time()?)?;
+        let deadline = self.deadline();
+        while self.clock.now().0 < deadline {
+            if let (Some(feed), CacheMode::Miss(_)) = (&feed, mode) {
+                feed.clear_cache().await?;
             }
             let next = Cell::new(0);
             let clients = side.clients.iter_mut().map(async |client| {
                 while let Some(reader) = readers.get(next.replace(next.get() + 1)) {
-                    let began = self.clock.now().0;
-                    for _ in 0..times {
+                    let sent_at = self.clock.now().0;
+                    for _ in 0..repeats {
                         match client {
-                            Client::Ours(feed, wire) => feed.home(wire, *reader, order).await?,
+                            Client::Ours(feed, transport) => feed.home(transport, *reader, order).await?,
                             Client::Database(database) => {
-                                postgres::home(database, self.world.readers[*reader].0).await?;
+                                postgres::home(database, self.dataset.readers[*reader].0).await?;
                             }
                         }
                     }
-                    let took = self.clock.now().0 - began;
-                    delays.borrow_mut().push(u32::try_from(took).unwrap_or(u32::MAX));
+                    let elapsed = self.clock.now().0 - sent_at;
+                    latencies.borrow_mut().push(u32::try_from(elapsed).unwrap_or(u32::MAX));
                 }
                 Ok::<_, LabError>(())
             });
             try_join_all(clients).await?;
         }
-        let after = Begun::now(self.clock, side.used()?)?;
-        let outcome = begun.outcome(&after, side.name, delays.into_inner())?;
-        let (found, wanted) =
-            (made().await? - made_before, if way == Way::Hit { 0 } else { outcome.operations });
-        if feed.is_some() && found != wanted {
-            return Err(LabError::WrongAnswer {
+        let after = UsageSnapshot::now(self.clock, side.cpu_time()?)?;
+        let outcome = start.outcome(&after, side.name, latencies.into_inner())?;
+        let (actual, expected) = (
+            feeds_built().await? - built_before,
+            if mode == CacheMode::Hit { 0 } else { outcome.operations },
+        );
+        if feed.is_some() && actual != expected {
+            return Err(LabError::WrongResponse {
                 side: side.name.to_owned(),
-                path: format!("{} pages", outcome.operations),
-                found: format!("{found} feeds made"),
-                wanted: wanted.to_string(),
+                request: format!("{} pages", outcome.operations),
+                actual: format!("{actual} feeds built"),
+                expected: expected.to_string(),
             });
         }
         Ok(outcome)
     }
 
-    /// What only our side can be asked.
-    async fn inside(&self, side: &mut Side, feed: &Feed, rounds: u32) -> Result<Inside, LabError> {
-        feed.settle().await?;
+    /// Measures cache size, ranking cost and fan-out, which only our side has.
+    async fn measure_internals(
+        &self,
+        side: &mut Side,
+        feed: &Feed,
+        rounds: u32,
+    ) -> Result<Internals, LabError> {
+        feed.wait_for_fan_out().await?;
         let bytes = feed.metric("seawall_feed_cache_bytes").await? as f64;
         let feed_bytes = bytes / feed.metric("seawall_feed_cache_feeds").await? as f64;
 
-        let readers = &self.world.readers;
-        let some: Vec<usize> = (0..readers.len()).filter(|reader| readers[*reader].1 <= HALF).collect();
+        let readers = &self.dataset.readers;
+        let eligible: Vec<usize> =
+            (0..readers.len()).filter(|reader| readers[*reader].1 <= LEVEL_2_CANDIDATES_MAX).collect();
         let candidates =
-            some.iter().map(|reader| readers[*reader].1).sum::<usize>() as f64 / some.len() as f64;
+            eligible.iter().map(|reader| readers[*reader].1).sum::<usize>() as f64 / eligible.len() as f64;
         let mut micros = [0.0; 2];
         for _ in 0..rounds {
             for (sum, (level, order)) in micros.iter_mut().zip([(0, Order::Ranked), (2, Order::Latest)]) {
-                feed.pin(level).await?;
-                *sum += self.round(side, Way::Miss(order), &some).await?.cost().micros_per_operation();
+                feed.pin_level(level).await?;
+                *sum +=
+                    self.round(side, CacheMode::Miss(order), &eligible).await?.cost().micros_per_operation();
             }
         }
-        feed.pin(0).await?;
-        let ranking = (micros[0] - micros[1]) / f64::from(rounds) / candidates;
+        feed.pin_level(0).await?;
+        let ranking_micros = (micros[0] - micros[1]) / f64::from(rounds) / candidates;
 
-        // Everybody follows those who post, and has a feed in memory.
+        // Make every reader follow the authors and have a cached feed.
         let authors = AUTHORS.min(readers.len());
-        feed.gather_round(authors).await?;
-        feed.forget().await?;
-        feed.look_round().await?;
+        feed.follow_authors(authors).await?;
+        feed.clear_cache().await?;
+        feed.warm_cache().await?;
         let mut fan_out = Vec::new();
         for _ in 0..rounds {
-            let before = (feed.metric("seawall_feed_deliveries_total").await?, side.used()?);
-            let (posts, over) = (Cell::new(0), self.over());
+            let before = (feed.metric("seawall_feed_deliveries_total").await?, side.cpu_time()?);
+            let (posts, deadline) = (Cell::new(0), self.deadline());
             let posting = side.clients.iter_mut().take(authors).enumerate().map(async |(author, client)| {
-                while let (Client::Ours(feed, wire), true) = (&mut *client, self.clock.now().0 < over) {
-                    feed.post(wire, author).await?;
+                while let (Client::Ours(feed, transport), true) =
+                    (&mut *client, self.clock.now().0 < deadline)
+                {
+                    feed.post(transport, author).await?;
                     posts.set(posts.get() + 1);
                 }
                 Ok::<_, LabError>(())
             });
             try_join_all(posting).await?;
-            feed.settle().await?;
+            feed.wait_for_fan_out().await?;
             let deliveries = feed.metric("seawall_feed_deliveries_total").await? - before.0;
-            fan_out.push((posts.get(), deliveries, (side.used()? - before.1).total()));
+            fan_out.push((posts.get(), deliveries, (side.cpu_time()? - before.1).total()));
         }
-        Ok(Inside { feed_bytes, ranking, fan_out })
+        Ok(Internals { feed_bytes, ranking_micros, fan_out })
     }
 }
 
-impl Way {
+impl CacheMode {
     fn order(self) -> Order {
         match self {
-            Way::Hit => Order::Ranked,
-            Way::Miss(order) => order,
+            CacheMode::Hit => Order::Ranked,
+            CacheMode::Miss(order) => order,
         }
     }
 }

@@ -1,10 +1,11 @@
-//! The same feed from PostgreSQL alone: what those whom somebody follows posted, newest first, with everything a page
-//! shows, in one statement and each step of it by an index. Counts stand beside the post, which is the cheapest.
+//! The feed baseline on PostgreSQL alone. One fully indexed statement returns the newest posts of the
+//! followed users with everything a page shows. Counts are stored in the post's row, which is the cheapest
+//! design.
 
 use std::net::SocketAddr;
 
-use super::PAGE;
-use super::world::{TEXT, World};
+use super::PAGE_SIZE;
+use super::dataset::{Dataset, TEXT};
 use crate::LabError;
 use crate::bench::postgres::{Connection, Param};
 
@@ -17,7 +18,7 @@ CREATE TABLE likes (person bigint, post bigint, reaction text NOT NULL, PRIMARY 
 CREATE TABLE hides (person bigint, post bigint, PRIMARY KEY (person, post));
 CREATE TABLE apart (person bigint, other bigint, PRIMARY KEY (person, other))";
 
-/// Outside of a transaction, one by one.
+/// Run one by one, outside a transaction.
 const AFTER_LOAD: [&str; 3] =
     ["CREATE INDEX posts_by_time ON posts (author, created DESC)", "VACUUM ANALYZE", "CHECKPOINT"];
 
@@ -34,20 +35,20 @@ const HOME: (&str, &str) = (
      ORDER BY p.created DESC",
 );
 
-/// Makes the tables and puts everything in.
-pub(super) async fn load(address: SocketAddr, world: &World) -> Result<(), LabError> {
-    let mut database = Connection::bare(address).await?;
-    database.simple(TABLES).await?;
-    database.copy("users", (0..world.users).map(|user| format!("{user}\tu{user}\tSomebody\n"))).await?;
-    // One's own posts are in one's feed.
-    let own = (0..world.users).map(|user| (user, user));
-    let follows = world.follows.iter().copied().chain(own);
+/// Creates the tables and loads the dataset.
+pub(super) async fn load(address: SocketAddr, dataset: &Dataset) -> Result<(), LabError> {
+    let mut database = Connection::connect_unprepared(address).await?;
+    database.simple_query(TABLES).await?;
+    database.copy("users", (0..dataset.users).map(|user| format!("{user}\tu{user}\tSomebody\n"))).await?;
+    // A user's feed includes their own posts.
+    let own = (0..dataset.users).map(|user| (user, user));
+    let follows = dataset.follows.iter().copied().chain(own);
     database.copy("follows", follows.map(|(user, other)| format!("{user}\t{other}\n"))).await?;
-    let posts = world.posts.iter().enumerate();
-    let posts = posts.map(|(post, (author, at))| format!("{post}\t{author}\t{at}\t{TEXT}\n"));
+    let posts = dataset.posts.iter().enumerate();
+    let posts = posts.map(|(post, (author, created_at))| format!("{post}\t{author}\t{created_at}\t{TEXT}\n"));
     database.copy("posts (id, author, created, text)", posts).await?;
-    for line in AFTER_LOAD {
-        database.simple(line).await?;
+    for statement in AFTER_LOAD {
+        database.simple_query(statement).await?;
     }
     Ok(())
 }
@@ -56,18 +57,18 @@ pub(super) async fn connect(address: SocketAddr) -> Result<Connection, LabError>
     Connection::connect(address, &[HOME]).await
 }
 
-/// A page for somebody.
+/// Fetches one page for `user`.
 pub(super) async fn home(database: &mut Connection, user: usize) -> Result<(), LabError> {
-    database.bind(HOME.0, &[Param::Big(user as i64)]);
+    database.bind(HOME.0, &[Param::BigInt(user as i64)]);
     database.sync();
-    let found = database.settle().await?.len();
-    if found == PAGE {
+    let count = database.round_trip().await?.len();
+    if count == PAGE_SIZE {
         return Ok(());
     }
-    Err(LabError::WrongAnswer {
+    Err(LabError::WrongResponse {
         side: "PostgreSQL".to_owned(),
-        path: "a page".to_owned(),
-        found: format!("{found} posts"),
-        wanted: format!("{PAGE} posts"),
+        request: "a page".to_owned(),
+        actual: format!("{count} posts"),
+        expected: format!("{PAGE_SIZE} posts"),
     })
 }

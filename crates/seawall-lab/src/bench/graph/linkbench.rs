@@ -1,17 +1,18 @@
-//! LinkBench's mix: what is asked of the store below the caches, a third of it writes.
+//! The LinkBench workload: the traffic that reaches the store below the caches. A third of it is writes.
 //!
-//! Armstrong et al., "LinkBench", SIGMOD 2013; parameters from its repository (Apache-2.0, commit ac67d54). The
-//! generator is our own. Popularity falls with a power of the rank; ranks are scattered over the nodes, but for the
-//! small part that goes with the number of links.
+//! Armstrong et al., "LinkBench", SIGMOD 2013; parameters from its repository (Apache-2.0, commit ac67d54).
+//! The generator is our own. Popularity follows a power law of the rank. Ranks are scattered over the nodes,
+//! except for a small share of accesses that correlates with out-degree.
 //!
-//! What differs: lists end at 6,000 (TAO's limit, where LinkBench reads 10,000 and its longest list has 961,963);
-//! nodes made in a run are not read; data has eight bytes at least, for the stamp.
+//! Differences from the original: lists are capped at 6,000 (TAO's limit; LinkBench reads 10,000 and its
+//! longest list has 961,963); nodes created during a run are not read; data has at least eight bytes, for the
+//! stamp.
 
 use seawall_policy::Rng;
 
-use super::draw::{Curve, Weights, geometric, log_normal, scatter, zipf};
-use super::op::{Data, EDGE_LEN_MAX, Edge, Kind, OBJECT_LEN_MAX, Op, STAMP_LEN};
-use super::world::{Datum, Fresh, Loaded, Part};
+use super::dataset::{IdAllocator, IdSpace, SeedData, SeedObject};
+use super::distributions::{Cdf, Weights, geometric, log_normal, scatter, zipf};
+use super::op::{AssocType, Data, EDGE_LEN_MAX, Edge, OBJECT_LEN_MAX, Op, STAMP_LEN};
 
 /// getlinklist, getnode, addlink, updatelink, updatenode, countlink, deletelink, addnode, deletenode, getlink.
 const MIX: [f64; 10] = [
@@ -19,8 +20,9 @@ const MIX: [f64; 10] = [
     0.5261142,
 ];
 
-/// Links of a node: 45.3 % have none, 95.8 % at most 5, p99 15, p99.9 264, p99.99 6,051 (cut to 6,000 here).
-const DEGREES: Curve = Curve(&[
+/// Out-degree of a node: 45.3 % have no links, 95.8 % at most 5, p99 15, p99.9 264, p99.99 6,051 (capped at
+/// 6,000 here).
+const DEGREES: Cdf = Cdf(&[
     (0.453, 0.0),
     (0.775, 1.0),
     (0.870, 2.0),
@@ -33,133 +35,141 @@ const DEGREES: Curve = Curve(&[
     (1.0, 6_000.0),
 ]);
 
-/// Shapes of popularity, and how much of it does not go with the number of links.
+/// Zipf shapes. For links, also the share of accesses that is independent of out-degree.
 const LINK_READ: (f64, f64) = (0.8, 0.995);
 const LINK_WRITE: (f64, f64) = (0.741, 0.95);
 const NODE_READ: f64 = 0.625;
 const NODE_UPDATE: f64 = 0.606;
-/// Share of list reads that ask for older history.
-const OLDER: f64 = 0.003;
-/// Edges a list read gives at most.
-const RANGE: u32 = 6_000;
-/// How likely the link named is there, when one is read, updated, deleted, added.
-const THERE_GET: f64 = 0.5;
-const THERE_UPDATE: f64 = 0.9;
-const THERE_DELETE: f64 = 0.9;
-const THERE_ADD: f64 = 0.05;
-/// Links a getlink names: geometric with this chance, 128 at most.
+/// Share of list reads that query older history.
+const HISTORY_SHARE: f64 = 0.003;
+/// The most edges a list read returns.
+const RANGE_LIMIT: u32 = 6_000;
+/// Probability that the chosen link exists when it is read, updated, deleted or added.
+const EXISTS_ON_GET: f64 = 0.5;
+const EXISTS_ON_UPDATE: f64 = 0.9;
+const EXISTS_ON_DELETE: f64 = 0.9;
+const EXISTS_ON_ADD: f64 = 0.05;
+/// Links per getlink: geometric with this probability, at most 128.
 const MULTIGET: (f64, u64) = (0.382, 128);
-/// Medians of payloads, bytes.
+/// Median payload sizes, in bytes.
 const LINK_DATA: f64 = 8.0;
 const NODE_DATA: f64 = 128.0;
 
-/// How many links a node has.
+/// Samples a node's out-degree.
 pub(in crate::bench) fn degree(rng: &mut Rng) -> u64 {
-    DEGREES.draw(rng)
+    DEGREES.sample(rng)
 }
 
-/// The graph it runs on.
+/// The workload generator and its graph.
 #[derive(Debug)]
 pub(super) struct LinkBench {
     mix: Weights,
     nodes: u64,
-    /// All links, those of a node together.
+    /// All links, grouped by source node.
     links: Vec<Edge>,
-    /// Where each node's links begin, and where the last one's end.
-    begins: Vec<usize>,
+    /// Start of each node's links in `links`, plus the end of the last node's.
+    offsets: Vec<usize>,
 }
 
 impl LinkBench {
-    /// Makes nodes until there are `count` links.
-    pub(super) fn load(count: usize, rng: &mut Rng) -> (LinkBench, Loaded) {
+    /// Generates nodes until there are `count` links.
+    pub(super) fn generate(count: usize, rng: &mut Rng) -> (LinkBench, SeedData) {
         let mut degrees = Vec::new();
         let mut links_left = count as u64;
         while links_left > 0 {
-            // No more than there are nodes to lead to.
+            // A node cannot have more links than there are nodes to link to.
             let degree = degree(rng).min(links_left).min(degrees.len() as u64);
             links_left -= degree;
             degrees.push(degree);
         }
         let nodes = degrees.len() as u64;
-        let mut loaded = Loaded::default();
-        let (mut links, mut begins) = (Vec::with_capacity(count), vec![0]);
+        let mut seed_data = SeedData::default();
+        let (mut links, mut offsets) = (Vec::with_capacity(count), vec![0]);
         for (node, degree) in (0..nodes).zip(degrees) {
             let len = log_normal(NODE_DATA, OBJECT_LEN_MAX, rng).max(STAMP_LEN as u64) as u32;
-            loaded.objects.push(Datum { id: Part::Link.id(node), len });
-            // Neighbours of a scattered node: each end is another one.
+            seed_data.objects.push(SeedObject { id: IdSpace::LinkBench.id(node), len });
+            // Link to consecutive nodes from a random start, so that all destinations are distinct.
             let first = rng.below(nodes);
             for i in 0..degree {
                 let mut to = (first + i) % nodes;
                 if to == node {
                     to = (first + degree) % nodes;
                 }
-                let edge = Edge { id1: Part::Link.id(node), kind: kind(rng), id2: Part::Link.id(to) };
-                loaded.edges.push((edge, links.len() as u32 + 1, link_len(rng)));
+                let edge = Edge {
+                    id1: IdSpace::LinkBench.id(node),
+                    kind: kind(rng),
+                    id2: IdSpace::LinkBench.id(to),
+                };
+                seed_data.edges.push((edge, links.len() as u32 + 1, link_len(rng)));
                 links.push(edge);
             }
-            begins.push(links.len());
+            offsets.push(links.len());
         }
-        (LinkBench { mix: Weights::new(MIX), nodes, links, begins }, loaded)
+        (LinkBench { mix: Weights::new(MIX), nodes, links, offsets }, seed_data)
     }
 
-    pub(super) fn next(&self, fresh: &Fresh, rng: &mut Rng) -> Op {
+    pub(super) fn next(&self, ids: &IdAllocator, rng: &mut Rng) -> Op {
         match self.mix.pick(rng) {
             0 => {
-                let (id1, kind) = (self.lister(LINK_READ, rng), kind(rng));
-                let high = (rng.unit() < OLDER).then(|| rng.below(self.links.len() as u64) as u32 + 1);
-                Op::Range { id1: Part::Link.id(id1), kind, limit: RANGE, high }
+                let (id1, kind) = (self.pick_list_owner(LINK_READ, rng), kind(rng));
+                let high =
+                    (rng.unit() < HISTORY_SHARE).then(|| rng.below(self.links.len() as u64) as u32 + 1);
+                Op::Range { id1: IdSpace::LinkBench.id(id1), kind, limit: RANGE_LIMIT, high }
             }
-            1 => Op::Get(self.node(NODE_READ, rng)),
-            2 => self.link(THERE_ADD, fresh, rng),
-            3 => self.link(THERE_UPDATE, fresh, rng),
-            4 => Op::Update { id: self.node(NODE_UPDATE, rng), data: node_data(rng) },
-            5 => Op::Count { id1: Part::Link.id(self.lister(LINK_READ, rng)), kind: kind(rng) },
-            6 => Op::Unlink { edge: self.named(LINK_WRITE, THERE_DELETE, rng), stamp: 0 },
-            7 => Op::Add { id: fresh.id(Part::Link), data: node_data(rng) },
-            8 => Op::Delete { id: Part::Link.id(rng.below(self.nodes)), stamp: 0 },
+            1 => Op::Get(self.pick_node(NODE_READ, rng)),
+            2 => self.link_op(EXISTS_ON_ADD, ids, rng),
+            3 => self.link_op(EXISTS_ON_UPDATE, ids, rng),
+            4 => Op::Update { id: self.pick_node(NODE_UPDATE, rng), data: node_data(rng) },
+            5 => Op::Count {
+                id1: IdSpace::LinkBench.id(self.pick_list_owner(LINK_READ, rng)),
+                kind: kind(rng),
+            },
+            6 => Op::DeleteEdge { edge: self.pick_link(LINK_WRITE, EXISTS_ON_DELETE, rng), stamp: 0 },
+            7 => Op::Add { id: ids.id(IdSpace::LinkBench), data: node_data(rng) },
+            8 => Op::Delete { id: IdSpace::LinkBench.id(rng.below(self.nodes)), stamp: 0 },
             _ => {
-                let Edge { id1, kind, id2 } = self.named(LINK_READ, THERE_GET, rng);
+                let Edge { id1, kind, id2 } = self.pick_link(LINK_READ, EXISTS_ON_GET, rng);
                 let more = geometric(MULTIGET.0, MULTIGET.1, rng) - 1;
-                let others = (0..more).map(|_| Part::Link.id(rng.below(self.nodes)));
-                Op::Points { id1, kind, id2s: std::iter::once(id2).chain(others).collect() }
+                let others = (0..more).map(|_| IdSpace::LinkBench.id(rng.below(self.nodes)));
+                Op::GetEdges { id1, kind, id2s: std::iter::once(id2).chain(others).collect() }
             }
         }
     }
 
-    /// A node, by popularity.
-    fn node(&self, shape: f64, rng: &mut Rng) -> u64 {
-        Part::Link.id(scatter(zipf(self.nodes, shape, rng), self.nodes))
+    /// Picks a node by popularity.
+    fn pick_node(&self, shape: f64, rng: &mut Rng) -> u64 {
+        IdSpace::LinkBench.id(scatter(zipf(self.nodes, shape, rng), self.nodes))
     }
 
-    /// A node whose list is asked for.
-    fn lister(&self, (shape, apart): (f64, f64), rng: &mut Rng) -> u64 {
-        if rng.unit() < apart || self.links.is_empty() {
+    /// Picks the node whose list is accessed.
+    fn pick_list_owner(&self, (shape, uncorrelated): (f64, f64), rng: &mut Rng) -> u64 {
+        if rng.unit() < uncorrelated || self.links.is_empty() {
             return scatter(zipf(self.nodes, shape, rng), self.nodes);
         }
-        // The owner of any link: nodes by the number of theirs.
+        // The source of a uniformly random link, which weights nodes by out-degree.
         let link = rng.below(self.links.len() as u64) as usize;
-        self.begins.partition_point(|begin| *begin <= link) as u64 - 1
+        self.offsets.partition_point(|offset| *offset <= link) as u64 - 1
     }
 
-    /// A link of a popular node, which is there with the chance `there` (if that node has any).
-    fn named(&self, popularity: (f64, f64), there: f64, rng: &mut Rng) -> Edge {
-        let node = self.lister(popularity, rng);
-        let own = &self.links[self.begins[node as usize]..self.begins[node as usize + 1]];
-        if !own.is_empty() && rng.unit() < there {
+    /// Picks a link of a popular node. It exists with probability `exists`, if the node has any links.
+    fn pick_link(&self, popularity: (f64, f64), exists: f64, rng: &mut Rng) -> Edge {
+        let node = self.pick_list_owner(popularity, rng);
+        let own = &self.links[self.offsets[node as usize]..self.offsets[node as usize + 1]];
+        if !own.is_empty() && rng.unit() < exists {
             return own[rng.below(own.len() as u64) as usize];
         }
         let to = (node + 1 + rng.below(self.nodes.saturating_sub(1))) % self.nodes;
-        Edge { id1: Part::Link.id(node), kind: kind(rng), id2: Part::Link.id(to) }
+        Edge { id1: IdSpace::LinkBench.id(node), kind: kind(rng), id2: IdSpace::LinkBench.id(to) }
     }
 
-    fn link(&self, there: f64, fresh: &Fresh, rng: &mut Rng) -> Op {
-        let edge = self.named(LINK_WRITE, there, rng);
-        Op::Link { edge, time: fresh.time(), data: Data { stamp: 0, len: link_len(rng) } }
+    fn link_op(&self, exists: f64, ids: &IdAllocator, rng: &mut Rng) -> Op {
+        let edge = self.pick_link(LINK_WRITE, exists, rng);
+        Op::PutEdge { edge, time: ids.time(), data: Data { stamp: 0, len: link_len(rng) } }
     }
 }
 
-fn kind(rng: &mut Rng) -> Kind {
-    if rng.below(2) == 0 { Kind::LinkA } else { Kind::LinkB }
+fn kind(rng: &mut Rng) -> AssocType {
+    if rng.below(2) == 0 { AssocType::LinkA } else { AssocType::LinkB }
 }
 
 fn link_len(rng: &mut Rng) -> u32 {
@@ -175,40 +185,43 @@ mod tests {
     use super::*;
 
     #[test]
-    fn out_degrees_are_those_of_the_paper() {
+    fn out_degrees_match_paper() {
         let mut rng = Rng::new(2);
-        let drawn: Vec<u64> = (0..200_000).map(|_| degree(&mut rng)).collect();
-        let upto = |most: u64| drawn.iter().filter(|d| **d <= most).count() as f64 / drawn.len() as f64;
-        for (most, share) in [(0, 0.453), (1, 0.775), (2, 0.870), (5, 0.958), (10, 0.983), (15, 0.990)] {
-            assert!((upto(most) - share).abs() < 0.004, "{most}: {}", upto(most));
+        let samples: Vec<u64> = (0..200_000).map(|_| degree(&mut rng)).collect();
+        let share_up_to =
+            |max: u64| samples.iter().filter(|d| **d <= max).count() as f64 / samples.len() as f64;
+        for (max, share) in [(0, 0.453), (1, 0.775), (2, 0.870), (5, 0.958), (10, 0.983), (15, 0.990)] {
+            assert!((share_up_to(max) - share).abs() < 0.004, "{max}: {}", share_up_to(max));
         }
-        assert!((upto(264) - 0.999).abs() < 0.0005);
+        assert!((share_up_to(264) - 0.999).abs() < 0.0005);
     }
 
     #[test]
-    fn a_third_of_the_mix_writes() {
+    fn third_of_operations_are_writes() {
         assert!((MIX.iter().sum::<f64>() - 100.0).abs() < 1e-3);
         let mut rng = Rng::new(4);
-        let (bench, loaded) = LinkBench::load(5_000, &mut rng);
-        assert_eq!(loaded.edges.len(), 5_000);
-        let fresh = Fresh::default();
-        let ops: Vec<Op> = (0..100_000).map(|_| bench.next(&fresh, &mut rng)).collect();
-        let share = |is: fn(&Op) -> bool| ops.iter().filter(|op| is(op)).count() as f64 / ops.len() as f64;
+        let (bench, seed_data) = LinkBench::generate(5_000, &mut rng);
+        assert_eq!(seed_data.edges.len(), 5_000);
+        let ids = IdAllocator::default();
+        let ops: Vec<Op> = (0..100_000).map(|_| bench.next(&ids, &mut rng)).collect();
+        let share = |predicate: fn(&Op) -> bool| {
+            ops.iter().filter(|op| predicate(op)).count() as f64 / ops.len() as f64
+        };
         assert!((share(Op::is_read) - 0.6906).abs() < 0.006, "{}", share(Op::is_read));
         assert!((share(|op| matches!(op, Op::Range { .. })) - 0.507).abs() < 0.006);
-        assert!((share(|op| matches!(op, Op::Link { .. })) - 0.170).abs() < 0.006);
+        assert!((share(|op| matches!(op, Op::PutEdge { .. })) - 0.170).abs() < 0.006);
     }
 
     #[test]
-    fn no_link_leads_to_itself() {
+    fn generates_no_self_links() {
         for count in [3, 300, 5_000] {
             let mut rng = Rng::new(8);
-            let (bench, loaded) = LinkBench::load(count, &mut rng);
-            assert!(loaded.edges.iter().all(|(edge, ..)| edge.id1 != edge.id2), "{count}");
-            assert_eq!(bench.begins.len() as u64, bench.nodes + 1);
-            let fresh = Fresh::default();
+            let (bench, seed_data) = LinkBench::generate(count, &mut rng);
+            assert!(seed_data.edges.iter().all(|(edge, ..)| edge.id1 != edge.id2), "{count}");
+            assert_eq!(bench.offsets.len() as u64, bench.nodes + 1);
+            let ids = IdAllocator::default();
             for _ in 0..10_000 {
-                if let Op::Link { edge, .. } = bench.next(&fresh, &mut rng) {
+                if let Op::PutEdge { edge, .. } = bench.next(&ids, &mut rng) {
                     assert_ne!(edge.id1, edge.id2);
                 }
             }

@@ -1,253 +1,267 @@
-//! The graph against Redis, PostgreSQL, and the one before the other.
+//! Graph benchmark, against Redis, PostgreSQL, and Redis as a cache for PostgreSQL.
 //!
 //! ```text
-//! world.rs        everything that is there before the first round, from one seed
-//! taobench.rs     TAOBench's workloads A and O
-//! linkbench.rs    LinkBench's mix
-//! draw.rs, op.rs  their draws; what they ask for, and the schema
-//! row.rs          rows that ask for one thing
-//! side.rs         who plays: started, filled, asked
-//! ours.rs, redis.rs, postgres.rs, aside.rs   how each is asked
-//! play.rs         a round
-//! readers.rs      the load of the rows that read
-//! stale.rs        reads that show less than was acknowledged a second before
-//! report.rs       what is printed
+//! dataset.rs         the initial data, generated from one seed
+//! taobench.rs        TAOBench workloads A and O
+//! linkbench.rs       the LinkBench workload
+//! distributions.rs   random distributions for the workloads
+//! op.rs              operations and the schema
+//! microbench.rs      single-operation benchmarks
+//! side.rs            starts and loads each measured system
+//! seawall.rs, redis.rs, postgres.rs, cache_aside.rs   their clients
+//! rounds.rs          runs one round
+//! readers.rs         load generator for the read microbenchmarks
+//! staleness.rs       detects stale reads one second after a write
+//! report.rs          prints the results
 //! ```
 //!
-//! # Rows and mixes
+//! # Microbenchmarks and mixes
 //!
-//! Rows ask for one thing over and over, from memory (but for the durable write), and have bars. Mixes are what
-//! graphs are asked in practice, with caches too small for everything; they have no bar but one: none of our reads is
-//! stale.
+//! A microbenchmark repeats one operation, served from memory except for the durable write, and has a target.
+//! A mix is a realistic workload with caches too small for the dataset. Its only target is that none of our
+//! reads is stale.
 //!
-//! # Is it right?
+//! # Validating the benchmark
 //!
-//! [`Plant::Itself`] puts a second Redis and a second PostgreSQL in our place: each row must come out as 1. In the mixes
-//! a second Redis before PostgreSQL stands there, whose stale reads are said and nobody's fault.
-//! [`Plant::SlowServer`] sends each request of our rows twice and counts it once: what was met must be missed.
+//! [`InjectedFault::Itself`] replaces our side with a second Redis and a second PostgreSQL, so every
+//! microbenchmark's ratio must be 1. In the mixes it uses a second cache-aside pair, whose stale reads are
+//! reported but not counted as a miss. [`InjectedFault::SlowServer`] sends each of our microbenchmark
+//! requests twice and counts it once, so targets that were met must be missed.
 
-mod aside;
-mod draw;
+mod cache_aside;
+mod dataset;
+mod distributions;
 pub(super) mod linkbench;
+mod microbench;
 mod op;
-mod ours;
-mod play;
 mod postgres;
 mod readers;
 mod redis;
 mod report;
-mod row;
+mod rounds;
+mod seawall;
 mod side;
-mod stale;
+mod staleness;
 mod taobench;
-mod world;
 
 use std::sync::mpsc::Sender;
 use std::time::Duration;
 
 use seawall_net::clock::SystemClock;
 
-use super::bars::GraphBars;
-use super::judge::Verdict;
+use super::evaluation::Verdict;
 use super::outcome::Outcome;
-use super::{Options, Plant, on_the_loads_core, wire};
+use super::targets::GraphTargets;
+use super::{InjectedFault, Options, run_on_load_core, transport};
 use crate::LabError;
-use play::Table;
-use row::Row;
-use seawall_testkit::servers::memory::Group;
+use dataset::{Dataset, Mix, Scale};
+use microbench::Microbench;
+use rounds::RoundContext;
+use seawall_testkit::servers::memory::Cgroup;
 use seawall_testkit::servers::program::Cores;
-use side::{Limits, Memory, Side, Who};
-use stale::Ledger;
-use world::{Mix, Scale, World};
+use side::{CacheSizes, Limits, Side, SideKind};
+use staleness::StalenessTracker;
 
-/// Turns within a round of a row. What a neighbour of this machine does in a fifth of a second slows both sides.
+/// Alternating slices per microbenchmark round, so that a noisy neighbour lasting a fifth of a second slows
+/// both sides.
 const SLICES: u32 = 10;
 
-/// How much a run does.
+/// Dataset size, concurrency, cache sizes and round duration.
 #[derive(Debug, Clone, Copy)]
-struct Size {
+struct RunSize {
     scale: Scale,
     clients: usize,
-    memory: Memory,
-    time: Duration,
-    /// Rounds of each mix that fill caches and are not counted.
+    memory: CacheSizes,
+    duration: Duration,
+    /// Unmeasured rounds per mix, to fill the caches.
     warm_up: u32,
 }
 
-/// Memory of a side beside its caches: the database's own, and the kernel's pages of its files.
-const BESIDE: u64 = 512 << 20;
+/// A side's memory allowance beyond its caches: the database's own memory and the kernel's page cache for its
+/// files.
+const NON_CACHE_MEMORY: u64 = 512 << 20;
 const MIB: u64 = 1 << 20;
 
-impl Size {
-    fn of(options: &Options) -> Size {
+impl RunSize {
+    fn from_options(options: &Options) -> RunSize {
         let seconds = Duration::from_secs(options.seconds.into());
-        let memory = |follower, leader, mib| Memory { follower, leader, bytes: mib * MIB };
+        let memory = |follower, leader, mib| CacheSizes { follower, leader, bytes: mib * MIB };
         if !options.full {
-            let scale = Scale { edges: 400, row_objects: 200, row_lists: 10 };
+            let scale = Scale { edges: 400, microbench_objects: 200, microbench_lists: 10 };
             let memory = memory("3MiB", "1MiB", 4);
-            return Size { scale, clients: 8, memory, time: Duration::from_millis(100), warm_up: 0 };
+            return RunSize { scale, clients: 8, memory, duration: Duration::from_millis(100), warm_up: 0 };
         }
         if options.quick {
-            let scale = Scale { edges: 100_000, row_objects: 10_000, row_lists: 200 };
-            return Size { scale, clients: 64, memory: memory("6MiB", "2MiB", 8), time: seconds, warm_up: 1 };
+            let scale = Scale { edges: 100_000, microbench_objects: 10_000, microbench_lists: 200 };
+            return RunSize {
+                scale,
+                clients: 64,
+                memory: memory("6MiB", "2MiB", 8),
+                duration: seconds,
+                warm_up: 1,
+            };
         }
-        let scale = Scale { edges: 1_000_000, row_objects: 100_000, row_lists: 2_000 };
-        Size { scale, clients: 64, memory: memory("48MiB", "16MiB", 64), time: seconds, warm_up: 2 }
+        let scale = Scale { edges: 1_000_000, microbench_objects: 100_000, microbench_lists: 2_000 };
+        RunSize { scale, clients: 64, memory: memory("48MiB", "16MiB", 64), duration: seconds, warm_up: 2 }
     }
 }
 
-/// Rounds of one row, ours and theirs.
+/// Both sides' rounds of one microbenchmark.
 #[derive(Debug)]
-struct RowFigures {
-    row: Row,
+struct MicrobenchResults {
+    microbench: Microbench,
     ours: Vec<Outcome>,
-    theirs: Vec<Outcome>,
+    baseline: Vec<Outcome>,
 }
 
 /// Rounds of one mix, by side.
 #[derive(Debug)]
-struct MixFigures {
+struct MixResults {
     mix: Mix,
     sides: Vec<Vec<Outcome>>,
-    /// Checked and stale, by side.
+    /// Checked and stale reads, by side.
     checks: Vec<(u64, u64)>,
 }
 
-/// Runs it; the last line said is the one to quote.
+/// Runs the benchmark. The last line printed is the summary.
 ///
 /// # Errors
-/// When a program is missing or does not start, or somebody answers wrongly.
+/// If a program is missing or does not start, or a side responds incorrectly.
 pub(super) fn run(
-    bars: &GraphBars,
+    targets: &GraphTargets,
     options: &Options,
     cores: Cores,
-    say: &mut dyn FnMut(&str),
+    print: &mut dyn FnMut(&str),
 ) -> Result<Verdict, LabError> {
-    on_the_loads_core(cores, say, |lines| play_all(bars, options, cores, lines))
+    run_on_load_core(cores, print, |lines| run_all(targets, options, cores, lines))
 }
 
-async fn play_all(
-    bars: &GraphBars,
+async fn run_all(
+    targets: &GraphTargets,
     options: &Options,
     cores: Cores,
     lines: Sender<String>,
 ) -> Result<Verdict, LabError> {
-    // Nobody listening any more means the thread that says them is gone; then this one ends with it.
-    let say = &mut |line: String| drop(lines.send(line));
-    let size = Size::of(options);
-    report::head(options, size, cores, say);
-    let world = World::make(size.scale);
-    let rows = play_rows(&world, size, options, cores).await?;
-    let row_verdicts = report::rows(bars, &rows, options, say);
-    let mixes = play_mixes(&world, size, options, cores, say).await?;
-    report::mixes(&mixes, say);
-    Ok(report::summary(bars, &row_verdicts, &mixes, options, say))
+    // A send fails only if the printing thread is gone, in which case this thread ends too.
+    let print = &mut |line: String| drop(lines.send(line));
+    let size = RunSize::from_options(options);
+    report::header(options, size, cores, print);
+    let dataset = Dataset::generate(size.scale);
+    let microbenches = run_microbenches(&dataset, size, options, cores).await?;
+    let evaluations = report::microbenches(targets, &microbenches, options, print);
+    let mixes = run_mixes(&dataset, size, options, cores, print).await?;
+    report::mixes(&mixes, print);
+    Ok(report::summary(targets, &evaluations, &mixes, options, print))
 }
 
-async fn play_rows(
-    world: &World,
-    size: Size,
+async fn run_microbenches(
+    dataset: &Dataset,
+    size: RunSize,
     options: &Options,
     cores: Cores,
-) -> Result<Vec<RowFigures>, LabError> {
-    let loaded = world::rows(size.scale);
-    let with = (options, cores);
-    let start = |who| Side::start(who, Limits::default(), &loaded, size.clients, with);
-    let mut redis = start(Who::Redis).await?;
-    let mut postgres = start(Who::Postgres).await?;
-    // In our place: one server for all rows, or a second one of each opponent.
-    let (mut ours, mut second) = if options.plants(Plant::Itself) {
-        let second = start(Who::Postgres).await?.planted("PostgreSQL too", options);
-        (start(Who::Redis).await?.planted("Redis too", options), Some(second))
+) -> Result<Vec<MicrobenchResults>, LabError> {
+    let seed_data = dataset::microbench_data(size.scale);
+    let environment = (options, cores);
+    let start = |kind| Side::start(kind, Limits::default(), &seed_data, size.clients, environment);
+    let mut redis = start(SideKind::Redis).await?;
+    let mut postgres = start(SideKind::Postgres).await?;
+    // Our side is one server for all microbenchmarks, or a second copy of each baseline.
+    let (mut ours, mut second) = if options.injects(InjectedFault::Itself) {
+        let second = start(SideKind::Postgres).await?.as_ours("second PostgreSQL", options);
+        (start(SideKind::Redis).await?.as_ours("second Redis", options), Some(second))
     } else {
-        (start(Who::Ours).await?.planted(Who::Ours.name(), options), None)
+        (start(SideKind::Ours).await?.as_ours(SideKind::Ours.name(), options), None)
     };
-    ours.read_all(&loaded).await?;
+    ours.warm_cache(&seed_data).await?;
     let clock = SystemClock::new();
-    let mut all = Vec::new();
-    for row in Row::ALL {
-        let mut figures = RowFigures { row, ours: Vec::new(), theirs: Vec::new() };
-        let is_write = row == Row::Add;
-        let theirs = if is_write { &mut postgres } else { &mut redis };
+    let mut all_results = Vec::new();
+    for microbench in Microbench::ALL {
+        let mut results = MicrobenchResults { microbench, ours: Vec::new(), baseline: Vec::new() };
+        let is_write = microbench == Microbench::Add;
+        let baseline = if is_write { &mut postgres } else { &mut redis };
         let ours = match &mut second {
             Some(second) if is_write => second,
             _ => &mut ours,
         };
         for round in 0..options.rounds + u32::from(options.full) {
-            let (mut one, mut other) = (Outcome::default(), Outcome::default());
+            let (mut our_round, mut baseline_round) = (Outcome::default(), Outcome::default());
             for slice in 0..SLICES {
                 let seed = u64::from(round * SLICES + slice);
-                let table = Table { clock: &clock, time: size.time / SLICES, seed };
-                one = one.and(play::row(ours, row, size.scale, world, &table).await?);
-                other = other.and(play::row(theirs, row, size.scale, world, &table).await?);
+                let context = RoundContext { clock: &clock, duration: size.duration / SLICES, seed };
+                our_round = our_round
+                    .merge(rounds::run_microbench(ours, microbench, size.scale, dataset, &context).await?);
+                baseline_round = baseline_round.merge(
+                    rounds::run_microbench(baseline, microbench, size.scale, dataset, &context).await?,
+                );
             }
-            // The first one of a run for figures warms up.
+            // In a full run, the first round is a warm-up.
             if round > 0 || !options.full {
-                figures.ours.push(one);
-                figures.theirs.push(other);
+                results.ours.push(our_round);
+                results.baseline.push(baseline_round);
             }
         }
-        all.push(figures);
+        all_results.push(results);
     }
-    Ok(all)
+    Ok(all_results)
 }
 
-async fn play_mixes(
-    world: &World,
-    size: Size,
+async fn run_mixes(
+    dataset: &Dataset,
+    size: RunSize,
     options: &Options,
     cores: Cores,
-    say: &mut dyn FnMut(String),
-) -> Result<Vec<MixFigures>, LabError> {
-    let limit = size.memory.bytes + BESIDE;
-    let groups = [Who::Ours, Who::Aside].map(|who| Group::make(&format!("{who:?}").to_lowercase(), limit));
-    let are_grouped = groups.iter().all(Option::is_some);
-    let [ours, aside] =
-        groups.each_ref().map(|group| group.as_ref().map(Group::folder).filter(|_| are_grouped));
+    print: &mut dyn FnMut(String),
+) -> Result<Vec<MixResults>, LabError> {
+    let limit = size.memory.bytes + NON_CACHE_MEMORY;
+    let cgroups = [SideKind::Ours, SideKind::CacheAside]
+        .map(|kind| Cgroup::create(&format!("{kind:?}").to_lowercase(), limit));
+    let has_cgroups = cgroups.iter().all(Option::is_some);
+    let [ours, cache_aside] =
+        cgroups.each_ref().map(|cgroup| cgroup.as_ref().map(Cgroup::dir).filter(|_| has_cgroups));
     let memory = Some(size.memory);
-    let first = if options.plants(Plant::Itself) { Who::Aside } else { Who::Ours };
-    let players = [
-        (first, Limits { cache: memory, group: ours }),
-        (Who::Aside, Limits { cache: memory, group: aside }),
-        (Who::Redis, Limits::default()),
-        (Who::Postgres, Limits::default()),
+    let first = if options.injects(InjectedFault::Itself) { SideKind::CacheAside } else { SideKind::Ours };
+    let configs = [
+        (first, Limits { cache: memory, cgroup: ours }),
+        (SideKind::CacheAside, Limits { cache: memory, cgroup: cache_aside }),
+        (SideKind::Redis, Limits::default()),
+        (SideKind::Postgres, Limits::default()),
     ];
     let mut sides = Vec::new();
-    for (who, limits) in players {
-        sides.push(Side::start(who, limits, &world.loaded, size.clients, (options, cores)).await?);
+    for (kind, limits) in configs {
+        sides.push(Side::start(kind, limits, &dataset.seed_data, size.clients, (options, cores)).await?);
     }
-    if first == Who::Aside {
-        sides[0].name = "Redis before PostgreSQL too";
+    if first == SideKind::CacheAside {
+        sides[0].name = "second Redis + PostgreSQL";
     }
-    report::memory(&sides, &groups, (size.memory, limit), say)?;
+    report::memory(&sides, &cgroups, (size.memory, limit), print)?;
     let clock = SystemClock::new();
-    let mut ledgers: Vec<Ledger> = sides.iter().map(|_| Ledger::default()).collect();
-    let mut all = Vec::new();
-    for (place, mix) in Mix::ALL.into_iter().enumerate() {
-        let mut figures = MixFigures { mix, sides: vec![Vec::new(); sides.len()], checks: Vec::new() };
-        let before: Vec<_> = ledgers.iter().map(|ledger| (ledger.checked, ledger.stale)).collect();
+    let mut trackers: Vec<StalenessTracker> = sides.iter().map(|_| StalenessTracker::default()).collect();
+    let mut all_results = Vec::new();
+    for (index, mix) in Mix::ALL.into_iter().enumerate() {
+        let mut results = MixResults { mix, sides: vec![Vec::new(); sides.len()], checks: Vec::new() };
+        let before: Vec<_> = trackers.iter().map(|tracker| (tracker.checked, tracker.stale)).collect();
         for round in 0..options.rounds + size.warm_up {
-            let seed = 1_000 * (place as u64 + 1) + u64::from(round);
-            let table = Table { clock: &clock, time: size.time, seed };
+            let seed = 1_000 * (index as u64 + 1) + u64::from(round);
+            let context = RoundContext { clock: &clock, duration: size.duration, seed };
             for (i, side) in sides.iter_mut().enumerate() {
-                let outcome = play::mix(side, mix, world, &mut ledgers[i], &table).await?;
+                let outcome = rounds::run_mix(side, mix, dataset, &mut trackers[i], &context).await?;
                 if round >= size.warm_up {
-                    figures.sides[i].push(outcome);
+                    results.sides[i].push(outcome);
                 }
             }
-            for (side, ledger) in sides.iter_mut().zip(&mut ledgers) {
-                play::settle(side, ledger, &clock).await?;
+            for (side, tracker) in sides.iter_mut().zip(&mut trackers) {
+                rounds::finish_checks(side, tracker, &clock).await?;
             }
         }
-        figures.checks = ledgers
+        results.checks = trackers
             .iter()
             .zip(before)
-            .map(|(ledger, (checked, stale))| (ledger.checked - checked, ledger.stale - stale))
+            .map(|(tracker, (checked, stale))| (tracker.checked - checked, tracker.stale - stale))
             .collect();
-        report::mix(&figures, &sides, say)?;
-        all.push(figures);
+        report::mix(&results, &sides, print)?;
+        all_results.push(results);
     }
-    // Servers first, then the groups they were in.
+    // Stop the servers before removing their cgroups.
     drop(sides);
-    Ok(all)
+    Ok(all_results)
 }

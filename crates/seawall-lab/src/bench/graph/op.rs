@@ -1,39 +1,39 @@
-//! What a mix asks for, in words that every contender understands.
+//! Backend-independent graph operations, and the schema they run against.
 //!
-//! Ids are the same numbers for all of them. What is written carries a *stamp*, a number of that write, in its first
-//! eight characters: that is how a read tells which write it shows (see `stale.rs`).
+//! All sides use the same ids. Written data starts with an eight-character *stamp*, the sequence number of
+//! the write, so a read reveals which write it observed (see `staleness.rs`).
 
 use std::sync::OnceLock;
 
 use seawall_policy::Rng;
 
-/// Shortest data: a stamp.
+/// The shortest data is just a stamp.
 pub(super) const STAMP_LEN: usize = 8;
 /// Longest data of an object and of an edge.
 pub(super) const OBJECT_LEN_MAX: u64 = 4096;
 pub(super) const EDGE_LEN_MAX: u64 = 255;
-/// Random letters that data is cut from.
+/// Size of the pool of random letters that data is sliced from.
 const LETTERS: usize = 1 << 16;
 
-/// A type of association.
+/// An association type.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(u8)]
-pub(super) enum Kind {
-    /// TAOBench's four; those in both directions are their own inverse.
+pub(super) enum AssocType {
+    /// TAOBench's four types. The bidirectional ones are their own inverse.
     Unique = 1,
     Bidirectional = 2,
     Both = 3,
     Other = 4,
-    /// LinkBench's two.
+    /// LinkBench's two types.
     LinkA = 5,
     LinkB = 6,
-    /// Of the rows that ask for one thing: lists to read, and a pair to write.
+    /// For the microbenchmarks: lists to read, and an inverse pair to write.
     Entry = 7,
     Likes = 8,
     LikedBy = 9,
 }
 
-/// The schema the graph is given; numbers as in [`Kind`]. `range_max` × `data_max` is held to what one answer may be.
+/// The graph's schema, numbered as in [`AssocType`]. `range_max` × `data_max` must fit in one response.
 pub(super) const SCHEMA: &str = r#"
 [object.item]
 number = 1
@@ -89,33 +89,33 @@ data_max = 300
 fields.value = { number = 1, type = "text", max = 256 }
 "#;
 
-impl Kind {
-    /// As the schema calls it.
+impl AssocType {
+    /// The name in the schema.
     pub(super) fn name(self) -> &'static str {
         match self {
-            Kind::Unique => "uniq",
-            Kind::Bidirectional => "bidirectional",
-            Kind::Both => "both",
-            Kind::Other => "other",
-            Kind::LinkA => "link_a",
-            Kind::LinkB => "link_b",
-            Kind::Entry => "entry",
-            Kind::Likes => "likes",
-            Kind::LikedBy => "liked_by",
+            AssocType::Unique => "uniq",
+            AssocType::Bidirectional => "bidirectional",
+            AssocType::Both => "both",
+            AssocType::Other => "other",
+            AssocType::LinkA => "link_a",
+            AssocType::LinkB => "link_b",
+            AssocType::Entry => "entry",
+            AssocType::Likes => "likes",
+            AssocType::LikedBy => "liked_by",
         }
     }
 
     /// The type of the edge in the other direction.
-    pub(super) fn inverse(self) -> Option<Kind> {
+    pub(super) fn inverse(self) -> Option<AssocType> {
         match self {
-            Kind::Bidirectional | Kind::Both => Some(self),
-            Kind::Likes => Some(Kind::LikedBy),
-            Kind::LikedBy => Some(Kind::Likes),
+            AssocType::Bidirectional | AssocType::Both => Some(self),
+            AssocType::Likes => Some(AssocType::LikedBy),
+            AssocType::LikedBy => Some(AssocType::Likes),
             _ => None,
         }
     }
 
-    /// As a column holds it.
+    /// The value stored in the `atype` column.
     pub(super) fn number(self) -> i16 {
         self as i16
     }
@@ -125,13 +125,13 @@ impl Kind {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) struct Edge {
     pub id1: u64,
-    pub kind: Kind,
+    pub kind: AssocType,
     pub id2: u64,
 }
 
 impl Edge {
-    /// The edge in the other direction, where its type has one.
-    pub(super) fn back(self) -> Option<Edge> {
+    /// The edge in the other direction, if its type has an inverse.
+    pub(super) fn inverse(self) -> Option<Edge> {
         Some(Edge { id1: self.id2, kind: self.kind.inverse()?, id2: self.id1 })
     }
 }
@@ -145,17 +145,17 @@ pub(super) struct Data {
 }
 
 impl Data {
-    /// Its text: the stamp, then letters.
+    /// The stamp, followed by filler letters.
     pub(super) fn text(self) -> Vec<u8> {
         let mut text = format!("{:08x}", self.stamp).into_bytes();
         let rest = (self.len as usize).saturating_sub(STAMP_LEN);
-        let from = self.stamp as usize * 31 % (LETTERS - OBJECT_LEN_MAX as usize);
-        text.extend_from_slice(&letters()[from..from + rest]);
+        let offset = self.stamp as usize * 31 % (LETTERS - OBJECT_LEN_MAX as usize);
+        text.extend_from_slice(&letters()[offset..offset + rest]);
         text
     }
 }
 
-/// The stamp in a text that [`Data::text`] made.
+/// Parses the stamp from the output of [`Data::text`].
 pub(super) fn stamp(text: &[u8]) -> Option<u32> {
     u32::from_str_radix(std::str::from_utf8(text.get(..STAMP_LEN)?).ok()?, 16).ok()
 }
@@ -168,34 +168,34 @@ fn letters() -> &'static [u8] {
     })
 }
 
-/// One thing a client does.
+/// One client operation.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) enum Op {
     /// Reads an object.
     Get(u64),
     /// Reads objects and single edges together.
-    Many { objects: Vec<u64>, edges: Vec<Edge> },
+    MultiGet { objects: Vec<u64>, edges: Vec<Edge> },
     /// Reads single edges of one list.
-    Points { id1: u64, kind: Kind, id2s: Vec<u64> },
-    /// Reads the newest edges of a list with their data, or those not above a time.
-    Range { id1: u64, kind: Kind, limit: u32, high: Option<u32> },
-    /// Asks how long a list is.
-    Count { id1: u64, kind: Kind },
-    /// Makes an object.
+    GetEdges { id1: u64, kind: AssocType, id2s: Vec<u64> },
+    /// Reads a list's newest edges with their data, optionally only those up to time `high`.
+    Range { id1: u64, kind: AssocType, limit: u32, high: Option<u32> },
+    /// Reads a list's length.
+    Count { id1: u64, kind: AssocType },
+    /// Creates an object.
     Add { id: u64, data: Data },
-    /// Changes one.
+    /// Updates an object.
     Update { id: u64, data: Data },
-    /// Takes one away.
+    /// Deletes an object.
     Delete { id: u64, stamp: u32 },
-    /// Makes an edge, or overwrites it; with its inverse and both counts.
-    Link { edge: Edge, time: u32, data: Data },
-    /// Takes one away, with its inverse.
-    Unlink { edge: Edge, stamp: u32 },
-    /// Some writes together.
-    Writes(Vec<Op>),
+    /// Creates or overwrites an edge, with its inverse and both counts.
+    PutEdge { edge: Edge, time: u32, data: Data },
+    /// Deletes an edge and its inverse.
+    DeleteEdge { edge: Edge, stamp: u32 },
+    /// Several writes sent together.
+    WriteBatch(Vec<Op>),
 }
 
-/// What a check reads again.
+/// The object or edge that a staleness check reads.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) enum Key {
     Object(u64),
@@ -203,11 +203,11 @@ pub(super) enum Key {
 }
 
 impl Key {
-    /// One name for an edge and its inverse: a change of either is one of both.
-    pub(super) fn either_way(self) -> Key {
+    /// Maps an edge and its inverse to the same key, since a write to either changes both.
+    pub(super) fn canonical(self) -> Key {
         match self {
-            Key::Edge(edge) => match edge.back() {
-                Some(back) if back.id1 < edge.id1 => Key::Edge(back),
+            Key::Edge(edge) => match edge.inverse() {
+                Some(inverse_of) if inverse_of.id1 < edge.id1 => Key::Edge(inverse_of),
                 _ => self,
             },
             Key::Object(_) => self,
@@ -218,19 +218,19 @@ impl Key {
 impl Op {
     /// Whether it only reads.
     pub(super) fn is_read(&self) -> bool {
-        use Op::{Count, Get, Many, Points, Range};
-        matches!(self, Get(_) | Many { .. } | Points { .. } | Range { .. } | Count { .. })
+        use Op::{Count, Get, GetEdges, MultiGet, Range};
+        matches!(self, Get(_) | MultiGet { .. } | GetEdges { .. } | Range { .. } | Count { .. })
     }
 
-    /// What it writes, with a stamp to fill in; nothing for reads.
-    pub(super) fn write(&mut self) -> Option<(Key, &mut u32, bool)> {
+    /// For a single write, returns its key, its stamp to fill in and whether it is a deletion.
+    pub(super) fn as_write_mut(&mut self) -> Option<(Key, &mut u32, bool)> {
         match self {
             Op::Add { id, data } | Op::Update { id, data } => {
                 Some((Key::Object(*id), &mut data.stamp, false))
             }
             Op::Delete { id, stamp } => Some((Key::Object(*id), stamp, true)),
-            Op::Link { edge, data, .. } => Some((Key::Edge(*edge), &mut data.stamp, false)),
-            Op::Unlink { edge, stamp } => Some((Key::Edge(*edge), stamp, true)),
+            Op::PutEdge { edge, data, .. } => Some((Key::Edge(*edge), &mut data.stamp, false)),
+            Op::DeleteEdge { edge, stamp } => Some((Key::Edge(*edge), stamp, true)),
             _ => None,
         }
     }
@@ -241,7 +241,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn data_is_as_long_as_said_and_shows_its_stamp() {
+    fn data_has_requested_length_and_stamp() {
         for (number, len) in [(0, 8), (0x00ab_cdef, 150), (u32::MAX, 4096)] {
             let text = Data { stamp: number, len }.text();
             assert_eq!((text.len(), stamp(&text)), (len as usize, Some(number)));
@@ -251,24 +251,25 @@ mod tests {
     }
 
     #[test]
-    fn an_edge_and_its_inverse_are_one_thing_to_check() {
-        let edge = Edge { id1: 9, kind: Kind::Likes, id2: 4 };
-        let back = edge.back().unwrap();
-        assert_eq!((back.kind, back.back()), (Kind::LikedBy, Some(edge)));
-        assert_eq!(Key::Edge(edge).either_way(), Key::Edge(back).either_way());
-        let one_way = Key::Edge(Edge { kind: Kind::Other, ..edge });
-        assert_eq!(one_way.either_way(), one_way);
+    fn edge_and_inverse_share_canonical_key() {
+        let edge = Edge { id1: 9, kind: AssocType::Likes, id2: 4 };
+        let inverse_of = edge.inverse().unwrap();
+        assert_eq!((inverse_of.kind, inverse_of.inverse()), (AssocType::LikedBy, Some(edge)));
+        assert_eq!(Key::Edge(edge).canonical(), Key::Edge(inverse_of).canonical());
+        let one_way = Key::Edge(Edge { kind: AssocType::Other, ..edge });
+        assert_eq!(one_way.canonical(), one_way);
     }
 
     #[test]
-    fn the_schema_says_the_same_as_the_types() {
+    fn schema_matches_association_types() {
         let schema: toml::Table = SCHEMA.parse().unwrap();
-        use Kind::{Bidirectional, Both, Entry, LikedBy, Likes, LinkA, LinkB, Other, Unique};
+        use AssocType::{Bidirectional, Both, Entry, LikedBy, Likes, LinkA, LinkB, Other, Unique};
         for kind in [Unique, Bidirectional, Both, Other, LinkA, LinkB, Entry, Likes, LikedBy] {
-            let said = &schema["association"][kind.name()];
-            assert_eq!(said["number"].as_integer(), Some(i64::from(kind.number())), "{kind:?}");
-            let inverse = kind.inverse().map(|back| if back == kind { "same" } else { back.name() });
-            assert_eq!(said.get("inverse").and_then(|name| name.as_str()), inverse, "{kind:?}");
+            let definition = &schema["association"][kind.name()];
+            assert_eq!(definition["number"].as_integer(), Some(i64::from(kind.number())), "{kind:?}");
+            let inverse =
+                kind.inverse().map(|inverse_of| if inverse_of == kind { "same" } else { inverse_of.name() });
+            assert_eq!(definition.get("inverse").and_then(|name| name.as_str()), inverse, "{kind:?}");
         }
     }
 }

@@ -1,21 +1,21 @@
-//! PostgreSQL alone: TAO's three tables, prepared statements in binary, several of them in one round trip.
+//! The PostgreSQL baseline: TAO's three tables, accessed with pipelined binary prepared statements.
 //!
-//! An edge with its inverse and both counts is **one statement**, the least that PostgreSQL can do it with: `BEGIN`, four
-//! statements and `COMMIT` in one round trip, which do not even tell new edges from overwritten ones, took as much CPU
-//! time or up to a fifth more (pgbench, 64 clients).
+//! Writing an edge with its inverse and both counts is **one statement**, the cheapest way in PostgreSQL.
+//! `BEGIN`, four statements and `COMMIT` in one round trip, which cannot even distinguish new edges from
+//! overwritten ones, took the same CPU time or up to a fifth more (pgbench, 64 clients).
 
 use std::net::SocketAddr;
 
-use super::op::{Data, Edge, Key, Kind, Op, stamp};
-use super::world::Loaded;
+use super::dataset::SeedData;
+use super::op::{AssocType, Data, Edge, Key, Op, stamp};
 use crate::LabError;
-use crate::bench::postgres::{Connection, Found, Param};
+use crate::bench::postgres::{Connection, Param, ResultRow};
 
 const SIDE: &str = "PostgreSQL";
-/// How often a transaction that another one was in the way of is begun again.
-const AGAIN_MAX: u32 = 100;
-/// Serialisation failure and deadlock.
-const IN_THE_WAY: [&str; 2] = ["40001", "40P01"];
+/// Attempt limit for a transaction that conflicts with others.
+const ATTEMPTS_MAX: u32 = 100;
+/// SQLSTATE codes for serialization failure and deadlock.
+const CONFLICT_CODES: [&str; 2] = ["40001", "40P01"];
 
 const TABLES: &str = "
 CREATE TABLE objects (id bigint PRIMARY KEY, version bigint NOT NULL, data bytea NOT NULL);
@@ -28,10 +28,10 @@ const AFTER_LOAD: &str = "
 CREATE INDEX assocs_by_time ON assocs (id1, atype, time DESC, id2 DESC);
 INSERT INTO counts SELECT id1, atype, count(*), 1 FROM assocs GROUP BY 1, 2";
 
-/// Outside of a transaction, one by one.
-const TIDY: [&str; 2] = ["VACUUM ANALYZE", "CHECKPOINT"];
+/// Run one by one, outside a transaction.
+const MAINTENANCE: [&str; 2] = ["VACUUM ANALYZE", "CHECKPOINT"];
 
-/// Name and text of each.
+/// (name, SQL) of each prepared statement.
 const STATEMENTS: &[(&str, &str)] = &[
     ("get", "SELECT data FROM objects WHERE id = $1"),
     ("many", "SELECT id, data FROM objects WHERE id = ANY($1)"),
@@ -54,7 +54,7 @@ const STATEMENTS: &[(&str, &str)] = &[
          INSERT INTO counts SELECT id1, atype, fresh, 1 FROM edge ON CONFLICT (id1, atype) \
          DO UPDATE SET count = counts.count + EXCLUDED.count, version = counts.version + 1",
     ),
-    // In the order of ids, so that two of them never wait for each other.
+    // Locks rows in id order, so that two of these statements cannot deadlock.
     (
         "link_both",
         "WITH edge AS (INSERT INTO assocs SELECT * FROM (VALUES \
@@ -82,117 +82,117 @@ impl Postgres {
         Connection::connect(address, STATEMENTS).await.map(Postgres)
     }
 
-    /// Makes the tables and puts everything in.
-    pub(super) async fn load(address: SocketAddr, loaded: &Loaded) -> Result<(), LabError> {
-        let mut postgres = Connection::bare(address).await?;
-        postgres.simple(TABLES).await?;
-        let objects = loaded.objects.iter().map(|object| {
+    /// Creates the tables and loads the dataset.
+    pub(super) async fn load(address: SocketAddr, seed_data: &SeedData) -> Result<(), LabError> {
+        let mut postgres = Connection::connect_unprepared(address).await?;
+        postgres.simple_query(TABLES).await?;
+        let objects = seed_data.objects.iter().map(|object| {
             let text = Data { stamp: 0, len: object.len }.text();
             format!("{}\t1\t{}\n", object.id, String::from_utf8_lossy(&text))
         });
         postgres.copy("objects", objects).await?;
-        let edges = loaded.edges.iter().flat_map(|(edge, time, len)| {
+        let edges = seed_data.edges.iter().flat_map(|(edge, time, len)| {
             let text = Data { stamp: 0, len: *len }.text();
-            [Some(*edge), edge.back()].into_iter().flatten().map(move |Edge { id1, kind, id2 }| {
+            [Some(*edge), edge.inverse()].into_iter().flatten().map(move |Edge { id1, kind, id2 }| {
                 let kind = kind.number();
                 format!("{id1}\t{kind}\t{id2}\t{time}\t{}\n", String::from_utf8_lossy(&text))
             })
         });
         postgres.copy("assocs", edges).await?;
-        postgres.simple(AFTER_LOAD).await?;
-        for line in TIDY {
-            postgres.simple(line).await?;
+        postgres.simple_query(AFTER_LOAD).await?;
+        for statement in MAINTENANCE {
+            postgres.simple_query(statement).await?;
         }
         Ok(())
     }
 
-    /// Does one operation of a mix; how often it had to be begun again.
+    /// Runs one operation of a mix and returns the number of retries.
     pub(super) async fn call(&mut self, op: &Op) -> Result<u64, LabError> {
-        for again in 0..AGAIN_MAX {
-            self.put(op);
+        for retries in 0..ATTEMPTS_MAX {
+            self.queue(op);
             self.0.sync();
-            let settled = self.0.settle().await;
-            let is_in_the_way = |found: &str| IN_THE_WAY.iter().any(|code| found.starts_with(code));
-            if matches!(&settled, Err(LabError::WrongAnswer { found, .. }) if is_in_the_way(found)) {
+            let result = self.0.round_trip().await;
+            let is_conflict = |error: &str| CONFLICT_CODES.iter().any(|code| error.starts_with(code));
+            if matches!(&result, Err(LabError::WrongResponse { actual: error, .. }) if is_conflict(error)) {
                 continue;
             }
-            return settled.map(|_| u64::from(again));
+            return result.map(|_| u64::from(retries));
         }
-        Err(LabError::Load {
+        Err(LabError::RequestsFailed {
             side: SIDE.to_owned(),
-            errors: u64::from(AGAIN_MAX),
-            detail: "a transaction that others were always in the way of".to_owned(),
+            errors: u64::from(ATTEMPTS_MAX),
+            detail: "a transaction conflicted on every attempt".to_owned(),
         })
     }
 
-    /// The same, for what it reads.
-    pub(super) async fn read(&mut self, op: &Op) -> Result<Vec<Found>, LabError> {
-        self.put(op);
+    /// Runs a read and returns its rows.
+    pub(super) async fn read(&mut self, op: &Op) -> Result<Vec<ResultRow>, LabError> {
+        self.queue(op);
         self.0.sync();
-        self.0.settle().await
+        self.0.round_trip().await
     }
 
-    /// The stamp that a read shows now.
-    pub(super) async fn look(&mut self, key: Key) -> Result<Option<u32>, LabError> {
+    /// Reads the current stamp of `key`.
+    pub(super) async fn read_stamp(&mut self, key: Key) -> Result<Option<u32>, LabError> {
         let op = match key {
             Key::Object(id) => Op::Get(id),
-            Key::Edge(Edge { id1, kind, id2 }) => Op::Points { id1, kind, id2s: vec![id2] },
+            Key::Edge(Edge { id1, kind, id2 }) => Op::GetEdges { id1, kind, id2s: vec![id2] },
         };
         Ok(self.read(&op).await?.first().and_then(|row| stamp(&row.last)))
     }
 
-    /// Puts the statements of an operation together. What stands before one `Sync` is one transaction.
-    fn put(&mut self, op: &Op) {
-        use Param::{Big, Bigs, Bytes, Small};
-        let big = |id: u64| Big(id.cast_signed());
-        let small = |kind: Kind| Small(kind.number());
+    /// Queues an operation's statements. Everything before one `Sync` is one transaction.
+    fn queue(&mut self, op: &Op) {
+        use Param::{BigInt, BigIntArray, Bytes, SmallInt};
+        let big = |id: u64| BigInt(id.cast_signed());
+        let small = |kind: AssocType| SmallInt(kind.number());
         match op {
             Op::Get(id) => self.0.bind("get", &[big(*id)]),
-            Op::Many { objects, edges } => {
+            Op::MultiGet { objects, edges } => {
                 if !objects.is_empty() {
-                    self.0.bind("many", &[Bigs(objects)]);
+                    self.0.bind("many", &[BigIntArray(objects)]);
                 }
                 for Edge { id1, kind, id2 } in edges {
                     self.0.bind("point", &[big(*id1), small(*kind), big(*id2)]);
                 }
             }
-            Op::Points { id1, kind, id2s } => match id2s.as_slice() {
+            Op::GetEdges { id1, kind, id2s } => match id2s.as_slice() {
                 [id2] => self.0.bind("point", &[big(*id1), small(*kind), big(*id2)]),
-                id2s => self.0.bind("points", &[big(*id1), small(*kind), Bigs(id2s)]),
+                id2s => self.0.bind("points", &[big(*id1), small(*kind), BigIntArray(id2s)]),
             },
             Op::Range { id1, kind, limit, high } => {
-                let high = Big(high.map_or(i64::MAX, i64::from));
-                self.0.bind("range", &[big(*id1), small(*kind), high, Big(i64::from(*limit))]);
+                let high = BigInt(high.map_or(i64::MAX, i64::from));
+                self.0.bind("range", &[big(*id1), small(*kind), high, BigInt(i64::from(*limit))]);
             }
             Op::Count { id1, kind } => self.0.bind("count", &[big(*id1), small(*kind)]),
             Op::Add { id, data } => self.0.bind("add", &[big(*id), Bytes(&data.text())]),
             Op::Update { id, data } => self.0.bind("update", &[big(*id), Bytes(&data.text())]),
             Op::Delete { id, .. } => self.0.bind("delete", &[big(*id)]),
-            Op::Link { edge: Edge { id1, kind, id2 }, time, data } => {
-                let (time, text) = (Big(i64::from(*time)), data.text());
+            Op::PutEdge { edge: Edge { id1, kind, id2 }, time, data } => {
+                let (time, text) = (BigInt(i64::from(*time)), data.text());
                 match kind.inverse() {
                     None => self.0.bind("link", &[big(*id1), small(*kind), big(*id2), time, Bytes(&text)]),
-                    Some(back) => self.0.bind(
+                    Some(inverse) => self.0.bind(
                         "link_both",
-                        &[big(*id1), small(*kind), big(*id2), time, Bytes(&text), small(back)],
+                        &[big(*id1), small(*kind), big(*id2), time, Bytes(&text), small(inverse)],
                     ),
                 }
             }
-            Op::Unlink { edge, .. } => {
-                for Edge { id1, kind, id2 } in [Some(*edge), edge.back()].into_iter().flatten() {
+            Op::DeleteEdge { edge, .. } => {
+                for Edge { id1, kind, id2 } in [Some(*edge), edge.inverse()].into_iter().flatten() {
                     self.0.bind("unlink", &[big(id1), small(kind), big(id2)]);
                 }
             }
-            Op::Writes(writes) => {
-                // In the order of ids: fewer transactions wait for each other in a circle.
+            Op::WriteBatch(writes) => {
+                // Sort by id to reduce deadlocks.
                 let mut writes: Vec<Op> = writes.clone();
                 writes.sort_by_cached_key(|op| {
-                    op.clone().write().map(|(key, ..)| match key {
+                    op.clone().as_write_mut().map(|(key, ..)| match key {
                         Key::Object(id) => id,
                         Key::Edge(edge) => edge.id1,
                     })
                 });
-                writes.iter().for_each(|op| self.put(op));
+                writes.iter().for_each(|op| self.queue(op));
             }
         }
     }

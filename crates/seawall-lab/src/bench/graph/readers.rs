@@ -1,8 +1,9 @@
-//! The load of the rows that read: one loop over all connections, the same for us and for Redis.
+//! Load generator for the read microbenchmarks: one event loop over all connections, used for both our side
+//! and Redis.
 //!
-//! It has to be faster than the server. One that runs out of requests falls asleep, and being woken counts as its CPU
-//! time: 3 µs on top of 7 for a server that does nothing but answer. So there is no runtime here, and no timer for each
-//! request.
+//! It must be faster than the server. A server that runs out of requests sleeps, and the wake-up counts as
+//! its CPU time: 3 µs on top of 7 for a trivial server. That is why there is no async runtime and no
+//! per-request timer here.
 
 use std::io::{self, ErrorKind, Read, Write};
 use std::net::SocketAddr;
@@ -11,91 +12,92 @@ use mio::net::TcpStream;
 use mio::{Events, Interest, Poll, Token};
 use seawall_policy::{Clock, Rng};
 
-use super::play::{Table, Tally};
-use super::row::Row;
-use super::side::{Side, Who};
-use super::wire::{ANSWER_WITHIN, whole, wrong};
-use super::world::Scale;
-use super::{ours, redis};
+use super::dataset::Scale;
+use super::microbench::Microbench;
+use super::rounds::{RoundContext, Tally};
+use super::side::{Side, SideKind};
+use super::transport::{RESPONSE_TIMEOUT, resp_end, wrong_response};
+use super::{redis, seawall};
 use crate::LabError;
 
-/// Bytes that the answers to one request may have together; the longest have 3.4 kB.
-const ANSWERS_MAX: usize = 16 << 10;
+/// Limit on the total size of one request's replies. The largest are 3.4 kB.
+const RESPONSES_BYTES_MAX: usize = 16 << 10;
 
-/// What must come back for a request.
+/// The replies expected for a request.
 #[derive(Debug, Clone, Copy, Default)]
-pub(super) struct Wanted {
-    pub answers: usize,
-    /// How each of them begins.
-    pub begin: &'static [u8],
-    /// The answer names edges of this list, whose data Redis has to be asked for next.
+pub(super) struct ExpectedReplies {
+    pub responses: usize,
+    /// The prefix of each reply.
+    pub prefix: &'static [u8],
+    /// If set, the reply lists edges of this list, whose data must be fetched from Redis next.
     pub data_of: Option<u64>,
 }
 
-/// One client, with one request under way.
+/// One client, with one request in flight.
 struct Reader {
     stream: TcpStream,
     rng: Rng,
-    wanted: Wanted,
-    /// The beginning of an answer whose end has not come.
+    expected: ExpectedReplies,
+    /// The start of an incomplete reply.
     partial: Vec<u8>,
-    /// When its operation began, in nanoseconds.
-    began: u64,
-    /// Operations it has done.
-    done: u64,
+    /// When the current operation started, in nanoseconds.
+    sent_at: u64,
+    /// Completed operations.
+    completed: u64,
 }
 
-/// The clients of one side for one turn.
+/// One side's clients for one slice of a round.
 pub(super) struct Readers {
     poll: Poll,
-    all: Vec<Reader>,
+    readers: Vec<Reader>,
 }
 
 impl Readers {
-    /// Returns when the server has answered each of them once, so that accepting them is not measured.
-    pub(super) fn connect(side: &Side, table: &Table<'_>) -> io::Result<Readers> {
-        let (poll, mut all) = (Poll::new()?, Vec::new());
+    /// Connects and waits for one reply per connection, so that accepting connections is not measured.
+    pub(super) fn connect(side: &Side, context: &RoundContext<'_>) -> io::Result<Readers> {
+        let (poll, mut readers) = (Poll::new()?, Vec::new());
         for i in 0..side.clients.len() {
-            let mut stream = greeted(side.address())?;
+            let mut stream = connect_and_ping(side.address())?;
             poll.registry().register(&mut stream, Token(i), Interest::READABLE)?;
-            let (rng, wanted) = (table.rng(i), Wanted::default());
-            all.push(Reader { stream, rng, wanted, partial: Vec::new(), began: 0, done: 0 });
+            let (rng, expected) = (context.rng(i), ExpectedReplies::default());
+            readers.push(Reader { stream, rng, expected, partial: Vec::new(), sent_at: 0, completed: 0 });
         }
-        Ok(Readers { poll, all })
+        Ok(Readers { poll, readers })
     }
 
-    /// Asks until the table's time is over.
-    pub(super) fn play(
+    /// Sends requests until the context's deadline.
+    pub(super) fn run(
         &mut self,
         side: &Side,
-        row: Row,
+        microbench: Microbench,
         scale: Scale,
-        table: &Table<'_>,
+        context: &RoundContext<'_>,
     ) -> Result<Tally, LabError> {
-        let ask = if side.who == Who::Ours { ours::ask } else { redis::ask };
-        let (mut tally, over) = (Tally::default(), table.over());
-        let (mut room, mut out) = (vec![0; ANSWERS_MAX], Vec::new());
-        for reader in &mut self.all {
-            reader.began = table.clock.now().0;
-            reader.wanted = ask(&mut out, row, scale, &mut reader.rng);
+        let encode =
+            if side.kind == SideKind::Ours { seawall::encode_request } else { redis::encode_request };
+        let (mut tally, deadline) = (Tally::default(), context.deadline());
+        let (mut buffer, mut out) = (vec![0; RESPONSES_BYTES_MAX], Vec::new());
+        for reader in &mut self.readers {
+            reader.sent_at = context.clock.now().0;
+            reader.expected = encode(&mut out, microbench, scale, &mut reader.rng);
             reader.send(&mut out)?;
         }
-        let (mut events, mut busy) = (Events::with_capacity(self.all.len()), self.all.len());
+        let (mut events, mut busy) = (Events::with_capacity(self.readers.len()), self.readers.len());
         while busy > 0 {
-            self.wait(&mut events).map_err(LabError::io("wait for an answer"))?;
+            self.wait(&mut events).map_err(LabError::io("wait for a reply"))?;
             for event in &events {
-                let reader = &mut self.all[event.token().0];
-                if reader.hear(&mut room, &mut out, (side.name, row))? {
-                    reader.done += 1;
-                    if reader.done.is_multiple_of(side.times()) {
-                        let now = table.clock.now().0;
-                        tally.count(std::mem::replace(&mut reader.began, now), now);
+                let reader = &mut self.readers[event.token().0];
+                if reader.read_replies(&mut buffer, &mut out, (side.name, microbench))? {
+                    reader.completed += 1;
+                    if reader.completed.is_multiple_of(side.repeats()) {
+                        let now = context.clock.now().0;
+                        tally.record(std::mem::replace(&mut reader.sent_at, now), now);
                     }
-                    if reader.began >= over && reader.done >= side.times() {
+                    if reader.sent_at >= deadline && reader.completed >= side.repeats() {
                         busy -= 1;
                         continue;
                     }
-                    reader.wanted = ask(&mut out, row, scale, &mut reader.rng);
+                    reader.expected = encode(&mut out, microbench, scale, &mut reader.rng);
                 }
                 reader.send(&mut out)?;
             }
@@ -104,46 +106,52 @@ impl Readers {
     }
 
     fn wait(&mut self, events: &mut Events) -> io::Result<()> {
-        match self.poll.poll(events, Some(ANSWER_WITHIN)) {
+        match self.poll.poll(events, Some(RESPONSE_TIMEOUT)) {
             Ok(()) if events.is_empty() => Err(ErrorKind::TimedOut.into()),
             Err(error) if error.kind() == ErrorKind::Interrupted => Ok(()),
-            done => done,
+            result => result,
         }
     }
 }
 
 impl Reader {
-    /// Looks at what has arrived; whether its operation is done. A second request that belongs to it goes into `out`.
-    fn hear(
+    /// Reads available replies and returns whether the operation is complete. Any follow-up request is
+    /// appended to `out`.
+    fn read_replies(
         &mut self,
-        room: &mut [u8],
+        buffer: &mut [u8],
         out: &mut Vec<u8>,
-        (side, row): (&str, Row),
+        (side, microbench): (&str, Microbench),
     ) -> Result<bool, LabError> {
-        let kept = self.partial.len();
-        room[..kept].copy_from_slice(&self.partial);
-        let read = match self.stream.read(&mut room[kept..]) {
+        let partial_len = self.partial.len();
+        buffer[..partial_len].copy_from_slice(&self.partial);
+        let read = match self.stream.read(&mut buffer[partial_len..]) {
             Err(error) if error.kind() == ErrorKind::WouldBlock => return Ok(false),
             Ok(0) => Err(ErrorKind::UnexpectedEof.into()),
             read => read,
         };
-        let mut rest = &room[..kept + read.map_err(LabError::io("read an answer"))?];
-        while let Some(length) = whole(rest) {
-            let answer;
-            (answer, rest) = rest.split_at(length);
-            if self.wanted.answers == 0 || !answer.starts_with(self.wanted.begin) {
-                return Err(wrong(side, row.name(), answer, &String::from_utf8_lossy(self.wanted.begin)));
+        let mut rest = &buffer[..partial_len + read.map_err(LabError::io("read a reply"))?];
+        while let Some(length) = resp_end(rest) {
+            let response;
+            (response, rest) = rest.split_at(length);
+            if self.expected.responses == 0 || !response.starts_with(self.expected.prefix) {
+                return Err(wrong_response(
+                    side,
+                    microbench.name(),
+                    response,
+                    &String::from_utf8_lossy(self.expected.prefix),
+                ));
             }
-            self.wanted.answers -= 1;
-            if let Some(list) = self.wanted.data_of {
-                self.wanted = redis::ask_for_data(out, list, answer);
+            self.expected.responses -= 1;
+            if let Some(list) = self.expected.data_of {
+                self.expected = redis::encode_data_request(out, list, response);
             }
         }
         rest.clone_into(&mut self.partial);
-        Ok(self.wanted.answers == 0)
+        Ok(self.expected.responses == 0)
     }
 
-    /// The socket has room: all that was sent before is answered.
+    /// The socket cannot be full, because every earlier request has had its reply.
     fn send(&mut self, out: &mut Vec<u8>) -> Result<(), LabError> {
         self.stream.write_all(out).map_err(LabError::io("send a request"))?;
         out.clear();
@@ -151,10 +159,10 @@ impl Reader {
     }
 }
 
-fn greeted(address: SocketAddr) -> io::Result<TcpStream> {
+fn connect_and_ping(address: SocketAddr) -> io::Result<TcpStream> {
     let mut stream = std::net::TcpStream::connect(address)?;
     stream.set_nodelay(true)?;
-    stream.set_read_timeout(Some(ANSWER_WITHIN))?;
+    stream.set_read_timeout(Some(RESPONSE_TIMEOUT))?;
     stream.write_all(b"PING\r\n")?;
     stream.read_exact(&mut [0; b"+PONG\r\n".len()])?;
     stream.set_nonblocking(true)?;

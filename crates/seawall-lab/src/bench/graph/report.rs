@@ -1,218 +1,233 @@
-//! What is printed: rows with their bars, mixes, stale reads, and a line to quote.
+//! Prints the graph report: microbenchmarks against their targets, mixes, stale reads and a one-line summary.
 
-use super::op::Kind;
-use super::row::Row;
-use super::side::{Memory, Side};
-use super::{MixFigures, RowFigures, Size};
+use super::microbench::Microbench;
+use super::op::AssocType;
+use super::side::{CacheSizes, Side};
+use super::{MicrobenchResults, MixResults, RunSize};
 use crate::LabError;
-use crate::bench::bars::{Bar, GraphBars};
-use crate::bench::judge::{self, Judgement, Pair, SPREAD_MAX, Verdict, median};
-use crate::bench::outcome::{Outcome, columns, line, word};
-use crate::bench::{Options, Plant};
-use seawall_testkit::servers::memory::Group;
+use crate::bench::evaluation::{self, Evaluation, RoundPair, SPREAD_MAX, Verdict, median};
+use crate::bench::outcome::{Outcome, header_row, result_row, verdict_label};
+use crate::bench::targets::{GraphTargets, Target};
+use crate::bench::{InjectedFault, Options};
+use seawall_testkit::servers::memory::Cgroup;
 use seawall_testkit::servers::program::Cores;
 
-/// A cache that answers more than this has everything, and is compared with nothing.
+/// Above this hit rate the cache holds the whole dataset, so the result is not comparable.
 const HIT_RATE_MAX: f64 = 0.999;
 
-/// Says what is about to run: it takes a while.
-pub(super) fn head(options: &Options, size: Size, cores: Cores, say: &mut dyn FnMut(String)) {
-    let Size { scale, clients, time, .. } = size;
-    say("graph: objects and associations, against Redis, PostgreSQL, and Redis before PostgreSQL".to_owned());
-    say(format!(
-        "  {} rounds of {} s of each side in turns; {clients} clients with one thing under way at a time; {}",
+/// Prints the setup before the run, which takes a while.
+pub(super) fn header(options: &Options, size: RunSize, cores: Cores, print: &mut dyn FnMut(String)) {
+    let RunSize { scale, clients, duration, .. } = size;
+    print(
+        "graph: objects and associations, against Redis, PostgreSQL, and Redis + PostgreSQL (cache-aside)"
+            .to_owned(),
+    );
+    print(format!(
+        "  {} alternating rounds of {} s per side; {clients} clients with one request in flight each; {}",
         options.rounds,
-        time.as_secs_f64(),
-        cores.words()
+        duration.as_secs_f64(),
+        cores.describe()
     ));
-    say(format!(
-        "  rows: {} objects of 150 bytes, {} lists of 50 edges ({}); mixes: {} edges, inverses not counted",
-        scale.row_objects,
-        scale.row_lists,
-        Kind::Entry.name(),
+    print(format!(
+        "  microbenchmarks: {} objects of 150 bytes, {} lists of 50 edges ({}); mixes: {} edges, excluding inverses",
+        scale.microbench_objects,
+        scale.microbench_lists,
+        AssocType::Entry.name(),
         scale.edges
     ));
-    for plant in &options.plants {
-        say(match plant {
-            Plant::Itself => "  planted: in our place a second Redis and a second PostgreSQL, and in the mixes one before the other",
-            Plant::SlowServer => "  planted: each request of our rows sent twice and counted once",
-            Plant::SlowBreaker => "  planted: nothing; this is not the bench of breakers",
+    for fault in &options.faults {
+        print(match fault {
+            InjectedFault::Itself => "  injected: our side is replaced by a second Redis and a second PostgreSQL (cache-aside in the mixes)",
+            InjectedFault::SlowServer => "  injected: each of our microbenchmark requests is sent twice and counted once",
+            InjectedFault::SlowBreaker => "  injected: nothing; slow-breaker applies only to the policy benchmark",
         }
         .to_owned());
     }
 }
 
-/// Says every row; the verdicts on them.
-pub(super) fn rows(
-    bars: &GraphBars,
-    rows: &[RowFigures],
+/// Prints every microbenchmark and returns their evaluations.
+pub(super) fn microbenches(
+    targets: &GraphTargets,
+    microbenches: &[MicrobenchResults],
     options: &Options,
-    say: &mut dyn FnMut(String),
-) -> Vec<(Row, Judgement)> {
-    say(columns(""));
-    let judge = |RowFigures { row, ours, theirs }: &RowFigures| {
-        let bar = bar(bars, *row);
-        let pairs: Vec<Pair> = ours
+    print: &mut dyn FnMut(String),
+) -> Vec<(Microbench, Evaluation)> {
+    print(header_row(""));
+    let evaluate_one = |MicrobenchResults { microbench, ours, baseline }: &MicrobenchResults| {
+        let target = target_for(targets, *microbench);
+        let pairs: Vec<RoundPair> = ours
             .iter()
-            .zip(theirs)
-            .map(|(ours, theirs)| Pair { ours: ours.cost(), theirs: theirs.cost() })
+            .zip(baseline)
+            .map(|(ours, baseline)| RoundPair { ours: ours.cost(), baseline: baseline.cost() })
             .collect();
-        (*row, judge::judge(bar, &pairs, options.full))
+        (*microbench, evaluation::evaluate(target, &pairs, options.full))
     };
-    let judged: Vec<_> = rows.iter().map(judge).collect();
-    for (RowFigures { row, ours, theirs }, (_, judgement)) in rows.iter().zip(&judged) {
-        say(line(row.name(), ours));
-        say(line(row.theirs(), theirs));
-        let Bar { must, aim, .. } = bar(bars, *row);
-        let ratios: Vec<String> = judgement.ratios.iter().map(|ratio| format!("{ratio:.2}")).collect();
-        say(format!(
-            "    {}: {:.2} × in operations per CPU-second, bar ≥ {must:.2}{}, spread {:.1} %; by round: {}",
-            word(judgement.verdict),
-            judgement.ratio,
-            aim.map(|aim| format!(", aim {aim:.2}")).unwrap_or_default(),
-            judgement.spread * 100.0,
+    let evaluations: Vec<_> = microbenches.iter().map(evaluate_one).collect();
+    for (MicrobenchResults { microbench, ours, baseline }, (_, evaluation)) in
+        microbenches.iter().zip(&evaluations)
+    {
+        print(result_row(microbench.name(), ours));
+        print(result_row(microbench.baseline_name(), baseline));
+        let Target { limit, goal, .. } = target_for(targets, *microbench);
+        let ratios: Vec<String> = evaluation.ratios.iter().map(|ratio| format!("{ratio:.2}")).collect();
+        print(format!(
+            "    {}: {:.2} × in operations per CPU-second, target ≥ {limit:.2}{}, spread {:.1} %; by round: {}",
+            verdict_label(evaluation.verdict),
+            evaluation.ratio,
+            goal.map(|goal| format!(", goal {goal:.2}")).unwrap_or_default(),
+            evaluation.spread * 100.0,
             ratios.join(" ")
         ));
     }
-    judged
+    evaluations
 }
 
-fn bar(bars: &GraphBars, row: Row) -> &Bar {
-    match row {
-        Row::Get => &bars.get,
-        Row::Range => &bars.range,
-        Row::RangeData => &bars.range_data,
-        Row::Pipeline | Row::MultiGet => &bars.multi_get,
-        Row::Add => &bars.add,
+fn target_for(targets: &GraphTargets, microbench: Microbench) -> &Target {
+    match microbench {
+        Microbench::Get => &targets.get,
+        Microbench::Range => &targets.range,
+        Microbench::RangeData => &targets.range_data,
+        Microbench::Pipeline | Microbench::MultiGet => &targets.multi_get,
+        Microbench::Add => &targets.add,
     }
 }
 
-/// Says how memory is made equal, and how full everybody is.
+/// Prints the memory limits and each side's resident memory.
 pub(super) fn memory(
     sides: &[Side],
-    groups: &[Option<Group>; 2],
-    (memory, limit): (Memory, u64),
-    say: &mut dyn FnMut(String),
+    cgroups: &[Option<Cgroup>; 2],
+    (memory, limit): (CacheSizes, u64),
+    print: &mut dyn FnMut(String),
 ) -> Result<(), LabError> {
     let mib = |bytes: u64| bytes as f64 / f64::from(1 << 20);
-    say(format!(
-        "  caches: ours {} follower and {} leader, Redis before PostgreSQL maxmemory {:.0} MiB (allkeys-lru); {}",
+    print(format!(
+        "  caches: ours {} follower and {} leader, Redis + PostgreSQL maxmemory {:.0} MiB (allkeys-lru); {}",
         memory.follower,
         memory.leader,
         mib(memory.bytes),
-        if groups.iter().all(Option::is_some) {
-            format!(
-                "all of either side, pages of its files included, held to {:.0} MiB by a control group",
-                mib(limit)
-            )
+        if cgroups.iter().all(Option::is_some) {
+            format!("a cgroup limits each of the two sides to {:.0} MiB, including page cache", mib(limit))
         } else {
-            "NOT held to equal memory beside that: no control group can be made here".to_owned()
+            "total memory is NOT limited: cannot create a cgroup on this machine".to_owned()
         }
     ));
     let mut cells = Vec::new();
     for side in sides {
-        cells.push(format!("{} {:.0} MiB", side.name, mib(side.resident()?)));
+        cells.push(format!("{} {:.0} MiB", side.name, mib(side.resident_bytes()?)));
     }
-    say(format!("  resident after loading: {}", cells.join(", ")));
+    print(format!("  resident after loading: {}", cells.join(", ")));
     Ok(())
 }
 
-/// Says one mix.
-pub(super) fn mix(figures: &MixFigures, sides: &[Side], say: &mut dyn FnMut(String)) -> Result<(), LabError> {
-    let MixFigures { mix, sides: outcomes, checks } = figures;
-    say(format!("{}{:>10}{:>8}{:>16}", columns(mix.name()), "hit rate", "again", "stale at +1 s"));
+/// Prints the results of one mix.
+pub(super) fn mix(
+    results: &MixResults,
+    sides: &[Side],
+    print: &mut dyn FnMut(String),
+) -> Result<(), LabError> {
+    let MixResults { mix, sides: outcomes, checks } = results;
+    print(format!("{}{:>10}{:>8}{:>16}", header_row(mix.name()), "hit rate", "retries", "stale at +1 s"));
     for ((side, outcomes), (checked, stale)) in sides.iter().zip(outcomes).zip(checks) {
         let rate = hit_rate(outcomes).map_or_else(|| "-".to_owned(), |rate| format!("{:.2} %", rate * 100.0));
-        let again: u64 = outcomes.iter().map(|outcome| outcome.again).sum();
+        let retries: u64 = outcomes.iter().map(|outcome| outcome.retries).sum();
         let note = hit_rate(outcomes).filter(|rate| *rate >= HIT_RATE_MAX);
-        let note = note.map_or("", |_| "  (it holds everything: compare nothing)");
+        let note = note.map_or("", |_| "  (everything is cached: not comparable)");
         let stale = format!("{stale} of {checked}");
-        say(format!("{}{rate:>10}{again:>8}{stale:>16}{note}", line(side.name, outcomes)));
+        print(format!("{}{rate:>10}{retries:>8}{stale:>16}{note}", result_row(side.name, outcomes)));
     }
-    let against = |other: usize| {
+    let compare_with = |other: usize| {
         let per_second = |outcomes: &[Outcome]| -> Vec<f64> {
             outcomes.iter().map(|outcome| outcome.cost().per_cpu_second()).collect()
         };
         let mut ratios: Vec<f64> = per_second(&outcomes[0])
             .into_iter()
             .zip(per_second(&outcomes[other]))
-            .map(|(ours, theirs)| ours / theirs)
+            .map(|(ours, baseline)| ours / baseline)
             .collect();
         ratios.sort_by(f64::total_cmp);
         let spread = (ratios[ratios.len() - 1] - ratios[0]) / median(&ratios);
-        let doubt = if spread > SPREAD_MAX { ", NOT MEASURED" } else { "" };
-        format!("{:.2} × {} (spread {:.0} %{doubt})", median(&ratios), sides[other].name, spread * 100.0)
+        let caveat = if spread > SPREAD_MAX { ", INCONCLUSIVE" } else { "" };
+        format!("{:.2} × {} (spread {:.0} %{caveat})", median(&ratios), sides[other].name, spread * 100.0)
     };
-    let ratios: Vec<String> = (1..sides.len()).map(against).collect();
-    say(format!("    ours in operations per CPU-second: {}", ratios.join(", ")));
+    let ratios: Vec<String> = (1..sides.len()).map(compare_with).collect();
+    print(format!("    ours in operations per CPU-second: {}", ratios.join(", ")));
     Ok(())
 }
 
 fn hit_rate(outcomes: &[Outcome]) -> Option<f64> {
-    let sums = outcomes.iter().map(|outcome| outcome.hits).try_fold((0, 0), |(hits, misses), one| {
-        let (more_hits, more_misses) = one?;
-        Some((hits + more_hits, misses + more_misses))
-    });
+    let sums =
+        outcomes.iter().map(|outcome| outcome.cache_stats).try_fold((0, 0), |(hits, misses), stats| {
+            let (more_hits, more_misses) = stats?;
+            Some((hits + more_hits, misses + more_misses))
+        });
     sums.filter(|(hits, misses)| hits + misses > 0).map(|(hits, misses)| hits as f64 / (hits + misses) as f64)
 }
 
-/// Says stale reads of all mixes together.
-pub(super) fn mixes(mixes: &[MixFigures], say: &mut dyn FnMut(String)) {
+/// Prints the stale reads of all mixes combined.
+pub(super) fn mixes(mixes: &[MixResults], print: &mut dyn FnMut(String)) {
     if let Some(first) = mixes.first() {
         let cells: Vec<String> = (0..first.checks.len())
             .map(|side| {
-                let (checked, stale) = stale_of(mixes, side);
+                let (checked, stale) = staleness_totals(mixes, side);
                 format!("{stale} of {checked}")
             })
             .collect();
-        say(format!(
-            "  stale reads a second after an acknowledged write: ours {}, Redis before PostgreSQL {}, Redis {}, PostgreSQL {}",
+        print(format!(
+            "  stale reads a second after an acknowledged write: ours {}, Redis + PostgreSQL {}, Redis {}, PostgreSQL {}",
             cells[0], cells[1], cells[2], cells[3]
         ));
     }
 }
 
-fn stale_of(mixes: &[MixFigures], side: usize) -> (u64, u64) {
-    mixes.iter().map(|mix| mix.checks[side]).fold((0, 0), |sum, one| (sum.0 + one.0, sum.1 + one.1))
+fn staleness_totals(mixes: &[MixResults], side: usize) -> (u64, u64) {
+    mixes.iter().map(|mix| mix.checks[side]).fold((0, 0), |sum, counts| (sum.0 + counts.0, sum.1 + counts.1))
 }
 
-/// The line to quote, and what it all comes to.
+/// Prints the summary line and returns the overall verdict.
 pub(super) fn summary(
-    bars: &GraphBars,
-    rows: &[(Row, Judgement)],
-    mixes: &[MixFigures],
+    targets: &GraphTargets,
+    microbenches: &[(Microbench, Evaluation)],
+    mixes: &[MixResults],
     options: &Options,
-    say: &mut dyn FnMut(String),
+    print: &mut dyn FnMut(String),
 ) -> Verdict {
-    let count = |is: &dyn Fn(Verdict) -> bool| rows.iter().filter(|(_, one)| is(one.verdict)).count();
+    let count = |predicate: &dyn Fn(Verdict) -> bool| {
+        microbenches.iter().filter(|(_, evaluation)| predicate(evaluation.verdict)).count()
+    };
     let met = count(&|verdict| verdict == Verdict::Met);
     let missed = count(&|verdict| verdict == Verdict::Missed);
-    let unmeasured = rows.iter().map(|(_, one)| one.verdict).find(|v| matches!(v, Verdict::NotMeasured(_)));
-    let (checked, stale) = stale_of(mixes, 0);
-    let is_stale = stale > bars.stale.at_most && !options.plants.contains(&Plant::Itself);
-    let verdict = match unmeasured {
-        // Also in a smoke run: a stale read is one however short the look.
+    let inconclusive = microbenches
+        .iter()
+        .map(|(_, evaluation)| evaluation.verdict)
+        .find(|v| matches!(v, Verdict::Inconclusive(_)));
+    let (checked, stale) = staleness_totals(mixes, 0);
+    let is_stale = stale > targets.stale.at_most && !options.faults.contains(&InjectedFault::Itself);
+    let verdict = match inconclusive {
+        // A stale read is a failure even in a smoke run.
         _ if is_stale => Verdict::Missed,
-        _ if !options.full => Verdict::NotJudged,
+        _ if !options.full => Verdict::NotEvaluated,
         _ if missed > 0 => Verdict::Missed,
-        Some(unmeasured) => unmeasured,
+        Some(inconclusive) => inconclusive,
         None => Verdict::Met,
     };
-    let head = match verdict {
-        Verdict::NotMeasured(_) => "NOT MEASURED",
-        other => word(other),
+    let label = match verdict {
+        Verdict::Inconclusive(_) => "INCONCLUSIVE",
+        other => verdict_label(other),
     };
-    let ratios: Vec<String> =
-        rows.iter().map(|(row, one)| format!("{} {:.2} ×", row.name(), one.ratio)).collect();
+    let ratios: Vec<String> = microbenches
+        .iter()
+        .map(|(microbench, evaluation)| format!("{} {:.2} ×", microbench.name(), evaluation.ratio))
+        .collect();
     if verdict == Verdict::Missed {
-        say("  crates/seawall-lab/bars.toml says where the bars come from, docs/benchmarks.md why one is missed"
+        print("  see crates/seawall-lab/targets.toml for the targets' rationale and docs/benchmarks.md for known misses"
             .to_owned());
     }
-    say(format!(
-        "graph: {head}: {met} of {} rows met, {missed} missed; {}; stale reads {stale} of {checked}, bar ≤ {}",
-        rows.len(),
+    print(format!(
+        "graph: {label}: {met} of {} targets met, {missed} missed; {}; stale reads {stale} of \
+             {checked}, target ≤ {}",
+        microbenches.len(),
         ratios.join(", "),
-        bars.stale.at_most
+        targets.stale.at_most
     ));
     verdict
 }
@@ -221,71 +236,71 @@ pub(super) fn summary(
 mod tests {
     use std::time::Duration;
 
-    use super::super::world::Mix;
+    use super::super::dataset::Mix;
     use super::*;
-    use crate::bench::bars::Bars;
-    use crate::bench::cpu::Cpu;
-    use crate::bench::judge::Why;
+    use crate::bench::cpu::CpuTime;
+    use crate::bench::evaluation::InconclusiveReason;
+    use crate::bench::targets::Targets;
 
     fn options(full: bool) -> Options {
-        Options { seawall: "none".into(), rounds: 3, seconds: 1, full, quick: false, plants: Vec::new() }
+        Options { seawall: "none".into(), rounds: 3, seconds: 1, full, quick: false, faults: Vec::new() }
     }
 
-    /// A second of CPU time for so many operations.
+    /// One CPU-second with the given number of operations.
     fn outcome(operations: u64) -> Outcome {
         let second = Duration::from_secs(1);
-        let cpu = Cpu { user: second, system: Duration::ZERO };
-        Outcome { operations, took: second, cpu, delays: vec![1_000_000], ..Outcome::default() }
+        let cpu = CpuTime { user: second, system: Duration::ZERO };
+        Outcome { operations, elapsed: second, cpu, latencies: vec![1_000_000], ..Outcome::default() }
     }
 
-    fn said(ours: [u64; 3], stale: u64, full: bool) -> (Verdict, Vec<String>) {
-        let bars = Bars::read().unwrap().graph;
-        let figures = RowFigures {
-            row: Row::Get,
+    fn render(ours: [u64; 3], stale: u64, full: bool) -> (Verdict, Vec<String>) {
+        let targets = Targets::read().unwrap().graph;
+        let results = MicrobenchResults {
+            microbench: Microbench::Get,
             ours: ours.map(outcome).to_vec(),
-            theirs: [100_000; 3].map(outcome).to_vec(),
+            baseline: [100_000; 3].map(outcome).to_vec(),
         };
-        let mixes = [MixFigures {
+        let mixes = [MixResults {
             mix: Mix::LinkBench,
             sides: Vec::new(),
             checks: vec![(100, stale), (100, 7), (100, 0), (100, 0)],
         }];
         let mut lines = Vec::new();
-        let mut say = |line: String| lines.push(line);
-        let judged = rows(&bars, &[figures], &options(full), &mut say);
-        super::mixes(&mixes, &mut say);
-        let verdict = summary(&bars, &judged, &mixes, &options(full), &mut say);
+        let mut print = |line: String| lines.push(line);
+        let evaluations = microbenches(&targets, &[results], &options(full), &mut print);
+        super::mixes(&mixes, &mut print);
+        let verdict = summary(&targets, &evaluations, &mixes, &options(full), &mut print);
         (verdict, lines)
     }
 
     #[test]
-    fn a_row_below_its_bar_is_missed_and_so_is_one_stale_read() {
-        let (verdict, lines) = said([100_000; 3], 0, true);
+    fn slow_microbench_or_stale_read_is_a_miss() {
+        let (verdict, lines) = render([100_000; 3], 0, true);
         assert_eq!(verdict, Verdict::Met);
         assert_eq!(
             lines.last().unwrap(),
-            "graph: met: 1 of 1 rows met, 0 missed; OBJ.GET 1.00 ×; stale reads 0 of 100, bar ≤ 0"
+            "graph: met: 1 of 1 targets met, 0 missed; OBJ.GET 1.00 ×; stale reads 0 of 100, target ≤ 0"
         );
-        assert!(lines.iter().any(|line| line.contains("Redis before PostgreSQL 7 of 100")), "{lines:?}");
-        assert_eq!(said([99_000; 3], 0, true).0, Verdict::Missed);
-        assert_eq!(said([100_000; 3], 1, true).0, Verdict::Missed);
-        assert_eq!(said([100_000; 3], 1, false).0, Verdict::Missed);
+        assert!(lines.iter().any(|line| line.contains("Redis + PostgreSQL 7 of 100")), "{lines:?}");
+        assert_eq!(render([99_000; 3], 0, true).0, Verdict::Missed);
+        assert_eq!(render([100_000; 3], 1, true).0, Verdict::Missed);
+        assert_eq!(render([100_000; 3], 1, false).0, Verdict::Missed);
     }
 
     #[test]
-    fn rounds_that_disagree_and_smoke_say_nothing() {
-        let (verdict, lines) = said([100_000, 120_000, 150_000], 0, true);
-        assert_eq!(verdict, Verdict::NotMeasured(Why::Spread));
-        assert!(lines.last().unwrap().starts_with("graph: NOT MEASURED: 0 of 1"), "{lines:?}");
-        let (verdict, lines) = said([50_000; 3], 0, false);
-        assert_eq!(verdict, Verdict::NotJudged);
-        assert!(lines.last().unwrap().starts_with("graph: not judged (smoke): "), "{lines:?}");
+    fn noisy_rounds_and_smoke_runs_give_no_verdict() {
+        let (verdict, lines) = render([100_000, 120_000, 150_000], 0, true);
+        assert_eq!(verdict, Verdict::Inconclusive(InconclusiveReason::Spread));
+        assert!(lines.last().unwrap().starts_with("graph: INCONCLUSIVE: 0 of 1"), "{lines:?}");
+        let (verdict, lines) = render([50_000; 3], 0, false);
+        assert_eq!(verdict, Verdict::NotEvaluated);
+        assert!(lines.last().unwrap().starts_with("graph: not evaluated (smoke): "), "{lines:?}");
     }
 
     #[test]
-    fn a_hit_rate_is_over_all_rounds() {
-        let with = |hits| Outcome { hits, ..outcome(1) };
-        assert_eq!(hit_rate(&[with(Some((90, 10))), with(Some((0, 100)))]), Some(0.45));
-        assert_eq!(hit_rate(&[with(None)]), None);
+    fn hit_rate_covers_all_rounds() {
+        let with_stats = |hits| Outcome { cache_stats: hits, ..outcome(1) };
+        assert_eq!(hit_rate(&[with_stats(Some((90, 10))), with_stats(Some((0, 100)))]), Some(0.45));
+        assert_eq!(hit_rate(&[with_stats(None)]), None);
     }
 }

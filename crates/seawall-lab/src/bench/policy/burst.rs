@@ -1,13 +1,13 @@
-//! How long a call takes, on a machine that does other things too.
+//! Times calls in short bursts, so that the results hold on a busy machine.
 //!
-//! With one thread the figure of a round is the *fastest* of hundreds of short bursts: a neighbour can
-//! only make a burst longer, and some bursts meet nobody. Everyone takes turns burst by burst, so that a
-//! slow moment is everyone's; ratios are formed within a round and compared between rounds.
+//! With one thread, a round's result is the *fastest* of hundreds of bursts: interference can only lengthen a
+//! burst, and some bursts escape it. Subjects alternate burst by burst, so a slow period affects all of them.
+//! Ratios are computed within a round and compared across rounds.
 //!
-//! Two threads say something of each other only while both run. Each is tied to a core of its own (two
-//! that share one take turns, and never meet), they start a burst from one line, and it counts only if
-//! their starts differ by less than 12 % of it. Their figure is the *lower quartile*: the fastest burst
-//! of two threads that fight for a word is one in which they happened to miss each other.
+//! Two threads contend only while both are running. Each is pinned to its own core (on a shared core they
+//! would alternate and never contend), a barrier starts each burst, and a burst counts only if the start
+//! times differ by less than 12 % of its length. The result is the *lower quartile*, because the fastest
+//! contended burst is one in which the threads happened to miss each other.
 
 use std::sync::mpsc;
 use std::time::Duration;
@@ -15,155 +15,160 @@ use std::time::Duration;
 use seawall_net::clock::SystemClock;
 use seawall_policy::{Clock, Mono};
 
-use super::line::Line;
-use super::stream::{Place, Stream, Walk};
+use super::barrier::SpinBarrier;
+use super::stream::{CallBatch, Cursor, Stream};
 use crate::LabError;
-use seawall_testkit::servers::program::{Cores, tie_this_thread};
+use seawall_testkit::servers::program::{Cores, pin_current_thread};
 
-/// How long a burst should take with one thread, and with two: long against the clock's own 20 ns,
-/// short against the milliseconds a scheduler gives to a neighbour.
+/// Target burst length with one thread and with two: long compared with a clock read (20 ns), short compared
+/// with a scheduler time slice (milliseconds).
 const BURST: [Duration; 2] = [Duration::from_micros(300), Duration::from_micros(150)];
-/// Two threads may start this far apart, as a share of the burst.
-const APART_MAX: f64 = 0.12;
-/// Fewest calls of a burst.
+/// Largest difference between two threads' start times, as a share of the burst.
+const START_SKEW_MAX: f64 = 0.12;
+/// Fewest calls per burst.
 const CALLS_MIN: usize = 64;
-/// Most: a few laps of the stream.
+/// Most calls per burst: a few laps of the stream.
 const CALLS_MAX: usize = 1 << 18;
-/// Bursts from which the length of the later ones is learnt.
-const TRIALS: usize = 10;
-/// Fewer bursts than this in a round leave its figure to chance.
+/// Bursts used to calibrate the number of calls per burst.
+const CALIBRATION_BURSTS: usize = 10;
+/// With fewer bursts in a round, its result is unreliable.
 const BURSTS_MIN: usize = 40;
 
-/// Something whose calls are timed.
+/// An operation whose calls are timed.
 pub(super) struct Subject {
-    /// For the report.
+    /// The name in the report.
     pub name: &'static str,
     /// Whether two threads may call it at once.
     pub shared: bool,
-    let_in: LetIn,
-    burst: Box<dyn Fn(Walk<'_>) -> usize + Send + Sync>,
+    expected: Admit,
+    burst: Box<dyn Fn(CallBatch<'_>) -> usize + Send + Sync>,
 }
 
-/// Which calls a subject must let in: the speed of wrong answers is no figure.
+/// Which calls a subject must admit. The speed of wrong decisions is meaningless.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum LetIn {
+pub(super) enum Admit {
     All,
     None,
 }
 
 impl Subject {
-    /// `burst` makes every call of the walk it is given, and tells how many were let in.
+    /// `burst` makes every call of the given batch and returns how many were admitted.
     pub(super) fn new(
         name: &'static str,
-        let_in: LetIn,
-        burst: impl Fn(Walk<'_>) -> usize + Send + Sync + 'static,
+        let_in: Admit,
+        burst: impl Fn(CallBatch<'_>) -> usize + Send + Sync + 'static,
     ) -> Subject {
-        Subject { name, shared: true, let_in, burst: Box::new(burst) }
+        Subject { name, shared: true, expected: let_in, burst: Box::new(burst) }
     }
 
-    /// Never called by two threads at once.
-    pub(super) fn by_one_thread(self) -> Subject {
+    /// Excludes the subject from the two-thread rounds.
+    pub(super) fn single_threaded(self) -> Subject {
         Subject { shared: false, ..self }
     }
 }
 
-/// Nanoseconds a call, of the bursts of one round.
+/// Nanoseconds per call over one round's bursts.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub(super) struct Figure {
+pub(super) struct Timing {
     /// The fastest burst.
     pub fastest: f64,
-    /// A quarter of the bursts were faster.
+    /// The lower quartile.
     pub quartile: f64,
     bursts: usize,
 }
 
-impl Figure {
-    pub(super) fn of(mut bursts: Vec<f64>) -> Figure {
+impl Timing {
+    pub(super) fn from_bursts(mut bursts: Vec<f64>) -> Timing {
         bursts.sort_by(f64::total_cmp);
         let at = |i: usize| bursts.get(i).copied().unwrap_or(f64::NAN);
-        Figure { fastest: at(0), quartile: at(bursts.len() / 4), bursts: bursts.len() }
+        Timing { fastest: at(0), quartile: at(bursts.len() / 4), bursts: bursts.len() }
     }
 
-    /// Whether there were enough bursts to say something.
-    pub(super) fn rests_on_enough(self) -> bool {
+    pub(super) fn has_enough_bursts(self) -> bool {
         self.bursts >= BURSTS_MIN
     }
 }
 
-/// A figure for each subject, in their order.
+/// One timing per subject, in subject order.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) struct Round {
-    /// With one thread.
-    pub alone: Vec<Figure>,
-    /// With two that do the same at the same time.
-    pub together: Vec<Figure>,
+    pub one_thread: Vec<Timing>,
+    /// Both threads make the same calls at the same time.
+    pub two_threads: Vec<Timing>,
 }
 
-/// All subjects, and where each is in the stream.
-pub(super) struct Track<'a> {
+/// Runs all subjects and tracks each one's position in the stream.
+pub(super) struct Runner<'a> {
     stream: Stream,
     clock: SystemClock,
-    lanes: Vec<Lane<'a>>,
+    states: Vec<SubjectState<'a>>,
     cores: Cores,
 }
 
 #[derive(Clone)]
-struct Lane<'a> {
+struct SubjectState<'a> {
     subject: &'a Subject,
-    place: Place,
-    /// Calls of a burst, with one thread and with two.
+    cursor: Cursor,
+    /// Calls per burst, with one thread and with two.
     calls: [usize; 2],
-    /// Calls made, and those that were let in or refused wrongly.
-    made: usize,
-    wrong: usize,
+    /// Calls made so far. `wrong_decisions` of them were wrongly admitted or rejected.
+    total_calls: usize,
+    wrong_decisions: usize,
 }
 
-/// When a burst began and when it ended.
+/// A burst's start and end.
 pub(super) type Span = (Mono, Mono);
 
-impl<'a> Track<'a> {
-    /// Makes each subject's first calls, to learn how many fill a burst.
-    pub(super) fn new(subjects: &'a [Subject], cores: Cores) -> Track<'a> {
-        tie_this_thread(cores.server);
+impl<'a> Runner<'a> {
+    /// Calibrates how many calls fill a burst for each subject.
+    pub(super) fn new(subjects: &'a [Subject], cores: Cores) -> Runner<'a> {
+        pin_current_thread(cores.server);
         let (stream, clock) = (Stream::new(), SystemClock::new());
-        let lanes = subjects.iter().map(|subject| {
-            let mut lane = Lane { subject, place: Place::start(), calls: [CALLS_MIN; 2], made: 0, wrong: 0 };
-            let trials = (0..TRIALS).map(|_| per_call(lane.run(&stream, &clock, CALLS_MIN, 0), CALLS_MIN));
+        let states = subjects.iter().map(|subject| {
+            let mut state = SubjectState {
+                subject,
+                cursor: Cursor::start(),
+                calls: [CALLS_MIN; 2],
+                total_calls: 0,
+                wrong_decisions: 0,
+            };
+            let trials = (0..CALIBRATION_BURSTS)
+                .map(|_| per_call(state.run(&stream, &clock, CALLS_MIN, 0), CALLS_MIN));
             let fastest = trials.fold(f64::INFINITY, f64::min);
-            lane.calls = BURST.map(|burst| filling(burst, fastest, CALLS_MIN));
-            lane
+            state.calls = BURST.map(|burst| calls_per_burst(burst, fastest, CALLS_MIN));
+            state
         });
-        let lanes = lanes.collect();
-        Track { stream, clock, lanes, cores }
+        let states = states.collect();
+        Runner { stream, clock, states, cores }
     }
 
-    /// Plays the rounds: each so long with one thread, and as long again with two.
+    /// Runs the rounds, each for `duration` with one thread and again with two.
     ///
-    /// The second thread is the same in all of them, as in a server: mechanisms give each thread they
-    /// meet a counter, and the fifth might be given the first one's.
-    pub(super) fn play(&mut self, rounds: u32, time: Duration) -> Vec<Round> {
-        let Track { stream, clock, lanes, cores } = self;
-        let (stream, clock, core, line) = (&*stream, &*clock, cores.load, &Line::default());
-        let (to_second, from_first) = mpsc::channel::<Vec<Lane<'_>>>();
+    /// All rounds use the same second thread, as a server would. The mechanisms assign a counter to each
+    /// thread they see, and a fifth thread could share the first one's.
+    pub(super) fn run_rounds(&mut self, rounds: u32, duration: Duration) -> Vec<Round> {
+        let Runner { stream, clock, states, cores } = self;
+        let (stream, clock, core, barrier) = (&*stream, &*clock, cores.load, &SpinBarrier::default());
+        let (to_second, from_first) = mpsc::channel::<Vec<SubjectState<'_>>>();
         let (to_first, from_second) = mpsc::channel();
         std::thread::scope(|scope| {
             scope.spawn(move || {
-                tie_this_thread(core);
-                for mut lanes in from_first {
-                    while let Some((lane, calls)) = line.wait_to_be_called() {
-                        line.done(lanes[lane].run(stream, clock, calls, 1));
+                pin_current_thread(core);
+                for mut states in from_first {
+                    while let Some((index, calls)) = barrier.wait_for_burst() {
+                        barrier.finish_burst(states[index].run(stream, clock, calls, 1));
                     }
-                    let _ = to_first.send(lanes);
+                    let _ = to_first.send(states);
                 }
             });
             let round = |_| {
-                let alone = alone(lanes, stream, clock, time);
-                let _ = to_second.send(lanes.clone());
-                let together = together(lanes, stream, clock, line, time);
-                for (lane, twin) in lanes.iter_mut().zip(from_second.recv().into_iter().flatten()) {
-                    lane.wrong = lane.wrong.max(twin.wrong);
+                let one_thread = run_one_thread(states, stream, clock, duration);
+                let _ = to_second.send(states.clone());
+                let two_threads = run_two_threads(states, stream, clock, barrier, duration);
+                for (state, other) in states.iter_mut().zip(from_second.recv().into_iter().flatten()) {
+                    state.wrong_decisions = state.wrong_decisions.max(other.wrong_decisions);
                 }
-                Round { alone, together }
+                Round { one_thread, two_threads }
             };
             let rounds = (0..rounds).map(round).collect();
             drop(to_second);
@@ -171,154 +176,165 @@ impl<'a> Track<'a> {
         })
     }
 
-    /// Whether everybody answered as they must.
+    /// Checks that every subject made the expected decisions.
     ///
     /// # Errors
-    /// [`LabError::WrongAnswer`] for the first who did not.
-    pub(super) fn agree(&self) -> Result<(), LabError> {
-        let Some(lane) = self.lanes.iter().find(|lane| lane.wrong > 0) else { return Ok(()) };
-        let Lane { subject, made, wrong, .. } = lane;
-        let let_in = if subject.let_in == LetIn::All { made - wrong } else { *wrong };
-        Err(LabError::WrongAnswer {
+    /// [`LabError::WrongResponse`] for the first that did not.
+    pub(super) fn verify(&self) -> Result<(), LabError> {
+        let Some(state) = self.states.iter().find(|state| state.wrong_decisions > 0) else { return Ok(()) };
+        let SubjectState { subject, total_calls, wrong_decisions, .. } = state;
+        let admitted =
+            if subject.expected == Admit::All { total_calls - wrong_decisions } else { *wrong_decisions };
+        Err(LabError::WrongResponse {
             side: subject.name.to_owned(),
-            path: "its calls".to_owned(),
-            found: format!("{let_in} of {made} let in"),
-            wanted: format!("{:?}", subject.let_in).to_lowercase(),
+            request: "its calls".to_owned(),
+            actual: format!("{admitted} of {total_calls} admitted"),
+            expected: format!("{:?}", subject.expected).to_lowercase(),
         })
     }
 }
 
-fn alone(lanes: &mut [Lane<'_>], stream: &Stream, clock: &SystemClock, time: Duration) -> Vec<Figure> {
-    let mut bursts = vec![Vec::new(); lanes.len()];
-    let end = clock.now() + time;
-    while clock.now() < end {
-        for (lane, bursts) in lanes.iter_mut().zip(&mut bursts) {
-            let calls = lane.calls[0];
-            bursts.push(per_call(lane.run(stream, clock, calls, 0), calls));
-        }
-    }
-    bursts.into_iter().map(Figure::of).collect()
-}
-
-fn together(
-    lanes: &mut [Lane<'_>],
+fn run_one_thread(
+    states: &mut [SubjectState<'_>],
     stream: &Stream,
     clock: &SystemClock,
-    line: &Line,
-    time: Duration,
-) -> Vec<Figure> {
-    let mut bursts = vec![Vec::new(); lanes.len()];
-    let began = clock.now();
-    while !is_over(clock.now().since(began), time, lanes, &bursts) {
-        let shared = lanes.iter_mut().zip(&mut bursts).enumerate();
-        for (i, (lane, bursts)) in shared.filter(|(_, (lane, _))| lane.subject.shared) {
-            let calls = lane.calls[1];
-            line.call(i, calls);
-            let ours = lane.run(stream, clock, calls, 0);
-            if let Some(cost) = aligned(ours, line.wait_for_the_other(), calls) {
+    duration: Duration,
+) -> Vec<Timing> {
+    let mut bursts = vec![Vec::new(); states.len()];
+    let end = clock.now() + duration;
+    while clock.now() < end {
+        for (state, bursts) in states.iter_mut().zip(&mut bursts) {
+            let calls = state.calls[0];
+            bursts.push(per_call(state.run(stream, clock, calls, 0), calls));
+        }
+    }
+    bursts.into_iter().map(Timing::from_bursts).collect()
+}
+
+fn run_two_threads(
+    states: &mut [SubjectState<'_>],
+    stream: &Stream,
+    clock: &SystemClock,
+    barrier: &SpinBarrier,
+    duration: Duration,
+) -> Vec<Timing> {
+    let mut bursts = vec![Vec::new(); states.len()];
+    let started = clock.now();
+    while !is_over(clock.now().since(started), duration, states, &bursts) {
+        let shared = states.iter_mut().zip(&mut bursts).enumerate();
+        for (i, (state, bursts)) in shared.filter(|(_, (state, _))| state.subject.shared) {
+            let calls = state.calls[1];
+            barrier.start_burst(i, calls);
+            let own_span = state.run(stream, clock, calls, 0);
+            if let Some(cost) = aligned_cost(own_span, barrier.wait_for_worker(), calls) {
                 bursts.push(cost);
-                // Not far below what one thread does: the first calls of a burst are not like the rest.
-                lane.calls[1] = filling(BURST[1], cost, lane.calls[0] / 16);
+                // Keep a lower bound relative to the single-thread count, because a burst's first calls are
+                // atypical.
+                state.calls[1] = calls_per_burst(BURST[1], cost, state.calls[0] / 16);
             }
         }
     }
-    line.send_home();
-    bursts.into_iter().map(Figure::of).collect()
+    barrier.stop();
+    bursts.into_iter().map(Timing::from_bursts).collect()
 }
 
-/// A round with two threads lasts as long as it should, and up to four times as long where neighbours
-/// let too few bursts count.
-fn is_over(passed: Duration, time: Duration, lanes: &[Lane<'_>], bursts: &[Vec<f64>]) -> bool {
-    let enough = || lanes.iter().zip(bursts).all(|(lane, b)| !lane.subject.shared || b.len() >= BURSTS_MIN);
-    passed >= time * 4 || passed >= time && enough()
+/// A two-thread round lasts `duration`, or up to four times as long if interference leaves too few valid
+/// bursts.
+fn is_over(elapsed: Duration, duration: Duration, states: &[SubjectState<'_>], bursts: &[Vec<f64>]) -> bool {
+    let enough =
+        || states.iter().zip(bursts).all(|(state, b)| !state.subject.shared || b.len() >= BURSTS_MIN);
+    elapsed >= duration * 4 || elapsed >= duration && enough()
 }
 
-impl Lane<'_> {
-    fn run(&mut self, stream: &Stream, clock: &SystemClock, calls: usize, seat: usize) -> Span {
-        let mut let_in = 0;
-        let began = clock.now();
-        stream.walk(&mut self.place, calls, seat, |walk| let_in += (self.subject.burst)(walk));
+impl SubjectState<'_> {
+    fn run(&mut self, stream: &Stream, clock: &SystemClock, calls: usize, thread: usize) -> Span {
+        let mut admitted = 0;
+        let started = clock.now();
+        stream.run_burst(&mut self.cursor, calls, thread, |batch| admitted += (self.subject.burst)(batch));
         let ended = clock.now();
-        self.made += calls;
-        self.wrong += match self.subject.let_in {
-            LetIn::All => calls - let_in,
-            LetIn::None => let_in,
+        self.total_calls += calls;
+        self.wrong_decisions += match self.subject.expected {
+            Admit::All => calls - admitted,
+            Admit::None => admitted,
         };
-        (began, ended)
+        (started, ended)
     }
 }
 
-fn filling(burst: Duration, cost: f64, least: usize) -> usize {
-    ((burst.as_nanos() as f64 / cost) as usize).clamp(least.max(CALLS_MIN), CALLS_MAX)
+fn calls_per_burst(burst: Duration, cost: f64, min_calls: usize) -> usize {
+    ((burst.as_nanos() as f64 / cost) as usize).clamp(min_calls.max(CALLS_MIN), CALLS_MAX)
 }
 
-fn per_call((began, ended): Span, calls: usize) -> f64 {
-    ended.since(began).as_nanos() as f64 / calls as f64
+fn per_call((started, ended): Span, calls: usize) -> f64 {
+    ended.since(started).as_nanos() as f64 / calls as f64
 }
 
-/// Nanoseconds a call, the mean of both threads, if they ran at the same time.
-fn aligned(a: Span, b: Span, calls: usize) -> Option<f64> {
+/// Nanoseconds per call, averaged over both threads, if they started close enough together.
+fn aligned_cost(a: Span, b: Span, calls: usize) -> Option<f64> {
     let [cost_a, cost_b] = [a, b].map(|span| per_call(span, calls));
-    let apart = a.0.0.abs_diff(b.0.0) as f64 / calls as f64;
-    (apart < APART_MAX * cost_a.min(cost_b)).then(|| f64::midpoint(cost_a, cost_b))
+    let skew = a.0.0.abs_diff(b.0.0) as f64 / calls as f64;
+    (skew < START_SKEW_MAX * cost_a.min(cost_b)).then(|| f64::midpoint(cost_a, cost_b))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn span(began: u64, ended: u64) -> Span {
-        (Mono(began), Mono(ended))
+    fn span(started: u64, ended: u64) -> Span {
+        (Mono(started), Mono(ended))
     }
 
     #[test]
-    fn a_burst_counts_when_both_threads_began_it_within_12_percent() {
+    fn burst_counts_only_if_starts_within_12_percent() {
         let first = span(1_000, 2_000);
-        assert_eq!(aligned(first, span(1_119, 2_319), 100), Some(11.0));
-        assert_eq!(aligned(first, span(1_120, 2_320), 100), None);
-        assert_eq!(aligned(span(1_120, 2_320), first, 100), None);
-        // A short burst cannot hide in a long one.
-        assert_eq!(aligned(span(1_000, 9_000), span(1_030, 1_230), 100), None);
+        assert_eq!(aligned_cost(first, span(1_119, 2_319), 100), Some(11.0));
+        assert_eq!(aligned_cost(first, span(1_120, 2_320), 100), None);
+        assert_eq!(aligned_cost(span(1_120, 2_320), first, 100), None);
+        // A short burst inside a long one does not count.
+        assert_eq!(aligned_cost(span(1_000, 9_000), span(1_030, 1_230), 100), None);
     }
 
     #[test]
-    fn a_figure_is_the_fastest_burst_and_the_lower_quartile() {
-        let figure = Figure::of((1..=100).rev().map(f64::from).collect());
-        assert_eq!((figure.fastest, figure.quartile), (1.0, 26.0));
-        assert!(figure.rests_on_enough());
-        assert!(!Figure::of(vec![1.0; BURSTS_MIN - 1]).rests_on_enough());
-        assert!(Figure::of(Vec::new()).fastest.is_nan());
+    fn timing_has_fastest_burst_and_lower_quartile() {
+        let timing = Timing::from_bursts((1..=100).rev().map(f64::from).collect());
+        assert_eq!((timing.fastest, timing.quartile), (1.0, 26.0));
+        assert!(timing.has_enough_bursts());
+        assert!(!Timing::from_bursts(vec![1.0; BURSTS_MIN - 1]).has_enough_bursts());
+        assert!(Timing::from_bursts(Vec::new()).fastest.is_nan());
     }
 
     #[test]
-    fn both_threads_make_the_same_calls_in_the_same_bursts() {
+    fn both_threads_make_identical_calls() {
         use std::collections::HashSet;
         use std::sync::{Arc, Mutex};
         let seen = Arc::new(Mutex::new([Vec::new(), Vec::new()]));
-        let noted = Arc::clone(&seen);
-        let subject = Subject::new("noting", LetIn::None, move |walk| {
-            let last = walk.calls().last().map(|(call, now)| (walk.burst, call.who, now));
-            noted.lock().unwrap()[walk.seat].extend(last);
+        let recorded = Arc::clone(&seen);
+        let subject = Subject::new("noting", Admit::None, move |batch| {
+            let last = batch.calls().last().map(|(call, now)| (batch.burst, call.client_hash, now));
+            recorded.lock().unwrap()[batch.thread].extend(last);
             0
         });
-        let alone = Subject::new("once", LetIn::None, |walk| walk.seat).by_one_thread();
-        let subjects = [subject, alone];
-        let mut track = Track::new(&subjects, Cores::default());
-        let rounds = track.play(2, Duration::from_millis(20));
+        let single = Subject::new("once", Admit::None, |batch| batch.thread).single_threaded();
+        let subjects = [subject, single];
+        let mut runner = Runner::new(&subjects, Cores::default());
+        let rounds = runner.run_rounds(2, Duration::from_millis(20));
         let [first, second] = &*seen.lock().unwrap();
-        let alone: HashSet<_> = first.iter().filter(|burst| !second.contains(burst)).collect();
-        assert!(!second.is_empty() && !alone.is_empty());
+        let single: HashSet<_> = first.iter().filter(|burst| !second.contains(burst)).collect();
+        assert!(!second.is_empty() && !single.is_empty());
         assert!(second.iter().all(|burst| first.contains(burst)), "{first:?} {second:?}");
-        assert!(rounds[1].together[1].fastest.is_nan(), "one thread alone calls what is not shared");
-        track.agree().unwrap();
+        assert!(
+            rounds[1].two_threads[1].fastest.is_nan(),
+            "a single-threaded subject must have no two-thread timing"
+        );
+        runner.verify().unwrap();
     }
 
     #[test]
-    fn whoever_lets_in_whom_it_must_not_has_no_figure() {
-        for (let_in, found) in [(LetIn::None, "10 of 640 let in"), (LetIn::All, "10 of 640 let in")] {
-            let subjects = [Subject::new("odd", let_in, |_| 1)];
-            let error = Track::new(&subjects, Cores::default()).agree().unwrap_err().to_string();
-            assert!(error.contains("odd") && error.contains(found), "{error}");
+    fn wrong_admission_decisions_are_an_error() {
+        for (expected, message) in [(Admit::None, "10 of 640 admitted"), (Admit::All, "10 of 640 admitted")] {
+            let subjects = [Subject::new("odd", expected, |_| 1)];
+            let error = Runner::new(&subjects, Cores::default()).verify().unwrap_err().to_string();
+            assert!(error.contains("odd") && error.contains(message), "{error}");
         }
     }
 }

@@ -1,74 +1,75 @@
-//! What a decision costs: ours against the floor, and against the crates people use, in one process.
+//! Policy benchmark: the cost of one decision, against a `fetch_add` floor and against popular crates, in one
+//! process.
 //!
 //! ```text
-//! stream.rs            what everybody is fed: the same calls, at the same moments, with the same failures
-//! ours.rs, theirs.rs   who is measured, one closure each
-//! burst.rs, line.rs    how long a call takes, with one thread and with two
-//! contest.rs           who is compared with whom, by which bar
-//! report.rs            what is printed
+//! stream.rs                     the input: identical calls, timestamps and failures for every subject
+//! mechanisms.rs, baselines.rs   the measured subjects, one closure each
+//! burst.rs, barrier.rs          time the calls, with one thread and with two
+//! comparison.rs                 pairs subjects with baselines and targets
+//! report.rs                     prints the results
 //! ```
 //!
 //! # The floor
 //!
-//! Nanoseconds are another machine's on another machine, so the bars are multiples of the least that
-//! a decision can cost which anybody else must know of: one relaxed `fetch_add`, measured in the same
-//! rounds. With two threads there are two floors. A mechanism that counts everybody in one word is
-//! compared with a word that two threads fight for, and one that needs no such word with a word each.
+//! Nanoseconds vary between machines, so targets are multiples of the cheapest decision that is visible to
+//! other threads: one relaxed `fetch_add`, measured in the same rounds. With two threads there are two
+//! floors. A mechanism with one shared counter is compared with a contended word, and one that needs no
+//! shared counter with a word per thread.
 //!
-//! # `now`, and whoever reads the clock
+//! # `now` and clock reads
 //!
-//! Our mechanisms are told the time, because a request passes several of them and the time can be read
-//! once for all. The opponents read it themselves, some of them only when they need it. So everything
-//! is shown twice: with `now` passed in, against the floor; and with its own readings, against them.
-//! These are of the coarse clock, which is enough for windows of seconds, and only where the moment
-//! decides something. What the same costs with the precise clock stands beside it.
+//! Our mechanisms take the time as an argument, because a request passes through several of them and one
+//! clock read can serve all. The baselines read the clock themselves, some only when they need it. Each
+//! mechanism is therefore measured twice: with `now` passed in, against the floor, and with its own clock
+//! reads, against the baselines. Those reads use the coarse clock, which suffices for windows of seconds, and
+//! happen only when the time affects the decision. The cost with the precise clock is shown alongside.
 //!
-//! # Is it right?
+//! # Validating the benchmark
 //!
-//! `--plant itself` puts a `fetch_add` in the place of our breaker, which must come out as 1.00;
-//! `--plant slow-breaker` puts a lock before it, which must be a miss.
+//! `--plant itself` replaces our breaker with a `fetch_add`, whose ratio must be 1.00. `--plant slow-breaker`
+//! adds a lock in front of the breaker, which must miss the target.
 
+mod barrier;
+mod baselines;
 mod burst;
-mod contest;
-mod line;
-mod ours;
+mod comparison;
+mod mechanisms;
 mod report;
 mod stream;
-mod theirs;
 
 use std::time::Duration;
 
-use contest::Contest;
+use comparison::Comparison;
 
 use super::Options;
-use super::bars::PolicyBars;
-use super::judge::Verdict;
+use super::evaluation::Verdict;
+use super::targets::PolicyTargets;
 use crate::LabError;
 use seawall_testkit::servers::program::Cores;
 
-/// How long a round of a smoke run lasts, with one thread and with two.
-const A_MOMENT: Duration = Duration::from_millis(100);
+/// Duration of a smoke run's round, for one thread and again for two.
+const SMOKE_ROUND: Duration = Duration::from_millis(100);
 
-/// Runs it; the last line said is the one to quote.
+/// Runs the benchmark. The last line printed is the summary.
 ///
 /// # Errors
-/// When somebody let in whom it should not, or the other way round.
+/// If a subject admits a call it should reject, or the reverse.
 pub(super) fn run(
-    bars: &PolicyBars,
+    targets: &PolicyTargets,
     options: &Options,
     cores: Cores,
-    say: &mut dyn FnMut(&str),
+    print: &mut dyn FnMut(&str),
 ) -> Result<Verdict, LabError> {
-    let contest = Contest::new(bars, options);
-    let time = if options.full { Duration::from_secs(options.seconds.into()) } else { A_MOMENT };
-    report::head(options, time, cores, say);
-    // A thread of its own: it is tied to a core, and what it calls must not find itself inside a runtime,
-    // where tokio's locks make a task that never awaits wait for ever.
+    let comparison = Comparison::new(targets, options);
+    let duration = if options.full { Duration::from_secs(options.seconds.into()) } else { SMOKE_ROUND };
+    report::header(options, duration, cores, print);
+    // Use a dedicated thread: it gets pinned to a core, and it must be outside the runtime, where tokio's
+    // locks would block a task that never yields forever.
     let rounds = std::thread::scope(|scope| {
-        let playing = scope.spawn(|| contest.play(cores, options.rounds, time));
-        playing.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+        let worker = scope.spawn(|| comparison.run_rounds(cores, options.rounds, duration));
+        worker.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
     })?;
-    let judged = contest.judge(&rounds, options.full);
-    report::tables(&contest, &rounds, &judged, say);
-    Ok(report::summary(&judged, say))
+    let checks = comparison.evaluate(&rounds, options.full);
+    report::tables(&comparison, &rounds, &checks, print);
+    Ok(report::summary(&checks, print))
 }

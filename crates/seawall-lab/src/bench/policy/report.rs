@@ -1,147 +1,164 @@
-//! What is printed: the floor, both tables, and a line to quote.
+//! Prints the policy report: the floor, the two comparison tables and a one-line summary.
 
 use std::time::Duration;
 
 use super::burst::Round;
-use super::contest::{About, Check, Contest, Floor, Id, Threads, figure};
-use crate::bench::judge::{Judgement, Verdict, Why, median};
-use crate::bench::{Options, Plant};
+use super::comparison::{Check, CheckKind, Comparison, Floor, SubjectId, Threads, nanos_per_call};
+use crate::bench::evaluation::{Evaluation, InconclusiveReason, Verdict, median};
+use crate::bench::{InjectedFault, Options};
 use seawall_testkit::servers::program::Cores;
 
-/// Says what is about to run: it takes a while.
-pub(super) fn head(options: &Options, time: Duration, cores: Cores, say: &mut dyn FnMut(&str)) {
-    say("policy: what a decision costs, against one relaxed fetch_add and against the crates people use");
-    let (rounds, time) = (options.rounds, time.as_secs_f64());
-    say(&format!(
-        "  {rounds} rounds of {time} s with one thread and {time} s with two, burst by burst in turns; {}",
+/// Prints the setup before the run, which takes a while.
+pub(super) fn header(options: &Options, duration: Duration, cores: Cores, print: &mut dyn FnMut(&str)) {
+    print("policy: cost of one decision, against one relaxed fetch_add and against popular crates");
+    let (rounds, duration) = (options.rounds, duration.as_secs_f64());
+    print(&format!(
+        "  {rounds} rounds of {duration} s with one thread and {duration} s with two, alternating burst by burst; {}",
         match cores {
             Cores { server: Some(one), load: Some(other) } => format!("threads on cores {one} and {other}"),
-            _ => "NOT tied to cores (fewer than two, or no taskset): two threads may share one".to_owned(),
+            _ => "NOT pinned to cores (fewer than two, or no taskset): the two threads may share one"
+                .to_owned(),
         }
     ));
-    for plant in &options.plants {
-        say(match plant {
-            Plant::Itself => "  planted: a fetch_add in the place of our breaker",
-            Plant::SlowBreaker => "  planted: a lock before our breaker",
-            Plant::SlowServer => "  planted: nothing; there is no server here",
+    for fault in &options.faults {
+        print(match fault {
+            InjectedFault::Itself => "  injected: our breaker is replaced by a fetch_add",
+            InjectedFault::SlowBreaker => "  injected: a lock in front of our breaker",
+            InjectedFault::SlowServer => "  injected: nothing; this benchmark has no server",
         });
     }
 }
 
-/// Says what everything cost, and how it compares.
+/// Prints all timings and ratios.
 pub(super) fn tables(
-    contest: &Contest<'_>,
+    comparison: &Comparison<'_>,
     rounds: &[Round],
     checks: &[Check<'_>],
-    say: &mut dyn FnMut(&str),
+    print: &mut dyn FnMut(&str),
 ) {
-    let table = Table { contest, rounds, checks };
-    say(
-        "  ns a call: of one thread the fastest burst of a round, of two the lower quartile; median of the rounds",
+    let table = Table { comparison, rounds, checks };
+    print(
+        "  ns per call, median of the rounds: the fastest burst with one thread, the lower quartile with two",
     );
-    say(&format!(
-        "  of one thread a quarter of the bursts took at most {:.1} % longer than the fastest",
-        table.unrest() * 100.0
+    print(&format!(
+        "  with one thread, the lower quartile is at most {:.1} % slower than the fastest burst",
+        table.noise() * 100.0
     ));
-    say(&line("the floor", ["1 thread", "2 threads"].map(|threads| format!("{threads:>9}"))));
-    let Floor { shared, own, precise_clock, coarse_clock } = contest.floor;
+    print(&line("the floor", ["1 thread", "2 threads"].map(|threads| format!("{threads:>9}"))));
+    let Floor { shared, own, precise_clock, coarse_clock } = comparison.floor;
     for id in [shared, own, precise_clock, coarse_clock] {
-        say(&table.row(id, |_| None));
+        print(&table.row(id, |_| None));
     }
-    say(&line("`now` passed in", heads("× floor")));
-    for row in &contest.rows {
-        say(&table.row(row.told, |threads| table.find(About::Floor(row.told, threads))));
-        if let Some(judgement) = table.find(About::SecondThread(row.told)) {
-            let cell = format!("{:>9}{}", "", judged(judgement));
-            say(&line("    with a second thread / without", [String::new(), cell]));
+    print(&line("`now` passed in", column_headers("× floor")));
+    for row in &comparison.rows {
+        print(&table.row(row.with_now, |threads| table.find(CheckKind::Floor(row.with_now, threads))));
+        if let Some(evaluation) = table.find(CheckKind::SecondThread(row.with_now)) {
+            let cell = format!("{:>9}{}", "", format_evaluation(evaluation));
+            print(&line("    with a second thread / without", [String::new(), cell]));
         }
     }
-    say(&line("its own readings; coarse / theirs", heads("ours / theirs")));
-    for row in &contest.rows {
-        say(&table.row(row.reading, |_| None));
-        // Beside it and not judged: what the coarse clock saves.
-        if let Some(precise) = row.precise {
-            say(&table.row(precise, |_| None));
+    print(&line("own clock reads, against baselines", column_headers("ours/baseline")));
+    for row in &comparison.rows {
+        print(&table.row(row.with_coarse_clock, |_| None));
+        // Informational: shows what the coarse clock saves.
+        if let Some(precise) = row.with_precise_clock {
+            print(&table.row(precise, |_| None));
         }
-        for other in &row.others {
-            say(&format!("  {}", table.row(*other, |threads| table.find(About::Opponent(*other, threads)))));
+        for other in &row.baselines {
+            print(&format!(
+                "  {}",
+                table.row(*other, |threads| table.find(CheckKind::Baseline(*other, threads)))
+            ));
         }
     }
 }
 
-/// Says the line to quote, and returns what it comes to: a miss if anything was missed.
-pub(super) fn summary(checks: &[Check<'_>], say: &mut dyn FnMut(&str)) -> Verdict {
-    let (verdict, line) = summed_up(checks);
+/// Prints the summary line and returns the overall verdict, which is a miss if any check missed.
+pub(super) fn summary(checks: &[Check<'_>], print: &mut dyn FnMut(&str)) -> Verdict {
+    let (verdict, line) = summarize(checks);
     if verdict == Verdict::Missed {
-        say(
-            "  crates/seawall-lab/bars.toml says where the bars come from, docs/benchmarks.md why one is missed",
+        print(
+            "  see crates/seawall-lab/targets.toml for the targets' rationale and docs/benchmarks.md for known misses",
         );
     }
-    say(&line);
+    print(&line);
     verdict
 }
 
-fn summed_up(checks: &[Check<'_>]) -> (Verdict, String) {
-    let of = |wanted: fn(Verdict) -> bool| -> Vec<&Check<'_>> {
-        checks.iter().filter(|check| wanted(check.judgement.verdict)).collect()
+fn summarize(checks: &[Check<'_>]) -> (Verdict, String) {
+    let matching = |predicate: fn(Verdict) -> bool| -> Vec<&Check<'_>> {
+        checks.iter().filter(|check| predicate(check.evaluation.verdict)).collect()
     };
-    let missed = of(|verdict| verdict == Verdict::Missed);
-    let unmeasured = of(|verdict| matches!(verdict, Verdict::NotMeasured(_)));
-    let met = of(|verdict| verdict == Verdict::Met).len();
-    let told = |check: &&Check<'_>| {
-        let Check { words, bar, judgement, .. } = check;
-        format!("{words} {:.2}, bar {} {:.2}", judgement.ratio, bar.measure.sign(), bar.must)
+    let missed = matching(|verdict| verdict == Verdict::Missed);
+    let inconclusive = matching(|verdict| matches!(verdict, Verdict::Inconclusive(_)));
+    let met = matching(|verdict| verdict == Verdict::Met).len();
+    let describe = |check: &&Check<'_>| {
+        let Check { label, target, evaluation, .. } = check;
+        format!(
+            "{label} {:.2}, target {} {:.2}",
+            evaluation.ratio,
+            target.measure.comparison_sign(),
+            target.limit
+        )
     };
     let all = checks.len();
-    if checks.iter().any(|check| check.judgement.verdict == Verdict::NotJudged) {
-        return (Verdict::NotJudged, format!("policy: not judged (smoke): {all} ratios"));
+    if checks.iter().any(|check| check.evaluation.verdict == Verdict::NotEvaluated) {
+        return (Verdict::NotEvaluated, format!("policy: not evaluated (smoke): {all} ratios"));
     }
     if !missed.is_empty() {
-        let list: Vec<String> = missed.iter().map(told).collect();
-        let counts = format!("{} of {all} ({met} met, {} not measured)", missed.len(), unmeasured.len());
+        let list: Vec<String> = missed.iter().map(describe).collect();
+        let counts = format!("{} of {all} ({met} met, {} inconclusive)", missed.len(), inconclusive.len());
         return (Verdict::Missed, format!("policy: MISSED: {counts}: {}", list.join("; ")));
     }
-    if let Some(first) = unmeasured.first() {
-        let list: Vec<&str> = unmeasured.iter().map(|check| check.words.as_str()).collect();
-        let counts = format!("{} of {all} ({met} met)", unmeasured.len());
-        return (first.judgement.verdict, format!("policy: NOT MEASURED: {counts}: {}", list.join("; ")));
+    if let Some(first) = inconclusive.first() {
+        let list: Vec<&str> = inconclusive.iter().map(|check| check.label.as_str()).collect();
+        let counts = format!("{} of {all} ({met} met)", inconclusive.len());
+        return (first.evaluation.verdict, format!("policy: INCONCLUSIVE: {counts}: {}", list.join("; ")));
     }
     (Verdict::Met, format!("policy: met: all {all} ratios"))
 }
 
 struct Table<'a> {
-    contest: &'a Contest<'a>,
+    comparison: &'a Comparison<'a>,
     rounds: &'a [Round],
     checks: &'a [Check<'a>],
 }
 
 impl Table<'_> {
-    fn row<'j>(&self, id: Id, judgement: impl Fn(Threads) -> Option<&'j Judgement>) -> String {
-        let subject = &self.contest.subjects[id];
+    fn row<'j>(&self, id: SubjectId, evaluation: impl Fn(Threads) -> Option<&'j Evaluation>) -> String {
+        let subject = &self.comparison.subjects[id];
         let cells = Threads::BOTH.map(|threads| {
             if threads == Threads::Two && !subject.shared {
                 return format!("{:>9}", "–");
             }
-            let figures = self.rounds.iter().map(|round| figure(round, (id, threads)));
-            format!("{:>9.2}{}", middle(figures), judgement(threads).map(judged).unwrap_or_default())
+            let values = self.rounds.iter().map(|round| nanos_per_call(round, (id, threads)));
+            format!(
+                "{:>9.2}{}",
+                median_of(values),
+                evaluation(threads).map(format_evaluation).unwrap_or_default()
+            )
         });
         line(&format!("  {}", subject.name), cells)
     }
 
-    fn find(&self, about: About) -> Option<&Judgement> {
-        self.checks.iter().find(|check| check.about == about).map(|check| &check.judgement)
+    fn find(&self, kind: CheckKind) -> Option<&Evaluation> {
+        self.checks.iter().find(|check| check.kind == kind).map(|check| &check.evaluation)
     }
 
-    /// By how much a quarter of the bursts were at most slower than the fastest, of whoever it was most.
-    fn unrest(&self) -> f64 {
-        let of = |id: Id| {
-            middle(self.rounds.iter().map(|round| round.alone[id].quartile / round.alone[id].fastest - 1.0))
+    /// How much slower the lower quartile is than the fastest burst, for the noisiest subject.
+    fn noise(&self) -> f64 {
+        let noise_of = |id: SubjectId| {
+            median_of(
+                self.rounds
+                    .iter()
+                    .map(|round| round.one_thread[id].quartile / round.one_thread[id].fastest - 1.0),
+            )
         };
-        (0..self.contest.subjects.len()).map(of).fold(0.0, f64::max)
+        (0..self.comparison.subjects.len()).map(noise_of).fold(0.0, f64::max)
     }
 }
 
-fn heads(ratio: &str) -> [String; 2] {
+fn column_headers(ratio: &str) -> [String; 2] {
     ["1 thread", "2 threads"].map(|threads| format!("{threads:>9} {ratio:>14}, spread"))
 }
 
@@ -149,58 +166,60 @@ fn line(name: &str, [one, two]: [String; 2]) -> String {
     format!("  {name:<36}{one:<40}{two}").trim_end().to_owned()
 }
 
-fn judged(judgement: &Judgement) -> String {
-    let Judgement { ratio, spread, verdict, .. } = judgement;
-    let word = match verdict {
+fn format_evaluation(evaluation: &Evaluation) -> String {
+    let Evaluation { ratio, spread, verdict, .. } = evaluation;
+    let label = match verdict {
         Verdict::Met => "met",
         Verdict::Missed => "MISSED",
-        Verdict::NotMeasured(Why::FewBursts) => "NOT MEASURED: few bursts",
-        Verdict::NotMeasured(_) => "NOT MEASURED",
-        Verdict::NotJudged => "",
+        Verdict::Inconclusive(InconclusiveReason::TooFewBursts) => "INCONCLUSIVE: few bursts",
+        Verdict::Inconclusive(_) => "INCONCLUSIVE",
+        Verdict::NotEvaluated => "",
     };
-    format!("{ratio:>7.2} {:>6.1} %  {word}", spread * 100.0)
+    format!("{ratio:>7.2} {:>6.1} %  {label}", spread * 100.0)
 }
 
-fn middle(figures: impl Iterator<Item = f64>) -> f64 {
-    let mut figures: Vec<f64> = figures.collect();
-    figures.sort_by(f64::total_cmp);
-    median(&figures)
+fn median_of(values: impl Iterator<Item = f64>) -> f64 {
+    let mut values: Vec<f64> = values.collect();
+    values.sort_by(f64::total_cmp);
+    median(&values)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::bench::bars::Bars;
+    use crate::bench::targets::Targets;
 
     fn summary_of(verdicts: &[(&str, Verdict)]) -> (Verdict, String) {
-        let bars = Bars::read().unwrap().policy;
-        let check = |(words, verdict): &(&str, Verdict)| Check {
-            about: About::SecondThread(0),
-            words: (*words).to_owned(),
-            bar: &bars.breaker,
-            judgement: Judgement { ratios: vec![2.41], ratio: 2.41, spread: 0.02, verdict: *verdict },
+        let targets = Targets::read().unwrap().policy;
+        let check = |(label, verdict): &(&str, Verdict)| Check {
+            kind: CheckKind::SecondThread(0),
+            label: (*label).to_owned(),
+            target: &targets.breaker,
+            evaluation: Evaluation { ratios: vec![2.41], ratio: 2.41, spread: 0.02, verdict: *verdict },
         };
-        summed_up(&verdicts.iter().map(check).collect::<Vec<_>>())
+        summarize(&verdicts.iter().map(check).collect::<Vec<_>>())
     }
 
     #[test]
-    fn the_line_to_quote_names_what_was_missed_and_then_what_was_not_measured() {
-        let unmeasured = Verdict::NotMeasured(Why::Spread);
-        let (a, b, c) = (("a", Verdict::Met), ("b", Verdict::Missed), ("c", unmeasured));
+    fn summary_lists_misses_before_inconclusive_checks() {
+        let inconclusive = Verdict::Inconclusive(InconclusiveReason::Spread);
+        let (a, b, c) = (("a", Verdict::Met), ("b", Verdict::Missed), ("c", inconclusive));
         let (verdict, line) = summary_of(&[a, b, c]);
         assert_eq!(verdict, Verdict::Missed);
-        assert_eq!(line, "policy: MISSED: 1 of 3 (1 met, 1 not measured): b 2.41, bar ≤ 2.00");
-        assert_eq!(summary_of(&[a, c]), (unmeasured, "policy: NOT MEASURED: 1 of 2 (1 met): c".to_owned()));
+        assert_eq!(line, "policy: MISSED: 1 of 3 (1 met, 1 inconclusive): b 2.41, target ≤ 2.00");
+        assert_eq!(summary_of(&[a, c]), (inconclusive, "policy: INCONCLUSIVE: 1 of 2 (1 met): c".to_owned()));
         assert_eq!(summary_of(&[a, a]), (Verdict::Met, "policy: met: all 2 ratios".to_owned()));
-        let smoke = summary_of(&[("a", Verdict::NotJudged)]);
-        assert_eq!(smoke, (Verdict::NotJudged, "policy: not judged (smoke): 1 ratios".to_owned()));
+        let smoke = summary_of(&[("a", Verdict::NotEvaluated)]);
+        assert_eq!(smoke, (Verdict::NotEvaluated, "policy: not evaluated (smoke): 1 ratios".to_owned()));
     }
 
     #[test]
-    fn a_verdict_stands_beside_its_ratio_and_spread() {
-        let cell = |verdict| judged(&Judgement { ratios: Vec::new(), ratio: 1.114, spread: 0.0234, verdict });
+    fn cell_shows_ratio_spread_and_verdict() {
+        let cell = |verdict| {
+            format_evaluation(&Evaluation { ratios: Vec::new(), ratio: 1.114, spread: 0.0234, verdict })
+        };
         assert_eq!(cell(Verdict::Met), "   1.11    2.3 %  met");
-        assert_eq!(cell(Verdict::NotMeasured(Why::Spread)), "   1.11    2.3 %  NOT MEASURED");
-        assert_eq!(cell(Verdict::NotJudged).trim_end(), "   1.11    2.3 %");
+        assert_eq!(cell(Verdict::Inconclusive(InconclusiveReason::Spread)), "   1.11    2.3 %  INCONCLUSIVE");
+        assert_eq!(cell(Verdict::NotEvaluated).trim_end(), "   1.11    2.3 %");
     }
 }

@@ -1,35 +1,31 @@
-//! What everybody is fed: one array of calls, made before anything is timed.
+//! The input for every subject: an array of calls generated before timing starts.
 //!
-//! A loop that asks the same question a million times measures the branch predictor. Here moments are
-//! uneven, one call in a thousand fails, and time passes, so that windows turn and buckets end as they
-//! do in service. Whoever takes `now` is told the stream's; whoever has a clock of its own reads that.
+//! Repeating one identical call a million times would measure the branch predictor. Here timestamps are
+//! irregular, one call in a thousand fails, and time advances, so windows rotate and buckets expire as in
+//! production. Subjects that take `now` get the stream's time; the others read their own clock.
 
 use std::time::Duration;
 
 use seawall_policy::priority::Priority;
 use seawall_policy::{Mono, Rng};
 
-/// Calls of one lap: 256 KiB, which stays in a core's second cache and is read in order.
+/// Calls per lap: 256 KiB, which fits in a core's L2 cache and is read sequentially.
 const CALLS: usize = 1 << 14;
-/// One call in so many fails.
 const ONE_FAILS_IN: u64 = 1_000;
-/// Nanoseconds from one call to the next, on average: a million calls a second from each thread.
-const APART_NS: u64 = 1_000;
-/// The same stream in every run.
+/// A million calls per second from each thread.
+const MEAN_INTERVAL_NS: u64 = 1_000;
+/// Fixed, so that every run uses the same stream.
 const SEED: u64 = 2_026;
-/// The stream's clock begins here: well after zero, as every real one does.
-const BEGINS: Duration = Duration::from_secs(1_000);
+/// The stream's clock starts well after zero, like a real one.
+const START_TIME: Duration = Duration::from_secs(1_000);
 
-/// One call, as the world would have made it.
+/// One simulated call.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Call {
-    /// Since the lap began, in nanoseconds.
-    after: u64,
-    /// Who calls, hashed.
-    pub who: u32,
-    /// How much it matters.
+    /// Time since the start of the lap.
+    offset_ns: u64,
+    pub client_hash: u32,
     pub priority: Priority,
-    /// What becomes of it.
     pub failed: bool,
 }
 
@@ -40,78 +36,83 @@ pub(super) struct Stream {
     lap_ns: u64,
 }
 
-/// Where somebody is in the stream. Laps follow one another without end, and time never goes back.
+/// A position in the stream. Laps repeat endlessly, and time is monotonic across them.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Place {
+pub(super) struct Cursor {
     next: usize,
-    lap_began: Mono,
+    lap_start: Mono,
     burst: usize,
 }
 
-/// A piece of a lap, and who walks it.
+/// Consecutive calls within one lap, for one thread.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Walk<'a> {
+pub(super) struct CallBatch<'a> {
     calls: &'a [Call],
-    lap_began: Mono,
-    /// 0 or 1: which of the threads this is.
-    pub seat: usize,
-    /// Grows by one with each burst, and is the same for both threads.
+    lap_start: Mono,
+    /// The thread's index, 0 or 1.
+    pub thread: usize,
+    /// The burst's sequence number, the same on both threads.
     pub burst: usize,
 }
 
 impl Stream {
     pub(super) fn new() -> Stream {
         let mut rng = Rng::new(SEED);
-        let mut after = 0;
+        let mut offset_ns = 0;
         let calls = (0..CALLS).map(|_| {
-            after += APART_NS / 2 + rng.below(APART_NS);
-            let who = rng.below(u64::from(u32::MAX)) as u32;
+            offset_ns += MEAN_INTERVAL_NS / 2 + rng.below(MEAN_INTERVAL_NS);
+            let client_hash = rng.below(u64::from(u32::MAX)) as u32;
             let priority = Priority::ALL[rng.below(Priority::ALL.len() as u64) as usize];
-            Call { after, who, priority, failed: rng.below(ONE_FAILS_IN) == 0 }
+            Call { offset_ns, client_hash, priority, failed: rng.below(ONE_FAILS_IN) == 0 }
         });
         let calls = calls.collect();
-        Stream { calls, lap_ns: after }
+        Stream { calls, lap_ns: offset_ns }
     }
 
-    /// One burst: passes the next `count` calls to `take`, a piece of a lap at a time.
-    pub(super) fn walk(&self, place: &mut Place, count: usize, seat: usize, mut take: impl FnMut(Walk<'_>)) {
-        place.burst += 1;
-        let mut left = count;
-        while left > 0 {
-            let until = self.calls.len().min(place.next + left);
-            left -= until - place.next;
-            let Place { next, lap_began, burst } = *place;
-            take(Walk { calls: &self.calls[next..until], lap_began, seat, burst });
-            place.next = until % self.calls.len();
-            if place.next == 0 {
-                place.lap_began = Mono(place.lap_began.0 + self.lap_ns);
+    /// Passes the next `count` calls to `process`, in batches split at lap boundaries.
+    pub(super) fn run_burst(
+        &self,
+        cursor: &mut Cursor,
+        count: usize,
+        thread: usize,
+        mut process: impl FnMut(CallBatch<'_>),
+    ) {
+        cursor.burst += 1;
+        let mut remaining = count;
+        while remaining > 0 {
+            let end = self.calls.len().min(cursor.next + remaining);
+            remaining -= end - cursor.next;
+            let Cursor { next, lap_start, burst } = *cursor;
+            process(CallBatch { calls: &self.calls[next..end], lap_start, thread, burst });
+            cursor.next = end % self.calls.len();
+            if cursor.next == 0 {
+                cursor.lap_start = Mono(cursor.lap_start.0 + self.lap_ns);
             }
         }
     }
 }
 
-impl Place {
-    pub(super) fn start() -> Place {
-        Place { next: 0, lap_began: Mono::default() + BEGINS, burst: 0 }
+impl Cursor {
+    pub(super) fn start() -> Cursor {
+        Cursor { next: 0, lap_start: Mono::default() + START_TIME, burst: 0 }
     }
 
-    /// Not later than the next call.
+    /// A time no later than the next call.
     pub(super) fn now(self) -> Mono {
-        self.lap_began
+        self.lap_start
     }
 }
 
-impl<'a> Walk<'a> {
-    /// The calls, each with its moment.
+impl<'a> CallBatch<'a> {
+    /// The calls with their timestamps.
     #[inline]
     pub(super) fn calls(self) -> impl Iterator<Item = (&'a Call, Mono)> {
-        self.calls.iter().map(move |call| (call, Mono(self.lap_began.0 + call.after)))
+        self.calls.iter().map(move |call| (call, Mono(self.lap_start.0 + call.offset_ns)))
     }
 
-    /// How many of the calls are let in.
     #[inline]
-    pub(super) fn count(self, let_in: impl Fn(&Call, Mono) -> bool) -> usize {
-        self.calls().map(|(call, now)| usize::from(let_in(call, now))).sum()
+    pub(super) fn count_admitted(self, admit: impl Fn(&Call, Mono) -> bool) -> usize {
+        self.calls().map(|(call, now)| usize::from(admit(call, now))).sum()
     }
 }
 
@@ -120,25 +121,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn time_never_goes_back_and_a_lap_follows_a_lap() {
+    fn time_is_monotonic_across_laps() {
         let stream = Stream::new();
-        let mut place = Place::start();
+        let mut cursor = Cursor::start();
         let (mut seen, mut last) = (0, Mono::default());
         for count in [1, CALLS - 2, 700, 3 * CALLS] {
-            stream.walk(&mut place, count, 0, |walk| {
-                for (_, now) in walk.calls() {
+            stream.run_burst(&mut cursor, count, 0, |batch| {
+                for (_, now) in batch.calls() {
                     assert!(now > last);
                     (seen, last) = (seen + 1, now);
                 }
             });
         }
         assert_eq!(seen, 1 + CALLS - 2 + 700 + 3 * CALLS);
-        let apart = last.since(Mono::default() + BEGINS).as_nanos() as f64 / seen as f64;
-        assert!((apart / APART_NS as f64 - 1.0).abs() < 0.02, "{apart} ns apart");
+        let interval = last.since(Mono::default() + START_TIME).as_nanos() as f64 / seen as f64;
+        assert!((interval / MEAN_INTERVAL_NS as f64 - 1.0).abs() < 0.02, "{interval} ns apart");
     }
 
     #[test]
-    fn about_one_call_in_a_thousand_fails_and_never_two_in_a_row() {
+    fn failures_are_rare_and_never_consecutive() {
         let stream = Stream::new();
         let failed = stream.calls.iter().filter(|call| call.failed).count();
         assert!((8..=30).contains(&failed), "{failed} of {CALLS}");
@@ -146,10 +147,14 @@ mod tests {
     }
 
     #[test]
-    fn everybody_is_given_the_same_stream() {
-        let of = |stream: Stream| {
-            stream.calls.iter().map(|c| (c.after, c.who, c.priority, c.failed)).collect::<Vec<_>>()
+    fn stream_is_deterministic() {
+        let fields = |stream: Stream| {
+            stream
+                .calls
+                .iter()
+                .map(|c| (c.offset_ns, c.client_hash, c.priority, c.failed))
+                .collect::<Vec<_>>()
         };
-        assert_eq!(of(Stream::new()), of(Stream::new()));
+        assert_eq!(fields(Stream::new()), fields(Stream::new()));
     }
 }

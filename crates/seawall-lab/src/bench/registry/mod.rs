@@ -1,19 +1,21 @@
-//! Keys that three nodes agree on, against etcd with as many.
+//! Registry benchmark: key-value operations on a three-node cluster, against a three-node etcd.
 //!
 //! ```text
-//! ours.rs     HTTP/1.1, a connection for each client
-//! etcd.rs     gRPC, several clients on a connection
-//! report.rs   what is printed
+//! seawall.rs   HTTP/1.1, one connection per client
+//! etcd.rs      gRPC, several clients per connection
+//! report.rs    prints the results
 //! ```
 //!
-//! All six nodes are on one core and their folders on one disk; each write is synced by a majority before it is answered.
-//! Clients go round the nodes of their side. Both clusters have the same keys, and the same patience with their leaders.
+//! All six nodes share one core and one disk. A majority syncs each write before it is acknowledged. Clients
+//! are spread round-robin over their side's nodes. Both clusters have the same keys and the same election
+//! timeout.
 //!
-//! [`Plant::Itself`] puts a second etcd in our place; [`Plant::SlowServer`] counts but every other answer of ours.
+//! [`InjectedFault::Itself`] replaces our side with a second etcd. [`InjectedFault::SlowServer`] counts only
+//! every other response of ours.
 
 mod etcd;
-mod ours;
 mod report;
+mod seawall;
 
 use std::cell::{Cell, RefCell};
 use std::sync::mpsc::Sender;
@@ -23,102 +25,102 @@ use futures_util::future::try_join_all;
 use seawall_net::clock::SystemClock;
 use seawall_policy::{Clock, Rng};
 
-use super::bars::{Bar, RegistryBars};
-use super::cpu::{self, Cpu};
-use super::judge::Verdict;
-use super::outcome::{Begun, Outcome};
-use super::{Options, Plant, on_the_loads_core};
+use super::cpu::{self, CpuTime};
+use super::evaluation::Verdict;
+use super::outcome::{Outcome, UsageSnapshot};
+use super::targets::{RegistryTargets, Target};
+use super::{InjectedFault, Options, run_on_load_core};
 use crate::LabError;
 use seawall_testkit::servers::program::Cores;
 use seawall_testkit::servers::seawall::{Seawall, Setup, System};
 use seawall_testkit::servers::{Server, etcd as opponent};
 
-/// Nodes of either side.
+/// Nodes per side.
 const NODES: usize = 3;
-/// Clients while keys are put in, and the most at any time.
+/// The most concurrent clients, also used while loading keys.
 const CLIENTS_MAX: usize = 256;
-/// Connections to etcd: gRPC is made for many calls on one.
+/// Fewer than clients, because gRPC multiplexes calls.
 const ETCD_CONNECTIONS: usize = 4 * NODES;
-/// What every key holds.
+/// The value of every key.
 const VALUE: [u8; 256] = [b'v'; 256];
-/// What etcd does by itself: six nodes on one core shall not hold elections because one of them was busy.
+/// etcd's defaults. With six nodes on one core, shorter timeouts would trigger elections whenever a node is
+/// busy.
 const SETTINGS: &[(&str, &str)] =
     &[("registry.cluster.heartbeat", "100ms"), ("registry.cluster.election", "1s")];
 const SEED: u64 = 0x5EA_CA11;
 
-/// How much a run does.
+/// Number of keys and round duration.
 #[derive(Debug, Clone, Copy)]
-struct Size {
+struct RunSize {
     keys: usize,
-    time: Duration,
+    duration: Duration,
 }
 
-impl Size {
-    fn of(options: &Options) -> Size {
-        let time = Duration::from_secs(options.seconds.into());
+impl RunSize {
+    fn from_options(options: &Options) -> RunSize {
+        let duration = Duration::from_secs(options.seconds.into());
         match () {
-            () if !options.full => Size { keys: 1_000, time: Duration::from_millis(100) },
-            () if options.quick => Size { keys: 20_000, time },
-            () => Size { keys: 100_000, time },
+            () if !options.full => RunSize { keys: 1_000, duration: Duration::from_millis(100) },
+            () if options.quick => RunSize { keys: 20_000, duration },
+            () => RunSize { keys: 100_000, duration },
         }
     }
 }
 
-/// What clients do.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Work {
+enum Operation {
     Put,
-    /// Sees all that was answered before it was asked.
+    /// Linearizable: sees every write acknowledged before the read started.
     Read,
-    /// Sees what the node knows.
+    /// Served from the node's local state.
     StaleRead,
 }
 
-impl Work {
+impl Operation {
     fn name(self) -> &'static str {
         match self {
-            Work::Put => "put",
-            Work::Read => "linearizable read",
-            Work::StaleRead => "stale read",
+            Operation::Put => "put",
+            Operation::Read => "linearizable read",
+            Operation::StaleRead => "stale read",
         }
     }
 }
 
-/// What is compared: so many clients, each with one thing under way.
+/// One measured case: an operation and a number of clients, each with one request in flight.
 #[derive(Debug, Clone, Copy)]
-struct Row {
-    work: Work,
+struct Case {
+    operation: Operation,
     clients: usize,
-    bar: fn(&RegistryBars) -> &Bar,
+    target: fn(&RegistryTargets) -> &Target,
 }
 
-const ROWS: [Row; 4] = [
-    Row { work: Work::Put, clients: 64, bar: |bars| &bars.puts },
-    Row { work: Work::Put, clients: CLIENTS_MAX, bar: |bars| &bars.crowded_puts },
-    Row { work: Work::Read, clients: 64, bar: |bars| &bars.reads },
-    Row { work: Work::StaleRead, clients: 64, bar: |bars| &bars.stale_reads },
+const CASES: [Case; 4] = [
+    Case { operation: Operation::Put, clients: 64, target: |targets| &targets.puts },
+    Case { operation: Operation::Put, clients: CLIENTS_MAX, target: |targets| &targets.puts_256_clients },
+    Case { operation: Operation::Read, clients: 64, target: |targets| &targets.reads },
+    Case { operation: Operation::StaleRead, clients: 64, target: |targets| &targets.stale_reads },
 ];
 
 #[derive(Debug)]
 enum Connection {
-    Ours(ours::Connection),
+    Ours(seawall::Connection),
     Etcd(etcd::Connection),
 }
 
 impl Connection {
-    fn ask(&mut self, work: Work, place: usize, key: usize) {
+    fn queue_request(&mut self, operation: Operation, slot: usize, key: usize) {
         let key = format!("bench/{key:08}");
         match self {
-            Connection::Ours(connection) => connection.ask(work, &key),
-            Connection::Etcd(connection) => connection.ask(work, place, &key),
+            Connection::Ours(connection) => connection.queue_request(operation, &key),
+            Connection::Etcd(connection) => connection.queue_request(operation, slot, &key),
         }
     }
 
-    /// Where something was answered.
-    async fn answered(&mut self, work: Work) -> Result<usize, LabError> {
+    /// Waits for a response and returns the slot of its request.
+    async fn next_response(&mut self, operation: Operation) -> Result<usize, LabError> {
         match self {
-            Connection::Ours(connection) => connection.answered(work).await.map(|()| 0),
-            Connection::Etcd(connection) => connection.answered(work).await,
+            Connection::Ours(connection) => connection.next_response(operation).await.map(|()| 0),
+            Connection::Etcd(connection) => connection.next_response(operation).await,
         }
     }
 }
@@ -128,75 +130,75 @@ struct Side {
     name: &'static str,
     nodes: Vec<Server>,
     connections: Vec<Connection>,
-    /// Answers that count as one.
-    answers: u64,
-    /// Bytes of memory that a key took on each node.
+    /// How many responses count as one operation.
+    responses_per_operation: u64,
+    /// Memory per key on each node.
     key_bytes: f64,
 }
 
-/// Rounds of a row, each side's.
+/// Both sides' rounds of one case.
 #[derive(Debug)]
-struct Figures {
-    row: Row,
+struct Results {
+    case: Case,
     ours: Vec<Outcome>,
-    theirs: Vec<Outcome>,
+    baseline: Vec<Outcome>,
 }
 
-/// Runs it; the last line said is the one to quote.
+/// Runs the benchmark. The last line printed is the summary.
 ///
 /// # Errors
-/// When a program is missing or does not start, or somebody answers wrongly.
+/// If a program is missing or does not start, or a side responds incorrectly.
 pub(super) fn run(
-    bars: &RegistryBars,
+    targets: &RegistryTargets,
     options: &Options,
     cores: Cores,
-    say: &mut dyn FnMut(&str),
+    print: &mut dyn FnMut(&str),
 ) -> Result<Verdict, LabError> {
-    on_the_loads_core(cores, say, |lines| play(bars, options, cores, lines))
+    run_on_load_core(cores, print, |lines| run_rounds(targets, options, cores, lines))
 }
 
-async fn play(
-    bars: &RegistryBars,
+async fn run_rounds(
+    targets: &RegistryTargets,
     options: &Options,
     cores: Cores,
     lines: Sender<String>,
 ) -> Result<Verdict, LabError> {
-    // Nobody listening any more means the thread that says them is gone; then this one ends with it.
-    let say = &mut |line: String| drop(lines.send(line));
-    let (size, clock) = (Size::of(options), SystemClock::new());
-    report::head(options, size, cores, say);
-    let mut theirs = Side::etcd("etcd", cores).await?;
-    let mut ours = if options.plants(Plant::Itself) {
-        Side::etcd("etcd too", cores).await?
+    // A send fails only if the printing thread is gone, in which case this thread ends too.
+    let print = &mut |line: String| drop(lines.send(line));
+    let (size, clock) = (RunSize::from_options(options), SystemClock::new());
+    report::header(options, size, cores, print);
+    let mut baseline = Side::etcd("etcd", cores).await?;
+    let mut ours = if options.injects(InjectedFault::Itself) {
+        Side::etcd("second etcd", cores).await?
     } else {
         Side::ours(options, cores).await?
     };
-    for side in [&mut ours, &mut theirs] {
+    for side in [&mut ours, &mut baseline] {
         side.fill(&clock, size.keys).await?;
     }
-    report::memory([&ours, &theirs], say);
-    if options.plants(Plant::SlowServer) {
-        ours.answers = 2;
+    report::memory([&ours, &baseline], print);
+    if options.injects(InjectedFault::SlowServer) {
+        ours.responses_per_operation = 2;
     }
 
     let rng = RefCell::new(Rng::new(SEED));
-    let mut figures = ROWS.map(|row| Figures { row, ours: Vec::new(), theirs: Vec::new() });
+    let mut results = CASES.map(|case| Results { case, ours: Vec::new(), baseline: Vec::new() });
     for round in 0..options.rounds + u32::from(options.full) {
-        for Figures { row, ours: our_rounds, theirs: their_rounds } in &mut figures {
-            for (side, rounds) in [(&mut ours, our_rounds), (&mut theirs, their_rounds)] {
-                let over = clock.now().0 + size.time.as_nanos() as u64;
+        for Results { case, ours: our_rounds, baseline: baseline_rounds } in &mut results {
+            for (side, rounds) in [(&mut ours, our_rounds), (&mut baseline, baseline_rounds)] {
+                let deadline = clock.now().0 + size.duration.as_nanos() as u64;
                 let key =
-                    || (clock.now().0 < over).then(|| rng.borrow_mut().below(size.keys as u64) as usize);
-                let outcome = side.round(&clock, *row, &key).await?;
-                // The first one of a run for figures warms up.
+                    || (clock.now().0 < deadline).then(|| rng.borrow_mut().below(size.keys as u64) as usize);
+                let outcome = side.round(&clock, *case, &key).await?;
+                // In a full run, the first round is a warm-up.
                 if round > 0 || !options.full {
                     rounds.push(outcome);
                 }
             }
         }
     }
-    let judged = report::rows(bars, &figures, options, say);
-    Ok(report::summary(&judged, say))
+    let evaluations = report::cases(targets, &results, options, print);
+    Ok(report::summary(&evaluations, print))
 }
 
 impl Side {
@@ -212,79 +214,79 @@ impl Side {
         let nodes: Vec<_> = nodes.into_iter().map(Seawall::into_server).collect();
         let mut connections = Vec::new();
         for i in 0..CLIENTS_MAX {
-            let connection = ours::Connection::open(nodes[i % NODES].address()).await?;
+            let connection = seawall::Connection::open(nodes[i % NODES].address()).await?;
             connections.push(Connection::Ours(connection));
         }
-        Ok(Side { name: "seawall registry", nodes, connections, answers: 1, key_bytes: 0.0 })
+        Ok(Side { name: "seawall registry", nodes, connections, responses_per_operation: 1, key_bytes: 0.0 })
     }
 
     async fn etcd(name: &'static str, cores: Cores) -> Result<Side, LabError> {
         let nodes = opponent::start(NODES, cores.server).await?;
         let mut connections = Vec::new();
         for i in 0..ETCD_CONNECTIONS {
-            let places = CLIENTS_MAX.div_ceil(ETCD_CONNECTIONS);
-            let connection = etcd::Connection::open(nodes[i % NODES].address(), places).await?;
+            let slots = CLIENTS_MAX.div_ceil(ETCD_CONNECTIONS);
+            let connection = etcd::Connection::open(nodes[i % NODES].address(), slots).await?;
             connections.push(Connection::Etcd(connection));
         }
-        Ok(Side { name, nodes, connections, answers: 1, key_bytes: 0.0 })
+        Ok(Side { name, nodes, connections, responses_per_operation: 1, key_bytes: 0.0 })
     }
 
-    /// Puts every key in, and sees what memory that takes.
+    /// Writes every key and measures the memory they take.
     async fn fill(&mut self, clock: &SystemClock, keys: usize) -> Result<(), LabError> {
-        let (before, next) = (self.resident()?, Cell::new(0));
+        let (before, next) = (self.resident_bytes()?, Cell::new(0));
         let key = || (next.get() < keys).then(|| next.replace(next.get() + 1));
-        let row = Row { clients: CLIENTS_MAX, ..ROWS[0] };
-        self.round(clock, row, &key).await?;
-        self.key_bytes = (self.resident()? as f64 - before as f64) / (keys * NODES) as f64;
+        let case = Case { clients: CLIENTS_MAX, ..CASES[0] };
+        self.round(clock, case, &key).await?;
+        self.key_bytes = (self.resident_bytes()? as f64 - before as f64) / (keys * NODES) as f64;
         Ok(())
     }
 
-    /// Lets clients work for as long as there is a next key.
+    /// Runs the clients until `next` returns no more keys.
     async fn round(
         &mut self,
         clock: &SystemClock,
-        Row { work, clients, .. }: Row,
+        Case { operation, clients, .. }: Case,
         next: &impl Fn() -> Option<usize>,
     ) -> Result<Outcome, LabError> {
-        let (delays, connections) = (RefCell::new(Vec::new()), self.connections.len());
-        let begun = Begun::now(clock, self.used()?)?;
-        let playing = self.connections.iter_mut().enumerate().map(async |(i, connection)| {
-            // As evenly as it goes.
-            let places = clients / connections + usize::from(i < clients % connections);
-            let (mut began, mut under_way) = (vec![0; places], 0);
-            for (place, began) in began.iter_mut().enumerate() {
+        let (latencies, connections) = (RefCell::new(Vec::new()), self.connections.len());
+        let start = UsageSnapshot::now(clock, self.cpu_time()?)?;
+        let workers = self.connections.iter_mut().enumerate().map(async |(i, connection)| {
+            // Spread the clients evenly over the connections.
+            let slots = clients / connections + usize::from(i < clients % connections);
+            let (mut sent_at, mut in_flight) = (vec![0; slots], 0);
+            for (slot, sent_at) in sent_at.iter_mut().enumerate() {
                 if let Some(key) = next() {
-                    *began = clock.now().0;
-                    connection.ask(work, place, key);
-                    under_way += 1;
+                    *sent_at = clock.now().0;
+                    connection.queue_request(operation, slot, key);
+                    in_flight += 1;
                 }
             }
-            while under_way > 0 {
-                let place = connection.answered(work).await?;
+            while in_flight > 0 {
+                let slot = connection.next_response(operation).await?;
                 let now = clock.now().0;
-                delays.borrow_mut().push(u32::try_from(now - began[place]).unwrap_or(u32::MAX));
+                latencies.borrow_mut().push(u32::try_from(now - sent_at[slot]).unwrap_or(u32::MAX));
                 match next() {
                     Some(key) => {
-                        began[place] = now;
-                        connection.ask(work, place, key);
+                        sent_at[slot] = now;
+                        connection.queue_request(operation, slot, key);
                     }
-                    None => under_way -= 1,
+                    None => in_flight -= 1,
                 }
             }
             Ok::<_, LabError>(())
         });
-        try_join_all(playing).await?;
-        let after = Begun::now(clock, self.used()?)?;
-        let mut outcome = begun.outcome(&after, self.name, delays.into_inner())?;
-        outcome.operations /= self.answers;
+        try_join_all(workers).await?;
+        let after = UsageSnapshot::now(clock, self.cpu_time()?)?;
+        let mut outcome = start.outcome(&after, self.name, latencies.into_inner())?;
+        outcome.operations /= self.responses_per_operation;
         Ok(outcome)
     }
 
-    fn used(&self) -> Result<Cpu, LabError> {
-        self.nodes.iter().map(|node| cpu::used(node.pid())).sum()
+    fn cpu_time(&self) -> Result<CpuTime, LabError> {
+        self.nodes.iter().map(|node| cpu::process_time(node.pid())).sum()
     }
 
-    fn resident(&self) -> Result<u64, LabError> {
-        self.nodes.iter().map(|node| cpu::resident(node.pid())).sum()
+    fn resident_bytes(&self) -> Result<u64, LabError> {
+        self.nodes.iter().map(|node| cpu::resident_bytes(node.pid())).sum()
     }
 }

@@ -1,16 +1,16 @@
-//! The store itself: what a durable row costs in a file and on a server, what an answer from memory does, and how long
-//! writers wait while a shard moves.
+//! Store benchmark: the cost of a durable row in SQLite and in PostgreSQL, the cost of a cache hit, and how
+//! long writers stall during a shard migration.
 //!
 //! ```text
-//! writers.rs   64 writers in a process of their own, so that its syncs and its CPU time can be told from everything else's
-//! servers.rs   the same rows on PostgreSQL, against pgbench
-//! near.rs      an answer from memory, beside a plain map
-//! moving.rs    many rows that move while others are written
+//! writers.rs     64 writers in a separate process, which isolates their fsyncs and CPU time
+//! pgbench.rs     the same rows on PostgreSQL, against pgbench
+//! cache.rs       an in-process cache hit, against a plain map
+//! migration.rs   migrates many rows while others are written
 //! ```
 
-mod moving;
-mod near;
-mod servers;
+mod cache;
+mod migration;
+mod pgbench;
 mod writers;
 
 use std::fs;
@@ -19,27 +19,28 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use seawall_net::clock::SystemClock;
-use seawall_store::{Files, Migration, Options as StoreOptions, Plants, ShardSet};
+use seawall_store::{Failpoints, Files, Migration, Options as StoreOptions, ShardSet};
 use tempfile::TempDir;
 
-use super::bars::{Bar, StoreBars};
-use super::judge::{Judgement, Verdict, judge_ratios};
-use super::outcome::word;
-use super::{Options, Plant};
+use super::evaluation::{Evaluation, Verdict, evaluate_ratios};
+use super::outcome::verdict_label;
+use super::targets::{StoreTargets, Target};
+use super::{InjectedFault, Options};
 use crate::LabError;
 use seawall_testkit::servers::program::Cores;
 
 use writers::WRITERS;
 pub use writers::write;
 
-/// A folder in memory, where syncs cost nothing.
-const MEMORY: &str = "/dev/shm";
-/// Turns of disk and memory within a round. A shared machine's speed changes by a quarter from one turn to the next.
-const TURNS: u32 = 4;
-/// Rows that move in a run for figures.
-const ROWS: u64 = 1_000_000;
+/// A tmpfs directory, where fsync is free.
+const TMPFS_DIR: &str = "/dev/shm";
+/// Alternations between disk and tmpfs within a round. A shared machine's speed varies by a quarter from one
+/// to the next.
+const SLICES: u32 = 4;
+/// Rows migrated in a full run.
+const MIGRATED_ROWS: u64 = 1_000_000;
 
-/// What is written, and what was there before.
+/// `written` receives the writers' rows; `before` holds the rows loaded before a migration.
 const TABLES: &[Migration] = &[Migration {
     version: 1,
     sql: "CREATE TABLE written (hk BIGINT NOT NULL, id BIGINT NOT NULL, body TEXT NOT NULL, PRIMARY KEY (hk, id));
@@ -47,198 +48,224 @@ const TABLES: &[Migration] = &[Migration {
 }];
 const SET: &str = "bench";
 
-/// How much a run does.
+/// Round duration and number of migrated rows.
 #[derive(Debug, Clone, Copy)]
-struct Size {
-    time: Duration,
+struct RunSize {
+    duration: Duration,
     rows: u64,
 }
 
-impl Size {
-    fn of(options: &Options) -> Size {
-        let time = Duration::from_secs(options.seconds.into());
+impl RunSize {
+    fn from_options(options: &Options) -> RunSize {
+        let duration = Duration::from_secs(options.seconds.into());
         match () {
-            () if !options.full => Size { time: Duration::from_millis(200), rows: 2_000 },
-            () if options.quick => Size { time, rows: ROWS / 10 },
-            () => Size { time, rows: ROWS },
+            () if !options.full => RunSize { duration: Duration::from_millis(200), rows: 2_000 },
+            () if options.quick => RunSize { duration, rows: MIGRATED_ROWS / 10 },
+            () => RunSize { duration, rows: MIGRATED_ROWS },
         }
     }
 }
 
-/// One thing that was judged.
-struct Row {
+/// The result for one target.
+struct CheckResult {
     name: &'static str,
     verdict: Verdict,
-    figure: f64,
+    value: f64,
 }
 
-/// Runs it; the last line said is the one to quote.
+/// Runs the benchmark. The last line printed is the summary.
 ///
 /// # Errors
-/// When a program is missing or does not start, or something written is not there.
+/// If a program is missing or does not start, or a written row is missing.
 pub(super) fn run(
-    bars: &StoreBars,
+    targets: &StoreTargets,
     options: &Options,
     cores: Cores,
-    say: &mut dyn FnMut(&str),
+    print: &mut dyn FnMut(&str),
 ) -> Result<Verdict, LabError> {
-    // A thread of its own: the store drives connections that must not find themselves inside a runtime.
+    // Use a dedicated thread, because the store drives connections that must not run inside a runtime.
     std::thread::scope(|scope| {
-        let (lines, said) = std::sync::mpsc::channel();
-        let playing = scope.spawn(move || {
-            // Nobody listening any more means the thread that says them is gone; then this one ends with it.
-            play(bars, options, cores, &mut |line: String| drop(lines.send(line)))
+        let (sender, receiver) = std::sync::mpsc::channel();
+        let worker = scope.spawn(move || {
+            // A send fails only if the printing thread is gone, in which case this thread ends too.
+            run_all(targets, options, cores, &mut |line: String| drop(sender.send(line)))
         });
-        said.iter().for_each(|line: String| say(&line));
-        playing.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+        receiver.iter().for_each(|line: String| print(&line));
+        worker.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
     })
 }
 
-fn play(
-    bars: &StoreBars,
+fn run_all(
+    targets: &StoreTargets,
     options: &Options,
     cores: Cores,
-    say: &mut dyn FnMut(String),
+    print: &mut dyn FnMut(String),
 ) -> Result<Verdict, LabError> {
-    let size = Size::of(options);
-    say(format!(
-        "store: {} writers with a row of 100 bytes under way each; {} rounds of {} s of each side in turns; {}",
+    let size = RunSize::from_options(options);
+    print(format!(
+        "store: {} writers with one 100-byte row in flight each; {} alternating rounds of {} s per \
+             side; {}",
         WRITERS,
         options.rounds,
-        size.time.as_secs_f64(),
-        cores.words()
+        size.duration.as_secs_f64(),
+        cores.describe()
     ));
-    for plant in &options.plants {
-        say(match plant {
-            Plant::Itself => "  planted: nothing; this bench has no second copy of anything",
-            Plant::SlowServer => {
-                "  planted: eight rows of ours count as one, and writers wait for a whole move"
+    for fault in &options.faults {
+        print(
+            match fault {
+                InjectedFault::Itself => "  injected: nothing; this benchmark has no baseline to duplicate",
+                InjectedFault::SlowServer => {
+                    "  injected: eight of our rows count as one, and writers stall for the whole migration"
+                }
+                InjectedFault::SlowBreaker => {
+                    "  injected: nothing; slow-breaker applies only to the policy benchmark"
+                }
             }
-            Plant::SlowBreaker => "  planted: nothing; this is not the bench of breakers",
-        }
-        .to_owned());
+            .to_owned(),
+        );
     }
-    let rows = [
-        file(bars, options, size, say)?,
-        syncs(bars, options, size, say)?,
-        servers::run(&bars.postgres, options, size, cores, say)?,
-        moving::run(&bars.pause, options, size, say)?,
+    let checks = [
+        synced_throughput(targets, options, size, print)?,
+        rows_per_sync(targets, options, size, print)?,
+        pgbench::run(&targets.postgres, options, size, cores, print)?,
+        migration::run(&targets.migration_pause, options, size, print)?,
     ];
-    near::run(size, say)?;
-    Ok(summary(&rows, say))
+    cache::run(size, print)?;
+    Ok(summary(&checks, print))
 }
 
-/// The share of its rate that a file keeps when every answer waits for the disk.
-fn file(
-    bars: &StoreBars,
+/// Measures SQLite throughput on disk relative to tmpfs, which shows the cost of waiting for fsync.
+fn synced_throughput(
+    targets: &StoreTargets,
     options: &Options,
-    size: Size,
-    say: &mut dyn FnMut(String),
-) -> Result<Row, LabError> {
+    size: RunSize,
+    print: &mut dyn FnMut(String),
+) -> Result<CheckResult, LabError> {
     let (mut ratios, mut rates) = (Vec::new(), [0.0, 0.0]);
     for _ in 0..options.rounds {
         let (mut disk, mut memory) = (0.0, 0.0);
-        for _ in 0..TURNS {
-            disk += writers::rate(&folder(None)?, size.time, options)?;
-            memory += writers::rate(&folder(Some(Path::new(MEMORY)))?, size.time, &without_plants(options))?;
+        for _ in 0..SLICES {
+            disk += writers::rate(&temp_dir(None)?, size.duration, options)?;
+            memory += writers::rate(
+                &temp_dir(Some(Path::new(TMPFS_DIR)))?,
+                size.duration,
+                &without_faults(options),
+            )?;
         }
         ratios.push(disk / memory);
         rates = [rates[0] + disk, rates[1] + memory];
     }
-    let [disk, memory] = rates.map(|sum| sum / f64::from(options.rounds * TURNS));
-    let sync = writers::sync_time(&folder(None)?)?.as_secs_f64();
-    say(format!(
-        "  a file: {disk:.0} rows/s on disk, {memory:.0} in memory, where syncs cost nothing; one takes {:.1} ms here, so \
-         {WRITERS} who wait for it can do no more than {:.0}",
+    let [disk, memory] = rates.map(|sum| sum / f64::from(options.rounds * SLICES));
+    let sync = writers::sync_time(&temp_dir(None)?)?.as_secs_f64();
+    print(format!(
+        "  SQLite: {disk:.0} rows/s on disk, {memory:.0} on tmpfs, where fsync is free; one fsync takes {:.1} ms here, which limits {WRITERS} writers to {:.0} rows/s",
         sync * 1e3,
         WRITERS as f64 / sync
     ));
-    let judgement = judge_ratios(&bars.synced, ratios, None, options.full);
-    Ok(judged("rate with syncs", &bars.synced, &judgement, say))
+    let evaluation = evaluate_ratios(&targets.synced, ratios, None, options.full);
+    Ok(report_rounds("rate with syncs", &targets.synced, &evaluation, print))
 }
 
-/// Rows that share a sync.
-fn syncs(
-    bars: &StoreBars,
+/// Measures how many rows share one fsync.
+fn rows_per_sync(
+    targets: &StoreTargets,
     options: &Options,
-    size: Size,
-    say: &mut dyn FnMut(String),
-) -> Result<Row, LabError> {
-    let (rows, syncs) = writers::syncs(&folder(None)?, size.time, options)?;
-    say(format!("  under strace: {rows} rows, {syncs} calls of fsync and fdatasync, checkpoints included"));
-    Ok(counted("rows per sync", &bars.group, rows as f64 / syncs as f64, options, say))
+    size: RunSize,
+    print: &mut dyn FnMut(String),
+) -> Result<CheckResult, LabError> {
+    let (rows, syncs) = writers::count_syncs(&temp_dir(None)?, size.duration, options)?;
+    print(format!("  under strace: {rows} rows, {syncs} calls of fsync and fdatasync, checkpoints included"));
+    Ok(report_single("rows per sync", &targets.group_commit, rows as f64 / syncs as f64, options, print))
 }
 
-fn without_plants(options: &Options) -> Options {
-    Options { plants: Vec::new(), ..options.clone() }
+fn without_faults(options: &Options) -> Options {
+    Options { faults: Vec::new(), ..options.clone() }
 }
 
-/// Says what came of several rounds.
-fn judged(name: &'static str, bar: &Bar, judgement: &Judgement, say: &mut dyn FnMut(String)) -> Row {
-    let rounds: Vec<String> = judgement.ratios.iter().map(|ratio| format!("{ratio:.2}")).collect();
-    say(format!(
-        "    {}: {name} {:.2} × in {}, bar {} {:.2}, spread {:.1} %; by round: {}",
-        word(judgement.verdict),
-        judgement.ratio,
-        bar.measure.words(),
-        bar.measure.sign(),
-        bar.must,
-        judgement.spread * 100.0,
+/// Prints the result of a multi-round measurement.
+fn report_rounds(
+    name: &'static str,
+    target: &Target,
+    evaluation: &Evaluation,
+    print: &mut dyn FnMut(String),
+) -> CheckResult {
+    let rounds: Vec<String> = evaluation.ratios.iter().map(|ratio| format!("{ratio:.2}")).collect();
+    print(format!(
+        "    {}: {name} {:.2} × in {}, target {} {:.2}, spread {:.1} %; by round: {}",
+        verdict_label(evaluation.verdict),
+        evaluation.ratio,
+        target.measure.label(),
+        target.measure.comparison_sign(),
+        target.limit,
+        evaluation.spread * 100.0,
         rounds.join(" ")
     ));
-    Row { name, verdict: judgement.verdict, figure: judgement.ratio }
+    CheckResult { name, verdict: evaluation.verdict, value: evaluation.ratio }
 }
 
-/// Says what was counted and needs no second round.
-fn counted(
+/// Evaluates and prints a measurement that needs only one round.
+fn report_single(
     name: &'static str,
-    bar: &Bar,
-    figure: f64,
+    target: &Target,
+    value: f64,
     options: &Options,
-    say: &mut dyn FnMut(String),
-) -> Row {
+    print: &mut dyn FnMut(String),
+) -> CheckResult {
     let verdict = match options.full {
-        false => Verdict::NotJudged,
-        true if bar.measure.reaches(figure, bar.must) => Verdict::Met,
+        false => Verdict::NotEvaluated,
+        true if target.measure.meets(value, target.limit) => Verdict::Met,
         true => Verdict::Missed,
     };
-    say(format!("    {}: {name} {figure:.2}, bar {} {:.2}", word(verdict), bar.measure.sign(), bar.must));
-    Row { name, verdict, figure }
+    print(format!(
+        "    {}: {name} {value:.2}, target {} {:.2}",
+        verdict_label(verdict),
+        target.measure.comparison_sign(),
+        target.limit
+    ));
+    CheckResult { name, verdict, value }
 }
 
-fn summary(rows: &[Row], say: &mut dyn FnMut(String)) -> Verdict {
-    let first =
-        |is: &dyn Fn(Verdict) -> bool| rows.iter().map(|row| row.verdict).find(|verdict| is(*verdict));
+fn summary(checks: &[CheckResult], print: &mut dyn FnMut(String)) -> Verdict {
+    let first = |predicate: &dyn Fn(Verdict) -> bool| {
+        checks.iter().map(|check| check.verdict).find(|verdict| predicate(*verdict))
+    };
     let verdict = first(&|verdict| verdict == Verdict::Missed)
         .or_else(|| first(&|verdict| verdict != Verdict::Met))
         .unwrap_or(Verdict::Met);
-    let met = rows.iter().filter(|row| row.verdict == Verdict::Met).count();
-    let cells: Vec<String> = rows.iter().map(|row| format!("{} {:.2}", row.name, row.figure)).collect();
-    say(format!("store: {}: {met} of {} bars met; {}", word(verdict), rows.len(), cells.join(", ")));
+    let met = checks.iter().filter(|check| check.verdict == Verdict::Met).count();
+    let cells: Vec<String> =
+        checks.iter().map(|check| format!("{} {:.2}", check.name, check.value)).collect();
+    print(format!(
+        "store: {}: {met} of {} targets met; {}",
+        verdict_label(verdict),
+        checks.len(),
+        cells.join(", ")
+    ));
     verdict
 }
 
-/// A folder for shards, on disk unless another place is given.
-fn folder(within: Option<&Path>) -> Result<TempDir, LabError> {
-    let made = match within.filter(|place| fs::metadata(place).is_ok_and(|found| found.is_dir())) {
-        Some(place) => TempDir::new_in(place),
+/// Creates a temporary directory for shards, in `parent` if that exists and otherwise on disk.
+fn temp_dir(parent: Option<&Path>) -> Result<TempDir, LabError> {
+    let created = match parent.filter(|path| fs::metadata(path).is_ok_and(|metadata| metadata.is_dir())) {
+        Some(path) => TempDir::new_in(path),
         None => TempDir::new(),
     };
-    made.map_err(LabError::io("make a folder"))
+    created.map_err(LabError::io("create a temporary directory"))
 }
 
-/// The shards of the bench in a folder, or on a server with a folder beside it.
-fn open(folder: &Path, server: Option<&str>) -> Result<(Files, ShardSet), LabError> {
+/// Opens the benchmark's shards in `dir`, or on a PostgreSQL `server` with `dir` as the local data directory.
+fn open(dir: &Path, server: Option<&str>) -> Result<(Files, ShardSet), LabError> {
     let options = StoreOptions {
-        data: folder.to_owned(),
+        data: dir.to_owned(),
         clock: Arc::new(SystemClock::new()),
         seed: 1,
-        plants: Plants::default(),
+        plants: Failpoints::default(),
     };
     let files = match server {
         None => Files::new(options),
         Some(url) => {
-            let server = seawall_store::Server::parse(url, None).map_err(odd("the address of PostgreSQL"))?;
+            let server =
+                seawall_store::Server::parse(url, None).map_err(store_error("the address of PostgreSQL"))?;
             Files::on_servers(
                 options,
                 vec![server],
@@ -246,13 +273,13 @@ fn open(folder: &Path, server: Option<&str>) -> Result<(Files, ShardSet), LabErr
             )
         }
     };
-    let set = files.open(SET, 1, TABLES).map_err(odd("the bench's shards"))?;
+    let set = files.open(SET, 1, TABLES).map_err(store_error("the benchmark's shards"))?;
     Ok((files, set))
 }
 
-/// The store refused something that must work.
-fn odd<E: std::error::Error>(what: &'static str) -> impl FnOnce(E) -> LabError {
-    move |error| LabError::Unreadable { what, found: seawall_net::host::chain(&error) }
+/// Returns a `map_err` adapter for a store operation that must succeed.
+fn store_error<E: std::error::Error>(subject: &'static str) -> impl FnOnce(E) -> LabError {
+    move |error| LabError::Parse { subject, actual: seawall_net::host::chain(&error) }
 }
 
 #[cfg(test)]
@@ -260,14 +287,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_bar_missed_is_missed_and_one_not_measured_is_not_met() {
-        let of = |verdicts: &[Verdict]| {
-            let rows: Vec<Row> =
-                verdicts.iter().map(|verdict| Row { name: "x", verdict: *verdict, figure: 1.0 }).collect();
-            summary(&rows, &mut |_| {})
+    fn overall_verdict_is_met_only_if_all_are() {
+        let overall = |verdicts: &[Verdict]| {
+            let checks: Vec<CheckResult> = verdicts
+                .iter()
+                .map(|verdict| CheckResult { name: "x", verdict: *verdict, value: 1.0 })
+                .collect();
+            summary(&checks, &mut |_| {})
         };
-        assert_eq!(of(&[Verdict::Met, Verdict::Met]), Verdict::Met);
-        assert_eq!(of(&[Verdict::Met, Verdict::NotJudged, Verdict::Missed]), Verdict::Missed);
-        assert_eq!(of(&[Verdict::Met, Verdict::NotJudged]), Verdict::NotJudged);
+        assert_eq!(overall(&[Verdict::Met, Verdict::Met]), Verdict::Met);
+        assert_eq!(overall(&[Verdict::Met, Verdict::NotEvaluated, Verdict::Missed]), Verdict::Missed);
+        assert_eq!(overall(&[Verdict::Met, Verdict::NotEvaluated]), Verdict::NotEvaluated);
     }
 }

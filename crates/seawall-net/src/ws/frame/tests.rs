@@ -2,10 +2,10 @@ use proptest::prelude::*;
 
 use super::*;
 
-const EMPTY: Limits = Limits { open: None, message_max: u32::MAX };
+const EMPTY: Limits = Limits { partial_len: None, message_max: u32::MAX };
 
-/// The head of an unfragmented binary frame of a client.
-fn client(len: usize) -> Vec<u8> {
+/// The header of an unfragmented binary client frame.
+fn client_header(len: usize) -> Vec<u8> {
     let mut head = Vec::new();
     header(Opcode::Binary, len, &mut head);
     head[1] |= 0x80;
@@ -14,7 +14,7 @@ fn client(len: usize) -> Vec<u8> {
 }
 
 #[test]
-fn every_length_is_written_in_its_shortest_form() {
+fn lengths_use_the_shortest_encoding() {
     for (len, expected) in [
         (0, &[0x82, 0][..]),
         (125, &[0x82, 125]),
@@ -30,36 +30,38 @@ fn every_length_is_written_in_its_shortest_form() {
 }
 
 #[test]
-fn what_is_written_is_read_back() {
+fn headers_round_trip() {
     for len in [0, 125, 126, 127, 65_535, 65_536, 1 << 24] {
-        let head = client(len);
-        let Ok(Read::Head(read)) = read(&head, EMPTY) else { panic!("{len}") };
-        assert_eq!((read.opcode, read.is_last, read.key), (Some(Opcode::Binary), true, [1, 2, 3, 4]));
-        assert_eq!((read.bytes, read.total), (head.len(), head.len() + len));
+        let head = client_header(len);
+        let Ok(ParsedHeader::Complete(parsed)) = parse_header(&head, EMPTY) else { panic!("{len}") };
+        assert_eq!((parsed.opcode, parsed.is_final, parsed.key), (Some(Opcode::Binary), true, [1, 2, 3, 4]));
+        assert_eq!((parsed.header_len, parsed.frame_len), (head.len(), head.len() + len));
     }
 }
 
 #[test]
-fn part_of_a_head_says_how_much_more_it_wants_and_never_too_much() {
+fn partial_header_never_requests_too_many_bytes() {
     for len in [0, 200, 70_000] {
-        let head = client(len);
+        let head = client_header(len);
         for n in 0..head.len() {
-            let Ok(Read::Wants(wants)) = read(&head[..n], EMPTY) else { panic!("{n} of {len}") };
-            assert!(wants > n && wants <= head.len(), "{n} of {len}: {wants}");
+            let Ok(ParsedHeader::Incomplete(needed)) = parse_header(&head[..n], EMPTY) else {
+                panic!("{n} of {len}")
+            };
+            assert!(needed > n && needed <= head.len(), "{n} of {len}: {needed}");
         }
     }
 }
 
 #[test]
-fn only_text_and_length_have_codes_of_their_own() {
-    assert_eq!(Fault::Text.close_code(), 1007);
-    assert_eq!(Fault::TooLong { max: 1 }.close_code(), 1009);
-    assert_eq!(Fault::Unmasked.close_code(), 1002);
+fn only_text_and_size_errors_have_specific_codes() {
+    assert_eq!(ProtocolError::Text.close_code(), 1007);
+    assert_eq!(ProtocolError::TooLong { max: 1 }.close_code(), 1009);
+    assert_eq!(ProtocolError::Unmasked.close_code(), 1002);
 }
 
 proptest! {
     #[test]
-    fn unmasking_is_byte_by_byte_exclusive_or(
+    fn unmask_equals_bytewise_xor(
         bytes in proptest::collection::vec(any::<u8>(), 0..100),
         begin in 0..9usize,
         key: [u8; 4],

@@ -1,15 +1,19 @@
-//! The codec without a socket: whatever the pieces, the commands are the same.
+//! The RESP decoder without a socket: any split of the input yields the same commands.
 
 use proptest::prelude::*;
 use seawall_net::resp::decoder::Limits;
-use seawall_net::resp::{Decoder, Fault};
+use seawall_net::resp::{Decoder, ProtocolError};
 
-type Words = Vec<Vec<u8>>;
+type Args = Vec<Vec<u8>>;
 
-/// What a decoder finds in bytes that arrive in pieces of these sizes, and the most it held meanwhile besides what
-/// had arrived.
-fn decode(decoder: &mut Decoder, bytes: &[u8], pieces: &[usize]) -> (Vec<Words>, Option<Fault>, usize) {
-    let (mut found, mut unread, mut held) = (Vec::new(), Vec::new(), 0);
+/// Decodes `bytes` delivered in pieces of these sizes. Returns the commands, the error if any, and the peak
+/// memory of the decoder and its unconsumed input.
+fn decode(
+    decoder: &mut Decoder,
+    bytes: &[u8],
+    pieces: &[usize],
+) -> (Vec<Args>, Option<ProtocolError>, usize) {
+    let (mut decoded, mut unread, mut peak_memory) = (Vec::new(), Vec::new(), 0);
     let mut rest = bytes;
     let mut sizes = pieces.iter().copied().chain(std::iter::repeat(usize::MAX));
     while !rest.is_empty() {
@@ -17,41 +21,40 @@ fn decode(decoder: &mut Decoder, bytes: &[u8], pieces: &[usize]) -> (Vec<Words>,
         rest = after;
         unread.extend_from_slice(piece);
         loop {
-            let taken = match decoder.take(&unread) {
-                Ok(taken) => taken,
-                Err(fault) => return (found, Some(fault), held),
+            let result = match decoder.decode(&unread) {
+                Ok(result) => result,
+                Err(error) => return (decoded, Some(error), peak_memory),
             };
-            let is_whole = taken.command.is_some();
-            if let Some(command) = taken.command {
-                found.push(command.from(0).map(<[u8]>::to_vec).collect());
+            let is_complete = result.command.is_some();
+            if let Some(command) = result.command {
+                decoded.push(command.from(0).map(<[u8]>::to_vec).collect());
             }
-            let bytes = taken.bytes;
-            assert!(bytes <= unread.len() && (bytes > 0 || !is_whole));
+            let bytes = result.bytes;
+            assert!(bytes <= unread.len() && (bytes > 0 || !is_complete));
             unread.drain(..bytes);
-            held = held.max(decoder.held() + unread.len());
-            if !is_whole {
+            peak_memory = peak_memory.max(decoder.heap_size() + unread.len());
+            if !is_complete {
                 break;
             }
         }
     }
-    (found, None, held)
+    (decoded, None, peak_memory)
 }
 
 const SMALL: Limits = Limits { args_max: 20, request_max: 200 };
 
 #[test]
-fn nothing_of_a_large_command_is_kept_once_all_is_read() {
+fn large_command_memory_is_released() {
     let mut decoder = Decoder::new(Limits { args_max: 10_000, request_max: 1 << 20 });
     let large = format!("*10000\r\n{}", "$1\r\na\r\n".repeat(10_000));
     assert_eq!(decode(&mut decoder, large.as_bytes(), &[]).0.len(), 1);
-    assert!(decoder.held() < 4096, "{}", decoder.held());
+    assert!(decoder.heap_size() < 4096, "{}", decoder.heap_size());
 }
 
-/// Bytes that look like RESP, with mistakes.
-fn nearly() -> impl Strategy<Value = Vec<u8>> {
+fn almost_valid_resp() -> impl Strategy<Value = Vec<u8>> {
     let piece = prop_oneof![
         5 => (0..9_usize, "[a-z\\x00\r\n ]{0,9}").prop_map(|(n, text)| format!("${n}\r\n{text}\r\n").into_bytes()),
-        5 => "[a-zA-Z.]{1,12}".prop_map(|word| format!("${}\r\n{word}\r\n", word.len()).into_bytes()),
+        5 => "[a-zA-Z.]{1,12}".prop_map(|arg| format!("${}\r\n{arg}\r\n", arg.len()).into_bytes()),
         5 => (-2..5_i64).prop_map(|n| format!("*{n}\r\n").into_bytes()),
         2 => "[a-z\"'\\\\x0-9 ]{0,20}\r?\n".prop_map(String::into_bytes),
         1 => proptest::collection::vec(any::<u8>(), 0..6),
@@ -62,89 +65,88 @@ fn nearly() -> impl Strategy<Value = Vec<u8>> {
     proptest::collection::vec(piece, 0..30).prop_map(|pieces| pieces.concat())
 }
 
-/// Whole commands, as clients send them.
-fn commands() -> impl Strategy<Value = Vec<Words>> {
-    let word = proptest::collection::vec(any::<u8>(), 0..30);
-    proptest::collection::vec(proptest::collection::vec(word, 1..6), 0..10)
+fn commands() -> impl Strategy<Value = Vec<Args>> {
+    let arg = proptest::collection::vec(any::<u8>(), 0..30);
+    proptest::collection::vec(proptest::collection::vec(arg, 1..6), 0..10)
 }
 
 proptest! {
     #[test]
     fn fuzz_any_split_gives_the_same_commands(
-        bytes in nearly(),
+        bytes in almost_valid_resp(),
         pieces in proptest::collection::vec(1..12_usize, 0..200),
     ) {
         let whole = decode(&mut Decoder::new(SMALL), &bytes, &[]);
         let split = decode(&mut Decoder::new(SMALL), &bytes, &pieces);
-        let each = decode(&mut Decoder::new(SMALL), &bytes, &vec![1; bytes.len()]);
+        let bytewise = decode(&mut Decoder::new(SMALL), &bytes, &vec![1; bytes.len()]);
         prop_assert_eq!((&whole.0, whole.1), (&split.0, split.1));
-        prop_assert_eq!((whole.0, whole.1), (each.0, each.1));
+        prop_assert_eq!((whole.0, whole.1), (bytewise.0, bytewise.1));
     }
 
     #[test]
-    fn fuzz_random_bytes_end_in_commands_or_a_fault(
+    fn fuzz_random_bytes_never_panic(
         bytes in proptest::collection::vec(any::<u8>(), 0..600),
-        is_stranger: bool,
+        is_unauthenticated: bool,
     ) {
         let mut decoder = Decoder::new(SMALL);
-        decoder.set_stranger(is_stranger);
+        decoder.set_unauthenticated(is_unauthenticated);
         decode(&mut decoder, &bytes, &[7; 100]);
     }
 
     #[test]
-    fn fuzz_memory_is_bounded_by_the_limits(bytes in nearly(), repeats in 1..20_usize) {
+    fn fuzz_memory_is_bounded_by_the_limits(bytes in almost_valid_resp(), repeats in 1..20_usize) {
         let mut decoder = Decoder::new(SMALL);
-        let (_, _, held) = decode(&mut decoder, &bytes.repeat(repeats), &[64; 1000]);
-        // A request, a piece, the places of its arguments, and the words of a line.
-        prop_assert!(held <= 200 + 64 + 64 * 1024 + 2048, "{held}");
+        let (_, _, peak_memory) = decode(&mut decoder, &bytes.repeat(repeats), &[64; 1000]);
+        // One request, one piece, the argument spans, and an inline command's arguments.
+        prop_assert!(peak_memory <= 200 + 64 + 64 * 1024 + 2048, "{peak_memory}");
     }
 
     #[test]
-    fn fuzz_what_is_sent_is_what_is_found(
+    fn fuzz_commands_round_trip(
         sent in commands(),
         pieces in proptest::collection::vec(1..40_usize, 0..60),
     ) {
         let mut bytes = Vec::new();
-        for words in &sent {
-            bytes.extend_from_slice(format!("*{}\r\n", words.len()).as_bytes());
-            for word in words {
-                bytes.extend_from_slice(format!("${}\r\n", word.len()).as_bytes());
-                bytes.extend_from_slice(word);
+        for args in &sent {
+            bytes.extend_from_slice(format!("*{}\r\n", args.len()).as_bytes());
+            for arg in args {
+                bytes.extend_from_slice(format!("${}\r\n", arg.len()).as_bytes());
+                bytes.extend_from_slice(arg);
                 bytes.extend_from_slice(b"\r\n");
             }
         }
-        let (found, fault, _) = decode(&mut Decoder::default(), &bytes, &pieces);
-        prop_assert_eq!((found, fault), (sent, None));
+        let (decoded, error, _) = decode(&mut Decoder::default(), &bytes, &pieces);
+        prop_assert_eq!((decoded, error), (sent, None));
     }
 }
 
 #[test]
-fn a_command_may_be_as_long_as_the_limit_and_no_longer() {
+fn command_size_limit_is_exact() {
     let limits = Limits { args_max: 2, request_max: 100 };
-    let one = |n: usize| format!("*1\r\n${n}\r\n{}\r\n", "x".repeat(n)).into_bytes();
-    let longest = (1..100).rev().find(|n| one(*n).len() <= 100).unwrap();
-    let found = decode(&mut Decoder::new(limits), &one(longest), &[]);
-    assert_eq!((found.0.len(), found.1), (1, None));
-    assert_eq!(decode(&mut Decoder::new(limits), &one(longest + 1), &[]).1, Some(Fault::Length));
-    assert_eq!(decode(&mut Decoder::new(limits), b"*3\r\n", &[]).1, Some(Fault::Count));
+    let encode = |n: usize| format!("*1\r\n${n}\r\n{}\r\n", "x".repeat(n)).into_bytes();
+    let longest = (1..100).rev().find(|n| encode(*n).len() <= 100).unwrap();
+    let decoded = decode(&mut Decoder::new(limits), &encode(longest), &[]);
+    assert_eq!((decoded.0.len(), decoded.1), (1, None));
+    assert_eq!(decode(&mut Decoder::new(limits), &encode(longest + 1), &[]).1, Some(ProtocolError::Length));
+    assert_eq!(decode(&mut Decoder::new(limits), b"*3\r\n", &[]).1, Some(ProtocolError::Count));
 }
 
 #[test]
-fn a_line_may_be_as_long_as_redis_s_and_no_longer_however_it_arrives() {
+fn line_limit_matches_redis_under_any_split() {
     let line = |n: usize| [vec![b'x'; n], b"\n".to_vec()].concat();
     for pieces in [vec![], vec![1000; 100], vec![65_536], vec![65_537]] {
-        let found = decode(&mut Decoder::default(), &line(65_536), &pieces);
-        assert_eq!((found.0.len(), found.1), (1, None), "{}", pieces.len());
-        let found = decode(&mut Decoder::default(), &line(65_537), &pieces);
-        assert_eq!((found.0.len(), found.1), (0, Some(Fault::LongLine)), "{}", pieces.len());
+        let decoded = decode(&mut Decoder::default(), &line(65_536), &pieces);
+        assert_eq!((decoded.0.len(), decoded.1), (1, None), "{}", pieces.len());
+        let decoded = decode(&mut Decoder::default(), &line(65_537), &pieces);
+        assert_eq!((decoded.0.len(), decoded.1), (0, Some(ProtocolError::LongLine)), "{}", pieces.len());
     }
 }
 
 #[test]
-fn nothing_is_kept_of_empty_lines() {
+fn empty_lines_and_arrays_are_consumed() {
     let mut decoder = Decoder::default();
-    let taken = decoder.take(b"\r\n\n*0\r\n*-1\r\n*1\r\n$4").unwrap();
-    assert_eq!((taken.bytes, taken.command.is_none()), (12, true));
-    let taken = decoder.take(b"*1\r\n$4\r\nPING\r\nrest").unwrap();
-    assert_eq!((taken.bytes, taken.command.unwrap().name()), (14, &b"PING"[..]));
+    let result = decoder.decode(b"\r\n\n*0\r\n*-1\r\n*1\r\n$4").unwrap();
+    assert_eq!((result.bytes, result.command.is_none()), (12, true));
+    let result = decoder.decode(b"*1\r\n$4\r\nPING\r\nrest").unwrap();
+    assert_eq!((result.bytes, result.command.unwrap().name()), (14, &b"PING"[..]));
 }

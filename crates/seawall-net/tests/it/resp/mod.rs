@@ -1,9 +1,9 @@
-//! The RESP port: the codec by itself, the server over real sockets, and both beside a real Redis.
+//! RESP tests: the codec alone, the server over real sockets, and both compared with a real Redis.
 
 mod codec;
-mod compared;
-mod port;
+mod differential;
 mod redis;
+mod server;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use seawall_net::admission::Admission;
 use seawall_net::host::{Drained, Host};
-use seawall_net::listeners::{Bound, Writes};
+use seawall_net::listeners::{Bound, WriteAccess};
 use seawall_net::resp::{Command, Commands, Limits, Next, Order, Protocol, Reply, Server, Spec};
 use seawall_policy::Mono;
 use seawall_policy::deadline::Deadline;
@@ -22,27 +22,26 @@ use tokio::time::timeout;
 
 use crate::{HANG, host};
 
-/// A system of a few commands.
-pub(crate) struct Shelf {
-    /// One permit lets one slow command go.
-    gate: Arc<Semaphore>,
+/// A test system with a few commands.
+pub(crate) struct TestCommands {
+    /// Each permit lets one deferred command complete.
+    release: Arc<Semaphore>,
 }
 
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Verb {
-    /// Answers its argument at once.
+    /// Echoes its argument immediately.
     Fast,
-    /// The same, once it is let go.
+    /// Echoes its argument once released.
     Slow,
-    /// Notes its argument, once it is let go.
+    /// Appends its argument to the connection's log once released.
     Put,
-    /// Answers what this connection has noted.
+    /// Returns the connection's log.
     Log,
-    /// Answers so many bytes.
+    /// Returns the requested number of bytes.
     Long,
-    /// Keeps its thread busy for a while, as much to do would.
+    /// Blocks the event loop for a while, simulating load.
     Stall,
-    /// Our own bug.
     Panic,
 }
 
@@ -56,7 +55,7 @@ const SPECS: &[Spec] = &[
     Spec { name: "shelf.panic", arity: 1, ..Spec::NONE },
 ];
 
-impl Commands for Shelf {
+impl Commands for TestCommands {
     type Verb = Verb;
     type Memory = Vec<Vec<u8>>;
     type Moment = ();
@@ -86,7 +85,7 @@ impl Commands for Shelf {
         verb: Verb,
         command: &Command<'_>,
         _: &(),
-        noted: &mut Vec<Vec<u8>>,
+        log: &mut Vec<Vec<u8>>,
         reply: &mut Reply<'_>,
     ) -> Next<Self::Later> {
         let argument = command.get(1).unwrap_or_default();
@@ -98,14 +97,14 @@ impl Commands for Shelf {
                 reply.bulk(&vec![b'x'; len]);
             }
             Verb::Log => {
-                reply.array(noted.len());
-                noted.iter().for_each(|one| reply.bulk(one));
+                reply.array(log.len());
+                log.iter().for_each(|entry| reply.bulk(entry));
             }
             Verb::Stall => {
                 std::thread::sleep(SHORT);
                 reply.ok();
             }
-            Verb::Panic => panic!("planted"),
+            Verb::Panic => panic!("injected panic"),
         }
         Next::Answered
     }
@@ -116,20 +115,20 @@ impl Commands for Shelf {
         _: &'a Vec<Vec<u8>>,
         protocol: Protocol,
     ) -> Vec<u8> {
-        self.gate.acquire().await.unwrap().forget();
-        let mut answer = Vec::new();
-        Reply::new(&mut answer, protocol).bulk(&argument);
-        answer
+        self.release.acquire().await.unwrap().forget();
+        let mut encoded = Vec::new();
+        Reply::new(&mut encoded, protocol).bulk(&argument);
+        encoded
     }
 
     async fn wait_alone<'a>(
         &'a self,
         (_, argument): Self::Later,
-        noted: &'a mut Vec<Vec<u8>>,
+        log: &'a mut Vec<Vec<u8>>,
         _: Protocol,
     ) -> Vec<u8> {
-        self.gate.acquire().await.unwrap().forget();
-        noted.push(argument);
+        self.release.acquire().await.unwrap().forget();
+        log.push(argument);
         b"+OK\r\n".to_vec()
     }
 
@@ -142,68 +141,66 @@ impl Commands for Shelf {
     }
 }
 
-/// A running port.
-pub(crate) struct Port {
+pub(crate) struct TestServer {
     pub(crate) addr: SocketAddr,
     pub(crate) host: Host,
-    pub(crate) gate: Arc<Semaphore>,
+    pub(crate) release: Arc<Semaphore>,
     pub(crate) drained: oneshot::Receiver<Drained>,
 }
 
-impl Port {
-    pub(crate) async fn start(limits: Limits) -> Port {
-        Port::with(limits, Writes::Open, 100).await
+impl TestServer {
+    pub(crate) async fn start(limits: Limits) -> TestServer {
+        TestServer::with(limits, WriteAccess::Open, 100).await
     }
 
-    pub(crate) async fn with(limits: Limits, writes: Writes, in_flight_max: usize) -> Port {
+    pub(crate) async fn with(limits: Limits, writes: WriteAccess, in_flight_max: usize) -> TestServer {
         let host = host();
         let listener = TcpListener::bind(("127.0.0.1", 0)).await.unwrap();
         let addr = listener.local_addr().unwrap();
-        let gate = Arc::new(Semaphore::new(0));
+        let release = Arc::new(Semaphore::new(0));
         let admission = Admission::new(in_flight_max, &host.metrics);
-        let server = Server { commands: Shelf { gate: gate.clone() }, admission, limits };
-        let (told, drained) = oneshot::channel();
-        let serving = host.clone();
-        host.tasks.vital("resp", async move {
-            let _ = told.send(server.serve(Bound { listener, addr, writes }, &serving).await);
+        let server = Server { commands: TestCommands { release: release.clone() }, admission, limits };
+        let (drained_tx, drained) = oneshot::channel();
+        let server_host = host.clone();
+        host.tasks.critical("resp", async move {
+            let _ = drained_tx.send(server.serve(Bound { listener, addr, writes }, &server_host).await);
         });
-        Port { addr, host, gate, drained }
+        TestServer { addr, host, release, drained }
     }
 
-    pub(crate) async fn peer(&self) -> Peer {
-        Peer(TcpStream::connect(self.addr).await.unwrap())
+    pub(crate) async fn connect(&self) -> RawClient {
+        RawClient(TcpStream::connect(self.addr).await.unwrap())
     }
 }
 
-/// A client in bytes.
-pub(crate) struct Peer(pub(crate) TcpStream);
+pub(crate) struct RawClient(pub(crate) TcpStream);
 
-impl Peer {
+impl RawClient {
     pub(crate) async fn send(&mut self, bytes: impl AsRef<[u8]>) {
         self.0.write_all(bytes.as_ref()).await.unwrap();
     }
 
-    /// Exactly these bytes come next.
-    pub(crate) async fn hears(&mut self, wanted: impl AsRef<[u8]>) {
-        let wanted = wanted.as_ref();
-        let mut heard = Vec::new();
-        while heard.len() < wanted.len() && wanted.starts_with(&heard) {
-            let mut some = vec![0; wanted.len() - heard.len()];
-            let n = timeout(HANG, self.0.read(&mut some)).await.expect("the server hangs").unwrap();
-            assert!(n > 0, "closed after {}", heard.escape_ascii());
-            heard.extend_from_slice(&some[..n]);
+    /// Asserts that exactly these bytes arrive next.
+    pub(crate) async fn expect_bytes(&mut self, expected: impl AsRef<[u8]>) {
+        let expected = expected.as_ref();
+        let mut received = Vec::new();
+        while received.len() < expected.len() && expected.starts_with(&received) {
+            let mut buffer = vec![0; expected.len() - received.len()];
+            let n = timeout(HANG, self.0.read(&mut buffer)).await.expect("the server hangs").unwrap();
+            assert!(n > 0, "closed after {}", received.escape_ascii());
+            received.extend_from_slice(&buffer[..n]);
         }
-        assert_eq!(heard.escape_ascii().to_string(), wanted.escape_ascii().to_string());
+        assert_eq!(received.escape_ascii().to_string(), expected.escape_ascii().to_string());
     }
 
-    /// Whether a PING is answered.
-    pub(crate) async fn is_heard(&mut self) -> bool {
+    /// Whether a PING gets a reply.
+    pub(crate) async fn ping(&mut self) -> bool {
         let mut pong = [0; 7];
         self.0.write_all(b"PING\r\n").await.is_ok()
             && timeout(HANG, self.0.read_exact(&mut pong)).await.expect("the server hangs").is_ok()
     }
 
-    /// One line, without its end.
+    /// Reads one line, without its CRLF.
     pub(crate) async fn line(&mut self) -> String {
         let mut line = Vec::new();
         while !line.ends_with(b"\r\n") {
@@ -212,24 +209,24 @@ impl Peer {
         String::from_utf8_lossy(&line[..line.len() - 2]).into_owned()
     }
 
-    /// The server closes, after these bytes and nothing else.
-    pub(crate) async fn ends(mut self, wanted: impl AsRef<[u8]>) {
-        self.hears(wanted).await;
+    /// Asserts that the server sends exactly these bytes and then closes.
+    pub(crate) async fn expect_close(mut self, expected: impl AsRef<[u8]>) {
+        self.expect_bytes(expected).await;
         let mut rest = Vec::new();
-        // A connection closed with something unread ends with a reset.
+        // A connection closed with unread input ends with a reset.
         drop(timeout(HANG, self.0.read_to_end(&mut rest)).await.expect("the server does not close"));
-        assert!(rest.is_empty(), "more came: {}", rest.escape_ascii());
+        assert!(rest.is_empty(), "unexpected trailing bytes: {}", rest.escape_ascii());
     }
 }
 
-/// A command as clients send it.
-pub(crate) fn command(words: &[&str]) -> Vec<u8> {
-    let mut out = format!("*{}\r\n", words.len()).into_bytes();
-    for word in words {
-        out.extend_from_slice(format!("${}\r\n{word}\r\n", word.len()).as_bytes());
+/// Encodes a command as an array of bulk strings.
+pub(crate) fn command(args: &[&str]) -> Vec<u8> {
+    let mut out = format!("*{}\r\n", args.len()).into_bytes();
+    for arg in args {
+        out.extend_from_slice(format!("${}\r\n{arg}\r\n", arg.len()).as_bytes());
     }
     out
 }
 
-/// Short enough for a test, and longer than anything in it takes.
+/// Short enough for a test, but longer than any operation in it.
 pub(crate) const SHORT: Duration = Duration::from_millis(100);

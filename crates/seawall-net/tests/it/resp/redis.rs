@@ -1,4 +1,4 @@
-//! A real Redis, on a port of its own, in a folder of its own.
+//! Runs a real Redis server on its own port, in a temporary directory.
 
 use std::net::{SocketAddr, TcpStream};
 use std::process::{Child, Command, Stdio};
@@ -9,13 +9,13 @@ use tempfile::TempDir;
 pub(crate) struct Redis {
     process: Child,
     pub(crate) addr: SocketAddr,
-    _folder: TempDir,
+    _dir: TempDir,
 }
 
 impl Redis {
-    /// Starts it; ready when it accepts connections.
+    /// Starts the server and waits until it accepts connections.
     pub(crate) fn start(options: &[&str]) -> Redis {
-        let folder = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         let addr = {
             let free = std::net::TcpListener::bind(("127.0.0.1", 0)).unwrap();
             free.local_addr().unwrap()
@@ -32,15 +32,15 @@ impl Redis {
                 "no",
             ])
             .args(options)
-            .current_dir(folder.path())
+            .current_dir(dir.path())
             .stdin(Stdio::null())
             .stdout(Stdio::null())
             .stderr(Stdio::null())
             .spawn()
             .expect("redis-server is part of the tests: apt-get install redis-server");
-        let mut redis = Redis { process, addr, _folder: folder };
+        let mut redis = Redis { process, addr, _dir: dir };
         while TcpStream::connect(addr).is_err() {
-            assert!(redis.process.try_wait().unwrap().is_none(), "redis-server ended");
+            assert!(redis.process.try_wait().unwrap().is_none(), "redis-server exited");
             std::thread::sleep(Duration::from_millis(10));
         }
         redis

@@ -1,30 +1,35 @@
-//! Comma-separated values (RFC 4180) with a header; a field may be quoted, and none may span lines.
+//! Parses CSV traces (RFC 4180) with a header. Fields may be quoted but may not span lines.
 
 use std::borrow::Cow;
 
-use super::fields::{Fields, Scalar, Slot};
+use super::fields::{FieldKind, Fields, Scalar};
 
-/// Which columns are read.
+/// For each column: the field it maps to, and whether it is the grouping key.
 #[derive(Debug)]
 pub(super) struct Header {
-    columns: Vec<(Option<(Slot, usize)>, bool)>,
+    columns: Vec<(Option<(FieldKind, usize)>, bool)>,
 }
 
 impl Header {
-    /// Reads the first line; `by` is the name of the key.
-    pub(super) fn read(line: &str, by: Option<&str>) -> Result<Header, String> {
+    /// Parses the header line.
+    pub(super) fn read(line: &str, key_field: Option<&str>) -> Result<Header, String> {
         let names = split(line)?;
-        let columns: Vec<_> =
-            names.iter().map(|name| (Slot::named(name.trim()), by == Some(name.trim()))).collect();
-        let has =
-            |is: fn(&Slot) -> bool| columns.iter().any(|(slot, _)| slot.is_some_and(|(slot, _)| is(&slot)));
-        for (there, missing) in [
-            (has(|s| *s == Slot::Time), "time, ts or at"),
-            (has(|s| matches!(s, Slot::Outcome | Slot::Status)), "outcome or status"),
-            (has(|s| matches!(s, Slot::Took(_))), "latency_ms, took_ms or duration_ms"),
-            (by.is_none() || columns.iter().any(|(_, is_key)| *is_key), by.unwrap_or_default()),
+        let columns: Vec<_> = names
+            .iter()
+            .map(|name| (FieldKind::from_name(name.trim()), key_field == Some(name.trim())))
+            .collect();
+        let has = |predicate: fn(&FieldKind) -> bool| {
+            columns
+                .iter()
+                .any(|(field_kind, _)| field_kind.is_some_and(|(field_kind, _)| predicate(&field_kind)))
+        };
+        for (is_present, missing) in [
+            (has(|s| *s == FieldKind::Time), "time, ts or at"),
+            (has(|s| matches!(s, FieldKind::Outcome | FieldKind::Status)), "outcome or status"),
+            (has(|s| matches!(s, FieldKind::Latency(_))), "latency_ms, took_ms or duration_ms"),
+            (key_field.is_none() || columns.iter().any(|(_, is_key)| *is_key), key_field.unwrap_or_default()),
         ] {
-            if !there {
+            if !is_present {
                 return Err(format!(
                     "no column is named {missing}; begin with a header such as time,outcome,latency_ms"
                 ));
@@ -33,15 +38,15 @@ impl Header {
         Ok(Header { columns })
     }
 
-    /// Reads one line below it.
+    /// Parses a data row.
     pub(super) fn row<'a>(&self, line: &'a str) -> Result<Fields<'a>, String> {
         let values = split(line)?;
-        let (found, wanted) = (values.len(), self.columns.len());
-        if found != wanted {
-            return Err(format!("{found} fields, where the header has {wanted}"));
+        let (found, expected) = (values.len(), self.columns.len());
+        if found != expected {
+            return Err(format!("{found} fields, but the header has {expected}"));
         }
         let mut fields = Fields::default();
-        for ((slot, is_key), value) in self.columns.iter().zip(values) {
+        for ((field_kind, is_key), value) in self.columns.iter().zip(values) {
             let value = match value {
                 Cow::Borrowed(text) => Cow::Borrowed(text.trim()),
                 quoted => quoted,
@@ -52,8 +57,8 @@ impl Header {
             if *is_key {
                 fields.put_key(Scalar::Text(value.clone()));
             }
-            if let Some((slot, place)) = slot {
-                fields.put(*slot, *place, Scalar::Text(value));
+            if let Some((field_kind, rank)) = field_kind {
+                fields.put(*field_kind, *rank, Scalar::Text(value));
             }
         }
         Ok(fields)
@@ -80,7 +85,7 @@ fn split(line: &str) -> Result<Vec<Cow<'_, str>>, String> {
     }
 }
 
-/// What stands between quotes, of which two in a row are one, and what follows.
+/// Returns the unescaped content of a quoted field and the rest of the line.
 fn quoted_field(quoted: &str) -> Result<(Cow<'_, str>, &str), String> {
     let mut from = 0;
     while let Some(at) = quoted[from..].find('"').map(|at| from + at) {
@@ -88,10 +93,10 @@ fn quoted_field(quoted: &str) -> Result<(Cow<'_, str>, &str), String> {
             from = at + 2;
             continue;
         }
-        // Owned also where it need not be: a quoted field is not trimmed.
+        // Always `Owned`, which marks it as quoted so that it is not trimmed.
         return Ok((Cow::Owned(quoted[..at].replace("\"\"", "\"")), &quoted[at + 1..]));
     }
-    Err("a quoted field has no end in its line".to_owned())
+    Err("unterminated quoted field".to_owned())
 }
 
 #[cfg(test)]
@@ -102,34 +107,34 @@ mod tests {
     fn columns_are_found_by_name_in_any_order() {
         let header = Header::read("pod, Latency_ms ,x,time,status", Some("pod")).unwrap();
         let call = header.row("\"a, \"\"b\"\" \", 3 ,,7,503").unwrap().read().unwrap();
-        assert_eq!((call.moment.us, call.key.as_deref()), (7_000_000, Some("a, \"b\" ")));
+        assert_eq!((call.timestamp.us, call.key.as_deref()), (7_000_000, Some("a, \"b\" ")));
         assert_eq!(call.took, std::time::Duration::from_millis(3));
     }
 
     #[test]
-    fn a_header_without_what_is_needed_says_what() {
+    fn header_error_names_the_missing_column() {
         for (line, missing) in [
             ("1,2,3", "time, ts or at"),
             ("time,latency", "outcome or status"),
             ("time,outcome", "latency_ms"),
             ("time,outcome,latency", "named pod"),
         ] {
-            let by = missing.contains("pod").then_some("pod");
-            let why = Header::read(line, by).unwrap_err();
-            assert!(why.contains(missing) && why.contains("time,outcome,latency_ms"), "{why}");
+            let key_field = missing.contains("pod").then_some("pod");
+            let error = Header::read(line, key_field).unwrap_err();
+            assert!(error.contains(missing) && error.contains("time,outcome,latency_ms"), "{error}");
         }
     }
 
     #[test]
-    fn a_row_that_does_not_fit_its_header_is_refused() {
+    fn malformed_rows_are_rejected() {
         let header = Header::read("time,outcome,latency_ms", None).unwrap();
-        for (row, why) in [
+        for (row, expected) in [
             ("1,success", "2 fields"),
             ("1,success,3,", "4 fields"),
-            ("1,\"success,3", "no end"),
+            ("1,\"success,3", "unterminated"),
             ("1,\"success\"x,3", "must end at a comma"),
         ] {
-            assert!(header.row(row).unwrap_err().contains(why), "{row}");
+            assert!(header.row(row).unwrap_err().contains(expected), "{row}");
         }
     }
 }

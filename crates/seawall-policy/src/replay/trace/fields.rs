@@ -1,36 +1,36 @@
-//! What one line says, by the names of its columns or keys.
+//! Maps named columns or JSON keys to the fields of a call.
 
 use std::borrow::Cow;
 use std::time::Duration;
 
-use super::time::{self, Moment};
+use super::time::{self, Timestamp};
 use crate::Outcome;
 use crate::priority::Priority;
 
-/// A value as it is written; what is empty, null, true or nested counts as not there.
+/// A raw value. Empty, null, boolean and nested values count as absent.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) enum Scalar<'a> {
     Number(f64),
     Text(Cow<'a, str>),
 }
 
-/// What a name stands for.
+/// The field that a column name maps to.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub(super) enum Slot {
+pub(super) enum FieldKind {
     Time,
     Outcome,
     Status,
-    /// With the nanoseconds of its unit, where the name has one.
-    Took(Option<f64>),
+    /// With the unit in nanoseconds, if the name has a unit suffix.
+    Latency(Option<f64>),
     Tries,
     Method,
     Priority,
 }
 
-/// Names of one thing. Where a line has several, the first here counts.
-const TIMES: [&str; 3] = ["time", "ts", "at"];
-const TOOKS: [&str; 3] = ["latency", "took", "duration"];
-/// What may follow the name of a latency.
+/// Alternative names for a field, in order of precedence.
+const TIME_NAMES: [&str; 3] = ["time", "ts", "at"];
+const LATENCY_NAMES: [&str; 3] = ["latency", "took", "duration"];
+/// Unit suffixes for latency names.
 const UNITS: [(&str, Option<f64>); 6] = [
     ("", None),
     ("_ns", Some(1.0)),
@@ -40,7 +40,6 @@ const UNITS: [(&str, Option<f64>); 6] = [
     ("_seconds", Some(1e9)),
 ];
 
-/// Which outcomes there are, by name.
 const OUTCOMES: [Outcome; 6] = [
     Outcome::Success,
     Outcome::Failed,
@@ -49,43 +48,43 @@ const OUTCOMES: [Outcome; 6] = [
     Outcome::Overloaded,
     Outcome::Abandoned,
 ];
-/// Of a request that was answered without a call: says nothing of any callee.
+/// The outcome of a request rejected without an upstream call.
 pub(super) const REFUSED: &str = "refused";
-/// nginx's own status for a client that left before it had its answer.
+/// nginx's status for a client that disconnected before the response.
 const CLIENT_CLOSED: u16 = 499;
 
-impl Slot {
-    /// What `name` stands for, and the place of that name among its like.
-    pub(super) fn named(name: &str) -> Option<(Slot, usize)> {
+impl FieldKind {
+    /// The field for a column name, and the name's precedence rank (lower wins).
+    pub(super) fn from_name(name: &str) -> Option<(FieldKind, usize)> {
         let is = |other: &str| name.eq_ignore_ascii_case(other);
-        if let Some(at) = TIMES.iter().position(|other| is(other)) {
-            return Some((Slot::Time, at));
+        if let Some(rank) = TIME_NAMES.iter().position(|other| is(other)) {
+            return Some((FieldKind::Time, rank));
         }
-        for (at, base) in TOOKS.iter().enumerate() {
+        for (rank, base) in LATENCY_NAMES.iter().enumerate() {
             let Some(start) = name.get(..base.len()).filter(|start| start.eq_ignore_ascii_case(base)) else {
                 continue;
             };
             let unit = &name[start.len()..];
             if let Some((_, scale)) = UNITS.iter().find(|(u, _)| unit.eq_ignore_ascii_case(u)) {
-                return Some((Slot::Took(*scale), at));
+                return Some((FieldKind::Latency(*scale), rank));
             }
         }
         let others = [
-            ("outcome", Slot::Outcome),
-            ("status", Slot::Status),
-            ("tries", Slot::Tries),
-            ("method", Slot::Method),
-            ("priority", Slot::Priority),
+            ("outcome", FieldKind::Outcome),
+            ("status", FieldKind::Status),
+            ("tries", FieldKind::Tries),
+            ("method", FieldKind::Method),
+            ("priority", FieldKind::Priority),
         ];
-        others.into_iter().find(|(other, _)| is(other)).map(|(_, slot)| (slot, 0))
+        others.into_iter().find(|(other, _)| is(other)).map(|(_, kind)| (kind, 0))
     }
 }
 
-/// One line's values, each with the place of its name among its like.
+/// The raw values of one line. Time and latency include their name's rank.
 #[derive(Debug, Default)]
 pub(super) struct Fields<'a> {
     time: Option<(usize, Scalar<'a>)>,
-    took: Option<(usize, Option<f64>, Scalar<'a>)>,
+    latency: Option<(usize, Option<f64>, Scalar<'a>)>,
     outcome: Option<Scalar<'a>>,
     status: Option<Scalar<'a>>,
     tries: Option<Scalar<'a>>,
@@ -94,10 +93,10 @@ pub(super) struct Fields<'a> {
     key: Option<Scalar<'a>>,
 }
 
-/// A line understood. `outcome` is none when no call was made.
+/// A parsed line. `outcome` is `None` if there was no upstream call.
 #[derive(Debug, PartialEq)]
 pub(super) struct Call {
-    pub(super) moment: Moment,
+    pub(super) timestamp: Timestamp,
     pub(super) took: Duration,
     pub(super) outcome: Option<Outcome>,
     pub(super) tries: u32,
@@ -107,106 +106,106 @@ pub(super) struct Call {
 }
 
 impl<'a> Fields<'a> {
-    pub(super) fn put(&mut self, slot: Slot, place: usize, value: Scalar<'a>) {
-        match slot {
-            Slot::Time if self.time.as_ref().is_none_or(|(first, _)| place < *first) => {
-                self.time = Some((place, value));
+    pub(super) fn put(&mut self, kind: FieldKind, rank: usize, value: Scalar<'a>) {
+        match kind {
+            FieldKind::Time if self.time.as_ref().is_none_or(|(first, _)| rank < *first) => {
+                self.time = Some((rank, value));
             }
-            Slot::Took(unit) if self.took.as_ref().is_none_or(|(first, ..)| place < *first) => {
-                self.took = Some((place, unit, value));
+            FieldKind::Latency(unit) if self.latency.as_ref().is_none_or(|(first, ..)| rank < *first) => {
+                self.latency = Some((rank, unit, value));
             }
-            Slot::Time | Slot::Took(_) => {}
-            Slot::Outcome => self.outcome = Some(value),
-            Slot::Status => self.status = Some(value),
-            Slot::Tries => self.tries = Some(value),
-            Slot::Method => self.method = Some(value),
-            Slot::Priority => self.priority = Some(value),
+            FieldKind::Time | FieldKind::Latency(_) => {}
+            FieldKind::Outcome => self.outcome = Some(value),
+            FieldKind::Status => self.status = Some(value),
+            FieldKind::Tries => self.tries = Some(value),
+            FieldKind::Method => self.method = Some(value),
+            FieldKind::Priority => self.priority = Some(value),
         }
     }
 
-    /// Whom the call belongs to.
+    /// Sets the grouping key.
     pub(super) fn put_key(&mut self, value: Scalar<'a>) {
         self.key = Some(value);
     }
 
     pub(super) fn read(&self) -> Result<Call, String> {
-        let (_, time) = self.time.as_ref().ok_or("time: missing; name a key time, ts or at")?;
+        let (_, time) = self.time.as_ref().ok_or("time: missing; add a key time, ts or at")?;
         let outcome = match (&self.outcome, &self.status) {
-            (Some(word), _) => outcome_named(word)?,
+            (Some(name), _) => parse_outcome(name)?,
             (None, Some(status)) => Some(outcome_of_status(status)?),
-            (None, None) => return Err("outcome: missing; name a key outcome or status".to_owned()),
+            (None, None) => return Err("outcome: missing; add a key outcome or status".to_owned()),
         };
-        let (_, unit, took) =
-            self.took.as_ref().ok_or("latency: missing; name a key latency_ms, took_ms or duration_ms")?;
+        let (_, unit, latency) =
+            self.latency.as_ref().ok_or("latency: missing; add a key latency_ms, took_ms or duration_ms")?;
         let tries = match &self.tries {
-            Some(written) => tries(written)?,
+            Some(value) => tries(value)?,
             None => 1,
         };
         let priority = match &self.priority {
-            Some(written) => priority(written)?,
+            Some(value) => priority(value)?,
             None => Priority::P0,
         };
         Ok(Call {
-            moment: time::moment(time)?,
-            took: time::took(took, *unit)?,
+            timestamp: time::parse_timestamp(time)?,
+            took: time::parse_latency(latency, *unit)?,
             outcome,
             tries,
             idempotent: self.method.as_ref().is_none_or(is_idempotent),
             priority,
-            key: self.key.as_ref().map(word),
+            key: self.key.as_ref().map(to_text),
         })
     }
 }
 
-fn outcome_named(written: &Scalar<'_>) -> Result<Option<Outcome>, String> {
-    let word = word(written);
-    if word.eq_ignore_ascii_case(REFUSED) {
+fn parse_outcome(value: &Scalar<'_>) -> Result<Option<Outcome>, String> {
+    let text = to_text(value);
+    if text.eq_ignore_ascii_case(REFUSED) {
         return Ok(None);
     }
-    let found = OUTCOMES.into_iter().find(|outcome| word.eq_ignore_ascii_case(outcome.as_str()));
+    let found = OUTCOMES.into_iter().find(|outcome| text.eq_ignore_ascii_case(outcome.as_str()));
     found.map(Some).ok_or_else(|| {
         let known = OUTCOMES.map(Outcome::as_str).join(", ");
-        format!("outcome: use {known} or {REFUSED}; it says {word:?}")
+        format!("outcome: expected {known} or {REFUSED}, got {text:?}")
     })
 }
 
-/// As the balancer judges: a 5xx is a failure, anything else is not, a 429 included, which is mostly about
-/// one client. Without its `Retry-After` a 503 cannot be told from any other.
-fn outcome_of_status(written: &Scalar<'_>) -> Result<Outcome, String> {
-    match whole(written) {
+/// Classifies like the balancer: only 5xx is a failure. A 429 is not, as it mostly concerns one client.
+/// Without `Retry-After`, a 503 cannot be recognized as overload.
+fn outcome_of_status(value: &Scalar<'_>) -> Result<Outcome, String> {
+    match to_integer(value) {
         Some(status) if status == u64::from(CLIENT_CLOSED) => Ok(Outcome::Abandoned),
         Some(100..=499) => Ok(Outcome::Success),
         Some(500..=599) => Ok(Outcome::Failed),
-        _ => Err(format!("status: use an HTTP status, 100 to 599; it says {}", word(written))),
+        _ => Err(format!("status: expected an HTTP status from 100 to 599, got {}", to_text(value))),
     }
 }
 
-fn tries(written: &Scalar<'_>) -> Result<u32, String> {
-    let tries = whole(written).and_then(|tries| u32::try_from(tries).ok());
-    tries.ok_or_else(|| format!("tries: use a whole number; it says {}", word(written)))
+fn tries(value: &Scalar<'_>) -> Result<u32, String> {
+    let tries = to_integer(value).and_then(|tries| u32::try_from(tries).ok());
+    tries.ok_or_else(|| format!("tries: expected a whole number, got {}", to_text(value)))
 }
 
-fn priority(written: &Scalar<'_>) -> Result<Priority, String> {
-    let word = word(written);
-    Priority::parse(&word).map_err(|_| format!("priority: use p0, p1, p2, p3 or p4; it says {word:?}"))
+fn priority(value: &Scalar<'_>) -> Result<Priority, String> {
+    let text = to_text(value);
+    Priority::parse(&text).map_err(|_| format!("priority: expected p0, p1, p2, p3 or p4, got {text:?}"))
 }
 
-/// As the balancer judges where no Idempotency-Key is known.
+/// The balancer's rule for requests without an Idempotency-Key.
 fn is_idempotent(method: &Scalar<'_>) -> bool {
-    let method = word(method);
+    let method = to_text(method);
     ["GET", "HEAD", "OPTIONS", "PUT", "DELETE"].iter().any(|m| method.eq_ignore_ascii_case(m))
 }
 
-fn whole(written: &Scalar<'_>) -> Option<u64> {
-    match written {
+fn to_integer(value: &Scalar<'_>) -> Option<u64> {
+    match value {
         Scalar::Number(n) if n.fract() == 0.0 && (0.0..1e15).contains(n) => Some(*n as u64),
         Scalar::Number(_) => None,
         Scalar::Text(text) => text.parse().ok(),
     }
 }
 
-fn word(written: &Scalar<'_>) -> String {
-    match written {
+fn to_text(value: &Scalar<'_>) -> String {
+    match value {
         Scalar::Number(n) => n.to_string(),
         Scalar::Text(text) => text.to_string(),
     }
@@ -219,26 +218,26 @@ mod tests {
     fn fields(named: &[(&str, &str)]) -> Result<Call, String> {
         let mut fields = Fields::default();
         for (name, value) in named {
-            if let Some((slot, place)) = Slot::named(name) {
-                fields.put(slot, place, Scalar::Text((*value).into()));
+            if let Some((kind, rank)) = FieldKind::from_name(name) {
+                fields.put(kind, rank, Scalar::Text((*value).into()));
             }
         }
         fields.read()
     }
 
     #[test]
-    fn the_first_of_several_names_counts_whatever_their_order() {
+    fn name_precedence_ignores_column_order() {
         for order in [[0, 1, 2, 3], [3, 2, 1, 0]] {
             let all = [("at", "1"), ("time", "2"), ("duration_s", "3"), ("latency_ms", "4")];
             let mut named = order.map(|i| all[i]).to_vec();
             named.push(("outcome", "success"));
             let call = fields(&named).unwrap();
-            assert_eq!((call.moment.us, call.took), (2_000_000, Duration::from_millis(4)));
+            assert_eq!((call.timestamp.us, call.took), (2_000_000, Duration::from_millis(4)));
         }
     }
 
     #[test]
-    fn a_status_is_judged_as_the_balancer_does() {
+    fn statuses_are_classified_like_the_balancer() {
         for (status, outcome) in [
             ("200", Outcome::Success),
             ("302", Outcome::Success),
@@ -258,29 +257,29 @@ mod tests {
     }
 
     #[test]
-    fn an_outcome_outranks_a_status_and_refused_is_no_call() {
+    fn outcome_overrides_status_and_refused_is_skipped() {
         let line = |outcome| [("ts", "1"), ("outcome", outcome), ("status", "200"), ("took_ms", "1")];
         assert_eq!(fields(&line("Timeout")).unwrap().outcome, Some(Outcome::Timeout));
         assert_eq!(fields(&line("refused")).unwrap().outcome, None);
-        let why = fields(&line("broken")).unwrap_err();
-        assert!(why.contains("unreachable") && why.contains("\"broken\""), "{why}");
+        let error = fields(&line("broken")).unwrap_err();
+        assert!(error.contains("unreachable") && error.contains("\"broken\""), "{error}");
     }
 
     #[test]
-    fn what_is_missing_is_named() {
-        for (left, missing) in [(0, "time"), (1, "outcome"), (2, "latency")] {
+    fn errors_name_the_missing_field() {
+        for (omitted, missing) in [(0, "time"), (1, "outcome"), (2, "latency")] {
             let mut named = vec![("time", "1"), ("outcome", "success"), ("latency", "1ms")];
-            named.remove(left);
-            let why = fields(&named).unwrap_err();
+            named.remove(omitted);
+            let error = fields(&named).unwrap_err();
             assert!(
-                why.starts_with(&format!("{missing}: missing; name a key {missing}")) || missing == "time",
-                "{why}"
+                error.starts_with(&format!("{missing}: missing; add a key {missing}")) || missing == "time",
+                "{error}"
             );
         }
     }
 
     #[test]
-    fn the_method_says_what_may_happen_twice() {
+    fn method_determines_idempotency() {
         for (method, idempotent) in [("GET", true), ("put", true), ("POST", false), ("PATCH", false)] {
             let line = [("ts", "1"), ("status", "200"), ("took_ms", "1"), ("method", method)];
             assert_eq!(fields(&line).unwrap().idempotent, idempotent, "{method}");

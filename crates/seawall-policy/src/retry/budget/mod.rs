@@ -1,59 +1,56 @@
-//! What all callers of one callee together may spend on retries and hedges.
+//! Retry budget: limits the retries and hedges of all callers of one callee.
 //!
 //! ```text
-//! what may be spent in a window = ratio × its calls + per_second × window + min_concurrency
+//! allowance per window = ratio × calls in the window + per_second × window + min_concurrency
 //! ```
 //!
-//! ## One number
+//! ## One balance
 //!
-//! It would be natural to count calls and retries apart and to compare the sums at every withdrawal. But
-//! all that is asked is whether their difference suffices, and a difference is one number: the *balance*.
-//! It begins at `per_second × window + min_concurrency`, each call adds `ratio`, each retry takes its cost,
-//! and a retry goes if the balance is not below zero afterwards. A call and its retry together are two
-//! atomic additions; two counts, added up under a lock, take twice as long.
+//! Only the difference between allowance and spending matters, so the budget stores one number, the
+//! *balance*. It starts at `per_second × window + min_concurrency`, each call adds `ratio`, and a retry is
+//! allowed if subtracting its cost leaves the balance non-negative. A call and its retry cost two atomic
+//! adds; separate counts summed under a lock take twice as long.
 //!
-//! The unit is a millionth of a call, so that a ratio of up to six decimals is exact. One of more decimals is
-//! rounded down, towards fewer retries: at most one call's worth in a million calls.
+//! The unit is a millionth of a call, so ratios with up to six decimals are exact. Others are rounded down,
+//! towards fewer retries, by at most one retry per million calls.
 //!
-//! ## The window
+//! ## Sliding window
 //!
-//! Ten buckets, as in the breaker. When a bucket ends, the *net* it changed the balance by is remembered;
-//! when it leaves the window, its net is taken back. Hence at any time
+//! The window has ten buckets, as in the breaker. When a bucket ends, its *net* change to the balance is
+//! stored. When it leaves the window, that change is reversed. So at any time
 //!
 //! ```text
-//! balance = beginning + the nets of the buckets in the window
-//!         = per_second × window + min_concurrency + ratio × calls - spent, of these buckets alone
+//! balance = initial balance + nets of the buckets in the window
+//!         = per_second × window + min_concurrency + ratio × calls - spent, over these buckets
 //! ```
 //!
-//! and "the balance is not below zero" says exactly that what is spent stays within what is allowed, as if
-//! every call and retry of the window had been kept and counted. Each net is the difference between two
-//! readings of the balance at the bucket's two ends, so that nothing falls between buckets. A silence longer
-//! than the window is ten buckets leaving at once: the balance is back at its beginning. The balance may be
-//! below zero without anybody having overspent, when the calls that paid for retries leave before these do;
-//! then there are no retries until they have left too.
+//! and a non-negative balance means exactly that spending is within the allowance. Each net is the difference
+//! between the balance readings at the bucket's two ends, so no update falls between buckets. After an idle
+//! period longer than the window, all ten buckets expire and the balance returns to its initial value. The
+//! balance can go negative without overspending, when calls expire before the retries they paid for; retries
+//! then stop until those expire too.
 //!
-//! ## Among threads
+//! ## Concurrency
 //!
-//! The first to come after a bucket's end *turns* it, under a lock. Whoever makes a call does not wait for
-//! that; the call then counts on the side of the turn on which its addition happens to lie. Whoever wants to
-//! retry does wait, lest it spend what has just left the window.
+//! The first thread to arrive after a bucket ends *rotates* it under a lock. A deposit does not wait for the
+//! rotation and may land in either bucket. A withdrawal does wait, so that it cannot spend credit that has
+//! just expired.
 //!
-//! A withdrawal takes first and looks afterwards, and a refused one has to give back. In between, the
-//! balance is too low by its cost, and others may be refused who could have been served: with two who ask
-//! at once for more than is left, possibly both. Were a bucket turned in between, that bucket's net would
-//! be too low and the next one's too high, and from the first one's leaving to the second one's there would
-//! be more in the balance than is true. So a refused withdrawal gives back under the lock, and only while
-//! the bucket it took from is still the newest; if it is not, the cost counts as spent and comes back when
-//! the bucket leaves. All races, then, end in fewer retries and none in more.
+//! A withdrawal subtracts first and refunds if the balance was too low. Until the refund, other withdrawals
+//! may be rejected needlessly; two that together exceed the balance may both fail. If a rotation happened in
+//! between, one bucket's net would be too low and the next one's too high, and the balance would be
+//! overstated between their expiries. So a refund takes the lock and applies only if the bucket is still the
+//! newest. Otherwise the cost counts as spent until that bucket expires. Every race thus results in fewer
+//! retries, never more.
 //!
-//! That makes a refusal five times as dear as a grant, and refusals come in crowds: a dead callee's every
-//! call asks for a retry. So the first refusal in a bucket leaves a note, and until the bucket ends the
-//! others look before they take, which costs them one load.
+//! This makes a rejection five times as expensive as a grant, and rejections come in bursts, because every
+//! call to a dead callee requests a retry. So the first rejection in a bucket sets a flag, and until the
+//! bucket ends, withdrawals check the balance first, which costs one load.
 
 mod core;
 mod policy;
-mod shell;
+mod shared;
 
 pub use self::core::Core;
 pub use self::policy::BudgetPolicy;
-pub use self::shell::Budget;
+pub use self::shared::Budget;

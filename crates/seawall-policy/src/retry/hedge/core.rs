@@ -1,4 +1,4 @@
-//! The hedge's decisions, without threads.
+//! Single-threaded state machine for hedging.
 
 use std::time::Duration;
 
@@ -6,61 +6,63 @@ use super::policy::{After, Policy};
 use crate::Mono;
 use crate::quantile::Window;
 
-/// The percentile is looked up this many times a window, at most: every 600 ms of a minute.
+/// Maximum percentile recomputations per window: every 600 ms for a one-minute window.
 const REFRESHES: u32 = 100;
 
-/// Decides; knows nothing of threads. Owned by [`Hedge`](super::Hedge), or by a loop.
+/// The single-threaded state machine. [`Hedge`](super::Hedge) is its thread-safe wrapper.
 #[derive(Debug, Clone)]
 pub struct Core {
     policy: Policy,
-    recent: Window,
-    told: Told,
-    /// When the percentile is looked up again.
+    latencies: Window,
+    cached: CachedDelay,
+    /// When the percentile is next recomputed.
     refresh_at: Mono,
 }
 
-/// The percentile as it was looked up last.
+/// The most recently computed percentile.
 #[derive(Debug, Clone, Copy, PartialEq, Default)]
-pub(super) struct Told {
-    /// None while there are too few calls.
-    pub(super) wait: Option<Duration>,
-    /// By then all calls it was taken from will have left the window.
-    pub(super) until: Mono,
+pub(super) struct CachedDelay {
+    /// `None` while there are too few samples.
+    pub(super) delay: Option<Duration>,
+    /// When all samples behind this value will have left the window.
+    pub(super) expires_at: Mono,
 }
 
 impl Core {
-    /// With nothing measured.
+    /// Starts with no samples.
     #[must_use]
     pub fn new(policy: Policy) -> Core {
-        let recent = Window::new(policy.window());
-        Core { policy, recent, told: Told::default(), refresh_at: Mono::default() }
+        let latencies = Window::new(policy.window());
+        Core { policy, latencies, cached: CachedDelay::default(), refresh_at: Mono::default() }
     }
 
-    /// How long to wait for an answer before the next copy goes, when `sent` have gone, the first included.
-    /// `None`: send no more.
+    /// How long to wait for a response before sending another copy. `sent` includes the original call. `None`
+    /// means send no more.
     #[must_use]
     pub fn wait(&self, now: Mono, sent: u32, idempotent: bool) -> Option<Duration> {
-        if !self.policy.may_copy(sent, idempotent) {
+        if !self.policy.may_hedge(sent, idempotent) {
             return None;
         }
         match self.policy.after {
-            After::Fixed(wait) => Some(wait),
-            After::Percentile(_) => self.told.wait.filter(|_| now < self.told.until),
+            After::Fixed(delay) => Some(delay),
+            After::Percentile(_) => self.cached.delay.filter(|_| now < self.cached.expires_at),
         }
     }
 
-    /// A call took so long, from its first copy to its first answer; its whole time-out when there was none.
-    pub fn record(&mut self, now: Mono, took: Duration) {
+    /// Records a call's latency from the first send to the first response, or its full timeout if there was
+    /// none.
+    pub fn record(&mut self, now: Mono, latency: Duration) {
         let After::Percentile(percent) = self.policy.after else { return };
-        self.recent.record(now, took);
+        self.latencies.record(now, latency);
         if now >= self.refresh_at {
             let window = self.policy.window();
-            self.told = Told { wait: self.recent.at(now, percent / 100.0), until: now + window };
+            self.cached =
+                CachedDelay { delay: self.latencies.at(now, percent / 100.0), expires_at: now + window };
             self.refresh_at = now + window / REFRESHES;
         }
     }
 
-    pub(super) fn told(&self) -> Told {
-        self.told
+    pub(super) fn cached(&self) -> CachedDelay {
+        self.cached
     }
 }

@@ -1,4 +1,4 @@
-//! When a further copy of a call may go.
+//! Hedging configuration.
 
 use std::str::FromStr;
 use std::time::Duration;
@@ -8,31 +8,31 @@ use serde::{Deserialize, Serialize};
 use crate::duration;
 use crate::quantile::MIN_SAMPLES;
 
-/// Most further copies of a call that a policy may ask for. The first gains nearly everything.
+/// Most extra copies per call. The first copy gives nearly all of the benefit.
 pub const COPIES_MAX: u32 = 3;
-/// A lower percentile would copy more than half of all calls.
+/// A lower percentile would hedge more than half of all calls.
 const PERCENTILE_MIN: f64 = 50.0;
-/// A higher one is not told apart from the slowest call of all.
+/// A higher percentile is indistinguishable from the maximum.
 const PERCENTILE_MAX: f64 = 99.9;
-/// No percentile worth writing is longer than `99.999`.
+/// The length of `99.999`, the longest useful percentile.
 const PERCENTILE_CHARS_MAX: usize = 6;
-/// Shortest and longest time over which a percentile is measured.
+/// Bounds of the window over which the percentile is measured.
 const WINDOW_MIN: Duration = Duration::from_secs(1);
 const WINDOW_MAX: Duration = Duration::from_secs(3_600);
 
-/// A hedging configuration. The default: one further copy after the p95 of the last minute, and only of what
-/// may safely happen twice.
+/// A hedging configuration. The default sends one extra copy of an idempotent call after the last minute's
+/// p95.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Policy {
-    /// How long to wait for an answer before the next copy goes: `"p95"` or `"50ms"`.
+    /// How long to wait for a response before sending a copy: `"p95"` or `"50ms"`.
     pub after: After,
-    /// Further copies of one call, 1 to 3.
+    /// Extra copies per call, 1 to 3.
     pub max: u32,
-    /// Whether only calls that may happen twice are copied.
+    /// Whether only idempotent calls are hedged.
     pub idempotent_only: bool,
-    /// Over how much of the past a percentile is taken, 1 s to 1 h. Over a minute, one call in three
-    /// seconds is enough to be measured, and a callee that slows down raises the p95 within three.
+    /// The window for the percentile, 1 s to 1 h. With one minute, a call every three seconds gives enough
+    /// samples, and a slowdown raises the p95 within three seconds.
     #[serde(with = "duration")]
     pub window: Duration,
 }
@@ -48,20 +48,21 @@ impl Default for Policy {
     }
 }
 
-/// How long to wait before a further copy.
+/// The delay before sending a copy.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub enum After {
-    /// `"p95"`: as long as so many percent of the calls take at most.
+    /// `"p95"`: this percentile of recent latencies.
     Percentile(f64),
-    /// `"50ms"`: always as long.
+    /// `"50ms"`: a fixed delay.
     Fixed(Duration),
 }
 
-/// Neither a percentile nor a duration.
+/// The text is neither a percentile nor a duration.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "{text:?} is no time to wait: write a percentile of the calls before, \"p95\", or a duration, \"50ms\""
+    "{text:?} is not a hedge delay: write a latency percentile such as \"p95\" or a duration such as \
+         \"50ms\""
 )]
 pub struct ParseError {
     text: String,
@@ -79,10 +80,10 @@ impl FromStr for After {
     }
 }
 
-/// Digits with at most one point among them, above 0 and below 100.
+/// Parses a plain decimal number strictly between 0 and 100.
 fn percentile(text: &str) -> Option<f64> {
-    let plain = text.bytes().all(|b| b.is_ascii_digit() || b == b'.');
-    if text.len() > PERCENTILE_CHARS_MAX || !plain {
+    let is_decimal = text.bytes().all(|b| b.is_ascii_digit() || b == b'.');
+    if text.len() > PERCENTILE_CHARS_MAX || !is_decimal {
         return None;
     }
     text.parse().ok().filter(|percent| *percent > 0.0 && *percent < 100.0)
@@ -100,80 +101,84 @@ impl From<After> for String {
     fn from(after: After) -> String {
         match after {
             After::Percentile(percent) => format!("p{percent}"),
-            After::Fixed(wait) => duration::format(wait),
+            After::Fixed(delay) => duration::format(delay),
         }
     }
 }
 
 impl Policy {
-    /// Everything wrong with it, each with what to write instead; empty when all is well.
+    /// Validates the policy. Returns one message, with a fix, per problem.
     #[must_use]
     pub fn check(&self) -> Vec<String> {
-        let mut wrong = Vec::new();
+        let mut problems = Vec::new();
         match self.after {
-            After::Fixed(wait) if wait.is_zero() => wrong.push(
-                "after: use \"p95\" or a time such as \"50ms\"; after 0 every call would be sent twice"
+            After::Fixed(delay) if delay.is_zero() => problems.push(
+                "after: use \"p95\" or a duration such as \"50ms\"; with 0 every call would be sent twice"
                     .to_owned(),
             ),
             After::Percentile(percent) if !(PERCENTILE_MIN..=PERCENTILE_MAX).contains(&percent) => {
-                wrong.push(format!(
-                    "after: use p{PERCENTILE_MIN} to p{PERCENTILE_MAX}, such as \"p95\"; it says p{percent}"
+                problems.push(format!(
+                    "after: use p{PERCENTILE_MIN} to p{PERCENTILE_MAX}, such as \"p95\"; got p{percent}"
                 ));
             }
             After::Fixed(_) | After::Percentile(_) => {}
         }
         if !(1..=COPIES_MAX).contains(&self.max) {
-            wrong.push(format!("max: use 1 to {COPIES_MAX} further copies; it says {}", self.max));
+            problems.push(format!("max: use 1 to {COPIES_MAX} extra copies; got {}", self.max));
         }
         if !(WINDOW_MIN..=WINDOW_MAX).contains(&self.window) {
-            let says = duration::format(self.window);
-            wrong.push(format!("window: use 1s to 1h, such as 1m; it says {says}"));
+            let window = duration::format(self.window);
+            problems.push(format!("window: use 1s to 1h, such as 1m; got {window}"));
         }
-        wrong
+        problems
     }
 
-    /// What it means, in sentences.
+    /// Describes the policy in plain sentences.
     #[must_use]
     pub fn explain(&self) -> Vec<String> {
         let copies = self.copies();
-        let mut told = match self.after {
-            After::Fixed(wait) => {
-                let wait = duration::format(wait);
-                vec![format!("When no answer has come for {wait}, the call is also sent to another callee.")]
+        let mut sentences = match self.after {
+            After::Fixed(delay) => {
+                let delay = duration::format(delay);
+                vec![format!(
+                    "If there is no response after {delay}, the call is also sent to another callee."
+                )]
             }
             After::Percentile(percent) => vec![
-                format!("{percent} % of the calls are answered within the p{percent}."),
-                "When no answer has come for so long, the call is also sent to another callee.".to_owned(),
-                format!("It is measured over the last {}.", duration::format(self.window)),
-                format!("While fewer than {MIN_SAMPLES} calls have been measured, no copy goes."),
+                format!("{percent} % of the calls complete within the p{percent}."),
+                "If there is no response by then, the call is also sent to another callee.".to_owned(),
+                format!("The percentile is measured over the last {}.", duration::format(self.window)),
+                format!("No call is hedged until {MIN_SAMPLES} calls have been measured."),
                 format!(
-                    "About {} % of the calls are copied.",
+                    "About {} % of the calls are hedged.",
                     ((100.0 - percent) * 1_000.0).round() / 1_000.0
                 ),
             ],
         };
-        told.push("The first answer counts.".to_owned());
-        told.push(match copies {
+        sentences.push("The first response is used.".to_owned());
+        sentences.push(match copies {
             1 => "One call becomes at most 2.".to_owned(),
-            copies => format!("One call becomes at most {}, each after the same wait again.", copies + 1),
+            copies => {
+                format!("One call becomes at most {}, with the same delay before each copy.", copies + 1)
+            }
         });
-        told.push("Copies are paid for from the retry budget; when that is spent, none goes.".to_owned());
-        told.push(if self.idempotent_only {
-            "Only calls that may safely happen twice are copied.".to_owned()
+        sentences.push("Copies draw on the retry budget; none are sent when it is exhausted.".to_owned());
+        sentences.push(if self.idempotent_only {
+            "Only idempotent calls are hedged.".to_owned()
         } else {
-            "Calls that must not happen twice are copied, too.".to_owned()
+            "Non-idempotent calls are hedged too.".to_owned()
         });
-        told
+        sentences
     }
 
-    /// Calls that one call becomes at worst: itself and its copies.
+    /// Worst-case number of calls per original call, including the original.
     #[must_use]
     pub fn amplification(&self) -> u32 {
         1 + self.copies()
     }
 
-    /// Whether one more may go, when `sent` have gone, the first included.
-    pub(super) fn may_copy(&self, sent: u32, idempotent: bool) -> bool {
+    /// Whether another copy may be sent. `sent` includes the original call.
+    pub(super) fn may_hedge(&self, sent: u32, idempotent: bool) -> bool {
         sent <= self.copies() && (idempotent || !self.idempotent_only)
     }
 

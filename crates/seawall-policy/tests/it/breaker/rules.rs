@@ -1,28 +1,28 @@
-//! The rules that no document has: slow, external, and which failures count.
+//! Tests slow rules, external rules, failure classes and lazy clock reads.
 
 use super::{
     Breaker, Class, Duration, HalfOpen, Mono, Outcome, Policy, RetryAt, State, Trip, at, at_ms, call,
 };
 
-const FOREVER: State = State::Open { until: RetryAt::UNKNOWN.0 };
+const HELD: State = State::Open { until: RetryAt::UNKNOWN.0 };
 
 const fn slow(ms: u64, ratio: f64, min: u32) -> Trip {
     Trip::Slow { slow: Duration::from_millis(ms), ratio, min }
 }
 
 fn with(trip: impl Into<Vec<Trip>>) -> Policy {
-    Policy { trip: trip.into(), ..Policy::s0_chat() }
+    Policy { trip: trip.into(), ..Policy::failure_count() }
 }
 
-/// Half of at least 20 took 200 ms.
+/// Trips when half of at least 20 calls took 200 ms.
 fn with_slow() -> Policy {
     with([slow(200, 0.5, 20)])
 }
 
-/// A call admitted at `begun` that took so long.
-fn call_for(b: &Breaker, begun: Mono, ms: u64, outcome: Outcome) {
-    let Ok(permit) = b.admit(begun) else { panic!("refused at {begun:?}") };
-    b.report(permit, outcome, begun + Duration::from_millis(ms));
+/// Makes a call that is admitted at `started` and takes `ms`.
+fn call_for(b: &Breaker, started: Mono, ms: u64, outcome: Outcome) {
+    let Ok(permit) = b.admit(started) else { panic!("rejected at {started:?}") };
+    b.report(permit, outcome, started + Duration::from_millis(ms));
 }
 
 /// Opened at 1 s, half-open from 31 s.
@@ -34,7 +34,7 @@ fn opened_as_slow() -> Breaker {
 }
 
 #[test]
-fn ten_of_twenty_calls_of_200_ms_open_it_though_all_succeeded_and_nine_do_not() {
+fn slow_rule_trips_at_half_despite_successes() {
     for (slow, opens) in [(10, true), (9, false)] {
         let b = Breaker::new(with_slow());
         (0..20 - slow).for_each(|_| call_for(&b, at(1), 199, Outcome::Success));
@@ -44,7 +44,7 @@ fn ten_of_twenty_calls_of_200_ms_open_it_though_all_succeeded_and_nine_do_not() 
 }
 
 #[test]
-fn nineteen_slow_calls_are_too_few_and_the_twentieth_success_that_is_slow_trips_it_itself() {
+fn slow_success_reaching_the_minimum_trips() {
     let b = Breaker::new(with_slow());
     (0..19).for_each(|_| call_for(&b, at(1), 200, Outcome::Success));
     assert_eq!(b.state(at(2)), State::Closed);
@@ -54,7 +54,7 @@ fn nineteen_slow_calls_are_too_few_and_the_twentieth_success_that_is_slow_trips_
 }
 
 #[test]
-fn a_success_in_time_that_completes_the_minimum_leaves_it_to_the_next_slow_call_or_failure() {
+fn fast_success_reaching_the_minimum_does_not_trip() {
     for next in [(200, Outcome::Success), (0, Outcome::Failed)] {
         let b = Breaker::new(with_slow());
         (0..19).for_each(|_| call_for(&b, at(1), 200, Outcome::Success));
@@ -66,7 +66,7 @@ fn a_success_in_time_that_completes_the_minimum_leaves_it_to_the_next_slow_call_
 }
 
 #[test]
-fn a_timeout_or_a_refused_connection_is_slow_only_if_it_took_that_long() {
+fn failure_is_slow_only_above_the_threshold() {
     for (ms, opens) in [(199, false), (200, true)] {
         for outcome in [Outcome::Timeout, Outcome::Unreachable] {
             let b = Breaker::new(with_slow());
@@ -77,15 +77,15 @@ fn a_timeout_or_a_refused_connection_is_slow_only_if_it_took_that_long() {
 }
 
 #[test]
-fn a_slow_success_is_a_success_to_every_other_rule() {
+fn slow_success_is_a_success_for_other_rules() {
     let b =
         Breaker::new(with([slow(200, 1.0, 1_000), Trip::Consecutive(2), Trip::Ratio { ratio: 1.0, min: 3 }]));
     for s in 0..9 {
         call_for(&b, at(s), 0, Outcome::Failed);
         call_for(&b, at(s), 500, Outcome::Success);
     }
-    assert_eq!(b.state(at(9)), State::Closed, "it ends a row, and is no failure among the outcomes");
-    // A ratio whose minimum it completes is not its affair.
+    assert_eq!(b.state(at(9)), State::Closed, "a slow success ends a streak and is not a failure");
+    // A slow success does not trigger a ratio rule, even if it completes the minimum volume.
     let b = Breaker::new(with([slow(200, 1.0, 1_000), Trip::Ratio { ratio: 0.5, min: 3 }]));
     (0..2).for_each(|_| call_for(&b, at(1), 0, Outcome::Failed));
     call_for(&b, at(1), 500, Outcome::Success);
@@ -95,7 +95,7 @@ fn a_slow_success_is_a_success_to_every_other_rule() {
 }
 
 #[test]
-fn each_slow_rule_counts_its_own() {
+fn slow_rules_count_independently() {
     for (ms, opens) in [(1_999, false), (2_000, true)] {
         let b = Breaker::new(with([slow(200, 1.0, 10), slow(2_000, 0.2, 10)]));
         (0..8).for_each(|_| call_for(&b, at(1), 0, Outcome::Success));
@@ -105,7 +105,7 @@ fn each_slow_rule_counts_its_own() {
 }
 
 #[test]
-fn slow_calls_leave_the_window_of_ten_seconds() {
+fn slow_calls_expire_from_the_window() {
     for (last, opens) in [(at_ms(9_799), true), (at_ms(9_800), false)] {
         let b = Breaker::new(with_slow());
         (0..19).for_each(|_| call_for(&b, at(0), 200, Outcome::Success));
@@ -115,14 +115,14 @@ fn slow_calls_leave_the_window_of_ten_seconds() {
 }
 
 #[test]
-fn a_slow_probe_counts_as_failed_and_one_in_time_closes() {
+fn slow_probe_fails_and_fast_probe_closes() {
     let b = opened_as_slow();
     call_for(&b, at(31), 200, Outcome::Success);
     assert_eq!(b.state(at(32)), State::Open { until: at_ms(31_200 + 60_000) });
     let b = opened_as_slow();
     call_for(&b, at(31), 199, Outcome::Success);
     assert_eq!(b.state(at(32)), State::Closed);
-    // With several rules, what the shortest calls slow.
+    // With several slow rules, the lowest threshold applies.
     let b = Breaker::new(Policy {
         half_open: HalfOpen { admit: 1, close_after: 1 },
         ..with([slow(2_000, 0.5, 20), slow(100, 0.5, 20), Trip::Failures(1)])
@@ -133,67 +133,71 @@ fn a_slow_probe_counts_as_failed_and_one_in_time_closes() {
 }
 
 #[test]
-fn without_a_slow_rule_an_hour_is_not_slow() {
-    let b = Breaker::new(Policy::s3_balancer());
+fn latency_is_ignored_without_a_slow_rule() {
+    let b = Breaker::new(Policy::failure_ratio());
     (0..100).for_each(|_| call_for(&b, at(0), 3_600_000, Outcome::Success));
     assert_eq!(b.state(at(3_600)), State::Closed);
 }
 
 #[test]
-fn a_clock_that_steps_back_during_a_call_makes_it_no_longer() {
+fn backwards_clock_does_not_make_a_call_slow() {
     let b = Breaker::new(with_slow());
     let permits: Vec<_> = (0..20).map(|_| b.admit(at(100)).unwrap()).collect();
     permits.into_iter().for_each(|permit| assert_eq!(b.report(permit, Outcome::Success, at(50)), None));
 }
 
 #[test]
-fn held_open_from_outside_it_is_open_whatever_happens_and_nobody_knows_until_when() {
+fn external_hold_keeps_the_breaker_open_indefinitely() {
     let b = Breaker::new(with([Trip::External, Trip::Failures(5)]));
     let early = b.admit(at(0)).unwrap();
     let change = b.external(true, at(1)).unwrap();
-    assert_eq!((change.from, change.to), (State::Closed, FOREVER));
-    assert_eq!(b.external(true, at(2)), None, "said again");
+    assert_eq!((change.from, change.to), (State::Closed, HELD));
+    assert_eq!(b.external(true, at(2)), None, "a repeated hold changes nothing");
     assert_eq!(b.report(early, Outcome::Success, at(3)), None);
     for hours in 0..1_000 {
         assert_eq!(b.admit(at(4 + hours * 3_600)).unwrap_err(), RetryAt::UNKNOWN);
-        assert_eq!(b.state(at(4 + hours * 3_600)), FOREVER);
+        assert_eq!(b.state(at(4 + hours * 3_600)), HELD);
     }
 }
 
 #[test]
-fn let_go_it_is_half_open_at_once_and_tested_like_any_other() {
+fn external_release_makes_the_breaker_half_open() {
     let b = Breaker::new(with([Trip::External, Trip::Failures(5)]));
-    assert_eq!(b.external(false, at(0)), None, "nobody held it");
+    assert_eq!(b.external(false, at(0)), None, "it was not held");
     b.external(true, at(1));
     let change = b.external(false, at(2)).unwrap();
-    assert_eq!((change.from, change.to), (FOREVER, State::HalfOpen));
+    assert_eq!((change.from, change.to), (HELD, State::HalfOpen));
     let probes = super::probes(&b, at(2));
     assert_eq!(probes.len(), 3);
     for probe in probes {
         b.report(probe, Outcome::Failed, at(3));
     }
-    assert_eq!(b.state(at(3)), State::Open { until: at(33) }, "the first time, for holding is no trip");
+    assert_eq!(
+        b.state(at(3)),
+        State::Open { until: at(33) },
+        "the initial open period, since a hold is not a trip"
+    );
     assert_eq!(b.external(false, at(4)), None);
-    assert_eq!(b.state(at(4)), State::Open { until: at(33) }, "nor does letting go twice end a trip");
+    assert_eq!(b.state(at(4)), State::Open { until: at(33) }, "a repeated release does not end a trip");
     assert!(call(&b, at(33), Outcome::Success));
     assert_eq!(b.state(at(33)), State::Closed);
 }
 
 #[test]
-fn it_can_be_taken_hold_of_while_open_and_while_it_is_tested() {
+fn external_hold_applies_while_open_or_half_open() {
     let b = Breaker::new(with([Trip::External, Trip::Failures(1)]));
     assert!(call(&b, at(0), Outcome::Failed));
     b.external(true, at(1));
-    assert_eq!(b.admit(at(30)).unwrap_err(), RetryAt::UNKNOWN, "its own 30 s are over");
+    assert_eq!(b.admit(at(30)).unwrap_err(), RetryAt::UNKNOWN, "still held after its own 30 s period");
     b.external(false, at(31));
     let probe = b.admit(at(31)).unwrap();
     b.external(true, at(32));
-    assert_eq!(b.report(probe, Outcome::Success, at(33)), None, "a probe from before");
-    assert_eq!(b.state(at(33)), FOREVER);
+    assert_eq!(b.report(probe, Outcome::Success, at(33)), None, "the probe predates the hold");
+    assert_eq!(b.state(at(33)), HELD);
 }
 
 #[test]
-fn who_lets_go_before_the_open_time_is_over_has_it_tested_at_once() {
+fn external_release_cuts_the_open_period_short() {
     let b = Breaker::new(with([Trip::External, Trip::Failures(1)]));
     assert!(call(&b, at(0), Outcome::Failed));
     b.external(true, at(1));
@@ -203,27 +207,27 @@ fn who_lets_go_before_the_open_time_is_over_has_it_tested_at_once() {
 }
 
 #[test]
-fn a_policy_without_the_external_rule_does_not_listen() {
-    let b = Breaker::new(Policy::s4_registry());
+fn external_hold_is_ignored_without_the_rule() {
+    let b = Breaker::new(Policy::ratio_or_consecutive());
     assert_eq!(b.external(true, at(0)), None);
     assert_eq!(b.state(at(0)), State::Closed);
     assert!(call(&b, at(0), Outcome::Failed));
 }
 
 #[test]
-fn an_outcome_that_does_not_count_is_neither_failure_nor_success() {
+fn uncounted_outcome_is_neither_failure_nor_success() {
     let policy = |trip: Trip| Policy { count: vec![Class::Timeout], ..with([trip]) };
     let b = Breaker::new(policy(Trip::Failures(2)));
     for _ in 0..100 {
         assert!(call(&b, at(0), Outcome::Failed) && call(&b, at(0), Outcome::Overloaded));
     }
-    // It ends no row…
+    // It does not end a streak.
     let b = Breaker::new(policy(Trip::Consecutive(2)));
     for outcome in [Outcome::Timeout, Outcome::Failed, Outcome::Timeout] {
         assert!(call(&b, at(0), outcome));
     }
     assert_ne!(b.state(at(0)), State::Closed);
-    // …and is not among the outcomes of which a share is asked, nor among the slow ones.
+    // It does not count towards a ratio rule or a slow rule.
     let b = Breaker::new(policy(Trip::Ratio { ratio: 0.5, min: 4 }));
     (0..2).for_each(|_| assert!(call(&b, at(0), Outcome::Success)));
     (0..10).for_each(|_| assert!(call(&b, at(0), Outcome::Failed)));
@@ -235,19 +239,19 @@ fn an_outcome_that_does_not_count_is_neither_failure_nor_success() {
 }
 
 #[test]
-fn a_probe_that_ends_in_a_way_that_does_not_count_gives_its_place_back() {
-    let b = super::opened(Policy::s1_feed());
+fn probe_with_uncounted_outcome_returns_its_slot() {
+    let b = super::opened(Policy::failure_count_slow_close());
     for _ in 0..100 {
-        let three = super::probes(&b, at(34));
-        assert_eq!(three.len(), 3);
-        three.into_iter().for_each(|probe| assert_eq!(b.report(probe, Outcome::Overloaded, at(34)), None));
+        let permits = super::probes(&b, at(34));
+        assert_eq!(permits.len(), 3);
+        permits.into_iter().for_each(|probe| assert_eq!(b.report(probe, Outcome::Overloaded, at(34)), None));
     }
     assert_eq!(b.state(at(34)), State::HalfOpen);
 }
 
 #[test]
-fn a_backend_that_sheds_most_of_its_requests_stays_in_the_balancers_choice() {
-    let breaker = Breaker::new(Policy::s3_balancer());
+fn overload_responses_do_not_trip_the_ratio_preset() {
+    let breaker = Breaker::new(Policy::failure_ratio());
     for i in 0..100 {
         let permit = breaker.admit(Mono(i)).expect("closed");
         let outcome = if i % 4 == 0 { Outcome::Success } else { Outcome::Overloaded };
@@ -255,55 +259,55 @@ fn a_backend_that_sheds_most_of_its_requests_stays_in_the_balancers_choice() {
     }
 }
 
-fn ruled(rule: Trip) -> Policy {
-    Policy { trip: vec![rule], ..Policy::s0_chat() }
+fn with_rule(rule: Trip) -> Policy {
+    Policy { trip: vec![rule], ..Policy::failure_count() }
 }
 
-/// How often a call reads the clock: when it asks, and when it tells.
-fn readings(b: &Breaker, outcome: Outcome) -> (u32, u32) {
-    let read = std::cell::Cell::new(0);
+/// Clock reads during one call: (on admission, on report).
+fn clock_reads(b: &Breaker, outcome: Outcome) -> (u32, u32) {
+    let reads = std::cell::Cell::new(0);
     let clock = || {
-        read.set(read.get() + 1);
+        reads.set(reads.get() + 1);
         at(40)
     };
     let permit = b.admit_by(clock).expect("closed, or a probe");
-    let asked = read.replace(0);
+    let on_admit = reads.replace(0);
     b.report_by(permit, outcome, clock);
-    (asked, read.get())
+    (on_admit, reads.get())
 }
 
 #[test]
-fn the_clock_is_read_only_when_the_moment_decides_something() {
+fn closed_breaker_reads_the_clock_only_when_needed() {
     use Outcome::{Abandoned, Failed, Success};
-    let share = Trip::Ratio { ratio: 0.5, min: 20 };
-    for (trip, [success, failure, nothing]) in [
+    let ratio = Trip::Ratio { ratio: 0.5, min: 20 };
+    for (trip, [success, failure, ignored]) in [
         (Trip::Failures(5), [(0, 0), (0, 1), (0, 0)]),
         (Trip::Consecutive(5), [(0, 0), (0, 1), (0, 0)]),
-        (share, [(0, 1), (0, 1), (0, 0)]),
+        (ratio, [(0, 1), (0, 1), (0, 0)]),
         (slow(200, 0.5, 20), [(1, 1), (1, 1), (1, 1)]),
     ] {
-        let b = Breaker::new(ruled(trip));
-        let found = [Success, Failed, Abandoned].map(|outcome| readings(&b, outcome));
-        assert_eq!(found, [success, failure, nothing], "{trip:?}");
+        let b = Breaker::new(with_rule(trip));
+        let actual = [Success, Failed, Abandoned].map(|outcome| clock_reads(&b, outcome));
+        assert_eq!(actual, [success, failure, ignored], "{trip:?}");
     }
 }
 
 #[test]
-fn open_and_half_open_the_clock_is_read_each_time() {
-    let b = super::opened(Policy::s0_chat());
-    assert_eq!(readings(&b, Outcome::Abandoned), (1, 1), "a probe");
-    let early = std::cell::Cell::new(0);
-    let refused = super::opened(Policy::s0_chat()).admit_by(|| {
-        early.set(early.get() + 1);
+fn open_or_half_open_breaker_always_reads_the_clock() {
+    let b = super::opened(Policy::failure_count());
+    assert_eq!(clock_reads(&b, Outcome::Abandoned), (1, 1), "a probe");
+    let reads = std::cell::Cell::new(0);
+    let rejected = super::opened(Policy::failure_count()).admit_by(|| {
+        reads.set(reads.get() + 1);
         at(5)
     });
-    assert_eq!((refused.is_err(), early.get()), (true, 1));
+    assert_eq!((rejected.is_err(), reads.get()), (true, 1));
 }
 
 #[test]
-fn the_permit_of_another_state_reads_no_clock() {
-    let b = Breaker::new(ruled(Trip::Failures(1)));
-    let (early, bad) = (b.admit(at(1)).unwrap(), b.admit(at(1)).unwrap());
-    assert!(b.report(bad, Outcome::Failed, at(1)).is_some());
-    assert_eq!(b.report_by(early, Outcome::Failed, || unreachable!("it is void")), None);
+fn stale_permit_does_not_read_the_clock() {
+    let b = Breaker::new(with_rule(Trip::Failures(1)));
+    let (early, failing) = (b.admit(at(1)).unwrap(), b.admit(at(1)).unwrap());
+    assert!(b.report(failing, Outcome::Failed, at(1)).is_some());
+    assert_eq!(b.report_by(early, Outcome::Failed, || unreachable!("the permit is stale")), None);
 }

@@ -1,22 +1,22 @@
-//! Lines in, records out.
+//! Parsing trace lines into records.
 
 use proptest::prelude::*;
 use seawall_policy::Wall;
-use seawall_policy::replay::trace::{Bad, KEYS_MAX, LINE_MAX, OUT_OF_ORDER_MAX, Reader};
+use seawall_policy::replay::trace::{KEYS_MAX, LINE_MAX, LineError, OUT_OF_ORDER_MAX, Reader};
 
 use super::*;
 
-/// Every record, and what was wrong with which line.
-fn read(mut reader: Reader, lines: &[&str]) -> (Vec<Record>, Vec<(usize, Bad)>) {
-    let (mut records, mut bad) = (Vec::new(), Vec::new());
+/// Returns all records, and the errors with their line numbers.
+fn read(mut reader: Reader, lines: &[&str]) -> (Vec<Record>, Vec<(usize, LineError)>) {
+    let (mut records, mut errors) = (Vec::new(), Vec::new());
     for (i, line) in lines.iter().enumerate() {
         match reader.line(line.as_bytes()) {
             Ok(record) => records.extend(record),
-            Err(why) => bad.push((i + 1, why)),
+            Err(error) => errors.push((i + 1, error)),
         }
     }
     records.extend(std::iter::from_fn(|| reader.rest()));
-    (records, bad)
+    (records, errors)
 }
 
 const CSV: [&str; 5] = [
@@ -28,7 +28,7 @@ const CSV: [&str; 5] = [
 ];
 
 #[test]
-fn the_same_calls_are_the_same_records_however_they_are_written() {
+fn all_formats_parse_to_the_same_records() {
     let expected = vec![call(0, Outcome::Timeout, 1_500), call(500, Outcome::Success, 20)];
     let json = [
         r#"{"level":"info","ts":100.5,"outcome":"success","took":"20ms","x":{"y":[1,2]}}"#,
@@ -49,7 +49,7 @@ fn the_same_calls_are_the_same_records_however_they_are_written() {
 }
 
 #[test]
-fn the_start_is_known_when_times_are_dates() {
+fn start_time_is_known_for_dated_traces() {
     for (lines, start) in [
         (&CSV[..], None),
         (&["time,status,took_ms", "1795201387.25,200,1"][..], Some(Wall(1_795_201_387_250))),
@@ -62,7 +62,7 @@ fn the_start_is_known_when_times_are_dates() {
 }
 
 #[test]
-fn the_balancers_access_log_is_a_trace() {
+fn balancer_access_log_parses_as_a_trace() {
     let line = |rest: &str| {
         format!(
             r#"{{"time":"2026-11-20T14:03:07.250Z","client":"::1","method":"POST","host":"a","path":"/","route":"a",{rest}}}"#
@@ -75,14 +75,14 @@ fn the_balancers_access_log_is_a_trace() {
     let mut reader = Reader::by("backend");
     lines.iter().for_each(|line| assert_eq!(reader.line(line.as_bytes()), Ok(None)));
     let record = reader.rest().unwrap();
-    let took = Duration::from_micros(1_234);
-    let expected = Record { took, tries: 3, idempotent: false, ..call(0, Outcome::Unreachable, 0) };
-    assert_eq!((record, reader.rest()), (of("127.0.0.1:1", expected), None));
+    let latency = Duration::from_micros(1_234);
+    let expected = Record { took: latency, tries: 3, idempotent: false, ..call(0, Outcome::Unreachable, 0) };
+    assert_eq!((record, reader.rest()), (with_key("127.0.0.1:1", expected), None));
     assert_eq!(reader.refused(), 1);
 }
 
 #[test]
-fn each_bad_line_is_told_with_what_to_write_and_changes_nothing() {
+fn invalid_lines_are_reported_and_skipped() {
     let long = format!("1,success,{}", "1".repeat(LINE_MAX));
     let rows = [
         "1,success,10",
@@ -97,63 +97,64 @@ fn each_bad_line_is_told_with_what_to_write_and_changes_nothing() {
         "2,failed,10",
     ];
     let lines: Vec<&str> = std::iter::once(CSV[0]).chain(rows).collect();
-    let (records, bad) = read(Reader::new(), &lines);
+    let (records, errors) = read(Reader::new(), &lines);
     assert_eq!(records, [call(0, Outcome::Success, 10), call(1_000, Outcome::Failed, 10)]);
-    let advice = [
-        "2 fields, where the header has 3",
+    let expected = [
+        "2 fields, but the header has 3",
         "time: use RFC 3339 such as",
-        "time: a date, where the lines above have seconds",
-        "outcome: use success, failed, timeout, unreachable, overloaded, abandoned or refused; it says \"fine\"",
+        "time: a date, but earlier lines have relative seconds",
+        "outcome: expected success, failed, timeout, unreachable, overloaded, abandoned or refused, \
+             got \"fine\"",
         "latency: \"soon\" is not a duration",
-        "latency: use a number from 0 up",
+        "latency: use a non-negative number",
         "time: missing",
         "longer than 65536 bytes",
     ];
-    assert_eq!(bad.len(), advice.len(), "{bad:#?}");
-    for ((line, why), (i, advice)) in bad.iter().zip(advice.iter().enumerate()) {
+    assert_eq!(errors.len(), expected.len(), "{errors:#?}");
+    for ((line, error), (i, expected)) in errors.iter().zip(expected.iter().enumerate()) {
         assert_eq!(*line, i + 3);
-        assert!(why.to_string().starts_with(advice) && !why.is_header, "{why}");
+        assert!(error.to_string().starts_with(expected) && !error.is_header, "{error}");
     }
     assert_eq!(Reader::new().line(b"\xff\xfe").unwrap_err().to_string(), "not UTF-8 text");
 }
 
 #[test]
-fn without_a_header_nothing_else_can_be_read() {
-    let why = Reader::new().line(b"1795201387,success,12").unwrap_err();
-    assert!(why.is_header && why.to_string().contains("no column is named time, ts or at"), "{why}");
-    let why = Reader::by("pod").line(b"time,outcome,latency_ms").unwrap_err();
-    assert!(why.is_header && why.to_string().contains("no column is named pod"), "{why}");
+fn missing_header_is_a_header_error() {
+    let error = Reader::new().line(b"1795201387,success,12").unwrap_err();
+    assert!(error.is_header && error.to_string().contains("no column is named time, ts or at"), "{error}");
+    let error = Reader::by("pod").line(b"time,outcome,latency_ms").unwrap_err();
+    assert!(error.is_header && error.to_string().contains("no column is named pod"), "{error}");
 }
 
 #[test]
-fn a_line_that_is_too_late_even_for_those_that_wait_is_refused() {
+fn line_beyond_the_reorder_buffer_is_rejected() {
     let mut reader = Reader::new();
     assert_eq!(reader.line(CSV[0].as_bytes()), Ok(None));
     for n in 0..=OUT_OF_ORDER_MAX {
-        let given = reader.line(format!("{},success,0", n + 10).as_bytes()).unwrap();
-        assert_eq!(given.is_some(), n == OUT_OF_ORDER_MAX);
+        let released = reader.line(format!("{},success,0", n + 10).as_bytes()).unwrap();
+        assert_eq!(released.is_some(), n == OUT_OF_ORDER_MAX);
     }
-    let late = reader.line(b"9.5,success,0").unwrap_err();
-    assert!(late.to_string().starts_with("time: began 500ms too early"), "{late}");
-    // Not later than what was already given is in time.
+    let error = reader.line(b"9.5,success,0").unwrap_err();
+    assert!(error.to_string().starts_with("time: out of order by 500ms"), "{error}");
+    // A time equal to the last released record's is accepted.
     assert!(reader.line(b"10,success,0").unwrap().is_some());
 }
 
 #[test]
-fn more_keys_than_are_kept_are_refused_and_known_ones_still_read() {
+fn key_limit_rejects_only_new_keys() {
     let mut reader = Reader::by("user");
     assert_eq!(reader.line(b"time,outcome,latency_ms,user"), Ok(None));
     for n in 0..KEYS_MAX {
         assert!(reader.line(format!("1,success,0,u{n}").as_bytes()).is_ok());
     }
-    let why = reader.line(b"1,success,0,another").unwrap_err();
-    assert!(why.to_string().contains("more than 10000 different ones"), "{why}");
+    let error = reader.line(b"1,success,0,another").unwrap_err();
+    assert!(error.to_string().contains("more than 10000 distinct values"), "{error}");
     assert!(reader.line(b"1,success,0,u7").is_ok());
-    let why = reader.line(b"1,success,0,").unwrap_err();
-    assert!(why.to_string().starts_with("user: missing"), "{why}");
+    let error = reader.line(b"1,success,0,").unwrap_err();
+    assert!(error.to_string().starts_with("user: missing"), "{error}");
 }
 
-/// Something like a line, and mostly none.
+/// Generates line-like input, mostly invalid.
 fn line() -> impl Strategy<Value = Vec<u8>> {
     let value = prop_oneof![
         "[0-9.eE+-]{0,12}",
@@ -186,25 +187,25 @@ fn line() -> impl Strategy<Value = Vec<u8>> {
 
 proptest! {
     #[test]
-    fn trace_fuzz_any_bytes_are_records_in_order_or_told(
+    fn trace_fuzz_any_bytes_give_sorted_records_or_errors(
         first in prop_oneof![Just(Vec::new()), Just(b"time,outcome,latency_ms,k".to_vec()), line()],
         lines in prop::collection::vec(line(), 0..30),
         by in prop_oneof![Just(None), Just(Some("k"))],
     ) {
         let mut reader = by.map_or_else(Reader::new, Reader::by);
-        let mut given = 0;
+        let mut released = 0;
         for line in std::iter::once(&first).chain(&lines) {
-            given += u64::from(matches!(reader.line(line), Ok(Some(_))));
+            released += u64::from(matches!(reader.line(line), Ok(Some(_))));
         }
         let rest: Vec<Record> = std::iter::from_fn(|| reader.rest()).collect();
-        prop_assert_eq!(given, 0);
+        prop_assert_eq!(released, 0);
         prop_assert!(rest.is_sorted_by_key(|record| record.at));
         prop_assert!(rest.first().is_none_or(|record| record.at == Mono::default()));
         prop_assert!(rest.iter().all(|record| record.key.is_some() == by.is_some()));
     }
 
     #[test]
-    fn trace_fuzz_whatever_the_order_of_the_lines_calls_come_in_the_order_they_began(
+    fn trace_fuzz_records_are_sorted_by_start_time(
         times in prop::collection::vec(0_u32..1_000_000, 1..60),
     ) {
         let mut reader = Reader::new();

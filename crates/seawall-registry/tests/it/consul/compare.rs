@@ -1,11 +1,11 @@
-//! Makes responses comparable, and finds where they differ.
+//! Normalizes responses and finds their differences.
 
 use std::collections::BTreeSet;
 
 use seawall_testkit::http::Response;
 use serde_json::{Map, Value, json};
 
-/// Headers of the transport.
+/// Transport-level headers.
 const IGNORED_HEADERS: [&str; 5] = ["date", "server", "content-length", "connection", "vary"];
 /// Headers and fields whose value differs between two runs of one server.
 const VARYING: [&str; 6] = [
@@ -28,7 +28,7 @@ const ADDITIONS: [&str; 9] = [
     "Datacenter",
     "seawall-version",
 ];
-/// Longer texts are recorded by their start and length.
+/// Longer strings are recorded as their prefix and length.
 const TEXT_MAX: usize = 160;
 
 /// Status, headers and body, without what varies between runs and without empty fields.
@@ -50,7 +50,7 @@ pub(super) fn normalize(path: &str, response: &Response) -> Value {
     let mut headers = Value::Object(headers);
     clean(&mut headers, false);
     clean(&mut body, is_unordered);
-    // The ports of a server's own entries are chosen anew for each run.
+    // A server's own ports differ on every run.
     for pointer in
         ["/0/ServicePort", "/0/Service/Port", "/0/Port", "/0/Tags/port", "/Member/Port", "/Member/Tags/port"]
     {
@@ -91,7 +91,7 @@ fn clean(value: &mut Value, sort: bool) {
     }
 }
 
-/// Replaces UUIDs and loopback ports, and shortens long texts.
+/// Replaces UUIDs and loopback ports, and shortens long strings.
 fn mask(text: &str) -> String {
     let is_word = |c: char| c.is_ascii_alphanumeric() || "-.:".contains(c);
     let word = |piece: &str| {
@@ -113,27 +113,27 @@ fn mask(text: &str) -> String {
     }
 }
 
-/// JSON pointers to the places where two normalised responses differ.
+/// JSON pointers to the values that differ between two normalized responses.
 pub(super) fn differences(theirs: &Value, ours: &Value) -> Vec<String> {
-    let below = |key: String, theirs: &Value, ours: &Value| -> Vec<String> {
+    let nested = |key: String, theirs: &Value, ours: &Value| -> Vec<String> {
         differences(theirs, ours).iter().map(|rest| format!("/{key}{rest}")).collect()
     };
     match (theirs, ours) {
         (Value::Array(a), Value::Array(b)) if a.len() == b.len() => {
-            a.iter().zip(b).enumerate().flat_map(|(at, (a, b))| below(at.to_string(), a, b)).collect()
+            a.iter().zip(b).enumerate().flat_map(|(i, (a, b))| nested(i.to_string(), a, b)).collect()
         }
         (Value::Object(_) | Value::Null, Value::Object(b)) => {
             let added = b.keys().filter(|key| !ADDITIONS.contains(&key.as_str()));
             let keys: BTreeSet<_> = theirs.as_object().into_iter().flat_map(Map::keys).chain(added).collect();
-            keys.into_iter().flat_map(|key| below(key.clone(), &theirs[key], &ours[key])).collect()
+            keys.into_iter().flat_map(|key| nested(key.clone(), &theirs[key], &ours[key])).collect()
         }
         _ if theirs == ours => Vec::new(),
         _ => vec![String::new()],
     }
 }
 
-/// Whether `at` is `pattern` or inside it.
-pub(super) fn is_below(at: &str, pattern: &str) -> bool {
-    let mut keys = at.split('/');
-    pattern.split('/').all(|wanted| keys.next().is_some_and(|key| wanted == "*" || wanted == key))
+/// Whether `pointer` equals `pattern` or is nested in it.
+pub(super) fn is_below(pointer: &str, pattern: &str) -> bool {
+    let mut keys = pointer.split('/');
+    pattern.split('/').all(|expected| keys.next().is_some_and(|key| expected == "*" || expected == key))
 }

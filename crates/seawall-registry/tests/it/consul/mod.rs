@@ -69,7 +69,7 @@ impl Drop for Consul {
     }
 }
 
-/// What is wrong with our response, given Consul's and the differences that the script declares.
+/// Compares our response with Consul's, allowing the differences that the script declares.
 fn problems(step: &Step, theirs: &Value, ours: &Value) -> Vec<String> {
     let (mut found, mut problems) = (differences(theirs, ours), Vec::new());
     for (name, expected) in &step.differs {
@@ -80,16 +80,19 @@ fn problems(step: &Step, theirs: &Value, ours: &Value) -> Vec<String> {
             }
             Expected::Status(_) => {}
             Expected::At(pointers) => {
-                found.retain(|at| !pointers.iter().any(|pointer| compare::is_below(at, pointer)))
+                found.retain(|path| !pointers.iter().any(|pointer| compare::is_below(path, pointer)))
             }
         }
         if found.len() == before {
             problems.push(format!("the difference `{name}` is declared but absent"));
         }
     }
-    let shown = |response: &Value, at: &str| response.pointer(at).cloned().unwrap_or_default();
-    problems
-        .extend(found.iter().map(|at| format!("{at}: Consul {}, we {}", shown(theirs, at), shown(ours, at))));
+    let value_at = |response: &Value, path: &str| response.pointer(path).cloned().unwrap_or_default();
+    problems.extend(
+        found
+            .iter()
+            .map(|path| format!("{path}: Consul {}, we {}", value_at(theirs, path), value_at(ours, path))),
+    );
     problems.iter().map(|problem| format!("line {}: {}\n    {problem}", step.line, step.request)).collect()
 }
 

@@ -61,7 +61,7 @@ fn expand(request: &str, saved: &HashMap<String, String>) -> String {
     pieces.fold(first, |all, next| all + &piece(next).unwrap_or_else(|| format!("<{next}")))
 }
 
-/// Sends every request and returns the normalised responses.
+/// Sends every request and returns the normalized responses.
 pub(super) async fn run(steps: &[Step], server: SocketAddr) -> Vec<Value> {
     let (mut saved, mut responses) = (HashMap::new(), Vec::new());
     for step in steps {

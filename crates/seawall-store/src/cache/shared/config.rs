@@ -1,4 +1,4 @@
-//! The settings of the tier on Redis, and reading where it is from one line.
+//! Configuration of the Redis tier, and parsing of its URL.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -7,27 +7,27 @@ use redis::{ConnectionAddr, ConnectionInfo, IntoConnectionInfo, RedisConnectionI
 use seawall_policy::{breaker, duration};
 use serde::{Deserialize, Serialize};
 
-/// Redis's own port, and that of its sentinels.
+/// Default ports of Redis and Redis Sentinel.
 const PORT: u16 = 6379;
 const SENTINEL_PORT: u16 = 26379;
 
-/// Where the shared tier is and how it is treated. Without a `url` there is none.
+/// Settings of the Redis tier. An empty `url` disables it.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Config {
     /// `redis://HOST:PORT`, `redis-sentinel://HOST:PORT,HOST:PORT/NAME` or `redis-cluster://HOST:PORT,HOST:PORT`.
     pub url: String,
-    /// A file with the password; none where there is no file.
+    /// File with the password. Empty means no password.
     pub password_file: PathBuf,
-    /// How long an entry is kept (S2: 24 hours). A backstop: changes arrive within milliseconds.
+    /// TTL of entries, 24 hours by default. Only a backstop: invalidations arrive within milliseconds.
     #[serde(with = "duration")]
     pub ttl: Duration,
-    /// How long one call may take. A hundred times what it takes; beyond, the source is as good.
+    /// Timeout of one call. About 100 times the normal latency; beyond that, the source is just as fast.
     #[serde(with = "duration")]
     pub timeout: Duration,
-    /// Calls at a time; whoever comes beyond asks the source.
+    /// Maximum concurrent calls. Further requests go to the source.
     pub in_flight_max: usize,
-    /// When it is left alone (S2: after 5 failures in a row, for a minute).
+    /// The circuit breaker. By default it opens for a minute after 5 consecutive failures.
     pub breaker: breaker::Policy,
 }
 
@@ -39,70 +39,70 @@ impl Default for Config {
             ttl: Duration::from_secs(24 * 3600),
             timeout: Duration::from_millis(100),
             in_flight_max: 256,
-            breaker: breaker::Policy::s2_links(),
+            breaker: breaker::Policy::consecutive_failures(),
         }
     }
 }
 
 impl Config {
-    /// Everything that is wrong, each as key and advice; empty when nothing is.
+    /// Validates the settings. Returns one message per problem, with the key and a fix.
     #[must_use]
     pub fn check(&self) -> Vec<String> {
-        let mut wrong = Vec::new();
+        let mut problems = Vec::new();
         if !self.url.is_empty()
-            && let Err(advice) = Place::parse(&self.url)
+            && let Err(advice) = Topology::parse(&self.url)
         {
-            wrong.push(format!("url: {advice}"));
+            problems.push(format!("url: {advice}"));
         }
-        let mut unless = |ok: bool, advice: &str| {
+        let mut require = |ok: bool, advice: &str| {
             if !ok {
-                wrong.push(advice.to_owned());
+                problems.push(advice.to_owned());
             }
         };
-        unless(self.ttl >= Duration::from_secs(1), "ttl: use 1s or more, such as \"24h\"");
-        unless(self.timeout >= Duration::from_millis(1), "timeout: use 1ms or more, such as \"100ms\"");
-        unless(self.in_flight_max >= 1, "in_flight_max: use 1 or more; 0 never asks it");
-        wrong.extend(self.breaker.check().into_iter().map(|advice| format!("breaker.{advice}")));
-        wrong
+        require(self.ttl >= Duration::from_secs(1), "ttl: use 1s or more, such as \"24h\"");
+        require(self.timeout >= Duration::from_millis(1), "timeout: use 1ms or more, such as \"100ms\"");
+        require(self.in_flight_max >= 1, "in_flight_max: use 1 or more; 0 would never call Redis");
+        problems.extend(self.breaker.check().into_iter().map(|advice| format!("breaker.{advice}")));
+        problems
     }
 }
 
-/// Where it is.
+/// The Redis deployment that the URL describes.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Place {
+pub(super) enum Topology {
     /// One server.
     Single(Host),
-    /// Whoever the sentinels say is the master of that name.
+    /// The master that the sentinels report for `name`.
     Sentinel { sentinels: Vec<Host>, name: String },
-    /// Several masters that divide the keys; any of them says who they are.
+    /// Seed nodes of a Redis Cluster; any of them reports the others.
     Cluster(Vec<Host>),
 }
 
 /// A name or address, and a port.
 pub(super) type Host = (String, u16);
 
-impl Place {
+impl Topology {
     /// # Errors
-    /// Advice.
-    pub(super) fn parse(url: &str) -> Result<Place, &'static str> {
-        const SHAPE: &str = "write \"redis://HOST:PORT\", \"redis-sentinel://HOST:PORT,HOST:PORT/NAME\" or \
+    /// A message with the fix, if the URL is invalid.
+    pub(super) fn parse(url: &str) -> Result<Topology, &'static str> {
+        const USAGE: &str = "write \"redis://HOST:PORT\", \"redis-sentinel://HOST:PORT,HOST:PORT/NAME\" or \
                              \"redis-cluster://HOST:PORT,HOST:PORT\"";
-        let (scheme, rest) = url.split_once("://").ok_or(SHAPE)?;
+        let (scheme, rest) = url.split_once("://").ok_or(USAGE)?;
         let (hosts, path) = rest.split_once('/').unwrap_or((rest, ""));
         if hosts.contains('@') {
-            return Err("the password belongs into a file of its own, see password_file");
+            return Err("do not put the password in the URL; use password_file");
         }
         let port = if scheme == "redis-sentinel" { SENTINEL_PORT } else { PORT };
         let mut hosts =
-            hosts.split(',').map(|text| host(text, port)).collect::<Option<Vec<_>>>().ok_or(SHAPE)?;
+            hosts.split(',').map(|text| host(text, port)).collect::<Option<Vec<_>>>().ok_or(USAGE)?;
         match (scheme, path) {
-            ("redis", "") if hosts.len() == 1 => Ok(Place::Single(hosts.remove(0))),
+            ("redis", "") if hosts.len() == 1 => Ok(Topology::Single(hosts.remove(0))),
             ("redis-sentinel", name) if !name.is_empty() => {
-                Ok(Place::Sentinel { sentinels: hosts, name: name.to_owned() })
+                Ok(Topology::Sentinel { sentinels: hosts, name: name.to_owned() })
             }
-            ("redis-cluster", "") => Ok(Place::Cluster(hosts)),
+            ("redis-cluster", "") => Ok(Topology::Cluster(hosts)),
             ("rediss", _) => Err("TLS to Redis is not built in; use a private network or a tunnel"),
-            _ => Err(SHAPE),
+            _ => Err(USAGE),
         }
     }
 }
@@ -117,7 +117,7 @@ fn host(text: &str, port: u16) -> Option<Host> {
     (!name.is_empty()).then(|| (name.to_owned(), port))
 }
 
-/// How a server is spoken to.
+/// Connection settings for one server.
 pub(super) fn connection(host: &Host, settings: &RedisConnectionInfo) -> redis::RedisResult<ConnectionInfo> {
     let address = ConnectionAddr::Tcp(host.0.clone(), host.1);
     Ok(address.into_connection_info()?.set_redis_settings(settings.clone()))
@@ -132,22 +132,22 @@ mod tests {
     }
 
     #[test]
-    fn one_line_says_where_it_is() {
+    fn parses_single_sentinel_and_cluster_urls() {
         let sentinels = vec![at("a", 26379), at("10.0.0.2", 7)];
-        for (url, place) in [
-            ("redis://cache.example", Place::Single(at("cache.example", 6379))),
-            ("redis://127.0.0.1:7000/", Place::Single(at("127.0.0.1", 7000))),
-            ("redis://[::1]:7000", Place::Single(at("::1", 7000))),
-            ("redis-sentinel://a,10.0.0.2:7/main", Place::Sentinel { sentinels, name: "main".to_owned() }),
-            ("redis-cluster://a:1,b:2", Place::Cluster(vec![at("a", 1), at("b", 2)])),
+        for (url, topology) in [
+            ("redis://cache.example", Topology::Single(at("cache.example", 6379))),
+            ("redis://127.0.0.1:7000/", Topology::Single(at("127.0.0.1", 7000))),
+            ("redis://[::1]:7000", Topology::Single(at("::1", 7000))),
+            ("redis-sentinel://a,10.0.0.2:7/main", Topology::Sentinel { sentinels, name: "main".to_owned() }),
+            ("redis-cluster://a:1,b:2", Topology::Cluster(vec![at("a", 1), at("b", 2)])),
         ] {
-            assert_eq!(Place::parse(url), Ok(place), "{url}");
+            assert_eq!(Topology::parse(url), Ok(topology), "{url}");
         }
     }
 
     #[test]
-    fn what_is_wrong_is_said_with_advice() {
-        for (url, words) in [
+    fn invalid_url_is_reported_with_a_fix() {
+        for (url, expected) in [
             ("127.0.0.1:6379", "redis://HOST:PORT"),
             ("redis://", "redis://HOST:PORT"),
             ("redis://a,b", "redis-cluster://"),
@@ -156,10 +156,10 @@ mod tests {
             ("redis://user:secret@a", "password_file"),
             ("rediss://a", "TLS"),
         ] {
-            let said = Config { url: url.to_owned(), ..Config::default() }.check();
+            let problems = Config { url: url.to_owned(), ..Config::default() }.check();
             assert!(
-                said.len() == 1 && said[0].starts_with("url: ") && said[0].contains(words),
-                "{url}: {said:?}"
+                problems.len() == 1 && problems[0].starts_with("url: ") && problems[0].contains(expected),
+                "{url}: {problems:?}"
             );
         }
         assert_eq!(Config::default().check(), [""; 0]);

@@ -1,8 +1,8 @@
-//! The connection to Redis: one that all requests share, kept by a task of its own.
+//! The Redis connection, shared by all requests and maintained by a background task.
 //!
-//! No request ever waits for a connection to be made: while there is none, the tier is passed over. A connection on which
-//! a call got no answer is replaced, because it may lead to a server that stands still or is no longer the master; calls
-//! under way on the old one go on.
+//! Requests never wait for a connection: without one, the tier is skipped. A connection on which a call timed
+//! out is replaced, because its server may be frozen or no longer the master. Calls in flight on the old
+//! connection continue.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -19,94 +19,94 @@ use seawall_net::tasks::Tasks;
 use tokio::sync::Notify;
 use tokio::time::timeout;
 
-use super::config::{Place, connection};
+use super::config::{Topology, connection};
 
-/// How long making a connection may take: a cluster's nodes are asked one after the other.
-const CONNECT_MAX: Duration = Duration::from_secs(2);
-/// Between two connections, so that a server that drops each of them is not hammered.
-const PAUSE: Duration = Duration::from_millis(500);
-/// Times a cluster's client follows a key that has moved, within the call's own time.
+/// Connect timeout. A cluster's nodes are tried one after another.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+/// Pause between connections, so that a server that drops each one is not hammered.
+const RECONNECT_PAUSE: Duration = Duration::from_millis(500);
+/// Cluster redirects followed per call, within the call's timeout.
 const REDIRECTS_MAX: u32 = 3;
 
-/// A connection, or none.
+/// Holds the current connection, if any.
 pub(super) struct Link {
-    place: Place,
+    topology: Topology,
     password: Option<String>,
-    open: Mutex<Open>,
+    state: Mutex<LinkState>,
     is_lost: Notify,
 }
 
 #[derive(Default)]
-struct Open {
-    /// Counts connections, so that only the current one can be reported lost.
-    number: u64,
+struct LinkState {
+    /// Incremented per connection, so that only the current one can be reported lost.
+    generation: u64,
     connection: Option<Connection>,
 }
 
-/// A cheap handle to one.
+/// A cheaply cloned connection handle.
 #[derive(Clone)]
 pub(super) enum Connection {
-    One(MultiplexedConnection),
+    Single(MultiplexedConnection),
     Cluster(ClusterConnection),
 }
 
 impl Connection {
     pub(super) async fn call<T: FromRedisValue>(&mut self, command: &Cmd) -> Result<T, RedisError> {
         match self {
-            Connection::One(connection) => command.query_async(connection).await,
+            Connection::Single(connection) => command.query_async(connection).await,
             Connection::Cluster(connection) => command.query_async(connection).await,
         }
     }
 }
 
 impl Link {
-    pub(super) fn new(place: Place, password: Option<String>) -> Link {
-        Link { place, password, open: Mutex::default(), is_lost: Notify::new() }
+    pub(super) fn new(topology: Topology, password: Option<String>) -> Link {
+        Link { topology, password, state: Mutex::default(), is_lost: Notify::new() }
     }
 
-    /// The connection there is, with its number.
+    /// The current connection and its generation.
     pub(super) fn current(&self) -> Option<(u64, Connection)> {
-        let open = self.lock();
-        open.connection.clone().map(|connection| (open.number, connection))
+        let state = self.lock();
+        state.connection.clone().map(|connection| (state.generation, connection))
     }
 
-    /// A call on that connection got no answer, or one that only a wrong server gives.
-    pub(super) fn lost(&self, number: u64) {
-        let mut open = self.lock();
-        if open.number == number && open.connection.take().is_some() {
+    /// Discards the connection after a timeout, or an error that indicates the wrong server.
+    pub(super) fn mark_lost(&self, generation: u64) {
+        let mut state = self.lock();
+        if state.generation == generation && state.connection.take().is_some() {
             self.is_lost.notify_one();
         }
     }
 
-    /// Makes connections as long as the system runs.
-    pub(super) async fn keep(&self, tasks: &Tasks) {
-        let mut was_there = true;
+    /// Connects and reconnects until shutdown.
+    pub(super) async fn maintain(&self, tasks: &Tasks) {
+        let mut was_connected = true;
         loop {
-            let connected = timeout(CONNECT_MAX, self.connect()).await;
-            let is_there = matches!(connected, Ok(Ok(_)));
+            let connected = timeout(CONNECT_TIMEOUT, self.connect()).await;
+            let is_connected = matches!(connected, Ok(Ok(_)));
             match connected {
                 Ok(Ok(connection)) => {
                     tracing::info!("redis is reachable");
-                    let mut open = self.lock();
-                    open.number += 1;
-                    open.connection = Some(connection);
+                    let mut state = self.lock();
+                    state.generation += 1;
+                    state.connection = Some(connection);
                 }
-                Ok(Err(error)) if was_there => {
-                    tracing::warn!(%error, "redis is not reachable, the source is asked instead");
+                Ok(Err(error)) if was_connected => {
+                    tracing::warn!(%error, "redis is not reachable, falling back to the source");
                 }
-                Err(_) if was_there => {
-                    tracing::warn!("redis does not answer, the source is asked instead");
+                Err(_) if was_connected => {
+                    tracing::warn!("redis does not respond, falling back to the source");
                 }
                 _ => {}
             }
-            was_there = is_there;
-            if is_there {
+            was_connected = is_connected;
+            if is_connected {
                 tokio::select! {
                     () = self.is_lost.notified() => {}
                     _ = tasks.stopping() => return,
                 }
             }
-            if !tasks.sleep(PAUSE).await {
+            if !tasks.sleep(RECONNECT_PAUSE).await {
                 return;
             }
         }
@@ -117,42 +117,43 @@ impl Link {
         if let Some(password) = &self.password {
             settings = settings.set_password(password);
         }
-        // Each call has its own time. The client would end it after 500 ms, whatever was configured.
+        // Each call has its own timeout. Disable the client's 500 ms default, which would override the
+        // configured one.
         let untimed = AsyncConnectionConfig::new().set_response_timeout(None);
-        let mut connection = match &self.place {
-            Place::Single(host) => Connection::One(
+        let mut connection = match &self.topology {
+            Topology::Single(host) => Connection::Single(
                 Client::open(connection(host, &settings)?)?
                     .get_multiplexed_async_connection_with_config(&untimed)
                     .await?,
             ),
-            Place::Sentinel { sentinels, name } => {
+            Topology::Sentinel { sentinels, name } => {
                 let sentinels = sentinels.iter().map(|(host, port)| ConnectionAddr::Tcp(host.clone(), *port));
                 let mut client = SentinelClientBuilder::new(sentinels, name, SentinelServerType::Master)?;
                 if let Some(password) = &self.password {
                     client = client.set_client_to_redis_password(password);
                 }
-                Connection::One(client.build()?.get_async_connection_with_config(&untimed).await?)
+                Connection::Single(client.build()?.get_async_connection_with_config(&untimed).await?)
             }
-            Place::Cluster(hosts) => {
+            Topology::Cluster(hosts) => {
                 let nodes =
                     hosts.iter().map(|host| connection(host, &settings)).collect::<Result<Vec<_>, _>>()?;
                 let client = ClusterClientBuilder::new(nodes).retries(REDIRECTS_MAX).build()?;
                 Connection::Cluster(client.get_async_connection().await?)
             }
         };
-        // A server that stands still accepts connections all the same.
+        // A frozen server still accepts connections.
         connection.call::<redis::Value>(&redis::cmd("PING")).await?;
         Ok(connection)
     }
 
-    fn lock(&self) -> MutexGuard<'_, Open> {
-        self.open.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> MutexGuard<'_, LinkState> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// Whether an error says that this connection is of no use any more: it broke, or leads to a server that is a replica
-/// now, loads its data or has lost its cluster.
-pub(super) fn is_of_no_use(error: &RedisError) -> bool {
+/// Whether the connection must be replaced: it broke, or its server is now a replica, is loading data or has
+/// lost its cluster.
+pub(super) fn needs_reconnect(error: &RedisError) -> bool {
     error.is_io_error()
         || error.is_connection_dropped()
         || matches!(error.kind(), ErrorKind::ClusterConnectionNotFound)

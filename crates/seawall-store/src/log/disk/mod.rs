@@ -1,49 +1,50 @@
-//! What the log stands on: a folder, or a disk in memory that loses whatever a real one may lose.
+//! The log's disk abstraction: a real directory, or an in-memory disk that can lose whatever a real one can.
 //!
-//! The promises are the weakest that file systems keep, and the log relies on no more:
+//! The log relies only on the weakest guarantees that file systems give:
 //!
-//! - Bytes are durable after [`File::sync`], a name (made, moved or removed) after [`Disk::sync`], and
-//!   neither before. What was not synced may be there after a crash or not, sector by sector, in any order.
-//! - What a failed sync should have kept may be lost although it can still be read, and the next sync
-//!   succeeds without it. Nobody here syncs a second time: what counts is written anew.
-//! - Whatever failed may have happened in part.
+//! - Data is durable after [`File::sync`], and a directory change (create, rename, remove) after
+//!   [`Disk::sync`], not before. Unsynced data may or may not survive a crash, sector by sector, in any
+//!   order.
+//! - After a failed sync, data may be lost even though it is still readable, and the next sync succeeds
+//!   without it. The log therefore never retries a sync; it rewrites the data.
+//! - A failed operation may have partly happened.
 
-mod folder;
+mod directory;
 mod memory;
 
 use std::io;
 use std::path::PathBuf;
 
-pub use folder::Folder;
-pub use memory::Memory;
+pub use directory::Directory;
+pub use memory::MemoryDisk;
 
-/// Bytes a disk writes together or not at all. Larger ones are made of these.
+/// The unit that a disk writes atomically. Larger sectors are multiples of it.
 pub(super) const SECTOR: usize = 512;
 
 /// A flat set of named files. Clones are the same disk.
 pub trait Disk: Clone + Send + 'static {
-    /// An open file; it stays open when its name moves.
+    /// An open file. It stays open across a rename.
     type File: File;
 
-    /// The names of all files, in no order.
+    /// Lists all file names, in no particular order.
     fn list(&self) -> io::Result<Vec<String>>;
 
-    /// A new, empty file; one that had the name is gone.
+    /// Creates an empty file, replacing any with the same name.
     fn create(&self, name: &str) -> io::Result<Self::File>;
 
-    /// A file that is there, to be read and written.
+    /// Opens an existing file for reading and writing.
     fn open(&self, name: &str) -> io::Result<Self::File>;
 
-    /// Gives a file another name, in one step; a file that had it is gone.
+    /// Renames a file atomically, replacing any file named `to`.
     fn rename(&self, from: &str, to: &str) -> io::Result<()>;
 
-    /// Takes a file away.
+    /// Removes a file.
     fn remove(&self, name: &str) -> io::Result<()>;
 
-    /// Makes all names durable as they are now.
+    /// Makes all creates, renames and removals durable.
     fn sync(&self) -> io::Result<()>;
 
-    /// What errors call a file.
+    /// The path of a file, for error messages.
     fn path(&self, name: &str) -> PathBuf;
 }
 
@@ -55,24 +56,27 @@ pub trait File: Send + 'static {
     /// Fills the buffer, or fails.
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()>;
 
-    /// Writes all, or fails after having written some.
+    /// Writes all bytes, or fails after a possibly partial write.
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()>;
 
     /// Makes what was written durable.
     fn sync(&self) -> io::Result<()>;
 }
 
-/// Makes a file that is there with all its bytes or not at all: written under `draft`, synced, and only
-/// then given its name. A draft left by a crash is replaced by the next one of that name.
-pub(super) fn publish<D: Disk>(
+/// Creates a file atomically: writes it as `temp_name`, syncs it, then renames it. A temporary file left by a
+/// crash is overwritten by the next call.
+pub(super) fn create_atomically<D: Disk>(
     disk: &D,
-    draft: &str,
+    temp_name: &str,
     name: &str,
     fill: impl FnOnce(&D::File) -> io::Result<()>,
 ) -> io::Result<()> {
-    let file = disk.create(draft)?;
+    let file = disk.create(temp_name)?;
     fill(&file)?;
     file.sync()?;
-    disk.rename(draft, name)?;
+    disk.rename(temp_name, name)?;
     disk.sync()
 }
+
+#[allow(deprecated, reason = "re-exports the deprecated names")]
+pub use {directory::Folder, memory::Memory};

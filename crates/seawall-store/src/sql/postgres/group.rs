@@ -1,211 +1,240 @@
-//! Groups on PostgreSQL: one transaction each, in a few round trips however many batches there are.
+//! Group commit on PostgreSQL: one transaction and a few round trips, however many batches there are.
 //!
 //! ```text
-//! BEGIN, take positions (which is the fence, and keeps every other writer out), look for known keys
-//! all statements of all batches at once
-//! all events and answers to remember
+//! BEGIN, allocate positions (checks the fence and locks out other writers), look up idempotency keys
+//! all statements of all batches, pipelined
+//! insert all events and idempotency results
 //! COMMIT
 //! ```
-//! Each line is sent when everything above it was answered well: a COMMIT of a transaction that has failed is answered
-//! with ROLLBACK, and drivers report that as success.
+//! Each step is sent only after the previous ones succeeded: the server turns the COMMIT of a failed
+//! transaction into a ROLLBACK, which drivers report as success.
 //!
-//! Where one batch of a group cannot work, everything behind it was asked for in vain. Then the group is taken back and
-//! tried in two halves, until whatever cannot work is alone.
+//! If one batch fails, the statements after it are wasted. The group is then rolled back to a savepoint and
+//! bisected until the failing batch is alone.
 
 use seawall_policy::{Mono, Wall};
 
 use super::Failure;
-use super::session::{Answer, Call, Session, call, plain};
-use super::transaction::{BEGIN, Done, ROLLBACK, Stop, number};
+use super::session::{Call, Session, StatementResult, call, call_no_args};
+use super::transaction::{Abort, BEGIN, ROLLBACK, Uncommitted, first_int};
 use crate::shard::Core;
-use crate::sql::group::{numbered, recall};
-use crate::sql::{Room, codec, own};
-use crate::types::{Batch, Epoch, Expect, Position, Sql, Why, Written};
+use crate::sql::group::{event_body, replay};
+use crate::sql::{ResultBudget, codec, statements};
+use crate::types::{Batch, Epoch, Expect, Position, RejectReason, Sql, WriteOutcome};
 use crate::value::{Rows, Value};
 use crate::writer::Job;
 
-const MARK: Sql = Sql { name: "mark", text: "SAVEPOINT part" };
-const BACK: Sql = Sql { name: "go back", text: "ROLLBACK TO SAVEPOINT part" };
+const SAVEPOINT: Sql = Sql { name: "savepoint", text: "SAVEPOINT part" };
+const ROLLBACK_TO_SAVEPOINT: Sql =
+    Sql { name: "roll back to the savepoint", text: "ROLLBACK TO SAVEPOINT part" };
 
-/// A batch on its way through the transaction.
-struct Part<'a> {
+/// A batch and its state within the transaction.
+struct PendingBatch<'a> {
     batch: &'a Batch,
     /// Its events take the positions after this one, up to `at`.
     before: Position,
     at: Position,
-    /// The statement that the server did not understand.
-    wrong: Option<(usize, String)>,
-    /// Once it is known.
-    written: Option<Written>,
+    /// The index and error of the first statement that failed to prepare.
+    invalid: Option<(usize, String)>,
+    /// Set once the outcome is known.
+    outcome: Option<WriteOutcome>,
 }
 
-/// A group, up to COMMIT.
-pub(super) fn apply(session: &mut Session, core: &Core, group: &[Job], until: Mono) -> Result<Done, Stop> {
+/// Runs a group's transaction up to, but not including, COMMIT.
+pub(super) fn apply(
+    session: &mut Session,
+    core: &Core,
+    group: &[Job],
+    deadline: Mono,
+) -> Result<Uncommitted, Abort> {
     core.metrics.group_batches.observe(group.len() as f64);
-    let epoch = Core::reign(group);
-    let mut parts = Vec::with_capacity(group.len());
+    let epoch = Core::max_epoch(group);
+    let mut batches = Vec::with_capacity(group.len());
     for job in group {
-        let wrong = prepare(session, job.batch(), until)?;
+        let invalid = prepare(session, job.batch(), deadline)?;
         let (before, at) = Default::default();
-        parts.push(Part { batch: job.batch(), before, at, wrong, written: None });
+        batches.push(PendingBatch { batch: job.batch(), before, at, invalid, outcome: None });
     }
     let positions = group.iter().filter(|j| j.epoch == epoch).map(|j| j.work.positions()).sum::<u64>();
     let advance = vec![Value::Int(positions as i64), epoch.to_sql().into()];
-    let keys: Vec<_> = parts.iter().filter_map(|part| part.batch.key.as_ref()).collect();
-    let mut calls: Vec<Call<'_>> = vec![plain(&BEGIN), call(&own::ADVANCE, advance)];
-    calls.extend(keys.iter().map(|idem| call(&own::KNOWN, vec![idem.hk.into(), idem.key.into()])));
-    let mut begun = session.run(&calls, until)?.all()?.into_iter().skip(1).map(|answer| answer.rows);
-    let Some(last) = number(&begun.next().unwrap_or_default()) else {
-        return Ok((vec![fenced(session, core, until)?; group.len()], None));
+    let keys: Vec<_> = batches.iter().filter_map(|pending| pending.batch.key.as_ref()).collect();
+    let mut calls: Vec<Call<'_>> = vec![call_no_args(&BEGIN), call(&statements::ADVANCE, advance)];
+    calls.extend(keys.iter().map(|idempotency_key| {
+        call(&statements::FIND_KEY, vec![idempotency_key.hk.into(), idempotency_key.key.into()])
+    }));
+    let mut results =
+        session.run(&calls, deadline)?.into_results()?.into_iter().skip(1).map(|result| result.rows);
+    let Some(last) = first_int(&results.next().unwrap_or_default()) else {
+        return Ok((vec![fenced(session, core, deadline)?; group.len()], None));
     };
     let mut next = Position(last as u64 - positions);
-    for (job, part) in group.iter().zip(&mut parts) {
-        let known = part.batch.key.as_ref().and_then(|idem| Some((idem, begun.next()?.pop()?)));
+    for (job, pending) in group.iter().zip(&mut batches) {
+        let stored = pending
+            .batch
+            .key
+            .as_ref()
+            .and_then(|idempotency_key| Some((idempotency_key, results.next()?.pop()?)));
         if job.epoch != epoch {
-            part.written = Some(Written::Rejected(Why::Fenced { current: epoch }));
+            pending.outcome = Some(WriteOutcome::Rejected(RejectReason::Fenced { current: epoch }));
             continue;
         }
-        part.before = next;
+        pending.before = next;
         next = Position(next.0 + job.work.positions());
-        part.at = next;
-        if let Some((idem, row)) = known {
-            let kept = row.int(0).and_then(|f| Ok(recall(idem, f, row.int(1)?, row.blob(2)?)));
-            part.written = Some(kept.map_err(|wrong| Stop::Broken(wrong.to_string()))?);
+        pending.at = next;
+        if let Some((idempotency_key, row)) = stored {
+            let replayed = row.int(0).and_then(|f| Ok(replay(idempotency_key, f, row.int(1)?, row.blob(2)?)));
+            pending.outcome = Some(replayed.map_err(|mismatch| Abort::Failed(mismatch.to_string()))?);
         }
     }
-    let mut open: Vec<&mut Part<'_>> = parts.iter_mut().filter(|part| part.written.is_none()).collect();
-    attempt(session, &mut open, until)?;
-    record(session, &parts, core.clock.wall(), until)?;
-    let written = parts.into_iter().map(|part| part.written.expect("every part was tried"));
-    Ok((written.collect(), Some(Position(last as u64))))
+    let mut undecided: Vec<&mut PendingBatch<'_>> =
+        batches.iter_mut().filter(|pending| pending.outcome.is_none()).collect();
+    attempt(session, &mut undecided, deadline)?;
+    record(session, &batches, core.clock.wall(), deadline)?;
+    let outcomes = batches.into_iter().map(|pending| pending.outcome.expect("every batch was attempted"));
+    Ok((outcomes.collect(), Some(Position(last as u64))))
 }
 
-/// Makes a batch's statements known to the server; gives the first one it does not understand.
-fn prepare(session: &mut Session, batch: &Batch, until: Mono) -> Result<Option<(usize, String)>, Stop> {
+/// Prepares a batch's statements, and returns the first invalid one.
+fn prepare(session: &mut Session, batch: &Batch, deadline: Mono) -> Result<Option<(usize, String)>, Abort> {
     for (index, op) in batch.ops.iter().enumerate() {
-        match session.prepare(op.sql, &op.args, until)? {
+        match session.prepare(op.sql, &op.args, deadline)? {
             Ok(()) => {}
-            Err(Failure::Invalid(what)) => return Ok(Some((index, what))),
+            Err(Failure::Invalid(message)) => return Ok(Some((index, message))),
             Err(other) => return Err(other.into()),
         }
     }
     Ok(None)
 }
 
-/// Somebody else's epoch stands in the shard.
-fn fenced(session: &mut Session, core: &Core, until: Mono) -> Result<Written, Stop> {
-    let calls = [plain(&own::EPOCH), plain(&ROLLBACK)];
-    let current = session.run(&calls, until)?.all()?.first().and_then(|answer| number(&answer.rows));
+/// Rolls back after finding another writer's epoch, and returns the rejection.
+fn fenced(session: &mut Session, core: &Core, deadline: Mono) -> Result<WriteOutcome, Abort> {
+    let calls = [call_no_args(&statements::EPOCH), call_no_args(&ROLLBACK)];
+    let current =
+        session.run(&calls, deadline)?.into_results()?.first().and_then(|result| first_int(&result.rows));
     let current = Epoch(current.unwrap_or(0) as u64);
-    core.fenced(current);
-    Ok(Written::Rejected(Why::Fenced { current }))
+    core.record_fenced(current);
+    Ok(WriteOutcome::Rejected(RejectReason::Fenced { current }))
 }
 
-/// Does all parts at once, or in halves if they do not work together.
-fn attempt(session: &mut Session, parts: &mut [&mut Part<'_>], until: Mono) -> Result<(), Stop> {
-    if parts.is_empty() {
+/// Runs all batches together, and bisects if one fails.
+fn attempt(
+    session: &mut Session,
+    batches: &mut [&mut PendingBatch<'_>],
+    deadline: Mono,
+) -> Result<(), Abort> {
+    if batches.is_empty() {
         return Ok(());
     }
-    let mut calls: Vec<Call<'_>> = vec![plain(&MARK)];
-    for part in parts.iter() {
-        let ops = &part.batch.ops[..part.wrong.as_ref().map_or(part.batch.ops.len(), |(index, _)| *index)];
-        let owner = part.batch.owned.iter().map(|o| call(&own::OWNER, vec![o.scope.as_str().into()]));
+    let mut calls: Vec<Call<'_>> = vec![call_no_args(&SAVEPOINT)];
+    for pending in batches.iter() {
+        let ops = &pending.batch.ops
+            [..pending.invalid.as_ref().map_or(pending.batch.ops.len(), |(index, _)| *index)];
+        let owner =
+            pending.batch.owned.iter().map(|o| call(&statements::OWNER_EPOCH, vec![o.scope.as_str().into()]));
         calls.extend(owner);
         calls.extend(ops.iter().map(|op| call(op.sql, &op.args)));
     }
-    let ran = session.run(&calls, until)?;
+    let output = session.run(&calls, deadline)?;
     drop(calls);
-    let mut answers = ran.answers.into_iter().skip(1);
-    let mut failed = ran.failed;
-    let mut all = Vec::with_capacity(parts.len());
-    for part in parts.iter() {
-        match judge(part.batch, part.wrong.as_ref(), &mut answers, &mut failed)? {
-            Ok(rows) => all.push(rows),
-            Err(why) => {
-                session.run(&[plain(&BACK)], until)?.all()?;
-                if let [part] = parts {
-                    part.written = Some(Written::Rejected(why));
+    let mut results = output.results.into_iter().skip(1);
+    let mut failed = output.failed;
+    let mut all_rows = Vec::with_capacity(batches.len());
+    for pending in batches.iter() {
+        match evaluate(pending.batch, pending.invalid.as_ref(), &mut results, &mut failed)? {
+            Ok(rows) => all_rows.push(rows),
+            Err(reason) => {
+                session.run(&[call_no_args(&ROLLBACK_TO_SAVEPOINT)], deadline)?.into_results()?;
+                if let [pending] = batches {
+                    pending.outcome = Some(WriteOutcome::Rejected(reason));
                     return Ok(());
                 }
-                let (first, second) = parts.split_at_mut(parts.len() / 2);
-                attempt(session, first, until)?;
-                return attempt(session, second, until);
+                let (first, second) = batches.split_at_mut(batches.len() / 2);
+                attempt(session, first, deadline)?;
+                return attempt(session, second, deadline);
             }
         }
     }
-    for (part, rows) in parts.iter_mut().zip(all) {
-        part.written = Some(Written::Committed { at: part.at, rows, again: false });
+    for (pending, rows) in batches.iter_mut().zip(all_rows) {
+        pending.outcome = Some(WriteOutcome::Committed { at: pending.at, rows, again: false });
     }
     Ok(())
 }
 
-/// What a batch's statements returned, or why it cannot be done. Takes its answers from the front of `answers`; the one
-/// missing there is the one that `failed`.
-fn judge(
+/// Evaluates one batch: its rows, or why it is rejected. Consumes its results from `results`; the first
+/// missing result belongs to the statement that `failed`.
+fn evaluate(
     batch: &Batch,
-    wrong: Option<&(usize, String)>,
-    answers: &mut impl Iterator<Item = Answer>,
+    invalid: Option<&(usize, String)>,
+    results: &mut impl Iterator<Item = StatementResult>,
     failed: &mut Option<Failure>,
-) -> Result<Result<Vec<Rows>, Why>, Stop> {
-    let mut next = || answers.next().ok_or_else(|| failed.take().unwrap_or(Failure::TooMany));
-    if let Some(owned) = &batch.owned {
-        let current = Epoch(number(&next()?.rows).unwrap_or(0) as u64);
-        if current != owned.epoch || current == Epoch(0) {
-            return Ok(Err(Why::Fenced { current }));
+) -> Result<Result<Vec<Rows>, RejectReason>, Abort> {
+    let mut next = || results.next().ok_or_else(|| failed.take().unwrap_or(Failure::TooMany));
+    if let Some(owner) = &batch.owned {
+        let current = Epoch(first_int(&next()?.rows).unwrap_or(0) as u64);
+        if current != owner.epoch || current == Epoch(0) {
+            return Ok(Err(RejectReason::Fenced { current }));
         }
     }
-    let mut room = Room::new();
-    let mut all = Vec::with_capacity(batch.ops.len());
+    let mut budget = ResultBudget::new();
+    let mut all_rows = Vec::with_capacity(batch.ops.len());
     for (index, op) in batch.ops.iter().enumerate() {
-        if let Some((_, what)) = wrong.filter(|(at, _)| *at == index) {
-            return Ok(Err(Why::Invalid(what.clone())));
+        if let Some((_, message)) = invalid.filter(|(at, _)| *at == index) {
+            return Ok(Err(RejectReason::Invalid(message.clone())));
         }
-        let answer = match next() {
-            Ok(answer) => answer,
-            Err(Failure::Conflict) => return Ok(Err(Why::Conflict { op: index })),
-            Err(Failure::TooMany) => return Ok(Err(Why::TooLarge)),
-            Err(Failure::Invalid(what)) => return Ok(Err(Why::Invalid(what))),
+        let result = match next() {
+            Ok(result) => result,
+            Err(Failure::Conflict) => return Ok(Err(RejectReason::Conflict { op: index })),
+            Err(Failure::TooMany) => return Ok(Err(RejectReason::TooLarge)),
+            Err(Failure::Invalid(message)) => return Ok(Err(RejectReason::Invalid(message))),
             Err(engine) => return Err(engine.into()),
         };
-        if answer.is_cut || !answer.rows.iter().all(|row| room.take(row)) {
-            return Ok(Err(Why::TooLarge));
+        if result.is_truncated || !result.rows.iter().all(|row| budget.take(row)) {
+            return Ok(Err(RejectReason::TooLarge));
         }
-        if matches!(op.expect, Expect::Rows(n) if n != answer.touched) {
-            return Ok(Err(Why::Conflict { op: index }));
+        if matches!(op.expect, Expect::Rows(n) if n != result.row_count) {
+            return Ok(Err(RejectReason::Conflict { op: index }));
         }
-        all.push(answer.rows);
+        all_rows.push(result.rows);
     }
-    Ok(Ok(all))
+    Ok(Ok(all_rows))
 }
 
-/// Writes down what the batches told, and what was answered to those with a key.
-fn record(session: &mut Session, parts: &[Part<'_>], wall: Wall, until: Mono) -> Result<(), Stop> {
+/// Inserts the batches' events, and the results of those with an idempotency key.
+fn record(
+    session: &mut Session,
+    batches: &[PendingBatch<'_>],
+    wall: Wall,
+    deadline: Mono,
+) -> Result<(), Abort> {
     let mut calls: Vec<Call<'_>> = Vec::new();
-    for part in parts {
-        let Some(Written::Committed { rows, again: false, .. }) = &part.written else { continue };
-        for (seq, event) in (part.before.0 + 1..).zip(&part.batch.tell) {
-            let body = numbered(event, rows).into_owned();
+    for pending in batches {
+        let Some(WriteOutcome::Committed { rows, again: false, .. }) = &pending.outcome else { continue };
+        for (seq, event) in (pending.before.0 + 1..).zip(&pending.batch.tell) {
+            let body = event_body(event, rows).into_owned();
             let (hk, topic, key) =
-                (part.batch.hk.into(), event.topic.as_str().into(), event.key.clone().into());
+                (pending.batch.hk.into(), event.topic.as_str().into(), event.key.clone().into());
             let args = vec![Value::Int(seq as i64), hk, wall.0.into(), topic, key, body.into()];
-            calls.push(call(&own::TELL, args));
+            calls.push(call(&statements::INSERT_EVENT, args));
         }
-        if let Some(idem) = &part.batch.key {
-            let (hk, key, fingerprint) =
-                (idem.hk.into(), idem.key.into(), Value::Int(idem.fingerprint as i64));
+        if let Some(idempotency_key) = &pending.batch.key {
+            let (hk, key, fingerprint) = (
+                idempotency_key.hk.into(),
+                idempotency_key.key.into(),
+                Value::Int(idempotency_key.fingerprint as i64),
+            );
             let args = vec![
                 hk,
                 key,
                 fingerprint,
-                part.at.to_sql().into(),
+                pending.at.to_sql().into(),
                 codec::encode(rows).into(),
                 wall.0.into(),
             ];
-            calls.push(call(&own::REMEMBER, args));
+            calls.push(call(&statements::INSERT_KEY, args));
         }
     }
     if !calls.is_empty() {
-        session.run(&calls, until)?.all()?;
+        session.run(&calls, deadline)?.into_results()?;
     }
     Ok(())
 }

@@ -1,19 +1,19 @@
-//! PostgreSQL: the same tables, statements and answers as in a file, on a server.
+//! The PostgreSQL engine, with the same tables, statements and results as SQLite.
 //!
-//! A shard is a schema `<set>_<index>` of one database. `server` finds the host that takes writes, `session` is a
-//! connection with a limit on every wait, `write` and `group` take batches through a transaction, `read` answers questions.
+//! A shard is a schema `<set>_<index>` in one database. `server` finds the primary, `session` is a connection
+//! with a deadline on every wait, `write` and `group` commit batches, and `read` serves reads.
 
-mod arrival;
-mod departure;
+mod bulk;
 mod group;
+mod maintenance;
+mod move_source;
+mod move_target;
 mod read;
 mod schema;
 mod server;
 mod session;
 mod transaction;
-mod upkeep;
 mod values;
-mod visit;
 mod write;
 
 use std::sync::atomic::Ordering;
@@ -25,56 +25,59 @@ use crate::limits;
 use crate::shard::Core;
 use crate::types::Sql;
 use crate::value::Value;
-pub(crate) use arrival::{Arrival, bring_up_moved, settle, withdraw};
-pub(crate) use departure::Departure;
-pub(crate) use read::{Reading, look, watch};
-pub(crate) use schema::{bring_up, epoch, is_together, shards};
+pub(crate) use bulk::BulkConnection;
+pub(crate) use move_source::PostgresSource;
+pub(crate) use move_target::{PostgresTarget, drop_copy, finish_switchover, open_moved};
+pub(crate) use read::{ReadConnection, poll, watch};
+pub(crate) use schema::{epoch, is_colocated, open_shard, shards};
 pub use server::{Server, ServerError, UrlError};
-use session::{Late, Session, call, plain};
-use transaction::number;
-pub(crate) use visit::Visit;
-pub(crate) use write::Writing;
+use session::{Session, TimedOut, call, call_no_args};
+use transaction::first_int;
+pub(crate) use write::WriteConnection;
 
-/// Where a shard is.
+/// A shard's location on PostgreSQL.
 #[derive(Debug, Clone)]
-pub(crate) struct Place {
+pub(crate) struct SchemaLocation {
     pub(crate) server: Server,
     pub(crate) schema: String,
 }
 
-impl Place {
+impl SchemaLocation {
     fn connect(&self, core: &Core) -> Result<Session, ServerError> {
         let mut session = Session::open(&self.server, &self.schema, &core.name, &core.clock)?;
-        let until = core.clock.now() + limits::CONNECT_TIME_MAX;
+        let deadline = core.clock.now() + limits::CONNECT_TIME_MAX;
         if core.file.is_none() && !self.server.is_standby() {
             session
-                .run(&[call(&SHARE, vec![self.named_lock()])], until)
-                .map_err(|Late| self.server.silent())?;
+                .run(&[call(&LOCK_SHARED, vec![self.direct_use_lock()])], deadline)
+                .map_err(|TimedOut| self.server.no_response())?;
         }
         if let Some(standbys) = core.standbys.as_ref().filter(|_| !self.server.is_standby()) {
-            // Whoever has become the primary begins a history of its own.
-            let told = session.run(&[plain(&TIMELINE)], until).map_err(|Late| self.server.silent())?;
-            let timeline = told.answers.first().and_then(|answer| number(&answer.rows)).unwrap_or(0);
+            // Each newly promoted primary starts its own timeline.
+            let results = session
+                .run(&[call_no_args(&TIMELINE)], deadline)
+                .map_err(|TimedOut| self.server.no_response())?;
+            let timeline = results.results.first().and_then(|result| first_int(&result.rows)).unwrap_or(0);
             standbys.timeline.store(timeline, Ordering::Release);
         }
         Ok(session)
     }
 
-    /// An advisory lock, shared by all who have not come here through a file: a rollback would leave them without a shard.
-    fn named_lock(&self) -> Value {
+    /// An advisory lock shared by all processes that connect directly rather than through a file. A rollback
+    /// would leave them without a shard.
+    fn direct_use_lock(&self) -> Value {
         hk(format!("named {}", self.schema).as_bytes()).into()
     }
 }
 
-const SHARE: Sql = Sql { name: "share a lock", text: "SELECT pg_advisory_lock_shared($1)::text" };
+const LOCK_SHARED: Sql = Sql { name: "share a lock", text: "SELECT pg_advisory_lock_shared($1)::text" };
 
-/// The primary's history: the first eight digits in the names of its log files.
+/// The primary's timeline: the first eight digits of its WAL file names.
 const TIMELINE: Sql = Sql {
     name: "the primary's timeline",
     text: "SELECT ('x' || substr(pg_walfile_name(pg_current_wal_lsn()), 1, 8))::bit(32)::int8",
 };
 
-impl std::fmt::Display for Place {
+impl std::fmt::Display for SchemaLocation {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "schema {} of {}", self.schema, self.server)
     }
@@ -84,47 +87,49 @@ type Failure = super::Failure<tokio_postgres::Error>;
 
 impl From<tokio_postgres::Error> for Failure {
     fn from(error: tokio_postgres::Error) -> Failure {
-        /// Classes of errors that are the statement's own: data, constraints, syntax, names, sizes.
-        const WRONG: [&str; 8] = ["0A", "21", "22", "23", "42", "44", "54", "P0"];
-        let Some(said) = error.as_db_error() else { return Failure::Engine(error) };
-        if *said.code() == SqlState::UNIQUE_VIOLATION {
+        /// SQLSTATE classes caused by the statement itself: data, constraints, syntax, names, sizes.
+        const STATEMENT_ERROR_CLASSES: [&str; 8] = ["0A", "21", "22", "23", "42", "44", "54", "P0"];
+        let Some(db_error) = error.as_db_error() else { return Failure::Engine(error) };
+        if *db_error.code() == SqlState::UNIQUE_VIOLATION {
             return Failure::Conflict;
         }
-        // A migration has changed what a prepared statement returns; a new connection prepares it anew.
-        let is_outdated = said.routine() == Some("RevalidateCachedQuery");
-        match said.code().code().get(..2) {
-            Some(class) if WRONG.contains(&class) && !is_outdated && !is_out_of_use(&error) => {
-                Failure::Invalid(said.message().to_owned())
+        // A migration changed a prepared statement's result type; a new connection prepares it again.
+        let is_outdated = db_error.routine() == Some("RevalidateCachedQuery");
+        match db_error.code().code().get(..2) {
+            Some(class)
+                if STATEMENT_ERROR_CLASSES.contains(&class) && !is_outdated && !is_inactive(&error) =>
+            {
+                Failure::Invalid(db_error.message().to_owned())
             }
             _ => Failure::Engine(error),
         }
     }
 }
 
-/// Whether the shard has moved away from here, or is not all here yet.
-fn is_out_of_use(error: &tokio_postgres::Error) -> bool {
-    error
-        .as_db_error()
-        .is_some_and(|said| *said.code() == SqlState::UNDEFINED_TABLE && said.message().contains("sw_shard"))
+/// Whether the shard has moved away, or has not fully arrived yet.
+fn is_inactive(error: &tokio_postgres::Error) -> bool {
+    error.as_db_error().is_some_and(|db_error| {
+        *db_error.code() == SqlState::UNDEFINED_TABLE && db_error.message().contains("sw_shard")
+    })
 }
 
-/// What to do about it, where we know.
+/// The fix for an error, if one is known.
 fn advice(error: &tokio_postgres::Error) -> Option<&'static str> {
     match *error.code()? {
-        SqlState::DISK_FULL => Some("make room on the server's disk"),
+        SqlState::DISK_FULL => Some("free space on the server's disk"),
         SqlState::DATA_CORRUPTED => Some("promote a standby, or restore the database from a backup"),
-        SqlState::INDEX_CORRUPTED => Some("make the index anew with REINDEX"),
-        _ if is_out_of_use(error) => Some("if its move was rolled back, start without store.url"),
+        SqlState::INDEX_CORRUPTED => Some("rebuild the index with REINDEX"),
+        _ if is_inactive(error) => Some("if its move was rolled back, start without store.url"),
         _ => None,
     }
 }
 
-/// What the server said, and what to do about it.
-fn advised(error: &tokio_postgres::Error) -> String {
+/// The server's error, with the fix if one is known.
+fn with_advice(error: &tokio_postgres::Error) -> String {
     advice(error).map_or_else(|| chain(error), |advice| format!("{}; {advice}", chain(error)))
 }
 
-/// An error with all it came from, which its own text does not repeat.
+/// Formats an error with its causes, which its own message omits.
 fn chain(error: &dyn std::error::Error) -> String {
     let causes = std::iter::successors(error.source(), |cause| cause.source());
     causes.fold(error.to_string(), |text, cause| format!("{text}: {cause}"))

@@ -1,60 +1,59 @@
-//! Questions to PostgreSQL: a snapshot each, in one round trip.
+//! PostgreSQL reads: one snapshot and one round trip each.
 
 use std::sync::Arc;
 
 use seawall_policy::Mono;
 use tokio_postgres::error::SqlState;
 
-use super::session::{Answer, Call, Session, call, plain};
-use super::transaction::number;
-use super::{Failure, Place, advised, chain, is_out_of_use};
+use super::session::{Call, Session, StatementResult, call, call_no_args};
+use super::transaction::first_int;
+use super::{Failure, SchemaLocation, chain, is_inactive, with_advice};
 use crate::changes::{self, ChangesError};
 use crate::limits;
 use crate::moving::forward;
 use crate::reader::ReadError;
 use crate::shard::Core;
-use crate::sql::own;
-use crate::types::{Event, Fresh, Position, Sql};
+use crate::sql::statements;
+use crate::types::{Event, Position, ReadResponse, Sql};
 use crate::value::{Mismatch, Row, Rows, Value};
 
-/// One snapshot for all that follows: an answer and its position belong together.
+/// One snapshot for all following statements, so that a result matches its position.
 const BEGIN: Sql = Sql { name: "begin a read", text: "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY" };
 const END: Sql = Sql { name: "end a read", text: "COMMIT" };
 
-/// A reading connection to a shard.
-pub(crate) struct Reading {
+/// A read connection to a shard.
+pub(crate) struct ReadConnection {
     core: Arc<Core>,
-    place: Place,
+    location: SchemaLocation,
     session: Option<Session>,
-    /// The last question found no shard here.
-    is_out_of_use: bool,
+    /// The last query found the shard inactive here.
+    is_inactive: bool,
 }
 
-impl Reading {
-    /// Connects when the first question comes.
-    pub(crate) fn new(core: &Arc<Core>, place: &Place) -> Reading {
-        Reading { core: core.clone(), place: place.clone(), session: None, is_out_of_use: false }
+impl ReadConnection {
+    /// Connects on the first query.
+    pub(crate) fn new(core: &Arc<Core>, location: &SchemaLocation) -> ReadConnection {
+        ReadConnection { core: core.clone(), location: location.clone(), session: None, is_inactive: false }
     }
 
-    /// Whoever asks next connects anew.
+    /// Closes the connection; the next query reconnects.
     pub(crate) fn disconnect(&mut self) {
         self.session = None;
     }
 
-    /// After a failure: whether the file that we came through knows better where the shard is.
-    pub(crate) fn leads_back(&mut self) -> bool {
-        forward::leads_back(&self.core, &self.place, std::mem::take(&mut self.is_out_of_use))
+    /// After a failure: whether the file that forwarded here now points elsewhere.
+    pub(crate) fn should_return_to_file(&mut self) -> bool {
+        forward::should_return_to_file(&self.core, &self.location, std::mem::take(&mut self.is_inactive))
     }
 
-    /// Which history a standby follows: every promotion begins one.
-    pub(crate) fn standbys_timeline(&mut self, deadline: Mono) -> Result<i64, ReadError> {
-        const FOLLOWED: Sql = Sql {
+    /// The timeline that a standby follows. Each promotion starts a new one.
+    pub(crate) fn standby_timeline(&mut self, deadline: Mono) -> Result<i64, ReadError> {
+        const STANDBY_TIMELINE: Sql = Sql {
             name: "a standby's timeline",
             text: "SELECT min_recovery_end_timeline::int8 FROM pg_control_recovery()",
         };
-        let [found] = self.snapshot(deadline, [plain(&FOLLOWED)])?;
-        number(&found.rows)
-            .ok_or_else(|| ReadError::Engine("a standby says nothing of its history".to_owned()))
+        let [result] = self.snapshot(deadline, [call_no_args(&STANDBY_TIMELINE)])?;
+        first_int(&result.rows).ok_or_else(|| ReadError::Engine("the standby reports no timeline".to_owned()))
     }
 
     pub(crate) fn rows(
@@ -62,12 +61,13 @@ impl Reading {
         deadline: Mono,
         sql: &'static Sql,
         args: &[Value],
-    ) -> Result<Fresh<Rows>, ReadError> {
-        let [newest, found] = self.snapshot(deadline, [plain(&own::NEWEST), call(sql, args)])?;
-        if found.is_cut {
+    ) -> Result<ReadResponse<Rows>, ReadError> {
+        let [newest, result] =
+            self.snapshot(deadline, [call_no_args(&statements::NEWEST), call(sql, args)])?;
+        if result.is_truncated {
             return Err(ReadError::TooMany);
         }
-        Ok(Fresh { rows: found.rows, at: position(&newest)? })
+        Ok(ReadResponse { rows: result.rows, at: position(&newest)? })
     }
 
     pub(crate) fn changes(
@@ -77,28 +77,36 @@ impl Reading {
         max: usize,
     ) -> Result<Vec<(Position, Event)>, ChangesError> {
         let args = vec![from.to_sql().into(), Value::Int(max.min(limits::ROWS_MAX) as i64)];
-        let [trimmed, found] = self.snapshot(deadline, [plain(&own::TRIMMED), call(&own::AFTER, args)])?;
+        let [trimmed, result] = self.snapshot(
+            deadline,
+            [call_no_args(&statements::TRIMMED), call(&statements::EVENTS_AFTER, args)],
+        )?;
         let oldest = position(&trimmed)?;
         if from < oldest {
             return Err(ChangesError::TooOld { oldest });
         }
-        // Where there was no room for more, the rest is asked for next time.
-        found.rows.iter().map(|row| event(row).map_err(|wrong| strange(&wrong).into())).collect()
+        // If the result was truncated, the next call reads the rest.
+        result
+            .rows
+            .iter()
+            .map(|row| event(row).map_err(|mismatch| corrupt_tables(&mismatch).into()))
+            .collect()
     }
 
     pub(crate) fn newest(&mut self, deadline: Mono) -> Result<Position, ReadError> {
-        let [newest] = self.snapshot(deadline, [plain(&own::NEWEST)])?;
+        let [newest] = self.snapshot(deadline, [call_no_args(&statements::NEWEST)])?;
         position(&newest)
     }
 
-    /// Asks all of it in one snapshot. A connection that broke while nobody used it is no failure: the question is
-    /// asked once more on a new one. A server that is not there is, at once: whoever has an older answer can give it.
+    /// Runs all queries in one snapshot. If an idle connection has broken, retries once on a new one. If the
+    /// server is unreachable, fails immediately, so that the caller can fall back to a stale value.
     fn snapshot<const N: usize>(
         &mut self,
         deadline: Mono,
-        asked: [Call<'_>; N],
-    ) -> Result<[Answer; N], ReadError> {
-        let calls: Vec<Call<'_>> = [plain(&BEGIN)].into_iter().chain(asked).chain([plain(&END)]).collect();
+        queries: [Call<'_>; N],
+    ) -> Result<[StatementResult; N], ReadError> {
+        let calls: Vec<Call<'_>> =
+            [call_no_args(&BEGIN)].into_iter().chain(queries).chain([call_no_args(&END)]).collect();
         loop {
             if self.core.clock.now() >= deadline {
                 return Err(ReadError::Deadline);
@@ -107,86 +115,87 @@ impl Reading {
             let session = match &mut self.session {
                 Some(session) => session,
                 none => {
-                    none.insert(self.place.connect(&self.core).map_err(|e| ReadError::Engine(chain(&e)))?)
+                    none.insert(self.location.connect(&self.core).map_err(|e| ReadError::Engine(chain(&e)))?)
                 }
             };
-            // This may be a standby that took over without having heard of a rollback.
-            if is_new && forward::leads_back(&self.core, &self.place, false) {
+            // This may be a promoted standby that never received a rollback.
+            if is_new && forward::should_return_to_file(&self.core, &self.location, false) {
                 self.session = None;
                 return Err(ReadError::Engine("the shard has moved".to_owned()));
             }
-            // Behind a host that is silent, connecting takes longer than some ever wait: it is kept for the next question.
+            // If an earlier host is unresponsive, connecting takes longer than some deadlines. Keep the
+            // connection for the next query.
             if is_new && self.core.clock.now() >= deadline {
                 return Err(ReadError::Deadline);
             }
-            let Ok(mut ran) = session.run(&calls, deadline) else {
+            let Ok(mut output) = session.run(&calls, deadline) else {
                 self.session = None;
                 return Err(ReadError::Deadline);
             };
-            match ran.failed {
+            match output.failed {
                 None => {
-                    if ran.answers.last().is_some_and(|answer| answer.is_cut) {
-                        // What is still to come would be in the way of the next question.
+                    if output.results.last().is_some_and(|result| result.is_truncated) {
+                        // The unread rows would delay the next query.
                         self.session = None;
                     }
-                    ran.answers.truncate(1 + N);
-                    ran.answers.remove(0);
-                    return Ok(ran.answers.try_into().expect("one answer for each question"));
+                    output.results.truncate(1 + N);
+                    output.results.remove(0);
+                    return Ok(output.results.try_into().expect("one result per query"));
                 }
                 Some(Failure::Engine(error)) => match error.code() {
                     Some(&SqlState::READ_ONLY_SQL_TRANSACTION) => {
-                        let name = calls[ran.answers.len()].0.name;
+                        let name = calls[output.results.len()].0.name;
                         return Err(ReadError::Invalid(format!("statement {name}: a read must not write")));
                     }
                     Some(&SqlState::QUERY_CANCELED) => return Err(ReadError::Deadline),
-                    _ if is_out_of_use(&error) => {
-                        self.is_out_of_use = true;
-                        return Err(ReadError::Engine(advised(&error)));
+                    _ if is_inactive(&error) => {
+                        self.is_inactive = true;
+                        return Err(ReadError::Engine(with_advice(&error)));
                     }
                     _ => {
                         self.session = None;
                         if is_new {
-                            let error = advised(&error);
+                            let error = with_advice(&error);
                             tracing::error!(
                                 shard = self.core.name,
                                 error,
-                                "a read failed; the next one tries again"
+                                "read failed; the next one reconnects"
                             );
                             return Err(ReadError::Engine(error));
                         }
                     }
                 },
-                Some(Failure::Invalid(what)) => return Err(ReadError::Invalid(what)),
+                Some(Failure::Invalid(message)) => return Err(ReadError::Invalid(message)),
                 Some(Failure::Conflict | Failure::TooMany) => {
-                    return Err(ReadError::Invalid("a read met a uniqueness rule".to_owned()));
+                    return Err(ReadError::Invalid("a read violated a uniqueness constraint".to_owned()));
                 }
             }
         }
     }
 }
 
-/// Looks for other processes' commits while somebody watches.
-pub(crate) fn watch(core: &Arc<Core>, place: &Place) {
-    let mut reading = Reading::new(core, place);
-    changes::watch(core, || look(core, &mut reading));
+/// Polls for other processes' commits while there are subscribers.
+pub(crate) fn watch(core: &Arc<Core>, location: &SchemaLocation) {
+    let mut connection = ReadConnection::new(core, location);
+    changes::watch(core, || poll(core, &mut connection));
 }
 
-/// One look.
-pub(crate) fn look(core: &Core, reading: &mut Reading) -> Result<(), String> {
-    let begun = core.clock.now();
-    let newest = reading.newest(begun + limits::LOOK_TIME_MAX).map_err(|error| error.to_string())?;
+/// Polls once for the newest position.
+pub(crate) fn poll(core: &Core, connection: &mut ReadConnection) -> Result<(), String> {
+    let started = core.clock.now();
+    let newest = connection.newest(started + limits::POLL_TIME_MAX).map_err(|error| error.to_string())?;
     if let Some(standbys) = &core.standbys {
-        standbys.looks.note(begun, newest);
+        standbys.samples.record(started, newest);
     }
-    core.moved_to(newest);
+    core.advance_to(newest);
     Ok(())
 }
 
-/// The number that a question to the shard's own row gives.
-fn position(answer: &Answer) -> Result<Position, ReadError> {
-    let number =
-        answer.rows.first().ok_or_else(|| ReadError::Engine("the shard's own row is gone".to_owned()))?;
-    number.int(0).map(|seq| Position(seq as u64)).map_err(|wrong| strange(&wrong))
+/// Extracts the position from a query on `sw_shard`.
+fn position(result: &StatementResult) -> Result<Position, ReadError> {
+    let row =
+        result.rows.first().ok_or_else(|| ReadError::Engine("the sw_shard row is missing".to_owned()))?;
+    row.int(0).map(|seq| Position(seq as u64)).map_err(|mismatch| corrupt_tables(&mismatch))
 }
 
 fn event(row: &Row) -> Result<(Position, Event), Mismatch> {
@@ -194,7 +203,7 @@ fn event(row: &Row) -> Result<(Position, Event), Mismatch> {
     Ok((Position(row.int(0)? as u64), Event { topic, key, body, numbers: None }))
 }
 
-/// Our own tables hold something else than we put there.
-fn strange(wrong: &Mismatch) -> ReadError {
-    ReadError::Engine(format!("the store's own tables are not as it left them: {wrong}"))
+/// The error for unexpected contents in the internal tables.
+fn corrupt_tables(mismatch: &Mismatch) -> ReadError {
+    ReadError::Engine(format!("the store's internal tables are corrupt: {mismatch}"))
 }

@@ -1,91 +1,92 @@
-//! Making a shard's tables on a server, and bringing them up to date.
+//! Creates and migrates a shard's tables on PostgreSQL.
 //!
-//! As with files, everything is looked at before anything is changed, and each step is a transaction. Processes that
-//! start together take turns by a lock of the server's that ends with the transaction.
+//! As with SQLite, everything is validated before any change, and each step is a transaction. Processes that
+//! start together are serialized by a transaction-scoped advisory lock.
 
 use std::sync::Arc;
 
 use seawall_policy::{Clock, Mono, placement::hash::hk};
 
-use super::arrival::ARRIVING;
-use super::departure::{FORGET_CHANGES, NOTED};
-use super::server::{Kind, Server, ServerError};
-use super::session::{Call, Late, Session, call, plain};
-use super::{Failure, Place};
+use super::move_source::{CAPTURE_STATE, DROP_CAPTURE};
+use super::move_target::ARRIVING;
+use super::server::{Server, ServerError, ServerErrorKind};
+use super::session::{Call, Session, TimedOut, call, call_no_args};
+use super::{Failure, SchemaLocation};
 use crate::error::OpenError;
 use crate::files::Migration;
 use crate::limits;
 use crate::moving::forward;
 use crate::shard_map::ShardMap;
-use crate::sql::schema::{FORMAT, Identity, Said, TABLES, newer};
-use crate::sql::{dialect, own};
+use crate::sql::schema::{FORMAT, Identity, ShardMeta, TABLES, check_version};
+use crate::sql::{dialect, statements};
 use crate::types::{Epoch, Sql};
 use crate::value::{Row, Rows};
 
-/// Whether the schema is there, and what is in it.
+/// Whether the schema exists, and its relations.
 const SCHEMA: Sql = Sql {
     name: "find a schema",
     text: "SELECT c.relname::text FROM pg_namespace AS n LEFT JOIN pg_class AS c ON c.relnamespace = n.oid
            WHERE n.nspname = $1",
 };
 
-/// All schemas of ours whose names begin so.
+/// All Seawall schemas with the given name prefix.
 const SHARDS: Sql = Sql {
     name: "find shards",
     text: "SELECT n.nspname::text FROM pg_namespace AS n JOIN pg_class AS c ON c.relnamespace = n.oid
            WHERE c.relname = 'sw_meta' AND starts_with(n.nspname::text, $1)",
 };
 
-/// What a shard says of itself if all of its set were to be made in its database.
-const TOGETHER: &str = "together";
+/// Metadata key: whether all shards of the set were to be created in this database.
+const COLOCATED: &str = "together";
 
-/// Which shards of a set a database has.
+/// Lists the shards of a set that a database holds.
 pub(crate) fn shards(server: &Server, clock: &Arc<dyn Clock>, set: &str) -> Result<Vec<u32>, OpenError> {
     let prefix = format!("{set}_");
-    let place = Place { server: server.clone(), schema: "public".to_owned() };
-    let mut session = connect(&place, clock)?;
-    let found = Opening::outside(&mut session, &place, Mono(u64::MAX))
-        .ask(call(&SHARDS, vec![prefix.as_str().into()]))?;
+    let location = SchemaLocation { server: server.clone(), schema: "public".to_owned() };
+    let mut session = connect(&location, clock)?;
+    let found = SchemaSession::new(&mut session, &location, Mono(u64::MAX))
+        .query(call(&SHARDS, vec![prefix.as_str().into()]))?;
     let index = |row: &Row| row.text(0).ok()?.strip_prefix(&prefix)?.parse().ok();
     Ok(found.iter().filter_map(index).collect())
 }
 
-/// Whether all shards of its set were to be made beside this one.
-pub(crate) fn is_together(place: &Place, clock: &Arc<dyn Clock>) -> Result<bool, OpenError> {
-    let said = Opening::outside(&mut connect(place, clock)?, place, Mono(u64::MAX)).said()?;
-    Ok(said.number(TOGETHER) == 1)
+/// Whether all shards of the set were to be created in this shard's database.
+pub(crate) fn is_colocated(location: &SchemaLocation, clock: &Arc<dyn Clock>) -> Result<bool, OpenError> {
+    let meta = SchemaSession::new(&mut connect(location, clock)?, location, Mono(u64::MAX)).meta()?;
+    Ok(meta.number(COLOCATED) == 1)
 }
 
-/// Makes our tables in a new schema, checks an old one, and applies the migrations it lacks. The map decides whether it
-/// is the shard we look for.
-pub(crate) fn bring_up(
-    place: &Place,
+/// Creates the internal tables in a new schema, or validates an existing one, then applies missing
+/// migrations. `map` decides whether this is the expected shard.
+pub(crate) fn open_shard(
+    location: &SchemaLocation,
     clock: &Arc<dyn Clock>,
     identity: &Identity,
     map: &mut ShardMap,
     migrations: &[Migration],
 ) -> Result<(), OpenError> {
-    let mut session = connect(place, clock)?;
-    // Changing a large table takes long, and so does waiting for another process that does it.
-    let patient = session.define("SET statement_timeout = 0");
-    patient.map_err(|error| place.server.judge(error))?;
-    transaction(&mut session, place, |opening| {
-        opening.create(identity, map.id(), map.is_together())?;
-        let said = opening.said()?;
-        said.check(&place.to_string(), identity, migrations)?;
-        map.meet(place, identity.index, said.number("id"), opening.epoch()?)?;
-        if migrations.last().is_some_and(|last| said.number("schema") < i64::from(last.version)) {
-            // A move's triggers know the tables as they were. Not with the migration: all others would wait for its end.
-            opening.define(&format!("{}; {FORGET_CHANGES}", impatient()))?;
+    let mut session = connect(location, clock)?;
+    // Migrating a large table takes long, and so does waiting for another process to do it.
+    let result = session.execute("SET statement_timeout = 0");
+    result.map_err(|error| location.server.classify(error))?;
+    transaction(&mut session, location, |schema_session| {
+        schema_session.create(identity, map.id(), map.is_colocated())?;
+        let meta = schema_session.meta()?;
+        meta.check(&location.to_string(), identity, migrations)?;
+        map.record_shard(location, identity.index, meta.number("id"), schema_session.epoch()?)?;
+        if migrations.last().is_some_and(|last| meta.number("schema") < i64::from(last.version)) {
+            // A move's triggers assume the old schema. Drop them before the migration, or their locks would
+            // block clients until it ends.
+            schema_session.execute(&format!("{}; {DROP_CAPTURE}", lock_timeout_sql()))?;
         }
         Ok(())
     })?;
     for migration in migrations {
-        transaction(&mut session, place, |opening| {
-            if opening.said()?.number("schema") < i64::from(migration.version) {
-                // A rollback may have made them anew since.
-                opening.define(FORGET_CHANGES)?;
-                opening.migrate(migration)?;
+        transaction(&mut session, location, |schema_session| {
+            if schema_session.meta()?.number("schema") < i64::from(migration.version) {
+                // A rollback may have recreated them since.
+                schema_session.execute(DROP_CAPTURE)?;
+                schema_session.migrate(migration)?;
             }
             Ok(())
         })?;
@@ -93,78 +94,82 @@ pub(crate) fn bring_up(
     Ok(())
 }
 
-/// The shard's epoch as it stands now.
-pub(crate) fn epoch(place: &Place, clock: &Arc<dyn Clock>) -> Result<Epoch, OpenError> {
-    Opening::outside(&mut connect(place, clock)?, place, Mono(u64::MAX)).epoch()
+/// The shard's current epoch.
+pub(crate) fn epoch(location: &SchemaLocation, clock: &Arc<dyn Clock>) -> Result<Epoch, OpenError> {
+    SchemaSession::new(&mut connect(location, clock)?, location, Mono(u64::MAX)).epoch()
 }
 
-/// A server that is starting is waited for.
-pub(super) fn connect(place: &Place, clock: &Arc<dyn Clock>) -> Result<Session, ServerError> {
-    let until = clock.now() + limits::OPEN_TIME_MAX;
+/// Connects, waiting for a server that is starting.
+pub(super) fn connect(location: &SchemaLocation, clock: &Arc<dyn Clock>) -> Result<Session, ServerError> {
+    let deadline = clock.now() + limits::OPEN_TIME_MAX;
     loop {
-        match Session::open(&place.server, &place.schema, &place.schema, clock) {
-            Err(error) if error.kind == Kind::Starting && clock.now() < until => {
+        match Session::open(&location.server, &location.schema, &location.schema, clock) {
+            Err(error) if error.kind == ServerErrorKind::Starting && clock.now() < deadline => {
                 std::thread::sleep(limits::CONNECT_PAUSE_MAX);
             }
-            done => return done,
+            result => return result,
         }
     }
 }
 
-/// A statement that waits until nobody else makes or changes this schema, and keeps it so to the end of the transaction.
-pub(super) fn take_turn(place: &Place) -> String {
-    format!("SELECT pg_advisory_xact_lock({})", hk(place.schema.as_bytes()))
+/// SQL that takes the schema's advisory lock until the end of the transaction.
+pub(super) fn schema_lock_sql(location: &SchemaLocation) -> String {
+    format!("SELECT pg_advisory_xact_lock({})", hk(location.schema.as_bytes()))
 }
 
-/// A statement for a transaction that asks for locks behind which others queue.
-pub(super) fn impatient() -> String {
+/// SQL that bounds lock waits, for a transaction that clients would queue behind.
+pub(super) fn lock_timeout_sql() -> String {
     format!("SET LOCAL lock_timeout = {}", limits::SWITCH_TIME_MAX.as_millis())
 }
 
-/// A transaction whose turn it is: nobody else makes or changes this schema meanwhile.
+/// Runs `work` in a transaction that holds the schema's advisory lock.
 pub(super) fn transaction(
     session: &mut Session,
-    place: &Place,
-    work: impl FnOnce(&mut Opening<'_>) -> Result<(), OpenError>,
+    location: &SchemaLocation,
+    work: impl FnOnce(&mut SchemaSession<'_>) -> Result<(), OpenError>,
 ) -> Result<(), OpenError> {
-    transaction_until(session, place, Mono(u64::MAX), work)
+    transaction_until(session, location, Mono(u64::MAX), work)
 }
 
-/// The same for whom others wait.
+/// The same with a deadline, for when clients are waiting.
 pub(super) fn transaction_until<T>(
     session: &mut Session,
-    place: &Place,
-    until: Mono,
-    work: impl FnOnce(&mut Opening<'_>) -> Result<T, OpenError>,
+    location: &SchemaLocation,
+    deadline: Mono,
+    work: impl FnOnce(&mut SchemaSession<'_>) -> Result<T, OpenError>,
 ) -> Result<T, OpenError> {
-    let mut opening = Opening { session, place, until };
-    opening.define("BEGIN ISOLATION LEVEL READ COMMITTED")?;
-    opening.define(&take_turn(place))?;
-    let done = work(&mut opening);
-    match &done {
-        Ok(_) => session.commit_by(until, &place.server)?,
-        // The first error is the one to tell.
-        Err(_) => drop(opening.define("ROLLBACK")),
+    let mut schema_session = SchemaSession { session, location, deadline };
+    schema_session.execute("BEGIN ISOLATION LEVEL READ COMMITTED")?;
+    schema_session.execute(&schema_lock_sql(location))?;
+    let result = work(&mut schema_session);
+    match &result {
+        Ok(_) => session.commit_by(deadline, &location.server)?,
+        // Report the first error.
+        Err(_) => drop(schema_session.execute("ROLLBACK")),
     }
-    done
+    result
 }
 
-/// A connection while a shard is opened.
-pub(super) struct Opening<'a> {
+/// A session used for inspecting and changing a shard's schema.
+pub(super) struct SchemaSession<'a> {
     session: &'a mut Session,
-    pub(super) place: &'a Place,
-    until: Mono,
+    pub(super) location: &'a SchemaLocation,
+    deadline: Mono,
 }
 
-impl<'a> Opening<'a> {
-    /// For questions outside of a transaction.
-    pub(super) fn outside(session: &'a mut Session, place: &'a Place, until: Mono) -> Opening<'a> {
-        Opening { session, place, until }
+impl<'a> SchemaSession<'a> {
+    /// For queries outside a transaction.
+    pub(super) fn new(
+        session: &'a mut Session,
+        location: &'a SchemaLocation,
+        deadline: Mono,
+    ) -> SchemaSession<'a> {
+        SchemaSession { session, location, deadline }
     }
 
-    /// What is in the schema, if there is one.
+    /// The schema's relations, or `None` if it does not exist.
     pub(super) fn tables(&mut self) -> Result<Option<Vec<String>>, OpenError> {
-        let found = self.ask(call(&SCHEMA, vec![self.place.schema.as_str().into()]))?;
+        let found = self.query(call(&SCHEMA, vec![self.location.schema.as_str().into()]))?;
         let names = found.iter().filter_map(|row| Some(row.text(0).ok()?.to_owned())).collect();
         Ok((!found.is_empty()).then_some(names))
     }
@@ -173,82 +178,83 @@ impl<'a> Opening<'a> {
         &mut self,
         identity: &Identity,
         id: i64,
-        is_together: bool,
+        is_colocated: bool,
     ) -> Result<(), OpenError> {
         let found = self.tables()?;
         let has = |name: &str| found.iter().flatten().any(|table| table == name);
         if has("sw_meta") {
-            let (place, mut said) = (self.place.to_string(), self.said()?);
-            if let Some(to) = said.0.remove(forward::URL) {
-                return Err(OpenError::MovedBack { place, to });
+            let (location, mut meta) = (self.location.to_string(), self.meta()?);
+            if let Some(to) = meta.0.remove(forward::URL) {
+                return Err(OpenError::MovedBack { place: location, to });
             }
-            if has(NOTED) {
+            if has(CAPTURE_STATE) {
                 tracing::warn!(
-                    place,
-                    "changes are noted for a rollback; `seawall store move --complete` ends that"
+                    location,
+                    "changes are being captured for a rollback; `seawall store move --complete` stops \
+                         that"
                 );
             }
-            return newer(&place, "format", said.number("format"), FORMAT);
+            return check_version(&location, "format", meta.number("format"), FORMAT);
         }
         if has(ARRIVING) {
-            return Err(OpenError::Arriving { place: self.place.to_string() });
+            return Err(OpenError::Arriving { place: self.location.to_string() });
         }
         match found {
-            None => self.define(&format!("CREATE SCHEMA \"{}\"", self.place.schema))?,
+            None => self.execute(&format!("CREATE SCHEMA \"{}\"", self.location.schema))?,
             Some(tables) if tables.is_empty() => {}
-            Some(_) => return Err(OpenError::NotOurs { place: self.place.to_string() }),
+            Some(_) => return Err(OpenError::NotOurs { place: self.location.to_string() }),
         }
-        self.define(&dialect::postgres(TABLES))?;
-        let also = [
+        self.execute(&dialect::postgres(TABLES))?;
+        let extra = [
             ("format", FORMAT.to_string()),
             ("id", id.to_string()),
-            (TOGETHER, u8::from(is_together).to_string()),
+            (COLOCATED, u8::from(is_colocated).to_string()),
         ];
-        for (name, value) in identity.said().into_iter().chain(also) {
-            self.say(name, &value)?;
+        for (name, value) in identity.initial_meta().into_iter().chain(extra) {
+            self.set_meta(name, &value)?;
         }
         Ok(())
     }
 
     pub(super) fn migrate(&mut self, migration: &Migration) -> Result<(), OpenError> {
-        self.session.define(&dialect::postgres(migration.sql)).map_err(|source| OpenError::Migration {
-            place: self.place.to_string(),
+        self.session.execute(&dialect::postgres(migration.sql)).map_err(|source| OpenError::Migration {
+            place: self.location.to_string(),
             version: migration.version,
             source: source.into(),
         })?;
-        self.say("schema", &migration.version.to_string())
+        self.set_meta("schema", &migration.version.to_string())
     }
 
-    pub(super) fn said(&mut self) -> Result<Said, OpenError> {
-        self.said_in(&own::SAID)
+    pub(super) fn meta(&mut self) -> Result<ShardMeta, OpenError> {
+        self.read_meta(&statements::READ_META)
     }
 
-    pub(super) fn said_in(&mut self, sql: &'static Sql) -> Result<Said, OpenError> {
-        Ok(Said::of(&self.ask(plain(sql))?))
+    pub(super) fn read_meta(&mut self, sql: &'static Sql) -> Result<ShardMeta, OpenError> {
+        Ok(ShardMeta::from_rows(&self.query(call_no_args(sql))?))
     }
 
     fn epoch(&mut self) -> Result<Epoch, OpenError> {
-        let found = self.ask(plain(&own::EPOCH))?;
+        let found = self.query(call_no_args(&statements::EPOCH))?;
         Ok(Epoch(found.first().and_then(|row| row.int(0).ok()).unwrap_or(0) as u64))
     }
 
-    pub(super) fn say(&mut self, name: &str, value: &str) -> Result<(), OpenError> {
-        self.ask(call(&own::SAY, vec![name.into(), value.into()])).map(drop)
+    pub(super) fn set_meta(&mut self, name: &str, value: &str) -> Result<(), OpenError> {
+        self.query(call(&statements::SET_META, vec![name.into(), value.into()])).map(drop)
     }
 
-    pub(super) fn define(&mut self, text: &str) -> Result<(), OpenError> {
-        let server = &self.place.server;
-        let done = self.session.with(async |client| client.batch_execute(text).await, self.until);
-        Ok(done.map_err(|Late| server.silent())?.map_err(|error| server.judge(error))?)
+    pub(super) fn execute(&mut self, text: &str) -> Result<(), OpenError> {
+        let server = &self.location.server;
+        let result = self.session.with_client(async |client| client.batch_execute(text).await, self.deadline);
+        Ok(result.map_err(|TimedOut| server.no_response())?.map_err(|error| server.classify(error))?)
     }
 
-    pub(super) fn ask(&mut self, call: Call<'_>) -> Result<Rows, OpenError> {
-        let server = &self.place.server;
-        let mut ran = self.session.run(&[call], self.until).map_err(|Late| server.silent())?;
-        match (ran.answers.pop(), ran.failed) {
-            (_, Some(Failure::Engine(error))) => Err(server.judge(error).into()),
-            (Some(answer), None) => Ok(answer.rows),
-            (_, other) => Err(server.strange(format!("{other:?}")).into()),
+    pub(super) fn query(&mut self, call: Call<'_>) -> Result<Rows, OpenError> {
+        let server = &self.location.server;
+        let mut output = self.session.run(&[call], self.deadline).map_err(|TimedOut| server.no_response())?;
+        match (output.results.pop(), output.failed) {
+            (_, Some(Failure::Engine(error))) => Err(server.classify(error).into()),
+            (Some(result), None) => Ok(result.rows),
+            (_, other) => Err(server.corrupt_tables(format!("{other:?}")).into()),
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Which servers a URL names, and a connection to the one that takes writes.
+//! Parses PostgreSQL URLs and connects to the primary or the nearest standby.
 
 use std::io;
 use std::pin::pin;
@@ -12,20 +12,20 @@ use tokio_postgres::{Client, Config, Connection, NoTls, Socket};
 
 use crate::limits;
 
-/// After so long without an answer to anything a dead connection is given up by the kernel.
-const SILENCE_MAX: Duration = Duration::from_secs(10);
+/// The kernel drops a connection after this long without a response.
+const TCP_TIMEOUT: Duration = Duration::from_secs(10);
 
-const SILENT: &str = "no answer; is it running, and are host and port in store.url right?";
+const NO_RESPONSE: &str = "no response; is it running, and are the host and port in store.url correct?";
 
-/// A PostgreSQL database: one server or several, of which one takes writes at a time.
+/// A PostgreSQL database on one or more hosts, of which one is the primary.
 #[derive(Clone)]
 pub struct Server {
     /// One for each host, in the order of the URL.
     hosts: Vec<Config>,
     /// For errors and logs; without the password.
     name: String,
-    /// Hosts tried at a time.
-    at_once: usize,
+    /// Hosts tried concurrently.
+    concurrency: usize,
 }
 
 impl std::fmt::Debug for Server {
@@ -40,192 +40,204 @@ impl std::fmt::Display for Server {
     }
 }
 
-/// Why a URL names no server we can use.
+/// Why a PostgreSQL URL cannot be used.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum UrlError {
-    /// It is none.
+    /// The URL is malformed.
     #[error("use postgres://USER@HOST:PORT/DATABASE, with several hosts as HOST:PORT,HOST:PORT")]
     Form(#[source] Option<tokio_postgres::Error>),
-    /// It wants what this build has not.
+    /// The URL requires TLS, which this build does not support.
     #[error(
-        "sslmode=require asks for TLS, which this build does not speak to PostgreSQL; use a tunnel to a local port"
+        "sslmode=require needs TLS, which this build does not support for PostgreSQL; use a tunnel to \
+             a local port"
     )]
     Tls,
-    /// Secrets stand in files of their own.
-    #[error("a URL is shown and logged; put the password into store.password_file")]
+    /// The URL contains a password, which belongs in a file.
+    #[error("URLs are displayed and logged; put the password in store.password_file")]
     Password,
-    /// Everything would cross a network in the clear, and nobody said that it may.
+    /// Traffic would cross a network unencrypted without an explicit `sslmode=disable`.
     #[error(
-        "{host} is another machine and nothing would be encrypted; use a tunnel to a local port, or say sslmode=disable if nobody can listen"
+        "{host} is another machine and traffic would be unencrypted; use a tunnel to a local port, or \
+             set sslmode=disable if the network is trusted"
     )]
     Open {
         /// The host.
         host: String,
     },
-    /// Only a primary can be used.
+    /// The URL requests a read-only server, but a primary is required.
     #[error("target_session_attrs can only be read-write; leave it out")]
     ReadOnly,
 }
 
-/// A server that cannot be used, and what to do about it.
+/// A server that cannot be used, with a suggested fix.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot use PostgreSQL at {server}: {advice}")]
 pub struct ServerError {
-    /// Which.
+    /// The hosts and database name.
     pub server: String,
-    /// What is wrong and how to mend it.
+    /// The problem and its fix.
     pub advice: &'static str,
-    /// What it said, or the system about it.
+    /// The underlying server or I/O error.
     #[source]
     pub source: Box<dyn std::error::Error + Send + Sync>,
-    pub(super) kind: Kind,
+    pub(super) kind: ServerErrorKind,
 }
 
-/// How much an error tells.
+/// The kind of error, from least to most informative.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Kind {
-    /// Nobody answered.
-    Silent,
-    /// It only needs a moment.
+pub(super) enum ServerErrorKind {
+    /// No response.
+    NoResponse,
+    /// The server is starting or stopping.
     Starting,
-    /// It answered, and will answer the same again.
+    /// The server rejected the request and will do so again.
     Refused,
 }
 
 impl Server {
-    /// Reads a URL: `postgres://USER@HOST:PORT,HOST:PORT/DATABASE`. Connects to nothing yet.
+    /// Parses `postgres://USER@HOST:PORT,HOST:PORT/DATABASE`, without connecting.
     ///
     /// # Errors
-    /// See [`UrlError`]. None repeats the URL, which may hold a password after all.
+    /// See [`UrlError`]. No error repeats the URL, which may contain a password.
     pub fn parse(url: &str, password: Option<&str>) -> Result<Server, UrlError> {
         if !["postgres://", "postgresql://"].iter().any(|scheme| url.starts_with(scheme)) {
             return Err(UrlError::Form(None));
         }
-        let given: Config = url.parse().map_err(|error| UrlError::Form(Some(error)))?;
-        if given.get_hosts().is_empty() || !given.get_hostaddrs().is_empty() {
+        let parsed: Config = url.parse().map_err(|error| UrlError::Form(Some(error)))?;
+        if parsed.get_hosts().is_empty() || !parsed.get_hostaddrs().is_empty() {
             return Err(UrlError::Form(None));
         }
-        if given.get_password().is_some() {
+        if parsed.get_password().is_some() {
             return Err(UrlError::Password);
         }
-        match given.get_ssl_mode() {
+        match parsed.get_ssl_mode() {
             SslMode::Disable => {}
-            // What libpq does without being asked: encrypt if possible, and say nothing if not.
+            // libpq's default: encrypt if possible, and otherwise silently do not.
             SslMode::Prefer => {
-                if let Some(host) = given.get_hosts().iter().find_map(other_machine) {
+                if let Some(host) = parsed.get_hosts().iter().find_map(remote_host) {
                     return Err(UrlError::Open { host });
                 }
             }
             _ => return Err(UrlError::Tls),
         }
-        if given.get_target_session_attrs() == TargetSessionAttrs::ReadOnly {
+        if parsed.get_target_session_attrs() == TargetSessionAttrs::ReadOnly {
             return Err(UrlError::ReadOnly);
         }
-        let ports = given.get_ports();
+        let ports = parsed.get_ports();
         let port = |i: usize| ports.get(i).or(ports.first()).copied().unwrap_or(5432);
-        let hosts = given.get_hosts().iter().enumerate();
+        let hosts = parsed.get_hosts().iter().enumerate();
         let names: Vec<String> =
             hosts.clone().map(|(i, host)| format!("{}:{}", label(host), port(i))).collect();
-        let database = given.get_dbname().or(given.get_user()).unwrap_or_default();
+        let database = parsed.get_dbname().or(parsed.get_user()).unwrap_or_default();
         Ok(Server {
-            hosts: hosts.map(|(i, host)| one(&given, host, port(i), password)).collect(),
+            hosts: hosts.map(|(i, host)| host_config(&parsed, host, port(i), password)).collect(),
             name: format!("{}/{database}", names.join(",")),
-            at_once: 1,
+            concurrency: 1,
         })
     }
 
-    /// The same hosts, for reads that a standby may answer; none where there is only one. All are tried at once: whoever
-    /// has let us in first is the nearest.
+    /// The same hosts, configured for standby reads; `None` if there is only one. All are tried concurrently,
+    /// and the first to accept is taken as the nearest.
     pub(crate) fn standbys(&self) -> Option<Server> {
         let hosts = self.hosts.iter().cloned().map(|mut host| {
             host.target_session_attrs(TargetSessionAttrs::ReadOnly);
             host
         });
-        let at_once = self.hosts.len();
-        (at_once > 1).then(|| Server { hosts: hosts.collect(), name: self.name.clone(), at_once })
+        let concurrency = self.hosts.len();
+        (concurrency > 1).then(|| Server { hosts: hosts.collect(), name: self.name.clone(), concurrency })
     }
 
-    /// Whether it is for reads alone.
+    /// Whether this connects only to standbys.
     pub(super) fn is_standby(&self) -> bool {
         self.hosts[0].get_target_session_attrs() == TargetSessionAttrs::ReadOnly
     }
 
-    /// Connects to the first host that takes writes, or to the nearest one that does not. Each has
+    /// Connects to the first host that accepts writes, or to the nearest standby. Each host gets
     /// [`limits::CONNECT_TIME_MAX`].
     pub(super) async fn connect(&self) -> Result<(Client, Connection<Socket, NoTlsStream>), ServerError> {
-        let mut told: Option<ServerError> = None;
-        let tries =
+        let mut best_error: Option<ServerError> = None;
+        let attempts =
             self.hosts.iter().map(|h| tokio::time::timeout(limits::CONNECT_TIME_MAX, h.connect(NoTls)));
-        let mut tries = pin!(futures_util::stream::iter(tries).buffer_unordered(self.at_once));
-        while let Some(tried) = tries.next().await {
-            let error = match tried {
+        let mut attempts = pin!(futures_util::stream::iter(attempts).buffer_unordered(self.concurrency));
+        while let Some(attempt) = attempts.next().await {
+            let error = match attempt {
                 Ok(Ok(connected)) => return Ok(connected),
-                Ok(Err(error)) => self.judge(error),
-                // A frozen server accepts connections and says nothing; the next host may be its successor.
-                Err(_) => self.silent(),
+                Ok(Err(error)) => self.classify(error),
+                // A frozen server accepts connections but never responds; the next host may have replaced it.
+                Err(_) => self.no_response(),
             };
-            if told.as_ref().is_none_or(|told| told.kind < error.kind) {
-                told = Some(error);
+            if best_error.as_ref().is_none_or(|best_error| best_error.kind < error.kind) {
+                best_error = Some(error);
             }
         }
-        Err(told.expect("a URL names at least one host"))
+        Err(best_error.expect("a URL names at least one host"))
     }
 
-    /// What to do about an error.
-    pub(super) fn judge(&self, source: tokio_postgres::Error) -> ServerError {
+    /// Classifies an error and attaches a fix.
+    pub(super) fn classify(&self, source: tokio_postgres::Error) -> ServerError {
         let io = std::error::Error::source(&source).and_then(|cause| cause.downcast_ref::<io::Error>());
         let (kind, advice) = match (source.code(), io.map(io::Error::kind)) {
             (Some(&SqlState::INVALID_PASSWORD | &SqlState::INVALID_AUTHORIZATION_SPECIFICATION), _) => (
-                Kind::Refused,
-                "it refuses the user or the password; correct store.url or store.password_file",
+                ServerErrorKind::Refused,
+                "it rejected the user or the password; correct store.url or store.password_file",
             ),
             (Some(&SqlState::INVALID_CATALOG_NAME), _) => {
-                (Kind::Refused, "it has no such database; make it with createdb")
+                (ServerErrorKind::Refused, "it has no such database; create it with createdb")
             }
-            (Some(&SqlState::INSUFFICIENT_PRIVILEGE), _) => {
-                (Kind::Refused, "the user may not make schemas there; GRANT CREATE ON DATABASE to it")
-            }
+            (Some(&SqlState::INSUFFICIENT_PRIVILEGE), _) => (
+                ServerErrorKind::Refused,
+                "the user may not create schemas there; GRANT CREATE ON DATABASE to it",
+            ),
             (Some(&SqlState::CANNOT_CONNECT_NOW), _) => {
-                (Kind::Starting, "it is starting or stopping; try again in a moment")
+                (ServerErrorKind::Starting, "it is starting or stopping; try again in a moment")
             }
             (Some(&SqlState::TOO_MANY_CONNECTIONS), _) => {
-                (Kind::Refused, "it has no connection left; raise its max_connections")
+                (ServerErrorKind::Refused, "it has no connection left; raise its max_connections")
             }
-            (Some(_), _) => (Kind::Refused, super::advice(&source).unwrap_or("see what it says")),
-            // The driver's own finding, when it asked for a server that takes writes.
-            (None, Some(io::ErrorKind::PermissionDenied)) => {
-                (Kind::Refused, "it is read-only; name the primary in store.url too, or promote this one")
+            (Some(_), _) => {
+                (ServerErrorKind::Refused, super::advice(&source).unwrap_or("see the server's error"))
             }
-            (None, Some(_)) => (Kind::Silent, SILENT),
-            (None, None) if source.is_closed() => (Kind::Silent, SILENT),
-            (None, None) => (Kind::Refused, "it wants a password; put one into store.password_file"),
+            // The driver reports this when it needs a writable server and finds a read-only one.
+            (None, Some(io::ErrorKind::PermissionDenied)) => (
+                ServerErrorKind::Refused,
+                "it is read-only; add the primary to store.url, or promote this one",
+            ),
+            (None, Some(_)) => (ServerErrorKind::NoResponse, NO_RESPONSE),
+            (None, None) if source.is_closed() => (ServerErrorKind::NoResponse, NO_RESPONSE),
+            (None, None) => {
+                (ServerErrorKind::Refused, "it requires a password; put it in store.password_file")
+            }
         };
         self.error(kind, advice, source.into())
     }
 
-    /// It did not answer.
-    pub(super) fn silent(&self) -> ServerError {
-        self.error(Kind::Silent, SILENT, io::Error::from(io::ErrorKind::TimedOut).into())
+    /// The error for a server that did not respond.
+    pub(super) fn no_response(&self) -> ServerError {
+        self.error(ServerErrorKind::NoResponse, NO_RESPONSE, io::Error::from(io::ErrorKind::TimedOut).into())
     }
 
-    /// The store's own tables gave something else than they should.
-    pub(super) fn strange(&self, what: String) -> ServerError {
+    /// The error for unexpected contents in the internal tables.
+    pub(super) fn corrupt_tables(&self, detail: String) -> ServerError {
         self.error(
-            Kind::Refused,
-            "the store's own tables are not as it left them; restore a backup",
-            what.into(),
+            ServerErrorKind::Refused,
+            "the store's internal tables are corrupt; restore a backup",
+            detail.into(),
         )
     }
 
-    /// The system did not give what a connection needs.
+    /// The error for missing operating system resources.
     pub(super) fn no_runtime(&self, error: io::Error) -> ServerError {
-        self.error(Kind::Silent, "this process may open no more files or threads", error.into())
+        self.error(
+            ServerErrorKind::NoResponse,
+            "this process cannot open more files or threads",
+            error.into(),
+        )
     }
 
     fn error(
         &self,
-        kind: Kind,
+        kind: ServerErrorKind,
         advice: &'static str,
         source: Box<dyn std::error::Error + Send + Sync>,
     ) -> ServerError {
@@ -233,8 +245,8 @@ impl Server {
     }
 }
 
-/// The same settings for one host.
-fn one(given: &Config, host: &Host, port: u16, password: Option<&str>) -> Config {
+/// The connection settings for one host.
+fn host_config(parsed: &Config, host: &Host, port: u16, password: Option<&str>) -> Config {
     let mut config = Config::new();
     match host {
         Host::Tcp(name) => config.host(name),
@@ -243,16 +255,16 @@ fn one(given: &Config, host: &Host, port: u16, password: Option<&str>) -> Config
     config.port(port).ssl_mode(SslMode::Disable).target_session_attrs(TargetSessionAttrs::ReadWrite);
     config
         .connect_timeout(limits::CONNECT_TIME_MAX)
-        .tcp_user_timeout(SILENCE_MAX)
-        .keepalives_idle(SILENCE_MAX);
-    config.application_name(given.get_application_name().unwrap_or("seawall"));
-    if let Some(user) = given.get_user() {
+        .tcp_user_timeout(TCP_TIMEOUT)
+        .keepalives_idle(TCP_TIMEOUT);
+    config.application_name(parsed.get_application_name().unwrap_or("seawall"));
+    if let Some(user) = parsed.get_user() {
         config.user(user);
     }
-    if let Some(database) = given.get_dbname() {
+    if let Some(database) = parsed.get_dbname() {
         config.dbname(database);
     }
-    if let Some(options) = given.get_options() {
+    if let Some(options) = parsed.get_options() {
         config.options(options);
     }
     if let Some(password) = password {
@@ -268,9 +280,9 @@ fn label(host: &Host) -> String {
     }
 }
 
-/// The host, if a network lies between.
-fn other_machine(host: &Host) -> Option<String> {
+/// The host name, unless it is local.
+fn remote_host(host: &Host) -> Option<String> {
     let Host::Tcp(name) = host else { return None };
-    let is_here = name == "localhost" || name.parse::<std::net::IpAddr>().is_ok_and(|ip| ip.is_loopback());
-    (!is_here).then(|| name.clone())
+    let is_local = name == "localhost" || name.parse::<std::net::IpAddr>().is_ok_and(|ip| ip.is_loopback());
+    (!is_local).then(|| name.clone())
 }

@@ -1,8 +1,8 @@
-//! A connection to PostgreSQL as the store's threads use it: blocking, with a limit on every wait.
+//! A blocking PostgreSQL connection for the store's threads, with a deadline on every wait.
 //!
-//! Each thread drives its own connection instead of leaving that to a task, for two reasons. What the server says
-//! beside its answers is seen, and before the answer it belongs to: "committed here, but no standby has it" comes as
-//! a notice in front of a COMMIT that looks like a success. And there is no runtime that must outlive a system.
+//! Each thread drives its own connection instead of spawning a task, for two reasons. It sees server notices
+//! before the response they belong to: "committed locally, but not replicated" arrives as a warning ahead of
+//! a COMMIT that looks successful. And no runtime has to outlive a system.
 
 use std::borrow::Cow;
 use std::collections::HashMap;
@@ -22,16 +22,16 @@ use tokio_postgres::{AsyncMessage, Client, Connection, Socket, Statement};
 use super::server::{Server, ServerError};
 use super::{Failure, values};
 use crate::limits;
-use crate::sql::{Room, invalid, named};
+use crate::sql::{ResultBudget, invalid, with_statement_name};
 use crate::types::Sql;
 use crate::value::{Rows, Value};
 
-/// How often the clock is looked at while the server is waited for.
-const LOOK_EVERY: Duration = Duration::from_millis(20);
+/// How often the deadline is checked while waiting for the server.
+const DEADLINE_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
-/// What holds for a connection's life. The second and third let a server go on when we do not: no lock of ours
-/// outlives them. `client_connection_check_interval` is younger than some servers, so it is set where it exists.
-/// Whoever configured commits that do not wait for the disk did not mean ours; all other levels stay.
+/// Session settings. The two timeouts release our locks if this process hangs.
+/// `client_connection_check_interval` is missing on older servers, so it is set only where it exists.
+/// `synchronous_commit = off` is raised to `on`; all other levels are kept.
 const SETTINGS: &str = "
     SELECT set_config(s.name, w.value, false)
     FROM (VALUES ('search_path', $1),
@@ -42,61 +42,61 @@ const SETTINGS: &str = "
     UNION ALL
     SELECT set_config('synchronous_commit', 'on', false) WHERE current_setting('synchronous_commit') = 'off'";
 
-/// Why there is no answer.
+/// The deadline passed before the server responded.
 #[derive(Debug)]
-pub(super) struct Late;
+pub(super) struct TimedOut;
 
-/// What a statement gave.
+/// The result of one statement.
 #[derive(Debug, Default)]
-pub(super) struct Answer {
+pub(super) struct StatementResult {
     pub(super) rows: Rows,
     /// Rows returned where the statement returns rows, else rows changed.
-    pub(super) touched: u64,
-    /// There were more rows than there was room.
-    pub(super) is_cut: bool,
+    pub(super) row_count: u64,
+    /// The rows exceeded the result budget and were truncated.
+    pub(super) is_truncated: bool,
 }
 
 /// A statement and its arguments.
 pub(super) type Call<'a> = (&'static Sql, Cow<'a, [Value]>);
 
-/// A statement with arguments.
+/// A call with arguments.
 pub(super) fn call<'a>(sql: &'static Sql, args: impl Into<Cow<'a, [Value]>>) -> Call<'a> {
     (sql, args.into())
 }
 
-/// A statement without.
-pub(super) fn plain(sql: &'static Sql) -> Call<'static> {
+/// A call without arguments.
+pub(super) fn call_no_args(sql: &'static Sql) -> Call<'static> {
     (sql, Cow::Borrowed(&[]))
 }
 
-/// What several statements gave: the answers of all before the first that failed, and how that one did. Inside a
-/// transaction the later ones then fail too, and say nothing new. A cut answer is the last.
-pub(super) struct Ran {
-    pub(super) answers: Vec<Answer>,
+/// The output of a pipeline: the results up to the first failure, and that failure. Inside a transaction
+/// later statements fail too, which adds no information. A truncated result is always the last.
+pub(super) struct PipelineOutput {
+    pub(super) results: Vec<StatementResult>,
     pub(super) failed: Option<Failure>,
 }
 
 pub(super) struct Session {
     client: Client,
-    wire: Wire,
+    driver: Driver,
     statements: HashMap<&'static str, Vec<Statement>>,
 }
 
-/// What moves the bytes.
-struct Wire {
-    /// None once it has ended.
+/// Drives the connection's I/O.
+struct Driver {
+    /// `None` once the connection has closed.
     connection: Option<Connection<Socket, NoTlsStream>>,
     clock: Arc<dyn Clock>,
     /// The shard, for logs.
     name: String,
-    /// A warning came since this was last set back.
-    is_warned: bool,
-    /// The last: what is above must not outlive it.
+    /// Whether a warning arrived since the last reset.
+    has_warning: bool,
+    /// Must be the last field, so that it is dropped after the others.
     runtime: Runtime,
 }
 
 impl Session {
-    /// Connects to the server that takes writes, for statements on the tables of `schema`.
+    /// Connects to `server`, with `schema` as the search path.
     pub(super) fn open(
         server: &Server,
         schema: &str,
@@ -109,129 +109,138 @@ impl Session {
             .map_err(|error| server.no_runtime(error))?;
         let (client, connection) = runtime.block_on(server.connect())?;
         let (clock, name) = (clock.clone(), name.to_owned());
-        let mut wire = Wire { connection: Some(connection), clock, name, is_warned: false, runtime };
+        let mut driver = Driver { connection: Some(connection), clock, name, has_warning: false, runtime };
         let millis = limits::STATEMENT_TIME_MAX.as_millis().to_string();
         let path = format!("\"{schema}\"");
-        let until = wire.clock.now() + limits::CONNECT_TIME_MAX;
+        let deadline = driver.clock.now() + limits::CONNECT_TIME_MAX;
         let settings: [(&(dyn ToSql + Sync), Type); 2] = [(&path, Type::TEXT), (&millis, Type::TEXT)];
-        let set = wire.drive(pin!(client.query_typed(SETTINGS, &settings)), until);
-        set.map_err(|Late| server.silent())?.map_err(|error| server.judge(error))?;
-        Ok(Session { client, wire, statements: HashMap::new() })
+        let set = driver.drive(pin!(client.query_typed(SETTINGS, &settings)), deadline);
+        set.map_err(|TimedOut| server.no_response())?.map_err(|error| server.classify(error))?;
+        Ok(Session { client, driver, statements: HashMap::new() })
     }
 
-    /// Several statements in one go, for definitions and settings. Waits as long as the server lets them run.
-    pub(super) fn define(&mut self, text: &str) -> Result<(), tokio_postgres::Error> {
+    /// Executes several statements at once, for DDL and settings. Bounded only by the server's timeout.
+    pub(super) fn execute(&mut self, text: &str) -> Result<(), tokio_postgres::Error> {
         let work = self.client.batch_execute(text);
-        self.wire.drive(pin!(work), Mono(u64::MAX)).expect("nothing is later than that")
+        self.driver.drive(pin!(work), Mono(u64::MAX)).expect("there is no deadline")
     }
 
-    /// Does what needs the connection itself: bytes in a stream, or questions that are not known beforehand.
-    pub(super) fn with<T>(&mut self, work: impl AsyncFnOnce(&Client) -> T, until: Mono) -> Result<T, Late> {
-        self.wire.drive(pin!(work(&self.client)), until)
+    /// Runs `work` on the raw client, for COPY streams and dynamic queries.
+    pub(super) fn with_client<T>(
+        &mut self,
+        work: impl AsyncFnOnce(&Client) -> T,
+        deadline: Mono,
+    ) -> Result<T, TimedOut> {
+        self.driver.drive(pin!(work(&self.client)), deadline)
     }
 
-    /// Makes a statement known to the server, once; gives what is wrong with it. To be done before a transaction
-    /// begins: a wrong statement would break it.
+    /// Prepares a statement once, and returns its error if it is invalid. Call before the transaction begins,
+    /// which an invalid statement would abort.
     pub(super) fn prepare(
         &mut self,
         sql: &'static Sql,
         args: &[Value],
-        until: Mono,
-    ) -> Result<Result<(), Failure>, Late> {
-        if self.known(sql, args).is_some() {
+        deadline: Mono,
+    ) -> Result<Result<(), Failure>, TimedOut> {
+        if self.find_prepared(sql, args).is_some() {
             return Ok(Ok(()));
         }
-        if let Err(what) = values::check_arguments(sql.text, args.len()) {
-            return Ok(Err(invalid(sql, &what)));
+        if let Err(message) = values::check_arguments(sql.text, args.len()) {
+            return Ok(Err(invalid(sql, &message)));
         }
         if self.statements.len() >= limits::STATEMENTS_MAX {
             self.statements.clear();
         }
         let types: Vec<Type> = args.iter().map(values::type_of).collect();
-        Ok(match self.wire.drive(pin!(self.client.prepare_typed(sql.text, &types)), until)? {
-            Ok(made) => {
-                self.statements.entry(sql.text).or_default().push(made);
+        Ok(match self.driver.drive(pin!(self.client.prepare_typed(sql.text, &types)), deadline)? {
+            Ok(statement) => {
+                self.statements.entry(sql.text).or_default().push(statement);
                 Ok(())
             }
-            Err(error) => Err(named(sql, error.into())),
+            Err(error) => Err(with_statement_name(sql, error.into())),
         })
     }
 
-    /// One that takes these kinds of values: the server fixes a statement's types when it is made.
-    fn known(&self, sql: &Sql, args: &[Value]) -> Option<Statement> {
-        let fits =
-            |made: &&Statement| made.params().iter().zip(args).all(|(of, value)| values::fits(of, value));
+    /// Finds a prepared statement for these argument types; the server fixes them at prepare time.
+    fn find_prepared(&self, sql: &Sql, args: &[Value]) -> Option<Statement> {
+        let fits = |statement: &&Statement| {
+            statement.params().iter().zip(args).all(|(param_type, value)| values::fits(param_type, value))
+        };
         self.statements
             .get(sql.text)?
             .iter()
-            .filter(|made| made.params().len() == args.len())
+            .filter(|statement| statement.params().len() == args.len())
             .find(fits)
             .cloned()
     }
 
-    /// Sends all statements at once and waits for their answers.
-    pub(super) fn run(&mut self, calls: &[Call<'_>], until: Mono) -> Result<Ran, Late> {
-        let mut made = Vec::with_capacity(calls.len());
+    /// Pipelines all statements and waits for their results.
+    pub(super) fn run(&mut self, calls: &[Call<'_>], deadline: Mono) -> Result<PipelineOutput, TimedOut> {
+        let mut prepared = Vec::with_capacity(calls.len());
         for (sql, args) in calls {
-            if let Err(failure) = self.prepare(sql, args, until)? {
-                return Ok(Ran { answers: Vec::new(), failed: Some(failure) });
+            if let Err(failure) = self.prepare(sql, args, deadline)? {
+                return Ok(PipelineOutput { results: Vec::new(), failed: Some(failure) });
             }
-            made.push(self.known(sql, args).expect("it was just made"));
+            prepared.push(self.find_prepared(sql, args).expect("the statement was just prepared"));
         }
         let client = &self.client;
-        let asked = calls.iter().zip(&made).map(|((sql, args), made)| async move {
-            ask(client, made, args).await.map_err(|failure| named(sql, failure))
+        let queries = calls.iter().zip(&prepared).map(|((sql, args), statement)| async move {
+            run_statement(client, statement, args).await.map_err(|failure| with_statement_name(sql, failure))
         });
-        self.wire.drive(pin!(pipeline(asked)), until)
+        self.driver.drive(pin!(pipeline(queries)), deadline)
     }
 
-    /// Ends the transaction, and waits for that no longer than `until`. A COMMIT is never cancelled: a server that is told to
-    /// stop waiting for its standby answers as if all were well.
-    pub(super) fn commit(&mut self, until: Mono) -> Committed {
-        self.wire.is_warned = false;
-        match self.wire.drive(pin!(self.client.batch_execute("COMMIT")), until) {
-            Ok(Ok(())) if !self.wire.is_warned => Committed::Surely,
-            Ok(Ok(())) | Err(Late) => Committed::Unsure(None),
-            Ok(Err(error)) => Committed::Unsure(Some(error)),
+    /// Commits, waiting until `deadline` at most. Never cancels the COMMIT: a server told to stop waiting for
+    /// its standby reports success.
+    pub(super) fn commit(&mut self, deadline: Mono) -> CommitOutcome {
+        self.driver.has_warning = false;
+        match self.driver.drive(pin!(self.client.batch_execute("COMMIT")), deadline) {
+            Ok(Ok(())) if !self.driver.has_warning => CommitOutcome::Durable,
+            Ok(Ok(())) | Err(TimedOut) => CommitOutcome::Unknown(None),
+            Ok(Err(error)) => CommitOutcome::Unknown(Some(error)),
         }
     }
 
-    /// The same; an error says that it may not last.
-    pub(super) fn commit_by(&mut self, until: Mono, server: &Server) -> Result<(), ServerError> {
-        match self.commit(until) {
-            Committed::Surely => Ok(()),
-            Committed::Unsure(Some(error)) => Err(server.judge(error)),
-            Committed::Unsure(None) => Err(server.silent()),
+    /// The same, with an unknown outcome as an error.
+    pub(super) fn commit_by(&mut self, deadline: Mono, server: &Server) -> Result<(), ServerError> {
+        match self.commit(deadline) {
+            CommitOutcome::Durable => Ok(()),
+            CommitOutcome::Unknown(Some(error)) => Err(server.classify(error)),
+            CommitOutcome::Unknown(None) => Err(server.no_response()),
         }
     }
 }
 
-/// What became of a COMMIT.
-pub(super) enum Committed {
-    /// It is as safe as the server is configured to make it.
-    Surely,
-    /// Nobody knows.
-    Unsure(Option<tokio_postgres::Error>),
+/// The outcome of a COMMIT.
+pub(super) enum CommitOutcome {
+    /// As durable as the server is configured to make it.
+    Durable,
+    /// The outcome is unknown.
+    Unknown(Option<tokio_postgres::Error>),
 }
 
-impl Wire {
-    /// Moves bytes until `work` is done, or the time is over.
-    fn drive<T>(&mut self, mut work: Pin<&mut impl Future<Output = T>>, until: Mono) -> Result<T, Late> {
-        let Wire { connection, clock, name, is_warned, runtime } = self;
+impl Driver {
+    /// Drives I/O until `work` completes or the deadline passes.
+    fn drive<T>(
+        &mut self,
+        mut work: Pin<&mut impl Future<Output = T>>,
+        deadline: Mono,
+    ) -> Result<T, TimedOut> {
+        let Driver { connection, clock, name, has_warning, runtime } = self;
         runtime.block_on(async {
             loop {
-                let look = tokio::time::sleep(LOOK_EVERY.min(until.since(clock.now())));
-                let mut look = pin!(look);
+                let tick = tokio::time::sleep(DEADLINE_CHECK_INTERVAL.min(deadline.since(clock.now())));
+                let mut tick = pin!(tick);
                 let step = std::future::poll_fn(|cx| {
-                    listen(connection, cx, |notice| *is_warned |= tell(name, notice));
-                    if let Poll::Ready(done) = work.as_mut().poll(cx) {
-                        return Poll::Ready(Some(done));
+                    poll_connection(connection, cx, |notice| *has_warning |= log_notice(name, notice));
+                    if let Poll::Ready(output) = work.as_mut().poll(cx) {
+                        return Poll::Ready(Some(output));
                     }
-                    look.as_mut().poll(cx).map(|()| None)
+                    tick.as_mut().poll(cx).map(|()| None)
                 });
                 match step.await {
-                    Some(done) => return Ok(done),
-                    None if clock.now() >= until => return Err(Late),
+                    Some(output) => return Ok(output),
+                    None if clock.now() >= deadline => return Err(TimedOut),
                     None => {}
                 }
             }
@@ -239,15 +248,15 @@ impl Wire {
     }
 }
 
-/// Moves what can be moved now. A connection that has ended is dropped, so that whoever waits for its answers hears.
-fn listen(
+/// Drives pending I/O. Drops a closed connection, so that its pending queries fail.
+fn poll_connection(
     connection: &mut Option<Connection<Socket, NoTlsStream>>,
     cx: &mut Context<'_>,
-    mut heard: impl FnMut(&DbError),
+    mut on_notice: impl FnMut(&DbError),
 ) {
     while let Some(open) = connection {
         match open.poll_message(cx) {
-            Poll::Ready(Some(Ok(AsyncMessage::Notice(notice)))) => heard(&notice),
+            Poll::Ready(Some(Ok(AsyncMessage::Notice(notice)))) => on_notice(&notice),
             Poll::Ready(Some(Ok(_))) => {}
             Poll::Ready(Some(Err(_)) | None) => *connection = None,
             Poll::Pending => return,
@@ -255,65 +264,73 @@ fn listen(
     }
 }
 
-/// Logs what the server says beside its answers; true for a warning.
-fn tell(shard: &str, notice: &DbError) -> bool {
+/// Logs a server notice, and returns whether it is a warning.
+fn log_notice(shard: &str, notice: &DbError) -> bool {
     let (message, detail) = (notice.message(), notice.detail());
     let is_warning = !matches!(
         notice.parsed_severity(),
         Some(Severity::Notice | Severity::Debug | Severity::Info | Severity::Log)
     );
     if is_warning {
-        tracing::warn!(shard, message, detail, "the database warns");
+        tracing::warn!(shard, message, detail, "database warning");
     } else {
-        tracing::debug!(shard, message, detail, "the database says");
+        tracing::debug!(shard, message, detail, "database notice");
     }
     is_warning
 }
 
-/// Begins all in order, so that they are sent one behind the other, then waits for each. Nobody waits for what is
-/// behind a failure or a cut answer: it is thrown away as it comes.
-async fn pipeline(all: impl Iterator<Item = impl Future<Output = Result<Answer, Failure>>>) -> Ran {
-    let mut begun: Vec<_> = all.map(|one| (Box::pin(one), None)).collect();
+/// Polls all queries once, in order, so that they are sent back to back, then awaits each. Results after a
+/// failure or truncation are discarded as they arrive.
+async fn pipeline(
+    queries: impl Iterator<Item = impl Future<Output = Result<StatementResult, Failure>>>,
+) -> PipelineOutput {
+    let mut started: Vec<_> = queries.map(|query| (Box::pin(query), None)).collect();
     std::future::poll_fn(|cx| {
-        for (one, done) in &mut begun {
-            if let Poll::Ready(answer) = one.as_mut().poll(cx) {
-                *done = Some(answer);
+        for (query, output) in &mut started {
+            if let Poll::Ready(result) = query.as_mut().poll(cx) {
+                *output = Some(result);
             }
         }
         Poll::Ready(())
     })
     .await;
-    let mut ran = Ran { answers: Vec::with_capacity(begun.len()), failed: None };
-    for (one, done) in begun {
-        let answer = match done {
-            Some(answer) => answer,
-            None => one.await,
+    let mut pipeline_output = PipelineOutput { results: Vec::with_capacity(started.len()), failed: None };
+    for (query, output) in started {
+        let result = match output {
+            Some(result) => result,
+            None => query.await,
         };
-        match answer {
-            Ok(answer) => ran.answers.push(answer),
-            Err(failure) => ran.failed = Some(failure),
+        match result {
+            Ok(result) => pipeline_output.results.push(result),
+            Err(failure) => pipeline_output.failed = Some(failure),
         }
-        if ran.failed.is_some() || ran.answers.last().is_some_and(|answer| answer.is_cut) {
+        if pipeline_output.failed.is_some()
+            || pipeline_output.results.last().is_some_and(|result| result.is_truncated)
+        {
             break;
         }
     }
-    ran
+    pipeline_output
 }
 
-async fn ask(client: &Client, made: &Statement, args: &[Value]) -> Result<Answer, Failure> {
-    let mut found = pin!(client.query_raw(made, args).await?);
-    let (mut answer, mut room) = (Answer::default(), Room::new());
-    while let Some(row) = found.try_next().await? {
+async fn run_statement(
+    client: &Client,
+    statement: &Statement,
+    args: &[Value],
+) -> Result<StatementResult, Failure> {
+    let mut stream = pin!(client.query_raw(statement, args).await?);
+    let (mut result, mut budget) = (StatementResult::default(), ResultBudget::new());
+    while let Some(row) = stream.try_next().await? {
         let row = values::row(&row)?;
-        if !room.take(&row) {
-            answer.is_cut = true;
+        if !budget.take(&row) {
+            result.is_truncated = true;
             break;
         }
-        answer.rows.push(row);
+        result.rows.push(row);
     }
-    answer.touched = match made.columns() {
-        [] => found.rows_affected().unwrap_or(0),
-        _ => answer.rows.len() as u64,
+    result.row_count = match statement.columns() {
+        [] => stream.rows_affected().unwrap_or(0),
+        _ => result.rows.len() as u64,
     };
-    Ok(answer)
+    Ok(result)
 }

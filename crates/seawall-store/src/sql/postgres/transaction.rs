@@ -1,63 +1,64 @@
-//! What all our transactions on a server have in common.
+//! Statements and types shared by all PostgreSQL write transactions.
 
 use tokio_postgres::error::SqlState;
 
-use super::session::{Answer, Late, Ran};
-use super::{Failure, advised, is_out_of_use};
-use crate::types::{Position, Sql, Written};
+use super::session::{PipelineOutput, StatementResult, TimedOut};
+use super::{Failure, is_inactive, with_advice};
+use crate::types::{Position, Sql, WriteOutcome};
 use crate::value::Rows;
 
-/// Other writers' commits must be seen once their lock is ours, whatever the server's default is. Not READ WRITE: whoever
-/// made a server read-only by default has fenced it.
+/// READ COMMITTED whatever the server's default, so that other writers' commits are visible once the lock is
+/// acquired. Not READ WRITE: an operator may have fenced the server by making it read-only by default.
 pub(super) const BEGIN: Sql = Sql { name: "begin", text: "BEGIN ISOLATION LEVEL READ COMMITTED" };
 pub(super) const ROLLBACK: Sql = Sql { name: "roll back", text: "ROLLBACK" };
 
-/// Why a transaction was given up before COMMIT was sent: nothing of it happened.
-pub(super) enum Stop {
-    /// The server did not answer in time.
-    Late,
-    /// It takes no more: its disk is full.
-    Full(String),
-    /// The shard has moved away, or is not all here yet.
-    OutOfUse(String),
-    /// The connection broke, or the server could not go on.
-    Broken(String),
+/// Why a transaction was aborted before COMMIT was sent. It had no effect.
+pub(super) enum Abort {
+    /// The server did not respond in time.
+    TimedOut,
+    /// The server's disk is full.
+    DiskFull(String),
+    /// The shard has moved away, or has not fully arrived yet.
+    Inactive(String),
+    /// The connection broke, or the server failed.
+    Failed(String),
 }
 
-impl From<Late> for Stop {
-    fn from(_: Late) -> Stop {
-        Stop::Late
+impl From<TimedOut> for Abort {
+    fn from(_: TimedOut) -> Abort {
+        Abort::TimedOut
     }
 }
 
-impl From<Failure> for Stop {
-    fn from(failure: Failure) -> Stop {
+impl From<Failure> for Abort {
+    fn from(failure: Failure) -> Abort {
         match failure {
             Failure::Engine(error) if error.code() == Some(&SqlState::DISK_FULL) => {
-                Stop::Full(advised(&error))
+                Abort::DiskFull(with_advice(&error))
             }
-            Failure::Engine(error) if is_out_of_use(&error) => Stop::OutOfUse(advised(&error)),
-            Failure::Engine(error) => Stop::Broken(advised(&error)),
-            // Our own statements on our own tables.
-            other => Stop::Broken(format!("the store's own tables are not as it left them: {other:?}")),
+            Failure::Engine(error) if is_inactive(&error) => Abort::Inactive(with_advice(&error)),
+            Failure::Engine(error) => Abort::Failed(with_advice(&error)),
+            // The store's own statements cannot conflict or be invalid on intact tables.
+            other => Abort::Failed(format!("the store's internal tables are corrupt: {other:?}")),
         }
     }
 }
 
-impl Ran {
-    /// The answers, if none failed.
-    pub(super) fn all(self) -> Result<Vec<Answer>, Stop> {
+impl PipelineOutput {
+    /// The results, if no statement failed.
+    pub(super) fn into_results(self) -> Result<Vec<StatementResult>, Abort> {
         match self.failed {
-            None => Ok(self.answers),
+            None => Ok(self.results),
             Some(failure) => Err(failure.into()),
         }
     }
 }
 
-/// What is to be answered after COMMIT, and the position it leads to; without one there is nothing to commit.
-pub(super) type Done = (Vec<Written>, Option<Position>);
+/// The outcomes to send after COMMIT, and the resulting position. `None` means that there is nothing to
+/// commit.
+pub(super) type Uncommitted = (Vec<WriteOutcome>, Option<Position>);
 
-/// The first number of the first row.
-pub(super) fn number(rows: &Rows) -> Option<i64> {
+/// The first column of the first row, as an integer.
+pub(super) fn first_int(rows: &Rows) -> Option<i64> {
     rows.first()?.int(0).ok()
 }

@@ -1,4 +1,4 @@
-//! Values on their way to PostgreSQL and back.
+//! Converts values to and from PostgreSQL types.
 
 use bytes::{BufMut, BytesMut};
 use tokio_postgres::types::{FromSql, IsNull, ToSql, Type};
@@ -6,8 +6,8 @@ use tokio_postgres::types::{FromSql, IsNull, ToSql, Type};
 use super::Failure;
 use crate::value::{Row, Value};
 
-/// What a value is to the server. Given with each statement, because a placeholder without a type gets one from where
-/// it stands, and the same text would take an integer here and refuse it there.
+/// The PostgreSQL type of a value. Sent with each statement, because an untyped placeholder is inferred from
+/// its context and would accept an integer in one place but not another.
 pub(crate) fn type_of(value: &Value) -> Type {
     match value {
         Value::Null => Type::UNKNOWN,
@@ -19,12 +19,12 @@ pub(crate) fn type_of(value: &Value) -> Type {
     }
 }
 
-/// Whether a placeholder of this type takes that value.
+/// Whether a placeholder of this type accepts the value.
 pub(super) fn fits(placeholder: &Type, value: &Value) -> bool {
     *value == Value::Null || *placeholder == type_of(value)
 }
 
-/// SQLite refuses arguments that no placeholder asks for, and PostgreSQL does not.
+/// Rejects surplus or missing arguments. SQLite rejects unused ones, but PostgreSQL does not.
 pub(super) fn check_arguments(text: &str, given: usize) -> Result<(), String> {
     let numbers = text.split('$').skip(1).filter_map(|rest| {
         let end = rest.find(|c: char| !c.is_ascii_digit()).unwrap_or(rest.len());
@@ -58,7 +58,7 @@ impl ToSql for Value {
     }
 
     fn accepts(_: &Type) -> bool {
-        // Whoever picks the statement has looked at each value; see `fits`.
+        // Types were already checked when the statement was selected; see `fits`.
         true
     }
 
@@ -66,15 +66,18 @@ impl ToSql for Value {
 }
 
 impl<'a> FromSql<'a> for Value {
-    fn from_sql(of: &Type, raw: &'a [u8]) -> Result<Value, Box<dyn std::error::Error + Sync + Send>> {
-        Ok(match *of {
-            Type::INT8 => Value::Int(i64::from_sql(of, raw)?),
-            Type::INT4 => Value::Int(i32::from_sql(of, raw)?.into()),
-            Type::INT2 => Value::Int(i16::from_sql(of, raw)?.into()),
-            Type::FLOAT8 => Value::Real(f64::from_sql(of, raw)?),
-            Type::BOOL => Value::Bool(bool::from_sql(of, raw)?),
+    fn from_sql(
+        column_type: &Type,
+        raw: &'a [u8],
+    ) -> Result<Value, Box<dyn std::error::Error + Sync + Send>> {
+        Ok(match *column_type {
+            Type::INT8 => Value::Int(i64::from_sql(column_type, raw)?),
+            Type::INT4 => Value::Int(i32::from_sql(column_type, raw)?.into()),
+            Type::INT2 => Value::Int(i16::from_sql(column_type, raw)?.into()),
+            Type::FLOAT8 => Value::Real(f64::from_sql(column_type, raw)?),
+            Type::BOOL => Value::Bool(bool::from_sql(column_type, raw)?),
             Type::BYTEA => Value::Blob(raw.to_vec()),
-            _ => Value::Text(String::from_sql(of, raw)?),
+            _ => Value::Text(String::from_sql(column_type, raw)?),
         })
     }
 
@@ -82,20 +85,20 @@ impl<'a> FromSql<'a> for Value {
         Ok(Value::Null)
     }
 
-    fn accepts(of: &Type) -> bool {
+    fn accepts(column_type: &Type) -> bool {
         const PORTABLE: [Type; 6] =
             [Type::INT8, Type::INT4, Type::INT2, Type::FLOAT8, Type::BOOL, Type::BYTEA];
-        PORTABLE.contains(of) || <String as FromSql>::accepts(of)
+        PORTABLE.contains(column_type) || <String as FromSql>::accepts(column_type)
     }
 }
 
-/// A row as both engines give it.
-pub(super) fn row(found: &tokio_postgres::Row) -> Result<Row, Failure> {
+/// Converts a driver row to the engine-independent form.
+pub(super) fn row(driver_row: &tokio_postgres::Row) -> Result<Row, Failure> {
     let value = |i: usize| {
-        let of = found.columns()[i].type_();
-        found
+        let column_type = driver_row.columns()[i].type_();
+        driver_row
             .try_get::<_, Value>(i)
-            .map_err(|_| Failure::Invalid(format!("column {i} is {of}; cast it to a portable type")))
+            .map_err(|_| Failure::Invalid(format!("column {i} is {column_type}; cast it to a portable type")))
     };
-    (0..found.len()).map(value).collect::<Result<Vec<Value>, Failure>>().map(Row::from)
+    (0..driver_row.len()).map(value).collect::<Result<Vec<Value>, Failure>>().map(Row::from)
 }

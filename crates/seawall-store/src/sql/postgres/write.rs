@@ -1,10 +1,10 @@
-//! The thread that writes to a server: connects, takes groups through `group`, commits, answers.
+//! The PostgreSQL write connection: connects, runs groups through `group`, commits and replies.
 //!
-//! ## What a refusal is worth
+//! ## Why rejections also commit
 //!
-//! Every transaction ends with COMMIT, those too in which nothing was done. What a conflict or a known key was judged by
-//! may itself be on this server alone: committed while its standby was away, by a COMMIT that somebody told not to wait.
-//! Ours waits for the standby, and for all that was written before it.
+//! Every transaction ends with COMMIT, even if it changed nothing. A conflict or a stored idempotency key may
+//! exist only on this server, committed while the standby was down by a COMMIT whose wait was cancelled. Our
+//! COMMIT waits until the standby has it and everything before it.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -12,207 +12,204 @@ use std::time::Duration;
 
 use seawall_policy::{Mono, Rng, Wall};
 
-use super::session::{Committed, Session};
-use super::transaction::{Done, Stop};
-use super::{Place, chain, group, upkeep};
-use crate::files::Home;
-use crate::housekeeping::Due;
+use super::session::{CommitOutcome, Session};
+use super::transaction::{Abort, Uncommitted};
+use super::{SchemaLocation, chain, group, maintenance};
+use crate::files::ShardLocation;
+use crate::housekeeping::Cutoffs;
 use crate::limits;
 use crate::moving::forward;
 use crate::shard::Core;
-use crate::types::{Epoch, Position, Why, Written};
-use crate::writer::{Job, Moved, PLANTED_PAUSE};
+use crate::types::{Epoch, Position, RejectReason, WriteOutcome};
+use crate::writer::{FAILPOINT_PAUSE, Job, Redirect};
 
-const SILENT: &str = "the server does not answer";
+const NO_RESPONSE: &str = "the server does not respond";
 
-/// The writing connection of a shard.
-pub(crate) struct Writing {
+/// The write connection of a shard.
+pub(crate) struct WriteConnection {
     core: Arc<Core>,
-    place: Place,
+    location: SchemaLocation,
     session: Option<Session>,
     rng: Rng,
-    /// Before the next try, if it is another one.
-    pause: Duration,
+    /// The backoff before the next retry.
+    backoff: Duration,
 }
 
-impl Writing {
-    /// Connects when there is something to write.
-    pub(crate) fn new(core: &Arc<Core>, place: &Place) -> Writing {
+impl WriteConnection {
+    /// Connects on the first write.
+    pub(crate) fn new(core: &Arc<Core>, location: &SchemaLocation) -> WriteConnection {
         let rng = Rng::new(core.seed);
-        let (core, place, pause) = (core.clone(), place.clone(), limits::CONNECT_PAUSE_MIN);
-        Writing { core, place, session: None, rng, pause }
+        let (core, location, backoff) = (core.clone(), location.clone(), limits::CONNECT_PAUSE_MIN);
+        WriteConnection { core, location, session: None, rng, backoff }
     }
 
     pub(crate) fn disconnect(&mut self) {
         self.session = None;
     }
 
-    /// Of two batches with one key the second hears what became of the first, so it comes in the next transaction.
-    pub(crate) fn commit(&mut self, mut group: Vec<Job>) -> Result<(), Moved> {
+    /// A batch that repeats an idempotency key within the group goes into the next transaction, so that it
+    /// sees the first one's result.
+    pub(crate) fn commit(&mut self, mut group: Vec<Job>) -> Result<(), Redirect> {
         while !group.is_empty() {
             let mut seen = HashSet::new();
-            let is_twin =
-                |job: &Job| job.batch().key.as_ref().is_some_and(|idem| !seen.insert((idem.hk, idem.key)));
-            let twin = group.iter().position(is_twin).unwrap_or(group.len());
-            let rest = group.split_off(twin);
-            if let Err(mut moved) = self.transact(group, group::apply) {
-                moved.jobs.extend(rest);
-                return Err(moved);
+            let is_duplicate = |job: &Job| {
+                job.batch()
+                    .key
+                    .as_ref()
+                    .is_some_and(|idempotency_key| !seen.insert((idempotency_key.hk, idempotency_key.key)))
+            };
+            let duplicate_at = group.iter().position(is_duplicate).unwrap_or(group.len());
+            let rest = group.split_off(duplicate_at);
+            if let Err(mut redirect) = self.transact(group, group::apply) {
+                redirect.jobs.extend(rest);
+                return Err(redirect);
             }
             group = rest;
         }
         Ok(())
     }
 
-    pub(crate) fn fence(&mut self, to: Epoch, job: Job) -> Result<(), Moved> {
-        self.transact(vec![job], |session, _, _, until| upkeep::raise(session, to, until))
+    pub(crate) fn fence(&mut self, to: Epoch, job: Job) -> Result<(), Redirect> {
+        self.transact(vec![job], |session, _, _, deadline| maintenance::raise_epoch(session, to, deadline))
     }
 
-    /// Takes jobs through a transaction and answers them. As long as COMMIT was not sent, whatever goes wrong is tried
-    /// again on a new connection, until nobody waits any more.
+    /// Runs jobs in a transaction and replies to them. Any failure before COMMIT is sent is retried on a new
+    /// connection, until no caller is waiting.
     fn transact(
         &mut self,
         mut group: Vec<Job>,
-        work: impl Fn(&mut Session, &Core, &[Job], Mono) -> Result<Done, Stop>,
-    ) -> Result<(), Moved> {
+        work: impl Fn(&mut Session, &Core, &[Job], Mono) -> Result<Uncommitted, Abort>,
+    ) -> Result<(), Redirect> {
         loop {
-            group = self.core.still_wanted(group, &self.core.why_late());
+            group = self.core.drop_expired(group, &self.core.timeout_reason());
             if group.is_empty() {
                 return Ok(());
             }
             let session = match &mut self.session {
                 Some(session) => session,
-                none => match self.place.connect(&self.core) {
+                none => match self.location.connect(&self.core) {
                     Ok(session) => {
                         *none = Some(session);
-                        // This may be a standby that took over without having heard of a rollback.
-                        self.stay(&mut group, false)?;
+                        // This may be a promoted standby that never received a rollback.
+                        self.redirect_if_moved(&mut group, false)?;
                         continue;
                     }
                     Err(error) => {
-                        self.stay(&mut group, false)?;
-                        self.core.failed(&chain(&error));
-                        self.wait();
+                        self.redirect_if_moved(&mut group, false)?;
+                        self.core.record_write_failure(&chain(&error));
+                        self.back_off();
                         continue;
                     }
                 },
             };
             group.retain(Job::begin);
-            let Some(soonest) = group.iter().map(|job| job.deadline).min() else { return Ok(()) };
+            let Some(earliest) = group.iter().map(|job| job.deadline).min() else { return Ok(()) };
             let now = self.core.clock.now();
-            let done = work(session, &self.core, &group, soonest.max(now + limits::GROUP_TIME_MIN));
-            if done.is_err() {
-                group.iter().for_each(|job| job.turn.put_back());
+            let result = work(session, &self.core, &group, earliest.max(now + limits::GROUP_TIME_MIN));
+            if result.is_err() {
+                group.iter().for_each(|job| job.state.requeue());
             }
-            match done {
-                Ok((answers, Some(last))) => {
-                    self.finish(group, answers, last, now);
+            match result {
+                Ok((outcomes, Some(last))) => {
+                    self.finish(group, outcomes, last, now);
                     return Ok(());
                 }
-                Ok((answers, None)) => {
+                Ok((outcomes, None)) => {
                     group
                         .into_iter()
-                        .zip(answers)
-                        .for_each(|(job, written)| self.core.answer((job.reply, written)));
+                        .zip(outcomes)
+                        .for_each(|(job, outcome)| self.core.send_reply((job.reply, outcome)));
                     return Ok(());
                 }
-                Err(Stop::Late) => self.core.failed(&SILENT),
-                Err(Stop::OutOfUse(error)) => {
-                    self.stay(&mut group, true)?;
-                    self.core.failed(&error);
-                    self.wait();
+                Err(Abort::TimedOut) => self.core.record_write_failure(&NO_RESPONSE),
+                Err(Abort::Inactive(error)) => {
+                    self.redirect_if_moved(&mut group, true)?;
+                    self.core.record_write_failure(&error);
+                    self.back_off();
                 }
-                Err(Stop::Broken(error)) => {
-                    tracing::warn!(
-                        shard = self.core.name,
-                        error,
-                        "a transaction broke off and is done again"
-                    );
-                    self.wait();
+                Err(Abort::Failed(error)) => {
+                    tracing::warn!(shard = self.core.name, error, "transaction aborted, retrying");
+                    self.back_off();
                 }
-                Err(Stop::Full(error)) => {
-                    self.core.failed(&error);
+                Err(Abort::DiskFull(error)) => {
+                    self.core.record_write_failure(&error);
                     for job in std::mem::take(&mut group) {
-                        self.core.answer((job.reply, Written::Rejected(Why::ReadOnly)));
+                        self.core.send_reply((job.reply, WriteOutcome::Rejected(RejectReason::ReadOnly)));
                     }
                 }
             }
-            // Takes back what was begun.
+            // Closing the connection rolls back the transaction.
             self.session = None;
         }
     }
 
-    /// Takes the group away, if the file that we came through knows better where the shard is.
-    fn stay(&self, group: &mut Vec<Job>, is_out_of_use: bool) -> Result<(), Moved> {
-        let (core, place) = (&self.core, &self.place);
+    /// Redirects the group if the file that forwarded here now points elsewhere.
+    fn redirect_if_moved(&self, group: &mut Vec<Job>, is_inactive: bool) -> Result<(), Redirect> {
+        let (core, location) = (&self.core, &self.location);
         match &core.file {
-            Some(path) if forward::leads_back(core, place, is_out_of_use) => {
-                Err(Moved { to: Home::File(path.clone()), jobs: std::mem::take(group) })
+            Some(path) if forward::should_return_to_file(core, location, is_inactive) => {
+                Err(Redirect { to: ShardLocation::File(path.clone()), jobs: std::mem::take(group) })
             }
             _ => Ok(()),
         }
     }
 
-    /// Waits before another try, each time longer, with jitter so that not all come back at once.
-    fn wait(&mut self) {
-        let most = self.pause.as_micros() as u64;
-        let pause = Duration::from_micros(most / 2 + self.rng.below(most / 2 + 1));
+    /// Sleeps with exponential backoff, with jitter so that writers do not all retry at once.
+    fn back_off(&mut self) {
+        let backoff_us = self.backoff.as_micros() as u64;
+        let pause = Duration::from_micros(backoff_us / 2 + self.rng.below(backoff_us / 2 + 1));
         std::thread::sleep(pause);
-        self.pause = (self.pause * 2).min(limits::CONNECT_PAUSE_MAX);
+        self.backoff = (self.backoff * 2).min(limits::CONNECT_PAUSE_MAX);
     }
 
-    /// Commits, and only then answers. Waits for that as long as the most patient of them does.
-    fn finish(&mut self, group: Vec<Job>, answers: Vec<Written>, last: Position, begun: Mono) {
+    /// Commits, then replies. Waits until the latest deadline in the group.
+    fn finish(&mut self, group: Vec<Job>, outcomes: Vec<WriteOutcome>, last: Position, started: Mono) {
         let Some(session) = &mut self.session else { return };
         let core = &self.core;
-        let has_changes = answers.iter().any(|w| matches!(w, Written::Committed { again: false, .. }));
-        // Only what clients send: a process that cannot trust its own leases would not even start.
-        let planted = core.ack_before_commit && group.iter().all(Job::has_key);
-        let until =
+        let has_changes = outcomes.iter().any(|w| matches!(w, WriteOutcome::Committed { again: false, .. }));
+        // Only for client writes: a process that cannot trust its own leases would not even start.
+        let ack_early = core.ack_before_commit && group.iter().all(Job::has_key);
+        let deadline =
             group.iter().map(|job| job.deadline).fold(core.clock.now() + limits::GROUP_TIME_MIN, Mono::max);
-        let mut waiting: Vec<_> = group.into_iter().map(|job| job.reply).zip(answers).collect();
-        if planted {
-            waiting.drain(..).for_each(|answer| core.answer(answer));
-            std::thread::sleep(PLANTED_PAUSE);
+        let mut waiting: Vec<_> = group.into_iter().map(|job| job.reply).zip(outcomes).collect();
+        if ack_early {
+            waiting.drain(..).for_each(|pending| core.send_reply(pending));
+            std::thread::sleep(FAILPOINT_PAUSE);
         }
-        let committed = session.commit(until);
-        let is_sure = matches!(committed, Committed::Surely);
-        if is_sure {
-            // Before the answers: whoever has one finds that followers know.
-            core.moved_to(last);
+        let committed = session.commit(deadline);
+        let is_durable = matches!(committed, CommitOutcome::Durable);
+        if is_durable {
+            // Notify followers first, so that a caller with a reply can rely on them being notified.
+            core.advance_to(last);
         }
-        for (reply, written) in waiting {
-            core.answer((reply, if is_sure { written } else { in_doubt(written) }));
+        for (reply, outcome) in waiting {
+            core.send_reply((reply, if is_durable { outcome } else { unconfirmed_outcome(outcome) }));
         }
-        if let Committed::Unsure(error) = committed {
+        if let CommitOutcome::Unknown(error) = committed {
             let error = error.map(|error| chain(&error));
-            tracing::warn!(
-                shard = core.name,
-                error,
-                "nobody knows whether a commit will last; its callers were told"
-            );
-            // It may hang there for long, and must not be told to stop.
+            tracing::warn!(shard = core.name, error, "commit outcome unknown; reported to its callers");
+            // The COMMIT may hang for long and must not be cancelled, so abandon the connection.
             self.session = None;
             return;
         }
         if has_changes {
             core.metrics.commits.inc();
         }
-        core.metrics.commit_seconds.observe(core.clock.now().since(begun).as_secs_f64());
-        core.recovered();
-        self.pause = limits::CONNECT_PAUSE_MIN;
+        core.metrics.commit_seconds.observe(core.clock.now().since(started).as_secs_f64());
+        core.record_write_success();
+        self.backoff = limits::CONNECT_PAUSE_MIN;
     }
 
-    pub(crate) fn tidy(&mut self, epoch: Epoch, wall: Wall) -> usize {
+    pub(crate) fn delete_expired(&mut self, epoch: Epoch, wall: Wall) -> usize {
         let Some(session) = &mut self.session else { return 0 };
-        let until = self.core.clock.now() + limits::GROUP_TIME_MIN;
-        upkeep::tidy(session, epoch, &Due::at(wall), until).unwrap_or_else(|stop| {
-            match stop {
-                Stop::Late => self.core.failed(&SILENT),
-                // The next write goes after it.
-                Stop::OutOfUse(_) => {}
-                Stop::Broken(error) | Stop::Full(error) => {
-                    tracing::warn!(shard = self.core.name, error, "old rows stay for now");
+        let deadline = self.core.clock.now() + limits::GROUP_TIME_MIN;
+        maintenance::delete_expired(session, epoch, &Cutoffs::at(wall), deadline).unwrap_or_else(|abort| {
+            match abort {
+                Abort::TimedOut => self.core.record_write_failure(&NO_RESPONSE),
+                // The next write follows the shard.
+                Abort::Inactive(_) => {}
+                Abort::Failed(error) | Abort::DiskFull(error) => {
+                    tracing::warn!(shard = self.core.name, error, "cannot delete expired rows");
                 }
             }
             self.session = None;
@@ -221,12 +218,13 @@ impl Writing {
     }
 }
 
-/// What a caller hears when the COMMIT behind its answer may not last. A refusal that was judged by what is on disk is
-/// in doubt with it.
-fn in_doubt(written: Written) -> Written {
-    match written {
-        Written::Committed { .. } | Written::Rejected(Why::Conflict { .. } | Why::KeyReused) => {
-            Written::Unknown
+/// The outcome to report when the COMMIT may not be durable. Rejections that depend on stored data become
+/// unknown too.
+fn unconfirmed_outcome(outcome: WriteOutcome) -> WriteOutcome {
+    match outcome {
+        WriteOutcome::Committed { .. }
+        | WriteOutcome::Rejected(RejectReason::Conflict { .. } | RejectReason::KeyReused) => {
+            WriteOutcome::Unknown
         }
         other => other,
     }

@@ -1,4 +1,4 @@
-//! Questions to SQLite: a snapshot each, with the clock looked at from inside.
+//! SQLite reads: one snapshot each, with the deadline checked from SQLite's progress handler.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -7,38 +7,38 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use rusqlite::{Connection, ErrorCode};
 use seawall_policy::{Mono, Rng};
 
-use super::{Failure, advised, configure_reader, connect, is_busy, query};
+use super::{Failure, configure_reader, connect, is_busy, query, with_advice};
 use crate::changes::{self, ChangesError};
 use crate::limits;
 use crate::moving::forward;
 use crate::reader::ReadError;
 use crate::shard::Core;
-use crate::sql::{Room, postgres};
-use crate::types::{Event, Fresh, Position, Sql};
+use crate::sql::{ResultBudget, postgres};
+use crate::types::{Event, Position, ReadResponse, Sql};
 use crate::value::{Rows, Value};
-use crate::writer::lock_pause;
+use crate::writer::lock_backoff;
 
-/// A reading connection to a file.
-pub(crate) struct Reading {
+/// A read connection to a file.
+pub(crate) struct ReadConnection {
     core: Arc<Core>,
     connection: Connection,
-    /// When the running read must stop, for the look at the clock from inside SQLite.
+    /// The running read's deadline, shared with the progress handler.
     stop_at: Arc<AtomicU64>,
     rng: Rng,
-    /// A question found no shard here.
-    pub(crate) was_away: bool,
+    /// The last query found the shard inactive here.
+    pub(crate) was_inactive: bool,
 }
 
-impl Reading {
-    pub(crate) fn open(core: &Arc<Core>, path: &Path, index: usize) -> rusqlite::Result<Reading> {
+impl ReadConnection {
+    pub(crate) fn open(core: &Arc<Core>, path: &Path, index: usize) -> rusqlite::Result<ReadConnection> {
         let mut connection = connect(path, false)?;
         configure_reader(&connection)?;
         let stop_at = Arc::new(AtomicU64::new(u64::MAX));
         let (clock, limit) = (core.clock.clone(), stop_at.clone());
-        let is_over = move || clock.now().0 >= limit.load(Ordering::Relaxed);
-        connection.progress_handler(limits::READ_STEPS, Some(is_over))?;
+        let is_expired = move || clock.now().0 >= limit.load(Ordering::Relaxed);
+        connection.progress_handler(limits::READ_STEPS, Some(is_expired))?;
         let rng = Rng::new(core.seed ^ (index as u64 + 1));
-        Ok(Reading { core: core.clone(), connection, stop_at, rng, was_away: false })
+        Ok(ReadConnection { core: core.clone(), connection, stop_at, rng, was_inactive: false })
     }
 
     pub(crate) fn rows(
@@ -46,11 +46,11 @@ impl Reading {
         deadline: Mono,
         sql: &Sql,
         args: &[Value],
-    ) -> Result<Fresh<Rows>, ReadError> {
+    ) -> Result<ReadResponse<Rows>, ReadError> {
         self.transaction(deadline, |connection| {
             let at = changes::newest(connection)?;
-            let rows = query(connection, sql, args, &mut Room::new())?;
-            Ok(Fresh { rows, at })
+            let rows = query(connection, sql, args, &mut ResultBudget::new())?;
+            Ok(ReadResponse { rows, at })
         })
     }
 
@@ -67,14 +67,14 @@ impl Reading {
         self.transaction(deadline, |connection| Ok(changes::newest(connection)?))
     }
 
-    /// Who reads where the shard has gone; nobody as long as it is here.
-    pub(crate) fn follow(&self) -> Option<postgres::Reading> {
-        // The look at the clock must not stop this one.
+    /// A connection to the location that the shard has moved to, or `None` if it is still here.
+    pub(crate) fn follow_move(&self) -> Option<postgres::ReadConnection> {
+        // The previous deadline must not interrupt this query.
         self.stop_at.store(u64::MAX, Ordering::Relaxed);
-        match forward::of(&self.connection) {
-            Ok(there) => there.map(|place| postgres::Reading::new(&self.core, &place)),
+        match forward::moved_to(&self.connection) {
+            Ok(moved_to) => moved_to.map(|location| postgres::ReadConnection::new(&self.core, &location)),
             Err(error) => {
-                tracing::error!(shard = self.core.name, %error, "a shard that has moved cannot be read");
+                tracing::error!(shard = self.core.name, %error, "cannot read a shard that has moved");
                 None
             }
         }
@@ -91,31 +91,32 @@ impl Reading {
                 return Err(ReadError::Deadline);
             }
             match snapshot(&self.connection, &mut work) {
-                Ok(done) => return Ok(done),
+                Ok(result) => return Ok(result),
                 Err(Failure::Engine(error)) if is_busy(&error) => {
-                    std::thread::sleep(lock_pause(&mut self.rng));
+                    std::thread::sleep(lock_backoff(&mut self.rng));
                 }
-                Err(failure) => return Err(self.explain(failure)),
+                Err(failure) => return Err(self.to_read_error(failure)),
             }
         }
     }
 
-    fn explain(&mut self, failure: Failure) -> ReadError {
+    fn to_read_error(&mut self, failure: Failure) -> ReadError {
         match failure {
             Failure::TooMany => ReadError::TooMany,
-            Failure::Invalid(what) => {
-                self.was_away = what.contains("no such table: sw_shard");
-                ReadError::Invalid(what)
+            Failure::Invalid(message) => {
+                self.was_inactive = message.contains("no such table: sw_shard");
+                ReadError::Invalid(message)
             }
-            Failure::Conflict => ReadError::Invalid("a read met a uniqueness rule".to_owned()),
+            Failure::Conflict => ReadError::Invalid("a read violated a uniqueness constraint".to_owned()),
             Failure::Engine(error) if error.sqlite_error_code() == Some(ErrorCode::OperationInterrupted) => {
                 ReadError::Deadline
             }
             Failure::Engine(error) => {
-                // A damaged page would be read from memory again, also when the file is mended.
+                // Drop the page cache, or a corrupt page would be served from it even after the file is
+                // repaired.
                 drop(self.connection.execute_batch("PRAGMA shrink_memory"));
-                let error = advised(&error);
-                tracing::error!(shard = self.core.name, error, "a read failed; the next one tries again");
+                let error = with_advice(&error);
+                tracing::error!(shard = self.core.name, error, "read failed; the next one retries");
                 ReadError::Engine(error)
             }
         }
@@ -127,12 +128,12 @@ fn snapshot<T>(
     work: &mut impl FnMut(&Connection) -> Result<T, Failure>,
 ) -> Result<T, Failure> {
     if !connection.is_autocommit() {
-        // Left open by a panic, or by a ROLLBACK that was stopped at its deadline.
+        // Left open by a panic, or by a ROLLBACK that was interrupted at its deadline.
         connection.prepare_cached("ROLLBACK")?.execute([])?;
     }
     connection.prepare_cached("BEGIN")?.execute([])?;
-    let done = work(connection);
-    // Nothing was written; ending the snapshot cannot change the answer.
+    let result = work(connection);
+    // Nothing was written, so ending the snapshot cannot change the result.
     connection.prepare_cached("ROLLBACK")?.execute([])?;
-    done
+    result
 }

@@ -1,15 +1,15 @@
-//! Room in the write-ahead file, made before SQLite needs it.
+//! Preallocates space in SQLite's write-ahead file.
 //!
-//! SQLite lets the file grow by a page at a time. The kernel then caches it in single pages for as long as it lives, and
-//! brings each to the disk as a piece of its own. What was first written in large pieces stays in large pieces (ext4 since
-//! Linux 6.16, XFS): 80 pages are synced in 0.65 ms instead of 1.2. And a commit that does not lengthen the file need not
-//! wait for the file system's own records. PostgreSQL fills its log with zeros for that reason.
+//! SQLite grows the file one page at a time. The kernel then caches it in single pages for the file's
+//! lifetime and writes each back separately. Data first written in large chunks stays in large folios (ext4
+//! since Linux 6.16, XFS): 80 pages sync in 0.65 ms instead of 1.2. A commit that does not extend the file
+//! also need not wait for file system metadata. PostgreSQL zero-fills its WAL for the same reason.
 //!
 //! ## Why this is safe
 //!
-//! Zeros are only ever appended, by who holds the database's write lock, so nobody writes frames meanwhile. They are no
-//! frame: recovery ends there as it does at the end of the file. SQLite's locks are on the other two files, so closing this
-//! one drops none.
+//! Zeros are only appended, and only under the database's write lock, so no frames are written concurrently.
+//! Zeros are not a valid frame: recovery stops there as at the end of the file. SQLite's locks are on the
+//! other two files, so closing this one releases none.
 
 use std::fs::File;
 use std::io::{self, Seek, SeekFrom, Write};
@@ -18,23 +18,24 @@ use rusqlite::Connection;
 
 use crate::limits;
 
-/// What is written at a time. Larger pieces gain nothing more.
+/// The chunk written at a time. Larger chunks gain nothing.
 static ZEROS: [u8; 64 << 10] = [0; _];
 
-/// Lengthens the file if SQLite had to. Only within a transaction that writes.
+/// Extends the file if SQLite has outgrown the preallocated space. Call only inside a write transaction.
 pub(super) fn preallocate(connection: &Connection) -> io::Result<()> {
     let Some(database) = connection.path() else { return Ok(()) };
     let mut file = File::options().append(true).open(format!("{database}-wal"))?;
-    // Not by its metadata: a file whose times were looked at gets a new one with the next write, and that is synced too.
+    // Not from the metadata: once a file's timestamps are read, the next write updates them, and that has to
+    // be synced too.
     let len = file.seek(SeekFrom::End(0))?;
-    let missing = (wanted(len) - len) as usize;
-    // The odd part first, so that the others begin where the kernel's pieces do.
+    let missing = (target_len(len) - len) as usize;
+    // Write the remainder first, so that the full chunks align with the kernel's folios.
     file.write_all(&ZEROS[..missing % ZEROS.len()])?;
     (0..missing / ZEROS.len()).try_for_each(|_| file.write_all(&ZEROS))
 }
 
-/// The length for a file that has reached `len` bytes: less than twice that, so that a quiet shard stays small.
-fn wanted(len: u64) -> u64 {
+/// The target length for a file of `len` bytes: less than double, so that a quiet shard stays small.
+fn target_len(len: u64) -> u64 {
     if len < ZEROS.len() as u64 || len >= limits::WAL_BYTES_KEPT as u64 {
         return len;
     }
@@ -49,18 +50,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_doubles_then_grows_in_steps_and_only_when_it_was_outgrown() {
+    fn file_doubles_then_grows_in_steps() {
         const MIB: u64 = 1 << 20;
         let lengths = [(0, 0), (4152, 4152), (MIB + 1, 2 * MIB), (17 * MIB, 20 * MIB), (65 * MIB, 65 * MIB)];
-        for (len, then) in lengths {
-            assert_eq!((wanted(len), wanted(then)), (then, then));
+        for (len, expected) in lengths {
+            assert_eq!((target_len(len), target_len(expected)), (expected, expected));
         }
     }
 
     #[test]
-    fn commits_before_and_within_the_room_are_recovered_after_a_crash() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = |name: &str| folder.path().join(name);
+    fn commits_in_preallocated_file_survive_a_crash() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = |name: &str| dir.path().join(name);
         let connection = connect(&path("live"), true).unwrap();
         connection.pragma_update(None, "journal_mode", "WAL").unwrap();
         connection.execute_batch("CREATE TABLE t (v)").unwrap();

@@ -1,81 +1,81 @@
-//! Redis is killed, halted, emptied, promoted and grows under load: every question is answered, and nobody reads anything
-//! older than what he has written himself.
+//! Redis is killed, paused, flushed, failed over and resharded under load. Every lookup succeeds, and each
+//! process reads its own writes.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use seawall_policy::Rng;
 use seawall_store::cache::Tier;
-use seawall_testkit::servers::redis::nodes::{Cluster, Node, Watched};
+use seawall_testkit::servers::redis::nodes::{Cluster, Node, SentinelGroup};
 
 use super::shared::{cluster, sentinels, url};
-use super::{Process, World, eventually};
+use super::{Fixture, Process, eventually};
 
 /// Keys that each process writes, and all read.
 const KEYS: u64 = 20;
-/// No answer takes longer than this: two calls to a Redis that stands still, the looks for another's answer, and the
-/// source, with a busy machine's share of all that.
-const ANSWER_MAX: Duration = Duration::from_secs(5);
+/// Upper bound on a lookup: two calls to a frozen Redis, the wait for another process's load, and the source,
+/// with slack for a busy machine.
+const LOOKUP_TIME_MAX: Duration = Duration::from_secs(5);
 
-/// What the load found out.
+/// Counters of the workload.
 #[derive(Default)]
-struct Seen {
-    answers: AtomicU64,
+struct Stats {
+    lookups: AtomicU64,
     from_redis: AtomicU64,
 }
 
-/// Writes its own keys and reads everybody's until it is told to stop.
-async fn load(p: &Process, number: u64, stop: &AtomicBool, seen: &Seen) {
-    let mut luck = Rng::new(number);
-    let mut written = vec![0_u64; KEYS as usize];
+/// Writes this process's keys and reads all keys, until `stop` is set.
+async fn load(p: &Process, number: u64, stop: &AtomicBool, stats: &Stats) {
+    let mut rng = Rng::new(number);
+    let mut versions = vec![0_u64; KEYS as usize];
     while !stop.load(Ordering::SeqCst) {
-        let (owner, key) = (luck.below(2), luck.below(KEYS));
+        let (owner, key) = (rng.below(2), rng.below(KEYS));
         let name = format!("{owner}-{key}");
-        if owner == number && luck.below(10) == 0 {
-            written[key as usize] += 1;
-            p.put(&name, written[key as usize]).await;
+        if owner == number && rng.below(10) == 0 {
+            versions[key as usize] += 1;
+            p.put(&name, versions[key as usize]).await;
         }
-        let begun = p.host.clock.now();
-        let (value, tier) = p.beyond(&name).await;
-        let took = p.host.clock.now().since(begun);
-        assert!(took < ANSWER_MAX, "{took:?} for {name}");
+        let started = p.host.clock.now();
+        let (value, tier) = p.fetch(&name).await;
+        let took = p.host.clock.now().since(started);
+        assert!(took < LOOKUP_TIME_MAX, "{took:?} for {name}");
         if owner == number {
             let value = value.map_or(0, |value| value.parse().unwrap());
-            assert_eq!(value, written[key as usize], "{name} from {tier:?}: it was written here");
+            assert_eq!(value, versions[key as usize], "{name} from {tier:?}: this process wrote it");
         }
-        seen.answers.fetch_add(1, Ordering::SeqCst);
-        seen.from_redis.fetch_add(u64::from(tier == Tier::Redis), Ordering::SeqCst);
+        stats.lookups.fetch_add(1, Ordering::SeqCst);
+        stats.from_redis.fetch_add(u64::from(tier == Tier::Redis), Ordering::SeqCst);
     }
 }
 
-/// Two processes under load while `harm` is done. Afterwards Redis is used again, and a process that starts then finds
-/// what is true.
-pub(super) async fn under_load(world: &World, url: &str, harm: impl AsyncFnOnce()) {
-    let (a, b) = (world.process(url).await, world.process(url).await);
-    let (stop, seen) = (AtomicBool::new(false), Seen::default());
-    let harming = async {
+/// Runs two processes under load during `inject_fault`. Afterwards Redis must be used again, and a new
+/// process must read current values.
+pub(super) async fn under_load(fixture: &Fixture, url: &str, inject_fault: impl AsyncFnOnce()) {
+    let (a, b) = (fixture.process(url).await, fixture.process(url).await);
+    let (stop, stats) = (AtomicBool::new(false), Stats::default());
+    let faults = async {
         tokio::time::sleep(Duration::from_millis(300)).await;
-        harm().await;
-        let before = seen.from_redis.load(Ordering::SeqCst);
-        eventually("redis is used again", async || seen.from_redis.load(Ordering::SeqCst) > before + 100)
+        inject_fault().await;
+        let before = stats.from_redis.load(Ordering::SeqCst);
+        eventually("redis is used again", async || stats.from_redis.load(Ordering::SeqCst) > before + 100)
             .await;
         stop.store(true, Ordering::SeqCst);
     };
-    tokio::join!(load(&a, 0, &stop, &seen), load(&b, 1, &stop, &seen), harming);
-    let c = world.process(url).await;
+    tokio::join!(load(&a, 0, &stop, &stats), load(&b, 1, &stop, &stats), faults);
+    let c = fixture.process(url).await;
     for owner in 0..2 {
         for key in 0..KEYS {
             let name = format!("{owner}-{key}");
-            let truth = c.question(&name).await.unwrap().0.map(super::text);
-            assert_eq!(c.beyond(&name).await.0, truth, "{name}");
+            let expected = c.load(&name).await.unwrap().0.map(super::text);
+            assert_eq!(c.fetch(&name).await.0, expected, "{name}");
         }
     }
 }
 
 #[tokio::test]
-async fn killed_and_started_again() {
+async fn survives_redis_restarts() {
     let mut redis = Node::start().await.unwrap();
-    under_load(&World::new(), &url(&redis), async || {
+    under_load(&Fixture::new(), &url(&redis), async || {
         for _ in 0..3 {
             redis.kill().await.unwrap();
             tokio::time::sleep(Duration::from_millis(200)).await;
@@ -87,9 +87,9 @@ async fn killed_and_started_again() {
 }
 
 #[tokio::test]
-async fn halted_and_going_on() {
+async fn survives_redis_pauses() {
     let mut redis = Node::start().await.unwrap();
-    under_load(&World::new(), &url(&redis), async || {
+    under_load(&Fixture::new(), &url(&redis), async || {
         for _ in 0..3 {
             redis.process().pause().unwrap();
             tokio::time::sleep(Duration::from_millis(500)).await;
@@ -101,13 +101,13 @@ async fn halted_and_going_on() {
 }
 
 #[tokio::test]
-async fn emptied() {
+async fn survives_redis_flushes() {
     let redis = Node::start().await.unwrap();
-    under_load(&World::new(), &url(&redis), async || empty(&redis).await).await;
+    under_load(&Fixture::new(), &url(&redis), async || flush_repeatedly(&redis).await).await;
 }
 
-/// Once in a tenth of a second, for one second.
-pub(super) async fn empty(redis: &Node) {
+/// Flushes Redis every 100 ms for one second.
+pub(super) async fn flush_repeatedly(redis: &Node) {
     for _ in 0..10 {
         redis.cli(&["flushall"]).await.unwrap();
         tokio::time::sleep(Duration::from_millis(100)).await;
@@ -115,56 +115,62 @@ pub(super) async fn empty(redis: &Node) {
 }
 
 #[tokio::test]
-async fn the_master_dies_and_sentinels_promote_the_replica() {
-    let mut watched = Watched::start().await.unwrap();
-    under_load(&World::new(), &sentinels(&watched), async || {
+async fn survives_sentinel_failover() {
+    let mut watched = SentinelGroup::start().await.unwrap();
+    under_load(&Fixture::new(), &sentinels(&watched), async || {
         let port = watched.servers[1].address().port().to_string();
         watched.servers[0].kill().await.unwrap();
-        watched.sentinels[0].says(&["sentinel", "get-master-addr-by-name", "main"], &port).await.unwrap();
-        // The old one comes back as a replica; nobody must write to it or believe it.
+        watched.sentinels[0]
+            .wait_for_output(&["sentinel", "get-master-addr-by-name", "main"], &port)
+            .await
+            .unwrap();
+        // The old master returns as a replica, and must be neither written to nor trusted.
         watched.servers[0].restart().await.unwrap();
     })
     .await;
 }
 
 #[tokio::test]
-async fn a_master_of_the_cluster_dies_and_its_replica_takes_over() {
+async fn survives_cluster_failover() {
     let mut six = Cluster::start().await.unwrap();
-    under_load(&World::new(), &cluster(&six), async || {
+    under_load(&Fixture::new(), &cluster(&six), async || {
         six.nodes[2].kill().await.unwrap();
-        six.nodes[0].says(&["cluster", "nodes"], "master,fail ").await.unwrap();
-        six.nodes[0].says(&["cluster", "info"], "cluster_state:ok").await.unwrap();
+        six.nodes[0].wait_for_output(&["cluster", "nodes"], "master,fail ").await.unwrap();
+        six.nodes[0].wait_for_output(&["cluster", "info"], "cluster_state:ok").await.unwrap();
         six.nodes[2].restart().await.unwrap();
     })
     .await;
 }
 
 #[tokio::test]
-async fn the_master_and_the_first_sentinel_stay_halted_and_the_others_promote_the_replica() {
-    let mut watched = Watched::start().await.unwrap();
-    under_load(&World::new(), &sentinels(&watched), async || {
+async fn survives_frozen_master_and_sentinel() {
+    let mut watched = SentinelGroup::start().await.unwrap();
+    under_load(&Fixture::new(), &sentinels(&watched), async || {
         let port = watched.servers[1].address().port().to_string();
         watched.servers[0].process().pause().unwrap();
         watched.sentinels[0].process().pause().unwrap();
-        watched.sentinels[1].says(&["sentinel", "get-master-addr-by-name", "main"], &port).await.unwrap();
+        watched.sentinels[1]
+            .wait_for_output(&["sentinel", "get-master-addr-by-name", "main"], &port)
+            .await
+            .unwrap();
     })
     .await;
 }
 
 #[tokio::test]
-async fn the_first_master_of_the_cluster_stays_halted_and_its_replica_takes_over() {
+async fn survives_frozen_cluster_master() {
     let mut six = Cluster::start().await.unwrap();
-    under_load(&World::new(), &cluster(&six), async || {
+    under_load(&Fixture::new(), &cluster(&six), async || {
         six.nodes[0].process().pause().unwrap();
-        six.nodes[1].says(&["cluster", "nodes"], "master,fail ").await.unwrap();
-        six.nodes[1].says(&["cluster", "info"], "cluster_state:ok").await.unwrap();
+        six.nodes[1].wait_for_output(&["cluster", "nodes"], "master,fail ").await.unwrap();
+        six.nodes[1].wait_for_output(&["cluster", "info"], "cluster_state:ok").await.unwrap();
     })
     .await;
 }
 
 #[tokio::test]
-async fn a_pair_joins_the_cluster_and_slots_move_to_it() {
+async fn survives_cluster_resharding() {
     let six = Cluster::start().await.unwrap();
     let pair = [Cluster::node().await.unwrap(), Cluster::node().await.unwrap()];
-    under_load(&World::new(), &cluster(&six), async || six.grow(&pair).await.unwrap()).await;
+    under_load(&Fixture::new(), &cluster(&six), async || six.grow(&pair).await.unwrap()).await;
 }

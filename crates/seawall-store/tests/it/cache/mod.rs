@@ -1,4 +1,4 @@
-//! The tiers from outside: processes with a memory each, one database, and a real Redis between them.
+//! Cache integration tests: processes with their own in-process caches, one database, and a real Redis.
 
 mod faults;
 mod postgres;
@@ -12,14 +12,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use seawall_net::host::Host;
 use seawall_policy::breaker;
-use seawall_store::cache::{Answer, Cache, GivenUp, Redis, Settings, Tier};
+use seawall_store::cache::{Cache, LoadAborted, Lookup, Redis, Settings, Tier};
 use seawall_store::{
     Batch, Event, Expect, Files, Freshness, Migration, Op, Position, Shard, ShardSet, Sql, hk,
 };
 use seawall_testkit::wait::eventually;
 use tempfile::TempDir;
 
-use crate::support::{TestClock, at, files_on};
+use crate::support::{TestClock, committed_at, files_on};
 
 const FACTS: &[Migration] = &[Migration {
     version: 1,
@@ -32,67 +32,71 @@ const PUT: Sql = Sql {
 };
 const GET: Sql = Sql { name: "get a fact", text: "SELECT value FROM fact WHERE hk = $1 AND name = $2" };
 
-/// One database, and whatever stands between it and the processes.
-struct World {
+/// One database, shared by the simulated processes.
+struct Fixture {
     clock: Arc<TestClock>,
     data: TempDir,
-    /// Where the database is, if not in the folder.
+    /// The PostgreSQL URL; `None` for SQLite.
     url: Option<String>,
 }
 
-impl World {
-    fn new() -> World {
-        World::on(None)
+impl Fixture {
+    fn new() -> Fixture {
+        Fixture::on(None)
     }
 
-    /// On a PostgreSQL database if a URL is given.
-    fn on(url: Option<String>) -> World {
-        World { clock: TestClock::new(), data: tempfile::tempdir().unwrap(), url }
+    /// Uses a PostgreSQL database if a URL is given.
+    fn on(url: Option<String>) -> Fixture {
+        Fixture { clock: TestClock::new(), data: tempfile::tempdir().unwrap(), url }
     }
 
-    /// A process that has just started. `redis`: where it is, if there is one.
+    /// Starts a process. `redis` is the Redis URL, or empty for none.
     async fn process(&self, redis: &str) -> Process {
-        let redis =
-            Redis { url: redis.to_owned(), timeout: PATIENCE, breaker: patient(), ..Redis::default() };
+        let redis = Redis {
+            url: redis.to_owned(),
+            timeout: REDIS_TIMEOUT,
+            breaker: fast_breaker(),
+            ..Redis::default()
+        };
         Process::start(self, redis).await
     }
 }
 
-/// What the source does besides answering.
+/// The source's counters and injected faults.
 #[derive(Default)]
 struct Source {
-    asked: AtomicU32,
-    /// Of these, those that have read.
-    read: AtomicU32,
+    loads: AtomicU32,
+    /// Loads that have finished their database read.
+    reads: AtomicU32,
     fails: AtomicBool,
-    takes_ms: AtomicU64,
+    delay_ms: AtomicU64,
 }
 
 #[derive(Debug, Clone, PartialEq)]
-enum Trouble {
+enum LoadError {
     Source,
-    GivenUp,
+    Aborted,
 }
 
-impl From<GivenUp> for Trouble {
-    fn from(_: GivenUp) -> Trouble {
-        Trouble::GivenUp
+impl From<LoadAborted> for LoadError {
+    fn from(_: LoadAborted) -> LoadError {
+        LoadError::Aborted
     }
 }
 
 struct Process {
     set: ShardSet,
-    cache: Arc<Cache<Trouble>>,
+    cache: Arc<Cache<LoadError>>,
     source: Arc<Source>,
     host: Host,
     _files: Files,
 }
 
 impl Process {
-    async fn start(world: &World, redis: Redis) -> Process {
+    async fn start(fixture: &Fixture, redis: Redis) -> Process {
         let has_redis = !redis.url.is_empty();
-        let host = Host { clock: world.clock.clone(), ..seawall_testkit::host("test") };
-        let files = files_on(world.url.as_deref(), world.data.path(), &world.clock, Default::default());
+        let host = Host { clock: fixture.clock.clone(), ..seawall_testkit::host("test") };
+        let files = files_on(fixture.url.as_deref(), fixture.data.path(), &fixture.clock, Default::default());
         let set = files.open("cache", 1, FACTS).unwrap();
         let settings = Settings {
             entries_max: 1000,
@@ -116,75 +120,75 @@ impl Process {
         self.set.get(0)
     }
 
-    /// Writes, tells, and forgets, as a system does.
+    /// Writes, publishes an event and invalidates, as a system does.
     async fn put(&self, name: &str, value: impl ToString) -> Position {
         let at = self.write(name, value, vec![Event::new("fact", name.as_bytes(), Vec::new())]).await;
-        self.cache.forget(0, name, at);
+        self.cache.invalidate(0, name, at);
         at
     }
 
-    /// Writes, and tells `tell` only.
-    async fn write(&self, name: &str, value: impl ToString, tell: Vec<Event>) -> Position {
+    /// Writes and publishes only `events`.
+    async fn write(&self, name: &str, value: impl ToString, events: Vec<Event>) -> Position {
         let args = vec![hk(name.as_bytes()).into(), name.into(), value.to_string().into()];
         let ops = vec![Op { sql: &PUT, args, expect: Expect::Any }];
-        let batch = Batch { hk: hk(name.as_bytes()), key: None, owned: None, ops, tell };
-        at(&self.shard().write(batch, self.host.clock.now() + Duration::from_secs(60)).await)
+        let batch = Batch { hk: hk(name.as_bytes()), key: None, owned: None, ops, tell: events };
+        committed_at(&self.shard().write(batch, self.host.clock.now() + Duration::from_secs(60)).await)
     }
 
-    /// Memory first, then all the rest.
+    /// Looks up through all tiers.
     async fn get(&self, name: &str) -> (Option<String>, Tier) {
-        let answer = self.ask(name).await.unwrap();
-        assert!(!answer.is_stale, "{name}");
-        (answer.value.map(text), answer.tier)
+        let lookup = self.try_get(name).await.unwrap();
+        assert!(!lookup.is_stale, "{name}");
+        (lookup.value.map(text), lookup.tier)
     }
 
-    async fn ask(&self, name: &str) -> Result<Answer, Trouble> {
+    async fn try_get(&self, name: &str) -> Result<Lookup, LoadError> {
         if let Some((value, _)) = self.cache.get(name, self.host.clock.now()) {
-            return Ok(Answer { value, tier: Tier::App, is_stale: false });
+            return Ok(Lookup { value, tier: Tier::App, is_stale: false });
         }
-        self.cache.fetch(0, &name.into(), true, self.question(name)).await
+        self.cache.fetch(0, &name.into(), true, self.load(name)).await
     }
 
-    /// What the tiers beyond memory say.
-    async fn beyond(&self, name: &str) -> (Option<String>, Tier) {
-        let answer = self.cache.fetch(0, &name.into(), true, self.question(name)).await.unwrap();
-        (answer.value.map(text), answer.tier)
+    /// Looks up without the in-process cache.
+    async fn fetch(&self, name: &str) -> (Option<String>, Tier) {
+        let lookup = self.cache.fetch(0, &name.into(), true, self.load(name)).await.unwrap();
+        (lookup.value.map(text), lookup.tier)
     }
 
-    /// Asks the database.
-    fn question(
+    /// Loads from the database.
+    fn load(
         &self,
         name: &str,
-    ) -> impl Future<Output = Result<(Option<Bytes>, Position), Trouble>> + Send + use<> {
+    ) -> impl Future<Output = Result<(Option<Bytes>, Position), LoadError>> + Send + use<> {
         let (shard, source, name) = (self.shard().clone(), self.source.clone(), name.to_owned());
         async move {
-            source.asked.fetch_add(1, Ordering::SeqCst);
+            source.loads.fetch_add(1, Ordering::SeqCst);
             if source.fails.load(Ordering::SeqCst) {
-                return Err(Trouble::Source);
+                return Err(LoadError::Source);
             }
             let args = vec![hk(name.as_bytes()).into(), name.as_str().into()];
-            let found = shard.read(Freshness::Primary, &GET, args).await.map_err(|_| Trouble::Source)?;
-            source.read.fetch_add(1, Ordering::SeqCst);
-            // Read first, then slow: the answer is old when it comes.
-            tokio::time::sleep(Duration::from_millis(source.takes_ms.load(Ordering::SeqCst))).await;
+            let found = shard.read(Freshness::Primary, &GET, args).await.map_err(|_| LoadError::Source)?;
+            source.reads.fetch_add(1, Ordering::SeqCst);
+            // Read first, then sleep, so that the result is stale when it arrives.
+            tokio::time::sleep(Duration::from_millis(source.delay_ms.load(Ordering::SeqCst))).await;
             let value = found.rows.first().map(|row| Bytes::from(row.text(0).unwrap().to_owned()));
             Ok((value, found.at))
         }
     }
 
-    /// Waits until a slow question has read what it will bring.
+    /// Waits until a slow load has read its value.
     async fn until_read(&self, before: u32) {
-        eventually("it was read", async || self.source.read.load(Ordering::SeqCst) > before).await;
+        eventually("it was read", async || self.source.reads.load(Ordering::SeqCst) > before).await;
     }
 
-    fn asked(&self) -> u32 {
-        self.source.asked.load(Ordering::SeqCst)
+    fn loads(&self) -> u32 {
+        self.source.loads.load(Ordering::SeqCst)
     }
 
-    /// Waits until what it asks comes to be found in Redis: connected, and its floor told.
+    /// Waits until Redis serves this process's lookups: it is connected and has its floor.
     async fn until_shared(&self) {
-        eventually("the shared tier works", async || self.beyond("shared?").await.1 == Tier::Redis).await;
-        self.source.asked.store(0, Ordering::SeqCst);
+        eventually("the shared tier works", async || self.fetch("shared?").await.1 == Tier::Redis).await;
+        self.source.loads.store(0, Ordering::SeqCst);
     }
 
     /// The value of a metric line.
@@ -200,12 +204,12 @@ impl Drop for Process {
     }
 }
 
-/// Less than Redis is halted for, and more than a busy machine takes.
-const PATIENCE: Duration = Duration::from_millis(300);
+/// Shorter than the tests pause Redis for, and longer than a call takes on a busy machine.
+const REDIS_TIMEOUT: Duration = Duration::from_millis(300);
 
-/// Tests take Redis away for moments only: left alone for a minute, it would never be seen to be back.
-fn patient() -> breaker::Policy {
-    let mut policy = breaker::Policy::s2_links();
+/// A breaker with a short open period: with the default minute, tests would never see Redis recover.
+fn fast_breaker() -> breaker::Policy {
+    let mut policy = breaker::Policy::consecutive_failures();
     policy.open.for_ = Duration::from_millis(100);
     policy.open.max = Duration::from_millis(100);
     policy

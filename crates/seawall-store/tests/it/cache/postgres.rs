@@ -1,25 +1,25 @@
-//! The same tiers in front of PostgreSQL: its changes are followed too, and its absence is survived.
+//! The cache in front of PostgreSQL: it follows its changes and survives its outages.
 
 use seawall_store::cache::Tier;
 use seawall_testkit::servers::postgres::Cluster;
 use seawall_testkit::servers::redis::nodes::Node;
 
-use super::faults::{empty, under_load};
+use super::faults::{flush_repeatedly, under_load};
 use super::shared::url;
-use super::{World, eventually, text};
+use super::{Fixture, eventually, text};
 
 #[tokio::test]
-async fn changes_on_postgresql_are_heard_and_while_it_is_away_what_was_known_is_the_answer() {
+async fn follows_postgres_changes_and_serves_stale_during_outage() {
     let mut server = Cluster::start_new(&[]).await.unwrap();
     let redis = Node::start().await.unwrap();
-    let world = World::on(Some(server.url()));
-    let (a, b) = (world.process(&url(&redis)).await, world.process(&url(&redis)).await);
+    let fixture = Fixture::on(Some(server.url()));
+    let (a, b) = (fixture.process(&url(&redis)).await, fixture.process(&url(&redis)).await);
     for value in ["1", "2", "3"] {
         a.put("a", value).await;
         eventually("the change", async || b.get("a").await.0.as_deref() == Some(value)).await;
     }
     server.crash().await.unwrap();
-    let stale = b.cache.fetch(0, &"a".into(), false, b.question("a")).await.unwrap();
+    let stale = b.cache.fetch(0, &"a".into(), false, b.load("a")).await.unwrap();
     assert_eq!((stale.value.map(text).as_deref(), stale.tier, stale.is_stale), (Some("3"), Tier::App, true));
     server.start().await.unwrap();
     a.put("a", "4").await;
@@ -27,8 +27,8 @@ async fn changes_on_postgresql_are_heard_and_while_it_is_away_what_was_known_is_
 }
 
 #[tokio::test]
-async fn redis_is_emptied_between_postgresql_and_its_readers() {
+async fn survives_redis_flushes_with_postgres() {
     let server = Cluster::start_new(&["fsync=off"]).await.unwrap();
     let redis = Node::start().await.unwrap();
-    under_load(&World::on(Some(server.url())), &url(&redis), async || empty(&redis).await).await;
+    under_load(&Fixture::on(Some(server.url())), &url(&redis), async || flush_repeatedly(&redis).await).await;
 }

@@ -1,14 +1,14 @@
-//! What processes share on Redis, and that it is never older than what they were told.
+//! The Redis tier: processes share entries, and never get one older than their own invalidations.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use seawall_store::Sql;
 use seawall_store::cache::{Redis, Tier};
-use seawall_testkit::servers::redis::nodes::{Cluster, MASTER, Node, Watched};
+use seawall_testkit::servers::redis::nodes::{Cluster, MASTER, Node, SentinelGroup};
 
-use super::{Process, Trouble, World, eventually, text};
-use crate::support::{all, at, batch, op};
+use super::{Fixture, LoadError, Process, eventually, text};
+use crate::support::{batch, committed_at, join_all, op};
 
 fn some(value: &str, tier: Tier) -> (Option<String>, Tier) {
     (Some(value.to_owned()), tier)
@@ -18,141 +18,141 @@ pub(super) fn url(node: &Node) -> String {
     format!("redis://{}", node.address())
 }
 
-pub(super) fn sentinels(watched: &Watched) -> String {
+pub(super) fn sentinels(watched: &SentinelGroup) -> String {
     let all: Vec<_> = watched.sentinels.iter().map(|node| node.address().to_string()).collect();
     format!("redis-sentinel://{}/{MASTER}", all.join(","))
 }
 
-/// Two of the masters: the rest is told by them.
+/// Lists two masters; the client discovers the others from them.
 pub(super) fn cluster(cluster: &Cluster) -> String {
     format!("redis-cluster://{},{}", cluster.nodes[0].address(), cluster.nodes[1].address())
 }
 
-/// Up to where a Redis that stands alone has heard.
-async fn heard(redis: &Node) -> u64 {
+/// The floor stored in a standalone Redis.
+async fn redis_floor(redis: &Node) -> u64 {
     let key = redis.cli(&["keys", "*:heard"]).await.unwrap();
     let floor = redis.cli(&["get", key.trim_end()]).await.unwrap();
     floor.trim_end().rsplit(' ').next().unwrap().parse().unwrap_or(0)
 }
 
 #[tokio::test]
-async fn what_one_process_asked_for_another_finds_in_redis() {
-    let (world, redis) = (World::new(), Node::start().await.unwrap());
-    let (a, b) = (world.process(&url(&redis)).await, world.process(&url(&redis)).await);
+async fn entry_loaded_by_one_process_is_shared() {
+    let (fixture, redis) = (Fixture::new(), Node::start().await.unwrap());
+    let (a, b) = (fixture.process(&url(&redis)).await, fixture.process(&url(&redis)).await);
     a.put("a", 1).await;
     assert_eq!(a.get("a").await, some("1", Tier::Source));
-    eventually("the entry", async || b.beyond("a").await == some("1", Tier::Redis)).await;
+    eventually("the entry", async || b.fetch("a").await == some("1", Tier::Redis)).await;
     assert_eq!(b.get("a").await, some("1", Tier::App));
-    // That there is nothing is believed for its time and no longer: Redis says it, and memory does not repeat it.
+    // A negative entry lasts for one TTL only: Redis serves it, and the in-process cache does not copy it.
     a.get("none").await;
-    eventually("the absence", async || b.beyond("none").await == (None, Tier::Redis)).await;
-    let c = world.process(&url(&redis)).await;
+    eventually("the absence", async || b.fetch("none").await == (None, Tier::Redis)).await;
+    let c = fixture.process(&url(&redis)).await;
     assert_eq!([c.get("none").await, c.get("none").await], [(None, Tier::Redis), (None, Tier::Redis)]);
 }
 
 #[tokio::test]
-async fn a_change_takes_the_entry_out_for_everyone() {
-    let (world, redis) = (World::new(), Node::start().await.unwrap());
-    let (a, b) = (world.process(&url(&redis)).await, world.process(&url(&redis)).await);
+async fn change_invalidates_entry_for_all_processes() {
+    let (fixture, redis) = (Fixture::new(), Node::start().await.unwrap());
+    let (a, b) = (fixture.process(&url(&redis)).await, fixture.process(&url(&redis)).await);
     for value in 1..20 {
         let at = a.put("a", value).await;
         assert_eq!(a.get("a").await.0, Some(value.to_string()), "its own change at once");
-        // As if it had just heard: from then on nothing older, whatever Redis still has.
-        b.cache.forget(0, "a", at);
+        // Simulate receiving the invalidation: nothing older may be returned, whatever Redis still has.
+        b.cache.invalidate(0, "a", at);
         assert_eq!(b.get("a").await.0, Some(value.to_string()));
     }
 }
 
 #[tokio::test]
-async fn a_slow_answer_from_before_a_change_does_not_come_in() {
-    let (world, redis) = (World::new(), Node::start().await.unwrap());
-    let (a, b) = (world.process(&url(&redis)).await, world.process(&url(&redis)).await);
+async fn slow_load_from_before_change_is_not_cached() {
+    let (fixture, redis) = (Fixture::new(), Node::start().await.unwrap());
+    let (a, b) = (fixture.process(&url(&redis)).await, fixture.process(&url(&redis)).await);
     a.put("a", "old").await;
-    b.source.takes_ms.store(300, Ordering::SeqCst);
-    let read = b.source.read.load(Ordering::SeqCst);
+    b.source.delay_ms.store(300, Ordering::SeqCst);
+    let read = b.source.reads.load(Ordering::SeqCst);
     let (slow, at) = tokio::join!(b.get("a"), async {
         b.until_read(read).await;
         a.put("a", "new").await
     });
-    assert_eq!(slow, some("old", Tier::Source), "it was true when it was read");
-    // A third process, which knows nothing: neither from Redis nor from the source does it hear the old one.
+    assert_eq!(slow, some("old", Tier::Source), "it was current when it was read");
+    // A new process must not get the old value from Redis or from the source.
     tokio::time::sleep(Duration::from_millis(50)).await;
-    let c = world.process(&url(&redis)).await;
+    let c = fixture.process(&url(&redis)).await;
     assert_eq!(c.get("a").await.0.as_deref(), Some("new"), "changed at {at:?}");
 }
 
 #[tokio::test]
-async fn two_processes_that_want_the_same_ask_the_source_once() {
-    let (world, redis) = (World::new(), Node::start().await.unwrap());
-    let (a, b) = (world.process(&url(&redis)).await, world.process(&url(&redis)).await);
+async fn two_processes_share_one_load() {
+    let (fixture, redis) = (Fixture::new(), Node::start().await.unwrap());
+    let (a, b) = (fixture.process(&url(&redis)).await, fixture.process(&url(&redis)).await);
     for p in [&a, &b] {
-        p.source.takes_ms.store(20, Ordering::SeqCst);
+        p.source.delay_ms.store(20, Ordering::SeqCst);
     }
-    // Whoever waits does not wait for long: on a busy machine it may ask as well, but not every time.
+    // The wait is short, so on a busy machine both may load, but not every time.
     let mut round = 0;
-    eventually("one question for both", async || {
+    eventually("one load for both", async || {
         round += 1;
-        let (name, before) = (format!("a{round}"), a.asked() + b.asked());
+        let (name, before) = (format!("a{round}"), a.loads() + b.loads());
         let at = a.put(&name, round).await;
-        eventually("Redis has heard", async || heard(&redis).await >= at.0).await;
+        eventually("Redis has the invalidation", async || redis_floor(&redis).await >= at.0).await;
         let (first, second) = tokio::join!(a.get(&name), b.get(&name));
         assert_eq!([first.0, second.0], [Some(round.to_string()), Some(round.to_string())]);
-        a.asked() + b.asked() == before + 1
+        a.loads() + b.loads() == before + 1
     })
     .await;
 }
 
 #[tokio::test]
-async fn when_the_source_fails_redis_still_knows() {
-    let (world, redis) = (World::new(), Node::start().await.unwrap());
-    let (a, b) = (world.process(&url(&redis)).await, world.process(&url(&redis)).await);
+async fn redis_serves_stale_value_when_source_fails() {
+    let (fixture, redis) = (Fixture::new(), Node::start().await.unwrap());
+    let (a, b) = (fixture.process(&url(&redis)).await, fixture.process(&url(&redis)).await);
     a.put("a", 1).await;
     a.get("a").await;
     eventually("the entry", async || redis.cli(&["keys", "*entry:a"]).await.unwrap().contains("entry:a"))
         .await;
     b.source.fails.store(true, Ordering::SeqCst);
-    // News do not arrive either: what is kept is not believed, but better than nothing.
+    // Invalidations are not arriving either, so the cached value is only a fallback.
     let key = "a".into();
-    let stale = b.cache.fetch(0, &key, false, b.question("a")).await.unwrap();
+    let stale = b.cache.fetch(0, &key, false, b.load("a")).await.unwrap();
     assert_eq!(
         (stale.value.map(text).as_deref(), stale.tier, stale.is_stale),
         (Some("1"), Tier::Redis, true)
     );
-    assert_eq!(b.ask("new").await, Err(Trouble::Source));
+    assert_eq!(b.try_get("new").await, Err(LoadError::Source));
 }
 
 #[tokio::test]
-async fn what_redis_kept_through_changes_that_are_gone_counts_no_more_even_when_the_source_fails() {
-    const TRIM: Sql = Sql {
-        name: "trim what nobody has heard",
-        text: "UPDATE sw_shard SET seq = seq + 5, trimmed = seq + 5",
-    };
-    let (world, redis) = (World::new(), Node::start().await.unwrap());
-    let a = world.process(&url(&redis)).await;
+async fn entries_from_before_a_stream_gap_are_never_served() {
+    const TRIM: Sql =
+        Sql { name: "trim unread events", text: "UPDATE sw_shard SET seq = seq + 5, trimmed = seq + 5" };
+    let (fixture, redis) = (Fixture::new(), Node::start().await.unwrap());
+    let a = fixture.process(&url(&redis)).await;
     a.put("a", "old").await;
-    eventually("the entry", async || a.beyond("a").await == some("old", Tier::Redis)).await;
+    eventually("the entry", async || a.fetch("a").await == some("old", Tier::Redis)).await;
     let changed = a.write("a", "new", vec![]).await;
-    at(&a.shard().write(batch(vec![op(&TRIM, vec![])]), a.host.clock.now() + Duration::from_secs(60)).await);
+    committed_at(
+        &a.shard().write(batch(vec![op(&TRIM, vec![])]), a.host.clock.now() + Duration::from_secs(60)).await,
+    );
     eventually("both tiers know of the gap", async || {
-        a.cache.heard(0).0 >= changed.0 + 5 && heard(&redis).await >= changed.0 + 5
+        a.cache.invalidated_up_to(0).0 >= changed.0 + 5 && redis_floor(&redis).await >= changed.0 + 5
     })
     .await;
     assert!(redis.cli(&["keys", "*entry:a"]).await.unwrap().contains("entry:a"));
     a.source.fails.store(true, Ordering::SeqCst);
-    assert_eq!(a.ask("a").await, Err(Trouble::Source));
+    assert_eq!(a.try_get("a").await, Err(LoadError::Source));
     a.source.fails.store(false, Ordering::SeqCst);
     assert_eq!(a.get("a").await, some("new", Tier::Source));
 }
 
 #[tokio::test]
-async fn a_redis_that_lost_the_last_changes_is_not_believed_until_it_has_heard_them_again() {
-    let (world, redis) = (World::new(), Node::start().await.unwrap());
-    let a = world.process(&url(&redis)).await;
+async fn rolled_back_redis_is_distrusted_until_replayed() {
+    let (fixture, redis) = (Fixture::new(), Node::start().await.unwrap());
+    let a = fixture.process(&url(&redis)).await;
     a.put("a", "old").await;
     a.get("a").await;
     eventually("the entry", async || redis.cli(&["keys", "*entry:a"]).await.unwrap().contains("entry:a"))
         .await;
-    // A copy from now, as a replica that lags or a file from which it starts again.
+    // Take a snapshot, like a lagging replica or a dump that Redis restarts from.
     let keys = redis.cli(&["keys", "*"]).await.unwrap();
     let mut copy = Vec::new();
     for key in keys.lines().filter(|key| !key.contains("asking")) {
@@ -160,55 +160,54 @@ async fn a_redis_that_lost_the_last_changes_is_not_believed_until_it_has_heard_t
     }
     a.put("a", "new").await;
     a.get("a").await;
-    eventually("the change", async || a.beyond("a").await == some("new", Tier::Redis)).await;
+    eventually("the change", async || a.fetch("a").await == some("new", Tier::Redis)).await;
     redis.cli(&["flushall"]).await.unwrap();
     for (key, value) in &copy {
         redis.cli(&["set", key, value]).await.unwrap();
     }
     for _ in 0..100 {
-        assert_eq!(a.beyond("a").await.0.as_deref(), Some("new"));
+        assert_eq!(a.fetch("a").await.0.as_deref(), Some("new"));
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
-    assert_eq!(a.beyond("a").await.1, Tier::Redis, "and is used again");
+    assert_eq!(a.fetch("a").await.1, Tier::Redis, "and is used again");
 }
 
 #[tokio::test]
-async fn commits_that_nobody_is_told_of_do_not_keep_a_new_process_from_redis() {
-    let (world, redis) = (World::new(), Node::start().await.unwrap());
-    let a = world.process(&url(&redis)).await;
+async fn commits_without_events_do_not_disable_redis() {
+    let (fixture, redis) = (Fixture::new(), Node::start().await.unwrap());
+    let a = fixture.process(&url(&redis)).await;
     a.put("a", 1).await;
     for i in 0..10 {
         a.write(&format!("new-{i}"), i, vec![]).await;
     }
-    // It has read at a position that no change leads to, and waits for Redis to answer.
-    let b = world.process(&url(&redis)).await;
+    // This process starts at a position that has no event, and waits until Redis serves it.
+    let b = fixture.process(&url(&redis)).await;
     assert_eq!(b.get("new-3").await.0.as_deref(), Some("3"));
 }
 
 #[tokio::test]
-async fn sentinels_and_a_cluster_lead_to_the_same() {
-    let watched = Watched::start().await.unwrap();
+async fn sentinel_and_cluster_share_and_invalidate_entries() {
+    let watched = SentinelGroup::start().await.unwrap();
     let six = Cluster::start().await.unwrap();
     for url in [sentinels(&watched), cluster(&six)] {
-        let world = World::new();
-        let (a, b) = (world.process(&url).await, world.process(&url).await);
-        // Enough keys to lie on every master.
+        let fixture = Fixture::new();
+        let (a, b) = (fixture.process(&url).await, fixture.process(&url).await);
+        // Enough keys to reach every master.
         for i in 0..50 {
             a.put(&format!("k{i}"), i).await;
         }
         for i in 0..50 {
             let name = format!("k{i}");
             assert_eq!(a.get(&name).await.0, Some(i.to_string()));
-            eventually("the entry", async || b.beyond(&name).await == some(&i.to_string(), Tier::Redis))
-                .await;
+            eventually("the entry", async || b.fetch(&name).await == some(&i.to_string(), Tier::Redis)).await;
         }
         a.put("k7", "new").await;
         eventually("the change", async || b.get("k7").await.0.as_deref() == Some("new")).await;
     }
 }
 
-/// The defaults, but no call fails because the machine is busy.
-fn unhurried(redis: &Node) -> Redis {
+/// The defaults, with a timeout long enough for a busy machine.
+fn long_timeout(redis: &Node) -> Redis {
     Redis { url: url(redis), timeout: Duration::from_secs(30), ..Redis::default() }
 }
 
@@ -217,19 +216,19 @@ fn calls(p: &Process, outcome: &str) -> u64 {
 }
 
 #[tokio::test]
-async fn entries_last_up_to_a_day_and_do_not_end_together_and_an_absence_ten_seconds() {
-    let (world, redis) = (World::new(), Node::start().await.unwrap());
-    let p = Process::start(&world, unhurried(&redis)).await;
-    let left = async |name: &str| {
-        eventually("the entry", async || p.beyond(name).await.1 == Tier::Redis).await;
+async fn ttls_are_jittered_and_short_for_negative_entries() {
+    let (fixture, redis) = (Fixture::new(), Node::start().await.unwrap());
+    let p = Process::start(&fixture, long_timeout(&redis)).await;
+    let ttl_left = async |name: &str| {
+        eventually("the entry", async || p.fetch(name).await.1 == Tier::Redis).await;
         let key = redis.cli(&["keys", &format!("*:entry:{name}")]).await.unwrap();
         Duration::from_millis(redis.cli(&["pttl", key.trim()]).await.unwrap().trim().parse().unwrap())
     };
-    assert!(left("none").await <= Duration::from_secs(10));
+    assert!(ttl_left("none").await <= Duration::from_secs(10));
     let mut minutes = Vec::new();
     for name in (0..10).map(|i| format!("k{i}")) {
         p.put(&name, 1).await;
-        minutes.push(left(&name).await.as_secs() / 60);
+        minutes.push(ttl_left(&name).await.as_secs() / 60);
     }
     minutes.sort_unstable();
     assert!(minutes[0] >= 21 * 60 && minutes[9] <= 24 * 60, "{minutes:?}");
@@ -237,34 +236,34 @@ async fn entries_last_up_to_a_day_and_do_not_end_together_and_an_absence_ten_sec
 }
 
 #[tokio::test]
-async fn after_five_failures_redis_is_left_alone_for_a_minute() {
-    let (world, redis) = (World::new(), Node::start().await.unwrap());
-    let p = Process::start(&world, unhurried(&redis)).await;
-    // Errors that leave the connection as it is: without one, calls would be passed over whatever the breaker says.
+async fn five_failures_open_the_breaker_for_a_minute() {
+    let (fixture, redis) = (Fixture::new(), Node::start().await.unwrap());
+    let p = Process::start(&fixture, long_timeout(&redis)).await;
+    // Use errors that keep the connection: without one, calls would be skipped whatever the breaker's state.
     redis.cli(&["acl", "setuser", "default", "-eval"]).await.unwrap();
     for i in 0..20 {
-        assert_eq!(p.beyond(&format!("k{i}")).await, (None, Tier::Source));
+        assert_eq!(p.fetch(&format!("k{i}")).await, (None, Tier::Source));
     }
-    // An answer may have been on its way into Redis beside the fifth.
+    // A fill may have been in flight alongside the fifth failure.
     assert!((5..=6).contains(&calls(&p, "failed")), "{}", calls(&p, "failed"));
     redis.cli(&["acl", "setuser", "default", "+eval"]).await.unwrap();
-    let answered = calls(&p, "answered");
-    assert_eq!((p.beyond("shared?").await.1, calls(&p, "answered")), (Tier::Source, answered));
-    world.clock.advance(Duration::from_secs(90));
+    let succeeded = calls(&p, "answered");
+    assert_eq!((p.fetch("shared?").await.1, calls(&p, "answered")), (Tier::Source, succeeded));
+    fixture.clock.advance(Duration::from_secs(90));
     p.until_shared().await;
 }
 
 #[tokio::test]
-async fn only_so_many_wait_for_redis_and_the_others_ask_the_source() {
-    let (world, mut redis) = (World::new(), Node::start().await.unwrap());
-    let p = Process::start(&world, Redis { in_flight_max: 3, ..unhurried(&redis) }).await;
+async fn calls_beyond_in_flight_limit_go_to_source() {
+    let (fixture, mut redis) = (Fixture::new(), Node::start().await.unwrap());
+    let p = Process::start(&fixture, Redis { in_flight_max: 3, ..long_timeout(&redis) }).await;
     redis.process().pause().unwrap();
     let names: Vec<_> = (0..10).map(|i| format!("k{i}")).collect();
-    tokio::join!(all(names.iter().map(|name| p.beyond(name))), async {
-        eventually("all but three have gone on", async || p.asked() >= 7).await;
-        // Those wait as long as was configured, which is longer than the Redis client would by itself.
+    tokio::join!(join_all(names.iter().map(|name| p.fetch(name))), async {
+        eventually("all but three have gone to the source", async || p.loads() >= 7).await;
+        // The three wait for the configured timeout, which is longer than the Redis client's default.
         tokio::time::sleep(Duration::from_millis(600)).await;
         redis.process().resume().unwrap();
     });
-    assert_eq!((p.asked(), calls(&p, "failed")), (10, 0));
+    assert_eq!((p.loads(), calls(&p, "failed")), (10, 0));
 }

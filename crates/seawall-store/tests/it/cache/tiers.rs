@@ -1,4 +1,4 @@
-//! Memory and source, without Redis.
+//! The in-process cache and the source, without Redis.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -8,43 +8,43 @@ use seawall_policy::Clock;
 use seawall_policy::cache::Age;
 use seawall_store::cache::Tier;
 
-use super::{Trouble, World, eventually, text};
+use super::{Fixture, LoadError, eventually, text};
 
 fn some(value: &str, tier: Tier) -> (Option<String>, Tier) {
     (Some(value.to_owned()), tier)
 }
 
 #[tokio::test]
-async fn the_source_is_asked_once_and_then_memory() {
-    let world = World::new();
-    let p = world.process("").await;
+async fn source_is_read_once_then_cached() {
+    let fixture = Fixture::new();
+    let p = fixture.process("").await;
     p.put("a", 1).await;
     assert_eq!(p.get("a").await, some("1", Tier::Source));
     assert_eq!(p.get("a").await, some("1", Tier::App));
     assert_eq!((p.get("none").await, p.get("none").await), ((None, Tier::Source), (None, Tier::App)));
-    assert_eq!(p.asked(), 2);
+    assert_eq!(p.loads(), 2);
 }
 
 #[tokio::test]
-async fn a_hundred_who_want_the_same_ask_once_also_when_the_first_leaves() {
-    let world = World::new();
-    let p = world.process("").await;
+async fn callers_share_one_load_even_if_first_is_cancelled() {
+    let fixture = Fixture::new();
+    let p = fixture.process("").await;
     p.put("a", 1).await;
-    p.source.takes_ms.store(500, Ordering::SeqCst);
+    p.source.delay_ms.store(500, Ordering::SeqCst);
     let first = tokio::time::timeout(Duration::from_millis(10), p.get("a"));
-    assert!(first.await.is_err(), "it left");
-    let answers = crate::support::all((0..100).map(|_| p.get("a"))).await;
-    assert!(answers.iter().all(|answer| *answer == some("1", Tier::Source)), "{answers:?}");
-    assert_eq!((p.asked(), p.metric("seawall_test_cache_joined_total")), (1, 100));
+    assert!(first.await.is_err(), "the first caller was cancelled");
+    let results = crate::support::join_all((0..100).map(|_| p.get("a"))).await;
+    assert!(results.iter().all(|result| *result == some("1", Tier::Source)), "{results:?}");
+    assert_eq!((p.loads(), p.metric("seawall_test_cache_joined_total")), (1, 100));
 }
 
 #[tokio::test]
-async fn who_asks_after_a_change_is_not_told_what_was_read_before_it() {
-    let world = World::new();
-    let p = world.process("").await;
+async fn lookup_after_change_does_not_join_older_load() {
+    let fixture = Fixture::new();
+    let p = fixture.process("").await;
     p.put("a", "old").await;
-    p.source.takes_ms.store(100, Ordering::SeqCst);
-    let read = p.source.read.load(Ordering::SeqCst);
+    p.source.delay_ms.store(100, Ordering::SeqCst);
+    let read = p.source.reads.load(Ordering::SeqCst);
     let (before, after) = tokio::join!(p.get("a"), async {
         p.until_read(read).await;
         p.put("a", "new").await;
@@ -55,9 +55,9 @@ async fn who_asks_after_a_change_is_not_told_what_was_read_before_it() {
 }
 
 #[tokio::test]
-async fn a_change_by_another_process_is_heard() {
-    let world = World::new();
-    let (a, b) = (world.process("").await, world.process("").await);
+async fn change_by_another_process_invalidates_entry() {
+    let fixture = Fixture::new();
+    let (a, b) = (fixture.process("").await, fixture.process("").await);
     a.put("a", 1).await;
     assert_eq!((b.get("a").await, b.get("a").await), (some("1", Tier::Source), some("1", Tier::App)));
     a.put("a", 2).await;
@@ -65,50 +65,56 @@ async fn a_change_by_another_process_is_heard() {
 }
 
 #[tokio::test]
-async fn an_ageing_entry_is_answered_with_and_renewed_by_one() {
-    let world = World::new();
-    let p = world.process("").await;
+async fn entry_near_expiry_is_served_and_refreshed_once() {
+    let fixture = Fixture::new();
+    let p = fixture.process("").await;
     p.put("a", 1).await;
     p.get("a").await;
-    world.clock.advance(Duration::from_secs(280));
+    fixture.clock.advance(Duration::from_secs(280));
     let key: Arc<str> = "a".into();
-    let age = || p.cache.get("a", world.clock.now()).map(|(value, age)| (text(value.unwrap()), age));
+    let age = || p.cache.get("a", fixture.clock.now()).map(|(value, age)| (text(value.unwrap()), age));
     assert_eq!(age(), Some(("1".to_owned(), Age::Ageing)));
     for _ in 0..10 {
-        p.cache.renew(0, &key, || p.question("a"));
+        p.cache.renew(0, &key, || p.load("a"));
     }
-    eventually("renewed", async || p.metric("seawall_test_cache_renewed_total") == 1 && p.asked() == 2).await;
-    // Good for another five minutes.
-    eventually("answered", async || {
+    eventually("renewed", async || p.metric("seawall_test_cache_renewed_total") == 1 && p.loads() == 2).await;
+    // The entry is valid for another five minutes.
+    eventually("the refreshed entry is cached", async || {
         p.cache
-            .get("a", world.clock.now() + Duration::from_secs(200))
+            .get("a", fixture.clock.now() + Duration::from_secs(200))
             .is_some_and(|(_, age)| age == Age::Fresh)
     })
     .await;
-    assert_eq!(p.asked(), 2);
+    assert_eq!(p.loads(), 2);
 }
 
 #[tokio::test]
-async fn when_the_source_fails_what_was_known_last_is_the_answer() {
-    let world = World::new();
-    let p = world.process("").await;
+async fn stale_value_is_served_when_source_fails() {
+    let fixture = Fixture::new();
+    let p = fixture.process("").await;
     p.put("a", 1).await;
     p.get("a").await;
     p.get("none").await;
-    world.clock.advance(Duration::from_secs(3600));
+    fixture.clock.advance(Duration::from_secs(3600));
     p.source.fails.store(true, Ordering::SeqCst);
-    let stale = p.ask("a").await.unwrap();
+    let stale = p.try_get("a").await.unwrap();
     assert_eq!((stale.value.map(text).as_deref(), stale.tier, stale.is_stale), (Some("1"), Tier::App, true));
-    // That there is nothing must not outlive its ten seconds.
-    assert_eq!((p.ask("none").await, p.ask("new").await), (Err(Trouble::Source), Err(Trouble::Source)));
+    // A negative entry must not outlive its ten seconds.
+    assert_eq!(
+        (p.try_get("none").await, p.try_get("new").await),
+        (Err(LoadError::Source), Err(LoadError::Source))
+    );
 }
 
 #[tokio::test]
-async fn a_question_that_panics_is_given_up_and_asked_again() {
-    let world = World::new();
-    let p = world.process("").await;
+async fn panicking_load_is_aborted_and_retried() {
+    let fixture = Fixture::new();
+    let p = fixture.process("").await;
     p.put("a", 1).await;
     let key: Arc<str> = "a".into();
-    assert_eq!(p.cache.fetch(0, &key, true, async { panic!("planted") }).await, Err(Trouble::GivenUp));
+    assert_eq!(
+        p.cache.fetch(0, &key, true, async { panic!("injected panic") }).await,
+        Err(LoadError::Aborted)
+    );
     assert_eq!(p.get("a").await, some("1", Tier::Source));
 }

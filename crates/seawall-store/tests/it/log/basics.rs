@@ -1,41 +1,41 @@
-//! What a log does while nothing goes wrong, and how it refuses.
+//! The log's normal operation and its errors.
 
 use std::io::Read;
 
 use super::*;
 use seawall_store::limits;
-use seawall_store::log::{Folder, OpenError, whole};
+use seawall_store::log::{Directory, OpenError, atomic_file};
 
 #[test]
-fn records_have_consecutive_numbers_from_1_and_are_there_after_opening_again() {
-    let folder = tempfile::tempdir().unwrap();
-    let disk = Folder::open(&folder.path().join("made/on/the/way")).unwrap();
+fn records_are_numbered_from_1_and_survive_reopening() {
+    let dir = tempfile::tempdir().unwrap();
+    let disk = Directory::open(&dir.path().join("made/on/the/way")).unwrap();
     let mut log = open(&disk);
     assert_eq!((log.first(), log.next()), (1, 1));
     write(&mut log, 1..=100);
     write(&mut log, 101..=103);
     assert_eq!((log.first(), log.next(), log.synced()), (1, 104, 104));
-    assert_eq!(all(&log), records(1..=103));
+    assert_eq!(read_all(&log), records(1..=103));
     drop(log);
     let log = open(&disk);
     assert_eq!((log.first(), log.next(), log.synced()), (1, 104, 104));
-    assert_eq!(all(&log), records(1..=103));
+    assert_eq!(read_all(&log), records(1..=103));
 }
 
 #[test]
-fn a_folder_is_used_by_one_process_at_a_time() {
-    let folder = tempfile::tempdir().unwrap();
-    let disk = Folder::open(folder.path()).unwrap();
-    let error = Folder::open(folder.path()).unwrap_err();
+fn directory_is_locked_exclusively() {
+    let dir = tempfile::tempdir().unwrap();
+    let disk = Directory::open(dir.path()).unwrap();
+    let error = Directory::open(dir.path()).unwrap_err();
     assert_eq!(error.kind(), std::io::ErrorKind::ResourceBusy);
-    assert!(error.to_string().contains("does another process run on it?"), "{error}");
+    assert!(error.to_string().contains("is another process running on it?"), "{error}");
     drop(disk);
-    Folder::open(folder.path()).unwrap();
+    Directory::open(dir.path()).unwrap();
 }
 
 #[test]
-fn a_read_gives_one_record_and_more_only_within_its_bounds() {
-    let mut log = open(&Memory::new());
+fn read_returns_one_record_then_respects_limits() {
+    let mut log = open(&MemoryDisk::new());
     write(&mut log, 1..=9);
     let read = |from, records_max, bytes_max| log.read(from, records_max, bytes_max).unwrap();
     assert_eq!(read(2, 3, 1000), records(2..=4));
@@ -47,8 +47,8 @@ fn a_read_gives_one_record_and_more_only_within_its_bounds() {
 }
 
 #[test]
-fn a_cut_tail_makes_room_for_other_records() {
-    let disk = Memory::new();
+fn truncated_tail_can_be_overwritten() {
+    let disk = MemoryDisk::new();
     let mut log = open(&disk);
     for last in [90, 30, 31, 1, 0] {
         let next = log.next();
@@ -56,17 +56,17 @@ fn a_cut_tail_makes_room_for_other_records() {
         log.cut_after(last).unwrap();
         write(&mut log, 1000..=1003);
         let expected = [records(1..=last), records(1000..=1003)].concat();
-        assert_eq!(all(&log), expected);
+        assert_eq!(read_all(&log), expected);
         drop(log);
         log = open(&disk);
-        assert_eq!(all(&log), expected);
+        assert_eq!(read_all(&log), expected);
         log.cut_after(last).unwrap();
     }
 }
 
 #[test]
-fn whole_segments_go_after_a_snapshot() {
-    let disk = Memory::new();
+fn cut_before_removes_whole_segments() {
+    let disk = MemoryDisk::new();
     let mut log = open(&disk);
     (1..=100).for_each(|number| write(&mut log, [number]));
     let before = log.bytes();
@@ -74,7 +74,7 @@ fn whole_segments_go_after_a_snapshot() {
     let first = log.first();
     assert!((30..=50).contains(&first), "{first}");
     assert!(log.bytes() < before * 3 / 4);
-    assert_eq!(all(&log), records(first..=100));
+    assert_eq!(read_all(&log), records(first..=100));
     assert!(matches!(log.read(first - 1, 1, 1), Err(Error::Gone { .. })));
     assert!(matches!(log.cut_after(first - 2), Err(Error::Gone { .. })));
     log.cut_before(u64::MAX).unwrap();
@@ -84,8 +84,8 @@ fn whole_segments_go_after_a_snapshot() {
 }
 
 #[test]
-fn a_log_that_is_reset_goes_on_elsewhere() {
-    let disk = Memory::new();
+fn reset_log_continues_at_new_index() {
+    let disk = MemoryDisk::new();
     let mut log = open(&disk);
     write(&mut log, 1..=100);
     log.reset(5000).unwrap();
@@ -93,16 +93,16 @@ fn a_log_that_is_reset_goes_on_elsewhere() {
     write(&mut log, [7]);
     drop(log);
     let mut log = open(&disk);
-    assert_eq!((log.first(), all(&log)), (5000, records([7])));
+    assert_eq!((log.first(), read_all(&log)), (5000, records([7])));
     log.reset(3).unwrap();
     write(&mut log, [8]);
     drop(log);
-    assert_eq!((open(&disk).first(), all(&open(&disk))), (3, records([8])));
+    assert_eq!((open(&disk).first(), read_all(&open(&disk))), (3, records([8])));
 }
 
 #[test]
-fn too_much_at_once_is_refused_and_nothing_of_it_written() {
-    let mut log = open(&Memory::new());
+fn oversized_append_is_rejected_and_writes_nothing() {
+    let mut log = open(&MemoryDisk::new());
     write(&mut log, [1]);
     let large = vec![0; limits::RECORD_BYTES_MAX];
     let error = log.append([&b"small"[..], &[large.as_slice(), b"!"].concat()]).unwrap_err();
@@ -113,23 +113,23 @@ fn too_much_at_once_is_refused_and_nothing_of_it_written() {
 }
 
 #[test]
-fn a_file_replaced_as_a_whole_is_read_back() {
-    let disk = Memory::new();
+fn atomic_file_round_trips() {
+    let disk = MemoryDisk::new();
     let read = |name| {
         let mut bytes = Vec::new();
-        whole::open(&disk, name).unwrap()?.read_to_end(&mut bytes).unwrap();
+        atomic_file::open(&disk, name).unwrap()?.read_to_end(&mut bytes).unwrap();
         Some(bytes)
     };
     assert_eq!(read("vote"), None);
     for content in [b"first".to_vec(), vec![], vec![7; 1 << 20]] {
-        whole::replace(&disk, "vote", |file| file.write_all(&content)).unwrap();
+        atomic_file::replace(&disk, "vote", |file| file.write_all(&content)).unwrap();
         assert_eq!(read("vote"), Some(content));
     }
 }
 
 #[test]
-fn after_a_failed_write_the_log_is_closed_until_it_is_opened_again() {
-    let disk = Memory::new();
+fn failed_write_closes_log_until_reopened() {
+    let disk = MemoryDisk::new();
     let mut log = open(&disk);
     write(&mut log, 1..=3);
     disk.fail_read(0);
@@ -142,22 +142,22 @@ fn after_a_failed_write_the_log_is_closed_until_it_is_opened_again() {
     drop(log);
     assert!(matches!(Log::open(disk.clone(), SMALL), Err(OpenError::Disk { .. })), "the read fails now");
     let log = open(&disk);
-    // Its sync failed, but it was there to be read, and so it was written anew.
-    assert_eq!((all(&log), log.synced()), (records(1..=4), 5));
+    // The record's sync failed, but it was readable, so recovery rewrote it.
+    assert_eq!((read_all(&log), log.synced()), (records(1..=4), 5));
     drop(log);
     disk.crash(&mut seawall_policy::Rng::new(1));
-    assert_eq!(all(&open(&disk)), records(1..=4));
+    assert_eq!(read_all(&open(&disk)), records(1..=4));
 }
 
 #[test]
-fn a_full_disk_takes_nothing_that_was_synced() {
-    let disk = Memory::new();
+fn full_disk_loses_no_synced_records() {
+    let disk = MemoryDisk::new();
     let mut log = open(&disk);
     write(&mut log, 1..=3);
-    disk.set_room(Some(100));
+    disk.set_free_space(Some(100));
     assert!(matches!(log.append((4..=9).map(record)), Err(Error::Disk { .. })));
     drop(log);
     assert!(matches!(Log::open(disk.clone(), SMALL), Err(OpenError::Disk { .. })), "still full");
-    disk.set_room(None);
-    assert_eq!(all(&open(&disk)), records(1..=4));
+    disk.set_free_space(None);
+    assert_eq!(read_all(&open(&disk)), records(1..=4));
 }

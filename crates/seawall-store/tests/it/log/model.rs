@@ -1,4 +1,4 @@
-//! Any sequence of work, failures, kills and crashes, against a model of a few lines.
+//! Model-based test: random sequences of operations, disk failures, kills and crashes.
 
 use super::*;
 use proptest::prelude::*;
@@ -9,16 +9,16 @@ use seawall_store::log::OpenError;
 enum Step {
     Append(u64),
     Sync,
-    /// So many of the newest.
+    /// Removes this many of the newest records.
     Cut(u64),
     CutBefore(u64),
     Reset(u64),
-    /// The process ends and starts again; the disk notices nothing.
+    /// The process restarts; the disk is unaffected.
     Kill,
     /// The power fails.
     Crash,
     FailSync(u32),
-    /// So many bytes more, and the disk is full.
+    /// The disk is full after this many more bytes.
     Fill(u64),
 }
 
@@ -37,26 +37,25 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
     proptest::collection::vec(step, 1..60)
 }
 
-/// What the log must be: `records` from `first` on, or fewer of them after a crash, but never fewer than
-/// `synced`.
+/// The expected log: `records` from `first` on. A crash may lose a suffix, but never the first `synced`.
 struct Model {
-    disk: Memory,
-    log: Option<Log<Memory>>,
+    disk: MemoryDisk,
+    log: Option<Log<MemoryDisk>>,
     first: u64,
     records: Vec<u64>,
     synced: usize,
-    /// How far `first` may have moved, for segments go as a whole.
+    /// Upper bound on `first`, which is inexact because whole segments are removed.
     first_max: u64,
-    /// Where the log is empty and goes on if a reset that failed has happened all the same.
+    /// The index at which the empty log continues if a failed reset took effect anyway.
     reset: Option<u64>,
-    /// No record is like another, so that what was cut is known if it comes back.
+    /// Makes every record unique, so that a truncated record is recognized if it reappears.
     written: u64,
     rng: Rng,
 }
 
 impl Model {
     fn new(seed: u64) -> Model {
-        let disk = Memory::new();
+        let disk = MemoryDisk::new();
         let log = Some(open(&disk));
         let (records, rng) = (Vec::new(), Rng::new(seed));
         Model { disk, log, first: 1, records, synced: 0, first_max: 1, reset: None, written: 0, rng }
@@ -69,10 +68,10 @@ impl Model {
     fn step(&mut self, step: &Step) {
         match step {
             Step::FailSync(after) => self.disk.fail_sync(*after),
-            Step::Fill(bytes) => self.disk.set_room(Some(*bytes)),
+            Step::Fill(bytes) => self.disk.set_free_space(Some(*bytes)),
             Step::Kill => self.reopen(self.records.len()),
             Step::Crash => self.crash(),
-            work => match self.work(work) {
+            operation => match self.apply(operation) {
                 Ok(()) => self.check(self.records.len()),
                 Err(Error::Disk { .. }) => self.reopen(self.synced),
                 Err(error) => panic!("{error}"),
@@ -80,8 +79,8 @@ impl Model {
         }
     }
 
-    /// What may have happened is noted before, what must have happened after.
-    fn work(&mut self, step: &Step) -> Result<(), Error> {
+    /// Records possible effects before each call, and guaranteed effects after it.
+    fn apply(&mut self, step: &Step) -> Result<(), Error> {
         let next = self.next();
         let log = self.log.as_mut().unwrap();
         match *step {
@@ -96,10 +95,10 @@ impl Model {
                 self.synced = self.records.len();
             }
             Step::Cut(count) => {
-                let stay = self.records.len().saturating_sub(count as usize);
-                self.synced = self.synced.min(stay);
-                log.cut_after(self.first + stay as u64 - 1)?;
-                self.records.truncate(stay);
+                let remaining = self.records.len().saturating_sub(count as usize);
+                self.synced = self.synced.min(remaining);
+                log.cut_after(self.first + remaining as u64 - 1)?;
+                self.records.truncate(remaining);
             }
             Step::CutBefore(count) => {
                 self.first_max = next.min(self.first + count);
@@ -110,7 +109,7 @@ impl Model {
                 self.reset = Some(to);
                 log.reset(to)?;
             }
-            _ => unreachable!("no work"),
+            _ => unreachable!("not a log operation"),
         }
         Ok(())
     }
@@ -121,28 +120,28 @@ impl Model {
         self.reopen(self.synced);
     }
 
-    fn reopen(&mut self, mut there: usize) {
+    fn reopen(&mut self, mut required: usize) {
         self.log = None;
         while self.log.is_none() {
             match Log::open(self.disk.clone(), SMALL) {
                 Ok(log) => self.log = Some(log),
                 Err(OpenError::Disk { .. }) if self.rng.below(2) == 0 => {
                     self.disk.crash(&mut self.rng);
-                    there = self.synced;
+                    required = self.synced;
                 }
-                Err(OpenError::Disk { .. }) => self.disk.set_room(None),
+                Err(OpenError::Disk { .. }) => self.disk.set_free_space(None),
                 Err(error) => panic!("{error}"),
             }
         }
-        self.check(there);
+        self.check(required);
         self.synced = self.records.len();
     }
 
-    fn check(&mut self, there: usize) {
+    fn check(&mut self, required: usize) {
         let log = self.log.as_ref().unwrap();
-        let mut there = there as u64 + self.first;
+        let mut required = required as u64 + self.first;
         if self.reset.take().is_some_and(|to| (log.first(), log.next()) == (to, to)) {
-            (self.first, self.first_max, self.synced, there) = (log.first(), log.first(), 0, 0);
+            (self.first, self.first_max, self.synced, required) = (log.first(), log.first(), 0, 0);
             self.records.clear();
         }
         assert!(
@@ -151,31 +150,32 @@ impl Model {
             log.first(),
             self.first_max
         );
-        let gone = (log.first() - self.first) as usize;
-        self.records.drain(..gone);
-        self.synced = self.synced.saturating_sub(gone);
+        let removed = (log.first() - self.first) as usize;
+        self.records.drain(..removed);
+        self.synced = self.synced.saturating_sub(removed);
         (self.first, self.first_max) = (log.first(), log.first());
-        assert!(log.next() >= there, "{there} was durable, {} is next", log.next());
+        assert!(log.next() >= required, "{required} was durable, {} is next", log.next());
         assert!(log.next() <= self.next(), "{} is next, {} was never written", log.next(), self.next());
         self.records.truncate((log.next() - log.first()) as usize);
-        assert_eq!(all(log), records(self.records.iter().copied()));
+        assert_eq!(read_all(log), records(self.records.iter().copied()));
     }
 }
 
 proptest! {
     #[test]
-    fn what_was_synced_is_there_and_what_was_cut_never_comes_back(seed: u64, steps in steps()) {
+    fn synced_records_survive_and_cut_records_never_return(seed: u64, steps in steps()) {
         let mut model = Model::new(seed);
         steps.iter().for_each(|step| model.step(step));
         model.crash();
     }
 }
 
-/// The disk is unkind enough for the test above: of what was not synced all, some and nothing survives.
+/// Checks that the simulated disk is harsh enough for the test above: all, some or none of the unsynced
+/// records survive.
 #[test]
-fn what_was_not_synced_survives_a_crash_now_and_then() {
-    let left = |seed| {
-        let disk = Memory::new();
+fn unsynced_records_sometimes_survive_a_crash() {
+    let next_after_crash = |seed| {
+        let disk = MemoryDisk::new();
         let mut log = open(&disk);
         write(&mut log, 1..=5);
         (6..=15).for_each(|number| log.append([record(number)]).unwrap());
@@ -183,9 +183,9 @@ fn what_was_not_synced_survives_a_crash_now_and_then() {
         disk.crash(&mut Rng::new(seed));
         open(&disk).next()
     };
-    let mut left: Vec<u64> = (0..200).map(left).collect();
-    left.sort_unstable();
-    left.dedup();
-    assert_eq!((left.first(), left.last()), (Some(&6), Some(&16)));
-    assert!(left.len() > 3, "{left:?}");
+    let mut outcomes: Vec<u64> = (0..200).map(next_after_crash).collect();
+    outcomes.sort_unstable();
+    outcomes.dedup();
+    assert_eq!((outcomes.first(), outcomes.last()), (Some(&6), Some(&16)));
+    assert!(outcomes.len() > 3, "{outcomes:?}");
 }

@@ -1,4 +1,4 @@
-//! A real folder, and a process that is killed while it writes.
+//! Kills a process while it writes a log in a real directory.
 
 use std::io::{BufRead, BufReader, Write};
 use std::path::Path;
@@ -6,18 +6,18 @@ use std::process::{Command, Stdio};
 
 use super::*;
 use seawall_policy::Rng;
-use seawall_store::log::Folder;
+use seawall_store::log::Directory;
 
-/// Not a test by itself: what the children of the test below do.
+/// Not a test: the entry point of the child process in the test below.
 #[test]
-fn a_child_that_writes_until_it_is_killed() {
-    let Ok(folder) = std::env::var("SEAWALL_STORE_LOG") else { return };
-    let mut log = open(&Folder::open(Path::new(&folder)).unwrap());
+fn child_process_main() {
+    let Ok(dir) = std::env::var("SEAWALL_STORE_LOG") else { return };
+    let mut log = open(&Directory::open(Path::new(&dir)).unwrap());
     let mut out = std::io::stdout().lock();
     loop {
         let next = log.next();
         write(&mut log, next..next + 7);
-        // The harness has begun a line of its own.
+        // End the line that the test harness has started.
         writeln!(out, "\nack {}", log.next()).unwrap();
         out.flush().unwrap();
         if next.is_multiple_of(5) {
@@ -27,29 +27,29 @@ fn a_child_that_writes_until_it_is_killed() {
 }
 
 #[test]
-fn a_killed_process_loses_nothing_it_had_synced() {
+fn killed_process_loses_no_synced_records() {
     let mut rng = Rng::new(3);
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let mut acknowledged = 1;
     for _ in 0..10 {
         let mut child = Command::new(std::env::current_exe().unwrap())
-            .args(["--exact", "log::processes::a_child_that_writes_until_it_is_killed", "--nocapture"])
-            .env("SEAWALL_STORE_LOG", folder.path())
+            .args(["--exact", "log::processes::child_process_main", "--nocapture"])
+            .env("SEAWALL_STORE_LOG", dir.path())
             .stdin(Stdio::null())
             .stdout(Stdio::piped())
             .spawn()
             .unwrap();
         let lines = BufReader::new(child.stdout.take().unwrap()).lines().map_while(Result::ok);
-        let mut said = lines.filter_map(|line| line.strip_prefix("ack ")?.parse().ok());
+        let mut acks = lines.filter_map(|line| line.strip_prefix("ack ")?.parse().ok());
         let enough = 1 + rng.below(30) as usize;
-        acknowledged = said.by_ref().take(enough).last().unwrap_or(acknowledged);
+        acknowledged = acks.by_ref().take(enough).last().unwrap_or(acknowledged);
         child.kill().unwrap();
         child.wait().unwrap();
-        // What was in the pipe was said before it died.
-        acknowledged = said.last().unwrap_or(acknowledged);
-        let log = open(&Folder::open(folder.path()).unwrap());
+        // Lines still in the pipe were written before the kill.
+        acknowledged = acks.last().unwrap_or(acknowledged);
+        let log = open(&Directory::open(dir.path()).unwrap());
         assert!(log.next() >= acknowledged, "{acknowledged} acknowledged, {} is next", log.next());
-        assert_eq!(all(&log), records(log.first()..log.next()));
+        assert_eq!(read_all(&log), records(log.first()..log.next()));
     }
     assert!(acknowledged > 10);
 }

@@ -1,5 +1,5 @@
-//! Redis in the shapes people run it in: alone, a master that sentinels watch, a cluster. Each node can be killed, halted
-//! and started again where it was.
+//! Redis topologies for tests: standalone, Sentinel and Cluster. Each node can be killed, paused and
+//! restarted on the same port.
 
 use std::ffi::OsString;
 use std::net::SocketAddr;
@@ -11,12 +11,12 @@ use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 
 use super::super::program::{REDIS, REDIS_CLI};
-use super::super::{LOOK_EVERY, READY_WITHIN, folder, free_address, write};
+use super::super::{POLL_INTERVAL, READY_TIMEOUT, free_address, temp_dir, write};
 use crate::ServerError;
 
-/// What sentinels call the master.
+/// The master's name in the Sentinel configuration.
 pub const MASTER: &str = "main";
-/// After so long without an answer a node counts as down, for sentinels and in a cluster.
+/// How long a node may be unresponsive before Sentinel or Cluster considers it down.
 const DOWN_AFTER: Duration = Duration::from_secs(1);
 
 /// One server, or one sentinel.
@@ -24,36 +24,36 @@ const DOWN_AFTER: Duration = Duration::from_secs(1);
 pub struct Node {
     address: SocketAddr,
     spec: Spec,
-    // Dropped before the folder it writes into.
+    // Field order matters: the process must exit before its directory is removed.
     process: Process,
-    _folder: TempDir,
+    _dir: TempDir,
 }
 
 impl Node {
-    /// Starts a server with nothing on disk.
+    /// Starts a server without persistence.
     ///
     /// # Errors
-    /// When it is not installed, or does not accept connections.
+    /// When it is not installed or does not accept connections.
     pub async fn start() -> Result<Node, ServerError> {
-        Node::with("redis", free_address()?, &["--save", "", "--appendonly", "no"]).await
+        Node::start_with_args("redis", free_address()?, &["--save", "", "--appendonly", "no"]).await
     }
 
-    async fn with(name: &str, address: SocketAddr, args: &[&str]) -> Result<Node, ServerError> {
-        Node::configured(name, address, "", args).await
+    async fn start_with_args(name: &str, address: SocketAddr, args: &[&str]) -> Result<Node, ServerError> {
+        Node::start_with_config(name, address, "", args).await
     }
 
-    /// With a configuration file, which sentinels rewrite.
-    async fn configured(
+    /// Starts a node with a configuration file, which sentinels need because they rewrite it.
+    async fn start_with_config(
         name: &str,
         address: SocketAddr,
         config: &str,
         args: &[&str],
     ) -> Result<Node, ServerError> {
-        let folder = folder()?;
-        let path = folder.path().join("redis.conf");
+        let dir = temp_dir()?;
+        let path = dir.path().join("redis.conf");
         write(
             &path,
-            &format!("{config}\nbind 127.0.0.1\nport {}\ndir {}\n", address.port(), folder.path().display()),
+            &format!("{config}\nbind 127.0.0.1\nport {}\ndir {}\n", address.port(), dir.path().display()),
         )?;
         let args = std::iter::once(OsString::from(path)).chain(args.iter().map(OsString::from)).collect();
         let spec = Spec {
@@ -61,97 +61,99 @@ impl Node {
             binary: REDIS.find()?,
             args,
             env: Vec::new(),
-            folder: folder.path().to_owned(),
+            dir: dir.path().to_owned(),
         };
-        let mut node = Node { address, process: Process::start(&spec)?, spec, _folder: folder };
-        node.accepts().await?;
+        let mut node = Node { address, process: Process::start(&spec)?, spec, _dir: dir };
+        node.wait_until_listening().await?;
         Ok(node)
     }
 
-    /// Where it answers clients.
+    /// The address for clients.
     #[must_use]
     pub fn address(&self) -> SocketAddr {
         self.address
     }
 
-    /// To halt it and have it go on.
+    /// The process, for pausing and resuming it.
     pub fn process(&mut self) -> &mut Process {
         &mut self.process
     }
 
-    /// kill -9; returns when it is gone.
+    /// Sends SIGKILL and waits for the process to exit.
     ///
     /// # Errors
-    /// When it was gone before.
+    /// When it had already exited.
     pub async fn kill(&mut self) -> Result<(), ServerError> {
         self.process.kill()?;
-        self.process.ended(READY_WITHIN).await?;
+        self.process.wait_exit(READY_TIMEOUT).await?;
         Ok(())
     }
 
-    /// Starts a killed one where it was.
+    /// Restarts a killed node on the same port.
     ///
     /// # Errors
     /// When it does not accept connections.
     pub async fn restart(&mut self) -> Result<(), ServerError> {
         self.process = Process::start(&self.spec)?;
-        self.accepts().await
+        self.wait_until_listening().await
     }
 
-    /// What `redis-cli` prints for a command.
+    /// Runs a command with `redis-cli` and returns its output.
     ///
     /// # Errors
-    /// When it cannot be run, or says that it failed.
+    /// When `redis-cli` cannot be run or fails.
     pub async fn cli(&self, args: &[&str]) -> Result<String, ServerError> {
         let port = self.address.port().to_string();
         cli(&[&["-p", &port], args].concat()).await
     }
 
-    /// Asks until the answer contains `words`.
+    /// Repeats a command until its output contains `expected`.
     ///
     /// # Errors
-    /// When it never does.
-    pub async fn says(&self, args: &[&str], words: &str) -> Result<(), ServerError> {
-        let asking = async {
-            while !self.cli(args).await.is_ok_and(|answer| answer.contains(words)) {
-                sleep(LOOK_EVERY).await;
+    /// On timeout.
+    pub async fn wait_for_output(&self, args: &[&str], expected: &str) -> Result<(), ServerError> {
+        let polling = async {
+            while !self.cli(args).await.is_ok_and(|output| output.contains(expected)) {
+                sleep(POLL_INTERVAL).await;
             }
         };
-        timeout(READY_WITHIN, asking).await.map_err(|_| never(&format!("{args:?} to say {words:?}")))
+        timeout(READY_TIMEOUT, polling)
+            .await
+            .map_err(|_| timeout_error(&format!("the output of {args:?} to contain {expected:?}")))
     }
 
-    async fn accepts(&mut self) -> Result<(), ServerError> {
+    async fn wait_until_listening(&mut self) -> Result<(), ServerError> {
         let connecting = async {
             while TcpStream::connect(self.address).await.is_err() {
-                self.process.alive()?;
-                sleep(LOOK_EVERY).await;
+                self.process.check_alive()?;
+                sleep(POLL_INTERVAL).await;
             }
             Ok(())
         };
-        timeout(READY_WITHIN, connecting).await.map_err(|_| never("redis to accept connections"))?
+        timeout(READY_TIMEOUT, connecting).await.map_err(|_| timeout_error("redis to accept connections"))?
     }
 }
 
-/// A master with a replica, and three sentinels of which two decide.
+/// A master, a replica, and three sentinels with a quorum of two.
 #[derive(Debug)]
-pub struct Watched {
+pub struct SentinelGroup {
     /// The master, and the replica.
     pub servers: [Node; 2],
-    /// Who watches them.
+    /// The sentinels that monitor them.
     pub sentinels: Vec<Node>,
 }
 
-impl Watched {
-    /// Starts them; returns when every sentinel knows the replica and the others.
+impl SentinelGroup {
+    /// Starts them and waits until every sentinel has discovered the replica and the other sentinels.
     ///
     /// # Errors
-    /// When they are not installed, or do not come to know each other.
-    pub async fn start() -> Result<Watched, ServerError> {
+    /// When Redis is not installed or discovery times out.
+    pub async fn start() -> Result<SentinelGroup, ServerError> {
         let master = Node::start().await?;
         let port = master.address.port().to_string();
         let follow = ["--save", "", "--appendonly", "no", "--replicaof", "127.0.0.1", &port];
-        let replica = Node::with("redis", free_address()?, &follow).await?;
-        replica.says(&["info", "replication"], "master_link_status:up").await?;
+        let replica = Node::start_with_args("redis", free_address()?, &follow).await?;
+        replica.wait_for_output(&["info", "replication"], "master_link_status:up").await?;
         let config = format!(
             "sentinel monitor {MASTER} 127.0.0.1 {port} 2\nsentinel down-after-milliseconds {MASTER} {}\n\
              sentinel failover-timeout {MASTER} 5000",
@@ -159,16 +161,17 @@ impl Watched {
         );
         let mut sentinels = Vec::new();
         for _ in 0..3 {
-            sentinels.push(Node::configured("sentinel", free_address()?, &config, &["--sentinel"]).await?);
+            sentinels
+                .push(Node::start_with_config("sentinel", free_address()?, &config, &["--sentinel"]).await?);
         }
         for sentinel in &sentinels {
-            sentinel.says(&["info", "sentinel"], "slaves=1,sentinels=3").await?;
+            sentinel.wait_for_output(&["info", "sentinel"], "slaves=1,sentinels=3").await?;
         }
-        Ok(Watched { servers: [master, replica], sentinels })
+        Ok(SentinelGroup { servers: [master, replica], sentinels })
     }
 }
 
-/// Three masters that divide the keys, each with a replica.
+/// A Redis Cluster of three masters, each with a replica.
 #[derive(Debug)]
 pub struct Cluster {
     /// All six, masters first.
@@ -176,10 +179,10 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Starts them; returns when every node says that all keys have a master, and every master has its replica.
+    /// Starts them and waits until all slots are assigned and every replica is in sync.
     ///
     /// # Errors
-    /// When they are not installed, or do not become a cluster.
+    /// When Redis is not installed or the cluster does not form.
     pub async fn start() -> Result<Cluster, ServerError> {
         let mut nodes = Vec::new();
         for _ in 0..6 {
@@ -191,28 +194,28 @@ impl Cluster {
         args.extend(["--cluster-replicas", "1", "--cluster-yes"]);
         cli(&args).await?;
         for node in &nodes {
-            node.says(&["cluster", "info"], "cluster_state:ok").await?;
+            node.wait_for_output(&["cluster", "info"], "cluster_state:ok").await?;
         }
-        // One that has never had its master's keys does not take its place.
+        // A replica that has never synced does not fail over.
         for replica in &nodes[3..] {
-            replica.says(&["info", "replication"], "master_link_status:up").await?;
+            replica.wait_for_output(&["info", "replication"], "master_link_status:up").await?;
         }
         Ok(Cluster { nodes })
     }
 
-    /// A pair joins, a master and its replica, and a quarter of all slots move to it with what is in them.
+    /// Adds a master and its replica, and moves a quarter of the slots to them.
     ///
     /// # Errors
-    /// When `redis-cli` says that it did not work.
+    /// When `redis-cli` fails.
     pub async fn grow(&self, pair: &[Node; 2]) -> Result<(), ServerError> {
         let [master, replica] = pair.each_ref().map(|node| node.address.to_string());
         let known = self.nodes[0].address.to_string();
         cli(&["--cluster", "add-node", &master, &known]).await?;
         for node in &self.nodes {
-            node.says(&["cluster", "nodes"], &master).await?;
+            node.wait_for_output(&["cluster", "nodes"], &master).await?;
         }
-        // The next one is let in only where all agree who has which slots.
-        pair[0].says(&["cluster", "info"], "cluster_state:ok").await?;
+        // Another node can join only once all nodes agree on the slot map.
+        pair[0].wait_for_output(&["cluster", "info"], "cluster_state:ok").await?;
         let id = pair[0].cli(&["cluster", "myid"]).await?;
         let follow = ["--cluster-slave", "--cluster-master-id", id.trim()];
         cli(&[&["--cluster", "add-node", &replica, &known], &follow[..]].concat()).await?;
@@ -227,10 +230,11 @@ impl Cluster {
     pub async fn node() -> Result<Node, ServerError> {
         let ports = free_ports(2).map_err(ServerError::io("find free ports"))?;
         let (bus, down) = (ports[1].to_string(), DOWN_AFTER.as_millis().to_string());
-        let own = ["--cluster-enabled", "yes", "--cluster-port", &bus, "--cluster-node-timeout", &down];
+        let cluster_args =
+            ["--cluster-enabled", "yes", "--cluster-port", &bus, "--cluster-node-timeout", &down];
         let address = SocketAddr::from(([127, 0, 0, 1], ports[0]));
-        let kept = ["--save", "", "--appendonly", "no", "--repl-diskless-sync-delay", "0"];
-        Node::with("redis", address, &[&own[..], &kept].concat()).await
+        let storage_args = ["--save", "", "--appendonly", "no", "--repl-diskless-sync-delay", "0"];
+        Node::start_with_args("redis", address, &[&cluster_args[..], &storage_args].concat()).await
     }
 }
 
@@ -245,6 +249,9 @@ async fn cli(args: &[&str]) -> Result<String, ServerError> {
     Err(ServerError::Failed { name: "redis-cli".to_owned(), status: output.status, output: text })
 }
 
-fn never(what: &str) -> ServerError {
-    ServerError::Io { what: format!("wait for {what}"), source: std::io::ErrorKind::TimedOut.into() }
+fn timeout_error(condition: &str) -> ServerError {
+    ServerError::Io {
+        operation: format!("wait for {condition}"),
+        source: std::io::ErrorKind::TimedOut.into(),
+    }
 }

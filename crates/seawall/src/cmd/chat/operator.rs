@@ -1,57 +1,58 @@
-//! What only who runs the server may: users, bots, guilds, sessions.
+//! Chat operator commands: users, bots, guilds and sessions.
 
 use http::Method;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Value, json};
 
-use super::call::Chat;
+use super::client::ChatClient;
 use super::{AccountVerb, KickArgs};
-use crate::cmd::terminal::{self, plain};
+use crate::cmd::terminal::{self, escape};
 use crate::exit::Failure;
 
-/// Ids have more digits than that since 2015; whatever has fewer is a name.
+/// Ids have had more digits than this since 2015, so a shorter argument is a username.
 const ID_DIGITS_MIN: usize = 15;
 
-pub(super) async fn account(chat: &Chat, verb: AccountVerb, bot: bool) -> Result<(), Failure> {
+pub(super) async fn account(chat: &ChatClient, verb: AccountVerb, bot: bool) -> Result<(), Failure> {
     match verb {
         AccountVerb::Create { name, shown } => {
             let mut body = json!({"username": name, "bot": bot});
             if let Some(shown) = shown {
                 body["global_name"] = json!(shown);
             }
-            let made = chat.operator(Method::POST, "/users", Some(&body)).await?;
-            credentials(chat, &made["user"]["id"], &made)
+            let created = chat.operator(Method::POST, "/users", Some(&body)).await?;
+            print_credentials(chat, &created["user"]["id"], &created)
         }
         AccountVerb::Token { name } => {
-            let user = find(chat, &name).await?;
-            let made = chat.operator(Method::POST, &format!("/users/{user}/token"), Some(&json!({}))).await?;
-            credentials(chat, &json!(user), &made)
+            let user = resolve_user(chat, &name).await?;
+            let created =
+                chat.operator(Method::POST, &format!("/users/{user}/token"), Some(&json!({}))).await?;
+            print_credentials(chat, &json!(user), &created)
         }
     }
 }
 
-/// The id and the token, this once.
-fn credentials(chat: &Chat, id: &Value, made: &Value) -> Result<(), Failure> {
+/// Prints the id and the token, which cannot be retrieved later.
+fn print_credentials(chat: &ChatClient, id: &Value, created: &Value) -> Result<(), Failure> {
     if chat.json {
-        return print(&terminal::json(made));
+        return print(&terminal::json(created));
     }
-    print(&format!("id     {}\ntoken  {}", text(id), text(&made["token"])))
+    print(&format!("id     {}\ntoken  {}", text(id), text(&created["token"])))
 }
 
-pub(super) async fn create_guild(chat: &Chat, name: &str, owner: &str) -> Result<(), Failure> {
-    let body = json!({"name": name, "owner_id": find(chat, owner).await?});
-    let made = chat.operator(Method::POST, "/guilds", Some(&body)).await?;
+pub(super) async fn create_guild(chat: &ChatClient, name: &str, owner: &str) -> Result<(), Failure> {
+    let body = json!({"name": name, "owner_id": resolve_user(chat, owner).await?});
+    let created = chat.operator(Method::POST, "/guilds", Some(&body)).await?;
     if chat.json {
-        return print(&terminal::json(&made));
+        return print(&terminal::json(&created));
     }
-    print(&format!("guild    {}\nchannel  {}", text(&made["id"]), text(&made["channels"][0]["id"])))
+    print(&format!("guild    {}\nchannel  {}", text(&created["id"]), text(&created["channels"][0]["id"])))
 }
 
-pub(super) async fn add_member(chat: &Chat, guild: &str, user: &str) -> Result<(), Failure> {
-    let user = find(chat, user).await?;
+pub(super) async fn add_member(chat: &ChatClient, guild: &str, user: &str) -> Result<(), Failure> {
+    let user = resolve_user(chat, user).await?;
     let path = format!("/guilds/{guild}/members/{user}");
     let member = chat.operator(Method::PUT, &path, Some(&json!({}))).await?;
-    // Nothing is answered when the user was in it already.
+    // The body is empty if the user was already a member.
     let added = !member.is_null();
     if chat.json {
         return print(&json!({"guild": guild, "user": user, "added": added}).to_string());
@@ -59,9 +60,9 @@ pub(super) async fn add_member(chat: &Chat, guild: &str, user: &str) -> Result<(
     print(if added { "added" } else { "already a member" })
 }
 
-pub(super) async fn sessions(chat: &Chat) -> Result<(), Failure> {
+pub(super) async fn sessions(chat: &ChatClient) -> Result<(), Failure> {
     let sessions = chat.operator(Method::GET, "/sessions", None).await?;
-    let sessions = sessions.as_array().ok_or_else(unreadable)?;
+    let sessions = sessions.as_array().ok_or_else(invalid_response)?;
     if chat.json {
         return sessions.iter().try_for_each(|session| print(&terminal::json(session)));
     }
@@ -83,23 +84,23 @@ pub(super) async fn sessions(chat: &Chat) -> Result<(), Failure> {
     })
 }
 
-pub(super) async fn kick(chat: &Chat, args: &KickArgs) -> Result<(), Failure> {
-    let how = match (args.tcp, args.invalid) {
+pub(super) async fn kick(chat: &ChatClient, args: &KickArgs) -> Result<(), Failure> {
+    let mode = match (args.tcp, args.invalid) {
         (true, _) => "tcp",
         (_, true) => "invalid",
         _ => "reconnect",
     };
     let session = utf8_percent_encode(&args.session, NON_ALPHANUMERIC);
-    let body = json!({"how": how});
+    let body = json!({"how": mode});
     chat.operator(Method::POST, &format!("/sessions/{session}/kick"), Some(&body)).await?;
     if chat.json {
-        return print(&terminal::json(&json!({"session": args.session, "how": how})));
+        return print(&terminal::json(&json!({"session": args.session, "how": mode})));
     }
     Ok(())
 }
 
-/// The id of a user given by name or id.
-async fn find(chat: &Chat, user: &str) -> Result<String, Failure> {
+/// Resolves a username or id to an id.
+async fn resolve_user(chat: &ChatClient, user: &str) -> Result<String, Failure> {
     if user.len() >= ID_DIGITS_MIN && user.bytes().all(|b| b.is_ascii_digit()) {
         return Ok(user.to_owned());
     }
@@ -107,19 +108,19 @@ async fn find(chat: &Chat, user: &str) -> Result<String, Failure> {
     let found = chat.operator(Method::GET, &format!("/users?username={name}"), None).await?;
     match found[0]["id"].as_str() {
         Some(id) => Ok(id.to_owned()),
-        None => Err(Failure::Failed(format!("there is no user called {}", plain(user)))),
+        None => Err(Failure::Failed(format!("no user named {}", escape(user)))),
     }
 }
 
 fn text(value: &Value) -> String {
-    plain(value.as_str().unwrap_or("-"))
+    escape(value.as_str().unwrap_or("-"))
 }
 
-fn unreadable() -> Failure {
-    Failure::Failed("unreadable answer: not a list".to_owned())
+fn invalid_response() -> Failure {
+    Failure::Failed("invalid response: expected a list".to_owned())
 }
 
-/// Whoever has read enough is no failure.
+/// Prints a line. A closed pipe is not an error.
 fn print(line: &str) -> Result<(), Failure> {
-    terminal::line(line).map(drop)
+    terminal::print_line(line).map(drop)
 }

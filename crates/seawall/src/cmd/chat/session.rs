@@ -1,5 +1,5 @@
-//! A gateway session as a client keeps it: identify once, then resume after each loss of the connection. Decides what
-//! each frame asks for; reads and writes nothing itself.
+//! Client-side gateway session state machine: identify once, then resume after each disconnect. Maps each
+//! frame to an action and does no network I/O.
 
 use std::path::Path;
 
@@ -12,41 +12,40 @@ use crate::exit::Failure;
 /// GUILDS, GUILD_MESSAGES, DIRECT_MESSAGES, MESSAGE_CONTENT.
 const INTENTS: u64 = 1 | 1 << 9 | 1 << 12 | 1 << 15;
 
-/// What a session has to know of itself to go on elsewhere or later.
+/// The state needed to resume a session on a new connection.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(super) struct Session {
     pub(super) session_id: String,
     pub(super) seq: u64,
-    /// Where on the server: by it a balancer finds the gateway that knows us.
+    /// Path of the resume URL. A balancer uses it to route to the gateway that has the session.
     pub(super) path: String,
 }
 
-/// What a frame asks for.
+/// What the client must do after receiving a frame.
 #[derive(Debug, PartialEq)]
-pub(super) enum Next {
-    /// Nothing.
-    Go,
-    /// Tell the reader: a dispatch.
-    Tell,
-    /// Beat now.
-    Beat,
-    /// The last beat was heard.
-    Heard,
-    /// Leave this connection and resume, or begin anew, on the next.
-    Leave,
+pub(super) enum Action {
+    Ignore,
+    /// Handle a dispatch event.
+    Dispatch,
+    /// Send a heartbeat now.
+    SendHeartbeat,
+    /// Record that the last heartbeat was acknowledged.
+    HeartbeatAck,
+    /// Close the connection, then resume or identify on a new one.
+    Reconnect,
 }
 
-/// The session, if there is one, and what the last frames said of it.
+/// Tracks the current session, if any, from the received frames.
 #[derive(Debug, Default)]
-pub(super) struct Keeper {
+pub(super) struct SessionTracker {
     pub(super) session: Option<Session>,
-    /// A session there was has been lost, and nobody was told yet.
+    /// A session was lost and the user has not been notified yet.
     pub(super) lost: bool,
 }
 
-impl Keeper {
-    /// What to say after HELLO.
-    pub(super) fn introduction(&self, token: &str) -> Value {
+impl SessionTracker {
+    /// Returns the RESUME or IDENTIFY frame to send after HELLO.
+    pub(super) fn handshake(&self, token: &str) -> Value {
         match &self.session {
             Some(s) => json!({"op": 6, "d": {"token": token, "session_id": s.session_id, "seq": s.seq}}),
             None => json!({"op": 2, "d": {"token": token, "intents": INTENTS,
@@ -54,51 +53,51 @@ impl Keeper {
         }
     }
 
-    pub(super) fn beat(&self) -> Value {
+    pub(super) fn heartbeat(&self) -> Value {
         json!({"op": 1, "d": self.session.as_ref().map(|s| s.seq)})
     }
 
-    pub(super) fn take(&mut self, frame: &Value) -> Next {
+    pub(super) fn on_frame(&mut self, frame: &Value) -> Action {
         match frame["op"].as_u64() {
             Some(0) => {
-                self.dispatch(frame);
-                Next::Tell
+                self.on_dispatch(frame);
+                Action::Dispatch
             }
-            Some(1) => Next::Beat,
-            Some(7) => Next::Leave,
+            Some(1) => Action::SendHeartbeat,
+            Some(7) => Action::Reconnect,
             Some(9) => {
                 if frame["d"] != json!(true) {
-                    self.forget();
+                    self.invalidate();
                 }
-                Next::Leave
+                Action::Reconnect
             }
-            Some(11) => Next::Heard,
-            _ => Next::Go,
+            Some(11) => Action::HeartbeatAck,
+            _ => Action::Ignore,
         }
     }
 
-    /// The connection was closed with this code. An error: no other try would end better.
-    pub(super) fn closed(&mut self, code: u16, reason: &str) -> Result<(), Failure> {
+    /// Handles a close code. Returns an error if reconnecting cannot help.
+    pub(super) fn on_close(&mut self, code: u16, reason: &str) -> Result<(), Failure> {
         match code {
-            4004 => Err(Failure::Failed("the server does not know this token (close code 4004)".to_owned())),
+            4004 => Err(Failure::Failed("the server rejected the token (close code 4004)".to_owned())),
             4010..=4014 => {
-                let reason = crate::cmd::terminal::plain(reason);
-                Err(Failure::Failed(format!("the server refused the session: {reason} (close code {code})")))
+                let reason = crate::cmd::terminal::escape(reason);
+                Err(Failure::Failed(format!("the server rejected the session: {reason} (close code {code})")))
             }
-            // A number it never gave, or a session whose time is over.
+            // Invalid sequence number, or session timed out.
             4007 | 4009 => {
-                self.forget();
+                self.invalidate();
                 Ok(())
             }
             _ => Ok(()),
         }
     }
 
-    fn forget(&mut self) {
+    fn invalidate(&mut self) {
         self.lost |= self.session.take().is_some();
     }
 
-    fn dispatch(&mut self, frame: &Value) {
+    fn on_dispatch(&mut self, frame: &Value) {
         let seq = frame["s"].as_u64().unwrap_or(0);
         if frame["t"] == "READY" {
             let text = |key: &str| frame["d"][key].as_str().unwrap_or_default().to_owned();
@@ -112,7 +111,7 @@ impl Keeper {
 }
 
 impl Session {
-    /// The session kept in a file; none when there is no such file yet.
+    /// Loads a saved session. Returns `None` if the file does not exist.
     pub(super) fn load(file: &Path) -> Result<Option<Session>, Failure> {
         let failed =
             |e: &dyn std::fmt::Display| Failure::Failed(format!("cannot read {}: {e}", file.display()));
@@ -123,14 +122,16 @@ impl Session {
         }
     }
 
-    /// Writes it beside the file and puts it in its place, so that the file is never half of two.
+    /// Saves the session atomically, by writing a temporary file and renaming it.
     pub(super) fn save(&self, file: &Path) -> Result<(), Failure> {
         let failed =
             |e: &dyn std::fmt::Display| Failure::Failed(format!("cannot write {}: {e}", file.display()));
-        let mut beside = file.as_os_str().to_owned();
-        beside.push(".new");
+        let mut temp_path = file.as_os_str().to_owned();
+        temp_path.push(".new");
         let text = serde_json::to_string(self).map_err(|e| failed(&e))?;
-        std::fs::write(&beside, text).and_then(|()| std::fs::rename(&beside, file)).map_err(|e| failed(&e))
+        std::fs::write(&temp_path, text)
+            .and_then(|()| std::fs::rename(&temp_path, file))
+            .map_err(|e| failed(&e))
     }
 }
 
@@ -144,46 +145,48 @@ mod tests {
     }
 
     #[test]
-    fn a_session_is_resumed_from_the_last_number_seen() {
-        let mut keeper = Keeper::default();
-        assert_eq!(keeper.introduction("t")["op"], 2);
-        assert_eq!(keeper.take(&ready()), Next::Tell);
-        keeper.take(&json!({"op": 0, "s": 7, "t": "MESSAGE_CREATE", "d": {}}));
-        assert_eq!(keeper.take(&json!({"op": 7, "d": null})), Next::Leave);
-        let resume = keeper.introduction("t");
+    fn session_resumes_from_last_sequence_number() {
+        let mut tracker = SessionTracker::default();
+        assert_eq!(tracker.handshake("t")["op"], 2);
+        assert_eq!(tracker.on_frame(&ready()), Action::Dispatch);
+        tracker.on_frame(&json!({"op": 0, "s": 7, "t": "MESSAGE_CREATE", "d": {}}));
+        assert_eq!(tracker.on_frame(&json!({"op": 7, "d": null})), Action::Reconnect);
+        let resume = tracker.handshake("t");
         assert_eq!(
             (&resume["op"], &resume["d"]["seq"], &resume["d"]["session_id"]),
             (&json!(6), &json!(7), &json!("ab"))
         );
-        assert_eq!(keeper.session.as_ref().map(|s| s.path.as_str()), Some("/g/7"));
+        assert_eq!(tracker.session.as_ref().map(|s| s.path.as_str()), Some("/g/7"));
     }
 
     #[test]
-    fn a_session_that_the_server_does_not_know_is_begun_anew_and_said_to_be_lost() {
-        let mut keeper = Keeper::default();
-        // Refused before there was one: nothing is lost.
-        assert_eq!(keeper.take(&json!({"op": 9, "d": false})), Next::Leave);
-        assert!(!keeper.lost);
-        keeper.take(&ready());
-        assert_eq!(keeper.take(&json!({"op": 9, "d": true})), Next::Leave);
-        assert!(keeper.session.is_some() && !keeper.lost, "this one may be resumed");
-        keeper.take(&json!({"op": 9, "d": false}));
-        assert!(keeper.session.is_none() && keeper.lost);
+    fn invalid_session_is_dropped_and_marked_lost() {
+        let mut tracker = SessionTracker::default();
+        // No session existed yet, so none is lost.
+        assert_eq!(tracker.on_frame(&json!({"op": 9, "d": false})), Action::Reconnect);
+        assert!(!tracker.lost);
+        tracker.on_frame(&ready());
+        assert_eq!(tracker.on_frame(&json!({"op": 9, "d": true})), Action::Reconnect);
+        assert!(tracker.session.is_some() && !tracker.lost, "the session is resumable");
+        tracker.on_frame(&json!({"op": 9, "d": false}));
+        assert!(tracker.session.is_none() && tracker.lost);
     }
 
     #[test]
-    fn close_codes_say_whether_to_come_back() {
-        let mut keeper = Keeper::default();
-        keeper.take(&ready());
+    fn close_code_decides_whether_to_reconnect() {
+        let mut tracker = SessionTracker::default();
+        tracker.on_frame(&ready());
         assert!(
-            keeper.closed(4000, "").is_ok() && keeper.closed(1006, "").is_ok() && keeper.session.is_some()
+            tracker.on_close(4000, "").is_ok()
+                && tracker.on_close(1006, "").is_ok()
+                && tracker.session.is_some()
         );
-        assert!(keeper.closed(4009, "").is_ok() && keeper.session.is_none());
-        assert!(keeper.closed(4004, "").is_err() && keeper.closed(4013, "").is_err());
+        assert!(tracker.on_close(4009, "").is_ok() && tracker.session.is_none());
+        assert!(tracker.on_close(4004, "").is_err() && tracker.on_close(4013, "").is_err());
     }
 
     #[test]
-    fn a_kept_session_is_read_back() {
+    fn saved_session_round_trips() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("s");
         assert_eq!(Session::load(&file).unwrap(), None);

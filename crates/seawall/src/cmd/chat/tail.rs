@@ -1,4 +1,4 @@
-//! `seawall chat tail`: a gateway client that prints what it is told.
+//! `seawall chat tail`: a gateway client that prints incoming events.
 
 use std::collections::HashMap;
 use std::path::PathBuf;
@@ -18,79 +18,84 @@ use tokio_tungstenite::tungstenite::Message;
 use tokio_tungstenite::tungstenite::protocol::CloseFrame;
 use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
 
-use super::call::Chat;
-use super::session::{Keeper, Next, Session};
-use super::{PATIENCE, TailArgs};
-use crate::cmd::terminal::{self, plain};
+use super::client::ChatClient;
+use super::session::{Action, Session, SessionTracker};
+use super::{REQUEST_TIMEOUT, TailArgs};
+use crate::cmd::terminal::{self, escape};
 use crate::exit::Failure;
 
-/// Heartbeats where HELLO names no interval.
-const BEAT_MS: u64 = 41_250;
-/// Said when we leave a connection and mean to come back: 1000 would end the session.
-const COME_BACK: u16 = 4000;
-/// Channels whose names are kept; others are shown by id.
+/// Heartbeat interval to use if HELLO has none.
+const DEFAULT_HEARTBEAT_MS: u64 = 41_250;
+/// Close code that keeps the session resumable; 1000 would end it.
+const CLOSE_RESUMABLE: u16 = 4000;
+/// Maximum number of cached channel names. Other channels are shown by id.
 const NAMES_MAX: usize = 10_000;
 
 type Socket = WebSocketStream<TcpStream>;
 
-pub(super) async fn run(chat: &Chat, args: TailArgs) -> Result<(), Failure> {
-    let mut keeper = Keeper::default();
+pub(super) async fn run(chat: &ChatClient, args: TailArgs) -> Result<(), Failure> {
+    let mut tracker = SessionTracker::default();
     if let Some(file) = &args.from_resume {
-        keeper.session = Session::load(file)?;
+        tracker.session = Session::load(file)?;
     }
     let mut tail = Tail {
         chat,
         token: chat.token()?,
-        printer: Printer { json: chat.json, channel: args.channel, left: args.count, names: HashMap::new() },
+        printer: Printer {
+            json: chat.json,
+            channel: args.channel,
+            remaining: args.count,
+            names: HashMap::new(),
+        },
         file: args.from_resume,
-        keeper,
-        stop: Stop::new()?,
-        lost_in_a_row: 0,
+        tracker,
+        shutdown: ShutdownSignals::new()?,
+        reconnect_attempts: 0,
     };
-    let ended = tail.sessions().await;
+    let result = tail.reconnect_loop().await;
     tail.save()?;
-    ended
+    result
 }
 
 struct Tail<'a> {
-    chat: &'a Chat,
+    chat: &'a ChatClient,
     token: String,
     printer: Printer,
     file: Option<PathBuf>,
-    keeper: Keeper,
-    stop: Stop,
-    /// Connections since the session was last live.
-    lost_in_a_row: u32,
+    tracker: SessionTracker,
+    shutdown: ShutdownSignals,
+    /// Reconnect attempts since the last READY or RESUMED.
+    reconnect_attempts: u32,
 }
 
 /// How a connection ended.
-enum End {
-    /// Nobody wants more.
+enum ConnectionEnd {
+    /// The command should exit.
     Done,
-    /// It broke, or the server wants another.
+    /// The connection failed, or the server requested a reconnect.
     Lost,
 }
 
 impl Tail<'_> {
-    /// Connection after connection, until somebody has had enough.
-    async fn sessions(&mut self) -> Result<(), Failure> {
+    /// Reconnects until a signal arrives, `--count` is reached or standard output closes.
+    async fn reconnect_loop(&mut self) -> Result<(), Failure> {
         let mut socket = self.connect().await?;
         let mut rng = Rng::new(SystemClock::new().wall().0.unsigned_abs());
         loop {
-            match self.connection(&mut socket, &mut rng).await? {
-                End::Done => return self.farewell(socket).await,
-                End::Lost => {}
+            match self.run_connection(&mut socket, &mut rng).await? {
+                ConnectionEnd::Done => return self.close(socket).await,
+                ConnectionEnd::Lost => {}
             }
             drop(socket);
             self.save()?;
             socket = loop {
-                self.lost_in_a_row = self.lost_in_a_row.saturating_add(1);
-                if self.lost_in_a_row == 1 {
+                self.reconnect_attempts = self.reconnect_attempts.saturating_add(1);
+                if self.reconnect_attempts == 1 {
                     eprintln!("connection lost, reconnecting");
                 }
                 tokio::select! {
-                    () = self.stop.asked() => return Ok(()),
-                    () = sleep(pause(self.lost_in_a_row, &mut rng)) => {}
+                    () = self.shutdown.recv() => return Ok(()),
+                    () = sleep(reconnect_delay(self.reconnect_attempts, &mut rng)) => {}
                 }
                 if let Ok(socket) = self.connect().await {
                     break socket;
@@ -101,43 +106,47 @@ impl Tail<'_> {
 
     async fn connect(&self) -> Result<Socket, Failure> {
         let addr = self.chat.addr;
-        let failed = |why: &dyn std::fmt::Display| {
-            Failure::Failed(format!("{addr}: cannot open the gateway: {why}; is `seawall up chat` running?"))
+        let failed = |error: &dyn std::fmt::Display| {
+            Failure::Failed(format!(
+                "{addr}: cannot connect to the gateway: {error}; is `seawall up chat` running?"
+            ))
         };
-        let path = self.keeper.session.as_ref().map_or("/", |session| &session.path);
+        let path = self.tracker.session.as_ref().map_or("/", |session| &session.path);
         let url = format!("ws://{addr}{path}?v=10&encoding=json");
-        let opening = async {
+        let handshake = async {
             let stream = TcpStream::connect(addr).await.map_err(|e| failed(&e))?;
             tokio_tungstenite::client_async(url, stream).await.map_err(|e| failed(&e))
         };
-        let (socket, _) = timeout(PATIENCE, opening).await.map_err(|_| failed(&"no answer in time"))??;
+        let (socket, _) = timeout(REQUEST_TIMEOUT, handshake).await.map_err(|_| failed(&"timed out"))??;
         Ok(socket)
     }
 
-    /// One connection, from HELLO until it breaks.
-    async fn connection(&mut self, socket: &mut Socket, rng: &mut Rng) -> Result<End, Failure> {
-        let Ok(Some(Ok(Message::Text(hello)))) = timeout(PATIENCE, socket.next()).await else {
-            return Ok(End::Lost);
+    /// Runs one connection, from HELLO until it ends.
+    async fn run_connection(&mut self, socket: &mut Socket, rng: &mut Rng) -> Result<ConnectionEnd, Failure> {
+        let Ok(Some(Ok(Message::Text(hello)))) = timeout(REQUEST_TIMEOUT, socket.next()).await else {
+            return Ok(ConnectionEnd::Lost);
         };
         let hello: Value = serde_json::from_str(&hello).unwrap_or_default();
-        let every =
-            Duration::from_millis(hello["d"]["heartbeat_interval"].as_u64().unwrap_or(BEAT_MS).max(1));
-        if say(socket, &self.keeper.introduction(&self.token)).await.is_none() {
-            return Ok(End::Lost);
+        let interval = Duration::from_millis(
+            hello["d"]["heartbeat_interval"].as_u64().unwrap_or(DEFAULT_HEARTBEAT_MS).max(1),
+        );
+        if send_frame(socket, &self.tracker.handshake(&self.token)).await.is_none() {
+            return Ok(ConnectionEnd::Lost);
         }
-        // The first beat is spread, or all who were cut off together would beat together ever after.
-        let mut beat = pin!(sleep(every.mul_f64(rng.unit())));
-        let mut heard = true;
+        // Jitter the first heartbeat, or clients that were disconnected together would stay synchronized.
+        let mut heartbeat = pin!(sleep(interval.mul_f64(rng.unit())));
+        let mut acked = true;
         loop {
             let frame = tokio::select! {
-                () = self.stop.asked() => return Ok(End::Done),
-                () = &mut beat => {
-                    // A server that did not answer the last beat is gone, whatever the socket believes.
-                    if !heard || say(socket, &self.keeper.beat()).await.is_none() {
-                        return Ok(End::Lost);
+                () = self.shutdown.recv() => return Ok(ConnectionEnd::Done),
+                () = &mut heartbeat => {
+                    // An unacknowledged heartbeat means the connection is dead, even if the socket is still
+                    // open.
+                    if !acked || send_frame(socket, &self.tracker.heartbeat()).await.is_none() {
+                        return Ok(ConnectionEnd::Lost);
                     }
-                    heard = false;
-                    beat.set(sleep(every));
+                    acked = false;
+                    heartbeat.set(sleep(interval));
                     self.save()?;
                     continue;
                 }
@@ -146,93 +155,97 @@ impl Tail<'_> {
             let text = match frame {
                 Some(Ok(Message::Text(text))) => text,
                 Some(Ok(Message::Close(Some(CloseFrame { code, reason })))) => {
-                    self.keeper.closed(code.into(), &reason)?;
-                    return Ok(End::Lost);
+                    self.tracker.on_close(code.into(), &reason)?;
+                    return Ok(ConnectionEnd::Lost);
                 }
                 Some(Ok(Message::Ping(_) | Message::Pong(_) | Message::Binary(_))) => continue,
-                Some(Ok(_) | Err(_)) | None => return Ok(End::Lost),
+                Some(Ok(_) | Err(_)) | None => return Ok(ConnectionEnd::Lost),
             };
-            let Ok(frame) = serde_json::from_str::<Value>(&text) else { return Ok(End::Lost) };
-            match self.keeper.take(&frame) {
-                Next::Go => {}
-                Next::Heard => heard = true,
-                Next::Leave => {
-                    let close = CloseFrame { code: CloseCode::from(COME_BACK), reason: "".into() };
-                    // It will come again in any case.
-                    drop(timeout(PATIENCE, socket.close(Some(close))).await);
-                    if self.keeper.session.is_none() {
-                        // The protocol asks for it: a crowd turned away must not be back at once.
+            let Ok(frame) = serde_json::from_str::<Value>(&text) else { return Ok(ConnectionEnd::Lost) };
+            match self.tracker.on_frame(&frame) {
+                Action::Ignore => {}
+                Action::HeartbeatAck => acked = true,
+                Action::Reconnect => {
+                    let close = CloseFrame { code: CloseCode::from(CLOSE_RESUMABLE), reason: "".into() };
+                    // Ignore errors: the client reconnects either way.
+                    drop(timeout(REQUEST_TIMEOUT, socket.close(Some(close))).await);
+                    if self.tracker.session.is_none() {
+                        // The protocol requires a 1 to 5 s wait, so that rejected clients do not all return
+                        // at once.
                         sleep(Duration::from_secs(1).mul_f64(1.0 + 4.0 * rng.unit())).await;
                     }
-                    return Ok(End::Lost);
+                    return Ok(ConnectionEnd::Lost);
                 }
-                Next::Beat => {
-                    if say(socket, &self.keeper.beat()).await.is_none() {
-                        return Ok(End::Lost);
+                Action::SendHeartbeat => {
+                    if send_frame(socket, &self.tracker.heartbeat()).await.is_none() {
+                        return Ok(ConnectionEnd::Lost);
                     }
                 }
-                Next::Tell => {
-                    self.note(&frame);
-                    if !self.tell(&frame)? {
-                        return Ok(End::Done);
+                Action::Dispatch => {
+                    self.report_session(&frame);
+                    if !self.print_event(&frame)? {
+                        return Ok(ConnectionEnd::Done);
                     }
                 }
             }
         }
     }
 
-    /// What whoever watches should know of the session itself.
-    fn note(&mut self, frame: &Value) {
+    /// Reports session state changes on standard error.
+    fn report_session(&mut self, frame: &Value) {
         match frame["t"].as_str() {
             Some("READY") => {
                 let name = frame["d"]["user"]["username"].as_str().unwrap_or("nobody");
-                eprintln!("connected as {}", plain(name));
-                if std::mem::take(&mut self.keeper.lost) {
-                    eprintln!("the session before was lost: what was said meanwhile is in the history only");
+                eprintln!("connected as {}", escape(name));
+                if std::mem::take(&mut self.tracker.lost) {
+                    eprintln!(
+                        "the previous session was lost; messages sent in the meantime are only in the \
+                         channel history"
+                    );
                 }
             }
             Some("RESUMED") => eprintln!("resumed"),
             _ => return,
         }
-        self.lost_in_a_row = 0;
+        self.reconnect_attempts = 0;
     }
 
-    /// False when nobody wants more.
-    fn tell(&mut self, frame: &Value) -> Result<bool, Failure> {
-        self.printer.learn(frame);
-        let Some(line) = self.printer.line(frame) else { return Ok(true) };
-        if !terminal::line(&line)? {
-            // Nobody read this one: it is told again when the session is resumed.
-            if let Some(session) = &mut self.keeper.session {
+    /// Prints an event. Returns false if `--count` is reached or standard output is closed.
+    fn print_event(&mut self, frame: &Value) -> Result<bool, Failure> {
+        self.printer.cache_names(frame);
+        let Some(line) = self.printer.format(frame) else { return Ok(true) };
+        if !terminal::print_line(&line)? {
+            // This event was not printed, so rewind to receive it again on resume.
+            if let Some(session) = &mut self.tracker.session {
                 session.seq = session.seq.saturating_sub(1);
             }
             return Ok(false);
         }
-        Ok(!self.printer.enough())
+        Ok(!self.printer.is_done())
     }
 
-    /// The session ends with us, unless somebody wants to resume it later.
-    async fn farewell(&self, mut socket: Socket) -> Result<(), Failure> {
-        let code = if self.file.is_some() { CloseCode::from(COME_BACK) } else { CloseCode::Normal };
-        // Whoever does not take leave of us will notice that we are gone.
-        drop(timeout(PATIENCE, socket.close(Some(CloseFrame { code, reason: "".into() }))).await);
+    /// Closes the connection. This also ends the session, unless `--from-resume` is set.
+    async fn close(&self, mut socket: Socket) -> Result<(), Failure> {
+        let code = if self.file.is_some() { CloseCode::from(CLOSE_RESUMABLE) } else { CloseCode::Normal };
+        // Ignore errors: the server detects the disconnect anyway.
+        drop(timeout(REQUEST_TIMEOUT, socket.close(Some(CloseFrame { code, reason: "".into() }))).await);
         Ok(())
     }
 
     fn save(&self) -> Result<(), Failure> {
-        match (&self.file, &self.keeper.session) {
+        match (&self.file, &self.tracker.session) {
             (Some(file), Some(session)) => session.save(file),
             _ => Ok(()),
         }
     }
 }
 
-async fn say(socket: &mut Socket, frame: &Value) -> Option<()> {
-    timeout(PATIENCE, socket.send(Message::text(frame.to_string()))).await.ok()?.ok()
+async fn send_frame(socket: &mut Socket, frame: &Value) -> Option<()> {
+    timeout(REQUEST_TIMEOUT, socket.send(Message::text(frame.to_string()))).await.ok()?.ok()
 }
 
-/// How long to wait before the next connection: half a second doubling to 20, with full jitter, for ever.
-fn pause(lost: u32, rng: &mut Rng) -> Duration {
+/// Returns the delay before reconnecting: 0.5 s doubling to 20 s, with full jitter and no attempt limit.
+fn reconnect_delay(failures: u32, rng: &mut Rng) -> Duration {
     let backoff = Backoff {
         base: Duration::from_millis(500),
         max: Duration::from_secs(20),
@@ -240,27 +253,31 @@ fn pause(lost: u32, rng: &mut Rng) -> Duration {
         ..Backoff::default()
     };
     let policy = retry::Policy { attempts: retry::ATTEMPTS_MAX, backoff, ..retry::Policy::default() };
-    let tried = lost.min(retry::ATTEMPTS_MAX - 1);
-    match policy.next(tried, Outcome::Unreachable, true, Duration::ZERO, Duration::MAX, rng) {
+    let attempt = failures.min(retry::ATTEMPTS_MAX - 1);
+    match policy.next(attempt, Outcome::Unreachable, true, Duration::ZERO, Duration::MAX, rng) {
         retry::Next::Again { after, .. } | retry::Next::Elsewhere { after, .. } => after,
         retry::Next::Stop(_) => policy.backoff.max,
     }
 }
 
-/// SIGINT and SIGTERM.
-struct Stop {
+/// Listens for SIGINT and SIGTERM.
+struct ShutdownSignals {
     interrupt: Signal,
     terminate: Signal,
 }
 
-impl Stop {
-    fn new() -> Result<Stop, Failure> {
-        let on = |kind| signal(kind).map_err(|e| Failure::Failed(format!("cannot listen for signals: {e}")));
-        Ok(Stop { interrupt: on(SignalKind::interrupt())?, terminate: on(SignalKind::terminate())? })
+impl ShutdownSignals {
+    fn new() -> Result<ShutdownSignals, Failure> {
+        let listen =
+            |kind| signal(kind).map_err(|e| Failure::Failed(format!("cannot listen for signals: {e}")));
+        Ok(ShutdownSignals {
+            interrupt: listen(SignalKind::interrupt())?,
+            terminate: listen(SignalKind::terminate())?,
+        })
     }
 
-    /// Somebody wants us to end. Cancel-safe.
-    async fn asked(&mut self) {
+    /// Waits for either signal. Cancel-safe.
+    async fn recv(&mut self) {
         tokio::select! {
             _ = self.interrupt.recv() => {}
             _ = self.terminate.recv() => {}
@@ -268,31 +285,31 @@ impl Stop {
     }
 }
 
-/// Turns dispatches into lines.
+/// Formats dispatch events as output lines.
 struct Printer {
     json: bool,
     channel: Option<String>,
-    left: Option<u64>,
-    /// Of channels, as they are shown.
+    remaining: Option<u64>,
+    /// Display names by channel id.
     names: HashMap<String, String>,
 }
 
 impl Printer {
-    /// Keeps the names of channels.
-    fn learn(&mut self, frame: &Value) {
+    /// Caches the channel names in an event.
+    fn cache_names(&mut self, frame: &Value) {
         let d = &frame["d"];
-        let of = |list: &Value| list.as_array().cloned().unwrap_or_default();
+        let to_vec = |list: &Value| list.as_array().cloned().unwrap_or_default();
         let channels = match frame["t"].as_str() {
-            Some("READY") => of(&d["private_channels"]),
-            Some("GUILD_CREATE") => of(&d["channels"]),
+            Some("READY") => to_vec(&d["private_channels"]),
+            Some("GUILD_CREATE") => to_vec(&d["channels"]),
             Some("CHANNEL_CREATE" | "CHANNEL_UPDATE") => vec![d.clone()],
             _ => return,
         };
         for channel in &channels {
             let name = match channel["name"].as_str() {
-                Some(name) => format!("#{}", plain(name)),
+                Some(name) => format!("#{}", escape(name)),
                 None => {
-                    format!("@{}", plain(channel["recipients"][0]["username"].as_str().unwrap_or("direct")))
+                    format!("@{}", escape(channel["recipients"][0]["username"].as_str().unwrap_or("direct")))
                 }
             };
             if let Some(id) = channel["id"].as_str()
@@ -303,8 +320,8 @@ impl Printer {
         }
     }
 
-    /// The line of a dispatch, if it has one.
-    fn line(&mut self, frame: &Value) -> Option<String> {
+    /// Returns the line for an event, or `None` if it is filtered out.
+    fn format(&mut self, frame: &Value) -> Option<String> {
         let d = &frame["d"];
         if self.channel.is_some() && d["channel_id"].as_str() != self.channel.as_deref() {
             return None;
@@ -317,16 +334,16 @@ impl Printer {
             let name = self.names.get(channel).map_or(channel, String::as_str);
             let author = d["author"]["username"].as_str().unwrap_or_default();
             let content = d["content"].as_str().unwrap_or_default();
-            format!("{}  {}  {}: {}", plain(&at), plain(name), plain(author), plain(content))
+            format!("{}  {}  {}: {}", escape(&at), escape(name), escape(author), escape(content))
         } else {
             return None;
         };
-        self.left = self.left.map(|left| left.saturating_sub(1));
+        self.remaining = self.remaining.map(|remaining| remaining.saturating_sub(1));
         Some(line)
     }
 
-    fn enough(&self) -> bool {
-        self.left == Some(0)
+    fn is_done(&self) -> bool {
+        self.remaining == Some(0)
     }
 }
 
@@ -337,7 +354,7 @@ mod tests {
     use super::*;
 
     fn printer(json: bool, channel: Option<&str>) -> Printer {
-        Printer { json, channel: channel.map(str::to_owned), left: Some(1), names: HashMap::new() }
+        Printer { json, channel: channel.map(str::to_owned), remaining: Some(1), names: HashMap::new() }
     }
 
     fn message() -> Value {
@@ -346,28 +363,30 @@ mod tests {
     }
 
     #[test]
-    fn a_message_is_one_line_with_its_channels_name() {
+    fn message_is_one_line_with_channel_name() {
         let mut printer = printer(false, None);
-        printer.learn(&json!({"t": "GUILD_CREATE", "d": {"channels": [{"id": "11", "name": "general"}]}}));
-        assert_eq!(printer.line(&json!({"t": "TYPING_START", "d": {"channel_id": "11"}})), None);
-        let line = printer.line(&message()).unwrap();
+        printer
+            .cache_names(&json!({"t": "GUILD_CREATE", "d": {"channels": [{"id": "11", "name": "general"}]}}));
+        assert_eq!(printer.format(&json!({"t": "TYPING_START", "d": {"channel_id": "11"}})), None);
+        let line = printer.format(&message()).unwrap();
         assert_eq!(line, r"2026-11-20 14:03:07  #general  bob: a\n\u{1b}[2J");
-        assert!(printer.enough());
+        assert!(printer.is_done());
     }
 
     #[test]
-    fn with_a_channel_other_channels_are_silent_also_as_json() {
-        assert_eq!(printer(true, Some("12")).line(&message()), None);
-        let line = printer(true, Some("11")).line(&message()).unwrap();
+    fn channel_filter_also_applies_to_json() {
+        assert_eq!(printer(true, Some("12")).format(&message()), None);
+        let line = printer(true, Some("11")).format(&message()).unwrap();
         assert!(!line.contains('\u{1b}') && line.contains(r#""s":3"#), "{line}");
     }
 
     #[test]
-    fn pauses_grow_to_their_bound_and_no_further() {
+    fn reconnect_delay_grows_up_to_its_cap() {
         let mut rng = Rng::new(1);
-        let longest = |lost, rng: &mut Rng| (0..200).map(|_| pause(lost, rng)).max().unwrap();
+        let longest =
+            |failures, rng: &mut Rng| (0..200).map(|_| reconnect_delay(failures, rng)).max().unwrap();
         assert!(longest(1, &mut rng) <= Duration::from_millis(500));
-        let late = longest(u32::MAX, &mut rng);
-        assert!(late > Duration::from_secs(15) && late <= Duration::from_secs(20), "{late:?}");
+        let capped = longest(u32::MAX, &mut rng);
+        assert!(capped > Duration::from_secs(15) && capped <= Duration::from_secs(20), "{capped:?}");
     }
 }

@@ -1,4 +1,4 @@
-//! Reads the file that `seawall feed train` learns from.
+//! Reads the interaction log for `seawall feed train`.
 
 use clap::{Args, ValueEnum};
 use seawall_feed::rank::train::{INTERACTIONS_MAX, Interaction};
@@ -7,7 +7,7 @@ use crate::input::layout::{Layout, Preamble, Schema};
 use crate::input::values::{ValueArgs, Values, is_numeric};
 use crate::input::{Error, Header, PerHeader, Record, Source, quote};
 
-/// Normalized names.
+/// Accepted column names, normalized.
 const SOURCE: &[&str] =
     &["source", "src", "from", "sender", "sourceid", "srcid", "fromid", "senderid", "fromuser"];
 const TARGET: &[&str] = &[
@@ -29,7 +29,7 @@ const TIME: &[&str] =
     &["time", "timestamp", "ts", "at", "date", "datetime", "unixts", "unixtime", "createdat"];
 /// The columns of a file without a header, as in SNAP's temporal networks.
 const DEFAULT_COLUMNS: [&str; 3] = ["source", "target", "time"];
-const NAME_THEM: &str =
+const COLUMNS_HINT: &str =
     "add a header such as source,target,time, or name the columns in order with --columns";
 
 const SCHEMA: Schema<'static> = Schema { is_column: &is_column, is_value: is_numeric, allows_spaces: true };
@@ -38,10 +38,10 @@ fn is_column(key: &str) -> bool {
     [SOURCE, TARGET, TIME].iter().any(|names| names.contains(&key))
 }
 
-/// How to read the file.
+/// Input format options.
 #[derive(Args)]
 pub(super) struct FormatArgs {
-    /// What each column holds, in order, for a table without a usable header: source,target,-,time
+    /// Column order for a table without a usable header, such as source,target,-,time
     #[arg(long, value_name = "LIST", value_delimiter = ',', allow_hyphen_values = true)]
     columns: Vec<Role>,
     #[command(flatten)]
@@ -57,25 +57,26 @@ enum Role {
     Skip,
 }
 
-/// The interactions in order of time. Those of a user with themselves are left out.
+/// Reads the interactions, sorted by time. Skips self-interactions.
 pub(super) fn read(source: &Source, args: &FormatArgs) -> Result<Vec<Interaction>, Error> {
     let layout = layout(source, args)?;
-    let typed = |header: &Header| Ok(columns(header)?.to_vec());
-    let values = Values::survey(source, &layout, layout.records(source, &SCHEMA)?, &args.values, &typed)?;
+    let typed_columns = |header: &Header| Ok(columns(header)?.to_vec());
+    let values =
+        Values::infer(source, &layout, layout.records(source, &SCHEMA)?, &args.values, &typed_columns)?;
     source.begin_last_pass();
-    let (mut records, mut found) = (layout.records(source, &SCHEMA)?, PerHeader::new());
+    let (mut records, mut column_cache) = (layout.records(source, &SCHEMA)?, PerHeader::new());
     let mut interactions = Vec::new();
     while let Some(record) = records.next()? {
-        let interaction = interaction(&record, *found.get(&record.header, columns)?, &values)?;
+        let interaction = interaction(&record, *column_cache.get(&record.header, columns)?, &values)?;
         if interactions.len() == INTERACTIONS_MAX {
-            let message = format!("more than {INTERACTIONS_MAX} interactions; leave out the oldest");
+            let message = format!("more than {INTERACTIONS_MAX} interactions; remove the oldest");
             return Err(Error::fatal(record.line, message));
         }
         if interaction.from != interaction.to {
             interactions.push(interaction);
         }
     }
-    // Stable: what happened in the same second stays in the order of the file.
+    // A stable sort keeps interactions within the same second in file order.
     interactions.sort_by_key(|interaction| interaction.at);
     if let (Some(first), Some(last)) = (interactions.first(), interactions.last()) {
         values.note_if_day_numbers(&[first.at.into(), last.at.into()]);
@@ -99,7 +100,7 @@ fn layout(source: &Source, args: &FormatArgs) -> Result<Layout, Error> {
         },
         other => return Ok(other),
     };
-    // In SNAP's format, which separates by white space, the first line may be any words.
+    // SNAP's whitespace-separated format allows free text on the first line.
     let heading = preamble
         .lines
         .first()
@@ -118,34 +119,36 @@ fn layout(source: &Source, args: &FormatArgs) -> Result<Layout, Error> {
         None if preamble.lines.is_empty() => Ok(Layout::Empty),
         _ => Err(Error::fatal(
             first_line,
-            format!("expected the three columns source, target and time; {NAME_THEM}"),
+            format!("expected the three columns source, target and time; {COLUMNS_HINT}"),
         )),
     }
 }
 
 fn columns(header: &Header) -> Result<[usize; 3], Error> {
-    let one = |names: &[&str]| {
-        let found = header.one(
+    let find_column = |names: &[&str]| {
+        let found = header.find_unique(
             names,
             &format!("the {}", names[0]),
             "rename one, or name all in order with --columns",
         )?;
-        found
-            .ok_or_else(|| Error::fatal(header.line, format!("no column is named {}; {NAME_THEM}", names[0])))
+        found.ok_or_else(|| {
+            Error::fatal(header.line, format!("no column is named {}; {COLUMNS_HINT}", names[0]))
+        })
     };
-    Ok([one(SOURCE)?, one(TARGET)?, one(TIME)?])
+    Ok([find_column(SOURCE)?, find_column(TARGET)?, find_column(TIME)?])
 }
 
 fn interaction(record: &Record, columns: [usize; 3], values: &Values) -> Result<Interaction, Error> {
     let line = record.line;
     let [from, to, time] = columns.map(|column| record.get(Some(column)).unwrap_or_default());
     let id = |cell: &str| {
-        let wrong =
+        let invalid =
             || Error::record(line, format!("{} is not a user id; use whole numbers from 0 up", quote(cell)));
-        values.whole(line, cell)?.ok_or_else(wrong)
+        values.whole_number(line, cell)?.ok_or_else(invalid)
     };
     let seconds = match values.integer(line, time)? {
-        // A fraction is dropped from Unix time only: in a small number it is a spreadsheet's time of day.
+        // Drop a fraction only from a Unix time. In a small number it is the time of day of a spreadsheet
+        // date.
         Some((seconds, has_fraction))
             if seconds <= u32::MAX.into() && (!has_fraction || seconds > 100_000) =>
         {
@@ -165,12 +168,12 @@ mod tests {
 
     fn interactions(text: &str, columns: &[Role]) -> Result<Vec<(u64, u64, u32)>, String> {
         let args = FormatArgs { columns: columns.to_vec(), values: ValueArgs::default() };
-        let read = read(&Source::of(text.as_bytes()), &args).map_err(|error| error.to_string())?;
-        Ok(read.iter().map(|one| (one.from, one.to, one.at)).collect())
+        let read = read(&Source::from_bytes(text.as_bytes()), &args).map_err(|error| error.to_string())?;
+        Ok(read.iter().map(|item| (item.from, item.to, item.at)).collect())
     }
 
     #[test]
-    fn snap_files_are_read_in_order_of_time() {
+    fn snap_files_are_sorted_by_time() {
         for heading in
             ["src dst time", "a b c", "user item time", "Messages of 2004", "source target unix time", "#"]
         {
@@ -198,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_read_names_its_line_and_cause() {
+    fn errors_name_the_line_and_cause() {
         for (text, cause) in [
             ("1 2 3\n1 2\n", "line 2: \"\" is not a time"),
             ("1 2 3\n1 2 3 4\n", "line 2: 4 fields"),

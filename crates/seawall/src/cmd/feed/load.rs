@@ -1,7 +1,7 @@
-//! `seawall feed load`: a small crowd that follows each other and plays.
+//! `seawall feed load`: simulates users that follow each other, read and post.
 //!
-//! Whom they follow is skewed, as everywhere: a few are followed by many. Requests start at a fixed rate whatever the
-//! answers do ([`seawall_drill::load`]).
+//! The follower distribution is skewed, as in real networks. The load is open-loop: requests start at a fixed
+//! rate regardless of responses ([`seawall_drill::load`]).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,9 +11,9 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use http::header::{AUTHORIZATION, CONTENT_TYPE};
 use http::{HeaderValue, Method};
 use seawall_drill::client::Client;
-use seawall_drill::load::http::Repeated;
-use seawall_drill::load::{self, Call, Calling, Operation, Plan, Schedule, Stop, Workload};
-use seawall_feed::api::{NewPost, NewUser, React, SignedUp};
+use seawall_drill::load::http::RepeatedRequest;
+use seawall_drill::load::{self, Call, CallFuture, Operation, Plan, Schedule, Stop, Workload};
+use seawall_feed::api::{NewPost, NewUser, ReactRequest, SignUpResponse};
 use seawall_feed::model::{Item, Reaction};
 use seawall_net::clock::SystemClock;
 use seawall_net::host::chain;
@@ -21,142 +21,165 @@ use seawall_policy::{Clock, Rng};
 use serde::Serialize;
 use serde_json::Value;
 
-use super::PATIENCE;
-use super::call::Feed;
+use super::REQUEST_TIMEOUT;
+use super::client::FeedClient;
 use crate::cmd::http::bearer;
 use crate::exit::Failure;
 
-/// People each of them follows.
+/// Follows attempted per user.
 const FOLLOWS: usize = 10;
-/// Calls at a time while the crowd gathers.
-const AT_ONCE: usize = 16;
-/// Requests in flight while it plays.
+/// Concurrent requests during setup.
+const SETUP_CONCURRENCY: usize = 16;
+/// Maximum requests in flight during the run.
 const IN_FLIGHT: usize = 256;
-/// What they do, in 100: mostly read.
+/// Operation mix in percent; mostly reads.
 const OPERATIONS: [(&str, u32); 4] = [("home", 80), ("post", 8), ("react", 10), ("share", 2)];
 
 #[derive(Args)]
 pub(super) struct LoadArgs {
-    /// How many people play
+    /// Number of simulated users
     #[arg(long, value_name = "N", default_value_t = 50, value_parser = clap::value_parser!(u32).range(2..=10_000))]
     users: u32,
-    /// How long they play
+    /// Duration of the run in seconds
     #[arg(long, value_name = "N", default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..=86_400))]
     seconds: u64,
-    /// Requests started each second, by all together
+    /// Total requests per second
     #[arg(long, value_name = "N", default_value_t = 100.0)]
     rate: f64,
-    /// Of who follows whom, and of the moments of requests
+    /// Random seed for the follow graph and request times
     #[arg(long, default_value_t = 1)]
     seed: u64,
 }
 
-pub(super) async fn run(feed: &Feed, args: &LoadArgs) -> Result<(), Failure> {
+pub(super) async fn run(feed: &FeedClient, args: &LoadArgs) -> Result<(), Failure> {
     let schedule = Schedule::constant(args.rate, Duration::from_secs(args.seconds), args.seed);
     let schedule = schedule.map_err(|e| Failure::Usage(chain(&e)))?;
     let clock = Arc::new(SystemClock::new());
-    let crowd = Crowd::gather(feed, args, clock.wall().0).await?;
-    let plan = Plan { schedule, target: feed.peer.addr, in_flight_max: IN_FLIGHT, connect_timeout: PATIENCE };
-    let report = load::run(&plan, Arc::new(crowd), clock, Stop::never()).await;
-    feed.peer.print(&report, || report.table().trim_end().to_owned())
+    let workload = FeedWorkload::set_up(feed, args, clock.wall().0).await?;
+    let plan =
+        Plan { schedule, target: feed.api.addr, in_flight_max: IN_FLIGHT, connect_timeout: REQUEST_TIMEOUT };
+    let report = load::run(&plan, Arc::new(workload), clock, Stop::never()).await;
+    feed.api.print(&report, || report.table().trim_end().to_owned())
 }
 
-/// Somebody of the crowd, and the first thing they said.
-struct Player {
+/// A simulated user and the id of its first post.
+struct SimulatedUser {
     id: String,
     token: HeaderValue,
     post: String,
 }
 
-/// Every request they may make, by operation.
-struct Crowd([Vec<Repeated>; OPERATIONS.len()]);
+/// All prepared requests, grouped by operation.
+struct FeedWorkload([Vec<RepeatedRequest>; OPERATIONS.len()]);
 
-impl Crowd {
-    async fn gather(feed: &Feed, args: &LoadArgs, now: i64) -> Result<Crowd, Failure> {
-        // Another crowd each time: handles are for life.
-        let join = |n: u32| join(feed, format!("load_{now:x}_{n}"));
-        let players: Vec<Player> =
-            stream::iter(0..args.users).map(join).buffered(AT_ONCE).try_collect().await?;
-        let mut luck = Rng::new(args.seed);
+impl FeedWorkload {
+    async fn set_up(feed: &FeedClient, args: &LoadArgs, now: i64) -> Result<FeedWorkload, Failure> {
+        // Handles cannot be reused, so each run includes its start time in them.
+        let sign_up = |n: u32| sign_up(feed, format!("load_{now:x}_{n}"));
+        let users: Vec<SimulatedUser> =
+            stream::iter(0..args.users).map(sign_up).buffered(SETUP_CONCURRENCY).try_collect().await?;
+        let mut rng = Rng::new(args.seed);
         let mut pairs = Vec::new();
-        for who in 0..players.len() {
+        for follower in 0..users.len() {
             for _ in 0..FOLLOWS {
-                // The lower of two draws: whoever came first is followed by more.
-                let whom = luck.below(players.len() as u64).min(luck.below(players.len() as u64)) as usize;
-                if whom != who && !pairs.contains(&(who, whom)) {
-                    pairs.push((who, whom));
+                // Taking the lower of two samples gives earlier users more followers.
+                let followee = rng.below(users.len() as u64).min(rng.below(users.len() as u64)) as usize;
+                if followee != follower && !pairs.contains(&(follower, followee)) {
+                    pairs.push((follower, followee));
                 }
             }
         }
-        let follow = |(who, whom): (usize, usize)| {
-            let (who, whom): (&Player, &Player) = (&players[who], &players[whom]);
+        let follow = |(follower, followee): (usize, usize)| {
+            let (follower, followee): (&SimulatedUser, &SimulatedUser) = (&users[follower], &users[followee]);
             async move {
-                let path = format!("/users/{}/follow", whom.id);
-                feed.send(Some(who.token.clone()), Method::PUT, &path, None::<&()>).await.map(drop)
+                let path = format!("/users/{}/follow", followee.id);
+                feed.send(Some(follower.token.clone()), Method::PUT, &path, None::<&()>).await.map(drop)
             }
         };
-        let following = stream::iter(pairs.iter().copied()).map(follow).buffered(AT_ONCE);
+        let following = stream::iter(pairs.iter().copied()).map(follow).buffered(SETUP_CONCURRENCY);
         following.try_collect::<()>().await?;
 
-        let all = |method: &Method, path: &str, body: &Value| {
-            let one = |player: &Player| request(feed, player, method.clone(), path, body);
-            players.iter().map(one).collect::<Result<Vec<_>, _>>()
+        let for_all_users = |method: &Method, path: &str, body: &Value| {
+            let for_user = |user: &SimulatedUser| request(feed, user, method.clone(), path, body);
+            users.iter().map(for_user).collect::<Result<Vec<_>, _>>()
         };
-        let said = json(&NewPost { text: "Somebody is playing.".to_owned(), url: None })?;
-        let mut crowd = Crowd([
-            all(&Method::GET, "/home", &Value::Null)?,
-            all(&Method::POST, "/posts", &said)?,
+        let new_post = json(&NewPost { text: "Somebody is playing.".to_owned(), url: None })?;
+        let mut workload = FeedWorkload([
+            for_all_users(&Method::GET, "/home", &Value::Null)?,
+            for_all_users(&Method::POST, "/posts", &new_post)?,
             Vec::new(),
             Vec::new(),
         ]);
-        let liked = json(&React { reaction: Reaction::Like })?;
-        for (who, whom) in pairs {
-            let (who, post) = (&players[who], &players[whom].post);
-            crowd.0[2].push(request(feed, who, Method::PUT, &format!("/posts/{post}/reaction"), &liked)?);
-            crowd.0[3].push(request(feed, who, Method::PUT, &format!("/posts/{post}/share"), &Value::Null)?);
+        let like = json(&ReactRequest { reaction: Reaction::Like })?;
+        for (follower, followee) in pairs {
+            let (follower, post) = (&users[follower], &users[followee].post);
+            workload.0[2].push(request(
+                feed,
+                follower,
+                Method::PUT,
+                &format!("/posts/{post}/reaction"),
+                &like,
+            )?);
+            workload.0[3].push(request(
+                feed,
+                follower,
+                Method::PUT,
+                &format!("/posts/{post}/share"),
+                &Value::Null,
+            )?);
         }
-        Ok(crowd)
+        Ok(workload)
     }
 }
 
-/// Signs somebody up, who says hello.
-async fn join(feed: &Feed, handle: String) -> Result<Player, Failure> {
-    let unreadable = |e: serde_json::Error| Failure::Failed(format!("unreadable answer: {e}"));
-    let new = NewUser { name: handle.clone(), handle };
-    let made = feed.send(None, Method::POST, "/users", Some(&new)).await?;
-    let made: SignedUp = serde_json::from_slice(made.body()).map_err(unreadable)?;
-    let token = bearer(&made.token, "the answer")?;
+/// Signs up a user and creates its first post.
+async fn sign_up(feed: &FeedClient, handle: String) -> Result<SimulatedUser, Failure> {
+    let invalid_response = |e: serde_json::Error| Failure::Failed(format!("invalid response: {e}"));
+    let new_user = NewUser { name: handle.clone(), handle };
+    let signed_up = feed.send(None, Method::POST, "/users", Some(&new_user)).await?;
+    let signed_up: SignUpResponse = serde_json::from_slice(signed_up.body()).map_err(invalid_response)?;
+    let token = bearer(&signed_up.token, "the response")?;
     let hello = NewPost { text: "Hello, everybody.".to_owned(), url: None };
-    let said = feed.send(Some(token.clone()), Method::POST, "/posts", Some(&hello)).await?;
-    let said: Item = serde_json::from_slice(said.body()).map_err(unreadable)?;
-    Ok(Player { id: made.user.id.to_string(), token, post: said.id.to_string() })
+    let post = feed.send(Some(token.clone()), Method::POST, "/posts", Some(&hello)).await?;
+    let post: Item = serde_json::from_slice(post.body()).map_err(invalid_response)?;
+    Ok(SimulatedUser { id: signed_up.user.id.to_string(), token, post: post.id.to_string() })
 }
 
-fn request(feed: &Feed, who: &Player, method: Method, path: &str, body: &Value) -> Result<Repeated, Failure> {
-    let url = format!("http://{}/api/v1{path}", feed.peer.addr);
+fn request(
+    feed: &FeedClient,
+    user: &SimulatedUser,
+    method: Method,
+    path: &str,
+    body: &Value,
+) -> Result<RepeatedRequest, Failure> {
+    let url = format!("http://{}/api/v1{path}", feed.api.addr);
     let headers = vec![
-        (AUTHORIZATION, who.token.clone()),
+        (AUTHORIZATION, user.token.clone()),
         (CONTENT_TYPE, HeaderValue::from_static("application/json")),
     ];
     let body = if body.is_null() { String::new() } else { body.to_string() };
-    Repeated::new(method, &url, headers, body.into(), PATIENCE).map_err(|e| Failure::Internal(chain(&e)))
+    RepeatedRequest::new(method, &url, headers, body.into(), REQUEST_TIMEOUT)
+        .map_err(|e| Failure::Internal(chain(&e)))
 }
 
 fn json(value: &impl Serialize) -> Result<Value, Failure> {
     serde_json::to_value(value).map_err(|e| Failure::Internal(e.to_string()))
 }
 
-impl Workload for Crowd {
+impl Workload for FeedWorkload {
     fn operations(&self) -> Vec<Operation> {
-        // With two people it may be that nobody follows anybody.
-        let weight = |(weight, requests): (u32, &Vec<Repeated>)| if requests.is_empty() { 0 } else { weight };
-        let all = OPERATIONS.iter().zip(&self.0);
-        all.map(|((name, share), requests)| Operation { name, weight: weight((*share, requests)) }).collect()
+        // With only two users there may be no follows, and so no requests for some operations.
+        let weight =
+            |(weight, requests): (u32, &Vec<RepeatedRequest>)| if requests.is_empty() { 0 } else { weight };
+        let operations = OPERATIONS.iter().zip(&self.0);
+        operations
+            .map(|((name, share), requests)| Operation { name, weight: weight((*share, requests)) })
+            .collect()
     }
 
-    fn call<'a>(&'a self, operation: usize, mut call: Call, client: &'a mut Client) -> Calling<'a> {
+    fn call<'a>(&'a self, operation: usize, mut call: Call, client: &'a mut Client) -> CallFuture<'a> {
         let requests = &self.0[operation];
-        let one = call.luck.below(requests.len() as u64) as usize;
-        requests[one].call(0, call, client)
+        let index = call.rng.below(requests.len() as u64) as usize;
+        requests[index].call(0, call, client)
     }
 }

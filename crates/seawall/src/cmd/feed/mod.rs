@@ -1,9 +1,9 @@
 //! `seawall feed user|post|follow|unfollow|home|level|model|train|load`.
 //!
-//! A client of the HTTP API like any other. Two kinds of caller: a user, who shows their own token; and the operator, who
-//! needs none on the server's own machine unless the server has exposure tokens.
+//! An ordinary client of the HTTP API. User commands send the user's token. Operator commands need no token
+//! on the server's own machine unless the server sets `exposure.token_file`.
 
-mod call;
+mod client;
 mod interactions;
 mod load;
 mod operator;
@@ -18,33 +18,32 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 
 use crate::cli::ConfigSource;
-use crate::cmd::http::{Peer, block_on};
+use crate::cmd::http::{ApiClient, block_on};
 use crate::config::Config;
 use crate::exit::Failure;
-use call::{Feed, Shown};
+use client::{FeedClient, TokenArgs};
 
-/// Patience for one call.
-const PATIENCE: Duration = Duration::from_secs(10);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
-const TOKENS: &str = "Tokens: who speaks is the user whose token is in SEAWALL_FEED_TOKEN, in the file of --token-file, or
-behind --token. The operator's commands (level, model) need none on the server's own machine; from elsewhere, or
-if the server has exposure tokens, --token-file names one of those.";
+const AUTH_HELP: &str = "Authentication: commands act as the user whose token is in --token, --token-file or \
+     SEAWALL_FEED_TOKEN.\nOperator commands (level, model) need no token on the server's own machine.\nFrom \
+     another machine, or if the server sets exposure.token_file, pass one of its tokens with --token-file.";
 
 #[derive(Args)]
-#[command(after_help = TOKENS)]
+#[command(after_help = AUTH_HELP)]
 pub(crate) struct FeedArgs {
-    /// The feed to talk to; the configured address when left out
+    /// Address of the feed server (default: from the configuration)
     #[arg(long, value_name = "ADDR", global = true)]
     server: Option<SocketAddr>,
     #[command(flatten)]
     source: ConfigSource,
-    /// The token to speak with; everybody on this machine can read it here
+    /// Token to authenticate with; visible to other users of this machine
     #[arg(long, value_name = "TOKEN", global = true, conflicts_with = "token_file")]
     token: Option<String>,
-    /// A file with the token to speak with
+    /// File containing the token to authenticate with
     #[arg(long, value_name = "FILE", global = true)]
     token_file: Option<PathBuf>,
-    /// JSON, one object a line
+    /// Print JSON, one object per line
     #[arg(long, global = true)]
     json: bool,
     #[command(subcommand)]
@@ -53,60 +52,60 @@ pub(crate) struct FeedArgs {
 
 #[derive(Subcommand)]
 enum Verb {
-    /// Sign up, and look at people
+    /// Create users and show profiles
     #[command(subcommand)]
     User(user::UserVerb),
-    /// Post something; prints its id
+    /// Create a post and print its id
     #[command(after_help = "  seawall feed post \"Look at this\" --url https://example.org/")]
     Post {
-        /// What it says, at most 5,000 characters
+        /// Post text, at most 5,000 characters
         text: String,
-        /// A page to show with it
+        /// Link to attach
         #[arg(long, value_name = "URL")]
         url: Option<String>,
     },
-    /// Follow somebody
+    /// Follow a user
     Follow {
         /// Handle or id
         who: String,
     },
-    /// Follow somebody no more
+    /// Unfollow a user
     Unfollow {
         /// Handle or id
         who: String,
     },
-    /// Read the home feed, best first
+    /// Show the home feed in ranked order
     Home {
-        /// At most so many posts
+        /// Maximum number of posts
         #[arg(long, value_name = "N", default_value_t = 20, value_parser = clap::value_parser!(u8).range(1..=100))]
         limit: u8,
-        /// By time instead of by the model
+        /// Sort newest first instead of by the ranking model
         #[arg(long)]
         latest: bool,
     },
-    /// Say what is given up at the moment and why; keep a level, or let it go (operator)
+    /// Show the current degradation level and its cause, or pin or release a level (operator)
     #[command(
         after_help = "  seawall feed level\n  seawall feed level --pin 2\n  seawall feed level --release"
     )]
     Level {
-        /// Keep this level until it is released or the server ends; 0 is normal operation
+        /// Pin this level until it is released or the server stops; 0 is normal operation
         #[arg(long, value_name = "N", conflicts_with = "release")]
         pin: Option<u8>,
-        /// Give the levels back to their conditions
+        /// Release the pin and return to automatic level changes
         #[arg(long)]
         release: bool,
     },
-    /// Look at the models that rank, add one, go back to another (operator)
+    /// List, add and switch ranking models (operator)
     #[command(subcommand)]
     Model(operator::ModelVerb),
-    /// Learn how to rank from a record of who turned to whom; exits 3 when that is no better than the order of time
+    /// Train a ranking model from an interaction log; exits 3 if it does not beat chronological order
     #[command(
         after_help = "  seawall feed train --interactions record.txt --report --out model.json\n  seawall feed model add model.json"
     )]
     Train(train::TrainArgs),
-    /// Let a small crowd play: follow, post, react, share and read home feeds at a fixed rate
+    /// Generate load: simulated users post, react, share and read home feeds at a fixed rate
     ///
-    /// Makes users first, who follow each other. They and what they post stay on the server.
+    /// First creates users that follow each other. The users and their posts remain on the server.
     #[command(after_help = "  seawall feed load --users 200 --seconds 30 --rate 500")]
     Load(load::LoadArgs),
 }
@@ -120,14 +119,14 @@ pub(crate) fn run(args: FeedArgs) -> Result<ExitCode, Failure> {
         Some(addr) => addr,
         None => Config::load(source.file.as_deref(), &source.set)?.feed.listen,
     };
-    let shown = Shown { token, file: token_file };
-    block_on(PATIENCE, async |server| {
-        let feed = Feed::new(Peer::new(server, addr, None, json), &shown)?;
+    let token_args = TokenArgs { token, file: token_file };
+    block_on(REQUEST_TIMEOUT, async |http| {
+        let feed = FeedClient::new(ApiClient::new(http, addr, None, json), &token_args)?;
         match verb {
             Verb::User(verb) => user::run(&feed, verb).await,
             Verb::Post { text, url } => user::post(&feed, text, url).await,
-            Verb::Follow { who } => user::follow(&feed, &who, true).await,
-            Verb::Unfollow { who } => user::follow(&feed, &who, false).await,
+            Verb::Follow { who: target } => user::follow(&feed, &target, true).await,
+            Verb::Unfollow { who: target } => user::follow(&feed, &target, false).await,
             Verb::Home { limit, latest } => user::home(&feed, limit, latest).await,
             Verb::Level { pin, release } => operator::level(&feed, pin, release).await,
             Verb::Model(verb) => operator::model(&feed, verb).await,

@@ -1,88 +1,89 @@
-//! What only who runs the server may: levels and models.
+//! Feed operator commands: degradation levels and ranking models.
 
 use std::path::PathBuf;
 
 use clap::Subcommand;
 use http::Method;
-use seawall_feed::api::{ModelRow, NewModel, Pin, UseModel};
-use seawall_feed::degrade::Report;
+use seawall_feed::api::{ModelInfo, NewModel, PinRequest, UseModel};
+use seawall_feed::degradation::DegradationReport;
 
-use super::call::{As, Feed};
-use crate::cmd::terminal::plain;
+use super::client::{Auth, FeedClient};
+use crate::cmd::terminal::escape;
 use crate::exit::Failure;
 
 #[derive(Subcommand)]
 pub(super) enum ModelVerb {
-    /// List those that are kept, newest first
+    /// List stored models, newest first
     List,
-    /// Keep a model and use it; prints its version
+    /// Store and activate a model, and print its version
     ///
-    /// Refused unless it was shown to rank better than the order of time.
+    /// The model is rejected unless its evaluation shows that it beats chronological order.
     Add {
-        /// The file that training wrote
+        /// Model file written by `seawall feed train`
         file: PathBuf,
     },
-    /// Go back, or forth, to a version; 0 is the built-in one
+    /// Activate a stored version; 0 is the built-in model
     Use {
-        /// As `list` shows it
+        /// Version, as shown by `list`
         version: u64,
     },
 }
 
-pub(super) async fn level(feed: &Feed, pin: Option<u8>, release: bool) -> Result<(), Failure> {
+pub(super) async fn level(feed: &FeedClient, pin: Option<u8>, release: bool) -> Result<(), Failure> {
     let path = "/operator/ladder";
-    let report: Report = if pin.is_some() || release {
-        feed.call(As::Operator, Method::PUT, path, Some(&Pin { level: pin })).await?
+    let report: DegradationReport = if pin.is_some() || release {
+        feed.call(Auth::Operator, Method::PUT, path, Some(&PinRequest { level: pin })).await?
     } else {
-        feed.get(As::Operator, path).await?
+        feed.get(Auth::Operator, path).await?
     };
-    feed.peer.print(&report, || standings(&report))
+    feed.api.print(&report, || format_levels(&report))
 }
 
-fn standings(report: &Report) -> String {
-    let kept = if report.pinned.is_some() { ", pinned" } else { "" };
-    let mut text = format!("level {}{kept}", report.level);
-    for rung in &report.rungs {
-        let holds = if rung.active { "holds" } else { "-" };
-        let line = format!("\n{}  {:<22}  {holds:<5}  {}", rung.level, plain(&rung.name), plain(&rung.why));
+fn format_levels(report: &DegradationReport) -> String {
+    let pinned = if report.pinned.is_some() { ", pinned" } else { "" };
+    let mut text = format!("level {}{pinned}", report.level);
+    for level in &report.levels {
+        let state = if level.active { "holds" } else { "-" };
+        let line =
+            format!("\n{}  {:<22}  {state:<5}  {}", level.level, escape(&level.name), escape(&level.reason));
         text.push_str(line.trim_end());
     }
     text
 }
 
-pub(super) async fn model(feed: &Feed, verb: ModelVerb) -> Result<(), Failure> {
+pub(super) async fn model(feed: &FeedClient, verb: ModelVerb) -> Result<(), Failure> {
     match verb {
         ModelVerb::List => {
-            let models: Vec<ModelRow> = feed.get(As::Operator, "/operator/models").await?;
-            models.iter().try_for_each(|model| feed.peer.print(model, || row(model)))
+            let models: Vec<ModelInfo> = feed.get(Auth::Operator, "/operator/models").await?;
+            models.iter().try_for_each(|model| feed.api.print(model, || format_model(model)))
         }
         ModelVerb::Add { file } => {
-            let read = crate::input::read_to_string(&file);
-            let model = read.map_err(|e| Failure::Failed(format!("cannot read {}: {e}", file.display())))?;
-            let new = NewModel { model };
+            let text = crate::input::read_to_string(&file);
+            let model = text.map_err(|e| Failure::Failed(format!("cannot read {}: {e}", file.display())))?;
+            let request = NewModel { model };
             let added: UseModel =
-                feed.call(As::Operator, Method::POST, "/operator/models", Some(&new)).await?;
-            feed.peer.print(&added, || added.version.to_string())
+                feed.call(Auth::Operator, Method::POST, "/operator/models", Some(&request)).await?;
+            feed.api.print(&added, || added.version.to_string())
         }
         ModelVerb::Use { version } => {
-            let wanted = UseModel { version };
+            let request = UseModel { version };
             let path = "/operator/models/in-use";
-            let used: UseModel = feed.call(As::Operator, Method::PUT, path, Some(&wanted)).await?;
-            feed.peer.print(&used, || used.version.to_string())
+            let active: UseModel = feed.call(Auth::Operator, Method::PUT, path, Some(&request)).await?;
+            feed.api.print(&active, || active.version.to_string())
         }
     }
 }
 
-fn row(model: &ModelRow) -> String {
-    let how = match &model.trained {
+fn format_model(model: &ModelInfo) -> String {
+    let summary = match &model.trained {
         Some(trained) => {
             let gain = trained.gain;
             format!(
-                "NDCG@10 {:+.3} ({:+.3} to {:+.3}) over the order of time",
+                "NDCG@10 {:+.3} ({:+.3} to {:+.3}) over chronological order",
                 gain.value, gain.low, gain.high
             )
         }
         None => "built in".to_owned(),
     };
-    format!("{:<4}  {:<6}  {how}", model.version, if model.in_use { "in use" } else { "-" })
+    format!("{:<4}  {:<6}  {summary}", model.version, if model.in_use { "in use" } else { "-" })
 }

@@ -1,4 +1,4 @@
-//! `seawall feed train`: a model from a record of who turned to whom. Asks no server.
+//! `seawall feed train`: trains a ranking model from an interaction log. Runs offline.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -7,23 +7,24 @@ use clap::Args;
 use seawall_feed::rank::train::train;
 
 use super::interactions::{self, FormatArgs};
-use crate::cmd::terminal::line;
+use crate::cmd::terminal::print_line;
 use crate::exit::{Failure, TARGET_MISSED};
 use crate::input::Source;
 use crate::input::source::EncodingArg;
 
 #[derive(Args)]
 pub(crate) struct TrainArgs {
-    /// A table or JSON with source, target and time; without a header, in that order. - is standard input
+    /// Table or JSON with source, target and time (in that order if there is no header); - reads standard
+    /// input
     #[arg(long, value_name = "FILE")]
     interactions: PathBuf,
-    /// Print how each way to rank does, with 95 % intervals
+    /// Print each ranking method's scores, with 95 % confidence intervals
     #[arg(long)]
     report: bool,
-    /// Measure on the last part of the record as well; to be asked once, when everything is chosen
+    /// Also evaluate on the held-out last part of the log; use only once, after all tuning
     #[arg(long = "final")]
     is_final: bool,
-    /// Where the model goes; it is not written where it ranks no better than the order of time
+    /// Write the model to this file, unless it fails to beat chronological order
     #[arg(long, value_name = "FILE")]
     out: Option<PathBuf>,
     #[command(flatten)]
@@ -33,23 +34,23 @@ pub(crate) struct TrainArgs {
 }
 
 pub(super) fn run(args: &TrainArgs, json: bool) -> Result<ExitCode, Failure> {
-    let failed = |what: String| Failure::Failed(what);
+    let failed = |message: String| Failure::Failed(message);
     let source = Source::open(&args.interactions, &args.encoding)?;
-    let record = interactions::read(&source, &args.format).map_err(|error| source.failure(&error))?;
+    let log = interactions::read(&source, &args.format).map_err(|error| source.failure(&error))?;
     source.progress().finish_and_clear();
     source.print_notes();
-    let training = train(&record, args.is_final)
-        .map_err(|e| failed(format!("{}: {} interactions read: {e}", source.name(), record.len())))?;
+    let training = train(&log, args.is_final)
+        .map_err(|e| failed(format!("{}: {} interactions read: {e}", source.name(), log.len())))?;
     if json {
-        // Numbers and names always serialise.
-        line(&serde_json::to_string(&training.report).unwrap_or_default())?;
+        // Serializing numbers and strings cannot fail.
+        print_line(&serde_json::to_string(&training.report).unwrap_or_default())?;
     } else if args.report || training.model.is_none() {
-        line(training.report.to_string().trim_end())?;
+        print_line(training.report.to_string().trim_end())?;
     }
     let Some(model) = training.model else { return Ok(ExitCode::from(TARGET_MISSED)) };
     if let Some(out) = &args.out {
-        let written = std::fs::write(out, model.text());
-        written.map_err(|e| failed(format!("cannot write {}: {e}", out.display())))?;
+        let result = std::fs::write(out, model.to_json());
+        result.map_err(|e| failed(format!("cannot write {}: {e}", out.display())))?;
     }
     Ok(ExitCode::SUCCESS)
 }

@@ -1,77 +1,77 @@
-//! `seawall graph assoc`.
+//! `seawall graph assoc`: reads and writes associations.
 
 use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
 use http::Method;
-use seawall_graph::api::http::wire::{Assocs, Count, Deleted, Put, PutAssoc, Retype, Retyped};
+use seawall_graph::api::http::wire::{Assocs, Count, Deleted, PutAssoc, PutAssocResult, Retype, Retyped};
 use seawall_graph::id::Id;
 
-use super::call::{IdArgs, fields, part, schema, shown};
-use super::{field, id};
-use crate::cmd::http::Peer;
+use super::common::{IdArgs, encode_segment, fetch_schema, fields, format_fields};
+use super::{parse_field, parse_id};
+use crate::cmd::http::ApiClient;
 use crate::exit::Failure;
 
 #[derive(Subcommand)]
 pub(super) enum Verb {
-    /// Add one, or overwrite it; its inverse comes of itself
+    /// Add or overwrite an association; its inverse is added automatically
     #[command(after_help = "  seawall graph assoc add 140737488355341 likes 281474976710677 reaction=heart")]
     Add {
         #[command(flatten)]
         edge: EdgeArgs,
-        /// Its fields, as NAME=VALUE
-        #[arg(value_parser = field, value_name = "FIELD")]
+        /// Fields, as NAME=VALUE
+        #[arg(value_parser = parse_field, value_name = "FIELD")]
         fields: Vec<(String, String)>,
-        /// What lists are sorted by: seconds since 1970; now when left out
+        /// Sort time, in seconds since 1970 (default: now)
         #[arg(long, value_name = "SECONDS")]
         time: Option<u32>,
-        /// Makes repeating harmless for a day
+        /// Idempotency key; makes retries safe for one day
         #[arg(long, value_name = "KEY")]
         key: Option<String>,
     },
-    /// Delete one and its inverse
+    /// Delete an association and its inverse
     Delete {
         #[command(flatten)]
         edge: EdgeArgs,
     },
-    /// Make one of another type of it, with that type's inverse
+    /// Change the type of an association, and of its inverse to match
     #[command(
         after_help = "  seawall graph assoc retype 140737488355341 friend_requested 281474976710677 friend"
     )]
     Retype {
         #[command(flatten)]
         edge: EdgeArgs,
-        /// The name of the new type
+        /// New association type
         to: String,
     },
-    /// Read single ones
+    /// Get specific associations
     Get {
         #[command(flatten)]
         list: ListArgs,
-        /// The other ends
-        #[arg(required = true, value_parser = id, value_name = "ID2")]
+        /// Destination object ids
+        #[arg(required = true, value_parser = parse_id, value_name = "ID2")]
         id2s: Vec<Id>,
         #[command(flatten)]
         times: TimeArgs,
         #[command(flatten)]
         format: IdArgs,
     },
-    /// How long a list is
+    /// Count the associations in a list
     Count {
         #[command(flatten)]
         list: ListArgs,
     },
-    /// Part of a list, newest first
+    /// List associations by position, newest first
     Range {
         #[command(flatten)]
         list: ListArgs,
-        /// How many of the newest to leave out
+        /// Number of associations to skip
         #[arg(long, value_name = "N", default_value_t = 0)]
         pos: u32,
         #[command(flatten)]
         how: RangeArgs,
     },
-    /// Part of a list between two times, newest first
+    /// List associations in a time range, newest first
     #[command(
         after_help = "  seawall graph assoc time-range 140737488355341 authored --low 1766000000 --data"
     )]
@@ -87,10 +87,10 @@ pub(super) enum Verb {
 
 #[derive(Args)]
 pub(super) struct ListArgs {
-    /// Whose list
-    #[arg(value_parser = id)]
+    /// Source object id
+    #[arg(value_parser = parse_id)]
     id1: Id,
-    /// The name of the association type
+    /// Association type
     r#type: String,
 }
 
@@ -98,30 +98,30 @@ pub(super) struct ListArgs {
 pub(super) struct EdgeArgs {
     #[command(flatten)]
     list: ListArgs,
-    /// The other end
-    #[arg(value_parser = id)]
+    /// Destination object id
+    #[arg(value_parser = parse_id)]
     id2: Id,
 }
 
 #[derive(Args)]
 pub(super) struct TimeArgs {
-    /// Nothing newer than this
+    /// Latest time to include
     #[arg(long, value_name = "SECONDS")]
     high: Option<u32>,
-    /// Nothing older than this
+    /// Earliest time to include
     #[arg(long, value_name = "SECONDS")]
     low: Option<u32>,
 }
 
 #[derive(Args)]
 pub(super) struct RangeArgs {
-    /// At most so many
+    /// Maximum number of results
     #[arg(long, value_name = "N", default_value_t = 50)]
     limit: u32,
-    /// With the fields of each
+    /// Include each association's fields
     #[arg(long)]
     data: bool,
-    /// From the store itself
+    /// Read from the store, bypassing the caches
     #[arg(long)]
     critical: bool,
     #[command(flatten)]
@@ -130,7 +130,7 @@ pub(super) struct RangeArgs {
 
 impl ListArgs {
     fn path(&self) -> String {
-        format!("/v1/assocs/{}/{}", self.id1, part(&self.r#type))
+        format!("/v1/assocs/{}/{}", self.id1, encode_segment(&self.r#type))
     }
 }
 
@@ -141,11 +141,11 @@ impl EdgeArgs {
 }
 
 impl TimeArgs {
-    /// As parameters, each with an `&` before it.
+    /// Returns the query parameters, each prefixed with `&`.
     fn query(&self) -> String {
-        let one =
+        let param =
             |name: &str, time: Option<u32>| time.map(|time| format!("&{name}={time}")).unwrap_or_default();
-        one("high", self.high) + &one("low", self.low)
+        param("high", self.high) + &param("low", self.low)
     }
 }
 
@@ -156,56 +156,63 @@ impl RangeArgs {
     }
 }
 
-pub(super) async fn run(graph: &Peer, verb: Verb) -> Result<ExitCode, Failure> {
+pub(super) async fn run(graph: &ApiClient, verb: Verb) -> Result<ExitCode, Failure> {
     match verb {
-        Verb::Add { edge, fields: given, time, key } => {
-            let fields = if given.is_empty() {
+        Verb::Add { edge, fields: field_args, time, key } => {
+            let fields = if field_args.is_empty() {
                 Default::default()
             } else {
-                let schema = schema(graph).await?;
-                fields(schema.assoc(&edge.list.r#type).map_or(&[][..], |kind| &kind.fields), &given)?
+                let schema = fetch_schema(graph).await?;
+                fields(schema.assoc(&edge.list.r#type).map_or(&[][..], |kind| &kind.fields), &field_args)?
             };
             let body = PutAssoc { time, fields };
-            let put: Put = graph.call(Method::PUT, &edge.path(), key.as_deref(), Some(&body)).await?;
+            let put: PutAssocResult =
+                graph.call(Method::PUT, &edge.path(), key.as_deref(), Some(&body)).await?;
             graph.print(&put, || (if put.added { "added" } else { "overwritten" }).to_owned())?;
         }
         Verb::Delete { edge } => {
-            let done: Deleted = graph.call(Method::DELETE, &edge.path(), None, None::<&()>).await?;
-            graph.print(&done, || (if done.deleted { "deleted" } else { "there was none" }).to_owned())?;
+            let response: Deleted = graph.call(Method::DELETE, &edge.path(), None, None::<&()>).await?;
+            graph.print(&response, || (if response.deleted { "deleted" } else { "not found" }).to_owned())?;
         }
         Verb::Retype { edge, to } => {
             let path = format!("{}/retype", edge.path());
-            let done: Retyped = graph.call(Method::POST, &path, None, Some(&Retype { to })).await?;
-            graph.print(&done, || (if done.changed { "changed" } else { "there was none" }).to_owned())?;
+            let response: Retyped = graph.call(Method::POST, &path, None, Some(&Retype { to })).await?;
+            graph.print(&response, || (if response.changed { "changed" } else { "not found" }).to_owned())?;
         }
         Verb::Get { list, id2s, times, format } => {
             let id2s = id2s.iter().map(Id::to_string).collect::<Vec<_>>().join(",");
             let query = times.query();
             let query = query.strip_prefix('&').map(|query| format!("?{query}")).unwrap_or_default();
-            show(graph, &format!("{}/{id2s}{query}", list.path()), &format).await?;
+            print_assocs(graph, &format!("{}/{id2s}{query}", list.path()), &format).await?;
         }
         Verb::Count { list } => {
             let count: Count = graph.get(&format!("{}/count", list.path())).await?;
             graph.print(&count, || count.count.to_string())?;
         }
-        Verb::Range { list, pos, how } => {
-            show(graph, &format!("{}?pos={pos}&{}", list.path(), how.query()), &how.format).await?;
+        Verb::Range { list, pos, how: range } => {
+            print_assocs(graph, &format!("{}?pos={pos}&{}", list.path(), range.query()), &range.format)
+                .await?;
         }
-        Verb::TimeRange { list, mut times, how } => {
-            // One of them says that it is by time.
+        Verb::TimeRange { list, mut times, how: range } => {
+            // The server treats the request as a time range only if it has a bound.
             times.low = times.low.or(Some(0));
-            show(graph, &format!("{}?{}{}", list.path(), how.query(), times.query()), &how.format).await?;
+            print_assocs(
+                graph,
+                &format!("{}?{}{}", list.path(), range.query(), times.query()),
+                &range.format,
+            )
+            .await?;
         }
     }
     Ok(ExitCode::SUCCESS)
 }
 
-/// One a line: `id2  time  fields`.
-async fn show(graph: &Peer, path: &str, format: &IdArgs) -> Result<(), Failure> {
-    let found: Assocs = graph.get(&format.apply(path)).await?;
-    for assoc in &found.associations {
+/// Prints one association per line: `id2  time  fields`.
+async fn print_assocs(graph: &ApiClient, path: &str, format: &IdArgs) -> Result<(), Failure> {
+    let response: Assocs = graph.get(&format.apply(path)).await?;
+    for assoc in &response.associations {
         let text = || {
-            let fields = assoc.fields.as_ref().map(shown).unwrap_or_default();
+            let fields = assoc.fields.as_ref().map(format_fields).unwrap_or_default();
             format!("{}  {}  {fields}", assoc.id2.0, assoc.time).trim_end().to_owned()
         };
         graph.print(assoc, text)?;

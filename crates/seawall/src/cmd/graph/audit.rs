@@ -1,17 +1,18 @@
-//! `seawall graph audit`: does every cache hear of every change?
+//! `seawall graph audit`: measures cache consistency by checking that every cache applies every change.
 //!
-//! It hears of changes as a cache does, from the change stream, and picks some keys of them, each with the version that
-//! was committed. One second later, and again ten seconds later, it asks each place for that key's version. A memory may
-//! not hold the key; but what it holds must not be older than what had been committed by then. The store is asked too:
-//! an acknowledged version that it does not have is lost.
+//! The audit reads the change stream, as a cache does, and samples keys with their committed versions. After
+//! one second, and again after ten, it queries each tier for the key's version. A cache need not hold the
+//! key, but if it does, its version must not be older than the sampled one. The store is queried too: an
+//! acknowledged version that it lacks is a lost write.
 //!
-//! Comparing with what was committed *then*, and not with what the store says now, makes this exact: however fast a key
-//! changes, no answer that is in time is counted as late. (Facebook's Polaris checks its caches in this way.)
+//! Comparing with the version committed *at sampling time*, rather than the store's current one, makes the
+//! check exact: however often a key changes, a fresh response is never counted as stale. (Facebook's Polaris
+//! checks its caches this way.)
 //!
-//! ## Why keys that change, and not keys that are stored
+//! ## Why sample changed keys instead of stored keys
 //!
-//! Nearly all that is stored is in no memory, and what does not change cannot become wrong. A sample of what is stored
-//! would check little, and would rarely look where an invalidation was lost.
+//! Almost all stored data is uncached, and unchanged data cannot become stale. A sample of stored keys would
+//! check little and would rarely hit a lost invalidation.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::process::ExitCode;
@@ -20,232 +21,242 @@ use std::time::Duration;
 
 use clap::Args;
 use http::{Method, StatusCode};
-use seawall_graph::api::http::wire::{Change, Changes, VersionThere, WireKey};
+use seawall_graph::api::http::wire::{Change, Changes, TierVersion, WireKey};
 use seawall_net::clock::SystemClock;
 use seawall_policy::{Clock, Mono, Rng};
 use serde::Serialize;
 use tokio::task::JoinSet;
 
-use super::call::part;
-use crate::cmd::http::{Peer, read};
-use crate::cmd::terminal::plain;
+use super::common::encode_segment;
+use crate::cmd::http::{ApiClient, decode};
+use crate::cmd::terminal::escape;
 use crate::exit::{Failure, TARGET_MISSED};
 
-/// When each key is looked at, after it was heard of.
-const AFTER: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs(10)];
-/// The places that are asked.
-const PLACES: [&str; 3] = ["follower", "leader", SOURCE];
+/// Delays between sampling a key and checking it.
+const CHECK_DELAYS: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs(10)];
+/// The tiers to query.
+const TIERS: [&str; 3] = ["follower", "leader", SOURCE];
 /// The store itself.
 const SOURCE: &str = "source";
-/// How often it is asked for changes, and looked for keys that are due.
-const POLL: Duration = Duration::from_millis(50);
-/// Answers under way at a time.
-const UNDER_WAY_MAX: usize = 32;
-/// Requests for changes of one database at a time, before keys that are due are looked at.
+/// Interval for polling changes and checking the keys that are due.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// Maximum concurrent version requests.
+const IN_FLIGHT_MAX: usize = 32;
+/// Maximum pages of changes read from one shard before due keys are checked.
 const PAGES_MAX: u32 = 20;
-/// Inconsistencies shown in full; all are counted.
+/// Maximum inconsistencies printed in full; all are counted.
 const SHOWN_MAX: usize = 20;
-/// With none found among n, fewer than 3 in n are there (95 %): the rule of three.
+/// Rule of three: with no failure in n samples, the rate is below 3/n at 95 % confidence.
 const RULE_OF_THREE: f64 = 3.0;
 
 #[derive(Args)]
 pub(super) struct AuditArgs {
-    /// How long changes are heard; it ends ten seconds later
+    /// Seconds to sample changes for; the audit ends ten seconds later
     #[arg(long, value_name = "N", default_value_t = 60, value_parser = clap::value_parser!(u64).range(1..=86_400))]
     seconds: u64,
-    /// How many keys are looked at, spread over that time
+    /// Number of keys to sample, spread over that time
     #[arg(long, value_name = "N", default_value_t = 1000, value_parser = clap::value_parser!(u64).range(1..=10_000_000))]
     sample: u64,
 }
 
-/// What an audit found.
+/// The result of an audit.
 #[derive(Debug, Default, Serialize)]
 struct Report {
-    /// Changes heard.
+    /// Changes read from the stream.
     changes: u64,
-    /// Keys looked at.
+    /// Keys sampled.
     sampled: u64,
-    /// Stretches of changes that were gone before they were heard.
+    /// Gaps in the stream: changes that expired before they were read.
     missed: u64,
-    /// Questions that had no answer.
-    unanswered: u64,
-    /// By time and place.
-    looks: Vec<Look>,
-    /// By time.
+    /// Version requests that failed.
+    #[serde(rename = "unanswered")]
+    failed_requests: u64,
+    /// One entry per delay and tier.
+    #[serde(rename = "looks")]
+    tier_results: Vec<TierResult>,
+    /// One entry per delay.
     verdicts: Vec<Verdict>,
-    /// What was too old, in words.
+    /// Descriptions of the stale versions found.
     found: Vec<String>,
 }
 
-/// What one place said at one time.
+/// Results for one tier at one delay.
 #[derive(Debug, Serialize)]
-struct Look {
+struct TierResult {
     after_seconds: u64,
-    place: &'static str,
-    /// Keys it held.
+    #[serde(rename = "place")]
+    tier: &'static str,
+    /// Keys that the tier held.
     checked: u64,
-    /// Keys it did not hold.
+    /// Keys that it did not hold.
     absent: u64,
-    /// Keys it held at an older version.
+    /// Keys that it held at an older version.
     inconsistent: u64,
 }
 
-/// What all caches said at one time.
+/// Results for all caches at one delay.
 #[derive(Debug, Serialize)]
 struct Verdict {
     after_seconds: u64,
     checked: u64,
     inconsistent: u64,
-    /// Nothing where too little was checked to tell.
+    /// `None` if the sample is too small.
     nines: Option<f64>,
 }
 
-/// A key to be looked at.
+/// A sampled key that is waiting to be checked.
 #[derive(Clone)]
-struct Watched {
+struct Sample {
     key: WireKey,
     version: u64,
-    heard: Mono,
+    sampled_at: Mono,
 }
 
-pub(super) async fn run(graph: &Peer, args: AuditArgs) -> Result<ExitCode, Failure> {
+pub(super) async fn run(graph: &ApiClient, args: AuditArgs) -> Result<ExitCode, Failure> {
     let clock: Arc<dyn Clock> = Arc::new(SystemClock::new());
-    let mut audit = Audit::begin(graph, &args, clock).await?;
-    audit.listen_and_look().await?;
+    let mut audit = Audit::start(graph, &args, clock).await?;
+    audit.run().await?;
     let report = audit.report();
     graph.print(&report, || report.table(graph, &args))?;
-    let late = report.looks.iter().filter(|look| look.after_seconds == AFTER[1].as_secs());
-    let is_bad = late.map(|look| look.inconsistent).sum::<u64>() > 0;
-    Ok(if is_bad { ExitCode::from(TARGET_MISSED) } else { ExitCode::SUCCESS })
+    let final_results =
+        report.tier_results.iter().filter(|result| result.after_seconds == CHECK_DELAYS[1].as_secs());
+    let is_stale = final_results.map(|result| result.inconsistent).sum::<u64>() > 0;
+    Ok(if is_stale { ExitCode::from(TARGET_MISSED) } else { ExitCode::SUCCESS })
 }
 
 struct Audit<'a> {
-    graph: &'a Peer,
+    graph: &'a ApiClient,
     clock: Arc<dyn Clock>,
     rng: Rng,
-    begun: Mono,
-    lasting: Duration,
-    sample: u64,
-    /// Where each database's changes go on.
-    next: Vec<u64>,
-    /// Keys by how often they were looked at, oldest first: all of one queue wait equally long.
-    queues: [VecDeque<Watched>; 2],
+    started_at: Mono,
+    duration: Duration,
+    sample_size: u64,
+    /// Change-stream cursor of each shard.
+    cursors: Vec<u64>,
+    /// One FIFO queue per entry of `CHECK_DELAYS`. Keys in a queue wait equally long, so the front is due
+    /// first.
+    queues: [VecDeque<Sample>; 2],
     report: Report,
 }
 
 impl<'a> Audit<'a> {
-    async fn begin(graph: &'a Peer, args: &AuditArgs, clock: Arc<dyn Clock>) -> Result<Audit<'a>, Failure> {
+    async fn start(
+        graph: &'a ApiClient,
+        args: &AuditArgs,
+        clock: Arc<dyn Clock>,
+    ) -> Result<Audit<'a>, Failure> {
         let shards: serde_json::Value = graph.get("/v1/shards").await?;
         let shards = shards["shards"].as_array().map_or(0, Vec::len);
-        let mut next = Vec::with_capacity(shards);
+        let mut cursors = Vec::with_capacity(shards);
         for shard in 0..shards {
-            let from: Changes = graph.get(&format!("/v1/changes?shard={shard}")).await?;
-            next.push(from.next);
+            let head: Changes = graph.get(&format!("/v1/changes?shard={shard}")).await?;
+            cursors.push(head.next);
         }
-        let looks = AFTER.iter().flat_map(|after| {
+        let tier_results = CHECK_DELAYS.iter().flat_map(|after| {
             let after_seconds = after.as_secs();
-            PLACES.map(|place| Look { after_seconds, place, checked: 0, absent: 0, inconsistent: 0 })
+            TIERS.map(|tier| TierResult { after_seconds, tier, checked: 0, absent: 0, inconsistent: 0 })
         });
-        let report = Report { looks: looks.collect(), ..Report::default() };
-        let begun = clock.now();
+        let report = Report { tier_results: tier_results.collect(), ..Report::default() };
+        let started_at = clock.now();
         Ok(Audit {
             graph,
-            rng: Rng::new(begun.0 ^ clock.wall().0.cast_unsigned()),
+            rng: Rng::new(started_at.0 ^ clock.wall().0.cast_unsigned()),
             clock,
-            begun,
-            lasting: Duration::from_secs(args.seconds),
-            sample: args.sample,
-            next,
+            started_at,
+            duration: Duration::from_secs(args.seconds),
+            sample_size: args.sample,
+            cursors,
             queues: Default::default(),
             report,
         })
     }
 
-    async fn listen_and_look(&mut self) -> Result<(), Failure> {
+    async fn run(&mut self) -> Result<(), Failure> {
         loop {
             let now = self.clock.now();
-            let is_listening = now.since(self.begun) < self.lasting;
-            if is_listening {
-                for shard in 0..self.next.len() {
-                    self.listen(shard).await?;
+            let is_sampling = now.since(self.started_at) < self.duration;
+            if is_sampling {
+                for shard in 0..self.cursors.len() {
+                    self.poll_changes(shard).await?;
                 }
             }
-            for round in 0..AFTER.len() {
-                self.look(round).await;
+            for round in 0..CHECK_DELAYS.len() {
+                self.check_due(round).await;
             }
-            if !is_listening && self.queues.iter().all(VecDeque::is_empty) {
+            if !is_sampling && self.queues.iter().all(VecDeque::is_empty) {
                 return Ok(());
             }
-            tokio::time::sleep(POLL).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
-    /// Hears what changed in one database, and picks from it.
-    async fn listen(&mut self, shard: usize) -> Result<(), Failure> {
-        // The last version of a key is the one to be held against the caches.
-        let mut heard: BTreeMap<WireKey, u64> = BTreeMap::new();
+    /// Reads new changes from one shard and samples from them.
+    async fn poll_changes(&mut self, shard: usize) -> Result<(), Failure> {
+        // Keep only the latest version of each key.
+        let mut versions: BTreeMap<WireKey, u64> = BTreeMap::new();
         for _ in 0..PAGES_MAX {
-            let path = format!("/v1/changes?shard={shard}&after={}", self.next[shard]);
-            let answer = self.graph.send(Method::GET, &path, None, None).await?;
-            if answer.status() == StatusCode::GONE {
+            let path = format!("/v1/changes?shard={shard}&after={}", self.cursors[shard]);
+            let response = self.graph.send(Method::GET, &path, None, None).await?;
+            if response.status() == StatusCode::GONE {
                 self.report.missed += 1;
-                let from: Changes = self.graph.get(&format!("/v1/changes?shard={shard}")).await?;
-                self.next[shard] = from.next;
+                let head: Changes = self.graph.get(&format!("/v1/changes?shard={shard}")).await?;
+                self.cursors[shard] = head.next;
                 break;
             }
-            let Changes { changes, next } = read(&answer)?;
-            let is_all = changes.is_empty();
-            self.next[shard] = next;
+            let Changes { changes, next } = decode(&response)?;
+            let is_caught_up = changes.is_empty();
+            self.cursors[shard] = next;
             self.report.changes += changes.len() as u64;
-            heard.extend(changes.into_iter().map(|Change { key, version }| (key, version)));
-            if is_all {
+            versions.extend(changes.into_iter().map(|Change { key, version }| (key, version)));
+            if is_caught_up {
                 break;
             }
         }
-        self.pick(heard);
+        self.sample_keys(versions);
         Ok(())
     }
 
-    /// Any of them, as many as are due by now: so that a burst does not use up what later changes need.
-    fn pick(&mut self, heard: BTreeMap<WireKey, u64>) {
+    /// Samples random keys up to the quota for the elapsed time, so that a burst cannot use up the whole
+    /// sample.
+    fn sample_keys(&mut self, versions: BTreeMap<WireKey, u64>) {
         let now = self.clock.now();
-        let passed = (now.since(self.begun).as_secs_f64() / self.lasting.as_secs_f64()).min(1.0);
-        let due = (self.sample as f64 * passed).ceil() as u64;
-        let mut heard: Vec<(WireKey, u64)> = heard.into_iter().collect();
-        while self.report.sampled < due && !heard.is_empty() {
-            let at = (self.rng.next_u64() % heard.len() as u64) as usize;
-            let (key, version) = heard.swap_remove(at);
-            self.queues[0].push_back(Watched { key, version, heard: now });
+        let progress = (now.since(self.started_at).as_secs_f64() / self.duration.as_secs_f64()).min(1.0);
+        let due = (self.sample_size as f64 * progress).ceil() as u64;
+        let mut versions: Vec<(WireKey, u64)> = versions.into_iter().collect();
+        while self.report.sampled < due && !versions.is_empty() {
+            let index = (self.rng.next_u64() % versions.len() as u64) as usize;
+            let (key, version) = versions.swap_remove(index);
+            self.queues[0].push_back(Sample { key, version, sampled_at: now });
             self.report.sampled += 1;
         }
     }
 
-    /// Asks every place about the keys whose time has come.
-    async fn look(&mut self, round: usize) {
+    /// Queries every tier for the keys that are due.
+    async fn check_due(&mut self, round: usize) {
         let mut due = Vec::new();
         while let Some(first) = self.queues[round].front()
-            && self.clock.now().since(first.heard) >= AFTER[round]
-            && let Some(watched) = self.queues[round].pop_front()
+            && self.clock.now().since(first.sampled_at) >= CHECK_DELAYS[round]
+            && let Some(sample) = self.queues[round].pop_front()
         {
-            due.push(watched);
+            due.push(sample);
         }
-        let mut asked =
-            due.iter().flat_map(|watched| (0..PLACES.len()).map(move |place| (watched.clone(), place)));
-        let mut under_way = JoinSet::new();
+        let mut queries =
+            due.iter().flat_map(|sample| (0..TIERS.len()).map(move |tier| (sample.clone(), tier)));
+        let mut in_flight = JoinSet::new();
         loop {
-            while under_way.len() < UNDER_WAY_MAX
-                && let Some((watched, place)) = asked.next()
+            while in_flight.len() < IN_FLIGHT_MAX
+                && let Some((sample, tier)) = queries.next()
             {
                 let graph = self.graph.clone();
-                under_way.spawn(async move {
-                    let there = graph.get::<VersionThere>(&path(&watched.key, PLACES[place])).await;
-                    (watched, place, there)
+                in_flight.spawn(async move {
+                    let response = graph.get::<TierVersion>(&path(&sample.key, TIERS[tier])).await;
+                    (sample, tier, response)
                 });
             }
-            let Some(done) = under_way.join_next().await else { break };
+            let Some(done) = in_flight.join_next().await else { break };
             match done {
-                Ok((watched, place, Ok(there))) => self.judge(round, place, &watched, there.version),
-                Ok((_, _, Err(_))) | Err(_) => self.report.unanswered += 1,
+                Ok((sample, tier, Ok(response))) => self.record(round, tier, &sample, response.version),
+                Ok((_, _, Err(_))) | Err(_) => self.report.failed_requests += 1,
             }
         }
         if let Some(later) = self.queues.get_mut(round + 1) {
@@ -253,36 +264,38 @@ impl<'a> Audit<'a> {
         }
     }
 
-    fn judge(&mut self, round: usize, place: usize, watched: &Watched, there: Option<u64>) {
-        let look = &mut self.report.looks[round * PLACES.len() + place];
-        let Some(there) = there else {
-            look.absent += 1;
+    fn record(&mut self, round: usize, tier: usize, sample: &Sample, actual: Option<u64>) {
+        let result = &mut self.report.tier_results[round * TIERS.len() + tier];
+        let Some(actual) = actual else {
+            result.absent += 1;
             return;
         };
-        look.checked += 1;
-        if there >= watched.version {
+        result.checked += 1;
+        if actual >= sample.version {
             return;
         }
-        look.inconsistent += 1;
+        result.inconsistent += 1;
         if self.report.found.len() < SHOWN_MAX {
-            let key = match &watched.key {
+            let key = match &sample.key {
                 WireKey::Object(id) => format!("object {}", id.0),
                 WireKey::List(id1, atype) => format!("list {} {atype}", id1.0),
             };
-            let (place, seconds, version) = (PLACES[place], AFTER[round].as_secs(), watched.version);
+            let (tier, seconds, version) = (TIERS[tier], CHECK_DELAYS[round].as_secs(), sample.version);
             self.report.found.push(format!(
-                "{place} has version {there} of {key}; {version} was committed {seconds} s before"
+                "{tier} has version {actual} of {key}; {version} was committed {seconds} s before"
             ));
         }
     }
 
     fn report(mut self) -> Report {
-        for after in AFTER.map(|after| after.as_secs()) {
-            // The store is right by definition, unless it lost something; it must not make the caches look better.
-            let is_cache = |look: &&Look| look.after_seconds == after && look.place != SOURCE;
-            let looks = || self.report.looks.iter().filter(is_cache);
-            let (checked, inconsistent) =
-                (looks().map(|look| look.checked).sum(), looks().map(|look| look.inconsistent).sum());
+        for after in CHECK_DELAYS.map(|after| after.as_secs()) {
+            // Exclude the store: it is correct unless it lost a write, so it would inflate the caches' score.
+            let is_cache = |result: &&TierResult| result.after_seconds == after && result.tier != SOURCE;
+            let tier_results = || self.report.tier_results.iter().filter(is_cache);
+            let (checked, inconsistent) = (
+                tier_results().map(|result| result.checked).sum(),
+                tier_results().map(|result| result.inconsistent).sum(),
+            );
             let verdict =
                 Verdict { after_seconds: after, checked, inconsistent, nines: nines(checked, inconsistent) };
             self.report.verdicts.push(verdict);
@@ -291,54 +304,57 @@ impl<'a> Audit<'a> {
     }
 }
 
-fn path(key: &WireKey, place: &str) -> String {
+fn path(key: &WireKey, tier: &str) -> String {
     match key {
-        WireKey::Object(id) => format!("/v1/versions/objects/{}?at={place}", id.0),
-        WireKey::List(id1, atype) => format!("/v1/versions/lists/{}/{}?at={place}", id1.0, part(atype)),
+        WireKey::Object(id) => format!("/v1/versions/objects/{}?at={tier}", id.0),
+        WireKey::List(id1, atype) => {
+            format!("/v1/versions/lists/{}/{}?at={tier}", id1.0, encode_segment(atype))
+        }
     }
 }
 
-/// The nines of a share: 0.999 has three. Where nothing was found, at least so many, with 95 % confidence.
+/// Returns consistency in nines: 0.999 is three. With no inconsistency, this is a lower bound at 95 %
+/// confidence.
 fn nines(checked: u64, inconsistent: u64) -> Option<f64> {
     let bad = if inconsistent == 0 { RULE_OF_THREE } else { inconsistent as f64 };
-    // Of less than three that are all right nothing can be said.
-    let share = bad / checked as f64;
-    (checked > 0 && share <= 1.0).then(|| (-share.log10()).max(0.0))
+    // Fewer than three consistent samples give no bound.
+    let rate = bad / checked as f64;
+    (checked > 0 && rate <= 1.0).then(|| (-rate.log10()).max(0.0))
 }
 
 impl Report {
-    fn table(&self, graph: &Peer, args: &AuditArgs) -> String {
-        let Report { changes, sampled, missed, unanswered, .. } = self;
+    fn table(&self, graph: &ApiClient, args: &AuditArgs) -> String {
+        let Report { changes, sampled, missed, failed_requests, .. } = self;
         let mut out = format!(
-            "audit of {}, {} s: {changes} changes heard, {sampled} keys looked at\n\n{:<10} {:>7}  {:>9}  {:>9}  {:>12}\n",
-            graph.addr, args.seconds, "place", "after", "checked", "not held", "inconsistent"
+            "audit of {}, {} s: {changes} changes received, {sampled} keys sampled\n\n{:<10} {:>7}  {:>9}  {:>9}  {:>12}\n",
+            graph.addr, args.seconds, "tier", "after", "checked", "not held", "inconsistent"
         );
-        for Look { after_seconds, place, checked, absent, inconsistent } in &self.looks {
+        for TierResult { after_seconds, tier, checked, absent, inconsistent } in &self.tier_results {
             out +=
-                &format!("{place:<10} {after_seconds:>5} s  {checked:>9}  {absent:>9}  {inconsistent:>12}\n");
+                &format!("{tier:<10} {after_seconds:>5} s  {checked:>9}  {absent:>9}  {inconsistent:>12}\n");
         }
         out.push('\n');
         for Verdict { after_seconds, checked, inconsistent, nines } in &self.verdicts {
             let nines = match nines {
-                None => "too few to tell".to_owned(),
+                None => "too few samples".to_owned(),
                 Some(nines) if *inconsistent == 0 => format!("at least {nines:.1} nines (95 % confidence)"),
                 Some(nines) => format!("{nines:.1} nines"),
             };
             out += &format!("at +{after_seconds} s: {inconsistent} of {checked} inconsistent: {nines}\n");
         }
-        for (count, what) in [
-            (missed, "stretches of changes were gone before they were heard"),
-            (unanswered, "questions had no answer"),
+        for (count, label) in [
+            (missed, "gaps in the change stream (changes expired before they were read)"),
+            (failed_requests, "version requests failed"),
         ] {
             if *count > 0 {
-                out += &format!("{count} {what}\n");
+                out += &format!("{count} {label}\n");
             }
         }
         if *changes == 0 {
-            out += "nothing changed meanwhile, so there was nothing to check; run it while the graph is written to\n";
+            out += "no changes occurred, so nothing was checked; run the audit while the graph receives writes\n";
         }
         for found in &self.found {
-            out += &format!("{}\n", plain(found));
+            out += &format!("{}\n", escape(found));
         }
         out.truncate(out.trim_end().len());
         out
@@ -350,12 +366,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nines_are_counted_from_what_was_checked() {
-        let told = |checked, bad| nines(checked, bad).map(|nines| (nines * 10.0).round() / 10.0);
-        assert_eq!(told(1000, 1), Some(3.0));
-        assert_eq!(told(3_000_000, 0), Some(6.0));
-        assert_eq!(told(4, 4), Some(0.0));
-        assert_eq!(told(2, 0), None);
-        assert_eq!(told(0, 0), None);
+    fn nines_reflect_sample_size_and_failures() {
+        let rounded = |checked, bad| nines(checked, bad).map(|nines| (nines * 10.0).round() / 10.0);
+        assert_eq!(rounded(1000, 1), Some(3.0));
+        assert_eq!(rounded(3_000_000, 0), Some(6.0));
+        assert_eq!(rounded(4, 4), Some(0.0));
+        assert_eq!(rounded(2, 0), None);
+        assert_eq!(rounded(0, 0), None);
     }
 }

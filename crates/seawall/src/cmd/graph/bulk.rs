@@ -1,4 +1,4 @@
-//! `seawall graph import|export`: whole graphs, a piece at a time.
+//! `seawall graph import|export`: bulk transfer of a whole graph, in batches.
 
 use std::fs::{self, File};
 use std::io::{BufWriter, ErrorKind, Write};
@@ -9,144 +9,146 @@ use bytes::Bytes;
 use clap::Args;
 use http::{Method, StatusCode};
 use indicatif::ProgressBar;
-use seawall_graph::api::http::wire::{End, Imported, Line};
+use seawall_graph::api::http::wire::{ExportTotals, ImportSummary, Line};
 
-use super::call::part;
-use crate::cmd::http::{Peer, read, refused};
-use crate::cmd::resend::Resend;
-use crate::cmd::terminal::plain;
+use super::common::encode_segment;
+use crate::cmd::backoff::RetryBackoff;
+use crate::cmd::http::{ApiClient, decode, response_error};
+use crate::cmd::terminal::escape;
 use crate::exit::Failure;
 use crate::input::json::{self, Framing, JsonValues};
 use crate::input::source::EncodingArg;
 use crate::input::{Error, Source};
 
-/// Lines asked for at a time.
+/// Lines per export request.
 const EXPORT_PAGE: u32 = 10_000;
-/// Lines sent at a time: far fewer than are done within a deadline of seconds.
+/// Lines per import request; far fewer than the server handles within a deadline of seconds.
 const IMPORT_LINES: usize = 2000;
-/// Bytes sent at a time, where lines are long; one line may be longer.
+/// Byte limit of an import batch. A single line may exceed it.
 const IMPORT_BYTES: usize = 1 << 20;
-/// Longest line of an import file; the server may take less.
+/// Longest line of an import file; the server's limit may be lower.
 const LINE_MAX: usize = 64 << 20;
-/// Rejected lines shown in full; all are counted.
+/// Maximum rejected lines printed in full; all are counted.
 const SHOWN_MAX: u64 = 20;
 
-pub(super) async fn export(graph: &Peer, file: Option<&Path>) -> Result<ExitCode, Failure> {
+pub(super) async fn export(graph: &ApiClient, file: Option<&Path>) -> Result<ExitCode, Failure> {
     let Some(file) = file else {
-        let told = write_all(graph, &mut std::io::stdout().lock()).await?;
-        return finish(told);
+        let totals = write_all(graph, &mut std::io::stdout().lock()).await?;
+        return finish(totals);
     };
     let failed = |e: std::io::Error| Failure::Failed(format!("cannot write {}: {e}", file.display()));
-    // Whoever finds the file may take it for the whole.
-    let half = PathBuf::from(format!("{}.part", file.display()));
-    let mut out = BufWriter::new(File::create(&half).map_err(failed)?);
-    let told = write_all(graph, &mut out).await?;
-    let whole = out.into_inner().map_err(|e| failed(e.into_error()))?;
-    whole.sync_all().and_then(|()| fs::rename(&half, file)).map_err(failed)?;
-    finish(told)
+    // Write to a temporary file first, so that a partial export is never mistaken for a complete one.
+    let temp_path = PathBuf::from(format!("{}.part", file.display()));
+    let mut out = BufWriter::new(File::create(&temp_path).map_err(failed)?);
+    let totals = write_all(graph, &mut out).await?;
+    let temp_file = out.into_inner().map_err(|e| failed(e.into_error()))?;
+    temp_file.sync_all().and_then(|()| fs::rename(&temp_path, file)).map_err(failed)?;
+    finish(totals)
 }
 
-fn finish(told: Option<End>) -> Result<ExitCode, Failure> {
-    if let Some(End { objects, associations }) = told {
+fn finish(totals: Option<ExportTotals>) -> Result<ExitCode, Failure> {
+    if let Some(ExportTotals { objects, associations }) = totals {
         eprintln!("exported {objects} objects, {associations} associations");
     }
     Ok(ExitCode::SUCCESS)
 }
 
-/// Nothing when nobody reads any further, as with `| head`.
-async fn write_all(graph: &Peer, out: &mut impl Write) -> Result<Option<End>, Failure> {
-    let mut told = End::default();
+/// Writes all pages and returns the totals, or `None` if the pipe is closed, as with `| head`.
+async fn write_all(graph: &ApiClient, out: &mut impl Write) -> Result<Option<ExportTotals>, Failure> {
+    let mut totals = ExportTotals::default();
     let mut after: Option<String> = None;
     loop {
-        let from = after.as_deref().map(|after| format!("&after={}", part(after))).unwrap_or_default();
-        let path = format!("/v1/export?limit={EXPORT_PAGE}{from}");
-        let answer = graph.send(Method::GET, &path, None, None).await?;
-        if !answer.status().is_success() {
-            return Err(refused(&answer));
+        let cursor =
+            after.as_deref().map(|after| format!("&after={}", encode_segment(after))).unwrap_or_default();
+        let path = format!("/v1/export?limit={EXPORT_PAGE}{cursor}");
+        let response = graph.send(Method::GET, &path, None, None).await?;
+        if !response.status().is_success() {
+            return Err(response_error(&response));
         }
-        let body = answer.body();
+        let body = response.body();
         let lines = body.strip_suffix(b"\n").unwrap_or(body);
-        let start = lines.iter().rposition(|byte| *byte == b'\n').map_or(0, |at| at + 1);
+        let start = lines.iter().rposition(|byte| *byte == b'\n').map_or(0, |index| index + 1);
         let (lines, last) = lines.split_at(start);
-        let broke_off = || Failure::Failed("the export broke off; try again".to_owned());
+        let truncated = || Failure::Failed("the export response is truncated; try again".to_owned());
         let (objects, associations) = count(lines);
-        (told.objects, told.associations) = (told.objects + objects, told.associations + associations);
+        (totals.objects, totals.associations) =
+            (totals.objects + objects, totals.associations + associations);
         let next = match serde_json::from_slice::<Line>(last) {
             Ok(Line::Next(next)) => Some(next),
             Ok(Line::End(_)) => None,
-            _ => return Err(broke_off()),
+            _ => return Err(truncated()),
         };
-        let end = if next.is_none() { end_line(told)? } else { Vec::new() };
+        let end = if next.is_none() { end_line(totals)? } else { Vec::new() };
         match out.write_all(lines).and_then(|()| out.write_all(&end)).and_then(|()| out.flush()) {
             Ok(()) => {}
             Err(e) if e.kind() == ErrorKind::BrokenPipe => return Ok(None),
             Err(e) => return Err(Failure::Failed(format!("cannot write the export: {e}"))),
         }
         if next.is_none() {
-            return Ok(Some(told));
+            return Ok(Some(totals));
         }
         after = next;
     }
 }
 
-/// Objects and associations among lines as the server writes them.
+/// Counts the objects and associations in lines formatted by the server.
 fn count(lines: &[u8]) -> (u64, u64) {
-    let of = |begin: &[u8]| {
+    let count_prefix = |prefix: &[u8]| {
         let lines = lines.split(|byte| *byte == b'\n');
-        lines.filter(|line| line.starts_with(begin)).count() as u64
+        lines.filter(|line| line.starts_with(prefix)).count() as u64
     };
-    (of(b"{\"object\""), of(b"{\"association\""))
+    (count_prefix(b"{\"object\""), count_prefix(b"{\"association\""))
 }
 
-/// The server told of each page; a file says it once.
-fn end_line(told: End) -> Result<Vec<u8>, Failure> {
-    let mut line = serde_json::to_vec(&Line::End(told)).map_err(|e| Failure::Internal(e.to_string()))?;
+/// Builds the file's single `end` line, which replaces the server's per-page trailers.
+fn end_line(totals: ExportTotals) -> Result<Vec<u8>, Failure> {
+    let mut line = serde_json::to_vec(&Line::End(totals)).map_err(|e| Failure::Internal(e.to_string()))?;
     line.push(b'\n');
     Ok(line)
 }
 
 #[derive(Args)]
 pub(super) struct ImportArgs {
-    /// One JSON object a line, or an array of them; `-` reads standard input
+    /// One JSON object per line, or a JSON array of objects; `-` reads standard input
     file: PathBuf,
-    /// Import an export even though lines of it are missing
+    /// Import the export even if lines are missing from it
     #[arg(long)]
     allow_incomplete: bool,
     #[command(flatten)]
     encoding: EncodingArg,
 }
 
-pub(super) async fn import(graph: &Peer, args: &ImportArgs) -> Result<ExitCode, Failure> {
+pub(super) async fn import(graph: &ApiClient, args: &ImportArgs) -> Result<ExitCode, Failure> {
     let source = Source::open(&args.file, &args.encoding)?;
-    let unreadable = |error| Failure::Failed(format!("nothing was imported: {}", source.failure(&error)));
-    let framing = json::detect(&source, LINE_MAX, &is_key).map_err(unreadable)?.unwrap_or(Framing::Lines);
+    let read_error = |error| Failure::Failed(format!("nothing was imported: {}", source.failure(&error)));
+    let framing = json::detect(&source, LINE_MAX, &is_key).map_err(read_error)?.unwrap_or(Framing::Lines);
     let values = || JsonValues::new(&source, framing, LINE_MAX, &is_key);
-    values().and_then(|values| check(&source, values, args.allow_incomplete)).map_err(unreadable)?;
+    values().and_then(|values| check(&source, values, args.allow_incomplete)).map_err(read_error)?;
     source.print_notes();
 
-    let mut values = values().map_err(unreadable)?;
-    let mut told = Imported::default();
-    while let Some(piece) = next_piece(&mut values).map_err(|error| source.failure(&error))? {
-        send(graph, piece, &mut told, source.progress()).await?;
+    let mut values = values().map_err(read_error)?;
+    let mut totals = ImportSummary::default();
+    while let Some(batch) = next_batch(&mut values).map_err(|error| source.failure(&error))? {
+        send_batch(graph, batch, &mut totals, source.progress()).await?;
     }
     source.progress().finish_and_clear();
-    let Imported { objects, present, associations, overwritten, rejected, .. } = told;
-    graph.print(&told, || {
+    let ImportSummary { objects, present, associations, overwritten, rejected, .. } = totals;
+    graph.print(&totals, || {
         format!(
-            "imported {objects} objects and {associations} associations; there already: {present} objects, \
-             {overwritten} associations; rejected {rejected}"
+            "imported {objects} objects and {associations} associations; already present: {present} \
+                 objects, {overwritten} associations; rejected {rejected}"
         )
     })?;
     Ok(if rejected == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-/// Whether a key is one of those that make a line of an export.
+/// Whether `key` is a top-level key of an export line.
 fn is_key(key: &str) -> bool {
     matches!(key, "object" | "association" | "next" | "end")
 }
 
-/// Reads the whole file, and compares what it holds with what its `end` lines say. More is fine: lines may have been
-/// added by hand. Malformed lines are left for the server to report.
+/// Reads the whole file and compares its record counts with its `end` lines. Extra records are fine, since
+/// they may have been added manually. Malformed lines are left for the server to report.
 fn check(source: &Source, mut values: JsonValues<'_>, allow_incomplete: bool) -> Result<(), Error> {
     let incomplete = |line: u64, cause: String| {
         let message = format!("the export is incomplete: {cause}");
@@ -156,18 +158,18 @@ fn check(source: &Source, mut values: JsonValues<'_>, allow_incomplete: bool) ->
         source.note(&format!("line {line}: {message}"));
         Ok(())
     };
-    let (mut found, mut announced) = (End::default(), End::default());
+    let (mut found, mut declared) = (ExportTotals::default(), ExportTotals::default());
     let (mut last_end, mut open_page, mut has_ended) = (0, None, true);
     while let Some((line, text)) = values.next()? {
         has_ended = false;
-        // The first key says what a line is.
+        // The first key gives the record type.
         match text.split('"').nth(1) {
             Some("object") => found.objects += 1,
             Some("association") => found.associations += 1,
             _ => match serde_json::from_str(&text) {
                 Ok(Line::End(end)) => {
-                    announced.objects = announced.objects.saturating_add(end.objects);
-                    announced.associations = announced.associations.saturating_add(end.associations);
+                    declared.objects = declared.objects.saturating_add(end.objects);
+                    declared.associations = declared.associations.saturating_add(end.associations);
                     (last_end, open_page, has_ended) = (line, None, true);
                 }
                 Ok(Line::Next(_)) => open_page = Some(line),
@@ -175,9 +177,13 @@ fn check(source: &Source, mut values: JsonValues<'_>, allow_incomplete: bool) ->
             },
         }
     }
-    if found.objects < announced.objects || found.associations < announced.associations {
-        let counts = |end: End| format!("{} objects and {} associations", end.objects, end.associations);
-        incomplete(last_end, format!("it had {}, but the file holds {}", counts(announced), counts(found)))?;
+    if found.objects < declared.objects || found.associations < declared.associations {
+        let counts =
+            |end: ExportTotals| format!("{} objects and {} associations", end.objects, end.associations);
+        incomplete(
+            last_end,
+            format!("it declares {}, but the file contains {}", counts(declared), counts(found)),
+        )?;
     } else if let Some(line) = open_page {
         incomplete(line, "it continues on another page".to_owned())?;
     } else if !has_ended {
@@ -186,64 +192,75 @@ fn check(source: &Source, mut values: JsonValues<'_>, allow_incomplete: bool) ->
     Ok(())
 }
 
-/// Lines with their numbers.
-type Piece = Vec<(u64, String)>;
+/// Lines with their line numbers.
+type Batch = Vec<(u64, String)>;
 
-fn next_piece(values: &mut JsonValues<'_>) -> Result<Option<Piece>, Error> {
-    let (mut piece, mut bytes) = (Vec::new(), 0);
-    while piece.len() < IMPORT_LINES
+fn next_batch(values: &mut JsonValues<'_>) -> Result<Option<Batch>, Error> {
+    let (mut batch, mut bytes) = (Vec::new(), 0);
+    while batch.len() < IMPORT_LINES
         && bytes < IMPORT_BYTES
         && let Some((line, text)) = values.next()?
     {
         bytes += text.len();
-        piece.push((line, text));
+        batch.push((line, text));
     }
-    Ok((!piece.is_empty()).then_some(piece))
+    Ok((!batch.is_empty()).then_some(batch))
 }
 
-/// Sends lines until each is done or refused for good.
-async fn send(graph: &Peer, mut left: Piece, told: &mut Imported, bar: &ProgressBar) -> Result<(), Failure> {
-    let mut resend = Resend::new(left.first().map_or(0, |(line, _)| *line));
-    while !left.is_empty() {
-        let body: String = left.iter().flat_map(|(_, line)| [line, "\n"]).collect();
+/// Sends a batch, retrying until each line is imported or permanently rejected.
+async fn send_batch(
+    graph: &ApiClient,
+    mut pending: Batch,
+    totals: &mut ImportSummary,
+    progress: &ProgressBar,
+) -> Result<(), Failure> {
+    let mut backoff = RetryBackoff::new(pending.first().map_or(0, |(line, _)| *line));
+    while !pending.is_empty() {
+        let body: String = pending.iter().flat_map(|(_, line)| [line, "\n"]).collect();
         let body = Some(("application/x-ndjson", Bytes::from(body)));
-        let answer = graph.send(Method::POST, "/v1/import", None, body).await?;
-        // Doing a line twice is harmless.
-        let delay = resend.next_delay();
-        let is_shed = answer.status() == StatusCode::SERVICE_UNAVAILABLE && delay.is_some();
+        let response = graph.send(Method::POST, "/v1/import", None, body).await?;
+        // Importing a line is idempotent.
+        let delay = backoff.next_delay();
+        let is_shed = response.status() == StatusCode::SERVICE_UNAVAILABLE && delay.is_some();
         if !is_shed {
-            left = note(&left, read(&answer)?, told, delay.is_some(), bar);
+            pending = record_results(&pending, decode(&response)?, totals, delay.is_some(), progress);
         }
-        let Some(delay) = delay.filter(|_| !left.is_empty()) else { break };
+        let Some(delay) = delay.filter(|_| !pending.is_empty()) else { break };
         tokio::time::sleep(delay).await;
     }
     Ok(())
 }
 
-/// What became of lines; those that are worth sending again.
-fn note(left: &Piece, done: Imported, told: &mut Imported, may_again: bool, bar: &ProgressBar) -> Piece {
-    told.objects += done.objects;
-    told.present += done.present;
-    told.associations += done.associations;
-    told.overwritten += done.overwritten;
-    let (mut again, mut shown) = (Vec::new(), told.rejected);
-    // The server tells of as many as are sent at a time.
-    for problem in &done.problems {
-        let at = problem.line.checked_sub(1).and_then(|at| usize::try_from(at).ok());
-        let Some(line) = at.and_then(|at| left.get(at)) else { continue };
-        if problem.again && may_again {
-            again.push(line.clone());
+/// Adds a response to the totals, prints rejections, and returns the lines to retry.
+fn record_results(
+    pending: &Batch,
+    response: ImportSummary,
+    totals: &mut ImportSummary,
+    can_retry: bool,
+    progress: &ProgressBar,
+) -> Batch {
+    totals.objects += response.objects;
+    totals.present += response.present;
+    totals.associations += response.associations;
+    totals.overwritten += response.overwritten;
+    let (mut retry, mut shown) = (Vec::new(), totals.rejected);
+    // The server's limit on reported problems covers a whole batch.
+    for problem in &response.problems {
+        let index = problem.line.checked_sub(1).and_then(|index| usize::try_from(index).ok());
+        let Some(line) = index.and_then(|index| pending.get(index)) else { continue };
+        if problem.retryable && can_retry {
+            retry.push(line.clone());
             continue;
         }
         shown += 1;
         if shown <= SHOWN_MAX {
-            bar.suspend(|| {
-                eprintln!("line {}: {} ({})", line.0, plain(&problem.message), plain(&problem.code));
+            progress.suspend(|| {
+                eprintln!("line {}: {} ({})", line.0, escape(&problem.message), escape(&problem.code));
             });
         }
     }
-    told.rejected += done.rejected.saturating_sub(again.len() as u64);
-    again
+    totals.rejected += response.rejected.saturating_sub(retry.len() as u64);
+    retry
 }
 
 #[cfg(test)]
@@ -251,19 +268,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_is_cut_into_pieces_of_whole_lines_with_their_numbers() {
+    fn file_is_split_into_batches_of_numbered_lines() {
         let text = "a\n\nb\n".repeat(IMPORT_LINES);
         let mut values =
-            JsonValues::new(&Source::of(text.as_bytes()), Framing::Lines, LINE_MAX, &is_key).unwrap();
-        let first = next_piece(&mut values).unwrap().unwrap();
+            JsonValues::new(&Source::from_bytes(text.as_bytes()), Framing::Lines, LINE_MAX, &is_key).unwrap();
+        let first = next_batch(&mut values).unwrap().unwrap();
         assert_eq!((first.len(), &first[1]), (IMPORT_LINES, &(3, "b".to_owned())));
-        let second = next_piece(&mut values).unwrap().unwrap();
+        let second = next_batch(&mut values).unwrap().unwrap();
         assert_eq!((second.len(), second[0].0), (IMPORT_LINES, 3001));
-        assert!(next_piece(&mut values).unwrap().is_none());
+        assert!(next_batch(&mut values).unwrap().is_none());
     }
 
     #[test]
-    fn lines_are_counted_by_what_they_are() {
+    fn lines_are_counted_by_record_type() {
         let lines = b"{\"object\":{}}\n{\"association\":{}}\n{\"association\":{}}\n";
         assert_eq!(count(lines), (1, 2));
         assert_eq!(count(b""), (0, 0));

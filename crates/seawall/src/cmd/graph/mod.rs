@@ -1,12 +1,12 @@
 //! `seawall graph obj|assoc|schema|import|export|audit`.
 //!
-//! A client of the HTTP API like any other. What it knows besides is the form of schemas: a value given as text is read
-//! as the field it is for, by the schema that the server says it uses.
+//! An ordinary client of the HTTP API. It fetches the server's schema to convert field values from text to
+//! their declared types.
 
 mod assoc;
 mod audit;
 mod bulk;
-mod call;
+mod common;
 mod obj;
 mod schema;
 
@@ -19,27 +19,27 @@ use clap::{Args, Subcommand};
 use seawall_graph::id::Id;
 
 use crate::cli::ConfigSource;
-use crate::cmd::http::{Peer, bearer_in, block_on};
+use crate::cmd::http::{ApiClient, bearer_from_file, block_on};
 use crate::config::Config;
 use crate::exit::Failure;
 
-/// Patience for one call.
-const PATIENCE: Duration = Duration::from_secs(15);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 
 #[derive(Args)]
 #[command(
-    after_help = "Fields are NAME=VALUE, as the schema names them; bytes are written in base64.\nThrough an address that other machines can reach, writes want --token-file."
+    after_help = "Fields are NAME=VALUE, with names from the schema; write bytes in base64.\nWrites to an address \
+         that other machines can reach require --token-file."
 )]
 pub(crate) struct GraphArgs {
-    /// The graph to talk to; the configured address when left out
+    /// Address of the graph server (default: from the configuration)
     #[arg(long, value_name = "ADDR", global = true)]
     server: Option<SocketAddr>,
     #[command(flatten)]
     source: ConfigSource,
-    /// A file with one of the server's exposure tokens
+    /// File containing a token from the server's exposure.token_file
     #[arg(long, value_name = "FILE", global = true)]
     token_file: Option<PathBuf>,
-    /// JSON, one object a line
+    /// Print JSON, one object per line
     #[arg(long, global = true)]
     json: bool,
     #[command(subcommand)]
@@ -48,38 +48,39 @@ pub(crate) struct GraphArgs {
 
 #[derive(Subcommand)]
 enum Verb {
-    /// Make, read, change and delete objects
+    /// Create, read, update and delete objects
     #[command(subcommand)]
     Obj(obj::Verb),
-    /// Add, read, change and delete associations
+    /// Add, read, update and delete associations
     #[command(subcommand)]
     Assoc(assoc::Verb),
-    /// Look at the schema, check a new one, put it in place
+    /// Show the schema, or check and apply a new one
     #[command(subcommand)]
     Schema(schema::Verb),
-    /// Make objects and associations of the lines of an export
+    /// Import objects and associations from an export
     ///
-    /// Ids are kept. Safe to repeat after an interruption: what is there already is counted and left as it is.
+    /// Ids are preserved. Safe to repeat after an interruption: existing records are counted and left
+    /// unchanged.
     #[command(
         after_help = "  seawall graph import graph.ndjson\n  zcat graph.ndjson.gz | seawall graph import -"
     )]
     Import(bulk::ImportArgs),
-    /// Write the whole graph, one JSON object a line
+    /// Export the whole graph, one JSON object per line
     ///
-    /// Into a file, it appears there only when it is complete. The last line says how much there was.
+    /// An output file appears only once it is complete. The last line contains the record counts.
     #[command(
         after_help = "  seawall graph export graph.ndjson\n  seawall graph export | gzip > graph.ndjson.gz"
     )]
     Export {
-        /// Where to; standard output when left out
+        /// Output file (default: standard output)
         file: Option<PathBuf>,
     },
-    /// Compare what every cache says about what changes with what was committed
+    /// Check that caches serve no stale versions of recently changed keys
     ///
-    /// Hears of changes for a while, and asks follower, leader and store for the version of each sampled key one second
-    /// and ten seconds after. None may have anything older than what had been committed by then. Changes nothing.
+    /// Samples keys from the change stream, then queries the follower, leader and store for each key's
+    /// version after one and ten seconds. No version may be older than the sampled commit. Read-only.
     #[command(
-        after_help = "  seawall graph audit --seconds 60\n\nExits 3 when something is older after ten seconds."
+        after_help = "  seawall graph audit --seconds 60\n\nExits 3 if a key is still stale after ten seconds."
     )]
     Audit(audit::AuditArgs),
 }
@@ -90,8 +91,9 @@ pub(crate) fn run(args: GraphArgs) -> Result<ExitCode, Failure> {
         Some(addr) => addr,
         None => Config::load(source.file.as_deref(), &source.set)?.graph.listen,
     };
-    block_on(PATIENCE, async |server| {
-        let graph = Peer::new(server, addr, token_file.as_deref().map(bearer_in).transpose()?, json);
+    block_on(REQUEST_TIMEOUT, async |http| {
+        let graph =
+            ApiClient::new(http, addr, token_file.as_deref().map(bearer_from_file).transpose()?, json);
         match verb {
             Verb::Obj(verb) => obj::run(&graph, verb).await,
             Verb::Assoc(verb) => assoc::run(&graph, verb).await,
@@ -103,14 +105,13 @@ pub(crate) fn run(args: GraphArgs) -> Result<ExitCode, Failure> {
     })
 }
 
-/// An id as the server writes them.
-fn id(text: &str) -> Result<Id, String> {
-    text.parse().map_err(|why| format!("{why}"))
+fn parse_id(text: &str) -> Result<Id, String> {
+    text.parse().map_err(|error| format!("{error}"))
 }
 
-/// `NAME=VALUE`.
-fn field(text: &str) -> Result<(String, String), String> {
-    let (name, value) = text.split_once('=').ok_or("write it as NAME=VALUE, such as name=Ada")?;
+/// Parses `NAME=VALUE`.
+fn parse_field(text: &str) -> Result<(String, String), String> {
+    let (name, value) = text.split_once('=').ok_or("expected NAME=VALUE, such as name=Ada")?;
     Ok((name.to_owned(), value.to_owned()))
 }
 
@@ -119,9 +120,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_field_is_a_name_and_all_the_rest() {
-        assert_eq!(field("about=a=b"), Ok(("about".to_owned(), "a=b".to_owned())));
-        assert_eq!(field("about="), Ok(("about".to_owned(), String::new())));
-        assert!(field("about").is_err());
+    fn field_splits_at_the_first_equals_sign() {
+        assert_eq!(parse_field("about=a=b"), Ok(("about".to_owned(), "a=b".to_owned())));
+        assert_eq!(parse_field("about="), Ok(("about".to_owned(), String::new())));
+        assert!(parse_field("about").is_err());
     }
 }

@@ -1,129 +1,133 @@
-//! `seawall graph obj`.
+//! `seawall graph obj`: reads and writes objects.
 
 use std::process::ExitCode;
 
 use clap::Subcommand;
 use http::Method;
 use seawall_graph::api::http::wire::{
-    Deleted, GetObjects, Made, NewObject, Object, Objects, UpdateObject, Updated, WireId,
+    Created, Deleted, GetObjects, NewObject, Object, Objects, UpdateObject, Updated, WireId,
 };
 use seawall_graph::id::Id;
 
-use super::call::{IdArgs, fields, schema, shown};
-use super::{field, id};
-use crate::cmd::http::Peer;
+use super::common::{IdArgs, fetch_schema, fields, format_fields};
+use super::{parse_field, parse_id};
+use crate::cmd::http::ApiClient;
 use crate::exit::Failure;
 
 #[derive(Subcommand)]
 pub(super) enum Verb {
-    /// Make one; prints its id
+    /// Create an object and print its id
     #[command(
         after_help = "  seawall graph obj add user name=Ada created=1766102400\n  seawall graph obj add post --near 140737488355341 text=\"The gate is closed\""
     )]
     Add {
-        /// The name of its type
+        /// Object type
         r#type: String,
-        /// Its fields, as NAME=VALUE
-        #[arg(value_parser = field, value_name = "FIELD")]
+        /// Fields, as NAME=VALUE
+        #[arg(value_parser = parse_field, value_name = "FIELD")]
         fields: Vec<(String, String)>,
-        /// Beside this one, so that both are read together
-        #[arg(long, value_name = "ID", value_parser = id, conflicts_with = "id")]
+        /// Store it on the same shard as this object, so that both are read together
+        #[arg(long, value_name = "ID", value_parser = parse_id, conflicts_with = "id")]
         near: Option<Id>,
-        /// With this id, as it had elsewhere
-        #[arg(long, value_name = "ID", value_parser = id)]
+        /// Use this id, for example one from another installation
+        #[arg(long, value_name = "ID", value_parser = parse_id)]
         id: Option<Id>,
-        /// Makes repeating harmless for a day: the same key makes one object
+        /// Idempotency key; for one day, the same key creates only one object
         #[arg(long, value_name = "KEY")]
         key: Option<String>,
     },
-    /// Read some
+    /// Get objects by id
     Get {
-        /// Which
-        #[arg(required = true, value_parser = id, value_name = "ID")]
+        /// Object ids
+        #[arg(required = true, value_parser = parse_id, value_name = "ID")]
         ids: Vec<Id>,
-        /// From the store itself
+        /// Read from the store, bypassing the caches
         #[arg(long)]
         critical: bool,
         #[command(flatten)]
         format: IdArgs,
     },
-    /// Change some fields of one; prints its version
+    /// Update an object's fields and print its new version
     #[command(
         after_help = "  seawall graph obj update 140737488355341 about=Countess --unset picture --if-version 3"
     )]
     Update {
-        /// Which
-        #[arg(value_parser = id)]
+        /// Object id
+        #[arg(value_parser = parse_id)]
         id: Id,
-        /// Fields that get a value, as NAME=VALUE
-        #[arg(value_parser = field, value_name = "FIELD")]
+        /// Fields to set, as NAME=VALUE
+        #[arg(value_parser = parse_field, value_name = "FIELD")]
         fields: Vec<(String, String)>,
-        /// A field that loses its value
+        /// Field to remove
         #[arg(long, value_name = "NAME")]
         unset: Vec<String>,
-        /// Only if it has this version
+        /// Update only if the object has this version
         #[arg(long, value_name = "N")]
         if_version: Option<u64>,
-        /// Makes repeating harmless for a day
+        /// Idempotency key; makes retries safe for one day
         #[arg(long, value_name = "KEY")]
         key: Option<String>,
     },
-    /// Delete one; its associations stay, and its id is never used again
+    /// Delete an object; its associations remain, and its id is never reused
     Delete {
-        /// Which
-        #[arg(value_parser = id)]
+        /// Object id
+        #[arg(value_parser = parse_id)]
         id: Id,
     },
 }
 
-pub(super) async fn run(graph: &Peer, verb: Verb) -> Result<ExitCode, Failure> {
+pub(super) async fn run(graph: &ApiClient, verb: Verb) -> Result<ExitCode, Failure> {
     match verb {
-        Verb::Add { r#type, fields: given, near, id, key } => {
-            let schema = schema(graph).await?;
-            // The server knows best which types there are.
-            let known = schema.object(&r#type).map_or(&[][..], |kind| &kind.fields);
-            let fields =
-                if schema.object(&r#type).is_some() { fields(known, &given)? } else { Default::default() };
-            let new = NewObject { otype: r#type, fields, near: near.map(WireId), id: id.map(WireId) };
-            let made: Made = graph.call(Method::POST, "/v1/objects", key.as_deref(), Some(&new)).await?;
-            graph.print(&made, || made.id.0.to_string())?;
+        Verb::Add { r#type, fields: field_args, near, id, key } => {
+            let schema = fetch_schema(graph).await?;
+            // Let the server report an unknown type.
+            let declared = schema.object(&r#type).map_or(&[][..], |kind| &kind.fields);
+            let fields = if schema.object(&r#type).is_some() {
+                fields(declared, &field_args)?
+            } else {
+                Default::default()
+            };
+            let request = NewObject { otype: r#type, fields, near: near.map(WireId), id: id.map(WireId) };
+            let created: Created =
+                graph.call(Method::POST, "/v1/objects", key.as_deref(), Some(&request)).await?;
+            graph.print(&created, || created.id.0.to_string())?;
         }
         Verb::Get { ids, critical, format } => return get(graph, &ids, critical, &format).await,
-        Verb::Update { id, fields: given, unset, if_version, key } => {
-            let schema = schema(graph).await?;
+        Verb::Update { id, fields: field_args, unset, if_version, key } => {
+            let schema = fetch_schema(graph).await?;
             let object: Object = graph.get(&format!("/v1/objects/{id}")).await?;
-            let known = schema.object(&object.otype).map_or(&[][..], |kind| &kind.fields);
-            let change = UpdateObject { set: fields(known, &given)?, unset, if_version };
+            let declared = schema.object(&object.otype).map_or(&[][..], |kind| &kind.fields);
+            let request = UpdateObject { set: fields(declared, &field_args)?, unset, if_version };
             let path = format!("/v1/objects/{id}");
-            let done: Updated = graph.call(Method::PATCH, &path, key.as_deref(), Some(&change)).await?;
-            graph.print(&done, || done.version.to_string())?;
+            let response: Updated = graph.call(Method::PATCH, &path, key.as_deref(), Some(&request)).await?;
+            graph.print(&response, || response.version.to_string())?;
         }
         Verb::Delete { id } => {
             let path = format!("/v1/objects/{id}");
-            let done: Deleted = graph.call(Method::DELETE, &path, None, None::<&()>).await?;
-            graph.print(&done, || (if done.deleted { "deleted" } else { "there was none" }).to_owned())?;
+            let response: Deleted = graph.call(Method::DELETE, &path, None, None::<&()>).await?;
+            graph.print(&response, || (if response.deleted { "deleted" } else { "not found" }).to_owned())?;
         }
     }
     Ok(ExitCode::SUCCESS)
 }
 
-/// One by one, in the order asked for; exits 1 when one is not there.
-async fn get(graph: &Peer, ids: &[Id], critical: bool, format: &IdArgs) -> Result<ExitCode, Failure> {
-    let ask = GetObjects { ids: ids.iter().copied().map(WireId).collect() };
+/// Prints the objects in the order requested. Exits 1 if any is missing.
+async fn get(graph: &ApiClient, ids: &[Id], critical: bool, format: &IdArgs) -> Result<ExitCode, Failure> {
+    let request = GetObjects { ids: ids.iter().copied().map(WireId).collect() };
     let consistency = if critical { "?consistency=critical" } else { "" };
     let path = format.apply(&format!("/v1/objects/get{consistency}"));
-    let found: Objects = graph.call(Method::POST, &path, None, Some(&ask)).await?;
-    let mut all_there = true;
-    for (id, object) in ids.iter().zip(&found.objects) {
+    let response: Objects = graph.call(Method::POST, &path, None, Some(&request)).await?;
+    let mut all_found = true;
+    for (id, object) in ids.iter().zip(&response.objects) {
         match object {
             Some(object) => graph.print(object, || {
-                format!("{id}  {} v{}  {}", object.otype, object.version, shown(&object.fields))
+                format!("{id}  {} v{}  {}", object.otype, object.version, format_fields(&object.fields))
             })?,
             None => {
-                all_there = false;
-                eprintln!("seawall: there is no object {id}");
+                all_found = false;
+                eprintln!("seawall: object {id} not found");
             }
         }
     }
-    Ok(if all_there { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    Ok(if all_found { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }

@@ -1,4 +1,4 @@
-//! `seawall graph schema`.
+//! `seawall graph schema`: shows, checks and applies schemas.
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -8,40 +8,40 @@ use http::Method;
 use seawall_graph::schema::{Schema, TypesInUse};
 use serde_json::json;
 
-use super::call::{schema, schema_text};
-use crate::cmd::http::{Peer, refused};
+use super::common::{fetch_schema, fetch_schema_text};
+use crate::cmd::http::{ApiClient, response_error};
 use crate::cmd::terminal;
 use crate::exit::Failure;
 
 #[derive(Subcommand)]
 pub(super) enum Verb {
-    /// Print the schema in use
+    /// Print the current schema
     #[command(after_help = "  seawall graph schema show > graph.toml")]
     Show,
-    /// Say everything that is wrong with a schema file, and what would be lost if it took the place of the one in use
+    /// Report all errors in a schema file, and any data that applying it would lose
     Check {
-        /// The file
+        /// Schema file
         file: PathBuf,
-        /// Look at the file alone and ask no server
+        /// Check only the file, without contacting a server
         #[arg(long)]
         alone: bool,
     },
-    /// Put a schema in the place of the one in use; refused if anything stored would be lost or misread
+    /// Replace the current schema; rejected if stored data would be lost or misread
     Apply {
-        /// The file
+        /// Schema file
         file: PathBuf,
     },
 }
 
-pub(super) async fn run(graph: &Peer, verb: Verb) -> Result<ExitCode, Failure> {
+pub(super) async fn run(graph: &ApiClient, verb: Verb) -> Result<ExitCode, Failure> {
     match verb {
         Verb::Show => {
-            let text = schema_text(graph).await?;
+            let text = fetch_schema_text(graph).await?;
             graph.print(&json!({ "schema": text }), || text.trim_end().to_owned())?;
             Ok(ExitCode::SUCCESS)
         }
         Verb::Check { file, alone } => {
-            let problems = match Schema::parse(&text(&file)?) {
+            let problems = match Schema::parse(&read_file(&file)?) {
                 Err(problems) => problems,
                 Ok(_) if alone => Vec::new(),
                 Ok(new) => losses(graph, &new).await?,
@@ -49,20 +49,21 @@ pub(super) async fn run(graph: &Peer, verb: Verb) -> Result<ExitCode, Failure> {
             report(graph, &problems, "good")
         }
         Verb::Apply { file } => {
-            let text = text(&file)?;
+            let text = read_file(&file)?;
             if let Err(problems) = Schema::parse(&text) {
                 return report(graph, &problems, "");
             }
             let body = Some(("application/toml", text.into()));
-            let answer = graph.send(Method::PUT, "/v1/schema", None, body).await?;
-            if !answer.status().is_success() {
-                let said: serde_json::Value = serde_json::from_slice(answer.body()).unwrap_or_default();
-                let (code, message) = (&said["error"]["code"], said["error"]["message"].as_str());
+            let response = graph.send(Method::PUT, "/v1/schema", None, body).await?;
+            if !response.status().is_success() {
+                let error_body: serde_json::Value =
+                    serde_json::from_slice(response.body()).unwrap_or_default();
+                let (code, message) = (&error_body["error"]["code"], error_body["error"]["message"].as_str());
                 return match message {
-                    Some(all) if *code == "bad_schema" => {
-                        report(graph, &all.lines().map(str::to_owned).collect::<Vec<_>>(), "")
+                    Some(lines) if *code == "bad_schema" => {
+                        report(graph, &lines.lines().map(str::to_owned).collect::<Vec<_>>(), "")
                     }
-                    _ => Err(refused(&answer)),
+                    _ => Err(response_error(&response)),
                 };
             }
             report(graph, &[], "applied")
@@ -70,39 +71,41 @@ pub(super) async fn run(graph: &Peer, verb: Verb) -> Result<ExitCode, Failure> {
     }
 }
 
-/// Judges as the server does: only types with stored data count, or all of them if it cannot say which those are.
-async fn losses(graph: &Peer, new: &Schema) -> Result<Vec<String>, Failure> {
-    let old = schema(graph).await?;
+/// Applies the server's rule: only types with stored data count, or all types if the server cannot report
+/// which those are.
+async fn losses(graph: &ApiClient, new: &Schema) -> Result<Vec<String>, Failure> {
+    let old = fetch_schema(graph).await?;
     let mut losses = new.losses(&old);
     if !losses.is_empty() {
         match graph.get::<TypesInUse>("/v1/schema/usage").await {
             Ok(in_use) => losses = new.losses_of_stored(&old, &in_use),
-            Err(_) => {
-                losses.push("every type counts as used, because the server did not say which are".to_owned())
-            }
+            Err(_) => losses.push(
+                "all types are assumed to be in use, because the server did not report their usage"
+                    .to_owned(),
+            ),
         }
     }
     Ok(losses)
 }
 
-fn text(file: &Path) -> Result<String, Failure> {
+fn read_file(file: &Path) -> Result<String, Failure> {
     crate::input::read_to_string(file)
         .map_err(|e| Failure::Failed(format!("cannot read {}: {e}", file.display())))
 }
 
-/// One problem a line; `good` where there is none.
-fn report(graph: &Peer, problems: &[String], good: &str) -> Result<ExitCode, Failure> {
+/// Prints one problem per line, or `success` if there are none.
+fn report(graph: &ApiClient, problems: &[String], success: &str) -> Result<ExitCode, Failure> {
     if graph.json {
-        terminal::line(&terminal::json(&json!({ "good": problems.is_empty(), "problems": problems })))?;
+        terminal::print_line(&terminal::json(&json!({ "good": problems.is_empty(), "problems": problems })))?;
     } else if problems.is_empty() {
-        terminal::line(good)?;
+        terminal::print_line(success)?;
     }
     if problems.is_empty() {
         return Ok(ExitCode::SUCCESS);
     }
     if !graph.json {
         for problem in problems {
-            eprintln!("{}", terminal::plain(problem));
+            eprintln!("{}", terminal::escape(problem));
         }
     }
     Ok(ExitCode::FAILURE)

@@ -14,16 +14,15 @@ use http::{Method, Response};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use seawall_links::api::{CreateLink, Link, ListPage};
 
-use super::http::{Peer, bearer_in, block_on, read};
-use super::resend::Resend;
+use super::backoff::RetryBackoff;
+use super::http::{ApiClient, bearer_from_file, block_on, decode};
 use crate::cli::ConfigSource;
 use crate::config::Config;
 use crate::exit::Failure;
 
-/// Patience for one call.
-const PATIENCE: Duration = Duration::from_secs(10);
-/// Links asked for at a time.
-const PAGE: usize = 1000;
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+/// Links per list request.
+const PAGE_SIZE: usize = 1000;
 
 #[derive(Subcommand)]
 pub(crate) enum Verb {
@@ -32,33 +31,33 @@ pub(crate) enum Verb {
         after_help = "  seawall links shorten https://www.rust-lang.org/\n  seawall links shorten https://example.org/spring --alias spring"
     )]
     Shorten {
-        /// Where the link leads
+        /// Destination URL
         url: String,
-        /// The code to use instead of a generated one
+        /// Custom code to use instead of a generated one
         #[arg(long)]
         alias: Option<String>,
-        /// The whole answer as JSON
+        /// Print the full response as JSON
         #[arg(long)]
         json: bool,
     },
     /// List links
     Ls {
-        /// How many at most
+        /// Maximum number of links
         #[arg(long, default_value_t = 100)]
         limit: usize,
-        /// One JSON object a line
+        /// Print JSON, one object per line
         #[arg(long)]
         json: bool,
     },
-    /// Import a list of URLs, or an export of Seawall or another shortener
+    /// Import a list of URLs, or an export from Seawall or another shortener
     ///
-    /// Columns are found by name; codes and creation dates are kept. A file that could be read in two ways creates
-    /// nothing. Safe to repeat: links that exist already are left as they are.
+    /// Columns are detected by name; codes and creation dates are preserved. An ambiguous file is rejected
+    /// before any link is created. Safe to repeat: existing links are left unchanged.
     #[command(
         after_help = "  seawall links import urls.txt --map codes.tsv\n  seawall links import bitly.csv --dry-run\n  seawall links import pairs.tsv --columns code,url"
     )]
     Import(Box<import::ImportArgs>),
-    /// Print every link, one JSON object a line
+    /// Print all links, one JSON object per line
     Export,
 }
 
@@ -72,8 +71,8 @@ pub(crate) fn run(
         Some(addr) => addr,
         None => Config::load(source.file.as_deref(), &source.set)?.links.listen,
     };
-    block_on(PATIENCE, async |server| {
-        let links = Peer::new(server, addr, token_file.map(bearer_in).transpose()?, false);
+    block_on(REQUEST_TIMEOUT, async |http| {
+        let links = ApiClient::new(http, addr, token_file.map(bearer_from_file).transpose()?, false);
         match verb {
             Verb::Shorten { url, alias, json } => shorten(&links, &CreateLink { url, alias }, json).await,
             Verb::Ls { limit, json } => list(&links, limit, json).await,
@@ -83,8 +82,8 @@ pub(crate) fn run(
     })
 }
 
-async fn shorten(links: &Peer, new: &CreateLink, json: bool) -> Result<ExitCode, Failure> {
-    let link: Link = links.call(Method::POST, "/api/v1/links", None, Some(new)).await?;
+async fn shorten(links: &ApiClient, request: &CreateLink, json: bool) -> Result<ExitCode, Failure> {
+    let link: Link = links.call(Method::POST, "/api/v1/links", None, Some(request)).await?;
     if json {
         print_json(&link)?
     } else {
@@ -93,16 +92,16 @@ async fn shorten(links: &Peer, new: &CreateLink, json: bool) -> Result<ExitCode,
     Ok(ExitCode::SUCCESS)
 }
 
-async fn list(links: &Peer, limit: usize, json: bool) -> Result<ExitCode, Failure> {
+async fn list(links: &ApiClient, limit: usize, json: bool) -> Result<ExitCode, Failure> {
     let mut out = std::io::stdout();
-    let (mut after, mut left) = (String::new(), limit);
-    while left > 0 {
-        let path = format!("/api/v1/links?limit={}{after}", left.min(PAGE));
-        let page: ListPage = read(&send_repeatable(links, Method::GET, &path, None, 0).await?)?;
+    let (mut after, mut remaining) = (String::new(), limit);
+    while remaining > 0 {
+        let path = format!("/api/v1/links?limit={}{after}", remaining.min(PAGE_SIZE));
+        let page: ListPage = decode(&send_with_retry(links, Method::GET, &path, None, 0).await?)?;
         if !write_page(&mut out, &page, json)? {
             break;
         }
-        left = left.saturating_sub(page.links.len());
+        remaining = remaining.saturating_sub(page.links.len());
         match page.next {
             Some(next) => after = format!("&after={}", utf8_percent_encode(&next, NON_ALPHANUMERIC)),
             None => break,
@@ -111,27 +110,27 @@ async fn list(links: &Peer, limit: usize, json: bool) -> Result<ExitCode, Failur
     Ok(ExitCode::SUCCESS)
 }
 
-/// Sends a request that is safe to repeat, and repeats it while the server is busy. `seed` is for the jitter.
-async fn send_repeatable(
-    links: &Peer,
+/// Sends an idempotent request, retrying while the server is overloaded. `seed` is for the jitter.
+async fn send_with_retry(
+    links: &ApiClient,
     method: Method,
     path: &str,
     json: Option<Bytes>,
     seed: u64,
 ) -> Result<Response<Bytes>, Failure> {
-    let mut resend = Resend::new(seed);
+    let mut backoff = RetryBackoff::new(seed);
     loop {
         let body = json.clone().map(|json| ("application/json", json));
         let response = links.send(method.clone(), path, None, body).await?;
         let is_busy = matches!(response.status().as_u16(), 429 | 503 | 504);
-        match resend.next_delay().filter(|_| is_busy) {
+        match backoff.next_delay().filter(|_| is_busy) {
             Some(delay) => tokio::time::sleep(delay).await,
             None => return Ok(response),
         }
     }
 }
 
-/// False when nobody reads any further, as with `| head`.
+/// Returns false if the pipe is closed, as with `| head`.
 fn write_page(out: &mut impl Write, page: &ListPage, json: bool) -> Result<bool, Failure> {
     let mut text = String::new();
     for link in &page.links {

@@ -1,4 +1,4 @@
-//! `seawall policy explain`: what a policy does, in sentences.
+//! `seawall policy explain`: describes policies in plain language.
 
 use std::path::Path;
 use std::process::ExitCode;
@@ -10,15 +10,15 @@ use toml::Table;
 use super::print;
 use crate::cli::ConfigSource;
 use crate::config::Config;
-use crate::config::policies::{USES, read};
+use crate::config::policies::{POLICY_KEYS, read};
 use crate::exit::Failure;
 
-/// A policy with the name it is shown under.
-struct Shown {
+/// A policy prepared for display.
+struct PolicyView {
     name: String,
     kind: &'static str,
     /// `preset`, `file`, or `in use`.
-    from: &'static str,
+    origin: &'static str,
     sentences: Vec<String>,
     policy: Table,
 }
@@ -37,49 +37,49 @@ pub(super) fn run(
         None => {
             let config = Config::load(source.file.as_deref(), &source.set)?;
             let sections = Table::try_from(&config)
-                .map_err(|e| Failure::Internal(format!("the configuration cannot be printed: {e}")))?;
+                .map_err(|e| Failure::Internal(format!("cannot serialize the configuration: {e}")))?;
             (config.policies, config.warnings, sections)
         }
     };
     let Some(name) = name else {
         let mut all = in_use(&sections, "");
-        all.extend(set.entries().map(|entry| shown(&set, &entry)));
-        return print(&if json { listed(&all, &warnings) } else { list(&all, &warnings) });
+        all.extend(set.entries().map(|entry| view_of(&set, &entry)));
+        return print(&if json { list_json(&all, &warnings) } else { list_text(&all, &warnings) });
     };
-    let mut found: Vec<Shown> = set.find(name).iter().map(|entry| shown(&set, entry)).collect();
+    let mut found: Vec<PolicyView> = set.find(name).iter().map(|entry| view_of(&set, entry)).collect();
     found.extend(in_use(&sections, name));
     if found.is_empty() {
-        return Err(Failure::Usage(unknown(name, &set, &sections)));
+        return Err(Failure::Usage(unknown_policy_message(name, &set, &sections)));
     }
-    print(&if json { explained(&found) } else { explain(&found) })
+    print(&if json { explain_json(&found) } else { explain_text(&found) })
 }
 
-fn shown(set: &Set, entry: &Entry) -> Shown {
-    Shown {
+fn view_of(set: &Set, entry: &Entry) -> PolicyView {
+    PolicyView {
         name: entry.full_name(),
         kind: entry.kind(),
-        from: if entry.is_preset() { "preset" } else { "file" },
+        origin: if entry.is_preset() { "preset" } else { "file" },
         sentences: set.explain_entry(entry),
         policy: entry.table(),
     }
 }
 
-/// Whether a key is `of` or begins with it.
-fn concerns(key: &str, of: &str) -> bool {
-    of.is_empty() || key.strip_prefix(of).is_some_and(|rest| rest.is_empty() || rest.starts_with('.'))
+/// Whether `key` equals `prefix` or is nested under it. An empty prefix matches every key.
+fn is_under(key: &str, prefix: &str) -> bool {
+    prefix.is_empty() || key.strip_prefix(prefix).is_some_and(|rest| rest.is_empty() || rest.starts_with('.'))
 }
 
-/// The policies that systems use: those whose key concerns `of`.
-fn in_use(config: &Table, of: &str) -> Vec<Shown> {
+/// Returns the policies that systems use, for the configuration keys under `prefix`.
+fn in_use(config: &Table, prefix: &str) -> Vec<PolicyView> {
     let mut used = Vec::new();
-    for (key, kind) in USES.iter().filter(|(key, _)| concerns(key, of)) {
-        let Some(policy) = key.split('.').try_fold(config, |at, part| at.get(part)?.as_table()) else {
+    for (key, kind) in POLICY_KEYS.iter().filter(|(key, _)| is_under(key, prefix)) {
+        let Some(policy) = key.split('.').try_fold(config, |table, part| table.get(part)?.as_table()) else {
             continue;
         };
-        used.extend(Entry::of(kind, key, policy).map(|entry| Shown {
+        used.extend(Entry::of(kind, key, policy).map(|entry| PolicyView {
             name: (*key).to_owned(),
             kind,
-            from: "in use",
+            origin: "in use",
             sentences: entry.explain(),
             policy: entry.table(),
         }));
@@ -87,65 +87,58 @@ fn in_use(config: &Table, of: &str) -> Vec<Shown> {
     used
 }
 
-fn unknown(name: &str, set: &Set, sections: &Table) -> String {
+fn unknown_policy_message(name: &str, set: &Set, sections: &Table) -> String {
     if sections.contains_key(name) {
+        return format!("section [{name}] has no policies; `seawall policy explain` lists all policies");
+    }
+    // A known system or key had no match, so the configuration was not loaded.
+    if POLICY_KEYS.iter().any(|(key, _)| is_under(key, name)) {
         return format!(
-            "no policy stands in the section [{name}]; `seawall policy explain` lists all there are"
+            "the policies that {name} uses are in the configuration, which --policies replaces; omit \
+                 --policies"
         );
     }
-    // Known, and yet not found: no configuration was read.
-    if USES.iter().any(|(key, _)| concerns(key, name)) {
-        return format!(
-            "what {name} uses stands in the configuration, which is not read with --policies; leave that out"
-        );
-    }
-    let near = set.nearest(name);
-    let meant = if near.is_empty() { String::new() } else { format!(", did you mean {}", near.join(" or ")) };
-    format!("there is no policy called {name}{meant}; `seawall policy explain` lists all there are")
+    let similar = set.nearest(name);
+    let suggestion =
+        if similar.is_empty() { String::new() } else { format!(", did you mean {}", similar.join(" or ")) };
+    format!("unknown policy {name}{suggestion}; `seawall policy explain` lists all policies")
 }
 
-/// One line each.
-fn list(all: &[Shown], warnings: &[String]) -> String {
+/// Formats one line per policy.
+fn list_text(all: &[PolicyView], warnings: &[String]) -> String {
     let mut text = String::new();
-    for shown in all {
-        let first = shown.sentences.first().map_or("", String::as_str);
-        text += &format!("{:<34} {:<7} {first}\n", shown.name, shown.from);
+    for view in all {
+        let first = view.sentences.first().map_or("", String::as_str);
+        text += &format!("{:<34} {:<7} {first}\n", view.name, view.origin);
     }
     warnings.iter().for_each(|warning| text += &format!("{warning}\n"));
     text
 }
 
-fn listed(all: &[Shown], warnings: &[String]) -> String {
+fn list_json(all: &[PolicyView], warnings: &[String]) -> String {
     let rows: Vec<Json> = all
         .iter()
-        .map(|s| json!({"name": s.name, "kind": s.kind, "from": s.from, "summary": s.sentences.first()}))
+        .map(|s| json!({"name": s.name, "kind": s.kind, "from": s.origin, "summary": s.sentences.first()}))
         .collect();
     format!("{}\n", json!({ "policies": rows, "warnings": warnings }))
 }
 
-/// Sentences, then keys.
-fn explain(found: &[Shown]) -> String {
+/// Formats each policy's description, followed by its keys.
+fn explain_text(found: &[PolicyView]) -> String {
     let blocks: Vec<String> = found
         .iter()
-        .map(|shown| {
-            let sentences: Vec<String> = shown.sentences.iter().map(|s| format!("  {s}\n")).collect();
-            format!(
-                "{} ({}, {})\n{}\n{}",
-                shown.name,
-                shown.kind,
-                shown.from,
-                sentences.concat(),
-                shown.policy
-            )
+        .map(|view| {
+            let sentences: Vec<String> = view.sentences.iter().map(|s| format!("  {s}\n")).collect();
+            format!("{} ({}, {})\n{}\n{}", view.name, view.kind, view.origin, sentences.concat(), view.policy)
         })
         .collect();
     blocks.join("\n")
 }
 
-fn explained(found: &[Shown]) -> String {
+fn explain_json(found: &[PolicyView]) -> String {
     let policies: Vec<Json> = found
         .iter()
-        .map(|s| json!({"name": s.name, "kind": s.kind, "from": s.from, "sentences": s.sentences, "policy": s.policy}))
+        .map(|s| json!({"name": s.name, "kind": s.kind, "from": s.origin, "sentences": s.sentences, "policy": s.policy}))
         .collect();
     format!("{}\n", json!({ "policies": policies }))
 }

@@ -16,39 +16,40 @@ use crate::exit::Failure;
 
 #[derive(Subcommand)]
 pub(crate) enum Verb {
-    /// Say in sentences what a policy does, then show all its keys
+    /// Describe a policy in plain language and show all its keys
     ///
-    /// Names a policy of the configuration file, a built-in one, or a system for the policies it uses. A name
-    /// that several kinds share explains them all; breaker.mine is one. Without a name, lists all there are.
+    /// NAME is a policy from the configuration file, a preset, or a system (for the policies it uses). If
+    /// several kinds share the name, all are shown; use KIND.NAME, such as breaker.mine, to select one.
+    /// Without NAME, lists all policies.
     #[command(
-        after_help = "  seawall policy explain s2-links\n  seawall policy explain breaker.mine --policies policies.toml\n  seawall policy explain balancer"
+        after_help = "  seawall policy explain consecutive-failures\n  seawall policy explain breaker.mine --policies policies.toml\n  seawall policy explain balancer"
     )]
     Explain {
-        /// A policy, or a system
+        /// Policy or system name
         name: Option<String>,
-        /// A file of policies and nothing else, instead of the configuration, which is then not read
+        /// Read policies from this policies-only file instead of the configuration
         #[arg(long, value_name = "FILE", conflicts_with_all = ["config", "set"])]
         policies: Option<PathBuf>,
         #[command(flatten)]
         source: ConfigSource,
-        /// As JSON
+        /// Print JSON
         #[arg(long)]
         json: bool,
     },
-    /// Say what a policy would have done with traffic that has been
+    /// Simulate a policy on recorded traffic
     ///
-    /// The trace is JSON or a table with a header: when each call began (time), what came of it (outcome,
-    /// or an HTTP status) and how long it took (latency_ms). The balancer's access log is one. It changes
-    /// nothing; what is refused or repeated in a replay changes nothing that follows in the trace.
+    /// The trace is JSON or a table with a header. It gives each call's start (time), result (outcome, or an
+    /// HTTP status) and latency (latency_ms). The balancer's access log is a valid trace. The replay is
+    /// read-only and open-loop: a simulated rejection or retry does not affect later calls in the trace.
     #[command(
-        after_help = "  seawall policy replay s0-chat --trace calls.csv\n  seawall policy replay s3-balancer --trace access.log --by backend\n  zcat access.log.2.gz | seawall policy replay retry.s3-request --trace -"
+        after_help = "  seawall policy replay failure-count --trace calls.csv\n  seawall policy replay failure-ratio --trace access.log --by backend\n  zcat access.log.2.gz | seawall policy replay retry.server-error --trace -"
     )]
     Replay(replay::ReplayArgs),
-    /// Say how evenly keys spread over members, and what moves when members come or go
+    /// Show how evenly keys are distributed, and how many move when members join or leave
     ///
-    /// Places a sample of keys on N members and on M, of which the lesser number are the same. What is due is
-    /// what must move for the shares to be even again; whatever moves between members that stay was moved for
-    /// nothing. It asks no server and changes nothing.
+    /// Places a sample of keys on N members and then on M; the smaller set is a subset of the larger.
+    /// Compares the keys moved with the minimum needed to rebalance. Moves between members that remain are
+    /// unnecessary. Runs offline and changes nothing.
     #[command(
         after_help = "  seawall policy placement ring --members 10 --to 11\n  seawall policy placement modulo --members 10 --to 11\n  seawall policy placement ring-bounded --members 12 --to 9 --keys 1000000 --json"
     )]
@@ -65,10 +66,12 @@ pub(crate) fn run(verb: Verb) -> Result<ExitCode, Failure> {
     }
 }
 
-/// Nobody need read to the end, as with `| head`.
+/// Writes to standard output. A closed pipe, as with `| head`, is not an error.
 fn print(text: &str) -> Result<ExitCode, Failure> {
     match std::io::stdout().write_all(text.as_bytes()) {
-        Err(e) if e.kind() != ErrorKind::BrokenPipe => Err(Failure::Failed(format!("cannot write: {e}"))),
+        Err(e) if e.kind() != ErrorKind::BrokenPipe => {
+            Err(Failure::Failed(format!("cannot write to standard output: {e}")))
+        }
         _ => Ok(ExitCode::SUCCESS),
     }
 }

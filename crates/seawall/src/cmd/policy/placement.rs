@@ -1,4 +1,4 @@
-//! `seawall policy placement`: how evenly keys spread over members, and what a change of members moves.
+//! `seawall policy placement`: reports key distribution, and key movement after a membership change.
 
 use std::process::ExitCode;
 
@@ -9,30 +9,30 @@ use seawall_policy::placement::{self, KEYS_MAX, Kind, MEMBERS_MAX};
 use super::print;
 use crate::exit::Failure;
 
-/// With ten members, chance alone moves a share by about 1 %.
+/// With ten members, sampling noise changes a member's share by about 1 %.
 const KEYS_DEFAULT: u64 = 100_000;
 
 #[derive(Args)]
 pub(crate) struct PlacementArgs {
-    /// How keys are placed
-    #[arg(value_parser = kind())]
+    /// Placement algorithm
+    #[arg(value_parser = kind_parser())]
     kind: Kind,
-    /// Members there are
+    /// Number of members before the change
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=i64::from(MEMBERS_MAX)))]
     members: u32,
-    /// Members there will be: the first M of those, or as many more
+    /// Number of members after the change; members are added or removed at the end
     #[arg(long, value_name = "M", value_parser = clap::value_parser!(u32).range(1..=i64::from(MEMBERS_MAX)))]
     to: u32,
-    /// Keys in the sample, which is the same every time
+    /// Number of keys in the sample, which is the same on every run
     #[arg(long, value_name = "K", default_value_t = KEYS_DEFAULT, value_parser = clap::value_parser!(u64).range(1..=KEYS_MAX))]
     keys: u64,
-    /// As JSON
+    /// Print JSON
     #[arg(long)]
     json: bool,
 }
 
-/// Reads a kind, and lists all of them in the help.
-fn kind() -> ValueParser {
+/// Parses a `Kind`, and lists all kinds in the help.
+fn kind_parser() -> ValueParser {
     PossibleValuesParser::new(Kind::ALL.map(Kind::as_str)).try_map(|name| name.parse::<Kind>()).into()
 }
 
@@ -41,7 +41,7 @@ pub(super) fn run(args: &PlacementArgs) -> Result<ExitCode, Failure> {
         .map_err(|e| Failure::Usage(e.to_string()))?;
     let text = match args.json {
         true => serde_json::to_string(&report)
-            .map_err(|e| Failure::Internal(format!("the report cannot be printed: {e}")))?,
+            .map_err(|e| Failure::Internal(format!("cannot serialize the report: {e}")))?,
         false => report.to_string(),
     };
     print(&(text + "\n"))

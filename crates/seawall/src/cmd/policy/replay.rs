@@ -1,4 +1,4 @@
-//! `seawall policy replay`: a trace through one policy, line by line.
+//! `seawall policy replay`: runs a recorded trace through one policy.
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -8,7 +8,7 @@ use seawall_policy::file::{Entry, Set};
 use seawall_policy::replay::trace::Reader;
 use seawall_policy::replay::{CHANGES_MAX, Record, Replay, Report};
 use seawall_policy::retry::BudgetPolicy;
-use seawall_policy::{breaker, inflight, ladder, rate, retry, shed};
+use seawall_policy::{breaker, degradation, inflight, rate, retry, shed};
 use serde_json::json;
 
 use super::print;
@@ -19,43 +19,42 @@ use crate::input::source::EncodingArg;
 use crate::input::values::ValueArgs;
 use crate::input::{Error, ErrorKind, Source};
 
-/// Bad lines shown in full; all are counted.
+/// Maximum bad lines printed in full; all are counted.
 const SHOWN_MAX: usize = 20;
-/// Changes shown without --verbose: they and what follows fit on a screen.
+/// State changes shown without `--verbose`, so that the report fits on one screen.
 const CHANGES_SHOWN: usize = 20;
-/// Kinds that a trace can be replayed through. Of a name that several share, the first is meant.
+/// Policy kinds that support replay, in order of precedence when several share a name.
 const KINDS: [&str; 6] = ["breaker", "retry", "bulkhead", "rate", "shed", "ladder"];
 
 #[derive(Args)]
 pub(crate) struct ReplayArgs {
-    /// The policy: s0-chat, or with its kind retry.s3-request
+    /// Policy name, such as failure-count, or with its kind, such as retry.server-error
     name: String,
-    /// The trace; - is standard input
+    /// Trace file; - reads standard input
     #[arg(long, value_name = "FILE")]
     trace: PathBuf,
-    /// A file of policies, beside the built-in ones
+    /// File with policies to use in addition to the presets
     #[arg(long, value_name = "FILE")]
     policies: Option<PathBuf>,
-    /// The column or key that tells calls apart: each of its values has a breaker, bulkhead or limit of its
-    /// own
+    /// Group calls by this column or key; each value gets its own breaker, bulkhead or limit
     #[arg(long, value_name = "COLUMN")]
     by: Option<String>,
-    /// For a retry policy: the budget its callers share; when left out, 20 % of the calls and 10 a second
+    /// Retry budget shared by the callers of a retry policy (default: 20 % of calls plus 10 per second)
     #[arg(long, value_name = "NAME")]
     budget: Option<String>,
-    /// For a shedder or ladder: how many requests in flight are a load of 1
+    /// Requests in flight that count as a load of 1, for a shedding or degradation policy
     #[arg(long, value_name = "REQUESTS", value_parser = clap::value_parser!(u32).range(1..))]
     capacity: Option<u32>,
-    /// Of the jitter of a retry policy
+    /// Random seed for retry jitter
     #[arg(long, default_value_t = 1)]
     seed: u64,
-    /// Go on without the lines that cannot be read
+    /// Skip lines that cannot be parsed
     #[arg(long)]
     skip_bad: bool,
-    /// Show every change, not the first twenty
+    /// Show all state changes instead of the first 20
     #[arg(long)]
     verbose: bool,
-    /// As JSON
+    /// Print JSON
     #[arg(long)]
     json: bool,
     #[command(flatten)]
@@ -65,18 +64,18 @@ pub(crate) struct ReplayArgs {
 }
 
 pub(crate) fn run(args: &ReplayArgs) -> Result<ExitCode, Failure> {
-    let set = policies(args.policies.as_deref())?;
+    let set = load_policies(args.policies.as_deref())?;
     let (entry, others) = resolve(&set, &args.name)?;
-    let mut replay = begin(&set, &entry, args)?;
+    let mut replay = build_replay(&set, &entry, args)?;
     let source = Source::open(&args.trace, &args.encoding)?;
     let mut step = |record: Record| replay.step(&record).map_err(|e| Failure::Failed(e.to_string()));
-    let (mut reader, bad) = read(&source, args, &mut step)?;
+    let (mut reader, bad) = read_trace(&source, args, &mut step)?;
     source.progress().finish_and_clear();
     source.print_notes();
-    bad.tell();
+    bad.print();
     if bad.count > 0 && !args.skip_bad {
         return Err(Failure::Failed(format!(
-            "{} could not be read; mend the trace, or go on without with --skip-bad",
+            "{} could not be read; fix the trace, or pass --skip-bad to skip them",
             lines(bad.count)
         )));
     }
@@ -86,44 +85,46 @@ pub(crate) fn run(args: &ReplayArgs) -> Result<ExitCode, Failure> {
         step(record)?;
     }
     if calls == 0 {
-        return Err(Failure::Failed(format!("{} holds no call", source.name())));
+        return Err(Failure::Failed(format!("{} contains no calls", source.name())));
     }
     let text = match args.json {
-        true => json(&entry, &replay.finish(), &reader, bad.count),
-        false => text(&entry, &others, &replay.finish(), &reader, bad.count, args.verbose),
+        true => json_report(&entry, &replay.finish(), &reader, bad.count),
+        false => text_report(&entry, &others, &replay.finish(), &reader, bad.count, args.verbose),
     };
     print(&text)
 }
 
-/// The policies to choose from.
-fn policies(file: Option<&Path>) -> Result<Set, Failure> {
+/// Loads the presets and the policies in `file`.
+fn load_policies(file: Option<&Path>) -> Result<Set, Failure> {
     let Some(path) = file else { return Ok(Set::default()) };
     let loaded = config::policies::read(path)?;
     loaded.warnings.iter().for_each(|warning| eprintln!("{warning}"));
     Ok(loaded.set)
 }
 
-/// The policy of this name that a trace can be replayed through, and the others there are.
+/// Returns the first replayable policy with this name, and any others that share the name.
 fn resolve(set: &Set, name: &str) -> Result<(Entry, Vec<Entry>), Failure> {
     let found = set.find(name);
     let of_kind = |kind: &&str| found.iter().find(|entry| entry.kind() == *kind).cloned();
-    let mut fit = KINDS.iter().filter_map(of_kind);
-    if let Some(first) = fit.next() {
-        return Ok((first, fit.collect()));
+    let mut candidates = KINDS.iter().filter_map(of_kind);
+    if let Some(first) = candidates.next() {
+        return Ok((first, candidates.collect()));
     }
     Err(Failure::Usage(match found.first() {
-        Some(other) => format!("{} cannot be replayed; a {} can", other.full_name(), KINDS.join(", a ")),
+        Some(other) => {
+            format!("{} cannot be replayed; the supported kinds are {}", other.full_name(), KINDS.join(", "))
+        }
         None => match set.nearest(name).as_slice() {
-            [] => format!("there is no policy called {name}; one is s0-chat"),
-            near => format!("there is no policy called {name}; did you mean {}?", near.join(" or ")),
+            [] => format!("unknown policy {name}; `seawall policy explain` lists all policies"),
+            similar => format!("unknown policy {name}; did you mean {}?", similar.join(" or ")),
         },
     }))
 }
 
-fn begin(set: &Set, entry: &Entry, args: &ReplayArgs) -> Result<Replay, Failure> {
+fn build_replay(set: &Set, entry: &Entry, args: &ReplayArgs) -> Result<Replay, Failure> {
     let (kind, name) = (entry.kind(), entry.name());
-    let only_for = |given: bool, flag: &str, kinds: &[&str]| match given && !kinds.contains(&kind) {
-        true => Err(Failure::Usage(format!("{flag} says nothing to a {kind}; leave it out"))),
+    let only_for = |is_set: bool, flag: &str, kinds: &[&str]| match is_set && !kinds.contains(&kind) {
+        true => Err(Failure::Usage(format!("{flag} does not apply to a {kind} policy; omit it"))),
         false => Ok(()),
     };
     only_for(args.by.is_some(), "--by", &["breaker", "bulkhead", "rate", "shed", "ladder"])?;
@@ -135,7 +136,7 @@ fn begin(set: &Set, entry: &Entry, args: &ReplayArgs) -> Result<Replay, Failure>
             let budget = match &args.budget {
                 Some(name) => set.get::<BudgetPolicy>(name).ok_or_else(|| {
                     Failure::Usage(format!(
-                        "there is no budget called {name}; a file can name one as [policy.budget.{name}]"
+                        "unknown budget {name}; define it in a policy file as [policy.budget.{name}]"
                     ))
                 })?,
                 None => BudgetPolicy::default(),
@@ -146,17 +147,22 @@ fn begin(set: &Set, entry: &Entry, args: &ReplayArgs) -> Result<Replay, Failure>
         "rate" => set.get::<rate::Policy>(name).map(Replay::rate),
         "shed" => {
             let capacity = args.capacity.ok_or_else(|| {
-                Failure::Usage("a shedder acts on load: say with --capacity how many requests in flight are all there may be".to_owned())
+                Failure::Usage(
+                    "a shed policy requires --capacity: the number of requests in flight at full load"
+                        .to_owned(),
+                )
             })?;
             set.get::<shed::Policy>(name).map(|policy| Replay::shed(&policy, capacity))
         }
-        "ladder" => set.get::<ladder::Policy>(name).map(|policy| Replay::ladder(policy, args.capacity)),
+        "ladder" => {
+            set.get::<degradation::Policy>(name).map(|policy| Replay::degradation(policy, args.capacity))
+        }
         _ => None,
     };
-    replay.ok_or_else(|| Failure::Internal(format!("{} has no replay", entry.full_name())))
+    replay.ok_or_else(|| Failure::Internal(format!("{} does not support replay", entry.full_name())))
 }
 
-/// What could not be read.
+/// The lines that could not be parsed.
 struct BadLines {
     file: String,
     shown: Vec<(u64, String)>,
@@ -164,16 +170,16 @@ struct BadLines {
 }
 
 impl BadLines {
-    fn add(&mut self, line: u64, bad: String) {
+    fn add(&mut self, line: u64, message: String) {
         self.count += 1;
         if self.shown.len() < SHOWN_MAX {
-            self.shown.push((line, bad));
+            self.shown.push((line, message));
         }
     }
 
-    fn tell(&self) {
-        for (line, why) in &self.shown {
-            eprintln!("{}:{line}: {why}", self.file);
+    fn print(&self) {
+        for (line, error) in &self.shown {
+            eprintln!("{}:{line}: {error}", self.file);
         }
         let more = self.count - self.shown.len() as u64;
         if more > 0 {
@@ -182,8 +188,8 @@ impl BadLines {
     }
 }
 
-/// Hands over each record but those that still wait when the trace ends.
-fn read(
+/// Passes each record to `step`, except those still buffered in the returned reader.
+fn read_trace(
     source: &Source,
     args: &ReplayArgs,
     step: &mut impl FnMut(Record) -> Result<(), Failure>,
@@ -199,7 +205,7 @@ fn read(
             Ok(None) => break,
             Ok(Some((line, row))) => match reader.line(row.as_bytes()) {
                 Ok(record) => record.map_or(Ok(()), &mut *step)?,
-                Err(why) => bad.add(line, why.to_string()),
+                Err(error) => bad.add(line, error.to_string()),
             },
             Err(error) if error.kind == ErrorKind::Fatal => return Err(failed(error)),
             Err(Error { line, kind, message }) => {
@@ -213,7 +219,7 @@ fn read(
     Ok((reader, bad))
 }
 
-fn json(entry: &Entry, report: &Report, reader: &Reader, bad: u64) -> String {
+fn json_report(entry: &Entry, report: &Report, reader: &Reader, bad: u64) -> String {
     let all = json!({
         "policy": entry.full_name(),
         "start": reader.start().map(|start| start.to_string()),
@@ -224,7 +230,7 @@ fn json(entry: &Entry, report: &Report, reader: &Reader, bad: u64) -> String {
     format!("{all}\n")
 }
 
-fn text(
+fn text_report(
     entry: &Entry,
     others: &[Entry],
     report: &Report,
@@ -235,14 +241,17 @@ fn text(
     let mut text = entry.full_name();
     if !others.is_empty() {
         let others: Vec<String> = others.iter().map(Entry::full_name).collect();
-        text += &format!(" (there is {} as well)", others.join(" and "));
+        text += &format!(" (also available: {})", others.join(" and "));
     }
     text += "\n";
     if bad > 0 {
-        text += &format!("{} could not be read and are missing here.\n", lines(bad));
+        text += &format!("Skipped {} that could not be read.\n", lines(bad));
     }
     if reader.refused() > 0 {
-        text += &format!("{} told of requests for which nobody was called.\n", lines(reader.refused()));
+        text += &format!(
+            "Ignored {} for requests that were rejected without an upstream call.\n",
+            lines(reader.refused())
+        );
     }
     text + &report.text(reader.start(), if verbose { CHANGES_MAX } else { CHANGES_SHOWN })
 }

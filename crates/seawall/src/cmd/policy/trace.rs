@@ -1,4 +1,5 @@
-//! Reads a trace as people save it, and rewrites each record as the strict CSV that the policy crate reads.
+//! Reads a trace in any supported format, and converts each record to the strict CSV that the policy crate
+//! parses.
 
 use std::borrow::Cow;
 
@@ -16,7 +17,7 @@ const TRIES: &[&str] = &["tries"];
 const METHOD: &[&str] = &["method"];
 const PRIORITY: &[&str] = &["priority"];
 const LATENCY: [&str; 5] = ["latency", "took", "duration", "responsetime", "elapsed"];
-/// What may follow the name of a latency, in the order of the strict header's latency columns.
+/// Unit suffixes of a latency column, in the order of the strict header's latency columns.
 const UNITS: [&[&str]; 5] =
     [&[""], &["ns"], &["us", "µs", "μs"], &["ms", "millis", "milliseconds"], &["s", "sec", "seconds"]];
 const STRICT_HEADER: &str =
@@ -37,7 +38,7 @@ fn latency(key: &str) -> Option<(usize, usize)> {
     })
 }
 
-/// The candidates for each field; the first that is filled counts.
+/// Candidate columns for each field; the first non-empty one is used.
 struct Columns {
     time: Vec<usize>,
     outcome: Vec<usize>,
@@ -55,16 +56,16 @@ struct Columns {
 impl Columns {
     fn find(header: &Header, by: Option<&str>) -> Result<Columns, Error> {
         let all = |names: &[&str]| {
-            let one = |name: &&str| {
-                // `time` is meant, rather than a `_time` beside it.
-                let mut exact = header.all(&[name]);
+            let find = |name: &&str| {
+                // Prefer an exact `time` to a `_time` that normalizes to the same name.
+                let mut exact = header.find_all(&[name]);
                 exact.retain(|index| header.names[*index].eq_ignore_ascii_case(name));
                 match exact[..] {
                     [index] => Ok(Some(index)),
-                    _ => header.one(&[name], &format!("the {}", names[0]), "rename or remove one"),
+                    _ => header.find_unique(&[name], &format!("the {}", names[0]), "rename or remove one"),
                 }
             };
-            names.iter().filter_map(|name| one(name).transpose()).collect::<Result<Vec<_>, _>>()
+            names.iter().filter_map(|name| find(name).transpose()).collect::<Result<Vec<_>, _>>()
         };
         let mut latencies: Vec<_> =
             header.keys.iter().enumerate().filter_map(|(index, key)| Some((index, latency(key)?))).collect();
@@ -81,7 +82,7 @@ impl Columns {
             method: all(METHOD)?,
             priority: all(PRIORITY)?,
             latency: latencies.into_iter().map(|(index, (_, unit))| (index, unit)).collect(),
-            date: header.all(&["date"]),
+            date: header.find_all(&["date"]),
             key: by.and_then(key),
         })
     }
@@ -132,11 +133,11 @@ impl<'a> Trace<'a> {
             }
             Layout::Json(_) | Layout::Empty => {}
         }
-        let typed = |header: &Header| {
+        let typed_columns = |header: &Header| {
             let Columns { time, latency, .. } = Columns::find(header, by)?;
             Ok(time.into_iter().chain(latency.into_iter().map(|(column, _)| column)).collect())
         };
-        let values = Values::survey(source, &layout, layout.records(source, &SCHEMA)?, args, &typed)?;
+        let values = Values::infer(source, &layout, layout.records(source, &SCHEMA)?, args, &typed_columns)?;
         source.begin_last_pass();
         let records = layout.records(source, &SCHEMA)?;
 
@@ -148,17 +149,17 @@ impl<'a> Trace<'a> {
         Ok((Trace { by, is_json, is_first: true, records, columns: PerHeader::new(), values }, reader))
     }
 
-    /// The line number of the next record, and the record as strict CSV. A value that is not understood is passed on
-    /// as it is, for the reader to report.
+    /// Returns the next record as strict CSV, with its line number. An unrecognised value is passed through
+    /// for the reader to report.
     pub(super) fn next(&mut self) -> Result<Option<(u64, String)>, Error> {
         let Some(record) = self.records.next()? else { return Ok(None) };
         let columns = self.columns.get(&record.header, |header| Columns::find(header, self.by))?;
         let (values, line) = (&self.values, record.line);
         let first = |candidates: &[usize]| candidates.iter().find_map(|c| scalar(&record, *c, self.is_json));
-        let whole = |candidates| match first(candidates) {
-            Some(cell) => {
-                Ok::<_, Error>(values.whole(line, cell)?.map_or_else(|| cell.to_owned(), |n| n.to_string()))
-            }
+        let integer = |candidates| match first(candidates) {
+            Some(cell) => Ok::<_, Error>(
+                values.whole_number(line, cell)?.map_or_else(|| cell.to_owned(), |n| n.to_string()),
+            ),
             None => Ok(String::new()),
         };
         if std::mem::take(&mut self.is_first)
@@ -172,8 +173,8 @@ impl<'a> Trace<'a> {
             &time(values, line, first(&columns.time).unwrap_or_default(), first(&columns.date))?,
         );
         push_field(&mut row, first(&columns.outcome).unwrap_or_default());
-        push_field(&mut row, &whole(&columns.status)?);
-        push_field(&mut row, &whole(&columns.tries)?);
+        push_field(&mut row, &integer(&columns.status)?);
+        push_field(&mut row, &integer(&columns.tries)?);
         push_field(&mut row, first(&columns.method).unwrap_or_default());
         push_field(&mut row, first(&columns.priority).unwrap_or_default());
         let latency = columns.latency.iter().find_map(|(column, unit)| Some((first(&[*column])?, *unit)));
@@ -191,18 +192,18 @@ impl<'a> Trace<'a> {
     }
 }
 
-/// A filled cell. JSON's booleans, arrays and objects count as absent.
+/// Returns a non-empty cell. JSON booleans, arrays and objects count as absent.
 fn scalar(record: &Record, column: usize, is_json: bool) -> Option<&str> {
     record
         .get(Some(column))
         .filter(|cell| !is_json || !(cell.starts_with(['[', '{']) || matches!(*cell, "true" | "false")))
 }
 
-/// Seconds, or RFC 3339.
+/// Normalizes a time to seconds or RFC 3339.
 fn time<'a>(values: &Values, line: u64, cell: &'a str, day: Option<&str>) -> Result<Cow<'a, str>, Error> {
     if let Some(number) = values.number(line, cell)? {
-        let fine = number.parse::<f64>().ok().and_then(|number| values.fine_unix_time(number as u64));
-        return Ok(fine.map_or(number, |at| at.to_string().into()));
+        let precise = number.parse::<f64>().ok().and_then(|number| values.subsecond_unix_time(number as u64));
+        return Ok(precise.map_or(number, |at| at.to_string().into()));
     }
     let date = match (values.date(line, cell)?, day) {
         (None, Some(day)) => values.date(line, &format!("{day} {cell}"))?,
@@ -211,7 +212,7 @@ fn time<'a>(values: &Values, line: u64, cell: &'a str, day: Option<&str>) -> Res
     Ok(date.map_or(cell.into(), |at| at.to_string().into()))
 }
 
-/// A number, with its unit if it has one.
+/// Normalizes a duration to a number, followed by its unit if it has one.
 fn duration<'a>(values: &Values, line: u64, cell: &'a str) -> Result<Cow<'a, str>, Error> {
     let (number, unit) = split_unit(cell);
     Ok(match values.number(line, number)? {

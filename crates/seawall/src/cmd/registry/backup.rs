@@ -11,114 +11,122 @@ use clap::Subcommand;
 use http::{Method, StatusCode};
 use seawall_net::host::chain;
 use seawall_registry::Config;
-use seawall_registry::recovery::{self, Broken, Content};
+use seawall_registry::recovery::{self, BackupSummary, ReplicaError};
 use serde_json::{Value, json};
 
-use super::call::{Registry, print, read, refused};
-use crate::cmd::terminal::plain;
+use super::client::{RegistryClient, decode, print, response_error};
+use crate::cmd::terminal::escape;
 use crate::exit::Failure;
 use crate::private;
 
-/// Patience for a whole state.
-const PATIENCE: Duration = Duration::from_secs(600);
+/// Timeout for transferring a whole snapshot.
+const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(600);
 
 #[derive(Subcommand)]
 pub(super) enum Verb {
-    /// Save the whole state of a running registry
+    /// Save a snapshot of a running registry
     ///
-    /// The file appears when it is complete and was read back.
+    /// The file appears only once the snapshot is complete and verified.
     #[command(after_help = "  seawall registry snapshot save monday.snapshot")]
     Save {
-        /// Where to
+        /// Output file
         file: PathBuf,
-        /// Take what the node has, also when nobody leads
+        /// Use the node's local state, even if there is no leader
         #[arg(long)]
         stale: bool,
     },
-    /// Read a file to see that it could be restored
+    /// Check that a snapshot can be restored
     Verify {
-        /// The file
+        /// Snapshot file
         file: PathBuf,
     },
-    /// Say what a file holds
+    /// Show a summary of a snapshot
     Inspect {
-        /// The file
+        /// Snapshot file
         file: PathBuf,
     },
 }
 
-pub(super) async fn save(registry: &Registry, file: &Path, stale: bool) -> Result<ExitCode, Failure> {
+pub(super) async fn save(registry: &RegistryClient, file: &Path, stale: bool) -> Result<ExitCode, Failure> {
     let path = if stale { "/v1/snapshot?stale" } else { "/v1/snapshot" };
-    let answer = registry
-        .patient(PATIENCE, recovery::SNAPSHOT_BYTES_MAX as usize)
+    let response = registry
+        .with_limits(SNAPSHOT_TIMEOUT, recovery::SNAPSHOT_BYTES_MAX as usize)
         .send(Method::GET, path, Bytes::new())
         .await?;
-    if answer.status() != StatusCode::OK {
-        return Err(refused(&answer));
+    if response.status() != StatusCode::OK {
+        return Err(response_error(&response));
     }
-    let backup = answer.body();
-    let content = recovery::verify(backup).map_err(|broken| bad("what came", &broken))?;
+    let backup = response.body();
+    let content = recovery::verify(backup).map_err(|error| unusable("the downloaded snapshot", &error))?;
     let failed = |e: std::io::Error| Failure::Failed(format!("cannot write {}: {e}", file.display()));
-    // Whoever finds the file may take it for the whole.
-    let half = PathBuf::from(format!("{}.part", file.display()));
+    // Write to a temporary file first, so that a partial snapshot is never mistaken for a complete one.
+    let temp_path = PathBuf::from(format!("{}.part", file.display()));
     private::new_files();
-    let mut out = File::create(&half).map_err(failed)?;
+    let mut out = File::create(&temp_path).map_err(failed)?;
     out.write_all(backup)
         .and_then(|()| out.sync_all())
-        .and_then(|()| fs::rename(&half, file))
+        .and_then(|()| fs::rename(&temp_path, file))
         .map_err(failed)?;
-    print(registry.0.json, &value(&content)?, || format!("saved {}", counted(&content)))?;
+    print(registry.0.json, &to_json(&content)?, || format!("saved {}", format_counts(&content)))?;
     Ok(ExitCode::SUCCESS)
 }
 
 pub(super) fn verify(file: &Path, json: bool) -> Result<ExitCode, Failure> {
-    let (_, content) = good(file)?;
-    print(json, &json!({ "good": true }), || format!("good: {}", counted(&content)))?;
+    let (_, content) = read_verified(file)?;
+    print(json, &json!({ "good": true }), || format!("good: {}", format_counts(&content)))?;
     Ok(ExitCode::SUCCESS)
 }
 
 pub(super) fn inspect(file: &Path, json: bool) -> Result<ExitCode, Failure> {
-    let (bytes, content) = good(file)?;
-    print(json, &value(&content)?, || {
-        let Content { index, nodes, checks, sessions, .. } = &content;
+    let (bytes, content) = read_verified(file)?;
+    print(json, &to_json(&content)?, || {
+        let BackupSummary { index, nodes, checks, sessions, .. } = &content;
         format!(
             "{}\n{nodes} nodes, {checks} checks, {sessions} sessions, {} bytes\nindex {index}\nvoters: {}",
-            counted(&content),
+            format_counts(&content),
             bytes.len(),
-            voters(&content)
+            format_voters(&content)
         )
     })?;
     Ok(ExitCode::SUCCESS)
 }
 
-pub(super) async fn restore(registry: &Registry, file: &Path) -> Result<ExitCode, Failure> {
-    let (bytes, content) = good(file)?;
-    let patient = registry.patient(PATIENCE, recovery::SNAPSHOT_BYTES_MAX as usize);
-    read(&patient.send(Method::PUT, "/v1/snapshot", bytes.into()).await?)?;
-    print(registry.0.json, &value(&content)?, || format!("the cluster now has {}", counted(&content)))?;
+pub(super) async fn restore(registry: &RegistryClient, file: &Path) -> Result<ExitCode, Failure> {
+    let (bytes, content) = read_verified(file)?;
+    let client = registry.with_limits(SNAPSHOT_TIMEOUT, recovery::SNAPSHOT_BYTES_MAX as usize);
+    decode(&client.send(Method::PUT, "/v1/snapshot", bytes.into()).await?)?;
+    print(registry.0.json, &to_json(&content)?, || {
+        format!("the cluster now has {}", format_counts(&content))
+    })?;
     Ok(ExitCode::SUCCESS)
 }
 
-/// Restores into a data folder.
-pub(super) fn begin(file: &Path, data: &Path, config: &Config, json: bool) -> Result<ExitCode, Failure> {
-    let (bytes, _) = good(file)?;
+/// Restores a snapshot into a data directory.
+pub(super) fn restore_offline(
+    file: &Path,
+    data: &Path,
+    config: &Config,
+    json: bool,
+) -> Result<ExitCode, Failure> {
+    let (bytes, _) = read_verified(file)?;
     private::new_files();
     let content =
-        recovery::restore(data, &bytes, config).map_err(|broken| bad("the data folder", &broken))?;
-    let text = || format!("a new cluster with {}; {}", counted(&content), next_steps(data));
-    print(json, &value(&content)?, text)?;
+        recovery::restore(data, &bytes, config).map_err(|error| unusable("the data directory", &error))?;
+    let text = || format!("created a new cluster with {}; {}", format_counts(&content), next_steps(data));
+    print(json, &to_json(&content)?, text)?;
     Ok(ExitCode::SUCCESS)
 }
 
 pub(super) fn recover(data: &Path, config: &Config, json: bool) -> Result<ExitCode, Failure> {
     private::new_files();
-    let content = recovery::go_on_alone(data, config).map_err(|broken| bad("the data folder", &broken))?;
-    print(json, &value(&content)?, || {
+    let content =
+        recovery::force_new_cluster(data, config).map_err(|error| unusable("the data directory", &error))?;
+    print(json, &to_json(&content)?, || {
         format!(
-            "a new cluster with {}, from index {} on\nbefore, these voted: {}\n{}",
-            counted(&content),
+            "created a new cluster with {}, starting at index {}\nprevious voters: {}\n{}",
+            format_counts(&content),
             content.index,
-            voters(&content),
+            format_voters(&content),
             next_steps(data)
         )
     })?;
@@ -127,36 +135,37 @@ pub(super) fn recover(data: &Path, config: &Config, json: bool) -> Result<ExitCo
 
 fn next_steps(data: &Path) -> String {
     format!(
-        "start it with `seawall up --data {}`; on every other node remove the folder `registry` in its data folder, name \
-         this one in registry.cluster.join, and start it: with its old folder it is refused",
+        "start it with `seawall up --data {}`; on every other node, remove `registry` from the data \
+             directory, set registry.cluster.join to this node, and start it (a node that keeps its old \
+             data is rejected)",
         data.display()
     )
 }
 
-/// A file's bytes and what they hold, if they could be restored.
-fn good(file: &Path) -> Result<(Vec<u8>, Content), Failure> {
+/// Reads and verifies a snapshot file. Returns its bytes and a summary.
+fn read_verified(file: &Path) -> Result<(Vec<u8>, BackupSummary), Failure> {
     let name = file.display().to_string();
     let bytes = fs::read(file).map_err(|e| Failure::Failed(format!("cannot read {name}: {e}")))?;
-    let content = recovery::verify(&bytes).map_err(|broken| bad(&name, &broken))?;
+    let content = recovery::verify(&bytes).map_err(|error| unusable(&name, &error))?;
     Ok((bytes, content))
 }
 
-fn bad(what: &str, broken: &Broken) -> Failure {
-    Failure::Failed(format!("{what} cannot be used: {}", plain(&chain(broken))))
+fn unusable(subject: &str, error: &ReplicaError) -> Failure {
+    Failure::Failed(format!("{subject} cannot be used: {}", escape(&chain(error))))
 }
 
-fn value(content: &Content) -> Result<Value, Failure> {
+fn to_json(content: &BackupSummary) -> Result<Value, Failure> {
     serde_json::to_value(content).map_err(|e| Failure::Internal(e.to_string()))
 }
 
-fn counted(content: &Content) -> String {
+fn format_counts(content: &BackupSummary) -> String {
     format!("{} keys and {} service instances", content.keys, content.instances)
 }
 
-fn voters(content: &Content) -> String {
-    let one = |(name, address): &(String, String)| match name == address {
-        true => plain(name),
-        false => format!("{} ({})", plain(name), plain(address)),
+fn format_voters(content: &BackupSummary) -> String {
+    let format_voter = |(name, address): &(String, String)| match name == address {
+        true => escape(name),
+        false => format!("{} ({})", escape(name), escape(address)),
     };
-    content.voters.iter().map(one).collect::<Vec<_>>().join(", ")
+    content.voters.iter().map(format_voter).collect::<Vec<_>>().join(", ")
 }

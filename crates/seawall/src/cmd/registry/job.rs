@@ -1,7 +1,8 @@
-//! The command that runs under a lock, with the processes it starts.
+//! Runs and terminates the command under a lock, including its child processes.
 //!
-//! The command stays in our process group, so that it can read from the terminal and a signal to the group reaches
-//! it. Its processes are found by ancestry and, if their parent has exited, by a variable in their environment.
+//! The command stays in our process group, so that it can read from the terminal and receives signals sent to
+//! the group. Its processes are found by ancestry and, if their parent has exited, by an environment
+//! variable.
 
 use std::io;
 use std::process::ExitStatus;
@@ -20,7 +21,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 pub(super) struct Job {
     child: Child,
     pid: i32,
-    /// `NAME=VALUE` as it stands in the environment of the job's processes.
+    /// The `NAME=VALUE` entry that identifies the job's processes.
     marker: String,
 }
 
@@ -37,7 +38,7 @@ impl Job {
     }
 
     /// Sends SIGTERM to all of the job's processes, and SIGKILL to those that outlast the grace period.
-    pub(super) async fn end(&mut self) -> Option<ExitStatus> {
+    pub(super) async fn terminate(&mut self) -> Option<ExitStatus> {
         let mut running = self.processes(&[self.pid]);
         send(&running, Signal::TERM);
         let all_ended = async {
@@ -98,7 +99,7 @@ fn live_processes() -> Vec<Process> {
 
 fn send(pids: &[i32], signal: Signal) {
     for pid in pids.iter().copied().filter_map(Pid::from_raw) {
-        // It may have ended by itself.
+        // The process may already have exited.
         let _ended = kill_process(pid, signal);
     }
 }

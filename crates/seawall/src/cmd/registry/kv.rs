@@ -8,120 +8,122 @@ use clap::Subcommand;
 use http::{Method, StatusCode};
 use serde_json::{Value, json};
 
-use super::call::{Registry, part, read, refused};
-use crate::cmd::terminal::{self, plain};
+use super::client::{RegistryClient, decode, encode_segment, response_error};
+use crate::cmd::terminal::{self, escape};
 use crate::exit::Failure;
 
 #[derive(Subcommand)]
 pub(super) enum Verb {
     /// Print a key's value
     #[command(
-        after_help = "Exits 1 when there is no such key. With --json: the whole entry, its value in base64."
+        after_help = "Exits 1 if the key does not exist. With --json, prints the whole entry with its value in base64."
     )]
     Get {
-        /// The key
+        /// Key name
         key: String,
-        /// Exactly the bytes, and no line end
+        /// Print the exact bytes, without a trailing newline
         #[arg(long)]
         raw: bool,
     },
     /// Write a key
     #[command(
-        after_help = "  seawall registry kv put config/limit 20\n  seawall registry kv put config/limit 30 --cas 17\n\nExits 1 when --cas does not hold."
+        after_help = "  seawall registry kv put config/limit 20\n  seawall registry kv put config/limit 30 --cas 17\n\nExits 1 if the --cas check fails."
     )]
     Put {
-        /// The key
+        /// Key name
         key: String,
-        /// Its value; `-` reads standard input
+        /// Value; `-` reads standard input
         value: String,
-        /// Only if the key's ModifyIndex is this; 0: only if there is no such key
+        /// Write only if the key's ModifyIndex equals INDEX; 0 means only if the key does not exist
         #[arg(long, value_name = "INDEX")]
         cas: Option<u64>,
     },
-    /// Delete a key; one that is not there is deleted already
+    /// Delete a key; succeeds even if the key does not exist
     Delete {
-        /// The key
+        /// Key name
         key: String,
-        /// Only if the key's ModifyIndex is this
+        /// Delete only if the key's ModifyIndex equals INDEX
         #[arg(long, value_name = "INDEX", conflicts_with = "recurse")]
         cas: Option<u64>,
-        /// Every key that begins like this
+        /// Delete all keys with this prefix
         #[arg(long)]
         recurse: bool,
     },
     /// List keys
     Ls {
-        /// How they begin; all when left out
+        /// Key prefix; omit it to list all keys
         #[arg(default_value = "")]
         prefix: String,
     },
 }
 
-pub(super) async fn run(registry: &Registry, verb: Verb) -> Result<ExitCode, Failure> {
+pub(super) async fn run(registry: &RegistryClient, verb: Verb) -> Result<ExitCode, Failure> {
     match verb {
         Verb::Get { key, raw } => get(registry, &key, raw).await?,
         Verb::Put { key, value, cas } => {
-            let value = if value == "-" { standard_input()? } else { value.into_bytes() };
+            let value = if value == "-" { read_stdin()? } else { value.into_bytes() };
             let cas = cas.map(|index| format!("?cas={index}")).unwrap_or_default();
-            let written = registry.put(&format!("/v1/kv/{}{cas}", part(&key)), value).await?;
-            done(registry, &written, "written")?;
+            let written = registry.put(&format!("/v1/kv/{}{cas}", encode_segment(&key)), value).await?;
+            report_write(registry, &written, "written")?;
         }
         Verb::Delete { key, cas, recurse } => {
-            let how = match cas {
+            let query = match cas {
                 Some(index) => format!("?cas={index}"),
                 None if recurse => "?recurse".to_owned(),
                 None => String::new(),
             };
-            let path = format!("/v1/kv/{}{how}", part(&key));
-            let deleted = read(&registry.send(Method::DELETE, &path, Bytes::new()).await?)?;
-            done(registry, &deleted, "deleted")?;
+            let path = format!("/v1/kv/{}{query}", encode_segment(&key));
+            let deleted = decode(&registry.send(Method::DELETE, &path, Bytes::new()).await?)?;
+            report_write(registry, &deleted, "deleted")?;
         }
         Verb::Ls { prefix } => {
-            let path = format!("/v1/kv/{}?keys", part(&prefix));
-            let answer = registry.send(Method::GET, &path, Bytes::new()).await?;
-            // Where there are none, Consul's answer is that there is nothing.
-            let keys = if answer.status() == StatusCode::NOT_FOUND { Value::Null } else { read(&answer)? };
+            let path = format!("/v1/kv/{}?keys", encode_segment(&prefix));
+            let response = registry.send(Method::GET, &path, Bytes::new()).await?;
+            // Consul responds with 404 if no key matches.
+            let keys =
+                if response.status() == StatusCode::NOT_FOUND { Value::Null } else { decode(&response)? };
             for key in keys.as_array().into_iter().flatten() {
-                registry.print(key, || plain(key.as_str().unwrap_or_default()))?;
+                registry.print(key, || escape(key.as_str().unwrap_or_default()))?;
             }
         }
     }
     Ok(ExitCode::SUCCESS)
 }
 
-async fn get(registry: &Registry, key: &str, raw: bool) -> Result<(), Failure> {
-    let how = if registry.0.json && !raw { "" } else { "?raw" };
-    let answer = registry.send(Method::GET, &format!("/v1/kv/{}{how}", part(key)), Bytes::new()).await?;
-    match answer.status() {
+async fn get(registry: &RegistryClient, key: &str, raw: bool) -> Result<(), Failure> {
+    let query = if registry.0.json && !raw { "" } else { "?raw" };
+    let response =
+        registry.send(Method::GET, &format!("/v1/kv/{}{query}", encode_segment(key)), Bytes::new()).await?;
+    match response.status() {
         StatusCode::OK if raw => {
             let mut out = std::io::stdout().lock();
-            match out.write_all(answer.body()).and_then(|()| out.flush()) {
+            match out.write_all(response.body()).and_then(|()| out.flush()) {
                 Err(e) if e.kind() != ErrorKind::BrokenPipe => {
                     Err(Failure::Failed(format!("cannot write to standard output: {e}")))
                 }
                 _ => Ok(()),
             }
         }
-        StatusCode::OK if registry.0.json => registry.print(&read(&answer)?[0], String::new),
-        StatusCode::OK => terminal::line(&plain(&String::from_utf8_lossy(answer.body()))).map(drop),
-        StatusCode::NOT_FOUND => Err(Failure::Failed(format!("there is no key {}", plain(key)))),
-        _ => Err(refused(&answer)),
+        StatusCode::OK if registry.0.json => registry.print(&decode(&response)?[0], String::new),
+        StatusCode::OK => terminal::print_line(&escape(&String::from_utf8_lossy(response.body()))).map(drop),
+        StatusCode::NOT_FOUND => Err(Failure::Failed(format!("key {} not found", escape(key)))),
+        _ => Err(response_error(&response)),
     }
 }
 
-/// Says that it was done; the registry says "false" where a condition did not hold.
-fn done(registry: &Registry, answer: &Value, word: &'static str) -> Result<(), Failure> {
-    if answer != true {
+/// Reports the result of a write. The registry returns `false` if the `--cas` check failed.
+fn report_write(registry: &RegistryClient, response: &Value, message: &'static str) -> Result<(), Failure> {
+    if response != true {
         return Err(Failure::Failed(
-            "the key has another index than --cas says; nothing was changed".to_owned(),
+            "the key's ModifyIndex does not match --cas; nothing was changed".to_owned(),
         ));
     }
-    registry.print(&json!({ "done": true }), || word.to_owned())
+    registry.print(&json!({ "done": true }), || message.to_owned())
 }
 
-fn standard_input() -> Result<Vec<u8>, Failure> {
+fn read_stdin() -> Result<Vec<u8>, Failure> {
     let mut value = Vec::new();
-    let read = std::io::stdin().lock().read_to_end(&mut value);
-    read.map_err(|e| Failure::Failed(format!("cannot read standard input: {e}")))?;
+    let result = std::io::stdin().lock().read_to_end(&mut value);
+    result.map_err(|e| Failure::Failed(format!("cannot read standard input: {e}")))?;
     Ok(value)
 }

@@ -1,8 +1,9 @@
-//! `seawall registry lock`: run a command while holding a lock.
+//! `seawall registry lock`: runs a command while holding a distributed lock.
 //!
-//! The registry ends a session no earlier than its time to live after the last sign of life. Here the lock counts as lost
-//! when that time is over without an answer, counted from before the last good question: so the command is told to end
-//! before anybody else can have the lock. That is as far as a lock over a network goes; the index does the rest.
+//! The registry expires a session no earlier than one TTL after its last renewal. This client treats the lock
+//! as lost within one TTL of *sending* the last successful renewal, so the command is signalled before
+//! another client can acquire the lock. A network lock can guarantee no more; the lock index serves as a
+//! fencing token for the rest.
 
 use std::ffi::OsString;
 use std::process::{ExitCode, ExitStatus};
@@ -16,152 +17,156 @@ use tokio::process::Command;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{sleep, timeout};
 
-use super::call::{Registry, part, read};
+use super::client::{RegistryClient, decode, encode_segment};
 use super::job::{Job, ignores_hangup};
 use crate::exit::Failure;
 
 /// Time to live of the session.
 const TTL: Duration = Duration::from_secs(15);
-/// The pause before a call that failed is made again; `TTL` bounds how often.
-const PAUSE: Duration = Duration::from_millis(500);
-/// How long one question waits for a change of the key.
-const WATCH: Duration = Duration::from_secs(10);
+/// Delay before retrying a failed request. `TTL` bounds the number of attempts.
+const RETRY_DELAY: Duration = Duration::from_millis(500);
+/// Wait time of one blocking query on the key.
+const WATCH_WAIT: Duration = Duration::from_secs(10);
 
 #[derive(Args)]
 pub(super) struct LockArgs {
-    /// The key whose lock is taken; its value is overwritten
+    /// Key to lock; its value is overwritten
     key: String,
-    /// What to run, with its arguments
+    /// Command to run, with its arguments
     #[arg(last = true, required = true, value_name = "COMMAND")]
     command: Vec<OsString>,
 }
 
-pub(super) async fn run(registry: &Registry, args: &LockArgs) -> Result<ExitCode, Failure> {
-    let asked = json!({ "Name": "seawall registry lock", "TTL": format!("{}s", TTL.as_secs()) });
-    let session = registry.put("/v1/session/create", asked.to_string()).await?;
+pub(super) async fn run(registry: &RegistryClient, args: &LockArgs) -> Result<ExitCode, Failure> {
+    let request = json!({ "Name": "seawall registry lock", "TTL": format!("{}s", TTL.as_secs()) });
+    let session = registry.put("/v1/session/create", request.to_string()).await?;
     let session = session["ID"].as_str().unwrap_or_default().to_owned();
-    let lock = Lock { registry, path: format!("/v1/kv/{}", part(&args.key)), session };
+    let lock = Lock { registry, path: format!("/v1/kv/{}", encode_segment(&args.key)), session };
     let index = tokio::select! {
         index = lock.acquire() => index,
-        why = lock.renew() => Err(Failure::Failed(why.to_owned())),
+        reason = lock.renew() => Err(Failure::Failed(reason.to_owned())),
     };
-    let done = match index {
+    let result = match index {
         Ok(index) => lock.hold(index, args).await,
         Err(failure) => Err(failure),
     };
-    // Given back by name: a lock that is lost with its session rests for a while. What fails here runs out by itself.
+    // Release explicitly: a lock freed by destroying its session is subject to the lock delay. Errors are
+    // ignored, because the session expires anyway.
     drop(registry.put(&format!("{}?release={}", lock.path, lock.session), "").await);
     drop(registry.put(&format!("/v1/session/destroy/{}", lock.session), "").await);
-    done
+    result
 }
 
 struct Lock<'a> {
-    registry: &'a Registry,
+    registry: &'a RegistryClient,
     path: String,
     session: String,
 }
 
 impl Lock<'_> {
-    /// Runs the command until it ends, or the lock is lost.
+    /// Runs the command until it exits or the lock is lost.
     async fn hold(&self, index: u64, args: &LockArgs) -> Result<ExitCode, Failure> {
         let (program, arguments) =
             args.command.split_first().ok_or_else(|| Failure::Usage("no command".into()))?;
         let listen = |kind| signal(kind).map_err(|e| Failure::Internal(e.to_string()));
-        let mut terminated = listen(SignalKind::terminate())?;
-        let mut hung_up =
+        let mut sigterm = listen(SignalKind::terminate())?;
+        let mut sighup =
             listen(if ignores_hangup() { SignalKind::terminate() } else { SignalKind::hangup() })?;
-        // A terminal interrupts the command itself; we stay to give the lock back.
-        let mut interrupted = listen(SignalKind::interrupt())?;
+        // The terminal sends SIGINT to the command too. Keep running, in order to release the lock.
+        let mut sigint = listen(SignalKind::interrupt())?;
         let mut command = Command::new(program);
         command.args(arguments).env("SEAWALL_LOCK_INDEX", index.to_string());
-        let cannot =
+        let run_error =
             |e: std::io::Error| Failure::Failed(format!("cannot run {}: {e}", program.to_string_lossy()));
-        let mut job = Job::spawn(&mut command, &self.session).map_err(cannot)?;
+        let mut job = Job::spawn(&mut command, &self.session).map_err(run_error)?;
         let lost = async {
             tokio::select! {
-                why = self.renew() => why,
+                reason = self.renew() => reason,
                 () = self.until_lost() => "the lock was lost",
             }
         };
         tokio::pin!(lost);
         loop {
             tokio::select! {
-                ended = job.wait() => return ended.map(code).map_err(cannot),
-                why = &mut lost => {
-                    job.end().await;
-                    return Err(Failure::Failed(format!("{why}; the command was ended")));
+                status = job.wait() => return status.map(exit_code).map_err(run_error),
+                reason = &mut lost => {
+                    job.terminate().await;
+                    return Err(Failure::Failed(format!("{reason}; the command was terminated")));
                 }
-                _ = terminated.recv() => return Ok(job.end().await.map_or(ExitCode::FAILURE, code)),
-                _ = hung_up.recv() => return Ok(job.end().await.map_or(ExitCode::FAILURE, code)),
-                _ = interrupted.recv() => {}
+                _ = sigterm.recv() => return Ok(job.terminate().await.map_or(ExitCode::FAILURE, exit_code)),
+                _ = sighup.recv() => return Ok(job.terminate().await.map_or(ExitCode::FAILURE, exit_code)),
+                _ = sigint.recv() => {}
             }
         }
     }
 
-    /// Waits for the lock; its index, which grows each time it changes hands.
+    /// Waits for the lock and returns its index, which increases with each new holder.
     async fn acquire(&self) -> Result<u64, Failure> {
-        let mut known = 0;
+        let mut last_index = 0;
         loop {
             if self.registry.put(&format!("{}?acquire={}", self.path, self.session), "").await? == true {
-                let (_, entry) = self.look(0).await?;
+                let (_, entry) = self.watch(0).await?;
                 if entry["Session"] == *self.session {
                     return Ok(entry["LockIndex"].as_u64().unwrap_or(0));
                 }
             }
-            // Somebody has it, or it rests after being lost: then nothing changes when it is free.
-            known = self.look(known).await?.0;
-            sleep(PAUSE).await;
+            // The lock is held or in its lock delay. The end of the delay does not change the key, so the
+            // wait must time out.
+            last_index = self.watch(last_index).await?.0;
+            sleep(RETRY_DELAY).await;
         }
     }
 
-    /// Returns when the key's lock is not ours any more, as far as anybody can be asked.
+    /// Returns once the registry reports that this session no longer holds the lock.
     async fn until_lost(&self) {
-        let mut known = 0;
+        let mut last_index = 0;
         loop {
-            match self.look(known).await {
+            match self.watch(last_index).await {
                 Ok((_, entry)) if entry["Session"] != *self.session => return,
-                Ok((index, _)) => known = index,
-                Err(_) => sleep(PAUSE).await,
+                Ok((index, _)) => last_index = index,
+                Err(_) => sleep(RETRY_DELAY).await,
             }
         }
     }
 
-    /// The key's index and entry, once they are later than `known`, or after a while.
-    async fn look(&self, known: u64) -> Result<(u64, Value), Failure> {
-        let path = format!("{}?index={known}&wait={}s", self.path, WATCH.as_secs());
-        let answer = self.registry.send(Method::GET, &path, Bytes::new()).await?;
+    /// Blocking query: returns the key's index and entry once the index exceeds `last_index`, or after
+    /// `WATCH_WAIT`.
+    async fn watch(&self, last_index: u64) -> Result<(u64, Value), Failure> {
+        let path = format!("{}?index={last_index}&wait={}s", self.path, WATCH_WAIT.as_secs());
+        let response = self.registry.send(Method::GET, &path, Bytes::new()).await?;
         let index =
-            answer.headers().get("x-consul-index").and_then(|index| index.to_str().ok()?.parse().ok());
-        let entry = match answer.status() {
+            response.headers().get("x-consul-index").and_then(|index| index.to_str().ok()?.parse().ok());
+        let entry = match response.status() {
             StatusCode::NOT_FOUND => Value::Null,
-            _ => read(&answer)?[0].take(),
+            _ => decode(&response)?[0].take(),
         };
         Ok((index.unwrap_or(0), entry))
     }
 
-    /// Keeps the session alive; returns why it no longer counts as that.
+    /// Renews the session until that fails, and returns the reason.
     async fn renew(&self) -> &'static str {
         let path = format!("/v1/session/renew/{}", self.session);
         let until_renewed = async || loop {
             match self.registry.send(Method::PUT, &path, Bytes::new()).await {
-                Ok(answer) if answer.status() == StatusCode::OK => return true,
-                Ok(answer) if answer.status() == StatusCode::NOT_FOUND => return false,
-                _ => sleep(PAUSE).await,
+                Ok(response) if response.status() == StatusCode::OK => return true,
+                Ok(response) if response.status() == StatusCode::NOT_FOUND => return false,
+                _ => sleep(RETRY_DELAY).await,
             }
         };
-        // A good answer, a pause, and a vain question take a third each: together never more than the time to live.
+        // A successful renewal, the sleep and a failed renewal each take at most a third of the TTL, so
+        // together they never exceed it.
         loop {
             match timeout(TTL / 3, until_renewed()).await {
                 Ok(true) => sleep(TTL / 3).await,
-                Ok(false) => return "the lock was lost with its session",
-                Err(_) => return "the lock may be lost: no registry answers",
+                Ok(false) => return "the lock was lost because its session ended",
+                Err(_) => return "the lock may be lost: the registry is not responding",
             }
         }
     }
 }
 
-/// As a shell gives it on: 128 and the signal, where one ended the command.
-fn code(status: ExitStatus) -> ExitCode {
+/// Converts an exit status as a shell does: 128 plus the signal number if a signal killed the command.
+fn exit_code(status: ExitStatus) -> ExitCode {
     use std::os::unix::process::ExitStatusExt;
     let code = status.code().or_else(|| status.signal().map(|signal| 128 + signal));
     ExitCode::from(code.and_then(|code| u8::try_from(code).ok()).unwrap_or(1))

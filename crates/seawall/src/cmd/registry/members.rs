@@ -4,18 +4,18 @@ use std::process::ExitCode;
 
 use serde_json::{Value, json};
 
-use super::call::{Registry, part};
-use crate::cmd::terminal::{line, plain};
+use super::client::{RegistryClient, encode_segment};
+use crate::cmd::terminal::{escape, print_line};
 use crate::exit::Failure;
 
-pub(super) async fn list(registry: &Registry) -> Result<ExitCode, Failure> {
+pub(super) async fn list(registry: &RegistryClient) -> Result<ExitCode, Failure> {
     let configuration = registry.get("/v1/operator/raft/configuration").await?;
     let members = configuration["Servers"].as_array().cloned().unwrap_or_default();
     if registry.0.json {
         members.iter().try_for_each(|member| registry.print(member, String::new))?;
         return Ok(ExitCode::SUCCESS);
     }
-    let text = |member: &Value, name: &str| plain(member[name].as_str().unwrap_or_default());
+    let text = |member: &Value, name: &str| escape(member[name].as_str().unwrap_or_default());
     let statuses = registry.get("/v1/agent/members").await?;
     let has_failed = |member: &Value| {
         let mut statuses = statuses.as_array().into_iter().flatten();
@@ -23,43 +23,43 @@ pub(super) async fn list(registry: &Registry) -> Result<ExitCode, Failure> {
     };
     let failed = members.iter().filter(|member| has_failed(member)).count();
     for member in &members {
-        let leads = match member["Leader"] == true {
+        let role = match member["Leader"] == true {
             _ if has_failed(member) => "  failed",
-            true => "  leads",
+            true => "  leader",
             false => "",
         };
         let (name, address, id) = (text(member, "Node"), text(member, "Address"), text(member, "ID"));
-        line(&format!("{name:<24} {address:<24} {id}{leads}"))?;
+        print_line(&format!("{name:<24} {address:<24} {id}{role}"))?;
     }
-    line(&match members.len() {
+    print_line(&match members.len() {
         0 => "there is no cluster yet".to_owned(),
         voters if failed > 0 => {
             format!(
-                "{voters} vote, {failed} failed; {} more may fail",
+                "{voters} voting, {failed} failed; {} more may fail",
                 ((voters - 1) / 2).saturating_sub(failed)
             )
         }
-        voters => format!("{voters} vote; {} may fail", (voters - 1) / 2),
+        voters => format!("{voters} voting; {} may fail", (voters - 1) / 2),
     })?;
     Ok(ExitCode::SUCCESS)
 }
 
-pub(super) async fn join(registry: &Registry, addresses: &[String]) -> Result<ExitCode, Failure> {
+pub(super) async fn join(registry: &RegistryClient, addresses: &[String]) -> Result<ExitCode, Failure> {
     for address in addresses {
-        registry.put(&format!("/v1/agent/join/{}", part(address)), "").await?;
+        registry.put(&format!("/v1/agent/join/{}", encode_segment(address)), "").await?;
     }
     registry.print(&json!({ "told": addresses.len() }), || {
-        "told; `seawall registry members` shows when it has joined".to_owned()
+        "join requested; `seawall registry members` lists the node once it has joined".to_owned()
     })?;
     Ok(ExitCode::SUCCESS)
 }
 
-pub(super) async fn leave(registry: &Registry, node: Option<&str>) -> Result<ExitCode, Failure> {
+pub(super) async fn leave(registry: &RegistryClient, node: Option<&str>) -> Result<ExitCode, Failure> {
     let path = match node {
-        Some(node) => format!("/v1/agent/force-leave/{}", part(node)),
+        Some(node) => format!("/v1/agent/force-leave/{}", encode_segment(node)),
         None => "/v1/agent/leave".to_owned(),
     };
     registry.put(&path, "").await?;
-    registry.print(&json!({ "left": true }), || "it votes no more".to_owned())?;
+    registry.print(&json!({ "left": true }), || "the node is no longer a voter".to_owned())?;
     Ok(ExitCode::SUCCESS)
 }

@@ -1,10 +1,10 @@
 //! `seawall registry members|join|leave|kv|lock|snapshot|restore|recover`.
 //!
-//! A client of Consul's HTTP API like any other. Only `recover` and `restore --data` work on a data folder, for when there
-//! is no registry to speak to.
+//! An ordinary client of the Consul HTTP API. Only `recover` and `restore --data` work directly on a data
+//! directory, for when no registry is running.
 
 mod backup;
-mod call;
+mod client;
 mod job;
 mod kv;
 mod lock;
@@ -18,26 +18,26 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 
 use crate::cli::ConfigSource;
-use crate::cmd::http::{self, Peer};
+use crate::cmd::http::{self, ApiClient};
 use crate::config::Config;
 use crate::exit::Failure;
-use call::Registry;
+use client::RegistryClient;
 
-/// Patience for one call: the registry itself waits seven seconds for a leader.
-const PATIENCE: Duration = Duration::from_secs(15);
+/// Longer than the 7 s that the registry itself waits for a leader.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 
 #[derive(Args)]
-#[command(after_help = "Through an address that other machines can reach, writes want --token-file.")]
+#[command(after_help = "Writes to an address that other machines can reach require --token-file.")]
 pub(crate) struct RegistryArgs {
-    /// The registry to talk to; the configured address when left out
+    /// Address of the registry (default: from the configuration)
     #[arg(long, value_name = "ADDR", global = true)]
     registry: Option<SocketAddr>,
     #[command(flatten)]
     source: ConfigSource,
-    /// A file with one of the server's exposure tokens
+    /// File containing a token from the server's exposure.token_file
     #[arg(long, value_name = "FILE", global = true)]
     token_file: Option<PathBuf>,
-    /// JSON, one value a line
+    /// Print JSON, one value per line
     #[arg(long, global = true)]
     json: bool,
     #[command(subcommand)]
@@ -46,24 +46,24 @@ pub(crate) struct RegistryArgs {
 
 #[derive(Subcommand)]
 enum Verb {
-    /// List the nodes that vote, and how many of them may fail
+    /// List the voting nodes and how many failures the cluster tolerates
     Members,
-    /// Tell a node that has no cluster yet where there is one
+    /// Join a new node to an existing cluster
     ///
-    /// A node with a cluster stays there. To have it join another one, stop it, remove the folder `registry` in its data
-    /// folder, and start it with registry.cluster.join.
+    /// A node that already belongs to a cluster stays in it. To move it to another one, stop it, remove
+    /// `registry` from its data directory, and start it with registry.cluster.join.
     #[command(after_help = "  seawall registry join 10.0.0.1:8300")]
     Join {
-        /// Where nodes of the cluster listen to their peers; port 8300 when left out
+        /// Peer addresses of nodes in the cluster (default port: 8300)
         #[arg(required = true, value_name = "ADDRESS")]
         addresses: Vec<String>,
     },
-    /// Take a node's vote away, so that the others no longer wait for it
+    /// Remove a node from the voters, so that it no longer counts towards the quorum
     ///
-    /// One that leads hands over first. It votes again when it is started again.
+    /// A leader transfers leadership first. The node becomes a voter again when it is restarted.
     #[command(after_help = "  seawall registry leave 10.0.0.3:8300")]
     Leave {
-        /// Its name, address or id; the node spoken to when left out
+        /// Node name, address or id (default: the node that receives the request)
         node: Option<String>,
     },
     /// Read and write keys
@@ -71,39 +71,38 @@ enum Verb {
     Kv(kv::Verb),
     /// Run a command while holding a lock
     ///
-    /// Waits until the lock is free. A command that goes on after its lock was lost is ended. It finds the lock's index
-    /// in SEAWALL_LOCK_INDEX: hand it to whatever the lock protects, which must refuse a lower one than it has seen, for a
-    /// process that was stopped for a minute does not know that it lost anything.
+    /// Waits until the lock is free. If the lock is lost, the command is terminated. SEAWALL_LOCK_INDEX holds
+    /// a fencing token: pass it to the protected resource, which must reject any index lower than one it has
+    /// seen, because a paused process cannot know that it lost the lock.
     #[command(
-        after_help = "  seawall registry lock jobs/nightly -- ./nightly.sh\n\nExits with the command's own code, \
-                            or 1 when the lock was lost."
+        after_help = "  seawall registry lock jobs/nightly -- ./nightly.sh\n\nExits with the command's exit code, or 1 if the lock was lost."
     )]
     Lock(lock::LockArgs),
-    /// Save the whole state to a file, and look into such files
+    /// Save, verify and inspect snapshots
     #[command(subcommand)]
     Snapshot(backup::Verb),
-    /// Put a saved state in the place of the present one
+    /// Replace the current state with a snapshot
     ///
-    /// In the running cluster, all nodes change at one moment. With --data, an empty data folder becomes the first node of
-    /// a new cluster.
+    /// In a running cluster, all nodes switch atomically. With --data, an empty data directory becomes the
+    /// first node of a new cluster.
     #[command(
         after_help = "  seawall registry restore monday.snapshot\n  seawall registry restore monday.snapshot --data ./seawall-data"
     )]
     Restore {
-        /// A file of `seawall registry snapshot save` or of registry.backup.folder
+        /// Snapshot from `seawall registry snapshot save` or from registry.backup.folder
         file: PathBuf,
-        /// A data folder without a registry, on which no node runs
+        /// Restore into this data directory, which must have no registry data and no running node
         #[arg(long, value_name = "DIR")]
         data: Option<PathBuf>,
     },
-    /// Go on with one node after most of the others were lost for good
+    /// Restart as a single node after permanently losing the quorum
     ///
-    /// Makes the registry in a data folder a new cluster of one that knows all its log says. Make sure that the others do not
-    /// run: they could go on by themselves, and there would be two truths. Where several folders are left, take that
-    /// of the node that was last in touch with the others.
+    /// Turns the registry in a data directory into a new one-node cluster with all entries of its log. Make
+    /// sure that the other nodes are stopped: they could continue on their own and cause a split brain. If
+    /// several data directories remain, use that of the node that was last in contact with the others.
     #[command(after_help = "  seawall registry recover --data ./seawall-data")]
     Recover {
-        /// The data folder, on which no node runs
+        /// Data directory of a stopped node
         #[arg(long, value_name = "DIR")]
         data: PathBuf,
     },
@@ -114,7 +113,9 @@ pub(crate) fn run(args: RegistryArgs) -> Result<ExitCode, Failure> {
     let config = || Config::load(source.file.as_deref(), &source.set).map(|config| config.registry);
     match verb {
         Verb::Recover { data } => return backup::recover(&data, &config()?, json),
-        Verb::Restore { file, data: Some(data) } => return backup::begin(&file, &data, &config()?, json),
+        Verb::Restore { file, data: Some(data) } => {
+            return backup::restore_offline(&file, &data, &config()?, json);
+        }
         Verb::Snapshot(backup::Verb::Verify { file }) => return backup::verify(&file, json),
         Verb::Snapshot(backup::Verb::Inspect { file }) => return backup::inspect(&file, json),
         _ => {}
@@ -123,9 +124,9 @@ pub(crate) fn run(args: RegistryArgs) -> Result<ExitCode, Failure> {
         Some(addr) => addr,
         None => config()?.listen,
     };
-    http::block_on(PATIENCE, async |server| {
-        let token = token_file.as_deref().map(http::bearer_in).transpose()?;
-        let registry = Registry(Peer::new(server, addr, token, json));
+    http::block_on(REQUEST_TIMEOUT, async |client| {
+        let token = token_file.as_deref().map(http::bearer_from_file).transpose()?;
+        let registry = RegistryClient(ApiClient::new(client, addr, token, json));
         match verb {
             Verb::Members => members::list(&registry).await,
             Verb::Join { addresses } => members::join(&registry, &addresses).await,
@@ -134,7 +135,7 @@ pub(crate) fn run(args: RegistryArgs) -> Result<ExitCode, Failure> {
             Verb::Lock(args) => lock::run(&registry, &args).await,
             Verb::Snapshot(backup::Verb::Save { file, stale }) => backup::save(&registry, &file, stale).await,
             Verb::Restore { file, .. } => backup::restore(&registry, &file).await,
-            Verb::Recover { .. } | Verb::Snapshot(_) => unreachable!("done above, without a server"),
+            Verb::Recover { .. } | Verb::Snapshot(_) => unreachable!("offline commands are handled above"),
         }
     })
 }

@@ -44,7 +44,7 @@ impl Sample {
         assert_eq!(self.differences(), [""; 0]);
         let code = self.site.shorten("https://example.org/after-the-upgrade");
         first.process.terminate().unwrap();
-        assert_eq!(first.ended(), Some(0), "{}", first.log());
+        assert_eq!(first.wait_exit(), Some(0), "{}", first.log());
 
         // The second start reads whatever the first one migrated.
         let _second = self.start(settings);
@@ -80,7 +80,7 @@ fn released_data_opens_on_postgresql() {
 }
 
 #[test]
-fn lost_data_is_noticed_in_every_system() {
+fn data_loss_is_detected_in_every_system() {
     let sample = Sample::unpack();
     sample.remove_sqlite_files();
     std::fs::remove_dir_all(sample.path("data/registry")).unwrap();

@@ -1,4 +1,5 @@
-//! What the release promised: its data opens and its names still work. `tests/compat/README.md` lists the records.
+//! Backward compatibility: the release's data still opens and its names still work. `tests/compat/README.md`
+//! lists the recorded files.
 
 mod data;
 mod names;
@@ -9,7 +10,7 @@ use std::process::Command;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::fleet::{Site, Up};
+use crate::harness::{Site, UpProcess};
 
 fn record(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/compat/36d4178").join(name)
@@ -39,7 +40,7 @@ impl Sample {
     }
 
     /// Starts every system on the sample, on free ports, with `settings` on top of the release's configuration.
-    fn start(&self, settings: &[String]) -> Up {
+    fn start(&self, settings: &[String]) -> UpProcess {
         // The cache names the default ports, where a developer's own Seawall may be listening.
         drop(std::fs::remove_dir_all(self.path("data/discovery")));
         let config = self.path("defaults.toml");
@@ -71,7 +72,7 @@ fn differences(path: &str, expected: &Value, actual: &Value) -> Vec<String> {
 }
 
 #[test]
-fn only_an_added_field_is_no_difference() {
+fn differences_ignores_only_added_fields() {
     let expected = json!({"a": [{"b": 1, "c": null}]});
     for (actual, found) in [
         (json!({"a": [{"b": 1, "c": null, "new": 2}], "new": 3}), None),

@@ -1,4 +1,5 @@
-//! Configuration keys, presets and metrics of the release. Its flags are checked in `src/cli/tests.rs`.
+//! Checks that the release's configuration keys, presets and metrics still work. Its flags are checked in
+//! `src/cli/tests.rs`.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -10,10 +11,10 @@ use seawall_testkit::http::blocking::{Connection, request};
 use serde_json::{Value, json};
 
 use super::{Sample, differences, read_json, record};
-use crate::fleet::{Site, eventually, seawall};
+use crate::harness::{Site, eventually, seawall};
 
 #[test]
-fn every_released_configuration_key_is_accepted_with_its_value() {
+fn released_config_keys_keep_their_values() {
     let sample = Sample::unpack();
     let file = sample.path("all-keys.toml");
     let parts = [sample.path("defaults.toml"), record("other-keys.toml")];
@@ -25,7 +26,7 @@ fn every_released_configuration_key_is_accepted_with_its_value() {
 }
 
 #[test]
-fn every_released_preset_can_still_be_named() {
+fn released_preset_names_still_resolve() {
     let presets = fs::read_to_string(record("presets.txt")).unwrap();
     let mut config = String::new();
     for (kind, name) in presets.lines().map(|line| line.split_once('.').unwrap()) {
@@ -83,7 +84,7 @@ fn cause_events(sample: &Sample) {
 }
 
 #[test]
-fn every_released_metric_is_still_exposed_with_its_type_and_labels() {
+fn released_metrics_keep_their_types_and_labels() {
     let sample = Sample::unpack();
     let dead = free_address().unwrap();
     let mut config = fs::OpenOptions::new().append(true).open(sample.path("defaults.toml")).unwrap();

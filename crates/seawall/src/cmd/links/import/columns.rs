@@ -1,4 +1,4 @@
-//! Which column holds what, by the names that link shorteners give them. All names here are normalized.
+//! Identifies columns by the names that link shorteners use in their exports. All names here are normalized.
 
 use clap::{Args, ValueEnum};
 
@@ -22,7 +22,7 @@ const URL: &[&str] = &[
     "redirecturl",
     "redirectto",
 ];
-/// The short link in Bitly's and Kutt's exports, but the destination in a hand-made list.
+/// The short link in Bitly's and Kutt's exports, but the destination in a manually written list.
 const LINK: &str = "link";
 const CODE: &[&str] = &[
     "code",
@@ -39,8 +39,9 @@ const CODE: &[&str] = &[
     "shortid",
     "shortkey",
 ];
-/// Names that mean the code only next to a certain name for the URL: Kutt, YOURLS's export plugin, Short.io, Dub.
-const CODE_BESIDE: [(&str, &str); 4] =
+/// Names that mean the code only when paired with a particular URL column name: Kutt, YOURLS's export plugin,
+/// Short.io, Dub.
+const CODE_PAIRED_WITH_URL: [(&str, &str); 4] =
     [("address", "target"), ("source", "target"), ("path", "originalurl"), ("key", "url")];
 const SHORT_LINK: &[&str] = &["shorturl", "shortlink", "short", "shortenedurl", "bitlink", "tinyurl"];
 /// Further short links to the same destination.
@@ -59,22 +60,22 @@ const CREATED: &[&str] = &[
     "creationtime",
     "dateadded",
 ];
-/// Used when no name says "created".
+/// Fallback when no name in `CREATED` matches.
 const DATE: &[&str] = &["timestamp", "date", "datetime"];
 
-/// Options that say which column is which.
+/// Options that select columns.
 #[derive(Args)]
 pub(super) struct ColumnArgs {
-    /// The column or key that holds the destination
+    /// Column or key with the destination URL
     #[arg(long, value_name = "NAME")]
     url_column: Option<String>,
-    /// The column or key that holds the code or the short link; - generates codes
+    /// Column or key with the code or short link; - generates new codes
     #[arg(long, value_name = "NAME")]
     code_column: Option<String>,
-    /// The column or key that holds the creation date; - uses the time of the import
+    /// Column or key with the creation date; - uses the time of the import
     #[arg(long, value_name = "NAME")]
     date_column: Option<String>,
-    /// What each column holds, in order, for a table without a usable header: url,code,-
+    /// Column order for a table without a usable header, such as url,code,-
     #[arg(long, value_name = "LIST", value_delimiter = ',', allow_hyphen_values = true)]
     #[arg(conflicts_with_all = ["url_column", "code_column", "date_column"])]
     columns: Vec<Role>,
@@ -90,7 +91,7 @@ enum Role {
 }
 
 impl ColumnArgs {
-    /// The header that `--columns` stands for; empty without that option.
+    /// Returns the header given by `--columns`; empty without that option.
     pub(super) fn positional(&self) -> Vec<String> {
         let name = |role: &Role| match role {
             Role::Url => "url",
@@ -118,7 +119,7 @@ impl ColumnArgs {
 /// The columns of one header.
 pub(super) struct Columns {
     pub(super) url: Option<usize>,
-    /// The first of these that is filled gives the code.
+    /// The first non-empty one gives the code.
     pub(super) code: [Option<usize>; 2],
     pub(super) custom_links: Vec<usize>,
     pub(super) date: Option<usize>,
@@ -127,22 +128,23 @@ pub(super) struct Columns {
 
 impl Columns {
     pub(super) fn find(header: &Header, args: &ColumnArgs) -> Result<Columns, Error> {
-        let link = header.one(&[LINK], "the link", "rename one")?;
+        let link = header.find_unique(&[LINK], "the link", "rename one")?;
         let url = match &args.url_column {
-            Some(name) => chosen(header, name)?,
-            None => header.one(URL, "the destination", "choose with --url-column NAME")?.or(link),
+            Some(name) => find_named(header, name)?,
+            None => header.find_unique(URL, "the destination", "choose with --url-column NAME")?.or(link),
         };
         let (code, custom_links) = match &args.code_column {
-            Some(name) => ([chosen(header, name)?, None], Vec::new()),
-            None => (code(header, url, link, args.url_column.is_some())?, header.all(CUSTOM_LINKS)),
+            Some(name) => ([find_named(header, name)?, None], Vec::new()),
+            None => (code(header, url, link, args.url_column.is_some())?, header.find_all(CUSTOM_LINKS)),
         };
-        let date = |names| header.one(names, "the creation date", "choose with --date-column NAME");
+        let date = |names| header.find_unique(names, "the creation date", "choose with --date-column NAME");
         let date = match &args.date_column {
-            Some(name) => chosen(header, name)?,
+            Some(name) => find_named(header, name)?,
             None => date(CREATED)?.map_or_else(|| date(DATE), |created| Ok(Some(created)))?,
         };
         let restrictions = header.keys.iter().enumerate();
-        let restrictions = restrictions.filter_map(|(index, key)| Some((index, Restriction::named(key)?)));
+        let restrictions =
+            restrictions.filter_map(|(index, key)| Some((index, Restriction::from_column_name(key)?)));
         Ok(Columns { url, code, custom_links, date, restrictions: restrictions.collect() })
     }
 
@@ -160,22 +162,22 @@ fn code(
     link: Option<usize>,
     is_url_chosen: bool,
 ) -> Result<[Option<usize>; 2], Error> {
-    let one = |names: &[&str]| header.one(names, "the code", "choose with --code-column NAME");
+    let find = |names: &[&str]| header.find_unique(names, "the code", "choose with --code-column NAME");
     let url_key = url.map_or("", |url| header.keys[url].as_str());
-    let beside: Vec<&str> =
-        CODE_BESIDE.iter().filter(|(_, url)| *url == url_key).map(|(code, _)| *code).collect();
-    let code = one(CODE)?.map_or_else(|| one(&beside), |code| Ok(Some(code)))?;
-    let short = one(SHORT_LINK)?;
+    let paired: Vec<&str> =
+        CODE_PAIRED_WITH_URL.iter().filter(|(_, url)| *url == url_key).map(|(code, _)| *code).collect();
+    let code = find(CODE)?.map_or_else(|| find(&paired), |code| Ok(Some(code)))?;
+    let short = find(SHORT_LINK)?;
     let link = link.filter(|link| Some(*link) != url);
     if link.is_some() && url_key == "url" && code.is_none() && short.is_none() && !is_url_chosen {
         let fix = "choose with --url-column NAME; beside `url`, `link` is then read as the short link";
-        header.one(&["url", LINK], "the destination", fix)?;
+        header.find_unique(&["url", LINK], "the destination", fix)?;
     }
     Ok([code, short.or(link)].map(|column| column.filter(|column| Some(*column) != url)))
 }
 
-/// The column that an option names; none for `-`.
-fn chosen(header: &Header, name: &str) -> Result<Option<usize>, Error> {
+/// Finds the column that an option names; `None` for `-`.
+fn find_named(header: &Header, name: &str) -> Result<Option<usize>, Error> {
     if name == "-" {
         return Ok(None);
     }
@@ -183,13 +185,14 @@ fn chosen(header: &Header, name: &str) -> Result<Option<usize>, Error> {
     if let (Some(index), None) = (exact.next(), exact.next()) {
         return Ok(Some(index));
     }
-    let found = header.one(&[&normalize(name)], "meant", "rename one, or name all columns with --columns")?;
+    let found =
+        header.find_unique(&[&normalize(name)], "meant", "rename one, or name all columns with --columns")?;
     let missing =
         || format!("no column is named {}; the names are {}", quote(name), quote(&header.names.join(", ")));
     found.map(Some).ok_or_else(|| Error::fatal(header.line, missing()))
 }
 
-/// A column that can keep a link from being public, which Seawall cannot reproduce.
+/// A column that can restrict access to a link, which Seawall cannot reproduce.
 #[derive(Clone, Copy)]
 pub(super) enum Restriction {
     Password,
@@ -203,14 +206,14 @@ pub(super) enum Restriction {
 }
 
 impl Restriction {
-    /// Matches parts of names, because every shortener has its own and a miss would publish a link.
-    fn named(key: &str) -> Option<Restriction> {
+    /// Matches substrings, because every shortener uses different names and a miss would make a link public.
+    fn from_column_name(key: &str) -> Option<Restriction> {
         let has = |parts: &[&str]| parts.iter().any(|part| key.contains(part));
         Some(match key {
             "meta" => Restriction::Nested,
             "active" | "isactive" | "enabled" | "isenabled" => Restriction::Enabled,
             "status" | "state" => Restriction::Status,
-            // Where an expired link leads, not whether it expires.
+            // The destination of an expired link, not an expiry date.
             _ if has(&["url", "redirect"]) => return None,
             _ if has(&["password"]) => Restriction::Password,
             _ if key == "ttl" || has(&["expir", "validuntil", "validsince", "validfrom"]) => {
@@ -224,7 +227,7 @@ impl Restriction {
         })
     }
 
-    /// What a filled cell says about its link, if that restricts it.
+    /// Describes the restriction that a non-empty cell imposes, if any.
     pub(super) fn describe(self, cell: &str) -> Option<&'static str> {
         let is_any = |words: &[&str]| words.iter().any(|word| cell.eq_ignore_ascii_case(word));
         // Spreadsheets translate their booleans.
@@ -255,7 +258,8 @@ impl Restriction {
                 let mut filled =
                     object.as_object()?.iter().filter(|(_, value)| !value.is_null() && *value != "");
                 filled.find_map(|(key, value)| {
-                    Restriction::named(&normalize(key))?.describe(value.to_string().trim_matches('"'))
+                    Restriction::from_column_name(&normalize(key))?
+                        .describe(value.to_string().trim_matches('"'))
                 })
             }
             _ => None,
@@ -268,9 +272,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn restrictions_are_recognised_under_each_shorteners_names() {
+    fn restriction_columns_of_each_shortener_are_recognised() {
         let is_restricted = |name: &str, cell| {
-            Restriction::named(&normalize(name)).and_then(|kind| kind.describe(cell)).is_some()
+            Restriction::from_column_name(&normalize(name)).and_then(|kind| kind.describe(cell)).is_some()
         };
         for (name, restricted, public) in [
             ("meta", r#"{"validUntil":"2023-01-01T00:00:00Z"}"#, r#"{"validUntil":null,"maxVisits":null}"#),

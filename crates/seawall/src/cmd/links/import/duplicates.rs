@@ -1,6 +1,6 @@
-//! Finds a code that a file gives to two different URLs, in memory that hardly grows with the file.
+//! Detects a code that maps to two different URLs in one file, using nearly constant memory.
 //!
-//! Hashes are spread over partitions by code and kept on disk. Each partition is then sorted by itself.
+//! Hashes are partitioned by code and spilled to disk. Each partition is then sorted separately.
 
 use std::io::{self, BufWriter, Read, Seek, Write};
 
@@ -26,16 +26,18 @@ impl Duplicates {
     pub(super) fn add(&mut self, code: &str, url: &str, line: u64) -> io::Result<()> {
         let code = hk(code.as_bytes()) as u64;
         let triple = [code, line, hk(url.as_bytes()) as u64].map(u64::to_be_bytes);
-        self.partitions[(code % PARTITIONS) as usize].write_all(triple.as_flattened()).map_err(explain)
+        self.partitions[(code % PARTITIONS) as usize]
+            .write_all(triple.as_flattened())
+            .map_err(with_tmpdir_hint)
     }
 
-    /// The lines of the conflict that ends first in the file.
+    /// Returns the two line numbers of the conflict whose second line comes first.
     pub(super) fn first_conflict(self) -> io::Result<Option<(u64, u64)>> {
         let mut conflicts = Vec::new();
         for partition in self.partitions {
             let mut bytes = Vec::new();
-            let mut file = partition.into_inner().map_err(|e| explain(e.into_error()))?;
-            file.rewind().and_then(|()| file.read_to_end(&mut bytes)).map_err(explain)?;
+            let mut file = partition.into_inner().map_err(|e| with_tmpdir_hint(e.into_error()))?;
+            file.rewind().and_then(|()| file.read_to_end(&mut bytes)).map_err(with_tmpdir_hint)?;
             let triples = bytes.as_chunks_mut::<8>().0.as_chunks_mut::<3>().0;
             triples.sort_unstable();
             let conflict = |pair: &[[[u8; 8]; 3]]| {
@@ -49,7 +51,7 @@ impl Duplicates {
     }
 }
 
-fn explain(error: io::Error) -> io::Error {
+fn with_tmpdir_hint(error: io::Error) -> io::Error {
     io::Error::other(format!(
         "cannot use a temporary file: {error}; set TMPDIR to a directory with free space"
     ))

@@ -1,4 +1,4 @@
-//! The links of an import file.
+//! Reads and validates the links in an import file.
 
 use std::collections::VecDeque;
 
@@ -11,17 +11,17 @@ use crate::input::layout::{Layout, Records, Schema, TableLayout};
 use crate::input::values::Values;
 use crate::input::{Error, Header, PerHeader, Record, Source, quote};
 
-/// Most links of one file. The check for repeated codes then needs 10 MB of memory and 2.4 GB of disk.
+/// Maximum links per file. At this size the duplicate check needs 10 MB of memory and 2.4 GB of disk.
 const LINKS_MAX: u64 = 100_000_000;
-/// What database dumps and spreadsheets write into an empty cell.
+/// Values that database dumps and spreadsheets write for an empty cell.
 const PLACEHOLDERS: [&str; 5] = ["NULL", "\\N", "N/A", "-", "0000-00-00 00:00:00"];
 
 /// One link of the file.
 pub(super) struct Entry {
     pub(super) line: u64,
     pub(super) link: ImportLink,
-    /// Why it is not sent to the server.
-    pub(super) refusal: Option<String>,
+    /// The reason why the link is not sent to the server, if any.
+    pub(super) rejection: Option<String>,
 }
 
 /// A file whose layout and conventions are known.
@@ -45,7 +45,7 @@ impl<'a> LinkFile<'a> {
             if args.columns.names_a_column() {
                 return Err(Error::fatal(
                     preamble.first_line(),
-                    "no header has the column that the option names",
+                    "the file has no header with the column that the option names",
                 ));
             }
             list::check(source)?;
@@ -63,7 +63,7 @@ impl<'a> LinkFile<'a> {
             table.keeps_hash_rows = !columns.imports(0);
         }
         let dates = |header: &Header| Ok(Columns::find(header, &args.columns)?.date.into_iter().collect());
-        let values = Values::survey(source, &layout, layout.records(source, &schema)?, &args.values, &dates)?;
+        let values = Values::infer(source, &layout, layout.records(source, &schema)?, &args.values, &dates)?;
         Ok(LinkFile { source, args, is_column, layout, values })
     }
 
@@ -71,14 +71,14 @@ impl<'a> LinkFile<'a> {
     pub(super) fn check(&self) -> Result<u64, Error> {
         let (mut entries, mut duplicates) = (self.entries()?, Duplicates::new());
         let (mut count, mut has_url, mut first_line) = (0, false, None);
-        while let Some(Entry { line, link, refusal }) = entries.next()? {
+        while let Some(Entry { line, link, rejection }) = entries.next()? {
             count += 1;
             if count > LINKS_MAX {
                 return Err(Error::fatal(line, format!("more than {LINKS_MAX} links; split the file")));
             }
             has_url |= !link.url.is_empty();
             first_line.get_or_insert(line);
-            if let Some(code) = link.code.filter(|_| refusal.is_none()) {
+            if let Some(code) = link.code.filter(|_| rejection.is_none()) {
                 duplicates.add(&code, &link.url, line)?;
             }
         }
@@ -117,7 +117,7 @@ impl<'a> LinkFile<'a> {
         Ok(columns)
     }
 
-    /// The links of one record: one per code that it has, or one without a code.
+    /// Returns the links of one record: one per code, or a single link without a code.
     fn read(&self, record: &Record, columns: &Columns) -> Result<Vec<Entry>, Error> {
         // In JSON, "NULL" and "-" are codes like any other.
         let is_json = matches!(self.layout, Layout::Json(_));
@@ -126,7 +126,7 @@ impl<'a> LinkFile<'a> {
         let created_at_ms = cell(columns.date).map(|date| self.created_at_ms(line, date)).transpose()?;
 
         let custom = columns.custom_links.iter().filter_map(|column| cell(Some(*column)));
-        // Several are a JSON array, or joined by one of these.
+        // Multiple links are a JSON array, or joined by one of these separators.
         let custom = custom.flat_map(|links| links.split([' ', ',', ';', '|', '[', ']', '"', '\n']));
         let mut codes: Vec<Option<&str>> = Vec::new();
         for link in
@@ -142,21 +142,21 @@ impl<'a> LinkFile<'a> {
 
         let restriction =
             columns.restrictions.iter().find_map(|(column, kind)| kind.describe(cell(Some(*column))?));
-        let refusal = match restriction.filter(|_| !self.args.ignore_restrictions) {
+        let rejection = match restriction.filter(|_| !self.args.ignore_restrictions) {
             _ if url.is_empty() => Some("the URL is missing".to_owned()),
             // URL parsers drop these silently, which would join two values.
             _ if url.contains(['\t', '\n', '\r']) => {
                 Some("the URL contains a tab or a line break".to_owned())
             }
-            Some(what) => {
-                Some(format!("the link {what}; --ignore-restrictions imports it as an ordinary link"))
-            }
+            Some(restriction_text) => Some(format!(
+                "the link {restriction_text}; --ignore-restrictions imports it as an ordinary link"
+            )),
             None => None,
         };
         let entry = |code: Option<&str>| Entry {
             line,
             link: ImportLink { url: url.to_owned(), code: code.map(str::to_owned), created_at_ms },
-            refusal: refusal.clone(),
+            rejection: rejection.clone(),
         };
         Ok(codes.into_iter().map(entry).collect())
     }

@@ -1,8 +1,8 @@
-//! Tells a plain list of URLs from a table without a header.
+//! Distinguishes a plain list of URLs from a table without a header.
 //!
-//! A URL may contain commas and semicolons, so `https://example.org/spring,spring` is valid as either. Reading a table
-//! as a list would create links to whole rows, so a file that looks like a table is refused until `--columns` says what
-//! it is.
+//! A URL may contain commas and semicolons, so `https://example.org/spring,spring` is valid as either.
+//! Reading a table as a list would create links to whole rows, so a file that looks like a table is rejected
+//! unless `--columns` is given.
 
 use crate::input::lines::Lines;
 use crate::input::{Error, LINE_MAX, Source, quote};
@@ -19,7 +19,7 @@ pub(super) fn is_url(cell: &str) -> bool {
 
 /// Fails if a file without a header looks like a table.
 pub(super) fn check(source: &Source) -> Result<(), Error> {
-    let table = |line: u64, text: &str| {
+    let table_error = |line: u64, text: &str| {
         let fix = "add a header such as url,code, or name the columns in order with --columns url,code \
                    (- skips one); --columns url reads each line as one URL";
         Error::fatal(
@@ -31,7 +31,7 @@ pub(super) fn check(source: &Source) -> Result<(), Error> {
     let (mut urls, mut suspects, mut first_suspect, mut has_space) = (0_u64, 0_u64, None, false);
     while let Some((line, text)) = lines.next_text()? {
         if has_columns(&text) {
-            return Err(table(line, &text));
+            return Err(table_error(line, &text));
         }
         urls += u64::from(text.contains("://"));
         if !is_url(&text) {
@@ -49,13 +49,14 @@ pub(super) fn check(source: &Source) -> Result<(), Error> {
     // One line alone is evidence only if the separator is not in the query.
     let is_evidence = urls > 1 || before_query(&text).contains(SEPARATORS) || text.contains(' ');
     if is_evidence && suspects * 2 > urls {
-        return Err(table(line, &text));
+        return Err(table_error(line, &text));
     }
     source.note(&format!("line {line}: {} is read as one URL; --columns splits lines", quote(&text)));
     Ok(())
 }
 
-/// Signs that no single URL has: a tab, a quoted field next to another, or a field before the URL.
+/// Looks for signs that rule out a single URL: a tab, a quoted field next to another, or a field before the
+/// URL.
 fn has_columns(line: &str) -> bool {
     let has_field_before = !is_url(line.trim_start_matches('"'))
         && line.split([',', ';', '|']).skip(1).any(|field| is_url(field.trim_start_matches([' ', '"'])));

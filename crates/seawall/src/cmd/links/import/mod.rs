@@ -1,7 +1,7 @@
-//! `seawall links import`: checks the whole file, then sends it in batches.
+//! `seawall links import`: validates the whole file, then sends it in batches.
 //!
-//! A problem with the file's structure (columns, dates, a code used twice) stops the import before anything is
-//! created. A link that is refused (a private address, a taken code) is reported and does not affect the others.
+//! A problem with the file's structure (columns, dates, a duplicate code) stops the import before anything is
+//! created. A rejected link (a private address, a code in use) is reported and does not affect the others.
 
 mod columns;
 mod duplicates;
@@ -27,33 +27,33 @@ use seawall_policy::placement::hash;
 
 use self::columns::ColumnArgs;
 use self::file::{Entry, LinkFile};
-use super::send_repeatable;
-use crate::cmd::http::{Peer, read};
-use crate::cmd::terminal::{self, plain};
+use super::send_with_retry;
+use crate::cmd::http::{ApiClient, decode};
+use crate::cmd::terminal::{self, escape};
 use crate::exit::Failure;
 use crate::input::source::{EncodingArg, progress_bar};
 use crate::input::values::ValueArgs;
 use crate::input::{LINE_MAX, Source, quote};
 
-/// Batches in flight: the server commits them together.
+/// Concurrent batches; the server commits them together.
 const IN_FLIGHT_MAX: usize = 4;
-/// Links that are read and sorted at a time, and their bytes; these bound the memory of an import.
+/// Maximum links, and bytes, read and sorted at a time. These bound the memory of an import.
 const WINDOW_LINKS_MAX: usize = 100_000;
 const WINDOW_BYTES_MAX: usize = 16 << 20;
-/// Rejected links shown in full; all are counted.
+/// Maximum rejected links printed in full; all are counted.
 const SHOWN_MAX: u64 = 20;
 
 #[derive(Args)]
 pub(crate) struct ImportArgs {
-    /// A list of URLs, a table with a header, or JSON; - is standard input
+    /// List of URLs, table with a header, or JSON; - reads standard input
     file: PathBuf,
-    /// Check the file and report what would be imported; create nothing
+    /// Check the file and report what would be imported, without creating links
     #[arg(long)]
     dry_run: bool,
-    /// Write `code<TAB>url` of each link here
+    /// Write `code<TAB>url` for each link to this file
     #[arg(long, value_name = "FILE")]
     map: Option<PathBuf>,
-    /// The summary as JSON
+    /// Print the summary as JSON
     #[arg(long)]
     json: bool,
     /// Also import links that are disabled, expire or have a password; they become public and permanent
@@ -67,11 +67,11 @@ pub(crate) struct ImportArgs {
     encoding: EncodingArg,
 }
 
-pub(super) async fn run(links: &Peer, args: &ImportArgs) -> Result<ExitCode, Failure> {
+pub(super) async fn run(links: &ApiClient, args: &ImportArgs) -> Result<ExitCode, Failure> {
     let source = Source::open(&args.file, &args.encoding)?;
-    let unreadable = |error| Failure::Failed(format!("nothing was imported: {}", source.failure(&error)));
-    let file = LinkFile::open(&source, args).map_err(unreadable)?;
-    let total = file.check().map_err(unreadable)?;
+    let read_error = |error| Failure::Failed(format!("nothing was imported: {}", source.failure(&error)));
+    let file = LinkFile::open(&source, args).map_err(read_error)?;
+    let total = file.check().map_err(read_error)?;
     source.progress().finish_and_clear();
     source.print_notes();
 
@@ -92,18 +92,18 @@ pub(super) async fn run(links: &Peer, args: &ImportArgs) -> Result<ExitCode, Fai
 }
 
 async fn send_all(
-    links: &Peer,
+    links: &ApiClient,
     file: &LinkFile<'_>,
     dry_run: bool,
     report: &mut Report,
 ) -> Result<(), Failure> {
-    let unreadable = |error| file.source.failure(&error);
-    let mut entries = file.entries().map_err(unreadable)?;
+    let read_error = |error| file.source.failure(&error);
+    let mut entries = file.entries().map_err(read_error)?;
     loop {
         let (mut window, mut bytes) = (Vec::new(), 0);
         while window.len() < WINDOW_LINKS_MAX
             && bytes < WINDOW_BYTES_MAX
-            && let Some(entry) = entries.next().map_err(unreadable)?
+            && let Some(entry) = entries.next().map_err(read_error)?
         {
             bytes += size(&entry.link);
             window.push(entry);
@@ -120,18 +120,18 @@ fn size(link: &ImportLink) -> usize {
     link.url.len() + link.code.as_ref().map_or(0, String::len)
 }
 
-/// Sends the entries that the client has not refused itself, and returns their results in the order of the file.
+/// Sends the entries that passed client-side checks, and returns their results in file order.
 ///
-/// They go in the order of the server's index, so that one commit writes few pages. In the file's order every link
-/// costs a page once the index is large.
+/// They are sent in the order of the server's index, so that each commit writes few pages. In file order,
+/// every link would cost a page write once the index is large.
 async fn send_window(
-    links: &Peer,
+    links: &ApiClient,
     window: &[Entry],
     dry_run: bool,
     progress: &ProgressBar,
 ) -> Result<Vec<ImportResult>, Failure> {
     let mut accepted: Vec<_> =
-        window.iter().enumerate().filter(|(_, entry)| entry.refusal.is_none()).collect();
+        window.iter().enumerate().filter(|(_, entry)| entry.rejection.is_none()).collect();
     progress.inc((window.len() - accepted.len()) as u64);
     accepted.sort_by_cached_key(|(_, entry)| entry.link.code.as_ref().map(|code| hash::hk(code.as_bytes())));
     let (mut unsent, mut in_flight) = (accepted.iter(), FuturesOrdered::new());
@@ -162,10 +162,10 @@ async fn send_window(
 }
 
 /// Sends one batch; one result per link. `seed` spreads the retries of concurrent batches.
-async fn send(links: &Peer, request: ImportRequest, seed: u64) -> Result<Vec<ImportResult>, Failure> {
+async fn send(links: &ApiClient, request: ImportRequest, seed: u64) -> Result<Vec<ImportResult>, Failure> {
     let body = Bytes::from(serde_json::to_vec(&request).map_err(|e| Failure::Internal(e.to_string()))?);
-    let response = send_repeatable(links, Method::POST, "/api/v1/import", Some(body), seed).await?;
-    let results = read::<ImportResponse>(&response)?.results;
+    let response = send_with_retry(links, Method::POST, "/api/v1/import", Some(body), seed).await?;
+    let results = decode::<ImportResponse>(&response)?.results;
     if results.len() != request.links.len() {
         return Err(Failure::Failed("the response does not have one result per link".to_owned()));
     }
@@ -189,7 +189,7 @@ struct Report {
     map: Option<BufWriter<File>>,
     /// Links that are now stored, including `existing`.
     imported: u64,
-    /// Links that were stored before.
+    /// Links that already existed.
     existing: u64,
     rejected: u64,
 }
@@ -198,8 +198,8 @@ impl Report {
     fn add(&mut self, window: &[Entry], results: Vec<ImportResult>) -> Result<(), Failure> {
         let mut results = results.into_iter();
         for entry in window {
-            if let Some(refusal) = &entry.refusal {
-                self.reject(entry, refusal);
+            if let Some(rejection) = &entry.rejection {
+                self.reject(entry, rejection);
                 continue;
             }
             let Some(result) = results.next() else { break };
@@ -222,8 +222,8 @@ impl Report {
         if self.rejected <= SHOWN_MAX {
             let code =
                 entry.link.code.as_deref().map(|code| format!(" as {}", quote(code))).unwrap_or_default();
-            let (line, url) = (entry.line, plain(&entry.link.url));
-            self.progress.suspend(|| eprintln!("line {line}: {url}{code}: {}", plain(reason)));
+            let (line, url) = (entry.line, escape(&entry.link.url));
+            self.progress.suspend(|| eprintln!("line {line}: {url}{code}: {}", escape(reason)));
         }
     }
 
@@ -235,9 +235,9 @@ impl Report {
             eprintln!("and {} more rejected", rejected - SHOWN_MAX);
         }
         if existing > 0 && !args.json {
-            eprintln!("note: {existing} of the links existed already and are unchanged");
+            eprintln!("note: {existing} of the links already existed and are unchanged");
         }
-        terminal::line(&match (args.json, args.dry_run) {
+        terminal::print_line(&match (args.json, args.dry_run) {
             (true, dry_run) => {
                 serde_json::json!({"imported": imported, "rejected": rejected, "existing": existing, "dry_run": dry_run})
                     .to_string()

@@ -1,9 +1,9 @@
-//! serenity, unmodified, against Seawall: log in, talk, be cut off, resume.
+//! Runs unmodified serenity against Seawall: log in, send messages, get disconnected, resume.
 //!
 //! Usage: seawall-serenity-client HOST:PORT ROUNDS
 //!
-//! Makes its users through the operator's API. In each round the connection is lost in one of three ways while a
-//! peer goes on talking; nothing may be missing or come twice.
+//! Creates its users through the admin API. Each round drops the connection in one of three ways while a peer
+//! keeps sending; no message may be lost or duplicated.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,12 +19,12 @@ use tokio::sync::{Mutex, watch};
 
 type Failed = Box<dyn std::error::Error + Send + Sync>;
 
-/// For anything that must come.
+/// Timeout for every expected event.
 const PATIENCE: Duration = Duration::from_secs(60);
-/// How often one call waits for the rate limit, as any well-behaved client does.
+/// Maximum retries of one call after a 429 response.
 const WAITS_MAX: u32 = 5;
 
-/// What the library told us, in order.
+/// The events received from the library, in order.
 #[derive(Default)]
 struct Book {
     heard: Mutex<Vec<String>>,
@@ -39,7 +39,7 @@ impl Book {
         self.news.send_replace(heard.len());
     }
 
-    /// Waits until something was heard after the first `from` notes.
+    /// Waits for the event `what` at index `from` or later.
     async fn until(&self, from: usize, what: &str) -> Result<(), Failed> {
         let mut news = self.news.subscribe();
         let waiting = async {
@@ -91,7 +91,7 @@ impl EventHandler for Handler {
     }
 }
 
-/// Plain HTTP, apart from the library under test.
+/// Plain HTTP client, independent of the library under test.
 struct Rest {
     host: String,
     http: reqwest::Client,
@@ -128,7 +128,7 @@ impl Rest {
         Ok((text(&made["user"]["id"])?, text(&made["token"])?))
     }
 
-    /// Ends the one connection of a user in a way of the operator's API.
+    /// Disconnects the user's only session through the admin API; `how` is the kick mode.
     async fn cut(&self, user: &str, how: &str) -> Result<(), Failed> {
         let sessions = self.call("GET", "/api/admin/sessions", None, Value::Null).await?;
         let mine = sessions.as_array().and_then(|all| all.iter().find(|s| s["user"]["id"] == json!(user)));
@@ -197,7 +197,7 @@ async fn main() -> Result<(), Failed> {
         let from = book.len().await;
         rest.cut(&me, how).await?;
         if how == "invalid" {
-            // The session is gone, and with it what is said before the next one begins.
+            // The session is invalid, so messages sent before the next one starts would be missed.
             book.until(from, again).await?;
         }
         for n in 0..5 {

@@ -1,0 +1,77 @@
+//! Per-route admission control: priority, concurrency limit (bulkhead) and per-client rate limit.
+//!
+//! ## Why each route has a bulkhead
+//!
+//! Without one, a service that responds in 10 s instead of 10 ms takes all of the port's permits, and
+//! requests to healthy services are rejected. A request uses one backend connection at a time, whichever
+//! attempt it is on, so it holds one call permit and one connection permit.
+
+use seawall_net::exchange::Head;
+use seawall_net::layer::rate::client;
+use seawall_policy::Mono;
+use seawall_policy::inflight::{self, Bulkhead, OwnedPermit};
+use seawall_policy::priority::Priority;
+use seawall_policy::rate::{self, Exhausted, Keyed};
+
+use crate::config::Route;
+
+/// Admission state of one route. It survives table rebuilds, so an unrelated change does not reset the
+/// limits.
+#[derive(Debug)]
+pub struct RouteAdmission {
+    policies: (Option<inflight::Policy>, Option<rate::Policy>),
+    /// Priority of requests to this route.
+    pub priority: Priority,
+    bulkhead: Option<Bulkhead>,
+    rate: Option<Keyed>,
+}
+
+/// A call permit and a connection permit.
+pub type RoutePermits = (OwnedPermit, OwnedPermit);
+
+/// Why a request was not admitted.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum RouteRejection {
+    /// The client exceeded its rate limit and may retry at this time.
+    RateLimited(Mono),
+    /// The route's bulkhead is full.
+    Full,
+}
+
+impl RouteAdmission {
+    /// Creates the limits that `route` configures. `seed` must be unknown to clients.
+    #[must_use]
+    pub fn new(route: &Route, seed: u64) -> RouteAdmission {
+        RouteAdmission {
+            policies: (route.bulkhead.clone(), route.rate.clone()),
+            priority: route.priority,
+            bulkhead: route.bulkhead.as_ref().map(Bulkhead::new),
+            rate: route.rate.as_ref().map(|rate| Keyed::new(rate, seed)),
+        }
+    }
+
+    /// Whether `route` still configures these limits and this priority.
+    #[must_use]
+    pub fn matches_config(&self, route: &Route) -> bool {
+        self.priority == route.priority && self.policies.0 == route.bulkhead && self.policies.1 == route.rate
+    }
+
+    /// Admits a request. If the route has a bulkhead, returns the permits to hold until the request ends.
+    ///
+    /// # Errors
+    /// [`RouteRejection`] if a limit is exceeded.
+    pub fn admit(&self, head: &Head<'_>, now: Mono) -> Result<Option<RoutePermits>, RouteRejection> {
+        if let Some(rate) = &self.rate
+            && let Some(client) = client(head.peer.ip(), head.headers)
+        {
+            rate.check(client, now)
+                .map_err(|Exhausted { retry_at }| RouteRejection::RateLimited(retry_at))?;
+        }
+        let Some(bulkhead) = &self.bulkhead else { return Ok(None) };
+        let permits = bulkhead
+            .calls()
+            .try_acquire_owned()
+            .and_then(|call| Ok((call, bulkhead.connections().try_acquire_owned()?)));
+        permits.map(Some).map_err(|_| RouteRejection::Full)
+    }
+}

@@ -1,0 +1,147 @@
+//! Test fixture: a balancer on ephemeral ports with fast health checks.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use seawall_balancer::Config;
+use seawall_balancer::api::{Backend as Shown, Backends, Pool};
+use seawall_balancer::config::{Admin, Route};
+use seawall_cluster::{Deps, Settings, discovery};
+use seawall_net::clock::SystemClock;
+use seawall_net::host::{End, Host, Running};
+use seawall_store::{Files, Options};
+use seawall_testkit::http::Response;
+use seawall_testkit::http::blocking::Connection;
+use tokio::runtime::Runtime;
+use tokio::sync::watch;
+
+use crate::backend::Backend;
+
+/// Timeout for conditions that should hold almost immediately.
+const TIMEOUT: Duration = Duration::from_secs(10);
+
+pub(crate) struct Fixture {
+    pub(crate) data: SocketAddr,
+    pub(crate) admin: SocketAddr,
+    pub(crate) config: Config,
+    changes: watch::Sender<Arc<Config>>,
+    running: Running,
+    runtime: Runtime,
+    _dir: tempfile::TempDir,
+}
+
+/// A route from `host` to `backends`.
+pub(crate) fn route(host: &str, backends: &[&Backend]) -> Route {
+    let backends = backends.iter().map(|b| b.addr).collect();
+    Route { host: host.to_owned(), backends, ..Route::default() }
+}
+
+fn ephemeral_addr() -> SocketAddr {
+    SocketAddr::from(([127, 0, 0, 1], 0))
+}
+
+impl Fixture {
+    /// Starts a balancer that routes `one.test` to `backends`.
+    pub(crate) fn with(backends: &[&Backend]) -> Fixture {
+        Fixture::configured(backends, |_| {})
+    }
+
+    pub(crate) fn configured(backends: &[&Backend], configure: impl FnOnce(&mut Config)) -> Fixture {
+        let mut config = Config { route: vec![route("one.test", backends)], ..Config::default() };
+        configure(&mut config);
+        let fixture = Fixture::start(config, discovery::Config::default());
+        // Later assertions must not depend on which backend's first check finished first.
+        fixture.wait_for_pools("every backend is checked", |pools| {
+            pools.iter().flat_map(|p| &p.backends).all(|b| b.health != "unchecked")
+        });
+        fixture
+    }
+
+    pub(crate) fn start(mut config: Config, discovery: discovery::Config) -> Fixture {
+        let ms = Duration::from_millis;
+        (config.probe.interval, config.probe.timeout) = (ms(100), ms(100));
+        (config.listen, config.admin) = (ephemeral_addr(), Admin { listen: ephemeral_addr() });
+        let dir = tempfile::tempdir().unwrap();
+        let runtime =
+            tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
+        let clock = Arc::new(SystemClock::new());
+        let host = Host {
+            clock: clock.clone(),
+            workers: 2,
+            seed: 7,
+            ..seawall_testkit::host_on("balancer", runtime.handle())
+        };
+        let (changes, config_rx) = watch::channel(Arc::new(config.clone()));
+        let files = Files::new(Options {
+            data: dir.path().join("data"),
+            clock,
+            seed: 7,
+            plants: seawall_store::Failpoints::default(),
+        });
+        let settings = Settings { config: discovery, token: None, cache_dir: dir.path().join("cache") };
+        let deps = Deps { host, files, discovery: settings, config: config_rx };
+        let running = runtime.block_on(seawall_balancer::start(config.clone(), deps)).unwrap();
+        let (data, admin) = (running.endpoints[0].addr, running.endpoints[1].addr);
+        Fixture { data, admin, config, changes, running, runtime, _dir: dir }
+    }
+
+    pub(crate) fn client(&self) -> Connection {
+        Connection::open(self.data).unwrap().with_host("one.test")
+    }
+
+    /// Sends one request on a new connection.
+    pub(crate) fn get(&self, path: &str) -> Response {
+        self.client().get(path).unwrap()
+    }
+
+    pub(crate) fn admin_get(&self, path: &str) -> Response {
+        Connection::open(self.admin).unwrap().with_host("one.test").get(path).unwrap()
+    }
+
+    pub(crate) fn pools(&self) -> Vec<Pool> {
+        serde_json::from_slice::<Backends>(&self.admin_get("/backends").body).unwrap().pools
+    }
+
+    pub(crate) fn backend_status(&self, backend: &Backend) -> Shown {
+        let all = self.pools().into_iter().flat_map(|p| p.backends);
+        all.into_iter().find(|b| b.address == backend.addr).expect("the backend is in the table")
+    }
+
+    pub(crate) fn in_flight(&self) -> usize {
+        self.pools().iter().flat_map(|p| &p.backends).map(|b| b.in_flight).sum()
+    }
+
+    pub(crate) fn metrics(&self) -> String {
+        self.admin_get("/metrics").into_text()
+    }
+
+    pub(crate) fn wait_for_pools(&self, description: &str, condition: impl Fn(&[Pool]) -> bool) {
+        wait_until(description, || condition(&self.pools()));
+    }
+
+    pub(crate) fn reconfigure(&self, configure: impl FnOnce(&mut Config)) {
+        let mut config = self.config.clone();
+        configure(&mut config);
+        self.changes.send_replace(Arc::new(config));
+    }
+
+    pub(crate) fn stop(&self, grace: Duration) {
+        self.running.stop(grace);
+    }
+
+    pub(crate) fn wait_for_exit(self) -> End {
+        self.runtime.block_on(async {
+            tokio::time::timeout(TIMEOUT, self.running.ended()).await.expect("the balancer exits")
+        })
+    }
+}
+
+#[expect(clippy::disallowed_methods, reason = "test timeout")]
+pub(crate) fn wait_until(description: &str, mut condition: impl FnMut() -> bool) {
+    let start = Instant::now();
+    while !condition() {
+        assert!(start.elapsed() < TIMEOUT, "timed out waiting until {description}");
+        std::thread::sleep(Duration::from_millis(10));
+    }
+}

@@ -1,0 +1,370 @@
+//! Context of an authenticated request: path and query parameters, body, access checks and command
+//! submission.
+
+use std::ops::RangeInclusive;
+use std::sync::{Arc, Mutex, PoisonError, RwLock};
+use std::time::Duration;
+
+use axum::body::Body;
+use axum::extract::{FromRequestParts, Query, RawPathParams};
+use axum::response::Response;
+use http::request::Parts;
+use http::{HeaderMap, StatusCode};
+use percent_encoding::percent_decode;
+use seawall_policy::Wall;
+use seawall_policy::deadline::Deadline;
+use serde::Serialize;
+use serde_json::Value;
+use serde_json::value::RawValue;
+
+use super::auth::Caller;
+use super::{Api, body, errors};
+use crate::command::{Command, CommandRequest, CommandResponse};
+use crate::error::ApiError;
+use crate::form::{self, Form};
+use crate::id::Id;
+use crate::model::{Channel, User};
+use crate::permissions::Permissions;
+use crate::state::GuildState;
+use crate::storage::ChannelLocation;
+
+/// Write timeout for a request without a deadline. The listener's deadline is usually shorter.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Further query parameters are ignored. A search may name 500 channels and 200 users.
+const QUERY_MAX: usize = 1024;
+
+/// Maximum characters in an audit log reason.
+const REASON_MAX: usize = 512;
+
+/// A successful response.
+#[derive(Debug)]
+pub(super) enum Reply {
+    /// 200 with a JSON body.
+    Json(Value),
+    /// 201 with a JSON body.
+    Created(Box<RawValue>),
+    /// 200 with JSON that is already serialized, such as the owner's response.
+    Raw(Box<RawValue>),
+    /// 204.
+    Empty,
+}
+
+impl Reply {
+    /// 200 with `document` as JSON.
+    pub(super) fn json(document: &impl Serialize) -> Result<Reply, ApiError> {
+        serde_json::value::to_raw_value(document).map(Reply::Raw).map_err(|e| {
+            tracing::error!(error = %e, "cannot serialize response");
+            ApiError::Internal
+        })
+    }
+}
+
+impl From<Reply> for Response {
+    fn from(reply: Reply) -> Response {
+        match reply {
+            Reply::Json(document) => errors::json_bytes(StatusCode::OK, document.to_string()),
+            Reply::Raw(raw) => errors::json_bytes(StatusCode::OK, String::from(Box::<str>::from(raw))),
+            Reply::Created(raw) => {
+                errors::json_bytes(StatusCode::CREATED, String::from(Box::<str>::from(raw)))
+            }
+            Reply::Empty => {
+                let mut response = Response::new(Body::empty());
+                *response.status_mut() = StatusCode::NO_CONTENT;
+                response
+            }
+        }
+    }
+}
+
+/// A guild that the caller is a member of.
+#[derive(Clone)]
+pub(super) struct GuildAccess {
+    pub(super) id: Id,
+    state: Arc<RwLock<GuildState>>,
+}
+
+impl GuildAccess {
+    /// Runs `f` under the read lock. `f` must be short and must not block, because the gateway shares this
+    /// state.
+    pub(super) fn read<T>(&self, f: impl FnOnce(&GuildState) -> T) -> T {
+        f(&self.state.read().unwrap_or_else(PoisonError::into_inner))
+    }
+}
+
+/// A channel that the caller can view.
+pub(super) enum ChannelAccess {
+    /// A guild channel, with the caller's permissions in it.
+    Guild { guild: GuildAccess, channel: Channel, permissions: Permissions },
+    /// A DM channel that the caller is a recipient of.
+    Direct(Channel),
+}
+
+impl ChannelAccess {
+    pub(super) fn location(&self) -> ChannelLocation {
+        match self {
+            ChannelAccess::Guild { guild, .. } => ChannelLocation::Guild(guild.id),
+            ChannelAccess::Direct(_) => ChannelLocation::Direct,
+        }
+    }
+
+    /// Whether the caller can read the message history.
+    pub(super) fn can_read_history(&self) -> bool {
+        match self {
+            ChannelAccess::Guild { permissions: may, .. } => may.has(Permissions::READ_HISTORY),
+            ChannelAccess::Direct(_) => true,
+        }
+    }
+}
+
+/// A request body that has not been read yet. The mutex is never locked: it only makes the context `Sync`,
+/// which `Body` is not.
+pub(super) struct UnreadBody(Mutex<Body>);
+
+impl UnreadBody {
+    pub(super) fn new(body: Body) -> UnreadBody {
+        UnreadBody(Mutex::new(body))
+    }
+
+    pub(super) fn take(&mut self) -> Body {
+        std::mem::take(self.0.get_mut().unwrap_or_else(PoisonError::into_inner))
+    }
+}
+
+/// An authenticated request.
+pub(super) struct RequestContext {
+    pub(super) api: Arc<Api>,
+    pub(super) me: User,
+    headers: HeaderMap,
+    params: Vec<(String, String)>,
+    query: Vec<(String, String)>,
+    body: UnreadBody,
+    deadline: Option<Deadline>,
+}
+
+impl RequestContext {
+    pub(super) async fn new(
+        api: Arc<Api>,
+        caller: Arc<Caller>,
+        head: &mut Parts,
+        body: Body,
+    ) -> Result<RequestContext, ApiError> {
+        // Fails only if the percent-decoded path is not UTF-8.
+        let params = RawPathParams::from_request_parts(head, &()).await.map_err(|_| ApiError::NotFound)?;
+        let params = params.iter().map(|(k, v)| (k.to_owned(), v.to_owned())).collect();
+        let query = Query::<Vec<(String, String)>>::try_from_uri(&head.uri).map(|q| q.0).unwrap_or_default();
+        Ok(RequestContext {
+            me: caller.user.clone(),
+            api,
+            headers: std::mem::take(&mut head.headers),
+            params,
+            query: query.into_iter().take(QUERY_MAX).collect(),
+            body: UnreadBody::new(body),
+            deadline: head.extensions.get::<Deadline>().copied(),
+        })
+    }
+
+    /// The request's deadline, if the listener set one.
+    pub(super) fn deadline(&self) -> Option<Deadline> {
+        self.deadline
+    }
+
+    /// Discord's "major parameter": the channel or guild id that scopes the rate limit.
+    pub(super) fn major_param(&self) -> Option<Id> {
+        let (_, value) = self.params.iter().find(|(k, _)| k == "channel_id" || k == "guild_id")?;
+        value.parse().ok()
+    }
+
+    /// Returns a path parameter.
+    pub(super) fn param(&self, name: &str) -> &str {
+        self.params.iter().find(|(k, _)| k == name).map_or("", |(_, v)| v)
+    }
+
+    /// Parses a path parameter as an id.
+    pub(super) fn id(&self, name: &str) -> Result<Id, ApiError> {
+        let text = self.param(name);
+        let invalid =
+            || ApiError::field(name, "NUMBER_TYPE_COERCE", form::invalid_id_message(&form::truncate(text)));
+        text.parse().map_err(|_| invalid())
+    }
+
+    /// Returns a query parameter. An empty one counts as absent.
+    pub(super) fn query(&self, name: &str) -> Option<&str> {
+        self.query.iter().find(|(k, v)| k == name && !v.is_empty()).map(|(_, v)| v.as_str())
+    }
+
+    /// Returns all non-empty values of a query parameter.
+    pub(super) fn query_all(&self, name: &str) -> impl Iterator<Item = &str> {
+        self.query.iter().filter(move |(k, v)| k == name && !v.is_empty()).map(|(_, v)| v.as_str())
+    }
+
+    /// Parses a query parameter as an id.
+    pub(super) fn query_id(&self, name: &str) -> Result<Option<Id>, ApiError> {
+        let Some(text) = self.query(name) else { return Ok(None) };
+        let invalid =
+            || ApiError::field(name, "NUMBER_TYPE_COERCE", form::invalid_id_message(&form::truncate(text)));
+        text.parse().map(Some).map_err(|_| invalid())
+    }
+
+    /// Parses a boolean query parameter; false if absent.
+    pub(super) fn query_flag(&self, name: &str) -> Result<bool, ApiError> {
+        match self.query(name) {
+            Some("true" | "True" | "1") => Ok(true),
+            Some("false" | "False" | "0") | None => Ok(false),
+            Some(_) => Err(ApiError::field(name, "BOOLEAN_TYPE_CONVERT", "Must be either true or false.")),
+        }
+    }
+
+    /// Rejects documented query parameters that are not implemented.
+    pub(super) fn reject_unsupported(&self, names: &[&str]) -> Result<(), ApiError> {
+        match names.iter().find(|name| self.query(name).is_some()) {
+            Some(name) => {
+                Err(ApiError::field(name, form::UNSUPPORTED, "This server does not support this parameter."))
+            }
+            None => Ok(()),
+        }
+    }
+
+    /// The reason for a moderation action: the URL-encoded header `X-Audit-Log-Reason`, or the query parameter `reason`
+    /// that older libraries send.
+    pub(super) fn audit_log_reason(&self) -> Result<Option<String>, ApiError> {
+        let reason = match self.headers.get("x-audit-log-reason") {
+            Some(header) => percent_decode(header.as_bytes()).decode_utf8().map_err(|_| {
+                ApiError::field(
+                    "reason",
+                    "STRING_TYPE_CONVERT",
+                    "X-Audit-Log-Reason must be URL-encoded UTF-8.",
+                )
+            })?,
+            None => self.query("reason").unwrap_or_default().into(),
+        };
+        let mut form = Form::new(serde_json::json!({ "reason": reason }))?;
+        let reason = form.text("reason", 0..=REASON_MAX, form::TextKind::Lines);
+        form.finish().map(|()| reason.filter(|reason| !reason.is_empty()))
+    }
+
+    pub(super) fn now(&self) -> Wall {
+        self.api.clock.wall()
+    }
+
+    /// Parses the `limit` query parameter.
+    pub(super) fn limit(&self, range: RangeInclusive<i64>, default: usize) -> Result<usize, ApiError> {
+        let Some(text) = self.query("limit") else { return Ok(default) };
+        let Ok(number) = text.parse::<i64>() else {
+            let message = format!("Value \"{}\" is not int.", form::truncate(text));
+            return Err(ApiError::field("limit", "NUMBER_TYPE_COERCE", message));
+        };
+        form::check_range(number, &range)
+            .map_err(|(code, message)| ApiError::field("limit", code, message))?;
+        Ok(usize::try_from(number).unwrap_or(default))
+    }
+
+    /// Reads the body as any JSON value. Call at most once.
+    pub(super) async fn json(&mut self) -> Result<Value, ApiError> {
+        let body = self.body.take();
+        body::read(&self.headers, body, self.api.body_max).await
+    }
+
+    /// Reads the body as a JSON object to validate.
+    pub(super) async fn form(&mut self) -> Result<Form, ApiError> {
+        Form::new(self.json().await?)
+    }
+
+    /// Returns the guild in the path, if the caller is a member.
+    pub(super) async fn guild(&self) -> Result<GuildAccess, ApiError> {
+        self.guild_by_id(self.id("guild_id")?).await
+    }
+
+    /// Returns a guild if the caller is a member. Non-members get `UnknownGuild`, as if it did not exist.
+    pub(super) async fn guild_by_id(&self, id: Id) -> Result<GuildAccess, ApiError> {
+        let state = self.api.replica.guild(id).await.map_err(errors::storage_error)?;
+        let guild = GuildAccess { id, state: state.ok_or(ApiError::UnknownGuild)? };
+        let is_member = guild.read(|g| g.members.contains_key(&self.me.id));
+        if is_member { Ok(guild) } else { Err(ApiError::UnknownGuild) }
+    }
+
+    /// Returns the guild in the path, if the caller has the `required` permissions.
+    pub(super) async fn guild_requiring(&self, required: Permissions) -> Result<GuildAccess, ApiError> {
+        let guild = self.guild().await?;
+        let is_allowed = guild.read(|g| g.permissions(self.me.id, self.now())).has(required);
+        if is_allowed { Ok(guild) } else { Err(ApiError::MissingPermissions) }
+    }
+
+    /// Returns the channel in the path, if the caller can view it. Non-members get `UnknownChannel`, which
+    /// hides its existence. Members get `MissingAccess`, since their channel list includes it anyway.
+    pub(super) async fn channel(&self) -> Result<ChannelAccess, ApiError> {
+        let id = self.id("channel_id")?;
+        match self.api.storage.channel_location(id).await.map_err(errors::storage_error)? {
+            None => Err(ApiError::UnknownChannel),
+            Some(ChannelLocation::Direct) => {
+                let found = self.api.storage.direct(id).await.map_err(errors::storage_error)?;
+                found
+                    .filter(|c| c.recipients.iter().any(|r| r.id == self.me.id))
+                    .map(ChannelAccess::Direct)
+                    .ok_or(ApiError::UnknownChannel)
+            }
+            Some(ChannelLocation::Guild(guild)) => {
+                let guild = match self.guild_by_id(guild).await {
+                    Err(ApiError::UnknownGuild) => return Err(ApiError::UnknownChannel),
+                    other => other?,
+                };
+                let me = self.me.id;
+                let found = guild.read(|g| {
+                    g.channels.get(&id).cloned().map(|c| (c, g.permissions_in(me, id, self.now())))
+                });
+                let (channel, permissions) = found.ok_or(ApiError::UnknownChannel)?;
+                if !permissions.has(Permissions::VIEW_CHANNEL) {
+                    return Err(ApiError::MissingAccess);
+                }
+                Ok(ChannelAccess::Guild { guild, channel, permissions })
+            }
+        }
+    }
+
+    /// Submits a command to the owner on behalf of the caller.
+    pub(super) async fn submit(&self, command: Command) -> Result<CommandResponse, ApiError> {
+        self.submit_keyed(command, self.api.keys.next()).await
+    }
+
+    /// Submits a command with the given idempotency key, so that a repeat is applied only once.
+    pub(super) async fn submit_keyed(
+        &self,
+        command: Command,
+        key: [u8; 16],
+    ) -> Result<CommandResponse, ApiError> {
+        self.api.submit(Some(self.me.id), command, key, self.deadline).await
+    }
+}
+
+impl Api {
+    /// Submits a command to the owner.
+    pub(super) async fn submit(
+        &self,
+        requester: Option<Id>,
+        command: Command,
+        key: [u8; 16],
+        deadline: Option<Deadline>,
+    ) -> Result<CommandResponse, ApiError> {
+        let remaining = deadline.map_or(WRITE_TIMEOUT, |d| d.remaining(self.clock.now()));
+        let timeout_ms = u64::try_from(remaining.as_millis()).unwrap_or(u64::MAX);
+        let affects_replica = affects_replica(&command);
+        let response = self.owner.submit(CommandRequest { requester, command, key, timeout_ms }).await?;
+        // Read-your-writes: later reads in this process wait for the replica to reach this position.
+        if affects_replica {
+            self.replica.observe_write(response.at);
+        }
+        Ok(response)
+    }
+}
+
+/// Whether a command changes the state that the replica follows. Other commands may commit without a change
+/// event, so a read that waited for their position would never see it.
+fn affects_replica(command: &Command) -> bool {
+    !matches!(
+        command,
+        Command::CreateUser { .. }
+            | Command::ResetToken { .. }
+            | Command::UpdateUser { .. }
+            | Command::OpenDirect { .. }
+            | Command::Presence { .. }
+    )
+}

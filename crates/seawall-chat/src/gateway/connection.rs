@@ -1,0 +1,228 @@
+//! The write half of a connection. Any task writes to the socket directly, without a queue.
+//!
+//! Bytes that the socket does not accept are buffered, and the connection's own task writes them when it
+//! becomes writable. Meanwhile dispatches stay in the ring, so the buffer holds at most one write of
+//! dispatches and the responses to the client's few events.
+
+use std::io;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use seawall_net::exchange::Upgraded;
+use seawall_net::server::Connected;
+use seawall_net::ws::{Opcode, close_frame, header};
+use tokio::io::Interest;
+use tokio::net::TcpStream;
+use tokio::sync::Notify;
+
+use super::frame::{Codec, write_control};
+use super::payload::CloseReason;
+
+/// Maximum bytes buffered for a client that is not reading. A write of dispatches is much smaller, and READY
+/// and the guilds are sent with backpressure.
+const BUFFER_BYTES_MAX: usize = 4 << 20;
+
+/// One WebSocket connection.
+pub(super) struct Connection {
+    pub(super) stream: TcpStream,
+    state: Mutex<WriteState>,
+    /// Wakes the connection's task when output is buffered or the connection closes.
+    pub(super) wake: Notify,
+    _connected: Option<Connected>,
+}
+
+/// The state of the closing handshake.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Phase {
+    /// Frames may be sent.
+    Open,
+    /// A close frame with this code was sent. Nothing may follow it.
+    Closing(u16),
+    /// The socket is unusable.
+    Broken,
+}
+
+struct WriteState {
+    codec: Codec,
+    /// Unsent bytes, starting at `offset`.
+    buffer: Vec<u8>,
+    offset: usize,
+    phase: Phase,
+}
+
+/// Exclusive access to the write half.
+pub(super) struct WriteGuard<'a> {
+    conn: &'a Connection,
+    state: MutexGuard<'a, WriteState>,
+}
+
+impl Connection {
+    /// Takes over an upgraded connection. Also returns the bytes that the client sent before the upgrade
+    /// completed.
+    pub(super) fn new(upgraded: Upgraded, codec: Codec) -> (Connection, bytes::Bytes) {
+        let Upgraded { stream, unread, connected, .. } = upgraded;
+        (Connection::from_stream(stream, codec, Some(connected)), unread)
+    }
+
+    /// Wraps a stream. `connected` keeps it counted toward the server's connection limit.
+    pub(super) fn from_stream(stream: TcpStream, codec: Codec, connected: Option<Connected>) -> Connection {
+        let state = WriteState { codec, buffer: Vec::new(), offset: 0, phase: Phase::Open };
+        Connection { stream, state: Mutex::new(state), wake: Notify::new(), _connected: connected }
+    }
+
+    pub(super) fn writer(&self) -> WriteGuard<'_> {
+        WriteGuard { conn: self, state: self.state.lock().unwrap_or_else(PoisonError::into_inner) }
+    }
+
+    /// Sends a payload that is not from the ring.
+    pub(super) fn send(&self, text: &str) {
+        let mut writer = self.writer();
+        let mut frame = Vec::with_capacity(text.len() + 16);
+        write_control(&mut frame, text, writer.codec());
+        writer.write(&frame);
+    }
+
+    /// Responds to a ping.
+    pub(super) fn pong(&self, payload: &[u8]) {
+        let mut frame = Vec::with_capacity(payload.len() + 2);
+        header(Opcode::Pong, payload.len(), &mut frame);
+        frame.extend_from_slice(payload);
+        self.writer().write(&frame);
+    }
+
+    /// Starts the closing handshake. Returns false if the connection is already closing or broken.
+    pub(super) fn close(&self, close: CloseReason) -> bool {
+        self.close_with(close.code(), close.reason())
+    }
+
+    /// Sends a close frame with this code, for example to echo the client's.
+    pub(super) fn close_with(&self, code: u16, reason: &str) -> bool {
+        let mut frame = Vec::new();
+        close_frame(code, reason, &mut frame);
+        self.send_close(&frame, code)
+    }
+
+    /// Sends a close frame without a code.
+    pub(super) fn close_without_code(&self) -> bool {
+        let mut frame = Vec::new();
+        header(Opcode::Close, 0, &mut frame);
+        self.send_close(&frame, 0)
+    }
+
+    fn send_close(&self, frame: &[u8], code: u16) -> bool {
+        let mut writer = self.writer();
+        let was_open = writer.state.phase == Phase::Open;
+        if was_open {
+            writer.write(frame);
+            if writer.state.phase == Phase::Open {
+                writer.state.phase = Phase::Closing(code);
+            }
+        }
+        drop(writer);
+        self.wake.notify_one();
+        was_open
+    }
+
+    /// Drops the connection without a close frame, like a network failure.
+    pub(super) fn abort(&self) {
+        let mut writer = self.writer();
+        writer.state.phase = Phase::Broken;
+        writer.state.buffer = Vec::new();
+        drop(writer);
+        self.wake.notify_one();
+    }
+
+    pub(super) fn phase(&self) -> Phase {
+        self.writer().state.phase
+    }
+
+    /// Whether the peer is known to have closed its side, as far as can be detected without reading.
+    pub(super) async fn is_peer_closed(&self) -> bool {
+        tokio::select! {
+            biased;
+            ready = self.stream.ready(Interest::READABLE) => ready.is_ok_and(|ready| ready.is_read_closed()),
+            () = std::future::ready(()) => false,
+        }
+    }
+
+    /// Whether output is waiting for the socket to become writable.
+    pub(super) fn has_buffered(&self) -> bool {
+        self.writer().has_buffered()
+    }
+
+    /// Writes as much buffered output as the socket accepts.
+    pub(super) fn write_buffered(&self) {
+        let mut writer = self.writer();
+        let buffer = std::mem::take(&mut writer.state.buffer);
+        let offset = std::mem::take(&mut writer.state.offset);
+        if let Some(rest) = buffer.get(offset..).filter(|rest| !rest.is_empty()) {
+            let written = writer.try_write(rest);
+            if offset + written < buffer.len() && writer.state.phase != Phase::Broken {
+                writer.state.offset = offset + written;
+                writer.state.buffer = buffer;
+            }
+        }
+    }
+
+    /// Waits until the buffer is empty or the connection is broken.
+    pub(super) async fn drained(&self) {
+        while self.has_buffered() && self.phase() != Phase::Broken {
+            if self.stream.writable().await.is_err() {
+                return self.abort();
+            }
+            self.write_buffered();
+        }
+    }
+}
+
+impl WriteGuard<'_> {
+    pub(super) fn codec(&mut self) -> &mut Codec {
+        &mut self.state.codec
+    }
+
+    pub(super) fn has_buffered(&self) -> bool {
+        self.state.offset < self.state.buffer.len()
+    }
+
+    pub(super) fn is_open(&self) -> bool {
+        self.state.phase == Phase::Open
+    }
+
+    /// Sends complete frames, buffering what the socket does not accept.
+    pub(super) fn write(&mut self, frames: &[u8]) {
+        if self.state.phase != Phase::Open {
+            return;
+        }
+        let written = if self.has_buffered() { 0 } else { self.try_write(frames) };
+        let Some(rest) = frames.get(written..).filter(|rest| !rest.is_empty()) else { return };
+        if self.state.phase == Phase::Broken {
+            return;
+        }
+        // The limit does not apply to a write into an empty buffer, so a single frame may have any size.
+        if self.has_buffered() && self.state.buffer.len() - self.state.offset + rest.len() > BUFFER_BYTES_MAX
+        {
+            self.state.phase = Phase::Broken;
+            self.state.buffer = Vec::new();
+        } else {
+            self.state.buffer.extend_from_slice(rest);
+        }
+        self.conn.wake.notify_one();
+    }
+
+    /// Returns the number of bytes that the socket accepted.
+    fn try_write(&mut self, bytes: &[u8]) -> usize {
+        let mut written = 0;
+        while written < bytes.len() {
+            match self.conn.stream.try_write(&bytes[written..]) {
+                Ok(n) => written += n,
+                Err(e) if e.kind() == io::ErrorKind::WouldBlock => break,
+                Err(e) if e.kind() == io::ErrorKind::Interrupted => {}
+                Err(_) => {
+                    self.state.phase = Phase::Broken;
+                    self.conn.wake.notify_one();
+                    break;
+                }
+            }
+        }
+        written
+    }
+}

@@ -1,0 +1,165 @@
+//! Test fixture: gateways with a controllable clock and no background tasks (no sequencer, flush or
+//! housekeeping).
+
+use std::sync::Arc;
+
+use futures_util::StreamExt;
+use seawall_net::admission::Admission;
+use seawall_net::host::Host;
+use seawall_net::telemetry::Scope;
+use seawall_policy::Clock;
+use seawall_policy::deadline::Deadline;
+use seawall_store::{Batch, Files, Options, Position};
+use seawall_testkit::clock::TestClock;
+use seawall_testkit::wait::HANG;
+use serde_json::Value;
+use tempfile::TempDir;
+use tokio::net::{TcpListener, TcpStream};
+use tokio_tungstenite::WebSocketStream;
+use tokio_tungstenite::tungstenite::Message;
+use tokio_tungstenite::tungstenite::protocol::Role;
+
+use super::connection::Connection;
+use super::cursor::ClientShard;
+use super::entry::EntryBody;
+use super::frame::{Codec, Compression};
+use super::hub::{Hub, HubParts};
+use super::identify::HandshakeOutcome;
+use super::payload::{self, ClientPresence, Identify};
+use super::session::Session;
+use super::shedder::ShedContext;
+use crate::config::Config;
+use crate::degrade::Degradation;
+use crate::event::intents;
+use crate::id::Id;
+use crate::metrics::Metrics;
+use crate::model::User;
+use crate::owner::limits::Limits;
+use crate::owner::{self, Client};
+use crate::storage::{SessionRecord, Storage, hk_user, make_token, ops, token_hash};
+
+/// A data directory and the services that its gateways share.
+pub(super) struct Fixture {
+    pub(super) host: Host,
+    pub(super) clock: Arc<TestClock>,
+    pub(super) storage: Arc<Storage>,
+    owner: Client,
+    data: TempDir,
+}
+
+/// A user and its token.
+pub(super) struct TestUser {
+    pub(super) id: Id,
+    pub(super) token: String,
+}
+
+impl Fixture {
+    pub(super) async fn new() -> Fixture {
+        let data = tempfile::tempdir().unwrap();
+        let clock = TestClock::new();
+        let host = Host { clock: clock.clone(), seed: 7, ..seawall_testkit::host("chat") };
+        let (dir, failpoints) = (data.path().to_owned(), Default::default());
+        let files = Files::new(Options { data: dir, clock: clock.clone(), seed: 7, plants: failpoints });
+        let storage = Storage::open(files, 1, &host).await.unwrap();
+        let unused_addr = ([127, 0, 0, 1], 1).into();
+        let owner = owner::start(storage.clone(), Limits::default(), &host, unused_addr).await.unwrap();
+        Fixture { host, clock, storage, owner, data }
+    }
+
+    /// Creates another gateway on the same data directory.
+    pub(super) async fn hub(&self) -> Arc<Hub> {
+        let metrics = Scope::new("chat");
+        let config = Config::default();
+        let parts = HubParts {
+            url: String::new(),
+            data_dir: self.data.path().to_owned(),
+            storage: self.storage.clone(),
+            owner: self.owner.clone(),
+            positions: [self.storage.position(0).await.unwrap()].into(),
+            metrics: Metrics::new(&metrics),
+            shed_context: ShedContext {
+                admission: Admission::shedding(1024, config.shed.clone(), &metrics),
+                degradation: Degradation::new(config.degradation.clone(), self.clock.now(), &metrics),
+            },
+            config,
+        };
+        Hub::new(parts, &self.host).unwrap()
+    }
+
+    pub(super) async fn create_user(&self, id: u64) -> TestUser {
+        let id = Id(id);
+        let user: User = serde_json::from_value(serde_json::json!({"id": id, "username": "u"})).unwrap();
+        let (token, wall) = (make_token(id, &[id.0 as u8; 33]), self.clock.wall());
+        let ops = vec![ops::user_insert(&user, wall), ops::token_put(id, token_hash(&token), wall)];
+        let batch = Batch { hk: hk_user(id), key: None, owned: None, ops, tell: Vec::new() };
+        let written = self.storage.write(batch, Deadline::after(self.clock.now(), HANG)).await;
+        crate::storage::Committed::from_written(written).unwrap();
+        TestUser { id, token }
+    }
+
+    pub(super) async fn record(&self, session: &Session) -> SessionRecord {
+        self.storage.session(&session.id.to_string()).await.unwrap().unwrap()
+    }
+}
+
+/// The client's end of a connection.
+pub(super) struct TestClient(WebSocketStream<TcpStream>);
+
+/// Returns both ends of a new connection.
+pub(super) async fn connect() -> (Arc<Connection>, TestClient) {
+    let listener = TcpListener::bind(("127.0.0.1", 0)).await.unwrap();
+    let (server, client) =
+        tokio::join!(listener.accept(), TcpStream::connect(listener.local_addr().unwrap()));
+    let conn = Connection::from_stream(server.unwrap().0, Codec::new(Compression::None), None);
+    (Arc::new(conn), TestClient(WebSocketStream::from_raw_socket(client.unwrap(), Role::Client, None).await))
+}
+
+impl TestClient {
+    /// Returns the next payload, or the close code.
+    pub(super) async fn next(&mut self) -> Result<Value, u16> {
+        let message = tokio::time::timeout(HANG, self.0.next()).await.expect("timed out waiting for a frame");
+        match message.expect("connection closed").unwrap() {
+            Message::Close(frame) => Err(frame.map_or(0, |frame| frame.code.into())),
+            message => Ok(serde_json::from_str(message.to_text().unwrap()).unwrap()),
+        }
+    }
+}
+
+/// Opens a session with IDENTIFY.
+pub(super) async fn identify(hub: &Hub, conn: &Arc<Connection>, user: &TestUser) -> Arc<Session> {
+    let request = Identify {
+        token: user.token.clone(),
+        intents: intents::KNOWN,
+        client_shard: ClientShard::ALL,
+        large_threshold: 50,
+        presence: ClientPresence::default(),
+    };
+    match hub.identify(conn, request).await {
+        Ok(HandshakeOutcome::Established(session)) => session,
+        Ok(HandshakeOutcome::Invalid) => panic!("unexpected INVALID_SESSION"),
+        Err(close) => panic!("{close:?}"),
+    }
+}
+
+/// Sends RESUME and returns whether it succeeded.
+pub(super) async fn try_resume(
+    hub: &Hub,
+    conn: &Arc<Connection>,
+    user: &TestUser,
+    session: &Session,
+    seq: u64,
+) -> bool {
+    let request =
+        payload::Resume { token: user.token.clone(), session: session.id.to_string(), seq: Some(seq) };
+    matches!(hub.resume(conn, request).await, Ok(HandshakeOutcome::Established(_)))
+}
+
+/// Appends entries to the log.
+pub(super) fn append(hub: &Hub, bodies: Vec<EntryBody>) {
+    assert!(hub.append(&mut hub.state(), bodies).is_ok());
+}
+
+/// A progress entry for one shard.
+pub(super) fn progress(at: u64) -> EntryBody {
+    EntryBody::Progress { positions: [Position(at)].into() }
+}

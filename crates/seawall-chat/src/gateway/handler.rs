@@ -1,0 +1,455 @@
+//! The per-connection task: reads and handles client payloads until either side closes.
+//!
+//! An idle task holds no buffer: it waits for the socket to become readable, reads into a stack buffer and
+//! handles complete messages at once. Only IDENTIFY and RESUME wait for the store. Their futures are boxed to
+//! keep an idle connection small.
+
+use std::collections::VecDeque;
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use seawall_net::exchange::Upgraded;
+use seawall_net::ws::{Decoder, Event, ProtocolError};
+use seawall_policy::Mono;
+use tokio::io::Interest;
+use tokio::time::timeout;
+
+use super::connection::{Connection, Phase};
+use super::frame::{Codec, Compression};
+use super::hub::Hub;
+use super::identify::HandshakeOutcome;
+use super::payload::{self, CloseReason, Op};
+use super::session::{Session, SessionState};
+
+/// Bytes per read. A client payload has at most 4,096.
+const READ_BYTES: usize = 4608;
+/// Client events allowed per minute (Discord's limit).
+const EVENTS_MAX: u32 = 120;
+const EVENTS_WINDOW: Duration = Duration::from_secs(60);
+/// Presence updates allowed per 20 seconds (Discord's limit). Beyond that, the latest one is reported after a
+/// delay.
+const PRESENCES_MAX: u32 = 5;
+const PRESENCES_WINDOW: Duration = Duration::from_secs(20);
+/// How long the peer has to complete the closing handshake.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The query parameters of a gateway connection.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ConnectParams {
+    /// The requested compression, or `None` if the version, encoding or compression is unsupported.
+    pub compression: Option<Compression>,
+}
+
+impl ConnectParams {
+    /// Parses `v`, `encoding` and `compress` from a query string. Missing keys take Discord's defaults.
+    #[must_use]
+    pub fn parse(query: Option<&str>) -> ConnectParams {
+        let mut compression = Some(Compression::None);
+        let pairs = query.unwrap_or_default().split('&').filter_map(|pair| pair.split_once('='));
+        for (key, value) in pairs {
+            let is_supported = match (key, value) {
+                ("v", "9" | "10") | ("encoding", "json") => true,
+                ("v" | "encoding", _) => false,
+                ("compress", "zlib-stream") => {
+                    compression = compression.map(|_| Compression::Zlib);
+                    true
+                }
+                ("compress", "zstd-stream") => {
+                    compression = compression.map(|_| Compression::Zstd);
+                    true
+                }
+                ("compress", "") => true,
+                ("compress", _) => false,
+                _ => true,
+            };
+            if !is_supported {
+                compression = None;
+            }
+        }
+        ConnectParams { compression }
+    }
+}
+
+/// How a connection ended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum CloseCause {
+    /// The client sent a close frame. Codes 1000 and 1001 also end its session.
+    ByClient(u16),
+    /// The server sent a close frame.
+    ByServer(u16),
+    /// The connection was lost without a close frame.
+    Broken,
+}
+
+/// A fixed-window rate limit.
+#[derive(Debug, Clone, Copy)]
+struct RateWindow {
+    started_at: Mono,
+    used: u32,
+}
+
+impl RateWindow {
+    fn new(now: Mono) -> RateWindow {
+        RateWindow { started_at: now, used: 0 }
+    }
+
+    fn try_acquire(&mut self, now: Mono, max: u32, window: Duration) -> bool {
+        if now.since(self.started_at) >= window {
+            *self = RateWindow::new(now);
+        }
+        self.used = self.used.saturating_add(1);
+        self.used <= max
+    }
+}
+
+/// The read-side state of a connection.
+struct ReadState {
+    decoder: Decoder,
+    events: RateWindow,
+    presences: RateWindow,
+}
+
+/// Client input that the decoder cannot handle inline.
+enum Inbound {
+    Text(String),
+    Closed(CloseCause),
+}
+
+impl Hub {
+    /// Serves one connection until it closes.
+    pub async fn serve(self: Arc<Self>, upgraded: Upgraded, params: ConnectParams) {
+        self.metrics.connections.inc();
+        let (conn, unread) = Connection::new(upgraded, Codec::new(params.compression.unwrap_or_default()));
+        let conn = Arc::new(conn);
+        let cause = if params.compression.is_none() {
+            self.reject(&conn, CloseReason::InvalidVersion)
+        } else {
+            self.run_connection(&conn, unread.to_vec()).await
+        };
+        // Echo the close frame only now, so that the client finds its session already ended or detached.
+        match cause {
+            CloseCause::ByClient(0) => drop(conn.close_without_code()),
+            CloseCause::ByClient(code) => drop(conn.close_with(code, "")),
+            CloseCause::ByServer(_) | CloseCause::Broken => {}
+        }
+        self.metrics.close(match cause {
+            CloseCause::ByClient(code) | CloseCause::ByServer(code) => code,
+            CloseCause::Broken => 0,
+        });
+        if cause != CloseCause::Broken {
+            drop(timeout(CLOSE_TIMEOUT, Box::pin(finish_close(&conn, cause))).await);
+        }
+        self.metrics.connections.dec();
+    }
+
+    fn reject(&self, conn: &Connection, close: CloseReason) -> CloseCause {
+        conn.close(close);
+        CloseCause::ByServer(close.code())
+    }
+
+    async fn run_connection(self: &Arc<Self>, conn: &Arc<Connection>, unread: Vec<u8>) -> CloseCause {
+        let now = self.clock.now();
+        let (events, presences) = (RateWindow::new(now), RateWindow::new(now));
+        let mut reader = ReadState { decoder: Decoder::default(), events, presences };
+        conn.send(&hello(self.config.heartbeat_interval));
+        let result = Box::pin(self.handshake(conn, &mut reader, unread)).await;
+        let (session, rest) = match result {
+            Ok(result) => result,
+            Err(cause) => return cause,
+        };
+        let cause = self.run_session(conn, &session, &mut reader, rest).await;
+        self.detach(conn, &session, cause).await;
+        cause
+    }
+
+    /// Detaches the session, and ends it after close code 1000 or 1001. A session that has moved to another
+    /// connection or gateway is unaffected.
+    async fn detach(&self, conn: &Arc<Connection>, session: &Arc<Session>, cause: CloseCause) {
+        let was_attached = session.disconnect(&mut session.lock(), conn, self.clock.now());
+        if was_attached && matches!(cause, CloseCause::ByClient(1000 | 1001)) {
+            self.end_session(session);
+            Box::pin(self.delete_record(session)).await;
+        }
+    }
+
+    /// Runs until the client has a session. Also returns the input that is still unprocessed.
+    async fn handshake(
+        self: &Arc<Self>,
+        conn: &Arc<Connection>,
+        reader: &mut ReadState,
+        mut unread: Vec<u8>,
+    ) -> Result<(Arc<Session>, VecDeque<Inbound>), CloseCause> {
+        let mut inbound = VecDeque::new();
+        self.decode_bytes(conn, reader, &mut unread, &mut inbound);
+        loop {
+            while let Some(next) = inbound.pop_front() {
+                let text = match next {
+                    Inbound::Text(text) => text,
+                    Inbound::Closed(cause) => return Err(cause),
+                };
+                let outcome = match payload::parse(&text, false) {
+                    Ok(Op::Heartbeat(_)) => {
+                        conn.send(HEARTBEAT_ACK);
+                        continue;
+                    }
+                    Ok(Op::Identify(request)) => self.identify(conn, *request).await,
+                    Ok(Op::Resume(request)) => self.resume(conn, *request).await,
+                    Ok(Op::Presence(_) | Op::RequestMembers(_) | Op::Ignored) => {
+                        Err(CloseReason::NotAuthenticated)
+                    }
+                    Err(close) => Err(close),
+                };
+                match outcome {
+                    Ok(HandshakeOutcome::Established(session)) => return Ok((session, inbound)),
+                    Ok(HandshakeOutcome::Invalid) => conn.send(INVALID_SESSION),
+                    Err(close) => return Err(self.reject(conn, close)),
+                }
+            }
+            match timeout(self.heartbeat_timeout(), self.wait_for_io(conn, reader, &mut inbound)).await {
+                Ok(true) => {}
+                Ok(false) => return Err(CloseCause::Broken),
+                Err(_) => return Err(self.reject(conn, CloseReason::Reconnect("Heartbeats have stopped."))),
+            }
+        }
+    }
+
+    /// Runs while the client has a session.
+    async fn run_session(
+        self: &Arc<Self>,
+        conn: &Arc<Connection>,
+        session: &Arc<Session>,
+        reader: &mut ReadState,
+        mut inbound: VecDeque<Inbound>,
+    ) -> CloseCause {
+        loop {
+            while let Some(next) = inbound.pop_front() {
+                let cause = match next {
+                    // The server has sent a close frame, so ignore further payloads.
+                    Inbound::Text(_) if conn.phase() != Phase::Open => continue,
+                    Inbound::Text(text) => match self.handle_payload(conn, session, reader, &text) {
+                        Ok(()) => continue,
+                        Err(close) => self.reject(conn, close),
+                    },
+                    Inbound::Closed(cause) => cause,
+                };
+                return cause;
+            }
+            // Free the queue's allocation while idle.
+            inbound = VecDeque::new();
+            if !self.wait_for_io(conn, reader, &mut inbound).await {
+                return match conn.phase() {
+                    Phase::Closing(code) => CloseCause::ByServer(code),
+                    Phase::Open | Phase::Broken => CloseCause::Broken,
+                };
+            }
+            if session.lock().is_dirty && !conn.has_buffered() {
+                self.flush_session(session);
+            }
+        }
+    }
+
+    /// Waits for socket readiness or a wake-up, then does the pending reads and writes. Returns false once
+    /// the connection is closed.
+    async fn wait_for_io(
+        &self,
+        conn: &Connection,
+        reader: &mut ReadState,
+        inbound: &mut VecDeque<Inbound>,
+    ) -> bool {
+        if conn.phase() != Phase::Open {
+            return false;
+        }
+        let interest =
+            if conn.has_buffered() { Interest::READABLE | Interest::WRITABLE } else { Interest::READABLE };
+        let ready = tokio::select! {
+            ready = conn.stream.ready(interest) => ready,
+            () = conn.wake.notified() => return conn.phase() == Phase::Open,
+        };
+        let Ok(ready) = ready else { return false };
+        if ready.is_writable() {
+            conn.write_buffered();
+        }
+        !ready.is_readable() || self.read_available(conn, reader, inbound)
+    }
+
+    /// Reads available bytes. Returns false on EOF or error. Not `async`, so that the buffer stays out of the
+    /// future.
+    fn read_available(
+        &self,
+        conn: &Connection,
+        reader: &mut ReadState,
+        inbound: &mut VecDeque<Inbound>,
+    ) -> bool {
+        let mut buffer = [0; READ_BYTES];
+        match conn.stream.try_read(&mut buffer) {
+            Ok(0) => false,
+            Ok(n) => {
+                self.decode_bytes(conn, reader, &mut buffer[..n], inbound);
+                true
+            }
+            Err(e) => matches!(e.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::Interrupted),
+        }
+    }
+
+    fn decode_bytes(
+        &self,
+        conn: &Connection,
+        reader: &mut ReadState,
+        bytes: &mut [u8],
+        inbound: &mut VecDeque<Inbound>,
+    ) {
+        let now = self.clock.now();
+        let mut events = reader.decoder.feed(bytes);
+        while let Some(event) = events.next() {
+            let is_close = matches!(event, Err(_) | Ok(Event::Close { .. }));
+            if !is_close && !reader.events.try_acquire(now, EVENTS_MAX, EVENTS_WINDOW) {
+                inbound.push_back(Inbound::Closed(self.reject(conn, CloseReason::RateLimited)));
+                return;
+            }
+            match event {
+                Ok(Event::Text(text)) => inbound.push_back(Inbound::Text(text.to_owned())),
+                // hikari sends its JSON in binary frames.
+                Ok(Event::Binary(bytes)) => inbound.push_back(match std::str::from_utf8(bytes) {
+                    Ok(text) => Inbound::Text(text.to_owned()),
+                    Err(_) => Inbound::Closed(self.reject(conn, CloseReason::DecodeError)),
+                }),
+                Ok(Event::Ping(payload)) => conn.pong(payload),
+                Ok(Event::Pong(_)) => {}
+                Ok(Event::Close { code, .. }) => {
+                    inbound.push_back(Inbound::Closed(CloseCause::ByClient(code.unwrap_or(0))));
+                }
+                Err(error) => {
+                    inbound.push_back(Inbound::Closed(self.reject(conn, protocol_error_close(error))))
+                }
+            }
+        }
+    }
+
+    /// Handles a payload from a client that has a session.
+    fn handle_payload(
+        &self,
+        conn: &Connection,
+        session: &Arc<Session>,
+        reader: &mut ReadState,
+        text: &str,
+    ) -> Result<(), CloseReason> {
+        match payload::parse(text, true)? {
+            Op::Heartbeat(seq) => {
+                let mut state = session.lock();
+                state.last_seen = self.clock.now();
+                self.skip_if_clean(&mut state);
+                if let Some(seq) = seq {
+                    let SessionState { acks, cursor, last_seen, .. } = &mut *state;
+                    acks.ack(seq, cursor, *last_seen);
+                }
+                drop(state);
+                conn.send(HEARTBEAT_ACK);
+            }
+            Op::Presence(presence) => {
+                session.lock().presence = presence;
+                let is_allowed =
+                    reader.presences.try_acquire(self.clock.now(), PRESENCES_MAX, PRESENCES_WINDOW);
+                if is_allowed {
+                    self.presences.queue_report(session);
+                } else {
+                    session.lock().is_presence_delayed = true;
+                }
+            }
+            Op::RequestMembers(request) => self.request_members(session, *request),
+            Op::Ignored => {}
+            Op::Identify(_) | Op::Resume(_) => return Err(CloseReason::AlreadyAuthenticated),
+        }
+        Ok(())
+    }
+
+    /// How long a client may go without a heartbeat.
+    pub(super) fn heartbeat_timeout(&self) -> Duration {
+        self.config.heartbeat_interval * 3 / 2
+    }
+
+    pub(super) fn is_draining(&self) -> bool {
+        self.is_draining.load(Ordering::Acquire)
+    }
+}
+
+const HEARTBEAT_ACK: &str = r#"{"op":11,"s":null,"t":null,"d":null}"#;
+pub(super) const INVALID_SESSION: &str = r#"{"op":9,"s":null,"t":null,"d":false}"#;
+/// Asks the client to reconnect.
+pub(super) const RECONNECT: &str = r#"{"op":7,"s":null,"t":null,"d":null}"#;
+
+fn hello(interval: Duration) -> String {
+    format!(r#"{{"op":10,"s":null,"t":null,"d":{{"heartbeat_interval":{}}}}}"#, interval.as_millis())
+}
+
+fn protocol_error_close(error: ProtocolError) -> CloseReason {
+    match error {
+        // Discord's close code for an oversized payload.
+        ProtocolError::TooLong { .. } => CloseReason::DecodeError,
+        error => CloseReason::WebSocket(error.close_code(), "WebSocket protocol violated."),
+    }
+}
+
+/// Flushes pending output and waits for the peer to close too, since it may still be reading.
+async fn finish_close(conn: &Connection, cause: CloseCause) {
+    conn.drained().await;
+    if matches!(cause, CloseCause::ByClient(_)) {
+        return;
+    }
+    while conn.stream.readable().await.is_ok() && discard_input(conn) {}
+}
+
+/// Discards input. Returns false once the peer has closed. Not `async`, so that the buffer stays out of the
+/// future.
+fn discard_input(conn: &Connection) -> bool {
+    let mut buffer = [0; READ_BYTES];
+    match conn.stream.try_read(&mut buffer) {
+        Ok(0) => false,
+        // Detect a close frame by its first byte. A decoder is not worth it: EOF follows anyway.
+        Ok(n) => buffer[..n].first().is_none_or(|first_byte| first_byte & 0x0f != 0x08),
+        Err(e) => e.kind() == io::ErrorKind::WouldBlock,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::gateway::fixture::{Fixture, connect, identify, try_resume};
+
+    #[tokio::test]
+    async fn closing_a_replaced_connection_keeps_the_session() {
+        let fixture = Fixture::new().await;
+        let (hub, ann) = (fixture.hub().await, fixture.create_user(5).await);
+        let ((old, _peer), (new, _other)) = (connect().await, connect().await);
+        let session = identify(&hub, &old, &ann).await;
+        assert!(try_resume(&hub, &new, &ann, &session, 1).await);
+        hub.detach(&old, &session, CloseCause::ByClient(1000)).await;
+        assert!(hub.session(session.id).is_some());
+        fixture.record(&session).await;
+        hub.detach(&new, &session, CloseCause::ByClient(1000)).await;
+        assert!(hub.session(session.id).is_none());
+    }
+
+    #[test]
+    fn only_json_versions_9_and_10_are_supported() {
+        let compression = |query: &str| ConnectParams::parse(Some(query)).compression;
+        assert_eq!(ConnectParams::parse(None).compression, Some(Compression::None));
+        assert_eq!(compression("v=10&encoding=json"), Some(Compression::None));
+        assert_eq!(compression("v=9&compress=zlib-stream"), Some(Compression::Zlib));
+        assert_eq!(compression("compress=zstd-stream&v=10"), Some(Compression::Zstd));
+        assert_eq!(compression("/?v=10&x=1&y"), Some(Compression::None));
+        for query in ["v=8", "v=", "v=ten", "encoding=etf", "v=10&compress=lz4", "compress=zlib-stream&v=11"]
+        {
+            assert_eq!(compression(query), None, "{query}");
+        }
+    }
+
+    #[test]
+    fn rate_limit_resets_after_its_window() {
+        let mut limit = RateWindow::new(Mono(0));
+        let window = Duration::from_nanos(100);
+        assert_eq!([0, 1, 2].map(|n| limit.try_acquire(Mono(n), 2, window)), [true, true, false]);
+        assert!(!limit.try_acquire(Mono(99), 2, window) && limit.try_acquire(Mono(100), 2, window));
+    }
+}

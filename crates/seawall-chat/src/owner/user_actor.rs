@@ -1,0 +1,311 @@
+//! User actors: profiles, tokens, opening DMs and creating guilds.
+//!
+//! These operations span shards, so each takes several batches. The first carries the idempotency key and
+//! fixes every id that the others use, so a retry continues where the previous attempt stopped.
+
+use std::sync::Arc;
+
+use seawall_policy::Mono;
+use serde_json::json;
+
+use super::actors::{ActorKey, ActorRequest, AttemptError, AttemptResult, Envelope};
+use super::decide::{self, Context, Plan, guilds, users};
+use super::term::OwnershipTerm;
+use super::writes;
+use crate::command::{Command, CommandRequest, CommandResponse, Patch};
+use crate::error::ApiError;
+use crate::id::Id;
+use crate::model::User;
+use crate::storage::{
+    self, ChannelLocation, TokenReset, fold_case, hk_channel, hk_direct, hk_name, hk_user, idempotency_key,
+    ops,
+};
+
+/// Handles one request and sends its result.
+pub(super) async fn serve(term: &Arc<OwnershipTerm>, envelope: Envelope) {
+    let handler = Handler { term, deadline: envelope.deadline, is_retry: envelope.is_retry };
+    let result = match &envelope.request {
+        ActorRequest::Command(request) => handler.handle(request).await,
+        ActorRequest::ProfileUpdate(..) => Err(AttemptError::Rejected(ApiError::Internal)),
+    };
+    envelope.respond(result);
+}
+
+struct Handler<'a> {
+    term: &'a Arc<OwnershipTerm>,
+    deadline: Mono,
+    is_retry: bool,
+}
+
+impl Handler<'_> {
+    async fn handle(&self, request: &CommandRequest) -> AttemptResult {
+        let (requester, key) = (request.requester, request.key);
+        match request.command.clone() {
+            Command::CreateUser { username, global_name, bot } => {
+                users::require_operator(requester)?;
+                self.create_user(key, username, global_name, bot).await
+            }
+            Command::ResetToken { user } => {
+                users::require_operator(requester)?;
+                self.user(user).await?;
+                let (token, at) = self.reset_token(user).await?;
+                Ok(response(&json!({ "token": token }), at, false))
+            }
+            Command::UpdateUser { username, global_name } => {
+                self.update_user(request, requester.ok_or(ApiError::Unauthorized)?, username, global_name)
+                    .await
+            }
+            Command::OpenDirect { recipient } => {
+                self.open_direct(requester.ok_or(ApiError::Unauthorized)?, recipient).await
+            }
+            Command::CreateGuild { name, owner } => {
+                // Only the operator can create a guild for another user.
+                let owner = requester.or(owner).ok_or(ApiError::UnknownUser)?;
+                self.create_guild(request, name, owner).await
+            }
+            _ => Err(AttemptError::Rejected(ApiError::Internal)),
+        }
+    }
+
+    async fn user(&self, id: Id) -> Result<User, AttemptError> {
+        let found = self.term.storage.user(id).await.map_err(ApiError::from)?;
+        Ok(found.ok_or(ApiError::UnknownUser)?)
+    }
+
+    async fn create_user(
+        &self,
+        key: [u8; 16],
+        username: String,
+        global_name: Option<String>,
+        bot: bool,
+    ) -> AttemptResult {
+        let guard = self.term.username_lock.lock().await;
+        let id = self.claim_name(key, &username, self.term.next_id()).await?;
+        self.check_name_held(&username, id).await?;
+        let user = users::create(id, username, global_name, bot);
+        let hk = hk_user(id);
+        let token = storage::make_token(id, &self.term.random::<33>()?);
+        let now = self.term.clock.wall();
+        let token_put = ops::token_put(id, storage::token_hash(&token), now);
+        let mut batch = writes::plain(hk, vec![ops::user_insert(&user, now), token_put]);
+        batch.key = Some(idempotency_key(hk, key, b"create user"));
+        batch.owned = Some(self.term.fence(hk));
+        let (committed, _) = self.term.write_resolved(batch, self.deadline).await?;
+        drop(guard);
+        let at = (self.term.storage.shard_of(hk), committed.at);
+        if !committed.replayed {
+            return Ok(response(&json!({ "user": user, "token": token }), at, false));
+        }
+        // The earlier attempt's token was never returned and only its hash is stored, so issue a new one.
+        let user = self.user(id).await?;
+        let (token, at) = self.reset_token(id).await?;
+        Ok(response(&json!({ "user": user, "token": token }), at, true))
+    }
+
+    /// Checks that a new user still holds its name, which may have been taken over since an earlier attempt
+    /// with this key.
+    async fn check_name_held(&self, username: &str, id: Id) -> Result<(), AttemptError> {
+        let store = &self.term.storage;
+        let holder = store.user_named(username).await.map_err(ApiError::from)?;
+        let is_lost = holder != Some(id) && store.user(id).await.map_err(ApiError::from)?.is_none();
+        if is_lost { Err(users::username_taken().into()) } else { Ok(()) }
+    }
+
+    /// Claims a username; the caller holds `username_lock`. On a retry, returns the id from the earlier
+    /// attempt.
+    async fn claim_name(&self, key: [u8; 16], username: &str, id: Id) -> Result<Id, AttemptError> {
+        let hk = hk_name(username);
+        let claim = |op| {
+            let mut batch = writes::plain(hk, vec![op, writes::save_response(&json!(id).to_string())]);
+            batch.key = Some(idempotency_key(hk, key, b"claim a name"));
+            batch
+        };
+        let first = self.term.write_resolved(claim(ops::name_claim(username, id)), self.deadline).await;
+        let result = match first {
+            Err(AttemptError::Retry) => {
+                // The name is taken, unless its claimant crashed before creating the user.
+                let store = &self.term.storage;
+                let holder =
+                    store.user_named(username).await.map_err(ApiError::from)?.ok_or(AttemptError::Retry)?;
+                // A write of that user may still be in flight after its caller timed out.
+                let barrier = writes::barrier(&self.term.target(ActorKey::User(holder)));
+                self.term.write_resolved(barrier, self.deadline).await?;
+                if store.user(holder).await.map_err(ApiError::from)?.is_some() {
+                    return Err(users::username_taken().into());
+                }
+                let take = ops::name_take_over(username, holder, id);
+                self.term.write_resolved(claim(take), self.deadline).await
+            }
+            result => result,
+        };
+        let (committed, _) = result?;
+        let saved =
+            writes::saved_response(&committed.rows).and_then(|raw| serde_json::from_str(raw.get()).ok());
+        Ok(saved.ok_or(ApiError::Internal)?)
+    }
+
+    async fn reset_token(&self, user: Id) -> Result<(String, (u32, seawall_store::Position)), AttemptError> {
+        let token = storage::make_token(user, &self.term.random::<33>()?);
+        let (hk, token_hash) = (hk_user(user), storage::token_hash(&token));
+        let put = ops::token_put(user, token_hash, self.term.clock.wall());
+        let mut batch = writes::plain(hk, vec![ops::tokens_revoke(user), put]);
+        batch.tell = vec![storage::token_reset_event(&TokenReset { user, token_hash })];
+        batch.owned = Some(self.term.fence(hk));
+        let (committed, _) = self.term.write_resolved(batch, self.deadline).await?;
+        Ok((token, (self.term.storage.shard_of(hk), committed.at)))
+    }
+
+    async fn update_user(
+        &self,
+        request: &CommandRequest,
+        id: Id,
+        username: Option<String>,
+        global_name: Patch<String>,
+    ) -> AttemptResult {
+        let before = self.user(id).await?;
+        let user = users::update(&before, username, global_name);
+        let is_renamed = fold_case(&user.username) != fold_case(&before.username);
+        if is_renamed {
+            let _guard = self.term.username_lock.lock().await;
+            self.claim_name(request.key, &user.username, id).await?;
+        }
+        let hk = hk_user(id);
+        let fingerprint = serde_json::to_vec(&request.command).unwrap_or_default();
+        let mut batch =
+            writes::plain(hk, vec![ops::user_update(&user), writes::save_response(decide::raw(&user).get())]);
+        batch.key = Some(idempotency_key(hk, request.key, &fingerprint));
+        batch.owned = Some(self.term.fence(hk));
+        batch.tell = if user == before {
+            Vec::new()
+        } else {
+            writes::change_events(&[users::update_event(&user)], id)
+        };
+        let (committed, _) = self.term.write_resolved(batch, self.deadline).await?;
+        if is_renamed {
+            let release = ops::name_release(&before.username, id);
+            self.term.write_lookup(hk_name(&before.username), release, self.deadline).await?;
+        }
+        if user != before || self.is_retry {
+            self.propagate_profile(&user, request.key).await?;
+        }
+        let at = (self.term.storage.shard_of(hk), committed.at);
+        Ok(response(&user, at, committed.replayed))
+    }
+
+    /// Propagates a profile change to the user's guilds and DMs.
+    async fn propagate_profile(&self, user: &User, key: [u8; 16]) -> Result<(), AttemptError> {
+        let store = &self.term.storage;
+        let guilds = store.guilds_of(user.id).await.map_err(ApiError::from)?;
+        let directs = store.directs_of(user.id).await.map_err(ApiError::from)?;
+        let actor_keys = guilds.into_iter().map(ActorKey::Guild);
+        for actor_key in actor_keys.chain(directs.iter().map(|c| ActorKey::Direct(c.id))) {
+            let request = ActorRequest::ProfileUpdate(user.clone(), key);
+            match self.term.call_actor(actor_key, request, self.deadline, self.is_retry).await {
+                // A stale lookup row: the user has left, or the guild was deleted.
+                Ok(_) | Err(AttemptError::Rejected(ApiError::UnknownMember)) => {}
+                Err(error) => {
+                    return Err(if error == AttemptError::ActorLost {
+                        AttemptError::OutcomeUnknown
+                    } else {
+                        error
+                    });
+                }
+            }
+        }
+        Ok(())
+    }
+
+    async fn open_direct(&self, requester: Id, recipient: Id) -> AttemptResult {
+        let (me, other) = (self.user(requester).await?, self.user(recipient).await?);
+        users::check_can_dm(&me, &other)?;
+        let (older, younger) = if requester < recipient { (&me, &other) } else { (&other, &me) };
+        let store = &self.term.storage;
+        let known = store.direct_between(requester, recipient).await.map_err(ApiError::from)?;
+        let found = match known {
+            Some(id) => store.direct(id).await.map_err(ApiError::from)?,
+            None => None,
+        };
+        let is_new = found.is_none();
+        let mut id = known.unwrap_or_else(|| self.term.next_id());
+        for (user, peer) in [(older.id, younger.id), (younger.id, older.id)] {
+            // An existing DM is reopened for the requester; a new one is opened for both users.
+            let claim = ops::direct_claim(user, peer, id, is_new || user == requester);
+            let committed = self.term.write_lookup(hk_user(user), claim, self.deadline).await?;
+            id = ops::returned_id(&committed.rows, 0).ok_or(ApiError::Internal)?;
+        }
+        let channel = found.unwrap_or_else(|| users::new_direct(id, older.clone(), younger.clone()));
+        let visible = users::direct_for(&channel, requester);
+        if !is_new {
+            return Ok(CommandResponse { body: decide::raw(&visible), at: None, replayed: false });
+        }
+        self.term
+            .write_lookup(hk_channel(id), ops::location_put(id, ChannelLocation::Direct), self.deadline)
+            .await?;
+        let hk = hk_direct(id);
+        let mut batch = writes::plain(hk, vec![ops::direct_put(id, &channel.recipients)]);
+        batch.key = Some(idempotency_key(hk, storage::nonce_key(id, id, "open"), b"open"));
+        batch.owned = Some(self.term.fence(hk));
+        batch.tell = writes::change_events(&users::direct_created_events(&channel), id);
+        let (committed, _) = self.term.write_resolved(batch, self.deadline).await?;
+        Ok(response(&visible, (store.shard_of(hk), committed.at), committed.replayed))
+    }
+
+    async fn create_guild(&self, request: &CommandRequest, name: String, owner: Id) -> AttemptResult {
+        let user = self.user(owner).await?;
+        let ids = self.claim_guild(request, owner).await?;
+        let plan = self.decide_guild(request, name, user, &ids);
+        let target = self.term.target(ActorKey::Guild(ids[0]));
+        for lookup in &plan.lookups {
+            let (hk, op) = writes::put_lookup(lookup);
+            self.term.write_lookup(hk, op, self.deadline).await?;
+        }
+        let key = idempotency_key(target.hk, request.key, b"create guild");
+        let batch = writes::batch(&target, &plan, key, self.term.clock.wall(), true);
+        let (committed, _) = self.term.write_resolved(batch, self.deadline).await?;
+        let body = writes::saved_response(&committed.rows).unwrap_or(plan.reply);
+        let at = Some((self.term.storage.shard_of(target.hk), committed.at));
+        Ok(CommandResponse { body, at, replayed: committed.replayed })
+    }
+
+    /// Fixes the ids of a new guild and its first channel before anything else is written.
+    async fn claim_guild(&self, request: &CommandRequest, owner: Id) -> Result<[Id; 2], AttemptError> {
+        let hk = hk_user(owner);
+        let ids = [self.term.next_id(), self.term.next_id()];
+        let guilds = self.term.storage.guilds_of(owner).await.map_err(ApiError::from)?;
+        let max = self.term.limits.guilds_max;
+        let key = idempotency_key(hk, request.key, b"claim a guild");
+        let result = if guilds.len() < max {
+            let put = ops::user_guild_put(owner, ids[0]);
+            let mut batch = writes::plain(hk, vec![put, writes::save_response(&json!(ids).to_string())]);
+            batch.key = Some(key);
+            self.term.write_resolved(batch, self.deadline).await
+        } else {
+            // At the limit, the last slot may belong to an earlier attempt of this request.
+            let probe = writes::replay_probe(&self.term.target(ActorKey::User(owner)), key);
+            self.term.write_resolved(probe, self.deadline).await
+        };
+        let (committed, _) = match result {
+            Err(AttemptError::Retry) => return Err(decide::too_many("guilds", max).into()),
+            result => result?,
+        };
+        let saved =
+            writes::saved_response(&committed.rows).and_then(|raw| serde_json::from_str(raw.get()).ok());
+        Ok(saved.ok_or(ApiError::Internal)?)
+    }
+
+    fn decide_guild(&self, request: &CommandRequest, name: String, owner: User, ids: &[Id; 2]) -> Plan {
+        let mut ids = ids.iter().copied();
+        let ids = &mut || ids.next().unwrap_or_else(|| self.term.next_id());
+        let now = self.term.clock.wall();
+        let mut cx = Context { requester: request.requester, now, limits: &self.term.limits, ids };
+        guilds::create(&mut cx, name, owner)
+    }
+}
+
+fn response(
+    body: &impl serde::Serialize,
+    at: (u32, seawall_store::Position),
+    replayed: bool,
+) -> CommandResponse {
+    CommandResponse { body: decide::raw(body), at: Some(at), replayed }
+}

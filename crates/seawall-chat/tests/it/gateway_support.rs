@@ -1,0 +1,442 @@
+//! Support for gateway tests: chat processes that share a data directory, REST helpers, and a gateway client
+//! built on a third-party WebSocket library.
+
+use std::net::SocketAddr;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use flate2::{Decompress, FlushDecompress};
+use futures_util::{SinkExt, StreamExt};
+use seawall_chat::Config;
+use seawall_chat::api::Rates;
+use seawall_cluster::{Deps, Settings};
+use seawall_net::clock::SystemClock;
+use seawall_net::host::{Failpoints, Host, Running};
+use seawall_policy::Clock;
+use seawall_policy::rate::{Per, Policy, Rate};
+use seawall_policy::shed::Step;
+use seawall_policy::{degradation, shed};
+use seawall_store::{Files, Options};
+use seawall_testkit::http::request;
+pub(crate) use seawall_testkit::wait::HANG;
+use serde_json::{Value, json};
+use tokio::net::{TcpSocket, TcpStream};
+use tokio::runtime::{Builder, Runtime};
+use tokio::sync::{oneshot, watch};
+use tokio::time::timeout;
+use tokio_tungstenite::WebSocketStream;
+use tokio_tungstenite::tungstenite::Message;
+use tokio_tungstenite::tungstenite::protocol::frame::CloseFrame;
+use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
+
+/// Intent bits 0 to 16, which include the privileged ones.
+pub(crate) const ALL_INTENTS: u64 = (1 << 17) - 1;
+
+/// A simulated chat process with its own runtime, files and sockets.
+pub(crate) struct Process {
+    runtime: Option<Runtime>,
+    pub(crate) addr: SocketAddr,
+    pub(crate) host: Host,
+    running: Running,
+}
+
+pub(crate) fn config() -> Config {
+    let unlimited =
+        |_: Policy| Policy { rate: Rate::new(100_000, Per::Second), burst: 100_000, keys_max: 1024 };
+    let default = Rates::default();
+    Config {
+        listen: SocketAddr::from(([127, 0, 0, 1], 0)),
+        identify_max: 1000,
+        rates: Rates {
+            global: unlimited(default.global),
+            messages: unlimited(default.messages),
+            edits: unlimited(default.edits),
+            deletes: unlimited(default.deletes),
+            reactions: unlimited(default.reactions),
+            typing: unlimited(default.typing),
+            changes: unlimited(default.changes),
+            reads: unlimited(default.reads),
+            strangers: unlimited(default.strangers),
+        },
+        // Disable load-based shedding, so that a busy test machine does not affect results.
+        shed: shed::Policy { steps: vec![Step::default()], ..shed::Policy::priority_default() },
+        degradation: degradation::Policy::chat_manual(),
+        ..Config::default()
+    }
+}
+
+impl Process {
+    pub(crate) async fn start(data: &Path) -> Process {
+        Process::start_with(data, config(), &[]).await
+    }
+
+    pub(crate) async fn start_with(data: &Path, config: Config, failpoints: &[&str]) -> Process {
+        let runtime = Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
+        let clock: Arc<dyn Clock> = Arc::new(SystemClock::new());
+        let failpoints: Vec<String> = failpoints.iter().map(|p| (*p).to_owned()).collect();
+        let host = Host {
+            clock: clock.clone(),
+            workers: 2,
+            seed: random_seed(),
+            plants: Failpoints::new(&failpoints).unwrap(),
+            ..seawall_testkit::host_on("chat", runtime.handle())
+        };
+        let files = Files::new(Options {
+            data: data.to_owned(),
+            clock,
+            seed: random_seed(),
+            plants: Default::default(),
+        });
+        let unused_addr = SocketAddr::from(([127, 0, 0, 1], 1)).to_string();
+        let discovery = Settings {
+            config: serde_json::from_value(json!({ "registry": [unused_addr] })).unwrap(),
+            token: None,
+            cache_dir: data.join("discovery"),
+        };
+        let (_, live) = watch::channel(Arc::new(config.clone()));
+        let deps = Deps { host: host.clone(), files, discovery, config: live };
+        let (started_tx, started_rx) = oneshot::channel();
+        host.tasks.critical("test-start", async move {
+            drop(started_tx.send(seawall_chat::start(config, deps).await));
+        });
+        let running = started_rx.await.unwrap().unwrap();
+        let addr = running.endpoints[0].addr;
+        Process { runtime: Some(runtime), addr, host, running }
+    }
+
+    /// Simulates `kill -9`: nothing more is written or sent.
+    pub(crate) fn kill(mut self) {
+        let runtime = self.runtime.take().unwrap();
+        // A runtime cannot be shut down from another runtime's thread.
+        std::thread::spawn(move || runtime.shutdown_timeout(Duration::from_secs(5))).join().unwrap();
+    }
+
+    /// Starts a graceful shutdown.
+    pub(crate) fn stop(&self, grace: Duration) {
+        self.running.stop(grace);
+    }
+
+    pub(crate) fn metric(&self, line: &str) -> u64 {
+        let page = self.host.metrics.encode();
+        let value = page.lines().find_map(|l| l.strip_prefix(line)?.trim().parse::<f64>().ok());
+        value.unwrap_or(0.0) as u64
+    }
+}
+
+impl Drop for Process {
+    fn drop(&mut self) {
+        if let Some(runtime) = self.runtime.take() {
+            runtime.shutdown_background();
+        }
+    }
+}
+
+fn random_seed() -> u64 {
+    use std::hash::{BuildHasher, RandomState};
+    RandomState::new().hash_one(0)
+}
+
+/// Sends a REST request.
+pub(crate) async fn call(
+    addr: SocketAddr,
+    method: &str,
+    path: &str,
+    token: &str,
+    body: Value,
+) -> (u16, Value) {
+    let body = if body.is_null() { String::new() } else { body.to_string() };
+    let auth = if token.is_empty() { String::new() } else { format!("Authorization: Bot {token}\r\n") };
+    let headers = format!("{auth}Content-Type: application/json\r\n");
+    let response = request(addr, method, &format!("/api/{path}"), &headers, body.as_bytes()).await;
+    (response.status, response.json())
+}
+
+/// Sends a REST request and expects success.
+pub(crate) async fn call_ok(addr: SocketAddr, method: &str, path: &str, token: &str, body: Value) -> Value {
+    let start = std::time::Instant::now();
+    loop {
+        let (status, response) = call(addr, method, path, token, body.clone()).await;
+        // Retry while the lease of a killed owner expires.
+        let should_retry = matches!(status, 503 | 504) && start.elapsed() < HANG;
+        if !should_retry {
+            assert!((200..300).contains(&status), "{method} {path}: {status} {response}");
+            return response;
+        }
+    }
+}
+
+/// A user with a token.
+#[derive(Debug, Clone)]
+pub(crate) struct TestUser {
+    pub(crate) id: String,
+    pub(crate) token: String,
+}
+
+/// Creates a user. Only "ann" is a bot.
+pub(crate) async fn create_user(addr: SocketAddr, name: &str) -> TestUser {
+    let created =
+        call_ok(addr, "POST", "admin/users", "", json!({"username": name, "bot": name == "ann"})).await;
+    TestUser {
+        id: created["user"]["id"].as_str().unwrap().to_owned(),
+        token: created["token"].as_str().unwrap().to_owned(),
+    }
+}
+
+/// A guild with its first channel.
+#[derive(Debug, Clone)]
+pub(crate) struct GuildIds {
+    pub(crate) guild: String,
+    pub(crate) channel: String,
+}
+
+pub(crate) async fn create_guild(addr: SocketAddr, owner: &TestUser) -> GuildIds {
+    let created = call_ok(addr, "POST", "v10/guilds", &owner.token, json!({"name": "a guild"})).await;
+    let channels = created["channels"].as_array().unwrap();
+    let text = channels.iter().find(|c| c["type"] == 0).unwrap();
+    GuildIds {
+        guild: created["id"].as_str().unwrap().to_owned(),
+        channel: text["id"].as_str().unwrap().to_owned(),
+    }
+}
+
+pub(crate) async fn join(addr: SocketAddr, guild_ids: &GuildIds, user: &TestUser) {
+    call_ok(addr, "PUT", &format!("admin/guilds/{}/members/{}", guild_ids.guild, user.id), "", Value::Null)
+        .await;
+}
+
+pub(crate) async fn send_message(
+    addr: SocketAddr,
+    guild_ids: &GuildIds,
+    user: &TestUser,
+    content: &str,
+) -> Value {
+    call_ok(
+        addr,
+        "POST",
+        &format!("v10/channels/{}/messages", guild_ids.channel),
+        &user.token,
+        json!({"content": content}),
+    )
+    .await
+}
+
+/// A client's transport decompression.
+enum Decompressor {
+    Text,
+    Zlib(Box<Decompress>),
+    Zstd(Box<zstd::stream::raw::Decoder<'static>>),
+}
+
+impl Decompressor {
+    fn decode(&mut self, message: Message) -> String {
+        match (self, message) {
+            (Decompressor::Text, Message::Text(text)) => text.to_string(),
+            (Decompressor::Zlib(decoder), Message::Binary(bytes)) => {
+                assert!(bytes.ends_with(&[0, 0, 0xff, 0xff]));
+                let mut out = Vec::with_capacity(16 << 20);
+                decoder.decompress_vec(&bytes, &mut out, FlushDecompress::Sync).unwrap();
+                String::from_utf8(out).unwrap()
+            }
+            (Decompressor::Zstd(decoder), Message::Binary(bytes)) => {
+                use zstd::stream::raw::{InBuffer, Operation, OutBuffer};
+                let (mut text, mut read) = (Vec::new(), InBuffer::around(&bytes));
+                let mut buffer = vec![0; 1 << 20];
+                while read.pos() < bytes.len() {
+                    let mut out = OutBuffer::around(&mut buffer[..]);
+                    decoder.run(&mut read, &mut out).unwrap();
+                    text.extend_from_slice(out.as_slice());
+                }
+                String::from_utf8(text).unwrap()
+            }
+            (_, other) => panic!("{other:?}"),
+        }
+    }
+}
+
+/// A gateway client.
+pub(crate) struct Client {
+    socket: WebSocketStream<TcpStream>,
+    decompressor: Decompressor,
+    /// The last sequence number received.
+    pub(crate) seq: u64,
+    pub(crate) session: String,
+}
+
+impl Client {
+    /// Connects and reads HELLO.
+    pub(crate) async fn connect(addr: SocketAddr, query: &str) -> Client {
+        let mut client = Client::connect_raw(addr, query).await;
+        let hello = client.next().await;
+        assert_eq!(hello["op"], 10, "{hello}");
+        client
+    }
+
+    pub(crate) async fn connect_raw(addr: SocketAddr, query: &str) -> Client {
+        Client::from_stream(TcpStream::connect(addr).await.unwrap(), addr, query).await
+    }
+
+    /// Opens a session over a socket with a small receive buffer.
+    pub(crate) async fn with_small_buffer(addr: SocketAddr, user: &TestUser, intents: u64) -> Client {
+        let socket = TcpSocket::new_v4().unwrap();
+        socket.set_recv_buffer_size(4096).unwrap();
+        let mut client = Client::from_stream(socket.connect(addr).await.unwrap(), addr, "?v=10").await;
+        client.next().await;
+        client.identify(user, intents).await;
+        client.next_dispatch("GUILD_CREATE").await;
+        client
+    }
+
+    async fn from_stream(stream: TcpStream, addr: SocketAddr, query: &str) -> Client {
+        let url = format!("ws://{addr}/{query}");
+        let (socket, _) = tokio_tungstenite::client_async(url, stream).await.unwrap();
+        let decompressor = if query.contains("zlib") {
+            Decompressor::Zlib(Box::new(Decompress::new(true)))
+        } else if query.contains("zstd") {
+            Decompressor::Zstd(Box::new(zstd::stream::raw::Decoder::new().unwrap()))
+        } else {
+            Decompressor::Text
+        };
+        Client { socket, decompressor, seq: 0, session: String::new() }
+    }
+
+    pub(crate) async fn send(&mut self, op: u64, d: Value) {
+        self.send_raw(Message::text(json!({"op": op, "d": d}).to_string())).await;
+    }
+
+    /// Ignores errors, since the server may have closed the connection.
+    pub(crate) async fn send_raw(&mut self, message: Message) {
+        drop(self.socket.send(message).await);
+    }
+
+    /// The next payload.
+    pub(crate) async fn next(&mut self) -> Value {
+        let text = loop {
+            let message = timeout(HANG, self.socket.next())
+                .await
+                .expect("timed out waiting for a frame")
+                .expect("connection closed")
+                .unwrap();
+            match message {
+                Message::Ping(_) | Message::Pong(_) => {}
+                Message::Close(frame) => panic!("closed: {frame:?}"),
+                message => break self.decompressor.decode(message),
+            }
+        };
+        let payload: Value = serde_json::from_str(&text).unwrap();
+        if let Some(seq) = payload["s"].as_u64() {
+            if self.seq != 0 {
+                assert_eq!(seq, self.seq + 1, "sequence numbers must be consecutive: {payload}");
+            }
+            self.seq = seq;
+        }
+        payload
+    }
+
+    /// Returns the next dispatch named `t`, skipping others.
+    pub(crate) async fn next_dispatch(&mut self, t: &str) -> Value {
+        loop {
+            let payload = self.next().await;
+            if payload["t"] == t {
+                return payload["d"].clone();
+            }
+            assert_ne!(payload["op"], 9, "the session is invalid");
+        }
+    }
+
+    /// Returns all dispatches up to and including the next one named `t`.
+    pub(crate) async fn dispatches_until(&mut self, t: &str) -> Vec<(String, Value)> {
+        let mut all = Vec::new();
+        loop {
+            let payload = self.next().await;
+            assert_ne!(payload["op"], 9, "the session is invalid");
+            if payload["op"] == 0 {
+                let name = payload["t"].as_str().unwrap().to_owned();
+                all.push((name.clone(), payload["d"].clone()));
+                if name == t {
+                    return all;
+                }
+            }
+        }
+    }
+
+    /// Opens a session and returns READY's payload.
+    pub(crate) async fn identify(&mut self, user: &TestUser, intents: u64) -> Value {
+        self.send(2, json!({"token": user.token, "intents": intents, "properties": {}})).await;
+        self.ready().await
+    }
+
+    pub(crate) async fn ready(&mut self) -> Value {
+        let ready = self.next().await;
+        assert_eq!((&ready["t"], &ready["s"]), (&json!("READY"), &json!(1)), "{ready}");
+        self.session = ready["d"]["session_id"].as_str().unwrap().to_owned();
+        ready["d"].clone()
+    }
+
+    /// Opens a session and reads all its GUILD_CREATE dispatches.
+    pub(crate) async fn identified(addr: SocketAddr, user: &TestUser, intents: u64) -> Client {
+        Client::identified_with_query(addr, user, intents, "?v=10&encoding=json").await
+    }
+
+    pub(crate) async fn identified_with_query(
+        addr: SocketAddr,
+        user: &TestUser,
+        intents: u64,
+        query: &str,
+    ) -> Client {
+        let mut client = Client::connect(addr, query).await;
+        let ready = client.identify(user, intents).await;
+        if intents & 1 == 1 {
+            for _ in ready["guilds"].as_array().unwrap() {
+                client.next_dispatch("GUILD_CREATE").await;
+            }
+        }
+        client
+    }
+
+    /// Sends a heartbeat and waits for the ACK. Returns the dispatches received in between.
+    pub(crate) async fn heartbeat(&mut self) -> Vec<Value> {
+        self.send(1, json!(self.seq)).await;
+        let mut between = Vec::new();
+        loop {
+            let payload = self.next().await;
+            if payload["op"] == 11 {
+                return between;
+            }
+            between.push(payload);
+        }
+    }
+
+    /// Drops this connection and sends RESUME on a new one.
+    pub(crate) async fn resume(self, addr: SocketAddr, user: &TestUser) -> Client {
+        let mut next = Client::connect(addr, "?v=10&encoding=json").await;
+        next.seq = self.seq;
+        next.session = self.session.clone();
+        drop(self);
+        next.send(6, json!({"token": user.token, "session_id": next.session, "seq": next.seq})).await;
+        next
+    }
+
+    /// Waits for the connection to close. Returns the close code, or 0 without one.
+    pub(crate) async fn wait_closed(&mut self) -> u16 {
+        loop {
+            match timeout(HANG, self.socket.next()).await.expect("timed out waiting for the close frame") {
+                Some(Ok(Message::Close(frame))) => return frame.map_or(0, |f| f.code.into()),
+                Some(Ok(_)) => {}
+                Some(Err(_)) | None => return 0,
+            }
+        }
+    }
+
+    /// Sends a close frame and returns the server's close code.
+    pub(crate) async fn close(&mut self, code: u16) -> u16 {
+        let frame = CloseFrame { code: CloseCode::from(code), reason: "".into() };
+        drop(self.socket.close(Some(frame)).await);
+        self.wait_closed().await
+    }
+
+    /// The raw socket, for tests that violate the protocol.
+    pub(crate) fn into_socket(self) -> TcpStream {
+        self.socket.into_inner()
+    }
+}

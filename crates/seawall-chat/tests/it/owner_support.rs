@@ -1,0 +1,176 @@
+//! Fixtures for the owner tests: simulated processes on one data directory, and command helpers.
+
+use std::net::SocketAddr;
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use seawall_chat::command::{ChannelFields, Command, CommandRequest, CommandResponse, MessageFields};
+use seawall_chat::error::ApiError;
+use seawall_chat::id::Id;
+use seawall_chat::owner::limits::Limits;
+use seawall_chat::owner::{self, Client, FeedItem, Subscription};
+use seawall_chat::storage::{SCHEMA, SET, Storage};
+use seawall_net::host::{Failpoints, Host};
+use seawall_policy::Clock;
+use seawall_store::{Files, Options, Position};
+use seawall_testkit::clock::TestClock;
+use serde_json::Value;
+use tokio::runtime::{Builder, Runtime};
+
+/// A timeout that no passing test reaches.
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(20);
+
+/// A simulated process with its own files, runtime and sockets. Dropping it kills it.
+pub(crate) struct Process {
+    pub(crate) client: Client,
+    pub(crate) storage: Arc<Storage>,
+    pub(crate) host: Host,
+    pub(crate) clock: Arc<TestClock>,
+    runtime: Option<Runtime>,
+}
+
+impl Drop for Process {
+    fn drop(&mut self) {
+        if let Some(runtime) = self.runtime.take() {
+            runtime.shutdown_background();
+        }
+    }
+}
+
+impl Process {
+    pub(crate) async fn start(data_dir: &Path) -> Process {
+        Process::start_with(data_dir, 1, Limits::default()).await
+    }
+
+    pub(crate) async fn start_with(data_dir: &Path, shards: u32, limits: Limits) -> Process {
+        Process::start_serving(data_dir, shards, limits, |_, _, _| axum::Router::new()).await
+    }
+
+    /// Starts a process that serves extra routes besides the owner's.
+    pub(crate) async fn start_serving(
+        data_dir: &Path,
+        shards: u32,
+        limits: Limits,
+        extra_routes: impl FnOnce(&Client, &Arc<Storage>, &Host) -> axum::Router + Send + 'static,
+    ) -> Process {
+        let runtime = Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
+        let test_clock = TestClock::new();
+        let clock: Arc<dyn Clock> = test_clock.clone();
+        let host = Host {
+            clock: clock.clone(),
+            workers: 2,
+            plants: Failpoints::new(&["panic".to_owned()]).unwrap(),
+            ..seawall_testkit::host_on("chat", runtime.handle())
+        };
+        let options =
+            Options { data: data_dir.to_owned(), clock, seed: next_unique(), plants: Default::default() };
+        let files = Files::new(options);
+        let task_host = host.clone();
+        let (sender, receiver) = tokio::sync::oneshot::channel();
+        host.tasks.critical("test-start", async move {
+            let host = task_host;
+            let set = host.tasks.blocking(move || files.open(SET, shards, SCHEMA)).await.unwrap().unwrap();
+            let storage = Arc::new(Storage::new(set, host.clock.clone()));
+            let socket = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+            let addr: SocketAddr = socket.local_addr().unwrap();
+            let client = owner::start(storage.clone(), limits, &host, addr).await.unwrap();
+            let routes = owner::remote::routes(&client).merge(extra_routes(&client, &storage, &host));
+            host.tasks.critical("test-http", async move { axum::serve(socket, routes).await.unwrap() });
+            drop(sender.send((client, storage)));
+        });
+        let (client, storage) = receiver.await.unwrap();
+        Process { client, storage, host, clock: test_clock, runtime: Some(runtime) }
+    }
+
+    /// Submits a command as the operator.
+    pub(crate) async fn as_operator(&self, command: Command) -> Result<CommandResponse, ApiError> {
+        self.client.submit(command_request(None, command)).await
+    }
+
+    /// Submits a command as a user.
+    pub(crate) async fn as_user(&self, requester: Id, command: Command) -> Result<CommandResponse, ApiError> {
+        self.client.submit(command_request(Some(requester), command)).await
+    }
+
+    pub(crate) async fn user(&self, name: &str) -> Id {
+        let command = Command::CreateUser { username: name.to_owned(), global_name: None, bot: false };
+        let response = body(&self.as_operator(command).await.unwrap());
+        id(&response["user"])
+    }
+
+    /// Creates a guild; returns its id and its first channel's.
+    pub(crate) async fn guild(&self, owner: Id, name: &str) -> (Id, Id) {
+        let response = self.as_user(owner, Command::CreateGuild { name: name.to_owned(), owner: None }).await;
+        let response = body(&response.unwrap());
+        (id(&response), id(&response["channels"][0]))
+    }
+
+    pub(crate) async fn join(&self, guild: Id, user: Id) {
+        self.as_operator(Command::AddMember { guild, user }).await.unwrap();
+    }
+
+    pub(crate) async fn channel(&self, guild: Id, name: &str) -> Id {
+        let channel = ChannelFields { name: Some(name.to_owned()), ..ChannelFields::default() };
+        id(&body(&self.as_operator(Command::CreateChannel { guild, channel }).await.unwrap()))
+    }
+
+    pub(crate) async fn send(&self, requester: Id, channel: Id, text: &str) -> Result<Id, ApiError> {
+        let response = self.as_user(requester, message(channel, text)).await?;
+        Ok(id(&body(&response)))
+    }
+
+    /// Subscribes from the start of every shard.
+    pub(crate) fn subscribe(&self, gateway: &str) -> Subscription {
+        let from = (0..self.storage.shards()).map(|_| Position(0)).collect();
+        self.client.subscribe(gateway.to_owned(), from)
+    }
+}
+
+fn next_unique() -> u64 {
+    static NEXT: AtomicU64 = AtomicU64::new(1);
+    NEXT.fetch_add(1, Ordering::Relaxed)
+}
+
+/// A unique idempotency key.
+pub(crate) fn unique_key() -> [u8; 16] {
+    let mut key = [0; 16];
+    key[..8].copy_from_slice(&next_unique().to_be_bytes());
+    key
+}
+
+pub(crate) fn command_request(requester: Option<Id>, command: Command) -> CommandRequest {
+    CommandRequest { requester, command, key: unique_key(), timeout_ms: 15_000 }
+}
+
+pub(crate) fn message(channel: Id, text: &str) -> Command {
+    let message = MessageFields { content: text.to_owned(), ..MessageFields::default() };
+    Command::CreateMessage { channel, message }
+}
+
+pub(crate) fn body(response: &CommandResponse) -> Value {
+    serde_json::from_str(response.body.get()).unwrap()
+}
+
+pub(crate) fn id(value: &Value) -> Id {
+    serde_json::from_value(value["id"].clone()).unwrap()
+}
+
+/// The next feed item; panics on timeout.
+pub(crate) async fn recv(feed: &mut Subscription) -> FeedItem {
+    tokio::time::timeout(TIMEOUT, feed.next()).await.expect("timed out waiting for a feed item")
+}
+
+/// The ids of the next `count` created messages, in feed order.
+pub(crate) async fn recv_messages(feed: &mut Subscription, count: usize) -> Vec<Id> {
+    let mut ids = Vec::new();
+    while ids.len() < count {
+        if let FeedItem::Durable { event, .. } = recv(feed).await
+            && event.t.name() == "MESSAGE_CREATE"
+        {
+            ids.push(id(&serde_json::from_str(event.d.get()).unwrap()));
+        }
+    }
+    ids
+}

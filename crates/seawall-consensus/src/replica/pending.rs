@@ -1,0 +1,319 @@
+//! Tracks pending requests from submission to outcome.
+//!
+//! A follower forwards requests to the leader, and holds them while there is none, as Consul's servers do.
+//! Each request ends as succeeded, rejected or outcome unknown. A request is retried, until its timeout, only
+//! when it certainly had no effect.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+use bytes::Bytes;
+use seawall_policy::Mono;
+
+use crate::entry::{LogId, NodeId};
+use crate::message::{Message, Rejection, Request, Response};
+
+/// How long a request may stay pending. Consul's `rpc_hold_timeout` is also 7 s.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(7);
+/// Maximum pending requests per node.
+const PENDING_MAX: usize = 100_000;
+
+/// The result of a request.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Outcome<R> {
+    /// The command was committed; this is the reply of the local state machine.
+    Applied(R),
+    /// The local state machine now reflects everything that was committed before the read.
+    ReadReady,
+    /// The leader's reply to a call.
+    CallReply(Bytes),
+    /// The membership change was committed.
+    MembershipChanged,
+    /// The request had no effect.
+    Rejected(Rejection),
+    /// The request may or may not have taken effect.
+    Unknown,
+}
+
+#[derive(Debug)]
+struct PendingRequest {
+    request: Request,
+    /// If set, the request is valid only while this node is the leader in this term.
+    term: Option<u64>,
+    stage: Stage,
+    deadline: Mono,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Stage {
+    /// Not sent yet, or rejected and waiting for a retry.
+    Queued,
+    /// Sent to the leader, which may be this node.
+    Sent(NodeId),
+    /// Appended to the log, and possibly not committed.
+    Proposed(LogId),
+    /// A read waiting for its read index to be applied.
+    Reading,
+}
+
+/// Reads that share one forwarded ReadIndex request.
+#[derive(Debug)]
+struct ReadBatch {
+    request_id: u64,
+    leader: NodeId,
+    reads: Vec<u64>,
+    /// When to assume that the request was lost. Reads are safe to repeat.
+    retry_at: Mono,
+}
+
+/// The first request id used for read batches. Callers' ids are lower.
+const READ_BATCH_ID_BASE: u64 = 1 << 63;
+
+/// All pending requests of one node.
+#[derive(Debug)]
+pub(super) struct PendingRequests<R> {
+    /// By request id, which is also the order of their deadlines.
+    requests: BTreeMap<u64, PendingRequest>,
+    /// To be sent as soon as there is a leader.
+    queued: Vec<u64>,
+    /// Rejected requests and when to retry them.
+    retries: VecDeque<(Mono, u64)>,
+    /// Request ids of proposals, by log index.
+    proposals: BTreeMap<u64, u64>,
+    /// Request ids of reads, by read index.
+    reads: BTreeMap<u64, Vec<u64>>,
+    /// Reads for the next batch, and the batch in flight.
+    next_batch: Vec<u64>,
+    read_batch: Option<ReadBatch>,
+    last_batch_id: u64,
+    term: u64,
+    /// The number of requests that are bound to a term.
+    term_bound: u64,
+    outcomes: Vec<(u64, Outcome<R>)>,
+}
+
+impl<R> PendingRequests<R> {
+    /// `seed` differs at each start, so a response meant for an earlier incarnation matches no read batch.
+    pub(super) fn new(seed: u64) -> PendingRequests<R> {
+        PendingRequests {
+            requests: BTreeMap::new(),
+            queued: Vec::new(),
+            retries: VecDeque::new(),
+            proposals: BTreeMap::new(),
+            reads: BTreeMap::new(),
+            next_batch: Vec::new(),
+            read_batch: None,
+            last_batch_id: READ_BATCH_ID_BASE | seed >> 2,
+            term: 0,
+            term_bound: 0,
+            outcomes: Vec::new(),
+        }
+    }
+
+    /// Adds a request. With `term`, it is valid only while this node is the leader in that term.
+    pub(super) fn insert(&mut self, now: Mono, request_id: u64, request: Request, term: Option<u64>) {
+        debug_assert!(
+            self.requests.last_key_value().is_none_or(|(last, _)| *last < request_id),
+            "request ids must increase"
+        );
+        if self.requests.len() >= PENDING_MAX {
+            return self.outcomes.push((request_id, Outcome::Rejected(Rejection::Busy)));
+        }
+        self.requests.insert(
+            request_id,
+            PendingRequest { request, term, stage: Stage::Queued, deadline: now + REQUEST_TIMEOUT },
+        );
+        self.term_bound += u64::from(term.is_some());
+        self.queued.push(request_id);
+    }
+
+    /// Rejects queued term-bound requests once this node is no longer the leader in their term.
+    pub(super) fn reject_stale_term_bound(&mut self, term: u64, is_leader: bool) {
+        if self.term_bound == 0 {
+            return;
+        }
+        let is_stale = |pending: &PendingRequest| {
+            pending.stage == Stage::Queued
+                && pending.term.is_some_and(|bound_term| !is_leader || bound_term != term)
+        };
+        let stale: Vec<u64> =
+            self.requests.iter().filter(|(_, q)| is_stale(q)).map(|(request_id, _)| *request_id).collect();
+        stale
+            .into_iter()
+            .for_each(|request_id| self.finish(request_id, Outcome::Rejected(Rejection::NoLeader)));
+    }
+
+    /// Returns the requests that are ready to send, and marks them as sent to `leader`.
+    pub(super) fn take_ready(&mut self, now: Mono, leader: NodeId) -> Vec<(u64, Request)> {
+        while self.retries.front().is_some_and(|(retry_at, _)| now >= *retry_at) {
+            self.queued.extend(self.retries.pop_front().map(|(_, request_id)| request_id));
+        }
+        let queued = std::mem::take(&mut self.queued);
+        let mark_sent = |request_id: u64| {
+            let pending =
+                self.requests.get_mut(&request_id).filter(|pending| pending.stage == Stage::Queued)?;
+            pending.stage = Stage::Sent(leader);
+            Some((request_id, pending.request.clone()))
+        };
+        queued.into_iter().filter_map(mark_sent).collect()
+    }
+
+    /// Adds a read to the next batch.
+    pub(super) fn batch_read(&mut self, request_id: u64) {
+        self.next_batch.push(request_id);
+    }
+
+    /// Returns one ReadIndex request for all queued reads, unless a batch is still in flight.
+    pub(super) fn start_read_batch(&mut self, now: Mono, leader: NodeId, retry_at: Mono) -> Option<Message> {
+        if let Some(lost) = self.read_batch.take_if(|batch| now >= batch.retry_at) {
+            self.next_batch.extend(lost.reads);
+        }
+        if self.read_batch.is_some() || self.next_batch.is_empty() {
+            return None;
+        }
+        self.last_batch_id += 1;
+        let (request_id, reads) = (self.last_batch_id, std::mem::take(&mut self.next_batch));
+        self.read_batch = Some(ReadBatch { request_id, leader, reads, retry_at });
+        Some(Message::Request { request_id, request: Request::ReadIndex })
+    }
+
+    /// Handles a response, if `from` is the node that the request was sent to.
+    pub(super) fn on_response(
+        &mut self,
+        retry_at: Mono,
+        from: NodeId,
+        request_id: u64,
+        response: Response,
+        applied: u64,
+    ) {
+        if request_id >= READ_BATCH_ID_BASE {
+            let is_match = |batch: &mut ReadBatch| batch.request_id == request_id && batch.leader == from;
+            if let Some(batch) = self.read_batch.take_if(is_match) {
+                batch
+                    .reads
+                    .into_iter()
+                    .for_each(|read_id| self.handle_response(retry_at, read_id, response.clone(), applied));
+            }
+        } else if self.requests.get(&request_id).is_some_and(|pending| pending.stage == Stage::Sent(from)) {
+            self.handle_response(retry_at, request_id, response, applied);
+        }
+    }
+
+    fn handle_response(&mut self, retry_at: Mono, request_id: u64, response: Response, applied: u64) {
+        let Some(pending) = self.requests.get_mut(&request_id) else { return };
+        match response {
+            Response::Proposed(log_id) | Response::MembershipProposed(log_id) if log_id.index > applied => {
+                pending.stage = Stage::Proposed(log_id);
+                self.proposals.insert(log_id.index, request_id);
+            }
+            // The entry was applied before its index was known, so its reply is lost.
+            Response::Proposed(_) | Response::MembershipProposed(_) => {
+                self.finish(request_id, Outcome::Unknown)
+            }
+            Response::ReadIndex(index) if index > applied => {
+                pending.stage = Stage::Reading;
+                self.reads.entry(index).or_default().push(request_id);
+            }
+            Response::ReadIndex(_) => self.finish(request_id, Outcome::ReadReady),
+            Response::CallReply(body) => self.finish(request_id, Outcome::CallReply(body)),
+            Response::Rejected(Rejection::NoLeader | Rejection::ChangeInProgress | Rejection::IsLeader) => {
+                pending.stage = Stage::Queued;
+                self.retries.push_back((retry_at, request_id));
+            }
+            Response::Rejected(rejection) => self.finish(request_id, Outcome::Rejected(rejection)),
+        }
+    }
+
+    /// Reports that `log_id` was applied, with `reply` if it was a command.
+    pub(super) fn on_applied(&mut self, log_id: LogId, reply: Option<R>) {
+        if let Some(request_id) = self.proposals.remove(&log_id.index) {
+            match self.requests.get(&request_id).map(|pending| pending.stage) {
+                Some(Stage::Proposed(proposed)) if proposed == log_id => {
+                    self.finish(request_id, reply.map_or(Outcome::MembershipChanged, Outcome::Applied));
+                }
+                _ => self.requeue(request_id),
+            }
+        }
+        if log_id.term > self.term {
+            self.term = log_id.term;
+            self.retry_lost_proposals(log_id.term);
+        }
+        self.release_reads(log_id.index);
+    }
+
+    /// Reports that a snapshot replaced all entries up to `index`.
+    pub(super) fn on_snapshot_installed(&mut self, index: u64) {
+        while let Some(first) = self.proposals.first_entry().filter(|first| *first.key() <= index) {
+            let request_id = first.remove();
+            self.finish(request_id, Outcome::Unknown);
+        }
+        self.release_reads(index);
+    }
+
+    fn release_reads(&mut self, index: u64) {
+        while let Some(first) = self.reads.first_entry().filter(|first| *first.key() <= index) {
+            first.remove().into_iter().for_each(|request_id| self.finish(request_id, Outcome::ReadReady));
+        }
+    }
+
+    /// Terms never decrease along a log, so unapplied proposals from before `term` can no longer commit. They
+    /// had no effect and are safe to retry.
+    fn retry_lost_proposals(&mut self, term: u64) {
+        let is_lost = |request_id: &u64| matches!(self.requests.get(request_id), Some(PendingRequest { stage: Stage::Proposed(log_id), .. }) if log_id.term < term);
+        let lost: Vec<_> =
+            self.proposals.iter().filter(|(_, t)| is_lost(t)).map(|(index, t)| (*index, *t)).collect();
+        for (index, request_id) in lost {
+            self.proposals.remove(&index);
+            self.requeue(request_id);
+        }
+    }
+
+    fn requeue(&mut self, request_id: u64) {
+        if let Some(pending) = self.requests.get_mut(&request_id) {
+            pending.stage = Stage::Queued;
+            self.queued.push(request_id);
+        }
+    }
+
+    /// Handles a closed connection. Reads sent to `node` are retried; other requests have an unknown outcome.
+    pub(super) fn disconnected(&mut self, node: NodeId) {
+        if let Some(lost) = self.read_batch.take_if(|batch| batch.leader == node) {
+            lost.reads.into_iter().for_each(|request_id| self.requeue(request_id));
+        }
+        let was_sent = |pending: &PendingRequest| pending.stage == Stage::Sent(node);
+        let sent: Vec<u64> =
+            self.requests.iter().filter(|(_, q)| was_sent(q)).map(|(request_id, _)| *request_id).collect();
+        for request_id in sent {
+            match self.requests.get(&request_id).map(|pending| &pending.request) {
+                Some(Request::ReadIndex) => self.requeue(request_id),
+                _ => self.finish(request_id, Outcome::Unknown),
+            }
+        }
+    }
+
+    /// Fails the requests whose deadline has passed.
+    pub(super) fn expire(&mut self, now: Mono) {
+        while let Some(first) = self.requests.first_entry().filter(|first| now >= first.get().deadline) {
+            let (request_id, pending) = first.remove_entry();
+            self.term_bound -= u64::from(pending.term.is_some());
+            let had_no_effect = pending.stage == Stage::Queued || pending.request == Request::ReadIndex;
+            let outcome =
+                if had_no_effect { Outcome::Rejected(Rejection::NoLeader) } else { Outcome::Unknown };
+            if let Stage::Proposed(log_id) = pending.stage {
+                self.proposals.remove(&log_id.index);
+            }
+            self.outcomes.push((request_id, outcome));
+        }
+    }
+
+    fn finish(&mut self, request_id: u64, outcome: Outcome<R>) {
+        if let Some(pending) = self.requests.remove(&request_id) {
+            self.term_bound -= u64::from(pending.term.is_some());
+            self.outcomes.push((request_id, outcome));
+        }
+    }
+
+    pub(super) fn take_outcomes(&mut self) -> Vec<(u64, Outcome<R>)> {
+        std::mem::take(&mut self.outcomes)
+    }
+}

@@ -1,0 +1,310 @@
+//! Graceful degradation: which features the feed disables when a dependency fails, and how it reports that.
+//!
+//! The degradation policy picks the level. This module turns its effects into flags for the rest of the
+//! system.
+//!
+//! | effect | what changes |
+//! |---|---|
+//! | `candidates=half` | feeds are built from half as many candidates |
+//! | `ranking=chronological` | feeds are chronological and the ranker is not called |
+//! | `cache-ttl=4x` | cached feeds last four times as long |
+//! | `writes=off` | posts and reactions are rejected; reads continue |
+//! | `banner=…` | pages and responses carry a warning; without it, they mention any reduced ranking |
+//!
+//! The other effects are always on and only appear in the log: cached scores replace an unavailable ranker
+//! (`ranking-fallback=cached`), concurrent feed builds are limited (`posts=bounded-pull`), and the graph's
+//! cached data is served regardless of age (`reads=stale`).
+//!
+//! ## Recovery
+//!
+//! The policy keeps its level while a signal is unknown, and a quiet feed has too few samples to produce
+//! signals. So while ranking is degraded the ranker is probed, and a cache with almost no lookups counts as
+//! healthy.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use seawall_net::host::State;
+use seawall_policy::Mono;
+use seawall_policy::degradation::condition::{Signal, Value};
+use seawall_policy::degradation::{Core, Policy, UnknownLevel};
+use serde::{Deserialize, Serialize};
+use tokio::sync::watch;
+
+/// TTL multiplier for `cache-ttl=4x`.
+const TTL_MULTIPLIER: u32 = 4;
+/// Banner for `banner=connectivity-issues`.
+const BANNER_CONNECTIVITY: &str =
+    "We are having connectivity issues. You can keep reading; posting will be back shortly.";
+/// Fallback banner for `ranking=chronological`.
+const BANNER_CHRONOLOGICAL: &str = "We are under heavy load, so your feed is temporarily not personalized.";
+/// Fallback banner for `candidates=half`.
+const BANNER_HALF_CANDIDATES: &str =
+    "Ranking is degraded, so your feed is temporarily shorter and less personalized.";
+
+/// The degradation effects currently in force.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Effects {
+    /// The highest active level.
+    pub level: u8,
+    /// Feeds are built from half as many candidates.
+    pub half_candidates: bool,
+    /// Feeds are chronological.
+    pub chronological: bool,
+    /// Multiplier for the TTLs of cached feeds.
+    pub ttl_multiplier: u32,
+    /// Writes are rejected.
+    pub read_only: bool,
+    /// Warning shown to readers.
+    pub banner: Option<&'static str>,
+}
+
+impl Default for Effects {
+    fn default() -> Effects {
+        Effects {
+            level: 0,
+            half_candidates: false,
+            chronological: false,
+            ttl_multiplier: 1,
+            read_only: false,
+            banner: None,
+        }
+    }
+}
+
+impl Effects {
+    fn from_core(core: &Core) -> Effects {
+        let has_effect = |feature, mode| core.effect(feature) == Some(mode);
+        let (half_candidates, chronological) =
+            (has_effect("candidates", "half"), has_effect("ranking", "chronological"));
+        let ranking_banner = chronological
+            .then_some(BANNER_CHRONOLOGICAL)
+            .or(half_candidates.then_some(BANNER_HALF_CANDIDATES));
+        Effects {
+            level: core.level(),
+            half_candidates,
+            chronological,
+            ttl_multiplier: if has_effect("cache-ttl", "4x") { TTL_MULTIPLIER } else { 1 },
+            read_only: has_effect("writes", "off"),
+            banner: core.effect("banner").map(|_| BANNER_CONNECTIVITY).or(ranking_banner),
+        }
+    }
+}
+
+/// Inputs of the degradation policy. `None` means unknown and changes nothing.
+#[derive(Debug, Clone, Copy, PartialEq, Default)]
+pub struct Signals {
+    /// p95 latency of ranker calls, in seconds.
+    pub ranker_p95: Option<f64>,
+    /// State of the ranker's breaker: `closed`, `open` or `half-open`.
+    pub ranker_breaker: Option<&'static str>,
+    /// Hit ratio of the feed cache.
+    pub cache_hit_ratio: Option<f64>,
+    /// Fraction of the graph's shards that are degraded.
+    pub degraded_shards: Option<f64>,
+}
+
+impl Signals {
+    fn get(&self, signal: &Signal) -> Option<Value> {
+        match (signal.what.as_str(), signal.of.as_deref()) {
+            ("p95", Some("ranking")) => self.ranker_p95.map(Value::Number),
+            ("breaker", Some("ranking")) => self.ranker_breaker.map(|state| Value::Word(state.to_owned())),
+            ("hit", Some("feed-cache")) => self.cache_hit_ratio.map(Value::Number),
+            ("degraded", Some("shards")) => self.degraded_shards.map(Value::Number),
+            _ => None,
+        }
+    }
+}
+
+/// Degradation status for operators.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DegradationReport {
+    /// The highest active level; 0 is normal operation.
+    pub level: u8,
+    /// The pinned level, if any.
+    pub pinned: Option<u8>,
+    /// Every level, lowest first.
+    #[serde(rename = "rungs")]
+    pub levels: Vec<LevelReport>,
+}
+
+/// Status of one degradation level.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LevelReport {
+    /// Level number.
+    pub level: u8,
+    /// Level name.
+    pub name: String,
+    /// Whether the level is active.
+    pub active: bool,
+    /// The reason, with the signal values at that time.
+    #[serde(rename = "why")]
+    pub reason: String,
+}
+
+/// Shared handle to the feed's degradation state. Cheap to clone.
+#[derive(Clone)]
+pub struct Degradation(Arc<Inner>);
+
+struct Inner {
+    core: Mutex<(Core, Signals)>,
+    effects: watch::Sender<Effects>,
+}
+
+impl Degradation {
+    /// Starts at level 0.
+    #[must_use]
+    pub fn new(policy: Policy, now: Mono) -> Degradation {
+        let core = Mutex::new((Core::new(policy, now), Signals::default()));
+        Degradation(Arc::new(Inner { core, effects: watch::Sender::default() }))
+    }
+
+    /// Returns the effects currently in force.
+    #[must_use]
+    pub fn effects(&self) -> Effects {
+        *self.0.effects.borrow()
+    }
+
+    /// Evaluates the signals once. Takes effect before it returns.
+    pub fn step(&self, now: Mono, signals: Signals) {
+        let mut guard = self.lock();
+        guard.1 = signals;
+        self.apply(&mut guard, now);
+    }
+
+    /// Restarts the grace period of levels that have one. Call it for deliberate actions that look like
+    /// failures, such as clearing the cache.
+    pub fn restart_grace(&self, now: Mono) {
+        self.lock().0.restart_grace(now);
+    }
+
+    /// Pins a level (0 for normal operation), or unpins with `None`. Takes effect before it returns and lasts
+    /// until the process exits.
+    ///
+    /// # Errors
+    /// The level does not exist. The error lists the valid levels.
+    pub fn pin(&self, level: Option<u8>, now: Mono) -> Result<(), UnknownLevel> {
+        let mut guard = self.lock();
+        guard.0.pin_level(level)?;
+        self.apply(&mut guard, now);
+        Ok(())
+    }
+
+    /// Returns the status of every level.
+    #[must_use]
+    pub fn report(&self) -> DegradationReport {
+        let guard = self.lock();
+        let levels = guard.0.statuses().map(|level| LevelReport {
+            level: level.level,
+            name: level.name.to_owned(),
+            active: level.active,
+            reason: level.why.to_owned(),
+        });
+        DegradationReport { level: guard.0.level(), pinned: guard.0.pinned_level(), levels: levels.collect() }
+    }
+
+    /// Returns the `/-/ready` state for a process that holds the lease.
+    #[must_use]
+    pub fn state(&self) -> State {
+        let guard = self.lock();
+        let describe = |level: &seawall_policy::degradation::Level| {
+            format!("level {}, {}: {}", level.level, level.name, level.effects.join(", "))
+        };
+        let descriptions: Vec<String> = guard.0.active().map(describe).collect();
+        if descriptions.is_empty() { State::Ready } else { State::Degraded(descriptions.join("; ").into()) }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, (Core, Signals)> {
+        self.0.core.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn apply(&self, (core, signals): &mut (Core, Signals), now: Mono) {
+        for change in core.step(now, |signal| signals.get(signal)) {
+            if change.entered {
+                tracing::warn!("degradation: {change}");
+            } else {
+                tracing::info!("degradation: {change}");
+            }
+        }
+        let effects = Effects::from_core(core);
+        self.0.effects.send_if_modified(|old| std::mem::replace(old, effects) != effects);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    fn at(seconds: u64) -> Mono {
+        Mono(0) + Duration::from_secs(seconds)
+    }
+
+    const HEALTHY: Signals = Signals {
+        ranker_p95: Some(0.01),
+        ranker_breaker: Some("closed"),
+        cache_hit_ratio: Some(0.9),
+        degraded_shards: Some(0.0),
+    };
+
+    /// Steps once per second from `from` until `to`.
+    fn steps(degradation: &Degradation, from: u64, to: u64, signals: Signals) {
+        (from..to).for_each(|second| degradation.step(at(second), signals));
+    }
+
+    #[test]
+    fn slow_ranker_halves_candidates_until_it_recovers() {
+        let degradation = Degradation::new(Policy::feed_dependencies(), at(0));
+        let slow = Signals { ranker_p95: Some(0.15), ..HEALTHY };
+        steps(&degradation, 0, 200, HEALTHY);
+        steps(&degradation, 200, 212, slow);
+        assert_eq!(
+            degradation.effects(),
+            Effects {
+                level: 1,
+                half_candidates: true,
+                banner: Some(BANNER_HALF_CANDIDATES),
+                ..Effects::default()
+            }
+        );
+        steps(&degradation, 212, 280, HEALTHY);
+        assert_eq!(degradation.effects(), Effects::default());
+    }
+
+    #[test]
+    fn cache_misses_trigger_chronological_order_after_grace_period() {
+        let degradation = Degradation::new(Policy::feed_dependencies(), at(0));
+        let cold = Signals { cache_hit_ratio: Some(0.2), ..HEALTHY };
+        steps(&degradation, 0, 119, cold);
+        assert_eq!(degradation.effects().level, 0);
+        steps(&degradation, 119, 130, cold);
+        let effects = Effects {
+            level: 2,
+            chronological: true,
+            ttl_multiplier: 4,
+            banner: Some(BANNER_CHRONOLOGICAL),
+            ..Effects::default()
+        };
+        assert_eq!(degradation.effects(), effects);
+    }
+
+    #[test]
+    fn degraded_graph_disables_writes_and_shows_banner() {
+        let degradation = Degradation::new(Policy::feed_dependencies(), at(0));
+        steps(&degradation, 0, 5, Signals { degraded_shards: Some(0.25), ..HEALTHY });
+        let effects = degradation.effects();
+        assert!(effects.read_only && effects.banner.is_some() && effects.level == 3, "{effects:?}");
+        assert!(matches!(degradation.state(), State::Degraded(_)));
+        assert_eq!(degradation.report().levels.iter().filter(|level| level.active).count(), 1);
+    }
+
+    #[test]
+    fn operator_can_pin_and_unpin_level() {
+        let degradation = Degradation::new(Policy::feed_dependencies(), at(0));
+        degradation.pin(Some(2), at(1)).unwrap();
+        assert!(degradation.effects().chronological);
+        assert!(degradation.pin(Some(9), at(1)).is_err());
+        degradation.pin(None, at(2)).unwrap();
+        assert_eq!(degradation.report().pinned, None);
+    }
+}

@@ -1,0 +1,67 @@
+//! Errors of feed operations. `api/problems.rs` maps them to HTTP responses.
+
+use std::time::Duration;
+
+use crate::id::Id;
+
+/// Why a feed operation failed.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum FeedError {
+    /// The request is invalid. The message says how to fix it.
+    #[error("{0}")]
+    Invalid(String),
+    /// The request has no valid token.
+    #[error("a token is needed; sign up with `POST /api/v1/users` to get one")]
+    Unauthenticated,
+    /// The caller is not the author.
+    #[error("only its author may change this")]
+    NotAuthor,
+    /// No user has this id or handle.
+    #[error("there is no such user")]
+    UserNotFound,
+    /// The post does not exist or was deleted.
+    #[error("there is no post {0}")]
+    PostNotFound(Id),
+    /// One of the two users blocks the other.
+    #[error("one of you blocks the other")]
+    Blocked,
+    /// Another user has this handle.
+    #[error("the handle `{0}` is taken")]
+    HandleTaken(String),
+    /// The idempotency key was used for a different request within the last day.
+    #[error("the idempotency key was already used for a different request")]
+    KeyReused,
+    /// The user exceeded a rate limit.
+    #[error("rate limit exceeded; retry later")]
+    RateLimited {
+        /// Time until the next request is allowed.
+        retry_after: Duration,
+    },
+    /// Writes are disabled; reads still work (level 3).
+    #[error("writes are temporarily disabled; reads still work")]
+    ReadOnly {
+        /// Suggested delay before a retry.
+        retry_after: Duration,
+    },
+    /// The graph is unavailable.
+    #[error("the graph is temporarily unavailable")]
+    Unavailable {
+        /// Suggested delay before a retry.
+        retry_after: Duration,
+    },
+    /// The server is overloaded.
+    #[error("the server is overloaded")]
+    Overloaded,
+    /// Another process holds the lease. This one takes over when that one stops.
+    #[error("this process is on standby; another process serves the feed")]
+    Standby,
+    /// The write may or may not have been applied.
+    #[error("the outcome is unknown; retry the request with the same Idempotency-Key")]
+    OutcomeUnknown,
+    /// The deadline passed.
+    #[error("deadline exceeded before the request completed")]
+    DeadlineExceeded,
+    /// An internal error. The message is only for the log.
+    #[error("{0}")]
+    Internal(String),
+}

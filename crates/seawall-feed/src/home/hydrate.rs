@@ -1,0 +1,561 @@
+//! Hydration: turns feed entries into displayable posts, with one pipeline per page and a second if something
+//! just changed.
+//!
+//! Feeds store only post ids. Edits, deletions, unshares, hides and blocks are detected here from the graph's
+//! cache, so they never have to be applied to a million feeds.
+//!
+//! The viewer-independent form of each post is cached with its JSON, and so is each reader's state for their
+//! page. The [`ChangeTracker`] validates both, so only changed or uncached data is read again.
+
+use std::collections::{HashMap, HashSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use quick_cache::Weighter;
+use quick_cache::sync::Cache;
+use seawall_net::resp::client::Pipeline;
+use seawall_net::resp::{Replies, Value};
+use seawall_policy::deadline::Deadline;
+use seawall_policy::{Clock, Mono};
+
+use super::candidates::command_with_ids;
+use crate::cache::message::Entry;
+use crate::error::FeedError;
+use crate::graph::changes::{
+    COUNTED_LISTS, ChangeLog, ChangeTarget, ChangeTracker, READER_LISTS, ReadVersion, SHARES,
+};
+use crate::graph::{
+    Edge, EdgeWithFields, Graph, Object, Post, Profile, RETRY_AFTER, counts, edge_time, edges,
+    edges_with_fields, objects, query,
+};
+use crate::id::Id;
+use crate::model::{Author, CachedItem, Item, Reaction};
+use crate::time::Timestamp;
+
+/// Maximum newer posts read per celebrity, and as many shares. Equals the number of pushed posts a feed
+/// retains.
+const NEWER_MAX: u64 = 100;
+/// Capacity of the cache of authors of posts shared by celebrities.
+const AUTHORS_MAX: usize = 4_096;
+/// Seconds before the build time that are read again. A post in flight during the build may be missing, and
+/// duplicates are ignored.
+const OVERLAP_SECS: u32 = 5;
+/// Memory for cached posts: about 60,000.
+const POSTS_BYTES: u64 = 64 << 20;
+/// Memory for cached reader state: about 30,000 readers.
+const READERS_BYTES: u64 = 32 << 20;
+/// Cached values expire after this long, which bounds the effect of a missed change event.
+const CACHE_TTL: Duration = Duration::from_secs(10);
+
+/// Celebrities whose newer posts are fetched along with a page.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Celebrities<'a> {
+    /// Their user ids.
+    pub users: &'a [Id],
+    /// Fetches posts newer than this, in Unix seconds.
+    pub since: u32,
+}
+
+/// The result of hydrating a page.
+#[derive(Debug, Default)]
+pub struct HydratedPage {
+    /// The visible posts in request order, each with its index in the request.
+    pub items: Vec<(usize, CachedItem)>,
+    /// Posts and shares by celebrities since the feed was built, newest first.
+    pub newer: Vec<Entry>,
+    /// Posts that may exist but are currently unreadable.
+    pub unavailable: Vec<Id>,
+    /// Shares that were withdrawn, or whose sharer and the reader block each other. They are not among the items.
+    pub invalid_shares: Vec<Entry>,
+}
+
+impl HydratedPage {
+    /// Returns the items, for callers that would mistake an omitted post for a deleted one.
+    ///
+    /// # Errors
+    /// Some posts are currently unreadable.
+    pub fn into_complete(self) -> Result<Vec<CachedItem>, FeedError> {
+        if !self.unavailable.is_empty() {
+            return Err(FeedError::Unavailable { retry_after: RETRY_AFTER });
+        }
+        Ok(self.items.into_iter().map(|(_, item)| item).collect())
+    }
+}
+
+/// Hydrates pages and caches what it reads.
+pub struct Hydrator {
+    graph: Graph,
+    clock: Arc<dyn Clock>,
+    changes: ChangeTracker,
+    /// Keyed by post and sharer.
+    posts: Cache<(Id, Option<Id>), CachedRead<Option<CachedItem>>, SizeWeighter>,
+    readers: Cache<Id, CachedRead<Arc<ReaderState>>, SizeWeighter>,
+    /// Authors of posts shared by celebrities; `None` for deleted posts. Every first page needs them, and
+    /// they never change.
+    authors: Cache<Id, Option<Id>>,
+}
+
+/// A cached read from the graph. Deleted posts are cached too.
+#[derive(Clone)]
+struct CachedRead<T> {
+    value: T,
+    /// The entry's time, which changes if the post is shared again. 0 for reader state.
+    at: Timestamp,
+    version: ReadVersion,
+    expires_at: Mono,
+}
+
+/// A reader's blocks, hides and reactions for one page.
+#[derive(Default)]
+struct ReaderState {
+    page: Vec<Entry>,
+    blocked: HashSet<Id>,
+    hidden: HashSet<Id>,
+    reactions: HashMap<Id, Reaction>,
+}
+
+/// The load state of one part of a page.
+enum LoadState<T> {
+    Missing,
+    /// Taken from the cache and not yet validated.
+    Cached(CachedRead<T>),
+    Loaded(T),
+}
+
+struct PendingPage<'a> {
+    reader: Option<Id>,
+    entries: &'a [Entry],
+    reader_state: LoadState<Arc<ReaderState>>,
+    posts: Vec<LoadState<Option<CachedItem>>>,
+    unavailable: Vec<Id>,
+    withdrawn: Vec<Entry>,
+}
+
+#[derive(Clone)]
+struct SizeWeighter;
+
+impl Weighter<(Id, Option<Id>), CachedRead<Option<CachedItem>>> for SizeWeighter {
+    fn weight(&self, _: &(Id, Option<Id>), cached: &CachedRead<Option<CachedItem>>) -> u64 {
+        (128 + cached.value.as_ref().map_or(0, CachedItem::size)) as u64
+    }
+}
+
+impl Weighter<Id, CachedRead<Arc<ReaderState>>> for SizeWeighter {
+    fn weight(&self, _: &Id, cached: &CachedRead<Arc<ReaderState>>) -> u64 {
+        let ReaderState { page, blocked, hidden, reactions } = &*cached.value;
+        (256 + size_of_val(&page[..]) + 32 * (blocked.len() + hidden.len() + reactions.len())) as u64
+    }
+}
+
+impl Hydrator {
+    /// Creates a hydrator with empty caches.
+    #[must_use]
+    pub fn new(graph: Graph, clock: Arc<dyn Clock>) -> Hydrator {
+        Hydrator {
+            graph,
+            clock,
+            changes: ChangeTracker::default(),
+            posts: Cache::with_weighter(4_096, POSTS_BYTES, SizeWeighter),
+            readers: Cache::with_weighter(4_096, READERS_BYTES, SizeWeighter),
+            authors: Cache::new(AUTHORS_MAX),
+        }
+    }
+
+    /// Hydrates a page for a reader. Without a reader, nothing is blocked or hidden.
+    ///
+    /// # Errors
+    /// The graph is unavailable.
+    pub async fn hydrate(
+        &self,
+        reader: Option<Id>,
+        entries: &[Entry],
+        celebrities: Celebrities<'_>,
+        deadline: Deadline,
+    ) -> Result<HydratedPage, FeedError> {
+        if entries.is_empty() && celebrities.users.is_empty() {
+            return Ok(HydratedPage::default());
+        }
+        let mut page = self.page_from_cache(reader, entries);
+        let mut newer = self.load(&mut page, celebrities, deadline).await?;
+        if !page.is_loaded() {
+            // Some cached parts were invalid. No unvalidated parts remain, so one more load is enough.
+            self.load(&mut page, Celebrities::default(), deadline).await?;
+        }
+        self.resolve_authors(&mut newer, deadline).await;
+        let unavailable = std::mem::take(&mut page.unavailable);
+        let invalid_shares = page.invalid_shares();
+        Ok(HydratedPage { items: page.items(), newer, unavailable, invalid_shares })
+    }
+
+    /// Sets the author of each shared entry. Entries whose author is unavailable are dropped; the next
+    /// request finds them again.
+    async fn resolve_authors(&self, entries: &mut Vec<Entry>, deadline: Deadline) {
+        let is_unknown =
+            |entry: &&Entry| entry.shared_by.is_some() && self.authors.get(&entry.post).is_none();
+        let unknown: Vec<Entry> = entries.iter().filter(is_unknown).copied().collect();
+        if !unknown.is_empty()
+            && let Ok((found, unavailable)) = self.fetch_individually(&unknown, &[], deadline).await
+        {
+            for (entry, object) in unknown.iter().zip(found) {
+                match object {
+                    Some(Object::Post(post)) => self.authors.insert(entry.post, Some(post.author)),
+                    _ if unavailable.contains(&entry.post) => {}
+                    _ => self.authors.insert(entry.post, None),
+                }
+            }
+        }
+        entries.retain_mut(|entry| {
+            if entry.shared_by.is_some() {
+                let Some(author) = self.authors.get(&entry.post).flatten() else { return false };
+                entry.author = author;
+            }
+            true
+        });
+    }
+
+    /// Starts a page from the cached values that are not known to have changed.
+    fn page_from_cache<'a>(&self, reader: Option<Id>, entries: &'a [Entry]) -> PendingPage<'a> {
+        let (now, log) = (self.clock.coarse(), self.changes.log());
+        let reader_state =
+            match reader {
+                Some(reader) if !entries.is_empty() => {
+                    let reader_state = self.readers.get(&reader).filter(|reader_state| {
+                        now < reader_state.expires_at && reader_state.value.page == entries
+                    });
+                    LoadState::from_cache(reader_state.filter(|reader_state| {
+                        log.is_unchanged(reader_state.version, reader_targets(reader))
+                    }))
+                }
+                // No reader, or an empty page.
+                _ => LoadState::Loaded(Arc::default()),
+            };
+        let post = |entry: &Entry| {
+            let cached = self.posts.get(&(entry.post, entry.shared_by));
+            let cached = cached.filter(|cached| now < cached.expires_at && cached.at == entry.at);
+            LoadState::from_cache(
+                cached.filter(|cached| log.is_unchanged(cached.version, post_targets(entry))),
+            )
+        };
+        PendingPage {
+            reader,
+            entries,
+            reader_state,
+            posts: entries.iter().map(post).collect(),
+            unavailable: Vec::new(),
+            withdrawn: Vec::new(),
+        }
+    }
+
+    /// Reads the missing parts and drops cached parts that have changed. Returns newer celebrity posts.
+    async fn load(
+        &self,
+        page: &mut PendingPage<'_>,
+        celebrities: Celebrities<'_>,
+        deadline: Deadline,
+    ) -> Result<Vec<Entry>, FeedError> {
+        let missing: Vec<usize> =
+            (0..page.posts.len()).filter(|index| page.posts[*index].is_missing()).collect();
+        let to_fetch: Vec<Entry> = missing.iter().map(|index| page.entries[*index]).collect();
+        let reader = page.reader.filter(|_| page.reader_state.is_missing());
+        let mut pipeline = Pipeline::new();
+        // Must come first, so that the later replies are at least as new as its version.
+        self.changes.request_changes(&mut pipeline);
+        if let Some(reader) = reader {
+            let posts: Vec<Id> = page.entries.iter().map(|entry| entry.post).collect();
+            for (list, to) in READER_LISTS.into_iter().zip([&users_on_page(page.entries), &posts, &posts]) {
+                pipeline.command(3 + to.len()).arg("ASSOC.GET").number(reader.get()).arg(list);
+                pipeline.numbers(to.iter().map(|id| id.get()));
+            }
+        }
+        let user_ids = users_on_page(&to_fetch);
+        if !to_fetch.is_empty() {
+            let posts: Vec<Id> = to_fetch.iter().map(|entry| entry.post).collect();
+            COUNTED_LISTS
+                .into_iter()
+                .for_each(|list| command_with_ids(&mut pipeline, &["ASSOC.MCOUNT", list], &posts));
+            command_with_ids(&mut pipeline, &["OBJ.MGET"], &[&posts[..], &user_ids].concat());
+        }
+        for entry in &to_fetch {
+            if let Some(sharer) = entry.shared_by {
+                query::edge(&mut pipeline, sharer, SHARES, entry.post);
+            }
+        }
+        let since = Timestamp::new(celebrities.since.saturating_sub(OVERLAP_SECS), 0);
+        for celebrity in celebrities.users {
+            for list in ["authored", "shares"] {
+                query::time_range(&mut pipeline, *celebrity, list, Timestamp::MAX, since, NEWER_MAX);
+            }
+        }
+        // The replies from the reader's own shard are required. The rest may fail individually.
+        let required = 1 + reader.map_or(0, |_| READER_LISTS.len());
+        let response = match pipeline.len() {
+            // The whole page is cached, so the pipeline only requests changes.
+            1 => self.graph.read_cached(&pipeline, deadline).await?,
+            _ => self.graph.read_requiring(required, &pipeline, deadline).await?,
+        };
+        let replies = &mut response.values();
+        let version = self.changes.apply_reply(replies);
+        page.drop_changed(&self.changes.log());
+        let expires_at = self.clock.coarse() + CACHE_TTL;
+        let reader_state =
+            reader.map(|_| decode_reader_state(page.entries, replies)).transpose()?.map(Arc::new);
+        let (counts, found) = if to_fetch.is_empty() {
+            ([const { None }; 3], Ok(Vec::new()))
+        } else {
+            (COUNTED_LISTS.map(|_| counts(replies).ok()), objects(replies))
+        };
+        let is_withdrawn =
+            |entry: &Entry| entry.shared_by.map_or(Ok(false), |_| Ok(edge_time(replies)?.is_none()));
+        let withdrawn: Vec<Result<bool, FeedError>> = to_fetch.iter().map(is_withdrawn).collect();
+        let newer = decode_celebrity_posts(replies, celebrities.users);
+        // Partial results are served but not cached.
+        let is_complete = counts.iter().all(Option::is_some) && found.is_ok();
+        let found = match found {
+            Err(FeedError::Unavailable { .. }) => {
+                let (found, unavailable) = self.fetch_individually(&to_fetch, &user_ids, deadline).await?;
+                let is_unavailable = |entry: &&Entry| {
+                    [Some(entry.post), Some(entry.author), entry.shared_by]
+                        .iter()
+                        .flatten()
+                        .any(|id| unavailable.contains(id))
+                };
+                page.unavailable.extend(to_fetch.iter().filter(is_unavailable).map(|entry| entry.post));
+                found
+            }
+            found => found?,
+        };
+
+        if let Some((reader, reader_state)) = reader.zip(reader_state) {
+            if let Some(version) = version {
+                self.readers.insert(
+                    reader,
+                    CachedRead { value: reader_state.clone(), at: Timestamp::default(), version, expires_at },
+                );
+            }
+            page.reader_state = LoadState::Loaded(reader_state);
+        }
+        for ((nth, index), hydrated) in
+            missing.into_iter().enumerate().zip(build_items(&to_fetch, &user_ids, found))
+        {
+            if withdrawn[nth] != Ok(false) {
+                match withdrawn[nth] {
+                    Ok(_) => page.withdrawn.push(to_fetch[nth]),
+                    Err(_) => page.unavailable.push(to_fetch[nth].post),
+                }
+                page.posts[index] = LoadState::Loaded(None);
+                continue;
+            }
+            // An unavailable count must not hide the post.
+            let count = |list_index: usize| {
+                counts[list_index].as_ref().and_then(|all| all.get(nth)).copied().unwrap_or_default()
+            };
+            let (reactions, comments, shares) = (count(0), count(1), count(2));
+            let hydrated =
+                hydrated.map(|item| CachedItem::with_json(Item { reactions, comments, shares, ..item }));
+            let Entry { post, shared_by, at, .. } = to_fetch[nth];
+            if let Some(version) = version.filter(|_| is_complete) {
+                self.posts.insert(
+                    (post, shared_by),
+                    CachedRead { value: hydrated.clone(), at, version, expires_at },
+                );
+            }
+            page.posts[index] = LoadState::Loaded(hydrated);
+        }
+        Ok(newer)
+    }
+
+    /// Fetches objects one at a time, because a multi-get fails entirely if one shard is down. Also returns
+    /// the ids that are unavailable.
+    async fn fetch_individually(
+        &self,
+        posts: &[Entry],
+        user_ids: &[Id],
+        deadline: Deadline,
+    ) -> Result<(Vec<Option<Object>>, HashSet<Id>), FeedError> {
+        let mut pipeline = Pipeline::new();
+        // The first reply decides the pipeline's outcome, so start with a command that cannot fail.
+        pipeline.command(1).arg("PING");
+        let ids: Vec<Id> = posts.iter().map(|entry| entry.post).chain(user_ids.iter().copied()).collect();
+        ids.iter().for_each(|id| command_with_ids(&mut pipeline, &["OBJ.MGET"], &[*id]));
+        let response = self.graph.read(&pipeline, deadline).await?;
+        let replies = &mut response.values();
+        replies.skip_value();
+        let mut unavailable = HashSet::new();
+        let decode = |id| match objects(replies) {
+            Ok(mut list) => list.pop().flatten(),
+            Err(_) => {
+                unavailable.insert(id);
+                None
+            }
+        };
+        Ok((ids.into_iter().map(decode).collect(), unavailable))
+    }
+}
+
+impl<T> LoadState<T> {
+    fn from_cache(cached: Option<CachedRead<T>>) -> LoadState<T> {
+        cached.map_or(LoadState::Missing, LoadState::Cached)
+    }
+
+    fn is_missing(&self) -> bool {
+        matches!(self, LoadState::Missing)
+    }
+
+    /// Promotes an unchanged cached value to loaded, and marks a changed one as missing.
+    fn drop_changed(&mut self, log: &ChangeLog, targets: impl Iterator<Item = (Id, ChangeTarget)>) {
+        *self = match std::mem::replace(self, LoadState::Missing) {
+            LoadState::Cached(cached) if log.is_unchanged(cached.version, targets) => {
+                LoadState::Loaded(cached.value)
+            }
+            LoadState::Cached(_) | LoadState::Missing => LoadState::Missing,
+            LoadState::Loaded(value) => LoadState::Loaded(value),
+        };
+    }
+}
+
+impl PendingPage<'_> {
+    fn is_loaded(&self) -> bool {
+        !self.reader_state.is_missing() && !self.posts.iter().any(LoadState::is_missing)
+    }
+
+    fn drop_changed(&mut self, log: &ChangeLog) {
+        self.reader_state.drop_changed(log, self.reader.into_iter().flat_map(reader_targets));
+        for (state, entry) in self.posts.iter_mut().zip(self.entries) {
+            state.drop_changed(log, post_targets(entry));
+        }
+    }
+
+    fn invalid_shares(&mut self) -> Vec<Entry> {
+        let mut invalid = std::mem::take(&mut self.withdrawn);
+        if let LoadState::Loaded(reader_state) = &self.reader_state
+            && !reader_state.blocked.is_empty()
+        {
+            let is_blocked =
+                |entry: &&Entry| entry.shared_by.is_some_and(|sharer| reader_state.blocked.contains(&sharer));
+            invalid.retain(|entry| !is_blocked(&entry));
+            invalid.extend(self.entries.iter().filter(is_blocked));
+        }
+        invalid
+    }
+
+    /// Returns the items that the reader may see.
+    fn items(self) -> Vec<(usize, CachedItem)> {
+        let LoadState::Loaded(reader_state) = self.reader_state else { return Vec::new() };
+        let is_blocked = |user: &Id| reader_state.blocked.contains(user);
+        let mut items = Vec::with_capacity(self.posts.len());
+        for (index, (entry, state)) in self.entries.iter().zip(self.posts).enumerate() {
+            let LoadState::Loaded(Some(hydrated)) = state else { continue };
+            if is_blocked(&hydrated.author.id)
+                || entry.shared_by.as_ref().is_some_and(is_blocked)
+                || reader_state.hidden.contains(&entry.post)
+            {
+                continue;
+            }
+            items.push(match reader_state.reactions.get(&entry.post) {
+                None => (index, hydrated),
+                reaction => (index, Item { your_reaction: reaction.copied(), ..(*hydrated).clone() }.into()),
+            });
+        }
+        items
+    }
+}
+
+/// The change targets that a hydrated post depends on.
+fn post_targets(entry: &Entry) -> impl Iterator<Item = (Id, ChangeTarget)> + use<> {
+    let objects = [Some(entry.post), Some(entry.author), entry.shared_by].into_iter().flatten();
+    let post = entry.post;
+    let shares = entry.shared_by.map(|sharer| (sharer, ChangeTarget::List(SHARES)));
+    objects
+        .map(|id| (id, ChangeTarget::Object))
+        .chain(COUNTED_LISTS.map(|list| (post, ChangeTarget::List(list))))
+        .chain(shares)
+}
+
+/// The change targets that a reader's state depends on.
+fn reader_targets(reader: Id) -> [(Id, ChangeTarget); 3] {
+    READER_LISTS.map(|list| (reader, ChangeTarget::List(list)))
+}
+
+/// Decodes a reader's state from the replies for [`READER_LISTS`].
+fn decode_reader_state(page: &[Entry], replies: &mut Replies<'_>) -> Result<ReaderState, FeedError> {
+    let reaction = |reaction: &mut Reaction, name: &[u8], value: Value<'_>| {
+        if name == b"reaction" {
+            *reaction = value.text().and_then(Reaction::from_name).unwrap_or_default();
+        }
+    };
+    Ok(ReaderState {
+        page: page.to_vec(),
+        blocked: decode_targets(replies)?,
+        hidden: decode_targets(replies)?,
+        reactions: edges_with_fields(replies, reaction)?
+            .into_iter()
+            .map(|EdgeWithFields { edge, fields }| (edge.to, fields))
+            .collect(),
+    })
+}
+
+/// Joins post objects with their authors and sharers. Counts are left at zero.
+fn build_items(posts: &[Entry], user_ids: &[Id], found: Vec<Option<Object>>) -> Vec<Option<Item>> {
+    let mut found = found.into_iter();
+    let post_objects: Vec<Option<Object>> = found.by_ref().take(posts.len()).collect();
+    let profiles: HashMap<Id, Profile> = (user_ids.iter().zip(found))
+        .filter_map(|(id, object)| match object {
+            Some(Object::User(profile)) => Some((*id, profile)),
+            _ => None,
+        })
+        .collect();
+    let author = |id: Id| {
+        let profile = profiles.get(&id)?;
+        Some(Author { id, handle: profile.handle.clone(), name: profile.name.clone() })
+    };
+    let item = |(entry, object): (&Entry, Option<Object>)| {
+        let Some(Object::Post(Post { author: author_id, text, url, edited })) = object else { return None };
+        let shared_by = match entry.shared_by {
+            Some(shared_by) => Some(author(shared_by)?),
+            None => None,
+        };
+        Some(Item {
+            id: entry.post,
+            author: author(author_id)?,
+            text,
+            url,
+            at: entry.at.seconds(),
+            edited,
+            shared_by,
+            reactions: 0,
+            comments: 0,
+            shares: 0,
+            your_reaction: None,
+        })
+    };
+    posts.iter().zip(post_objects).map(item).collect()
+}
+
+/// Decodes recent celebrity posts and shares, skipping unavailable lists. The author of a share is resolved
+/// later.
+fn decode_celebrity_posts(replies: &mut Replies<'_>, users: &[Id]) -> Vec<Entry> {
+    let mut newer = Vec::new();
+    for celebrity in users {
+        for shared_by in [None, Some(*celebrity)] {
+            let entry =
+                |edge: &Edge| Entry { post: edge.to, author: *celebrity, shared_by, at: edge.at, score: 0.0 };
+            newer.extend(edges(replies).unwrap_or_default().iter().map(entry));
+        }
+    }
+    newer.sort_by_key(Entry::newest_first);
+    newer
+}
+
+/// Returns the distinct authors and sharers of the entries.
+fn users_on_page(entries: &[Entry]) -> Vec<Id> {
+    let mut users: Vec<Id> =
+        entries.iter().flat_map(|entry| [Some(entry.author), entry.shared_by]).flatten().collect();
+    users.sort_unstable();
+    users.dedup();
+    users
+}
+
+fn decode_targets(replies: &mut Replies<'_>) -> Result<HashSet<Id>, FeedError> {
+    let ignore_field = |(): &mut (), _: &[u8], _: Value<'_>| {};
+    Ok(edges_with_fields(replies, ignore_field)?.into_iter().map(|item| item.edge.to).collect())
+}

@@ -1,0 +1,327 @@
+//! Handling of browser requests: the viewer, form parsing, and page, redirect and error responses.
+//!
+//! ## CSRF protection
+//!
+//! A browser may send our cookie with a form from any site, so another site could post in a user's name.
+//! Cross-origin forms are therefore rejected: by `Sec-Fetch-Site` if present, because it works behind any
+//! proxy, and otherwise by `Origin`. A client that sends neither is not a recent browser and is left to the
+//! cookie's `SameSite`.
+
+use std::borrow::Cow;
+use std::sync::Arc;
+
+use askama::Template;
+use axum::extract::Request;
+use axum::response::{IntoResponse, Response};
+use http::header::{
+    CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE, HOST, LOCATION, ORIGIN, REFERER, REFERRER_POLICY,
+    RETRY_AFTER, X_CONTENT_TYPE_OPTIONS,
+};
+use http::{HeaderMap, HeaderValue, StatusCode, Uri};
+use seawall_net::problem::Problem;
+use url::form_urlencoded;
+
+use super::session;
+use crate::api::problems::problem;
+use crate::api::{self, Api, ApiCall};
+use crate::error::FeedError;
+use crate::id::Id;
+
+const HTML: &str = "text/html; charset=utf-8";
+const CSP: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
+                      form-action 'self'; base-uri 'none'; frame-ancestors 'none'";
+
+/// Why a page cannot be shown.
+#[derive(Debug)]
+pub(super) enum PageError {
+    /// Redirects to the login page.
+    LoginRequired,
+    /// Shows an error page.
+    Problem(Problem),
+}
+
+impl From<FeedError> for PageError {
+    fn from(error: FeedError) -> PageError {
+        match error {
+            FeedError::Unauthenticated => PageError::LoginRequired,
+            error => PageError::Problem(problem(error)),
+        }
+    }
+}
+
+impl From<Problem> for PageError {
+    fn from(problem: Problem) -> PageError {
+        PageError::Problem(problem)
+    }
+}
+
+impl IntoResponse for PageError {
+    fn into_response(self) -> Response {
+        match self {
+            PageError::LoginRequired => redirect("/login"),
+            PageError::Problem(problem) => error_page(problem, None),
+        }
+    }
+}
+
+/// A failed form, prefilled for resubmission.
+struct RetryForm<'a> {
+    action: &'a str,
+    text: Option<&'a str>,
+    hidden_fields: Vec<(&'a str, &'a str)>,
+}
+
+#[derive(Template)]
+#[template(path = "trouble.html")]
+struct ErrorPage<'a> {
+    title: &'a str,
+    message: String,
+    retry: Option<RetryForm<'a>>,
+}
+
+fn error_page(problem: Problem, retry: Option<RetryForm<'_>>) -> Response {
+    let title = match problem.status.as_u16() {
+        404 => "There is nothing here",
+        403 => "Not allowed",
+        429 => "One moment",
+        500.. => "Not right now",
+        _ => "That did not work",
+    };
+    let message = to_sentence(&problem.message);
+    let mut response = html(problem.status, &ErrorPage { title, message, retry });
+    if let Some(seconds) = problem.retry_after {
+        response.headers_mut().insert(RETRY_AFTER, HeaderValue::from(seconds));
+    }
+    response
+}
+
+/// Capitalises and punctuates an error message.
+pub(super) fn to_sentence(message: &str) -> String {
+    let mut rest = message.chars();
+    let first = rest.next().map(|first| first.to_uppercase().to_string()).unwrap_or_default();
+    let end = if message.ends_with(['.', '!', '?']) { "" } else { "." };
+    format!("{first}{}{end}", rest.as_str())
+}
+
+/// Renders a page that must not be cached.
+pub(super) fn html(status: StatusCode, page: &impl Template) -> Response {
+    match page.render() {
+        Ok(text) => with_security_headers(
+            (status, [(CONTENT_TYPE, HTML), (CACHE_CONTROL, "no-store")], text).into_response(),
+        ),
+        // Only one of our own `Display` impls could fail.
+        Err(error) => problem(FeedError::Internal(error.to_string())).into_response(),
+    }
+}
+
+pub(super) fn with_security_headers(mut response: Response) -> Response {
+    let headers = response.headers_mut();
+    headers.insert(CONTENT_SECURITY_POLICY, HeaderValue::from_static(CSP));
+    headers.insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+    // Not `no-referrer`: browsers would then omit `Origin` from our own forms too.
+    headers.insert(REFERRER_POLICY, HeaderValue::from_static("same-origin"));
+    response
+}
+
+/// Redirects with 303, so the browser follows with GET.
+pub(super) fn redirect(url: &str) -> Response {
+    let url = HeaderValue::try_from(url).unwrap_or(HeaderValue::from_static("/"));
+    (StatusCode::SEE_OTHER, [(LOCATION, url), (CACHE_CONTROL, HeaderValue::from_static("no-store"))])
+        .into_response()
+}
+
+/// A page request and its viewer.
+pub(super) struct PageContext<'a> {
+    pub(super) call: ApiCall<'a>,
+    /// The logged-in user, if any.
+    pub(super) viewer: Option<Id>,
+    uri: Uri,
+}
+
+impl<'a> PageContext<'a> {
+    pub(super) async fn new(api: &'a Arc<Api>, request: Request) -> Result<PageContext<'a>, PageError> {
+        let uri = request.uri().clone();
+        let call = ApiCall::new(api, request)?;
+        let viewer = match session::token(call.headers()) {
+            None => None,
+            Some(token) => match call.service().authenticate(token).await {
+                Ok(user) => Some(user),
+                // The token was revoked: treat the viewer as logged out.
+                Err(FeedError::Unauthenticated) => None,
+                Err(error) => return Err(error.into()),
+            },
+        };
+        Ok(PageContext { call, viewer, uri })
+    }
+
+    /// Returns the logged-in user, or an error that redirects to the login page.
+    pub(super) fn require_user(&self) -> Result<Id, PageError> {
+        self.viewer.ok_or(PageError::LoginRequired)
+    }
+
+    pub(super) fn query_param(&self, name: &str) -> Option<String> {
+        let query = self.uri.query().unwrap_or_default().as_bytes();
+        form_urlencoded::parse(query).find(|(key, _)| key == name).map(|(_, value)| value.into_owned())
+    }
+
+    /// Current time in Unix seconds.
+    pub(super) fn now(&self) -> u32 {
+        u32::try_from(self.call.service().deps().clock.wall().0 / 1000).unwrap_or(u32::MAX)
+    }
+
+    /// Renders a page with an `ETag`, so that the browser can cache it.
+    pub(super) fn render(&self, render: &impl Template) -> Result<Response, PageError> {
+        let text = render.render().map_err(|error| FeedError::Internal(error.to_string()))?;
+        Ok(with_security_headers(api::with_etag(self.call.headers(), HTML, text.into_bytes())))
+    }
+}
+
+/// A submitted form.
+pub(super) struct Form<'a> {
+    pub(super) ctx: PageContext<'a>,
+    fields: Vec<(String, String)>,
+    /// Makes resubmitting the form idempotent.
+    idempotency_key: String,
+}
+
+impl<'a> Form<'a> {
+    pub(super) async fn read(api: &'a Arc<Api>, request: Request) -> Result<Form<'a>, PageError> {
+        if is_cross_origin(request.headers()) {
+            let message = "the form was submitted from a site that is not ours; nothing was changed";
+            return Err(Problem::new(StatusCode::FORBIDDEN, "foreign_page", message).into());
+        }
+        let mut ctx = PageContext::new(api, request).await?;
+        let body = ctx.call.bytes().await?;
+        let fields: Vec<(String, String)> = form_urlencoded::parse(&body).into_owned().collect();
+        let idempotency_key = match fields.iter().find(|(name, _)| name == "once") {
+            Some((_, idempotency_key)) if !idempotency_key.is_empty() => idempotency_key.clone(),
+            _ => random_key()?,
+        };
+        Ok(Form { ctx, fields, idempotency_key })
+    }
+
+    /// Returns a field's value, with line endings normalised to `\n`.
+    pub(super) fn field(&self, name: &str) -> Cow<'_, str> {
+        match self.raw(name).unwrap_or_default() {
+            text if text.contains('\r') => text.replace("\r\n", "\n").replace('\r', "\n").into(),
+            text => text.into(),
+        }
+    }
+
+    fn raw(&self, name: &str) -> Option<&str> {
+        self.fields.iter().find(|(key, _)| key == name).map(|(_, value)| value.as_str())
+    }
+
+    pub(super) fn idempotency_key(&self) -> Option<&[u8]> {
+        Some(self.idempotency_key.as_bytes())
+    }
+
+    /// Returns the URL of the page that held the form, anchored at `post`.
+    pub(super) fn return_url(&self, post: Option<Id>) -> String {
+        let referer = self.ctx.call.headers().get(REFERER).and_then(|from| from.to_str().ok());
+        let url = self.raw("back").or(referer).and_then(local_path).unwrap_or_else(|| "/".to_owned());
+        match post {
+            Some(post) => format!("{url}#p{post}"),
+            None => url,
+        }
+    }
+
+    /// Redirects on success. On failure, shows an error page that preserves the user's input.
+    pub(super) fn respond(&self, result: Result<String, FeedError>) -> Response {
+        let error = match result {
+            Ok(url) => return redirect(&url),
+            Err(FeedError::Unauthenticated) => return redirect("/login"),
+            Err(error) => error,
+        };
+        let problem = problem(error);
+        let (text, back) = (self.raw("text"), self.return_url(None));
+        // Offer a retry if there is text to correct or the error may be transient.
+        let retry = (text.is_some() || problem.retry_after.is_some() || problem.status.is_server_error())
+            .then(|| {
+                let reserved = ["text", "once", "back"];
+                let fields = self.fields.iter().map(|(name, value)| (name.as_str(), value.as_str()));
+                let mut hidden_fields: Vec<(&str, &str)> =
+                    fields.filter(|(name, _)| !reserved.contains(name)).collect();
+                hidden_fields.push(("back", &back));
+                // Reuse the key only after a server error. Corrected input is a new request.
+                if problem.status.is_server_error() {
+                    hidden_fields.push(("once", &self.idempotency_key));
+                }
+                RetryForm { action: self.ctx.uri.path(), text, hidden_fields }
+            });
+        error_page(problem, retry)
+    }
+}
+
+/// Generates an unguessable idempotency key for a form.
+pub(super) fn random_key() -> Result<String, FeedError> {
+    seawall_net::random::hex_id().map_err(|error| FeedError::Internal(error.to_string()))
+}
+
+/// Whether the browser reports that the form came from another origin.
+fn is_cross_origin(headers: &HeaderMap) -> bool {
+    if let Some(site) = headers.get("sec-fetch-site") {
+        return site != "same-origin" && site != "none";
+    }
+    let Some(origin) = headers.get(ORIGIN) else { return false };
+    let from =
+        origin.to_str().ok().and_then(|origin| origin.split_once("://")).map(|(_, from)| from.as_bytes());
+    from.is_none() || from != headers.get(HOST).map(HeaderValue::as_bytes)
+}
+
+/// Returns the path and query of `from`. Rejects `//x`, which browsers read as another host (open redirect).
+fn local_path(from: &str) -> Option<String> {
+    let uri: Uri = from.parse().ok()?;
+    let page = uri.path_and_query()?.as_str();
+    let is_local = page.starts_with('/') && !page[1..].starts_with(['/', '\\']);
+    is_local.then(|| page.to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use http::HeaderName;
+
+    use super::*;
+
+    #[test]
+    fn cross_origin_forms_are_detected_by_either_header() {
+        for (headers, expected) in [
+            (&[][..], false),
+            (&[("origin", "http://feed.example")], false),
+            (&[("origin", "https://feed.example")], false),
+            (&[("origin", "https://evil.example")], true),
+            (&[("origin", "https://feed.example.evil.example")], true),
+            (&[("origin", "null")], true),
+            (&[("sec-fetch-site", "cross-site")], true),
+            (&[("sec-fetch-site", "same-site"), ("origin", "https://feed.example")], true),
+            (&[("sec-fetch-site", "same-origin"), ("origin", "https://behind.a.proxy")], false),
+        ] {
+            let pairs = headers
+                .iter()
+                .map(|(name, value)| (HeaderName::from_static(name), HeaderValue::from_static(value)));
+            let host = (HOST, HeaderValue::from_static("feed.example"));
+            assert_eq!(is_cross_origin(&pairs.chain([host]).collect()), expected, "{headers:?}");
+        }
+    }
+
+    #[test]
+    fn return_url_never_points_to_another_host() {
+        assert_eq!(local_path("http://feed.example/@ada?after=5-1").as_deref(), Some("/@ada?after=5-1"));
+        assert_eq!(local_path("/post/5").as_deref(), Some("/post/5"));
+        assert_eq!(local_path("https://evil.example").as_deref(), Some("/"));
+        for url in
+            ["http://feed.example//evil.example/", "//evil.example", "/\\evil.example", "", "javascript:x"]
+        {
+            let back = local_path(url);
+            let leads_away = |back: &str| back[1..].starts_with(['/', '\\']) || back.contains("evil");
+            assert!(!back.as_deref().is_some_and(leads_away), "{url}: {back:?}");
+        }
+    }
+
+    #[test]
+    fn error_messages_become_sentences() {
+        assert_eq!(to_sentence("there is no such user"), "There is no such user.");
+        assert_eq!(to_sentence("Éa va?"), "Éa va?");
+        assert_eq!(to_sentence(""), ".");
+    }
+}

@@ -1,0 +1,195 @@
+//! Comment and notification operations.
+
+use std::collections::HashSet;
+
+use seawall_policy::deadline::Deadline;
+
+use super::users::check_text;
+use super::{ListCursor, PAGE_SIZE_MAX, Service, after_write};
+use crate::error::FeedError;
+use crate::graph::Object;
+use crate::id::Id;
+use crate::model::{Author, Comment, Notification, Timeline};
+use crate::storage::{self, NOTIFICATIONS_MAX, NotificationKind};
+
+/// Maximum comment length, in characters.
+const COMMENT_MAX: usize = 2_000;
+
+impl Service {
+    /// Comments on a post.
+    ///
+    /// # Errors
+    /// [`FeedError::PostNotFound`], [`FeedError::Invalid`], or the write fails.
+    pub async fn comment(
+        &self,
+        user: Id,
+        post: Id,
+        text: &str,
+        key: Option<&[u8]>,
+        deadline: Deadline,
+    ) -> Result<Comment, FeedError> {
+        check_text("text", text, COMMENT_MAX)?;
+        self.check_write(user)?;
+        let author = self.visible_author(user, post, deadline).await?;
+        let (graph, key) = (&self.deps.graph, self.idempotency_key(Some(user), "comment", key));
+        let (user_id, post_id) = (user.to_string(), post.to_string());
+        let fields = [("text", Some(text)), ("author", Some(&*user_id)), ("post", Some(&*post_id))];
+        let comment = graph.add("comment", Some(post), &fields, key, deadline).await?;
+        after_write(graph.link(comment, "commented_on", post, &[], key, deadline).await)?;
+        after_write(
+            self.notify(user, author, NotificationKind::Commented { post, comment }, key, deadline).await,
+        )?;
+        let commenter = after_write(self.authors(&[user], deadline).await)?
+            .pop()
+            .flatten()
+            .ok_or(FeedError::UserNotFound)?;
+        Ok(Comment { id: comment, author: commenter, text: text.to_owned(), at: self.now() })
+    }
+
+    /// Deletes a comment. Allowed for its author and for the post's author.
+    ///
+    /// # Errors
+    /// [`FeedError::NotAuthor`], or the write fails.
+    pub async fn delete_comment(
+        &self,
+        user: Id,
+        post: Id,
+        comment: Id,
+        deadline: Deadline,
+    ) -> Result<(), FeedError> {
+        self.check_write(user)?;
+        match self.objects(&[comment], deadline).await?.pop().flatten() {
+            Some(Object::Comment(found)) => {
+                if found.author != user && self.author_of(post, deadline).await? != user {
+                    return Err(FeedError::NotAuthor);
+                }
+                if !self.is_linked(comment, "commented_on", post, deadline).await? {
+                    return Err(FeedError::PostNotFound(comment));
+                }
+                self.deps.graph.delete(comment, deadline).await?;
+            }
+            // An earlier attempt may have deleted the object already.
+            None => {}
+            Some(_) => return Err(FeedError::NotAuthor),
+        }
+        after_write(self.deps.graph.unlink(comment, "commented_on", post, deadline).await).map(|_| ())
+    }
+
+    /// Lists a post's comments, newest first.
+    ///
+    /// # Errors
+    /// [`FeedError::PostNotFound`], or the graph is unavailable.
+    pub async fn comments(
+        &self,
+        post: Id,
+        caller: Option<Id>,
+        after: ListCursor,
+        limit: usize,
+        deadline: Deadline,
+    ) -> Result<Timeline<Comment>, FeedError> {
+        match caller {
+            Some(caller) => self.visible_author(caller, post, deadline).await?,
+            None => self.author_of(post, deadline).await?,
+        };
+        let (page, next) = self.list_page(post, &["has_comment"], after, limit, deadline).await?;
+        let ids: Vec<Id> = page.iter().map(|(_, edge)| edge.to).collect();
+        let found = self.objects(&ids, deadline).await?;
+        let comments: Vec<_> = page
+            .iter()
+            .zip(found)
+            .filter_map(|((_, edge), object)| match object {
+                Some(Object::Comment(comment)) => Some((*edge, comment)),
+                _ => None,
+            })
+            .collect();
+        let user_ids: Vec<Id> = comments.iter().map(|(_, comment)| comment.author).collect();
+        let authors = self.authors(&user_ids, deadline).await?;
+        let blocked = match caller {
+            Some(caller) => self.blocked_among(caller, &user_ids, deadline).await?,
+            None => Vec::new(),
+        };
+        let visible = comments.into_iter().zip(authors).filter_map(|((edge, comment), author)| {
+            let author = author.filter(|author| !blocked.contains(&author.id));
+            Some(Comment { id: edge.to, author: author?, text: comment.text, at: edge.at.seconds() })
+        });
+        Ok(Timeline { items: visible.collect(), next: next.map(ListCursor::encode) })
+    }
+
+    /// Lists a user's notifications with ids below `before`, newest first.
+    ///
+    /// # Errors
+    /// The store or the graph is unavailable.
+    pub async fn notifications(
+        &self,
+        user: Id,
+        before: i64,
+        limit: usize,
+        deadline: Deadline,
+    ) -> Result<Timeline<Notification>, FeedError> {
+        let (mut items, mut next, mut batch) = (Vec::new(), Some(before), limit);
+        // Some are filtered out, so keep reading until the page is full, at most through all retained
+        // notifications.
+        for _ in 0..=NOTIFICATIONS_MAX as usize / PAGE_SIZE_MAX {
+            let Some(before) = next.filter(|_| items.len() < limit) else { break };
+            let found = self.deps.storage.notifications_before(user, before, batch).await?;
+            next = found.last().filter(|_| found.len() == batch).map(|last| last.id);
+            items.extend(self.hydrate_notifications(user, found, deadline).await?);
+            batch = PAGE_SIZE_MAX;
+        }
+        let is_truncated = items.len() > limit;
+        items.truncate(limit);
+        let next = if is_truncated {
+            items.last().map(|last| last.id.clone())
+        } else {
+            next.map(|id| id.to_string())
+        };
+        Ok(Timeline { items, next })
+    }
+
+    /// Lists a user's notifications after an id, oldest first, and the id to continue from. A short page does
+    /// not mean the end: notifications from blocked users or about deleted content are filtered out.
+    ///
+    /// # Errors
+    /// The store or the graph is unavailable.
+    pub async fn notifications_since(
+        &self,
+        user: Id,
+        after: i64,
+        limit: usize,
+        deadline: Deadline,
+    ) -> Result<(Vec<Notification>, Option<i64>), FeedError> {
+        let found = self.deps.storage.notifications_after(user, after, limit).await?;
+        let next = found.last().filter(|_| found.len() == limit).map(|last| last.id);
+        Ok((self.hydrate_notifications(user, found, deadline).await?, next))
+    }
+
+    /// Adds user names, and drops notifications from blocked users or about deleted posts and comments.
+    async fn hydrate_notifications(
+        &self,
+        user: Id,
+        mut found: Vec<storage::StoredNotification>,
+        deadline: Deadline,
+    ) -> Result<Vec<Notification>, FeedError> {
+        let targets: Vec<Id> = found.iter().flat_map(|notification| notification.kind.targets()).collect();
+        let objects = self.objects(&targets, deadline).await?;
+        let deleted: HashSet<Id> = targets
+            .into_iter()
+            .zip(objects)
+            .filter_map(|(id, object)| object.is_none().then_some(id))
+            .collect();
+        found.retain(|notification| !notification.kind.targets().any(|id| deleted.contains(&id)));
+        let user_ids: Vec<Id> = found.iter().map(|notification| notification.from).collect();
+        let authors = self.authors(&user_ids, deadline).await?;
+        let blocked = self.blocked_among(user, &user_ids, deadline).await?;
+        let unknown_user = |id| Author { id, handle: String::new(), name: "Somebody".to_owned() };
+        let visible =
+            found.into_iter().zip(authors).filter(|(notification, _)| !blocked.contains(&notification.from));
+        let notifications = visible.map(|(notification, author)| Notification {
+            id: notification.id.to_string(),
+            from: author.unwrap_or_else(|| unknown_user(notification.from)),
+            at: notification.at,
+            kind: notification.kind,
+        });
+        Ok(notifications.collect())
+    }
+}

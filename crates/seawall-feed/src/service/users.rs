@@ -1,0 +1,399 @@
+//! User operations: sign-up, tokens, profiles, follows and blocks.
+
+use seawall_net::resp::client::Pipeline;
+use seawall_policy::deadline::Deadline;
+
+use super::{ListCursor, Service, after_write};
+use crate::error::FeedError;
+use crate::graph::{Object, RequestKey, number, objects};
+use crate::id::Id;
+use crate::model::{Author, Relation, Timeline, User};
+use crate::storage::{ClaimResult, Job, NotificationKind, Priority, format_token};
+
+/// Allowed handle length, in characters.
+pub const HANDLE_LEN: std::ops::RangeInclusive<usize> = 2..=30;
+/// Maximum display name length, in characters.
+pub const NAME_MAX: usize = 100;
+/// Maximum bio length, in characters.
+const ABOUT_MAX: usize = 2_000;
+/// Minimum length of a sign-up idempotency key. Replaying the key yields another token, so it must be
+/// unguessable.
+const SIGN_UP_KEY_MIN: usize = 22;
+/// Handles that would collide with routes.
+const RESERVED: &[&str] =
+    &["me", "admin", "api", "login", "logout", "signup", "assets", "post", "events", "notices"];
+
+/// The result of a sign-up.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct NewAccount {
+    /// The new user.
+    pub user: Author,
+    /// The bearer token. The server stores only its hash.
+    pub token: String,
+    /// An earlier request with the same key created the user. Its token also remains valid.
+    pub is_replay: bool,
+}
+
+/// Validates a handle.
+///
+/// # Errors
+/// The handle is malformed or reserved.
+pub fn check_handle(handle: &str) -> Result<(), FeedError> {
+    let is_well_formed = handle.bytes().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'_')
+        && handle.starts_with(|c: char| c.is_ascii_lowercase());
+    if !is_well_formed || !HANDLE_LEN.contains(&handle.len()) {
+        let message = "handle: use 2 to 30 of a-z, 0-9 and _, beginning with a letter";
+        return Err(FeedError::Invalid(message.to_owned()));
+    }
+    if RESERVED.contains(&handle) { Err(FeedError::HandleTaken(handle.to_owned())) } else { Ok(()) }
+}
+
+/// Validates user text: not blank, not too long, and without control characters.
+pub(super) fn check_text(field: &str, text: &str, max: usize) -> Result<(), FeedError> {
+    if text.trim().is_empty() {
+        return Err(FeedError::Invalid(format!("{field}: must not be empty")));
+    }
+    if text.chars().count() > max {
+        return Err(FeedError::Invalid(format!("{field}: use at most {max} characters")));
+    }
+    if text.chars().any(|c| c.is_control() && c != '\n' && c != '\t') {
+        return Err(FeedError::Invalid(format!(
+            "{field}: control characters other than newline and tab are not allowed"
+        )));
+    }
+    Ok(())
+}
+
+impl Service {
+    /// Creates a user and issues a token.
+    ///
+    /// # Errors
+    /// [`FeedError::HandleTaken`], [`FeedError::Invalid`], or the write fails.
+    pub async fn sign_up(
+        &self,
+        handle: &str,
+        name: &str,
+        key: Option<&[u8]>,
+        deadline: Deadline,
+    ) -> Result<NewAccount, FeedError> {
+        check_handle(handle)?;
+        check_text("name", name, NAME_MAX)?;
+        if self.deps.degradation.effects().read_only {
+            return Err(FeedError::ReadOnly { retry_after: super::READ_ONLY_RETRY_AFTER });
+        }
+        if key.is_some_and(|key| key.len() < SIGN_UP_KEY_MIN) {
+            let message = "Idempotency-Key: use 22 random characters or more, because replaying this key yields a \
+                 token for the user";
+            return Err(FeedError::Invalid(message.to_owned()));
+        }
+        let key = self.idempotency_key(None, "sign-up", key);
+        let storage = &self.deps.storage;
+        let existing = storage.account(handle).await?;
+        if existing.is_some_and(|account| account.sign_up_key != key.bytes()) {
+            return Err(FeedError::HandleTaken(handle.to_owned()));
+        }
+        let fields = [("name", Some(name)), ("handle", Some(handle))];
+        let id = self.deps.graph.add("user", None, &fields, key, deadline).await?;
+        let token = self.issue_token(id, false, deadline).await?;
+        match storage.claim_handle(handle, id, key, deadline).await? {
+            ClaimResult::Claimed => {
+                let user = Author { id, handle: handle.to_owned(), name: name.to_owned() };
+                Ok(NewAccount { user, token, is_replay: existing.is_some() })
+            }
+            // A concurrent sign-up claimed the handle first. Delete the orphaned user object.
+            ClaimResult::Taken(_) => {
+                drop(self.deps.graph.delete(id, deadline).await);
+                Err(FeedError::HandleTaken(handle.to_owned()))
+            }
+        }
+    }
+
+    /// Issues another token for a user. With `revoke_others`, revokes all earlier ones.
+    ///
+    /// # Errors
+    /// The write fails.
+    pub async fn issue_token(
+        &self,
+        user: Id,
+        revoke_others: bool,
+        deadline: Deadline,
+    ) -> Result<String, FeedError> {
+        let secret = seawall_net::random::bytes::<24>().map_err(|e| FeedError::Internal(e.to_string()))?;
+        let token = format_token(user, &secret);
+        self.deps.storage.add_token(user, &token, revoke_others, deadline).await?;
+        if revoke_others {
+            self.token_generation.fetch_add(1, std::sync::atomic::Ordering::AcqRel);
+        }
+        Ok(token)
+    }
+
+    /// Resolves a handle, an id, or `me` (the caller) to a user id.
+    ///
+    /// # Errors
+    /// [`FeedError::UserNotFound`].
+    pub async fn resolve_user(&self, name: &str, caller: Option<Id>) -> Result<Id, FeedError> {
+        if name == "me" {
+            return caller.ok_or(FeedError::Unauthenticated);
+        }
+        if let Ok(id) = name.parse() {
+            return Ok(id);
+        }
+        let handle = name.strip_prefix('@').unwrap_or(name);
+        check_handle(handle).map_err(|_| FeedError::UserNotFound)?;
+        Ok(self.deps.storage.account(handle).await?.ok_or(FeedError::UserNotFound)?.id)
+    }
+
+    /// Returns a profile as `caller` sees it.
+    ///
+    /// # Errors
+    /// [`FeedError::UserNotFound`], or the graph is unavailable.
+    pub async fn profile(&self, id: Id, caller: Option<Id>, deadline: Deadline) -> Result<User, FeedError> {
+        let other = caller.filter(|caller| *caller != id);
+        let mut pipeline = Pipeline::new();
+        pipeline.command(2).arg("OBJ.MGET").number(id.get());
+        for list in ["followed_by", "follows", "authored"] {
+            pipeline.command(3).arg("ASSOC.COUNT").number(id.get()).arg(list);
+        }
+        if let Some(caller) = other {
+            for (from, list, to) in [(caller, "follows", id), (id, "follows", caller), (caller, "blocks", id)]
+            {
+                pipeline.command(4).arg("ASSOC.GET").number(from.get()).arg(list).number(to.get());
+            }
+        }
+        let response = self.deps.graph.read(&pipeline, deadline).await?;
+        let replies = &mut response.values();
+        let Some(Some(Object::User(stored))) = objects(replies)?.pop() else {
+            return Err(FeedError::UserNotFound);
+        };
+        let mut count = || number(replies).map(|count| u32::try_from(count).unwrap_or(u32::MAX));
+        let (followers, follows, posts) = (count()?, count()?, count()?);
+        let mut has_edge = || Ok::<bool, FeedError>(!crate::graph::interaction_counts(replies)?.is_empty());
+        let relation = match other {
+            Some(_) => Some(Relation { follow: has_edge()?, followed: has_edge()?, block: has_edge()? }),
+            None => None,
+        };
+        let author = Author { id, handle: stored.handle, name: stored.name };
+        Ok(User { author, about: stored.about, followers, follows, posts, you: relation })
+    }
+
+    /// Updates a user's name or bio.
+    ///
+    /// # Errors
+    /// [`FeedError::Invalid`], or the write fails.
+    pub async fn update_profile(
+        &self,
+        user: Id,
+        name: Option<&str>,
+        about: Option<&str>,
+        deadline: Deadline,
+    ) -> Result<(), FeedError> {
+        self.check_write(user)?;
+        let mut fields = Vec::new();
+        if let Some(name) = name {
+            check_text("name", name, NAME_MAX)?;
+            fields.push(("name", Some(name)));
+        }
+        if let Some(about) = about {
+            if !about.is_empty() {
+                check_text("about", about, ABOUT_MAX)?;
+            }
+            fields.push(("about", Some(about).filter(|about| !about.is_empty())));
+        }
+        if fields.is_empty() {
+            return Err(FeedError::Invalid("name or about: send one of them".to_owned()));
+        }
+        let exists = self.deps.graph.update(user, &fields, deadline).await?;
+        if exists { Ok(()) } else { Err(FeedError::UserNotFound) }
+    }
+
+    /// Follows a user. Idempotent.
+    ///
+    /// # Errors
+    /// [`FeedError::Blocked`], [`FeedError::UserNotFound`], [`FeedError::RateLimited`], or the write fails.
+    pub async fn follow(
+        &self,
+        user: Id,
+        other: Id,
+        key: Option<&[u8]>,
+        deadline: Deadline,
+    ) -> Result<(), FeedError> {
+        if user == other {
+            return Err(FeedError::Invalid(
+                "you cannot follow yourself; your own posts are already in your feed".to_owned(),
+            ));
+        }
+        self.check_write(user)?;
+        self.check_rate(&self.follow_limiter, user)?;
+        self.check_not_blocked(user, other, deadline).await?;
+        let key = self.idempotency_key(Some(user), "follow", key);
+        let is_new = self.deps.graph.link(user, "follows", other, &[], key, deadline).await?;
+        // The next read must include the followed user's posts.
+        self.deps.home_feeds.invalidate(user);
+        if is_new {
+            after_write(self.notify(user, other, NotificationKind::Followed, key, deadline).await)
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Unfollows a user.
+    ///
+    /// # Errors
+    /// The write fails.
+    pub async fn unfollow(&self, user: Id, other: Id, deadline: Deadline) -> Result<(), FeedError> {
+        self.check_write(user)?;
+        self.deps.graph.unlink(user, "follows", other, deadline).await?;
+        self.deps.home_feeds.invalidate(user);
+        Ok(())
+    }
+
+    /// Blocks a user: hides the two from each other and removes follows in both directions.
+    ///
+    /// # Errors
+    /// The write fails.
+    pub async fn block(&self, user: Id, other: Id, deadline: Deadline) -> Result<(), FeedError> {
+        if user == other {
+            return Err(FeedError::Invalid("you cannot block yourself".to_owned()));
+        }
+        self.check_write(user)?;
+        self.check_rate(&self.follow_limiter, user)?;
+        let graph = &self.deps.graph;
+        if self.authors(&[other], deadline).await?.pop().flatten().is_none() {
+            return Err(FeedError::UserNotFound);
+        }
+        // Write `blocks` before the derived `apart` edge: a concurrent unblock by the other user checks
+        // `blocks`.
+        graph.link(user, "blocks", other, &[], self.idempotency_key(None, "", None), deadline).await?;
+        after_write(
+            graph.link(user, "apart", other, &[], self.idempotency_key(None, "", None), deadline).await,
+        )?;
+        after_write(graph.unlink(user, "follows", other, deadline).await)?;
+        after_write(graph.unlink(other, "follows", user, deadline).await)?;
+        self.deps.home_feeds.remove_author(user, other);
+        self.deps.home_feeds.remove_author(other, user);
+        Ok(())
+    }
+
+    /// Removes the user's block. The two stay hidden from each other while the other user also blocks.
+    ///
+    /// # Errors
+    /// The write fails.
+    pub async fn unblock(&self, user: Id, other: Id, deadline: Deadline) -> Result<(), FeedError> {
+        self.check_write(user)?;
+        let was_blocking = self.deps.graph.unlink(user, "blocks", other, deadline).await?;
+        let result = after_write(self.clear_block_edge(user, other, deadline).await);
+        if was_blocking {
+            // Both cached feeds lack the other's posts, and may hold shares from before the block.
+            self.deps.home_feeds.invalidate(user);
+            self.deps.home_feeds.invalidate(other);
+        }
+        result
+    }
+
+    /// Removes the symmetric `apart` edge, unless `other` blocks `user`.
+    async fn clear_block_edge(&self, user: Id, other: Id, deadline: Deadline) -> Result<(), FeedError> {
+        let graph = &self.deps.graph;
+        if !self.blocks(other, user, deadline).await? {
+            graph.unlink(user, "apart", other, deadline).await?;
+            // Check again: `other` may have blocked meanwhile, just before the edge was removed.
+            if self.blocks(other, user, deadline).await? {
+                graph.link(user, "apart", other, &[], self.idempotency_key(None, "", None), deadline).await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn blocks(&self, user: Id, other: Id, deadline: Deadline) -> Result<bool, FeedError> {
+        self.is_linked(user, "blocks", other, deadline).await
+    }
+
+    pub(super) async fn is_linked(
+        &self,
+        from: Id,
+        list: &str,
+        to: Id,
+        deadline: Deadline,
+    ) -> Result<bool, FeedError> {
+        let mut pipeline = Pipeline::new();
+        pipeline.command(4).arg("ASSOC.GET").number(from.get()).arg(list).number(to.get());
+        let response = self.deps.graph.read(&pipeline, deadline).await?;
+        Ok(!crate::graph::interaction_counts(&mut response.values())?.is_empty())
+    }
+
+    /// Checks that `other` exists and that neither user blocks the other.
+    pub(super) async fn check_not_blocked(
+        &self,
+        user: Id,
+        other: Id,
+        deadline: Deadline,
+    ) -> Result<(), FeedError> {
+        if user == other {
+            return Ok(());
+        }
+        if self.is_linked(user, "apart", other, deadline).await? {
+            return Err(FeedError::Blocked);
+        }
+        self.authors(&[other], deadline).await?.pop().flatten().map(|_| ()).ok_or(FeedError::UserNotFound)
+    }
+
+    /// Enqueues a notification, unless the user acted on their own content.
+    pub(super) async fn notify(
+        &self,
+        from: Id,
+        to: Id,
+        kind: NotificationKind,
+        key: RequestKey,
+        deadline: Deadline,
+    ) -> Result<(), FeedError> {
+        if from == to {
+            return Ok(());
+        }
+        let job = Job::Notify { from, to, kind, at: self.now() };
+        Ok(self.deps.storage.enqueue(&[(Priority::Online, job)], Some(key), deadline).await?)
+    }
+
+    /// Lists a user's followers or followed users, newest first.
+    ///
+    /// # Errors
+    /// The graph is unavailable.
+    pub async fn list_follows(
+        &self,
+        user: Id,
+        are_followers: bool,
+        after: ListCursor,
+        limit: usize,
+        deadline: Deadline,
+    ) -> Result<Timeline<Author>, FeedError> {
+        let list = if are_followers { "followed_by" } else { "follows" };
+        let (page, next) = self.list_page(user, &[list], after, limit, deadline).await?;
+        let ids: Vec<Id> = page.iter().map(|(_, edge)| edge.to).collect();
+        let items = self.authors(&ids, deadline).await?.into_iter().flatten().collect();
+        Ok(Timeline { items, next: next.map(ListCursor::encode) })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn handle_validation_checks_length_charset_and_reserved_names() {
+        for valid in ["ada", "a1", "grace_hopper_1906"] {
+            assert_eq!(check_handle(valid), Ok(()), "{valid}");
+        }
+        let long = "a".repeat(31);
+        for invalid in ["", "a", "1a", "Ada", "a-b", "ä1", "a b", "_a", &long] {
+            assert!(matches!(check_handle(invalid), Err(FeedError::Invalid(_))), "{invalid}");
+        }
+        assert!(matches!(check_handle("me"), Err(FeedError::HandleTaken(_))));
+    }
+
+    #[test]
+    fn text_validation_rejects_blank_long_and_control_characters() {
+        let check = |text: &str| check_text("text", text, 5);
+        assert_eq!((check("ä\n\tbc"), check("12345")), (Ok(()), Ok(())));
+        for invalid in ["", " \n ", "123456", "a\0", "a\u{1b}[2J"] {
+            assert!(check(invalid).is_err(), "{invalid:?}");
+        }
+    }
+}

@@ -1,0 +1,170 @@
+//! Stores notifications of follows, reactions, comments and shares.
+
+use seawall_store::{Sql, hk};
+use serde::{Deserialize, Serialize};
+
+use super::{Storage, StorageError, batch, expect_any};
+use crate::id::Id;
+
+const ADD: Sql = Sql {
+    name: "add a notification",
+    text: "INSERT INTO feed_notices (hk, user_id, id, body, dedup_key) VALUES ($1, $2, $3, $4, $5)
+           ON CONFLICT DO NOTHING RETURNING id",
+};
+/// Ids start with a timestamp, so the newest have the highest ids.
+const TRIM: Sql = Sql {
+    name: "delete old notifications",
+    text: "DELETE FROM feed_notices WHERE hk = $1 AND user_id = $2 AND id <= COALESCE((
+               SELECT id FROM feed_notices WHERE hk = $1 AND user_id = $2 ORDER BY id DESC LIMIT 1 OFFSET $3
+           ), 0)",
+};
+const BEFORE: Sql = Sql {
+    name: "a page of notifications",
+    text: "SELECT id, body FROM feed_notices WHERE hk = $1 AND user_id = $2 AND id < $3
+           ORDER BY id DESC LIMIT $4",
+};
+const AFTER: Sql = Sql {
+    name: "notifications since",
+    text: "SELECT id, body FROM feed_notices WHERE hk = $1 AND user_id = $2 AND id > $3 ORDER BY id LIMIT $4",
+};
+
+/// Notifications retained per user. Older ones are deleted.
+pub const NOTIFICATIONS_MAX: u32 = 1_000;
+
+/// The action that a notification reports.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(tag = "kind", rename_all = "snake_case")]
+pub enum NotificationKind {
+    /// Followed the recipient.
+    Followed,
+    /// Reacted to the recipient's post.
+    Reacted {
+        /// Post id.
+        post: Id,
+    },
+    /// Commented on the recipient's post.
+    Commented {
+        /// Post id.
+        post: Id,
+        /// Comment id.
+        comment: Id,
+    },
+    /// Shared the recipient's post.
+    Shared {
+        /// Post id.
+        post: Id,
+    },
+}
+
+/// A stored notification.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StoredNotification {
+    /// The id of the job that created it. Increases with time.
+    #[serde(skip)]
+    pub id: i64,
+    /// The user that performed the action.
+    pub from: Id,
+    /// Time of the action, in Unix seconds.
+    pub at: u32,
+    /// The action.
+    #[serde(flatten)]
+    pub kind: NotificationKind,
+}
+
+impl NotificationKind {
+    /// The post and comment that the notification links to.
+    pub fn targets(self) -> impl Iterator<Item = Id> {
+        let targets = match self {
+            NotificationKind::Followed => [None, None],
+            NotificationKind::Reacted { post } | NotificationKind::Shared { post } => [Some(post), None],
+            NotificationKind::Commented { post, comment } => [Some(post), Some(comment)],
+        };
+        targets.into_iter().flatten()
+    }
+}
+
+impl StoredNotification {
+    /// Identifies the action, however often it is undone and redone. Stored, so its form must not change.
+    fn dedup_key(&self) -> String {
+        let from = self.from;
+        match self.kind {
+            NotificationKind::Followed => format!("f:{from}"),
+            NotificationKind::Reacted { post } => format!("r:{from}:{post}"),
+            NotificationKind::Shared { post } => format!("s:{from}:{post}"),
+            NotificationKind::Commented { comment, .. } => format!("c:{comment}"),
+        }
+    }
+}
+
+impl Storage {
+    /// Stores a notification. Returns false if the user already has one for the same action.
+    ///
+    /// # Errors
+    /// See [`StorageError`].
+    pub async fn add_notification(
+        &self,
+        to: Id,
+        notification: &StoredNotification,
+    ) -> Result<bool, StorageError> {
+        let (hk, user) = (hk(&to.get().to_be_bytes()), to.to_sql());
+        // Serialising our own types cannot fail.
+        let body = serde_json::to_string(notification).unwrap_or_default();
+        let row = vec![
+            hk.into(),
+            user.into(),
+            notification.id.into(),
+            body.into(),
+            notification.dedup_key().into(),
+        ];
+        let mut ops = vec![expect_any(&ADD, row)];
+        // Trim on about 1 insert in 64, because it scans the user's whole list.
+        if (notification.id >> 20) % 64 == 0 {
+            ops.push(expect_any(&TRIM, vec![hk.into(), user.into(), i64::from(NOTIFICATIONS_MAX).into()]));
+        }
+        let (rows, _) = self.write(batch(hk, None, ops), self.background_deadline()).await?;
+        Ok(rows.first().is_some_and(|added| !added.is_empty()))
+    }
+
+    /// Lists notifications before an id, newest first.
+    ///
+    /// # Errors
+    /// See [`StorageError`].
+    pub async fn notifications_before(
+        &self,
+        user: Id,
+        id: i64,
+        max: usize,
+    ) -> Result<Vec<StoredNotification>, StorageError> {
+        self.read_notifications(&BEFORE, user, id, max).await
+    }
+
+    /// Lists notifications after an id, oldest first.
+    ///
+    /// # Errors
+    /// See [`StorageError`].
+    pub async fn notifications_after(
+        &self,
+        user: Id,
+        id: i64,
+        max: usize,
+    ) -> Result<Vec<StoredNotification>, StorageError> {
+        self.read_notifications(&AFTER, user, id, max).await
+    }
+
+    async fn read_notifications(
+        &self,
+        sql: &'static Sql,
+        user: Id,
+        id: i64,
+        max: usize,
+    ) -> Result<Vec<StoredNotification>, StorageError> {
+        let args = vec![user.to_sql().into(), id.into(), i64::try_from(max).unwrap_or(i64::MAX).into()];
+        let rows = self.read(sql, hk(&user.get().to_be_bytes()), args).await?;
+        let parsed = rows.iter().map(|row| {
+            let corrupt = |e| StorageError::Failed(format!("cannot parse a stored notification: {e}"));
+            let notification: StoredNotification = serde_json::from_str(row.text(1)?).map_err(corrupt)?;
+            Ok(StoredNotification { id: row.int(0)?, ..notification })
+        });
+        parsed.collect()
+    }
+}

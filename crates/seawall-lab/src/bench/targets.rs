@@ -1,0 +1,381 @@
+//! Benchmark targets, parsed from `targets.toml`.
+
+use serde::Deserialize;
+
+use crate::LabError;
+
+const FILE: &str = include_str!("../../bars.toml");
+
+/// All benchmark targets.
+#[derive(Debug, Clone, PartialEq, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Targets {
+    /// Redirects against an nginx `map`.
+    pub links: Target,
+    /// Proxying against nginx.
+    pub balancer: Target,
+    /// Cost of a policy decision.
+    pub policy: PolicyTargets,
+    /// Fan-out to authenticated sessions.
+    pub chat: ChatTargets,
+    /// Objects and associations.
+    pub graph: GraphTargets,
+    /// Home feeds.
+    pub feed: FeedTargets,
+    /// Replicated key-value operations.
+    pub registry: RegistryTargets,
+    /// The storage layer.
+    pub store: StoreTargets,
+}
+
+/// Targets of the store benchmark.
+#[derive(Debug, Clone, PartialEq, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct StoreTargets {
+    /// Rows written per fsync.
+    #[serde(rename = "group")]
+    pub group_commit: Target,
+    /// Throughput with fsync relative to throughput without.
+    pub synced: Target,
+    /// Rows on PostgreSQL against pgbench.
+    pub postgres: Target,
+    /// The longest write stall during a shard migration.
+    #[serde(rename = "pause")]
+    pub migration_pause: Target,
+}
+
+/// Targets of the registry benchmark.
+#[derive(Debug, Clone, PartialEq, Deserialize)]
+#[serde(deny_unknown_fields, rename_all = "kebab-case")]
+pub struct RegistryTargets {
+    /// Durable puts, 64 clients.
+    pub puts: Target,
+    /// Durable puts, 256 clients.
+    #[serde(rename = "crowded-puts")]
+    pub puts_256_clients: Target,
+    /// Linearizable reads.
+    pub reads: Target,
+    /// Reads served from any node's local state.
+    pub stale_reads: Target,
+}
+
+/// Targets of the feed benchmark.
+#[derive(Debug, Clone, PartialEq, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct FeedTargets {
+    /// A page of a cached feed.
+    pub hit: Target,
+    /// A page of a feed that must be built first.
+    pub miss: Target,
+}
+
+/// Targets of the graph benchmark.
+#[derive(Debug, Clone, PartialEq, Deserialize)]
+#[serde(deny_unknown_fields, rename_all = "kebab-case")]
+pub struct GraphTargets {
+    /// One object at a time.
+    pub get: Target,
+    /// The newest edges of a list.
+    pub range: Target,
+    /// The newest edges of a list, with their data.
+    pub range_data: Target,
+    /// A batch of objects, in one command or pipelined.
+    pub multi_get: Target,
+    /// A durable edge with its inverse and counts.
+    pub add: Target,
+    /// Our stale reads across all mixed workloads.
+    pub stale: CountTarget,
+}
+
+/// An upper limit on a number of events.
+#[derive(Debug, Clone, PartialEq, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct CountTarget {
+    /// What is counted.
+    #[serde(rename = "what")]
+    pub description: String,
+    /// The highest count allowed.
+    pub at_most: u64,
+    /// Why the limit has this value.
+    #[serde(rename = "source")]
+    pub rationale: String,
+}
+
+/// Goals of the chat benchmark. They are printed next to the results but not enforced yet.
+#[derive(Debug, Clone, PartialEq, Deserialize)]
+#[serde(deny_unknown_fields, rename_all = "kebab-case")]
+pub struct ChatTargets {
+    /// Deliveries against nats-server.
+    pub fan_out: RatioGoal,
+    /// Memory per idle session, in KiB.
+    pub idle_kib: UpperBoundGoal,
+}
+
+/// A ratio that is reported but not enforced.
+#[derive(Debug, Clone, PartialEq, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct RatioGoal {
+    /// What is compared.
+    #[serde(rename = "what")]
+    pub description: String,
+    /// The measured quantity and which direction is better.
+    pub measure: Measure,
+    /// The ratio to reach.
+    #[serde(rename = "aim")]
+    pub goal: f64,
+    /// Why the goal has this value.
+    #[serde(rename = "source")]
+    pub rationale: String,
+}
+
+/// An upper bound that is reported but not enforced.
+#[derive(Debug, Clone, PartialEq, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct UpperBoundGoal {
+    /// What is measured.
+    #[serde(rename = "what")]
+    pub description: String,
+    /// The value to get down to.
+    #[serde(rename = "aim")]
+    pub goal: f64,
+    /// Why the goal has this value.
+    #[serde(rename = "source")]
+    pub rationale: String,
+}
+
+/// Targets for the policies on every request's path.
+#[derive(Debug, Clone, PartialEq, Deserialize)]
+#[serde(deny_unknown_fields, rename_all = "kebab-case")]
+pub struct PolicyTargets {
+    /// A call through a closed breaker.
+    pub breaker: Target,
+    /// The same from two threads at once.
+    pub breaker_second_thread: Target,
+    /// A call rejected by an open breaker.
+    pub open_reject: Target,
+    /// One request against a rate limit.
+    pub rate: Target,
+    /// Acquiring and releasing a permit.
+    pub bulkhead: Target,
+    /// A deposit and a withdrawal.
+    pub budget: Target,
+    /// All the policies a request passes through.
+    pub chain: Target,
+    /// Each policy, including its own clock reads, against each baseline crate.
+    #[serde(rename = "opponents")]
+    pub baselines: Target,
+}
+
+/// An enforced benchmark target.
+#[derive(Debug, Clone, PartialEq, Deserialize)]
+#[serde(try_from = "RawTarget")]
+pub struct Target {
+    /// What is compared.
+    pub description: String,
+    /// The measured quantity and which direction is better.
+    pub measure: Measure,
+    /// The ratio that must be reached.
+    pub limit: f64,
+    /// A stricter ratio that is reported but not enforced.
+    pub goal: Option<f64>,
+    /// Why the target has this value.
+    pub rationale: String,
+}
+
+/// The measured quantity: a ratio of ours to the baseline, or an absolute value of ours.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Measure {
+    /// Higher is better.
+    OperationsPerCpuSecond,
+    /// Absolute operations per CPU-second; higher is better.
+    PerCpuSecond,
+    /// Lower is better.
+    CpuPerOperation,
+    /// Time per operation divided by that of one relaxed `fetch_add`; lower is better.
+    #[serde(rename = "times-the-floor")]
+    RelativeToFetchAdd,
+    /// Time per operation with two contending threads divided by that with one; lower is better.
+    #[serde(rename = "with-a-second-thread")]
+    TwoThreadSlowdown,
+    /// Lower is better.
+    TimePerOperation,
+    /// Our throughput with fsync divided by that without; higher is better.
+    OperationsPerSecond,
+    /// Absolute operations per fsync; higher is better.
+    PerSync,
+    /// Absolute duration; lower is better.
+    Seconds,
+}
+
+impl Measure {
+    /// Whether `ratio` is at least as good as `limit`.
+    #[must_use]
+    pub fn meets(self, ratio: f64, limit: f64) -> bool {
+        if self.higher_is_better() { ratio >= limit } else { ratio <= limit }
+    }
+
+    fn higher_is_better(self) -> bool {
+        use Measure::{OperationsPerCpuSecond, OperationsPerSecond, PerCpuSecond, PerSync};
+        matches!(self, OperationsPerCpuSecond | PerCpuSecond | OperationsPerSecond | PerSync)
+    }
+
+    /// The measure's name in reports.
+    #[must_use]
+    pub fn label(self) -> &'static str {
+        match self {
+            Measure::OperationsPerCpuSecond | Measure::PerCpuSecond => "operations per CPU-second",
+            Measure::CpuPerOperation => "CPU per operation",
+            Measure::RelativeToFetchAdd => "one relaxed fetch_add",
+            Measure::TwoThreadSlowdown => "its single-threaded time",
+            Measure::TimePerOperation => "time per operation",
+            Measure::OperationsPerSecond => "operations per second",
+            Measure::PerSync => "operations per sync",
+            Measure::Seconds => "seconds",
+        }
+    }
+
+    /// The sign printed before a limit.
+    #[must_use]
+    pub fn comparison_sign(self) -> &'static str {
+        if self.higher_is_better() { "≥" } else { "≤" }
+    }
+}
+
+/// A target as written in the file. The direction (`at_least` or `at_most`) is explicit so that it cannot be
+/// misread.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct RawTarget {
+    #[serde(rename = "what")]
+    description: String,
+    measure: Measure,
+    at_least: Option<f64>,
+    at_most: Option<f64>,
+    #[serde(rename = "aim")]
+    goal: Option<f64>,
+    #[serde(rename = "source")]
+    rationale: String,
+}
+
+impl TryFrom<RawTarget> for Target {
+    type Error = &'static str;
+
+    fn try_from(raw: RawTarget) -> Result<Target, Self::Error> {
+        let RawTarget { description, measure, at_least, at_most, goal, rationale } = raw;
+        let limit = match (measure.higher_is_better(), at_least, at_most) {
+            (true, Some(limit), None) | (false, None, Some(limit)) => limit,
+            (true, ..) => return Err("this measure requires at_least and no at_most"),
+            (false, ..) => return Err("this measure requires at_most and no at_least"),
+        };
+        if rationale.trim().is_empty() {
+            return Err("a target requires a rationale");
+        }
+        if goal.is_some_and(|goal| !measure.meets(goal, limit)) {
+            return Err("the goal must be at least as strict as the target");
+        }
+        Ok(Target { description, measure, limit, goal, rationale })
+    }
+}
+
+impl Targets {
+    /// Parses the embedded targets file.
+    ///
+    /// # Errors
+    /// If the file is invalid.
+    pub fn read() -> Result<Targets, LabError> {
+        parse(FILE)
+    }
+}
+
+fn parse(text: &str) -> Result<Targets, LabError> {
+    toml::from_str(text)
+        .map_err(|error| LabError::Parse { subject: "bars.toml", actual: error.message().to_owned() })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn targets_have_not_been_loosened() {
+        let Targets { links, balancer, policy, chat, graph, feed, registry, store } =
+            Targets::read().unwrap();
+        let StoreTargets { group_commit, synced, postgres, migration_pause } = store;
+        for (target, measure, threshold) in [
+            (group_commit, Measure::PerSync, 16.0),
+            (synced, Measure::OperationsPerSecond, 0.5),
+            (postgres, Measure::OperationsPerCpuSecond, 1.0),
+        ] {
+            assert!(target.measure == measure && target.limit >= threshold, "{target:?}");
+        }
+        assert!(
+            migration_pause.measure == Measure::Seconds && migration_pause.limit <= 0.5,
+            "{migration_pause:?}"
+        );
+        let RegistryTargets { puts, puts_256_clients, reads, stale_reads } = registry;
+        for (target, threshold) in [(puts, 1.5), (puts_256_clients, 2.0), (reads, 1.0), (stale_reads, 5.0)] {
+            assert!(
+                target.measure == Measure::OperationsPerCpuSecond && target.limit >= threshold,
+                "{target:?}"
+            );
+        }
+        let GraphTargets { get, range, range_data, multi_get, add, stale } = graph;
+        for (target, threshold) in [(get, 1.0), (range, 1.0), (range_data, 3.0), (multi_get, 1.0), (add, 1.0)]
+        {
+            assert!(
+                target.measure == Measure::OperationsPerCpuSecond && target.limit >= threshold,
+                "{target:?}"
+            );
+        }
+        assert_eq!(stale.at_most, 0);
+        for (target, threshold) in [(feed.hit, 10_000.0), (feed.miss, 1_000.0)] {
+            assert!(target.measure == Measure::PerCpuSecond && target.limit >= threshold, "{target:?}");
+        }
+        let ChatTargets { fan_out, idle_kib } = chat;
+        assert!(fan_out.measure == Measure::OperationsPerCpuSecond && fan_out.goal >= 1.3, "{fan_out:?}");
+        assert!(idle_kib.goal <= 1.5, "{idle_kib:?}");
+        assert!(links.measure == Measure::OperationsPerCpuSecond && links.limit >= 0.85, "{links:?}");
+        assert!(balancer.measure == Measure::CpuPerOperation && balancer.limit <= 1.00, "{balancer:?}");
+        assert!(balancer.goal.is_some_and(|goal| goal <= 0.87), "{balancer:?}");
+        let PolicyTargets {
+            breaker,
+            breaker_second_thread,
+            open_reject,
+            rate,
+            bulkhead,
+            budget,
+            chain,
+            baselines,
+        } = policy;
+        for (target, measure, threshold) in [
+            (breaker, Measure::RelativeToFetchAdd, 2.0),
+            (breaker_second_thread, Measure::TwoThreadSlowdown, 1.1),
+            (open_reject, Measure::RelativeToFetchAdd, 0.5),
+            (rate, Measure::RelativeToFetchAdd, 2.3),
+            (bulkhead, Measure::RelativeToFetchAdd, 2.3),
+            (budget, Measure::RelativeToFetchAdd, 2.3),
+            (chain, Measure::RelativeToFetchAdd, 7.5),
+            (baselines, Measure::TimePerOperation, 1.0),
+        ] {
+            assert!(target.measure == measure && target.limit <= threshold, "{target:?}");
+        }
+    }
+
+    #[test]
+    fn rejects_wrong_direction_or_missing_rationale() {
+        for (good, bad) in [
+            ("at_least = 0.85", "at_most = 0.85"),
+            ("at_most = 1.00", "at_most = 1.00\nat_least = 0.5"),
+            ("aim = 0.87", "aim = 1.2"),
+            ("aim = 0.87", "aims = 0.87"),
+        ] {
+            assert!(FILE.contains(good), "{good}");
+            assert!(parse(&FILE.replace(good, bad)).is_err(), "{bad}");
+        }
+        let no_rationale = "what = \"x\"\nmeasure = \"cpu-per-operation\"\nat_most = 1.0\nsource = \"\"\n";
+        assert!(
+            toml::from_str::<Target>(no_rationale).unwrap_err().message().contains("requires a rationale")
+        );
+    }
+}

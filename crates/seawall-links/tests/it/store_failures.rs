@@ -1,0 +1,190 @@
+//! Store failures: what is still served, which errors clients get, and recovery.
+
+use std::path::Path;
+use std::time::Duration;
+
+use seawall_links::metrics::{RedirectLabels, RedirectOutcome};
+use seawall_links::name::Name;
+use seawall_links::resolution::Resolution;
+use seawall_links::{Config, storage};
+use seawall_store::cache::Tier;
+use seawall_store::{Batch, Epoch, Expect, Op, Position, Scope, Shard, Sql, WriteOutcome};
+use tempfile::tempdir;
+
+use crate::client::{call, create_code, get, shorten};
+use crate::support::{config, files, host, start, start_with};
+
+const BODY: &str = r#"{"url":"https://example.org/"}"#;
+
+/// Opens the first shard as another process would.
+fn shard(data: &Path) -> Shard {
+    let set = files(data, &host().clock, 3).open(storage::SET, 1, storage::SCHEMA).unwrap();
+    set.get(0).clone()
+}
+
+/// Injects a fault by running `sql` directly on the shard.
+async fn inject_fault(shard: &Shard, sql: &'static Sql) {
+    let op = Op { sql, args: Vec::new(), expect: Expect::Any };
+    let batch = Batch { hk: shard.hk_min(), key: None, owned: None, ops: vec![op], tell: Vec::new() };
+    let written = shard.write(batch, host().clock.now() + Duration::from_secs(20)).await;
+    assert!(matches!(written, WriteOutcome::Committed { .. }), "{written:?}");
+}
+
+async fn wait_for_state(p: &crate::support::Process, expected: &str) {
+    for _ in 0..500 {
+        if p.running.state.borrow().to_string().contains(expected) {
+            return;
+        }
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+    panic!("state never contained {expected:?}: {}", *p.running.state.borrow());
+}
+
+#[tokio::test]
+async fn write_failures_open_breaker_while_redirects_continue() {
+    let data = tempdir().unwrap();
+    let p = start(data.path()).await;
+    let code = create_code(p.addr, "https://example.org/").await;
+    let other = start(data.path()).await;
+    let uncached = create_code(other.addr, "https://example.com/").await;
+    other.stop().await;
+    // Another database takes over, which fences the service's epoch.
+    assert!(matches!(shard(data.path()).fence(Scope::Shard, Epoch(9)).await, WriteOutcome::Committed { .. }));
+    for _ in 0..5 {
+        let rejected = shorten(p.addr, BODY).await;
+        assert_eq!((rejected.status, rejected.error_code().as_str()), (503, "store_read_only"));
+        assert!(rejected.header("retry-after").is_some());
+    }
+    let rejected = shorten(p.addr, BODY).await;
+    assert_eq!((rejected.status, rejected.error_code().as_str()), (503, "store_unavailable"));
+    let seconds: u32 = rejected.header("retry-after").unwrap().parse().unwrap();
+    assert!((1..=60).contains(&seconds), "{seconds}");
+    wait_for_state(&p, "rejects writes").await;
+    assert_eq!(get(p.addr, "/-/ready").await.status, 200);
+    for code in [code, uncached] {
+        assert_eq!(get(p.addr, &format!("/{code}")).await.status, 302);
+    }
+    p.stop().await;
+}
+
+#[tokio::test]
+async fn unresolved_write_returns_outcome_unknown() {
+    // Every write with an idempotency key now fails in the middle of its transaction.
+    const NO_KEYS: Sql =
+        Sql { name: "lose the keys", text: "ALTER TABLE sw_idem RENAME COLUMN answer TO lost" };
+    let data = tempdir().unwrap();
+    let p = start(data.path()).await;
+    create_code(p.addr, "https://example.org/").await;
+    inject_fault(&shard(data.path()), &NO_KEYS).await;
+    // Two attempts per request. The third request's retry hits the open breaker, so its outcome stays
+    // unknown.
+    for _ in 0..3 {
+        let unknown = call(p.addr, "POST", "/api/v1/links", "Idempotency-Key: k\r\n", BODY).await;
+        assert_eq!((unknown.status, unknown.error_code().as_str()), (503, "outcome_unknown"));
+        assert_eq!(unknown.header("retry-after"), Some("1"));
+    }
+    assert_eq!(shorten(p.addr, BODY).await.error_code(), "store_unavailable");
+    p.stop().await;
+}
+
+#[tokio::test]
+async fn process_starts_and_redirects_on_full_disk() {
+    // Simulates a full disk for the only write at start-up.
+    const FULL: Sql = Sql {
+        name: "refuse the secret",
+        text: "CREATE TRIGGER full BEFORE INSERT ON links_secret BEGIN SELECT RAISE(ABORT, 'full'); END",
+    };
+    let data = tempdir().unwrap();
+    let p = start(data.path()).await;
+    let code = create_code(p.addr, "https://example.org/").await;
+    p.stop().await;
+    inject_fault(&shard(data.path()), &FULL).await;
+    let p = start(data.path()).await;
+    assert_eq!(get(p.addr, &format!("/{code}")).await.status, 302);
+    p.stop().await;
+}
+
+#[tokio::test]
+async fn expired_deadlines_do_not_open_the_breaker() {
+    let data = tempdir().unwrap();
+    let p = start(data.path()).await;
+    for _ in 0..8 {
+        let response = call(p.addr, "POST", "/api/v1/links", "x-seawall-deadline-ms: 0\r\n", BODY).await;
+        assert_eq!((response.status, response.error_code().as_str()), (504, "deadline_exceeded"));
+    }
+    assert_eq!(shorten(p.addr, BODY).await.status, 201);
+    p.stop().await;
+}
+
+#[tokio::test]
+async fn lost_change_stream_degrades_and_reads_the_store() {
+    const BREAK_STREAM: Sql =
+        Sql { name: "break the change stream", text: "ALTER TABLE sw_shard RENAME COLUMN trimmed TO lost" };
+    const RESTORE_STREAM: Sql =
+        Sql { name: "restore the change stream", text: "ALTER TABLE sw_shard RENAME COLUMN lost TO trimmed" };
+    let data = tempdir().unwrap();
+    let p = start(data.path()).await;
+    let code = create_code(p.addr, "https://example.org/").await;
+    let shard = shard(data.path());
+    inject_fault(&shard, &BREAK_STREAM).await;
+    wait_for_state(&p, "change stream unavailable").await;
+    assert_eq!(get(p.addr, &format!("/{code}")).await.status, 302);
+    assert_eq!(p.metric(r#"seawall_links_redirects_total{outcome="found",tier="source"}"#), 1);
+    assert_eq!(p.metric(r#"seawall_links_redirects_total{outcome="found",tier="app"}"#), 0);
+    inject_fault(&shard, &RESTORE_STREAM).await;
+    wait_for_state(&p, "ready").await;
+    assert_eq!(get(p.addr, &format!("/{code}")).await.status, 302);
+    assert_eq!(p.metric(r#"seawall_links_redirects_total{outcome="found",tier="app"}"#), 1);
+    p.stop().await;
+}
+
+#[tokio::test]
+async fn unreadable_store_serves_stale_cache_entries() {
+    const NO_LINKS: Sql = Sql { name: "lose the links", text: "DROP TABLE links" };
+    let data = tempdir().unwrap();
+    let host = host();
+    let files = files(data.path(), &host.clock, 1);
+    let service = seawall_links::open(&config(), &host, files).await.unwrap();
+    let name = Name::parse("abc").unwrap();
+    let link = Resolution::Link("https://example.org/".into());
+    assert!(service.cache.insert(0, name.key(), link.clone().into(), Position(1_000)));
+    inject_fault(&shard(data.path()), &NO_LINKS).await;
+    let stale = RedirectLabels { outcome: RedirectOutcome::Stale, tier: Some(Tier::App) };
+    assert_eq!(service.resolve("abc").await, Ok((link, stale)));
+    assert!(service.resolve("xyz").await.is_err());
+}
+
+#[tokio::test]
+async fn cdn_may_cache_fresh_redirects_but_not_stale() {
+    const NO_LINKS: Sql = Sql { name: "lose the links", text: "DROP TABLE links" };
+    let data = tempdir().unwrap();
+    let (cdn_ttl, cache_ttl) = (Duration::from_secs(3600), Duration::from_nanos(1));
+    let p = start_with(Config { cdn_ttl, cache_ttl, ..config() }, data.path()).await;
+    let path = format!("/{}", create_code(p.addr, "https://example.org/").await);
+    assert_eq!(get(p.addr, &path).await.header("cache-control"), Some("public, max-age=0, s-maxage=3600"));
+    inject_fault(&shard(data.path()), &NO_LINKS).await;
+    let stale = get(p.addr, &path).await;
+    assert_eq!((stale.status, stale.header("cache-control")), (302, Some("private, max-age=0, no-store")));
+    p.stop().await;
+}
+
+#[tokio::test]
+async fn missed_change_events_clear_the_cache() {
+    const TRIM: Sql =
+        Sql { name: "trim undelivered events", text: "UPDATE sw_shard SET seq = seq + 5, trimmed = seq + 5" };
+    let data = tempdir().unwrap();
+    let host = host();
+    let files = files(data.path(), &host.clock, 1);
+    let service = seawall_links::open(&config(), &host, files).await.unwrap();
+    let name = Name::parse("abc").unwrap();
+    let link = Resolution::Link("https://example.org/".into());
+    assert!(service.cache.insert(0, name.key(), link.into(), Position(1_000)));
+    inject_fault(&shard(data.path()), &TRIM).await;
+    for _ in 0..500 {
+        if service.cache.is_empty() {
+            return;
+        }
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+    panic!("the cache was not emptied");
+}

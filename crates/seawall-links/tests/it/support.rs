@@ -1,0 +1,81 @@
+//! Starts the system as the supervisor would, on an ephemeral port and without a registry.
+
+use std::net::SocketAddr;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use seawall_cluster::Deps;
+use seawall_cluster::discovery::{self, Settings};
+use seawall_links::Config;
+use seawall_net::host::{End, Fault, Host, Running};
+use seawall_policy::Clock;
+use seawall_store::{Files, Options};
+use tokio::sync::watch;
+
+/// A running system.
+pub(crate) struct Process {
+    pub(crate) addr: SocketAddr,
+    pub(crate) running: Running,
+    pub(crate) host: Host,
+}
+
+impl Process {
+    /// Stops the system and waits for it to exit.
+    pub(crate) async fn stop(self) {
+        self.running.stop(Duration::from_millis(100));
+        assert!(matches!(self.running.ended().await, End::Stopped(_)));
+    }
+
+    /// The value of the metric with this name and labels, or 0.
+    pub(crate) fn metric(&self, line: &str) -> u64 {
+        let text = self.host.metrics.encode();
+        let found = text.lines().find_map(|l| l.strip_prefix(line)?.strip_prefix(' ')?.parse().ok());
+        found.unwrap_or(0)
+    }
+}
+
+pub(crate) fn config() -> Config {
+    Config { listen: SocketAddr::from(([127, 0, 0, 1], 0)), ..Config::default() }
+}
+
+pub(crate) fn host() -> Host {
+    seawall_testkit::host("links")
+}
+
+/// One process's store files. Two values on the same directory look like two processes to SQLite.
+pub(crate) fn files(data: &Path, clock: &Arc<dyn Clock>, seed: u64) -> Files {
+    Files::new(Options { data: data.to_owned(), clock: clock.clone(), seed, plants: Default::default() })
+}
+
+/// Discovery settings that point at a closed port.
+fn no_registry(data: &Path) -> Settings {
+    let config = discovery::Config {
+        registry: vec![SocketAddr::from(([127, 0, 0, 1], 9))],
+        ..discovery::Config::default()
+    };
+    Settings { config, token: None, cache_dir: data.join("discovery") }
+}
+
+pub(crate) async fn try_start(
+    config: Config,
+    host: Host,
+    files: Files,
+    data: &Path,
+) -> Result<Process, Fault> {
+    let config_rx = watch::channel(Arc::new(config.clone())).1;
+    let deps = Deps { host: host.clone(), files, discovery: no_registry(data), config: config_rx };
+    let running = seawall_links::start(config, deps).await?;
+    Ok(Process { addr: running.endpoints[0].addr, running, host })
+}
+
+/// Starts a separate process on the data directory `data`.
+pub(crate) async fn start_with(config: Config, data: &Path) -> Process {
+    let host = host();
+    let files = files(data, &host.clock, 7);
+    try_start(config, host, files, data).await.unwrap_or_else(|e| panic!("{}", seawall_net::host::chain(&e)))
+}
+
+pub(crate) async fn start(data: &Path) -> Process {
+    start_with(config(), data).await
+}

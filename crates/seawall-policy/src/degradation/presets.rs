@@ -1,0 +1,364 @@
+//! Built-in degradation policies. Tests in `tests/it/degradation.rs` pin every number.
+//!
+//! Every automatic level has an exit condition with a gap to its entry, because validation rejects a level
+//! that is never left or that flaps. `feed-immediate` and `discovery-fail-fast` react at once: they have no
+//! hold time, no grace period and the minimum dwell time.
+
+use std::time::Duration;
+
+use super::policy::{DWELL_MIN, Level, Policy};
+
+/// The names that [`preset`] accepts.
+pub const PRESETS: &[&str] = &[
+    "s0-chat",
+    "s0-chat-verbatim",
+    "s1-feed",
+    "s1-feed-verbatim",
+    "s1-shard",
+    "s3-balancer",
+    "s4-client",
+    "s4-client-closed",
+    "s4-client-closed-verbatim",
+];
+
+/// Dwell time for hard failures, where a false recovery must not block re-entry for long.
+const HARD_FAILURE_DWELL: Duration = Duration::from_secs(10);
+
+/// Looks up a preset by name.
+#[must_use]
+pub fn preset(name: &str) -> Option<Policy> {
+    Some(match name {
+        "s0-chat" => Policy::chat_load(),
+        "s0-chat-verbatim" => Policy::chat_manual(),
+        "s1-feed" => Policy::feed_dependencies(),
+        "s1-feed-verbatim" => Policy::feed_immediate(),
+        "s1-shard" => Policy::shard_errors(),
+        "s3-balancer" => Policy::balancer_incidents(),
+        "s4-client" => Policy::discovery_fail_open(),
+        "s4-client-closed" => Policy::discovery_fail_closed(),
+        "s4-client-closed-verbatim" => Policy::discovery_fail_fast(),
+        _ => return None,
+    })
+}
+
+impl Policy {
+    /// `chat-load`: degrades chat features as load rises. The thresholds match the `priority-default`
+    /// shedder, which acts at once; a level follows once the load has lasted for its dwell time, and is left
+    /// ten percentage points lower. The last level is for an operator, and for losing the event bus between
+    /// gateways.
+    #[must_use]
+    pub fn chat_load() -> Policy {
+        let levels = [
+            Level {
+                enter: when("load >= 70% for 30s"),
+                exit: when("load < 60% for 30s"),
+                ..Level::chat_level_1()
+            },
+            Level {
+                enter: when("load >= 85% for 30s"),
+                exit: when("load < 75% for 30s"),
+                ..Level::chat_level_2()
+            },
+            Level {
+                enter: when("load >= 95% for 30s"),
+                exit: when("load < 85% for 30s"),
+                ..Level::chat_level_3()
+            },
+            Level {
+                enter: when("bus == lost for 15s"),
+                exit: when("bus == up for 30s"),
+                ..Level::chat_level_4()
+            },
+        ];
+        Policy { rung: levels.into() }
+    }
+
+    /// `chat-manual`: the same levels without conditions, controlled only by an operator.
+    #[must_use]
+    pub fn chat_manual() -> Policy {
+        let levels =
+            [Level::chat_level_1(), Level::chat_level_2(), Level::chat_level_3(), Level::chat_level_4()];
+        Policy { rung: levels.map(|level| Level { manual: true, ..level }).into() }
+    }
+
+    /// `feed-dependencies`: degrades the feed when ranking, the cache, the graph or the region fails.
+    ///
+    /// Level 1 needs a call timeout above its 100 ms threshold, such as 150 ms. Level 2 has a grace period
+    /// for cold starts. Level 3 affects the whole site, so it uses the share of degraded shards: one bad
+    /// shard in 100,000 must not stop all writes ([`Policy::shard_errors`] is the per-shard policy). Level 4
+    /// is entered when more than half of the observers agree, and left only after failback: a region that
+    /// merely responds is still fenced and stale.
+    #[must_use]
+    pub fn feed_dependencies() -> Policy {
+        let levels = [
+            Level {
+                enter: when("p95(ranking) > 100ms for 10s or breaker(ranking) != closed"),
+                exit: when("p95(ranking) < 60ms for 30s"),
+                ..Level::feed_level_1()
+            },
+            Level {
+                enter: when("hit(feed-cache) < 50%"),
+                exit: when("hit(feed-cache) > 60%"),
+                grace: Duration::from_secs(120),
+                ..Level::feed_level_2()
+            },
+            Level {
+                enter: when("degraded(shards) > 20%"),
+                exit: when("degraded(shards) < 10% for 60s"),
+                ..Level::feed_level_3()
+            },
+            Level {
+                enter: when("unreachable(region) > 50% for 15s"),
+                exit: when("failover(region) == home"),
+                ..Level::feed_level_4()
+            },
+        ];
+        Policy { rung: levels.into() }
+    }
+
+    /// `feed-immediate`: the feed's levels without hold times or grace. Level 1 needs a call timeout above
+    /// 100 ms, and level 3 may stop writes for the whole site because of one bad shard.
+    #[must_use]
+    pub fn feed_immediate() -> Policy {
+        let levels = [
+            Level {
+                enter: when("p95(ranking) > 100ms"),
+                exit: when("p95(ranking) < 60ms"),
+                ..Level::feed_level_1()
+            },
+            Level {
+                enter: when("hit(feed-cache) < 50%"),
+                exit: when("hit(feed-cache) > 60%"),
+                ..Level::feed_level_2()
+            },
+            Level {
+                enter: when("errors(graph) > 1%"),
+                exit: when("errors(graph) < 0.2%"),
+                ..Level::feed_level_3()
+            },
+            Level {
+                enter: when("region == unreachable"),
+                exit: when("region == reachable"),
+                ..Level::feed_level_4()
+            },
+        ];
+        Policy { rung: levels.map(|level| Level { dwell: DWELL_MIN, ..level }).into() }
+    }
+
+    /// `shard-errors`: level 3 for a single graph shard, entered when over 1 % of its calls fail.
+    #[must_use]
+    pub fn shard_errors() -> Policy {
+        let level = Level {
+            name: "shard degraded".to_owned(),
+            enter: when("errors(shard) > 1%"),
+            exit: when("errors(shard) < 0.2% for 60s"),
+            ..Level::feed_level_3()
+        };
+        Policy { rung: vec![level] }
+    }
+
+    /// `balancer-incidents`: loss of the health checker, configuration store or backends, and traffic spikes.
+    ///
+    /// A spike is more than four times the usual rate, so that a load test at three times the rate for five
+    /// minutes is not throttled. The store and checker are polled every few seconds, so an outage must last
+    /// for three polls.
+    #[must_use]
+    pub fn balancer_incidents() -> Policy {
+        let levels = [
+            Level {
+                enter: when("checker == down for 15s"),
+                exit: when("checker == up for 15s"),
+                ..Level::new(1, "health checker down", &["health=frozen", "checker=secondary", "alert=on"])
+            },
+            Level {
+                enter: when("store == down for 15s"),
+                exit: when("store == up for 15s"),
+                ..Level::new(2, "configuration store down", &["configuration=cached", "alert=on"])
+            },
+            Level {
+                enter: when("spike(requests) > 4 for 30s"),
+                exit: when("spike(requests) < 2 for 300s"),
+                ..Level::new(3, "traffic spike", &["rate-limit=strict", "scrubbing=wanted", "alert=on"])
+            },
+            Level {
+                enter: when("up(backends) <= 50%"),
+                exit: when("up(backends) > 60% for 10s"),
+                dwell: HARD_FAILURE_DWELL,
+                ..Level::new(4, "half of the backends down", &["traffic=to-the-rest"])
+            },
+            Level {
+                enter: when("up(backends) == 0%"),
+                exit: when("up(backends) > 10% for 10s"),
+                dwell: HARD_FAILURE_DWELL,
+                ..Level::new(
+                    5,
+                    "all backends down",
+                    &["traffic=to-any", "answer=cached-or-error", "alert=on"],
+                )
+            },
+        ];
+        Policy { rung: levels.into() }
+    }
+
+    /// `discovery-fail-open`: the registry client falls back to cached instances, then to static ones, then
+    /// to an empty list.
+    #[must_use]
+    pub fn discovery_fail_open() -> Policy {
+        let levels = [
+            Level::discovery_cached(),
+            Level {
+                enter: when("registry == down and cache == empty"),
+                exit: when("registry == up for 10s or cache == filled"),
+                ..Level::discovery(2, "static endpoints", &["instances=static", "log=warn"])
+            },
+            Level {
+                enter: when("registry == down and cache == empty and static == empty"),
+                exit: when("registry == up for 10s or cache == filled or static == filled"),
+                ..Level::discovery(3, "nothing known", &["instances=none", "log=error"])
+            },
+        ];
+        Policy { rung: levels.into() }
+    }
+
+    /// `discovery-fail-closed`: the registry client uses cached instances for up to an hour, then fails.
+    /// Failing at once would turn every registry restart into an outage for all clients.
+    #[must_use]
+    pub fn discovery_fail_closed() -> Policy {
+        let levels = [
+            Level::discovery_cached(),
+            Level {
+                enter: when("registry == down and cache == empty or age(instances) > 1h"),
+                exit: when("registry == up for 10s and age(instances) < 1m"),
+                ..Level::discovery(2, "discovery failed", &["instances=refused", "log=error"])
+            },
+        ];
+        Policy { rung: levels.into() }
+    }
+
+    /// `discovery-fail-fast`: the registry client fails as soon as the registry is down.
+    #[must_use]
+    pub fn discovery_fail_fast() -> Policy {
+        let level = Level {
+            enter: when("registry == down"),
+            exit: when("registry == up"),
+            dwell: DWELL_MIN,
+            ..Level::discovery(1, "discovery failed", &["instances=refused", "log=error"])
+        };
+        Policy { rung: vec![level] }
+    }
+}
+
+impl Level {
+    fn new(level: u8, name: &str, effects: &[&str]) -> Level {
+        Level {
+            level,
+            name: name.to_owned(),
+            dwell: Duration::from_secs(30),
+            effects: effects.iter().map(|effect| (*effect).to_owned()).collect(),
+            ..Level::default()
+        }
+    }
+
+    fn chat_level_1() -> Level {
+        Level::new(1, "high load", &["search=slow", "typing=delayed"])
+    }
+
+    fn chat_level_2() -> Level {
+        Level::new(2, "partial outage", &["search=off", "reactions=delayed"])
+    }
+
+    fn chat_level_3() -> Level {
+        Level::new(3, "major outage", &["presence=off", "history=limited"])
+    }
+
+    fn chat_level_4() -> Level {
+        Level::new(4, "critical", &["real-time=off", "delivery=push-only", "messages=queued"])
+    }
+
+    /// Prefers the lighter model to cached scores, which may be stale.
+    fn feed_level_1() -> Level {
+        Level::new(1, "ranking degraded", &["ranking=light", "ranking-fallback=cached", "candidates=half"])
+    }
+
+    /// Pulling friends' posts loads the graph just when the cache is not shielding it, so it is bounded.
+    fn feed_level_2() -> Level {
+        let effects = ["ranking=chronological", "posts=bounded-pull", "cache-ttl=4x"];
+        Level::new(2, "feed cache degraded", &effects)
+    }
+
+    fn feed_level_3() -> Level {
+        Level::new(3, "graph degraded", &["reads=stale", "writes=off", "banner=connectivity-issues"])
+    }
+
+    fn feed_level_4() -> Level {
+        Level::new(4, "regional failover", &["region=backup", "staleness=shown"])
+    }
+
+    fn discovery_cached() -> Level {
+        Level {
+            enter: when("registry == down"),
+            exit: when("registry == up for 10s"),
+            ..Level::discovery(1, "registry unreachable", &["instances=cached", "log=warn"])
+        }
+    }
+
+    fn discovery(level: u8, name: &str, effects: &[&str]) -> Level {
+        Level { dwell: HARD_FAILURE_DWELL, ..Level::new(level, name, effects) }
+    }
+}
+
+/// Parses a preset's condition.
+fn when(text: &str) -> Option<super::Condition> {
+    match text.parse() {
+        Ok(condition) => Some(condition),
+        Err(error) => panic!("invalid condition in a preset: {error}"),
+    }
+}
+
+#[doc(hidden)]
+impl Policy {
+    #[deprecated = "use `chat_load`"]
+    pub fn s0_chat() -> Policy {
+        Self::chat_load()
+    }
+
+    #[deprecated = "use `chat_manual`"]
+    pub fn s0_chat_verbatim() -> Policy {
+        Self::chat_manual()
+    }
+
+    #[deprecated = "use `feed_dependencies`"]
+    pub fn s1_feed() -> Policy {
+        Self::feed_dependencies()
+    }
+
+    #[deprecated = "use `feed_immediate`"]
+    pub fn s1_feed_verbatim() -> Policy {
+        Self::feed_immediate()
+    }
+
+    #[deprecated = "use `shard_errors`"]
+    pub fn s1_shard() -> Policy {
+        Self::shard_errors()
+    }
+
+    #[deprecated = "use `balancer_incidents`"]
+    pub fn s3_balancer() -> Policy {
+        Self::balancer_incidents()
+    }
+
+    #[deprecated = "use `discovery_fail_open`"]
+    pub fn s4_client() -> Policy {
+        Self::discovery_fail_open()
+    }
+
+    #[deprecated = "use `discovery_fail_closed`"]
+    pub fn s4_client_closed() -> Policy {
+        Self::discovery_fail_closed()
+    }
+
+    #[deprecated = "use `discovery_fail_fast`"]
+    pub fn s4_client_closed_verbatim() -> Policy {
+        Self::discovery_fail_fast()
+    }
+}

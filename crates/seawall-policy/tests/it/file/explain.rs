@@ -1,0 +1,71 @@
+//! Plain-text explanations of policies.
+
+use seawall_policy::file;
+
+use super::conflicts::AMPLIFICATION;
+use super::{ALL_SYSTEMS, load};
+
+#[test]
+fn policies_are_explained_by_short_or_full_name() {
+    let set = load(ALL_SYSTEMS).unwrap().set;
+    for name in
+        ["s2-links", "breaker.s2-links", "policy.breaker.s2-links", "edge", "ladder.feed", "create-link"]
+    {
+        let explanation = set.explain(name).unwrap_or_else(|| panic!("{name}"));
+        assert!(
+            !explanation.is_empty() && explanation.iter().all(|s| s.ends_with(['.', ':'])),
+            "{name}: {explanation:#?}"
+        );
+    }
+    assert_eq!(set.explain("nothing"), None);
+    assert_eq!(set.explain("breaker.edge"), None);
+    assert_eq!(set.nearest("s2-lnks"), ["s2-links"]);
+    assert_eq!(set.nearest("retry.s4-discvery"), ["retry.s4-discovery"]);
+}
+
+#[test]
+fn ambiguous_name_is_explained_for_each_kind() {
+    let set = load(ALL_SYSTEMS).unwrap().set;
+    let kinds: Vec<_> = set.find("s0-chat").iter().map(|entry| entry.full_name()).collect();
+    assert_eq!(kinds, ["breaker.s0-chat", "shed.s0-chat", "ladder.s0-chat"]);
+    let explanation = set.explain("s0-chat").unwrap();
+    for kind in kinds {
+        assert!(explanation.contains(&format!("{kind}:")), "{explanation:#?}");
+    }
+}
+
+#[test]
+fn call_explanation_gives_worst_case_and_load() {
+    let set = load(ALL_SYSTEMS).unwrap().set;
+    let explanation = set.explain("backend").unwrap().join("\n");
+    for part in [
+        "A call times out after 10s in total, and a single attempt after 3s.",
+        "In the worst case a call takes 9s300ms: 3 attempts totalling 9s and 300ms of backoff.",
+        "At 1,000 requests per second, a failed callee receives 1210 calls per second until the \
+             breaker opens.",
+        "The budget for retries and hedges is edge",
+        "The callee calls redis, ranking, graph, post",
+    ] {
+        assert!(explanation.contains(part), "{part:?} is missing:\n{explanation}");
+    }
+    let explanation = load(AMPLIFICATION).unwrap().set.explain("client").unwrap().join("\n");
+    assert!(explanation.contains("receives 4000 calls per second."), "{explanation}");
+    assert!(
+        explanation.contains("One request may become 4 × 3 × 4 = 48 calls along client → balancer → graph."),
+        "{explanation}"
+    );
+    assert!(
+        explanation.contains("Warning: policy.call.client.calls: use a budget at each layer"),
+        "{explanation}"
+    );
+}
+
+#[test]
+fn sets_with_the_same_values_are_equal() {
+    let one = load("[policy.breaker.x]\npreset = 's0-chat'\n").unwrap().set;
+    let same = load("[policy.breaker.x]\nwindow = '10s'\n").unwrap().set;
+    let other = load("[policy.breaker.x]\nwindow = '11s'\n").unwrap().set;
+    assert_eq!(one, same);
+    assert_ne!(one, other);
+    assert_ne!(one, file::Set::default());
+}

@@ -1,0 +1,146 @@
+//! The rollback target: the SQLite file that a shard has left, whose rows remain in deactivated tables.
+
+use std::borrow::Cow;
+
+use rusqlite::params_from_iter;
+
+use super::MoveError;
+use super::file::{self, SqliteSource};
+use super::forward::{self, INACTIVE_PREFIX};
+use super::source::{ChangeBatch, Source, SwitchoverState};
+use super::table::{Table, normalize};
+use super::transfer::Target;
+use crate::files::Migration;
+use crate::limits;
+use crate::sql::dialect;
+use crate::sql::schema::{TABLES, set_meta};
+use crate::value::{Row, Rows, Value};
+
+/// Metadata key, set once the file's rows have been deleted.
+pub(super) const COMPLETED: &str = "move_completed";
+
+pub(super) struct SqliteTarget(pub(super) SqliteSource);
+
+impl SqliteTarget {
+    /// The file's tables, under their active names.
+    pub(super) fn tables(&self) -> Vec<Table> {
+        self.0
+            .tables
+            .iter()
+            .map(|table| Table { name: forward::active_name(table).to_owned(), ..table.clone() })
+            .collect()
+    }
+
+    /// Recreates all tables empty, at the schema version of `migrations`.
+    pub(super) fn recreate_tables(&mut self, migrations: &[Migration]) -> Result<(), MoveError> {
+        self.0.tables = self.0.transaction(|file| {
+            let (connection, mut meta) = (&file.connection, file.meta()?);
+            drop_tables(file)?;
+            connection.execute_batch("DROP TABLE sw_meta")?;
+            for sql in [TABLES].into_iter().chain(migrations.iter().map(|migration| migration.sql)) {
+                connection.execute_batch(&dialect::sqlite(sql))?;
+            }
+            meta.0.insert("schema".to_owned(), migrations.last().map_or(0, |last| last.version).to_string());
+            meta.0.iter().try_for_each(|(name, value)| set_meta(connection, name, value))?;
+            let tables = file::tables(connection, &file.path)?;
+            for table in &tables {
+                // A migration may have inserted rows, which the source has too.
+                connection.execute_batch(&format!("DELETE FROM \"{}\"", table.name))?;
+            }
+            forward::deactivate(connection, &tables)?;
+            Ok(file::tables(connection, &file.path)?)
+        })?;
+        Ok(())
+    }
+
+    /// Deletes everything except the forwarding address.
+    pub(super) fn clear(&mut self) -> Result<(), MoveError> {
+        self.0.transaction(|file| {
+            drop_tables(file)?;
+            Ok(set_meta(&file.connection, COMPLETED, "yes")?)
+        })
+    }
+
+    /// Returns the freed space to the file system.
+    pub(super) fn shrink(&self) -> Result<(), MoveError> {
+        self.0.connection.busy_timeout(limits::MOVE_STEP_TIME_MAX)?;
+        Ok(self.0.connection.execute_batch("VACUUM; PRAGMA wal_checkpoint(TRUNCATE)")?)
+    }
+}
+
+impl Target for SqliteTarget {
+    fn convert<'r>(&self, _: usize, rows: &'r [Row]) -> Cow<'r, [Row]> {
+        rows.iter().map(normalize).collect()
+    }
+
+    fn last_key(&mut self, table: usize) -> Result<Option<Row>, MoveError> {
+        self.0.last_key(table)
+    }
+
+    fn add(&mut self, table: usize, rows: &[Row]) -> Result<(), MoveError> {
+        self.0.transaction(|file| insert(file, &file.tables[table], rows))
+    }
+
+    fn apply_changes(
+        &mut self,
+        changes: &[(usize, ChangeBatch)],
+        head: Option<SwitchoverState>,
+    ) -> Result<Option<String>, MoveError> {
+        self.0.transaction(|file| {
+            for (table, changed) in changes {
+                if let Some(differing) = replace(file, &file.tables[*table], changed)? {
+                    return Ok(Some(differing));
+                }
+            }
+            if let Some(head) = head {
+                file.connection.execute_batch(&head.to_sql("sw_meta"))?;
+            }
+            Ok(None)
+        })
+    }
+
+    fn read_range(
+        &mut self,
+        table: usize,
+        after: Option<&Row>,
+        up_to: Option<&Row>,
+    ) -> Result<Rows, MoveError> {
+        let text = self.0.tables[table].select_range(after.is_some(), up_to.is_some());
+        let args: Vec<Value> = [after, up_to].into_iter().flatten().flat_map(Row::values).cloned().collect();
+        Ok(self.0.rows(&text, &args, usize::MAX, usize::MAX)?.rows)
+    }
+
+    fn finish(&mut self, switch: i64) -> Result<(), MoveError> {
+        Ok(forward::reactivate(&self.0.path, switch)?)
+    }
+}
+
+/// Replaces changed rows with the source's versions. Returns the first row that differs afterwards.
+fn replace(file: &SqliteSource, table: &Table, changed: &ChangeBatch) -> Result<Option<String>, MoveError> {
+    let by_key = format!("FROM \"{}\" WHERE ({}) = ({})", table.name, table.keys(""), table.placeholders(1));
+    let mut delete = file.connection.prepare_cached(&format!("DELETE {by_key}"))?;
+    for key in &changed.keys {
+        delete.execute(params_from_iter(key.values()))?;
+    }
+    insert(file, table, &changed.rows)?;
+    let (select, mut stored) = (format!("SELECT {} {by_key}", table.columns("")), Rows::new());
+    for key in &changed.keys {
+        stored.extend(file.rows(&select, key.values(), 1, usize::MAX)?.rows);
+    }
+    Ok(table.first_difference(&changed.rows.iter().map(normalize).collect::<Rows>(), &stored, |_| false))
+}
+
+fn insert(file: &SqliteSource, table: &Table, rows: &[Row]) -> Result<(), MoveError> {
+    let placeholders = vec!["?"; table.columns.len()].join(", ");
+    let text = format!("INSERT INTO \"{}\" ({}) VALUES ({placeholders})", table.name, table.columns(""));
+    let mut insert = file.connection.prepare_cached(&text)?;
+    Ok(rows.iter().try_for_each(|row| insert.execute(params_from_iter(row.values())).map(drop))?)
+}
+
+/// Fails if the shard has moved back in the meantime, because the tables then have their active names.
+fn drop_tables(file: &SqliteSource) -> Result<(), MoveError> {
+    for name in file.tables.iter().map(forward::active_name).chain(["sw_shard"]) {
+        file.connection.execute_batch(&format!("DROP TABLE \"{INACTIVE_PREFIX}{name}\""))?;
+    }
+    Ok(())
+}

@@ -1,0 +1,304 @@
+//! A PostgreSQL schema as the target of a move.
+//!
+//! Its tables are created as usual, but the metadata table is named `sw_arriving` until the last step. A
+//! partial copy is therefore never mistaken for a shard, and an interrupted move can find it again.
+
+use std::borrow::Cow;
+use std::sync::Arc;
+
+use seawall_policy::{Clock, Mono};
+use tokio_postgres::types::Type;
+
+use super::SchemaLocation;
+use super::bulk::BulkConnection;
+use super::move_source::{SKIP_CAPTURE, capture_sql};
+use super::schema::{
+    SchemaSession, connect, lock_timeout_sql, open_shard, schema_lock_sql, transaction, transaction_until,
+};
+use super::server::ServerError;
+use crate::error::OpenError;
+use crate::files::Migration;
+use crate::limits;
+use crate::moving::source::{ChangeBatch, SwitchoverState};
+use crate::moving::table::Table;
+use crate::moving::transfer::Target;
+use crate::moving::{MoveError, forward};
+use crate::shard_map::ShardMap;
+use crate::sql::schema::Identity;
+use crate::types::Sql;
+use crate::value::{Row, Rows, Value};
+
+/// The name of `sw_meta` until the copy is complete.
+pub(super) const ARRIVING: &str = "sw_arriving";
+const READ_ARRIVING_META: Sql =
+    Sql { name: "read a copy's metadata", text: "SELECT name, value FROM sw_arriving" };
+
+const ACTIVATE: &str =
+    "ALTER TABLE IF EXISTS moved_sw_shard RENAME TO sw_shard; ALTER TABLE sw_arriving RENAME TO sw_meta";
+
+pub(crate) struct PostgresTarget {
+    connection: BulkConnection,
+    tables: Vec<(Table, Vec<Type>)>,
+}
+
+impl PostgresTarget {
+    /// Creates the source's tables here, or finds those of an earlier attempt.
+    pub(crate) fn open(
+        mut connection: BulkConnection,
+        identity: &Identity,
+        id: i64,
+        migrations: &[Migration],
+        tables: &[Table],
+    ) -> Result<PostgresTarget, OpenError> {
+        let location = &connection.location.clone();
+        transaction(&mut connection.session, location, |schema_session| {
+            let found = schema_session.tables()?.unwrap_or_default();
+            if found.iter().any(|table| table == ARRIVING) {
+                let is_ours = schema_session.read_meta(&READ_ARRIVING_META)?.number("id") == id;
+                return if is_ours {
+                    Ok(())
+                } else {
+                    Err(OpenError::Arriving { place: location.to_string() })
+                };
+            }
+            if !found.is_empty() {
+                return Err(OpenError::Occupied { place: location.to_string() });
+            }
+            // All shards of a directory move to one database.
+            schema_session.create(identity, id, true)?;
+            migrations.iter().try_for_each(|migration| schema_session.migrate(migration))?;
+            // A migration may have inserted rows, which the source has too.
+            tables
+                .iter()
+                .try_for_each(|table| schema_session.execute(&format!("TRUNCATE \"{}\"", table.name)))?;
+            // Change capture for a rollback. Installed now, because at the switchover it would block writers.
+            schema_session.execute(&capture_sql(&location.schema, tables))?;
+            schema_session.execute("ALTER TABLE sw_shard RENAME TO moved_sw_shard")?;
+            schema_session.execute(&format!("ALTER TABLE sw_meta RENAME TO {ARRIVING}"))
+        })?;
+        connection.execute(SKIP_CAPTURE)?;
+        let mut target = PostgresTarget { connection, tables: Vec::new() };
+        for table in tables {
+            let types = target.types(table)?;
+            target.connection.execute(&format!(
+                "CREATE TEMP TABLE \"{}\" ON COMMIT DELETE ROWS AS SELECT {} FROM \"{}\" WITH NO DATA",
+                changed_keys_table(table),
+                table.keys(""),
+                table.name
+            ))?;
+            target.tables.push((table.clone(), types));
+        }
+        Ok(target)
+    }
+
+    fn write(
+        &mut self,
+        changes: &[(usize, ChangeBatch)],
+        state: Option<SwitchoverState>,
+    ) -> Result<Option<String>, MoveError> {
+        for (at, ChangeBatch { keys, rows, .. }) in
+            changes.iter().filter(|(_, changed)| !changed.keys.is_empty())
+        {
+            let (table, types) = self.tables[*at].clone();
+            let (name, log) = (&table.name, changed_keys_table(&table));
+            let key_types: Vec<Type> = table.key.iter().map(|at| types[*at].clone()).collect();
+            self.connection.copy(&format!("\"{log}\""), &key_types, &convert_rows(&key_types, keys))?;
+            let is_same = table.key.iter().map(|at| format!("t.\"{0}\" = c.\"{0}\"", table.columns[*at]));
+            let is_same = is_same.collect::<Vec<_>>().join(" AND ");
+            self.connection
+                .execute(&format!("DELETE FROM \"{name}\" AS t USING \"{log}\" AS c WHERE {is_same}"))?;
+            self.add(*at, rows)?;
+            let stored = format!(
+                "SELECT {} FROM \"{name}\" AS t JOIN \"{log}\" AS c ON {is_same}",
+                table.columns("t.")
+            );
+            let stored = self.connection.query(&stored, &[])?;
+            if let Some(difference) = table.first_difference(&convert_rows(&types, rows), &stored, |_| false)
+            {
+                return Ok(Some(difference));
+            }
+        }
+        if let Some(state) = state {
+            self.connection.execute(&state.to_sql(ARRIVING))?;
+        }
+        Ok(None)
+    }
+
+    fn types(&mut self, table: &Table) -> Result<Vec<Type>, ServerError> {
+        let text = format!("SELECT {} FROM \"{}\"", table.columns(""), table.name);
+        let statement = self.connection.run(async |client| client.prepare(&text).await)?;
+        Ok(statement.columns().iter().map(|column| column.type_().clone()).collect())
+    }
+}
+
+impl Target for PostgresTarget {
+    fn set_deadline(&mut self, deadline: Mono) {
+        self.connection.deadline = deadline;
+    }
+
+    fn convert<'r>(&self, table: usize, rows: &'r [Row]) -> Cow<'r, [Row]> {
+        convert_rows(&self.tables[table].1, rows)
+    }
+
+    fn last_key(&mut self, table: usize) -> Result<Option<Row>, MoveError> {
+        let text = self.tables[table].0.select_last_key();
+        Ok(self.connection.query(&text, &[])?.pop())
+    }
+
+    fn add(&mut self, table: usize, rows: &[Row]) -> Result<(), MoveError> {
+        let (table, types) = &self.tables[table];
+        let into = format!("\"{}\" ({})", table.name, table.columns(""));
+        Ok(self.connection.copy(&into, types, &convert_rows(types, rows))?)
+    }
+
+    fn apply_changes(
+        &mut self,
+        changes: &[(usize, ChangeBatch)],
+        state: Option<SwitchoverState>,
+    ) -> Result<Option<String>, MoveError> {
+        self.connection.execute("BEGIN")?;
+        let result = self.write(changes, state);
+        match &result {
+            Ok(None) if state.is_some() => {
+                self.connection.commit()?;
+                // Run the activation up to its commit while the source can still stay active: a backup may
+                // block it for hours.
+                let lock = schema_lock_sql(&self.connection.location);
+                self.connection.execute(&format!("BEGIN; {}; {lock}; {ACTIVATE}", lock_timeout_sql()))?;
+            }
+            Ok(None) => self.connection.commit()?,
+            // Report the first error.
+            _ => drop(self.connection.execute("ROLLBACK")),
+        }
+        result
+    }
+
+    fn read_range(
+        &mut self,
+        table: usize,
+        after: Option<&Row>,
+        up_to: Option<&Row>,
+    ) -> Result<Rows, MoveError> {
+        let (table, types) = &self.tables[table];
+        let text = table.select_range(after.is_some(), up_to.is_some());
+        let key_types: Vec<Type> = table.key.iter().map(|at| types[*at].clone()).collect();
+        let args: Vec<(&Value, Type)> = [after, up_to]
+            .into_iter()
+            .flatten()
+            .flat_map(|key| key.values().iter().zip(key_types.iter().cloned()))
+            .collect();
+        Ok(self.connection.query(&text, &args)?)
+    }
+
+    fn analyze(&mut self) -> Result<(), MoveError> {
+        let names: Vec<String> = self.tables.iter().map(|(table, _)| format!("\"{}\"", table.name)).collect();
+        Ok(self.connection.execute(&format!("ANALYZE {}", names.join(", ")))?)
+    }
+
+    fn finish(&mut self, _: i64) -> Result<(), MoveError> {
+        Ok(self.connection.commit()?)
+    }
+}
+
+/// Converts SQLite's integers in boolean columns.
+fn convert_rows<'r>(types: &[Type], rows: &'r [Row]) -> Cow<'r, [Row]> {
+    if !types.contains(&Type::BOOL) {
+        return Cow::Borrowed(rows);
+    }
+    let value = |(value, column_type): (&Value, &Type)| match value {
+        Value::Int(n @ (0 | 1)) if *column_type == Type::BOOL => Value::Bool(*n == 1),
+        other => other.clone(),
+    };
+    rows.iter().map(|row| Row::from(row.values().iter().zip(types).map(value).collect::<Vec<_>>())).collect()
+}
+
+/// The name of the temporary table for the keys that a transaction changes.
+fn changed_keys_table(table: &Table) -> String {
+    format!("sw_changed_{}", table.name)
+}
+
+/// Opens a shard of the set `id` that a file has forwarded here.
+pub(crate) fn open_moved(
+    location: &SchemaLocation,
+    clock: &Arc<dyn Clock>,
+    identity: &Identity,
+    id: i64,
+    migrations: &[Migration],
+) -> Result<(), OpenError> {
+    let mut map = ShardMap::existing(id, (0..identity.shards).map(|_| location.server.to_string()));
+    open_shard(location, clock, identity, &mut map, migrations)
+}
+
+/// Finds the shard of the set `id` that a file sent here in switchover `switch`, and activates it if
+/// necessary. If it has moved back since, returns the number of that switchover.
+pub(crate) fn finish_switchover(
+    location: &SchemaLocation,
+    clock: &Arc<dyn Clock>,
+    id: i64,
+    switch: i64,
+) -> Result<Option<i64>, OpenError> {
+    let deadline = clock.now() + limits::OPEN_TIME_MAX;
+    let mut session = connect(location, clock)?;
+    // Already active: skip the schema lock, which another process may hold while it migrates a large table.
+    if is_active(&mut SchemaSession::new(&mut session, location, deadline), id)? {
+        return Ok(None);
+    }
+    transaction_until(&mut session, location, deadline, |schema_session| activate(schema_session, id, switch))
+}
+
+fn is_active(schema_session: &mut SchemaSession<'_>, id: i64) -> Result<bool, OpenError> {
+    if !schema_session.tables()?.unwrap_or_default().iter().any(|table| table == "sw_shard") {
+        return Ok(false);
+    }
+    let meta = schema_session.meta()?;
+    Ok(meta.number("id") == id && !meta.0.contains_key(forward::URL))
+}
+
+/// Never creates a missing shard.
+fn activate(schema_session: &mut SchemaSession<'_>, id: i64, switch: i64) -> Result<Option<i64>, OpenError> {
+    let (location, found) = (schema_session.location, schema_session.tables()?.unwrap_or_default());
+    let has = |name: &str| found.iter().any(|table| table == name);
+    let missing =
+        || OpenError::Missing { shard: location.schema.clone(), database: location.server.to_string() };
+    if !has(ARRIVING) && !has("sw_meta") {
+        return Err(missing());
+    }
+    let meta =
+        if has(ARRIVING) { schema_session.read_meta(&READ_ARRIVING_META)? } else { schema_session.meta()? };
+    if meta.number("id") != id {
+        return Err(OpenError::OtherSet {
+            place: location.to_string(),
+            database: location.server.to_string(),
+        });
+    }
+    if has(ARRIVING) {
+        if meta.number(forward::SWITCH) != switch {
+            return Err(OpenError::Arriving { place: location.to_string() });
+        }
+        return schema_session.execute(ACTIVATE).map(|()| None);
+    }
+    match meta.0.get(forward::URL) {
+        // Write it again, so that the commit waits for the standby. A standby promoted without it would be a
+        // second active copy.
+        Some(to) => schema_session.set_meta(forward::URL, to).map(|()| Some(meta.number(forward::SWITCH))),
+        None if has("sw_shard") => Ok(None),
+        None => Err(missing()),
+    }
+}
+
+/// Drops a copy of the set `id` that is incomplete or was rolled back, and nothing else.
+pub(crate) fn drop_copy(location: &SchemaLocation, clock: &Arc<dyn Clock>, id: i64) -> Result<(), OpenError> {
+    transaction(&mut connect(location, clock)?, location, |schema_session| {
+        let found = schema_session.tables()?.unwrap_or_default();
+        let has = |name: &str| found.iter().any(|table| table == name);
+        let meta = match (has(ARRIVING), has("moved_sw_shard")) {
+            (true, _) => schema_session.read_meta(&READ_ARRIVING_META)?,
+            (false, true) => schema_session.meta()?,
+            (false, false) => return Ok(()),
+        };
+        if meta.number("id") == id {
+            schema_session.execute(&format!("DROP SCHEMA \"{}\" CASCADE", location.schema))?;
+        }
+        Ok(())
+    })
+}

@@ -1,0 +1,189 @@
+//! REST client for the chat server: authenticates, waits out rate limits, and formats API errors as one line.
+
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::header::{AUTHORIZATION, CONTENT_TYPE, HOST};
+use http::{HeaderValue, Method, Request, Response, StatusCode};
+use serde_json::Value;
+
+use crate::cmd::http::HttpClient;
+use crate::cmd::terminal;
+use crate::exit::Failure;
+
+/// Environment variable used when `--token-file` is not given.
+const TOKEN_VARIABLE: &str = "SEAWALL_CHAT_TOKEN";
+/// Maximum number of rate-limit waits per request.
+const WAITS_MAX: usize = 5;
+/// Longest `retry_after` to wait for. A longer one is reported as an error.
+const WAIT_MAX: Duration = Duration::from_secs(15);
+
+/// A chat server's address, the token to use and the output format.
+pub(super) struct ChatClient {
+    http: HttpClient,
+    pub(super) addr: SocketAddr,
+    token_file: Option<PathBuf>,
+    pub(super) json: bool,
+}
+
+impl ChatClient {
+    pub(super) fn new(
+        http: HttpClient,
+        addr: SocketAddr,
+        token_file: Option<PathBuf>,
+        json: bool,
+    ) -> ChatClient {
+        ChatClient { http, addr, token_file, json }
+    }
+
+    /// Sends an operator request under `/api/admin`.
+    pub(super) async fn operator(
+        &self,
+        method: Method,
+        path: &str,
+        body: Option<&Value>,
+    ) -> Result<Value, Failure> {
+        // Ignore the environment variable: it holds a user's token, not the operator's.
+        let token = match &self.token_file {
+            Some(_) => Some(format!("Bearer {}", self.token()?)),
+            None => None,
+        };
+        self.call(method, &format!("/api/admin{path}"), token.as_deref(), body).await
+    }
+
+    /// Sends a request as the authenticated user or bot.
+    pub(super) async fn user(
+        &self,
+        method: Method,
+        path: &str,
+        body: Option<&Value>,
+    ) -> Result<Value, Failure> {
+        let token = self.token()?;
+        self.call(method, &format!("/api/v10{path}"), Some(&token), body).await
+    }
+
+    /// Reads the token. There is no flag for the token itself, because other local users can read process
+    /// arguments.
+    pub(super) fn token(&self) -> Result<String, Failure> {
+        let (token, origin) = match &self.token_file {
+            Some(file) => {
+                let text = crate::input::read_to_string(file)
+                    .map_err(|e| Failure::Failed(format!("cannot read {}: {e}", file.display())))?;
+                (text, file.display().to_string())
+            }
+            None => {
+                let text = std::env::var(TOKEN_VARIABLE).map_err(|_| {
+                    Failure::Usage(format!("no user token: pass --token-file FILE or set {TOKEN_VARIABLE}"))
+                })?;
+                (text, TOKEN_VARIABLE.to_owned())
+            }
+        };
+        let token = token.trim();
+        let is_valid = !token.is_empty() && token.bytes().all(|b| b.is_ascii_graphic() || b == b' ');
+        if is_valid {
+            Ok(token.to_owned())
+        } else {
+            Err(Failure::Failed(format!("{origin} contains no valid token")))
+        }
+    }
+
+    async fn call(
+        &self,
+        method: Method,
+        path: &str,
+        token: Option<&str>,
+        body: Option<&Value>,
+    ) -> Result<Value, Failure> {
+        for _ in 0..WAITS_MAX {
+            let response = self.send_once(&method, path, token, body).await?;
+            let payload: Value = serde_json::from_slice(response.body()).unwrap_or_default();
+            if response.status().is_success() {
+                return Ok(payload);
+            }
+            let wait = payload["retry_after"].as_f64().and_then(|s| Duration::try_from_secs_f64(s).ok());
+            match wait {
+                Some(wait) if response.status() == StatusCode::TOO_MANY_REQUESTS && wait <= WAIT_MAX => {
+                    tokio::time::sleep(wait).await;
+                }
+                _ => return Err(Failure::Failed(error_message(response.status(), &payload))),
+            }
+        }
+        Err(Failure::Failed(format!("{}: still rate limited after {WAITS_MAX} waits", self.addr)))
+    }
+
+    async fn send_once(
+        &self,
+        method: &Method,
+        path: &str,
+        token: Option<&str>,
+        body: Option<&Value>,
+    ) -> Result<Response<Bytes>, Failure> {
+        let internal = |e: &dyn std::fmt::Display| Failure::Internal(e.to_string());
+        let mut request = Request::builder().method(method).uri(path).header(HOST, self.addr.to_string());
+        if let Some(token) = token {
+            let mut value = HeaderValue::from_str(token).map_err(|e| internal(&e))?;
+            value.set_sensitive(true);
+            request = request.header(AUTHORIZATION, value);
+        }
+        if body.is_some() {
+            request = request.header(CONTENT_TYPE, "application/json");
+        }
+        let bytes = body.map(|body| Bytes::from(body.to_string())).unwrap_or_default();
+        let request = request.body(bytes).map_err(|e| internal(&e))?;
+        self.http.call(self.addr, request).await
+    }
+}
+
+/// Formats an API error as one line: `content: Must be 2000 or fewer in length. (code 50035)`.
+fn error_message(status: StatusCode, payload: &Value) -> String {
+    let Some(message) = payload["message"].as_str() else {
+        return format!("the server responded with {status}; is it a Seawall chat server?");
+    };
+    let mut field_errors = Vec::new();
+    collect_field_errors("", &payload["errors"], &mut field_errors);
+    let detail = if field_errors.is_empty() { message.to_owned() } else { field_errors.join("; ") };
+    terminal::escape(&match payload["code"].as_u64() {
+        // Code 0 is the generic error, whose message already starts with the status.
+        Some(code @ 1..) => format!("{detail} (code {code})"),
+        _ => detail,
+    })
+}
+
+/// Flattens `{"a":{"b":{"_errors":[{"message":"x"}]}}}` to `a.b: x`.
+fn collect_field_errors(path: &str, errors: &Value, out: &mut Vec<String>) {
+    let Some(object) = errors.as_object() else { return };
+    for (name, nested) in object {
+        if name == "_errors" {
+            let messages = nested.as_array().into_iter().flatten().filter_map(|e| e["message"].as_str());
+            out.extend(messages.map(|m| format!("{path}: {m}")));
+        } else {
+            let path = if path.is_empty() { name.clone() } else { format!("{path}.{name}") };
+            collect_field_errors(&path, nested, out);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn api_error_is_one_line_with_its_code() {
+        let payload = json!({"message": "Unknown Channel", "code": 10003});
+        assert_eq!(error_message(StatusCode::NOT_FOUND, &payload), "Unknown Channel (code 10003)");
+        let payload = json!({"message": "401: Unauthorized", "code": 0});
+        assert_eq!(error_message(StatusCode::UNAUTHORIZED, &payload), "401: Unauthorized");
+        let payload = json!({"message": "Invalid Form Body", "code": 50035, "errors":
+            {"content": {"_errors": [{"code": "X", "message": "Too long."}]},
+             "embeds": {"0": {"title": {"_errors": [{"code": "X", "message": "Bad\nline."}]}}}}});
+        assert_eq!(
+            error_message(StatusCode::BAD_REQUEST, &payload),
+            "content: Too long.; embeds.0.title: Bad\\nline. (code 50035)"
+        );
+        assert!(error_message(StatusCode::BAD_GATEWAY, &Value::Null).contains("502"));
+    }
+}

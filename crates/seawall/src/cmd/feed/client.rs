@@ -1,0 +1,105 @@
+//! HTTP client for the feed API. Selects the token for each request.
+
+use std::path::PathBuf;
+
+use bytes::Bytes;
+use http::{HeaderValue, Method, Response};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use crate::cmd::http::{ApiClient, bearer, bearer_from_file, decode};
+use crate::exit::Failure;
+
+/// Environment variable with a user's token, used when no flag gives one.
+const TOKEN_VARIABLE: &str = "SEAWALL_FEED_TOKEN";
+/// Prefix of all request paths.
+const API: &str = "/api/v1";
+
+/// The `--token` and `--token-file` arguments.
+pub(super) struct TokenArgs {
+    pub(super) token: Option<String>,
+    pub(super) file: Option<PathBuf>,
+}
+
+/// How a request authenticates.
+#[derive(Clone, Copy)]
+pub(super) enum Auth {
+    /// Send no token.
+    Anonymous,
+    /// Send a user token if one is available.
+    OptionalUser,
+    /// Require a user token.
+    User,
+    /// Send the token from the flags, if any.
+    Operator,
+}
+
+/// A feed server and the token to use with it.
+pub(super) struct FeedClient {
+    /// The client without a token.
+    pub(super) api: ApiClient,
+    /// The token from `--token` or `--token-file`.
+    flag_token: Option<HeaderValue>,
+}
+
+impl FeedClient {
+    pub(super) fn new(api: ApiClient, args: &TokenArgs) -> Result<FeedClient, Failure> {
+        let flag_token = match (&args.token, &args.file) {
+            (Some(token), _) => Some(bearer(token, "--token")?),
+            (None, Some(file)) => Some(bearer_from_file(file)?),
+            (None, None) => None,
+        };
+        Ok(FeedClient { api, flag_token })
+    }
+
+    /// Sends a JSON request and decodes the JSON response.
+    pub(super) async fn call<T: DeserializeOwned>(
+        &self,
+        auth: Auth,
+        method: Method,
+        path: &str,
+        body: Option<&impl Serialize>,
+    ) -> Result<T, Failure> {
+        decode(&self.send(self.token(auth)?, method, path, body).await?)
+    }
+
+    pub(super) async fn get<T: DeserializeOwned>(&self, auth: Auth, path: &str) -> Result<T, Failure> {
+        self.call(auth, Method::GET, path, None::<&()>).await
+    }
+
+    /// Sends a request and discards the response body.
+    pub(super) async fn execute(&self, auth: Auth, method: Method, path: &str) -> Result<(), Failure> {
+        self.send(self.token(auth)?, method, path, None::<&()>).await.map(drop)
+    }
+
+    /// Sends a request with an explicit token. A non-2xx status is an error.
+    pub(super) async fn send(
+        &self,
+        token: Option<HeaderValue>,
+        method: Method,
+        path: &str,
+        body: Option<&impl Serialize>,
+    ) -> Result<Response<Bytes>, Failure> {
+        self.api.with_token(token).send_json(method, &format!("{API}{path}"), None, body).await
+    }
+
+    fn token(&self, auth: Auth) -> Result<Option<HeaderValue>, Failure> {
+        let from_env = || {
+            let token = std::env::var(TOKEN_VARIABLE).ok();
+            token.map(|token| bearer(&token, TOKEN_VARIABLE)).transpose()
+        };
+        let flag_token = self.flag_token.clone();
+        match auth {
+            Auth::Anonymous => Ok(None),
+            // Ignore the environment variable: it holds a user's token, not the operator's.
+            Auth::Operator => Ok(flag_token),
+            Auth::OptionalUser => flag_token.map_or_else(from_env, |token| Ok(Some(token))),
+            Auth::User => match self.token(Auth::OptionalUser)? {
+                None => Err(Failure::Usage(format!(
+                    "no user token: pass --token-file FILE or set {TOKEN_VARIABLE}"
+                ))),
+                token => Ok(token),
+            },
+        }
+    }
+}

@@ -1,0 +1,73 @@
+//! HTTP client for the registry. Formats errors as one line.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::{Method, Response, StatusCode};
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+use serde_json::Value;
+
+use crate::cmd::http::{ApiClient, decode as read_json, response_error as refused_in_json};
+use crate::cmd::terminal::{self, escape};
+use crate::exit::Failure;
+
+/// A client for the Consul API, whose errors are plain text and whose responses may be empty.
+pub(super) struct RegistryClient(pub(super) ApiClient);
+
+impl RegistryClient {
+    /// Returns a copy with a different timeout and response size limit.
+    pub(super) fn with_limits(&self, timeout: Duration, body_max: usize) -> RegistryClient {
+        RegistryClient(self.0.with_limits(timeout, body_max))
+    }
+
+    /// Sends a request and returns the response, whatever its status.
+    pub(super) async fn send(
+        &self,
+        method: Method,
+        path: &str,
+        body: Bytes,
+    ) -> Result<Response<Bytes>, Failure> {
+        self.0.send(method, path, None, Some(("application/octet-stream", body))).await
+    }
+
+    pub(super) async fn get(&self, path: &str) -> Result<Value, Failure> {
+        decode(&self.send(Method::GET, path, Bytes::new()).await?)
+    }
+
+    pub(super) async fn put(&self, path: &str, body: impl Into<Bytes>) -> Result<Value, Failure> {
+        decode(&self.send(Method::PUT, path, body.into()).await?)
+    }
+
+    /// Prints `value` as JSON with `--json`, otherwise as formatted by `text`.
+    pub(super) fn print(&self, value: &Value, text: impl FnOnce() -> String) -> Result<(), Failure> {
+        print(self.0.json, value, text)
+    }
+}
+
+/// Like [`RegistryClient::print`], for offline commands.
+pub(super) fn print(json: bool, value: &Value, text: impl FnOnce() -> String) -> Result<(), Failure> {
+    terminal::print_line(&if json { terminal::json(value) } else { text() }).map(drop)
+}
+
+/// Decodes a 200 response, or returns the registry's error. An empty body is `null`.
+pub(super) fn decode(response: &Response<Bytes>) -> Result<Value, Failure> {
+    match response.body() {
+        _ if response.status() != StatusCode::OK => Err(response_error(response)),
+        body if body.is_empty() => Ok(Value::Null),
+        _ => read_json(response),
+    }
+}
+
+pub(super) fn response_error(response: &Response<Bytes>) -> Failure {
+    let text = String::from_utf8_lossy(response.body());
+    match text.trim() {
+        // Errors from the listener's middleware are JSON.
+        text if text.is_empty() || text.starts_with('{') => refused_in_json(response),
+        text => Failure::Failed(format!("{} ({})", escape(text), response.status().as_u16())),
+    }
+}
+
+/// Percent-encodes a path segment.
+pub(super) fn encode_segment(text: &str) -> String {
+    utf8_percent_encode(text, NON_ALPHANUMERIC).to_string()
+}

@@ -1,0 +1,197 @@
+//! Test harness: starts the binary in a temporary directory and talks to it over plain sockets.
+
+use std::ffi::OsString;
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Output};
+
+use seawall_drill::fault::process::{Process, Spec};
+use seawall_drill::scenario::Options;
+use seawall_testkit::free_ports;
+use seawall_testkit::http::{Response, blocking};
+pub(crate) use seawall_testkit::wait::{HANG, eventually_blocking as eventually};
+
+pub(crate) fn binary() -> PathBuf {
+    PathBuf::from(env!("CARGO_BIN_EXE_seawall"))
+}
+
+/// Options for a short drill of the binary with all protections on. The negative controls are in `drill_matrix.rs`.
+pub(crate) fn quick_drill(seed: u64) -> Options {
+    Options {
+        binary: binary(),
+        seed,
+        quick: true,
+        without: Vec::new(),
+        failpoint: None,
+        kills: None,
+        keep: None,
+    }
+}
+
+/// Arguments for chat without load shedding or automatic degradation, so a busy machine cannot fail the
+/// tests.
+pub(crate) const CHAT_NO_SHEDDING: [&str; 5] =
+    ["chat", "--set", "chat.shed.steps=[{}]", "--set", "chat.ladder=s0-chat-verbatim"];
+
+/// Runs the binary to completion.
+pub(crate) fn seawall(args: &[&str]) -> Output {
+    Command::new(binary()).args(args).output().unwrap()
+}
+
+/// The addresses and directory of one test deployment.
+#[derive(Clone)]
+pub(crate) struct Site {
+    pub(crate) registry: SocketAddr,
+    pub(crate) balancer: SocketAddr,
+    pub(crate) admin: SocketAddr,
+    pub(crate) links: SocketAddr,
+    pub(crate) chat: SocketAddr,
+    pub(crate) graph: SocketAddr,
+    pub(crate) graph_resp: SocketAddr,
+    pub(crate) feed: SocketAddr,
+    pub(crate) feed_ranker: SocketAddr,
+    pub(crate) dir: PathBuf,
+}
+
+impl Site {
+    pub(crate) fn new(dir: &Path) -> Site {
+        let ports = free_ports(9).unwrap();
+        let addr = |i: usize| SocketAddr::from(([127, 0, 0, 1], ports[i]));
+        Site {
+            registry: addr(0),
+            balancer: addr(1),
+            admin: addr(2),
+            links: addr(3),
+            chat: addr(4),
+            graph: addr(5),
+            graph_resp: addr(6),
+            feed: addr(7),
+            feed_ranker: addr(8),
+            dir: dir.to_owned(),
+        }
+    }
+
+    /// The `--set` arguments that give every system its address.
+    pub(crate) fn settings(&self) -> Vec<String> {
+        [
+            format!("registry.listen={}", self.registry),
+            "registry.cluster.listen=127.0.0.1:0".to_owned(),
+            format!("balancer.listen={}", self.balancer),
+            format!("balancer.admin.listen={}", self.admin),
+            format!("links.listen={}", self.links),
+            format!("chat.listen={}", self.chat),
+            format!("graph.listen={}", self.graph),
+            format!("graph.resp_listen={}", self.graph_resp),
+            format!("feed.listen={}", self.feed),
+            format!("feed.ranker_listen={}", self.feed_ranker),
+            format!("discovery.registry=[\"{}\"]", self.registry),
+        ]
+        .into_iter()
+        .flat_map(|s| ["--set".to_owned(), s])
+        .collect()
+    }
+
+    /// Runs `seawall ARGS --set …` to completion.
+    pub(crate) fn run(&self, args: &[&str]) -> Output {
+        Command::new(binary()).args(args).args(self.settings()).output().unwrap()
+    }
+
+    /// Starts `seawall up ARGS`, which runs until the result is dropped.
+    pub(crate) fn up(&self, args: &[&str]) -> UpProcess {
+        let data = self.dir.join("data");
+        let mut all_args: Vec<OsString> = vec!["up".into()];
+        all_args.extend(args.iter().map(Into::into));
+        all_args.extend(["--data".into(), data.into_os_string(), "--json".into()]);
+        all_args.extend(self.settings().into_iter().map(Into::into));
+        let spec = Spec {
+            name: "up".into(),
+            binary: binary(),
+            args: all_args,
+            env: Vec::new(),
+            dir: self.dir.clone(),
+        };
+        UpProcess { process: Process::start(&spec).unwrap(), dir: self.dir.clone() }
+    }
+
+    /// Starts all systems in one process and waits until they serve requests.
+    pub(crate) fn up_all(&self, args: &[&str]) -> UpProcess {
+        let mut up = self.up(args);
+        up.wait_ready(&[self.registry, self.admin, self.links, self.chat, self.graph, self.feed]);
+        eventually("the ready table is printed", || !up.output().is_empty());
+        self.wait_until_routed();
+        up
+    }
+
+    /// Waits until the balancer routes to the links service.
+    pub(crate) fn wait_until_routed(&self) {
+        eventually("the balancer routes to links", || {
+            let response = request(self.balancer, "GET", "/zzzzzzz", "links.localhost", &[], b"");
+            response.status == 404 && response.text().contains("link_not_found")
+        });
+    }
+
+    /// Creates a link through the balancer and returns its code.
+    pub(crate) fn shorten(&self, url: &str) -> String {
+        let body = format!(r#"{{"url":"{url}"}}"#);
+        let response = request(
+            self.balancer,
+            "POST",
+            "/api/v1/links",
+            "links.localhost",
+            &["Content-Type: application/json"],
+            body.as_bytes(),
+        );
+        assert_eq!(response.status, 201, "{}", response.text());
+        let link: serde_json::Value = serde_json::from_slice(&response.body).unwrap();
+        link["code"].as_str().unwrap().to_owned()
+    }
+
+    /// Returns the redirect target of `code`, through the balancer.
+    pub(crate) fn follow(&self, code: &str) -> Option<String> {
+        let response = request(self.balancer, "GET", &format!("/{code}"), "links.localhost", &[], b"");
+        (response.status == 302).then(|| response.header("location").unwrap().to_owned())
+    }
+}
+
+/// A running `seawall up`.
+pub(crate) struct UpProcess {
+    pub(crate) process: Process,
+    dir: PathBuf,
+}
+
+impl UpProcess {
+    pub(crate) fn wait_ready(&mut self, addrs: &[SocketAddr]) {
+        seawall_drill::block_on(async {
+            for addr in addrs {
+                self.process.wait_ready(*addr, HANG).await.unwrap();
+            }
+        })
+        .unwrap();
+    }
+
+    /// Waits for the process to exit and returns its exit code.
+    pub(crate) fn wait_exit(&mut self) -> Option<i32> {
+        seawall_drill::block_on(self.process.wait_exit(HANG)).unwrap().unwrap().code()
+    }
+
+    pub(crate) fn log(&self) -> String {
+        std::fs::read_to_string(self.dir.join("up.stderr")).unwrap()
+    }
+
+    pub(crate) fn output(&self) -> String {
+        std::fs::read_to_string(self.dir.join("up.stdout")).unwrap()
+    }
+}
+
+/// Sends one request on a new connection. The status is 0 if there was no response.
+pub(crate) fn request(
+    addr: SocketAddr,
+    method: &str,
+    path: &str,
+    host: &str,
+    headers: &[&str],
+    body: &[u8],
+) -> Response {
+    let headers: String = headers.iter().map(|header| format!("{header}\r\n")).collect();
+    blocking::request(addr, method, path, &format!("Host: {host}\r\n{headers}"), body)
+}
