@@ -11,7 +11,8 @@ const ADD: Sql = Sql {
     text: "INSERT INTO feed_models (hk, version, created_at, text)
            SELECT $1, COALESCE(MAX(version), 0) + 1, $2, $3 FROM feed_models WHERE hk = $1 RETURNING version",
 };
-const PRUNE: Sql = Sql { name: "forget old models", text: "delete old models" };
+const PRUNE: Sql =
+    Sql { name: "delete old models", text: "DELETE FROM feed_models WHERE hk = $1 AND version <= $2" };
 const ACTIVATE: Sql = Sql {
     name: "use a model",
     text: "INSERT INTO feed_model_in_use (hk, version)

@@ -106,7 +106,7 @@ async fn offline_restore_requires_an_empty_directory() {
     let busy = recovery::force_new_cluster(dir.path(), &config).unwrap_err();
     assert!(chain(&busy).contains("is in use"), "{}", chain(&busy));
     let missing = recovery::force_new_cluster(&dir.path().join("nothing"), &config).unwrap_err();
-    assert_eq!(chain(&missing), "there is no state in this folder");
+    assert_eq!(chain(&missing), "there is no state in this directory");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -183,7 +183,7 @@ async fn scheduled_backups_are_written_and_pruned() {
     let dir = tempfile::tempdir().unwrap();
     let backup_dir = dir.path().join("backups");
     let second = Duration::from_secs(1);
-    let backup_config = BackupConfig { folder: backup_dir.clone(), every: second, keep: 2 * second };
+    let backup_config = BackupConfig { dir: backup_dir.clone(), every: second, keep: 2 * second };
     let r = registry_with(Config { backup: backup_config, ..Config::default() }).await;
     r.put_ok("/v1/kv/a", "1").await;
     eventually("several backups are written", async || r.metric("backups_total") > 4).await;
@@ -197,8 +197,7 @@ async fn failed_backup_is_counted() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("no folder");
     fs::write(&file, "").unwrap();
-    let backup_config =
-        BackupConfig { folder: file, every: Duration::from_secs(1), ..BackupConfig::default() };
+    let backup_config = BackupConfig { dir: file, every: Duration::from_secs(1), ..BackupConfig::default() };
     let r = registry_with(Config { backup: backup_config, ..Config::default() }).await;
     eventually("the failure is counted", async || r.metric("backups_failed_total") > 0).await;
     r.put_ok("/v1/kv/a", "1").await;
