@@ -8,9 +8,10 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use seawall_net::listener_config::ListenerConfig;
 use seawall_policy::priority::Priority;
 use seawall_policy::retry::Class;
-use seawall_policy::{breaker, duration, inflight, probe, rate, retry, shed};
+use seawall_policy::{breaker, duration, inflight, probe, rate, retry};
 use serde::de::{DeserializeOwned, Error};
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::Value;
@@ -30,16 +31,9 @@ const SERVICE_LEN_MAX: usize = 63;
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Config {
-    /// Listen address for proxied traffic.
-    pub listen: SocketAddr,
-    /// Requests in flight before new ones are shed. Twice a backend system's own limit, since a request stays
-    /// in flight here for as long as it does there.
-    pub in_flight_max: usize,
-    /// Load shedding: requests whose route or client declares a lower priority are rejected first.
-    pub shed: shed::Policy,
-    /// Time limit for a request, including all attempts. A client may set a shorter one.
-    #[serde(with = "duration")]
-    pub deadline: Duration,
+    /// The main listener.
+    #[serde(flatten)]
+    pub listener: ListenerConfig,
     /// Timeout for connecting to a backend. The kernel retransmits a SYN after 1 s; within a data centre that
     /// means the first was lost.
     #[serde(with = "duration")]
@@ -189,10 +183,11 @@ impl Default for Route {
 impl Default for Config {
     fn default() -> Config {
         Config {
-            listen: SocketAddr::from(([127, 0, 0, 1], 8080)),
-            in_flight_max: 2048,
-            shed: shed::Policy::priority_default(),
-            deadline: Duration::from_secs(10),
+            listener: ListenerConfig {
+                in_flight_max: 2048,
+                deadline: Duration::from_secs(10),
+                ..ListenerConfig::loopback(8080)
+            },
             connect_timeout: Duration::from_secs(1),
             try_timeout: Duration::from_secs(3),
             panic_threshold: 0.5,
@@ -250,19 +245,17 @@ impl Config {
     /// Validates the section and returns every error, each with a suggested fix.
     #[must_use]
     pub fn check(&self) -> Vec<String> {
-        let mut errors = Vec::new();
+        let mut errors = self.listener.check("balancer");
         let mut require = |ok: bool, message: &str| {
             if !ok {
                 errors.push(format!("balancer.{message}"));
             }
         };
-        let (listen, admin) = (self.listen, self.admin.listen);
+        let (listen, admin) = (self.listener.listen, self.admin.listen);
         require(
             listen != admin || listen.port() == 0,
             "admin.listen: use a different address from balancer.listen; the admin API needs its own port",
         );
-        require(self.in_flight_max >= 1, "in_flight_max: use 1 or more; 0 sheds every request");
-        require(self.deadline >= Duration::from_millis(10), "deadline: use 10ms or more, such as \"10s\"");
         require(
             !self.connect_timeout.is_zero(),
             "connect_timeout: use a positive duration, such as \"1s\"; with 0 every connection fails",
@@ -272,7 +265,7 @@ impl Config {
             "try_timeout: use at least balancer.connect_timeout; it includes connecting",
         );
         require(
-            self.try_timeout <= self.deadline,
+            self.try_timeout <= self.listener.deadline,
             "try_timeout: use at most balancer.deadline, or less to leave time for a retry",
         );
         require(
@@ -296,7 +289,6 @@ impl Config {
             ("retry_budget", self.retry_budget.check()),
             ("probe", self.probe.policy().check()),
             ("breaker", self.breaker.check()),
-            ("shed", self.shed.check()),
         ];
         for (section, problems) in sections {
             errors.extend(problems.into_iter().map(|message| format!("balancer.{section}.{message}")));
@@ -397,6 +389,13 @@ fn merge_json(base: &mut Value, overrides: Value) {
 mod tests {
     use super::*;
 
+    /// Parses `text` on top of the default listener keys, which the binary always supplies.
+    fn parse(text: &str) -> Result<Config, toml::de::Error> {
+        let mut table = toml::Table::try_from(Config::default().listener).unwrap();
+        table.extend(text.parse::<toml::Table>()?);
+        table.try_into()
+    }
+
     #[test]
     fn default_config_is_valid_and_round_trips() {
         let default = Config::default();
@@ -407,11 +406,11 @@ mod tests {
 
     #[test]
     fn partial_breaker_section_keeps_balancer_defaults() {
-        let config: Config = toml::from_str("[breaker]\nopen = { for = '5s' }\nhalf_open.admit = 7").unwrap();
+        let config: Config = parse("[breaker]\nopen = { for = '5s' }\nhalf_open.admit = 7").unwrap();
         let preset = breaker::Policy::failure_ratio();
         assert_eq!((config.breaker.open.for_, config.breaker.half_open.admit), (Duration::from_secs(5), 7));
         assert_eq!((&config.breaker.trip, config.breaker.half_open.close_after), (&preset.trip, 3));
-        let error = toml::from_str::<Config>("[breaker]\nopn = {}").unwrap_err().to_string();
+        let error = parse("[breaker]\nopn = {}").unwrap_err().to_string();
         assert!(error.contains("opn"), "{error}");
     }
 
@@ -452,7 +451,7 @@ mod tests {
             host = "*"
             backends = ["127.0.0.1:0", "127.0.0.1:0"]
         "#;
-        let errors = toml::from_str::<Config>(text).unwrap().check();
+        let errors = parse(text).unwrap().check();
         let keys: Vec<&str> = errors.iter().map(|w| w.split_once(": ").unwrap().0).collect();
         assert_eq!(
             keys,
@@ -484,7 +483,7 @@ mod tests {
     #[test]
     fn unknown_key_is_rejected_by_name() {
         for text in ["listn = '127.0.0.1:1'", "[probe]\nlistn = 1", "[[route]]\nhost = '*'\nlistn = 1"] {
-            let error = toml::from_str::<Config>(text).unwrap_err().to_string();
+            let error = parse(text).unwrap_err().to_string();
             assert!(error.contains("listn"), "{error}");
         }
     }

@@ -60,12 +60,12 @@ pub fn start(config: Config, deps: Deps<Config>) -> Starting {
 
 async fn start_system(config: Config, deps: Deps<Config>) -> Result<Running, Fault> {
     let host = deps.host;
-    let data = host.listeners.tcp("balancer.listen", config.listen, Purpose::Proxy)?;
+    let data = host.listeners.tcp("balancer.listen", config.listener.listen, Purpose::Proxy)?;
     let admin = host.listeners.tcp("balancer.admin.listen", config.admin.listen, Purpose::Api)?;
     let endpoints = endpoints(&config, data.addr, admin.addr);
     // As in nginx, a client that half-closes counts as disconnected, so no backend keeps working for it.
-    let limits = Limits { deadline: config.deadline, half_close: false, ..Limits::default() };
-    let (in_flight_max, shed) = (config.in_flight_max, config.shed.clone());
+    let limits = Limits { half_close: false, ..config.listener.limits() };
+    let admission = config.listener.admission(&host);
 
     let metrics = Metrics::new(&host.metrics);
     let log = AccessLog::start(&config, &host, &metrics).await?;
@@ -79,7 +79,6 @@ async fn start_system(config: Config, deps: Deps<Config>) -> Result<Running, Fau
     host.tasks.critical("balancer-table", updater.run(balancer.clone(), table_changed));
     host.tasks.critical("balancer-health", health.run());
 
-    let admission = Admission::shedding(in_flight_max, shed, &host.metrics);
     load::watch(&admission, &host);
     let service = Arc::new(Service::new(balancer.clone(), host.clock.clone()));
     let data_server =

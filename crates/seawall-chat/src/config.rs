@@ -3,7 +3,8 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use seawall_policy::{degradation, duration, shed};
+use seawall_net::listener_config::ListenerConfig;
+use seawall_policy::{degradation, duration};
 use serde::{Deserialize, Serialize};
 
 use crate::api::Rates;
@@ -20,8 +21,9 @@ const SESSION_TTL_MAX: Duration = Duration::from_secs(24 * 3600);
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Config {
-    /// Listen address of the REST API and the gateway.
-    pub listen: SocketAddr,
+    /// The main listener.
+    #[serde(flatten)]
+    pub listener: ListenerConfig,
     /// Gateway URL advertised to clients, such as `wss://chat.example.org`; empty means the address in
     /// `listen`. With several processes, use the balancer's, so that a session outlives its gateway.
     pub gateway_url: String,
@@ -48,18 +50,10 @@ pub struct Config {
     pub guilds_idle_max: usize,
     /// Rate limits per token.
     pub rates: Rates,
-    /// Requests in flight before new ones are shed.
-    pub in_flight_max: usize,
-    /// Load shedding policy: which requests are rejected first under overload.
-    pub shed: shed::Policy,
     /// Degradation policy: which features are reduced under sustained load, and when they return.
-    #[serde(rename = "ladder")]
     pub degradation: degradation::Policy,
     /// Largest request body accepted, in bytes.
     pub body_max: usize,
-    /// Deadline of every request, unless the client sets a shorter one.
-    #[serde(with = "duration")]
-    pub deadline: Duration,
     /// The registry considers this process down after this long without a heartbeat.
     #[serde(with = "duration")]
     pub heartbeat_ttl: Duration,
@@ -68,7 +62,7 @@ pub struct Config {
 impl Default for Config {
     fn default() -> Config {
         Config {
-            listen: SocketAddr::from(([127, 0, 0, 1], 7020)),
+            listener: ListenerConfig { deadline: Duration::from_secs(10), ..ListenerConfig::loopback(7020) },
             gateway_url: String::new(),
             shards: 1,
             heartbeat_interval: Duration::from_millis(41_250),
@@ -80,11 +74,8 @@ impl Default for Config {
             ring_bytes: 64 << 20,
             guilds_idle_max: 1000,
             rates: Rates::default(),
-            in_flight_max: 1024,
-            shed: shed::Policy::priority_default(),
             degradation: degradation::Policy::chat_load(),
             body_max: 1 << 20,
-            deadline: Duration::from_secs(10),
             heartbeat_ttl: Duration::from_secs(10),
         }
     }
@@ -94,14 +85,14 @@ impl Config {
     /// Returns every invalid setting with its fix; empty if the section is valid.
     #[must_use]
     pub fn check(&self) -> Vec<String> {
-        let mut errors = Vec::new();
+        let mut errors = self.listener.check("chat");
         let mut require = |ok: bool, key: &str, advice: &str| {
             if !ok {
                 errors.push(format!("chat.{key}: {advice}"));
             }
         };
         require(
-            !self.listen.ip().is_unspecified(),
+            !self.listener.listen.ip().is_unspecified(),
             "listen",
             "use the address at which other hosts reach this process; it is advertised to the registry \
                  and to clients",
@@ -139,21 +130,19 @@ impl Config {
             "ring_bytes",
             "use 1048576 or more; a single member list can be that large",
         );
-        require(self.in_flight_max >= 1, "in_flight_max", "use 1 or more; 0 sheds every request");
         require(
             (16 * 1024..=BODY_BYTES_MAX).contains(&self.body_max),
             "body_max",
             "use 16384 to 67108864; a message with embeds takes up to 16384 bytes",
         );
-        require(self.deadline >= Duration::from_millis(10), "deadline", "use 10ms or more, such as \"10s\"");
         require(
             self.heartbeat_ttl >= Duration::from_secs(1),
             "heartbeat_ttl",
             "use 1s or more; shorter ones make a busy machine look dead",
         );
         errors.extend(self.rates.check().into_iter().map(|advice| format!("chat.rates.{advice}")));
-        errors.extend(self.shed.check().into_iter().map(|advice| format!("chat.shed.{advice}")));
-        errors.extend(self.degradation.check().into_iter().map(|advice| format!("chat.ladder.{advice}")));
+        errors
+            .extend(self.degradation.check().into_iter().map(|advice| format!("chat.degradation.{advice}")));
         errors
     }
 
@@ -187,7 +176,12 @@ mod tests {
     #[test]
     fn check_reports_every_error_with_advice() {
         let config = Config {
-            listen: SocketAddr::from(([0, 0, 0, 0], 1)),
+            listener: ListenerConfig {
+                listen: SocketAddr::from(([0, 0, 0, 0], 1)),
+                in_flight_max: 0,
+                deadline: Duration::ZERO,
+                ..Config::default().listener
+            },
             gateway_url: "ws://chat.example.org/".to_owned(),
             shards: 0,
             heartbeat_interval: Duration::ZERO,
@@ -196,9 +190,7 @@ mod tests {
             connections_max: 0,
             ring_entries: 0,
             ring_bytes: 0,
-            in_flight_max: 0,
             body_max: 0,
-            deadline: Duration::ZERO,
             heartbeat_ttl: Duration::ZERO,
             ..Config::default()
         };

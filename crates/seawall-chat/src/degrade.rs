@@ -147,7 +147,9 @@ impl Degradation {
             evaluator: Mutex::new(Evaluator { core, signals, is_started: false }),
             effects: watch::Sender::default(),
             state: watch::Sender::new(State::Starting("opening the store")),
-            level: metrics.gauge("ladder_level", "Highest active degradation level; 0 is normal operation"),
+            level: metrics
+                .alias("degradation_level", "ladder_level")
+                .gauge("degradation_level", "Highest active degradation level; 0 is normal operation"),
         }))
     }
 
@@ -210,7 +212,7 @@ impl Degradation {
         self.lock().is_started = true;
         let (degradation, admission, owner) = (self.clone(), admission.clone(), owner.clone());
         let (clock, tasks) = (host.clock.clone(), host.tasks.clone());
-        host.tasks.critical("chat-ladder", async move {
+        host.tasks.critical("chat-degradation", async move {
             loop {
                 let signals = Signals { load: admission.load(), has_owner: owner.has_owner() };
                 degradation.step(clock.now(), signals);
@@ -220,7 +222,7 @@ impl Degradation {
             }
         });
         let (mut effects, search, tasks) = (self.subscribe(), search.clone(), host.tasks.clone());
-        host.tasks.critical("chat-ladder-search", async move {
+        host.tasks.critical("chat-degradation-search", async move {
             loop {
                 search.set_mode(effects.borrow_and_update().search);
                 tokio::select! {

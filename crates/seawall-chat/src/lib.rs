@@ -43,7 +43,6 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use seawall_cluster::{Deps, Discovery, Registration};
-use seawall_net::admission::Admission;
 use seawall_net::host::{End, Endpoint, Fault, Running, Starting};
 use seawall_net::listeners::Purpose;
 use seawall_net::load;
@@ -71,9 +70,9 @@ pub fn start(config: Config, deps: Deps<Config>) -> Starting {
 async fn start_system(config: Config, deps: Deps<Config>) -> Result<Running, Fault> {
     let host = deps.host;
     // Every write needs a chat token; the admin routes check the `[exposure]` tokens themselves.
-    let bound = host.listeners.tcp("chat.listen", config.listen, Purpose::Proxy)?;
+    let bound = host.listeners.tcp("chat.listen", config.listener.listen, Purpose::Proxy)?;
     let addr = bound.addr;
-    let admission = Admission::shedding(config.in_flight_max, config.shed.clone(), &host.metrics);
+    let admission = config.listener.admission(&host);
     let degradation = Degradation::new(config.degradation.clone(), host.clock.now(), &host.metrics);
     let states = degradation.state();
     let shedding = ShedContext { admission: admission.clone(), degradation: degradation.clone() };
@@ -85,7 +84,7 @@ async fn start_system(config: Config, deps: Deps<Config>) -> Result<Running, Fau
         general: stack::router(&service, &config, addr, &host),
         admission: admission.clone(),
         limits: Limits {
-            deadline: config.deadline,
+            deadline: config.listener.deadline,
             connections_max: config.connections_max,
             ..Limits::default()
         },
@@ -101,19 +100,8 @@ async fn start_system(config: Config, deps: Deps<Config>) -> Result<Running, Fau
 
     // Register last: clients must not be routed here before the socket accepts, and nothing above needs the
     // registry.
-    Discovery::start(deps.discovery, &host).register(registration(&config, addr));
+    Discovery::start(deps.discovery, &host).register(Registration::new(NAME, addr, config.heartbeat_ttl));
     Ok(Running::new(vec![endpoint(addr)], states, &host.tasks))
-}
-
-fn registration(config: &Config, addr: SocketAddr) -> Registration {
-    Registration {
-        service: NAME.to_owned(),
-        id: format!("{NAME}-{}-{}", addr.ip(), addr.port()),
-        addr,
-        tags: Vec::new(),
-        meta: Default::default(),
-        ttl: config.heartbeat_ttl,
-    }
 }
 
 fn endpoint(addr: SocketAddr) -> Endpoint {

@@ -108,8 +108,8 @@ impl Metrics {
             dispatches: scope.counter("dispatches", "Dispatches written to sessions"),
             identifies: scope.counter("identifies", "Sessions opened"),
             journal_bytes: scope.counter("journal_bytes", "Bytes written to the journal"),
-            slow_consumers: scope.counter(
-                "fallen",
+            slow_consumers: scope.alias("slow_consumer_disconnects", "fallen").counter(
+                "slow_consumer_disconnects",
                 "Slow consumers disconnected because they fell behind the in-memory buffer",
             ),
             shed: scope.counters("events_shed", "Events shed under load"),

@@ -3,8 +3,9 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use seawall_net::listener_config::ListenerConfig;
 use seawall_policy::rate::{self, Per, Rate};
-use seawall_policy::{breaker, degradation, duration, shed, size};
+use seawall_policy::{breaker, degradation, duration, size};
 use serde::{Deserialize, Serialize};
 
 /// Maximum shard count. Every process keeps one file open per shard.
@@ -18,8 +19,9 @@ const KEYS_MAX: u32 = 16_384;
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Config {
-    /// Listen address of the API and the web pages.
-    pub listen: SocketAddr,
+    /// The main listener.
+    #[serde(flatten)]
+    pub listener: ListenerConfig,
     /// Listen address of the ranker.
     pub ranker_listen: SocketAddr,
     /// Number of database shards. Fixed when they are created.
@@ -52,11 +54,7 @@ pub struct Config {
     /// Circuit breaker for the ranker. By default, 5 failures in 10 s open it for 30 s.
     pub rank_breaker: breaker::Policy,
     /// Degradation policy: when to reduce ranking, extend cache TTLs or disable writes (levels 1 to 3).
-    pub ladder: degradation::Policy,
-    /// Requests in flight before new ones are shed.
-    pub in_flight_max: usize,
-    /// Which requests are shed first under overload.
-    pub shed: shed::Policy,
+    pub degradation: degradation::Policy,
     /// Sign-up rate limit per client address.
     pub sign_up_rate: rate::Policy,
     /// Rate limit on follows and blocks per user.
@@ -66,9 +64,6 @@ pub struct Config {
     /// Maximum request body size.
     #[serde(with = "size")]
     pub body_max: u64,
-    /// Request deadline, unless the client sends a shorter one.
-    #[serde(with = "duration")]
-    pub deadline: Duration,
     /// The registry considers this process dead after this long without a heartbeat.
     #[serde(with = "duration")]
     pub heartbeat_ttl: Duration,
@@ -79,7 +74,7 @@ impl Default for Config {
         let limit =
             |count, burst| rate::Policy { rate: Rate::new(count, Per::Minute), burst, keys_max: KEYS_MAX };
         Config {
-            listen: SocketAddr::from(([127, 0, 0, 1], 7040)),
+            listener: ListenerConfig::loopback(7040),
             ranker_listen: SocketAddr::from(([127, 0, 0, 1], 7041)),
             shards: 1,
             cache: 128 << 20,
@@ -92,15 +87,12 @@ impl Default for Config {
             pulls_max: 64,
             rank_timeout: Duration::from_millis(150),
             rank_breaker: breaker::Policy::failure_count_slow_close(),
-            ladder: degradation::Policy::feed_dependencies(),
-            in_flight_max: 1024,
-            shed: shed::Policy::priority_default(),
+            degradation: degradation::Policy::feed_dependencies(),
             // The burst lets a class or an office behind one address sign up at once.
             sign_up_rate: limit(10, 50),
             follow_rate: limit(60, 400),
             write_rate: limit(300, 300),
             body_max: 64 << 10,
-            deadline: Duration::from_secs(5),
             heartbeat_ttl: Duration::from_secs(10),
         }
     }
@@ -110,18 +102,18 @@ impl Config {
     /// Returns every configuration error, each with a fix. Empty if the configuration is valid.
     #[must_use]
     pub fn check(&self) -> Vec<String> {
-        let mut errors = Vec::new();
+        let mut errors = self.listener.check("feed");
         let mut require = |ok: bool, key: &str, advice: &str| {
             if !ok {
                 errors.push(format!("feed.{key}: {advice}"));
             }
         };
-        for (key, addr) in [("listen", self.listen), ("ranker_listen", self.ranker_listen)] {
+        for (key, addr) in [("listen", self.listener.listen), ("ranker_listen", self.ranker_listen)] {
             let advice = "use an address that clients can reach; the registry advertises it";
             require(!addr.ip().is_unspecified(), key, advice);
         }
         require(
-            self.listen != self.ranker_listen || self.listen.port() == 0,
+            self.listener.listen != self.ranker_listen || self.listener.listen.port() == 0,
             "ranker_listen",
             "use a different address from feed.listen; the ranker needs its own port",
         );
@@ -139,13 +131,11 @@ impl Config {
         require(self.lossy_follows >= 1, "lossy_follows", "use 1 or more, such as 2000");
         require(self.pulls_max >= 1, "pulls_max", "use 1 or more; 0 never builds a feed");
         require(!self.rank_timeout.is_zero(), "rank_timeout", "use more than 0, such as \"150ms\"");
-        require(self.in_flight_max >= 1, "in_flight_max", "use 1 or more; 0 sheds every request");
         require(
             (4 << 10..=16 << 20).contains(&self.body_max),
             "body_max",
             "use 4KiB to 16MiB; the longest post takes 20 KiB",
         );
-        require(self.deadline >= Duration::from_millis(10), "deadline", "use 10ms or more, such as \"5s\"");
         require(
             self.heartbeat_ttl >= Duration::from_secs(1),
             "heartbeat_ttl",
@@ -153,8 +143,7 @@ impl Config {
         );
         let policies = [
             ("rank_breaker", self.rank_breaker.check()),
-            ("ladder", self.ladder.check()),
-            ("shed", self.shed.check()),
+            ("degradation", self.degradation.check()),
             ("sign_up_rate", self.sign_up_rate.check()),
             ("follow_rate", self.follow_rate.check()),
             ("write_rate", self.write_rate.check()),
@@ -179,7 +168,12 @@ mod tests {
     fn check_reports_all_errors_at_once() {
         let unspecified = SocketAddr::from(([0, 0, 0, 0], 7040));
         let invalid = Config {
-            listen: unspecified,
+            listener: ListenerConfig {
+                listen: unspecified,
+                in_flight_max: 0,
+                deadline: Duration::ZERO,
+                ..Config::default().listener
+            },
             ranker_listen: unspecified,
             shards: 0,
             cache: 0,
@@ -190,9 +184,7 @@ mod tests {
             lossy_follows: 0,
             pulls_max: 0,
             rank_timeout: Duration::ZERO,
-            in_flight_max: 0,
             body_max: 0,
-            deadline: Duration::ZERO,
             heartbeat_ttl: Duration::ZERO,
             ..Config::default()
         };

@@ -48,7 +48,6 @@ use std::time::Duration;
 
 use seawall_cluster::election::{Election, Lease};
 use seawall_cluster::{Deps, Discovery, Registration};
-use seawall_net::admission::Admission;
 use seawall_net::host::{Drained, End, Endpoint, Fault, Host, Running, Starting, State};
 use seawall_net::listeners::Purpose;
 use seawall_net::load;
@@ -91,7 +90,7 @@ async fn start_system(config: Config, deps: Deps<Config>) -> Result<Running, Fau
     let host = deps.host;
     // Writes are authenticated by user tokens, and the operator endpoints check the `[exposure]` tokens
     // themselves.
-    let bound = host.listeners.tcp("feed.listen", config.listen, Purpose::Proxy)?;
+    let bound = host.listeners.tcp("feed.listen", config.listener.listen, Purpose::Proxy)?;
     let ranker_bound = host.listeners.tcp("feed.ranker_listen", config.ranker_listen, Purpose::Proxy)?;
     let (addr, ranker_addr) = (bound.addr, ranker_bound.addr);
     let storage = Storage::open(deps.files, config.shards, &host).await?;
@@ -102,13 +101,13 @@ async fn start_system(config: Config, deps: Deps<Config>) -> Result<Running, Fau
     let ranker_server = Server {
         exchange: Arc::new(stack::PortHandler),
         general: rank::server::router(models),
-        admission: Admission::shedding(config.in_flight_max, config.shed.clone(), &host.metrics),
+        admission: config.listener.admission(&host),
         limits: Limits { deadline: config.rank_timeout, ..Limits::default() },
         ops: None,
     };
 
     let clock = host.clock.clone();
-    let degradation = Degradation::new(config.ladder.clone(), clock.now());
+    let degradation = Degradation::new(config.degradation.clone(), clock.now());
     let cache = FeedCache::new(
         cache::Options {
             budget: config.cache,
@@ -188,7 +187,7 @@ async fn start_system(config: Config, deps: Deps<Config>) -> Result<Running, Fau
     );
     host.tasks.critical("feed-vitals", monitor.run(host.tasks.clone()));
 
-    let admission = Admission::shedding(config.in_flight_max, config.shed.clone(), &host.metrics);
+    let admission = config.listener.admission(&host);
     load::watch(&admission, &host);
     let api = Arc::new(Api {
         service,
@@ -201,7 +200,7 @@ async fn start_system(config: Config, deps: Deps<Config>) -> Result<Running, Fau
         exchange: Arc::new(stack::PortHandler),
         general: stack::router(&api, &config, metrics.request_queue_depth.clone(), &host),
         admission,
-        limits: Limits { deadline: config.deadline, ..Limits::default() },
+        limits: config.listener.limits(),
         ops: Some(Ops::new(NAME, state.clone(), &host)),
     };
     let serving = host.clone();
@@ -220,8 +219,8 @@ async fn start_system(config: Config, deps: Deps<Config>) -> Result<Running, Fau
     host.tasks.critical("feed-register", async move {
         tokio::select! {
             _ = first_ready.wait_for(State::is_ready) => {
-                discovery.register(registration(NAME, addr, &config));
-                discovery.register(registration(ranking::SERVICE, ranker_addr, &config));
+                discovery.register(Registration::new(NAME, addr, config.heartbeat_ttl));
+                discovery.register(Registration::new(ranking::SERVICE, ranker_addr, config.heartbeat_ttl));
             }
             _ = tasks.stopping() => {}
         }
@@ -333,17 +332,6 @@ fn publish_state(
         }
     });
     state
-}
-
-fn registration(service: &str, addr: SocketAddr, config: &Config) -> Registration {
-    Registration {
-        service: service.to_owned(),
-        id: format!("{service}-{}-{}", addr.ip(), addr.port()),
-        addr,
-        tags: Vec::new(),
-        meta: Default::default(),
-        ttl: config.heartbeat_ttl,
-    }
 }
 
 fn endpoint(addr: SocketAddr) -> Endpoint {

@@ -63,7 +63,9 @@ impl Metrics {
     #[must_use]
     pub fn new(scope: &Scope) -> Metrics {
         Metrics {
-            home_requests: scope.counters("homes", "Home feed requests, by how they were served"),
+            home_requests: scope
+                .alias("home_requests", "homes")
+                .counters("home_requests", "Home feed requests, by how they were served"),
             hits: scope.counter("cache_hits", "Feed cache hits"),
             misses: scope.counter("cache_misses", "Feed cache misses"),
             feeds: scope.gauge("cache_feeds", "Feeds in memory"),
@@ -74,7 +76,9 @@ impl Metrics {
             jobs_waiting: scope.gauge("jobs_waiting", "Jobs waiting in the queue"),
             jobs_done: scope.counter("jobs_done", "Jobs completed"),
             request_queue_depth: scope.gauge("request_queue_depth", "Requests in flight or queued"),
-            level: scope.gauge("ladder_level", "Highest active degradation level; 0 is normal operation"),
+            level: scope
+                .alias("degradation_level", "ladder_level")
+                .gauge("degradation_level", "Highest active degradation level; 0 is normal operation"),
         }
     }
 

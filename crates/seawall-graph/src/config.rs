@@ -4,7 +4,8 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use seawall_policy::{breaker, degradation, duration, shed, size};
+use seawall_net::listener_config::ListenerConfig;
+use seawall_policy::{breaker, degradation, duration, size};
 use serde::{Deserialize, Serialize};
 
 /// Maximum number of shards. Every process keeps one file open per shard.
@@ -20,8 +21,9 @@ const BODY_BYTES_MIN: u64 = 4 << 10;
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Config {
-    /// Address of the HTTP/JSON API.
-    pub listen: SocketAddr,
+    /// The main listener.
+    #[serde(flatten)]
+    pub listener: ListenerConfig,
     /// Address of the RESP API, for Redis clients.
     pub resp_listen: SocketAddr,
     /// Path of a schema file. If empty, the stored schema is used, or the built-in one for a new store.
@@ -44,16 +46,11 @@ pub struct Config {
     /// Maximum concurrent reads per shard; further reads queue. Without it, a cold cache would overload the
     /// database until every read timed out.
     pub store_reads_max: usize,
-    /// Maximum HTTP requests in flight before new ones are shed.
-    pub in_flight_max: usize,
     /// Maximum RESP connections. Further connections get an error and are closed.
     pub connections_max: usize,
     /// Maximum size of an HTTP body or RESP request.
     #[serde(with = "size")]
     pub body_max: u64,
-    /// Request deadline. A client can ask for a shorter one.
-    #[serde(with = "duration")]
-    pub deadline: Duration,
     /// The registry considers this process dead after this long without a heartbeat.
     #[serde(with = "duration")]
     pub heartbeat_ttl: Duration,
@@ -61,16 +58,13 @@ pub struct Config {
     /// in 10 s open it for 30 s.
     pub store_breaker: breaker::Policy,
     /// Per-shard degradation policy. At level 3, writes are rejected and reads may be stale.
-    #[serde(rename = "ladder")]
     pub degradation: degradation::Policy,
-    /// Load-shedding policy. Imports and exports are shed before single requests.
-    pub shed: shed::Policy,
 }
 
 impl Default for Config {
     fn default() -> Config {
         Config {
-            listen: SocketAddr::from(([127, 0, 0, 1], 7030)),
+            listener: ListenerConfig::loopback(7030),
             resp_listen: SocketAddr::from(([127, 0, 0, 1], 6380)),
             schema: PathBuf::new(),
             shards: 1,
@@ -79,14 +73,11 @@ impl Default for Config {
             follower_ttl: Duration::from_secs(60),
             leader_ttl: Duration::from_secs(600),
             store_reads_max: 64,
-            in_flight_max: 1024,
             connections_max: 10_000,
             body_max: 1 << 20,
-            deadline: Duration::from_secs(5),
             heartbeat_ttl: Duration::from_secs(10),
             store_breaker: breaker::Policy::failure_count_slow_close(),
             degradation: degradation::Policy::shard_errors(),
-            shed: shed::Policy::priority_default(),
         }
     }
 }
@@ -95,14 +86,14 @@ impl Config {
     /// Validates the section. Returns one message per problem, each with a fix.
     #[must_use]
     pub fn check(&self) -> Vec<String> {
-        let mut errors = Vec::new();
+        let mut errors = self.listener.check("graph");
         let mut require = |ok: bool, key: &str, fix: &str| {
             if !ok {
                 errors.push(format!("graph.{key}: {fix}"));
             }
         };
         require(
-            !self.listen.ip().is_unspecified(),
+            !self.listener.listen.ip().is_unspecified(),
             "listen",
             "use a specific address that clients can reach; the registry advertises it",
         );
@@ -112,7 +103,7 @@ impl Config {
             "use a specific address that clients can reach; the registry advertises it",
         );
         require(
-            self.listen != self.resp_listen || self.listen.port() == 0,
+            self.listener.listen != self.resp_listen || self.listener.listen.port() == 0,
             "resp_listen",
             "use a different address from graph.listen; RESP and HTTP need separate ports",
         );
@@ -132,24 +123,19 @@ impl Config {
             "store_reads_max",
             "use 1 or more; 0 blocks every read from the store",
         );
-        require(self.in_flight_max >= 1, "in_flight_max", "use 1 or more; 0 sheds every request");
         require(self.connections_max >= 1, "connections_max", "use 1 or more; 0 rejects every connection");
         require(
             (BODY_BYTES_MIN..=BODY_BYTES_MAX).contains(&self.body_max),
             "body_max",
             "use 4KiB to 64MiB; each connection may buffer this much",
         );
-        require(self.deadline >= Duration::from_millis(10), "deadline", "use 10ms or more, such as \"5s\"");
         require(
             self.heartbeat_ttl >= Duration::from_secs(1),
             "heartbeat_ttl",
             "use 1s or more; shorter ones make a busy machine look dead",
         );
-        let policies = [
-            ("store_breaker", self.store_breaker.check()),
-            ("ladder", self.degradation.check()),
-            ("shed", self.shed.check()),
-        ];
+        let policies =
+            [("store_breaker", self.store_breaker.check()), ("degradation", self.degradation.check())];
         for (key, problems) in policies {
             errors.extend(problems.into_iter().map(|fix| format!("graph.{key}.{fix}")));
         }
@@ -170,7 +156,12 @@ mod tests {
     fn check_reports_every_problem_with_a_fix() {
         let addr = SocketAddr::from(([0, 0, 0, 0], 7030));
         let config = Config {
-            listen: addr,
+            listener: ListenerConfig {
+                listen: addr,
+                in_flight_max: 0,
+                deadline: Duration::ZERO,
+                ..Config::default().listener
+            },
             resp_listen: addr,
             shards: 0,
             follower_cache: 0,
@@ -178,10 +169,8 @@ mod tests {
             follower_ttl: Duration::ZERO,
             leader_ttl: Duration::ZERO,
             store_reads_max: 0,
-            in_flight_max: 0,
             connections_max: 0,
             body_max: 0,
-            deadline: Duration::ZERO,
             heartbeat_ttl: Duration::ZERO,
             ..Config::default()
         };

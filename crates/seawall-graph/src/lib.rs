@@ -47,7 +47,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use seawall_cluster::{Deps, Discovery, Registration};
-use seawall_net::admission::Admission;
 use seawall_net::host::{Drained, End, Endpoint, Fault, Host, Running, Starting, State};
 use seawall_net::listeners::Purpose;
 use seawall_net::load;
@@ -89,14 +88,14 @@ pub fn start(config: Config, deps: Deps<Config>) -> Starting {
 
 async fn start_system(config: Config, deps: Deps<Config>) -> Result<Running, Fault> {
     let host = deps.host;
-    let http = host.listeners.tcp("graph.listen", config.listen, Purpose::Api)?;
+    let http = host.listeners.tcp("graph.listen", config.listener.listen, Purpose::Api)?;
     let resp = host.listeners.tcp("graph.resp_listen", config.resp_listen, Purpose::Api)?;
     let (http_addr, resp_addr) = (http.addr, resp.addr);
     let Components { service, leader, degradation, .. } =
         build(&config, &host, deps.files, http_addr.to_string()).await?;
     let state = degradation.state();
 
-    let admission = Admission::shedding(config.in_flight_max, config.shed.clone(), &host.metrics);
+    let admission = config.listener.admission(&host);
     load::watch(&admission, &host);
     let http_server = stack::http(&service, &config, &admission, state.clone(), &host);
     let resp_server = api::resp::server(service, admission, &config);
@@ -117,8 +116,8 @@ async fn start_system(config: Config, deps: Deps<Config>) -> Result<Running, Fau
     host.tasks.critical("graph-register", async move {
         tokio::select! {
             _ = first_ready.wait_for(State::is_ready) => {
-                discovery.register(registration(NAME, http_addr, &config));
-                discovery.register(registration(RESP_NAME, resp_addr, &config));
+                discovery.register(Registration::new(NAME, http_addr, config.heartbeat_ttl));
+                discovery.register(Registration::new(RESP_NAME, resp_addr, config.heartbeat_ttl));
             }
             _ = tasks.stopping() => {}
         }
@@ -184,7 +183,7 @@ async fn open_leader(
     let leader = Arc::new(Leader::new(config, storage, schema, degradation.clone(), host, metrics.clone()));
     leader::start_election(&leader, address, host).await?;
     leader.start(host);
-    host.tasks.critical("graph-ladder", degradation.clone().run(host.tasks.clone()));
+    host.tasks.critical("graph-degradation", degradation.clone().run(host.tasks.clone()));
     Ok(leader)
 }
 
@@ -219,17 +218,6 @@ async fn report_metrics(leader: Arc<Leader>, follower: Arc<Follower>, metrics: M
         if !tasks.sleep(METRICS_INTERVAL).await {
             return;
         }
-    }
-}
-
-fn registration(service: &str, addr: SocketAddr, config: &Config) -> Registration {
-    Registration {
-        service: service.to_owned(),
-        id: format!("{service}-{}-{}", addr.ip(), addr.port()),
-        addr,
-        tags: Vec::new(),
-        meta: Default::default(),
-        ttl: config.heartbeat_ttl,
     }
 }
 

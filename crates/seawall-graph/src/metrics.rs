@@ -154,7 +154,8 @@ impl Metrics {
             items: scope.gauges("cache_items", "Objects and association lists in the cache"),
             bytes: scope.gauges("cache_bytes", "Bytes used by the cache, including overhead"),
             degradation_level: scope
-                .gauges("ladder_level", "Degradation level of a shard; 0 is normal operation"),
+                .alias("degradation_level", "ladder_level")
+                .gauges("degradation_level", "Degradation level of a shard; 0 is normal operation"),
             follower_lag: scope
                 .gauges("follower_lag", "Changes of a shard that the follower has not applied yet"),
             follower_lag_seconds: scope.metric(
@@ -163,11 +164,16 @@ impl Metrics {
                 Family::default,
             ),
             stale_responses: scope
-                .counter("stale_answers", "Responses that may be stale because a shard was unavailable"),
+                .alias("stale_responses", "stale_answers")
+                .counter("stale_responses", "Responses that may be stale because a shard was unavailable"),
             writes_repaired: scope
                 .counter("links_repaired", "Interrupted cross-shard writes completed by the repair scan"),
-            is_leader: scope.gauge("leads", "1 if this process is the leader, else 0"),
-            terms: scope.counter("reigns", "Leadership terms started by this process"),
+            is_leader: scope
+                .alias("is_leader", "leads")
+                .gauge("is_leader", "1 if this process is the leader, else 0"),
+            terms: scope
+                .alias("leader_terms", "reigns")
+                .counter("leader_terms", "Leadership terms started by this process"),
             store_read_seconds: scope.seconds("store_read_seconds", "Latency of reads from the store"),
             store_write_seconds: scope.seconds("store_write_seconds", "Latency of writes to the store"),
         }

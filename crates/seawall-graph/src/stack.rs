@@ -16,7 +16,7 @@ use seawall_net::admission::Admission;
 use seawall_net::exchange::{Exchange, Finish, Head, InlineResponse, Next, Step, Upstream};
 use seawall_net::host::{Host, State};
 use seawall_net::ops::Ops;
-use seawall_net::server::{Limits, Server};
+use seawall_net::server::Server;
 use seawall_policy::Mono;
 use seawall_policy::priority::Priority;
 use tokio::sync::watch;
@@ -61,7 +61,7 @@ pub(crate) fn http(
         exchange: Arc::new(PortHandler),
         general: api::http::router(service.clone(), config),
         admission: admission.clone(),
-        limits: Limits { deadline: config.deadline, ..Limits::default() },
+        limits: config.listener.limits(),
         ops: Some(Ops::new(NAME, state, host)),
     }
 }

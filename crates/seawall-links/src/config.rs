@@ -1,9 +1,9 @@
 //! The `[links]` section of the configuration file.
 
-use std::net::SocketAddr;
 use std::time::Duration;
 
-use seawall_policy::{breaker, duration, rate, shed};
+use seawall_net::listener_config::ListenerConfig;
+use seawall_policy::{breaker, duration, rate};
 use seawall_store::Spread;
 use seawall_store::cache::Redis;
 use serde::{Deserialize, Serialize};
@@ -26,8 +26,9 @@ const BODY_BYTES_MAX: usize = 1 << 20;
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Config {
-    /// Listen address for the API and redirects.
-    pub listen: SocketAddr,
+    /// The main listener.
+    #[serde(flatten)]
+    pub listener: ListenerConfig,
     /// Base URL of short links: the service's public address.
     pub public_url: String,
     /// Other domains that point to this service, besides that of `public_url`. Links to them are rejected.
@@ -54,21 +55,14 @@ pub struct Config {
     pub url_len_max: usize,
     /// Largest request body accepted, in bytes.
     pub body_max: usize,
-    /// Requests in flight before new ones are shed.
-    pub in_flight_max: usize,
     /// Concurrent reads, and concurrent writes, per shard. By default a quarter of `in_flight_max`, which
     /// leaves the other permits for cache hits.
     pub store_in_flight_max: usize,
-    /// Time limit for a request. A client may set a shorter one.
-    #[serde(with = "duration")]
-    pub deadline: Duration,
     /// The registry considers this process dead after this long without a heartbeat.
     #[serde(with = "duration")]
     pub heartbeat_ttl: Duration,
     /// Circuit breaker for each shard. By default 5 consecutive failures open it for 60 s.
     pub store_breaker: breaker::Policy,
-    /// Load shedding: lists are rejected first, then creates, then redirects.
-    pub shed: shed::Policy,
     /// Per-client rate limit on creates, against abuse. Requests from this machine are exempt.
     pub create_rate: rate::Policy,
 }
@@ -76,7 +70,7 @@ pub struct Config {
 impl Default for Config {
     fn default() -> Config {
         Config {
-            listen: SocketAddr::from(([127, 0, 0, 1], 7010)),
+            listener: ListenerConfig::loopback(7010),
             public_url: "http://links.localhost:8080".to_owned(),
             domains: vec!["links.localhost".to_owned()],
             shards: 1,
@@ -88,12 +82,9 @@ impl Default for Config {
             redis: Redis::default(),
             url_len_max: 2048,
             body_max: 64 * 1024,
-            in_flight_max: 1024,
             store_in_flight_max: 256,
-            deadline: Duration::from_secs(5),
             heartbeat_ttl: Duration::from_secs(10),
             store_breaker: breaker::Policy::consecutive_failures(),
-            shed: shed::Policy::priority_default(),
             create_rate: rate::Policy::create_link(),
         }
     }
@@ -103,7 +94,7 @@ impl Config {
     /// Validates the section and returns every error, each with a suggested fix.
     #[must_use]
     pub fn check(&self) -> Vec<String> {
-        let mut errors = Vec::new();
+        let mut errors = self.listener.check("links");
         let mut require = |ok: bool, key: &str, message: &str| {
             if !ok {
                 errors.push(format!("links.{key}: {message}"));
@@ -115,7 +106,7 @@ impl Config {
             "use a full URL without path or query, such as \"http://links.localhost:8080\"",
         );
         require(
-            !self.listen.ip().is_unspecified(),
+            !self.listener.listen.ip().is_unspecified(),
             "listen",
             "use an address that others can reach; it is advertised through the registry",
         );
@@ -155,8 +146,6 @@ impl Config {
             "body_max",
             "use at least twice url_len_max, so that every accepted URL fits, and at most 1048576",
         );
-        require(self.in_flight_max >= 1, "in_flight_max", "use 1 or more; 0 sheds every request");
-        require(self.deadline >= Duration::from_millis(10), "deadline", "use 10ms or more, such as \"5s\"");
         require(
             self.heartbeat_ttl >= Duration::from_secs(1),
             "heartbeat_ttl",
@@ -170,7 +159,6 @@ impl Config {
         let policies = [
             ("store_breaker", self.store_breaker.check()),
             ("redis", self.redis.check()),
-            ("shed", self.shed.check()),
             ("create_rate", self.create_rate.check()),
         ];
         for (key, problems) in policies {
@@ -202,6 +190,11 @@ mod tests {
     #[test]
     fn check_reports_all_errors_at_once() {
         let invalid = Config {
+            listener: ListenerConfig {
+                in_flight_max: 0,
+                deadline: Duration::ZERO,
+                ..Config::default().listener
+            },
             public_url: "links.localhost".to_owned(),
             domains: vec!["a b".to_owned()],
             shards: 0,
@@ -210,8 +203,6 @@ mod tests {
             cache_ttl: Duration::ZERO,
             url_len_max: 1,
             body_max: 1,
-            in_flight_max: 0,
-            deadline: Duration::ZERO,
             heartbeat_ttl: Duration::ZERO,
             ..Config::default()
         };

@@ -52,7 +52,7 @@ impl Guard {
         shard: u32,
     ) -> Guard {
         let chain = Chain::new(Parts {
-            shed: Some(Shedder::new(config.shed.clone())),
+            shed: Some(Shedder::new(config.listener.shed.clone())),
             places: ConcurrencyLimit::Fixed(Limit::new(config.store_in_flight_max)),
             breaker: Some(Breaker::new(config.store_breaker.clone())),
             ..Parts::default()

@@ -37,12 +37,11 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use seawall_cluster::{Deps, Discovery, Registration};
-use seawall_net::admission::Admission;
 use seawall_net::host::{End, Endpoint, Fault, Host, Running, Starting};
 use seawall_net::listeners::Purpose;
 use seawall_net::load;
 use seawall_net::ops::Ops;
-use seawall_net::server::{Limits, Server};
+use seawall_net::server::Server;
 use seawall_policy::deadline::Deadline;
 use seawall_store::cache::{Cache, Settings};
 use seawall_store::{Files, ShardSet};
@@ -74,7 +73,7 @@ pub fn start(config: Config, deps: Deps<Config>) -> Starting {
 
 async fn start_system(config: Config, deps: Deps<Config>) -> Result<Running, Fault> {
     let host = deps.host;
-    let bound = host.listeners.tcp("links.listen", config.listen, Purpose::Api)?;
+    let bound = host.listeners.tcp("links.listen", config.listener.listen, Purpose::Api)?;
     let service = open(&config, &host, deps.files).await?;
     let state = service.degradation.state();
 
@@ -85,14 +84,14 @@ async fn start_system(config: Config, deps: Deps<Config>) -> Result<Running, Fau
         body_max: config.body_max,
     };
     let addr = bound.addr;
-    let admission = Admission::shedding(config.in_flight_max, config.shed.clone(), &host.metrics);
+    let admission = config.listener.admission(&host);
     load::watch(&admission, &host);
     let redirects = Arc::new(Redirects::new(service.clone(), config.cdn_ttl, panic_tasks));
     let server = Server {
         exchange: redirects.clone(),
         general: stack::router(redirects, api, &config, &host),
         admission,
-        limits: Limits { deadline: config.deadline, ..Limits::default() },
+        limits: config.listener.limits(),
         ops: Some(Ops::new(NAME, state.clone(), &host)),
     };
     let server_host = host.clone();
@@ -104,7 +103,7 @@ async fn start_system(config: Config, deps: Deps<Config>) -> Result<Running, Fau
 
     // Register last: clients must not be sent here before the socket accepts, and nothing above needs the
     // registry.
-    Discovery::start(deps.discovery, &host).register(registration(&config, addr));
+    Discovery::start(deps.discovery, &host).register(Registration::new(NAME, addr, config.heartbeat_ttl));
     Ok(Running::new(vec![endpoint(addr)], state, &host.tasks))
 }
 
@@ -124,7 +123,7 @@ pub async fn open(config: &Config, host: &Host, files: Files) -> Result<Arc<Serv
     let degradation = Degradation::new(shards);
     let metrics = Metrics::new(&host.metrics);
     let storage = Arc::new(Storage::new(set, config, &host.clock, &degradation, &metrics, &host.plants));
-    let deadline = Deadline::after(host.clock.now(), config.deadline);
+    let deadline = Deadline::after(host.clock.now(), config.listener.deadline);
     let secret = storage.secret(new_secret, deadline).await.map_err(|e| storage_fault(&e))?;
 
     let cache = Cache::open(cache_settings(config, &secret), storage.shards(), host);
@@ -172,17 +171,6 @@ fn storage_fault(error: &StorageError) -> Fault {
     Fault::new(format!(
         "cannot read or write the link store ({error:?}); check for a full disk or a locked file"
     ))
-}
-
-fn registration(config: &Config, addr: SocketAddr) -> Registration {
-    Registration {
-        service: NAME.to_owned(),
-        id: format!("{NAME}-{}-{}", addr.ip(), addr.port()),
-        addr,
-        tags: Vec::new(),
-        meta: Default::default(),
-        ttl: config.heartbeat_ttl,
-    }
 }
 
 fn endpoint(addr: SocketAddr) -> Endpoint {

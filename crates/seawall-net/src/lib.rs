@@ -13,6 +13,7 @@ pub mod exchange;
 pub mod host;
 pub mod idempotency;
 pub mod layer;
+pub mod listener_config;
 pub mod listeners;
 pub mod load;
 pub mod operator;

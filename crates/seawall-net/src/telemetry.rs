@@ -32,6 +32,8 @@ struct Inner {
     /// Process-wide registries that several systems use and each of them exports.
     shared: Vec<Registry>,
     by_name: HashMap<String, Box<dyn Any + Send>>,
+    /// Deprecated metric names, by current name.
+    aliases: HashMap<&'static str, &'static str>,
 }
 
 impl Scope {
@@ -39,7 +41,14 @@ impl Scope {
     #[must_use]
     pub fn new(system: &str) -> Scope {
         let registry = Registry::with_prefix(format!("seawall_{system}"));
-        Scope(Arc::new(Mutex::new(Inner { registry, shared: Vec::new(), by_name: HashMap::new() })))
+        let inner = Inner { registry, shared: Vec::new(), by_name: HashMap::new(), aliases: HashMap::new() };
+        Scope(Arc::new(Mutex::new(inner)))
+    }
+
+    /// Exports the metric `name` under its deprecated name `old` as well. Call it before creating the metric.
+    pub fn alias(&self, name: &'static str, old: &'static str) -> &Scope {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).aliases.insert(name, old);
+        self
     }
 
     /// A counter; the exposition adds `_total`.
@@ -94,6 +103,9 @@ impl Scope {
         let metric = make();
         // prometheus-client appends its own full stop to every help text.
         inner.registry.register(name, help.trim_end_matches('.'), metric.clone());
+        if let Some(old) = inner.aliases.get(name).copied() {
+            inner.registry.register(old, format!("Deprecated name of {name}"), metric.clone());
+        }
         inner.by_name.insert(name.to_owned(), Box::new(metric.clone()));
         metric
     }
@@ -129,6 +141,15 @@ impl Scope {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn alias_exports_the_same_value() {
+        let scope = Scope::new("test");
+        scope.alias("terms", "old_terms").counter("terms", "Terms").inc_by(3);
+        let page = scope.encode();
+        assert!(page.contains("seawall_test_terms_total 3\n"), "{page}");
+        assert!(page.contains("seawall_test_old_terms_total 3\n"), "{page}");
+    }
 
     #[test]
     fn counters_survive_a_restart() {

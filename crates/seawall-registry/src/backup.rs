@@ -102,7 +102,7 @@ impl Registry {
                 }
                 Err(error) => {
                     self.metrics.backups_failed.inc();
-                    tracing::error!(folder = %settings.folder.display(), error, "registry backup failed");
+                    tracing::error!(dir = %settings.dir.display(), error, "registry backup failed");
                 }
             }
         }
@@ -110,7 +110,7 @@ impl Registry {
 
     /// Writes a backup, if one is due.
     async fn backup_if_due(&self, settings: &BackupConfig) -> Result<Option<PathBuf>, String> {
-        let (now, dir) = (self.wall(), settings.folder.clone());
+        let (now, dir) = (self.wall(), settings.dir.clone());
         let is_due = {
             let (dir, since) = (dir.clone(), file_name(before(now, settings.every)));
             move || Ok::<_, io::Error>(list(&dir)?.last().is_none_or(|newest| *newest <= since))

@@ -48,7 +48,7 @@ pub struct Config {
 #[serde(default, deny_unknown_fields)]
 pub struct BackupConfig {
     /// Backup directory; empty disables backups. Prefer shared storage that survives the loss of any node.
-    pub folder: PathBuf,
+    pub dir: PathBuf,
     /// Interval between backups; one to six hours is typical.
     #[serde(with = "duration")]
     pub every: Duration,
@@ -60,7 +60,7 @@ pub struct BackupConfig {
 impl Default for BackupConfig {
     fn default() -> BackupConfig {
         let hour = Duration::from_secs(3600);
-        BackupConfig { folder: PathBuf::new(), every: hour, keep: 7 * 24 * hour }
+        BackupConfig { dir: PathBuf::new(), every: hour, keep: 7 * 24 * hour }
     }
 }
 

@@ -109,7 +109,7 @@ async fn start_system(config: Config, deps: Deps<Config>) -> Result<Running, Sta
     let leader_timeout = LEADER_TIMEOUT_MIN.max(config.cluster.election * 4);
     host.tasks.critical("registry timers", registry.clone().run_timers(leader_timeout));
     host.tasks.critical("registry heartbeats", registry.clone().run_heartbeats());
-    if !config.backup.folder.as_os_str().is_empty() {
+    if !config.backup.dir.as_os_str().is_empty() {
         host.tasks.critical("registry backups", registry.clone().run_backups(config.backup.clone()));
     }
     let is_single_node = config.cluster.join.is_empty() && registry.cluster().members.0.len() <= 1;

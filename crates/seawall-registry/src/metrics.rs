@@ -55,8 +55,12 @@ impl Metrics {
             expired: scope.counter("checks_expired", "Checks whose TTL expired"),
             sessions_expired: scope.counter("sessions_expired", "Sessions whose TTL expired"),
             reaped: scope.counter("services_reaped", "Services deregistered after being critical too long"),
-            responses_encoded: scope.counter("answers_made", "Responses evaluated and encoded"),
-            responses_shared: scope.counter("answers_shared", "Responses served from the response cache"),
+            responses_encoded: scope
+                .alias("responses_encoded", "answers_made")
+                .counter("responses_encoded", "Responses evaluated and encoded"),
+            responses_shared: scope
+                .alias("responses_shared", "answers_shared")
+                .counter("responses_shared", "Responses served from the response cache"),
             watchers: scope.gauge("watchers", "Blocking queries currently waiting"),
             watchers_rejected: scope
                 .counter("watchers_refused", "Blocking queries rejected at registry.watchers_max"),

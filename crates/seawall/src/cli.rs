@@ -87,8 +87,8 @@ struct UpArgs {
     #[arg(long)]
     json: bool,
     /// Enable a failpoint, to verify that a test or drill detects the fault
-    #[arg(long, hide = true, value_name = "FAULT")]
-    plant: Vec<String>,
+    #[arg(long, alias = "plant", hide = true, value_name = "FAULT")]
+    failpoint: Vec<String>,
 }
 
 /// Where the configuration comes from.
@@ -148,8 +148,8 @@ enum ConfigVerb {
 #[derive(Args)]
 struct LinksArgs {
     /// Address of the links API (default: from the configuration)
-    #[arg(long, value_name = "ADDR", global = true)]
-    server: Option<SocketAddr>,
+    #[arg(long, alias = "server", value_name = "ADDR", global = true)]
+    addr: Option<SocketAddr>,
     /// File containing a token from the server's exposure.token_file
     #[arg(long, value_name = "FILE", global = true)]
     token_file: Option<PathBuf>,
@@ -167,7 +167,7 @@ impl Cli {
                 file: args.source.file,
                 set: args.source.set,
                 data: args.data,
-                failpoints: args.plant,
+                failpoints: args.failpoint,
                 json: args.json,
             }
             .run(),
@@ -180,7 +180,7 @@ impl Cli {
             Noun::Policy(verb) => cmd::policy::run(verb),
             Noun::Registry(args) => cmd::registry::run(args),
             Noun::Links(args) => {
-                cmd::links::run(args.server, args.token_file.as_deref(), &args.source, args.verb)
+                cmd::links::run(args.addr, args.token_file.as_deref(), &args.source, args.verb)
             }
             Noun::Chat(args) => cmd::chat::run(args),
             Noun::Graph(args) => cmd::graph::run(args),

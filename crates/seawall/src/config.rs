@@ -5,6 +5,7 @@
 //! with [`Config::default`]. `config explain` prints those comments, so they are the reference.
 
 pub(crate) mod policies;
+pub(crate) mod renamed;
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -159,6 +160,7 @@ impl Config {
             None => (Table::new(), file::Loaded::default()),
         };
         let [policy, ladder] = policies::SECTIONS.map(|section| take_section(&mut table, section));
+        problems.extend(renamed::upgrade(&mut table));
         // Also resolve before the overrides, so that `--set` can change one key of a policy that the file
         // refers to by name.
         problems.extend(policies::resolve(&mut table, &loaded.set, &policy));
@@ -273,7 +275,8 @@ fn apply_override(table: &mut Table, setting: &str) -> Result<(), String> {
         .ok()
         .and_then(|mut t| t.remove("v"))
         .unwrap_or_else(|| Value::String(text.to_owned()));
-    let mut path: Vec<&str> = key.trim().split('.').collect();
+    let key = renamed::current_key(key.trim());
+    let mut path: Vec<&str> = key.split('.').collect();
     let Some(last) = path.pop().filter(|l| !l.is_empty()) else {
         return Err(format!("--set {setting}: the key is missing"));
     };
@@ -317,6 +320,13 @@ fn key_errors(table: &Table) -> Vec<String> {
                 .rev()
                 .fold(value, |inner, key| Value::Table(Table::from_iter([(key.clone(), inner)])));
             let error = from_table(isolated.as_table()?.clone()).err()?;
+            // serde does not list the fields of a section that has a flattened part.
+            if error == format!("unknown field `{}`", path.get(1).unwrap_or(&name)) {
+                let default = Table::try_from(Config::default()).unwrap_or_default();
+                let keys = default.get(&path[0]).and_then(Value::as_table).into_iter().flat_map(Table::keys);
+                let keys: Vec<String> = keys.map(|key| format!("`{key}`")).collect();
+                return Some(format!("{name}: {error}, expected one of {}", keys.join(", ")));
+            }
             Some(format!("{name}: {error}"))
         })
         .collect()
@@ -495,6 +505,6 @@ mod tests {
         std::fs::write(&file, "[up]\nworkers = 2\n").unwrap();
         let set = ["up.workers=3".to_owned(), "links.listen=127.0.0.1:1".to_owned()];
         let config = Config::load(Some(&file), &set).unwrap();
-        assert_eq!((config.up.workers, config.links.listen.port()), (3, 1));
+        assert_eq!((config.up.workers, config.links.listener.listen.port()), (3, 1));
     }
 }

@@ -12,12 +12,12 @@ use seawall_policy::Clock;
 
 /// Drill, control, and the measure that the control must fail. The matrix itself accepts any of several measures.
 const MUST_FAIL: &[(&str, &str, &str)] = &[
-    ("links-kill-moments", "--plant ack-before-commit", "acknowledged and lost"),
+    ("links-kill-moments", "--failpoint ack-before-commit", "acknowledged and lost"),
     ("links-overload", "--without shed", "redirects not answered, spike"),
     ("chat-process-kill", "--without journal", "events lost"),
     ("graph-process-kill", "--without repair", "edges without inverse"),
-    ("graph-process-kill", "--plant ack-before-commit", "acknowledged and lost"),
-    ("feed-process-kill", "--plant drop-fanout", "freshness"),
+    ("graph-process-kill", "--failpoint ack-before-commit", "acknowledged and lost"),
+    ("feed-process-kill", "--failpoint drop-fanout", "freshness"),
     ("feed-levels", "--without grace", "level 2 on a cold start"),
 ];
 

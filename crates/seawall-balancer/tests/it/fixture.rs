@@ -61,7 +61,7 @@ impl Fixture {
     pub(crate) fn start(mut config: Config, discovery: discovery::Config) -> Fixture {
         let ms = Duration::from_millis;
         (config.probe.interval, config.probe.timeout) = (ms(100), ms(100));
-        (config.listen, config.admin) = (ephemeral_addr(), Admin { listen: ephemeral_addr() });
+        (config.listener.listen, config.admin) = (ephemeral_addr(), Admin { listen: ephemeral_addr() });
         let dir = tempfile::tempdir().unwrap();
         let runtime =
             tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();

@@ -45,7 +45,7 @@ pub struct Rates {
     /// All reads.
     pub reads: Policy,
     /// Unauthenticated requests, per client address. Each may cost a token lookup.
-    pub strangers: Policy,
+    pub unauthenticated: Policy,
 }
 
 impl Default for Rates {
@@ -60,7 +60,7 @@ impl Default for Rates {
             typing: limit(1, 5),
             changes: limit(2, 10),
             reads: limit(20, 40),
-            strangers: limit(20, 200),
+            unauthenticated: limit(20, 200),
         }
     }
 }
@@ -92,7 +92,7 @@ impl Rates {
             ("typing", &self.typing),
             ("changes", &self.changes),
             ("reads", &self.reads),
-            ("strangers", &self.strangers),
+            ("unauthenticated", &self.unauthenticated),
         ]
     }
 }
@@ -178,7 +178,7 @@ impl RateLimiters {
             typing: Limiter::new(&rates.typing, seed),
             changes: Limiter::new(&rates.changes, seed),
             reads: Limiter::new(&rates.reads, seed),
-            unauthenticated: Limiter::new(&rates.strangers, seed),
+            unauthenticated: Limiter::new(&rates.unauthenticated, seed),
         }
     }
 

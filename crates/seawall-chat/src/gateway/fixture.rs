@@ -78,7 +78,7 @@ impl Fixture {
             positions: [self.storage.position(0).await.unwrap()].into(),
             metrics: Metrics::new(&metrics),
             shed_context: ShedContext {
-                admission: Admission::shedding(1024, config.shed.clone(), &metrics),
+                admission: Admission::shedding(1024, config.listener.shed.clone(), &metrics),
                 degradation: Degradation::new(config.degradation.clone(), self.clock.now(), &metrics),
             },
             config,

@@ -38,8 +38,12 @@ impl Metrics {
     pub(super) fn new(scope: &Scope) -> Metrics {
         Metrics {
             panics: scope.counter("owner_actor_panics", "Actors restarted after a panic"),
-            terms: scope.counter("owner_reigns", "Times this process became the owner"),
-            terms_lost: scope.counter("owner_reigns_lost", "Times another process took over"),
+            terms: scope
+                .alias("owner_terms", "owner_reigns")
+                .counter("owner_terms", "Times this process became the owner"),
+            terms_lost: scope
+                .alias("owner_terms_lost", "owner_reigns_lost")
+                .counter("owner_terms_lost", "Times another process took over"),
             actors: scope.gauge("owner_actors", "Guilds, direct messages and users with an actor"),
         }
     }

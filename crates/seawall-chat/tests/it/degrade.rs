@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use seawall_chat::Config;
+use seawall_net::listener_config::ListenerConfig;
 use seawall_policy::shed::{self, Shares, Step};
 use serde_json::{Value, json};
 use tempfile::tempdir;
@@ -246,7 +247,12 @@ async fn shed_events_are_absent_from_replays() {
     // Drop half of all presences, at any load.
     let half = Step { drop: Shares { p1: 0.5, ..Shares::default() }, ..Step::default() };
     let shed = shed::Policy { steps: vec![half], ..shed::Policy::priority_default() };
-    let server = Process::start_with(data.path(), Config { shed, ..config() }, &[]).await;
+    let server = Process::start_with(
+        data.path(),
+        Config { listener: ListenerConfig { shed, ..config().listener }, ..config() },
+        &[],
+    )
+    .await;
     let setup = setup(&server).await;
     let mut ann = Client::identified(server.addr, &setup.ann, ALL_INTENTS).await;
     let resuming = Client::identified(server.addr, &setup.ann, ALL_INTENTS).await;

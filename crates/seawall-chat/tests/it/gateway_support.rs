@@ -13,6 +13,7 @@ use seawall_chat::api::Rates;
 use seawall_cluster::{Deps, Settings};
 use seawall_net::clock::SystemClock;
 use seawall_net::host::{Failpoints, Host, Running};
+use seawall_net::listener_config::ListenerConfig;
 use seawall_policy::Clock;
 use seawall_policy::rate::{Per, Policy, Rate};
 use seawall_policy::shed::Step;
@@ -46,7 +47,11 @@ pub(crate) fn config() -> Config {
         |_: Policy| Policy { rate: Rate::new(100_000, Per::Second), burst: 100_000, keys_max: 1024 };
     let default = Rates::default();
     Config {
-        listen: SocketAddr::from(([127, 0, 0, 1], 0)),
+        listener: ListenerConfig {
+            listen: SocketAddr::from(([127, 0, 0, 1], 0)),
+            shed: shed::Policy { steps: vec![Step::default()], ..shed::Policy::priority_default() },
+            ..Config::default().listener
+        },
         identify_max: 1000,
         rates: Rates {
             global: unlimited(default.global),
@@ -57,10 +62,8 @@ pub(crate) fn config() -> Config {
             typing: unlimited(default.typing),
             changes: unlimited(default.changes),
             reads: unlimited(default.reads),
-            strangers: unlimited(default.strangers),
-        },
-        // Disable load-based shedding, so that a busy test machine does not affect results.
-        shed: shed::Policy { steps: vec![Step::default()], ..shed::Policy::priority_default() },
+            unauthenticated: unlimited(default.unauthenticated),
+        }, // Disable load-based shedding, so that a busy test machine does not affect results.
         degradation: degradation::Policy::chat_manual(),
         ..Config::default()
     }

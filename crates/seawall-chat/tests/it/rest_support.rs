@@ -11,6 +11,7 @@ use seawall_chat::api::Rates;
 use seawall_cluster::Deps;
 use seawall_cluster::discovery::{self, Settings};
 use seawall_net::host::Host;
+use seawall_net::listener_config::ListenerConfig;
 use seawall_net::listeners::{Exposure, Listeners};
 use seawall_policy::degradation;
 use seawall_policy::rate::{Per, Policy, Rate};
@@ -48,7 +49,7 @@ pub(crate) fn no_limits() -> Rates {
         typing: high.clone(),
         changes: high.clone(),
         reads: high.clone(),
-        strangers: high,
+        unauthenticated: high,
     }
 }
 
@@ -82,7 +83,7 @@ async fn start(rates: Rates, host: Host) -> Chat {
     let data = tempfile::tempdir().unwrap();
     let listen = SocketAddr::from(([127, 0, 0, 1], 0));
     let config = Config {
-        listen,
+        listener: ListenerConfig { listen, ..Config::default().listener },
         shards: 2,
         rates,
         degradation: degradation::Policy::chat_manual(),

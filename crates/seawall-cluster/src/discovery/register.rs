@@ -45,6 +45,15 @@ pub struct Registration {
 }
 
 impl Registration {
+    /// An instance of `service` without tags or metadata, identified by its address.
+    #[must_use]
+    pub fn new(service: &str, addr: SocketAddr, ttl: Duration) -> Registration {
+        let id = format!("{service}-{}-{}", addr.ip(), addr.port());
+        Registration { service: service.to_owned(), id, addr, tags: Vec::new(), meta: BTreeMap::new(), ttl }
+    }
+}
+
+impl Registration {
     fn body(&self) -> Bytes {
         let body = json!({
             "ID": self.id,

@@ -274,7 +274,7 @@ impl Chat {
         let disabled = DisableArgs::new(&ctx.options.without);
         let mut spec = spec(ctx, "chat", &["chat"], "chat-data", &config, CHAT_SET)?;
         for failpoint in disabled.chat_failpoints {
-            spec.args.extend(["--plant".into(), failpoint.into()]);
+            spec.args.extend(["--failpoint".into(), failpoint.into()]);
         }
         let mut chat = Chat(Member::start(address, spec)?);
         chat.0.wait_ready().await?;
@@ -307,7 +307,7 @@ impl Graph {
         let disabled = DisableArgs::new(&ctx.options.without);
         let mut spec = spec(ctx, "graph", &["graph"], "graph-data", &config, &[])?;
         for failpoint in disabled.graph_failpoints {
-            spec.args.extend(["--plant".into(), failpoint.into()]);
+            spec.args.extend(["--failpoint".into(), failpoint.into()]);
         }
         let mut graph = Graph(Member::start(http, spec)?);
         graph.0.wait_ready().await?;
@@ -408,9 +408,9 @@ struct DisableArgs {
     front: Vec<&'static str>,
     /// `--set` for every links process.
     links: Vec<&'static str>,
-    /// `--plant` for chat.
+    /// `--failpoint` for chat.
     chat_failpoints: Vec<&'static str>,
-    /// `--plant` for the graph.
+    /// `--failpoint` for the graph.
     graph_failpoints: Vec<&'static str>,
 }
 
@@ -474,7 +474,7 @@ fn spec(
     if let Some(failpoint) =
         ctx.options.failpoint.as_deref().filter(|failpoint| uses_store || *failpoint != ACK_BEFORE_COMMIT)
     {
-        args.extend(["--plant".into(), failpoint.into()]);
+        args.extend(["--failpoint".into(), failpoint.into()]);
     }
     Ok(Spec {
         name: name.to_owned(),

@@ -95,7 +95,7 @@ pub struct NegativeControl {
 pub enum Control {
     /// Disables a mechanism.
     Without(Mechanism),
-    /// Injects a bug through the named failpoint (`seawall up --plant NAME`).
+    /// Injects a bug through the named failpoint (`seawall up --failpoint NAME`).
     Failpoint(&'static str),
 }
 
@@ -143,7 +143,7 @@ impl fmt::Display for Mechanism {
             Mechanism::Spare => f.write_str("spare"),
             Mechanism::Recovery => f.write_str("recovery"),
             Mechanism::Backup => f.write_str("backup"),
-            Mechanism::Degradation => f.write_str("ladder"),
+            Mechanism::Degradation => f.write_str("degradation"),
             Mechanism::Grace => f.write_str("grace"),
             Mechanism::Bulkhead => f.write_str("bulkhead"),
         }
@@ -165,12 +165,12 @@ impl FromStr for Mechanism {
             "spare" => Ok(Mechanism::Spare),
             "recovery" => Ok(Mechanism::Recovery),
             "backup" => Ok(Mechanism::Backup),
-            "ladder" => Ok(Mechanism::Degradation),
+            "degradation" | "ladder" => Ok(Mechanism::Degradation),
             "grace" => Ok(Mechanism::Grace),
             "bulkhead" => Ok(Mechanism::Bulkhead),
             _ => Err(DrillError::Usage(format!(
                 "unknown mechanism {name:?}; expected one of: retry, cache, shed, journal, repair, \
-                     fsync, election, spare, recovery, backup, ladder, grace, bulkhead"
+                     fsync, election, spare, recovery, backup, degradation, grace, bulkhead"
             ))),
         }
     }
@@ -180,7 +180,7 @@ impl fmt::Display for Control {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Control::Without(mechanism) => write!(f, "--without {mechanism}"),
-            Control::Failpoint(name) => write!(f, "--plant {name}"),
+            Control::Failpoint(name) => write!(f, "--failpoint {name}"),
         }
     }
 }
@@ -396,7 +396,7 @@ mod tests {
         assert!(scenario.check(&failpoint).unwrap_err().to_string().contains("ack-before-commit"));
         assert!("walls".parse::<Mechanism>().is_err());
         let all =
-            "retry cache shed journal repair fsync election spare recovery backup ladder grace bulkhead";
+            "retry cache shed journal repair fsync election spare recovery backup degradation grace bulkhead";
         for name in all.split(' ') {
             assert_eq!(name.parse::<Mechanism>().unwrap().to_string(), name);
         }

@@ -175,7 +175,7 @@ fn command(scenario: &Scenario, options: &Options) -> String {
         command.push_str(&format!(" --without {mechanism}"));
     }
     if let Some(failpoint) = &options.failpoint {
-        command.push_str(&format!(" --plant {failpoint}"));
+        command.push_str(&format!(" --failpoint {failpoint}"));
     }
     if let Some(kills) = options.kills {
         command.push_str(&format!(" --kills {kills}"));

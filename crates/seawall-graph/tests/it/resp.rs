@@ -1,6 +1,7 @@
 //! Wire-level tests of the RESP API: every command, option and error.
 
 use seawall_graph::Config;
+use seawall_net::listener_config::ListenerConfig;
 use seawall_policy::shed::{self, Shares, Step};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -348,7 +349,11 @@ async fn shed_writes_are_delayed_instead_of_rejected() {
     let dir = tempfile::tempdir().unwrap();
     let drop = Shares { p1: 1.0, p2: 1.0, p3: 1.0, p4: 1.0 };
     let busy = shed::Policy { steps: vec![Step { drop, ..Step::default() }], ..shed::Policy::default() };
-    let process = Process::start(Config { shed: busy, ..config(1) }, dir.path()).await;
+    let process = Process::start(
+        Config { listener: ListenerConfig { shed: busy, ..config(1).listener }, ..config(1) },
+        dir.path(),
+    )
+    .await;
     let mut client = Client::connect(&process).await;
     for name in ["ann", "bob", "cat"] {
         client.send(&format!("OBJ.ADD user FIELDS name {name}")).await;

@@ -4,6 +4,7 @@
 use seawall_cluster::lease::TTL;
 use seawall_graph::Config;
 use seawall_net::host::chain;
+use seawall_net::listener_config::ListenerConfig;
 use serde_json::json;
 use tempfile::tempdir;
 
@@ -108,7 +109,11 @@ async fn restart_on_same_address_skips_the_lease_wait() {
     let (http, resp) = (first.http, first.resp);
     let ann = add(&first, "ann").await;
     first.kill();
-    let same_ports = Config { listen: http, resp_listen: resp, ..config(1) };
+    let same_ports = Config {
+        listener: ListenerConfig { listen: http, ..config(1).listener },
+        resp_listen: resp,
+        ..config(1)
+    };
     // The ports are freed only once the runtime has dropped them.
     let mut started = None;
     eventually("the ports", async || {

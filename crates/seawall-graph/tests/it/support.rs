@@ -18,6 +18,7 @@ use seawall_graph::message::{Changeset, FillRequest, KeyState, ListHead, ObjectS
 use seawall_graph::schema::{Schema, encode_text};
 use seawall_graph::storage;
 use seawall_net::host::{End, Fault, Host, Running};
+use seawall_net::listener_config::ListenerConfig;
 use seawall_net::tasks::Tasks;
 use seawall_policy::deadline::Deadline;
 use seawall_store::{Batch, Expect, Files, Op, Options, Shard, Sql, WriteOutcome};
@@ -41,7 +42,12 @@ pub(crate) const TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(crate) fn config(shards: u32) -> Config {
     let any = SocketAddr::from(([127, 0, 0, 1], 0));
-    Config { listen: any, resp_listen: any, shards, ..Config::default() }
+    Config {
+        listener: ListenerConfig { listen: any, ..Config::default().listener },
+        resp_listen: any,
+        shards,
+        ..Config::default()
+    }
 }
 
 pub(crate) fn host() -> Host {

@@ -1,6 +1,7 @@
 //! Tests of the create rate limit, load shedding and the store's concurrency limit.
 
 use seawall_links::Config;
+use seawall_net::listener_config::ListenerConfig;
 use seawall_policy::rate;
 use seawall_policy::shed::{self, Shares, Step};
 use seawall_testkit::http::Response;
@@ -41,7 +42,11 @@ async fn redirects_are_served_while_lists_are_shed() {
     // Overloaded at any load.
     let always = Step { drop: Shares { p3: 1.0, p4: 1.0, ..Shares::default() }, ..Step::default() };
     let shed = shed::Policy { steps: vec![always], ..shed::Policy::priority_default() };
-    let p = start_with(Config { shed, ..config() }, data.path()).await;
+    let p = start_with(
+        Config { listener: ListenerConfig { shed, ..config().listener }, ..config() },
+        data.path(),
+    )
+    .await;
     let code = create_code(p.addr, "https://example.org/").await;
     assert_eq!(get(p.addr, &format!("/{code}")).await.status, 302);
     let list = get(p.addr, "/api/v1/links").await;

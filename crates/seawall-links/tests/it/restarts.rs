@@ -6,6 +6,7 @@ use std::time::Duration;
 use seawall_links::Config;
 use seawall_links::service::ShortenRequest;
 use seawall_net::host::{End, Failpoints};
+use seawall_net::listener_config::ListenerConfig;
 use seawall_policy::deadline::Deadline;
 use seawall_testkit::wait::eventually;
 use tempfile::tempdir;
@@ -137,7 +138,7 @@ async fn startup_errors_suggest_a_fix() {
     let data = tempdir().unwrap();
     let p = start(data.path()).await;
     let chain = |e: &seawall_net::host::Fault| seawall_net::host::chain(e);
-    let taken = Config { listen: p.addr, ..config() };
+    let taken = Config { listener: ListenerConfig { listen: p.addr, ..config().listener }, ..config() };
     let h = host();
     let f = files(data.path(), &h.clock, 1);
     let message = chain(&try_start(taken, h, f, data.path()).await.err().unwrap());

@@ -9,6 +9,7 @@ use seawall_cluster::Deps;
 use seawall_cluster::discovery::{self, Settings};
 use seawall_links::Config;
 use seawall_net::host::{End, Fault, Host, Running};
+use seawall_net::listener_config::ListenerConfig;
 use seawall_policy::Clock;
 use seawall_store::{Files, Options};
 use tokio::sync::watch;
@@ -36,7 +37,13 @@ impl Process {
 }
 
 pub(crate) fn config() -> Config {
-    Config { listen: SocketAddr::from(([127, 0, 0, 1], 0)), ..Config::default() }
+    Config {
+        listener: ListenerConfig {
+            listen: SocketAddr::from(([127, 0, 0, 1], 0)),
+            ..Config::default().listener
+        },
+        ..Config::default()
+    }
 }
 
 pub(crate) fn host() -> Host {

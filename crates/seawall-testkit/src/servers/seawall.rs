@@ -198,7 +198,7 @@ impl Seawall {
         let dir = temp_dir()?;
         let (file, map) = (dir.path().join("urls"), dir.path().join("map"));
         write(&file, &urls.join("\n"))?;
-        let mut args = vec!["links".into(), "--server".into(), to.to_string().into()];
+        let mut args = vec!["links".into(), "--addr".into(), to.to_string().into()];
         args.extend(["import".into(), file.into(), "--map".into(), map.clone().into()]);
         let spec = Spec {
             name: "import".to_owned(),

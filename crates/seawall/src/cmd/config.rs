@@ -30,7 +30,9 @@ pub(crate) fn check(source: &ConfigSource, json: bool) -> Result<ExitCode, Failu
 pub(crate) fn show(source: &ConfigSource, json: bool) -> Result<ExitCode, Failure> {
     let config = Config::load(source.file.as_deref(), &source.set)?;
     if json {
-        println!("{}", json!(config));
+        let mut shown = json!(config);
+        config::renamed::add_old_names(&mut shown);
+        println!("{shown}");
     } else {
         print!("{}", table_text(&config)?);
     }
@@ -38,16 +40,17 @@ pub(crate) fn show(source: &ConfigSource, json: bool) -> Result<ExitCode, Failur
 }
 
 pub(crate) fn explain(key: &str, source: &ConfigSource, json: bool) -> Result<ExitCode, Failure> {
+    let name = config::renamed::current_key(key);
     let current = table(&Config::load(source.file.as_deref(), &source.set)?)?;
     let default = table(&Config::default())?;
-    let (Some(value), Some(default)) = (look_up(&current, key), look_up(&default, key)) else {
+    let (Some(value), Some(default)) = (look_up(&current, &name), look_up(&default, &name)) else {
         return Err(Failure::Usage(format!("unknown key {key}; `seawall config show` lists all keys")));
     };
-    let meaning = config::comment(key).unwrap_or_default();
+    let meaning = config::comment(&name).unwrap_or_default();
     if json {
         println!("{}", json!({"key": key, "meaning": meaning, "default": default, "value": value}));
     } else {
-        println!("{key}: {meaning}\n  default {default}\n  now     {value}");
+        println!("{name}: {meaning}\n  default {default}\n  now     {value}");
     }
     Ok(ExitCode::SUCCESS)
 }

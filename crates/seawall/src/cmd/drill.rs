@@ -35,18 +35,18 @@ pub(crate) enum Verb {
         #[arg(long, value_name = "MECHANISM", value_parser = parse_mechanism)]
         without: Vec<Mechanism>,
         /// Inject a bug, to verify that the drill then fails
-        #[arg(long, value_name = "FAULT")]
-        plant: Option<String>,
+        #[arg(long, alias = "plant", value_name = "FAULT")]
+        failpoint: Option<String>,
         /// Number of kills, for drills that kill repeatedly
         #[arg(long)]
         kills: Option<u32>,
         #[command(flatten)]
-        how: RunArgs,
+        run: RunArgs,
     },
     /// Run every drill, then its negative controls (protection disabled), which must fail
     Matrix {
         #[command(flatten)]
-        how: RunArgs,
+        run: RunArgs,
     },
 }
 
@@ -73,16 +73,16 @@ pub(crate) fn run(verb: Verb) -> Result<ExitCode, Failure> {
             list(json);
             Ok(ExitCode::SUCCESS)
         }
-        Verb::Run { name, without, plant, kills, how } => {
+        Verb::Run { name, without, failpoint, kills, run } => {
             let scenario = scenario::find(&name).map_err(failure)?;
-            let options = Options { without, failpoint: plant, kills, ..options(&how)? };
+            let options = Options { without, failpoint, kills, ..options(&run)? };
             let report = scenario.run(&options, clock).map_err(failure)?;
-            print!("{}", if how.json { report.json() + "\n" } else { report.table() });
+            print!("{}", if run.json { report.json() + "\n" } else { report.table() });
             Ok(exit(report.verdict.exit_code()))
         }
-        Verb::Matrix { how } => {
-            let matrix: Matrix = matrix::run(&options(&how)?, &clock);
-            print!("{}", if how.json { json!(matrix).to_string() + "\n" } else { matrix.table() });
+        Verb::Matrix { run } => {
+            let matrix: Matrix = matrix::run(&options(&run)?, &clock);
+            print!("{}", if run.json { json!(matrix).to_string() + "\n" } else { matrix.table() });
             Ok(exit(matrix.verdict().exit_code()))
         }
     }

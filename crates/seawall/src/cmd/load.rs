@@ -28,7 +28,7 @@ pub(crate) struct LoadArgs {
     rate: f64,
     /// Duration of the run
     #[arg(long = "for", value_name = "TIME", default_value = "10s", value_parser = duration::parse, conflicts_with = "trace")]
-    lasting: Duration,
+    run_time: Duration,
     /// Read rates from a file with lines of `seconds,requests_per_second`
     #[arg(long, value_name = "FILE")]
     trace: Option<PathBuf>,
@@ -62,7 +62,7 @@ pub(crate) fn run(args: LoadArgs) -> Result<ExitCode, Failure> {
                 .map_err(|e| Failure::Failed(format!("cannot read {}: {e}", file.display())))?;
             Schedule::parse(&text, args.seed)
         }
-        None => Schedule::constant(args.rate, args.lasting, args.seed),
+        None => Schedule::constant(args.rate, args.run_time, args.seed),
     };
     let schedule = schedule.map_err(|e| Failure::Usage(chain(&e)))?;
     let mut headers = args.header.iter().map(|h| parse_header(h)).collect::<Result<Vec<_>, _>>()?;

@@ -80,7 +80,7 @@ pub(crate) struct MoveArgs {
 pub(crate) struct VerifyArgs {
     /// One or two stores, each a data directory or a database
     #[arg(value_name = "URL", num_args = 1..=2, required = true)]
-    places: Vec<String>,
+    locations: Vec<String>,
     /// File containing the database password
     #[arg(long, value_name = "FILE")]
     password_file: Option<PathBuf>,
@@ -209,7 +209,7 @@ fn update_progress(bar: &ProgressBar, progress: &Progress<'_>) {
 fn run_verify(args: &VerifyArgs, clock: &Arc<dyn Clock>) -> Result<ExitCode, Failure> {
     let verify_store = |store: &String| verify(store, args.password_file.as_deref(), &SETS, clock);
     let results = args
-        .places
+        .locations
         .iter()
         .map(verify_store)
         .collect::<Result<Vec<VerifyReport>, _>>()

@@ -66,8 +66,8 @@ impl Up {
         log_warnings(&config);
         limits::raise_open_files();
         let failpoints = Failpoints::new(&self.failpoints).map_err(Failure::Usage)?;
-        for plant in &self.failpoints {
-            tracing::warn!(plant, "failpoint enabled; do not use this process in production");
+        for failpoint in &self.failpoints {
+            tracing::warn!(failpoint, "failpoint enabled; do not use this process in production");
         }
         data::prepare(&self.data).map_err(Failure::Failed)?;
         let clock: Arc<dyn Clock> = Arc::new(SystemClock::new());

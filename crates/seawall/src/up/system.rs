@@ -62,10 +62,10 @@ impl System {
         match self {
             System::Registry => config.registry.listen,
             System::Balancer => config.balancer.admin.listen,
-            System::Links => config.links.listen,
-            System::Chat => config.chat.listen,
-            System::Graph => config.graph.listen,
-            System::Feed => config.feed.listen,
+            System::Links => config.links.listener.listen,
+            System::Chat => config.chat.listener.listen,
+            System::Graph => config.graph.listener.listen,
+            System::Feed => config.feed.listener.listen,
         }
     }
 

@@ -63,7 +63,7 @@ fn every_metric_in_the_rules_is_exported() {
     // A labelled counter appears only after its first event.
     assert_eq!(request(site.links, "GET", "/nobody", "localhost", &[], b"").status, 404);
     let graph =
-        |args: &[&str]| seawall(&[&["graph", "--server", &site.graph.to_string(), "obj"], args].concat());
+        |args: &[&str]| seawall(&[&["graph", "--addr", &site.graph.to_string(), "obj"], args].concat());
     let id = text(&graph(&["add", "user", "name=ann"]).stdout);
     for id in [id.trim(), "1"] {
         graph(&["get", id]);

@@ -28,7 +28,7 @@ impl FeedServer {
 
     fn run(&self, token: Option<&str>, args: &[&str]) -> Output {
         let mut command = Command::new(binary());
-        command.args(["feed", "--server", &self.addr.to_string()]).args(args).stdin(Stdio::null());
+        command.args(["feed", "--addr", &self.addr.to_string()]).args(args).stdin(Stdio::null());
         command.env_remove("SEAWALL_FEED_TOKEN").envs(token.map(|token| ("SEAWALL_FEED_TOKEN", token)));
         command.output().unwrap()
     }

@@ -58,7 +58,7 @@ fn model_is_trained_published_and_rolled_back() {
     up.wait_ready(&[site.graph, site.feed]);
     let server = site.feed.to_string();
     let run = |args: &[&str]| {
-        let output = Command::new(binary()).args(["feed", "--server", &server]).args(args).output().unwrap();
+        let output = Command::new(binary()).args(["feed", "--addr", &server]).args(args).output().unwrap();
         assert!(output.status.success(), "{args:?}: {output:?}");
         String::from_utf8_lossy(&output.stdout).into_owned()
     };

@@ -32,7 +32,7 @@ impl GraphServer {
 
     fn command(&self, args: &[&str]) -> Command {
         let mut command = Command::new(binary());
-        command.args(["graph", "--server", &self.addr.to_string()]).args(args).stdin(Stdio::null());
+        command.args(["graph", "--addr", &self.addr.to_string()]).args(args).stdin(Stdio::null());
         command
     }
 
@@ -484,7 +484,7 @@ fn audit_passes_when_caches_get_every_invalidation() {
 #[test]
 fn audit_detects_injected_dropped_invalidations() {
     let dir = tempfile::tempdir().unwrap();
-    let graph = GraphServer::start(dir.path(), &["--plant", "drop-invalidation"]);
+    let graph = GraphServer::start(dir.path(), &["--failpoint", "drop-invalidation"]);
     let (code, report) = audit(&graph);
     assert_eq!(code, Some(3), "{report:#}");
     let inconsistent_in = |tier: &str| {

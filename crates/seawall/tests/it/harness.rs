@@ -31,7 +31,7 @@ pub(crate) fn quick_drill(seed: u64) -> Options {
 /// Arguments for chat without load shedding or automatic degradation, so a busy machine cannot fail the
 /// tests.
 pub(crate) const CHAT_NO_SHEDDING: [&str; 5] =
-    ["chat", "--set", "chat.shed.steps=[{}]", "--set", "chat.ladder=s0-chat-verbatim"];
+    ["chat", "--set", "chat.shed.steps=[{}]", "--set", "chat.degradation=chat-manual"];
 
 /// Runs the binary to completion.
 pub(crate) fn seawall(args: &[&str]) -> Output {

@@ -187,7 +187,7 @@ fn export_round_trips_into_empty_system() {
     assert_eq!(to.export(), "");
     for existing in [0, 452] {
         let output =
-            piped(&["links", "--server", &to.site.links.to_string(), "import", "-", "--json"], &export);
+            piped(&["links", "--addr", &to.site.links.to_string(), "import", "-", "--json"], &export);
         let summary: Value = serde_json::from_str(&stdout(&output)).unwrap();
         assert_eq!((&summary["imported"], &summary["existing"]), (&452.into(), &existing.into()));
         assert_eq!(to.links(), from.links());

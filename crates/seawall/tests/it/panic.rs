@@ -8,7 +8,7 @@ use crate::harness::{Site, eventually, request};
 fn panic_in_one_system_does_not_affect_others() {
     let dir = tempfile::tempdir().unwrap();
     let site = Site::new(dir.path());
-    let up = site.up_all(&["--plant", "panic"]);
+    let up = site.up_all(&["--failpoint", "panic"]);
     let code = site.shorten("https://example.org/kept");
 
     let stop = Arc::new(AtomicBool::new(false));

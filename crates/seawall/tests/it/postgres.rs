@@ -142,7 +142,7 @@ fn killing_one_database_leaves_other_shard_available() {
         aliases.iter().partition(|alias| shard_of(alias.as_bytes()) == 0);
     assert!(aliases[..10].iter().all(|alias| shorten(&site, alias) == 201));
     let graph = |args: &[&str]| {
-        let output = seawall(&[&["graph", "--server", &site.graph.to_string()], args].concat());
+        let output = seawall(&[&["graph", "--addr", &site.graph.to_string()], args].concat());
         output.status.success().then(|| String::from_utf8(output.stdout).unwrap().trim().to_owned())
     };
     let users = (0..12).map(|n| graph(&["obj", "add", "user", &format!("name=u{n}")]).unwrap());

@@ -66,7 +66,7 @@ fn import_shows_progress_bar_only_on_terminal() {
     let list = dir.path().join("urls.txt");
     fs::write(&list, (0..2_000).map(|i| format!("https://example.org/{i}\n")).collect::<String>()).unwrap();
     let server = site.links.to_string();
-    let args = ["links", "--server", &server, "import", list.to_str().unwrap()];
+    let args = ["links", "--addr", &server, "import", list.to_str().unwrap()];
     let plain = Command::new(binary()).args(args).output().unwrap();
     assert!(plain.status.success() && plain.stderr.is_empty(), "{plain:?}");
     // `script` gives the command a terminal.

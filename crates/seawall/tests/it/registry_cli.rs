@@ -24,7 +24,7 @@ impl RegistryServer {
 
     fn command(&self, args: &[&str]) -> Command {
         let mut command = Command::new(binary());
-        command.args(["registry", "--registry", &self.site.registry.to_string()]).args(args);
+        command.args(["registry", "--addr", &self.site.registry.to_string()]).args(args);
         command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
         command
     }

@@ -53,9 +53,8 @@ fn live_move_loses_nothing_when_processes_are_killed() {
     let systems = ["registry", "links", "graph"];
     let mut up = site.up(&systems);
     up.wait_ready(&[site.registry, site.links, site.graph]);
-    let graph = |args: &[&str]| {
-        stdout_of(&seawall(&[&["graph", "--server", &site.graph.to_string()], args].concat()))
-    };
+    let graph =
+        |args: &[&str]| stdout_of(&seawall(&[&["graph", "--addr", &site.graph.to_string()], args].concat()));
     let ada = graph(&["obj", "add", "user", "name=ada"]).trim().to_owned();
 
     let from = format!("sqlite://{}", dir.path().join("data").display());

@@ -49,7 +49,7 @@ impl CachedLinks {
         let disabled = DisableArgs::new(&ctx.options.without);
         let mut spec =
             spec(ctx, "links", &["links"], "links-data", &config, &[SET, &disabled.links].concat())?;
-        spec.args.extend(["--plant".into(), FAILPOINT.into()]);
+        spec.args.extend(["--failpoint".into(), FAILPOINT.into()]);
         let mut links = Member::start(links, spec)?;
         links.wait_ready().await?;
         Ok(CachedLinks { links, redis, redis_addr })

@@ -129,7 +129,7 @@ fn level_toml(level: &Level) -> String {
         None => String::new(),
     };
     format!(
-        "\n[[feed.ladder.rung]]\nlevel = {}\nname = \"{}\"\n{}{}dwell = \"{}\"\ngrace = \"{}\"\nmanual = {}\neffects = {:?}\n",
+        "\n[[feed.degradation.rung]]\nlevel = {}\nname = \"{}\"\n{}{}dwell = \"{}\"\ngrace = \"{}\"\nmanual = {}\neffects = {:?}\n",
         level.level,
         level.name,
         condition("enter", &level.enter),

@@ -50,7 +50,7 @@ pub fn server(service: Arc<Service>, admission: Arc<Admission>, config: &Config)
     let limits = Limits {
         connections_max: config.connections_max,
         request: decoder::Limits { request_max, ..decoder::Limits::default() },
-        deadline: config.deadline,
+        deadline: config.listener.deadline,
         ..Limits::default()
     };
     Server { commands: GraphCommands { service }, admission, limits }

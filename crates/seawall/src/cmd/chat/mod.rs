@@ -222,7 +222,7 @@ pub(crate) fn run(args: ChatArgs) -> Result<ExitCode, Failure> {
     let ChatArgs { addr, source, token_file, json, verb } = args;
     let addr = match addr {
         Some(addr) => addr,
-        None => Config::load(source.file.as_deref(), &source.set)?.chat.listen,
+        None => Config::load(source.file.as_deref(), &source.set)?.chat.listener.listen,
     };
     super::http::block_on(REQUEST_TIMEOUT, async |http| {
         let chat = ChatClient::new(http, addr, token_file, json);

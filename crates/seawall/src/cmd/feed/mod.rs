@@ -33,8 +33,8 @@ const AUTH_HELP: &str = "Authentication: commands act as the user whose token is
 #[command(after_help = AUTH_HELP)]
 pub(crate) struct FeedArgs {
     /// Address of the feed server (default: from the configuration)
-    #[arg(long, value_name = "ADDR", global = true)]
-    server: Option<SocketAddr>,
+    #[arg(long, alias = "server", value_name = "ADDR", global = true)]
+    addr: Option<SocketAddr>,
     #[command(flatten)]
     source: ConfigSource,
     /// Token to authenticate with; visible to other users of this machine
@@ -67,12 +67,12 @@ enum Verb {
     /// Follow a user
     Follow {
         /// Handle or id
-        who: String,
+        user: String,
     },
     /// Unfollow a user
     Unfollow {
         /// Handle or id
-        who: String,
+        user: String,
     },
     /// Show the home feed in ranked order
     Home {
@@ -111,13 +111,13 @@ enum Verb {
 }
 
 pub(crate) fn run(args: FeedArgs) -> Result<ExitCode, Failure> {
-    let FeedArgs { server, source, token, token_file, json, verb } = args;
+    let FeedArgs { addr, source, token, token_file, json, verb } = args;
     if let Verb::Train(args) = &verb {
         return train::run(args, json);
     }
-    let addr = match server {
+    let addr = match addr {
         Some(addr) => addr,
-        None => Config::load(source.file.as_deref(), &source.set)?.feed.listen,
+        None => Config::load(source.file.as_deref(), &source.set)?.feed.listener.listen,
     };
     let token_args = TokenArgs { token, file: token_file };
     block_on(REQUEST_TIMEOUT, async |http| {
@@ -125,8 +125,8 @@ pub(crate) fn run(args: FeedArgs) -> Result<ExitCode, Failure> {
         match verb {
             Verb::User(verb) => user::run(&feed, verb).await,
             Verb::Post { text, url } => user::post(&feed, text, url).await,
-            Verb::Follow { who: target } => user::follow(&feed, &target, true).await,
-            Verb::Unfollow { who: target } => user::follow(&feed, &target, false).await,
+            Verb::Follow { user: target } => user::follow(&feed, &target, true).await,
+            Verb::Unfollow { user: target } => user::follow(&feed, &target, false).await,
             Verb::Home { limit, latest } => user::home(&feed, limit, latest).await,
             Verb::Level { pin, release } => operator::level(&feed, pin, release).await,
             Verb::Model(verb) => operator::model(&feed, verb).await,

@@ -24,7 +24,7 @@ pub(super) enum UserVerb {
     /// Show a profile
     Show {
         /// Handle or id; `me` is the authenticated user
-        who: String,
+        user: String,
     },
 }
 
@@ -36,7 +36,7 @@ pub(super) async fn run(feed: &FeedClient, verb: UserVerb) -> Result<(), Failure
                 feed.call(Auth::Anonymous, Method::POST, "/users", Some(&request)).await?;
             feed.api.print(&created, || escape(&created.token))
         }
-        UserVerb::Show { who: target } => {
+        UserVerb::Show { user: target } => {
             let user: User =
                 feed.get(Auth::OptionalUser, &format!("/users/{}", encode_segment(&target))).await?;
             feed.api.print(&user, || format_profile(&user))

@@ -69,7 +69,7 @@ pub(super) enum Verb {
         #[arg(long, value_name = "N", default_value_t = 0)]
         pos: u32,
         #[command(flatten)]
-        how: RangeArgs,
+        range: RangeArgs,
     },
     /// List associations in a time range, newest first
     #[command(
@@ -81,7 +81,7 @@ pub(super) enum Verb {
         #[command(flatten)]
         times: TimeArgs,
         #[command(flatten)]
-        how: RangeArgs,
+        range: RangeArgs,
     },
 }
 
@@ -189,11 +189,11 @@ pub(super) async fn run(graph: &ApiClient, verb: Verb) -> Result<ExitCode, Failu
             let count: Count = graph.get(&format!("{}/count", list.path())).await?;
             graph.print(&count, || count.count.to_string())?;
         }
-        Verb::Range { list, pos, how: range } => {
+        Verb::Range { list, pos, range } => {
             print_assocs(graph, &format!("{}?pos={pos}&{}", list.path(), range.query()), &range.format)
                 .await?;
         }
-        Verb::TimeRange { list, mut times, how: range } => {
+        Verb::TimeRange { list, mut times, range } => {
             // The server treats the request as a time range only if it has a bound.
             times.low = times.low.or(Some(0));
             print_assocs(

@@ -32,8 +32,8 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 )]
 pub(crate) struct GraphArgs {
     /// Address of the graph server (default: from the configuration)
-    #[arg(long, value_name = "ADDR", global = true)]
-    server: Option<SocketAddr>,
+    #[arg(long, alias = "server", value_name = "ADDR", global = true)]
+    addr: Option<SocketAddr>,
     #[command(flatten)]
     source: ConfigSource,
     /// File containing a token from the server's exposure.token_file
@@ -86,10 +86,10 @@ enum Verb {
 }
 
 pub(crate) fn run(args: GraphArgs) -> Result<ExitCode, Failure> {
-    let GraphArgs { server, source, token_file, json, verb } = args;
-    let addr = match server {
+    let GraphArgs { addr, source, token_file, json, verb } = args;
+    let addr = match addr {
         Some(addr) => addr,
-        None => Config::load(source.file.as_deref(), &source.set)?.graph.listen,
+        None => Config::load(source.file.as_deref(), &source.set)?.graph.listener.listen,
     };
     block_on(REQUEST_TIMEOUT, async |http| {
         let graph =

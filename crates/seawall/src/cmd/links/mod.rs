@@ -69,7 +69,7 @@ pub(crate) fn run(
 ) -> Result<ExitCode, Failure> {
     let addr = match server {
         Some(addr) => addr,
-        None => Config::load(source.file.as_deref(), &source.set)?.links.listen,
+        None => Config::load(source.file.as_deref(), &source.set)?.links.listener.listen,
     };
     block_on(REQUEST_TIMEOUT, async |http| {
         let links = ApiClient::new(http, addr, token_file.map(bearer_from_file).transpose()?, false);

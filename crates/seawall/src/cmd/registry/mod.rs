@@ -30,8 +30,8 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 #[command(after_help = "Writes to an address that other machines can reach require --token-file.")]
 pub(crate) struct RegistryArgs {
     /// Address of the registry (default: from the configuration)
-    #[arg(long, value_name = "ADDR", global = true)]
-    registry: Option<SocketAddr>,
+    #[arg(long, alias = "registry", value_name = "ADDR", global = true)]
+    addr: Option<SocketAddr>,
     #[command(flatten)]
     source: ConfigSource,
     /// File containing a token from the server's exposure.token_file
@@ -89,7 +89,7 @@ enum Verb {
         after_help = "  seawall registry restore monday.snapshot\n  seawall registry restore monday.snapshot --data ./seawall-data"
     )]
     Restore {
-        /// Snapshot from `seawall registry snapshot save` or from registry.backup.folder
+        /// Snapshot from `seawall registry snapshot save` or from registry.backup.dir
         file: PathBuf,
         /// Restore into this data directory, which must have no registry data and no running node
         #[arg(long, value_name = "DIR")]
@@ -109,7 +109,7 @@ enum Verb {
 }
 
 pub(crate) fn run(args: RegistryArgs) -> Result<ExitCode, Failure> {
-    let RegistryArgs { registry, source, token_file, json, verb } = args;
+    let RegistryArgs { addr, source, token_file, json, verb } = args;
     let config = || Config::load(source.file.as_deref(), &source.set).map(|config| config.registry);
     match verb {
         Verb::Recover { data } => return backup::recover(&data, &config()?, json),
@@ -120,7 +120,7 @@ pub(crate) fn run(args: RegistryArgs) -> Result<ExitCode, Failure> {
         Verb::Snapshot(backup::Verb::Inspect { file }) => return backup::inspect(&file, json),
         _ => {}
     }
-    let addr = match registry {
+    let addr = match addr {
         Some(addr) => addr,
         None => config()?.listen,
     };
