@@ -1,5 +1,5 @@
-# promtool test rules rules_test.yml: each alert at three instances, of which one is well (a), one is worth a look (b) and
-# one needs somebody now (c).
+# Run with `promtool test rules rules_test.yml`. Each alert is tested on three instances: healthy (a), above the warning
+# threshold (b) and above the critical threshold (c).
 
 rule_files: [rules.yml]
 evaluation_interval: 1m
@@ -7,7 +7,7 @@ evaluation_interval: 1m
 tests:
   - interval: 1m
     input_series:
-      # Requests end within 0.2 s, 0.5 s and 1 s.
+      # Requests complete within 0.2 s, 0.5 s and 1 s.
       - {series: 'seawall_links_http_request_seconds_bucket{instance="a", le="0.2"}', values: '0+600x40'}
       - {series: 'seawall_links_http_request_seconds_bucket{instance="a", le="0.5"}', values: '0+600x40'}
       - {series: 'seawall_links_http_request_seconds_bucket{instance="a", le="1.0"}', values: '0+600x40'}
@@ -36,7 +36,7 @@ tests:
       - {series: 'seawall_links_http_requests_total{instance="b", class="5xx"}', values: '0+3x40'}
       - {series: 'seawall_links_http_requests_total{instance="c", class="3xx"}', values: '0+90x40'}
       - {series: 'seawall_links_http_requests_total{instance="c", class="5xx"}', values: '0+10x40'}
-      # Nobody is woken for one of two requests.
+      # One failure in two requests does not alert on an idle instance.
       - {series: 'seawall_links_http_requests_total{instance="idle", class="3xx"}', values: '0x26 1x14'}
       - {series: 'seawall_links_http_requests_total{instance="idle", class="5xx"}', values: '0x26 1x14'}
     promql_expr_test:
@@ -49,7 +49,7 @@ tests:
 
   - interval: 1m
     input_series:
-      # Seconds of two cores, and gigabytes of four.
+      # Each instance has 2 cores and a 4 GB memory limit.
       - {series: 'process_cpu_seconds_total{instance="a"}', values: '0+60x40'}
       - {series: 'process_cpu_seconds_total{instance="b"}', values: '0+96x40'}
       - {series: 'process_cpu_seconds_total{instance="c"}', values: '0+114x40'}
@@ -62,7 +62,7 @@ tests:
       - {series: 'process_memory_max_bytes{instance="a"}', values: '4e9x40'}
       - {series: 'process_memory_max_bytes{instance="b"}', values: '4e9x40'}
       - {series: 'process_memory_max_bytes{instance="c"}', values: '4e9x40'}
-      # Another program that says how much of the processor it uses is none of our business.
+      # Another program's CPU metric must not trigger the alert.
       - {series: 'process_cpu_seconds_total{instance="other"}', values: '0+600x40'}
     promql_expr_test:
       - expr: count by (alertname, instance, severity) (ALERTS{alertstate="firing"})
@@ -77,12 +77,12 @@ tests:
 
   - interval: 1m
     input_series:
-      # 95 % as the links document wants it, by memory and Redis together.
+      # A hit ratio of 95 % from the in-process cache and Redis together.
       - {series: 'seawall_links_redirects_total{instance="a", tier="app"}', values: '0+40x40'}
       - {series: 'seawall_links_redirects_total{instance="a", tier="redis"}', values: '0+55x40'}
       - {series: 'seawall_links_redirects_total{instance="a", tier="source"}', values: '0+5x40'}
       - {series: 'seawall_links_redirects_total{instance="a", tier=""}', values: '0+500x40'}
-      # Of 100 look-ups 40 reach the database.
+      # 40 of 100 lookups reach the database.
       - {series: 'seawall_graph_cache_hits_total{instance="b", cache="follower"}', values: '0+50x40'}
       - {series: 'seawall_graph_cache_misses_total{instance="b", cache="follower"}', values: '0+50x40'}
       - {series: 'seawall_graph_cache_hits_total{instance="b", cache="leader"}', values: '0+10x40'}
@@ -111,7 +111,7 @@ tests:
       - {series: 'seawall_store_standby_lag_seconds_bucket{instance="c", le="5.0"}', values: '0x40'}
       - {series: 'seawall_store_standby_lag_seconds_bucket{instance="c", le="10.0"}', values: '0+60x40'}
       - {series: 'seawall_store_standby_lag_seconds_bucket{instance="c", le="+Inf"}', values: '0+60x40'}
-      # Seconds in which four connections were busy: of 240 a minute. An idle shard does not hide a busy one.
+      # Busy seconds of four connections, out of 240 per minute. An idle shard does not hide a busy one.
       - {series: 'seawall_store_readers_busy_seconds_total{instance="a", shard="links-0"}', values: '0+100x40'}
       - {series: 'seawall_store_readers{instance="a", shard="links-0"}', values: '4x40'}
       - {series: 'seawall_store_readers_busy_seconds_total{instance="b", shard="links-0"}', values: '0+200x40'}
@@ -133,7 +133,7 @@ tests:
 
   - interval: 1m
     input_series:
-      # Over RESP. At a, all commands that wait are slow, but they are one in a hundred.
+      # RESP. On instance a, every command that waits is slow, but only 1 % of commands wait.
       - {series: 'seawall_graph_resp_commands_total{instance="a"}', values: '0+1000x40'}
       - {series: 'seawall_graph_resp_failures_total{instance="a"}', values: '0+5x40'}
       - {series: 'seawall_graph_resp_wait_seconds_count{instance="a"}', values: '0+10x40'}
