@@ -64,9 +64,9 @@ fn thread_index() -> usize {
     use std::sync::atomic::{AtomicUsize, Ordering};
     static NEXT: AtomicUsize = AtomicUsize::new(0);
     thread_local! {
-        static SEAT: Cell<usize> = const { Cell::new(usize::MAX) };
+        static INDEX: Cell<usize> = const { Cell::new(usize::MAX) };
     }
-    SEAT.with(|index| {
+    INDEX.with(|index| {
         if index.get() == usize::MAX {
             index.set(NEXT.fetch_add(1, Ordering::Relaxed));
         }

@@ -27,20 +27,20 @@ fn adaptive(samples: u32) -> Arc<Adaptive> {
 
 /// Reports from two threads concurrently and returns both results.
 fn report_twice(adaptive: &Arc<Adaptive>, outcome: Outcome, now: Mono) -> [Option<usize>; 2] {
-    let there = {
+    let other = {
         let adaptive = Arc::clone(adaptive);
         thread::spawn(move || adaptive.report(at(0), outcome, now))
     };
-    let here = adaptive.report(at(0), outcome, now);
-    [here, there.join().expect("the thread should not panic")]
+    let local = adaptive.report(at(0), outcome, now);
+    [local, other.join().expect("the thread should not panic")]
 }
 
 #[test]
 fn window_is_evaluated_once_under_concurrent_reports() {
     loom::model(|| {
         let adaptive = adaptive(1);
-        let told = report_twice(&adaptive, Outcome::Overloaded, at(1));
-        let changes: Vec<usize> = told.into_iter().flatten().collect();
+        let results = report_twice(&adaptive, Outcome::Overloaded, at(1));
+        let changes: Vec<usize> = results.into_iter().flatten().collect();
         // The first report halves 16 to 8, and the next window is a probe, which gives 4.
         assert_eq!(changes, [4]);
         assert_eq!(adaptive.limit().max(), 4);
@@ -87,19 +87,19 @@ fn racing_sample_lands_in_current_or_next_window() {
 fn reader_sees_old_or_new_limit() {
     loom::model(|| {
         let adaptive = adaptive(1);
-        let there = {
+        let other = {
             let adaptive = Arc::clone(&adaptive);
             thread::spawn(move || {
-                let _inside = adaptive.admit().unwrap();
+                let _permit = adaptive.try_acquire_owned().unwrap();
                 adaptive.report(at(0), Outcome::Overloaded, at(1))
             })
         };
-        let seen = adaptive.limit().max();
-        assert!([16, 4].contains(&seen));
-        let inside = adaptive.enter().unwrap();
-        assert_eq!(there.join().unwrap(), Some(4));
+        let observed = adaptive.limit().max();
+        assert!([16, 4].contains(&observed));
+        let permit = adaptive.try_acquire().unwrap();
+        assert_eq!(other.join().unwrap(), Some(4));
         assert_eq!((adaptive.limit().max(), adaptive.limit().in_flight()), (4, 1));
-        drop(inside);
+        drop(permit);
         assert_eq!(adaptive.limit().in_flight(), 0);
     });
 }

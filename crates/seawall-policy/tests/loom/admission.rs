@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use loom::sync::Arc;
 use loom::thread;
-use seawall_policy::admission::{Ask, Chain, Parts, Places, Refusal};
+use seawall_policy::admission::{AdmissionRequest, Chain, ConcurrencyLimit, Parts, Rejection};
 use seawall_policy::breaker::{Breaker, HalfOpen, Open, Policy, State, Trip};
 use seawall_policy::inflight::Limit;
 use seawall_policy::priority::Priority::P0;
@@ -16,7 +16,7 @@ const fn at(seconds: u64) -> Mono {
 }
 
 /// A chain with `permits` permits and a breaker that opens on the first failure and admits one probe.
-fn chain(places: usize) -> Arc<Chain> {
+fn chain(permits: usize) -> Arc<Chain> {
     let ten = Duration::from_secs(10);
     let policy = Policy {
         window: ten,
@@ -27,14 +27,16 @@ fn chain(places: usize) -> Arc<Chain> {
         ..Policy::default()
     };
     Arc::new(Chain::new(Parts {
-        places: Places::Fixed(Limit::new(places)),
+        places: ConcurrencyLimit::Fixed(Limit::new(permits)),
         breaker: Some(Breaker::new(policy)),
         ..Parts::default()
     }))
 }
 
 fn in_flight(chain: &Chain) -> usize {
-    let Places::Fixed(limit) = &chain.parts().places else { unreachable!("the chain has a fixed limit") };
+    let ConcurrencyLimit::Fixed(limit) = &chain.parts().places else {
+        unreachable!("the chain has a fixed limit")
+    };
     limit.in_flight()
 }
 
@@ -42,16 +44,19 @@ fn in_flight(chain: &Chain) -> usize {
 fn single_permit_is_exclusive_and_released() {
     loom::model(|| {
         let chain = chain(1);
-        let there = {
+        let other = {
             let chain = Arc::clone(&chain);
             thread::spawn(move || {
-                chain.admit(&Ask::new(P0), at(1)).map(|pass| pass.report(Outcome::Success, at(1)))
+                chain
+                    .admit(&AdmissionRequest::new(P0), at(1))
+                    .map(|guard| guard.report(Outcome::Success, at(1)))
             })
         };
-        let here = chain.admit(&Ask::new(P0), at(1)).map(|pass| pass.report(Outcome::Success, at(1)));
-        let there = there.join().unwrap();
-        for refused in [here, there].into_iter().filter_map(Result::err) {
-            assert_eq!(refused, Refusal::Full { max: 1 });
+        let local =
+            chain.admit(&AdmissionRequest::new(P0), at(1)).map(|guard| guard.report(Outcome::Success, at(1)));
+        let other = other.join().unwrap();
+        for rejected in [local, other].into_iter().filter_map(Result::err) {
+            assert_eq!(rejected, Rejection::Full { max: 1 });
         }
         assert_eq!(in_flight(&chain), 0);
         let counts = chain.counts();
@@ -63,16 +68,17 @@ fn single_permit_is_exclusive_and_released() {
 fn breaker_rejection_releases_permit_and_probe() {
     loom::model(|| {
         let chain = chain(2);
-        let _ = chain.admit(&Ask::new(P0), at(0)).unwrap().report(Outcome::Failed, at(0));
-        let there = {
+        let _ = chain.admit(&AdmissionRequest::new(P0), at(0)).unwrap().report(Outcome::Failed, at(0));
+        let other = {
             let chain = Arc::clone(&chain);
             // Abandons the call, which releases the probe and the permit.
-            thread::spawn(move || chain.admit(&Ask::new(P0), at(10)).map(drop).is_ok())
+            thread::spawn(move || chain.admit(&AdmissionRequest::new(P0), at(10)).map(drop).is_ok())
         };
-        let here = chain.admit(&Ask::new(P0), at(10)).map(drop).is_ok();
-        assert!(there.join().unwrap() || here);
+        let local = chain.admit(&AdmissionRequest::new(P0), at(10)).map(drop).is_ok();
+        assert!(other.join().unwrap() || local);
         assert_eq!(in_flight(&chain), 0);
-        let change = chain.admit(&Ask::new(P0), at(10)).unwrap().report(Outcome::Success, at(10));
+        let change =
+            chain.admit(&AdmissionRequest::new(P0), at(10)).unwrap().report(Outcome::Success, at(10));
         assert_eq!(change.map(|c| c.to), Some(State::Closed));
     });
 }
@@ -83,16 +89,16 @@ fn last_rate_token_goes_to_one_caller() {
         let policy = rate::Policy { rate: Rate::new(1, Per::Second), burst: 1, keys_max: 0 };
         let chain = Arc::new(Chain::new(Parts {
             rate: Some(Limiter::new(&policy)),
-            places: Places::Fixed(Limit::new(2)),
+            places: ConcurrencyLimit::Fixed(Limit::new(2)),
             ..Parts::default()
         }));
-        let there = {
+        let other = {
             let chain = Arc::clone(&chain);
-            thread::spawn(move || chain.admit(&Ask::new(P0), at(5)).map(drop).err())
+            thread::spawn(move || chain.admit(&AdmissionRequest::new(P0), at(5)).map(drop).err())
         };
-        let here = chain.admit(&Ask::new(P0), at(5)).map(drop).err();
-        let told = [here, there.join().unwrap()];
-        assert!(told.contains(&None) && told.contains(&Some(Refusal::Limited(at(6)))), "{told:?}");
+        let local = chain.admit(&AdmissionRequest::new(P0), at(5)).map(drop).err();
+        let results = [local, other.join().unwrap()];
+        assert!(results.contains(&None) && results.contains(&Some(Rejection::Limited(at(6)))), "{results:?}");
         assert_eq!(in_flight(&chain), 0);
     });
 }

@@ -40,12 +40,12 @@ fn race<A: 'static, B>(
     a: impl FnOnce(&Breaker) -> A + 'static,
     b: impl FnOnce(&Breaker) -> B,
 ) -> (A, B) {
-    let there = {
+    let other = {
         let breaker = Arc::clone(breaker);
         thread::spawn(move || a(&breaker))
     };
     let b = b(breaker);
-    (there.join().unwrap(), b)
+    (other.join().unwrap(), b)
 }
 
 /// Checks three threads with at most four preemptions, since the full search takes half a minute. The other
@@ -76,12 +76,12 @@ fn returned_probe_slot_is_reused_once() {
     loom::model(|| {
         let breaker = opened(1, 1);
         let probe = breaker.admit(at(10)).unwrap();
-        let (_, asked) =
+        let (_, admitted) =
             race(&breaker, move |br| br.report(probe, Outcome::Abandoned, at(11)), |br| br.admit(at(11)));
         let after = breaker.admit(at(11));
-        assert!(asked.is_ok() != after.is_ok(), "the slot must have exactly one holder");
+        assert!(admitted.is_ok() != after.is_ok(), "the slot must have exactly one holder");
         assert_eq!(breaker.state(at(11)), State::HalfOpen);
-        let holder = asked.or(after).unwrap();
+        let holder = admitted.or(after).unwrap();
         assert_eq!(breaker.report(holder, Outcome::Success, at(12)).map(|c| c.to), Some(State::Closed));
     });
 }
@@ -121,13 +121,13 @@ fn call_racing_with_close_is_rejected_or_counted() {
     loom::model(|| {
         let breaker = opened(1, 1);
         let probe = breaker.admit(at(10)).unwrap();
-        let (change, asked) =
+        let (change, admitted) =
             race(&breaker, move |br| br.report(probe, Outcome::Success, at(11)), |br| br.admit(at(11)));
         assert_eq!(change.map(|c| c.to), Some(State::Closed));
-        let after = asked.is_err().then(|| breaker.admit(at(11)).unwrap());
+        let after = admitted.is_err().then(|| breaker.admit(at(11)).unwrap());
         // The closed breaker issued this permit, so its failure counts. It was closed for less than its 10 s
         // open period.
-        let permit = asked.ok().or(after).unwrap();
+        let permit = admitted.ok().or(after).unwrap();
         assert!(breaker.report(permit, Outcome::Failed, at(12)).is_some());
         assert_eq!(breaker.state(at(12)), State::Open { until: at(22) });
     });
@@ -139,7 +139,7 @@ fn external_hold_wins_over_concurrent_calls() {
         loom::model(move || {
             let breaker = Arc::new(Breaker::new(policy(1, 1)));
             let permit = breaker.admit(at(0)).unwrap();
-            let asking = {
+            let caller = {
                 let breaker = Arc::clone(&breaker);
                 thread::spawn(move || breaker.admit(at(1)).ok())
             };
@@ -147,7 +147,7 @@ fn external_hold_wins_over_concurrent_calls() {
                 race(&breaker, |br| br.external(true, at(1)), move |br| br.report(permit, outcome, at(1)));
             assert_eq!(change.map(|c| c.to), Some(HELD));
             // A permit issued before the hold is stale.
-            if let Some(permit) = asking.join().unwrap() {
+            if let Some(permit) = caller.join().unwrap() {
                 assert_eq!(breaker.report(permit, Outcome::Failed, at(2)), None);
             }
             assert_eq!(breaker.state(at(1_000)), HELD);
@@ -161,14 +161,14 @@ fn external_release_admits_exactly_one_probe() {
     model_of_three(|| {
         let breaker = Arc::new(Breaker::new(policy(1, 1)));
         breaker.external(true, at(0));
-        let asking = {
+        let caller = {
             let breaker = Arc::clone(&breaker);
             thread::spawn(move || breaker.admit(at(1)).ok())
         };
-        let (change, asked) = race(&breaker, |br| br.external(false, at(1)), |br| br.admit(at(1)).ok());
+        let (change, admitted) = race(&breaker, |br| br.external(false, at(1)), |br| br.admit(at(1)).ok());
         assert_eq!(change, Some(Transition { from: HELD, to: State::HalfOpen }));
         let after = breaker.admit(at(1)).ok();
-        let mut probes: Vec<_> = [asking.join().unwrap(), asked, after].into_iter().flatten().collect();
+        let mut probes: Vec<_> = [caller.join().unwrap(), admitted, after].into_iter().flatten().collect();
         assert_eq!(probes.len(), 1);
         breaker.report(probes.remove(0), Outcome::Success, at(2));
         assert_eq!(breaker.state(at(2)), State::Closed);

@@ -24,12 +24,12 @@ fn race<A: 'static, B>(
     a: impl FnOnce(&Budget) -> A + 'static,
     b: impl FnOnce(&Budget) -> B,
 ) -> (A, B) {
-    let there = {
+    let other = {
         let budget = Arc::clone(budget);
         thread::spawn(move || a(&budget))
     };
     let b = b(budget);
-    (there.join().unwrap(), b)
+    (other.join().unwrap(), b)
 }
 
 /// Withdraws the whole balance and returns the amount.
@@ -94,9 +94,9 @@ fn withdrawal_racing_with_rotation_lands_in_one_bucket() {
 fn refund_across_rotation_never_inflates_the_balance() {
     loom::model(|| {
         let budget = budget(1.0, 0);
-        let (refused, ()) = race(&budget, |b| !b.withdraw(at(0), 1), |b| b.deposit(at(1)));
+        let (rejected, ()) = race(&budget, |b| !b.withdraw(at(0), 1), |b| b.deposit(at(1)));
         // The first bucket expires at 10 s, and the second, with the call's credit, at 11 s.
-        let one = u32::from(refused);
+        let one = u32::from(rejected);
         assert!(drain(&budget, at(10)) <= one);
         assert_eq!(drain(&budget, at(11)), 0);
         assert_eq!(drain(&budget, at(30)), 0);
@@ -130,16 +130,16 @@ fn concurrent_callers_after_idle_see_the_initial_balance() {
 fn hedge_delay_is_none_or_correct_during_publication() {
     loom::model(|| {
         let hedge = Arc::new(Hedge::new(hedge::Policy::default()));
-        let took = Duration::from_millis(10);
-        (0..19).for_each(|_| hedge.record(at(0), took));
-        let there = {
+        let latency = Duration::from_millis(10);
+        (0..19).for_each(|_| hedge.record(at(0), latency));
+        let other = {
             let hedge = Arc::clone(&hedge);
-            thread::spawn(move || hedge.record(at(1), took))
+            thread::spawn(move || hedge.record(at(1), latency))
         };
         let wait = hedge.wait(at(1), 1, true);
-        there.join().unwrap();
+        other.join().unwrap();
         let published = hedge.wait(at(1), 1, true).unwrap();
-        assert!(published.abs_diff(took) <= took / 32);
+        assert!(published.abs_diff(latency) <= latency / 32);
         assert!(wait.is_none_or(|wait| wait == published));
     });
 }

@@ -6,24 +6,26 @@ use loom::thread;
 use seawall_policy::inflight::Limit;
 
 /// Counts permit holders independently and asserts that there are at most `max`.
-fn assert_holders(inside: &AtomicUsize, most: usize) {
-    assert!(inside.fetch_add(1, Ordering::SeqCst) < most);
-    inside.fetch_sub(1, Ordering::SeqCst);
+fn assert_holders(holders: &AtomicUsize, max: usize) {
+    assert!(holders.fetch_add(1, Ordering::SeqCst) < max);
+    holders.fetch_sub(1, Ordering::SeqCst);
 }
 
 #[test]
 fn last_permit_is_exclusive_and_released() {
     loom::model(|| {
         let limit = Limit::new(1);
-        let inside = Arc::new(AtomicUsize::new(0));
-        let there = {
-            let (limit, inside) = (limit.clone(), Arc::clone(&inside));
-            thread::spawn(move || limit.admit().map(|_place| assert_holders(&inside, 1)).is_ok())
+        let holders = Arc::new(AtomicUsize::new(0));
+        let other = {
+            let (limit, holders) = (limit.clone(), Arc::clone(&holders));
+            thread::spawn(move || {
+                limit.try_acquire_owned().map(|_permit| assert_holders(&holders, 1)).is_ok()
+            })
         };
-        let here = limit.enter().map(|_inside| assert_holders(&inside, 1)).is_ok();
-        assert!(there.join().unwrap() || here);
+        let local = limit.try_acquire().map(|_permit| assert_holders(&holders, 1)).is_ok();
+        assert!(other.join().unwrap() || local);
         assert_eq!(limit.in_flight(), 0);
-        assert!(limit.admit().is_ok());
+        assert!(limit.try_acquire_owned().is_ok());
     });
 }
 
@@ -31,21 +33,21 @@ fn last_permit_is_exclusive_and_released() {
 fn lowered_limit_applies_to_later_callers() {
     loom::model(|| {
         let limit = Limit::new(2);
-        let first = limit.admit().unwrap();
-        let there = {
+        let first = limit.try_acquire_owned().unwrap();
+        let other = {
             let limit = limit.clone();
-            thread::spawn(move || limit.admit().ok())
+            thread::spawn(move || limit.try_acquire_owned().ok())
         };
         limit.set_max(1);
         // This thread lowered the limit, so it sees the new value.
-        assert!(limit.enter().is_err());
-        let there = there.join().unwrap();
-        assert_eq!((limit.in_flight(), limit.max()), (1 + usize::from(there.is_some()), 1));
-        assert!(limit.enter().is_err());
-        drop((first, there));
+        assert!(limit.try_acquire().is_err());
+        let other = other.join().unwrap();
+        assert_eq!((limit.in_flight(), limit.max()), (1 + usize::from(other.is_some()), 1));
+        assert!(limit.try_acquire().is_err());
+        drop((first, other));
         assert_eq!(limit.in_flight(), 0);
-        let _one = limit.enter().unwrap();
-        assert!(limit.enter().is_err());
+        let _one = limit.try_acquire().unwrap();
+        assert!(limit.try_acquire().is_err());
     });
 }
 
@@ -53,22 +55,22 @@ fn lowered_limit_applies_to_later_callers() {
 fn raised_limit_adds_exactly_one_permit() {
     loom::model(|| {
         let limit = Limit::new(1);
-        let first = limit.admit().unwrap();
-        let inside = Arc::new(AtomicUsize::new(0));
-        let there = {
-            let (limit, inside) = (limit.clone(), Arc::clone(&inside));
+        let first = limit.try_acquire_owned().unwrap();
+        let holders = Arc::new(AtomicUsize::new(0));
+        let other = {
+            let (limit, holders) = (limit.clone(), Arc::clone(&holders));
             thread::spawn(move || {
                 limit.set_max(2);
                 // May be rejected spuriously during the other thread's rejection, because acquisition
                 // increments first.
-                let _ = limit.admit().map(|_place| assert_holders(&inside, 1));
+                let _ = limit.try_acquire_owned().map(|_permit| assert_holders(&holders, 1));
             })
         };
-        let _ = limit.enter().map(|_inside| assert_holders(&inside, 1));
-        there.join().unwrap();
+        let _ = limit.try_acquire().map(|_permit| assert_holders(&holders, 1));
+        other.join().unwrap();
         assert_eq!((limit.in_flight(), limit.max()), (1, 2));
-        let second = limit.enter().unwrap();
-        assert!(limit.enter().is_err());
+        let second = limit.try_acquire().unwrap();
+        assert!(limit.try_acquire().is_err());
         drop((first, second));
         assert_eq!(limit.in_flight(), 0);
     });

@@ -18,12 +18,12 @@ fn race<S: 'static, A: 'static, B>(
     a: impl FnOnce(&S) -> A + 'static,
     b: impl FnOnce(&S) -> B,
 ) -> (A, B) {
-    let there = {
+    let other = {
         let shared = Arc::clone(shared);
         thread::spawn(move || a(&shared))
     };
     let b = b(shared);
-    (there.join().expect("the thread should not panic"), b)
+    (other.join().expect("the thread should not panic"), b)
 }
 
 #[test]
@@ -53,7 +53,7 @@ fn concurrent_inserts_of_one_key_share_a_limit() {
         let keyed = Arc::new(Keyed::new(&policy(1), 0));
         let (a, b) = race(&keyed, |k| k.check(7, NOW).is_ok(), |k| k.check(7, NOW).is_ok());
         assert!(a != b);
-        assert_eq!((keyed.remaining(7, NOW), keyed.forgotten()), (0, 0));
+        assert_eq!((keyed.remaining(7, NOW), keyed.evictions()), (0, 0));
         assert!(keyed.check(7, NOW).is_err());
     });
 }
@@ -68,7 +68,7 @@ fn key_charged_during_eviction_keeps_its_limit() {
         // Key 3 targets key 1's slot just as key 1 returns, so one of them gets key 2's slot.
         let (a, b) = race(&keyed, |k| k.check(1, NOW).is_ok(), |k| k.check(3, NOW).is_ok());
         assert!(a && b);
-        assert_eq!(keyed.forgotten(), 0);
+        assert_eq!(keyed.evictions(), 0);
         assert_eq!((keyed.remaining(1, NOW), keyed.remaining(3, NOW)), (0, 0));
         assert!(keyed.check(1, NOW).is_err() && keyed.check(3, NOW).is_err());
     });
@@ -81,10 +81,10 @@ fn full_set_never_admits_more_than_its_slots() {
         keyed.check(1, NOW).unwrap();
         keyed.check(2, NOW).unwrap();
         // Two tokens are left across the two slots, for three requests: key 1 and two new keys.
-        let ask = |k: &Keyed, key| u32::from(k.check(key, NOW).is_ok());
-        let (a, b) = race(&keyed, move |k| ask(k, 3), move |k| ask(k, 1) + ask(k, 4));
+        let request = |k: &Keyed, key| u32::from(k.check(key, NOW).is_ok());
+        let (a, b) = race(&keyed, move |k| request(k, 3), move |k| request(k, 1) + request(k, 4));
         assert_eq!(a + b, 2, "exactly the remaining tokens are granted");
-        assert!((1..=2).contains(&keyed.forgotten()));
+        assert!((1..=2).contains(&keyed.evictions()));
         assert!((1..=4).all(|key| keyed.check(key, NOW).is_err()));
     });
 }
