@@ -25,6 +25,7 @@
 
 pub mod adaptive;
 pub mod admission;
+mod alias;
 pub mod breaker;
 pub mod cache;
 mod counter;

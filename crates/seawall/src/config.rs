@@ -42,10 +42,13 @@ pub(crate) struct Config {
     /// The raw `[policy.KIND.NAME]` sections.
     #[serde(skip_serializing_if = "Table::is_empty")]
     pub(crate) policy: Table,
-    /// The raw `[ladder.NAME]` sections (degradation policies).
+    /// The raw `[degradation.NAME]` sections.
+    #[serde(skip_serializing_if = "Table::is_empty")]
+    pub(crate) degradation: Table,
+    /// The same under the older spelling `[ladder.NAME]`.
     #[serde(skip_serializing_if = "Table::is_empty")]
     pub(crate) ladder: Table,
-    /// The parsed contents of `policy` and `ladder`, plus all presets.
+    /// The parsed contents of those sections, plus all presets.
     #[serde(skip)]
     pub(crate) policies: file::Set,
     /// Warnings about the policies.
@@ -159,8 +162,10 @@ impl Config {
             }
             None => (Table::new(), file::Loaded::default()),
         };
-        let [policy, ladder] = policies::SECTIONS.map(|section| take_section(&mut table, section));
+        let [policy, degradation, ladder] =
+            policies::SECTIONS.map(|section| take_section(&mut table, section));
         problems.extend(renamed::upgrade(&mut table));
+        problems.extend(policies::duplicate_levels(&table));
         // Also resolve before the overrides, so that `--set` can change one key of a policy that the file
         // refers to by name.
         problems.extend(policies::resolve(&mut table, &loaded.set, &policy));
@@ -177,6 +182,7 @@ impl Config {
         let mut config = from_table(table).map_err(|error| Failure::Config(vec![error]))?;
         config.warnings = policies::format_problems(&loaded.warnings);
         (config.policy, config.ladder, config.policies) = (policy, ladder, loaded.set);
+        config.degradation = degradation;
         let problems = config.check();
         if problems.is_empty() { Ok(config) } else { Err(Failure::Config(problems)) }
     }
@@ -303,7 +309,7 @@ fn key_errors(table: &Table) -> Vec<String> {
     leaves(table)
         .into_iter()
         .flat_map(|(path, value)| {
-            let name = path.join(".");
+            let name = path.join(".").replace("degradation.rung", "degradation.level");
             match value {
                 // Check each element of an array of tables separately.
                 Value::Array(sections) if sections.iter().any(Value::is_table) => sections

@@ -6,8 +6,8 @@ use serde::{Deserialize, Serialize};
 
 use super::trip::Trip;
 use crate::counter::SHARDS_MAX;
-use crate::duration;
 use crate::outcome::Class;
+use crate::{alias, duration};
 
 /// Largest threshold of a count rule. One timestamp is kept per failure, so this is 8 KiB per breaker.
 pub const FAILURES_MAX: u32 = 1_024;
@@ -17,31 +17,32 @@ pub const RULES_MAX: usize = 8;
 
 /// Names accepted by [`preset`].
 pub const PRESETS: &[&str] = &[
-    "s0-chat",
-    "s0-chat-verbatim",
-    "s1-feed",
-    "s1-feed-verbatim",
-    "s2-links",
-    "s2-links-verbatim",
-    "s3-balancer",
-    "s3-balancer-verbatim",
-    "s4-registry",
-    "s4-registry-verbatim",
+    "failure-count",
+    "failure-count-fixed-open",
+    "failure-count-slow-close",
+    "failure-count-slow-close-fixed-open",
+    "consecutive-failures",
+    "consecutive-failures-fixed-open",
+    "failure-ratio",
+    "failure-ratio-fixed-open",
+    "ratio-or-consecutive",
+    "ratio-or-consecutive-fixed-open",
 ];
 
 /// Looks up a preset by its configuration name, one of [`PRESETS`].
 #[must_use]
 pub fn preset(name: &str) -> Option<Policy> {
-    let (base, fixed_open) = match name.strip_suffix("-verbatim") {
+    let name = alias::resolve("breaker", name);
+    let (base, fixed_open) = match name.strip_suffix("-fixed-open") {
         Some(base) => (base, true),
         None => (name, false),
     };
     let policy = match base {
-        "s0-chat" => Policy::failure_count(),
-        "s1-feed" => Policy::failure_count_slow_close(),
-        "s2-links" => Policy::consecutive_failures(),
-        "s3-balancer" => Policy::failure_ratio(),
-        "s4-registry" => Policy::ratio_or_consecutive(),
+        "failure-count" => Policy::failure_count(),
+        "failure-count-slow-close" => Policy::failure_count_slow_close(),
+        "consecutive-failures" => Policy::consecutive_failures(),
+        "failure-ratio" => Policy::failure_ratio(),
+        "ratio-or-consecutive" => Policy::ratio_or_consecutive(),
         _ => return None,
     };
     Some(if fixed_open { policy.fixed_open() } else { policy })
@@ -229,12 +230,15 @@ mod tests {
     #[test]
     fn preset_lookup_accepts_only_known_names() {
         assert_eq!(PRESETS.len(), 10);
-        assert_eq!(preset("s4-registry"), Some(Policy::ratio_or_consecutive()));
-        assert_eq!(preset("s2-links-verbatim"), Some(Policy::consecutive_failures().fixed_open()));
+        assert_eq!(preset("ratio-or-consecutive"), Some(Policy::ratio_or_consecutive()));
+        assert_eq!(
+            preset("consecutive-failures-fixed-open"),
+            Some(Policy::consecutive_failures().fixed_open())
+        );
         for (i, policy) in presets().enumerate() {
             assert!(presets().skip(i + 1).all(|other| other != policy), "{}", PRESETS[i]);
         }
-        for name in ["", "s0", "s0-chat-", "-verbatim", "s0-chat-verbatim-verbatim", "s5-chat"] {
+        for name in ["", "failure", "failure-count-", "-fixed-open", "failure-count-fixed-open-fixed-open"] {
             assert_eq!(preset(name), None, "{name:?}");
         }
     }

@@ -16,15 +16,15 @@ impl Policy {
     pub fn check(&self) -> Vec<String> {
         let mut problems = Vec::new();
         match self.rung.len() {
-            0 => problems.push("rung: define at least one level, or nothing is ever degraded".to_owned()),
+            0 => problems.push("level: define at least one level, or nothing is ever degraded".to_owned()),
             n if n > LEVELS_MAX => {
-                problems.push(format!("rung: use at most {LEVELS_MAX} levels; there are {n}"))
+                problems.push(format!("level: use at most {LEVELS_MAX} levels; there are {n}"))
             }
             _ => {}
         }
         for (i, level) in self.rung.iter().enumerate() {
             let preceding = &self.rung[..i];
-            let key = |problem| format!("rung[{i}].{problem}");
+            let key = |problem| format!("level[{i}].{problem}");
             problems
                 .extend(level.check_identity(preceding).into_iter().chain(level.check_durations()).map(key));
             problems.extend(level.check_conditions().into_iter().chain(level.check_effects()).map(key));

@@ -50,7 +50,7 @@
 //! features. It is not on the request path.
 //!
 //! ```toml
-//! [[ladder.feed.rung]]
+//! [[degradation.feed.level]]
 //! level = 1
 //! name = "ranking degraded"
 //! enter = "p95(ranking) > 100ms for 10s or breaker(ranking) != closed"

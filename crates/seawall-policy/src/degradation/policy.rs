@@ -21,7 +21,8 @@ pub const DWELL_MAX: Duration = Duration::from_secs(3_600);
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Policy {
-    /// The levels, from least to most degraded.
+    /// The levels, from least to most degraded. Read from `level` or `rung`; serialized as `rung`.
+    #[serde(rename(deserialize = "level"), alias = "rung")]
     pub rung: Vec<Level>,
 }
 

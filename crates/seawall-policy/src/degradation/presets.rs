@@ -7,18 +7,19 @@
 use std::time::Duration;
 
 use super::policy::{DWELL_MIN, Level, Policy};
+use crate::alias;
 
 /// The names that [`preset`] accepts.
 pub const PRESETS: &[&str] = &[
-    "s0-chat",
-    "s0-chat-verbatim",
-    "s1-feed",
-    "s1-feed-verbatim",
-    "s1-shard",
-    "s3-balancer",
-    "s4-client",
-    "s4-client-closed",
-    "s4-client-closed-verbatim",
+    "chat-load",
+    "chat-manual",
+    "feed-dependencies",
+    "feed-immediate",
+    "shard-errors",
+    "balancer-incidents",
+    "discovery-fail-open",
+    "discovery-fail-closed",
+    "discovery-fail-fast",
 ];
 
 /// Dwell time for hard failures, where a false recovery must not block re-entry for long.
@@ -27,16 +28,16 @@ const HARD_FAILURE_DWELL: Duration = Duration::from_secs(10);
 /// Looks up a preset by name.
 #[must_use]
 pub fn preset(name: &str) -> Option<Policy> {
-    Some(match name {
-        "s0-chat" => Policy::chat_load(),
-        "s0-chat-verbatim" => Policy::chat_manual(),
-        "s1-feed" => Policy::feed_dependencies(),
-        "s1-feed-verbatim" => Policy::feed_immediate(),
-        "s1-shard" => Policy::shard_errors(),
-        "s3-balancer" => Policy::balancer_incidents(),
-        "s4-client" => Policy::discovery_fail_open(),
-        "s4-client-closed" => Policy::discovery_fail_closed(),
-        "s4-client-closed-verbatim" => Policy::discovery_fail_fast(),
+    Some(match alias::resolve("degradation", name) {
+        "chat-load" => Policy::chat_load(),
+        "chat-manual" => Policy::chat_manual(),
+        "feed-dependencies" => Policy::feed_dependencies(),
+        "feed-immediate" => Policy::feed_immediate(),
+        "shard-errors" => Policy::shard_errors(),
+        "balancer-incidents" => Policy::balancer_incidents(),
+        "discovery-fail-open" => Policy::discovery_fail_open(),
+        "discovery-fail-closed" => Policy::discovery_fail_closed(),
+        "discovery-fail-fast" => Policy::discovery_fail_fast(),
         _ => return None,
     })
 }

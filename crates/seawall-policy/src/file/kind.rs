@@ -28,7 +28,7 @@ pub(super) static KINDS: &[&dyn Kind] = &[
     &TypedKind::new("policy.rate", rate::PRESETS, rate::preset, rate::Policy::check, rate::Policy::explain),
     &TypedKind::new("policy.shed", shed::PRESETS, shed::preset, shed::Policy::check, shed::Policy::explain),
     &TypedKind::new("policy.adaptive", &[], |_| None, adaptive::Policy::check, adaptive::Policy::explain),
-    &TypedKind::new("ladder", degradation::PRESETS, degradation::preset, degradation::Policy::check, degradation::Policy::explain),
+    &TypedKind::new("degradation", degradation::PRESETS, degradation::preset, degradation::Policy::check, degradation::Policy::explain),
 ];
 
 /// Type-erased operations on one kind of policy.
@@ -69,7 +69,9 @@ impl fmt::Debug for dyn Kind {
     }
 }
 
+/// Looks up a kind by its current or older name.
 pub(super) fn find(name: &str) -> Option<&'static dyn Kind> {
+    let name = if name == "ladder" { "degradation" } else { name };
     KINDS.iter().copied().find(|kind| kind.name() == name)
 }
 

@@ -10,6 +10,7 @@ use toml::Spanned;
 use toml::de::{DeArray, DeTable, DeValue};
 
 use super::kind::{Kind, Policy};
+use super::spelling;
 
 /// Sentinel span for values from a preset or default. No text is this long.
 const BASE_SPAN: Range<usize> = usize::MAX..usize::MAX;
@@ -34,7 +35,8 @@ pub(super) fn with_overrides(
 ) -> (Option<Policy>, Vec<FieldError>) {
     let text = kind.to_toml(base);
     // Cannot fail: the text was just serialized.
-    let base = DeTable::parse(&text).map(Spanned::into_inner).unwrap_or_default();
+    let mut base = DeTable::parse(&text).map(Spanned::into_inner).unwrap_or_default();
+    spelling::rename_levels(&mut base);
     let mut errors = Vec::new();
     // Spans of the tables and arrays from which something was removed.
     let mut incomplete = HashSet::new();

@@ -1,7 +1,7 @@
 //! Parses and validates policy files: named policies of every kind in one TOML schema.
 //!
 //! ```toml
-//! [policy.breaker.ranking]             # [policy.KIND.NAME], [ladder.NAME]
+//! [policy.breaker.ranking]             # [policy.KIND.NAME], [degradation.NAME]
 //! preset = "failure-count-slow-close"  # base values; without it, the kind's defaults
 //! open = { for = "20s" }               # overrides
 //!
@@ -12,14 +12,15 @@
 //! calls = ["graph"]
 //! [policy.call.graph]
 //!
-//! [[ladder.feed.rung]]
+//! [[degradation.feed.level]]
 //! level = 1
 //! name = "ranking degraded"
 //! enter = "p95(ranking) > 100ms for 10s or breaker(ranking) != closed"
 //! exit = "p95(ranking) < 60ms for 30s"
 //! effects = ["ranking=light"]
 //! ```
-//! [`parse`] returns a [`Set`], or every problem in the text with its line number.
+//! [`parse`] returns a [`Set`], or every problem in the text with its line number. `ladder` and `rung` are
+//! accepted for `degradation` and `level`.
 //!
 //! ## Why calls have their own table
 //!
@@ -61,6 +62,7 @@ mod locations;
 mod merge;
 mod problem;
 mod set;
+mod spelling;
 mod suggest;
 mod worst_case;
 
@@ -78,6 +80,7 @@ use self::problem::Finding;
 pub use self::problem::{Problem, Severity};
 pub use self::set::{Entry, Set};
 use self::suggest::{did_you_mean, nearest};
+use crate::alias;
 
 /// Maximum size of the text in bytes. A typical policy takes about 300.
 pub const TEXT_MAX: usize = 1 << 20;
@@ -128,13 +131,14 @@ fn load(text: &str, file_name: &str, policies_only: bool) -> Result<Loaded, Vec<
         let message = format!("the file must be at most {TEXT_MAX} bytes, but has {}", text.len());
         return Err(vec![problem(1, Finding::error("", message))]);
     }
-    let root = match DeTable::parse(text) {
+    let mut root = match DeTable::parse(text) {
         Ok(root) => root.into_inner(),
         Err(error) => {
             let line = error.span().map_or(1, |span| Locations::lines_only(text).line_at(span.start));
             return Err(vec![problem(line, Finding::error("", one_line(error.message())))]);
         }
     };
+    spelling::normalize(&mut root);
     let mut loader = Loader { locations: Locations::new(text, &root), ..Loader::default() };
     loader.load_file(&root, policies_only);
     let Loader { locations, mut set, mut findings, invalid, .. } = loader;
@@ -173,12 +177,25 @@ impl Loader {
         for (key, value) in root {
             match key.get_ref().as_ref() {
                 "policy" => self.load_kinds(value),
-                "ladder" => self.load_section("ladder", value),
+                "degradation" => self.load_section("degradation", value),
+                "ladder" => self.reject_duplicates(value),
                 other if policies_only => {
-                    self.error(other, "unknown table; use [policy.KIND.NAME] or [[ladder.NAME.rung]]");
+                    self.error(other, "unknown table; use [policy.KIND.NAME] or [[degradation.NAME.level]]");
                 }
                 _ => {}
             }
+        }
+    }
+
+    /// Reports what [`spelling::normalize`] had to leave under `ladder`.
+    fn reject_duplicates(&mut self, value: &Spanned<DeValue<'_>>) {
+        let DeValue::Table(policies) = value.get_ref() else {
+            return self.error("ladder", "use a table with a name, such as [degradation.mine]");
+        };
+        for name in policies.keys().map(Spanned::get_ref) {
+            let message =
+                format!("this is the older spelling of [degradation.{name}]; keep only one of them");
+            self.error(&format!("ladder.{name}"), message);
         }
     }
 
@@ -222,7 +239,8 @@ impl Loader {
         if !is_valid_name(name) {
             self.error(key, format!("use a name of 1 to {NAME_MAX} characters a-z, 0-9 and -"));
         }
-        if kind.presets().contains(&name) {
+        // Only older preset names are reserved. A policy may take a current one, and then hides that preset.
+        if alias::resolve(kind.name(), name) != name {
             self.error(key, "this name is reserved for a preset; use another name");
         }
         let DeValue::Table(overrides) = value.get_ref() else {
@@ -243,6 +261,15 @@ impl Loader {
 
     /// Deserializes one policy; `None` if any field is invalid. The valid fields are still checked.
     fn read_policy(&mut self, kind: &dyn Kind, key: &str, mut overrides: DeTable<'_>) -> Option<Policy> {
+        if overrides.contains_key("level")
+            && kind.name() == "degradation"
+            && overrides.remove("rung").is_some()
+        {
+            self.error(
+                &format!("{key}.rung"),
+                "this is the older spelling of `level`; keep only one of them",
+            );
+        }
         let base = overrides.remove("preset").map(|preset| self.preset(kind, key, &preset));
         let is_known = base.as_ref().is_none_or(Option::is_some);
         let base = base.flatten().unwrap_or_else(|| kind.default());

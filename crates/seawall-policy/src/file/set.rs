@@ -11,6 +11,7 @@ use super::kind::{self, KINDS, Kind, Policy};
 use super::problem::Finding;
 use super::suggest::nearest;
 use super::worst_case;
+use crate::alias;
 
 /// The policies of one file, plus all presets. The default contains only the presets.
 #[derive(Clone, Default)]
@@ -41,9 +42,15 @@ impl Entry {
         Some(Entry { kind, name: name.to_owned(), is_preset: false, policy })
     }
 
-    /// `breaker`, `retry`, and so on.
+    /// The kind's stable identifier for programs: like [`Entry::kind_name`], but `ladder` for `degradation`.
     #[must_use]
     pub fn kind(&self) -> &'static str {
+        if self.kind_name() == "degradation" { "ladder" } else { self.kind_name() }
+    }
+
+    /// The kind as shown to people: `breaker`, `retry`, `degradation`, and so on.
+    #[must_use]
+    pub fn kind_name(&self) -> &'static str {
         self.kind.name()
     }
 
@@ -53,7 +60,8 @@ impl Entry {
         &self.name
     }
 
-    /// The unique name including the kind, such as `breaker.failure-ratio`.
+    /// The unique name including [`Entry::kind`], such as `breaker.failure-ratio`. `Display` gives the same with
+    /// [`Entry::kind_name`].
     #[must_use]
     pub fn full_name(&self) -> String {
         format!("{}.{}", self.kind(), self.name)
@@ -82,6 +90,12 @@ impl Entry {
     #[must_use]
     pub fn explain(&self) -> Vec<String> {
         self.kind.explain(&self.policy)
+    }
+}
+
+impl fmt::Display for Entry {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}.{}", self.kind_name(), self.name)
     }
 }
 
@@ -114,11 +128,11 @@ impl Set {
         Some(Entry { kind, name: name.to_owned(), is_preset, policy })
     }
 
-    /// The file's policies, sorted by kind and name, then the presets.
+    /// The file's policies, sorted by kind and name, then the presets that they do not hide.
     pub fn entries(&self) -> impl Iterator<Item = Entry> {
         let defined = KINDS.iter().flat_map(|kind| self.defined_entries(*kind));
         let presets = KINDS.iter().flat_map(|kind| kind.presets().iter().map(|name| (kind.name(), *name)));
-        defined.chain(presets.filter_map(|(kind, name)| self.entry(kind, name)))
+        defined.chain(presets.filter_map(|(kind, name)| self.entry(kind, name)).filter(Entry::is_preset))
     }
 
     fn defined_entries(&self, kind: &'static dyn Kind) -> impl Iterator<Item = Entry> {
@@ -139,21 +153,26 @@ impl Set {
     }
 
     /// All policies called `name`. A bare name may match several kinds; `breaker.NAME` and
-    /// `policy.breaker.NAME` match at most one.
+    /// `policy.breaker.NAME` match at most one. A policy in the file hides the presets of every kind whose
+    /// current name is the same bare name.
     #[must_use]
     pub fn find(&self, name: &str) -> Vec<Entry> {
         let name = name.strip_prefix("policy.").unwrap_or(name);
-        match name.split_once('.') {
-            Some((kind, name)) => self.entry(kind, name).into_iter().collect(),
-            None => KINDS.iter().filter_map(|kind| self.entry(kind.name(), name)).collect(),
+        if let Some((kind, name)) = name.split_once('.') {
+            return self.entry(kind, name).into_iter().collect();
         }
+        let mut found: Vec<Entry> = KINDS.iter().filter_map(|kind| self.entry(kind.name(), name)).collect();
+        if !found.iter().all(Entry::is_preset) {
+            found.retain(|entry| !entry.is_preset || alias::resolve(entry.kind_name(), name) != name);
+        }
+        found
     }
 
     /// Suggests policy names similar to an unknown one, best first.
     #[must_use]
     pub fn nearest(&self, name: &str) -> Vec<String> {
         let entries: Vec<Entry> = self.entries().collect();
-        let full: Vec<String> = entries.iter().map(Entry::full_name).collect();
+        let full: Vec<String> = entries.iter().map(Entry::to_string).collect();
         let names = if name.contains('.') {
             nearest(name.strip_prefix("policy.").unwrap_or(name), full.iter().map(String::as_str))
         } else {
@@ -164,7 +183,7 @@ impl Set {
 
     /// All names of one kind: the file's, then the presets.
     pub(super) fn names(&self, kind: &str) -> Vec<String> {
-        self.entries().filter(|entry| entry.kind() == kind).map(|entry| entry.name).collect()
+        self.entries().filter(|entry| entry.kind_name() == kind).map(|entry| entry.name).collect()
     }
 
     /// Describes every policy called `name`, or returns `None` if there is none. With several matches, each
@@ -176,7 +195,7 @@ impl Set {
         let mut sentences = Vec::new();
         for entry in &found {
             if is_several {
-                sentences.push(format!("{}:", entry.full_name()));
+                sentences.push(format!("{entry}:"));
             }
             sentences.extend(self.explain_entry(entry));
         }

@@ -49,8 +49,8 @@ mod tests {
 
     #[test]
     fn suggests_names_for_typos_but_not_unrelated_words() {
-        let names = ["s2-links", "s2-links-verbatim", "s1-feed", "ranking"];
-        assert_eq!(nearest("s2-link", names), ["s2-links", "s2-links-verbatim"]);
+        let names = ["fast-read", "fast-read-low-jitter", "discovery", "ranking"];
+        assert_eq!(nearest("fast-rea", names), ["fast-read", "fast-read-low-jitter"]);
         assert_eq!(nearest("rankign", names), ["ranking"]);
         assert_eq!(nearest("database", names), [""; 0]);
         assert_eq!(nearest("", names), [""; 0]);

@@ -1,17 +1,17 @@
 //! Bulkhead presets.
 
 use super::policy::Policy;
+use crate::alias;
 
 /// Names accepted by [`preset`].
-pub const PRESETS: &[&str] = &["s3-service-a", "s3-service-b", "s3-service-c"];
+pub const PRESETS: &[&str] = &["in-flight-100", "in-flight-50"];
 
 /// Looks up a preset by name.
 #[must_use]
 pub fn preset(name: &str) -> Option<Policy> {
-    match name {
-        "s3-service-a" => Some(Policy::in_flight_100()),
-        "s3-service-b" => Some(Policy::in_flight_50()),
-        "s3-service-c" => Some(Policy::s3_service_c()),
+    match alias::resolve("bulkhead", name) {
+        "in-flight-100" => Some(Policy::in_flight_100()),
+        "in-flight-50" => Some(Policy::in_flight_50()),
         _ => None,
     }
 }

@@ -2,16 +2,17 @@
 
 use super::notation::{Per, Rate};
 use super::policy::Policy;
+use crate::alias;
 
 /// Names accepted by [`preset`].
-pub const PRESETS: &[&str] = &["s2-create-link", "s0-reconnect"];
+pub const PRESETS: &[&str] = &["create-link", "reconnect"];
 
 /// Looks up a preset by name.
 #[must_use]
 pub fn preset(name: &str) -> Option<Policy> {
-    match name {
-        "s2-create-link" => Some(Policy::create_link()),
-        "s0-reconnect" => Some(Policy::reconnect()),
+    match alias::resolve("rate", name) {
+        "create-link" => Some(Policy::create_link()),
+        "reconnect" => Some(Policy::reconnect()),
         _ => None,
     }
 }

@@ -6,35 +6,36 @@
 use std::time::Duration;
 
 use super::policy::{Backoff, Class, Jitter, Policy};
+use crate::alias;
 
 /// Names accepted by [`preset`].
 pub const PRESETS: &[&str] = &[
-    "s1-read",
-    "s1-read-verbatim",
-    "s1-write",
-    "s1-write-verbatim",
-    "s3-request",
-    "s3-request-verbatim",
-    "s3-connect",
-    "s3-timeout",
-    "s4-discovery",
-    "s4-discovery-verbatim",
+    "fast-read",
+    "fast-read-low-jitter",
+    "idempotent-write",
+    "idempotent-write-low-jitter",
+    "server-error",
+    "server-error-low-jitter",
+    "connect-failure",
+    "timeout-once",
+    "discovery",
+    "discovery-no-jitter",
 ];
 
 /// Looks up a preset by name.
 #[must_use]
 pub fn preset(name: &str) -> Option<Policy> {
-    Some(match name {
-        "s1-read" => Policy::fast_read(),
-        "s1-read-verbatim" => Policy::fast_read_low_jitter(),
-        "s1-write" => Policy::idempotent_write(),
-        "s1-write-verbatim" => Policy::idempotent_write_low_jitter(),
-        "s3-request" => Policy::server_error(),
-        "s3-request-verbatim" => Policy::server_error_low_jitter(),
-        "s3-connect" => Policy::connect_failure(),
-        "s3-timeout" => Policy::timeout_once(),
-        "s4-discovery" => Policy::discovery(),
-        "s4-discovery-verbatim" => Policy::discovery_no_jitter(),
+    Some(match alias::resolve("retry", name) {
+        "fast-read" => Policy::fast_read(),
+        "fast-read-low-jitter" => Policy::fast_read_low_jitter(),
+        "idempotent-write" => Policy::idempotent_write(),
+        "idempotent-write-low-jitter" => Policy::idempotent_write_low_jitter(),
+        "server-error" => Policy::server_error(),
+        "server-error-low-jitter" => Policy::server_error_low_jitter(),
+        "connect-failure" => Policy::connect_failure(),
+        "timeout-once" => Policy::timeout_once(),
+        "discovery" => Policy::discovery(),
+        "discovery-no-jitter" => Policy::discovery_no_jitter(),
         _ => return None,
     })
 }

@@ -3,15 +3,15 @@
 use std::time::Duration;
 
 use super::policy::{Choose, Delay, Policy, Shares, Step};
-use crate::rate;
+use crate::{alias, rate};
 
 /// Names accepted by [`preset`].
-pub const PRESETS: &[&str] = &["s0-chat"];
+pub const PRESETS: &[&str] = &["priority-default"];
 
 /// Looks up a preset by name.
 #[must_use]
 pub fn preset(name: &str) -> Option<Policy> {
-    (name == "s0-chat").then(Policy::priority_default)
+    (alias::resolve("shed", name) == "priority-default").then(Policy::priority_default)
 }
 
 impl Policy {

@@ -331,7 +331,7 @@ fn repeated_trips_double_the_open_period() {
     let mut open_for = vec![30];
     let mut now = 34;
     for _ in 0..4 {
-        assert!(call(&b, at(now), Outcome::Success) || now == 0);
+        assert!(call(&b, at(now), Outcome::Success));
         // One success closed it, so five immediate failures are a repeated trip.
         fail(&b, [now; 5]);
         let State::Open { until } = b.state(at(now)) else { panic!("not open at {now}") };
@@ -367,8 +367,8 @@ fn open_periods(policy: Policy) -> Vec<u64> {
 fn every_preset_has_the_expected_open_periods() {
     for name in breaker::PRESETS {
         let policy = breaker::preset(name).unwrap();
-        let first = if name.starts_with("s2") { 60 } else { 30 };
-        let factors = if name.ends_with("verbatim") {
+        let first = if name.starts_with("consecutive") { 60 } else { 30 };
+        let factors = if name.ends_with("-fixed-open") {
             assert_eq!((policy.open.growth, policy.open.max), (1.0, policy.open.for_));
             [1, 1, 1, 1, 1]
         } else {

@@ -84,21 +84,21 @@ fn effects(name: &str, level: u8) -> Vec<String> {
 #[test]
 fn all_presets_are_listed_and_valid() {
     let names = [
-        "s0-chat",
-        "s0-chat-verbatim",
-        "s1-feed",
-        "s1-feed-verbatim",
-        "s1-shard",
-        "s3-balancer",
-        "s4-client",
-        "s4-client-closed",
-        "s4-client-closed-verbatim",
+        "chat-load",
+        "chat-manual",
+        "feed-dependencies",
+        "feed-immediate",
+        "shard-errors",
+        "balancer-incidents",
+        "discovery-fail-open",
+        "discovery-fail-closed",
+        "discovery-fail-fast",
     ];
     assert_eq!(PRESETS, names);
     for name in names {
         assert_eq!(policy(name).check(), Vec::<String>::new(), "{name}");
     }
-    assert_eq!(preset("s2-links"), None, "links has no degradation preset");
+    assert_eq!(preset("failure-count"), None, "a preset of another kind");
 }
 
 // Chat.
@@ -111,17 +111,17 @@ fn chat_has_four_levels_with_30s_dwell() {
         summary(3, "major outage", 30, 0),
         summary(4, "critical", 30, 0),
     ];
-    assert_eq!(level_summaries("s0-chat"), levels);
-    assert_eq!(level_summaries("s0-chat-verbatim"), levels);
+    assert_eq!(level_summaries("chat-load"), levels);
+    assert_eq!(level_summaries("chat-manual"), levels);
 }
 
 #[test]
 fn chat_level_1_slows_search_at_70_percent_load() {
-    assert_eq!(entered_at("s0-chat", 1, &[("load", N(0.70))]), Some(30));
-    assert_eq!(entered_at("s0-chat", 1, &[("load", N(0.699))]), None);
-    assert_eq!(left_after("s0-chat", 1, &[("load", N(0.70))], &[("load", N(0.599))]), Some(30));
-    assert_eq!(left_after("s0-chat", 1, &[("load", N(0.70))], &[("load", N(0.60))]), None);
-    let mut core = Core::new(policy("s0-chat"), at(0));
+    assert_eq!(entered_at("chat-load", 1, &[("load", N(0.70))]), Some(30));
+    assert_eq!(entered_at("chat-load", 1, &[("load", N(0.699))]), None);
+    assert_eq!(left_after("chat-load", 1, &[("load", N(0.70))], &[("load", N(0.599))]), Some(30));
+    assert_eq!(left_after("chat-load", 1, &[("load", N(0.70))], &[("load", N(0.60))]), None);
+    let mut core = Core::new(policy("chat-load"), at(0));
     (0..=30).for_each(|s| drop(step(&mut core, s, &[("load", N(0.80))])));
     assert_eq!(
         (core.level(), core.effect("search"), core.effect("typing")),
@@ -132,11 +132,11 @@ fn chat_level_1_slows_search_at_70_percent_load() {
 
 #[test]
 fn chat_level_2_disables_search_at_85_percent_load() {
-    assert_eq!(entered_at("s0-chat", 2, &[("load", N(0.85))]), Some(30));
-    assert_eq!(entered_at("s0-chat", 2, &[("load", N(0.849))]), None);
-    assert_eq!(left_after("s0-chat", 2, &[("load", N(0.85))], &[("load", N(0.749))]), Some(30));
-    assert_eq!(left_after("s0-chat", 2, &[("load", N(0.85))], &[("load", N(0.75))]), None);
-    let mut core = Core::new(policy("s0-chat"), at(0));
+    assert_eq!(entered_at("chat-load", 2, &[("load", N(0.85))]), Some(30));
+    assert_eq!(entered_at("chat-load", 2, &[("load", N(0.849))]), None);
+    assert_eq!(left_after("chat-load", 2, &[("load", N(0.85))], &[("load", N(0.749))]), Some(30));
+    assert_eq!(left_after("chat-load", 2, &[("load", N(0.85))], &[("load", N(0.75))]), None);
+    let mut core = Core::new(policy("chat-load"), at(0));
     (0..=30).for_each(|s| drop(step(&mut core, s, &[("load", N(0.90))])));
     assert_eq!(
         (core.level(), core.effect("search")),
@@ -149,11 +149,11 @@ fn chat_level_2_disables_search_at_85_percent_load() {
 
 #[test]
 fn chat_level_3_disables_presence_at_95_percent_load() {
-    assert_eq!(entered_at("s0-chat", 3, &[("load", N(0.95))]), Some(30));
-    assert_eq!(entered_at("s0-chat", 3, &[("load", N(0.949))]), None);
-    assert_eq!(left_after("s0-chat", 3, &[("load", N(0.95))], &[("load", N(0.849))]), Some(30));
-    assert_eq!(left_after("s0-chat", 3, &[("load", N(0.95))], &[("load", N(0.85))]), None);
-    let mut core = Core::new(policy("s0-chat"), at(0));
+    assert_eq!(entered_at("chat-load", 3, &[("load", N(0.95))]), Some(30));
+    assert_eq!(entered_at("chat-load", 3, &[("load", N(0.949))]), None);
+    assert_eq!(left_after("chat-load", 3, &[("load", N(0.95))], &[("load", N(0.849))]), Some(30));
+    assert_eq!(left_after("chat-load", 3, &[("load", N(0.95))], &[("load", N(0.85))]), None);
+    let mut core = Core::new(policy("chat-load"), at(0));
     (0..=30).for_each(|s| drop(step(&mut core, s, &[("load", N(1.2))])));
     assert_eq!(
         (core.level(), core.effect("presence"), core.effect("history")),
@@ -164,10 +164,10 @@ fn chat_level_3_disables_presence_at_95_percent_load() {
 
 #[test]
 fn chat_level_4_needs_bus_loss_or_a_pin() {
-    assert_eq!(entered_at("s0-chat", 4, &[("load", N(9.0))]), None);
-    assert_eq!(entered_at("s0-chat", 4, &[("bus", W("lost"))]), Some(15));
-    assert_eq!(left_after("s0-chat", 4, &[("bus", W("lost"))], &[("bus", W("up"))]), Some(30));
-    let mut core = Core::new(policy("s0-chat"), at(0));
+    assert_eq!(entered_at("chat-load", 4, &[("load", N(9.0))]), None);
+    assert_eq!(entered_at("chat-load", 4, &[("bus", W("lost"))]), Some(15));
+    assert_eq!(left_after("chat-load", 4, &[("bus", W("lost"))], &[("bus", W("up"))]), Some(30));
+    let mut core = Core::new(policy("chat-load"), at(0));
     core.pin_level(Some(4)).unwrap();
     step(&mut core, 1, &[]);
     assert_eq!((core.effect("real-time"), core.effect("delivery")), (Some("off"), Some("push-only")));
@@ -176,9 +176,9 @@ fn chat_level_4_needs_bus_loss_or_a_pin() {
 
 #[test]
 fn chat_manual_levels_ignore_load() {
-    let policy = policy("s0-chat-verbatim");
+    let policy = policy("chat-manual");
     assert!(policy.rung.iter().all(|def| def.manual && def.enter.is_none() && def.exit.is_none()));
-    assert_eq!(entered_at("s0-chat-verbatim", 1, &[("load", N(9.0))]), None);
+    assert_eq!(entered_at("chat-manual", 1, &[("load", N(9.0))]), None);
 }
 
 // Feed.
@@ -191,56 +191,67 @@ fn feed_has_four_levels_with_30s_dwell() {
         summary(3, "graph degraded", 30, 0),
         summary(4, "regional failover", 30, 0),
     ];
-    assert_eq!(level_summaries("s1-feed"), levels);
-    assert_eq!(level_summaries("s1-shard"), [summary(3, "shard degraded", 30, 0)]);
+    assert_eq!(level_summaries("feed-dependencies"), levels);
+    assert_eq!(level_summaries("shard-errors"), [summary(3, "shard degraded", 30, 0)]);
     let immediate = levels.map(|(level, name, _, _)| (level, name, 1, 0));
-    assert_eq!(level_summaries("s1-feed-verbatim"), immediate, "minimum dwell and no grace");
+    assert_eq!(level_summaries("feed-immediate"), immediate, "minimum dwell and no grace");
 }
 
 #[test]
 fn feed_level_1_follows_ranking_latency() {
     let slow: Readings<'_> = &[("p95(ranking)", N(0.1001)), ("breaker(ranking)", W("closed"))];
-    assert_eq!(entered_at("s1-feed", 1, slow), Some(10));
-    assert_eq!(entered_at("s1-feed", 1, &[("p95(ranking)", N(0.1))]), None, "100 ms is not above 100 ms");
-    assert_eq!(left_after("s1-feed", 1, slow, &[("p95(ranking)", N(0.0599))]), Some(30));
-    assert_eq!(left_after("s1-feed", 1, slow, &[("p95(ranking)", N(0.06))]), None);
+    assert_eq!(entered_at("feed-dependencies", 1, slow), Some(10));
+    assert_eq!(
+        entered_at("feed-dependencies", 1, &[("p95(ranking)", N(0.1))]),
+        None,
+        "100 ms is not above 100 ms"
+    );
+    assert_eq!(left_after("feed-dependencies", 1, slow, &[("p95(ranking)", N(0.0599))]), Some(30));
+    assert_eq!(left_after("feed-dependencies", 1, slow, &[("p95(ranking)", N(0.06))]), None);
 }
 
 #[test]
 fn feed_level_1_holds_until_ranking_breaker_closes() {
     let open: Readings<'_> = &[("breaker(ranking)", W("open"))];
-    assert_eq!(entered_at("s1-feed", 1, open), Some(0));
-    assert_eq!(entered_at("s1-feed", 1, &[("breaker(ranking)", W("half-open"))]), Some(0));
-    assert_eq!(entered_at("s1-feed", 1, &[("breaker(ranking)", W("closed"))]), None);
+    assert_eq!(entered_at("feed-dependencies", 1, open), Some(0));
+    assert_eq!(entered_at("feed-dependencies", 1, &[("breaker(ranking)", W("half-open"))]), Some(0));
+    assert_eq!(entered_at("feed-dependencies", 1, &[("breaker(ranking)", W("closed"))]), None);
     let probing: Readings<'_> = &[("breaker(ranking)", W("half-open")), ("p95(ranking)", N(0.01))];
-    assert_eq!(left_after("s1-feed", 1, open, probing), None, "fast probes alone are not a recovery");
+    assert_eq!(
+        left_after("feed-dependencies", 1, open, probing),
+        None,
+        "fast probes alone are not a recovery"
+    );
     let healthy: Readings<'_> = &[("breaker(ranking)", W("closed")), ("p95(ranking)", N(0.01))];
-    assert_eq!(left_after("s1-feed", 1, open, healthy), Some(30));
+    assert_eq!(left_after("feed-dependencies", 1, open, healthy), Some(30));
 }
 
 #[test]
 fn feed_level_1_lightens_ranking() {
-    let effects = effects("s1-feed", 1);
+    let effects = effects("feed-dependencies", 1);
     assert_eq!(effects, ["ranking=light", "ranking-fallback=cached", "candidates=half"]);
 }
 
 #[test]
 fn feed_level_2_follows_hit_ratio_after_grace() {
     let cold: Readings<'_> = &[("hit(feed-cache)", N(0.499))];
-    assert_eq!(entered_at("s1-feed", 2, cold), Some(120));
-    assert_eq!(entered_at("s1-feed", 2, &[("hit(feed-cache)", N(0.5))]), None);
+    assert_eq!(entered_at("feed-dependencies", 2, cold), Some(120));
+    assert_eq!(entered_at("feed-dependencies", 2, &[("hit(feed-cache)", N(0.5))]), None);
     assert_eq!(
-        left_after("s1-feed", 2, cold, &[("hit(feed-cache)", N(0.601))]),
+        left_after("feed-dependencies", 2, cold, &[("hit(feed-cache)", N(0.601))]),
         Some(0),
         "it is a mean over 30 s"
     );
-    assert_eq!(left_after("s1-feed", 2, cold, &[("hit(feed-cache)", N(0.6))]), None);
-    assert_eq!(effects("s1-feed", 2), ["ranking=chronological", "posts=bounded-pull", "cache-ttl=4x"]);
+    assert_eq!(left_after("feed-dependencies", 2, cold, &[("hit(feed-cache)", N(0.6))]), None);
+    assert_eq!(
+        effects("feed-dependencies", 2),
+        ["ranking=chronological", "posts=bounded-pull", "cache-ttl=4x"]
+    );
 }
 
 #[test]
 fn feed_level_2_waits_120s_after_planned_purge() {
-    let mut core = Core::new(policy("s1-feed"), at(0));
+    let mut core = Core::new(policy("feed-dependencies"), at(0));
     let after: Vec<u64> = (1_000..2_000)
         .filter(|s| {
             if *s == 1_000 {
@@ -255,24 +266,27 @@ fn feed_level_2_waits_120s_after_planned_purge() {
 #[test]
 fn shard_level_3_follows_its_error_ratio() {
     let failing: Readings<'_> = &[("errors(shard)", N(0.0101))];
-    assert_eq!(entered_at("s1-shard", 3, failing), Some(0), "the signal's own window provides the 10 s");
-    assert_eq!(entered_at("s1-shard", 3, &[("errors(shard)", N(0.01))]), None);
-    assert_eq!(left_after("s1-shard", 3, failing, &[("errors(shard)", N(0.0019))]), Some(60));
-    assert_eq!(left_after("s1-shard", 3, failing, &[("errors(shard)", N(0.002))]), None);
+    assert_eq!(entered_at("shard-errors", 3, failing), Some(0), "the signal's own window provides the 10 s");
+    assert_eq!(entered_at("shard-errors", 3, &[("errors(shard)", N(0.01))]), None);
+    assert_eq!(left_after("shard-errors", 3, failing, &[("errors(shard)", N(0.0019))]), Some(60));
+    assert_eq!(left_after("shard-errors", 3, failing, &[("errors(shard)", N(0.002))]), None);
 }
 
 #[test]
 fn feed_level_3_needs_over_20_percent_degraded_shards() {
     let many: Readings<'_> = &[("degraded(shards)", N(0.201))];
-    assert_eq!(entered_at("s1-feed", 3, many), Some(0));
-    assert_eq!(entered_at("s1-feed", 3, &[("degraded(shards)", N(0.2)), ("errors(graph)", N(0.5))]), None);
-    assert_eq!(left_after("s1-feed", 3, many, &[("degraded(shards)", N(0.099))]), Some(60));
-    assert_eq!(left_after("s1-feed", 3, many, &[("degraded(shards)", N(0.1))]), None);
+    assert_eq!(entered_at("feed-dependencies", 3, many), Some(0));
+    assert_eq!(
+        entered_at("feed-dependencies", 3, &[("degraded(shards)", N(0.2)), ("errors(graph)", N(0.5))]),
+        None
+    );
+    assert_eq!(left_after("feed-dependencies", 3, many, &[("degraded(shards)", N(0.099))]), Some(60));
+    assert_eq!(left_after("feed-dependencies", 3, many, &[("degraded(shards)", N(0.1))]), None);
 }
 
 #[test]
 fn feed_level_3_serves_stale_reads_and_stops_writes() {
-    for name in ["s1-feed", "s1-shard", "s1-feed-verbatim"] {
+    for name in ["feed-dependencies", "shard-errors", "feed-immediate"] {
         assert_eq!(effects(name, 3), ["reads=stale", "writes=off", "banner=connectivity-issues"]);
     }
 }
@@ -280,21 +294,25 @@ fn feed_level_3_serves_stale_reads_and_stops_writes() {
 #[test]
 fn feed_level_4_needs_quorum_and_ends_on_failback() {
     let lost: Readings<'_> = &[("unreachable(region)", N(0.51)), ("failover(region)", W("routed"))];
-    assert_eq!(entered_at("s1-feed", 4, lost), Some(15));
-    assert_eq!(entered_at("s1-feed", 4, &[("unreachable(region)", N(0.5))]), None, "half is no quorum");
+    assert_eq!(entered_at("feed-dependencies", 4, lost), Some(15));
+    assert_eq!(
+        entered_at("feed-dependencies", 4, &[("unreachable(region)", N(0.5))]),
+        None,
+        "half is no quorum"
+    );
     let reachable: Readings<'_> = &[("unreachable(region)", N(0.0)), ("failover(region)", W("routed"))];
     assert_eq!(
-        left_after("s1-feed", 4, lost, reachable),
+        left_after("feed-dependencies", 4, lost, reachable),
         None,
         "a reachable region is still fenced until failback"
     );
-    assert_eq!(left_after("s1-feed", 4, lost, &[("failover(region)", W("home"))]), Some(0));
-    assert_eq!(effects("s1-feed", 4), ["region=backup", "staleness=shown"]);
+    assert_eq!(left_after("feed-dependencies", 4, lost, &[("failover(region)", W("home"))]), Some(0));
+    assert_eq!(effects("feed-dependencies", 4), ["region=backup", "staleness=shown"]);
 }
 
 #[test]
 fn feed_immediate_enters_at_once_and_keeps_hysteresis() {
-    let name = "s1-feed-verbatim";
+    let name = "feed-immediate";
     for (level, incident, at_threshold, recovered, not_recovered) in [
         (
             1,
@@ -315,7 +333,7 @@ fn feed_immediate_enters_at_once_and_keeps_hysteresis() {
     }
     assert_eq!(entered_at(name, 4, &[("region", W("unreachable"))]), Some(0));
     assert_eq!(left_after(name, 4, &[("region", W("unreachable"))], &[("region", W("reachable"))]), Some(0));
-    assert!((1..=2).all(|level| effects(name, level) == effects("s1-feed", level)));
+    assert!((1..=2).all(|level| effects(name, level) == effects("feed-dependencies", level)));
 }
 
 // Balancer.
@@ -329,55 +347,58 @@ fn balancer_dwell_is_shorter_for_backend_loss() {
         summary(4, "half of the backends down", 10, 0),
         summary(5, "all backends down", 10, 0),
     ];
-    assert_eq!(level_summaries("s3-balancer"), scenarios);
+    assert_eq!(level_summaries("balancer-incidents"), scenarios);
 }
 
 #[test]
 fn balancer_level_4_follows_loss_of_half_the_backends() {
     let half: Readings<'_> = &[("up(backends)", N(0.5))];
-    assert_eq!(entered_at("s3-balancer", 4, half), Some(0));
-    assert_eq!(entered_at("s3-balancer", 4, &[("up(backends)", N(0.51))]), None);
-    assert_eq!(left_after("s3-balancer", 4, half, &[("up(backends)", N(0.61))]), Some(10));
-    assert_eq!(left_after("s3-balancer", 4, half, &[("up(backends)", N(0.6))]), None);
-    assert_eq!(effects("s3-balancer", 4), ["traffic=to-the-rest"]);
+    assert_eq!(entered_at("balancer-incidents", 4, half), Some(0));
+    assert_eq!(entered_at("balancer-incidents", 4, &[("up(backends)", N(0.51))]), None);
+    assert_eq!(left_after("balancer-incidents", 4, half, &[("up(backends)", N(0.61))]), Some(10));
+    assert_eq!(left_after("balancer-incidents", 4, half, &[("up(backends)", N(0.6))]), None);
+    assert_eq!(effects("balancer-incidents", 4), ["traffic=to-the-rest"]);
 }
 
 #[test]
 fn balancer_level_5_follows_loss_of_all_backends() {
     let none: Readings<'_> = &[("up(backends)", N(0.0))];
-    assert_eq!(entered_at("s3-balancer", 5, none), Some(0));
-    assert_eq!(entered_at("s3-balancer", 5, &[("up(backends)", N(0.01))]), None);
-    assert_eq!(left_after("s3-balancer", 5, none, &[("up(backends)", N(0.11))]), Some(10));
-    assert_eq!(left_after("s3-balancer", 5, none, &[("up(backends)", N(0.1))]), None);
-    assert_eq!(effects("s3-balancer", 5), ["traffic=to-any", "answer=cached-or-error", "alert=on"]);
+    assert_eq!(entered_at("balancer-incidents", 5, none), Some(0));
+    assert_eq!(entered_at("balancer-incidents", 5, &[("up(backends)", N(0.01))]), None);
+    assert_eq!(left_after("balancer-incidents", 5, none, &[("up(backends)", N(0.11))]), Some(10));
+    assert_eq!(left_after("balancer-incidents", 5, none, &[("up(backends)", N(0.1))]), None);
+    assert_eq!(effects("balancer-incidents", 5), ["traffic=to-any", "answer=cached-or-error", "alert=on"]);
 }
 
 #[test]
 fn balancer_uses_cached_configuration_when_store_is_down() {
-    assert_eq!(entered_at("s3-balancer", 2, &[("store", W("down"))]), Some(15));
-    assert_eq!(left_after("s3-balancer", 2, &[("store", W("down"))], &[("store", W("up"))]), Some(15));
-    assert_eq!(effects("s3-balancer", 2), ["configuration=cached", "alert=on"]);
+    assert_eq!(entered_at("balancer-incidents", 2, &[("store", W("down"))]), Some(15));
+    assert_eq!(left_after("balancer-incidents", 2, &[("store", W("down"))], &[("store", W("up"))]), Some(15));
+    assert_eq!(effects("balancer-incidents", 2), ["configuration=cached", "alert=on"]);
 }
 
 #[test]
 fn balancer_freezes_health_when_checker_is_down() {
-    assert_eq!(entered_at("s3-balancer", 1, &[("checker", W("down"))]), Some(15));
-    assert_eq!(left_after("s3-balancer", 1, &[("checker", W("down"))], &[("checker", W("up"))]), Some(15));
-    assert_eq!(effects("s3-balancer", 1), ["health=frozen", "checker=secondary", "alert=on"]);
+    assert_eq!(entered_at("balancer-incidents", 1, &[("checker", W("down"))]), Some(15));
+    assert_eq!(
+        left_after("balancer-incidents", 1, &[("checker", W("down"))], &[("checker", W("up"))]),
+        Some(15)
+    );
+    assert_eq!(effects("balancer-incidents", 1), ["health=frozen", "checker=secondary", "alert=on"]);
     // Signals that the checker no longer reports are unknown, so other levels do not change.
     let checker_down: Readings<'_> = &[("checker", W("down"))];
-    assert_eq!(left_after("s3-balancer", 4, &[("up(backends)", N(0.3))], checker_down), None);
-    assert_eq!(entered_at("s3-balancer", 4, checker_down), None);
+    assert_eq!(left_after("balancer-incidents", 4, &[("up(backends)", N(0.3))], checker_down), None);
+    assert_eq!(entered_at("balancer-incidents", 4, checker_down), None);
 }
 
 #[test]
 fn balancer_spike_is_over_4x_for_30s() {
     let flood: Readings<'_> = &[("spike(requests)", N(4.01))];
-    assert_eq!(entered_at("s3-balancer", 3, flood), Some(30));
-    assert_eq!(entered_at("s3-balancer", 3, &[("spike(requests)", N(4.0))]), None);
-    assert_eq!(left_after("s3-balancer", 3, flood, &[("spike(requests)", N(1.99))]), Some(300));
-    assert_eq!(left_after("s3-balancer", 3, flood, &[("spike(requests)", N(2.0))]), None);
-    assert_eq!(effects("s3-balancer", 3), ["rate-limit=strict", "scrubbing=wanted", "alert=on"]);
+    assert_eq!(entered_at("balancer-incidents", 3, flood), Some(30));
+    assert_eq!(entered_at("balancer-incidents", 3, &[("spike(requests)", N(4.0))]), None);
+    assert_eq!(left_after("balancer-incidents", 3, flood, &[("spike(requests)", N(1.99))]), Some(300));
+    assert_eq!(left_after("balancer-incidents", 3, flood, &[("spike(requests)", N(2.0))]), None);
+    assert_eq!(effects("balancer-incidents", 3), ["rate-limit=strict", "scrubbing=wanted", "alert=on"]);
 }
 
 // Registry client.
@@ -389,16 +410,16 @@ fn discovery_levels_have_10s_dwell() {
         summary(2, "static endpoints", 10, 0),
         summary(3, "nothing known", 10, 0),
     ];
-    assert_eq!(level_summaries("s4-client"), open);
+    assert_eq!(level_summaries("discovery-fail-open"), open);
     let closed = [summary(1, "registry unreachable", 10, 0), summary(2, "discovery failed", 10, 0)];
-    assert_eq!(level_summaries("s4-client-closed"), closed);
-    assert_eq!(level_summaries("s4-client-closed-verbatim"), [summary(1, "discovery failed", 1, 0)]);
+    assert_eq!(level_summaries("discovery-fail-closed"), closed);
+    assert_eq!(level_summaries("discovery-fail-fast"), [summary(1, "discovery failed", 1, 0)]);
 }
 
 #[test]
 fn discovery_falls_back_to_cached_static_then_empty() {
     let source = |readings: Readings<'_>| {
-        let mut core = Core::new(policy("s4-client"), at(0));
+        let mut core = Core::new(policy("discovery-fail-open"), at(0));
         step(&mut core, 0, readings);
         (
             core.level(),
@@ -420,18 +441,18 @@ fn discovery_falls_back_to_cached_static_then_empty() {
     assert_eq!(source(nothing), expected(3, "none", "error"));
     for level in 1..=3 {
         assert_eq!(
-            left_after("s4-client", level, nothing, &[("registry", W("up"))]),
+            left_after("discovery-fail-open", level, nothing, &[("registry", W("up"))]),
             Some(10),
             "level {level}"
         );
     }
-    assert_eq!(left_after("s4-client", 2, nothing, &[("cache", W("filled"))]), Some(0));
-    assert_eq!(left_after("s4-client", 3, nothing, &[("static", W("filled"))]), Some(0));
+    assert_eq!(left_after("discovery-fail-open", 2, nothing, &[("cache", W("filled"))]), Some(0));
+    assert_eq!(left_after("discovery-fail-open", 3, nothing, &[("static", W("filled"))]), Some(0));
 }
 
 #[test]
 fn fail_closed_rejects_on_empty_or_expired_cache() {
-    let name = "s4-client-closed";
+    let name = "discovery-fail-closed";
     assert_eq!(entered_at(name, 1, &[("registry", W("down"))]), Some(0));
     assert_eq!(left_after(name, 1, &[("registry", W("down"))], &[("registry", W("up"))]), Some(10));
     let old: Readings<'_> =
@@ -447,7 +468,7 @@ fn fail_closed_rejects_on_empty_or_expired_cache() {
 
 #[test]
 fn fail_fast_rejects_on_first_registry_failure() {
-    let name = "s4-client-closed-verbatim";
+    let name = "discovery-fail-fast";
     assert_eq!(entered_at(name, 1, &[("registry", W("down")), ("cache", W("filled"))]), Some(0));
     assert_eq!(left_after(name, 1, &[("registry", W("down"))], &[("registry", W("up"))]), Some(0));
     assert_eq!(effects(name, 1), ["instances=refused", "log=error"]);
@@ -456,7 +477,7 @@ fn fail_fast_rejects_on_first_registry_failure() {
 /// Ranking is slow for five minutes of every hour: despite noise, the level is entered and left once an hour.
 #[test]
 fn hourly_incidents_cause_one_degradation_each() {
-    let mut core = Core::new(policy("s1-feed"), at(0));
+    let mut core = Core::new(policy("feed-dependencies"), at(0));
     let changes: Vec<(u64, bool)> = (0..7 * 24 * 3_600)
         .flat_map(|s| {
             let noise = if s % 7 == 0 { 0.015 } else { 0.0 };

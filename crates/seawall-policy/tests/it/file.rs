@@ -1,5 +1,6 @@
 //! Policy files: parsing, error locations, and conflicts between policies.
 
+mod aliases;
 mod conflicts;
 mod explain;
 
@@ -39,56 +40,56 @@ fn assert_one(problems: &[String], prefix: &str, parts: &[&str]) {
 const ALL_SYSTEMS: &str = "\
 [policy.budget.edge]
 [policy.bulkhead.db-fallback]
-preset = 's3-service-b'
+preset = 'in-flight-50'
 [policy.hedge.feed-read]
 after = 'p95'
 
 [policy.call.chat-db]
-breaker = 's0-chat'
+breaker = 'failure-count'
 timeout = '500ms'
 fallback = 'cached'
 [policy.call.ranking]
-breaker = 's1-feed'
+breaker = 'failure-count-slow-close'
 timeout = '150ms'
 fallback = 'light-model'
 [policy.call.graph]
 timeout = '50ms'
-retry = 's1-read'
+retry = 'fast-read'
 budget = 'edge'
 hedge = 'feed-read'
 [policy.call.post]
 timeout = '100ms'
-retry = 's1-write'
+retry = 'idempotent-write'
 budget = 'edge'
 [policy.call.redis]
 timeout = '50ms'
-breaker = 's2-links'
+breaker = 'consecutive-failures'
 fallback = { to = 'db', bulkhead = 'db-fallback' }
 [policy.call.db]
-breaker = 's0-chat'
-bulkhead = 's3-service-b'
+breaker = 'failure-count'
+bulkhead = 'in-flight-50'
 [policy.call.backend]
 deadline = '10s'
 timeout = '3s'
-breaker = 's3-balancer'
-retry = 's3-request'
+breaker = 'failure-ratio'
+retry = 'server-error'
 budget = 'edge'
-bulkhead = 's3-service-a'
+bulkhead = 'in-flight-100'
 calls = ['redis', 'ranking', 'graph', 'post']
 [policy.call.registry]
 deadline = '10s'
 timeout = '1s'
-breaker = 's4-registry'
-retry = 's4-discovery'
+breaker = 'ratio-or-consecutive'
+retry = 'discovery'
 budget = 'edge'
-[ladder.feed]
-preset = 's1-feed'
-[ladder.chat]
-preset = 's0-chat'
+[degradation.feed]
+preset = 'feed-dependencies'
+[degradation.chat]
+preset = 'chat-load'
 [policy.rate.create-link]
-preset = 's2-create-link'
+preset = 'create-link'
 [policy.shed.chat]
-preset = 's0-chat'
+preset = 'priority-default'
 [policy.adaptive.any]
 ";
 
@@ -98,7 +99,7 @@ preset = 's0-chat'
 fn tables_override_nested_keys_of_their_preset() {
     let text = "
 [policy.breaker.mine]
-preset = 's2-links'
+preset = 'consecutive-failures'
 open.for = '45s'
 [policy.breaker.plain]
 window = '20s'
@@ -106,15 +107,15 @@ window = '20s'
 admit = 7
 ";
     let set = load(text).unwrap().set;
-    let mut expected = breaker::preset("s2-links").unwrap();
+    let mut expected = breaker::preset("consecutive-failures").unwrap();
     expected.open.for_ = Duration::from_secs(45);
     assert_eq!(set.get::<breaker::Policy>("mine"), Some(expected));
     let mut expected = breaker::Policy { window: Duration::from_secs(20), ..breaker::Policy::default() };
     expected.half_open.admit = 7;
     assert_eq!(set.get::<breaker::Policy>("plain"), Some(expected));
     assert_eq!(
-        set.get::<breaker::Policy>("s2-links"),
-        breaker::preset("s2-links"),
+        set.get::<breaker::Policy>("consecutive-failures"),
+        breaker::preset("consecutive-failures"),
         "presets are in every set"
     );
     assert_eq!(set.get::<breaker::Policy>("other"), None);
@@ -125,13 +126,13 @@ admit = 7
 fn different_jitter_kind_replaces_the_whole_table() {
     let text = "
 [policy.retry.full]
-preset = 's1-read-verbatim'
+preset = 'fast-read-low-jitter'
 jitter = { kind = 'full' }
 [policy.retry.wider]
-preset = 's1-read-verbatim'
+preset = 'fast-read-low-jitter'
 jitter = { ratio = 0.5 }
 [policy.retry.additive]
-preset = 's1-read-verbatim'
+preset = 'fast-read-low-jitter'
 jitter = { kind = 'additive', ratio = 0.1 }
 ";
     let set = load(text).unwrap().set;
@@ -146,14 +147,14 @@ fn calls_refer_to_policies_and_presets_by_name() {
     let text = "
 [policy.budget.edge]
 [policy.bulkhead.db-fallback]
-preset = 's3-service-b'
+preset = 'in-flight-50'
 [policy.call.db]
 [policy.call.redis]
 deadline = '500ms'
 timeout = '50ms'
 idempotent = true
-breaker = 's2-links'
-retry = 's1-read'
+breaker = 'consecutive-failures'
+retry = 'fast-read'
 budget = 'edge'
 fallback = { to = 'db', bulkhead = 'db-fallback' }
 [policy.call.ranking]
@@ -173,9 +174,9 @@ calls = ['redis']
 #[test]
 fn degradation_policy_loads_from_levels_or_preset() {
     let text = "
-[ladder.feed]
-preset = 's1-feed'
-[[ladder.mine.rung]]
+[degradation.feed]
+preset = 'feed-dependencies'
+[[degradation.mine.level]]
 level = 1
 name = 'slow'
 enter = 'load >= 70% for 30s'
@@ -183,7 +184,7 @@ exit = 'load < 60% for 30s'
 effects = ['search=off']
 ";
     let set = load(text).unwrap().set;
-    assert_eq!(set.get::<degradation::Policy>("feed"), degradation::preset("s1-feed"));
+    assert_eq!(set.get::<degradation::Policy>("feed"), degradation::preset("feed-dependencies"));
     assert_eq!(set.get::<degradation::Policy>("mine").unwrap().rung[0].name, "slow");
 }
 
@@ -192,8 +193,9 @@ fn every_preset_is_valid_and_round_trips() {
     let presets = file::Set::default();
     let mut count = 0;
     for entry in presets.entries() {
-        let (kind, name) = (entry.kind(), entry.name());
-        let section = if kind == "ladder" { "ladder.mine".to_owned() } else { format!("policy.{kind}.mine") };
+        let (kind, name) = (entry.kind_name(), entry.name());
+        let section =
+            if kind == "degradation" { "degradation.mine".to_owned() } else { format!("policy.{kind}.mine") };
         let text = format!("[{section}]\npreset = \"{name}\"\n");
         assert_eq!(warnings(&text), Vec::<String>::new(), "{kind} {name}");
         let mine = load(&text).unwrap().set.entry(kind, "mine").unwrap();
@@ -201,12 +203,12 @@ fn every_preset_is_valid_and_round_trips() {
         let mut document = toml::Table::new();
         let tables = toml::Table::from_iter([("mine".to_owned(), toml::Value::Table(entry.table()))]);
         document.insert(kind.to_owned(), toml::Value::Table(tables));
-        if kind != "ladder" {
+        if kind != "degradation" {
             document = toml::Table::from_iter([("policy".to_owned(), toml::Value::Table(document))]);
         }
         let written = toml::to_string(&document).unwrap();
         // The discovery preset's unused third delay is reported once it is written in a file.
-        let is_discovery = kind == "retry" && name.starts_with("s4-discovery");
+        let is_discovery = kind == "retry" && name.starts_with("discovery");
         assert_eq!(warnings(&written).len(), usize::from(is_discovery), "{written}");
         count += 1;
     }
@@ -285,7 +287,7 @@ for = '30s'
 growth = 0.5
 
 [policy.retry.y]
-preset = 's1-read'
+preset = 'fast-read'
 attempts = 11
 
 [policy.budget.z]
@@ -313,7 +315,7 @@ fn type_error_does_not_hide_other_errors() {
     let text = "[policy.breaker.x]\nwindow = 10\nopen = { for = '0s' }\n";
     let problems = errors(text);
     assert_eq!(problems.len(), 2, "{problems:#?}");
-    assert!(problems[1].starts_with("policies.toml:3: policy.breaker.x.open.for: use 30s"));
+    assert!(problems[1].starts_with("policies.toml:3: policy.breaker.x.open.for: use about 30s"));
 }
 
 #[test]
@@ -341,15 +343,15 @@ fn unknown_names_get_suggestions() {
 [policy.breaker.ranking]
 [policy.call.a]
 breaker = 'rankin'
-retry = 's1-raed'
+retry = 'fast-raed'
 budget = 'edge'
 hedge = 'none'
-bulkhead = 's3-service-d'
+bulkhead = 'in-flight-5'
 calls = ['a-b', 'b']
 fallback = { to = 'redis', bulkhead = 'zzz' }
 [policy.call.b]
 [policy.breaker.from]
-preset = 's2-linsk'
+preset = 'consecutive-failrues'
 [policy.braker.x]
 ";
     let problems = errors(text);
@@ -359,14 +361,17 @@ preset = 's2-linsk'
             "policy.call.a.breaker: unknown breaker policy; use an existing name or define \
                  [policy.breaker.rankin]; did you mean ranking?",
         ),
-        (4, "did you mean s1-read"),
+        (4, "did you mean fast-read"),
         (5, "unknown budget policy; use an existing name or define [policy.budget.edge]"),
         (6, "[policy.hedge.none]"),
-        (7, "did you mean s3-service-a, s3-service-b or s3-service-c?"),
+        (7, "did you mean in-flight-50 or in-flight-100?"),
         (8, "policy.call.a.calls[0]: unknown call; use an existing name"),
         (9, "policy.call.a.fallback.to"),
         (9, "policy.call.a.fallback.bulkhead"),
-        (12, "policy.breaker.from.preset: unknown preset \"s2-linsk\"; use one of s2-links"),
+        (
+            12,
+            "policy.breaker.from.preset: unknown preset \"consecutive-failrues\"; use one of consecutive-failures",
+        ),
         (13, "policy.braker: use one of call, breaker"),
     ] {
         let prefix = format!("policies.toml:{line}: ");
@@ -404,8 +409,8 @@ fn misplaced_values_and_tables_are_rejected() {
     for (text, prefix) in [
         ("policy = 1", "policies.toml:1: policy: use tables"),
         ("policy.breaker = 1", "policies.toml:1: policy.breaker: use a table with a name"),
-        ("policy.breaker.x = 's2-links'", "policies.toml:1: policy.breaker.x: use a table"),
-        ("ladder = []", "policies.toml:1: ladder: use a table with a name"),
+        ("policy.breaker.x = 'consecutive-failures'", "policies.toml:1: policy.breaker.x: use a table"),
+        ("degradation = []", "policies.toml:1: degradation: use a table with a name"),
         ("[[policy.breaker.x]]", "policies.toml:1: policy.breaker.x: use a table"),
         ("[balancer]\nlisten = 1", "policies.toml:1: balancer: unknown table; use [policy.KIND.NAME]"),
         ("[policy.breaker.x]\npreset = 7", "policies.toml:2: policy.breaker.x.preset: use one of"),
@@ -460,16 +465,16 @@ fn size_limits_are_enforced() {
 
 /// Generates almost valid policy files.
 fn lines() -> impl Strategy<Value = String> {
-    const NAME: &str = "(a|b|edge|s2-links|x y|\\.)";
+    const NAME: &str = "(a|b|edge|consecutive-failures|x y|\\.)";
     const KINDS: &str = "(call|breaker|retry|budget|hedge|shed|bulkhead|rate|adaptive|defaults)";
     const KEY: &str = "(deadline|timeout|retry|budget|breaker|hedge|bulkhead|fallback|calls|preset|window|trip|open|\
                        open\\.for|attempts|on|jitter|backoff|rung|level|enter|exit|rate|burst|steps|idempotent)";
-    const VALUE: &str = "('[a-z0-9.% >()-]{0,12}'|'(a|b|edge|s1-read|s2-links|50ms|10s|0s|1h)'|[0-9]{1,20}|-?[0-9]\\.[0-9]|\
+    const VALUE: &str = "('[a-z0-9.% >()-]{0,12}'|'(a|b|edge|fast-read|consecutive-failures|50ms|10s|0s|1h)'|[0-9]{1,20}|-?[0-9]\\.[0-9]|\
                          true|\\['a', 'b'\\]|\\[1, \\{\\}\\]|\\{ to = 'a', kind = 'full', for = '1s' \\}|\\[)";
     let matching = |pattern: String| proptest::string::string_regex(&pattern).expect("valid regex");
     let line = prop_oneof![
         matching(format!("\\[policy\\.{KINDS}\\.{NAME}\\]")),
-        matching(format!("\\[\\[?ladder\\.{NAME}(\\.rung)?\\]?\\]")),
+        matching(format!("\\[\\[?(ladder|degradation)\\.{NAME}(\\.rung|\\.level)?\\]?\\]")),
         matching(format!("{KEY} = {VALUE}")),
         matching("[ -~]{0,30}".to_owned()),
     ];

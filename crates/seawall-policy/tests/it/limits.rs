@@ -25,13 +25,13 @@ fn capacity(policy: &Policy) -> (usize, usize) {
 #[test]
 fn in_flight_100_preset_has_500_connections() {
     assert_eq!(capacity(&Policy::in_flight_100()), (100, 500));
-    assert_eq!(preset("s3-service-a"), Some(Policy::in_flight_100()));
+    assert_eq!(preset("in-flight-100"), Some(Policy::in_flight_100()));
 }
 
 #[test]
 fn in_flight_50_preset_has_200_connections() {
     assert_eq!(capacity(&Policy::in_flight_50()), (50, 200));
-    assert_eq!(preset("s3-service-b"), Some(Policy::in_flight_50()));
+    assert_eq!(preset("in-flight-50"), Some(Policy::in_flight_50()));
 }
 
 #[test]
@@ -43,7 +43,7 @@ fn duplicate_in_flight_50_preset_has_200_connections() {
 #[test]
 fn full_bulkhead_does_not_affect_others() {
     let [a, b, c] =
-        ["s3-service-a", "s3-service-b", "s3-service-c"].map(|name| Bulkhead::new(&preset(name).unwrap()));
+        ["in-flight-100", "in-flight-50", "in-flight-50"].map(|name| Bulkhead::new(&preset(name).unwrap()));
     let hanging = fill(&a);
     assert_eq!(a.calls().try_acquire().err(), Some(Full { max: 100 }));
     assert_eq!(a.connections().try_acquire().err(), Some(Full { max: 500 }));
@@ -58,11 +58,11 @@ fn full_bulkhead_does_not_affect_others() {
 
 #[test]
 fn presets_are_listed_and_valid() {
-    assert_eq!(PRESETS, ["s3-service-a", "s3-service-b", "s3-service-c"]);
+    assert_eq!(PRESETS, ["in-flight-100", "in-flight-50"]);
     for name in PRESETS {
         assert_eq!(preset(name).unwrap().check(), Vec::<String>::new());
     }
-    assert_eq!(preset("s3-service-d"), None);
+    assert_eq!(preset("in-flight-51"), None);
     assert_eq!(Policy::default(), Policy::in_flight_100());
 }
 

@@ -24,7 +24,7 @@ fn per_second(count: u32, burst: u32) -> Policy {
 
 #[test]
 fn create_link_admits_40_then_20_per_second() {
-    let policy = preset("s2-create-link").unwrap();
+    let policy = preset("create-link").unwrap();
     let limiter = Limiter::new(&policy);
     assert_eq!(admitted(&limiter, 100, at_ms(5_000)), 40);
     assert_eq!(admitted(&limiter, 100, at_ms(5_049)), 0);
@@ -35,7 +35,7 @@ fn create_link_admits_40_then_20_per_second() {
 
 #[test]
 fn create_link_limits_each_client_separately() {
-    let policy = preset("s2-create-link").unwrap();
+    let policy = preset("create-link").unwrap();
     assert_eq!(policy.keys_max, 65_536);
     let keyed = Keyed::new(&policy, 1);
     for client in 0..1_000 {
@@ -46,7 +46,7 @@ fn create_link_limits_each_client_separately() {
 
 #[test]
 fn reconnect_admits_80_000_clients_in_40_seconds() {
-    let policy = preset("s0-reconnect").unwrap();
+    let policy = preset("reconnect").unwrap();
     assert_eq!(policy.keys_max, 0, "one limit for all");
     let limiter = Limiter::new(&policy);
     assert_eq!(admitted(&limiter, 80_000, at_ms(0)), 200);
@@ -64,11 +64,11 @@ fn reconnect_admits_80_000_clients_in_40_seconds() {
 
 #[test]
 fn presets_are_listed_and_valid() {
-    assert_eq!(PRESETS, ["s2-create-link", "s0-reconnect"]);
+    assert_eq!(PRESETS, ["create-link", "reconnect"]);
     for name in PRESETS {
         assert_eq!(preset(name).unwrap().check(), Vec::<String>::new());
     }
-    assert_eq!(preset("create-link"), None);
+    assert_eq!(preset("create"), None);
     assert_eq!((Policy::default(), Policy::create_link()), (preset(PRESETS[0]).unwrap(), Policy::default()));
     assert_eq!(Policy::reconnect(), preset(PRESETS[1]).unwrap());
 }
@@ -286,7 +286,7 @@ fn coarse_clock_admits_at_most_one_extra_tick() {
     const STEP: u64 = 4_000_000;
     // The preset's burst refills in 2 s. At 10,000/s, a burst of 10 refills in 1 ms, less than a tick.
     for (policy, spacing, refill_ns) in [
-        (preset("s2-create-link").unwrap(), 1_700_000, 2_000_000_000),
+        (preset("create-link").unwrap(), 1_700_000, 2_000_000_000),
         (per_second(10_000, 10), 17_000, 1_000_000),
     ] {
         assert_eq!(policy.refill_time(), std::time::Duration::from_nanos(refill_ns));

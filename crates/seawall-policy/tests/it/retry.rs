@@ -253,7 +253,7 @@ fn jitter_variants_have_exact_ratios() {
 #[test]
 fn jitter_variants_differ_only_in_jitter() {
     for name in PRESETS {
-        if let Some(base) = name.strip_suffix("-verbatim") {
+        if let Some(base) = name.strip_suffix("-low-jitter").or(name.strip_suffix("-no-jitter")) {
             let (base, variant) = (preset(base).unwrap(), preset(name).unwrap());
             assert_ne!(base, variant);
             assert_eq!(base, Policy { jitter: base.jitter, ..variant });
@@ -264,22 +264,22 @@ fn jitter_variants_differ_only_in_jitter() {
 #[test]
 fn preset_names_map_to_their_constructors() {
     let named = [
-        ("s1-read", Policy::fast_read()),
-        ("s1-read-verbatim", Policy::fast_read_low_jitter()),
-        ("s1-write", Policy::idempotent_write()),
-        ("s1-write-verbatim", Policy::idempotent_write_low_jitter()),
-        ("s3-request", Policy::server_error()),
-        ("s3-request-verbatim", Policy::server_error_low_jitter()),
-        ("s3-connect", Policy::connect_failure()),
-        ("s3-timeout", Policy::timeout_once()),
-        ("s4-discovery", Policy::discovery()),
-        ("s4-discovery-verbatim", Policy::discovery_no_jitter()),
+        ("fast-read", Policy::fast_read()),
+        ("fast-read-low-jitter", Policy::fast_read_low_jitter()),
+        ("idempotent-write", Policy::idempotent_write()),
+        ("idempotent-write-low-jitter", Policy::idempotent_write_low_jitter()),
+        ("server-error", Policy::server_error()),
+        ("server-error-low-jitter", Policy::server_error_low_jitter()),
+        ("connect-failure", Policy::connect_failure()),
+        ("timeout-once", Policy::timeout_once()),
+        ("discovery", Policy::discovery()),
+        ("discovery-no-jitter", Policy::discovery_no_jitter()),
     ];
     assert_eq!(PRESETS, named.each_ref().map(|(name, _)| *name));
     for (name, policy) in named {
         assert_eq!(preset(name), Some(policy), "{name}");
     }
-    assert_eq!(preset("s2-read"), None);
+    assert_eq!(preset("slow-read"), None);
 }
 
 #[test]
@@ -435,10 +435,10 @@ fn policy_explains_itself() {
     let once = Policy { attempts: 1, ..Policy::default() };
     assert_eq!(once.explain(), ["A call is attempted once and never retried."]);
     let explanation = |name: &str| preset(name).unwrap().explain().join(" ");
-    assert!(explanation("s3-connect").contains("Non-idempotent calls are retried too."));
-    assert!(explanation("s3-request-verbatim").contains("Each is up to 10 % longer."));
-    assert!(explanation("s4-discovery-verbatim").contains("There is no jitter"));
-    assert!(explanation("s4-discovery").contains("randomized between zero and its full length"));
+    assert!(explanation("connect-failure").contains("Non-idempotent calls are retried too."));
+    assert!(explanation("server-error-low-jitter").contains("Each is up to 10 % longer."));
+    assert!(explanation("discovery-no-jitter").contains("There is no jitter"));
+    assert!(explanation("discovery").contains("randomized between zero and its full length"));
 }
 
 #[test]

@@ -201,9 +201,9 @@ fn anonymous_callers_fall_back_to_sampling() {
 #[test]
 fn default_preset_uses_the_reconnect_rate_limit() {
     assert_eq!(Policy::priority_default().reconnect, seawall_policy::rate::Policy::reconnect());
-    assert_eq!(shed::preset("s0-chat"), Some(Policy::priority_default()));
+    assert_eq!(shed::preset("priority-default"), Some(Policy::priority_default()));
     assert!(shed::PRESETS.iter().all(|name| shed::preset(name).is_some()));
-    assert_eq!(shed::preset("s9"), None);
+    assert_eq!(shed::preset("priority"), None);
 }
 
 #[test]

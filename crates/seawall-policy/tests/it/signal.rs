@@ -153,7 +153,7 @@ fn trained(days: std::ops::Range<u64>) -> Spike {
 #[test]
 fn normal_daily_traffic_stays_below_3x() {
     let mut spike = Spike::balancer_requests(at(0));
-    let mut degradation = Core::new(preset("s3-balancer").unwrap(), at(0));
+    let mut degradation = Core::new(preset("balancer-incidents").unwrap(), at(0));
     let mut rng = Rng::new(7);
     let mut highest: f64 = 0.0;
     for s in (0..14 * DAY).step_by(10) {

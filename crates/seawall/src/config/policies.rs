@@ -24,12 +24,12 @@ pub(crate) const POLICY_KEYS: [(&str, &str); 21] = [
     ("links.shed", "shed"),
     ("links.create_rate", "rate"),
     ("chat.shed", "shed"),
-    ("chat.degradation", "ladder"),
+    ("chat.degradation", "degradation"),
     ("graph.store_breaker", "breaker"),
-    ("graph.degradation", "ladder"),
+    ("graph.degradation", "degradation"),
     ("graph.shed", "shed"),
     ("feed.rank_breaker", "breaker"),
-    ("feed.degradation", "ladder"),
+    ("feed.degradation", "degradation"),
     ("feed.shed", "shed"),
     ("feed.sign_up_rate", "rate"),
     ("feed.follow_rate", "rate"),
@@ -40,8 +40,8 @@ pub(crate) const POLICY_KEYS: [(&str, &str); 21] = [
 const POLICY_KEYS_IN_ARRAYS: [(&str, &str, &str); 2] =
     [("balancer.route", "bulkhead", "bulkhead"), ("balancer.route", "rate", "rate")];
 
-/// The top-level tables that define policies.
-pub(crate) const SECTIONS: [&str; 2] = ["policy", "ladder"];
+/// The top-level tables that define policies. `ladder` is the older spelling of `degradation`.
+pub(crate) const SECTIONS: [&str; 3] = ["policy", "degradation", "ladder"];
 
 /// Reads a file that contains only policies.
 ///
@@ -59,6 +59,17 @@ pub(super) fn format_problems(problems: &[file::Problem]) -> Vec<String> {
     problems.iter().map(ToString::to_string).collect()
 }
 
+/// Reports inline degradation policies that have both `level` and its older spelling `rung`.
+pub(super) fn duplicate_levels(table: &Table) -> Vec<String> {
+    let has_both = |key: &str| {
+        let policy = key.split('.').try_fold(table, |current, part| current.get(part)?.as_table());
+        policy.is_some_and(|policy| policy.contains_key("level") && policy.contains_key("rung"))
+    };
+    let keys = POLICY_KEYS.iter().filter(|(key, kind)| *kind == "degradation" && has_both(key));
+    keys.map(|(key, _)| format!("{key}.rung: this is the older spelling of `level`; keep only one of them"))
+        .collect()
+}
+
 /// Expands each policy name to the policy's keys. Unknown names are removed and returned as problems.
 /// `defined` holds the file's raw policies, so that an invalid policy is not also reported as unknown.
 pub(super) fn resolve(table: &mut Table, policies: &file::Set, defined: &Table) -> Vec<String> {
@@ -68,6 +79,13 @@ pub(super) fn resolve(table: &mut Table, policies: &file::Set, defined: &Table) 
             && let Some(section) = find_mut(table, section)
         {
             problems.extend(resolve_one(section, field, key, kind, policies, defined));
+        }
+        // Levels are serialized as `rung`, so only that key replaces those of a default or a named policy.
+        if kind == "degradation"
+            && let Some(policy) = find_mut(table, key)
+            && let Some(levels) = policy.remove("level")
+        {
+            policy.insert("rung".to_owned(), levels);
         }
     }
     for (list, field, kind) in POLICY_KEYS_IN_ARRAYS {
@@ -130,7 +148,7 @@ mod tests {
             let table = |name: &str, inner: Table| Table::from_iter([(name.to_owned(), Value::Table(inner))]);
             let of_kind = table(kind, table("used", policy.clone()));
             // Degradation policies have their own top-level table; all other kinds are under `[policy]`.
-            let root = if kind == "ladder" { of_kind } else { table("policy", of_kind) };
+            let root = if kind == "degradation" { of_kind } else { table("policy", of_kind) };
             let text = toml::to_string(&root);
             assert!(file::parse(&text.unwrap(), key).unwrap().set.entry(kind, "used").is_some(), "{key}");
         }
@@ -139,13 +157,13 @@ mod tests {
     #[test]
     fn names_are_expanded_and_unknown_names_reported() {
         let mut table: Table =
-            "[balancer]\nbreaker = 's3-balancer-verbatim'\nretry = 's3-requst'\nretry_budget = { ratio = 0.1 }\n"
+            "[balancer]\nbreaker = 'failure-ratio-fixed-open'\nretry = 'server-eror'\nretry_budget = { ratio = 0.1 }\n"
                 .parse()
                 .unwrap();
         let problems = resolve(&mut table, &file::Set::default(), &Table::new());
         assert_eq!(problems.len(), 1, "{problems:#?}");
         assert!(
-            problems[0].starts_with("balancer.retry: ") && problems[0].contains("s3-request"),
+            problems[0].starts_with("balancer.retry: ") && problems[0].contains("server-error"),
             "{problems:#?}"
         );
         let balancer = table["balancer"].as_table().unwrap();
@@ -156,7 +174,7 @@ mod tests {
     #[test]
     fn route_refers_to_bulkhead_and_rate_by_name() {
         let mut table: Table =
-            "[[balancer.route]]\nhost = 'a.test'\n[[balancer.route]]\nhost = 'b.test'\nbulkhead = 's3-service-b'\nrate = 'fast'\n"
+            "[[balancer.route]]\nhost = 'a.test'\n[[balancer.route]]\nhost = 'b.test'\nbulkhead = 'in-flight-50'\nrate = 'fast'\n"
                 .parse()
                 .unwrap();
         let problems = resolve(&mut table, &file::Set::default(), &Table::new());

@@ -23,8 +23,8 @@ fn write_config(dir: &Path, text: &str) -> PathBuf {
 
 #[test]
 fn explain_prints_preset_as_sentences_and_keys() {
-    let text = stdout_of(&seawall(&["policy", "explain", "breaker.s2-links"]));
-    assert!(text.starts_with("breaker.s2-links (breaker, preset)\n  "), "{text}");
+    let text = stdout_of(&seawall(&["policy", "explain", "breaker.consecutive-failures"]));
+    assert!(text.starts_with("breaker.consecutive-failures (breaker, preset)\n  "), "{text}");
     let (sentences, keys) = text.split_once("\n\n").unwrap();
     assert!(sentences.lines().skip(1).all(|line| line.ends_with('.')), "{sentences}");
     let keys: toml::Table = keys.parse().unwrap();
@@ -37,10 +37,10 @@ fn explain_without_name_lists_one_policy_per_line() {
     let text = stdout_of(&seawall(&["policy", "explain"]));
     for name in [
         "balancer.breaker ",
-        "breaker.s0-chat-verbatim ",
-        "retry.s4-discovery ",
-        "ladder.s1-feed ",
-        "shed.s0-chat ",
+        "breaker.failure-count-fixed-open ",
+        "retry.discovery ",
+        "degradation.feed-dependencies ",
+        "shed.priority-default ",
     ] {
         assert_eq!(text.lines().filter(|line| line.starts_with(name)).count(), 1, "{name}\n{text}");
     }
@@ -55,8 +55,8 @@ fn explain_resolves_custom_policy() {
     let dir = tempfile::tempdir().unwrap();
     let file = write_config(
         dir.path(),
-        "[policy.breaker.mine]\npreset = 's2-links'\nopen = { for = '90s' }\n\
-         [policy.budget.edge]\n[policy.call.cache]\ntimeout = '50ms'\nretry = 's1-read'\nbudget = 'edge'\nbreaker = 'mine'\n",
+        "[policy.breaker.mine]\npreset = 'consecutive-failures'\nopen = { for = '90s' }\n\
+         [policy.budget.edge]\n[policy.call.cache]\ntimeout = '50ms'\nretry = 'fast-read'\nbudget = 'edge'\nbreaker = 'mine'\n",
     );
     let file = file.to_str().unwrap();
     let text = stdout_of(&seawall(&["policy", "explain", "mine", "--policies", file]));
@@ -75,10 +75,13 @@ fn explain_resolves_custom_policy() {
 
 #[test]
 fn unknown_name_is_usage_error_with_suggestion() {
-    let output = seawall(&["policy", "explain", "s2-lnks"]);
+    let output = seawall(&["policy", "explain", "consecutive-failres"]);
     let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
     assert_eq!(output.status.code(), Some(2), "{stderr}");
-    assert!(stderr.contains("unknown policy s2-lnks, did you mean s2-links"), "{stderr}");
+    assert!(
+        stderr.contains("unknown policy consecutive-failres, did you mean consecutive-failures"),
+        "{stderr}"
+    );
     let output = seawall(&["policy", "explain", "log"]);
     assert_eq!(output.status.code(), Some(2));
     assert!(String::from_utf8_lossy(&output.stderr).contains("section [log] has no policies"));
@@ -87,7 +90,7 @@ fn unknown_name_is_usage_error_with_suggestion() {
 #[test]
 fn policies_file_is_explained_regardless_of_seawall_toml() {
     let dir = tempfile::tempdir().unwrap();
-    write_config(dir.path(), "[policy.breaker.mine]\npreset = 's2-links'\n");
+    write_config(dir.path(), "[policy.breaker.mine]\npreset = 'consecutive-failures'\n");
     let explain = |args: &[&str]| {
         let args = ["policy", "explain"].iter().chain(args).copied();
         Command::new(binary()).args(args).current_dir(dir.path()).output().unwrap()
@@ -124,11 +127,11 @@ open = { for = '0s' }
 
 [policy.call.redis]
 timeout = '50ms'
-breaker = 's2-lnks'
+breaker = 'consecutive-failres'
 fallback = { to = 'db' }
 [policy.call.db]
 
-[[ladder.feed.rung]]
+[[degradation.feed.level]]
 level = 1
 name = 'slow'
 enter = 'p95(redis) > 100ms for 10s'
@@ -142,7 +145,7 @@ const PROBLEMS: [(u32, &str); 5] = [
     (3, "policy.breaker.x.open.for"),
     (7, "policy.call.redis.breaker"),
     (8, "policy.call.redis.fallback"),
-    (14, "ladder.feed.rung[0].enter"),
+    (14, "degradation.feed.level[0].enter"),
 ];
 
 #[test]
@@ -152,7 +155,7 @@ fn invalid_file_reports_every_problem_and_exits_78() {
     let file = file.to_str().unwrap();
     let data = dir.path().join("data");
     for args in [
-        &["policy", "explain", "s2-links", "--policies", file][..],
+        &["policy", "explain", "consecutive-failures", "--policies", file][..],
         &["policy", "explain", "--config", file],
         &["config", "check", "--config", file],
         &["up", "links", "--config", file, "--data", data.to_str().unwrap()],
@@ -230,11 +233,11 @@ fn warning_is_reported_and_is_not_fatal() {
 
 const NAMED: &str = "\
 [policy.retry.mine]
-preset = 's3-request'
+preset = 'server-error'
 attempts = 2
 
 [balancer]
-breaker = 's3-balancer-verbatim'
+breaker = 'failure-ratio-fixed-open'
 retry = 'mine'
 ";
 
@@ -251,10 +254,10 @@ fn section_names_policy_and_set_overrides_one_key() {
     assert_eq!(balancer["breaker"]["window"].as_str(), Some("20s"));
     assert_eq!(balancer["retry"]["attempts"].as_integer(), Some(2));
     assert_eq!(balancer["retry"]["on"].as_array().unwrap().len(), 2, "from the retry preset");
-    assert_eq!(config["policy"]["retry"]["mine"]["preset"].as_str(), Some("s3-request"), "as written");
+    assert_eq!(config["policy"]["retry"]["mine"]["preset"].as_str(), Some("server-error"), "as written");
     let again = write_config(dir.path(), &shown);
     assert_eq!(stdout_of(&seawall(&["config", "show", "--config", again.to_str().unwrap()])), shown);
-    let set = stdout_of(&seawall(&["config", "show", "--set", "balancer.retry=s3-connect"]));
+    let set = stdout_of(&seawall(&["config", "show", "--set", "balancer.retry=connect-failure"]));
     assert_eq!(set.parse::<toml::Table>().unwrap()["balancer"]["retry"]["attempts"].as_integer(), Some(4));
 }
 
@@ -273,6 +276,38 @@ fn explain_shows_policies_a_system_uses() {
     assert!(text.contains("A call is attempted at most 2 times in total."), "{text}");
     let one = stdout_of(&seawall(&["policy", "explain", "balancer.retry"]));
     assert!(one.starts_with("balancer.retry (retry, in use)\n") && one.contains("at most 3 times"), "{one}");
+}
+
+#[test]
+fn degradation_is_accepted_in_either_spelling() {
+    const LEVEL: &str = "level = 1\nname = 'mine'\nmanual = true\neffects = ['search=off']\n";
+    let dir = tempfile::tempdir().unwrap();
+    let explain = |config: &str, args: &[&str]| {
+        let file = write_config(dir.path(), config);
+        seawall(&[&["policy", "explain", "--config", file.to_str().unwrap()], args].concat())
+    };
+    let inline = format!("[[chat.degradation.level]]\n{LEVEL}");
+    let expected = stdout_of(&explain(&inline, &["chat.degradation"]));
+    assert!(expected.starts_with("chat.degradation (degradation, in use)\n"), "{expected}");
+    assert_eq!(expected.matches("[[level]]").count(), 1, "{expected}");
+    for config in [
+        format!("[[chat.ladder.rung]]\n{LEVEL}"),
+        format!("chat.degradation = 'x'\n[[degradation.x.level]]\n{LEVEL}"),
+        format!("chat.ladder = 'x'\n[[ladder.x.rung]]\n{LEVEL}"),
+    ] {
+        assert_eq!(stdout_of(&explain(&config, &["chat.ladder"])), expected, "{config}");
+    }
+    let json = stdout_of(&explain(&inline, &["chat.degradation", "--json"]));
+    let view = &serde_json::from_str::<serde_json::Value>(&json).unwrap()["policies"][0];
+    assert_eq!(
+        [&view["name"], &view["kind"], &view["policy"]["rung"][0]["name"]],
+        ["chat.ladder", "ladder", "mine"]
+    );
+    let both = explain(&format!("{inline}[[chat.degradation.rung]]\n{LEVEL}"), &[]);
+    assert_eq!(both.status.code(), Some(78));
+    assert!(
+        String::from_utf8_lossy(&both.stderr).contains("chat.degradation.rung: this is the older spelling")
+    );
 }
 
 /// Starts a backend that passes health checks and fails every other request. Returns its address and request

@@ -59,9 +59,27 @@ fn stderr_of(output: &Output, code: i32) -> String {
 #[test]
 fn replays_one_minute_outage_through_breaker() {
     let dir = tempfile::tempdir().unwrap();
-    let stdout = stdout_of(&replay(&["s0-chat"], &csv(dir.path())));
-    let expected = "breaker.s0-chat (also available: shed.s0-chat and ladder.s0-chat)\nTrace: 180 calls in 2 min 59 s.\n\n   +1:04.250  closed → open       a call ended as timeout and met { failures = 5 } in 10s; rejects calls for 30s\n   +1:35.000  open → half-open    the open time elapsed; sending a probe\n   +1:35.250  half-open → open    a probe ended as timeout; rejects calls for 1m\n   +2:36.000  open → half-open    the open time elapsed; sending a probe\n   +2:36.020  half-open → closed  the probe succeeded\n\n                                  without it             with it\n  succeeded                      120  66.7 %          84  46.7 %\n  failed                          60  33.3 %           6   3.3 %\n  abandoned by caller              0                   0\n  rejected                         0                  90  50.0 %\n  mean latency                       96.7 ms             35.3 ms\n  max latency                       250.0 ms            250.0 ms\n\nIt spared the callee 90 calls, 54 of which would have failed; 36 would have succeeded and are lost.\nRejected calls returned immediately instead of after 158.0 ms on average and 250.0 ms at most.\nIt opened once and was not closed for 91.8 s; 2 probes were sent, of which 1 succeeded.\nA replay is open-loop: rejections and retries do not affect later calls in the trace.\n";
+    let stdout = stdout_of(&replay(&["failure-count"], &csv(dir.path())));
+    let expected = "breaker.failure-count\nTrace: 180 calls in 2 min 59 s.\n\n   +1:04.250  closed → open       a call ended as timeout and met { failures = 5 } in 10s; rejects calls for 30s\n   +1:35.000  open → half-open    the open time elapsed; sending a probe\n   +1:35.250  half-open → open    a probe ended as timeout; rejects calls for 1m\n   +2:36.000  open → half-open    the open time elapsed; sending a probe\n   +2:36.020  half-open → closed  the probe succeeded\n\n                                  without it             with it\n  succeeded                      120  66.7 %          84  46.7 %\n  failed                          60  33.3 %           6   3.3 %\n  abandoned by caller              0                   0\n  rejected                         0                  90  50.0 %\n  mean latency                       96.7 ms             35.3 ms\n  max latency                       250.0 ms            250.0 ms\n\nIt spared the callee 90 calls, 54 of which would have failed; 36 would have succeeded and are lost.\nRejected calls returned immediately instead of after 158.0 ms on average and 250.0 ms at most.\nIt opened once and was not closed for 91.8 s; 2 probes were sent, of which 1 succeeded.\nA replay is open-loop: rejections and retries do not affect later calls in the trace.\n";
     assert_eq!(stdout, expected);
+}
+
+#[test]
+fn older_names_replay_the_same_policies() {
+    let dir = tempfile::tempdir().unwrap();
+    let run = |args: &[&str]| stdout_of(&replay(args, &csv(dir.path())));
+    for (older, heading, current) in [
+        (
+            "s0-chat",
+            "breaker.s0-chat (also available: shed.s0-chat and degradation.s0-chat)",
+            "failure-count",
+        ),
+        ("ladder.s1-feed", "degradation.s1-feed", "feed-dependencies"),
+    ] {
+        assert_eq!(run(&[older]), format!("{heading}\n{}", run(&[current]).split_once('\n').unwrap().1));
+    }
+    let json: Value = serde_json::from_str(&run(&["ladder.s1-feed", "--json"])).unwrap();
+    assert_eq!([&json["policy"], &json["report"]["kind"]], ["ladder.s1-feed", "ladder"]);
 }
 
 #[test]
@@ -69,12 +87,12 @@ fn csv_json_lines_and_stdin_give_identical_output() {
     let dir = tempfile::tempdir().unwrap();
     let (csv, json) = (csv(dir.path()), json_lines(dir.path()));
     for policy in [
-        "s0-chat",
-        "breaker.s2-links",
-        "retry.s1-read",
-        "s3-service-a",
-        "rate.s2-create-link",
-        "ladder.s1-feed",
+        "failure-count",
+        "breaker.consecutive-failures",
+        "retry.fast-read",
+        "in-flight-100",
+        "rate.create-link",
+        "degradation.feed-dependencies",
     ] {
         for flags in [&["--verbose"][..], &["--json"]] {
             let args: Vec<&str> = [policy].into_iter().chain(flags.iter().copied()).collect();
@@ -97,10 +115,10 @@ fn csv_json_lines_and_stdin_give_identical_output() {
 fn json_flag_prints_structured_report() {
     let dir = tempfile::tempdir().unwrap();
     let json: Value =
-        serde_json::from_str(&stdout_of(&replay(&["s0-chat", "--json"], &csv(dir.path())))).unwrap();
+        serde_json::from_str(&stdout_of(&replay(&["failure-count", "--json"], &csv(dir.path())))).unwrap();
     assert_eq!(
         (&json["policy"], &json["start"], &json["bad_lines"]),
-        (&"breaker.s0-chat".into(), &Value::Null, &0.into())
+        (&"breaker.failure-count".into(), &Value::Null, &0.into())
     );
     let report = &json["report"];
     assert_eq!(
@@ -114,7 +132,7 @@ fn json_flag_prints_structured_report() {
 fn policy_from_file_is_replayed_by_name() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("policies.toml");
-    fs::write(&file, "[policy.breaker.mine]\npreset = 's0-chat'\ntrip = [{ consecutive = 3 }]\n[policy.budget.none]\nratio = 0.0\nper_second = 0\nmin_concurrency = 0\n")
+    fs::write(&file, "[policy.breaker.mine]\npreset = 'failure-count'\ntrip = [{ consecutive = 3 }]\n[policy.budget.none]\nratio = 0.0\nper_second = 0\nmin_concurrency = 0\n")
         .unwrap();
     let file = file.to_str().unwrap();
     let stdout = stdout_of(&replay(&["mine", "--policies", file], &csv(dir.path())));
@@ -122,7 +140,7 @@ fn policy_from_file_is_replayed_by_name() {
         stdout.contains("+1:02.250  closed → open       a call ended as timeout and met { consecutive = 3 }"),
         "{stdout}"
     );
-    let args = ["s1-read", "--policies", file, "--budget", "none", "--json"];
+    let args = ["fast-read", "--policies", file, "--budget", "none", "--json"];
     let json: Value = serde_json::from_str(&stdout_of(&replay(&args, &csv(dir.path())))).unwrap();
     assert_eq!(
         (&json["report"]["load"]["retries"], &json["report"]["given_up"]["budget"]),
@@ -149,7 +167,7 @@ fn bad_lines_are_reported_and_abort_the_replay() {
         ),
     )
     .unwrap();
-    let stderr = stderr_of(&replay(&["s0-chat"], &file), 1);
+    let stderr = stderr_of(&replay(&["failure-count"], &file), 1);
     for part in [
         "calls.csv:3: time: use RFC 3339 such as 2026-11-20T14:03:07.250Z, or seconds; got \"soon\"",
         "calls.csv:4: outcome: expected success,",
@@ -158,13 +176,13 @@ fn bad_lines_are_reported_and_abort_the_replay() {
     ] {
         assert!(stderr.contains(part), "{part}\nis not in\n{stderr}");
     }
-    let output = replay(&["s0-chat", "--skip-bad"], &file);
+    let output = replay(&["failure-count", "--skip-bad"], &file);
     let stdout = stdout_of(&output);
     assert!(stdout.contains("Skipped 3 lines that could not be read.\nTrace: 2 calls in 3.0 s."), "{stdout}");
     assert!(String::from_utf8_lossy(&output.stderr).contains("calls.csv:4:"));
 
     fs::write(&file, "time,outcome,latency_ms\n".to_owned() + &"x\n".repeat(1_000)).unwrap();
-    let stderr = stderr_of(&replay(&["s0-chat"], &file), 1);
+    let stderr = stderr_of(&replay(&["failure-count"], &file), 1);
     assert_eq!(stderr.lines().count(), 20 + 2, "{stderr}");
     assert!(stderr.contains("and 980 lines more"), "{stderr}");
 }
@@ -174,11 +192,11 @@ fn invalid_arguments_and_traces_get_advice() {
     let dir = tempfile::tempdir().unwrap();
     let calls = csv(dir.path());
     for (args, advice) in [
-        (&["s0-cat"][..], "did you mean"),
-        (&["shed.s0-chat"], "--capacity"),
-        (&["s0-chat", "--capacity", "5"], "--capacity does not apply to a breaker policy"),
-        (&["s1-read", "--by", "outcome"], "--by does not apply to a retry policy"),
-        (&["s1-read", "--budget", "mine"], "unknown budget mine"),
+        (&["failure-cont"][..], "did you mean"),
+        (&["shed.priority-default"], "--capacity"),
+        (&["failure-count", "--capacity", "5"], "--capacity does not apply to a breaker policy"),
+        (&["fast-read", "--by", "outcome"], "--by does not apply to a retry policy"),
+        (&["fast-read", "--budget", "mine"], "unknown budget mine"),
     ] {
         let stderr = stderr_of(&replay(args, &calls), 2);
         assert!(stderr.contains(advice), "{args:?}: {stderr}");
@@ -189,10 +207,10 @@ fn invalid_arguments_and_traces_get_advice() {
         ("time,outcome,latency_ms\n", "contains no calls"),
     ] {
         fs::write(&calls, text).unwrap();
-        assert!(stderr_of(&replay(&["s0-chat"], &calls), 1).contains(advice), "{advice}");
+        assert!(stderr_of(&replay(&["failure-count"], &calls), 1).contains(advice), "{advice}");
     }
-    assert!(stderr_of(&replay(&["s0-chat"], &dir.path().join("none")), 1).contains("cannot read"));
-    assert!(stderr_of(&replay(&["s0-chat"], dir.path()), 1).contains("cannot read"));
+    assert!(stderr_of(&replay(&["failure-count"], &dir.path().join("none")), 1).contains("cannot read"));
+    assert!(stderr_of(&replay(&["failure-count"], dir.path()), 1).contains("cannot read"));
 }
 
 /// Starts a backend that passes health checks and fails every other request.
@@ -236,7 +254,7 @@ fn balancer_access_log_replays_its_breaker_trip() {
     });
 
     let json: Value =
-        serde_json::from_str(&stdout_of(&replay(&["s3-balancer", "--by", "backend", "--json"], &log)))
+        serde_json::from_str(&stdout_of(&replay(&["failure-ratio", "--by", "backend", "--json"], &log)))
             .unwrap();
     let report = &json["report"];
     let calls = report["trace"]["calls"]["calls"].as_u64().unwrap();
@@ -250,7 +268,7 @@ fn balancer_access_log_replays_its_breaker_trip() {
     assert!(json["refused_lines"].as_u64().unwrap() >= 1 && json["start"].is_string(), "{json}");
     assert!(!fs::read_to_string(&log).unwrap().contains("secret"));
 
-    let text = stdout_of(&replay(&["s3-balancer", "--by", "backend"], &log));
+    let text = stdout_of(&replay(&["failure-ratio", "--by", "backend"], &log));
     assert!(
         text.contains("closed → open       a call ended as failed and met { ratio = 0.5, min = 20 } in 10s"),
         "{text}"
@@ -279,7 +297,7 @@ fn long_trace_is_read_in_bounded_memory() {
     drop(out);
     let mut child = Command::new("sh")
         // Limit the address space to 128 MiB, which must suffice for a trace of any length.
-        .args(["-c", "ulimit -v 131072; exec \"$0\" policy replay s0-chat --trace \"$1\""])
+        .args(["-c", "ulimit -v 131072; exec \"$0\" policy replay failure-count --trace \"$1\""])
         .arg(binary())
         .arg(&file)
         .stdout(Stdio::piped())

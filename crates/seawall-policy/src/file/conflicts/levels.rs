@@ -26,7 +26,7 @@ pub(super) fn unreachable(set: &Set, calls: &[ResolvedCall]) -> Vec<Finding> {
                 .collect();
             let is_unreachable = reasons.iter().all(Option::is_some);
             for reason in reasons.into_iter().flatten() {
-                let key = format!("ladder.{name}.rung[{i}].enter");
+                let key = format!("degradation.{name}.level[{i}].enter");
                 findings.push(if is_unreachable {
                     Finding::error(key, reason)
                 } else {

@@ -36,7 +36,7 @@ fn problem(level: Level) -> String {
 fn missing_gap_is_rejected_with_both_thresholds() {
     assert_eq!(
         problem(level_with("load >= 70%", "load < 70% for 30s")),
-        "rung[0].exit: leave a gap, such as load < 63%; with exit at load < 70% for 30s and enter at \
+        "level[0].exit: leave a gap, such as load < 63%; with exit at load < 70% for 30s and enter at \
              load >= 70%, noise would make the level flap"
     );
     let upwards = problem(level_with("hit(cache) < 50%", "hit(cache) >= 50%"));
@@ -56,7 +56,7 @@ fn exit_overlapping_enter_is_rejected() {
     let message = problem(level_with("load > 70%", "load < 80%"));
     assert_eq!(
         message,
-        "rung[0].exit: must not overlap with enter: load < 80% and load > 70% can both be true"
+        "level[0].exit: must not overlap with enter: load < 80% and load > 70% can both be true"
     );
     for (enter, exit) in [
         ("load >= 70%", "load <= 70%"),
@@ -89,7 +89,7 @@ fn gap_on_any_shared_signal_is_accepted() {
 fn unsatisfiable_condition_is_rejected() {
     let share = problem(level_with("hit(x) < 50%", "hit(x) > 100%"));
     assert!(
-        share.starts_with("rung[0].exit: hit(x) > 100% is never true") && share.contains("at most 100%"),
+        share.starts_with("level[0].exit: hit(x) > 100% is never true") && share.contains("at most 100%"),
         "{share}"
     );
     for (enter, exit) in [
@@ -112,12 +112,15 @@ fn levels_ascend_and_names_are_unique() {
     assert_eq!(
         Policy { rung: levels.into() }.check(),
         [
-            "rung[1].level: must be greater than the previous level (1), got 1",
-            "rung[1].name: must be unique; \"busy\" is used by an earlier level",
-            "rung[2].name: describe the situation in 1 to 64 characters",
+            "level[1].level: must be greater than the previous level (1), got 1",
+            "level[1].name: must be unique; \"busy\" is used by an earlier level",
+            "level[2].name: describe the situation in 1 to 64 characters",
         ]
     );
-    assert_eq!(problem(Level { level: 0, ..valid() }), "rung[0].level: use 1 or more; 0 is normal operation");
+    assert_eq!(
+        problem(Level { level: 0, ..valid() }),
+        "level[0].level: use 1 or more; 0 is normal operation"
+    );
 }
 
 #[test]
@@ -137,7 +140,7 @@ fn level_has_either_conditions_or_manual() {
     assert_eq!(check(no_conditions.clone()).len(), 2);
     assert!(
         check(no_conditions.clone())[1]
-            .starts_with("rung[0].exit: set a condition, such as \"load >= 70% for 30s\", or")
+            .starts_with("level[0].exit: set a condition, such as \"load >= 70% for 30s\", or")
     );
     assert!(check(Level { manual: true, ..no_conditions }).is_empty());
     assert!(problem(Level { manual: true, ..valid() }).contains("manual: remove either this key"));
@@ -152,7 +155,7 @@ fn effects_must_be_unique_feature_mode_pairs() {
     for bad in ["", "search", "=off", "search=", "search=off=on", "sea rch=off", "search=äus"] {
         let message = problem(with(&["a=b", bad]));
         assert!(
-            message.starts_with("rung[0].effects[1]: expected feature=mode") && message.contains(bad),
+            message.starts_with("level[0].effects[1]: expected feature=mode") && message.contains(bad),
             "{message}"
         );
     }
@@ -163,11 +166,11 @@ fn effects_must_be_unique_feature_mode_pairs() {
 
 #[test]
 fn policy_needs_1_to_16_levels() {
-    assert!(Policy::default().check()[0].contains("rung: define at least one"));
-    let numbered = |level: u8| Level { level, name: format!("rung {level}"), ..valid() };
+    assert!(Policy::default().check()[0].contains("level: define at least one"));
+    let numbered = |level: u8| Level { level, name: format!("level {level}"), ..valid() };
     let with_levels = |n: usize| Policy { rung: (1..=n as u8).map(numbered).collect() };
     assert_eq!(with_levels(LEVELS_MAX).check(), Vec::<String>::new());
-    assert_eq!(with_levels(LEVELS_MAX + 1).check(), ["rung: use at most 16 levels; there are 17"]);
+    assert_eq!(with_levels(LEVELS_MAX + 1).check(), ["level: use at most 16 levels; there are 17"]);
 }
 
 #[test]
@@ -187,7 +190,7 @@ fn presets_round_trip_through_toml() {
         let text = toml::to_string(&policy(name)).unwrap();
         assert_eq!(toml::from_str::<Policy>(&text).unwrap(), policy(name), "{text}");
     }
-    let text = toml::to_string(&policy("s1-feed")).unwrap();
+    let text = toml::to_string(&policy("feed-dependencies")).unwrap();
     assert!(
         text.contains("enter = \"p95(ranking) > 100ms for 10s or breaker(ranking) != closed\""),
         "{text}"
@@ -197,19 +200,19 @@ fn presets_round_trip_through_toml() {
 
 #[test]
 fn invalid_values_and_unknown_keys_are_rejected() {
-    let error = toml::from_str::<Policy>("[[rung]]\nenter = 'load >> 70%'").unwrap_err().to_string();
+    let error = toml::from_str::<Policy>("[[level]]\nenter = 'load >> 70%'").unwrap_err().to_string();
     assert!(
         error.contains("enter = 'load >> 70%'") && error.contains("column 7: a value is missing"),
         "{error}"
     );
-    for unknown in ["[[rungs]]", "[[rung]]\nshed = 1"] {
+    for unknown in ["[[levels]]", "[[level]]\nshed = 1"] {
         assert!(toml::from_str::<Policy>(unknown).unwrap_err().to_string().contains("unknown field"));
     }
 }
 
 #[test]
 fn explanation_uses_the_configured_values() {
-    let sentences = policy("s1-feed").explain();
+    let sentences = policy("feed-dependencies").explain();
     for sentence in [
         "Level 1, ranking degraded, is entered when p95(ranking) has been above 100ms for 10s, or when \
          breaker(ranking) is not closed.",
@@ -223,7 +226,7 @@ fn explanation_uses_the_configured_values() {
     ] {
         assert!(sentences.iter().any(|line| line == sentence), "{sentence}\n{sentences:#?}");
     }
-    let manual = policy("s0-chat-verbatim").explain();
+    let manual = policy("chat-manual").explain();
     assert_eq!(manual[0], "Level 1, high load, is entered and left only when an operator pins it.");
     for name in PRESETS {
         assert!(preset(name).unwrap().explain().iter().all(|line| line.ends_with('.')), "{name}");

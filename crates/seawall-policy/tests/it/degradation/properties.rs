@@ -56,7 +56,7 @@ fn flapping_policy() -> impl Strategy<Value = Policy> {
         });
     vec(any_level, 3).prop_map(|levels| {
         let numbered = (1..).zip(levels);
-        let def = numbered.map(|(level, def)| Level { level, name: format!("rung {level}"), ..def });
+        let def = numbered.map(|(level, def)| Level { level, name: format!("level {level}"), ..def });
         Policy { rung: def.collect() }
     })
 }
@@ -150,7 +150,7 @@ proptest! {
         for step in history {
             now = now + Duration::from_millis(step.elapsed_ms);
             if let Some((i, pin)) = step.pin {
-                core.pin(&format!("rung {}", i + 1), pin).unwrap();
+                core.pin(&format!("level {}", i + 1), pin).unwrap();
                 pins[i] = pin;
             }
             if let Some(level) = step.level_pin {

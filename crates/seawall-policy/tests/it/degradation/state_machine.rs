@@ -10,7 +10,7 @@ use super::{N, Readings, W, at, policy, step};
 fn two_levels() -> Policy {
     toml::from_str(
         r#"
-        [[rung]]
+        [[level]]
         level = 1
         name = "busy"
         enter = "load > 70% for 10s"
@@ -18,7 +18,7 @@ fn two_levels() -> Policy {
         dwell = "30s"
         effects = ["search=slow", "typing=delayed"]
 
-        [[rung]]
+        [[level]]
         level = 3
         name = "switched"
         enter = "switch == on"
@@ -134,7 +134,7 @@ fn levels_are_independent_and_highest_wins() {
 
 #[test]
 fn transition_reports_the_values_that_caused_it() {
-    let mut core = Core::new(policy("s1-feed"), at(0));
+    let mut core = Core::new(policy("feed-dependencies"), at(0));
     let slow: Readings<'_> = &[("p95(ranking)", N(0.1234)), ("breaker(ranking)", W("closed"))];
     let (second, change) = run(&mut core, 0..60, slow).remove(0);
     assert_eq!((second, change.rung, change.level, change.name.as_str()), (10, 0, 1, "ranking degraded"));
@@ -147,7 +147,7 @@ fn transition_reports_the_values_that_caused_it() {
     let (_, change) = run(&mut core, 60..120, &[("p95(ranking)", N(0.05))]).remove(0);
     assert!(!change.entered);
     assert_eq!(change.why, "p95(ranking) is 50ms (p95(ranking) < 60ms for 30s)");
-    let mut client = Core::new(policy("s4-client"), at(0));
+    let mut client = Core::new(policy("discovery-fail-open"), at(0));
     let no_cache: Readings<'_> = &[("registry", W("down")), ("cache", W("empty")), ("static", W("filled"))];
     let reason = run(&mut client, 0..1, no_cache)[1].1.why.clone();
     assert_eq!(reason, "registry is down (registry == down) and cache is empty (cache == empty)");
@@ -155,7 +155,7 @@ fn transition_reports_the_values_that_caused_it() {
 
 #[test]
 fn each_signal_is_read_once_per_step() {
-    let mut core = Core::new(policy("s0-chat"), at(0));
+    let mut core = Core::new(policy("chat-load"), at(0));
     let mut requested = Vec::new();
     core.step(at(0), |signal| {
         requested.push(signal.to_string());
@@ -217,7 +217,7 @@ fn pinning_unknown_level_lists_valid_ones() {
 
 #[test]
 fn manual_level_changes_only_by_pin() {
-    let mut core = Core::new(policy("s0-chat-verbatim"), at(0));
+    let mut core = Core::new(policy("chat-manual"), at(0));
     core.pin("partial outage", Pin::On).unwrap();
     let changes = run(&mut core, 0..100, &[("load", N(2.0))]);
     assert_eq!((changes.len(), core.level(), core.effect("search")), (1, 2, Some("off")));
@@ -228,7 +228,7 @@ fn manual_level_changes_only_by_pin() {
 
 #[test]
 fn grace_delays_entry_but_not_exit() {
-    let mut core = Core::new(policy("s1-feed"), at(0));
+    let mut core = Core::new(policy("feed-dependencies"), at(0));
     run(&mut core, 0..200, &[("hit(feed-cache)", N(0.1))]);
     assert_eq!(core.level(), 2);
     core.restart_grace(at(200));
@@ -241,11 +241,11 @@ fn grace_delays_entry_but_not_exit() {
 
 #[test]
 fn invalid_policy_can_still_be_pinned() {
-    let numbered = |level: u8| Level { level, name: format!("rung {level}"), ..Level::default() };
+    let numbered = |level: u8| Level { level, name: format!("level {level}"), ..Level::default() };
     let mut core = Core::new(Policy { rung: (0..=LEVELS_MAX as u8).rev().map(numbered).collect() }, at(0));
     assert_eq!(core.step(at(0), |_| Some(Value::from(true))), []);
     assert_eq!(core.statuses().count(), LEVELS_MAX);
-    core.pin("rung 7", Pin::On).unwrap();
+    core.pin("level 7", Pin::On).unwrap();
     core.step(at(1), |_| None);
     assert_eq!(core.level(), 7);
 }

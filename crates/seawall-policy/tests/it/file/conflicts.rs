@@ -6,17 +6,17 @@ use super::{ALL_SYSTEMS, assert_one, errors, load, warnings};
 const UNREACHABLE_LATENCY: &str = "\
 [policy.call.ranking]
 timeout = '50ms'
-breaker = 's1-feed-verbatim'
+breaker = 'failure-count-slow-close-fixed-open'
 fallback = 'chronological'
-[ladder.feed]
-preset = 's1-feed-verbatim'
+[degradation.feed]
+preset = 'feed-immediate'
 ";
 
 #[test]
 fn latency_threshold_above_the_timeout_is_an_error() {
     assert_one(
         &errors(UNREACHABLE_LATENCY),
-        "policies.toml:5: ladder.feed.rung[0].enter: ",
+        "policies.toml:5: degradation.feed.level[0].enter: ",
         &["p95(ranking) > 100ms can never be true", "calls to ranking time out at 50ms", "below 50ms"],
     );
     let fixed = UNREACHABLE_LATENCY.replace("'50ms'", "'150ms'");
@@ -28,8 +28,8 @@ fn unreachable_clause_with_reachable_alternative_is_a_warning() {
     let text = "
 [policy.call.ranking]
 timeout = '50ms'
-breaker = 's1-feed'
-[[ladder.feed.rung]]
+breaker = 'failure-count-slow-close'
+[[degradation.feed.level]]
 level = 1
 name = 'ranking degraded'
 enter = 'p99(ranking) > 100ms for 10s or breaker(ranking) != closed'
@@ -38,17 +38,17 @@ effects = ['ranking=cached', 'candidates=half']
 ";
     assert_one(
         &warnings(text),
-        "policies.toml:8: warning: ladder.feed.rung[0].enter: ",
+        "policies.toml:8: warning: degradation.feed.level[0].enter: ",
         &["p99(ranking) > 100ms can never be true"],
     );
 }
 
 #[test]
 fn clause_on_a_missing_breaker_is_unreachable() {
-    let text = "[policy.call.ranking]\ntimeout = '150ms'\n[ladder.feed]\npreset = 's1-feed'\n";
+    let text = "[policy.call.ranking]\ntimeout = '150ms'\n[degradation.feed]\npreset = 'feed-dependencies'\n";
     assert_one(
         &warnings(text),
-        "policies.toml:3: warning: ladder.feed.rung[0].enter: add a breaker to [policy.call.ranking]",
+        "policies.toml:3: warning: degradation.feed.level[0].enter: add a breaker to [policy.call.ranking]",
         &["breaker(ranking) != closed can never be true"],
     );
 }
@@ -58,15 +58,15 @@ fn latency_limit_includes_retries_and_backoff() {
     // 4 attempts of 20 ms, plus 10 + 20 + 40 ms of backoff with 20 % jitter, make 164 ms.
     let with = |bound: &str| {
         format!(
-            "[policy.budget.edge]\n[policy.call.graph]\ntimeout = '20ms'\nretry = 's1-read-verbatim'\nbudget = 'edge'\n\
-             [[ladder.feed.rung]]\nlevel = 1\nname = 'slow'\neffects = ['a=b']\n\
+            "[policy.budget.edge]\n[policy.call.graph]\ntimeout = '20ms'\nretry = 'fast-read-low-jitter'\nbudget = 'edge'\n\
+             [[degradation.feed.level]]\nlevel = 1\nname = 'slow'\neffects = ['a=b']\n\
              enter = 'p99(graph) {bound} for 10s'\nexit = 'p99(graph) < 10ms for 60s'\n"
         )
     };
     assert_eq!(warnings(&with("> 163ms")), Vec::<String>::new());
     assert_eq!(warnings(&with(">= 164ms")), Vec::<String>::new());
     let parts = ["time out at 164ms", "4 attempts totalling 80ms and 84ms of backoff"];
-    assert_one(&errors(&with("> 164ms")), "policies.toml:10: ladder.feed.rung[0].enter: ", &parts);
+    assert_one(&errors(&with("> 164ms")), "policies.toml:10: degradation.feed.level[0].enter: ", &parts);
     let short = with("> 100ms").replace("timeout = '20ms'", "timeout = '20ms'\ndeadline = '100ms'");
     assert!(errors(&short).iter().any(|p| p.contains("time out at their deadline of 100ms")));
 }
@@ -84,7 +84,7 @@ on = ['unreachable', 'timeout']
 fn non_latency_durations_may_exceed_the_timeout() {
     let level_on = |signal: &str| {
         format!(
-            "[policy.call.registry]\ntimeout = '50ms'\n[[ladder.x.rung]]\nlevel = 1\nname = 'stale'\n\
+            "[policy.call.registry]\ntimeout = '50ms'\n[[degradation.x.level]]\nlevel = 1\nname = 'stale'\n\
              enter = '{signal}(registry) > 10m'\nexit = '{signal}(registry) < 1m'\neffects = ['a=b']\n"
         )
     };
@@ -92,7 +92,7 @@ fn non_latency_durations_may_exceed_the_timeout() {
     for latency in ["p50", "p95", "p99.9"] {
         assert_one(
             &errors(&level_on(latency)),
-            "policies.toml:6: ladder.x.rung[0].enter: ",
+            "policies.toml:6: degradation.x.level[0].enter: ",
             &["can never be true"],
         );
     }
@@ -107,7 +107,7 @@ fn too_few_backoff_delays_is_an_error() {
         &[],
     );
     assert_eq!(warnings(&SHORT_SCHEDULE.replace("= 5", "= 4")), Vec::<String>::new());
-    let preset = "[policy.retry.discovery]\npreset = 's4-discovery-verbatim'\nattempts = 5\n";
+    let preset = "[policy.retry.discovery]\npreset = 'discovery-no-jitter'\nattempts = 5\n";
     assert_one(
         &errors(preset),
         "policies.toml:1: policy.retry.discovery.backoff.schedule: use 4 delays",
@@ -131,7 +131,7 @@ const EXCEEDED_DEADLINE: &str = "\
 deadline = '1s'
 timeout = '500ms'
 idempotent = true
-retry = 's3-timeout'
+retry = 'timeout-once'
 ";
 
 #[test]
@@ -175,7 +175,7 @@ fn retrying_timeouts_needs_a_per_attempt_timeout() {
         &["the deadline (1s)", "none of the 1"],
     );
     // Connection failures may be immediate, so the deadline check does not apply.
-    let connect_only = text.replace("s3-timeout", "s3-connect");
+    let connect_only = text.replace("timeout-once", "connect-failure");
     assert!(warnings(&connect_only).iter().all(|w| w.contains("4 calls")), "{:?}", warnings(&connect_only));
 }
 
@@ -183,7 +183,7 @@ fn retrying_timeouts_needs_a_per_attempt_timeout() {
 const UNLIMITED_FALLBACK: &str = "\
 [policy.call.redis]
 timeout = '50ms'
-breaker = 's2-links-verbatim'
+breaker = 'consecutive-failures-fixed-open'
 fallback = { to = 'db' }
 [policy.call.db]
 ";
@@ -202,7 +202,7 @@ fn fallback_without_a_bulkhead_is_an_error() {
 
 /// A level that is entered and left at the same load.
 const NO_HYSTERESIS: &str = "\
-[[ladder.chat.rung]]
+[[degradation.chat.level]]
 level = 1
 name = 'high load'
 enter = 'load >= 70% for 30s'
@@ -212,20 +212,20 @@ effects = ['search=slow']
 
 #[test]
 fn level_without_hysteresis_is_an_error() {
-    assert_one(&errors(NO_HYSTERESIS), "policies.toml:5: ladder.chat.rung[0].exit: ", &["70%"]);
+    assert_one(&errors(NO_HYSTERESIS), "policies.toml:5: degradation.chat.level[0].exit: ", &["70%"]);
     assert_eq!(warnings(&NO_HYSTERESIS.replace("< 70%", "< 60%")), Vec::<String>::new());
 }
 
 /// Registry client → balancer → graph, each with its own retries and no budget.
 pub(super) const AMPLIFICATION: &str = "\
-[policy.retry.s4-tries]
+[policy.retry.client-retry]
 attempts = 4
 on = ['unreachable', 'timeout']
-[policy.retry.s3-tries]
+[policy.retry.balancer-retry]
 attempts = 3
 on = ['failed']
 below_a_retry = true
-[policy.retry.s1-tries]
+[policy.retry.graph-retry]
 attempts = 4
 backoff = { base = '10ms', max = '100ms' }
 on = ['timeout', 'unreachable']
@@ -233,15 +233,15 @@ below_a_retry = true
 [policy.call.client]
 deadline = '10s'
 timeout = '2s'
-retry = 's4-tries'
+retry = 'client-retry'
 calls = ['balancer']
 [policy.call.balancer]
 timeout = '300ms'
-retry = 's3-tries'
+retry = 'balancer-retry'
 calls = ['graph']
 [policy.call.graph]
 timeout = '50ms'
-retry = 's1-tries'
+retry = 'graph-retry'
 ";
 
 #[test]
@@ -320,7 +320,7 @@ fn call_cycle_is_rejected_with_its_path() {
 #[test]
 fn window_shorter_than_two_attempts_is_a_warning() {
     // Attempts of 6 s are too slow for the preset's 10 s window.
-    let text = "[policy.call.backend]\ndeadline = '20s'\ntimeout = '6s'\nbreaker = 's3-balancer'\n";
+    let text = "[policy.call.backend]\ndeadline = '20s'\ntimeout = '6s'\nbreaker = 'failure-ratio'\n";
     assert_one(
         &warnings(text),
         "policies.toml:4: warning: policy.call.backend.breaker: ",
@@ -357,7 +357,7 @@ breaker = 'quick'
 
 #[test]
 fn open_time_shorter_than_window_is_a_warning() {
-    let text = "[policy.breaker.x]\npreset = 's2-links-verbatim'\nopen = { for = '20s' }\n";
+    let text = "[policy.breaker.x]\npreset = 'consecutive-failures-fixed-open'\nopen = { for = '20s' }\n";
     assert_one(
         &warnings(text),
         "policies.toml:3: warning: policy.breaker.x.open.for: use at least the window (1m)",
@@ -368,7 +368,7 @@ fn open_time_shorter_than_window_is_a_warning() {
 
 #[test]
 fn retrying_overload_without_a_budget_is_an_error() {
-    let text = "[policy.call.graph]\ntimeout = '50ms'\nidempotent = true\nretry = 's1-read-verbatim'\n";
+    let text = "[policy.call.graph]\ntimeout = '50ms'\nidempotent = true\nretry = 'fast-read-low-jitter'\n";
     let problems = errors(text);
     assert!(
         problems[0].starts_with("policies.toml:1: policy.call.graph.budget: use a budget")
@@ -406,7 +406,7 @@ hedge = 'late'
 
 #[test]
 fn non_idempotent_retry_after_timeout_is_an_error() {
-    let text = "[policy.retry.mine]\npreset = 's3-timeout'\nidempotent_only = false\n\
+    let text = "[policy.retry.mine]\npreset = 'timeout-once'\nidempotent_only = false\n\
                 [policy.call.post]\ntimeout = '100ms'\nretry = 'mine'\n";
     assert_one(
         &errors(text),
@@ -437,11 +437,11 @@ fn all_conflicts_are_reported_in_line_order() {
     assert_eq!(
         keys,
         [
-            "ladder.feed.rung[0].enter",
+            "degradation.feed.level[0].enter",
             "policy.retry.discovery.backoff.schedule",
             "policy.call.backend.retry",
             "policy.call.redis.fallback",
-            "ladder.chat.rung[0].exit",
+            "degradation.chat.level[0].exit",
             "policy.call.client.calls",
             "policy.call.post.budget",
         ],

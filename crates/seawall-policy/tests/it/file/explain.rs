@@ -8,9 +8,14 @@ use super::{ALL_SYSTEMS, load};
 #[test]
 fn policies_are_explained_by_short_or_full_name() {
     let set = load(ALL_SYSTEMS).unwrap().set;
-    for name in
-        ["s2-links", "breaker.s2-links", "policy.breaker.s2-links", "edge", "ladder.feed", "create-link"]
-    {
+    for name in [
+        "consecutive-failures",
+        "breaker.consecutive-failures",
+        "policy.breaker.consecutive-failures",
+        "edge",
+        "degradation.feed",
+        "create-link",
+    ] {
         let explanation = set.explain(name).unwrap_or_else(|| panic!("{name}"));
         assert!(
             !explanation.is_empty() && explanation.iter().all(|s| s.ends_with(['.', ':'])),
@@ -19,16 +24,16 @@ fn policies_are_explained_by_short_or_full_name() {
     }
     assert_eq!(set.explain("nothing"), None);
     assert_eq!(set.explain("breaker.edge"), None);
-    assert_eq!(set.nearest("s2-lnks"), ["s2-links"]);
-    assert_eq!(set.nearest("retry.s4-discvery"), ["retry.s4-discovery"]);
+    assert_eq!(set.nearest("failure-rato"), ["failure-ratio"]);
+    assert_eq!(set.nearest("retry.discvery"), ["retry.discovery"]);
 }
 
 #[test]
 fn ambiguous_name_is_explained_for_each_kind() {
-    let set = load(ALL_SYSTEMS).unwrap().set;
-    let kinds: Vec<_> = set.find("s0-chat").iter().map(|entry| entry.full_name()).collect();
-    assert_eq!(kinds, ["breaker.s0-chat", "shed.s0-chat", "ladder.s0-chat"]);
-    let explanation = set.explain("s0-chat").unwrap();
+    let set = load(&format!("{ALL_SYSTEMS}[policy.breaker.chat]")).unwrap().set;
+    let kinds: Vec<_> = set.find("chat").iter().map(ToString::to_string).collect();
+    assert_eq!(kinds, ["breaker.chat", "shed.chat", "degradation.chat"]);
+    let explanation = set.explain("chat").unwrap();
     for kind in kinds {
         assert!(explanation.contains(&format!("{kind}:")), "{explanation:#?}");
     }
@@ -62,7 +67,7 @@ fn call_explanation_gives_worst_case_and_load() {
 
 #[test]
 fn sets_with_the_same_values_are_equal() {
-    let one = load("[policy.breaker.x]\npreset = 's0-chat'\n").unwrap().set;
+    let one = load("[policy.breaker.x]\npreset = 'failure-count'\n").unwrap().set;
     let same = load("[policy.breaker.x]\nwindow = '10s'\n").unwrap().set;
     let other = load("[policy.breaker.x]\nwindow = '11s'\n").unwrap().set;
     assert_eq!(one, same);

@@ -16,11 +16,12 @@ use crate::exit::Failure;
 /// A policy prepared for display.
 struct PolicyView {
     name: String,
-    kind: &'static str,
+    /// The name in `--json` output, which says `ladder` for `degradation`.
+    json_name: String,
     /// `preset`, `file`, or `in use`.
     origin: &'static str,
     sentences: Vec<String>,
-    policy: Table,
+    entry: Entry,
 }
 
 pub(super) fn run(
@@ -56,17 +57,24 @@ pub(super) fn run(
 
 fn view_of(set: &Set, entry: &Entry) -> PolicyView {
     PolicyView {
-        name: entry.full_name(),
-        kind: entry.kind(),
+        name: entry.to_string(),
+        json_name: entry.full_name(),
         origin: if entry.is_preset() { "preset" } else { "file" },
         sentences: set.explain_entry(entry),
-        policy: entry.table(),
+        entry: entry.clone(),
     }
 }
 
-/// Whether `key` equals `prefix` or is nested under it. An empty prefix matches every key.
+/// The older spelling of a configuration key.
+fn older_key(key: &str) -> String {
+    key.replace(".degradation", ".ladder")
+}
+
+/// Whether `key`, in either spelling, equals `prefix` or is nested under it. An empty prefix matches every key.
 fn is_under(key: &str, prefix: &str) -> bool {
-    prefix.is_empty() || key.strip_prefix(prefix).is_some_and(|rest| rest.is_empty() || rest.starts_with('.'))
+    prefix.is_empty()
+        || older_key(key) == prefix
+        || key.strip_prefix(prefix).is_some_and(|rest| rest.is_empty() || rest.starts_with('.'))
 }
 
 /// Returns the policies that systems use, for the configuration keys under `prefix`.
@@ -78,10 +86,10 @@ fn in_use(config: &Table, prefix: &str) -> Vec<PolicyView> {
         };
         used.extend(Entry::of(kind, key, policy).map(|entry| PolicyView {
             name: (*key).to_owned(),
-            kind,
+            json_name: older_key(key),
             origin: "in use",
             sentences: entry.explain(),
-            policy: entry.table(),
+            entry,
         }));
     }
     used
@@ -109,7 +117,7 @@ fn list_text(all: &[PolicyView], warnings: &[String]) -> String {
     let mut text = String::new();
     for view in all {
         let first = view.sentences.first().map_or("", String::as_str);
-        text += &format!("{:<34} {:<7} {first}\n", view.name, view.origin);
+        text += &format!("{:<44} {:<7} {first}\n", view.name, view.origin);
     }
     warnings.iter().for_each(|warning| text += &format!("{warning}\n"));
     text
@@ -118,7 +126,7 @@ fn list_text(all: &[PolicyView], warnings: &[String]) -> String {
 fn list_json(all: &[PolicyView], warnings: &[String]) -> String {
     let rows: Vec<Json> = all
         .iter()
-        .map(|s| json!({"name": s.name, "kind": s.kind, "from": s.origin, "summary": s.sentences.first()}))
+        .map(|s| json!({"name": s.json_name, "kind": s.entry.kind(), "from": s.origin, "summary": s.sentences.first()}))
         .collect();
     format!("{}\n", json!({ "policies": rows, "warnings": warnings }))
 }
@@ -129,7 +137,9 @@ fn explain_text(found: &[PolicyView]) -> String {
         .iter()
         .map(|view| {
             let sentences: Vec<String> = view.sentences.iter().map(|s| format!("  {s}\n")).collect();
-            format!("{} ({}, {})\n{}\n{}", view.name, view.kind, view.origin, sentences.concat(), view.policy)
+            let (kind, keys) =
+                (view.entry.kind_name(), view.entry.table().to_string().replace("[[rung]]\n", "[[level]]\n"));
+            format!("{} ({kind}, {})\n{}\n{keys}", view.name, view.origin, sentences.concat())
         })
         .collect();
     blocks.join("\n")
@@ -138,7 +148,7 @@ fn explain_text(found: &[PolicyView]) -> String {
 fn explain_json(found: &[PolicyView]) -> String {
     let policies: Vec<Json> = found
         .iter()
-        .map(|s| json!({"name": s.name, "kind": s.kind, "from": s.origin, "sentences": s.sentences, "policy": s.policy}))
+        .map(|s| json!({"name": s.json_name, "kind": s.entry.kind(), "from": s.origin, "sentences": s.sentences, "policy": s.entry.table()}))
         .collect();
     format!("{}\n", json!({ "policies": policies }))
 }

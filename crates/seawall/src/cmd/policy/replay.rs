@@ -24,7 +24,7 @@ const SHOWN_MAX: usize = 20;
 /// State changes shown without `--verbose`, so that the report fits on one screen.
 const CHANGES_SHOWN: usize = 20;
 /// Policy kinds that support replay, in order of precedence when several share a name.
-const KINDS: [&str; 6] = ["breaker", "retry", "bulkhead", "rate", "shed", "ladder"];
+const KINDS: [&str; 6] = ["breaker", "retry", "bulkhead", "rate", "shed", "degradation"];
 
 #[derive(Args)]
 pub(crate) struct ReplayArgs {
@@ -105,14 +105,14 @@ fn load_policies(file: Option<&Path>) -> Result<Set, Failure> {
 /// Returns the first replayable policy with this name, and any others that share the name.
 fn resolve(set: &Set, name: &str) -> Result<(Entry, Vec<Entry>), Failure> {
     let found = set.find(name);
-    let of_kind = |kind: &&str| found.iter().find(|entry| entry.kind() == *kind).cloned();
+    let of_kind = |kind: &&str| found.iter().find(|entry| entry.kind_name() == *kind).cloned();
     let mut candidates = KINDS.iter().filter_map(of_kind);
     if let Some(first) = candidates.next() {
         return Ok((first, candidates.collect()));
     }
     Err(Failure::Usage(match found.first() {
         Some(other) => {
-            format!("{} cannot be replayed; the supported kinds are {}", other.full_name(), KINDS.join(", "))
+            format!("{other} cannot be replayed; the supported kinds are {}", KINDS.join(", "))
         }
         None => match set.nearest(name).as_slice() {
             [] => format!("unknown policy {name}; `seawall policy explain` lists all policies"),
@@ -122,14 +122,14 @@ fn resolve(set: &Set, name: &str) -> Result<(Entry, Vec<Entry>), Failure> {
 }
 
 fn build_replay(set: &Set, entry: &Entry, args: &ReplayArgs) -> Result<Replay, Failure> {
-    let (kind, name) = (entry.kind(), entry.name());
+    let (kind, name) = (entry.kind_name(), entry.name());
     let only_for = |is_set: bool, flag: &str, kinds: &[&str]| match is_set && !kinds.contains(&kind) {
         true => Err(Failure::Usage(format!("{flag} does not apply to a {kind} policy; omit it"))),
         false => Ok(()),
     };
-    only_for(args.by.is_some(), "--by", &["breaker", "bulkhead", "rate", "shed", "ladder"])?;
+    only_for(args.by.is_some(), "--by", &["breaker", "bulkhead", "rate", "shed", "degradation"])?;
     only_for(args.budget.is_some(), "--budget", &["retry"])?;
-    only_for(args.capacity.is_some(), "--capacity", &["shed", "ladder"])?;
+    only_for(args.capacity.is_some(), "--capacity", &["shed", "degradation"])?;
     let replay = match kind {
         "breaker" => set.get::<breaker::Policy>(name).map(Replay::breaker),
         "retry" => {
@@ -154,12 +154,12 @@ fn build_replay(set: &Set, entry: &Entry, args: &ReplayArgs) -> Result<Replay, F
             })?;
             set.get::<shed::Policy>(name).map(|policy| Replay::shed(&policy, capacity))
         }
-        "ladder" => {
+        "degradation" => {
             set.get::<degradation::Policy>(name).map(|policy| Replay::degradation(policy, args.capacity))
         }
         _ => None,
     };
-    replay.ok_or_else(|| Failure::Internal(format!("{} does not support replay", entry.full_name())))
+    replay.ok_or_else(|| Failure::Internal(format!("{entry} does not support replay")))
 }
 
 /// The lines that could not be parsed.
@@ -238,9 +238,9 @@ fn text_report(
     bad: u64,
     verbose: bool,
 ) -> String {
-    let mut text = entry.full_name();
+    let mut text = entry.to_string();
     if !others.is_empty() {
-        let others: Vec<String> = others.iter().map(Entry::full_name).collect();
+        let others: Vec<String> = others.iter().map(Entry::to_string).collect();
         text += &format!(" (also available: {})", others.join(" and "));
     }
     text += "\n";

@@ -15,7 +15,7 @@ use seawall_policy::degradation::condition::Value;
 use seawall_policy::degradation::{Core, Pin, Policy};
 
 const POLICY: &str = r#"
-    [[rung]]
+    [[level]]
     level = 1
     name = "simple search"
     enter = "load >= 70% for 30s"
@@ -23,7 +23,7 @@ const POLICY: &str = r#"
     dwell = "30s"
     effects = ["search=titles"]
 
-    [[rung]]
+    [[level]]
     level = 2
     name = "no search"
     enter = "load >= 85% for 30s or index == down"
