@@ -4,6 +4,8 @@
 //! unreachable. [`pool`] picks an instance to call, [`lease`] elects one owner among several processes, and
 //! [`shards`] records which database holds each shard. [`Deps`] is the argument of a system's `start`.
 
+#![warn(missing_docs)]
+
 pub mod discovery;
 pub mod election;
 pub mod lease;

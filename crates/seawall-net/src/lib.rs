@@ -4,6 +4,8 @@
 //! Start with [`exchange`], the interface between I/O and request handling, then [`server`], which drives it.
 //! [`host`] holds the resources that a system runs with.
 
+#![warn(missing_docs)]
+
 pub mod admission;
 pub mod auth;
 pub mod body;

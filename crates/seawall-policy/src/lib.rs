@@ -23,6 +23,8 @@
 //!
 //! `examples/` shows a breaker around a client, load shedding in axum, feature degradation, and a replay.
 
+#![warn(missing_docs)]
+
 pub mod adaptive;
 pub mod admission;
 mod alias;

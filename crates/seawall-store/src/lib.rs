@@ -21,6 +21,8 @@
 //! clock or randomness except those in [`Options`] and the host. No automatic retry of writes: the caller
 //! resolves an `Unknown` by writing again with the same idempotency key.
 
+#![warn(missing_docs)]
+
 pub mod cache;
 mod changes;
 mod error;
