@@ -35,6 +35,14 @@ pub enum LabError {
         #[source]
         source: io::Error,
     },
+    /// A call into the store failed.
+    #[error("cannot {operation}: {reason}")]
+    Store {
+        /// The operation, as a verb phrase.
+        operation: &'static str,
+        /// The error and its causes.
+        reason: String,
+    },
     /// Output from a program or the kernel could not be parsed.
     #[error("cannot parse {subject}: {actual:?}")]
     Parse {

@@ -79,7 +79,7 @@ impl Degradation {
     pub fn mark_lost(&self, capability: Capability, shard: u32) {
         self.set_stream_connected(capability, shard, false);
         if self.update(|lost| lost.insert((capability, shard))) {
-            tracing::warn!(shard, meanwhile = capability.impact(), "degraded");
+            tracing::warn!(shard, impact = capability.impact(), "degraded");
         }
     }
 

@@ -79,7 +79,7 @@ impl Exchange for Redirects {
             return Next::General;
         };
         if let Some(tasks) = self.panic_tasks.as_ref().filter(|_| code == "panic-now") {
-            tasks.critical("planted", async { panic!("planted") });
+            tasks.critical("failpoint", async { panic!("failpoint") });
         }
         let Some(resolution) = self.service.resolve_cached(code, now) else { return Next::General };
         write_response(&resolution, self.cache_control.clone(), out);

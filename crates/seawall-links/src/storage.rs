@@ -43,13 +43,13 @@ pub const SCHEMA: &[Migration] = &[Migration {
             deleted_at BIGINT,
             PRIMARY KEY (hk, code)
         );
-        -- One row: the first number of the shard's counter that nobody has leased.
+        -- One row: the first unleased number of the shard's counter.
         CREATE TABLE links_block (
             hk BIGINT NOT NULL,
             next BIGINT NOT NULL,
             PRIMARY KEY (hk)
         );
-        -- One row, on the first shard: the key all codes are made with.
+        -- One row, on the first shard: the key that all codes are generated with.
         CREATE TABLE links_secret (
             hk BIGINT NOT NULL,
             secret BYTEA NOT NULL,

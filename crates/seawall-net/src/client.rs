@@ -32,10 +32,9 @@ use seawall_policy::{Clock, Mono, Outcome};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
+use crate::idempotency;
 use crate::tasks::Tasks;
 
-/// Makes a request safe to repeat (draft-ietf-httpapi-idempotency-key-header).
-const IDEMPOTENCY_KEY: http::HeaderName = http::HeaderName::from_static("idempotency-key");
 /// Idle connections kept per address; more are closed.
 const IDLE_PER_ADDR_MAX: usize = 256;
 /// Maximum addresses in the pool. Connections to further addresses are not pooled.
@@ -301,7 +300,7 @@ impl Pool {
 }
 
 fn is_idempotent(head: &http::request::Parts) -> bool {
-    head.method.is_idempotent() || head.headers.get(IDEMPOTENCY_KEY).is_some_and(|key| !key.is_empty())
+    head.method.is_idempotent() || head.headers.get(idempotency::KEY).is_some_and(|key| !key.is_empty())
 }
 
 /// A failed attempt, with the request if none of it was written.

@@ -12,8 +12,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use seawall_consensus::RequestError;
 use seawall_consensus::entry::{Member, NodeId};
-use seawall_consensus::message::Rejection as NotTaken;
-use seawall_consensus::node::{IncomingCall, Status as Cluster};
+use seawall_consensus::message::Rejection;
+use seawall_consensus::node::{IncomingCall, Status as RaftStatus};
 use seawall_consensus::wire::ENTRY_MAX;
 use seawall_net::host::State as Readiness;
 use serde::{Deserialize, Serialize};
@@ -72,7 +72,7 @@ impl Registry {
 
     /// This node's view of the Raft cluster.
     #[must_use]
-    pub fn cluster(&self) -> Cluster {
+    pub fn cluster(&self) -> RaftStatus {
         self.log.node.status.borrow().clone()
     }
 
@@ -250,7 +250,7 @@ impl Registry {
             self.transfer_leadership(None).await?;
         }
         self.log.node.remove(id).await.map_err(|error| match error {
-            RequestError::Rejected(reason @ NotTaken::WouldLoseQuorum) => {
+            RequestError::Rejected(reason @ Rejection::WouldLoseQuorum) => {
                 RegistryError::Invalid(reason.to_string())
             }
             other => RaftError::from(other).into(),
@@ -288,7 +288,7 @@ impl Registry {
     async fn handle_transfer(&self, to: Option<&str>) -> Result<(), RegistryError> {
         let to = to.map(|peer| self.find_voter(peer)).transpose()?;
         self.log.node.transfer_leadership(to).await.map_err(|error| match error {
-            RequestError::Rejected(NotTaken::UnknownMember) => {
+            RequestError::Rejected(Rejection::UnknownMember) => {
                 RegistryError::Invalid("There is no other voter that could lead".to_owned())
             }
             other => RaftError::from(other).into(),

@@ -9,7 +9,7 @@ use std::path::Path;
 use bytes::Bytes;
 use seawall_consensus::recovery::{self, RecoveryPoint};
 pub use seawall_consensus::{ReplicaError, SNAPSHOT_BYTES_MAX};
-use seawall_consensus::{SnapshotWriter, StateMachine as Agreed};
+use seawall_consensus::{SnapshotWriter, StateMachine};
 use seawall_store::log::disk::Directory;
 use serde::Serialize;
 
@@ -123,7 +123,7 @@ fn new_cluster_id(data: &Path) -> u64 {
 #[derive(Default)]
 struct OfflineMachine(Machine);
 
-impl Agreed for OfflineMachine {
+impl StateMachine for OfflineMachine {
     type Reply = Reply;
 
     fn apply(&mut self, commands: &[(u64, Bytes)]) -> Result<Vec<Reply>, String> {

@@ -10,12 +10,10 @@ use std::io::{BufWriter, Write};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
-use seawall_consensus::message::Rejection as NotTaken;
-use seawall_consensus::node::{IncomingCall, Pending as Agreeing};
+use seawall_consensus::message::Rejection;
+use seawall_consensus::node::{IncomingCall, Pending};
 use seawall_consensus::recovery::is_empty;
-use seawall_consensus::{
-    Node, NodeConfig, ReplicaError, RequestError, Secret, SnapshotWriter, StateMachine as Agreed,
-};
+use seawall_consensus::{Node, NodeConfig, ReplicaError, RequestError, Secret, SnapshotWriter, StateMachine};
 use seawall_net::host::Host;
 use seawall_net::listeners::Bound;
 use seawall_store::Files;
@@ -69,8 +67,8 @@ pub enum RaftError {
 impl From<RequestError> for RaftError {
     fn from(error: RequestError) -> RaftError {
         match error {
-            RequestError::Rejected(NotTaken::Busy) => RaftError::Busy,
-            RequestError::Rejected(NotTaken::TooLarge) => RaftError::TooLarge,
+            RequestError::Rejected(Rejection::Busy) => RaftError::Busy,
+            RequestError::Rejected(Rejection::TooLarge) => RaftError::TooLarge,
             RequestError::Rejected(_) => RaftError::NoLeader,
             RequestError::OutcomeUnknown => RaftError::OutcomeUnknown,
         }
@@ -88,7 +86,7 @@ pub struct RaftLog {
 
 /// A proposed command that is not yet applied.
 #[must_use = "the command is not known to be durable until `applied` returns"]
-pub struct Proposal(Option<Agreeing<Reply>>);
+pub struct Proposal(Option<Pending<Reply>>);
 
 impl Proposal {
     /// Waits until the command is committed and applied on this node.
@@ -178,7 +176,7 @@ pub struct RaftStateMachine {
     pub metrics: Metrics,
 }
 
-impl Agreed for RaftStateMachine {
+impl StateMachine for RaftStateMachine {
     type Reply = Reply;
 
     fn apply(&mut self, commands: &[(u64, Bytes)]) -> Result<Vec<Reply>, String> {

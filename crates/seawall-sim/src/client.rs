@@ -206,7 +206,7 @@ impl Clients {
         watch_client.node = cluster.rng.below(cluster.hosts.len() as u64) as usize;
         watch_client.sequence += 1;
         let (node, sequence) = (watch_client.node, watch_client.sequence);
-        if cluster.fault == Some(Fault::WatchBehind) {
+        if cluster.fault == Some(Fault::StaleWatch) {
             return self.subscribe(cluster, watcher_id, true);
         }
         cluster.submit(node, make_request_id(FIRST_WATCHER_ID + watcher_id, sequence), Request::ReadIndex);

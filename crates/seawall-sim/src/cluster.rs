@@ -186,12 +186,9 @@ impl SimCluster {
         }
         self.record_trace(b"start", node);
         let clock: Arc<dyn Clock> = self.clock.clone();
-        let state = State::new(
-            Machine::new(),
-            WatchHub::new(1000, self.fault == Some(Fault::ForgottenWatcher)),
-            clock,
-        );
-        let divergent_value = (self.fault == Some(Fault::OwnOpinion)).then_some(node as u64);
+        let state =
+            State::new(Machine::new(), WatchHub::new(1000, self.fault == Some(Fault::MissedWakeup)), clock);
+        let divergent_value = (self.fault == Some(Fault::Nondeterminism)).then_some(node as u64);
         let machine = CheckedMachine {
             inner: RaftStateMachine { state, metrics: Metrics::new(&Scope::new("registry")) },
             fingerprints: self.fingerprints.clone(),

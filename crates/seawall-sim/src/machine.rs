@@ -16,19 +16,19 @@ const COMPARE_INTERVAL: u64 = 16;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 pub enum Fault {
     /// Acknowledge before syncing, so a crash loses an acknowledged write.
-    PromiseBeforeSync,
+    AckBeforeSync,
     /// Serve stale state to a watcher that moves to another node.
-    WatchBehind,
+    StaleWatch,
     /// Fail to wake a watcher on a change.
-    ForgottenWatcher,
+    MissedWakeup,
     /// Compact the log before the snapshot is on disk, so a crash leaves a gap.
-    CutBeforeSnapshot,
+    CompactBeforeSnapshot,
     /// Serve reads without confirming leadership, so a paused leader returns stale data.
-    ReadWithoutRound,
+    ReadWithoutQuorum,
     /// Let an older snapshot overwrite a newer one.
-    OldSnapshotWins,
+    InstallStaleSnapshot,
     /// Make the state machine nondeterministic.
-    OwnOpinion,
+    Nondeterminism,
 }
 
 impl Fault {
@@ -36,11 +36,11 @@ impl Fault {
     #[must_use]
     pub(crate) fn failpoint(self) -> Option<Failpoint> {
         match self {
-            Fault::PromiseBeforeSync => Some(Failpoint::AckBeforeSync),
-            Fault::CutBeforeSnapshot => Some(Failpoint::CompactBeforeSnapshot),
-            Fault::ReadWithoutRound => Some(Failpoint::ReadWithoutQuorum),
-            Fault::OldSnapshotWins => Some(Failpoint::InstallStaleSnapshot),
-            Fault::WatchBehind | Fault::ForgottenWatcher | Fault::OwnOpinion => None,
+            Fault::AckBeforeSync => Some(Failpoint::AckBeforeSync),
+            Fault::CompactBeforeSnapshot => Some(Failpoint::CompactBeforeSnapshot),
+            Fault::ReadWithoutQuorum => Some(Failpoint::ReadWithoutQuorum),
+            Fault::InstallStaleSnapshot => Some(Failpoint::InstallStaleSnapshot),
+            Fault::StaleWatch | Fault::MissedWakeup | Fault::Nondeterminism => None,
         }
     }
 }
@@ -61,7 +61,7 @@ impl Fingerprints {
 pub(crate) struct CheckedMachine {
     pub(crate) inner: RaftStateMachine,
     pub(crate) fingerprints: Fingerprints,
-    /// A node-specific value to write into the state, for [`Fault::OwnOpinion`].
+    /// A node-specific value to write into the state, for [`Fault::Nondeterminism`].
     pub(crate) divergent_value: Option<u64>,
 }
 
@@ -80,7 +80,7 @@ impl StateMachine for CheckedMachine {
             let divergent_command =
                 self.divergent_value.filter(|_| index % 64 == 0).map(|divergent_command| {
                     let value = divergent_command.to_le_bytes().to_vec();
-                    storage::encode(&Command::Put { key: "opinion".into(), value, flags: 0, cas: None })
+                    storage::encode(&Command::Put { key: "divergent".into(), value, flags: 0, cas: None })
                 });
             let command = divergent_command.unwrap_or_else(|| command.clone());
             replies.extend(self.inner.apply(&[(*index, command)])?);

@@ -41,7 +41,7 @@ fn main() -> ExitCode {
     }
     if json {
         println!(
-            "{{\"answers\": {completed}, \"unknown fate\": {unknown}, \"faults\": {faults}, \"violations\": 0}}"
+            "{{\"responses\": {completed}, \"unknown outcomes\": {unknown}, \"faults\": {faults}, \"violations\": 0}}"
         );
     } else {
         println!(

@@ -26,35 +26,35 @@ fn assert_detected(fault: Fault) {
 
 #[test]
 fn detects_acknowledgement_before_sync() {
-    assert_detected(Fault::PromiseBeforeSync);
+    assert_detected(Fault::AckBeforeSync);
 }
 
 #[test]
 fn detects_watcher_index_going_backwards() {
-    assert_detected(Fault::WatchBehind);
+    assert_detected(Fault::StaleWatch);
 }
 
 #[test]
 fn detects_missed_watcher_wakeup() {
-    assert_detected(Fault::ForgottenWatcher);
+    assert_detected(Fault::MissedWakeup);
 }
 
 #[test]
 fn detects_compaction_before_snapshot() {
-    assert_detected(Fault::CutBeforeSnapshot);
+    assert_detected(Fault::CompactBeforeSnapshot);
 }
 
 #[test]
 fn detects_stale_read_from_paused_leader() {
-    assert_detected(Fault::ReadWithoutRound);
+    assert_detected(Fault::ReadWithoutQuorum);
 }
 
 #[test]
 fn detects_stale_snapshot_overwriting_newer_state() {
-    assert_detected(Fault::OldSnapshotWins);
+    assert_detected(Fault::InstallStaleSnapshot);
 }
 
 #[test]
 fn detects_nondeterministic_state_machine() {
-    assert_detected(Fault::OwnOpinion);
+    assert_detected(Fault::Nondeterminism);
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use seawall_balancer::Config;
-use seawall_balancer::api::{Backend as Shown, Backends, Pool};
+use seawall_balancer::api::{Backend as BackendStatus, Backends, Pool};
 use seawall_balancer::config::{Admin, Route};
 use seawall_cluster::{Deps, Settings, discovery};
 use seawall_net::clock::SystemClock;
@@ -103,7 +103,7 @@ impl Fixture {
         serde_json::from_slice::<Backends>(&self.admin_get("/backends").body).unwrap().pools
     }
 
-    pub(crate) fn backend_status(&self, backend: &Backend) -> Shown {
+    pub(crate) fn backend_status(&self, backend: &Backend) -> BackendStatus {
         let all = self.pools().into_iter().flat_map(|p| p.backends);
         all.into_iter().find(|b| b.address == backend.addr).expect("the backend is in the table")
     }

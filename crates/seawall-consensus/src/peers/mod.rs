@@ -240,7 +240,7 @@ impl Peers {
             }
         }
         if !matches!(ended, ConnectionError::Closed) {
-            tracing::warn!(node = hello.name, trouble = %ended, "closed a registry peer connection");
+            tracing::warn!(node = hello.name, error = %ended, "closed a registry peer connection");
         }
         self.handler.on_event(PeerEvent::Disconnected(hello.id));
     }

@@ -99,7 +99,7 @@ pub enum ReplicaError {
     #[error("the directory already belongs to a cluster; restore into an empty one")]
     NotEmpty,
     /// The state machine rejected a snapshot or a command.
-    #[error("cannot read the state at index {index}: {reason}")]
+    #[error("the state machine rejected the data at index {index}: {reason}")]
     StateMachine {
         /// The last index of the snapshot, or the first of the batch of commands.
         index: u64,

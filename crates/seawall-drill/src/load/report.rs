@@ -164,7 +164,8 @@ impl Report {
         let mut text = aligned(&rows);
         let per_second = self.ok as f64 / self.lasted_s.max(f64::MIN_POSITIVE);
         text.push_str(&format!(
-            "\n  {} arrivals in {:.1} s, seed {}; {per_second:.1} ok/s; latency from the intended start; generator lag p99 {:.2} ms\n",
+            "\n  {} arrivals in {:.1} s, seed {}; {per_second:.1} ok/s; latency from the intended start; \
+             generator lag p99 {:.2} ms\n",
             self.planned, self.lasted_s, self.seed, self.lag.p99_ms
         ));
         for (kind, n) in &self.errors {

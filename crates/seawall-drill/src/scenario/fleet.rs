@@ -24,7 +24,7 @@ use super::links_process_kill::ACK_BEFORE_COMMIT;
 use super::{DrillError, Mechanism, RunContext};
 use crate::client::Client;
 use crate::fault::process::{POLL_INTERVAL, Process, Spec, free_ports};
-pub(super) use cached::{CachedLinks, STORE_PERMITS as STORE_PLACES};
+pub(super) use cached::{CachedLinks, STORE_PERMITS};
 pub(super) use proxied::ProxiedFeed;
 pub(super) use registries::{ClusterOptions, Fault, RegistryCluster};
 

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use seawall_policy::Mono;
 
-use super::fleet::{CachedLinks, STORE_PLACES};
+use super::fleet::{CachedLinks, STORE_PERMITS};
 use super::links_process_kill::{join_load, start_load};
 use super::traffic::Traffic;
 use super::{
@@ -40,13 +40,13 @@ pub(super) const SCENARIO: Scenario = Scenario {
         Target {
             name: READS_FLUSHED,
             unit: "reads",
-            at_most: Some(STORE_PLACES as f64),
+            at_most: Some(STORE_PERMITS as f64),
             rationale: "the bulkhead's limit, links.store_in_flight_max",
         },
         Target {
             name: READS_LOST,
             unit: "reads",
-            at_most: Some(STORE_PLACES as f64),
+            at_most: Some(STORE_PERMITS as f64),
             rationale: "the bulkhead's limit, links.store_in_flight_max",
         },
         Target { name: FAILED, unit: "%", at_most: Some(0.1), rationale: "99.9 % availability" },

@@ -202,7 +202,7 @@ async fn run_client(balancer: SocketAddr, mut rng: Rng, is_stopped: Arc<AtomicBo
 
 #[cfg(test)]
 mod tests {
-    use super::super::world::{Server, mock_response};
+    use super::super::support::{Server, mock_response};
     use super::*;
 
     async fn run_spike(status: &'static str, body: &'static str) -> Tally {

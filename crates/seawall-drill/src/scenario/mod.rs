@@ -30,11 +30,11 @@ mod registry_leader_kill;
 mod registry_losses;
 mod registry_process_kill;
 pub mod report;
+#[cfg(test)]
+#[path = "../../tests/it/support.rs"]
+mod support;
 mod traffic;
 pub mod verdict;
-#[cfg(test)]
-#[path = "../../tests/it/world.rs"]
-mod world;
 
 use std::fmt;
 use std::io;

@@ -160,7 +160,7 @@ mod tests {
     use std::sync::Mutex;
     use std::sync::atomic::{AtomicU64, Ordering};
 
-    use super::super::world::{MockResponse, Server, clock, mock_response};
+    use super::super::support::{MockResponse, Server, clock, mock_response};
     use super::*;
 
     /// A bug of the mock links server.

@@ -11,7 +11,7 @@ use seawall_drill::load::{Plan, Report, Schedule, Spacing, Stop, Stopper, http::
 use seawall_drill::{CallError, Client};
 use seawall_policy::Clock;
 
-use crate::world::{Server, clock, mock_response};
+use crate::support::{Server, clock, mock_response};
 
 const SECOND: Duration = Duration::from_secs(1);
 

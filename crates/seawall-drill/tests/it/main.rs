@@ -6,4 +6,4 @@ mod load;
 mod process;
 mod proxy;
 mod registry;
-mod world;
+mod support;

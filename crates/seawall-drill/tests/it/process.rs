@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use seawall_drill::fault::process::{Process, ProcessError, Spec, free_ports};
 
-use crate::world::{Server, mock_response};
+use crate::support::{Server, mock_response};
 
 const LONG: Duration = Duration::from_secs(10);
 

@@ -9,7 +9,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{Instant, timeout};
 
-use crate::world::clock;
+use crate::support::clock;
 
 fn ms(n: u64) -> Duration {
     Duration::from_millis(n)

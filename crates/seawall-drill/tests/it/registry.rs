@@ -9,7 +9,7 @@ use base64::engine::general_purpose::STANDARD;
 use seawall_drill::check::linearizable::CheckResult;
 use seawall_drill::registry::{Load, Plan, Recording};
 
-use crate::world::{MockResponse, Server, clock, mock_response};
+use crate::support::{MockResponse, Server, clock, mock_response};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Behavior {

@@ -119,7 +119,7 @@ async fn restart_after_panic_keeps_socket_and_links() {
     let code = create_code(p.addr, "https://example.org/").await;
     get(p.addr, "/panic-now").await;
     let End::Panicked { task, .. } = p.running.ended().await else { panic!("expected a panic") };
-    assert_eq!(task, "planted");
+    assert_eq!(task, "failpoint");
 
     // Like the supervisor: keep the process-wide resources, with a new task set.
     let restarted = seawall_net::host::Host { tasks: host().tasks, ..first };

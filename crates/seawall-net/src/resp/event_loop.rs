@@ -77,7 +77,7 @@ impl EventLoops {
             let handle = Arc::new(LoopHandle { inbox: Mutex::default(), waker, open: AtomicUsize::new(0) });
             loops.0.push(handle.clone());
             let supervisor = tasks.clone();
-            tasks.critical("resp-lane", async move {
+            tasks.critical("resp-event-loop", async move {
                 let result = supervisor.blocking(move || {
                     EventLoop { poll, handle, connections: Slab::new(), pool: BufferPool::default() }.run()
                 });

@@ -122,10 +122,6 @@ async fn delayed_backend(delay: Duration) -> SocketAddr {
     backend(serve).await.0
 }
 
-async fn closed_port() -> SocketAddr {
-    seawall_testkit::free_address().unwrap()
-}
-
 #[tokio::test]
 async fn client_deadline_is_not_a_backend_failure() {
     let slow = delayed_backend(Duration::from_millis(500)).await;
@@ -184,7 +180,7 @@ async fn streamed_body_is_retried_after_connect_failure() {
     })
     .await
     .0;
-    let proxy = Proxy::start(&[closed_port().await, echo], true, HANG);
+    let proxy = Proxy::start(&[seawall_testkit::free_address().unwrap(), echo], true, HANG);
     let mut request =
         b"POST / HTTP/1.1\r\nHost: a\r\nConnection: close\r\nContent-Length: 100000\r\n\r\n".to_vec();
     request.resize(request.len() + 100_000, b'x');

@@ -39,10 +39,10 @@ pub fn json<T: Serialize + ?Sized>(value: &T, pretty: bool) -> Bytes {
 
 /// Encodes a query result.
 #[must_use]
-pub fn read_result(read_result: &ReadResult, pretty: bool) -> Encoded {
+pub fn read_result(result: &ReadResult, pretty: bool) -> Encoded {
     let found = |body| Encoded { status: StatusCode::OK, body };
     let missing = || Encoded { status: StatusCode::NOT_FOUND, body: Bytes::new() };
-    match read_result {
+    match result {
         ReadResult::Nodes(nodes) => found(json(&list(nodes, |n| node(n)), pretty)),
         ReadResult::Names(names) => found(json(names, pretty)),
         ReadResult::CatalogService(instances) => found(json(&list(instances, catalog_service), pretty)),

@@ -34,7 +34,7 @@ impl ApiError {
 
     /// A 405 listing the allowed methods.
     #[must_use]
-    pub fn method(method: &str, allow: &'static str) -> ApiError {
+    pub fn method_not_allowed(method: &str, allow: &'static str) -> ApiError {
         let message = format!("method {method} not allowed");
         ApiError { allow: Some(allow), ..ApiError::new(StatusCode::METHOD_NOT_ALLOWED, message) }
     }

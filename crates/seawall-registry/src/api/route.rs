@@ -120,7 +120,7 @@ pub fn route(method: &str, path: &str) -> Result<(Endpoint, String), ApiError> {
         return Err(ApiError::new(StatusCode::NOT_FOUND, message));
     };
     if !methods.split(',').any(|m| m == method) {
-        return Err(ApiError::method(method, methods));
+        return Err(ApiError::method_not_allowed(method, methods));
     }
     Ok((*endpoint, decode(&path[pattern.len()..], false)?))
 }

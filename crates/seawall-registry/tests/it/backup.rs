@@ -195,7 +195,7 @@ async fn scheduled_backups_are_written_and_pruned() {
 #[tokio::test]
 async fn failed_backup_is_counted() {
     let dir = tempfile::tempdir().unwrap();
-    let file = dir.path().join("no folder");
+    let file = dir.path().join("not a directory");
     fs::write(&file, "").unwrap();
     let backup_config = BackupConfig { dir: file, every: Duration::from_secs(1), ..BackupConfig::default() };
     let r = registry_with(Config { backup: backup_config, ..Config::default() }).await;

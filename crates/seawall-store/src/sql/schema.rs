@@ -37,7 +37,7 @@ INSERT INTO sw_shard (one, epoch, seq, trimmed) VALUES (1, 1, 0, 0);
 
 CREATE TABLE sw_owner (scope TEXT PRIMARY KEY NOT NULL, epoch BIGINT NOT NULL);
 
--- What was answered to a batch with a key. at: milliseconds since 1970.
+-- The result of each batch that had an idempotency key. at: milliseconds since 1970.
 CREATE TABLE sw_idem (
     hk BIGINT NOT NULL,
     key BYTEA NOT NULL,

@@ -339,7 +339,7 @@ async fn cursor_retains_events_up_to_seven_days(e: &Engine) {
     wait_for_changes(e, Position(0), |found| *found == Err(ChangesError::TooOld { oldest: first })).await;
     assert_eq!(e.events(first).await, [(second, "two".to_owned())]);
     assert_eq!(e.shard().cursor("follower").await, Ok(Some(Position(0))));
-    assert_eq!(e.shard().cursor("stranger").await, Ok(None));
+    assert_eq!(e.shard().cursor("unknown").await, Ok(None));
 }
 
 async fn consumed_events_are_deleted_soon(e: &Engine) {

@@ -446,7 +446,7 @@ fn writers_stay_on_file_if_server_dies_at_switchover() {
 #[test]
 fn leave_changes_failpoint_loses_last_changes() {
     let server = fast_server();
-    let (e, to) = (Engine::new(1), database(&server, "planted"));
+    let (e, to) = (Engine::new(1), database(&server, "failpoint"));
     runtime().block_on(async { committed_at(&e.write(insert(1)).await) });
     let failpoints = MoveFailpoints { leave_changes: true };
     let faulty = Move { plants: failpoints, ..job(&e, &to) };

@@ -124,7 +124,7 @@ async fn cancelled_commit_is_unknown_until_replicated() {
     pair.standby.crash().await.unwrap();
     // The pitfall: the server reports success.
     let other = Client::new(&pair.primary.url());
-    let result = other.start("CREATE TABLE nobody_else_has_it ()");
+    let result = other.start("CREATE TABLE unique_to_this_test ()");
     pair.cancel_commits().await;
     assert!(result.recv().unwrap().is_ok());
 
@@ -152,7 +152,7 @@ async fn commit_without_standby_returns_at_its_deadline() {
     // The pitfall: no server timeout bounds this wait.
     let other = Client::new(&pair.primary.url());
     other.run("SET statement_timeout = 100").unwrap();
-    let result = other.start("CREATE TABLE nobody_else_has_it ()");
+    let result = other.start("CREATE TABLE unique_to_this_test ()");
 
     let started = e.clock.now();
     assert_eq!(write_within(&e, increment(2), Duration::from_secs(2)).await, WriteOutcome::Unknown);

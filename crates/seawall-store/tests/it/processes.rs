@@ -55,7 +55,7 @@ async fn child_process_main() {
     let Ok(role) = std::env::var("SEAWALL_STORE_CHILD") else { return };
     let data = std::env::var("SEAWALL_STORE_DATA").unwrap();
     let writer: i64 = std::env::var("SEAWALL_STORE_WRITER").unwrap().parse().unwrap();
-    let failpoints = Failpoints { ack_before_commit: role == "plant" };
+    let failpoints = Failpoints { ack_before_commit: role == "failpoint" };
     let clock = TestClock::new();
     let store = files(Path::new(&data), &clock, failpoints);
     let set = store.open("test", 1, TABLES).unwrap();
@@ -163,7 +163,7 @@ async fn kill_loses_no_acknowledged_write_and_retry_is_idempotent() {
 async fn ack_before_commit_is_detected_as_loss() {
     let e = Engine::new(1);
     for writer in 1..=8 {
-        let acked = run_and_kill("plant", e.data(), writer, 20, Duration::ZERO);
+        let acked = run_and_kill("failpoint", e.data(), writer, 20, Duration::ZERO);
         if !lost(e.shard(), &acked).await.is_empty() {
             return;
         }

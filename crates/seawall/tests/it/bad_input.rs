@@ -1,3 +1,5 @@
+//! Invalid requests, ports and data directories produce clear errors.
+
 use std::fs;
 use std::net::TcpListener;
 

@@ -1,3 +1,5 @@
+//! The `config` commands, validation at start-up, and reloading.
+
 use std::fs;
 use std::net::TcpListener;
 

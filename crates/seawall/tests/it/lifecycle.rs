@@ -1,3 +1,5 @@
+//! Start-up and graceful shutdown of `seawall up`.
+
 use std::fs;
 use std::io::Write;
 use std::net::TcpListener;

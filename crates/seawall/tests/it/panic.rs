@@ -1,3 +1,5 @@
+//! A panic in one system does not affect the others.
+
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;

@@ -33,7 +33,7 @@ use super::{InjectedFault, Options, run_on_load_core};
 use crate::LabError;
 use seawall_testkit::servers::program::Cores;
 use seawall_testkit::servers::seawall::{Seawall, Setup, System};
-use seawall_testkit::servers::{Server, etcd as opponent};
+use seawall_testkit::servers::{self, Server};
 
 /// Nodes per side.
 const NODES: usize = 3;
@@ -221,7 +221,7 @@ impl Side {
     }
 
     async fn etcd(name: &'static str, cores: Cores) -> Result<Side, LabError> {
-        let nodes = opponent::start(NODES, cores.server).await?;
+        let nodes = servers::etcd::start(NODES, cores.server).await?;
         let mut connections = Vec::new();
         for i in 0..ETCD_CONNECTIONS {
             let slots = CLIENTS_MAX.div_ceil(ETCD_CONNECTIONS);

@@ -35,7 +35,7 @@ pub(super) fn run(size: RunSize, print: &mut dyn FnMut(String)) -> Result<(), La
         name: "bench".to_owned(),
     };
     let cache: Arc<Cache<LoadAborted>> =
-        Cache::open(settings, &set, &host).map_err(store_error("a cache"))?;
+        Cache::open(settings, &set, &host).map_err(store_error("open a cache"))?;
     let keys: Vec<Arc<str>> = (0..KEYS).map(|n| format!("key-{n:06}").into()).collect();
     let value = Bytes::from_static(&[b'v'; 100]);
     let mut map: HashMap<Arc<str>, Bytes> = HashMap::new();

@@ -42,7 +42,7 @@ pub(super) fn run(
         (dir.path().display().to_string(), format!("postgres://{USER}@{}/postgres", server.address()));
     let checksums = |location: &str| -> Result<Vec<TableChecksum>, LabError> {
         Ok(verify(location, None, &[(SET, TABLES)], &clock)
-            .map_err(store_error("the table checksums"))?
+            .map_err(store_error("compute the table checksums"))?
             .tables)
     };
     let before = checksums(&format!("sqlite://{from}"))?;
@@ -57,7 +57,7 @@ pub(super) fn run(
     };
     let (stats, (elapsed, moved)) = write_while(&from, None, None, || {
         let start = clock.now();
-        let moved = job.run(|_| ControlFlow::Continue(())).map_err(store_error("the migration result"))?;
+        let moved = job.run(|_| ControlFlow::Continue(())).map_err(store_error("migrate the shard"))?;
         let elapsed = clock.now().since(start);
         // Let the writers continue against the new location.
         std::thread::sleep(size.duration);

@@ -264,8 +264,8 @@ fn open(dir: &Path, server: Option<&str>) -> Result<(Files, ShardSet), LabError>
     let files = match server {
         None => Files::new(options),
         Some(url) => {
-            let server =
-                seawall_store::Server::parse(url, None).map_err(store_error("the address of PostgreSQL"))?;
+            let server = seawall_store::Server::parse(url, None)
+                .map_err(store_error("parse the address of PostgreSQL"))?;
             Files::on_servers(
                 options,
                 vec![server],
@@ -273,13 +273,13 @@ fn open(dir: &Path, server: Option<&str>) -> Result<(Files, ShardSet), LabError>
             )
         }
     };
-    let set = files.open(SET, 1, TABLES).map_err(store_error("the benchmark's shards"))?;
+    let set = files.open(SET, 1, TABLES).map_err(store_error("open the benchmark's shards"))?;
     Ok((files, set))
 }
 
 /// Returns a `map_err` adapter for a store operation that must succeed.
-fn store_error<E: std::error::Error>(subject: &'static str) -> impl FnOnce(E) -> LabError {
-    move |error| LabError::Parse { subject, actual: seawall_net::host::chain(&error) }
+fn store_error<E: std::error::Error>(operation: &'static str) -> impl FnOnce(E) -> LabError {
+    move |error| LabError::Store { operation, reason: seawall_net::host::chain(&error) }
 }
 
 #[cfg(test)]

@@ -99,8 +99,8 @@ fn parse_pgbench(text: &str) -> Option<(u64, f64)> {
     let after =
         |label: &str| text.lines().find_map(|line| line.strip_prefix(label))?.split_whitespace().next();
     let rows = after("number of transactions actually processed:")?.split('/').next()?.parse().ok()?;
-    let failures = after("number of failed transactions:").is_none_or(|failures| failures == "0");
-    failures.then_some((rows, after("tps =")?.parse().ok()?))
+    let all_succeeded = after("number of failed transactions:").is_none_or(|failures| failures == "0");
+    all_succeeded.then_some((rows, after("tps =")?.parse().ok()?))
 }
 
 #[cfg(test)]

@@ -123,7 +123,7 @@ pub(super) fn write_while<T>(
             output: output_text,
         });
     }
-    let stats = serde_json::from_slice(&output.stdout).map_err(store_error("the writers' output"))?;
+    let stats = serde_json::from_slice(&output.stdout).map_err(store_error("parse the writers' output"))?;
     Ok((stats, result?))
 }
 

@@ -7,12 +7,8 @@ use seawall_net::listeners::WriteAccess;
 use seawall_net::resp::Limits;
 use seawall_net::resp::decoder;
 
-use super::{RawClient, SHORT, TestServer, command};
+use super::{SHORT, TestServer, command};
 use crate::HANG;
-
-async fn connect(server: &TestServer) -> RawClient {
-    server.connect().await
-}
 
 fn has_metric(server: &TestServer, line: &str) -> bool {
     server.host.metrics.encode().lines().any(|actual| actual == line)
@@ -32,7 +28,7 @@ async fn wait_for_metric(server: &TestServer, line: &str) {
 #[tokio::test]
 async fn replies_stay_in_order_with_deferred_commands() {
     let server = TestServer::start(Limits::default()).await;
-    let mut peer = connect(&server).await;
+    let mut peer = server.connect().await;
     let pipeline = [
         command(&["shelf.fast", "a"]),
         command(&["SHELF.SLOW", "b"]),
@@ -54,7 +50,7 @@ async fn replies_stay_in_order_with_deferred_commands() {
 #[tokio::test]
 async fn ready_replies_are_sent_before_deferred_ones() {
     let server = TestServer::start(Limits::default()).await;
-    let mut peer = connect(&server).await;
+    let mut peer = server.connect().await;
     // One more than the limit of concurrent deferred commands.
     peer.send([command(&["shelf.fast", "a"]), command(&["shelf.slow", "b"]).repeat(65)].concat()).await;
     peer.expect_bytes("$1\r\na\r\n").await;
@@ -65,7 +61,7 @@ async fn ready_replies_are_sent_before_deferred_ones() {
 #[tokio::test]
 async fn writes_are_ordered_against_other_commands() {
     let server = TestServer::start(Limits::default()).await;
-    let mut peer = connect(&server).await;
+    let mut peer = server.connect().await;
     let pipeline = [
         command(&["shelf.slow", "a"]),
         command(&["shelf.put", "x"]),
@@ -82,7 +78,7 @@ async fn writes_are_ordered_against_other_commands() {
     server.release.add_permits(1);
     peer.expect_bytes("+OK\r\n$1\r\nb\r\n*2\r\n$1\r\nx\r\n$1\r\ny\r\n").await;
     // Each connection has its own state.
-    let mut other = connect(&server).await;
+    let mut other = server.connect().await;
     other.send(command(&["shelf.log"])).await;
     other.expect_bytes("*0\r\n").await;
 }
@@ -90,7 +86,7 @@ async fn writes_are_ordered_against_other_commands() {
 #[tokio::test]
 async fn deferred_commands_beyond_the_limit_all_complete() {
     let server = TestServer::start(Limits::default()).await;
-    let mut peer = connect(&server).await;
+    let mut peer = server.connect().await;
     let names: Vec<_> = (0..500).map(|n| format!("name-{n}")).collect();
     peer.send(names.iter().map(|name| command(&["shelf.slow", name])).collect::<Vec<_>>().concat()).await;
     server.release.add_permits(500);
@@ -102,7 +98,7 @@ async fn deferred_commands_beyond_the_limit_all_complete() {
 #[tokio::test]
 async fn commands_can_be_large_or_arrive_bytewise() {
     let server = TestServer::start(Limits::default()).await;
-    let mut peer = connect(&server).await;
+    let mut peer = server.connect().await;
     for byte in command(&["shelf.fast", "hello"]).iter().chain(b"PING\r\n") {
         peer.send([*byte]).await;
     }
@@ -115,7 +111,7 @@ async fn commands_can_be_large_or_arrive_bytewise() {
 #[tokio::test]
 async fn long_pipeline_can_be_sent_before_reading() {
     let server = TestServer::start(Limits::default()).await;
-    let mut peer = connect(&server).await;
+    let mut peer = server.connect().await;
     let request = command(&["shelf.long", "200"]);
     // 5 MB of requests and 21 MB of replies; the client reads only after sending everything.
     peer.send(request.repeat(100_000)).await;
@@ -127,8 +123,8 @@ async fn long_pipeline_can_be_sent_before_reading() {
 async fn client_that_does_not_read_is_disconnected() {
     let limits = Limits { unsent_max: 1 << 20, ..Limits::default() };
     let server = TestServer::start(limits).await;
-    let mut peer = connect(&server).await;
-    let mut other = connect(&server).await;
+    let mut peer = server.connect().await;
+    let mut other = server.connect().await;
     // The kernel buffers a few megabytes, and the server one more.
     for _ in 0..1000 {
         if tokio::io::AsyncWriteExt::write_all(&mut peer.0, &command(&["shelf.long", "100000"]))
@@ -149,13 +145,13 @@ async fn client_that_does_not_read_is_disconnected() {
 #[tokio::test]
 async fn protocol_error_is_the_last_reply() {
     let server = TestServer::start(Limits::default()).await;
-    let mut peer = connect(&server).await;
+    let mut peer = server.connect().await;
     peer.send([&command(&["shelf.slow", "a"])[..], b"*x\r\nPING\r\n"].concat()).await;
     server.release.add_permits(1);
     peer.expect_close("$1\r\na\r\n-ERR Protocol error: invalid multibulk length\r\n").await;
     let limits = decoder::Limits { args_max: 10, request_max: 100 };
     let server = TestServer::start(Limits { request: limits, ..Limits::default() }).await;
-    let mut peer = connect(&server).await;
+    let mut peer = server.connect().await;
     peer.send(command(&["shelf.fast", &"x".repeat(100)])).await;
     peer.expect_close("-ERR Protocol error: invalid bulk length\r\n").await;
     wait_for_metric(&server, "seawall_test_resp_cut_total{reason=\"protocol\"} 1").await;
@@ -164,14 +160,14 @@ async fn protocol_error_is_the_last_reply() {
 #[tokio::test]
 async fn connection_over_the_limit_gets_an_error() {
     let server = TestServer::start(Limits { connections_max: 1, ..Limits::default() }).await;
-    let mut first = connect(&server).await;
+    let mut first = server.connect().await;
     first.send("PING\r\n").await;
     first.expect_bytes("+PONG\r\n").await;
-    connect(&server).await.expect_close("-ERR max number of clients reached\r\n").await;
+    server.connect().await.expect_close("-ERR max number of clients reached\r\n").await;
     first.send("QUIT\r\n").await;
     first.expect_close("+OK\r\n").await;
     wait_for_metric(&server, "seawall_test_resp_open 0").await;
-    let mut next = connect(&server).await;
+    let mut next = server.connect().await;
     next.send("PING\r\n").await;
     next.expect_bytes("+PONG\r\n").await;
 }
@@ -179,8 +175,8 @@ async fn connection_over_the_limit_gets_an_error() {
 #[tokio::test]
 async fn idle_timeout_closes_only_idle_connections() {
     let server = TestServer::start(Limits { idle_max: SHORT, ..Limits::default() }).await;
-    let idle = connect(&server).await;
-    let mut busy = connect(&server).await;
+    let idle = server.connect().await;
+    let mut busy = server.connect().await;
     let clock = &server.host.clock;
     let keep_alive = async {
         let (begin, mut last) = (clock.now(), clock.now());
@@ -204,7 +200,7 @@ async fn idle_timeout_closes_only_idle_connections() {
 #[tokio::test]
 async fn waiting_for_a_reply_is_not_idle() {
     let server = TestServer::start(Limits { idle_max: SHORT, ..Limits::default() }).await;
-    let mut peer = connect(&server).await;
+    let mut peer = server.connect().await;
     peer.send(command(&["shelf.slow", "a"])).await;
     tokio::time::sleep(2 * SHORT).await;
     server.release.add_permits(1);
@@ -220,7 +216,7 @@ async fn long_pipeline_does_not_starve_other_clients() {
     let server = TestServer::start(Limits::default()).await;
     server.release.add_permits(MANY);
     let (mut first, mut second, mut third) =
-        (connect(&server).await, connect(&server).await, connect(&server).await);
+        (server.connect().await, server.connect().await, server.connect().await);
     assert!(first.ping().await && second.ping().await);
     // The stall lets all input arrive first. Each command is deferred but completes immediately.
     third.send(command(&["shelf.stall"])).await;
@@ -238,7 +234,7 @@ async fn long_pipeline_does_not_starve_other_clients() {
 async fn large_replies_do_not_starve_other_clients() {
     const MANY: usize = 20;
     let server = TestServer::start(Limits::default()).await;
-    let (mut first, mut second) = (connect(&server).await, connect(&server).await);
+    let (mut first, mut second) = (server.connect().await, server.connect().await);
     assert!(first.ping().await && second.ping().await);
     let request = [command(&["shelf.stall"]), command(&["shelf.long", "300000"])].concat();
     first.send(request.repeat(MANY)).await;
@@ -255,7 +251,7 @@ async fn large_replies_do_not_starve_other_clients() {
 #[tokio::test]
 async fn request_arriving_as_draining_starts_is_served() {
     let server = TestServer::start(Limits::default()).await;
-    let (mut busy, mut last_client) = (connect(&server).await, connect(&server).await);
+    let (mut busy, mut last_client) = (server.connect().await, server.connect().await);
     assert!(busy.ping().await && last_client.ping().await);
     // Draining starts a second after the stop, while the event loop is stalled, and then a request arrives.
     busy.send(command(&["shelf.stall"]).repeat(15)).await;
@@ -268,8 +264,8 @@ async fn request_arriving_as_draining_starts_is_served() {
 #[tokio::test]
 async fn stop_finishes_deferred_commands_and_closes_idle_clients() {
     let server = TestServer::start(Limits::default()).await;
-    let idle = connect(&server).await;
-    let mut waiting = connect(&server).await;
+    let idle = server.connect().await;
+    let mut waiting = server.connect().await;
     waiting.send(command(&["shelf.slow", "a"])).await;
     wait_for_metric(&server, "seawall_test_resp_commands_total 1").await;
     server.host.tasks.stop(Duration::from_secs(4));
@@ -282,8 +278,8 @@ async fn stop_finishes_deferred_commands_and_closes_idle_clients() {
 #[tokio::test]
 async fn panic_closes_only_its_connection() {
     let server = TestServer::start(Limits::default()).await;
-    let mut peer = connect(&server).await;
-    let mut other = connect(&server).await;
+    let mut peer = server.connect().await;
+    let mut other = server.connect().await;
     // The reply buffered before the panic must not leak to the other connection.
     peer.send([command(&["shelf.fast", "a"]), command(&["shelf.panic"])].concat()).await;
     peer.expect_close("").await;
@@ -298,7 +294,7 @@ async fn panic_closes_only_its_connection() {
 #[tokio::test]
 async fn deferred_command_without_a_permit_gets_tryagain() {
     let server = TestServer::with(Limits::default(), WriteAccess::Open, 1).await;
-    let (mut first, mut second) = (connect(&server).await, connect(&server).await);
+    let (mut first, mut second) = (server.connect().await, server.connect().await);
     first.send(command(&["shelf.slow", "a"])).await;
     wait_for_metric(&server, "seawall_test_resp_commands_total 1").await;
     second.send([command(&["shelf.slow", "b"]), command(&["shelf.fast", "c"])].concat()).await;
@@ -315,7 +311,7 @@ async fn exposed_port_requires_auth_only_for_writes() {
     let writes = WriteAccess::Token(Arc::from(["s3cret".to_owned()]));
     let server = TestServer::with(Limits::default(), writes, 100).await;
     server.release.add_permits(10);
-    let mut peer = connect(&server).await;
+    let mut peer = server.connect().await;
     peer.send([command(&["shelf.fast", "a"]), command(&["shelf.put", "x"])].concat()).await;
     peer.expect_bytes("$1\r\na\r\n-NOAUTH Authentication required.\r\n").await;
     peer.send("AUTH s3cre\r\nAUTH s3cret\r\nshelf.put x\r\nshelf.log\r\n").await;
@@ -330,7 +326,7 @@ async fn exposed_port_requires_auth_only_for_writes() {
 #[tokio::test]
 async fn hello_negotiates_resp3() {
     let server = TestServer::start(Limits::default()).await;
-    let mut peer = connect(&server).await;
+    let mut peer = server.connect().await;
     peer.send("HELLO 3 AUTH default any SETNAME bob\r\nCLIENT GETNAME\r\nCONFIG GET sav?\r\nDBSIZE\r\n")
         .await;
     peer.expect_bytes(
@@ -341,7 +337,7 @@ async fn hello_negotiates_resp3() {
     .await;
     peer.send("HELLO\r\n").await;
     peer.expect_bytes("%7\r\n").await;
-    let mut resp2 = connect(&server).await;
+    let mut resp2 = server.connect().await;
     resp2.send("HELLO 2\r\n").await;
     resp2.expect_bytes("*14\r\n").await;
 }
@@ -349,7 +345,7 @@ async fn hello_negotiates_resp3() {
 #[tokio::test]
 async fn introspection_commands_describe_the_server() {
     let server = TestServer::start(Limits::default()).await;
-    let mut peer = connect(&server).await;
+    let mut peer = server.connect().await;
     peer.send(
         "COMMAND COUNT\r\nCOMMAND INFO shelf.put nosuch\r\nCLIENT SETINFO LIB-NAME x\r\nINFO shelf\r\n",
     )

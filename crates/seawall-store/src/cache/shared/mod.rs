@@ -83,10 +83,10 @@ return redis.call('MGET', KEYS[1], KEYS[2])";
 /// KEYS: floor, entry, marker. ARGV: read position, entry, TTL in ms.
 const FILL: &str = "
 redis.call('DEL', KEYS[3])
-local heard = string.match(redis.call('GET', KEYS[1]) or '', ' (%d+)$')
+local applied = string.match(redis.call('GET', KEYS[1]) or '', ' (%d+)$')
 local known = string.match(redis.call('GET', KEYS[2]) or '', '^(%d+) ') or '0'
 local at = tonumber(ARGV[1])
-if not heard or at < tonumber(heard) or at < tonumber(known) then return 0 end
+if not applied or at < tonumber(applied) or at < tonumber(known) then return 0 end
 redis.call('SET', KEYS[2], ARGV[2], 'PX', ARGV[3])
 return 1";
 
@@ -95,19 +95,19 @@ return 1";
 /// resulting floor. If that is below `from`, earlier invalidations are missing and nothing was changed.
 const INVALIDATE: &str = "
 local from, to = tonumber(ARGV[1]), tonumber(ARGV[2])
-local base, heard = string.match(redis.call('GET', KEYS[1]) or '', '^(%d+) (%d+)$')
-if not heard or (ARGV[3] == '1' and tonumber(heard) < to) then
-  base, heard = ARGV[2], ARGV[2]
-elseif tonumber(heard) < from then
-  return heard
+local base, applied = string.match(redis.call('GET', KEYS[1]) or '', '^(%d+) (%d+)$')
+if not applied or (ARGV[3] == '1' and tonumber(applied) < to) then
+  base, applied = ARGV[2], ARGV[2]
+elseif tonumber(applied) < from then
+  return applied
 end
 for i = 2, #KEYS do
   local known = string.match(redis.call('GET', KEYS[i]) or '', '^(%d+) ')
   if known and tonumber(known) < to then redis.call('DEL', KEYS[i]) end
 end
-if tonumber(heard) < to then heard = ARGV[2] end
-redis.call('SET', KEYS[1], base .. ' ' .. heard, 'PX', ARGV[4])
-return heard";
+if tonumber(applied) < to then applied = ARGV[2] end
+redis.call('SET', KEYS[1], base .. ' ' .. applied, 'PX', ARGV[4])
+return applied";
 
 /// The Redis tier.
 pub(super) struct SharedCache {

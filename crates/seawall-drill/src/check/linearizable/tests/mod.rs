@@ -56,7 +56,14 @@ fn stale_read_after_write_is_a_violation() {
     let result = check::<Key>(&calls);
     assert_eq!(
         result.to_string(),
-        "3 calls on 1 keys, 0 with unknown outcome; keys violated: 1, undecided: 0\nk: no order of the calls explains\n    client 2, 40 to 50: read -> 1 (index 5)\n  Possible states: 2 (index above 5). Related calls:\n    client 0, 0 to 10: write 1 -> done\n    client 1, 20 to 30: write 2 -> done\n"
+        "\
+3 calls on 1 keys, 0 with unknown outcome; keys violated: 1, undecided: 0
+k: no order of the calls explains
+    client 2, 40 to 50: read -> 1 (index 5)
+  Possible states: 2 (index above 5). Related calls:
+    client 0, 0 to 10: write 1 -> done
+    client 1, 20 to 30: write 2 -> done
+"
     );
 }
 
