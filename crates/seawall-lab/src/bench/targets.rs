@@ -4,7 +4,7 @@ use serde::Deserialize;
 
 use crate::LabError;
 
-const FILE: &str = include_str!("../../bars.toml");
+const FILE: &str = include_str!("../../targets.toml");
 
 /// All benchmark targets.
 #[derive(Debug, Clone, PartialEq, Deserialize)]
@@ -30,17 +30,15 @@ pub struct Targets {
 
 /// Targets of the store benchmark.
 #[derive(Debug, Clone, PartialEq, Deserialize)]
-#[serde(deny_unknown_fields)]
+#[serde(deny_unknown_fields, rename_all = "kebab-case")]
 pub struct StoreTargets {
     /// Rows written per fsync.
-    #[serde(rename = "group")]
     pub group_commit: Target,
     /// Throughput with fsync relative to throughput without.
     pub synced: Target,
     /// Rows on PostgreSQL against pgbench.
     pub postgres: Target,
     /// The longest write stall during a shard migration.
-    #[serde(rename = "pause")]
     pub migration_pause: Target,
 }
 
@@ -51,7 +49,6 @@ pub struct RegistryTargets {
     /// Durable puts, 64 clients.
     pub puts: Target,
     /// Durable puts, 256 clients.
-    #[serde(rename = "crowded-puts")]
     pub puts_256_clients: Target,
     /// Linearizable reads.
     pub reads: Target,
@@ -92,12 +89,10 @@ pub struct GraphTargets {
 #[serde(deny_unknown_fields)]
 pub struct CountTarget {
     /// What is counted.
-    #[serde(rename = "what")]
     pub description: String,
     /// The highest count allowed.
     pub at_most: u64,
     /// Why the limit has this value.
-    #[serde(rename = "source")]
     pub rationale: String,
 }
 
@@ -116,15 +111,12 @@ pub struct ChatTargets {
 #[serde(deny_unknown_fields)]
 pub struct RatioGoal {
     /// What is compared.
-    #[serde(rename = "what")]
     pub description: String,
     /// The measured quantity and which direction is better.
     pub measure: Measure,
     /// The ratio to reach.
-    #[serde(rename = "aim")]
     pub goal: f64,
     /// Why the goal has this value.
-    #[serde(rename = "source")]
     pub rationale: String,
 }
 
@@ -133,13 +125,10 @@ pub struct RatioGoal {
 #[serde(deny_unknown_fields)]
 pub struct UpperBoundGoal {
     /// What is measured.
-    #[serde(rename = "what")]
     pub description: String,
     /// The value to get down to.
-    #[serde(rename = "aim")]
     pub goal: f64,
     /// Why the goal has this value.
-    #[serde(rename = "source")]
     pub rationale: String,
 }
 
@@ -162,7 +151,6 @@ pub struct PolicyTargets {
     /// All the policies a request passes through.
     pub chain: Target,
     /// Each policy, including its own clock reads, against each baseline crate.
-    #[serde(rename = "opponents")]
     pub baselines: Target,
 }
 
@@ -193,10 +181,8 @@ pub enum Measure {
     /// Lower is better.
     CpuPerOperation,
     /// Time per operation divided by that of one relaxed `fetch_add`; lower is better.
-    #[serde(rename = "times-the-floor")]
     RelativeToFetchAdd,
     /// Time per operation with two contending threads divided by that with one; lower is better.
-    #[serde(rename = "with-a-second-thread")]
     TwoThreadSlowdown,
     /// Lower is better.
     TimePerOperation,
@@ -247,14 +233,11 @@ impl Measure {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct RawTarget {
-    #[serde(rename = "what")]
     description: String,
     measure: Measure,
     at_least: Option<f64>,
     at_most: Option<f64>,
-    #[serde(rename = "aim")]
     goal: Option<f64>,
-    #[serde(rename = "source")]
     rationale: String,
 }
 
@@ -290,7 +273,7 @@ impl Targets {
 
 fn parse(text: &str) -> Result<Targets, LabError> {
     toml::from_str(text)
-        .map_err(|error| LabError::Parse { subject: "bars.toml", actual: error.message().to_owned() })
+        .map_err(|error| LabError::Parse { subject: "targets.toml", actual: error.message().to_owned() })
 }
 
 #[cfg(test)]
@@ -367,13 +350,14 @@ mod tests {
         for (good, bad) in [
             ("at_least = 0.85", "at_most = 0.85"),
             ("at_most = 1.00", "at_most = 1.00\nat_least = 0.5"),
-            ("aim = 0.87", "aim = 1.2"),
-            ("aim = 0.87", "aims = 0.87"),
+            ("goal = 0.87", "goal = 1.2"),
+            ("goal = 0.87", "goals = 0.87"),
         ] {
             assert!(FILE.contains(good), "{good}");
             assert!(parse(&FILE.replace(good, bad)).is_err(), "{bad}");
         }
-        let no_rationale = "what = \"x\"\nmeasure = \"cpu-per-operation\"\nat_most = 1.0\nsource = \"\"\n";
+        let no_rationale =
+            "description = \"x\"\nmeasure = \"cpu-per-operation\"\nat_most = 1.0\nrationale = \"\"\n";
         assert!(
             toml::from_str::<Target>(no_rationale).unwrap_err().message().contains("requires a rationale")
         );

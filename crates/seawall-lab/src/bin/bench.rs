@@ -24,7 +24,7 @@ struct Args {
     #[arg(value_enum, required_unless_present_any = ["smoke", "writers"])]
     name: Option<Bench>,
     /// Briefly run every benchmark, or the named one, to check that it works; gives no verdict
-    #[arg(long, conflicts_with_all = ["rounds", "seconds", "plant"])]
+    #[arg(long, conflicts_with_all = ["rounds", "seconds", "failpoint"])]
     smoke: bool,
     /// Use fewer and shorter rounds; the results are for development, not publication
     #[arg(long, conflicts_with_all = ["smoke", "rounds", "seconds"])]
@@ -44,7 +44,7 @@ struct Args {
     writers: Option<String>,
     /// Inject a fault into our side to check that the benchmark detects it
     #[arg(long, value_enum, hide = true, value_name = "FAULT")]
-    plant: Vec<InjectedFault>,
+    failpoint: Vec<InjectedFault>,
 }
 
 fn main() -> ExitCode {
@@ -74,7 +74,7 @@ fn main() -> ExitCode {
         seconds,
         full: !args.smoke,
         quick: args.quick,
-        faults: args.plant,
+        faults: args.failpoint,
     };
     let outcome = seawall_drill::block_on(async {
         let mut verdicts = Vec::new();

@@ -26,7 +26,7 @@
 //!
 //! # Validating the benchmark
 //!
-//! `--plant itself` replaces our breaker with a `fetch_add`, whose ratio must be 1.00. `--plant slow-breaker`
+//! `--failpoint itself` replaces our breaker with a `fetch_add`, whose ratio must be 1.00. `--failpoint slow-breaker`
 //! adds a lock in front of the breaker, which must miss the target.
 
 mod barrier;
