@@ -148,7 +148,7 @@ fn fuzz(
         ("cases per property".to_owned(), CASES.to_string()),
     ];
     let line = format!("fuzz {} --minutes {}", target.name, duration.as_secs().div_ceil(60));
-    run_log::append(
+    run_log::print_row(
         revision,
         &run_log::RunRecord { command: line, seed: first_seed, passed: outcome.is_ok(), counts },
     )?;

@@ -81,7 +81,7 @@ const COMMANDS: &[Command] = &[
     Command {
         name: "soak",
         usage: "NAME [--kills|--seeds|--ops|--minutes N] [--dirty]",
-        description: "run a drill with large counts and append a row to docs/recovery.md",
+        description: "run a drill with large counts and print the result with its commit and seed",
         run: soak::run,
     },
     Command {

@@ -1,26 +1,16 @@
-//! Appends the results of long runs to `docs/recovery.md`, with their commit and seed.
+//! Prints the result of a long run as a table row, with its commit and seed.
 //!
 //! A row is useful only if the run can be reproduced, so uncommitted changes are either rejected or flagged
 //! in the row.
 
-use std::fs::OpenOptions;
-use std::io::Write;
-use std::path::Path;
-
 use crate::run::{self, Failure};
-
-const FILE: &str = "docs/proof.md";
-
-const HEADER: &str = "# Long runs\n\n`cargo xtask soak` and `cargo xtask fuzz` append one row per run. Rows are never \
-     edited.\nTo reproduce a run, check out its commit and pass its seed.\n\n| when (UTC) | commit | run | \
-     seed | result | counts |\n|---|---|---|---|---|---|\n";
 
 /// The source revision under test.
 pub(crate) struct Revision {
     commit: String,
 }
 
-/// One row, without the fields that [`append`] adds.
+/// One row, without the fields that [`print_row`] adds.
 pub(crate) struct RunRecord {
     /// As typed after `cargo xtask`.
     pub(crate) command: String,
@@ -34,10 +24,7 @@ impl Revision {
     /// Called before the run, so that a dirty tree is rejected immediately rather than hours later.
     pub(crate) fn check(dirty_allowed: bool) -> Result<Revision, Failure> {
         let commit = run::capture(run::command("git").args(["rev-parse", "--short=12", "HEAD"]))?;
-        // Rows appended by earlier runs do not make the tree dirty.
-        let exclude_log = format!(":!{FILE}");
-        let changes =
-            run::capture(run::command("git").args(["status", "--porcelain", "--", ".", &exclude_log]))?;
+        let changes = run::capture(run::command("git").args(["status", "--porcelain"]))?;
         Revision::from_status(commit.trim(), !changes.is_empty(), dirty_allowed)
     }
 
@@ -52,12 +39,10 @@ impl Revision {
     }
 }
 
-/// Appends a row, creating the file with its header if needed.
-pub(crate) fn append(revision: &Revision, run: &RunRecord) -> Result<(), Failure> {
+/// Prints the time (UTC), commit, command, seed, result and counts.
+pub(crate) fn print_row(revision: &Revision, run: &RunRecord) -> Result<(), Failure> {
     let timestamp = run::capture(run::command("date").args(["-u", "+%F %H:%M"]))?;
-    let row = format_row(timestamp.trim(), revision, run);
-    write(Path::new(FILE), &row).map_err(|e| Failure::new(format!("cannot write {FILE}: {e}")))?;
-    print!("{FILE}: {row}");
+    print!("{}", format_row(timestamp.trim(), revision, run));
     Ok(())
 }
 
@@ -71,17 +56,6 @@ fn format_row(timestamp: &str, revision: &Revision, run: &RunRecord) -> String {
         run.seed,
         counts.join(", ").replace('|', "/")
     )
-}
-
-fn write(path: &Path, row: &str) -> std::io::Result<()> {
-    if let Some(dir) = path.parent() {
-        std::fs::create_dir_all(dir)?;
-    }
-    let mut file = OpenOptions::new().create(true).append(true).open(path)?;
-    if file.metadata()?.len() == 0 {
-        file.write_all(HEADER.as_bytes())?;
-    }
-    file.write_all(row.as_bytes())
 }
 
 #[cfg(test)]
@@ -108,16 +82,5 @@ mod tests {
             row,
             "| 2026-01-02 03:04 | abc | `soak links-kills --kills 50` | 7 | FAILED | kills 50, lost 1 |\n"
         );
-    }
-
-    #[test]
-    fn header_is_written_once() {
-        let dir = std::env::temp_dir().join(format!("xtask-proof-{}", std::process::id()));
-        let path = dir.join("docs/proof.md");
-        write(&path, "| first |\n").unwrap();
-        write(&path, "| second |\n").unwrap();
-        let text = std::fs::read_to_string(&path).unwrap();
-        assert_eq!(text, format!("{HEADER}| first |\n| second |\n"));
-        std::fs::remove_dir_all(&dir).unwrap();
     }
 }

@@ -1,5 +1,5 @@
 //! `cargo xtask soak`: runs tests and drills with larger counts, and third-party clients that are too slow to
-//! build for every change. Every run, including a failed one, appends a row to `docs/recovery.md`.
+//! build for every change. Every run, including a failed one, prints a row with its commit and seed.
 
 use std::net::TcpStream;
 use std::process::{Child, ExitStatus};
@@ -155,7 +155,7 @@ pub(crate) fn run(args: &[String]) -> Result<(), Failure> {
     };
     let Outcome { status, command, seed, counts } = outcome;
     let line = format!("soak {} {} {count}", soak.name, soak.option);
-    run_log::append(
+    run_log::print_row(
         &revision,
         &run_log::RunRecord { command: line, seed, passed: status.success(), counts },
     )?;

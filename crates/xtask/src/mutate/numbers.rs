@@ -123,11 +123,11 @@ impl Source {
         match self.kinds[at] {
             // `pair.0` names a field; `0..5` ends with a number.
             Kind::Code if last == '.' => before(2).is_some_and(|c| is_name(c) || c == ')' || c == ']'),
-            // A lone `s` followed by one digit is a name, not a value.
-            Kind::String if matches!(last, 's' | 'S') => {
-                !before(2).is_some_and(is_name) && !self.text.get(at + 1).is_some_and(char::is_ascii_digit)
+            // The number in a preset name such as `in-flight-100` is not a value.
+            Kind::String => {
+                let digits = self.text[..at].iter().rev().take_while(|c| c.is_ascii_digit()).count();
+                before(digits + 1) == Some('-') && before(digits + 2).is_some_and(char::is_alphabetic)
             }
-            Kind::String => false,
             Kind::Code | Kind::Ignored => is_name(last),
         }
     }
@@ -208,7 +208,7 @@ pub fn s0_chat(u64: u64) -> Policy {
     let [base, max] = [10, 5_000].map(Duration::from_millis);
     let share = pair.1 + 2.0_f64 + 1e3; /* 5 */
     for _ in 0..10 {}
-    when("p95(ranking) > 100ms for 10s", "s1-feed", "cache-ttl=4x", "0.2%", "ratio-s12")
+    when("p95(ranking) > 100ms for 10s", "in-flight-50", "cache-ttl=4x", "0.2%", "ratio-s12")
 }
 
 #[cfg(test)]
@@ -257,10 +257,10 @@ mod tests {
         for (text, expected) in [
             ("let p4 = x.0 + f().1 + a[0].1;", &["0"][..]),
             ("0..5; 1..=2; 3.max(4)", &["0", "5", "1", "2", "3", "4"]),
-            ("Rung::s0_tier_1(u8::MAX, 7u8)", &["7"]),
+            ("Level::p99_step_1(u8::MAX, 7u8)", &["7"]),
             ("0x1F + 0b11", &["0x1F", "0b11"]),
             ("const D: [&str; 9] = A;", &["9"]),
-            (r#"("s0-chat", "s1_feed", "p2=s1", "ms100")"#, &["2", "100"]),
+            (r#"("in-flight-100", "p2=-1", "ms100")"#, &["2", "1", "100"]),
         ] {
             assert_eq!(numbers(text), expected, "{text}");
         }

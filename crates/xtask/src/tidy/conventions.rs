@@ -7,7 +7,7 @@ use super::tree::{Problem, Tree};
 use crate::test;
 
 /// Every system has the same files, so that knowing one system helps to navigate the others.
-const SYSTEM_FILES: &[&str] = &["lib", "config", "api", "stack", "service", "metrics", "targets"];
+const SYSTEM_FILES: &[&str] = &["lib", "config", "api", "stack", "service", "metrics"];
 
 /// Each system, and whether it stores data. If it does, only its `storage` module knows the format.
 pub(super) const SYSTEMS: &[(&str, bool)] = &[

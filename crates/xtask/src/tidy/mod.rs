@@ -12,7 +12,6 @@ mod bans;
 mod conventions;
 mod features;
 mod layers;
-mod map;
 mod metadata;
 pub(crate) mod source;
 pub(crate) mod tree;
@@ -39,7 +38,6 @@ const RULES: &[Rule] = &[
     conventions::lock_sources,
     conventions::ci_script,
     conventions::readme_test_command,
-    map::rows,
     crate::docs::dead_links,
 ];
 
