@@ -26,6 +26,45 @@ pub(crate) fn number(value: f64) -> String {
     text.trim_end_matches('0').trim_end_matches('.').to_owned()
 }
 
+/// The label for a measure, unit or error kind. Their names are keys of the JSON report, so they cannot change.
+pub(crate) fn label(key: &str) -> &str {
+    match key {
+        "redirects not answered, spike" => "redirects failed, spike",
+        "redirects not answered, calm" => "redirects failed, baseline",
+        "redirects not answered" => "redirects failed",
+        "reads not answered" => "reads failed",
+        "redirect p99, calm" => "redirect p99, baseline",
+        "redirect p99 at most 2x calm, after the flush" => "p99 within 2x baseline, after the flush",
+        "redirect p99 at most 2x calm, after the loss" => "p99 within 2x baseline, after the loss",
+        "reads of the store at a time, after the flush" => "concurrent store reads, after the flush",
+        "reads of the store at a time, after the loss" => "concurrent store reads, after the loss",
+        "refused without Retry-After" => "rejected without Retry-After",
+        "lists answered again" => "list recovery",
+        "back from an outage" => "outage recovery",
+        "registry back" => "registry recovery",
+        "events doubled" => "events duplicated",
+        "there twice" => "posts duplicated",
+        "done twice" => "writes duplicated",
+        "answers unlike the ledger" => "unexpected replies",
+        "own writes not read" => "read-your-writes violations",
+        "counts unlike lists" => "wrong list counts",
+        "given up" => "abandoned",
+        "keys contradicted" => "keys not linearizable",
+        "watched index gone back" => "index regressions",
+        "watchers left behind" => "lagging watchers",
+        "old reads refused" => "stale reads failed",
+        "expired by mistake" => "false evictions",
+        "levels begun without cause" => "level flaps",
+        "answers" => "responses",
+        "led elsewhere" => "wrong redirect target",
+        "nothing to ask again" => "no link to resend",
+        "another code for the same key" => "different code for the same key",
+        "a feed with nothing to read" => "empty feed",
+        "a request that cannot be made" => "invalid request",
+        other => other,
+    }
+}
+
 /// Owned cells of one row.
 pub(crate) fn row<const N: usize>(cells: [&str; N]) -> Vec<String> {
     cells.iter().map(|cell| (*cell).to_owned()).collect()

@@ -11,7 +11,7 @@ use serde::Serialize;
 
 use super::verdict::Verdict;
 use super::{Control, DrillError, NegativeControl, Options, Report, Scenario};
-use crate::table::{aligned, row};
+use crate::table::{aligned, label, row};
 
 /// The results of all scenarios and controls.
 #[derive(Debug, Clone, Serialize)]
@@ -83,7 +83,7 @@ impl Row {
 /// Evaluates a negative control: it passes if a target that it should break failed.
 #[must_use]
 pub fn judge_control(control: &NegativeControl, report: &Report) -> (Verdict, String) {
-    let verdicts = || control.breaks.iter().map(|target| (*target, report.verdict_of(target)));
+    let verdicts = || control.breaks.iter().map(|target| (label(target), report.verdict_of(target)));
     if let Some((target, _)) = verdicts().find(|(_, verdict)| *verdict == Verdict::Fail) {
         return (Verdict::Pass, format!("failed as expected: {target}"));
     }
@@ -95,7 +95,8 @@ pub fn judge_control(control: &NegativeControl, report: &Report) -> (Verdict, St
 
 fn missed_targets(report: &Report) -> String {
     let missed = report.measures.iter().filter(|m| m.verdict.is_some_and(|v| v != Verdict::Pass));
-    let missed: Vec<String> = missed.map(|m| format!("{} {} {}", m.name, m.worst, m.unit)).collect();
+    let missed: Vec<String> =
+        missed.map(|m| format!("{} {} {}", label(&m.name), m.worst, label(&m.unit))).collect();
     if missed.is_empty() { "all targets met".to_owned() } else { missed.join("; ") }
 }
 

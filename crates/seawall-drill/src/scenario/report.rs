@@ -8,7 +8,7 @@ use super::verdict::{Measure, Value, Verdict, judge};
 use super::{Options, Scenario};
 use crate::check::ledger::Verification;
 use crate::load;
-use crate::table::{aligned, number, row};
+use crate::table::{aligned, label, number, row};
 
 /// One run of a scenario.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -64,8 +64,8 @@ impl Repeat {
     }
 
     /// Records a measurement.
-    pub fn record(&mut self, target: &str, record: Value) {
-        self.values.insert(target.to_owned(), record);
+    pub fn record(&mut self, target: &str, value: Value) {
+        self.values.insert(target.to_owned(), value);
     }
 }
 
@@ -102,11 +102,11 @@ impl Report {
         let mut rows = vec![row(["measure", "measured", "target", "verdict", "repeats"])];
         for m in &self.measures {
             let repeats: Vec<String> = m.repeats.iter().map(Value::to_string).collect();
+            let unit = label(&m.unit);
             rows.push(vec![
-                m.name.clone(),
-                format!("{} {}", m.worst, m.unit),
-                m.at_most
-                    .map_or_else(|| "-".to_owned(), |bound| format!("at most {} {}", number(bound), m.unit)),
+                label(&m.name).to_owned(),
+                format!("{} {unit}", m.worst),
+                m.at_most.map_or_else(|| "-".to_owned(), |bound| format!("at most {} {unit}", number(bound))),
                 m.verdict.map_or_else(|| "-".to_owned(), |verdict| verdict.to_string()),
                 repeats.join(", "),
             ]);
@@ -134,7 +134,7 @@ impl Repeat {
         let mut lines = Vec::new();
         for (target, value) in &self.values {
             if let Value::NotMeasured(reason) = value {
-                lines.push(format!("{target} not measured: {reason}"));
+                lines.push(format!("{} not measured: {reason}", label(target)));
             }
         }
         if let Some(load) = &self.load {
@@ -144,7 +144,7 @@ impl Repeat {
             ));
             for operation in &load.operations {
                 for (kind, n) in &operation.errors {
-                    lines.push(format!("{}: {kind}: {n}", operation.name));
+                    lines.push(format!("{}: {}: {n}", operation.name, label(kind)));
                 }
             }
         }
