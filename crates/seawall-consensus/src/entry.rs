@@ -59,12 +59,6 @@ impl Members {
         self.0.len() / 2 + 1
     }
 
-    /// How many voters can fail without losing quorum.
-    #[must_use]
-    pub fn failures_tolerated(&self) -> usize {
-        self.0.len().saturating_sub(1) / 2
-    }
-
     /// Returns a copy with `member` added, or updated if its id is present.
     #[must_use]
     pub fn with(&self, member: Member) -> Members {
@@ -211,7 +205,7 @@ mod tests {
     #[test]
     fn even_cluster_sizes_add_no_fault_tolerance() {
         let sizes = (1..=7u64).map(|n| members(&(1..=n).collect::<Vec<_>>()));
-        let table: Vec<_> = sizes.map(|m| (m.quorum(), m.failures_tolerated())).collect();
+        let table: Vec<_> = sizes.map(|m| (m.quorum(), m.0.len() - m.quorum())).collect();
         assert_eq!(table, [(1, 0), (2, 0), (2, 1), (3, 1), (3, 2), (4, 2), (4, 3)]);
     }
 

@@ -88,7 +88,6 @@ impl Status {
 /// Values that change with every iteration, published through atomics.
 #[derive(Debug, Default)]
 struct Gauges {
-    applied: AtomicU64,
     /// Last contact with the leader, in nanoseconds on this process's clock; 0 means never.
     last_contact: AtomicU64,
     log_bytes: AtomicU64,
@@ -367,12 +366,6 @@ impl<R: Send + 'static> Node<R> {
     /// Adds `address` to [`NodeConfig::seeds`]. A node that already has a cluster stays in it.
     pub fn join(&self, address: String) {
         self.inbox.push(Input::AddSeed(address));
-    }
-
-    /// The last index applied to the state machine.
-    #[must_use]
-    pub fn applied_index(&self) -> u64 {
-        self.inbox.gauges.applied.load(Ordering::Acquire)
     }
 
     /// The size of the log on disk.

@@ -309,7 +309,6 @@ impl<M: StateMachine> RaftThread<M> {
         self.handles.gauges.last_contact.store(last_contact, Ordering::Relaxed);
         self.handles.gauges.log_bytes.store(self.replica.log_bytes(), Ordering::Relaxed);
         self.handles.gauges.learners.store(core.learner_count(), Ordering::Relaxed);
-        self.handles.gauges.applied.store(self.replica.applied().index, Ordering::Release);
         self.handles
             .hello_tx
             .send_if_modified(|hello| std::mem::replace(&mut hello.cluster, cluster) != cluster);

@@ -40,7 +40,6 @@
 
 mod explain;
 pub mod key;
-pub mod lock;
 mod search;
 #[cfg(test)]
 mod tests;

@@ -3,7 +3,6 @@
 mod reference;
 
 use super::key::{Key, KeyResponse, KeyValue, Operation};
-use super::lock::{self, Lock};
 use super::{Call, CheckResult, History, Model, Outcome};
 use reference::{HistoryOptions, brute_force, generate_history};
 use seawall_policy::Rng;
@@ -156,31 +155,6 @@ fn only_one_session_may_hold_a_key() {
         !check::<Key>(&[first, ended, second, unfenced]).is_linearizable(),
         "new holder with the old lock index"
     );
-}
-
-#[test]
-fn lock_has_one_holder_and_increasing_fence() {
-    let granted = |fence| Outcome::Completed(lock::LockResponse::Granted { fence });
-    let acquire = |holder| lock::Operation::Acquire { holder };
-    let release = |holder| lock::Operation::Release { holder };
-    let done = || Outcome::Completed(lock::LockResponse::Done);
-    let is_linearizable = |calls: &[_]| check::<Lock>(calls).is_linearizable();
-    let first = (0, 10, acquire(1), granted(5));
-
-    assert!(is_linearizable(&[
-        first.clone(),
-        (20, 30, release(1), done()),
-        (40, 50, acquire(2), granted(6))
-    ]));
-    assert!(!is_linearizable(&[
-        first.clone(),
-        (20, 30, release(1), done()),
-        (40, 50, acquire(2), granted(5))
-    ]));
-    assert!(!is_linearizable(&[first.clone(), (40, 50, acquire(2), granted(6))]), "two holders");
-    let expired = (0, 0, lock::Operation::EndLease { holder: 1 }, Outcome::Unknown);
-    assert!(is_linearizable(&[first.clone(), expired, (40, 50, acquire(2), granted(6))]));
-    assert!(is_linearizable(&[first, (40, 50, acquire(1), granted(5))]), "reacquired by the holder");
 }
 
 #[test]
