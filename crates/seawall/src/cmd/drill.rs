@@ -120,7 +120,8 @@ fn options(args: &RunArgs) -> Result<Options, Failure> {
         binary,
         seed: match args.seed {
             Some(seed) => seed,
-            None => random_seed()?,
+            // 32 bits are short enough to retype.
+            None => crate::up::random_seed().map_err(Failure::Failed)? >> 32,
         },
         quick: args.quick,
         without: Vec::new(),
@@ -128,12 +129,6 @@ fn options(args: &RunArgs) -> Result<Options, Failure> {
         kills: None,
         keep: args.keep.clone(),
     })
-}
-
-/// Returns a 32-bit seed, short enough to retype.
-fn random_seed() -> Result<u64, Failure> {
-    let bytes = seawall_net::random::bytes().map_err(|e| Failure::Failed(e.to_string()))?;
-    Ok(u64::from(u32::from_ne_bytes(bytes)))
 }
 
 fn parse_mechanism(name: &str) -> Result<Mechanism, String> {

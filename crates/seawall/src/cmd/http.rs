@@ -10,6 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::header::{AUTHORIZATION, CONTENT_TYPE, HOST};
 use http::{HeaderValue, Method, Request, Response};
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use seawall_net::client::Client;
 use seawall_net::clock::SystemClock;
 use seawall_net::host::chain;
@@ -24,6 +25,11 @@ use crate::exit::Failure;
 
 /// Default limit on the size of a response body.
 const BODY_MAX: usize = 16 * 1024 * 1024;
+
+/// Percent-encodes a path segment or query value.
+pub(super) fn encode_segment(text: &str) -> String {
+    utf8_percent_encode(text, NON_ALPHANUMERIC).to_string()
+}
 
 /// Runs an async command on a single-threaded runtime. `timeout` applies to each request.
 pub(super) fn block_on<T>(

@@ -1,18 +1,10 @@
 //! Tests each `seawall chat` subcommand, as an operator and as a user.
 
 use std::io::{BufRead, BufReader, Read, Write};
-use std::process::{Output, Stdio};
+use std::process::Stdio;
 
 use crate::chat_server::{ChatServer, string};
-
-fn code_and_stderr(output: &Output) -> (Option<i32>, String) {
-    (output.status.code(), String::from_utf8_lossy(&output.stderr).trim().to_owned())
-}
-
-fn stdout_of(output: &Output) -> String {
-    assert!(output.status.success(), "{output:?}");
-    String::from_utf8_lossy(&output.stdout).trim().to_owned()
-}
+use crate::harness::{code_and_stderr, stdout_of};
 
 #[test]
 fn operator_creates_users_and_guilds_and_users_chat() {

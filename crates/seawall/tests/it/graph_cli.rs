@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use serde_json::{Value, json};
 
-use crate::harness::{Site, UpProcess, binary, eventually, request};
+use crate::harness::{Site, UpProcess, binary, code_and_stderr, eventually, request, stdout_of};
 
 /// A running `seawall up graph`.
 struct GraphServer {
@@ -68,15 +68,6 @@ impl GraphServer {
         assert_eq!(response.status, 200, "{path}: {}", response.text());
         response.json()
     }
-}
-
-fn stdout_of(output: &Output) -> String {
-    assert!(output.status.success(), "{output:?}");
-    String::from_utf8_lossy(&output.stdout).trim().to_owned()
-}
-
-fn code_and_stderr(output: &Output) -> (Option<i32>, String) {
-    (output.status.code(), String::from_utf8_lossy(&output.stderr).trim().to_owned())
 }
 
 #[test]

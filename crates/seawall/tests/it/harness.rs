@@ -15,6 +15,16 @@ pub(crate) fn binary() -> PathBuf {
     PathBuf::from(env!("CARGO_BIN_EXE_seawall"))
 }
 
+/// The trimmed standard output of a command that must have succeeded.
+pub(crate) fn stdout_of(output: &Output) -> String {
+    assert!(output.status.success(), "{output:?}");
+    String::from_utf8_lossy(&output.stdout).trim().to_owned()
+}
+
+pub(crate) fn code_and_stderr(output: &Output) -> (Option<i32>, String) {
+    (output.status.code(), String::from_utf8_lossy(&output.stderr).trim().to_owned())
+}
+
 /// Options for a short drill of the binary with all protections on. The negative controls are in `drill_matrix.rs`.
 pub(crate) fn quick_drill(seed: u64) -> Options {
     Options {

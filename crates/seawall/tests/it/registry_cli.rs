@@ -6,7 +6,7 @@ use std::process::{Command, Output, Stdio};
 
 use serde_json::{Value, json};
 
-use crate::harness::{Site, UpProcess, binary, eventually, request};
+use crate::harness::{Site, UpProcess, binary, code_and_stderr, eventually, request, stdout_of};
 
 /// A running `seawall up registry`.
 struct RegistryServer {
@@ -47,15 +47,6 @@ impl RegistryServer {
         assert_eq!(self.up.wait_exit(), Some(0), "{}", self.up.log());
         self.site
     }
-}
-
-fn stdout_of(output: &Output) -> String {
-    assert!(output.status.success(), "{output:?}");
-    String::from_utf8_lossy(&output.stdout).trim().to_owned()
-}
-
-fn code_and_stderr(output: &Output) -> (Option<i32>, String) {
-    (output.status.code(), String::from_utf8_lossy(&output.stderr).trim().to_owned())
 }
 
 #[test]

@@ -1,11 +1,11 @@
 //! Chat operator commands: users, bots, guilds and sessions.
 
 use http::Method;
-use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Value, json};
 
 use super::client::ChatClient;
 use super::{AccountVerb, KickArgs};
+use crate::cmd::http::encode_segment;
 use crate::cmd::terminal::{self, escape};
 use crate::exit::Failure;
 
@@ -90,7 +90,7 @@ pub(super) async fn kick(chat: &ChatClient, args: &KickArgs) -> Result<(), Failu
         (_, true) => "invalid",
         _ => "reconnect",
     };
-    let session = utf8_percent_encode(&args.session, NON_ALPHANUMERIC);
+    let session = encode_segment(&args.session);
     let body = json!({"how": mode});
     chat.operator(Method::POST, &format!("/sessions/{session}/kick"), Some(&body)).await?;
     if chat.json {
@@ -104,7 +104,7 @@ async fn resolve_user(chat: &ChatClient, user: &str) -> Result<String, Failure> 
     if user.len() >= ID_DIGITS_MIN && user.bytes().all(|b| b.is_ascii_digit()) {
         return Ok(user.to_owned());
     }
-    let name = utf8_percent_encode(user, NON_ALPHANUMERIC);
+    let name = encode_segment(user);
     let found = chat.operator(Method::GET, &format!("/users?username={name}"), None).await?;
     match found[0]["id"].as_str() {
         Some(id) => Ok(id.to_owned()),

@@ -3,11 +3,11 @@
 use std::io::Read;
 
 use http::Method;
-use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Value, json};
 
 use super::client::ChatClient;
 use super::{ChannelVerb, InviteVerb, SendArgs};
+use crate::cmd::http::encode_segment;
 use crate::cmd::terminal::{self, escape};
 use crate::exit::Failure;
 
@@ -51,7 +51,7 @@ pub(super) async fn invite(chat: &ChatClient, verb: InviteVerb) -> Result<(), Fa
             print_created(chat, &created, "code")
         }
         InviteVerb::Use { code } => {
-            let path = format!("/invites/{}", utf8_percent_encode(&code, NON_ALPHANUMERIC));
+            let path = format!("/invites/{}", encode_segment(&code));
             let accepted = chat.user(Method::POST, &path, Some(&json!({}))).await?;
             if chat.json {
                 return print(&terminal::json(&accepted));

@@ -2,12 +2,12 @@
 
 use clap::Subcommand;
 use http::Method;
-use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use seawall_feed::api::{NewPost, NewUser, SignUpResponse};
 use seawall_feed::model::{FeedPage, Item, Relation, User};
 use serde_json::json;
 
 use super::client::{Auth, FeedClient};
+use crate::cmd::http::encode_segment;
 use crate::cmd::terminal::{self, escape};
 use crate::exit::Failure;
 
@@ -105,9 +105,4 @@ fn format_post(item: &Item) -> String {
         line.push_str(&format!("  {}", escape(url)));
     }
     line
-}
-
-/// Percent-encodes a path segment.
-fn encode_segment(text: &str) -> String {
-    utf8_percent_encode(text, NON_ALPHANUMERIC).to_string()
 }

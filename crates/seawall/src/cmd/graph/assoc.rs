@@ -7,9 +7,9 @@ use http::Method;
 use seawall_graph::api::http::wire::{Assocs, Count, Deleted, PutAssoc, PutAssocResult, Retype, Retyped};
 use seawall_graph::id::Id;
 
-use super::common::{IdArgs, encode_segment, fetch_schema, fields, format_fields};
+use super::common::{IdArgs, fetch_schema, fields, format_fields};
 use super::{parse_field, parse_id};
-use crate::cmd::http::ApiClient;
+use crate::cmd::http::{ApiClient, encode_segment};
 use crate::exit::Failure;
 
 #[derive(Subcommand)]

@@ -27,8 +27,7 @@ use seawall_policy::{Clock, Mono, Rng};
 use serde::Serialize;
 use tokio::task::JoinSet;
 
-use super::common::encode_segment;
-use crate::cmd::http::{ApiClient, decode};
+use crate::cmd::http::{ApiClient, decode, encode_segment};
 use crate::cmd::terminal::escape;
 use crate::exit::{Failure, TARGET_MISSED};
 

@@ -11,9 +11,8 @@ use http::{Method, StatusCode};
 use indicatif::ProgressBar;
 use seawall_graph::api::http::wire::{ExportTotals, ImportSummary, Line};
 
-use super::common::encode_segment;
 use crate::cmd::backoff::RetryBackoff;
-use crate::cmd::http::{ApiClient, decode, response_error};
+use crate::cmd::http::{ApiClient, decode, encode_segment, response_error};
 use crate::cmd::terminal::escape;
 use crate::exit::Failure;
 use crate::input::json::{self, Framing, JsonValues};

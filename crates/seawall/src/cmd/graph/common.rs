@@ -2,7 +2,6 @@
 
 use clap::Args;
 use http::{Method, StatusCode};
-use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use seawall_graph::api::http::wire::Fields;
 use seawall_graph::schema::{Field, FieldType, Schema, decode, encode_text};
 
@@ -44,11 +43,6 @@ pub(super) async fn fetch_schema_text(graph: &ApiClient) -> Result<String, Failu
     }
     String::from_utf8(response.body().to_vec())
         .map_err(|_| Failure::Failed("the server's schema is not valid UTF-8".to_owned()))
-}
-
-/// Percent-encodes a path segment.
-pub(super) fn encode_segment(text: &str) -> String {
-    utf8_percent_encode(text, NON_ALPHANUMERIC).to_string()
 }
 
 /// Converts `NAME=VALUE` arguments to JSON values of the types that the schema declares.

@@ -11,12 +11,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use clap::Subcommand;
 use http::{Method, Response};
-use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use seawall_links::api::{CreateLink, Link, ListPage};
 
 use super::backoff::RetryBackoff;
 use super::http::{ApiClient, bearer_from_file, block_on, decode};
 use crate::cli::ConfigSource;
+use crate::cmd::http::encode_segment;
 use crate::config::Config;
 use crate::exit::Failure;
 
@@ -103,7 +103,7 @@ async fn list(links: &ApiClient, limit: usize, json: bool) -> Result<ExitCode, F
         }
         remaining = remaining.saturating_sub(page.links.len());
         match page.next {
-            Some(next) => after = format!("&after={}", utf8_percent_encode(&next, NON_ALPHANUMERIC)),
+            Some(next) => after = format!("&after={}", encode_segment(&next)),
             None => break,
         }
     }

@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http::{Method, Response, StatusCode};
-use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::Value;
 
 use crate::cmd::http::{ApiClient, decode as read_json, response_error as refused_in_json};
@@ -65,9 +64,4 @@ pub(super) fn response_error(response: &Response<Bytes>) -> Failure {
         text if text.is_empty() || text.starts_with('{') => refused_in_json(response),
         text => Failure::Failed(format!("{} ({})", escape(text), response.status().as_u16())),
     }
-}
-
-/// Percent-encodes a path segment.
-pub(super) fn encode_segment(text: &str) -> String {
-    utf8_percent_encode(text, NON_ALPHANUMERIC).to_string()
 }

@@ -8,7 +8,8 @@ use clap::Subcommand;
 use http::{Method, StatusCode};
 use serde_json::{Value, json};
 
-use super::client::{RegistryClient, decode, encode_segment, response_error};
+use super::client::{RegistryClient, decode, response_error};
+use crate::cmd::http::encode_segment;
 use crate::cmd::terminal::{self, escape};
 use crate::exit::Failure;
 

@@ -17,8 +17,9 @@ use tokio::process::Command;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{sleep, timeout};
 
-use super::client::{RegistryClient, decode, encode_segment};
+use super::client::{RegistryClient, decode};
 use super::job::{Job, ignores_hangup};
+use crate::cmd::http::encode_segment;
 use crate::exit::Failure;
 
 /// Time to live of the session.

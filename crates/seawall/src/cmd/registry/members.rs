@@ -4,7 +4,8 @@ use std::process::ExitCode;
 
 use serde_json::{Value, json};
 
-use super::client::{RegistryClient, encode_segment};
+use super::client::RegistryClient;
+use crate::cmd::http::encode_segment;
 use crate::cmd::terminal::{escape, print_line};
 use crate::exit::Failure;
 
