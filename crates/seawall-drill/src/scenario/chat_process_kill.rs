@@ -17,8 +17,8 @@ use seawall_policy::{Clock, Mono, Rng};
 use serde_json::json;
 use tokio::task::JoinSet;
 
+use super::common::UNKNOWN;
 use super::fleet::Chat;
-use super::links_process_kill::UNKNOWN;
 use super::{
     Control, DrillError, Event, Mechanism, NegativeControl, Options, Repeat, RepeatFuture, Report,
     RunContext, Scenario, Target, Value,

@@ -28,9 +28,9 @@ use seawall_policy::{Clock, Mono, Rng};
 use serde_json::{Value as Json, json};
 use tokio::task::JoinSet;
 
+use super::common::join_load;
 use super::feed_process_kill::User;
 use super::fleet::ProxiedFeed;
-use super::links_process_kill::join_load;
 use super::{
     Control, DrillError, Event, Mechanism, NegativeControl, Repeat, RepeatFuture, RunContext, Scenario,
     Target, Value,

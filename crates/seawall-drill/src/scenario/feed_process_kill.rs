@@ -20,8 +20,8 @@ use serde_json::{Value as Json, json};
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
 
+use super::common::ACK_BEFORE_COMMIT;
 use super::fleet::{FeedFleet, Victim};
-use super::links_process_kill::ACK_BEFORE_COMMIT;
 use super::{
     Control, DrillError, Event, NegativeControl, Options, Repeat, RepeatFuture, Report, RunContext, Scenario,
     Target, Value,

@@ -20,7 +20,7 @@ use std::time::Duration;
 use seawall_policy::{Clock, Mono};
 use serde_json::Value as Json;
 
-use super::links_process_kill::ACK_BEFORE_COMMIT;
+use super::common::ACK_BEFORE_COMMIT;
 use super::{DrillError, Mechanism, RunContext};
 use crate::client::Client;
 use crate::fault::process::{POLL_INTERVAL, Process, Spec, free_ports};

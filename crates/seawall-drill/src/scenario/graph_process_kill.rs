@@ -17,8 +17,8 @@ use std::time::Duration;
 use seawall_policy::{Clock, Mono, Rng};
 use tokio::task::JoinSet;
 
+use super::common::ACK_BEFORE_COMMIT;
 use super::fleet::Graph;
-use super::links_process_kill::ACK_BEFORE_COMMIT;
 use super::{
     Control, DrillError, Event, Mechanism, NegativeControl, Options, Repeat, RepeatFuture, Report,
     RunContext, Scenario, Target, Value,

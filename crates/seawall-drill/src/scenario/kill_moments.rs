@@ -10,10 +10,10 @@ use std::time::Duration;
 
 use seawall_policy::{Clock, Mono, Rng};
 
-use super::fleet::Fleet;
-use super::links_process_kill::{
+use super::common::{
     ACK_BEFORE_COMMIT, DUPLICATED, LOST, RPO, UNKNOWN, count_errors, join_load, record_writes, start_load,
 };
+use super::fleet::Fleet;
 use super::traffic::{CREATE, FOLLOW, PRIMED, RESEND, Traffic, read_back};
 use super::{
     Control, DrillError, Event, NegativeControl, Options, Repeat, RepeatFuture, Report, RunContext, Scenario,

@@ -20,8 +20,8 @@ use std::time::Duration;
 
 use seawall_policy::{Mono, Rng};
 
+use super::common::{join_load, rto, start_load};
 use super::fleet::{Fleet, FleetOptions};
-use super::links_process_kill::{join_load, rto, start_load};
 use super::listers::{ListWorkload, Spike, Tally, create_page};
 use super::recovery::{recovery, success_ratio};
 use super::traffic::{PRIMED, Traffic};

@@ -13,8 +13,8 @@ use std::time::Duration;
 
 use seawall_policy::Mono;
 
+use super::common::{join_load, start_load};
 use super::fleet::{CachedLinks, STORE_PERMITS};
-use super::links_process_kill::{join_load, start_load};
 use super::traffic::Traffic;
 use super::{
     Control, DrillError, Event, Mechanism, NegativeControl, REPEATS, Repeat, RepeatFuture, RunContext,

@@ -14,6 +14,7 @@
 //! [`graph_process_kill`], [`feed_process_kill`] and `feed_levels`.
 
 pub mod chat_process_kill;
+mod common;
 mod feed_levels;
 pub mod feed_process_kill;
 mod fleet;

@@ -17,8 +17,8 @@ use std::time::Duration;
 
 use seawall_policy::{Mono, Rng};
 
+use super::common::{LOST, UNKNOWN};
 use super::fleet::{ClusterOptions, Fault, RegistryCluster};
-use super::links_process_kill::{LOST, UNKNOWN};
 use super::{
     Control, DrillError, Event, Mechanism, NegativeControl, Repeat, RunContext, Scenario, Target, Value,
 };

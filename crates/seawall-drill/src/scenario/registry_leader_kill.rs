@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use seawall_policy::{Mono, Rng};
 
+use super::common::LOST;
 use super::fleet::{Fault, RegistryCluster};
-use super::links_process_kill::LOST;
 use super::{
     Control, DrillError, Event, Mechanism, NegativeControl, Repeat, RepeatFuture, RunContext, Scenario,
     Target, Value,

@@ -13,8 +13,8 @@ use std::time::Duration;
 
 use seawall_policy::{Mono, Rng};
 
+use super::common::{LOST, RPO};
 use super::fleet::{ClusterOptions, RegistryCluster};
-use super::links_process_kill::{LOST, RPO};
 use super::{
     Control, DrillError, Event, Mechanism, NegativeControl, Repeat, RunContext, Scenario, Target, Value,
 };

@@ -15,10 +15,10 @@ use std::time::Duration;
 
 use seawall_policy::{Mono, Rng};
 
-use super::fleet::{Fleet, FleetOptions, HealthViews};
-use super::links_process_kill::{
+use super::common::{
     DUPLICATED, ERRORS_GET, ERRORS_POST, LOST, UNKNOWN, count_errors, join_load, record_writes, start_load,
 };
+use super::fleet::{Fleet, FleetOptions, HealthViews};
 use super::traffic::{CREATE, FOLLOW, PRIMED, RESEND, Traffic};
 use super::{
     Control, DrillError, Event, Mechanism, NegativeControl, REPEATS, Repeat, RepeatFuture, RunContext,
