@@ -83,7 +83,8 @@ async fn wait_ready_follows_the_readiness_endpoint() {
 async fn early_exit_error_quotes_stderr() {
     let dir = tempfile::tempdir().unwrap();
     let mut child = shell(dir.path(), "echo port taken: $WORD >&2; exit 3");
-    let error = child.wait_ready("127.0.0.1:9".parse().unwrap(), LONG).await.unwrap_err().to_string();
+    let starting = Server::start(|_| async { mock_response("503 Service Unavailable", "") }).await;
+    let error = child.wait_ready(starting.address, LONG).await.unwrap_err().to_string();
     assert!(error.contains("port taken: boom") && error.contains('3'), "{error}");
 }
 
