@@ -396,6 +396,7 @@ mod tests {
         let failpoint = Options { failpoint: Some("nonsense".to_owned()), ..options() };
         assert!(scenario.check(&failpoint).unwrap_err().to_string().contains("ack-before-commit"));
         assert!("walls".parse::<Mechanism>().is_err());
+        assert_eq!("ladder".parse::<Mechanism>().unwrap(), Mechanism::Degradation);
         let all =
             "retry cache shed journal repair fsync election spare recovery backup degradation grace bulkhead";
         for name in all.split(' ') {
