@@ -15,7 +15,7 @@
 //! affected, so it uses the precise clock.
 
 use std::future::{Ready, ready};
-use std::net::{IpAddr, Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -158,7 +158,8 @@ pub fn client(peer: IpAddr, headers: &HeaderMap) -> Option<u64> {
     let address = if peer.to_canonical().is_loopback() {
         // Use the last address of the last header: the client controls all earlier ones.
         let last = headers.get_all(X_FORWARDED_FOR).iter().next_back()?;
-        last.to_str().ok()?.rsplit(',').next()?.trim().parse().ok()?
+        // Clients that the proxy did not identify share one limit.
+        last_address(last).unwrap_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED))
     } else {
         peer
     };
@@ -167,6 +168,12 @@ pub fn client(peer: IpAddr, headers: &HeaderMap) -> Option<u64> {
         IpAddr::V4(v4) => Some(hash::of(&v4.octets())),
         IpAddr::V6(v6) => Some(hash::of(&network(v6))),
     }
+}
+
+/// The last address in an `X-Forwarded-For` value. Some proxies append the port.
+fn last_address(value: &HeaderValue) -> Option<IpAddr> {
+    let text = str::from_utf8(value.as_bytes().rsplit(|byte| *byte == b',').next()?).ok()?.trim();
+    text.parse().or_else(|_| text.parse().map(|addr: SocketAddr| addr.ip())).ok()
 }
 
 /// The first 64 bits.
@@ -210,6 +217,15 @@ mod tests {
     #[test]
     fn forwarded_header_from_remote_peer_is_ignored() {
         assert_eq!(key_of("203.0.113.9", &["127.0.0.1"]), key_of("203.0.113.9", &[]));
+    }
+
+    #[test]
+    fn forwarded_address_with_port_or_invalid_is_limited() {
+        assert_eq!(key_of("127.0.0.1", &["203.0.113.9:4711"]), key_of("203.0.113.9", &[]));
+        assert_eq!(key_of("127.0.0.1", &["[2001:db8::1]:4711"]), key_of("2001:db8::1", &[]));
+        let unknown = key_of("127.0.0.1", &["unknown"]);
+        assert!(unknown.is_some());
+        assert_eq!(key_of("127.0.0.1", &["203.0.113.9, "]), unknown, "invalid addresses share one limit");
     }
 
     #[test]
