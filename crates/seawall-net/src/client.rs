@@ -77,7 +77,7 @@ pub struct ClientError {
     pub reached: bool,
     message: &'static str,
     #[source]
-    source: Option<hyper::Error>,
+    source: Option<Box<dyn std::error::Error + Send + Sync>>,
 }
 
 impl ClientError {
@@ -220,7 +220,7 @@ impl Client {
                     outcome,
                     reached: request.is_none(),
                     message: "the connection failed before a response arrived",
-                    source: Some(source),
+                    source: Some(source.into()),
                 };
                 Err(FailedAttempt { error, request })
             }
@@ -235,7 +235,9 @@ impl Client {
         let unreachable = |message| ClientError::new(Outcome::Unreachable, false, message);
         let stream = match timeout(connect_timeout, TcpStream::connect(addr)).await {
             Ok(Ok(stream)) => stream,
-            Ok(Err(_)) => return Err(unreachable("the connection was refused")),
+            Ok(Err(e)) => {
+                return Err(ClientError { source: Some(e.into()), ..unreachable("cannot connect") });
+            }
             Err(_) => return Err(ClientError::new(Outcome::Timeout, false, "timed out connecting")),
         };
         // A request is one write, so Nagle's algorithm would only delay it.

@@ -148,3 +148,11 @@ async fn connection_with_unread_response_is_not_reused() {
     drop(client.send(addr, head, &mut payload, HANG, HANG).await.unwrap());
     assert_eq!(accepted.load(Ordering::SeqCst), 2);
 }
+
+#[tokio::test]
+async fn connect_error_keeps_its_cause() {
+    let closed = seawall_testkit::free_address().unwrap();
+    let error = client().call(closed, request(), HANG, 100).await.unwrap_err();
+    let cause = std::error::Error::source(&error).and_then(|e| e.downcast_ref::<std::io::Error>());
+    assert_eq!(cause.map(std::io::Error::kind), Some(std::io::ErrorKind::ConnectionRefused));
+}
