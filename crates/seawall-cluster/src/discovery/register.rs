@@ -107,14 +107,11 @@ impl Discovery {
                     registered = false;
                     Duration::ZERO
                 }
-                Ok(status) => {
-                    registry_index += 1;
-                    self.record_failure(&registration, &format!("registry returned {status}"), &mut failures);
-                    back_off(failures, &mut rng)
-                }
-                Err(reason) => {
+                failure => {
+                    let reason = failure.map_or_else(|e| e, |status| format!("registry returned {status}"));
                     registry_index += 1;
                     self.record_failure(&registration, &reason, &mut failures);
+                    // A longer pause could let the TTL expire.
                     back_off(failures, &mut rng).min(registration.ttl / HEARTBEATS_PER_TTL)
                 }
             };

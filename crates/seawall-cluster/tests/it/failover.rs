@@ -15,6 +15,9 @@ use seawall_testkit::wait::HANG;
 use tokio::runtime::Handle;
 use tokio::time::{sleep, timeout};
 
+/// [`FakeRegistry`] responds with 503 to a registration with this id.
+const REJECTED_ID: &str = "rejected-1";
+
 /// Responds with no instances and index 7, and holds blocking queries on that index forever.
 struct FakeRegistry {
     addr: SocketAddr,
@@ -66,7 +69,22 @@ fn serve(mut stream: TcpStream, requests: &Mutex<Vec<String>>) {
         if first.contains("index=7") {
             std::thread::park();
         }
+        if String::from_utf8_lossy(&body).contains(REJECTED_ID) {
+            stream.write_all(b"HTTP/1.1 503 Service Unavailable\r\ncontent-length: 0\r\n\r\n").unwrap();
+            continue;
+        }
         stream.write_all(b"HTTP/1.1 200 OK\r\nx-consul-index: 7\r\ncontent-length: 2\r\n\r\n[]").unwrap();
+    }
+}
+
+fn registration(id: &str) -> Registration {
+    Registration {
+        service: "web".into(),
+        id: id.into(),
+        addr: SocketAddr::from(([127, 0, 0, 1], 1)),
+        tags: Vec::new(),
+        meta: BTreeMap::new(),
+        ttl: Duration::from_millis(60),
     }
 }
 
@@ -98,18 +116,26 @@ async fn deregisters_from_the_registry_it_registered_with() {
     let dir = tempfile::tempdir().unwrap();
     let alive = FakeRegistry::start();
     let (discovery, tasks) = client(vec![unused_address(), alive.addr], dir.path());
-    discovery.register(Registration {
-        service: "web".into(),
-        id: "web-1".into(),
-        addr: SocketAddr::from(([127, 0, 0, 1], 1)),
-        tags: Vec::new(),
-        meta: BTreeMap::new(),
-        ttl: Duration::from_millis(60),
-    });
+    discovery.register(registration("web-1"));
     alive.wait_for_request("/v1/agent/service/register").await;
     alive.wait_for_request("/v1/agent/check/pass/").await;
     tasks.stop(Duration::from_secs(1));
     alive.wait_for_request("/v1/agent/service/deregister/").await;
+}
+
+#[tokio::test]
+async fn backoff_after_error_status_is_capped_at_heartbeat_interval() {
+    let dir = tempfile::tempdir().unwrap();
+    let registry = FakeRegistry::start();
+    let (discovery, _tasks) = client(vec![registry.addr], dir.path());
+    discovery.register(registration(REJECTED_ID));
+    // 30 attempts take 0.6 s when capped at 20 ms, and about 30 s otherwise.
+    let attempts = timeout(Duration::from_secs(10), async {
+        while registry.requests.lock().unwrap().len() < 30 {
+            sleep(Duration::from_millis(5)).await;
+        }
+    });
+    assert!(attempts.await.is_ok(), "{} attempts", registry.requests.lock().unwrap().len());
 }
 
 /// A server that accepts, counts and closes connections.
