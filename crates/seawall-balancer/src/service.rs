@@ -160,12 +160,20 @@ fn describe_selection(candidates: &[String]) -> String {
 }
 
 fn describe_retries(table: &Table, idempotent: bool) -> String {
-    match (table.config.retry.attempts, idempotent) {
-        (..=1, _) => "failures are not retried".to_owned(),
-        (attempts, true) => format!("a failure is retried on another backend, up to {attempts} attempts"),
-        (attempts, false) => format!(
-            "only connection failures are retried, up to {attempts} attempts; with an Idempotency-Key \
-                 any failure is"
+    let config = &table.config;
+    let [other, connect, timeout] =
+        [&config.retry, &config.retry_connect, &config.retry_timeout].map(|policy| policy.attempts.max(1));
+    match (idempotent, connect, other.max(timeout)) {
+        (_, 1, 1) => "failures are not retried".to_owned(),
+        (true, ..) => format!(
+            "a failure is retried on another backend, up to {other} attempts ({connect} for connection \
+             failures, {timeout} for timeouts)"
+        ),
+        (false, 1, _) => "failures are not retried without an Idempotency-Key".to_owned(),
+        (false, _, 1) => format!("only connection failures are retried, up to {connect} attempts"),
+        (false, ..) => format!(
+            "only connection failures are retried, up to {connect} attempts; with an Idempotency-Key \
+             other failures are too"
         ),
     }
 }

@@ -66,13 +66,18 @@ fn explain_describes_the_routing_decision() {
         explanation.decision,
         format!(
             "GET one.test/x matches route one.test to pool {a},{b} (static; 1 of 2 up): {a} is \
-                 selected; a failure is retried on another backend, up to 3 attempts"
+                 selected; a failure is retried on another backend, up to 3 attempts (4 for connection \
+                 failures, 2 for timeouts)"
         )
     );
     assert_eq!(explanation.candidates, [a.to_string()]);
     assert_eq!(explanation.others[0].why_not, "down: GET /-/ready returned 503");
     let post = explain(&fixture, "host=one.test&path=/x&method=post");
-    assert!(post.decision.contains("only connection failures are retried"), "{}", post.decision);
+    assert!(
+        post.decision.contains("only connection failures are retried, up to 4 attempts"),
+        "{}",
+        post.decision
+    );
     let unrouted = explain(&fixture, "host=two.test");
     assert!(unrouted.route.is_none() && unrouted.decision.contains("404 no_route"), "{}", unrouted.decision);
     for bad in ["", "hots=one.test", "host=one.test&path=x", "host=one.test&method=a%20b"] {
