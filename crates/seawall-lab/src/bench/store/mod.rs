@@ -13,7 +13,6 @@ mod migration;
 mod pgbench;
 mod writers;
 
-use std::fs;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -244,13 +243,10 @@ fn summary(checks: &[CheckResult], print: &mut dyn FnMut(String)) -> Verdict {
     verdict
 }
 
-/// Creates a temporary directory for shards, in `parent` if that exists and otherwise on disk.
+/// Creates a temporary directory for shards, in `parent` or, if that is `None`, on disk.
 fn temp_dir(parent: Option<&Path>) -> Result<TempDir, LabError> {
-    let created = match parent.filter(|path| fs::metadata(path).is_ok_and(|metadata| metadata.is_dir())) {
-        Some(path) => TempDir::new_in(path),
-        None => TempDir::new(),
-    };
-    created.map_err(LabError::io("create a temporary directory"))
+    let parent = parent.map_or_else(std::env::temp_dir, Path::to_owned);
+    TempDir::new_in(&parent).map_err(LabError::io(format!("create a directory in {}", parent.display())))
 }
 
 /// Opens the benchmark's shards in `dir`, or on a PostgreSQL `server` with `dir` as the local data directory.
@@ -285,6 +281,12 @@ fn store_error<E: std::error::Error>(operation: &'static str) -> impl FnOnce(E) 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn missing_tmpfs_is_an_error_not_a_fallback_to_disk() {
+        let parent = temp_dir(None).unwrap();
+        assert!(temp_dir(Some(&parent.path().join("missing"))).is_err());
+    }
 
     #[test]
     fn overall_verdict_is_met_only_if_all_are() {
