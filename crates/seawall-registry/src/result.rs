@@ -61,7 +61,6 @@ pub struct InstanceFilter {
 
 /// The result of a query, before encoding.
 #[derive(Debug)]
-#[expect(missing_docs, reason = "each variant is the result of the query of the same name")]
 pub enum ReadResult {
     Nodes(Vec<Shared<Node>>),
     Names(BTreeMap<String, BTreeSet<String>>),

@@ -52,7 +52,6 @@ impl ParseOptions {
 
 /// A parsed API operation.
 #[derive(Debug, PartialEq)]
-#[expect(missing_docs, reason = "each variant is named after the service operation or query it runs")]
 pub enum Call {
     RegisterService {
         service: ServiceSpec,

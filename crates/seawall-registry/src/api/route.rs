@@ -6,7 +6,6 @@ use http::StatusCode;
 
 /// An API endpoint. For prefix routes, [`route`] also returns the rest of the path.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[expect(missing_docs, reason = "each is named by its path in the table below")]
 pub enum Endpoint {
     AgentServices,
     AgentChecks,

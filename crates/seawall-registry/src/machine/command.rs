@@ -153,7 +153,6 @@ pub struct Registration {
 
 /// A node registration; the fields are those of [`Node`](super::Node).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[expect(missing_docs, reason = "documented at Node")]
 pub struct NodeSpec {
     pub name: String,
     pub id: String,
@@ -165,7 +164,6 @@ pub struct NodeSpec {
 
 /// A service registration; the fields are those of [`Service`](super::Service).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[expect(missing_docs, reason = "documented at Service")]
 pub struct ServiceSpec {
     pub id: String,
     pub name: String,
@@ -182,7 +180,6 @@ pub struct ServiceSpec {
 
 /// A check registration; most fields are those of [`Check`](super::Check).
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-#[expect(missing_docs, reason = "documented at Check")]
 pub struct CheckSpec {
     pub id: String,
     pub name: String,

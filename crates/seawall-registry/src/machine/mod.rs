@@ -110,7 +110,6 @@ pub enum Topic {
 
 /// A topic that a command changed.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-#[expect(missing_docs, reason = "documented at Topic")]
 pub enum ChangedTopic {
     Nodes,
     Node(String),

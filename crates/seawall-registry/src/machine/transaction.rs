@@ -30,7 +30,6 @@ pub enum Operation {
 
 /// A read or precondition. Unless noted, it fails if the record is missing or the condition is false.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-#[expect(missing_docs, reason = "the fields match the commands of the same name")]
 pub enum ReadOp {
     /// Gets a key with its value.
     Key { key: String },
@@ -50,7 +49,6 @@ pub enum ReadOp {
 
 /// A write in a transaction.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-#[expect(missing_docs, reason = "the fields match the commands of the same name")]
 pub enum WriteOp {
     /// Writes a key.
     Put {
@@ -82,7 +80,6 @@ pub enum WriteOp {
 
 /// A catalog record. Reads and deletes use only its identifying fields.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-#[expect(missing_docs, reason = "described by the specs they hold")]
 pub enum Record {
     Node(NodeSpec),
     Service { node: String, spec: ServiceSpec },
@@ -91,7 +88,6 @@ pub enum Record {
 
 /// One result of a transaction.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[expect(missing_docs, reason = "each is the record it is named after")]
 pub enum Outcome {
     Key(String, Shared<Entry>),
     Node(Shared<Node>),
