@@ -22,7 +22,7 @@ const DEFER: Sql = Sql {
     name: "defer a job",
     text: "UPDATE feed_jobs SET priority = $4 WHERE hk = $1 AND priority = $2 AND id = $3",
 };
-const COUNT: Sql = Sql { name: "how many jobs wait", text: "SELECT COUNT(*) FROM feed_jobs WHERE hk = $1" };
+const COUNT: Sql = Sql { name: "count jobs", text: "SELECT COUNT(*) FROM feed_jobs WHERE hk = $1" };
 
 /// Job priority, most urgent first. Within a priority, the oldest job runs first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]

@@ -9,7 +9,7 @@ pub const SET: &str = "feed";
 pub const SCHEMA: &[Migration] = &[Migration {
     version: 1,
     sql: "
-        -- Who has a handle, and the request that made them: sent again, it is answered again.
+        -- made_by identifies the sign-up request, so that a retry succeeds instead of finding the handle taken.
         CREATE TABLE feed_handles (
             hk BIGINT NOT NULL,
             handle TEXT NOT NULL,
@@ -17,7 +17,7 @@ pub const SCHEMA: &[Migration] = &[Migration {
             made_by BYTEA NOT NULL,
             PRIMARY KEY (hk, handle)
         );
-        -- Only hashes: who reads the file can log in as nobody.
+        -- Only hashes are stored, so a copy of the database grants no logins.
         CREATE TABLE feed_tokens (
             hk BIGINT NOT NULL,
             user_id BIGINT NOT NULL,
@@ -25,7 +25,7 @@ pub const SCHEMA: &[Migration] = &[Migration {
             created_at BIGINT NOT NULL,
             PRIMARY KEY (hk, user_id, hash)
         );
-        -- What is to be done after an answer. One queue for each database, at its first hash key.
+        -- Background jobs. Each shard has one queue, at its first shard-key hash.
         CREATE TABLE feed_jobs (
             hk BIGINT NOT NULL,
             priority BIGINT NOT NULL,
@@ -33,7 +33,7 @@ pub const SCHEMA: &[Migration] = &[Migration {
             body TEXT NOT NULL,
             PRIMARY KEY (hk, priority, id)
         );
-        -- The id is that of the job that made it: done twice, it is one notice.
+        -- The id is that of the job that created it, so a repeated job adds no duplicate.
         CREATE TABLE feed_notices (
             hk BIGINT NOT NULL,
             user_id BIGINT NOT NULL,
@@ -48,13 +48,13 @@ pub const SCHEMA: &[Migration] = &[Migration {
             text TEXT NOT NULL,
             PRIMARY KEY (hk, version)
         );
-        -- One row, on the first database: the version that ranks.
+        -- One row, on shard 0: the active model.
         CREATE TABLE feed_model_in_use (
             hk BIGINT NOT NULL,
             version BIGINT NOT NULL,
             PRIMARY KEY (hk)
         );
-        -- One row, on the first database: the process that serves.
+        -- One row, on shard 0: the serving process's lease.
         CREATE TABLE feed_lease (
             hk BIGINT NOT NULL,
             holder TEXT NOT NULL,

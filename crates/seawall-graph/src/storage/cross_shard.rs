@@ -35,13 +35,13 @@ const HIGH_STEP: u8 = 2;
 const LOW_STEP: u8 = 3;
 
 pub(super) const INTENT_ADD: Sql = Sql {
-    name: "write down an intent",
+    name: "record an intent",
     text: "INSERT INTO graph_intents (hk, low, high, number, fingerprint, at, what, id1, atype, id2, inverse,
                to_atype, to_inverse, time, micros, data)
            VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13, $14, $15, $16)",
 };
 pub(super) const INTENT_DELETE: Sql = Sql {
-    name: "end an intent",
+    name: "delete an intent",
     text: "DELETE FROM graph_intents WHERE hk = $1 AND low = $2 AND high = $3 AND number = $4",
 };
 pub(super) const INTENT: Sql = Sql {
@@ -51,7 +51,7 @@ pub(super) const INTENT: Sql = Sql {
            FROM graph_intents WHERE hk = $1 AND low = $2 AND high = $3",
 };
 pub(super) const INTENTS: Sql = Sql {
-    name: "intents left behind",
+    name: "abandoned intents",
     text: "SELECT low, high, number, fingerprint, at, what, id1, atype, id2, inverse, to_atype, to_inverse,
                time * 1000000 + micros, data
            FROM graph_intents WHERE hk >= $1 AND at < $2 ORDER BY hk, low, high LIMIT $3",

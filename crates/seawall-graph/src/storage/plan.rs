@@ -17,7 +17,7 @@ use seawall_store::Position;
 
 /// A list without a row has no edges, so a newly inserted row has count 1.
 pub(super) const LIST_PUT: Sql = Sql {
-    name: "count an association in",
+    name: "increment a list count",
     text: "INSERT INTO graph_lists (hk, id1, atype, count, version, step) VALUES ($1, $2, $3,
                (SELECT 1 - COUNT(*) FROM graph_assocs WHERE hk = $1 AND id1 = $2 AND atype = $3 AND id2 = $4), 1, 1)
            ON CONFLICT (hk, id1, atype) DO UPDATE SET
@@ -33,7 +33,7 @@ pub(super) const EDGE_PUT: Sql = Sql {
 };
 /// Touches no row if the list never existed.
 pub(super) const LIST_DELETE: Sql = Sql {
-    name: "count an association out",
+    name: "decrement a list count",
     text: "UPDATE graph_lists SET count = count - gone.n, version = version + 1, step = -gone.n
            FROM (SELECT COUNT(*) AS n FROM graph_assocs
                  WHERE hk = $1 AND id1 = $2 AND atype = $3 AND id2 = $4) AS gone
@@ -41,12 +41,12 @@ pub(super) const LIST_DELETE: Sql = Sql {
            RETURNING version, count, step",
 };
 pub(super) const EDGE_DELETE: Sql = Sql {
-    name: "cut an association",
+    name: "delete an association",
     text: "DELETE FROM graph_assocs WHERE hk = $1 AND id1 = $2 AND atype = $3 AND id2 = $4",
 };
 /// Guards a batch that was built from an earlier read.
 pub(super) const EDGE_GUARD: Sql = Sql {
-    name: "is an association still so",
+    name: "check that an association is unchanged",
     text:
         "SELECT id2 FROM graph_assocs
            WHERE hk = $1 AND id1 = $2 AND atype = $3 AND id2 = $4 AND time = $5 AND micros = $6 AND data = $7",

@@ -12,10 +12,11 @@ pub const SET: &str = "graph";
 pub const OWNER_SCOPE: &str = "graph";
 
 /// The migrations, in order.
-pub const SCHEMA: &[Migration] = &[Migration {
-    version: 1,
-    sql: "
-        -- A deleted object keeps its row, without data: its id is never used again, and its version goes on.
+pub const SCHEMA: &[Migration] = &[
+    Migration {
+        version: 1,
+        sql: "
+        -- A deleted object keeps its row as a tombstone, so its id is never reused and its version is kept.
         CREATE TABLE graph_objects (
             hk BIGINT NOT NULL,
             id BIGINT NOT NULL,
@@ -34,11 +35,11 @@ pub const SCHEMA: &[Migration] = &[Migration {
             data BYTEA NOT NULL,
             PRIMARY KEY (hk, id1, atype, id2)
         );
-        -- A list in its order, read from the end.
+        -- List order; scanned backwards.
         CREATE INDEX graph_assocs_time ON graph_assocs (hk, id1, atype, time, id2);
 
-        -- step: by how much the last change changed the count. It is how a statement that counts also says whether
-        -- there was something to count: of two statements in a batch only the database has seen both.
+        -- step: the last change's effect on the count. The statement that updates the count returns it, which
+        -- tells the caller whether the association existed, without a read between the batch's statements.
         CREATE TABLE graph_lists (
             hk BIGINT NOT NULL,
             id1 BIGINT NOT NULL,
@@ -49,9 +50,9 @@ pub const SCHEMA: &[Migration] = &[Migration {
             PRIMARY KEY (hk, id1, atype)
         );
 
-        -- Writes under way between two databases, at the lower of the two ids: one for each pair at a time.
-        -- what: 1 add, 2 delete, 3 change of type. No index by age: there are only as many rows as such writes are
-        -- under way or were left behind.
+        -- Cross-shard writes in progress, stored with the lower id; at most one for each pair.
+        -- what: 1 add, 2 delete, 3 change of type. No index by age: the table holds only writes that are in
+        -- progress or were interrupted.
         CREATE TABLE graph_intents (
             hk BIGINT NOT NULL,
             low BIGINT NOT NULL,
@@ -71,14 +72,14 @@ pub const SCHEMA: &[Migration] = &[Migration {
             PRIMARY KEY (hk, low, high)
         );
 
-        -- One row, on the first database.
+        -- One row, on shard 0.
         CREATE TABLE graph_schema (
             hk BIGINT NOT NULL,
             number BIGINT NOT NULL,
             text TEXT NOT NULL,
             PRIMARY KEY (hk)
         );
-        -- One row, on the first database: the process that leads.
+        -- One row, on shard 0: the leader's lease.
         CREATE TABLE graph_leader (
             hk BIGINT NOT NULL,
             holder TEXT NOT NULL,
@@ -86,12 +87,14 @@ pub const SCHEMA: &[Migration] = &[Migration {
             renewed_at BIGINT NOT NULL,
             PRIMARY KEY (hk)
         );",
-}, Migration {
-    version: 2,
-    sql: "
+    },
+    Migration {
+        version: 2,
+        sql: "
         -- Microseconds within the second of the time column; 0 where the client chose the time.
         ALTER TABLE graph_assocs ADD COLUMN micros BIGINT NOT NULL DEFAULT 0;
         ALTER TABLE graph_intents ADD COLUMN micros BIGINT NOT NULL DEFAULT 0;
         DROP INDEX graph_assocs_time;
         CREATE INDEX graph_assocs_time ON graph_assocs (hk, id1, atype, time, micros, id2);",
-}];
+    },
+];
