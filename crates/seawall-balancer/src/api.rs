@@ -135,8 +135,7 @@ fn default_method() -> String {
 }
 
 pub(crate) fn router(service: Arc<Service>) -> Router {
-    let wrong_method =
-        || async { Problem::new(StatusCode::METHOD_NOT_ALLOWED, "method_not_allowed", "use GET") };
+    let wrong_method = || async { Problem::method_not_allowed("use GET") };
     Router::new()
         .route("/backends", get(backends))
         .route("/routes", get(routes))
@@ -145,7 +144,7 @@ pub(crate) fn router(service: Arc<Service>) -> Router {
         .fallback(|| async {
             let message =
                 "no such endpoint; use /backends, /routes, /explain, /metrics, /-/healthy or /-/ready";
-            Problem::new(StatusCode::NOT_FOUND, "not_found", message)
+            Problem::not_found(message)
         })
         .with_state(service)
 }

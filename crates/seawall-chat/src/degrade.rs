@@ -21,12 +21,12 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use seawall_net::admission::Admission;
+use seawall_net::degradation::{Controller, Report};
 use seawall_net::host::{Host, State};
 use seawall_net::telemetry::{Gauge, Scope};
 use seawall_policy::Mono;
 use seawall_policy::degradation::condition::{Signal, Value};
 use seawall_policy::degradation::{Core, Policy, UnknownLevel};
-use serde::Serialize;
 use tokio::sync::watch;
 
 use crate::owner::Client;
@@ -93,32 +93,6 @@ impl Signals {
     }
 }
 
-/// The degradation status, for the operator.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub struct DegradationReport {
-    /// The highest active level; 0 is normal operation.
-    pub level: u8,
-    /// The pinned level, if any.
-    pub pinned: Option<u8>,
-    /// Every level, lowest first.
-    #[serde(rename = "rungs")]
-    pub levels: Vec<LevelStatus>,
-}
-
-/// The status of one degradation level.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub struct LevelStatus {
-    /// Level number.
-    pub level: u8,
-    /// Level name.
-    pub name: String,
-    /// Whether the level is active.
-    pub active: bool,
-    /// The reason, with the signal values at the time.
-    #[serde(rename = "why")]
-    pub reason: String,
-}
-
 /// The system's degradation controller. Cheap to clone.
 #[derive(Clone)]
 pub struct Degradation(Arc<Inner>);
@@ -135,6 +109,16 @@ struct Evaluator {
     /// The latest signals; reused when a level is pinned.
     signals: Signals,
     is_started: bool,
+}
+
+impl Controller for Degradation {
+    fn shard_report(&self, _: u32) -> Report {
+        self.report()
+    }
+
+    fn pin_shard(&self, _: u32, level: Option<u8>, now: Mono) -> Result<(), UnknownLevel> {
+        self.pin(level, now)
+    }
 }
 
 impl Degradation {
@@ -192,19 +176,8 @@ impl Degradation {
 
     /// The current status.
     #[must_use]
-    pub fn report(&self) -> DegradationReport {
-        let evaluator = self.lock();
-        let levels = evaluator.core.statuses().map(|level| LevelStatus {
-            level: level.level,
-            name: level.name.to_owned(),
-            active: level.active,
-            reason: level.why.to_owned(),
-        });
-        DegradationReport {
-            level: evaluator.core.level(),
-            pinned: evaluator.core.pinned_level(),
-            levels: levels.collect(),
-        }
+    pub fn report(&self) -> Report {
+        Report::from(&self.lock().core)
     }
 
     /// Ends start-up: evaluates the policy periodically until shutdown, and applies the search mode.

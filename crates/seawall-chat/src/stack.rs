@@ -109,6 +109,7 @@ pub(crate) fn router(service: &Service, config: &Config, listen_addr: SocketAddr
     remote::routes(&service.owner)
         .merge(search::remote::routes(&service.search))
         .merge(page::router())
+        .merge(seawall_net::degradation::router(Box::new(service.degradation.clone()), host))
         .fallback_service(api::router(parts, host))
 }
 

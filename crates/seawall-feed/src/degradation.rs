@@ -23,11 +23,11 @@
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use seawall_net::degradation::{Controller, Report};
 use seawall_net::host::State;
 use seawall_policy::Mono;
 use seawall_policy::degradation::condition::{Signal, Value};
 use seawall_policy::degradation::{Core, Policy, UnknownLevel};
-use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
 /// TTL multiplier for `cache-ttl=4x`.
@@ -115,32 +115,6 @@ impl Signals {
     }
 }
 
-/// Degradation status for operators.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct DegradationReport {
-    /// The highest active level; 0 is normal operation.
-    pub level: u8,
-    /// The pinned level, if any.
-    pub pinned: Option<u8>,
-    /// Every level, lowest first.
-    #[serde(rename = "rungs")]
-    pub levels: Vec<LevelReport>,
-}
-
-/// Status of one degradation level.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct LevelReport {
-    /// Level number.
-    pub level: u8,
-    /// Level name.
-    pub name: String,
-    /// Whether the level is active.
-    pub active: bool,
-    /// The reason, with the signal values at that time.
-    #[serde(rename = "why")]
-    pub reason: String,
-}
-
 /// Shared handle to the feed's degradation state. Cheap to clone.
 #[derive(Clone)]
 pub struct Degradation(Arc<Inner>);
@@ -148,6 +122,16 @@ pub struct Degradation(Arc<Inner>);
 struct Inner {
     core: Mutex<(Core, Signals)>,
     effects: watch::Sender<Effects>,
+}
+
+impl Controller for Degradation {
+    fn shard_report(&self, _: u32) -> Report {
+        self.report()
+    }
+
+    fn pin_shard(&self, _: u32, level: Option<u8>, now: Mono) -> Result<(), UnknownLevel> {
+        self.pin(level, now)
+    }
 }
 
 impl Degradation {
@@ -191,15 +175,8 @@ impl Degradation {
 
     /// Returns the status of every level.
     #[must_use]
-    pub fn report(&self) -> DegradationReport {
-        let guard = self.lock();
-        let levels = guard.0.statuses().map(|level| LevelReport {
-            level: level.level,
-            name: level.name.to_owned(),
-            active: level.active,
-            reason: level.why.to_owned(),
-        });
-        DegradationReport { level: guard.0.level(), pinned: guard.0.pinned_level(), levels: levels.collect() }
+    pub fn report(&self) -> Report {
+        Report::from(&self.lock().0)
     }
 
     /// Returns the `/-/ready` state for a process that holds the lease.

@@ -6,9 +6,11 @@ use std::str::FromStr;
 
 use serde::de::{self, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use utoipa::ToSchema;
 
 /// A graph object id. Serialised as a JSON string because ids exceed 2^53; numbers are also accepted.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, ToSchema)]
+#[schema(value_type = String, pattern = "^[1-9][0-9]{0,18}$")]
 pub struct Id(NonZeroU64);
 
 /// The value is not a valid id.

@@ -5,12 +5,13 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::value::RawValue;
+use utoipa::ToSchema;
 
 use crate::cache::message::Order;
 use crate::id::Id;
 
 /// A user's id and names, as shown next to a post or comment.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Author {
     /// User id.
     pub id: Id,
@@ -21,13 +22,14 @@ pub struct Author {
 }
 
 /// A user profile.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct User {
     /// Id and names.
     #[serde(flatten)]
     pub author: Author,
     /// The user's bio.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
     pub about: Option<String>,
     /// Number of followers.
     pub followers: u32,
@@ -38,11 +40,12 @@ pub struct User {
     /// The caller's relation to this user. Omitted for unauthenticated callers and for the caller's own
     /// profile.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
     pub you: Option<Relation>,
 }
 
 /// The caller's relation to another user.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, ToSchema)]
 pub struct Relation {
     /// The caller follows them.
     pub follow: bool,
@@ -53,7 +56,8 @@ pub struct Relation {
 }
 
 /// A post as one viewer sees it.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[schema(as = Post)]
 pub struct Item {
     /// Post id.
     pub id: Id,
@@ -63,14 +67,17 @@ pub struct Item {
     pub text: String,
     /// Attached link.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
     pub url: Option<String>,
     /// When it was posted, or shared if `shared_by` is set, in Unix seconds.
     pub at: u32,
     /// When it was last edited, in Unix seconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
     pub edited: Option<u32>,
     /// The sharer, if the item appears because of a share.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
     pub shared_by: Option<Author>,
     /// Number of reactions.
     pub reactions: u32,
@@ -80,6 +87,7 @@ pub struct Item {
     pub shares: u32,
     /// The caller's own reaction.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
     pub your_reaction: Option<Reaction>,
 }
 
@@ -151,7 +159,7 @@ impl<'de> Deserialize<'de> for CachedItem {
 }
 
 /// A reaction to a post.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum Reaction {
     /// Thumbs up.
@@ -194,13 +202,17 @@ impl Reaction {
 }
 
 /// One page of a home feed.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, ToSchema)]
+#[schema(as = Home)]
 pub struct FeedPage {
-    /// Best first. The allocation is shared with the fallback page kept for graph outages.
+    /// Best first.
+    // The allocation is shared with the fallback page kept for graph outages.
     #[serde(with = "arc_slice")]
+    #[schema(value_type = Vec<Item>)]
     pub items: Arc<[CachedItem]>,
     /// Cursor to send as `after` for the next page. Omitted on the last page.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
     pub next: Option<String>,
     /// How the items are ordered.
     pub order: Order,
@@ -216,6 +228,7 @@ pub struct FeedPage {
     pub sampled: bool,
     /// Banner text that explains a degradation or an empty feed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
     pub notice: Option<String>,
 }
 
@@ -230,7 +243,7 @@ pub struct Timeline<T> {
 }
 
 /// A comment on a post.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Comment {
     /// Comment id.
     pub id: Id,
@@ -243,9 +256,10 @@ pub struct Comment {
 }
 
 /// A notification for the caller.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Notification {
     /// Notification id. Increases with time.
+    #[schema(pattern = "^[0-9]+$")]
     pub id: String,
     /// The user that performed the action.
     pub from: Author,
@@ -257,7 +271,7 @@ pub struct Notification {
 }
 
 /// Explains why a post is in the caller's feed and how it was ranked.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct Explanation {
     /// Human-readable reasons.
     pub words: Vec<String>,

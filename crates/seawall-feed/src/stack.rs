@@ -64,6 +64,7 @@ pub(crate) fn router(api: &Arc<Api>, config: &Config, depth: Gauge, host: &Host)
         .fallback(api::not_found)
         .method_not_allowed_fallback(api::method_not_allowed)
         .with_state(api.clone())
+        .merge(seawall_net::degradation::router(Box::new(api.service.deps().degradation.clone()), host))
         .layer(DeadlineLayer::new(host.clock.clone()))
         .layer(from_fn_with_state(depth, track_request))
 }

@@ -1,34 +1,29 @@
 //! The graph's data model, write operations and errors, with schema names already resolved to numbers.
 
 use bytes::Bytes;
-use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::id::Id;
 pub use crate::time::Time;
 
 /// The schema's number for an object type (TAO's `otype`). Never reused.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-#[serde(transparent)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ObjectType(pub u16);
 
 /// The schema's number for an association type (TAO's `atype`). Never reused.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-#[serde(transparent)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct AssocType(pub u16);
 
 /// The version of an object or association list. Each change adds one; 0 means it never existed.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
-#[serde(transparent)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Version(pub u64);
 
 /// Field values in the encoding of [`crate::schema`].
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-#[serde(transparent)]
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Data(Bytes);
 
 /// A typed node of the graph.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Object {
     /// The object's id.
     pub id: Id,
@@ -41,7 +36,7 @@ pub struct Object {
 }
 
 /// An association as an element of its list, which implies `id1` and the type.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Edge {
     /// The destination id.
     pub id2: Id,
@@ -52,7 +47,7 @@ pub struct Edge {
 }
 
 /// The unit of caching, versioning and invalidation.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Key {
     /// An object.
     Object(Id),
@@ -61,7 +56,7 @@ pub enum Key {
 }
 
 /// How the id, and so the shard, of a new object is chosen.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Placement {
     /// In a random shard.
     Anywhere,
@@ -72,7 +67,7 @@ pub enum Placement {
 }
 
 /// A write operation.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Write {
     /// Creates an object.
     ObjectAdd {
@@ -81,7 +76,6 @@ pub enum Write {
         /// The encoded fields.
         data: Data,
         /// How to choose the id.
-        #[serde(rename = "home")]
         placement: Placement,
     },
     /// Updates some fields of an object.
@@ -137,7 +131,7 @@ pub enum Write {
 }
 
 /// The result of a [`Write`].
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum WriteResult {
     /// The new object's id.
     ObjectAdded(Id),
@@ -154,7 +148,7 @@ pub enum WriteResult {
 }
 
 /// Makes a write safe to retry for 24 h: a request with the same key gets the original result.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Idempotency {
     /// Hash of the client's idempotency key.
     pub key: [u8; 16],
@@ -163,7 +157,7 @@ pub struct Idempotency {
 }
 
 /// A write as the follower sends it to the leader.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub struct WriteRequest {
     /// The operation.
     pub write: Write,
@@ -172,7 +166,7 @@ pub struct WriteRequest {
 }
 
 /// Why a request failed. Shared by the RESP and HTTP APIs.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum GraphError {
     /// The request is invalid; the message says why.
     #[error("{0}")]
@@ -182,11 +176,9 @@ pub enum GraphError {
     NoObject(Id),
     /// The object's type differs from the one that the fields or the caller assume.
     #[error("object {0} has a different type")]
-    #[serde(rename = "OtherType")]
     WrongType(Id),
     /// The object's version differs from the expected one.
     #[error("object {id} has version {}", current.0)]
-    #[serde(rename = "Changed")]
     VersionConflict {
         /// The object's id.
         id: Id,
@@ -195,7 +187,6 @@ pub enum GraphError {
     },
     /// The id has already been used in this graph.
     #[error("the id {0} was used before")]
-    #[serde(rename = "Used")]
     IdUsed(Id),
     /// The idempotency key was used for a different request.
     #[error("the idempotency key was already used for a different request")]
@@ -221,18 +212,15 @@ pub enum GraphError {
     Busy,
     /// The caller's deadline passed. If the request was a write, it was not started.
     #[error("deadline exceeded before the request completed")]
-    #[serde(rename = "Late")]
     DeadlineExceeded,
     /// The write may have been committed. Retrying with the same idempotency key resolves it.
     #[error("the outcome of the write is unknown; retry with the same idempotency key")]
-    #[serde(rename = "Unknown")]
     OutcomeUnknown,
     /// Another process is the leader; this one is on standby.
     #[error("this process is on standby; it takes over when the current leader stops")]
     Standby,
     /// The storage engine failed, or an internal invariant was violated.
     #[error("the store failed: {0}")]
-    #[serde(rename = "Broken")]
     Internal(String),
 }
 
@@ -285,27 +273,5 @@ impl From<Vec<u8>> for Data {
 impl From<Bytes> for Data {
     fn from(bytes: Bytes) -> Data {
         Data(bytes)
-    }
-}
-
-impl GraphError {
-    /// The machine-readable error code, the same for RESP and HTTP.
-    #[must_use]
-    pub fn code(&self) -> &'static str {
-        match self {
-            GraphError::Invalid(_) => "invalid",
-            GraphError::NoObject(_) => "no_object",
-            GraphError::WrongType(_) => "other_type",
-            GraphError::VersionConflict { .. } => "changed",
-            GraphError::IdUsed(_) => "id_used",
-            GraphError::KeyReused => "idempotency_key_reused",
-            GraphError::ReadOnly { .. } => "read_only",
-            GraphError::Unavailable { .. } => "unavailable",
-            GraphError::Busy => "overloaded",
-            GraphError::DeadlineExceeded => "deadline_exceeded",
-            GraphError::OutcomeUnknown => "unknown_outcome",
-            GraphError::Standby => "standby",
-            GraphError::Internal(_) => "store_failed",
-        }
     }
 }

@@ -27,6 +27,7 @@ use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use seawall_net::degradation::{Controller, Report};
 use seawall_net::host::State;
 use seawall_net::tasks::Tasks;
 use seawall_policy::breaker::{self, Breaker, Permit, Transition};
@@ -36,6 +37,7 @@ use seawall_policy::signal::Share;
 use seawall_policy::{Clock, Mono, Outcome};
 use serde::Serialize;
 use tokio::sync::watch;
+use utoipa::ToSchema;
 
 use crate::call::GraphError;
 use crate::config::Config;
@@ -66,13 +68,14 @@ pub enum CallKind {
 }
 
 /// One shard's status, for the operator.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, ToSchema)]
 pub struct ShardStatus {
     /// The shard number, from 0.
     pub shard: u32,
     /// The degradation level; 0 is normal operation.
     pub level: u8,
     /// The pinned level, if any.
+    #[schema(required)]
     pub pinned: Option<u8>,
     /// The reason for the level, with the signal values at the time it changed.
     #[serde(rename = "why")]
@@ -440,6 +443,20 @@ impl Degradation {
             .map(|(description, shards)| format!("{description} (shard {})", shards.join(", ")))
             .collect();
         if messages.is_empty() { State::Ready } else { State::Degraded(messages.join("; ").into()) }
+    }
+}
+
+impl Controller for Degradation {
+    fn shard_count(&self) -> Option<u32> {
+        Some(self.shard_numbers().end)
+    }
+
+    fn shard_report(&self, shard: u32) -> Report {
+        Report::from(&self.shard(shard).policy_state().core)
+    }
+
+    fn pin_shard(&self, shard: u32, level: Option<u8>, now: Mono) -> Result<(), UnknownLevel> {
+        self.pin(shard, level, now)
     }
 }
 

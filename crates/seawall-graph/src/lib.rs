@@ -97,7 +97,7 @@ async fn start_system(config: Config, deps: Deps<Config>) -> Result<Running, Fau
 
     let admission = config.listener.admission(&host);
     load::watch(&admission, &host);
-    let http_server = stack::http(&service, &config, &admission, state.clone(), &host);
+    let http_server = stack::http(&service, &config, &admission, &degradation, &host);
     let resp_server = api::resp::server(service, admission, &config);
     let server_host = host.clone();
     host.tasks.critical("graph-serve", async move {

@@ -14,16 +14,16 @@ use std::sync::Arc;
 
 use seawall_net::admission::Admission;
 use seawall_net::exchange::{Exchange, Finish, Head, InlineResponse, Next, Step, Upstream};
-use seawall_net::host::{Host, State};
+use seawall_net::host::Host;
 use seawall_net::ops::Ops;
 use seawall_net::server::Server;
 use seawall_policy::Mono;
 use seawall_policy::priority::Priority;
-use tokio::sync::watch;
 
 use crate::NAME;
 use crate::api;
 use crate::config::Config;
+use crate::degrade::Degradation;
 use crate::service::Service;
 
 /// Assigns each request a priority and passes it to the router.
@@ -54,14 +54,15 @@ pub(crate) fn http(
     service: &Arc<Service>,
     config: &Config,
     admission: &Arc<Admission>,
-    state: watch::Receiver<State>,
+    degradation: &Degradation,
     host: &Host,
 ) -> Server<PortHandler> {
     Server {
         exchange: Arc::new(PortHandler),
-        general: api::http::router(service.clone(), config),
+        general: api::http::router(service.clone(), config)
+            .merge(seawall_net::degradation::router(Box::new(degradation.clone()), host)),
         admission: admission.clone(),
         limits: config.listener.limits(),
-        ops: Some(Ops::new(NAME, state, host)),
+        ops: Some(Ops::new(NAME, degradation.state(), host)),
     }
 }

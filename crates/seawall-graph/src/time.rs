@@ -7,13 +7,11 @@
 use std::sync::{Mutex, PoisonError};
 
 use seawall_policy::{Clock, Wall};
-use serde::{Deserialize, Serialize};
 
 const MICROS_PER_SECOND: u64 = 1_000_000;
 
 /// Microseconds since 1970, at most [`Time::MAX`].
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
-#[serde(transparent)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Time(u64);
 
 impl Time {

@@ -88,24 +88,24 @@ impl Admission {
     #[must_use]
     pub fn reject(&self, rejection: Rejection, now: Mono) -> Problem {
         self.rejected[rejection.index()].inc();
-        let status = match rejection {
-            Rejection::Expired => StatusCode::GATEWAY_TIMEOUT,
-            Rejection::Limited(_) => StatusCode::TOO_MANY_REQUESTS,
-            Rejection::Shed | Rejection::Later(_) | Rejection::Full { .. } | Rejection::Open(_) => {
-                StatusCode::SERVICE_UNAVAILABLE
+        let problem = match rejection {
+            Rejection::Expired => Problem::deadline_exceeded("deadline exceeded before the request started"),
+            Rejection::Limited(_) => Problem::new(
+                StatusCode::TOO_MANY_REQUESTS,
+                "rate_limited",
+                "too many requests; try again shortly",
+            ),
+            Rejection::Shed | Rejection::Later(_) => Problem::overloaded(
+                "the server is overloaded and is shedding requests of this priority; try again shortly",
+            )
+            .with_code("shed"),
+            Rejection::Full { .. } => {
+                Problem::overloaded("too many requests are in flight; try again shortly")
+            }
+            Rejection::Open(_) => {
+                Problem::unavailable("a required dependency is unavailable; try again shortly")
             }
         };
-        let (code, message) = match rejection {
-            Rejection::Expired => ("deadline_exceeded", "deadline exceeded before the request started"),
-            Rejection::Limited(_) => ("rate_limited", "too many requests; try again shortly"),
-            Rejection::Shed | Rejection::Later(_) => (
-                "shed",
-                "the server is overloaded and is shedding requests of this priority; try again shortly",
-            ),
-            Rejection::Full { .. } => ("overloaded", "too many requests are in flight; try again shortly"),
-            Rejection::Open(_) => ("unavailable", "a required dependency is unavailable; try again shortly"),
-        };
-        let problem = Problem::new(status, code, message);
         match (rejection, rejection.retry_at()) {
             (Rejection::Expired, _) => problem,
             (_, Some(at)) => problem.retry_in(at.since(now)),

@@ -8,11 +8,13 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use axum::extract::{ConnectInfo, Request};
 use http::header::{AUTHORIZATION, HOST, ORIGIN};
-use http::{HeaderMap, HeaderName, HeaderValue};
+use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 
 use crate::auth::{Caller, is_local_host};
 use crate::listeners::WriteAccess;
+use crate::problem::Problem;
 
 const BROWSER_HEADERS: [HeaderName; 2] = [ORIGIN, HeaderName::from_static("sec-fetch-site")];
 
@@ -30,6 +32,23 @@ pub fn is_operator(peer: Option<SocketAddr>, headers: &HeaderMap, tokens: &Arc<[
     is_loopback
         && is_direct
         && headers.get(HOST).and_then(|host| host.to_str().ok()).is_some_and(is_local_host)
+}
+
+/// Applies [`is_operator`] to a request.
+///
+/// # Errors
+/// 403 `operators_only`.
+pub fn authorize(request: &Request, tokens: &Arc<[String]>) -> Result<(), Problem> {
+    let peer = request.extensions().get::<ConnectInfo<SocketAddr>>().map(|info| info.0);
+    if is_operator(peer, request.headers(), tokens) {
+        return Ok(());
+    }
+    let message = if tokens.is_empty() {
+        "operators only: call from the server's own machine, not through a proxy or a web page"
+    } else {
+        "operators only: send a token from exposure.token_file"
+    };
+    Err(Problem::new(StatusCode::FORBIDDEN, "operators_only", message))
 }
 
 #[cfg(test)]

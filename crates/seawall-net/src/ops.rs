@@ -69,7 +69,7 @@ impl Ops {
         if method == Method::GET || method == Method::HEAD {
             return Some(response);
         }
-        let problem = Problem::new(StatusCode::METHOD_NOT_ALLOWED, "method_not_allowed", "use GET");
+        let problem = Problem::method_not_allowed("use GET");
         Some(problem.into_response())
     }
 

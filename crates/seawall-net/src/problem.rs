@@ -1,4 +1,7 @@
 //! HTTP API errors: a status, a stable code, and a message that may change.
+//!
+//! The constructors below define the codes that all systems share. New routes use them; `docs/errors.md` lists
+//! them with the older spellings that released routes keep.
 
 use std::time::Duration;
 
@@ -6,6 +9,7 @@ use axum::response::{IntoResponse, Response};
 use http::header::{CONNECTION, CONTENT_TYPE, RETRY_AFTER, SEC_WEBSOCKET_VERSION, UPGRADE, WWW_AUTHENTICATE};
 use http::{HeaderValue, StatusCode};
 use serde::Serialize;
+use utoipa::ToSchema;
 
 /// An error response: `{"error":{"code":"…","message":"…"}}`.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -20,14 +24,18 @@ pub struct Problem {
     pub retry_after: Option<u32>,
 }
 
-#[derive(Serialize)]
-struct Body<'a> {
+/// The body of an error response.
+#[derive(Serialize, ToSchema)]
+pub(crate) struct ProblemBody<'a> {
+    #[schema(inline)]
     error: Inner<'a>,
 }
 
-#[derive(Serialize)]
+#[derive(Serialize, ToSchema)]
 struct Inner<'a> {
+    /// Machine-readable. Its meaning never changes.
     code: &'a str,
+    /// Human-readable. It may change.
     message: &'a str,
 }
 
@@ -36,6 +44,71 @@ impl Problem {
     #[must_use]
     pub fn new(status: StatusCode, code: &'static str, message: impl Into<String>) -> Problem {
         Problem { status, code, message: message.into(), retry_after: None }
+    }
+
+    /// 400 `bad_request`: the request is invalid.
+    #[must_use]
+    pub fn bad_request(message: impl Into<String>) -> Problem {
+        Problem::new(StatusCode::BAD_REQUEST, "bad_request", message)
+    }
+
+    /// 404 `not_found`: the path is unknown.
+    #[must_use]
+    pub fn not_found(message: impl Into<String>) -> Problem {
+        Problem::new(StatusCode::NOT_FOUND, "not_found", message)
+    }
+
+    /// 405 `method_not_allowed`: the path does not support the method.
+    #[must_use]
+    pub fn method_not_allowed(message: impl Into<String>) -> Problem {
+        Problem::new(StatusCode::METHOD_NOT_ALLOWED, "method_not_allowed", message)
+    }
+
+    /// 503 `read_only`: writes are refused; reads still work. `Retry-After` is 1 s.
+    #[must_use]
+    pub fn read_only(message: impl Into<String>) -> Problem {
+        Problem::new(StatusCode::SERVICE_UNAVAILABLE, "read_only", message).retry_after(1)
+    }
+
+    /// 503 `unavailable`: a dependency cannot be reached. `Retry-After` is 1 s.
+    #[must_use]
+    pub fn unavailable(message: impl Into<String>) -> Problem {
+        Problem::new(StatusCode::SERVICE_UNAVAILABLE, "unavailable", message).retry_after(1)
+    }
+
+    /// 503 `overloaded`: the request was refused for lack of capacity. `Retry-After` is 1 s.
+    #[must_use]
+    pub fn overloaded(message: impl Into<String>) -> Problem {
+        Problem::new(StatusCode::SERVICE_UNAVAILABLE, "overloaded", message).retry_after(1)
+    }
+
+    /// 503 `outcome_unknown`: the write may have been applied. `Retry-After` is 1 s.
+    #[must_use]
+    pub fn outcome_unknown(message: impl Into<String>) -> Problem {
+        Problem::new(StatusCode::SERVICE_UNAVAILABLE, "outcome_unknown", message).retry_after(1)
+    }
+
+    /// 504 `deadline_exceeded`: the deadline passed before the request completed.
+    #[must_use]
+    pub fn deadline_exceeded(message: impl Into<String>) -> Problem {
+        Problem::new(StatusCode::GATEWAY_TIMEOUT, "deadline_exceeded", message)
+    }
+
+    /// 500 `internal`. Logs `reason`, which the client does not see.
+    #[must_use]
+    pub fn internal(reason: &str) -> Problem {
+        tracing::error!(reason, "request failed with an internal error");
+        Problem::new(
+            StatusCode::INTERNAL_SERVER_ERROR,
+            "internal",
+            "internal server error; see the server log",
+        )
+    }
+
+    /// Replaces the code with a more specific one, or with the spelling that a released route must keep.
+    #[must_use]
+    pub fn with_code(self, code: &'static str) -> Problem {
+        Problem { code, ..self }
     }
 
     /// Sets `Retry-After`, in seconds.
@@ -55,7 +128,7 @@ impl Problem {
     /// The JSON body.
     #[must_use]
     pub fn body(&self) -> Vec<u8> {
-        let body = Body { error: Inner { code: self.code, message: &self.message } };
+        let body = ProblemBody { error: Inner { code: self.code, message: &self.message } };
         // Two strings always serialise.
         serde_json::to_vec(&body).unwrap_or_default()
     }
@@ -82,5 +155,30 @@ impl IntoResponse for Problem {
         // Lets an outer layer render the error differently, for example as HTML.
         response.extensions_mut().insert(self);
         response
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn manual_lists_every_shared_code() {
+        let manual = include_str!("../../../docs/errors.md");
+        for problem in [
+            Problem::bad_request(""),
+            Problem::not_found(""),
+            Problem::method_not_allowed(""),
+            Problem::internal(""),
+            Problem::read_only(""),
+            Problem::unavailable(""),
+            Problem::overloaded(""),
+            Problem::outcome_unknown(""),
+            Problem::deadline_exceeded(""),
+        ] {
+            let row = format!("| {} | `{}` |", problem.status.as_u16(), problem.code);
+            assert!(manual.contains(&row), "{row}");
+            assert_eq!(problem.retry_after.is_some(), problem.status == 503, "{row}");
+        }
     }
 }

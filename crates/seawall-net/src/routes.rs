@@ -1,21 +1,28 @@
-//! A router that also lists its routes, so that a test can compare them with the API's OpenAPI document.
+//! A router that serves its own OpenAPI document, and lists its routes so that a test can compare the two.
 
 use std::collections::BTreeSet;
 
 use axum::Router;
 use axum::handler::Handler;
 use axum::routing::{MethodFilter, on};
+use bytes::Bytes;
+use http::header::CONTENT_TYPE;
 use serde_json::Value;
+use utoipa::openapi::Object;
+
+use crate::openapi::{Document, JSON, Operation};
 
 /// All routes of an API.
 pub struct Routes<S> {
     router: Router<S>,
     list: Vec<(&'static str, &'static str)>,
+    operations: Vec<Operation>,
+    document: String,
 }
 
 impl<S: Clone + Send + Sync + 'static> Default for Routes<S> {
     fn default() -> Routes<S> {
-        Routes { router: Router::new(), list: Vec::new() }
+        Routes { router: Router::new(), list: Vec::new(), operations: Vec::new(), document: String::new() }
     }
 }
 
@@ -41,6 +48,34 @@ impl<S: Clone + Send + Sync + 'static> Routes<S> {
         self.router = self.router.route(path, on(filter, handler));
         self.list.push((method, path));
         self
+    }
+
+    /// Adds a route with its description.
+    ///
+    /// # Panics
+    /// If the operation's method is not supported.
+    pub fn add<H: Handler<T, S>, T: 'static>(&mut self, operation: Operation, handler: H) {
+        *self = std::mem::take(self).with(operation.method, operation.path, handler);
+        self.operations.push(operation);
+    }
+
+    /// Completes `document` with the operations added so far, and serves it at `/openapi.json`. `id` is that
+    /// route's own `operationId`.
+    #[must_use]
+    pub fn with_document(mut self, mut document: Document, id: &str) -> Routes<S> {
+        let path = "/openapi.json";
+        let own = Operation::new("get", path, id, "Read this document").security(&[]);
+        self.operations.push(own.returns_as(200, "An OpenAPI 3.1 document.", JSON, Object::new().into()));
+        self.operations.drain(..).for_each(|operation| document.add(operation));
+        self.document = document.to_json();
+        let body = Bytes::from(self.document.clone());
+        self.with("get", path, move || std::future::ready(([(CONTENT_TYPE, JSON)], body)))
+    }
+
+    /// The document that [`Routes::with_document`] built.
+    #[must_use]
+    pub fn document(&self) -> &str {
+        &self.document
     }
 
     /// Returns the router.

@@ -10,7 +10,7 @@
 //! | `PUT /guilds/{guild_id}/members/{user_id}` | 201 the member; 204 if already a member |
 //! | `GET /sessions?limit=` | this process's sessions, 1,000 by default |
 //! | `POST /sessions/{session_id}/kick` `{"how"}` | 204; see [`KickMode`] |
-//! | `GET /ladder` | this process's [`DegradationReport`](crate::degrade::DegradationReport) |
+//! | `GET /ladder` | this process's [`LadderReport`] |
 //! | `PUT /ladder` `{"level"}` | the same, after pinning the level; null unpins it |
 //!
 //! Errors have the usual format. A caller that [`seawall_net::operator`] does not accept gets 403 with code
@@ -27,6 +27,7 @@ use axum::middleware::Next;
 use axum::response::Response;
 use axum::routing::{get, post, put};
 use http::HeaderMap;
+use seawall_net::degradation::LadderReport;
 use seawall_net::operator::is_operator;
 use seawall_policy::deadline::Deadline;
 use serde::{Deserialize, Serialize};
@@ -358,7 +359,7 @@ async fn kick(mut ctx: AdminRequest) -> HandlerResult {
 }
 
 async fn get_degradation(ctx: AdminRequest) -> HandlerResult {
-    Reply::json(&ctx.api.degradation.report())
+    Reply::json(&LadderReport::from(ctx.api.degradation.report()))
 }
 
 async fn pin_degradation(mut ctx: AdminRequest) -> HandlerResult {

@@ -97,6 +97,36 @@ async fn levels_restrict_search_and_history_but_never_sending() {
 }
 
 #[tokio::test]
+async fn degradation_endpoint_pins_levels_for_operators_only() {
+    let chat = chat().await;
+    let send = async |method, headers, body: &str| {
+        chat.raw(method, "/-/degradation", headers, body.as_bytes()).await
+    };
+    let pinned = send("PUT", "", r#"{"level":2}"#).await.ok();
+    assert_eq!((&pinned["level"], &pinned["pinned"]), (&json!(2), &json!(2)), "{pinned}");
+    let ladder = chat.admin("GET", "/ladder", Value::Null).await.ok();
+    assert!(ladder["rungs"][1]["why"].is_string(), "{ladder}");
+    assert_eq!(pinned["levels"][1]["reason"], ladder["rungs"][1]["why"]);
+    for (method, headers, body, status, code) in [
+        ("GET", "X-Forwarded-For: 127.0.0.1\r\n", "", 403, "operators_only"),
+        ("PUT", "X-Forwarded-For: 127.0.0.1\r\n", r#"{"level":0}"#, 403, "operators_only"),
+        ("PUT", "", r#"{"level":5}"#, 400, "bad_request"),
+        ("PUT", "", r#"{"level":0,"shard":0}"#, 400, "bad_request"),
+        ("PUT", "", "{}", 400, "bad_body"),
+        ("POST", "", "", 405, "method_not_allowed"),
+    ] {
+        let response = send(method, headers, body).await;
+        assert_eq!(
+            (response.status, &response.json()["error"]["code"]),
+            (status, &json!(code)),
+            "{method} {body}"
+        );
+    }
+    assert_eq!(send("GET", "", "").await.ok(), pinned);
+    assert_eq!(send("PUT", "", r#"{"level":null}"#).await.ok()["pinned"], Value::Null);
+}
+
+#[tokio::test]
 async fn level_1_delays_typing_only() {
     let data = tempdir().unwrap();
     let server = Process::start(data.path()).await;

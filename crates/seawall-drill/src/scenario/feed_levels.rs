@@ -421,7 +421,7 @@ impl LevelWatcher {
         poller.spawn(async move {
             let (mut client, mut active) = (Client::new(feed, TIMEOUT), Vec::new());
             loop {
-                if let Ok(response) = get(&mut client, "/api/v1/operator/ladder", None).await {
+                if let Ok(response) = get(&mut client, "/-/degradation", None).await {
                     let report: Json = serde_json::from_slice(&response).unwrap_or_default();
                     let new = diff_levels(&report, &mut active, clock.now());
                     recorded.lock().unwrap_or_else(PoisonError::into_inner).extend(new);
@@ -453,7 +453,7 @@ impl LevelWatcher {
 /// Compares a status report with the levels in `active`, updates `active`, and returns the changes.
 fn diff_levels(report: &Json, active: &mut Vec<u8>, at: Mono) -> Vec<LevelChange> {
     let mut changes = Vec::new();
-    for entry in report["rungs"].as_array().into_iter().flatten() {
+    for entry in report["levels"].as_array().into_iter().flatten() {
         let Some(level) = entry["level"].as_u64().and_then(|level| u8::try_from(level).ok()) else {
             continue;
         };
@@ -461,7 +461,7 @@ fn diff_levels(report: &Json, active: &mut Vec<u8>, at: Mono) -> Vec<LevelChange
         if was_active != is_active {
             active.retain(|other| *other != level);
             active.extend(is_active.then_some(level));
-            let reason = entry["why"].as_str().unwrap_or_default().to_owned();
+            let reason = entry["reason"].as_str().unwrap_or_default().to_owned();
             changes.push(LevelChange { at, level, is_start: is_active, reason });
         }
     }
@@ -474,7 +474,7 @@ mod tests {
 
     #[test]
     fn each_level_change_is_reported_once() {
-        let status = |one: bool, two: bool| json!({"rungs": [{"level": 1, "active": one, "why": "slow"}, {"level": 2, "active": two, "why": ""}]});
+        let status = |one: bool, two: bool| json!({"levels": [{"level": 1, "active": one, "reason": "slow"}, {"level": 2, "active": two, "reason": ""}]});
         let mut active = Vec::new();
         let mut observed = Vec::new();
         for (n, report) in

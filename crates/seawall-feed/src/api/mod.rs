@@ -1,6 +1,6 @@
-//! The HTTP API: parses a request, calls the service and encodes the response. `openapi.json` describes every
-//! endpoint; it is served at `/openapi.json`, and a test compares it with the routes below. The JSON types
-//! are in [`model`](crate::model).
+//! The HTTP API: parses a request, calls the service and encodes the response. `routes` lists every
+//! endpoint, with the description that is served at `/openapi.json`. The JSON types are in
+//! [`model`](crate::model).
 //!
 //! | header | meaning |
 //! |---|---|
@@ -12,6 +12,7 @@ pub(crate) mod events;
 mod operator;
 mod posts;
 pub(crate) mod problems;
+mod routes;
 mod users;
 
 use std::fmt::Display;
@@ -31,28 +32,25 @@ use http::{HeaderMap, HeaderValue, Method, StatusCode};
 use seawall_net::host::State;
 use seawall_net::layer::rate::RateLimitLayer;
 use seawall_net::problem::Problem;
-use seawall_net::routes::Routes;
 use seawall_net::tasks::Tasks;
-use seawall_net::{body, idempotency};
+use seawall_net::{body, degradation, idempotency};
 use seawall_policy::deadline::Deadline;
 use seawall_policy::priority::Priority;
-use serde::Serialize;
 use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
+use utoipa::IntoParams;
 use xxhash_rust::xxh3::xxh3_64;
 
 use self::problems::{bad_request, problem};
 use crate::election::STANDBY;
 use crate::error::FeedError;
 use crate::id::Id;
-use crate::service::{PAGE_SIZE, PAGE_SIZE_MAX, Service};
+use crate::service::{ListCursor, PAGE_SIZE, PAGE_SIZE_MAX, Service};
 
-pub use operator::{ModelInfo, NewModel, PinRequest, UseModel};
+pub use operator::{ModelInfo, NewModel, UseModel};
 pub use posts::{NewComment, NewPost, ReactRequest};
 pub use users::{NewUser, ProfileUpdate, SignUpResponse, Token, TokenOptions};
-
-/// The OpenAPI description of the API.
-const OPENAPI: &str = include_str!("openapi.json");
 
 /// Deadline for a request that has none, as in tests of the bare router.
 const FALLBACK_TIMEOUT: Duration = Duration::from_secs(3600);
@@ -78,6 +76,7 @@ pub(crate) struct Api {
 pub(crate) fn priority(method: &Method, path: &str) -> Priority {
     let is_read = matches!(*method, Method::GET | Method::HEAD);
     match path {
+        degradation::PATH => Priority::P0,
         _ if path.ends_with("/why") => Priority::P2,
         _ if path.starts_with("/api/v1/operator/") => Priority::P0,
         _ if is_read => Priority::P0,
@@ -85,60 +84,19 @@ pub(crate) fn priority(method: &Method, path: &str) -> Priority {
     }
 }
 
-/// Lists the routes. `sign_up` is passed in so that the caller can wrap it in a rate limit.
-fn routes<T: 'static>(sign_up: impl Handler<T, Arc<Api>>) -> Routes<Arc<Api>> {
-    Routes::default()
-        .with("post", "/api/v1/users", sign_up)
-        .with("post", "/api/v1/login", users::login)
-        .with("get", "/api/v1/users/{who}", users::show)
-        .with("patch", "/api/v1/users/{who}", users::update_profile)
-        .with("post", "/api/v1/users/me/token", users::issue_token)
-        .with("get", "/api/v1/users/{who}/posts", posts::timeline)
-        .with("get", "/api/v1/users/{who}/followers", users::followers)
-        .with("get", "/api/v1/users/{who}/follows", users::follows)
-        .with("put", "/api/v1/users/{who}/follow", users::follow)
-        .with("delete", "/api/v1/users/{who}/follow", users::unfollow)
-        .with("put", "/api/v1/users/{who}/block", users::block)
-        .with("delete", "/api/v1/users/{who}/block", users::unblock)
-        .with("get", "/api/v1/home", posts::home)
-        .with("post", "/api/v1/posts", posts::post)
-        .with("get", "/api/v1/posts/{id}", posts::show)
-        .with("patch", "/api/v1/posts/{id}", posts::edit)
-        .with("delete", "/api/v1/posts/{id}", posts::delete)
-        .with("get", "/api/v1/posts/{id}/why", posts::explain)
-        .with("put", "/api/v1/posts/{id}/reaction", posts::react)
-        .with("delete", "/api/v1/posts/{id}/reaction", posts::unreact)
-        .with("put", "/api/v1/posts/{id}/share", posts::share)
-        .with("delete", "/api/v1/posts/{id}/share", posts::unshare)
-        .with("put", "/api/v1/posts/{id}/hide", posts::hide)
-        .with("delete", "/api/v1/posts/{id}/hide", posts::unhide)
-        .with("get", "/api/v1/posts/{id}/comments", posts::comments)
-        .with("post", "/api/v1/posts/{id}/comments", posts::comment)
-        .with("delete", "/api/v1/posts/{id}/comments/{comment}", posts::delete_comment)
-        .with("get", "/api/v1/notices", users::notifications)
-        .with("get", "/api/v1/events", events::events)
-        .with("get", "/api/v1/operator/ladder", operator::degradation)
-        .with("put", "/api/v1/operator/ladder", operator::pin)
-        .with("delete", "/api/v1/operator/cache", operator::clear_cache)
-        .with("get", "/api/v1/operator/models", operator::models)
-        .with("post", "/api/v1/operator/models", operator::add_model)
-        .with("put", "/api/v1/operator/models/in-use", operator::use_model)
-        .with("get", "/openapi.json", async || ([(CONTENT_TYPE, "application/json")], OPENAPI))
-}
-
 /// Builds the API router, without fallbacks. `sign_ups` limits sign-ups per address.
 pub(crate) fn router(sign_ups: RateLimitLayer) -> Router<Arc<Api>> {
-    routes(users::sign_up.layer(sign_ups)).router()
+    routes::routes(users::sign_up.layer(sign_ups)).router()
 }
 
 /// Fallback for unknown paths.
 pub(crate) async fn not_found() -> Problem {
-    problems::not_found()
+    Problem::not_found("there is no such page; /openapi.json lists the endpoints")
 }
 
 /// Fallback for unsupported methods.
 pub(crate) async fn method_not_allowed() -> Problem {
-    problems::method_not_allowed()
+    Problem::method_not_allowed("this path does not support the request method")
 }
 
 /// A request, with the accessors that all handlers share.
@@ -217,6 +175,24 @@ fn parse_segment<T: FromStr<Err: Display>>(text: &str) -> Result<T, Problem> {
     text.parse().map_err(|error| bad_request("bad_id", format!("{text:?}: {error}")))
 }
 
+/// The query parameters of a paged list.
+#[derive(Deserialize, IntoParams)]
+#[serde(deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+struct PageParams {
+    /// The maximum number of items.
+    #[param(minimum = 1, maximum = 100, default = 20)]
+    limit: Option<usize>,
+    /// The `next` of the previous page.
+    after: Option<String>,
+}
+
+impl PageParams {
+    fn after(&self) -> Result<ListCursor, Problem> {
+        self.after.as_deref().map_or(Ok(ListCursor::FIRST), ListCursor::parse).map_err(problem)
+    }
+}
+
 /// Validates the page size.
 fn limit(requested: Option<usize>) -> Result<usize, Problem> {
     match requested.unwrap_or(PAGE_SIZE) {
@@ -261,17 +237,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn routes_match_openapi_description() {
-        assert_eq!(routes(users::sign_up).mismatches(OPENAPI), [] as [&str; 0]);
-    }
-
-    #[test]
     fn reads_have_highest_priority_and_explanations_lowest() {
         for (method, path, priority) in [
             (Method::GET, "/api/v1/home", Priority::P0),
             (Method::GET, "/", Priority::P0),
             (Method::POST, "/api/v1/posts", Priority::P1),
             (Method::PUT, "/api/v1/operator/ladder", Priority::P0),
+            (Method::PUT, "/-/degradation", Priority::P0),
             (Method::GET, "/api/v1/posts/5/why", Priority::P2),
         ] {
             assert_eq!(super::priority(&method, path), priority, "{method} {path}");

@@ -1,32 +1,34 @@
 //! Operator endpoints: degradation levels, the cache and ranking models. [`seawall_net::operator`] defines
 //! access.
 
-use std::net::SocketAddr;
 use std::sync::Arc;
 
 use axum::Json;
-use axum::extract::{ConnectInfo, Request, State};
+use axum::extract::{Request, State};
 use axum::response::{IntoResponse, Response};
 use http::StatusCode;
-use seawall_net::operator::is_operator;
+use seawall_net::degradation::LadderReport;
 use seawall_net::problem::Problem;
 use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
 
 use super::problems::{bad_request, problem};
 use super::{Api, ApiCall, created};
 use crate::rank::{Model, TrainingInfo};
 
 /// Request to pin a degradation level.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-pub struct PinRequest {
+#[schema(as = Pin)]
+pub(super) struct PinRequest {
     /// 0 is normal operation; null unpins.
     #[serde(deserialize_with = "Option::deserialize")]
-    pub level: Option<u8>,
+    #[schema(required, maximum = 255)]
+    level: Option<u8>,
 }
 
 /// Request to publish a ranking model.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct NewModel {
     /// The text of the model, as `seawall feed train` writes it.
@@ -34,7 +36,7 @@ pub struct NewModel {
 }
 
 /// Request to activate a model version.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct UseModel {
     /// 0 is the built-in model.
@@ -42,7 +44,8 @@ pub struct UseModel {
 }
 
 /// One entry of the model list.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+#[schema(as = Model)]
 pub struct ModelInfo {
     /// Higher is newer; 0 is the built-in model.
     pub version: u64,
@@ -51,26 +54,19 @@ pub struct ModelInfo {
     /// Whether this is the active model.
     pub in_use: bool,
     /// Training data range and evaluation result.
+    #[schema(required)]
     pub trained: Option<TrainingInfo>,
 }
 
 /// Rejects callers that are not operators.
 fn authorize(api: &Arc<Api>, request: Request) -> Result<ApiCall<'_>, Problem> {
-    let peer = request.extensions().get::<ConnectInfo<SocketAddr>>().map(|info| info.0);
-    if !is_operator(peer, request.headers(), &api.operator_tokens) {
-        let message = if api.operator_tokens.is_empty() {
-            "operators only: call from the server's own machine, not through a proxy or a web page"
-        } else {
-            "operators only: send a token from exposure.token_file"
-        };
-        return Err(Problem::new(StatusCode::FORBIDDEN, "operators_only", message));
-    }
+    seawall_net::operator::authorize(&request, &api.operator_tokens)?;
     ApiCall::new(api, request)
 }
 
 pub(super) async fn degradation(State(api): State<Arc<Api>>, request: Request) -> Result<Response, Problem> {
     let call = authorize(&api, request)?;
-    Ok(Json(call.service().deps().degradation.report()).into_response())
+    Ok(Json(LadderReport::from(call.service().deps().degradation.report())).into_response())
 }
 
 pub(super) async fn pin(State(api): State<Arc<Api>>, request: Request) -> Result<Response, Problem> {
@@ -80,7 +76,7 @@ pub(super) async fn pin(State(api): State<Arc<Api>>, request: Request) -> Result
     let pinned = deps.degradation.pin(level, deps.clock.now());
     pinned.map_err(|unknown| bad_request("invalid", format!("level: {unknown}")))?;
     tracing::info!(level, "operator set the degradation pin");
-    Ok(Json(deps.degradation.report()).into_response())
+    Ok(Json(LadderReport::from(deps.degradation.report())).into_response())
 }
 
 /// Clears the feed cache. The resulting misses do not count towards degradation.

@@ -8,63 +8,68 @@ use axum::response::{IntoResponse, Response};
 use http::StatusCode;
 use seawall_net::problem::Problem;
 use serde::{Deserialize, Serialize};
+use utoipa::{IntoParams, ToSchema};
 
 use super::problems::{bad_request, problem};
-use super::{Api, ApiCall, created, json_with_etag, limit, parse_segment};
+use super::{Api, ApiCall, PageParams, created, json_with_etag, limit, parse_segment};
 use crate::error::FeedError;
 use crate::home::FeedQuery;
 use crate::home::cursor::Cursor;
 use crate::id::Id;
 use crate::model::Reaction;
-use crate::service::{self, ListCursor};
+use crate::service;
 
 /// Request to create or edit a post.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct NewPost {
     /// At most 5,000 characters.
+    #[schema(min_length = 1, max_length = 5000)]
     pub text: String,
     /// Link to attach.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(max_length = 2048, pattern = "^https?://")]
     pub url: Option<String>,
 }
 
 /// Request to create a comment.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct NewComment {
     /// At most 2,000 characters.
+    #[schema(min_length = 1, max_length = 2000)]
     pub text: String,
 }
 
 /// Request to react to a post.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
+#[schema(as = React)]
 pub struct ReactRequest {
     /// The reaction.
     pub reaction: Reaction,
 }
 
-#[derive(Deserialize)]
+#[derive(Deserialize, IntoParams)]
 #[serde(deny_unknown_fields)]
-struct HomeParams {
+#[into_params(parameter_in = Query)]
+pub(super) struct HomeParams {
+    /// The maximum number of items.
+    #[param(minimum = 1, maximum = 100, default = 20)]
     limit: Option<usize>,
+    /// The `next` of the previous page.
     after: Option<String>,
+    /// `latest` orders by time instead of by the ranking model.
+    #[param(inline)]
     order: Option<Order>,
 }
 
-#[derive(Deserialize, PartialEq)]
+#[derive(Deserialize, PartialEq, ToSchema)]
 #[serde(rename_all = "lowercase")]
+#[schema(default = "ranked")]
 enum Order {
     Ranked,
     Latest,
-}
-
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct PageParams {
-    limit: Option<usize>,
-    after: Option<String>,
 }
 
 pub(super) async fn home(State(api): State<Arc<Api>>, request: Request) -> Result<Response, Problem> {
@@ -125,7 +130,7 @@ pub(super) async fn timeline(
     let params: PageParams = call.query().await?;
     let caller = call.caller().await?;
     let user = call.service().resolve_user(&user_ref, caller).await.map_err(problem)?;
-    let after = params.after.as_deref().map_or(Ok(ListCursor::FIRST), ListCursor::parse).map_err(problem)?;
+    let after = params.after()?;
     let result = call.service().timeline(user, caller, after, limit(params.limit)?, call.deadline).await;
     json_with_etag(call.headers(), &result.map_err(problem)?)
 }
@@ -148,7 +153,7 @@ pub(super) async fn comments(
     let mut call = ApiCall::new(&api, request)?;
     let params: PageParams = call.query().await?;
     let (post, caller) = (parse_segment(&post)?, call.caller().await?);
-    let after = params.after.as_deref().map_or(Ok(ListCursor::FIRST), ListCursor::parse).map_err(problem)?;
+    let after = params.after()?;
     let result = call.service().comments(post, caller, after, limit(params.limit)?, call.deadline).await;
     Ok(Json(result.map_err(problem)?).into_response())
 }

@@ -38,64 +38,40 @@ use seawall_net::problem::Problem;
 
 use crate::error::FeedError;
 
-/// `Retry-After` for overload and for an unknown outcome.
-const OVERLOAD_RETRY_AFTER: Duration = Duration::from_secs(1);
 /// `Retry-After` on a standby: one lease duration.
 const STANDBY_RETRY_AFTER: Duration = Duration::from_secs(3);
 
 /// Converts an error to its HTTP problem.
 pub(crate) fn problem(error: FeedError) -> Problem {
-    let (status, code) = match &error {
-        FeedError::Invalid(_) => (StatusCode::BAD_REQUEST, "invalid"),
-        FeedError::Unauthenticated => (StatusCode::UNAUTHORIZED, "token_required"),
-        FeedError::NotAuthor => (StatusCode::FORBIDDEN, "not_yours"),
-        FeedError::Blocked => (StatusCode::FORBIDDEN, "blocked"),
-        FeedError::UserNotFound => (StatusCode::NOT_FOUND, "no_user"),
-        FeedError::PostNotFound(_) => (StatusCode::NOT_FOUND, "no_post"),
-        FeedError::HandleTaken(_) => (StatusCode::CONFLICT, "handle_taken"),
-        FeedError::KeyReused => (StatusCode::UNPROCESSABLE_ENTITY, "idempotency_key_reused"),
-        FeedError::RateLimited { .. } => (StatusCode::TOO_MANY_REQUESTS, "too_many"),
-        FeedError::ReadOnly { .. } => (StatusCode::SERVICE_UNAVAILABLE, "read_only"),
-        FeedError::Unavailable { .. } => (StatusCode::SERVICE_UNAVAILABLE, "unavailable"),
-        FeedError::Overloaded => (StatusCode::SERVICE_UNAVAILABLE, "overloaded"),
-        FeedError::Standby => (StatusCode::SERVICE_UNAVAILABLE, "standby"),
-        FeedError::OutcomeUnknown => (StatusCode::SERVICE_UNAVAILABLE, "unknown_outcome"),
-        FeedError::DeadlineExceeded => (StatusCode::GATEWAY_TIMEOUT, "deadline_exceeded"),
-        FeedError::Internal(_) => (StatusCode::INTERNAL_SERVER_ERROR, "failed"),
-    };
-    let message = match &error {
-        FeedError::Internal(reason) => {
-            tracing::error!(reason, "request failed with an internal error");
-            "internal server error; details were logged".to_owned()
-        }
-        other => other.to_string(),
-    };
-    let problem = Problem::new(status, code, message);
+    let message = error.to_string();
     match error {
-        FeedError::RateLimited { retry_after }
-        | FeedError::ReadOnly { retry_after }
-        | FeedError::Unavailable { retry_after } => problem.retry_in(retry_after),
-        FeedError::Overloaded | FeedError::OutcomeUnknown => problem.retry_in(OVERLOAD_RETRY_AFTER),
-        FeedError::Standby => problem.retry_in(STANDBY_RETRY_AFTER),
-        _ => problem,
+        FeedError::Invalid(_) => bad_request("invalid", message),
+        FeedError::Unauthenticated => Problem::new(StatusCode::UNAUTHORIZED, "token_required", message),
+        FeedError::NotAuthor => Problem::new(StatusCode::FORBIDDEN, "not_yours", message),
+        FeedError::Blocked => Problem::new(StatusCode::FORBIDDEN, "blocked", message),
+        FeedError::UserNotFound => Problem::not_found(message).with_code("no_user"),
+        FeedError::PostNotFound(_) => Problem::not_found(message).with_code("no_post"),
+        FeedError::HandleTaken(_) => Problem::new(StatusCode::CONFLICT, "handle_taken", message),
+        FeedError::KeyReused => {
+            Problem::new(StatusCode::UNPROCESSABLE_ENTITY, "idempotency_key_reused", message)
+        }
+        FeedError::RateLimited { retry_after } => {
+            Problem::new(StatusCode::TOO_MANY_REQUESTS, "too_many", message).retry_in(retry_after)
+        }
+        FeedError::ReadOnly { retry_after } => Problem::read_only(message).retry_in(retry_after),
+        FeedError::Unavailable { retry_after } => Problem::unavailable(message).retry_in(retry_after),
+        FeedError::Overloaded => Problem::overloaded(message),
+        FeedError::Standby => {
+            Problem::unavailable(message).with_code("standby").retry_in(STANDBY_RETRY_AFTER)
+        }
+        FeedError::OutcomeUnknown => Problem::outcome_unknown(message).with_code("unknown_outcome"),
+        FeedError::DeadlineExceeded => Problem::deadline_exceeded(message),
+        FeedError::Internal(reason) => Problem::internal(&reason).with_code("failed"),
     }
 }
 
 pub(super) fn bad_request(code: &'static str, message: impl Into<String>) -> Problem {
     Problem::new(StatusCode::BAD_REQUEST, code, message)
-}
-
-pub(super) fn not_found() -> Problem {
-    let message = "there is no such page; /openapi.json lists the endpoints";
-    Problem::new(StatusCode::NOT_FOUND, "not_found", message)
-}
-
-pub(super) fn method_not_allowed() -> Problem {
-    Problem::new(
-        StatusCode::METHOD_NOT_ALLOWED,
-        "method_not_allowed",
-        "this path does not support the request method",
-    )
 }
 
 #[cfg(test)]

@@ -9,25 +9,28 @@ use http::{HeaderValue, StatusCode};
 use seawall_net::problem::Problem;
 use seawall_net::{body, idempotency};
 use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
 
 use super::problems::{bad_request, problem};
-use super::{Api, ApiCall, created, limit};
+use super::{Api, ApiCall, PageParams, created, limit};
 use crate::error::FeedError;
 use crate::model::Author;
-use crate::service::ListCursor;
 
 /// Sign-up request.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct NewUser {
     /// Unique. 2 to 30 characters of a-z, 0-9 and _, starting with a letter.
+    #[schema(pattern = "^[a-z][a-z0-9_]{1,29}$")]
     pub handle: String,
     /// Display name, at most 100 characters.
+    #[schema(min_length = 1, max_length = 100)]
     pub name: String,
 }
 
 /// Sign-up response. The token is shown only once.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[schema(as = SignedUp)]
 pub struct SignUpResponse {
     /// The new user.
     pub user: Author,
@@ -36,19 +39,21 @@ pub struct SignUpResponse {
 }
 
 /// Profile update. Omitted fields are unchanged.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ProfileUpdate {
     /// Display name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(min_length = 1, max_length = 100)]
     pub name: Option<String>,
     /// Bio. An empty string removes it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(max_length = 2000)]
     pub about: Option<String>,
 }
 
 /// Options for issuing a token.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, ToSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct TokenOptions {
     /// Revokes all other tokens of the user.
@@ -57,23 +62,10 @@ pub struct TokenOptions {
 }
 
 /// A newly issued token.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Token {
     /// For `Authorization: Bearer`.
     pub token: String,
-}
-
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct PageParams {
-    limit: Option<usize>,
-    after: Option<String>,
-}
-
-impl PageParams {
-    fn after(&self) -> Result<ListCursor, Problem> {
-        self.after.as_deref().map_or(Ok(ListCursor::FIRST), ListCursor::parse).map_err(problem)
-    }
 }
 
 pub(super) async fn sign_up(State(api): State<Arc<Api>>, request: Request) -> Result<Response, Problem> {

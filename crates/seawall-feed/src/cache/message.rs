@@ -1,22 +1,21 @@
-//! Requests and responses of the feed cache. In one process they are passed by value; all are serialisable so
-//! that they can be sent to a remote cache node.
+//! Requests and responses of the feed cache.
 
 use std::cmp::Reverse;
 
 use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
 
 use crate::id::Id;
 use crate::time::Timestamp;
 
 /// A reference to a post in a feed.
-#[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Entry {
     /// Post id.
     pub post: Id,
     /// The post's author.
     pub author: Id,
     /// The sharer, or `None` if the entry comes from the author.
-    #[serde(rename = "by")]
     pub shared_by: Option<Id>,
     /// When it was posted or shared.
     pub at: Timestamp,
@@ -33,7 +32,7 @@ impl Entry {
 }
 
 /// How a feed is ordered.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum Order {
     /// By the ranking model.
@@ -46,7 +45,7 @@ pub enum Order {
 }
 
 /// A feed built from the graph.
-#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Default)]
 pub struct BuiltFeed {
     /// Best first.
     pub entries: Vec<Entry>,
@@ -65,7 +64,7 @@ pub struct BuiltFeed {
 }
 
 /// Requests a page of a reader's feed.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PageQuery {
     /// The feed's owner.
     pub reader: Id,
@@ -74,7 +73,6 @@ pub struct PageQuery {
     /// How many of the entries will be shown, if their posts still exist.
     pub shown: u32,
     /// Sorted [`fingerprint`]s of the posts shown on earlier pages.
-    #[serde(rename = "not")]
     pub exclude: Vec<u64>,
     /// Excludes entries newer than this, in Unix seconds, so that posts arriving during pagination wait for
     /// the next visit.
@@ -84,7 +82,7 @@ pub struct PageQuery {
 }
 
 /// A page of entries from the cache.
-#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Default)]
 pub struct CachePage {
     /// The best matching entries.
     pub entries: Vec<Entry>,
@@ -97,7 +95,6 @@ pub struct CachePage {
     /// When the feed was built, in Unix seconds.
     pub built_at: u32,
     /// The caller should start a rebuild.
-    #[serde(rename = "is_due")]
     pub needs_rebuild: bool,
     /// See [`BuiltFeed::is_partial`].
     pub is_partial: bool,
@@ -108,19 +105,18 @@ pub struct CachePage {
 }
 
 /// Returned when a feed build starts.
-#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Default)]
 pub struct BuildContext {
     /// Build id, to pass back with the result.
     pub build: u64,
     /// The previous entries, whose scores are the ranking fallback.
-    #[serde(rename = "before")]
     pub previous: Vec<Entry>,
     /// Posts recently shown to the reader.
     pub shown: Vec<Id>,
 }
 
 /// Delivers a new post to a set of readers.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq)]
 pub struct Push {
     /// The post.
     pub entry: Entry,
@@ -131,7 +127,7 @@ pub struct Push {
 }
 
 /// Which readers a push delivers to.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Audience {
     /// All active readers.
     All,
@@ -140,12 +136,11 @@ pub enum Audience {
 }
 
 /// The result of a push.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct PushResult {
     /// Feeds that received the post.
     pub delivered: u32,
     /// Active readers skipped because they are outside the audience.
-    #[serde(rename = "others")]
     pub deferred: u32,
 }
 
@@ -160,53 +155,7 @@ pub const FINGERPRINT_MAX: u64 = (1 << 40) - 1;
 
 #[cfg(test)]
 mod tests {
-    use serde::de::DeserializeOwned;
-
     use super::*;
-
-    fn assert_round_trip<T: Serialize + DeserializeOwned + PartialEq + std::fmt::Debug>(message: &T) {
-        let sent = serde_json::to_vec(message).unwrap();
-        assert_eq!(&serde_json::from_slice::<T>(&sent).unwrap(), message);
-    }
-
-    #[test]
-    fn messages_round_trip_through_json() {
-        let id = |n: u64| Id::try_from(n).unwrap();
-        let entry = Entry {
-            post: id(1),
-            author: id(2),
-            shared_by: Some(id(3)),
-            at: Timestamp::new(4, 5),
-            score: 0.5,
-        };
-        assert_round_trip(&PageQuery {
-            reader: id(1),
-            max: 25,
-            shown: 20,
-            exclude: vec![7],
-            until: 9,
-            by_time: true,
-        });
-        assert_round_trip(&BuiltFeed {
-            entries: vec![entry],
-            celebrities: vec![id(5)],
-            ..BuiltFeed::default()
-        });
-        assert_round_trip(&BuildContext { build: 1, previous: vec![entry], shown: vec![id(1)] });
-        assert_round_trip(&Push { entry, readers: vec![id(1)], to: Audience::Online });
-        assert_round_trip(&PushResult { delivered: 1, deferred: 2 });
-        assert_round_trip(&CachePage {
-            entries: vec![entry],
-            more: true,
-            order: Order::Ranked,
-            model: 3,
-            built_at: 4,
-            needs_rebuild: true,
-            is_partial: false,
-            sampled: false,
-            celebrities: vec![],
-        });
-    }
 
     #[test]
     fn entry_is_40_bytes() {

@@ -72,7 +72,7 @@ struct RetryForm<'a> {
 }
 
 #[derive(Template)]
-#[template(path = "trouble.html")]
+#[template(path = "error.html")]
 struct ErrorPage<'a> {
     title: &'a str,
     message: String,

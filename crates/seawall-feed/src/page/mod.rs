@@ -61,6 +61,7 @@ pub(crate) fn router(sign_ups: RateLimitLayer) -> Router<Arc<Api>> {
         .route("/@{who}/{deed}", get(profile::list_follows).post(profile::apply_action))
         .route("/find", get(profile::find))
         .route("/me", post(profile::update_profile))
+        .route("/notifications", get(profile::notifications))
         .route("/notices", get(profile::notifications))
         .route("/login", get(session::login_page).post(session::log_in))
         .route("/signup", post(session::sign_up).layer(sign_ups))
@@ -106,16 +107,16 @@ mod tests {
 
     const TEMPLATES: &[(&str, &str)] = &[
         ("card.html", include_str!("../../templates/card.html")),
-        ("door.html", include_str!("../../templates/door.html")),
+        ("error.html", include_str!("../../templates/error.html")),
+        ("explanation.html", include_str!("../../templates/explanation.html")),
         ("home.html", include_str!("../../templates/home.html")),
         ("layout.html", include_str!("../../templates/layout.html")),
-        ("notices.html", include_str!("../../templates/notices.html")),
-        ("people.html", include_str!("../../templates/people.html")),
-        ("person.html", include_str!("../../templates/person.html")),
+        ("login.html", include_str!("../../templates/login.html")),
+        ("notifications.html", include_str!("../../templates/notifications.html")),
         ("post.html", include_str!("../../templates/post.html")),
-        ("trouble.html", include_str!("../../templates/trouble.html")),
+        ("profile.html", include_str!("../../templates/profile.html")),
+        ("users.html", include_str!("../../templates/users.html")),
         ("welcome.html", include_str!("../../templates/welcome.html")),
-        ("why.html", include_str!("../../templates/why.html")),
     ];
 
     #[test]

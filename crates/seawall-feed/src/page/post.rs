@@ -30,7 +30,7 @@ impl PostPage<'_> {
 }
 
 #[derive(Template)]
-#[template(path = "why.html")]
+#[template(path = "explanation.html")]
 struct ExplanationPage {
     is_logged_in: bool,
     post: Id,

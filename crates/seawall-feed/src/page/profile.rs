@@ -16,7 +16,7 @@ use crate::service::{ListCursor, PAGE_SIZE, check_handle};
 use crate::storage::NotificationKind;
 
 #[derive(Template)]
-#[template(path = "person.html")]
+#[template(path = "profile.html")]
 struct ProfilePage<'a> {
     is_logged_in: bool,
     user: &'a User,
@@ -26,7 +26,7 @@ struct ProfilePage<'a> {
 }
 
 #[derive(Template)]
-#[template(path = "people.html")]
+#[template(path = "users.html")]
 struct UserListPage {
     is_logged_in: bool,
     user: Author,
@@ -35,7 +35,7 @@ struct UserListPage {
 }
 
 #[derive(Template)]
-#[template(path = "notices.html")]
+#[template(path = "notifications.html")]
 struct NotificationsPage {
     is_logged_in: bool,
     now: u32,

@@ -44,7 +44,7 @@ fn set_cookie(mut response: Response, headers: &HeaderMap, token: &str) -> Respo
 }
 
 #[derive(Template)]
-#[template(path = "door.html")]
+#[template(path = "login.html")]
 struct LoginPage<'a> {
     idempotency_key: String,
     handle: &'a str,

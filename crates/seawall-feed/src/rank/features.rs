@@ -6,6 +6,7 @@
 //! lists of 500.
 
 use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
 
 use super::decay::DecayedCounts;
 
@@ -151,7 +152,7 @@ impl Feature {
 }
 
 /// A group of features, used to explain a post's rank to the reader.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Reason {
     /// The post's recency.

@@ -13,6 +13,7 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
 
 use super::features::{FEATURE_COUNT, Feature, Features, Reason, Row};
 use super::train::Estimate;
@@ -32,8 +33,9 @@ pub struct Model {
 }
 
 /// A model's training data range and evaluation result, for operators.
-#[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
+#[schema(as = Trained)]
 pub struct TrainingInfo {
     /// Time of the first training interaction, in Unix seconds.
     pub from: u32,

@@ -33,8 +33,7 @@ pub struct VersionedModel {
 
 /// Builds the router. Each request uses the model that is current once its body has arrived.
 pub fn router(models: watch::Receiver<Arc<VersionedModel>>) -> Router {
-    let method_not_allowed =
-        || async { Problem::new(StatusCode::METHOD_NOT_ALLOWED, "method_not_allowed", "use POST") };
+    let method_not_allowed = || async { Problem::method_not_allowed("use POST") };
     Router::new().route("/v1/rank", post(rank).fallback(method_not_allowed)).with_state(models)
 }
 

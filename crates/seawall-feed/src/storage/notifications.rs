@@ -2,6 +2,7 @@
 
 use seawall_store::{Sql, hk};
 use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
 
 use super::{Storage, StorageError, batch, expect_any};
 use crate::id::Id;
@@ -32,7 +33,7 @@ const AFTER: Sql = Sql {
 pub const NOTIFICATIONS_MAX: u32 = 1_000;
 
 /// The action that a notification reports.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(tag = "kind", rename_all = "snake_case")]
 pub enum NotificationKind {
     /// Followed the recipient.

@@ -4,10 +4,12 @@
 //! mistake would go unnoticed until associations dangle.
 
 use serde::Deserialize;
+use utoipa::ToSchema;
 
-/// The representation of ids that a client asked for.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Deserialize)]
+/// How ids are sent. With `string`, every `int` field is a decimal string, so ids stay exact in JavaScript.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
+#[schema(default = "integer")]
 pub(crate) enum IdFormat {
     /// Integers, except where the HTTP API always has strings.
     #[default]

@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use seawall_graph::Config;
+use seawall_testkit::http::request;
 use serde_json::{Value, json};
 use tempfile::tempdir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -306,6 +307,29 @@ async fn operator_can_pin_and_unpin_a_level() {
         let (status, error) = p.request("PUT", path, body).await;
         assert_eq!((status, &error["error"]["code"]), (400, &json!(code)), "{path} {body}: {error}");
     }
+    p.stop().await;
+}
+
+#[tokio::test]
+async fn degradation_endpoint_pins_one_shard_for_operators_only() {
+    let dir = tempdir().unwrap();
+    let p = Process::start(config(2), dir.path()).await;
+    let path = "/-/degradation";
+    let (status, pinned) = p.request("PUT", path, r#"{"level":3,"shard":1}"#).await;
+    assert_eq!((status, &pinned["level"], &pinned["levels"][0]["active"]), (200, &json!(3), &json!(true)));
+    assert_eq!((&pinned["shards"][0]["level"], &pinned["shards"][1]["pinned"]), (&json!(0), &json!(3)));
+    assert_eq!(p.request("GET", "/v1/shards", "").await.1["shards"][1]["level"], 3);
+    for body in [r#"{"level":0}"#, r#"{"level":0,"shard":2}"#, r#"{"level":2,"shard":1}"#] {
+        let (status, error) = p.request("PUT", path, body).await;
+        assert_eq!((status, &error["error"]["code"]), (400, &json!("bad_request")), "{body}: {error}");
+    }
+    for method in ["GET", "PUT"] {
+        let proxied =
+            request(p.http, method, path, "X-Forwarded-For: 127.0.0.1\r\n", br#"{"level":0,"shard":1}"#);
+        assert_eq!(proxied.await.status, 403, "{method}");
+    }
+    assert_eq!(p.request("GET", path, "").await, (200, pinned));
+    assert_eq!(p.request("PUT", path, r#"{"level":null,"shard":1}"#).await.1["pinned"], json!(null));
     p.stop().await;
 }
 

@@ -25,9 +25,7 @@ fn fields(data: &Data) -> Vec<String> {
     let kind = schema.object_kind(USER).unwrap();
     let mut texts = Vec::new();
     for (field, value) in decode(&kind.fields, data.bytes()) {
-        let mut text = Vec::new();
-        value.write_text(&mut text);
-        texts.push(format!("{} {}", field.name, String::from_utf8(text).unwrap()));
+        texts.push(format!("{} {}", field.name, value.to_json().to_string().trim_matches('"')));
     }
     texts
 }

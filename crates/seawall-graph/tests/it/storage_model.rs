@@ -153,7 +153,8 @@ async fn run(shards: u32, steps: &[Step]) {
         for atype in TYPES {
             let head = fixture.head(*id, atype).await;
             let expected = model.list(*id, atype);
-            let found: Vec<_> = head.edges.iter().map(|e| (e.time, e.id2, e.to_edge().data)).collect();
+            let found: Vec<_> =
+                head.edges.iter().map(|e| (e.time, e.id2, Data::from(e.data.to_vec()))).collect();
             assert_eq!(found, expected, "{id} {atype:?}");
             assert_eq!(head.count, expected.len() as u64, "the count of {id} {atype:?}");
             let version = model.versions.get(&(*id, atype)).copied().unwrap_or(0);

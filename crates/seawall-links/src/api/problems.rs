@@ -89,18 +89,16 @@ fn store_problem(error: StorageError) -> Problem {
             unavailable("store_read_only", "the store is read-only; nothing was written")
                 .retry_after(READ_ONLY_RETRY_SECONDS)
         }
-        StorageError::OutcomeUnknown => unavailable(
-            "outcome_unknown",
+        StorageError::OutcomeUnknown => Problem::outcome_unknown(
             "the write may or may not have been applied; retry with the same Idempotency-Key",
-        )
-        .retry_after(BUSY_RETRY_SECONDS),
-        StorageError::DeadlineExceeded => Problem::new(
-            StatusCode::GATEWAY_TIMEOUT,
-            "deadline_exceeded",
+        ),
+        StorageError::DeadlineExceeded => Problem::deadline_exceeded(
             "deadline exceeded; a write may have been applied, so retry with the same Idempotency-Key",
         ),
-        StorageError::Conflict | StorageError::KeyReused => internal("unexpected conflict from the store"),
-        StorageError::Internal(reason) => internal(&reason),
+        StorageError::Conflict | StorageError::KeyReused => {
+            Problem::internal("unexpected conflict from the store")
+        }
+        StorageError::Internal(reason) => Problem::internal(&reason),
     }
 }
 
@@ -113,19 +111,15 @@ pub(crate) fn link_deleted() -> Problem {
 }
 
 pub(crate) fn invalid_stored_url() -> Problem {
-    internal("a stored URL is not a valid header value")
+    Problem::internal("a stored URL is not a valid header value")
 }
 
 pub(crate) fn unknown_endpoint() -> Problem {
-    Problem::new(StatusCode::NOT_FOUND, "not_found", "no such endpoint; the API is under /api/v1/links")
+    Problem::not_found("no such endpoint; the API is under /api/v1/links")
 }
 
 pub(crate) fn method_not_allowed() -> Problem {
-    Problem::new(
-        StatusCode::METHOD_NOT_ALLOWED,
-        "method_not_allowed",
-        "this endpoint does not support this method",
-    )
+    Problem::method_not_allowed("this endpoint does not support this method")
 }
 
 pub(crate) fn bad_query(message: impl Into<String>) -> Problem {
@@ -138,11 +132,6 @@ pub(crate) fn bad_request(code: &'static str, message: impl Into<String>) -> Pro
 
 fn unavailable(code: &'static str, message: &'static str) -> Problem {
     Problem::new(StatusCode::SERVICE_UNAVAILABLE, code, message)
-}
-
-fn internal(reason: &str) -> Problem {
-    tracing::error!(reason, "request failed with an internal error");
-    Problem::new(StatusCode::INTERNAL_SERVER_ERROR, "internal", "internal server error; see the server log")
 }
 
 #[cfg(test)]
@@ -170,7 +159,8 @@ mod tests {
             [code.split("#[cfg(test)]").next().unwrap(), body.split("#[cfg(test)]").next().unwrap()].concat();
         let is_code =
             |text: &&str| text.contains('_') && text.bytes().all(|b| b.is_ascii_lowercase() || b == b'_');
-        let codes: Vec<_> = used.split('"').skip(1).step_by(2).filter(is_code).collect();
+        let constructors = used.split("Problem::").filter_map(|call| Some(call.split_once('(')?.0));
+        let codes: Vec<_> = used.split('"').skip(1).step_by(2).chain(constructors).filter(is_code).collect();
         assert!(codes.len() > 20, "{codes:?}");
         for code in codes {
             assert!(table.contains(&format!("| `{code}` |")), "{code} is not in the table");

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use axum::response::{IntoResponse, Response};
-use http::{Request, StatusCode};
+use http::Request;
 use seawall_policy::Clock;
 use seawall_policy::deadline::Deadline;
 use tower::{Layer, Service};
@@ -63,12 +63,8 @@ where
             let Some(remaining) = remaining else { return call.await };
             match tokio::time::timeout(remaining, call).await {
                 Ok(result) => result,
-                Err(_) => Ok(Problem::new(
-                    StatusCode::GATEWAY_TIMEOUT,
-                    "deadline_exceeded",
-                    "deadline exceeded before the request completed",
-                )
-                .into_response()),
+                Err(_) => Ok(Problem::deadline_exceeded("deadline exceeded before the request completed")
+                    .into_response()),
             }
         })
     }

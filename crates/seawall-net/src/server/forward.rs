@@ -207,11 +207,7 @@ fn body_timed_out() -> Problem {
 }
 
 fn deadline_exceeded() -> Problem {
-    Problem::new(
-        StatusCode::GATEWAY_TIMEOUT,
-        "deadline_exceeded",
-        "deadline exceeded before the request completed",
-    )
+    Problem::deadline_exceeded("deadline exceeded before the request completed")
 }
 
 /// Prepares the head for forwarding: origin-form target, no hop-by-hop headers, and `X-Forwarded-*` headers.

@@ -28,11 +28,7 @@ pub(super) fn check(request: &Request<Incoming>, headers_max: usize) -> Result<(
         ));
     }
     if request.method() == Method::CONNECT {
-        return Err(Problem::new(
-            StatusCode::METHOD_NOT_ALLOWED,
-            "method_not_allowed",
-            "CONNECT is not supported",
-        ));
+        return Err(Problem::method_not_allowed("CONNECT is not supported"));
     }
     let uri = request.uri();
     // An authority-form target (`GET example.org`) has no path.

@@ -32,7 +32,7 @@ fn sharers(fixture: &FeedFixture, reader: &User) -> Vec<String> {
 }
 
 fn notification_kinds(fixture: &FeedFixture, user: &User) -> Vec<String> {
-    paged(fixture, user, "/notices?", "kind")
+    paged(fixture, user, "/notifications?", "kind")
 }
 
 #[test]

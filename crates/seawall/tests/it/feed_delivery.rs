@@ -191,6 +191,30 @@ fn balancer_routes_to_feed_by_host_name() {
     assert!(get("/login").text().contains("id=\"signup\""));
     // A proxied client is not an operator, although the balancer runs on this machine.
     assert_eq!(get("/api/v1/operator/ladder").status, 403);
+    for method in ["GET", "PUT"] {
+        let response =
+            request(site.balancer, method, "/-/degradation", "feed.localhost", &[], br#"{"level":3}"#);
+        assert_eq!(response.status, 403, "{method}");
+    }
+}
+
+#[test]
+fn degradation_endpoint_shares_its_pin_with_the_ladder_route() {
+    let dir = tempfile::tempdir().unwrap();
+    let fixture = FeedFixture::start(dir.path(), &[]);
+    let ada = fixture.create_user("ada");
+    let send = |method, body: &str| {
+        request(fixture.site.feed, method, "/-/degradation", "localhost", &[], body.as_bytes())
+    };
+    let pinned = send("PUT", r#"{"level":2}"#).json();
+    assert_eq!((&pinned["level"], &pinned["pinned"]), (&json!(2), &json!(2)), "{pinned}");
+    assert_eq!(fixture.request_ok(&ada, "GET", "/home", &Value::Null)["level"], 2);
+    let ladder = fixture.request_ok(&ada, "GET", "/operator/ladder", &Value::Null);
+    assert!(ladder["rungs"][1]["why"].is_string(), "{ladder}");
+    assert_eq!(pinned["levels"][1]["reason"], ladder["rungs"][1]["why"]);
+    assert_eq!(send("PUT", r#"{"level":9}"#).json()["error"]["code"], "bad_request");
+    assert_eq!(send("GET", "").json(), pinned);
+    assert_eq!(send("PUT", r#"{"level":null}"#).json()["pinned"], Value::Null);
 }
 
 #[test]

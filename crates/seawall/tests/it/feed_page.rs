@@ -262,7 +262,7 @@ fn everything_works_without_javascript() {
     // Unauthenticated clients may read public pages; the others redirect to the login page.
     let anonymous = FormClient { feed: site.feed, cookie: String::new() };
     assert!(anonymous.get("/@ada", &[]).text().contains("one\ntwo"));
-    for path in ["/", "/notices"] {
+    for path in ["/", "/notifications", "/notices"] {
         assert_eq!(anonymous.get(path, &[]).header("location"), Some("/login"), "{path}");
     }
     assert_eq!(anonymous.submit("/post", &[("text", "x")]), "/login");

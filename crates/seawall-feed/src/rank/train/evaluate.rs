@@ -8,6 +8,7 @@ use std::fmt;
 
 use seawall_policy::Rng;
 use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
 
 use super::history::Query;
 use super::{TooFewUsers, USERS_MIN};
@@ -19,7 +20,7 @@ const RESAMPLES: usize = 1_000;
 const SEED: u64 = 1;
 
 /// A measured value with its 95 % confidence interval.
-#[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Estimate {
     /// The point estimate.

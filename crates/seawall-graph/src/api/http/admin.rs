@@ -14,13 +14,14 @@ use http::header::CONTENT_TYPE;
 use seawall_net::body;
 use seawall_net::problem::Problem;
 use seawall_store::Position;
-use serde::Deserialize;
-use serde_json::json;
+use serde::{Deserialize, Serialize};
+use utoipa::{IntoParams, ToSchema};
 
 use super::problems::{bad_query, bad_request, invalid, problem};
 use super::wire::{Change, Changes, TierVersion, WireId, WireKey};
 use super::{Api, assoc_type, deadline, parse_query, parse_segment, request_parts};
 use crate::call::Key;
+use crate::degrade::ShardStatus;
 use crate::leader::Upstream;
 use crate::limits::CHANGE_BATCH_MAX;
 use crate::schema::{Schema, TEXT_MAX};
@@ -28,27 +29,37 @@ use crate::service::Tier;
 use crate::storage::ChangeBatch;
 
 /// The media type of TOML.
-const TOML: &str = "application/toml";
+pub(super) const TOML: &str = "application/toml";
 
-#[derive(Deserialize)]
+#[derive(Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
+#[schema(default = "follower")]
 enum TierParam {
     Follower,
     Leader,
     Source,
 }
 
-#[derive(Deserialize)]
+#[derive(Deserialize, IntoParams)]
 #[serde(deny_unknown_fields)]
-struct VersionParams {
+#[into_params(parameter_in = Query)]
+pub(super) struct VersionParams {
+    /// The cache to inspect, or `source` for the store.
+    #[param(inline)]
     at: Option<TierParam>,
 }
 
-#[derive(Deserialize)]
+#[derive(Deserialize, IntoParams)]
 #[serde(deny_unknown_fields)]
-struct ChangesParams {
+#[into_params(parameter_in = Query)]
+pub(super) struct ChangesParams {
+    /// The shard number; see /v1/shards.
+    #[param(default = 0)]
     shard: Option<u32>,
+    /// The `next` of an earlier response. Without it, only the current position is returned.
     after: Option<u64>,
+    /// The maximum number of changes.
+    #[param(minimum = 1, maximum = 1000, default = 1000)]
     limit: Option<usize>,
 }
 
@@ -131,7 +142,7 @@ pub(super) async fn changes(State(api): State<Arc<Api>>, request: Request) -> Re
                     Key::Object(id) => WireKey::Object(WireId(id)),
                     // Skip lists of a retired type, which clients cannot query.
                     Key::List(id1, atype) => {
-                        WireKey::List(WireId(id1), schema.assoc_kind(atype)?.name.to_string())
+                        WireKey::List((WireId(id1), schema.assoc_kind(atype)?.name.to_string()))
                     }
                 };
                 Some(Change { key, version: change.version().0 })
@@ -145,16 +156,24 @@ pub(super) async fn changes(State(api): State<Arc<Api>>, request: Request) -> Re
     }
 }
 
+/// The status of every shard.
+#[derive(Serialize, ToSchema)]
+pub(super) struct Shards {
+    shards: Vec<ShardStatus>,
+}
+
 pub(super) async fn shards(State(api): State<Arc<Api>>) -> Response {
-    Json(json!({ "shards": api.service.upstream().shard_statuses() })).into_response()
+    Json(Shards { shards: api.service.upstream().shard_statuses() }).into_response()
 }
 
 /// Request body that pins or unpins a shard's degradation level.
-#[derive(Deserialize)]
+#[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-struct PinRequest {
+#[schema(as = Pin)]
+pub(super) struct PinRequest {
     /// The level to pin, 0 for normal operation; null unpins.
     #[serde(deserialize_with = "Option::deserialize")]
+    #[schema(required, maximum = 255)]
     level: Option<u8>,
 }
 

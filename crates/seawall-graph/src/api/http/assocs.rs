@@ -9,6 +9,7 @@ use http::StatusCode;
 use seawall_net::body;
 use seawall_net::problem::Problem;
 use serde::Deserialize;
+use utoipa::IntoParams;
 
 use super::objects::unexpected_result;
 use super::problems::{bad_query, invalid, problem};
@@ -28,32 +29,50 @@ use crate::schema::AssocKind;
 /// Default `limit` of a range query.
 const LIMIT_DEFAULT: u32 = 50;
 
-#[derive(Deserialize)]
+#[derive(Deserialize, IntoParams)]
 #[serde(deny_unknown_fields)]
-struct RangeParams {
+#[into_params(parameter_in = Query)]
+pub(super) struct RangeParams {
     #[serde(default)]
+    #[param(inline)]
     ids: IdFormat,
+    /// How many of the newest to skip. Cannot be combined with `high` or `low`.
+    #[param(default = 0)]
     pos: Option<u32>,
+    /// The maximum number of associations. A type's `range_max` may be lower.
+    #[param(minimum = 1, maximum = 6000, default = 50)]
     limit: Option<u32>,
+    /// The latest time to include.
     high: Option<u32>,
+    /// The earliest time to include.
     low: Option<u32>,
+    /// Include each association's fields.
+    #[param(default = false)]
     data: Option<bool>,
+    #[param(inline)]
     consistency: Option<Consistency>,
 }
 
-#[derive(Deserialize)]
+#[derive(Deserialize, IntoParams)]
 #[serde(deny_unknown_fields)]
-struct PointParams {
+#[into_params(parameter_in = Query)]
+pub(super) struct PointParams {
     #[serde(default)]
+    #[param(inline)]
     ids: IdFormat,
+    /// The latest time to include.
     high: Option<u32>,
+    /// The earliest time to include.
     low: Option<u32>,
+    #[param(inline)]
     consistency: Option<Consistency>,
 }
 
-#[derive(Deserialize)]
+#[derive(Deserialize, IntoParams)]
 #[serde(deny_unknown_fields)]
-struct CountParams {
+#[into_params(parameter_in = Query)]
+pub(super) struct CountParams {
+    #[param(inline)]
     consistency: Option<Consistency>,
 }
 

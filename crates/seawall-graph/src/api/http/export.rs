@@ -19,6 +19,7 @@ use futures_util::stream;
 use http::header::CONTENT_TYPE;
 use seawall_net::problem::Problem;
 use serde::Deserialize;
+use utoipa::IntoParams;
 
 use super::problems::{bad_query, problem};
 use super::wire::{AssocLine, ExportTotals, Line, ObjectLine, WireId};
@@ -37,12 +38,17 @@ const LIMIT_MAX: u64 = 100_000;
 /// Maximum response size if `limit` is given, plus one line: a client that pages will buffer each page.
 const RESPONSE_MAX: u64 = 8 << 20;
 
-#[derive(Deserialize)]
+#[derive(Deserialize, IntoParams)]
 #[serde(deny_unknown_fields)]
-struct ExportParams {
+#[into_params(parameter_in = Query)]
+pub(super) struct ExportParams {
     #[serde(default)]
+    #[param(inline)]
     ids: IdFormat,
+    /// The `next` of an earlier response.
     after: Option<String>,
+    /// At most this many lines, and about 8 MiB. Without it, everything.
+    #[param(minimum = 1, maximum = 100000)]
     limit: Option<u64>,
 }
 

@@ -1,5 +1,5 @@
-//! The HTTP API: handlers parse a request, call the service and encode the response. `openapi.json` describes
-//! every endpoint; it is served at `/openapi.json`, and a test compares it with the routes below.
+//! The HTTP API: handlers parse a request, call the service and encode the response. `routes` lists
+//! every endpoint, with the description that is served at `/openapi.json`.
 //!
 //! | header | meaning |
 //! |---|---|
@@ -15,6 +15,7 @@ mod export;
 mod import;
 mod objects;
 pub mod problems;
+mod routes;
 pub mod wire;
 
 use std::fmt::Display;
@@ -24,18 +25,16 @@ use std::sync::Arc;
 use axum::Router;
 use axum::extract::rejection::QueryRejection;
 use axum::extract::{FromRequestParts, Query, Request};
-use axum::handler::Handler;
 use axum::response::{IntoResponse, Response};
-use axum::routing::{MethodFilter, on};
-use http::header::CONTENT_TYPE;
 use http::request::Parts;
 use http::{HeaderMap, HeaderName, HeaderValue, Method};
-use seawall_net::idempotency;
 use seawall_net::problem::Problem;
+use seawall_net::{degradation, idempotency};
 use seawall_policy::deadline::Deadline;
 use seawall_policy::priority::Priority;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
+use utoipa::ToSchema;
 
 use self::problems::{bad_query, bad_request, invalid, problem};
 use self::wire::{Fields, WireId};
@@ -50,11 +49,6 @@ use crate::schema::{AssocKind, Field, FieldValue, ObjectKind, Schema, decode};
 use crate::service::Service;
 use crate::ticket::Ticket;
 
-/// The OpenAPI description of every endpoint.
-const OPENAPI: &str = include_str!("openapi.json");
-
-/// The header that carries an idempotency key.
-pub const IDEMPOTENCY_KEY: HeaderName = idempotency::KEY;
 /// The header that carries a ticket.
 pub const TICKET: HeaderName = HeaderName::from_static("seawall-ticket");
 /// The header that marks a response as possibly stale.
@@ -74,7 +68,7 @@ pub fn priority(method: &Method, path: &str) -> Priority {
     let is_read = matches!(*method, Method::GET | Method::HEAD);
     match path {
         "/v1/export" | "/v1/import" | "/v1/changes" | "/v1/schema/usage" => Priority::P3,
-        "/v1/objects/get" | "/v1/assocs/counts" => Priority::P0,
+        "/v1/objects/get" | "/v1/assocs/counts" | degradation::PATH => Priority::P0,
         _ if path.starts_with("/v1/versions/") => Priority::P3,
         _ if is_read => Priority::P0,
         _ => Priority::P1,
@@ -85,69 +79,13 @@ pub fn priority(method: &Method, path: &str) -> Priority {
 /// was started.
 pub(crate) fn router(service: Arc<Service>, config: &Config) -> Router {
     let body_max = usize::try_from(config.body_max).unwrap_or(usize::MAX);
-    routes()
-        .router
-        .fallback(async || problems::not_found())
-        .method_not_allowed_fallback(async || problems::method_not_allowed())
+    routes::routes()
+        .router()
+        .fallback(async || Problem::not_found("unknown path; /openapi.json lists the endpoints"))
+        .method_not_allowed_fallback(async || {
+            Problem::method_not_allowed("this path does not support this method")
+        })
         .with_state(Arc::new(Api { service, body_max }))
-}
-
-/// The router, and a list of its routes for tests.
-#[derive(Default)]
-struct Routes {
-    router: Router<Arc<Api>>,
-    #[cfg(test)]
-    list: Vec<(&'static str, &'static str)>,
-}
-
-impl Routes {
-    fn with<H, T>(mut self, method: &'static str, path: &'static str, handler: H) -> Routes
-    where
-        H: Handler<T, Arc<Api>>,
-        T: 'static,
-    {
-        self.router = self.router.route(path, on(method_filter(method), handler));
-        #[cfg(test)]
-        self.list.push((method, path));
-        self
-    }
-}
-
-fn method_filter(method: &str) -> MethodFilter {
-    match method {
-        "get" => MethodFilter::GET,
-        "put" => MethodFilter::PUT,
-        "patch" => MethodFilter::PATCH,
-        "delete" => MethodFilter::DELETE,
-        _ => MethodFilter::POST,
-    }
-}
-
-fn routes() -> Routes {
-    Routes::default()
-        .with("post", "/v1/objects", objects::add)
-        .with("post", "/v1/objects/get", objects::multi_get)
-        .with("get", "/v1/objects/{id}", objects::get)
-        .with("patch", "/v1/objects/{id}", objects::update)
-        .with("delete", "/v1/objects/{id}", objects::delete)
-        .with("post", "/v1/assocs/counts", assocs::counts)
-        .with("get", "/v1/assocs/{id1}/{type}", assocs::range)
-        .with("get", "/v1/assocs/{id1}/{type}/count", assocs::count)
-        .with("get", "/v1/assocs/{id1}/{type}/{id2}", assocs::get)
-        .with("put", "/v1/assocs/{id1}/{type}/{id2}", assocs::add)
-        .with("delete", "/v1/assocs/{id1}/{type}/{id2}", assocs::delete)
-        .with("post", "/v1/assocs/{id1}/{type}/{id2}/retype", assocs::retype)
-        .with("get", "/v1/schema", admin::schema)
-        .with("put", "/v1/schema", admin::put_schema)
-        .with("get", "/v1/schema/usage", admin::schema_usage)
-        .with("get", "/v1/versions/objects/{id}", admin::object_version)
-        .with("get", "/v1/versions/lists/{id1}/{type}", admin::list_version)
-        .with("get", "/v1/changes", admin::changes)
-        .with("get", "/v1/shards", admin::shards)
-        .with("put", "/v1/shards/{shard}/ladder", admin::pin)
-        .with("get", "/v1/export", export::export)
-        .with("post", "/v1/import", import::import)
-        .with("get", "/openapi.json", async || ([(CONTENT_TYPE, "application/json")], OPENAPI))
 }
 
 /// A read's options, from the query string and headers.
@@ -237,9 +175,10 @@ fn read_response<T>(result: ReadResult<T>, encode: impl FnOnce(T) -> Response) -
     response
 }
 
-/// The `consistency` query parameter of every read.
-#[derive(Deserialize)]
+/// `critical` reads from the store, bypassing the caches.
+#[derive(Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
+#[schema(default = "default")]
 enum Consistency {
     Default,
     Critical,
@@ -338,80 +277,7 @@ fn parse_ids(text: &str) -> Result<Vec<Id>, Problem> {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeSet;
-
-    use serde_json::Value;
-
     use super::*;
-
-    #[test]
-    fn routes_match_the_openapi_document() {
-        let document: Value = serde_json::from_str(OPENAPI).unwrap();
-        let paths = document["paths"].as_object().unwrap();
-        let described: BTreeSet<(&str, &str)> = paths
-            .iter()
-            .flat_map(|(path, operations)| {
-                let methods = operations.as_object().unwrap().keys().filter(|key| *key != "parameters");
-                methods.map(move |method| (method.as_str(), path.as_str()))
-            })
-            .collect();
-        let routes = routes();
-        assert_eq!(described, routes.list.iter().copied().collect());
-        for (method, _) in routes.list {
-            assert_eq!(method_filter(method) == MethodFilter::POST, method == "post", "{method}");
-        }
-    }
-
-    #[test]
-    fn openapi_references_resolve_and_operations_are_complete() {
-        let document: Value = serde_json::from_str(OPENAPI).unwrap();
-        let mut refs = Vec::new();
-        references(&document, &mut refs);
-        assert!(refs.len() > 30, "{refs:?}");
-        for pointer in refs {
-            assert!(document.pointer(pointer.strip_prefix('#').unwrap()).is_some(), "{pointer}");
-        }
-        let paths = document["paths"].as_object().unwrap();
-        let mut ids = BTreeSet::new();
-        for (path, operations) in paths {
-            let in_path: BTreeSet<&str> =
-                path.split('/').filter_map(|part| part.strip_prefix('{')?.strip_suffix('}')).collect();
-            for (method, operation) in operations.as_object().unwrap() {
-                if method == "parameters" {
-                    let declared: BTreeSet<&str> = operation
-                        .as_array()
-                        .unwrap()
-                        .iter()
-                        .map(|p| match p["$ref"].as_str() {
-                            Some(pointer) => {
-                                document.pointer(&pointer[1..]).unwrap()["name"].as_str().unwrap()
-                            }
-                            None => p["name"].as_str().unwrap(),
-                        })
-                        .collect();
-                    assert_eq!(declared, in_path, "{path}");
-                    continue;
-                }
-                assert!(
-                    operation["summary"].is_string() && operation["responses"].is_object(),
-                    "{method} {path}"
-                );
-                assert!(ids.insert(operation["operationId"].as_str().unwrap()), "{method} {path}");
-            }
-            assert!(in_path.is_empty() || operations["parameters"].is_array(), "{path}");
-        }
-    }
-
-    fn references<'d>(value: &'d Value, refs: &mut Vec<&'d str>) {
-        match value {
-            Value::Object(map) => {
-                refs.extend(map.get("$ref").and_then(Value::as_str));
-                map.values().for_each(|value| references(value, refs));
-            }
-            Value::Array(all) => all.iter().for_each(|value| references(value, refs)),
-            _ => {}
-        }
-    }
 
     #[test]
     fn reads_have_highest_priority_and_bulk_lowest() {
@@ -420,6 +286,7 @@ mod tests {
             (Method::POST, "/v1/objects/get", Priority::P0),
             (Method::POST, "/v1/assocs/counts", Priority::P0),
             (Method::GET, "/v1/assocs/5/follows", Priority::P0),
+            (Method::PUT, "/-/degradation", Priority::P0),
             (Method::POST, "/v1/objects", Priority::P1),
             (Method::PUT, "/v1/assocs/5/follows/6", Priority::P1),
             (Method::GET, "/v1/export", Priority::P3),
@@ -435,7 +302,7 @@ mod tests {
         let key = |values: &[&[u8]]| {
             let mut headers = HeaderMap::new();
             for value in values {
-                headers.append(IDEMPOTENCY_KEY, HeaderValue::from_bytes(value).unwrap());
+                headers.append(idempotency::KEY, HeaderValue::from_bytes(value).unwrap());
             }
             idempotency_key(&headers).map_err(|p| p.code)
         };

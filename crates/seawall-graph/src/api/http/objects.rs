@@ -9,6 +9,7 @@ use http::StatusCode;
 use seawall_net::body;
 use seawall_net::problem::Problem;
 use serde::Deserialize;
+use utoipa::IntoParams;
 
 use super::problems::{invalid, problem};
 use super::wire::{Created, Deleted, GetObjects, NewObject, Object, Objects, UpdateObject, Updated, WireId};
@@ -22,11 +23,14 @@ use crate::id::Id;
 use crate::message::{Change, Changeset, ObjectState};
 use crate::schema::{ObjectKind, Schema, unset};
 
-#[derive(Deserialize)]
+#[derive(Deserialize, IntoParams)]
 #[serde(deny_unknown_fields)]
-struct ReadParams {
+#[into_params(parameter_in = Query)]
+pub(super) struct ReadParams {
     #[serde(default)]
+    #[param(inline)]
     ids: IdFormat,
+    #[param(inline)]
     consistency: Option<Consistency>,
 }
 

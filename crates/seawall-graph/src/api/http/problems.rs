@@ -41,41 +41,30 @@ use crate::call::GraphError;
 
 /// `Retry-After` of a standby process: the duration of a lease.
 const STANDBY_RETRY: Duration = Duration::from_secs(3);
-/// `Retry-After` for overload and for an unknown outcome.
-const BUSY_RETRY: Duration = Duration::from_secs(1);
 
 /// Converts an error to its HTTP response.
 pub(super) fn problem(error: GraphError) -> Problem {
-    let status = match &error {
-        GraphError::Invalid(_) => StatusCode::BAD_REQUEST,
-        GraphError::NoObject(_) => StatusCode::NOT_FOUND,
-        GraphError::WrongType(_) | GraphError::VersionConflict { .. } | GraphError::IdUsed(_) => {
-            StatusCode::CONFLICT
-        }
-        GraphError::KeyReused => StatusCode::UNPROCESSABLE_ENTITY,
-        GraphError::ReadOnly { .. }
-        | GraphError::Unavailable { .. }
-        | GraphError::Busy
-        | GraphError::OutcomeUnknown
-        | GraphError::Standby => StatusCode::SERVICE_UNAVAILABLE,
-        GraphError::DeadlineExceeded => StatusCode::GATEWAY_TIMEOUT,
-        GraphError::Internal(_) => StatusCode::INTERNAL_SERVER_ERROR,
-    };
-    let message = match &error {
-        GraphError::Internal(reason) => {
-            tracing::error!(reason, "request failed with an internal error");
-            "internal error; see the server log".to_owned()
-        }
-        other => other.to_string(),
-    };
-    let problem = Problem::new(status, error.code(), message);
+    let message = error.to_string();
     match error {
-        GraphError::ReadOnly { retry_ms, .. } | GraphError::Unavailable { retry_ms, .. } => {
-            problem.retry_in(Duration::from_millis(retry_ms))
+        GraphError::Invalid(_) => bad_request("invalid", message),
+        GraphError::NoObject(_) => Problem::not_found(message).with_code("no_object"),
+        GraphError::WrongType(_) => Problem::new(StatusCode::CONFLICT, "other_type", message),
+        GraphError::VersionConflict { .. } => Problem::new(StatusCode::CONFLICT, "changed", message),
+        GraphError::IdUsed(_) => Problem::new(StatusCode::CONFLICT, "id_used", message),
+        GraphError::KeyReused => {
+            Problem::new(StatusCode::UNPROCESSABLE_ENTITY, "idempotency_key_reused", message)
         }
-        GraphError::Busy | GraphError::OutcomeUnknown => problem.retry_in(BUSY_RETRY),
-        GraphError::Standby => problem.retry_in(STANDBY_RETRY),
-        _ => problem,
+        GraphError::ReadOnly { retry_ms, .. } => {
+            Problem::read_only(message).retry_in(Duration::from_millis(retry_ms))
+        }
+        GraphError::Unavailable { retry_ms, .. } => {
+            Problem::unavailable(message).retry_in(Duration::from_millis(retry_ms))
+        }
+        GraphError::Busy => Problem::overloaded(message),
+        GraphError::OutcomeUnknown => Problem::outcome_unknown(message).with_code("unknown_outcome"),
+        GraphError::Standby => Problem::unavailable(message).with_code("standby").retry_in(STANDBY_RETRY),
+        GraphError::DeadlineExceeded => Problem::deadline_exceeded(message),
+        GraphError::Internal(reason) => Problem::internal(&reason).with_code("store_failed"),
     }
 }
 
@@ -102,19 +91,6 @@ pub(super) fn bad_query(message: impl Into<String>) -> Problem {
 
 pub(super) fn invalid(message: impl Into<String>) -> Problem {
     problem(GraphError::Invalid(message.into()))
-}
-
-pub(super) fn not_found() -> Problem {
-    let message = "unknown path; /openapi.json lists the endpoints";
-    Problem::new(StatusCode::NOT_FOUND, "not_found", message)
-}
-
-pub(super) fn method_not_allowed() -> Problem {
-    Problem::new(
-        StatusCode::METHOD_NOT_ALLOWED,
-        "method_not_allowed",
-        "this path does not support this method",
-    )
 }
 
 #[cfg(test)]
@@ -146,9 +122,9 @@ mod tests {
     fn error_tables_list_every_code() {
         let table = include_str!("problems.rs").split_once("\nuse ").unwrap().0;
         let manual = include_str!("../../../../../docs/graph.md");
-        let cases = all_errors().into_iter().map(|error| (problem(error.clone()), error));
-        for (response, error) in cases {
-            let row = format!("| {} | `{}` |", response.status.as_u16(), error.code());
+        let routing = [Problem::not_found(""), Problem::method_not_allowed("")];
+        for response in all_errors().into_iter().map(problem).chain(routing) {
+            let row = format!("| {} | `{}` |", response.status.as_u16(), response.code);
             assert!(table.contains(&row) && manual.contains(&row), "{row}");
         }
         let body = include_str!("../../../../seawall-net/src/body.rs");
@@ -165,7 +141,7 @@ mod tests {
         let used: String =
             sources.iter().map(|source| source.split("#[cfg(test)]").next().unwrap()).collect();
         let is_code = |text: &&str| {
-            ["bad_", "incomplete_", "body_too", "not_found", "method_not", "line_too", "changes_gone"]
+            ["bad_", "incomplete_", "body_too", "line_too", "changes_gone"]
                 .iter()
                 .any(|prefix| text.starts_with(prefix))
                 && text.bytes().all(|b| b.is_ascii_lowercase() || b == b'_')

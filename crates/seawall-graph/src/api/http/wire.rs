@@ -8,11 +8,13 @@ use std::fmt;
 use serde::de::{self, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::{Map, Value};
+use utoipa::ToSchema;
 
 use crate::id::Id;
 
-/// An id that serializes as a string and deserializes from a string or number.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+/// An id from 1 to 2^63-1, as a decimal string. Requests may also send a number.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, ToSchema)]
+#[schema(as = Id, value_type = String, pattern = "^[1-9][0-9]{0,18}$")]
 pub struct WireId(pub Id);
 
 impl Serialize for WireId {
@@ -46,8 +48,16 @@ impl<'de> Deserialize<'de> for WireId {
 /// Fields by name. Bytes are base64.
 pub type Fields = Map<String, Value>;
 
+/// Fields by name, as the schema defines them. Bytes are base64.
+#[derive(ToSchema)]
+#[schema(as = Fields, value_type = std::collections::HashMap<String, Value>)]
+pub struct FieldsSchema(());
+
+/// utoipa takes the name `Object` to mean any JSON object.
+type GraphObject = Object;
+
 /// Request to create an object.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct NewObject {
     /// The object type's name.
@@ -55,6 +65,7 @@ pub struct NewObject {
     pub otype: String,
     /// The object's fields.
     #[serde(default, skip_serializing_if = "Map::is_empty")]
+    #[schema(value_type = FieldsSchema)]
     pub fields: Fields,
     /// Create the object in the same logical shard as this id.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -64,8 +75,8 @@ pub struct NewObject {
     pub id: Option<WireId>,
 }
 
-/// Response to [`NewObject`].
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+/// Response to a create.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Created {
     /// The new object's id.
     pub id: WireId,
@@ -74,7 +85,7 @@ pub struct Created {
 }
 
 /// An object.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct Object {
     /// The object's id.
     pub id: WireId,
@@ -84,15 +95,17 @@ pub struct Object {
     /// The number of changes, including its creation.
     pub version: u64,
     /// The object's fields.
+    #[schema(value_type = FieldsSchema)]
     pub fields: Fields,
 }
 
 /// Request to update an object.
-#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct UpdateObject {
     /// Fields to set.
     #[serde(default, skip_serializing_if = "Map::is_empty")]
+    #[schema(value_type = FieldsSchema)]
     pub set: Fields,
     /// Names of the fields to remove.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -102,37 +115,38 @@ pub struct UpdateObject {
     pub if_version: Option<u64>,
 }
 
-/// Response to [`UpdateObject`].
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+/// Response to an update.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Updated {
     /// The new version.
     pub version: u64,
 }
 
 /// Response to a delete.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Deleted {
     /// Whether the object or association existed.
     pub deleted: bool,
 }
 
 /// Request to read several objects.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct GetObjects {
-    /// At most [`MULTI_GET_MAX`](crate::limits::MULTI_GET_MAX) ids.
+    /// The ids to read.
+    #[schema(max_items = 10000)]
     pub ids: Vec<WireId>,
 }
 
-/// Response to [`GetObjects`].
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+/// Response to a read of several objects.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct Objects {
     /// In request order; null for an object that does not exist.
-    pub objects: Vec<Option<Object>>,
+    pub objects: Vec<Option<GraphObject>>,
 }
 
 /// Request to add or overwrite an association.
-#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct PutAssoc {
     /// The sort key in both lists, in seconds since 1970. Defaults to now.
@@ -140,33 +154,34 @@ pub struct PutAssoc {
     pub time: Option<u32>,
     /// The fields, stored in both directions.
     #[serde(default, skip_serializing_if = "Map::is_empty")]
+    #[schema(value_type = FieldsSchema)]
     pub fields: Fields,
 }
 
-/// Response to [`PutAssoc`].
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+/// Response to a put.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct PutAssocResult {
     /// `true` if the association is new, `false` if it overwrote one.
     pub added: bool,
 }
 
 /// Request to change an association's type.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Retype {
     /// The new type's name.
     pub to: String,
 }
 
-/// Response to [`Retype`].
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+/// Response to a change of type.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Retyped {
     /// Whether the association existed.
     pub changed: bool,
 }
 
 /// An element of an association list.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct Assoc {
     /// The destination id.
     pub id2: WireId,
@@ -174,60 +189,63 @@ pub struct Assoc {
     pub time: u32,
     /// The fields, if requested.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = FieldsSchema)]
     pub fields: Option<Fields>,
 }
 
 /// Part of an association list.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct Assocs {
     /// Newest first.
     pub associations: Vec<Assoc>,
 }
 
 /// The length of an association list.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Count {
     /// The number of associations.
     pub count: u64,
 }
 
 /// Request for the lengths of several lists.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct GetCounts {
     /// The association type's name.
     #[serde(rename = "type")]
     pub atype: String,
-    /// The source ids, at most [`MULTI_GET_MAX`](crate::limits::MULTI_GET_MAX).
+    /// The source ids.
+    #[schema(max_items = 10000)]
     pub ids: Vec<WireId>,
 }
 
-/// Response to [`GetCounts`].
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+/// Response to a count of several lists.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Counts {
     /// In request order.
     pub counts: Vec<u64>,
 }
 
 /// A key's version in one tier.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct TierVersion {
     /// 0 if the key never existed; null if that cache does not hold it.
+    #[schema(required)]
     pub version: Option<u64>,
 }
 
 /// Identifies an object or an association list.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum WireKey {
     /// An object.
     Object(WireId),
     /// A list: the source id and the association type's name.
-    List(WireId, String),
+    List((WireId, String)),
 }
 
 /// One entry of a shard's change stream.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Change {
     /// The key that changed.
     #[serde(flatten)]
@@ -237,7 +255,7 @@ pub struct Change {
 }
 
 /// A page of a shard's change stream.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Changes {
     /// The changes, oldest first.
     pub changes: Vec<Change>,
@@ -246,7 +264,7 @@ pub struct Changes {
 }
 
 /// A line of an import or export.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Line {
     /// An object.
@@ -260,7 +278,7 @@ pub enum Line {
 }
 
 /// An exported object.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ObjectLine {
     /// The object's id, which an import preserves.
@@ -270,11 +288,12 @@ pub struct ObjectLine {
     pub otype: String,
     /// The object's fields.
     #[serde(default, skip_serializing_if = "Map::is_empty")]
+    #[schema(value_type = FieldsSchema)]
     pub fields: Fields,
 }
 
 /// An exported association.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct AssocLine {
     /// The source id.
@@ -288,14 +307,16 @@ pub struct AssocLine {
     pub time: u32,
     /// Microseconds within that second, if the server assigned the time. They preserve the list's order.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(maximum = 999999)]
     pub micros: Option<u32>,
     /// The association's fields.
     #[serde(default, skip_serializing_if = "Map::is_empty")]
+    #[schema(value_type = FieldsSchema)]
     pub fields: Fields,
 }
 
 /// The totals on the last line of an export.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, ToSchema)]
 pub struct ExportTotals {
     /// Objects in this response.
     pub objects: u64,
@@ -304,7 +325,8 @@ pub struct ExportTotals {
 }
 
 /// Response to an import.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, ToSchema)]
+#[schema(as = Imported)]
 pub struct ImportSummary {
     /// Objects created.
     pub objects: u64,
@@ -322,7 +344,7 @@ pub struct ImportSummary {
 }
 
 /// A rejected import line.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct LineProblem {
     /// The line number, from 1.
     pub line: u64,
@@ -374,7 +396,7 @@ mod tests {
     #[test]
     fn change_serializes_with_its_key() {
         let id = WireId(Id::try_from(5_u64).unwrap());
-        let list = Change { key: WireKey::List(id, "follows".to_owned()), version: 3 };
+        let list = Change { key: WireKey::List((id, "follows".to_owned())), version: 3 };
         assert_eq!(serde_json::to_value(&list).unwrap(), json!({"list": ["5", "follows"], "version": 3}));
         let object = Change { key: WireKey::Object(id), version: 3 };
         assert_eq!(serde_json::to_value(&object).unwrap(), json!({"object": "5", "version": 3}));

@@ -195,7 +195,7 @@ impl Feed {
     /// Pins the degradation level, so that the benchmark's cache clearing does not trigger degradation.
     pub(super) async fn pin_level(&self, level: u8) -> Result<(), LabError> {
         let body = json!({ "level": level });
-        self.call_json(Method::PUT, "/api/v1/operator/ladder", None, Some(body)).await.map(|_| ())
+        self.call_json(Method::PUT, "/-/degradation", None, Some(body)).await.map(|_| ())
     }
 
     /// Reads one value from `/metrics`.

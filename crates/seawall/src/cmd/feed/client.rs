@@ -80,7 +80,8 @@ impl FeedClient {
         path: &str,
         body: Option<&impl Serialize>,
     ) -> Result<Response<Bytes>, Failure> {
-        self.api.with_token(token).send_json(method, &format!("{API}{path}"), None, body).await
+        let prefix = if path.starts_with("/-/") { "" } else { API };
+        self.api.with_token(token).send_json(method, &format!("{prefix}{path}"), None, body).await
     }
 
     fn token(&self, auth: Auth) -> Result<Option<HeaderValue>, Failure> {

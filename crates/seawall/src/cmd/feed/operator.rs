@@ -4,8 +4,8 @@ use std::path::PathBuf;
 
 use clap::Subcommand;
 use http::Method;
-use seawall_feed::api::{ModelInfo, NewModel, PinRequest, UseModel};
-use seawall_feed::degradation::DegradationReport;
+use seawall_feed::api::{ModelInfo, NewModel, UseModel};
+use seawall_net::degradation::{self, LadderReport, PinRequest, Report};
 
 use super::client::{Auth, FeedClient};
 use crate::cmd::terminal::escape;
@@ -30,16 +30,16 @@ pub(super) enum ModelVerb {
 }
 
 pub(super) async fn level(feed: &FeedClient, pin: Option<u8>, release: bool) -> Result<(), Failure> {
-    let path = "/operator/ladder";
-    let report: DegradationReport = if pin.is_some() || release {
-        feed.call(Auth::Operator, Method::PUT, path, Some(&PinRequest { level: pin })).await?
+    let path = degradation::PATH;
+    let report: Report = if pin.is_some() || release {
+        feed.call(Auth::Operator, Method::PUT, path, Some(&PinRequest { level: pin, shard: None })).await?
     } else {
         feed.get(Auth::Operator, path).await?
     };
-    feed.api.print(&report, || format_levels(&report))
+    feed.api.print(&LadderReport::from(report.clone()), || format_levels(&report))
 }
 
-fn format_levels(report: &DegradationReport) -> String {
+fn format_levels(report: &Report) -> String {
     let pinned = if report.pinned.is_some() { ", pinned" } else { "" };
     let mut text = format!("level {}{pinned}", report.level);
     for level in &report.levels {

@@ -277,7 +277,7 @@ impl<'a> Audit<'a> {
         if self.report.found.len() < SHOWN_MAX {
             let key = match &sample.key {
                 WireKey::Object(id) => format!("object {}", id.0),
-                WireKey::List(id1, atype) => format!("list {} {atype}", id1.0),
+                WireKey::List((id1, atype)) => format!("list {} {atype}", id1.0),
             };
             let (tier, seconds, version) = (TIERS[tier], CHECK_DELAYS[round].as_secs(), sample.version);
             self.report.found.push(format!(
@@ -306,7 +306,7 @@ impl<'a> Audit<'a> {
 fn path(key: &WireKey, tier: &str) -> String {
     match key {
         WireKey::Object(id) => format!("/v1/versions/objects/{}?at={tier}", id.0),
-        WireKey::List(id1, atype) => {
+        WireKey::List((id1, atype)) => {
             format!("/v1/versions/lists/{}/{}?at={tier}", id1.0, encode_segment(atype))
         }
     }
