@@ -14,7 +14,7 @@
 //! | `real-time=off` | nothing is dispatched: events are sequenced and kept, and sent afterwards |
 //!
 //! Other effects are only logged: messages are already queued on disk, and there are no push notifications.
-//! Sending works at every level. The load shedder (`gateway::inbox`) acts independently, on the current load;
+//! Sending works at every level. The load shedder (`gateway::shedder`) acts independently, on the current load;
 //! where both cover a feature, the stricter one applies.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

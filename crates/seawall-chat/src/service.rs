@@ -8,7 +8,7 @@ use seawall_store::{Files, Position};
 
 use crate::config::Config;
 use crate::degrade::Degradation;
-use crate::gateway::{self, Hub, HubParts, Replica, ShedContext};
+use crate::gateway::{Hub, HubParts, Replica, ShedContext};
 use crate::metrics::Metrics;
 use crate::owner::limits::Limits;
 use crate::owner::{self, Client};
@@ -55,12 +55,11 @@ impl Service {
             data_dir,
             storage: storage.clone(),
             owner: owner.clone(),
-            positions: positions.clone().into(),
+            positions: positions.into(),
             metrics: Metrics::new(&host.metrics),
             shed_context: shedding,
         };
-        let hub = Hub::new(parts, host)?;
-        gateway::start(&hub, &positions, host);
+        let hub = Hub::start(parts, host)?;
         Ok(Service { storage, owner, replica: hub.replica.clone(), search, degradation, hub })
     }
 }

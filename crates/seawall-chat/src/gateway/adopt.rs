@@ -19,15 +19,17 @@ use seawall_policy::{Clock, Mono};
 use seawall_store::Position;
 
 use super::connection::Connection;
-use super::entry::{Checkpoint, Entry, EntryBody, SessionId};
+use super::entry::{Checkpoint, Entry, EntryBody, SessionId, dispatch};
+use super::env::Env;
 use super::frame::Slot;
-use super::hub::Hub;
-use super::identify::{WatchGuard, storage_unavailable};
 use super::journal::{self, LoadedJournal, Reader};
+use super::log::Log;
 use super::payload::{ClientPresence, CloseReason};
-use super::resume::{Replay, ResumeError, append_failed, concurrent_resume, cursor_after};
-use super::sequencer::dispatch;
+use super::replay::{Replay, ResumeError, append_failed, concurrent_resume, cursor_after};
+use super::reporter::PresenceReporter;
 use super::session::Session;
+use super::sessions::{Sessions, storage_unavailable};
+use super::view_loader::ViewLoader;
 use super::visibility;
 use crate::event::{Event, EventKind};
 use crate::metrics::ResumeOutcome;
@@ -102,7 +104,17 @@ fn uncertain() -> ResumeError {
     ResumeError::Invalid(ResumeOutcome::Uncertain)
 }
 
-impl Hub {
+/// Takes sessions over from other gateways.
+pub(super) struct Adopter {
+    pub(super) env: Arc<Env>,
+    pub(super) log: Arc<Log>,
+    pub(super) sessions: Arc<Sessions>,
+    pub(super) views: Arc<ViewLoader>,
+    pub(super) reporter: Arc<PresenceReporter>,
+    pub(super) journal_cache: Arc<JournalCache>,
+}
+
+impl Adopter {
     pub(super) async fn adopt(
         &self,
         conn: &Arc<Connection>,
@@ -124,12 +136,12 @@ impl Hub {
         entries.iter().try_for_each(|slot| replay.step(slot))?;
 
         let (user, client_shard) = (checkpoint.cursor.user, checkpoint.cursor.client_shard);
-        let watch = WatchGuard::new(self, user);
-        let guilds = self.load_guilds(user, client_shard).await.map_err(|e| storage_unavailable(&e))?;
+        let watch = self.views.watch(user);
+        let guilds = self.views.load_guilds(user, client_shard).await.map_err(|e| storage_unavailable(&e))?;
         let (lsn, positions, view) = {
-            let mut hub_state = self.state();
-            let view = self.track_view(&mut hub_state, user, client_shard, &guilds);
-            (hub_state.head(), hub_state.positions.clone(), view)
+            let mut log_state = self.log.lock();
+            let view = self.views.track_view(&mut log_state, user, client_shard, &guilds);
+            (log_state.head(), log_state.positions.clone(), view)
         };
         if journal.positions.len() != positions.len() {
             return Err(uncertain());
@@ -150,25 +162,26 @@ impl Hub {
         drop(watch);
 
         let taken = self
+            .env
             .storage
-            .session_take_over(&record.id, (&record.gateway, record.generation), &self.gateway)
+            .session_take_over(&record.id, (&record.gateway, record.generation), &self.env.gateway)
             .await;
         match taken {
             Ok(true) => {}
             Ok(false) => {
-                self.end_session(&session);
+                self.sessions.end(&session);
                 return Err(uncertain());
             }
             Err(error) => {
-                self.end_session(&session);
+                self.sessions.end(&session);
                 return Err(storage_unavailable(&error).into());
             }
         }
         let cursor = cursor_after(&session.lock().cursor, &missed);
         let floor = cursor.seq;
-        self.attach(&mut self.state(), conn, &session, cursor, floor, true)?;
-        self.send_missed(conn, &session, seq, missed).await;
-        self.presences.queue_report(&session);
+        self.sessions.attach(&mut self.log.lock(), conn, &session, cursor, floor, true)?;
+        self.sessions.send_missed(conn, &session, seq, missed).await;
+        self.reporter.queue_report(&session);
         Ok(session)
     }
 
@@ -182,7 +195,7 @@ impl Hub {
     ) -> Result<(), ResumeError> {
         let mut scanned = 0;
         while from < to {
-            let events = match self.storage.changes(shard, from, GAP_PAGE_SIZE).await {
+            let events = match self.env.storage.changes(shard, from, GAP_PAGE_SIZE).await {
                 Ok(events) => events,
                 Err(ChangeStreamError::TooOld { .. }) => return Err(uncertain()),
                 Err(ChangeStreamError::Read(error)) => return Err(storage_unavailable(&error).into()),
@@ -210,18 +223,19 @@ impl Hub {
         mut replay: Replay,
         record: &SessionRecord,
     ) -> Result<(Arc<Session>, Vec<EntryBody>), ResumeError> {
-        let mut hub_state = self.state();
-        if hub_state.sessions.contains_key(&replay.cursor.session) {
+        let mut log_state = self.log.lock();
+        if log_state.index.sessions.contains_key(&replay.cursor.session) {
             return Err(concurrent_resume());
         }
-        replay.catch_up(self)?;
-        let (cursor, missed) = replay.finish(&hub_state).ok_or_else(uncertain)?;
+        replay.catch_up(&self.log.ring)?;
+        let (cursor, missed) = replay.finish(&log_state).ok_or_else(uncertain)?;
         let checkpoint =
             Checkpoint { token_hash: record.token_hash, generation: record.generation + 1, cursor };
         let mut entries = vec![EntryBody::Checkpoint(Box::new(checkpoint.clone()))];
         entries.extend(missed.iter().cloned());
-        let session = Session::new(checkpoint, LARGE_THRESHOLD, ClientPresence::default(), self.clock.now());
-        self.register(&mut hub_state, &session, entries).map_err(append_failed)?;
+        let session =
+            Session::new(checkpoint, LARGE_THRESHOLD, ClientPresence::default(), self.env.clock.now());
+        self.log.register(&mut log_state, &session, entries).map_err(append_failed)?;
         Ok((session, missed))
     }
 
@@ -231,10 +245,10 @@ impl Hub {
         if !gateway.bytes().all(|b| b.is_ascii_hexdigit()) {
             return None;
         }
-        let dir = journal::dir(&self.journal_root, gateway);
+        let dir = journal::dir(&self.env.journal_root, gateway);
         let read = async {
-            let boot = self.boot_id.clone();
-            let read = self.tasks.blocking(move || {
+            let boot = self.env.boot_id.clone();
+            let read = self.env.tasks.blocking(move || {
                 let reader = Reader::open(&dir, &boot)?;
                 let is_live = reader.is_live()?;
                 reader.load(LOAD_BYTES_MAX).map(|load| (Arc::new(load), is_live))
@@ -248,7 +262,7 @@ impl Hub {
                 Err(_) => (None, false),
             }
         };
-        self.journal_cache.load(gateway, &*self.clock, read).await
+        self.journal_cache.load(gateway, &*self.env.clock, read).await
     }
 }
 

@@ -7,8 +7,7 @@ use std::collections::BTreeMap;
 use seawall_policy::Wall;
 use serde_json::json;
 
-use super::entry::EntryBody;
-use super::sequencer::to_users;
+use super::entry::{EntryBody, to_users};
 use super::visibility::HiddenChannels;
 use crate::event::{Audience, Event, EventKind};
 use crate::id::Id;

@@ -14,7 +14,7 @@ use serde::de::{self, Deserialize, Deserializer};
 use serde::ser::{Serialize, Serializer};
 
 use super::cursor::SessionCursor;
-use crate::event::{Audience, EventKind};
+use crate::event::{Audience, Event, EventKind};
 use crate::id::Id;
 
 /// One entry of a gateway's log.
@@ -158,6 +158,25 @@ impl<'de> Deserialize<'de> for SessionId {
         let text = std::borrow::Cow::<str>::deserialize(d)?;
         text.parse().map_err(de::Error::custom)
     }
+}
+
+/// Converts an event to a dispatch entry.
+pub(super) fn dispatch(event: Event, origin: Option<(u32, Position)>) -> EntryBody {
+    let Event { t, to, author, mentions, d } = event;
+    let d = Bytes::from(String::from(Box::<str>::from(d)));
+    EntryBody::Dispatch { origin, to: to.into(), t, author, mentions: mentions.into(), d }
+}
+
+/// Builds a dispatch for all sessions of `users`.
+pub(super) fn to_users(users: Vec<Id>, t: EventKind, d: impl Into<Bytes>) -> EntryBody {
+    let to = Recipients::Users(users);
+    EntryBody::Dispatch { origin: None, to, t, author: None, mentions: Box::default(), d: d.into() }
+}
+
+/// Builds a dispatch for one session.
+pub(super) fn to_session(session: SessionId, t: EventKind, d: impl Into<Bytes>) -> EntryBody {
+    let to = Recipients::Session(session);
+    EntryBody::Dispatch { origin: None, to, t, author: None, mentions: Box::default(), d: d.into() }
 }
 
 #[cfg(test)]

@@ -22,12 +22,19 @@ use tokio_tungstenite::tungstenite::protocol::Role;
 use super::connection::Connection;
 use super::cursor::ClientShard;
 use super::entry::EntryBody;
+use super::env::Env;
+use super::flush::Flusher;
 use super::frame::{Codec, Compression};
+use super::handler::ConnectionHandler;
+use super::housekeeping::Housekeeping;
 use super::hub::{Hub, HubParts};
-use super::identify::HandshakeOutcome;
+use super::log::Log;
 use super::payload::{self, ClientPresence, Identify};
+use super::sequencer::Sequencer;
 use super::session::Session;
+use super::sessions::{HandshakeOutcome, Sessions};
 use super::shedder::ShedContext;
+use super::view_loader::ViewLoader;
 use crate::config::Config;
 use crate::degrade::Degradation;
 use crate::event::intents;
@@ -45,6 +52,28 @@ pub(super) struct Fixture {
     pub(super) storage: Arc<Storage>,
     owner: Client,
     data: TempDir,
+}
+
+/// The parts of one gateway.
+pub(super) struct TestHub {
+    pub(super) env: Arc<Env>,
+    pub(super) log: Arc<Log>,
+    pub(super) flusher: Arc<Flusher>,
+    pub(super) sessions: Arc<Sessions>,
+    pub(super) views: Arc<ViewLoader>,
+    pub(super) handler: Arc<ConnectionHandler>,
+    pub(super) sequencer: Arc<Sequencer>,
+    pub(super) housekeeping: Arc<Housekeeping>,
+}
+
+impl TestHub {
+    pub(super) fn new(parts: HubParts, host: &Host) -> TestHub {
+        let Hub { handler, sequencer, housekeeping, .. } = Hub::new(parts, host).unwrap();
+        let Housekeeping { env, log, flusher, sessions, views, .. } = &*housekeeping;
+        let (env, log, flusher) = (env.clone(), log.clone(), flusher.clone());
+        let (sessions, views) = (sessions.clone(), views.clone());
+        TestHub { env, log, flusher, sessions, views, handler, sequencer, housekeeping }
+    }
 }
 
 /// A user and its token.
@@ -67,7 +96,7 @@ impl Fixture {
     }
 
     /// Creates another gateway on the same data directory.
-    pub(super) async fn hub(&self) -> Arc<Hub> {
+    pub(super) async fn hub(&self) -> TestHub {
         let metrics = Scope::new("chat");
         let config = Config::default();
         let parts = HubParts {
@@ -83,7 +112,7 @@ impl Fixture {
             },
             config,
         };
-        Hub::new(parts, &self.host).unwrap()
+        TestHub::new(parts, &self.host)
     }
 
     pub(super) async fn create_user(&self, id: u64) -> TestUser {
@@ -126,7 +155,7 @@ impl TestClient {
 }
 
 /// Opens a session with IDENTIFY.
-pub(super) async fn identify(hub: &Hub, conn: &Arc<Connection>, user: &TestUser) -> Arc<Session> {
+pub(super) async fn identify(hub: &TestHub, conn: &Arc<Connection>, user: &TestUser) -> Arc<Session> {
     let request = Identify {
         token: user.token.clone(),
         intents: intents::KNOWN,
@@ -134,7 +163,7 @@ pub(super) async fn identify(hub: &Hub, conn: &Arc<Connection>, user: &TestUser)
         large_threshold: 50,
         presence: ClientPresence::default(),
     };
-    match hub.identify(conn, request).await {
+    match hub.handler.identify.identify(conn, request).await {
         Ok(HandshakeOutcome::Established(session)) => session,
         Ok(HandshakeOutcome::Invalid) => panic!("unexpected INVALID_SESSION"),
         Err(close) => panic!("{close:?}"),
@@ -143,7 +172,7 @@ pub(super) async fn identify(hub: &Hub, conn: &Arc<Connection>, user: &TestUser)
 
 /// Sends RESUME and returns whether it succeeded.
 pub(super) async fn try_resume(
-    hub: &Hub,
+    hub: &TestHub,
     conn: &Arc<Connection>,
     user: &TestUser,
     session: &Session,
@@ -151,12 +180,12 @@ pub(super) async fn try_resume(
 ) -> bool {
     let request =
         payload::Resume { token: user.token.clone(), session: session.id.to_string(), seq: Some(seq) };
-    matches!(hub.resume(conn, request).await, Ok(HandshakeOutcome::Established(_)))
+    matches!(hub.handler.resume.resume(conn, request).await, Ok(HandshakeOutcome::Established(_)))
 }
 
 /// Appends entries to the log.
-pub(super) fn append(hub: &Hub, bodies: Vec<EntryBody>) {
-    assert!(hub.append(&mut hub.state(), bodies).is_ok());
+pub(super) fn append(hub: &TestHub, bodies: Vec<EntryBody>) {
+    assert!(hub.log.append(&mut hub.log.lock(), bodies).is_ok());
 }
 
 /// A progress entry for one shard.

@@ -4,14 +4,16 @@
 //! `write`s and no wake-ups. A session whose socket is full keeps its position in the ring, and its own task
 //! continues when the socket becomes writable.
 
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 
 use super::connection::Connection;
+use super::env::Env;
 use super::frame::{Slot, write_dispatch};
-use super::hub::Hub;
+use super::log::Log;
 use super::payload::CloseReason;
 use super::ring::{Batch, Lagged};
 use super::session::{Session, SessionState};
+use crate::degrade::Degradation;
 
 /// Sessions flushed before yielding to other tasks.
 const YIELD_EVERY: usize = 64;
@@ -20,7 +22,14 @@ const WRITE_BYTES: usize = 32 * 1024;
 /// Maximum entries per read of the ring.
 const READ_ENTRIES_MAX: usize = 1024;
 
-impl Hub {
+/// Writes the log's entries to the sessions' sockets.
+pub(super) struct Flusher {
+    pub(super) env: Arc<Env>,
+    pub(super) log: Arc<Log>,
+    pub(super) degradation: Degradation,
+}
+
+impl Flusher {
     /// Flushes all dirty sessions. While dispatch is off they stay dirty.
     pub(super) async fn flush(&self) {
         if self.is_dispatch_off() {
@@ -28,7 +37,7 @@ impl Hub {
         }
         let mut scratch = Vec::with_capacity(2 * WRITE_BYTES);
         loop {
-            let dirty = std::mem::take(&mut *self.dirty.lock().unwrap_or_else(PoisonError::into_inner));
+            let dirty = self.log.dirty.take();
             if dirty.is_empty() {
                 return;
             }
@@ -53,19 +62,19 @@ impl Hub {
     /// Handles a change of degradation level: if dispatch is on, requeues the sessions that were skipped.
     pub(super) fn on_degradation_change(&self) {
         if !self.is_dispatch_off() {
-            let all: Vec<_> = self.state().sessions.values().cloned().collect();
-            self.push_dirty(all.into_iter().filter(|session| session.lock().is_dirty));
+            let all = self.log.sessions();
+            self.log.dirty.push(all.into_iter().filter(|session| session.lock().is_dirty));
         }
     }
 
     fn is_dispatch_off(&self) -> bool {
-        self.shedder.degradation().effects().dispatch_off
+        self.degradation.effects().dispatch_off
     }
 
     /// Reads the entries that most dirty sessions need, so that one read of the ring serves them all.
     fn shared_batch(&self, dirty: &[Arc<Session>]) -> Option<Batch> {
         let from = dirty.first()?.lock().cursor.lsn;
-        self.ring.after(from, READ_ENTRIES_MAX).ok()
+        self.log.ring.after(from, READ_ENTRIES_MAX).ok()
     }
 
     fn flush_one(&self, session: &Arc<Session>, shared: Option<&Batch>, scratch: &mut Vec<u8>) {
@@ -85,7 +94,7 @@ impl Hub {
                 Some(slots) if !slots.is_empty() => {
                     Ok(self.encode_dispatches(&mut state, slots, &conn, scratch))
                 }
-                _ => self.ring.after(state.cursor.lsn, READ_ENTRIES_MAX).map(|batch| {
+                _ => self.log.ring.after(state.cursor.lsn, READ_ENTRIES_MAX).map(|batch| {
                     let slots = batch.after(state.cursor.lsn).unwrap_or_default();
                     if slots.is_empty() {
                         0
@@ -135,7 +144,7 @@ impl Hub {
                 }
             }
         }
-        self.metrics.dispatches.inc_by(sent);
+        self.env.metrics.dispatches.inc_by(sent);
         consumed
     }
 
@@ -144,7 +153,7 @@ impl Hub {
     pub(super) fn close_slow_consumer(&self, state: &mut SessionState, conn: &Connection) {
         debug_assert!(state.is_dirty, "only a dirty session can lag");
         if conn.close(CloseReason::Reconnect("Too slow.")) {
-            self.metrics.slow_consumers.inc();
+            self.env.metrics.slow_consumers.inc();
         }
     }
 }

@@ -7,7 +7,6 @@
 use std::collections::VecDeque;
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use seawall_net::exchange::Upgraded;
@@ -17,11 +16,17 @@ use tokio::io::Interest;
 use tokio::time::timeout;
 
 use super::connection::{Connection, Phase};
+use super::env::Env;
+use super::flush::Flusher;
 use super::frame::{Codec, Compression};
-use super::hub::Hub;
-use super::identify::HandshakeOutcome;
-use super::payload::{self, CloseReason, Op};
+use super::identify::IdentifyHandler;
+use super::log::Log;
+use super::members::MembersHandler;
+use super::payload::{self, CloseReason, INVALID_SESSION, Op};
+use super::reporter::PresenceReporter;
+use super::resume::ResumeHandler;
 use super::session::{Session, SessionState};
+use super::sessions::{HandshakeOutcome, Sessions};
 
 /// Bytes per read. A client payload has at most 4,096.
 const READ_BYTES: usize = 4608;
@@ -117,10 +122,22 @@ enum Inbound {
     Closed(CloseCause),
 }
 
-impl Hub {
+/// Reads clients' payloads and passes each to the part that handles it.
+pub(super) struct ConnectionHandler {
+    pub(super) env: Arc<Env>,
+    pub(super) log: Arc<Log>,
+    pub(super) flusher: Arc<Flusher>,
+    pub(super) sessions: Arc<Sessions>,
+    pub(super) reporter: Arc<PresenceReporter>,
+    pub(super) identify: IdentifyHandler,
+    pub(super) resume: ResumeHandler,
+    pub(super) members: MembersHandler,
+}
+
+impl ConnectionHandler {
     /// Serves one connection until it closes.
-    pub async fn serve(self: Arc<Self>, upgraded: Upgraded, params: ConnectParams) {
-        self.metrics.connections.inc();
+    pub(super) async fn serve(self: Arc<Self>, upgraded: Upgraded, params: ConnectParams) {
+        self.env.metrics.connections.inc();
         let (conn, unread) = Connection::new(upgraded, Codec::new(params.compression.unwrap_or_default()));
         let conn = Arc::new(conn);
         let cause = if params.compression.is_none() {
@@ -134,14 +151,14 @@ impl Hub {
             CloseCause::ByClient(code) => drop(conn.close_with(code, "")),
             CloseCause::ByServer(_) | CloseCause::Broken => {}
         }
-        self.metrics.close(match cause {
+        self.env.metrics.close(match cause {
             CloseCause::ByClient(code) | CloseCause::ByServer(code) => code,
             CloseCause::Broken => 0,
         });
         if cause != CloseCause::Broken {
             drop(timeout(CLOSE_TIMEOUT, Box::pin(finish_close(&conn, cause))).await);
         }
-        self.metrics.connections.dec();
+        self.env.metrics.connections.dec();
     }
 
     fn reject(&self, conn: &Connection, close: CloseReason) -> CloseCause {
@@ -150,10 +167,10 @@ impl Hub {
     }
 
     async fn run_connection(self: &Arc<Self>, conn: &Arc<Connection>, unread: Vec<u8>) -> CloseCause {
-        let now = self.clock.now();
+        let now = self.env.clock.now();
         let (events, presences) = (RateWindow::new(now), RateWindow::new(now));
         let mut reader = ReadState { decoder: Decoder::default(), events, presences };
-        conn.send(&hello(self.config.heartbeat_interval));
+        conn.send(&hello(self.env.config.heartbeat_interval));
         let result = Box::pin(self.handshake(conn, &mut reader, unread)).await;
         let (session, rest) = match result {
             Ok(result) => result,
@@ -167,10 +184,10 @@ impl Hub {
     /// Detaches the session, and ends it after close code 1000 or 1001. A session that has moved to another
     /// connection or gateway is unaffected.
     async fn detach(&self, conn: &Arc<Connection>, session: &Arc<Session>, cause: CloseCause) {
-        let was_attached = session.disconnect(&mut session.lock(), conn, self.clock.now());
+        let was_attached = session.disconnect(&mut session.lock(), conn, self.env.clock.now());
         if was_attached && matches!(cause, CloseCause::ByClient(1000 | 1001)) {
-            self.end_session(session);
-            Box::pin(self.delete_record(session)).await;
+            self.sessions.end(session);
+            Box::pin(self.sessions.delete_record(session)).await;
         }
     }
 
@@ -194,8 +211,8 @@ impl Hub {
                         conn.send(HEARTBEAT_ACK);
                         continue;
                     }
-                    Ok(Op::Identify(request)) => self.identify(conn, *request).await,
-                    Ok(Op::Resume(request)) => self.resume(conn, *request).await,
+                    Ok(Op::Identify(request)) => self.identify.identify(conn, *request).await,
+                    Ok(Op::Resume(request)) => self.resume.resume(conn, *request).await,
                     Ok(Op::Presence(_) | Op::RequestMembers(_) | Op::Ignored) => {
                         Err(CloseReason::NotAuthenticated)
                     }
@@ -207,7 +224,7 @@ impl Hub {
                     Err(close) => return Err(self.reject(conn, close)),
                 }
             }
-            match timeout(self.heartbeat_timeout(), self.wait_for_io(conn, reader, &mut inbound)).await {
+            match timeout(self.env.heartbeat_timeout(), self.wait_for_io(conn, reader, &mut inbound)).await {
                 Ok(true) => {}
                 Ok(false) => return Err(CloseCause::Broken),
                 Err(_) => return Err(self.reject(conn, CloseReason::Reconnect("Heartbeats have stopped."))),
@@ -245,7 +262,7 @@ impl Hub {
                 };
             }
             if session.lock().is_dirty && !conn.has_buffered() {
-                self.flush_session(session);
+                self.flusher.flush_session(session);
             }
         }
     }
@@ -300,7 +317,7 @@ impl Hub {
         bytes: &mut [u8],
         inbound: &mut VecDeque<Inbound>,
     ) {
-        let now = self.clock.now();
+        let now = self.env.clock.now();
         let mut events = reader.decoder.feed(bytes);
         while let Some(event) = events.next() {
             let is_close = matches!(event, Err(_) | Ok(Event::Close { .. }));
@@ -338,8 +355,8 @@ impl Hub {
         match payload::parse(text, true)? {
             Op::Heartbeat(seq) => {
                 let mut state = session.lock();
-                state.last_seen = self.clock.now();
-                self.skip_if_clean(&mut state);
+                state.last_seen = self.env.clock.now();
+                self.log.skip_if_clean(&mut state);
                 if let Some(seq) = seq {
                     let SessionState { acks, cursor, last_seen, .. } = &mut *state;
                     acks.ack(seq, cursor, *last_seen);
@@ -350,34 +367,22 @@ impl Hub {
             Op::Presence(presence) => {
                 session.lock().presence = presence;
                 let is_allowed =
-                    reader.presences.try_acquire(self.clock.now(), PRESENCES_MAX, PRESENCES_WINDOW);
+                    reader.presences.try_acquire(self.env.clock.now(), PRESENCES_MAX, PRESENCES_WINDOW);
                 if is_allowed {
-                    self.presences.queue_report(session);
+                    self.reporter.queue_report(session);
                 } else {
                     session.lock().is_presence_delayed = true;
                 }
             }
-            Op::RequestMembers(request) => self.request_members(session, *request),
+            Op::RequestMembers(request) => self.members.request_members(session, *request),
             Op::Ignored => {}
             Op::Identify(_) | Op::Resume(_) => return Err(CloseReason::AlreadyAuthenticated),
         }
         Ok(())
     }
-
-    /// How long a client may go without a heartbeat.
-    pub(super) fn heartbeat_timeout(&self) -> Duration {
-        self.config.heartbeat_interval * 3 / 2
-    }
-
-    pub(super) fn is_draining(&self) -> bool {
-        self.is_draining.load(Ordering::Acquire)
-    }
 }
 
 const HEARTBEAT_ACK: &str = r#"{"op":11,"s":null,"t":null,"d":null}"#;
-pub(super) const INVALID_SESSION: &str = r#"{"op":9,"s":null,"t":null,"d":false}"#;
-/// Asks the client to reconnect.
-pub(super) const RECONNECT: &str = r#"{"op":7,"s":null,"t":null,"d":null}"#;
 
 fn hello(interval: Duration) -> String {
     format!(r#"{{"op":10,"s":null,"t":null,"d":{{"heartbeat_interval":{}}}}}"#, interval.as_millis())
@@ -424,11 +429,11 @@ mod tests {
         let ((old, _peer), (new, _other)) = (connect().await, connect().await);
         let session = identify(&hub, &old, &ann).await;
         assert!(try_resume(&hub, &new, &ann, &session, 1).await);
-        hub.detach(&old, &session, CloseCause::ByClient(1000)).await;
-        assert!(hub.session(session.id).is_some());
+        hub.handler.detach(&old, &session, CloseCause::ByClient(1000)).await;
+        assert!(hub.log.session(session.id).is_some());
         fixture.record(&session).await;
-        hub.detach(&new, &session, CloseCause::ByClient(1000)).await;
-        assert!(hub.session(session.id).is_none());
+        hub.handler.detach(&new, &session, CloseCause::ByClient(1000)).await;
+        assert!(hub.log.session(session.id).is_none());
     }
 
     #[test]

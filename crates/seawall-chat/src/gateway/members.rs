@@ -9,9 +9,12 @@ use std::time::Duration;
 use seawall_policy::Mono;
 use serde_json::{Value, json};
 
-use super::entry::EntryBody;
-use super::hub::{Hub, to_session};
+use super::entry::{EntryBody, to_session};
+use super::env::Env;
+use super::log::Log;
 use super::payload::{MemberFilter, MembersRequest};
+use super::presence::Presences;
+use super::replica::Replica;
 use super::session::{Session, SessionState};
 use crate::event::{EventKind, intents};
 use crate::model::Member;
@@ -33,12 +36,20 @@ enum Verdict {
     Ignore,
 }
 
-impl Hub {
+/// Responds to requests for guild members.
+pub(super) struct MembersHandler {
+    pub(super) env: Arc<Env>,
+    pub(super) log: Arc<Log>,
+    pub(super) replica: Arc<Replica>,
+    pub(super) presences: Arc<Presences>,
+}
+
+impl MembersHandler {
     /// Handles REQUEST_GUILD_MEMBERS. Ignores a request for a guild outside the session's view, or for all
     /// members without the GUILD_MEMBERS intent. Presences need their own intent.
     pub(super) fn request_members(&self, session: &Arc<Session>, mut request: MembersRequest) {
         request.presences &= session.lock().cursor.intents & intents::GUILD_PRESENCES != 0;
-        let verdict = check_request(&mut session.lock(), &request, self.clock.now());
+        let verdict = check_request(&mut session.lock(), &request, self.env.clock.now());
         match verdict {
             Verdict::Respond => self.send_members(session, &request),
             Verdict::RateLimited(delay) => {
@@ -55,7 +66,7 @@ impl Hub {
     }
 
     fn append_response(&self, session: &Session, body: EntryBody) {
-        if let Err(failure) = self.append(&mut self.state(), vec![body]) {
+        if let Err(failure) = self.log.append(&mut self.log.lock(), vec![body]) {
             let (session, error) = (session.id, failure.error);
             tracing::debug!(%session, %error, "cannot send the requested guild members");
         }

@@ -10,9 +10,17 @@
 //!
 //! ## Where to start reading
 //!
-//! [`entry`] defines the log of dispatches and [`cursor`] decides which of them a session receives. [`hub`]
-//! appends to the log, `sequencer` turns the event feed into entries, `flush` sends them and `handler` serves
-//! one connection. A client gets a session through `identify`, `resume` or `adopt`.
+//! [`entry`] defines the log's entries and [`cursor`] decides which of them a session receives. The parts
+//! below each own one job, and use only those in lower rows:
+//!
+//! | modules | job |
+//! |---|---|
+//! | `hub` | builds the parts and starts their tasks |
+//! | `handler`, `sequencer`, `housekeeping`, `drain` | the tasks: one per connection, the event feed, timeouts, shutdown |
+//! | `identify`, `resume` (with `adopt`), `members` | a client's requests |
+//! | `sessions`, `view_loader`, `flush` | attach and end sessions, load their guilds, send their dispatches |
+//! | `log`, `reporter` | order and journal the entries; report presences to the owner |
+//! | `index`, `dirty`, `presence`, `replica`, `shedder`, `env` | state without tasks |
 
 pub mod acks;
 mod adopt;
@@ -20,49 +28,43 @@ mod audience;
 mod compress;
 mod connection;
 pub mod cursor;
+mod dirty;
+mod drain;
 pub mod entry;
+mod env;
 #[cfg(test)]
 mod fixture;
 mod flush;
 pub mod frame;
 mod handler;
 mod housekeeping;
-pub mod hub;
+mod hub;
 mod identify;
+mod index;
 pub mod journal;
+mod log;
 mod members;
 mod oversize;
 mod payload;
 mod presence;
 mod ready;
+mod replay;
 mod replica;
+mod reporter;
 mod resume;
 pub mod ring;
 mod sequencer;
 mod session;
+mod sessions;
 mod shedder;
 #[cfg(test)]
 mod tests;
 pub mod view;
+mod view_loader;
 mod visibility;
 mod wire;
-
-use std::sync::Arc;
-
-use seawall_net::host::Host;
-use seawall_policy::Rng;
-use seawall_store::Position;
 
 pub use handler::ConnectParams;
 pub use hub::{Hub, HubParts};
 pub use replica::{Replica, SharedGuild};
 pub use shedder::ShedContext;
-
-/// Spawns the gateway's tasks: sequencer, presence reporter, housekeeping and drain.
-pub fn start(hub: &Arc<Hub>, from: &[Position], host: &Host) {
-    let feed = hub.owner.subscribe(hub.gateway.clone(), from.to_vec());
-    host.tasks.critical("chat-sequencer", hub.clone().run_sequencer(feed));
-    host.tasks.critical("chat-gateway-presences", hub.clone().run_presence_reporter(Rng::new(host.seed)));
-    host.tasks.critical("chat-sessions", hub.clone().run_housekeeping());
-    host.tasks.critical("chat-drain", hub.clone().drain());
-}

@@ -10,10 +10,11 @@ use std::collections::HashSet;
 use std::sync::Arc;
 
 use super::entry::{EntryBody, Recipients};
-use super::handler::INVALID_SESSION;
-use super::hub::{Hub, HubState};
 use super::journal::RECORD_MAX;
+use super::log::{Log, LogState};
+use super::payload::INVALID_SESSION;
 use super::session::Session;
+use super::sessions::Sessions;
 use crate::id::Id;
 
 /// The size at which a batch is cut. The entries of one more event may exceed it.
@@ -44,63 +45,64 @@ fn size(body: &EntryBody) -> usize {
     }
 }
 
-impl Hub {
-    /// Drops the largest entries from a batch of `bytes` until the rest should fit, and ends the sessions
-    /// that would have received them. Returns false if there is nothing to drop.
-    pub(super) fn drop_largest(&self, bodies: &mut Vec<EntryBody>, bytes: usize) -> bool {
-        let mut largest: Vec<(usize, usize)> =
-            bodies.iter().map(size).zip(0..).filter(|(size, _)| *size > 0).collect();
-        largest.sort_unstable_by(|a, b| b.cmp(a));
-        let mut excess = bytes.saturating_sub(RECORD_MAX).max(1);
-        let mut dropped = HashSet::new();
-        for (size, index) in largest {
-            if excess == 0 {
-                break;
-            }
-            excess = excess.saturating_sub(size);
-            dropped.insert(index);
+/// Drops the largest entries from a batch of `bytes` until the rest should fit, and ends the sessions
+/// that would have received them. Returns false if there is nothing to drop.
+pub(super) fn drop_largest(
+    log: &Log,
+    sessions: &Sessions,
+    bodies: &mut Vec<EntryBody>,
+    bytes: usize,
+) -> bool {
+    let mut largest: Vec<(usize, usize)> =
+        bodies.iter().map(size).zip(0..).filter(|(size, _)| *size > 0).collect();
+    largest.sort_unstable_by(|a, b| b.cmp(a));
+    let mut excess = bytes.saturating_sub(RECORD_MAX).max(1);
+    let mut dropped = HashSet::new();
+    for (size, index) in largest {
+        if excess == 0 {
+            break;
         }
-        let affected = {
-            let hub_state = self.state();
-            let dropped_bodies = dropped.iter().filter_map(|index| bodies.get(*index));
-            let mut all: Vec<_> =
-                dropped_bodies.flat_map(|body| affected_sessions(&hub_state, body)).collect();
-            all.sort_unstable_by_key(|session| session.id);
-            all.dedup_by_key(|session| session.id);
-            all
-        };
-        let mut index = 0..;
-        bodies.retain(|_| !index.next().is_some_and(|index| dropped.contains(&index)));
-        let (entries, sessions) = (dropped.len(), affected.len());
-        tracing::error!(
-            bytes,
-            entries,
-            sessions,
-            "batch too large for the journal, affected sessions must identify again"
-        );
-        for session in affected {
-            // Send first: ending the session closes the connection.
-            if let Some(conn) = session.lock().conn.clone() {
-                conn.send(INVALID_SESSION);
-            }
-            self.end_session(&session);
-        }
-        !dropped.is_empty()
+        excess = excess.saturating_sub(size);
+        dropped.insert(index);
     }
+    let affected = {
+        let log_state = log.lock();
+        let dropped_bodies = dropped.iter().filter_map(|index| bodies.get(*index));
+        let mut all: Vec<_> = dropped_bodies.flat_map(|body| affected_sessions(&log_state, body)).collect();
+        all.sort_unstable_by_key(|session| session.id);
+        all.dedup_by_key(|session| session.id);
+        all
+    };
+    let mut index = 0..;
+    bodies.retain(|_| !index.next().is_some_and(|index| dropped.contains(&index)));
+    tracing::error!(
+        bytes,
+        entries = dropped.len(),
+        sessions = affected.len(),
+        "batch too large for the journal, affected sessions must identify again"
+    );
+    for session in affected {
+        // Send first: ending the session closes the connection.
+        if let Some(conn) = session.lock().conn.clone() {
+            conn.send(INVALID_SESSION);
+        }
+        sessions.end(&session);
+    }
+    !dropped.is_empty()
 }
 
 /// The sessions that may receive an entry, or whose view it changes.
-fn affected_sessions(hub_state: &HubState, body: &EntryBody) -> Vec<Arc<Session>> {
+fn affected_sessions(log_state: &LogState, body: &EntryBody) -> Vec<Arc<Session>> {
     let sessions_of = |users: &[Id]| {
-        users.iter().filter_map(|user| hub_state.by_user.get(user)).flatten().cloned().collect()
+        users.iter().filter_map(|user| log_state.index.by_user.get(user)).flatten().cloned().collect()
     };
     match body {
         EntryBody::Dispatch { to: Recipients::Guild(guild) | Recipients::Channel { guild, .. }, .. } => {
-            hub_state.by_guild.get(guild).cloned().unwrap_or_default()
+            log_state.index.by_guild.get(guild).cloned().unwrap_or_default()
         }
         EntryBody::Dispatch { to: Recipients::Users(users), .. } => sessions_of(users),
         EntryBody::Dispatch { to: Recipients::Session(session), .. } => {
-            hub_state.sessions.get(session).cloned().into_iter().collect()
+            log_state.index.sessions.get(session).cloned().into_iter().collect()
         }
         EntryBody::View { user, .. } => sessions_of(&[*user]),
         EntryBody::Checkpoint(_) | EntryBody::SessionEnded { .. } | EntryBody::Progress { .. } => Vec::new(),

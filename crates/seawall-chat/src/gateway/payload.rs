@@ -24,6 +24,11 @@ pub(super) const REQUESTED_MEMBERS_MAX: usize = 100;
 /// Maximum `num_shards` in IDENTIFY.
 const CLIENT_SHARDS_MAX: u32 = 16_384;
 
+/// Tells the client that it has no session.
+pub(super) const INVALID_SESSION: &str = r#"{"op":9,"s":null,"t":null,"d":false}"#;
+/// Asks the client to reconnect.
+pub(super) const RECONNECT: &str = r#"{"op":7,"s":null,"t":null,"d":null}"#;
+
 /// Why the server closes a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum CloseReason {

@@ -1,28 +1,19 @@
-//! Reports each session's presence to the owner, and caches the merged per-user presences that the owner
-//! publishes.
+//! Caches the merged per-user presences that the owner publishes.
 
 use std::collections::{HashMap, HashSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use seawall_policy::{Mono, Rng};
+use seawall_policy::Mono;
 use serde_json::{Value, json};
-use tokio::sync::Notify;
 
 use super::entry::{EntryBody, Recipients};
-use super::hub::{Hub, HubState};
-use super::session::Session;
-use crate::command::{Command, CommandRequest};
 use crate::event::{EventKind, Presence};
 use crate::id::Id;
 use crate::model::Member;
 use crate::owner::limits::GATEWAY_TIMEOUT;
 use crate::state::GuildState;
 
-/// Timeout of one report. A failed report is retried.
-const REPORT_TIMEOUT: Duration = Duration::from_secs(5);
-/// Delay after a failed report.
-const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// How long a new owner has to republish a presence before the user counts as offline. The owner relearns
 /// presences from the gateways, and dead gateways never report, so this is [`GATEWAY_TIMEOUT`] plus time for
 /// the reports.
@@ -35,9 +26,6 @@ pub(super) struct Presences {
     online: Mutex<HashMap<Id, Presence>>,
     /// A deadline, and the users published by a previous owner but not yet by the current one.
     unconfirmed: Mutex<Option<(Mono, HashSet<Id>)>>,
-    /// Sessions whose presence must be reported. Each appears at most once.
-    pending: Mutex<Vec<Arc<Session>>>,
-    wake: Notify,
 }
 
 impl Presences {
@@ -57,29 +45,13 @@ impl Presences {
     }
 
     /// After the deadline, removes and returns the users that the owner has not confirmed.
-    fn expire_unconfirmed(&self, now: Mono) -> Vec<Id> {
+    pub(super) fn expire_unconfirmed(&self, now: Mono) -> Vec<Id> {
         let mut unconfirmed = self.unconfirmed();
         let expired = unconfirmed.take_if(|(deadline, _)| now >= *deadline);
         let expired: Vec<Id> = expired.into_iter().flat_map(|(_, users)| users).collect();
         let mut online = self.online();
         expired.iter().for_each(|user| _ = online.remove(user));
         expired
-    }
-
-    /// Queues a report for a session that has changed its presence or ended.
-    pub(super) fn queue_report(&self, session: &Arc<Session>) {
-        let mut state = session.lock();
-        if std::mem::replace(&mut state.is_report_queued, true) {
-            return;
-        }
-        drop(state);
-        self.pending.lock().unwrap_or_else(PoisonError::into_inner).push(session.clone());
-        self.wake.notify_one();
-    }
-
-    /// Queues a report for every session, because a new owner starts without presences.
-    pub(super) fn report_all<'a>(&self, sessions: impl Iterator<Item = &'a Arc<Session>>) {
-        sessions.for_each(|session| self.queue_report(session));
     }
 
     /// Stores a presence that the owner published.
@@ -100,13 +72,24 @@ impl Presences {
     /// A user's current presence.
     pub(super) fn get(&self, user: Id) -> Presence {
         let offline = || Presence { user, status: "offline".to_owned(), activities: Vec::new() };
-        self.online().get(&user).cloned().unwrap_or_else(offline)
+        self.get_online(user).unwrap_or_else(offline)
     }
 
     /// The presence payloads of those `users` that are not offline.
     pub(super) fn payloads(&self, users: impl Iterator<Item = Id>) -> Vec<Value> {
         let online = self.online();
         users.filter_map(|user| online.get(&user)).map(payload).collect()
+    }
+
+    /// The number of a guild's members that are not offline.
+    pub(super) fn online_count(&self, guild: &GuildState) -> usize {
+        let online = self.online();
+        guild.members.keys().filter(|user| online.contains_key(user)).count()
+    }
+
+    /// A user's presence, unless the user is offline.
+    pub(super) fn get_online(&self, user: Id) -> Option<Presence> {
+        self.online().get(&user).cloned()
     }
 
     /// The members that are not offline.
@@ -123,7 +106,7 @@ fn payload(presence: &Presence) -> Value {
 }
 
 /// A PRESENCE_UPDATE for one guild.
-fn presence_update(guild: Id, presence: &Presence) -> EntryBody {
+pub(super) fn presence_update(guild: Id, presence: &Presence) -> EntryBody {
     let mut d = payload(presence);
     d["guild_id"] = json!(guild);
     EntryBody::Dispatch {
@@ -133,97 +116,6 @@ fn presence_update(guild: Id, presence: &Presence) -> EntryBody {
         author: Some(presence.user),
         mentions: Box::default(),
         d: d.to_string().into(),
-    }
-}
-
-impl Hub {
-    /// The number of a guild's members that are not offline.
-    pub(crate) fn online_count(&self, guild: &GuildState) -> usize {
-        let online = self.presences.online();
-        guild.members.keys().filter(|user| online.contains_key(user)).count()
-    }
-
-    /// Adds a PRESENCE_UPDATE for each of the user's guilds that has subscribers here.
-    pub(super) fn fan_out_presence(
-        &self,
-        hub_state: &HubState,
-        presence: &Presence,
-        bodies: &mut Vec<EntryBody>,
-    ) {
-        for guild in hub_state.hidden.keys() {
-            let Some(state) = self.replica.cached(*guild) else { continue };
-            let is_member =
-                state.read().unwrap_or_else(PoisonError::into_inner).members.contains_key(&presence.user);
-            if is_member {
-                bodies.push(presence_update(*guild, presence));
-            }
-        }
-    }
-
-    /// Publishes unconfirmed users as offline. This happens when their gateway died together with the
-    /// previous owner.
-    pub(super) fn expire_presences(&self, now: Mono) {
-        let expired = self.presences.expire_unconfirmed(now);
-        if !expired.is_empty() {
-            self.shedder.mark_stale(expired, now);
-            self.wake.notify_one();
-        }
-    }
-
-    /// Announces a new member's presence to the guild.
-    pub(super) fn announce_presence(&self, guild: Id, user: Id, bodies: &mut Vec<EntryBody>) {
-        let presence = self.presences.online().get(&user).cloned();
-        if let Some(presence) = presence
-            && self.shedder.admit_presence(user, self.clock.now())
-        {
-            bodies.push(presence_update(guild, &presence));
-        }
-    }
-
-    /// Reports presences until the system stops.
-    pub(super) async fn run_presence_reporter(self: Arc<Self>, mut rng: Rng) {
-        loop {
-            let pending =
-                std::mem::take(&mut *self.presences.pending.lock().unwrap_or_else(PoisonError::into_inner));
-            for session in &pending {
-                if self.report_one(session, &mut rng).await.is_err() {
-                    self.presences.queue_report(session);
-                    if !self.tasks.sleep(RETRY_DELAY).await {
-                        return;
-                    }
-                }
-            }
-            if pending.is_empty() {
-                tokio::select! {
-                    () = self.presences.wake.notified() => {}
-                    _ = self.tasks.stopping() => return,
-                }
-            }
-        }
-    }
-
-    async fn report_one(&self, session: &Session, rng: &mut Rng) -> Result<(), crate::error::ApiError> {
-        let (status, activities) = {
-            let mut state = session.lock();
-            state.is_report_queued = false;
-            if state.is_ended {
-                ("offline", Vec::new())
-            } else {
-                (state.presence.status, state.presence.activities.clone())
-            }
-        };
-        let command = Command::Presence {
-            gateway: self.gateway.clone(),
-            session: session.id.to_string(),
-            status: status.to_owned(),
-            activities,
-        };
-        let mut key = [0; 16];
-        key[..8].copy_from_slice(&rng.next_u64().to_le_bytes());
-        key[8..].copy_from_slice(&rng.next_u64().to_le_bytes());
-        let timeout_ms = REPORT_TIMEOUT.as_millis() as u64;
-        let request = CommandRequest { requester: Some(session.user), command, key, timeout_ms };
-        self.owner.submit(request).await.map(|_| ())
     }
 }
 

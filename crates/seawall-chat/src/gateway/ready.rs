@@ -5,7 +5,7 @@ use std::sync::PoisonError;
 use serde_json::{Value, json};
 
 use super::cursor::ClientShard;
-use super::hub::Hub;
+use super::presence::Presences;
 use super::replica::SharedGuild;
 use super::session::Session;
 use crate::event::intents;
@@ -54,7 +54,7 @@ pub(super) fn dispatch(t: &str, seq: u64, d: &str) -> String {
 
 /// GUILD_CREATE's payload for one session, or `None` if its user is not a member.
 pub(super) fn guild_create(
-    hub: &Hub,
+    presences: &Presences,
     state: &SharedGuild,
     session: &Session,
     session_intents: u64,
@@ -67,13 +67,13 @@ pub(super) fn guild_create(
     let members: Vec<&Member> = if !with_presences || count > INLINE_MEMBERS_MAX {
         vec![own]
     } else if is_large {
-        let others = hub.presences.online_among(&state.members);
+        let others = presences.online_among(&state.members);
         std::iter::once(own).chain(others.into_iter().filter(|m| m.user.id != session.user)).collect()
     } else {
         state.members.values().collect()
     };
     let presences =
-        if with_presences { hub.presences.payloads(members.iter().map(|m| m.user.id)) } else { vec![] };
+        if with_presences { presences.payloads(members.iter().map(|m| m.user.id)) } else { vec![] };
     Some(state.guild_create(session.user, &members, &presences, is_large).to_string())
 }
 

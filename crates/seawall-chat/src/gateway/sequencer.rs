@@ -8,19 +8,24 @@ use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
-use bytes::Bytes;
 use seawall_store::Position;
 use serde_json::json;
 
 use super::audience;
-use super::entry::{EntryBody, Recipients};
-use super::hub::{AppendError, Hub, HubState, to_session};
+use super::entry::{EntryBody, dispatch, to_session, to_users};
+use super::env::Env;
+use super::flush::Flusher;
 use super::journal::JournalError;
-use super::oversize::BatchSize;
+use super::log::{AppendError, Log, LogState};
+use super::oversize::{BatchSize, drop_largest};
+use super::presence::{Presences, presence_update};
 use super::ready;
-use super::replica;
+use super::replica::{self, Replica};
+use super::reporter::PresenceReporter;
+use super::sessions::Sessions;
+use super::shedder::EventShedder;
 use super::visibility::{self, HiddenChannels};
-use crate::event::{Audience, Event, EventKind, intents};
+use crate::event::{Audience, Event, EventKind, Presence, intents};
 use crate::id::Id;
 use crate::owner::{FeedItem, Subscription};
 
@@ -32,13 +37,25 @@ const RETRY_DELAY: Duration = Duration::from_millis(200);
 /// session. The whole gateway waits during the attempts.
 const LOAD_ATTEMPTS_MAX: u32 = 5;
 
-impl Hub {
+/// The only reader of the event feed.
+pub(super) struct Sequencer {
+    pub(super) env: Arc<Env>,
+    pub(super) log: Arc<Log>,
+    pub(super) flusher: Arc<Flusher>,
+    pub(super) sessions: Arc<Sessions>,
+    pub(super) replica: Arc<Replica>,
+    pub(super) presences: Arc<Presences>,
+    pub(super) reporter: Arc<PresenceReporter>,
+    pub(super) shedder: Arc<EventShedder>,
+}
+
+impl Sequencer {
     /// Processes the event feed until the system stops.
-    pub(super) async fn run_sequencer(self: Arc<Self>, mut feed: Subscription) {
+    pub(super) async fn run(self: Arc<Self>, mut feed: Subscription) {
         let mut effects = self.shedder.degradation().subscribe();
         loop {
-            let due = self.shedder.next_due().into_iter().chain(self.flush_deadline()).min();
-            let due = due.map(|at| at.since(self.clock.now()));
+            let due = self.shedder.next_due().into_iter().chain(self.log.flush_deadline()).min();
+            let due = due.map(|at| at.since(self.env.clock.now()));
             tokio::select! {
                 first = feed.next() => {
                     let mut batch = vec![first];
@@ -49,11 +66,11 @@ impl Hub {
                     }
                     self.process_batch(batch).await;
                 }
-                () = self.wake.notified() => {}
+                () = self.log.dirty.wake.notified() => {}
                 () = sleep_or_pending(due) => self.release_delayed().await,
-                _ = effects.changed() => self.on_degradation_change(),
+                _ = effects.changed() => self.flusher.on_degradation_change(),
             }
-            self.flush().await;
+            self.flusher.flush().await;
         }
     }
 
@@ -71,21 +88,21 @@ impl Hub {
                 return;
             }
         }
-        let positions = self.state().positions.clone();
+        let positions = self.log.lock().positions.clone();
         self.replica.set_applied(&positions);
     }
 
     /// Appends the delayed events that are due, and queues deferred sessions.
     async fn release_delayed(&self) {
-        let now = self.clock.now();
-        self.release_deferred(now);
+        let now = self.env.clock.now();
+        self.log.release_deferred(now);
         let (typing, users) = self.shedder.take_due(now);
         let bodies = {
-            let hub_state = self.state();
-            let relevant = typing.into_iter().filter(|event| has_recipients(&hub_state, event));
+            let log_state = self.log.lock();
+            let relevant = typing.into_iter().filter(|event| has_recipients(&log_state, event));
             let mut bodies: Vec<EntryBody> = relevant.map(|event| dispatch(event, None)).collect();
             for user in users {
-                self.fan_out_presence(&hub_state, &self.presences.get(user), &mut bodies);
+                self.fan_out_presence(&log_state, &self.presences.get(user), &mut bodies);
             }
             bodies
         };
@@ -97,13 +114,13 @@ impl Hub {
         while let Err(failure) = self.try_append(bodies, departures) {
             bodies = failure.bodies;
             if let JournalError::TooLarge { bytes } = failure.error
-                && self.drop_largest(&mut bodies, bytes)
+                && drop_largest(&self.log, &self.sessions, &mut bodies, bytes)
             {
                 continue;
             }
             // The journal has logged the error. Nothing is dispatched meanwhile, because it could not be
             // replayed.
-            if !self.tasks.sleep(RETRY_DELAY).await {
+            if !self.env.tasks.sleep(RETRY_DELAY).await {
                 return false;
             }
         }
@@ -111,9 +128,9 @@ impl Hub {
     }
 
     fn try_append(&self, bodies: Vec<EntryBody>, departures: &[(Id, Id)]) -> Result<(), AppendError> {
-        let mut hub_state = self.state();
-        self.append(&mut hub_state, bodies)?;
-        hub_state.unsubscribe(departures);
+        let mut log_state = self.log.lock();
+        self.log.append(&mut log_state, bodies)?;
+        log_state.index.unsubscribe(departures);
         Ok(())
     }
 
@@ -122,7 +139,7 @@ impl Hub {
         let FeedItem::Durable { event, .. } = item else { return None };
         let (EventKind::MemberAdd, Some(guild)) = (event.t, event.to.guild()) else { return None };
         let user = visibility::member_of(event)?;
-        if !self.state().has_user(user) {
+        if !self.log.lock().index.has_user(user) {
             return None;
         }
         for _ in 0..LOAD_ATTEMPTS_MAX {
@@ -132,7 +149,7 @@ impl Hub {
                     tracing::warn!(%guild, %error, "cannot load joined guild")
                 }
             }
-            if !self.tasks.sleep(RETRY_DELAY).await {
+            if !self.env.tasks.sleep(RETRY_DELAY).await {
                 return None;
             }
         }
@@ -142,8 +159,8 @@ impl Hub {
     /// Converts as many feed items as fit in one record. Also returns the (guild, user) pairs of members that
     /// left.
     fn translate(&self, batch: &mut std::vec::IntoIter<FeedItem>) -> (Vec<EntryBody>, Vec<(Id, Id)>) {
-        let now = self.clock.now();
-        let mut hub_state = self.state();
+        let now = self.env.clock.now();
+        let mut log_state = self.log.lock();
         let (mut bodies, mut departures) = (Vec::new(), Vec::new());
         let mut has_advanced = false;
         let (mut session_moves, mut token_resets, mut gaps) = (Vec::new(), Vec::new(), Vec::new());
@@ -152,7 +169,7 @@ impl Hub {
             && let Some(item) = batch.next()
         {
             if let Some((shard, at)) = item.position() {
-                let Some(position) = hub_state.positions.get_mut(shard as usize) else { continue };
+                let Some(position) = log_state.positions.get_mut(shard as usize) else { continue };
                 // A duplicate, redelivered after an owner change.
                 if at <= *position {
                     continue;
@@ -164,7 +181,7 @@ impl Hub {
                 FeedItem::Durable { shard, at, event } => {
                     self.shedder.cancel_typing(&event);
                     departures.extend(self.translate_durable(
-                        &mut hub_state,
+                        &mut log_state,
                         (shard, at),
                         event,
                         &mut bodies,
@@ -175,7 +192,7 @@ impl Hub {
                 FeedItem::Progress { .. } => {}
                 FeedItem::Gap { shard, resume_at } => gaps.push((shard, resume_at)),
                 FeedItem::Ephemeral(event) => {
-                    if has_recipients(&hub_state, &event)
+                    if has_recipients(&log_state, &event)
                         && let Some(event) = self.shedder.admit_ephemeral(event, now)
                     {
                         bodies.push(dispatch(event, None));
@@ -184,53 +201,53 @@ impl Hub {
                 FeedItem::Presence(presence) => {
                     self.presences.update(&presence);
                     if self.shedder.admit_presence(presence.user, now) {
-                        self.fan_out_presence(&hub_state, &presence, &mut bodies);
+                        self.fan_out_presence(&log_state, &presence, &mut bodies);
                     }
                 }
                 FeedItem::Owner { epoch } => {
                     tracing::info!(epoch, "subscribed to the owner's event feed");
                     self.presences.mark_unconfirmed(now);
-                    self.presences.report_all(hub_state.sessions.values());
+                    self.reporter.report_all(log_state.index.sessions.values());
                 }
             }
         }
         if has_advanced {
-            bodies.push(EntryBody::Progress { positions: hub_state.positions.clone() });
+            bodies.push(EntryBody::Progress { positions: log_state.positions.clone() });
         }
-        drop(hub_state);
-        session_moves.iter().for_each(|session_move| self.on_session_moved(session_move));
-        token_resets.iter().for_each(|reset| self.on_token_reset(reset));
+        drop(log_state);
+        session_moves.iter().for_each(|session_move| self.sessions.on_session_moved(session_move));
+        token_resets.iter().for_each(|reset| self.sessions.on_token_reset(reset));
         gaps.into_iter().for_each(|(shard, resume_at)| self.on_gap(shard, resume_at));
         (bodies, departures)
     }
 
     fn translate_durable(
         &self,
-        hub_state: &mut HubState,
+        log_state: &mut LogState,
         origin: (u32, Position),
         mut event: Event,
         bodies: &mut Vec<EntryBody>,
     ) -> Vec<(Id, Id)> {
         let mut departures = Vec::new();
         let Some(guild) = event.to.guild() else {
-            if has_recipients(hub_state, &event) {
+            if has_recipients(log_state, &event) {
                 bodies.push(dispatch(event, Some(origin)));
             }
             return departures;
         };
         let Some(state) = self.replica.apply(guild, origin.1, &event) else { return departures };
         let mut after = Vec::new();
-        if let Some(members) = hub_state.hidden.get_mut(&guild) {
+        if let Some(members) = log_state.index.hidden.get_mut(&guild) {
             let state = state.read().unwrap_or_else(std::sync::PoisonError::into_inner);
             let changes = visibility::changes(&event, &state, guild, members);
             bodies.extend(changes.before);
             bodies.extend(audience::announce(&state, changes.revealed));
             after = changes.after;
-            audience::restrict(&mut event, &state, members, self.clock.wall());
+            audience::restrict(&mut event, &state, members, self.env.clock.wall());
         }
         let (t, joined) = (event.t, visibility::member_of(&event));
         // Users that lose the guild are already gone from `hidden`, but must still receive the event.
-        if has_recipients(hub_state, &event) || !after.is_empty() {
+        if has_recipients(log_state, &event) || !after.is_empty() {
             bodies.push(dispatch(event, Some(origin)));
         }
         for view in &after {
@@ -245,43 +262,68 @@ impl Hub {
         bodies.extend(after);
         match (t, joined) {
             (EventKind::MemberAdd, Some(user)) => {
-                self.join(hub_state, &state, guild, user, bodies);
+                self.join(log_state, &state, guild, user, bodies);
                 self.announce_presence(guild, user, bodies);
             }
             (EventKind::GuildDelete, _) => self.replica.remove(guild),
             _ => {}
         }
-        if hub_state.hidden.get(&guild).is_some_and(HiddenChannels::is_empty) {
-            hub_state.hidden.remove(&guild);
+        if log_state.index.hidden.get(&guild).is_some_and(HiddenChannels::is_empty) {
+            log_state.index.hidden.remove(&guild);
         }
         departures
+    }
+
+    /// Adds a PRESENCE_UPDATE for each of the user's guilds that has subscribers here.
+    fn fan_out_presence(&self, log_state: &LogState, presence: &Presence, bodies: &mut Vec<EntryBody>) {
+        for guild in log_state.index.hidden.keys() {
+            let Some(state) = self.replica.cached(*guild) else { continue };
+            let is_member = state
+                .read()
+                .unwrap_or_else(std::sync::PoisonError::into_inner)
+                .members
+                .contains_key(&presence.user);
+            if is_member {
+                bodies.push(presence_update(*guild, presence));
+            }
+        }
+    }
+
+    /// Announces a new member's presence to the guild.
+    fn announce_presence(&self, guild: Id, user: Id, bodies: &mut Vec<EntryBody>) {
+        let presence = self.presences.get_online(user);
+        if let Some(presence) = presence
+            && self.shedder.admit_presence(user, self.env.clock.now())
+        {
+            bodies.push(presence_update(guild, &presence));
+        }
     }
 
     /// Handles lost events of a shard: ends all sessions and clears the guild cache, since either may be
     /// stale.
     fn on_gap(&self, shard: u32, resume_at: Position) {
         tracing::error!(shard, at = resume_at.0, "gap in the event feed, all sessions must identify again");
-        let all: Vec<_> = self.state().sessions.values().cloned().collect();
-        all.iter().for_each(|session| self.end_session(session));
+        let all = self.log.sessions();
+        all.iter().for_each(|session| self.sessions.end(session));
         self.replica.clear();
     }
 
     /// Subscribes a local user's sessions to a guild that the user has joined.
     fn join(
         &self,
-        hub_state: &mut HubState,
+        log_state: &mut LogState,
         state: &replica::SharedGuild,
         guild: Id,
         user: Id,
         bodies: &mut Vec<EntryBody>,
     ) {
-        let is_new = !hub_state.hidden.get(&guild).is_some_and(|members| members.contains_key(&user));
-        if !hub_state.has_user(user) || !is_new {
+        let is_new = !log_state.index.hidden.get(&guild).is_some_and(|members| members.contains_key(&user));
+        if !log_state.index.has_user(user) || !is_new {
             return;
         }
         let Some(hidden) = replica::hidden_from(state, user) else { return };
-        hub_state.hidden.entry(guild).or_default().insert(user, hidden.clone());
-        for session in hub_state.by_user.get(&user).cloned().unwrap_or_default() {
+        log_state.index.hidden.entry(guild).or_default().insert(user, hidden.clone());
+        for session in log_state.index.by_user.get(&user).cloned().unwrap_or_default() {
             let (client_shard, session_intents) = {
                 let state = session.lock();
                 (state.cursor.client_shard, state.cursor.intents)
@@ -289,9 +331,9 @@ impl Hub {
             if !client_shard.contains(guild) {
                 continue;
             }
-            hub_state.subscribe(guild, &session);
+            log_state.index.subscribe(guild, &session);
             if session_intents & intents::GUILDS != 0
-                && let Some(d) = ready::guild_create(self, state, &session, session_intents)
+                && let Some(d) = ready::guild_create(&self.presences, state, &session, session_intents)
             {
                 bodies.push(to_session(session.id, EventKind::GuildCreate, d));
             }
@@ -319,23 +361,11 @@ async fn try_next(feed: &mut Subscription) -> Option<FeedItem> {
 }
 
 /// Whether any local session could receive the event.
-fn has_recipients(hub_state: &HubState, event: &Event) -> bool {
+fn has_recipients(log_state: &LogState, event: &Event) -> bool {
     match &event.to {
-        Audience::Guild(guild) | Audience::Channel { guild, .. } => hub_state.has_subscribers(*guild),
-        Audience::Users(users) => users.iter().any(|user| hub_state.has_user(*user)),
+        Audience::Guild(guild) | Audience::Channel { guild, .. } => log_state.index.has_subscribers(*guild),
+        Audience::Users(users) => users.iter().any(|user| log_state.index.has_user(*user)),
     }
-}
-
-/// Converts an event to a dispatch entry.
-pub(super) fn dispatch(event: Event, origin: Option<(u32, Position)>) -> EntryBody {
-    let Event { t, to, author, mentions, d } = event;
-    let d = Bytes::from(String::from(Box::<str>::from(d)));
-    EntryBody::Dispatch { origin, to: to.into(), t, author, mentions: mentions.into(), d }
-}
-
-pub(super) fn to_users(users: Vec<Id>, t: EventKind, d: impl Into<Bytes>) -> EntryBody {
-    let to = Recipients::Users(users);
-    EntryBody::Dispatch { origin: None, to, t, author: None, mentions: Box::default(), d: d.into() }
 }
 
 #[cfg(test)]

@@ -91,7 +91,7 @@ impl Session {
         })
     }
 
-    /// Hold only for short in-memory work. Lock order: the hub's state first, then the session.
+    /// Hold only for short in-memory work. Lock order: the log first, then the session.
     pub(super) fn lock(&self) -> MutexGuard<'_, SessionState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -27,13 +27,14 @@ use tokio_tungstenite::tungstenite::Message;
 use super::ShedContext;
 use super::connection::Connection;
 use super::cursor::{ClientShard, SessionCursor};
-use super::entry::{Entry, SessionId};
+use super::entry::{Entry, SessionId, to_session};
+use super::fixture::TestHub;
 use super::frame::{Codec, Slot};
-use super::hub::{Hub, HubParts, to_session};
-use super::identify::HandshakeOutcome;
-use super::payload::{self, CloseReason, Identify, Op as Said};
-use super::resume::Replay;
+use super::hub::HubParts;
+use super::payload::{self, CloseReason, Identify, Op as ClientOp};
+use super::replay::Replay;
 use super::session::Session;
+use super::sessions::HandshakeOutcome;
 use super::view::View;
 use crate::config::Config;
 use crate::degrade::Degradation;
@@ -70,7 +71,7 @@ impl Exchange for UpgradeCollector {
 type Socket = WebSocketStream<TcpStream>;
 
 struct Fixture {
-    hub: Arc<Hub>,
+    hub: TestHub,
     storage: Arc<Storage>,
     token: String,
     addr: SocketAddr,
@@ -113,9 +114,9 @@ impl Fixture {
             metrics: Metrics::new(&host.metrics),
             shed_context,
         };
-        let hub = Hub::new(parts, &host).unwrap();
+        let hub = TestHub::new(parts, &host);
         // No sequencer runs here, so do not wait for events.
-        hub.replica.set_applied(&[Position(u64::MAX)]);
+        hub.sequencer.replica.set_applied(&[Position(u64::MAX)]);
         let (upgrade_tx, upgrades) = mpsc::unbounded_channel();
         let server = Server {
             exchange: Arc::new(UpgradeCollector(upgrade_tx)),
@@ -179,7 +180,7 @@ impl Fixture {
     fn identify_request(&self, intents: u64) -> Identify {
         let d = json!({"token": self.token, "intents": intents, "properties": {}});
         match payload::parse(&json!({"op": 2, "d": d}).to_string(), false) {
-            Ok(Said::Identify(request)) => *request,
+            Ok(ClientOp::Identify(request)) => *request,
             _ => panic!("not an IDENTIFY payload"),
         }
     }
@@ -187,12 +188,12 @@ impl Fixture {
     /// Opens a session for Ann and flushes it.
     async fn session(&mut self, intents: u64) -> (Socket, Arc<Connection>, Arc<Session>) {
         let (client, conn) = self.connect().await;
-        let session = match self.hub.identify(&conn, self.identify_request(intents)).await {
+        let session = match self.hub.handler.identify.identify(&conn, self.identify_request(intents)).await {
             Ok(HandshakeOutcome::Established(session)) => session,
             Ok(HandshakeOutcome::Invalid) => panic!("unexpected INVALID_SESSION"),
             Err(close) => panic!("{}", close.reason()),
         };
-        self.hub.flush_session(&session);
+        self.hub.flusher.flush_session(&session);
         (client, conn, session)
     }
 }
@@ -221,14 +222,14 @@ async fn guilds_pinned_by_identify_are_not_evicted() {
     let config = Config { guilds_idle_max: 0, ..Config::default() };
     let fixture = Fixture::new(config, &[(Id(1), &[1]), (Id(2), &[1])]).await;
     let hub = &fixture.hub;
-    drop(hub.load_guilds(ANN, ClientShard::ALL).await.unwrap());
-    assert_eq!(hub.evict_idle_guilds(), 0, "unused guilds are evicted");
-    let pinned = hub.load_guilds(ANN, ClientShard::ALL).await.unwrap();
-    assert_eq!(hub.evict_idle_guilds(), 2, "the guilds are pinned");
-    let view = hub.track_view(&mut hub.state(), ANN, ClientShard::ALL, &pinned);
+    drop(hub.views.load_guilds(ANN, ClientShard::ALL).await.unwrap());
+    assert_eq!(hub.views.evict_idle_guilds(), 0, "unused guilds are evicted");
+    let pinned = hub.views.load_guilds(ANN, ClientShard::ALL).await.unwrap();
+    assert_eq!(hub.views.evict_idle_guilds(), 2, "the guilds are pinned");
+    let view = hub.views.track_view(&mut hub.log.lock(), ANN, ClientShard::ALL, &pinned);
     assert!(view.contains(Id(1)) && view.contains(Id(2)));
     drop(pinned);
-    assert_eq!(hub.evict_idle_guilds(), 2, "the guilds have a subscriber");
+    assert_eq!(hub.views.evict_idle_guilds(), 2, "the guilds have a subscriber");
 }
 
 #[tokio::test]
@@ -239,15 +240,15 @@ async fn lagged_session_does_not_skip_entries() {
     let before = session.lock().cursor.lsn;
     let one = || to_session(session.id, EventKind::TypingStart, "{}");
     let many = (0..3000).map(|_| one()).collect();
-    assert!(hub.append(&mut hub.state(), many).is_ok());
-    hub.flush_session(&session);
-    assert!(before < hub.ring.tail());
+    assert!(hub.log.append(&mut hub.log.lock(), many).is_ok());
+    hub.flusher.flush_session(&session);
+    assert!(before < hub.log.ring.tail());
     assert_eq!((next(&mut client).await, next(&mut client).await), (Ok("READY".to_owned()), Err(4000)));
     // This heartbeat acknowledges the latest sequence number, just like that of a client that has everything.
     let mut state = session.lock();
-    hub.skip_if_clean(&mut state);
+    hub.log.skip_if_clean(&mut state);
     let state = &mut *state;
-    state.acks.ack(state.cursor.seq, &state.cursor, hub.clock.now());
+    state.acks.ack(state.cursor.seq, &state.cursor, hub.env.clock.now());
     assert_eq!((state.cursor.lsn, state.acks.lsn()), (before, before));
 }
 
@@ -264,7 +265,7 @@ async fn large_guilds_reach_a_slow_client() {
         }
         received
     };
-    let (outcome, received) = tokio::join!(fixture.hub.identify(&conn, request), reads);
+    let (outcome, received) = tokio::join!(fixture.hub.handler.identify.identify(&conn, request), reads);
     assert!(matches!(outcome, Ok(HandshakeOutcome::Established(_))));
     let dispatch = |t: &str| Ok::<_, u16>(t.to_owned());
     let expected = std::iter::once(dispatch("READY")).chain(guilds.map(|_| dispatch("GUILD_CREATE")));
@@ -279,18 +280,21 @@ async fn unconfirmed_presence_is_published_as_offline() {
     let online = |user| {
         FeedItem::Presence(Presence { user: Id(user), status: "online".to_owned(), activities: Vec::new() })
     };
-    hub.process_batch(vec![FeedItem::Owner { epoch: 1 }, online(8), online(9)]).await;
-    hub.process_batch(vec![FeedItem::Owner { epoch: 2 }, online(8)]).await;
-    let (now, status) = (fixture.host.clock.now(), |user| hub.presences.get(Id(user)).status);
-    hub.expire_presences(now);
+    hub.sequencer.process_batch(vec![FeedItem::Owner { epoch: 1 }, online(8), online(9)]).await;
+    hub.sequencer.process_batch(vec![FeedItem::Owner { epoch: 2 }, online(8)]).await;
+    let (now, status) = (fixture.host.clock.now(), |user| hub.sequencer.presences.get(Id(user)).status);
+    hub.housekeeping.expire_presences(now);
     assert_eq!(
-        (status(8), status(9), hub.shedder.next_due()),
+        (status(8), status(9), hub.sequencer.shedder.next_due()),
         ("online".to_owned(), "online".to_owned(), None)
     );
     let later = now + HANG;
-    hub.expire_presences(later);
+    hub.housekeeping.expire_presences(later);
     assert_eq!((status(8), status(9)), ("online".to_owned(), "offline".to_owned()));
-    assert_eq!((hub.shedder.next_due(), hub.shedder.take_due(later).1), (Some(later), vec![Id(9)]));
+    assert_eq!(
+        (hub.sequencer.shedder.next_due(), hub.sequencer.shedder.take_due(later).1),
+        (Some(later), vec![Id(9)])
+    );
 }
 
 /// A session can be registered after the token reset that should have ended it.
@@ -298,14 +302,14 @@ async fn unconfirmed_presence_is_published_as_offline() {
 async fn token_reset_during_identify_ends_the_session() {
     let mut fixture = Fixture::new(Config::default(), &[]).await;
     let (mut client, _conn, session) = fixture.session(0).await;
-    assert!(fixture.hub.recheck_token(&session, &fixture.token).await.is_ok());
+    assert!(fixture.hub.sessions.recheck_token(&session, &fixture.token).await.is_ok());
     fixture.write(hk_user(ANN), vec![ops::tokens_revoke(ANN)]).await;
     assert_eq!(
-        fixture.hub.recheck_token(&session, &fixture.token).await,
+        fixture.hub.sessions.recheck_token(&session, &fixture.token).await,
         Err(CloseReason::AuthenticationFailed)
     );
     assert_eq!((next(&mut client).await, next(&mut client).await), (Ok("READY".to_owned()), Err(4004)));
-    assert!(fixture.hub.session(session.id).is_none());
+    assert!(fixture.hub.log.session(session.id).is_none());
 }
 
 #[test]

@@ -29,7 +29,7 @@ pub fn sweep(root: &Path, now: Wall, retention: Duration) -> io::Result<Vec<Path
             Ok(true) => removed.push(dir),
             Ok(false) => {}
             Err(error) => {
-                tracing::warn!(folder = %dir.display(), %error, "cannot remove old journal");
+                tracing::warn!(dir = %dir.display(), %error, "cannot remove old journal");
             }
         }
     }

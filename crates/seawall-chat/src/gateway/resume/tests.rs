@@ -2,6 +2,8 @@ use bytes::Bytes;
 use seawall_policy::Clock;
 
 use super::*;
+use crate::event::EventKind;
+use crate::gateway::entry::to_session;
 use crate::gateway::fixture::{Fixture, append, connect, identify, try_resume};
 use crate::gateway::journal::RECORD_MAX;
 use crate::gateway::session::SessionState;
@@ -18,13 +20,13 @@ async fn local_resume_defeats_an_earlier_takeover_attempt() {
     assert!(try_resume(&hub, &conn, &ann, &session, 1).await);
     let expected = (stale.gateway.as_str(), stale.generation);
     assert!(
-        !fixture.storage.session_take_over(&stale.id, expected, &other.gateway).await.unwrap(),
+        !fixture.storage.session_take_over(&stale.id, expected, &other.env.gateway).await.unwrap(),
         "the stale claim fails"
     );
     // The journal's new checkpoint matches the record, so a later takeover succeeds.
     let (conn, _client) = connect().await;
     assert!(try_resume(&other, &conn, &ann, &session, 2).await);
-    assert_eq!(fixture.record(&session).await.gateway, other.gateway);
+    assert_eq!(fixture.record(&session).await.gateway, other.env.gateway);
 }
 
 #[tokio::test]
@@ -38,9 +40,9 @@ async fn first_of_two_concurrent_resumes_wins() {
     assert!(try_resume(&hub, &conn, &ann, &session, 1).await);
     let (second_conn, _client) = connect().await;
     // The second attempt read the record before the first one finished.
-    let second = hub.resume_or_adopt(&second_conn, session.id, 1, &stale).await;
+    let second = hub.handler.resume.resume_or_adopt(&second_conn, session.id, 1, &stale).await;
     assert!(matches!(second, Err(ResumeError::Close(CloseReason::Reconnect(_)))));
-    let local = hub.session(session.id).expect("the session is still registered");
+    let local = hub.log.session(session.id).expect("the session is still registered");
     assert!(local.lock().conn.as_ref().is_some_and(|current| Arc::ptr_eq(current, &conn)));
 }
 
@@ -50,10 +52,10 @@ async fn session_ended_during_takeover_cannot_be_attached() {
     let (hub, ann) = (fixture.hub().await, fixture.create_user(5).await);
     let (conn, _client) = connect().await;
     let session = identify(&hub, &conn, &ann).await;
-    hub.end_session(&session);
+    hub.sessions.end(&session);
     let cursor = session.lock().cursor.clone();
     let (second_conn, _client) = connect().await;
-    let attached = hub.attach(&mut hub.state(), &second_conn, &session, cursor, 1, true);
+    let attached = hub.sessions.attach(&mut hub.log.lock(), &second_conn, &session, cursor, 1, true);
     assert!(matches!(attached, Err(ResumeError::Invalid(_))));
     assert!(session.lock().conn.is_none());
 }
@@ -68,21 +70,21 @@ async fn client_without_acks_does_not_pin_the_journal() {
         |session: &Session| append(&hub, vec![to_session(session.id, EventKind::MessageCreate, "{}")]);
     dispatch(&silent);
     dispatch(&acking);
-    hub.flush().await;
-    fixture.clock.advance_monotonic(hub.checkpoint_max_age());
+    hub.flusher.flush().await;
+    fixture.clock.advance_monotonic(hub.env.checkpoint_max_age());
     {
         let SessionState { acks, cursor, .. } = &mut *acking.lock();
         acks.ack(cursor.seq, cursor, fixture.clock.now());
     }
     dispatch(&acking);
-    hub.flush().await;
-    hub.roll_journal(fixture.clock.now());
+    hub.flusher.flush().await;
+    hub.log.roll_journal(fixture.clock.now());
     assert_eq!((silent.checkpoint().cursor.seq, acking.checkpoint().cursor.seq), (2, 2));
     let (conn, _client) = connect().await;
     assert!(!try_resume(&hub, &conn, &ann, &silent, 1).await, "its acknowledged state has expired");
     assert!(try_resume(&hub, &conn, &ben, &acking, 2).await);
-    let dir = journal::dir(&hub.journal_root, &hub.gateway);
-    let loaded = Reader::open(&dir, &hub.boot_id).unwrap().load(1 << 20).unwrap();
+    let dir = journal::dir(&hub.env.journal_root, &hub.env.gateway);
+    let loaded = Reader::open(&dir, &hub.env.boot_id).unwrap().load(1 << 20).unwrap();
     assert_eq!(loaded.checkpoints.values().map(|checkpoint| checkpoint.cursor.lsn).min(), Some(2));
 }
 
@@ -92,6 +94,6 @@ async fn replay_larger_than_a_record_is_too_far_behind() {
     let (hub, session) = (fixture.hub().await, SessionId([7; 16]));
     let large = to_session(session, EventKind::GuildCreate, Bytes::from(vec![b' '; RECORD_MAX / 2]));
     let failure =
-        hub.append(&mut hub.state(), vec![large.clone(), large]).expect_err("the batch is too large");
+        hub.log.append(&mut hub.log.lock(), vec![large.clone(), large]).expect_err("the batch is too large");
     assert!(matches!(append_failed(failure), ResumeError::Invalid(ResumeOutcome::TooFarBehind)));
 }

@@ -24,17 +24,17 @@ async fn burst_is_split_into_batches_with_progress_entries() {
     let (hub, ann) = (fixture.hub().await, fixture.create_user(5).await);
     let (conn, _client) = connect().await;
     identify(&hub, &conn, &ann).await;
-    let first = hub.state().positions[0].0 + 1;
+    let first = hub.log.lock().positions[0].0 + 1;
     let flood: Vec<FeedItem> =
         (first..).map(|at| large_event(ann.id, at)).take(2 * BATCH_BYTES / BYTES + 1).collect();
     let mut rest = flood.into_iter();
-    let (bodies, departures) = hub.translate(&mut rest);
+    let (bodies, departures) = hub.sequencer.translate(&mut rest);
     let count = BATCH_BYTES / BYTES;
     assert_eq!((bodies.len(), rest.len()), (count + 1, count + 1));
     assert_eq!(bodies.last(), Some(&progress(first + count as u64 - 1)));
-    assert!(hub.append_with_retry(bodies, &departures).await);
-    hub.process_batch(rest.collect()).await;
-    assert_eq!(hub.state().head(), 2 * count as u64 + 1);
+    assert!(hub.sequencer.append_with_retry(bodies, &departures).await);
+    hub.sequencer.process_batch(rest.collect()).await;
+    assert_eq!(hub.log.lock().head(), 2 * count as u64 + 1);
 }
 
 #[tokio::test]
@@ -45,19 +45,19 @@ async fn oversized_entry_ends_only_its_own_session() {
     let (ann, ben) = (identify(&hub, &conn, &ann).await, identify(&hub, &other, &ben).await);
     let large = to_session(ann.id, EventKind::GuildCreate, Bytes::from(vec![b' '; RECORD_MAX / 2]));
     let small = to_session(ben.id, EventKind::MessageCreate, "{}");
-    let head = hub.state().head();
+    let head = hub.log.lock().head();
     let batch = vec![large.clone(), small, large, progress(9)];
     assert!(
-        tokio::time::timeout(HANG, hub.append_with_retry(batch, &[]))
+        tokio::time::timeout(HANG, hub.sequencer.append_with_retry(batch, &[]))
             .await
             .expect("the append was retried forever")
     );
-    assert!(hub.session(ann.id).is_none());
+    assert!(hub.log.session(ann.id).is_none());
     assert_eq!(client.next().await.unwrap()["t"], "READY");
     assert_eq!(client.next().await.unwrap()["op"], 9);
     assert_eq!(client.next().await, Err(4000));
-    assert!(hub.session(ben.id).is_some());
-    assert_eq!(hub.state().head(), head + 2);
+    assert!(hub.log.session(ben.id).is_some());
+    assert_eq!(hub.log.lock().head(), head + 2);
 }
 
 #[tokio::test]
@@ -66,14 +66,18 @@ async fn segment_header_excludes_events_not_yet_journaled() {
     let (hub, ann) = (fixture.hub().await, fixture.create_user(5).await);
     let (conn, _client) = connect().await;
     identify(&hub, &conn, &ann).await;
-    let before = hub.state().positions.clone();
+    let before = hub.log.lock().positions.clone();
     let next = before[0].0 + 1;
-    let (bodies, departures) = hub.translate(&mut vec![large_event(ann.id, next)].into_iter());
+    let (bodies, departures) = hub.sequencer.translate(&mut vec![large_event(ann.id, next)].into_iter());
     fixture.clock.advance_monotonic(Duration::from_secs(60));
-    hub.roll_journal(fixture.clock.now());
-    let load =
-        || Reader::open(&dir(&hub.journal_root, &hub.gateway), &hub.boot_id).unwrap().load(BYTES).unwrap();
+    hub.log.roll_journal(fixture.clock.now());
+    let load = || {
+        Reader::open(&dir(&hub.env.journal_root, &hub.env.gateway), &hub.env.boot_id)
+            .unwrap()
+            .load(BYTES)
+            .unwrap()
+    };
     assert_eq!(load().positions, before);
-    assert!(hub.append_with_retry(bodies, &departures).await);
+    assert!(hub.sequencer.append_with_retry(bodies, &departures).await);
     assert_eq!(&*load().positions, &[Position(next)]);
 }

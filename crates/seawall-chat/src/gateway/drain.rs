@@ -1,0 +1,78 @@
+//! Moves clients to other gateways at shutdown.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::connection::{Connection, Phase};
+use super::env::Env;
+use super::identify::IdentifyLimiter;
+use super::log::Log;
+use super::payload::{CloseReason, RECONNECT};
+
+/// Clients are asked to reconnect in this many waves, to spread the load on the balancer and the other
+/// gateways.
+const DRAIN_WAVES: u32 = 10;
+/// Interval between checks for clients that connected after the last wave.
+const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+/// At shutdown, asks clients to reconnect in waves.
+pub(super) async fn drain(env: Arc<Env>, log: Arc<Log>, limiter: Arc<IdentifyLimiter>) {
+    let grace = env.tasks.stopping().await;
+    limiter.start_draining();
+    let conns: Vec<Arc<Connection>> =
+        log.lock().index.sessions.values().filter_map(|session| session.lock().conn.clone()).collect();
+    if !conns.is_empty() {
+        tracing::info!(connections = conns.len(), "asking clients to reconnect");
+    }
+    // Reserve the last third of the grace period for slow clients.
+    let interval = grace * 2 / 3 / DRAIN_WAVES;
+    for wave in conns.chunks(conns.len().div_ceil(DRAIN_WAVES as usize).max(1)) {
+        wave.iter().for_each(|conn| conn.send(RECONNECT));
+        tokio::time::sleep(interval).await;
+        wave.iter().for_each(|conn| {
+            conn.close(CloseReason::Reconnect("Reconnect."));
+        });
+    }
+    // Keep disconnecting clients that resumed or identified meanwhile, until the process exits.
+    loop {
+        let remaining: Vec<_> =
+            log.lock().index.sessions.values().filter_map(|session| session.lock().conn.clone()).collect();
+        for conn in remaining.iter().filter(|conn| conn.phase() == Phase::Open) {
+            conn.send(RECONNECT);
+            conn.close(CloseReason::Reconnect("Reconnect."));
+        }
+        tokio::time::sleep(DRAIN_POLL_INTERVAL).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use seawall_policy::Clock;
+
+    use super::*;
+    use crate::gateway::fixture::{Fixture, connect, identify, try_resume};
+
+    #[tokio::test]
+    async fn clients_that_resume_during_drain_are_disconnected() {
+        let fixture = Fixture::new().await;
+        let (hub, ann) = (fixture.hub().await, fixture.create_user(5).await);
+        let (conn, client) = connect().await;
+        let session = identify(&hub, &conn, &ann).await;
+        drop(client);
+        session.disconnect(&mut session.lock(), &conn, fixture.clock.now());
+        fixture.host.tasks.stop(Duration::ZERO);
+        let reconnects = async {
+            for _ in 0..2 {
+                let (conn, mut client) = connect().await;
+                assert!(try_resume(&hub, &conn, &ann, &session, 1).await);
+                assert_eq!(client.next().await.unwrap()["op"], 7);
+                assert_eq!(client.next().await, Err(4000));
+            }
+        };
+        tokio::select! {
+            biased;
+            () = drain(hub.env.clone(), hub.log.clone(), hub.handler.identify.limiter.clone()) => panic!("drain returned early"),
+            () = reconnects => {}
+        }
+    }
+}
