@@ -1,4 +1,4 @@
-//! Commands sent to the guild owner. All of them are serializable, because the owner may be another process.
+//! Commands sent to the guild owner. They are serializable, because the owner may be another process.
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -7,7 +7,7 @@ use serde_json::value::RawValue;
 use seawall_store::Position;
 
 use crate::id::Id;
-use crate::model::Overwrite;
+use crate::model::{Overwrite, User};
 use crate::permissions::Permissions;
 
 /// A command from a user or the operator.
@@ -347,6 +347,10 @@ pub enum Command {
         /// The session's activities.
         activities: Vec<Box<RawValue>>,
     },
+    /// Copies a changed profile into a guild or DM. Only the user's actor sends it, within the owner's
+    /// process, so it has no wire form.
+    #[serde(skip)]
+    SyncProfile(Box<User>),
 }
 
 /// Channel settings to set. On creation `name` is required and absent fields have defaults.

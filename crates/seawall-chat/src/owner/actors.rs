@@ -22,7 +22,6 @@ use super::user_actor;
 use crate::command::{CommandRequest, CommandResponse};
 use crate::error::ApiError;
 use crate::id::Id;
-use crate::model::User;
 
 /// Identifies an actor.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -71,17 +70,9 @@ impl From<ApiError> for AttemptError {
 
 pub(super) type AttemptResult = Result<CommandResponse, AttemptError>;
 
-/// A request to an actor.
-pub(super) enum ActorRequest {
-    /// A command from a user or the operator.
-    Command(CommandRequest),
-    /// A member's profile changed. The user's actor sends this to each of the user's guilds.
-    ProfileUpdate(User, [u8; 16]),
-}
-
 /// A request in an actor's mailbox, with its reply channel.
 pub(super) struct Envelope {
-    pub(super) request: ActorRequest,
+    pub(super) request: CommandRequest,
     /// When the caller stops waiting.
     pub(super) deadline: Mono,
     /// Whether an earlier attempt may have applied the request.
@@ -91,8 +82,8 @@ pub(super) struct Envelope {
 
 impl Envelope {
     /// Sends the result, unless the caller has stopped waiting.
-    pub(super) fn respond(self, respond: AttemptResult) {
-        drop(self.reply.send(respond));
+    pub(super) fn respond(self, result: AttemptResult) {
+        drop(self.reply.send(result));
     }
 }
 

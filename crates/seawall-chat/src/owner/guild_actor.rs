@@ -10,7 +10,7 @@ use std::sync::Arc;
 use seawall_policy::Mono;
 use tokio::sync::mpsc;
 
-use super::actors::{ActorKey, ActorRequest, AttemptError, AttemptResult, Envelope, Exit, recv};
+use super::actors::{ActorKey, AttemptError, AttemptResult, Envelope, Exit, recv};
 use super::create_message::{MessageDraft, PendingMessage};
 use super::decide::messages::ChannelRef;
 use super::decide::{self, Context, Plan, RowChange};
@@ -18,7 +18,7 @@ use super::limits::{IN_FLIGHT_MAX, WRITE_TIMEOUT};
 use super::pipeline::Pipeline;
 use super::term::OwnershipTerm;
 use super::writes::{self, WriteTarget};
-use crate::command::{Command, CommandRequest, CommandResponse};
+use crate::command::{Command, CommandResponse};
 use crate::error::ApiError;
 use crate::id::Id;
 use crate::model::Channel;
@@ -57,7 +57,7 @@ impl GuildActor {
         let mut actor = match GuildActor::load(term, actor_key, is_first).await {
             Ok(Some(actor)) => actor,
             Ok(None) => {
-                let error = not_found_error(&first.request);
+                let error = not_found_error(&first.request.command);
                 first.respond(Err(AttemptError::Rejected(error)));
                 return Exit::Stop;
             }
@@ -132,26 +132,18 @@ impl GuildActor {
             envelope.respond(Err(AttemptError::Rejected(ApiError::Overloaded)));
             return None;
         }
-        if let ActorRequest::Command(CommandRequest {
-            requester,
-            command: Command::CreateMessage { channel, message },
-            key,
-            ..
-        }) = &mut envelope.request
-        {
-            let Some(author) = *requester else {
+        let (requester, key) = (envelope.request.requester, envelope.request.key);
+        if let Command::CreateMessage { channel, message } = &mut envelope.request.command {
+            let Some(author) = requester else {
                 envelope.respond(Err(AttemptError::Rejected(ApiError::Unauthorized)));
                 return None;
             };
-            let (channel, fields, key) = (*channel, std::mem::take(message), *key);
+            let (channel, fields) = (*channel, std::mem::take(message));
             return self
                 .create_message(MessageDraft { envelope, channel, author, fields, key, chain: 0 })
                 .await;
         }
-        if let ActorRequest::Command(CommandRequest {
-            requester, command: Command::Typing { channel }, ..
-        }) = envelope.request
-        {
+        if let Command::Typing { channel } = envelope.request.command {
             let plan = self.channel_ref(channel).and_then(|channel_ref| {
                 self.decide(requester, |cx| decide::messages::typing(channel_ref, cx))
             });
@@ -195,16 +187,13 @@ impl GuildActor {
 
     /// Handles any request but a new message: plan, write, then apply to memory.
     async fn handle_change(&mut self, envelope: Envelope) -> Option<Exit> {
-        let (key, fingerprint) = match &envelope.request {
-            ActorRequest::Command(request) => {
-                (request.key, serde_json::to_vec(&request.command).unwrap_or_default())
-            }
-            ActorRequest::ProfileUpdate(user, key) => (*key, serde_json::to_vec(user).unwrap_or_default()),
+        let fingerprint = match &envelope.request.command {
+            Command::SyncProfile(user) => serde_json::to_vec(user),
+            command => serde_json::to_vec(command),
         };
-        let key = storage::idempotency_key(self.target.hk, key, &fingerprint);
-        if let ActorRequest::Command(CommandRequest { command: Command::DeleteChannel { .. }, .. }) =
-            &envelope.request
-        {
+        let key =
+            storage::idempotency_key(self.target.hk, envelope.request.key, &fingerprint.unwrap_or_default());
+        if let Command::DeleteChannel { .. } = envelope.request.command {
             // A DM is now closed for one of its users.
             self.is_direct_open = false;
         }
@@ -348,27 +337,25 @@ impl GuildActor {
 }
 
 /// The error for a request whose guild or DM does not exist.
-fn not_found_error(request: &ActorRequest) -> ApiError {
-    match request {
-        ActorRequest::ProfileUpdate(..) => ApiError::UnknownMember,
-        ActorRequest::Command(request) => match request.command {
-            Command::UpdateGuild { .. }
-            | Command::DeleteGuild { .. }
-            | Command::CreateChannel { .. }
-            | Command::ArrangeChannels { .. }
-            | Command::ArrangeRoles { .. }
-            | Command::CreateRole { .. }
-            | Command::UpdateRole { .. }
-            | Command::DeleteRole { .. }
-            | Command::AddMember { .. }
-            | Command::UpdateMember { .. }
-            | Command::SetMemberRole { .. }
-            | Command::RemoveMember { .. }
-            | Command::Ban { .. }
-            | Command::Unban { .. } => ApiError::UnknownGuild,
-            Command::DeleteInvite { .. } | Command::UseInvite { .. } => ApiError::UnknownInvite,
-            _ => ApiError::UnknownChannel,
-        },
+fn not_found_error(command: &Command) -> ApiError {
+    match command {
+        Command::SyncProfile(_) => ApiError::UnknownMember,
+        Command::UpdateGuild { .. }
+        | Command::DeleteGuild { .. }
+        | Command::CreateChannel { .. }
+        | Command::ArrangeChannels { .. }
+        | Command::ArrangeRoles { .. }
+        | Command::CreateRole { .. }
+        | Command::UpdateRole { .. }
+        | Command::DeleteRole { .. }
+        | Command::AddMember { .. }
+        | Command::UpdateMember { .. }
+        | Command::SetMemberRole { .. }
+        | Command::RemoveMember { .. }
+        | Command::Ban { .. }
+        | Command::Unban { .. } => ApiError::UnknownGuild,
+        Command::DeleteInvite { .. } | Command::UseInvite { .. } => ApiError::UnknownInvite,
+        _ => ApiError::UnknownChannel,
     }
 }
 

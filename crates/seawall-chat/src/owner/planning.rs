@@ -2,7 +2,6 @@
 
 use seawall_policy::Wall;
 
-use super::actors::ActorRequest;
 use super::decide::guilds::GuildChanges;
 use super::decide::messages::ChannelRef;
 use super::decide::{
@@ -25,13 +24,11 @@ const INVITE_ALPHABET: &[u8; 62] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopq
 
 impl GuildActor {
     /// Plans any request other than creating a message.
-    pub(super) async fn plan(&self, request: &ActorRequest) -> Result<Plan, ApiError> {
-        match request {
-            ActorRequest::ProfileUpdate(user, _) => self.plan_profile_update(user),
-            ActorRequest::Command(request) => match &self.state {
-                ActorState::Guild(state) => self.plan_guild_command(state, request).await,
-                ActorState::Direct(channel) => self.plan_direct_command(channel, request).await,
-            },
+    pub(super) async fn plan(&self, request: &CommandRequest) -> Result<Plan, ApiError> {
+        match (&request.command, &self.state) {
+            (Command::SyncProfile(user), _) => self.plan_profile_update(user),
+            (_, ActorState::Guild(state)) => self.plan_guild_command(state, request).await,
+            (_, ActorState::Direct(channel)) => self.plan_direct_command(channel, request).await,
         }
     }
 

@@ -12,7 +12,7 @@ use seawall_policy::{Clock, Mono};
 use seawall_store::{Batch, Epoch, Op, OwnerEpoch, RejectReason, WriteOutcome};
 use tokio::sync::{broadcast, oneshot, watch};
 
-use super::actors::{ActorKey, ActorRequest, Actors, AttemptError, AttemptResult, Envelope};
+use super::actors::{ActorKey, Actors, AttemptError, AttemptResult, Envelope};
 use super::limits::{EPHEMERALS_MAX, Limits, PRESENCE_INTERVAL, RETRY_DELAY, WRITE_TIMEOUT};
 use super::presences::Presences;
 use super::writes::{self, WriteTarget};
@@ -288,14 +288,14 @@ impl OwnershipTerm {
             return Ok(empty_response());
         }
         let actor_key = self.route(&request).await?;
-        self.call_actor(actor_key, ActorRequest::Command(request), deadline, is_retry).await
+        self.call_actor(actor_key, request, deadline, is_retry).await
     }
 
     /// Queues a request and waits for its result.
     pub(super) async fn call_actor(
         self: &Arc<OwnershipTerm>,
         actor_key: ActorKey,
-        request: ActorRequest,
+        request: CommandRequest,
         deadline: Mono,
         is_retry: bool,
     ) -> AttemptResult {
@@ -360,6 +360,8 @@ impl OwnershipTerm {
                 let invite = self.storage.invite(code).await?.ok_or(ApiError::UnknownInvite)?;
                 ActorKey::Guild(invite.guild_id)
             }
+            // Sent straight to each of the user's guilds, never routed.
+            Command::SyncProfile(_) => return Err(ApiError::Internal),
         })
     }
 }

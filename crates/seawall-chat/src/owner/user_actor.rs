@@ -8,7 +8,7 @@ use std::sync::Arc;
 use seawall_policy::Mono;
 use serde_json::json;
 
-use super::actors::{ActorKey, ActorRequest, AttemptError, AttemptResult, Envelope};
+use super::actors::{ActorKey, AttemptError, AttemptResult, Envelope};
 use super::decide::{self, Context, Plan, guilds, users};
 use super::term::OwnershipTerm;
 use super::writes;
@@ -24,10 +24,7 @@ use crate::storage::{
 /// Handles one request and sends its result.
 pub(super) async fn serve(term: &Arc<OwnershipTerm>, envelope: Envelope) {
     let handler = Handler { term, deadline: envelope.deadline, is_retry: envelope.is_retry };
-    let result = match &envelope.request {
-        ActorRequest::Command(request) => handler.handle(request).await,
-        ActorRequest::ProfileUpdate(..) => Err(AttemptError::Rejected(ApiError::Internal)),
-    };
+    let result = handler.handle(&envelope.request).await;
     envelope.respond(result);
 }
 
@@ -186,20 +183,21 @@ impl Handler<'_> {
             self.term.write_lookup(hk_name(&before.username), release, self.deadline).await?;
         }
         if user != before || self.is_retry {
-            self.propagate_profile(&user, request.key).await?;
+            self.propagate_profile(&user, request).await?;
         }
         let at = (self.term.storage.shard_of(hk), committed.at);
         Ok(response(&user, at, committed.replayed))
     }
 
     /// Propagates a profile change to the user's guilds and DMs.
-    async fn propagate_profile(&self, user: &User, key: [u8; 16]) -> Result<(), AttemptError> {
+    async fn propagate_profile(&self, user: &User, request: &CommandRequest) -> Result<(), AttemptError> {
         let store = &self.term.storage;
         let guilds = store.guilds_of(user.id).await.map_err(ApiError::from)?;
         let directs = store.directs_of(user.id).await.map_err(ApiError::from)?;
         let actor_keys = guilds.into_iter().map(ActorKey::Guild);
         for actor_key in actor_keys.chain(directs.iter().map(|c| ActorKey::Direct(c.id))) {
-            let request = ActorRequest::ProfileUpdate(user.clone(), key);
+            let request =
+                CommandRequest { command: Command::SyncProfile(Box::new(user.clone())), ..*request };
             match self.term.call_actor(actor_key, request, self.deadline, self.is_retry).await {
                 // A stale lookup row: the user has left, or the guild was deleted.
                 Ok(_) | Err(AttemptError::Rejected(ApiError::UnknownMember)) => {}
