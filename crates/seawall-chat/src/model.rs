@@ -409,8 +409,6 @@ pub struct Message {
 impl Message {
     /// An ordinary message.
     pub const DEFAULT: u8 = 0;
-    /// "… pinned a message".
-    pub const PINNED: u8 = 6;
     /// A reply.
     pub const REPLY: u8 = 19;
 

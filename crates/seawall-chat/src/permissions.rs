@@ -38,8 +38,6 @@ impl Permissions {
     pub const MANAGE_MESSAGES: Permissions = Permissions(1 << 13);
     /// Send embeds.
     pub const EMBED_LINKS: Permissions = Permissions(1 << 14);
-    /// Attach files.
-    pub const ATTACH_FILES: Permissions = Permissions(1 << 15);
     /// Read message history.
     pub const READ_HISTORY: Permissions = Permissions(1 << 16);
     /// Mention everyone.

@@ -2,10 +2,10 @@
 //!
 //! | request | response |
 //! |---|---|
-//! | `POST /users` [`NewUser`] | 201 `{"user","token"}`; the token is returned only here |
+//! | `POST /users` `{"username","global_name","bot"}` | 201 `{"user","token"}`; the token is returned only here |
 //! | `GET /users?username=` | a list with the user of that name, if any |
 //! | `POST /users/{user_id}/token` | `{"token"}`; earlier tokens stop working |
-//! | `POST /guilds` [`NewGuild`] | 201 the guild, as in GUILD_CREATE |
+//! | `POST /guilds` `{"name","owner_id"}` | 201 the guild, as in GUILD_CREATE |
 //! | `GET /guilds?user_id=` | the user's guilds, as `[{"id","name","owner_id","members"}]` |
 //! | `PUT /guilds/{guild_id}/members/{user_id}` | 201 the member; 204 if already a member |
 //! | `GET /sessions?limit=` | this process's sessions, 1,000 by default |
@@ -46,28 +46,6 @@ const SESSIONS_DEFAULT: usize = 1000;
 
 /// Capacity of the request channel to the gateway.
 const SESSION_REQUESTS_MAX: usize = 16;
-
-/// Body of `POST /users`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct NewUser {
-    /// Unique name, 2 to 32 characters.
-    pub username: String,
-    /// Display name, if different.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub global_name: Option<String>,
-    /// Whether this is a bot account.
-    #[serde(default)]
-    pub bot: bool,
-}
-
-/// Body of `POST /guilds`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct NewGuild {
-    /// Guild name, 2 to 100 characters.
-    pub name: String,
-    /// The guild's owner.
-    pub owner_id: Id,
-}
 
 /// A gateway session, as listed by the admin API.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -251,10 +229,10 @@ async fn create_user(mut ctx: AdminRequest) -> HandlerResult {
 async fn find_user(ctx: AdminRequest) -> HandlerResult {
     let name = ctx.query("username")?;
     let storage = &ctx.api.storage;
-    let found = storage.user_named(name).await.map_err(errors::storage_error)?;
+    let found = storage.user_named(name).await?;
     let Some(id) = found else { return Ok(Reply::Json(json!([]))) };
     // A username can be reserved before its user exists, or after the user dropped it.
-    let user = storage.user(id).await.map_err(errors::storage_error)?;
+    let user = storage.user(id).await?;
     Reply::json(&user.into_iter().collect::<Vec<_>>())
 }
 
@@ -278,8 +256,8 @@ async fn create_guild(mut ctx: AdminRequest) -> HandlerResult {
 async fn list_guilds(ctx: AdminRequest) -> HandlerResult {
     let user = parse_id(ctx.query("user_id")?, "user_id")?;
     let mut list = Vec::new();
-    for id in ctx.api.storage.guilds_of(user).await.map_err(errors::storage_error)? {
-        let Some(state) = ctx.api.replica.guild(id).await.map_err(errors::storage_error)? else { continue };
+    for id in ctx.api.storage.guilds_of(user).await? {
+        let Some(state) = ctx.api.replica.guild(id).await? else { continue };
         let state = state.read().unwrap_or_else(std::sync::PoisonError::into_inner);
         if state.members.contains_key(&user) {
             let guild = &state.guild;
@@ -317,7 +295,7 @@ async fn list_sessions(ctx: AdminRequest) -> HandlerResult {
         let username = match names.get(&session.user) {
             Some(cached) => cached.clone(),
             None => {
-                let user = ctx.api.storage.user(session.user).await.map_err(errors::storage_error)?;
+                let user = ctx.api.storage.user(session.user).await?;
                 let name = user.map(|u| u.username).unwrap_or_default();
                 names.insert(session.user, name.clone());
                 name

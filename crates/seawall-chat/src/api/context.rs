@@ -276,7 +276,7 @@ impl RequestContext {
 
     /// Returns a guild if the caller is a member. Non-members get `UnknownGuild`, as if it did not exist.
     pub(super) async fn guild_by_id(&self, id: Id) -> Result<GuildAccess, ApiError> {
-        let state = self.api.replica.guild(id).await.map_err(errors::storage_error)?;
+        let state = self.api.replica.guild(id).await?;
         let guild = GuildAccess { id, state: state.ok_or(ApiError::UnknownGuild)? };
         let is_member = guild.read(|g| g.members.contains_key(&self.me.id));
         if is_member { Ok(guild) } else { Err(ApiError::UnknownGuild) }
@@ -293,10 +293,10 @@ impl RequestContext {
     /// hides its existence. Members get `MissingAccess`, since their channel list includes it anyway.
     pub(super) async fn channel(&self) -> Result<ChannelAccess, ApiError> {
         let id = self.id("channel_id")?;
-        match self.api.storage.channel_location(id).await.map_err(errors::storage_error)? {
+        match self.api.storage.channel_location(id).await? {
             None => Err(ApiError::UnknownChannel),
             Some(ChannelLocation::Direct) => {
-                let found = self.api.storage.direct(id).await.map_err(errors::storage_error)?;
+                let found = self.api.storage.direct(id).await?;
                 found
                     .filter(|c| c.recipients.iter().any(|r| r.id == self.me.id))
                     .map(ChannelAccess::Direct)

@@ -8,7 +8,6 @@ use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 use serde_json::{Map, Value, json};
 
 use crate::error::ApiError;
-use crate::storage::StorageError;
 
 const SCOPE: HeaderName = HeaderName::from_static("x-ratelimit-scope");
 const GLOBAL: HeaderName = HeaderName::from_static("x-ratelimit-global");
@@ -107,11 +106,6 @@ fn insert_error(node: &mut Map<String, Value>, mut segments: std::vec::IntoIter<
         // Unreachable: only objects and arrays are inserted.
         _ => {}
     }
-}
-
-/// Converts a storage error to the error the client sees.
-pub(super) fn storage_error(storage_error: StorageError) -> ApiError {
-    ApiError::from(storage_error)
 }
 
 #[cfg(test)]

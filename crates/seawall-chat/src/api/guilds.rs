@@ -2,7 +2,7 @@
 
 use super::context::{Reply, RequestContext};
 use super::rate::Bucket;
-use super::{HandlerResult, RouteTable, errors};
+use super::{HandlerResult, RouteTable};
 use crate::command::Command;
 use crate::error::ApiError;
 use crate::form::{Form, TextKind};
@@ -102,7 +102,7 @@ async fn list_bans(ctx: RequestContext) -> HandlerResult {
     let limit = ctx.limit(1..=BANS_MAX as i64, BANS_MAX)?;
     let (before, after) = (ctx.query_id("before")?, ctx.query_id("after")?);
     let guild = ctx.guild_requiring(Permissions::BAN_MEMBERS).await?;
-    let mut banned = ctx.api.storage.bans(guild.id).await.map_err(errors::storage_error)?;
+    let mut banned = ctx.api.storage.bans(guild.id).await?;
     banned.retain(|ban| match before {
         Some(before) => ban.user.id < before,
         None => after.is_none_or(|after| ban.user.id > after),
@@ -115,7 +115,7 @@ async fn list_bans(ctx: RequestContext) -> HandlerResult {
 async fn get_ban(ctx: RequestContext) -> HandlerResult {
     let user = ctx.id("user_id")?;
     let guild = ctx.guild_requiring(Permissions::BAN_MEMBERS).await?;
-    let banned = ctx.api.storage.bans(guild.id).await.map_err(errors::storage_error)?;
+    let banned = ctx.api.storage.bans(guild.id).await?;
     Reply::json(banned.iter().find(|ban| ban.user.id == user).ok_or(ApiError::UnknownBan)?)
 }
 

@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 
 use super::context::{Reply, RequestContext};
 use super::rate::Bucket;
-use super::{HandlerResult, RouteTable, channels, errors};
+use super::{HandlerResult, RouteTable, channels};
 use crate::command::Command;
 use crate::error::ApiError;
 use crate::model::{Invite, iso, parse_timestamp};
@@ -38,7 +38,7 @@ async fn list_for_guild(ctx: RequestContext) -> HandlerResult {
         return Err(ApiError::MissingPermissions);
     }
     let render = if permissions.has(Permissions::MANAGE_GUILD) { full } else { partial };
-    let invites = ctx.api.storage.invites(guild.id).await.map_err(errors::storage_error)?;
+    let invites = ctx.api.storage.invites(guild.id).await?;
     Ok(Reply::Json(guild.read(|g| invites.iter().map(|i| render(i, g)).collect())))
 }
 
@@ -50,7 +50,7 @@ async fn list_for_channel(ctx: RequestContext) -> HandlerResult {
     if !permissions.has(Permissions::MANAGE_CHANNELS) {
         return Err(ApiError::MissingPermissions);
     }
-    let invites = ctx.api.storage.invites(guild.id).await.map_err(errors::storage_error)?;
+    let invites = ctx.api.storage.invites(guild.id).await?;
     let in_channel = invites.iter().filter(|i| i.channel_id == channel);
     Ok(Reply::Json(guild.read(|g| in_channel.map(|i| full(i, g)).collect())))
 }
@@ -73,7 +73,7 @@ async fn create(mut ctx: RequestContext) -> HandlerResult {
 /// Any user with the code can see the invite's guild and channel.
 async fn get(ctx: RequestContext) -> HandlerResult {
     ctx.reject_unsupported(&["guild_scheduled_event_id"])?;
-    let invite = ctx.api.storage.invite(code(&ctx)?).await.map_err(errors::storage_error)?;
+    let invite = ctx.api.storage.invite(code(&ctx)?).await?;
     let invite = invite.ok_or(ApiError::UnknownInvite)?;
     invite_reply(&ctx, &invite, partial).await
 }
@@ -102,7 +102,7 @@ async fn invite_reply(
     invite: &Invite,
     render: fn(&Invite, &GuildState) -> Value,
 ) -> HandlerResult {
-    let state = ctx.api.replica.guild(invite.guild_id).await.map_err(errors::storage_error)?;
+    let state = ctx.api.replica.guild(invite.guild_id).await?;
     let state = state.ok_or(ApiError::UnknownInvite)?;
     let state = state.read().unwrap_or_else(std::sync::PoisonError::into_inner);
     let mut document = render(invite, &state);

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use super::context::{Reply, RequestContext};
 use super::rate::Bucket;
-use super::{HandlerResult, RouteTable, errors, mentions};
+use super::{HandlerResult, RouteTable, mentions};
 use crate::command::{Command, MessageFields};
 use crate::degrade::HISTORY_MAX;
 use crate::error::{ApiError, BulkDeleteError};
@@ -74,7 +74,7 @@ async fn list(ctx: RequestContext) -> HandlerResult {
     }
     let limit = u32::try_from(limit).unwrap_or(u32::MAX);
     let read = ctx.api.storage.messages(access.location(), channel, page, limit, ctx.me.id);
-    let page = read.await.map_err(errors::storage_error)?;
+    let page = read.await?;
     Reply::json(&page.iter().map(MessageView).collect::<Vec<_>>())
 }
 
@@ -106,7 +106,7 @@ pub(super) async fn find(ctx: &RequestContext) -> Result<Message, ApiError> {
         return Err(ApiError::MissingPermissions);
     }
     let read = ctx.api.storage.message(access.location(), channel, message, ctx.me.id);
-    read.await.map_err(errors::storage_error)?.ok_or(ApiError::UnknownMessage)
+    read.await?.ok_or(ApiError::UnknownMessage)
 }
 
 async fn create(mut ctx: RequestContext) -> HandlerResult {
@@ -271,7 +271,7 @@ async fn load_pins(ctx: &RequestContext) -> Result<Vec<(Wall, Message)>, ApiErro
     if !access.can_read_history() {
         return Ok(Vec::new());
     }
-    ctx.api.storage.pins(access.location(), channel, ctx.me.id).await.map_err(errors::storage_error)
+    Ok(ctx.api.storage.pins(access.location(), channel, ctx.me.id).await?)
 }
 
 async fn list_pins_legacy(ctx: RequestContext) -> HandlerResult {

@@ -61,7 +61,7 @@ async fn gateway_bot(ctx: RequestContext) -> HandlerResult {
 
 /// An application shares its id with its bot user.
 async fn application(ctx: RequestContext) -> HandlerResult {
-    let guilds = ctx.api.storage.guilds_of(ctx.me.id).await.map_err(errors::storage_error)?;
+    let guilds = ctx.api.storage.guilds_of(ctx.me.id).await?;
     Ok(Reply::Json(json!({
         "id": ctx.me.id,
         "name": ctx.me.username,

@@ -280,7 +280,7 @@ impl Api {
         let peer = head.extensions.get::<ConnectInfo<SocketAddr>>().map(|info| info.0);
         // Authenticate before reading the body or looking anything else up.
         let found = self.tokens.authenticate(&head.headers, &self.storage, &*self.clock).await;
-        let Some(caller) = found.map_err(|error| Rejection::Failed(errors::storage_error(error)))? else {
+        let Some(caller) = found.map_err(|error| Rejection::Failed(error.into()))? else {
             // Rate-limit by address: every guessed token costs a storage lookup.
             let rate_status =
                 self.admit_unauthenticated(peer, &head.headers, now).map_err(Rejection::RateLimited)?;

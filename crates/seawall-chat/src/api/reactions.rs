@@ -2,7 +2,7 @@
 
 use super::context::{Reply, RequestContext};
 use super::rate::Bucket;
-use super::{HandlerResult, RouteTable, errors, messages};
+use super::{HandlerResult, RouteTable, messages};
 use crate::command::Command;
 use crate::error::ApiError;
 use crate::model::Emoji;
@@ -39,7 +39,7 @@ async fn list(ctx: RequestContext) -> HandlerResult {
     }
     let (channel, location) = (message.channel_id, ctx.channel().await?.location());
     let read = ctx.api.storage.reactors(location, channel, message.id, &emoji, after, limit);
-    Reply::json(&read.await.map_err(errors::storage_error)?)
+    Reply::json(&read.await?)
 }
 
 async fn create(ctx: RequestContext) -> HandlerResult {

@@ -7,7 +7,7 @@ use serde_json::json;
 
 use super::context::{GuildAccess, Reply, RequestContext};
 use super::rate::Bucket;
-use super::{HandlerResult, RouteTable, errors};
+use super::{HandlerResult, RouteTable};
 use crate::error::ApiError;
 use crate::form::{check_range, invalid_id_message, truncate};
 use crate::id::Id;
@@ -53,7 +53,7 @@ async fn search(ctx: RequestContext) -> HandlerResult {
         let read =
             ctx.api.storage.message(ChannelLocation::Guild(guild.id), hit.channel, hit.message, ctx.me.id);
         // The index may lag slightly: skip messages that were deleted since.
-        if let Some(message) = read.await.map_err(errors::storage_error)? {
+        if let Some(message) = read.await? {
             messages.push([message]);
         }
     }

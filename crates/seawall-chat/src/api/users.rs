@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use super::context::{Reply, RequestContext};
 use super::rate::Bucket;
-use super::{HandlerResult, RouteTable, channels, errors};
+use super::{HandlerResult, RouteTable, channels};
 use crate::command::Command;
 use crate::error::ApiError;
 use crate::form::{Form, TextKind};
@@ -30,7 +30,7 @@ pub(super) fn register(table: &mut RouteTable) {
 
 async fn get_current(ctx: RequestContext) -> HandlerResult {
     // The user in the token cache may be a few seconds stale.
-    let fresh = ctx.api.storage.user(ctx.me.id).await.map_err(errors::storage_error)?;
+    let fresh = ctx.api.storage.user(ctx.me.id).await?;
     Ok(Reply::Json(current_user_json(&fresh.ok_or(ApiError::Unauthorized)?)))
 }
 
@@ -77,7 +77,7 @@ pub(super) fn parse_username(form: &mut Form, current: Option<&str>) -> Option<S
 
 async fn get(ctx: RequestContext) -> HandlerResult {
     let id = ctx.id("user_id")?;
-    let user = ctx.api.storage.user(id).await.map_err(errors::storage_error)?;
+    let user = ctx.api.storage.user(id).await?;
     Reply::json(&user.ok_or(ApiError::UnknownUser)?)
 }
 
@@ -86,7 +86,7 @@ async fn list_guilds(ctx: RequestContext) -> HandlerResult {
     let limit = ctx.limit(1..=max, GUILDS_MAX)?;
     let (before, after) = (ctx.query_id("before")?, ctx.query_id("after")?);
     let with_counts = ctx.query_flag("with_counts")?;
-    let mut ids = ctx.api.storage.guilds_of(ctx.me.id).await.map_err(errors::storage_error)?;
+    let mut ids = ctx.api.storage.guilds_of(ctx.me.id).await?;
     ids.retain(|id| before.is_none_or(|b| *id < b) && after.is_none_or(|a| *id > a));
     ids.sort_unstable();
     if before.is_some() && after.is_none() {
@@ -137,7 +137,7 @@ async fn leave(ctx: RequestContext) -> HandlerResult {
 }
 
 async fn list_directs(ctx: RequestContext) -> HandlerResult {
-    let channels = ctx.api.storage.directs_of(ctx.me.id).await.map_err(errors::storage_error)?;
+    let channels = ctx.api.storage.directs_of(ctx.me.id).await?;
     let rendered = channels.iter().map(|c| channels::direct_json(c, ctx.me.id));
     Ok(Reply::Json(rendered.collect()))
 }

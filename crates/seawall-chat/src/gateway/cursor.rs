@@ -108,8 +108,8 @@ impl SessionCursor {
 
     /// Whether the entry would change the session's sequence number or view. Other entries need no step;
     /// [`SessionCursor::skip_to`] moves past them.
-    #[must_use]
-    pub fn is_affected_by(&self, entry: &Entry) -> bool {
+    #[cfg(test)]
+    pub(super) fn is_affected_by(&self, entry: &Entry) -> bool {
         entry.lsn > self.lsn
             && match &entry.body {
                 EntryBody::View { user, guild, .. } => self.tracks_view(*user, *guild),
@@ -117,8 +117,7 @@ impl SessionCursor {
             }
     }
 
-    /// Advances to `lsn`. The cursor must not be [affected by](SessionCursor::is_affected_by) any skipped
-    /// entry.
+    /// Advances to `lsn`. No skipped entry may change the session's sequence number or view.
     pub fn skip_to(&mut self, lsn: u64) {
         self.lsn = self.lsn.max(lsn);
     }

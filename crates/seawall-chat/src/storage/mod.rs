@@ -105,18 +105,6 @@ impl Storage {
         self.shard_of(hk_guild(guild))
     }
 
-    /// The shard of a direct message.
-    #[must_use]
-    pub fn shard_of_direct(&self, channel: Id) -> u32 {
-        self.shard_of(hk_direct(channel))
-    }
-
-    /// The shard of a user.
-    #[must_use]
-    pub fn shard_of_user(&self, user: Id) -> u32 {
-        self.shard_of(hk_user(user))
-    }
-
     /// Applies a batch atomically on the shard of its `hk`. One caller's batches apply in the order in which
     /// their futures were first polled.
     pub async fn write(&self, batch: Batch, deadline: Deadline) -> WriteOutcome {
