@@ -98,8 +98,8 @@ pub(super) fn open(
     if mode == OpenMode::Reuse && index_dir.exists() {
         match reopen(&index_dir, shards) {
             Ok((index, positions)) => return Ok((Writer::new(&index, lock)?, Some(positions))),
-            Err(why) => {
-                tracing::warn!(why, "rebuilding the search index; search is unavailable until it finishes")
+            Err(reason) => {
+                tracing::warn!(reason, "rebuilding the search index; search is unavailable until it finishes")
             }
         }
     }
@@ -182,7 +182,7 @@ impl Writer {
     /// Persists the changes together with `positions` and makes them searchable.
     pub(super) fn commit(&mut self, positions: Vec<Position>) -> Result<(), IndexError> {
         let payload = serde_json::to_string(&CommitPayload { format: FORMAT, positions });
-        let payload = payload.map_err(|e| IndexError::Panicked(e.to_string()))?;
+        let payload = payload.map_err(TantivyError::from)?;
         let mut prepared = self.writer.prepare_commit()?;
         prepared.set_payload(&payload);
         prepared.commit()?;

@@ -29,14 +29,14 @@ pub const SCHEMA: &[Migration] = &[
             created_at BIGINT NOT NULL,
             PRIMARY KEY (hk, id)
         );
-        -- Who has a name. Claimed before the user is written, so that it is unique over all shards.
+        -- Claimed before the user is written, so that a username is unique across shards.
         CREATE TABLE chat_names (
             hk BIGINT NOT NULL,
             name TEXT NOT NULL,
             user_id BIGINT NOT NULL,
             PRIMARY KEY (hk, name)
         );
-        -- Only hashes: who reads the file can log in as nobody.
+        -- Only hashes are stored, so a copy of the database reveals no token.
         CREATE TABLE chat_tokens (
             hk BIGINT NOT NULL,
             user_id BIGINT NOT NULL,
@@ -50,7 +50,7 @@ pub const SCHEMA: &[Migration] = &[
             guild_id BIGINT NOT NULL,
             PRIMARY KEY (hk, user_id, guild_id)
         );
-        -- The row of the older of two users decides which channel is theirs.
+        -- The row of the older user determines the DM channel of a pair of users.
         CREATE TABLE chat_user_directs (
             hk BIGINT NOT NULL,
             user_id BIGINT NOT NULL,
@@ -59,7 +59,7 @@ pub const SCHEMA: &[Migration] = &[
             is_open BOOLEAN NOT NULL,
             PRIMARY KEY (hk, user_id, other_id)
         );
-        -- Where a channel lives; no guild: a direct message. Never changes.
+        -- Maps a channel to its guild, or to none for a DM. Never updated.
         CREATE TABLE chat_homes (
             hk BIGINT NOT NULL,
             channel_id BIGINT NOT NULL,
@@ -149,7 +149,7 @@ pub const SCHEMA: &[Migration] = &[
             PRIMARY KEY (hk, guild_id, code)
         );
 
-        -- Lists that are empty are NULL: most messages are only text.
+        -- Empty lists are stored as NULL, since most messages are only text.
         CREATE TABLE chat_messages (
             hk BIGINT NOT NULL,
             channel_id BIGINT NOT NULL,
@@ -181,7 +181,7 @@ pub const SCHEMA: &[Migration] = &[
             reacted_at BIGINT NOT NULL,
             PRIMARY KEY (hk, channel_id, message_id, emoji, user_id)
         );
-        -- A message beside the one it answers, so that a page stays one scan.
+        -- Joins each message to the one it replies to, so that a page takes one scan.
         CREATE VIEW chat_said AS
             SELECT m.hk AS hk, m.channel_id AS channel_id,
                    m.id AS id, m.author AS author, m.content AS content, m.edited_at AS edited_at,
@@ -211,7 +211,7 @@ pub const SCHEMA: &[Migration] = &[
         CREATE INDEX chat_sessions_gateway ON chat_sessions (gateway);
         CREATE INDEX chat_sessions_seen ON chat_sessions (seen_at);
 
-        -- One row, on the first shard: the process that decides.
+        -- The lease of the owner process: one row, on the first shard.
         CREATE TABLE chat_owner (
             hk BIGINT NOT NULL,
             holder TEXT NOT NULL,
@@ -225,7 +225,7 @@ pub const SCHEMA: &[Migration] = &[
         version: 2,
         sql: "
         ALTER TABLE chat_bans ADD reason TEXT;
-        -- Apart from chat_members, so that a timeout outlasts leaving the guild.
+        -- Separate from chat_members, so that a timeout survives leaving the guild.
         CREATE TABLE chat_timeouts (
             hk BIGINT NOT NULL,
             guild_id BIGINT NOT NULL,

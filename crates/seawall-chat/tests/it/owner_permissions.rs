@@ -15,7 +15,7 @@ use tokio::task::JoinSet;
 use crate::owner_support::{Process, body, id, message};
 
 /// The callers, in the order of the table's columns.
-const CALLERS: [&str; 6] = ["owner", "admin", "member", "muted", "stranger", "banned"];
+const CALLERS: [&str; 6] = ["owner", "admin", "member", "muted", "outsider", "banned"];
 
 /// A guild created for one case.
 struct Fixture {
@@ -315,7 +315,7 @@ fn table() -> Vec<(&'static str, BuildCommand, [u32; 6])> {
             SEND,
         ),
         (
-            "react as somebody has",
+            "add an existing reaction",
             |f, _| Command::AddReaction {
                 channel: f.channel,
                 message: f.messages[0],
@@ -428,7 +428,7 @@ async fn operator_can_run_every_command_needing_no_user() {
             | "typing"
             | "presence"
             | "send where one cannot see"
-            | "react as somebody has" => 0,
+            | "add an existing reaction" => 0,
             "create guild" => 10013,
             _ => {
                 assert!(result.is_ok(), "{case}: {result:?}");
