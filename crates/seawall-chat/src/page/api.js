@@ -47,7 +47,7 @@ export class Api {
         await new Promise((done) => setTimeout(done, said.retry_after * 1000));
         continue;
       }
-      throw new ApiError(answer.status, said.code ?? 0, said.message ?? `the server answered ${answer.status}`);
+      throw new ApiError(answer.status, said.code ?? 0, said.message ?? `The server returned status ${answer.status}`);
     }
   }
 
@@ -62,7 +62,7 @@ export class Api {
         signal: AbortSignal.timeout(PATIENCE_MS),
       });
     } catch {
-      throw new ApiError(0, 0, "The server does not answer.");
+      throw new ApiError(0, 0, "The server is not responding.");
     }
   }
 }

@@ -10,12 +10,12 @@ const INTENTS = 1 | 1 << 1 | 1 << 8 | 1 << 9 | 1 << 11 | 1 << 12 | 1 << 14 | 1 <
 
 /** Close codes after which the same try would end the same way, and what to tell the user. */
 const FINAL = new Map([
-  [4004, "This token is not valid, or not any more."],
-  [4010, "The server refused this session."],
-  [4011, "You are in too many guilds for one page."],
-  [4012, "The server speaks another version."],
-  [4013, "The server does not know what this page asks for."],
-  [4014, "This user may not see what this page asks for."],
+  [4004, "This token is not valid or has been revoked."],
+  [4010, "The server rejected this session."],
+  [4011, "You are in too many guilds for the web client."],
+  [4012, "The server does not support this gateway version."],
+  [4013, "The server does not support the requested intents."],
+  [4014, "The server does not allow the privileged intents that this page needs."],
 ]);
 
 /** Pauses before a new connection: full jitter under a bound that doubles. */

@@ -45,7 +45,7 @@ export class Invites {
     const guild = this.#state.guilds.get(this.#guild);
     const open = this.#state.guildOf(this.#state.open);
     const channel = open === guild ? this.#state.open : guild && this.#state.textChannels(guild)[0]?.id;
-    if (!channel) throw new Error("There is no channel to invite anybody to.");
+    if (!channel) throw new Error("This guild has no channel to create an invite for.");
     const made = await this.#api.invite(channel, Number($("invite-age").value), Number($("invite-uses").value));
     $("invite-code").textContent = made.code;
     $("invite-made").hidden = false;

@@ -24,7 +24,7 @@ const STATUS = {
   connecting: "Connecting…",
   connected: "Connected",
   reconnecting: "Reconnecting…",
-  resumed: "Resumed, nothing missed",
+  resumed: "Resumed, no messages missed",
 };
 /** "Resumed" is news for so long. */
 const RESUMED_MS = 5_000;
@@ -67,7 +67,7 @@ function session(token) {
     const home = state.channel(last) ?? channels[0] ?? state.directList()[0];
     if (home) return open(home.id);
     state.open = null;
-    $("hint").textContent = "You are in no guild yet. Join one with an invite.";
+    $("hint").textContent = "You have no guild yet. Join one with an invite.";
     talk.draw();
   }
 

@@ -68,7 +68,7 @@ export class People {
     const [button] = row.children;
     button.dataset.status = status;
     write(button.children[1], mine ? `${name} (you)` : name);
-    button.setAttribute("aria-label", mine ? `${name}, you` : `${name}, ${status}; write a direct message`);
+    button.setAttribute("aria-label", mine ? `${name}, you` : `${name}, ${status}; send a direct message`);
     return row;
   }
 }

@@ -125,10 +125,10 @@ export class Talk {
         timeline.trouble = null;
         this.#older();
       };
-      row.replaceChildren(`The history cannot be read: ${timeline.trouble} `,
+      row.replaceChildren(`Cannot load the history: ${timeline.trouble} `,
         el("button", { type: "button", className: "quiet", textContent: "Try again", onclick: again }));
     } else {
-      write(row, timeline.complete ? "This is the beginning." : "Loading older messages…");
+      write(row, timeline.complete ? "This is the start of the channel." : "Loading older messages…");
     }
     return row;
   }

@@ -9,7 +9,7 @@ const PINNED = 6;
 
 export function words(message, state) {
   if (message.type === PINNED) return [el("em", { textContent: "pinned a message" })];
-  if (message.content === "") return [el("em", { textContent: "(nothing that this page can show)" })];
+  if (message.content === "") return [el("em", { textContent: "(this page cannot display this message)" })];
   const nodes = [];
   let done = 0;
   for (const found of message.content.matchAll(SPECIAL)) {
