@@ -30,7 +30,7 @@ use crate::storage::ChannelLocation;
 
 /// Write timeout for a request without a deadline. The listener's deadline is usually shorter.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Further query parameters are ignored. A search may name 500 channels and 200 users.
+/// Maximum query parameters. A search may name 500 channels and 200 users.
 const QUERY_MAX: usize = 1024;
 
 /// Maximum characters in an audit log reason.
@@ -152,12 +152,16 @@ impl RequestContext {
         let params = RawPathParams::from_request_parts(head, &()).await.map_err(|_| ApiError::NotFound)?;
         let params = params.iter().map(|(k, v)| (k.to_owned(), v.to_owned())).collect();
         let query = Query::<Vec<(String, String)>>::try_from_uri(&head.uri).map(|q| q.0).unwrap_or_default();
+        if query.len() > QUERY_MAX {
+            let message = format!("Must have {QUERY_MAX} or fewer parameters.");
+            return Err(ApiError::field("query", "BASE_TYPE_MAX_LENGTH", message));
+        }
         Ok(RequestContext {
             me: caller.user.clone(),
             api,
             headers: std::mem::take(&mut head.headers),
             params,
-            query: query.into_iter().take(QUERY_MAX).collect(),
+            query,
             body: UnreadBody::new(body),
             deadline: head.extensions.get::<Deadline>().copied(),
         })

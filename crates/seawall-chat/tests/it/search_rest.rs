@@ -217,3 +217,14 @@ async fn search_content_is_treated_as_plain_text() {
     assert!(search(&chat, &fixture, token, "content=%FF%FE&limit=1").await.status < 500);
     assert!(search(&chat, &fixture, token, &"has=link&".repeat(2000)).await.status < 500);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn too_many_query_parameters_are_rejected() {
+    let chat = chat().await;
+    let fixture = fixture(&chat).await;
+    let token = &fixture.owner.token;
+    wait_indexed(&chat, &fixture, 0).await;
+    let query = |padding| format!("{}content=gears", "x=1&".repeat(padding));
+    assert_eq!(search(&chat, &fixture, token, &query(1023)).await.code(), (200, None));
+    assert_eq!(search(&chat, &fixture, token, &query(1024)).await.code(), (400, Some(50035)));
+}
