@@ -156,7 +156,7 @@ impl QueryParser<'_> {
     }
 
     /// Returns the included values and the excluded ones, which have a `-` prefix.
-    fn choices<T: Copy>(&mut self, key: &str, all: &[(&str, T)]) -> (Vec<T>, Vec<T>) {
+    fn choices<T: Copy + PartialEq>(&mut self, key: &str, all: &[(&str, T)]) -> (Vec<T>, Vec<T>) {
         let ctx = self.ctx;
         let (mut included, mut excluded) = (Vec::new(), Vec::new());
         for (i, text) in ctx.query_all(key).enumerate() {
@@ -165,8 +165,7 @@ impl QueryParser<'_> {
                 None => (text, &mut included),
             };
             match all.iter().find(|(known, _)| *known == name) {
-                // Repeats add nothing, so the list's length is capped.
-                Some((_, choice)) if list.len() < all.len() => list.push(*choice),
+                Some((_, choice)) if !list.contains(choice) => list.push(*choice),
                 Some(_) => {}
                 None => {
                     self.add_error(format!("{key}.{i}"), "BASE_TYPE_CHOICES", one_of(all.iter().map(|a| a.0)))

@@ -228,3 +228,15 @@ async fn too_many_query_parameters_are_rejected() {
     assert_eq!(search(&chat, &fixture, token, &query(1023)).await.code(), (200, None));
     assert_eq!(search(&chat, &fixture, token, &query(1024)).await.code(), (400, Some(50035)));
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn repeated_filter_does_not_hide_a_later_one() {
+    let chat = chat().await;
+    let fixture = fixture(&chat).await;
+    let token = &fixture.owner.token;
+    let message = chat.send(&fixture.general, token, "gears").await;
+    wait_indexed(&chat, &fixture, 1).await;
+    let repeats = "author_type=-webhook&".repeat(3);
+    assert_eq!(search_ids(&chat, &fixture, token, &repeats).await, [message]);
+    assert!(search_ids(&chat, &fixture, token, &format!("{repeats}author_type=-bot")).await.is_empty());
+}
