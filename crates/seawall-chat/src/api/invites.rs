@@ -73,6 +73,7 @@ async fn create(mut ctx: RequestContext) -> HandlerResult {
 /// Any user with the code can see the invite's guild and channel.
 async fn get(ctx: RequestContext) -> HandlerResult {
     ctx.reject_unsupported(&["guild_scheduled_event_id"])?;
+    ctx.query_flag("with_counts")?;
     let invite = ctx.api.storage.invite(code(&ctx)?).await?;
     let invite = invite.ok_or(ApiError::UnknownInvite)?;
     invite_reply(&ctx, &invite, partial).await

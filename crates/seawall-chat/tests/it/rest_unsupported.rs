@@ -134,6 +134,7 @@ async fn unimplemented_and_contradictory_parameters_are_rejected() {
         get(format!("{messages}/{one}/reactions/%F0%9F%94%A5?type=2"), "type"),
         get(format!("/invites/{code}?guild_scheduled_event_id=1"), "guild_scheduled_event_id"),
         get(format!("/guilds/{g}?with_counts=maybe"), "with_counts"),
+        get(format!("/invites/{code}?with_counts=maybe"), "with_counts"),
         ("POST", format!("{messages}/bulk-delete"), json!({ "messages": [one, two, one] }), "messages"),
         (
             "POST",
