@@ -5,8 +5,8 @@ use seawall_policy::Wall;
 use super::decide::guilds::GuildChanges;
 use super::decide::messages::ChannelRef;
 use super::decide::{
-    Caller, Plan, RowChange, categories, channels, guilds, invites, members, messages, reactions, roles,
-    users,
+    Caller, LookupRow, Plan, RowChange, categories, channels, guilds, invites, members, messages, reactions,
+    roles, users,
 };
 use super::guild_actor::{ActorState, GuildActor};
 use super::limits::WRITE_TIMEOUT;
@@ -20,6 +20,9 @@ use crate::storage::{self, ops};
 
 /// Maximum messages that a ban deletes, across all channels. Each adds two statements to one batch.
 const BAN_MESSAGES_MAX: usize = 400;
+/// Expired invites deleted with each new one. More than one, so that a backlog shrinks; few, because each
+/// lookup row takes a write of its own.
+const EXPIRED_INVITES_MAX: u32 = 8;
 const INVITE_ALPHABET: &[u8; 62] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789";
 
 impl GuildActor {
@@ -195,7 +198,15 @@ impl GuildActor {
                     .iter()
                     .map(|b| char::from(INVITE_ALPHABET[usize::from(*b) % INVITE_ALPHABET.len()]))
                     .collect();
-                self.decide(requester, |cx| invites::create(state, cx, options, inviter, &existing, code))
+                let mut plan = self
+                    .decide(requester, |cx| invites::create(state, cx, options, inviter, &existing, code))?;
+                if !plan.rows.is_empty() {
+                    for code in store.expired_invites(state.guild.id, EXPIRED_INVITES_MAX).await? {
+                        plan.rows.push(RowChange::InviteDeleted(state.guild.id, code.clone()));
+                        plan.stale_lookups.push(LookupRow::Invite(code, state.guild.id));
+                    }
+                }
+                Ok(plan)
             }
             Command::DeleteInvite { code } => {
                 let found = store.invite(&code).await?;

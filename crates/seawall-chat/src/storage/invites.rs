@@ -28,6 +28,12 @@ const INVITES: Sql = Sql {
                AND (max_uses = 0 OR uses < max_uses)
            ORDER BY code LIMIT $4",
 };
+const EXPIRED: Sql = Sql {
+    name: "the expired invites of a guild",
+    text: "SELECT code FROM chat_invites
+           WHERE hk = $1 AND guild_id = $2 AND (expires_at <= $3 OR (max_uses > 0 AND uses >= max_uses))
+           ORDER BY code LIMIT $4",
+};
 
 impl Storage {
     /// An invite, unless it has expired or is used up.
@@ -51,6 +57,16 @@ impl Storage {
         let args = vec![guild.into(), self.now().0.into(), (INVITES_MAX as i64).into()];
         let found = self.read(&INVITES, hk_guild(guild), args).await?;
         found.rows.iter().map(|row| parse_invite(row, guild)).collect()
+    }
+
+    /// The codes of up to `max` invites of a guild that have expired or are used up.
+    ///
+    /// # Errors
+    /// See [`StorageError`].
+    pub async fn expired_invites(&self, guild: Id, max: u32) -> Result<Vec<String>, StorageError> {
+        let args = vec![guild.into(), self.now().0.into(), i64::from(max).into()];
+        let found = self.read(&EXPIRED, hk_guild(guild), args).await?;
+        found.rows.iter().map(|row| Ok(row.text(0)?.to_owned())).collect()
     }
 }
 

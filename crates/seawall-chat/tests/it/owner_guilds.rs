@@ -8,11 +8,14 @@ use seawall_chat::model::{Channel, Overwrite};
 use seawall_chat::owner::limits::Limits;
 use seawall_chat::owner::{FeedItem, Subscription};
 use seawall_chat::permissions::Permissions;
-use seawall_chat::storage::ChannelLocation;
+use seawall_chat::storage::{ChannelLocation, Committed, hk_guild, hk_invite, ops};
+use seawall_policy::Clock;
+use seawall_policy::deadline::Deadline;
+use seawall_store::Batch;
 use serde_json::{Value, json};
 use tempfile::tempdir;
 
-use crate::owner_support::{Process, body, id, message, recv};
+use crate::owner_support::{Process, TIMEOUT, body, id, message, recv};
 
 /// The next durable event with this name, and its payload.
 async fn event(feed: &mut Subscription, name: &str) -> (Event, Value) {
@@ -444,5 +447,31 @@ async fn resource_limits_are_enforced() {
     ] {
         let rejected = p.as_user(requester, command.clone()).await.unwrap_err();
         assert_eq!(rejected.code(), expected, "{command:?}: {rejected}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn new_invite_deletes_expired_and_used_up_ones() {
+    let data = tempdir().unwrap();
+    let p = Process::start_with(data.path(), 3, Limits::default()).await;
+    let (ada, bob) = (p.user("ada").await, p.user("bob").await);
+    let (guild, channel) = p.guild(ada, "engines").await;
+    let create = async |max_age, max_uses| {
+        let command = Command::CreateInvite { channel, max_age, max_uses, unique: true };
+        body(&p.as_user(ada, command).await.unwrap())["code"].as_str().unwrap().to_owned()
+    };
+    let (expired, used_up, valid) = (create(1, 0).await, create(0, 1).await, create(0, 0).await);
+    p.as_user(bob, Command::UseInvite { code: used_up.clone() }).await.unwrap();
+    p.clock.advance_wall(std::time::Duration::from_secs(1));
+    create(0, 0).await;
+    let commits = async |hk, op| {
+        let batch = Batch { hk, key: None, owned: None, ops: vec![op], tell: Vec::new() };
+        Committed::from_written(p.storage.write(batch, Deadline::after(p.clock.now(), TIMEOUT)).await).is_ok()
+    };
+    for (code, is_kept) in [(expired, false), (used_up, false), (valid, true)] {
+        // Reads skip invalid invites, so probe with writes whose outcome depends on the row.
+        let has_row = commits(hk_guild(guild), ops::invite_delete(guild, &code)).await;
+        let has_lookup = !commits(hk_invite(&code), ops::invite_lookup_put(&code, Id(1))).await;
+        assert_eq!((has_row, has_lookup), (is_kept, is_kept));
     }
 }

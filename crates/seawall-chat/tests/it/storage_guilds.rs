@@ -211,10 +211,7 @@ async fn invite_is_valid_until_expired_or_used_up() {
     store.clock.advance_wall(Duration::from_secs(3601));
     assert_eq!(spend("hour").await, Err(StorageError::Conflict { op: 0 }));
     assert_eq!(codes(storage.invites(Id(G)).await.unwrap()), [("ever".to_owned(), 1)]);
-    let cleared = store.write(hk, vec![ops::invites_delete_expired(Id(G), store.clock.wall())]).await;
-    let mut codes = cleared.rows[0].iter().map(|row| row.text(0).unwrap()).collect::<Vec<_>>();
-    codes.sort_unstable();
-    assert_eq!(codes, ["hour", "twice"]);
+    assert_eq!(storage.expired_invites(Id(G), 8).await.unwrap(), ["hour", "twice"]);
     assert!(storage.invite("ever").await.unwrap().is_some());
     store.write(hk, vec![ops::invite_delete(Id(G), "ever")]).await;
     store.write(hk_invite("ever"), vec![ops::invite_lookup_delete("ever")]).await;

@@ -38,13 +38,6 @@ const DELETE: Sql = Sql {
     text: "DELETE FROM chat_invites WHERE hk = $1 AND guild_id = $2 AND code = $3",
 };
 
-const DELETE_EXPIRED: Sql = Sql {
-    name: "delete expired invites",
-    text: "DELETE FROM chat_invites WHERE hk = $1 AND guild_id = $2
-               AND (expires_at <= $3 OR (max_uses > 0 AND uses >= max_uses))
-           RETURNING code",
-};
-
 /// Maps a code to its guild; conflicts if it maps to another. Written before the invite. Shard key: the code.
 #[must_use]
 pub fn invite_lookup_put(code: &str, guild: Id) -> Op {
@@ -89,11 +82,4 @@ pub fn invite_use(guild: Id, code: &str, now: Wall) -> Op {
 #[must_use]
 pub fn invite_delete(guild: Id, code: &str) -> Op {
     expect_one(&DELETE, vec![hk_guild(guild).into(), guild.into(), code.into()])
-}
-
-/// Deletes a guild's expired and used-up invites, and returns their codes so that their lookup rows can be
-/// deleted too. Meant for the batch of each new invite, so that they do not accumulate. Shard key: the guild.
-#[must_use]
-pub fn invites_delete_expired(guild: Id, now: Wall) -> Op {
-    expect_any(&DELETE_EXPIRED, vec![hk_guild(guild).into(), guild.into(), now.0.into()])
 }

@@ -14,9 +14,7 @@ pub use guilds::{
     ban_delete, ban_put, channel_delete, channel_put, guild_delete, guild_insert, guild_update,
     member_delete, member_put, role_delete, role_put, timeout_set,
 };
-pub use invites::{
-    invite_delete, invite_lookup_delete, invite_lookup_put, invite_put, invite_use, invites_delete_expired,
-};
+pub use invites::{invite_delete, invite_lookup_delete, invite_lookup_put, invite_put, invite_use};
 pub use messages::{
     message_delete, message_insert, message_pin, message_update, reaction_add, reaction_remove,
     reactions_remove_all, reactions_remove_emoji,
