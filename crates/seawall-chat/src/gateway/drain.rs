@@ -69,9 +69,10 @@ mod tests {
                 assert_eq!(client.next().await, Err(4000));
             }
         };
+        let limiter = hub.handler.identify.limiter.clone();
         tokio::select! {
             biased;
-            () = drain(hub.env.clone(), hub.log.clone(), hub.handler.identify.limiter.clone()) => panic!("drain returned early"),
+            () = drain(hub.env.clone(), hub.log.clone(), limiter) => panic!("drain returned early"),
             () = reconnects => {}
         }
     }

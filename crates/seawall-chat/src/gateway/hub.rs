@@ -33,6 +33,13 @@ use crate::owner::Client;
 use crate::state::GuildState;
 use crate::storage::Storage;
 
+/// A struct literal from the variables named like its fields. Those before the `;` are cloned.
+macro_rules! part {
+    ($name:ident: $($shared:ident),* $(; $($owned:ident),*)?) => {
+        $name { $($shared: $shared.clone(),)* $($($owned),*)? }
+    };
+}
+
 /// The gateway of this process.
 pub struct Hub {
     /// The guilds cached in this process.
@@ -101,68 +108,22 @@ impl Hub {
         let limiter = Arc::new(IdentifyLimiter::default());
         let journal_cache = Arc::new(JournalCache::default());
         let reporter = Arc::new(PresenceReporter::new(env.clone(), owner));
-        let flusher = Arc::new(Flusher { env: env.clone(), log: log.clone(), degradation });
-        let sessions = Arc::new(Sessions { env: env.clone(), log: log.clone(), reporter: reporter.clone() });
-        let views = Arc::new(ViewLoader { env: env.clone(), log: log.clone(), replica: replica.clone() });
-        let adopter = Adopter {
-            env: env.clone(),
-            log: log.clone(),
-            sessions: sessions.clone(),
-            views: views.clone(),
-            reporter: reporter.clone(),
-            journal_cache: journal_cache.clone(),
-        };
-        let identify = IdentifyHandler {
-            env: env.clone(),
-            log: log.clone(),
-            sessions: sessions.clone(),
-            views: views.clone(),
-            replica: replica.clone(),
-            presences: presences.clone(),
-            reporter: reporter.clone(),
-            limiter: limiter.clone(),
-            url,
-        };
-        let resume =
-            ResumeHandler { env: env.clone(), log: log.clone(), sessions: sessions.clone(), adopter };
-        let members = MembersHandler {
-            env: env.clone(),
-            log: log.clone(),
-            replica: replica.clone(),
-            presences: presences.clone(),
-        };
-        let handler = Arc::new(ConnectionHandler {
-            env: env.clone(),
-            log: log.clone(),
-            flusher: flusher.clone(),
-            sessions: sessions.clone(),
-            reporter: reporter.clone(),
-            identify,
-            resume,
-            members,
-        });
-        let sequencer = Arc::new(Sequencer {
-            env: env.clone(),
-            log: log.clone(),
-            flusher: flusher.clone(),
-            sessions: sessions.clone(),
-            replica: replica.clone(),
-            presences: presences.clone(),
-            reporter: reporter.clone(),
-            shedder: shedder.clone(),
-        });
-        let housekeeping = Arc::new(Housekeeping {
-            env,
-            log,
-            flusher,
-            sessions,
-            views,
-            presences,
-            reporter,
-            shedder,
-            limiter,
-            journal_cache,
-        });
+        let flusher = Arc::new(part!(Flusher: env, log, degradation));
+        let sessions = Arc::new(part!(Sessions: env, log, reporter));
+        let views = Arc::new(part!(ViewLoader: env, log, replica));
+        let adopter = part!(Adopter: env, log, sessions, views, reporter, journal_cache);
+        let resume = part!(ResumeHandler: env, log, sessions; adopter);
+        let identify =
+            part!(IdentifyHandler: env, log, sessions, views, replica, presences, reporter, limiter; url);
+        let members = part!(MembersHandler: env, log, replica, presences);
+        let handler = Arc::new(
+            part!(ConnectionHandler: env, log, flusher, sessions, reporter; identify, resume, members),
+        );
+        let sequencer =
+            Arc::new(part!(Sequencer: env, log, flusher, sessions, replica, presences, reporter, shedder));
+        let housekeeping = Arc::new(part!(
+            Housekeeping: env, log, flusher, sessions, views, presences, reporter, shedder, limiter, journal_cache
+        ));
         Ok(Hub { replica, handler, sequencer, housekeeping })
     }
 

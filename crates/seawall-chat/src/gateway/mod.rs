@@ -16,7 +16,7 @@
 //! | modules | job |
 //! |---|---|
 //! | `hub` | builds the parts and starts their tasks |
-//! | `handler`, `sequencer`, `housekeeping`, `drain` | the tasks: one per connection, the event feed, timeouts, shutdown |
+//! | `handler`, `sequencer`, `housekeeping`, `drain` | a connection, the event feed, timeouts, shutdown |
 //! | `identify`, `resume` (with `adopt`), `members` | a client's requests |
 //! | `sessions`, `view_loader`, `flush` | attach and end sessions, load their guilds, send their dispatches |
 //! | `log`, `reporter` | order and journal the entries; report presences to the owner |
