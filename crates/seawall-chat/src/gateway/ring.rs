@@ -4,7 +4,7 @@
 //! to reconnect, which costs a resume from the journal but no memory. The entry limit bounds the time of one
 //! read, and the byte limit bounds memory when payloads are large.
 //!
-//! [`ENTRIES_MAX`] and [`BYTES_MAX`] match: a small event (typing or presence, about 300 bytes) counts about
+//! The default limits match: a small event (typing or presence, about 300 bytes) counts about
 //! 1 KiB with its encodings, so 65,536 of them make 64 MiB. At 800 messages/s of 900 bytes, each counted four
 //! times, the ring covers 20 seconds: longer than a stalled connection is worth waiting for.
 
@@ -12,11 +12,6 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use super::frame::Slot;
-
-/// The default entry limit.
-pub const ENTRIES_MAX: usize = 65_536;
-/// The default byte limit.
-pub const BYTES_MAX: usize = 64 << 20;
 
 /// The newest entries, in order. One writer and any number of readers, which hold the lock only to copy
 /// pointers.

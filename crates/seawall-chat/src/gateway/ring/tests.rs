@@ -5,6 +5,8 @@ use crate::event::EventKind;
 use crate::gateway::entry::{Entry, EntryBody, Recipients};
 use crate::id::Id;
 
+const BYTES_MAX: usize = 64 << 20;
+
 fn slot(lsn: u64, bytes: usize) -> Arc<Slot> {
     let d = Bytes::from(vec![b' '; bytes]);
     let (to, t) = (Recipients::Guild(Id(1)), EventKind::TypingStart);
