@@ -29,9 +29,7 @@ pub enum ServerError {
     /// A child process exited with an error.
     #[error("{name} failed ({status}):\n{output}")]
     Failed {
-        /// The process's name.
         name: String,
-        /// Its exit status.
         status: ExitStatus,
         /// Its standard error.
         output: String,
@@ -39,25 +37,22 @@ pub enum ServerError {
     /// A file or socket operation failed.
     #[error("cannot {operation}")]
     Io {
-        /// The operation.
         operation: String,
-        /// The operating system's error.
         #[source]
         source: io::Error,
     },
     /// A program's output or a system file could not be parsed.
     #[error("cannot read {expected}: {found:?}")]
-    Unreadable {
-        /// What was expected.
-        expected: &'static str,
-        /// The text that was found.
-        found: String,
-    },
+    Unreadable { expected: &'static str, found: String },
 }
 
 impl ServerError {
     /// For `map_err` on I/O operations.
     pub(crate) fn io(operation: impl Into<String>) -> impl FnOnce(io::Error) -> ServerError {
         move |source| ServerError::Io { operation: operation.into(), source }
+    }
+
+    pub(crate) fn timed_out(operation: impl Into<String>) -> ServerError {
+        ServerError::io(operation)(io::ErrorKind::TimedOut.into())
     }
 }

@@ -37,9 +37,6 @@ pub struct Connection {
 
 impl Connection {
     /// Connects. The default `Host` header is the address.
-    ///
-    /// # Errors
-    /// When the connection is refused or times out.
     pub fn open(addr: SocketAddr) -> io::Result<Connection> {
         let stream = TcpStream::connect_timeout(&addr, HANG)?;
         stream.set_nodelay(true)?;
@@ -54,35 +51,23 @@ impl Connection {
     }
 
     /// Sends a GET request and reads the response.
-    ///
-    /// # Errors
-    /// As for [`Connection::call`].
     pub fn get(&mut self, path: &str) -> io::Result<Response> {
         self.call("GET", path, "", b"")
     }
 
     /// Sends a request and reads the response. The arguments are those of [`encode`].
-    ///
-    /// # Errors
-    /// When the connection fails, or the response is truncated or malformed.
     pub fn call(&mut self, method: &str, path: &str, headers: &str, body: &[u8]) -> io::Result<Response> {
         self.send(method, path, headers, body)?;
         if method == "HEAD" { self.receive_head() } else { self.receive() }
     }
 
     /// Sends a request without waiting for the response.
-    ///
-    /// # Errors
-    /// When the connection fails.
     pub fn send(&mut self, method: &str, path: &str, headers: &str, body: &[u8]) -> io::Result<()> {
         let bytes = super::encode_for(&self.host, method, path, headers, body);
         self.stream.get_mut().write_all(&bytes)
     }
 
     /// Reads one response whose body has a `Content-Length` or is chunked.
-    ///
-    /// # Errors
-    /// When the connection fails, or the response is truncated or malformed.
     pub fn receive(&mut self) -> io::Result<Response> {
         let mut response = self.receive_head()?;
         if let Some(length) = response.header("content-length") {

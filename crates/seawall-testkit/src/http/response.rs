@@ -11,7 +11,6 @@ pub struct Response {
     pub status: u16,
     /// The status line and the header lines, as received.
     pub head: String,
-    /// The body.
     pub body: Vec<u8>,
 }
 

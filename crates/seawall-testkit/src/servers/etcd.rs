@@ -14,9 +14,6 @@ use crate::ServerError;
 
 /// Starts `nodes` members, pinned to `core` if given. They accept connections when this returns, and serve
 /// requests once they have elected a leader.
-///
-/// # Errors
-/// When etcd is not installed or does not become ready. The error includes its output.
 pub async fn start(nodes: usize, core: Option<u32>) -> Result<Vec<Server>, ServerError> {
     let binary = ETCD.find()?;
     let ports = free_ports(nodes).map_err(ServerError::io("find free ports"))?;

@@ -3,11 +3,12 @@
 //! The page cache counts towards the limit, so neither side gains by relying on it. Both cgroup v1 and v2
 //! work. Most containers do not allow creating a cgroup; the benchmark report must then say so.
 
-use std::ffi::OsString;
 use std::fs;
 use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
+
+use super::CommandLine;
 
 const CGROUP_ROOT: &str = "/sys/fs/cgroup";
 /// Attempts to remove a cgroup whose processes are still exiting.
@@ -65,10 +66,7 @@ fn locate(memberships: &str) -> (PathBuf, &'static str) {
 
 /// Wraps a command to run inside `group`. A shell joins the cgroup and then execs, so all memory is counted
 /// and the process id stays the same.
-pub(crate) fn in_cgroup(
-    group: Option<&Path>,
-    (binary, args): (PathBuf, Vec<OsString>),
-) -> (PathBuf, Vec<OsString>) {
+pub(crate) fn in_cgroup(group: Option<&Path>, (binary, args): CommandLine) -> CommandLine {
     let Some(group) = group else { return (binary, args) };
     let enter = "echo $$ > \"$0\" && exec \"$@\"";
     let prefix = ["-c".into(), enter.into(), group.join("cgroup.procs").into(), binary.into()];

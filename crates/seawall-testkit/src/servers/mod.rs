@@ -1,4 +1,6 @@
 //! Starts servers for tests and benchmarks, each with its own temporary directory and ports.
+//!
+//! Starting fails if the program is not installed or does not become ready. The error includes its output.
 
 pub mod etcd;
 pub mod memory;
@@ -12,7 +14,6 @@ pub mod seawall;
 
 use std::ffi::OsString;
 use std::fs;
-use std::io::ErrorKind;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -77,7 +78,6 @@ impl Server {
         self.address
     }
 
-    /// Its process id.
     #[must_use]
     pub fn pid(&self) -> u32 {
         self.process.pid()
@@ -86,13 +86,12 @@ impl Server {
     /// Starts the command in `dir` and waits until `GET /-/ready` returns 200 at every `ready` address.
     async fn start(
         name: &str,
-        (binary, args): (PathBuf, Vec<OsString>),
+        command: CommandLine,
         dir: TempDir,
         address: SocketAddr,
         ready: &[SocketAddr],
     ) -> Result<Server, ServerError> {
-        let spec = Spec { name: name.to_owned(), binary, args, env: Vec::new(), dir: dir.path().to_owned() };
-        let mut process = Process::start(&spec)?;
+        let mut process = Process::start(&spec(name, command, dir.path()))?;
         for ready in ready {
             process.wait_ready(*ready, READY_TIMEOUT).await?;
         }
@@ -103,29 +102,42 @@ impl Server {
     /// connections.
     async fn start_listening(
         name: &str,
-        (binary, args): (PathBuf, Vec<OsString>),
+        command: CommandLine,
         dir: TempDir,
         address: SocketAddr,
         accepting: &[SocketAddr],
     ) -> Result<Server, ServerError> {
-        let spec = Spec { name: name.to_owned(), binary, args, env: Vec::new(), dir: dir.path().to_owned() };
-        let mut process = Process::start(&spec)?;
+        let mut process = Process::start(&spec(name, command, dir.path()))?;
         for address in accepting {
-            let connecting = async {
-                while TcpStream::connect(address).await.is_err() {
-                    process.check_alive()?;
-                    tokio::time::sleep(POLL_INTERVAL).await;
-                }
-                Ok::<_, ServerError>(())
-            };
-            let Ok(connected) = tokio::time::timeout(READY_TIMEOUT, connecting).await else {
-                let operation = format!("connect to {name} at {address}");
-                return Err(ServerError::Io { operation, source: ErrorKind::TimedOut.into() });
-            };
-            connected?;
+            let is_listening = || async { TcpStream::connect(address).await.is_ok() };
+            wait_until(&mut process, &format!("connect to {name} at {address}"), is_listening).await?;
         }
         Ok(Server { process, address, _dir: dir, stop: StopMode::Kill })
     }
+}
+
+/// A binary and its arguments.
+type CommandLine = (PathBuf, Vec<OsString>);
+
+/// The process's output goes to files in `dir`.
+fn spec(name: &str, (binary, args): CommandLine, dir: &Path) -> Spec {
+    Spec { name: name.to_owned(), binary, args, env: Vec::new(), dir: dir.to_owned() }
+}
+
+/// Polls until `is_ready`. Fails if the process exits, or after [`READY_TIMEOUT`] with "cannot `operation`".
+async fn wait_until<F: Future<Output = bool>>(
+    process: &mut Process,
+    operation: &str,
+    is_ready: impl Fn() -> F,
+) -> Result<(), ServerError> {
+    let polling = async {
+        while !is_ready().await {
+            process.check_alive()?;
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+        Ok(())
+    };
+    tokio::time::timeout(READY_TIMEOUT, polling).await.map_err(|_| ServerError::timed_out(operation))?
 }
 
 /// Creates a temporary directory for one server.
@@ -141,9 +153,6 @@ fn write(path: &Path, text: &str) -> Result<(), ServerError> {
 }
 
 /// A loopback address with a port from [`free_port`]: nothing listens there, and no concurrent test will.
-///
-/// # Errors
-/// When no port is free.
 pub fn free_address() -> Result<SocketAddr, ServerError> {
     let port = free_port().map_err(ServerError::io("find a free port"))?;
     Ok(SocketAddr::from((Ipv4Addr::LOCALHOST, port)))

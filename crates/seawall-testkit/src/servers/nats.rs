@@ -11,9 +11,6 @@ use crate::ServerError;
 
 /// Starts it on free ports, pinned to `core` if given. The server's address is the WebSocket listener; the
 /// second address is for NATS clients.
-///
-/// # Errors
-/// When it is not installed or does not become ready. The error includes its output.
 pub async fn start(core: Option<u32>) -> Result<(Server, SocketAddr), ServerError> {
     let binary = NATS.find()?;
     let (websocket, clients) = (free_address()?, free_address()?);

@@ -14,9 +14,6 @@ use crate::ServerError;
 const MODULES: &str = "/usr/lib/nginx/modules";
 
 /// Starts it on a free port, pinned to `core` if given.
-///
-/// # Errors
-/// When it is not installed or does not become ready. The error includes its output.
 pub async fn start(core: Option<u32>) -> Result<Server, ServerError> {
     let binary = NGINX.find()?;
     let module = NCHAN.find_among([PathBuf::from(MODULES)])?;

@@ -22,10 +22,7 @@ const UPSTREAM_KEEPALIVE: usize = 512;
 #[derive(Debug, Clone, Copy)]
 pub enum Role<'a> {
     /// Responds to everything with a `301` to one URL: the cheapest possible redirect.
-    Redirect {
-        /// The redirect target.
-        to: &'a str,
-    },
+    Redirect { to: &'a str },
     /// Responds to each path with a `302` to its target. nginx ignores case here, so paths must differ in
     /// more than case.
     Map {
@@ -35,27 +32,15 @@ pub enum Role<'a> {
     /// Responds to everything with [`ORIGIN_BODY`].
     Origin,
     /// Proxies everything to one upstream over keep-alive connections.
-    Proxy {
-        /// The upstream.
-        to: SocketAddr,
-    },
+    Proxy { to: SocketAddr },
     /// A shared cache in front of one upstream, like a CDN. It honours `Cache-Control` and marks hits with
     /// `X-Cache: HIT`.
-    Cdn {
-        /// The upstream.
-        to: SocketAddr,
-    },
+    Cdn { to: SocketAddr },
     /// A proxy for WebSockets, which stay open.
-    Tunnel {
-        /// The upstream.
-        to: SocketAddr,
-    },
+    Tunnel { to: SocketAddr },
 }
 
 /// Starts nginx on a free port, pinned to `core` if given, and waits until it is ready.
-///
-/// # Errors
-/// When it is not installed or does not become ready. The error includes its output.
 pub async fn start(role: Role<'_>, core: Option<u32>) -> Result<Server, ServerError> {
     let binary = NGINX.find()?;
     let address = free_address()?;

@@ -7,7 +7,6 @@
 
 use std::ffi::OsString;
 use std::fs;
-use std::io::ErrorKind;
 use std::net::SocketAddr;
 use std::os::unix::fs::{MetadataExt, chown};
 use std::path::{Path, PathBuf};
@@ -15,12 +14,12 @@ use std::process::{Command, Output};
 use std::time::Duration;
 
 use rustix::process::{Pid, Signal, getuid, kill_process};
-use seawall_drill::fault::process::{Process, Spec};
+use seawall_drill::fault::process::Process;
 use tempfile::TempDir;
 
 use super::memory::in_cgroup;
 use super::program::{BASEBACKUP, INITDB, POSTGRES, PSQL, Program, SETPRIV, pinned, postgres_bin_dirs};
-use super::{POLL_INTERVAL, READY_TIMEOUT, STOP_TIMEOUT, Server, StopMode, free_address, stop, temp_dir};
+use super::{CommandLine, STOP_TIMEOUT, Server, StopMode, free_address, spec, stop, temp_dir, wait_until};
 use crate::ServerError;
 
 /// The cluster's only database user.
@@ -30,10 +29,10 @@ const CREATE_TIMEOUT: Duration = Duration::from_secs(60);
 /// System users to run as instead of root, in order of preference.
 const USERS: [&str; 2] = ["postgres", "nobody"];
 
+/// A uid and a gid.
+type UserIds = (u32, u32);
+
 /// Starts a new cluster on a free port, pinned to `core` and inside the cgroup `group` if given.
-///
-/// # Errors
-/// When it is not installed or does not become ready. The error includes its output.
 pub async fn start(core: Option<u32>, group: Option<&Path>) -> Result<Server, ServerError> {
     let binary = POSTGRES.find_among(postgres_bin_dirs())?;
     let (dir, user) = owned_temp_dir()?;
@@ -57,15 +56,12 @@ pub struct Cluster {
     data: PathBuf,
     settings: Vec<String>,
     address: SocketAddr,
-    user: Option<(u32, u32)>,
+    user: Option<UserIds>,
     dir: TempDir,
 }
 
 impl Cluster {
     /// Creates and starts a cluster, with `name=value` settings on top of the defaults.
-    ///
-    /// # Errors
-    /// As for [`start`].
     pub async fn start_new(settings: &[&str]) -> Result<Cluster, ServerError> {
         let (dir, user) = owned_temp_dir()?;
         let data = dir.path().join("data");
@@ -74,9 +70,6 @@ impl Cluster {
     }
 
     /// Creates and starts a standby of this cluster, with the application name `name`.
-    ///
-    /// # Errors
-    /// As for [`start`].
     pub async fn start_standby(&self, name: &str, settings: &[&str]) -> Result<Cluster, ServerError> {
         let (dir, user) = owned_temp_dir()?;
         let data = dir.path().join("data");
@@ -89,11 +82,7 @@ impl Cluster {
         Cluster::launch(dir, user, settings).await
     }
 
-    async fn launch(
-        dir: TempDir,
-        user: Option<(u32, u32)>,
-        settings: &[&str],
-    ) -> Result<Cluster, ServerError> {
+    async fn launch(dir: TempDir, user: Option<UserIds>, settings: &[&str]) -> Result<Cluster, ServerError> {
         let (data, address) = (dir.path().join("data"), free_address()?);
         let settings = settings.iter().map(|&s| s.to_owned()).collect();
         let mut cluster = Cluster { process: None, data, settings, address, user, dir };
@@ -102,23 +91,15 @@ impl Cluster {
     }
 
     /// Restarts it with the same data and port.
-    ///
-    /// # Errors
-    /// When it does not become ready.
     pub async fn start(&mut self) -> Result<(), ServerError> {
         let binary = POSTGRES.find_among(postgres_bin_dirs())?;
         let args = arguments(self.dir.path(), &self.data, self.address, &self.settings);
-        let (binary, args) = as_user(self.user, (binary, args))?;
-        let dir = self.dir.path().to_owned();
-        let spec = Spec { name: "postgres".to_owned(), binary, args, env: Vec::new(), dir };
+        let spec = spec("postgres", as_user(self.user, (binary, args))?, self.dir.path());
         let process = self.process.insert(Process::start(&spec)?);
         wait_until_ready(&self.data, process).await
     }
 
     /// Stops it immediately, like a crash: uncommitted work is lost and there is no clean shutdown.
-    ///
-    /// # Errors
-    /// When it does not exit.
     pub async fn crash(&mut self) -> Result<(), ServerError> {
         let Some(mut process) = self.process.take() else { return Ok(()) };
         process.quit()?;
@@ -127,9 +108,6 @@ impl Cluster {
     }
 
     /// Pauses or resumes all its processes. While frozen, it accepts connections but never responds.
-    ///
-    /// # Errors
-    /// When it is not running.
     pub fn freeze(&mut self, frozen: bool) -> Result<(), ServerError> {
         let Some(process) = &mut self.process else { return Ok(()) };
         let pid = process.pid();
@@ -156,9 +134,6 @@ impl Cluster {
     }
 
     /// Runs an SQL script through `psql` and returns the rows it prints, without headers. Stops at the first error.
-    ///
-    /// # Errors
-    /// When `psql` is not installed or a statement fails.
     pub fn psql(&self, script: &[u8]) -> Result<String, ServerError> {
         let file = self.dir.path().join("script.sql");
         fs::write(&file, script).map_err(ServerError::io("write an SQL script"))?;
@@ -169,9 +144,6 @@ impl Cluster {
 
     /// Replaces `pg_hba.conf` for the next start, with lines such as `host all guest 127.0.0.1/32
     /// scram-sha-256`.
-    ///
-    /// # Errors
-    /// When the file cannot be written.
     pub fn set_hba(&self, lines: &str) -> Result<(), ServerError> {
         super::write(&self.data.join("pg_hba.conf"), lines)
     }
@@ -186,7 +158,7 @@ impl Drop for Cluster {
 }
 
 /// Creates a temporary directory owned by the user that the server runs as.
-fn owned_temp_dir() -> Result<(TempDir, Option<(u32, u32)>), ServerError> {
+fn owned_temp_dir() -> Result<(TempDir, Option<UserIds>), ServerError> {
     let (dir, user) = (temp_dir()?, unprivileged_user()?);
     if let Some((uid, gid)) = user {
         chown(dir.path(), Some(uid), Some(gid))
@@ -197,7 +169,7 @@ fn owned_temp_dir() -> Result<(TempDir, Option<(u32, u32)>), ServerError> {
 
 /// Fills `data` with an empty cluster. `initdb` costs far more CPU than a copy, so its first result is kept
 /// as a template beside the running executable, where `cargo clean` removes it.
-async fn copy_template(dir: &Path, data: &Path, user: Option<(u32, u32)>) -> Result<(), ServerError> {
+async fn copy_template(dir: &Path, data: &Path, user: Option<UserIds>) -> Result<(), ServerError> {
     let template = template_path(user)?;
     if template.exists() {
         return copy(&template, data);
@@ -213,7 +185,7 @@ async fn copy_template(dir: &Path, data: &Path, user: Option<(u32, u32)>) -> Res
 }
 
 /// The name changes with the installed server and with the user that owns the files.
-fn template_path(user: Option<(u32, u32)>) -> Result<PathBuf, ServerError> {
+fn template_path(user: Option<UserIds>) -> Result<PathBuf, ServerError> {
     let server = fs::metadata(POSTGRES.find_among(postgres_bin_dirs())?);
     let installed = server.map_err(ServerError::io("read the date of the PostgreSQL binary"))?.mtime();
     let uid = user.map_or_else(|| getuid().as_raw(), |(uid, _)| uid);
@@ -237,7 +209,7 @@ fn output_of(command: &mut Command) -> Result<String, ServerError> {
     Err(ServerError::Failed { name, status, output: String::from_utf8_lossy(&stderr).into_owned() })
 }
 
-async fn initdb(dir: &Path, data: &Path, user: Option<(u32, u32)>) -> Result<(), ServerError> {
+async fn initdb(dir: &Path, data: &Path, user: Option<UserIds>) -> Result<(), ServerError> {
     let flags = ["--no-sync", "--no-instructions", "--auth=trust", "--encoding=UTF8", "--locale=C"];
     let mut args: Vec<OsString> = flags.into_iter().map(Into::into).collect();
     args.extend(["--username".into(), USER.into(), "--pgdata".into(), data.into()]);
@@ -248,13 +220,12 @@ async fn initdb(dir: &Path, data: &Path, user: Option<(u32, u32)>) -> Result<(),
 async fn run(
     program: Program,
     dir: &Path,
-    user: Option<(u32, u32)>,
+    user: Option<UserIds>,
     args: Vec<OsString>,
 ) -> Result<(), ServerError> {
-    let (binary, args) = as_user(user, (program.find_among(postgres_bin_dirs())?, args))?;
-    let (name, dir) = (program.name.to_owned(), dir.to_owned());
-    let spec = Spec { name: name.clone(), binary, args, env: Vec::new(), dir: dir.clone() };
-    let status = Process::start(&spec)?.wait_exit(CREATE_TIMEOUT).await?;
+    let command = as_user(user, (program.find_among(postgres_bin_dirs())?, args))?;
+    let name = program.name.to_owned();
+    let status = Process::start(&spec(&name, command, dir))?.wait_exit(CREATE_TIMEOUT).await?;
     if !status.success() {
         let path = dir.join(format!("{name}.stderr"));
         let output = fs::read_to_string(&path).map_err(ServerError::io("read a program's standard error"))?;
@@ -276,17 +247,7 @@ fn arguments(dir: &Path, data: &Path, address: SocketAddr, settings: &[String]) 
 
 /// Waits until the server is ready. It accepts connections earlier, so this polls its pid file.
 async fn wait_until_ready(data: &Path, process: &mut Process) -> Result<(), ServerError> {
-    let starting = async {
-        while !is_ready(data) {
-            process.check_alive()?;
-            tokio::time::sleep(POLL_INTERVAL).await;
-        }
-        Ok::<_, ServerError>(())
-    };
-    tokio::time::timeout(READY_TIMEOUT, starting).await.unwrap_or_else(|_| {
-        let operation = "wait for PostgreSQL to become ready".to_owned();
-        Err(ServerError::Io { operation, source: ErrorKind::TimedOut.into() })
-    })
+    wait_until(process, "wait for PostgreSQL to become ready", || async { is_ready(data) }).await
 }
 
 /// The eighth line of `postmaster.pid` holds the server's status.
@@ -296,7 +257,7 @@ fn is_ready(data: &Path) -> bool {
 }
 
 /// The uid and gid to run as if this process is root.
-fn unprivileged_user() -> Result<Option<(u32, u32)>, ServerError> {
+fn unprivileged_user() -> Result<Option<UserIds>, ServerError> {
     let me = fs::metadata("/proc/self").map_err(ServerError::io("read the current user id"))?;
     if me.uid() != 0 {
         return Ok(None);
@@ -307,7 +268,7 @@ fn unprivileged_user() -> Result<Option<(u32, u32)>, ServerError> {
 }
 
 /// User and group of `name` in the text of `/etc/passwd`.
-fn find_user(passwd: &str, name: &str) -> Option<(u32, u32)> {
+fn find_user(passwd: &str, name: &str) -> Option<UserIds> {
     let line = passwd.lines().find(|line| line.split(':').next() == Some(name))?;
     let mut fields = line.split(':').skip(2);
     let mut number = || fields.next()?.parse().ok();
@@ -315,10 +276,7 @@ fn find_user(passwd: &str, name: &str) -> Option<(u32, u32)> {
 }
 
 /// Wraps a command to run as `user`. `setpriv` execs, so the process id stays the same.
-fn as_user(
-    user: Option<(u32, u32)>,
-    (binary, args): (PathBuf, Vec<OsString>),
-) -> Result<(PathBuf, Vec<OsString>), ServerError> {
+fn as_user(user: Option<UserIds>, (binary, args): CommandLine) -> Result<CommandLine, ServerError> {
     let Some((uid, gid)) = user else { return Ok((binary, args)) };
     let prefix = [format!("--reuid={uid}"), format!("--regid={gid}"), "--clear-groups".to_owned()];
     let prefix = prefix.into_iter().map(OsString::from).chain([binary.into()]);

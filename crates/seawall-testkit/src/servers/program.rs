@@ -12,7 +12,6 @@ use crate::ServerError;
 pub struct Program {
     /// Its file name.
     pub name: &'static str,
-    /// The Debian package.
     pub package: &'static str,
 }
 
@@ -45,9 +44,6 @@ const TASKSET: Program = Program { name: "taskset", package: "util-linux" };
 
 impl Program {
     /// Finds the program in `PATH` or the `sbin` directories.
-    ///
-    /// # Errors
-    /// [`ServerError::NotInstalled`], with the package to install.
     pub fn find(self) -> Result<PathBuf, ServerError> {
         let path = std::env::var_os("PATH").unwrap_or_default();
         // Debian installs servers in sbin, which is not in every user's PATH.
@@ -56,9 +52,6 @@ impl Program {
     }
 
     /// Finds the program in the first of `dirs` that has it.
-    ///
-    /// # Errors
-    /// [`ServerError::NotInstalled`], with the package to install.
     pub fn find_among(self, dirs: impl IntoIterator<Item = PathBuf>) -> Result<PathBuf, ServerError> {
         dirs.into_iter()
             .map(|dir| dir.join(self.name))

@@ -14,9 +14,6 @@ use crate::ServerError;
 
 /// Starts it on a free port, pinned to `core` and inside the cgroup `group` if given. Above `memory_max`
 /// bytes it evicts the least recently used keys.
-///
-/// # Errors
-/// When it is not installed or does not become ready. The error includes its output.
 pub async fn start(
     core: Option<u32>,
     memory_max: Option<u64>,

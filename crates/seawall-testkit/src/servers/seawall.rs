@@ -4,9 +4,7 @@
 //! this file.
 
 use std::collections::BTreeMap;
-use std::fmt::Write;
 use std::fs;
-use std::io::ErrorKind;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -16,11 +14,11 @@ use futures_util::future::try_join_all;
 use http::Request;
 use http_body_util::Full;
 use seawall_drill::Client;
-use seawall_drill::fault::process::{Process, Spec, free_ports};
+use seawall_drill::fault::process::{Process, free_ports};
 
 use super::memory::in_cgroup;
 use super::program::pinned;
-use super::{POLL_INTERVAL, READY_TIMEOUT, Server, temp_dir, write};
+use super::{POLL_INTERVAL, READY_TIMEOUT, Server, spec, temp_dir, write};
 use crate::ServerError;
 
 /// Only catches a hang: importing 20,000 links takes seconds.
@@ -29,13 +27,9 @@ const IMPORT_TIMEOUT: Duration = Duration::from_secs(300);
 /// A system of the binary.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum System {
-    /// The service registry.
     Registry,
-    /// The load balancer.
     Balancer,
-    /// The link shortener.
     Links,
-    /// Chat.
     Chat,
     /// The graph; clients reach it by RESP.
     Graph,
@@ -97,9 +91,6 @@ pub struct Seawall {
 impl Seawall {
     /// Starts it on free ports with an empty data directory, and waits until every system is ready.
     ///
-    /// # Errors
-    /// When the binary is missing or does not become ready. The error includes its output.
-    ///
     /// # Panics
     /// When `setup` lists no system.
     pub async fn start(setup: &Setup) -> Result<Seawall, ServerError> {
@@ -132,9 +123,6 @@ impl Seawall {
     }
 
     /// Starts `nodes` processes that form one registry cluster, and waits until each lists all peers.
-    ///
-    /// # Errors
-    /// As for [`Seawall::start`].
     pub async fn cluster(setup: &Setup, nodes: usize) -> Result<Vec<Seawall>, ServerError> {
         let ports = free_ports(nodes).map_err(ServerError::io("find free ports"))?;
         let peers: Vec<_> =
@@ -170,8 +158,8 @@ impl Seawall {
             }
         };
         let waited = tokio::time::timeout(READY_TIMEOUT, polling).await;
-        let operation = || format!("wait until the registry at {address} has {peers} peers");
-        waited.map_err(|_| ServerError::Io { operation: operation(), source: ErrorKind::TimedOut.into() })
+        let operation = format!("wait until the registry at {address} has {peers} peers");
+        waited.map_err(|_| ServerError::timed_out(operation))
     }
 
     /// Where clients reach `system`; none when it was not started.
@@ -200,13 +188,7 @@ impl Seawall {
         write(&file, &urls.join("\n"))?;
         let mut args = vec!["links".into(), "--addr".into(), to.to_string().into()];
         args.extend(["import".into(), file.into(), "--map".into(), map.clone().into()]);
-        let spec = Spec {
-            name: "import".to_owned(),
-            binary: self.binary.clone(),
-            args,
-            env: Vec::new(),
-            dir: dir.path().to_owned(),
-        };
+        let spec = spec("import", (self.binary.clone(), args), dir.path());
         let status = Process::start(&spec)?.wait_exit(IMPORT_TIMEOUT).await?;
         if !status.success() {
             let output = read(&dir.path().join("import.stderr"))?;
@@ -300,12 +282,8 @@ impl Ports {
         );
         for Route { host, backends } in routes {
             let backends: Vec<_> = backends.iter().map(|backend| format!("\"{backend}\"")).collect();
-            // Writing to a String does not fail.
-            let _ = write!(
-                text,
-                "\n[[balancer.route]]\nhost = \"{host}\"\nbackends = [{}]\n",
-                backends.join(", ")
-            );
+            let backends = backends.join(", ");
+            text += &format!("\n[[balancer.route]]\nhost = \"{host}\"\nbackends = [{backends}]\n");
         }
         text
     }

@@ -11,7 +11,7 @@ use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 
 use super::super::program::{REDIS, REDIS_CLI};
-use super::super::{POLL_INTERVAL, READY_TIMEOUT, free_address, temp_dir, write};
+use super::super::{POLL_INTERVAL, READY_TIMEOUT, free_address, spec, temp_dir, wait_until, write};
 use crate::ServerError;
 
 /// The master's name in the Sentinel configuration.
@@ -31,9 +31,6 @@ pub struct Node {
 
 impl Node {
     /// Starts a server without persistence.
-    ///
-    /// # Errors
-    /// When it is not installed or does not accept connections.
     pub async fn start() -> Result<Node, ServerError> {
         Node::start_with_args("redis", free_address()?, &["--save", "", "--appendonly", "no"]).await
     }
@@ -51,18 +48,10 @@ impl Node {
     ) -> Result<Node, ServerError> {
         let dir = temp_dir()?;
         let path = dir.path().join("redis.conf");
-        write(
-            &path,
-            &format!("{config}\nbind 127.0.0.1\nport {}\ndir {}\n", address.port(), dir.path().display()),
-        )?;
+        let (port, dir_name) = (address.port(), dir.path().display());
+        write(&path, &format!("{config}\nbind 127.0.0.1\nport {port}\ndir {dir_name}\n"))?;
         let args = std::iter::once(OsString::from(path)).chain(args.iter().map(OsString::from)).collect();
-        let spec = Spec {
-            name: name.to_owned(),
-            binary: REDIS.find()?,
-            args,
-            env: Vec::new(),
-            dir: dir.path().to_owned(),
-        };
+        let spec = spec(name, (REDIS.find()?, args), dir.path());
         let mut node = Node { address, process: Process::start(&spec)?, spec, _dir: dir };
         node.wait_until_listening().await?;
         Ok(node)
@@ -90,47 +79,31 @@ impl Node {
     }
 
     /// Restarts a killed node on the same port.
-    ///
-    /// # Errors
-    /// When it does not accept connections.
     pub async fn restart(&mut self) -> Result<(), ServerError> {
         self.process = Process::start(&self.spec)?;
         self.wait_until_listening().await
     }
 
     /// Runs a command with `redis-cli` and returns its output.
-    ///
-    /// # Errors
-    /// When `redis-cli` cannot be run or fails.
     pub async fn cli(&self, args: &[&str]) -> Result<String, ServerError> {
         let port = self.address.port().to_string();
         cli(&[&["-p", &port], args].concat()).await
     }
 
-    /// Repeats a command until its output contains `expected`.
-    ///
-    /// # Errors
-    /// On timeout.
+    /// Repeats a command until its output contains `expected`, or times out.
     pub async fn wait_for_output(&self, args: &[&str], expected: &str) -> Result<(), ServerError> {
         let polling = async {
             while !self.cli(args).await.is_ok_and(|output| output.contains(expected)) {
                 sleep(POLL_INTERVAL).await;
             }
         };
-        timeout(READY_TIMEOUT, polling)
-            .await
-            .map_err(|_| timeout_error(&format!("the output of {args:?} to contain {expected:?}")))
+        let operation = format!("wait for the output of {args:?} to contain {expected:?}");
+        timeout(READY_TIMEOUT, polling).await.map_err(|_| ServerError::timed_out(operation))
     }
 
     async fn wait_until_listening(&mut self) -> Result<(), ServerError> {
-        let connecting = async {
-            while TcpStream::connect(self.address).await.is_err() {
-                self.process.check_alive()?;
-                sleep(POLL_INTERVAL).await;
-            }
-            Ok(())
-        };
-        timeout(READY_TIMEOUT, connecting).await.map_err(|_| timeout_error("redis to accept connections"))?
+        let is_listening = || async { TcpStream::connect(self.address).await.is_ok() };
+        wait_until(&mut self.process, "wait for redis to accept connections", is_listening).await
     }
 }
 
@@ -145,9 +118,6 @@ pub struct SentinelGroup {
 
 impl SentinelGroup {
     /// Starts them and waits until every sentinel has discovered the replica and the other sentinels.
-    ///
-    /// # Errors
-    /// When Redis is not installed or discovery times out.
     pub async fn start() -> Result<SentinelGroup, ServerError> {
         let master = Node::start().await?;
         let port = master.address.port().to_string();
@@ -180,9 +150,6 @@ pub struct Cluster {
 
 impl Cluster {
     /// Starts them and waits until all slots are assigned and every replica is in sync.
-    ///
-    /// # Errors
-    /// When Redis is not installed or the cluster does not form.
     pub async fn start() -> Result<Cluster, ServerError> {
         let mut nodes = Vec::new();
         for _ in 0..6 {
@@ -204,9 +171,6 @@ impl Cluster {
     }
 
     /// Adds a master and its replica, and moves a quarter of the slots to them.
-    ///
-    /// # Errors
-    /// When `redis-cli` fails.
     pub async fn grow(&self, pair: &[Node; 2]) -> Result<(), ServerError> {
         let [master, replica] = pair.each_ref().map(|node| node.address.to_string());
         let known = self.nodes[0].address.to_string();
@@ -224,9 +188,6 @@ impl Cluster {
     }
 
     /// A node that belongs to no cluster yet.
-    ///
-    /// # Errors
-    /// When it is not installed, or does not accept connections.
     pub async fn node() -> Result<Node, ServerError> {
         let ports = free_ports(2).map_err(ServerError::io("find free ports"))?;
         let (bus, down) = (ports[1].to_string(), DOWN_AFTER.as_millis().to_string());
@@ -247,11 +208,4 @@ async fn cli(args: &[&str]) -> Result<String, ServerError> {
         return Ok(text);
     }
     Err(ServerError::Failed { name: "redis-cli".to_owned(), status: output.status, output: text })
-}
-
-fn timeout_error(condition: &str) -> ServerError {
-    ServerError::Io {
-        operation: format!("wait for {condition}"),
-        source: std::io::ErrorKind::TimedOut.into(),
-    }
 }
