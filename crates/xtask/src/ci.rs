@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::run::Failure;
+use crate::run::{self, Failure};
 use crate::servers::Install;
 use crate::stages::{self, Stage};
 use crate::test;
@@ -23,9 +23,7 @@ const STAGES: &[Stage] = &[
 const LINT: &str = "cargo xtask lint";
 
 pub(crate) fn run(args: &[String]) -> Result<(), Failure> {
-    if let Some(arg) = args.first() {
-        return Err(Failure::usage(format!("ci takes no argument, not `{arg}`")));
-    }
+    run::reject_arguments("ci", args)?;
     let mut servers = Some(Install::start());
     stages::run(STAGES, TIME_LIMIT, |stage| {
         // apt-get holds a lock that the stage's own installation would wait for.

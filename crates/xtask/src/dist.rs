@@ -36,16 +36,13 @@ const COMPLETIONS: &[(&str, &str)] = &[
     ("fish", "share/fish/vendor_completions.d/seawall.fish"),
 ];
 
-/// The finished packages.
 pub(crate) struct Packages {
     pub(crate) tarball: PathBuf,
     pub(crate) deb: PathBuf,
 }
 
 pub(crate) fn run(args: &[String]) -> Result<(), Failure> {
-    if let Some(arg) = args.first() {
-        return Err(Failure::usage(format!("dist takes no argument, not `{arg}`")));
-    }
+    run::reject_arguments("dist", args)?;
     let Packages { tarball, deb } = build()?;
     println!("{}\n{}", tarball.display(), deb.display());
     Ok(())

@@ -7,9 +7,7 @@ use crate::run::{self, Failure};
 use crate::tidy::tree::{Problem, Tree};
 
 pub(crate) fn run(args: &[String]) -> Result<(), Failure> {
-    if let Some(arg) = args.first() {
-        return Err(Failure::usage(format!("docs takes no argument, not `{arg}`")));
-    }
+    run::reject_arguments("docs", args)?;
     run::checked(run::cargo(["doc", "--workspace", "--no-deps"]).env("RUSTDOCFLAGS", "-D warnings"))
 }
 

@@ -16,7 +16,7 @@ use std::time::Duration;
 use serde::Deserialize;
 
 use crate::run::{self, Failure};
-use crate::run_log;
+use crate::run_log::{Revision, RunRecord, print_row};
 
 struct Target {
     name: &'static str,
@@ -64,7 +64,7 @@ pub(crate) fn run(args: &[String]) -> Result<(), Failure> {
     match options.mode {
         Mode::Replay => replay(&options.targets),
         Mode::For(duration) => {
-            let revision = run_log::Revision::check(options.dirty)?;
+            let revision = Revision::check(options.dirty)?;
             let binaries = build(&options.targets)?;
             let per_target = duration / options.targets.len() as u32;
             options.targets.iter().try_for_each(|target| fuzz(target, &binaries, per_target, &revision))
@@ -86,11 +86,7 @@ fn parse(args: &[String]) -> Result<FuzzOptions, Failure> {
             "--replay" => mode = Some(Mode::Replay),
             "--dirty" => dirty = true,
             "--minutes" => {
-                let minutes: u64 = args
-                    .next()
-                    .and_then(|n| n.parse().ok())
-                    .filter(|n| *n > 0)
-                    .ok_or_else(|| Failure::usage("--minutes requires a positive number"))?;
+                let minutes = run::positive_number(arg, args.next())?;
                 mode = Some(Mode::For(Duration::from_secs(minutes * 60)));
             }
             name => targets.push(find(name)?),
@@ -113,10 +109,8 @@ fn find(name: &str) -> Result<&'static Target, Failure> {
 fn replay(targets: &[&Target]) -> Result<(), Failure> {
     let orphans = orphans(Path::new("crates"), TARGETS);
     if !orphans.is_empty() {
-        return Err(Failure::new(format!(
-            "no fuzz target replays the saved cases in {}",
-            orphans.join(", ")
-        )));
+        let crates = orphans.join(", ");
+        return Err(Failure::new(format!("no fuzz target replays the saved cases in {crates}")));
     }
     let binaries = build(targets)?;
     for target in targets {
@@ -131,7 +125,7 @@ fn fuzz(
     target: &Target,
     binaries: &Binaries,
     duration: Duration,
-    revision: &run_log::Revision,
+    revision: &Revision,
 ) -> Result<(), Failure> {
     let first_seed = time_seed();
     let (mut rounds, mut tests, end) = (0, 0, run::now() + duration);
@@ -148,15 +142,10 @@ fn fuzz(
         ("cases per property".to_owned(), CASES.to_string()),
     ];
     let line = format!("fuzz {} --minutes {}", target.name, duration.as_secs().div_ceil(60));
-    run_log::print_row(
-        revision,
-        &run_log::RunRecord { command: line, seed: first_seed, passed: outcome.is_ok(), counts },
-    )?;
+    print_row(revision, &RunRecord { command: line, seed: first_seed, passed: outcome.is_ok(), counts })?;
     outcome.map_err(|reason| {
-        Failure::new(format!(
-            "{reason}\nseed {}; commit the new cases in proptest-regressions/",
-            first_seed + rounds - 1
-        ))
+        let seed = first_seed + rounds - 1;
+        Failure::new(format!("{reason}\nseed {seed}; commit the new cases in proptest-regressions/"))
     })
 }
 
@@ -165,11 +154,8 @@ fn run_round(target: &Target, binaries: &Binaries, cases: u32, seed: Option<u64>
     let mut passed = 0;
     for binary in binaries.get(target.package).into_iter().flatten() {
         let mut command = run::command(&binary.path);
-        command
-            .arg(target.filter)
-            .current_dir(&binary.crate_dir)
-            .env("CARGO_MANIFEST_DIR", &binary.crate_dir);
-        command.env("PROPTEST_CASES", cases.to_string());
+        command.arg(target.filter).current_dir(&binary.crate_dir);
+        command.env("CARGO_MANIFEST_DIR", &binary.crate_dir).env("PROPTEST_CASES", cases.to_string());
         if let Some(seed) = seed {
             command.env("PROPTEST_RNG_SEED", seed.to_string());
         }
@@ -221,7 +207,7 @@ struct Profile {
 
 /// Extracts the test binaries from Cargo's JSON messages, one per line.
 fn parse_binaries(messages: &str) -> Binaries {
-    let mut binaries_by_package = Binaries::new();
+    let mut binaries = Binaries::new();
     for artifact in messages.lines().filter_map(|line| serde_json::from_str::<Artifact>(line).ok()) {
         let (Some(path), Some(crate_dir)) = (artifact.executable, artifact.manifest_path.parent()) else {
             continue;
@@ -229,13 +215,10 @@ fn parse_binaries(messages: &str) -> Binaries {
         if artifact.profile.test {
             // `tidy` guarantees that a crate's directory has the crate's name.
             let package = crate_dir.file_name().unwrap_or_default().to_string_lossy().into_owned();
-            binaries_by_package
-                .entry(package)
-                .or_default()
-                .push(Binary { path, crate_dir: crate_dir.to_owned() });
+            binaries.entry(package).or_default().push(Binary { path, crate_dir: crate_dir.to_owned() });
         }
     }
-    binaries_by_package
+    binaries
 }
 
 /// Finds crates with saved cases that no target replays.

@@ -86,11 +86,8 @@ fn check_up(binary: &Path, scratch: &Path) -> Result<(), Failure> {
     let deadline = run::now() + READY_TIMEOUT;
     let result = loop {
         if !matches!(server.try_wait(), Ok(None)) || run::now() > deadline {
-            break Err(Failure::new(format!(
-                "{} did not become ready; see {}",
-                binary.display(),
-                log.display()
-            )));
+            let message = format!("{} did not become ready; see {}", binary.display(), log.display());
+            break Err(Failure::new(message));
         }
         if is_ready() {
             break run::checked(&mut seawall(&["links", "shorten", "https://example.org/"]));

@@ -63,9 +63,7 @@ const LANGUAGES: &[Language] = &[
 ];
 
 pub(crate) fn run(args: &[String]) -> Result<(), Failure> {
-    if let Some(arg) = args.first() {
-        return Err(Failure::usage(format!("lint takes no argument, not `{arg}`")));
-    }
+    run::reject_arguments("lint", args)?;
     let tree = Tree::read()?;
     let mut failed = Vec::new();
     for language in LANGUAGES {

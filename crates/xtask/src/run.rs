@@ -38,6 +38,18 @@ pub(crate) enum Termination {
     Killed,
 }
 
+/// For a command that takes no arguments.
+pub(crate) fn reject_arguments(command: &str, args: &[String]) -> Result<(), Failure> {
+    args.first()
+        .map_or(Ok(()), |arg| Err(Failure::usage(format!("{command} takes no argument, not `{arg}`"))))
+}
+
+/// Parses the value of `option`.
+pub(crate) fn positive_number(option: &str, value: Option<&String>) -> Result<u64, Failure> {
+    let number = value.and_then(|n| n.parse().ok()).filter(|n| *n > 0);
+    number.ok_or_else(|| Failure::usage(format!("{option} requires a positive number")))
+}
+
 /// The repository root: the nearest ancestor directory that contains `Cargo.lock`.
 pub(crate) fn repo_root() -> Result<PathBuf, Failure> {
     let cwd = std::env::current_dir().map_err(|e| Failure::new(format!("no current directory: {e}")))?;
@@ -95,6 +107,10 @@ pub(crate) fn display(command: &Command) -> String {
     words.join(" ")
 }
 
+pub(crate) fn cannot_run(command: &Command, error: &io::Error) -> Failure {
+    Failure::new(format!("cannot run `{}`: {error}", display(command)))
+}
+
 /// Runs to completion with inherited output. A non-zero exit code is a failure.
 pub(crate) fn checked(command: &mut Command) -> Result<(), Failure> {
     let status = status(command)?;
@@ -103,7 +119,7 @@ pub(crate) fn checked(command: &mut Command) -> Result<(), Failure> {
 
 /// Runs to completion with inherited output.
 pub(crate) fn status(command: &mut Command) -> Result<ExitStatus, Failure> {
-    command.status().map_err(|e| Failure::new(format!("cannot run `{}`: {e}", display(command))))
+    command.status().map_err(|e| cannot_run(command, &e))
 }
 
 /// Runs to completion and returns stdout; stderr is inherited. A non-zero exit code is a failure.
@@ -114,10 +130,7 @@ pub(crate) fn capture(command: &mut Command) -> Result<String, Failure> {
 
 /// Like [`capture`], but returns the output whatever the exit code.
 pub(crate) fn capture_unchecked(command: &mut Command) -> Result<(ExitStatus, String), Failure> {
-    let output = command
-        .stderr(Stdio::inherit())
-        .output()
-        .map_err(|e| Failure::new(format!("cannot run `{}`: {e}", display(command))))?;
+    let output = command.stderr(Stdio::inherit()).output().map_err(|e| cannot_run(command, &e))?;
     Ok((output.status, String::from_utf8_lossy(&output.stdout).into_owned()))
 }
 
@@ -129,10 +142,7 @@ pub(crate) fn with_deadline(command: &mut Command, deadline: Instant) -> Result<
     if grouped {
         command.process_group(0);
     }
-    let mut child = command
-        .stdin(Stdio::null())
-        .spawn()
-        .map_err(|e| Failure::new(format!("cannot run `{}`: {e}", display(command))))?;
+    let mut child = command.stdin(Stdio::null()).spawn().map_err(|e| cannot_run(command, &e))?;
     loop {
         match child.try_wait() {
             Ok(Some(status)) => return Ok(Termination::Exited(status)),

@@ -21,117 +21,36 @@ pub(crate) enum Stage {
     Bench,
 }
 
-struct RequiredProgram {
-    program: &'static str,
-    /// The Debian package that provides it.
-    package: &'static str,
-    purpose: &'static str,
-    needed_by: &'static [Stage],
-}
+/// A program, the Debian package that provides it, the stages that need it, and its purpose.
+type RequiredProgram = (&'static str, &'static str, &'static [Stage], &'static str);
+
+const TEST: &[Stage] = &[Stage::Test];
+const BENCH: &[Stage] = &[Stage::Bench];
+const BOTH: &[Stage] = &[Stage::Test, Stage::Bench];
 
 const PROGRAMS: &[RequiredProgram] = &[
-    RequiredProgram {
-        program: "nginx",
-        package: "nginx-light",
-        purpose: "a third-party HTTP origin, and the balancer's baseline",
-        needed_by: &[Stage::Test, Stage::Bench],
-    },
-    RequiredProgram {
-        program: "curl",
-        package: "curl",
-        purpose: "a standard HTTP client for compatibility tests",
-        needed_by: &[Stage::Test],
-    },
-    RequiredProgram {
-        program: "pip3",
-        package: "python3-pip",
-        purpose: "installs the Consul client libraries for compatibility tests",
-        needed_by: &[Stage::Test],
-    },
-    RequiredProgram {
-        program: "node",
-        package: "nodejs",
-        purpose: "runs the JavaScript Redis clients that the graph is tested with",
-        needed_by: &[Stage::Test],
-    },
-    RequiredProgram {
-        program: "npm",
-        package: "npm",
-        purpose: "installs those clients",
-        needed_by: &[Stage::Test],
-    },
-    RequiredProgram {
-        program: "wrk",
-        package: "wrk",
-        purpose: "an independent HTTP load generator",
-        needed_by: &[Stage::Test, Stage::Bench],
-    },
-    RequiredProgram {
-        program: "chromium",
-        package: "chromium",
-        purpose: "the browser for web page tests",
-        needed_by: &[Stage::Test],
-    },
-    RequiredProgram {
-        program: "chromedriver",
-        package: "chromium-driver",
-        purpose: "drives the browser in tests",
-        needed_by: &[Stage::Test],
-    },
-    RequiredProgram {
-        program: "redis-server",
-        package: "redis-server",
-        purpose: "the reference for the graph's RESP port, and its baseline",
-        needed_by: &[Stage::Test, Stage::Bench],
-    },
-    RequiredProgram {
-        program: "redis-cli",
-        package: "redis-tools",
-        purpose: "the standard Redis client for compatibility tests",
-        needed_by: &[Stage::Test, Stage::Bench],
-    },
-    RequiredProgram {
-        program: "redis-benchmark",
-        package: "redis-tools",
-        purpose: "an independent RESP load generator",
-        needed_by: &[Stage::Test, Stage::Bench],
-    },
-    RequiredProgram {
-        program: "nats-server",
-        package: "nats-server",
-        purpose: "a baseline for chat fan-out",
-        needed_by: &[Stage::Bench],
-    },
-    RequiredProgram {
-        program: "ngx_nchan_module.so",
-        package: "libnginx-mod-nchan",
-        purpose: "an nginx module; the other baseline for chat fan-out",
-        needed_by: &[Stage::Bench],
-    },
-    RequiredProgram {
-        program: "postgres",
-        package: "postgresql",
-        purpose: "a storage backend, and the graph's baseline",
-        needed_by: &[Stage::Test, Stage::Bench],
-    },
-    RequiredProgram {
-        program: "strace",
-        package: "strace",
-        purpose: "counts the store's fsync calls",
-        needed_by: &[Stage::Bench],
-    },
-    RequiredProgram {
-        program: "promtool",
-        package: "prometheus",
-        purpose: "validates the Prometheus alert rules",
-        needed_by: &[Stage::Test],
-    },
-    RequiredProgram {
-        program: "etcd",
-        package: "etcd-server",
-        purpose: "the baseline for the registry cluster",
-        needed_by: &[Stage::Bench],
-    },
+    ("nginx", "nginx-light", BOTH, "a third-party HTTP origin, and the balancer's baseline"),
+    ("curl", "curl", TEST, "a standard HTTP client for compatibility tests"),
+    ("pip3", "python3-pip", TEST, "installs the Consul client libraries for compatibility tests"),
+    ("node", "nodejs", TEST, "runs the JavaScript Redis clients that the graph is tested with"),
+    ("npm", "npm", TEST, "installs those clients"),
+    ("wrk", "wrk", BOTH, "an independent HTTP load generator"),
+    ("chromium", "chromium", TEST, "the browser for web page tests"),
+    ("chromedriver", "chromium-driver", TEST, "drives the browser in tests"),
+    ("redis-server", "redis-server", BOTH, "the reference for the graph's RESP port, and its baseline"),
+    ("redis-cli", "redis-tools", BOTH, "the standard Redis client for compatibility tests"),
+    ("redis-benchmark", "redis-tools", BOTH, "an independent RESP load generator"),
+    ("nats-server", "nats-server", BENCH, "a baseline for chat fan-out"),
+    (
+        "ngx_nchan_module.so",
+        "libnginx-mod-nchan",
+        BENCH,
+        "an nginx module; the other baseline for chat fan-out",
+    ),
+    ("postgres", "postgresql", BOTH, "a storage backend, and the graph's baseline"),
+    ("strace", "strace", BENCH, "counts the store's fsync calls"),
+    ("promtool", "prometheus", TEST, "validates the Prometheus alert rules"),
+    ("etcd", "etcd-server", BENCH, "the baseline for the registry cluster"),
 ];
 
 /// Debian's directories for programs outside the usual PATH, and for nginx modules.
@@ -143,14 +62,14 @@ pub(crate) struct Install(Option<JoinHandle<Result<(), String>>>);
 impl Install {
     /// Starts installing the missing programs of all stages.
     pub(crate) fn start() -> Install {
-        let packages: Vec<_> = missing(|_| true).iter().map(|required| required.package).collect();
+        let packages: Vec<_> = missing(BOTH).iter().map(|(_, package, ..)| *package).collect();
         Install((!packages.is_empty()).then(|| std::thread::spawn(move || install(&packages))))
     }
 
     /// Waits, then checks that `stage` has what it needs.
     pub(crate) fn finish(self, stage: Stage) -> Result<(), Failure> {
         let outcome = self.wait();
-        let absent = missing(|required| required.needed_by.contains(&stage));
+        let absent = missing(&[stage]);
         if absent.is_empty() {
             return Ok(());
         }
@@ -168,14 +87,15 @@ impl Install {
     }
 }
 
-fn missing(filter: impl Fn(&RequiredProgram) -> bool) -> Vec<&'static RequiredProgram> {
-    PROGRAMS.iter().filter(|required| filter(required) && !is_installed(required.program)).collect()
+/// The programs that one of `stages` needs and that are not installed.
+fn missing(stages: &[Stage]) -> Vec<&'static RequiredProgram> {
+    let needed = PROGRAMS.iter().filter(|(_, _, needed_by, _)| stages.iter().any(|s| needed_by.contains(s)));
+    needed.filter(|(program, ..)| !is_installed(program)).collect()
 }
 
 fn missing_message(absent: &[&RequiredProgram], reason: &str) -> String {
     let mut text = format!("cannot install missing programs: {reason}");
-    for required in absent {
-        let RequiredProgram { program, package, purpose, .. } = required;
+    for (program, package, _, purpose) in absent {
         text.push_str(&format!("\n  {program} ({purpose}): apt-get install {package}"));
     }
     text

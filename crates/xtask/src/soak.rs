@@ -8,7 +8,7 @@ use std::time::Duration;
 use serde_json::Value;
 
 use crate::run::{self, Failure};
-use crate::run_log;
+use crate::run_log::{Revision, RunRecord, print_row};
 
 struct Soak {
     name: &'static str,
@@ -145,7 +145,7 @@ const COUNTS_MAX: usize = 24;
 
 pub(crate) fn run(args: &[String]) -> Result<(), Failure> {
     let (soak, count, dirty) = parse(args)?;
-    let revision = run_log::Revision::check(dirty)?;
+    let revision = Revision::check(dirty)?;
     run::checked(&mut run::cargo(["build", "--workspace", "--bins"]))?;
 
     let outcome = match soak.kind {
@@ -155,10 +155,7 @@ pub(crate) fn run(args: &[String]) -> Result<(), Failure> {
     };
     let Outcome { status, command, seed, counts } = outcome;
     let line = format!("soak {} {} {count}", soak.name, soak.option);
-    run_log::print_row(
-        &revision,
-        &run_log::RunRecord { command: line, seed, passed: status.success(), counts },
-    )?;
+    print_row(&revision, &RunRecord { command: line, seed, passed: status.success(), counts })?;
 
     if status.success() {
         return Ok(());
@@ -167,7 +164,6 @@ pub(crate) fn run(args: &[String]) -> Result<(), Failure> {
     Err(Failure { code, message: format!("`{command}`: {status}") })
 }
 
-/// The result of a soak.
 struct Outcome {
     status: ExitStatus,
     /// For the failure message.
@@ -206,14 +202,8 @@ fn run_simulation(seeds: u64) -> Result<Outcome, Failure> {
 fn run_client(dir: &str, rounds: u64) -> Result<Outcome, Failure> {
     let manifest = format!("{dir}/Cargo.toml");
     let target = "target/chat-client";
-    run::checked(&mut run::cargo([
-        "build",
-        "--locked",
-        "--manifest-path",
-        &manifest,
-        "--target-dir",
-        target,
-    ]))?;
+    let cargo_args = ["--locked", "--manifest-path", &manifest, "--target-dir", target];
+    run::checked(run::cargo(["build"]).args(cargo_args))?;
     let data = format!("{target}/data");
     if let Err(error) = std::fs::remove_dir_all(&data)
         && error.kind() != std::io::ErrorKind::NotFound
@@ -221,17 +211,8 @@ fn run_client(dir: &str, rounds: u64) -> Result<Outcome, Failure> {
         return Err(Failure::new(format!("cannot empty {data}: {error}")));
     }
     let _server = Server::start(&data)?;
-    let mut client = run::cargo([
-        "run",
-        "--quiet",
-        "--locked",
-        "--manifest-path",
-        &manifest,
-        "--target-dir",
-        target,
-        "--",
-    ]);
-    client.args([CHAT_ADDRESS, &rounds.to_string()]);
+    let mut client = run::cargo(["run", "--quiet"]);
+    client.args(cargo_args).args(["--", CHAT_ADDRESS, &rounds.to_string()]);
     let status = run::status(&mut client)?;
     let counts = vec![("connections lost".to_owned(), rounds.to_string())];
     Ok(Outcome { status, command: run::display(&client), seed: 0, counts })
@@ -245,20 +226,15 @@ impl Server {
         let listen = format!("chat.listen={CHAT_ADDRESS}");
         let mut command = run::command("target/debug/seawall");
         command.args(["up", "chat", "--data", data, "--set", &listen]);
-        let child = command
-            .spawn()
-            .map_err(|e| Failure::new(format!("cannot run `{}`: {e}", run::display(&command))))?;
-        let server = Server(child);
+        let server = Server(command.spawn().map_err(|e| run::cannot_run(&command, &e))?);
         for _ in 0..READY_ATTEMPTS_MAX {
             if TcpStream::connect(CHAT_ADDRESS).is_ok() {
                 return Ok(server);
             }
             std::thread::sleep(READY_POLL_INTERVAL);
         }
-        Err(Failure::new(format!(
-            "`{}` is not accepting connections on {CHAT_ADDRESS}",
-            run::display(&command)
-        )))
+        let command = run::display(&command);
+        Err(Failure::new(format!("`{command}` is not accepting connections on {CHAT_ADDRESS}")))
     }
 }
 
@@ -284,16 +260,10 @@ fn parse(args: &[String]) -> Result<(&'static Soak, u64, bool), Failure> {
         if option == "--dirty" {
             dirty = true;
         } else if option == soak.option {
-            count = options
-                .next()
-                .and_then(|n| n.parse().ok())
-                .filter(|n| *n > 0)
-                .ok_or_else(|| Failure::usage(format!("{option} requires a positive number")))?;
+            count = run::positive_number(option, options.next())?;
         } else {
-            return Err(Failure::usage(format!(
-                "{name} accepts {} N and --dirty, not `{option}`",
-                soak.option
-            )));
+            let accepted = soak.option;
+            return Err(Failure::usage(format!("{name} accepts {accepted} N and --dirty, not `{option}`")));
         }
     }
     Ok((soak, count, dirty))

@@ -94,11 +94,8 @@ fn summary_line(results: &[StageResult]) -> String {
 }
 
 fn check_results(results: &[StageResult]) -> Result<(), Failure> {
-    let failed: Vec<_> = results
-        .iter()
-        .filter(|result| !matches!(result.verdict, Verdict::Passed))
-        .map(|result| result.name)
-        .collect();
+    let failed = results.iter().filter(|result| !matches!(result.verdict, Verdict::Passed));
+    let failed: Vec<_> = failed.map(|result| result.name).collect();
     if failed.is_empty() {
         Ok(())
     } else {

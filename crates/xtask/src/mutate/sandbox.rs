@@ -31,9 +31,6 @@ pub(super) struct Sandbox {
 
 impl Sandbox {
     /// Creates `count` copies of the crate and checks that their tests pass.
-    ///
-    /// # Errors
-    /// If a file cannot be copied, or a test fails without any mutation.
     pub(super) fn prepare(count: usize) -> Result<Vec<Sandbox>, Failure> {
         let root = std::path::absolute(SANDBOX_ROOT).map_err(io_error("find", SANDBOX_ROOT))?;
         let mut sandboxes = Vec::new();

@@ -2,7 +2,7 @@
 //! search also finds uses that an `expect` attribute hides from Clippy.
 
 use super::source::{code, is_test_file, shipped};
-use super::tree::{Problem, Tree, crate_of};
+use super::tree::{Problem, Tree, check_lines, crate_of};
 
 /// Development tools, which may measure real time and start real processes.
 const TOOLS: &[&str] = &["xtask", "seawall-lab", "seawall-testkit"];
@@ -11,18 +11,13 @@ const TOOLS: &[&str] = &["xtask", "seawall-lab", "seawall-testkit"];
 /// spawn swallows it.
 pub(crate) fn spawning(tree: &Tree) -> Vec<Problem> {
     let words = ["tokio::spawn", "task::spawn", "task::spawn_blocking", "task::spawn_local"];
-    banned_outside(
-        tree,
-        &["seawall-net"],
-        &words,
-        "spawn through seawall_net's Tasks so that panics are detected",
-    )
+    banned_outside_net(tree, &words, "spawn through seawall_net's Tasks so that panics are detected")
 }
 
 /// Time must be passed as an argument; otherwise a drill that simulates a week would take a week.
 pub(crate) fn clocks(tree: &Tree) -> Vec<Problem> {
     let words = ["Instant::now", "SystemTime::now"];
-    banned_outside(tree, &["seawall-net"], &words, "take `now` as an argument, or read it from the Clock")
+    banned_outside_net(tree, &words, "take `now` as an argument, or read it from the Clock")
 }
 
 /// A loop that counts its own attempts without a retry policy has no budget and no jitter.
@@ -36,49 +31,32 @@ pub(crate) fn retry_loops(tree: &Tree) -> Vec<Problem> {
         if POLICY_MARKERS.iter().any(|marker| text.contains(marker)) {
             continue;
         }
-        for (number, line) in numbered(&text) {
+        problems.extend(check_lines(path, &text, |line| {
             let counted = COUNTERS.iter().any(|counter| {
                 has_word(line, &format!("{counter} += 1")) || has_word(line, &format!("for {counter} in"))
             });
-            if counted {
-                problems.push(Problem::at(
-                    path,
-                    number,
-                    "hand-written retry loop: use seawall_policy::retry",
-                ));
-            }
-        }
+            counted.then(|| "hand-written retry loop: use seawall_policy::retry".to_owned())
+        }));
     }
     problems
 }
 
 /// An ignored test is an unlisted skip.
 pub(crate) fn ignored_tests(tree: &Tree) -> Vec<Problem> {
-    let mut problems = Vec::new();
-    for (path, text) in tree.with_suffix(".rs") {
-        for (number, line) in numbered(&code(text)) {
-            if line.trim_start().starts_with("#[ignore") {
-                problems.push(Problem::at(
-                    path,
-                    number,
-                    "ignored test: make it skip itself with a reason instead",
-                ));
-            }
-        }
-    }
-    problems
+    let check = |line: &str| {
+        let is_ignored = line.trim_start().starts_with("#[ignore");
+        is_ignored.then(|| "ignored test: make it skip itself with a reason instead".to_owned())
+    };
+    tree.with_suffix(".rs").flat_map(|(path, text)| check_lines(path, &code(text), check)).collect()
 }
 
-fn banned_outside(tree: &Tree, allowed_crates: &[&str], words: &[&str], advice: &str) -> Vec<Problem> {
-    let mut problems = Vec::new();
-    for (path, text) in product_files(tree, allowed_crates) {
-        for (number, line) in numbered(&shipped(text)) {
-            if let Some(word) = words.iter().find(|word| has_word(line, word)) {
-                problems.push(Problem::at(path, number, format!("`{word}` is not allowed here: {advice}")));
-            }
-        }
-    }
-    problems
+fn banned_outside_net(tree: &Tree, words: &[&str], advice: &str) -> Vec<Problem> {
+    let check = |line: &str| {
+        let word = words.iter().find(|word| has_word(line, word))?;
+        Some(format!("`{word}` is not allowed here: {advice}"))
+    };
+    let files = product_files(tree, &["seawall-net"]);
+    files.flat_map(|(path, text)| check_lines(path, &shipped(text), check)).collect()
 }
 
 /// The shipped Rust files outside `allowed_crates`. Examples are exempt, because external users bring their
@@ -155,10 +133,8 @@ mod tests {
 
     #[test]
     fn reports_ignored_test_with_line_number() {
-        let problems = ignored_tests(&tree_with(
-            "crates/a/tests/it/main.rs",
-            "#[test]\n#[ignore = \"slow\"]\nfn f() {}\n",
-        ));
+        let text = "#[test]\n#[ignore = \"slow\"]\nfn f() {}\n";
+        let problems = ignored_tests(&tree_with("crates/a/tests/it/main.rs", text));
         assert_eq!(problems.len(), 1);
         assert!(problems[0].to_string().starts_with("crates/a/tests/it/main.rs:2:"));
     }

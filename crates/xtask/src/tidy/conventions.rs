@@ -3,7 +3,7 @@
 
 use super::bans::{has_word, numbered};
 use super::source::code_and_comments;
-use super::tree::{Problem, Tree};
+use super::tree::{Problem, Tree, check_lines};
 use crate::test;
 
 /// Every system has the same files, so that knowing one system helps to navigate the others.
@@ -48,10 +48,8 @@ pub(crate) fn long_files(tree: &Tree) -> Vec<Problem> {
     for (path, text) in tree.with_suffix(".rs") {
         let lines = text.lines().count();
         if lines > LINES_MAX {
-            problems.push(Problem::in_file(
-                path,
-                format!("{lines} lines is too long: split the file by role or phase"),
-            ));
+            let message = format!("{lines} lines is too long: split the file by role or phase");
+            problems.push(Problem::in_file(path, message));
         }
     }
     problems
@@ -68,16 +66,11 @@ pub(crate) fn unfinished(tree: &Tree) -> Vec<Problem> {
             Some("toml" | "sh" | "sql") => text.to_owned(),
             _ => continue,
         };
-        for (number, line) in numbered(&text) {
+        problems.extend(check_lines(path, &text, |line| {
             let note = NOTES.iter().find(|note| has_word(line, note));
-            if let Some(word) = note.or_else(|| MACROS.iter().find(|name| line.contains(*name))) {
-                problems.push(Problem::at(
-                    path,
-                    number,
-                    format!("`{word}`: finish the work or remove the marker"),
-                ));
-            }
-        }
+            let word = note.or_else(|| MACROS.iter().find(|name| line.contains(*name)))?;
+            Some(format!("`{word}`: finish the work or remove the marker"))
+        }));
     }
     problems
 }
@@ -85,15 +78,11 @@ pub(crate) fn unfinished(tree: &Tree) -> Vec<Problem> {
 /// Reports machine-specific absolute paths.
 pub(crate) fn machine_paths(tree: &Tree) -> Vec<Problem> {
     let roots = ["work", "root", "home"].map(|root| format!("/{root}/"));
-    let mut problems = Vec::new();
-    for (path, text) in tree.files() {
-        for (number, line) in numbered(text) {
-            if let Some(root) = roots.iter().find(|root| begins_path(line, root)) {
-                problems.push(Problem::at(path, number, format!("`{root}`: machine-specific path")));
-            }
-        }
-    }
-    problems
+    let check = |line: &str| {
+        let root = roots.iter().find(|root| begins_path(line, root))?;
+        Some(format!("`{root}`: machine-specific path"))
+    };
+    tree.files().flat_map(|(path, text)| check_lines(path, text, check)).collect()
 }
 
 /// Whether `root` appears at the start of a path, rather than inside a path or URL.
@@ -114,55 +103,35 @@ pub(crate) fn registry_hosts(tree: &Tree) -> Vec<Problem> {
         ("files", "pythonhosted.org"),
     ];
     let hosts: Vec<_> = HOSTS.iter().map(|(host, domain)| format!("{host}.{domain}")).collect();
-    let mut problems = Vec::new();
-    for (path, text) in tree.files() {
-        for (number, line) in numbered(text) {
-            if let Some(host) = hosts.iter().find(|host| line.contains(*host)) {
-                problems.push(Problem::at(
-                    path,
-                    number,
-                    format!("`{host}`: do not hard-code a package index"),
-                ));
-            }
-        }
-    }
+    let check = |line: &str| {
+        let host = hosts.iter().find(|host| line.contains(*host))?;
+        Some(format!("`{host}`: do not hard-code a package index"))
+    };
+    let mut problems: Vec<_> = tree.files().flat_map(|(path, text)| check_lines(path, text, check)).collect();
     let config = ".cargo/config.toml";
-    for (number, line) in numbered(tree.text(config)) {
-        let section = line.trim_start();
-        if ["[source", "[registr"].iter().any(|prefix| section.starts_with(prefix)) {
-            problems.push(Problem::at(
-                config,
-                number,
-                "configure crate sources per machine, not in the repository",
-            ));
-        }
-    }
+    problems.extend(check_lines(config, tree.text(config), |line| {
+        let is_source = ["[source", "[registr"].iter().any(|prefix| line.trim_start().starts_with(prefix));
+        is_source.then(|| "configure crate sources per machine, not in the repository".to_owned())
+    }));
     problems
 }
 
 /// Every locked crate must come from crates.io or from this repository.
 pub(crate) fn lock_sources(tree: &Tree) -> Vec<Problem> {
     let source = format!("source = \"{CRATES_IO}\"");
-    numbered(tree.text("Cargo.lock"))
-        .filter(|(_, line)| line.starts_with("source = ") && *line != source)
-        .map(|(number, line)| Problem::at("Cargo.lock", number, format!("{line}: use crates.io")))
-        .collect()
+    check_lines("Cargo.lock", tree.text("Cargo.lock"), |line| {
+        (line.starts_with("source = ") && line != source).then(|| format!("{line}: use crates.io"))
+    })
 }
 
 /// CI must run only the command that developers can run locally.
 pub(crate) fn ci_script(tree: &Tree) -> Vec<Problem> {
     let path = ".ci/run";
-    let lines: Vec<_> = numbered(tree.text(path))
-        .filter(|(_, line)| !line.trim().is_empty() && !line.starts_with('#'))
-        .collect();
-    let mut problems: Vec<_> = lines
-        .iter()
-        .filter(|(_, line)| !CI_LINES.contains(line))
-        .map(|(number, line)| {
-            Problem::at(path, *number, format!("`{line}`: make it a stage of `cargo xtask ci`"))
-        })
-        .collect();
-    if !lines.iter().any(|(_, line)| *line == "cargo xtask ci") {
+    let mut problems = check_lines(path, tree.text(path), |line| {
+        let is_allowed = line.trim().is_empty() || line.starts_with('#') || CI_LINES.contains(&line);
+        (!is_allowed).then(|| format!("`{line}`: make it a stage of `cargo xtask ci`"))
+    });
+    if !tree.text(path).lines().any(|line| line == "cargo xtask ci") {
         problems.push(Problem::in_file(path, "does not run `cargo xtask ci`"));
     }
     problems
@@ -187,10 +156,8 @@ pub(crate) fn readme_test_command(tree: &Tree) -> Vec<Problem> {
         }
     }
     if !has_command {
-        problems.push(Problem::in_file(
-            path,
-            format!("does not give the command for all tests: `{}`", test::README_LINE),
-        ));
+        let message = format!("does not give the command for all tests: `{}`", test::README_LINE);
+        problems.push(Problem::in_file(path, message));
     }
     problems
 }

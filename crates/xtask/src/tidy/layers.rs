@@ -48,40 +48,18 @@ const LAYERS: &[(&str, Layer)] = &[
 /// Allowed dependencies within a layer. The store uses net's `Tasks` and metrics.
 const SAME_LAYER_EDGES: &[(&str, &str)] = &[("seawall-store", "seawall-net")];
 
-/// A workspace or third-party crate that only certain crates may depend on.
-struct Reserved {
-    name: &'static str,
-    allowed_in: &'static [&'static str],
-    reason: &'static str,
-}
-
-const RESERVED: &[Reserved] = &[
-    Reserved {
-        name: "seawall-consensus",
-        allowed_in: &["seawall-registry", "seawall-sim"],
-        reason: "other crates get consensus through the registry",
-    },
-    Reserved { name: "rusqlite", allowed_in: &["seawall-store"], reason: "SQL engines live in the store" },
-    Reserved {
-        name: "tokio-postgres",
-        allowed_in: &["seawall-store"],
-        reason: "SQL engines live in the store",
-    },
-    Reserved {
-        name: "deadpool-postgres",
-        allowed_in: &["seawall-store"],
-        reason: "SQL engines live in the store",
-    },
-    Reserved {
-        name: "redis",
-        allowed_in: &["seawall-store"],
-        reason: "the shared cache is a layer of the store's cache",
-    },
-    Reserved {
-        name: "openraft",
-        allowed_in: &["seawall-consensus"],
-        reason: "Raft is encapsulated in one crate",
-    },
+/// Workspace or third-party crates that only certain crates may depend on: (name, allowed in, reason).
+const RESERVED: &[(&str, &[&str], &str)] = &[
+    (
+        "seawall-consensus",
+        &["seawall-registry", "seawall-sim"],
+        "other crates get consensus through the registry",
+    ),
+    ("rusqlite", &["seawall-store"], "SQL engines live in the store"),
+    ("tokio-postgres", &["seawall-store"], "SQL engines live in the store"),
+    ("deadpool-postgres", &["seawall-store"], "SQL engines live in the store"),
+    ("redis", &["seawall-store"], "the shared cache is a layer of the store's cache"),
+    ("openraft", &["seawall-consensus"], "Raft is encapsulated in one crate"),
 ];
 
 /// Crate names that attract unrelated code.
@@ -97,19 +75,15 @@ struct Dependency {
 pub(crate) fn edges(tree: &Tree) -> Vec<Problem> {
     let mut problems = Vec::new();
     for (krate, manifest) in tree.manifests() {
-        let path = format!("crates/{krate}/Cargo.toml");
         let Some(layer) = layer(krate) else {
-            problems
-                .push(Problem::in_file(&path, format!("{krate} has no layer: add it to LAYERS in xtask")));
+            problems.push(problem(krate, format!("{krate} has no layer: add it to LAYERS in xtask")));
             continue;
         };
         for dependency in dependencies(manifest) {
             let Some(dependency_layer) = workspace_layer(&dependency.name, tree) else { continue };
             if let Err(reason) = allowed(krate, layer, &dependency, dependency_layer) {
-                problems.push(Problem::in_file(
-                    &path,
-                    format!("{krate} may not depend on {}: {reason}", dependency.name),
-                ));
+                problems
+                    .push(problem(krate, format!("{krate} may not depend on {}: {reason}", dependency.name)));
             }
         }
     }
@@ -143,12 +117,12 @@ pub(crate) fn owned_dependencies(tree: &Tree) -> Vec<Problem> {
     let mut problems = Vec::new();
     for (krate, manifest) in tree.manifests() {
         for dependency in dependencies(manifest) {
-            let reserved = RESERVED.iter().find(|reserved| reserved.name == dependency.name);
-            if let Some(Reserved { name, allowed_in, reason }) =
-                reserved.filter(|reserved| !reserved.allowed_in.contains(&krate))
+            if let Some((name, allowed_in, reason)) =
+                RESERVED.iter().find(|(name, ..)| *name == dependency.name)
+                && !allowed_in.contains(&krate)
             {
                 let message = format!("{name} is for {} only: {reason}", allowed_in.join(" and "));
-                problems.push(Problem::in_file(&format!("crates/{krate}/Cargo.toml"), message));
+                problems.push(problem(krate, message));
             }
         }
     }
@@ -166,7 +140,7 @@ pub(crate) fn one_feature_list(tree: &Tree) -> Vec<Problem> {
             let is_exempt = name == TESTKIT && !dev;
             if !(from_root || is_exempt) || value.get("features").is_some() {
                 let message = format!("{name}: version and features belong in [workspace.dependencies]");
-                problems.push(Problem::in_file(&format!("crates/{krate}/Cargo.toml"), message));
+                problems.push(problem(krate, message));
             }
         }
     }
@@ -193,7 +167,7 @@ pub(crate) fn inherited(tree: &Tree) -> Vec<Problem> {
         }
         if !missing.is_empty() {
             let message = format!("lacks {}", missing.join(", "));
-            problems.push(Problem::in_file(&format!("crates/{krate}/Cargo.toml"), message));
+            problems.push(problem(krate, message));
         }
     }
     problems
@@ -217,21 +191,23 @@ pub(crate) fn flat(tree: &Tree) -> Vec<Problem> {
 pub(crate) fn names(tree: &Tree) -> Vec<Problem> {
     let mut problems = Vec::new();
     for (directory, manifest) in tree.manifests() {
-        let path = format!("crates/{directory}/Cargo.toml");
         let table = parse(manifest);
         let name =
             table.get("package").and_then(|p| p.get("name")).and_then(Value::as_str).unwrap_or_default();
         if name != directory {
-            problems.push(Problem::in_file(
-                &path,
-                format!("crate `{name}` does not match its directory crates/{directory}"),
-            ));
+            let message = format!("crate `{name}` does not match its directory crates/{directory}");
+            problems.push(problem(directory, message));
         }
         if let Some(banned) = name.rsplit(['-', '_']).next().filter(|last| BANNED_NAMES.contains(last)) {
-            problems.push(Problem::in_file(&path, format!("`{banned}` is too generic for a crate name")));
+            problems.push(problem(directory, format!("`{banned}` is too generic for a crate name")));
         }
     }
     problems
+}
+
+/// A problem in the manifest of `krate`.
+fn problem(krate: &str, message: String) -> Problem {
+    Problem::in_file(&format!("crates/{krate}/Cargo.toml"), message)
 }
 
 fn layer(krate: &str) -> Option<Layer> {
@@ -365,11 +341,8 @@ mod tests {
     fn detects_crate_local_version_or_features() {
         for own in ["bytes = \"1\"", "bytes = { workspace = true, features = [\"serde\"] }"] {
             let manifest = format!("[dependencies]\n{own}\n");
-            assert_eq!(
-                one_feature_list(&Tree::from_files(&[("crates/a/Cargo.toml", &manifest)])).len(),
-                1,
-                "{own}"
-            );
+            let tree = Tree::from_files(&[("crates/a/Cargo.toml", &manifest)]);
+            assert_eq!(one_feature_list(&tree).len(), 1, "{own}");
         }
     }
 

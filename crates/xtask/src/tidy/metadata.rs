@@ -26,94 +26,28 @@ const LICENCES: &[&str] = &[
     "Zlib",
 ];
 
-/// A crate that the project must not use.
-struct Banned {
-    name: &'static str,
-    /// Whether the ban also covers `name-…`.
-    includes_prefixed: bool,
-    reason: &'static str,
-    /// Whether the ban covers the whole dependency graph. If not, the crate may be a baseline in the lab or
-    /// an indirect dependency.
-    transitive: bool,
-}
+/// Crates banned from the whole dependency graph, and why. `name*` covers `name` and `name-…`.
+const BANNED: &[(&str, &str)] = &[
+    ("pingora*", "the data path is implemented in this project"),
+    ("sozu*", "AGPL"),
+    ("rocksdb", "data is stored in SQL engines that users can inspect"),
+    ("librocksdb-sys", "data is stored in SQL engines that users can inspect"),
+    ("sled", "data is stored in SQL engines that users can inspect"),
+    ("monoio*", "one runtime, tokio"),
+    ("io-uring", "forbidden in many containers"),
+    ("tokio-uring", "forbidden in many containers"),
+    ("sqlx*", "writes are plain data, never closures"),
+];
 
-const BANNED: &[Banned] = &[
-    Banned {
-        name: "pingora",
-        includes_prefixed: true,
-        reason: "the data path is implemented in this project",
-        transitive: true,
-    },
-    Banned { name: "sozu", includes_prefixed: true, reason: "AGPL", transitive: true },
-    Banned {
-        name: "rocksdb",
-        includes_prefixed: false,
-        reason: "data is stored in SQL engines that users can inspect",
-        transitive: true,
-    },
-    Banned {
-        name: "librocksdb-sys",
-        includes_prefixed: false,
-        reason: "data is stored in SQL engines that users can inspect",
-        transitive: true,
-    },
-    Banned {
-        name: "sled",
-        includes_prefixed: false,
-        reason: "data is stored in SQL engines that users can inspect",
-        transitive: true,
-    },
-    Banned { name: "monoio", includes_prefixed: true, reason: "one runtime, tokio", transitive: true },
-    Banned {
-        name: "io-uring",
-        includes_prefixed: false,
-        reason: "forbidden in many containers",
-        transitive: true,
-    },
-    Banned {
-        name: "tokio-uring",
-        includes_prefixed: false,
-        reason: "forbidden in many containers",
-        transitive: true,
-    },
-    Banned {
-        name: "sqlx",
-        includes_prefixed: true,
-        reason: "writes are plain data, never closures",
-        transitive: true,
-    },
-    Banned { name: "moka", includes_prefixed: false, reason: "quick_cache on hot paths", transitive: false },
-    Banned {
-        name: "tokio-tungstenite",
-        includes_prefixed: false,
-        reason: "the server has its own RFC 6455",
-        transitive: false,
-    },
-    Banned { name: "tonic", includes_prefixed: true, reason: "h2 carries gRPC", transitive: false },
-    Banned {
-        name: "failsafe",
-        includes_prefixed: false,
-        reason: "benchmark baseline only",
-        transitive: false,
-    },
-    Banned {
-        name: "recloser",
-        includes_prefixed: false,
-        reason: "benchmark baseline only",
-        transitive: false,
-    },
-    Banned {
-        name: "tower-resilience",
-        includes_prefixed: true,
-        reason: "benchmark baseline only",
-        transitive: false,
-    },
-    Banned {
-        name: "governor",
-        includes_prefixed: false,
-        reason: "benchmark baseline only",
-        transitive: false,
-    },
+/// Like [`BANNED`], but these may be a baseline in the lab or an indirect dependency.
+const BANNED_DIRECTLY: &[(&str, &str)] = &[
+    ("moka", "quick_cache on hot paths"),
+    ("tokio-tungstenite", "the server has its own RFC 6455"),
+    ("tonic*", "h2 carries gRPC"),
+    ("failsafe", "benchmark baseline only"),
+    ("recloser", "benchmark baseline only"),
+    ("tower-resilience*", "benchmark baseline only"),
+    ("governor", "benchmark baseline only"),
 ];
 
 /// Banned in servers, but allowed as an independent implementation in tests and client code.
@@ -197,7 +131,7 @@ pub(crate) fn licences(metadata: &Metadata) -> Vec<Problem> {
 pub(crate) fn banned(metadata: &Metadata) -> Vec<Problem> {
     let mut problems = Vec::new();
     for package in metadata.third_party() {
-        if let Some(Banned { reason, .. }) = find(&package.name).filter(|banned| banned.transitive) {
+        if let Some(reason) = ban_reason(BANNED, &package.name) {
             problems.push(package.problem(format!("banned crate: {reason}")));
         }
     }
@@ -205,7 +139,7 @@ pub(crate) fn banned(metadata: &Metadata) -> Vec<Problem> {
         for Dependency { name, .. } in
             package.dependencies.iter().filter(|dependency| !dependency.is_allowed_client_use(&package.name))
         {
-            if let Some(Banned { reason, .. }) = find(name).filter(|banned| !banned.transitive) {
+            if let Some(reason) = ban_reason(BANNED_DIRECTLY, name) {
                 problems.push(package.problem(format!("depends on banned crate {name}: {reason}")));
             }
         }
@@ -213,11 +147,12 @@ pub(crate) fn banned(metadata: &Metadata) -> Vec<Problem> {
     problems
 }
 
-fn find(name: &str) -> Option<&'static Banned> {
-    BANNED.iter().find(|banned| {
-        let rest = name.strip_prefix(banned.name);
-        rest.is_some_and(|rest| rest.is_empty() || banned.includes_prefixed && rest.starts_with('-'))
-    })
+fn ban_reason(bans: &[(&str, &'static str)], name: &str) -> Option<&'static str> {
+    let covers = |pattern: &str| {
+        let rest = name.strip_prefix(pattern.trim_end_matches('*'));
+        rest.is_some_and(|rest| rest.is_empty() || pattern.ends_with('*') && rest.starts_with('-'))
+    };
+    bans.iter().find(|(pattern, _)| covers(pattern)).map(|(_, reason)| *reason)
 }
 
 /// Our `rust-version` must equal the highest that any dependency requires. A lower one would not build, and a
@@ -349,11 +284,8 @@ mod tests {
     #[test]
     fn detects_banned_crate_at_any_depth() {
         for name in ["pingora-core", "sqlx", "sled"] {
-            assert_eq!(
-                banned(&metadata_with(ours(&[]), package(name, Some("MIT"), None, &[]))).len(),
-                1,
-                "{name}"
-            );
+            let metadata = metadata_with(ours(&[]), package(name, Some("MIT"), None, &[]));
+            assert_eq!(banned(&metadata).len(), 1, "{name}");
         }
         assert_eq!(banned(&metadata_with(ours(&[]), package("sledgehammer", Some("MIT"), None, &[]))), []);
     }

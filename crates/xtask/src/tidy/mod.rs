@@ -4,7 +4,7 @@
 //! Each rule has a test that shows it detects a violation. All problems are printed, so that they can be
 //! fixed in one pass.
 
-use crate::run::Failure;
+use crate::run::{self, Failure};
 use metadata::Metadata;
 use tree::{Problem, Tree};
 
@@ -45,9 +45,7 @@ const RULES: &[Rule] = &[
 const GRAPH_RULES: &[GraphRule] = &[metadata::licences, metadata::banned, metadata::rust_version];
 
 pub(crate) fn run(args: &[String]) -> Result<(), Failure> {
-    if let Some(arg) = args.first() {
-        return Err(Failure::usage(format!("tidy takes no argument, not `{arg}`")));
-    }
+    run::reject_arguments("tidy", args)?;
     let tree = Tree::read()?;
     let metadata = Metadata::read()?;
     let mut problems: Vec<Problem> = RULES.iter().flat_map(|rule| rule(&tree)).collect();

@@ -111,6 +111,11 @@ pub(crate) fn crate_of(path: &str) -> Option<&str> {
     path.strip_prefix("crates/")?.split('/').next()
 }
 
+/// A problem for each line of `text` that `check` has a message for.
+pub(crate) fn check_lines(path: &str, text: &str, check: impl Fn(&str) -> Option<String>) -> Vec<Problem> {
+    text.lines().enumerate().filter_map(|(i, line)| Some(Problem::at(path, i + 1, check(line)?))).collect()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
